@@ -3,6 +3,8 @@
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=$(dirname "$here")/.cache
+# Debian installs servers in /usr/sbin, which is in the PATH of root only.
+PATH=$PATH:/usr/sbin:/sbin
 
 say() { printf 'services: %s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }
@@ -14,61 +16,21 @@ missing() {
   return 1
 }
 
-apt() { DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 -qq "$@"; }
-
-# keep_quiet stops Debian's packages from starting their servers at installation.
-keep_quiet() {
-  if [ ! -e /usr/sbin/policy-rc.d ]; then
-    printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
-    chmod +x /usr/sbin/policy-rc.d
-  fi
-}
-
-# mirror prints the address of the Debian mirror that this machine uses.
-mirror() {
-  { cat /etc/apt/sources.list /etc/apt/sources.list.d/*.list 2>/dev/null |
-      awk '$1 == "deb" { for (i = 2; i <= NF; i++) if ($i ~ /^https?:/) { print $i; exit } }'
-    cat /etc/apt/sources.list.d/*.sources 2>/dev/null | awk '$1 == "URIs:" { print $2; exit }'
-  } | awk 'NR == 1' # head would end before the second line is written, which counts as a failure
-}
-
-# install PACKAGE...: installs packages of Debian.
+# install [--backports] PACKAGE...: announces and installs packages of Debian.
 install() {
   [ $# -gt 0 ] || return 0
-  [ "$(id -u)" = 0 ] || die "installing $* needs root"
-  keep_quiet
-  update_lists
-  say "installing $*"
-  apt install -y --no-install-recommends "$@" >/dev/null
+  local names=$* as_root=()
+  names=${names#--backports }
+  if [ "$(id -u)" != 0 ]; then
+    if missing sudo; then die "packages are missing, and so is sudo; run as root: $here/apt.sh $*"; fi
+    as_root=(sudo)
+  fi
+  say "installing $names${as_root:+, with sudo}"
+  "${as_root[@]}" "$here/apt.sh" "$@" || die "$names could not be installed"
 }
 
-# update_lists updates the lists of packages, once for each run.
-update_lists() {
-  [ -z "${lists_are_new:-}" ] || return 0
-  say "updating package lists"
-  apt update
-  lists_are_new=1
-}
-
-# from_backports PACKAGE...: installs packages, on Debian 12 from its backports.
-from_backports() {
-  [ "$(id -u)" = 0 ] || die "installing $* needs root"
-  # shellcheck disable=SC1091
-  case "$(. /etc/os-release && echo "${VERSION_CODENAME:-}")" in
-    bookworm)
-      local list
-      keep_quiet
-      list=$(mktemp --suffix=.list)
-      # apt reads this list instead of sources.list, so the list repeats the lines of that file.
-      cat /etc/apt/sources.list >"$list" 2>/dev/null || true
-      echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(mirror) bookworm-backports main" >>"$list"
-      apt -o Dir::Etc::sourcelist="$list" update
-      apt -o Dir::Etc::sourcelist="$list" install -y --no-install-recommends "${@/%//bookworm-backports}" >/dev/null
-      rm -f "$list"
-      ;;
-    *) install "$1" ${2:+"$2"} ;;
-  esac
-}
+# bookworm succeeds on Debian 12, which has Valkey and a recent Go in its backports only.
+bookworm() { grep -qsx 'VERSION_CODENAME=bookworm' /etc/os-release; }
 
 # install_go installs a Go that can fetch the one that go.mod names, and a C compiler for it.
 install_go() {
@@ -77,14 +39,12 @@ install_go() {
   [ -e /etc/ssl/certs/ca-certificates.crt ] || want+=(ca-certificates)
   install "${want[@]}"
   if ! missing go || [ -x /usr/local/go/bin/go ]; then return 0; fi
-  say "installing Go"
-  from_backports golang-go golang-src golang-1.23-go golang-1.23-src
+  if bookworm; then install --backports golang-go golang-src golang-1.23-go golang-1.23-src; else install golang-go golang-src; fi
 }
 
 install_valkey() {
   missing valkey-server valkey-cli || return 0
-  say "installing Valkey"
-  from_backports valkey-server valkey-tools
+  if bookworm; then install --backports valkey-server valkey-tools; else install valkey-server valkey-tools; fi
 }
 
 # conda prints the program that installs packages of conda-forge, if there is one.
@@ -102,6 +62,8 @@ conda_install() {
     [ ! -e "$prefix/.complete" ] || exit 0
     say "installing $* from conda-forge"
     rm -rf "$prefix"
+    # Without these settings, conda lists the folder in the user's home.
+    export CONDA_REGISTER_ENVS=false MAMBA_REGISTER_ENVS=false
     "$program" create -y -q -p "$prefix" --override-channels -c conda-forge "$@" >"$prefix.log" 2>&1 || { tail -n 20 "$prefix.log" >&2; exit 1; }
     touch "$prefix/.complete"
   ) 9>"$prefix.lock"
@@ -126,9 +88,7 @@ choose_couchdb() {
 # install_couchdb installs the chosen CouchDB, if it comes from conda-forge or npm.
 install_couchdb() {
   if [ "$couchdb_kind" = conda-forge ] && ! conda_install couchdb 'couchdb>=3.3'; then
-    [ -z "${FENCERIDER_TEST_COUCHDB:-}" ] || die "CouchDB could not be installed from conda-forge"
-    say "CouchDB could not be installed from conda-forge; PouchDB Server takes its place"
-    couchdb_kind=pouchdb
+    die "CouchDB could not be installed from conda-forge; FENCERIDER_TEST_COUCHDB=pouchdb takes PouchDB Server in its place"
   fi
   [ "$couchdb_kind" = pouchdb ] || return 0
   if missing node npm; then install nodejs npm; fi
@@ -178,7 +138,10 @@ install_services() {
 # its own cache.
 # shellcheck disable=SC2034 # check.sh uses it
 install_linters() {
-  if missing shellcheck; then install shellcheck; fi
+  local want=()
+  missing shellcheck && want+=(shellcheck)
+  /usr/bin/python3 -c 'import mypy, pyflakes' 2>/dev/null || want+=(mypy pyflakes3)
+  install "${want[@]}"
   export GOLANGCI_LINT_CACHE=$cache/golangci-lint-results
   local version
   version=$(awk '$1 == "github.com/golangci/golangci-lint/v2" { print substr($2, 2) }' "$here/../.tools/go.mod")
@@ -187,6 +150,14 @@ install_linters() {
   else
     golangci_lint=(go tool -modfile=.tools/go.mod golangci-lint)
   fi
+}
+
+# install_demo installs the clients that the demo's workers use.
+install_demo() {
+  local want=()
+  missing nc.openbsd && want+=(netcat-openbsd)
+  /usr/bin/python3 -c 'import pika' 2>/dev/null || want+=(python3-pika)
+  install "${want[@]}"
 }
 
 # install_tools installs what only tests and benchmarks need: tools that check results, clients that
@@ -201,7 +172,7 @@ install_tools() {
   [ -e /usr/share/common-lisp/source/drakma/drakma.asd ] && ! missing sbcl || want+=(sbcl cl-drakma cl-yason)
   missing amqp-publish && want+=(amqp-tools)
   # Debian installs these packages for its own Python only.
-  /usr/bin/python3 -c 'import pika, kombu, celery' 2>/dev/null || want+=(python3-pika python3-kombu python3-celery)
+  /usr/bin/python3 -c 'import aio_pika, pika, kombu, celery' 2>/dev/null || want+=(python3-aio-pika python3-pika python3-kombu python3-celery)
   ruby -e "require 'bunny'" 2>/dev/null || want+=(ruby ruby-bunny)
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)

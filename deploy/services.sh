@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Real services for the tests and the demo, on a bare Debian 12 or 13.
 #
-#   services.sh install      install what is missing (root)
-#   services.sh tools        install the clients and tools that only tests need (root)
+#   services.sh install      install what is missing (as root, or with sudo)
+#   services.sh tools        install the clients and tools that only tests need
 #   services.sh start DIR    start Valkey, RabbitMQ and a CouchDB in DIR
 #   services.sh env DIR      print the environment that tests read
 #   services.sh status DIR   say which servers run
@@ -25,13 +25,12 @@ set -euo pipefail
 # kernel takes ports for clients. Some servers listen only seconds after their start, so a
 # directory reserves the port until then, and two starts side by side choose different ports.
 free_port() {
-  local p reserved
-  reserved=/tmp/fencerider-ports-$(id -u)
-  mkdir -p "$reserved"
-  find "$reserved" -mindepth 1 -maxdepth 1 -mmin +10 -exec rmdir {} + 2>/dev/null || true
+  local p
+  find /tmp -maxdepth 1 -name 'fencerider-port-*' -mmin +10 -exec rmdir {} + 2>/dev/null || true
   while :; do
     p=$((20000 + RANDOM % 10000))
-    mkdir "$reserved/$p" 2>/dev/null || continue
+    mkdir "/tmp/fencerider-port-$p" 2>/dev/null || continue
+    echo "/tmp/fencerider-port-$p" >>"$dir/ports"
     if ! (exec 3<>"/dev/tcp/127.0.0.1/$p") 2>/dev/null; then
       echo "$p"
       return
@@ -236,6 +235,7 @@ start_services() {
   mkdir -p "$dir"
   chmod 700 "$dir"
   echo "export FENCERIDER_TEST_SERVICES=${FENCERIDER_TEST_SERVICES:-}" >"$dir/env"
+  printf 'export FENCERIDER_TEST_SERVICES_DIR=%q\n' "$dir" >>"$dir/env"
   prepare_rabbit
   start_rabbit
   start_valkey
@@ -290,7 +290,8 @@ stop_services() {
       epmd -kill >/dev/null 2>&1 || true
     )
   fi
-  rm -f "$dir/env"
+  xargs -a "$dir/ports" rmdir 2>/dev/null || true
+  rm -f "$dir/env" "$dir/ports"
   say "stopped"
 }
 

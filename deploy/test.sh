@@ -127,21 +127,24 @@ trap 'exit 143' TERM
 deploy/services.sh install
 # shellcheck source=deploy/go.sh
 . deploy/go.sh
-servers() { deploy/services.sh start "$state/services" && deploy/services.sh tools; }
 case ${1:-test} in
   test)
+    deploy/services.sh tools
     # With the same flags for go vet, the tests and gotestsum, every package is compiled once.
-    # Meanwhile the servers start, and the clients are installed.
+    # Meanwhile the servers start.
     # The hash of API keys takes a third of the time when the detector does not watch its arithmetic.
     ordinary=$(go env GOFLAGS)
     GOFLAGS="$ordinary -race -gcflags=golang.org/x/crypto/argon2=-race=false"
     export GOFLAGS
-    aside servers
+    aside deploy/services.sh start "$state/services"
     go vet ./... || failures+=("go vet")
     go build -modfile=.tools/test.mod -o "$state/gotestsum" gotest.tools/gotestsum
     wait $!
     ;;
-  bench | cover) servers ;;
+  bench | cover | nemesis)
+    deploy/services.sh tools
+    deploy/services.sh start "$state/services"
+    ;;
   *) deploy/services.sh start "$state/services" ;;
 esac
 # shellcheck disable=SC1091

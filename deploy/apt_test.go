@@ -1,0 +1,101 @@
+package deploy
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// machine is a folder that stands for the root of a machine, with programs that the test writes.
+type machine struct {
+	t    *testing.T
+	root string
+}
+
+func newMachine(t *testing.T) machine {
+	t.Helper()
+	m := machine{t, t.TempDir()}
+	if err := os.MkdirAll(m.path(""), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+func (m machine) path(program string) string { return filepath.Join(m.root, "usr/sbin", program) }
+
+// program installs a shell script.
+func (m machine) program(name, script string) {
+	m.t.Helper()
+	if err := os.WriteFile(m.path(name), []byte("#!/bin/sh\n"+script+"\n"), 0o755); err != nil {
+		m.t.Fatal(err)
+	}
+}
+
+// run runs a line of bash, which finds the machine's programs first.
+func (m machine) run(line string) (string, error) {
+	cmd := exec.Command("bash", "-c", line)
+	cmd.Env = append(os.Environ(), "DPKG_ROOT="+m.root, "PATH="+m.path("")+":"+os.Getenv("PATH"))
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func TestInstallationRemovesItsPolicyAtEveryExit(t *testing.T) {
+	for _, end := range []string{"exit 0", "exit 100", "kill -TERM $PPID", "kill -INT $PPID", "kill -HUP $PPID"} {
+		m := newMachine(t)
+		m.program("apt-get", `"$DPKG_ROOT/usr/sbin/policy-rc.d"; echo "policy says $?" >&2; `+end)
+		if out, _ := m.run("./apt.sh hello"); !strings.Contains(out, "policy says 101") {
+			t.Errorf("%s: a package may start its server: %s", end, out)
+		}
+		if _, err := os.Stat(m.path("policy-rc.d")); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("%s: the policy stays: %v", end, err)
+		}
+	}
+}
+
+func TestInstallationThatIsKilledStopsNoLaterService(t *testing.T) {
+	m := newMachine(t)
+	m.program("apt-get", "kill -KILL $PPID")
+	if out, err := m.run("./apt.sh hello"); err == nil {
+		t.Fatalf("the script was not killed: %s", out)
+	}
+	if out, err := m.run(m.path("policy-rc.d") + " ssh restart"); err != nil {
+		t.Errorf("the policy that was left forbids a restart: %v %s", err, out)
+	}
+}
+
+func TestInstallationKeepsTheAdministratorsPolicy(t *testing.T) {
+	m := newMachine(t)
+	m.program("apt-get", "exit 0")
+	m.program("policy-rc.d", "exit 104")
+	if out, err := m.run("./apt.sh hello"); err != nil {
+		t.Fatalf("%v %s", err, out)
+	}
+	if got := read(t, m.path("policy-rc.d")); got != "#!/bin/sh\nexit 104\n" {
+		t.Errorf("the policy is %q", got)
+	}
+}
+
+func TestInstallationUsesSudoOnlyForMissingPackages(t *testing.T) {
+	m := newMachine(t)
+	m.program("id", "echo 1000")
+	m.program("sudo", `echo "as root: ${1##*/} $2"`)
+	if out, err := m.run(". ./programs.sh; install"); err != nil || out != "" {
+		t.Errorf("nothing is missing: %v %s", err, out)
+	}
+	if out, err := m.run(". ./programs.sh; install hello"); err != nil || out != "services: installing hello, with sudo\nas root: apt.sh hello\n" {
+		t.Errorf("a package is missing: %v %s", err, out)
+	}
+}
+
+func TestInstallationOfCouchDBThatFailsIsAnError(t *testing.T) {
+	m := newMachine(t)
+	m.program("micromamba", "exit 1")
+	out, err := m.run(`. ./programs.sh; cache=$DPKG_ROOT couchdb_kind=conda-forge FENCERIDER_TEST_COUCHDB=; install_couchdb`)
+	if err == nil || !strings.Contains(out, "error: CouchDB could not be installed") {
+		t.Errorf("%v %s", err, out)
+	}
+}
