@@ -5,58 +5,83 @@
 #   run.sh down   stop everything that `up` started
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-state=$PWD/.cache/demo
+# shellcheck source=deploy/programs.sh
+. deploy/programs.sh
+state=$cache/demo
 
-# end PIDFILE...: stops processes that the demo has started, also paused ones.
-end() {
-  local f pid i
-  for f in "$@"; do
-    [ -e "$f" ] || continue
-    pid=$(cat "$f")
-    if grep -qas fencerider "/proc/$pid/cmdline"; then
-      kill "$pid" 2>/dev/null || true
-      kill -CONT "$pid" 2>/dev/null || true
-      for ((i = 0; i < 100; i++)); do
-        [ -e "/proc/$pid/stat" ] || break
-        sleep 0.1
-      done
-      kill -9 "$pid" 2>/dev/null || true
-    fi
-    rm -f "$f"
+# ours PID: succeeds when the demo has started the process. Another process may have the id by now.
+ours() { grep -qszxF "DEMO_STATE=$state" "/proc/$1/environ"; }
+
+# stop ends the sidecars, the workers and the servers, also paused ones. Their logs stay.
+stop() {
+  local file pid i
+  for file in "$state"/*/*.pid; do
+    [ -e "$file" ] || continue
+    pid=$(cat "$file")
+    ours "$pid" || continue
+    kill "$pid" 2>/dev/null || true
+    kill -CONT "$pid" 2>/dev/null || true
+    for ((i = 0; i < 100; i++)); do
+      ours "$pid" || continue 2
+      sleep 0.1
+    done
+    kill -9 "$pid" 2>/dev/null || true
   done
+  deploy/services.sh stop "$state/services"
 }
 
 down() {
-  end "$state"/*.pid
-  deploy/services.sh stop "$state/services"
+  stop
   rm -rf "$state"
 }
 
-# need PROGRAM PACKAGE: installs a package when a program is missing.
-need() {
-  command -v "$1" >/dev/null 2>&1 && return 0
-  [ "$(id -u)" = 0 ] || { echo "demo: installing $2 needs root" >&2; exit 1; }
-  echo "demo: installing $2" >&2
-  DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 -qq install -y --no-install-recommends "$2" >/dev/null
+# make_users sets the servers up as the manual recommends, and exports the addresses with the logins of
+# sidecars and workers. PouchDB Server has no users, and those of a CouchDB that the demo has not started
+# stay as they are. There the administrator's login serves.
+make_users() {
+  local sidecar worker couch=${FENCERIDER_TEST_COUCHDB_URL%/} amqp=${FENCERIDER_TEST_AMQP_URL#*@}
+  local -x SIDECAR_PASSWORD_FILE=$state/sidecar.password WORKER_PASSWORD_FILE=$state/worker.password
+  sidecar=fencerider:$(openssl rand -hex 16 | tee "$SIDECAR_PASSWORD_FILE")
+  worker=worker:$(openssl rand -hex 16 | tee "$WORKER_PASSWORD_FILE")
+  RABBITMQCTL="deploy/services.sh ctl ${state#"$PWD"/}/services" deploy/rabbitmq/setup.sh 'amq\.default' jobs
+  export FENCERIDER_VALKEY_URL=$FENCERIDER_TEST_VALKEY_URL FENCERIDER_AMQP_URL=amqp://$sidecar@$amqp WORKER_AMQP_URL=amqp://$worker@$amqp
+  if [ "$couchdb_kind" = pouchdb ] || [ "$couchdb_kind" = url ]; then
+    curl -sS -o /dev/null -X PUT "$couch/demo"
+    export FENCERIDER_COUCHDB_URL=$couch WORKER_COUCHDB_URL=$couch
+    return
+  fi
+  curl -sS -o /dev/null -X PUT "$couch/_users"
+  sed -E 's#.*//(.*):(.*)@(.*):.*#machine \3 login \1 password \2#' <<<"$couch" >"$state/admin.netrc"
+  COUCHDB_URL=http://${couch#*@} COUCHDB_NETRC=$state/admin.netrc deploy/couchdb/setup.sh demo
+  export FENCERIDER_COUCHDB_URL=http://$sidecar@${couch#*@} WORKER_COUCHDB_URL=http://$worker@${couch#*@}
 }
 
 up() {
-  [ -e "$state" ] && down
-  mkdir -p "$state"
-  deploy/services.sh start "$state/services"
-  need nc netcat-openbsd
-  if ! /usr/bin/python3 -c 'import pika' 2>/dev/null; then
-    [ "$(id -u)" = 0 ] || { echo "demo: installing python3-pika needs root" >&2; exit 1; }
-    echo "demo: installing python3-pika" >&2
-    DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 -qq install -y --no-install-recommends python3-pika >/dev/null
-  fi
+  local name
+  # The settings of the quick start may still be in the user's shell.
+  for name in "${!FENCERIDER_@}"; do [[ $name == FENCERIDER_TEST_* ]] || unset "$name"; done
+  [ ! -e "$state" ] || down
+  install_services
+  install_demo
   # shellcheck source=deploy/go.sh
   . deploy/go.sh
   echo "demo: building bin/fencerider" >&2
   go build -trimpath -o bin/fencerider ./cmd/fencerider
+  PATH=$PWD/bin:$PATH
+
+  mkdir -p "$state"
+  chmod 700 "$state"
+  trap 'stop; echo "demo: everything is stopped; the logs are in $state" >&2' EXIT
+  trap 'exit 130' INT
+  trap 'exit 143' TERM
+  deploy/services.sh start "$state/services"
   # shellcheck disable=SC1091
   . "$state/services/env"
-  /usr/bin/python3 deploy/demo/demo.py "$PWD/bin/fencerider" "$state"
+  echo "demo: creating the users, the database and the namespace" >&2
+  make_users
+  fencerider init
+  DEMO_STATE=$state PYTHONDONTWRITEBYTECODE=1 /usr/bin/python3 deploy/demo/demo.py
+  trap - EXIT
 }
 
 case ${1:-} in

@@ -6,65 +6,66 @@ of each job as one line of JSON.
 """
 
 import json
+import os
 import subprocess
 import sys
+from typing import NamedTuple
 
 import pika
+from pika.adapters.blocking_connection import BlockingChannel
 
 
-def curl(credentials, method, url, body=None):
+class Result(NamedTuple):
+    """The outcome of a write or a publish."""
+
+    ok: bool
+    reason: str = ""
+
+
+def curl(method: str, url: str, body: dict[str, object] | None = None) -> tuple[int, dict[str, object]]:
     """Sends one request with curl, and returns the status and the answer."""
-    command = ["curl", "-s", "-S", "--max-time", "60", "-u", credentials, "-X", method, "-w", "\n%{http_code}", url]
+    command = ["curl", "-s", "-S", "--max-time", "60", "-X", method, "-w", "\n%{http_code}", url]
     if body is not None:
         command += ["-H", "Content-Type: application/json", "-d", json.dumps(body)]
-    out = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    answer, _, status = out.rpartition("\n")
+    done = subprocess.run(command, capture_output=True, text=True)
+    if done.returncode:
+        raise ConnectionError(done.stderr.strip())
+    answer, _, status = done.stdout.rpartition("\n")
     return int(status), json.loads(answer)
 
 
-def write(base, credentials, doc_id, text):
+def write(doc_id: str, text: str) -> Result:
     """Writes a document the way every CouchDB client does: read, change, put."""
-    status, doc = curl(credentials, "GET", f"{base}/{doc_id}")
-    if status == 404:
-        doc = {}
-    doc["text"] = text
-    status, answer = curl(credentials, "PUT", f"{base}/{doc_id}", doc)
-    return {"ok": status in (200, 201), "status": status, "reason": answer.get("reason", "")}
+    url = f"{os.environ['COUCHDB_URL']}/demo/{doc_id}"
+    status, doc = curl("GET", url)
+    status, answer = curl("PUT", url, {**(doc if status == 200 else {}), "target_id": doc_id, "text": text})
+    return Result(True) if status == 201 else Result(False, f"{status} {answer.get('reason')}")
 
 
 class Publisher:
     """Publishes on one connection that stays open."""
 
-    def __init__(self, url, queue):
-        self.url, self.queue, self.connection = url, queue, None
+    channel: BlockingChannel | None = None
 
-    def publish(self, text):
+    def publish(self, text: str) -> Result:
         try:
-            if self.connection is None:
-                self.connection = pika.BlockingConnection(pika.URLParameters(self.url))
-                self.channel = self.connection.channel()
+            if self.channel is None:
+                self.channel = pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])).channel()
                 self.channel.confirm_delivery()
-            self.channel.basic_publish("", self.queue, text.encode())
-            return {"ok": True}
+            self.channel.basic_publish("", "results", text.encode())
+            return Result(True)
         except pika.exceptions.NackError as error:
-            returned = error.messages[0].method.reply_text if error.messages else ""
-            return {"ok": False, "reason": returned}
+            return Result(False, error.messages[0].method.reply_text if error.messages else "")
         except pika.exceptions.AMQPError as error:
-            self.connection = None
-            return {"ok": False, "reason": str(error) or type(error).__name__}
+            self.channel = None
+            return Result(False, str(error) or type(error).__name__)
 
 
-def main():
-    couch, credentials, amqp, queue = sys.argv[1:5]
-    publisher = Publisher(amqp, queue)
+def main() -> None:
+    publisher = Publisher()
     for line in sys.stdin:
         verb, _, rest = line.strip().partition(" ")
-        if verb == "write":
-            doc_id, _, text = rest.partition(" ")
-            result = write(couch, credentials, doc_id, text)
-        else:
-            result = publisher.publish(rest)
-        print(json.dumps(result), flush=True)
+        print(json.dumps(write(*rest.split(" ", 1)) if verb == "write" else publisher.publish(rest)), flush=True)
 
 
 if __name__ == "__main__":
