@@ -35,7 +35,7 @@ type Options struct {
 	Ready func(ctx context.Context) error
 	// Grace is how long the worker may take to end after it was asked to.
 	Grace time.Duration
-	// Signals are passed on to the worker's process group. SIGTERM and SIGINT begin
+	// Signals are passed on to the worker's first process. SIGTERM and SIGINT begin
 	// its grace.
 	Signals <-chan os.Signal
 	Logger  *zap.Logger
@@ -93,6 +93,9 @@ func start(o Options, held lease) (*process, error) {
 	by, err := self()
 	if err != nil {
 		return nil, fmt.Errorf("start the worker: %w", err)
+	}
+	if err := markDescendants(o.Events); err != nil {
+		o.Logger.Warn("if this process is killed, the next one finds what the worker has left only by its environment", zap.Error(err))
 	}
 	cmd := exec.Command(o.Args[0], o.Args[1:]...)
 	cmd.Env = append(append([]string(nil), o.Env...), eventsSocket+"="+o.Events, runBy+"="+by)
@@ -179,6 +182,9 @@ const Twice = 100 * time.Millisecond
 // signal reaches the whole group. One that is gone is no matter.
 func (p *process) signal(s syscall.Signal) { _ = syscall.Kill(-p.pid, s) }
 
+// pass signals the first process alone. That process decides how its children end: a pool lets them finish their jobs.
+func (p *process) pass(s syscall.Signal) { _ = syscall.Kill(p.pid, s) }
+
 // watch waits for the worker's end, its lease's end, or a signal.
 func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (int, error) {
 	var lost error
@@ -192,7 +198,11 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (
 			o.Logger.Info("worker is asked to end", zap.Int("pid", p.pid), zap.String("why", why), zap.Duration("grace", o.Grace))
 			grace = time.After(o.Grace)
 		}
-		p.signal(s)
+		if lost != nil {
+			p.signal(s)
+		} else {
+			p.pass(s)
+		}
 	}
 	gone := ctx.Done()
 	for {
@@ -248,7 +258,7 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (
 				asked = time.Now()
 				end("signal", s.(syscall.Signal))
 			} else if n, ok := s.(syscall.Signal); ok {
-				p.signal(n)
+				p.pass(n)
 			}
 		case <-grace:
 			o.Logger.Warn("worker did not end in its grace and is killed", zap.Int("pid", p.pid), zap.Duration("grace", o.Grace))

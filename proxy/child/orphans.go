@@ -1,6 +1,7 @@
 package child
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -25,11 +26,15 @@ func self() (string, error) {
 	return fmt.Sprintf("%d/%s", os.Getpid(), started), err
 }
 
-// startOf is when a process was started, in the kernel's ticks.
+// startOf is when a process was started, in the kernel's ticks. A process that has ended has no start, even before its parent has
+// waited for it.
 func startOf(pid int) (string, error) {
 	f, err := statOf(pid)
 	if err != nil {
 		return "", err
+	}
+	if f[columnState] == "Z" && f[columnThreads] == "1" {
+		return "", syscall.ESRCH
 	}
 	return f[columnStart], nil
 }
@@ -53,28 +58,33 @@ func orphans(events string) ([]int, error) {
 		return nil, err
 	}
 	var out []int
+	sidecar := sidecarMark(events)
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil || pid == os.Getpid() {
 			continue
 		}
-		// Another user's process cannot be read, and is no worker of this one.
-		environ, err := os.ReadFile(filepath.Join(processes, e.Name(), "environ"))
-		if err != nil {
+		if !markOf(pid).orphanOf(sidecar) && !orphanByEnvironment(pid, events) {
 			continue
 		}
-		by, mine := "", false
-		for v := range strings.SplitSeq(string(environ), "\x00") {
-			if name, ok := strings.CutPrefix(v, runBy+"="); ok {
-				by = name
-			}
-			mine = mine || v == eventsSocket+"="+events
-		}
-		if mine && by != "" && !runs(by) {
+		if _, err := startOf(pid); err == nil {
 			out = append(out, pid)
 		}
 	}
 	return out, nil
+}
+
+// orphanByEnvironment recognizes an orphan without a [mark]: one of an earlier release, or one whose limits were reset.
+func orphanByEnvironment(pid int, events string) bool {
+	environ, _ := os.ReadFile(filepath.Join(processes, strconv.Itoa(pid), "environ")) // that of another user cannot be read
+	by, mine := "", false
+	for v := range strings.SplitSeq(string(environ), "\x00") {
+		if name, ok := strings.CutPrefix(v, runBy+"="); ok {
+			by = name
+		}
+		mine = mine || v == eventsSocket+"="+events
+	}
+	return mine && by != "" && !runs(by)
 }
 
 // EndOrphans kills the processes that earlier workers of the sidecar have left behind, and returns when all of them are gone. They would
@@ -100,7 +110,9 @@ func EndOrphans(events string, log *zap.Logger) error {
 		for _, pid := range pids {
 			if !spared[pid] {
 				left = append(left, pid)
-				_ = syscall.Kill(pid, syscall.SIGKILL)
+				if err := syscall.Kill(pid, syscall.SIGKILL); errors.Is(err, syscall.EPERM) {
+					return fmt.Errorf("kill process %d, which an earlier worker has left: %w", pid, err)
+				}
 			}
 		}
 		if len(left) == 0 {

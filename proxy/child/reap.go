@@ -48,8 +48,10 @@ var processes = "/proc"
 
 // Columns of /proc/PID/stat, counted from behind the name of the process.
 const (
-	columnParent = 1
-	columnStart  = 19
+	columnState   = 0
+	columnParent  = 1
+	columnThreads = 17
+	columnStart   = 19
 )
 
 // statOf reads what the kernel tells of a process, from behind its name.
