@@ -60,7 +60,7 @@ func (i *identityFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&i.TenantID, "tenant", "", "tenant")
 	f.StringVar(&i.ProgramID, "program", "", "program")
 	f.StringVar(&i.TargetNamespace, "namespace", "", "namespace of the target")
-	f.StringVar(&i.TargetID, "target", "", "target")
+	f.StringVar(&i.TargetID, "target", "", "target; {any:TEXT} for a URL or any other text")
 	f.StringVar(&i.ActorName, "actor", "", "actor")
 	f.StringVar(&i.WorkflowName, "workflow", "", "workflow")
 	f.StringVar(&i.OperationClass, "class", "", "operation class")

@@ -90,7 +90,7 @@ func identities(c *config.Config, o *proxy.Options) error {
 	if c.LeaseTargetID == "" {
 		return nil
 	}
-	id, err := o.Identity.Normalize()
+	id, err := o.Identity.NormalizeTyped()
 	if err != nil {
 		return &usageError{fmt.Errorf("the lease of the environment: %w", err)}
 	}

@@ -188,7 +188,7 @@ func (s *Server) identity(e *exchange, id leaseclient.Identity) (leaseclient.Ide
 	if e.principal.Class == audit.ClassLocal {
 		id = complete(id, s.opts.Identity)
 	}
-	n, err := id.Normalize()
+	n, err := id.NormalizeTyped()
 	if err != nil {
 		return n, err
 	}

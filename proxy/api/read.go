@@ -88,7 +88,7 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 	}
 	r := leaseclient.ListRequest{
 		By: leaseclient.ListBy(in.By), TenantID: in.TenantID, ProgramID: in.ProgramID, PrincipalID: in.PrincipalID,
-		TargetNamespace: in.TargetNamespace, TargetID: in.TargetID, Limit: limit, Deadline: call.Deadline,
+		TargetNamespace: in.TargetNamespace, TargetID: leaseclient.ExpandTarget(in.TargetID), Limit: limit, Deadline: call.Deadline,
 	}
 	if in.By == "" {
 		r.By = leaseclient.ListByProgram

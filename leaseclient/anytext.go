@@ -1,0 +1,71 @@
+package leaseclient
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"strings"
+	"unicode"
+)
+
+// The two parts of a component that [ComponentOf] makes. Locks depend on both numbers, so they never change.
+const (
+	readableBytes = 80
+	hashBytes     = 16
+)
+
+// ComponentOf maps any text to a canonical component of an identity. A text that is a valid component keeps its lock. Any
+// other text becomes its words, joined by '-', and 128 bits of the SHA-256 of its exact bytes. The empty text stays empty.
+func ComponentOf(text string) string {
+	if valid, err := normalizeComponent(text); err == nil || text == "" {
+		return valid
+	}
+	sum := sha256.Sum256([]byte(text))
+	hash := hex.EncodeToString(sum[:hashBytes])
+	if named, err := normalizeComponent(readable(text) + "-" + hash); err == nil {
+		return named
+	}
+	return hash
+}
+
+// readable returns the first words of a text. A single dot between two words stays, as in the name of a host.
+func readable(text string) string {
+	var b strings.Builder
+	gap := ""
+	for _, r := range text {
+		switch {
+		case b.Len() >= readableBytes:
+			return b.String()
+		case unicode.IsLetter(r) || unicode.IsDigit(r):
+			b.WriteString(gap)
+			b.WriteRune(r)
+			gap = ""
+		case unicode.IsMark(r) || b.Len() == 0:
+		case r == '.' && gap == "":
+			gap = "."
+		default:
+			gap = "-"
+		}
+	}
+	return b.String()
+}
+
+// ExpandTarget reads a target as users write it in flags, settings and requests: "{any:TEXT}" is [ComponentOf] TEXT. Every
+// other value is returned unchanged. No valid component has a brace, so the form hides none.
+func ExpandTarget(target string) string {
+	text, opened := strings.CutPrefix(target, "{any:")
+	text, closed := strings.CutSuffix(text, "}")
+	if !opened || !closed || text == "" {
+		return target
+	}
+	return ComponentOf(text)
+}
+
+// NormalizeTyped is [Identity.Normalize] for an identity that a user has written: its target may have the form of
+// [ExpandTarget], and the refusal of a target names that form.
+func (id Identity) NormalizeTyped() (Identity, error) {
+	id.TargetID = ExpandTarget(id.TargetID)
+	if _, err := normalizeComponent(id.TargetID); err != nil && id.TargetID != "" {
+		return Identity{}, &InvalidError{Field: "target_id", Reason: err.Error() + "; {any:TEXT} makes a target of any text"}
+	}
+	return id.Normalize()
+}

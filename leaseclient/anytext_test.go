@@ -1,0 +1,66 @@
+package leaseclient
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+)
+
+// Locks depend on these names.
+func TestComponentOfKeepsItsNames(t *testing.T) {
+	for text, words := range map[string]string{
+		"https://Example.com/a?b=1": "https-example.com-a-b-1-", "192.0.2.0/24": "192.0.2.0-24-", "info@example.com": "info-example.com-",
+		"*.example.com": "example.com-", "two words": "two-words-", "भारत": "भरत-", "a..b": "a-b-", "::": "", " ": "",
+		strings.Repeat("a", 5000): strings.Repeat("a", 80) + "-",
+	} {
+		if got, want := ComponentOf(text), fmt.Sprintf("%s%.16x", words, sha256.Sum256([]byte(text))); got != want {
+			t.Errorf("%q becomes %q, want %q", text, got, want)
+		}
+	}
+}
+
+// checkComponentOf returns the component of a text, and whether the text had to be mapped.
+func checkComponentOf(t *testing.T, text string) (string, bool) {
+	t.Helper()
+	got := ComponentOf(text)
+	if n, err := normalizeComponent(got); text != "" && (err != nil || n != got) {
+		t.Fatalf("%q becomes %q, which is not canonical: %v", text, got, err)
+	}
+	valid, err := normalizeComponent(text)
+	if err == nil && got != valid {
+		t.Fatalf("%q moves from the lock of %q to that of %q", text, valid, got)
+	}
+	return got, err != nil
+}
+
+func TestComponentOfIsValidAndWithoutCollisions(t *testing.T) {
+	random, alphabet, seen := rand.New(rand.NewPCG(1, 2)), []rune("aA1.-_:/ *İßJ\u030c\u1100\u1161भा😀\x00"), map[string]string{}
+	for range 20000 {
+		runes := make([]rune, random.IntN(7))
+		for i := range runes {
+			runes[i] = alphabet[random.IntN(len(alphabet))]
+		}
+		text := string(runes)
+		got, mapped := checkComponentOf(t, text)
+		if other, ok := seen[got]; ok && mapped && other != text {
+			t.Fatalf("%q and %q both become %q", text, other, got)
+		}
+		seen[got] = text
+	}
+}
+
+func FuzzComponentOf(f *testing.F) {
+	f.Add("https://example.com/\xff")
+	f.Fuzz(func(t *testing.T, text string) { checkComponentOf(t, text) })
+}
+
+func TestTypedTargetTakesAnyTextInItsFormOnly(t *testing.T) {
+	for typed, want := range map[string]string{"A": "a", "{any:A}": "a", "{any:a/{b}}": ComponentOf("a/{b}"), "a/b": "", "{any:}": "", "{any:a": ""} {
+		id, err := Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: typed, ActorName: "a"}.NormalizeTyped()
+		if id.TargetID != want || want == "" && !strings.Contains(fmt.Sprint(err), "{any:TEXT}") {
+			t.Errorf("%q: %q, %v", typed, id.TargetID, err)
+		}
+	}
+}
