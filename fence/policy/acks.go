@@ -23,6 +23,7 @@ type ackRule struct {
 	// alone, keepChannel and unidentified are those of [Decision].
 	alone, keepChannel bool
 	unidentified       Unidentified
+	lostJob            LostJob
 	// came is nil where messages come without a lease.
 	came *cameTemplate
 }
@@ -42,6 +43,18 @@ const (
 
 // String is the word of the policy file.
 func (u Unidentified) String() string { return [...]string{"return", "deliver", "dead_letter"}[u] }
+
+// LostJob says what a job can still do that has ended without an acknowledgement.
+type LostJob uint8
+
+const (
+	// MayRun means that the job may go on and write.
+	MayRun LostJob = iota
+	// EndsWithChannel means that the job cannot outlive its channel.
+	EndsWithChannel
+	// NamesLease means that every write of the job names the lease of its delivery.
+	NamesLease
+)
 
 // Delivery is one message on its way to a worker, as the policy sees it.
 type Delivery struct {
@@ -88,11 +101,14 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	if r.identity == nil {
 		return Decision{Verdict: Off, Rule: r.at}, nil
 	}
-	id, err := p.build(r.at, r.identity, d.lookup())
+	built, err := p.decide(r.at, r.identity, d.lookup())
 	if err != nil {
 		return Decision{Rule: r.at, Reason: err.Error(), Requeue: r.requeue, Unidentified: r.unidentified}, err
 	}
-	return Decision{Verdict: Fenced, Identity: id, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel, Came: r.came.read(d.lookup())}, nil
+	return Decision{
+		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
+		Came: r.came.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob,
+	}, nil
 }
 
 // lookup reads the sources of an acknowledgement.
@@ -108,7 +124,7 @@ func (d Delivery) lookup() lookup {
 
 // ackRule reads one rule about acknowledgements.
 func (p *parser) ackRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "adopt")
+	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job", "adopt")
 	if m == nil {
 		return
 	}
@@ -145,6 +161,12 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 		r.unidentified = Deliver
 	case "dead_letter":
 		r.unidentified = DeadLetter
+	}
+	switch p.deliveryChoice(m, at, "lost_job", r.onDelivery, false, "may_run", "ends_with_channel", "names_lease") {
+	case "ends_with_channel":
+		r.lostJob = EndsWithChannel
+	case "names_lease":
+		r.lostJob = NamesLease
 	}
 	if !ok {
 		return

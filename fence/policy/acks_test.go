@@ -179,3 +179,18 @@ rabbit:
 		}
 	}
 }
+
+func TestCountdownIsReadFromCeleryTasksOnly(t *testing.T) {
+	for _, c := range []struct {
+		task      Kind
+		eta, want string
+	}{
+		{Text, "2030-01-02T05:04:05.250000+02:00", "2030-01-02 03:04:05.25 +0000 UTC"}, {Absent, "2030-01-02T03:04:05Z", ""}, {Text, "soon", ""},
+	} {
+		headers := map[string]Value{"task": {Kind: c.task}, "eta": {Kind: Text, Text: c.eta}}
+		got := Delivery{Header: func(name string) Value { return headers[name] }}.notBefore()
+		if got.IsZero() != (c.want == "") || c.want != "" && got.String() != c.want {
+			t.Errorf("%+v: %v", c, got)
+		}
+	}
+}

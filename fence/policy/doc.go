@@ -22,6 +22,8 @@
 //   - A member that appears twice on the way to a source is refused. CouchDB
 //     takes the last one, other readers take the first; an identity must not
 //     depend on who reads.
+//   - A number in a path indexes an array, and names a member of an object.
+//     Brackets cannot serve, since files in use may have them in names.
 //   - Numbers count as text only when they are integers: 1, 1.0 and 1e0 are one
 //     value in three spellings and would be three identities.
 //   - Anchors, aliases and merge keys of YAML are refused. They make a rule

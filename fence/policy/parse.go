@@ -82,7 +82,7 @@ func Parse(data []byte, o ParseOptions) (*Policy, error) {
 type parser struct {
 	policy   *Policy
 	version  int
-	defaults [7]Template
+	defaults identityTemplate
 	problems []string
 }
 
@@ -228,7 +228,7 @@ func (p *parser) defaultIdentity(n *yaml.Node) {
 				p.problem(v, at, "must be a plain text that is not empty")
 				continue
 			}
-			p.defaults[i] = literalTemplate(s)
+			p.defaults[i] = literalComponent(s)
 		}
 	}
 }
@@ -380,7 +380,8 @@ func (p *parser) opening(n *yaml.Node, at string) {
 
 // rabbit reads the half about messages.
 func (p *parser) rabbit(n *yaml.Node) {
-	m := p.object(n, "rabbit", "unmatched", "rules", "acks")
+	m := p.object(n, "rabbit", "unmatched", "rules", "acks", "refusal")
+	p.policy.rabbit.refusal = p.refusal(m["refusal"])
 	p.policy.rabbit.unmatched = p.unmatched(m["unmatched"], "rabbit.unmatched")
 	if v := m["rules"]; v != nil {
 		for i, r := range p.list(v, "rabbit.rules") {
@@ -491,66 +492,4 @@ func (p *parser) acquire(m map[string]*yaml.Node, at string, identity *identityT
 		return true
 	}
 	return false
-}
-
-// identity reads the templates of an identity and fills in the defaults. Literal
-// components are judged now, so that a mistake does not wait for the first write.
-func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate {
-	m := p.object(n, at, componentNames[:]...)
-	if m == nil {
-		return nil
-	}
-	t := identityTemplate(p.defaults)
-	// A component that is there and wrong is not missing, too.
-	var wrong [len(componentNames)]bool
-	for i, name := range componentNames {
-		v := m[name]
-		if v == nil {
-			continue
-		}
-		s, ok := p.text(v, at+"."+name)
-		if !ok {
-			wrong[i] = true
-			continue
-		}
-		parsed, err := parseTemplate(s, where)
-		if err != nil {
-			p.problem(v, at+"."+name, "%v", err)
-			wrong[i] = true
-			continue
-		}
-		t[i] = parsed
-	}
-	var probe leaseclient.Identity
-	for i, field := range componentsOf(&probe) {
-		name := componentNames[i]
-		if len(t[i].parts) == 0 {
-			if name == "workflow_name" || name == "operation_class" {
-				t[i] = literalTemplate(leaseclient.DefaultComponent)
-			} else if !wrong[i] {
-				p.problem(n, at, "%s is missing, here and in defaults", name)
-			}
-		}
-		*field = "x"
-		if text, ok := t[i].Literal(); ok && text != "" {
-			*field = text
-		}
-	}
-	canonical, err := probe.Normalize()
-	if err != nil {
-		p.problem(n, at, "%v", err)
-		return &t
-	}
-	if _, ok := t[6].Literal(); ok && !slices.Contains(p.policy.classes, canonical.OperationClass) {
-		p.problem(n, at, "operation_class %q is not one of this deployment's: %s", canonical.OperationClass, strings.Join(p.policy.classes, ", "))
-	}
-	return &t
-}
-
-// resolveErrorOf says which component of a resolved identity is not canonical.
-func resolveErrorOf(rule string, err error) error {
-	if e, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
-		return &ResolveError{Rule: rule, Component: e.Field, Problem: e.Reason}
-	}
-	return &ResolveError{Rule: rule, Component: "identity", Problem: "is not valid"}
 }

@@ -158,7 +158,7 @@ func TestWhatCannotBeUsedNeverBecomesAnIdentity(t *testing.T) {
 		want          string
 	}{
 		{rule: "member", payload: "{\"t\":\"hidden\xff\"}", want: "t} cannot be read"},
-		{rule: "member", payload: `["hidden"]`, want: "t} cannot be read"},
+		{rule: "member", payload: `["hidden"]`, want: "t} is inside something that is not an object"},
 		{rule: "member", payload: `{"t":"hidden\ud800"}`, want: "t} is not valid UTF-8"},
 		{rule: "member", payload: `{"t":"hidden` + strings.Repeat("x", maxRawValue) + `"}`, want: "t} is longer"},
 		{rule: "member", payload: `{"t":""}`, want: "comes out empty"},

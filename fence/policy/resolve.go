@@ -3,6 +3,7 @@ package policy
 import (
 	"fmt"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -33,6 +34,8 @@ type Decision struct {
 	Verdict Verdict
 	// Identity is canonical and set for [Fenced] only.
 	Identity leaseclient.Identity
+	// known has the components that a write with the verdict [InHand] names; see [Decision.Fits].
+	known leaseclient.Identity
 	// Rule is the place in the file that decided, "couch.rules[0]"; empty
 	// without a policy.
 	Rule string
@@ -60,8 +63,12 @@ type Decision struct {
 	KeepChannel bool
 	// Unidentified is what becomes of a message that names no identity.
 	Unidentified Unidentified
+	// LostJob is what the job can still do when it has ended without an acknowledgement.
+	LostJob LostJob
 	// Came is the lease that the message has come with.
 	Came Came
+	// NotBefore is when the job of the message is due. Until then it needs no lease. Zero means at once.
+	NotBefore time.Time
 }
 
 // DocumentWrite is one change of one document, as the policy sees it.
@@ -107,10 +114,15 @@ type ResolveError struct {
 
 // Error returns one line with all four parts.
 func (e *ResolveError) Error() string {
+	return fmt.Sprintf("%s: %s: %s", e.Rule, e.Component, e.cause())
+}
+
+// cause is the source and its problem.
+func (e *ResolveError) cause() string {
 	if e.Source == "" {
-		return fmt.Sprintf("%s: %s: %s", e.Rule, e.Component, e.Problem)
+		return e.Problem
 	}
-	return fmt.Sprintf("%s: %s: {%s} %s", e.Rule, e.Component, e.Source, e.Problem)
+	return "{" + e.Source + "} " + e.Problem
 }
 
 // ResolveDocument says which lease a document write needs. The error is always
@@ -132,14 +144,11 @@ func (p *Policy) ResolveDocument(w DocumentWrite) (Decision, error) {
 		if r.inHand {
 			return Decision{Verdict: InHand, Rule: r.at, Shared: r.shared, StampedOnly: r.stampedOnly}, nil
 		}
-		id, err := p.build(r.at, r.identity, w.lookup())
-		if err != nil {
-			return Decision{Rule: r.at, Reason: err.Error()}, err
+		d, err := p.decide(r.at, r.identity, w.lookup())
+		if err == nil {
+			d.Shared, d.StampedOnly, d.FromBody, d.OnWrite = r.shared, r.stampedOnly, r.identity.fromBody(), r.onWrite && d.Verdict == Fenced
 		}
-		return Decision{
-			Verdict: Fenced, Identity: id, Rule: r.at,
-			Shared: r.shared, StampedOnly: r.stampedOnly, FromBody: r.identity.fromBody(), OnWrite: r.onWrite,
-		}, nil
+		return d, err
 	}
 	reserved := len(w.ID) > 0 && w.ID[0] == '_'
 	if p.couch.unmatched == unmatchedPass && (!reserved || !p.Fenced(w.Database)) {
@@ -192,7 +201,7 @@ func sameLease(a, b Decision) bool {
 	if free(a) || free(b) {
 		return free(a) && free(b)
 	}
-	return a.Verdict == b.Verdict && a.Identity == b.Identity
+	return a.Verdict == b.Verdict && a.Identity == b.Identity && a.known == b.known
 }
 
 // resolveKey judges a message under one of its routing keys.
@@ -207,43 +216,16 @@ func (p *Policy) resolveKey(m Publish, key string, body *payload) (Decision, err
 		if r.inHand {
 			return Decision{Verdict: InHand, Rule: r.at, ShortStamp: r.shortStamp}, nil
 		}
-		id, err := p.build(r.at, r.identity, m.lookup(key, body))
-		if err != nil {
-			return Decision{Rule: r.at, Reason: err.Error()}, err
+		d, err := p.decide(r.at, r.identity, m.lookup(key, body))
+		if err == nil {
+			d.ShortStamp, d.FromBody, d.OnWrite = r.shortStamp, r.identity.fromBody(), r.onWrite && d.Verdict == Fenced
 		}
-		return Decision{Verdict: Fenced, Identity: id, Rule: r.at, FromBody: r.identity.fromBody(), OnWrite: r.onWrite, ShortStamp: r.shortStamp}, nil
+		return d, err
 	}
 	if p.rabbit.unmatched == unmatchedPass {
 		return Decision{Verdict: Pass, Rule: "rabbit.unmatched"}, nil
 	}
 	return Decision{Rule: "rabbit.unmatched", Reason: "no rule of the policy matches this exchange and routing key"}, nil
-}
-
-// build fills an identity and makes it canonical.
-func (p *Policy) build(rule string, t *identityTemplate, get lookup) (leaseclient.Identity, error) {
-	var id leaseclient.Identity
-	for i, field := range componentsOf(&id) {
-		text, src, err := t[i].render(get)
-		if err != nil {
-			return leaseclient.Identity{}, &ResolveError{Rule: rule, Component: componentNames[i], Source: src, Problem: err.Error()}
-		}
-		// A component that came out empty must not turn into its default:
-		// the rule asked for something that is not there.
-		if text == "" {
-			return leaseclient.Identity{}, &ResolveError{Rule: rule, Component: componentNames[i], Problem: "comes out empty"}
-		}
-		*field = text
-	}
-	canonical, err := id.Normalize()
-	if err != nil {
-		return leaseclient.Identity{}, resolveErrorOf(rule, err)
-	}
-	if !slices.Contains(p.classes, canonical.OperationClass) {
-		return leaseclient.Identity{}, &ResolveError{
-			Rule: rule, Component: "operation_class", Problem: "is not one of this deployment's operation classes",
-		}
-	}
-	return canonical, nil
 }
 
 // lookup reads the sources of the couch side.

@@ -37,6 +37,7 @@ type rabbitPolicy struct {
 	unmatched unmatched
 	rules     []rabbitRule
 	acks      []ackRule
+	refusal   Refusal
 }
 
 // unmatched says what happens to a write that no rule matches.
@@ -94,6 +95,23 @@ type need struct {
 
 // off reports whether no lease is needed.
 func (n need) off() bool { return n.identity == nil && !n.inHand }
+
+// UsesInHand reports whether any write can get the verdict [InHand].
+func (p *Policy) UsesInHand() bool {
+	return p.anyNeed(func(n need) bool {
+		return n.inHand || n.identity != nil && slices.ContainsFunc(n.identity[:], func(c component) bool { return c.inHand })
+	})
+}
+
+// NeedsOneInHand reports whether a rule has "lease: in_hand". Its writes name nothing, so all of them are refused while
+// a worker has jobs of several targets.
+func (p *Policy) NeedsOneInHand() bool { return p.anyNeed(func(n need) bool { return n.inHand }) }
+
+// anyNeed reports whether any rule about writes satisfies a question.
+func (p *Policy) anyNeed(q func(need) bool) bool {
+	return p != nil && (slices.ContainsFunc(p.couch.rules, func(r couchRule) bool { return q(r.need) }) ||
+		slices.ContainsFunc(p.rabbit.rules, func(r rabbitRule) bool { return q(r.need) }))
+}
 
 // opening lets endpoints through that cannot be fenced.
 type opening struct {
@@ -153,14 +171,6 @@ func componentsOf(id *leaseclient.Identity) [7]*string {
 		&id.TenantID, &id.ProgramID, &id.TargetNamespace, &id.TargetID,
 		&id.ActorName, &id.WorkflowName, &id.OperationClass,
 	}
-}
-
-// identityTemplate builds an identity; defaults are merged in already.
-type identityTemplate [7]Template
-
-// fromBody reports whether the worker's payload has a say in the identity.
-func (t *identityTemplate) fromBody() bool {
-	return slices.ContainsFunc(t[:], Template.fromBody)
 }
 
 // StampMember is the member of a document that carries the stamp.

@@ -185,6 +185,7 @@ func TestSchemaAndParseRefuse(t *testing.T) {
 		"rules are a mapping":       "version: 1\ncouch: {rules: {database: x, fence: off}}\n",
 		"a rule is a text":          "version: 1\ncouch: {rules: [x]}\n",
 		"unmatched":                 "version: 1\nrabbit: {unmatched: allow}\n",
+		"refusal":                   "version: 1\nrabbit: {refusal: close}\n",
 		"unmatched is empty":        "version: 1\ncouch: {unmatched: }\n",
 		"locks":                     rule + "couch: {rules: [{database: x, identity: {target_id: a}, locks: none}]}\n",
 		"unstamped":                 rule + "couch: {rules: [{database: x, identity: {target_id: a}, unstamped: yes}]}\n",
@@ -220,6 +221,10 @@ func TestSchemaAndParseRefuse(t *testing.T) {
 		"empty segment":             rule + "couch: {rules: [{database: x, identity: {target_id: '{doc.a..b}'}}]}\n",
 		"open brace":                rule + "couch: {rules: [{database: x, identity: {target_id: '{doc._id'}}]}\n",
 		"closing brace":             rule + "couch: {rules: [{database: x, identity: {target_id: 'a}'}}]}\n",
+		"no alternative":            rule + "couch: {rules: [{database: x, identity: {target_id: []}}]}\n",
+		"list in a list":            rule + "couch: {rules: [{database: x, identity: {target_id: [[a]]}}]}\n",
+		"two forms":                 rule + "couch: {rules: [{database: x, identity: {target_id: '{sha256:any:doc.a}'}}]}\n",
+		"job from the hand":         rule + "rabbit: {acks: [{queue: x, identity: {target_id: '{in_hand}'}}]}\n",
 		"empty template":            rule + "couch: {rules: [{database: x, identity: {target_id: ''}}]}\n",
 		"template is a mapping":     rule + "couch: {rules: [{database: x, identity: {target_id: {doc: a}}}]}\n",
 	} {
@@ -277,7 +282,7 @@ func TestSchemaKeysAreTheParsers(t *testing.T) {
 	// A mapping that the parser learns to read must be added here and there: ten
 	// places read one, and the one of identities serves three sides.
 	var reads int
-	for _, f := range []string{"parse.go", "acks.go", "came.go"} {
+	for _, f := range []string{"parse.go", "acks.go", "came.go", "identity.go"} {
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
@@ -307,7 +312,8 @@ func TestSchemaIsClosedAndDescribed(t *testing.T) {
 			if v["type"] == "object" && v["additionalProperties"] != false {
 				t.Errorf("%s is open", at)
 			}
-			if n, ok := v["maxItems"].(float64); ok && n != maxRules && (at != "schema.$defs.couch.properties.stamp" || n != maxPathNames) {
+			if n, ok := v["maxItems"].(float64); ok && n != maxRules && (at != "schema.$defs.couch.properties.stamp" || n != maxPathNames) &&
+				(!strings.Contains(at, "Component.") || n != maxAlternatives) {
 				t.Errorf("%s takes %v entries", at, n)
 			}
 			if p, ok := v["properties"].(map[string]any); ok {

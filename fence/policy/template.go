@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // Bounds of a template.
@@ -68,6 +70,8 @@ type part struct {
 	// hexadecimal: the one alphabet that survives the lower-casing of an
 	// identity without losing anything.
 	hashed bool
+	// anyText lets the source hold any text; see [leaseclient.ComponentOf].
+	anyText bool
 }
 
 // Template builds one component of an identity from a write. It is immutable
@@ -97,9 +101,6 @@ func (t Template) uses(q func(source) bool) bool {
 func (t Template) fromBody() bool {
 	return t.uses(func(s source) bool { return s.kind == sourceDoc || s.kind == sourceBody })
 }
-
-// literalTemplate wraps a text that is used as it is.
-func literalTemplate(text string) Template { return Template{parts: []part{{literal: text}}} }
 
 // parseTemplate compiles a template of one side. A brace that is meant as a
 // character is written twice.
@@ -182,15 +183,19 @@ var sourceForms = map[side]string{
 // parseSource reads what stands between two braces.
 func parseSource(inside string, where side) (part, error) {
 	text, hashed := strings.CutPrefix(inside, "sha256:")
+	anyText := false
+	if !hashed {
+		text, anyText = strings.CutPrefix(text, "any:")
+	}
 	s, sides, err := readSource(text)
 	if err != nil {
 		return part{}, fmt.Errorf("{%s}: %w", inside, err)
 	}
 	if sides&where == 0 {
-		return part{}, fmt.Errorf("{%s}: no such source here; there are %s, each also as {sha256:...}", inside, sourceForms[where])
+		return part{}, fmt.Errorf("{%s}: no such source here%s; there are %s, each also as {any:...} and {sha256:...}", inside, indexHint(text), sourceForms[where])
 	}
 	s.raw = text
-	return part{source: &s, hashed: hashed}, nil
+	return part{source: &s, hashed: hashed, anyText: anyText}, nil
 }
 
 // messageSides are those of messages, whichever way they go.
@@ -286,11 +291,16 @@ const (
 	problemAbsent    sourceProblem = "is absent"
 	problemKind      sourceProblem = "is neither a string nor an integer"
 	problemRepeated  sourceProblem = "is there more than once"
-	problemNotJSON   sourceProblem = "cannot be read because the body is not a JSON object in UTF-8"
+	problemNotJSON   sourceProblem = "cannot be read because the body is not a JSON object or array in UTF-8"
 	problemNotObject sourceProblem = "is inside something that is not an object"
 	problemNotUTF8   sourceProblem = "is not valid UTF-8"
-	problemTooLong   sourceProblem = "is longer than a component may be"
+	problemTooLong   sourceProblem = "is longer than a component may be; {any:<source>} takes any length"
 )
+
+// missing reports whether there is no value at a source, as opposed to a value that cannot be trusted.
+func (p sourceProblem) missing() bool {
+	return p == problemAbsent || p == problemKind || p == problemNotObject || p == problemNotJSON
+}
 
 // maxRawValue bounds a value that is used as it is. Longer ones could only fail
 // later; hashed values have no bound but the size of the write.
@@ -299,6 +309,7 @@ const maxRawValue = 4096
 // render builds the component. The second result names the source at fault.
 func (t Template) render(get lookup) (string, string, error) {
 	var b strings.Builder
+	anyText := false
 	for _, p := range t.parts {
 		if p.source == nil {
 			b.WriteString(p.literal)
@@ -313,11 +324,18 @@ func (t Template) render(get lookup) (string, string, error) {
 		case p.hashed:
 			sum := sha256.Sum256([]byte(v))
 			b.WriteString(hex.EncodeToString(sum[:]))
+		case p.anyText:
+			anyText = true
+			b.WriteString(v)
 		case len(v) > maxRawValue:
 			return "", p.source.raw, problemTooLong
 		default:
 			b.WriteString(v)
 		}
+	}
+	if anyText {
+		// The whole component is mapped, so that one which is valid as a whole keeps its lock.
+		return leaseclient.ComponentOf(b.String()), "", nil
 	}
 	return b.String(), "", nil
 }

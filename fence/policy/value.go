@@ -3,6 +3,7 @@ package policy
 import (
 	"bytes"
 	"encoding/json"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 )
@@ -69,19 +70,43 @@ func (p *payload) member(path []string) (string, error) {
 	value := json.RawMessage(p.raw)
 	for depth, name := range path {
 		trimmed := bytes.TrimLeft(value, " \t\r\n")
-		if len(trimmed) == 0 || trimmed[0] != '{' {
-			if depth == 0 {
-				return "", problemNotJSON
-			}
-			return "", problemNotObject
+		var err error
+		switch {
+		case trimmed[0] == '{':
+			value, err = field(trimmed, name)
+		case trimmed[0] == '[':
+			value, err = element(trimmed, name)
+		case depth == 0:
+			err = problemNotJSON
+		default:
+			err = problemNotObject
 		}
-		found, err := field(trimmed, name)
 		if err != nil {
 			return "", err
 		}
-		value = found
 	}
 	return scalar(value)
+}
+
+// element returns the raw value of one element of an array that is known to be well-formed. The first one has the index 0.
+func element(array json.RawMessage, index string) (json.RawMessage, error) {
+	skip, err := strconv.ParseUint(index, 10, 31)
+	if err != nil {
+		return nil, problemNotObject
+	}
+	dec := json.NewDecoder(bytes.NewReader(array))
+	if _, err := dec.Token(); err != nil {
+		return nil, problemNotJSON
+	}
+	for raw := json.RawMessage(nil); dec.More(); skip-- {
+		if err := dec.Decode(&raw); err != nil {
+			return nil, problemNotJSON
+		}
+		if skip == 0 {
+			return raw, nil
+		}
+	}
+	return nil, problemAbsent
 }
 
 // field returns the raw value of one member of an object that is known to be

@@ -1,0 +1,219 @@
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// maxAlternatives bounds the templates of one component.
+	maxAlternatives = 8
+	// fromHand is the alternative that takes a component from the job that the worker has in hand.
+	fromHand = "{in_hand}"
+)
+
+// component builds one part of an identity from the first of its templates that finds a value.
+type component struct {
+	templates []Template
+	// inHand leaves the part to the job in hand where no template finds a value.
+	inHand bool
+}
+
+// literalComponent is a component that reads nothing.
+func literalComponent(text string) component {
+	return component{templates: []Template{{parts: []part{{literal: text}}}}}
+}
+
+// identityTemplate builds an identity; defaults are merged in already.
+type identityTemplate [7]component
+
+// fromBody reports whether the worker's payload has a say in the identity.
+func (t *identityTemplate) fromBody() bool {
+	return slices.ContainsFunc(t[:], func(c component) bool { return slices.ContainsFunc(c.templates, Template.fromBody) })
+}
+
+// render returns the text of a component, and no text where it is left to the job in hand. Only a missing value
+// leads to the next template: a write with a malformed target must not get the lease of another one.
+func (c component) render(get lookup) (string, *ResolveError) {
+	var missing []ResolveError
+	for i, t := range c.templates {
+		read := get
+		if c.inHand || i < len(c.templates)-1 {
+			read = get.notEmpty
+		}
+		text, src, err := t.render(read)
+		problem, _ := errors.AsType[sourceProblem](err)
+		switch {
+		case problem.missing():
+			missing = append(missing, ResolveError{Source: src, Problem: err.Error() + indexHint(src)})
+		case err != nil:
+			return "", &ResolveError{Source: src, Problem: err.Error()}
+		case text == "":
+			missing = append(missing, ResolveError{Problem: "comes out empty"})
+		default:
+			return text, nil
+		}
+	}
+	if c.inHand {
+		return "", nil
+	}
+	all := missing[0]
+	for _, e := range missing[1:] {
+		all.Problem += "; " + e.cause()
+	}
+	return "", &all
+}
+
+// notEmpty takes an empty text for an absent one. Its hash would otherwise hide the next alternative.
+func (get lookup) notEmpty(s source) (string, error) {
+	v, err := get(s)
+	if err == nil && v == "" {
+		return "", problemAbsent
+	}
+	return v, err
+}
+
+// indexHint helps with a path that was meant to index an array. Brackets are part of a member's name.
+func indexHint(source string) string {
+	if strings.Contains(source, "[") && !strings.HasPrefix(source, "routing_key") {
+		return " (elements of arrays are written with dots, as in body.urls.0)"
+	}
+	return ""
+}
+
+// decide builds the identity of a write. The verdict is [InHand] where a component is left to the job in hand.
+func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision, error) {
+	deny := func(e *ResolveError) (Decision, error) {
+		e.Rule = rule
+		return Decision{Rule: rule, Reason: e.Error()}, e
+	}
+	var id leaseclient.Identity
+	var open []*string
+	for i, field := range componentsOf(&id) {
+		text, e := t[i].render(get)
+		if e != nil {
+			e.Component = componentNames[i]
+			return deny(e)
+		}
+		if text == "" {
+			// A valid stand-in lets the other components be judged.
+			text, open = p.classes[0], append(open, field)
+		}
+		*field = text
+	}
+	id, err := id.Normalize()
+	if err != nil {
+		return deny(resolveErrorOf(err))
+	}
+	if !slices.Contains(p.classes, id.OperationClass) {
+		return deny(&ResolveError{Component: "operation_class", Problem: "is not one of this deployment's operation classes"})
+	}
+	if len(open) == 0 {
+		return Decision{Verdict: Fenced, Identity: id, Rule: rule}, nil
+	}
+	for _, field := range open {
+		*field = ""
+	}
+	return Decision{Verdict: InHand, known: id, Rule: rule}, nil
+}
+
+// resolveErrorOf says which component of a resolved identity is not canonical.
+func resolveErrorOf(err error) *ResolveError {
+	if e, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
+		return &ResolveError{Component: e.Field, Problem: "needs {any:<source>} in the policy for this text: " + e.Reason}
+	}
+	return &ResolveError{Component: "identity", Problem: "is not valid"}
+}
+
+// Fits reports whether the lease of a job in hand can serve a write whose verdict is [InHand]: its identity has every
+// component that the write names.
+func (d Decision) Fits(id leaseclient.Identity) bool {
+	have := componentsOf(&id)
+	for i, want := range componentsOf(&d.known) {
+		if *want != "" && *want != *have[i] {
+			return false
+		}
+	}
+	return true
+}
+
+// component reads one template, or a list of alternatives.
+func (p *parser) component(n *yaml.Node, at string, where side) component {
+	items := []*yaml.Node{n}
+	if n.Kind == yaml.SequenceNode {
+		items = n.Content
+	}
+	var c component
+	if len(items) == 0 || len(items) > maxAlternatives {
+		p.problem(n, at, "must list 1 to %d alternatives", maxAlternatives)
+		return c
+	}
+	final := false
+	for _, item := range items {
+		s, ok := p.text(item, at)
+		switch {
+		case !ok:
+		case final:
+			p.problem(item, at, "%q is never reached, the alternative before it always has a value", s)
+		case s == fromHand && where&(couchSide|rabbitSide) != 0:
+			c.inHand, final = true, true
+		default:
+			t, err := parseTemplate(s, where)
+			if err != nil {
+				p.problem(item, at, "%v", err)
+				continue
+			}
+			_, final = t.Literal()
+			c.templates = append(c.templates, t)
+		}
+	}
+	return c
+}
+
+// identity reads the components of an identity and fills in the defaults.
+func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate {
+	m := p.object(n, at, componentNames[:]...)
+	if m == nil {
+		return nil
+	}
+	t := p.defaults
+	for i, name := range componentNames {
+		switch {
+		case m[name] != nil:
+			t[i] = p.component(m[name], at+"."+name, where)
+		case len(t[i].templates) > 0:
+		case name == "workflow_name" || name == "operation_class":
+			t[i] = literalComponent(leaseclient.DefaultComponent)
+		default:
+			p.problem(n, at, "%s is missing, here and in defaults", name)
+		}
+	}
+	if err := t.checkLiterals(p.policy.classes); err != nil {
+		p.problem(n, at, "%v", err)
+	}
+	return &t
+}
+
+// checkLiterals judges the components that read nothing, so that a mistake does not wait for the first write.
+func (t *identityTemplate) checkLiterals(classes []string) error {
+	var probe leaseclient.Identity
+	for i, field := range componentsOf(&probe) {
+		*field = classes[0]
+		for _, alternative := range t[i].templates {
+			if text, ok := alternative.Literal(); ok {
+				*field = text
+			}
+		}
+	}
+	canonical, err := probe.Normalize()
+	if err == nil && !slices.Contains(classes, canonical.OperationClass) {
+		return fmt.Errorf("operation_class %q is not one of this deployment's: %s", canonical.OperationClass, strings.Join(classes, ", "))
+	}
+	return err
+}

@@ -1,0 +1,75 @@
+package policy
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// withIdentity returns a policy whose one rule about messages has these components.
+func withIdentity(components string) string {
+	return "version: 2\ndefaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}\nrabbit: {rules: [{exchange: '', identity: {" + components + "}}]}"
+}
+
+// decisionOf judges a message under [withIdentity].
+func decisionOf(t *testing.T, components, body string) Decision {
+	t.Helper()
+	p, err := Parse([]byte(withIdentity(components)), ParseOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	d, _ := p.ResolvePublish(Publish{Body: []byte(body)})
+	return d
+}
+
+func TestIdentityOfArraysAlternativesAndAnyText(t *testing.T) {
+	const either = `["{body.1.url}", "{body.0.0}"]`
+	schema, long := compiled(t), strings.Repeat("a", 9000)
+	for _, c := range []struct{ template, body, target, refusal string }{
+		{either, ` [ ["a"], {}, {}]`, "a", ""},
+		{either, `[["a"], {"url": "b"}]`, "b", ""},
+		{either, `[[7], {"url": null}]`, "7", ""},
+		{either, `{"0": {"0": "a"}}`, "a", ""},
+		{either, `[[], {}]`, "", "{body.1.url} is absent; {body.0.0} is absent"},
+		{either, `[["a"], {"url": "b", "url": "c"}]`, "", "more than once"},
+		{either, `[["a"], {"url": "b/c"}]`, "", "{any:<source>}"},
+		{`["{sha256:body.a}", other]`, `{"a": ""}`, "other", ""},
+		{`"{body.a[0]}"`, `{"a[0]": "b"}`, "b", ""},
+		{`"{body.a[0]}"`, `{"a": ["b"]}`, "", "written with dots"},
+		{`"{any:body.a}"`, `{"a": "b/c"}`, leaseclient.ComponentOf("b/c"), ""},
+		{`"{any:body.a}"`, `{"a": "` + long + `"}`, leaseclient.ComponentOf(long), ""},
+		{`"{any:body.a}"`, `{"a": ""}`, "", "comes out empty"},
+		{`"x{any:body.a}"`, `{"a": "_B"}`, "x_b", ""},
+		{`["{body.a}", "{in_hand}"]`, `{"a": "b"}`, "b", ""},
+	} {
+		if d := decisionOf(t, "target_id: "+c.template, c.body); d.Identity.TargetID != c.target || !strings.Contains(d.Reason, c.refusal) {
+			t.Errorf("%s of %.50s: %+v", c.template, c.body, d)
+		}
+		if err := bySchema(schema, withIdentity("target_id: "+c.template)); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestIdentityFromTheHandHasWhatTheWriteNames(t *testing.T) {
+	job := decisionOf(t, "target_id: one, actor_name: nmap", "").Identity
+	for body, want := range map[string]bool{`{}`: true, `no JSON`: true, `{"t": "ONE"}`: true, `{"a": "nmap"}`: true, `{"t": "two"}`: false, `{"a": "dig"}`: false} {
+		d := decisionOf(t, `target_id: ["{body.t}", "{in_hand}"], actor_name: ["{body.a}", "{in_hand}"]`, body)
+		if d.Verdict != InHand || d.Fits(job) != want {
+			t.Errorf("%s: %+v, want fits = %v", body, d, want)
+		}
+	}
+}
+
+func TestIdentityWithBadAlternativesIsRefused(t *testing.T) {
+	for template, want := range map[string]string{
+		`[a, "{body.a}"]`: "never reached", `["{in_hand}", a]`: "never reached", `["{body.a}", "a/b"]`: "contains the character",
+		`[a, a, a, a, a, a, a, a, a]`: "1 to 8", `"{body[0]}"`: "written with dots", `[{body.a}]`: "needs quotes",
+	} {
+		if _, err := Parse([]byte(withIdentity("target_id: "+template)), ParseOptions{}); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v, want %q", template, err, want)
+		}
+	}
+}
