@@ -44,12 +44,14 @@ func (h *Hands) Take(ref leaseclient.Ref) (drop func()) {
 }
 
 // InHand implements [Leases].
-func (h *Hands) InHand() []leaseclient.Ref {
+func (h *Hands) InHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	refs := make([]leaseclient.Ref, 0, len(h.held))
 	for _, e := range h.held {
-		refs = append(refs, e.ref)
+		if fits(e.ref.Identity) && (named == "" || named == e.ref.LeaseID) {
+			refs = append(refs, e.ref)
+		}
 	}
 	slices.SortFunc(refs, func(a, b leaseclient.Ref) int { return strings.Compare(a.LeaseID, b.LeaseID) })
 	return refs

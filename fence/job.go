@@ -27,6 +27,9 @@ type JobRequest struct {
 	NoPrefetch bool
 	// May says which leases the worker may use; nil for all.
 	May func(leaseclient.Identity) bool
+	// Waits, when set, is called by Await as soon as the job must wait for its target. The cause is the
+	// error with which Await would end.
+	Waits func(cause error)
 }
 
 // Job is one delivery of a message. Only Await waits. The other methods never call back, so the

@@ -1,7 +1,6 @@
 package fence
 
 import (
-	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
@@ -27,8 +26,9 @@ type Leases interface {
 	// Take notes that a worker has a message in hand which came with a lease, until the
 	// function that it returns is called.
 	Take(ref leaseclient.Ref) (drop func())
-	// InHand returns the leases of the messages that workers have in hand, each once.
-	InHand() []leaseclient.Ref
+	// InHand returns the leases of the messages that workers have in hand, each once: those
+	// whose identity fits, and only the named one where a write names a lease.
+	InHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref
 }
 
 // only is the part of a table that one worker may use.
@@ -70,8 +70,8 @@ func (o only) Coming(fits func(id leaseclient.Identity, leaseID string) bool) bo
 }
 
 // InHand implements [Leases].
-func (o only) InHand() []leaseclient.Ref {
-	return slices.DeleteFunc(o.Leases.InHand(), func(r leaseclient.Ref) bool { return !o.may(r.Identity) })
+func (o only) InHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
+	return o.Leases.InHand(named, func(id leaseclient.Identity) bool { return o.may(id) && fits(id) })
 }
 
 // allowed refuses what policy asks for and this worker may not use.
@@ -114,7 +114,7 @@ func choose(l Leases, d policy.Decision, named string) (leaseclient.Ref, error) 
 	case policy.SingleLease:
 		return chooseSingle(l, named)
 	case policy.InHand:
-		return chooseInHand(l, named)
+		return chooseInHand(l, d, named)
 	case policy.Deny, policy.Off, policy.Pass:
 	}
 	return leaseclient.Ref{}, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "choose lease", Detail: d.Reason}
@@ -166,11 +166,8 @@ func chooseSingle(l Leases, named string) (leaseclient.Ref, error) {
 
 // chooseInHand finds the lease of the message that the worker has in hand. A lease that was
 // lost counts until its message is acknowledged, so that the store refuses late writes.
-func chooseInHand(l Leases, named string) (leaseclient.Ref, error) {
-	refs := l.InHand()
-	if named != "" {
-		refs = slices.DeleteFunc(refs, func(r leaseclient.Ref) bool { return r.LeaseID != named })
-	}
+func chooseInHand(l Leases, d policy.Decision, named string) (leaseclient.Ref, error) {
+	refs := l.InHand(named, d.Fits)
 	if len(refs) == 1 {
 		return refs[0], nil
 	}

@@ -3,6 +3,7 @@ package fence
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
@@ -31,6 +32,12 @@ type PoolRequest struct {
 	// Came is the lease that came with the message. It is adopted where it is the target's
 	// current one, and a lease is acquired otherwise.
 	Came policy.Came
+	// Lifetime is the maximum lifetime of a lease for a job. The pool cuts it to its ceiling.
+	Lifetime time.Duration
+	// Shared lets a job join the lease of other jobs. Otherwise a job gets a lease of its own.
+	Shared bool
+	// OnBusy, when set, is called when Acquire begins to wait for another holder.
+	OnBusy func()
 }
 
 // ErrBusy says that another holder has the lease at this moment. It comes with

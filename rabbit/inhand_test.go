@@ -84,7 +84,7 @@ func TestLostLeaseCostsOneMessageAndNotTheChannel(t *testing.T) {
 		t.Fatalf("%q came while the worker was still at work on its target", d.Body)
 	case <-time.After(2 * s.server.opts.LendWait):
 	}
-	if refs := s.server.opts.Leases.InHand(); len(refs) != 2 {
+	if refs := s.server.opts.Leases.InHand("", policy.Decision{}.Fits); len(refs) != 2 {
 		t.Errorf("in hand: %v", refs)
 	}
 	if err := kept.Ack(true); err != nil { // this includes the message whose lease was lost
@@ -173,7 +173,7 @@ rabbit:
 	if err := x.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "one message is in hand", func() bool { return len(l.leases.InHand()) == 1 })
+	eventually(t, "one message is in hand", func() bool { return len(l.leases.InHand("", policy.Decision{}.Fits)) == 1 })
 	if !publish() {
 		t.Error("refused with one target in hand")
 	}

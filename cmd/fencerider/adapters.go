@@ -6,6 +6,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
@@ -28,6 +29,7 @@ type adapters struct {
 	up      *upstreams
 	table   *leases.Table
 	pool    *leases.Pool
+	jobs    *jobs.Table
 	observe fence.Observer
 	gate    fence.Gate
 	workers *workers.Workers

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/recovery"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
@@ -151,8 +152,10 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 		writes = spans.Gate(gate)
 	}
 	o.Recent = proxy.NewRecent()
+	jobTable := jobs.New(jobs.Options{Leases: table, Pool: pool, Policy: live.policy, Hold: c.LendHold, Logger: floods.lines})
+	defer jobTable.Close()
 	a := &adapters{
-		c: c, live: live, up: up, table: table, pool: pool, observe: observe, gate: pool.Gate(writes), workers: o.Workers, owner: o.Owner,
+		c: c, live: live, up: up, table: table, pool: pool, jobs: jobTable, observe: observe, gate: pool.Gate(writes), workers: o.Workers, owner: o.Owner,
 		events: events, metrics: metrics, recent: o.Recent, log: floods.lines,
 	}
 	if up.couch != nil {

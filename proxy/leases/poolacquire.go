@@ -47,7 +47,13 @@ func (p *Pool) acquire(ctx context.Context, r fence.PoolRequest, key string) err
 	if !r.NoWait {
 		wait = p.waitTime(ctx)
 	}
-	a, err := p.waiter.Acquire(ctx, req, wait)
+	a, err := p.waiter.Acquire(ctx, req, 0)
+	if wait > 0 && leaseclient.CodeOf(err) == leaseclient.CodeConflict {
+		if r.OnBusy != nil {
+			r.OnBusy()
+		}
+		a, err = p.waiter.Acquire(ctx, req, wait)
+	}
 	code := leaseclient.CodeOf(err)
 	p.mu.Lock()
 	// The store may have granted the lease. The same request, repeated, finds out.

@@ -1,0 +1,181 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// reason says what a job waits for, in the words of the status.
+type reason string
+
+const (
+	whyTurn    reason = "the worker has other jobs first"
+	whyHere    reason = "the worker has another job of this target"
+	whyHolder  reason = "somebody else holds the target"
+	whyLostJob reason = "a lost job may still run in the worker"
+)
+
+// Await implements [fence.Job].
+func (j *job) Await(ctx context.Context) error {
+	t := j.t
+	if !j.May(j.target.id) {
+		return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "deliver", Detail: "this worker may not use the lease that this message needs"}
+	}
+	j.setAwaited(true)
+	defer j.setAwaited(false)
+	var announced reason
+	for {
+		if err := t.findOvertaken(ctx, j); err != nil {
+			return err
+		}
+		s, why := j.advance()
+		switch {
+		case s == ready:
+			if err := t.save(); err != nil {
+				j.Yield()
+				return j.failed(err)
+			}
+			return nil
+		case s == acquiring:
+			if err := j.acquire(ctx); err != nil {
+				return j.failed(err)
+			}
+			continue
+		case s != waiting:
+			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "deliver", Err: context.Canceled, Detail: "the job has ended"}
+		case why != announced && why != whyTurn:
+			announced = why
+			j.Waits(errWaits(why, nil))
+		}
+		select {
+		case <-j.wake:
+		case <-ctx.Done():
+			return errWaits(why, ctx.Err())
+		}
+	}
+}
+
+// errWaits is the error of a job that waits.
+func errWaits(why reason, err error) error {
+	if why == whyLostJob {
+		err = errors.Join(err, fence.ErrElsewhere)
+	}
+	return &leaseclient.Error{Code: leaseclient.CodeConflict, Op: "deliver", RetryAfter: checkEvery, Err: err, Detail: string(why)}
+}
+
+// failed keeps the cause of a failed attempt for the status.
+func (j *job) failed(err error) error {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	if code := leaseclient.CodeOf(err); code != leaseclient.CodeConflict && code != leaseclient.CodeDeadlineExceeded {
+		j.why = "the lease cannot be acquired: " + reason(code)
+	}
+	return err
+}
+
+// setAwaited notes whether Await runs. Only then the job is in the way of younger ones.
+func (j *job) setAwaited(awaited bool) {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	j.awaited, j.solo = awaited, j.NoPrefetch && j.t.opts.Policy().NeedsOneInHand()
+	if !awaited {
+		j.t.wake(j, false)
+	}
+}
+
+// advance lets a waiting job acquire when nothing is in its way.
+func (j *job) advance() (state, reason) {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	if j.state != waiting {
+		return j.state, ""
+	}
+	before := j.why
+	switch {
+	case j.barred():
+		j.why = whyLostJob
+	case j.target.inUse(j):
+		j.why = whyHere
+	default:
+		if j.why = whyTurn; !j.handFull(waiting) {
+			j.t.move(j, acquiring)
+		}
+	}
+	if j.why != before {
+		j.t.wake(j, false)
+	}
+	return j.state, j.why
+}
+
+// handFull reports whether a solo job must wait for a job of another target that is at least in the
+// given state. Jobs that wait for their targets are in nobody's way.
+func (j *job) handFull(from state) bool {
+	for s := from; j.solo && s <= inHand; s++ {
+		for _, o := range j.t.in[s] {
+			first := s >= ready || o.why == whyTurn && (s == acquiring || o.awaited && o.number < j.number)
+			if first && o.target != j.target && j.May(o.target.id) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// acquire asks the pool for the lease. Afterwards the job is ready, or waits again.
+func (j *job) acquire(ctx context.Context) error {
+	t := j.t
+	t.mu.Lock()
+	pause := j.target.pause(t.now())
+	// The lifetime has room for each job that may come first, and as much again for jobs that overtake.
+	room := 2 * (len(t.in[acquiring]) + len(t.in[ready]) + len(t.in[inHand]) + 1)
+	t.mu.Unlock()
+	r := fence.PoolRequest{Identity: j.target.id, Came: j.Decision.Came, Lifetime: time.Duration(room) * t.opts.Hold, Shared: !j.Decision.Alone, OnBusy: j.busy}
+	if r.Shared {
+		r.Lifetime = math.MaxInt64 // any number of jobs may join
+	}
+	if pause > 0 {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
+	var h fence.Handle
+	err := ctx.Err()
+	if err != nil {
+		err = errWaits(whyTurn, err)
+	} else {
+		h, err = t.opts.Pool.Acquire(ctx, r)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err == nil {
+		t.granted(h.Ref())
+		j.target.took(h.Ref().Token, j.why == whyHolder, t.now())
+		j.why = whyTurn
+		short := !r.Shared && len(t.in[ready])+len(t.in[inHand]) >= room-1
+		if j.state == acquiring && !short && !j.barred() && !j.handFull(ready) {
+			j.handle, j.ref, j.lastToken = h, h.Ref(), h.Ref().Token
+			t.move(j, ready)
+			return nil
+		}
+		h.Release(fence.LingerNone)
+	}
+	if j.state == acquiring {
+		t.move(j, waiting)
+	}
+	return err
+}
+
+// busy notes that the pool waits for another holder.
+func (j *job) busy() {
+	j.t.mu.Lock()
+	j.why = whyHolder
+	j.t.wake(j, false)
+	j.t.mu.Unlock()
+	j.Waits(errWaits(whyHolder, nil))
+}

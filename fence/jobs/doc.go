@@ -1,0 +1,57 @@
+// Package jobs keeps one record for each message whose lease is acquired on delivery. It decides
+// when a worker gets a job, how long the job may take, and which lease a write presents that names
+// none.
+//
+// This package may change with any version: other programs must not import it.
+//
+// # What it must never do
+//
+// It never takes the end of a channel for the end of a job. It never judges a write: a write that
+// may belong to a lost job presents that job's lease, and the store refuses it.
+//
+// # The states of a job
+//
+//	state       meaning                              what comes next
+//	waiting     the sidecar holds the message        acquiring, when no other job is in the way
+//	acquiring   the pool is asked for the lease      ready, or waiting
+//	ready       the job has its lease and is saved   in hand, or waiting
+//	in hand     the worker has the message           over, when the worker acknowledges or rejects;
+//	                                                 lost, when the lease or the channel ends first
+//	lost        the job may still run                over, see below
+//	over        the record is gone
+//
+// A job is saved before the worker gets it. The next process takes every saved job for lost.
+//
+// # A lost job
+//
+// The sidecar cannot tell the writes of two jobs of one worker apart. So the worker gets no lease
+// that the lost job could use: none of the same target, and none at all where writes take the lease
+// in hand. A lost job is over when
+//
+//   - the worker acknowledges or rejects it, or says that it has stopped;
+//   - the worker is a new one;
+//   - its channel ends, and the policy says that no job outlives its channel;
+//   - the longest time of a job has passed since its channel ended.
+//
+// Three rules keep the worker busy:
+//
+//   - While nobody else has had the target, the worker may do the job again. The two runs then share
+//     the new lease. Once the second run is done, a worker that nobody can restart gets further jobs
+//     on the same condition.
+//   - When a lost job is in the way and somebody can restart the worker, no job is handed out. The
+//     restart is due when the last job in hand has ended.
+//   - A worker that names the lease in its writes waits for nothing.
+//
+// # The time of a job
+//
+// A job may lie in the client's buffer until the jobs before it have ended. So its time starts anew
+// whenever an earlier job ends, and its lease is acquired with a lifetime that has room for that.
+// Of the jobs that run out of time only the first counts: a worker that hangs loses all of its jobs
+// within twice the time.
+//
+// # Turns
+//
+// Jobs of one target get their leases oldest first, each a lease of its own. The store keeps no
+// queue of waiters, so a sidecar leaves a target free for a moment: after each job while others use
+// the target, too, and otherwise a few times a second.
+package jobs

@@ -1,0 +1,176 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// state is where a job stands; the package's documentation has the protocol.
+type state uint8
+
+const (
+	waiting state = iota
+	acquiring
+	ready
+	inHand
+	lost
+	over
+)
+
+// leased reports whether a job in this state has a lease, current or not.
+func (s state) leased() bool { return s >= ready && s <= lost }
+
+// job is the record of one delivery. The table's lock guards it.
+type job struct {
+	fence.JobRequest
+	t      *Table
+	target *target
+	number uint64
+	state  state
+	// since is the boot time at which the job arrived, was handed out, or was lost. until is the end
+	// of its time in hand, or of the wait for it when it is lost.
+	since, until time.Duration
+	handle       fence.Handle
+	ref          leaseclient.Ref
+
+	wake chan struct{}
+	// awaited is set while Await runs, and why says what the job waits for.
+	awaited bool
+	why     reason
+	// solo is set when the worker may have no job of another target beside this one.
+	solo bool
+	// stopped is set when the worker has said that the job does not run.
+	stopped bool
+
+	loss
+}
+
+// signal has Await check again.
+func (j *job) signal() {
+	select {
+	case j.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Ref implements [fence.Job].
+func (j *job) Ref() leaseclient.Ref {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	return j.ref
+}
+
+// Lost implements [fence.Job].
+func (j *job) Lost() <-chan struct{} {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	if j.handle == nil {
+		return nil
+	}
+	return j.handle.Lost()
+}
+
+// leaseEnded reports whether the job's lease is lost.
+func (j *job) leaseEnded() bool {
+	select {
+	case <-j.handle.Lost():
+		return true
+	default:
+		return false
+	}
+}
+
+// HandOut implements [fence.Job].
+func (j *job) HandOut() bool {
+	t := j.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if j.state != ready {
+		return false
+	}
+	if j.leaseEnded() || j.barred() {
+		j.release(waiting)
+		return false
+	}
+	for _, l := range j.target.jobs {
+		if l.state == lost && l.mayRepeat() && j.Decision.LostJob != policy.NamesLease {
+			l.repeat = repeating
+		}
+	}
+	j.until = t.now() + t.opts.Hold
+	t.move(j, inHand)
+	return true
+}
+
+// Yield implements [fence.Job].
+func (j *job) Yield() {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	if j.state == ready {
+		j.release(waiting)
+	}
+}
+
+// release ends the job's use of its lease, and changes its state.
+func (j *job) release(to state) {
+	if j.state == ready || j.state == inHand {
+		j.handle.Release(fence.LingerNone)
+		j.target.freed = j.t.now()
+	}
+	j.t.move(j, to)
+}
+
+// Done implements [fence.Job].
+func (j *job) Done() {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	if j.state == over || j.abandoned {
+		return
+	}
+	if j.noticeLoss(); j.state == inHand {
+		for _, l := range j.target.jobs {
+			if l.repeat == repeating {
+				l.repeat = repeated
+			}
+		}
+	}
+	j.restartLater()
+	j.release(over)
+}
+
+// Abandon implements [fence.Job].
+func (j *job) Abandon() {
+	t := j.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if j.state == over || j.abandoned {
+		return
+	}
+	j.restartLater()
+	if j.state < inHand || j.stopped || j.Decision.LostJob == policy.EndsWithChannel {
+		j.release(over)
+		return
+	}
+	if j.state == inHand {
+		j.lose("its channel has ended")
+	}
+	j.abandoned, j.overdue, j.until = true, false, t.now()+t.opts.Hold
+	t.version++
+	t.wake(j, true)
+}
+
+// restartLater starts the time of the jobs anew that the worker has got after this one.
+func (j *job) restartLater() {
+	if j.state < inHand {
+		return
+	}
+	// A lost job has left the list, and counts as earlier than all.
+	hands, until := j.t.in[inHand], j.t.now()+j.t.opts.Hold
+	for _, o := range hands[slices.Index(hands, j)+1:] {
+		o.until = until
+	}
+}

@@ -1,0 +1,168 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// maxLost is the number of lost jobs from which a worker gets no job.
+	maxLost = 10_000
+	// ackGrace is how long a worker that can still acknowledge a lost job is not restarted for it.
+	ackGrace = 10 * time.Second
+	// askEvery is the least time between two questions about the target of a lost job.
+	askEvery = time.Second
+)
+
+// repetition says how far the worker is with the second run of a lost job.
+type repetition uint8
+
+const (
+	notRepeated repetition = iota
+	repeating
+	repeated
+)
+
+// loss is what is known about a lost job.
+type loss struct {
+	// abandoned is set when the channel has ended. overdue is set when the channel is open, and the
+	// worker has not acknowledged within the longest time of a job.
+	abandoned, overdue bool
+	// lastToken ends the row of this sidecar's leases that began with the job's. overtaken is set when
+	// somebody else has had the target since. nextAsk is the boot time from which the store is asked.
+	lastToken uint64
+	overtaken bool
+	nextAsk   time.Duration
+	repeat    repetition
+	// inTheWay is set once a job has had to wait for this one.
+	inTheWay bool
+}
+
+// noticeLoss moves a job in hand whose lease has ended.
+func (j *job) noticeLoss() {
+	if j.state != inHand || !j.leaseEnded() {
+		return
+	}
+	if !slices.ContainsFunc(j.t.in[lost], func(l *job) bool { return !l.abandoned }) {
+		j.restartLater()
+	}
+	j.lose("its lease has ended")
+}
+
+// lose moves a job from the worker's hand to the lost ones.
+func (j *job) lose(why string) {
+	j.until = j.t.now() + j.t.opts.Hold
+	j.release(lost)
+	j.t.opts.Logger.Warn("a job is lost and may still run", j.fields(why)...)
+}
+
+// forget ends a lost job that the worker has not acknowledged.
+func (t *Table) forget(j *job, why string) {
+	t.move(j, over)
+	t.opts.Logger.Info("a lost job is over", j.fields(why)...)
+}
+
+func (j *job) fields(why string) []zap.Field {
+	return []zap.Field{zap.String("target_id", j.target.id.TargetID), zap.String("queue", j.Queue), zap.String("lease_id", j.ref.LeaseID), zap.String("why", why)}
+}
+
+// mayRepeat reports whether the worker may do a lost job again.
+func (j *job) mayRepeat() bool {
+	return (j.abandoned || j.overdue) && !j.overtaken && j.repeat != repeated
+}
+
+// tolerated reports whether the writes of a lost job may use the worker's later leases.
+func (j *job) tolerated() bool {
+	return !j.overtaken && (j.repeat == repeating || j.repeat == repeated && !j.t.supervised)
+}
+
+// reachedBy reports whether a write of the lost job l could use the lease of j.
+func (j *job) reachedBy(l *job) bool {
+	t := j.t
+	if j.Decision.LostJob == policy.NamesLease || t.named && !t.unnamed {
+		return false
+	}
+	return l.target == j.target || !l.overdue && t.opts.Policy().UsesInHand() && j.May(l.target.id)
+}
+
+// barred reports whether a lost job keeps j from the worker.
+func (j *job) barred() bool {
+	t := j.t
+	for _, o := range j.target.jobs {
+		o.noticeLoss()
+	}
+	repeats := slices.ContainsFunc(j.target.jobs, func(l *job) bool { return l.state == lost && l.mayRepeat() })
+	barred := len(t.in[lost]) >= maxLost
+	for _, l := range t.in[lost] {
+		// Jobs that were lost together would wait for each other, so any of them may be repeated.
+		if j.reachedBy(l) && !(repeats && l.mayRepeat()) && !(l.repeat == repeated && l.tolerated()) {
+			barred, l.inTheWay = true, true
+		}
+	}
+	return barred || t.draining()
+}
+
+// findOvertaken asks the store whether others have had the targets of the lost jobs that matter to
+// j. The next token would show that, too, but a lease that is acquired in vain would overtake the
+// lost jobs of other replicas.
+func (t *Table) findOvertaken(ctx context.Context, j *job) error {
+	if t.opts.LastToken == nil {
+		return nil
+	}
+	var ask []*job
+	t.mu.Lock()
+	for _, l := range t.in[lost] {
+		if j.state == waiting && !l.overtaken && t.now() >= l.nextAsk && j.reachedBy(l) && (l.target == j.target || l.repeat == repeated) {
+			ask, l.nextAsk = append(ask, l), t.now()+askEvery
+		}
+	}
+	t.mu.Unlock()
+	for _, l := range ask {
+		token, err := t.opts.LastToken(ctx, l.target.id)
+		t.mu.Lock()
+		if err != nil {
+			l.nextAsk = 0
+		}
+		l.overtaken = l.overtaken || token > l.lastToken
+		t.mu.Unlock()
+		if err != nil {
+			return j.failed(err)
+		}
+	}
+	return nil
+}
+
+// Granted notes a lease of this sidecar. It is called before any write can use the lease.
+func (t *Table) Granted(ref leaseclient.Ref) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.granted(ref)
+}
+
+// granted is Granted with the lock held. The tokens of a target have no gaps.
+func (t *Table) granted(ref leaseclient.Ref) {
+	for _, l := range t.jobsOf(ref.Identity) {
+		switch {
+		case !l.state.leased() || ref.Token <= l.lastToken:
+		case ref.Token == l.lastToken+1:
+			l.lastToken = ref.Token
+			t.version++
+		default:
+			l.overtaken = true
+		}
+	}
+}
+
+// jobsOf returns the jobs of an identity. The lock is held.
+func (t *Table) jobsOf(id leaseclient.Identity) []*job {
+	if g := t.targets[id]; g != nil {
+		return g.jobs
+	}
+	return nil
+}

@@ -1,0 +1,73 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// The states that operators see. A job is waiting until the worker has it.
+const (
+	Waiting = "waiting"
+	InHand  = "in_hand"
+	Lost    = "lost"
+)
+
+// Status is one job as operators see it.
+type Status struct {
+	State    string               `json:"state"`
+	Identity leaseclient.Identity `json:"lock_identity"`
+	Queue    string               `json:"queue"`
+	LeaseID  string               `json:"lease_id,omitempty"`
+	// AgeMS is the time in this state. RemainingMS is what is left of the time of a job in hand, or
+	// of the wait for a lost job whose channel has ended.
+	AgeMS       int64 `json:"age_ms"`
+	RemainingMS int64 `json:"remaining_ms,omitempty"`
+	// Detail says what is waited for.
+	Detail string `json:"detail,omitempty"`
+}
+
+// Status returns all jobs: the lost ones, those in hand, and those that wait.
+func (t *Table) Status() []Status {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out, now, draining := []Status{}, t.now(), t.draining()
+	for _, all := range slices.Backward(t.in[:]) {
+		for _, j := range all {
+			s := Status{State: Lost, Identity: j.target.id, Queue: j.Queue, LeaseID: j.ref.LeaseID, AgeMS: (now - j.since).Milliseconds()}
+			if j.state == inHand || j.abandoned {
+				s.RemainingMS = max(0, j.until-now).Milliseconds()
+			}
+			switch {
+			case j.state < inHand:
+				s.State, s.LeaseID, s.Detail = Waiting, "", string(j.why)
+			case j.state == inHand:
+				s.State = InHand
+			case draining:
+				s.Detail = "may still run; the worker is restarted when its other jobs have ended"
+			case j.tolerated():
+				s.Detail = "may still run; the worker has got it again"
+			case j.abandoned:
+				s.Detail = "may still run; `fencerider begin` says that the worker is a new one"
+			default:
+				s.Detail = "may still run; the worker has not acknowledged it"
+			}
+			out = append(out, s)
+		}
+	}
+	return out
+}
+
+// Left returns how much time the job that a lease was acquired for has left, and its whole time.
+// Both are zero without such a job in hand.
+func (t *Table) Left(ref leaseclient.Ref) (left, whole time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, j := range t.jobsOf(ref.Identity) {
+		if j.state == inHand && j.ref.LeaseID == ref.LeaseID {
+			return j.until - t.now(), t.opts.Hold
+		}
+	}
+	return 0, 0
+}

@@ -1,0 +1,190 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/time/rate"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// checkEvery is the pause between two checks of the jobs' times.
+const checkEvery = 50 * time.Millisecond
+
+// Options are what a [Table] is made of. Only Leases and Pool must be set.
+type Options struct {
+	Leases fence.Leases
+	Pool   fence.LeasePool
+	// Expire ends the lease of a job that has run out of time. It must neither wait nor call the table.
+	Expire func(leaseID string)
+	// LastToken asks the store for the token of an identity's latest lease; zero when that lease is
+	// this sidecar's.
+	LastToken func(ctx context.Context, id leaseclient.Identity) (uint64, error)
+	// Policy returns the policy in force.
+	Policy func() *policy.Policy
+	// Saved are the jobs of the previous process. Save replaces them.
+	Saved []Saved
+	Save  func([]Saved) error
+	// Hold is the longest time of a job; 10 min.
+	Hold   time.Duration
+	Clock  leaseclient.Clock
+	Logger *zap.Logger
+}
+
+// Table has the jobs of one sidecar. It stands between the adapters and the leases, so that no write
+// of a lost job reaches a later lease. It is safe for concurrent use.
+type Table struct {
+	fence.Leases
+	opts Options
+
+	// saving is held while the jobs are saved. saved is the version that was saved last.
+	saving  sync.Mutex
+	saved   uint64
+	saveLog rate.Sometimes
+
+	mu sync.Mutex
+	// in has the jobs of each state, in the order in which they entered it.
+	in      [over][]*job
+	targets map[leaseclient.Identity]*target
+	added   uint64
+	// version counts the changes of what is saved.
+	version uint64
+	// named and unnamed are set once a write of a job has named its lease, and once one has not.
+	named, unnamed bool
+	// supervised is set while somebody can restart the worker.
+	supervised bool
+	// timer runs while there are targets.
+	timer *time.Timer
+	// closed is set under both locks.
+	closed bool
+}
+
+var (
+	_ fence.Jobs      = (*Table)(nil)
+	_ fence.Leases    = (*Table)(nil)
+	_ fence.LeasePool = (*Table)(nil)
+)
+
+// New returns a table with the lost jobs of the previous process. Close it when done.
+func New(o Options) *Table {
+	o.Hold, o.Clock, o.Logger = cmp.Or(o.Hold, 10*time.Minute), cmp.Or(o.Clock, leaseclient.SystemClock()), cmp.Or(o.Logger, zap.NewNop())
+	if o.Policy == nil {
+		o.Policy = func() *policy.Policy { return nil }
+	}
+	t := &Table{Leases: o.Leases, opts: o, saveLog: rate.Sometimes{Interval: time.Minute}, targets: map[leaseclient.Identity]*target{}}
+	t.restore(o.Saved)
+	return t
+}
+
+// Close saves the jobs for the last time and stops the checks.
+func (t *Table) Close() {
+	_ = t.save() // an older version only has more jobs
+	t.saving.Lock()
+	defer t.saving.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.closed = true
+}
+
+// Add implements [fence.Jobs].
+func (t *Table) Add(r fence.JobRequest) fence.Job {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.add(r)
+}
+
+// add records a waiting job. The lock is held.
+func (t *Table) add(r fence.JobRequest) *job {
+	if r.May == nil {
+		r.May = func(leaseclient.Identity) bool { return true }
+	}
+	if r.Waits == nil {
+		r.Waits = func(error) {}
+	}
+	id := r.Decision.Identity
+	if t.targets[id] == nil {
+		t.targets[id] = &target{id: id}
+	}
+	t.added++
+	j := &job{t: t, JobRequest: r, number: t.added, target: t.targets[id], since: t.now(), wake: make(chan struct{}, 1), why: whyTurn}
+	j.target.jobs, t.in[waiting] = append(j.target.jobs, j), append(t.in[waiting], j)
+	if t.timer == nil {
+		t.timer = time.AfterFunc(checkEvery, t.check)
+	}
+	return j
+}
+
+func (t *Table) now() time.Duration { return t.opts.Clock.Boot() }
+
+// move changes the state of a job, and wakes the jobs that it may have been in the way of. The lock
+// is held.
+func (t *Table) move(j *job, to state) {
+	from, is := j.state, func(o *job) bool { return o == j }
+	j.state, t.in[from] = to, slices.DeleteFunc(t.in[from], is)
+	if to == over {
+		j.target.jobs = slices.DeleteFunc(j.target.jobs, is)
+		j.signal()
+	} else {
+		t.in[to] = append(t.in[to], j)
+	}
+	if from.leased() != to.leased() {
+		t.version++
+	}
+	if to >= inHand {
+		j.since = t.now()
+	}
+	t.wake(j, from == lost || len(t.in[lost]) > 0)
+}
+
+// wake has the jobs that may wait for j check again, or all of them. The lock is held.
+func (t *Table) wake(j *job, all bool) {
+	for _, o := range t.in[waiting] {
+		if o.awaited && o != j && (all || o.solo || o.target == j.target) {
+			o.signal()
+		}
+	}
+}
+
+// check does what depends on time.
+func (t *Table) check() {
+	t.mu.Lock()
+	if t.closed {
+		t.mu.Unlock()
+		return
+	}
+	now := t.now()
+	for _, j := range slices.Clone(t.in[inHand]) {
+		if now >= j.until && t.opts.Expire != nil {
+			t.opts.Expire(j.ref.LeaseID)
+		}
+		j.noticeLoss()
+	}
+	for _, j := range slices.Clone(t.in[lost]) {
+		switch {
+		case now < j.until:
+		case j.abandoned:
+			t.forget(j, "the longest time of a job has passed")
+		case !j.overdue:
+			j.overdue = true
+			t.wake(j, true)
+		}
+	}
+	maps.DeleteFunc(t.targets, func(_ leaseclient.Identity, g *target) bool { return len(g.jobs) == 0 && now > g.freed+turnMemory })
+	t.mu.Unlock()
+	_ = t.save() // an older version only has more jobs
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.targets) == 0 {
+		t.timer = nil
+		return
+	}
+	t.timer.Reset(checkEvery)
+}

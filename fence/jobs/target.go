@@ -1,0 +1,67 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// turnPause is how long a target is left free. A waiter elsewhere needs up to 10 ms after the
+	// notice of a release, and one request.
+	turnPause = 40 * time.Millisecond
+	// turnTime is how long jobs follow each other without that pause while no other user is known.
+	turnTime = 250 * time.Millisecond
+	// turnMemory is how long another user of a target is remembered, and a target without jobs.
+	turnMemory = time.Second
+)
+
+// target has the jobs of one identity. The table's lock guards it.
+type target struct {
+	id leaseclient.Identity
+	// jobs are in the order of their arrival.
+	jobs []*job
+	// token is that of the latest lease of a job.
+	token uint64
+	// began, freed and contended are boot times: when this sidecar's turn began, when a job last
+	// released the lease, and until when somebody else is taken to want the target.
+	began, freed, contended time.Duration
+}
+
+// inUse reports whether another job of the target comes before j.
+func (g *target) inUse(j *job) bool {
+	joins := false
+	for _, o := range g.jobs {
+		if o.state > waiting && o.state < lost {
+			if o.Channel != j.Channel || j.Decision.Alone {
+				return true
+			}
+			joins = true
+		}
+	}
+	return !joins && slices.ContainsFunc(g.jobs, func(o *job) bool {
+		return o.state == waiting && o.awaited && o.number < j.number && o.why != whyLostJob
+	})
+}
+
+// pause returns how long the target stays free before the next job asks for it.
+func (g *target) pause(now time.Duration) time.Duration {
+	if slices.ContainsFunc(g.jobs, func(o *job) bool { return o.state == ready || o.state == inHand }) {
+		return 0
+	}
+	left := g.freed + turnPause - now
+	if left > 0 && now >= g.contended && now < g.began+turnTime {
+		return 0
+	}
+	g.began = now + max(0, left)
+	return left
+}
+
+// took notes a lease that was acquired for a job.
+func (g *target) took(token uint64, waited bool, now time.Duration) {
+	if waited || g.token != 0 && token > g.token+1 {
+		g.contended = now + turnMemory
+	}
+	g.token = token
+}

@@ -1,0 +1,90 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// stale returns the lease of a lost job that may be the author of a write which names no lease.
+func (t *Table) stale(id leaseclient.Identity) (leaseclient.Ref, bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, j := range t.jobsOf(id) {
+		t.unnamed = t.unnamed || j.state >= inHand
+		if j.noticeLoss(); j.state == lost && !j.tolerated() {
+			return j.ref, true
+		}
+	}
+	return leaseclient.Ref{}, false
+}
+
+// Held implements [fence.Leases].
+func (t *Table) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
+	// In this order, a lease that follows a loss is never seen without the loss.
+	ref, held := t.Leases.Held(id)
+	if old, ok := t.stale(id); ok {
+		return old, true
+	}
+	return ref, held
+}
+
+// Named implements [fence.Leases].
+func (t *Table) Named(leaseID string) (leaseclient.Ref, bool) {
+	ref, ok := t.Leases.Named(leaseID)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.named = t.named || slices.ContainsFunc(t.jobsOf(ref.Identity), func(j *job) bool { return j.ref.LeaseID == leaseID })
+	return ref, ok
+}
+
+// InHand implements [fence.Leases].
+func (t *Table) InHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var refs []leaseclient.Ref
+	seen := map[string]bool{}
+	for _, j := range slices.Concat(t.in[inHand], t.in[lost]) {
+		counts := j.ref.LeaseID == named
+		if named == "" {
+			counts = j.state == inHand || len(refs) == 0 || !j.tolerated() && !j.overdue && len(t.in[inHand]) > 0
+		}
+		if counts && !seen[j.ref.LeaseID] && fits(j.target.id) {
+			refs, seen[j.ref.LeaseID] = append(refs, j.ref), true
+			t.named, t.unnamed = t.named || named != "", t.unnamed || named == ""
+		}
+	}
+	return refs
+}
+
+// Acquire implements [fence.LeasePool], for writes. A write that may belong to a lost job gets that
+// job's lease.
+func (t *Table) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+	if old, ok := t.stale(r.Identity); ok {
+		return staleHandle(old), nil
+	}
+	h, err := t.opts.Pool.Acquire(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	t.Granted(h.Ref())
+	if old, ok := t.stale(r.Identity); ok {
+		h.Release(fence.LingerNone)
+		return staleHandle(old), nil
+	}
+	return h, nil
+}
+
+// staleHandle is the lease of a lost job. It implements [fence.Handle].
+type staleHandle leaseclient.Ref
+
+func (h staleHandle) Ref() leaseclient.Ref { return leaseclient.Ref(h) }
+func (staleHandle) Release(fence.Linger)   {}
+
+func (staleHandle) Lost() <-chan struct{} {
+	ended := make(chan struct{})
+	close(ended)
+	return ended
+}
