@@ -12,13 +12,17 @@ import (
 // work. The zero value never runs out: it is for an effect that nobody else can
 // send, such as one in quarantine.
 type Claim struct {
+	// At is the store's time at which the claim was granted.
+	At    leaseclient.StoreTime
 	clock leaseclient.Clock
 	// until is boot time of the clock.
 	until time.Duration
 }
 
 // NewClaim returns a claim that stands until a boot time of a clock.
-func NewClaim(clock leaseclient.Clock, until time.Duration) Claim { return Claim{clock, until} }
+func NewClaim(clock leaseclient.Clock, until time.Duration) Claim {
+	return Claim{clock: clock, until: until}
+}
 
 // Late is the last look of an [Effector], directly before it sends an effect. When
 // Late is true the effector must not send; it returns [ErrClaimLate].

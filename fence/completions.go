@@ -271,7 +271,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 	}
 	last.after = call
 	e.c.goes(func() {
-		if wait(e.c.work, completionMax) {
+		if wait(e.c.work, settlePoll) {
 			e.mu.Lock()
 			defer e.mu.Unlock()
 			e.enqueue(key, again)

@@ -72,6 +72,7 @@ type Coordinator struct {
 	// attempts numbers the requests of this writer.
 	attempts    atomic.Uint64
 	completions *completionQueue
+	waits       lockWaits
 
 	// work is the context of everything in the background; group waits for it.
 	work   context.Context
@@ -112,6 +113,7 @@ func New(o Options) (*Coordinator, error) {
 	}
 	c := &Coordinator{opts: o, name: o.Name, queues: make(map[string]*lockQueue), idle: make(chan struct{})}
 	c.work, c.cancel = context.WithCancel(context.Background())
+	c.waits = lockWaits{clock: o.Clock, byLock: make(map[string]*lockWait)}
 	c.completions = newCompletionQueue(c)
 	return c, nil
 }

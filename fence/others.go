@@ -40,7 +40,7 @@ func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leasec
 	j.waiters++
 	q.mu.Unlock()
 	// The coordinator's lock is taken before that of a queue, never after it.
-	if fresh && !c.goes(func() { c.runJob(q, j) }) {
+	if fresh && !c.goes(func() { c.runJob(q, j, ref.Identity) }) {
 		q.finish(j)
 	}
 	defer func() {
@@ -90,53 +90,27 @@ func (q *lockQueue) finish(j *job) {
 }
 
 // runJob settles until the store says that nothing is left.
-func (c *Coordinator) runJob(q *lockQueue, j *job) {
-	s, took := c.newSettlement(q.lockKey, leaseclient.ClaimBefore), false
+func (c *Coordinator) runJob(q *lockQueue, j *job, id leaseclient.Identity) {
+	s := c.newSettlement(q.lockKey, id, leaseclient.ClaimBefore)
 	defer func() {
-		if !j.through {
-			s.unclaim()
-		}
 		q.finish(j)
-		if j.through && took {
-			// Others may have begun something behind what was settled.
-			s.unclaim()
-		}
+		// Others may have begun something behind what was settled.
+		s.unclaim()
 		// The queue may have been kept only for this job.
 		c.leave(c.queue(q.lockKey))
 	}()
-	pause, look := settleFirst, settleLook
 	for {
-		claimed, err := s.claim(c.work, leaseclient.ClaimRequest{Token: j.token, Writer: c.name, UpTo: j.upTo})
-		if err == nil {
-			j.upTo = max(j.upTo, claimed.UpTo)
+		claimed, _, err := s.step(c.work, leaseclient.ClaimRequest{Token: j.token, Writer: c.name, UpTo: j.upTo})
+		j.upTo, j.through = max(j.upTo, claimed.UpTo), claimed.Settled
+		alone := false
+		if err != nil {
+			c.failed("settle what others have left", err)
+			q.mu.Lock()
+			j.failure, alone = err, j.waiters == 0
+			q.mu.Unlock()
 		}
-		if err == nil && claimed.Settled {
-			j.through = true
+		if j.through || alone || !wait(c.work, s.pause) {
 			return
 		}
-		switch {
-		case err == nil && len(claimed.Entries) == 0:
-			if !wait(c.work, min(claimed.Wait, look)) {
-				return
-			}
-			look = min(2*look, settlePoll)
-			continue
-		case err == nil:
-			took = true
-			_, err = s.finish(c.work, claimed)
-		}
-		if err == nil {
-			pause = settleFirst
-			continue
-		}
-		c.failed("settle what others have left", err)
-		q.mu.Lock()
-		j.failure = err
-		alone := j.waiters == 0
-		q.mu.Unlock()
-		if alone || !wait(c.work, pause) {
-			return
-		}
-		pause = min(2*pause, settleMax)
 	}
 }

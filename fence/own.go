@@ -72,7 +72,7 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 // not send any more, finishing them where they are open. It writes the outcomes
 // at the given places.
 func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcomes []leaseclient.Outcome) {
-	s := c.newSettlement(lockKey, leaseclient.ClaimOwn)
+	s := c.newSettlement(lockKey, as[at[0]].ref.Identity, leaseclient.ClaimOwn)
 	defer s.unclaim()
 	open := make(map[string]int, len(at))
 	for _, i := range at {
@@ -94,46 +94,35 @@ func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcom
 		}
 		return of
 	}
-	pause := settleFirst
 	for len(open) > 0 {
 		var r leaseclient.ClaimRequest
 		for _, a := range asked() {
 			r.IDs, r.Attempts = append(r.IDs, a.Commit.ID), append(r.Attempts, a.attempt)
 		}
-		claimed, err := s.claim(c.work, r)
-		if err == nil {
-			for id, o := range claimed.Ended {
-				note(id, o)
+		claimed, got, err := s.step(c.work, r)
+		for id, o := range claimed.Ended {
+			note(id, o)
+		}
+		for i, o := range got {
+			note(claimed.Entries[i].ID, o)
+		}
+		if forgotten := asked(); claimed.Settled && len(forgotten) > 0 {
+			// What must be settled first needs the claim.
+			s.unclaim()
+			var lost []*Accepted
+			if lost, err = c.acceptAnew(forgotten); err != nil {
+				s.pause = settleMax
 			}
-			var got []leaseclient.Outcome
-			if len(claimed.Entries) > 0 {
-				got, err = s.finish(c.work, claimed)
-			}
-			for i, o := range got {
-				note(claimed.Entries[i].ID, o)
-			}
-			if forgotten := asked(); claimed.Settled && len(forgotten) > 0 {
-				// What must be settled first needs the claim.
-				s.unclaim()
-				var lost []*Accepted
-				lost, err = c.acceptAnew(forgotten)
-				for _, a := range lost {
-					note(a.Commit.ID, leaseclient.OutcomeUnknown)
-				}
+			for _, a := range lost {
+				note(a.Commit.ID, leaseclient.OutcomeUnknown)
 			}
 		}
-		if err == nil {
-			pause = settleFirst
-			if len(open) > 0 && len(claimed.Entries) == 0 && !wait(c.work, min(max(claimed.Wait, settleFirst), settlePoll)) {
-				return
-			}
-			continue
+		if err != nil {
+			c.failed("settle abandoned commits", err)
 		}
-		c.failed("settle abandoned commits", err)
-		if !wait(c.work, pause) {
+		if len(open) > 0 && !wait(c.work, s.pause) {
 			return
 		}
-		pause = min(2*pause, settleMax)
 	}
 }
 

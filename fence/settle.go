@@ -21,7 +21,7 @@ const (
 	// settleLook is the first pause between two looks at what others have left: a writer
 	// that lives mostly ends its commits soon.
 	settleLook = 5 * time.Millisecond
-	settleMax  = 2 * time.Second
+	settleMax  = time.Second
 	settleCall = 5 * time.Second
 	// settleMargin is given up at the end of a claim, for the time between the
 	// last look and the arrival of the effect.
@@ -37,13 +37,56 @@ type settlement struct {
 	lockKey string
 	claimer string
 	mode    leaseclient.ClaimMode
+	// identity is that of the lock; zero until the sweeper has got an entry.
+	identity leaseclient.Identity
+	// claims is set while the store may have a claim of this settler.
+	claims bool
+	// pause is how long the settler waits before its next step.
+	pause time.Duration
 }
 
 // newSettlement names a claimer of its own: two settlements of one process must
 // not share a claim.
-func (c *Coordinator) newSettlement(lockKey string, mode leaseclient.ClaimMode) *settlement {
-	return &settlement{c: c, lockKey: lockKey, mode: mode, claimer: leaseclient.NewID(c.name)}
+func (c *Coordinator) newSettlement(lockKey string, id leaseclient.Identity, mode leaseclient.ClaimMode) *settlement {
+	return &settlement{c: c, lockKey: lockKey, identity: id, mode: mode, claimer: leaseclient.NewID(c.name)}
 }
+
+// step claims entries and finishes them. It returns the store's answer, which is empty where there was
+// none, and the outcomes of the first entries.
+//
+// A settler that fails gives its claim up, and pauses for as long as it had the claim, up to settleMax.
+// It may be waiting for the writer, who cannot end a commit under the claim of another. Or another
+// settler may reach a server that this one does not.
+func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (claimed *leaseclient.Claimed, outcomes []leaseclient.Outcome, err error) {
+	start := s.c.opts.Clock.Boot()
+	claimed, err = s.claim(ctx, r)
+	switch {
+	case err != nil:
+		claimed, s.claims = &leaseclient.Claimed{}, true
+		s.waits(ForStore)
+	case claimed.Settled:
+		s.c.waits.end(s.lockKey, false)
+	case len(claimed.Entries) == 0:
+		if s.mode != leaseclient.ClaimSweep {
+			s.waits(ForSidecar)
+		}
+		s.pause = min(max(2*s.pause, settleLook), settlePoll, max(claimed.Wait, settleLook))
+		return claimed, nil, nil
+	default:
+		s.claims, s.identity = true, claimed.Entries[0].Identity
+		outcomes, err = s.finish(ctx, claimed)
+	}
+	if err == nil {
+		s.pause = 0
+	} else {
+		s.unclaim()
+		s.pause = min(max(2*s.pause, settleFirst, s.c.opts.Clock.Boot()-start), settleMax)
+	}
+	return claimed, outcomes, err
+}
+
+// waits records what the lock waits for.
+func (s *settlement) waits(cause Wait) { s.c.waits.note(s.lockKey, s.identity, cause) }
 
 // claim asks for entries.
 func (s *settlement) claim(ctx context.Context, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
@@ -58,6 +101,10 @@ func (s *settlement) claim(ctx context.Context, r leaseclient.ClaimRequest) (*le
 // unclaim lets others at the log before the claim runs out. A failure costs
 // them that time and nothing else.
 func (s *settlement) unclaim() {
+	if !s.claims {
+		return
+	}
+	s.claims = false
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.c.work), settleCall)
 	defer cancel()
 	if err := s.c.opts.Log.Unclaim(ctx, s.lockKey, s.claimer); err != nil {
@@ -72,6 +119,7 @@ func (s *settlement) unclaim() {
 // nothing is sent.
 func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) ([]leaseclient.Outcome, error) {
 	claim := NewClaim(s.c.opts.Clock, claimed.Until-settleMargin)
+	claim.At = claimed.Now
 	ctx, cancel := context.WithTimeout(ctx, claim.until-claim.clock.Boot())
 	defer cancel()
 	var outcomes []leaseclient.Outcome
@@ -95,6 +143,7 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 		rest = rest[n:]
 	}
 	if len(outcomes) == 0 {
+		s.waits(waitOf(claimed.Entries[0].Kind, failure))
 		return nil, failure
 	}
 	endings := make([]leaseclient.Ending, len(outcomes))
@@ -125,8 +174,10 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 		err = s.c.opts.Log.End(end, s.lockKey, s.claimer, endings)
 	}
 	if err != nil {
+		s.waits(ForStore)
 		return nil, errors.Join(failure, fmt.Errorf("end settled commits: %w", err))
 	}
+	s.c.waits.end(s.lockKey, false)
 	for i, o := range outcomes {
 		if s.c.opts.Events.Settled != nil {
 			s.c.opts.Events.Settled(claimed.Entries[i], s.mode, o)

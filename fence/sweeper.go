@@ -119,38 +119,28 @@ func (s *sweeper) report(ctx context.Context, err error) {
 
 // lock settles one lock as far as it goes.
 func (s *sweeper) lock(ctx context.Context, key string) {
+	s.c.waits.lasts(key)
 	now := s.c.opts.Clock.Boot()
 	if f, ok := s.failures[key]; ok && now < f.next {
 		return
 	}
-	work := s.c.newSettlement(key, leaseclient.ClaimSweep)
-	took := false
+	work := s.c.newSettlement(key, leaseclient.Identity{}, leaseclient.ClaimSweep)
+	defer work.unclaim()
 	for ctx.Err() == nil {
-		claimed, err := work.claim(ctx, leaseclient.ClaimRequest{})
-		if err == nil && (claimed.Settled || len(claimed.Entries) == 0) {
-			// Settled, or not the sweeper's turn: the next round looks again. A
-			// claim from the step before would keep a successor waiting.
-			if took {
-				work.unclaim()
+		claimed, _, err := work.step(ctx, leaseclient.ClaimRequest{})
+		if err != nil {
+			if !errors.Is(err, errNoEffector) {
+				s.report(ctx, err)
 			}
+			s.postpone(key)
+			return
+		}
+		if len(claimed.Entries) == 0 {
+			// The lock is settled, or somebody else settles it. The next round looks again.
 			delete(s.failures, key)
 			return
 		}
-		if err == nil {
-			took = true
-			_, err = work.finish(ctx, claimed)
-		}
-		if err == nil {
-			continue
-		}
-		if !errors.Is(err, errNoEffector) {
-			s.report(ctx, err)
-		}
-		work.unclaim()
-		s.postpone(key)
-		return
 	}
-	work.unclaim()
 }
 
 // postpone spaces the attempts at a lock that cannot be settled now.

@@ -1,0 +1,145 @@
+package fence
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Wait names what a blocked lock waits for.
+type Wait string
+
+// The closed set of waits.
+const (
+	ForSidecar    Wait = "other_sidecar"
+	ForStore      Wait = "lease_store"
+	ForCouchDB    Wait = "couchdb"
+	ForRabbitMQ   Wait = "rabbitmq"
+	ForAlarm      Wait = "rabbitmq_alarm"
+	ForConnection Wait = "rabbitmq_connection"
+	ForQuarantine Wait = "quarantine"
+)
+
+// Text says the wait in a sentence for operators.
+func (w Wait) Text() string {
+	return map[Wait]string{
+		ForSidecar:    "another sidecar has to finish accepted writes",
+		ForStore:      "the lease store does not hand out or end accepted writes",
+		ForCouchDB:    "CouchDB does not take accepted writes from the sidecar's user",
+		ForRabbitMQ:   "RabbitMQ does not take accepted messages from the sidecar's user",
+		ForAlarm:      "RabbitMQ is short of memory or disk and takes no messages",
+		ForConnection: "RabbitMQ is not done with the connection that these messages were sent on before",
+		ForQuarantine: "the quarantine of the lock is full; `fencerider quarantine retry` or `drop` makes room",
+	}[w]
+}
+
+// WaitError is the error of an [Effector] that knows what it waits for.
+type WaitError struct{ For Wait }
+
+// Error implements error.
+func (e *WaitError) Error() string { return e.For.Text() }
+
+// waitOf returns what an entry waits for whose effector has failed.
+func waitOf(kind leaseclient.Kind, err error) Wait {
+	w, known := errors.AsType[*WaitError](err)
+	switch {
+	case known:
+		return w.For
+	case errors.Is(err, errNoEffector):
+		return ForSidecar
+	case kind == leaseclient.KindDocument:
+		return ForCouchDB
+	}
+	return ForRabbitMQ
+}
+
+// Blocked is a lock whose new writes wait or are refused, as this process sees it.
+type Blocked struct {
+	LockKey  string
+	Identity leaseclient.Identity
+	For      Wait
+	// Time is how long the lock has made no progress.
+	Time time.Duration
+}
+
+const (
+	// blockedAfter is how long a lock waits before it counts as blocked. Shorter waits are part of a handover.
+	blockedAfter = time.Second
+	// blockedStale is how long a wait is shown after this process has last met it. Another sidecar or an
+	// operator may have ended the wait.
+	blockedStale = 30 * time.Second
+	// maxBlocked bounds the waits that are remembered.
+	maxBlocked = 10_000
+)
+
+// lockWait is what is remembered of one lock. since and seen are times of the boot clock.
+type lockWait struct {
+	Blocked
+	since, seen time.Duration
+}
+
+// lockWaits are the waits of all locks. They are only shown, and decide nothing.
+type lockWaits struct {
+	clock  leaseclient.Clock
+	mu     sync.Mutex
+	byLock map[string]*lockWait
+}
+
+// note records that a lock waits.
+func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait) {
+	now := l.clock.Boot()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w := l.byLock[lockKey]
+	if w == nil || now-w.seen > blockedStale {
+		if len(l.byLock) >= maxBlocked {
+			clear(l.byLock)
+		}
+		w = &lockWait{Blocked: Blocked{LockKey: lockKey, For: cause}, since: now}
+		l.byLock[lockKey] = w
+	}
+	// Settlers that fail get the claim one after the other. The cause of their failure says more than that.
+	if cause != ForSidecar {
+		w.For = cause
+	}
+	w.Identity, w.seen = cmp.Or(id, w.Identity), now
+}
+
+// lasts records that the wait of a lock goes on, if the lock has one.
+func (l *lockWaits) lasts(lockKey string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if w := l.byLock[lockKey]; w != nil {
+		w.seen = l.clock.Boot()
+	}
+}
+
+// end forgets the wait of a lock: with quarantine set a wait for room in the quarantine, else any other.
+func (l *lockWaits) end(lockKey string, quarantine bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if w := l.byLock[lockKey]; w != nil && (w.For == ForQuarantine) == quarantine {
+		delete(l.byLock, lockKey)
+	}
+}
+
+// Blocked returns the locks that are blocked, the longest wait first.
+func (c *Coordinator) Blocked() []Blocked {
+	now := c.opts.Clock.Boot()
+	c.waits.mu.Lock()
+	defer c.waits.mu.Unlock()
+	maps.DeleteFunc(c.waits.byLock, func(_ string, w *lockWait) bool { return now-w.seen > blockedStale })
+	var out []Blocked
+	for _, w := range c.waits.byLock {
+		if w.Time = now - w.since; w.Time >= blockedAfter {
+			out = append(out, w.Blocked)
+		}
+	}
+	slices.SortFunc(out, func(a, b Blocked) int { return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(a.LockKey, b.LockKey)) })
+	return out
+}
