@@ -106,14 +106,6 @@ func encodeAck(vhost, queue string, last uint64, messages int) []byte {
 	return binary.BigEndian.AppendUint32(out, uint32(messages))
 }
 
-// decodeNaming reads the virtual host and the presence queue that an entry names; ok is false for
-// every other acknowledgement.
-func decodeNaming(effect []byte) (vhost, queue string, ok bool) {
-	rest, err := readShorts(effect[1:], &vhost, &queue)
-	ok = err == nil && len(rest) == 12 && binary.BigEndian.Uint32(rest[8:]) == 0
-	return vhost, queue, ok
-}
-
 // isAck reports whether a log entry is an acknowledgement.
 func isAck(effect []byte) bool { return len(effect) > 0 && effect[0] == effectAck }
 

@@ -60,9 +60,6 @@ func (p *publisher) publish(ctx context.Context, m *publish, props []byte) (sess
 	for {
 		f, err := p.next()
 		if err != nil {
-			if p.blocked {
-				err = errors.Join(errBlocked, err)
-			}
 			return 0, err
 		}
 		switch f.Method() {

@@ -110,6 +110,7 @@ func (c *conn) carry(commands []command, toBroker chan<- outbound) {
 				adm.release()
 			}
 		}
+		c.awaitProof(&b.admissions[len(b.admissions)-1])
 		commands = commands[len(b.admissions):]
 	}
 }
@@ -162,6 +163,10 @@ func (c *conn) judge(commands []command, patience time.Time) *batch {
 		g.at = append(g.at, i)
 		g.left++
 		out[i].group = g
+		if adm.right != "" {
+			out = out[:i+1] // see awaitProof
+			break
+		}
 	}
 	if len(groups) > 0 {
 		c.awaitBroker()

@@ -33,10 +33,11 @@ type Effector struct {
 	up   *broker
 
 	rights *rights
+	drains drains
 
 	mu sync.Mutex
 	// handed has, by commit id, what settlement must know of messages of this process and does not
-	// find in the commit log.
+	// find in the commit log. By [namedKey] it has what namings have said about messages of others.
 	handed map[string]notes
 }
 
@@ -81,106 +82,145 @@ func (e *Effector) hand(commitID string, n notes) {
 	e.handed[commitID] = n
 }
 
-// notesOf returns the notes of a message: those of this process, or else those in the commit log.
-func (e *Effector) notesOf(commitID string, m *publish) notes {
+// namedKey is the key of what a naming says about a message. Another lease may use the same commit id.
+func namedKey(leaseID, commitID string) string { return leaseID + " " + commitID }
+
+// notesOf returns the notes of an entry: those of this process, or else those in the commit log.
+func (e *Effector) notesOf(entry leaseclient.Entry, logged notes) notes {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if n, ok := e.handed[commitID]; ok {
-		return n
+	for _, key := range []string{entry.ID, namedKey(entry.LeaseID, entry.ID)} {
+		if n, ok := e.handed[key]; ok {
+			return n
+		}
 	}
-	return m.notes
+	return logged
 }
 
-// decided drops the notes of commits that are settled.
-func (e *Effector) decided(entries []leaseclient.Entry) {
+// decided drops the notes of a commit that is settled.
+func (e *Effector) decided(entry leaseclient.Entry) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, entry := range entries {
-		delete(e.handed, entry.ID)
-	}
+	delete(e.handed, entry.ID)
+	delete(e.handed, namedKey(entry.LeaseID, entry.ID))
 }
 
 // Settle implements [fence.Effector]. Messages go one by one: the next is sent
 // when the broker has confirmed the one before, so that order is kept and a
 // failure belongs to one message.
 func (e *Effector) Settle(ctx context.Context, entries []leaseclient.Entry, claim fence.Claim) (out []leaseclient.Outcome, err error) {
-	var p *publisher
-	// open is the virtual host of p, and gone the last presence queue that was found to be gone.
-	open, gone := "", ""
-	defer func() {
-		if p != nil {
-			p.end(err == nil)
-		}
-		e.decided(entries[:len(out)])
-	}()
+	s := &settlement{e: e, claim: claim}
+	defer func() { s.disconnect(err == nil) }()
 	for _, entry := range entries {
-		var vhost string
-		var m *publish
-		var err error
-		naming := false
-		if isAck(entry.Effect) {
-			m = &publish{}
-			vhost, m.notes.presence, naming = decodeNaming(entry.Effect)
-			if !naming || e.notesOf(entry.ID, m).presence == "" {
-				// Only the channel that the message was delivered on can acknowledge it. If the
-				// acknowledgement did not arrive, the broker gives the message out again.
-				out = append(out, leaseclient.OutcomeCancelled)
-				continue
-			}
-		} else if vhost, m, err = decodeEffect(entry.Effect); err != nil {
-			e.opts.Logger.Error("a commit in the log cannot be read", zap.String("commit_id", entry.ID), zap.Error(err))
-			out = append(out, leaseclient.OutcomeQuarantined)
-			continue
-		}
-		if p != nil && (open != vhost || p.ended) {
-			p.end(true)
-			p = nil
-		}
-		if p == nil {
-			p, err = e.connect(ctx, vhost, entry.LockKey)
-			if refused, ok := errors.AsType[*refusedError](err); ok && refused.gone() {
-				if naming {
-					out = append(out, leaseclient.OutcomeCancelled)
-					continue
-				}
-				e.opts.Logger.Warn("set a message aside, its virtual host is gone", zap.String("commit_id", entry.ID))
-				out = append(out, leaseclient.OutcomeQuarantined)
-				continue
-			}
-			if err != nil {
-				return out, fmt.Errorf("settle messages: %w", err)
-			}
-			open = vhost
-		}
-		n := e.notesOf(entry.ID, m)
-		if n.presence != "" && n.presence != gone {
-			if err := p.awaitGone(ctx, n.presence); err != nil {
-				return out, fmt.Errorf("settle messages: %w", err)
-			}
-			gone = n.presence // it does not come back: each connection has a new name
-		}
-		if naming {
-			out = append(out, leaseclient.OutcomeCancelled)
-			continue
-		}
-		// Without a claim, an operator has the message delivered by hand, and has decided that it may be
-		// published.
-		if n.right != "" && claim != (fence.Claim{}) && !e.rights.has(n.right) {
-			e.opts.Logger.Warn("set a message aside: RabbitMQ has not said yet whether its worker's user may publish to that exchange", zap.String("commit_id", entry.ID), zap.String("exchange", m.Exchange))
-			out = append(out, leaseclient.OutcomeQuarantined)
-			continue
-		}
-		if claim.Late() {
-			return out, fence.ErrClaimLate
-		}
-		o, err := p.deliver(ctx, m, m.stamped(fence.StampOf(entry)))
+		o, err := s.settle(ctx, entry)
 		if err != nil {
+			if errors.Is(err, errStillThere) {
+				e.drains.start(entry, claim.At)
+			} else if len(out) == 0 {
+				e.drains.interrupt(entry.LockKey)
+			}
 			return out, fmt.Errorf("settle messages: %w", err)
 		}
-		if o == leaseclient.OutcomeQuarantined {
-			e.opts.Logger.Warn("set a message aside that cannot be delivered", zap.String("commit_id", entry.ID))
-		}
+		e.decided(entry)
 		out = append(out, o)
 	}
 	return out, nil
+}
+
+// settlement is one call of [Effector.Settle].
+type settlement struct {
+	e     *Effector
+	claim fence.Claim
+	// p is the connection to the virtual host vhost; nil until an entry needs one.
+	p     *publisher
+	vhost string
+	// gone is the last presence queue that was found to be gone. Each connection has a new name, so the
+	// queue does not come back.
+	gone string
+}
+
+// settle finishes one entry.
+func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (leaseclient.Outcome, error) {
+	if isAck(entry.Effect) {
+		// Only the channel that the message was delivered on can acknowledge it. If the
+		// acknowledgement did not arrive, the broker gives the message out again.
+		return leaseclient.OutcomeCancelled, s.readNaming(ctx, entry)
+	}
+	aside := func(why string) (leaseclient.Outcome, error) {
+		s.e.opts.Logger.Warn("set a message aside: "+why, zap.String("commit_id", entry.ID), zap.String("exchange_and_routing_key", entry.Target))
+		return leaseclient.OutcomeQuarantined, nil
+	}
+	vhost, m, err := decodeEffect(entry.Effect)
+	if err != nil {
+		return aside(err.Error())
+	}
+	n := s.e.notesOf(entry, m.notes)
+	switch err := s.awaitEarlier(ctx, entry, vhost, n.presence); {
+	case vhostGone(err):
+		return aside("its virtual host is gone")
+	case err != nil:
+		return "", err
+	case n.right != "" && !s.byOperator() && !s.e.rights.has(n.right):
+		return aside("RabbitMQ has not said yet whether its worker's user may publish to that exchange")
+	case s.claim.Late():
+		return "", fence.ErrClaimLate
+	}
+	o, err := s.p.deliver(ctx, m, m.stamped(fence.StampOf(entry)))
+	if o == leaseclient.OutcomeQuarantined {
+		return aside("it cannot be delivered")
+	}
+	return o, err
+}
+
+// byOperator reports whether an operator has messages delivered from quarantine. The operator has
+// decided that they may be published, and they come behind later ones in any case.
+func (s *settlement) byOperator() bool { return s.claim == fence.Claim{} }
+
+// readNaming notes the unproved rights of a [naming], and waits for the end of its connection. It does
+// nothing for another acknowledgement.
+func (s *settlement) readNaming(ctx context.Context, entry leaseclient.Entry) error {
+	vhost, queue, unproved, ok := decodeNaming(entry.Effect)
+	if !ok {
+		return nil
+	}
+	for id, right := range unproved {
+		s.e.hand(namedKey(entry.LeaseID, id), notes{right: right})
+	}
+	if s.e.notesOf(entry, notes{presence: queue}).presence == "" {
+		return nil
+	}
+	if err := s.awaitEarlier(ctx, entry, vhost, queue); !vhostGone(err) {
+		return err
+	}
+	return nil
+}
+
+// awaitEarlier connects to a virtual host, and makes sure that no earlier connection can still deliver
+// an entry: neither that of another settlement, nor the one with a presence queue. The error is
+// [errStillThere] until the broker has deleted their queues or [drainTime] has passed.
+func (s *settlement) awaitEarlier(ctx context.Context, entry leaseclient.Entry, vhost, presence string) (err error) {
+	if s.p == nil || s.vhost != vhost || s.p.ended {
+		s.disconnect(true)
+		if s.p, err = s.e.connect(ctx, vhost); err != nil {
+			return err
+		}
+		s.vhost = vhost
+	}
+	if s.byOperator() || s.e.drains.over(entry) {
+		return nil
+	}
+	if presence != "" && presence != s.gone {
+		if err := s.p.awaitGone(ctx, presence); err != nil {
+			return err
+		}
+		s.gone = presence
+	}
+	return s.p.exclude(ctx, entry.LockKey)
+}
+
+// disconnect closes the connection, if there is one.
+func (s *settlement) disconnect(orderly bool) {
+	if s.p != nil {
+		s.p.end(orderly)
+	}
 }

@@ -1,27 +1,38 @@
 package rabbit
 
 import (
+	"time"
+
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// presenceQueue begins the names of presence queues.
-const presenceQueue = "fencerider.presence."
+const (
+	// presenceQueue begins the names of presence queues.
+	presenceQueue = "fencerider.presence."
+	// noPresence stands in the commit log for a connection that has no presence queue. Settlement cannot
+	// see the end of such a connection, and waits for all of [drainTime].
+	noPresence = presenceQueue + "none"
+	// declareTime bounds the wait for a presence queue. A cluster that has lost a node may take messages
+	// and declare no queue.
+	declareTime = 3 * time.Second
+)
 
 // presence is an exclusive queue that the sidecar declares on the worker's connection to
 // RabbitMQ before its first fenced message. RabbitMQ deletes the queue when it is done with
 // the connection, whatever became of the sidecar. As long as the queue is there, a message
 // that was written to the connection may still arrive. The commit log names the queue with
-// each message, and settlement waits until it is gone.
+// each message, and settlement waits until it is gone. The queue has a consumer, since a policy with
+// "expires" deletes queues without one.
 type presence struct {
 	// channel is the number of a channel that the sidecar uses for itself; zero where the broker
 	// allows only one channel.
 	channel uint16
 	queue   string
 	// open is set when the sidecar's channel was opened, asked when the queue was declared, answered
-	// when the broker has answered the declaration, and there when the queue exists.
+	// when nobody waits for the declaration, and there when the queue exists.
 	open, asked, answered, there bool
 	// leaving is set when the queue is to be deleted as soon as no fenced message is on its way.
 	leaving bool
@@ -35,19 +46,24 @@ func (c *conn) declarePresence() {
 		return
 	}
 	p.asked = true
-	var frames []byte
-	if c.mu.Lock(); !p.open {
-		p.open = true
-		frames = wire.AppendMethod(nil, p.channel, wire.ChannelOpen, []byte{0})
+	c.send(wire.AppendIdleConsumer(wire.AppendExclusiveQueue(c.openOwnChannel(), p.channel, p.queue), p.channel, p.queue))
+}
+
+// openOwnChannel returns the frame that opens the sidecar's channel; nil when the channel is open.
+func (c *conn) openOwnChannel() []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.presence.open {
+		return nil
 	}
-	c.mu.Unlock()
-	c.send(wire.AppendExclusiveQueue(frames, p.channel, p.queue))
+	c.presence.open = true
+	return wire.AppendMethod(nil, c.presence.channel, wire.ChannelOpen, []byte{0})
 }
 
 // StoreLost deletes the presence queues of all connections, each as soon as no fenced message is on
 // its way. A sidecar that cannot reach the lease store cannot end its commits there. The successor
-// then looks whether the presence queue still exists, and would wait for as long as the worker
-// stays connected. The next fenced message of a connection declares another queue.
+// then looks whether the presence queue still exists, and would wait for all of [drainTime].
+// The next fenced message of a connection declares another queue.
 func (s *Server) StoreLost() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,56 +79,100 @@ func (s *Server) StoreLost() {
 func (c *conn) leave() {
 	c.mu.Lock()
 	p := c.presence
-	idle := p.leaving && c.session.Idle()
+	idle := p.leaving && c.session.Idle() && len(c.uncommitted) == 0
 	if idle {
-		c.presence = presence{channel: p.channel, queue: newPresenceQueue(), open: p.open}
+		// The broker reader reads the number of the channel without the lock.
+		c.presence.queue = newPresenceQueue()
+		c.presence.asked, c.presence.answered, c.presence.there, c.presence.leaving = false, false, false, false
 	}
 	c.mu.Unlock()
 	if idle {
-		c.send(wire.AppendDeleteQueue(nil, p.channel, p.queue))
+		c.send(wire.AppendDeleteQueue(c.openOwnChannel(), p.channel, p.queue))
 	}
 }
 
-// awaitBroker waits until fenced messages may be accepted on this connection: the broker has
-// answered the declaration of the presence queue, and does not block the connection. awaitBroker
-// also returns when the connection has ended, and when a lease is lost: the store then refuses the
-// messages, and the worker hears of it at once.
-func (c *conn) awaitBroker() {
+// awaitPresence declares the presence queue before the first fenced message, and returns its name for
+// the commit log. The decider calls it.
+func (c *conn) awaitPresence() string {
+	if c.presence.channel == 0 || c.s.opts.Observe != nil {
+		return ""
+	}
+	c.mu.Lock()
+	answered, queue := c.presence.answered, c.present()
+	c.mu.Unlock()
+	if answered {
+		return queue
+	}
 	c.declarePresence()
+	c.await(declareTime, nil, func() bool { return c.presence.answered })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.presence.answered = true
+	return c.present()
+}
+
+// awaitBroker waits while the broker blocks the connection. awaitBroker also returns when the
+// connection has ended, and when a lease is lost: the store then refuses the messages, and the worker
+// hears of it at once.
+func (c *conn) awaitBroker() {
 	c.mu.Lock()
 	losses := c.losses
 	c.mu.Unlock()
-	c.await(0, nil, func() bool {
-		return c.losses != losses || !c.blocked && (c.presence.answered || c.presence.channel == 0)
-	})
+	c.await(0, nil, func() bool { return c.losses != losses || !c.blocked })
 }
 
-// present returns the name of the presence queue; empty when there is none. The connection's lock
-// is held.
+// present returns the name of the presence queue, or [noPresence]. It is empty where the broker allows
+// only one channel. The connection's lock is held.
 func (c *conn) present() string {
-	if !c.presence.there {
-		return ""
+	if c.presence.channel != 0 && !c.presence.there {
+		return noPresence
 	}
 	return c.presence.queue
 }
 
-// presenceAnswered takes the broker's answer on the sidecar's own channel.
+// presenceAnswered takes a frame of the broker on the sidecar's own channel.
 func (c *conn) presenceAnswered(f wire.Frame) {
 	m := f.Method()
-	if m != wire.QueueDeclareOK && m != wire.ChannelClose {
-		return
-	}
-	c.mu.Lock()
-	c.presence.answered, c.presence.there = true, m == wire.QueueDeclareOK
-	c.presence.open = c.presence.there
-	c.mu.Unlock()
 	if m == wire.ChannelClose {
 		c.send(wire.AppendMethod(nil, f.Channel(), wire.ChannelCloseOK, nil))
 		cl, _ := wire.ParseClose(f.Payload())
-		c.log.Warn("RabbitMQ does not let the worker's user declare a presence queue; a message that is given up may arrive behind later ones. Let the user configure queues named ^fencerider\\.",
-			zap.Uint16("reply_code", cl.Code))
+		c.log.Warn(presenceTrouble(cl), zap.Uint16("reply_code", cl.Code), zap.String("vhost", c.vhost))
 	}
-	c.notify()
+	defer c.notify()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch p := &c.presence; m {
+	case wire.QueueDeclareOK:
+		p.there = true
+	case wire.BasicConsumeOK:
+		p.answered = true
+	case wire.ChannelClose:
+		p.answered, p.open = true, false
+	case wire.BasicCancel:
+		// Somebody has deleted a presence queue.
+		name, _ := wire.ParseName(f.Payload())
+		p.there = p.there && name != p.queue
+	}
+}
+
+// presenceTrouble says why the broker has refused a presence queue or its consumer, and what follows.
+func presenceTrouble(cl wire.Close) string {
+	if cl.Method == wire.BasicConsume {
+		return `RabbitMQ does not let the worker's user consume from its presence queue, so a policy with "expires" can delete the queue, ` +
+			`and a message can then arrive behind later ones. Let the user read queues named ^fencerider\.`
+	}
+	return "a connection has no presence queue, so its unconfirmed messages wait " + drainTime.String() + " if it breaks: " + QueueRefusal(cl.Code)
+}
+
+// QueueRefusal names the cause for which RabbitMQ refuses a queue of the sidecar's own with a reply code.
+func QueueRefusal(code uint16) string {
+	switch code {
+	case accessRefused:
+		return `the user may not configure queues named ^fencerider\.`
+	case preconditionFailed:
+		return "the virtual host (max-queues) or the cluster (cluster_queue_limit) is at its limit of queues"
+	}
+	return "RabbitMQ has refused the queue; its log says why"
 }
 
 // newPresenceQueue returns a random name for a presence queue. Only who reads the commit log learns

@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -32,13 +34,14 @@ const (
 const (
 	publishChannel = 1
 	askChannel     = 2
+	probeChannel   = 3
 )
 
 // errStillThere says that a message may still arrive from an earlier connection.
-var errStillThere = errors.New("RabbitMQ is not done with the connection that these messages were sent on before")
+var errStillThere = &fence.WaitError{For: fence.ForConnection}
 
 // errBlocked says that the broker is short of memory or disk.
-var errBlocked = errors.New("RabbitMQ is short of memory or disk and takes no messages")
+var errBlocked = &fence.WaitError{For: fence.ForAlarm}
 
 // publisher is a connection on which the effector publishes.
 type publisher struct {
@@ -49,11 +52,10 @@ type publisher struct {
 	// on.
 	limit    int
 	frameMax int
-	// asks is set while askChannel is open.
-	asks bool
-	// blocked is set while the broker does not read from the connection, and ended when the broker has
-	// closed it.
-	blocked, ended bool
+	// asks is set while askChannel is open, excludes when the publisher has asked for the queue of its lock.
+	asks, excludes bool
+	// ended is set when the broker has closed the connection.
+	ended bool
 }
 
 // newPublisher returns a publisher that has not logged in yet.
@@ -66,15 +68,15 @@ type refusedError struct{ close wire.Close }
 
 func (e *refusedError) Error() string { return fmt.Sprintf("the broker refused: %d", e.close.Code) }
 
-// gone reports whether the virtual host of a message does not exist any more. The broker uses the
-// same code for a user that may not enter the virtual host, so gone reads the text, too.
-func (e *refusedError) gone() bool {
-	return e.close.Code == notAllowed && strings.HasSuffix(e.close.Text, "not found")
+// vhostGone reports whether an error says that the virtual host of a message does not exist. The broker
+// uses the same code for a user that may not enter the virtual host, so vhostGone reads the text, too.
+func vhostGone(err error) bool {
+	e, ok := errors.AsType[*refusedError](err)
+	return ok && e.close.Code == notAllowed && strings.HasSuffix(e.close.Text, "not found")
 }
 
-// connect logs in to the virtual host of a message, waits until no other connection settles
-// messages of the same lock, and opens a channel in confirm mode.
-func (e *Effector) connect(ctx context.Context, vhost, lockKey string) (*publisher, error) {
+// connect logs in to a virtual host of a broker that takes messages, and opens a channel in confirm mode.
+func (e *Effector) connect(ctx context.Context, vhost string) (*publisher, error) {
 	nc, r, err := e.up.dial(ctx)
 	if err != nil {
 		return nil, err
@@ -84,7 +86,7 @@ func (e *Effector) connect(ctx context.Context, vhost, lockKey string) (*publish
 	uri := e.up.uri
 	uri.Vhost = vhost
 	if err = p.login(uri); err == nil {
-		err = p.exclude(ctx, settleQueue+lockKey[strings.LastIndexByte(lockKey, ':')+1:])
+		err = p.probeAlarm()
 	}
 	if err == nil {
 		err = p.openChannel()
@@ -150,6 +152,22 @@ func (p *publisher) login(uri amqp091.URI) error {
 	return err
 }
 
+// probeAlarm has a broker that is short of memory or disk block the connection, so that the next request
+// fails with [errBlocked]. The broker tells only publishers of an alarm. So probeAlarm begins a message
+// and never sends its body: that needs no right and publishes nothing.
+func (p *publisher) probeAlarm() error {
+	out := wire.AppendMethod(nil, probeChannel, wire.ChannelOpen, []byte{0})
+	if _, err := p.conn.Write(out); err != nil {
+		return err
+	}
+	if _, err := p.expect(wire.ChannelOpenOK); err != nil {
+		return err
+	}
+	out = new(publish).Append(nil, probeChannel)
+	_, err := p.conn.Write(wire.Header{BodySize: 1, Properties: []byte{0, 0}}.Append(out, probeChannel))
+	return err
+}
+
 // openChannel opens the channel for messages, in confirm mode.
 func (p *publisher) openChannel() error {
 	out := wire.AppendMethod(nil, publishChannel, wire.ChannelOpen, []byte{0})
@@ -164,8 +182,7 @@ func (p *publisher) openChannel() error {
 	return err
 }
 
-// next reads the next frame for the publisher. It answers heartbeats and notes whether the broker
-// blocks the connection.
+// next reads the next frame for the publisher. It answers heartbeats.
 func (p *publisher) next() (wire.Frame, error) {
 	for {
 		f, err := wire.ReadFrame(p.r, p.frameMax+wire.Overhead)
@@ -177,8 +194,8 @@ func (p *publisher) next() (wire.Frame, error) {
 			if _, err := p.conn.Write(wire.Heartbeat); err != nil {
 				return nil, err
 			}
-		case f.Method() == wire.ConnectionBlocked, f.Method() == wire.ConnectionUnblocked:
-			p.blocked = f.Method() == wire.ConnectionBlocked
+		case f.Method() == wire.ConnectionBlocked:
+			return nil, errBlocked
 		default:
 			return f, nil
 		}
@@ -237,6 +254,10 @@ func (p *publisher) askUntil(ctx context.Context, declare []byte) (uint16, error
 	for pause := askFirst; ; pause = min(2*pause, askMax) {
 		_ = p.conn.SetDeadline(deadlineOf(ctx))
 		code, err := p.ask(declare)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			// For a queue of a node that is down, the broker takes a minute to answer.
+			return 0, errStillThere
+		}
 		if err != nil || code != resourceLocked {
 			return code, err
 		}
@@ -252,11 +273,15 @@ func (p *publisher) askUntil(ctx context.Context, declare []byte) (uint16, error
 // no other connection has the queue, and then no other connection gets it as long as the broker
 // knows this one. So a message of an earlier settlement that was given up cannot arrive between the
 // messages of this one.
-func (p *publisher) exclude(ctx context.Context, queue string) error {
+func (p *publisher) exclude(ctx context.Context, lockKey string) error {
+	if p.excludes {
+		return nil
+	}
+	p.excludes = true
+	queue := settleQueue + lockKey[strings.LastIndexByte(lockKey, ':')+1:]
 	code, err := p.askUntil(ctx, wire.AppendExclusiveQueue(nil, askChannel, queue))
 	if code != 0 {
-		p.log.Warn("RabbitMQ does not let the sidecar's user declare a queue; two settlements of one lock are not kept apart. Let the user configure queues named ^fencerider\\.",
-			zap.Uint16("reply_code", code))
+		p.log.Warn("the sidecar cannot declare a queue, so two settlements of one lock are not kept apart: "+QueueRefusal(code), zap.Uint16("reply_code", code))
 	}
 	return err
 }
@@ -264,7 +289,14 @@ func (p *publisher) exclude(ctx context.Context, queue string) error {
 // awaitGone waits until a presence queue is gone. From then on, no message arrives from the
 // connection that had declared it.
 func (p *publisher) awaitGone(ctx context.Context, queue string) error {
-	_, err := p.askUntil(ctx, wire.AppendPassiveQueue(nil, askChannel, queue))
+	if queue == noPresence {
+		return errStillThere
+	}
+	code, err := p.askUntil(ctx, wire.AppendPassiveQueue(nil, askChannel, queue))
+	if err == nil && code != amqp091.NotFound {
+		// The broker has refused the question.
+		return errStillThere
+	}
 	return err
 }
 

@@ -2,11 +2,13 @@ package rabbit
 
 import (
 	"context"
+	"encoding/binary"
 	"slices"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // naming is an entry of the commit log that names the presence queue of a connection for repeatable
@@ -21,6 +23,41 @@ type naming struct {
 	abandoned bool
 }
 
+// encodeNaming writes the effect of a naming: an acknowledgement of zero messages. Behind it stand
+// commit id and right of each repeatable message whose right is not proved.
+func (c *conn) encodeNaming(queue string, commits []leaseclient.Commit, repeatable []bool) []byte {
+	out := encodeAck(c.vhost, queue, 0, 0)
+	for i, cm := range commits {
+		if c.user == "" || !repeatable[i] {
+			continue
+		}
+		if _, m, err := decodeEffect(cm.Effect); err == nil {
+			if right := c.unproved(m.Exchange); right != "" {
+				out = wire.AppendShort(wire.AppendShort(out, cm.ID), right)
+			}
+		}
+	}
+	return out
+}
+
+// decodeNaming reads what encodeNaming wrote. unproved has rights by commit id. ok is false for every
+// other acknowledgement.
+func decodeNaming(effect []byte) (vhost, queue string, unproved map[string]string, ok bool) {
+	rest, err := readShorts(effect[1:], &vhost, &queue)
+	if err != nil || len(rest) < 12 || binary.BigEndian.Uint32(rest[8:]) != 0 {
+		return "", "", nil, false
+	}
+	unproved = make(map[string]string)
+	for rest = rest[12:]; len(rest) > 0; {
+		var id, right string
+		if rest, err = readShorts(rest, &id, &right); err != nil {
+			return "", "", nil, false
+		}
+		unproved[id] = right
+	}
+	return vhost, queue, unproved, true
+}
+
 // accept asks the gate to accept commits of one lease. repeatable has a place for each commit, and
 // is true for those of repeatable messages.
 func (c *conn) accept(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit, repeatable []bool) ([]*fence.Accepted, error) {
@@ -28,10 +65,10 @@ func (c *conn) accept(ctx context.Context, ref leaseclient.Ref, commits []leasec
 	c.mu.Lock()
 	queue := c.present()
 	c.mu.Unlock()
-	if queue == "" || !slices.Contains(repeatable, true) {
+	if queue == "" && c.user == "" || !slices.Contains(repeatable, true) {
 		return gate.Begin(ctx, ref, commits)
 	}
-	first := []leaseclient.Commit{{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: "connection " + queue, Effect: encodeAck(c.vhost, queue, 0, 0), Once: true}}
+	first := []leaseclient.Commit{{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: "connection " + queue, Effect: c.encodeNaming(queue, commits, repeatable), Once: true}}
 	var named *fence.Accepted
 	if len(commits) < session.MaxTxMessages {
 		commits = slices.Concat(first, commits)

@@ -35,7 +35,7 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 				t.Errorf("%d commits were begun together", len(b))
 			}
 		}
-		_, queue, ok := decodeNaming(all[0].Effect)
+		_, queue, _, ok := decodeNaming(all[0].Effect)
 		if len(all) != n+1 || !ok || !strings.HasPrefix(queue, presenceQueue) {
 			t.Errorf("%d commits for %d messages, and the first one names %q", len(all), n, queue)
 		}

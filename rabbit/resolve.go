@@ -92,7 +92,7 @@ func (c *conn) resolve(p *publish, atOnce func() bool) admission {
 		sum := sha256.Sum256([]byte(ref.LockKey + "\x00" + mid))
 		id, repeatable = "commit_"+hex.EncodeToString(sum[:16]), true
 	}
-	n := notes{presence: c.presence.queue, right: c.rightFor(p.Exchange)}
+	n := notes{presence: c.awaitPresence(), right: c.rightFor(p.Exchange)}
 	if !repeatable {
 		p.notes = n
 	} // else the effect must be the same each time that the worker sends the message; see naming

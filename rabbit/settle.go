@@ -62,7 +62,12 @@ func (c *conn) settle(all []*session.Message, lives bool) {
 // finish ends the commits of messages that the broker has decided about.
 func (c *conn) finish(all []session.Ending) {
 	for _, e := range all {
-		if e.Right != "" && e.Answer != session.Rejected {
+		if e.Answer == session.Rejected && e.Fenced() && e.Tag == 0 {
+			c.log.Warn("RabbitMQ has rejected an accepted message, since a queue is full or has failed; its worker has not asked for confirms and does not hear of it",
+				zap.String("commit_id", e.Accepted.Commit.ID), zap.String("exchange_and_routing_key", e.Accepted.Commit.Target))
+		}
+		// A queue can reject only a message whose user had the right to publish it.
+		if e.Right != "" {
 			c.s.opts.Effector.rights.show(e.Right, e.Answer != session.Refused)
 		}
 		if e.Fenced() {

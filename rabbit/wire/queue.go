@@ -33,6 +33,13 @@ func AppendDeleteQueue(dst []byte, channel uint16, name string) []byte {
 	return AppendMethod(dst, channel, QueueDelete, append(AppendShort([]byte{0, 0}, name), noWait))
 }
 
+// AppendIdleConsumer writes basic.consume of a consumer that never acknowledges. The consumer has the
+// name of its queue.
+func AppendIdleConsumer(dst []byte, channel uint16, queue string) []byte {
+	const noAck = 2
+	return AppendMethod(dst, channel, BasicConsume, append(AppendShort(AppendShort([]byte{0, 0}, queue), queue), noAck, 0, 0, 0, 0))
+}
+
 // AppendPassiveQueue writes queue.declare that only asks whether a queue is there.
 func AppendPassiveQueue(dst []byte, channel uint16, name string) []byte {
 	const passive = 1

@@ -1,0 +1,60 @@
+package rabbit
+
+import (
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// drainTime is how long settlement waits for the end of earlier connections, while RabbitMQ takes
+// messages. A sidecar that runs has cut its connection before the wait begins, or has got its confirms.
+// RabbitMQ closes the connection of a stopped sidecar within three heartbeats. So a queue that is
+// there for longer belongs to a connection with nothing of the lock in it, or to a node that is down.
+const drainTime = 3 * brokerHeartbeat * time.Second
+
+// maxDrains bounds the locks whose waits are remembered. A wait that was dropped begins again.
+const maxDrains = 10_000
+
+// drain is the wait of one lock. It lasts over several attempts at settlement, and counts for all
+// connections of the lock at once.
+type drain struct {
+	since time.Time
+	// covers is the store's time at the start of the wait. Later messages need a wait of their own.
+	covers leaseclient.StoreTime
+}
+
+// drains are the waits for earlier connections, by lock. The zero value is safe for concurrent use.
+type drains struct {
+	mu     sync.Mutex
+	byLock map[string]drain
+}
+
+// start begins the wait for an entry at a time of the store, unless a wait covers the entry.
+func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if w, ok := d.byLock[e.LockKey]; ok && e.AcceptedAt <= w.covers {
+		return
+	}
+	if d.byLock == nil || len(d.byLock) >= maxDrains {
+		d.byLock = make(map[string]drain)
+	}
+	d.byLock[e.LockKey] = drain{time.Now(), max(now, e.AcceptedAt)}
+}
+
+// over reports whether an entry has waited for drainTime.
+func (d *drains) over(e leaseclient.Entry) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	w, ok := d.byLock[e.LockKey]
+	return ok && e.AcceptedAt <= w.covers && time.Since(w.since) >= drainTime
+}
+
+// interrupt drops the wait of a lock. A broker that takes no messages does not read earlier
+// connections either, so the time has not counted.
+func (d *drains) interrupt(lockKey string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.byLock, lockKey)
+}
