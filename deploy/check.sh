@@ -29,10 +29,24 @@ settings() {
     { echo "replace the table in docs/settings.md by what fencerider config --table prints" >&2; return 1; }
 }
 
+python_lints() { git ls-files '*.py' | xargs /usr/bin/python3 -m pyflakes; }
+
+# python_types checks each folder by itself, since two folders have a module named worker. pika and
+# Celery declare no types.
+python_types() {
+  local folder failed=0
+  for folder in $(git ls-files 'deploy/*.py' | xargs -n1 dirname | sort -u); do
+    /usr/bin/python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --no-error-summary --cache-dir "$cache/mypy" "$folder"/*.py || failed=1
+  done
+  return $failed
+}
+
 check "formatting" formatted
 check "go.mod is tidy" go mod tidy -diff
 check "table of settings" settings
 check "shell scripts" shellcheck -x deploy/*.sh deploy/*/*.sh .ci/run
+check "Python" python_lints
+check "types of Python" python_types
 check "go vet" go vet ./...
 check "go vet without the gate" go vet -tags failpoint,gateoff ./...
 check "golangci-lint" "${golangci_lint[@]}" run ./...

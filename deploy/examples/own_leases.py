@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 from base64 import b64encode
+from typing import TypedDict
 from urllib.parse import unquote, urlsplit
 
 COUCH = urlsplit(os.environ['COUCHDB_URL'])
@@ -24,7 +25,17 @@ class Control(http.client.HTTPConnection):
         self.sock.connect(os.environ['FENCERIDER_CONTROL_SOCKET'])
 
 
-def ask(server: http.client.HTTPConnection, method: str, path: str, body: dict | None = None, **headers: str) -> tuple[int, dict]:
+class Answer(TypedDict, total=False):
+    """The members that this worker reads in answers of the lease API and of CouchDB."""
+
+    lease: dict[str, str]
+    code: str
+    msg: str
+    reason: str
+    count: int
+
+
+def ask(server: http.client.HTTPConnection, method: str, path: str, body: object = None, **headers: str) -> tuple[int, Answer]:
     server.request(method, path, json.dumps(body) if body else None, {'Content-Type': 'application/json', **headers})
     answer = server.getresponse()
     return answer.status, json.load(answer)
@@ -41,7 +52,8 @@ def count(control: Control, target: str) -> None:
     status, doc = ask(couch, 'GET', path, **login)
     if status not in (200, 404):
         sys.exit(f"{target}: {doc['reason']}")
-    doc = {**doc, 'count': doc['count'] + 1} if status == 200 else {'count': 1}
+    doc = doc if status == 200 else {'count': 0}
+    doc['count'] += 1
     status, answer = ask(couch, 'PUT', path, doc, **login, **{'Fencerider-Lease': lease})
     if status not in (201, 202):
         sys.exit(f"{target}: {answer['reason']}")  # lease_lost: others may have changed the document, so begin anew

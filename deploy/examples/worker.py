@@ -5,17 +5,17 @@
 Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker needs pika. It exits
 with 5 when the lease is lost, and with 0 after a SIGTERM.
 """
-import base64, http.client, json, os, signal, socket, sys, threading
+import base64, http.client, json, os, signal, socket, sys, threading, typing
 from urllib.parse import quote, unquote, urlsplit
 import pika
 
 env, reasons = os.environ, []  # reasons to stop, each with an exit status and a text; the first one counts
 couch, queue = urlsplit(env['COUCHDB_URL']), env.get('WORKER_QUEUE', 'starintel')
 path = f"/{env.get('WORKER_DATABASE', 'starintel')}/{quote(env.get('WORKER_DOCUMENT', 'target:1'), safe='')}"
-user = [unquote(couch.username or env.get('COUCHDB_USER', '')), unquote(couch.password or env.get('COUCHDB_PASSWORD', ''))]
+user = [unquote(couch.username or env.get('COUCHDB_USER') or ''), unquote(couch.password or env.get('COUCHDB_PASSWORD') or '')]
 headers = {'Content-Type': 'application/json', 'Authorization': 'Basic ' + base64.b64encode(':'.join(user).encode()).decode()}
 
-def listen(lines):
+def listen(lines: typing.TextIO) -> None:
     for event in map(json.loads, lines):
         if event['event'] == 'lease_lost' or (event['event'] == 'snapshot' and not event.get('leases')):
             reasons.append((5, f"no lease: {event.get('reason', 'none is held')}"))
@@ -23,16 +23,16 @@ def listen(lines):
             reasons.append((0, 'the sidecar is shutting down'))
     reasons.append((5, 'the sidecar is gone'))
 
-def ask(method, doc=None):
-    connection = http.client.HTTPConnection(couch.hostname, couch.port, timeout=60)
-    connection.request(method, path, doc and json.dumps(doc), headers)
+def ask(method: str, doc: object = None) -> tuple[int, http.client.HTTPMessage, dict[str, object]]:
+    connection = http.client.HTTPConnection(couch.hostname or '', couch.port, timeout=60)
+    connection.request(method, path, json.dumps(doc) if doc else None, headers)
     answer = connection.getresponse()
     return answer.status, answer.headers, json.load(answer)
 
-def work(channel):  # reads the document, counts in it, and returns how long to pause
+def work(channel: pika.adapters.blocking_connection.BlockingChannel) -> float:  # reads the document, counts in it, and returns how long to pause
     status, head, doc = ask('GET')
     if status in (200, 404):
-        doc = {**(doc if status == 200 else {}), 'count': doc.get('count', 0) + 1}  # the revision is in it
+        doc = {**(doc if status == 200 else {}), 'count': int(str(doc.get('count', 0))) + 1}  # the revision is in it
         status, head, _ = ask('PUT', doc)
     if status in (201, 202):
         channel.basic_publish('', queue, json.dumps({'count': doc['count']}))  # returns when it is confirmed
