@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-down test check cover bench nemesis nemesis-long fuzz build record release release-check clean
+.PHONY: help demo demo-down test test-bare check cover bench nemesis nemesis-long fuzz build record release release-check clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -20,7 +20,10 @@ demo-down: ## stop what `make demo` started
 test: ## run every test on real services; with SERVICES=latest those of Valkey and RabbitMQ on conda-forge's versions
 	@FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh
 
-check: ## formatting, linters, generated files
+test-bare: ## the demo and the tests of couch, as on a machine without conda and Docker
+	@deploy/test.sh bare
+
+check: ## formatting, linters, types, generated files
 	@deploy/check.sh
 
 bench: ## run every benchmark, ratios against a peer in the same run

@@ -5,6 +5,8 @@
 #   test.sh         every test, with the race detector, and every fuzz target for a moment;
 #                   with FENCERIDER_TEST_SERVICES=latest only tests of Valkey and RabbitMQ, on
 #                   conda-forge's versions
+#   test.sh bare    the demo and the tests of couch with PouchDB Server, as on a machine without
+#                   conda and Docker
 #   test.sh bench   every benchmark, those with peers in ROUNDS (7) rounds; a table, and
 #                   .cache/bench.json
 #   test.sh nemesis TIME SEED
@@ -40,7 +42,26 @@ failures=()
 
 # faults names the tests with random faults. They get no second try, since a violation may show only
 # once in many runs.
-faults='TestNemesis|TestPublishersUnderLoadAndFaults'
+faults='TestNemesis|TestNemesisOfJobs|TestPublishersUnderLoadAndFaults'
+
+# unmet NEED: prints the tests of test-needs.txt that have the need, if this run cannot meet it.
+unmet() {
+  case $1 in
+    couchdb) [ "$FENCERIDER_TEST_COUCHDB_KIND" = pouchdb ] || return 0 ;;
+    root) [ "$(id -u)" != 0 ] || return 0 ;;
+  esac
+  awk -v need="$1" '$1 == need { print $2 }' deploy/test-needs.txt
+}
+
+# skipped [NAMES]: prints the pattern for go test -skip: the names, and the tests whose needs are not met.
+skipped() { { echo "(${1:-})"; unmet couchdb; unmet root; } | sed 's#/#$/^#g; s#.*#^&$#' | paste -sd'|'; }
+
+# not_run NEED WHAT REMEDY: says how many tests did not run for want of something, and how to get it.
+not_run() {
+  local count
+  count=$(unmet "$1" | wc -l)
+  [ "$count" = 0 ] || echo "test: $count of the tests did not run for want of $2 (deploy/test-needs.txt): $3" >&2
+}
 
 # searches runs every fuzz target and the model tests of document writes and AMQP sessions at the lowest
 # priority, beside the other tests, which mostly wait for leases to expire. It tries a fixed number of
@@ -63,7 +84,7 @@ everything() {
   cat "$state/searches.log"
   # TestContractIndex checks that each rule of the contract has a test that passed in this run.
   FENCERIDER_TEST_RESULTS="$state/results" go test -vet=off -count=1 -v -run '^TestContractIndex$' ./e2e || failures+=("index of the contract")
-  verdict "every test and $(grep -c '^== ' "$state/fuzz.log") fuzz targets"
+  verdict "the tests and $(grep -c '^== ' "$state/fuzz.log") fuzz targets"
 }
 
 # latest runs the tests that use Valkey or RabbitMQ.
@@ -74,13 +95,21 @@ latest() {
   verdict "every test of $((${#rooms[@]} + 1)) packages that use Valkey or RabbitMQ, on their latest versions"
 }
 
+# bare runs the demo, and the tests that depend on the kind of CouchDB most.
+bare() {
+  tests -- -shuffle=on -skip "$(skipped 'TestModel.*')" ./couch/...
+  GOFLAGS=$ordinary deploy/demo/run.sh up || failures+=(demo)
+  deploy/demo/run.sh down
+  verdict "the demo and the tests of couch, with PouchDB Server"
+}
+
 # packages LIST: runs the tests of e2e and of the packages in LIST. Most tests wait for leases to expire,
 # so several run side by side. A busy machine can make a test late, so a failed test runs once more at the
 # end, and the summary names it.
 packages() {
   # The longest package comes first.
   tests --rerun-fails=1 --rerun-fails-max-failures=12 --rerun-fails-abort-on-data-race --rerun-fails-run-root-test --packages "./e2e $1" \
-    --jsonfile "$state/results" -- -shuffle=on -skip "^(TestContractIndex|$faults)\$"
+    --jsonfile "$state/results" -- -shuffle=on -skip "$(skipped "TestContractIndex|$faults")"
   tests --jsonfile "$state/faults" -- -run "^($faults)\$" ./e2e
   cat "$state/faults" >>"$state/results"
 }
@@ -96,6 +125,8 @@ tests() {
 # verdict WHAT: prints the result of the run, and exits with 1 after a failure.
 verdict() {
   local took="$((SECONDS / 60)) min $((SECONDS % 60)) s"
+  not_run couchdb "a real CouchDB" "install micromamba, conda or Docker, or set FENCERIDER_TEST_COUCHDB_URL"
+  not_run root root "run make test as root"
   if [ ${#failures[@]} -gt 0 ]; then
     printf 'test: FAILED after %s:' "$took" >&2
     printf ' %s;' "${failures[@]}" >&2
@@ -124,11 +155,12 @@ trap stop EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
+[ "${1:-}" != bare ] || export FENCERIDER_TEST_COUCHDB=pouchdb
 deploy/services.sh install
 # shellcheck source=deploy/go.sh
 . deploy/go.sh
 case ${1:-test} in
-  test)
+  test | bare)
     deploy/services.sh tools
     # With the same flags for go vet, the tests and gotestsum, every package is compiled once.
     # Meanwhile the servers start.
@@ -154,6 +186,7 @@ case ${1:-test} in
   test)
     if [ "${FENCERIDER_TEST_SERVICES:-}" = latest ]; then latest; else everything; fi
     ;;
+  bare) bare ;;
   bench)
     mkdir -p .cache
     mapfile -t units < <(go list ./... | grep -v '/e2e$')
@@ -172,7 +205,7 @@ case ${1:-test} in
     # A unit test writes its own counters. The binaries that e2e starts write theirs when
     # they exit in order. After a failure the figures cover the tests that ran.
     failed=0
-    FENCERIDER_TEST_COVERDIR=$state/cover/binary go test -count=1 -p 2 -timeout 30m -skip '^(TestContractIndex|TestNemesis)$' \
+    FENCERIDER_TEST_COVERDIR=$state/cover/binary go test -count=1 -p 2 -timeout 30m -skip "$(skipped 'TestContractIndex|TestNemesis|TestNemesisOfJobs')" \
       -cover -covermode=atomic -coverpkg=./... ./... -args -test.gocoverdir="$state/cover/units" || failed=1
     go tool covdata textfmt -i="$state/cover/units,$state/cover/binary" -o .cache/coverage.out
     go tool cover -html=.cache/coverage.out -o .cache/coverage.html
