@@ -477,22 +477,6 @@ func TestAbandonedCommitThatASuccessorFinished(t *testing.T) {
 	}
 }
 
-func TestAFullQuarantineDoesNotBlockTheLock(t *testing.T) {
-	b := newBench(t)
-	r := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) { return leaseclient.OutcomeQuarantined, nil }}
-	c, _ := b.coordinator(t, r, -1)
-	l := b.acquire(t, "one")
-	var got []leaseclient.Outcome
-	for i := range quarantined + 2 {
-		got = append(got, c.Abandon(begin(t, c, l, fmt.Sprint("c", i))...).Wait(t.Context())...)
-	}
-	want := []leaseclient.Outcome{leaseclient.OutcomeQuarantined, leaseclient.OutcomeQuarantined, leaseclient.OutcomeRefused, leaseclient.OutcomeRefused}
-	if !slices.Equal(got, want) {
-		t.Errorf("outcomes %v", got)
-	}
-	begin(t, c, l, "next")
-}
-
 func TestSweeperFinishesWhatNobodyTakes(t *testing.T) {
 	b := newBench(t)
 	dead, stop := b.coordinator(t, &recorder{}, -1)

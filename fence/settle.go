@@ -152,28 +152,12 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 	}
 	// Until the claim runs out nobody else can have sent these effects. So the outcomes stay true even if
 	// the store does not hear of them, or forgets them.
-	remember := func() {
-		if !claim.Late() {
-			s.c.completions.settled(endings)
-		}
+	if !claim.Late() {
+		s.c.completions.settled(endings)
 	}
-	remember()
 	end, cancelEnd := context.WithTimeout(context.WithoutCancel(ctx), settleCall)
 	defer cancelEnd()
-	err := s.c.opts.Log.End(end, s.lockKey, s.claimer, endings)
-	if leaseclient.CodeOf(err) == leaseclient.CodeRateLimited {
-		// The quarantine is full. A lock that is blocked for good is worse than
-		// one more effect that cannot be delivered: it is given up, loudly.
-		s.c.failed("set a commit aside, its effect is given up", err)
-		for i := range endings {
-			if endings[i].Outcome == leaseclient.OutcomeQuarantined {
-				endings[i].Outcome, outcomes[i] = leaseclient.OutcomeRefused, leaseclient.OutcomeRefused
-			}
-		}
-		remember()
-		err = s.c.opts.Log.End(end, s.lockKey, s.claimer, endings)
-	}
-	if err != nil {
+	if err := s.c.opts.Log.End(end, s.lockKey, s.claimer, endings); err != nil {
 		s.waits(ForStore)
 		return nil, errors.Join(failure, fmt.Errorf("end settled commits: %w", err))
 	}

@@ -1,6 +1,15 @@
 package leaseclient
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// DefaultMaxQuarantined is the number of commits at which the quarantine of a lock is full.
+const DefaultMaxQuarantined = 1000
+
+// ErrQuarantineFull is wrapped by the error of a Begin while the quarantine of the lock is full.
+var ErrQuarantineFull = errors.New("quarantine is full")
 
 // MaxAside is how many locks [Quarantine.Aside] lists at most in one call.
 const MaxAside = 1000

@@ -278,11 +278,11 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			r := rand.New(rand.NewPCG(seed, 7))
-			options := func(o *Options) { o.MaxQuarantined = 25 }
+			options := func(o *Options) { o.MaxQuarantined = 300 }
 			largest := 6
 			if seed%4 == 3 {
 				largest = MaxBatch
-				options = func(o *Options) { o.MaxEntries, o.MaxQuarantined = MaxBatch, 25 }
+				options = func(o *Options) { o.MaxEntries, o.MaxQuarantined = MaxBatch, 300 }
 			}
 			a, b := newTwin(t, 1, options), newTwin(t, 2, options)
 			upgrade := -1

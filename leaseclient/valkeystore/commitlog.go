@@ -54,7 +54,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 			}
 			args := append(identityArgs(r.Ref.Identity),
 				r.Ref.LeaseID, r.Ref.OwnerPrincipalID, strconv.FormatUint(r.Ref.Token, 10),
-				millis(s.opts.Bound), strconv.Itoa(s.opts.MaxEntries), strconv.FormatInt(s.opts.MaxBytes, 10),
+				millis(s.opts.Bound), strconv.Itoa(s.opts.MaxEntries), strconv.FormatInt(s.opts.MaxBytes, 10), strconv.Itoa(s.opts.MaxQuarantined),
 				attempt, strconv.Itoa(len(commits)),
 				s.witness(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quiet()),
 				r.Writer, strconv.FormatUint(r.Settled, 10), strconv.Itoa(size), r.After, strconv.Itoa(width),
@@ -113,6 +113,11 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: op, RetryAfter: 100 * time.Millisecond,
 			Detail: "the request before this one has not been accepted yet",
+		}
+	case "quarantine_full":
+		return nil, &leaseclient.Error{
+			Code: leaseclient.CodeRateLimited, Op: op, RetryAfter: time.Minute, Err: leaseclient.ErrQuarantineFull,
+			Detail: fmt.Sprintf("the quarantine of this lock is full (%d writes); `fencerider quarantine retry` or `drop` makes room", s.opts.MaxQuarantined),
 		}
 	case "log_full":
 		n, err := a.numbers(2)

@@ -48,7 +48,7 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, endings []leas
 	a, err := s.do(ctx, call{
 		op: op, script: scripts.end, lockKey: lockKey,
 		args: func(*layout, int) []string {
-			args := []string{claimer, millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(s.opts.MaxQuarantined), strconv.Itoa(len(endings))}
+			args := []string{claimer, millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(endings))}
 			for _, e := range endings {
 				args = append(args, e.ID, string(e.Outcome), e.Attempt)
 			}
@@ -68,11 +68,6 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, endings []leas
 		return nil
 	case "lease_lost":
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "the claim on this commit log has run out"}
-	case "quarantine_full":
-		return &leaseclient.Error{
-			Code: leaseclient.CodeRateLimited, Op: op, RetryAfter: time.Minute,
-			Detail: "the quarantine of this lock is full",
-		}
 	}
 	return unknown(op, fmt.Errorf("script answered %q", a.code))
 }

@@ -32,7 +32,8 @@ type Options struct {
 	MaxBytes   int64
 	// ClaimTime is how long a settler may work before another may; 10 s.
 	ClaimTime time.Duration
-	// MaxQuarantined bounds what is set aside per lock; 1,000.
+	// MaxQuarantined is the number of commits in the quarantine of a lock from which Begin
+	// refuses new ones; 1,000. Commits that were accepted before are still set aside.
 	MaxQuarantined int
 	// CallTimeout bounds a call whose context has no earlier end; 5 s.
 	CallTimeout time.Duration
@@ -44,9 +45,9 @@ type Options struct {
 	// MinReplicas is how many replicas must have an acquisition or an
 	// administrator's invalidation on disk before it is reported as done. Zero
 	// means one where the URL names a master_set, and none elsewhere; a negative
-	// number means none. It must be as high as the number of replicas that may
-	// become the primary: of two, one can confirm what the other, already
-	// promoted, has never seen.
+	// number means none. Nothing is acquired or accepted with fewer, and a failover
+	// leaves one replica less. With a lower number than that of all replicas, one
+	// replica can confirm what another, already promoted, has never seen.
 	MinReplicas int
 	// SentinelUsername and SentinelPassword are those at the sentinels, which
 	// have users of their own.
@@ -126,7 +127,7 @@ func (o Options) withDefaults() (Options, error) {
 		o.MaxBytes = 64 << 20
 	}
 	if o.MaxQuarantined == 0 {
-		o.MaxQuarantined = 1000
+		o.MaxQuarantined = leaseclient.DefaultMaxQuarantined
 	}
 	if o.Bound < time.Millisecond || o.ConnectionLife < time.Millisecond || o.ClaimTime < time.Millisecond || o.MaxEntries < 1 || o.MaxBytes < 1 || o.MaxQuarantined < 1 {
 		return o, &leaseclient.InvalidError{Field: "lease store options", Reason: "a bound is not positive"}

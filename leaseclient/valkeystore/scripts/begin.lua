@@ -3,7 +3,7 @@
 -- point of every authoritative write.
 -- ARGV[6] is the canonical identity, and its components follow.
 local lease_id, principal, token,
-  bound, max_entries, max_bytes, -- arrival bound in ms, limits of the log
+  bound, max_entries, max_bytes, max_aside, -- arrival bound in ms, limits of the log and of the quarantine
   attempt, count,
   witness, registered, -- registry, none or trust; the history under which the lease was registered
   replicas, quiet, -- how many must be near; ms to wait after the server may have forgotten
@@ -11,7 +11,7 @@ local lease_id, principal, token,
   size, -- of targets and effects, in bytes
   after, -- or empty; the attempt that must have made the last entry
   width, -- how many commits each entry is for: more than one in a batch
-  keep_ms, keep_entries, ending = unpack(ARGV, 14, 33) -- as in batches.lua; of how many batches commits have ended
+  keep_ms, keep_entries, ending = unpack(ARGV, 14, 34) -- as in batches.lua; of how many batches commits have ended
 token, count, width, ending = tonumber(token), tonumber(count), tonumber(width), tonumber(ending)
 -- Behind these arguments come
 --   * id and effect of each commit,
@@ -19,7 +19,7 @@ token, count, width, ending = tonumber(token), tonumber(count), tonumber(width),
 --   * id and marks of each batch of which commits have ended.
 -- The script only adds position and times to a text: joining texts in a script takes the server
 -- longer than writing the records of the entry.
-local ids_and_effects, entry_texts = 34, 33 + 2 * count
+local ids_and_effects, entry_texts = 35, 34 + 2 * count
 local function digest_and_size(i)
   local bytes, of = string.match(ARGV[entry_texts + i], '^(%d+) %S+ (%x+) ')
   return of, tonumber(bytes)
@@ -115,18 +115,12 @@ if fresh > 0 then
   elseif witness == 'none' and m.history ~= m.trusted then
     return { 'unavailable', text(NOW), 'the lease store may have forgotten, and there is no registry to prove it by' }
   end
-  -- A primary that has lost its replicas may have been replaced by one of them.
-  local need = tonumber(replicas)
-  if need > 0 then
-    local near = 0
-    for lag in string.gmatch(info, 'slave%d+:[^\r\n]*state=online[^\r\n]*lag=(%d+)') do
-      if tonumber(lag) <= 2 then near = near + 1 end
-    end
-    if near < need then return { 'unavailable', text(NOW), 'too few replicas are near the primary' } end
-  end
+  if lacks_replicas(info, tonumber(replicas)) then return { 'unavailable', text(NOW), 'too few replicas are near the primary' } end
 end
 if earlier then return corrupt('log: its entries are not in the order of their tokens') end
 if fresh > 0 then
+  -- The limit of the quarantine holds here, since an accepted commit must always find room there.
+  if redis.call('HLEN', lock('qtn')) >= tonumber(max_aside) then return { 'quarantine_full', text(NOW) } end
   -- A batch is one entry for many commits. They are counted only where there can be too many.
   local open, most = entries + fresh * width, tonumber(max_entries)
   if open <= most and head and fence.seq - head.seq + fresh * width >= most then open = commits_in(entries) + fresh * width end

@@ -4,9 +4,9 @@
 -- The answer names those that stay.
 local claimer, -- or empty
   keep_ms, keep_entries, -- for how long endings are kept, and how many
-  max_aside, count = unpack(ARGV, 6, 10)
+  count = unpack(ARGV, 6, 9)
 -- ending returns id, outcome, and attempt or empty.
-local function ending(i) return unpack(ARGV, 8 + 3 * i, 10 + 3 * i) end
+local function ending(i) return unpack(ARGV, 7 + 3 * i, 9 + 3 * i) end
 count = tonumber(count)
 
 local no = closed()
@@ -30,7 +30,7 @@ local stay = {}
 -- Everything is read before anything is taken out. A commit that is no entry by itself may be
 -- one of a batch.
 local entries, batches, members, aside, seen, ids = {}, {}, {}, 0, {}, {}
-for i = 1, count do ids[i] = ARGV[8 + 3 * i] end
+for i = 1, count do ids[i] = ARGV[7 + 3 * i] end
 local metas = count > 0 and redis.call('HMGET', lock('logm'), unpack(ids))
 for i = 1, count do
   local meta = metas[i]
@@ -72,9 +72,6 @@ for i = 1, count do
   end
 end
 if not placed(batches) or not placed(entries) then return corrupt('log: an entry is damaged') end
-if aside > 0 and redis.call('HLEN', lock('qtn')) + aside > tonumber(max_aside) then
-  return { 'quarantine_full', text(NOW) }
-end
 if aside > 0 then
   if not is(PREFIX .. 'aside', 'zset') then return corrupt('aside: wrong type') end
   redis.call('ZADD', PREFIX .. 'aside', '0', DIGEST)

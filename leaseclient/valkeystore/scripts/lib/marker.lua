@@ -86,6 +86,16 @@ end
 local function replication() return redis.call('INFO', 'replication') end
 local function history_of(info) return string.match(info, 'master_replid:(%x+)') end
 
+-- lacks_replicas reports whether an INFO shows fewer replicas near the primary than are needed. A
+-- primary that has lost its replicas may have been replaced by one of them.
+local function lacks_replicas(info, need)
+  if need == 0 then return false end
+  for lag in string.gmatch(info, 'slave%d+:[^\r\n]*state=online[^\r\n]*lag=(%d+)') do
+    if tonumber(lag) <= 2 then need = need - 1 end
+  end
+  return need > 0
+end
+
 -- seen_before reports whether the marker knows the replication id in an INFO: that of its
 -- history, or the latest id under which the same server went on.
 local function seen_before(m, info)
