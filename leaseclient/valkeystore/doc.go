@@ -43,6 +43,8 @@
 //	loge:<d>        hash    the effect of each
 //	done:<d>        hash    how commits ended that somebody may ask about, and their
 //	                        digests; doneq:<d> orders them by time; bounded
+//	memo:<h>        hash    short texts of one scope, each with its end; memoq:<h> orders
+//	                        them by it; bounded
 //	claim:<d>       hash    who may settle the log, and until when
 //	qtn:<d>, qte:<d> hash   quarantined commits and their effects
 //	aside           zset    digests of locks with quarantined commits

@@ -38,6 +38,7 @@ var scripts = struct {
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
 	upgrade                          *script
+	memo, outcome                    *script
 	// adoptThere is there only for stores that share their locks with StarIntel.
 	adoptThere *script
 }{
@@ -52,6 +53,7 @@ var scripts = struct {
 	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),
 	recovering: mustScript("recovering"), raise: mustScript("raise"), recovered: mustScript("recovered"),
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
+	memo: mustScript("memo"), outcome: mustScript("outcome"),
 	adoptThere: &script{name: "adopt_there"},
 }
 

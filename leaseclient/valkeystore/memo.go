@@ -1,0 +1,58 @@
+package valkeystore
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// maxMemos bounds the memos of one scope. The memo that expires first makes room for a new one.
+	maxMemos = 2 * doneEntries
+	// maxMemoBytes bounds the name and the text of a memo together.
+	maxMemoBytes = 8 << 10
+)
+
+// Memo returns the text that [Store.KeepMemo] has stored under a name. The text is empty where there
+// is none.
+func (s *Store) Memo(ctx context.Context, scope, name string) (string, error) {
+	return s.KeepMemo(ctx, scope, name, "", time.Millisecond)
+}
+
+// KeepMemo stores a short text for all sidecars of the namespace, unless the name has a text already.
+// It returns that earlier text. In both cases the memo is kept for the given time from this call on,
+// so the call may be repeated. A scope holds 20,000 memos of up to 8 KiB.
+func (s *Store) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
+	if len(name)+len(text) > maxMemoBytes || keep < time.Millisecond {
+		return "", &leaseclient.InvalidError{Field: "memo", Reason: fmt.Sprintf("must have at most %d bytes, and be kept for 1 ms or more", maxMemoBytes)}
+	}
+	// A scope finds its shard and its keys in the way of a lock.
+	digest := sha256.Sum256([]byte(scope))
+	a, err := s.read(ctx, call{
+		op: "use memo", script: scripts.memo, lockKey: leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(digest[:]), success: "memo",
+		args: func(*layout, int) []string { return []string{name, text, millis(keep), strconv.Itoa(maxMemos)} },
+	})
+	if err != nil {
+		return "", err
+	}
+	return a.first(), nil
+}
+
+// Outcome tells how a commit has ended. The outcome is [leaseclient.OutcomeUnknown] while the commit is
+// open, and empty where the log has no record of it. Commits with [leaseclient.Commit].Once may have
+// no record.
+func (s *Store) Outcome(ctx context.Context, lockKey, commitID string) (leaseclient.Outcome, error) {
+	a, err := s.read(ctx, call{
+		op: "read outcome", script: scripts.outcome, lockKey: lockKey, success: "outcome",
+		args: func(*layout, int) []string { return []string{commitID} },
+	})
+	if err != nil {
+		return "", err
+	}
+	return leaseclient.Outcome(a.first()), nil
+}

@@ -1,0 +1,50 @@
+package valkeystore
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestMemoKeepsItsFirstTextForItsTime(t *testing.T) {
+	f := newFixture(t)
+	keep := func(scope, name, text string, d time.Duration, want string) {
+		t.Helper()
+		if got, err := f.KeepMemo(t.Context(), scope, name, text, d); err != nil || got != want {
+			t.Fatalf("%s of %s was %q, want %q: %v", name, scope, got, want, err)
+		}
+	}
+	keep("a", "stays", "first\ntext", time.Hour, "")
+	keep("a", "stays", "second", time.Hour, "first\ntext")
+	keep("b", "stays", "other scope", time.Hour, "")
+	keep("a", "ends", "old", time.Millisecond, "")
+	for end := soon(); ; {
+		got, err := f.Memo(t.Context(), "a", "ends")
+		if err != nil || time.Now().After(end) {
+			t.Fatalf("the memo does not end: %v", err)
+		}
+		if got == "" {
+			break
+		}
+	}
+	keep("a", "ends", "new", time.Hour, "")
+	if got, err := f.Memo(t.Context(), "a", "stays"); err != nil || got != "first\ntext" {
+		t.Errorf("%q %v", got, err)
+	}
+	_, err := f.KeepMemo(t.Context(), "a", "long", strings.Repeat("x", maxMemoBytes), time.Hour)
+	wantCode(t, err, leaseclient.CodeInvalid)
+}
+
+func TestOutcomeOfCommitsThatAreOpenEndedOrAbsent(t *testing.T) {
+	f := newFixture(t)
+	l := f.acquire(t, testIdentity("outcome"), "a").Lease
+	f.begin(t, l, "open", "ended")
+	f.end(t, l, "", leaseclient.OutcomeRefused, "ended")
+	for id, want := range map[string]leaseclient.Outcome{"open": leaseclient.OutcomeUnknown, "ended": leaseclient.OutcomeRefused, "absent": ""} {
+		if got, err := f.Outcome(t.Context(), l.LockKey, commit(id).ID); err != nil || got != want {
+			t.Errorf("%s: %q %v", id, got, err)
+		}
+	}
+}

@@ -1,0 +1,25 @@
+#!lua flags=allow-oom
+-- Returns the text of a memo, or an empty one. A text that is given is stored where the memo has
+-- none, and the time of the memo begins again. Settlement needs this script on a full server, too.
+local name, given, keep_ms, most = unpack(ARGV, 6, 9)
+local no = closed()
+if no then return no end
+local memos, order = lock('memo'), lock('memoq')
+if not is(memos, 'hash') or not is(order, 'zset') then return { 'unavailable', text(NOW), 'memo: wrong type' } end
+local ends, stored = string.match(redis.call('HGET', memos, name) or '', '^(%d+) (.*)$')
+if not ends or tonumber(ends) <= NOW then stored = nil end
+if given ~= '' then
+  ends = text(NOW + tonumber(keep_ms))
+  redis.call('HSET', memos, name, ends .. ' ' .. (stored or given))
+  redis.call('ZADD', order, ends, name)
+  local old = redis.call('ZRANGEBYSCORE', order, '-inf', text(NOW), 'LIMIT', 0, 100)
+  if #old == 0 and redis.call('ZCARD', order) > tonumber(most) then old = redis.call('ZRANGE', order, 0, 0) end
+  if #old > 0 then
+    redis.call('ZREM', order, unpack(old))
+    redis.call('HDEL', memos, unpack(old))
+  end
+  local last = redis.call('ZRANGE', order, -1, -1, 'WITHSCORES')[2]
+  redis.call('PEXPIREAT', memos, last)
+  redis.call('PEXPIREAT', order, last)
+end
+return { 'memo', text(NOW), stored or '' }

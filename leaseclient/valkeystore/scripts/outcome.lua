@@ -1,0 +1,13 @@
+#!lua flags=allow-oom
+-- Tells how a commit has ended: 'unknown' while it is open, and nothing where the log has no
+-- record of it.
+local id = ARGV[6]
+local no = closed()
+if no then return no end
+if not is(lock('logm'), 'hash') or not is(lock('done'), 'hash') then return corrupt('log: wrong type') end
+if redis.call('HEXISTS', lock('logm'), id) == 1 then return { 'outcome', text(NOW), 'unknown' } end
+local done = redis.call('HGET', lock('done'), id)
+if not done then return { 'outcome', text(NOW), '' } end
+local ending = parse_ending(done)
+if not ending then return corrupt('log: an ending is damaged') end
+return { 'outcome', text(NOW), ending.outcome }
