@@ -49,17 +49,16 @@ func (h *Handler) prepareAttachment(w http.ResponseWriter, r *http.Request, req 
 	if x.decision.Verdict == policy.Off || x.decision.Verdict == policy.Pass {
 		return nil, nil, nil
 	}
-	if !there || rev != x.Winner.Rev {
-		// Either there is no document, or the check refuses the revision later.
-		body = []byte(`{}`)
-	}
+	x.asked = fmt.Appendf(nil, "%s %q", req.method, name)
 	o, err := editable(body)
 	if err != nil {
 		return nil, nil, err
 	}
 	if req.class.Kind == request.DeleteAttachment {
 		doc, err := h.withoutAttachment(r, req, x, o)
-		if err != nil {
+		if _, refused := errors.AsType[*docwrite.WordError](err); refused {
+			doc, x.Refusal = o.Bytes(), err
+		} else if err != nil {
 			return nil, nil, err
 		}
 		return x, nil, h.complete(r, req, x, id, doc)
@@ -101,10 +100,6 @@ func (h *Handler) withoutAttachment(r *http.Request, req *exchange, x *documentW
 	if _, found := atts.Member(req.class.Attachment); !found {
 		return nil, &docwrite.WordError{Status: http.StatusNotFound, Word: "not_found", Reason: "Document is missing attachment"}
 	}
-	if x.Revision() != x.Winner.Rev {
-		// The check refuses the revision later.
-		return o.Bytes(), nil
-	}
 	return withAttachment(o, req.class.Attachment, nil)
 }
 
@@ -136,6 +131,7 @@ func (h *Handler) putAttachment(w http.ResponseWriter, r *http.Request, req *exc
 	default:
 		return nil, nil, &docwrite.WordError{Status: http.StatusUnsupportedMediaType, Word: "bad_content_type", Reason: "Only gzip and identity content-encodings are supported"}
 	}
+	x.asked = fmt.Appendf(x.asked, " %q %q ", contentType, encoding)
 	in := h.timedBody(w, r)
 	length := r.ContentLength
 	if length > h.opts.MaxAttachment {
@@ -147,6 +143,7 @@ func (h *Handler) putAttachment(w http.ResponseWriter, r *http.Request, req *exc
 			return nil, nil, bodyError(err)
 		}
 		if len(head) <= maxInline {
+			x.asked = append(x.asked, head...)
 			doc, err := withAttachment(o, req.class.Attachment, inlineAttachment(contentType, head))
 			if err != nil {
 				return nil, nil, err

@@ -68,7 +68,7 @@ func TestUnreachableCouchDBIsReportedAsTheWorkerIsTold(t *testing.T) {
 	gone.Close()
 	var seen []fence.WriteResult
 	h, err := New(Options{
-		Upstream: up, Policy: func() *policy.Policy { return nil }, Gate: &fencetest.Gate{},
+		Upstream: up, Policy: func() *policy.Policy { return nil }, Gate: &fencetest.Gate{}, Memory: &fencetest.Memory{},
 		Leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, OnResult: func(v fence.WriteResult) { seen = append(seen, v) },
 	})
 	if err != nil {

@@ -20,12 +20,19 @@ type bulkRow struct {
 	doc []byte
 	// answer is the row of the answer; nil until the result is known.
 	answer json.RawMessage
+	// status is what CouchDB would answer to the row as a single write; zero without an answer.
+	status int
 	// err is the reason why the document was not written.
 	err error
 }
 
 // done reports whether the result of the row is known.
 func (row *bulkRow) done() bool { return row.err != nil || row.answer != nil }
+
+// mayBeStored reports whether the document of the row is written, or is in doubt.
+func (row *bulkRow) mayBeStored() bool {
+	return row.answer != nil && row.status < http.StatusMultipleChoices || leaseclient.CodeOf(row.err) == leaseclient.CodeOutcomeUnknown
+}
 
 // refusedRow is a row of the answer with a refusal of the sidecar itself.
 type refusedRow struct {
@@ -51,16 +58,9 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.fail(w, r, err)
 		return
 	}
-	done, err := h.writer.LockCreations(r.Context(), writesOf(fenced(rows))...)
-	if err != nil {
-		h.fail(w, r, err)
-		return
-	}
-	defer done()
 	h.checkRows(r, req, rows)
 	h.acceptRows(r, rows)
-	code, res := h.sendRows(r, req, body, rows)
-	if res != nil {
+	if res := h.sendRows(r, req, body, rows); res != nil {
 		h.relay(w, r, res.Status, res.Header, res.Body)
 		return
 	}
@@ -71,8 +71,11 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.fail(w, r, err)
 		return
 	}
-	out := make([]json.RawMessage, len(rows))
+	code, out := http.StatusCreated, make([]json.RawMessage, len(rows))
 	for i, row := range rows {
+		if row.status == http.StatusAccepted {
+			code = row.status
+		}
 		out[i] = row.answer
 		if row.answer == nil {
 			out[i] = rowOf(row.id, row.err)

@@ -164,20 +164,19 @@ func TestLocalDocumentsThatThePolicyOpens(t *testing.T) {
 func TestStampsMayTakeABulkOverItsBound(t *testing.T) {
 	long := []byte(`"` + strings.Repeat("x", DefaultMaxBody) + `"`)
 	for _, c := range []struct {
-		body  string
-		docs  [][]byte
-		named bool
-		want  string
+		body string
+		docs [][]byte
+		want string
 	}{
-		{`{"docs":[]}`, [][]byte{long}, false, `{"docs":[` + string(long) + `]}`},
-		{` { "docs" : [1] } `, [][]byte{[]byte("1"), []byte("2")}, true, `{"docs":[1,2],"new_edits":false}`},
-		{`{"new_edits":true, "x":[1],"docs":[], "y":2 }`, [][]byte{[]byte("1")}, true, `{"docs":[1],"new_edits":false,"x":[1], "y":2}`},
+		{`{"docs":[]}`, [][]byte{long}, `{"docs":[` + string(long) + `]}`},
+		{` { "docs" : [1] } `, [][]byte{[]byte("1"), []byte("2")}, `{"docs":[1,2]}`},
+		{`{"new_edits":true, "x":[1],"docs":[], "y":2 }`, [][]byte{[]byte("1")}, `{"docs":[1],"x":[1], "y":2}`},
 	} {
 		o, err := jsonedit.ParseObject([]byte(c.body), jsonedit.Limits{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := string(bulkRequest(o, c.docs, c.named)); got != c.want {
+		if got := string(bulkRequest(o, c.docs)); got != c.want {
 			t.Errorf("%s: %.200s, want %.200s", c.body, got, c.want)
 		}
 	}

@@ -50,6 +50,7 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 	}
 	var rows []*bulkRow
 	seen := make(map[[2]string]bool)
+	ids := make(map[string]bool)
 	for v := range docs.Elements() {
 		if len(rows) == h.opts.MaxBulkDocs {
 			return nil, nil, &leaseclient.Error{
@@ -68,7 +69,10 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 			if row.repeated = seen[key]; row.repeated {
 				row.err = docwrite.ErrConflict
 			}
-			seen[key] = true
+			if ids[row.id] {
+				row.write.part = "?" + row.write.Rev
+			}
+			seen[key], ids[row.id] = true, true
 		}
 		rows = append(rows, row)
 	}
@@ -145,6 +149,6 @@ func (h *Handler) readRow(r *http.Request, req *exchange, v jsonedit.Value, plac
 	}
 	deleted, _ := o.Member("_deleted")
 	row.write = newWrite(rev, deleted.True())
-	row.write.Fresh = !found && madeUp(r)
+	row.write.Fresh = !found && !keyed(r)
 	return row, nil
 }

@@ -3,6 +3,7 @@ package couch
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"slices"
@@ -20,7 +21,7 @@ import (
 // to parallelRequests requests at a time.
 const (
 	winnersPerRequest = 250
-	parallelRequests  = 8
+	parallelRequests  = 16
 )
 
 // fenced returns the rows that need a lease and have no error.
@@ -39,7 +40,7 @@ func fenced(rows []*bulkRow) []*bulkRow {
 func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) error {
 	var tombstones []*bulkRow
 	for _, row := range fenced(rows) {
-		if row.write.deletes {
+		if row.write.Deletes {
 			tombstones = append(tombstones, row)
 		}
 	}
@@ -50,15 +51,15 @@ func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) e
 		if row.write.winnerErr != nil {
 			return nil
 		}
-		return h.findLoser(r, req, row.write, row.id)
+		return h.findDeleted(r, req, row.write, row.id)
 	})
 	if err != nil {
 		return err
 	}
 	for _, row := range fenced(rows) {
 		doc := row.doc
-		if d := row.write.Winner; d != nil && d.Exists && !d.Deleted {
-			doc = d.Body
+		if row.write.deleted != nil {
+			doc = row.write.deleted
 		}
 		if row.err = row.write.winnerErr; row.err == nil {
 			row.err = h.ask(r, req, row.write, req.class.Database, row.id, doc)
@@ -162,6 +163,8 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 		}
 	}
 	failed := h.fetchWinners(r, req, unseen)
+	// remembered are the rows about which the lease store is asked.
+	var remembered []*bulkRow
 	for _, row := range rows {
 		switch {
 		case row.err != nil:
@@ -169,19 +172,36 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 			row.err = failed
 		case row.write.winnerErr != nil:
 			row.err = row.write.winnerErr
+		case row.write.Digest == nil && !row.write.Deletes:
+			row.err = h.writer.CheckWinner(r.Context(), &row.write.Write)
 		default:
-			if err := h.writer.CheckWinner(r.Context(), &row.write.Write); err != nil {
-				a, err := h.writer.Repeated(r.Context(), &row.write.Write, err)
-				row.take(docwrite.Result{Answer: a, Err: err})
-			}
+			remembered = append(remembered, row)
 		}
 	}
+	_ = eachRow(remembered, func(row *bulkRow) error {
+		x := &row.write.Write
+		if a, err := h.writer.Recall(r.Context(), x); a != nil || err != nil {
+			row.take(docwrite.Result{Answer: a, Err: err})
+		} else if row.err = h.writer.CheckWinner(r.Context(), x); row.err == nil {
+			row.err = h.writer.Admit(r.Context(), x)
+		}
+		return nil
+	})
 }
 
 // take sets the result of a row.
 func (row *bulkRow) take(res docwrite.Result) {
-	if row.err = res.Err; row.err == nil {
-		row.answer = bytes.TrimSpace(res.Answer.Body)
+	if row.err = res.Err; row.err != nil {
+		return
+	}
+	row.status, row.answer = res.Answer.Status, bytes.TrimSpace(res.Answer.Body)
+	if row.status < http.StatusMultipleChoices {
+		return
+	}
+	// The answer to a write that settlement has repeated by itself names no document.
+	var named struct{ ID string }
+	if json.Unmarshal(row.answer, &named) != nil || named.ID != row.id {
+		row.answer = rowOf(row.id, (*docwrite.AnswerError)(res.Answer))
 	}
 }
 
@@ -221,48 +241,17 @@ func writesOf(rows []*bulkRow) []*docwrite.Write {
 	return out
 }
 
-// sendRows sends the rows that were accepted, and returns the status for the answer. CouchDB takes
-// documents that bring their own revisions only when all documents of the request do. So creations
-// go in a request of their own. An answer of CouchDB that concerns everything that was sent is
-// returned instead of a status.
-func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object, rows []*bulkRow) (int, *docwrite.Answer) {
-	var created, others []*bulkRow
-	for _, row := range rows {
-		switch {
-		case row.done():
-		case row.write != nil && row.write.Plan.As != "":
-			created = append(created, row)
-		default:
-			others = append(others, row)
-		}
+// sendRows sends the rows that have no result yet with one request, and sets their results. It returns
+// CouchDB's answer where that answer refuses the whole request and no row is stored.
+func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object, rows []*bulkRow) *docwrite.Answer {
+	sent := slices.DeleteFunc(slices.Clone(rows), (*bulkRow).done)
+	if len(sent) == 0 {
+		return nil
 	}
-	code := http.StatusCreated
-	for _, group := range [][]*bulkRow{others, created} {
-		if len(group) == 0 {
-			continue
-		}
-		res := h.sendGroup(r, req, body, group)
-		switch {
-		case res == nil:
-		case res.Status >= http.StatusMultipleChoices && len(group) == len(others)+len(created):
-			return 0, res
-		case res.Status == http.StatusAccepted:
-			code = res.Status
-		}
-	}
-	return code, nil
-}
-
-// sendGroup sends rows with one request and reads the answer. The result is nil when no answer
-// came.
-func (h *Handler) sendGroup(r *http.Request, req *exchange, body *jsonedit.Object, rows []*bulkRow) *docwrite.Answer {
-	named := rows[0].write != nil && rows[0].write.Plan.As != ""
-	var xs []*docwrite.Write
-	docs := make([][]byte, len(rows))
-	for i, row := range rows {
-		docs[i] = row.doc
+	docs, ids := make([][]byte, len(sent)), make([]string, len(sent))
+	for i, row := range sent {
+		docs[i], ids[i] = row.doc, row.id
 		if row.write != nil {
-			xs = append(xs, &row.write.Write)
 			if stamped, err := row.write.Stamped(row.write.Accepted.Stamp); err == nil {
 				// An accepted document was parsed before, so it can be stamped.
 				docs[i] = stamped
@@ -271,14 +260,23 @@ func (h *Handler) sendGroup(r *http.Request, req *exchange, body *jsonedit.Objec
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), h.opts.Timeout)
 	defer cancel()
-	res := h.up.PostMany(ctx, req.class.Database, writeHeaders(r.Header, "application/json"), xs, bulkRequest(body, docs, named))
-	h.takeAnswer(r, res, rows, named)
-	return res
+	res := h.up.PostMany(ctx, req.class.Database, writeHeaders(r.Header, "application/json"), writesOf(fenced(sent)), bulkRequest(body, docs))
+	h.takeAnswers(r, sent, docwrite.RowAnswers(res, ids))
+	if docwrite.RefusedWhole(res) && !slices.ContainsFunc(rows, (*bulkRow).mayBeStored) {
+		return res
+	}
+	if keyed(r) && !docwrite.RefusedWhole(res) {
+		_ = eachRow(fenced(sent), func(row *bulkRow) error {
+			h.writer.KeepAnswer(ctx, &row.write.Write, &docwrite.Answer{Status: row.status, Body: row.answer})
+			return nil
+		})
+	}
+	return nil
 }
 
 // bulkRequest returns a worker's _bulk_docs with other documents. All other members of the request
 // stay.
-func bulkRequest(body *jsonedit.Object, docs [][]byte, named bool) []byte {
+func bulkRequest(body *jsonedit.Object, docs [][]byte) []byte {
 	size := 0
 	for _, doc := range docs {
 		size += len(doc) + 1
@@ -292,23 +290,14 @@ func bulkRequest(body *jsonedit.Object, docs [][]byte, named bool) []byte {
 		out = append(out, doc...)
 	}
 	out = append(out, ']')
-	if named {
-		out = append(out, `,"new_edits":false`...)
-	}
 	if rest = bytes.TrimSpace(rest[1 : len(rest)-1]); len(rest) > 0 {
 		out = append(append(out, ','), rest...)
 	}
 	return append(out, '}')
 }
 
-// takeAnswer reads CouchDB's answer for each row, and ends the commits.
-func (h *Handler) takeAnswer(r *http.Request, res *docwrite.Answer, sent []*bulkRow, named bool) {
-	var answers []*docwrite.Answer
-	if named {
-		answers = docwrite.CreatedAnswers(res, writesOf(sent))
-	} else {
-		answers = rowAnswers(res, sent)
-	}
+// takeAnswers sets the result of each row by CouchDB's answer for it, and ends the commits.
+func (h *Handler) takeAnswers(r *http.Request, sent []*bulkRow, answers []*docwrite.Answer) {
 	var fencedRows []*bulkRow
 	var theirs []*docwrite.Answer
 	for i, row := range sent {
@@ -324,44 +313,8 @@ func (h *Handler) takeAnswer(r *http.Request, res *docwrite.Answer, sent []*bulk
 	for i, result := range h.writer.FinishMany(r.Context(), writesOf(fencedRows), theirs) {
 		row := fencedRows[i]
 		row.take(result)
-		if result.Err == nil && res != nil && result.Answer == res {
-			// The whole request was refused.
-			row.answer, row.err = nil, &docwrite.AnswerError{Status: res.Status, Header: res.Header, Body: res.Body}
-		}
 		if result.Err == nil && result.Answer.Status < http.StatusMultipleChoices {
 			h.firstStamp(row.write)
 		}
 	}
-}
-
-// rowAnswers reads an answer to _bulk_docs, whose rows have the order of the request. Where CouchDB
-// has refused the whole request, every row gets that answer.
-func rowAnswers(res *docwrite.Answer, sent []*bulkRow) []*docwrite.Answer {
-	answers := make([]*docwrite.Answer, len(sent))
-	if res == nil {
-		return answers
-	}
-	if res.Status >= http.StatusMultipleChoices {
-		for i := range answers {
-			answers[i] = res
-		}
-		return answers
-	}
-	v, err := jsonedit.Parse(res.Body, jsonedit.Limits{MaxBytes: docwrite.MaxAnswer})
-	if err != nil {
-		return answers
-	}
-	i := 0
-	for e := range v.Elements() {
-		if i == len(sent) {
-			break
-		}
-		m, _ := e.Member("id")
-		if id, _ := m.Text(); id != sent[i].id {
-			break // What follows cannot be told apart.
-		}
-		answers[i] = docwrite.RowAnswer(e)
-		i++
-	}
-	return answers
 }

@@ -70,14 +70,15 @@ func (h *Handler) prepareCopy(_ http.ResponseWriter, r *http.Request, req *excha
 	if err != nil {
 		return nil, nil, err
 	}
+	x := newWrite(rev, false)
+	x.asked = fmt.Appendf(nil, "COPY %q %q", req.class.ID, source)
 	if res.Status != http.StatusOK {
-		return nil, nil, &docwrite.AnswerError{Status: res.Status, Header: res.Header, Body: res.Body}
+		return h.withoutSource(r, req, x, id, res)
 	}
 	o, err := editable(res.Body)
 	if err != nil {
 		return nil, nil, err
 	}
-	x := newWrite(rev, false)
 	if err := h.decide(r, req, x, req.class.Database, id, o.Bytes()); err != nil {
 		return nil, nil, err
 	}
@@ -122,6 +123,16 @@ func (h *Handler) prepareCopy(_ http.ResponseWriter, r *http.Request, req *excha
 		return nil, nil, err
 	}
 	return x, s, h.complete(r, req, x, id, doc)
+}
+
+// withoutSource handles a copy whose source CouchDB does not show. An earlier attempt under the same
+// Idempotency-Key may have made the copy.
+func (h *Handler) withoutSource(r *http.Request, req *exchange, x *documentWrite, id string, res *docwrite.Answer) (*documentWrite, *stream, error) {
+	x.Refusal = (*docwrite.AnswerError)(res)
+	if doc := []byte(`{}`); keyed(r) && h.decide(r, req, x, req.class.Database, id, doc) == nil && x.Ref.LockKey != "" {
+		return x, nil, h.complete(r, req, x, id, doc)
+	}
+	return nil, nil, x.Refusal
 }
 
 // storedBytes adds up the lengths of the attachments of a stored document. The result is greater

@@ -2,6 +2,7 @@ package couch
 
 import (
 	"encoding/base64"
+	"errors"
 	"net/http"
 	"net/url"
 
@@ -22,9 +23,11 @@ type EffectorOptions struct {
 	// StampMember returns the path of the stamp, for commits whose document was too long for the
 	// log; nil means the default.
 	StampMember func() policy.StampPath
-	// Logins, when set, is shared with the [Handler] of this process.
-	Logins *docwrite.Logins
-	Logger *zap.Logger
+	// Memory is as in [Options].
+	Memory docwrite.Memory
+	// Pending, when set, is shared with the [Handler] of this process.
+	Pending *docwrite.Pending
+	Logger  *zap.Logger
 }
 
 // Effector finishes accepted document writes. See [docwrite.Effector].
@@ -40,6 +43,9 @@ func NewEffector(o EffectorOptions) (*Effector, error) {
 	if o.Upstream == nil || o.Upstream.Host == "" {
 		return nil, &leaseclient.InvalidError{Field: "couchdb_url", Reason: "must be http://host[:port][/path] or https://"}
 	}
+	if o.Memory == nil {
+		return nil, errors.New("couch: options name no memory")
+	}
 	if o.StampMember == nil {
 		o.StampMember = func() policy.StampPath { return policy.DefaultStampMember }
 	}
@@ -48,7 +54,7 @@ func NewEffector(o EffectorOptions) (*Effector, error) {
 	}
 	way, closeWay := transportOr(o.Transport)
 	return &Effector{&docwrite.Effector{
-		Client: &docwrite.Client{Base: o.Upstream, Transport: way}, Login: ownHeader(o.Upstream), Logins: o.Logins,
+		Client: &docwrite.Client{Base: o.Upstream, Transport: way}, Login: ownHeader(o.Upstream), Memory: o.Memory, Pending: o.Pending,
 		StampMember: o.StampMember, Logger: o.Logger,
 	}, closeWay}, nil
 }

@@ -64,7 +64,7 @@ func TestRowsGoTogetherAndNoneIsHeldBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, err := New(Options{Upstream: u, Leases: &fencetest.Leases{}, Gate: &fencetest.Gate{}})
+	h, err := New(Options{Upstream: u, Leases: &fencetest.Leases{}, Memory: &fencetest.Memory{}, Gate: &fencetest.Gate{}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -75,9 +75,11 @@ type Options struct {
 	// MaxEffect bounds the document that the commit log carries; a larger one
 	// is settled by looking for its commit id. 1 MiB.
 	MaxEffect int
-	// Logins, when set, is shared with the [Effector] of this process, which then settles the
+	// Memory has what all sidecars know about keys and about creations in doubt.
+	Memory docwrite.Memory
+	// Pending, when set, is shared with the [Effector] of this process, which then settles the
 	// handler's writes under their workers' own users.
-	Logins *docwrite.Logins
+	Pending *docwrite.Pending
 	// MaxWrites bounds fenced writes that are held in memory at once; 64.
 	MaxWrites int
 	// Timeout bounds a fenced write, with the time that it waits for other writes; 15 s.
@@ -110,8 +112,8 @@ func New(o Options) (*Handler, error) {
 	switch {
 	case o.Upstream == nil || o.Upstream.Host == "" || (o.Upstream.Scheme != "http" && o.Upstream.Scheme != "https"):
 		return nil, &leaseclient.InvalidError{Field: "couchdb_url", Reason: "must be http://host[:port][/path] or https://"}
-	case o.Leases == nil || o.Gate == nil:
-		return nil, errors.New("couch: options name no leases or no gate")
+	case o.Leases == nil || o.Gate == nil || o.Memory == nil:
+		return nil, errors.New("couch: options name no leases, no gate or no memory")
 	}
 	if o.Policy == nil {
 		o.Policy = func() *policy.Policy { return nil }
@@ -152,7 +154,7 @@ func New(o Options) (*Handler, error) {
 		writes: make(chan struct{}, o.MaxWrites), close: closeWay,
 	}
 	h.forward = h.forwarder(way)
-	h.writer = &docwrite.Writer{Client: h.up, Gate: o.Gate, Cache: h.cache, Logins: o.Logins, MaxEffect: o.MaxEffect}
+	h.writer = &docwrite.Writer{Client: h.up, Gate: o.Gate, Cache: h.cache, Memory: o.Memory, Pending: o.Pending, Own: h.own, MaxEffect: o.MaxEffect}
 	return h, nil
 }
 

@@ -453,7 +453,7 @@ func TestAnswerThatNeverCameIsSettled(t *testing.T) {
 		t.Run(fmt.Sprint("through=", through), func(t *testing.T) {
 			cut := cutServer(t, couchURL(t), through)
 			s := newSetup(t, func(o *Options) { o.Upstream = cut })
-			e, err := NewEffector(EffectorOptions{Upstream: couchURL(t)})
+			e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: couchURL(t)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -484,7 +484,7 @@ func TestCouchDBOutOfReach(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, err := New(Options{Upstream: dead, Leases: s.leases, Gate: s.gate})
+	h, err := New(Options{Upstream: dead, Leases: s.leases, Gate: s.gate, Memory: s.memory})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -500,7 +500,7 @@ func TestCouchDBOutOfReach(t *testing.T) {
 
 func TestSettle(t *testing.T) {
 	s := newSetup(t)
-	e, err := NewEffector(EffectorOptions{Upstream: couchURL(t)})
+	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: couchURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -576,7 +576,7 @@ func TestSettle(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dead, err := NewEffector(EffectorOptions{Upstream: down})
+	dead, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: down})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,11 +2,28 @@ package couch
 
 import "net/http"
 
+// findDeleted finds what a deletion removes. The repetition of a deletion finds only the tombstone, so
+// the revision that it names is read.
+func (h *Handler) findDeleted(r *http.Request, req *exchange, x *documentWrite, id string) error {
+	if !x.Winner.Deleted {
+		x.deleted = x.Winner.Body
+		return h.findLoser(r, req, x, id)
+	}
+	if !keyed(r) || x.Rev == "" {
+		return nil
+	}
+	d, err := h.up.At(r.Context(), req.class.Database, id, req.policy.StampMember(), x.Revision(), credentials(r))
+	if d != nil {
+		x.deleted = d.Body
+	}
+	return err
+}
+
 // findLoser finds the leaf that a deletion names, where that leaf is not the winner. Workers
 // resolve a conflict by deleting its losers. Such a deletion needs the lock of the document, which
 // is the lock of the winner.
 func (h *Handler) findLoser(r *http.Request, req *exchange, x *documentWrite, id string) error {
-	if d := x.Winner; !x.deletes || x.Rev == "" || d == nil || !d.Exists || d.Deleted || d.Rev == x.Revision() {
+	if d := x.Winner; x.Rev == "" || !d.Exists || d.Rev == x.Revision() {
 		return nil
 	}
 	leaves, err := h.up.Leaves(r.Context(), req.class.Database, id, req.policy.StampMember(), credentials(r))

@@ -66,7 +66,7 @@ func (h *Handler) multipart(w http.ResponseWriter, r *http.Request, req *exchang
 	if err := reservedID(req.policy, id); err != nil {
 		return nil, nil, err
 	}
-	x := newWrite(rev, false)
+	x := newWrite(rev, deletes(req, o))
 	if err := h.decide(r, req, x, req.class.Database, id, o.Bytes()); err != nil {
 		return nil, nil, err
 	}

@@ -15,13 +15,13 @@ const maxNoticed = 64 << 10
 
 // notice remembers the revision and the stamp of a document that a worker reads. When the worker
 // writes the document back, the sidecar does not have to read it first. Only an answer that shows
-// the winner counts.
+// the winner counts, or one that says that the document has never been written.
 func (h *Handler) notice(res *http.Response, req *exchange) {
 	c := req.class
 	switch {
 	case req.method != http.MethodGet || c.Kind != request.Read || c.ID == "" || c.Attachment != "" || len(req.target.Query) > 0:
 		return
-	case res.StatusCode != http.StatusOK || res.ContentLength <= 0 || res.ContentLength > maxNoticed || res.Header.Get("Content-Encoding") != "":
+	case res.StatusCode != http.StatusOK && res.StatusCode != http.StatusNotFound || res.ContentLength <= 0 || res.ContentLength > maxNoticed || res.Header.Get("Content-Encoding") != "":
 		return
 	case !strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") || req.policy.Free(c.Database):
 		return
@@ -43,7 +43,11 @@ func (h *Handler) notice(res *http.Response, req *exchange) {
 	if err != nil {
 		return
 	}
-	if d, err := docwrite.ReadDocument(body, key.Member); err == nil && !d.Deleted {
+	if res.StatusCode == http.StatusNotFound {
+		if _, reason := (&docwrite.AnswerError{Body: body}).Words(); reason == "missing" {
+			h.cache.ShownMissing(c.Database, c.ID, login)
+		}
+	} else if d, err := docwrite.ReadDocument(body, key.Member); err == nil && !d.Deleted {
 		key.Rev = d.Rev
 		h.cache.Shown(key, d.Stamp, login)
 	}

@@ -26,8 +26,8 @@ func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
 	if got := asked(func() { rev = s.must(s.via("PUT", "/doc", `{"n":2,"_rev":"`+rev+`"}`), 201).member("rev") }); len(got) != 1 {
 		t.Errorf("asked %q", got)
 	}
-	// After its own write, the worker does not have to read the document either. This does not hold
-	// for another user.
+	// What one user has read does not count for another one.
+	s.must(s.via("GET", "/doc", ""), 200)
 	if got := asked(func() { s.via("PUT", "/doc", `{"n":3,"_rev":"`+rev+`"}`, "Cookie", "AuthSession=other") }); len(got) < 2 || !strings.HasPrefix(got[0], "HEAD ") && !strings.HasPrefix(got[0], "GET ") {
 		t.Errorf("asked %q", got)
 	}

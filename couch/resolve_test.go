@@ -110,7 +110,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 			}
 			ref := fencetest.Ref("x", 9)
 			best, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{
-				Database: s.db, ID: id, Member: "fence", Header: header, Late: func() bool { return false },
+				Database: s.db, ID: id, Member: "fence", Header: header, Replaced: request.Revision{Gen: 1, Hash: hashOf("a")}, Late: func() bool { return false },
 				Stamp: fence.Stamp{LockKey: ref.LockKey, LeaseID: ref.LeaseID, Token: 9, CommitID: "now", AcceptedAt: 99},
 			})
 			if err != nil {
@@ -129,7 +129,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 				t.Errorf("stored %s", got.body)
 			}
 			// A second run changes nothing, since removals are never winners.
-			again, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{Database: s.db, ID: id, Member: "fence", Header: header, Late: func() bool { return true }})
+			again, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{Database: s.db, ID: id, Member: "fence", Header: header, Replaced: request.Revision{Gen: 1, Hash: hashOf("a")}, Late: func() bool { return true }})
 			if err != nil || again.Rev != best.Rev {
 				t.Errorf("%v %v", again, err)
 			}
@@ -188,7 +188,6 @@ func TestAWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
 	}{
 		"against an earlier lease": {stampText(4, 1_900_000_000_000, "other"), "", 202, true},
 		"against a later lease":    {stampText(6, 1, "other"), leaseclient.CodeLost, 403, false},
-		"against its own lease":    {stampText(5, 1_900_000_000_000, "other"), "", 409, false},
 	} {
 		for _, bulk := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/bulk=%v", name, bulk), func(t *testing.T) {
@@ -231,6 +230,18 @@ func TestAWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease: the other worker may have been told 201.
+func TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease(t *testing.T) {
+	var s *setup
+	up := quorumMissed(t, &s, stampText(5, 1, "other"))
+	s = newSetup(t, func(o *Options) { o.Upstream = up })
+	s.must(s.via("PUT", "/doc", `{"mine":true}`), 202)
+	if got := s.stored("/doc?conflicts=true"); !strings.Contains(got.body, "_conflicts") {
+		t.Errorf("stored %s", got.body)
+	}
+	s.closed()
 }
 
 func TestAConflictThatCannotBeReadIsNotASuccess(t *testing.T) {

@@ -67,7 +67,7 @@ func NewRestamper(o RestamperOptions) (*Restamper, error) {
 	m := &Restamper{
 		opts: o, up: &docwrite.Client{Base: o.Upstream, Transport: way}, header: ownHeader(o.Upstream), cache: docwrite.NewCache(), close: closeWay,
 	}
-	m.writer = &docwrite.Writer{Client: m.up, Gate: o.Gate, Cache: m.cache, MaxEffect: o.MaxEffect}
+	m.writer = &docwrite.Writer{Client: m.up, Gate: o.Gate, Cache: m.cache, Own: m.header.Get("Authorization"), MaxEffect: o.MaxEffect}
 	return m, nil
 }
 

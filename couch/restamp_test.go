@@ -121,7 +121,7 @@ func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
 // move, or to find out that it is no longer possible.
 func TestMoveThatIsSettledElsewhere(t *testing.T) {
 	s := newSetup(t)
-	e, err := NewEffector(EffectorOptions{Upstream: s.up})
+	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: s.up})
 	if err != nil {
 		t.Fatal(err)
 	}

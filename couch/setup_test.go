@@ -25,6 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type setup struct {
 	t      *testing.T
 	gate   *fencetest.Gate
+	memory *fencetest.Memory
 	leases *fencetest.Leases
 	policy *policy.Policy
 	h      *Handler
@@ -59,11 +60,12 @@ func newSetup(t *testing.T, mod ...func(*Options)) *setup {
 func setupAt(t *testing.T, up *url.URL, mod ...func(*Options)) *setup {
 	t.Helper()
 	s := &setup{t: t, gate: &fencetest.Gate{}, leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, user: up.User, up: up}
+	s.memory = &fencetest.Memory{Gate: s.gate}
 	s.db = "t" + strings.TrimPrefix(leaseclient.NewID(""), "_")
 	bare := *up
 	bare.User = nil
 	s.direct = strings.TrimSuffix(bare.String(), "/")
-	o := Options{Upstream: up, Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate}
+	o := Options{Upstream: up, Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate, Memory: s.memory}
 	for _, m := range mod {
 		m(&o)
 	}

@@ -182,7 +182,7 @@ func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
 
 func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
 	s := pathSetup(t)
-	e, err := NewEffector(EffectorOptions{Upstream: s.up, StampMember: func() policy.StampPath { return "fence" }})
+	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: s.up, StampMember: func() policy.StampPath { return "fence" }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +213,8 @@ func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
 	if st.CommitID != "commit_a" || rest["mine"] == nil || !strings.HasPrefix(rev, "1-") {
 		t.Errorf("created %+v as %s", st, rev)
 	}
-	if o := settle("commit_b", rev, `{"n":2}`, 4); o != leaseclient.OutcomeRefused {
+	// The guard refuses the barrier of an earlier lease, too.
+	if o := settle("commit_b", rev, `{"n":2}`, 4); o != leaseclient.OutcomeQuarantined {
 		t.Errorf("lower token: %s", o)
 	}
 	if rest, st := s.extensionsOf("/doc"); st.CommitID == "commit_b" || rest["mine"] == nil {

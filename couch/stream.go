@@ -170,9 +170,6 @@ func (h *Handler) stream(w http.ResponseWriter, r *http.Request, req *exchange, 
 			return a, err
 		}}
 		t := request.Document(x.Database, x.ID, x.Query...)
-		if x.Plan.As != "" {
-			t.Query = append(t.Query, request.With("new_edits", "false"))
-		}
 		res, err := h.up.Send(h.up.Request(ctx, http.MethodPut, t, writeHeaders(r.Header, "multipart/related; boundary="+boundary), body, total))
 		accepted, failed := body.stop()
 		failpoint.Hit("couch.after-effect")

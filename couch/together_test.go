@@ -117,9 +117,9 @@ func TestADocumentWithAMadeUpIDNeedsNoLook(t *testing.T) {
 		{"the first one of a login", "", `{}`, nil, 201, 1, 1},
 		{"the next one", "", `{}`, nil, 201, 0, 1},
 		{"several", "/_bulk_docs", `{"docs":[{},{}]}`, nil, 201, 0, 1},
-		{"one with an id", "", `{"_id":"a"}`, nil, 201, 2, 1},
-		{"several with ids", "/_bulk_docs", `{"docs":[{"_id":"b"},{}]}`, nil, 201, 2, 1},
-		{"one that may be sent again", "", `{}`, []string{"Idempotency-Key", "k"}, 201, 2, 1},
+		{"one with an id", "", `{"_id":"a"}`, nil, 201, 1, 1},
+		{"several with ids", "/_bulk_docs", `{"docs":[{"_id":"b"},{}]}`, nil, 201, 1, 1},
+		{"one that may be sent again", "", `{}`, []string{"Idempotency-Key", "k"}, 201, 1, 1},
 		{"another login", "", `{}`, []string{"Authorization", "Basic ZXZlOng="}, 401, 1, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {

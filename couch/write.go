@@ -19,38 +19,11 @@ import (
 // named returns the lease that a request names.
 func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get("Fencerider-Lease")) }
 
-// commitID returns the id of a commit. The id is derived from the Idempotency-Key where the worker
-// has sent one, so a repeated request has the same id. Otherwise it is random.
-func commitID(r *http.Request, lockKey, part string) string {
-	key := r.Header.Get("Idempotency-Key")
-	if key == "" {
-		return leaseclient.NewID("commit")
-	}
-	sum := sha256.Sum256([]byte(lockKey + "\x00" + key + "\x00" + part))
-	return "commit_" + hex.EncodeToString(sum[:16])
-}
-
 // newDocumentID returns an id for a document that came without one.
 func newDocumentID() string {
 	sum := sha256.Sum256([]byte(leaseclient.NewID("doc")))
 	return hex.EncodeToString(sum[:16])
 }
-
-// repeatableID returns an id for a document that came without one. A request with an
-// Idempotency-Key gets the same id each time, so that a repeated creation is the same write. part
-// tells the documents of one request apart.
-func repeatableID(r *http.Request, database, part string) string {
-	key := r.Header.Get("Idempotency-Key")
-	if key == "" {
-		return newDocumentID()
-	}
-	sum := sha256.Sum256([]byte(database + "\x00" + key + "\x00" + part))
-	return hex.EncodeToString(sum[:16])
-}
-
-// madeUp reports whether an id of [repeatableID] is certainly new. A request with an
-// Idempotency-Key may have created the document before.
-func madeUp(r *http.Request) bool { return r.Header.Get("Idempotency-Key") == "" }
 
 // headerSource returns the values of {header.<name>} in a policy.
 func headerSource(header http.Header) func(string) policy.Value {
@@ -70,8 +43,12 @@ func headerSource(header http.Header) func(string) policy.Value {
 type documentWrite struct {
 	docwrite.Write
 	decision policy.Decision
-	// deletes is set for a tombstone.
-	deletes bool
+	// asked, when set, describes a request whose document the sidecar builds from stored ones.
+	asked []byte
+	// part tells the writes of one request to the same document apart.
+	part string
+	// deleted is the document that a deletion removes; nil where there is none.
+	deleted []byte
 	// winnerErr is set when the winner of this document cannot be read or carries something that is
 	// no stamp. Other documents of the request are not affected.
 	winnerErr error
@@ -79,7 +56,7 @@ type documentWrite struct {
 
 // newWrite returns a write that replaces a revision, or creates a document.
 func newWrite(rev request.Revision, deletes bool) *documentWrite {
-	return &documentWrite{Write: docwrite.Write{Effect: docwrite.Effect{Rev: rev.String()}}, deletes: deletes}
+	return &documentWrite{Write: docwrite.Write{Effect: docwrite.Effect{Rev: rev.String()}, Deletes: deletes}}
 }
 
 // fail answers with an error of any kind: in CouchDB's own words, with an answer of CouchDB, or
@@ -141,6 +118,9 @@ func (h *Handler) single(w http.ResponseWriter, r *http.Request, req *exchange, 
 		h.passOn(w, r, req)
 		return
 	case s != nil:
+		if keyed(r) && req.class.Kind != request.Copy {
+			x.Digest = s.digest(x.Digest)
+		}
 		h.stream(w, r, req, x, s)
 		return
 	}
@@ -227,20 +207,23 @@ func (h *Handler) prepare(_ http.ResponseWriter, r *http.Request, req *exchange)
 	x := newWrite(rev, deletes(req, o))
 	if req.class.Kind == request.Create {
 		_, named := o.Member("_id")
-		x.Fresh = !named && madeUp(r)
+		x.Fresh = !named && !keyed(r)
 	}
-	if x.deletes {
+	if x.Deletes {
 		if x.Winner, err = h.fetchWinner(r, req, id); err != nil {
 			return nil, nil, err
 		}
-		if err := h.findLoser(r, req, x, id); err != nil {
+		if err := h.findDeleted(r, req, x, id); err != nil {
 			return nil, nil, err
 		}
 	}
 	about := doc
-	if req.class.Kind == request.Delete || x.deletes && x.Winner.Exists && !x.Winner.Deleted {
+	switch {
+	case x.deleted != nil:
 		// The tombstone has no members to read an identity from. The document that it deletes has
 		// them.
+		about = x.deleted
+	case req.class.Kind == request.Delete:
 		about = x.Winner.Body
 	}
 	if err := h.decide(r, req, x, req.class.Database, id, about); err != nil {
@@ -252,11 +235,9 @@ func (h *Handler) prepare(_ http.ResponseWriter, r *http.Request, req *exchange)
 	if req.class.Kind == request.Delete {
 		switch {
 		case !x.Winner.Exists:
-			return nil, nil, &docwrite.WordError{Status: http.StatusNotFound, Word: "not_found", Reason: "missing"}
-		case x.Winner.Deleted && x.Winner.Carries(commitID(r, x.Ref.LockKey, docwrite.TargetOf(req.class.Database, id))):
-			// An earlier attempt of this request has deleted the document.
+			x.Refusal = &docwrite.WordError{Status: http.StatusNotFound, Word: "not_found", Reason: "missing"}
 		case x.Winner.Deleted:
-			return nil, nil, &docwrite.WordError{Status: http.StatusNotFound, Word: "not_found", Reason: "deleted"}
+			x.Refusal = &docwrite.WordError{Status: http.StatusNotFound, Word: "not_found", Reason: "deleted"}
 		case rev.None():
 			return nil, nil, docwrite.ErrConflict
 		}
@@ -356,12 +337,14 @@ func (h *Handler) choose(r *http.Request, req *exchange, x *documentWrite) error
 func (h *Handler) complete(r *http.Request, req *exchange, x *documentWrite, id string, doc []byte) error {
 	x.Version, x.Database, x.ID, x.Doc = docwrite.EffectVersion, req.class.Database, id, doc
 	x.Member, x.Shared, x.StampedOnly = req.policy.StampMember(), x.decision.Shared, x.decision.StampedOnly
-	x.Repeatable = r.Header.Get("Idempotency-Key") != ""
+	if keyed(r) {
+		x.Digest = x.digest()
+	}
 	if req.login == nil {
 		req.login, req.header = credentials(r), writeHeaders(r.Header, "application/json")
 	}
 	x.Login, x.Header, x.Query = req.login, req.header, req.target.Without("rev", "new_edits", "batch", "w").Query
-	x.Commit.ID = commitID(r, x.Ref.LockKey, docwrite.TargetOf(x.Database, id))
+	x.Commit.ID = commitID(r, x.Ref.LockKey, docwrite.TargetOf(x.Database, id)+x.part)
 	x.Commit.Traceparent = r.Header.Get(fence.HeaderTraceparent)
 	x.Commit.TraceID = fence.TraceOf(x.Ref, x.Commit.Traceparent)
 	if x.decision.FromBody {

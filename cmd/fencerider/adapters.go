@@ -44,7 +44,8 @@ type adapters struct {
 func (a *adapters) openCouch() (*couch.Handler, error) {
 	c := a.c
 	return couch.New(couch.Options{
-		Upstream: a.up.couch, Transport: a.metrics.Transport("couchdb")(a.up.couchTransport), Login: loginOf(c, c.CouchLogin), Logins: a.up.logins,
+		Upstream: a.up.couch, Transport: a.metrics.Transport("couchdb")(a.up.couchTransport), Login: loginOf(c, c.CouchLogin),
+		Memory: a.up.documents.Memory, Pending: a.up.documents.Pending,
 		Policy: a.live.policy, Leases: a.table, Pool: a.pool, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		MaxBody: c.CouchMaxBody, MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},

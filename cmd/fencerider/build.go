@@ -84,7 +84,7 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 
 	table := leases.NewTable()
 	pool := leases.NewPool(leases.PoolOptions{Wait: c.LendWait, Idle: c.LendIdle, Hold: min(c.LendHold, c.MaxLifetimeCeiling), TTL: c.TTLDefault, Adopt: c.StarIntelPrefix != "", Pause: c.LendPause})
-	up, err := openUpstreams(c, live, log)
+	up, err := openUpstreams(c, live, store, log)
 	if err != nil {
 		return err
 	}

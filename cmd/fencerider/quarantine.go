@@ -180,11 +180,14 @@ func quarantineRetry(environ []string) *cobra.Command {
 			if err := f.openPolicy(c); err != nil {
 				return err
 			}
-			up, err := openUpstreams(c, f, zap.NewNop())
+			up, err := openUpstreams(c, f, s, zap.NewNop())
 			if err != nil {
 				return err
 			}
 			defer up.Close()
+			if up.documents != nil {
+				up.documents.Redeliver = true
+			}
 			log, err := openAudit(c, zap.NewNop(), func(string) {})
 			if err != nil {
 				return err

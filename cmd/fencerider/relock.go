@@ -136,7 +136,7 @@ func relockDatabase(ctx context.Context, environ []string, f relockFlags, out, p
 	level.SetLevel(max(level.Level(), zapcore.WarnLevel))
 	files := &files{}
 	files.pol.Store(pol)
-	up, err := openUpstreams(c, files, log)
+	up, err := openUpstreams(c, files, store, log)
 	if err != nil {
 		return err
 	}

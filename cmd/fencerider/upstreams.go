@@ -90,8 +90,8 @@ type upstreams struct {
 	effectors      map[leaseclient.Kind]fence.Effector
 	// messages is the effector for RabbitMQ.
 	messages *rabbit.Effector
-	// logins let settlement go on under the workers' own users.
-	logins *docwrite.Logins
+	// documents is the effector for CouchDB. The handler shares its memory and its pending writes.
+	documents *couch.Effector
 }
 
 // Close ends the connections.
@@ -108,7 +108,7 @@ func couchTransport(c *config.Config, f *files) (*nodes.Transport, error) {
 }
 
 // openUpstreams builds an effector for each upstream that is set.
-func openUpstreams(c *config.Config, f *files, log *zap.Logger) (*upstreams, error) {
+func openUpstreams(c *config.Config, f *files, memory docwrite.Memory, log *zap.Logger) (*upstreams, error) {
 	u := &upstreams{
 		couch: withPassword(c.CouchDBURL.Get(), c.CouchDBPassword.Reveal()), amqp: withPassword(c.AMQPURL.Get(), c.AMQPPassword.Reveal()),
 		effectors: make(map[leaseclient.Kind]fence.Effector),
@@ -121,12 +121,11 @@ func openUpstreams(c *config.Config, f *files, log *zap.Logger) (*upstreams, err
 		if u.couchTransport, err = couchTransport(c, f); err != nil {
 			return nil, err
 		}
-		u.logins = docwrite.NewLogins()
-		e, err := couch.NewEffector(couch.EffectorOptions{Logins: u.logins, Upstream: u.couch, Transport: u.couchTransport, StampMember: func() policy.StampPath { return f.policy().StampMember() }, Logger: log})
+		u.documents, err = couch.NewEffector(couch.EffectorOptions{Memory: memory, Pending: docwrite.NewPending(), Upstream: u.couch, Transport: u.couchTransport, StampMember: func() policy.StampPath { return f.policy().StampMember() }, Logger: log})
 		if err != nil {
 			return nil, err
 		}
-		u.effectors[leaseclient.KindDocument] = e
+		u.effectors[leaseclient.KindDocument] = u.documents
 	}
 	if u.amqp != nil {
 		u.messages, err = rabbit.NewEffector(rabbit.EffectorOptions{Upstream: u.amqp, Hosts: c.AMQPHosts, TLS: u.amqpTLS, Logger: log})

@@ -1,6 +1,8 @@
 package docwrite
 
 import (
+	"bytes"
+	"encoding/json"
 	"net/http"
 	"regexp"
 	"slices"
@@ -29,11 +31,16 @@ const (
 	Busy
 	// Gone: the database does not exist.
 	Gone
+	// TurnedDown: CouchDB does not accept the login. That is no verdict on the document.
+	TurnedDown
+	// Failed: CouchDB has ended the request with an error of the kind that a validation function causes.
+	// Other causes have the same name, so only the document shows that nothing was written.
+	Failed
 )
 
-// scriptError matches the name of a JavaScript error that a validation function has thrown by
-// mistake. CouchDB answers such an error with 500, and does not write the document.
-var scriptError = regexp.MustCompile(`^[A-Z][A-Za-z]*Error$`)
+// scriptError matches the name of a JavaScript error that a validation function has thrown.
+// CouchDB answers such an error with 500, and does not write the document.
+var scriptError = regexp.MustCompile(`^([A-Z][A-Za-z]*)?Error$`)
 
 // MeaningOf reads an answer to a write of one document.
 func MeaningOf(a *Answer) Meaning {
@@ -52,10 +59,12 @@ func MeaningOf(a *Answer) Meaning {
 		return Busy
 	case a.Status == http.StatusRequestTimeout:
 		return Doubt
+	case a.Status == http.StatusUnauthorized, a.Status == http.StatusForbidden && bytes.Contains(a.Body, []byte(lockedOut)):
+		return TurnedDown
 	case a.Status < http.StatusInternalServerError:
 		return Refused
-	case a.Status == http.StatusInternalServerError && scriptError.MatchString(word(a.Body)):
-		return Refused
+	case a.Status == http.StatusInternalServerError:
+		return meaningOfError(a)
 	}
 	return Doubt
 }
@@ -78,15 +87,33 @@ func MeaningOfWord(word string) Meaning {
 	return Doubt
 }
 
-// word returns the error name in an answer.
-func word(body []byte) string {
-	o, err := jsonedit.ParseObject(body, jsonedit.Limits{})
-	if err != nil {
-		return ""
+// lockedOut begins the reason with which CouchDB 3.4 refuses a user after too many wrong passwords.
+const lockedOut = "Account is temporarily locked"
+
+// meaningOfError reads an answer with the status 500. A validation function that throws a text gives
+// unknown_error. One that throws a value for which CouchDB has no clause makes the request crash, and
+// the answer to a crash has the member ref.
+func meaningOfError(a *Answer) Meaning {
+	var e struct {
+		Error       string
+		Reason, Ref json.RawMessage
 	}
-	v, _ := o.Member("error")
-	text, _ := v.Text()
-	return text
+	switch {
+	case json.Unmarshal(a.Body, &e) != nil:
+	case scriptError.MatchString(e.Error):
+		return Refused
+	case e.Error == "unknown_error" && (e.Ref == nil || string(e.Reason) == `"function_clause"`),
+		e.Error == "case_clause", e.Error == "os_process_error", e.Error == "compilation_error", e.Error == "unnamed_error", e.Error == "invalid_require_path",
+		// CouchDB prints a thrown object that has a name of its own in this form.
+		e.Ref == nil && bytes.HasPrefix(e.Reason, []byte(`"{[`)):
+		return Failed
+	}
+	return Doubt
+}
+
+// answerHeader returns the headers that every answer of CouchDB to a write has.
+func answerHeader() http.Header {
+	return http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"must-revalidate"}}
 }
 
 // answeredRevision returns the revision in an answer.

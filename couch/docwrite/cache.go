@@ -20,6 +20,10 @@ const (
 	// freshFor is how long the cache trusts that a revision is still the winner that CouchDB has
 	// shown.
 	freshFor = 10 * time.Second
+	// missingFor is how long the cache trusts that a document has never been written.
+	missingFor = 2 * time.Second
+	// rolesFor is how long the cache trusts the roles of a login.
+	rolesFor = time.Minute
 )
 
 // Cache remembers revisions with their stamps. The content of a revision never changes, so a stamp
@@ -32,8 +36,22 @@ type Cache struct {
 	mu    sync.Mutex
 	known map[CacheKey]*cached
 	order []CacheKey
-	// admitted is when CouchDB has last let a worker use a database.
-	admitted map[shareKey]time.Duration
+	// said has what CouchDB has lately said to workers.
+	said map[topic]statement
+}
+
+// topic is what CouchDB has said something about. Without an id it is whether a worker may use the
+// database. Without a database it is whether the worker has the role of a writer. With both it is
+// whether the document is missing.
+type topic struct {
+	user         [sha256.Size]byte
+	database, id string
+}
+
+// statement is what CouchDB has said, and until when it counts.
+type statement struct {
+	yes   bool
+	until time.Duration
 }
 
 // CacheKey names a revision of a document, and the path at which its stamp was looked for. A policy can
@@ -55,17 +73,15 @@ type cached struct {
 
 // NewCache returns an empty cache.
 func NewCache() *Cache {
-	return &Cache{clock: leaseclient.SystemClock(), known: make(map[CacheKey]*cached), admitted: make(map[shareKey]time.Duration)}
+	return &Cache{clock: leaseclient.SystemClock(), known: make(map[CacheKey]*cached), said: make(map[topic]statement)}
 }
 
-// userOf returns a digest of a worker's credentials, so that the cache does not have to keep them.
-func userOf(login http.Header) [sha256.Size]byte { return digestOf(login, nil) }
-
-// digestOf returns a digest of headers, except for those with the given names.
-func digestOf(header http.Header, except []string) [sha256.Size]byte {
+// digestOf returns a digest of headers, so that no credentials are kept. It leaves out
+// headers that identify a single request.
+func digestOf(header http.Header) [sha256.Size]byte {
 	names := make([]string, 0, 16)
 	for name := range header {
-		if !slices.Contains(except, name) {
+		if !slices.Contains(perRequest, name) {
 			names = append(names, name)
 		}
 	}
@@ -98,39 +114,59 @@ func (c *Cache) fresh(key CacheKey, login http.Header) (*fence.Stamp, bool) {
 	c.mu.Lock()
 	e := c.known[key]
 	c.mu.Unlock()
-	if e == nil || e.shown == 0 || c.clock.Boot()-e.shown > freshFor || e.user != userOf(login) {
+	if e == nil || e.shown == 0 || c.clock.Boot()-e.shown > freshFor || e.user != digestOf(login) {
 		return nil, false
 	}
 	return e.stamp, true
 }
 
-// admit remembers that CouchDB has let a worker use a database.
-func (c *Cache) admit(database string, login http.Header) {
-	key, now := shareKey{database, userOf(login)}, c.clock.Boot()
+// hear remembers a statement for a time.
+func (c *Cache) hear(t topic, yes bool, keep time.Duration) {
+	t.database, t.id = strings.Clone(t.database), strings.Clone(t.id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.admitted) >= maxCached {
-		clear(c.admitted)
+	if len(c.said) >= maxCached {
+		clear(c.said)
 	}
-	c.admitted[key] = now
+	c.said[t] = statement{yes, c.clock.Boot() + keep}
+}
+
+// heard returns a statement that still counts. A statement about a document counts once, since the
+// write that asks for it changes the document.
+func (c *Cache) heard(t topic) (yes, known bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s, known := c.said[t]
+	if t.id != "" {
+		delete(c.said, t)
+	}
+	return s.yes, known && c.clock.Boot() <= s.until
+}
+
+// admit remembers that CouchDB has let a worker use a database.
+func (c *Cache) admit(database string, login http.Header) {
+	c.hear(topic{user: digestOf(login), database: database}, true, freshFor)
 }
 
 // Admitted reports whether CouchDB has just let the same worker use a database.
 func (c *Cache) Admitted(database string, login http.Header) bool {
-	key := shareKey{database, userOf(login)}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	at, ok := c.admitted[key]
-	return ok && c.clock.Boot()-at <= freshFor
+	_, known := c.heard(topic{user: digestOf(login), database: database})
+	return known
+}
+
+// ShownMissing remembers that CouchDB has told a worker that a document has never been written.
+func (c *Cache) ShownMissing(database, id string, login http.Header) {
+	if len(database)+len(id) <= leaseclient.MaxTargetBytes {
+		c.hear(topic{digestOf(login), database, id}, true, missingFor)
+	}
 }
 
 // Put remembers the stamp of a revision.
 func (c *Cache) Put(key CacheKey, s *fence.Stamp) { c.put(key, &cached{stamp: s}, false) }
 
-// Shown remembers that CouchDB has shown a revision to a worker as the winner, or has made it for a
-// write of that worker.
+// Shown remembers that CouchDB has shown a revision to a worker as the winner.
 func (c *Cache) Shown(key CacheKey, s *fence.Stamp, login http.Header) {
-	c.put(key, &cached{stamp: s, shown: c.clock.Boot(), user: userOf(login)}, true)
+	c.put(key, &cached{stamp: s, shown: c.clock.Boot(), user: digestOf(login)}, true)
 }
 
 // ShownAgain is [Cache.Shown] for a revision whose stamp is known. It returns false where it is not.

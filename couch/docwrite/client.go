@@ -164,16 +164,11 @@ type WordError struct {
 func (e *WordError) Error() string { return e.Word + ": " + e.Reason }
 
 // Put writes one revision of a document. body returns the whole body each time. Where CouchDB had
-// closed the connection before anything was sent, the request goes over another one. named is set
-// for a revision that brings its own name along. CouchDB ignores such a revision when it already
-// has it.
-func (c *Client) Put(ctx context.Context, database, id string, header http.Header, body func() io.Reader, length int64, named bool, query ...request.Param) (*Answer, error) {
+// closed the connection before anything was sent, the request goes over another one.
+func (c *Client) Put(ctx context.Context, database, id string, header http.Header, body func() io.Reader, length int64, query ...request.Param) (*Answer, error) {
 	if header.Get("Content-Type") == "" {
 		header = header.Clone()
 		header.Set("Content-Type", "application/json")
-	}
-	if named {
-		query = append(query, request.With("new_edits", "false"))
 	}
 	r := c.Request(ctx, http.MethodPut, request.Document(database, id, query...), header, body(), length)
 	r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(body()), nil }

@@ -66,13 +66,58 @@ func revOf(s string) request.Revision {
 // are those of CouchDB 3.3 (merge_rev_tree).
 type couchModel struct {
 	docs map[string]*modelDoc
-	// validate says whether a user may write a document: CouchDB's answer, or 0.
-	validate func(user, id string) int
-	// asksUser is set when the validation function reads who writes.
-	asksUser bool
+	// rule is the validation function of the database.
+	rule rule
+	// expired is set when the login of [session] has ended.
+	expired bool
 	// landed is called for every revision that is added.
 	landed func(id string, n *node, before, after *node)
 	seq    int
+}
+
+// rule is a validation function. Each one also throws a text at the document [never].
+type rule int
+
+const (
+	// onlyBob refuses every other user, also that of the sidecar.
+	onlyBob rule = iota
+	// notEve refuses one user.
+	notEve
+	// byRole is the function of the recommended installation. Eve may only read.
+	byRole
+	// changes refuses a revision with the content of the one before it, and so every barrier.
+	changes
+	anybody
+	rules
+)
+
+// session is a login of bob that expires.
+const session = "session"
+
+// may reports whether the validation function lets a user write a document.
+func (c *couchModel) may(user, id string) bool {
+	switch {
+	case id == never, user == "wrong":
+		return false
+	case c.rule == onlyBob:
+		return user == "bob" || user == session
+	}
+	return user != "eve" || c.rule != notEve && c.rule != byRole
+}
+
+// validate returns the refusal of a revision, or nil.
+func (c *couchModel) validate(user, id string, body map[string]json.RawMessage) *http.Response {
+	var old *node
+	if d := c.docs[id]; d != nil {
+		old = d.nodes[strings.Trim(string(body["_rev"]), `"`)]
+	}
+	switch {
+	case id == never:
+		return modelError(500, "unknown_error", "no")
+	case !c.may(user, id), c.rule == changes && old != nil && old.body["ok"] != nil && bytes.Equal(old.body["ok"], body["ok"]):
+		return modelError(403, "forbidden", "no")
+	}
+	return nil
 }
 
 // reply is an answer of the model.
@@ -87,14 +132,20 @@ func modelError(code int, word, reason string) *http.Response {
 
 // serve answers a request as CouchDB does.
 func (c *couchModel) serve(method string, u *url.URL, user string, body []byte) *http.Response {
-	if user == "wrong" {
+	if user == "wrong" || user == session && c.expired {
 		return modelError(401, "unauthorized", "Name or password is incorrect.")
 	}
 	id := strings.TrimPrefix(u.Path, "/db/")
 	q := u.Query()
 	switch {
+	case id == "/_session":
+		roles := []string{"fencerider-worker"}
+		if user == "eve" {
+			roles = []string{"fencerider-reader"}
+		}
+		return modelReply(200, map[string]map[string][]string{"userCtx": {"roles": roles}})
 	case id == "_revs_diff":
-		return c.revsDiff(body, false)
+		return c.revsDiff(body)
 	case id == "_bulk_docs":
 		return c.bulk(user, body)
 	case id == "_all_docs":
@@ -147,17 +198,14 @@ func (d *modelDoc) show(id string, n *node, revs bool) map[string]any {
 	return out
 }
 
-// revsDiff answers questions for revisions that do not exist, and names all leaves. With the fault
-// oneLeaf it names only the winner, as if no document ever had more than one leaf.
-func (c *couchModel) revsDiff(body []byte, oneLeaf bool) *http.Response {
+// revsDiff answers questions for revisions that do not exist, and names all leaves.
+func (c *couchModel) revsDiff(body []byte) *http.Response {
 	var ask map[string][]string
 	_ = json.Unmarshal(body, &ask)
 	out := map[string]any{}
 	for id, revs := range ask {
 		row := map[string][]string{"missing": revs}
-		if d := c.docs[id]; d != nil && oneLeaf {
-			row["possible_ancestors"] = []string{d.winner().rev}
-		} else if d != nil {
+		if d := c.docs[id]; d != nil {
 			for _, n := range d.leaves() {
 				row["possible_ancestors"] = append(row["possible_ancestors"], n.rev)
 			}
@@ -170,7 +218,10 @@ func (c *couchModel) revsDiff(body []byte, oneLeaf bool) *http.Response {
 // designs lists the one design document of the database.
 func (c *couchModel) designs() *http.Response {
 	source := "function(n, o) { if (!n.ok) throw({forbidden: 'no'}); }"
-	if c.asksUser {
+	if c.rule == byRole {
+		source = writersFunction
+	}
+	if c.rule == onlyBob || c.rule == notEve {
 		source = "function(n, o, u) { if (u.name !== 'bob') throw({forbidden: 'no'}); }"
 	}
 	return modelReply(200, map[string]any{"rows": []any{map[string]any{"doc": map[string]string{"validate_doc_update": source}}}})
@@ -183,19 +234,17 @@ func bulkDocs(body []byte) []json.RawMessage {
 	return ask.Docs
 }
 
-// bulk writes revisions that bring their own names along, and returns those that it refuses.
+// bulk writes several documents.
 func (c *couchModel) bulk(user string, body []byte) *http.Response {
-	refused := []map[string]string{}
+	var rows []map[string]json.RawMessage
 	for _, doc := range bulkDocs(body) {
-		var d struct {
-			ID string `json:"_id"`
-		}
+		var d, row map[string]json.RawMessage
 		_ = json.Unmarshal(doc, &d)
-		if res := c.put(d.ID, user, true, doc); res.StatusCode != http.StatusCreated {
-			refused = append(refused, map[string]string{"id": d.ID, "error": "forbidden", "reason": "no"})
-		}
+		_ = json.NewDecoder(c.put(strings.Trim(string(d["_id"]), `"`), user, false, doc).Body).Decode(&row)
+		row["id"] = d["_id"]
+		rows = append(rows, row)
 	}
-	return modelReply(201, refused)
+	return modelReply(201, rows)
 }
 
 // put writes one revision.
@@ -204,10 +253,8 @@ func (c *couchModel) put(id, user string, named bool, raw []byte) *http.Response
 	if json.Unmarshal(raw, &body) != nil {
 		return modelError(400, "bad_request", "invalid UTF-8 JSON")
 	}
-	if code := c.validate(user, id); code == 403 {
-		return modelError(403, "forbidden", "no")
-	} else if code != 0 {
-		return modelError(code, "TypeError", "{[]}")
+	if refusal := c.validate(user, id, body); refusal != nil {
+		return refusal
 	}
 	n := &node{user: user, deleted: string(body["_deleted"]) == "true"}
 	rev := strings.Trim(string(body["_rev"]), `"`)

@@ -2,10 +2,10 @@ package docwrite
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/starintel/fencerider/couch/jsonedit"
@@ -47,8 +47,14 @@ func (e Effect) Revision() request.Revision {
 	return rev
 }
 
+// base returns the revision that the write has found: the one that it replaces, or a tombstone, or none.
+func (e Effect) base() request.Revision {
+	rev, _ := request.ParseRevision(cmp.Or(e.Rev, e.Plan.Over))
+	return rev
+}
+
 // Encode returns a line of JSON with the document behind it. The line has two values: the header,
-// whose members all released versions know, and the plan, which released versions ignore.
+// whose members all released versions know, and the plan, of which each version reads what it knows.
 func (e Effect) Encode() ([]byte, error) {
 	head, err := json.Marshal(e)
 	if err != nil {
@@ -140,17 +146,15 @@ func (e Effect) With(stamp []byte) ([]byte, error) {
 	case e.Rev != "":
 		set = append(set, jsonedit.Member{Name: "_rev", Value: jsonedit.Quote(e.Rev)})
 	case e.Plan.As != "":
-		set = append(set, jsonedit.Member{Name: "_rev", Value: jsonedit.Quote(e.Plan.As)},
-			jsonedit.Member{Name: "_revisions", Value: history(e.Plan.as(), e.Plan.over())})
-		atts, err := born(o, e.Plan.as().Gen)
+		named, err := e.Plan.members(o)
 		if err != nil {
 			return nil, err
 		}
-		if atts != nil {
-			set = append(set, jsonedit.Member{Name: "_attachments", Value: atts})
-		}
+		set = append(set, named...)
 	default:
-		o, err = jsonedit.ParseObject(o.Without("_rev"), jsonedit.Limits{MaxBytes: MaxAnswer})
+		if _, found := o.Member("_rev"); found {
+			o, err = jsonedit.ParseObject(o.Without("_rev"), jsonedit.Limits{MaxBytes: MaxAnswer})
+		}
 		if err != nil {
 			return nil, fmt.Errorf("stamp document: %w", err)
 		}
@@ -160,31 +164,6 @@ func (e Effect) With(stamp []byte) ([]byte, error) {
 		return nil, err
 	}
 	return o.With(append(set, at)...)
-}
-
-// born returns the attachments of a new document with their generation (revpos). CouchDB adds it
-// only where it chooses the revision itself, and replication needs it. The result is nil where
-// there are no attachments.
-func born(o *jsonedit.Object, gen uint64) ([]byte, error) {
-	v, _ := o.Member("_attachments")
-	atts, ok := v.Object()
-	if !ok || atts.Empty() {
-		return nil, nil
-	}
-	var set []jsonedit.Member
-	for name := range atts.Names() {
-		m, _ := atts.Member(name)
-		a, ok := m.Object()
-		if !ok {
-			return nil, nil // CouchDB says what it thinks of that.
-		}
-		b, err := a.With(jsonedit.Member{Name: "revpos", Value: strconv.AppendUint(nil, gen, 10)})
-		if err != nil {
-			return nil, fmt.Errorf("stamp document: %w", err)
-		}
-		set = append(set, jsonedit.Member{Name: name, Value: b})
-	}
-	return atts.With(set...)
 }
 
 // Terms returns the terms of an entry of the log.

@@ -1,8 +1,10 @@
 package docwrite
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -44,10 +46,12 @@ type world struct {
 	log    *modelLog
 	// fault is a fault that the run puts into the program on purpose.
 	fault fault
-	// jealous is set for a database that only the worker's own user may write. When the sidecar of
-	// such a write is dead, nobody can bar the write. The documentation of the guarantees names
-	// this case.
-	jealous bool
+	// memory has the memos. None expires, so every slow write arrives within [doubtFor].
+	memory fencetest.Memory
+	// deleting has the documents of which a deletion was admitted, by the name of their memo.
+	deleting map[string]bool
+	// met has creations in doubt that have met another creation whose deletion may have been under way.
+	met map[string]bool
 	// calm is set when nothing fails any longer.
 	calm bool
 	// told has the answers that workers got, by commit id.
@@ -65,16 +69,18 @@ type world struct {
 type fault string
 
 const (
-	sound           fault = ""
-	ordinaryCreates fault = "creations let CouchDB name their revision"
-	noBarrier       fault = "a write ends as refused while it can still land"
-	cutIsRefused    fault = "a connection that was cut is taken for a write that did not happen"
-	blindToUsers    fault = "settlement does not care who may write"
-	asksLater       fault = "a write is accepted before it is judged"
-	noSecondLook    fault = "a creation does not look whether it is alone"
-	givesUpBusy     fault = "an accepted write is given up on 429"
-	admitsAll       fault = "whom CouchDB has let at a database does not matter"
-	oneForAll       fault = "the answer to a group counts for each of its creations"
+	sound         fault = ""
+	deletesAtOnce fault = "a document is deleted while its creation is in doubt"
+	noBarrier     fault = "a write ends as refused while it can still land"
+	cutIsRefused  fault = "a connection that was cut is taken for a write that did not happen"
+	blindToUsers  fault = "settlement does not care who may write"
+	asksLater     fault = "a write is accepted before it is judged"
+	blindToRoles  fault = "everybody who may read counts as a writer"
+	keepsLogin    fault = "settlement waits for a login that has expired"
+	deafToBarrier fault = "the refusal of a barrier is taken for success"
+	givesUpBusy   fault = "an accepted write is given up on 429"
+	admitsAll     fault = "whom CouchDB has let at a database does not matter"
+	oneForAll     fault = "the answer to a group counts for each of its creations"
 )
 
 func (w *world) say(format string, args ...any) {
@@ -165,19 +171,14 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	user, _, _ := r.BasicAuth()
 	method, u := r.Method, *r.URL
 	writes := method == http.MethodPut || strings.HasSuffix(u.Path, "/_bulk_docs")
-	if method == http.MethodPut && w.fault == ordinaryCreates {
-		u.RawQuery = ""
-		if strings.Contains(string(body), `"_revisions"`) {
-			body = unnamed(body)
-		}
+	if w.fault == blindToRoles && u.Path == "/_session" {
+		user = "bob"
 	}
 	serve := func() *http.Response {
 		res := w.couch.serve(method, &u, user, body)
-		if w.fault == noSecondLook && u.Path == "/db/_revs_diff" && res.StatusCode == http.StatusOK {
-			res = w.couch.revsDiff(body, true)
-		}
 		if w.fault == oneForAll && u.Path == "/db/_bulk_docs" && res.StatusCode == http.StatusCreated {
-			res = modelReply(201, []string{})
+			rows, _ := io.ReadAll(res.Body)
+			res = modelReply(201, json.RawMessage(bytes.ReplaceAll(rows, []byte(`"error":`), []byte(`"ok":true,"was":`))))
 		}
 		if writes {
 			w.say("%s: %s %s %s as %s -> %d", a.name, method, u.Path, clip(body), user, res.StatusCode)
@@ -202,6 +203,10 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 		serve()
 		w.say("%s: the answer is lost", a.name)
 		return nil, errCut
+	case writes && n < 24 && !bytes.Contains(body, []byte(`"_rev"`)):
+		// A gateway repeats the request. Nobody can know of a copy of a creation that it sends later.
+		serve()
+		return serve(), nil
 	case writes && n < 24:
 		w.fly(&u, user, body, serve)
 		return serve(), nil
@@ -213,17 +218,36 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// unnamed removes the revision from a creation.
-func unnamed(body []byte) []byte {
-	var e Effect
-	e.ID, e.Member, e.Doc = "x", "y", body
-	b, err := e.With([]byte("{}"))
-	if err != nil {
-		return body
+// Memo implements [Memory].
+func (w *world) Memo(ctx context.Context, scope, name string) (string, error) {
+	if w.fault == deletesAtOnce {
+		return "", nil
 	}
-	i := strings.Index(string(b), `"_revisions"`)
-	j := strings.Index(string(b)[i:], `]}`)
-	return []byte(string(b[:i]) + `"z":0` + string(b[i+j+2:]))
+	text, err := w.memory.Memo(ctx, scope, name)
+	w.deleting[name] = w.deleting[name] || text == ""
+	return text, err
+}
+
+// KeepMemo implements [Memory].
+func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep time.Duration) (string, error) {
+	x := w.wrote[commitID]
+	if d := w.couch.docs[x.ID]; d != nil && d.winner().rev != x.Plan.Over && w.made(x) == nil && w.deleting[name] {
+		w.met[commitID] = true
+	}
+	return w.memory.KeepMemo(ctx, scope, name, commitID, keep)
+}
+
+// Outcome implements [Memory].
+func (w *world) Outcome(_ context.Context, _, commitID string) (leaseclient.Outcome, error) {
+	return w.log.ended[commitID], nil
+}
+
+// mayLandLate reports whether a write is one of the cases that the guarantees name.
+func (w *world) mayLandLate(x *Write) bool {
+	if w.log.ended[x.Commit.ID] != leaseclient.OutcomeQuarantined {
+		return w.met[x.Commit.ID]
+	}
+	return x.Rev == "" || w.couch.rule == onlyBob || w.couch.rule == changes || len(w.couch.docs[x.ID].leaves()) > 1
 }
 
 // clip shortens a body for the trace.
@@ -256,7 +280,7 @@ var _ fence.Gate = gateOf{}
 // settle finishes entries of a lock, and reports whether it could.
 func (g gateOf) settle(lock string, which func(leaseclient.Entry) bool) bool {
 	log := g.a.w.log
-	for tries := 0; tries < 40; {
+	for tries := 0; tries < 400; {
 		i := slices.IndexFunc(log.entries[lock], which)
 		if i < 0 {
 			return true
@@ -274,6 +298,7 @@ func (g gateOf) settle(lock string, which func(leaseclient.Entry) bool) bool {
 		g.a.w.say("%s settles %s: %s", g.a.name, e.ID, o)
 		log.end(lock, e.ID, o)
 	}
+	g.a.w.fail("%s cannot settle the lock %s", g.a.name, lock)
 	return false
 }
 
@@ -367,7 +392,7 @@ func (g gateOf) Abandon(as ...*fence.Accepted) *fence.Settlement {
 // logins are the headers of the users, which nobody changes.
 var logins = func() map[string]http.Header {
 	out := make(map[string]http.Header)
-	for _, user := range []string{"admin", "bob", "eve", "wrong"} {
+	for _, user := range []string{"admin", "bob", "eve", "wrong", session} {
 		r := http.Request{Header: make(http.Header)}
 		r.SetBasicAuth(user, "x")
 		out[user] = r.Header
@@ -389,7 +414,9 @@ func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch fault := q.a.w.fault; {
 	case fault == blindToUsers && strings.HasSuffix(r.URL.Path, "/_all_docs"):
 		return modelReply(200, map[string]any{"rows": []any{}}), nil
-	case fault == noBarrier && r.Method == http.MethodPut:
+	case fault == keepsLogin && basicUser(r.Header) == session && q.a.w.couch.expired:
+		return nil, errCut
+	case (fault == noBarrier || fault == deafToBarrier && q.a.w.couch.rule == changes) && r.Method == http.MethodPut:
 		b, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, err
@@ -405,9 +432,9 @@ func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
 // sidecar makes the writer of an actor.
 func (a *actor) sidecar() *Writer {
 	base := &url.URL{Scheme: "http", Host: "couch"}
-	logins := NewLogins()
-	e := &Effector{Client: &Client{Base: base, Transport: quietly{a}}, Login: login("admin"), Logins: logins, StampMember: func() policy.StampPath { return "fence" }, Logger: zap.NewNop()}
-	return &Writer{Client: &Client{Base: base, Transport: a}, Gate: gateOf{a, e}, Cache: NewCache(), Logins: logins, MaxEffect: 1 << 20}
+	pending := NewPending()
+	e := &Effector{Client: &Client{Base: base, Transport: quietly{a}}, Login: login("admin"), Memory: a.w, Pending: pending, StampMember: func() policy.StampPath { return "fence" }, Logger: zap.NewNop()}
+	return &Writer{Client: &Client{Base: base, Transport: a}, Gate: gateOf{a, e}, Cache: NewCache(), Memory: a.w, Pending: pending, MaxEffect: 1 << 20}
 }
 
 // anyRef has the fields that the leases of all actors have in common.
@@ -430,7 +457,7 @@ func (a *actor) work(n int, ids []string) {
 		}
 		w.seq++
 		x := &Write{Ref: a.ref(), Commit: leaseclient.Commit{ID: fmt.Sprintf("commit_%s_%d", a.name, w.seq)}, Login: login(a.user), Header: login(a.user)}
-		x.Database, x.ID, x.Member, x.Doc = "db", ids[w.rng.IntN(len(ids))], "fence", []byte(`{"ok":1}`)
+		x.Database, x.ID, x.Member, x.Doc = "db", ids[w.rng.IntN(len(ids))], "fence", fmt.Appendf(nil, `{"ok":%d}`, w.seq+1)
 		x.Shared = true // the locks of the model share their documents
 		reader := x.Login
 		if w.fault == asksLater {
@@ -446,7 +473,7 @@ func (a *actor) work(n int, ids []string) {
 			continue
 		} else if d.Exists && !d.Deleted {
 			if x.Rev = d.Rev.String(); w.rng.IntN(2) == 0 {
-				x.Doc = []byte(`{"_deleted":true}`)
+				x.Doc, x.Deletes = []byte(`{"_deleted":true}`), true
 			}
 		}
 		w.wrote[x.Commit.ID], w.users[x.Commit.ID] = x, a.user
@@ -497,16 +524,10 @@ func run(seed uint64, f fault, loud bool) *world {
 		log: &modelLog{current: map[string]uint64{"one": 1, "two": 1}, entries: map[string][]leaseclient.Entry{}, ended: map[string]leaseclient.Outcome{}, began: map[string]uint64{}},
 	}
 	ids := []string{"a", "b"}[:1+w.rng.IntN(2)]
-	picky := w.rng.IntN(4)
-	w.jealous = picky == 0
-	w.couch = &couchModel{docs: map[string]*modelDoc{}, asksUser: picky <= 1, landed: w.landed}
-	w.couch.validate = func(user, id string) int {
-		if id == never || picky == 0 && user != "bob" || picky == 1 && user == "eve" {
-			return 403
-		}
-		return 0
-	}
-	user := []string{"bob", "bob", "bob", "eve", "wrong"}[w.rng.IntN(5)]
+	w.deleting, w.met = map[string]bool{}, map[string]bool{}
+	w.couch = &couchModel{docs: map[string]*modelDoc{}, rule: rule(w.rng.IntN(int(rules))), landed: w.landed}
+	user := []string{"bob", "bob", session, session, "eve", "wrong"}[w.rng.IntN(6)]
+	expiry := w.rng.IntN(60)
 	actors := []*actor{w.start(&actor{name: "A", token: 1, lock: "one", user: user}, func(a *actor) { a.work(3, ids) })}
 	if w.rng.IntN(3) == 0 {
 		actors = append(actors, w.start(&actor{name: "C", token: 1, lock: "two", user: "bob"}, func(a *actor) { a.work(2, ids) }))
@@ -515,6 +536,7 @@ func run(seed uint64, f fault, loud bool) *world {
 	// had happened, or comes back with the same lease.
 	change, again := w.rng.IntN(60), w.rng.IntN(4) == 0
 	for step := 0; step < 3000; step++ {
+		w.couch.expired = step >= expiry
 		if step == change {
 			a := actors[0]
 			if w.rng.IntN(3) > 0 {
@@ -540,7 +562,7 @@ func run(seed uint64, f fault, loud bool) *world {
 		if len(w.flying) > 0 && w.rng.IntN(12) == 0 {
 			w.land()
 		}
-		if w.rng.IntN(60) == 0 && picky != 0 {
+		if w.rng.IntN(60) == 0 {
 			w.replicate(ids)
 		}
 		var live []*actor
@@ -589,7 +611,13 @@ func (w *world) replicate(ids []string) {
 
 // landed checks a revision at the moment at which it is added to the database.
 func (w *world) landed(id string, n, before, after *node) {
-	if n.stamp == nil || strings.HasPrefix(n.stamp.CommitID, "barrier") {
+	if n.stamp == nil {
+		return
+	}
+	if strings.HasPrefix(n.stamp.CommitID, barrierPrefix) {
+		if before.deleted != after.deleted || !bytes.Equal(before.body["ok"], after.body["ok"]) {
+			w.fail("a barrier has changed what readers see of %s", id)
+		}
 		return
 	}
 	if n.marked {
@@ -598,13 +626,13 @@ func (w *world) landed(id string, n, before, after *node) {
 		}
 		return
 	}
-	if n.stamp.Token < w.log.began[n.stamp.LockKey] && before != after && !w.jealous {
+	if n.stamp.Token < w.log.began[n.stamp.LockKey] && before != after && !w.mayLandLate(w.wrote[n.stamp.CommitID]) {
 		w.fail("%s of token %d has landed on %s after the successor's first commit", n.stamp.CommitID, n.stamp.Token, id)
 	}
-	if user := w.users[n.stamp.CommitID]; w.couch.validate(user, id) != 0 || user == "wrong" {
+	if user := w.users[n.stamp.CommitID]; !w.couch.may(user, id) {
 		w.fail("%s was written for %s, who may not", n.stamp.CommitID, user)
 	}
-	if w.told[n.stamp.CommitID] == "no" && !w.jealous {
+	if w.told[n.stamp.CommitID] == "no" && !w.met[n.stamp.CommitID] {
 		w.fail("%s has landed after its worker was told that it was not written", n.stamp.CommitID)
 	}
 }
@@ -630,6 +658,12 @@ func (w *world) finish() {
 		w.land()
 	}
 	for id, x := range w.wrote {
+		if w.log.ended[id] == leaseclient.OutcomeRefused && w.made(x) != nil && !w.met[id] {
+			w.fail("%s ended as refused and is stored", id)
+		}
+		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.rule >= byRole && x.Plan.Writer && !x.Plan.Cut && !w.met[id] && w.couch.may(w.users[id], x.ID) {
+			w.fail("%s is in quarantine, though any sidecar could finish it", id)
+		}
 		if w.told[id] == "" && w.log.ended[id] == leaseclient.OutcomeConfirmed && w.made(x) == nil {
 			w.fail("%s ended as confirmed and is not there", id)
 		}
@@ -668,7 +702,7 @@ func (d *modelDoc) lives(n *node) bool {
 // something else was written in its place.
 func (w *world) lost() {
 	for id, x := range w.wrote {
-		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || w.couch.validate(w.users[id], x.ID) != 0 || w.users[id] == "wrong" {
+		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || !w.couch.may(w.users[id], x.ID) {
 			continue
 		}
 		d := w.couch.docs[x.ID]
@@ -708,7 +742,7 @@ func TestModel(t *testing.T) {
 // TestModelFindsHoles puts faults into the program, one at a time. The model must find each of
 // them.
 func TestModelFindsHoles(t *testing.T) {
-	for _, f := range []fault{ordinaryCreates, noBarrier, cutIsRefused, blindToUsers, asksLater, noSecondLook, givesUpBusy, admitsAll, oneForAll} {
+	for _, f := range []fault{deletesAtOnce, noBarrier, cutIsRefused, blindToUsers, asksLater, blindToRoles, keepsLogin, deafToBarrier, givesUpBusy, admitsAll, oneForAll} {
 		t.Run(string(f), func(t *testing.T) {
 			for seed := range uint64(20_000) {
 				if w := run(seed+1, f, false); w.err != nil {

@@ -64,7 +64,7 @@ func (a *actor) together(out *Writer, ids []string) {
 	}
 	out.createTogether(xs[0].Header, group)
 	for _, c := range group {
-		res, err := out.Finish(ctx, c.Write, out.answerTo(c))
+		res, err := out.finish(ctx, c.Write, out.answerTo(c))
 		a.tell(c.Write, res, err)
 	}
 }
@@ -82,6 +82,9 @@ func (a *actor) tell(x *Write, res *Answer, err error) {
 		w.stands(a, x)
 	default:
 		w.told[x.Commit.ID] = "no"
+	}
+	if w.told[x.Commit.ID] == "no" && w.made(x) != nil {
+		w.fail("%s was told that %s has failed, and it is stored", a.name, x.Commit.ID)
 	}
 	w.say("%s: %s on %s told %s (%v)", a.name, x.Commit.ID, x.ID, w.told[x.Commit.ID], err)
 }

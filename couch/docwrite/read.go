@@ -216,17 +216,16 @@ func (c *Client) winnerOfLeaves(ctx context.Context, database, id string, member
 	if err != nil {
 		return nil, err
 	}
-	return pickWinner(leaves), nil
+	winner := pickWinner(leaves)
+	if winner.grave() {
+		winner.Stamp = pickWinner(slices.DeleteFunc(leaves, (*Document).grave)).Stamp
+	}
+	return winner, nil
 }
 
 // Leaves reads every leaf of a document's revision tree.
 func (c *Client) Leaves(ctx context.Context, database, id string, member policy.StampPath, header http.Header) ([]*Document, error) {
 	return c.readLeaves(ctx, database, id, header, func(b []byte) (*Document, error) { return ReadDocument(b, member) })
-}
-
-// tree is [Client.Leaves] for settlement. It accepts documents whose stamp cannot be read.
-func (c *Client) tree(ctx context.Context, database, id string, member policy.StampPath, header http.Header) ([]*Document, error) {
-	return c.readLeaves(ctx, database, id, header, func(b []byte) (*Document, error) { return readAny(b, member) })
 }
 
 // readLeaves reads every leaf, and parses it with the given function.

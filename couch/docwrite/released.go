@@ -1,39 +1,113 @@
 package docwrite
 
 import (
-	"context"
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+
+	"github.com/starintel/fencerider/couch/jsonedit"
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxAncestors bounds how many ancestors are read to find a commit of a released version.
-const maxAncestors = 20
+// recreation returns the standing of a creation of release 27c0af0 whose document is deleted. That
+// release has not noted the tombstone. A document that was deleted after the acceptance stays deleted.
+func (x *settling) recreation(tombstone *Document) standing {
+	if tombstone.Stamp != nil && tombstone.Stamp.AcceptedAt > x.entry.AcceptedAt {
+		return dead
+	}
+	return open
+}
 
-// findReleased looks for a creation that a released version has accepted. Such a creation has no
-// revision of its own. So its commit id is looked for in the stamps of the leaves and of a bounded
-// number of ancestors. A document that was deleted after the acceptance stays deleted.
-func (e *Effector) findReleased(ctx context.Context, x settling, leaves []*Document) (Standing, error) {
-	left := maxAncestors
-	for _, leaf := range leaves {
-		if leaf.Carries(x.entry.ID) {
-			return Landed, nil
-		}
-		for _, rev := range leaf.Ancestors() {
-			if left--; left < 0 {
-				break
-			}
-			d, err := e.Client.revision(ctx, x.Database, x.ID, x.Member, rev, x.login)
-			if err != nil {
-				return Open, err
-			}
-			if d == nil {
-				break // A compaction has removed this ancestor and all older ones.
-			}
-			if d.Carries(x.entry.ID) {
-				return Landed, nil
-			}
-		}
+// grave reports whether a revision is a tombstone with which release 1df5c5d has withdrawn a creation.
+// Its stamp does not tell which lock the document belongs to.
+func (d *Document) grave() bool { return d.Deleted && d.barrier() }
+
+// named returns the standing of a creation of release 1df5c5d in a document that has changed. Such a
+// creation brings its own revision along, and the revision of its grave follows from its outcome.
+func (p Plan) named(leaves []*Document) standing {
+	as, _ := request.ParseRevision(p.As)
+	has := func(rev request.Revision) bool {
+		return slices.ContainsFunc(leaves, func(d *Document) bool { return slices.Contains(d.path(), rev) })
 	}
-	if d := pickWinner(leaves); d.Deleted && d.Stamp != nil && d.Stamp.AcceptedAt > x.entry.AcceptedAt {
-		return Dead, nil
+	switch {
+	case has(request.Revision{Gen: as.Gen + 1, Hash: hashOf("bury", string(leaseclient.OutcomeRefused), p.As)}):
+		return dead
+	case has(request.Revision{Gen: as.Gen + 1, Hash: hashOf("bury", string(leaseclient.OutcomeQuarantined), p.As)}):
+		return aside
+	case has(as):
+		return landed
 	}
-	return Open, nil
+	return stray
+}
+
+// query returns the options for the repetition of a write. A creation of release 1df5c5d is repeated
+// with its own revision, so that CouchDB ignores the first request when that arrives later.
+func (p Plan) query() []request.Param {
+	if p.As == "" {
+		return nil
+	}
+	return []request.Param{request.With("new_edits", "false")}
+}
+
+// members returns the members by which a creation of release 1df5c5d names its revision.
+func (p Plan) members(o *jsonedit.Object) ([]jsonedit.Member, error) {
+	as, _ := request.ParseRevision(p.As)
+	ids := jsonedit.Quote(as.Hash)
+	if over, ok := request.ParseRevision(p.Over); ok {
+		ids = append(append(ids, ','), jsonedit.Quote(over.Hash)...)
+	}
+	set := []jsonedit.Member{{Name: "_rev", Value: jsonedit.Quote(p.As)}, {Name: "_revisions", Value: fmt.Appendf(nil, `{"start":%d,"ids":[%s]}`, as.Gen, ids)}}
+	atts, err := born(o, as.Gen)
+	if atts != nil {
+		set = append(set, jsonedit.Member{Name: "_attachments", Value: atts})
+	}
+	return set, err
+}
+
+// born returns the attachments of a new document with their generation (revpos). CouchDB adds it
+// only where it chooses the revision itself, and replication needs it. The result is nil where
+// there are no attachments.
+func born(o *jsonedit.Object, gen uint64) ([]byte, error) {
+	v, _ := o.Member("_attachments")
+	atts, ok := v.Object()
+	if !ok || atts.Empty() {
+		return nil, nil
+	}
+	var set []jsonedit.Member
+	for name := range atts.Names() {
+		m, _ := atts.Member(name)
+		a, ok := m.Object()
+		if !ok {
+			return nil, nil // CouchDB says what it thinks of that.
+		}
+		b, err := a.With(jsonedit.Member{Name: "revpos", Value: strconv.AppendUint(nil, gen, 10)})
+		if err != nil {
+			return nil, fmt.Errorf("stamp document: %w", err)
+		}
+		set = append(set, jsonedit.Member{Name: name, Value: b})
+	}
+	return atts.With(set...)
+}
+
+// recallReleased answers the repetition of a write that a released version has made. Those versions
+// have kept no digest of the request, so the request is compared with the stored revision.
+func (w *Writer) recallReleased(x *Write, f finding) (*Answer, error) {
+	if f.standing != landed {
+		return nil, OutcomeUnknown()
+	}
+	var content [2]map[string]any
+	for i, doc := range [][]byte{x.Doc, f.made.Body} {
+		b, err := Effect{Member: x.Member, Doc: doc}.With([]byte(`{}`))
+		if err != nil || json.Unmarshal(b, &content[i]) != nil || content[i]["_attachments"] != nil {
+			return nil, OutcomeUnknown()
+		}
+		delete(content[i], "_revisions")
+	}
+	if !reflect.DeepEqual(content[0], content[1]) {
+		return nil, otherRequest()
+	}
+	return w.saved(x, f.made.Rev), nil
 }

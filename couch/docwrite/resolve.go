@@ -72,9 +72,16 @@ func (d *Document) resolves(member policy.StampPath) bool {
 
 // rival reports whether other copies may have taken this leaf instead of the write. Such a leaf was
 // written through a sidecar, and replaces the same revision. Every other leaf was brought by
-// replication, and waits until somebody merges it.
+// replication, and waits until somebody merges it. Of two creations only the fencing token
+// decides: the worker of the other one may have been told 201.
 func (n Resolution) rival(d *Document) bool {
-	return d.Stamp != nil && (n.Replaced.None() || slices.Contains(d.Ancestors(), n.Replaced))
+	switch {
+	case d.Stamp == nil:
+		return false
+	case n.Replaced.None():
+		return d.Carries(n.Stamp.CommitID) || d.Stamp.LockKey == n.Stamp.LockKey && d.Stamp.Token != n.Stamp.Token
+	}
+	return slices.Contains(d.Ancestors(), n.Replaced)
 }
 
 // Resolve removes conflicts after CouchDB has answered that fewer copies than usual have taken a

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // errPrior ends the body of a write that an earlier attempt has already made.
@@ -18,22 +19,15 @@ type Sender func(ctx context.Context, doc []byte, accept func() (*fence.Accepted
 // Through writes a document that is being sent while the gate accepts it. The commit log does not
 // have the content of such a write. timeout limits every step except for the body.
 func (w *Writer) Through(base context.Context, timeout time.Duration, x *Write, send Sender) (*Answer, error) {
-	within := func(f func(ctx context.Context) (*Answer, error)) (*Answer, error) {
-		ctx, cancel := context.WithTimeout(base, timeout)
-		defer cancel()
-		return f(ctx)
-	}
 	ctx, cancel := context.WithTimeout(base, timeout)
 	defer cancel()
-	done, err := w.LockCreations(ctx, x)
-	if err != nil {
+	if a, err := w.Recall(ctx, x); a != nil || err != nil {
+		return a, err
+	}
+	if err := w.Ask(ctx, x); err != nil {
 		return nil, err
 	}
-	defer done()
-	if err := w.Ask(ctx, x); err != nil {
-		return w.Repeated(ctx, x, err)
-	}
-	x.Plan.Cut = true
+	x.Plan.Cut, x.streamed = true, true
 	// The stamp is sent before the write is accepted, so it cannot have the times of the commit.
 	stamp, err := timeless(fence.Stamp{
 		LockKey: x.Ref.LockKey, LeaseID: x.Ref.LeaseID, Token: x.Ref.Token,
@@ -49,6 +43,9 @@ func (w *Writer) Through(base context.Context, timeout time.Duration, x *Write, 
 	a, err := send(context.WithoutCancel(base), doc, func() (*fence.Accepted, error) {
 		ctx, cancel := context.WithTimeout(base, timeout)
 		defer cancel()
+		if err := w.Admit(ctx, x); err != nil {
+			return nil, err
+		}
 		if err := w.Accept(ctx, x); err != nil {
 			return nil, err
 		}
@@ -60,13 +57,12 @@ func (w *Writer) Through(base context.Context, timeout time.Duration, x *Write, 
 	if x.Accepted == nil {
 		return a, err
 	}
-	return within(func(ctx context.Context) (*Answer, error) {
-		if o, ended := x.Accepted.Prior(); ended {
-			return w.ended(ctx, x, o, nil)
-		}
-		if err != nil {
-			a = nil
-		}
-		return w.Finish(ctx, x, a)
-	})
+	if errors.Is(err, ErrLate) {
+		// CouchDB has not got the last byte, and no settler has the content.
+		w.Gate.End(x.Accepted, leaseclient.OutcomeCancelled)
+		return nil, notThrough()
+	}
+	ctx, cancel = context.WithTimeout(base, timeout)
+	defer cancel()
+	return w.finish(ctx, x, a)
 }

@@ -3,8 +3,10 @@ package docwrite
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -50,7 +52,7 @@ type leafQuery struct {
 func (w *Writer) leaves(ctx context.Context, database, id string, login http.Header) (revs []string, told bool, err error) {
 	l := &leafQuery{ctx: ctx, id: id, again: true}
 	if !hurried(ctx) {
-		w.leafQueries.do(ctx, shareKey{database, userOf(login)}, l, len(id), func(group []*leafQuery) { w.queryTogether(database, login, group) })
+		w.leafQueries.do(ctx, shareKey{database, digestOf(login)}, l, len(id), func(group []*leafQuery) { w.queryTogether(database, login, group) })
 	}
 	if l.again {
 		found, err := w.Client.leafRevisions(ctx, database, []string{id}, login)
@@ -89,18 +91,22 @@ type creation struct {
 }
 
 // perRequest are headers that identify a single request. CouchDB does not read them.
-var perRequest = []string{"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id"}
+var perRequest = []string{
+	"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id",
+	"B3", "X-B3-Traceid", "X-B3-Spanid", "X-B3-Parentspanid", "Uber-Trace-Id", "Sentry-Trace", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
+	"X-Datadog-Trace-Id", "X-Datadog-Parent-Id", "X-Datadog-Tags",
+}
 
 // create sends a stamped creation. Creations of the same worker that wait at the same time share a
 // request. The answer is nil where none came.
 func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Answer {
 	ctx, cancel := unhurried(ctx)
 	defer cancel()
-	if len(x.Query) > 0 || hurried(ctx) || strings.HasPrefix(x.ID, "_design/") {
+	if len(x.Query) > 0 || x.Deletes || hurried(ctx) || strings.HasPrefix(x.ID, "_design/") {
 		return w.put(ctx, x, doc)
 	}
 	c := &creation{Write: x, ctx: ctx, doc: doc}
-	w.creations.do(ctx, shareKey{x.Database, digestOf(x.Header, perRequest)}, c, len(doc), func(group []*creation) {
+	w.creations.do(ctx, shareKey{x.Database, digestOf(x.Header)}, c, len(doc), func(group []*creation) {
 		if len(group) == 1 {
 			group[0].answer = w.put(group[0].ctx, group[0].Write, group[0].doc)
 			return
@@ -124,50 +130,57 @@ func (w *Writer) answerTo(c *creation) *Answer {
 }
 
 // createTogether sends creations with one request, and sets the answer of each. A creation that
-// CouchDB refuses is sent once more by itself. CouchDB ignores a revision that it already has, so
-// that does no harm. The worker then gets CouchDB's own answer, and no worker gets the refusal of
-// another one's document.
+// CouchDB refuses is sent once more by itself. The worker then gets CouchDB's own answer, and no
+// worker gets the refusal of another one's document.
 func (w *Writer) createTogether(header http.Header, group []*creation) {
 	ctx, cancel := context.WithCancel(group[0].ctx)
 	defer cancel()
 	var sent []*creation
 	var xs []*Write
+	var ids []string
 	size := 0
 	for _, c := range group {
 		size += len(c.doc) + 1
 	}
-	const head, tail = `{"new_edits":false,"docs":[`, "]}"
+	const head, tail = `{"docs":[`, "]}"
 	docs := append(make([]byte, 0, len(head)+size+len(tail)), head...)
 	for _, c := range group {
-		if c.again = c.Accepted.Late(); c.again {
+		if c.again = c.Accepted.Late() || slices.Contains(ids, c.ID); c.again {
 			continue
 		}
 		if len(sent) > 0 {
 			docs = append(docs, ',')
 		}
-		sent, xs, docs = append(sent, c), append(xs, c.Write), append(docs, c.doc...)
+		sent, ids, xs, docs = append(sent, c), append(ids, c.ID), append(xs, c.Write), append(docs, c.doc...)
 	}
 	if len(sent) == 0 {
 		return
 	}
 	res := w.Client.PostMany(ctx, sent[0].Database, header, xs, append(docs, tail...))
-	answers := CreatedAnswers(res, xs)
-	w.checkAlone(ctx, xs, answers)
-	for i, a := range answers {
+	for i, a := range RowAnswers(res, ids) {
 		switch c := sent[i]; MeaningOf(a) {
 		case Done, Partly:
-			c.answer = w.saved(c.Write, c.Plan.as())
+			rev, _ := answeredRevision(a.Body)
+			c.answer = w.saved(c.Write, rev)
 			c.answer.Status = a.Status
-			for name, values := range res.Header {
-				if name != "Content-Length" && name != "Etag" && name != "Location" {
-					c.answer.Header[name] = values
-				}
-			}
-		case Refused, Conflict:
+			shareHeaders(c.answer, res)
+		case Conflict:
+			c.answer = &Answer{a.Status, answerHeader(), fmt.Appendf(nil, "{\"error\":%q,\"reason\":%q}\n", ErrConflict.Word, ErrConflict.Reason)}
+			shareHeaders(c.answer, res)
+		case Refused, Failed, TurnedDown:
 			c.again = true
 		case Gone, Busy:
-			c.answer = a
+			c.answer = &Answer{a.Status, a.Header.Clone(), a.Body}
 		case Doubt:
+		}
+	}
+}
+
+// shareHeaders gives the answer to one creation the headers of the answer to its group.
+func shareHeaders(one, group *Answer) {
+	for name, values := range group.Header {
+		if name != "Content-Length" && name != "Etag" && name != "Location" {
+			one.Header[name] = values
 		}
 	}
 }
@@ -175,7 +188,7 @@ func (w *Writer) createTogether(header http.Header, group []*creation) {
 // put sends a stamped document in a request of its own. The answer is nil where none came.
 func (w *Writer) put(ctx context.Context, x *Write, doc []byte) *Answer {
 	in := func() io.Reader { return &LateBody{Accepted: []*fence.Accepted{x.Accepted}, R: bytes.NewReader(doc)} }
-	a, err := w.Client.Put(ctx, x.Database, x.ID, x.Header, in, int64(len(doc)), x.Plan.As != "", x.Query...)
+	a, err := w.Client.Put(ctx, x.Database, x.ID, x.Header, in, int64(len(doc)), x.Query...)
 	failpoint.Hit("couch.after-effect")
 	if err != nil {
 		return nil

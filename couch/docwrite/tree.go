@@ -1,95 +1,142 @@
 package docwrite
 
 import (
+	"context"
+	"net/http"
 	"slices"
 
 	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Standing says whether an unanswered write has landed. It is found in the revision tree of the
-// document.
-type Standing uint8
+// standing says whether a write has landed. It is found in the revision tree of the document.
+type standing uint8
 
-// The possible standings.
 const (
-	// Open: the write has not landed, and its condition still holds. It may still arrive, and it
-	// may be repeated.
-	Open Standing = iota
-	// Landed: the write has landed. It may have been replaced since.
-	Landed
-	// Dead: the write has not landed, and never can.
-	Dead
-	// Aside: the write was quarantined, and can never land.
-	Aside
-	// Stray: the write is a creation that has not landed, and something else was written in its
-	// place. CouchDB would still take the creation, as a conflict.
-	Stray
-	// Asking: another revision has replaced the one that the write would replace. The stamp of that
-	// revision tells whether it is the write.
-	Asking
+	// open: the write has not landed, and the document is as the write has found it. The write may
+	// still arrive, and it may be repeated.
+	open standing = iota
+	// landed: the write has landed. It may have been replaced since.
+	landed
+	// dead: another revision stands in the place of the write.
+	dead
+	// aside: the write was barred for quarantine.
+	aside
+	// stray: the write is a creation that has not landed. The document has changed since, and
+	// CouchDB would still take the creation.
+	stray
+	// unclear: a revision that may be the write cannot be read, for example after a compaction.
+	unclear
 )
+
+// maxAncestors bounds how many revisions behind a leaf are read to find a write.
+const maxAncestors = 20
+
+// finding is what the revision tree of a document says about a write.
+type finding struct {
+	standing standing
+	// made is the revision of a write that has landed.
+	made   *Document
+	winner *Document
+}
+
+// find reads all leaves of a document, and looks for the revision of a commit.
+func (c *Client) find(ctx context.Context, e Effect, commitID string, login http.Header) (finding, error) {
+	leaves, err := c.readLeaves(ctx, e.Database, e.ID, login, func(b []byte) (*Document, error) { return readAny(b, e.Member) })
+	if err != nil {
+		return finding{}, err
+	}
+	f, base := finding{winner: pickWinner(leaves)}, e.base()
+	if i := slices.IndexFunc(leaves, func(d *Document) bool { return d.Rev.Gen > base.Gen && d.Carries(commitID) }); i >= 0 {
+		f.standing, f.made = landed, leaves[i]
+		return f, nil
+	}
+	switch {
+	case e.Rev == "" && f.winner.Rev == base, e.Rev != "" && slices.ContainsFunc(leaves, func(d *Document) bool { return d.Rev == base }):
+		return f, nil
+	case e.Plan.As != "":
+		f.standing = e.Plan.named(leaves)
+		return f, nil
+	case e.Rev == "" && !f.winner.lives():
+		f.standing = stray
+	default:
+		f.standing = dead
+	}
+	for _, leaf := range leaves {
+		if err := c.search(ctx, e, commitID, login, leaf, &f); err != nil || f.standing == landed {
+			return f, err
+		}
+	}
+	return f, nil
+}
+
+// search looks for the revision of a commit on the branch of one leaf, and sets the result in f.
+func (c *Client) search(ctx context.Context, e Effect, commitID string, login http.Header, leaf *Document, f *finding) error {
+	revs, whole := e.candidates(leaf)
+	for _, rev := range revs {
+		d := leaf
+		if rev != leaf.Rev {
+			var err error
+			if d, err = c.revision(ctx, e.Database, e.ID, e.Member, rev, login); err != nil {
+				return err
+			}
+		}
+		switch {
+		case d == nil:
+			whole = false
+		case d.Carries(commitID):
+			f.standing, f.made = landed, d
+			return nil
+		case d.Carries(barrierID(commitID, leaseclient.OutcomeQuarantined)):
+			f.standing = aside
+		case e.Rev != "" && !d.barrier() && whole:
+			// Only barriers can stand between an update and the revision that it names.
+			return nil
+		}
+	}
+	// The first release has not noted what a write replaces, so old revisions say nothing about it.
+	if !whole && e.Plan.Asked {
+		f.standing = unclear
+	}
+	return nil
+}
+
+// candidates lists the revisions of a branch that may be the write, the most likely one first. whole is
+// false where there are others.
+func (e Effect) candidates(leaf *Document) (revs []request.Revision, whole bool) {
+	base, path := e.base(), leaf.path()
+	oldest := path[len(path)-1].Gen
+	if e.Rev != "" && oldest <= base.Gen && !slices.Contains(path, base) {
+		return nil, true
+	}
+	revs = slices.DeleteFunc(path, func(r request.Revision) bool { return r.Gen <= base.Gen })
+	if e.Rev != "" || e.Plan.Asked {
+		slices.Reverse(revs)
+	}
+	return revs[:min(len(revs), maxAncestors)], oldest <= base.Gen+1 && (e.Rev != "" || len(revs) <= maxAncestors)
+}
 
 // path returns the revisions of a leaf and its ancestors, the latest first.
 func (d *Document) path() []request.Revision {
 	return append([]request.Revision{d.Rev}, d.Ancestors()...)
 }
 
-// standing finds the standing of a write in a document with the given leaves. With Asking it also
-// returns the revision to be read.
-func (e Effect) standing(leaves []*Document) (Standing, request.Revision) {
-	if e.Plan.As != "" {
-		return e.Plan.created(leaves), request.Revision{}
-	}
-	replaces := e.Revision()
-	var child request.Revision
-	for _, d := range leaves {
-		path := d.path()
-		i := slices.Index(path, replaces)
-		if i == 0 {
-			return Open, request.Revision{}
-		}
-		if i > 0 {
-			child = path[i-1]
-		}
-	}
-	if child.None() {
-		return Dead, child
-	}
-	return Asking, child
+// lives reports whether readers get the document.
+func (d *Document) lives() bool { return d.Exists && !d.Deleted }
+
+// Carries reports whether a revision was written by a commit, or by another attempt at the same request.
+func (d *Document) Carries(commitID string) bool {
+	return d.Stamp != nil && firstAttempt(d.Stamp.CommitID) == firstAttempt(commitID)
 }
 
-// buried reports whether the tombstone that buries the creation is among a leaf's ancestors.
-func (p Plan) buried(d *Document) bool {
-	path := d.path()
-	return slices.Contains(path, p.grave(leaseclient.OutcomeRefused)) || slices.Contains(path, p.grave(leaseclient.OutcomeQuarantined))
-}
-
-// created is [Effect.standing] for a creation. The creation is recognized by its revision, even
-// when that revision was replaced since.
-func (p Plan) created(leaves []*Document) Standing {
-	as, over := p.as(), p.over()
-	standing := Stray
-	if len(leaves) == 0 && over.None() {
-		standing = Open
-	}
+// pickWinner returns the winner among leaves by CouchDB's rules. A living leaf comes before a
+// deleted one, and then the higher revision wins.
+func pickWinner(leaves []*Document) *Document {
+	winner := &Document{}
 	for _, d := range leaves {
-		path := d.path()
-		if slices.Contains(path, p.grave(leaseclient.OutcomeRefused)) {
-			return Dead
-		}
-		if slices.Contains(path, p.grave(leaseclient.OutcomeQuarantined)) {
-			return Aside
-		}
-		if slices.Contains(path, as) {
-			return Landed
-		}
-		if d.Rev == over {
-			standing = Open
+		if !winner.Exists || (winner.Deleted && !d.Deleted) || (winner.Deleted == d.Deleted && winner.Rev.Less(d.Rev)) {
+			winner = d
 		}
 	}
-	if standing == Open && slices.ContainsFunc(leaves, func(d *Document) bool { return !d.Deleted }) {
-		return Stray
-	}
-	return standing
+	return winner
 }

@@ -1,0 +1,155 @@
+package docwrite
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// finish ends a commit by CouchDB's answer, and returns the answer for the worker. a is nil where
+// CouchDB has not answered.
+func (w *Writer) finish(ctx context.Context, x *Write, a *Answer) (*Answer, error) {
+	var r Result
+	if _, ended := x.Accepted.Prior(); ended {
+		r = w.Ended(ctx, x)
+	} else if r, ended = w.end(ctx, x, a); !ended {
+		r = w.abandon(ctx, x)[0]
+	}
+	w.KeepAnswer(ctx, x, r.Answer)
+	return r.Answer, r.Err
+}
+
+// end ends a commit where CouchDB's answer or the document shows the outcome. It returns false for a
+// write that stays in doubt.
+func (w *Writer) end(ctx context.Context, x *Write, a *Answer) (Result, bool) {
+	as := func(o leaseclient.Outcome, r Result) (Result, bool) {
+		w.Gate.End(x.Accepted, o)
+		return r, true
+	}
+	// After the time limit of the write, a settler may have repeated it.
+	m, late := MeaningOf(a), x.Accepted.Late()
+	switch {
+	case m == Done, m == Partly && x.Loser != nil:
+		if rev, ok := answeredRevision(a.Body); ok {
+			w.Cache.Put(x.at(rev), &x.Accepted.Stamp)
+		}
+		return as(leaseclient.OutcomeConfirmed, Result{Answer: a})
+	case (m == Refused || m == Gone) && !late:
+		return as(leaseclient.OutcomeRefused, Result{Answer: a})
+	case (m == Busy || m == TurnedDown) && !late:
+		return as(leaseclient.OutcomeCancelled, Result{Answer: a})
+	}
+	ctx, cancel := unhurried(ctx)
+	defer cancel()
+	if m == Partly {
+		// Other copies may have taken another write.
+		switch best, err := w.Client.Resolve(ctx, Resolution{
+			Database: x.Database, ID: x.ID, Member: x.Member, Shared: x.Shared, Stamp: x.Accepted.Stamp, Replaced: x.Revision(),
+			Header: x.Login, Late: func() bool { return false },
+		}); {
+		case err != nil:
+		case best.Carries(x.Commit.ID):
+			return as(leaseclient.OutcomeConfirmed, Result{Answer: a})
+		default:
+			return as(leaseclient.OutcomeRefused, Result{Err: cmp.Or[error](CheckStamp(best.Stamp, x.terms()), ErrConflict)})
+		}
+	}
+	switch f, err := w.Client.find(ctx, x.Effect, x.Commit.ID, x.Login); {
+	case err != nil:
+	case f.standing == landed && m == Partly:
+		return as(leaseclient.OutcomeConfirmed, Result{Answer: a})
+	case f.standing == landed:
+		return as(leaseclient.OutcomeConfirmed, Result{Answer: w.saved(x, f.made.Rev)})
+	case f.standing == aside, late && (f.standing == unclear || m == Conflict && x.Rev == ""):
+	case m == Conflict && !errors.Is(x.displaced(f.winner), ErrConflict):
+		return as(leaseclient.OutcomeRefused, Result{Err: x.displaced(f.winner)})
+	case m == Conflict, m == Failed, m == Refused:
+		return as(leaseclient.OutcomeRefused, Result{Answer: a})
+	}
+	return Result{}, false
+}
+
+// abandon hands writes in doubt to settlement, and waits for their results until ctx ends.
+func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
+	as, pending := make([]*fence.Accepted, len(xs)), make([]*pendingWrite, len(xs))
+	for i, x := range xs {
+		as[i], pending[i] = x.Accepted, &pendingWrite{login: x.Login}
+		if !x.streamed {
+			pending[i].doc = x.Doc
+		}
+		w.Pending.put(x.Commit.ID, pending[i])
+	}
+	out := make([]Result, len(xs))
+	for i, o := range w.Gate.Abandon(as...).Wait(ctx) {
+		if o != leaseclient.OutcomeUnknown {
+			w.Pending.drop(xs[i].Commit.ID)
+		}
+		out[i] = w.ended(ctx, xs[i], o, w.Pending.leave(pending[i]))
+	}
+	return out
+}
+
+// ended returns the result of a commit that somebody else has ended. repeated is CouchDB's answer to the
+// settler of this process, if there was one.
+func (w *Writer) ended(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Answer) Result {
+	if o != leaseclient.OutcomeConfirmed && o != leaseclient.OutcomeRefused {
+		return Result{Err: OutcomeUnknown()}
+	}
+	if repeated != nil && (repeated.Status < http.StatusMultipleChoices) == (o == leaseclient.OutcomeConfirmed) {
+		// The settler may have logged in as the sidecar. Its session is not for the worker.
+		repeated.Header.Del("Set-Cookie")
+		return Result{Answer: repeated}
+	}
+	switch f, err := w.Client.find(ctx, x.Effect, x.Commit.ID, x.Login); {
+	case err != nil:
+	case f.standing == landed:
+		return Result{Answer: w.saved(x, f.made.Rev)}
+	case f.standing == dead && o == leaseclient.OutcomeRefused:
+		return Result{Err: x.displaced(f.winner)}
+	}
+	return Result{Err: OutcomeUnknown()}
+}
+
+// displaced returns the answer to a write in whose place another revision stands.
+func (x *Write) displaced(winner *Document) error {
+	if x.Digest != nil && winner.bars(x.Commit.ID) {
+		return notThrough()
+	}
+	if err := CheckStamp(winner.Stamp, x.terms()); leaseclient.CodeOf(err) == leaseclient.CodeLost {
+		return err
+	}
+	return ErrConflict
+}
+
+// saved returns CouchDB's answer to a write that was found in the database.
+func (w *Writer) saved(x *Write, rev request.Revision) *Answer {
+	a := &Answer{http.StatusCreated, answerHeader(), append(savedRow(x.ID, rev), '\n')}
+	a.Header.Set("Etag", `"`+rev.String()+`"`)
+	a.Header.Set("Location", w.Client.URL(request.Document(x.Database, x.ID)).String())
+	if x.Deletes {
+		a.Status = http.StatusOK
+	}
+	return a
+}
+
+// OutcomeUnknown is the answer to an accepted write whose result is not known.
+func OutcomeUnknown() *leaseclient.Error {
+	return &leaseclient.Error{
+		Code: leaseclient.CodeOutcomeUnknown, Op: "write", RetryAfter: time.Second,
+		Detail: "the write was accepted and its answer never came; it is being settled",
+	}
+}
+
+// notThrough is the answer to an accepted write that can never land, and that may be sent again.
+func notThrough() error {
+	return &leaseclient.Error{
+		Code: leaseclient.CodeUpstreamUnavailable, Op: "write", RetryAfter: time.Second,
+		Detail: "the write did not get through to CouchDB, and nothing was written",
+	}
+}

@@ -1,0 +1,175 @@
+package docwrite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// keyFor is how long the request and the answer of an Idempotency-Key are kept.
+	keyFor = time.Hour
+	// maxRefusal bounds a refusal that is kept. After a longer one the repetition is carried out.
+	maxRefusal = 1 << 10
+	// maxAttempts bounds the commits of one Idempotency-Key.
+	maxAttempts = 100
+	// attemptMark stands between the commit id of a request and the number of a later attempt.
+	attemptMark = "_attempt"
+	// A commit ends shortly after its worker has the answer. A repetition waits for that up to
+	// endingPolls times endingPause.
+	endingPolls = 10
+	endingPause = 25 * time.Millisecond
+)
+
+// firstAttempt returns the commit id of the first attempt at a request.
+func firstAttempt(commitID string) string {
+	first, _, _ := strings.Cut(commitID, attemptMark)
+	return first
+}
+
+// otherRequest is the answer to an Idempotency-Key that belongs to another request.
+func otherRequest() error {
+	return &leaseclient.Error{
+		Code: leaseclient.CodeIdempotencyConflict, Op: "write", Detail: "the Idempotency-Key was used for another write of this document",
+	}
+}
+
+// bindKey keeps the digest of the request under its key, with the tombstone that a creation replaces.
+func (w *Writer) bindKey(ctx context.Context, x *Write) error {
+	if x.Digest == nil {
+		return nil
+	}
+	digest, err := x.Digest()
+	if err != nil {
+		return err
+	}
+	first, err := w.Memory.KeepMemo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID), digest+" "+x.Plan.Over, keyFor)
+	if first != "" && !strings.HasPrefix(first, digest+" ") {
+		return otherRequest()
+	}
+	return err
+}
+
+// answerMemo returns the name of the memo with the answer to a request.
+func (x *Write) answerMemo(digest string) string { return hashOf(firstAttempt(x.Commit.ID), digest) }
+
+// KeepAnswer keeps CouchDB's verdict on an accepted write for repetitions under the same key.
+func (w *Writer) KeepAnswer(ctx context.Context, x *Write, a *Answer) {
+	if x.Digest == nil || x.Accepted == nil || a == nil {
+		return
+	}
+	text := string(a.Body)
+	if rev, ok := answeredRevision(a.Body); ok && a.Status < http.StatusMultipleChoices {
+		text = rev.String()
+	} else if MeaningOf(a) != Refused || len(text) > maxRefusal {
+		return
+	}
+	ctx, cancel := unhurried(ctx)
+	defer cancel()
+	if digest, err := x.Digest(); err == nil {
+		// Without the memo a repetition finds the outcome in the document.
+		_, _ = w.Memory.KeepMemo(ctx, x.Ref.LockKey, x.answerMemo(digest), strconv.Itoa(a.Status)+" "+text, keyFor)
+	}
+}
+
+// Recall answers a request that was sent before under the same Idempotency-Key. Answer and error are
+// nil where the write is to be carried out, since no earlier attempt has written anything.
+func (w *Writer) Recall(ctx context.Context, x *Write) (*Answer, error) {
+	if x.Digest == nil {
+		return nil, nil
+	}
+	last, err := w.nextAttempt(ctx, x)
+	if err != nil {
+		return nil, err
+	}
+	memo, err := w.Memory.Memo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID))
+	if err != nil || memo == "" && last == "" {
+		return nil, err
+	}
+	first, over, _ := strings.Cut(memo, " ")
+	e := x.Effect
+	e.Plan = Plan{Asked: memo != "", Over: over}
+	// CouchDB checks the login of the repetition with this request.
+	f, err := w.Client.find(ctx, e, x.Commit.ID, x.Login)
+	if err != nil {
+		return nil, unreadable(err)
+	}
+	kept, err := w.Memory.Memo(ctx, x.Ref.LockKey, x.answerMemo(first))
+	switch {
+	case err != nil:
+		return nil, err
+	case memo == "" && last == leaseclient.OutcomeConfirmed:
+		return w.recallReleased(x, f)
+	case memo == "" && last == leaseclient.OutcomeUnknown:
+		return nil, OutcomeUnknown()
+	case memo == "", kept == "" && f.standing != landed && f.standing != unclear && last != leaseclient.OutcomeConfirmed && last != leaseclient.OutcomeUnknown:
+		// The barrier of an earlier attempt has the content that the worker has read.
+		if x.Rev != "" && memo != "" && f.winner.bars(x.Commit.ID) {
+			x.Rev, x.Winner = f.winner.Rev.String(), f.winner
+		}
+		return nil, nil
+	}
+	switch digest, err := x.Digest(); {
+	case err != nil:
+		return nil, err
+	case digest != first:
+		return nil, otherRequest()
+	case kept != "":
+		return w.keptAnswer(x, kept)
+	case f.standing == landed:
+		return w.saved(x, f.made.Rev), nil
+	}
+	return nil, OutcomeUnknown()
+}
+
+// keptAnswer parses the memo of [Writer.KeepAnswer].
+func (w *Writer) keptAnswer(x *Write, memo string) (*Answer, error) {
+	number, text, _ := strings.Cut(memo, " ")
+	status, err := strconv.Atoi(number)
+	if err != nil || http.StatusText(status) == "" {
+		return nil, OutcomeUnknown()
+	}
+	if rev, ok := request.ParseRevision(text); ok {
+		a := w.saved(x, rev)
+		a.Status = status
+		return a, nil
+	}
+	return &Answer{status, answerHeader(), []byte(text)}, nil
+}
+
+// nextAttempt gives a write the first commit id of its request that has not failed, since the log
+// accepts an id only once. It returns the outcome of the latest attempt, or none.
+func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Outcome, err error) {
+	for n, polls := 1, 0; n <= maxAttempts; {
+		switch o, err := w.Memory.Outcome(ctx, x.Ref.LockKey, x.Commit.ID); {
+		case err != nil, o == "":
+			return last, err
+		case o == leaseclient.OutcomeRefused, o == leaseclient.OutcomeQuarantined:
+			n++
+			last, x.Commit.ID = o, firstAttempt(x.Commit.ID)+attemptMark+strconv.Itoa(n)
+		case o == leaseclient.OutcomeUnknown && polls < endingPolls:
+			polls++
+			time.Sleep(endingPause)
+		default:
+			return o, nil
+		}
+	}
+	return "", &leaseclient.Error{
+		Code: leaseclient.CodeIdempotencyConflict, Op: "write", Detail: fmt.Sprintf("%d attempts under this Idempotency-Key have failed; use a new key", maxAttempts),
+	}
+}
+
+// unreadable is the answer to a repetition whose document cannot be read. The first attempt may be stored.
+func unreadable(err error) error {
+	if a, ok := errors.AsType[*AnswerError](err); ok && a.Status < http.StatusInternalServerError {
+		return err
+	}
+	return OutcomeUnknown()
+}

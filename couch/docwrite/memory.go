@@ -1,0 +1,44 @@
+package docwrite
+
+import (
+	"context"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Memory is what all sidecars know about writes beyond their open commits. The lease store implements it.
+type Memory interface {
+	// Memo returns the text that is kept under a name, or an empty one.
+	Memo(ctx context.Context, scope, name string) (string, error)
+	// KeepMemo keeps a text for a time. An earlier text of the name stays and is returned.
+	KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error)
+	// Outcome is how a commit has ended: unknown while it is open, and empty where there is no record.
+	Outcome(ctx context.Context, lockKey, commitID string) (leaseclient.Outcome, error)
+}
+
+// doubtFor is how long a document is not deleted after a creation of it was in doubt. CouchDB and
+// common gateways give a request up after this time.
+const doubtFor = time.Minute
+
+// doubtScope returns the scope of the creations in doubt. The scope is the database and not the lock,
+// since a shared document can be deleted under any lock.
+func doubtScope(database string) string { return "creations in doubt " + database }
+
+// Admit is the last check of a write before it is accepted. It refuses the deletion of a document whose
+// creation may still arrive, and ties an Idempotency-Key to its request.
+func (w *Writer) Admit(ctx context.Context, x *Write) error {
+	if x.Deletes && x.Loser == nil {
+		switch doubt, err := w.Memory.Memo(ctx, doubtScope(x.Database), hashOf(x.ID)); {
+		case err != nil:
+			return err
+		case doubt != "":
+			return &leaseclient.Error{
+				Code: leaseclient.CodeUpstreamUnavailable, Op: "delete document", RetryAfter: 5 * time.Second,
+				Detail: "CouchDB has not answered a creation of this document, which could still arrive and undo the deletion; " +
+					"nothing was written, and the document can be deleted in 60 s at the latest",
+			}
+		}
+	}
+	return w.bindKey(ctx, x)
+}

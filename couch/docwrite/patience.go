@@ -1,0 +1,97 @@
+package docwrite
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/fence"
+)
+
+const (
+	// maxFailures is how often CouchDB may answer the settlement of one commit with an error.
+	maxFailures = 10
+	// maxFailingFor is how long the settlement of one commit may fail in any way while CouchDB answers
+	// other requests.
+	maxFailingFor = time.Minute
+	// maxFailing bounds the commits whose failures are counted.
+	maxFailing = 10_000
+	// briefly bounds the question whether CouchDB is there, and the last attempt at a barrier.
+	briefly = 2 * time.Second
+)
+
+// patience counts the failures of settlement, so that no commit blocks its lock for ever. It is safe for
+// concurrent use.
+type patience struct {
+	mu      sync.Mutex
+	failing map[string]failures
+}
+
+// failures are those of one commit.
+type failures struct {
+	first, last time.Time
+	errors      int
+}
+
+// over reports whether a commit has failed often or long enough.
+func (p *patience) over(commitID string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f := p.failing[commitID]
+	return f.errors >= maxFailures || f.last.Sub(f.first) >= maxFailingFor
+}
+
+// count adds a failure. answered is set for an error that CouchDB itself has given.
+func (p *patience) count(commitID string, answered bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.failing == nil || len(p.failing) >= maxFailing {
+		p.failing = make(map[string]failures)
+	}
+	f, known := p.failing[commitID]
+	if f.last = time.Now(); !known {
+		f.first = f.last
+	}
+	if answered {
+		f.errors++
+	}
+	p.failing[commitID] = f
+}
+
+// forget removes the failures of a commit.
+func (p *patience) forget(commitID string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.failing, commitID)
+}
+
+// failed counts a failure of settlement. An outage of CouchDB does not count, since no other write
+// would succeed either.
+func (e *Effector) failed(ctx context.Context, commitID string, err error) {
+	if errors.Is(err, fence.ErrClaimLate) || errors.Is(ctx.Err(), context.Canceled) {
+		return
+	}
+	if a, ok := errors.AsType[*AnswerError](err); ok && !away(a.Status) {
+		e.patience.count(commitID, true)
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefly)
+	defer cancel()
+	if a, err := e.Client.Get(ctx, http.MethodGet, request.Target{Segments: []string{"_up"}}, e.Login); err != nil || away(a.Status) {
+		e.patience.forget(commitID)
+		return
+	}
+	e.patience.count(commitID, false)
+}
+
+// away reports whether a status says that CouchDB is not available.
+func away(status int) bool {
+	switch status {
+	case http.StatusRequestTimeout, http.StatusTooManyRequests, http.StatusTooEarly, http.StatusServiceUnavailable, http.StatusBadGateway, http.StatusGatewayTimeout:
+		return true
+	}
+	return false
+}

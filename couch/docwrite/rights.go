@@ -1,0 +1,145 @@
+package docwrite
+
+import (
+	"context"
+	"crypto/subtle"
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/couch/jsonedit"
+	"github.com/starintel/fencerider/couch/request"
+)
+
+// writersOnly begins the refusal of the validation function that the recommended installation has.
+const writersOnly = "writers_only:"
+
+// writersFunction is that function, deploy/couchdb/writers.js, with single spaces. It reads nothing but
+// the roles of the user, so [MayWrite] foretells its verdict.
+const writersFunction = `function (doc, stored, user) { var may = ['_admin', 'fencerider', 'fencerider-worker']; ` +
+	`for (var i = 0; i < may.length; i++) { if (user.roles.indexOf(may[i]) >= 0) { return; } } ` +
+	`throw {forbidden: '` + writersOnly + ` this user may read here'}; }`
+
+// MayWrite reports whether the recommended installation lets a user with these roles write.
+func MayWrite(roles []string) bool {
+	return slices.ContainsFunc(roles, func(r string) bool { return r == "_admin" || r == "fencerider" || r == "fencerider-worker" })
+}
+
+// basicUser returns the name in a login by password.
+func basicUser(login http.Header) string {
+	name, _, _ := (&http.Request{Header: login}).BasicAuth()
+	return name
+}
+
+// rights returns [Plan].User and [Plan].Writer for a worker's login.
+func (w *Writer) rights(ctx context.Context, login http.Header) (user string, writer bool, err error) {
+	if w.Own != "" && subtle.ConstantTimeCompare([]byte(w.Own), []byte(login.Get("Authorization"))) == 1 {
+		return basicUser(login), true, nil
+	}
+	about := topic{user: digestOf(login)}
+	if writer, known := w.Cache.heard(about); known {
+		return "", writer, nil
+	}
+	a, err := w.Client.Get(ctx, http.MethodGet, request.Target{Segments: []string{"_session"}}, jsonOnly(login))
+	if err != nil || away(a.Status) || a.Status >= http.StatusInternalServerError {
+		return "", false, err
+	}
+	if v, err := jsonedit.Parse(a.Body, jsonedit.Limits{}); err == nil {
+		roles, _ := v.Lookup("userCtx.roles")
+		writer = MayWrite(texts(roles))
+	}
+	w.Cache.hear(about, writer, rolesFor)
+	return "", writer, nil
+}
+
+// Validation says how the validation functions of a database depend on who writes.
+type Validation struct {
+	// ByRole is set where the database has the function of the recommended installation.
+	ByRole bool
+	// ByUser lists the design documents with other functions that may read the user.
+	ByUser []string
+}
+
+// Validation reads the validation functions of a database.
+func (c *Client) Validation(ctx context.Context, database string, login http.Header) (Validation, error) {
+	var out Validation
+	t := request.Target{Segments: []string{database, "_all_docs"}, Query: []request.Param{
+		request.With("startkey", `"_design/"`), request.With("endkey", `"_design0"`), request.With("include_docs", "true"),
+	}}
+	res, err := c.Get(ctx, http.MethodGet, t, jsonOnly(login))
+	if err != nil {
+		return out, err
+	}
+	if res.Status != http.StatusOK {
+		return out, (*AnswerError)(res)
+	}
+	v, err := jsonedit.Parse(res.Body, jsonedit.Limits{MaxBytes: MaxAnswer})
+	if err != nil {
+		return out, fmt.Errorf("read design documents: %w", err)
+	}
+	rows, _ := v.Member("rows")
+	for row := range rows.Elements() {
+		f, found := row.Lookup("doc.validate_doc_update")
+		source, _ := f.Text()
+		if strings.Join(strings.Fields(source), " ") == writersFunction {
+			out.ByRole = true
+		} else if found && readsUser(source) {
+			m, _ := row.Member("id")
+			id, _ := m.Text()
+			out.ByUser = append(out.ByUser, id)
+		}
+	}
+	return out, nil
+}
+
+// signature matches the parameters of a validation function: the new document, the stored one, the
+// user and the security object of the database.
+var signature = regexp.MustCompile(`^\s*\(?\s*function\s*[\w$]*\s*\(([^)]*)\)`)
+
+// readsUser reports whether a validation function may read its third parameter, the user. A
+// function whose text does not contain the name of the parameter cannot read it. In doubt the
+// result is true.
+func readsUser(source string) bool {
+	m := signature.FindStringSubmatchIndex(source)
+	if m == nil {
+		return true
+	}
+	params, body := strings.Split(source[m[2]:m[3]], ","), source[m[1]:]
+	if namesWord(body, "arguments") || namesWord(body, "eval") {
+		return true
+	}
+	if len(params) < 3 {
+		return false
+	}
+	name := strings.TrimSpace(params[2])
+	return !plainName.MatchString(name) || namesWord(body, name)
+}
+
+// plainName matches a parameter that is only a name.
+var plainName = regexp.MustCompile(`^[A-Za-z_$][\w$]*$`)
+
+// namesWord reports whether a text contains a name as a separate word. A text with Unicode escapes
+// may contain any name.
+func namesWord(text, name string) bool {
+	if strings.Contains(text, `\u`) {
+		return true
+	}
+	for rest := text; ; {
+		i := strings.Index(rest, name)
+		if i < 0 {
+			return false
+		}
+		end := i + len(name)
+		if (i == 0 || !wordByte(rest[i-1])) && (end == len(rest) || !wordByte(rest[end])) {
+			return true
+		}
+		rest = rest[i+1:]
+	}
+}
+
+// wordByte reports whether a byte can be part of a name.
+func wordByte(c byte) bool {
+	return c == '_' || c == '$' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80
+}

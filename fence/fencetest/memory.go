@@ -1,0 +1,52 @@
+package fencetest
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Memory keeps memos as the lease store does, except that none expires. It is safe for concurrent use.
+type Memory struct {
+	// Gate, when set, knows the outcomes of commits.
+	Gate *Gate
+
+	mu    sync.Mutex
+	memos map[[2]string]string
+}
+
+// Memo returns the text that is kept under a name.
+func (m *Memory) Memo(ctx context.Context, scope, name string) (string, error) {
+	return m.KeepMemo(ctx, scope, name, "", 0)
+}
+
+// KeepMemo keeps a text, unless the name has one. It returns the earlier text.
+func (m *Memory) KeepMemo(_ context.Context, scope, name, text string, _ time.Duration) (string, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.memos == nil {
+		m.memos = make(map[[2]string]string)
+	}
+	earlier := m.memos[[2]string{scope, name}]
+	m.memos[[2]string{scope, name}] = cmp.Or(earlier, text)
+	return earlier, nil
+}
+
+// Expire forgets all memos.
+func (m *Memory) Expire() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	clear(m.memos)
+}
+
+// Outcome returns how a commit has ended at the gate.
+func (m *Memory) Outcome(_ context.Context, _, commitID string) (leaseclient.Outcome, error) {
+	if m.Gate == nil {
+		return "", nil
+	}
+	o, _ := m.Gate.Outcome(commitID)
+	return o, nil
+}
