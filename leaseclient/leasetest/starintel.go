@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +15,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf16"
 
 	"github.com/valkey-io/valkey-go"
 
@@ -113,9 +116,23 @@ func (s StarIntel) User(t testing.TB, list, server string) string {
 	return u.String()
 }
 
+// starIntelLockKey derives a lock key as StarIntel does: its JSON escapes everything outside ASCII.
+func starIntelLockKey(id leaseclient.Identity) string {
+	var text []byte
+	for _, unit := range utf16.Encode([]rune(id.Canonical())) {
+		if unit < 0x80 {
+			text = append(text, byte(unit))
+		} else {
+			text = fmt.Appendf(text, `\u%04X`, unit)
+		}
+	}
+	sum := sha256.Sum256(text)
+	return leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(sum[:])
+}
+
 // Keys are those of an identity: its lease and its counter.
 func (s StarIntel) Keys(id leaseclient.Identity) (lease, fence string) {
-	at := s.Prefix + ":{" + strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix) + "}:"
+	at := s.Prefix + ":{" + strings.TrimPrefix(starIntelLockKey(id), leaseclient.LockKeyPrefix) + "}:"
 	return at + "lease", at + "fence"
 }
 
@@ -150,7 +167,7 @@ func parseStarIntel(v string) (*StarIntelLease, error) {
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return nil, errors.New("there is something behind StarIntel's record")
 	}
-	if l.RecordVersion == nil || *l.RecordVersion != 1 || l.Identity == nil || l.Identity.LockKey() != l.LockKey || l.Metadata[0] != '{' || l.State != "active" {
+	if l.RecordVersion == nil || *l.RecordVersion != 1 || l.Identity == nil || starIntelLockKey(*l.Identity) != l.LockKey || l.Metadata[0] != '{' || l.State != "active" {
 		return nil, fmt.Errorf("StarIntel cannot read %s", v)
 	}
 	return &l, nil
@@ -160,7 +177,7 @@ func parseStarIntel(v string) (*StarIntelLease, error) {
 func (s StarIntel) Acquire(ctx context.Context, id leaseclient.Identity, who string, ttl time.Duration) (*StarIntelLease, error) {
 	one := 1
 	b, err := json.Marshal(StarIntelLease{
-		RecordVersion: &one, LockKey: id.LockKey(), Identity: &id, LeaseID: "01K" + rand.Text()[:23], PrincipalID: who, ClientID: "starintel", CredentialID: "key_" + who,
+		RecordVersion: &one, LockKey: starIntelLockKey(id), Identity: &id, LeaseID: "01K" + rand.Text()[:23], PrincipalID: who, ClientID: "starintel", CredentialID: "key_" + who,
 		InstanceID: "server_1", TTLMillis: ttl.Milliseconds(), MaxLifetimeMillis: time.Hour.Milliseconds(), ExecutionID: "target-execution:" + rand.Text(), JobID: "job_1",
 		TraceID: "01K" + rand.Text()[:23], RequestID: rand.Text(), Metadata: json.RawMessage("{}"), State: "active",
 	})

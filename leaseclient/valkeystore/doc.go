@@ -76,6 +76,8 @@
 //     released: its owner has given it back or lost it, which cannot be told apart.
 //   - A lease that has ended here is not adopted again, nor one whose token is not above all
 //     that were given out here. The refusal raises StarIntel's counter, so the next one is.
+//   - Where an identity has a letter outside ASCII, StarIntel's digest is another one. Its keys
+//     and the key "joint" have that digest; see scripts/lib/starintel_digest.lua.
 //   - What is damaged there is refused by every script that needs it, listed, and left alone.
 //   - StarIntel's scripts round numbers above 14 digits, so nothing is granted above that.
 //   - Stores without the prefix may share the namespace. They neither see StarIntel's leases

@@ -68,7 +68,7 @@ return out
 
 // library names the files of scripts/lib in the order in which one builds on the
 // other.
-var library = []string{"values", "marker", "record", "starintel", "history", "joint", "lease", "log", "batch", "grant"}
+var library = []string{"values", "marker", "record", "starintel_digest", "starintel", "history", "joint", "lease", "log", "batch", "grant"}
 
 // definition is one of the library: a function, or variables.
 type definition struct {
@@ -94,7 +94,7 @@ func newLinker(starIntel string) *linker {
 	l := &linker{starIntel: starIntel}
 	known := make(map[string]bool)
 	for _, name := range library {
-		if starIntel == "" && (name == "starintel" || name == "joint") {
+		if starIntel == "" && (strings.HasPrefix(name, "starintel") || name == "joint") {
 			continue
 		}
 		for i, text := range strings.Split("\n"+l.read("lib/"+name+".lua"), "\nlocal ") {

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/valkey-io/valkey-go"
 
@@ -150,7 +151,8 @@ func (s *Store) identityThere(ctx context.Context, r leaseclient.AdoptRequest) (
 	id := leaseclient.Identity{
 		TenantID: a.rest[0], ProgramID: a.rest[1], TargetNamespace: a.rest[2], TargetID: a.rest[3], ActorName: a.rest[4], WorkflowName: a.rest[5], OperationClass: a.rest[6],
 	}
-	if id.LockKey() != r.LockKey {
+	// StarIntel has other lock keys for letters outside ASCII. The adoption finds the record by the identity, or none.
+	if canonical := id.Canonical(); id.LockKey() != r.LockKey && utf8.RuneCountInString(canonical) == len(canonical) {
 		return leaseclient.Identity{}, s.quarantine(ctx, op, r.LockKey, "", "StarIntel's record: another identity")
 	}
 	return id, nil

@@ -5,7 +5,7 @@
 --   the envelope names, 17 execution, 18 trace, each of them empty where it names none, 19
 --   retention ms, 20 reclamation delay ms, then the witness, as in acquire.lua
 -- Without an identity the script only answers which identity the record has. The client checks
--- that the lock key belongs to that identity, since no script can compute the key.
+-- that the lock key belongs to that identity.
 local no, m = closed()
 if no then return no end
 if ARGV[6] == '' then

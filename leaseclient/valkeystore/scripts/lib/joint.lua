@@ -38,6 +38,7 @@ local function raw_there(f)
     if name == 'metadata' and type(v) == 'table' then v = cjson.encode(v) end
     r[name] = v
   end
+  r.lock_key = LOCK_KEY
   local identity = {}
   for i = 3, 9 do identity[#identity + 1] = tostring(r[FIELDS[i]]) end
   local damage

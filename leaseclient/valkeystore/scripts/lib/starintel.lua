@@ -10,7 +10,10 @@
 local STARINTEL, MAX_THERE = '@STARINTEL@', 99999999999999
 
 -- key_there names a key of StarIntel's for this lock.
-local function key_there(name) return STARINTEL .. ':{' .. DIGEST .. '}:' .. name end
+local function key_there(name) return STARINTEL .. ':{' .. digest_there() .. '}:' .. name end
+
+-- joint_key names what this store has noted about StarIntel's record.
+local function joint_key() return PREFIX .. 'joint:' .. digest_there() end
 
 -- granted_there reports whether StarIntel has granted a lease: ids that are made here begin
 -- with their shard.
@@ -37,7 +40,7 @@ local function judge_there()
   local ok, r = pcall(cjson.decode, value)
   if not ok or type(r) ~= 'table' then return nil, 'it is no JSON object' end
   if r.record_version ~= 1 then return nil, 'unknown record version' end
-  if r.lock_key ~= LOCK_KEY then return nil, 'another lock key' end
+  if r.lock_key ~= LOCK_PREFIX .. digest_there() then return nil, 'another lock key' end
   if type(r.lease_id) ~= 'string' or r.lease_id == '' then return nil, 'lease_id is malformed' end
   if r.state ~= 'active' then return nil, 'not in state active' end
   for name in pairs(NUMBERS_THERE) do
@@ -73,8 +76,8 @@ end
 -- written_there reads which lease of this store was written there last, and until when that
 -- stands.
 local function written_there()
-  if not is(lock('joint'), 'hash') then return nil, nil, 'joint: wrong type' end
-  local v = redis.call('HMGET', lock('joint'), 'lease_id', 'until')
+  if not is(joint_key(), 'hash') then return nil, nil, 'joint: wrong type' end
+  local v = redis.call('HMGET', joint_key(), 'lease_id', 'until')
   if not v[1] then return nil end
   if not number(v[2]) then return nil, nil, 'joint: its end is malformed' end
   return v[1], number(v[2])
@@ -82,8 +85,8 @@ end
 
 -- note_there notes that a lease is written there.
 local function note_there(lease_id, expires)
-  redis.call('HSET', lock('joint'), 'lease_id', lease_id, 'until', text(expires))
-  redis.call('PEXPIREAT', lock('joint'), text(expires + DAY_MS))
+  redis.call('HSET', joint_key(), 'lease_id', lease_id, 'until', text(expires))
+  redis.call('PEXPIREAT', joint_key(), text(expires + DAY_MS))
 end
 
 -- same_there reports whether StarIntel's record is of exactly this lease.
@@ -102,7 +105,7 @@ local function write_there(r, raw)
     if not NUMBERS_THERE[name] and name ~= 'metadata' then v = cjson.encode(v) end
     members[#members + 1] = '"' .. name .. '":' .. v
   end
-  redis.call('SET', key_there('lease'), '{"record_version":1,"lock_key":' .. cjson.encode(LOCK_KEY) .. ',"identity":{' .. table.concat(identity, ',')
+  redis.call('SET', key_there('lease'), '{"record_version":1,"lock_key":' .. cjson.encode(LOCK_PREFIX .. digest_there()) .. ',"identity":{' .. table.concat(identity, ',')
     .. '},' .. table.concat(members, ',') .. '}', 'PX', text(expires - NOW))
   note_there(r.lease_id, expires)
 end
@@ -185,5 +188,5 @@ local function leave_there(r, state, by)
     redis.call('DEL', key_there('lease'))
     READ_THERE[DIGEST] = nil
   end
-  redis.call('DEL', lock('joint'))
+  redis.call('DEL', joint_key())
 end
