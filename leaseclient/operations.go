@@ -2,6 +2,7 @@ package leaseclient
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
@@ -21,6 +22,7 @@ type Adopted struct {
 // only its acquirer renews or releases it.
 //
 // A store that shares its locks with StarIntel also takes leases that StarIntel has granted.
+// Such a lease has one adopter, which renews it; every other store gets [CodeConflict].
 type AdoptRequest struct {
 	// LockKey, LeaseID, Token, ExecutionID and TraceID must be those of the
 	// record; ExpiresAt must not be later than the record says.
@@ -35,6 +37,10 @@ type AdoptRequest struct {
 	// ExecutionID and TraceID may be left out then.
 	Identity Identity
 }
+
+// ErrUnadoptable is wrapped by the [CodeLost] of a lease that stands at StarIntel and cannot be
+// adopted. An acquisition can replace that lease; see [AcquireRequest].
+var ErrUnadoptable = errors.New("the lease of StarIntel cannot be adopted")
 
 // Adopter verifies leases of dispatch envelopes.
 type Adopter interface {

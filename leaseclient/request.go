@@ -35,6 +35,15 @@ type AcquireRequest struct {
 	TraceID     string
 	// Metadata is a bounded, non-secret JSON object; nil means empty.
 	Metadata map[string]any
+	// Replaces is the lease of StarIntel that came with the caller's job. While no adopter holds that
+	// lease, it is no conflict: the new lease takes its place in one step, with a higher token.
+	Replaces StarIntelLease
+}
+
+// StarIntelLease names a lease that StarIntel has granted. The zero value names none.
+type StarIntelLease struct {
+	LeaseID string
+	Token   uint64
 }
 
 // RenewRequest asks to extend a lease. Every field must match the record.

@@ -10,10 +10,7 @@ import (
 
 // Came is a lease that has come with a message: StarIntel can hold a target for the actor that
 // it sends the target to. The zero value says that the message names none.
-type Came struct {
-	LeaseID string
-	Token   uint64
-}
+type Came = leaseclient.StarIntelLease
 
 // cameTemplate reads it from the message.
 type cameTemplate struct{ leaseID, token Template }

@@ -49,7 +49,7 @@
 //	qtn:<d>, qte:<d> hash   quarantined commits and their effects
 //	aside           zset    digests of locks with quarantined commits
 //	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
-//	                        it stands there; only with [Options].StarIntelPrefix
+//	                        it stands there, and its adopter; only with [Options].StarIntelPrefix
 //
 // Leases that end before their time are told on the channel "{<namespace>}:notices".
 //
@@ -69,13 +69,14 @@
 //     script that comes by ends the lease here, as revoked by "starintel", and tells it on the
 //     channel of notices: that of a write, of a renewal, or of anybody who asks for the lock.
 //   - [Store.Adopt] takes a lease that StarIntel has granted. The lease keeps its id, its owner
-//     and its token. Whoever adopts it renews it, in both places, never past the longest life
-//     that StarIntel gave it; what StarIntel renews itself counts as well. A release by the
+//     and its token. One store adopts it and renews it, in both places, never past the longest life
+//     that StarIntel gave it; here it has at most the default TTL. A release by the
 //     adopter ends it in both places. When it runs out here, or a recovery makes it void,
 //     StarIntel's record is left to StarIntel. When that one is deleted, the lease has ended as
 //     released: its owner has given it back or lost it, which cannot be told apart.
 //   - A lease that has ended here is not adopted again, nor one whose token is not above all
 //     that were given out here. The refusal raises StarIntel's counter, so the next one is.
+//     An acquisition that names such a lease replaces it, with a token above both counters.
 //   - Where an identity has a letter outside ASCII, StarIntel's digest is another one. Its keys
 //     and the key "joint" have that digest; see scripts/lib/starintel_digest.lua.
 //   - What is damaged there is refused by every script that needs it, listed, and left alone.

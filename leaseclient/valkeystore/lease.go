@@ -37,7 +37,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), newLeaseID(shard),
 					r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
 					millis(ttl), millis(life), r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata,
-					s.retention(life), millis(reclamation))
+					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10))
 			},
 		}, r.Identity)
 	}

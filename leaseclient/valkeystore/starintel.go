@@ -112,7 +112,7 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
 				r.LeaseID, strconv.FormatUint(r.Token, 10), given(r.ExpiresAt != 0, strconv.FormatInt(int64(r.ExpiresAt), 10)), r.ExecutionID, r.TraceID,
-				s.retention(s.opts.Policy.MaxLifetimeCeiling), millis(reclamation))
+				s.retention(s.opts.Policy.MaxLifetimeCeiling), millis(reclamation), s.adopter, millis(s.opts.Policy.DefaultTTL))
 		},
 	}, r.Identity)
 	if err != nil {
@@ -127,8 +127,10 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 		return &leaseclient.Adopted{Lease: *lease, Renewable: true, Now: a.now, Sent: a.sent}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
+	case "lease_conflict":
+		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry(), Detail: "another process has adopted the lease"}
 	case "refused":
-		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "StarIntel's lease cannot be adopted: " + a.first()}
+		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "StarIntel's lease cannot be adopted: " + a.first(), Err: leaseclient.ErrUnadoptable}
 	}
 	return nil, unknown(op, fmt.Errorf("script answered %q", a.code))
 }

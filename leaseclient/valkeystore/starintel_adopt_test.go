@@ -1,6 +1,9 @@
 package valkeystore
 
 import (
+	"encoding/json"
+	"errors"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -42,7 +45,7 @@ func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 		t.Fatalf("adopted %+v", l)
 	}
 	s.begin(t, l, "one")
-	// A second sidecar gets the same lease, by an envelope that names everything.
+	// The adopter gets the lease again, by an envelope that names everything.
 	full := leaseclient.AdoptRequest{
 		LockKey: theirs.LockKey, LeaseID: theirs.LeaseID, Token: uint64(theirs.Token), ExpiresAt: leaseclient.StoreTime(theirs.ExpiresAt), ExecutionID: theirs.ExecutionID,
 		TraceID: theirs.TraceID, Deadline: soon(),
@@ -60,13 +63,13 @@ func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 	if f := s.there(t, id); f == nil || f.LeaseID != l.LeaseID || f.Token != theirs.Token || f.ExpiresAt != int64(r.Lease.ExpiresAt) || f.JobID != theirs.JobID {
 		t.Fatalf("StarIntel has %+v after the renewal %+v", f, r.Lease)
 	}
-	// What StarIntel renews counts here, too.
+	// StarIntel's renewal does not show that the adopter lives.
 	renewed, err := s.star.Renew(t.Context(), s.there(t, id), 20*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
 	in, err := s.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: l.LeaseID, Deadline: soon()})
-	if err != nil || in.Lease.State != leaseclient.StateActive || int64(in.Lease.ExpiresAt) != renewed.ExpiresAt {
+	if err != nil || in.Lease.State != leaseclient.StateActive || in.Lease.ExpiresAt != r.Lease.ExpiresAt {
 		t.Fatalf("after StarIntel's renewal %+v: %+v %v", renewed, in, err)
 	}
 	everyReader(t, s, l)
@@ -181,4 +184,107 @@ func TestOnlyTheCurrentLeaseOfStarIntelIsAdopted(t *testing.T) {
 	// A store without the setting knows nothing of it.
 	_, err = s.alone.Adopt(t.Context(), envelope(s.granted(t, testIdentity(ownTarget()), time.Minute)))
 	wantCode(t, err, leaseclient.CodeLost)
+}
+
+// replacing is the acquisition of a job that came with a lease.
+func replacing(l *leasetest.StarIntelLease) leaseclient.AcquireRequest {
+	r := acquireRequest(*l.Identity, "successor")
+	r.Replaces = leaseclient.StarIntelLease{LeaseID: l.LeaseID, Token: uint64(l.Token)}
+	return r
+}
+
+func TestAdoptedLeaseHasOneAdopter(t *testing.T) {
+	t.Parallel()
+	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	second, err := Open(s.opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(second.Close)
+	theirs := s.granted(t, id, time.Hour)
+	first := s.adopt(t, theirs)
+	if stands := first.ExpiresAt.Sub(first.RenewedAt); stands > s.opts.Policy.DefaultTTL {
+		t.Errorf("a dead adopter would keep the target for %v", stands)
+	}
+	_, err = second.Adopt(t.Context(), envelope(theirs))
+	wantCode(t, err, leaseclient.CodeConflict)
+	_, err = second.Acquire(t.Context(), replacing(theirs))
+	wantCode(t, err, leaseclient.CodeConflict)
+
+	s.expire(t, first)
+	if _, err = second.Adopt(t.Context(), envelope(theirs)); !errors.Is(err, leaseclient.ErrUnadoptable) {
+		t.Fatalf("a second adoption: %v", err)
+	}
+	for _, other := range []leaseclient.StarIntelLease{{}, {LeaseID: theirs.LeaseID, Token: 2}, {LeaseID: "other", Token: 1}} {
+		r := replacing(theirs)
+		r.Replaces = other
+		_, err = second.Acquire(t.Context(), r)
+		wantCode(t, err, leaseclient.CodeConflict)
+	}
+	next, err := second.Acquire(t.Context(), replacing(theirs))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = s.Begin(t.Context(), beginRequest(first, commit("late")))
+	wantCode(t, err, leaseclient.CodeLost)
+	_, err = s.Renew(t.Context(), renewRequest(first))
+	wantCode(t, err, leaseclient.CodeLost)
+	_, err = s.Release(t.Context(), releaseRequest(first))
+	wantCode(t, err, leaseclient.CodeLost)
+	if f := s.there(t, id); f == nil || f.LeaseID != next.Lease.LeaseID || f.Token != theirs.Token+1 {
+		t.Errorf("StarIntel has %+v, the successor %+v", f, next.Lease)
+	}
+}
+
+// rewrite stores a changed record of StarIntel.
+func (s *shared) rewrite(t *testing.T, l *leasetest.StarIntelLease) {
+	t.Helper()
+	b, err := json.Marshal(l)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, _ := s.star.Keys(*l.Identity)
+	s.raw(t, "SET", key, string(b), "KEEPTTL")
+}
+
+func TestAdoptedLeaseKeepsTheTextsAndTimesOfStarIntel(t *testing.T) {
+	t.Parallel()
+	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	theirs := s.granted(t, id, time.Hour)
+	theirs.JobID, theirs.PrincipalID, theirs.RequestID = `scan "a" ../b`, "Jürgen M.", "#1"
+	s.rewrite(t, theirs)
+	l := s.adopt(t, theirs)
+	s.begin(t, l, "one")
+	if _, err := s.Renew(t.Context(), renewRequest(l)); err != nil {
+		t.Fatal(err)
+	}
+	if f := s.there(t, id); f.JobID != theirs.JobID || f.PrincipalID != theirs.PrincipalID || f.TTLMillis != theirs.TTLMillis || f.ExpiresAt != theirs.ExpiresAt {
+		t.Errorf("the renewal has made %+v of %+v", f, theirs)
+	}
+}
+
+func TestUnadoptableLeaseIsReplaced(t *testing.T) {
+	t.Parallel()
+	for name, change := range map[string]func(s *shared, l *leasetest.StarIntelLease){
+		"token given out here": func(s *shared, l *leasetest.StarIntelLease) {
+			s.alone.release(t, s.alone.acquire(t, *l.Identity, "old").Lease)
+		},
+		"longer than its TTL": func(_ *shared, l *leasetest.StarIntelLease) { l.TTLMillis = 1 },
+		"no metadata":         func(_ *shared, l *leasetest.StarIntelLease) { l.Metadata = nil },
+		"older than a failover": func(s *shared, l *leasetest.StarIntelLease) {
+			s.raw(t, "HSET", s.shardKey(t, "marker", *l.Identity), "changed_at", strconv.FormatInt(l.AcquiredAt+1, 10))
+			eventually(t, "the failover is past", func() bool { return time.Now().UnixMilli() > l.AcquiredAt+1 })
+		},
+	} {
+		s := newShared(t)
+		theirs := s.granted(t, testIdentity(ownTarget()), time.Minute)
+		change(s, theirs)
+		s.rewrite(t, theirs)
+		if _, err := s.Adopt(t.Context(), envelope(theirs)); !errors.Is(err, leaseclient.ErrUnadoptable) {
+			t.Errorf("%s: adoption: %v", name, err)
+		}
+		if a, err := s.Acquire(t.Context(), replacing(theirs)); err != nil || a.Lease.Token != 2 || s.there(t, *theirs.Identity).LeaseID != a.Lease.LeaseID {
+			t.Errorf("%s: replaced by %+v, %v", name, a, err)
+		}
+	}
 }

@@ -20,6 +20,8 @@ type Store struct {
 	clientOption valkey.ClientOption
 	// starIntel are the scripts that know StarIntel's keys, by name; nil without its prefix.
 	starIntel map[string]*script
+	// adopter names this store in the leases of StarIntel that it adopts.
+	adopter string
 
 	client atomic.Pointer[connection]
 	closed atomic.Bool
@@ -98,7 +100,7 @@ func Open(o Options) (*Store, error) {
 	o.MinReplicas = max(0, o.MinReplicas)
 	return &Store{
 		opts: o, keys: keys, starIntel: starIntel, clientOption: co, dialing: make(chan struct{}, 1), dedicated: make(chan struct{}, maxDedicated),
-		done: make(chan struct{}), registered: make(map[string]string), single: make(map[int]bool),
+		done: make(chan struct{}), registered: make(map[string]string), single: make(map[int]bool), adopter: leaseclient.NewID("adopter"),
 	}, nil
 }
 

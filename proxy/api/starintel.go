@@ -1,9 +1,12 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"errors"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/audit"
 )
 
 // adoptStarIntel is adopt for a lease that StarIntel has granted: the messages of StarIntel name
@@ -28,7 +31,35 @@ func (s *Server) adoptStarIntel(ctx context.Context, e *exchange) (*Success, err
 	if err != nil {
 		return nil, err
 	}
-	return s.adoptedBy(ctx, e, leaseclient.AdoptRequest{
+	out, err := s.adoptedBy(ctx, e, leaseclient.AdoptRequest{
 		Identity: id, LeaseID: in.LeaseID, Token: in.Token, ExecutionID: in.ExecutionID, TraceID: in.TraceID, Deadline: call.Deadline,
 	})
+	if leaseclient.CodeOf(err) != leaseclient.CodeLost || e.principal.Class != audit.ClassLocal {
+		return out, err
+	}
+	return s.replace(ctx, e, err, leaseclient.AcquireRequest{
+		Call: call, Identity: id, Owner: e.principal.Owner, Replaces: leaseclient.StarIntelLease{LeaseID: in.LeaseID, Token: in.Token},
+		ExecutionID: cmp.Or(in.ExecutionID, derived("execution", call.RequestID)), JobID: derived("job", call.RequestID),
+		TraceID: cmp.Or(in.TraceID, derived("trace", call.RequestID)),
+	})
+}
+
+// replace answers a refused adoption with a lease of the sidecar, where StarIntel's lease still stands. Where that lease is
+// gone, only the repetition of a request that has replaced it gets a lease.
+func (s *Server) replace(ctx context.Context, e *exchange, refusal error, r leaseclient.AcquireRequest) (*Success, error) {
+	r.Repeated = !errors.Is(refusal, leaseclient.ErrUnadoptable)
+	a, err := s.admitted(ctx, e, r, true, 0)
+	if err != nil && !r.Repeated {
+		return nil, err
+	}
+	if err != nil || a.Current != leaseclient.StateActive {
+		return nil, refusal
+	}
+	e.event.OfLease(a.Lease)
+	e.event.At = a.Now
+	if err := s.opts.Held.Keep(ctx, a, Bond{}); err != nil {
+		return nil, err
+	}
+	v := envelopeOf(a.Lease)
+	return &Success{Code: leaseclient.CodeAdopted, Replayed: a.Replayed, Lease: &v}, nil
 }

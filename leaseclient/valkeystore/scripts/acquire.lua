@@ -4,8 +4,9 @@
 --   15 idempotency key, 16 lease id, 17 principal, 18 client, 19 credential,
 --   20 instance, 21 ttl, 22 maximum lifetime, 23 execution, 24 job, 25 trace,
 --   26 request id, 27 metadata, 28 retention ms, 29 reclamation delay ms,
---   30 witness: registry, none or trust, 31 the history under which the witness
---   was asked, 32 the highest token that it knows, then the requests that it
+--   30 id and token of the lease of StarIntel that it replaces,
+--   31 witness: registry, none or trust, 32 the history under which the witness
+--   was asked, 33 the highest token that it knows, then the requests that it
 --   knows of
 local no, m = closed()
 if no then return no end
@@ -53,7 +54,7 @@ if no then return no end
 if lease then
   return { 'lease_conflict', text(NOW) }
 end
---starintel no = held_there()
+--starintel no = held_there(ARGV[30])
 --starintel if no then return no end
 no = history_changed(m)
 if no then return no end
@@ -66,7 +67,7 @@ if redis.call('EXISTS', PREFIX .. 'lid:' .. ARGV[16]) ~= 0 then return corrupt('
 local base = epoch * 1099511627776
 local counter = math.max(fence and fence.token or 0, base)
 local witnessed
-no, witnessed = prove_counter(m, fence, counter, 30)
+no, witnessed = prove_counter(m, fence, counter, 31)
 if no then return no end
 --starintel counter, no = above_both(counter)
 --starintel if no then return no end
@@ -83,7 +84,7 @@ local raw = {
 if not indexes_ok(raw) then return corrupt('index: wrong type') end
 if forget(witnessed, ARGV[28], ARGV[15]) then return { 'forgotten', text(NOW) } end
 
-grant(m, fence, raw, ARGV[6], ARGV[30], ARGV[28], ARGV[29])
+grant(m, fence, raw, ARGV[6], ARGV[31], ARGV[28], ARGV[29])
 --starintel write_there({ lease_id = ARGV[16], fencing_token = token }, raw)
 --starintel raise_there(token)
 redis.call('HSET', idem, 'op', 'acquire', 'digest', ARGV[14], 'lease_id', ARGV[16], 'acquired_at', text(NOW),

@@ -39,6 +39,10 @@ local function raw_there(f)
     r[name] = v
   end
   r.lock_key = LOCK_KEY
+  -- StarIntel's ids of jobs, requests and owners are any text. Here a hash stands for such a text.
+  for _, name in ipairs(IDENTIFIERS) do
+    if type(r[name]) == 'string' and not identifier(r[name]) then r[name] = 'sha1:' .. redis.sha1hex(r[name]) end
+  end
   local identity = {}
   for i = 3, 9 do identity[#identity + 1] = tostring(r[FIELDS[i]]) end
   local damage

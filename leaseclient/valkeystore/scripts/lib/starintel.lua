@@ -93,16 +93,18 @@ end
 local function same_there(f, r) return f ~= nil and f.lease_id == r.lease_id and f.fencing_token == r.fencing_token end
 
 -- write_there writes a lease there, in the form of StarIntel's service, until its end here.
--- A lease that StarIntel has granted keeps a later end that it has there.
+-- A lease that StarIntel has granted keeps its texts, its TTL and a later end that it has there.
 local function write_there(r, raw)
   local expires, f = number(raw[18]), record_there()
-  if same_there(f, r) and granted_there(r.lease_id) then expires = math.max(expires, f.expires_at) end
+  local adopted = same_there(f, r) and granted_there(r.lease_id)
+  if adopted then expires = math.max(expires, f.expires_at) end
   local identity, members = {}, {}
   for i = 3, 9 do identity[#identity + 1] = '"' .. FIELDS[i] .. '":' .. cjson.encode(raw[i]) end
   for i = 10, #FIELDS do
     local name, v = FIELDS[i], raw[i]
     if name == 'expires_at' then v = text(expires) end
-    if not NUMBERS_THERE[name] and name ~= 'metadata' then v = cjson.encode(v) end
+    if name == 'ttl_ms' and adopted then v = text(f.ttl_ms) end
+    if not NUMBERS_THERE[name] and name ~= 'metadata' then v = cjson.encode(adopted and f[name] or v) end
     members[#members + 1] = '"' .. name .. '":' .. v
   end
   redis.call('SET', key_there('lease'), '{"record_version":1,"lock_key":' .. cjson.encode(LOCK_PREFIX .. digest_there()) .. ',"identity":{' .. table.concat(identity, ',')
@@ -121,11 +123,14 @@ local function other_there(r)
   return f
 end
 
--- held_there answers an acquisition while StarIntel has the lock.
-local function held_there()
+-- held_there answers an acquisition while StarIntel has the lock, unless the acquisition
+-- replaces exactly that lease, which it names by id and token.
+local function held_there(replaces)
   local f, damage = other_there(nil)
   if damage then return corrupt(damage) end
-  if f then return { 'lease_conflict', text(NOW) } end
+  if f and not (granted_there(f.lease_id) and replaces == f.lease_id .. ' ' .. text(f.fencing_token)) then
+    return { 'lease_conflict', text(NOW) }
+  end
 end
 
 -- above_both returns the higher one of a counter and StarIntel's. The second result is the
@@ -145,27 +150,13 @@ local function raise_there(token)
   if c and c < token and token <= MAX_THERE then redis.call('SET', key_there('fence'), text(token)) end
 end
 
--- follow_there takes over what StarIntel has renewed of a lease that it granted.
-local function follow_there(r, f)
-  local expires = math.min(f.expires_at, f.renewed_at + r.ttl_ms, r.acquired_at + r.maximum_lifetime_ms)
-  if expires <= r.expires_at then return end
-  r.renewed_at, r.expires_at = f.renewed_at, expires
-  r.raw[17], r.raw[18] = text(r.renewed_at), text(r.expires_at)
-  redis.call('HSET', lock('lease'), 'renewed_at', r.raw[17], 'expires_at', r.raw[18])
-  redis.call('PEXPIREAT', lock('lease'), text(expires + DAY_MS))
-end
-
 -- ended_there returns the state in which StarIntel has ended a lease, and nil while it
 -- stands; the second result is what is damaged there.
 local function ended_there(r)
   if not r then return nil end
   local f, damage = record_there()
   if damage then return nil, damage end
-  if same_there(f, r) then
-    if granted_there(r.lease_id) then follow_there(r, f) end
-    return nil
-  end
-  if r.expires_at <= NOW then return nil end
+  if same_there(f, r) or r.expires_at <= NOW then return nil end
   local mine, stands
   mine, stands, damage = written_there()
   if damage then return nil, damage end
