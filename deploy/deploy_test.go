@@ -108,9 +108,9 @@ func TestShippedStoreSettingsAreWhatTheStoreDemands(t *testing.T) {
 			t.Errorf("users.acl grants %s", forbidden)
 		}
 	}
-	// The variant for StarIntel is the same list, and its user has two more kinds of keys.
-	more, ok := strings.CutPrefix(read(t, "valkey/users-starintel.acl"), strings.TrimSuffix(read(t, "valkey/users.acl"), "\n"))
-	if want := " (~starintel:target-lease:v1:{*}:lease ~starintel:target-lease:v1:{*}:fence resetchannels -@all +get +set +del +pexpiretime)\n"; !ok || more != want {
+	// The variant for StarIntel is the same list, but StarIntel logs in as default, and our user has two more kinds of keys.
+	more, ok := strings.CutPrefix(read(t, "valkey/users-starintel.acl"), "user default on #@STARINTEL_PASSWORD_SHA256@ ~* &* +@all\n"+strings.TrimSuffix(others, "\n"))
+	if want := " +acl|getuser (~starintel:target-lease:v1:{*}:lease ~starintel:target-lease:v1:{*}:fence resetchannels -@all +get +set +del +pexpiretime)\n"; !ok || more != want {
 		t.Errorf("users-starintel.acl is not users.acl with %q", want)
 	}
 }

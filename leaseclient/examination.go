@@ -55,13 +55,34 @@ const (
 const ReplayRemedy = "give the server the user list of deploy/valkey/users.acl, or run ACL SETUSER default off ~* &* +@all, " +
 	"ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof and ACL SAVE on each server"
 
+// StarIntelReplayRemedy is [ReplayRemedy] for a server on which StarIntel logs in as the user "default".
+const StarIntelReplayRemedy = "give the server the user list of deploy/valkey/users-starintel.acl, or run ACL SETUSER default ~* &* +@all, " +
+	"ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof and ACL SAVE on each server; " +
+	"where a container writes the list at its start, change it there"
+
+// Login says who can log in as the server's user "default", the only user that StarIntel can be.
+type Login string
+
+// The closed set of logins.
+const (
+	// LoginUnknown: the server did not say, or the store shares no locks with StarIntel.
+	LoginUnknown Login = ""
+	// LoginOff: nobody.
+	LoginOff Login = "off"
+	// LoginPassword: whoever has its password.
+	LoginPassword Login = "password"
+	// LoginOpen: everybody.
+	LoginOpen Login = "open"
+)
+
 // Examination is what a lease store says of itself to whoever sets it up.
 type Examination struct {
 	// Server is its kind and version.
 	Server string
 	// Offset is how far its clock is ahead of this machine's, give or take half the time
 	// that the question took.
-	Offset time.Duration
-	Rights Rights
-	Replay Replay
+	Offset       time.Duration
+	Rights       Rights
+	Replay       Replay
+	DefaultLogin Login
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,7 +41,30 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	x.Server = serverOf(info)
 	x.Rights = rightsOf(ctx, client)
 	x.Replay = s.replay(ctx, client)
+	if s.starIntel != nil {
+		x.DefaultLogin = defaultLogin(ctx, client)
+	}
 	return x, nil
+}
+
+// defaultLogin asks who can log in as the user "default".
+func defaultLogin(ctx context.Context, client valkey.Client) leaseclient.Login {
+	about, err := client.Do(ctx, client.B().AclGetuser().Username("default").Build()).AsMap()
+	list := func(name string) []string {
+		v := about[name]
+		texts, unread := v.AsStrSlice()
+		err = errors.Join(err, unread)
+		return texts
+	}
+	switch flags, passwords := list("flags"), list("passwords"); {
+	case err != nil:
+		return leaseclient.LoginUnknown
+	case slices.Contains(flags, "on") && slices.Contains(flags, "nopass"):
+		return leaseclient.LoginOpen
+	case slices.Contains(flags, "on") && len(passwords) > 0:
+		return leaseclient.LoginPassword
+	}
+	return leaseclient.LoginOff
 }
 
 // serverOf finds the kind and the version of a server.

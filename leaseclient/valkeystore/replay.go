@@ -88,7 +88,11 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	default:
 		return
 	}
-	s.alert(call{op: op}, fmt.Errorf("%w: %s; before that, %s", errReplay, why, leaseclient.ReplayRemedy))
+	remedy := leaseclient.ReplayRemedy
+	if s.starIntel != nil {
+		remedy = leaseclient.StarIntelReplayRemedy
+	}
+	s.alert(call{op: op}, fmt.Errorf("%w: %s; before that, %s", errReplay, why, remedy))
 }
 
 // denied reports whether the server has refused a command to this user.

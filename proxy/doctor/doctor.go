@@ -144,8 +144,21 @@ func Worst(fs []Finding) State {
 // decided by this machine's clock; people read its times.
 const clockOff = time.Second
 
-// replayRemedy is what to do about a lease store that loses something with a restart.
-const replayRemedy = "before the server restarts, " + leaseclient.ReplayRemedy
+// starIntelLogin judges whether StarIntel can log in at the lease store.
+func starIntelLogin(login leaseclient.Login) Finding {
+	const check = "lease store: login of StarIntel"
+	const remedy = "give the server the user list of deploy/valkey/users-starintel.acl, with the hash of StarIntel's password"
+	switch login {
+	case leaseclient.LoginPassword:
+		return good(check, `the user "default" has a password`)
+	case leaseclient.LoginOpen:
+		return bad(check, Warning, `the user "default" needs no password, so everybody can change leases`, remedy)
+	case leaseclient.LoginOff:
+		return bad(check, Failed, `StarIntel is locked out: it can only log in as the user "default", and nobody can`, remedy)
+	default:
+		return bad(check, Warning, `StarIntel may be locked out: the store's user may not ask whether the user "default" can log in`, remedy)
+	}
+}
 
 // store looks at the lease store.
 func store(ctx context.Context, o Options) []Finding {
@@ -163,9 +176,15 @@ func store(ctx context.Context, o Options) []Finding {
 	} else {
 		out = append(out, good("lease store: clock", "%v from this machine's", off))
 	}
+	users, replayRemedy := "deploy/valkey/users.acl", leaseclient.ReplayRemedy
+	if o.StarIntelPrefix != "" {
+		users, replayRemedy = "deploy/valkey/users-starintel.acl", leaseclient.StarIntelReplayRemedy
+		out = append(out, starIntelLogin(x.DefaultLogin))
+	}
+	replayRemedy = "before the server restarts, " + replayRemedy
 	switch x.Rights {
 	case leaseclient.RightsAll:
-		out = append(out, bad("lease store: rights", Warning, "its user may do everything, so a leaked password empties the store", "use a user of its own: deploy/valkey/users.acl"))
+		out = append(out, bad("lease store: rights", Warning, "its user may do everything, so a leaked password empties the store", "use a user of its own: "+users))
 	case leaseclient.RightsFew:
 		out = append(out, good("lease store: rights", "a user of its own"))
 	default:
