@@ -46,25 +46,58 @@ func notPrimary(err error) bool {
 func (s *Store) connect(ctx context.Context) (valkey.Client, error) {
 	select {
 	case s.dialing <- struct{}{}:
-		defer func() { <-s.dialing }()
 	case <-ctx.Done():
 		return nil, fmt.Errorf("wait for the connection: %w", ctx.Err())
 	}
 	if s.closed.Load() {
+		<-s.dialing
 		return nil, errors.New("store is closed")
 	}
 	if c := s.client.Load(); c != nil {
 		if s.opts.Clock.Boot() >= c.until && s.replacing.CompareAndSwap(false, true) && !s.background(func() { s.replace(c) }) {
 			s.replacing.Store(false)
 		}
+		<-s.dialing
 		return c.client, nil
 	}
-	c, err := s.dial()
-	if err != nil {
-		return nil, err
+	return byDeadline(ctx, s, s.dialing, func() (valkey.Client, error) {
+		c, err := s.dial()
+		if err != nil {
+			return nil, err
+		}
+		s.client.Store(c)
+		return c.client, nil
+	})
+}
+
+// errOverdue says that the caller's deadline came before the result.
+var errOverdue = fmt.Errorf("the lease store has not answered: %w", context.DeadlineExceeded)
+
+// byDeadline returns the result of f, or [errOverdue] at the deadline of ctx: the library opens and closes
+// connections without regard to a context. The caller's place in slots is freed when f has ended.
+func byDeadline[T any](ctx context.Context, s *Store, slots <-chan struct{}, f func() (T, error)) (T, error) {
+	var result, none T
+	done := make(chan error, 1)
+	run := func() {
+		var err error
+		result, err = f()
+		<-slots
+		done <- err
 	}
-	s.client.Store(c)
-	return c.client, nil
+	end, bounded := ctx.Deadline()
+	var overdue <-chan time.Time
+	if bounded && s.background(run) {
+		overdue = time.After(time.Until(end))
+	} else {
+		run()
+	}
+	select {
+	case err := <-done:
+		return result, err
+	case <-overdue:
+		<-ctx.Done() // callers tell a deadline from a failure by the context
+		return none, errOverdue
+	}
 }
 
 // dial makes a client. A part of its lifetime is random, so that many processes do not replace

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/valkey-io/valkey-go"
@@ -29,14 +30,32 @@ func (s *Store) exec(ctx context.Context, c call, client valkey.Client, keys, ar
 	}
 	select {
 	case s.dedicated <- struct{}{}:
-		defer func() { <-s.dedicated }()
 	case <-ctx.Done():
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeDeadlineExceeded, Op: c.op, Err: fmt.Errorf("wait for a dedicated connection: %w", ctx.Err()),
 		}
 	}
-	dedicated, release := client.Dedicate()
-	defer release()
+	// Whoever sets decided first says whether the script is sent: the call, or its deadline.
+	var decided atomic.Bool
+	a, err := byDeadline(ctx, s, s.dedicated, func() (*answer, error) {
+		dedicated, release := client.Dedicate()
+		defer release()
+		if decided.Swap(true) {
+			return nil, errOverdue
+		}
+		return s.execOn(ctx, c, dedicated, durable, keys, args)
+	})
+	switch {
+	case !errors.Is(err, errOverdue):
+		return a, err
+	case decided.Swap(true):
+		return nil, unknown(c.op, err)
+	}
+	return nil, &leaseclient.Error{Code: leaseclient.CodeDeadlineExceeded, Op: c.op, Err: err}
+}
+
+// execOn is exec on a connection of the call's own.
+func (s *Store) execOn(ctx context.Context, c call, dedicated valkey.DedicatedClient, durable bool, keys, args []string) (*answer, error) {
 	sent := s.send()
 	b := dedicated.B()
 	res := dedicated.Do(ctx, b.Evalsha().Sha1(c.script.sha).Numkeys(int64(len(keys))).Key(keys...).Arg(args...).Build())
