@@ -26,6 +26,8 @@ var secretValue = regexp.MustCompile(strings.Join([]string{
 	`\bxox[abprs]-[A-Za-z0-9-]{10,}`,
 	`\bsk-[A-Za-z0-9_-]{20,}`,
 	`[A-Za-z][A-Za-z0-9+.-]*://[^/\s:@]*:[^/\s@]+@`,
+	// Addresses without a scheme: "user:password@tcp(host)/db", "user:password@host:5432/db", "user:password@/db".
+	`(^|[\s="'])[\w.-]*:[^\s/]\S*@((tcp[46]?|unix|cloudsql)?\(|/\w|[\w.-]+:[0-9]+/)`,
 	// Connection strings of databases and queues that are no URLs: "Server=a;Password=b".
 	`(?i:\b(password|passwd|pwd|(account|access|shared|sas)_?(access_?)?key|client_?secret|secret)\s*=\s*[^\s;]+)`,
 }, "|"))

@@ -39,7 +39,7 @@ func doctorCommand(environ []string) *cobra.Command {
 			"checks whether the worker can write without the sidecar. It leaves nothing behind. Exit code 0\n" +
 			"when no check has failed, else 1; with --strict, warnings count as failures.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := config.Load(environ)
+			c, err := loadRunnable(environ)
 			if err != nil {
 				return err
 			}

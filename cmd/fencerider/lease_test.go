@@ -262,6 +262,8 @@ func TestExitCodesOfLeaseCommandsTellWhatHappened(t *testing.T) {
 		{"malformed", r.local, []string{"acquire", "--target", "../x"}, exitUsage, "target_id: "},
 		{"a member's flag", r.local, []string{"acquire", "--target", "../x"}, exitUsage, "that is --target"},
 		{"idempotency conflict", worker, append(identityArgs("x"), "acquire", "--instance", "instance_1", "--request-id", "r1", "--ttl", "9s"), exitUsage, "idempotency_conflict"},
+		{"no time to live", r.local, []string{"acquire", "--target", "y", "--ttl", "0s"}, exitUsage, "ttl_ms: out of range"},
+		{"a URL", r.local, []string{"acquire", "--target", "https://a/"}, exitUsage, "{any:TEXT}"},
 		{"metadata", r.local, []string{"acquire", "--target", "y", "--metadata", "[1]"}, exitUsage, "--metadata"},
 		{"no lease id", r.local, []string{"renew"}, exitUsage, "want one lease id"}, {"argument", r.local, []string{"list", "x"}, exitUsage, "unexpected"},
 		{"no key", r.remote, []string{"list"}, exitUsage, "no API key"}, {"address", worker, []string{"list", "--url", "ftp://x"}, exitUsage, "--url"},
@@ -326,6 +328,16 @@ func TestLostAndForeignAnswersAreOutcomeUnknownWithTheRequestID(t *testing.T) {
 		srv.Close()
 		if code != tc.code || strings.Contains(out+errs, "secretmarker") || strings.Contains(errs, "--request-id request_mine") != (code == exitOutcomeUnknown) {
 			t.Errorf("%s: %d %s%s", name, code, out, errs)
+		}
+	}
+}
+
+func TestTargetFlagTakesAnyText(t *testing.T) {
+	r := startSidecar(t)
+	for _, command := range [][]string{{"acquire"}, {"inspect"}, {"list", "--by", "target", "--namespace", "ns"}} {
+		code, out, errs := exec(t, r.local, append(append([]string{"lease"}, command...), "--target", "{any:https://example.com/a}")...)
+		if code != exitOK || !strings.Contains(out, "ns/https-example.com-a-") {
+			t.Errorf("%v: %d %s%s", command, code, out, errs)
 		}
 	}
 }

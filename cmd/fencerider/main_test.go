@@ -159,6 +159,11 @@ func TestClassOfTheEnvironmentIsInTheClosedList(t *testing.T) {
 		"FENCERIDER_VALKEY_URL=valkey://127.0.0.1:1", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_LEASE_TENANT_ID=t", "FENCERIDER_LEASE_PROGRAM_ID=p",
 		"FENCERIDER_LEASE_TARGET_NAMESPACE=n", "FENCERIDER_LEASE_TARGET_ID=x", "FENCERIDER_LEASE_ACTOR_NAME=a", "FENCERIDER_LEASE_OPERATION_CLASS=nightly",
 	}
+	for _, command := range []string{"config", "doctor"} {
+		if code, _, errs := exec(t, environ, command); code != exitUsage || !strings.Contains(errs, "FENCERIDER_OPERATION_CLASSES") {
+			t.Errorf("%s: %d %s", command, code, errs)
+		}
+	}
 	for classes, known := range map[string]bool{"default": false, "default,nightly": true} {
 		c, err := config.Load(append(environ, "FENCERIDER_OPERATION_CLASSES="+classes))
 		if err != nil {

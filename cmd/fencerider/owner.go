@@ -68,6 +68,15 @@ func openState(c *config.Config, log *zap.Logger) (*state.File, error) {
 	return f, nil
 }
 
+// loadRunnable reads the settings, and refuses a lease of the environment that a sidecar would refuse.
+func loadRunnable(environ []string) (*config.Config, error) {
+	c, err := config.Load(environ)
+	if err != nil {
+		return nil, err
+	}
+	return c, identities(c, &proxy.Options{})
+}
+
 // identities sets the owner of the sidecar's leases and the lease that it starts with.
 func identities(c *config.Config, o *proxy.Options) error {
 	or := func(v, prefix string) string {

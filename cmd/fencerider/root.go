@@ -246,7 +246,7 @@ func configCommand(environ []string) *cobra.Command {
 				fmt.Fprint(out, config.Example())
 				return nil
 			}
-			c, err := config.Load(environ)
+			c, err := loadRunnable(environ)
 			if err != nil {
 				return err
 			}

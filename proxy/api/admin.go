@@ -61,12 +61,12 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	if err != nil {
 		return nil, err
 	}
+	e.event.Identity = l.Identity
 	if !e.principal.Covers(l.Identity) {
 		// A lease out of scope is answered like one that does not exist.
 		return nil, lost(e.op.name)
 	}
 	r.Identity = l.Identity
-	e.event.Identity = l.Identity
 	audited, cancel := context.WithTimeout(ctx, time.Until(call.Deadline))
 	err = s.opts.Audit.Healthy(audited)
 	cancel()
@@ -90,6 +90,17 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 		return nil, err
 	}
 	return s.invalidated(ctx, e, r, done, code, drain), nil
+}
+
+// nameTarget finds the target of a denied attempt to take a lease away, for the audit alone. The request names only the lease.
+func (s *Server) nameTarget(ctx context.Context, e *exchange) {
+	s.describe(e)
+	if e.event.LeaseID == "" {
+		return
+	}
+	if l, err := s.look(ctx, e, e.event.LeaseID, time.Now().Add(min(s.opts.Deadline, time.Second))); err == nil {
+		e.event.Identity, e.event.BackendHealth = l.Identity, audit.BackendOK
+	}
 }
 
 // invalidated is the envelope of a lease that was taken away.

@@ -361,3 +361,15 @@ func TestTakenAwayLeaseIsRecordedOnceThoughTheClientHangsUp(t *testing.T) {
 		t.Errorf("events %+v", got)
 	}
 }
+
+func TestDeniedRevocationNamesItsTargetToTheAuditAlone(t *testing.T) {
+	f := newFixture(t)
+	l := f.holder(t, "a", everything()).acquire(t, "hidden")
+	elsewhere := everything()
+	elsewhere.Allow[0].Tenant = "other"
+	for code, c := range map[leaseclient.Code]caller{leaseclient.CodeAccessDenied: f.local(), leaseclient.CodeLost: f.holder(t, "b", elsewhere)} {
+		if a := c.want(t, "revoke", taking(l), code); a.event.TargetID != "hidden" || strings.Contains(a.Msg, "hidden") {
+			t.Errorf("%s, event %+v", a.raw, a.event)
+		}
+	}
+}

@@ -280,6 +280,7 @@ func TestMetadataThatLooksLikeACredentialIsRefused(t *testing.T) {
 		{"a": "Bearer abcdefgh12345678"}, {"a": "basic dXNlcjpwYXNz"}, {"a": "star_sk_v1_key_x_y"}, {"a": []any{"x", "see star_sk_v1_key"}},
 		{"a": "-----BEGIN RSA PRIVATE KEY-----"}, {"a": "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxMjM0NTY3ODkwIn0.x"}, {"a": "AKIAABCDEFGHIJKLMNOP"},
 		{"a": "ghp_abcdefghijklmnopqrstuvwxyz"}, {"a": "xoxb-1234567890-abc"}, {"a": "sk-abcdefghijklmnopqrstuvwx"}, {"a": "amqp://user:hunter2@host/"}, {"a": "https://:pw@host"},
+		{"a": "user:hunter2@tcp(host)/db"}, {"a": "user:hunter2@unix(/a.sock)/db"}, {"a": "user:hunter2@/db"}, {"a": "user:hunter2@host:5432/db"},
 		{"a": "Server=db;User Id=x;Password=hunter2"}, {"a": "host=db user=x password=hunter2"}, {"a": "AccountName=x;AccountKey=hunter2=="},
 	} {
 		a := c.call(t, "acquire", naming(identity("x")).and(fields{"metadata": m}))
@@ -288,7 +289,7 @@ func TestMetadataThatLooksLikeACredentialIsRefused(t *testing.T) {
 		}
 	}
 	f.unchanged(t, before)
-	c.want(t, "acquire", naming(identity("x")).and(fields{"metadata": fields{"token_count": 3, "note": "the bearer of news", "a": fields{"b": fields{"c": []any{1}}}}}), leaseclient.CodeAcquired)
+	c.want(t, "acquire", naming(identity("x")).and(fields{"metadata": fields{"token_count": 3, "note": "the bearer of news, mailto:a@example.com, image:1@sha256:12", "a": fields{"b": fields{"c": []any{1}}}}}), leaseclient.CodeAcquired)
 }
 
 func TestBodyOfTenMegabytesIsTooLarge(t *testing.T) {

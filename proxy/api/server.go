@@ -278,6 +278,9 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: retryElse}
 	}
 	if !p.May(e.op.may) {
+		if e.op.event.Privileged() {
+			s.nameTarget(r.Context(), e)
+		}
 		detail := ""
 		if p.Class == audit.ClassLocal {
 			detail = "This needs an API key, on the control socket too"
