@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -41,8 +42,13 @@ type Transport struct {
 	opts  TransportOptions
 	nodes *Nodes
 	now   func() time.Time
+	// probing is set while the nodes are asked for a sign of life.
+	probing atomic.Bool
 
 	mu sync.Mutex
+	// node ends, by cut, when a silent node is left. The connections of that time end with it.
+	node context.Context
+	cut  context.CancelFunc
 	// current serves new requests, since the time of its start. previous only ends the
 	// requests that it has.
 	current, previous *http.Transport
@@ -54,7 +60,9 @@ func NewTransport(o TransportOptions) *Transport {
 	if o.Lifetime <= 0 {
 		o.Lifetime = DefaultLifetime
 	}
-	return &Transport{opts: o, nodes: New(o.Hosts...), now: time.Now}
+	t := &Transport{opts: o, nodes: New(o.Hosts...), now: time.Now}
+	t.node, t.cut = context.WithCancel(context.Background())
+	return t
 }
 
 // NotSentError wraps the error of a request of which nothing was sent.
@@ -108,6 +116,10 @@ func repeatable(r *http.Request) bool {
 
 // try sends a request once, as far as the HTTP library knows.
 func (t *Transport) try(r *http.Request) (*http.Response, error) {
+	if len(t.opts.Hosts) > 1 {
+		server := url.URL{Scheme: r.URL.Scheme, Host: r.URL.Host, Path: "/"}
+		defer time.AfterFunc(suspectAfter, func() { t.leaveSilentNode(server) }).Stop()
+	}
 	var connected, reused atomic.Bool
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false) },
@@ -190,11 +202,14 @@ func (t *Transport) connections() *http.Transport {
 
 // dial connects to a node.
 func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	t.mu.Lock()
+	node := t.node
+	t.mu.Unlock()
 	c, err := t.nodes.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
-	return &checkedConn{Conn: c}, nil
+	return &checkedConn{Conn: c, detach: context.AfterFunc(node, func() { _ = c.Close() })}, nil
 }
 
 // CloseIdleConnections closes every connection that no request uses.
@@ -224,6 +239,14 @@ type checkedConn struct {
 	net.Conn
 	// begins is set when the next write begins a request on a connection that was used before.
 	begins atomic.Bool
+	// detach has the transport forget the connection.
+	detach func() bool
+}
+
+// Close implements [net.Conn].
+func (c *checkedConn) Close() error {
+	c.detach()
+	return c.Conn.Close()
 }
 
 // Write implements [net.Conn]. An error of the check means that nothing was written.
