@@ -176,7 +176,7 @@ func TestCouchDBSetup(t *testing.T) {
 		}
 	}
 
-	for name, bad := range map[string][]string{"no database": nil, "a name that needs escapes": {"a/b"}} {
+	for name, bad := range map[string][]string{"an empty name": {""}, "a name that needs escapes": {"a/b"}} {
 		if err := runs(t, env, "couchdb/setup.sh", bad...); err == nil {
 			t.Errorf("%s: no error", name)
 		}

@@ -39,12 +39,20 @@ func (a *actor) both(sig syscall.Signal) {
 	a.signal(sig)
 }
 
-// TestActorsOfStarIntel replays the messages of StarIntel and of two replicas of an actor, with the
-// shipped policy: start, target, results, update, events and malformed targets. One replica is
-// paused in the middle of a target, and the other one gets that target.
+// TestActorsOfStarIntel replays the messages of StarIntel and of two replicas of an actor, with each
+// shipped policy: start, targets of both schemas, results, a capture, update, events and malformed targets.
+// One replica is paused in the middle of a target, and the other one gets that target.
 func TestActorsOfStarIntel(t *testing.T) {
 	t.Parallel()
 	needs(t, python, "-c", "import pika")
+	for _, policy := range []string{"starintel", "starintel-one-lock"} {
+		t.Run(policy, func(t *testing.T) { replayActors(t, "../deploy/policies/"+policy+".yaml") })
+	}
+}
+
+// replayActors is [TestActorsOfStarIntel] with one policy.
+func replayActors(t *testing.T, policy string) {
+	t.Helper()
 	w := newWorld(t)
 	documents, events, targets := w.queue+"-documents", w.queue+"-events", "bbp."+w.queue
 	for _, exchange := range []string{documents, events} {
@@ -65,7 +73,7 @@ func TestActorsOfStarIntel(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	shipped, err := os.ReadFile("../deploy/policies/starintel.yaml")
+	shipped, err := os.ReadFile(policy)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +101,7 @@ func TestActorsOfStarIntel(t *testing.T) {
 	}
 	target := func(name string, long bool) {
 		t.Helper()
-		dispatch("documents.target.dispatch.bbp", fmt.Sprintf(`{"_id":%q,"dtype":"target","data":{"actor":"bbp","target":"example.org","long":%t},"extensions":{"target_lease_id":"none"}}`, name, long))
+		dispatch("documents.target.dispatch.bbp", fmt.Sprintf(`{"_id":%q,"dtype":"target","data":{"actor":"nmap","target":"example.org","long":%t},"extensions":{"target_lease_id":"none"}}`, name, long))
 	}
 	said := func(text string) *actor {
 		t.Helper()
@@ -108,6 +116,8 @@ func TestActorsOfStarIntel(t *testing.T) {
 		})
 		return who
 	}
+	dispatch("documents.target.dispatch.bbp", `{"id":"flat","schemaVersion":"0.10.1","dtype":"target","actor":"nmap","capture":true}`)
+	said("done flat")
 	target("target: one/1", false)
 	said("done target: one/1")
 	dispatch("documents.new.domain", `{"_id":"domain:example.org","dtype":"domain"}`)
@@ -144,6 +154,8 @@ func TestActorsOfStarIntel(t *testing.T) {
 		}
 		if parent := doc.Extensions.Server.Parent; parent != "" {
 			tokens[parent] = append(tokens[parent], token(m))
+		} else if m.Type == "web-capture" {
+			tokens["flat"] = append(tokens["flat"], token(m))
 		} else if free++; token(m) != 0 {
 			t.Errorf("%s %s needed a lease", m.RoutingKey, m.Body)
 		}
@@ -151,7 +163,7 @@ func TestActorsOfStarIntel(t *testing.T) {
 	if free != 3 {
 		t.Errorf("%d manifests and events, want 3", free)
 	}
-	if len(tokens["target: one/1"]) != 2 || len(tokens["domain:example.org"]) != 1 {
+	if fmt.Sprint(tokens["flat"]) != "[1 1 1]" || len(tokens["target: one/1"]) != 2 || len(tokens["domain:example.org"]) != 1 {
 		t.Errorf("results: %v", tokens)
 	}
 	// The queue has the results that the first replica sent before its pause, then all results of

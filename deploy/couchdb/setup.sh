@@ -2,7 +2,7 @@
 # Creates CouchDB users and databases for sidecars and workers. It is safe to repeat.
 #
 #   COUCHDB_URL=http://couchdb:5984 COUCHDB_NETRC=admin.netrc \
-#   SIDECAR_PASSWORD_FILE=... [WORKER_PASSWORD_FILE=...] setup.sh DATABASE...
+#   SIDECAR_PASSWORD_FILE=... [WORKER_PASSWORD_FILE=...] setup.sh [DATABASE...]
 #
 # COUCHDB_NETRC is a file with the administrator's login (machine HOST login admin password ...), so
 # that no list of processes shows the password. The script creates:
@@ -26,7 +26,6 @@ sidecar=${SIDECAR_USER:-fencerider}
 worker=${WORKER_USER:-worker}
 
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
-[ $# -gt 0 ] || die "name at least one database"
 url=${COUCHDB_URL:?}
 for name in "$registry" "$@"; do
   [[ $name =~ ^[a-z][a-z0-9_-]*$ ]] || die "$name: this script takes names of a-z, 0-9, _ and - only"

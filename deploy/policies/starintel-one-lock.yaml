@@ -1,8 +1,8 @@
 # External actors of StarIntel where its own lease service and the sidecars share their locks
 # (FENCERIDER_STARINTEL_PREFIX). Identities are StarIntel's: a target by its document's id, and
-# the actor as data.actor has it. Name your tenant and program, the actor and its queues.
+# the actor as the message names it. Name your tenant, your program and the queues of your actors.
 version: 2
-defaults: {tenant_id: tenant-main, program_id: program-a, target_namespace: starintel-target, actor_name: bbp}
+defaults: {tenant_id: tenant-main, program_id: program-a, target_namespace: starintel-target}
 
 rabbit:
   unmatched: deny
@@ -11,16 +11,26 @@ rabbit:
     # lease, and gets one of its own for a message that comes without. Ids with characters that
     # StarIntel's leases do not allow come without a lease.
     - queue: "bbp.*"
-      identity: {target_id: "{body._id}"}
+      identity:
+        target_id: ["{any:body._id}", "{any:body.id}"]                # schema 0.9, schema 0.10
+        actor_name: ["{any:body.data.actor}", "{any:body.actor}", bbp] # a new domain names no actor
       acquire: on_delivery
       on_conflict: hold
       adopt: {lease_id: "{body.extensions.target_lease_id}", fencing_token: "{body.extensions.target_fencing_token}"}
   rules:
     # What an actor says of itself at its start belongs to no target.
     - {exchange: documents, routing_key: documents.ingest.actor-manifest, fence: off}
-    # Results and updates name the target that they come from.
-    - {exchange: documents, routing_key: "documents.ingest.#", identity: {target_id: "{body.extensions.star_server.parent_id}"}}
-    - {exchange: documents, routing_key: "documents.updated.#", identity: {target_id: "{body.extensions.star_server.parent_id}"}}
+    # Results name the target and the actor that they come from. What they leave out, as captures
+    # do, is that of the target in hand.
+    - exchange: documents
+      routing_key: "documents.ingest.#"
+      identity:
+        target_id: ["{any:body.extensions.star_server.parent_id}", "{in_hand}"]
+        actor_name: ["{any:body.extensions.star_server.actor}", "{in_hand}"]
+    # An update may name an actor though its domain came without one.
+    - exchange: documents
+      routing_key: "documents.updated.#"
+      identity: {target_id: ["{any:body.extensions.star_server.parent_id}", "{in_hand}"], actor_name: "{in_hand}"}
     # Events are a log, and a late line in it does no harm.
     - {exchange: events, routing_key: "event.#", fence: off}
 

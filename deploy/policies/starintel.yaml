@@ -7,15 +7,15 @@ defaults: {tenant_id: tenant-main, program_id: program-a, target_namespace: star
 rabbit:
   unmatched: deny
   acks:
-    # The message is the document of the target. Its id may have any characters, so the policy uses
-    # the hash.
-    - {queue: "bbp.*", identity: {target_id: "{sha256:body._id}"}, acquire: on_delivery, on_conflict: hold}
+    # The message is the document of the target: with _id in schema 0.9, with id in schema 0.10. The id
+    # may have any characters, so the policy uses the hash.
+    - {queue: "bbp.*", identity: {target_id: ["{sha256:body._id}", "{sha256:body.id}"]}, acquire: on_delivery, on_conflict: hold}
   rules:
     # An actor publishes its manifest at its start, which belongs to no target.
     - {exchange: documents, routing_key: documents.ingest.actor-manifest, fence: off}
-    # Results and updates name the target that they come from.
-    - {exchange: documents, routing_key: "documents.ingest.#", identity: {target_id: "{sha256:body.extensions.star_server.parent_id}"}}
-    - {exchange: documents, routing_key: "documents.updated.#", identity: {target_id: "{sha256:body.extensions.star_server.parent_id}"}}
+    # Results and updates name the target that they come from. Captures name none, and need the target in hand.
+    - {exchange: documents, routing_key: "documents.ingest.#", identity: {target_id: ["{sha256:body.extensions.star_server.parent_id}", "{in_hand}"]}}
+    - {exchange: documents, routing_key: "documents.updated.#", identity: {target_id: ["{sha256:body.extensions.star_server.parent_id}", "{in_hand}"]}}
     # Events are a log. A late event does no harm.
     - {exchange: events, routing_key: "event.#", fence: off}
 

@@ -20,14 +20,14 @@ def publish(exchange: str, key: str, kind: str, body: dict[str, object]) -> None
     channel.basic_publish(exchange, key, json.dumps(body).encode(), properties, mandatory=True)
 
 
-def found(kind: str, number: int, parent: str) -> dict[str, object]:
-    return {'_id': f'{parent}-{number}', 'dtype': kind, 'extensions': {'star_server': {'parent_id': parent}}}
+def found(kind: str, number: int, parent: str, actor: str = 'nmap') -> dict[str, object]:
+    return {'_id': f'{parent}-{number}', 'dtype': kind, 'extensions': {'star_server': {'parent_id': parent, 'actor': actor}}}
 
 
 def work(_: BlockingChannel, method: pika.spec.Basic.Deliver, __: pika.BasicProperties, body: bytes) -> None:
     try:
         document = json.loads(body)
-        name, kind = document['_id'], document['dtype']
+        name, kind = document.get('_id') or document['id'], document['dtype']
     except (ValueError, KeyError):
         publish(EVENTS, 'event.malformed-target', 'event', {'dtype': 'event'})
         channel.basic_ack(method.delivery_tag)
@@ -35,10 +35,13 @@ def work(_: BlockingChannel, method: pika.spec.Basic.Deliver, __: pika.BasicProp
         return
     try:
         if kind == 'domain':
-            publish(DOCUMENTS, 'documents.updated.domain', 'domain', found('domain', 0, name))
+            publish(DOCUMENTS, 'documents.updated.domain', 'domain', found('domain', 0, name, 'dns'))
         else:
             publish(DOCUMENTS, 'documents.ingest.host', 'host', found('host', 1, name))
-            if document['data'].get('long'):
+            data = document.get('data', document)  # schema 0.10 is flat
+            if data.get('capture'):
+                publish(DOCUMENTS, 'documents.ingest.web-capture', 'web-capture', {'dtype': 'web-capture', 'extensions': {}})
+            if data.get('long'):
                 say('half', name)
                 sys.stdin.readline()
             publish(DOCUMENTS, 'documents.ingest.host', 'host', found('host', 2, name))
