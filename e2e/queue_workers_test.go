@@ -29,12 +29,12 @@ func plainJob(target string) amqp091.Publishing {
 	return amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, target)}
 }
 
-// celeryJob is a task as Celery sends it, with the target in a header.
+// celeryJob is a task as Celery sends it, with the target as its argument.
 func celeryJob(target string) amqp091.Publishing {
 	id := leaseclient.NewID("task")
 	return amqp091.Publishing{
 		ContentType: "application/json", ContentEncoding: "utf-8", CorrelationId: id,
-		Headers: amqp091.Table{"lang": "py", "task": "celery_worker.count_in", "id": id, "root_id": id, "target_id": target},
+		Headers: amqp091.Table{"lang": "py", "task": "celery_worker.count_in", "id": id, "root_id": id},
 		Body:    fmt.Appendf(nil, `[[%q],{},{}]`, target),
 	}
 }
@@ -66,17 +66,7 @@ func TestQueueWorkerCelery(t *testing.T) {
 func countsEveryJob(t *testing.T, k queueWorker) {
 	t.Helper()
 	w := newWorld(t)
-	b, err := os.ReadFile(exampleFile(t, "queue/policy.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	w.policy = filepath.Join(t.TempDir(), "policy.yaml")
-	policy := strings.NewReplacer("database: results", "database: "+w.db, "queue: "+k.queue, "queue: "+w.queue).Replace(string(b))
-	if err := os.WriteFile(w.policy, []byte(policy), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	// Celery creates an exchange with the name of its queue.
-	t.Cleanup(func() { _ = w.ch.ExchangeDelete(w.queue, false, false) })
+	w.useQueueExample(k.queue)
 	const targets, each = 3, 6
 	for range each {
 		for n := range targets {
@@ -104,6 +94,23 @@ func countsEveryJob(t *testing.T, k queueWorker) {
 			t.Errorf("t%d was not written once for each of %d jobs: %v", n, each, doc)
 		}
 	}
+}
+
+// useQueueExample gives sidecars the example's policy, with the world's queue in the place of one of its queues.
+func (w *world) useQueueExample(queue string) {
+	t := w.t
+	t.Helper()
+	b, err := os.ReadFile(exampleFile(t, "queue/policy.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.policy = filepath.Join(t.TempDir(), "policy.yaml")
+	policy := strings.NewReplacer("database: results", "database: "+w.db, "queue: "+queue, "queue: "+w.queue).Replace(string(b))
+	if err := os.WriteFile(w.policy, []byte(policy), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// Celery creates an exchange with the name of its queue.
+	t.Cleanup(func() { _ = w.ch.ExchangeDelete(w.queue, false, false) })
 }
 
 // bare returns CouchDB's URL without credentials.

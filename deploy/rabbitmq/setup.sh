@@ -8,7 +8,7 @@
 #
 #   user fencerider  The sidecar uses it for settlement, and for its workers with
 #                    FENCERIDER_AMQP_LOGIN=sidecar. It may publish to EXCHANGES and consume from
-#                    QUEUES. It may declare only queues named fencerider.*, which show when
+#                    QUEUES. It may declare and read queues named fencerider.*, which show when
 #                    RabbitMQ has finished with a connection.
 #   user worker      This user exists only with WORKER_PASSWORD_FILE, for workers that log in
 #                    themselves. It has the rights above, and the user fencerider may not consume.
@@ -16,6 +16,11 @@
 # CONFIGURE is a regular expression of more queues and exchanges that both users may declare. Some
 # clients use passive declarations to find out whether a queue exists. RabbitMQ 4.2.6 and 4.3.0
 # demand the right for these, too; other versions do not.
+#
+# DECLARE=true is for workers that declare and bind EXCHANGES and QUEUES at their start.
+#
+# CELERY=true includes DECLARE=true. It adds the default exchange, through which Celery sends retries
+# and chains, and the exchanges and queues of Celery's control messages and events.
 #
 # IMPERSONATE=true gives the sidecar's user the tag impersonator. Where workers set the property
 # user-id, settlement can finish their messages only with this tag.
@@ -29,7 +34,16 @@ worker=${WORKER_USER:-worker}
 vhost=${VHOST:-/}
 exchanges=${1:?EXCHANGES}
 queues=${2:?QUEUES}
-configure="^(fencerider\..*${CONFIGURE:+|$CONFIGURE})\$"
+presence='fencerider\..*'
+configure=$presence${CONFIGURE:+|$CONFIGURE}
+# Workers have all three rights on what they declare: a binding writes to its queue and reads its exchange.
+declared=
+if [ "${CELERY:-false}" = true ]; then
+  declared="|$exchanges|$queues"'|(.*\.)?celery\.pidbox|celeryev(\..*)?'
+  exchanges+='|amq\.default'
+elif [ "${DECLARE:-false}" = true ]; then
+  declared="|$exchanges|$queues"
+fi
 # RABBITMQCTL can be "docker exec -i rabbitmq rabbitmqctl", for example. To use another node, set
 # RABBITMQ_NODENAME instead of an option.
 read -ra ctl <<<"${RABBITMQCTL:-rabbitmqctl}"
@@ -51,10 +65,16 @@ user "$sidecar" "${SIDECAR_PASSWORD_FILE:?}"
 tags=()
 [ "${IMPERSONATE:-false}" = true ] && tags=(impersonator)
 "${ctl[@]}" -q set_user_tags "$sidecar" ${tags[@]+"${tags[@]}"} </dev/null
-# The last three arguments of set_permissions are for configure, write and read.
+
+# permit USER READ DECLARED: sets the rights to configure, write and read.
+permit() {
+  "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$" </dev/null
+}
+
 if [ -n "${WORKER_PASSWORD_FILE:-}" ]; then
   user "$worker" "$WORKER_PASSWORD_FILE"
-  "${ctl[@]}" -q set_permissions -p "$vhost" "$worker" "$configure" "^($exchanges)\$" "^($queues)\$" </dev/null
-  queues=
+  permit "$worker" "$presence|$queues" "$declared"
+  permit "$sidecar" "$presence" ''
+else
+  permit "$sidecar" "$presence|$queues" "$declared"
 fi
-"${ctl[@]}" -q set_permissions -p "$vhost" "$sidecar" "$configure" "^($exchanges)\$" "^($queues)\$" </dev/null

@@ -14,9 +14,10 @@ const ask = (method, id, doc) => fetch(`${couch.origin}/${process.env.WORKER_DAT
 
 /** Adds one to a target's count. @param {string} targetId @returns {Promise<void>} */
 async function count (targetId) {
-  const stored = await ask('GET', targetId)
+  const id = encodeURIComponent(targetId.replace(/^_/, 'target:_')) // CouchDB reserves ids with _
+  const stored = await ask('GET', id)
   const doc = stored.ok ? await stored.json() : { target_id: targetId, count: 0 }
-  const written = await ask('PUT', targetId, { ...doc, count: doc.count + 1 })
+  const written = await ask('PUT', id, { ...doc, count: doc.count + 1 })
   if (!written.ok) throw new Error(`${written.status} ${await written.text()}`)
 }
 

@@ -1,8 +1,8 @@
-"""Counts in the document of each task's target, with Celery. The sender of a task also names the target in a header:
+"""Counts in the document of each task's target, with Celery. The target is the task's argument:
 
-    count_in.apply_async(['target-1'], headers={'target_id': 'target-1'})
+    count_in.delay('https://example.com/a')
 
-    COUCHDB_URL=... AMQP_URL=... celery -A celery_worker worker --concurrency 4 --without-mingle --without-gossip
+    COUCHDB_URL=... AMQP_URL=... celery -A celery_worker worker --concurrency 4
 """
 import os
 
@@ -13,6 +13,7 @@ from results import count
 app = Celery('counter', broker=os.environ['AMQP_URL'])
 app.conf.task_default_queue = os.environ.get('WORKER_QUEUE', 'celery')
 app.conf.task_acks_late = True  # the lease ends with the acknowledgement, which must come after the work
+app.conf.task_reject_on_worker_lost = True  # Celery otherwise acknowledges a task whose process was killed
 app.conf.worker_prefetch_multiplier = 1
 
 

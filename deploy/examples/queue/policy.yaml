@@ -1,12 +1,16 @@
-# Policy for workers that take jobs {"target_id": "..."} from the queue "jobs", or Celery tasks with
-# the header target_id. The workers know nothing of leases.
+# Policy for workers that take jobs {"target_id": "..."} from the queue "jobs", or Celery tasks.
+# A target is any text, such as a URL. The workers know nothing of leases.
 version: 2
 defaults: {tenant_id: tenant-main, program_id: program-a, actor_name: counter, target_namespace: counters}
 couch:
   rules:
-    - {database: results, identity: {target_id: "{doc.target_id}"}}
+    - {database: results, identity: {target_id: "{any:doc.target_id}"}}
 rabbit:
+  # Celery's retries, chains, events and answers to control messages need no lease.
   unmatched: pass
   acks:
-    - {queue: jobs, identity: {target_id: "{body.target_id}"}, acquire: on_delivery}
-    - {queue: celery, identity: {target_id: "{header.target_id}"}, acquire: on_delivery}
+    - {queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery}
+    # The target of a task is its header or keyword argument target_id, or else its first argument.
+    - queue: celery
+      identity: {target_id: ["{any:header.target_id}", "{any:body.1.target_id}", "{any:body.0.0}"]}
+      acquire: on_delivery
