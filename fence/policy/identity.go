@@ -131,9 +131,12 @@ func resolveErrorOf(err error) *ResolveError {
 	return &ResolveError{Component: "identity", Problem: "is not valid"}
 }
 
-// Fits reports whether the lease of a job in hand can serve a write whose verdict is [InHand]: its identity has every
-// component that the write names.
+// Fits reports whether an identity has every component that a write names. With the verdict [InHand], a write names only
+// some components, or none.
 func (d Decision) Fits(id leaseclient.Identity) bool {
+	if d.Verdict == Fenced {
+		return id == d.Identity
+	}
 	have := componentsOf(&id)
 	for i, want := range componentsOf(&d.known) {
 		if *want != "" && *want != *have[i] {
