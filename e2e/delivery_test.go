@@ -198,41 +198,24 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 	for _, queue := range []string{w.queue, w.queue + "-back"} {
 		busy := other.acquired(`{"target_id":"busy","ttl_ms":300000}`)
 		w.jobs(queue, "busy", "free")
-		ch, jobs := a.taker(queue, 2)
-		if queue == w.queue {
-			// The channel keeps its order, so the messages behind this one wait, too.
-			eventually(t, "the sidecar has asked for the lease in vain", func() bool { return strings.Contains(a.logs(), "lease_conflict") })
-			select {
-			case d := <-jobs:
-				t.Errorf("%s was given out", d.Body)
-			default:
-			}
-		} else {
-			for d := range jobs {
-				j := of(t, d)
-				if err := d.Ack(false); err != nil {
-					t.Fatal(err)
-				}
-				if j.Target == "free" {
-					break
-				}
-				t.Errorf("%s was given out", d.Body)
-			}
-		}
-		if r := other.control("/v1/leases/release", `{"lease_id":"`+busy+`"}`); r.code != http.StatusOK {
-			t.Fatalf("%+v", r)
-		}
-		for d := range jobs {
-			if r, err := a.count(of(t, d), 0); err != nil || r.code != http.StatusCreated {
-				t.Errorf("%s: %v %+v", d.Body, err, r)
+		ch, jobs := a.taker(queue, 1)
+		does := func(want string) {
+			d := next(t, "the job of "+want, jobs)
+			if r, err := a.count(of(t, d), 0); of(t, d).Target != want || err != nil || r.code != http.StatusCreated {
+				t.Errorf("%s, want %s: %v %+v", d.Body, want, err, r)
 			}
 			if err := d.Ack(false); err != nil {
 				t.Fatal(err)
 			}
-			if j := of(t, d); queue != w.queue || j.Target == "free" {
-				break
-			}
 		}
+		does("free")
+		if queue != w.queue {
+			eventually(t, "the other job goes back", func() bool { return strings.Contains(a.logs(), "a message goes back to its queue") })
+		}
+		if r := other.control("/v1/leases/release", `{"lease_id":"`+busy+`"}`); r.code != http.StatusOK {
+			t.Fatalf("%+v", r)
+		}
+		does("busy")
 		eventually(t, "everything is given back", func() bool { return w.stateOf("busy") == "" && w.stateOf("free") == "" })
 		if err := ch.Close(); err != nil {
 			t.Error(err)

@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"encoding/binary"
+	"slices"
 	"strconv"
 
 	"go.uber.org/zap"
@@ -16,45 +17,21 @@ import (
 // splitAcks finds the leases that the acknowledgements among commands need. An acknowledgement of
 // messages with different leases is split, so that each part needs one lease.
 func (c *conn) splitAcks(commands []command) []command {
-	if !c.fencesAcks() && !c.everHeld.Load() {
+	if !slices.ContainsFunc(commands, command.acknowledges) {
 		return commands
-	}
-	out := make([]command, 0, len(commands))
-	for _, cmd := range commands {
-		switch cmd.method {
-		case wire.BasicAck, wire.BasicNack, wire.BasicReject:
-			out = append(out, c.splitAck(cmd)...)
-		default:
-			out = append(out, cmd)
-		}
-	}
-	return out
-}
-
-// splitAck is splitAcks for one acknowledgement.
-func (c *conn) splitAck(cmd command) []command {
-	a, err := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload())
-	if err != nil {
-		return []command{cmd}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ch := c.channels[cmd.channel]
-	if ch == nil {
-		return []command{cmd}
-	}
-	rejects, parts := c.session.SplitAck(ch.Channel, cmd.method, a)
-	releaseAll(c.session.Released())
-	var out []command
-	if len(rejects) > 0 {
-		out = append(out, command{channel: cmd.channel, method: wire.BasicReject, frame: rejects})
-	}
-	for _, p := range parts {
-		part := cmd
-		if part.ack = p.Use; p.Ack != a {
-			part.frame = p.Append(nil, cmd.channel, cmd.method)
+	out := make([]command, 0, len(commands))
+	for _, cmd := range commands {
+		ch := c.channels[cmd.channel]
+		if ch == nil || !cmd.acknowledges() {
+			out = append(out, cmd)
+			continue
 		}
-		out = append(out, part)
+		for _, p := range c.session.SplitAck(ch.Channel, cmd.frame) {
+			out = append(out, command{channel: cmd.channel, method: cmd.method, frame: p.Frames, ack: p.Use})
+		}
 	}
 	return out
 }
@@ -64,9 +41,6 @@ func (c *conn) splitAck(cmd command) []command {
 // sidecar can settle it: only the channel that got the message can acknowledge it. When the
 // acknowledgement is lost, the broker delivers the message again.
 func (c *conn) resolveAck(use *session.Use) admission {
-	if use.Unseen {
-		return admission{err: &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "ack", Detail: "this message has not been delivered yet"}}
-	}
 	if use.Back || use.Decision.Verdict == policy.Off && !use.Overflow {
 		return admission{free: true}
 	}
@@ -77,20 +51,21 @@ func (c *conn) resolveAck(use *session.Use) admission {
 		}}
 	}
 	var ref leaseclient.Ref
-	if use.Handle != nil {
+	if use.Job != nil {
 		// A later lease of the same target is no use, since somebody else may have held the target in
 		// between.
-		ref = use.Handle.Ref()
+		ref = use.Job.Ref()
 	} else {
 		var err error
 		if ref, err = fence.Choose(c.leases(), use.Decision, ""); err != nil {
 			return admission{err: err}
 		}
 	}
+	last, n := use.Messages()
 	target := "acknowledgement " + use.Queue
 	return admission{ref: ref, commit: leaseclient.Commit{
 		ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: target[:min(len(target), leaseclient.MaxTargetBytes)],
-		Effect: encodeAck(c.vhost, use.Queue, use.Tags[len(use.Tags)-1], len(use.Tags)), Once: true,
+		Effect: encodeAck(c.vhost, use.Queue, last, n), Once: true,
 	}}
 }
 
@@ -111,6 +86,12 @@ func isAck(effect []byte) bool { return len(effect) > 0 && effect[0] == effectAc
 
 // acknowledge carries out what was decided about an acknowledgement.
 func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker chan<- outbound) {
+	if cmd.ack.Unknown && ch != nil {
+		// The broker would answer the same, but the tag may be that of another message there.
+		text := "PRECONDITION_FAILED - unknown delivery tag " + strconv.FormatUint(cmd.ack.Tag, 10)
+		c.refuseChannel(cmd.channel, ch, preconditionFailed, text, cmd.method, toBroker)
+		return
+	}
 	m := &session.Message{Accepted: adm.accepted, Ack: true}
 	decision, err := session.Admitted, adm.err
 	transacted := ch != nil && ch.Transacted()
@@ -154,5 +135,9 @@ func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker ch
 	}
 	// The lease is released only when the commit has ended, and so after the acknowledgement was
 	// written.
-	releaseAll(cmd.ack.Handles)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if cmd.ack.Done(); ch != nil {
+		c.advance(ch)
+	}
 }

@@ -106,7 +106,7 @@ func (c *conn) decided(id uint16, f wire.Frame) bool {
 	c.mu.Lock()
 	d, err := c.session.FromBroker(f)
 	if ch := c.channels[id]; ch != nil && ch.Ended() {
-		c.endWaits(ch)
+		c.advance(ch)
 		c.forgetClosed(id)
 	}
 	c.counted()
@@ -174,7 +174,7 @@ func (c *conn) brokerLeaves() {
 	c.mu.Lock()
 	c.leaving = true
 	c.session.BrokerLeaves()
-	c.endAllWaits()
+	c.advanceAll()
 	c.counted()
 	c.mu.Unlock()
 	c.handOver()

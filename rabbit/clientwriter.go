@@ -110,22 +110,13 @@ func (w *clientWriter) crowded() bool {
 	return w.size+w.kept+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager()
 }
 
-// keep counts the bytes of a delivery that is held. Like push it waits for room.
-func (w *clientWriter) keep(n int) {
+// awaitRoom waits like push, and adds nothing.
+func (w *clientWriter) awaitRoom() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for w.crowded() && !w.loose && !w.closed && w.err == nil {
 		w.cond.Wait()
 	}
-	w.kept += n
-}
-
-// unkeep ends the counting of a delivery that is held no longer.
-func (w *clientWriter) unkeep(n int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.kept -= n
-	w.cond.Broadcast()
 }
 
 // room waits until the queue is below its soft bound.
@@ -176,13 +167,18 @@ func (w *clientWriter) inject(channel uint16, frames []byte) error {
 	return nil
 }
 
-// hand adds a whole delivery without waiting: keep has counted it before. hand reports no error,
-// since the goroutine that writes to the worker notices it.
-func (w *clientWriter) hand(channel uint16, frames []byte) {
+// hand adds whole deliveries without waiting, and notes how many bytes are still held. It reports no
+// error, since the goroutine that writes to the worker notices it.
+func (w *clientWriter) hand(channel uint16, deliveries [][]byte, kept int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.err == nil && !w.closed {
-		w.place(channel, frames)
+	if kept < w.kept {
+		w.cond.Broadcast()
+	}
+	if w.kept = kept; w.err == nil && !w.closed {
+		for _, frames := range deliveries {
+			w.place(channel, frames)
+		}
 	}
 }
 

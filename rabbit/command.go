@@ -36,3 +36,8 @@ func (cmd command) size() int {
 	}
 	return len(cmd.frame)
 }
+
+// acknowledges reports whether a command is basic.ack, basic.nack or basic.reject.
+func (cmd command) acknowledges() bool {
+	return cmd.method == wire.BasicAck || cmd.method == wire.BasicNack || cmd.method == wire.BasicReject
+}

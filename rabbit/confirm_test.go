@@ -50,7 +50,7 @@ func newConfirming(t *testing.T) *confirming {
 func (f *confirming) publish(id uint16, fenced, confirm bool) {
 	ch := f.c.channels[id]
 	if ch == nil || ch.Ended() {
-		ch = newChannel(f.c.session.Open(id))
+		ch = new(Server).newChannel(f.c.session.Open(id))
 		f.c.channels[id] = ch
 		f.sent[id], f.heard[id], f.confirms[id] = 0, map[uint64]bool{}, false
 	}

@@ -50,16 +50,15 @@ var (
 // connection's lock guards the other fields.
 type channel struct {
 	*session.Channel
-	// running is set while a goroutine hands out held deliveries. stop ends its wait for the lease of
-	// the oldest one. asked gets a value when a delivery that was kept answers a basic.get.
-	running bool
-	stop    context.CancelFunc
-	asked   chan struct{}
+	// number tells the channel from all others of the sidecar.
+	number uint64
+	// waits has, for each delivery whose lease is awaited, the function that cancels the wait.
+	waits map[*session.Arrival]context.CancelFunc
 }
 
 // newChannel returns the channel that a session has opened.
-func newChannel(ch *session.Channel) *channel {
-	return &channel{Channel: ch, asked: make(chan struct{}, 1)}
+func (s *Server) newChannel(ch *session.Channel) *channel {
+	return &channel{Channel: ch, number: s.channels.Add(1), waits: make(map[*session.Arrival]context.CancelFunc)}
 }
 
 // core is the session's part of a channel; nil where there is no channel.
@@ -106,9 +105,6 @@ type conn struct {
 	// that wait for the leases of deliveries.
 	tasks   chan func(toBroker chan<- outbound)
 	handing sync.WaitGroup
-	// everHeld is set when a delivery was held until its lease was acquired. From then on
-	// acknowledgements are checked, even if the policy has changed since.
-	everHeld atomic.Bool
 
 	// room bounds the bytes in the queue between the decider and the forwarder.
 	room *semaphore.Weighted
@@ -296,7 +292,7 @@ func (c *conn) dismiss() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.session.Dismiss()
-	c.endAllWaits()
+	c.advanceAll()
 }
 
 // stopped reports whether the server is shutting down.

@@ -47,6 +47,7 @@ func (a *admission) planned() *session.Planned {
 func (c *conn) decide(batches <-chan []command, toBroker chan<- outbound) {
 	defer c.dropTransactions()
 	for {
+		c.sendOwn(toBroker)
 		var commands []command
 		var ok bool
 		select {

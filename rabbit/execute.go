@@ -104,7 +104,7 @@ func (c *conn) opened(cmd command, toBroker chan<- outbound) {
 		}
 	}
 	c.mu.Lock()
-	ch := newChannel(c.session.Open(cmd.channel))
+	ch := c.s.newChannel(c.session.Open(cmd.channel))
 	c.channels[cmd.channel] = ch
 	c.mu.Unlock()
 	c.pass(ch.outbound(cmd.channel, cmd.frame), toBroker)
@@ -116,7 +116,7 @@ func (c *conn) workerCloses(cmd command, toBroker chan<- outbound) {
 	ch := c.channels[cmd.channel]
 	pass := c.session.WorkerCloses(cmd.channel)
 	if ch != nil {
-		c.endWaits(ch)
+		c.advance(ch)
 	}
 	c.mu.Unlock()
 	if !pass {
@@ -236,7 +236,7 @@ func (c *conn) refuseChannel(id uint16, ch *channel, code uint16, text string, m
 // closeRefused tells both sides that a channel is closed.
 func (c *conn) closeRefused(id uint16, ch *channel, code uint16, text string, m wire.Method, toBroker chan<- outbound) {
 	c.mu.Lock()
-	c.endWaits(ch)
+	c.advance(ch)
 	c.mu.Unlock()
 	if err := c.clientWriter.inject(id, rejectChannel(id, code, text, m)); err != nil {
 		c.cut(err)

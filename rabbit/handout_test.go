@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -21,6 +22,7 @@ import (
 // testPool is a [fence.LeasePool]. It acquires the leases of all targets that are not busy.
 type testPool struct {
 	leases *fencetest.Leases
+	jobs   *jobs.Table
 
 	mu sync.Mutex
 	// busy are the targets whose leases somebody else holds. out counts the handles in use, by target.
@@ -44,7 +46,11 @@ func (l *testPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Hand
 	id := r.Identity
 	l.mu.Lock()
 	l.asked++
+	busy := l.busy[id.TargetID]
 	l.mu.Unlock()
+	if busy && r.OnBusy != nil {
+		r.OnBusy()
+	}
 	for {
 		l.mu.Lock()
 		if !l.busy[id.TargetID] {
@@ -79,6 +85,22 @@ func (u *use) Release(fence.Linger) {
 	})
 }
 
+// serve has a server take its leases from the pool.
+func (l *testPool) serve(t testing.TB, s *Server) {
+	l.jobs = jobs.New(jobs.Options{Leases: l.leases, Pool: l})
+	t.Cleanup(l.jobs.Close)
+	s.opts.Jobs, s.opts.Leases, s.opts.Pool = l.jobs, l.jobs, l.jobs
+}
+
+// lose loses the lease of a target, and tells a server.
+func (l *testPool) lose(s *Server, ref leaseclient.Ref) {
+	l.mu.Lock()
+	close(l.lost[ref.Identity.TargetID])
+	delete(l.lost, ref.Identity.TargetID)
+	l.mu.Unlock()
+	s.LeaseLost(ref, false)
+}
+
 // occupy sets whether somebody else holds the lease of a target.
 func (l *testPool) occupy(target string, busy bool) {
 	l.mu.Lock()
@@ -106,7 +128,7 @@ func (l *testPool) requests() int {
 // newPoolSetup returns a setup with a queue whose messages get their leases on delivery.
 func newPoolSetup(t testing.TB, onConflict string, mod ...func(*Options)) (*setup, *testPool) {
 	l := &testPool{busy: map[string]bool{}, out: map[string]int{}, lost: map[string]chan struct{}{}}
-	s := newSetup(t, append([]func(*Options){func(o *Options) { o.Pool, o.LendWait = l, 200*time.Millisecond }}, mod...)...)
+	s := newSetup(t, append([]func(*Options){func(o *Options) { o.LendWait = 200 * time.Millisecond }}, mod...)...)
 	p, err := policy.Parse([]byte(`
 version: 1
 defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
@@ -121,7 +143,7 @@ rabbit:
 	for i, n := range []string{"x", "y", "z"} {
 		l.leases.Refs = append(l.leases.Refs, fencetest.Ref(n, uint64(i+1)))
 	}
-	s.server.opts.Leases = l.leases
+	l.serve(t, s.server)
 	// No test may leave a lease in use.
 	t.Cleanup(func() {
 		s.stop()
@@ -198,7 +220,7 @@ func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
 func TestHeldMessagesAreNobodysYet(t *testing.T) {
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
-	s.jobs("x", "x", "x", "y", "x")
+	s.jobs("x", "y", "x", "y", "x")
 	_, ch := s.worker()
 	msgs := consumes(t, ch, s.queue)
 	var got []amqp091.Delivery
@@ -224,7 +246,7 @@ func TestHeldMessagesAreNobodysYet(t *testing.T) {
 	// The channel is still open, and gets the messages when the lease is free.
 	l.occupy("y", false)
 	again := consumes(t, ch, s.queue)
-	comeAgain(t, again, "3", "4")
+	comeAgain(t, again, "1", "3")
 	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }
@@ -256,6 +278,7 @@ func TestGetOfMessagesWithLeases(t *testing.T) {
 	}
 	eventually(t, "a message that is given back needs no lease", func() bool { return l.inUse() == 0 })
 	l.occupy("x", true)
+	l.occupy("y", true)
 	// A worker that sends basic.get gets an answer although somebody else holds the lease.
 	if _, ok, err := ch.Get(s.queue, false); ok || err != nil {
 		t.Errorf("%v %v", ok, err)
@@ -352,7 +375,7 @@ func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
 	select {
 	case d := <-msgs:
 		t.Errorf("%s was given out beside %s", d.Body, a.Body)
-	case <-time.After(3 * lendPause):
+	case <-time.After(3 * watchEvery):
 	}
 	if err := a.Ack(false); err != nil {
 		t.Fatal(err)
@@ -468,8 +491,8 @@ func TestPolicyIsReadAnewUnderAConsumer(t *testing.T) {
 	refusedWith(t, <-closed, 403, "lease_lost")
 }
 
-// TestOtherConsumersBesideHeldMessages: deliveries that nobody acknowledges overtake a held
-// message. Deliveries that the worker acknowledges keep their order.
+// TestOtherConsumersBesideHeldMessages: deliveries of other queues overtake a held message, and their
+// acknowledgement does not include it.
 func TestOtherConsumersBesideHeldMessages(t *testing.T) {
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("x", true)
@@ -486,28 +509,17 @@ func TestOtherConsumersBesideHeldMessages(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if noAck {
-			<-others
-			continue
-		}
-		eventually(t, "the broker has sent it", func() bool {
-			q, err := s.direct.QueueDeclarePassive(free, false, false, false, false, nil)
-			return err == nil && q.Messages == 0
-		})
-		select {
-		case d := <-others:
-			t.Errorf("%d came before its turn", d.DeliveryTag)
-		default:
-		}
-		l.occupy("x", false)
-		held, other := <-msgs, <-others
-		if held.DeliveryTag >= other.DeliveryTag {
-			t.Errorf("tags %d and %d", held.DeliveryTag, other.DeliveryTag)
-		}
-		if err := other.Ack(true); err != nil {
-			t.Fatal(err)
+		if d := gets(t, others, "free"); !noAck {
+			must(t, d.Ack(true))
 		}
 	}
+	l.occupy("x", false)
+	held := gets(t, msgs, "0")
+	if held.DeliveryTag != 3 {
+		t.Errorf("the third delivery has the tag %d", held.DeliveryTag)
+	}
+	must(t, held.Ack(false))
+	must(t, ch.Cancel("c", false))
 	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }

@@ -52,6 +52,7 @@ func TestWorkerHasOneMessageOfATargetAtATime(t *testing.T) {
 	}
 	msgs := consumes(t, ch, s.queue)
 	first := gets(t, msgs, "0")
+	gets(t, msgs, "2")
 	select {
 	case d := <-msgs:
 		t.Fatalf("%q came beside the first message of its target", d.Body)
@@ -60,8 +61,7 @@ func TestWorkerHasOneMessageOfATargetAtATime(t *testing.T) {
 	if err := first.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	second, third := gets(t, msgs, "1"), gets(t, msgs, "2")
-	if err := third.Ack(true); err != nil || second.DeliveryTag >= third.DeliveryTag {
+	if err := gets(t, msgs, "1").Ack(true); err != nil {
 		t.Fatal(err)
 	}
 	s.nothingLeft(conn)
@@ -77,7 +77,7 @@ func TestLostLeaseCostsOneMessageAndNotTheChannel(t *testing.T) {
 	conn, ch := s.worker()
 	msgs := consumes(t, ch, s.queue)
 	lost, kept := gets(t, msgs, "0"), gets(t, msgs, "1")
-	s.server.LeaseLost(l.leases.Refs[0], false)
+	l.lose(s.server, l.leases.Refs[0])
 	// The worker gets the message again only after it has acknowledged the first delivery.
 	select {
 	case d := <-msgs:
@@ -173,7 +173,7 @@ rabbit:
 	if err := x.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "one message is in hand", func() bool { return len(l.leases.InHand("", policy.Decision{}.Fits)) == 1 })
+	eventually(t, "one message is in hand", func() bool { return len(l.jobs.InHand("", policy.Decision{}.Fits)) == 1 })
 	if !publish() {
 		t.Error("refused with one target in hand")
 	}

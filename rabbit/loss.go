@@ -51,18 +51,13 @@ func (c *conn) leaseLost(ref leaseclient.Ref, consumers bool, toBroker chan<- ou
 	channels := make([]*channel, len(all))
 	for i, loss := range all {
 		channels[i] = c.channels[loss.ID]
-		for _, d := range loss.Back {
-			c.s.claims.lose(d.LockKey)
-		}
+		c.advance(channels[i])
 	}
 	c.mu.Unlock()
 	for i, loss := range all {
 		ch := channels[i]
-		for _, d := range loss.Back {
-			c.log.Info("put a message back into its queue whose lease is lost", zap.Uint16("channel", loss.ID), zap.Uint64("delivery_tag", d.Tag), zap.String("lease_id", ref.LeaseID))
-		}
-		if len(loss.Rejects) > 0 {
-			c.pass(ch.outbound(loss.ID, loss.Rejects), toBroker)
+		for _, tag := range loss.Back {
+			c.log.Info("put a message back into its queue whose lease is lost", zap.Uint16("channel", loss.ID), zap.Uint64("delivery_tag", tag), zap.String("lease_id", ref.LeaseID))
 		}
 		if !loss.Closes {
 			continue

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -50,9 +51,10 @@ type Options struct {
 	Gate   fence.Gate
 	// Effector, when set, publishes the messages that this server hands over to settlement.
 	Effector *Effector
-	// Pool, when set, acquires the leases of messages whose rule in the policy says so: for a publish
-	// on its way to the broker, and for a delivery on its way to a worker.
+	// Pool, when set, acquires the leases of publishes whose rule in the policy says so. Jobs does that
+	// for deliveries.
 	Pool fence.LeasePool
+	Jobs fence.Jobs
 	// LendWait is how long a delivery waits for a lease that somebody else holds, before it goes back
 	// to its queue. The policy can have it wait without a limit. 10 s.
 	LendWait time.Duration
@@ -87,9 +89,10 @@ type Options struct {
 
 // Server is the fencing proxy. It is safe for concurrent use.
 type Server struct {
-	opts   Options
-	up     *broker
-	claims claims
+	opts Options
+	up   *broker
+	// channels counts the channels that workers have opened.
+	channels atomic.Uint64
 
 	mu sync.Mutex
 	// conns has, for each connection, a channel that is closed when the connection has ended.

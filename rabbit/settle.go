@@ -12,7 +12,7 @@ import (
 func (c *conn) abandonAll() {
 	c.mu.Lock()
 	all := c.session.End()
-	c.endAllWaits()
+	c.advanceAll()
 	clear(c.channels)
 	c.counted()
 	c.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// watch enforces arrival bounds and sends heartbeats until ctx ends.
+// watch enforces arrival bounds, times held deliveries and sends heartbeats until ctx ends.
 func (c *conn) watch(ctx context.Context) {
 	tick := time.NewTicker(watchEvery)
 	defer tick.Stop()
@@ -18,6 +18,7 @@ func (c *conn) watch(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		c.tick()
 		if c.overdue() {
 			c.cut(errUnconfirmed)
 		}

@@ -46,7 +46,7 @@ func (a *adapters) openCouch() (*couch.Handler, error) {
 	return couch.New(couch.Options{
 		Upstream: a.up.couch, Transport: a.metrics.Transport("couchdb")(a.up.couchTransport), Login: loginOf(c, c.CouchLogin),
 		Memory: a.up.documents.Memory, Pending: a.up.documents.Pending,
-		Policy: a.live.policy, Leases: a.table, Pool: a.pool, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
+		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		MaxBody: c.CouchMaxBody, MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},
 		OnFirstStamp: func(ref leaseclient.Ref) { a.events.Record(audit.FirstStamp(a.owner, ref)) },
@@ -59,7 +59,7 @@ func (a *adapters) openRabbit() (*rabbit.Server, error) {
 	c := a.c
 	return rabbit.New(rabbit.Options{
 		Upstream: a.up.amqp, Hosts: c.AMQPHosts, TLS: a.up.amqpTLS, Login: loginOf(c, c.AMQPLogin), Effector: a.up.messages,
-		Policy: a.live.policy, Leases: a.table, Pool: a.pool, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
+		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Jobs: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		LendWait: c.LendWait, LendPrefetch: c.LendPrefetch, LendReturns: c.LendReturns,
 		MaxConnections: c.AMQPMaxConnections, MaxMessage: c.AMQPMaxMessage, MaxEffect: c.EffectMax, Timeout: c.WriteTimeout,
 		OnResult: a.result("rabbit"), OnBytes: a.metrics.Bytes("amqp"),

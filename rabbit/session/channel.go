@@ -3,7 +3,6 @@ package session
 import (
 	"slices"
 
-	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -75,13 +74,13 @@ type Channel struct {
 	// has started and not cancelled.
 	consumers consumers
 	started   int
-	// fencesAcks is set when the acknowledgements of some queue of this channel need a lease. From
-	// then on all deliveries of the channel are remembered, since one acknowledgement can be about
-	// many of them.
+	// fencesAcks is set when the acknowledgements of some queue of this channel need a lease.
 	fencesAcks bool
-	// coming is a delivery whose content header is still to come, and comingTag its delivery tag.
-	coming    *policy.Delivery
-	comingTag uint64
+	// renumbered is set from the first held delivery on. The worker's delivery tags may then differ
+	// from the broker's. due is set while the channel is in the session's list for ToBroker.
+	renumbered, due bool
+	// coming is a delivery that passes, and whose content header is still to come.
+	coming *Arrival
 	// held are the deliveries that the worker has not got yet, and unacked those that it has got.
 	held    held
 	unacked unacked
@@ -93,6 +92,9 @@ type Channel struct {
 	// channel.
 	deaf, rolledBack bool
 }
+
+// ID returns the number of a channel.
+func (ch *Channel) ID() uint16 { return ch.id }
 
 // Ended reports whether worker, broker or sidecar has closed a channel. No new command passes then.
 func (ch *Channel) Ended() bool { return ch.life != Open || ch.dismissed }

@@ -1,6 +1,15 @@
 package session
 
-import "github.com/starintel/fencerider/rabbit/wire"
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// maxEnded is how many cancelled consumers a channel remembers.
+const maxEnded = 16
 
 // queue is a queue that a worker uses. When the broker chooses the name, it is filled in later,
 // before the first delivery from the queue.
@@ -21,8 +30,37 @@ type source struct {
 	*queue
 	// NoAck is set when the broker counts the deliveries as acknowledged as soon as it has sent them.
 	NoAck bool
-	// number tells a consumer from a later one with the same tag and queue.
-	number uint64
+	// leased is set when the deliveries are held until their leases are acquired. given counts those
+	// that the worker has.
+	leased bool
+	given  int
+
+	// request is the worker's basic.consume, and tag the consumer's tag. number tells the consumer from
+	// a later one with the same tag.
+	request wire.Consume
+	tag     string
+	number  uint64
+	// prefetch is the consumer's own; zero for none. charged is how much of it is used at the broker.
+	prefetch uint16
+	charged  int
+	// noPrefetch is set when the prefetch is the sidecar's, since the worker has set none.
+	noPrefetch bool
+	// spare is the tag of the spare consumer, if there is one. spent is set when its message has come.
+	spare string
+	spent bool
+	// cancelled is set when the worker gets no more held deliveries, and over when the broker has ended
+	// the consumer.
+	cancelled, over bool
+	// stream is set when the deliveries look like those of a stream, and noStream when one did not.
+	stream, noStream bool
+
+	// get is set for basic.get. gets has, for each one of the worker, the time by which it is answered.
+	get  bool
+	gets []time.Time
+	// fetching counts the basic.get that the broker has not answered. empty is set when the broker has
+	// had no message since the worker's last basic.get.
+	fetching int
+	empty    bool
 }
 
 // consumers follow the requests of a worker on a channel and the answers of the broker, to know
@@ -32,15 +70,22 @@ type consumers struct {
 	declared *queue
 	// declaring, consuming and getting have the requests that the broker has not answered, in order.
 	declaring          []*queue
-	consuming, getting []source
+	consuming, getting []*source
 	// limiting has a place for each basic.qos that the broker has not answered; true for those of the
-	// sidecar itself. limited is set when the worker has set a prefetch.
+	// sidecar itself.
 	limiting []bool
-	limited  bool
+	// each is the worker's prefetch for each new consumer, and shared that for all consumers together.
+	// sharedAtBroker is the latter as the broker has it, and raised is the credit in it.
+	each, shared, sharedAtBroker uint16
+	raised                       int
 	// sources are by the tag of their consumer. cancelling has those that the worker has cancelled
 	// without asking for an answer. The sidecar has asked for it instead.
-	sources    map[string]source
-	cancelling map[string][]source
+	sources    map[string]*source
+	cancelling map[string][]*source
+	// ended are the latest consumers that are over. A quorum queue may still deliver to them.
+	ended []*source
+	// leased are the consumers whose deliveries are held, and getters such sources of basic.get.
+	leased, getters []*source
 	// number is the number of the latest consumer.
 	number uint64
 }
@@ -56,7 +101,7 @@ func (c *consumers) Queue(name string) *queue {
 // Open returns the number of consumers, or of unanswered requests of one kind, whichever is
 // largest.
 func (c *consumers) Open() int {
-	return max(len(c.declaring), len(c.consuming), len(c.getting), len(c.limiting), len(c.sources), len(c.cancelling))
+	return max(len(c.declaring), len(c.consuming), len(c.getting), len(c.limiting), len(c.sources), len(c.cancelling), len(c.getters))
 }
 
 // Declares takes queue.declare.
@@ -67,70 +112,90 @@ func (c *consumers) Declares(q wire.QueueDeclareArgs) {
 	}
 }
 
-// Prefetches takes basic.qos.
-func (c *consumers) Prefetches(messages uint16) {
-	c.limiting, c.limited = append(c.limiting, false), messages > 0
+// Prefetches takes the worker's basic.qos.
+func (c *consumers) Prefetches(q wire.Qos) {
+	c.sendsQos(q, false)
+	if c.shared = c.sharedAtBroker; !q.Global {
+		c.each = q.Messages
+	}
 }
 
-// Limit reports whether the sidecar must set a prefetch for the next consumer, since the worker has
-// set none. It then expects two answers of the broker: the sidecar sets the prefetch before the
-// basic.consume, and takes it back behind it.
-func (c *consumers) Limit() bool {
-	if !c.limited {
-		c.limiting = append(c.limiting, true, true)
+// sendsQos notes a basic.qos for the broker. RabbitMQ drops the shared prefetch of a channel when it
+// gets one for each consumer.
+func (c *consumers) sendsQos(q wire.Qos, own bool) {
+	if c.limiting, c.sharedAtBroker = append(c.limiting, own), 0; q.Global {
+		c.sharedAtBroker = q.Messages
 	}
-	return !c.limited
 }
 
 // Consumes takes basic.consume.
-func (c *consumers) Consumes(q wire.Consume) {
+func (c *consumers) Consumes(q wire.Consume) *source {
 	c.number++
-	from := source{c.Queue(q.Queue), q.NoAck, c.number}
+	from := &source{queue: c.Queue(q.Queue), NoAck: q.NoAck, request: q, number: c.number, prefetch: c.each}
 	if q.NoWait {
 		c.add(q.Tag, from)
 	} else {
 		c.consuming = append(c.consuming, from)
 	}
+	return from
 }
 
 // add notes where the deliveries of a consumer come from.
-func (c *consumers) add(tag string, from source) {
+func (c *consumers) add(tag string, from *source) {
 	if c.sources == nil {
-		c.sources = make(map[string]source)
+		c.sources = make(map[string]*source)
 	}
-	c.sources[tag] = from
+	c.sources[tag], from.tag = from, tag
 }
 
-// Gets takes basic.get.
+// Source returns the consumer that a delivery with a tag is for; nil when there is none.
+func (c *consumers) Source(tag string) *source {
+	if earlier := c.cancelling[tag]; len(earlier) > 0 {
+		return earlier[0]
+	}
+	if from := c.sources[tag]; from != nil {
+		return from
+	}
+	for _, from := range slices.Backward(c.ended) {
+		if from.tag == tag {
+			return from
+		}
+	}
+	return nil
+}
+
+// Gets takes a basic.get whose answer is not held.
 func (c *consumers) Gets(q wire.Get) {
-	c.getting = append(c.getting, source{queue: c.Queue(q.Queue), NoAck: q.NoAck})
+	c.getting = append(c.getting, &source{queue: c.Queue(q.Queue), NoAck: q.NoAck})
 }
 
 // Cancels takes basic.cancel. When the worker has not asked for an answer, Cancels reports whether
 // the sidecar must ask for one: it needs to know when the last delivery for the consumer has come.
 func (c *consumers) Cancels(tag string, noWait bool) bool {
-	from, consumes := c.sources[tag]
-	if !noWait || !consumes {
+	from := c.sources[tag]
+	if from == nil {
+		return false
+	}
+	if from.cancelled = true; !noWait {
 		return false
 	}
 	if c.cancelling == nil {
-		c.cancelling = make(map[string][]source)
+		c.cancelling = make(map[string][]*source)
 	}
 	c.cancelling[tag] = append(c.cancelling[tag], from)
 	return true
 }
 
-// Answered takes an answer of the broker. own is set when the sidecar has asked for it, and not the
-// worker. When the answer ends a consumer, cancelled is its tag, and ends reports whether
-// deliveries for that tag are over: a new consumer may already use it.
-func (c *consumers) Answered(f wire.Frame) (own bool, cancelled string, ends bool) {
+// Answered takes an answer of the broker, and reports whether it is for the sidecar and not for the
+// worker.
+func (c *consumers) Answered(f wire.Frame) (own bool) {
 	m := f.Method()
 	if m == wire.BasicQosOK {
-		return next(&c.limiting), "", false
+		return next(&c.limiting)
 	}
 	name, err := wire.ParseName(f.Payload())
 	if err != nil {
-		return false, "", false
+		return false
 	}
 	switch m {
 	case wire.QueueDeclareOK:
@@ -138,27 +203,41 @@ func (c *consumers) Answered(f wire.Frame) (own bool, cancelled string, ends boo
 			q.Name = name
 		}
 	case wire.BasicConsumeOK:
-		c.add(name, next(&c.consuming))
+		if from := next(&c.consuming); from != nil {
+			c.add(name, from)
+		}
 	case wire.BasicCancel, wire.BasicCancelOK:
-		var from source
-		if waits := c.cancelling[name]; len(waits) > 0 && m == wire.BasicCancelOK {
-			own, from = true, next(&waits)
-			if c.cancelling[name] = waits; len(waits) == 0 {
-				delete(c.cancelling, name)
-			}
-		}
-		// A new consumer may already use the same tag.
-		if ends = !own || c.sources[name] == from; ends {
-			delete(c.sources, name)
-		}
-		return own, name, ends
+		return c.ends(name, m)
 	default:
 	}
-	return false, "", false
+	return false
+}
+
+// ends is Answered for the end of a consumer.
+func (c *consumers) ends(tag string, m wire.Method) (own bool) {
+	from := c.sources[tag]
+	if waits := c.cancelling[tag]; len(waits) > 0 && m == wire.BasicCancelOK {
+		own, from = true, next(&waits)
+		if c.cancelling[tag] = waits; len(waits) == 0 {
+			delete(c.cancelling, tag)
+		}
+	}
+	if from == nil {
+		return m == wire.BasicCancel && strings.HasPrefix(tag, sparePrefix)
+	}
+	// A new consumer may already use the same tag.
+	if c.sources[tag] == from {
+		delete(c.sources, tag)
+	}
+	from.cancelled, from.over = true, true
+	if c.ended = append(c.ended, from); len(c.ended) > maxEnded {
+		next(&c.ended)
+	}
+	return own
 }
 
 // Got takes the answer to basic.get, and returns the source of its message.
-func (c *consumers) Got() source { return next(&c.getting) }
+func (c *consumers) Got() *source { return next(&c.getting) }
 
 // next removes and returns the first of the requests that wait for an answer. It returns the zero
 // value when there is none.

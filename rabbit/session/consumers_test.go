@@ -29,7 +29,7 @@ func TestConsumersKnowTheirQueues(t *testing.T) {
 	if c.sources["mine"].Name != "amq.gen-1" || c.sources["theirs"].Name != "jobs" || got.Name != "amq.gen-1" || !got.NoAck {
 		t.Errorf("%+v, and basic.get from %+v", c.sources, got)
 	}
-	if again := c.Got(); again.queue != nil {
+	if again := c.Got(); again != nil {
 		t.Errorf("an answer that nobody waits for comes from %+v", again)
 	}
 }
@@ -39,15 +39,11 @@ func TestConsumersKnowTheirQueues(t *testing.T) {
 func TestOwnQuestionsStayWithTheSidecar(t *testing.T) {
 	var c consumers
 	qosOK := wire.Frame(wire.AppendMethod(nil, 1, wire.BasicQosOK, nil))
-	if !c.Limit() {
-		t.Fatal("a consumer without a prefetch is not limited")
-	}
-	c.Prefetches(5)
-	if c.Limit() {
-		t.Error("the worker's own prefetch is overruled")
-	}
+	c.sendsQos(wire.Qos{Messages: 1}, true)
+	c.sendsQos(wire.Qos{}, true)
+	c.Prefetches(wire.Qos{Messages: 5})
 	for i, want := range []bool{true, true, false} {
-		if own, _, _ := c.Answered(qosOK); own != want {
+		if own := c.Answered(qosOK); own != want {
 			t.Errorf("answer %d: the sidecar's own is %v", i, own)
 		}
 	}
@@ -57,7 +53,7 @@ func TestOwnQuestionsStayWithTheSidecar(t *testing.T) {
 	c.Consumes(wire.Consume{Queue: "q", Tag: "twice", NoWait: true})
 	c.Cancels("twice", true)
 	for range 2 {
-		if own, _, _ := c.Answered(named(wire.BasicCancelOK, "twice")); !own {
+		if own := c.Answered(named(wire.BasicCancelOK, "twice")); !own {
 			t.Error("the worker hears of the end of a consumer whose tag it has used twice")
 		}
 	}
@@ -75,17 +71,17 @@ func TestOwnQuestionsStayWithTheSidecar(t *testing.T) {
 	}
 	c.Consumes(wire.Consume{Tag: "again", NoWait: true})
 	for range 2 {
-		if own, _, ends := c.Answered(named(wire.BasicCancelOK, "again")); !own || ends || c.sources["again"].queue == nil {
-			t.Errorf("the end of an earlier consumer ends the new one: own %v, ends %v", own, ends)
+		if own := c.Answered(named(wire.BasicCancelOK, "again")); !own || c.sources["again"] == nil {
+			t.Errorf("the end of an earlier consumer ends the new one: own %v", own)
 		}
 	}
 	c.Cancels("again", false)
 	c.Answered(named(wire.BasicCancelOK, "again"))
 	c.Consumes(wire.Consume{Queue: "q2", Tag: "c", NoWait: true})
-	if own, _, ends := c.Answered(named(wire.BasicCancelOK, "c")); !own || ends || c.sources["c"].Name != "q2" {
-		t.Errorf("own %v, ends %v, %+v", own, ends, c.sources)
+	if own := c.Answered(named(wire.BasicCancelOK, "c")); !own || c.sources["c"].Name != "q2" {
+		t.Errorf("own %v, %+v", own, c.sources)
 	}
-	if own, tag, ends := c.Answered(named(wire.BasicCancel, "c")); own || !ends || tag != "c" || len(c.sources) != 0 {
-		t.Errorf("the broker's own cancel: %v %q %v", own, tag, ends)
+	if own := c.Answered(named(wire.BasicCancel, "c")); own || len(c.sources) != 0 {
+		t.Errorf("the broker's own cancel: %v", own)
 	}
 }

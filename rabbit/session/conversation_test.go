@@ -3,9 +3,11 @@ package session
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -13,7 +15,8 @@ import (
 // TestConversations plays the conversations in testdata. A line without indentation comes in: from
 // the worker, together with what policy and gate say about a message, from the broker, from the
 // pool of leases, or from the connection. The indented lines behind it are everything that goes
-// out.
+// out. A lease is named by the broker's tag of its delivery. Odd tags are of one target, and even
+// tags of another one.
 func TestConversations(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -35,6 +38,7 @@ func TestConversations(t *testing.T) {
 func converse(t *testing.T, text string) {
 	w := newWorld(1, sound, true)
 	w.talks, w.s.rules.Returns = true, 1
+	w.rule.Alone, w.rule.Requeue, w.rule.KeepChannel = true, false, true
 	for _, line := range strings.Split(text, "\n") {
 		if strings.HasPrefix(line, " ") || strings.HasPrefix(line, "#") {
 			continue
@@ -59,16 +63,33 @@ func converse(t *testing.T, text string) {
 	}
 }
 
-// goesOn does what the sidecar does by itself: it asks the gate about a transaction, and hands out
-// deliveries that wait for no lease.
+// goesOn does what the sidecar does by itself: it asks the gate about a transaction, ends cancelled
+// waits, and sends its own frames.
 func (w *world) goesOn() bool {
-	for _, ch := range w.waiting {
-		if a := ch.First(); a != nil && (!a.NeedsLease || !w.s.Wants(ch, a)) {
-			w.acquires(ch, a, w.s.Wants(ch, a))
+	for _, j := range w.awaited {
+		if j.stopped {
+			w.acquires(j, errBusy)
 			return true
 		}
 	}
-	return (w.committing != nil || len(w.rejecting) > 0) && w.decides()
+	return (w.committing != nil || w.s.Due()) && w.decides()
+}
+
+// leaseSays plays what becomes of the lease of a job.
+func (w *world) leaseSays(j *job, what string) {
+	if what == "lost" {
+		w.loseLease(j)
+		return
+	}
+	w.say("lease> %d %s", j.p.tag, what)
+	switch {
+	case !slices.Contains(w.awaited, j):
+		w.fail("the lease of delivery %d is not awaited", j.p.tag)
+	case what == "busy":
+		w.waits(j)
+	default:
+		w.acquires(j, nil)
+	}
 }
 
 // hears plays one line that comes in.
@@ -95,10 +116,17 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 	}
 	m, ok := names[words[0]]
 	if who == "lease" {
-		n, _ := strconv.Atoi(words[0])
-		ch := w.s.Channel(uint16(n))
-		w.say("lease> %s", strings.Join(words, " "))
-		w.acquires(ch, ch.First(), words[1] == "acquired")
+		w.leaseSays(w.parcels[number(0)-1].job, words[1])
+		return
+	}
+	if who == "time" {
+		d, err := time.ParseDuration(words[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.say("time> %s", words[0])
+		w.now = w.now.Add(d)
+		w.advances()
 		return
 	}
 	id := uint16(number(1))
@@ -118,6 +146,8 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 			s.frame = wire.AppendMethod(nil, id, m, append(wire.AppendShort(nil, words[2]), 0))
 		case wire.BasicGet:
 			s.frame = wire.AppendMethod(nil, id, m, append(wire.AppendShort([]byte{0, 0}, words[2]), 0))
+		case wire.BasicQos:
+			s.frame = wire.Qos{Messages: uint16(number(2)), Global: len(words) > 3}.Append(nil, id)
 		case wire.BasicAck:
 			s.frame = wire.Ack{Tag: number(2), Multiple: len(words) > 3}.Append(nil, id, m)
 		default:
@@ -147,9 +177,12 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 			c = &consumer{tag: words[3]}
 		}
 		w.delivers(id, w.broker[id], c)
+		w.parcels[len(w.parcels)-1].target = int(number(2) % 2)
 		for len(w.fromBroker) > 1 {
 			w.sidecarReads()
 		}
+	case m == wire.BasicCancelOK:
+		w.fromBroker = append(w.fromBroker, wire.AppendMethod(nil, id, m, wire.AppendShort(nil, words[2])))
 	case m == wire.ChannelClose:
 		w.troubled = true
 		w.fromBroker = append(w.fromBroker, wire.Close{Code: 404, Text: strings.Join(words[2:], " "), Method: wire.BasicPublish}.Append(nil, id, m))

@@ -2,10 +2,9 @@ package session
 
 import (
 	"encoding/binary"
-	"slices"
 	"strconv"
+	"time"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -15,94 +14,61 @@ import (
 // allows. The limit is 20 unless somebody sets another one.
 const headerDeliveryCount = "x-delivery-count"
 
-// Arrival is a delivery of the broker that the worker has not got yet. It is held until its lease
-// is acquired, or it stands behind another one that is held.
+// headerStreamOffset comes with every message of a stream. Nothing else tells a consumer the type of
+// its queue.
+const headerStreamOffset = "x-stream-offset"
+
+// Arrival is a delivery of the broker that the worker has not got yet.
 type Arrival struct {
-	policy.Delivery
-	// Tag is the broker's delivery tag.
-	Tag uint64
-	// Get is set when the delivery answers a basic.get. Otherwise consumer is the tag of its consumer.
-	Get      bool
-	consumer string
-	// NeedsLease is set when its lease is acquired before the worker gets it.
-	NeedsLease bool
-	// Frames are the frames for the worker. Size is how many bytes the broker has sent.
-	Frames []byte
-	Size   int
+	*Delivery
+	// message is what the policy reads.
+	message policy.Delivery
+	// tag is the broker's delivery tag, and consumer the worker's tag of the consumer.
+	tag         uint64
+	consumer    string
+	redelivered bool
+	// origin is where the delivery comes from; nil when that is not known.
+	origin *source
+	// frames are as the broker has sent them, and size is their length together.
+	frames []wire.Frame
+	size   int
 	// left is how many bytes of the body are still to come. It is -1 while the content header is still
 	// to come.
 	left int64
-	// kept is set when the worker was told that the queue is empty, and the delivery waits for the
-	// next basic.get.
-	kept bool
-	// rejected is set when the sidecar puts the message back, and void when the broker has put it back
-	// by itself.
-	rejected, void bool
-	// DeadLetter is set by the owner when the message is refused for good, so that the broker
-	// dead-letters it.
-	DeadLetter bool
-	// cancelled is set when the consumer was cancelled. A new consumer may already use the same tag.
-	cancelled bool
+	// cameBack is how often the message came back to its quorum queue.
+	cameBack int
+
+	standing standing
+	// cause is why the delivery has no lease. unidentified is set when it names no target.
+	cause        error
+	unidentified bool
+	// tried is set from the first attempt at the lease on. asked is set while the owner awaits the
+	// lease, and stopped when it was told to cancel that wait. gone is set when the worker does not
+	// get the delivery.
+	tried, asked, stopped, gone bool
+	// since is when the delivery is due, and askAt the earliest time of the next attempt. backAt, when
+	// set, is the time at which the delivery goes back.
+	since, askAt, backAt time.Time
 }
 
-// Kept reports whether the delivery waits for the next basic.get of the worker.
-func (a *Arrival) Kept() bool { return a.kept }
-
-// held has the deliveries of a channel that the worker has not got yet. When one delivery waits for
-// its lease, those behind it wait, too: clients acknowledge everything up to a tag, and such an
-// acknowledgement must not include a message that the worker gets later.
-type held struct {
-	// arriving is the delivery whose frames are still coming in. queue has the complete ones.
-	arriving *Arrival
-	queue    []*Arrival
-	// leaving are the deliveries that go back, and that the sidecar has not rejected yet.
-	leaving []*Arrival
-	// recovering counts the basic.recover that the broker has not answered. It puts back every
-	// delivery that comes before its answer.
-	recovering int
-}
-
-// all returns every held delivery.
-func (h *held) all() []*Arrival {
-	all := slices.Concat(h.leaving, h.queue)
-	if h.arriving != nil {
-		all = append(all, h.arriving)
-	}
-	return all
-}
-
-// Fate says what the sidecar does with a held delivery.
-type Fate uint8
-
-const (
-	// Forgets says that nothing is to be done: the broker has put the message back, or is about to.
-	Forgets Fate = iota
-	// Gives says that the worker gets the delivery.
-	Gives
-	// PutsBack says that the sidecar rejects the delivery, so that the broker puts it back.
-	PutsBack
-	// Keeps says that the worker is told that the queue is empty, and the delivery waits for its next
-	// basic.get.
-	Keeps
-)
+// NoPrefetch reports whether the delivery is for a consumer whose worker has set no prefetch.
+func (a *Arrival) NoPrefetch() bool { return a.from.noPrefetch }
 
 // delivers takes a frame of the broker that belongs to a delivery or answers a request.
 func (s *Session) delivers(ch *Channel, f wire.Frame) (d Decision) {
-	d.Pass = !ch.Refused()
 	switch {
 	case ch.held.arriving != nil:
 		d.Held, d.Arrived = true, s.arrives(ch, f)
 	case f.Type() == wire.FrameHeader:
-		if !ch.isReturned(f) && ch.coming != nil {
-			ch.coming.Header = headersOf(f)
-			s.remember(ch, ch.comingTag, *ch.coming)
-			ch.coming = nil
+		if a := ch.coming; !ch.isReturned(f) && a != nil {
+			a.message.Header, ch.coming = headersOf(f), nil
+			ch.unacked.add(a.tag, s.passing(a))
 		}
 	case f.Type() == wire.FrameBody:
 	default:
 		d.Held = s.answers(ch, f)
 	}
-	d.Pass = d.Pass && !d.Held
+	d.Pass = !ch.Refused() && !d.Held
 	return d
 }
 
@@ -113,254 +79,168 @@ func (s *Session) answers(ch *Channel, f wire.Frame) bool {
 	case wire.BasicReturn:
 		ch.returns()
 	case wire.QueueDeclareOK, wire.BasicQosOK, wire.BasicConsumeOK, wire.BasicCancel, wire.BasicCancelOK:
-		own, tag, ends := ch.consumers.Answered(f)
-		if ends {
-			ch.cancelled(tag)
+		own := ch.consumers.Answered(f)
+		if f.Method() == wire.BasicCancel {
+			s.park(ch)
 		}
 		return own
 	case wire.BasicRecoverOK:
 		// The broker has also put back the deliveries that it had sent before it read basic.recover.
-		ch.held.recovering--
 		s.recovers(ch)
+		return next(&ch.held.recovering)
 	case wire.BasicGetEmpty:
-		ch.consumers.Got()
+		if from := ch.consumers.Got(); from != nil && from.leased {
+			from.fetching--
+			from.empty = true
+			return true
+		}
 	case wire.BasicGetOK, wire.BasicDeliver:
-		var from source
-		if f.Method() == wire.BasicGetOK {
-			from = ch.consumers.Got()
-		}
-		if s.rules.FencesAnyAcks() || len(ch.held.queue) > 0 {
-			return s.begins(ch, f, from)
-		}
-		ch.unacked.Skip()
+		return s.begins(ch, f)
 	default:
 	}
 	return false
 }
 
-// begins takes the first frame of a delivery. from is the source of a basic.get. It reports whether
-// the delivery is held.
-func (s *Session) begins(ch *Channel, f wire.Frame, from source) bool {
+// begins takes the first frame of a delivery, and reports whether it is kept from the worker.
+func (s *Session) begins(ch *Channel, f wire.Frame) bool {
 	v, err := wire.ParseDelivery(f.Method(), f.Payload())
 	if err != nil {
 		return false
 	}
-	a := &Arrival{Tag: v.Tag, consumer: v.Consumer, Get: f.Method() == wire.BasicGetOK, left: -1}
-	if !a.Get {
-		from = ch.consumers.sources[v.Consumer]
-	}
-	if from.queue == nil || from.NoAck {
-		// Nobody acknowledges the message, so it need not keep its order among the others.
+	from, spare := s.sourceOf(ch, f.Method(), v.Consumer)
+	fenced := from != nil && !from.NoAck && s.rules.FencesAcks(from.PolicyName())
+	ch.fencesAcks = ch.fencesAcks || fenced
+	if !fenced && !ch.renumbered {
+		ch.unacked.add(v.Tag, unfencedOf(from))
 		return false
 	}
-	a.Queue, a.Exchange, a.RoutingKey, a.NeedsLease = from.Name, v.Exchange, v.RoutingKey, s.rules.OnDelivery(from.PolicyName())
-	if a.NeedsLease || len(ch.held.queue) > 0 {
-		ch.held.arriving = a
-		s.arrives(ch, f)
-		return true
+	a := &Arrival{Delivery: &Delivery{spare: spare}, tag: v.Tag, consumer: v.Consumer, redelivered: v.Redelivered, origin: from, left: -1}
+	if from != nil {
+		a.Queue, a.consumer = from.Name, from.tag
 	}
-	if ch.fencesAcks = ch.fencesAcks || s.rules.FencesAcks(from.PolicyName()); ch.fencesAcks {
-		ch.coming, ch.comingTag = &a.Delivery, v.Tag
-	} else {
-		ch.unacked.Skip()
+	a.message = policy.Delivery{Queue: a.Queue, Exchange: v.Exchange, RoutingKey: v.RoutingKey}
+	if !ch.renumbered {
+		ch.coming = a
+		return false
 	}
-	return false
+	if from != nil && from.leased {
+		a.from = from
+	}
+	ch.held.arriving = a
+	s.arrives(ch, f)
+	return true
 }
 
-// arrives takes a frame of a delivery that is held. It returns the delivery when that was its last
-// frame.
-func (s *Session) arrives(ch *Channel, f wire.Frame) *Arrival {
+// sourceOf returns where a delivery comes from, and whether a spare consumer has got it.
+func (s *Session) sourceOf(ch *Channel, m wire.Method, consumer string) (from *source, spare bool) {
+	c := &ch.consumers
+	if m == wire.BasicGetOK {
+		return c.Got(), false
+	}
+	if from = c.Source(consumer); from == nil {
+		if from = c.spareOf(consumer); from != nil && from.spare == consumer {
+			from.spent = true
+		}
+		return from, true
+	}
+	if !from.leased && !from.NoAck && s.rules.OnDelivery(from.PolicyName()) {
+		from.leased, ch.renumbered, c.leased = true, true, append(c.leased, from)
+	}
+	return from, false
+}
+
+// unfencedOf returns what is remembered of a delivery that needs no lease.
+func unfencedOf(from *source) *Delivery {
+	if from != nil && from.NoAck {
+		return nil
+	}
+	return unfenced
+}
+
+// passing returns what is remembered of a delivery that is not held.
+func (s *Session) passing(a *Arrival) *Delivery {
+	if from := a.origin; from == nil || from.NoAck || !s.rules.FencesAcks(from.PolicyName()) {
+		return unfencedOf(from)
+	}
+	// After an error the decision denies the acknowledgement, and has the reason.
+	a.Decision, _ = s.rules.ResolveAck(a.message)
+	return a.Delivery
+}
+
+// arrives takes a frame of a delivery on a renumbered channel, and reports whether it was the last
+// one. Only whole deliveries get a tag there, so that the worker reads the tags in their order.
+func (s *Session) arrives(ch *Channel, f wire.Frame) bool {
 	a := ch.held.arriving
 	switch f.Type() {
 	case wire.FrameHeader:
 		a.left = 0
-		if p := f.Payload(); len(p) >= 12 {
-			a.left = int64(binary.BigEndian.Uint64(p[4:12]))
+		if p := f.Payload(); len(p) >= wire.HeaderSize {
+			a.left = int64(binary.BigEndian.Uint64(p[4:wire.HeaderSize]))
 		}
-		a.Header = headersOf(f)
+		a.message.Header = headersOf(f)
 	case wire.FrameBody:
 		a.left -= int64(len(f.Payload()))
-		if a.NeedsLease {
-			a.Body = append(a.Body, f.Payload()...)
+		if a.from != nil {
+			a.message.Body = append(a.message.Body, f.Payload()...)
 		}
 	}
-	a.Size += len(f)
-	for _, g := range s.rules.CutToSize(f) {
-		a.Frames = append(a.Frames, g...)
-	}
+	a.size, a.frames = a.size+len(f), append(a.frames, f)
 	if a.left != 0 {
-		return nil
+		return false
 	}
-	ch.held.arriving = nil
-	ch.held.queue = append(ch.held.queue, a)
-	return a
-}
-
-// remember notes a delivery that the worker gets, with the lease that its acknowledgement needs.
-func (s *Session) remember(ch *Channel, tag uint64, v policy.Delivery) {
-	if !ch.unacked.Full() {
-		ch.unacked.Add(tag, Delivery{Queue: v.Queue, Decision: s.rules.ResolveAck(v)})
+	if ch.held.arriving = nil; a.from != nil && a.from.get {
+		a.from.fetching--
 	}
-}
-
-// First returns the oldest held delivery of a channel; nil when there is none.
-func (ch *Channel) First() *Arrival {
-	if len(ch.held.queue) == 0 {
-		return nil
-	}
-	return ch.held.queue[0]
-}
-
-// Wants reports whether the worker still wants a held delivery. When it does not, the owner ends
-// the wait for its lease.
-func (s *Session) Wants(ch *Channel, a *Arrival) bool {
-	_, consumes := ch.consumers.sources[a.consumer]
-	return !a.rejected && !a.void && !a.cancelled && !s.silent(ch) && (a.Get || consumes)
-}
-
-// silent reports whether the worker gets nothing more on a channel.
-func (s *Session) silent(ch *Channel) bool { return s.lost || ch.Ended() }
-
-// HandOut decides about the oldest held delivery of a channel, and takes it out of the queue. ready
-// is set when its lease was acquired, or it needs none. d then says what its acknowledgement needs.
-func (s *Session) HandOut(ch *Channel, d Delivery, ready bool) Fate {
-	a := ch.held.queue[0]
-	ch.held.queue = ch.held.queue[1:]
 	switch {
-	case !ready || !s.Wants(ch, a):
-		if a.rejected || a.void || s.silent(ch) {
-			return Forgets
-		}
-		ch.held.leaves(a)
-		return PutsBack
-	case a.NeedsLease:
-		ch.unacked.Add(a.Tag, d)
-	case ch.fencesAcks:
-		s.remember(ch, a.Tag, a.Delivery)
-	default:
-		ch.unacked.Skip()
+	case s.silent(ch):
+	case a.from == nil:
+		s.write(ch, a, s.passing(a))
+	case len(ch.held.recovering) == 0:
+		s.enqueue(ch, a)
 	}
-	return Gives
+	return true
 }
 
-// CameBack returns how often a message came back to its quorum queue; zero when that is not known.
-// A message that came back too often stays in the sidecar: the broker could drop it otherwise.
-func (a *Arrival) CameBack() int {
-	if a.Header == nil {
-		return 0
+// enqueue holds a whole delivery until it has its lease.
+func (s *Session) enqueue(ch *Channel, a *Arrival) {
+	from := a.from
+	a.since = s.rules.Now()
+	a.cameBack, _ = a.number(headerDeliveryCount)
+	// A message that was copied from a stream may have the header, too.
+	_, offset := a.number(headerStreamOffset)
+	from.noStream = from.noStream || !offset || a.redelivered || from.get
+	from.stream = !from.noStream
+	if !a.spare {
+		from.charged++
 	}
-	v := a.Header(headerDeliveryCount)
+	if from.get {
+		// The worker may never ask again.
+		if a.backAt = a.since; len(from.gets) > 0 {
+			a.backAt = from.gets[0]
+		}
+	}
+	s.heldBytes += a.size
+	if s.resolve(ch, a); a.early() {
+		ch.held.postpone(a)
+		return
+	}
+	ch.held.queue = append(ch.held.queue, a)
+	if from.cancelled {
+		s.park(ch)
+	}
+}
+
+// number returns a header that is an integer.
+func (a *Arrival) number(header string) (int, bool) {
+	if a.message.Header == nil {
+		return 0, false
+	}
+	v := a.message.Header(header)
 	n, err := strconv.Atoi(v.Text)
 	if v.Kind != policy.Integer || err != nil {
-		return 0
+		return 0, false
 	}
-	return n
-}
-
-// Keep keeps the oldest held delivery, which answers a basic.get, for the next basic.get. The owner
-// tells the worker that the queue is empty.
-func (s *Session) Keep(a *Arrival) { a.kept = true }
-
-// keptOf returns a delivery that was kept for the next basic.get of a queue; nil when there is
-// none.
-func (ch *Channel) keptOf(q *queue) *Arrival {
-	i := slices.IndexFunc(ch.held.queue, func(a *Arrival) bool { return a.kept && !a.rejected && !a.void && a.Queue == q.Name })
-	if i < 0 {
-		return nil
-	}
-	return ch.held.queue[i]
-}
-
-// leaves notes that the sidecar puts a delivery back.
-func (h *held) leaves(a *Arrival) {
-	a.rejected = true
-	h.leaving = append(h.leaving, a)
-}
-
-// PutBack returns the frame with which the sidecar rejects a delivery, so that the broker puts it
-// back; nil when the broker has it back already. answers is set when the worker still waits for the
-// answer to its basic.get.
-func (ch *Channel) PutBack(a *Arrival) (reject []byte, answers bool) {
-	if ch.Ended() {
-		return nil, false
-	}
-	if i := slices.Index(ch.held.leaving, a); i >= 0 {
-		ch.held.leaving = slices.Delete(ch.held.leaving, i, i+1)
-		reject = ch.reject(a)
-	}
-	return reject, a.Get
-}
-
-// reject returns the frame with which the sidecar rejects a delivery; nil when the broker has put
-// it back by itself.
-func (ch *Channel) reject(a *Arrival) []byte {
-	if a.void || ch.held.recovering > 0 {
-		return nil
-	}
-	return wire.Ack{Tag: a.Tag, Requeue: !a.DeadLetter}.Append(nil, ch.id, wire.BasicReject)
-}
-
-// GetTimesOut decides about the answer to a basic.get that was held for as long as the worker is
-// kept waiting. The oldest delivery is not concerned, since HandOut decides about it.
-func (s *Session) GetTimesOut(ch *Channel, a *Arrival) Fate {
-	switch {
-	case slices.Index(ch.held.queue, a) <= 0, a.kept, !s.Wants(ch, a):
-		return Forgets
-	case a.CameBack() < s.rules.Returns:
-		ch.held.leaves(a)
-		return PutsBack
-	}
-	a.kept = true
-	return Keeps
-}
-
-// cancelled notes that a consumer was cancelled. Its held deliveries go back to their queues.
-func (ch *Channel) cancelled(consumer string) {
-	for _, a := range ch.held.all() {
-		a.cancelled = a.cancelled || !a.Get && a.consumer == consumer
-	}
-}
-
-// recovers notes that the broker puts all deliveries of a channel back into their queues.
-func (s *Session) recovers(ch *Channel) {
-	s.released = append(s.released, ch.unacked.Forget()...)
-	for _, a := range ch.held.all() {
-		a.void = true
-	}
-}
-
-// Released returns the leases of deliveries that are back in their queues, since the last call. The
-// owner releases them.
-func (s *Session) Released() []fence.Handle {
-	all := s.released
-	s.released = nil
-	return all
-}
-
-// SplitAck takes an acknowledgement of the worker, and returns the ones for the broker. An
-// acknowledgement of messages with different leases is split, so that each part needs one lease.
-//
-// The broker gets the rejects first. An acknowledgement of everything up to a tag would include
-// deliveries that go back, and the broker would take them for done.
-func (s *Session) SplitAck(ch *Channel, m wire.Method, a wire.Ack) (rejects []byte, parts []Part) {
-	if a.Multiple {
-		ch.held.leaving = slices.DeleteFunc(ch.held.leaving, func(l *Arrival) bool {
-			before := a.Tag == 0 || l.Tag < a.Tag
-			if before {
-				rejects = append(rejects, ch.reject(l)...)
-			}
-			return before
-		})
-	}
-	var unseen unseenTags
-	if unseen.Whole = len(ch.held.queue) > 0; unseen.Whole {
-		unseen.First = ch.held.queue[0].Tag
-	} else if ch.held.arriving != nil {
-		unseen.First = ch.held.arriving.Tag
-	}
-	parts, over := ch.unacked.Acknowledge(m, a, unseen)
-	s.released = append(s.released, over...)
-	return rejects, parts
+	return n, true
 }
 
 // headersOf returns the function with which a policy reads the headers of a message, from the

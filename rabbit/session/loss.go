@@ -11,16 +11,9 @@ import (
 type Loss struct {
 	ID uint16
 	// Closes is set when the channel is closed, which puts all of its messages back. Otherwise Back
-	// are the deliveries that go back alone, and Rejects the frames for the broker.
-	Closes  bool
-	Back    []Lost
-	Rejects []byte
-}
-
-// Lost is a delivery whose lease was lost before the worker has acknowledged it.
-type Lost struct {
-	Tag     uint64
-	LockKey string
+	// are the worker's tags of the deliveries that go back alone.
+	Closes bool
+	Back   []uint64
 }
 
 // LeaseLost decides about the deliveries for which a lost lease was acquired: each goes back to its
@@ -30,30 +23,43 @@ func (s *Session) LeaseLost(ref leaseclient.Ref, consumers bool) (all []Loss) {
 	fenced := s.rules.FencesAnyAcks()
 	for id, ch := range s.channels {
 		closes := consumers && !fenced && ch.started > 0
-		var back []Lost
-		for tag, d := range ch.unacked.deliveries {
-			acquired := d.Handle != nil && d.Handle.Ref().LeaseID == ref.LeaseID
+		var back []span
+		for _, d := range ch.unacked.spans {
+			acquired := d.Job != nil && d.Job.Ref().LeaseID == ref.LeaseID
 			switch {
-			case consumers && fenced && d.Decision.Identity == ref.Identity, acquired && !d.Decision.KeepChannel:
+			case consumers && fenced && d.Decision.Identity == ref.Identity, acquired && !d.goesBackAlone():
 				closes = true
-			case acquired && !d.Returned:
-				back = append(back, Lost{tag, d.Decision.Identity.LockKey()})
+			case acquired && !d.returned:
+				back = append(back, d)
 			}
 		}
-		if s.silent(ch) || !closes && len(back) == 0 {
-			continue
+		switch {
+		case s.silent(ch):
+		case closes:
+			all = append(all, Loss{ID: id, Closes: true})
+		case len(back) > 0:
+			all = append(all, Loss{ID: id, Back: s.takeBack(ch, back)})
 		}
-		loss := Loss{ID: id, Closes: closes}
-		if !closes {
-			slices.SortFunc(back, func(a, b Lost) int { return cmp.Compare(a.Tag, b.Tag) })
-			loss.Back = back
-		}
-		for _, l := range loss.Back {
-			ch.unacked.Return(l.Tag)
-			loss.Rejects = append(loss.Rejects, ch.reject(&Arrival{Tag: l.Tag})...)
-		}
-		all = append(all, loss)
 	}
 	slices.SortFunc(all, func(a, b Loss) int { return cmp.Compare(a.ID, b.ID) })
 	return all
+}
+
+// goesBackAlone reports whether the channel of a delivery stays open when the lease is lost. A stream
+// takes nothing back: only the end of the channel tells its reader that a job is not done.
+func (d *Delivery) goesBackAlone() bool {
+	return d.Decision.KeepChannel && d.from != nil && !d.from.stream
+}
+
+// takeBack puts deliveries of the worker back, and returns their tags. The held deliveries of their
+// lines go with them, so that these do not overtake them.
+func (s *Session) takeBack(ch *Channel, lost []span) (tags []uint64) {
+	for _, d := range lost {
+		ch.leavesHand(d.Delivery)
+		d.returned, tags, ch.held.leaving = true, append(tags, d.tag), append(ch.held.leaving, d)
+		if inLine := func(a *Arrival) bool { return a.line == d.line }; ch.mayGoBack(inLine, s.worn()) {
+			ch.held.leaving = append(ch.held.leaving, s.takeOut(ch, inLine)...)
+		}
+	}
+	return tags
 }

@@ -4,8 +4,11 @@ import (
 	"encoding/binary"
 	"slices"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -24,6 +27,8 @@ type consumer struct {
 	tag, queue string
 	// started is set when the worker does not wait for the answer to its basic.consume any more.
 	started bool
+	// prefetch is its own at the broker. asked is the one that the worker expects.
+	prefetch, asked int
 }
 
 // parcel is a delivery of the model's broker, and what has become of it.
@@ -34,24 +39,83 @@ type parcel struct {
 	by      *side
 	// consumer is nil for the answer to a basic.get.
 	consumer *consumer
-	// arrival is set when the sidecar holds it, on the channel ch.
-	arrival *Arrival
-	ch      *Channel
+	target   int
+	// job is set when the sidecar has held it.
+	job *job
 	// cancelled is set when the sidecar held it at the time of its consumer's basic.cancel.
 	cancelled bool
-	// given and back count how often the worker has got it and how often it was put back.
-	given, back int
+	// workerTag is set when the worker has got it, and done when the worker has acknowledged it.
+	workerTag uint64
+	done      bool
 }
 
-// lease is a lease that was acquired for a delivery. over counts how often it was released.
-type lease struct {
-	fence.Handle
-	id   string
+// belongsToWorker reports whether only the worker may put a delivery back.
+func (p *parcel) belongsToWorker() bool {
+	if p.job == nil {
+		return p.consumer == nil || !isLeased(p.consumer.queue)
+	}
+	return p.job.given && !p.job.lost
+}
+
+// job is the record of a held delivery.
+type job struct {
+	fence.Job
+	w       *world
+	p       *parcel
+	ch      *Channel
+	arrival *Arrival
+	// told is set when the present wait has reported a busy target, and stopped when it is cancelled.
+	told, stopped       bool
+	leased, given, lost bool
+	// over counts how often the job was ended.
 	over int
 }
 
-func (l *lease) Ref() leaseclient.Ref { return leaseclient.Ref{LeaseID: l.id} }
-func (l *lease) Release(fence.Linger) { l.over++ }
+func (j *job) Ref() leaseclient.Ref { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
+func (j *job) Yield()               { j.leased = false }
+func (j *job) Done()                { j.over++ }
+
+func (j *job) Abandon() {
+	if j.w.fault != keepsLeases {
+		j.over++
+	}
+}
+
+func (j *job) HandOut() bool {
+	if j.p.cancelled || !j.leased || j.over > 0 {
+		j.w.fail("the worker gets delivery %d without a lease, or for a consumer that it has cancelled", j.p.tag)
+	}
+	for _, o := range j.w.parcels[:j.p.n] {
+		if o.job != nil && o.job.ch == j.ch && o.target == j.p.target && (o.consumer == nil) == (j.p.consumer == nil) && o.job.over == 0 && !o.job.given {
+			j.w.fail("delivery %d overtakes delivery %d of its target", j.p.tag, o.tag)
+		}
+	}
+	j.given = true
+	return true
+}
+
+// limits takes a basic.qos as RabbitMQ does.
+func (t *taking) limits(q wire.Qos) {
+	if q.Global {
+		t.shared = int(q.Messages)
+	} else {
+		t.each, t.shared = int(q.Messages), 0
+	}
+}
+
+// full reports whether the prefetch keeps the broker from delivering to a consumer.
+func (t *taking) full(c *consumer) bool {
+	own, all := 0, 0
+	for _, p := range t.has {
+		if p.consumer == c {
+			own++
+		}
+		if p.consumer != nil {
+			all++
+		}
+	}
+	return c.prefetch > 0 && own >= c.prefetch || t.shared > 0 && all >= t.shared
+}
 
 // taking is what the worker or the broker knows of the deliveries on a channel.
 type taking struct {
@@ -65,6 +129,8 @@ type taking struct {
 	// the broker waits for.
 	last uint64
 	has  []*parcel
+	// each and shared are the prefetch for each new consumer and for all together.
+	each, shared int
 }
 
 // deliveries is the model's part for deliveries.
@@ -72,10 +138,31 @@ type deliveries struct {
 	// jobs is how many messages the broker still delivers.
 	jobs    int
 	parcels []*parcel
-	// waiting are the channels with held deliveries, and rejecting the deliveries that go back.
-	waiting   []*Channel
-	rejecting []*parcel
-	leases    []*lease
+	// opened are all channels, and awaited the jobs whose leases the sidecar waits for.
+	opened  []*Channel
+	awaited []*job
+	// rule is what the policy says about every job. Somebody else holds target 0 for ever when taken is
+	// set.
+	rule  policy.Decision
+	taken bool
+	now   time.Time
+}
+
+// resolves is the model's policy.
+func (w *world) resolves(v policy.Delivery) (policy.Decision, error) {
+	n, _ := strconv.Atoi(v.RoutingKey)
+	d := w.rule
+	if d.Identity.TargetID = strconv.Itoa(w.parcels[n].target); w.fault == passesHeld {
+		d.Identity.TargetID = v.RoutingKey
+	}
+	return d, nil
+}
+
+// addsJob records the job of a held delivery.
+func (w *world) addsJob(ch *Channel, a *Arrival) fence.Job {
+	p := w.parcelOf(a.frames[0])
+	p.job = &job{w: w, p: p, ch: ch, arrival: a}
+	return p.job
 }
 
 // workerTakes has the worker ask for deliveries or acknowledge some.
@@ -90,9 +177,13 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 		queue = leased
 	}
 	noWait := byte(w.r.IntN(2))
-	switch n := w.r.IntN(8); {
+	switch n := w.r.IntN(10); {
+	case n == 9, n == 0 && len(ch.consumers) == 0:
+		q := wire.Qos{Messages: uint16(1 + w.r.IntN(2)), Global: w.r.IntN(3) == 0}
+		ch.limits(q)
+		says(wire.BasicQos, wire.Frame(q.Append(nil, id)).Payload()[4:], nil)
 	case n < 3:
-		c := &consumer{tag: string(rune('a' + w.r.IntN(2))), queue: queue, started: noWait == 1}
+		c := &consumer{tag: string(rune('a' + w.r.IntN(2))), queue: queue, started: noWait == 1, asked: ch.each}
 		used := func(o *consumer) bool { return o.tag == c.tag }
 		if slices.ContainsFunc(ch.consumers, used) || slices.ContainsFunc(ch.ending, used) {
 			return true
@@ -114,9 +205,12 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 		says(wire.BasicRecover, []byte{1}, nil)
 	case n > 4 && len(ch.has) > 0 && !ch.recovers:
 		i, multiple := w.r.IntN(len(ch.has)), w.r.IntN(2)
-		f := wire.Ack{Tag: ch.has[i].tag, Multiple: multiple == 1}.Append(nil, id, wire.BasicAck)
+		f := wire.Ack{Tag: ch.has[i].workerTag, Multiple: multiple == 1}.Append(nil, id, wire.BasicAck)
 		w.say("    the worker says %s", sheet{channel: id, method: wire.BasicAck, frame: f})
 		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: wire.BasicAck, frame: f})
+		for _, p := range ch.has[i*(1-multiple) : i+1] {
+			p.done = true
+		}
 		ch.has = slices.Delete(ch.has, i*(1-multiple), i+1)
 	}
 	return true
@@ -158,10 +252,11 @@ func (w *world) workerGets(ch *side, f wire.Frame) {
 	}
 	if m == wire.BasicDeliver || m == wire.BasicGetOK {
 		p := w.parcelOf(f)
-		if p.tag <= ch.last {
-			w.fail("the worker gets delivery %d after %d", p.tag, ch.last)
+		d, _ := wire.ParseDelivery(m, f.Payload())
+		if d.Tag != ch.last+1 || p.workerTag != 0 || strings.HasPrefix(d.Consumer, sparePrefix) {
+			w.fail("the worker gets delivery %d as %+v after %d", p.tag, d, ch.last)
 		}
-		ch.last, ch.has = p.tag, append(ch.has, p)
+		p.workerTag, ch.last, ch.has = d.Tag, d.Tag, append(ch.has, p)
 	}
 }
 
@@ -177,196 +272,168 @@ func (w *world) requests(ch *Channel, c sheet) {
 	r := w.s.Requests(ch, c.frame)
 	if c.method == wire.BasicCancel {
 		for _, p := range w.parcels {
-			p.cancelled = p.cancelled || p.consumer == c.consumer && p.arrival != nil
+			p.cancelled = p.cancelled || p.consumer == c.consumer
 		}
 	}
 	if r.Refusal != "" {
 		w.fail("a request is refused: %s", r.Refusal)
 	}
-	for _, f := range frames(r.Frames) {
-		w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: f.Method(), frame: f, consumer: c.consumer}})
+	w.enqueues(ch, r.Frames, c.consumer)
+}
+
+// enqueues puts frames into the queue to the broker.
+func (w *world) enqueues(ch *Channel, b []byte, c *consumer) {
+	for _, f := range frames(b) {
+		w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: f.Method(), frame: f, consumer: c}})
 	}
 }
 
 // splits takes an acknowledgement of deliveries.
 func (w *world) splits(ch *Channel, c sheet) {
-	a, _ := wire.ParseAcknowledgement(c.method, c.frame.Payload())
-	rejects, parts := w.s.SplitAck(ch, c.method, a)
-	if w.fault == acksHeld {
-		defer w.parcelsBack(ch, rejects)
-	} else {
-		w.parcelsBack(ch, rejects)
-	}
-	for _, p := range parts {
+	for _, p := range w.s.SplitAck(ch, c.frame) {
 		if p.Use != nil {
-			if way, err := w.s.Acknowledge(ch.id, &Message{Ack: true}, p.Use, Admitted); way != Sends || p.Use.Unseen {
+			if way, err := w.s.Acknowledge(ch.id, &Message{Ack: true}, p.Use, Admitted); way != Sends || p.Use.Unknown {
 				w.fail("the worker may not acknowledge what it has: %v", err)
 			}
-			for _, h := range p.Use.Handles {
-				h.Release(fence.LingerNone)
-			}
+			p.Use.Done()
 		}
-		f := wire.Frame(p.Append(nil, ch.id, c.method))
-		w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: c.method, frame: f}})
+		if w.fault == acksHeld {
+			p.Frames[len(p.Frames)-2] = 1 // multiple
+		}
+		w.enqueues(ch, p.Frames, nil)
 	}
 }
 
 // sidecarTakes takes a frame of the broker that a trace does not show.
-func (w *world) sidecarTakes(ch *Channel, f wire.Frame) {
+func (w *world) sidecarTakes(f wire.Frame) {
 	d, err := w.s.FromBroker(f)
 	if err != nil {
 		w.fail("%v", err)
 	}
-	w.notes(ch, f, d)
 	if d.Pass {
 		w.toWorker = append(w.toWorker, f)
 	}
+	w.advances()
 }
 
-// notes follows a delivery into the sidecar.
-func (w *world) notes(ch *Channel, f wire.Frame, d Decision) {
-	if m := f.Method(); (m == wire.BasicDeliver || m == wire.BasicGetOK) && !d.Held && d.Pass {
-		w.parcelOf(f).given++
-	}
-	if d.Arrived == nil {
-		return
-	}
-	n, _ := strconv.Atoi(d.Arrived.RoutingKey)
-	w.parcels[n].arrival, w.parcels[n].ch = d.Arrived, ch
-	if !slices.Contains(w.waiting, ch) {
-		w.waiting = append(w.waiting, ch)
-	}
-	if w.fault == passesHeld && !d.Arrived.NeedsLease {
-		w.gives(w.parcels[n])
+// advances carries out what the session decides about held deliveries.
+func (w *world) advances() {
+	for _, ch := range w.opened {
+		m := w.s.Advance(ch)
+		for _, b := range m.ToWorker {
+			w.tells(frames(b)[0])
+		}
+		for _, p := range w.parcels {
+			j := p.job
+			if j == nil || j.ch != ch {
+				continue
+			}
+			if slices.Contains(m.Ask, j.arrival) {
+				j.told, j.stopped, w.awaited = false, false, append(w.awaited, j)
+			}
+			j.stopped = j.stopped || slices.Contains(m.Stop, j.arrival)
+			if j.leased && !j.given && j.over == 0 && !w.s.silent(ch) {
+				w.fail("delivery %d has a lease and waits", p.tag)
+			}
+			if c := p.consumer; c != nil && c.asked > 0 && w.inHand(j.arrival.from) > c.asked {
+				w.fail("the worker gets more than its prefetch of %d", c.asked)
+			}
+		}
 	}
 }
 
-// handsOut has the pool answer for the oldest held delivery of a channel.
+// inHand counts the jobs of a consumer that the worker has with their leases.
+func (w *world) inHand(from *source) (n int) {
+	for _, p := range w.parcels {
+		if j := p.job; j != nil && j.arrival.from == from && j.given && !j.lost && j.over == 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// sendsOwn sends the sidecar's rejects and credit.
+func (w *world) sendsOwn() {
+	for _, own := range w.s.ToBroker() {
+		for _, f := range frames(own.Bytes) {
+			if m := f.Method(); !(w.fault == losesHeld && m == wire.BasicReject || w.fault == givesNoCredit && m == wire.BasicConsume) {
+				w.enqueues(own.Channel, f, nil)
+			}
+		}
+	}
+}
+
+// errBusy is the answer about a target that somebody else holds.
+var errBusy = &leaseclient.Error{Code: leaseclient.CodeConflict}
+
+// handsOut has the pool answer for an awaited job, or lets time pass.
 func (w *world) handsOut() bool {
-	for i, ch := range w.waiting {
-		a := ch.First()
-		if a == nil {
-			w.waiting = slices.Delete(w.waiting, i, i+1)
-			return true
-		}
-		wants := w.s.Wants(ch, a)
-		if wants && (a.Kept() || w.acts > 0 && w.r.IntN(3) == 0) {
+	for _, i := range w.r.Perm(len(w.awaited)) {
+		j := w.awaited[i]
+		taken := w.taken && j.p.target == 0
+		switch {
+		case j.stopped && (taken || w.r.IntN(2) == 0):
+			w.acquires(j, errBusy)
+		case !j.told && (taken || w.r.IntN(3) == 0):
+			w.waits(j)
+		case taken, w.acts > 0 && w.r.IntN(3) == 0:
 			continue
+		default:
+			w.acquires(j, nil)
 		}
-		w.acquires(ch, a, wants && (!a.NeedsLease || w.r.IntN(4) > 0))
 		return true
 	}
-	return w.timesOut()
+	return w.acts > 0 && w.r.IntN(10) == 0 && w.passes()
 }
 
-// acquires says whether the lease of the oldest held delivery was acquired.
-func (w *world) acquires(ch *Channel, a *Arrival, ready bool) {
-	n, _ := strconv.Atoi(a.RoutingKey)
-	p := w.parcels[n]
-	if !ready && w.s.Wants(ch, a) && a.Get && a.CameBack() >= w.s.rules.Returns {
-		w.s.Keep(a)
-		w.tells(wire.AppendMethod(nil, ch.id, wire.BasicGetEmpty, []byte{0}))
-		return
-	}
-	var d Delivery
-	l := &lease{id: strconv.Itoa(n)}
-	if ready && a.NeedsLease {
-		w.leases, d.Handle = append(w.leases, l), l
-		d.Decision.KeepChannel = w.r.IntN(3) > 0
-	}
-	fate := w.s.HandOut(ch, d, ready)
-	switch {
-	case fate == Gives:
-		w.gives(p)
-		return
-	case fate == PutsBack && w.fault != losesHeld:
-		if w.rejecting = append(w.rejecting, p); w.fault == keepsHeld {
-			w.gives(p)
-		}
-	}
-	if d.Handle != nil {
-		l.over++
+// passes lets the time of a wait pass, and reports whether anything was held.
+func (w *world) passes() bool {
+	holds := slices.ContainsFunc(w.opened, (*Channel).Holds)
+	w.now = w.now.Add(w.s.rules.Wait)
+	w.advances()
+	return holds
+}
+
+// waits reports that the target of a job is busy.
+func (w *world) waits(j *job) {
+	j.told = true
+	w.s.Waits(j.arrival, errBusy)
+	w.advances()
+}
+
+// acquires ends the wait for the lease of a job.
+func (w *world) acquires(j *job, err error) {
+	w.awaited = slices.DeleteFunc(w.awaited, func(o *job) bool { return o == j })
+	j.leased = err == nil
+	w.s.Answer(j.arrival, err)
+	if w.advances(); j.given && w.fault == keepsHeld {
+		w.enqueues(j.ch, wire.Ack{Tag: j.p.tag, Requeue: true}.Append(nil, j.ch.id, wire.BasicReject), nil)
 	}
 }
 
 // losesLease has the sidecar lose the lease of a delivery that the worker has.
 func (w *world) losesLease() bool {
-	if len(w.leases) == 0 || w.acts == 0 || w.r.IntN(30) > 0 {
+	if len(w.parcels) == 0 || w.acts == 0 || w.r.IntN(15) > 0 {
 		return false
 	}
-	l := w.leases[w.r.IntN(len(w.leases))]
-	w.say("lease> %s lost", l.id)
-	for _, loss := range w.s.LeaseLost(l.Ref(), false) {
-		ch := w.s.Channel(loss.ID)
-		if loss.Closes && w.s.Refuse(ch) {
-			w.refuses(ch)
-		}
-		for _, f := range frames(loss.Rejects) {
-			w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: wire.BasicReject, frame: f}})
-		}
+	j := w.parcels[w.r.IntN(len(w.parcels))].job
+	if j == nil || !j.given {
+		return false
 	}
-	w.releases()
+	w.loseLease(j)
 	return true
 }
 
-// gives gives the worker a delivery that was held.
-func (w *world) gives(p *parcel) {
-	if p.given++; p.cancelled {
-		w.fail("the worker gets delivery %d for a consumer that it has cancelled", p.tag)
-	}
-	for _, f := range frames(p.arrival.Frames) {
-		if f.Type() == wire.FrameMethod {
-			w.tells(f)
-		} else {
-			w.toWorker = append(w.toWorker, f)
+// loseLease tells the session that the lease of a job is lost.
+func (w *world) loseLease(j *job) {
+	w.say("lease> %d lost", j.p.tag)
+	j.lost = true
+	for _, loss := range w.s.LeaseLost(j.Ref(), false) {
+		if ch := w.s.Channel(loss.ID); loss.Closes && w.s.Refuse(ch) {
+			w.refuses(ch)
 		}
 	}
-}
-
-// timesOut ends the wait for the answer to a basic.get behind other deliveries.
-func (w *world) timesOut() bool {
-	for _, ch := range w.waiting {
-		for _, a := range ch.held.queue {
-			if !a.Get || a.kept || !w.s.Wants(ch, a) || w.acts > 0 && w.r.IntN(3) == 0 {
-				continue
-			}
-			switch w.s.GetTimesOut(ch, a) {
-			case PutsBack:
-				n, _ := strconv.Atoi(a.RoutingKey)
-				w.rejecting = append(w.rejecting, w.parcels[n])
-			case Keeps:
-				w.tells(wire.AppendMethod(nil, ch.id, wire.BasicGetEmpty, []byte{0}))
-			default:
-				continue
-			}
-			return true
-		}
-	}
-	return false
-}
-
-// rejects puts a delivery back.
-func (w *world) rejects() {
-	p := w.rejecting[0]
-	w.rejecting = w.rejecting[1:]
-	reject, answers := p.ch.PutBack(p.arrival)
-	if answers {
-		w.tells(wire.AppendMethod(nil, p.channel, wire.BasicGetEmpty, []byte{0}))
-	}
-	w.parcelsBack(p.ch, reject)
-}
-
-// parcelsBack sends the rejects of deliveries.
-func (w *world) parcelsBack(ch *Channel, rejects []byte) {
-	for _, f := range frames(rejects) {
-		a, _ := wire.ParseAcknowledgement(wire.BasicReject, f.Payload())
-		for _, p := range w.parcels {
-			if p.ch == ch && p.tag == a.Tag {
-				p.back++
-			}
-		}
-		w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: wire.BasicReject, frame: f}})
-	}
+	w.releases()
 }
 
 // brokerTakes has the broker act on a request for deliveries or on an acknowledgement.
@@ -375,14 +442,21 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 	p := f.frame.Payload()
 	switch f.method {
 	case wire.BasicQos:
+		q, _ := wire.ParseQos(p)
+		ch.limits(q)
 		answer(wire.BasicQosOK, nil)
 	case wire.BasicConsume:
-		ch.consumers = append(ch.consumers, f.consumer)
-		if c, _ := wire.ParseConsume(p); !c.NoWait {
+		c, _ := wire.ParseConsume(p)
+		if f.consumer == nil {
+			f.consumer = &consumer{tag: c.Tag, queue: c.Queue}
+		}
+		f.consumer.prefetch, ch.consumers = ch.each, append(ch.consumers, f.consumer)
+		if !c.NoWait {
 			answer(wire.BasicConsumeOK, wire.AppendShort(nil, f.consumer.tag))
 		}
 	case wire.BasicCancel:
-		ch.consumers = slices.DeleteFunc(ch.consumers, func(c *consumer) bool { return c == f.consumer })
+		tag, _ := wire.ParseName(p)
+		ch.consumers = slices.DeleteFunc(ch.consumers, func(c *consumer) bool { return c.tag == tag })
 		if p[len(p)-1] == 0 {
 			answer(wire.BasicCancelOK, wire.AppendShort(nil, f.consumer.tag))
 		}
@@ -395,7 +469,7 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 	case wire.BasicRecover:
 		ch.has = nil
 		answer(wire.BasicRecoverOK, nil)
-	case wire.BasicAck, wire.BasicReject:
+	case wire.BasicAck, wire.BasicNack, wire.BasicReject:
 		a, _ := wire.ParseAcknowledgement(f.method, p)
 		i := slices.IndexFunc(ch.has, func(p *parcel) bool { return p.tag == a.Tag })
 		if i < 0 {
@@ -407,8 +481,11 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 			first = 0
 		}
 		for _, p := range ch.has[first : i+1] {
-			if f.method == wire.BasicAck && p.given == 0 {
-				w.fail("delivery %d on channel %d is acknowledged, and the worker has not got it", p.tag, f.channel)
+			if f.method == wire.BasicAck && !p.done {
+				w.fail("delivery %d on channel %d is acknowledged, and not by the worker", p.tag, f.channel)
+			}
+			if f.method != wire.BasicAck && p.belongsToWorker() {
+				w.fail("delivery %d on channel %d goes back, and is the worker's", p.tag, f.channel)
 			}
 		}
 		ch.has = slices.Delete(ch.has, first, i+1)
@@ -423,8 +500,10 @@ func (w *world) brokerDelivers() bool {
 		if w.jobs == 0 || ch == nil || ch.closing || len(ch.consumers) == 0 || w.acts > 0 && w.r.IntN(3) == 0 {
 			continue
 		}
-		w.delivers(id, ch, ch.consumers[w.r.IntN(len(ch.consumers))])
-		return true
+		if open := slices.DeleteFunc(slices.Clone(ch.consumers), ch.full); len(open) > 0 {
+			w.delivers(id, ch, open[w.r.IntN(len(open))])
+			return true
+		}
 	}
 	return false
 }
@@ -433,7 +512,7 @@ func (w *world) brokerDelivers() bool {
 func (w *world) delivers(id uint16, ch *side, c *consumer) {
 	w.jobs--
 	ch.last++
-	p := &parcel{n: len(w.parcels), channel: id, tag: ch.last, by: ch, consumer: c}
+	p := &parcel{n: len(w.parcels), channel: id, tag: ch.last, by: ch, consumer: c, target: w.r.IntN(3)}
 	w.parcels, ch.has = append(w.parcels, p), append(ch.has, p)
 	m, payload := wire.BasicGetOK, []byte(nil)
 	if c != nil {
@@ -451,31 +530,41 @@ func (w *world) delivers(id uint16, ch *side, c *consumer) {
 
 // restsOfDeliveries looks at the deliveries when nothing is under way any more.
 func (w *world) restsOfDeliveries() {
-	lives := !w.cut && !w.gone && !w.left && !w.leaves
-	for _, p := range w.parcels {
-		if p.given+p.back > 1 {
-			w.fail("delivery %d on channel %d was given %d times and put back %d times", p.tag, p.channel, p.given, p.back)
-		}
-		if !lives || p.arrival == nil || !slices.Contains(p.by.has, p) || p.by != w.broker[p.channel] || p.by.closing || p.ch.Ended() {
+	if w.err != nil || w.cut || w.gone || w.left || w.leaves {
+		return
+	}
+	for id, worker := range w.worker {
+		if worker.closing {
 			continue
 		}
-		// The others wait behind one that is kept for the next basic.get.
-		if first := p.ch.First(); p.given+p.back == 0 && (first == nil || !first.kept) {
-			w.fail("delivery %d on channel %d stays in the sidecar", p.tag, p.channel)
-		}
-	}
-	for id, ch := range w.worker {
-		if lives && ch.asks && !ch.closing {
+		if worker.asks {
 			w.fail("the worker waits for the answer to a basic.get on channel %d", id)
+		}
+		// A worker that has a message may be why others wait.
+		idle, broker := len(worker.has) == 0, w.broker[id]
+		for _, p := range broker.has {
+			waits := p.job != nil && p.job.over == 0 && (p.consumer == nil || w.taken && p.target == 0)
+			if p.done || idle && !waits {
+				w.fail("delivery %d on channel %d stays unacknowledged", p.tag, id)
+			}
+		}
+		if idle && len(worker.consumers) > 0 && w.jobs > 0 {
+			w.fail("the worker is idle on channel %d, and the broker has jobs", id)
+		}
+		if len(worker.consumers) == 0 && len(broker.consumers) > 0 {
+			w.fail("a spare consumer outlives the worker's on channel %d", id)
 		}
 	}
 }
 
-// restsOfLeases looks at the leases when the session has ended.
+// restsOfLeases looks at the jobs when the session has ended.
 func (w *world) restsOfLeases() {
-	for _, l := range w.leases {
-		if l.over != 1 {
-			w.fail("the lease of delivery %s was released %d times", l.id, l.over)
+	for _, p := range w.parcels {
+		if p.job != nil && p.job.over != 1 {
+			w.fail("the job of delivery %d was ended %d times", p.tag, p.job.over)
 		}
+	}
+	if n := w.s.HeldBytes(); n != 0 {
+		w.fail("%d bytes are held for nobody", n)
 	}
 }

@@ -14,8 +14,8 @@ func (w *world) decides() bool {
 		w.commits()
 		return true
 	}
-	if len(w.rejecting) > 0 && (len(w.toSidecar) == 0 || w.r.IntN(10) == 0) {
-		w.rejects()
+	if w.s.Due() && (len(w.toSidecar) == 0 || w.r.IntN(3) == 0) {
+		w.sendsOwn()
 		return true
 	}
 	if len(w.toSidecar) == 0 {
@@ -50,7 +50,9 @@ func (w *world) decides() bool {
 			w.fail("the sidecar takes channel %d for open, which the worker opens", c.channel)
 			return true
 		}
-		pass(queued{Outbound: Outbound{Channel: w.s.Open(c.channel)}})
+		ch = w.s.Open(c.channel)
+		w.opened = append(w.opened, ch)
+		pass(queued{Outbound: Outbound{Channel: ch}})
 	case wire.ChannelClose:
 		if !w.s.WorkerCloses(c.channel) {
 			w.tells(wire.AppendMethod(nil, c.channel, wire.ChannelCloseOK, nil))
@@ -207,18 +209,14 @@ func (w *world) commits() {
 	}
 }
 
-// releases takes the dropped messages of transactions, and the leases that are to be released.
+// releases takes the dropped messages of transactions, and goes on with held deliveries.
 func (w *world) releases() {
 	for _, m := range w.s.Dropped() {
 		if w.fault != keepsDropped {
 			w.of[m].over++
 		}
 	}
-	for _, h := range w.s.Released() {
-		if w.fault != keepsLeases {
-			h.Release(fence.LingerNone)
-		}
-	}
+	w.advances()
 }
 
 // refuses closes a channel on both sides.
@@ -318,7 +316,6 @@ func (w *world) sidecarReads() bool {
 	}
 	f := w.fromBroker[0]
 	w.fromBroker = w.fromBroker[1:]
-	ch := w.s.Channel(f.Channel())
 	switch m := f.Method(); {
 	case m == wire.ConnectionClose:
 		w.say("broker> connection.close 0")
@@ -327,7 +324,7 @@ func (w *world) sidecarReads() bool {
 		w.left = true
 		return true
 	case m == wire.BasicReturn, f.Type() != wire.FrameMethod:
-		w.sidecarTakes(ch, f)
+		w.sidecarTakes(f)
 		return true
 	}
 	text := ""
@@ -339,7 +336,6 @@ func (w *world) sidecarReads() bool {
 	if err != nil {
 		w.fail("%v", err)
 	}
-	w.notes(ch, f, d)
 	w.releases()
 	w.ends(d.Ended)
 	w.settles(w.s.GivenUp())

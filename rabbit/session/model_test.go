@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
@@ -44,14 +45,16 @@ const (
 	commitsPart fault = "a transaction is sent without one of its messages"
 	// keepsDropped does not forget the messages of a transaction that is not committed.
 	keepsDropped fault = "a transaction outlives its channel"
-	// passesHeld gives the worker a delivery that stands behind one without a lease.
-	passesHeld fault = "a delivery overtakes one that waits for its lease"
+	// passesHeld gives the worker a delivery that stands behind one of its target.
+	passesHeld fault = "a delivery overtakes one of its target"
 	// keepsHeld gives the worker a delivery and puts it back.
 	keepsHeld fault = "a delivery goes back and is given to the worker"
 	// losesHeld neither gives the worker a delivery nor puts it back.
 	losesHeld fault = "a delivery without a lease does not go back"
-	// acksHeld lets the worker's acknowledgement overtake a reject of the sidecar.
-	acksHeld fault = "an acknowledgement includes a delivery that goes back"
+	// acksHeld acknowledges everything up to a tag at the broker.
+	acksHeld fault = "an acknowledgement includes a delivery that was overtaken"
+	// givesNoCredit starts no spare consumer.
+	givesNoCredit fault = "a busy target stops the others"
 	// keepsLeases does not release the leases of deliveries that are back in their queues.
 	keepsLeases fault = "a lease outlives its delivery"
 )
@@ -238,19 +241,22 @@ func newWorld(seed uint64, f fault, loud bool) *world {
 		Allowed: func(string) bool { return false },
 
 		FencesAcks: isLeased, OnDelivery: isLeased, FencesAnyAcks: func() bool { return true },
-		ResolveAck: func(policy.Delivery) policy.Decision { return policy.Decision{} },
-		CutToSize:  func(f wire.Frame) []wire.Frame { return []wire.Frame{f} },
-		Prefetch:   10, Returns: w.r.IntN(2),
+		ResolveAck: w.resolves, AddJob: w.addsJob, Now: func() time.Time { return w.now }, Wait: time.Second,
+		NameLease: func(f wire.Frame, _ leaseclient.Ref) wire.Frame { return f },
+		CutToSize: func(f wire.Frame) []wire.Frame { return []wire.Frame{f} },
+		Prefetch:  10, Returns: w.r.IntN(2),
 	})
 	if w.r.IntN(2) == 0 {
 		w.jobs = w.r.IntN(25)
 	}
+	w.now, w.taken = time.Unix(1, 0), w.r.IntN(2) == 0
+	w.rule = policy.Decision{Verdict: policy.Fenced, Alone: w.r.IntN(2) == 0, Requeue: w.r.IntN(2) == 0, KeepChannel: w.r.IntN(3) > 0}
 	return w
 }
 
 // run goes on until no side can do anything any more.
 func (w *world) run() error {
-	for w.err == nil {
+	for waits := 2; w.err == nil; {
 		steps := []func() bool{w.workerActs, w.workerReads, w.decides, w.forwards, w.flushes, w.brokerReads, w.brokerAnswers, w.sidecarReads, w.brokerDelivers, w.handsOut, w.losesLease}
 		switch n := w.r.IntN(1000); {
 		case n < 2 && !w.cut:
@@ -260,7 +266,9 @@ func (w *world) run() error {
 		}
 		w.r.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 		if !slices.ContainsFunc(steps, func(f func() bool) bool { return f() }) {
-			break
+			if waits--; waits < 0 || !w.passes() {
+				break
+			}
 		}
 	}
 	w.rests()
@@ -271,6 +279,9 @@ func (w *world) run() error {
 func (w *world) workerActs() bool {
 	if w.acts == 0 || w.cut || w.left {
 		return false
+	}
+	if w.jobs > 0 && w.r.IntN(4) > 0 {
+		return true // the worker is slow, so that deliveries reach it
 	}
 	if w.acts--; w.acts == 0 && w.r.IntN(2) == 0 {
 		w.leaves = true
@@ -311,7 +322,7 @@ func (w *world) workerActs() bool {
 	case n == 5 && ch.tx:
 		ch.held = nil
 		return say(wire.TxRollback, nil)
-	case n < 10 && w.jobs > 0:
+	case n < 14 && (w.jobs > 0 || len(ch.has) > 0):
 		return w.workerTakes(id, ch)
 	}
 	l := &letter{n: len(w.letters), channel: id, life: ch.life, exchange: "good", lock: "x", fenced: w.r.IntN(5) > 0}
@@ -438,8 +449,10 @@ func (s sheet) String() string {
 		g, _ := wire.ParseGet(s.frame.Payload())
 		text += " " + g.Queue
 	case wire.BasicQos:
-		n, _ := wire.ParsePrefetch(s.frame.Payload())
-		text += fmt.Sprintf(" %d", n)
+		q, _ := wire.ParseQos(s.frame.Payload())
+		if text += fmt.Sprintf(" %d", q.Messages); q.Global {
+			text += " global"
+		}
 	case wire.BasicReject:
 		if s.letter == nil {
 			a, _ := wire.ParseAcknowledgement(s.method, s.frame.Payload())
@@ -460,7 +473,7 @@ func frames(b []byte) (out []wire.Frame) {
 	if len(b) == 0 {
 		return nil
 	}
-	r := bufio.NewReader(bytes.NewReader(b))
+	r := bufio.NewReaderSize(bytes.NewReader(b), len(b))
 	for {
 		f, err := wire.ReadFrame(r, 1<<20)
 		if err != nil {

@@ -21,8 +21,6 @@ type Request struct {
 	Frames []byte
 	// Refusal is why the request is refused. The owner then closes the channel.
 	Refusal string
-	// Kept is a delivery that was kept for this basic.get, and answers it.
-	Kept *Arrival
 }
 
 // Requests takes a command of the worker that only asks for queues or deliveries, or that the
@@ -36,8 +34,8 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 			ch.consumers.Declares(q)
 		}
 	case wire.BasicQos:
-		if n, err := wire.ParsePrefetch(p); err == nil {
-			ch.consumers.Prefetches(n)
+		if q, err := wire.ParseQos(p); err == nil {
+			ch.consumers.Prefetches(q)
 		}
 	case wire.BasicConsume:
 		consumes = true
@@ -51,29 +49,28 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 			if bits := &p[len(p)-1]; ch.consumers.Cancels(tag, *bits&noWait != 0) {
 				*bits &^= noWait
 			}
-			// The broker's answer may come behind deliveries for which there is no room yet. So the held
-			// ones are given up at once.
-			ch.cancelled(tag)
+			if from := ch.consumers.sources[tag]; from != nil {
+				// The spare consumer ends first, or it could become the single active one.
+				r.Frames = append(ch.appendCancelSpare(nil, from), f...)
+			}
+			// The broker's answer may come behind deliveries for which there is no room yet. So the bytes
+			// of the held ones are dropped at once.
+			s.park(ch)
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(p); err == nil {
-			queue := ch.consumers.Queue(q.Queue)
-			if a := ch.keptOf(queue); a != nil {
-				a.kept = false
-				return Request{Kept: a}
-			}
-			if r.Refusal = s.refuses(ch, queue, q.NoAck); r.Refusal == "" {
-				ch.consumers.Gets(q)
-			}
+			r.Frames, r.Refusal = s.gets(ch, q, f)
 		}
-	case wire.BasicRecover:
-		ch.held.recovering++
-		s.recovers(ch)
-	case wire.BasicRecoverAsync:
+	case wire.BasicRecover, wire.BasicRecoverAsync:
+		// Only the broker's answer tells which deliveries it has put back.
+		if async := f.Method() == wire.BasicRecoverAsync; !async || !s.rules.Observe {
+			r.Frames = wire.AppendMethod(nil, ch.id, wire.BasicRecover, p[4:])
+			ch.held.recovering = append(ch.held.recovering, async)
+		}
 		s.recovers(ch)
 	}
 	if r.Refusal == "" && ch.consumers.Open() > maxConsumers {
-		r.Refusal = "a channel may have at most " + strconv.Itoa(maxConsumers) + " consumers and open questions"
+		r.Refusal = tooManyQuestions()
 	}
 	if consumes && (r.Refusal == "" || s.rules.Observe) {
 		ch.started++
@@ -93,11 +90,51 @@ func (s *Session) consumes(ch *Channel, q wire.Consume, f wire.Frame) (frames []
 	if s.rules.FencesAcks(queue.PolicyName()) && q.NoWait && q.Tag == "" {
 		return f, "name the consumer, or wait for the broker's answer"
 	}
-	ch.consumers.Consumes(q)
-	if !s.rules.OnDelivery(queue.PolicyName()) || !ch.consumers.Limit() {
+	from := ch.consumers.Consumes(q)
+	if !s.rules.OnDelivery(queue.PolicyName()) {
 		return f, ""
 	}
-	return slices.Concat(wire.AppendPrefetch(nil, ch.id, s.rules.Prefetch), f, wire.AppendPrefetch(nil, ch.id, 0)), ""
+	frames = ch.unpark()
+	if from.prefetch > 0 || ch.consumers.shared > 0 {
+		return append(frames, f...), ""
+	}
+	from.prefetch, from.noPrefetch = s.rules.Prefetch, true
+	frames = append(ch.appendQos(frames, wire.Qos{Messages: from.prefetch}), f...)
+	return ch.appendQos(frames, wire.Qos{}), ""
+}
+
+// gets takes basic.get, and returns the frames for the broker or the reason of a refusal. Messages
+// that are held from an earlier basic.get are tried before the broker is asked.
+func (s *Session) gets(ch *Channel, q wire.Get, f wire.Frame) (frames []byte, refusal string) {
+	c := &ch.consumers
+	queue := c.Queue(q.Queue)
+	if refusal = s.refuses(ch, queue, q.NoAck); refusal != "" {
+		return f, refusal
+	}
+	i := slices.IndexFunc(c.getters, func(from *source) bool { return from.Name == queue.Name })
+	if q.NoAck || i < 0 && !s.rules.OnDelivery(queue.PolicyName()) {
+		c.Gets(q)
+		return f, ""
+	}
+	if i < 0 {
+		i, c.getters = len(c.getters), append(c.getters, &source{queue: queue, get: true, leased: true})
+	}
+	from := c.getters[i]
+	if len(from.gets) >= maxConsumers {
+		return f, tooManyQuestions()
+	}
+	from.gets, from.empty, ch.renumbered = append(from.gets, s.rules.Now().Add(s.rules.Wait)), false, true
+	if frames = ch.unpark(); ch.holdsOf(from) {
+		return frames, ""
+	}
+	from.fetching++
+	c.getting = append(c.getting, from)
+	return append(frames, f...), ""
+}
+
+// tooManyQuestions refuses a request beyond maxConsumers.
+func tooManyQuestions() string {
+	return "a channel may have at most " + strconv.Itoa(maxConsumers) + " consumers and open questions"
 }
 
 // refuses returns why a worker cannot take messages of a queue on a channel; empty when it can.
@@ -121,10 +158,7 @@ func (s *Session) acquiresOnDelivery(ch *Channel) bool {
 			return true
 		}
 	}
-	for _, d := range ch.unacked.deliveries {
-		if d.Handle != nil {
-			return true
-		}
-	}
-	return false
+	h := &ch.held
+	return ch.Holds() || len(h.leaving)+len(h.dead)+len(h.parked) > 0 ||
+		slices.ContainsFunc(ch.unacked.spans, func(d span) bool { return d.Job != nil })
 }

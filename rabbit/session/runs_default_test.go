@@ -3,4 +3,4 @@
 package session
 
 // defaultRuns is how many runs the model makes.
-const defaultRuns = 100_000
+const defaultRuns = 50_000

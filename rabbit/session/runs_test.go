@@ -41,7 +41,7 @@ func TestModel(t *testing.T) {
 func TestModelFindsMistakes(t *testing.T) {
 	for _, f := range []fault{
 		sendsRefused, passesAcks, forgetsAnswer, sendsLate, closesAtOnce, overtakes, keepsLost, endsUnsent, opensEarly,
-		sendsUncommitted, commitsPart, keepsDropped, passesHeld, keepsHeld, losesHeld, acksHeld, keepsLeases,
+		sendsUncommitted, commitsPart, keepsDropped, passesHeld, keepsHeld, losesHeld, acksHeld, keepsLeases, givesNoCredit,
 	} {
 		t.Run(string(f), func(t *testing.T) {
 			for seed := range uint64(20_000) {

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -25,7 +27,14 @@ type Rules struct {
 	FencesAcks, OnDelivery func(queue string) bool
 	FencesAnyAcks          func() bool
 	// ResolveAck returns the lease that the acknowledgement of a delivery needs.
-	ResolveAck func(policy.Delivery) policy.Decision
+	ResolveAck func(policy.Delivery) (policy.Decision, error)
+	// AddJob records the job of a held delivery.
+	AddJob func(*Channel, *Arrival) fence.Job
+	// NameLease returns the content header of a job with the id of its lease.
+	NameLease func(wire.Frame, leaseclient.Ref) wire.Frame
+	// Now returns the time. Wait is how long a delivery waits before it goes back, where it does.
+	Now  func() time.Time
+	Wait time.Duration
 	// CutToSize makes a frame of the broker fit into the worker's frame size.
 	CutToSize func(wire.Frame) []wire.Frame
 	// Prefetch is the prefetch of a consumer whose messages get their leases on delivery, when its
@@ -54,8 +63,9 @@ type Session struct {
 	// not committed.
 	txBytes int
 	dropped []*Message
-	// released are the leases of deliveries that are back in their queues.
-	released []fence.Handle
+	// heldBytes is the size of all held deliveries. due are the channels that ToBroker looks at.
+	heldBytes int
+	due       []*Channel
 	// lost is set when the connection to the broker is gone. All messages are then given up together,
 	// at the end, since earlier messages of other channels may still be open.
 	lost bool
@@ -75,9 +85,8 @@ type Decision struct {
 	// Pass is set when the worker gets the frame itself.
 	Pass bool
 	// Held is set when the frame is kept from the worker: it belongs to a delivery that is held, or
-	// answers a request of the sidecar's own. Arrived is the held delivery that is complete with it.
-	Held    bool
-	Arrived *Arrival
+	// answers a request of the sidecar's own. Arrived is set when a delivery is complete with it.
+	Held, Arrived bool
 }
 
 // Step says what a frame for the broker changes in the session.

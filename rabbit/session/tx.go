@@ -177,7 +177,7 @@ func (s *Session) Rollback(ch *Channel) bool {
 	if ch.Ended() {
 		return false
 	}
-	ch.unacked.Restore(ch.open.uses)
+	ch.restore(ch.open.uses)
 	s.dropTransaction(ch)
 	return true
 }

@@ -1,7 +1,9 @@
 package session
 
 import (
+	"math"
 	"slices"
+	"sort"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
@@ -11,235 +13,264 @@ import (
 // MaxUnacked bounds the deliveries on one channel whose acknowledgements need a lease.
 const MaxUnacked = 65_536
 
-// Delivery is a message that a worker has got and whose acknowledgement may need a lease.
+// Delivery is a message whose acknowledgement may need a lease.
 type Delivery struct {
 	Queue    string
 	Decision policy.Decision
-	// Handle is the lease that was acquired for it, if any.
-	Handle fence.Handle
-	// Returned is set when the lease was lost and the sidecar has put the message back into its queue.
-	// The worker does not know that. When it acknowledges the message, the broker does not get the
-	// acknowledgement.
-	Returned bool
+	// Job is set when the lease is acquired on delivery.
+	Job fence.Job
+
+	// from is set for a delivery that was held. spare is set when it came by a spare consumer.
+	from  *source
+	spare bool
+	// line is the line in which the delivery has waited.
+	line line
+	// returned is set when the lease was lost and the sidecar has put the message back into its queue.
+	// The broker does not get the worker's acknowledgement of it.
+	returned bool
 }
+
+// unfenced stands for every delivery whose acknowledgement needs no lease. Nothing changes it.
+var unfenced = &Delivery{Decision: policy.Decision{Verdict: policy.Off}}
 
 // sameLease reports whether the acknowledgements of two deliveries need the same lease.
-func (d Delivery) sameLease(o Delivery) bool {
-	if d.Decision != o.Decision || (d.Handle == nil) != (o.Handle == nil) {
+func (d *Delivery) sameLease(o *Delivery) bool {
+	if d.Decision != o.Decision || (d.Job == nil) != (o.Job == nil) {
 		return false
 	}
-	return d.Handle == nil || d.Handle.Ref().LeaseID == o.Handle.Ref().LeaseID
+	return d.Job == nil || d.Job.Ref().LeaseID == o.Job.Ref().LeaseID
 }
 
-// unacked holds the deliveries of a channel that its worker has not acknowledged. The zero value
-// is empty.
+// span is n deliveries whose tags follow each other, for the worker from tag on and for the broker
+// from brokerTag on. Only unfenced deliveries share a span, so any number of them takes little room.
+type span struct {
+	tag, brokerTag, n uint64
+	*Delivery
+}
+
+// unacked has the deliveries of a channel that its worker has not acknowledged. The zero value is
+// empty.
 type unacked struct {
-	deliveries map[uint64]Delivery
-	// tags are the keys in order. Some may be acknowledged.
-	tags []uint64
-	// overflow is set when there were too many deliveries to remember. unnoted is set when the worker
-	// has got a delivery that is not remembered, for any reason.
-	overflow, unnoted bool
+	// spans are in the order of the worker's tags.
+	spans []span
+	// last is the worker's tag of the latest delivery.
+	last uint64
+	// overflow is set when a delivery was not remembered, since there were too many. From then on no
+	// delivery of the channel can be acknowledged under a lease.
+	overflow bool
 }
 
-// Full reports whether there are too many deliveries to remember one more. When there were too many
-// once, no delivery of the channel can be acknowledged under a lease.
-func (u *unacked) Full() bool {
-	if len(u.deliveries) < MaxUnacked {
-		return false
+// add returns the worker's tag for the next delivery. d is nil when nobody acknowledges it.
+func (u *unacked) add(brokerTag uint64, d *Delivery) uint64 {
+	u.last++
+	if d == nil {
+		return u.last
 	}
-	u.overflow, u.unnoted = true, true
-	return true
-}
-
-// Add remembers a delivery that the worker has got or is about to get.
-func (u *unacked) Add(tag uint64, d Delivery) {
-	if u.deliveries == nil {
-		u.deliveries = make(map[uint64]Delivery)
-	}
-	u.deliveries[tag] = d
-	u.tags = append(u.tags, tag)
-}
-
-// Skip notes that the worker has got a delivery that is not remembered, since its acknowledgement
-// needs no lease.
-func (u *unacked) Skip() { u.unnoted = true }
-
-// Forget drops all deliveries, since their messages go back to their queues. It returns the leases
-// that were acquired for them.
-func (u *unacked) Forget() (over []fence.Handle) {
-	for _, d := range u.deliveries {
-		if d.Handle != nil {
-			over = append(over, d.Handle)
+	if n := len(u.spans); n > 0 {
+		if s := &u.spans[n-1]; s.Delivery == d && s.tag+s.n == u.last && s.brokerTag+s.n == brokerTag {
+			s.n++
+			return u.last
 		}
 	}
-	u.deliveries, u.tags = nil, nil
-	return over
+	if len(u.spans) >= MaxUnacked && d.from == nil {
+		u.overflow = true
+	} else {
+		u.spans = append(u.spans, span{u.last, brokerTag, 1, d})
+	}
+	return u.last
 }
 
-// Return notes that the sidecar has put a message back into its queue.
-func (u *unacked) Return(tag uint64) {
-	if d, ok := u.deliveries[tag]; ok {
-		d.Returned = true
-		u.deliveries[tag] = d
+// take removes the deliveries that an acknowledgement is about. known is false when the worker does
+// not have the tag.
+func (u *unacked) take(a wire.Ack) (taken []span, known bool) {
+	if a.Multiple && a.Tag == 0 {
+		taken, u.spans = u.spans, nil
+		return taken, true
 	}
+	i := sort.Search(len(u.spans), func(i int) bool { return u.spans[i].tag+u.spans[i].n > a.Tag })
+	if i == len(u.spans) || u.spans[i].tag > a.Tag {
+		return nil, false
+	}
+	s := u.spans[i]
+	at := a.Tag - s.tag
+	before := span{s.tag, s.brokerTag, at, s.Delivery}
+	behind := span{a.Tag + 1, s.brokerTag + at + 1, s.n - at - 1, s.Delivery}
+	if a.Multiple || i == 0 && at == 0 {
+		before.n++
+		taken = append(slices.Clone(u.spans[:i]), before)
+		if u.spans[i] = behind; behind.n == 0 {
+			i++
+		}
+		u.spans = u.spans[i:]
+		return taken, true
+	}
+	rest := slices.DeleteFunc([]span{before, behind}, func(s span) bool { return s.n == 0 })
+	if len(rest) == 2 && len(u.spans) >= MaxUnacked {
+		rest, u.overflow = rest[1:], true
+	}
+	u.spans = slices.Replace(u.spans, i, i+1, rest...)
+	return []span{{a.Tag, s.brokerTag + at, 1, s.Delivery}}, true
+}
+
+// restore remembers deliveries again whose acknowledgements a rollback has undone.
+func (ch *Channel) restore(uses []*Use) {
+	u := &ch.unacked
+	for _, use := range uses {
+		for _, s := range use.spans {
+			// The place in the prefetch was freed with the first acknowledgement.
+			s.Delivery = &Delivery{Queue: s.Queue, Decision: s.Decision, Job: s.Job}
+			u.spans = append(u.spans, s)
+		}
+	}
+	sort.Slice(u.spans, func(i, j int) bool { return u.spans[i].tag < u.spans[j].tag })
 }
 
 // Use is the deliveries that one acknowledgement is about. They need the same lease.
 type Use struct {
-	Delivery
-	Tags []uint64
+	// Delivery is the first of them.
+	*Delivery
 	// Overflow is set when there were too many deliveries to remember the lease.
 	Overflow bool
 	// Back is set when the messages go back to their queue, which needs no lease.
 	Back bool
-	// Unseen is set when the worker has not got the messages that it acknowledges.
-	Unseen bool
-	// Handles are the leases that were acquired for the deliveries.
-	Handles []fence.Handle
+	// Unknown is set when the worker does not have the tag that it names. Tag is that tag.
+	Unknown bool
+	Tag     uint64
+
+	ch    *Channel
+	spans []span
 }
 
-// Part is one acknowledgement for the broker.
+// Messages returns the broker's tag of the last delivery, and the number of deliveries.
+func (u *Use) Messages() (last uint64, n int) {
+	for _, s := range u.spans {
+		last, n = s.brokerTag+s.n-1, n+int(s.n)
+	}
+	return last, n
+}
+
+// Part is what the broker gets for the deliveries of one lease.
 type Part struct {
-	wire.Ack
-	// Use is nil when no remembered delivery is acknowledged, so that no lease is needed.
+	Frames []byte
+	// Use is nil on a channel whose acknowledgements are not fenced.
 	Use *Use
-}
-
-// unseenTags describes the deliveries that are held until their leases are acquired. The worker has
-// not got them yet.
-type unseenTags struct {
-	// First is the tag of the oldest one; zero when there is none.
-	First uint64
-	// Whole is set when all frames of the oldest one have come in.
-	Whole bool
 }
 
 // removes reports whether an acknowledgement takes messages out of their queue. That needs a lease.
 // Putting them back does not.
-func removes(m wire.Method, a wire.Ack) bool {
-	return m == wire.BasicAck || ((m == wire.BasicNack || m == wire.BasicReject) && !a.Requeue)
+func removes(m wire.Method, a wire.Ack) bool { return m == wire.BasicAck || !a.Requeue }
+
+// EndsJobs reports whether a frame of the worker may take jobs out of their queue and end their
+// leases.
+func (s *Session) EndsJobs(f wire.Frame) bool {
+	ch := s.channels[f.Channel()]
+	a, err := wire.ParseAcknowledgement(f.Method(), f.Payload())
+	return err == nil && ch != nil && ch.held.given > 0 && removes(f.Method(), a)
 }
 
-// Acknowledge takes an acknowledgement of the worker, and returns the ones for the broker. An
-// acknowledgement of messages with different leases is split, so that each part needs one lease.
-// over are leases that are to be released.
-func (u *unacked) Acknowledge(m wire.Method, a wire.Ack, held unseenTags) (parts []Part, over []fence.Handle) {
-	if a.Multiple && a.Tag == 0 && (len(u.deliveries) > 0 || held.Whole || !u.unnoted) {
-		// The worker means all messages that it has. The broker would also count those that are still on
-		// their way.
-		if len(u.deliveries) == 0 {
-			return nil, nil
-		}
-		a.Tag = u.last()
+// SplitAck takes an acknowledgement of the worker, and returns the ones for the broker. An
+// acknowledgement of messages with different leases is split, so that each part needs one lease. The
+// owner sends the parts before it calls ToBroker again.
+func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
+	m, u := f.Method(), &ch.unacked
+	a, err := wire.ParseAcknowledgement(m, f.Payload())
+	if err != nil {
+		return []Part{{Frames: f}}
 	}
-	if held.First != 0 && a.Tag >= held.First {
-		return []Part{{a, &Use{Unseen: true}}}, nil
+	taken, known := u.take(a)
+	back := !removes(m, a)
+	switch {
+	case !ch.fencesAcks && !ch.transacted:
+		return []Part{{Frames: f}}
+	case u.overflow && ch.fencesAcks && (!back || ch.renumbered):
+		return []Part{{f, &Use{Delivery: unfenced, Overflow: true, ch: ch, spans: taken}}}
+	case !known && ch.renumbered:
+		return []Part{{f, &Use{Delivery: unfenced, Unknown: true, Tag: a.Tag}}}
+	case !known, u.overflow:
+		return []Part{{Frames: f}}
 	}
-	tags, all := u.take(a.Tag, a.Multiple)
-	if len(all) == 0 {
-		if u.overflow && removes(m, a) {
-			return []Part{{a, &Use{Overflow: true}}}, nil
+	taken = slices.DeleteFunc(taken, func(s span) bool {
+		if s.returned {
+			s.Job.Done()
 		}
-		return []Part{{Ack: a}}, nil
+		return s.returned
+	})
+	if back && len(taken) > 0 {
+		if parked := ch.held.freeParked(taken); len(parked) > 0 {
+			frames := ch.appendAcks(nil, wire.BasicNack, true, append(parked, taken...), ch.lowestOpen())
+			return []Part{{frames, &Use{Delivery: taken[0].Delivery, Back: true, ch: ch, spans: taken}}}
+		}
 	}
-	if slices.ContainsFunc(all, func(d Delivery) bool { return d.Returned }) {
-		if tags, all, over = withoutReturned(tags, all); len(all) == 0 {
-			return nil, over
+	// below has, for each delivery, the lowest tag that the broker still waits for after it.
+	below := make([]uint64, len(taken))
+	if a.Multiple {
+		lowest := ch.lowestOpen()
+		for i, s := range slices.Backward(taken) {
+			below[i], lowest = lowest, min(lowest, s.brokerTag)
 		}
-		// The broker does not accept the tag of a message that is back in its queue.
-		a.Tag = tags[len(tags)-1]
 	}
-	for len(all) > 0 {
-		use := &Use{Delivery: all[0], Overflow: u.overflow, Back: !removes(m, a)}
-		n := 0
-		for ; n < len(all) && (use.Back || all[n].sameLease(all[0])); n++ {
-			if h := all[n].Handle; h != nil {
-				use.Handles = append(use.Handles, h)
-			}
+	for len(taken) > 0 {
+		n := 1
+		for n < len(taken) && (back || taken[n].sameLease(taken[0].Delivery)) {
+			n++
 		}
-		use.Tags = tags[:n]
-		run := a
-		if n < len(all) {
-			run.Tag = tags[n-1]
-		}
-		parts = append(parts, Part{run, use})
-		tags, all = tags[n:], all[n:]
+		use := &Use{Delivery: taken[0].Delivery, Back: back, ch: ch, spans: taken[:n]}
+		parts = append(parts, Part{ch.appendAcks(nil, m, a.Requeue, use.spans, below[n-1]), use})
+		taken, below = taken[n:], below[n:]
 	}
-	return parts, over
+	return parts
 }
 
-// withoutReturned leaves out the messages that are back in their queue, since their lease was lost.
-// The worker has finished them, so their handles are released: over has them.
-func withoutReturned(tags []uint64, all []Delivery) (keptTags []uint64, kept []Delivery, over []fence.Handle) {
-	for i, d := range all {
-		if d.Returned {
-			over = append(over, d.Handle)
-			continue
+// Done ends the jobs of an acknowledgement, whether the broker gets it or not, and frees their
+// places in the worker's prefetch.
+func (u *Use) Done() {
+	for _, s := range u.spans {
+		if !s.returned {
+			u.ch.leavesHand(s.Delivery)
 		}
-		keptTags, kept = append(keptTags, tags[i]), append(kept, d)
-	}
-	return keptTags, kept, over
-}
-
-// take removes the deliveries that an acknowledgement is about, in order.
-func (u *unacked) take(tag uint64, multiple bool) (tags []uint64, all []Delivery) {
-	defer u.trim()
-	if !multiple {
-		if d, ok := u.deliveries[tag]; ok {
-			delete(u.deliveries, tag)
-			return []uint64{tag}, []Delivery{d}
+		if s.Job != nil {
+			s.Job.Done()
 		}
-		return nil, nil
-	}
-	n := 0
-	for _, t := range u.tags {
-		if t > tag {
-			break
-		}
-		n++
-		if d, ok := u.deliveries[t]; ok {
-			delete(u.deliveries, t)
-			tags, all = append(tags, t), append(all, d)
-		}
-	}
-	u.tags = slices.Delete(u.tags, 0, n)
-	return tags, all
-}
-
-// trim drops acknowledged deliveries from the front of the tags, and all of them when they are more
-// than half of the tags.
-func (u *unacked) trim() {
-	n := 0
-	for n < len(u.tags) {
-		if _, ok := u.deliveries[u.tags[n]]; ok {
-			break
-		}
-		n++
-	}
-	u.tags = slices.Delete(u.tags, 0, n)
-	if len(u.tags) > 2*len(u.deliveries)+64 {
-		u.tags = slices.DeleteFunc(u.tags, func(t uint64) bool { _, ok := u.deliveries[t]; return !ok })
 	}
 }
 
-// last returns the tag of the latest delivery that is not acknowledged; zero when there is none.
-func (u *unacked) last() uint64 {
-	for _, t := range slices.Backward(u.tags) {
-		if _, ok := u.deliveries[t]; ok {
-			return t
+// lowestOpen returns the lowest of the broker's tags that the worker or the sidecar still has.
+func (ch *Channel) lowestOpen() uint64 {
+	if ch.unacked.overflow || ch.held.stranded {
+		return 0
+	}
+	lowest := uint64(math.MaxUint64)
+	if !ch.renumbered {
+		return lowest // all other deliveries came later
+	}
+	for _, s := range slices.Concat(ch.unacked.spans, ch.held.parked) {
+		if !s.returned {
+			lowest = min(lowest, s.brokerTag)
 		}
 	}
-	return 0
+	for _, s := range slices.Concat(ch.held.leaving, ch.held.dead) {
+		lowest = min(lowest, s.brokerTag)
+	}
+	for _, a := range slices.Concat(ch.held.queue, ch.held.later) {
+		lowest = min(lowest, a.tag)
+	}
+	return lowest
 }
 
-// Restore remembers deliveries again whose acknowledgements a rollback has undone.
-func (u *unacked) Restore(uses []*Use) {
-	for _, use := range uses {
-		for _, tag := range use.Tags {
-			u.Add(tag, use.Delivery)
+// appendAcks writes the frames that acknowledge or reject exactly the given deliveries, in the
+// broker's order. Those below a tag share one frame. Such a frame means everything up to its tag,
+// so the broker must wait for no other delivery there.
+func (ch *Channel) appendAcks(dst []byte, m wire.Method, requeue bool, spans []span, below uint64) []byte {
+	sort.Slice(spans, func(i, j int) bool { return spans[i].brokerTag < spans[j].brokerTag })
+	n := sort.Search(len(spans), func(i int) bool { return spans[i].brokerTag >= below })
+	if n > 0 {
+		s := spans[n-1]
+		dst = wire.Ack{Tag: s.brokerTag + s.n - 1, Multiple: true, Requeue: requeue}.Append(dst, ch.id, m)
+	}
+	for _, s := range spans[n:] {
+		for i := range s.n {
+			dst = wire.Ack{Tag: s.brokerTag + i, Requeue: requeue}.Append(dst, ch.id, m)
 		}
 	}
-	slices.Sort(u.tags)
-	u.tags = slices.Compact(u.tags)
+	return dst
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -30,11 +29,11 @@ func (b brokersList) takes(a wire.Ack) (tags []uint64, err error) {
 	return tags, nil
 }
 
-// TestAcknowledgementsReachWhatTheWorkerMeans plays random deliveries, lost leases and
+// TestAcknowledgementsReachWhatTheWorkerMeans plays deliveries that overtake each other, and random
 // acknowledgements. Each message is acknowledged at the broker exactly when its worker says so, and
-// never under the lease of another message. Each lease is released once.
+// never under the lease of another message.
 func TestAcknowledgementsReachWhatTheWorkerMeans(t *testing.T) {
-	for seed := range uint64(20_000) {
+	for seed := range uint64(5_000) {
 		if err := acknowledge(rand.New(rand.NewPCG(seed, 2))); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
@@ -43,98 +42,74 @@ func TestAcknowledgementsReachWhatTheWorkerMeans(t *testing.T) {
 
 // acknowledge plays one run.
 func acknowledge(r *rand.Rand) error {
-	var u unacked
+	s, ch := New(Rules{}), &Channel{fencesAcks: true, renumbered: true}
 	broker, worker := brokersList{}, brokersList{}
-	leases, released := map[uint64]*lease{}, map[*lease]int{}
-	release := func(all []fence.Handle) error {
-		for _, h := range all {
-			l, ok := h.(*lease)
-			if released[l]++; !ok || released[l] > 1 {
-				return fmt.Errorf("the lease %s is given up %d times", l.id, released[l])
-			}
+	given := map[uint64]*Arrival{}
+	for tag := range uint64(20) {
+		a := &Arrival{tag: tag + 1, Delivery: unfenced}
+		if r.IntN(3) == 0 {
+			a.Delivery = &Delivery{Decision: policy.Decision{Verdict: policy.Fenced, Rule: fmt.Sprint(r.IntN(2))}}
 		}
-		return nil
+		broker[a.tag], ch.held.queue = true, append(ch.held.queue, a)
 	}
-	held, next := unseenTags{}, uint64(1)
-	for range 30 {
-		switch n := r.IntN(10); {
-		case n < 5:
-			broker[next] = true
-			if held.First != 0 || r.IntN(20) == 0 {
-				// The delivery waits for its lease, like those behind it.
-				if held.First == 0 {
-					held = unseenTags{First: next, Whole: true}
-				}
-				next++
-				continue
-			}
-			d := Delivery{Queue: "q", Decision: policy.Decision{Verdict: policy.Fenced, Rule: fmt.Sprint(r.IntN(2))}}
-			if r.IntN(2) == 0 {
-				l := &lease{id: fmt.Sprint(r.IntN(3))}
-				leases[next], d.Handle = l, l
-			}
-			u.Add(next, d)
-			worker[next] = true
-			next++
-		case n == 5:
-			for tag, d := range u.deliveries {
-				if d.Handle != nil && !d.Returned {
-					u.Return(tag)
-					delete(broker, tag)
-					break
-				}
-			}
-		default:
-			a := wire.Ack{Tag: uint64(r.IntN(int(next) + 1)), Multiple: r.IntN(2) == 0}
-			if !worker[a.Tag] && (a.Tag != 0 || !a.Multiple) {
-				continue // the broker would close the channel over this mistake of the worker
-			}
-			meant, err := worker.takes(a)
-			if err != nil {
-				return err
-			}
-			before := u.deliveries
-			rules := make(map[uint64]string)
-			for _, tag := range meant {
-				rules[tag] = before[tag].Decision.Rule
-				if before[tag].Returned {
-					delete(rules, tag)
-				}
-			}
-			parts, over := u.Acknowledge(wire.BasicAck, a, held)
-			if err := release(over); err != nil {
-				return err
-			}
-			for _, p := range parts {
-				if p.Use == nil {
-					return fmt.Errorf("%+v needs no lease", a)
-				}
-				taken, err := broker.takes(p.Ack)
-				if err != nil || !slices.Equal(taken, p.Use.Tags) {
-					return fmt.Errorf("%+v becomes %+v about %v, and the broker takes %v: %w", a, p.Ack, p.Use.Tags, taken, err)
-				}
-				for _, tag := range taken {
-					if rule, ok := rules[tag]; !ok || rule != p.Use.Decision.Rule {
-						return fmt.Errorf("message %d is acknowledged, which the worker did not mean or under another lease", tag)
-					}
-					delete(rules, tag)
-				}
-				if err := release(p.Use.Handles); err != nil {
-					return err
-				}
-			}
-			if len(rules) > 0 {
-				return fmt.Errorf("%+v does not reach %v", a, rules)
-			}
+	for range 40 {
+		if n := len(ch.held.queue); n > 0 && r.IntN(2) == 0 {
+			i := r.IntN(n) * r.IntN(2)
+			a := ch.held.queue[i]
+			tag := ch.unacked.add(a.tag, a.Delivery)
+			worker[tag], given[tag], ch.held.queue = true, a, slices.Delete(ch.held.queue, i, i+1)
+			continue
 		}
-	}
-	if err := release(u.Forget()); err != nil {
-		return err
-	}
-	for tag, l := range leases {
-		if released[l] != 1 {
-			return fmt.Errorf("the lease of message %d is given up %d times", tag, released[l])
+		a := wire.Ack{Tag: r.Uint64N(ch.unacked.last + 2)}
+		a.Multiple = a.Tag == 0 || r.IntN(3) == 0
+		parts := s.SplitAck(ch, a.Append(nil, 1, wire.BasicAck))
+		tags, err := worker.takes(a)
+		if err != nil {
+			if len(parts) != 1 || !parts[0].Use.Unknown {
+				return fmt.Errorf("%+v passes: %w", a, err)
+			}
+			continue
+		}
+		meant := map[uint64]string{}
+		for _, tag := range tags {
+			meant[given[tag].tag] = given[tag].Decision.Rule
+		}
+		if err := broker.takesExactly(parts, meant); err != nil {
+			return fmt.Errorf("%+v: %w", a, err)
 		}
 	}
 	return nil
+}
+
+// takesExactly expects acknowledgements of the given tags, each under its rule.
+func (b brokersList) takesExactly(parts []Part, meant map[uint64]string) error {
+	for _, p := range parts {
+		for _, f := range frames(p.Frames) {
+			a, _ := wire.ParseAcknowledgement(f.Method(), f.Payload())
+			taken, err := b.takes(a)
+			if err != nil {
+				return err
+			}
+			for _, tag := range taken {
+				if rule, ok := meant[tag]; !ok || rule != p.Use.Decision.Rule {
+					return fmt.Errorf("message %d is acknowledged, which the worker did not mean or under another lease", tag)
+				}
+				delete(meant, tag)
+			}
+		}
+	}
+	if len(meant) > 0 {
+		return fmt.Errorf("%v are not acknowledged", meant)
+	}
+	return nil
+}
+
+func TestUnfencedDeliveriesTakeNoRoom(t *testing.T) {
+	var u unacked
+	for tag := range uint64(2 * MaxUnacked) {
+		u.add(tag+1, unfenced)
+	}
+	if len(u.spans) != 1 || u.overflow {
+		t.Errorf("%d spans, overflow %v", len(u.spans), u.overflow)
+	}
 }

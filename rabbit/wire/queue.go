@@ -46,10 +46,12 @@ func AppendPassiveQueue(dst []byte, channel uint16, name string) []byte {
 	return AppendMethod(dst, channel, QueueDeclare, append(AppendShort([]byte{0, 0}, name), passive, 0, 0, 0, 0))
 }
 
-// Consume are the arguments of basic.consume, without its table.
+// Consume are the arguments of basic.consume.
 type Consume struct {
-	Queue, Tag    string
-	NoAck, NoWait bool
+	Queue, Tag               string
+	NoAck, Exclusive, NoWait bool
+	// Arguments is the table as it came, with its length.
+	Arguments string
 }
 
 // ParseConsume reads the payload of basic.consume.
@@ -59,23 +61,53 @@ func ParseConsume(payload []byte) (Consume, error) {
 	r.u16()
 	c := Consume{Queue: r.short(), Tag: r.short()}
 	bits := r.u8()
-	c.NoAck, c.NoWait = bits&2 != 0, bits&8 != 0
+	c.NoAck, c.Exclusive, c.NoWait, c.Arguments = bits&2 != 0, bits&4 != 0, bits&8 != 0, string(r.b)
 	return c, r.done("basic.consume")
 }
 
-// ParsePrefetch reads how many messages basic.qos allows; zero is any number.
-func ParsePrefetch(payload []byte) (uint16, error) {
+// AppendConsume writes basic.consume with acknowledgements and without an answer.
+func AppendConsume(dst []byte, channel uint16, queue, tag, arguments string) []byte {
+	const noWait = 8
+	args := append(AppendShort(AppendShort([]byte{0, 0}, queue), tag), noWait)
+	return AppendMethod(dst, channel, BasicConsume, append(args, arguments...))
+}
+
+// AppendCancel writes basic.cancel without an answer.
+func AppendCancel(dst []byte, channel uint16, tag string) []byte {
+	const noWait = 1
+	return AppendMethod(dst, channel, BasicCancel, append(AppendShort(nil, tag), noWait))
+}
+
+// Qos is basic.qos.
+type Qos struct {
+	// Messages is the prefetch; zero is any number.
+	Messages uint16
+	// Global is set when all consumers of the channel share the prefetch. Otherwise each later consumer
+	// has it for itself.
+	Global bool
+}
+
+// ParseQos reads the payload of basic.qos.
+func ParseQos(payload []byte) (Qos, error) {
 	r := &reader{b: payload}
 	r.u32()
 	r.u32()
-	n := r.u16()
-	r.u8()
-	return n, r.done("basic.qos")
+	q := Qos{Messages: r.u16(), Global: r.u8()&1 != 0}
+	return q, r.done("basic.qos")
 }
 
-// AppendPrefetch writes basic.qos for the consumers that come after it.
-func AppendPrefetch(dst []byte, channel, messages uint16) []byte {
-	return AppendMethod(dst, channel, BasicQos, append(binary.BigEndian.AppendUint16(make([]byte, 4), messages), 0))
+// Append writes basic.qos.
+func (q Qos) Append(dst []byte, channel uint16) []byte {
+	var bits byte
+	if q.Global {
+		bits = 1
+	}
+	return AppendMethod(dst, channel, BasicQos, append(binary.BigEndian.AppendUint16(make([]byte, 4), q.Messages), bits))
+}
+
+// AppendGet writes basic.get with an acknowledgement.
+func AppendGet(dst []byte, channel uint16, queue string) []byte {
+	return AppendMethod(dst, channel, BasicGet, append(AppendShort([]byte{0, 0}, queue), 0))
 }
 
 // Get are the arguments of basic.get.
@@ -124,6 +156,19 @@ func ParseDelivery(m Method, payload []byte) (Delivery, error) {
 	d.Redelivered = r.u8()&1 != 0
 	d.Exchange, d.RoutingKey = r.short(), r.short()
 	return d, r.done("delivery")
+}
+
+// AppendRetagged writes a frame that [ParseDelivery] has read with another delivery tag, and
+// basic.deliver also with another consumer.
+func AppendRetagged(dst []byte, f Frame, consumer string, tag uint64) []byte {
+	r := &reader{b: f.Payload()}
+	head := method(Method(r.u32()))
+	if f.Method() == BasicDeliver {
+		r.short()
+		head = AppendShort(head, consumer)
+	}
+	r.u64()
+	return AppendFrame(dst, FrameMethod, f.Channel(), binary.BigEndian.AppendUint64(head, tag), r.b)
 }
 
 // Ack is basic.ack, basic.nack or basic.reject of a worker.

@@ -1,0 +1,241 @@
+package rabbit
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/rabbit/session"
+)
+
+// must ends the test after an error.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newJobSetup is [newPoolSetup] with the defaults of the latest policy and a queue of a given kind.
+func newJobSetup(t *testing.T, rule string, arguments amqp091.Table) (*setup, *testPool) {
+	t.Helper()
+	s, l := newPoolSetup(t, "hold")
+	s.latest(rule)
+	_, err := s.direct.QueueDelete(s.queue, false, false, false)
+	must(t, err)
+	_, err = s.direct.QueueDeclare(s.queue, true, false, false, false, arguments)
+	must(t, err)
+	return s, l
+}
+
+// consumer returns a worker's channel with a prefetch, and its deliveries.
+func (s *setup) consumer(prefetch int, shared bool) (*amqp091.Channel, <-chan amqp091.Delivery) {
+	s.t.Helper()
+	_, ch := s.worker()
+	must(s.t, ch.Qos(prefetch, 0, shared))
+	return ch, consumes(s.t, ch, s.queue)
+}
+
+// some is any number of consumers. A quorum queue counts a cancelled one while it has a message.
+const some = -1
+
+// queueHas waits until the test's queue has so many ready messages and consumers.
+func (s *setup) queueHas(messages, consumers int) {
+	s.t.Helper()
+	eventually(s.t, strconv.Itoa(messages)+" messages and "+strconv.Itoa(consumers)+" consumers", func() bool {
+		q, err := s.direct.QueueDeclarePassive(s.queue, false, false, false, false, nil)
+		must(s.t, err)
+		return q.Messages == messages && (consumers == some || q.Consumers == consumers)
+	})
+}
+
+// does expects jobs in their order, and acknowledges everything up to each.
+func does(t *testing.T, msgs <-chan amqp091.Delivery, jobs ...int) {
+	t.Helper()
+	for _, n := range jobs {
+		must(t, gets(t, msgs, strconv.Itoa(n)).Ack(true))
+	}
+}
+
+// eachPrefetch runs a test for each way in which a broker counts a prefetch.
+func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, shared bool)) {
+	for name, kind := range map[string]string{"classic": "classic", "quorum": "quorum", "shared": "classic"} {
+		t.Run(name, func(t *testing.T) {
+			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind})
+			test(t, s, l, name == "shared")
+		})
+	}
+}
+
+func TestOvertakingWithPrefetchOne(t *testing.T) {
+	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
+		l.occupy("y", true)
+		s.jobs("y", "y", "x", "y", "z", "x")
+		ch, msgs := s.consumer(1, shared)
+		first := gets(t, msgs, "2")
+		if first.DeliveryTag != 1 || first.Headers[headerJobLease] != l.leases.Refs[0].LeaseID {
+			t.Errorf("the first delivery: %+v", first)
+		}
+		s.queueHas(3, some) // a worker without room leaves the others to its replicas
+		must(t, first.Ack(true))
+		does(t, msgs, 4)
+		last := gets(t, msgs, "5")
+		l.occupy("y", false)
+		must(t, last.Ack(true))
+		does(t, msgs, 0, 1, 3)
+		must(t, ch.Cancel("c", false))
+		s.queueHas(0, 0)
+		must(t, ch.Close())
+		s.queueHas(0, 0)
+	})
+}
+
+func TestOvertakingHasABoundOfJobs(t *testing.T) {
+	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
+		l.occupy("y", true)
+		s.jobs(append(slices.Repeat([]string{"y"}, session.MaxWaiting), "x", "y", "y", "x")...)
+		ch, msgs := s.consumer(1, shared)
+		does(t, msgs, session.MaxWaiting)
+		s.queueHas(2, some)
+		must(t, ch.Cancel("c", false))
+		s.queueHas(session.MaxWaiting+3, 0)
+	})
+}
+
+func TestOvertakingHasABoundOfBytes(t *testing.T) {
+	s, l := newJobSetup(t, "", nil)
+	l.occupy("y", true)
+	s.large("y", 6, session.MaxWaitingBytes/4)
+	s.queueHas(6, 0)
+	s.consumer(1, false)
+	eventually(t, "four jobs wait", func() bool { return s.unacked(6) >= 4 })
+	asked := l.requests()
+	eventually(t, "they wait for a while", func() bool { return l.requests() > asked+2 })
+	s.queueHas(2, 1)
+}
+
+func TestOvertakingGoesOnAfterRecover(t *testing.T) {
+	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
+		l.occupy("y", true)
+		s.jobs("y", "y", "x")
+		ch, msgs := s.consumer(1, shared)
+		does(t, msgs, 2)
+		must(t, ch.Recover(true)) //nolint:staticcheck // workers that are as old do it
+		s.jobs("y", "y", "y", "z")
+		does(t, msgs, 3)
+		must(t, ch.Close())
+		s.queueHas(5, 0)
+	})
+}
+
+func TestOvertakingWithGet(t *testing.T) {
+	for _, kind := range []string{"classic", "quorum"} {
+		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind})
+		s.server.opts.LendWait = patience
+		l.occupy("y", true)
+		s.jobs("y", "y", "x", "y")
+		_, ch := s.worker()
+		for _, want := range []string{"2", "0", "1", "3", ""} {
+			d, ok, err := ch.Get(s.queue, false)
+			if err != nil || string(d.Body) != want {
+				t.Fatalf("%s: got %q, want %q: %v", kind, d.Body, want, err)
+			}
+			if l.occupy("y", false); ok {
+				must(t, d.Ack(true))
+			}
+		}
+	}
+}
+
+// TestSpareConsumerEndsWithItsQueue: the worker hears of the end of its own consumer alone.
+func TestSpareConsumerEndsWithItsQueue(t *testing.T) {
+	s, l := newJobSetup(t, "", nil)
+	l.occupy("y", true)
+	s.jobs("y")
+	ch, _ := s.consumer(1, false)
+	cancelled := ch.NotifyCancel(make(chan string, 2))
+	s.queueHas(0, 2)
+	_, err := s.direct.QueueDelete(s.queue, false, false, false)
+	must(t, err)
+	soon(t, "the end of the consumer", func() {
+		tag := <-cancelled
+		if err := ch.Qos(1, 0, false); tag != "c" || err != nil || len(cancelled) > 0 {
+			t.Errorf("%s has ended, and %d others: %v", tag, len(cancelled), err)
+		}
+	})
+}
+
+func TestCountdownWaitsWithoutALease(t *testing.T) {
+	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
+		later := func(due time.Time) {
+			headers := amqp091.Table{"target": "x", "task": "job", "eta": due.Format(time.RFC3339Nano)}
+			must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("later"), Headers: headers}))
+		}
+		ch, msgs := s.consumer(1, shared)
+		const many = session.MaxWaiting + 2
+		for range many {
+			later(time.Now().Add(time.Hour))
+		}
+		s.jobs("x")
+		does(t, msgs, 0)
+		due := time.Now().Add(300 * time.Millisecond)
+		later(due)
+		if d := gets(t, msgs, "later"); time.Now().Before(due) || d.Ack(true) != nil {
+			t.Errorf("the task came %v early", time.Until(due))
+		}
+		eventually(t, "no lease is in use", func() bool { return l.inUse() == 0 })
+		must(t, ch.Cancel("c", false))
+		s.queueHas(many, 0)
+	})
+}
+
+func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
+	for name, finishes := range map[string]bool{"the job is done": true, "the job goes back": false} {
+		t.Run(name, func(t *testing.T) {
+			s, _ := newJobSetup(t, "", amqp091.Table{"x-single-active-consumer": true})
+			ch, first := s.consumer(4, false)
+			_, second := s.consumer(4, false)
+			s.jobs(slices.Repeat([]string{"x"}, 8)...)
+			d := gets(t, first, "0")
+			must(t, ch.Cancel("c", false))
+			if finishes {
+				must(t, d.Ack(false))
+			} else {
+				must(t, d.Reject(true))
+				does(t, second, 0)
+			}
+			does(t, second, 1, 2, 3, 4, 5, 6, 7)
+		})
+	}
+}
+
+func TestStreamTakesNothingBack(t *testing.T) {
+	s, l := newJobSetup(t, ", on_conflict: requeue, unidentified: dead_letter", amqp091.Table{"x-queue-type": "stream"})
+	for n, target := range []string{"", "y", "x"} {
+		must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(strconv.Itoa(n)), Headers: amqp091.Table{"target": target}}))
+	}
+	l.occupy("y", true)
+	conn, ch := s.worker()
+	read := func(tag string) <-chan amqp091.Delivery {
+		msgs, err := ch.Consume(s.queue, tag, false, false, false, false, amqp091.Table{"x-stream-offset": "first"})
+		must(t, err)
+		does(t, msgs, 0)
+		asked := l.requests()
+		eventually(t, "the wait is over twice", func() bool { return l.requests() > asked+2 })
+		return msgs
+	}
+	read("cancelled")
+	must(t, ch.Cancel("cancelled", false))
+	msgs := read("c")
+	l.occupy("y", false)
+	does(t, msgs, 1)
+	gets(t, msgs, "2")
+	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+	l.lose(s.server, l.leases.Refs[0])
+	soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, "lease_lost") })
+	_, err := conn.Channel()
+	must(t, err)
+}

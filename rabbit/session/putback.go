@@ -1,0 +1,133 @@
+package session
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// maxWait is how long a delivery is held at most. RabbitMQ closes a channel that has not
+// acknowledged a delivery after 30 minutes, and the job needs time, too.
+const maxWait = 15 * time.Minute
+
+// letGo ends a held delivery that the worker does not get. The caller takes it out of the queue.
+func (s *Session) letGo(ch *Channel, a *Arrival) span {
+	s.heldBytes -= a.size
+	a.gone, a.frames, a.message = true, nil, policy.Delivery{}
+	a.refund()
+	if ch.stop(a); a.Job != nil {
+		a.Job.Abandon()
+	}
+	return span{brokerTag: a.tag, n: 1, Delivery: a.Delivery}
+}
+
+// takeOut lets go of the held deliveries for which a function holds.
+func (s *Session) takeOut(ch *Channel, is func(*Arrival) bool) (out []span) {
+	take := func(a *Arrival) bool {
+		if is(a) {
+			out = append(out, s.letGo(ch, a))
+		}
+		return a.gone
+	}
+	ch.held.queue, ch.held.later = slices.DeleteFunc(ch.held.queue, take), slices.DeleteFunc(ch.held.later, take)
+	return out
+}
+
+// expire puts the deliveries back that have waited for long enough. A line goes back as a whole, or
+// its later deliveries would overtake the first one.
+func (s *Session) expire(ch *Channel, now time.Time) {
+	seen := make(map[line]bool)
+	for i := 0; i < len(ch.held.queue); i++ {
+		a, returns := ch.held.queue[i], s.rules.Returns
+		switch {
+		case a.from.stream, len(a.from.gets) > 0:
+			continue
+		case now.Sub(a.since) >= maxWait:
+			returns = s.worn()
+		case a.backAt.IsZero(), now.Before(a.backAt):
+			continue
+		}
+		if seen[a.line] {
+			continue
+		}
+		seen[a.line] = a.line != line{}
+		inLine := func(o *Arrival) bool { return o == a || o.line == a.line && a.line != line{} }
+		if a.hopeless() || ch.mayGoBack(inLine, returns) {
+			ch.note(a, "a message goes back to its queue: its lease cannot be acquired")
+			ch.held.leaving = append(ch.held.leaving, s.takeOut(ch, inLine)...)
+			i--
+		}
+	}
+}
+
+// worn returns the number of returns from which on the sidecar adds none that it can avoid.
+func (s *Session) worn() int { return 2 * s.rules.Returns }
+
+// mayGoBack reports whether all of some held deliveries came back less often than a limit. A quorum
+// queue drops a message that comes back too often.
+func (ch *Channel) mayGoBack(is func(*Arrival) bool, returns int) bool {
+	return !slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool { return is(a) && a.cameBack >= returns })
+}
+
+// park sets the held deliveries of cancelled consumers aside.
+func (s *Session) park(ch *Channel) {
+	for _, d := range s.takeOut(ch, func(a *Arrival) bool { return a.from.cancelled }) {
+		if d.from.stream {
+			// A stream keeps its messages, and RabbitMQ closes the connection of whoever rejects one.
+			ch.held.stranded = true
+		} else {
+			ch.held.parked = append(ch.held.parked, d)
+		}
+	}
+}
+
+// appendRejects writes the frames that put deliveries back. They share one frame where that is
+// possible: after each frame the broker fills the prefetch of the next consumer, with later
+// messages, too.
+func (ch *Channel) appendRejects(dst []byte) []byte {
+	h := &ch.held
+	dst, h.dead = ch.appendAcks(dst, wire.BasicReject, false, h.dead, 0), nil
+	back := slices.Concat(h.leaving, h.freeParked(nil))
+	h.leaving = nil
+	if len(back) < 2 {
+		return ch.appendAcks(dst, wire.BasicReject, true, back, 0)
+	}
+	return ch.appendAcks(dst, wire.BasicNack, true, back, ch.lowestOpen())
+}
+
+// freeParked removes and returns the parked deliveries when they can go back, together with some of
+// the worker's. They wait for the last delivery of their consumer. They also wait while the worker
+// keeps an earlier job of one of their targets, since that job may still go back.
+func (h *held) freeParked(with []span) (free []span) {
+	going := make(map[line]int)
+	for _, d := range with {
+		going[d.line]++
+	}
+	if !slices.ContainsFunc(h.parked, func(d span) bool { return !d.from.over || h.inHand[d.line] > going[d.line] }) {
+		free, h.parked = h.parked, nil
+	}
+	return free
+}
+
+// unpark returns the frames that put all parked deliveries back at once. A worker that asks for
+// messages again gets these before later ones.
+func (ch *Channel) unpark() (frames []byte) {
+	frames, ch.held.parked = ch.appendAcks(nil, wire.BasicReject, true, ch.held.parked, 0), nil
+	return frames
+}
+
+// recovers notes that the broker puts all deliveries of a channel back into their queues.
+func (s *Session) recovers(ch *Channel) {
+	for _, d := range ch.unacked.spans {
+		if !d.returned {
+			ch.leavesHand(d.Delivery)
+		}
+		if d.Job != nil {
+			d.Job.Abandon()
+		}
+	}
+	s.takeOut(ch, func(*Arrival) bool { return true })
+	ch.unacked.spans, ch.held.leaving, ch.held.dead, ch.held.parked = nil, nil, nil, nil
+}
