@@ -50,10 +50,12 @@ func protocolOf(err error) *protocolError {
 // readClient turns what the worker sends into batches.
 func (c *conn) readClient(batches chan<- []command) {
 	a := newAssembler(c.s.opts.MaxMessage)
-	before := func() error {
-		deadline := time.Time{}
-		if c.heartbeat > 0 {
-			deadline = time.Now().Add(c.heartbeat*5/2 + time.Second)
+	// silence is the time by which the next frame must have come.
+	var silence time.Time
+	c.intake.arm = func(within time.Duration) error {
+		deadline := silence
+		if within != 0 {
+			deadline = time.Now().Add(within)
 		}
 		_ = c.client.SetReadDeadline(deadline)
 		// finished is asked after the deadline is set. In the other order, the new deadline could replace
@@ -63,9 +65,19 @@ func (c *conn) readClient(batches chan<- []command) {
 		}
 		return nil
 	}
+	before := func() error {
+		if c.heartbeat > 0 {
+			silence = time.Now().Add(c.heartbeat*5/2 + time.Second)
+		}
+		c.intake.between = len(a.open) == 0 && c.cr.Buffered() == 0
+		return c.intake.arm(0)
+	}
+	c.intake.setReading(c.worker, true)
+	defer c.intake.setReading(c.worker, false)
 	for {
 		commands, err := readBatch(c.cr, a, c.upFrameMax+wire.Overhead, before)
 		if len(commands) > 0 {
+			c.intake.count(commands, nil)
 			batches <- commands
 		}
 		if err == nil {

@@ -41,3 +41,13 @@ func (cmd command) size() int {
 func (cmd command) acknowledges() bool {
 	return cmd.method == wire.BasicAck || cmd.method == wire.BasicNack || cmd.method == wire.BasicReject
 }
+
+// endsDeliveries reports whether an acknowledgement would be void behind a command on its channel.
+func (cmd command) endsDeliveries() bool {
+	switch cmd.method {
+	case wire.ChannelClose, wire.ChannelCloseOK, wire.BasicRecover, wire.BasicRecoverAsync, wire.TxSelect, wire.TxCommit, wire.TxRollback:
+		return true
+	default:
+		return false
+	}
+}

@@ -74,6 +74,7 @@ type conn struct {
 	s      *Server
 	log    *zap.Logger
 	client net.Conn
+	intake *intake
 	cr     *bufio.Reader
 	up     net.Conn
 	ur     *bufio.Reader
@@ -148,26 +149,14 @@ type conn struct {
 	uncommitted map[*session.Message]*uncommitted
 }
 
-// counted reports how many bytes are read.
-type counted struct {
-	r    io.Reader
-	told func(in, out int)
-}
-
-// Read implements [io.Reader].
-func (c counted) Read(p []byte) (int, error) {
-	n, err := c.r.Read(p)
-	c.told(n, 0)
-	return n, err
-}
-
 // newConn prepares a connection; run does the work.
 func newConn(s *Server, client net.Conn) *conn {
 	c := &conn{
-		s: s, log: s.opts.Logger.With(zap.String("adapter", "rabbit")), client: client, cr: bufio.NewReaderSize(counted{client, s.opts.OnBytes}, 64<<10),
+		s: s, log: s.opts.Logger.With(zap.String("adapter", "rabbit")), client: client, intake: &intake{conn: client, told: s.opts.OnBytes},
 		urgent: make(chan []byte, 64), tasks: make(chan func(chan<- outbound), maxTasks), channels: make(map[uint16]*channel),
 		namings: make(map[*fence.Accepted]*naming), room: semaphore.NewWeighted(queueBytes),
 	}
+	c.cr = bufio.NewReaderSize(c.intake, 64<<10)
 	c.session = session.New(c.rules())
 	c.clientWriter = newClientWriter(client, func() bool { return c.unconfirmed.Load() > 0 }, s.opts.OnBytes)
 	c.ctx, c.cancel = context.WithCancel(context.Background())

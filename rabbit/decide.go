@@ -62,10 +62,18 @@ func (c *conn) decide(batches <-chan []command, toBroker chan<- outbound) {
 		}
 		commands = more(commands, batches)
 		for len(commands) > 0 {
-			n := cutAtCommit(commands)
-			c.carry(c.splitAcks(commands[:n]), toBroker)
-			commands = commands[n:]
+			commands = c.carryBehindResults(commands, batches, toBroker)
 		}
+	}
+}
+
+// carryAll is carry for commands as the worker has sent them.
+func (c *conn) carryAll(commands []command, toBroker chan<- outbound) {
+	for len(commands) > 0 {
+		n := cutAtCommit(commands)
+		c.carry(c.splitAcks(commands[:n]), toBroker)
+		c.intake.count(nil, commands[:n])
+		commands = commands[n:]
 	}
 }
 

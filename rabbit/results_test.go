@@ -1,0 +1,124 @@
+package rabbit
+
+import (
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// newResultSetup returns a setup whose gate accepts a result only while a job of its target has the
+// lease, and the queue of the results. begins is called before a result is judged.
+func newResultSetup(t *testing.T, begins func()) (s *setup, out string) {
+	s, l := newPoolSetup(t, "hold")
+	p, err := policy.Parse([]byte(`
+version: 2
+defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
+rabbit:
+  rules: [{exchange: "", identity: {target_id: "{header.target}"}}]
+  acks: [{queue: "`+s.queue+`", identity: {target_id: "{header.target}"}, acquire: on_delivery}]
+`), policy.ParseOptions{})
+	must(t, err)
+	s.policy = p
+	s.gate.Refuse = func(ref leaseclient.Ref, commits []leaseclient.Commit) error {
+		if !isAck(commits[0].Effect) {
+			begins()
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.out[ref.Identity.TargetID] == 0 {
+			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
+		}
+		return nil
+	}
+	return s, s.queueWith(nil)
+}
+
+// finishes publishes results of a job without confirms, and acknowledges it.
+func finishes(t *testing.T, d amqp091.Delivery, on *amqp091.Channel, out string, n, size int) {
+	for range n {
+		if err := on.PublishWithContext(t.Context(), "", out, false, false, amqp091.Publishing{Headers: d.Headers, Body: make([]byte, size)}); err != nil {
+			t.Error(err)
+		}
+	}
+	if err := d.Ack(false); err != nil {
+		t.Error(err)
+	}
+}
+
+// arrive waits until a queue has n messages.
+func (s *setup) arrive(queue string, n int) {
+	s.t.Helper()
+	eventually(s.t, "all results are in their queue", func() bool {
+		q, err := s.direct.QueueDeclarePassive(queue, false, false, false, false, nil)
+		return err == nil && q.Messages == n
+	})
+}
+
+// slowly stands for the way to the lease store.
+func slowly() { time.Sleep(2 * time.Millisecond) }
+
+func TestAcknowledgementWaitsForResultsOnAnotherConnection(t *testing.T) {
+	for name, size := range map[string]int{"more than the sockets hold": 500_000, "kept back by Nagle's algorithm": 10} {
+		t.Run(name, func(t *testing.T) {
+			s, out := newResultSetup(t, slowly)
+			conn, socket := s.pausable(time.Minute)
+			if tcp, ok := socket.Conn.(*net.TCPConn); ok {
+				must(t, tcp.SetNoDelay(false))
+			}
+			on, err := conn.Channel()
+			must(t, err)
+			s.jobs("x", "y", "z")
+			_, msgs := s.consumer(1, false)
+			for body := range strings.SplitSeq("012", "") {
+				finishes(t, gets(t, msgs, body), on, out, 20, size)
+			}
+			s.arrive(out, 60)
+		})
+	}
+}
+
+// TestAcknowledgementsOfTwoConnectionsWaitForEachOther: each connection has a result of the other
+// one's job behind the acknowledgement of its own.
+func TestAcknowledgementsOfTwoConnectionsWaitForEachOther(t *testing.T) {
+	sent := make(chan struct{})
+	s, out := newResultSetup(t, func() { <-sent; slowly() })
+	s.jobs("x", "y", "z")
+	a, first := s.consumer(2, false)
+	x, y := gets(t, first, "0"), gets(t, first, "1")
+	b, second := s.consumer(1, false)
+	z := gets(t, second, "2")
+	must(t, a.PublishWithContext(t.Context(), "", out, false, false, amqp091.Publishing{Headers: x.Headers}))
+	finishes(t, x, b, out, 1, 1)
+	finishes(t, z, a, out, 1, 1)
+	finishes(t, y, b, out, 1, 1)
+	close(sent)
+	s.arrive(out, 4)
+	must(t, a.Close())
+	must(t, b.Close())
+	s.queueHas(0, 0)
+}
+
+func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
+	stuck := make(chan struct{})
+	goOn := sync.OnceFunc(func() { close(stuck) })
+	defer goOn()
+	s, out := newResultSetup(t, func() { <-stuck })
+	s.server.opts.Timeout = 100 * time.Millisecond
+	_, on := s.worker()
+	s.jobs("x")
+	conn, ch := s.worker()
+	msgs := consumes(t, ch, s.queue)
+	finishes(t, gets(t, msgs, "0"), on, out, 1, 1)
+	gets(t, msgs, "0")
+	if goOn(); !slices.Equal(s.left(conn), []string{"0"}) {
+		t.Error("the job is gone")
+	}
+}
