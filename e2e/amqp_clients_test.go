@@ -166,6 +166,15 @@ func TestAMQPClientPika(t *testing.T) {
 	r.delivered("confirmed", "sent")
 }
 
+func TestAMQPClientAioPika(t *testing.T) {
+	t.Parallel()
+	needs(t, python, "-c", "import aio_pika")
+	r := newAMQPRun(t)
+	r.client(1, exec.Command(python, amqpFile(t, "aio_pika_client.py"), r.url, r.w.queue))
+	r.expect(map[string]string{"large": "DeliveryError", "confirmed": "Ack", "job": "job", "refused": "DeliveryError"})
+	r.delivered("confirmed")
+}
+
 func TestAMQPClientAmqplib(t *testing.T) {
 	t.Parallel()
 	modules := npmModules(t)

@@ -86,6 +86,8 @@ type conn struct {
 	upFrameMax int
 	// heartbeat is the worker's, upHeartbeat the one towards the broker.
 	heartbeat, upHeartbeat time.Duration
+	// product is the name that the worker's client gives itself.
+	product string
 	// hearsBlocked is set when the worker's client takes connection.blocked and connection.unblocked.
 	hearsBlocked bool
 	// user names the worker's own user at the broker. It is empty when the worker uses the sidecar's

@@ -184,7 +184,7 @@ func (c *conn) publish(cmd command, adm *admission, toBroker chan<- outbound) {
 			_ = c.clientWriter.inject(cmd.channel, wire.AppendAck(nil, cmd.channel, m.Tag))
 		}
 	case session.Nacks:
-		if err := c.clientWriter.inject(cmd.channel, rejectConfirm(cmd.channel, cmd.publish, m.Tag, c.refusedPublish(cmd.publish, err), c.frameMax)); err != nil {
+		if err := c.clientWriter.inject(cmd.channel, c.refuseConfirm(cmd.channel, cmd.publish, m.Tag, err)); err != nil {
 			c.cut(err)
 		}
 	case session.Closes:

@@ -128,6 +128,7 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.product = s.Product()
 	// The sidecar needs connection.blocked even when the worker's client does not take it.
 	if s.Properties, c.hearsBlocked, err = wire.WithCapability(s.Properties, "connection.blocked"); err != nil {
 		return nil, err

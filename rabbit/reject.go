@@ -6,6 +6,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -52,6 +53,23 @@ func (c *conn) refused(what, class string, err error, subject ...zap.Field) stri
 // refusedPublish is refused for one message.
 func (c *conn) refusedPublish(p *publish, err error) string {
 	return c.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
+}
+
+// misreadsReturns reports whether a client takes basic.return with basic.nack for something else than
+// the refusal of that one message. aiormq, which aio-pika uses, reports success. The others also fail
+// the next publish.
+func misreadsReturns(product string) bool {
+	return product == "aiormq" || product == "AMQPStorm" || product == "rabbitpy"
+}
+
+// refuseConfirm reports the refusal of a publish in confirm mode, and returns the frames for the
+// worker in the form that its client understands.
+func (c *conn) refuseConfirm(channel uint16, p *publish, tag uint64, err error) []byte {
+	text := c.refusedPublish(p, err)
+	if form := c.s.opts.Policy().Refusal(); form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(c.product) {
+		return wire.AppendNack(nil, channel, tag)
+	}
+	return rejectConfirm(channel, p, tag, text, c.frameMax)
 }
 
 // rejectConfirm returns the frames that refuse one publish in confirm mode: the message comes back

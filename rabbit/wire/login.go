@@ -31,6 +31,18 @@ func (s StartOK) Append(dst []byte) []byte {
 	return AppendMethod(dst, 0, ConnectionStartOK, AppendShort(args, s.Locale))
 }
 
+// Product returns the name that the client gives itself; empty when it gives none.
+func (s StartOK) Product() (name string) {
+	// The broker refuses a table that cannot be read.
+	_ = WalkTable(s.Properties, func(f Field) error {
+		if f.Key == "product" {
+			name, _ = f.Text()
+		}
+		return nil
+	})
+	return name
+}
+
 // capabilities is the table inside a client's properties that says what it understands.
 const capabilities = "capabilities"
 
