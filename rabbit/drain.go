@@ -30,8 +30,8 @@ type drains struct {
 	byLock map[string]drain
 }
 
-// start begins the wait for an entry at a time of the store, unless a wait covers the entry.
-func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime) {
+// start begins the wait for an entry, unless a wait covers the entry. now is the store's time.
+func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime, since time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if w, ok := d.byLock[e.LockKey]; ok && e.AcceptedAt <= w.covers {
@@ -40,7 +40,7 @@ func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime) {
 	if d.byLock == nil || len(d.byLock) >= maxDrains {
 		d.byLock = make(map[string]drain)
 	}
-	d.byLock[e.LockKey] = drain{time.Now(), max(now, e.AcceptedAt)}
+	d.byLock[e.LockKey] = drain{since, max(now, e.AcceptedAt)}
 }
 
 // over reports whether an entry has waited for drainTime.

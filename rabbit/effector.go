@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -115,7 +116,7 @@ func (e *Effector) Settle(ctx context.Context, entries []leaseclient.Entry, clai
 		o, err := s.settle(ctx, entry)
 		if err != nil {
 			if errors.Is(err, errStillThere) {
-				e.drains.start(entry, claim.At)
+				e.drains.start(entry, claim.At, s.connected)
 			} else if len(out) == 0 {
 				e.drains.interrupt(entry.LockKey)
 			}
@@ -134,6 +135,8 @@ type settlement struct {
 	// p is the connection to the virtual host vhost; nil until an entry needs one.
 	p     *publisher
 	vhost string
+	// connected is when the broker has shown on p that it takes messages.
+	connected time.Time
 	// gone is the last presence queue that was found to be gone. Each connection has a new name, so the
 	// queue does not come back.
 	gone string
@@ -204,7 +207,7 @@ func (s *settlement) awaitEarlier(ctx context.Context, entry leaseclient.Entry, 
 		if s.p, err = s.e.connect(ctx, vhost); err != nil {
 			return err
 		}
-		s.vhost = vhost
+		s.vhost, s.connected = vhost, time.Now()
 	}
 	if s.byOperator() || s.e.drains.over(entry) {
 		return nil
