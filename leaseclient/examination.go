@@ -14,6 +14,12 @@ var (
 	ErrUser = errors.New("the lease store refuses the user, its password or a right of it")
 	// ErrVolatile says that the server may lose what it acknowledged.
 	ErrVolatile = errors.New("lease store may lose what it acknowledged")
+	// ErrNoWaitAOF says that the server cannot confirm that a lease is on its disk.
+	ErrNoWaitAOF = errors.New("the lease store has no command WAITAOF, or its user may not run it; Valkey 8.0 and later have it")
+	// ErrReplicas says that a primary has fewer replicas than acquisitions and writes need.
+	ErrReplicas = errors.New("too few replicas are near the primary")
+	// ErrNoRoom says that the server refuses writes since its memory is full or its disk fails.
+	ErrNoRoom = errors.New("the lease store refuses writes: its memory is full, or its disk fails")
 	// ErrStarIntelCluster says that locks are to be shared with StarIntel on a Valkey Cluster.
 	ErrStarIntelCluster = errors.New("locks cannot be shared with StarIntel on a Valkey Cluster: its keys and those of this store lie in different slots, and no script reaches both")
 	// ErrStarIntelRights says that the store's user may not use StarIntel's keys.

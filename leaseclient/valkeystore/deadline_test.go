@@ -16,7 +16,9 @@ func TestDeadlineEndsACallWhoseConnectionOpens(t *testing.T) {
 	initStore(t, direct, 1)
 	for _, connected := range []bool{false, true} {
 		link := leasetest.NewLink(t, n.addr())
-		s := openStore(t, "valkey://"+link.Addr(), func(o *Options) { o.Namespace, o.DialTimeout, o.CallTimeout = direct.opts.Namespace, time.Hour, time.Hour })
+		s := openStore(t, "valkey://"+link.Addr(), func(o *Options) {
+			o.Namespace, o.DialTimeout, o.CallTimeout = direct.opts.Namespace, time.Hour, time.Hour
+		})
 		if connected {
 			if err := s.Ready(t.Context()); err != nil {
 				t.Fatal(err)

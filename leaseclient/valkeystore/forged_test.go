@@ -298,6 +298,9 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 				if name != "acquire" && upkeep[name] == nil && (k.command == "INFO" || k.command == "marker") {
 					continue // every operation begins with them, in one place
 				}
+				if name == "init" && k.command == "WAITAOF" {
+					continue // init only asks whether the server knows the command
+				}
 				for _, forged := range w.forgeries(v) {
 					command := k.command
 					if command == "claim" && v[6] == "0" {

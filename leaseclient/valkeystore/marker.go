@@ -65,6 +65,9 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 	if err := s.preflight(ctx, client); err != nil {
 		return false, err
 	}
+	if err := s.confirmsDurability(ctx, op, client); err != nil {
+		return false, err
+	}
 	generation, err := s.generation(ctx, client, o.Shards)
 	if err != nil {
 		return false, err
@@ -223,16 +226,6 @@ func (s *Store) forgetLayout(l *layout) {
 	if l == nil || s.layout == l {
 		s.layout = nil
 	}
-}
-
-// Ready reports whether the store would take work now: reachable, durable and
-// with an open namespace. The error is typed like that of any operation.
-func (s *Store) Ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
-	defer cancel()
-	s.forgetLayout(nil)
-	_, err := s.open(ctx, "probe")
-	return err
 }
 
 // cutWord splits a server's error at its first space.

@@ -39,7 +39,9 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 	}
 	for _, res := range client.DoMulti(ctx, cmds...) {
 		switch text, err := res.ToString(); {
-		case denied(err):
+		case denied(err) && denied(client.Do(ctx, client.B().AclWhoami().Build()).Error()):
+			// The user of the first release may not even ask for its name. A user that only lacks
+			// @admin may, and says nothing about the list.
 			return leaseclient.ReplayHidden
 		case err != nil:
 			return leaseclient.ReplayUnknown

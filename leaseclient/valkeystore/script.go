@@ -37,7 +37,7 @@ var scripts = struct {
 	note, prove, shut                *script
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
-	upgrade                          *script
+	upgrade, writable                *script
 	memo, outcome                    *script
 	// adoptThere is there only for stores that share their locks with StarIntel.
 	adoptThere *script
@@ -47,7 +47,7 @@ var scripts = struct {
 	adopt: mustScript("adopt"), list: mustScript("list"), history: mustScript("history"),
 	invalidate: mustScript("invalidate"), inflight: mustScript("inflight"),
 	begin: mustScript("begin"), end: mustScript("end"), receipts: mustScript("receipts"),
-	batches: mustScript("batches"), upgrade: mustScript("upgrade"),
+	batches: mustScript("batches"), upgrade: mustScript("upgrade"), writable: mustScript("writable"),
 	claim: mustScript("claim"), unclaim: mustScript("unclaim"), unsettled: mustScript("unsettled"),
 	aside: mustScript("aside"), quarantined: mustScript("quarantined"), unquarantine: mustScript("unquarantine"),
 	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),

@@ -1,0 +1,81 @@
+package valkeystore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/valkey-io/valkey-go"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// readyShards is how many shards of a cluster are asked whether they take writes.
+const readyShards = 64
+
+// Ready reports whether the store would take work now: reachable, durable, with an open namespace,
+// with enough replicas and with room for writes. In a cluster, a node that is down does not count,
+// since the other shards work. The error is typed like that of any operation.
+func (s *Store) Ready(ctx context.Context) error {
+	const op = "probe"
+	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
+	defer cancel()
+	s.forgetLayout(nil)
+	client, err := s.connect(ctx)
+	if err != nil {
+		return unavailable(op, err)
+	}
+	if err := s.confirmsDurability(ctx, op, client); err != nil {
+		return err
+	}
+	l, err := s.open(ctx, op)
+	if err != nil {
+		return err
+	}
+	shards, cluster := 1, client.Mode() == valkey.ClientModeCluster
+	if cluster {
+		shards = min(l.shards, readyShards)
+	}
+	for shard := range shards {
+		err := s.writable(ctx, op, l, shard)
+		if err != nil && !cluster || errors.Is(err, leaseclient.ErrReplicas) || errors.Is(err, leaseclient.ErrNoRoom) {
+			return unavailable(op, err)
+		}
+	}
+	return nil
+}
+
+// writable returns why the server of a shard would not accept a commit.
+func (s *Store) writable(ctx context.Context, op string, l *layout, shard int) error {
+	a, err := s.run(ctx, call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
+		return []string{strconv.Itoa(s.opts.MinReplicas)}
+	}}, l)
+	if e, ok := errors.AsType[*valkey.ValkeyError](err); ok {
+		switch class, _, _ := cutWord(e.Error()); class {
+		case "NOREPLICAS":
+			return fmt.Errorf("%w for its min-replicas-to-write", leaseclient.ErrReplicas)
+		case "OOM", "MISCONF":
+			return leaseclient.ErrNoRoom
+		}
+	}
+	if err == nil && a.code != "writable" {
+		return fmt.Errorf("%w: MinReplicas (FENCERIDER_VALKEY_MIN_REPLICAS) demands %d", leaseclient.ErrReplicas, s.opts.MinReplicas)
+	}
+	return err
+}
+
+// confirmsDurability refuses a server on which the user cannot run WAITAOF: no acquisition succeeds
+// there. Other failures are left to the next call; a replica in a cluster refuses the command, too.
+func (s *Store) confirmsDurability(ctx context.Context, op string, client valkey.Client) error {
+	if s.opts.AllowVolatile {
+		return nil
+	}
+	// The command waits for nothing, so it needs no connection of its own.
+	err := client.Do(ctx, client.B().Arbitrary("WAITAOF").Args("0", "0", "1").Build()).Error()
+	if e, ok := valkey.IsValkeyErr(err); denied(err) || ok && strings.Contains(e.Error(), "unknown command") {
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: op, Detail: leaseclient.ErrNoWaitAOF.Error(), Err: leaseclient.ErrNoWaitAOF}
+	}
+	return nil
+}

@@ -1,0 +1,57 @@
+package valkeystore
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestReadyFailsWhereWritesCannotPass(t *testing.T) {
+	t.Parallel()
+	n := startServer(t, replication...)
+	s := openStore(t, n.url(), func(o *Options) { o.MinReplicas = 1 })
+	initStore(t, s, 1)
+	want := func(what string, cause error) {
+		t.Helper()
+		eventually(t, what, func() bool { return errors.Is(s.Ready(t.Context()), cause) })
+	}
+	replica := startReplica(t, n)
+	for setting, cause := range map[string]error{"maxmemory": leaseclient.ErrNoRoom, "min-replicas-to-write": leaseclient.ErrReplicas} {
+		n.do(t, "CONFIG", "SET", setting, "2")
+		want("readiness fails by "+setting, cause)
+		n.do(t, "CONFIG", "SET", setting, "0")
+		want("the store is ready", nil)
+	}
+	replica.kill()
+	want("readiness fails without the replica", leaseclient.ErrReplicas)
+}
+
+func TestServerWithoutWaitAOFIsRefused(t *testing.T) {
+	t.Parallel()
+	s := openStore(t, startServer(t, "--rename-command", "WAITAOF", "OTHER").url())
+	if _, err := s.Init(t.Context(), InitOptions{}); !errors.Is(err, leaseclient.ErrNoWaitAOF) {
+		t.Errorf("init without the command: %v", err)
+	}
+	n := shippedServer(t, nil)
+	s = openStore(t, n.url(), asShipped)
+	initStore(t, s, 1)
+	n.do(t, "ACL", "SETUSER", "fencerider", "-waitaof")
+	if err := s.Ready(t.Context()); !errors.Is(err, leaseclient.ErrNoWaitAOF) {
+		t.Errorf("readiness without the right: %v", err)
+	}
+}
+
+func TestUserWithoutAdminCommandsRaisesNoAlert(t *testing.T) {
+	t.Parallel()
+	n := shippedServer(t, func(acl string) string { return strings.Replace(acl, " +asking", " +@all -@admin", 1) })
+	s := openStore(t, n.url(), asShipped, func(o *Options) { o.OnAlert = func(a Alert) { t.Errorf("alert: %+v", a) } })
+	initStore(t, s, 1)
+	if err := s.Ready(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if x, err := s.Examine(t.Context()); err != nil || x.Replay != leaseclient.ReplayUnknown {
+		t.Errorf("found %q, %v", x.Replay, err)
+	}
+}
