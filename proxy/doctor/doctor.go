@@ -50,6 +50,8 @@ func bad(check string, s State, found, do string) Finding {
 
 // Store is what the doctor asks of the lease store.
 type Store interface {
+	leaseclient.LogReader
+	leaseclient.Quarantine
 	Ready(ctx context.Context) error
 	Examine(ctx context.Context) (leaseclient.Examination, error)
 }
@@ -198,12 +200,14 @@ func store(ctx context.Context, o Options) []Finding {
 	case leaseclient.ReplayHidden:
 		out = append(out, bad("lease store: restart", Failed, "may lose leases, counters and accepted writes: the store's user may not ask, and the user list of the first release does lose them", replayRemedy))
 	default:
-		out = append(out, bad("lease store: restart", NotChecked, "what it keeps is not known", ""))
+		out = append(out, bad("lease store: restart", NotChecked, "what it keeps is not known: the server does not say, or its user may not run ACL DRYRUN",
+			`as an administrator, see that ACL GETUSER default shows ~* and +@all`))
 	}
 	if err := o.Store.Ready(ctx); err != nil {
 		return append(out, storeTrouble("lease store: namespace "+o.Namespace, err))
 	}
 	out = append(out, good("lease store: namespace "+o.Namespace, "open, durable, does not evict"))
+	out = append(out, locks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
 		out = append(out, good("lease store: StarIntel", "shares its locks: StarIntel's keys begin with %s", o.StarIntelPrefix))
 	}
@@ -224,6 +228,13 @@ func storeTrouble(check string, err error) Finding {
 		return bad(check, Failed, "the lease store's user may not read and write StarIntel's keys", "give Valkey the user of deploy/valkey/users-starintel.acl, with your prefix where it is another one")
 	case errors.Is(err, leaseclient.ErrUser):
 		return bad(check, Failed, "the lease store refuses the user or its password, or the user lacks a right", "look at FENCERIDER_VALKEY_USERNAME and _PASSWORD, and at deploy/valkey/users.acl")
+	case errors.Is(err, leaseclient.ErrNoWaitAOF):
+		return bad(check, Failed, "no lease can be acquired: the server has no command WAITAOF, or its user may not run it", "use Valkey 8.0 or later, and the user of deploy/valkey/users.acl")
+	case errors.Is(err, leaseclient.ErrReplicas):
+		return bad(check, Failed, "no write is accepted: a primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or its min-replicas-to-write demands",
+			"bring a replica back; a primary with two replicas and the value 1 survives the loss of a node: docs/clusters.md")
+	case errors.Is(err, leaseclient.ErrNoRoom):
+		return bad(check, Failed, leaseclient.ErrNoRoom.Error(), "look at maxmemory and at the server's log")
 	case errors.Is(err, leaseclient.ErrVolatile):
 		return bad(check, Failed, "the lease store may forget or evict what it acknowledged", "set appendonly yes, appendfsync always and maxmemory-policy noeviction: deploy/valkey/valkey.conf")
 	}

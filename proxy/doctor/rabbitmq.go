@@ -101,6 +101,14 @@ func rabbitmq(ctx context.Context, o Options) []Finding {
 	default:
 		out = append(out, good("rabbitmq: rights", "may publish to the default exchange; other exchanges were not tried"))
 	}
+	out = append(out, presence(ctx, "rabbitmq: presence queue", conn))
+	if o.WorkerAMQP != nil && !o.AMQPLogin {
+		// The check "going round" reports a worker's login that fails.
+		if worker, err := dial(ctx, o.WorkerAMQP, o.AMQPTLS); err == nil {
+			out = append(out, presence(ctx, "rabbitmq: presence queue of a worker", worker))
+			_ = worker.Close()
+		}
+	}
 	return out
 }
 

@@ -1,0 +1,76 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// maxLocks bounds the blocked locks that are named.
+const maxLocks = 20
+
+// locks names the locks of the namespace that take no writes, and what each one waits for.
+func locks(ctx context.Context, s Store) []Finding {
+	var out []Finding
+	shards, err := s.Shards(ctx)
+	for _, find := range []func(context.Context, Store, int) ([]Finding, error){overdueLocks, fullQuarantines} {
+		for shard := 0; err == nil && shard < shards; shard++ {
+			var found []Finding
+			found, err = find(ctx, s, shard)
+			out = append(out, found...)
+		}
+	}
+	if n := len(out); n > maxLocks {
+		out = append(out[:maxLocks], bad("locks", Worst(out), fmt.Sprintf("%d more are blocked", n-maxLocks), "`fencerider log list` and `fencerider quarantine list` show them"))
+	}
+	switch {
+	case err != nil:
+		return append(out, bad("locks", NotChecked, "not all locks could be read: "+string(leaseclient.CodeOf(err)), ""))
+	case len(out) == 0:
+		return []Finding{good("locks", "none is blocked")}
+	}
+	return out
+}
+
+// overdueLocks finds the locks of a shard whose oldest accepted write is past its arrival bound.
+func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
+	logs, _, err := s.Logged(ctx, shard)
+	if err != nil || len(logs) == 0 {
+		return nil, err
+	}
+	x, err := s.Examine(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now := leaseclient.StoreTime(time.Now().Add(x.Offset).UnixMilli())
+	var out []Finding
+	for _, l := range logs {
+		if len(l.Entries) == 0 || l.Entries[0].NotAfter > now {
+			continue
+		}
+		first, server := l.Entries[0], "RabbitMQ"
+		if first.Kind == leaseclient.KindDocument {
+			server = "CouchDB"
+		}
+		out = append(out, bad("lock of target "+l.Identity.TargetID, Warning,
+			fmt.Sprintf("%s has %d unfinished writes; the first has waited %v for %s (%q)", l.LockKey, l.Total, now.Sub(first.AcceptedAt).Round(time.Second), server, first.Target),
+			"a running sidecar finishes them when "+server+" takes writes; `fencerider status` of the holder's sidecar names the cause"))
+	}
+	return out, nil
+}
+
+// fullQuarantines finds the locks of a shard that refuse writes until an operator makes room.
+func fullQuarantines(ctx context.Context, s Store, shard int) ([]Finding, error) {
+	keys, err := s.Aside(ctx, shard, "", leaseclient.MaxAside)
+	var out []Finding
+	for i := 0; err == nil && i < len(keys); i++ {
+		var aside []leaseclient.Entry
+		if aside, err = s.Quarantined(ctx, keys[i]); len(aside) >= leaseclient.DefaultMaxQuarantined {
+			out = append(out, bad("quarantine of target "+aside[0].Identity.TargetID, Failed,
+				fmt.Sprintf("%s refuses new writes, since %d are in its quarantine", keys[i], len(aside)), "make room with `fencerider quarantine retry` or `drop`"))
+		}
+	}
+	return out, err
+}

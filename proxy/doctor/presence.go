@@ -1,0 +1,39 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit"
+)
+
+// presence declares a queue and consumes from it, as a sidecar does on each connection that publishes.
+// The queue ends with the connection.
+func presence(ctx context.Context, check string, conn *amqp091.Connection) Finding {
+	defer context.AfterFunc(ctx, func() { _ = conn.CloseDeadline(time.Now()) })()
+	queue := "fencerider.presence." + leaseclient.NewID("doctor")
+	ch, err := conn.Channel()
+	if err == nil {
+		_, err = ch.QueueDeclare(queue, false, false, true, false, amqp091.Table{"x-queue-type": "classic"})
+	}
+	declared := err == nil
+	if declared {
+		_, err = ch.Consume(queue, "", true, false, false, false, nil)
+	}
+	switch e, ok := errors.AsType[*amqp091.Error](err); {
+	case err == nil:
+		return good(check, "can be declared and kept")
+	case !ok || !e.Server:
+		return bad(check, NotChecked, "RabbitMQ has not answered", "")
+	case declared:
+		return bad(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
+			`let the user read queues named ^fencerider\.: deploy/rabbitmq/setup.sh`)
+	default:
+		return bad(check, Warning, "is refused, so a target waits after every broken connection: "+rabbit.QueueRefusal(uint16(e.Code)),
+			"allow one queue for each connection that publishes; deploy/rabbitmq/setup.sh gives the rights")
+	}
+}
