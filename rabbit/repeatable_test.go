@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // TestRepeatableMessagesNameTheirConnection: an entry of the log names the connection of repeatable
@@ -46,4 +48,20 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 	if got := len(s.received()); got != 1+session.MaxTxMessages {
 		t.Errorf("%d messages have arrived", got)
 	}
+}
+
+func FuzzDecodeNaming(f *testing.F) {
+	f.Add(wire.AppendShort(wire.AppendShort(encodeAck("/", noPresence, 0, 0), "commit"), "right"))
+	f.Fuzz(func(t *testing.T, effect []byte) {
+		if !isAck(effect) {
+			return
+		}
+		if _, _, _, ok := decodeNaming(effect); !ok {
+			return
+		}
+		longer := wire.AppendShort(wire.AppendShort(slices.Clone(effect), "id"), "r")
+		if _, _, unproved, _ := decodeNaming(longer); unproved["id"] != "r" {
+			t.Errorf("a further right is read as %v", unproved)
+		}
+	})
 }
