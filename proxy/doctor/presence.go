@@ -1,9 +1,7 @@
 package doctor
 
 import (
-	"context"
 	"errors"
-	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 
@@ -13,8 +11,7 @@ import (
 
 // presence declares a queue and consumes from it, as a sidecar does on each connection that publishes.
 // The queue ends with the connection.
-func presence(ctx context.Context, check string, conn *amqp091.Connection) Finding {
-	defer context.AfterFunc(ctx, func() { _ = conn.CloseDeadline(time.Now()) })()
+func presence(check string, conn *amqp091.Connection) Finding {
 	queue := "fencerider.presence." + leaseclient.NewID("doctor")
 	ch, err := conn.Channel()
 	if err == nil {

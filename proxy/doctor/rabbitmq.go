@@ -24,9 +24,8 @@ func dial(ctx context.Context, u *url.URL, tc *tls.Config, hosts ...string) (*am
 		Dial: func(network, addr string) (net.Conn, error) {
 			c, err := nodes.New(hosts...).DialContext(ctx, network, addr)
 			if err == nil {
-				if end, ok := ctx.Deadline(); ok {
-					_ = c.SetDeadline(end)
-				}
+				// The library takes deadlines back after the login, and a broker in an alarm answers nothing.
+				context.AfterFunc(ctx, func() { _ = c.Close() })
 			}
 			return c, err
 		},
@@ -101,11 +100,11 @@ func rabbitmq(ctx context.Context, o Options) []Finding {
 	default:
 		out = append(out, good("rabbitmq: rights", "may publish to the default exchange; other exchanges were not tried"))
 	}
-	out = append(out, presence(ctx, "rabbitmq: presence queue", conn))
+	out = append(out, presence("rabbitmq: presence queue", conn))
 	if o.WorkerAMQP != nil && !o.AMQPLogin {
 		// The check "going round" reports a worker's login that fails.
 		if worker, err := dial(ctx, o.WorkerAMQP, o.AMQPTLS); err == nil {
-			out = append(out, presence(ctx, "rabbitmq: presence queue of a worker", worker))
+			out = append(out, presence("rabbitmq: presence queue of a worker", worker))
 			_ = worker.Close()
 		}
 	}
