@@ -8,6 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 func TestDrainCoversWhatWasAcceptedBeforeItsStart(t *testing.T) {
@@ -50,6 +51,9 @@ func TestSettlementWaitsForAnEarlierConnectionWithinItsBound(t *testing.T) {
 			}
 			p := &publish{raw: []byte{0, 0}, body: []byte("m"), notes: notes{presence: tc.named}}
 			p.RoutingKey = s.queue
+			if p.props, err = wire.ParseProperties(p.raw); err != nil {
+				t.Fatal(err)
+			}
 			entries := []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "c", Effect: encodeEffect("/", p)}, LockKey: "k:" + lock, LeaseID: "l", Token: 5}}
 			settle := func() error {
 				_, err := e.Settle(t.Context(), entries, fence.NewClaim(leaseclient.SystemClock(), 1<<62))
