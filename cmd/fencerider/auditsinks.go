@@ -32,5 +32,5 @@ func openAudit(c *config.Config, log *zap.Logger, failed func(sink string)) (*au
 // auditDatabase returns the options of the audit database.
 func auditDatabase(c *config.Config) (audit.CouchOptions, error) {
 	t, err := (&files{}).clientTLS("CouchDB", "", "", "", c.CouchDBCAFile)
-	return audit.CouchOptions{URL: withPassword(c.CouchDBURL.Get(), c.CouchDBPassword.Reveal()), Hosts: c.CouchDBHosts, TLS: t, Database: c.AuditDatabase}, err
+	return audit.CouchOptions{URL: withPassword(c.CouchDBURL.Get(), c.CouchDBPassword.Reveal()), Hosts: c.CouchDBHosts, Lifetime: c.CouchDBLifetime, TLS: t, Database: c.AuditDatabase}, err
 }

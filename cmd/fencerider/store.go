@@ -51,7 +51,7 @@ func openRegistry(c *config.Config, f *files, transport func(http.RoundTripper) 
 	if u == nil || err != nil {
 		return nil, err
 	}
-	r, err := registry.Open(registry.Options{URL: u, Database: c.RegistryDatabase, Namespace: c.Namespace, TLS: t, Hosts: hosts, Transport: transport})
+	r, err := registry.Open(registry.Options{URL: u, Database: c.RegistryDatabase, Namespace: c.Namespace, TLS: t, Hosts: hosts, Lifetime: c.CouchDBLifetime, Transport: transport})
 	if err != nil {
 		return nil, &usageError{err}
 	}

@@ -47,6 +47,8 @@ type Options struct {
 	// Hosts are the nodes of a cluster, "host:port", the preferred one first; empty
 	// means the host of URL.
 	Hosts []string
+	// Lifetime is how long a connection is used for new requests; [nodes.DefaultLifetime].
+	Lifetime time.Duration
 	// Transport, when set, wraps the way to CouchDB, for whoever wants to look.
 	Transport func(http.RoundTripper) http.RoundTripper
 	// Timeout bounds one call; [DefaultTimeout].
@@ -83,7 +85,7 @@ func Open(o Options) (*Registry, error) {
 	if o.Timeout <= 0 {
 		o.Timeout = DefaultTimeout
 	}
-	r := &Registry{opts: o, http: nodes.NewTransport(nodes.TransportOptions{Hosts: o.Hosts, TLS: o.TLS, MaxConns: 32})}
+	r := &Registry{opts: o, http: nodes.NewTransport(nodes.TransportOptions{Hosts: o.Hosts, TLS: o.TLS, Lifetime: o.Lifetime, MaxConns: 32})}
 	bare := *o.URL
 	bare.User = nil
 	var way http.RoundTripper = r.http

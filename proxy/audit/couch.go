@@ -24,6 +24,8 @@ type CouchOptions struct {
 	// Hosts are the nodes of a cluster, "host:port", the preferred one first; empty
 	// means the host of URL.
 	Hosts []string
+	// Lifetime is how long a connection is used for new requests; [nodes.DefaultLifetime].
+	Lifetime time.Duration
 	// TLS is used for https.
 	TLS *tls.Config
 	// Database is made when it is not there.
@@ -56,7 +58,7 @@ func OpenCouch(o CouchOptions) Sink {
 
 // newCouchSink returns the way to a database, for writing and for reading.
 func newCouchSink(o CouchOptions) *couchSink {
-	return &couchSink{opts: o, client: &http.Client{Transport: nodes.NewTransport(nodes.TransportOptions{Hosts: o.Hosts, TLS: o.TLS, MaxConns: 2})}}
+	return &couchSink{opts: o, client: &http.Client{Transport: nodes.NewTransport(nodes.TransportOptions{Hosts: o.Hosts, TLS: o.TLS, Lifetime: o.Lifetime, MaxConns: 2})}}
 }
 
 // Name implements [Sink].
