@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/couch/docwrite"
@@ -56,6 +57,9 @@ func (h *Handler) bodyTooLarge() error {
 	}
 }
 
+// specialMembers are the members with an underscore that CouchDB takes, besides those of the replicator.
+var specialMembers = []string{"_id", "_rev", "_deleted", "_attachments", "_conflicts", "_deleted_conflicts", "_revs_info", "_local_seq", "_access"}
+
 // parseWhole parses one document of a write. Attachments may follow it in a multipart body.
 func (h *Handler) parseWhole(body []byte) (*jsonedit.Object, error) {
 	o, err := jsonedit.ParseObject(body, jsonedit.Limits{MaxBytes: int(h.opts.MaxBody)})
@@ -67,6 +71,12 @@ func (h *Handler) parseWhole(body []byte) (*jsonedit.Object, error) {
 	}
 	if _, found := o.Member("_revisions"); found {
 		return nil, unsupported("_revisions takes the revision condition away from a write; send _rev")
+	}
+	// CouchDB checks these names before it looks at any stored document, and refuses a whole _bulk_docs for one.
+	for name := range o.Names() {
+		if strings.HasPrefix(name, "_") && !slices.Contains(specialMembers, name) && !strings.HasPrefix(name, "_replication_") {
+			return nil, &docwrite.WordError{Status: http.StatusBadRequest, Word: "doc_validation", Reason: "Bad special document member: " + name}
+		}
 	}
 	return o, nil
 }

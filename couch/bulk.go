@@ -54,6 +54,13 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.passOn(w, r, req)
 		return
 	}
+	if v, _ := body.Member("all_or_nothing"); v.True() {
+		// No row may be accepted: settlement would write it by itself.
+		if !h.turnedAway(w, r) {
+			writeJSON(w, http.StatusExpectationFailed, abortedRows(rows))
+		}
+		return
+	}
 	if err := h.prepareRows(r, req, rows); err != nil {
 		h.fail(w, r, err)
 		return
@@ -143,4 +150,23 @@ func rowOf(id string, err error) json.RawMessage {
 		return json.RawMessage(`{"error":"internal_server_error","reason":"row cannot be encoded"}`)
 	}
 	return b
+}
+
+// abortedRow is a row of CouchDB's answer to all_or_nothing, which CouchDB does not implement.
+type abortedRow struct {
+	ID  string `json:"id"`
+	Rev string `json:"rev"`
+	refusal
+}
+
+// abortedRows returns that answer.
+func abortedRows(rows []*bulkRow) []abortedRow {
+	out := make([]abortedRow, len(rows))
+	for i, row := range rows {
+		out[i] = abortedRow{row.id, "0-", refusal{Error: "not_implemented", Reason: "all_or_nothing is not supported"}}
+		if row.write != nil && row.write.Rev != "" {
+			out[i].Rev = row.write.Rev
+		}
+	}
+	return out
 }

@@ -34,7 +34,7 @@ func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 		"no such database, a tombstone":  {"nosuch" + s.db, `[{"_id":"a","_rev":"1-a","_deleted":true}]`, nil, 404},
 		"wrong password":                 {s.db, `[{"_id":"a"}]`, as(admin, "wrong"), 401},
 		"wrong password, no documents":   {s.db, `[]`, as(admin, "wrong"), 401},
-		"a member that must not be":      {s.db, `[{"_id":"a","_foo":1}]`, nil, 400},
+		"a member that must not be":      {s.db, `[{"_id":"a","_replication_foo":1}]`, nil, 400},
 		"no documents":                   {s.db, `[]`, nil, 201},
 	}
 	if has("partitions") {

@@ -22,6 +22,20 @@ func isMultipart(r *http.Request, req *exchange) bool {
 	return req.class.Kind == request.Put && strings.HasPrefix(strings.Join(r.Header.Values("Content-Type"), ", "), "multipart/related;")
 }
 
+// boundaryOf returns the boundary in a Content-Type. CouchDB also takes parameters that lack the quotes
+// which the standard demands, such as a boundary in Base64.
+func boundaryOf(contentType string) string {
+	if _, params, err := mime.ParseMediaType(contentType); err == nil {
+		return params["boundary"]
+	}
+	for param := range strings.SplitSeq(contentType, ";") {
+		if name, value, _ := strings.Cut(param, "="); strings.EqualFold(strings.TrimSpace(name), "boundary") {
+			return strings.Trim(strings.TrimSpace(value), `"`)
+		}
+	}
+	return ""
+}
+
 // recorder keeps the bytes that were read, until done is set.
 type recorder struct {
 	r    io.Reader
@@ -40,12 +54,12 @@ func (c *recorder) Read(p []byte) (int, error) {
 
 // multipart is the [preparer] of a document that has its attachments behind it.
 func (h *Handler) multipart(w http.ResponseWriter, r *http.Request, req *exchange) (*documentWrite, *stream, error) {
-	_, params, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	if err != nil || params["boundary"] == "" {
+	boundary := boundaryOf(r.Header.Get("Content-Type"))
+	if boundary == "" {
 		return nil, nil, badRequest("multipart body names no boundary")
 	}
 	rec := &recorder{r: h.timedBody(w, r)}
-	parts := multipart.NewReader(rec, params["boundary"])
+	parts := multipart.NewReader(rec, boundary)
 	raw, err := h.firstPart(parts)
 	if err != nil {
 		return nil, nil, err

@@ -2,10 +2,11 @@ package couch
 
 import (
 	"bytes"
-	"crypto/md5" //nolint:gosec // CouchDB's digest of an attachment, not a safeguard.
 	"encoding/base64"
 	"fmt"
 	"strconv"
+
+	"crypto/md5" //nolint:gosec // CouchDB's digest of an attachment, not a safeguard.
 
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/couch/jsonedit"
@@ -44,22 +45,16 @@ func withAttachment(o *jsonedit.Object, name string, value []byte) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	if value == nil {
-		rest := atts.Without(name)
-		left, err := jsonedit.ParseObject(rest, jsonedit.Limits{MaxBytes: docwrite.MaxAnswer})
-		if err != nil {
-			return nil, err
-		}
-		if left.Empty() {
-			return o.Without("_attachments"), nil
-		}
-		return o.With(jsonedit.Member{Name: "_attachments", Value: rest})
+	rest := bytes.TrimSpace(atts.Without(name))
+	members := bytes.TrimSpace(rest[1 : len(rest)-1])
+	if value != nil {
+		// CouchDB puts a new attachment in front of the others.
+		members = bytes.TrimSuffix(fmt.Appendf(nil, "%s:%s,%s", jsonedit.Quote(name), value, members), []byte(","))
 	}
-	edited, err := atts.With(jsonedit.Member{Name: name, Value: value})
-	if err != nil {
-		return nil, err
+	if len(members) == 0 {
+		return o.Without("_attachments"), nil
 	}
-	return o.With(jsonedit.Member{Name: "_attachments", Value: edited})
+	return o.With(jsonedit.Member{Name: "_attachments", Value: fmt.Appendf(nil, "{%s}", members)})
 }
 
 // inlineAttachment is an attachment inside its document.

@@ -1,6 +1,7 @@
 package couch
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -18,7 +19,7 @@ func transportOr(brought http.RoundTripper) (http.RoundTripper, func()) {
 	return t, t.CloseIdleConnections
 }
 
-// credentialHeaders are the headers by which CouchDB authenticates a request.
+// credentialHeaders are the headers by which CouchDB authenticates a request by default.
 var credentialHeaders = []string{"Authorization", "Cookie", "X-Auth-Couchdb-Username", "X-Auth-Couchdb-Roles", "X-Auth-Couchdb-Token"}
 
 // droppedHeaders never reach CouchDB. Some of them make CouchDB act on another request than the one
@@ -47,5 +48,22 @@ func forwardHeaders(in http.Header) http.Header {
 		// Without this Go would add one of its own.
 		out["User-Agent"] = nil
 	}
+	return out
+}
+
+// requestHeaders begin the names of headers that describe a request and say nothing about its sender.
+var requestHeaders = []string{
+	"Accept", "Content-", "If-", "Range", "Expect", "Destination", "Cache-Control", "Pragma", "Prefer", "Origin", "Referer", "User-Agent", "Sec-",
+	"X-Couch-Full-Commit", "X-Couch-Request-Id",
+}
+
+// credentials returns the headers by which CouchDB may authenticate the worker. Requests that the
+// sidecar makes for the worker carry them. An operator can give the headers of proxy authentication
+// any name, so every header counts that is not known to be something else.
+func credentials(r *http.Request) http.Header {
+	out := forwardHeaders(r.Header)
+	maps.DeleteFunc(out, func(name string, _ []string) bool {
+		return slices.ContainsFunc(requestHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+	})
 	return out
 }

@@ -366,18 +366,6 @@ func owner(r *http.Request, req *exchange, x *documentWrite, stored []byte) erro
 	return nil
 }
 
-// credentials returns the headers by which CouchDB authenticates the worker. Requests that the
-// sidecar makes for the worker carry them.
-func credentials(r *http.Request) http.Header {
-	out := make(http.Header)
-	for _, name := range credentialHeaders {
-		if v := r.Header[name]; len(v) > 0 {
-			out[name] = v
-		}
-	}
-	return out
-}
-
 // fetchWinner reads the winner with the worker's credentials.
 func (h *Handler) fetchWinner(r *http.Request, req *exchange, id string) (*docwrite.Document, error) {
 	return h.up.FetchWinner(r.Context(), h.cache, req.class.Database, id, req.policy.StampMember(), credentials(r), true, request.Revision{})

@@ -274,7 +274,7 @@ func classifyDesign(method string, c Class, s []string) Class {
 	case "_search_info", "_search_disk_size", "_nouveau_info", "_info":
 		return readIf(c, get)
 	case "_show", "_list":
-		return readIf(c, get || post)
+		return readIf(c, get || post || method == http.MethodOptions)
 	case "_update":
 		// An update function writes on every method but GET and HEAD. On these two, only the
 		// language of the function prevents it.
