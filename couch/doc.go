@@ -21,7 +21,7 @@
 //     classified.
 //   - It never treats an unknown request as a read.
 //   - It never answers a lost lease with 409. Clients take 409 for "already there" and go on.
-//   - It never uses the lease store directly, only [fence.Gate].
+//   - It never uses the lease store directly, only [fence.Gate] and [docwrite.Memory].
 //
 // # Decisions
 //
@@ -38,7 +38,7 @@
 //   - Up to 512 KiB of attachments are sent inside the JSON of their document. The commit log can
 //     then carry the write, and settlement can repeat it. More is streamed behind the document in
 //     a multipart body. Settlement looks for such a write in the database, and bars it where it
-//     is not there.
+//     is not there. A creation cannot be barred, and goes to quarantine.
 //   - A streamed body is held back from the last byte of its last attachment that is not empty.
 //     CouchDB stores the document when it has as many bytes as were declared, whether or not the
 //     body ends there. So it would not help to hold back only the closing boundary. The sidecar

@@ -2,7 +2,7 @@
 // of the next lease. [Writer] makes a write, from the question whether it may be made to its
 // answer. [Effector] finishes writes whose sidecar is gone. The handler, _bulk_docs, attachments,
 // copies and relock use the same writer. This package does not know the worker's HTTP request,
-// and does not see the lease store.
+// and sees the lease store only as a [fence.Gate] and a [Memory].
 //
 // # The states of a write
 //
@@ -18,80 +18,82 @@
 //
 // # What the answers of CouchDB mean
 //
-//	answer                            the writer               a settler
-//	200, 201                          confirmed                confirmed
-//	202                               confirmed if it wins against what other copies have taken
-//	409                               confirmed if it is this very write, delivered twice; else refused
-//	other 4xx, 500 of a validation    refused                  barred, then refused
-//	function that fails
-//	404, no database                  refused                  quarantined
-//	401                               refused                  tried again without an end
-//	425, 429                          cancelled                tried again without an end
-//	408, 502, 503, 504, no answer     in doubt                 tried again without an end
-//	other 5xx                         in doubt                 tried again 10 times, then quarantined
+//	answer                          the writer                   a settler
+//	200, 201                        confirmed                    confirmed
+//	202                             confirmed if it wins against what other copies have taken
+//	409                             confirmed if it is this very write, delivered twice; else refused
+//	other 4xx, 500 of a validation  refused                      barred, then refused
+//	function that throws
+//	404, no database                refused                      quarantined
+//	401, 403 of a login lockout     cancelled                    the sidecar's login takes the worker's
+//	                                                             place; that one is tried up to 10 times
+//	425, 429                        cancelled                    tried for a minute
+//	408, 502, 503, 504, no answer   in doubt                     tried for a minute
+//	other 5xx                       in doubt                     tried 10 times
 //
-// A missing answer or a broken connection never means that a write did not happen. A commit
-// ends as refused only when CouchDB has refused its write, or when the write can never land.
+// After the last try the write is barred where CouchDB allows it, and quarantined. The minute counts
+// only while CouchDB answers /_up: settlement waits as long as an outage lasts.
+//
+// A missing answer or a broken connection never means that a write did not happen. A commit ends as
+// refused only when CouchDB has refused its write, or when another revision stands in its place. A write
+// that can be neither found nor barred is quarantined, and its worker is told that the outcome is unknown.
+// A refusal that comes after the time limit is compared with the document, since a settler may have
+// repeated the write.
 //
 // # Why a late arrival does no harm
 //
-//   - An update names the revision that it replaces, and CouchDB takes it only while that
-//     revision is a leaf. Settlement does not end an update before the revision has been
-//     replaced: by the update itself, by another write, or by a barrier. A barrier is the stored
-//     content, written once more with a stamp of its own.
-//   - CouchDB takes a creation whenever the document has no living leaf. So a late creation would
-//     bring back a document that the successor has deleted. A creation therefore brings its own
-//     revision along (new_edits=false). CouchDB ignores a revision that it already has, even
-//     behind a tombstone. A creation that must not land is buried: a tombstone is written over
-//     its revision before it arrives.
-//   - CouchDB does not refuse such a revision where somebody else has just created the document.
-//     So the writer reads the leaves once more after a creation. A writer that sees another
-//     creation withdraws its own, so at most one worker is told that it has created the document.
+//   - An update names the revision that it replaces, and CouchDB takes it only while that revision is a
+//     leaf. Settlement does not end an update before the revision has been replaced: by the update
+//     itself, by another write, or by a barrier. A barrier is the winner, written once more with a stamp
+//     of its own. A losing leaf gets no barrier, since the new revision could win.
+//   - A creation is an ordinary write without a revision. CouchDB takes it whenever the document has no
+//     living leaf. Settlement makes the document exist, and the first request is a conflict from then on.
+//     Before that, settlement notes the document in the [Memory], and no sidecar deletes it for a minute.
+//
+// A creation could bring its own revision along (new_edits=false), which CouchDB never takes twice. But
+// CouchDB treats such a write as replication: it finds no conflict, reports no missed quorum, and shows
+// validation functions other documents. Release 1df5c5d has done so; released.go settles its entries.
+//
+// # Repetitions
+//
+// The commit id of a request with an Idempotency-Key follows from the key, the lock and the document.
+// Before the write is accepted, the [Memory] gets a digest of the worker's request. CouchDB's verdict
+// follows before the worker hears it. A repetition gets that verdict, or the revision that carries the
+// commit id. Where no attempt has written anything and none is open, the repetition is a new commit whose
+// id has the number of the attempt. It replaces the barrier of an earlier attempt.
 //
 // # What goes together
 //
 // Writes of one worker to one database that wait at the same time share requests. Each keeps its
 // own states, time and answer.
 //
-//   - A question for the leaves of a document is sent at once while no other question is under
-//     way. Further questions wait for the end of that one, at most 50 ms, and are sent together.
-//     When a shared question fails, each write sends its own.
-//   - Creations share a _bulk_docs in the same way, and one question for leaves after it. Each
-//     creation brings its revision along, and CouchDB takes no revision twice. A creation that
-//     CouchDB refuses is sent once more by itself, so that its worker gets CouchDB's own answer.
-//     Without a clear answer each creation is in doubt. A creation whose time limit has passed is
-//     left out.
+//   - The question before a creation is sent at once while no other question is under way. Further
+//     questions wait for the end of that one, at most 50 ms, and are sent together. Where the shared
+//     question fails or the document has been written before, the write sends its own.
+//   - Creations share a _bulk_docs in the same way. A creation that CouchDB refuses is sent once more by
+//     itself, so that its worker gets CouchDB's own answer. Without a clear answer each creation is in
+//     doubt. A creation whose time limit has passed is left out.
 //   - Updates are sent one by one.
-//
-// Other designs are worse. With own revisions for updates, too, CouchDB would no longer find
-// conflicts by itself. The whole effect in the log does not stop a write that CouchDB has already
-// received. A barrier before every write would double the cost. On CouchDB 3.3.1 (one node, the
-// fastest of 150 requests each) a creation takes 10.5 ms, one that brings its revision along
-// 9.3 ms, and each of the two questions around it 2.4 ms.
 //
 // # Whose rights count
 //
-// CouchDB is asked with the worker's own login before a write is accepted, and the write is
-// sent and settled with it as long as this process lives. The log never sees a login.
-// No question is needed for a revision that CouchDB has shown to the same worker as the winner
-// within the last 10 s. The same holds for a document whose id the sidecar has just chosen, where
-// CouchDB has let the same worker use the database within that time. So a user who has just lost
-// the right to write may still write for up to 10 s if a sidecar dies.
+// CouchDB is asked with the worker's own login before a write is accepted. The write is sent and settled
+// with that login as long as this process lives and CouchDB accepts it. The log never sees a login. The
+// worker's own read takes the place of the question: for 10 s where it has shown the winner, and for 2 s
+// where it has shown that the document is missing. A document whose id the sidecar has chosen needs no
+// question where CouchDB has let the worker use the database within 10 s.
 //
-// Another sidecar repeats a write with its own user, and only where the validation functions
-// of the database do not read who writes. Elsewhere, and for design documents, it bars the
-// write and quarantines it.
+// Without the worker's login a settler repeats a write with the sidecar's user, in these cases:
 //
-// # What cannot be closed
+//   - The worker has written as that user.
+//   - No validation function reads who writes, and the document is no design document.
+//   - Only the function of the recommended installation reads it, and the worker has one of its roles.
+//     The writer asks /_session for the roles of a login once a minute.
 //
-//   - A validation function that lets nobody but the worker's own user write refuses the
-//     barrier, too. Then a write whose sidecar has died can still land.
-//   - A database does not recognize a late creation where the document was purged, or where more
-//     revisions were written since than the database keeps (_revs_limit).
-//   - A copy in a cluster that has missed the successor's write takes a late update. It shows as
-//     a conflict.
-//   - Writes of released versions are settled as those versions made them.
+// Every other write is barred and quarantined. So a user who has just lost the right to write may still
+// write for up to a minute if a sidecar dies.
 //
-// The model in model_test.go runs this writer and this effector against a CouchDB that is
-// slow, answers late, twice or not at all, with sidecars that are killed at every step.
+// docs/guarantees.md lists the cases in which a write can land late. The model in model_test.go runs this
+// writer and this effector against a CouchDB that is slow, answers late, twice or not at all, has validation
+// functions and lets logins expire, with sidecars that are killed at every step.
 package docwrite

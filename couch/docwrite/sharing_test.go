@@ -127,6 +127,10 @@ type lookWay struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Method == http.MethodGet {
+		time.Sleep(time.Millisecond)
+		return modelReply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
+	}
 	time.Sleep(10 * time.Millisecond) // virtual time
 	if err := r.Context().Err(); err != nil {
 		return nil, err
@@ -180,22 +184,25 @@ func TestQuestionsAreSharedWithinALogin(t *testing.T) {
 	for _, fails := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			way := &lookWay{asked: make(map[string][]string), fails: fails}
-			w := &Writer{Client: &Client{Base: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}}
+			w := &Writer{Client: &Client{Base: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}, Cache: NewCache()}
 			var group sync.WaitGroup
 			for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
 				for _, user := range []string{"bob", "eve"} {
 					for _, database := range []string{"one", "two"} {
 						id := user + database + name
 						group.Go(func() {
-							revs, told, err := w.leaves(t.Context(), database, id, login(user))
-							if err != nil || !told || !slices.Equal(revs, []string{"1-" + id}) {
-								t.Errorf("%s: %v %v %v", id, revs, told, err)
+							d, err := w.winnerBefore(t.Context(), &Write{Effect: Effect{Database: database, ID: id}, Login: login(user)})
+							if err != nil || d.Rev.Hash != id {
+								t.Errorf("%s: %v %v", id, d, err)
 							}
 						})
 					}
 				}
 			}
 			group.Wait()
+			if !fails && len(way.asked) != 4 {
+				t.Errorf("shared questions: %v", way.asked)
+			}
 			for who, ids := range way.asked {
 				user, database, _ := strings.Cut(strings.TrimSuffix(who, "/_revs_diff"), "/")
 				for _, id := range ids {

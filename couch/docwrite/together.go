@@ -34,49 +34,50 @@ func unhurried(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.WithoutCancel(ctx), deadline)
 }
 
-// leafQuery is a question for the leaves of one document, with its answer.
-type leafQuery struct {
-	ctx  context.Context //nolint:containedctx // it is that of the call that waits
-	id   string
-	revs []string
-	// told is set when CouchDB has named the leaves.
-	told bool
-	err  error
-	// again is set when the call must send a request of its own. An error that concerns one call
-	// must not be the answer to the others.
-	again bool
+// winnerQuery is the question for the winner of a document that is to be created, with its answer.
+type winnerQuery struct {
+	*Write
+	ctx context.Context //nolint:containedctx // it is that of the call that waits
+	// winner and err are nil where the call must send a request of its own. An error that concerns one
+	// call must not be the answer to the others.
+	winner *Document
+	err    error
 }
 
-// leaves lists the leaves of one document like [Client.leafRevisions]. Questions of the same worker
-// that wait at the same time share a request. told is false where CouchDB does not name the leaves.
-func (w *Writer) leaves(ctx context.Context, database, id string, login http.Header) (revs []string, told bool, err error) {
-	l := &leafQuery{ctx: ctx, id: id, again: true}
+// winnerBefore reads the winner of a document that is to be created. Questions of the same worker that
+// wait at the same time share a request.
+func (w *Writer) winnerBefore(ctx context.Context, x *Write) (*Document, error) {
+	q := &winnerQuery{Write: x, ctx: ctx}
 	if !hurried(ctx) {
-		w.leafQueries.do(ctx, shareKey{database, digestOf(login)}, l, len(id), func(group []*leafQuery) { w.queryTogether(database, login, group) })
+		w.winnerQueries.do(ctx, shareKey{x.Database, digestOf(x.Login)}, q, len(x.ID), w.queryTogether)
 	}
-	if l.again {
-		found, err := w.Client.leafRevisions(ctx, database, []string{id}, login)
-		revs, told = found[id]
-		return revs, told, err
+	if q.winner == nil && q.err == nil {
+		w.queryTogether([]*winnerQuery{q})
 	}
-	return l.revs, l.told, l.err
+	if q.err == nil {
+		w.Cache.admit(x.Database, x.Login)
+	}
+	return q.winner, q.err
 }
 
-// queryTogether asks for the leaves of several documents.
-func (w *Writer) queryTogether(database string, login http.Header, group []*leafQuery) {
-	ctx, cancel := group[0].ctx, context.CancelFunc(func() {})
-	if len(group) > 1 {
-		ctx, cancel = unhurried(ctx)
+// queryTogether reads the leaves of one document, or finds out which of several have never been written.
+func (w *Writer) queryTogether(group []*winnerQuery) {
+	first := group[0]
+	if len(group) == 1 {
+		first.winner, first.err = w.Client.winnerOfLeaves(first.ctx, first.Database, first.ID, first.Member, first.Login)
+		return
 	}
+	ctx, cancel := unhurried(first.ctx)
 	defer cancel()
 	ids := make([]string, len(group))
-	for i, l := range group {
-		ids[i] = l.id
+	for i, q := range group {
+		ids[i] = q.ID
 	}
-	found, err := w.Client.leafRevisions(ctx, database, ids, login)
-	for _, l := range group {
-		l.revs, l.told = found[l.id]
-		l.err, l.again = err, err != nil && len(group) > 1
+	found, _ := w.Client.leafRevisions(ctx, first.Database, ids, first.Login)
+	for _, q := range group {
+		if revs, told := found[q.ID]; told && len(revs) == 0 {
+			q.winner = &Document{}
+		}
 	}
 }
 

@@ -75,8 +75,8 @@ type Writer struct {
 	// MaxEffect bounds the document that the commit log carries.
 	MaxEffect int
 
-	leafQueries sharing[leafQuery]
-	creations   sharing[creation]
+	winnerQueries sharing[winnerQuery]
+	creations     sharing[creation]
 }
 
 // Do writes one document. The answer is CouchDB's own, or one like it where CouchDB's was
@@ -131,17 +131,7 @@ func (w *Writer) fetchWinner(ctx context.Context, x *Write) (*Document, error) {
 	if _, missing := w.Cache.heard(topic{digestOf(x.Login), x.Database, x.ID}); missing || x.Fresh && w.Cache.Admitted(x.Database, x.Login) {
 		return &Document{}, nil
 	}
-	revs, told, err := w.leaves(ctx, x.Database, x.ID, x.Login)
-	if err != nil {
-		return nil, err
-	}
-	if told {
-		w.Cache.admit(x.Database, x.Login)
-	}
-	if told && len(revs) == 0 {
-		return &Document{}, nil
-	}
-	return w.Client.winnerOfLeaves(ctx, x.Database, x.ID, x.Member, x.Login)
+	return w.winnerBefore(ctx, x)
 }
 
 // CheckWinner compares the write with the winner, and completes the plan of the write.

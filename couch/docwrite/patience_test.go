@@ -1,0 +1,60 @@
+package docwrite
+
+import (
+	"net/http"
+	"net/url"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// faultyWay answers writes, or all requests, with one status. Without a status they get no answer.
+type faultyWay struct {
+	status int
+	all    bool
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (f faultyWay) RoundTrip(r *http.Request) (*http.Response, error) {
+	switch {
+	case !f.all && r.Method != http.MethodPut:
+		return (&couchModel{rule: anybody}).serve(r.Method, r.URL, "admin", nil), nil
+	case f.status == 0:
+		<-r.Context().Done()
+		return nil, r.Context().Err()
+	}
+	return modelError(f.status, "fault", "fault"), nil
+}
+
+func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {
+	effect, err := Effect{Version: EffectVersion, Database: "db", ID: "doc", Member: "fence", Doc: []byte(`{}`), Plan: Plan{Asked: true}}.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, status := range []int{0, 401, 408, 409, 425, 429, 500, 502, 503, 504, 507} {
+		for _, all := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				e := &Effector{
+					Client: &Client{Base: &url.URL{}, Transport: faultyWay{status, all}}, Login: login("admin"), Memory: &fencetest.Memory{}, Logger: zap.NewNop(),
+				}
+				var got, want []leaseclient.Outcome
+				for start := time.Now(); got == nil && time.Since(start) < 2*maxFailingFor; time.Sleep(2 * time.Second) {
+					got, _ = e.Settle(t.Context(), []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "commit_a", Effect: effect}}}, fence.Claim{})
+				}
+				if !all || slices.Contains([]int{401, 409, 500, 507}, status) {
+					want = []leaseclient.Outcome{leaseclient.OutcomeQuarantined}
+				}
+				if !slices.Equal(got, want) {
+					t.Errorf("status %d, for all requests %v: %v, want %v", status, all, got, want)
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,103 @@
+package couch
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// key returns the header Idempotency-Key.
+func key(text string) []string { return []string{"Idempotency-Key", text} }
+
+func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	long := string(noise(maxInline))
+	for name, c := range map[string]struct{ method, path, body string }{
+		"creation":      {"PUT", "/ID", `{"v":"CONTENT"}`},
+		"long":          {"PUT", "/ID", `{"v":"CONTENT",` + tooLong + `}`},
+		"update":        {"PUT", "/ID?rev=REV", `{"v":"CONTENT"}`},
+		"bulk":          {"POST", "/_bulk_docs", `{"docs":[{"_id":"ID","v":"CONTENT"}]}`},
+		"attachment":    {"PUT", "/ID/a?rev=REV", "CONTENT"},
+		"stream":        {"PUT", "/ID/a?rev=REV", long + "CONTENT"},
+		"no-attachment": {"DELETE", "/ID/CONTENT?rev=REV", ""},
+		"copy":          {"COPY", "/CONTENT", ""},
+	} {
+		rev, source := "", d.must(d.via("PUT", "/one", `{}`), 201).member("rev")
+		if strings.Contains(c.path, "REV") {
+			rev = d.must(d.via("PUT", "/"+name, `{"_attachments":{"one":{"data":"eA=="}}}`), 201).member("rev")
+		}
+		send := func(content string) reply {
+			fill := strings.NewReplacer("ID", name, "REV", rev, "CONTENT", content)
+			return d.via(c.method, fill.Replace(c.path), fill.Replace(c.body), "Idempotency-Key", "k", "Destination", name)
+		}
+		first := send("one")
+		repeat := func() {
+			if again := send("one"); again.code != first.code || again.body != first.body {
+				t.Errorf("%s: first %d %s, then %d %s", name, first.code, first.body, again.code, again.body)
+			}
+			if other := send("two"); !strings.Contains(other.body, "idempotency_conflict") {
+				t.Errorf("%s: other content gets %d %s", name, other.code, other.body)
+			}
+		}
+		repeat()
+		d.must(d.via("DELETE", "/"+name+"?rev="+d.stored("/"+name).member("_rev"), ""), 200)
+		d.must(d.via("DELETE", "/one?rev="+source, ""), 200)
+		repeat()
+		d.must(d.stored("/"+name), 404)
+	}
+	d.closed()
+}
+
+func TestKeyRepeatsARefusal(t *testing.T) {
+	s := newSetup(t)
+	s.validates(`function () { throw {forbidden: 'no ' + Math.random()}; }`)
+	first := s.must(s.via("PUT", "/doc", `{}`, key("k")...), 403)
+	if again := s.must(s.via("PUT", "/doc", `{}`, key("k")...), 403); again.body != first.body {
+		t.Errorf("first %s, then %s", first.body, again.body)
+	}
+}
+
+func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
+	d := newDoubtSetup(t, true)
+	d.guarded(GuardOptions{Member: "fence"})
+	body := `{"v":"1",` + tooLong + `}`
+	d.must(d.inDoubt(leaseclient.OutcomeQuarantined, "PUT", "/doc", body, key("create")...), 503)
+	rev := d.must(d.via("PUT", "/doc", body, key("create")...), 201).member("rev")
+	d.arrives(409)
+	// Each failed attempt leaves a barrier in the place of the revision that the worker names.
+	path, upload := "/doc/a?rev="+rev, string(noise(maxInline+1))
+	for range 2 {
+		d.must(d.inDoubt(leaseclient.OutcomeRefused, "PUT", path, upload, key("upload")...), 503)
+	}
+	d.refused(d.via("PUT", path, "?"+upload[:maxInline], key("upload")...), leaseclient.CodeIdempotencyConflict)
+	d.must(d.via("PUT", path, upload, key("upload")...), 201)
+	d.holds("/doc", "1")
+	if d.stored("/doc/a").body != upload {
+		t.Error("the attachment is not stored")
+	}
+	d.closed()
+}
+
+// TestKeyOfAReleasedVersionIsKnown: those versions have kept the outcome and no memo.
+func TestKeyOfAReleasedVersionIsKnown(t *testing.T) {
+	s := newSetup(t)
+	first := s.must(s.via("PUT", "/doc", `{"v": 1.0}`, key("k")...), 201)
+	s.memory.Expire()
+	s.refused(s.via("PUT", "/doc", `{"v":2}`, key("k")...), leaseclient.CodeIdempotencyConflict)
+	if again := s.must(s.via("PUT", "/doc", `{"v": 1.0}`, key("k")...), 201); again.member("rev") != first.member("rev") {
+		t.Errorf("first %s, then %s", first.body, again.body)
+	}
+}
+
+func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
+	s := newSetup(t)
+	s.leaf("doc", "1-"+hashOf("f"), "", false, "")
+	s.leaf("doc", "1-"+hashOf("0"), "", false, "")
+	body := `{"docs":[{"_id":"doc","_rev":"1-` + hashOf("f") + `"},{"_id":"doc","_rev":"1-` + hashOf("0") + `","_deleted":true}]}`
+	first, again := s.via("POST", "/_bulk_docs", body, key("k")...), s.via("POST", "/_bulk_docs", body, key("k")...)
+	if strings.Count(first.body, `"ok":true`) != 2 || again.body != first.body {
+		t.Errorf("first %s, then %s", first.body, again.body)
+	}
+	s.closed()
+}
