@@ -9,8 +9,10 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"github.com/starintel/fencerider/couch"
+	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/fence/nodes"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/certs"
@@ -100,7 +102,7 @@ func couchdb(ctx context.Context, o Options) []Finding {
 		out = append(out, good("couchdb: login", "as %s", *s.UserCtx.Name))
 	}
 	for _, db := range o.Databases {
-		out = append(out, database(ctx, o, db)...)
+		out = append(out, database(ctx, o, db, s)...)
 	}
 	if len(o.Databases) == 0 || o.Patterns {
 		out = append(out, bad("couchdb: databases", NotChecked, "the policy names databases by pattern, or there is none", "name them: fencerider doctor --database DB"))
@@ -117,7 +119,7 @@ func orStatus(err error, status int) string {
 }
 
 // database looks at one fenced database.
-func database(ctx context.Context, o Options, db string) []Finding {
+func database(ctx context.Context, o Options, db string, s session) []Finding {
 	at := "couchdb: database " + db
 	switch status, err := ask(ctx, o.CouchDB, o.CouchTLS, "/"+url.PathEscape(db), nil, o.CouchHosts...); {
 	case err != nil:
@@ -133,6 +135,7 @@ func database(ctx context.Context, o Options, db string) []Finding {
 	if o.Guard != nil {
 		out = append(out, guard(ctx, o, db))
 	}
+	out = append(out, settlement(ctx, o, db, s))
 	var security struct {
 		Admins, Members struct {
 			Names []string `json:"names"`
@@ -148,6 +151,33 @@ func database(ctx context.Context, o Options, db string) []Finding {
 		out = append(out, good(at+": members", "%d names, %d roles", len(security.Members.Names), len(security.Members.Roles)))
 	}
 	return out
+}
+
+// settlement tells from the validation functions of a database whether the sidecar's user can finish the
+// writes of a dead sidecar there. It writes nothing.
+func settlement(ctx context.Context, o Options, db string, s session) Finding {
+	at := "couchdb: database " + db + ": settlement"
+	transport := nodes.NewTransport(nodes.TransportOptions{Hosts: o.CouchHosts, TLS: o.CouchTLS})
+	defer transport.CloseIdleConnections()
+	login := http.Request{Header: make(http.Header)}
+	if password, ok := o.CouchDB.User.Password(); ok {
+		login.SetBasicAuth(o.CouchDB.User.Username(), password)
+	}
+	switch v, err := (&docwrite.Client{Base: o.CouchDB, Transport: transport}).Validation(ctx, db, login.Header); {
+	case err != nil:
+		return bad(at, NotChecked, "its design documents cannot be read", "")
+	case v.ByRole && !docwrite.MayWrite(s.UserCtx.Roles):
+		return bad(at, Failed, "the sidecar's user may not write there, so it can neither finish nor bar the writes of a dead sidecar", "give the user the role fencerider: deploy/couchdb")
+	case len(v.ByUser) > 0 && !o.CouchLogin:
+		return bad(at, Warning, "validation looks at the user in "+strings.Join(v.ByUser, ", ")+": what a dead sidecar has accepted from another user than its own goes to quarantine",
+			"let workers write as the sidecar's user: FENCERIDER_COUCH_LOGIN=sidecar")
+	}
+	if o.Guard != nil {
+		if g, err := o.Guard.Status(ctx, db); err == nil && g.Options != nil && g.Options.Late {
+			return good(at, "the guard refuses late writes, so the writes of a dead sidecar go to quarantine")
+		}
+	}
+	return good(at, "can finish the writes of a dead sidecar")
 }
 
 // guard looks whether CouchDB itself refuses what went round the sidecar.
