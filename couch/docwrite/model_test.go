@@ -2,7 +2,6 @@ package docwrite
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -76,7 +75,7 @@ const (
 	blindToUsers  fault = "settlement does not care who may write"
 	asksLater     fault = "a write is accepted before it is judged"
 	blindToRoles  fault = "everybody who may read counts as a writer"
-	keepsLogin    fault = "settlement waits for a login that has expired"
+	keepsLogin    fault = "settlement stays with a login that has expired"
 	deafToBarrier fault = "the refusal of a barrier is taken for success"
 	givesUpBusy   fault = "an accepted write is given up on 429"
 	admitsAll     fault = "whom CouchDB has let at a database does not matter"
@@ -167,7 +166,6 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 	}
-	a.pause()
 	user, _, _ := r.BasicAuth()
 	method, u := r.Method, *r.URL
 	writes := method == http.MethodPut || strings.HasSuffix(u.Path, "/_bulk_docs")
@@ -184,6 +182,13 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 			w.say("%s: %s %s %s as %s -> %d", a.name, method, u.Path, clip(body), user, res.StatusCode)
 		}
 		return res
+	}
+	if !a.yield(struct{}{}) {
+		if writes && w.rng.IntN(4) > 0 {
+			// The request of a sidecar that is killed has mostly left.
+			w.fly(&u, user, body, serve)
+		}
+		panic(killed{})
 	}
 	if w.calm {
 		return serve(), nil
@@ -415,7 +420,7 @@ func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
 	case fault == blindToUsers && strings.HasSuffix(r.URL.Path, "/_all_docs"):
 		return modelReply(200, map[string]any{"rows": []any{}}), nil
 	case fault == keepsLogin && basicUser(r.Header) == session && q.a.w.couch.expired:
-		return nil, errCut
+		return modelError(500, "internal_server_error", "x"), nil
 	case (fault == noBarrier || fault == deafToBarrier && q.a.w.couch.rule == changes) && r.Method == http.MethodPut:
 		b, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -477,7 +482,7 @@ func (a *actor) work(n int, ids []string) {
 			}
 		}
 		w.wrote[x.Commit.ID], w.users[x.Commit.ID] = x, a.user
-		if w.rng.IntN(10) == 0 {
+		if w.rng.IntN(4) == 0 {
 			x.Doc = append(x.Doc[:len(x.Doc)-1], `,"fill":"`+strings.Repeat("x", 40)+`"}`...)
 			out.MaxEffect = 30
 		}
@@ -527,14 +532,17 @@ func run(seed uint64, f fault, loud bool) *world {
 	w.deleting, w.met = map[string]bool{}, map[string]bool{}
 	w.couch = &couchModel{docs: map[string]*modelDoc{}, rule: rule(w.rng.IntN(int(rules))), landed: w.landed}
 	user := []string{"bob", "bob", session, session, "eve", "wrong"}[w.rng.IntN(6)]
-	expiry := w.rng.IntN(60)
+	expiry, slowness := w.rng.IntN(40), 4<<w.rng.IntN(6)
+	if w.rng.IntN(2) == 0 {
+		w.couch.put("a", "bob", false, []byte(`{"ok":0}`))
+	}
 	actors := []*actor{w.start(&actor{name: "A", token: 1, lock: "one", user: user}, func(a *actor) { a.work(3, ids) })}
 	if w.rng.IntN(3) == 0 {
 		actors = append(actors, w.start(&actor{name: "C", token: 1, lock: "two", user: "bob"}, func(a *actor) { a.work(2, ids) }))
 	}
 	// The successor begins at a random time. The first holder is then killed, goes on as if nothing
 	// had happened, or comes back with the same lease.
-	change, again := w.rng.IntN(60), w.rng.IntN(4) == 0
+	change, again := w.rng.IntN(40), w.rng.IntN(4) == 0
 	for step := 0; step < 3000; step++ {
 		w.couch.expired = step >= expiry
 		if step == change {
@@ -559,7 +567,7 @@ func run(seed uint64, f fault, loud bool) *world {
 				b.work(3, ids)
 			}))
 		}
-		if len(w.flying) > 0 && w.rng.IntN(12) == 0 {
+		if len(w.flying) > 0 && w.rng.IntN(slowness) == 0 {
 			w.land()
 		}
 		if w.rng.IntN(60) == 0 {
@@ -598,7 +606,7 @@ func (w *world) land() {
 func (w *world) replicate(ids []string) {
 	id := ids[w.rng.IntN(len(ids))]
 	d := w.couch.docs[id]
-	if d == nil || d.winner() == nil || d.winner().deleted {
+	if d == nil || d.winner() == nil || d.winner().deleted || len(d.order) > 6 {
 		return
 	}
 	w.seq++
@@ -661,7 +669,7 @@ func (w *world) finish() {
 		if w.log.ended[id] == leaseclient.OutcomeRefused && w.made(x) != nil && !w.met[id] {
 			w.fail("%s ended as refused and is stored", id)
 		}
-		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.rule >= byRole && x.Plan.Writer && !x.Plan.Cut && !w.met[id] && w.couch.may(w.users[id], x.ID) {
+		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.rule >= byRole && x.Plan.Writer && !x.Plan.Cut && !w.displaced(x) && w.couch.may(w.users[id], x.ID) {
 			w.fail("%s is in quarantine, though any sidecar could finish it", id)
 		}
 		if w.told[id] == "" && w.log.ended[id] == leaseclient.OutcomeConfirmed && w.made(x) == nil {
@@ -698,6 +706,14 @@ func (d *modelDoc) lives(n *node) bool {
 	})
 }
 
+// displaced reports whether a revision other than its own barrier follows the one that a write has found.
+func (w *world) displaced(x *Write) bool {
+	d := w.couch.docs[x.ID]
+	return d != nil && slices.ContainsFunc(d.order, func(n *node) bool {
+		return n.parent == x.base().String() && !(&Document{Stamp: n.stamp}).bars(x.Commit.ID)
+	})
+}
+
 // lost checks accepted writes that their users may make. Such a write ends as refused only when
 // something else was written in its place.
 func (w *world) lost() {
@@ -705,10 +721,7 @@ func (w *world) lost() {
 		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || !w.couch.may(w.users[id], x.ID) {
 			continue
 		}
-		d := w.couch.docs[x.ID]
-		if d == nil || !slices.ContainsFunc(d.order, func(n *node) bool {
-			return n.parent == cmp.Or(x.Rev, x.Plan.Over) && (n.stamp == nil || n.stamp.CommitID != barrierID(id, leaseclient.OutcomeRefused))
-		}) {
+		if !w.displaced(x) {
 			w.fail("%s was accepted, may be written, and was given up", id)
 		}
 	}
