@@ -25,14 +25,8 @@ class Control(http.client.HTTPConnection):
         self.sock.connect(os.environ['FENCERIDER_CONTROL_SOCKET'])
 
 
-class Answer(TypedDict, total=False):
-    """The members that this worker reads in answers of the lease API and of CouchDB."""
-
-    lease: dict[str, str]
-    code: str
-    msg: str
-    reason: str
-    count: int
+# Answer has the members that this worker reads in answers of the lease API and of CouchDB.
+Answer = TypedDict('Answer', {'lease': dict[str, str], 'code': str, 'msg': str, 'reason': str, 'count': int}, total=False)
 
 
 def ask(server: http.client.HTTPConnection, method: str, path: str, body: object = None, **headers: str) -> tuple[int, Answer]:
