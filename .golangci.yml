@@ -1,7 +1,7 @@
 version: "2"
 run:
   timeout: 10m
-  build-tags: [failpoint]
+  build-tags: [cluster, failpoint]
 linters:
   default: none
   enable:

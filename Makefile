@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-down test test-bare check cover bench nemesis nemesis-long fuzz build record release release-check clean
+.PHONY: help demo demo-down test test-bare test-cluster check cover bench nemesis nemesis-long fuzz build record release release-check clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -22,6 +22,9 @@ test: ## run every test on real services; with SERVICES=latest those of Valkey a
 
 test-bare: ## the demo and the tests of couch, as on a machine without conda and Docker
 	@deploy/test.sh bare
+
+test-cluster: ## handovers and a nemesis on three nodes of each server; SEED="1 2 3" runs three seeds
+	@deploy/cluster.sh $(SEED)
 
 check: ## formatting, linters, types, generated files
 	@deploy/check.sh
