@@ -79,7 +79,7 @@ type Config struct {
 	ValkeyCAFile     string `env:"VALKEY_CA_FILE" doc:"Certificates of the authorities that sign the lease store's certificate, PEM"`
 	ValkeyCertFile   string `env:"VALKEY_CERT_FILE" doc:"Certificate that the sidecar shows to the lease store, PEM"`
 	ValkeyKeyFile    string `env:"VALKEY_KEY_FILE" doc:"Private key of VALKEY_CERT_FILE, PEM"`
-	ValkeyReplicas   int    `env:"VALKEY_MIN_REPLICAS" default:"0" doc:"Number of replicas that must have a new lease on disk before it is granted. Set it to the number of all replicas that could take over. 0 means 1 with Sentinel and none otherwise, -1 means none" min:"-1" max:"10"`
+	ValkeyReplicas   int    `env:"VALKEY_MIN_REPLICAS" default:"0" doc:"Number of replicas that must have a new lease on disk before it is granted. With fewer, no write is accepted, and a failover leaves one replica less: use 1 with two replicas. 0 means 1 with Sentinel and none otherwise, -1 means none" min:"-1" max:"10"`
 	SentinelUsername string `env:"VALKEY_SENTINEL_USERNAME" doc:"User at the sentinels"`
 	SentinelPassword Secret `env:"VALKEY_SENTINEL_PASSWORD" doc:"Password at the sentinels" file:"yes"`
 	Namespace        string `env:"NAMESPACE" default:"fencerider" doc:"Separates deployments on one lease store"`

@@ -93,6 +93,20 @@
 // endings wait for them, some 20 ms at the most, and else they have a request of their own. A
 // Begin that is refused or has no answer has ended nothing: its endings go to the store once more.
 //
+// # Who waits for whom
+//
+//	who        waits for                            until, at the latest
+//	Begin      the settlement of earlier commits    its deadline
+//	settler    the writer                           not_after
+//	settler    the claim of another settler         that settler fails once, or its claim runs out
+//	End        the claim of a settler               the same
+//	effector   the writer's connection to a server  a bound that its adapter states
+//	effector   its server                           the end of the claim; then it tries again
+//
+// An effector may wait for a writer whose End waits for the claim. So no settler keeps its claim
+// over a failure, and it pauses before it asks again. No other wait points back up the table.
+// [Coordinator.Blocked] shows the waits.
+//
 // # When the store forgets
 //
 // A store that comes back without its last moments has another history, and accepts
