@@ -2,11 +2,11 @@ package relock
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -17,28 +17,25 @@ const MaxLeases = 128
 // Bounds of the work on one lease.
 const (
 	leaseCall = 5 * time.Second
-	// leaseSlice is how long a wait for a lease lasts before it checks whether the run should end.
-	leaseSlice = 500 * time.Millisecond
 	// maxRemembered bounds the locks of which a run remembers that it could not get their lease.
 	maxRemembered = 10_000
-	// askAgain is how often an acquisition whose outcome is not known is repeated.
-	askAgain = 3
+	// takenPause is longer than any run: a run never acquires a lease again that was taken away.
+	takenPause = 365 * 24 * time.Hour
 )
 
 // leases are the leases of a run. One lock must be used by one caller at a time. Apart from that,
 // leases is safe for concurrent use.
 type leases struct {
-	o      *Options
-	waiter *leaseclient.Waiter
+	o        *Options
+	acquirer *acquire.Acquirer
 
 	mu sync.Mutex
 	// held has the leases by lock key. order has their keys; the lease that was used longest ago is
 	// the first.
 	held  map[string]*held
 	order []string
-	// waited has the locks whose holder did not release them in time. taken has the locks whose
-	// lease an operator has taken away.
-	waited, taken map[string]bool
+	// waited has the locks whose holder did not release them in time.
+	waited map[string]bool
 }
 
 // held is one lease.
@@ -49,25 +46,19 @@ type held struct {
 
 // newLeases returns the leases of a run.
 func newLeases(o *Options) *leases {
-	return &leases{
-		o: o, waiter: leaseclient.NewWaiter(o.Store, nil, leaseSlice, 0), held: map[string]*held{}, waited: map[string]bool{}, taken: map[string]bool{},
-	}
+	acquirer := acquire.New(acquire.Options{Store: o.Store, Deadline: leaseCall, OnResult: o.Leased})
+	return &leases{o: o, acquirer: acquirer, held: map[string]*held{}, waited: map[string]bool{}}
 }
-
-// errTaken says that an operator has taken the lease away.
-var errTaken = errors.New("an operator has taken the lease away")
 
 // use returns the lease of an identity, and acquires it where needed.
 func (l *leases) use(ctx context.Context, id leaseclient.Identity, key string) (leaseclient.Ref, error) {
 	l.mu.Lock()
-	h, taken, waited := l.held[key], l.taken[key], l.waited[key]
+	h, waited := l.held[key], l.waited[key]
 	if h != nil {
 		h.used = true
 	}
 	l.mu.Unlock()
 	switch {
-	case taken:
-		return leaseclient.Ref{}, errTaken
 	case h != nil && h.keeper.Loss().Reason == "":
 		lease := h.keeper.Lease()
 		return lease.Ref(), nil
@@ -79,7 +70,7 @@ func (l *leases) use(ctx context.Context, id leaseclient.Identity, key string) (
 	k, err := l.acquire(ctx, id, waited)
 	switch code := leaseclient.CodeOf(err); {
 	case code == leaseclient.CodeConflict, code == leaseclient.CodeDeadlineExceeded:
-		l.remember(l.waited, key)
+		l.remember(key)
 		return leaseclient.Ref{}, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: "acquire", Err: err}
 	case err != nil:
 		return leaseclient.Ref{}, err
@@ -116,14 +107,14 @@ func (l *leases) done(ctx context.Context, key string) {
 	}
 }
 
-// remember adds a lock to one of the bounded sets.
-func (l *leases) remember(set map[string]bool, key string) {
+// remember notes a lock whose holder was waited for in vain.
+func (l *leases) remember(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(set) >= maxRemembered {
-		clear(set)
+	if len(l.waited) >= maxRemembered {
+		clear(l.waited)
 	}
-	set[key] = true
+	l.waited[key] = true
 }
 
 // lost removes a lost lease, and finds out whether it may be acquired again. It returns an error
@@ -143,52 +134,24 @@ func (l *leases) lost(ctx context.Context, key, leaseID string) error {
 	l.mu.Unlock()
 	h.keeper.Stop(leaseclient.LossReleased)
 	h.keeper.Wait()
-	in, err := l.o.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: leaseID, Deadline: time.Now().Add(leaseCall)})
-	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	if s := in.Lease.State; s == leaseclient.StateRevoked || s == leaseclient.StateReleased {
-		l.remember(l.taken, key)
-		return errTaken
-	}
-	return nil
+	lease := h.keeper.Lease()
+	l.acquirer.Lost(lease, leaseclient.LossRenewalRejected, takenPause)
+	return l.acquirer.Allowed(ctx, lease.Identity)
 }
 
-// acquire acquires a lease and starts its keeper. The end of ctx ends the wait for the lease, but
-// not a request that is already under way.
+// acquire acquires a lease and starts its keeper. A holder is waited for once.
 func (l *leases) acquire(ctx context.Context, id leaseclient.Identity, waited bool) (*leaseclient.Keeper, error) {
-	end := time.Now()
-	if !waited {
-		end = end.Add(l.o.Wait)
-	}
-	r := leaseclient.AcquireRequest{
+	r := acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
 		Identity: id, Owner: l.o.Owner, ExecutionID: l.o.Execution, JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
+	}}
+	if !waited {
+		r.Wait = l.o.Wait
 	}
-	r.RequestID = leaseclient.NewID("request")
-	for again := 0; ; {
-		slice := max(0, min(time.Until(end), leaseSlice))
-		r.Deadline = time.Now().Add(slice + leaseCall)
-		a, err := l.waiter.Acquire(context.WithoutCancel(ctx), r, slice)
-		switch code := leaseclient.CodeOf(err); {
-		case code == leaseclient.CodeOutcomeUnknown && again < askAgain:
-			again++
-			continue
-		case code == leaseclient.CodeConflict && time.Now().Before(end) && ctx.Err() == nil:
-			continue
-		case err == nil && a.Current != leaseclient.StateActive:
-			err = &leaseclient.Error{Code: leaseclient.CodeLost, Op: "acquire"}
-		}
-		if l.o.Leased != nil {
-			l.o.Leased(r, a, err)
-		}
-		if err != nil {
-			return nil, err
-		}
-		return leaseclient.StartKeeper(context.WithoutCancel(ctx), leaseclient.KeeperOptions{Store: l.o.Store, Acquired: a}), nil
+	a, err := l.acquirer.Acquire(ctx, r)
+	if err != nil {
+		return nil, err
 	}
+	return leaseclient.StartKeeper(context.WithoutCancel(ctx), leaseclient.KeeperOptions{Store: l.o.Store, Acquired: a}), nil
 }
 
 // release releases a lease. Where that fails, the lease expires.

@@ -189,6 +189,19 @@ func (s *store) Inspect(_ context.Context, r leaseclient.InspectRequest) (*lease
 	return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "inspect"}
 }
 
+// History returns the ended leases of an identity.
+func (s *store) History(_ context.Context, r leaseclient.HistoryRequest) (*leaseclient.HistoryPage, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var page leaseclient.HistoryPage
+	for _, l := range s.ended {
+		if l.Identity == r.Identity {
+			page.Entries = append(page.Entries, leaseclient.Ended{Lease: l, EndedBy: "operator"})
+		}
+	}
+	return &page, nil
+}
+
 // LoggedOf implements [Log].
 func (s *store) LoggedOf(_ context.Context, key string) (leaseclient.Logged, error) {
 	s.mu.Lock()

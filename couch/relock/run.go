@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/couch"
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -49,7 +50,7 @@ type Options struct {
 	Documents Documents
 	Log       Log
 	// Store grants the leases. Owner and Execution are recorded in them.
-	Store     leaseclient.Store
+	Store     acquire.Store
 	Owner     leaseclient.Owner
 	Execution string
 	// Policy tells which lock a document belongs to.
@@ -557,7 +558,7 @@ func (r *run) failed(ms []*move, err error) {
 		reason, detail = ReasonDamaged, "what the lease store knows of the lock of "+ms[0].identity.Canonical()+" is damaged"
 	case leaseclient.CodeOf(err) == leaseclient.CodeConflict:
 		reason, detail = ReasonHeld, "somebody else holds the lease of "+ms[0].identity.Canonical()
-	case errors.Is(err, errTaken):
+	case errors.Is(err, acquire.ErrTakenAway):
 		reason, detail = ReasonTaken, "the lease of "+ms[0].identity.Canonical()+" was taken away"
 	default:
 		r.fail(err)
