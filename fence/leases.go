@@ -7,11 +7,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Leases is the sidecar's table of leases, as the adapters see it. It tells
+// LeaseTable is the sidecar's table of leases, as the adapters see it. It tells
 // which lease a write presents, never whether that lease is current: a lease
 // that was lost stays in the table until another takes its place, so that the
 // store is asked and says so. It is safe for concurrent use.
-type Leases interface {
+type LeaseTable interface {
 	// Held returns the latest lease of an identity.
 	Held(id leaseclient.Identity) (leaseclient.Ref, bool)
 	// Named returns a lease by its id.
@@ -23,9 +23,11 @@ type Leases interface {
 	// Coming reports whether a lease that fits was held before a crash and may be taken up
 	// again: it is not known yet whether it is lost.
 	Coming(fits func(id leaseclient.Identity, leaseID string) bool) bool
-	// Take notes that a worker has a message in hand which came with a lease, until the
-	// function that it returns is called.
-	Take(ref leaseclient.Ref) (drop func())
+}
+
+// Leases is the table together with the jobs that workers have in hand.
+type Leases interface {
+	LeaseTable
 	// InHand returns the leases of the messages that workers have in hand, each once: those
 	// whose identity fits, and only the named one where a write names a lease.
 	InHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref

@@ -76,29 +76,13 @@ func ChooseOrAcquire(ctx context.Context, l Leases, pool LeasePool, d policy.Dec
 		ref, err := Choose(l, d, named)
 		return ref, func() {}, err
 	}
-	h, err := acquireFor(ctx, l, pool, d, PoolRequest{ForWrite: true, NoWait: noWait})
-	if err != nil {
-		return leaseclient.Ref{}, func() {}, err
-	}
-	return h.Ref(), func() { h.Release(LingerIdle) }, nil
-}
-
-// AcquireFor gets the lease that a policy decision asks for from the pool. The errors
-// are those of [Choose] and of [LeasePool].
-func AcquireFor(ctx context.Context, l Leases, pool LeasePool, d policy.Decision) (Handle, error) {
-	return acquireFor(ctx, l, pool, d, PoolRequest{Came: d.Came})
-}
-
-// acquireFor asks the pool for the identity of a decision, if this worker may use it.
-func acquireFor(ctx context.Context, l Leases, pool LeasePool, d policy.Decision, r PoolRequest) (Handle, error) {
 	err := allowed(l, d)
 	var h Handle
 	if err == nil {
-		r.Identity = d.Identity
-		h, err = pool.Acquire(ctx, r)
+		h, err = pool.Acquire(ctx, PoolRequest{Identity: d.Identity, ForWrite: true, NoWait: noWait})
 	}
 	if err != nil {
-		return nil, withRef(err, leaseclient.Ref{Identity: d.Identity})
+		return leaseclient.Ref{}, func() {}, withRef(err, leaseclient.Ref{Identity: d.Identity})
 	}
-	return h, nil
+	return h.Ref(), func() { h.Release(LingerIdle) }, nil
 }

@@ -71,11 +71,11 @@ func (s *Sidecar) setPassive(passive bool) {
 
 // apiBegin handles the request of a supervisor that starts a new worker.
 func (s *Sidecar) apiBegin(w http.ResponseWriter, _ *http.Request) {
-	if s.opts.EnvLease == nil {
+	if s.fixed == nil {
 		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin", Detail: "this sidecar has no lease of its own"})
 		return
 	}
-	api.Answer(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.restart.begin()})
+	api.Answer(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.handover.Begin()})
 }
 
 // reloaded is one line of the answer to /reload.
@@ -101,8 +101,10 @@ func (s *Sidecar) apiReload(w http.ResponseWriter, _ *http.Request) {
 // views returns the held leases that workers know of, as the API shows them.
 func (s *Sidecar) views() []api.Lease {
 	out := []api.Lease{}
-	for _, k := range s.leases.Told() {
-		out = append(out, api.ViewOf(k.Lease()))
+	for _, k := range s.leases.All() {
+		if k.Announced {
+			out = append(out, api.ViewOf(k.Lease()))
+		}
 	}
 	return out
 }

@@ -14,7 +14,7 @@ import (
 // controlConn is a connection of the control socket. Leases can be bound to it. It implements [leases.Conn].
 type controlConn struct {
 	net.Conn
-	bonds *leases.Bonds
+	gone func(leases.Conn)
 	// keeps is set when a lease is bound to the connection, which may then be idle for as long as it likes.
 	keeps atomic.Bool
 	// idle is set when the next deadline is that of idleness. All other deadlines count, or the server could neither end a request
@@ -27,7 +27,7 @@ type controlConn struct {
 // controlListener is the listener of the control socket.
 type controlListener struct {
 	net.Listener
-	bonds *leases.Bonds
+	gone func(leases.Conn)
 }
 
 // Accept implements [net.Listener].
@@ -36,7 +36,7 @@ func (l controlListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &controlConn{Conn: c, bonds: l.bonds}, nil
+	return &controlConn{Conn: c, gone: l.gone}, nil
 }
 
 // SetReadDeadline leaves out the limit of idleness where a lease is bound.
@@ -50,10 +50,10 @@ func (c *controlConn) SetReadDeadline(t time.Time) error {
 // Ended implements [leases.Conn].
 func (c *controlConn) Ended() bool { return c.ended.Load() }
 
-// Close ends the bonds.
+// Close ends the leases that are bound to this connection alone.
 func (c *controlConn) Close() error {
 	if !c.ended.Swap(true) {
-		c.bonds.Gone(c)
+		c.gone(c)
 	}
 	return c.Conn.Close()
 }

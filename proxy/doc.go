@@ -1,13 +1,13 @@
-// Package proxy is the running sidecar: its listeners, the two unix sockets that workers talk to, the lease that the configuration
-// names, health, metrics, the status page, and the order of starting and ending. Package leases keeps the leases.
+// Package proxy is the running sidecar: its listeners, the two unix sockets that workers talk to, health, metrics, the status page,
+// and the order of starting and ending. Package leases keeps the leases, fixedtarget the one that the configuration names, and
+// handover replaces a worker.
 //
 // This package and those below it may change with any version: other programs must not
 // import them.
 //
 // # What it owns
 //
-// The control socket (HTTP with JSON) and the event socket (one JSON object a line); the admin listener; the shutdown in named phases;
-// and, for the lease that the configuration names, whether its worker must be restarted before the next lease.
+// The control socket (HTTP with JSON) and the event socket (one JSON object a line); the admin listener; the shutdown in named phases.
 //
 // # What it must never do
 //

@@ -85,7 +85,7 @@ func (s *Sidecar) acquired(l leaseclient.Lease) event {
 
 // isConfigured reports whether a lease is of the identity that the configuration names.
 func (s *Sidecar) isConfigured(l leaseclient.Lease) bool {
-	return s.opts.EnvLease != nil && l.Identity == s.opts.EnvLease.Request.Identity
+	return s.fixed != nil && l.Identity == s.fixed.Identity()
 }
 
 // hub hands events to every reader. A reader that is slow is dropped: nobody
@@ -94,7 +94,7 @@ type hub struct {
 	log      *zap.Logger
 	snapshot func() event
 	// heard takes a line that a reader has sent, and returns the answer; nil for none.
-	heard  func(conn leases.Conn, w word) *event
+	heard  func(conn leases.Conn, w workerMessage) *event
 	onGone func(conn leases.Conn)
 	onDrop func()
 
@@ -122,7 +122,7 @@ type ack struct {
 
 // newHub returns a hub without readers. heard is called for each line of a reader, onGone when a reader has closed its sending side, and
 // onDrop when a slow reader is dropped.
-func newHub(log *zap.Logger, snapshot func() event, heard func(conn leases.Conn, w word) *event, onGone func(conn leases.Conn), onDrop func()) *hub {
+func newHub(log *zap.Logger, snapshot func() event, heard func(conn leases.Conn, w workerMessage) *event, onGone func(conn leases.Conn), onDrop func()) *hub {
 	return &hub{log: log, snapshot: snapshot, heard: heard, onGone: onGone, onDrop: onDrop, readers: make(map[chan []byte]func(leaseclient.Identity) bool), onSocket: make(map[int]int)}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/handover"
 )
 
 // notProtected is what a sidecar in observe mode says of itself.
@@ -52,8 +53,9 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 		})
 	}
 	wg.Wait()
-	if s.opts.EnvLease != nil {
-		out = append(out, s.checkLease())
+	if s.fixed != nil {
+		state, ok := s.fixed.State()
+		out = append(out, checkResult{Name: "lease", OK: ok, State: state})
 	}
 	service := checkResult{Name: "service", OK: true, State: "active"}
 	switch {
@@ -82,28 +84,6 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 	return out, ready
 }
 
-// checkLease looks at the lease of the environment.
-func (s *Sidecar) checkLease() checkResult {
-	r := checkResult{Name: "lease", State: "not held"}
-	id := s.opts.EnvLease.Request.Identity
-	if s.restart.isNeeded() {
-		r.State = "lost; the worker must be restarted"
-		if s.leases.Sealed() != nil {
-			r.State = "held for the next worker; this one must be restarted"
-		}
-	}
-	for _, k := range s.leases.Table.All() {
-		switch l := k.Lease(); {
-		case l.Identity != id:
-		case s.leases.Settling(l.LeaseID):
-			r.State = "finishing what was accepted before"
-		default:
-			return checkResult{Name: "lease", OK: true, State: "held"}
-		}
-	}
-	return r
-}
-
 // adminHandler serves health, metrics and the status page.
 func (s *Sidecar) adminHandler() http.Handler {
 	mux := http.NewServeMux()
@@ -120,7 +100,7 @@ func (s *Sidecar) adminHandler() http.Handler {
 	}
 	mux.HandleFunc("GET /startupz", func(w http.ResponseWriter, r *http.Request) {
 		// A worker that must be restarted has been started.
-		if s.wasReady.Load() || s.restart.isNeeded() {
+		if s.wasReady.Load() || s.handover.Needed() {
 			api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
 			return
 		}
@@ -144,13 +124,13 @@ func kubelet(r *http.Request) (sent time.Time, ok bool) {
 	if c == nil || !strings.HasPrefix(r.UserAgent(), "kube-probe/") {
 		return time.Time{}, false
 	}
-	return lastHeard(c), true
+	return handover.LastHeard(c), true
 }
 
 // workerAlive is the liveness probe of the worker's container: it fails while the worker must
 // be restarted and the lease for the next one is held.
 func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
-	if sent, ok := kubelet(r); ok && !s.restart.alive(sent) {
+	if sent, ok := kubelet(r); ok && !s.handover.Alive(sent) {
 		api.Answer(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
 		return
 	}
@@ -160,7 +140,7 @@ func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
 // workerStarted is the startup probe of the worker's container. It never fails.
 func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := kubelet(r); ok {
-		s.restart.started(sent)
+		s.handover.Started(sent)
 	}
 	api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
 }

@@ -12,9 +12,9 @@ import (
 // held is the sidecar's leases as the API sees them.
 type held struct{ s *Sidecar }
 
-func (h held) Find(leaseID string) *leaseclient.Keeper { return h.s.leases.Table.Keeper(leaseID) }
-func (h held) Coming(leaseID string) bool              { return h.s.leases.Table.Recovering(leaseID) }
-func (h held) Count() int                              { return len(h.s.leases.Table.All()) }
+func (h held) Find(leaseID string) *leaseclient.Keeper { return h.s.leases.Keeper(leaseID) }
+func (h held) Coming(leaseID string) bool              { return h.s.leases.Recovering(leaseID) }
+func (h held) Count() int                              { return h.s.leases.Count() }
 
 // Keep implements [api.Held].
 func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Bond) error {
@@ -23,7 +23,7 @@ func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Bond) err
 		c.keeps.Store(true)
 		conn = c
 	}
-	if err := h.s.leases.Bonds.Tie(a.Lease.LeaseID, b.Heartbeat, b.Connection, conn); err != nil {
+	if err := h.s.leases.Tie(a.Lease.LeaseID, b.Heartbeat, b.Connection, conn); err != nil {
 		return err
 	}
 	if h.s.ending() {
@@ -31,9 +31,7 @@ func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Bond) err
 	}
 	kept := make(chan *leaseclient.Keeper, 1)
 	h.s.group.Go(func() {
-		k := h.s.leases.Keep(a, leases.Own)
-		h.s.leases.Bonds.Told(a.Lease.LeaseID, false)
-		kept <- k
+		kept <- h.s.leases.Keep(a, leases.Terms{})
 	})
 	var k *leaseclient.Keeper
 	select {
@@ -44,7 +42,7 @@ func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Bond) err
 			Detail: "The lease is acquired, and what earlier leases had accepted is not finished yet: repeat the request by its id",
 		}
 	}
-	if k == nil || k.Loss().Reason != "" {
+	if k.Loss().Reason != "" {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "acquire", Detail: "the lease was acquired and has ended since"}
 	}
 	return nil
@@ -67,5 +65,5 @@ func (h held) Adopt(a *leaseclient.Adopted) {
 	if a.Renewable {
 		from = leases.StarIntel
 	}
-	h.s.leases.Keep(&leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, from)
+	h.s.leases.Keep(&leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, leases.Terms{Origin: from})
 }

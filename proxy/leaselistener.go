@@ -12,9 +12,10 @@ type leaseListener struct{ s *Sidecar }
 
 // Admitted implements [leases.Listener].
 func (h leaseListener) Admitted(l leaseclient.Lease) {
+	h.s.jobs.Granted(l.Ref())
 	if h.s.isConfigured(l) {
-		h.s.leased()
-		h.s.restart.lends()
+		h.s.fixed.Admitted()
+		h.s.handover.Admitted()
 	}
 }
 
@@ -41,7 +42,7 @@ func (h leaseListener) Renewed(ok bool) {
 func (h leaseListener) Lost(l leaseclient.Lease, loss leaseclient.Loss) {
 	s := h.s
 	if s.isConfigured(l) {
-		s.restart.lost() // before anybody can answer to the loss
+		s.handover.Lost() // before anybody can answer to the loss
 	}
 	name := eventLost
 	if loss.Reason == leaseclient.LossReleased {
@@ -52,11 +53,11 @@ func (h leaseListener) Lost(l leaseclient.Lease, loss leaseclient.Loss) {
 	if name == eventLost {
 		e.Code = leaseclient.CodeLost
 	}
-	if s.opts.Rabbit != nil && loss.Reason != leaseclient.LossShuttingDown {
-		s.opts.Rabbit.LeaseLost(l.Ref(), name == eventLost && s.opts.StopConsumers && !s.opts.Observe)
+	if s.adapters.Rabbit != nil && loss.Reason != leaseclient.LossShuttingDown {
+		s.adapters.Rabbit.LeaseLost(l.Ref(), name == eventLost && s.opts.StopConsumers && !s.opts.Observe)
 	}
-	if s.opts.Rabbit != nil && loss.Reason == leaseclient.LossBackendUnavailable {
-		s.opts.Rabbit.StoreLost()
+	if s.adapters.Rabbit != nil && loss.Reason == leaseclient.LossBackendUnavailable {
+		s.adapters.Rabbit.StoreLost()
 	}
 	s.hub.publish(e)
 	s.opts.Recent.lost(l, loss.Reason)

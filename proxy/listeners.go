@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // Bounds of the sidecar's HTTP servers.
@@ -35,6 +37,9 @@ type server struct {
 
 // listen opens every listener, or none.
 func (s *Sidecar) listen() (servers []server, err error) {
+	if s.adapters.Couch == nil && s.adapters.Rabbit == nil {
+		return nil, &leaseclient.InvalidError{Field: "couchdb_url, amqp_url", Reason: "neither is set, there is nothing to stand in front of"}
+	}
 	defer func() {
 		if err != nil {
 			for _, v := range servers {
@@ -43,18 +48,8 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		}
 	}()
 	plain := func(ln net.Listener) net.Listener { return ln }
-	// The listeners of workers can be shut when a lease is configured, since the next lease may be for a new worker alone.
 	way := func(wrap func(net.Listener) net.Listener) func(net.Listener) net.Listener {
-		if s.opts.EnvLease == nil || s.opts.Observe {
-			return wrap
-		}
-		return func(ln net.Listener) net.Listener {
-			s.traces.at(ln)
-			d := newDoor(ln, s.entered)
-			s.doors = append(s.doors, d)
-			s.group.Go(d.run)
-			return wrap(d)
-		}
+		return func(ln net.Listener) net.Listener { return wrap(s.pausable(ln)) }
 	}
 	// The wrappers of connections stay below TLS, since an HTTP server looks for TLS itself.
 	tcp := func(name, addr string, cert *tls.Config, wrap func(net.Listener) net.Listener) (net.Listener, error) {
@@ -94,7 +89,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	if err != nil {
 		return servers, err
 	}
-	servers = append(servers, s.httpServer("control", controlListener{ln, s.leases.Bonds}, s.controlHandler()))
+	servers = append(servers, s.httpServer("control", controlListener{ln, s.leases.Gone}, s.controlHandler()))
 	if ln, err = unix("events"); err != nil {
 		return servers, err
 	}
@@ -111,19 +106,36 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		}
 		servers = append(servers, s.httpServer("api", ln, s.api.Remote()))
 	}
-	if s.opts.Couch != nil {
+	if s.adapters.Couch != nil {
 		if ln, err = tcp("couch", s.opts.CouchListen, s.opts.CouchTLS, way(s.opts.Metrics.meter)); err != nil {
 			return servers, err
 		}
-		servers = append(servers, s.httpServer("couch", ln, s.opts.Couch, s.requests.state))
+		servers = append(servers, s.httpServer("couch", ln, s.adapters.Couch, s.handover.ConnState))
+		s.opts.Metrics.watchConnections("couch", func() int { return int(s.opts.Metrics.conns.Load()) })
 	}
-	if s.opts.Rabbit != nil {
+	if s.adapters.Rabbit != nil {
 		if ln, err = tcp("amqp", s.opts.AMQPListen, s.opts.AMQPTLS, way(plain)); err != nil {
 			return servers, err
 		}
 		servers = append(servers, s.rabbitServer(ln))
+		s.opts.Metrics.watchConnections("amqp", s.adapters.Rabbit.Connections)
 	}
 	return servers, nil
+}
+
+// pausable lets the handover pause a listener of workers, since the next lease may be for a new worker alone.
+func (s *Sidecar) pausable(ln net.Listener) net.Listener {
+	if s.opts.Observe {
+		return ln
+	}
+	enter := func() bool { return true }
+	if s.fixed != nil {
+		s.fixed.ListensAt(ln)
+		enter = s.fixed.Connected
+	}
+	ln, run := s.handover.Listen(ln, enter)
+	s.group.Go(run)
+	return ln
 }
 
 // httpServer serves HTTP on a listener. states are called when a connection changes its state.
@@ -160,10 +172,10 @@ func (s *Sidecar) rabbitServer(ln net.Listener) server {
 	ctx, cancel := context.WithCancel(context.Background())
 	return server{
 		name: "amqp", ln: ln,
-		serve: func() error { return s.opts.Rabbit.Serve(ctx, ln) },
+		serve: func() error { return s.adapters.Rabbit.Serve(ctx, ln) },
 		stop: func(end context.Context) error {
 			cancel()
-			return s.opts.Rabbit.Shutdown(end)
+			return s.adapters.Rabbit.Shutdown(end)
 		},
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/leases"
 )
 
@@ -143,7 +144,7 @@ func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 func TestBoundConnectionMayBeIdle(t *testing.T) {
 	for _, tc := range []struct{ keeps, idle bool }{{false, true}, {true, false}, {true, true}} {
 		near, far := net.Pipe()
-		c := &controlConn{Conn: near, bonds: leases.NewBonds(leaseclient.SystemClock(), time.Minute)}
+		c := &controlConn{Conn: near, gone: func(leases.Conn) {}}
 		c.keeps.Store(tc.keeps)
 		if tc.idle {
 			connState(c, http.StateIdle)
@@ -202,7 +203,7 @@ func TestLeaseThatIsLostBeforeItsWorkerIsTold(t *testing.T) {
 		_, got := c.acquire(`{"target_id":"x"}`)
 		code <- got
 	}()
-	r.opts.Table.Keeper((<-g.asked).LeaseID).Stop(leaseclient.LossRevoked)
+	r.leases.Keeper((<-g.asked).LeaseID).Stop(leaseclient.LossRevoked)
 	if got := <-code; got != "lease_lost" {
 		t.Errorf("the worker is told %s", got)
 	}
@@ -217,8 +218,8 @@ func TestLeaseIsAcquiredAnewForTheWorkerThatItIsFor(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.HeartbeatFirst = time.Second
-		o.EnvLease = &EnvLease{
-			Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: OnLossReacquire, Heartbeat: time.Second,
+		o.Fixed = &fixedtarget.Lease{
+			Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: fixedtarget.OnLossReacquire, Heartbeat: time.Second,
 		}
 	})
 	events := r.reader(t)
@@ -360,13 +361,13 @@ func TestLeaseOfTheEnvironmentThatRunsOutWhileTheSidecarStarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.Gate = g
-		o.EnvLease = &EnvLease{Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: OnLossStay}
+		o.Fixed = &fixedtarget.Lease{Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: fixedtarget.OnLossStay}
 	})
 	first := <-g.asked
 	if _, err := r.store.Release(t.Context(), leaseclient.ReleaseRequest{Identity: first.Identity, LeaseID: first.LeaseID}); err != nil {
 		t.Fatal(err)
 	}
-	r.opts.Table.Keeper(first.LeaseID).Stop(leaseclient.LossExpired)
+	r.leases.Keeper(first.LeaseID).Stop(leaseclient.LossExpired)
 	if next := <-g.asked; next.Token != 2 {
 		t.Errorf("%+v", next)
 	}

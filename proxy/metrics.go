@@ -198,15 +198,15 @@ func (c *meteredConn) Close() error {
 	return c.Conn.Close()
 }
 
-// watchTable adds what is read from the table at every scrape.
-func (m *Metrics) watchTable(t *leases.Table, open func() int) {
+// watchLeases adds what is read from the leases at every scrape.
+func (m *Metrics) watchLeases(held func() []leases.View, open func() int) {
 	gauge := func(name, help string, f func() float64) {
 		m.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "fencerider", Name: name, Help: help}, f))
 	}
-	gauge("leases_held", "Leases that this sidecar holds.", func() float64 { return float64(len(t.All())) })
+	gauge("leases_held", "Leases that this sidecar holds.", func() float64 { return float64(len(held())) })
 	gauge("lease_remaining_seconds", "Shortest remaining time of the held leases, 0 without a lease.", func() float64 {
 		least := time.Duration(-1)
-		for _, k := range t.All() {
+		for _, k := range held() {
 			if r := k.Remaining(); least < 0 || r < least {
 				least = r
 			}

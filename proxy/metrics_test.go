@@ -27,7 +27,7 @@ type described struct{ name, help, labels string }
 func metrics(t *testing.T) []described {
 	t.Helper()
 	m := NewMetrics("test")
-	m.watchTable(leases.NewTable(), func() int { return 0 })
+	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 })
 	m.WatchCertificates(certs.NewWatch(certs.Options{}))
 	m.watchConnections("amqp", func() int { return 0 })
 	ch := make(chan *prometheus.Desc)

@@ -11,10 +11,12 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/leases"
 	"github.com/starintel/fencerider/proxy/state"
 )
@@ -60,41 +62,13 @@ type Reloaded struct {
 	Err  error
 }
 
-// OnLoss says what the sidecar does when the lease of the configuration is lost.
-type OnLoss string
-
-// The closed set.
-const (
-	// OnLossStay: a lost lease stays lost until there is a new worker. One that has not
-	// noticed would otherwise write what it still has in hand under the new one.
-	OnLossStay OnLoss = "stay"
-	// OnLossExit: the sidecar ends, with [ErrLost] unless the worker has released it.
-	OnLossExit OnLoss = "exit"
-	// OnLossReacquire: it is acquired anew, with a new token.
-	OnLossReacquire OnLoss = "reacquire"
-)
-
-// EnvLease is the lease that the configuration names.
-type EnvLease struct {
-	Request leaseclient.AcquireRequest
-	// OnLoss says what happens when the lease is lost; empty means [OnLossStay].
-	OnLoss OnLoss
-	// Wait bounds how long the first acquisition is tried; zero: for ever. AtOnce ends
-	// it when somebody else holds the lease.
-	Wait   time.Duration
-	AtOnce bool
-	// Pause is how long it is not acquired anew when an operator has taken it away.
-	Pause time.Duration
-	// Heartbeat is how long the worker may be silent before the lease is given back;
-	// zero: for as long as it likes.
-	Heartbeat time.Duration
-	// WorkerEnds says that the worker never outlives the sidecar's process, so that one that
-	// starts has a new worker.
-	WorkerEnds bool
+// Adapters are the ways of workers. One that is nil is off.
+type Adapters struct {
+	Couch  http.Handler
+	Rabbit Rabbit
 }
 
-// Options are what a sidecar is made of. Collaborators are built by the caller;
-// an adapter that is nil is off.
+// Options are what a sidecar is made of. Collaborators are built by the caller.
 type Options struct {
 	Store leases.Store
 	// Watcher pushes what became of leases; nil leaves it to renewals.
@@ -102,21 +76,19 @@ type Options struct {
 	// Audit records every request. The caller closes it after Run.
 	Audit *audit.Log
 	Gate  Gate
-	Table *leases.Table
 	// Observe says that the adapters let every write pass. It is shown wherever somebody
 	// looks, and nothing that only fencing needs keeps the sidecar from being ready.
 	Observe bool
 	// StopConsumers has consumers stopped that take messages for a lease that is lost.
 	StopConsumers bool
-	// Pool acquires leases that no worker asks for; nil where the policy has no such
-	// rule and the adapters have none.
-	Pool   *leases.Pool
+	// Pool configures the leases that no worker asks for.
+	Pool leases.PoolOptions
+	// Policy returns the policy in force; nil without one.
+	Policy func() *policy.Policy
 	Clock  leaseclient.Clock
 	Logger *zap.Logger
 
-	Couch       http.Handler
 	CouchListen string
-	Rabbit      Rabbit
 	AMQPListen  string
 	AdminListen string
 	// APIListen is where holders of API keys reach the API; empty for nowhere.
@@ -151,8 +123,9 @@ type Options struct {
 	Identity leaseclient.Identity
 	Owner    leaseclient.Owner
 	// Classes is the closed list of operation classes.
-	Classes  []string
-	EnvLease *EnvLease
+	Classes []string
+	// Fixed is the lease that the configuration names; nil without one.
+	Fixed *fixedtarget.Lease
 	// State is what outlives a crash; nil for nothing. The caller closes it after
 	// Run.
 	State *state.File

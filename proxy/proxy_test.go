@@ -25,6 +25,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/leases"
 	"github.com/starintel/fencerider/proxy/state"
 )
@@ -142,8 +143,8 @@ func start(t *testing.T, mod ...func(*Options)) *running {
 	}
 	r := &running{store: newMemory(), dir: filepath.Join(dir, "s")}
 	o := Options{
-		Store: r.store, Gate: &gate{}, Table: leases.NewTable(), Logger: zap.NewNop(), Metrics: NewMetrics("test"), Version: "test",
-		Couch: http.NotFoundHandler(), CouchListen: "127.0.0.1:0", AdminListen: "127.0.0.1:0", SocketDir: r.dir,
+		Store: r.store, Gate: &gate{}, Logger: zap.NewNop(), Metrics: NewMetrics("test"), Version: "test",
+		CouchListen: "127.0.0.1:0", AdminListen: "127.0.0.1:0", SocketDir: r.dir,
 		Identity: leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", ActorName: "a"},
 		Owner:    leaseclient.Owner{PrincipalID: "prn", ClientID: "c", CredentialID: "k", InstanceID: "i"},
 		Classes:  []string{"default"},
@@ -158,7 +159,10 @@ func start(t *testing.T, mod ...func(*Options)) *running {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- r.Run(ctx) }()
+	go func() {
+		defer r.Close()
+		done <- r.Run(ctx, Adapters{Couch: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.TLS != nil) })})
+	}()
 	var once sync.Once
 	var result error
 	r.stop = func() error {
@@ -218,14 +222,14 @@ func TestObserveModeNeverEndsOverALease(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.Observe = true
-		o.EnvLease = &EnvLease{Request: req, AtOnce: true, Wait: time.Millisecond, OnLoss: OnLossExit}
+		o.Fixed = &fixedtarget.Lease{Request: req, AtOnce: true, Wait: time.Millisecond, OnLoss: fixedtarget.OnLossExit}
 		time.AfterFunc(300*time.Millisecond, func() {
 			_, _ = o.Store.Release(context.Background(), leaseclient.ReleaseRequest{Identity: id, LeaseID: other.Lease.LeaseID})
 		})
 	})
 	events := r.reader(t)
 	e := events.next(eventAcquired)
-	r.opts.Table.Keeper(e.Lease.LeaseID).Stop(leaseclient.LossExpired)
+	r.leases.Keeper(e.Lease.LeaseID).Stop(leaseclient.LossExpired)
 	events.next(eventLost)
 	if e := events.next(eventHeartbeat); e.At == "" {
 		t.Errorf("%+v", e)
@@ -295,7 +299,7 @@ func TestLeasesAreTakenUpSideBySide(t *testing.T) {
 	_, _ = r.post(t, "/v1/leases/acquire", `{"target_id":"third"}`)
 	eventually(t, "the state file has three leases", func() bool { return len(file.Leases()) == 3 })
 	close(s.let)
-	eventually(t, "the slow one is taken up", func() bool { return r.opts.Table.Keeper(s.slow) != nil })
+	eventually(t, "the slow one is taken up", func() bool { return r.leases.Keeper(s.slow) != nil })
 }
 
 // eventually polls a condition, since the work behind it has no other signal.
@@ -329,7 +333,7 @@ func TestEnvelopes(t *testing.T) {
 		t.Errorf("%d %v", code, m)
 	}
 	code, m = r.post(t, "/v1/leases/acquire", `{"target_id":"x","request_id":"req-1"}`)
-	if code != 200 || m["replayed"] != true || len(r.opts.Table.All()) != 1 {
+	if code != 200 || m["replayed"] != true || len(r.leases.All()) != 1 {
 		t.Errorf("%d %v", code, m)
 	}
 	code, m = r.post(t, "/v1/leases/release", fmt.Sprintf(`{"lease_id":%q,"fencing_token":9}`, lease["lease_id"]))
@@ -408,7 +412,7 @@ func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
 	if l, _ := e["lease"].(map[string]any); e["event"] != eventLost || e["reason"] != "renewal_rejected" || e["code"] != "lease_lost" || l["lease_id"] != id {
 		t.Fatalf("%v", e)
 	}
-	if _, ok := r.opts.Table.Named(id); !ok {
+	if _, ok := r.leases.Named(id); !ok {
 		t.Error("a lost lease is not presented any more")
 	}
 
@@ -476,7 +480,7 @@ func TestHealth(t *testing.T) {
 	var down error
 	r := start(t, func(o *Options) {
 		o.Checks = []Check{{"lease_store", func(context.Context) error { mu.Lock(); defer mu.Unlock(); return down }}}
-		o.EnvLease = &EnvLease{Request: leaseclient.AcquireRequest{
+		o.Fixed = &fixedtarget.Lease{Request: leaseclient.AcquireRequest{
 			Identity: leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "env", ActorName: "a", WorkflowName: "default", OperationClass: "default"},
 			Owner:    o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t",
 		}}
@@ -537,7 +541,7 @@ func TestHandlersSeeTLS(t *testing.T) {
 	ca := leasetest.NewAuthority(t)
 	r := start(t, func(o *Options) {
 		o.CouchTLS = &tls.Config{Certificates: []tls.Certificate{ca.Issue("sidecar").Pair}, MinVersion: tls.VersionTLS12}
-		o.Couch = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.TLS != nil) })
+
 	})
 	cl := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}}
 	res, err := cl.Get("https://" + r.Addr("couch"))

@@ -51,10 +51,8 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			}
 		}},
 		{"stop accepting", s.opts.Drain, func(ctx context.Context) error {
-			if s.opts.Pool != nil {
-				// A write that waits for another holder would use up the time of all.
-				s.opts.Pool.End()
-			}
+			// A write that waits for another holder would use up the time of all.
+			s.leases.EndPool()
 			return stopAll(ctx, by("couch", "amqp"))
 		}},
 		{"finish accepted commits", s.opts.Drain, s.opts.Gate.Drain},

@@ -5,31 +5,25 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
+	"github.com/starintel/fencerider/proxy/handover"
 	"github.com/starintel/fencerider/proxy/leases"
 )
 
 // lastGrace is how long background work may take to end after the last phase.
 const lastGrace = 250 * time.Millisecond
-
-// ErrLease says that the configured lease could not be acquired in time.
-var ErrLease = errors.New("the configured lease could not be acquired")
-
-// ErrLost says that the configured lease was lost, where that ends the sidecar.
-var ErrLost = errors.New("the configured lease was lost")
-
-// errGivenBack says that the worker has released the configured lease.
-var errGivenBack = errors.New("the worker has released the configured lease")
 
 // Sidecar is one running sidecar.
 type Sidecar struct {
@@ -38,6 +32,7 @@ type Sidecar struct {
 	hub  *hub
 
 	leases *leases.Manager
+	jobs   *jobs.Table
 	api    *api.Server
 	// group waits for the sidecar's own background work.
 	group sync.WaitGroup
@@ -56,26 +51,19 @@ type Sidecar struct {
 	// passive says that no new work is taken.
 	passive atomic.Bool
 
-	// restart decides whether the worker may have the next lease of the environment.
-	restart *restart
-	// sightings are signs of life of workers that the lease of the environment can be for.
-	sightings *sightings
-	// doors are the listeners of workers that can be shut, and requests the connections of the CouchDB listener. traces tell the next
-	// sidecar of this one's worker.
-	doors    []*door
-	requests requests
-	traces   traces
+	adapters Adapters
+	handover *handover.Handover
+	// fixed is nil without a configured lease.
+	fixed *fixedtarget.Target
 }
 
 // New checks the options and returns a sidecar that does nothing yet.
 func New(o Options) (*Sidecar, error) {
 	switch {
-	case o.Store == nil || o.Audit == nil || o.Gate == nil || o.Table == nil || o.Metrics == nil || o.Logger == nil:
+	case o.Store == nil || o.Audit == nil || o.Gate == nil || o.Metrics == nil || o.Logger == nil:
 		return nil, errors.New("proxy: a collaborator is missing")
 	case o.SocketDir == "":
 		return nil, &leaseclient.InvalidError{Field: "socket_dir", Reason: "missing"}
-	case o.Couch == nil && o.Rabbit == nil:
-		return nil, &leaseclient.InvalidError{Field: "couchdb_url, amqp_url", Reason: "neither is set, there is nothing to stand in front of"}
 	}
 	if o.Clock == nil {
 		o.Clock = leaseclient.SystemClock()
@@ -92,14 +80,8 @@ func New(o Options) (*Sidecar, error) {
 	if o.SocketMode == 0 {
 		o.SocketMode = 0o600
 	}
-	if o.Observe && o.EnvLease != nil {
-		// In observe mode nothing needs the lease, so its loss must not end the sidecar.
-		el := *o.EnvLease
-		el.Wait, el.AtOnce = 0, false
-		if el.OnLoss == OnLossExit {
-			el.OnLoss = OnLossStay
-		}
-		o.EnvLease = &el
+	if o.Policy == nil {
+		o.Policy = func() *policy.Policy { return nil }
 	}
 	for d, v := range map[*time.Duration]time.Duration{
 		&o.Deadline: 5 * time.Second, &o.DeadlineCeiling: time.Minute, &o.Drain: 10 * time.Second, &o.Shutdown: 20 * time.Second, &o.Settle: 15 * time.Second,
@@ -110,16 +92,11 @@ func New(o Options) (*Sidecar, error) {
 		}
 	}
 	s := &Sidecar{opts: o, log: o.Logger, bound: make(map[string]string), started: make(chan struct{}), quit: make(chan struct{})}
-	s.requests.conns, s.restart, s.sightings = map[net.Conn]bool{}, newRestart(), newSightings()
 	if o.APIConcurrency <= 0 {
 		o.APIConcurrency = 256
 	}
-	s.leases = leases.NewManager(leases.Options{
-		Store: o.Store, Watcher: o.Watcher, Settler: o.Gate, Table: o.Table, Listener: leaseListener{s}, Pool: o.Pool, State: o.State, Audit: o.Audit,
-		Clock: o.Clock, Logger: o.Logger, Owner: o.Owner, Passive: s.passive.Load, Deadline: o.Deadline, DeadlineCeiling: o.DeadlineCeiling, MaxWait: o.MaxWait,
-		Settle: o.Settle, Drain: o.Drain, Expiring: o.Expiring, FirstHeartbeat: o.HeartbeatFirst, MaxLeases: cmp.Or(max(0, o.MaxLeases), 10_000),
-	})
-	s.hub = newHub(o.Logger, s.snapshot, s.heard, s.leases.Bonds.Gone, o.Metrics.dropped.Inc)
+	s.openLeases()
+	s.hub = newHub(o.Logger, s.snapshot, s.heard, s.leases.Gone, o.Metrics.dropped.Inc)
 	var err error
 	s.api, err = api.New(api.Options{
 		// Acquisitions that wait leave room for everything else, above all for whoever takes the lease away that they wait for.
@@ -132,30 +109,66 @@ func New(o Options) (*Sidecar, error) {
 		OnOperation: o.Metrics.Operation,
 	})
 	if err != nil {
-		s.leases.Close()
+		s.Close()
 		return nil, err
 	}
 	s.open = func() int { return 0 }
 	if g, ok := o.Gate.(interface{ Open() int }); ok {
 		s.open = g.Open
 	}
-	o.Metrics.watchTable(o.Table, s.open)
+	o.Metrics.watchLeases(s.leases.All, s.open)
 	if o.Observe {
 		o.Metrics.observing.Set(1)
 	}
-	if o.Rabbit != nil {
-		o.Metrics.watchConnections("amqp", o.Rabbit.Connections)
-	}
-	if o.Couch != nil {
-		o.Metrics.watchConnections("couch", func() int { return int(o.Metrics.conns.Load()) })
-	}
 	return s, nil
+}
+
+// openLeases builds what holds leases.
+func (s *Sidecar) openLeases() {
+	o := &s.opts
+	s.leases = leases.NewManager(leases.Options{
+		Store: o.Store, Watcher: o.Watcher, Settler: o.Gate, Listener: leaseListener{s}, Pool: o.Pool, State: o.State, Audit: o.Audit,
+		Clock: o.Clock, Logger: o.Logger, Owner: o.Owner, Passive: s.passive.Load, Deadline: o.Deadline, MaxWait: o.MaxWait,
+		Settle: o.Settle, Drain: o.Drain, Expiring: o.Expiring, FirstHeartbeat: o.HeartbeatFirst, MaxLeases: cmp.Or(max(0, o.MaxLeases), 10_000),
+		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
+	})
+	j := jobs.Options{
+		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LastToken: s.leases.LastToken, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
+	}
+	s.jobs = jobs.New(j)
+	s.handover = handover.New(handover.Options{Logger: o.Logger, OnNewWorker: s.jobs.NewWorker, Disconnect: func(ctx context.Context) error {
+		if s.adapters.Rabbit == nil {
+			return nil
+		}
+		return s.adapters.Rabbit.Disconnect(ctx)
+	}})
+	if o.Fixed != nil {
+		s.fixed = fixedtarget.New(fixedtarget.Options{
+			Lease: *o.Fixed, Leases: s.leases, Store: o.Store, Handover: s.handover, State: o.State, Observe: o.Observe, Passive: s.passive.Load,
+			OnRestart: s.askForRestart, Deadline: o.Deadline, Logger: o.Logger,
+		})
+	}
+}
+
+// askForRestart tells readers of events that the worker must be restarted.
+func (s *Sidecar) askForRestart() { s.hub.publish(newEvent(eventRestart)) }
+
+// Leases has the sidecar's leases. Writes choose theirs through [Sidecar.Jobs].
+func (s *Sidecar) Leases() *leases.Manager { return s.leases }
+
+// Jobs is where the adapters get leases, for jobs and for writes.
+func (s *Sidecar) Jobs() *jobs.Table { return s.jobs }
+
+// Close ends what New has begun. It is called after Run, or in its place.
+func (s *Sidecar) Close() {
+	s.leases.Close()
+	s.jobs.Close()
 }
 
 // snapshot is the first line of every reader of events.
 func (s *Sidecar) snapshot() event {
 	e := newEvent(eventSnapshot)
-	e.Leases, e.Restart = s.views(), s.restart.isNeeded()
+	e.Leases, e.Restart = s.views(), s.handover.Needed()
 	return e
 }
 
@@ -197,15 +210,14 @@ func (s *Sidecar) Addr(name string) string {
 	return s.bound[name]
 }
 
-// Run serves until ctx ends or a part of the sidecar fails, and shuts down in order. It is called once. The error wraps [ErrLease] when
-// the configured lease was not acquired in time, and [ErrLost] when the sidecar ends because that lease was lost.
-func (s *Sidecar) Run(ctx context.Context) error {
+// Run serves until ctx ends or a part of the sidecar fails, and shuts down in order. It is called once. The error wraps [fixedtarget.ErrLease] when
+// the configured lease was not acquired in time, and [fixedtarget.ErrLost] when the sidecar ends because that lease was lost.
+func (s *Sidecar) Run(ctx context.Context, a Adapters) error {
+	s.adapters = a
 	servers, err := s.listen()
 	if err != nil {
-		s.leases.Close()
 		return err
 	}
-	s.leases.Expect()
 	failed := make(chan error, len(servers)+2)
 	gateCtx, stopGate := context.WithCancel(context.Background())
 	defer stopGate()
@@ -227,8 +239,8 @@ func (s *Sidecar) Run(ctx context.Context) error {
 	s.leases.Start(envCtx)
 	s.group.Go(func() {
 		s.leases.Resume(envCtx)
-		if s.opts.EnvLease != nil {
-			if err := s.environment(envCtx); err != nil {
+		if s.fixed != nil {
+			if err := s.fixed.Run(envCtx); err != nil {
 				failed <- err
 			}
 		}
@@ -251,7 +263,7 @@ func (s *Sidecar) Run(ctx context.Context) error {
 	case <-s.quit:
 		s.log.Info("asked to end by the worker")
 	case cause = <-failed:
-		if errors.Is(cause, errGivenBack) {
+		if errors.Is(cause, fixedtarget.ErrReleased) {
 			s.log.Info("ends since its lease was released")
 			cause = nil
 			break

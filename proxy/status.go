@@ -71,10 +71,9 @@ func (s *Sidecar) statusNow(ctx context.Context) status {
 		Status: "success", Version: s.opts.Version, Instance: s.opts.Owner.InstanceID, Ready: ready, Passive: s.passive.Load(), Mode: s.mode(), Checks: checks,
 		Leases: []heldLease{}, CommitsOpen: s.open(), Unprotected: s.unprotected(), Acknowledged: s.hub.acknowledged(),
 	}
-	for _, k := range s.leases.Table.All() {
+	for _, k := range s.leases.All() {
 		l := k.Lease()
-		heartbeat, bound := s.leases.Bonds.Of(l.LeaseID)
-		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), heartbeat.Milliseconds(), bound})
+		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), k.Heartbeat.Milliseconds(), k.Bound})
 	}
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out

@@ -11,7 +11,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/audit"
-	"github.com/starintel/fencerider/proxy/leases"
 	"github.com/starintel/fencerider/rabbit"
 )
 
@@ -27,8 +26,6 @@ type adapters struct {
 	c       *config.Config
 	live    *files
 	up      *upstreams
-	table   *leases.Table
-	pool    *leases.Pool
 	jobs    *jobs.Table
 	observe fence.Observer
 	gate    fence.Gate

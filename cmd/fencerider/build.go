@@ -12,7 +12,6 @@ import (
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/recovery"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
@@ -82,8 +81,10 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 		defer inBackground(ctx, prover.Run)()
 	}
 
-	table := leases.NewTable()
-	pool := leases.NewPool(leases.PoolOptions{Wait: c.LendWait, Idle: c.LendIdle, Hold: min(c.LendHold, c.MaxLifetimeCeiling), TTL: c.TTLDefault, Adopt: c.StarIntelPrefix != "", Pause: c.LendPause})
+	pool := leases.PoolOptions{
+		Wait: c.LendWait, Idle: c.LendIdle, Hold: min(c.LendHold, c.MaxLifetimeCeiling), Ceiling: c.MaxLifetimeCeiling,
+		TTL: c.TTLDefault, Adopt: c.StarIntelPrefix != "", Pause: c.LendPause,
+	}
 	up, err := openUpstreams(c, live, store, log)
 	if err != nil {
 		return err
@@ -102,9 +103,9 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 		return err
 	}
 	o := proxy.Options{
-		Store: store, Watcher: store, Audit: events, Gate: gate, Table: table, Pool: pool, Logger: log, Metrics: metrics, Version: version(), Checks: checks,
+		Store: store, Watcher: store, Audit: events, Gate: gate, Pool: pool, Logger: log, Metrics: metrics, Version: version(), Checks: checks,
 		Aside:       func(ctx context.Context) (int, error) { return countAside(ctx, store) },
-		Unprotected: func() []string { return live.policy().Unprotected() }, LogLevel: level,
+		Unprotected: func() []string { return live.policy().Unprotected() }, LogLevel: level, Policy: live.policy, Observe: c.Mode == "observe",
 		StopConsumers: c.LeaseOnLossConsumers == "stop", CouchListen: c.CouchListen, AMQPListen: c.AMQPListen, AdminListen: c.AdminListen, SocketDir: c.SocketDir, Classes: c.OperationClasses,
 		Deadline: c.Deadline, DeadlineCeiling: c.DeadlineCeiling, Drain: c.DrainTimeout, Expiring: c.LeaseExpiring, HeartbeatFirst: c.LeaseHeartbeatFirst, Shutdown: c.ShutdownTimeout,
 	}
@@ -134,10 +135,6 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 	if o.AMQPTLS, err = live.certificate("workers' way to RabbitMQ", certs.AMQPListener, c.AMQPListenCert, c.AMQPListenKey); err != nil {
 		return err
 	}
-	var observe fence.Observer
-	if o.Observe = c.Mode == "observe"; o.Observe {
-		observe = table
-	}
 	if o.Workers, err = readWorkers(c); err != nil {
 		return err
 	}
@@ -152,25 +149,6 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 		writes = spans.Gate(gate)
 	}
 	o.Recent = proxy.NewRecent()
-	jobTable := jobs.New(jobs.Options{Leases: table, Pool: pool, Policy: live.policy, Hold: c.LendHold, Logger: floods.lines})
-	defer jobTable.Close()
-	a := &adapters{
-		c: c, live: live, up: up, table: table, pool: pool, jobs: jobTable, observe: observe, gate: pool.Gate(writes), workers: o.Workers, owner: o.Owner,
-		events: events, metrics: metrics, recent: o.Recent, log: floods.lines,
-	}
-	if up.couch != nil {
-		h, err := a.openCouch()
-		if err != nil {
-			return err
-		}
-		defer h.Close()
-		o.Couch = h
-	}
-	if up.amqp != nil {
-		if o.Rabbit, err = a.openRabbit(); err != nil {
-			return err
-		}
-	}
 	o.Reload = func() []proxy.Reloaded {
 		all := live.reload()
 		metrics.Reloaded(all)
@@ -188,6 +166,28 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 	if err != nil {
 		return err
 	}
+	defer s.Close()
+	a := &adapters{
+		c: c, live: live, up: up, jobs: s.Jobs(), gate: s.Leases().Gate(writes), workers: o.Workers, owner: o.Owner,
+		events: events, metrics: metrics, recent: o.Recent, log: floods.lines,
+	}
+	if o.Observe {
+		a.observe = s.Leases()
+	}
+	var ways proxy.Adapters
+	if up.couch != nil {
+		h, err := a.openCouch()
+		if err != nil {
+			return err
+		}
+		defer h.Close()
+		ways.Couch = h
+	}
+	if up.amqp != nil {
+		if ways.Rabbit, err = a.openRabbit(); err != nil {
+			return err
+		}
+	}
 	var background sync.WaitGroup
 	defer background.Wait()
 	told, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -196,7 +196,7 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 	background.Go(func() { reloadOnHangup(told, o.Reload) })
 	background.Go(func() { tellSystemd(told, s.Started(), ctx.Done()) })
 	defer raiseHeap()() // not earlier, or it would fill with the garbage of the start
-	return s.Run(ctx)
+	return s.Run(ctx, ways)
 }
 
 // closeTime bounds the closing of what may wait for a server that does not answer.

@@ -16,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/state"
 )
 
@@ -115,6 +116,6 @@ func identities(c *config.Config, o *proxy.Options) error {
 	if err := req.Validate(); err != nil {
 		return &usageError{fmt.Errorf("the lease of the environment: %w", err)}
 	}
-	o.EnvLease = &proxy.EnvLease{Request: req, Wait: c.LeaseWait, Heartbeat: c.LeaseHeartbeat, AtOnce: c.LeaseOnConflict == "exit", Pause: c.LendPause, OnLoss: proxy.OnLoss(c.LeaseOnLoss), WorkerEnds: c.WorkerEnds || ofOldUnit()}
+	o.Fixed = &fixedtarget.Lease{Request: req, Wait: c.LeaseWait, Heartbeat: c.LeaseHeartbeat, AtOnce: c.LeaseOnConflict == "exit", Pause: c.LendPause, OnLoss: fixedtarget.OnLoss(c.LeaseOnLoss), WorkerEnds: c.WorkerEnds || ofOldUnit()}
 	return nil
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
-	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/child"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
 // Exit codes. A script can tell a mistake from a service that is away.
@@ -60,13 +60,13 @@ func exitCode(err error) int {
 		return exitOK
 	case errors.As(err, &worker):
 		return worker.status
-	case errors.Is(err, child.ErrLost), errors.Is(err, proxy.ErrLost):
+	case errors.Is(err, child.ErrLost), errors.Is(err, fixedtarget.ErrLost):
 		return exitLost
 	case errors.As(err, &usage), errors.As(err, &bad), errors.As(err, &file), errors.As(err, &invalid):
 		return exitUsage
 	case errors.Is(err, valkeystore.ErrInitConflict):
 		return exitUsage
-	case errors.Is(err, proxy.ErrLease):
+	case errors.Is(err, fixedtarget.ErrLease):
 		return exitNoLease
 	case errors.Is(err, relock.ErrInterrupted), errors.Is(err, errInterrupted):
 		return exitInterrupted

@@ -11,7 +11,6 @@ import (
 // Leases is a table with the leases of one test. Its fields are set between
 // requests.
 type Leases struct {
-	fence.Hands
 	Refs []leaseclient.Ref
 	// Before are leases of before a crash that may be taken up again.
 	Before []leaseclient.Ref
@@ -28,6 +27,9 @@ func (l *Leases) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 func (l *Leases) Named(leaseID string) (leaseclient.Ref, bool) {
 	return l.find(func(r leaseclient.Ref) bool { return r.LeaseID == leaseID })
 }
+
+// InHand implements [fence.Leases], for a worker without jobs.
+func (*Leases) InHand(string, func(leaseclient.Identity) bool) []leaseclient.Ref { return nil }
 
 // find returns the first lease that fits.
 func (l *Leases) find(fits func(leaseclient.Ref) bool) (leaseclient.Ref, bool) {

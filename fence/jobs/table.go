@@ -21,7 +21,7 @@ const checkEvery = 50 * time.Millisecond
 
 // Options are what a [Table] is made of. Only Leases and Pool must be set.
 type Options struct {
-	Leases fence.Leases
+	Leases fence.LeaseTable
 	Pool   fence.LeasePool
 	// Expire ends the lease of a job that has run out of time. It must neither wait nor call the table.
 	Expire func(leaseID string)
@@ -42,7 +42,7 @@ type Options struct {
 // Table has the jobs of one sidecar. It stands between the adapters and the leases, so that no write
 // of a lost job reaches a later lease. It is safe for concurrent use.
 type Table struct {
-	fence.Leases
+	fence.LeaseTable
 	opts Options
 
 	// saving is held while the jobs are saved. saved is the version that was saved last.
@@ -79,7 +79,7 @@ func New(o Options) *Table {
 	if o.Policy == nil {
 		o.Policy = func() *policy.Policy { return nil }
 	}
-	t := &Table{Leases: o.Leases, opts: o, saveLog: rate.Sometimes{Interval: time.Minute}, targets: map[leaseclient.Identity]*target{}}
+	t := &Table{LeaseTable: o.Leases, opts: o, saveLog: rate.Sometimes{Interval: time.Minute}, targets: map[leaseclient.Identity]*target{}}
 	t.restore(o.Saved)
 	return t
 }

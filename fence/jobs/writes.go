@@ -24,7 +24,7 @@ func (t *Table) stale(id leaseclient.Identity) (leaseclient.Ref, bool) {
 // Held implements [fence.Leases].
 func (t *Table) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	// In this order, a lease that follows a loss is never seen without the loss.
-	ref, held := t.Leases.Held(id)
+	ref, held := t.LeaseTable.Held(id)
 	if old, ok := t.stale(id); ok {
 		return old, true
 	}
@@ -33,7 +33,7 @@ func (t *Table) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 
 // Named implements [fence.Leases].
 func (t *Table) Named(leaseID string) (leaseclient.Ref, bool) {
-	ref, ok := t.Leases.Named(leaseID)
+	ref, ok := t.LeaseTable.Named(leaseID)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.named = t.named || slices.ContainsFunc(t.jobsOf(ref.Identity), func(j *job) bool { return j.ref.LeaseID == leaseID })

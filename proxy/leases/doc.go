@@ -1,25 +1,30 @@
 // Package leases keeps the leases of one sidecar: it renews them, ties them to their workers, takes them up again after a
-// crash, and gives them back.
+// crash, and releases them.
 //
 // # What it owns
 //
-// [Manager] is all of it behind one type. [Table] has the leases as the adapters see them, [Pool] acquires leases that no worker
-// asks for, and [Bonds] know which leases end with their workers. The manager also writes the leases into the state file, and
-// records what it does in the audit.
+// One record for each lease, behind [Manager]. The manager shows the records to the adapters, acquires leases for jobs and
+// writes (the pool), writes the leases into the state file, and records what it does in the audit.
 //
 // # What it must never do
 //
-// It has no socket, and does not know which lease the configuration names. What becomes of a lease it tells its [Listener], which
-// tells workers. It never says that a lease is held on the strength of the state file: the store decides.
+// It has no socket, and does not know which lease the configuration names. It never calls its [Listener] while it holds its lock.
+// It never says that a lease is held on the strength of the state file: the store decides.
 //
-// # The life of a lease
+// # The steps of a lease
 //
-//	step                              who may use it
-//	acquired, its keeper renews it    nobody is told of it: what earlier leases had accepted is finished first
-//	sealed, where one is configured   nobody, until there is a new worker
-//	told                              workers
-//	lost                              nobody; the table still has it, so that the store refuses its writes with the reason
-//	leaving                           nobody; what was accepted under it is finished, then it is released
+//	step         meaning                                          who may use it
+//	recovering   in the state file; the store is being asked      nobody; a write is told to try again
+//	sealed       renewed, and kept for a new worker               nobody
+//	settling     renewed; writes of earlier leases are finished   writes, which wait; no worker is told yet
+//	announced    renewed                                          workers
+//	leaving      its writes are finished, then it is released     the store decides
+//	ended        lost or released                                 nobody; a write presents it, and the store names the reason
 //
-// A released lease whose release fails is tried again until its TTL has passed.
+// A lease only moves down this list. A release that fails is tried again until the TTL has passed.
+//
+// # The pool
+//
+// A lease for writes is kept while it is used, and for the idle time after that. A lease for a job is the job's own: an earlier
+// lease of the pool is released first, and the lease is released when the job ends. Writes may join the lease of a job.
 package leases

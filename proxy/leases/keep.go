@@ -21,75 +21,54 @@ const (
 	StarIntel
 )
 
-// Keep adds an acquired lease to the table, starts its keeper, and tells everybody of the lease when what earlier leases had
-// accepted is finished. So a worker that reads from then on reads all of it. For a lease that has a keeper (the request was
-// repeated) Keep only waits.
-func (m *Manager) Keep(a *leaseclient.Acquired, from Origin) *leaseclient.Keeper {
-	return m.keep(a, from, nil)
+// Terms say how a lease is kept.
+type Terms struct {
+	Origin Origin
+	// Starting says that the worker may not have started yet, so its first sign of life may take longer.
+	Starting bool
+	// HandOver, when set, seals the lease: nobody can use it before HandOver has called admit. It returns false without a new worker.
+	HandOver func(lost <-chan struct{}, admit func()) bool
 }
 
-// KeepSealed is Keep for a lease that only a new worker may use. Nobody is told of the lease, and nobody can use it, before
-// handOver has called [Manager.Admit] and returned true. Without a new worker handOver returns false.
-func (m *Manager) KeepSealed(a *leaseclient.Acquired, handOver func(k *leaseclient.Keeper) bool) *leaseclient.Keeper {
-	return m.keep(a, Own, handOver)
+// Keep starts the keeper of an acquired lease, and announces the lease when what earlier leases had accepted is finished. So a worker
+// that reads from then on reads all of it. For a lease that has a keeper (the request was repeated) Keep only waits.
+func (m *Manager) Keep(a *leaseclient.Acquired, t Terms) *leaseclient.Keeper {
+	l := m.keep(a, t, nil)
+	m.liveness.start(a.Lease.LeaseID, t.Starting)
+	return l.keeper
 }
 
-// keep is Keep, and KeepSealed where handOver is set.
-func (m *Manager) keep(a *leaseclient.Acquired, from Origin, handOver func(k *leaseclient.Keeper) bool) *leaseclient.Keeper {
-	id := a.Lease.LeaseID
-	settled, other := m.settle(id)
-	if other != nil {
-		<-other
-		return m.Table.Keeper(id)
+// keep is Keep for the pool, too.
+func (m *Manager) keep(a *leaseclient.Acquired, t Terms, u *use) *lease {
+	l, isNew := m.enter(a, t.Origin, u)
+	if !isNew {
+		<-l.kept
+		return l
 	}
-	defer func() {
-		m.settled(id, settled)
-		close(settled)
-	}()
-	k, told := m.enter(a, from, handOver != nil)
-	if told == nil {
-		return k
+	defer close(l.kept)
+	m.log.Info("lease acquired", zap.String("lease_id", l.ref.LeaseID), zap.Uint64("fencing_token", l.ref.Token), zap.Int64("ttl_ms", a.Lease.TTLMillis))
+	if t.HandOver == nil {
+		m.admit(l)
+	} else {
+		m.advance(l, sealed)
 	}
-	tell := false
-	defer func() { told <- tell }()
-	m.settleBefore(k)
-	if handOver != nil {
-		m.Changed() // a sidecar that starts meanwhile gives the lease back
-		if !handOver(k) {
-			if k.Loss().Reason != "" {
-				m.sealed.Store(nil)
-			}
-			return k
-		}
+	m.settleBefore(l.keeper)
+	if t.HandOver != nil && !t.HandOver(l.keeper.Lost(), func() { m.admit(l) }) {
+		return l
 	}
-	tell = true
-	m.Table.give(id)
-	m.settled(id, settled)
-	m.opts.Listener.Acquired(k.Lease())
-	m.Changed()
-	return k
+	l.heard = true
+	m.advance(l, announced)
+	m.opts.Listener.Acquired(l.keeper.Lease())
+	return l
 }
 
-// settle notes that nobody is told of a lease until the returned channel is closed. If another caller has noted it before, settle
-// returns the other caller's channel instead.
-func (m *Manager) settle(leaseID string) (mine, other chan struct{}) {
+// advance moves a lease to a step, unless it is further already.
+func (m *Manager) advance(l *lease, to step) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if other := m.settling[leaseID]; other != nil {
-		return nil, other
-	}
-	mine = make(chan struct{})
-	m.settling[leaseID] = mine
-	return mine, nil
-}
-
-// settled ends what settle has noted. It may be called again.
-func (m *Manager) settled(leaseID string, mine chan struct{}) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.settling[leaseID] == mine {
-		delete(m.settling, leaseID)
-	}
+	l.step = max(l.step, to)
+	l.give()
+	m.changed()
 }
 
 // settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle.
@@ -109,27 +88,29 @@ func (m *Manager) settleBefore(k *leaseclient.Keeper) {
 	}
 }
 
-// enter starts the keeper of a lease. The channel takes whether workers were told of the lease; it is nil for a lease that has a
-// keeper already.
-func (m *Manager) enter(a *leaseclient.Acquired, from Origin, sealed bool) (*leaseclient.Keeper, chan<- bool) {
-	m.entering.Lock()
-	defer m.entering.Unlock()
-	if k := m.Table.Keeper(a.Lease.LeaseID); k != nil {
-		return k, nil
+// enter starts the keeper of a lease, unless the lease has one.
+func (m *Manager) enter(a *leaseclient.Acquired, from Origin, u *use) (l *lease, isNew bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l = m.byID[a.Lease.LeaseID]
+	switch {
+	case l != nil && l.step == ended && (l.keeper == nil || u != nil):
+		// The store has the last word: StarIntel's lease can come with another message.
+		m.forget(l)
+		fallthrough
+	case l == nil:
+		l = m.newLease(a.Lease.Ref())
+		l.step = sealed
+	case l.keeper != nil:
+		return l, false
 	}
 	// The lease is counted before its keeper starts, since it may be lost at once.
 	m.group.Add(1)
-	told := make(chan bool, 1)
-	k := leaseclient.StartKeeper(m.ctx, leaseclient.KeeperOptions{
-		OnLost: func(k *leaseclient.Keeper) {
+	l.ref, l.use = a.Lease.Ref(), u
+	l.keeper = leaseclient.StartKeeper(m.ctx, leaseclient.KeeperOptions{
+		OnLost: func(*leaseclient.Keeper) {
 			defer m.group.Done()
-			if <-told { // workers hear that a lease is held before they hear that it is lost
-				m.lost(k)
-				return
-			}
-			m.Bonds.forget(k.Lease().LeaseID)
-			m.Changed()
-			k.Wait()
+			m.lost(l)
 		},
 		Store: m.opts.Store, Clock: m.opts.Clock, Acquired: a, Adopted: from != Own, Renewable: from == StarIntel, Notices: &m.notices,
 		OnRenewed: func(leaseclient.Lease) { m.opts.Listener.Renewed(true) },
@@ -139,37 +120,37 @@ func (m *Manager) enter(a *leaseclient.Acquired, from Origin, sealed bool) (*lea
 		},
 		OnAttempt: m.recordRenewal,
 	})
-	l := k.Lease()
-	if sealed {
-		m.sealed.Store(k)
-	} else {
-		m.admit(k)
+	return l, true
+}
+
+// admit lets writes present a lease, in place of the previous one of its identity.
+func (m *Manager) admit(l *lease) {
+	m.opts.Listener.Admitted(l.keeper.Lease())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if old := m.latest[l.ref.Identity]; old != nil && old.step == ended && (old.use == nil || old.use.writes == 0) {
+		m.forget(old)
 	}
-	m.log.Info("lease acquired", zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token), zap.Int64("ttl_ms", l.TTLMillis))
-	return k, told
+	m.admitted++
+	l.step, l.number, m.latest[l.ref.Identity] = max(l.step, settling), m.admitted, l
 }
 
-// Admit lets workers use the sealed lease.
-func (m *Manager) Admit(k *leaseclient.Keeper) {
-	m.sealed.Store(nil)
-	m.admit(k)
-}
-
-// admit lets workers use a lease.
-func (m *Manager) admit(k *leaseclient.Keeper) {
-	m.opts.Listener.Admitted(k.Lease())
-	m.Table.add(k)
-}
-
-// lost tells what has become of a lease.
-func (m *Manager) lost(k *leaseclient.Keeper) {
-	loss, l := k.Loss(), k.Lease()
-	m.Bonds.forget(l.LeaseID)
-	l.State = stateAfter(loss.Reason)
-	m.opts.Listener.Lost(l, loss)
-	m.Changed()
-	m.log.Info("lease ended", zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token), zap.String("reason", string(loss.Reason)), zap.NamedError("cause", loss.Err))
-	k.Wait()
+// lost tells what has become of a lease whose keeper has stopped.
+func (m *Manager) lost(l *lease) {
+	<-l.kept // workers hear that a lease is held before they hear that it is lost
+	defer l.keeper.Wait()
+	m.liveness.forget(l.ref.LeaseID)
+	if l.heard {
+		loss, last := l.keeper.Loss(), l.keeper.Lease()
+		last.State = stateAfter(loss.Reason)
+		m.opts.Listener.Lost(last, loss)
+		m.log.Info("lease ended", zap.String("lease_id", last.LeaseID), zap.Uint64("fencing_token", last.Token), zap.String("reason", string(loss.Reason)), zap.NamedError("cause", loss.Err))
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l.step != leaving {
+		m.end(l)
+	}
 }
 
 // stateAfter is the state of a lease that was lost, as its worker is told. Where the store did not say, the lease has expired, or
@@ -188,34 +169,21 @@ func stateAfter(why leaseclient.LossReason) leaseclient.State {
 // lifetimesEvery is the pause between two looks for leases that come to their end.
 const lifetimesEvery = 500 * time.Millisecond
 
-// watchLifetimes tells workers in time of leases whose longest life is nearly over, until ctx ends.
-func (m *Manager) watchLifetimes(ctx context.Context) {
+// checkLifetimes tells workers in time of leases whose longest life, or whose job's time, is nearly over.
+func (m *Manager) checkLifetimes() {
 	if m.opts.Expiring <= 0 {
 		return
 	}
-	tick := time.NewTicker(lifetimesEvery)
-	defer tick.Stop()
-	told := map[string]bool{}
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
+	for _, l := range m.all(func(l *lease) bool { return l.step == announced && l.held() && !l.warned }) {
+		now := l.keeper.Lease()
+		left, life := l.keeper.Remaining()+now.LastInstant().Sub(now.ExpiresAt), now.LastInstant().Sub(now.AcquiredAt)
+		if jobLeft, whole := m.opts.JobLeft(l.ref); l.timed() && whole > 0 {
+			left, life = min(left, jobLeft), whole
 		}
-		still := map[string]bool{}
-		for _, k := range m.Told() {
-			l := k.Lease()
-			left := k.Remaining() + l.LastInstant().Sub(l.ExpiresAt)
-			if life := time.Duration(l.MaxLifetimeMillis) * time.Millisecond; left > min(m.opts.Expiring, life/2) {
-				continue
-			}
-			still[l.LeaseID] = true
-			if told[l.LeaseID] {
-				continue
-			}
-			m.opts.Listener.Expiring(l, left)
-			m.log.Info("a lease comes to the end of its longest life", zap.String("lease_id", l.LeaseID), zap.Duration("left", left))
+		if left <= min(m.opts.Expiring, life/2) {
+			l.warned = true
+			m.opts.Listener.Expiring(now, left)
+			m.log.Info("a lease comes to the end of its longest life", zap.String("lease_id", now.LeaseID), zap.Duration("left", left))
 		}
-		told = still
 	}
 }

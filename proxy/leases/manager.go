@@ -3,11 +3,11 @@ package leases
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/state"
@@ -46,10 +46,10 @@ type Options struct {
 	// Watcher pushes what became of leases; nil leaves it to renewals.
 	Watcher  leaseclient.Watcher
 	Settler  Settler
-	Table    *Table
 	Listener Listener
-	// Pool acquires leases that no worker asks for; nil without one.
-	Pool *Pool
+	Pool     PoolOptions
+	// JobLeft returns what is left of the time of the job that has a lease, and its whole time; zero without a job.
+	JobLeft func(ref leaseclient.Ref) (left, whole time.Duration)
 	// State is what outlives a crash; nil for nothing.
 	State  *state.File
 	Audit  *audit.Log
@@ -60,8 +60,8 @@ type Options struct {
 	// Passive reports whether no new lease may be acquired.
 	Passive func() bool
 
-	// Deadline bounds an operation of the store, and DeadlineCeiling one that waits for another holder.
-	Deadline, DeadlineCeiling time.Duration
+	// Deadline bounds an operation of the store.
+	Deadline time.Duration
 	// MaxWait bounds the wait of an acquisition; zero: the store's own bound.
 	MaxWait time.Duration
 	// Settle bounds how long nobody is told of a lease while what earlier leases had accepted is finished.
@@ -78,44 +78,56 @@ type Options struct {
 
 // Manager keeps the leases of one sidecar. It is safe for concurrent use.
 type Manager struct {
-	// Table and Bonds are those of this manager.
-	Table *Table
-	Bonds *Bonds
+	opts     Options
+	log      *zap.Logger
+	notices  leaseclient.Notices
+	liveness *liveness
+	// acquirer is that of the pool.
+	acquirer *acquire.Acquirer
 
-	opts    Options
-	log     *zap.Logger
-	notices leaseclient.Notices
-
-	// ctx is the context of keepers and of all background work, and group waits for that.
-	ctx    context.Context //nolint:containedctx // it lives as long as the manager
-	cancel context.CancelFunc
-	group  sync.WaitGroup
-
-	// entering keeps two callers from starting two keepers for one lease.
-	entering sync.Mutex
-	// sealed is the lease that waits for a new worker.
-	sealed atomic.Pointer[leaseclient.Keeper]
-	// changed signals that the state file must be written.
-	changed chan struct{}
+	// ctx is the context of keepers and of all background work, and group waits for that. pooling ends earlier, with the pool.
+	ctx, pooling    context.Context //nolint:containedctx // they live as long as the manager
+	cancel, endPool context.CancelFunc
+	group           sync.WaitGroup
+	// unsaved signals that the state file must be written, and saving keeps two writes in order.
+	unsaved chan struct{}
+	saving  sync.Mutex
 
 	mu sync.Mutex
-	// settling has the leases that no worker is told of yet, by lease id. The channel is closed when that is over.
-	settling map[string]chan struct{}
-	// leaving has the keepers of leases that are about to be released, by lease id.
-	leaving map[string]*leaseclient.Keeper
+	// current has the leases that have not ended, and past the others, both oldest first. byID has all of them.
+	current, past []*lease
+	byID          map[string]*lease
+	// latest has the lease that the writes of an identity present, and admitted counts these leases.
+	latest   map[leaseclient.Identity]*lease
+	admitted uint64
+	// pending has the acquisitions of the pool that are under way.
+	pending map[leaseclient.Identity]*wait
 }
 
-// NewManager returns a manager that does nothing until [Manager.Start].
+// NewManager returns a manager that does nothing until [Manager.Start]. It knows the leases of the state file: a worker must not
+// hear that a lease is lost which is about to be taken up again.
 func NewManager(o Options) *Manager {
+	o.Pool.setDefaults()
 	m := &Manager{
-		Table: o.Table, Bonds: NewBonds(o.Clock, o.FirstHeartbeat), opts: o, log: o.Logger, changed: make(chan struct{}, 1),
-		settling: map[string]chan struct{}{}, leaving: map[string]*leaseclient.Keeper{},
+		liveness: newLiveness(o.Clock, o.FirstHeartbeat), opts: o, log: o.Logger, unsaved: make(chan struct{}, 1),
+		byID: map[string]*lease{}, latest: map[leaseclient.Identity]*lease{}, pending: map[leaseclient.Identity]*wait{},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
-	if o.Pool != nil {
-		o.Pool.join(m)
+	m.pooling, m.endPool = context.WithCancel(m.ctx)
+	m.acquirer = m.NewAcquirer()
+	if o.State != nil {
+		for _, s := range o.State.Leases() {
+			m.newLease(leaseclient.Ref{Identity: s.Identity, LeaseID: s.LeaseID}).saved = s
+		}
 	}
 	return m
+}
+
+// NewAcquirer returns an acquirer whose attempts are recorded in the audit.
+func (m *Manager) NewAcquirer() *acquire.Acquirer {
+	return acquire.New(acquire.Options{
+		Store: m.opts.Store, Notices: &m.notices, Clock: m.opts.Clock, Deadline: m.opts.Deadline, MaxWaiters: m.opts.MaxLeases, OnResult: m.recordAcquired,
+	})
 }
 
 // Waiter returns something that waits for leases of others, for at most n callers at a time.
@@ -123,25 +135,11 @@ func (m *Manager) Waiter(n int) *leaseclient.Waiter {
 	return leaseclient.NewWaiter(m.opts.Store, &m.notices, m.opts.MaxWait, n)
 }
 
-// Expect reads the state file. It is called before anybody is served: a worker must not hear that a lease is lost which is about
-// to be taken up again.
-func (m *Manager) Expect() {
-	if m.opts.State != nil {
-		m.Table.expect(m.opts.State.Leases())
-	}
-}
-
 // Start begins the background work. Everything that takes leases from workers ends with ctx; renewals and the state file go on
 // until [Manager.Close].
 func (m *Manager) Start(ctx context.Context) {
-	if m.opts.State != nil {
-		m.group.Go(m.writeState)
-	}
-	m.group.Go(func() { m.watchWorkers(ctx) })
-	if m.opts.Pool != nil {
-		m.group.Go(func() { m.opts.Pool.run(ctx) })
-	}
-	m.group.Go(func() { m.watchLifetimes(ctx) })
+	m.group.Go(m.writeState)
+	m.group.Go(func() { m.watch(ctx) })
 	m.group.Go(func() { m.notices.WatchClock(m.ctx, m.opts.Clock) })
 	if m.opts.Watcher != nil {
 		m.group.Go(func() {
@@ -152,29 +150,31 @@ func (m *Manager) Start(ctx context.Context) {
 	}
 }
 
-// Close ends the renewals and all background work. Wait returns when they have ended.
-func (m *Manager) Close() { m.cancel() }
+// watch does what depends on time, until ctx ends.
+func (m *Manager) watch(ctx context.Context) {
+	idle, workers, lifetimes := time.Tick(idleEvery), time.Tick(livenessEvery), time.Tick(lifetimesEvery)
+	for {
+		select {
+		case <-idle:
+			m.checkIdle()
+		case <-lifetimes:
+			m.checkLifetimes()
+		case <-workers:
+			m.liveness.check()
+		case <-m.liveness.wake:
+			m.leaveWithWorkers()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Close ends the renewals and all background work.
+func (m *Manager) Close() {
+	m.mu.Lock() // nothing is started once the context has ended
+	defer m.mu.Unlock()
+	m.cancel()
+}
 
 // Wait waits for everything that the manager has started.
 func (m *Manager) Wait() { m.group.Wait() }
-
-// Sealed returns the keeper of the lease that waits for a new worker; nil without one.
-func (m *Manager) Sealed() *leaseclient.Keeper { return m.sealed.Load() }
-
-// Told returns the held leases that workers know of, in order of arrival.
-func (m *Manager) Told() []*leaseclient.Keeper {
-	var out []*leaseclient.Keeper
-	for _, k := range m.Table.All() {
-		if !m.Settling(k.Lease().LeaseID) {
-			out = append(out, k)
-		}
-	}
-	return out
-}
-
-// Settling reports whether a lease still waits for earlier writes, so that no worker knows of it yet.
-func (m *Manager) Settling(leaseID string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.settling[leaseID] != nil
-}

@@ -2,123 +2,129 @@ package leases
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// acquire acquires the lease and adds it to the pool.
-func (p *Pool) acquire(ctx context.Context, r fence.PoolRequest, key string) error {
-	m := p.m
-	p.mu.Lock()
-	asked, repeated := p.unknown[key]
-	before, doubt := p.rejected[key]
-	p.mu.Unlock()
-	if doubt {
-		taken, err := m.TookAway(ctx, before.lease)
-		if err != nil {
-			return err
+// wait is an acquisition or a release that is under way.
+type wait struct {
+	// done is closed at the end, and busy as soon as another holder is in the way.
+	done, busy chan struct{}
+	// result takes the place of done for the caller that has begun an acquisition.
+	result chan result
+}
+
+// result is the end of an acquisition. It is empty when the lease was lost at once.
+type result struct {
+	handle *handle
+	err    error
+}
+
+// await returns neither a handle nor an error when the caller is to try again.
+func (w *wait) await(ctx context.Context, r fence.PoolRequest) (*handle, error) {
+	if r.NoWait && w.result == nil {
+		return nil, errConflict(fence.ErrBusy)
+	}
+	for busy := w.busy; ; {
+		select {
+		case <-w.done:
+			return nil, nil
+		case got := <-w.result:
+			return got.handle, got.err
+		case <-busy:
+			if busy = nil; r.OnBusy != nil {
+				r.OnBusy()
+			}
+		case <-ctx.Done():
+			if w.result != nil && busy != nil {
+				return nil, errUnavailable("the lease was not ready in time", ctx.Err())
+			}
+			return nil, errConflict(ctx.Err())
 		}
-		p.mu.Lock()
-		if delete(p.rejected, key); taken {
-			p.taken[key] = before.until
+	}
+}
+
+// startAcquire acquires a lease in the background, so that the lease is released when its caller has given up. The lock is held.
+func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *wait {
+	others := &wait{done: make(chan struct{}), busy: make(chan struct{})}
+	own := &wait{busy: others.busy, result: make(chan result)}
+	m.pending[r.Identity] = others
+	r.OnBusy = sync.OnceFunc(func() { close(others.busy) })
+	m.group.Go(func() {
+		h, err := m.acquire(ctx, r)
+		m.mu.Lock()
+		delete(m.pending, r.Identity)
+		close(others.done)
+		m.mu.Unlock()
+		select {
+		case own.result <- result{h, err}:
+		case <-ctx.Done():
+			if h != nil {
+				h.Release(fence.LingerIdle)
+			}
 		}
-		p.mu.Unlock()
-		if taken {
-			return nil // the next call of try returns the reason
-		}
+	})
+	return own
+}
+
+// acquire adopts the lease that came with a message, or acquires one.
+func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, error) {
+	a, err := m.adopt(ctx, r)
+	from := StarIntel
+	if a == nil && err == nil {
+		from = Own
+		a, err = m.acquirer.Acquire(ctx, m.newRequest(r))
 	}
-	if !repeated {
-		if adopted, err := p.adopt(ctx, r, key); adopted || err != nil {
-			return err
-		}
-	}
-	req := asked.request
-	if !repeated {
-		req = p.newRequest(r.Identity)
-	}
-	req.Deadline = time.Now().Add(min(p.opts.Wait+m.opts.Deadline, m.opts.DeadlineCeiling))
-	wait := time.Duration(0)
-	if !r.NoWait {
-		wait = p.waitTime(ctx)
-	}
-	a, err := p.waiter.Acquire(ctx, req, 0)
-	if wait > 0 && leaseclient.CodeOf(err) == leaseclient.CodeConflict {
-		if r.OnBusy != nil {
-			r.OnBusy()
-		}
-		a, err = p.waiter.Acquire(ctx, req, wait)
-	}
-	code := leaseclient.CodeOf(err)
-	p.mu.Lock()
-	// The store may have granted the lease. The same request, repeated, finds out.
-	if code == leaseclient.CodeOutcomeUnknown {
-		p.unknown[key] = question{req, m.opts.Clock.Boot() + questionTime}
-	} else {
-		delete(p.unknown, key)
-	}
-	p.mu.Unlock()
-	switch {
+	switch code := leaseclient.CodeOf(err); {
+	case code == leaseclient.CodeConflict && r.NoWait:
+		return nil, errConflict(fence.ErrBusy)
+	case code == leaseclient.CodeOutcomeUnknown:
+		// That is about the lease alone. The worker must not take its write for one that may have been made.
+		return nil, errUnavailable("", err)
 	case err != nil:
-		m.RecordAcquired(req, nil, code)
-		return err
-	case a.Current != leaseclient.StateActive:
-		return nil // the lease was granted long ago and has ended
+		return nil, err
 	}
-	m.RecordAcquired(req, a, leaseclient.CodeAcquired)
-	p.enter(key, a, Own)
-	return nil
+	life := a.Lease.LastInstant().Sub(a.Lease.AcquiredAt)
+	if from == Own {
+		life = min(life, m.opts.Pool.Hold)
+	}
+	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4)}
+	u.count(r.ForWrite, 1)
+	l := m.keep(a, Terms{Origin: from}, u)
+	if l.use != u || l.lost() {
+		return nil, nil
+	}
+	return &handle{m: m, lease: l, write: r.ForWrite}, nil
 }
 
 // newRequest returns the request for a lease that no worker asks for.
-func (p *Pool) newRequest(id leaseclient.Identity) leaseclient.AcquireRequest {
-	return leaseclient.AcquireRequest{
-		Call: leaseclient.Call{RequestID: leaseclient.NewID("request")}, Identity: id, Owner: p.m.opts.Owner, TTL: min(p.opts.TTL, p.opts.Hold), MaxLifetime: p.opts.Hold,
+func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
+	o := m.opts.Pool
+	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
+		Identity: r.Identity, Owner: m.opts.Owner, TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
 		ExecutionID: leaseclient.NewID("execution"), JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
+	}}
+	if !r.NoWait {
+		req.Wait = o.Wait
 	}
+	return req
 }
 
-// waitTime returns how long an acquisition may wait for another holder.
-func (p *Pool) waitTime(ctx context.Context) time.Duration {
-	wait := p.opts.Wait
-	if end, ok := ctx.Deadline(); ok {
-		// The wait ends before the context does, so that its error names the reason.
-		wait = min(wait, time.Until(end)*9/10)
-	}
-	if p.m.opts.MaxWait > 0 {
-		wait = min(wait, p.m.opts.MaxWait)
-	}
-	return max(wait, time.Millisecond)
-}
-
-// enter adds a lease to the pool. The next caller finds out whether the lease was lost meanwhile, and why.
-func (p *Pool) enter(key string, a *leaseclient.Acquired, from Origin) {
-	m := p.m
-	k := m.Keep(a, from)
-	if k == nil {
-		return
-	}
-	end := a.Sent + a.Lease.LastInstant().Sub(a.Now)
-	margin := min(retireTime, a.Lease.LastInstant().Sub(a.Lease.AcquiredAt)/4)
-	p.mu.Lock()
-	p.leases[key] = &pooled{keeper: k, fresh: true, until: m.opts.Clock.Boot() + p.opts.Idle, retire: end - margin, gone: make(chan struct{})}
-	p.mu.Unlock()
-	m.Changed()
-}
-
-// adopt takes the lease that came with a message. It reports false when no lease came, or when that is not the current lease of
+// adopt takes the lease that came with a message. It returns nil when no lease came, or when that is not the current lease of
 // its target.
-func (p *Pool) adopt(ctx context.Context, r fence.PoolRequest, key string) (bool, error) {
-	m := p.m
-	if !p.opts.Adopt || r.Came == (policy.Came{}) {
-		return false, nil
+func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.Acquired, error) {
+	if !m.opts.Pool.Adopt || r.Came == (policy.Came{}) {
+		return nil, nil
 	}
-	a, err := m.opts.Store.Adopt(ctx, leaseclient.AdoptRequest{
+	a, err := m.opts.Store.Adopt(context.WithoutCancel(ctx), leaseclient.AdoptRequest{
 		Identity: r.Identity, LeaseID: r.Came.LeaseID, Token: r.Came.Token, Deadline: time.Now().Add(m.opts.Deadline),
 	})
 	e := m.event(audit.TypeAdopt, leaseclient.Lease{Identity: r.Identity, LeaseID: r.Came.LeaseID, Token: r.Came.Token}, leaseclient.CodeAdopted)
@@ -128,22 +134,32 @@ func (p *Pool) adopt(ctx context.Context, r fence.PoolRequest, key string) (bool
 	m.opts.Audit.Record(e)
 	if e.Code == leaseclient.CodeLost {
 		m.log.Info("the lease that came with a message is not the current one of its target", zap.String("lease_id", r.Came.LeaseID), zap.Error(err))
-		return false, nil
+		return nil, nil
 	}
 	if err != nil {
-		return false, err
+		return nil, err
 	}
-	p.enter(key, &leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, StarIntel)
-	return true, nil
+	return &leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, nil
 }
 
-// replaced removes a lease of StarIntel that nobody uses when a message comes with the next lease of the same target, since StarIntel
-// ends a lease before it grants the next one. The lock is held.
-func (p *Pool) replaced(key string, e *pooled, by policy.Came) bool {
-	if by == (policy.Came{}) || e.uses > 0 || !e.keeper.Adopted() || e.keeper.Lease().LeaseID == by.LeaseID {
-		return false
+// LastToken returns the token of the latest lease of an identity, held or not; zero when that lease is this sidecar's.
+func (m *Manager) LastToken(ctx context.Context, id leaseclient.Identity) (uint64, error) {
+	deadline := time.Now().Add(m.opts.Deadline)
+	var last leaseclient.Lease
+	switch in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: deadline}); {
+	case err == nil:
+		last = in.Lease
+	case leaseclient.CodeOf(err) != leaseclient.CodeNotFound:
+		return 0, err
+	default:
+		page, err := m.opts.Store.History(ctx, leaseclient.HistoryRequest{Identity: id, Limit: 1, Deadline: deadline})
+		if err != nil || len(page.Entries) == 0 {
+			return 0, err
+		}
+		last = page.Entries[0].Lease
 	}
-	e.keeper.Stop(leaseclient.LossReleased)
-	p.drop(key, e)
-	return true
+	if last.InstanceID == m.opts.Owner.InstanceID {
+		return 0, nil
+	}
+	return last.Token, nil
 }

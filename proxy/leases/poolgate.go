@@ -10,18 +10,18 @@ import (
 
 // Gate returns a fence that knows which leases belong to the pool. Workers know nothing of these leases. When one has ended before it
 // could be used, the worker hears a conflict instead of a lost lease, repeats the write, and gets the next lease.
-func (p *Pool) Gate(g fence.Gate) fence.Gate { return pooledGate{g, p} }
+func (m *Manager) Gate(g fence.Gate) fence.Gate { return pooledGate{g, m} }
 
-// pooledGate implements [Pool.Gate].
+// pooledGate implements [Manager.Gate].
 type pooledGate struct {
 	fence.Gate
-	p *Pool
+	m *Manager
 }
 
 // Begin implements [fence.Gate].
 func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	as, err := g.Gate.Begin(ctx, ref, commits)
-	if leaseclient.CodeOf(err) != leaseclient.CodeLost || !g.p.inUse(ref.LeaseID) {
+	if leaseclient.CodeOf(err) != leaseclient.CodeLost || !g.m.inUse(ref.LeaseID) {
 		return as, err
 	}
 	return nil, &leaseclient.Error{
@@ -30,8 +30,9 @@ func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []le
 }
 
 // inUse reports whether a write is under way for which a lease was acquired.
-func (p *Pool) inUse(leaseID string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.writes[leaseID] > 0
+func (m *Manager) inUse(leaseID string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[leaseID]
+	return l != nil && l.use != nil && l.use.writes > 0
 }

@@ -17,103 +17,81 @@ const (
 	releasePause = 500 * time.Millisecond
 )
 
-// leave notes that a lease is about to be released.
-func (m *Manager) leave(k *leaseclient.Keeper) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.leaving[k.Lease().LeaseID] = k
-}
-
-// takeLeaving reports whether a lease is still to be released, and leaves that to the caller.
-func (m *Manager) takeLeaving(leaseID string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, there := m.leaving[leaseID]
-	delete(m.leaving, leaseID)
-	return there
-}
-
-// takeAllLeaving is takeLeaving for every lease.
-func (m *Manager) takeAllLeaving() map[string]*leaseclient.Keeper {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	all := m.leaving
-	m.leaving = map[string]*leaseclient.Keeper{}
-	return all
-}
-
-// watchWorkers releases the leases of workers that are gone, until ctx ends.
-func (m *Manager) watchWorkers(ctx context.Context) {
-	tick := time.NewTicker(bondsEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			m.Bonds.look()
-		case <-m.Bonds.wake:
-		case <-ctx.Done():
-			return
-		}
-		for id, why := range m.Bonds.take() {
-			if k := m.Table.Keeper(id); k != nil && k.Loss().Reason == "" {
-				m.group.Go(func() { m.giveUp(k, why) })
+// leave ends a held lease. The lease is no longer renewed, and workers are told. It is released in the background. The lock is held.
+func (m *Manager) leave(l *lease, why leaseclient.LossReason) {
+	if !l.held() || m.ctx.Err() != nil {
+		return
+	}
+	l.step = leaving
+	l.keeper.Stop(why)
+	m.group.Go(func() {
+		// A job that has run out of time may write on and on. Its successor finishes what was accepted.
+		if why != leaseclient.LossMaxLifetime {
+			if left := Drain(m.ctx, m.opts.Store, l.ref.Identity, m.opts.Drain, m.opts.Deadline); left > 0 {
+				m.log.Warn("a lease is given back before what was accepted under it is finished", zap.String("lease_id", l.ref.LeaseID), zap.Int("in_flight", left))
 			}
 		}
-	}
+		// Nobody renews the lease, but it may have minutes left. So the release is repeated while the store is away.
+		last := l.keeper.Lease()
+		for end := m.opts.Clock.Boot() + last.TTL(); m.ctx.Err() == nil && !m.releaseOnce(m.ctx, l, m.opts.Clock.Boot() >= end); {
+			select {
+			case <-time.After(releasePause):
+			case <-m.ctx.Done():
+			}
+		}
+	})
 }
 
-// giveUp ends a lease whose worker is gone, or that nobody uses. The lease is no longer renewed, and workers are told. It is released
-// when its accepted writes are finished, or after [Options].Drain.
-func (m *Manager) giveUp(k *leaseclient.Keeper, why leaseclient.LossReason) {
-	l := k.Lease()
-	m.leave(k)
-	k.Stop(why)
-	if why != leaseclient.LossReleased {
-		m.log.Warn("the worker of a lease is gone, the lease is given back", zap.String("lease_id", l.LeaseID), zap.String("reason", string(why)))
+// releaseOnce tries to release a leaving lease, and reports whether the lease has ended. After the last try it has.
+func (m *Manager) releaseOnce(ctx context.Context, l *lease, last bool) bool {
+	select {
+	case l.releasing <- struct{}{}:
+	case <-l.gone:
+		return true
+	case <-ctx.Done():
+		return false
 	}
-	if left := Drain(m.ctx, m.opts.Store, l.Identity, m.opts.Drain, m.opts.Deadline); left > 0 {
-		m.log.Warn("a lease is given back before what was accepted under it is finished", zap.String("lease_id", l.LeaseID), zap.Int("in_flight", left))
+	if !m.release(ctx, l.keeper) && !last {
+		<-l.releasing
+		return false
 	}
-	// Nobody renews the lease, but it may have minutes left. So the release is repeated while the store is away.
-	for end := m.opts.Clock.Boot() + l.TTL(); ; {
-		// The shutdown of the sidecar may have released the lease already.
-		if !m.takeLeaving(l.LeaseID) || m.release(m.ctx, k) || m.opts.Clock.Boot() >= end {
-			return
-		}
-		m.leave(k)
-		select {
-		case <-time.After(releasePause):
-		case <-m.ctx.Done():
-			return
-		}
-	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.end(l)
+	return true
 }
 
 // ReleaseAll releases every lease at the end of the sidecar.
 func (m *Manager) ReleaseAll(ctx context.Context) {
+	var all []*lease
+	m.mu.Lock()
+	for _, l := range m.current {
+		switch {
+		case l.step == leaving:
+			all = append(all, l)
+		case l.keeper == nil || l.lost():
+		case l.keeper.Adopted():
+			l.keeper.Stop(leaseclient.LossShuttingDown)
+		default:
+			l.step, all = leaving, append(all, l)
+		}
+	}
+	m.mu.Unlock()
+	each(all, func(l *lease) { m.releaseOnce(ctx, l, true) })
+	m.Save()
+}
+
+// each calls f for several leases at a time.
+func each(all []*lease, f func(*lease)) {
 	var group errgroup.Group
 	group.SetLimit(releasers)
-	release := func(k *leaseclient.Keeper) {
+	for _, l := range all {
 		group.Go(func() error {
-			m.release(ctx, k)
+			f(l)
 			return nil
 		})
 	}
-	for _, k := range m.Table.All() {
-		if k.Adopted() {
-			k.Stop(leaseclient.LossShuttingDown)
-			continue
-		}
-		release(k)
-	}
-	if k := m.sealed.Load(); k != nil {
-		release(k)
-	}
-	for _, k := range m.takeAllLeaving() {
-		release(k)
-	}
 	_ = group.Wait()
-	m.Remember()
 }
 
 // release releases one lease. It reports false when the release must be tried again.
@@ -149,22 +127,4 @@ func Drain(ctx context.Context, store leaseclient.Invalidator, id leaseclient.Id
 			return left
 		}
 	}
-}
-
-// endedByRecovery is the principal that a recovery of the lease store writes into ended leases.
-const endedByRecovery = "recovery"
-
-// TookAway asks the store whether an operator has ended a lease whose renewal was refused. The notice about that may have been lost.
-func (m *Manager) TookAway(ctx context.Context, l leaseclient.Lease) (bool, error) {
-	page, err := m.opts.Store.History(ctx, leaseclient.HistoryRequest{Identity: l.Identity, Deadline: time.Now().Add(m.opts.Deadline)})
-	if err != nil {
-		return false, err
-	}
-	for _, e := range page.Entries {
-		if e.Lease.LeaseID == l.LeaseID {
-			// A recovery of the store ends all leases, and means none.
-			return e.Lease.State != leaseclient.StateExpired && e.EndedBy != l.PrincipalID && e.EndedBy != endedByRecovery, nil
-		}
-	}
-	return false, nil
 }

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/state"
@@ -18,22 +17,12 @@ const resumePause = 500 * time.Millisecond
 // owner, instance and token, or says that the lease is lost. Leases are taken up side by side, so that one whose predecessor has left
 // much to finish does not let the others expire.
 func (m *Manager) Resume(ctx context.Context) {
-	if m.opts.State == nil {
-		return
-	}
-	var group errgroup.Group
-	group.SetLimit(releasers)
-	for _, l := range m.Table.unresolved() {
-		group.Go(func() error {
-			m.resume(ctx, l)
-			return nil
-		})
-	}
-	_ = group.Wait()
+	each(m.all(func(l *lease) bool { return l.step == recovering }), func(l *lease) { m.resume(ctx, l) })
 }
 
 // resume is Resume for one lease. The lease stays in the state file until the store has decided, since this process may be killed, too.
-func (m *Manager) resume(ctx context.Context, l state.Lease) {
+func (m *Manager) resume(ctx context.Context, record *lease) {
+	l := record.saved
 	log := m.log.With(zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token))
 	for {
 		left := l.End - m.opts.Clock.Boot()
@@ -66,8 +55,11 @@ func (m *Manager) resume(ctx context.Context, l state.Lease) {
 		}
 		break
 	}
-	m.Table.resolved(l.LeaseID)
-	m.Changed()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if record.keeper == nil {
+		m.end(record)
+	}
 }
 
 // returnPooled releases a lease that no worker asked for.
@@ -96,8 +88,7 @@ func (m *Manager) renewResumed(ctx context.Context, l state.Lease, call leasecli
 		return err
 	}
 	log.Info("a lease of before is taken up again")
-	_ = m.Bonds.Tie(l.LeaseID, l.Heartbeat, l.Bound, nil)
-	m.Keep(&leaseclient.Acquired{Lease: r.Lease, Replayed: true, Current: leaseclient.StateActive, Now: r.Now, Sent: r.Sent}, Own)
-	m.Bonds.Told(l.LeaseID, true)
+	_ = m.Tie(l.LeaseID, l.Heartbeat, l.Bound, nil)
+	m.Keep(&leaseclient.Acquired{Lease: r.Lease, Replayed: true, Current: leaseclient.StateActive, Now: r.Now, Sent: r.Sent}, Terms{Starting: true})
 	return nil
 }

@@ -1,247 +1,151 @@
 package leases
 
 import (
-	"maps"
 	"slices"
-	"sync"
+	"time"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/proxy/state"
 )
-
-// maxLost bounds lost leases that are remembered.
-const maxLost = 1000
-
-// entry is one lease of the table.
-type entry struct {
-	keeper *leaseclient.Keeper
-	// at numbers the entries in the order in which they were added.
-	at uint64
-	// given is set when a worker was told of the lease, or wrote under it, while it was held.
-	given bool
-}
-
-// lost reports whether the lease is gone.
-func (e *entry) lost() bool { return e.keeper.Loss().Reason != "" }
-
-// Table holds the leases of this sidecar. It implements [fence.Leases] and is
-// safe for concurrent use.
-type Table struct {
-	fence.Hands
-
-	mu     sync.Mutex
-	byID   map[string]*entry
-	latest map[string]*entry
-	next   uint64
-	// coming has the leases of the state file that still wait for recovery, by lease id.
-	coming map[string]state.Lease
-}
 
 var (
-	_ fence.Leases   = (*Table)(nil)
-	_ fence.Observer = (*Table)(nil)
+	_ fence.LeaseTable = (*Manager)(nil)
+	_ fence.Observer   = (*Manager)(nil)
 )
 
-// NewTable returns an empty table. It is made before the adapters, which look
-// leases up in it, and before the sidecar, which fills it.
-func NewTable() *Table {
-	return &Table{byID: make(map[string]*entry), latest: make(map[string]*entry), coming: make(map[string]state.Lease)}
+// View is a lease that is held.
+type View struct {
+	*leaseclient.Keeper
+	// Announced is set when workers know of the lease, and Pooled when no worker has asked for it.
+	Announced, Pooled bool
+	// Heartbeat is how long the worker may be silent. Bound is set when the lease ends with a connection of the worker.
+	Heartbeat time.Duration
+	Bound     bool
 }
 
-// expect adds leases that may be taken up again.
-func (t *Table) expect(all []state.Lease) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, l := range all {
-		t.coming[l.LeaseID] = l
-	}
+// view returns the view of a held lease. The lock is held.
+func (m *Manager) view(l *lease) View {
+	v := View{Keeper: l.keeper, Announced: l.step == announced, Pooled: l.use != nil}
+	v.Heartbeat, v.Bound = m.liveness.of(l.ref.LeaseID)
+	return v
 }
 
-// resolved removes a lease from the set that waits for recovery. add does so for leases that survived.
-func (t *Table) resolved(leaseID string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.coming, leaseID)
-}
-
-// unresolved returns the leases that still wait for recovery.
-func (t *Table) unresolved() map[string]state.Lease {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return maps.Clone(t.coming)
-}
-
-// Coming implements [fence.Leases].
-func (t *Table) Coming(fits func(id leaseclient.Identity, leaseID string) bool) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for id, l := range t.coming {
-		if fits(l.Identity, id) {
-			return true
+// All returns the leases that are held, in order of arrival.
+func (m *Manager) All() []View {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var out []View
+	for _, l := range m.current {
+		if l.held() {
+			out = append(out, m.view(l))
 		}
-	}
-	return false
-}
-
-// Recovering reports whether a lease still waits for recovery.
-func (t *Table) Recovering(leaseID string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, ok := t.coming[leaseID]
-	return ok
-}
-
-// add adds a lease. An earlier lease of the same identity is removed when it is lost. The oldest lost lease is removed when there
-// are more than maxLost.
-func (t *Table) add(k *leaseclient.Keeper) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	l := k.Lease()
-	if old := t.latest[l.LockKey]; old != nil && old.lost() {
-		delete(t.byID, old.keeper.Lease().LeaseID)
-	}
-	t.next++
-	e := &entry{keeper: k, at: t.next}
-	t.byID[l.LeaseID], t.latest[l.LockKey] = e, e
-	delete(t.coming, l.LeaseID)
-	var oldest *entry
-	n := 0
-	for _, e := range t.byID {
-		if !e.lost() {
-			continue
-		}
-		if n++; oldest == nil || e.at < oldest.at {
-			oldest = e
-		}
-	}
-	if n > maxLost {
-		gone := oldest.keeper.Lease()
-		delete(t.byID, gone.LeaseID)
-		if t.latest[gone.LockKey] == oldest {
-			delete(t.latest, gone.LockKey)
-		}
-	}
-}
-
-// Of returns the keeper of an identity's latest lease; nil when there is none, or
-// when it is lost.
-func (t *Table) Of(id leaseclient.Identity) *leaseclient.Keeper {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if e := t.latest[id.LockKey()]; e != nil && !e.lost() {
-		return e.keeper
-	}
-	return nil
-}
-
-// Keeper returns the keeper of a lease; nil when the table does not have it.
-func (t *Table) Keeper(leaseID string) *leaseclient.Keeper {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if e := t.byID[leaseID]; e != nil {
-		return e.keeper
-	}
-	return nil
-}
-
-// All returns the keepers of leases that are not lost, in order of arrival.
-func (t *Table) All() []*leaseclient.Keeper {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var es []*entry
-	for _, e := range t.byID {
-		if !e.lost() {
-			es = append(es, e)
-		}
-	}
-	slices.SortFunc(es, func(a, b *entry) int { return int(a.at) - int(b.at) })
-	out := make([]*leaseclient.Keeper, len(es))
-	for i, e := range es {
-		out[i] = e.keeper
 	}
 	return out
 }
 
-// give notes that workers are told of a lease.
-func (t *Table) give(leaseID string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if e := t.byID[leaseID]; e != nil {
-		e.give()
+// Count returns how many leases are held.
+func (m *Manager) Count() int { return len(m.all((*lease).held)) }
+
+// Of returns the lease of an identity, if it is held.
+func (m *Manager) Of(id leaseclient.Identity) (View, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l := m.latest[id]; l != nil && l.held() {
+		return m.view(l), true
 	}
+	return View{}, false
+}
+
+// Keeper returns the keeper of a lease that writes may present, lost or not; nil without one.
+func (m *Manager) Keeper(leaseID string) *leaseclient.Keeper {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l := m.byID[leaseID]; l != nil && l.number > 0 {
+		return l.keeper
+	}
+	return nil
+}
+
+// Sealed reports whether a lease waits for a new worker.
+func (m *Manager) Sealed() bool {
+	return len(m.all(func(l *lease) bool { return l.step == sealed && !l.lost() })) > 0
+}
+
+// Recovering reports whether a lease still waits for recovery.
+func (m *Manager) Recovering(leaseID string) bool {
+	return m.Coming(func(_ leaseclient.Identity, id string) bool { return id == leaseID })
+}
+
+// Coming implements [fence.LeaseTable].
+func (m *Manager) Coming(fits func(id leaseclient.Identity, leaseID string) bool) bool {
+	return len(m.all(func(l *lease) bool { return l.step == recovering && fits(l.ref.Identity, l.ref.LeaseID) })) > 0
 }
 
 // WasGiven reports whether a worker may have begun to work under a lease.
-func (t *Table) WasGiven(leaseID string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	e := t.byID[leaseID]
-	return e != nil && e.given
+func (m *Manager) WasGiven(leaseID string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[leaseID]
+	return l != nil && l.given
 }
 
-// give returns the lease for a write of a worker, or for the event that it is held.
-func (e *entry) give() leaseclient.Ref {
-	e.given = e.given || !e.lost()
-	l := e.keeper.Lease()
-	return l.Ref()
-}
-
-// Held implements [fence.Leases].
-func (t *Table) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if e := t.latest[id.LockKey()]; e != nil {
-		return e.give(), true
+// give returns a lease for a worker, if there is one that writes may present. The lock is held.
+func (l *lease) give() (leaseclient.Ref, bool) {
+	if l == nil || l.number == 0 {
+		return leaseclient.Ref{}, false
 	}
-	return leaseclient.Ref{}, false
+	l.given = l.given || !l.lost()
+	return l.ref, true
 }
 
-// Named implements [fence.Leases].
-func (t *Table) Named(leaseID string) (leaseclient.Ref, bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if e := t.byID[leaseID]; e != nil {
-		return e.give(), true
-	}
-	return leaseclient.Ref{}, false
+// Held implements [fence.LeaseTable].
+func (m *Manager) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.latest[id].give()
+}
+
+// Named implements [fence.LeaseTable].
+func (m *Manager) Named(leaseID string) (leaseclient.Ref, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.byID[leaseID].give()
 }
 
 // Current implements [fence.Observer]: what the keeper of a lease knows.
-func (t *Table) Current(ref leaseclient.Ref) error {
+func (m *Manager) Current(ref leaseclient.Ref) error {
 	if ref == (leaseclient.Ref{}) {
 		return nil
 	}
-	if k := t.Keeper(ref.LeaseID); k == nil || k.Loss().Reason != "" {
+	if k := m.Keeper(ref.LeaseID); k == nil || k.Loss().Reason != "" {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: "the lease is not held any more"}
 	}
 	return nil
 }
 
-// Single implements [fence.Leases]. It counts the leases that are not lost. Without any, it returns the latest lost lease, so that
+// Single implements [fence.LeaseTable]. It counts the leases that are held. Without any, it returns the latest lost lease, so that
 // the store refuses the write with the reason.
-func (t *Table) Single(may func(leaseclient.Identity) bool) (leaseclient.Ref, int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var live, last *entry
+func (m *Manager) Single(may func(leaseclient.Identity) bool) (leaseclient.Ref, int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	counts := func(l *lease) bool { return m.latest[l.ref.Identity] == l && (may == nil || may(l.ref.Identity)) }
+	var one *lease
 	n := 0
-	for _, e := range t.latest {
-		if may != nil && !may(e.keeper.Lease().Identity) {
-			continue
-		}
-		if !e.lost() {
-			live = e
-			n++
-		}
-		if last == nil || e.at > last.at {
-			last = e
+	for _, l := range m.current {
+		if l.held() && counts(l) {
+			one, n = l, n+1
 		}
 	}
-	switch {
-	case n == 1:
-		return live.give(), 1
-	case n == 0 && last != nil:
-		return last.give(), 1
+	if n > 1 {
+		return leaseclient.Ref{}, n
 	}
-	return leaseclient.Ref{}, n
+	if n == 0 {
+		for _, l := range slices.Concat(m.past, m.current) {
+			if counts(l) && (one == nil || l.number > one.number) {
+				one, n = l, 1
+			}
+		}
+	}
+	ref, _ := one.give()
+	return ref, n
 }

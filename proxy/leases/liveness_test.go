@@ -21,30 +21,30 @@ const (
 	over line = "over"
 )
 
-// lively is bonds on a clock of the test's.
+// lively is ties on a clock of the test's.
 type lively struct {
-	*Bonds
+	*liveness
 	c leasetest.Clock
 }
 
 func newLively() *lively {
 	l := &lively{}
-	l.Bonds = NewBonds(&l.c, time.Minute)
+	l.liveness = newLiveness(&l.c, time.Minute)
 	return l
 }
 
-// pass lets time go by, with every look that belongs to it.
+// pass lets time go by, with every check that belongs to it.
 func (l *lively) pass(d time.Duration) {
-	for ; d > 0; d -= bondsEvery {
-		l.c.Leap(bondsEvery)
-		l.look()
+	for ; d > 0; d -= livenessEvery {
+		l.c.Leap(livenessEvery)
+		l.check()
 	}
 }
 
 // yes is what the table says of a lease that is held.
 func yes() bool { return true }
 
-func TestBonds(t *testing.T) {
+func TestLiveness(t *testing.T) {
 	const beat = 10 * time.Second
 	gone := map[string]leaseclient.LossReason{"a": leaseclient.LossWorkerGone}
 	silent := map[string]leaseclient.LossReason{"a": leaseclient.LossWorkerSilent}
@@ -53,125 +53,125 @@ func TestBonds(t *testing.T) {
 		want map[string]leaseclient.LossReason
 	}{
 		"a heartbeat that is missed": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", false)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
 			l.pass(9 * time.Second)
-			l.Alive("a")
+			l.alive("a")
 			l.pass(11 * time.Second)
 		}, silent},
 		"heartbeats in time": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", false)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
 			for range 10 {
 				l.pass(9 * time.Second)
-				l.Alive("a")
+				l.alive("a")
 			}
 		}, nil},
 		"the first heartbeat may take longer": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", true)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", true)
 			l.pass(59 * time.Second)
 		}, nil},
 		"but not for ever": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", true)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", true)
 			l.pass(61 * time.Second)
 		}, silent},
 		"nor shorter than any other": {func(l *lively) {
-			_ = l.Tie("a", time.Hour, false, nil)
-			l.Told("a", true)
+			_ = l.tie("a", time.Hour, false, nil)
+			l.start("a", true)
 			l.pass(59 * time.Minute)
 		}, nil},
 		"heard of just before it is given up": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", false)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
 			l.pass(beat)
-			l.Alive("a")
+			l.alive("a")
 		}, nil},
 		"connected anew just before it is given up": {func(l *lively) {
-			l.Bind("a", x, yes)
-			l.Gone(x)
-			l.Bind("a", y, yes)
+			l.bind("a", x, yes)
+			l.gone(x)
+			l.bind("a", y, yes)
 		}, nil},
 		"nobody is told yet": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
+			_ = l.tie("a", beat, false, nil)
 			l.pass(time.Hour)
 		}, nil},
 		"another's heartbeat": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", false)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
 			l.pass(9 * time.Second)
-			l.Alive("b")
+			l.alive("b")
 			l.pass(2 * time.Second)
 		}, silent},
 		"this process stood still": {func(l *lively) {
-			_ = l.Tie("a", beat, false, nil)
-			l.Told("a", false)
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
 			l.pass(time.Second)
 			l.c.Leap(time.Hour)
-			l.look()
+			l.check()
 			l.pass(8 * time.Second)
 		}, nil},
-		"a lease without a bond": {func(l *lively) {
-			_ = l.Tie("a", 0, false, nil)
-			l.Told("a", false)
-			l.Alive("a")
-			l.Gone(x)
+		"a lease without a tie": {func(l *lively) {
+			_ = l.tie("a", 0, false, nil)
+			l.start("a", false)
+			l.alive("a")
+			l.gone(x)
 			l.pass(time.Hour)
 		}, nil},
 		"its connection ends": {func(l *lively) {
-			l.Bind("a", x, yes)
+			l.bind("a", x, yes)
 			l.pass(time.Hour)
-			l.Gone(x)
+			l.gone(x)
 		}, gone},
 		"one of two connections ends": {func(l *lively) {
-			l.Bind("a", x, yes)
-			l.Bind("a", y, yes)
-			l.Bind("a", x, yes)
-			l.Gone(x)
+			l.bind("a", x, yes)
+			l.bind("a", y, yes)
+			l.bind("a", x, yes)
+			l.gone(x)
 			l.pass(time.Hour)
 		}, nil},
 		"both connections end": {func(l *lively) {
-			l.Bind("a", x, yes)
-			l.Bind("a", y, yes)
-			l.Gone(x)
-			l.Gone(y)
-			l.Gone(y)
+			l.bind("a", x, yes)
+			l.bind("a", y, yes)
+			l.gone(x)
+			l.gone(y)
+			l.gone(y)
 		}, gone},
 		"its connection ends before it is told": {func(l *lively) {
-			_ = l.Tie("a", 0, true, x)
-			l.Gone(x)
-			l.Told("a", false)
+			_ = l.tie("a", 0, true, x)
+			l.gone(x)
+			l.start("a", false)
 		}, gone},
 		"its connection had ended before the answer of the store": {func(l *lively) {
-			_ = l.Tie("a", 0, true, over)
-			l.Told("a", false)
+			_ = l.tie("a", 0, true, over)
+			l.start("a", false)
 		}, gone},
 		"bound again after a restart": {func(l *lively) {
-			_ = l.Tie("a", 0, true, nil)
-			l.Told("a", true)
+			_ = l.tie("a", 0, true, nil)
+			l.start("a", true)
 			l.pass(50 * time.Second)
-			l.Bind("a", x, yes)
+			l.bind("a", x, yes)
 			l.pass(time.Hour)
 		}, nil},
 		"not bound again after a restart": {func(l *lively) {
-			_ = l.Tie("a", 0, true, nil)
-			l.Told("a", true)
+			_ = l.tie("a", 0, true, nil)
+			l.start("a", true)
 			l.pass(61 * time.Second)
 		}, gone},
 		"bound and silent": {func(l *lively) {
-			_ = l.Tie("a", beat, true, x)
-			l.Told("a", false)
+			_ = l.tie("a", beat, true, x)
+			l.start("a", false)
 			l.pass(11 * time.Second)
 		}, silent},
 		"a lease that is over": {func(l *lively) {
-			if l.Bind("a", x, func() bool { return false }) {
+			if l.bind("a", x, func() bool { return false }) {
 				panic("bound")
 			}
-			_ = l.Tie("b", beat, true, x)
-			l.Told("b", false)
+			_ = l.tie("b", beat, true, x)
+			l.start("b", false)
 			l.forget("b")
-			l.Gone(x)
+			l.gone(x)
 			l.pass(time.Hour)
 		}, nil},
 	} {
@@ -181,20 +181,20 @@ func TestBonds(t *testing.T) {
 			if got := l.take(); !maps.Equal(got, tc.want) {
 				t.Errorf("given up %v, want %v", got, tc.want)
 			}
-			if len(tc.want) > 0 && len(l.bonds) > 0 {
-				t.Errorf("still there: %v", l.bonds)
+			if len(tc.want) > 0 && len(l.ties) > 0 {
+				t.Errorf("still there: %v", l.ties)
 			}
 		})
 	}
 }
 
-func TestAnotherHeartbeatIsAConflict(t *testing.T) {
+func TestLivenessRefusesAnotherHeartbeat(t *testing.T) {
 	l := newLively()
 	for _, tc := range []struct {
 		beat time.Duration
 		want leaseclient.Code
 	}{{time.Second, ""}, {time.Second, ""}, {2 * time.Second, leaseclient.CodeIdempotencyConflict}, {0, leaseclient.CodeIdempotencyConflict}} {
-		if got := leaseclient.CodeOf(l.Tie("a", tc.beat, false, nil)); got != tc.want {
+		if got := leaseclient.CodeOf(l.tie("a", tc.beat, false, nil)); got != tc.want {
 			t.Errorf("%v: %q, want %q", tc.beat, got, tc.want)
 		}
 	}

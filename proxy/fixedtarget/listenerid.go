@@ -1,4 +1,4 @@
-package proxy
+package fixedtarget
 
 import (
 	"crypto/sha256"
@@ -11,9 +11,9 @@ import (
 // placeBytes is how many bytes of the digest name a place.
 const placeBytes = 12
 
-// placeOf returns a name for the place where workers reach a listener. A worker that has reached one sidecar can reach its successor
+// listenerID returns a name for the place where workers reach a listener. A worker that has reached one sidecar can reach its successor
 // exactly if both have a place in common.
-func placeOf(ln *net.TCPListener) string {
+func listenerID(ln *net.TCPListener) string {
 	at, _ := ln.Addr().(*net.TCPAddr)
 	where, err := "", error(nil)
 	if at.IP.IsLoopback() {

@@ -7,14 +7,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// FuzzWords holds that a line of a worker says exactly one thing, about a well-formed
+// FuzzWorkerMessage holds that a line of a worker says exactly one thing, about a well-formed
 // lease id, or nothing.
-func FuzzWords(f *testing.F) {
+func FuzzWorkerMessage(f *testing.F) {
 	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `null`, ``} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, line []byte) {
-		w, ok := parseWord(line)
+		w, ok := parseMessage(line)
 		if !ok {
 			return
 		}

@@ -28,11 +28,12 @@ func (m *Manager) recordRenewal(a leaseclient.Attempt) {
 	m.opts.Audit.Record(e)
 }
 
-// RecordAcquired records an acquisition that the sidecar has tried by itself. a is nil when it failed.
-func (m *Manager) RecordAcquired(r leaseclient.AcquireRequest, a *leaseclient.Acquired, code leaseclient.Code) {
+// recordAcquired records an acquisition that the sidecar has tried by itself. a is nil when it failed.
+func (m *Manager) recordAcquired(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error) {
+	code := leaseclient.CodeOf(err)
 	l := leaseclient.Lease{Identity: r.Identity, ExecutionID: r.ExecutionID, JobID: r.JobID, TraceID: r.TraceID}
 	if a != nil {
-		l = a.Lease
+		l, code = a.Lease, leaseclient.CodeAcquired
 	}
 	e := m.event(audit.TypeAcquire, l, code)
 	e.RequestID, e.RequestedTTL, e.DeadlineClass = r.RequestID, r.TTL.Milliseconds(), audit.DeadlineDefault
@@ -45,7 +46,7 @@ func (m *Manager) RecordAcquired(r leaseclient.AcquireRequest, a *leaseclient.Ac
 // RecordStopped records a worker's word that it has stopped its work under a lease.
 func (m *Manager) RecordStopped(leaseID string) {
 	l := leaseclient.Lease{LeaseID: leaseID}
-	if k := m.Table.Keeper(leaseID); k != nil {
+	if k := m.Keeper(leaseID); k != nil {
 		l = k.Lease()
 		l.State = ""
 	}

@@ -1,8 +1,6 @@
 package leases
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -11,13 +9,13 @@ import (
 	"github.com/starintel/fencerider/proxy/state"
 )
 
-// Changed schedules a write of the state file.
-func (m *Manager) Changed() {
+// changed schedules a write of the state file.
+func (m *Manager) changed() {
 	if m.opts.State == nil {
 		return
 	}
 	select {
-	case m.changed <- struct{}{}:
+	case m.unsaved <- struct{}{}:
 	default:
 		// The next write of the file has this change, too.
 	}
@@ -27,19 +25,21 @@ func (m *Manager) Changed() {
 func (m *Manager) writeState() {
 	for {
 		select {
-		case <-m.changed:
-			m.Remember()
+		case <-m.unsaved:
+			m.Save()
 		case <-m.ctx.Done():
 			return
 		}
 	}
 }
 
-// Remember writes the held leases to the state file.
-func (m *Manager) Remember() {
+// Save writes the held leases to the state file.
+func (m *Manager) Save() {
 	if m.opts.State == nil {
 		return
 	}
+	m.saving.Lock()
+	defer m.saving.Unlock()
 	if err := m.opts.State.SetLeases(m.heldState()); err != nil {
 		m.log.Warn("the state file was not written: after a crash leases are not taken up again", zap.Error(err))
 	}
@@ -47,30 +47,19 @@ func (m *Manager) Remember() {
 
 // heldState returns the leases for the state file. Adopted leases are left out, since another process holds them.
 func (m *Manager) heldState() []state.Lease {
-	recovering := m.Table.unresolved()
-	out := slices.AppendSeq([]state.Lease{}, maps.Values(recovering))
-	if k := m.sealed.Load(); k != nil {
-		// A sidecar that starts gives the lease back, and begins anew with its worker.
-		out = append(out, m.stateOf(k.Lease(), true))
-	}
-	for _, k := range m.Table.All() {
-		if k.Adopted() {
-			continue
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	out := []state.Lease{}
+	for _, l := range m.current {
+		switch {
+		case l.step == recovering:
+			out = append(out, l.saved)
+		case !l.lost() && !l.keeper.Adopted():
+			// No worker would ever release a lease of the pool. With a sealed lease, the next sidecar begins anew with its worker.
+			s := m.stateOf(l.keeper.Lease(), l.use != nil || !l.held())
+			s.Heartbeat, s.Bound = m.liveness.of(s.LeaseID)
+			out = append(out, s)
 		}
-		l := k.Lease()
-		if _, there := recovering[l.LeaseID]; there {
-			continue
-		}
-		pooled := false
-		if m.opts.Pool != nil {
-			var sure bool
-			if pooled, sure = m.opts.Pool.has(l); !sure {
-				continue
-			}
-		}
-		x := m.stateOf(l, pooled)
-		x.Heartbeat, x.Bound = m.Bonds.Of(l.LeaseID)
-		out = append(out, x)
 	}
 	return out
 }

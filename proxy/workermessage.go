@@ -18,8 +18,8 @@ import (
 	"github.com/starintel/fencerider/proxy/leases"
 )
 
-// word is what a worker says on the event socket: one member, whose value is a lease id.
-type word struct {
+// workerMessage is what a worker says on the event socket: one member, whose value is a lease id.
+type workerMessage struct {
 	// Ack says that the worker has stopped its work under the lease.
 	Ack string `json:"ack"`
 	// Alive says that the worker works under the lease and does not hang.
@@ -34,12 +34,12 @@ type word struct {
 	may func(leaseclient.Identity) bool
 }
 
-// beginAnew is the value of [word.Begin].
+// beginAnew is the value of [workerMessage.Begin].
 const beginAnew = "anew"
 
-// parseWord reads a line.
-func parseWord(line []byte) (word, bool) {
-	var w word
+// parseMessage reads a line.
+func parseMessage(line []byte) (workerMessage, bool) {
+	var w workerMessage
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.DisallowUnknownFields()
 	if d.Decode(&w) != nil {
@@ -100,7 +100,7 @@ func (h *hub) listen(c net.Conn, ch chan []byte, may func(leaseclient.Identity) 
 			h.leave(ch)
 			return
 		}
-		w, ok := parseWord(line)
+		w, ok := parseMessage(line)
 		if !ok || w.Ack != "" {
 			_ = idle.Wait(context.Background()) // for a part of a second at most
 		}
@@ -128,27 +128,27 @@ func (h *hub) listen(c net.Conn, ch chan []byte, may func(leaseclient.Identity) 
 // showsUp notes a sign of life of a worker, if the lease of the environment can be for that worker. k is the lease that the worker has
 // named; nil without one.
 func (s *Sidecar) showsUp(k *leaseclient.Keeper, may func(leaseclient.Identity) bool) {
-	if s.opts.EnvLease == nil {
+	if s.fixed == nil {
 		return
 	}
-	id := s.opts.EnvLease.Request.Identity
+	id := s.fixed.Identity()
 	if (k == nil || k.Lease().Identity == id) && (may == nil || may(id)) {
-		s.sightings.note()
+		s.fixed.WorkerSeen()
 	}
 }
 
 // begins takes the word that a new worker begins. When nobody has waited for that and the lease is held, the answer is the lease.
 func (s *Sidecar) begins(may func(leaseclient.Identity) bool) *event {
-	if s.opts.EnvLease == nil || may != nil && !may(s.opts.EnvLease.Request.Identity) {
+	if s.fixed == nil || may != nil && !may(s.fixed.Identity()) {
 		e := newEvent(eventRefused)
 		e.Code, e.Detail = leaseclient.CodeInvalid, "this sidecar has no lease of its own for this worker; acquire one on the control socket"
 		return &e
 	}
-	if s.restart.begin() {
+	if s.handover.Begin() {
 		return nil
 	}
-	k := s.leases.Table.Of(s.opts.EnvLease.Request.Identity)
-	if k == nil || s.leases.Settling(k.Lease().LeaseID) {
+	k, _ := s.leases.Of(s.fixed.Identity())
+	if !k.Announced {
 		return nil // what comes of it is told to everybody
 	}
 	e := s.acquired(k.Lease())
@@ -156,12 +156,12 @@ func (s *Sidecar) begins(may func(leaseclient.Identity) bool) *event {
 }
 
 // heard handles one line that a worker has sent on the event socket.
-func (s *Sidecar) heard(conn leases.Conn, w word) *event {
+func (s *Sidecar) heard(conn leases.Conn, w workerMessage) *event {
 	if w.Begin != "" {
 		return s.begins(w.may)
 	}
 	id := cmp.Or(w.Ack, w.Alive, w.Bind)
-	k := s.leases.Table.Keeper(id)
+	k := s.leases.Keeper(id)
 	// A lease of another worker counts as unknown.
 	mine := k == nil || w.may == nil || w.may(k.Lease().Identity)
 	held := func() bool { return mine && k != nil && k.Loss().Reason == "" && !k.Adopted() }
@@ -175,13 +175,12 @@ func (s *Sidecar) heard(conn leases.Conn, w word) *event {
 		s.leases.RecordStopped(id)
 		return nil
 	case w.Bind != "":
-		bound = s.leases.Bonds.Bind(id, conn, held)
+		bound = s.leases.Bind(id, conn)
 	default:
-		s.leases.Bonds.Alive(id)
+		s.leases.Alive(id)
 	}
 	switch {
 	case bound:
-		s.leases.Changed()
 		e := newEvent(eventBound)
 		e.LeaseID = id
 		return &e
@@ -190,7 +189,7 @@ func (s *Sidecar) heard(conn leases.Conn, w word) *event {
 	}
 	e := newEvent(eventRefused)
 	e.Code, e.LeaseID, e.Detail = leaseclient.CodeLost, id, "this sidecar does not hold that lease"
-	if k == nil && s.leases.Table.Recovering(id) {
+	if k == nil && s.leases.Recovering(id) {
 		e.Code, e.Detail = leaseclient.CodeUnavailable, "the lease is being taken up again; say it once more when it is acquired"
 	}
 	return &e

@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	// bondsEvery is the pause between two looks for workers that are silent.
-	bondsEvery = 200 * time.Millisecond
-	// ownPause is how late a look must be to show that this process was stopped. Heartbeats of its workers then wait unread.
+	// livenessEvery is the pause between two checks for workers that are silent.
+	livenessEvery = 200 * time.Millisecond
+	// ownPause is how late a check must be to show that this process was stopped. Heartbeats of its workers then wait unread.
 	ownPause = time.Second
 )
 
@@ -20,53 +20,53 @@ type Conn interface {
 	Ended() bool
 }
 
-// bond ties a lease to its worker.
-type bond struct {
+// tie says when a lease ends with its worker.
+type tie struct {
 	// heartbeat is how long the worker may be silent; zero for as long as it likes.
 	heartbeat time.Duration
 	// bound is set when the lease ends with its connections, which are in conns.
 	bound bool
 	conns map[Conn]bool
-	// told is set when the worker knows of the lease.
-	told bool
+	// announced is set when the worker knows of the lease.
+	announced bool
 	// due is the boot time at which the worker has been silent for too long. For a bound lease without a connection it is the time
 	// until which the worker may bind the lease again.
 	due time.Duration
 }
 
-// Bonds end the leases of workers that are dead or hang: leases that are bound to a connection when it ends, and leases with a
-// heartbeat when the worker misses it. A lease without a bond is renewed as long as the sidecar runs.
-type Bonds struct {
+// liveness ends the leases of workers that are dead or hang: leases that are bound to a connection when it ends, and leases with a
+// heartbeat when the worker misses it. A lease without a tie is renewed as long as the sidecar runs.
+type liveness struct {
 	clock leaseclient.Clock
 	// first is how long the first heartbeat may take, and a new connection after a restart of the sidecar.
 	first time.Duration
 
-	mu    sync.Mutex
-	bonds map[string]*bond
+	mu   sync.Mutex
+	ties map[string]*tie
 	// ends has the leases that must be released, by lease id. wake signals that there are some.
 	ends map[string]leaseclient.LossReason
 	wake chan struct{}
-	// looked is the boot time of the last look.
-	looked time.Duration
+	// checked is the boot time of the last check.
+	checked time.Duration
 }
 
-// NewBonds returns bonds without a lease.
-func NewBonds(clock leaseclient.Clock, first time.Duration) *Bonds {
-	return &Bonds{clock: clock, first: first, bonds: map[string]*bond{}, ends: map[string]leaseclient.LossReason{}, wake: make(chan struct{}, 1), looked: clock.Boot()}
+// newLiveness returns a liveness without a lease.
+func newLiveness(clock leaseclient.Clock, first time.Duration) *liveness {
+	return &liveness{clock: clock, first: first, ties: map[string]*tie{}, ends: map[string]leaseclient.LossReason{}, wake: make(chan struct{}, 1), checked: clock.Boot()}
 }
 
-// Tie makes the bond of a lease before anybody is told of the lease. A bond that exists stays and gets the connection, too; another
+// tie makes the tie of a lease before anybody is told of the lease. A tie that exists stays and gets the connection, too; another
 // heartbeat than it has is a conflict. conn may be nil.
-func (b *Bonds) Tie(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
+func (b *liveness) tie(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	x := b.bonds[leaseID]
+	x := b.ties[leaseID]
 	switch {
 	case x == nil && heartbeat == 0 && !bound:
 		return nil
 	case x == nil:
-		x = &bond{heartbeat: heartbeat, conns: map[Conn]bool{}}
-		b.bonds[leaseID] = x
+		x = &tie{heartbeat: heartbeat, conns: map[Conn]bool{}}
+		b.ties[leaseID] = x
 	case x.heartbeat != heartbeat:
 		return &leaseclient.Error{Code: leaseclient.CodeIdempotencyConflict, Op: "acquire", Detail: "the lease was acquired with another heartbeat_ms"}
 	}
@@ -77,15 +77,15 @@ func (b *Bonds) Tie(leaseID string, heartbeat time.Duration, bound bool, conn Co
 	return nil
 }
 
-// Told starts the time of a bond, since the worker knows of the lease. With first, the worker may not have started yet.
-func (b *Bonds) Told(leaseID string, first bool) {
+// start starts the time of a tie, since the worker knows of the lease. With first, the worker may not have started yet.
+func (b *liveness) start(leaseID string, first bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	x := b.bonds[leaseID]
-	if x == nil || x.told {
+	x := b.ties[leaseID]
+	if x == nil || x.announced {
 		return
 	}
-	x.told = true
+	x.announced = true
 	x.due = b.clock.Boot() + x.heartbeat
 	if first {
 		x.due = b.clock.Boot() + max(b.first, x.heartbeat)
@@ -94,30 +94,30 @@ func (b *Bonds) Told(leaseID string, first bool) {
 	}
 }
 
-// Bind ties a lease to one more connection, if it is held.
-func (b *Bonds) Bind(leaseID string, conn Conn, held func() bool) bool {
+// bind ties a lease to one more connection, if it is held.
+func (b *liveness) bind(leaseID string, conn Conn, held func() bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// Under the lock: an end that comes later finds the bond and drops it.
+	// Under the lock: an end that comes later finds the tie and drops it.
 	if !held() {
 		return false
 	}
 	delete(b.ends, leaseID) // the worker is back in time
-	x := b.bonds[leaseID]
+	x := b.ties[leaseID]
 	if x == nil {
-		x = &bond{conns: map[Conn]bool{}, told: true}
-		b.bonds[leaseID] = x
+		x = &tie{conns: map[Conn]bool{}, announced: true}
+		b.ties[leaseID] = x
 	}
 	x.bound, x.conns[conn] = true, true
 	x.due = b.clock.Boot() + x.heartbeat
 	return true
 }
 
-// Alive takes a worker's heartbeat.
-func (b *Bonds) Alive(leaseID string) {
+// alive takes a worker's heartbeat.
+func (b *liveness) alive(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x := b.bonds[leaseID]; x != nil && x.told && x.heartbeat > 0 {
+	if x := b.ties[leaseID]; x != nil && x.announced && x.heartbeat > 0 {
 		x.due = b.clock.Boot() + x.heartbeat
 		if b.ends[leaseID] == leaseclient.LossWorkerSilent {
 			delete(b.ends, leaseID)
@@ -125,33 +125,33 @@ func (b *Bonds) Alive(leaseID string) {
 	}
 }
 
-// Gone notes that a connection has ended. Leases that were bound to this connection alone are released.
-func (b *Bonds) Gone(conn Conn) {
+// gone notes that a connection has ended. Leases that were bound to this connection alone are released.
+func (b *liveness) gone(conn Conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, x := range b.bonds {
+	for id, x := range b.ties {
 		if !x.conns[conn] {
 			continue
 		}
 		delete(x.conns, conn)
-		if len(x.conns) == 0 && x.told {
+		if len(x.conns) == 0 && x.announced {
 			b.end(id, leaseclient.LossWorkerGone)
 		}
 	}
 }
 
-// Of returns the heartbeat of a lease, and whether the lease ends with its connections.
-func (b *Bonds) Of(leaseID string) (heartbeat time.Duration, bound bool) {
+// of returns the heartbeat of a lease, and whether the lease ends with its connections.
+func (b *liveness) of(leaseID string) (heartbeat time.Duration, bound bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x := b.bonds[leaseID]; x != nil {
+	if x := b.ties[leaseID]; x != nil {
 		return x.heartbeat, x.bound
 	}
 	return 0, false
 }
 
 // end marks a lease for release. The lock is held.
-func (b *Bonds) end(leaseID string, why leaseclient.LossReason) {
+func (b *liveness) end(leaseID string, why leaseclient.LossReason) {
 	if _, ok := b.ends[leaseID]; !ok {
 		b.ends[leaseID] = why
 	}
@@ -161,16 +161,16 @@ func (b *Bonds) end(leaseID string, why leaseclient.LossReason) {
 	}
 }
 
-// look finds workers that were silent for too long.
-func (b *Bonds) look() {
+// check finds workers that were silent for too long.
+func (b *liveness) check() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := b.clock.Boot()
-	late := now - b.looked - bondsEvery
-	b.looked = now
-	for id, x := range b.bonds {
+	late := now - b.checked - livenessEvery
+	b.checked = now
+	for id, x := range b.ties {
 		waits := x.heartbeat > 0 || x.bound && len(x.conns) == 0
-		if !x.told || !waits {
+		if !x.announced || !waits {
 			continue
 		}
 		if late > ownPause {
@@ -188,21 +188,21 @@ func (b *Bonds) look() {
 }
 
 // take returns the leases that must be released, and clears the list.
-func (b *Bonds) take() map[string]leaseclient.LossReason {
+func (b *liveness) take() map[string]leaseclient.LossReason {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	out := b.ends
 	b.ends = map[string]leaseclient.LossReason{}
 	for id := range out {
-		delete(b.bonds, id)
+		delete(b.ties, id)
 	}
 	return out
 }
 
-// forget drops the bond of a lease that has ended.
-func (b *Bonds) forget(leaseID string) {
+// forget drops the tie of a lease that has ended.
+func (b *liveness) forget(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.bonds, leaseID)
+	delete(b.ties, leaseID)
 	delete(b.ends, leaseID)
 }

@@ -1,4 +1,4 @@
-package proxy
+package handover
 
 import (
 	"context"
@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// maxOutside bounds the connections that wait while a door is shut. The oldest are closed.
+	// maxOutside bounds the connections that wait while a listener is paused. The oldest are closed.
 	maxOutside = 1000
-	// knockEvery is the pause between two looks whether a connection was accepted.
-	knockEvery = time.Millisecond
+	// checkEvery is the pause between two looks whether a connection was accepted.
+	checkEvery = time.Millisecond
 )
 
-// door is a listener for workers that can be shut. While it is shut, connections are accepted and wait outside, unread, until it is known
+// pausable is a listener for workers. While it is paused, connections are accepted and wait outside, unread, until it is known
 // which of them belong to the new worker.
-type door struct {
+type pausable struct {
 	net.Listener
 	// enter is called before a connection is handed to its server. A connection that it
 	// refuses is closed.
@@ -29,7 +29,7 @@ type door struct {
 	once sync.Once
 
 	mu      sync.Mutex
-	shut    bool
+	paused  bool
 	outside []net.Conn
 	// given counts the connections that were handed to the server, and asked how often the server has called Accept. A server that calls
 	// Accept knows all connections that it got before.
@@ -42,13 +42,13 @@ type accepted struct {
 	err  error
 }
 
-// newDoor returns an open door. Its run must be started.
-func newDoor(ln net.Listener, enter func() bool) *door {
-	return &door{Listener: ln, enter: enter, out: make(chan accepted), quit: make(chan struct{})}
+// newPausable returns a listener that is not paused. Its run must be started.
+func newPausable(ln net.Listener, enter func() bool) *pausable {
+	return &pausable{Listener: ln, enter: enter, out: make(chan accepted), quit: make(chan struct{})}
 }
 
 // Accept implements [net.Listener].
-func (d *door) Accept() (net.Conn, error) {
+func (d *pausable) Accept() (net.Conn, error) {
 	d.mu.Lock()
 	d.asked++
 	d.mu.Unlock()
@@ -61,13 +61,13 @@ func (d *door) Accept() (net.Conn, error) {
 }
 
 // Close implements [net.Listener].
-func (d *door) Close() error {
+func (d *pausable) Close() error {
 	d.once.Do(func() { close(d.quit) })
 	return d.Listener.Close()
 }
 
-// run accepts connections until the door is closed for good.
-func (d *door) run() {
+// run accepts connections until the listener is closed for good.
+func (d *pausable) run() {
 	defer func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -95,12 +95,12 @@ func (d *door) run() {
 	}
 }
 
-// waits keeps a connection outside while the door is shut. It returns false when the caller must hand over the result of Accept. c is nil
+// waits keeps a connection outside while the listener is paused. It returns false when the caller must hand over the result of Accept. c is nil
 // when that is an error.
-func (d *door) waits(c net.Conn) bool {
+func (d *pausable) waits(c net.Conn) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if c == nil || !d.shut {
+	if c == nil || !d.paused {
 		d.given++
 		return false
 	}
@@ -113,7 +113,7 @@ func (d *door) waits(c net.Conn) bool {
 }
 
 // hand gives one connection to the server. It reports false when the server has ended.
-func (d *door) hand(a accepted) bool {
+func (d *pausable) hand(a accepted) bool {
 	if a.conn != nil && !d.enter() {
 		_ = a.conn.Close()
 		d.mu.Lock()
@@ -132,20 +132,20 @@ func (d *door) hand(a accepted) bool {
 	}
 }
 
-// close shuts the door. When it returns, the server knows every connection that was handed
+// pause lets new connections wait outside. When it returns, the server knows every connection that was handed
 // to it.
-func (d *door) close(ctx context.Context) error {
+func (d *pausable) pause(ctx context.Context) error {
 	return d.await(ctx, func() bool {
-		d.shut = true
+		d.paused = true
 		return d.asked > d.given
 	})
 }
 
-// open opens the door again. Of the connections outside, the server gets those for which keep returns true. The others are closed.
-func (d *door) open(keep func(net.Conn) bool) {
+// resume ends the pause. Of the connections outside, the server gets those for which keep returns true. The others are closed.
+func (d *pausable) resume(keep func(net.Conn) bool) {
 	d.mu.Lock()
 	all := d.outside
-	d.outside, d.shut = nil, false
+	d.outside, d.paused = nil, false
 	var kept []net.Conn
 	for _, c := range all {
 		if keep(c) {
@@ -165,7 +165,7 @@ func (d *door) open(keep func(net.Conn) bool) {
 
 // gather returns when all connections that were made until now wait outside. It makes a connection of its own: the kernel hands
 // connections over in their order, so the own one arrives after the others.
-func (d *door) gather(ctx context.Context) error {
+func (d *pausable) gather(ctx context.Context) error {
 	at, err := ownAddress(d.Addr())
 	if err != nil {
 		return err
@@ -188,8 +188,8 @@ func (d *door) gather(ctx context.Context) error {
 }
 
 // await waits for a condition, which is looked at under the lock.
-func (d *door) await(ctx context.Context, met func() bool) error {
-	tick := time.NewTicker(knockEvery)
+func (d *pausable) await(ctx context.Context, met func() bool) error {
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		d.mu.Lock()
@@ -235,7 +235,7 @@ func (r *requests) end(ctx context.Context) error {
 		_ = c.Close()
 	}
 	r.mu.Unlock()
-	tick := time.NewTicker(knockEvery)
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		r.mu.Lock()

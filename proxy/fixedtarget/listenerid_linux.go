@@ -1,4 +1,4 @@
-package proxy
+package fixedtarget
 
 import (
 	"errors"
@@ -7,7 +7,6 @@ import (
 	"os"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -44,20 +43,4 @@ func network(ln *net.TCPListener) (string, error) {
 		}
 	}
 	return strings.TrimSpace(string(boot)) + "/" + name, nil
-}
-
-// lastHeard returns when the last bytes of a connection arrived at this machine, even if nobody has read them yet.
-func lastHeard(c *net.TCPConn) time.Time {
-	now := time.Now()
-	err := control(c, func(fd int) error {
-		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-		if err == nil {
-			now = now.Add(-time.Duration(info.Last_data_recv) * time.Millisecond)
-		}
-		return err
-	})
-	if err != nil {
-		return time.Time{} // as if it were long ago, so that nothing follows from it
-	}
-	return now
 }

@@ -1,14 +1,10 @@
 //go:build !linux
 
-package proxy
+package fixedtarget
 
 import (
 	"net"
-	"time"
 )
 
 // network is the machine, where the system tells no more.
 func network(*net.TCPListener) (string, error) { return "machine", nil }
-
-// lastHeard is not known here.
-func lastHeard(*net.TCPConn) time.Time { return time.Time{} }

@@ -1,0 +1,77 @@
+// Package fixedtarget keeps the lease that the configuration names. When that lease is lost, the next one is for a new worker, unless
+// the configuration says otherwise. That holds across restarts of the sidecar: the state file and the lease's metadata record where a
+// worker may still run.
+package fixedtarget
+
+import (
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/handover"
+	"github.com/starintel/fencerider/proxy/leases"
+	"github.com/starintel/fencerider/proxy/state"
+)
+
+// ErrLease says that the configured lease could not be acquired in time.
+var ErrLease = errors.New("the configured lease could not be acquired")
+
+// ErrLost says that the configured lease was lost, where that ends the sidecar.
+var ErrLost = errors.New("the configured lease was lost")
+
+// ErrReleased says that the worker has released the configured lease.
+var ErrReleased = errors.New("the worker has released the configured lease")
+
+// OnLoss says what the sidecar does when the lease of the configuration is lost.
+type OnLoss string
+
+// The closed set.
+const (
+	// OnLossStay: a lost lease stays lost until there is a new worker. One that has not
+	// noticed would otherwise write what it still has in hand under the new one.
+	OnLossStay OnLoss = "stay"
+	// OnLossExit: the sidecar ends, with [ErrLost] unless the worker has released it.
+	OnLossExit OnLoss = "exit"
+	// OnLossReacquire: it is acquired anew, with a new token.
+	OnLossReacquire OnLoss = "reacquire"
+)
+
+// Lease is the lease that the configuration names.
+type Lease struct {
+	Request leaseclient.AcquireRequest
+	// OnLoss says what happens when the lease is lost; empty means [OnLossStay].
+	OnLoss OnLoss
+	// Wait bounds how long the first acquisition is tried; zero: for ever. AtOnce ends
+	// it when somebody else holds the lease.
+	Wait   time.Duration
+	AtOnce bool
+	// Pause is how long it is not acquired anew when an operator has taken it away.
+	Pause time.Duration
+	// Heartbeat is how long the worker may be silent before the lease is given back;
+	// zero: for as long as it likes.
+	Heartbeat time.Duration
+	// WorkerEnds says that the worker never outlives the sidecar's process, so that one that
+	// starts has a new worker.
+	WorkerEnds bool
+}
+
+// Options are what a [Target] is made of.
+type Options struct {
+	Lease    Lease
+	Leases   *leases.Manager
+	Store    leases.Store
+	Handover *handover.Handover
+	// State is what outlives a crash; nil for nothing.
+	State *state.File
+	// Observe says that every write passes, so that nothing needs the lease.
+	Observe bool
+	// Passive reports whether no new lease may be acquired.
+	Passive func() bool
+	// OnRestart is called when the worker must be restarted.
+	OnRestart func()
+	// Deadline bounds an operation of the store.
+	Deadline time.Duration
+	Logger   *zap.Logger
+}

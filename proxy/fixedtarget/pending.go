@@ -1,0 +1,36 @@
+package fixedtarget
+
+import (
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/state"
+)
+
+// savePending writes an acquisition into the state file before it is sent. With nil it notes that the outcome is known.
+func (t *Target) savePending(r *leaseclient.AcquireRequest) {
+	if t.opts.State == nil {
+		return
+	}
+	var p *state.Pending
+	if r != nil {
+		p = &state.Pending{RequestID: r.RequestID, Identity: r.Identity, ExecutionID: r.ExecutionID, JobID: r.JobID, TraceID: r.TraceID}
+		if r.Metadata != nil {
+			p.Places = t.worker.places
+		}
+	}
+	if err := t.opts.State.SetPending(p); err != nil {
+		t.log.Warn("the state file was not written: an answer that is lost in a crash leaves a lease that nobody keeps", zap.Error(err))
+	}
+}
+
+// resumePending has the request repeated that the previous process has sent, if that was for the same identity.
+func (t *Target) resumePending() {
+	if t.opts.State == nil {
+		return
+	}
+	if p, r := t.opts.State.Pending(), t.opts.Lease.Request; p != nil && p.Identity == r.Identity {
+		r.RequestID, r.ExecutionID, r.JobID, r.TraceID, r.Metadata = p.RequestID, p.ExecutionID, p.JobID, p.TraceID, metadataOf(p.Places)
+		t.acquirer.Resume(r)
+	}
+}

@@ -1,0 +1,139 @@
+package fixedtarget
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/failpoint"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// placesKey names the places of a lease's worker in the metadata of the lease.
+const placesKey = "worker_places"
+
+// workerRecord tells the next sidecar that a worker may still run that has used the configured lease. It is in the state file, and
+// in the lease store in case the file is lost.
+type workerRecord struct {
+	// places is where workers reach this sidecar, see [listenerID].
+	places []string
+
+	mu sync.Mutex
+	// connected is set when a worker has connected, and leased when the configured lease was held.
+	connected, leased bool
+	// noted is set when the state file says that a worker may be left.
+	noted bool
+}
+
+// ListensAt records a listener of workers. It is called before [Target.Run].
+func (t *Target) ListensAt(ln net.Listener) {
+	if tcp, ok := ln.(*net.TCPListener); ok {
+		t.worker.places = append(t.worker.places, listenerID(tcp))
+	}
+}
+
+// metadata returns the metadata of the configured lease: where its worker is.
+func (t *Target) metadata() map[string]any {
+	if t.opts.Lease.WorkerEnds {
+		return nil
+	}
+	return metadataOf(t.worker.places)
+}
+
+// metadataOf puts places into metadata.
+func metadataOf(places []string) map[string]any {
+	if len(places) == 0 {
+		return nil
+	}
+	all := make([]any, len(places))
+	for i, p := range places {
+		all[i] = p
+	}
+	return map[string]any{placesKey: all}
+}
+
+// wasHere reports whether the worker of a lease was at one of this sidecar's places.
+func (w *workerRecord) wasHere(l leaseclient.Lease) bool {
+	all, _ := l.Metadata[placesKey].([]any)
+	return slices.ContainsFunc(all, func(p any) bool {
+		name, ok := p.(string)
+		return ok && slices.Contains(w.places, name)
+	})
+}
+
+// record notes that a worker has connected, or that the lease is held. When record returns true, the state file has the note. So the next
+// sidecar knows of every worker that has read something under the lease.
+func (t *Target) record(set func(w *workerRecord)) bool {
+	w := &t.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	set(w)
+	if w.noted || !w.connected || !w.leased || t.opts.State == nil || t.opts.Lease.WorkerEnds {
+		return true
+	}
+	if err := t.opts.State.SetWorked(w.places); err != nil {
+		t.log.Error("the state file can neither be written nor removed, so a worker is not let in: the next sidecar would not know of it", zap.Error(err))
+		return false
+	}
+	w.noted = true
+	return true
+}
+
+// Connected is called before a connection of a worker is served. It reports whether the connection may be served.
+func (t *Target) Connected() bool {
+	failpoint.Hit("proxy.connected")
+	return t.record(func(w *workerRecord) { w.connected = true })
+}
+
+// Admitted is called before a worker may use the configured lease.
+func (t *Target) Admitted() { t.record(func(w *workerRecord) { w.leased = true }) }
+
+// workerMayBeLeft reports whether a worker may still run that has used an earlier lease. Without a state file it asks the lease store,
+// again and again until ctx ends.
+func (t *Target) workerMayBeLeft(ctx context.Context) bool {
+	if t.opts.State != nil && t.opts.State.Known() {
+		return t.opts.State.WorkedAt(t.worker.places)
+	}
+	for pause := acquireFirst; ; pause = min(2*pause, acquireMax) {
+		left, err := t.storeKnowsWorker(ctx)
+		if err == nil {
+			return left
+		}
+		t.log.Info("the lease store does not answer yet whether a previous worker may still run", zap.Error(err))
+		if !sleep(ctx, pause) {
+			return true
+		}
+	}
+}
+
+// storeKnowsWorker looks for leases whose workers were at one of this sidecar's places. The store keeps the last hundred leases of an
+// identity.
+func (t *Target) storeKnowsWorker(ctx context.Context) (bool, error) {
+	id := t.opts.Lease.Request.Identity
+	deadline := func() time.Time { return time.Now().Add(t.opts.Deadline) }
+	in, err := t.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: deadline()})
+	if err == nil && t.worker.wasHere(in.Lease) {
+		return true, nil
+	}
+	if err != nil && leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+		return false, err
+	}
+	for cursor := ""; ; {
+		page, err := t.opts.Store.History(ctx, leaseclient.HistoryRequest{Identity: id, Cursor: cursor, Deadline: deadline()})
+		if err != nil {
+			return false, err
+		}
+		for _, e := range page.Entries {
+			if t.worker.wasHere(e.Lease) {
+				return true, nil
+			}
+		}
+		if cursor = page.Next; cursor == "" {
+			return false, nil
+		}
+	}
+}

@@ -1,0 +1,11 @@
+//go:build !linux
+
+package handover
+
+import (
+	"net"
+	"time"
+)
+
+// LastHeard is not known here.
+func LastHeard(*net.TCPConn) time.Time { return time.Time{} }
