@@ -9,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/leases"
 )
 
 // controlHandler is the API of the control socket, and what only the worker
@@ -70,7 +71,15 @@ func (s *Sidecar) setPassive(passive bool) {
 }
 
 // apiBegin handles the request of a supervisor that starts a new worker.
-func (s *Sidecar) apiBegin(w http.ResponseWriter, _ *http.Request) {
+func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
+	if s.hasQueueWorker() {
+		if !s.queue.Begin(r.Context()) {
+			api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: leases.ShuttingDown})
+			return
+		}
+		api.Answer(w, http.StatusAccepted, map[string]bool{"waits_for_lease": false})
+		return
+	}
 	if s.fixed == nil {
 		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin", Detail: "this sidecar has no lease of its own"})
 		return

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"encoding/json"
 	"net"
 	"slices"
@@ -45,6 +46,8 @@ const (
 	// eventRestart says that the sidecar refuses all writes of this worker, since the lease was lost. The worker must be restarted, or
 	// begin anew and say so.
 	eventRestart = "restart_worker"
+	// eventStart answers a reader that has said that a queue worker begins.
+	eventStart = "start_worker"
 	// eventBound and eventRefused answer one reader that has sent a line.
 	eventBound   = "lease_bound"
 	eventRefused = "refused"
@@ -94,7 +97,7 @@ type hub struct {
 	log      *zap.Logger
 	snapshot func() event
 	// heard takes a line that a reader has sent, and returns the answer; nil for none.
-	heard  func(conn leases.Conn, w workerMessage) *event
+	heard  func(ctx context.Context, conn leases.Conn, w workerMessage) *event
 	onGone func(conn leases.Conn)
 	onDrop func()
 
@@ -114,7 +117,7 @@ type hub struct {
 // maxAcks bounds the acknowledgements that are remembered.
 const maxAcks = 100
 
-// ack is a worker's word that it has stopped. Nothing waits for it or depends on it.
+// ack is a worker's word that it has stopped.
 type ack struct {
 	LeaseID string `json:"lease_id"`
 	At      string `json:"at"`
@@ -122,7 +125,7 @@ type ack struct {
 
 // newHub returns a hub without readers. heard is called for each line of a reader, onGone when a reader has closed its sending side, and
 // onDrop when a slow reader is dropped.
-func newHub(log *zap.Logger, snapshot func() event, heard func(conn leases.Conn, w workerMessage) *event, onGone func(conn leases.Conn), onDrop func()) *hub {
+func newHub(log *zap.Logger, snapshot func() event, heard func(ctx context.Context, conn leases.Conn, w workerMessage) *event, onGone func(conn leases.Conn), onDrop func()) *hub {
 	return &hub{log: log, snapshot: snapshot, heard: heard, onGone: onGone, onDrop: onDrop, readers: make(map[chan []byte]func(leaseclient.Identity) bool), onSocket: make(map[int]int)}
 }
 
@@ -249,7 +252,8 @@ func (h *hub) serve(c net.Conn, uid int, may func(leaseclient.Identity) bool) {
 	}
 	defer h.done(uid)
 	var wg sync.WaitGroup
-	wg.Go(func() { h.listen(c, ch, may) })
+	ctx, cancel := context.WithCancel(context.Background())
+	wg.Go(func() { h.listen(ctx, c, ch, may) })
 	for line := range ch {
 		_ = c.SetWriteDeadline(time.Now().Add(eventWrite))
 		if _, err := c.Write(line); err != nil {
@@ -258,6 +262,7 @@ func (h *hub) serve(c net.Conn, uid int, may func(leaseclient.Identity) bool) {
 		}
 	}
 	_ = c.Close()
+	cancel()
 	wg.Wait()
 }
 

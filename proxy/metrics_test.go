@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/leases"
 )
@@ -27,6 +28,7 @@ type described struct{ name, help, labels string }
 func metrics(t *testing.T) []described {
 	t.Helper()
 	m := NewMetrics("test")
+	m.watchJobs(func() []jobs.Status { return nil })
 	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 })
 	m.WatchCertificates(certs.NewWatch(certs.Options{}))
 	m.watchConnections("amqp", func() int { return 0 })

@@ -55,6 +55,9 @@ type Sidecar struct {
 	handover *handover.Handover
 	// fixed is nil without a configured lease.
 	fixed *fixedtarget.Target
+	// queue runs where fixed is nil. knowsJobs is set when no job of an earlier process can be missing from jobs.
+	queue     *handover.QueueWorker
+	knowsJobs atomic.Bool
 }
 
 // New checks the options and returns a sidecar that does nothing yet.
@@ -96,7 +99,7 @@ func New(o Options) (*Sidecar, error) {
 		o.APIConcurrency = 256
 	}
 	s.openLeases()
-	s.hub = newHub(o.Logger, s.snapshot, s.heard, s.leases.Gone, o.Metrics.dropped.Inc)
+	s.hub = newHub(o.Logger, s.snapshot, s.heard, s.readerGone, o.Metrics.dropped.Inc)
 	var err error
 	s.api, err = api.New(api.Options{
 		// Acquisitions that wait leave room for everything else, above all for whoever takes the lease away that they wait for.
@@ -117,6 +120,7 @@ func New(o Options) (*Sidecar, error) {
 		s.open = g.Open
 	}
 	o.Metrics.watchLeases(s.leases.All, s.open)
+	o.Metrics.watchJobs(s.jobs.Status)
 	if o.Observe {
 		o.Metrics.observing.Set(1)
 	}
@@ -135,6 +139,10 @@ func (s *Sidecar) openLeases() {
 	j := jobs.Options{
 		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LastToken: s.leases.LastToken, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
 	}
+	if o.State != nil {
+		j.Saved, j.Save = o.State.Jobs(), o.State.SetJobs
+		s.knowsJobs.Store(o.State.Known())
+	}
 	s.jobs = jobs.New(j)
 	s.handover = handover.New(handover.Options{Logger: o.Logger, OnNewWorker: s.jobs.NewWorker, Disconnect: func(ctx context.Context) error {
 		if s.adapters.Rabbit == nil {
@@ -142,6 +150,7 @@ func (s *Sidecar) openLeases() {
 		}
 		return s.adapters.Rabbit.Disconnect(ctx)
 	}})
+	s.queue = handover.NewQueueWorker(s.handover, s.jobs, s.askForRestart)
 	if o.Fixed != nil {
 		s.fixed = fixedtarget.New(fixedtarget.Options{
 			Lease: *o.Fixed, Leases: s.leases, Store: o.Store, Handover: s.handover, State: o.State, Observe: o.Observe, Passive: s.passive.Load,
@@ -239,10 +248,10 @@ func (s *Sidecar) Run(ctx context.Context, a Adapters) error {
 	s.leases.Start(envCtx)
 	s.group.Go(func() {
 		s.leases.Resume(envCtx)
-		if s.fixed != nil {
-			if err := s.fixed.Run(envCtx); err != nil {
-				failed <- err
-			}
+		if s.fixed == nil {
+			s.queue.Run(envCtx)
+		} else if err := s.fixed.Run(envCtx); err != nil {
+			failed <- err
 		}
 	})
 	s.group.Go(func() { s.heartbeat(envCtx) })

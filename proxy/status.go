@@ -9,11 +9,12 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// maxPageLeases bounds the leases on the status page.
+// maxPageLeases bounds the leases, and the jobs, on the status page.
 const maxPageLeases = 200
 
 // heldLease is a held lease with the time that it still has, by this machine's clock.
@@ -36,6 +37,7 @@ type status struct {
 	Mode        string        `json:"mode"`
 	Checks      []checkResult `json:"checks"`
 	Leases      []heldLease   `json:"leases"`
+	Jobs        []jobs.Status `json:"jobs"`
 	CommitsOpen int           `json:"commits_open"`
 	// Verdicts are counted since the start.
 	Verdicts []verdictCount `json:"verdicts"`
@@ -69,7 +71,7 @@ func (s *Sidecar) statusNow(ctx context.Context) status {
 	checks, ready := s.check(ctx)
 	out := status{
 		Status: "success", Version: s.opts.Version, Instance: s.opts.Owner.InstanceID, Ready: ready, Passive: s.passive.Load(), Mode: s.mode(), Checks: checks,
-		Leases: []heldLease{}, CommitsOpen: s.open(), Unprotected: s.unprotected(), Acknowledged: s.hub.acknowledged(),
+		Leases: []heldLease{}, Jobs: s.jobs.Status(), CommitsOpen: s.open(), Unprotected: s.unprotected(), Acknowledged: s.hub.acknowledged(),
 	}
 	for _, k := range s.leases.All() {
 		l := k.Lease()
@@ -103,7 +105,7 @@ var page = template.Must(template.New("status").Funcs(template.FuncMap{
 type pageView struct {
 	status
 	Word, Tone, Now string
-	More            int
+	More, MoreJobs  int
 }
 
 // servePage serves the status page. Everybody who reaches the admin listener may read the page. It has targets and leases of this
@@ -122,6 +124,9 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	}
 	if n := len(v.Leases); n > maxPageLeases {
 		v.Leases, v.More = v.Leases[:maxPageLeases], n-maxPageLeases
+	}
+	if n := len(v.Jobs); n > maxPageLeases {
+		v.Jobs, v.MoreJobs = v.Jobs[:maxPageLeases], n-maxPageLeases
 	}
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")

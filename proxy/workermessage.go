@@ -29,6 +29,8 @@ type workerMessage struct {
 	// Begin is "anew". It says that no process is left that worked under earlier leases, and that the worker begins when it hears that the
 	// next lease is held.
 	Begin string `json:"begin"`
+	// Restarts is "worker". It says that the reader runs a queue worker, and restarts it at the event restart_worker.
+	Restarts string `json:"restarts"`
 
 	// may says which leases the worker may use; nil for all.
 	may func(leaseclient.Identity) bool
@@ -48,6 +50,11 @@ func parseMessage(line []byte) (workerMessage, bool) {
 	said := 0
 	if w.Begin != "" {
 		if said++; w.Begin != beginAnew {
+			return w, false
+		}
+	}
+	if w.Restarts != "" {
+		if said++; w.Restarts != "worker" {
 			return w, false
 		}
 	}
@@ -83,7 +90,7 @@ func (h *hub) tell(ch chan []byte, e event) {
 
 // listen reads the lines that a worker sends. A worker that closes its sending side may still read events ("nc -U" does so when its input
 // is empty). The next write shows whether the worker is gone. Leases that were bound to the connection are released.
-func (h *hub) listen(c net.Conn, ch chan []byte, may func(leaseclient.Identity) bool) {
+func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(leaseclient.Identity) bool) {
 	defer h.onGone(eventConn(ch))
 	r := bufio.NewReaderSize(c, maxSaidLine)
 	idle := rate.NewLimiter(idleWords, idleBurst)
@@ -102,12 +109,12 @@ func (h *hub) listen(c net.Conn, ch chan []byte, may func(leaseclient.Identity) 
 		}
 		w, ok := parseMessage(line)
 		if !ok || w.Ack != "" {
-			_ = idle.Wait(context.Background()) // for a part of a second at most
+			_ = idle.Wait(ctx) // for a part of a second at most
 		}
 		if !ok {
 			h.log.Info("a worker sent a line that says nothing")
 			e := newEvent(eventRefused)
-			e.Code, e.Detail = leaseclient.CodeInvalid, `a line must be {"ack":ID}, {"alive":ID} or {"bind":ID} with a lease id, or {"begin":"anew"}`
+			e.Code, e.Detail = leaseclient.CodeInvalid, `a line must be {"ack":ID}, {"alive":ID} or {"bind":ID} with a lease id, {"restarts":"worker"} or {"begin":"anew"}`
 			h.tell(ch, e)
 			continue
 		}
@@ -119,7 +126,7 @@ func (h *hub) listen(c net.Conn, ch chan []byte, may func(leaseclient.Identity) 
 			h.mu.Unlock()
 			h.log.Info("a worker says that it has stopped", zap.String("lease_id", w.Ack))
 		}
-		if e := h.heard(eventConn(ch), w); e != nil {
+		if e := h.heard(ctx, eventConn(ch), w); e != nil {
 			h.tell(ch, *e)
 		}
 	}
@@ -156,8 +163,13 @@ func (s *Sidecar) begins(may func(leaseclient.Identity) bool) *event {
 }
 
 // heard handles one line that a worker has sent on the event socket.
-func (s *Sidecar) heard(conn leases.Conn, w workerMessage) *event {
-	if w.Begin != "" {
+func (s *Sidecar) heard(ctx context.Context, conn leases.Conn, w workerMessage) *event {
+	switch {
+	case w.Restarts != "":
+		return s.supervises(conn)
+	case w.Begin != "" && s.hasQueueWorker():
+		return s.beginQueueWorker(ctx, conn)
+	case w.Begin != "":
 		return s.begins(w.may)
 	}
 	id := cmp.Or(w.Ack, w.Alive, w.Bind)
@@ -172,6 +184,7 @@ func (s *Sidecar) heard(conn leases.Conn, w workerMessage) *event {
 	switch {
 	case !mine:
 	case w.Ack != "":
+		s.jobs.Stopped(id, w.may)
 		s.leases.RecordStopped(id)
 		return nil
 	case w.Bind != "":

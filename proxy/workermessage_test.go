@@ -10,7 +10,7 @@ import (
 // FuzzWorkerMessage holds that a line of a worker says exactly one thing, about a well-formed
 // lease id, or nothing.
 func FuzzWorkerMessage(f *testing.F) {
-	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `null`, ``} {
+	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `{"begin":"anew"}`, `{"restarts":"worker"}`, `{"restarts":"worker","begin":"anew"}`, `null`, ``} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, line []byte) {
@@ -19,7 +19,7 @@ func FuzzWorkerMessage(f *testing.F) {
 			return
 		}
 		said := 0
-		for _, id := range []string{w.Ack, w.Alive, w.Bind} {
+		for _, id := range []string{w.Ack, w.Alive, w.Bind, w.Begin, w.Restarts} {
 			if id == "" {
 				continue
 			}

@@ -2,12 +2,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"net/url"
 	"os"
 	osexec "os/exec"
@@ -77,7 +74,8 @@ func execCommand(environ []string) *cobra.Command {
 			"FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET in its environment, and none of the\n" +
 			"sidecar's settings. The exit status is that of the command; 5 says that the lease was lost.\n\n" +
 			"With a policy file and without a target, the command starts when the sidecar is ready. Its\n" +
-			"leases then come with its messages and writes.",
+			"leases then come with its messages and writes. It is restarted when a lost job may still run in\n" +
+			"it and other jobs wait for that.",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
 				return &usageError{errors.New("exec needs a command behind --")}
@@ -106,9 +104,7 @@ func execCommand(environ []string) *cobra.Command {
 			signals, stop := passed()
 			defer stop()
 			o := child.Options{Args: args, Env: childEnv(environ, c), Events: filepath.Join(c.SocketDir, "events.sock"), Grace: grace, Signals: signals}
-			if c.LeaseTargetID == "" {
-				o.Ready = func(ctx context.Context) error { return servesWorkers(ctx, c) }
-			}
+			o.Queue = c.LeaseTargetID == ""
 			return lives(cmd, restart, func() error { return withChild(cmd, c, o) })
 		},
 	}
@@ -116,36 +112,6 @@ func execCommand(environ []string) *cobra.Command {
 	cmd.Flags().DurationVar(&grace, "grace", 10*time.Second, "how long the command may take to end after SIGTERM")
 	cmd.Flags().BoolVar(&restart, "restart", false, "acquire the lease anew and start the command again after the lease was lost")
 	return cmd
-}
-
-// servesWorkers returns when the sidecar beside this is ready.
-func servesWorkers(ctx context.Context, c *config.Config) error {
-	cl, err := newAPIClient(c, "", filepath.Join(c.SocketDir, "control.sock"))
-	if err != nil {
-		return err
-	}
-	tick := time.NewTicker(waitPause)
-	defer tick.Stop()
-	for {
-		r, err := http.NewRequestWithContext(ctx, http.MethodGet, cl.base+"/v1/status", nil)
-		if err != nil {
-			return err
-		}
-		var status struct {
-			Ready bool `json:"ready"`
-		}
-		if res, err := cl.http.Do(r); err == nil {
-			err = json.NewDecoder(io.LimitReader(res.Body, maxAnswer)).Decode(&status)
-			if _ = res.Body.Close(); err == nil && status.Ready {
-				return nil
-			}
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
 }
 
 // canRun says of a command that is not there what a shell would say.

@@ -29,6 +29,8 @@ func followCommand(environ []string) *cobra.Command {
 		Long: "Starts the command when the sidecar beside it holds the lease of its settings. When the lease is\n" +
 			"lost, the command's whole process group gets SIGTERM, and SIGKILL after the grace. When the\n" +
 			"sidecar restarts in time for the same lease, the command goes on.\n\n" +
+			"Beside a sidecar with a policy file and without a target, the command starts when the sidecar is\n" +
+			"ready. It is restarted when a lost job may still run in it and other jobs wait for that.\n\n" +
 			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR says where the sidecar is. The exit status is\n" +
 			"that of the command; 5 says that the lease was lost.",
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -69,6 +71,8 @@ func followCommand(environ []string) *cobra.Command {
 				switch {
 				case errors.Is(err, context.Canceled):
 					return nil // asked to end before there was a worker
+				case errors.Is(err, child.ErrNoLease):
+					return &usageError{err}
 				case err != nil:
 					return err
 				case status != 0:
@@ -110,7 +114,7 @@ func beginCommand(environ []string) *cobra.Command {
 		Long: "For scripts that start workers themselves: `fencerider begin && worker`. After a lost lease, a\n" +
 			"sidecar accepts no writes until its worker was restarted. This command tells the sidecar that\n" +
 			"the previous worker has ended, and waits until the sidecar is ready for the next one. Exit code\n" +
-			"0 when it is ready, 3 when it was not in time.",
+			"0 when it is ready, 3 when it was not in time. For a queue worker it says that no lost job runs.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := config.LoadPart(environ)
 			if err != nil {

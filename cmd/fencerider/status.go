@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 )
@@ -31,7 +32,8 @@ type statusView struct {
 		api.Lease
 		RemainingMS int64 `json:"remaining_ms"`
 	} `json:"leases"`
-	CommitsOpen int `json:"commits_open"`
+	Jobs        []jobs.Status `json:"jobs"`
+	CommitsOpen int           `json:"commits_open"`
 	Verdicts    []struct {
 		Adapter string `json:"adapter"`
 		Code    string `json:"code"`
@@ -60,7 +62,7 @@ func statusCommand(environ []string) *cobra.Command {
 	var asJSON, watch bool
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what the sidecar beside this is doing", Args: none,
-		Long: "Shows the checks, the leases with their remaining time, the number of accepted and refused\n" +
+		Long: "Shows the checks, the leases with their remaining time, the jobs, the number of accepted and refused\n" +
 			"writes, and the last refusals and lost leases. Exit code 0 when the sidecar is ready, 3 when it\n" +
 			"is not.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -138,6 +140,13 @@ func showStatus(out io.Writer, v statusView) {
 		l := v.Leases[i]
 		left := (time.Duration(l.RemainingMS) * time.Millisecond).Round(100 * time.Millisecond)
 		fmt.Fprintf(w, "  %s\t%s\ttoken %d\t%v of %v left\n", l.Identity.TargetID, l.LeaseID, l.Token, left, time.Duration(l.TTLMillis)*time.Millisecond)
+	})
+	table("jobs", len(v.Jobs), func(w io.Writer, i int) {
+		j, left := v.Jobs[i], ""
+		if j.RemainingMS > 0 {
+			left = fmt.Sprintf(", %v left", (time.Duration(j.RemainingMS) * time.Millisecond).Round(time.Second))
+		}
+		fmt.Fprintf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, (time.Duration(j.AgeMS) * time.Millisecond).Round(time.Second), left, j.Detail)
 	})
 	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(v.Verdicts), func(w io.Writer, i int) {
 		c := v.Verdicts[i]

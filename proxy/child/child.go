@@ -19,6 +19,12 @@ import (
 // ErrLost says that the worker was ended because its lease was lost.
 var ErrLost = errors.New("the lease was lost, the worker was ended")
 
+// ErrNoLease says that the sidecar has neither a lease nor a policy for the worker.
+var ErrNoLease = errors.New("the command is not started")
+
+// errRestart says that a queue worker was ended because a lost job may still run in it.
+var errRestart = errors.New("the sidecar wants a new worker")
+
 // Options say what to run and when.
 type Options struct {
 	// Args are the command and its arguments.
@@ -30,9 +36,9 @@ type Options struct {
 	// Apart is set when the sidecar is a process of its own. It may then be restarted while the worker runs. After that it either has the
 	// worker's lease again, or wants a new worker.
 	Apart bool
-	// Ready, when set, is for a worker that needs no lease to begin, since its leases come with its messages and writes. Ready returns
-	// when the sidecar can serve the worker.
-	Ready func(ctx context.Context) error
+	// Queue is set when the worker needs no lease to begin, since its leases come with its messages and writes. A sidecar that is a
+	// process of its own says that itself.
+	Queue bool
 	// Grace is how long the worker may take to end after it was asked to.
 	Grace time.Duration
 	// Signals are passed on to the worker's first process. SIGTERM and SIGINT begin
@@ -44,18 +50,23 @@ type Options struct {
 // Run waits until a lease is held, or until the sidecar is ready if the worker needs no lease to begin. It runs the worker and returns
 // its exit status: the worker's own code, or 128 and the signal that ended it. When the lease was lost, the error wraps [ErrLost], and
 // the status is that of the worker that Run has ended. When ctx ends, Run ends the worker, since the sidecar is gone.
+// A queue worker is restarted whenever the sidecar asks for that.
 func Run(ctx context.Context, o Options) (int, error) {
+	for {
+		if status, err := runOnce(ctx, o); !errors.Is(err, errRestart) {
+			return status, err
+		}
+	}
+}
+
+// runOnce is Run for one life of the worker.
+func runOnce(ctx context.Context, o Options) (int, error) {
 	events, err := follow(ctx, o)
 	if err != nil {
 		return 0, err
 	}
 	defer events.close()
-	held := &lease{}
-	if o.Ready != nil {
-		err = events.awaitReady(ctx, o.Ready, o.Signals)
-	} else {
-		held, err = events.awaitLease(ctx, o.Apart, o.Signals)
-	}
+	held, err := events.awaitLease(ctx, o)
 	if err != nil {
 		return 0, err
 	}
@@ -211,6 +222,9 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (
 			// What it has started goes with it, and before anything else begins.
 			p.signal(syscall.SIGKILL)
 			sweep(o.Logger)
+			if errors.Is(lost, errRestart) && !asked.IsZero() {
+				return status, nil
+			}
 			return status, lost
 		case e, ok := <-events:
 			if !ok {
@@ -219,16 +233,24 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (
 				end("events ended", syscall.SIGTERM)
 				continue
 			}
+			if held.ID == "" && e.Event == "snapshot" {
+				s.say(restartsWorker) // to a sidecar that was restarted
+			}
 			switch e.about(held.ID) {
 			case isHeld:
 				over = nil
 			case isLost:
-				if lost == nil {
+				switch {
+				case lost != nil:
+				case held.ID == "":
+					lost = errRestart
+					end("a lost job may still run", syscall.SIGTERM)
+				default:
 					lost = ErrLost
 					end("lease lost", syscall.SIGTERM)
 				}
 			case isAway:
-				if over == nil {
+				if over == nil && held.ID != "" {
 					o.Logger.Warn("the sidecar is away, the worker goes on for as long as its lease may last", zap.Int("pid", p.pid), zap.Duration("ttl", held.ttl()))
 					over = time.After(held.ttl())
 				}

@@ -4,8 +4,8 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net"
-	"os"
 	"sync"
 	"syscall"
 	"time"
@@ -20,6 +20,9 @@ const (
 
 // beginAnew tells the sidecar that no process is left that worked under earlier leases.
 const beginAnew = `{"begin":"anew"}`
+
+// restartsWorker tells the sidecar that a queue worker runs here, and is restarted on request.
+const restartsWorker = `{"restarts":"worker"}`
 
 // lease is what is read of one.
 type lease struct {
@@ -38,6 +41,7 @@ type event struct {
 	Lease   *lease  `json:"lease"`
 	Leases  []lease `json:"leases"`
 	Restart bool    `json:"restart_worker"`
+	Detail  string  `json:"detail"`
 	// Configured says that the lease is the one that the sidecar's configuration names.
 	Configured bool `json:"configured"`
 }
@@ -198,9 +202,10 @@ func (s *stream) close() {
 	}
 }
 
-// awaitLease waits until the events name a lease for a worker that is started now.
-func (s *stream) awaitLease(ctx context.Context, apart bool, signals <-chan os.Signal) (*lease, error) {
+// awaitLease waits until the events name a lease for a worker that is started now. The lease of a queue worker is empty.
+func (s *stream) awaitLease(ctx context.Context, o Options) (*lease, error) {
 	var shown *lease
+	asks := o.Apart || o.Queue
 	for {
 		select {
 		case e, ok := <-s.events:
@@ -209,57 +214,30 @@ func (s *stream) awaitLease(ctx context.Context, apart bool, signals <-chan os.S
 				return nil, context.Cause(ctx)
 			}
 			switch {
-			case e.Event == "snapshot" && apart:
+			case e.Event == "snapshot" && asks:
 				// The answer is the lease as soon as it is this worker's.
 				shown = e.held()
 				s.say(beginAnew)
 			case e.Event == "snapshot" && e.held() != nil:
 				return e.held(), nil
-			case e.Event == "lease_acquired" && e.Lease != nil && (e.Configured || !apart):
+			case e.Event == "lease_acquired" && e.Lease != nil && (e.Configured || !asks):
 				return e.Lease, nil
 			case e.Event == "refused" && shown != nil:
 				return shown, nil // a sidecar of a release that does not know the word
-			case e.Event == "shutting_down" && !apart:
+			case e.Event == "refused":
+				return nil, fmt.Errorf("%w: %s", ErrNoLease, e.Detail)
+			case e.Event == "start_worker":
+				s.say(restartsWorker)
+				return &lease{}, nil
+			case e.Event == "shutting_down" && !o.Apart:
 				return nil, context.Canceled
 			}
-		case sig := <-signals:
+		case sig := <-o.Signals:
 			if sig == syscall.SIGTERM || sig == syscall.SIGINT {
 				return nil, context.Canceled
 			}
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
-		}
-	}
-}
-
-// awaitReady waits until the sidecar can serve a worker.
-func (s *stream) awaitReady(ctx context.Context, ready func(context.Context) error, signals <-chan os.Signal) error {
-	ctx, stop := context.WithCancel(ctx)
-	done := make(chan error, 1)
-	go func() { done <- ready(ctx) }()
-	defer func() {
-		stop()
-		<-done
-	}()
-	for {
-		select {
-		case err := <-done:
-			done <- nil
-			return err
-		case e, ok := <-s.events:
-			if !ok {
-				<-ctx.Done()
-				return context.Cause(ctx)
-			}
-			if e.Event == "shutting_down" {
-				return context.Canceled
-			}
-		case sig := <-signals:
-			if sig == syscall.SIGTERM || sig == syscall.SIGINT {
-				return context.Canceled
-			}
-		case <-ctx.Done():
-			return context.Cause(ctx)
 		}
 	}
 }

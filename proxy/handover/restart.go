@@ -8,6 +8,8 @@ import (
 const (
 	// requestTick is how exactly the kernel tells when a request has arrived.
 	requestTick = 20 * time.Millisecond
+	// probeMemory is how long after a probe the kubelet is taken to watch the worker.
+	probeMemory = 2 * time.Minute
 	// handOverTime bounds the end of the connections that an old worker had.
 	handOverTime = 30 * time.Second
 )
@@ -43,6 +45,8 @@ type restart struct {
 	begun once
 	// probed is given when the kubelet asks whether the worker is alive. So the kubelet restarts a worker that is not.
 	probed once
+	// lastProbe is when the kubelet has last asked.
+	lastProbe time.Time
 	// held is the time from which the lease for the new worker is held; zero before.
 	held time.Time
 	// failed is the time of the first probe that was answered with a failure; zero before. failing is given at that time.
@@ -107,7 +111,7 @@ func (r *restart) offer() {
 func (r *restart) Alive(sent time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.needed {
+	if r.lastProbe = time.Now(); !r.needed {
 		return true
 	}
 	r.probed.give()
@@ -131,6 +135,27 @@ func (r *restart) Started(sent time.Time) {
 	if r.needed && !r.failed.IsZero() && sent.After(r.failed.Add(requestTick)) {
 		r.restarted.give()
 	}
+}
+
+// isProbed reports whether the kubelet watches the worker.
+func (r *restart) isProbed() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return time.Since(r.lastProbe) < probeMemory
+}
+
+// hasBegun reports whether somebody has said that a new worker begins.
+func (r *restart) hasBegun() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return isGiven(r.begun)
+}
+
+// reset ends the wait for a new worker that needs no lease to begin.
+func (r *restart) reset() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.needed, r.begun = false, newOnce()
 }
 
 // isGiven reports whether a signal was given.

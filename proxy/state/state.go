@@ -1,5 +1,5 @@
 // Package state keeps what a sidecar must know after a crash: its instance id, the leases that it held, the acquisition that was
-// under way, and where a worker may still run.
+// under way, where a worker may still run, and which jobs it had.
 //
 // # What it owns
 //
@@ -25,6 +25,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/apikey"
 )
@@ -75,7 +76,8 @@ type contents struct {
 	Leases    []Lease  `json:"leases"`
 	Pending   *Pending `json:"pending,omitempty"`
 	// Worked is nil in files of releases that did not write it.
-	Worked []string `json:"worked_at"`
+	Worked []string     `json:"worked_at"`
+	Jobs   []jobs.Saved `json:"jobs,omitempty"`
 }
 
 // File is an open state file. It is safe for concurrent use. Close it when done.
@@ -227,7 +229,7 @@ func (f *File) SetLeases(ls []Lease) error {
 	return f.save()
 }
 
-// SetPending replaces the acquisition that is under way. When it returns, the file is on disk.
+// SetPending replaces the acquisition that is under way. When it returns, the file is written.
 func (f *File) SetPending(p *Pending) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -235,7 +237,22 @@ func (f *File) SetPending(p *Pending) error {
 	return f.save()
 }
 
-// save replaces the file in one step.
+// Jobs returns the jobs that may still run.
+func (f *File) Jobs() []jobs.Saved {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.c.Jobs)
+}
+
+// SetJobs replaces the jobs that may still run.
+func (f *File) SetJobs(all []jobs.Saved) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.c.Jobs = all
+	return f.save()
+}
+
+// save replaces the file in one step. The file is not synced, since it does not count after a crash of the machine.
 func (f *File) save() error {
 	b, err := json.Marshal(f.c)
 	if err != nil {
@@ -246,9 +263,6 @@ func (f *File) save() error {
 		return fmt.Errorf("write the state file: %w", err)
 	}
 	_, err = tmp.Write(b)
-	if err == nil {
-		err = tmp.Sync()
-	}
 	if closing := tmp.Close(); err == nil {
 		err = closing
 	}

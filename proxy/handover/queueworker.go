@@ -1,0 +1,140 @@
+package handover
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// queueEvery is the pause between two checks whether a queue worker must be restarted.
+const queueEvery = 50 * time.Millisecond
+
+// Jobs is what a [QueueWorker] asks about the worker's jobs.
+type Jobs interface {
+	// MayRun reports whether the worker has a job in hand or a lost one.
+	MayRun() bool
+	// RestartDue reports whether a lost job is in the way and the other jobs have ended.
+	RestartDue() bool
+	// SetSupervised says whether somebody can restart the worker.
+	SetSupervised(supervised bool)
+}
+
+// QueueWorker replaces a worker whose leases come with its jobs. It is safe for concurrent use.
+type QueueWorker struct {
+	h         *Handover
+	jobs      Jobs
+	onRestart func()
+	ended     chan struct{}
+
+	mu sync.Mutex
+	// supervisors has those that run a process of the worker at the moment, and restart it when asked.
+	supervisors map[Supervisor]bool
+	// generation counts the new workers.
+	generation int
+}
+
+// Supervisor is the connection of a program that starts the worker.
+type Supervisor interface{ Ended() bool }
+
+// NewQueueWorker returns a queue worker that does nothing until Run. onRestart asks supervisors for a restart.
+func NewQueueWorker(h *Handover, jobs Jobs, onRestart func()) *QueueWorker {
+	return &QueueWorker{h: h, jobs: jobs, onRestart: onRestart, ended: make(chan struct{}), supervisors: map[Supervisor]bool{}}
+}
+
+// Join adds a supervisor whose process runs.
+func (q *QueueWorker) Join(s Supervisor) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.supervisors[s] = true
+}
+
+// Leave removes a supervisor.
+func (q *QueueWorker) Leave(s Supervisor) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	delete(q.supervisors, s)
+}
+
+func (q *QueueWorker) state() (running bool, generation int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.supervisors) > 0, q.generation
+}
+
+// Begin takes the word that the caller's processes of the worker have ended, and returns when the next one may start. While another
+// supervisor's process runs, a lost job may be that one's, so the job stays. Begin returns false when ctx or Run ends first.
+func (q *QueueWorker) Begin(ctx context.Context) bool {
+	_, first := q.state()
+	for {
+		running, generation := q.state()
+		if generation != first || !q.h.Needed() && (running || !q.jobs.MayRun()) {
+			return true
+		}
+		if !running {
+			q.ask(first)
+		}
+		select {
+		case <-time.After(queueEvery):
+		case <-ctx.Done():
+			return false
+		case <-q.ended:
+			return false
+		}
+	}
+}
+
+// ask has Run replace a generation of the worker, unless that has happened.
+func (q *QueueWorker) ask(generation int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.generation == generation {
+		q.h.Need()
+		q.h.Begin()
+	}
+}
+
+// Run restarts the worker whenever that is due, until ctx ends.
+func (q *QueueWorker) Run(ctx context.Context) {
+	defer close(q.ended)
+	for {
+		select {
+		case <-time.After(queueEvery):
+		case <-ctx.Done():
+			return
+		}
+		running, _ := q.state()
+		q.jobs.SetSupervised(running || q.h.isProbed())
+		if !q.h.Needed() && q.jobs.RestartDue() {
+			q.h.Need()
+			q.h.opts.Logger.Warn("the worker is restarted, since a lost job may still run in it and other jobs wait")
+			q.onRestart()
+		}
+		if q.h.Needed() {
+			q.replace(ctx)
+		}
+	}
+}
+
+// replace waits for the new worker, as long as one is needed: the lost job may be over before a supervisor has answered.
+func (q *QueueWorker) replace(ctx context.Context) {
+	needless, done := make(chan struct{}), make(chan struct{})
+	var watch sync.WaitGroup
+	watch.Go(func() {
+		for q.jobs.RestartDue() || q.h.hasBegun() {
+			select {
+			case <-time.After(queueEvery):
+			case <-done:
+				return
+			}
+		}
+		close(needless)
+	})
+	replaced := q.h.Hand(ctx, needless, func() {})
+	close(done)
+	watch.Wait()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.h.reset(); replaced {
+		q.generation++
+	}
+}

@@ -1,0 +1,39 @@
+package proxy
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+// jobMetrics reads the jobs at every scrape. It implements [prometheus.Collector].
+type jobMetrics struct {
+	all           func() []jobs.Status
+	count, oldest *prometheus.Desc
+}
+
+// watchJobs adds the metrics of jobs.
+func (m *Metrics) watchJobs(all func() []jobs.Status) {
+	m.Registry.MustRegister(jobMetrics{
+		all:    all,
+		count:  prometheus.NewDesc("fencerider_jobs", "Jobs by state: waiting, in_hand, or lost while they may still run.", []string{"state"}, nil),
+		oldest: prometheus.NewDesc("fencerider_job_oldest_seconds", "Longest time that a job has been in its state, 0 without one.", []string{"state"}, nil),
+	})
+}
+
+func (c jobMetrics) Describe(out chan<- *prometheus.Desc) {
+	out <- c.count
+	out <- c.oldest
+}
+
+func (c jobMetrics) Collect(out chan<- prometheus.Metric) {
+	count, oldest := map[string]float64{}, map[string]float64{}
+	for _, j := range c.all() {
+		count[j.State]++
+		oldest[j.State] = max(oldest[j.State], float64(j.AgeMS)/1000)
+	}
+	for _, state := range []string{jobs.Waiting, jobs.InHand, jobs.Lost} {
+		out <- prometheus.MustNewConstMetric(c.count, prometheus.GaugeValue, count[state], state)
+		out <- prometheus.MustNewConstMetric(c.oldest, prometheus.GaugeValue, oldest[state], state)
+	}
+}

@@ -1,0 +1,64 @@
+package proxy
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/proxy/leases"
+)
+
+// readyEvery is the pause between two checks whether a queue worker can be served.
+const readyEvery = 100 * time.Millisecond
+
+// hasQueueWorker reports whether the worker needs no lease to begin, since its leases come with its messages and writes.
+func (s *Sidecar) hasQueueWorker() bool {
+	p := s.opts.Policy()
+	if s.fixed != nil || p == nil {
+		return false
+	}
+	return p.FencesAcks() || !slices.ContainsFunc(s.leases.All(), func(v leases.View) bool { return !v.Pooled })
+}
+
+// beginQueueWorker answers a supervisor when its worker may start. With a file of workers, no supervisor speaks for all of them.
+func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *event {
+	s.queue.Leave(conn)
+	if s.opts.Workers == nil && !s.queue.Begin(ctx) {
+		return nil
+	}
+	for !s.ending() {
+		if _, ready := s.check(ctx); ready {
+			s.knowsJobs.Store(true)
+			e := newEvent(eventStart)
+			return &e
+		}
+		select {
+		case <-time.After(readyEvery):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return nil
+}
+
+// supervises takes a supervisor's word that it runs a queue worker. A worker from before this process is restarted where no state
+// file says which jobs it had.
+func (s *Sidecar) supervises(conn leases.Conn) *event {
+	if s.fixed != nil || s.opts.Observe {
+		return nil
+	}
+	if s.opts.Workers == nil {
+		s.queue.Join(conn)
+	}
+	if s.knowsJobs.Load() && !s.handover.Needed() {
+		return nil
+	}
+	e := newEvent(eventRestart)
+	return &e
+}
+
+// readerGone is called when a reader of events says no more.
+func (s *Sidecar) readerGone(conn leases.Conn) {
+	s.leases.Gone(conn)
+	s.queue.Leave(conn)
+}
