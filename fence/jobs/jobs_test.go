@@ -1,0 +1,407 @@
+package jobs_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	hold       = time.Minute
+	byIdentity = `identity: {target_id: "{doc.target}"}`
+	inHand     = `lease: in_hand`
+)
+
+// lease ends with its first release.
+type lease struct {
+	context.Context //nolint:containedctx // the life of the lease
+	end             context.CancelFunc
+	ref             leaseclient.Ref
+}
+
+func (l lease) Ref() leaseclient.Ref  { return l.ref }
+func (l lease) Lost() <-chan struct{} { return l.Done() }
+func (l lease) Release(fence.Linger)  { l.end() }
+
+// sidecar is a table, and the leases below it, in virtual time.
+type sidecar struct {
+	fence.LeaseTable
+	t     *testing.T
+	table *jobs.Table
+	opts  jobs.Options
+	rule  policy.LostJob
+	start time.Time
+
+	mu     sync.Mutex
+	tokens map[string]uint64
+	latest map[string]lease
+	saved  []jobs.Saved
+	full   error
+}
+
+func run(t *testing.T, name, writes string, f func(s *sidecar)) {
+	t.Helper()
+	p, err := policy.Parse([]byte("version: 2\ndefaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}\ncouch: {rules: [{database: db, " + writes +
+		"}]}\nrabbit: {acks: [{queue: q, identity: {target_id: \"{body.target}\"}, acquire: on_delivery}]}"), policy.ParseOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Run(name, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			s := &sidecar{LeaseTable: &fencetest.Leases{}, t: t, start: time.Now(), tokens: map[string]uint64{}, latest: map[string]lease{}}
+			s.opts = jobs.Options{Leases: s, Pool: s, Clock: s, Expire: s.expire, Save: s.save, Hold: hold, Policy: func() *policy.Policy { return p }}
+			s.table = jobs.New(s.opts)
+			defer func() { s.table.Close() }()
+			f(s)
+		})
+	})
+}
+
+func (s *sidecar) Boot() time.Duration { return time.Hour + time.Since(s.start) }
+
+func (s *sidecar) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+	name := r.Identity.TargetID
+	if name == "busy" {
+		r.OnBusy()
+		<-ctx.Done()
+		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.tokens[name]++
+	life, end := context.WithTimeout(s.t.Context(), cmp.Or(r.Lifetime, hold))
+	s.latest[name] = lease{life, end, fencetest.Ref(name, s.tokens[name])}
+	return s.latest[name], nil
+}
+
+func (s *sidecar) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l, ok := s.latest[id.TargetID]
+	return l.ref, ok
+}
+
+func (s *sidecar) find(leaseID string) (lease, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.latest {
+		if l.ref.LeaseID == leaseID {
+			return l, true
+		}
+	}
+	return lease{}, false
+}
+
+func (s *sidecar) Named(leaseID string) (leaseclient.Ref, bool) {
+	l, ok := s.find(leaseID)
+	return l.ref, ok
+}
+
+func (s *sidecar) expire(leaseID string) {
+	if l, ok := s.find(leaseID); ok {
+		l.end()
+	}
+}
+
+func (s *sidecar) save(all []jobs.Saved) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.saved = all
+	return s.full
+}
+
+// elsewhere has another replica do a job of a target.
+func (s *sidecar) elsewhere(target string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l, ok := s.latest[target]; ok {
+		l.end()
+	}
+	s.tokens[target]++
+}
+
+// crash replaces the table by one that has only what was saved.
+func (s *sidecar) crash() {
+	s.mu.Lock()
+	s.opts.Saved = s.saved
+	s.mu.Unlock()
+	s.table.Close()
+	s.table = jobs.New(s.opts)
+}
+
+func (s *sidecar) add(target string) fence.Job {
+	return s.table.Add(fence.JobRequest{NoPrefetch: true, Decision: policy.Decision{Identity: fencetest.Ref(target, 0).Identity, Alone: true, LostJob: s.rule}})
+}
+
+func (s *sidecar) try(target string) (fence.Job, error) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 100*time.Millisecond)
+	defer cancel()
+	j := s.add(target)
+	err := j.Await(ctx)
+	if err == nil && j.HandOut() {
+		return j, nil
+	}
+	j.Abandon()
+	return nil, err
+}
+
+func (s *sidecar) gets(target string) fence.Job {
+	s.t.Helper()
+	j, err := s.try(target)
+	if j == nil {
+		s.t.Fatalf("no job of %s: %v; %+v", target, err, s.table.Status())
+	}
+	return j
+}
+
+func (s *sidecar) barred(target string) {
+	s.t.Helper()
+	if _, err := s.try(target); !errors.Is(err, fence.ErrElsewhere) {
+		s.t.Fatalf("a job of %s: %v; %+v", target, err, s.table.Status())
+	}
+}
+
+// accepts reports whether a write for a target presents a lease that is current.
+func (s *sidecar) accepts(target, named string, onWrite bool) bool {
+	d := policy.Decision{Verdict: policy.Fenced, Identity: fencetest.Ref(target, 0).Identity, OnWrite: onWrite}
+	if s.opts.Policy().UsesInHand() && !onWrite {
+		d = policy.Decision{Verdict: policy.InHand}
+	}
+	ref, done, _ := fence.ChooseOrAcquire(s.t.Context(), s.table, s.table, d, named, false)
+	defer done()
+	l, ok := s.find(ref.LeaseID)
+	return ok && l.Err() == nil
+}
+
+func (s *sidecar) want(ok bool, what string) {
+	s.t.Helper()
+	if !ok {
+		s.t.Fatalf("want: %s; %+v", what, s.table.Status())
+	}
+}
+
+func TestLostJobBarsLeasesUntilItIsOver(t *testing.T) {
+	for how, lose := range map[string]func(*sidecar, fence.Job){
+		"channel": func(_ *sidecar, j fence.Job) { j.Abandon(); j.Done() },
+		"crash":   func(s *sidecar, _ fence.Job) { s.crash(); s.crash() },
+	} {
+		for why, end := range map[string]func(*sidecar, fence.Job){
+			"time":       func(*sidecar, fence.Job) { time.Sleep(time.Second) },
+			"new worker": func(s *sidecar, _ fence.Job) { s.table.NewWorker() },
+			"its word":   func(s *sidecar, j fence.Job) { s.table.Stopped(j.Ref().LeaseID, nil) },
+		} {
+			for _, writes := range []string{byIdentity, inHand} {
+				run(t, how+", "+why, writes, func(s *sidecar) {
+					old := s.gets("a")
+					lose(s, old)
+					s.elsewhere("a")
+					s.table.Stopped(old.Ref().LeaseID, func(leaseclient.Identity) bool { return false })
+					time.Sleep(hold - time.Second)
+					if s.barred("a"); writes == inHand {
+						s.barred("b")
+					} else {
+						s.gets("b")
+					}
+					s.want(!s.accepts("a", "", false) && !s.accepts("a", "", true), "late writes are refused")
+					end(s, old)
+					s.gets("a")
+					s.want(s.accepts("a", "", false), "the next job writes")
+				})
+			}
+		}
+	}
+}
+
+func TestLostJobOnAnOpenChannel(t *testing.T) {
+	run(t, "waits for the acknowledgement", byIdentity, func(s *sidecar) {
+		old := s.gets("a")
+		s.elsewhere("a")
+		s.want(!s.accepts("a", "", true), "no lease is acquired for its write")
+		time.Sleep(3 * hold)
+		s.barred("a")
+		old.Done()
+		s.gets("a")
+	})
+	run(t, "does not stall a single replica", byIdentity, func(s *sidecar) {
+		s.expire(s.gets("a").Ref().LeaseID)
+		s.barred("a")
+		time.Sleep(hold)
+		s.gets("a")
+	})
+}
+
+func TestLostJobIsRepeatedWhileNobodyElseHadTheTarget(t *testing.T) {
+	for _, writes := range []string{byIdentity, inHand} {
+		run(t, "alone", writes, func(s *sidecar) {
+			s.gets("a").Abandon()
+			s.gets("a")
+			s.crash()
+			for _, target := range []string{"a", "b", "a"} {
+				j := s.gets(target)
+				s.want(s.accepts(target, "", false), "the job writes")
+				j.Done()
+			}
+			s.elsewhere("a")
+			s.barred("a")
+		})
+	}
+	run(t, "with a supervisor, the next job needs a restart", byIdentity, func(s *sidecar) {
+		s.table.SetSupervised(true)
+		s.gets("a").Abandon()
+		s.gets("a").Done()
+		s.want(!s.table.RestartDue(), "no restart while no job waits")
+		other := s.gets("b")
+		s.barred("a")
+		s.barred("c")
+		s.want(!s.table.RestartDue(), "no restart under a job")
+		other.Done()
+		s.want(s.table.RestartDue(), "a restart")
+	})
+}
+
+func TestLostJobThatNeedsNoWait(t *testing.T) {
+	run(t, "ends with its channel", inHand, func(s *sidecar) {
+		s.rule = policy.EndsWithChannel
+		s.gets("a").Abandon()
+		s.gets("b")
+		s.crash()
+		s.want(!s.table.MayRun(), "no job is left")
+	})
+	for _, writes := range []string{byIdentity, inHand} {
+		for _, rule := range []policy.LostJob{policy.NamesLease, policy.MayRun} {
+			run(t, "names its lease", writes, func(s *sidecar) {
+				s.rule = rule
+				old := s.gets("a")
+				s.want(rule == policy.NamesLease || s.accepts("a", old.Ref().LeaseID, false), "the job writes")
+				old.Abandon()
+				s.elsewhere("a")
+				s.want(s.accepts("a", s.gets("a").Ref().LeaseID, false), "the next job writes")
+				s.want(!s.accepts("a", old.Ref().LeaseID, false) && !s.accepts("a", "", false), "late writes are refused")
+			})
+		}
+	}
+}
+
+func TestJobTime(t *testing.T) {
+	run(t, "begins when the jobs before have ended", byIdentity, func(s *sidecar) {
+		var all []fence.Job
+		for n := range 20 {
+			all = append(all, s.gets(fmt.Sprint(n)))
+		}
+		time.Sleep(hold / 2) // the first job takes too long
+		for n, j := range all {
+			time.Sleep(hold - time.Second)
+			s.want(s.accepts(fmt.Sprint(n), "", false) == (n > 0), "only the first job is refused")
+			j.Done()
+		}
+	})
+	run(t, "ends for all jobs of a worker that hangs", byIdentity, func(s *sidecar) {
+		for n := range 5 {
+			s.gets(fmt.Sprint(n))
+		}
+		time.Sleep(2*hold + time.Second)
+		s.want(!s.accepts("4", "", false), "the last job is lost")
+	})
+	run(t, "is not prolonged by later jobs", byIdentity, func(s *sidecar) {
+		s.gets("hangs")
+		for range 11 {
+			time.Sleep(hold / 10)
+			s.gets("b").Done()
+		}
+		s.want(!s.accepts("hangs", "", false), "the job is lost")
+	})
+}
+
+func TestJobsWithoutPrefetchComeOneAtATime(t *testing.T) {
+	run(t, "in hand", inHand, func(s *sidecar) {
+		got := make(chan fence.Job, 5)
+		for _, target := range []string{"busy", "busy", "a", "b", "c"} {
+			go func() {
+				if j := s.add(target); j.Await(s.t.Context()) == nil && j.HandOut() {
+					got <- j
+				}
+			}()
+			synctest.Wait()
+		}
+		for _, target := range []string{"a", "b", "c"} {
+			time.Sleep(time.Second)
+			s.want(len(got) == 1, "one job")
+			j := <-got
+			s.want(j.Ref().Identity.TargetID == target, "the oldest job of a free target")
+			j.Done()
+		}
+	})
+}
+
+func TestJobIsNotHandedOutUnsaved(t *testing.T) {
+	run(t, "full disk", byIdentity, func(s *sidecar) {
+		s.full = errors.New("no space")
+		_, err := s.try("a")
+		s.want(leaseclient.CodeOf(err) == leaseclient.CodeUnavailable && !s.accepts("a", "", false), "no job and no lease")
+	})
+}
+
+// TestOldRunNeverWritesAfterAnotherReplica tries random histories that are shorter than a job may be.
+func TestOldRunNeverWritesAfterAnotherReplica(t *testing.T) {
+	type running struct {
+		fence.Job
+		target string
+		stale  bool
+	}
+	late := 0
+	for seed := range uint64(200) {
+		run(t, fmt.Sprint(seed), byIdentity, func(s *sidecar) {
+			r := rand.New(rand.NewPCG(seed, 0))
+			var runs []*running
+			for range 60 {
+				target := fmt.Sprint(r.IntN(3))
+				i := slices.IndexFunc(runs, func(o *running) bool { return o.target == target && o.Job != nil })
+				switch step := r.IntN(10); {
+				case step == 0:
+					s.crash()
+					for _, o := range runs {
+						o.Job = nil
+					}
+				case step == 1:
+					s.elsewhere(target)
+					for _, o := range runs {
+						o.stale = o.stale || o.target == target
+					}
+				case step == 2 && i >= 0:
+					runs[i].Abandon()
+					runs[i].Job = nil
+				case step < 6 && i >= 0:
+					runs[i].Done()
+					runs = slices.Delete(runs, i, i+1)
+				default:
+					if j, _ := s.try(target); j != nil {
+						runs = append(runs, &running{Job: j, target: target})
+						s.want(s.accepts(target, "", false), "a job that is handed out can write")
+					}
+				}
+				for _, o := range runs {
+					if o.stale {
+						late++
+						s.want(!s.accepts(o.target, "", r.IntN(4) == 0), "the late write is refused")
+					}
+				}
+			}
+		})
+	}
+	if late == 0 {
+		t.Error("no history had a late write")
+	}
+}

@@ -1,0 +1,197 @@
+package leases
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/acquire"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/state"
+)
+
+const ttl, hold = 30 * time.Second, 2 * time.Minute
+
+func target(name string) leaseclient.Identity { return fencetest.Ref(name, 0).Identity }
+
+// sidecar is a manager with its jobs. It is the manager's listener and settler.
+type sidecar struct {
+	*Manager
+	t     *testing.T
+	store *memory
+	jobs  *jobs.Table
+	heard []string
+	crash func()
+}
+
+// virtual runs a test with one sidecar in virtual time.
+func virtual(t *testing.T, f func(s *sidecar)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f((&sidecar{t: t, store: &memory{requests: map[string]*leaseclient.Ended{}}}).another(nil))
+	})
+}
+
+// another starts a sidecar on the same store.
+func (s *sidecar) another(file *state.File) *sidecar {
+	n := &sidecar{t: s.t, store: s.store}
+	events := audit.New(audit.Options{Logger: zap.NewNop()})
+	n.Manager = NewManager(Options{
+		Store: s.store, Watcher: s.store, Settler: n, Listener: n, State: file, Audit: events, Clock: &s.store.clock, Logger: zap.NewNop(),
+		Owner: leaseclient.Owner{PrincipalID: "p", ClientID: "c", CredentialID: "k", InstanceID: leaseclient.NewID("instance")}, Passive: func() bool { return false },
+		Pool: PoolOptions{Hold: hold, Adopt: true}, Deadline: time.Second, Settle: time.Second, Drain: 10 * time.Second, Expiring: 10 * time.Second, MaxLeases: 3,
+		FirstHeartbeat: time.Minute, JobLeft: func(ref leaseclient.Ref) (time.Duration, time.Duration) { return n.jobs.Left(ref) },
+	})
+	n.jobs = jobs.New(jobs.Options{Leases: n.Manager, Pool: n.Manager, Expire: n.Expire, LastToken: n.LastToken, Hold: hold, Clock: &s.store.clock})
+	ctx, cancel := context.WithCancel(s.t.Context())
+	n.Start(ctx)
+	n.crash = func() { cancel(); n.jobs.Close(); n.Close(); n.Wait() }
+	s.t.Cleanup(func() { n.crash(); _ = events.Close() })
+	synctest.Wait()
+	return n
+}
+
+func (s *sidecar) note(what string) { s.store.locked(func() { s.heard = append(s.heard, what) }) }
+
+func (s *sidecar) Admitted(l leaseclient.Lease)                      { s.jobs.Granted(l.Ref()) }
+func (s *sidecar) Acquired(leaseclient.Lease)                        { s.note("acquired") }
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)         { s.note("expiring") }
+func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss)      { s.note(string(l.Reason)) }
+func (*sidecar) Renewed(bool)                                        {}
+func (*sidecar) SettleBefore(context.Context, leaseclient.Ref) error { return nil }
+
+func is[T comparable](s *sidecar, got, want T) {
+	s.t.Helper()
+	if got != want {
+		s.t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+// after lets time pass, and checks the token and the state of a target's latest lease at the store.
+func (s *sidecar) after(d time.Duration, name, want string) {
+	s.t.Helper()
+	time.Sleep(d)
+	synctest.Wait()
+	var l leaseclient.Lease
+	s.store.locked(func() { l = s.store.latest(target(name)).Lease })
+	is(s, fmt.Sprint(l.Token, " ", l.State), want)
+}
+
+func (s *sidecar) hasHeard(want string) {
+	s.t.Helper()
+	synctest.Wait()
+	is(s, strings.Join(s.heard, " "), want)
+}
+
+// grant acquires a lease that nobody keeps yet.
+func (s *sidecar) grant(name string) *leaseclient.Acquired {
+	s.t.Helper()
+	a, err := s.NewAcquirer().Acquire(s.t.Context(), acquire.Request{AcquireRequest: leaseclient.AcquireRequest{Identity: target(name), Owner: s.opts.Owner}})
+	is(s, err, nil)
+	return a
+}
+
+func TestManagerPresentsALostLeaseUntilTheNextOne(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		a := s.grant("a")
+		is(s, s.Keep(a, Terms{}), s.Keep(a, Terms{}))
+		s.after(3*ttl, "a", "1 active")
+		is(s, s.Current(a.Lease.Ref()), nil)
+		s.store.end(target("a"), leaseclient.StateRevoked, "operator", true)
+		s.hasHeard("acquired revoked")
+		ref, _ := s.Single(nil)
+		is(s, ref, a.Lease.Ref())
+		is(s, leaseclient.CodeOf(s.Current(ref)), leaseclient.CodeLost)
+		s.Keep(s.grant("a"), Terms{})
+		_, known := s.Named(ref.LeaseID)
+		is(s, known, false)
+		s.Keep(s.grant("b"), Terms{})
+		_, n := s.Single(nil)
+		is(s, n, 2)
+	})
+}
+
+func TestManagerBoundsEndedLeases(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		for n := range maxEnded + 10 {
+			s.Keep(s.grant(fmt.Sprint(n)), Terms{}).Stop(leaseclient.LossExpired)
+		}
+		synctest.Wait()
+		is(s, [...]int{len(s.byID), len(s.latest), len(s.current)}, [...]int{maxEnded, maxEnded, 0})
+	})
+}
+
+func TestSealedLeaseIsNobodysBeforeTheHandOver(t *testing.T) {
+	for newWorker, heard := range map[bool]string{true: "acquired released", false: ""} {
+		virtual(t, func(s *sidecar) {
+			k := s.Keep(s.grant("a"), Terms{HandOver: func(_ <-chan struct{}, admit func()) bool {
+				s.after(2*ttl, "a", "1 active")
+				_, held := s.Held(target("a"))
+				if is(s, s.Sealed() && !held, true); newWorker {
+					admit()
+				}
+				return newWorker
+			}})
+			is(s, s.WasGiven(k.Lease().LeaseID), newWorker)
+			s.ReleaseAll(s.t.Context())
+			s.after(0, "a", "1 released")
+			s.hasHeard(heard)
+		})
+	}
+}
+
+func TestLeavingLeaseWaitsForItsWritesAndForTheStore(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		is(s, s.Bind(s.Keep(s.grant("a"), Terms{}).Lease().LeaseID, x), true)
+		s.store.locked(func() { s.store.inFlight = 1 })
+		s.Gone(x)
+		s.hasHeard("acquired worker_gone")
+		s.after(5*time.Second, "a", "1 active")
+		s.store.locked(func() { s.store.inFlight, s.store.away = 0, true })
+		s.after(5*time.Second, "a", "1 active")
+		s.store.locked(func() { s.store.away = false })
+		s.after(time.Second, "a", "1 released")
+	})
+}
+
+func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		file, err := state.Open(filepath.Join(t.TempDir(), "state"), "n")
+		is(s, err, nil)
+		defer func() { s.crash(); _ = file.Close() }()
+		s = s.another(file)
+		kept := s.grant("kept")
+		is(s, s.Tie(kept.Lease.LeaseID, time.Second, false, nil), nil)
+		s.Keep(kept, Terms{})
+		s.Keep(s.grant("revoked"), Terms{})
+		s.write("pooled")
+		synctest.Wait()
+		saved := file.Leases()
+		s.crash()
+		is(s, file.SetLeases(saved), nil)
+		s.store.end(target("revoked"), leaseclient.StateRevoked, "operator", false)
+		s.store.away = true
+
+		s = s.another(file)
+		go s.Resume(s.t.Context())
+		s.after(time.Second, "pooled", "1 active")
+		is(s, s.Recovering(kept.Lease.LeaseID) && s.Count() == 0, true)
+		s.store.locked(func() { s.store.away = false })
+		s.after(time.Second, "pooled", "1 released")
+		v, _ := s.Of(target("kept"))
+		is(s, v.Announced && len(s.All()) == 1 && len(file.Leases()) == 1, true)
+		s.after(ttl, "kept", "1 active")
+		s.Alive(kept.Lease.LeaseID)
+		s.after(2*time.Second, "kept", "1 released")
+		s.hasHeard("acquired worker_silent")
+	})
+}

@@ -1,0 +1,163 @@
+package leases
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func (s *sidecar) write(name string) fence.Handle {
+	s.t.Helper()
+	h, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target(name), ForWrite: true})
+	is(s, err, nil)
+	return h
+}
+
+// refusal returns why a write gets no lease.
+func (s *sidecar) refusal(name string) leaseclient.Code {
+	_, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target(name), ForWrite: true})
+	return leaseclient.CodeOf(err)
+}
+
+// job hands out a job of the target "a".
+func (s *sidecar) job(d policy.Decision) fence.Job {
+	s.t.Helper()
+	d.Identity = target("a")
+	j := s.jobs.Add(fence.JobRequest{Decision: d})
+	if err := j.Await(s.t.Context()); !j.HandOut() {
+		s.t.Errorf("no job: %v", err)
+	}
+	return j
+}
+
+func TestPoolKeepsLeaseWhileInUse(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		first, second := s.write("a"), s.write("a")
+		first.Release(fence.LingerIdle)
+		first.Release(fence.LingerIdle)
+		s.after(2*ttl, "a", "1 active")
+		second.Release(fence.LingerIdle)
+		s.after(4*time.Second, "a", "1 active")
+		s.after(2*time.Second, "a", "1 released")
+	})
+}
+
+func TestPoolReplacesLeaseBeforeItsEnd(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		for range hold / time.Second {
+			h := s.write("a")
+			time.Sleep(time.Second)
+			h.Release(fence.LingerIdle)
+		}
+		s.hasHeard("acquired expiring released acquired")
+	})
+}
+
+func TestPoolGivesEachJobALeaseOfItsOwn(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		s.write("a").Release(fence.LingerIdle)
+		j := s.job(policy.Decision{Alone: true})
+		s.after(hold-time.Second, "a", "2 active")
+		s.write("a").Release(fence.LingerIdle)
+		j.Done()
+		s.after(0, "a", "2 released")
+		is(s, s.job(policy.Decision{}).Ref(), s.job(policy.Decision{}).Ref())
+		s.after(hold+time.Second, "a", "3 released")
+		s.hasHeard("acquired released acquired expiring released acquired expiring max_lifetime")
+	})
+}
+
+func TestPoolRefusals(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		s.another(nil).write("busy")
+		is(s, s.refusal("busy"), leaseclient.CodeConflict)
+		_, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("busy"), ForWrite: true, NoWait: true})
+		is(s, errors.Is(err, fence.ErrBusy), true)
+		for _, name := range []string{"a", "b", "c"} {
+			s.write(name)
+		}
+		is(s, s.refusal("d"), leaseclient.CodeRateLimited)
+		s.EndPool()
+		is(s, s.refusal("d"), leaseclient.CodeUnavailable)
+	})
+}
+
+func TestPoolLeavesNoLeaseThatNobodyKeeps(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		ctx, cancel := context.WithTimeout(s.t.Context(), roundTrip/2)
+		defer cancel()
+		_, err := s.Acquire(ctx, fence.PoolRequest{Identity: target("given-up")})
+		is(s, leaseclient.CodeOf(err), leaseclient.CodeUnavailable)
+		s.after(time.Second, "given-up", "1 released")
+		for name, c := range map[string]struct {
+			pause time.Duration
+			token uint64
+		}{"at-once": {0, 1}, "too-late": {2 * ttl, 2}} {
+			s.store.locked(func() { s.store.unanswered = 5 })
+			is(s, s.refusal(name), leaseclient.CodeUnavailable)
+			time.Sleep(c.pause)
+			is(s, s.write(name).Ref().Token, c.token)
+		}
+	})
+}
+
+func TestPoolPausesAfterALeaseWasTakenAway(t *testing.T) {
+	for by, want := range map[string]leaseclient.Code{"operator": leaseclient.CodeLost, "starintel": leaseclient.CodeLost, "recovery": "", "p": ""} {
+		for _, notice := range []bool{true, false} {
+			virtual(t, func(s *sidecar) {
+				came := func() policy.Decision { return policy.Decision{Came: policy.Came{LeaseID: s.grant("a").Lease.LeaseID}} }
+				j := s.job(came())
+				s.store.end(target("a"), leaseclient.StateReleased, by, notice)
+				<-j.Lost()
+				j.Done()
+				if is(s, s.refusal("a"), want); want != "" {
+					s.job(came()).Done() // StarIntel's next lease does not wait
+					time.Sleep(time.Minute)
+					is(s, s.refusal("a"), "")
+				}
+			})
+		}
+	}
+}
+
+func TestPoolAcquiresNothingForABarredJob(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		s.job(policy.Decision{}).Abandon()
+		other := s.another(nil)
+		other.job(policy.Decision{}).Abandon()
+		s.after(0, "a", "2 released")
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+		defer cancel()
+		is(s, errors.Is(s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx), fence.ErrElsewhere), true)
+		is(s, other.job(policy.Decision{}).Ref().Token, 3)
+	})
+}
+
+func TestPoolsTakeTurnsAtATarget(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		var replicas sync.WaitGroup
+		for _, r := range []*sidecar{s, s.another(nil), s.another(nil)} {
+			replicas.Go(func() {
+				for range 60 {
+					j := r.job(policy.Decision{Alone: true})
+					time.Sleep(50 * time.Millisecond)
+					j.Done()
+				}
+			})
+		}
+		replicas.Wait()
+		row := 0
+		for n, e := range s.store.all[:60] {
+			if row++; e.Lease.InstanceID != s.store.all[n+1].Lease.InstanceID {
+				row = 0
+			}
+			is(s, row < 6, true)
+		}
+	})
+}
