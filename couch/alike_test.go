@@ -10,9 +10,6 @@ import (
 // TestAPlusSignMeansWhatCouchDBTakesItFor: CouchDB has a setting for plus signs in paths.
 func TestAPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
 	for _, literal := range []bool{false, true} {
-		if literal && !has("settings") {
-			return
-		}
 		s := newSetup(t)
 		first, second := "a b", "c d"
 		if literal {
@@ -56,9 +53,6 @@ func TestRevisionsThatClientsMadeUp(t *testing.T) {
 
 // TestAFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
 func TestAFormIsTakenFromAPageOfTheServer(t *testing.T) {
-	if !has("forms") {
-		return
-	}
 	s := newSetup(t)
 	var err error
 	if s.policy, err = policy.Parse([]byte("version: 1\ncouch: {rules: [{database: '*', fence: off}]}\n"), policy.ParseOptions{}); err != nil {
@@ -115,10 +109,7 @@ func TestCouchDBTurnsAwayBeforeARequestIsRead(t *testing.T) {
 
 // TestAttachmentsAreRefusedInCouchDBsOrder is about attachments and revisions that are not there.
 func TestAttachmentsAreRefusedInCouchDBsOrder(t *testing.T) {
-	s := newSetupFor(t, "missing_rev")
-	if !has("settings") {
-		return
-	}
+	s := newSetup(t)
 	first := s.must(s.via("PUT", "/doc", `{"_attachments":{"a":{"data":"eA=="}}}`), 201).member("rev")
 	s.must(s.via("PUT", "/doc", `{"_rev":"`+first+`","_attachments":{"b":{"data":"eA=="}}}`), 201)
 	alive := s.must(s.via("PUT", "/gone", `{}`), 201).member("rev")

@@ -97,7 +97,7 @@ func TestAttachmentIsStampedInItsOwnRevision(t *testing.T) {
 }
 
 func TestAttachmentConditions(t *testing.T) {
-	s := newSetupFor(t, "missing_rev")
+	s := newSetup(t)
 	// Without a revision it creates the document.
 	rev := s.must(s.via("PUT", "/fresh/a", "x"), 201).member("rev")
 	s.must(s.via("PUT", "/fresh/a", "y"), 409)
@@ -142,7 +142,7 @@ func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
 }
 
 func TestCopyIsStampedAsItsOwnWrite(t *testing.T) {
-	s := newSetupFor(t, "etag")
+	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/src", `{"n":1,"_attachments":{"a":{"content_type":"text/plain","data":"aGVsbG8="},"b":{"data":"eA=="}}}`), 201).member("rev")
 	source := s.stampOf("/src")
 	r := s.must(s.via("COPY", "/src", "", "Destination", "dst%20x"), 201)
@@ -179,7 +179,7 @@ func multipartBody(doc string, parts ...string) string {
 }
 
 func TestMultipartDocuments(t *testing.T) {
-	s := newSetupFor(t, "multipart")
+	s := newSetup(t)
 	const ct = "multipart/related; boundary=sep"
 	put := func(path, body string, want int) reply {
 		t.Helper()
@@ -240,7 +240,7 @@ func TestMultipartDocuments(t *testing.T) {
 }
 
 func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
-	s := newSetupFor(t, "multipart")
+	s := newSetup(t)
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
 	}
@@ -260,7 +260,7 @@ func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
 }
 
 func TestCompressedAndChunkedAttachments(t *testing.T) {
-	s := newSetupFor(t, "encoding")
+	s := newSetup(t)
 	var z bytes.Buffer
 	zw := gzip.NewWriter(&z)
 	_, _ = zw.Write([]byte(strings.Repeat("hello ", 100)))

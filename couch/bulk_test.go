@@ -37,16 +37,12 @@ func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 		"a member that must not be":      {s.db, `[{"_id":"a","_replication_foo":1}]`, nil, 400},
 		"no documents":                   {s.db, `[]`, nil, 201},
 	}
-	if has("partitions") {
-		parted := s.db + "-p"
-		s.must(s.do("PUT", s.direct+"/"+parted+"?partitioned=true", "", nil), 201)
-		t.Cleanup(func() { s.do("DELETE", s.direct+"/"+parted, "", nil) })
-		cases["an id without its partition"] = attempt{parted, `[{"_id":"part:1"},{"_id":"bad"}]`, nil, 400}
-	}
-	if has("members") {
-		cases["no credentials"] = attempt{s.db, `[{"_id":"a"}]`, map[string]string{"Authorization": ""}, 401}
-		cases["expired session"] = attempt{s.db, `[{"_id":"a"}]`, map[string]string{"Authorization": "", "Cookie": "AuthSession=YWRtaW46NUI5MjczOUM68IYzw6QYhBU0nLMTM-XQjuRdcrs"}, 401}
-	}
+	parted := s.db + "-p"
+	s.must(s.do("PUT", s.direct+"/"+parted+"?partitioned=true", "", nil), 201)
+	t.Cleanup(func() { s.do("DELETE", s.direct+"/"+parted, "", nil) })
+	cases["an id without its partition"] = attempt{parted, `[{"_id":"part:1"},{"_id":"bad"}]`, nil, 400}
+	cases["no credentials"] = attempt{s.db, `[{"_id":"a"}]`, map[string]string{"Authorization": ""}, 401}
+	cases["expired session"] = attempt{s.db, `[{"_id":"a"}]`, map[string]string{"Authorization": "", "Cookie": "AuthSession=YWRtaW46NUI5MjczOUM68IYzw6QYhBU0nLMTM-XQjuRdcrs"}, 401}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
 			body := `{"docs":` + tc.docs + `}`

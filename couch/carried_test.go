@@ -32,9 +32,6 @@ func withCORS(s *setup) {
 }
 
 func TestPreflightsPass(t *testing.T) {
-	if !has("settings") {
-		return
-	}
 	s := newSetup(t)
 	// A web page sends its preflight before it logs in. A lost lease does not matter for it.
 	s.leases.Refs = nil
@@ -56,9 +53,6 @@ func TestPreflightsPass(t *testing.T) {
 
 // TestAPageCanReadEveryAnswer: without these headers a browser shows "Failed to fetch" in place of the answer.
 func TestAPageCanReadEveryAnswer(t *testing.T) {
-	if !has("settings") {
-		return
-	}
 	s := newSetup(t)
 	withCORS(s)
 	page := []string{"Origin", "http://app.example"}
@@ -87,9 +81,6 @@ func TestAPageCanReadEveryAnswer(t *testing.T) {
 
 // TestASessionIsRenewedByEveryAnswer: CouchDB renews a cookie with any answer when a tenth of its time is over.
 func TestASessionIsRenewedByEveryAnswer(t *testing.T) {
-	if !has("settings") {
-		return
-	}
 	s := newSetup(t)
 	s.config("chttpd_auth", "timeout", "10")
 	password, _ := s.user.Password()

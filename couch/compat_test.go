@@ -305,10 +305,6 @@ func openPolicy(t *testing.T, dbs ...string) *policy.Policy {
 }
 
 func TestTheSameRequestsAreAnsweredAlike(t *testing.T) {
-	if standIn() {
-		answersAsRecorded(t)
-		return
-	}
 	s := newSetup(t)
 	through := &side{s, s.url, s.db + "v", map[string]string{}}
 	direct := &side{s, s.direct, s.db + "d", map[string]string{}}
@@ -340,10 +336,9 @@ func TestTheSameRequestsAreAnsweredAlike(t *testing.T) {
 	s.closed()
 }
 
-// answersAsRecorded sends recorded requests through the sidecar to a scripted
+// TestRecordedAnswersAreGivenAgain sends recorded requests through the sidecar to a scripted
 // server and compares what the worker hears with the recording.
-func answersAsRecorded(t *testing.T) {
-	t.Helper()
+func TestRecordedAnswersAreGivenAgain(t *testing.T) {
 	s := setupAt(t, newScriptedCouch(t))
 	through := &side{s, s.url, s.db, map[string]string{}}
 	asked := 0
@@ -374,5 +369,3 @@ func answersAsRecorded(t *testing.T) {
 	}
 	s.closed()
 }
-
-func TestRecordedAnswersAreGivenAgain(t *testing.T) { answersAsRecorded(t) }

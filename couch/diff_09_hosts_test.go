@@ -9,9 +9,6 @@ import (
 // sidecar does not follow them. Otherwise a write could go to another document than the one that
 // was checked.
 func TestDiff09VirtualHostsAreNotFollowed(t *testing.T) {
-	if !has("settings") {
-		return
-	}
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{}`), 201)
 	s.config("vhosts", "app.example", "/"+s.db)

@@ -29,7 +29,7 @@ func TestMultipartPassesWhileItIsObserved(t *testing.T) {
 		t.Run(fmt.Sprint("lost ", lost), func(t *testing.T) {
 			var mu sync.Mutex
 			var seen []fence.WriteResult
-			s := newSetupFor(t, "multipart", func(o *Options) {
+			s := newSetup(t, func(o *Options) {
 				o.Observe = knows{lost}
 				o.OnResult = func(v fence.WriteResult) { mu.Lock(); defer mu.Unlock(); seen = append(seen, v) }
 			})

@@ -96,7 +96,7 @@ func TestCreationsThatWaitGoTogether(t *testing.T) {
 	if writes := counted.asked["PUT"] + counted.asked["_bulk_docs"]; writes > n/2 {
 		t.Errorf("%d documents cost %v", n, counted.asked)
 	}
-	if has("leaves") && counted.asked["_revs_diff"]+counted.asked["GET"] > n/2 {
+	if counted.asked["_revs_diff"]+counted.asked["GET"] > n/2 {
 		t.Errorf("%d documents cost %v", n, counted.asked)
 	}
 }
@@ -125,7 +125,7 @@ func TestADocumentWithAMadeUpIDNeedsNoLook(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			counted.asked = make(map[string]int)
 			s.must(s.via("POST", c.path, c.body, c.header...), c.code)
-			if looks, writes := counted.asked["_revs_diff"]+counted.asked["GET"], counted.asked["PUT"]+counted.asked["_bulk_docs"]; has("leaves") && looks != c.looks || writes != c.writes {
+			if looks, writes := counted.asked["_revs_diff"]+counted.asked["GET"], counted.asked["PUT"]+counted.asked["_bulk_docs"]; looks != c.looks || writes != c.writes {
 				t.Errorf("%v, want %d looks and %d writes", counted.asked, c.looks, c.writes)
 			}
 		})

@@ -96,9 +96,6 @@ func TestReadsAreAnsweredByteForByte(t *testing.T) {
 		{"GET", "/_local/none", "", nil}, {"GET", "/_index", "", nil}, {"POST", "/_ensure_full_commit", "", []string{"Content-Type", "application/json"}},
 		{"GET", "/doc1?rev=%7a", "", nil}, {"GET", "/doc1", "", []string{"Accept", "text/html"}}, {"GET", "/_design_docs", "", nil},
 	} {
-		if standIn() {
-			tc.path = strings.ReplaceAll(tc.path, standInQuery[0], standInQuery[1])
-		}
 		header := map[string]string{"Accept-Encoding": "identity"}
 		for i := 0; i+1 < len(tc.header); i += 2 {
 			header[tc.header[i]] = tc.header[i+1]
@@ -170,9 +167,6 @@ func TestFeedsRunAsTheyCome(t *testing.T) {
 	defer cancel()
 	for i, feed := range []string{"continuous", "longpoll", "eventsource"} {
 		path := "/_changes?feed=" + feed + "&heartbeat=100&since=now"
-		if standIn() && slices.Contains(standInFeeds, feed) {
-			continue
-		}
 		res := s.open(ctx, path)
 		if feed != "longpoll" {
 			readUntil(t, res.Body, "\n")

@@ -130,3 +130,23 @@ func TestLockFileNamesNoOtherRegistry(t *testing.T) {
 		}
 	}
 }
+
+func TestListOfNeedsNamesTestsThatExist(t *testing.T) {
+	declared, err := exec.Command("git", "grep", "--untracked", "-hoE", `^func Test\w+`, "..").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(read(t, "test-needs.txt")) {
+		if strings.HasPrefix(line, "#") {
+			continue
+		}
+		columns := strings.Fields(line)
+		if len(columns) < 3 || columns[0] != "couchdb" && columns[0] != "root" {
+			t.Fatalf("want a need, a test and a reason: %q", line)
+		}
+		name, _, _ := strings.Cut(columns[1], "/")
+		if n := strings.Count(string(declared), "func "+name+"\n"); n != 1 {
+			t.Errorf("%d tests have the name %s", n, name)
+		}
+	}
+}

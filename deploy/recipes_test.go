@@ -148,7 +148,7 @@ func TestCouchDBSetup(t *testing.T) {
 		t.Errorf("administrator: %d %v", code, m)
 	}
 
-	// PouchDB Server has no users. So the test calls the function with roles that the document names.
+	// The script has no user for some roles. So the test calls the function with roles that the document names.
 	plain := id + "-plain"
 	t.Cleanup(func() { s.admin(http.MethodDelete, "/"+plain, nil) })
 	if code, m := s.admin(http.MethodPut, "/"+plain, nil); code != http.StatusCreated {
@@ -166,12 +166,10 @@ func TestCouchDBSetup(t *testing.T) {
 		}
 	}
 
-	if os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") == "couchdb" {
-		for path, want := range map[string][2]int{"/" + db + "/by-": {201, 201}, "/" + registry + "/by-": {201, 403}} {
-			for i, user := range []*url.Userinfo{url.UserPassword(sidecar, "hunter2-sidecar"), url.UserPassword(worker, "hunter2-worker")} {
-				if code, m := s.do(user, http.MethodPut, path+user.Username(), map[string]any{}); code != want[i] {
-					t.Errorf("%s at %s: %d %v", user.Username(), path, code, m)
-				}
+	for path, want := range map[string][2]int{"/" + db + "/by-": {201, 201}, "/" + registry + "/by-": {201, 403}} {
+		for i, user := range []*url.Userinfo{url.UserPassword(sidecar, "hunter2-sidecar"), url.UserPassword(worker, "hunter2-worker")} {
+			if code, m := s.do(user, http.MethodPut, path+user.Username(), map[string]any{}); code != want[i] {
+				t.Errorf("%s at %s: %d %v", user.Username(), path, code, m)
 			}
 		}
 	}

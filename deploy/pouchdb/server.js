@@ -6,6 +6,7 @@
 //     no document.
 //   * If-Match is ignored. CouchDB reads it as the revision.
 //   * A body that is multipart or not JSON ends the process.
+//   * A GET of an endpoint of the server is taken for that of a missing database.
 //
 // Usage: node server.js PORT ADMIN PASSWORD
 const http = require('http');
@@ -24,6 +25,7 @@ app.disable('x-powered-by');
 const expected = 'Basic ' + Buffer.from(`${admin}:${password}`).toString('base64');
 
 app.get('/_up', (req, res) => res.json({ status: 'ok', seeds: {} }));
+app.get(['/_replicate', '/_node', '/_cluster_setup', '/_reload_query_servers'], (req, res) => res.status(405).json({ error: 'method_not_allowed' }));
 
 app.use((req, res, next) => {
   if (req.headers.authorization !== expected && req.method !== 'GET' && req.method !== 'HEAD') {

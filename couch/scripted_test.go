@@ -14,34 +14,10 @@ import (
 	"net/http/httptest"
 	"net/textproto"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"testing"
 )
-
-// standInCannot lists what PouchDB Server does differently from CouchDB. PouchDB Server replaces
-// CouchDB where none is installed. This is the only such list. A test that names one of these
-// entries runs against scriptedCouch where the server is PouchDB Server, and against the real
-// server everywhere else. The proxy is never adapted to any of them.
-var standInCannot = map[string]string{
-	"multipart":   "its process dies of a multipart/related PUT",
-	"encoding":    "it knows no attachments that are stored compressed",
-	"missing_rev": "it has another word for an attachment that is written to an unknown revision",
-	"etag":        "its ETag of a document is a hash of the answer, not the revision",
-}
-
-// newSetupFor is newSetup with a server that supports the named feature.
-func newSetupFor(t *testing.T, cannot string, mod ...func(*Options)) *setup {
-	t.Helper()
-	if standInCannot[cannot] == "" {
-		t.Fatalf("%q is not in the list of what the stand-in cannot do", cannot)
-	}
-	if !standIn() {
-		return newSetup(t, mod...)
-	}
-	return setupAt(t, newScriptedCouch(t), mod...)
-}
 
 // scriptedCouch gives the recorded answers of CouchDB 3.5.2, for documents without conflicts.
 type scriptedCouch struct {
@@ -361,18 +337,7 @@ func (c *scriptedCouch) getAttachment(w http.ResponseWriter, id, name string) {
 	c.fails(w, 404, "not_found", "Document is missing attachment")
 }
 
-// standIn reports whether the server is PouchDB Server.
-func standIn() bool { return os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") == "pouchdb" }
-
-// standInQuery has the separator of query parameters that PouchDB Server needs. CouchDB accepts it,
-// too.
-var standInQuery = [2]string{";", "&"}
-
-// standInFeeds are the feeds of CouchDB that PouchDB Server does not know.
-var standInFeeds = []string{"eventsource"}
-
-// scriptedAnswers are the recorded requests that scriptedCouch can answer. With PouchDB Server they
-// replace all the recorded requests, most of which it answers differently from CouchDB.
+// scriptedAnswers are the recorded requests that scriptedCouch can answer.
 var scriptedAnswers = []string{
 	"put new document", "put without rev on existing", "put with stale rev", "put with malformed rev", "put with rev in body", "put with rev in query",
 	"put with If-Match", "put with If-Match unquoted", "query rev and body rev disagree", "body rev and If-Match disagree", "id in body differs from path",
@@ -383,22 +348,4 @@ var scriptedAnswers = []string{
 	"bulk docs missing docs", "bulk docs empty", "bulk docs non-object member", "copy", "copy onto existing", "copy with destination rev",
 	"attachment on existing", "attachment stale rev", "attachment creates document", "document with attachment stub", "update keeping attachment stub",
 	"attachment delete", "multipart related put", "inline attachment", "method override header", "encoded slash in id", "trailing slash doc",
-}
-
-// standInLacks lists features that PouchDB Server does not have. The parts of tests that need them
-// run only on other servers.
-var standInLacks = map[string]string{
-	"partitions": "it makes no partitioned databases",
-	"forms":      "it takes no forms",
-	"settings":   "its settings cannot be changed while it runs",
-	"members":    "it lets everybody in whom no member list keeps out",
-	"leaves":     "it does not name the leaves of a document that it is asked to compare, so each is looked at in another way",
-}
-
-// has reports whether the server has something that PouchDB Server lacks.
-func has(what string) bool {
-	if standInLacks[what] == "" {
-		panic(what + " is not in the list of what the stand-in lacks")
-	}
-	return !standIn()
 }
