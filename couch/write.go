@@ -358,7 +358,7 @@ func (h *Handler) complete(r *http.Request, req *exchange, x *documentWrite, id 
 // its own target into it.
 func owner(r *http.Request, req *exchange, x *documentWrite, stored []byte) error {
 	d, err := req.policy.ResolveDocument(policy.DocumentWrite{Database: x.Database, ID: x.ID, Doc: stored, Header: headerSource(r.Header)})
-	if err == nil && d.Verdict == policy.Fenced && d.Identity != x.decision.Identity {
+	if err == nil && !d.Fits(x.Ref.Identity) {
 		return &leaseclient.Error{
 			Code: leaseclient.CodeLockMismatch, Op: "check winner", Detail: "the stored document belongs to another target",
 		}
