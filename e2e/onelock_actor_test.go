@@ -3,9 +3,11 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -17,7 +19,7 @@ import (
 
 // actorOf starts a sidecar with the policy that is shipped for one lock, and an actor that takes its
 // jobs from a queue and publishes results to an exchange of its own.
-func (w *oneLock) actorOf(jobs, documents string) (*worker, <-chan amqp091.Delivery) {
+func (w *oneLock) actorOf(jobs, documents string) (*sidecar, *worker, <-chan amqp091.Delivery) {
 	w.t.Helper()
 	shipped, err := os.ReadFile("../deploy/policies/starintel-one-lock.yaml")
 	if err != nil {
@@ -43,7 +45,7 @@ func (w *oneLock) actorOf(jobs, documents string) (*worker, <-chan amqp091.Deliv
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return k, deliveries
+	return s, k, deliveries
 }
 
 // dispatch sends a target to an actor, with the lease that StarIntel holds for it, if any.
@@ -86,7 +88,7 @@ func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
 	jobs := "bbp." + w.queue
-	k, deliveries := w.actorOf(jobs, w.queue+"-documents")
+	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
 	free, busy := w.ns+":free", w.ns+":busy"
 	held := w.grant(targetOfStarIntel(t, busy), time.Minute)
 	w.dispatch(jobs, free, nil)
@@ -94,11 +96,7 @@ func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 	if err := nextJob(t, deliveries).Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	select {
-	case d := <-deliveries:
-		t.Fatalf("the job %s came while StarIntel has its target", d.Body)
-	case <-time.After(3 * time.Second):
-	}
+	noJob(t, deliveries, "while StarIntel has its target")
 	w.end(held)
 	d := nextJob(t, deliveries)
 	if f := w.there(*held.Identity); f == nil || f.Token != held.Token+1 {
@@ -123,14 +121,20 @@ func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 // result publishes what an actor has found.
 func (w *oneLock) result(k *worker, target string) {
 	w.t.Helper()
+	if !w.taken(k, target) {
+		w.t.Fatalf("the result of %s was not taken", target)
+	}
+}
+
+// taken publishes a result, and reports whether it was confirmed.
+func (w *oneLock) taken(k *worker, target string) bool {
+	w.t.Helper()
 	body := fmt.Sprintf(`{"dtype":"domain","extensions":{"star_server":{"parent_id":%q}}}`, target)
 	d, err := k.ch.PublishWithDeferredConfirmWithContext(w.t.Context(), w.queue+"-documents", "documents.ingest.domain", true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if ok, err := d.WaitContext(w.t.Context()); err != nil || !ok {
-		w.t.Fatalf("the result of %s was not taken: %v", target, err)
-	}
+	return d.Wait()
 }
 
 // TestActorWorksUnderTheLeaseThatCameWithItsTarget, unchanged: StarIntel holds the target while it
@@ -140,7 +144,7 @@ func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
 	jobs := "bbp." + w.queue
-	k, deliveries := w.actorOf(jobs, w.queue+"-documents")
+	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
 	one, two := w.ns+":one", w.ns+":two"
 	for range 2 {
 		l := w.grant(targetOfStarIntel(t, one), time.Minute)
@@ -168,5 +172,81 @@ func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 	}
 	if ms := w.received(); len(ms) != 1 || token(ms[0]) != l.Token+1 {
 		t.Errorf("results without a lease of StarIntel: %s", bodies(ms))
+	}
+}
+
+// noJob expects that an actor gets no job for a second.
+func noJob(t testing.TB, deliveries <-chan amqp091.Delivery, while string) {
+	t.Helper()
+	select {
+	case d := <-deliveries:
+		t.Fatalf("the job %s came %s", d.Body, while)
+	case <-time.After(time.Second):
+	}
+}
+
+// A message reaches two replicas. The second one waits for the first, and not for the end of StarIntel's lease.
+func TestAdoptedLeaseFencesReplicas(t *testing.T) {
+	t.Parallel()
+	w := newOneLock(t, "guarded")
+	jobs, name := "bbp."+w.queue, w.ns+":one"
+	l := w.grant(targetOfStarIntel(t, name), time.Hour)
+	paused, first, deliveries := w.actorOf(jobs+"-first", w.queue+"-documents")
+	_, second, copies := w.actorOf(jobs, w.queue+"-documents")
+	w.dispatch(jobs+"-first", name, l)
+	nextJob(t, deliveries)
+	w.result(first, name)
+	w.dispatch(jobs, name, l)
+	noJob(t, copies, "while another replica has adopted its lease")
+	paused.signal(syscall.SIGSTOP)
+	nextJob(t, copies)
+	w.result(second, name)
+	paused.signal(syscall.SIGCONT)
+	if w.taken(first, name) {
+		t.Error("the late result was confirmed")
+	}
+	w.result(second, name)
+	if ms := w.received(); len(ms) != 3 || token(ms[0]) != l.Token || token(ms[1]) != l.Token+1 || token(ms[2]) != l.Token+1 {
+		t.Errorf("results: %s", bodies(ms))
+	}
+}
+
+func TestRevocationAtStarIntelPausesTheJob(t *testing.T) {
+	t.Parallel()
+	w := newOneLock(t, "guarded")
+	jobs := "bbp." + w.queue
+	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
+	own, adopted := w.ns+":own", w.ns+":adopted"
+	for name, l := range map[string]*leasetest.StarIntelLease{own: nil, adopted: w.grant(targetOfStarIntel(t, adopted), time.Hour)} {
+		w.dispatch(jobs, name, l)
+		d := nextJob(t, deliveries)
+		w.end(w.there(targetOfStarIntel(t, name)))
+		if w.taken(k, name) {
+			t.Error("a result was confirmed after the revocation")
+		}
+		if err := d.Nack(false, true); err != nil {
+			t.Fatal(err)
+		}
+		noJob(t, deliveries, "again after the revocation")
+	}
+}
+
+// The target's first lease at StarIntel has a token that was given out here.
+func TestUnadoptableLeaseIsReplacedOnTheControlSocket(t *testing.T) {
+	t.Parallel()
+	w := newOneLock(t, "guarded")
+	id := w.identity("one")
+	w.holding("guarded", id.TargetID).stop()
+	l, s := w.grant(id, time.Hour), w.start("guarded", w.setting)
+	s.ready()
+	for range 2 {
+		r := s.control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"request_id":"r","target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token))
+		if r.code != http.StatusOK {
+			t.Fatalf("adopt: %+v", r)
+		}
+	}
+	s.worker().confirmed("result")
+	if ms := w.received(); len(ms) != 1 || token(ms[0]) != 2 || w.there(id).Token != 2 {
+		t.Errorf("results: %s; StarIntel has %+v", bodies(ms), w.there(id))
 	}
 }

@@ -69,6 +69,8 @@ type Request struct {
 	leaseclient.AcquireRequest
 	// Wait is how long another holder is waited for.
 	Wait time.Duration
+	// NoPause is set when StarIntel holds the lock for the caller. That grant outweighs an earlier revocation.
+	NoPause bool
 	// OnBusy, when set, is called when that wait begins.
 	OnBusy func()
 	// OnNew, when set, is called before a request with a new id is sent.
@@ -120,7 +122,7 @@ func (s awaited) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*le
 
 // Acquire returns an active lease, which the caller must keep or release, even when ctx has ended.
 func (q *Acquirer) Acquire(ctx context.Context, r Request) (*leaseclient.Acquired, error) {
-	if err := q.Allowed(ctx, r.Identity); err != nil {
+	if err := q.Allowed(ctx, r.Identity); err != nil && !r.NoPause {
 		return nil, err
 	}
 	end := time.Now().Add(r.Wait)

@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -75,13 +76,15 @@ func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *wait {
 	return own
 }
 
-// acquire adopts the lease that came with a message, or acquires one.
+// acquire adopts the lease that came with a message, or acquires one that replaces it as soon as it has no adopter.
 func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, error) {
 	a, err := m.adopt(ctx, r)
 	from := StarIntel
-	if a == nil && err == nil {
+	if code := leaseclient.CodeOf(err); a == nil && (err == nil || code == leaseclient.CodeLost || code == leaseclient.CodeConflict) {
+		req := m.newRequest(r)
+		req.Replaces, req.NoPause = r.Came, errors.Is(err, leaseclient.ErrUnadoptable)
 		from = Own
-		a, err = m.acquirer.Acquire(ctx, m.newRequest(r))
+		a, err = m.acquirer.Acquire(ctx, req)
 	}
 	switch code := leaseclient.CodeOf(err); {
 	case code == leaseclient.CodeConflict && r.NoWait:
@@ -118,8 +121,7 @@ func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	return req
 }
 
-// adopt takes the lease that came with a message. It returns nil when no lease came, or when that is not the current lease of
-// its target.
+// adopt takes the lease that came with a message. It returns nil when no lease came.
 func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.Acquired, error) {
 	if !m.opts.Pool.Adopt || r.Came == (policy.Came{}) {
 		return nil, nil
@@ -133,8 +135,7 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	}
 	m.opts.Audit.Record(e)
 	if e.Code == leaseclient.CodeLost {
-		m.log.Info("the lease that came with a message is not the current one of its target", zap.String("lease_id", r.Came.LeaseID), zap.Error(err))
-		return nil, nil
+		m.log.Info("the lease that came with a message is not adopted", zap.String("lease_id", r.Came.LeaseID), zap.Error(err))
 	}
 	if err != nil {
 		return nil, err
