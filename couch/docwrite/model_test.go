@@ -110,6 +110,8 @@ type actor struct {
 	next  func() (struct{}, bool)
 	stop  func()
 	done  bool
+	// updating is set while the latest request of the actor replaces a revision.
+	updating bool
 }
 
 // pause lets other actors run. It does not return when the actor was killed.
@@ -183,6 +185,7 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		return res
 	}
+	a.updating = writes && bytes.Contains(body, []byte(`"_rev"`))
 	if !a.yield(struct{}{}) {
 		if writes && w.rng.IntN(4) > 0 {
 			// The request of a sidecar that is killed has mostly left.
@@ -545,6 +548,9 @@ func run(seed uint64, f fault, loud bool) *world {
 	change, again := w.rng.IntN(40), w.rng.IntN(4) == 0
 	for step := 0; step < 3000; step++ {
 		w.couch.expired = step >= expiry
+		if step < change && actors[0].updating && w.rng.IntN(3) == 0 {
+			change = step
+		}
 		if step == change {
 			a := actors[0]
 			if w.rng.IntN(3) > 0 {
