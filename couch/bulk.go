@@ -13,9 +13,6 @@ import (
 type bulkRow struct {
 	id    string
 	write *documentWrite
-	// repeated is set when an earlier row writes the same document on the same
-	// condition. CouchDB takes the first of them.
-	repeated bool
 	// doc is the document that is sent to CouchDB.
 	doc []byte
 	// answer is the row of the answer; nil until the result is known.
@@ -98,7 +95,6 @@ func refusedWhole(rows []*bulkRow) error {
 	var whole error
 	for _, row := range rows {
 		switch {
-		case row.repeated:
 		case row.err == nil, !ofRequest(row.err):
 			return nil
 		case whole == nil:

@@ -49,7 +49,6 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 		return nil, nil, badRequest("`docs` parameter must be an array.")
 	}
 	var rows []*bulkRow
-	seen := make(map[[2]string]bool)
 	ids := make(map[string]bool)
 	for v := range docs.Elements() {
 		if len(rows) == h.opts.MaxBulkDocs {
@@ -62,18 +61,12 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 		if err != nil {
 			return nil, nil, err
 		}
-		if row.write != nil {
-			// One document may have several rows: its new content, and the deletion of the losers
-			// of a conflict. Each of these rows names another revision.
-			key := [2]string{row.id, row.write.Rev}
-			if row.repeated = seen[key]; row.repeated {
-				row.err = docwrite.ErrConflict
-			}
-			if ids[row.id] {
-				row.write.part = "?" + row.write.Rev
-			}
-			seen[key], ids[row.id] = true, true
+		if row.write != nil && ids[row.id] {
+			// One document may have several rows, such as its new content and the deletion of the losers
+			// of a conflict. Of rows with the same revision CouchDB takes the first valid one.
+			row.write.part = "?" + strconv.Itoa(len(rows))
 		}
+		ids[row.id] = true
 		rows = append(rows, row)
 	}
 	if len(rows) == 0 {

@@ -306,3 +306,9 @@ func TestCreationsOfTheSecondReleaseAreSettled(t *testing.T) {
 	d.leases.Refs = []leaseclient.Ref{fencetest.Ref("y", 1)}
 	d.must(d.via("PUT", "/free", `{}`), 201)
 }
+
+func TestTombstoneInDoubtOverATombstoneIsAConflict(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	d.leaf("doc", "1-"+hashOf("a"), "", true, "")
+	d.must(d.inDoubt(leaseclient.OutcomeRefused, "PUT", "/doc", `{"_deleted":true}`), 409)
+}

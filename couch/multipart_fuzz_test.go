@@ -99,10 +99,10 @@ func FuzzBulk(f *testing.F) {
 			if row.err != nil {
 				continue
 			}
-			if row.id == "" || row.write == nil || seen[row.id+" "+row.write.Rev] {
-				t.Fatalf("the row %+v has no id and condition of its own", row)
+			if row.id == "" || row.write == nil || seen[row.id+" "+row.write.part] {
+				t.Fatalf("the row %+v has no commit id of its own", row)
 			}
-			seen[row.id+" "+row.write.Rev] = true
+			seen[row.id+" "+row.write.part] = true
 			if strings.HasPrefix(row.id, "_") {
 				t.Fatalf("the reserved id %q is written without a rule that names it", row.id)
 			}

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/couch/jsonedit"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
@@ -227,7 +228,7 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 	case m == Partly:
 		e.Pending.use(x.entry.ID, keep)
 		return "", e.resolve(ctx, x, x.login)
-	case m == Conflict:
+	case m == Conflict && !x.createsTombstone():
 	case m == Busy, m == Gone, m == Doubt, m == TurnedDown && (x.own || a.Status == http.StatusForbidden),
 		// CouchDB takes a request with an expired cookie for one without a login.
 		x.own && a.Status == http.StatusForbidden && x.login.Get("Cookie") != "":
@@ -240,6 +241,17 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 		x.ends = leaseclient.OutcomeRefused
 	}
 	return "", nil
+}
+
+// createsTombstone reports whether the write is a tombstone without a revision. For a deleted document
+// that is a conflict, although the document has not changed.
+func (x *settling) createsTombstone() bool {
+	v, err := jsonedit.Parse(x.Doc, jsonedit.Limits{MaxBytes: MaxAnswer})
+	if err != nil || x.Rev != "" {
+		return false
+	}
+	deleted, _ := v.Member("_deleted")
+	return deleted.True()
 }
 
 // put writes one revision of the document, while the settler's claim stands.
