@@ -17,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 const (
@@ -43,7 +44,7 @@ type sidecar struct {
 	table *jobs.Table
 	opts  jobs.Options
 	rule  policy.LostJob
-	start time.Time
+	clock leasetest.Clock
 
 	mu     sync.Mutex
 	tokens map[string]uint64
@@ -54,23 +55,21 @@ type sidecar struct {
 
 func run(t *testing.T, name, writes string, f func(s *sidecar)) {
 	t.Helper()
-	p, err := policy.Parse([]byte("version: 2\ndefaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}\ncouch: {rules: [{database: db, " + writes +
+	p, err := policy.Parse([]byte("version: 2\ndefaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}\ncouch: {rules: [{database: db, "+writes+
 		"}]}\nrabbit: {acks: [{queue: q, identity: {target_id: \"{body.target}\"}, acquire: on_delivery}]}"), policy.ParseOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			s := &sidecar{LeaseTable: &fencetest.Leases{}, t: t, start: time.Now(), tokens: map[string]uint64{}, latest: map[string]lease{}}
-			s.opts = jobs.Options{Leases: s, Pool: s, Clock: s, Expire: s.expire, Save: s.save, Hold: hold, Policy: func() *policy.Policy { return p }}
+			s := &sidecar{LeaseTable: &fencetest.Leases{}, t: t, tokens: map[string]uint64{}, latest: map[string]lease{}}
+			s.opts = jobs.Options{Leases: s, Pool: s, Clock: &s.clock, Expire: s.expire, Save: s.save, Hold: hold, Policy: func() *policy.Policy { return p }}
 			s.table = jobs.New(s.opts)
 			defer func() { s.table.Close() }()
 			f(s)
 		})
 	})
 }
-
-func (s *sidecar) Boot() time.Duration { return time.Hour + time.Since(s.start) }
 
 func (s *sidecar) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	name := r.Identity.TargetID
@@ -223,6 +222,17 @@ func TestLostJobBarsLeasesUntilItIsOver(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestLostJobOutlastsAPauseOfTheMachine(t *testing.T) {
+	run(t, "paused", byIdentity, func(s *sidecar) {
+		s.gets("a").Abandon()
+		s.elsewhere("a")
+		s.clock.Leap(2 * hold)
+		s.barred("a")
+		time.Sleep(hold)
+		s.gets("a")
+	})
 }
 
 func TestLostJobOnAnOpenChannel(t *testing.T) {

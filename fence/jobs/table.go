@@ -19,6 +19,10 @@ import (
 // checkEvery is the pause between two checks of the jobs' times.
 const checkEvery = 50 * time.Millisecond
 
+// ownPause is how late a check must be to show that this process was stopped. The worker may have
+// been stopped, too, so that time does not count towards the end of a lost job.
+const ownPause = time.Second
+
 // Options are what a [Table] is made of. Only Leases and Pool must be set.
 type Options struct {
 	Leases fence.LeaseTable
@@ -61,8 +65,9 @@ type Table struct {
 	named, unnamed bool
 	// supervised is set while somebody can restart the worker.
 	supervised bool
-	// timer runs while there are targets.
-	timer *time.Timer
+	// timer runs while there are targets. checked is the boot time of its last check.
+	checked time.Duration
+	timer   *time.Timer
 	// closed is set under both locks.
 	closed bool
 }
@@ -117,7 +122,7 @@ func (t *Table) add(r fence.JobRequest) *job {
 	j := &job{t: t, JobRequest: r, number: t.added, target: t.targets[id], since: t.now(), wake: make(chan struct{}, 1), why: whyTurn}
 	j.target.jobs, t.in[waiting] = append(j.target.jobs, j), append(t.in[waiting], j)
 	if t.timer == nil {
-		t.timer = time.AfterFunc(checkEvery, t.check)
+		t.timer, t.checked = time.AfterFunc(checkEvery, t.check), t.now()
 	}
 	return j
 }
@@ -161,6 +166,13 @@ func (t *Table) check() {
 		return
 	}
 	now := t.now()
+	if late := now - t.checked; late > ownPause {
+		for _, j := range t.in[lost] {
+			j.until = min(j.until+late, now+t.opts.Hold)
+			t.version++
+		}
+	}
+	t.checked = now
 	for _, j := range slices.Clone(t.in[inHand]) {
 		if now >= j.until && t.opts.Expire != nil {
 			t.opts.Expire(j.ref.LeaseID)
