@@ -23,6 +23,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
@@ -38,7 +39,7 @@ var (
 // time. The writer and the effector in it are those of production.
 type world struct {
 	rng   *rand.Rand
-	couch *couchModel
+	couch *couchtest.Server
 	// flying has writes that have reached CouchDB or will reach it, and for whose answers nobody
 	// waits.
 	flying []func()
@@ -175,10 +176,10 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 		user = "bob"
 	}
 	serve := func() *http.Response {
-		res := w.couch.serve(method, &u, user, body)
+		res := w.couch.Serve(method, &u, user, body)
 		if w.fault == oneForAll && u.Path == "/db/_bulk_docs" && res.StatusCode == http.StatusCreated {
 			rows, _ := io.ReadAll(res.Body)
-			res = modelReply(201, json.RawMessage(bytes.ReplaceAll(rows, []byte(`"error":`), []byte(`"ok":true,"was":`))))
+			res = couchtest.Reply(201, json.RawMessage(bytes.ReplaceAll(rows, []byte(`"error":`), []byte(`"ok":true,"was":`))))
 		}
 		if writes {
 			w.say("%s: %s %s %s as %s -> %d", a.name, method, u.Path, clip(body), user, res.StatusCode)
@@ -198,11 +199,11 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	switch n := w.rng.IntN(100); {
 	case n < 4:
-		return modelError(429, "too_many_requests", "try later"), nil
+		return couchtest.Error(429, "too_many_requests", "try later"), nil
 	case n < 7:
-		return modelError(500, "internal_server_error", "x"), nil
+		return couchtest.Error(500, "internal_server_error", "x"), nil
 	case n < 9:
-		return modelError(503, "service_unavailable", "x"), nil
+		return couchtest.Error(503, "service_unavailable", "x"), nil
 	case writes && n < 17:
 		w.say("%s: a write is slow: %s", a.name, clip(body))
 		w.fly(&u, user, body, serve)
@@ -239,7 +240,7 @@ func (w *world) Memo(ctx context.Context, scope, name string) (string, error) {
 // KeepMemo implements [Memory].
 func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep time.Duration) (string, error) {
 	x := w.wrote[commitID]
-	if d := w.couch.docs[x.ID]; d != nil && d.winner().rev != x.Plan.Over && w.made(x) == nil && w.deleting[name] {
+	if d := w.couch.Docs[x.ID]; d != nil && d.Winner().Rev != x.Plan.Over && w.made(x) == nil && w.deleting[name] {
 		w.met[commitID] = true
 	}
 	return w.memory.KeepMemo(ctx, scope, name, commitID, keep)
@@ -255,7 +256,7 @@ func (w *world) mayLandLate(x *Write) bool {
 	if w.log.ended[x.Commit.ID] != leaseclient.OutcomeQuarantined {
 		return w.met[x.Commit.ID]
 	}
-	return x.Rev == "" || w.couch.rule == onlyBob || w.couch.rule == changes || len(w.couch.docs[x.ID].leaves()) > 1
+	return x.Rev == "" || w.couch.Rule == couchtest.OnlyBob || w.couch.Rule == couchtest.Changes || len(w.couch.Docs[x.ID].Leaves()) > 1
 }
 
 // clip shortens a body for the trace.
@@ -400,7 +401,7 @@ func (g gateOf) Abandon(as ...*fence.Accepted) *fence.Settlement {
 // logins are the headers of the users, which nobody changes.
 var logins = func() map[string]http.Header {
 	out := make(map[string]http.Header)
-	for _, user := range []string{"admin", "bob", "eve", "wrong", session} {
+	for _, user := range []string{"admin", "bob", "eve", "wrong", couchtest.Session} {
 		r := http.Request{Header: make(http.Header)}
 		r.SetBasicAuth(user, "x")
 		out[user] = r.Header
@@ -421,16 +422,16 @@ type quietly struct {
 func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch fault := q.a.w.fault; {
 	case fault == blindToUsers && strings.HasSuffix(r.URL.Path, "/_all_docs"):
-		return modelReply(200, map[string]any{"rows": []any{}}), nil
-	case fault == keepsLogin && basicUser(r.Header) == session && q.a.w.couch.expired:
-		return modelError(500, "internal_server_error", "x"), nil
-	case (fault == noBarrier || fault == deafToBarrier && q.a.w.couch.rule == changes) && r.Method == http.MethodPut:
+		return couchtest.Reply(200, map[string]any{"rows": []any{}}), nil
+	case fault == keepsLogin && basicUser(r.Header) == couchtest.Session && q.a.w.couch.Expired:
+		return couchtest.Error(500, "internal_server_error", "x"), nil
+	case (fault == noBarrier || fault == deafToBarrier && q.a.w.couch.Rule == couchtest.Changes) && r.Method == http.MethodPut:
 		b, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, err
 		}
 		if strings.Contains(string(b), `"commit_id":"barrier_`) {
-			return modelReply(201, map[string]any{"ok": true}), nil
+			return couchtest.Reply(201, map[string]any{"ok": true}), nil
 		}
 		r.Body = io.NopCloser(strings.NewReader(string(b)))
 	}
@@ -460,7 +461,7 @@ func (a *actor) work(n int, ids []string) {
 	w, out := a.w, a.sidecar()
 	for range n {
 		if w.rng.IntN(12) == 0 {
-			a.together(out, append([]string{never}, ids...))
+			a.together(out, append([]string{couchtest.Never}, ids...))
 			continue
 		}
 		w.seq++
@@ -504,10 +505,10 @@ func (a *actor) work(n int, ids []string) {
 }
 
 // made finds the revision that a commit has made.
-func (w *world) made(x *Write) *node {
-	if d := w.couch.docs[x.ID]; d != nil {
-		for _, n := range d.order {
-			if n.stamp != nil && n.stamp.CommitID == x.Commit.ID {
+func (w *world) made(x *Write) *couchtest.Node {
+	if d := w.couch.Docs[x.ID]; d != nil {
+		for _, n := range d.Order {
+			if n.Stamp != nil && n.Stamp.CommitID == x.Commit.ID {
 				return n
 			}
 		}
@@ -533,11 +534,11 @@ func run(seed uint64, f fault, loud bool) *world {
 	}
 	ids := []string{"a", "b"}[:1+w.rng.IntN(2)]
 	w.deleting, w.met = map[string]bool{}, map[string]bool{}
-	w.couch = &couchModel{docs: map[string]*modelDoc{}, rule: rule(w.rng.IntN(int(rules))), landed: w.landed}
-	user := []string{"bob", "bob", session, session, "eve", "wrong"}[w.rng.IntN(6)]
+	w.couch = &couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Rule(w.rng.IntN(int(couchtest.Rules))), Writers: writersFunction, Landed: w.landed}
+	user := []string{"bob", "bob", couchtest.Session, couchtest.Session, "eve", "wrong"}[w.rng.IntN(6)]
 	expiry, slowness := w.rng.IntN(40), 4<<w.rng.IntN(6)
 	if w.rng.IntN(2) == 0 {
-		w.couch.put("a", "bob", false, []byte(`{"ok":0}`))
+		w.couch.Put("a", "bob", false, []byte(`{"ok":0}`))
 	}
 	actors := []*actor{w.start(&actor{name: "A", token: 1, lock: "one", user: user}, func(a *actor) { a.work(3, ids) })}
 	if w.rng.IntN(3) == 0 {
@@ -547,7 +548,7 @@ func run(seed uint64, f fault, loud bool) *world {
 	// had happened, or comes back with the same lease.
 	change, again := w.rng.IntN(40), w.rng.IntN(4) == 0
 	for step := 0; step < 3000; step++ {
-		w.couch.expired = step >= expiry
+		w.couch.Expired = step >= expiry
 		if step < change && actors[0].updating && w.rng.IntN(3) == 0 {
 			change = step
 		}
@@ -611,43 +612,43 @@ func (w *world) land() {
 // replicate adds an edit of another server, beside the existing revisions.
 func (w *world) replicate(ids []string) {
 	id := ids[w.rng.IntN(len(ids))]
-	d := w.couch.docs[id]
-	if d == nil || d.winner() == nil || d.winner().deleted || len(d.order) > 6 {
+	d := w.couch.Docs[id]
+	if d == nil || d.Winner() == nil || d.Winner().Deleted || len(d.Order) > 6 {
 		return
 	}
 	w.seq++
-	n := d.winner()
+	n := d.Winner()
 	body := fmt.Sprintf(`{"_rev":"%d-%032x","_revisions":{"start":%d,"ids":["%032x","%s"]},"from":"phone"}`,
-		revOf(n.rev).Gen+1, 1<<40+w.seq, revOf(n.rev).Gen+1, 1<<40+w.seq, revOf(n.rev).Hash)
+		couchtest.RevOf(n.Rev).Gen+1, 1<<40+w.seq, couchtest.RevOf(n.Rev).Gen+1, 1<<40+w.seq, couchtest.RevOf(n.Rev).Hash)
 	w.say("an edit comes by replication")
-	w.couch.put(id, "bob", true, []byte(body))
+	w.couch.Put(id, "bob", true, []byte(body))
 }
 
 // landed checks a revision at the moment at which it is added to the database.
-func (w *world) landed(id string, n, before, after *node) {
-	if n.stamp == nil {
+func (w *world) landed(id string, n, before, after *couchtest.Node) {
+	if n.Stamp == nil {
 		return
 	}
-	if strings.HasPrefix(n.stamp.CommitID, barrierPrefix) {
-		if before.deleted != after.deleted || !bytes.Equal(before.body["ok"], after.body["ok"]) {
+	if strings.HasPrefix(n.Stamp.CommitID, barrierPrefix) {
+		if before.Deleted != after.Deleted || !bytes.Equal(before.Body["ok"], after.Body["ok"]) {
 			w.fail("a barrier has changed what readers see of %s", id)
 		}
 		return
 	}
-	if n.marked {
-		if p := w.couch.docs[id].nodes[n.parent]; p != nil && p.stamp == nil {
+	if n.Marked {
+		if p := w.couch.Docs[id].Nodes[n.Parent]; p != nil && p.Stamp == nil {
 			w.fail("an edit that came by replication was removed")
 		}
 		return
 	}
-	if n.stamp.Token < w.log.began[n.stamp.LockKey] && before != after && !w.mayLandLate(w.wrote[n.stamp.CommitID]) {
-		w.fail("%s of token %d has landed on %s after the successor's first commit", n.stamp.CommitID, n.stamp.Token, id)
+	if n.Stamp.Token < w.log.began[n.Stamp.LockKey] && before != after && !w.mayLandLate(w.wrote[n.Stamp.CommitID]) {
+		w.fail("%s of token %d has landed on %s after the successor's first commit", n.Stamp.CommitID, n.Stamp.Token, id)
 	}
-	if user := w.users[n.stamp.CommitID]; !w.couch.may(user, id) {
-		w.fail("%s was written for %s, who may not", n.stamp.CommitID, user)
+	if user := w.users[n.Stamp.CommitID]; !w.couch.May(user, id) {
+		w.fail("%s was written for %s, who may not", n.Stamp.CommitID, user)
 	}
-	if w.told[n.stamp.CommitID] == "no" && !w.met[n.stamp.CommitID] {
-		w.fail("%s has landed after its worker was told that it was not written", n.stamp.CommitID)
+	if w.told[n.Stamp.CommitID] == "no" && !w.met[n.Stamp.CommitID] {
+		w.fail("%s has landed after its worker was told that it was not written", n.Stamp.CommitID)
 	}
 }
 
@@ -675,7 +676,7 @@ func (w *world) finish() {
 		if w.log.ended[id] == leaseclient.OutcomeRefused && w.made(x) != nil && !w.met[id] {
 			w.fail("%s ended as refused and is stored", id)
 		}
-		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.rule >= byRole && x.Plan.Writer && !x.Plan.Cut && !w.displaced(x) && w.couch.may(w.users[id], x.ID) {
+		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.Rule >= couchtest.ByRole && x.Plan.Writer && !x.Plan.Cut && !w.displaced(x) && w.couch.May(w.users[id], x.ID) {
 			w.fail("%s is in quarantine, though any sidecar could finish it", id)
 		}
 		if w.told[id] == "" && w.log.ended[id] == leaseclient.OutcomeConfirmed && w.made(x) == nil {
@@ -687,36 +688,23 @@ func (w *world) finish() {
 
 // single checks that no two workers are told that they have created the same document while both
 // creations live.
-func (w *world) single(x *Write, n *node) {
-	d := w.couch.docs[x.ID]
-	for _, o := range d.order {
-		if o == n || o.parent != n.parent || o.stamp == nil || w.told[o.stamp.CommitID] != "yes" || w.wrote[o.stamp.CommitID].Rev != "" {
+func (w *world) single(x *Write, n *couchtest.Node) {
+	d := w.couch.Docs[x.ID]
+	for _, o := range d.Order {
+		if o == n || o.Parent != n.Parent || o.Stamp == nil || w.told[o.Stamp.CommitID] != "yes" || w.wrote[o.Stamp.CommitID].Rev != "" {
 			continue
 		}
-		if d.lives(o) && d.lives(n) {
-			w.fail("%s and %s have both created %s", o.stamp.CommitID, x.Commit.ID, x.ID)
+		if d.Lives(o) && d.Lives(n) {
+			w.fail("%s and %s have both created %s", o.Stamp.CommitID, x.Commit.ID, x.ID)
 		}
 	}
 }
 
-// lives reports whether a revision has a living leaf among its successors, without a deletion in
-// between.
-func (d *modelDoc) lives(n *node) bool {
-	return slices.ContainsFunc(d.leaves(), func(l *node) bool {
-		for m := l; m != nil && !m.deleted; m = d.nodes[m.parent] {
-			if m == n {
-				return true
-			}
-		}
-		return false
-	})
-}
-
 // displaced reports whether a revision other than its own barrier follows the one that a write has found.
 func (w *world) displaced(x *Write) bool {
-	d := w.couch.docs[x.ID]
-	return d != nil && slices.ContainsFunc(d.order, func(n *node) bool {
-		return n.parent == x.base().String() && !(&Document{Stamp: n.stamp}).bars(x.Commit.ID)
+	d := w.couch.Docs[x.ID]
+	return d != nil && slices.ContainsFunc(d.Order, func(n *couchtest.Node) bool {
+		return n.Parent == x.base().String() && !(&Document{Stamp: n.Stamp}).bars(x.Commit.ID)
 	})
 }
 
@@ -724,7 +712,7 @@ func (w *world) displaced(x *Write) bool {
 // something else was written in its place.
 func (w *world) lost() {
 	for id, x := range w.wrote {
-		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || !w.couch.may(w.users[id], x.ID) {
+		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || !w.couch.May(w.users[id], x.ID) {
 			continue
 		}
 		if !w.displaced(x) {

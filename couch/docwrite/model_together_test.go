@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -19,14 +20,11 @@ func (w *world) fly(u *url.URL, user string, body []byte, serve func() *http.Res
 		w.flying = append(w.flying, func() { serve() })
 		return
 	}
-	for _, doc := range bulkDocs(body) {
+	for _, doc := range couchtest.BulkDocs(body) {
 		one := slices.Concat([]byte(`{"docs":[`), doc, []byte("]}"))
-		w.flying = append(w.flying, func() { w.couch.serve(http.MethodPost, u, user, one) })
+		w.flying = append(w.flying, func() { w.couch.Serve(http.MethodPost, u, user, one) })
 	}
 }
-
-// never is the id of a document that nobody may write.
-const never = "never"
 
 // together creates several documents with one request, as for workers that wait at the same time.
 func (a *actor) together(out *Writer, ids []string) {

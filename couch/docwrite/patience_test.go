@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
@@ -25,12 +26,12 @@ type faultyWay struct {
 func (f faultyWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch {
 	case !f.all && r.Method != http.MethodPut:
-		return (&couchModel{rule: anybody}).serve(r.Method, r.URL, "admin", nil), nil
+		return (&couchtest.Server{Rule: couchtest.Anybody}).Serve(r.Method, r.URL, "admin", nil), nil
 	case f.status == 0:
 		<-r.Context().Done()
 		return nil, r.Context().Err()
 	}
-	return modelError(f.status, "fault", "fault"), nil
+	return couchtest.Error(f.status, "fault", "fault"), nil
 }
 
 func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {

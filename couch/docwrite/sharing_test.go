@@ -12,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/starintel/fencerider/couch/couchtest"
 )
 
 // flightLog records the groups that were sent. Each of them takes some time.
@@ -129,7 +131,7 @@ type lookWay struct {
 func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
 		time.Sleep(time.Millisecond)
-		return modelReply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
+		return couchtest.Reply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
 	}
 	time.Sleep(10 * time.Millisecond) // virtual time
 	if err := r.Context().Err(); err != nil {
@@ -157,7 +159,7 @@ func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	if l.surplus {
 		rows["surplus"] = map[string][]string{"missing": {HighRev}}
 	}
-	return modelReply(http.StatusOK, rows), nil
+	return couchtest.Reply(http.StatusOK, rows), nil
 }
 
 // TestOneQuestionForEachDocument: an answer for another document is left out.

@@ -1,0 +1,358 @@
+// Package couchtest is a model of one CouchDB node, for tests that run without a server and without real time.
+package couchtest
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/fence"
+)
+
+// Node is one revision of a modelled document.
+type Node struct {
+	Rev, Parent string
+	Deleted     bool
+	Body        map[string]json.RawMessage
+	Stamp       *fence.Stamp
+	// Marked is set for a revision whose stamp says that it only removes a loser.
+	Marked bool
+}
+
+// Document is a document with its revision tree, as one node of CouchDB keeps it.
+type Document struct {
+	Nodes map[string]*Node
+	Order []*Node
+}
+
+// Leaves returns the revisions without a successor, in the order in which they were written.
+func (d *Document) Leaves() []*Node {
+	parents := make(map[string]bool, len(d.Order))
+	for _, n := range d.Order {
+		parents[n.Parent] = true
+	}
+	var out []*Node
+	for _, n := range d.Order {
+		if !parents[n.Rev] {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// Winner returns the leaf that a reader gets; nil where there is none.
+func (d *Document) Winner() *Node {
+	var best *Node
+	for _, n := range d.Leaves() {
+		if best == nil || best.Deleted && !n.Deleted || best.Deleted == n.Deleted && RevOf(best.Rev).Less(RevOf(n.Rev)) {
+			best = n
+		}
+	}
+	return best
+}
+
+// RevOf parses a revision.
+func RevOf(s string) request.Revision {
+	rev, _ := request.ParseRevision(s)
+	return rev
+}
+
+// Server is a small model of one CouchDB node with one database. Its rules for revisions
+// are those of CouchDB 3.3 (merge_rev_tree).
+type Server struct {
+	Docs map[string]*Document
+	// Rule is the validation function of the database.
+	Rule Rule
+	// Writers is the source of the function of [ByRole].
+	Writers string
+	// Expired is set when the login of [Session] has ended.
+	Expired bool
+	// Landed is called for every revision that is added.
+	Landed func(id string, n *Node, before, after *Node)
+	seq    int
+}
+
+// Rule is a validation function. Each one also throws a text at the document [Never].
+type Rule int
+
+const (
+	// OnlyBob refuses every other user, also that of the sidecar.
+	OnlyBob Rule = iota
+	// NotEve refuses one user.
+	NotEve
+	// ByRole is the function of the recommended installation. Eve may only read.
+	ByRole
+	// Changes refuses a revision with the content of the one before it, and so every barrier.
+	Changes
+	// Anybody lets every user write.
+	Anybody
+	// Rules is the number of rules.
+	Rules
+)
+
+// Never is the id of a document that nobody may write.
+const Never = "never"
+
+// Session is a login of bob that expires.
+const Session = "session"
+
+// May reports whether the validation function lets a user write a document.
+func (c *Server) May(user, id string) bool {
+	switch {
+	case id == Never, user == "wrong":
+		return false
+	case c.Rule == OnlyBob:
+		return user == "bob" || user == Session
+	}
+	return user != "eve" || c.Rule != NotEve && c.Rule != ByRole
+}
+
+// validate returns the refusal of a revision, or nil.
+func (c *Server) validate(user, id string, body map[string]json.RawMessage) *http.Response {
+	var old *Node
+	if d := c.Docs[id]; d != nil {
+		old = d.Nodes[strings.Trim(string(body["_rev"]), `"`)]
+	}
+	switch {
+	case id == Never:
+		return Error(500, "unknown_error", "no")
+	case !c.May(user, id), c.Rule == Changes && old != nil && old.Body["ok"] != nil && bytes.Equal(old.Body["ok"], body["ok"]):
+		return Error(403, "forbidden", "no")
+	}
+	return nil
+}
+
+// Reply is an answer of the model.
+func Reply(code int, body any) *http.Response {
+	b, _ := json.Marshal(body)
+	return &http.Response{StatusCode: code, Header: http.Header{"Server": {"CouchDB/model"}, "Content-Type": {"application/json"}}, Body: io.NopCloser(bytes.NewReader(b)), ContentLength: int64(len(b))}
+}
+
+// Error is a refusal of the model.
+func Error(code int, word, reason string) *http.Response {
+	return Reply(code, map[string]string{"error": word, "reason": reason})
+}
+
+// Serve answers a request as CouchDB does.
+func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *http.Response {
+	if user == "wrong" || user == Session && c.Expired {
+		return Error(401, "unauthorized", "Name or password is incorrect.")
+	}
+	id := strings.TrimPrefix(u.Path, "/db/")
+	q := u.Query()
+	switch {
+	case id == "/_session":
+		roles := []string{"fencerider-worker"}
+		if user == "eve" {
+			roles = []string{"fencerider-reader"}
+		}
+		return Reply(200, map[string]map[string][]string{"userCtx": {"roles": roles}})
+	case id == "_revs_diff":
+		return c.revsDiff(body)
+	case id == "_bulk_docs":
+		return c.bulk(user, body)
+	case id == "_all_docs":
+		return c.designs()
+	case method == http.MethodPut:
+		return c.Put(id, user, q.Get("new_edits") == "false", body)
+	}
+	d := c.Docs[id]
+	if d == nil {
+		return Error(404, "not_found", "missing")
+	}
+	switch {
+	case q.Get("open_revs") == "all":
+		var rows []any
+		for _, n := range d.Leaves() {
+			rows = append(rows, map[string]any{"ok": d.show(id, n, true)})
+		}
+		return Reply(200, rows)
+	case q.Get("rev") != "":
+		if n := d.Nodes[q.Get("rev")]; n != nil && n.Body != nil {
+			return Reply(200, d.show(id, n, false))
+		}
+		return Error(404, "not_found", "missing")
+	}
+	w := d.Winner()
+	if w.Deleted {
+		return Error(404, "not_found", "deleted")
+	}
+	res := Reply(200, d.show(id, w, false))
+	res.Header.Set("Etag", `"`+w.Rev+`"`)
+	return res
+}
+
+// show is a revision as CouchDB shows it.
+func (d *Document) show(id string, n *Node, revs bool) map[string]any {
+	out := map[string]any{"_id": id, "_rev": n.Rev}
+	for k, v := range n.Body {
+		out[k] = v
+	}
+	if n.Deleted {
+		out["_deleted"] = true
+	}
+	if revs {
+		var ids []string
+		for m := n; m != nil; m = d.Nodes[m.Parent] {
+			ids = append(ids, RevOf(m.Rev).Hash)
+		}
+		out["_revisions"] = map[string]any{"start": RevOf(n.Rev).Gen, "ids": ids}
+	}
+	return out
+}
+
+// revsDiff answers questions for revisions that do not exist, and names all leaves.
+func (c *Server) revsDiff(body []byte) *http.Response {
+	var ask map[string][]string
+	_ = json.Unmarshal(body, &ask)
+	out := map[string]any{}
+	for id, revs := range ask {
+		row := map[string][]string{"missing": revs}
+		if d := c.Docs[id]; d != nil {
+			for _, n := range d.Leaves() {
+				row["possible_ancestors"] = append(row["possible_ancestors"], n.Rev)
+			}
+		}
+		out[id] = row
+	}
+	return Reply(200, out)
+}
+
+// designs lists the one design document of the database.
+func (c *Server) designs() *http.Response {
+	source := "function(n, o) { if (!n.ok) throw({forbidden: 'no'}); }"
+	if c.Rule == ByRole {
+		source = c.Writers
+	}
+	if c.Rule == OnlyBob || c.Rule == NotEve {
+		source = "function(n, o, u) { if (u.name !== 'bob') throw({forbidden: 'no'}); }"
+	}
+	return Reply(200, map[string]any{"rows": []any{map[string]any{"doc": map[string]string{"validate_doc_update": source}}}})
+}
+
+// BulkDocs takes a _bulk_docs apart.
+func BulkDocs(body []byte) []json.RawMessage {
+	var ask struct{ Docs []json.RawMessage }
+	_ = json.Unmarshal(body, &ask)
+	return ask.Docs
+}
+
+// bulk writes several documents.
+func (c *Server) bulk(user string, body []byte) *http.Response {
+	var rows []map[string]json.RawMessage
+	for _, doc := range BulkDocs(body) {
+		var d, row map[string]json.RawMessage
+		_ = json.Unmarshal(doc, &d)
+		_ = json.NewDecoder(c.Put(strings.Trim(string(d["_id"]), `"`), user, false, doc).Body).Decode(&row)
+		row["id"] = d["_id"]
+		rows = append(rows, row)
+	}
+	return Reply(201, rows)
+}
+
+// Put writes one revision.
+func (c *Server) Put(id, user string, named bool, raw []byte) *http.Response {
+	var body map[string]json.RawMessage
+	if json.Unmarshal(raw, &body) != nil {
+		return Error(400, "bad_request", "invalid UTF-8 JSON")
+	}
+	if refusal := c.validate(user, id, body); refusal != nil {
+		return refusal
+	}
+	n := &Node{Deleted: string(body["_deleted"]) == "true"}
+	rev := strings.Trim(string(body["_rev"]), `"`)
+	var history struct {
+		Start uint64
+		IDs   []string
+	}
+	if named {
+		_ = json.Unmarshal(body["_revisions"], &history)
+	}
+	if s, err := fence.ParseDocument(body["fence"]); err == nil {
+		n.Stamp = &s
+		n.Marked = strings.Contains(string(body["fence"]), `"resolves"`)
+	}
+	for _, k := range []string{"_id", "_rev", "_revisions", "_deleted"} {
+		delete(body, k)
+	}
+	n.Body = body
+	d := c.Docs[id]
+	if d == nil {
+		d = &Document{Nodes: map[string]*Node{}}
+	}
+	before := d.Winner()
+	if named {
+		c.merge(d, n, rev, history.Start, history.IDs)
+	} else if !c.extend(d, n, rev) {
+		return Error(409, "conflict", "Document update conflict.")
+	}
+	c.Docs[id] = d
+	if c.Landed != nil && d.Nodes[n.Rev] == n {
+		c.Landed(id, n, before, d.Winner())
+	}
+	return Reply(201, map[string]any{"ok": true, "id": id, "rev": n.Rev})
+}
+
+// add puts a revision into the tree.
+func (d *Document) add(n *Node) {
+	d.Nodes[n.Rev] = n
+	d.Order = append(d.Order, n)
+}
+
+// extend adds a revision whose name CouchDB chooses. The write must replace a leaf. A write without
+// a revision creates the document, or creates a deleted one again.
+func (c *Server) extend(d *Document, n *Node, rev string) bool {
+	leaves := d.Leaves()
+	alive := slices.ContainsFunc(leaves, func(l *Node) bool { return !l.Deleted })
+	switch {
+	case rev != "":
+		if !alive || !slices.ContainsFunc(leaves, func(l *Node) bool { return l.Rev == rev }) {
+			return false
+		}
+		n.Parent = rev
+	case alive, len(leaves) > 0 && n.Deleted:
+		return false
+	case len(leaves) > 0:
+		n.Parent = d.Winner().Rev
+	}
+	c.seq++
+	n.Rev = fmt.Sprintf("%d-%032x", RevOf(n.Parent).Gen+1, c.seq)
+	d.add(n)
+	return true
+}
+
+// merge adds a revision that brings its own name along. CouchDB ignores a revision that it already
+// has.
+func (c *Server) merge(d *Document, n *Node, rev string, start uint64, ids []string) {
+	n.Rev = rev
+	if d.Nodes[rev] != nil {
+		return
+	}
+	for i := len(ids) - 1; i > 0; i-- {
+		old := request.Revision{Gen: start - uint64(i), Hash: ids[i]}.String()
+		if d.Nodes[old] == nil {
+			d.add(&Node{Rev: old, Parent: n.Parent})
+		}
+		n.Parent = old
+	}
+	d.add(n)
+}
+
+// Lives reports whether a revision has a living leaf among its successors, without a deletion in
+// between.
+func (d *Document) Lives(n *Node) bool {
+	return slices.ContainsFunc(d.Leaves(), func(l *Node) bool {
+		for m := l; m != nil && !m.Deleted; m = d.Nodes[m.Parent] {
+			if m == n {
+				return true
+			}
+		}
+		return false
+	})
+}
