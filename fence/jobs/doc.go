@@ -33,13 +33,15 @@
 //   - its channel ends, and the policy says that no job outlives its channel;
 //   - the longest time of a job has passed since its channel ended.
 //
-// Three rules keep the worker busy:
+// These rules keep the worker busy:
 //
 //   - While nobody else has had the target, the worker may do the job again. The two runs then share
 //     the new lease. Once the second run is done, a worker that nobody can restart gets further jobs
 //     on the same condition.
 //   - When a lost job is in the way and somebody can restart the worker, no job is handed out. The
 //     restart is due when the last job in hand has ended.
+//   - Where the lease in hand is only the policy's last alternative, a worker that nobody can restart
+//     gets jobs of other targets until one of its writes names no target.
 //   - A worker that names the lease in its writes waits for nothing.
 //
 // # The time of a job

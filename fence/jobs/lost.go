@@ -91,6 +91,12 @@ func (j *job) reachedBy(l *job) bool {
 	return l.target == j.target || !l.overdue && t.opts.Policy().UsesInHand() && j.May(l.target.id)
 }
 
+// barsAllTargets reports whether jobs of other targets wait for a lost job that could reach their leases. Otherwise a
+// write that names no target is refused beside the lost job, since it fits both.
+func (t *Table) barsAllTargets() bool {
+	return t.supervised || t.targetless || t.opts.Policy().NeedsOneInHand()
+}
+
 // barred reports whether a lost job keeps j from the worker.
 func (j *job) barred() bool {
 	t := j.t
@@ -100,6 +106,9 @@ func (j *job) barred() bool {
 	repeats := slices.ContainsFunc(j.target.jobs, func(l *job) bool { return l.state == lost && l.mayRepeat() })
 	barred := len(t.in[lost]) >= maxLost
 	for _, l := range t.in[lost] {
+		if l.target != j.target && !t.barsAllTargets() {
+			continue
+		}
 		// Jobs that were lost together would wait for each other, so any of them may be repeated.
 		if j.reachedBy(l) && !(repeats && l.mayRepeat()) && !(l.repeat == repeated && l.tolerated()) {
 			barred, l.inTheWay = true, true

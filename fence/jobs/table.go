@@ -63,6 +63,8 @@ type Table struct {
 	version uint64
 	// named and unnamed are set once a write of a job has named its lease, and once one has not.
 	named, unnamed bool
+	// targetless is set once a write has left it to the jobs in hand which target it is for.
+	targetless bool
 	// supervised is set while somebody can restart the worker.
 	supervised bool
 	// timer runs while there are targets. checked is the boot time of its last check.

@@ -54,6 +54,9 @@ func (t *Table) InHand(named string, fits func(leaseclient.Identity) bool) []lea
 		if counts && !seen[j.ref.LeaseID] && fits(j.target.id) {
 			refs, seen[j.ref.LeaseID] = append(refs, j.ref), true
 			t.named, t.unnamed = t.named || named != "", t.unnamed || named == ""
+			withoutTarget := j.target.id
+			withoutTarget.TargetID = ""
+			t.targetless = t.targetless || len(refs) > 1 || fits(withoutTarget)
 		}
 	}
 	return refs
