@@ -212,6 +212,38 @@ func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
 	}
 }
 
+func TestRequeuedJobStaysAheadOfItsTarget(t *testing.T) {
+	s, l := newJobSetup(t, "", nil)
+	l.occupy("y", true)
+	s.jobs("y", "y", "y", "x")
+	_, msgs := s.consumer(1, false)
+	does(t, msgs, 3)
+	l.occupy("y", false)
+	must(t, gets(t, msgs, "0").Reject(true))
+	does(t, msgs, 0, 1, 2)
+}
+
+// TestTransactionOnARenumberedChannel: a rollback gives the worker its own tags back.
+func TestTransactionOnARenumberedChannel(t *testing.T) {
+	s, l := newJobSetup(t, "", nil)
+	l.occupy("y", true)
+	s.jobs("y", "x")
+	ch, msgs := s.consumer(1, false)
+	does(t, msgs, 1)
+	must(t, ch.Cancel("c", false))
+	s.queueHas(1, 0)
+	plain := s.queueWith(nil)
+	must(t, s.direct.PublishWithContext(t.Context(), "", plain, false, false, amqp091.Publishing{Body: []byte("plain")}))
+	must(t, ch.Tx())
+	d := gets(t, consumes(t, ch, plain), "plain")
+	for _, end := range []func() error{ch.TxRollback, ch.TxCommit} {
+		must(t, d.Ack(false))
+		must(t, end())
+	}
+	must(t, ch.Close())
+	s.arrive(plain, 0)
+}
+
 func TestStreamTakesNothingBack(t *testing.T) {
 	s, l := newJobSetup(t, ", on_conflict: requeue, unidentified: dead_letter", amqp091.Table{"x-queue-type": "stream"})
 	for n, target := range []string{"", "y", "x"} {

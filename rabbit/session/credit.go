@@ -38,7 +38,14 @@ func (s *Session) ToBroker() (all []Frames) {
 		if ch.due = false; s.silent(ch) {
 			continue
 		}
-		if b := s.appendCredit(ch.appendRejects(nil), ch); len(b) > 0 {
+		var b []byte
+		if len(ch.held.leaving) > 0 {
+			// A quorum queue keeps no order between two consumers that have room at the same time.
+			for _, from := range ch.consumers.leased {
+				b = ch.appendCancelSpare(b, from)
+			}
+		}
+		if b = s.appendCredit(ch.appendRejects(b), ch); len(b) > 0 {
 			all = append(all, Frames{ch, b})
 		}
 	}
@@ -75,7 +82,7 @@ func (d *Delivery) refund() {
 // that the worker is about to get. more reports whether the sidecar may hold further ones.
 func (s *Session) survey(ch *Channel) (waiting int, coming map[*source]int, more bool) {
 	more = len(ch.held.queue) <= MaxWaiting && len(ch.held.later) <= MaxCountdowns &&
-		s.heldBytes <= MaxWaitingBytes && len(ch.held.recovering) == 0
+		s.heldBytes <= MaxWaitingBytes && len(ch.held.recovering) == 0 && ch.held.paused.IsZero()
 	coming = make(map[*source]int)
 	stops := make(map[line]bool)
 	for _, a := range ch.held.queue {

@@ -25,6 +25,8 @@ type held struct {
 	// leaving go back to their queues with the next ToBroker, and dead are rejected for good then.
 	// parked are of cancelled consumers, and go back later.
 	leaving, dead, parked []span
+	// paused, when set, is since when the channel gives no credit; see creditPause.
+	paused time.Time
 	// stranded is set when a message of a stream stays unacknowledged until the channel ends.
 	stranded bool
 	// recovering has a place for each basic.recover that the broker has not answered; true when the

@@ -57,9 +57,7 @@ func (s *Session) takeBack(ch *Channel, lost []span) (tags []uint64) {
 	for _, d := range lost {
 		ch.leavesHand(d.Delivery)
 		d.returned, tags, ch.held.leaving = true, append(tags, d.tag), append(ch.held.leaving, d)
-		if inLine := func(a *Arrival) bool { return a.line == d.line }; ch.mayGoBack(inLine, s.worn()) {
-			ch.held.leaving = append(ch.held.leaving, s.takeOut(ch, inLine)...)
-		}
+		ch.held.leaving = append(ch.held.leaving, s.takeLine(ch, d.line, s.worn())...)
 	}
 	return tags
 }

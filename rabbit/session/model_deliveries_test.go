@@ -47,6 +47,8 @@ type parcel struct {
 	// workerTag is set when the worker has got it, and done when the worker has acknowledged it.
 	workerTag uint64
 	done      bool
+	// requeued is set when the worker has put it back.
+	requeued bool
 }
 
 // belongsToWorker reports whether only the worker may put a delivery back.
@@ -205,11 +207,12 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 		says(wire.BasicRecover, []byte{1}, nil)
 	case n > 4 && len(ch.has) > 0 && !ch.recovers:
 		i, multiple := w.r.IntN(len(ch.has)), w.r.IntN(2)
-		f := wire.Ack{Tag: ch.has[i].workerTag, Multiple: multiple == 1}.Append(nil, id, wire.BasicAck)
-		w.say("    the worker says %s", sheet{channel: id, method: wire.BasicAck, frame: f})
-		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: wire.BasicAck, frame: f})
+		m := []wire.Method{wire.BasicAck, wire.BasicAck, wire.BasicNack}[w.r.IntN(3)]
+		f := wire.Ack{Tag: ch.has[i].workerTag, Multiple: multiple == 1, Requeue: true}.Append(nil, id, m)
+		w.say("    the worker says %s", sheet{channel: id, method: m, frame: f})
+		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: m, frame: f})
 		for _, p := range ch.has[i*(1-multiple) : i+1] {
-			p.done = true
+			p.done, p.requeued = m == wire.BasicAck, m == wire.BasicNack
 		}
 		ch.has = slices.Delete(ch.has, i*(1-multiple), i+1)
 	}
@@ -484,7 +487,7 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 			if f.method == wire.BasicAck && !p.done {
 				w.fail("delivery %d on channel %d is acknowledged, and not by the worker", p.tag, f.channel)
 			}
-			if f.method != wire.BasicAck && p.belongsToWorker() {
+			if f.method != wire.BasicAck && p.belongsToWorker() && !p.requeued {
 				w.fail("delivery %d on channel %d goes back, and is the worker's", p.tag, f.channel)
 			}
 		}
@@ -544,7 +547,7 @@ func (w *world) restsOfDeliveries() {
 		idle, broker := len(worker.has) == 0, w.broker[id]
 		for _, p := range broker.has {
 			waits := p.job != nil && p.job.over == 0 && (p.consumer == nil || w.taken && p.target == 0)
-			if p.done || idle && !waits {
+			if p.done || p.requeued || idle && !waits {
 				w.fail("delivery %d on channel %d stays unacknowledged", p.tag, id)
 			}
 		}

@@ -88,7 +88,7 @@ func (w *world) decides() bool {
 			}
 		case wire.BasicReject:
 			w.acknowledges(ch, c)
-		case wire.BasicAck:
+		case wire.BasicAck, wire.BasicNack:
 			w.splits(ch, c)
 		default:
 			w.requests(ch, c)

@@ -256,7 +256,7 @@ func newWorld(seed uint64, f fault, loud bool) *world {
 
 // run goes on until no side can do anything any more.
 func (w *world) run() error {
-	for waits := 2; w.err == nil; {
+	for waits := 3; w.err == nil; {
 		steps := []func() bool{w.workerActs, w.workerReads, w.decides, w.forwards, w.flushes, w.brokerReads, w.brokerAnswers, w.sidecarReads, w.brokerDelivers, w.handsOut, w.losesLease}
 		switch n := w.r.IntN(1000); {
 		case n < 2 && !w.cut:

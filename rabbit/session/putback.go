@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -11,6 +12,10 @@ import (
 // maxWait is how long a delivery is held at most. RabbitMQ closes a channel that has not
 // acknowledged a delivery after 30 minutes, and the job needs time, too.
 const maxWait = 15 * time.Minute
+
+// creditPause is how long a channel gives no credit before a line goes back. A later job of the line
+// that is on its way from the broker would otherwise stay, and overtake the others.
+const creditPause = 100 * time.Millisecond
 
 // letGo ends a held delivery that the worker does not get. The caller takes it out of the queue.
 func (s *Session) letGo(ch *Channel, a *Arrival) span {
@@ -39,6 +44,8 @@ func (s *Session) takeOut(ch *Channel, is func(*Arrival) bool) (out []span) {
 // its later deliveries would overtake the first one.
 func (s *Session) expire(ch *Channel, now time.Time) {
 	seen := make(map[line]bool)
+	paused := cmp.Or(ch.held.paused, now)
+	ch.held.paused = time.Time{}
 	for i := 0; i < len(ch.held.queue); i++ {
 		a, returns := ch.held.queue[i], s.rules.Returns
 		switch {
@@ -54,7 +61,11 @@ func (s *Session) expire(ch *Channel, now time.Time) {
 		}
 		seen[a.line] = a.line != line{}
 		inLine := func(o *Arrival) bool { return o == a || o.line == a.line && a.line != line{} }
-		if a.hopeless() || ch.mayGoBack(inLine, returns) {
+		switch {
+		case !a.hopeless() && !ch.mayGoBack(inLine, returns):
+		case !a.from.get && now.Sub(paused) < creditPause:
+			ch.held.paused = paused
+		default:
 			ch.note(a, "a message goes back to its queue: its lease cannot be acquired")
 			ch.held.leaving = append(ch.held.leaving, s.takeOut(ch, inLine)...)
 			i--
@@ -109,6 +120,24 @@ func (h *held) freeParked(with []span) (free []span) {
 		free, h.parked = h.parked, nil
 	}
 	return free
+}
+
+// followers takes out the held deliveries that go back when the worker puts one of their line back.
+// With a prefetch of one they are here by credit alone: the broker would repeat that job first.
+func (s *Session) followers(ch *Channel, d *Delivery) []span {
+	if d.from == nil || d.from.stream || !d.from.get && d.from.prefetch != 1 && ch.consumers.shared != 1 {
+		return nil
+	}
+	return s.takeLine(ch, d.line, s.rules.Returns)
+}
+
+// takeLine takes out all held deliveries of a line, or none when one came back too often.
+func (s *Session) takeLine(ch *Channel, l line, returns int) []span {
+	inLine := func(a *Arrival) bool { return a.line == l }
+	if l == (line{}) || !ch.mayGoBack(inLine, returns) {
+		return nil
+	}
+	return s.takeOut(ch, inLine)
 }
 
 // unpark returns the frames that put all parked deliveries back at once. A worker that asks for

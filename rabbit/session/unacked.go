@@ -196,8 +196,8 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 		return s.returned
 	})
 	if back && len(taken) > 0 {
-		if parked := ch.held.freeParked(taken); len(parked) > 0 {
-			frames := ch.appendAcks(nil, wire.BasicNack, true, append(parked, taken...), ch.lowestOpen())
+		if with := append(ch.held.freeParked(taken), s.followers(ch, taken[0].Delivery)...); len(with) > 0 {
+			frames := ch.appendAcks(nil, wire.BasicNack, true, append(with, taken...), ch.lowestOpen())
 			return []Part{{frames, &Use{Delivery: taken[0].Delivery, Back: true, ch: ch, spans: taken}}}
 		}
 	}
