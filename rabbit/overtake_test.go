@@ -192,24 +192,56 @@ func TestCountdownWaitsWithoutALease(t *testing.T) {
 	})
 }
 
+// TestHandoverKeepsTheOrderOfATarget compares with a worker that puts its jobs back in one step, at the
+// broker itself. RabbitMQ 3.10 keeps the whole order then; 4.2 serves the next consumer at the cancel.
 func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
-	for name, finishes := range map[string]bool{"the job is done": true, "the job goes back": false} {
-		t.Run(name, func(t *testing.T) {
-			s, _ := newJobSetup(t, "", amqp091.Table{"x-single-active-consumer": true})
-			ch, first := s.consumer(4, false)
-			_, second := s.consumer(4, false)
-			s.jobs(slices.Repeat([]string{"x"}, 8)...)
-			d := gets(t, first, "0")
-			must(t, ch.Cancel("c", false))
-			if finishes {
-				must(t, d.Ack(false))
-			} else {
-				must(t, d.Reject(true))
-				does(t, second, 0)
+	order := func(direct bool, finished int) (got []string) {
+		s, _ := newJobSetup(t, "", amqp091.Table{"x-single-active-consumer": true})
+		if direct {
+			s.addr = brokerURL(t).Host
+		}
+		ch, first := s.consumer(4, false)
+		_, second := s.consumer(4, false)
+		s.jobs(slices.Repeat([]string{"x"}, 8)...)
+		d := gets(t, first, "0")
+		s.queueHas(4, some)
+		must(t, ch.Cancel("c", false))
+		if finished > 0 {
+			must(t, d.Ack(false))
+		}
+		must(t, ch.Nack(0, true, true))
+		soon(t, "the other jobs", func() {
+			for range 8 - finished {
+				if d := <-second; d.Ack(false) == nil {
+					got = append(got, string(d.Body))
+				}
 			}
-			does(t, second, 1, 2, 3, 4, 5, 6, 7)
 		})
+		return got
 	}
+	for finished := range 2 {
+		if got, want := order(false, finished), order(true, finished); !slices.Equal(got, want) {
+			t.Errorf("after %d jobs: %v, directly %v", finished, got, want)
+		}
+	}
+}
+
+func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
+	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
+		s.latest(", on_conflict: requeue")
+		s.server.opts.LendWait = 2 * time.Second
+		l.occupy("y", true)
+		const n = 12
+		s.jobs(append(slices.Repeat([]string{"y"}, n), "x")...)
+		_, msgs := s.consumer(1, shared)
+		free := gets(t, msgs, strconv.Itoa(n))
+		eventually(t, "the jobs that wait go back", func() bool { return s.unacked(n+1) <= 2 })
+		l.occupy("y", false)
+		must(t, free.Ack(false))
+		for i := range n {
+			does(t, msgs, i)
+		}
+	})
 }
 
 func TestRequeuedJobStaysAheadOfItsTarget(t *testing.T) {

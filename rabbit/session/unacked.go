@@ -263,6 +263,9 @@ func (ch *Channel) lowestOpen() uint64 {
 func (ch *Channel) appendAcks(dst []byte, m wire.Method, requeue bool, spans []span, below uint64) []byte {
 	sort.Slice(spans, func(i, j int) bool { return spans[i].brokerTag < spans[j].brokerTag })
 	n := sort.Search(len(spans), func(i int) bool { return spans[i].brokerTag >= below })
+	if i := slices.IndexFunc(spans[:n], func(s span) bool { return s.spare }); requeue && i >= 0 {
+		n = i // RabbitMQ does not keep the order between the messages of several consumers in one frame
+	}
 	if n > 0 {
 		s := spans[n-1]
 		dst = wire.Ack{Tag: s.brokerTag + s.n - 1, Multiple: true, Requeue: requeue}.Append(dst, ch.id, m)
