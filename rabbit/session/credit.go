@@ -1,12 +1,14 @@
 package session
 
 import (
+	"errors"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -16,6 +18,9 @@ const (
 	MaxWaiting = 128
 	// MaxWaitingBytes bounds the held deliveries of a connection that can be overtaken.
 	MaxWaitingBytes = 32 << 20
+	// maxBarred is how many more targets than its prefetch may wait for lost jobs of the worker. Beyond
+	// that, a lost job bars every target, and further jobs would only be kept from other replicas.
+	maxBarred = 2
 )
 
 // sparePrefix begins the tag of a spare consumer. The number of the worker's consumer follows, and
@@ -85,6 +90,7 @@ func (s *Session) survey(ch *Channel) (waiting int, coming map[*source]int, more
 		s.heldBytes <= MaxWaitingBytes && len(ch.held.recovering) == 0 && ch.held.paused.IsZero()
 	coming = make(map[*source]int)
 	stops := make(map[line]bool)
+	barred := 0
 	for _, a := range ch.held.queue {
 		waits := a.standing == busy || stops[a.line] || ch.behindOwn(a)
 		if a.line != (line{}) {
@@ -95,6 +101,10 @@ func (s *Session) survey(ch *Channel) (waiting int, coming map[*source]int, more
 			coming[a.from]++
 		case !a.from.get:
 			waiting++
+		}
+		if a.standing == busy && errors.Is(a.cause, fence.ErrElsewhere) {
+			barred++
+			more = more && barred <= int(max(a.from.prefetch, ch.consumers.shared))+maxBarred
 		}
 		// Messages that the sidecar takes in vain come closer to the delivery limit of their queue.
 		more = more && (a.cameBack == 0 || a.cameBack < s.worn())

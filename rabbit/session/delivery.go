@@ -109,7 +109,7 @@ func (s *Session) begins(ch *Channel, f wire.Frame) bool {
 	}
 	from, spare := s.sourceOf(ch, f.Method(), v.Consumer)
 	fenced := from != nil && !from.NoAck && s.rules.FencesAcks(from.PolicyName())
-	ch.fencesAcks = ch.fencesAcks || fenced
+	ch.fencesAcks = ch.fencesAcks || fenced || ch.renumbered
 	if !fenced && !ch.renumbered {
 		ch.unacked.add(v.Tag, unfencedOf(from))
 		return false

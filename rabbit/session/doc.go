@@ -15,7 +15,8 @@
 // # What it must never do
 //
 // It has no socket, lock, clock or goroutine. It never asks the gate, and learns from [Rules] what
-// the policy says. The owner of a [Session] calls one method at a time, in the order in which
+// the policy says and what time it is. Of a job it calls only the methods that do not wait.
+// The owner of a [Session] calls one method at a time, in the order in which
 // things happen, and carries out what the method returns. The same calls always have the same
 // results.
 //
@@ -24,14 +25,14 @@
 // The owner is the connection in package rabbit. Every method of a [Session] and of its channels is
 // called under the lock of that connection, by these goroutines:
 //
-//	decider            Publish, Acknowledge, SplitAck, Requests, PutBack and LeaseLost; Open, Reopen,
+//	decider            Publish, Acknowledge, SplitAck, Requests, ToBroker and LeaseLost; Open, Reopen,
 //	                   WorkerCloses, WorkerAnswers, Refuse and Dismiss; SelectTransactions, Commit,
 //	                   Accepted, Rollback, DropTransactions and Dropped
 //	forwarder          Place, Drained and Unsent
 //	broker reader      FromBroker and BrokerLeaves
-//	waits for leases   First, Wants, HandOut, Keep and GetTimesOut
+//	waits for leases   Waits and Answer
 //	watch              Oldest
-//	each of them       Lose, GivenUp and Released
+//	each of them       Lose, GivenUp and Advance
 //
 // End comes last, when all of these goroutines have ended. One method needs no lock: the decider
 // asks for Transacted, which only the decider changes.
@@ -50,13 +51,24 @@
 //
 // # The way of a delivery
 //
-//	FromBroker     passes the delivery to the worker, or holds it
-//	HandOut        its lease was acquired or refused: the worker gets it, or it goes back
-//	PutBack        rejects it, so that the broker puts it back into its queue
-//	SplitAck       the worker acknowledges it
-//	Released       its lease is not needed any more, since the broker has put it back
+//	FromBroker      passes the delivery to the worker, or holds it and records its job
+//	Advance         has the owner await the lease, gives the worker the delivery, or lets it go
+//	Waits, Answer   the target is busy; the wait for the lease has ended
+//	ToBroker        rejects the deliveries that go back, and gives credit for those that wait
+//	SplitAck        the worker acknowledges it; [Use.Done] then ends the job
 //
-// The deliveries of a channel keep their order, so those behind a held one are held, too.
+// The held deliveries of one target and queue are a line. Only the first one of a line is awaited,
+// and only while the worker has room in its prefetch. Later lines overtake it once its target is
+// known to be busy. A line goes back as a whole.
+//
+// The worker's tags count the deliveries in the order in which it gets them. So its acknowledgement
+// of everything up to a tag never includes a held one.
+//
+// The broker counts held deliveries against the prefetch. Credit makes up for that:
+//
+//	prefetch of a consumer   a spare consumer takes one message and is cancelled
+//	shared prefetch          basic.qos raises it by the number of deliveries that wait
+//	basic.get                the sidecar sends another one
 //
 // # The life of a channel
 //

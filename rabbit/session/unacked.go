@@ -184,7 +184,7 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 		return []Part{{Frames: f}}
 	case u.overflow && ch.fencesAcks && (!back || ch.renumbered):
 		return []Part{{f, &Use{Delivery: unfenced, Overflow: true, ch: ch, spans: taken}}}
-	case !known && ch.renumbered:
+	case !known && ch.fencesAcks && !u.overflow && !s.rules.Observe:
 		return []Part{{f, &Use{Delivery: unfenced, Unknown: true, Tag: a.Tag}}}
 	case !known, u.overflow:
 		return []Part{{Frames: f}}
