@@ -104,8 +104,9 @@
 //     messages wait in the sidecar, since the stamp says when a message was accepted. The commit is
 //     sent only when all messages were accepted. Otherwise the channel is closed, and the broker
 //     rolls its part of the transaction back.
-//   - Where leases are acquired on delivery, the deliveries of a channel keep their order while one
-//     of them waits for its lease. If others could overtake it, workers would have more to do. But
-//     clients acknowledge everything up to a tag, and such an acknowledgement must not include a
-//     message that they get later.
+//   - Where leases are acquired on delivery, jobs of free targets overtake those that wait. Package
+//     session has the rules, and [fence.Jobs] has the record of each job.
+//   - The acknowledgement of a job sets a mark on each other connection of its worker. The reader
+//     there places the mark when its socket is empty. The acknowledgement waits until the publishes
+//     before all marks are decided, since it ends their lease.
 package rabbit
