@@ -20,9 +20,9 @@ func must(t testing.TB, err error) {
 }
 
 // newJobSetup is [newPoolSetup] with the defaults of the latest policy and a queue of a given kind.
-func newJobSetup(t *testing.T, rule string, arguments amqp091.Table) (*setup, *testPool) {
+func newJobSetup(t *testing.T, rule string, arguments amqp091.Table, mod ...func(*Options)) (*setup, *testPool) {
 	t.Helper()
-	s, l := newPoolSetup(t, "hold")
+	s, l := newPoolSetup(t, "hold", mod...)
 	s.latest(rule)
 	_, err := s.direct.QueueDelete(s.queue, false, false, false)
 	must(t, err)
@@ -61,10 +61,10 @@ func does(t *testing.T, msgs <-chan amqp091.Delivery, jobs ...int) {
 }
 
 // eachPrefetch runs a test for each way in which a broker counts a prefetch.
-func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, shared bool)) {
+func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, shared bool), mod ...func(*Options)) {
 	for name, kind := range map[string]string{"classic": "classic", "quorum": "quorum", "shared": "classic"} {
 		t.Run(name, func(t *testing.T) {
-			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind})
+			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, mod...)
 			test(t, s, l, name == "shared")
 		})
 	}
@@ -133,8 +133,7 @@ func TestOvertakingGoesOnAfterRecover(t *testing.T) {
 
 func TestOvertakingWithGet(t *testing.T) {
 	for _, kind := range []string{"classic", "quorum"} {
-		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind})
-		s.server.opts.LendWait = patience
+		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, func(o *Options) { o.LendWait = patience })
 		l.occupy("y", true)
 		s.jobs("y", "y", "x", "y")
 		_, ch := s.worker()
@@ -229,7 +228,6 @@ func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
 func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		s.latest(", on_conflict: requeue")
-		s.server.opts.LendWait = 2 * time.Second
 		l.occupy("y", true)
 		const n = 12
 		s.jobs(append(slices.Repeat([]string{"y"}, n), "x")...)
@@ -241,7 +239,7 @@ func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
 		for i := range n {
 			does(t, msgs, i)
 		}
-	})
+	}, func(o *Options) { o.LendWait = 2 * time.Second })
 }
 
 func TestRequeuedJobStaysAheadOfItsTarget(t *testing.T) {

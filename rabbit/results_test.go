@@ -16,8 +16,8 @@ import (
 
 // newResultSetup returns a setup whose gate accepts a result only while a job of its target has the
 // lease, and the queue of the results. begins is called before a result is judged.
-func newResultSetup(t *testing.T, begins func()) (s *setup, out string) {
-	s, l := newPoolSetup(t, "hold")
+func newResultSetup(t *testing.T, begins func(), mod ...func(*Options)) (s *setup, out string) {
+	s, l := newPoolSetup(t, "hold", mod...)
 	p, err := policy.Parse([]byte(`
 version: 2
 defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
@@ -110,8 +110,7 @@ func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
 	stuck := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(stuck) })
 	defer goOn()
-	s, out := newResultSetup(t, func() { <-stuck })
-	s.server.opts.Timeout = 100 * time.Millisecond
+	s, out := newResultSetup(t, func() { <-stuck }, func(o *Options) { o.Timeout = 300 * time.Millisecond })
 	_, on := s.worker()
 	s.jobs("x")
 	conn, ch := s.worker()
