@@ -119,7 +119,7 @@ type Config struct {
 	AdminListen     string   `env:"ADMIN_LISTEN" default:"127.0.0.1:9464" doc:"Address for health, metrics and the status page; \"off\" for none"`
 	Expose          []string `env:"EXPOSE" doc:"Which of couch, amqp and admin may listen on an address that other machines reach, with commas between. Whoever reaches couch or amqp writes with this sidecar's leases" choice:"couch,amqp,admin"`
 	SocketDir       string   `env:"SOCKET_DIR" default:"/run/fencerider" doc:"Directory of control.sock and events.sock. The sidecar creates it with mode 0700 if it does not exist"`
-	StateFile       string   `env:"STATE_FILE" doc:"File with which a restarted sidecar takes up its leases again. Without it, state.json in SOCKET_DIR; \"off\" for none"`
+	StateFile       string   `env:"STATE_FILE" doc:"File with which a restarted sidecar takes up its leases again, and knows which jobs may still run. Without it, state.json in SOCKET_DIR; \"off\" for none"`
 	SocketMode      string   `env:"SOCKET_MODE" default:"0600" doc:"File mode of both sockets, octal. Only the sidecar's user and root get in, whatever the mode, unless WORKERS_FILE names others"`
 
 	Mode             string   `env:"MODE" default:"enforce" doc:"enforce, or observe: every write passes unchanged, nothing is protected, and what would be refused is logged and counted" choice:"enforce,observe"`
@@ -156,7 +156,7 @@ type Config struct {
 	LendPrefetch int           `env:"LEND_PREFETCH" default:"10" doc:"How many messages with a lease a consumer gets before it acknowledges, where the policy says acquire: on_delivery and the consumer sets no prefetch" min:"1" max:"65535"`
 	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often the sidecar returns a message to a quorum queue because somebody else has its target. After that it keeps the message, since RabbitMQ 4.0 to 4.2 drops messages that come back too often" min:"1" max:"1000"`
 	LendIdle     time.Duration `env:"LEND_IDLE" default:"5s" doc:"How long the sidecar keeps an unused lease that it has acquired by itself (acquire in the policy)" min:"100ms" max:"1h"`
-	LendHold     time.Duration `env:"LEND_HOLD" default:"10m" doc:"Maximum lifetime of a lease that the sidecar has acquired by itself (acquire in the policy), so that others get the target, too" min:"1s" max:"24h"`
+	LendHold     time.Duration `env:"LEND_HOLD" default:"10m" doc:"Longest time of a job, of the wait for a lost job, and of a lease that is acquired for writes (acquire in the policy)" min:"1s" max:"24h"`
 	LendPause    time.Duration `env:"LEND_PAUSE" default:"1m" doc:"How long a lease that an operator has taken away is not acquired again by the sidecar itself (acquire in the policy, or LEASE_ON_LOSS=reacquire)" min:"1s" max:"24h"`
 
 	TTLMin             time.Duration `env:"TTL_MIN" default:"1s" doc:"A TTL must be longer than this" min:"0s" max:"1h"`
