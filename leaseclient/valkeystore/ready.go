@@ -75,7 +75,7 @@ func (s *Store) confirmsDurability(ctx context.Context, op string, client valkey
 	// The command waits for nothing, so it needs no connection of its own.
 	err := client.Do(ctx, client.B().Arbitrary("WAITAOF").Args("0", "0", "1").Build()).Error()
 	if e, ok := valkey.IsValkeyErr(err); denied(err) || ok && strings.Contains(e.Error(), "unknown command") {
-		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: op, Detail: leaseclient.ErrNoWaitAOF.Error(), Err: leaseclient.ErrNoWaitAOF}
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: op, Detail: "no lease can be acquired on this server", Err: leaseclient.ErrNoWaitAOF}
 	}
 	return nil
 }
