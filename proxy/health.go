@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"slices"
@@ -47,6 +48,11 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 					word = "unreachable: " + cause
 				} else if e.Code == leaseclient.CodeInternal {
 					word = "unreachable"
+				}
+				for _, cause := range []error{leaseclient.ErrReplicas, leaseclient.ErrNoRoom, leaseclient.ErrNoWaitAOF} {
+					if errors.Is(err, cause) {
+						word += ": " + cause.Error()
+					}
 				}
 				out[i] = checkResult{Name: c.Name, State: word}
 			}

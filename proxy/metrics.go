@@ -17,7 +17,7 @@ import (
 )
 
 // Metrics are all metrics of a sidecar, in a registry of their own. The values
-// of their labels are closed sets.
+// of their labels are closed sets, except the keys of a few blocked locks.
 type Metrics struct {
 	Registry *prometheus.Registry
 

@@ -120,6 +120,7 @@ func New(o Options) (*Sidecar, error) {
 		s.open = g.Open
 	}
 	o.Metrics.watchLeases(s.leases.All, s.open)
+	o.Metrics.watchBlocked(o.Gate)
 	o.Metrics.watchJobs(s.jobs.Status)
 	if o.Observe {
 		o.Metrics.observing.Set(1)

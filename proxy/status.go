@@ -39,6 +39,8 @@ type status struct {
 	Leases      []heldLease   `json:"leases"`
 	Jobs        []jobs.Status `json:"jobs"`
 	CommitsOpen int           `json:"commits_open"`
+	// Blocked are the locks whose new writes wait.
+	Blocked []blockedLock `json:"blocked_locks"`
 	// Verdicts are counted since the start.
 	Verdicts []verdictCount `json:"verdicts"`
 	Refusals []refusal      `json:"refusals"`
@@ -77,6 +79,7 @@ func (s *Sidecar) statusNow(ctx context.Context) status {
 		l := k.Lease()
 		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), k.Heartbeat.Milliseconds(), k.Bound})
 	}
+	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out
 }

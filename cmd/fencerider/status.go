@@ -39,6 +39,12 @@ type statusView struct {
 		Code    string `json:"code"`
 		Count   uint64 `json:"count"`
 	} `json:"verdicts"`
+	Blocked []struct {
+		TargetID  string `json:"target_id"`
+		LockKey   string `json:"lock_key"`
+		WaitingMS int64  `json:"waiting_ms"`
+		Cause     string `json:"cause"`
+	} `json:"blocked_locks"`
 	Refusals []struct {
 		At       string `json:"at"`
 		Adapter  string `json:"adapter"`
@@ -113,6 +119,9 @@ func showStatus(out io.Writer, v statusView) {
 	case !v.Ready:
 		word = "not ready"
 	}
+	if n := len(v.Blocked); n > 0 {
+		word += fmt.Sprintf("; locks: %d blocked", n)
+	}
 	fmt.Fprintf(out, "sidecar %s, %s\n", v.Version, word)
 	table := func(title string, n int, row func(w io.Writer, i int)) {
 		if n == 0 {
@@ -132,6 +141,10 @@ func showStatus(out io.Writer, v statusView) {
 			mark = "-"
 		}
 		fmt.Fprintf(w, "  %s %s\t%s\n", mark, c.Name, c.State)
+	})
+	table("blocked locks", len(v.Blocked), func(w io.Writer, i int) {
+		b := v.Blocked[i]
+		fmt.Fprintf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, (time.Duration(b.WaitingMS) * time.Millisecond).Round(time.Second), b.Cause)
 	})
 	if len(v.Leases) == 0 {
 		fmt.Fprintln(out, "\nno lease is held")

@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: "writes through {{ $labels.adapter }} are answered {{ $labels.code }}"
           description: "Not by the fence, but because a service is away or slow."
+      - alert: FenceriderLockBlocked
+        expr: max by (job, lock_key, waits_for) (fencerider_lock_blocked_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the lock {{ $labels.lock_key }} takes no writes: it waits for {{ $labels.waits_for }}"
+          description: "`fencerider status` and `fencerider doctor` name its target; docs/operations.md says what ends the wait."
       - alert: FenceriderCommitsStay
         expr: max by (job) (fencerider_locks_unfinished) > 0 and min_over_time(max by (job) (fencerider_locks_unfinished)[15m:1m]) > 0
         for: 15m

@@ -77,3 +77,16 @@ tests:
             exp_annotations:
               summary: "the certificate of couchdb expires in 13 days"
               description: "Renew it. `fencerider reload` reads the sidecar's own certificates anew."
+  - name: a lock stays blocked, and another one has short waits
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_lock_blocked_seconds{job="f",instance="a",lock_key="long",waits_for="rabbitmq_alarm"}', values: '5 65 125'}
+      - {series: 'fencerider_lock_blocked_seconds{job="f",instance="a",lock_key="short",waits_for="other_sidecar"}', values: '4 4 4'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: FenceriderLockBlocked
+        exp_alerts:
+          - exp_labels: {severity: critical, job: f, lock_key: long, waits_for: rabbitmq_alarm}
+            exp_annotations:
+              summary: "the lock long takes no writes: it waits for rabbitmq_alarm"
+              description: "`fencerider status` and `fencerider doctor` name its target; docs/operations.md says what ends the wait."
