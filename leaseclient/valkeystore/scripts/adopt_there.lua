@@ -54,7 +54,6 @@ if r.acquired_at < GENERATED then return refused('it was granted before the leas
 
 no = history_changed(m)
 if no then return no end
-if r.acquired_at < m.changed_number then return refused('the lease store may have forgotten its adopter') end
 damage = ungrantable(fence)
 if damage then return corrupt(damage) end
 local counter = math.max(fence and fence.token or 0, m.epoch_number * 1099511627776)
@@ -65,6 +64,7 @@ if r.fencing_token <= counter then
   raise_there(counter)
   return refused('its fencing token is not above those that were given out here; the next one that StarIntel grants is')
 end
+if r.acquired_at < m.changed_number then return refused('the lease store may have forgotten its adopter') end
 if not indexes_ok(raw) then return corrupt('index: wrong type') end
 forget(witnessed, ARGV[19])
 
