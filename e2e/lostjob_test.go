@@ -190,3 +190,23 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 		})
 	}
 }
+
+func TestFollowRestartsAQueueWorkerWhoseJobsAreUnknown(t *testing.T) {
+	t.Parallel()
+	w, out := newWorld(t), &output{}
+	w.withPolicy("delivery.yaml")
+	s := w.start("guarded", "FENCERIDER_STATE_FILE=off")
+	w.startWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, s.beside()...)
+	s.says(out, "start")
+	s.ended(syscall.SIGKILL)
+	s.again().says(out, "start\nstart\n")
+}
+
+func TestFollowEndsWithoutALeaseOrAPolicy(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	s := w.start("guarded")
+	if n, text := code(w.command(s.beside(), "follow", "--", "true")); n != 2 || !strings.Contains(text, "no lease of its own") {
+		t.Errorf("%d %s", n, text)
+	}
+}
