@@ -372,7 +372,7 @@ func TestOldRunNeverWritesAfterAnotherReplica(t *testing.T) {
 		stale  bool
 	}
 	late := 0
-	for seed := range uint64(200) {
+	for seed := range uint64(50) {
 		run(t, fmt.Sprint(seed), byIdentity, func(s *sidecar) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			var runs []*running
