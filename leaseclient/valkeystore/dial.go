@@ -91,9 +91,12 @@ func clientOption(o Options) (valkey.ClientOption, error) {
 		}
 		var conn net.Conn
 		var err error
-		if t != nil {
+		switch {
+		case o.Dial != nil:
+			conn, err = o.Dial(ctx, addr)
+		case t != nil:
 			conn, err = (&tls.Dialer{NetDialer: d, Config: t}).DialContext(ctx, network, addr)
-		} else {
+		default:
 			conn, err = d.DialContext(ctx, network, addr)
 		}
 		if err != nil {

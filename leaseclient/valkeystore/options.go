@@ -1,7 +1,9 @@
 package valkeystore
 
 import (
+	"context"
 	"crypto/tls"
+	"net"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -15,6 +17,8 @@ type Options struct {
 	Username, Password string
 	// TLS overrides certificates of a valkeys:// URL.
 	TLS *tls.Config
+	// Dial, when set, opens every connection in place of the network. It is responsible for TLS.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Namespace separates deployments on one server; "fencerider".
 	Namespace string
 	// Classes is the closed list of operation classes; an acquisition with another one is
