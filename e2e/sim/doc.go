@@ -1,0 +1,25 @@
+// Package sim runs the code of production in virtual time, under seeded faults.
+//
+// Each of three sidecars has the real lease manager, job table, gate, CouchDB handler and store client.
+// The real scripts run on an in-memory Valkey, and documents go to the model of package couchtest. RabbitMQ
+// is not imitated: a message arrives when its sender calls the judge.
+//
+// # Faults
+//
+// Requests and answers of both servers are late or lost. A sender stands still in front of its last
+// look at the clock. A sidecar is cut off, or killed while its worker goes on. A worker loses its
+// channel. The lease store restarts with its data. Timers of a sidecar never stand still, and the store
+// never forgets: the nemesis has these faults.
+//
+// # What is checked
+//
+//   - No write arrives behind one of a later lease, and every accepted write arrives.
+//   - A writer sends before not_after, and another settler after it.
+//   - A job begins when the writes of earlier leases have arrived.
+//   - No run of a job writes after another worker has had its target.
+//   - After the last fault, a job of every target is completed within 30 s, and no write of
+//     a job is refused from then on.
+//
+// A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
+// seed can differ. A failure therefore prints its history.
+package sim

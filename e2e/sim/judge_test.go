@@ -1,0 +1,132 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/couch/couchtest"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// judge has what the servers hold, and checks each event as it happens.
+type judge struct {
+	start time.Time
+
+	mu         sync.Mutex
+	couch      couchtest.Server
+	history    []string
+	violations []string
+	runs       []*run
+	// begun has for each lock the highest token with which a job has begun or a write has arrived.
+	begun map[string]uint64
+	// open has the accepted messages that have not arrived, and arrived has all writes that have.
+	open, arrived map[string]bool
+	// completed has the targets with a complete job after the last fault.
+	completed map[string]bool
+	// settlements counts the commits that a settler has ended.
+	settlements int
+}
+
+func newJudge() *judge {
+	j := &judge{start: time.Now(), begun: map[string]uint64{}, open: map[string]bool{}, arrived: map[string]bool{}, completed: map[string]bool{}}
+	j.couch = couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody, Landed: func(_ string, n, _, _ *couchtest.Node) {
+		j.arrives(*n.Stamp, strings.Trim(string(n.Body["run"]), `"`))
+	}}
+	return j
+}
+
+// record adds a line to the history. The lock is held.
+func (j *judge) record(format string, args ...any) {
+	j.history = append(j.history, fmt.Sprintf("%7.3f s  ", time.Since(j.start).Seconds())+fmt.Sprintf(format, args...))
+}
+
+// check records a violation. The lock is held.
+func (j *judge) check(holds bool, format string, args ...any) {
+	if !holds {
+		j.record("VIOLATED: "+format, args...)
+		j.violations = append(j.violations, j.history[len(j.history)-1])
+	}
+}
+
+func (j *judge) note(format string, args ...any) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.record(format, args...)
+}
+
+func (j *judge) require(holds bool, format string, args ...any) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.check(holds, format, args...)
+}
+
+// begins gives a run its id.
+func (j *judge) begins(r *run) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r.id = fmt.Sprintf("run %d (%s, %s)", len(j.runs), r.worker.name, r.decision.Identity.TargetID)
+	j.runs = append(j.runs, r)
+	lock := r.decision.Identity.LockKey()
+	j.begun[lock] = max(j.begun[lock], r.token)
+	j.record("%s begins with token %d", r.id, r.token)
+}
+
+func (j *judge) ends(r *run, err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.record("%s ends: %s", r.id, strings.ReplaceAll(fmt.Sprint(err), "\n", "; "))
+	calm := r.began.Sub(j.start) - faultTime
+	if err == nil && calm > 0 && time.Since(j.start) <= faultTime+recoveryTime {
+		j.completed[r.decision.Identity.TargetID] = true
+	}
+	j.check(err == nil || calm < recoveryTime, "%s fails without a fault", r.id)
+}
+
+func (j *judge) accepted(s fence.Stamp) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.record("%s is accepted with token %d", s.CommitID, s.Token)
+	if !j.arrived[s.CommitID] {
+		j.open[s.CommitID] = true
+	}
+}
+
+// deliver is the arrival of a message.
+func (j *judge) deliver(s fence.Stamp, runID string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.arrives(s, runID)
+}
+
+// arrives checks a message or a revision. The lock is held.
+func (j *judge) arrives(s fence.Stamp, runID string) {
+	j.record("%s of %s arrives with token %d", s.CommitID, runID, s.Token)
+	j.check(s.Token >= j.begun[s.LockKey], "%s arrives after token %d has begun", s.CommitID, j.begun[s.LockKey])
+	j.begun[s.LockKey], j.arrived[s.CommitID] = max(j.begun[s.LockKey], s.Token), true
+	delete(j.open, s.CommitID)
+	r := j.runs[slices.IndexFunc(j.runs, func(r *run) bool { return r.id == runID })]
+	for _, o := range j.runs {
+		between := o.decision.Identity == r.decision.Identity && o.worker != r.worker && r.token <= o.token && o.token <= s.Token
+		j.check(!between, "%s writes behind %s", r.id, o.id)
+	}
+}
+
+// toldStored checks an answer 201.
+func (j *judge) toldStored(r *run, id, rev string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	d := j.couch.Docs[id]
+	j.check(d != nil && d.Nodes[rev] != nil && string(d.Nodes[rev].Body["run"]) == `"`+r.id+`"`, "%s is told of revision %s of %s, which it has not written", r.id, rev, id)
+}
+
+func (j *judge) settled(by string, e leaseclient.Entry, o leaseclient.Outcome) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.settlements++
+	j.record("%s settles %s: %s", by, e.ID, o)
+	j.check(o != leaseclient.OutcomeQuarantined && j.arrived[e.ID] == (o == leaseclient.OutcomeConfirmed), "%s ends as %s; has arrived: %v", e.ID, o, j.arrived[e.ID])
+}

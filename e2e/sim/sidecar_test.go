@@ -1,0 +1,151 @@
+package sim
+
+import (
+	"context"
+	"net"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/couch"
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/leases"
+)
+
+// sidecar is one process. Nothing leaves it once its context has ended.
+type sidecar struct {
+	w    *world
+	name string
+	ctx  context.Context
+	end  context.CancelFunc
+
+	store *valkeystore.Store
+	jobs  *jobs.Table
+	gate  fence.Gate
+	couch *couch.Handler
+
+	requests, answers valve
+
+	mu    sync.Mutex
+	conns []net.Conn
+	saved []jobs.Saved
+}
+
+// startSidecar wires a sidecar as the program does. saved are the jobs of the previous process.
+func (w *world) startSidecar(name string, saved []jobs.Saved) *sidecar {
+	s := &sidecar{w: w, name: name, saved: saved}
+	s.ctx, s.end = context.WithCancel(context.Background())
+	rules := func() *policy.Policy { return w.policy }
+	upstream, pending := &url.URL{Scheme: "http", Host: "couchdb.invalid"}, docwrite.NewPending()
+	s.store = must(valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: s.dial, Clock: &w.clock, Bound: bound, ClaimTime: claimTime, TrustHistory: true}))
+	documents := must(couch.NewEffector(couch.EffectorOptions{Upstream: upstream, Transport: s, Memory: s.store, Pending: pending}))
+	gate := must(fence.New(fence.Options{
+		Log: s.store, Clock: &w.clock, Bound: bound, Effectors: map[leaseclient.Kind]fence.Effector{leaseclient.KindPublish: s, leaseclient.KindDocument: documents},
+		Events: fence.Events{Settled: func(e leaseclient.Entry, _ leaseclient.ClaimMode, o leaseclient.Outcome) { w.settled(name, e, o) }},
+	}))
+	events := audit.New(audit.Options{Logger: zap.NewNop()})
+	manager := leases.NewManager(leases.Options{
+		Store: s.store, Watcher: s.store, Settler: gate, Listener: s, Audit: events, Clock: &w.clock, Logger: zap.NewNop(), Pool: leases.PoolOptions{Hold: hold, TTL: ttl},
+		Owner: leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: name}, Passive: func() bool { return false },
+		// The wait for settlement has no end here, so that the check of a job's beginning has no exception.
+		Deadline: 2 * time.Second, Settle: time.Hour, Drain: bound, MaxLeases: 100,
+		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
+	})
+	s.jobs = jobs.New(jobs.Options{Leases: manager, Pool: manager, Expire: manager.Expire, LastToken: manager.LastToken, Policy: rules, Hold: hold, Clock: &w.clock, Saved: saved, Save: s.save})
+	s.gate = manager.Gate(gate)
+	s.couch = must(couch.New(couch.Options{Upstream: upstream, Transport: s, Policy: rules, Leases: s.jobs, Pool: s.jobs, Gate: s.gate, Memory: s.store, Pending: pending}))
+	manager.Start(s.ctx)
+	w.group.Go(func() {
+		_ = gate.Run(s.ctx)
+		manager.Close()
+		manager.Wait()
+		s.jobs.Close()
+		s.store.Close()
+		_ = events.Close()
+	})
+	return s
+}
+
+// kill ends the process, and returns the jobs of its state file.
+func (s *sidecar) kill() []jobs.Saved {
+	s.end()
+	s.cut()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.saved
+}
+
+func (s *sidecar) save(all []jobs.Saved) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.ctx.Err(); err != nil {
+		return err
+	}
+	s.saved = all
+	return nil
+}
+
+// These methods implement [leases.Listener].
+
+func (s *sidecar) Admitted(l leaseclient.Lease)              { s.jobs.Granted(l.Ref()) }
+func (s *sidecar) Acquired(leaseclient.Lease)                {}
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration) {}
+func (s *sidecar) Lost(leaseclient.Lease, leaseclient.Loss)  {}
+func (s *sidecar) Renewed(bool)                              {}
+
+// publish has a message accepted, and sends it in the background.
+func (s *sidecar) publish(r *run) error {
+	ref, err := fence.Choose(s.jobs, r.decision, "")
+	if err != nil {
+		return err
+	}
+	w := s.w
+	if w.faultHits(6) {
+		s.answers.shut(w.upTo(bound))
+	}
+	as, err := s.gate.Begin(s.ctx, ref, []leaseclient.Commit{{ID: leaseclient.NewID(s.name), Kind: leaseclient.KindPublish, Target: "results", Effect: []byte(r.id)}})
+	if err != nil {
+		return err
+	}
+	a := as[0]
+	w.accepted(a.Stamp)
+	w.group.Go(func() {
+		w.stall(2, 2*bound)
+		if s.ctx.Err() != nil || a.Late() {
+			s.gate.Abandon(a)
+			return
+		}
+		w.require(now() <= a.Stamp.NotAfter, "%s sends %s after its not_after", s.name, a.Commit.ID)
+		w.deliver(a.Stamp, r.id)
+		s.gate.End(a, leaseclient.OutcomeConfirmed)
+	})
+	return nil
+}
+
+// Settle implements [fence.Effector] for messages.
+func (s *sidecar) Settle(_ context.Context, entries []leaseclient.Entry, claim fence.Claim) (outcomes []leaseclient.Outcome, _ error) {
+	// The store has granted the claim before this moment.
+	end := time.Now().Add(claimTime)
+	for _, e := range entries {
+		s.w.require(now() >= e.NotAfter || strings.HasPrefix(e.ID, s.name+"_"), "%s may settle %s before its not_after", s.name, e.ID)
+		if s.w.stall(3, claimTime+time.Second); s.ctx.Err() != nil || claim.Late() {
+			return outcomes, fence.ErrClaimLate
+		}
+		s.w.require(time.Now().Before(end), "%s sends %s after its claim", s.name, e.ID)
+		s.w.deliver(fence.StampOf(e), string(e.Effect))
+		outcomes = append(outcomes, leaseclient.OutcomeConfirmed)
+	}
+	return outcomes, nil
+}
+
+// now returns the time of the lease store.
+func now() leaseclient.StoreTime { return leaseclient.StoreTime(time.Now().UnixMilli()) }

@@ -1,0 +1,99 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// worker knows nothing of leases. Its jobs run in threads that outlive channels and sidecars.
+type worker struct {
+	w       *world
+	name    string
+	sidecar atomic.Pointer[sidecar]
+}
+
+// run is one run of a job.
+type run struct {
+	id       string
+	worker   *worker
+	decision policy.Decision
+	// token is that of the lease with which the job was handed out.
+	token uint64
+	began time.Time
+}
+
+// consume takes one job of a target after the other, until ctx ends.
+func (k *worker) consume(ctx context.Context, target leaseclient.Identity) {
+	decision := policy.Decision{Verdict: policy.Fenced, Identity: target, Alone: true}
+	for ; ctx.Err() == nil; time.Sleep(k.w.upTo(6 * time.Second)) {
+		s := k.sidecar.Load()
+		job := s.jobs.Add(fence.JobRequest{Decision: decision, Queue: "jobs", Channel: 1})
+		wait, cancel := context.WithTimeout(s.ctx, hold)
+		err := job.Await(wait)
+		cancel()
+		if err != nil || !job.HandOut() || s.ctx.Err() != nil {
+			job.Abandon()
+			continue
+		}
+		r := &run{worker: k, decision: decision, token: job.Ref().Token, began: time.Now()}
+		k.w.begins(r)
+		if k.w.faultHits(6) {
+			k.w.note("%s loses its channel", r.id)
+			job.Abandon()
+			k.w.group.Go(func() { _ = r.work(int(hold / time.Second)) })
+			continue
+		}
+		k.w.ends(r, r.work(2))
+		job.Done()
+	}
+}
+
+// work does the steps of a job, whatever becomes of its writes. It keeps to the longest time of a job.
+func (r *run) work(steps int) (err error) {
+	for step := range 2 * steps {
+		if time.Since(r.began) >= hold {
+			return errors.New("the job has run out of time")
+		}
+		if s := r.worker.sidecar.Load(); step%2 == 0 {
+			err = errors.Join(err, s.publish(r))
+		} else {
+			err = errors.Join(err, r.save(s))
+			time.Sleep(r.worker.w.upTo(time.Duration(steps) * 300 * time.Millisecond))
+		}
+	}
+	return err
+}
+
+// save writes a new document, or replaces the target's document.
+func (r *run) save(s *sidecar) error {
+	w, target := s.w, r.decision.Identity.TargetID
+	id, body := target, map[string]string{"target_id": target, "run": r.id}
+	if w.intN(2) == 0 {
+		id = leaseclient.NewID(target)
+	}
+	w.mu.Lock()
+	if d := w.couch.Docs[id]; d != nil {
+		body["_rev"] = d.Winner().Rev
+	}
+	w.mu.Unlock()
+	answer := httptest.NewRecorder()
+	s.couch.ServeHTTP(answer, httptest.NewRequestWithContext(s.ctx, http.MethodPut, "/db/"+id, strings.NewReader(string(must(json.Marshal(body))))))
+	if answer.Code != http.StatusCreated {
+		return fmt.Errorf("PUT %s: %d %s", id, answer.Code, answer.Header().Get("Fencerider-Code"))
+	}
+	var told struct{ Rev string }
+	err := json.Unmarshal(answer.Body.Bytes(), &told)
+	w.toldStored(r, id, told.Rev)
+	return err
+}
