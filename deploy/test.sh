@@ -12,6 +12,8 @@
 #   test.sh nemesis TIME SEED
 #                   faults under load, with a report in nemesis-report.md and .json
 #   test.sh cover   statement coverage by all tests, including the binaries that e2e starts
+#   test.sh mutate [ROOM]
+#                   plants the bugs of e2e/mutate, one at a time
 #   test.sh fuzz    every fuzz target, FUZZTIME (1m) each
 #   test.sh record RELEASE
 #                   records the interface and the stored data of a release (a tag or a commit)
@@ -220,6 +222,9 @@ case ${1:-test} in
     ;;
   record)
     FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e
+    ;;
+  mutate)
+    go test -tags mutate -count=1 -v -timeout 2h -run "^TestBugsAreNoticed\$/${2:-}" ./e2e/mutate
     ;;
   fuzz)
     fuzz "${FUZZTIME:-1m}"

@@ -1,0 +1,69 @@
+package mutate
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// top is the top of the checkout.
+const top = "../.."
+
+// bug is one change of the source that breaks a rule.
+type bug struct {
+	// Rule is the sentence of the guarantees or of a protocol page that the bug breaks.
+	Rule string
+	// File has the text From exactly once, and To replaces it.
+	File, From, To string
+	// Test is the test of Package that notices the bug.
+	Package, Test string
+}
+
+// eachBug runs a subtest ROOM/RULE for each bug.
+func eachBug(t *testing.T, f func(*testing.T, bug)) {
+	t.Helper()
+	lists, err := filepath.Glob("testdata/*.yaml")
+	if err != nil || len(lists) == 0 {
+		t.Fatalf("no list of bugs: %v", err)
+	}
+	for _, list := range lists {
+		t.Run(strings.TrimSuffix(filepath.Base(list), ".yaml"), func(t *testing.T) {
+			var bugs []bug
+			decoder := yaml.NewDecoder(bytes.NewReader(read(t, list)))
+			decoder.KnownFields(true)
+			if err := decoder.Decode(&bugs); err != nil {
+				t.Fatal(err)
+			}
+			for _, b := range bugs {
+				t.Run(b.Rule, func(t *testing.T) { f(t, b) })
+			}
+		})
+	}
+}
+
+func read(t *testing.T, path string) []byte {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// source returns the bug's file with the bug in it.
+func (b bug) source(t *testing.T) string {
+	t.Helper()
+	text := string(read(t, filepath.Join(top, b.File)))
+	if n := strings.Count(text, b.From); n != 1 {
+		t.Fatalf("%s has %q %d times, want once", b.File, b.From, n)
+	}
+	return strings.Replace(text, b.From, b.To, 1)
+}
+
+func TestBugsFitTheSource(t *testing.T) {
+	eachBug(t, func(t *testing.T, b bug) { b.source(t) })
+}
