@@ -65,15 +65,15 @@ not_run() {
   [ "$count" = 0 ] || echo "test: $count of the tests did not run for want of $2 (deploy/test-needs.txt): $3" >&2
 }
 
-# searches runs every fuzz target and the model tests of document writes and AMQP sessions at the lowest
-# priority, beside the other tests, which mostly wait for leases to expire. It tries a fixed number of
-# inputs, so that a busy machine tries as many. The model tests run without the race detector, which
-# makes them ten times slower.
+# searches runs every fuzz target, the models and the simulation at the lowest priority, beside the
+# other tests, which mostly wait for leases to expire. It tries a fixed number of inputs, so that a busy
+# machine tries as many. Models and simulation run without the race detector, which makes them ten
+# times slower.
 searches() {
   local failed=0
   renice -n 19 "$BASHPID" >/dev/null
   fuzz 10000x -race >"$state/fuzz.log" 2>&1 || { failed=1; cat "$state/fuzz.log"; }
-  GOFLAGS=$ordinary go test -vet=off -count=1 -run '^TestModel' ./couch/docwrite ./rabbit/session || failed=1
+  GOFLAGS=$ordinary go test -vet=off -count=1 -timeout 40m -run '^(TestModel|TestSimulation)' ./couch/docwrite ./rabbit/session ./e2e/sim || failed=1
   return $failed
 } >"$state/searches.log" 2>&1
 
@@ -81,8 +81,8 @@ searches() {
 everything() {
   aside searches
   local searches=$!
-  packages "$(go list ./... | grep -v '/e2e$' | xargs)"
-  wait "$searches" || failures+=("fuzz targets or the models")
+  packages "$(go list ./... | grep -vE '/e2e(/sim)?$' | xargs)"
+  wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
   # TestContractIndex checks that each rule of the contract has a test that passed in this run.
   FENCERIDER_TEST_RESULTS="$state/results" go test -vet=off -count=1 -v -run '^TestContractIndex$' ./e2e || failures+=("index of the contract")

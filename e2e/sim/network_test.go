@@ -59,7 +59,11 @@ func (w *world) relay(from, to net.Conn, v *valve) {
 	w.group.Go(func() {
 		defer to.Close()
 		for b := range underway {
-			v.pass()
+			// The client library closes a connection with a PING while it holds a mutex, and virtual time
+			// stands still while a goroutine waits for a mutex.
+			if text := string(b); text != "*1\r\n$4\r\nPING\r\n" && text != "+PONG\r\n" {
+				v.pass()
+			}
 			_, _ = to.Write(b)
 		}
 	})
