@@ -5,23 +5,64 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestSettlementHasTheRightsOfTheWorker: settlement delivers a message only when RabbitMQ has taken
-// an earlier message of the same user for the same exchange.
-func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
+// withOwnUser starts a proxy whose workers log in as another user than the sidecar's.
+func withOwnUser(t *testing.T) (*setup, *Effector) {
+	t.Helper()
 	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newSetup(t, func(o *Options) {
+	return newSetup(t, func(o *Options) {
 		other := *o.Upstream
-		other.User = url.UserPassword("sidecar", "secret") // the worker logs in by itself
+		other.User = url.UserPassword("sidecar", "secret")
 		o.Upstream, o.Effector = &other, e
+	}), e
+}
+
+func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
+	s, _ := withOwnUser(t)
+	conn, ch := s.worker()
+	s.link.TakeRequests("burst")
+	for range 20 {
+		m := amqp091.Publishing{Body: []byte("burst"), MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true}}
+		if err := ch.PublishWithContext(t.Context(), "", s.queue, false, false, m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	eventually(t, "the arrival bound ends the connection", conn.IsClosed)
+	s.link.Cut()
+	var entries []leaseclient.Entry
+	for _, cm := range slices.Concat(s.gate.Begun()...) {
+		entries = append(entries, leaseclient.Entry{Commit: cm, LockKey: "k:" + s.queue, LeaseID: "l", Token: 5})
+	}
+	if len(entries) != 2 {
+		t.Fatalf("%d commits were accepted, want a naming and its message", len(entries))
+	}
+	another, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out []leaseclient.Outcome
+	eventually(t, "another sidecar has settled them", func() bool {
+		out, err = another.Settle(t.Context(), entries, fence.NewClaim(leaseclient.SystemClock(), 1<<62))
+		return err == nil
 	})
+	if n := len(s.received()); out[1] != leaseclient.OutcomeQuarantined || n > 0 {
+		t.Errorf("the message is %s, and %d have arrived", out[1], n)
+	}
+}
+
+// TestSettlementHasTheRightsOfTheWorker: settlement delivers a message only when RabbitMQ has taken
+// an earlier message of the same user for the same exchange.
+func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
+	s, e := withOwnUser(t)
 	_, ch := s.worker()
 	logged := func(n int) (entry leaseclient.Entry, m *publish) {
 		t.Helper()
