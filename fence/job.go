@@ -13,6 +13,9 @@ import (
 type Jobs interface {
 	// Add records a job that waits. The caller ends it with [Job.Done] or [Job.Abandon].
 	Add(r JobRequest) Job
+	// ResultDropped notes that a message for a target was dropped without an answer to the worker. The
+	// target's jobs in hand become incomplete.
+	ResultDropped(id leaseclient.Identity)
 }
 
 // JobRequest describes a message that has arrived for a worker.
@@ -48,6 +51,8 @@ type Job interface {
 	Ref() leaseclient.Ref
 	// Lost is closed when that lease is lost.
 	Lost() <-chan struct{}
+	// Incomplete reports whether a result of the job was dropped, so that it must run again.
+	Incomplete() bool
 	// Done notes that the worker has acknowledged or rejected the message, also after the lease was
 	// lost. Of Done and Abandon the first call counts.
 	Done()

@@ -92,6 +92,7 @@ func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker ch
 		c.refuseChannel(cmd.channel, ch, preconditionFailed, text, cmd.method, toBroker)
 		return
 	}
+	c.requeueIncomplete(&cmd, adm)
 	m := &session.Message{Accepted: adm.accepted, Ack: true}
 	decision, err := session.Admitted, adm.err
 	transacted := ch != nil && ch.Transacted()

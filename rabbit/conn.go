@@ -54,6 +54,8 @@ type channel struct {
 	number uint64
 	// waits has, for each delivery whose lease is awaited, the function that cancels the wait.
 	waits map[*session.Arrival]context.CancelFunc
+	// dropsResults is set when a refusal that may pass has closed the channel. Only the decider uses it.
+	dropsResults bool
 }
 
 // newChannel returns the channel that a session has opened.

@@ -192,12 +192,15 @@ func (c *conn) publish(cmd command, adm *admission, toBroker chan<- outbound) {
 			c.closeRefused(cmd.channel, ch, preconditionFailed, c.refusedTx(err), cmd.method, toBroker)
 			return
 		}
+		ch.dropsResults = mayPass(err, adm.ref)
+		c.dropResult(ch, cmd.publish)
 		c.closeRefused(cmd.channel, ch, accessRefused, c.refusedPublish(cmd.publish, err), cmd.method, toBroker)
 	case session.Holds:
 		c.hold(m, cmd.publish, adm)
 	case session.Unopened:
 		c.violated(&protocolError{504, "CHANNEL_ERROR - expected 'channel.open'"})
 	case session.Drops:
+		c.dropResult(ch, cmd.publish)
 	}
 }
 

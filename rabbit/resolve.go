@@ -51,20 +51,29 @@ func (c *conn) wouldRefuse(err error) {
 	c.log.Warn("observe mode: this would be refused and passes", refusalFields(leaseclient.AsError(err), v.Correlation)...)
 }
 
-// resolve asks the policy which lease a publish needs, and makes its commit. atOnce reports whether
-// a lease that another holder has must be refused instead of waited for.
-func (c *conn) resolve(p *publish, atOnce func() bool) admission {
-	w := wishesOf(p)
+// askPolicy returns what the policy says about a publish.
+func (c *conn) askPolicy(p *publish) (policy.Decision, error) {
 	keys, ok := moreKeys(p)
 	if !ok {
-		return admission{err: &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: "CC and BCC must be lists of texts"}}
+		return policy.Decision{}, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: "CC and BCC must be lists of texts"}
 	}
 	d, err := c.s.opts.Policy().ResolvePublish(policy.Publish{
 		Exchange: p.Exchange, RoutingKey: p.RoutingKey, MoreKeys: keys, Header: session.Headers(p.props), Body: p.body,
 	})
+	if err != nil {
+		return d, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: d.Reason, Err: err}
+	}
+	return d, nil
+}
+
+// resolve asks the policy which lease a publish needs, and makes its commit. atOnce reports whether
+// a lease that another holder has must be refused instead of waited for.
+func (c *conn) resolve(p *publish, atOnce func() bool) admission {
+	w := wishesOf(p)
+	d, err := c.askPolicy(p)
 	switch {
 	case err != nil:
-		return admission{err: &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: d.Reason, Err: err}}
+		return admission{err: err}
 	case d.Verdict == policy.Off || d.Verdict == policy.Pass:
 		return admission{free: true}
 	}

@@ -6,6 +6,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -141,5 +143,46 @@ func (c *conn) requeueInstead(commands []command) {
 		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // endsJobs has read it
 		a.Requeue = true
 		commands[i].method, commands[i].frame = wire.BasicNack, a.Append(nil, cmd.channel, wire.BasicNack)
+	}
+}
+
+// mayPass reports whether the next run of a job may be spared a refusal. A job that went back for any
+// other refusal would run for ever. presented is the lease of the refused message, if it had one.
+func mayPass(err error, presented leaseclient.Ref) bool {
+	code := leaseclient.CodeOf(err)
+	return code.Info().Retryable || code == leaseclient.CodeLost && presented.LeaseID != ""
+}
+
+// dropResult tells the jobs of a message that ends with its channel. Without confirms the worker
+// learns of that too late to hold its acknowledgement back.
+func (c *conn) dropResult(ch *channel, p *publish) {
+	if ch == nil || !ch.dropsResults || c.s.opts.Jobs == nil {
+		return
+	}
+	d, err := c.askPolicy(p)
+	if err != nil {
+		return
+	}
+	if ref, err := fence.Choose(c.leases(), d, wishesOf(p).lease); err == nil {
+		c.s.opts.Jobs.ResultDropped(ref.Identity)
+	}
+}
+
+// requeueIncomplete has an acknowledgement put its jobs back when one of their results was dropped.
+// On a stream the acknowledgement is refused instead.
+func (c *conn) requeueIncomplete(cmd *command, adm *admission) {
+	if cmd.method != wire.BasicAck || !cmd.ack.Incomplete() {
+		return
+	}
+	c.log.Warn("an acknowledged job must run again: one of its messages was refused on a channel without confirms",
+		zap.String("queue", cmd.ack.Queue), zap.String("lease_id", adm.ref.LeaseID))
+	if adm.accepted != nil {
+		c.end(adm.accepted, leaseclient.OutcomeCancelled)
+	}
+	adm.free, adm.accepted, adm.err = true, nil, nil
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if cmd.frame = c.session.Requeue(cmd.ack); cmd.frame == nil {
+		adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "a message of this job was refused on another channel"}
 	}
 }

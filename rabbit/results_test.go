@@ -121,3 +121,60 @@ func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
 		t.Error("the job is gone")
 	}
 }
+
+// TestAcknowledgedJobGoesBackWhenItsResultWasDropped: the refusal of x's result closes the channel, and
+// y's result is dropped with it. z has no result.
+func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
+	for name, tc := range map[string]struct {
+		code           leaseclient.Code
+		sameConnection bool
+		left           []string
+	}{
+		"on another connection": {leaseclient.CodeUnavailable, false, []string{"0", "1"}},
+		"on another channel":    {leaseclient.CodeRateLimited, true, []string{"0", "1"}},
+		"behind a lost job's":   {leaseclient.CodeLost, false, []string{"0", "1"}},
+		"but not for ever":      {leaseclient.CodeTooLarge, false, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, out := newResultSetup(t, slowly)
+			sent := make(chan struct{})
+			s.gate.Refuse = func(ref leaseclient.Ref, commits []leaseclient.Commit) error {
+				if <-sent; isAck(commits[0].Effect) || ref.Identity.TargetID != "x" {
+					return nil
+				}
+				return &leaseclient.Error{Code: tc.code, Op: "begin"}
+			}
+			s.jobs("x", "y", "z")
+			conn, ch := s.worker()
+			other := conn
+			if !tc.sameConnection {
+				other, _ = s.worker()
+			}
+			on, err := other.Channel()
+			must(t, err)
+			msgs := consumes(t, ch, s.queue)
+			x, y, z := gets(t, msgs, "0"), gets(t, msgs, "1"), gets(t, msgs, "2")
+			finishes(t, x, on, out, 1, 1)
+			finishes(t, y, on, out, 1, 1)
+			finishes(t, z, on, out, 0, 0)
+			close(sent)
+			must(t, ch.Close())
+			if left := s.left(conn); !slices.Equal(left, tc.left) {
+				t.Errorf("the queue has the jobs %q, want %q", left, tc.left)
+			}
+		})
+	}
+}
+
+func TestAcknowledgementOfAStreamIsRefusedWhenAResultWasDropped(t *testing.T) {
+	s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": "stream"})
+	must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("0"), Headers: amqp091.Table{"target": "x"}}))
+	_, ch := s.worker()
+	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+	msgs, err := ch.Consume(s.queue, "c", false, false, false, false, amqp091.Table{"x-stream-offset": "first"})
+	must(t, err)
+	d := gets(t, msgs, "0")
+	s.server.opts.Jobs.ResultDropped(l.leases.Refs[0].Identity)
+	must(t, d.Ack(false))
+	soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(leaseclient.CodeUnavailable)) })
+}

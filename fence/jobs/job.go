@@ -45,6 +45,8 @@ type job struct {
 	solo bool
 	// stopped is set when the worker has said that the job does not run.
 	stopped bool
+	// incomplete is set when a result was dropped.
+	incomplete bool
 
 	loss
 }
@@ -72,6 +74,13 @@ func (j *job) Lost() <-chan struct{} {
 		return nil
 	}
 	return j.handle.Lost()
+}
+
+// Incomplete implements [fence.Job].
+func (j *job) Incomplete() bool {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	return j.incomplete
 }
 
 // leaseEnded reports whether the job's lease is lost.

@@ -80,6 +80,15 @@ func (t *Table) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle,
 	return h, nil
 }
 
+// ResultDropped implements [fence.Jobs].
+func (t *Table) ResultDropped(id leaseclient.Identity) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, j := range t.jobsOf(id) {
+		j.incomplete = j.incomplete || j.state == inHand
+	}
+}
+
 // staleHandle is the lease of a lost job. It implements [fence.Handle].
 type staleHandle leaseclient.Ref
 

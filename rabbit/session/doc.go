@@ -25,7 +25,7 @@
 // The owner is the connection in package rabbit. Every method of a [Session] and of its channels is
 // called under the lock of that connection, by these goroutines:
 //
-//	decider            Publish, Acknowledge, SplitAck, Requests, ToBroker and LeaseLost; Open, Reopen,
+//	decider            Publish, Acknowledge, SplitAck, Requeue, Requests, ToBroker and LeaseLost; Open, Reopen,
 //	                   WorkerCloses, WorkerAnswers, Refuse and Dismiss; SelectTransactions, Commit,
 //	                   Accepted, Rollback, DropTransactions and Dropped
 //	forwarder          Place, Drained and Unsent

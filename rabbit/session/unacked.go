@@ -221,6 +221,20 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 	return parts
 }
 
+// Incomplete reports whether a result of one of the jobs was dropped.
+func (u *Use) Incomplete() bool {
+	return slices.ContainsFunc(u.spans, func(s span) bool { return s.Job != nil && s.Job.Incomplete() })
+}
+
+// Requeue returns the frames that put the deliveries of a [Part] back. They replace the part's own.
+// A stream takes nothing back, so there are none for it.
+func (s *Session) Requeue(u *Use) []byte {
+	if slices.ContainsFunc(u.spans, func(d span) bool { return d.from != nil && d.from.stream }) {
+		return nil
+	}
+	return u.ch.appendAcks(nil, wire.BasicNack, true, append(s.followers(u.ch, u.Delivery), u.spans...), 0)
+}
+
 // Done ends the jobs of an acknowledgement, whether the broker gets it or not, and frees their
 // places in the worker's prefetch.
 func (u *Use) Done() {
