@@ -444,6 +444,19 @@ func TestUnsettledLocksArePagedThrough(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeInvalid)
 }
 
+func TestClaimEndsBeforeAnEntryThatItsWriterMaySend(t *testing.T) {
+	f := newFixture(t)
+	id := testIdentity("a")
+	a := f.acquire(t, id, "one")
+	f.begin(t, a.Lease, "1")
+	f.age(t, id)
+	f.begin(t, a.Lease, "2")
+	f.release(t, a.Lease)
+	if c := f.claim(t, a.Lease, leaseclient.ClaimSweep, "x", 0); len(c.Entries) != 1 || c.Entries[0].ID != "commit_1" {
+		t.Errorf("claimed %+v", c.Entries)
+	}
+}
+
 func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
 	f := newFixture(t, func(o *Options) { o.ClaimTime = 50 * time.Millisecond })
 	id := testIdentity("a")

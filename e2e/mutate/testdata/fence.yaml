@@ -14,8 +14,8 @@
   file: leaseclient/valkeystore/scripts/claim.lua
   from: "(mode ~= 'own' and e.not_after > NOW)"
   to: "false"
-  package: e2e/sim
-  test: TestSimulation
+  package: leaseclient/valkeystore
+  test: TestClaimEndsBeforeAnEntryThatItsWriterMaySend
 - rule: a worker reads everything that earlier leases had accepted
   file: proxy/leases/keep.go
   from: m.settleBefore(l.keeper)
