@@ -19,7 +19,10 @@ import (
 const (
 	// DialTimeout bounds the attempt at one node.
 	DialTimeout = 5 * time.Second
-	keepAlive   = 15 * time.Second
+	// firstTimeout bounds a first attempt where there are other nodes, since a lock may wait for the
+	// connection. A node that is only slow gets DialTimeout after the others have failed.
+	firstTimeout = 1500 * time.Millisecond
+	keepAlive    = 15 * time.Second
 )
 
 // Nodes are the nodes of one cluster. It is safe for concurrent use.
@@ -48,7 +51,7 @@ func (n *Nodes) DialContext(ctx context.Context, network, addr string) (net.Conn
 // returns the connection to use; when it fails, what it was given is closed. It must
 // not send anything that may not be sent twice.
 func (n *Nodes) Dial(ctx context.Context, network, addr string, greet func(ctx context.Context, c net.Conn) (net.Conn, error)) (net.Conn, error) {
-	one := func(addr string) (net.Conn, error) {
+	one := func(ctx context.Context, addr string) (net.Conn, error) {
 		c, err := n.dial(ctx, network, addr)
 		if err != nil {
 			return nil, err
@@ -63,12 +66,20 @@ func (n *Nodes) Dial(ctx context.Context, network, addr string, greet func(ctx c
 		return greeted, nil
 	}
 	if len(n.names) == 0 {
-		return one(addr)
+		return one(ctx, addr)
+	}
+	if at := n.now.Load(); len(n.names) > 1 {
+		first, cancel := context.WithTimeout(ctx, firstTimeout)
+		c, err := one(first, n.names[int(at)%len(n.names)])
+		if cancel(); err == nil || ctx.Err() != nil {
+			return c, err
+		}
+		n.now.CompareAndSwap(at, at+1)
 	}
 	var all error
 	for range n.names {
 		at := n.now.Load()
-		c, err := one(n.names[int(at)%len(n.names)])
+		c, err := one(ctx, n.names[int(at)%len(n.names)])
 		if err == nil {
 			return c, nil
 		}
