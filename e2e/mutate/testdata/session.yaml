@@ -47,7 +47,7 @@
   package: rabbit/session
   test: TestModel
 - rule: the worker hears its own number of a confirm
-  file: rabbit/session/session.go
+  file: rabbit/session/publish.go
   from: "m.Tag = ch.tag"
   to: "if m.Tag = ch.tag; a == Denied { ch.tag-- }"
   package: rabbit/session
