@@ -14,6 +14,9 @@ import (
 // askPause is the least time between two attempts at the lease of one delivery.
 const askPause = 100 * time.Millisecond
 
+// elsewhereWait is how long a job for another replica stays when the broker has delivered it again.
+const elsewhereWait = time.Second
+
 // held has the deliveries of a channel that the worker has not got.
 type held struct {
 	// arriving is the delivery whose frames are still coming in. queue has the complete ones, in the
@@ -219,8 +222,13 @@ func (s *Session) Waits(a *Arrival, cause error) {
 // waits notes why a delivery has no lease, and decides whether it goes back after a while.
 func (s *Session) waits(a *Arrival, st standing, cause error) {
 	a.standing, a.cause = st, cause
-	if a.backAt.IsZero() && (a.Decision.Requeue || a.hopeless() || errors.Is(cause, fence.ErrElsewhere)) {
-		a.backAt = a.askAt.Add(s.rules.Wait - askPause)
+	elsewhere, wait := errors.Is(cause, fence.ErrElsewhere), s.rules.Wait
+	if elsewhere && a.redelivered && a.cameBack == 0 {
+		// The broker may choose this replica many times before another one, and this queue counts no returns.
+		wait = min(wait, elsewhereWait)
+	}
+	if a.backAt.IsZero() && (a.Decision.Requeue || a.hopeless() || elsewhere) {
+		a.backAt = a.askAt.Add(wait - askPause)
 	}
 }
 

@@ -1,0 +1,31 @@
+package session
+
+import (
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+func TestJobForAnotherReplicaGoesBackSoonWhereReturnsAreFree(t *testing.T) {
+	for name, c := range map[string]struct {
+		cause       error
+		redelivered bool
+		cameBack    int
+		stays       time.Duration
+	}{
+		"classic queue":         {fence.ErrElsewhere, true, 0, time.Second},
+		"quorum queue":          {fence.ErrElsewhere, true, 1, time.Minute},
+		"queue of unknown type": {fence.ErrElsewhere, false, 0, time.Minute},
+		"busy target":           {errBusy, true, 0, time.Minute},
+	} {
+		asked := time.Unix(1, 0)
+		d := &Delivery{Decision: policy.Decision{Requeue: true}}
+		a := &Arrival{Delivery: d, asked: true, askAt: asked.Add(askPause), redelivered: c.redelivered, cameBack: c.cameBack}
+		New(Rules{Wait: time.Minute}).Waits(a, c.cause)
+		if stays := a.backAt.Sub(asked); stays != c.stays {
+			t.Errorf("%s: the job stays for %v, want %v", name, stays, c.stays)
+		}
+	}
+}
