@@ -26,6 +26,8 @@ type doubtSetup struct {
 	effector *Effector
 	// hold makes the gateway keep the next write, and answer 502.
 	hold atomic.Bool
+	// down makes every request fail.
+	down atomic.Bool
 	// before, when set, sees every other request first, and may answer it.
 	before func(r *http.Request) *http.Response
 
@@ -38,7 +40,7 @@ type doubtSetup struct {
 
 // newDoubtSetup returns a setup whose log carries documents of up to 100 bytes. With dies, the writes are
 // settled as by another sidecar.
-func newDoubtSetup(t *testing.T, dies bool) *doubtSetup {
+func newDoubtSetup(t *testing.T, dies bool, options ...func(*Options)) *doubtSetup {
 	t.Helper()
 	d := &doubtSetup{way: nodes.NewTransport(nodes.TransportOptions{})}
 	t.Cleanup(d.way.CloseIdleConnections)
@@ -46,7 +48,7 @@ func newDoubtSetup(t *testing.T, dies bool) *doubtSetup {
 	if dies {
 		pending = nil
 	}
-	d.setup = newSetup(t, func(o *Options) { o.Transport, o.Pending, o.MaxEffect = d, pending, 100 })
+	d.setup = newSetup(t, append(options, func(o *Options) { o.Transport, o.Pending, o.MaxEffect = d, pending, 100 })...)
 	var err error
 	if d.effector, err = NewEffector(EffectorOptions{Upstream: d.up, Transport: d, Memory: d.memory, Pending: pending}); err != nil {
 		t.Fatal(err)
@@ -71,6 +73,9 @@ func (d *doubtSetup) RoundTrip(r *http.Request) (*http.Response, error) {
 		d.held = r.Clone(d.t.Context())
 		d.held.Body, d.held.GetBody = io.NopCloser(bytes.NewReader(body)), nil
 		return gatewayAnswer(502, `{"error":"gateway"}`), err
+	}
+	if d.down.Load() {
+		return nil, io.ErrUnexpectedEOF
 	}
 	if d.before != nil {
 		if res := d.before(r); res != nil {
@@ -238,6 +243,20 @@ func TestSettlementOutlivesTheLoginOfItsWorker(t *testing.T) {
 		}
 		d.holds("/doc", "1")
 	}
+}
+
+// TestSettlementOutlivesTheKeyOfAToken: CouchDB answers 400 to a token whose key has been replaced.
+func TestSettlementOutlivesTheKeyOfAToken(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	login := d.member("worker")
+	d.before = func(r *http.Request) *http.Response {
+		if !d.hold.Load() && r.Header.Get(login[0]) == login[1] {
+			return gatewayAnswer(400, `{"error":"bad_request","reason":"Bad signature"}`)
+		}
+		return nil
+	}
+	d.must(d.inDoubt(leaseclient.OutcomeConfirmed, "PUT", "/doc", `{"v":"1"}`, login...), 201)
+	d.holds("/doc", "1")
 }
 
 func TestBarrierNeverCrownsALoser(t *testing.T) {

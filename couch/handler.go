@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -103,6 +104,7 @@ type Handler struct {
 	writer  *docwrite.Writer
 	// own is the Authorization header that replaces the worker's one where [Options].Login is set.
 	own    string
+	trust  atomic.Pointer[headerTrust]
 	writes chan struct{}
 	close  func()
 }

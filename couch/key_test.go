@@ -1,7 +1,9 @@
 package couch
 
 import (
+	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -100,4 +102,64 @@ func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
 		t.Errorf("first %s, then %s", first.body, again.body)
 	}
 	s.closed()
+}
+
+func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	var overtaken atomic.Bool
+	d.before = func(*http.Request) *http.Response {
+		if !overtaken.Swap(true) {
+			d.via("PUT", "/doc", `{}`, key("k")...)
+		}
+		return nil
+	}
+	if r := d.must(d.via("PUT", "/doc", `{}`, key("k")...), 201); r.member("rev") != d.stored("/doc").member("_rev") {
+		t.Error(r.body)
+	}
+}
+
+func TestKeyKeepsNoRefusalOfALeaseOrALogin(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	for id, reason := range map[string]string{"/late": "lease_lost: the write has arrived too late", "/expired": "writers_only: this user may read here"} {
+		var refused atomic.Bool
+		d.before = func(r *http.Request) *http.Response {
+			if r.Method == http.MethodPut && !refused.Swap(true) {
+				return gatewayAnswer(403, `{"error":"forbidden","reason":"`+reason+`"}`)
+			}
+			return nil
+		}
+		d.must(d.via("PUT", id, `{"v":"1"}`, key("k")...), 403)
+		d.must(d.via("PUT", id, `{"v":"1"}`, key("k")...), 201)
+		d.holds(id, "1")
+	}
+}
+
+func TestKeyRepeatsAConflictAfterACompaction(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	d.must(d.via("PUT", "/doc", `{}`), 201)
+	read := d.via("GET", "/doc", "").member("_rev")
+	for range 2 {
+		d.must(d.do("PUT", d.direct+"/"+d.db+"/doc?rev="+d.stored("/doc").member("_rev"), `{}`, nil), 201)
+	}
+	d.must(d.via("PUT", "/doc?rev="+read, `{}`, key("k")...), 409)
+	d.before = func(r *http.Request) *http.Response {
+		if r.URL.Query().Has("rev") {
+			return gatewayAnswer(404, `{"error":"not_found","reason":"missing"}`)
+		}
+		return nil
+	}
+	d.must(d.via("PUT", "/doc?rev="+read, `{}`, key("k")...), 409)
+}
+
+func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	rev := d.must(d.via("PUT", "/old", `{}`), 201).member("rev")
+	for _, c := range [][3]string{{"DELETE", "/old?rev=" + rev}, {"PUT", "/a", `{}`}, {"PUT", "/b/file", "x"}, {"POST", "/_bulk_docs", `{"docs":[{"_id":"c"}]}`}} {
+		first := d.via(c[0], c[1], c[2], key("k")...)
+		d.down.Store(true)
+		if r := d.must(d.via(c[0], c[1], c[2], key("k")...), 503); first.code > 201 || strings.Contains(r.body, "nothing was written") {
+			t.Errorf("%s: first %s, then %s", c[1], first.body, r.body)
+		}
+		d.down.Store(false)
+	}
 }

@@ -1,8 +1,14 @@
 package couch
 
 import (
+	"context"
+	"encoding/json"
+	"maps"
 	"net/http"
+	"slices"
+	"time"
 
+	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
@@ -54,6 +60,7 @@ func (h *Handler) logIn(w http.ResponseWriter, r *http.Request) bool {
 	for _, name := range credentialHeaders {
 		r.Header.Del(name)
 	}
+	h.withholdUnknown(r)
 	r.Header.Set("Authorization", h.own)
 	if r.URL.Path == sessionPath && (r.Method == http.MethodPost || r.Method == http.MethodDelete) {
 		// Clients that want a cookie get the answer that they expect. It has no cookie: the sidecar
@@ -62,6 +69,54 @@ func (h *Handler) logIn(w http.ResponseWriter, r *http.Request) bool {
 		return false
 	}
 	return true
+}
+
+// noLoginHeaders are known to name no user, although CouchDB gets them with every request for a worker.
+var noLoginHeaders = []string{"Traceparent", "Tracestate", "X-Request-Id", "X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Ssl"}
+
+// withholdUnknown keeps unknown headers from a CouchDB that may take them for a login. They are marked as
+// headers of the worker's connection, so the policy still reads them.
+func (h *Handler) withholdUnknown(r *http.Request) {
+	unknown := credentials(r)
+	for _, name := range noLoginHeaders {
+		delete(unknown, name)
+	}
+	if len(unknown) > 0 && h.trustsHeaders(r.Context()) {
+		r.Header["Connection"] = slices.AppendSeq(r.Header["Connection"], maps.Keys(unknown))
+	}
+}
+
+// headerTrustFor is how long a [headerTrust] counts.
+const headerTrustFor = 2 * time.Second
+
+// headerTrust is the latest result of [Handler.trustsHeaders].
+type headerTrust struct {
+	trusts bool
+	asked  time.Time
+}
+
+// trustsHeaders reports whether CouchDB has proxy authentication, whose headers can have any name. The
+// result is true where CouchDB does not tell.
+func (h *Handler) trustsHeaders(ctx context.Context) bool {
+	if known := h.trust.Load(); known != nil && time.Since(known.asked) < headerTrustFor {
+		return known.trusts
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	// The answer is not for the worker, so its headers are not carried over.
+	ctx = context.WithValue(ctx, ownAnswerKey{}, nil)
+	a, err := h.up.Get(ctx, http.MethodGet, request.Target{Segments: []string{"_session"}}, ownHeader(h.opts.Upstream))
+	if err != nil {
+		return true
+	}
+	var s struct {
+		Info struct {
+			Handlers []string `json:"authentication_handlers"`
+		} `json:"info"`
+	}
+	trusts := json.Unmarshal(a.Body, &s) != nil || len(s.Info.Handlers) == 0 || slices.Contains(s.Info.Handlers, "proxy")
+	h.trust.Store(&headerTrust{trusts, time.Now()})
+	return trusts
 }
 
 // session is CouchDB's answer to a login.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/couch/jsonedit"
@@ -72,6 +73,12 @@ func (h *Handler) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if u, ok := errors.AsType[*docwrite.AnswerError](err); ok {
 		h.relay(w, r, u.Status, u.Header, u.Body)
 		return
+	}
+	if _, own := errors.AsType[*leaseclient.Error](err); !own && keyed(r) {
+		err = &leaseclient.Error{
+			Code: leaseclient.CodeUpstreamUnavailable, Op: "reach CouchDB", RetryAfter: time.Second, Err: err,
+			Detail: "CouchDB cannot be reached; an earlier request with this Idempotency-Key may be stored, so repeat with the same key",
+		}
 	}
 	h.refuse(w, r, coded(err))
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/starintel/fencerider/couch/jsonedit"
 	"github.com/starintel/fencerider/couch/request"
@@ -85,6 +86,15 @@ func MeaningOfWord(word string) Meaning {
 		return Refused
 	}
 	return Doubt
+}
+
+// leaseLost begins the reason with which the guard refuses an old lease or a late write.
+const leaseLost = "lease_lost:"
+
+// refusedFor reports whether the reason in an answer begins with a text.
+func refusedFor(a *Answer, prefix string) bool {
+	_, reason := (*AnswerError)(a).Words()
+	return strings.HasPrefix(reason, prefix)
 }
 
 // lockedOut begins the reason with which CouchDB 3.4 refuses a user after too many wrong passwords.

@@ -60,7 +60,8 @@ func (w *Writer) bindKey(ctx context.Context, x *Write) error {
 // answerMemo returns the name of the memo with the answer to a request.
 func (x *Write) answerMemo(digest string) string { return hashOf(firstAttempt(x.Commit.ID), digest) }
 
-// KeepAnswer keeps CouchDB's verdict on an accepted write for repetitions under the same key.
+// KeepAnswer keeps CouchDB's verdict on an accepted write for repetitions under the same key. A refusal of
+// the lease or the login is not kept, since the repetition may have another one.
 func (w *Writer) KeepAnswer(ctx context.Context, x *Write, a *Answer) {
 	if x.Digest == nil || x.Accepted == nil || a == nil {
 		return
@@ -68,7 +69,7 @@ func (w *Writer) KeepAnswer(ctx context.Context, x *Write, a *Answer) {
 	text := string(a.Body)
 	if rev, ok := answeredRevision(a.Body); ok && a.Status < http.StatusMultipleChoices {
 		text = rev.String()
-	} else if MeaningOf(a) != Refused || len(text) > maxRefusal {
+	} else if MeaningOf(a) != Refused || len(text) > maxRefusal || refusedFor(a, writersOnly) || refusedFor(a, leaseLost) {
 		return
 	}
 	ctx, cancel := unhurried(ctx)
@@ -100,6 +101,9 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Answer, error) {
 	f, err := w.Client.find(ctx, e, x.Commit.ID, x.Login)
 	if err != nil {
 		return nil, unreadable(err)
+	}
+	if f.standing == unclear && last == leaseclient.OutcomeRefused && firstAttempt(x.Commit.ID)+attemptMark+"2" == x.Commit.ID {
+		f.standing = dead // The log knows what has come of the only attempt.
 	}
 	kept, err := w.Memory.Memo(ctx, x.Ref.LockKey, x.answerMemo(first))
 	switch {
@@ -147,6 +151,7 @@ func (w *Writer) keptAnswer(x *Write, memo string) (*Answer, error) {
 // nextAttempt gives a write the first commit id of its request that has not failed, since the log
 // accepts an id only once. It returns the outcome of the latest attempt, or none.
 func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Outcome, err error) {
+	x.Commit.ID = firstAttempt(x.Commit.ID)
 	for n, polls := 1, 0; n <= maxAttempts; {
 		switch o, err := w.Memory.Outcome(ctx, x.Ref.LockKey, x.Commit.ID); {
 		case err != nil, o == "":

@@ -117,7 +117,7 @@ func (e *Effector) settle(ctx context.Context, entry leaseclient.Entry, claim fe
 	var o leaseclient.Outcome
 	for n := 0; n < settleSteps && o == "" && err == nil; n++ {
 		o, err = e.step(ctx, x)
-		if a, ok := errors.AsType[*AnswerError](err); ok && x.own && (a.Status == http.StatusUnauthorized || a.Status == http.StatusForbidden) {
+		if a, ok := errors.AsType[*AnswerError](err); ok && x.own && a.Status >= http.StatusBadRequest && a.Status <= http.StatusForbidden {
 			// The worker's login has ended. The write is settled like that of another sidecar.
 			x.login, x.own, err = e.Login, false, nil
 			e.Pending.use(entry.ID, func(p *pendingWrite) { p.login = nil })
@@ -220,7 +220,6 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 		return "", err
 	}
 	keep := func(p *pendingWrite) { p.answer = a }
-	_, reason := (*AnswerError)(a).Words()
 	switch m := MeaningOf(a); {
 	case m == Done:
 		e.Pending.use(x.entry.ID, keep)
@@ -233,7 +232,7 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 		// CouchDB takes a request with an expired cookie for one without a login.
 		x.own && a.Status == http.StatusForbidden && x.login.Get("Cookie") != "":
 		return "", (*AnswerError)(a)
-	case m == TurnedDown, !x.own && strings.HasPrefix(reason, writersOnly), strings.HasPrefix(reason, string(leaseclient.CodeLost)+":"):
+	case m == TurnedDown, !x.own && refusedFor(a, writersOnly), refusedFor(a, leaseLost):
 		// The refusal is about the settler's user, or about the time of the repetition.
 		x.ends = leaseclient.OutcomeQuarantined
 	default:

@@ -21,11 +21,8 @@ type Sender func(ctx context.Context, doc []byte, accept func() (*fence.Accepted
 func (w *Writer) Through(base context.Context, timeout time.Duration, x *Write, send Sender) (*Answer, error) {
 	ctx, cancel := context.WithTimeout(base, timeout)
 	defer cancel()
-	if a, err := w.Recall(ctx, x); a != nil || err != nil {
+	if a, err := w.recallOrAsk(ctx, x); a != nil || err != nil {
 		return a, err
-	}
-	if err := w.Ask(ctx, x); err != nil {
-		return nil, err
 	}
 	x.Plan.Cut, x.streamed = true, true
 	// The stamp is sent before the write is accepted, so it cannot have the times of the commit.

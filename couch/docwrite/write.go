@@ -84,11 +84,8 @@ type Writer struct {
 // that CouchDB cannot be reached; nothing was written then, unless the code is
 // lease_outcome_unknown.
 func (w *Writer) Do(ctx context.Context, x *Write) (*Answer, error) {
-	if a, err := w.Recall(ctx, x); a != nil || err != nil {
+	if a, err := w.recallOrAsk(ctx, x); a != nil || err != nil {
 		return a, err
-	}
-	if err := w.Ask(ctx, x); err != nil {
-		return nil, err
 	}
 	if err := w.Admit(ctx, x); err != nil {
 		return nil, err
@@ -101,6 +98,21 @@ func (w *Writer) Do(ctx context.Context, x *Write) (*Answer, error) {
 		a = w.send(ctx, x)
 	}
 	return w.finish(ctx, x, a)
+}
+
+// recallOrAsk returns the answer to a repetition, or a refusal. Both are nil where the write may be made.
+func (w *Writer) recallOrAsk(ctx context.Context, x *Write) (*Answer, error) {
+	if a, err := w.Recall(ctx, x); a != nil || err != nil {
+		return a, err
+	}
+	refusal := w.Ask(ctx, x)
+	if errors.Is(refusal, ErrConflict) {
+		// A repetition of this very request may have been faster.
+		if a, err := w.Recall(ctx, x); a != nil || err != nil {
+			return a, err
+		}
+	}
+	return nil, refusal
 }
 
 // Ask finds out whether the write may be made. CouchDB must show the document to the worker's own
