@@ -1,7 +1,6 @@
 package docwrite
 
 import (
-	"context"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -57,11 +56,7 @@ func TestCallsThatWaitShareARequest(t *testing.T) {
 				answers, start := make([]int, c.calls), time.Now()
 				var group sync.WaitGroup
 				for i := range answers {
-					group.Go(func() {
-						if !s.do(t.Context(), shareKey{}, &answers[i], c.size, f.send) {
-							t.Error("a call was not sent")
-						}
-					})
+					group.Go(func() { s.do(shareKey{}, &answers[i], c.size, f.send) })
 					synctest.Wait()
 				}
 				group.Wait()
@@ -74,8 +69,8 @@ func TestCallsThatWaitShareARequest(t *testing.T) {
 				if slices.ContainsFunc(answers, func(n int) bool { return n != 1 }) {
 					t.Errorf("answers: %v", answers)
 				}
-				if len(s.lines) != 0 {
-					t.Error("a line is left")
+				if len(s.latest) != 0 {
+					t.Error("a group is left")
 				}
 			})
 		})
@@ -89,30 +84,14 @@ func TestASlowRequestHoldsUpOneGroup(t *testing.T) {
 		var group sync.WaitGroup
 		defer group.Wait()
 		slow, quick := &flightLog{takes: time.Hour}, &flightLog{takes: time.Millisecond}
-		group.Go(func() { s.do(t.Context(), shareKey{}, new(int), 1, slow.send) })
+		group.Go(func() { s.do(shareKey{}, new(int), 1, slow.send) })
 		synctest.Wait()
 		for i, want := range []time.Duration{sharePatience + time.Millisecond, time.Millisecond} {
 			start := time.Now()
-			s.do(t.Context(), shareKey{}, new(int), 1, quick.send)
+			s.do(shareKey{}, new(int), 1, quick.send)
 			if took := time.Since(start); took != want {
 				t.Errorf("call %d took %s, want %s", i, took, want)
 			}
-		}
-	})
-}
-
-func TestACallWhoseTimeIsUpIsNotSent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var s sharing[int]
-		f := &flightLog{takes: time.Second}
-		var group sync.WaitGroup
-		defer group.Wait()
-		group.Go(func() { s.do(t.Context(), shareKey{}, new(int), 1, f.send) })
-		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), sharePatience/2)
-		defer cancel()
-		if late := new(int); s.do(ctx, shareKey{}, late, 1, f.send) || *late != 0 {
-			t.Error("it was sent")
 		}
 	})
 }

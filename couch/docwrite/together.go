@@ -49,7 +49,7 @@ type winnerQuery struct {
 func (w *Writer) winnerBefore(ctx context.Context, x *Write) (*Document, error) {
 	q := &winnerQuery{Write: x, ctx: ctx}
 	if !hurried(ctx) {
-		w.winnerQueries.do(ctx, shareKey{x.Database, digestOf(x.Login)}, q, len(x.ID), w.queryTogether)
+		w.winnerQueries.do(shareKey{x.Database, digestOf(x.Login)}, q, len(x.ID), w.queryTogether)
 	}
 	if q.winner == nil && q.err == nil {
 		w.queryTogether([]*winnerQuery{q})
@@ -107,7 +107,7 @@ func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Answer {
 		return w.put(ctx, x, doc)
 	}
 	c := &creation{Write: x, ctx: ctx, doc: doc}
-	w.creations.do(ctx, shareKey{x.Database, digestOf(x.Header)}, c, len(doc), func(group []*creation) {
+	w.creations.do(shareKey{x.Database, digestOf(x.Header)}, c, len(doc), func(group []*creation) {
 		if len(group) == 1 {
 			group[0].answer = w.put(group[0].ctx, group[0].Write, group[0].doc)
 			return
