@@ -26,12 +26,6 @@ func (h *Handler) notice(res *http.Response, req *exchange) {
 	case !strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") || req.policy.Free(c.Database):
 		return
 	}
-	key := docwrite.CacheKey{Database: c.Database, ID: c.ID, Member: req.policy.StampMember()}
-	key.Rev, _ = request.ParseRevision(strings.Trim(res.Header.Get("Etag"), `"`))
-	login := credentials(res.Request)
-	if h.cache.ShownAgain(key, login) {
-		return
-	}
 	body := make([]byte, res.ContentLength)
 	n, err := io.ReadFull(res.Body, body)
 	body = body[:n]
@@ -43,13 +37,13 @@ func (h *Handler) notice(res *http.Response, req *exchange) {
 	if err != nil {
 		return
 	}
+	member := req.policy.StampMember()
 	if res.StatusCode == http.StatusNotFound {
 		if _, reason := (&docwrite.AnswerError{Body: body}).Words(); reason == "missing" {
-			h.cache.ShownMissing(c.Database, c.ID, login)
+			h.cache.Shown(c.Database, c.ID, member, credentials(res.Request), docwrite.Document{})
 		}
-	} else if d, err := docwrite.ReadDocument(body, key.Member); err == nil && !d.Deleted {
-		key.Rev = d.Rev
-		h.cache.Shown(key, d.Stamp, login)
+	} else if d, err := docwrite.ReadDocument(body, member); err == nil && !d.Deleted {
+		h.cache.Shown(c.Database, c.ID, member, credentials(res.Request), *d)
 	}
 }
 

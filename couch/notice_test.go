@@ -28,7 +28,7 @@ func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
 	}
 	// What one user has read does not count for another one.
 	s.must(s.via("GET", "/doc", ""), 200)
-	if got := asked(func() { s.via("PUT", "/doc", `{"n":3,"_rev":"`+rev+`"}`, "Cookie", "AuthSession=other") }); len(got) < 2 || !strings.HasPrefix(got[0], "HEAD ") && !strings.HasPrefix(got[0], "GET ") {
+	if got := asked(func() { s.via("PUT", "/doc", `{"n":3,"_rev":"`+rev+`"}`, "Cookie", "AuthSession=other") }); len(got) < 2 || !strings.HasPrefix(got[0], "GET ") {
 		t.Errorf("asked %q", got)
 	}
 	s.closed()

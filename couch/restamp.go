@@ -207,7 +207,6 @@ func (m *Restamper) stored(database, id string, body []byte) Stored {
 		return d
 	}
 	d.Body, d.Stamp, d.rev = body, doc.Stamp, doc.Rev
-	m.cache.Put(docwrite.CacheKey{Database: database, ID: id, Rev: doc.Rev, Member: m.opts.Member}, doc.Stamp)
 	if o, err := jsonedit.ParseObject(body, jsonedit.Limits{MaxBytes: docwrite.MaxAnswer}); err == nil {
 		v, _ := o.Member("_conflicts")
 		for e := range v.Elements() {

@@ -375,7 +375,7 @@ func owner(r *http.Request, req *exchange, x *documentWrite, stored []byte) erro
 
 // fetchWinner reads the winner with the worker's credentials.
 func (h *Handler) fetchWinner(r *http.Request, req *exchange, id string) (*docwrite.Document, error) {
-	return h.up.FetchWinner(r.Context(), h.cache, req.class.Database, id, req.policy.StampMember(), credentials(r), true, request.Revision{})
+	return h.up.FetchWinner(r.Context(), req.class.Database, id, req.policy.StampMember(), credentials(r))
 }
 
 // ownBodyHeaders describe the worker's own body and condition.

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/fence"
 )
 
@@ -19,32 +18,28 @@ func TestAWinnerIsFreshForAWhileAndForItsReader(t *testing.T) {
 	clock := &hand{now: time.Hour}
 	c := NewCache()
 	c.clock = clock
-	rev, _ := request.ParseRevision("1-a")
 	bob, eve := http.Header{"Authorization": {"bob"}}, http.Header{"Authorization": {"eve"}}
-	key := CacheKey{"db", "doc", rev, "fence"}
-	c.Put(key, &fence.Stamp{Token: 7})
-	if _, ok := c.fresh(key, bob); ok {
-		t.Error("a revision is fresh that nobody was shown")
-	}
-	c.Shown(key, &fence.Stamp{Token: 7}, bob)
-	if s, ok := c.fresh(key, bob); !ok || s.Token != 7 {
-		t.Errorf("%v %v", s, ok)
-	}
-	if _, ok := c.fresh(key, eve); ok {
-		t.Error("what bob was shown counts for eve")
-	}
-	clock.now += freshFor + time.Second
-	if _, ok := c.fresh(key, bob); ok {
-		t.Error("it counts for ever")
-	}
-	if _, ok := c.fresh(key, bob); ok || !c.ShownAgain(key, bob) {
-		t.Error("a known revision was not shown again")
-	}
-	if s, ok := c.fresh(key, bob); !ok || s.Token != 7 {
-		t.Errorf("%v %v", s, ok)
-	}
-	// A policy that puts the stamp elsewhere makes another stamp of the same revision.
-	if key.Member = "stamp"; c.ShownAgain(key, bob) {
-		t.Error("a stamp counts that was read at another path")
+	stored, own := Document{Exists: true, Stamp: &fence.Stamp{Token: 7}}, topic{digestOf(bob), "db", "doc", "fence"}
+	for name, x := range map[string]struct {
+		shown  Document
+		after  time.Duration
+		asked  topic
+		counts bool
+	}{
+		"in time":               {stored, freshFor, own, true},
+		"too late":              {stored, freshFor + 1, own, false},
+		"missing, in time":      {Document{}, missingFor, own, true},
+		"missing, too late":     {Document{}, missingFor + 1, own, false},
+		"another user":          {stored, 0, topic{digestOf(eve), "db", "doc", "fence"}, false},
+		"another path of stamp": {stored, 0, topic{digestOf(bob), "db", "doc", "stamp"}, false},
+	} {
+		c.Shown("db", "doc", "fence", bob, x.shown)
+		clock.now += x.after
+		if s, known := c.heard(x.asked); known != x.counts || known && s.winner.Stamp != x.shown.Stamp {
+			t.Errorf("%s: %+v, %v", name, s, known)
+		}
+		if _, known := c.heard(x.asked); known {
+			t.Errorf("%s: it counts twice", name)
+		}
 	}
 }

@@ -36,9 +36,6 @@ func (w *Writer) end(ctx context.Context, x *Write, a *Answer) (Result, bool) {
 	m, late := MeaningOf(a), x.Accepted.Late()
 	switch {
 	case m == Done, m == Partly && x.Loser != nil:
-		if rev, ok := answeredRevision(a.Body); ok {
-			w.Cache.Put(x.at(rev), &x.Accepted.Stamp)
-		}
 		return as(leaseclient.OutcomeConfirmed, Result{Answer: a})
 	case (m == Refused || m == Gone) && !late:
 		return as(leaseclient.OutcomeRefused, Result{Answer: a})

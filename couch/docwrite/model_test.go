@@ -478,7 +478,7 @@ func (a *actor) work(n int, ids []string) {
 			if w.fault == admitsAll {
 				out.Cache.admit(x.Database, x.Login)
 			}
-		} else if d, err := out.Client.FetchWinner(context.Background(), NewCache(), "db", x.ID, "fence", reader, true, x.Revision()); err != nil {
+		} else if d, err := out.Client.FetchWinner(context.Background(), "db", x.ID, "fence", reader); err != nil {
 			continue
 		} else if d.Exists && !d.Deleted {
 			if x.Rev = d.Rev.String(); w.rng.IntN(2) == 0 {

@@ -31,49 +31,29 @@ type Document struct {
 	Foreign bool
 }
 
-// FetchWinner reads the current winner of a document, deleted or not. withBody asks for the body
-// even where the stamp is known.
-//
-// Without withBody, rev is the revision that the write names, and decides which request is
-// cheapest. A creation must also know about tombstones, so all leaves are read. A revision whose
-// stamp is known needs no body.
-func (c *Client) FetchWinner(ctx context.Context, cache *Cache, database, id string, member policy.StampPath, header http.Header, withBody bool, rev request.Revision) (*Document, error) {
-	header = header.Clone()
-	header.Set("Accept", "application/json")
-	if !withBody && rev.None() {
-		return c.winnerOfLeaves(ctx, database, id, member, header)
-	}
-	if _, known := cache.get(CacheKey{database, id, rev, member}); !withBody && known {
-		res, err := c.Get(ctx, http.MethodHead, request.Document(database, id), header)
-		if err != nil {
-			return nil, err
-		}
-		if res.Status == http.StatusOK {
-			rev, ok := request.ParseRevision(strings.Trim(res.Header.Get("Etag"), `"`))
-			if stamp, known := cache.get(CacheKey{database, id, rev, member}); ok && known {
-				return &Document{Exists: true, Rev: rev, Stamp: stamp}, nil
-			}
-		}
-	}
-	res, err := c.Get(ctx, http.MethodGet, request.Document(database, id), header)
-	if err != nil {
+// FetchWinner reads the current winner of a document, deleted or not.
+func (c *Client) FetchWinner(ctx context.Context, database, id string, member policy.StampPath, header http.Header) (*Document, error) {
+	switch body, err := c.read(ctx, request.Document(database, id), header); {
+	case err != nil:
 		return nil, err
+	case body != nil:
+		return ReadDocument(body, member)
 	}
-	switch res.Status {
-	case http.StatusOK:
-		d, err := ReadDocument(res.Body, member)
-		if err != nil {
-			return nil, err
-		}
-		cache.Put(CacheKey{database, id, d.Rev, member}, d.Stamp)
-		return d, nil
-	case http.StatusNotFound:
-		if NoDatabase(res.Body) {
-			return nil, &AnswerError{res.Status, res.Header, res.Body}
-		}
-		return c.winnerOfLeaves(ctx, database, id, member, header)
+	return c.winnerOfLeaves(ctx, database, id, member, header)
+}
+
+// read returns the answer to a GET of a document; nil where the database has no such thing.
+func (c *Client) read(ctx context.Context, t request.Target, header http.Header) ([]byte, error) {
+	res, err := c.Get(ctx, http.MethodGet, t, jsonOnly(header))
+	switch {
+	case err != nil:
+		return nil, err
+	case res.Status == http.StatusOK:
+		return res.Body, nil
+	case res.Status == http.StatusNotFound && !NoDatabase(res.Body):
+		return nil, nil
 	}
-	return nil, &AnswerError{res.Status, res.Header, res.Body}
+	return nil, (*AnswerError)(res)
 }
 
 // FetchWinners reads the winners of several documents with one request for all. A document is
@@ -142,7 +122,6 @@ func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string
 			// Reading this document alone shows the reason.
 			continue
 		}
-		cache.Put(CacheKey{database, id, d.Rev, member}, d.Stamp)
 		out[id] = d
 	}
 	return out, nil

@@ -39,8 +39,8 @@ func (w *Writer) rights(ctx context.Context, login http.Header) (user string, wr
 		return basicUser(login), true, nil
 	}
 	about := topic{user: digestOf(login)}
-	if writer, known := w.Cache.heard(about); known {
-		return "", writer, nil
+	if s, known := w.Cache.heard(about); known {
+		return "", s.writer, nil
 	}
 	a, err := w.Client.Get(ctx, http.MethodGet, request.Target{Segments: []string{"_session"}}, jsonOnly(login))
 	if err != nil || away(a.Status) || a.Status >= http.StatusInternalServerError {
@@ -50,7 +50,7 @@ func (w *Writer) rights(ctx context.Context, login http.Header) (user string, wr
 		roles, _ := v.Lookup("userCtx.roles")
 		writer = MayWrite(texts(roles))
 	}
-	w.Cache.hear(about, writer, rolesFor)
+	w.Cache.hear(about, statement{writer: writer}, rolesFor)
 	return "", writer, nil
 }
 

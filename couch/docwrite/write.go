@@ -54,11 +54,6 @@ type Write struct {
 // traceID returns the trace of the write.
 func (x *Write) traceID() string { return cmp.Or(x.Commit.TraceID, x.Ref.TraceID) }
 
-// at returns the cache key of a revision of the document.
-func (x *Write) at(rev request.Revision) CacheKey {
-	return CacheKey{x.Database, x.ID, rev, x.Member}
-}
-
 // errNotJSON is CouchDB's answer to a document that it cannot read.
 var errNotJSON = &WordError{http.StatusBadRequest, "bad_request", "invalid UTF-8 JSON"}
 
@@ -134,13 +129,12 @@ func (w *Writer) Ask(ctx context.Context, x *Write) error {
 // CouchDB has just shown the revision to the same worker. A creation needs none where CouchDB has just
 // told the worker that the document is missing, or where the id is new and the worker may use the database.
 func (w *Writer) fetchWinner(ctx context.Context, x *Write) (*Document, error) {
-	if !x.Revision().None() {
-		if stamp, ok := w.Cache.fresh(x.at(x.Revision()), x.Login); ok {
-			return &Document{Exists: true, Rev: x.Revision(), Stamp: stamp}, nil
-		}
-		return w.Client.FetchWinner(ctx, w.Cache, x.Database, x.ID, x.Member, x.Login, false, x.Revision())
-	}
-	if _, missing := w.Cache.heard(topic{digestOf(x.Login), x.Database, x.ID}); missing || x.Fresh && w.Cache.Admitted(x.Database, x.Login) {
+	switch s, known := w.Cache.heard(topic{digestOf(x.Login), x.Database, x.ID, x.Member}); {
+	case known && s.winner.Rev == x.Revision():
+		return s.winner, nil
+	case !x.Revision().None():
+		return w.Client.FetchWinner(ctx, x.Database, x.ID, x.Member, x.Login)
+	case x.Fresh && w.Cache.Admitted(x.Database, x.Login):
 		return &Document{}, nil
 	}
 	return w.winnerBefore(ctx, x)
@@ -156,7 +150,7 @@ func (w *Writer) CheckWinner(ctx context.Context, x *Write) error {
 	if x.Owner != nil && d.Unstamped() && !x.Shared {
 		if d.Body == nil {
 			var err error
-			if d, err = w.Client.FetchWinner(ctx, w.Cache, x.Database, x.ID, x.Member, x.Login, true, request.Revision{}); err != nil {
+			if d, err = w.Client.FetchWinner(ctx, x.Database, x.ID, x.Member, x.Login); err != nil {
 				return err
 			}
 		}
