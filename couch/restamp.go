@@ -41,7 +41,6 @@ type Restamper struct {
 	opts   RestamperOptions
 	up     *docwrite.Client
 	header http.Header
-	cache  *docwrite.Cache
 	writer *docwrite.Writer
 	close  func()
 }
@@ -65,9 +64,9 @@ func NewRestamper(o RestamperOptions) (*Restamper, error) {
 	}
 	way, closeWay := transportOr(o.Transport)
 	m := &Restamper{
-		opts: o, up: &docwrite.Client{Base: o.Upstream, Transport: way}, header: ownHeader(o.Upstream), cache: docwrite.NewCache(), close: closeWay,
+		opts: o, up: &docwrite.Client{Base: o.Upstream, Transport: way}, header: ownHeader(o.Upstream), close: closeWay,
 	}
-	m.writer = &docwrite.Writer{Client: m.up, Gate: o.Gate, Cache: m.cache, Own: m.header.Get("Authorization"), MaxEffect: o.MaxEffect}
+	m.writer = &docwrite.Writer{Client: m.up, Gate: o.Gate, Cache: docwrite.NewCache(), Own: m.header.Get("Authorization"), MaxEffect: o.MaxEffect}
 	return m, nil
 }
 

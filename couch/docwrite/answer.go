@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"net/http"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/couch/jsonedit"
@@ -75,17 +74,6 @@ func MeaningOf(a *Answer) Meaning {
 var refusals = []string{
 	"forbidden", "unauthorized", "not_found", "bad_request", "doc_validation", "illegal_docid", "illegal_partition",
 	"partition_overflow", "missing_stub", "document_too_large", "attachment_too_large", "too_large",
-}
-
-// MeaningOfWord reads the error of one row of an answer to _bulk_docs.
-func MeaningOfWord(word string) Meaning {
-	switch {
-	case word == "conflict":
-		return Conflict
-	case slices.Contains(refusals, word), scriptError.MatchString(word):
-		return Refused
-	}
-	return Doubt
 }
 
 // leaseLost begins the reason with which the guard refuses an old lease or a late write.

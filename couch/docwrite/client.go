@@ -113,6 +113,8 @@ func readAll(method string, res *http.Response, bound int64) ([]byte, error) {
 // Query sends a POST that only reads. The transport sends it again when the connection broke before
 // the answer began.
 func (c *Client) Query(ctx context.Context, t request.Target, header http.Header, body []byte) (*Answer, error) {
+	header = jsonOnly(header)
+	header.Set("Content-Type", "application/json")
 	header["Idempotency-Key"] = []string{}
 	r := c.Request(ctx, http.MethodPost, t, header, bytes.NewReader(body), int64(len(body)))
 	r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }

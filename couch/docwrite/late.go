@@ -3,6 +3,7 @@ package docwrite
 import (
 	"bytes"
 	"errors"
+	"slices"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/failpoint"
@@ -17,19 +18,22 @@ var ErrLate = errors.New("the time to send this write has run out")
 type LateBody struct {
 	Accepted []*fence.Accepted
 	R        *bytes.Reader
-	checked  bool
+	// claim is the time limit where a settler sends the body.
+	claim   fence.Claim
+	checked bool
 }
 
 // Read implements [io.Reader].
 func (b *LateBody) Read(p []byte) (int, error) {
-	if !b.checked {
-		for _, a := range b.Accepted {
-			if a.Late() {
-				return 0, ErrLate
-			}
-		}
-		b.checked = true
+	switch {
+	case b.checked:
+	case b.claim.Late():
+		return 0, fence.ErrClaimLate
+	case slices.ContainsFunc(b.Accepted, (*fence.Accepted).Late):
+		return 0, ErrLate
+	case len(b.Accepted) > 0:
 		failpoint.Hit("couch.before-send")
 	}
+	b.checked = true
 	return b.R.Read(p)
 }

@@ -27,15 +27,15 @@ func rowAnswer(row jsonedit.Value) *Answer {
 	accepted, _ := row.Member("accepted")
 	word, failed := row.Member("error")
 	text, _ := word.Text()
-	switch meaning := MeaningOfWord(text); {
+	switch {
 	case !failed && accepted.True():
 		a.Status = http.StatusAccepted
 	case !failed && okay.True():
-	case failed && meaning == Conflict:
+	case text == "conflict":
 		a.Status = http.StatusConflict
-	case failed && text == "unauthorized":
+	case text == "unauthorized":
 		a.Status = http.StatusUnauthorized
-	case failed && meaning == Refused:
+	case slices.Contains(refusals, text), scriptError.MatchString(text):
 		a.Status = http.StatusForbidden
 	default:
 		a.Status = http.StatusInternalServerError

@@ -26,8 +26,8 @@ type Document struct {
 	Body []byte
 	// Stamp is nil when the winner carries none.
 	Stamp *fence.Stamp
-	// Foreign is set when the member at the path of the stamp is no stamp. Only settlement reads
-	// such documents.
+	// Foreign is set when the member at the path of the stamp is no stamp. No worker writes
+	// over such a revision.
 	Foreign bool
 }
 
@@ -60,10 +60,7 @@ func (c *Client) read(ctx context.Context, t request.Target, header http.Header)
 // missing in the result where the answer does not tell enough. Tombstones come without their stamp,
 // and an answer over the limit is not read.
 func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string, ids []string, member policy.StampPath, login http.Header) (map[string]*Document, error) {
-	header := login.Clone()
-	header.Set("Accept", "application/json")
-	header.Set("Content-Type", "application/json")
-	leaves, err := c.leafRevisions(ctx, database, ids, header)
+	leaves, err := c.leafRevisions(ctx, database, ids, login)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +85,7 @@ func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string
 		return nil, fmt.Errorf("read winners: %w", err)
 	}
 	t := request.Target{Segments: []string{database, "_all_docs"}, Query: []request.Param{request.With("include_docs", "true")}}
-	res, err := c.Query(ctx, t, header, body)
+	res, err := c.Query(ctx, t, login, body)
 	switch {
 	case err != nil:
 		return nil, err
@@ -147,7 +144,7 @@ func (c *Client) leafRevisions(ctx context.Context, database string, ids []strin
 	}
 	body = append(body, '}')
 	t := request.Target{Segments: []string{database, "_revs_diff"}}
-	res, err := c.Query(ctx, t, jsonBody(login), body)
+	res, err := c.Query(ctx, t, login, body)
 	if err != nil {
 		return nil, err
 	}
@@ -182,13 +179,6 @@ func texts(v jsonedit.Value) []string {
 	return out
 }
 
-// jsonBody returns headers for a request with a JSON body.
-func jsonBody(login http.Header) http.Header {
-	header := jsonOnly(login)
-	header.Set("Content-Type", "application/json")
-	return header
-}
-
 // winnerOfLeaves reads all leaves of a document and returns the winner.
 func (c *Client) winnerOfLeaves(ctx context.Context, database, id string, member policy.StampPath, header http.Header) (*Document, error) {
 	leaves, err := c.Leaves(ctx, database, id, member, header)
@@ -209,24 +199,11 @@ func (c *Client) Leaves(ctx context.Context, database, id string, member policy.
 
 // readLeaves reads every leaf, and parses it with the given function.
 func (c *Client) readLeaves(ctx context.Context, database, id string, header http.Header, read func([]byte) (*Document, error)) ([]*Document, error) {
-	header = header.Clone()
-	// Without this CouchDB answers with a multipart body.
-	header.Set("Accept", "application/json")
-	res, err := c.Get(ctx, http.MethodGet, request.Document(database, id, request.With("open_revs", "all"), request.With("revs", "true")), header)
-	if err != nil {
+	body, err := c.read(ctx, request.Document(database, id, request.With("open_revs", "all"), request.With("revs", "true")), header)
+	if body == nil {
 		return nil, err
 	}
-	switch res.Status {
-	case http.StatusOK:
-	case http.StatusNotFound:
-		if NoDatabase(res.Body) {
-			return nil, &AnswerError{res.Status, res.Header, res.Body}
-		}
-		return nil, nil
-	default:
-		return nil, &AnswerError{res.Status, res.Header, res.Body}
-	}
-	v, err := jsonedit.Parse(res.Body, jsonedit.Limits{MaxBytes: MaxAnswer})
+	v, err := jsonedit.Parse(body, jsonedit.Limits{MaxBytes: MaxAnswer})
 	if err != nil {
 		return nil, fmt.Errorf("read leaves: %w", err)
 	}
@@ -247,31 +224,11 @@ func (c *Client) readLeaves(ctx context.Context, database, id string, header htt
 
 // At reads one revision of a document; nil when CouchDB does not have it.
 func (c *Client) At(ctx context.Context, database, id string, member policy.StampPath, rev request.Revision, header http.Header) (*Document, error) {
-	res, err := c.Get(ctx, http.MethodGet, request.Document(database, id, request.With("rev", rev.String())), header)
-	if err != nil {
+	body, err := c.read(ctx, request.Document(database, id, request.With("rev", rev.String())), header)
+	if body == nil {
 		return nil, err
 	}
-	switch res.Status {
-	case http.StatusOK:
-		return ReadDocument(res.Body, member)
-	case http.StatusNotFound:
-		return nil, nil
-	}
-	return nil, &AnswerError{res.Status, res.Header, res.Body}
-}
-
-// revision is [Client.At] for settlement. It accepts documents whose stamp cannot be read.
-func (c *Client) revision(ctx context.Context, database, id string, member policy.StampPath, rev request.Revision, header http.Header) (*Document, error) {
-	res, err := c.Get(ctx, http.MethodGet, request.Document(database, id, request.With("rev", rev.String())), jsonOnly(header))
-	switch {
-	case err != nil:
-		return nil, err
-	case res.Status == http.StatusOK:
-		return readAny(res.Body, member)
-	case res.Status == http.StatusNotFound && !NoDatabase(res.Body):
-		return nil, nil
-	}
-	return nil, &AnswerError{res.Status, res.Header, res.Body}
+	return readAny(body, member)
 }
 
 // jsonOnly returns headers that ask for JSON. Without them CouchDB answers some requests with a
@@ -285,8 +242,7 @@ func jsonOnly(header http.Header) http.Header {
 	return header
 }
 
-// readAny is [ReadDocument] for settlement. It marks a document whose stamp cannot be read, instead
-// of returning an error.
+// readAny is like [ReadDocument], but marks a document whose stamp cannot be read as foreign.
 func readAny(body []byte, member policy.StampPath) (*Document, error) {
 	d, err := ReadDocument(body, member)
 	if _, ok := errors.AsType[*leaseclient.Error](err); !ok {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 
@@ -139,9 +140,7 @@ func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.R
 	if err != nil {
 		return 0, err
 	}
-	header := n.Header.Clone()
-	header.Set("Content-Type", "application/json")
-	res, err := c.Send(c.Request(ctx, http.MethodPut, request.Document(n.Database, n.ID), header, bytes.NewReader(body), int64(len(body))))
+	res, err := c.Put(ctx, n.Database, n.ID, n.Header, func() io.Reader { return bytes.NewReader(body) }, int64(len(body)))
 	if err != nil {
 		return 0, err
 	}

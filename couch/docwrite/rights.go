@@ -123,23 +123,8 @@ var plainName = regexp.MustCompile(`^[A-Za-z_$][\w$]*$`)
 // namesWord reports whether a text contains a name as a separate word. A text with Unicode escapes
 // may contain any name.
 func namesWord(text, name string) bool {
-	if strings.Contains(text, `\u`) {
-		return true
-	}
-	for rest := text; ; {
-		i := strings.Index(rest, name)
-		if i < 0 {
-			return false
-		}
-		end := i + len(name)
-		if (i == 0 || !wordByte(rest[i-1])) && (end == len(rest) || !wordByte(rest[end])) {
-			return true
-		}
-		rest = rest[i+1:]
-	}
+	return strings.Contains(text, `\u`) || slices.Contains(scriptWord.FindAllString(text, -1), name)
 }
 
-// wordByte reports whether a byte can be part of a name.
-func wordByte(c byte) bool {
-	return c == '_' || c == '$' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80
-}
+// scriptWord matches the characters of a name. Others than ASCII end it, since they may be white space.
+var scriptWord = regexp.MustCompile(`[\w$]+`)

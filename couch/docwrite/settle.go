@@ -258,7 +258,7 @@ func (e *Effector) put(ctx context.Context, x *settling, login http.Header, body
 	if x.claim.Late() {
 		return nil, fence.ErrClaimLate
 	}
-	in := func() io.Reader { return &claimedBody{claim: x.claim, r: bytes.NewReader(body)} }
+	in := func() io.Reader { return &LateBody{claim: x.claim, R: bytes.NewReader(body)} }
 	return e.Client.Put(ctx, x.Database, x.ID, login, in, int64(len(body)), x.Plan.query()...)
 }
 
@@ -276,21 +276,4 @@ func (e *Effector) unbarred(x *settling, why string) leaseclient.Outcome {
 	e.Logger.Error("an accepted write is neither found nor barred; its first request may have arrived, or may arrive late",
 		zap.String("commit_id", x.entry.ID), zap.String("database", x.Database), zap.String("cause", why))
 	return leaseclient.OutcomeQuarantined
-}
-
-// claimedBody is a body that a settler sends. It checks the settler's claim directly before the
-// first byte is sent, and sends nothing when the claim has ended.
-type claimedBody struct {
-	claim   fence.Claim
-	r       *bytes.Reader
-	checked bool
-}
-
-// Read implements [io.Reader].
-func (b *claimedBody) Read(p []byte) (int, error) {
-	if !b.checked && b.claim.Late() {
-		return 0, fence.ErrClaimLate
-	}
-	b.checked = true
-	return b.r.Read(p)
 }

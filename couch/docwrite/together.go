@@ -134,30 +134,20 @@ func (w *Writer) answerTo(c *creation) *Answer {
 // CouchDB refuses is sent once more by itself. The worker then gets CouchDB's own answer, and no
 // worker gets the refusal of another one's document.
 func (w *Writer) createTogether(header http.Header, group []*creation) {
-	ctx, cancel := context.WithCancel(group[0].ctx)
-	defer cancel()
 	var sent []*creation
 	var xs []*Write
 	var ids []string
-	size := 0
-	for _, c := range group {
-		size += len(c.doc) + 1
-	}
-	const head, tail = `{"docs":[`, "]}"
-	docs := append(make([]byte, 0, len(head)+size+len(tail)), head...)
+	var docs [][]byte
 	for _, c := range group {
 		if c.again = c.Accepted.Late() || slices.Contains(ids, c.ID); c.again {
 			continue
 		}
-		if len(sent) > 0 {
-			docs = append(docs, ',')
-		}
-		sent, ids, xs, docs = append(sent, c), append(ids, c.ID), append(xs, c.Write), append(docs, c.doc...)
+		sent, ids, xs, docs = append(sent, c), append(ids, c.ID), append(xs, c.Write), append(docs, c.doc)
 	}
 	if len(sent) == 0 {
 		return
 	}
-	res := w.Client.PostMany(ctx, sent[0].Database, header, xs, append(docs, tail...))
+	res := w.Client.PostMany(sent[0].ctx, sent[0].Database, header, xs, fmt.Appendf(nil, `{"docs":[%s]}`, bytes.Join(docs, []byte(","))))
 	for i, a := range RowAnswers(res, ids) {
 		switch c := sent[i]; MeaningOf(a) {
 		case Done, Partly:

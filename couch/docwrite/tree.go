@@ -77,7 +77,7 @@ func (c *Client) search(ctx context.Context, e Effect, commitID string, login ht
 		d := leaf
 		if rev != leaf.Rev {
 			var err error
-			if d, err = c.revision(ctx, e.Database, e.ID, e.Member, rev, login); err != nil {
+			if d, err = c.At(ctx, e.Database, e.ID, e.Member, rev, login); err != nil {
 				return err
 			}
 		}
