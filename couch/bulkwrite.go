@@ -195,6 +195,10 @@ func (row *bulkRow) take(res docwrite.Result) {
 		return
 	}
 	row.status, row.answer = res.Answer.Status, bytes.TrimSpace(res.Answer.Body)
+	if row.status == http.StatusAccepted && !bytes.Contains(row.answer, []byte(`"accepted":`)) {
+		// The answer to a single write tells only by its status that copies are missing.
+		row.answer = slices.Concat(bytes.TrimSuffix(row.answer, []byte("}")), []byte(`,"accepted":true}`))
+	}
 	if row.status < http.StatusMultipleChoices {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -161,5 +162,24 @@ func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
 			t.Errorf("%s: first %s, then %s", c[1], first.body, r.body)
 		}
 		d.down.Store(false)
+	}
+}
+
+func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
+	d := newDoubtSetup(t, false)
+	d.before = func(r *http.Request) *http.Response {
+		if !strings.HasSuffix(r.URL.Path, "/_bulk_docs") {
+			return nil
+		}
+		a, err := (&docwrite.Client{Transport: d.way}).Send(r)
+		if err != nil {
+			return gatewayAnswer(400, err.Error())
+		}
+		return gatewayAnswer(202, strings.Replace(string(a.Body), "}", `,"accepted":true}`, 1))
+	}
+	for range 2 {
+		if r := d.must(d.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a"}]}`, key("k")...), 202); strings.Count(r.body, `"accepted":true`) != 1 {
+			t.Error(r.body)
+		}
 	}
 }
