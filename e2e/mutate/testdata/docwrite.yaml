@@ -1,0 +1,72 @@
+- rule: a creation in doubt holds its deletion back
+  file: couch/docwrite/memory.go
+  from: 'case doubt != "":'
+  to: 'case doubt == "never":'
+  package: couch
+  test: TestCreationInDoubtHoldsItsDeletionBack
+- rule: settlement does not end an update before its revision is replaced
+  file: couch/docwrite/settle.go
+  from: 'return e.bar(ctx, x, f.winner)'
+  to: 'return x.ends, nil'
+  package: couch
+  test: TestQuarantinedUpdateIsDeliveredOverItsBarrierOnly
+- rule: a losing leaf gets no barrier
+  file: couch/docwrite/barrier.go
+  from: 'winner.Rev != x.Revision() || winner.Deleted'
+  to: 'winner.Deleted'
+  package: couch
+  test: TestBarrierNeverCrownsALoser
+- rule: a write that is neither found nor barred is quarantined
+  file: couch/docwrite/barrier.go
+  from: 'e.unbarred(x, "CouchDB refuses its barrier")'
+  to: 'x.ends'
+  package: couch
+  test: TestBarrierThatFailsIsNoSuccess
+- rule: an error of a gateway never means that a write did not happen
+  file: couch/docwrite/answer.go
+  from: 'a.Status < http.StatusInternalServerError'
+  to: 'a.Status != http.StatusInternalServerError'
+  package: couch
+  test: TestLongCreationInDoubtIsNeverCalledFailed
+- rule: a login lockout is no verdict on the document
+  file: couch/docwrite/answer.go
+  from: 'Account is temporarily locked'
+  to: 'never'
+  package: couch
+  test: TestSettlementOutlivesTheLoginOfItsWorker
+- rule: a validation function that throws refuses the write
+  file: couch/docwrite/finish.go
+  from: 'm == Conflict, m == Failed, m == Refused'
+  to: 'm == Conflict, m == Refused'
+  package: couch
+  test: TestValidationThatThrowsAnythingIsAnsweredWithoutSettlement
+- rule: the sidecar's user finishes no write of a reader
+  file: couch/docwrite/settle.go
+  from: '(!v.ByRole || x.Plan.Writer)'
+  to: 'true'
+  package: couch
+  test: TestSettlementFinishesForWritersOfTheRecommendedInstallation
+- rule: a key belongs to one request
+  file: couch/docwrite/key.go
+  from: 'case digest != first:'
+  to: 'case digest == "":'
+  package: couch
+  test: TestKeyBelongsToOneRequestAlsoAfterADeletion
+- rule: a repetition gets the first verdict
+  file: couch/docwrite/finish.go
+  from: 'w.KeepAnswer(ctx, x, r.Answer)'
+  to: ''
+  package: couch
+  test: TestKeyRepeatsARefusal
+- rule: a failure of settlement is tried for a minute
+  file: couch/docwrite/patience.go
+  from: ' || f.last.Sub(f.first) >= maxFailingFor'
+  to: ''
+  package: couch/docwrite
+  test: TestSettlementWaitsWithoutEndOnlyForAnOutage
+- rule: a question is shared only within a login
+  file: couch/docwrite/together.go
+  from: 'digestOf(x.Login)'
+  to: 'digestOf(nil)'
+  package: couch/docwrite
+  test: TestQuestionsAreSharedWithinALogin
