@@ -18,9 +18,9 @@ func (c *Coordinator) Begin(ctx context.Context, ref leaseclient.Ref, commits []
 	start := c.opts.Clock.Boot()
 	as, err := c.begin(ctx, ref, commits)
 	if err == nil {
-		c.waits.end(ref.LockKey, true)
+		c.waits.accepted(ref.LockKey)
 	} else if errors.Is(err, leaseclient.ErrQuarantineFull) {
-		c.waits.note(ref.LockKey, ref.Identity, ForQuarantine)
+		c.waits.note(ref.LockKey, ref.Identity, ForQuarantine, false)
 	}
 	if c.opts.Events.Begun != nil {
 		c.opts.Events.Begun(len(commits), leaseclient.CodeOf(err), c.opts.Clock.Boot()-start)

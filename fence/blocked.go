@@ -81,6 +81,8 @@ const (
 type lockWait struct {
 	Blocked
 	since, seen time.Duration
+	// own is set when this process settles commits of its own. Commits of the other kind pass meanwhile.
+	own bool
 }
 
 // lockWaits are the waits of all locks. They are only shown, and decide nothing.
@@ -91,7 +93,7 @@ type lockWaits struct {
 }
 
 // note records that a lock waits.
-func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait) {
+func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait, own bool) {
 	now := l.clock.Boot()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -107,7 +109,7 @@ func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait) {
 	if cause != ForSidecar {
 		w.For = cause
 	}
-	w.Identity, w.seen = cmp.Or(id, w.Identity), now
+	w.Identity, w.seen, w.own = cmp.Or(id, w.Identity), now, w.own || own
 }
 
 // lasts records that the wait of a lock goes on, if the lock has one.
@@ -119,11 +121,21 @@ func (l *lockWaits) lasts(lockKey string) {
 	}
 }
 
-// end forgets the wait of a lock: with quarantine set a wait for room in the quarantine, else any other.
-func (l *lockWaits) end(lockKey string, quarantine bool) {
+// settled records that the settlement of a lock has got on. That makes no room in its quarantine.
+func (l *lockWaits) settled(lockKey string) {
+	l.end(lockKey, func(w *lockWait) bool { return w.For != ForQuarantine })
+}
+
+// accepted records that a lock has taken a commit, so nothing of others stands in its way.
+func (l *lockWaits) accepted(lockKey string) {
+	l.end(lockKey, func(w *lockWait) bool { return !w.own || w.For == ForQuarantine })
+}
+
+// end forgets the wait of a lock if the wait is over.
+func (l *lockWaits) end(lockKey string, over func(*lockWait) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if w := l.byLock[lockKey]; w != nil && (w.For == ForQuarantine) == quarantine {
+	if w := l.byLock[lockKey]; w != nil && over(w) {
 		delete(l.byLock, lockKey)
 	}
 }

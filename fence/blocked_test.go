@@ -88,3 +88,15 @@ func TestSettlerWithoutItsServerLetsAnotherOneSettle(t *testing.T) {
 	}
 	eventually(t, "the first sidecar shows no wait", func() bool { return len(cutOff.Blocked()) == 0 })
 }
+
+func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {
+	b := newBench(t)
+	c, _ := b.coordinator(t, &recorder{}, -1)
+	l := b.acquire(t, "one")
+	c.waits.note(l.LockKey, l.Identity, ForAlarm, false)
+	awaitBlocked(t, c, l, ForAlarm)
+	begin(t, c, l, "next")
+	if left := c.Blocked(); len(left) > 0 {
+		t.Errorf("still shown: %+v", left)
+	}
+}

@@ -65,7 +65,7 @@ func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (clai
 		claimed, s.claims = &leaseclient.Claimed{}, true
 		s.waits(ForStore)
 	case claimed.Settled:
-		s.c.waits.end(s.lockKey, false)
+		s.c.waits.settled(s.lockKey)
 	case len(claimed.Entries) == 0:
 		if s.mode != leaseclient.ClaimSweep {
 			s.waits(ForSidecar)
@@ -86,7 +86,9 @@ func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (clai
 }
 
 // waits records what the lock waits for.
-func (s *settlement) waits(cause Wait) { s.c.waits.note(s.lockKey, s.identity, cause) }
+func (s *settlement) waits(cause Wait) {
+	s.c.waits.note(s.lockKey, s.identity, cause, s.mode == leaseclient.ClaimOwn)
+}
 
 // claim asks for entries.
 func (s *settlement) claim(ctx context.Context, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
@@ -161,7 +163,7 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 		s.waits(ForStore)
 		return nil, errors.Join(failure, fmt.Errorf("end settled commits: %w", err))
 	}
-	s.c.waits.end(s.lockKey, false)
+	s.c.waits.settled(s.lockKey)
 	for i, o := range outcomes {
 		if s.c.opts.Events.Settled != nil {
 			s.c.opts.Events.Settled(claimed.Entries[i], s.mode, o)
