@@ -190,7 +190,7 @@ func (m *Restamper) page(ctx context.Context, database, after string, limit int,
 			if doc.Kind() != jsonedit.Container {
 				continue
 			}
-			d = m.stored(database, id, doc.Bytes())
+			d = m.stored(id, doc.Bytes())
 		}
 		docs = append(docs, d)
 	}
@@ -198,7 +198,7 @@ func (m *Restamper) page(ctx context.Context, database, after string, limit int,
 }
 
 // stored parses a document.
-func (m *Restamper) stored(database, id string, body []byte) Stored {
+func (m *Restamper) stored(id string, body []byte) Stored {
 	d := Stored{ID: id}
 	doc, err := docwrite.ReadDocument(body, m.opts.Member)
 	if err != nil {
@@ -232,7 +232,7 @@ func (m *Restamper) Read(ctx context.Context, database, id string) (*Stored, err
 	case res.Status != http.StatusOK:
 		return nil, m.unexpected("read document", res)
 	}
-	d := m.stored(database, id, res.Body)
+	d := m.stored(id, res.Body)
 	return &d, nil
 }
 
