@@ -301,3 +301,36 @@ func TestStreamTakesNothingBack(t *testing.T) {
 	_, err := conn.Channel()
 	must(t, err)
 }
+
+// TestWaitingJobsReturnInOrder: the jobs of spare consumers stay behind that of the worker's own consumer,
+// and ahead of those that never left their quorum queue. Each counts one return.
+func TestWaitingJobsReturnInOrder(t *testing.T) {
+	for name, end := range map[string]func(*setup, *amqp091.Connection, *amqp091.Channel) error{
+		"channel":    func(_ *setup, _ *amqp091.Connection, ch *amqp091.Channel) error { return ch.Close() },
+		"connection": func(_ *setup, conn *amqp091.Connection, _ *amqp091.Channel) error { return conn.Close() },
+		"sidecar":    func(s *setup, _ *amqp091.Connection, _ *amqp091.Channel) error { s.stop(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			const taken, ready = 32, 3 // RabbitMQ 3.10 sorts at most 32 consumers
+			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": "quorum"})
+			l.occupy("y", true)
+			targets := slices.Repeat([]string{"y"}, taken+ready)
+			targets[taken-1] = "x"
+			s.jobs(targets...)
+			conn, ch := s.worker()
+			must(t, ch.Qos(1, 0, false))
+			msgs, err := ch.Consume(s.queue, "worker", false, false, false, false, nil)
+			must(t, err)
+			gets(t, msgs, strconv.Itoa(taken-1))
+			s.queueHas(ready, some)
+			must(t, end(s, conn, ch))
+			s.queueHas(taken+ready, 0)
+			back := consumes(t, s.direct, s.queue)
+			for i := range targets {
+				if n := gets(t, back, strconv.Itoa(i)).Headers["x-delivery-count"]; i < taken && n != int64(1) {
+					t.Errorf("job %d came back %v times", i, n)
+				}
+			}
+		})
+	}
+}

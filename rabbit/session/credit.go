@@ -2,6 +2,7 @@ package session
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -25,7 +26,11 @@ const (
 
 // sparePrefix begins the tag of a spare consumer. The number of the worker's consumer follows, and
 // then a number of its own.
-const sparePrefix = "fencerider.spare."
+//
+// When a channel ends, a quorum queue takes its messages back consumer by consumer: RabbitMQ 4.2 by
+// age, and 3.10 by tag, for up to 32 consumers. So the tags sort by age, and behind the worker's own.
+// Rejecting the messages first is worse: a queue without a delivery limit puts them at its end.
+const sparePrefix = "~fencerider.spare."
 
 // Frames are frames of the sidecar's own for the broker.
 type Frames struct {
@@ -158,7 +163,7 @@ func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
 func (ch *Channel) appendSpare(dst []byte, from *source) []byte {
 	c := &ch.consumers
 	c.number++
-	from.spare = sparePrefix + strconv.FormatUint(from.number, 10) + "." + strconv.FormatUint(c.number, 10)
+	from.spare = fmt.Sprintf("%s%d.%012d", sparePrefix, from.number, c.number)
 	dst = ch.appendQos(dst, wire.Qos{Messages: 1})
 	dst = wire.AppendConsume(dst, ch.id, from.Name, from.spare, from.request.Arguments)
 	return ch.appendQos(dst, wire.Qos{Messages: c.each})
