@@ -45,12 +45,12 @@ func TestLeaseTakenUpAgainHasItsOwnWritesFirst(t *testing.T) {
 		t.Fatalf("the worker reads %v", doc)
 	}
 	rev, _ := doc["_rev"].(string)
-	if r, err := w.do("http://"+b.couch, http.MethodDelete, "/doc?rev="+rev, ""); err != nil || r.code != http.StatusOK {
-		t.Fatalf("%v %+v", err, r)
-	}
+	b.wrote("doc", fmt.Sprintf(`{"v":"new","_rev":%q}`, rev))
 	b.stop()
 	w.holding("guarded", "target").stop()
-	w.direct(http.MethodGet, "/doc", "", http.StatusNotFound)
+	if v := w.member("doc", "v", http.StatusOK); v != "new" {
+		t.Errorf("the document is the %v one", v)
+	}
 }
 
 // TestRepeatedWriteIsToldWhatBecameOfItBeforeTheCrash repeats a write with its Idempotency-Key

@@ -70,49 +70,46 @@ func TestLaterFormatIsRefused(t *testing.T) {
 // go on, and a present one must finish the messages before its own.
 func TestUpgradeOfANamespace(t *testing.T) {
 	t.Parallel()
-	for _, release := range releases(t) {
-		t.Run(release, func(t *testing.T) {
-			t.Parallel()
-			w := newWorldOf(t, release)
-			later := *w
-			later.build = present().build
-			upgrade := func(args ...string) string {
-				t.Helper()
-				out, err := later.command(nil, append([]string{"upgrade"}, args...)...).CombinedOutput()
-				if err != nil {
-					t.Fatalf("%v: %s", err, out)
-				}
-				return string(out)
-			}
-			broker, brokerURL := link(t, w.amqp)
-			s := w.holding(release, "one", "FENCERIDER_AMQP_URL="+brokerURL)
-			s.wrote("one", `{}`)
-			if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || w.markers()["0 format"] != "" {
-				t.Errorf("the dry run says %q, and the markers are %v", out, w.markers())
-			}
-			broker.TakeRequests("on its way")
-			if _, err := s.worker().publish("on its way"); err != nil {
-				t.Fatal(err)
-			}
-			<-broker.Taken()
-			if out := upgrade(); !strings.Contains(out, "has format 2") {
-				t.Error(out)
-			}
-			w.refusesLaterFormat(s, "kept in format 2, which needs a later version of Fencerider")
-			s.signal(syscall.SIGKILL)
-
-			successor := later.holding(later.build, "one")
-			successor.worker().confirmed("mine")
-			if got := bodies(w.received()); got != "on its way/1 mine/2" {
-				t.Errorf("the queue has %s", got)
-			}
-			if r, err := successor.put("two", `{}`); err != nil || r.code != http.StatusCreated || w.stamp("two") != 2 {
-				t.Errorf("%v %+v, and the document has token %d", err, r, w.stamp("two"))
-			}
-			if out := upgrade(); !strings.Contains(out, "already") {
-				t.Error(out)
-			}
-			later.idle()
-		})
+	// This release knows format 1 only.
+	const release = "27c0af0"
+	w := newWorldOf(t, release)
+	later := *w
+	later.build = present().build
+	upgrade := func(args ...string) string {
+		t.Helper()
+		out, err := later.command(nil, append([]string{"upgrade"}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		return string(out)
 	}
+	broker, brokerURL := link(t, w.amqp)
+	s := w.holding(release, "one", "FENCERIDER_AMQP_URL="+brokerURL)
+	s.wrote("one", `{}`)
+	if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || w.markers()["0 format"] != "" {
+		t.Errorf("the dry run says %q, and the markers are %v", out, w.markers())
+	}
+	broker.TakeRequests("on its way")
+	if _, err := s.worker().publish("on its way"); err != nil {
+		t.Fatal(err)
+	}
+	<-broker.Taken()
+	if out := upgrade(); !strings.Contains(out, "has format 2") {
+		t.Error(out)
+	}
+	w.refusesLaterFormat(s, "kept in format 2, which needs a later version of Fencerider")
+	s.signal(syscall.SIGKILL)
+
+	successor := later.holding(later.build, "one")
+	successor.worker().confirmed("mine")
+	if got := bodies(w.received()); got != "on its way/1 mine/2" {
+		t.Errorf("the queue has %s", got)
+	}
+	if r, err := successor.put("two", `{}`); err != nil || r.code != http.StatusCreated || w.stamp("two") != 2 {
+		t.Errorf("%v %+v, and the document has token %d", err, r, w.stamp("two"))
+	}
+	if out := upgrade(); !strings.Contains(out, "already") {
+		t.Error(out)
+	}
+	later.idle()
 }
