@@ -418,7 +418,7 @@ var allFaults = slices.Concat([]fault{
 	}},
 	{no: 12, name: "sidecar's clock is an hour ahead", do: clockSet(time.Hour)},
 	{no: 12, name: "sidecar's clock is an hour back", do: clockSet(-time.Hour)},
-	{no: 13, name: "sidecar wakes from a suspension", brief: true, do: suspended},
+	{no: 13, name: "sidecar wakes from a suspension", do: suspended},
 	{no: 5, name: "workers are killed", brief: true, do: func(_ *campaign, _ *rand.Rand, p *slot) string {
 		return tries(time.Millisecond, func() string {
 			// At this moment the slot may have no connection.

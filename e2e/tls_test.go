@@ -140,7 +140,7 @@ func TestBothLegsOverTLS(t *testing.T) {
 	if err := os.Chmod(front.KeyFile, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if c, text := code(w.command(env, "run")); c != 2 || !strings.Contains(text, "private key") {
+	if c, text := code(w.command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "run")); c != 2 || !strings.Contains(text, "private key") {
 		t.Errorf("a key that others can read: %d %s", c, text)
 	}
 }
