@@ -17,7 +17,7 @@ def ask(method: str, document: str, body: dict[str, object] | None = None) -> di
     headers = {'Content-Type': 'application/json', 'Authorization': 'Basic ' + b64encode(USER.encode()).decode()}
     request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
     with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.load(answer)
+        return dict(json.load(answer))
 
 
 def count(target_id: str) -> None:
