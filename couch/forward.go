@@ -44,6 +44,9 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 			h.notice(res, req)
 			_, feed := req.target.First("feed")
 			list := !feed && slices.Equal(res.TransferEncoding, []string{"chunked"})
+			if list {
+				res.Body = &pacedBody{ReadCloser: res.Body, begun: time.Now()}
+			}
 			hideStamps(res, req)
 			if list {
 				// The library flushes each row where the length is not known. Without this header
