@@ -275,12 +275,11 @@ func TestRabbitMQSetup(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			select {
-			case e := <-closed:
-				return e
-			case <-d.Done():
+			// The end of the channel ends the wait, too.
+			if d.Wait() {
 				return nil
 			}
+			return <-closed
 		}
 	}
 	declare := func(ch *amqp091.Channel) error {
