@@ -51,11 +51,12 @@ class Replica:
         self.worker = self.start("worker", [sys.executable, str(HERE / worker)], {"COUCHDB_URL": self.couch_url, "AMQP_URL": self.amqp_url})
 
     def start(self, role: str, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:
-        """Starts a process, and leaves its id where run.sh finds it."""
+        """Starts a process, and leaves its id and its start time where run.sh finds them."""
         with open(self.dir / f"{role}.log", "wb") as log:
             process = subprocess.Popen(command, env=os.environ | environment, bufsize=0, start_new_session=True,
                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
-        (self.dir / f"{role}.pid").write_text(str(process.pid))
+        start = pathlib.Path(f"/proc/{process.pid}/stat").read_text().split()[21]
+        (self.dir / f"{role}.pid").write_text(f"{process.pid} {start}\n")
         return process
 
     def failure(self, role: str, what: str) -> Failure:

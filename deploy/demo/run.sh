@@ -9,20 +9,20 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . deploy/programs.sh
 state=$cache/demo
 
-# ours PID: succeeds when the demo has started the process. Another process may have the id by now.
-ours() { grep -qszxF "DEMO_STATE=$state" "/proc/$1/environ"; }
+# ours PID START: succeeds when the process runs and has this start time. Another process may have got the id.
+ours() { [ "$(awk '$3 != "Z" { print $22 }' "/proc/$1/stat" 2>/dev/null)" = "${2:-none}" ]; }
 
 # stop ends the sidecars, the workers and the servers, also paused ones. Their logs stay.
 stop() {
-  local file pid i
+  local file pid start i
   for file in "$state"/*/*.pid; do
     [ -e "$file" ] || continue
-    pid=$(cat "$file")
-    ours "$pid" || continue
+    read -r pid start <"$file" || continue
+    ours "$pid" "$start" || continue
     kill "$pid" 2>/dev/null || true
     kill -CONT "$pid" 2>/dev/null || true
     for ((i = 0; i < 100; i++)); do
-      ours "$pid" || continue 2
+      ours "$pid" "$start" || continue 2
       sleep 0.1
     done
     kill -9 "$pid" 2>/dev/null || true
