@@ -15,4 +15,4 @@ export FENCERIDER_TEST_SERVICES=latest FENCERIDER_TEST_COUCHDB=conda-forge FENCE
 install_services
 # shellcheck source=deploy/go.sh
 . deploy/go.sh
-go test -tags cluster -count=1 -v -timeout 0 -run "^TestCluster\$/${RUN:-}" ./e2e
+go test -tags cluster -count=1 -v -timeout 0 -run "^TestCluster\$/${RUN:-}" ./e2e/nemesis

@@ -92,7 +92,8 @@ everything() {
 # latest runs the tests that use Valkey or RabbitMQ.
 latest() {
   local rooms
-  mapfile -t rooms < <(grep -rlE 'FENCERIDER_TEST_(VALKEY|AMQP)|services\.sh' --include='*_test.go' . | xargs -n1 dirname | grep -v '^./e2e$' | sort -u)
+  mapfile -t rooms < <(grep -rlE 'FENCERIDER_TEST_(VALKEY|AMQP)|services\.sh' --include='*_test.go' . | xargs -n1 dirname | grep -v '^./e2e' | sort -u)
+  rooms+=(./e2e/{clients,manual,nemesis,release})
   packages "${rooms[*]}"
   verdict "every test of $((${#rooms[@]} + 1)) packages that use Valkey or RabbitMQ, on their latest versions"
 }
@@ -112,7 +113,7 @@ packages() {
   # The longest package comes first.
   tests --rerun-fails=1 --rerun-fails-max-failures=12 --rerun-fails-abort-on-data-race --rerun-fails-run-root-test --packages "./e2e $1" \
     --jsonfile "$state/results" -- -shuffle=on -skip "$(skipped "TestContractIndex|$faults")"
-  tests --jsonfile "$state/faults" -- -run "^($faults)\$" ./e2e
+  tests --jsonfile "$state/faults" -- -run "^($faults)\$" ./e2e/nemesis
   cat "$state/faults" >>"$state/results"
 }
 
@@ -191,16 +192,16 @@ case ${1:-test} in
   bare) bare ;;
   bench)
     mkdir -p .cache
-    mapfile -t units < <(go list ./... | grep -v '/e2e$')
+    mapfile -t units < <(go list ./... | grep -v '/e2e')
     { go test -run '^$' -bench . -benchmem -p 1 "${units[@]}"
-      go test -run '^$' -bench "${BENCH:-.}" -benchtime "${ROUNDS:-7}x" -timeout 2h ./e2e
+      go test -run '^$' -bench "${BENCH:-.}" -benchtime "${ROUNDS:-7}x" -timeout 2h ./e2e/bench
     } 2>&1 | tee .cache/bench.txt | awk -v json=.cache/bench.json -f deploy/bench.awk
     echo "every figure: .cache/bench.json; what was printed: .cache/bench.txt"
     ;;
   nemesis)
     export FENCERIDER_TEST_NEMESIS_TIME=${2:-3m} FENCERIDER_TEST_NEMESIS_SEED=${3:-}
     export FENCERIDER_TEST_NEMESIS_REPORT=$PWD/nemesis-report.md
-    go test -race -count=1 -v -timeout 24h -run 'TestNemesis|TestCheckers|TestField' ./e2e
+    go test -race -count=1 -v -timeout 24h -run 'TestNemesis|TestCheckers|TestField' ./e2e/nemesis
     ;;
   cover)
     mkdir -p "$state/cover/units" "$state/cover/binary" .cache
@@ -221,7 +222,7 @@ case ${1:-test} in
     exit "$failed"
     ;;
   record)
-    FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e
+    FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e/release
     ;;
   mutate)
     go test -tags mutate -count=1 -v -timeout 2h -run "^TestBugsAreNoticed\$/${2:-}" ./e2e/mutate

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-)
 
-const module = "github.com/starintel/fencerider/"
+	"github.com/starintel/fencerider/e2e/harness"
+)
 
 // allowed lists the rooms that each room may import.
 var allowed = map[string][]string{
@@ -39,7 +39,6 @@ type pkg struct {
 func packages(t *testing.T) []pkg {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-json=ImportPath,Doc,Imports,GoFiles", "./...")
-	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
@@ -61,7 +60,7 @@ func packages(t *testing.T) []pkg {
 
 // room returns the first folder of an import path inside the module.
 func room(path string) string {
-	r, _, _ := strings.Cut(strings.TrimPrefix(path, module), "/")
+	r, _, _ := strings.Cut(strings.TrimPrefix(path, harness.Module), "/")
 	return r
 }
 
@@ -74,11 +73,14 @@ func TestArrowsPointOneWay(t *testing.T) {
 			t.Errorf("%s is in no room that is planned", p.ImportPath)
 			continue
 		}
+		if p.ImportPath == harness.Module+"e2e/harness" {
+			continue // test code, which no other room may import
+		}
 		for _, i := range p.Imports {
-			if to := room(i); strings.HasPrefix(i, module) && to != from && !slices.Contains(may, to) {
+			if to := room(i); strings.HasPrefix(i, harness.Module) && to != from && !slices.Contains(may, to) {
 				t.Errorf("%s imports %s", p.ImportPath, i)
 			}
-			if strings.Contains(i, "valkey-go") && !slices.Contains(seeValkey, strings.TrimPrefix(p.ImportPath, module)) {
+			if strings.Contains(i, "valkey-go") && !slices.Contains(seeValkey, strings.TrimPrefix(p.ImportPath, harness.Module)) {
 				t.Errorf("%s imports %s: only the store sees Valkey", p.ImportPath, i)
 			}
 			if from != "cmd" && strings.HasSuffix(i, "valkeystore") {
@@ -108,12 +110,12 @@ func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
 func TestPackagesSayWhetherOthersMayImportThem(t *testing.T) {
 	t.Parallel()
 	for _, dir := range []string{"config", "couch", "fence", "proxy", "rabbit", "leaseclient/leasetest", "leaseclient", "leaseclient/valkeystore"} {
-		doc, err := exec.Command("go", "doc", module+dir).Output()
+		doc, err := exec.Command("go", "doc", harness.Module+dir).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
 		own := strings.Contains(strings.Join(strings.Fields(string(doc)), " "), "other programs must not import")
-		if promised := slices.Contains(goPackages, module+dir); own == promised {
+		if promised := slices.Contains(harness.GoPackages, harness.Module+dir); own == promised {
 			t.Errorf("%s: promised to others %v, but its documentation says that they must not import it: %v", dir, promised, own)
 		}
 	}
@@ -127,7 +129,7 @@ func TestTopLevelIsFixed(t *testing.T) {
 		// what the commands of the Makefile write
 		"bin", "dist", "nemesis-report.md", "nemesis-report.json",
 	}
-	entries, err := os.ReadDir("..")
+	entries, err := os.ReadDir(".")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,114 +4,14 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"net/url"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// ownBroker is a RabbitMQ that only one test uses. The test can configure, kill and restart it.
-type ownBroker struct {
-	t   testing.TB
-	dir string
-	url *url.URL
-}
-
-// newOwnBroker starts a broker with lines of configuration and, unless it is empty, a plugin. It
-// copies files into the broker's folder. In the lines, @DIR@ stands for that folder.
-func newOwnBroker(t testing.TB, conf, plugin string, files ...string) *ownBroker {
-	t.Helper()
-	// RabbitMQ needs a short path, and that of t.TempDir is long.
-	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // said above
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := &ownBroker{t: t, dir: dir}
-	t.Cleanup(func() {
-		b.stop()
-		_ = os.RemoveAll(dir)
-	})
-	for _, from := range files {
-		text, err := os.ReadFile(from)
-		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, filepath.Base(from)), text, 0o600)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	file := filepath.Join(dir, "given.conf")
-	if err := os.WriteFile(file, []byte(strings.ReplaceAll(conf, "@DIR@", dir)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	b.services("broker", file, plugin)
-	env, err := os.ReadFile(filepath.Join(dir, "env"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, raw, _ := strings.Cut(strings.TrimSpace(string(env)), "=")
-	if b.url, err = url.Parse(raw); err != nil {
-		t.Fatal(err)
-	}
-	return b
-}
-
-// services runs deploy/services.sh for the broker's folder.
-func (b *ownBroker) services(command string, more ...string) {
-	b.t.Helper()
-	out, err := exec.Command("../deploy/services.sh", append([]string{command, b.dir}, more...)...).CombinedOutput()
-	if err != nil {
-		log, _ := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "out"))
-		b.t.Fatalf("%s: %v\n%s\n%s", command, err, out, log)
-	}
-}
-
-// start starts the broker again, with its data.
-func (b *ownBroker) start() { b.t.Helper(); b.services("broker") }
-
-// stop ends the broker in order.
-func (b *ownBroker) stop() { b.t.Helper(); b.services("stop") }
-
-// kill ends the broker with SIGKILL.
-func (b *ownBroker) kill() {
-	b.t.Helper()
-	raw, err := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "pid"))
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	pid, err := strconv.Atoi(strings.TrimSpace(string(raw)))
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		b.t.Fatal(err)
-	}
-}
-
-// on makes the world use this broker, and declares the world's queue there.
-func (w *world) on(b *ownBroker) {
-	w.t.Helper()
-	w.amqp = b.url
-	conn, err := amqp091.Dial(b.url.String())
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	w.t.Cleanup(func() { _ = conn.Close() })
-	if w.ch, err = conn.Channel(); err != nil {
-		w.t.Fatal(err)
-	}
-	if _, err := w.ch.QueueDeclare(w.queue, true, false, false, false, nil); err != nil {
-		w.t.Fatal(err)
-	}
-}
 
 // TestLoginByCertificate covers SASL EXTERNAL: the sidecar's certificate names the broker's user,
 // and the worker has no password.
@@ -119,8 +19,8 @@ func TestLoginByCertificate(t *testing.T) {
 	t.Parallel()
 	ca := leasetest.NewAuthority(t)
 	server, shown, nobody := ca.Issue("broker"), ca.Issue("guest"), ca.Issue("nobody")
-	addr := freeAddr(t)
-	b := newOwnBroker(t, fmt.Sprintf(`listeners.ssl.1 = %s
+	addr := harness.FreeAddr(t)
+	b := harness.NewOwnBroker(t, fmt.Sprintf(`listeners.ssl.1 = %s
 ssl_options.cacertfile = @DIR@/ca.pem
 ssl_options.certfile = @DIR@/broker.pem
 ssl_options.keyfile = @DIR@/broker-key.pem
@@ -130,15 +30,15 @@ ssl_cert_login_from = common_name
 auth_mechanisms.1 = EXTERNAL
 auth_mechanisms.2 = PLAIN
 `, addr), "rabbitmq_auth_mechanism_ssl", ca.File, server.CertFile, server.KeyFile)
-	w := newWorld(t)
-	w.on(b)
+	w := harness.NewWorld(t)
+	w.On(b)
 	env := []string{
 		"FENCERIDER_AMQP_URL=amqps://guest:guest@" + addr + "/", "FENCERIDER_AMQP_CA_FILE=" + ca.File,
 		"FENCERIDER_AMQP_CERT_FILE=" + shown.CertFile, "FENCERIDER_AMQP_KEY_FILE=" + shown.KeyFile,
 	}
-	s := w.holding("guarded", "target", env...)
+	s := w.Holding("guarded", "target", env...)
 	login := amqp091.Config{SASL: []amqp091.Authentication{&amqp091.ExternalAuth{}}}
-	conn, err := amqp091.DialConfig("amqp://"+s.amqp+"/", login)
+	conn, err := amqp091.DialConfig("amqp://"+s.AMQP+"/", login)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +51,7 @@ auth_mechanisms.2 = PLAIN
 		t.Fatal(err)
 	}
 	publish := func(user string) error {
-		d, err := ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{UserId: user, Body: []byte("by certificate")})
+		d, err := ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{UserId: user, Body: []byte("by certificate")})
 		if err != nil {
 			return err
 		}
@@ -163,30 +63,30 @@ auth_mechanisms.2 = PLAIN
 	if err := publish("guest"); err != nil {
 		t.Fatal(err)
 	}
-	if ms := w.received(); len(ms) != 1 || token(ms[0]) != 1 || ms[0].UserId != "guest" {
+	if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != 1 || ms[0].UserId != "guest" {
 		t.Errorf("%+v", ms)
 	}
 	// The broker refuses a message whose user-id names another user than that of the connection. It has
 	// accepted the one before, so the connection has the certificate's user.
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
-	_ = ch.PublishWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{UserId: "other"})
+	_ = ch.PublishWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{UserId: "other"})
 	if e := <-closed; e == nil || e.Code != 406 {
 		t.Errorf("another user: %v", e)
 	}
-	if ms := w.received(); len(ms) != 0 {
+	if ms := w.Received(); len(ms) != 0 {
 		t.Errorf("%+v", ms)
 	}
 
 	// With the certificate of an unknown user, the worker gets the broker's own refusal.
-	other := w.holding("guarded", "other", append(env, "FENCERIDER_AMQP_CERT_FILE="+nobody.CertFile, "FENCERIDER_AMQP_KEY_FILE="+nobody.KeyFile)...)
+	other := w.Holding("guarded", "other", append(env, "FENCERIDER_AMQP_CERT_FILE="+nobody.CertFile, "FENCERIDER_AMQP_KEY_FILE="+nobody.KeyFile)...)
 	direct := login
 	direct.TLSClientConfig = &tls.Config{RootCAs: ca.Pool, Certificates: []tls.Certificate{nobody.Pair}, MinVersion: tls.VersionTLS12}
 	_, want := amqp091.DialConfig("amqps://"+addr+"/", direct)
-	_, got := amqp091.DialConfig("amqp://"+other.amqp+"/", login)
+	_, got := amqp091.DialConfig("amqp://"+other.AMQP+"/", login)
 	if !sameRefusal(want, got) {
 		t.Errorf("through the sidecar: %v, directly: %v", got, want)
 	}
-	other.stop()
+	other.Stop()
 }
 
 // sameRefusal reports whether two errors have the same code and text of the broker.
@@ -200,10 +100,10 @@ func sameRefusal(a, b error) bool {
 // answer.
 func TestUpdateSecret(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
 	update := func(host string) error {
-		u := *w.amqp
+		u := *w.AMQP
 		u.Host = host
 		conn, err := amqp091.Dial(u.String())
 		if err != nil {
@@ -223,7 +123,7 @@ func TestUpdateSecret(t *testing.T) {
 		_, err = conn.Channel()
 		return err
 	}
-	want, got := update(w.amqp.Host), update(s.amqp)
+	want, got := update(w.AMQP.Host), update(s.AMQP)
 	if (want == nil) != (got == nil) || want != nil && !sameRefusal(want, got) {
 		t.Errorf("through the sidecar: %v, directly: %v", got, want)
 	}
@@ -233,12 +133,12 @@ func TestUpdateSecret(t *testing.T) {
 // gets the broker's own refusal, and the commit log is empty afterwards.
 func TestMessageOverTheBrokersLimit(t *testing.T) {
 	t.Parallel()
-	b := newOwnBroker(t, "max_message_size = 65536\n", "")
-	w := newWorld(t)
-	w.on(b)
-	s := w.holding("guarded", "target")
-	u := *b.url
-	u.Host = s.amqp
+	b := harness.NewOwnBroker(t, "max_message_size = 65536\n", "")
+	w := harness.NewWorld(t)
+	w.On(b)
+	s := w.Holding("guarded", "target")
+	u := *b.URL
+	u.Host = s.AMQP
 	conn, err := amqp091.Dial(u.String())
 	if err != nil {
 		t.Fatal(err)
@@ -249,17 +149,17 @@ func TestMessageOverTheBrokersLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
-	if err := ch.PublishWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Body: make([]byte, 100_000)}); err != nil {
+	if err := ch.PublishWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 100_000)}); err != nil {
 		t.Fatal(err)
 	}
 	if e := <-closed; e == nil || e.Code != 406 || !strings.Contains(e.Reason, "larger than configured max size 65536") {
 		t.Errorf("worker heard %v", e)
 	}
-	eventually(t, "the log is empty", func() bool { return !w.unsettled() })
-	if rows := w.quarantined(); len(rows) != 0 {
+	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	if rows := w.Quarantined(); len(rows) != 0 {
 		t.Errorf("%d commits in quarantine", len(rows))
 	}
-	if ms := w.received(); len(ms) != 0 {
+	if ms := w.Received(); len(ms) != 0 {
 		t.Errorf("%d messages in the queue", len(ms))
 	}
 }

@@ -10,28 +10,29 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // TestBrokerSettings uses the users, policies, limits and alarms of a broker in production.
 func TestBrokerSettings(t *testing.T) {
 	t.Parallel()
-	b := newOwnBroker(t, "", "")
+	b := harness.NewOwnBroker(t, "", "")
 	// One call makes everything, since each call of rabbitmqctl starts a virtual machine.
-	b.services("ctl", "eval", `T = <<"test">>, All = <<".*">>, Own = <<"^fencerider">>, Users = rabbit_auth_backend_internal,
+	b.Services("ctl", "eval", `T = <<"test">>, All = <<".*">>, Own = <<"^fencerider">>, Users = rabbit_auth_backend_internal,
 		[begin rabbit_vhost:add(V, T), Users:set_permissions(<<"guest">>, V, All, All, All, T) end || V <- [<<"limit">>, <<"expires">>]],
 		ok = rabbit_vhost_limit:set(<<"limit">>, [{<<"max-queues">>, 1}], T),
 		ok = rabbit_policy:set(<<"expires">>, <<"tidy">>, Own, [{<<"expires">>, 1000}], 0, <<"queues">>, T),
 		[begin Users:add_user(U, T, T), Users:set_permissions(U, <<"/">>, Own, May, May, T) end || {U, May} <- [{<<"may">>, All}, {<<"may-not">>, <<"^$">>}]].`)
-	in := func(t *testing.T, vhost string) *world {
-		w := newWorld(t)
-		w.on(&ownBroker{url: b.url.JoinPath(vhost)})
+	in := func(t *testing.T, vhost string) *harness.World {
+		w := harness.NewWorld(t)
+		w.On(&harness.OwnBroker{URL: b.URL.JoinPath(vhost)})
 		return w
 	}
 	t.Run("queues expire", func(t *testing.T) { successorWaitsForLateMessage(t, in(t, "expires")) })
 	t.Run("limit of queues", func(t *testing.T) {
 		w := in(t, "limit")
-		by, _ := w.doctor(nil)
+		by, _ := doctor(w, nil)
 		is(t, by, "rabbitmq: presence queue", "warning", "max-queues", "one queue for each connection")
 		successorWaitsForLateMessage(t, w)
 	})
@@ -41,130 +42,130 @@ func TestBrokerSettings(t *testing.T) {
 }
 
 // workerAs connects a client that logs in as a user of [TestBrokerSettings].
-func (s *sidecar) workerAs(user string) *worker {
-	s.w.t.Helper()
-	conn, err := amqp091.Dial(with(&url.URL{Scheme: "amqp", Host: s.amqp}, user, "test"))
+func workerAs(s *harness.Sidecar, user string) *harness.Worker {
+	s.World.T.Helper()
+	conn, err := amqp091.Dial(with(&url.URL{Scheme: "amqp", Host: s.AMQP}, user, "test"))
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
-	s.w.t.Cleanup(func() { _ = conn.Close() })
-	return s.w.workerOn(conn)
+	s.World.T.Cleanup(func() { _ = conn.Close() })
+	return s.World.WorkerOn(conn)
 }
 
 // blockedFor waits until status and metrics of a sidecar say what the lock of "target" waits for.
-func (s *sidecar) blockedFor(cause string) {
-	s.w.t.Helper()
-	eventually(s.w.t, "the lock waits for "+cause, func() bool {
-		_, text := s.ask("status", "--json")
+func blockedFor(s *harness.Sidecar, cause string) {
+	s.World.T.Helper()
+	harness.Eventually(s.World.T, "the lock waits for "+cause, func() bool {
+		_, text := s.Ask("status", "--json")
 		return strings.Contains(text, `"waits_for":"`+cause+`"`)
 	})
-	series := `fencerider_lock_blocked_seconds{lock_key="` + target(s.w.t, "target").LockKey() + `",waits_for="` + cause + `"}`
-	if s.metric(series) < 1 {
-		s.w.t.Errorf("the metrics have no %s", series)
+	series := `fencerider_lock_blocked_seconds{lock_key="` + harness.Target(s.World.T, "target").LockKey() + `",waits_for="` + cause + `"}`
+	if s.Metric(series) < 1 {
+		s.World.T.Errorf("the metrics have no %s", series)
 	}
 }
 
 // followsInOrder has a successor publish, and checks that the message "a1-late" has come before.
-func (s *sidecar) followsInOrder() {
-	s.w.t.Helper()
-	s.ready()
-	s.worker().confirmed("b1")
-	ms := s.w.received()
-	if v := violations(ms, "b1", false); len(v) > 0 || !strings.Contains(bodies(ms), "a1-late/") {
-		s.w.t.Errorf("messages arrived as %s: %v", bodies(ms), v)
+func followsInOrder(s *harness.Sidecar) {
+	s.World.T.Helper()
+	s.Ready()
+	s.Worker().Confirmed("b1")
+	ms := s.World.Received()
+	if v := harness.Violations(ms, "b1", false); len(v) > 0 || !strings.Contains(harness.Bodies(ms), "a1-late/") {
+		s.World.T.Errorf("messages arrived as %s: %v", harness.Bodies(ms), v)
 	}
-	if _, text := s.ask("status"); strings.Contains(text, "blocked") {
-		s.w.t.Errorf("the lock is still shown as blocked:\n%s", text)
+	if _, text := s.Ask("status"); strings.Contains(text, "blocked") {
+		s.World.T.Errorf("the lock is still shown as blocked:\n%s", text)
 	}
 }
 
 // successorWaitsForLateMessage keeps a message of a killed sidecar on its way until the successor says
 // that it waits for it.
-func successorWaitsForLateMessage(t *testing.T, w *world) {
-	slow, link := *w.amqp, newBuffers(t, w.amqp.Host)
+func successorWaitsForLateMessage(t *testing.T, w *harness.World) {
+	slow, link := *w.AMQP, newBuffers(t, w.AMQP.Host)
 	slow.Host = link.ln.Addr().String()
-	a := w.holding("guarded", "target", "FENCERIDER_AMQP_URL="+slow.String())
-	b := w.start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-	k := a.worker()
-	k.confirmed("a0")
+	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+slow.String())
+	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
+	k := a.Worker()
+	k.Confirmed("a0")
 	sent, arrives := link.hold([]byte("a1-late"))
 	defer arrives()
-	if _, err := k.publish("a1-late"); err != nil {
+	if _, err := k.Publish("a1-late"); err != nil {
 		t.Fatal(err)
 	}
 	<-sent
-	a.ended(syscall.SIGKILL)
-	b.blockedFor("rabbitmq_connection")
+	a.Ended(syscall.SIGKILL)
+	blockedFor(b, "rabbitmq_connection")
 	arrives()
-	b.followsInOrder()
+	followsInOrder(b)
 }
 
 // firstBurst breaks the connection before the first confirm of a worker's own user.
-func firstBurst(t *testing.T, w *world) {
-	cut, via := link(t, w.amqp)
-	s := w.holding("guarded", "target", "FENCERIDER_AMQP_URL="+via)
-	k := s.workerAs("may")
+func firstBurst(t *testing.T, w *harness.World) {
+	cut, via := harness.Link(t, w.AMQP)
+	s := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+via)
+	k := workerAs(s, "may")
 	cut.TakeRequests("burst")
 	for range 100 {
-		_, _ = k.publish("burst") // the connection may have ended already
+		_, _ = k.Publish("burst") // the connection may have ended already
 	}
-	eventually(t, "the connection ends", k.conn.IsClosed)
+	harness.Eventually(t, "the connection ends", k.Conn.IsClosed)
 	cut.TakeRequests("")
 	cut.Cut()
-	eventually(t, "the log is empty", func() bool { return !w.unsettled() })
-	if accepted, aside := s.metric(`fencerider_verdicts_total{adapter="rabbit",code="accepted"}`), len(w.quarantined()); accepted != 1 || aside != 1 {
+	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	if accepted, aside := s.Metric(`fencerider_verdicts_total{adapter="rabbit",code="accepted"}`), len(w.Quarantined()); accepted != 1 || aside != 1 {
 		t.Errorf("%v messages were accepted on an unproved right, and %d are in quarantine", accepted, aside)
 	}
 }
 
 // repeatableWithoutRight kills a sidecar before the broker can refuse an idempotent message.
-func repeatableWithoutRight(t *testing.T, w *world) {
-	a := w.holding("guarded", "target")
-	a.arm("rabbit.before-send")
-	if err := a.workerAs("may-not").ch.PublishWithContext(t.Context(), "", w.queue, false, false, repeatable("forbidden")); err != nil {
+func repeatableWithoutRight(t *testing.T, w *harness.World) {
+	a := w.Holding("guarded", "target")
+	a.Arm("rabbit.before-send")
+	if err := workerAs(a, "may-not").Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, harness.Repeatable("forbidden")); err != nil {
 		t.Fatal(err)
 	}
-	a.hit("rabbit.before-send")
-	a.ended(syscall.SIGKILL)
-	by, _ := w.doctor(nil, "--worker-amqp-url", with(w.amqp, "may-not", "test"))
+	a.Hit("rabbit.before-send")
+	a.Ended(syscall.SIGKILL)
+	by, _ := doctor(w, nil, "--worker-amqp-url", with(w.AMQP, "may-not", "test"))
 	is(t, by, "rabbitmq: presence queue", "ok", "", "")
 	is(t, by, "rabbitmq: presence queue of a worker", "warning", "expires", "read")
-	w.holding("guarded", "target").worker().confirmed("b1")
-	if got, aside := bodies(w.received()), len(w.quarantined()); got != "b1/2" || aside != 1 {
+	w.Holding("guarded", "target").Worker().Confirmed("b1")
+	if got, aside := harness.Bodies(w.Received()), len(w.Quarantined()); got != "b1/2" || aside != 1 {
 		t.Errorf("the queue has %s, and the quarantine %d messages", got, aside)
 	}
 }
 
 // handoverInAlarm takes the lease from a sidecar whose message waits in a blocked connection. The
 // successor must know of the alarm, since the bound of its wait does not count then.
-func handoverInAlarm(t *testing.T, w *world, broker *ownBroker) {
-	a := w.holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=stay")
-	k := a.worker()
-	k.confirmed("a0")
-	broker.services("ctl", "set_vm_memory_high_watermark", "0.00001")
+func handoverInAlarm(t *testing.T, w *harness.World, broker *harness.OwnBroker) {
+	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=stay")
+	k := a.Worker()
+	k.Confirmed("a0")
+	broker.Services("ctl", "set_vm_memory_high_watermark", "0.00001")
 	// A connection cannot be closed during the alarm.
-	endAlarm := sync.OnceFunc(func() { broker.services("ctl", "set_vm_memory_high_watermark", "0.4") })
+	endAlarm := sync.OnceFunc(func() { broker.Services("ctl", "set_vm_memory_high_watermark", "0.4") })
 	defer endAlarm()
-	eventually(t, "the alarm is on", func() bool {
-		d, err := k.publish("a1-late")
+	harness.Eventually(t, "the alarm is on", func() bool {
+		d, err := k.Publish("a1-late")
 		if err != nil {
 			t.Fatal(err)
 		}
 		select {
 		case <-d.Done():
 			return false
-		case <-time.After(2 * arrivalBound):
+		case <-time.After(2 * harness.ArrivalBound):
 			return true
 		}
 	})
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	b := w.start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-	b.blockedFor("rabbitmq_alarm")
-	if _, text := b.ask("status"); !strings.Contains(text, "1 blocked") || !strings.Contains(text, "short of memory or disk") {
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
+	blockedFor(b, "rabbitmq_alarm")
+	if _, text := b.Ask("status"); !strings.Contains(text, "1 blocked") || !strings.Contains(text, "short of memory or disk") {
 		t.Errorf("status does not name the cause:\n%s", text)
 	}
-	by, _ := w.doctor(nil)
+	by, _ := doctor(w, nil)
 	is(t, by, "lock of target target", "warning", "for RabbitMQ", "fencerider status")
 	endAlarm()
-	b.followsInOrder()
+	followsInOrder(b)
 }

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // contractIndex lists the tests that prove each rule of leaseclient/CONTRACT.md, as PACKAGE.NAME.
@@ -144,14 +146,14 @@ var contractIndex = map[string][]string{
 	"EN-2": {"e2e.TestStaleHolderOfAnExclusiveResult", "rabbit.TestRefusalInConfirmModeKeepsTheChannel", "e2e.TestStoppedPublisherNeverLandsAfterItsSuccessor"},
 	"EN-3": {"rabbit.TestStaleHolderCannotAcknowledge"},
 	"EN-4": {"e2e.TestStoppedWriterNeverLandsAfterItsSuccessor", "e2e.TestStoppedPublisherNeverLandsAfterItsSuccessor"},
-	"EN-5": {"e2e.TestWithoutTheGateTheSameWriteCheckFails", "e2e.TestWithoutTheGateTheSamePublishCheckFails", "e2e.TestWithoutTheGateTheSameLoadIsFoundOut"},
-	"EN-6": {"e2e.TestPublishersUnderLoadAndFaults", "e2e.TestAuditFindsWhatIsPlanted"},
+	"EN-5": {"e2e.TestWithoutTheGateTheSameWriteCheckFails", "e2e.TestWithoutTheGateTheSamePublishCheckFails", "e2e/nemesis.TestWithoutTheGateTheSameLoadIsFoundOut"},
+	"EN-6": {"e2e/nemesis.TestPublishersUnderLoadAndFaults", "e2e/nemesis.TestAuditFindsWhatIsPlanted"},
 }
 
 // contractRules returns the ids of the rules in the contract.
 func contractRules(t *testing.T) []string {
 	t.Helper()
-	b, err := os.ReadFile("../leaseclient/CONTRACT.md")
+	b, err := os.ReadFile("leaseclient/CONTRACT.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +177,7 @@ func outcomes(t *testing.T, r io.Reader) map[string]string {
 			continue
 		}
 		name, sub, _ := strings.Cut(e.Test, "/")
-		key := strings.TrimPrefix(e.Package, module) + "." + name
+		key := strings.TrimPrefix(e.Package, harness.Module) + "." + name
 		switch {
 		case e.Action == "run" && sub == "":
 			delete(out, key)
@@ -202,8 +204,8 @@ func runIndexed(t *testing.T) io.Reader {
 	}
 	var out bytes.Buffer
 	for _, pkg := range slices.Sorted(maps.Keys(byPackage)) {
-		cmd := exec.Command("go", "test", "-json", "-race", "-count=1", "-run", "^("+strings.Join(byPackage[pkg], "|")+")$", path.Join(module, pkg))
-		cmd.Dir, cmd.Stdout, cmd.Stderr = "..", &out, os.Stderr
+		cmd := exec.Command("go", "test", "-json", "-race", "-count=1", "-run", "^("+strings.Join(byPackage[pkg], "|")+")$", path.Join(harness.Module, pkg))
+		cmd.Stdout, cmd.Stderr = &out, os.Stderr
 		if err := cmd.Run(); err != nil {
 			t.Errorf("tests of %s: %v", pkg, err)
 		}
@@ -271,17 +273,17 @@ func TestContractIndex(t *testing.T) {
 func TestContractIndexFindsWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	results := outcomes(t, strings.NewReader(`
-{"Action":"pass","Package":"`+module+`a","Test":"TestGood"}
-{"Action":"fail","Package":"`+module+`a","Test":"TestBad"}
-{"Action":"skip","Package":"`+module+`a","Test":"TestHalf/part"}
-{"Action":"pass","Package":"`+module+`a","Test":"TestHalf"}
-{"Action":"run","Package":"`+module+`a","Test":"TestLate"}
-{"Action":"fail","Package":"`+module+`a","Test":"TestLate/part"}
-{"Action":"fail","Package":"`+module+`a","Test":"TestLate"}
-{"Action":"run","Package":"`+module+`a","Test":"TestLate"}
-{"Action":"pass","Package":"`+module+`a","Test":"TestLate/part"}
-{"Action":"pass","Package":"`+module+`a","Test":"TestLate"}
-{"Action":"pass","Package":"`+module+`a"}
+{"Action":"pass","Package":"`+harness.Module+`a","Test":"TestGood"}
+{"Action":"fail","Package":"`+harness.Module+`a","Test":"TestBad"}
+{"Action":"skip","Package":"`+harness.Module+`a","Test":"TestHalf/part"}
+{"Action":"pass","Package":"`+harness.Module+`a","Test":"TestHalf"}
+{"Action":"run","Package":"`+harness.Module+`a","Test":"TestLate"}
+{"Action":"fail","Package":"`+harness.Module+`a","Test":"TestLate/part"}
+{"Action":"fail","Package":"`+harness.Module+`a","Test":"TestLate"}
+{"Action":"run","Package":"`+harness.Module+`a","Test":"TestLate"}
+{"Action":"pass","Package":"`+harness.Module+`a","Test":"TestLate/part"}
+{"Action":"pass","Package":"`+harness.Module+`a","Test":"TestLate"}
+{"Action":"pass","Package":"`+harness.Module+`a"}
 `))
 	rules := []string{"AA-1", "AA-2", "AA-3", "AA-4", "AA-5"}
 	got := broken(rules, map[string][]string{

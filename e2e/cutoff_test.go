@@ -3,6 +3,8 @@ package e2e
 import (
 	"testing"
 	"time"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // TestSidecarWithoutItsStoreKeepsNobodyWaiting: a sidecar loses its way to the lease store
@@ -10,31 +12,31 @@ import (
 // lives on. The successor must publish all the same.
 func TestSidecarWithoutItsStoreKeepsNobodyWaiting(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	l, store := link(t, w.valkey)
-	a := w.holding("guarded", "target", "FENCERIDER_VALKEY_URL="+store, "FENCERIDER_LEASE_ON_LOSS=stay")
-	old := a.worker()
+	w := harness.NewWorld(t)
+	l, store := harness.Link(t, w.Valkey)
+	a := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+store, "FENCERIDER_LEASE_ON_LOSS=stay")
+	old := a.Worker()
 	l.TakeRequests("confirmed")
-	d, err := old.ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.queue, false, false, repeatable("first"))
+	d, err := old.Channel.PublishWithDeferredConfirmWithContext(t.Context(), "", w.Queue, false, false, harness.Repeatable("first"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !soon(d.Done()) || !d.Acked() {
+	if !harness.Soon(d.Done()) || !d.Acked() {
 		t.Fatal("the message is not confirmed")
 	}
-	if !soon(l.Taken()) {
+	if !harness.Soon(l.Taken()) {
 		t.Fatal("the sidecar has not told the store that the message is through")
 	}
 	l.Down(true)
 	cut := time.Now()
-	b := w.holding("guarded", "target")
-	b.worker().confirmed("second")
+	b := w.Holding("guarded", "target")
+	b.Worker().Confirmed("second")
 	t.Logf("the successor has published after %v", time.Since(cut))
-	if old.conn.IsClosed() {
+	if old.Conn.IsClosed() {
 		t.Error("the old worker has lost its connection")
 	}
 	l.Down(false)
-	if v := violations(w.received(), "second", false); len(v) > 0 {
+	if v := harness.Violations(w.Received(), "second", false); len(v) > 0 {
 		t.Error(v)
 	}
 }

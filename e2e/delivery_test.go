@@ -12,6 +12,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -21,50 +22,40 @@ type job struct {
 	N      int    `json:"n"`
 }
 
-// jobs publishes a job for each target to a queue, without a sidecar.
-func (w *world) jobs(queue string, targets ...string) {
-	w.t.Helper()
-	if _, err := w.ch.QueueDeclare(queue, true, false, false, false, nil); err != nil {
-		w.t.Fatal(err)
+// publishJobs publishes a job for each target to a queue, without a sidecar.
+func publishJobs(w *harness.World, queue string, targets ...string) {
+	w.T.Helper()
+	if _, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil); err != nil {
+		w.T.Fatal(err)
 	}
-	w.t.Cleanup(func() { _, _ = w.ch.QueueDelete(queue, false, false, false) })
+	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
 	for n, target := range targets {
 		b, err := json.Marshal(job{target, n})
 		if err != nil {
-			w.t.Fatal(err)
+			w.T.Fatal(err)
 		}
-		err = w.ch.PublishWithContext(w.t.Context(), "", queue, false, false, amqp091.Publishing{Body: b, DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": target}})
+		err = w.Channel.PublishWithContext(w.T.Context(), "", queue, false, false, amqp091.Publishing{Body: b, DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": target}})
 		if err != nil {
-			w.t.Fatal(err)
+			w.T.Fatal(err)
 		}
 	}
-}
-
-// waiting returns the number of messages in a queue that no consumer has.
-func (w *world) waiting(queue string) int {
-	w.t.Helper()
-	q, err := w.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	return q.Messages
 }
 
 // taker opens a worker's channel that consumes from a queue. It sets no prefetch if that is 0.
-func (s *sidecar) taker(queue string, prefetch int) (*amqp091.Channel, <-chan amqp091.Delivery) {
-	s.w.t.Helper()
-	ch, err := s.worker().conn.Channel()
+func taker(s *harness.Sidecar, queue string, prefetch int) (*amqp091.Channel, <-chan amqp091.Delivery) {
+	s.World.T.Helper()
+	ch, err := s.Worker().Conn.Channel()
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
 	if prefetch > 0 {
 		if err := ch.Qos(prefetch, 0, false); err != nil {
-			s.w.t.Fatal(err)
+			s.World.T.Fatal(err)
 		}
 	}
 	jobs, err := ch.Consume(queue, "", false, false, false, false, nil)
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
 	return ch, jobs
 }
@@ -82,14 +73,14 @@ func of(t testing.TB, d amqp091.Delivery) job {
 // count does the work of a job: it reads the target's document, thinks, and writes it back with a
 // count that is one higher, over whatever revision is stored by then. The count is right only if no
 // other worker has the target.
-func (s *sidecar) count(j job, think time.Duration) (answer, error) {
+func count(s *harness.Sidecar, j job, think time.Duration) (harness.Answer, error) {
 	read := func() (n int, rev string) {
 		var doc struct {
 			N   int    `json:"n"`
 			Rev string `json:"_rev"`
 		}
-		if r, err := s.w.do("http://"+s.couch, http.MethodGet, "/"+j.Target, ""); err == nil && r.code == http.StatusOK {
-			_ = json.Unmarshal([]byte(r.body), &doc)
+		if r, err := s.World.Do("http://"+s.Couch, http.MethodGet, "/"+j.Target, ""); err == nil && r.Code == http.StatusOK {
+			_ = json.Unmarshal([]byte(r.Body), &doc)
 		}
 		return doc.N, doc.Rev
 	}
@@ -102,17 +93,17 @@ func (s *sidecar) count(j job, think time.Duration) (answer, error) {
 	}
 	b, err := json.Marshal(body)
 	if err != nil {
-		return answer{}, err
+		return harness.Answer{}, err
 	}
-	return s.put(j.Target, string(b))
+	return s.Put(j.Target, string(b))
 }
 
 // TestDeliveriesBringTheirLease runs workers behind three sidecars that know nothing of leases.
 // They take jobs of a few targets, and every job must count once.
 func TestDeliveriesBringTheirLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("delivery.yaml")
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
 	const targets, each = 4, 12
 	var all []string
 	for range each {
@@ -120,26 +111,26 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 			all = append(all, fmt.Sprint("t", n))
 		}
 	}
-	w.jobs(w.queue, all...)
+	publishJobs(w, w.Queue, all...)
 	var done atomic.Int64
-	g := newGroup(t)
+	g := harness.NewGroup(t)
 	finished := make(chan struct{})
 	for range 3 {
-		s := w.start("guarded")
-		s.ready()
+		s := w.Start("guarded")
+		s.Ready()
 		for _, prefetch := range []int{0, 1} {
-			ch, jobs := s.taker(w.queue, prefetch)
+			ch, jobs := taker(s, w.Queue, prefetch)
 			g.Go(func() {
 				for {
 					select {
-					case <-g.ctx.Done():
+					case <-g.Ctx.Done():
 						return
 					case d, ok := <-jobs:
 						if !ok {
 							t.Error("a channel was closed")
 							return
 						}
-						if r, err := s.count(of(t, d), 5*time.Millisecond); err != nil || r.code != http.StatusCreated {
+						if r, err := count(s, of(t, d), 5*time.Millisecond); err != nil || r.Code != http.StatusCreated {
 							t.Errorf("%s: %v %+v", d.Body, err, r)
 						}
 						if err := d.Ack(false); err != nil {
@@ -158,27 +149,27 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 	}
 	select {
 	case <-finished:
-	case <-g.ctx.Done():
+	case <-g.Ctx.Done():
 	case <-time.After(90 * time.Second):
 		t.Fatalf("%d jobs are done", done.Load())
 	}
 	g.Wait()
 	for n := range targets {
 		name := fmt.Sprint("t", n)
-		if doc := w.direct(http.MethodGet, "/"+name, "", http.StatusOK).json(); doc["n"] != float64(each) {
+		if doc := w.Direct(http.MethodGet, "/"+name, "", http.StatusOK).JSON(); doc["n"] != float64(each) {
 			t.Errorf("%s was counted %v times", name, doc["n"])
 		}
-		eventually(t, "the lease of "+name+" is given back", func() bool { return w.stateOf(name) == "" })
+		harness.Eventually(t, "the lease of "+name+" is given back", func() bool { return stateOf(w, name) == "" })
 	}
-	if n := w.waiting(w.queue); n != 0 {
+	if n := w.Waiting(w.Queue); n != 0 {
 		t.Errorf("%d jobs are left", n)
 	}
-	byTarget := map[string][]change{}
-	for _, c := range w.changes() {
-		byTarget[c.id] = append(byTarget[c.id], c)
+	byTarget := map[string][]harness.Change{}
+	for _, c := range w.Changes() {
+		byTarget[c.ID] = append(byTarget[c.ID], c)
 	}
 	for name, cs := range byTarget {
-		if v := disorder(cs); len(v) > 0 {
+		if v := harness.Disorder(cs); len(v) > 0 {
 			t.Errorf("%s: %s", name, strings.Join(v, "\n"))
 		}
 	}
@@ -189,19 +180,19 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 // meanwhile.
 func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("delivery.yaml")
-	other := w.start("guarded")
-	other.ready()
-	a := w.start("guarded", "FENCERIDER_LEND_WAIT=500ms")
-	a.ready()
-	for _, queue := range []string{w.queue, w.queue + "-back"} {
-		busy := other.acquired(`{"target_id":"busy","ttl_ms":300000}`)
-		w.jobs(queue, "busy", "free")
-		ch, jobs := a.taker(queue, 1)
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	other := w.Start("guarded")
+	other.Ready()
+	a := w.Start("guarded", "FENCERIDER_LEND_WAIT=500ms")
+	a.Ready()
+	for _, queue := range []string{w.Queue, w.Queue + "-back"} {
+		busy := other.Acquired(`{"target_id":"busy","ttl_ms":300000}`)
+		publishJobs(w, queue, "busy", "free")
+		ch, jobs := taker(a, queue, 1)
 		does := func(want string) {
-			d := next(t, "the job of "+want, jobs)
-			if r, err := a.count(of(t, d), 0); of(t, d).Target != want || err != nil || r.code != http.StatusCreated {
+			d := harness.Next(t, "the job of "+want, jobs)
+			if r, err := count(a, of(t, d), 0); of(t, d).Target != want || err != nil || r.Code != http.StatusCreated {
 				t.Errorf("%s, want %s: %v %+v", d.Body, want, err, r)
 			}
 			if err := d.Ack(false); err != nil {
@@ -209,71 +200,71 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 			}
 		}
 		does("free")
-		if queue != w.queue {
-			eventually(t, "the other job goes back", func() bool { return strings.Contains(a.logs(), "a message goes back to its queue") })
+		if queue != w.Queue {
+			harness.Eventually(t, "the other job goes back", func() bool { return strings.Contains(a.Logs(), "a message goes back to its queue") })
 		}
-		if r := other.control("/v1/leases/release", `{"lease_id":"`+busy+`"}`); r.code != http.StatusOK {
+		if r := other.Control("/v1/leases/release", `{"lease_id":"`+busy+`"}`); r.Code != http.StatusOK {
 			t.Fatalf("%+v", r)
 		}
 		does("busy")
-		eventually(t, "everything is given back", func() bool { return w.stateOf("busy") == "" && w.stateOf("free") == "" })
+		harness.Eventually(t, "everything is given back", func() bool { return stateOf(w, "busy") == "" && stateOf(w, "free") == "" })
 		if err := ch.Close(); err != nil {
 			t.Error(err)
 		}
-		if n := w.waiting(queue); n != 0 {
+		if n := w.Waiting(queue); n != 0 {
 			t.Errorf("%d jobs are left in %s", n, queue)
 		}
 	}
-	a.stop()
-	other.stop()
+	a.Stop()
+	other.Stop()
 }
 
 // TestLossTakesDeliveriesBack revokes the lease of a job. The sidecar closes the channel, the job
 // returns to its queue, and late writes of its worker are refused.
 func TestLossTakesDeliveriesBack(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("delivery.yaml")
-	a := w.start("guarded")
-	a.ready()
-	w.jobs(w.queue, "x", "y")
-	ch, jobs := a.taker(w.queue, 1)
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	a := w.Start("guarded")
+	a.Ready()
+	publishJobs(w, w.Queue, "x", "y")
+	ch, jobs := taker(a, w.Queue, 1)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	first := <-jobs
-	w.take(target(t, "x"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
 	if e := <-closed; e == nil || e.Code != amqp091.AccessRefused || !strings.Contains(e.Reason, "lease_lost") {
 		t.Errorf("%v", e)
 	}
-	eventually(t, "the jobs are back", func() bool { return w.waiting(w.queue) == 2 })
-	if r, err := a.count(of(t, first), 0); err != nil || r.code != http.StatusForbidden || r.header.Get("Fencerider-Code") != "lease_lost" {
+	harness.Eventually(t, "the jobs are back", func() bool { return w.Waiting(w.Queue) == 2 })
+	if r, err := count(a, of(t, first), 0); err != nil || r.Code != http.StatusForbidden || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("%v %+v", err, r)
 	}
 	// After the death of a sidecar, another one gets its job when the lease has expired.
-	b := w.start("guarded")
-	b.ready()
-	_, jobs = b.taker(w.queue, 1)
+	b := w.Start("guarded")
+	b.Ready()
+	_, jobs = taker(b, w.Queue, 1)
 	if d := <-jobs; !d.Redelivered || of(t, d).Target != "x" {
 		t.Errorf("%+v", d)
 	}
-	b.signal(syscall.SIGKILL)
-	<-b.exited
-	c := w.start("guarded")
-	c.ready()
-	_, jobs = c.taker(w.queue, 0)
+	b.Signal(syscall.SIGKILL)
+	<-b.Exited
+	c := w.Start("guarded")
+	c.Ready()
+	_, jobs = taker(c, w.Queue, 0)
 	for range 2 {
 		d := <-jobs
-		if r, err := c.count(of(t, d), 0); err != nil || r.code != http.StatusCreated {
+		if r, err := count(c, of(t, d), 0); err != nil || r.Code != http.StatusCreated {
 			t.Errorf("%s: %v %+v", d.Body, err, r)
 		}
 		if err := d.Ack(false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "everything is given back", func() bool { return w.stateOf("x") == "" && w.stateOf("y") == "" })
-	if n := w.stamp("x"); n != 3 {
+	harness.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
+	if n := w.Stamp("x"); n != 3 {
 		t.Errorf("written under token %d", n)
 	}
-	if c.stop(); w.waiting(w.queue) != 0 {
+	if c.Stop(); w.Waiting(w.Queue) != 0 {
 		t.Error("jobs are left")
 	}
 }

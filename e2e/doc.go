@@ -2,8 +2,8 @@
 // server with CouchDB's API. Tests stop and kill sidecars at the most dangerous points of a write,
 // and check what the stores hold afterwards.
 //
-// It owns the harness and nothing that is built into a binary. No mock may take the place of a
-// service, and a missing service fails the run.
+// The scenarios are here, their fixture is in e2e/harness, and each other kind of test has a folder.
+// No mock may take the place of a service, and a missing service fails the run.
 //
 // The checks are tested, too: the same scenario runs with a build whose gate accepts every write,
 // and must fail.

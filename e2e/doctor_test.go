@@ -10,26 +10,28 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // finding is one result of `fencerider doctor`.
 type finding struct{ Check, State, Found, Do string }
 
 // doctor runs the command and returns the findings by check, and the exit code.
-func (w *world) doctor(more []string, flags ...string) (map[string]finding, int) {
-	w.t.Helper()
-	cmd := w.command(append([]string{"FENCERIDER_SOCKET_DIR=" + w.t.TempDir(), "FENCERIDER_AUDIT_FILE=" + filepath.Join(w.t.TempDir(), "audit.log")}, more...), append([]string{"doctor", "--json"}, flags...)...)
+func doctor(w *harness.World, more []string, flags ...string) (map[string]finding, int) {
+	w.T.Helper()
+	cmd := w.Command(append([]string{"FENCERIDER_SOCKET_DIR=" + w.T.TempDir(), "FENCERIDER_AUDIT_FILE=" + filepath.Join(w.T.TempDir(), "audit.log")}, more...), append([]string{"doctor", "--json"}, flags...)...)
 	out, err := cmd.Output()
 	var fs []finding
 	if json.Unmarshal(out, &fs) != nil {
-		w.t.Fatalf("doctor: %v %s", err, out)
+		w.T.Fatalf("doctor: %v %s", err, out)
 	}
 	by := map[string]finding{}
 	for _, f := range fs {
 		by[f.Check] = f
-		for _, u := range []*url.URL{w.valkey, w.couch, w.amqp} {
+		for _, u := range []*url.URL{w.Valkey, w.Couch, w.AMQP} {
 			if p, ok := u.User.Password(); ok && len(p) > 5 && strings.Contains(f.Found+f.Do, p) {
-				w.t.Errorf("a password is shown: %+v", f)
+				w.T.Errorf("a password is shown: %+v", f)
 			}
 		}
 	}
@@ -53,19 +55,19 @@ func with(u *url.URL, user, password string) string {
 
 func TestDoctorOfASoundDeployment(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	// This server answers as a well configured CouchDB: the sidecar has a user of its own, and the
 	// database has members. The CouchDB of the tests may have no users.
 	env := []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
 		"/": `{"couchdb":"Welcome","version":"3.5.2"}`, "/_session": `{"ok":true,"userCtx":{"name":"sidecar","roles":["fencerider"]}}`,
 		"/results": `{"db_name":"results"}`, "/results/_security": `{"members":{"roles":["workers"]}}`, "/fencerider-registry": `{"db_name":"fencerider-registry"}`,
 	})}
-	by, exit := w.doctor(env, "--database", "results")
+	by, exit := doctor(w, env, "--database", "results")
 	is(t, by, "lease store: reach", "ok", "Valkey", "")
 	is(t, by, "lease store: clock", "ok", "from this machine's", "")
 	is(t, by, "lease store: rights", "ok", "a user of its own", "")
 	is(t, by, "lease store: restart", "ok", "keeps everything", "")
-	is(t, by, "lease store: namespace "+w.ns, "ok", "open", "")
+	is(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
 	is(t, by, "registry", "ok", "", "")
 	is(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
 	is(t, by, "couchdb: login", "ok", "as sidecar", "")
@@ -81,10 +83,10 @@ func TestDoctorOfASoundDeployment(t *testing.T) {
 	if exit != 0 {
 		t.Errorf("exit code %d: %v", exit, by)
 	}
-	if _, exit := w.doctor(env, "--database", "results", "--strict"); exit != 1 {
+	if _, exit := doctor(w, env, "--database", "results", "--strict"); exit != 1 {
 		t.Errorf("strict: exit code %d", exit)
 	}
-	out, err := w.command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "doctor", "--database", "results").Output()
+	out, err := w.Command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "doctor", "--database", "results").Output()
 	if err != nil || !strings.Contains(string(out), "warning      couchdb: database results: guard: is not installed") || !strings.Contains(string(out), "-> fencerider guard install") || !strings.Contains(string(out), " 0 failed (") {
 		t.Errorf("%v\n%s", err, out)
 	}
@@ -92,28 +94,28 @@ func TestDoctorOfASoundDeployment(t *testing.T) {
 
 func TestDoctorLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("documents.yaml")
-	seq := func() string { return fmt.Sprint(w.direct(http.MethodGet, "", "", http.StatusOK).json()["update_seq"]) }
+	w := harness.NewWorld(t)
+	w.WithPolicy("documents.yaml")
+	seq := func() string { return fmt.Sprint(w.Direct(http.MethodGet, "", "", http.StatusOK).JSON()["update_seq"]) }
 	before := seq()
 	file := filepath.Join(t.TempDir(), "url")
-	mustWrite(t, file, w.couch.String()+"\n")
-	by, _ := w.doctor(nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.amqp.String())
+	harness.MustWrite(t, file, w.Couch.String()+"\n")
+	by, _ := doctor(w, nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.AMQP.String())
 	if f := by["going round: couchdb"]; f.State == "not checked" {
 		t.Errorf("%+v", f)
 	}
-	is(t, by, "couchdb: database "+w.db, "ok", "is there", "")
+	is(t, by, "couchdb: database "+w.DB, "ok", "is there", "")
 	if after := seq(); after != before {
 		t.Errorf("the database was written: %v, before %v", after, before)
 	}
-	if ms := w.received(); len(ms) != 0 {
-		t.Errorf("messages: %s", bodies(ms))
+	if ms := w.Received(); len(ms) != 0 {
+		t.Errorf("messages: %s", harness.Bodies(ms))
 	}
 }
 
 func TestDoctorFindsWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	policy := func(text string) string {
 		file := filepath.Join(t.TempDir(), "policy.yaml")
 		if err := os.WriteFile(file, []byte("version: 1\ndefaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}\n"+text), 0o600); err != nil {
@@ -122,28 +124,28 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		return "FENCERIDER_POLICY_FILE=" + file
 	}
 	// CouchDB opens a new database to administrators only. This database has no members at all.
-	w.direct(http.MethodPut, "/_security", `{}`, http.StatusOK)
+	w.Direct(http.MethodPut, "/_security", `{}`, http.StatusOK)
 	// This server does not know the sidecar's user.
 	turnsAway := couchAnswers(t, map[string]string{"/": `{"couchdb":"Welcome","version":"3.5.2"}`})
-	nobody := (&url.URL{Scheme: "http", Host: freeAddr(t)}).String()
+	nobody := (&url.URL{Scheme: "http", Host: harness.FreeAddr(t)}).String()
 	for name, tc := range map[string]struct {
 		env                     []string
 		flags                   []string
 		check, state, found, do string
 	}{
 		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider init"},
-		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + freeAddr(t)}, nil, "lease store: reach", "failed", "does not answer", "VALKEY_URL"},
-		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + with(w.valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
+		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "does not answer", "VALKEY_URL"},
+		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + with(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
 		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "not to be reached", "COUCHDB_URL"},
 		"couchdb's password":   {[]string{"FENCERIDER_COUCHDB_URL=" + turnsAway}, nil, "couchdb: login", "failed", "password is wrong", "COUCHDB_PASSWORD"},
 		"registry's password":  {[]string{"FENCERIDER_REGISTRY_URL=" + turnsAway}, nil, "registry", "failed", "answers 401", "REGISTRY_URL"},
 		"no registry":          {[]string{"FENCERIDER_REGISTRY=off"}, nil, "registry", "warning", "off", "REGISTRY=couchdb"},
 		"the store's word":     {[]string{"FENCERIDER_REGISTRY=trust-store"}, nil, "registry", "warning", "tokens can repeat", "REGISTRY=couchdb"},
-		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + freeAddr(t)}, nil, "rabbitmq: reach", "failed", "not to be reached", "AMQP_URL"},
-		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + with(w.amqp, w.amqp.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
-		"virtual host":         {[]string{"FENCERIDER_AMQP_URL=" + strings.TrimSuffix(w.amqp.String(), "/") + "/nowhere"}, nil, "rabbitmq: login", "failed", "virtual host", "deploy/rabbitmq"},
+		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + harness.FreeAddr(t)}, nil, "rabbitmq: reach", "failed", "not to be reached", "AMQP_URL"},
+		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
+		"virtual host":         {[]string{"FENCERIDER_AMQP_URL=" + strings.TrimSuffix(w.AMQP.String(), "/") + "/nowhere"}, nil, "rabbitmq: login", "failed", "virtual host", "deploy/rabbitmq"},
 		"no database":          {[]string{policy("couch: {rules: [{database: nowhere, identity: {target_id: x}}]}\n")}, nil, "couchdb: database nowhere", "failed", "is not there", "create it"},
-		"no members":           {nil, []string{"--database", w.db}, "couchdb: database " + w.db + ": members", "warning", "has none", "deploy/couchdb"},
+		"no members":           {nil, []string{"--database", w.DB}, "couchdb: database " + w.DB + ": members", "warning", "has none", "deploy/couchdb"},
 		"database by pattern":  {[]string{policy("couch: {rules: [{database: 'a*', identity: {target_id: x}}]}\n")}, nil, "couchdb: databases", "not checked", "by pattern", "--database"},
 		"a rule that is off":   {[]string{policy("couch: {rules: [{database: scratch, fence: off}]}\n")}, nil, `policy: couch.rules[0]: database "scratch" documents "*": off`, "warning", "without a lease", "if that is meant"},
 		"observe mode":         {[]string{"FENCERIDER_MODE=observe"}, nil, "mode", "warning", "nothing is protected", "MODE=enforce"},
@@ -152,11 +154,11 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		"worker goes round":    {nil, []string{"--worker-couchdb-url", couchAnswers(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
 		"worker has no user":   {nil, []string{"--worker-couchdb-url", turnsAway}, "going round: couchdb", "ok", "of no use", ""},
 		"nobody is there":      {nil, []string{"--worker-couchdb-url", nobody}, "going round: couchdb", "not checked", "does not answer", "look at the address"},
-		"worker publishes":     {nil, []string{"--worker-amqp-url", w.amqp.String()}, "going round: rabbitmq", "failed", "may publish", "AMQP_LOGIN=sidecar"},
-		"worker cannot log in": {nil, []string{"--worker-amqp-url", with(w.amqp, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "of no use", ""},
+		"worker publishes":     {nil, []string{"--worker-amqp-url", w.AMQP.String()}, "going round: rabbitmq", "failed", "may publish", "AMQP_LOGIN=sidecar"},
+		"worker cannot log in": {nil, []string{"--worker-amqp-url", with(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "of no use", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			by, exit := w.doctor(tc.env, tc.flags...)
+			by, exit := doctor(w, tc.env, tc.flags...)
 			is(t, by, tc.check, tc.state, tc.found, tc.do)
 			failed := false
 			for _, f := range by {
@@ -168,7 +170,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		})
 	}
 	for _, flags := range [][]string{{"--worker-amqp-url", "http://user:secret-word@x"}, {"--worker-couchdb-url", "nonsense"}, {"--worker-couchdb-url", "@/nowhere"}, {"extra"}} {
-		if n, out := code(w.command(nil, append([]string{"doctor"}, flags...)...)); n != 2 || strings.Contains(out, "secret-word") {
+		if n, out := harness.ExitCode(w.Command(nil, append([]string{"doctor"}, flags...)...)); n != 2 || strings.Contains(out, "secret-word") {
 			t.Errorf("%v: %d %s", flags, n, out)
 		}
 	}
@@ -177,18 +179,18 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 // TestDoctorFindsAUserListThatLosesData runs Valkey with the user list of the first release.
 func TestDoctorFindsAUserListThatLosesData(t *testing.T) {
 	t.Parallel()
-	s := newStore(t)
-	w := s.world()
-	list, err := os.ReadFile("../deploy/valkey/users.acl")
+	s := harness.NewStore(t)
+	w := s.World()
+	list, err := os.ReadFile("deploy/valkey/users.acl")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, rights, _ := strings.Cut(string(list), "#@PASSWORD_SHA256@ ")
-	s.do(append([]string{"ACL", "SETUSER", "fencerider", "on", ">a-password"}, strings.Fields(strings.Replace(rights, "+acl|dryrun", "", 1))...)...)
-	s.do("ACL", "SETUSER", "default", "reset", "off")
-	by, exit := w.doctor([]string{"FENCERIDER_VALKEY_URL=" + with(s.url(), "fencerider", "a-password")})
+	s.Do(append([]string{"ACL", "SETUSER", "fencerider", "on", ">a-password"}, strings.Fields(strings.Replace(rights, "+acl|dryrun", "", 1))...)...)
+	s.Do("ACL", "SETUSER", "default", "reset", "off")
+	by, exit := doctor(w, []string{"FENCERIDER_VALKEY_URL=" + with(s.URL(), "fencerider", "a-password")})
 	is(t, by, "lease store: restart", "failed", "may lose leases, counters and accepted writes", "ACL SETUSER default off ~* &* +@all")
-	is(t, by, "lease store: namespace "+w.ns, "ok", "open", "")
+	is(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
 	if exit != 1 {
 		t.Errorf("exit code %d", exit)
 	}
@@ -220,7 +222,7 @@ func couchAnswers(t *testing.T, answers map[string]string) string {
 
 func TestDoctorJudgesRoles(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	const about, db = `{"couchdb":"Welcome","version":"3.5.2"}`, `{"db_name":"results"}`
 	session := func(name, roles string) string {
 		return `{"ok":true,"userCtx":{"name":` + name + `,"roles":[` + roles + `]}}`
@@ -237,20 +239,20 @@ func TestDoctorJudgesRoles(t *testing.T) {
 		"members":                 {map[string]string{"/": about, "/_session": session(`"sidecar"`, ""), "/results": db, "/results/_security": closed}, "couchdb: database results: members", "ok", "1 roles", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			by, _ := w.doctor([]string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
+			by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
 			is(t, by, tc.check, tc.state, tc.found, tc.do)
 		})
 	}
 	// The worker can log in to CouchDB directly. Once the database has a guard, and once it has none.
 	url := couchAnswers(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
-	by, _ := w.doctor(nil, "--database", "results", "--worker-couchdb-url", url)
+	by, _ := doctor(w, nil, "--database", "results", "--worker-couchdb-url", url)
 	is(t, by, "going round: couchdb: results", "failed", "no guard", "guard install results")
-	w.direct(http.MethodGet, "", "", http.StatusOK)
-	if out, err := w.command(nil, "guard", "install", w.db).CombinedOutput(); err != nil {
+	w.Direct(http.MethodGet, "", "", http.StatusOK)
+	if out, err := w.Command(nil, "guard", "install", w.DB).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
-	url = couchAnswers(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.db: db})
-	by, _ = w.doctor(nil, "--database", w.db, "--worker-couchdb-url", url)
-	is(t, by, "going round: couchdb: "+w.db, "ok", "the guard refuses", "")
-	is(t, by, "couchdb: database "+w.db+": guard", "ok", "is installed", "")
+	url = couchAnswers(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
+	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", url)
+	is(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
+	is(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
 }

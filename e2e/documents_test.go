@@ -1,13 +1,13 @@
 package e2e
 
 import (
-	"encoding/json"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // kind is a kind of document that only the holder of the target's lease may write. It has the
@@ -39,59 +39,46 @@ var kinds = []kind{
 	{name: "job terminal state", id: "job:2", stands: `{"target_id":"target","state":"running"}`, stale: `{"target_id":"target","state":"failed","_rev":"REV"}`},
 }
 
-// write sends a request of a worker through the sidecar.
-func (s *sidecar) write(method, path, body string, header ...string) answer {
-	s.w.t.Helper()
-	r, err := http.NewRequest(method, "http://"+s.couch+"/"+s.w.db+path, strings.NewReader(body))
+// sendThrough sends a request of a worker through the sidecar.
+func sendThrough(s *harness.Sidecar, method, path, body string, header ...string) harness.Answer {
+	s.World.T.Helper()
+	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
-	s.w.credentials(r)
+	s.World.Credentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	for i := 0; i+1 < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
 	}
-	a, err := s.w.send(r)
+	a, err := s.World.Send(r)
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
 	return a
 }
 
-// withPolicy makes the sidecars of the world use a policy from testdata.
-func (w *world) withPolicy(name string) {
-	w.t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", name))
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	w.policy = filepath.Join(w.t.TempDir(), "policy.yaml")
-	if err := os.WriteFile(w.policy, []byte(strings.NewReplacer("DATABASE", w.db, "EXCHANGE", w.queue+"-results", "QUEUE", w.queue).Replace(string(b))), 0o600); err != nil {
-		w.t.Fatal(err)
-	}
-}
-
 func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("documents.yaml")
-	a := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	w.WithPolicy("documents.yaml")
+	a := w.Holding("guarded", "target")
 	revs := map[string]string{}
 	for _, k := range kinds {
 		if k.stands == "" {
 			continue
 		}
-		r, err := a.put(k.id, k.stands)
-		if err != nil || r.code != http.StatusCreated {
+		r, err := a.Put(k.id, k.stands)
+		if err != nil || r.Code != http.StatusCreated {
 			t.Fatalf("%s: %v %+v", k.name, err, r)
 		}
-		revs[k.id], _ = r.json()["rev"].(string)
+		revs[k.id], _ = r.JSON()["rev"].(string)
 	}
-	events := a.events()
-	a.signal(syscall.SIGSTOP)
-	b := w.holding("guarded", "target")
-	a.signal(syscall.SIGCONT)
-	until(t, events, "lease_lost")
+	events := a.Events()
+	a.Signal(syscall.SIGSTOP)
+	b := w.Holding("guarded", "target")
+	a.Signal(syscall.SIGCONT)
+	harness.Until(t, events, "lease_lost")
 	for _, k := range kinds {
 		t.Run(k.name, func(t *testing.T) {
 			method, path := k.method, k.path
@@ -99,53 +86,42 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 				method, path = http.MethodPut, "/"+k.id
 			}
 			rev := revs[k.id]
-			r := a.write(method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(k.stale, "REV", rev), "Destination", k.id)
-			if r.code != http.StatusForbidden || r.header.Get("Fencerider-Code") != "lease_lost" || r.json()["error"] != "forbidden" {
+			r := sendThrough(a, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(k.stale, "REV", rev), "Destination", k.id)
+			if r.Code != http.StatusForbidden || r.Header.Get("Fencerider-Code") != "lease_lost" || r.JSON()["error"] != "forbidden" {
 				t.Errorf("%+v", r)
 			}
 			want := http.StatusOK
 			if k.stands == "" {
 				want = http.StatusNotFound
 			}
-			if got := w.direct(http.MethodGet, "/"+k.id, "", want); k.stands != "" && got.json()["_rev"] != rev {
-				t.Errorf("stored %s", got.body)
+			if got := w.Direct(http.MethodGet, "/"+k.id, "", want); k.stands != "" && got.JSON()["_rev"] != rev {
+				t.Errorf("stored %s", got.Body)
 			}
 			// The successor may do the same write.
-			r = b.write(method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(strings.ReplaceAll(k.stale, "REV", rev), "stale", "successor"), "Destination", k.id)
-			if r.code != http.StatusCreated && r.code != http.StatusOK {
+			r = sendThrough(b, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(strings.ReplaceAll(k.stale, "REV", rev), "stale", "successor"), "Destination", k.id)
+			if r.Code != http.StatusCreated && r.Code != http.StatusOK {
 				t.Fatalf("successor: %+v", r)
 			}
 			if method == http.MethodDelete {
-				w.direct(http.MethodGet, "/"+k.id, "", http.StatusNotFound)
+				w.Direct(http.MethodGet, "/"+k.id, "", http.StatusNotFound)
 				return
 			}
-			if got := w.direct(http.MethodGet, "/"+k.id, "", http.StatusOK); stampToken(got) != 2 {
-				t.Errorf("stored %s", got.body)
+			if got := w.Direct(http.MethodGet, "/"+k.id, "", http.StatusOK); harness.StampToken(got) != 2 {
+				t.Errorf("stored %s", got.Body)
 			}
 		})
 	}
 	// Reads need no lease.
 	for _, path := range []string{"/target:1", "/result:2/page", "/_all_docs?include_docs=true", "/_changes"} {
-		if r := a.write(http.MethodGet, path, ""); r.code != http.StatusOK {
+		if r := sendThrough(a, http.MethodGet, path, ""); r.Code != http.StatusOK {
 			t.Errorf("a read after the loss: %+v", r)
 		}
 	}
-	if r := a.write(http.MethodPost, "/_all_docs", `{"keys":["job:1"]}`); r.code != http.StatusOK {
+	if r := sendThrough(a, http.MethodPost, "/_all_docs", `{"keys":["job:1"]}`); r.Code != http.StatusOK {
 		t.Errorf("a read after the loss: %+v", r)
 	}
-	b.stop()
-	a.stop()
-}
-
-// stampToken reads the fencing token of a document.
-func stampToken(a answer) int64 {
-	var m struct {
-		Fence struct {
-			Token int64 `json:"fencing_token"`
-		} `json:"fence"`
-	}
-	_ = json.Unmarshal([]byte(a.body), &m)
-	return m.Fence.Token
+	b.Stop()
+	a.Stop()
 }
 
 // uploadSize returns the size of an attachment that the sidecar streams. PouchDB Server accepts no
@@ -166,55 +142,55 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 		}
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			a := w.holding("guarded", "target")
-			events := a.events()
-			first, err := a.put("shared", `{"by":"a0"}`)
-			if err != nil || first.code != http.StatusCreated {
+			w := harness.NewWorld(t)
+			a := w.Holding("guarded", "target")
+			events := a.Events()
+			first, err := a.Put("shared", `{"by":"a0"}`)
+			if err != nil || first.Code != http.StatusCreated {
 				t.Fatalf("%v %+v", err, first)
 			}
-			rev, _ := first.json()["rev"].(string)
-			a.arm(p.name)
+			rev, _ := first.JSON()["rev"].(string)
+			a.Arm(p.name)
 			body := strings.Repeat("upload", uploadSize()/6)
-			uploaded := meanwhile(t, func() answer { return a.write(http.MethodPut, "/shared/page?rev="+rev, body) })
-			a.hit(p.name)
-			a.signal(syscall.SIGSTOP)
+			uploaded := harness.Meanwhile(t, func() harness.Answer { return sendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
+			a.Hit(p.name)
+			a.Signal(syscall.SIGSTOP)
 
-			b := w.holding("guarded", "target")
-			if r, err := b.put("y", `{"by":"b1"}`); err != nil || r.code != http.StatusCreated {
+			b := w.Holding("guarded", "target")
+			if r, err := b.Put("y", `{"by":"b1"}`); err != nil || r.Code != http.StatusCreated {
 				t.Fatalf("%v %+v", err, r)
 			}
-			now := w.direct(http.MethodGet, "/shared", "", http.StatusOK)
-			landed := stampToken(now) == 1 && strings.Contains(now.body, `"page"`)
+			now := w.Direct(http.MethodGet, "/shared", "", http.StatusOK)
+			landed := harness.StampToken(now) == 1 && strings.Contains(now.Body, `"page"`)
 			if arrived := p.name == "couch.after-effect"; arrived && !landed {
-				t.Errorf("an upload that had arrived is not there: %s", now.body)
+				t.Errorf("an upload that had arrived is not there: %s", now.Body)
 			}
 			if !p.accepted && landed {
-				t.Errorf("an upload that was not accepted is there: %s", now.body)
+				t.Errorf("an upload that was not accepted is there: %s", now.Body)
 			}
-			next, _ := now.json()["_rev"].(string)
-			r := b.write(http.MethodPut, "/shared/page?rev="+next, "successor")
-			if r.code != http.StatusCreated {
+			next, _ := now.JSON()["_rev"].(string)
+			r := sendThrough(b, http.MethodPut, "/shared/page?rev="+next, "successor")
+			if r.Code != http.StatusCreated {
 				t.Fatalf("%+v", r)
 			}
-			a.let(p.name)
-			a.signal(syscall.SIGCONT)
-			until(t, events, "lease_lost")
+			a.Let(p.name)
+			a.Signal(syscall.SIGCONT)
+			harness.Until(t, events, "lease_lost")
 			answer := uploaded()
-			if !p.accepted && (answer.code != http.StatusForbidden || answer.header.Get("Fencerider-Code") != "lease_lost") {
+			if !p.accepted && (answer.Code != http.StatusForbidden || answer.Header.Get("Fencerider-Code") != "lease_lost") {
 				t.Errorf("a lost lease was answered %+v", answer)
 			}
-			if got := w.direct(http.MethodGet, "/shared", "", http.StatusOK); stampToken(got) != 2 || got.json()["_rev"] != r.json()["rev"] {
-				t.Errorf("the successor's attachment was overwritten: %s", got.body)
+			if got := w.Direct(http.MethodGet, "/shared", "", http.StatusOK); harness.StampToken(got) != 2 || got.JSON()["_rev"] != r.JSON()["rev"] {
+				t.Errorf("the successor's attachment was overwritten: %s", got.Body)
 			}
-			if got := w.direct(http.MethodGet, "/shared/page", "", http.StatusOK); got.body != "successor" {
-				t.Errorf("%d bytes are there", len(got.body))
+			if got := w.Direct(http.MethodGet, "/shared/page", "", http.StatusOK); got.Body != "successor" {
+				t.Errorf("%d bytes are there", len(got.Body))
 			}
-			if v := disorder(w.changes()); len(v) > 0 {
+			if v := harness.Disorder(w.Changes()); len(v) > 0 {
 				t.Errorf("%v", v)
 			}
-			a.stop()
-			b.stop()
+			a.Stop()
+			b.Stop()
 		})
 	}
 }

@@ -6,59 +6,61 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // TestCreationInDoubtIsKnownToEverySidecar: the sidecar that has settled the creation has ended, too.
 func TestCreationInDoubtIsKnownToEverySidecar(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.holding("guarded", "target")
-	a.killedAt("couch.after-begin", func() { _, _ = a.put("doc", `{}`) })
-	w.holding("guarded", "target").stop()
-	c := w.holding("guarded", "target")
-	if r := c.write(http.MethodDelete, fmt.Sprint("/doc?rev=", w.member("doc", "_rev", http.StatusOK)), ""); r.code != http.StatusServiceUnavailable || r.json()["retryable"] != true {
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target")
+	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", `{}`) })
+	w.Holding("guarded", "target").Stop()
+	c := w.Holding("guarded", "target")
+	if r := sendThrough(c, http.MethodDelete, fmt.Sprint("/doc?rev=", member(w, "doc", "_rev", http.StatusOK)), ""); r.Code != http.StatusServiceUnavailable || r.JSON()["retryable"] != true {
 		t.Errorf("%+v", r)
 	}
-	w.direct(http.MethodGet, "/doc", "", http.StatusOK)
+	w.Direct(http.MethodGet, "/doc", "", http.StatusOK)
 }
 
 // TestQuarantineRetryReplacesTheBarrierOfItsWrite: the worker has a session, so settlement does not know its user.
 func TestQuarantineRetryReplacesTheBarrierOfItsWrite(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.direct(http.MethodPut, "/_design/rules", `{"validate_doc_update":"function (n, o, user) { if (!user.name) throw {forbidden: 'log in'}; }"}`, http.StatusCreated)
-	rev := w.direct(http.MethodPut, "/doc", `{"v":"old"}`, http.StatusCreated).json()["rev"]
-	a := w.holding("guarded", "target")
-	password, _ := w.couch.User.Password()
-	login, err := http.NewRequest(http.MethodPost, "http://"+a.couch+"/_session", strings.NewReader(fmt.Sprintf(`{"name":%q,"password":%q}`, w.couch.User.Username(), password)))
+	w := harness.NewWorld(t)
+	w.Direct(http.MethodPut, "/_design/rules", `{"validate_doc_update":"function (n, o, user) { if (!user.name) throw {forbidden: 'log in'}; }"}`, http.StatusCreated)
+	rev := w.Direct(http.MethodPut, "/doc", `{"v":"old"}`, http.StatusCreated).JSON()["rev"]
+	a := w.Holding("guarded", "target")
+	password, _ := w.Couch.User.Password()
+	login, err := http.NewRequest(http.MethodPost, "http://"+a.Couch+"/_session", strings.NewReader(fmt.Sprintf(`{"name":%q,"password":%q}`, w.Couch.User.Username(), password)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	login.Header.Set("Content-Type", "application/json")
-	session, err := w.send(login)
+	session, err := w.Send(login)
 	if err != nil {
 		t.Fatal(err)
 	}
-	update, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://%s/%s/doc?rev=%s", a.couch, w.db, rev), strings.NewReader(`{"v":"new"}`))
+	update, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://%s/%s/doc?rev=%s", a.Couch, w.DB, rev), strings.NewReader(`{"v":"new"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	cookie, _, _ := strings.Cut(session.header.Get("Set-Cookie"), ";")
+	cookie, _, _ := strings.Cut(session.Header.Get("Set-Cookie"), ";")
 	update.Header.Set("Cookie", cookie)
-	a.killedAt("couch.after-begin", func() { _, _ = w.send(update) })
-	w.holding("guarded", "target")
-	if got := w.direct(http.MethodGet, "/doc", "", http.StatusOK).json(); got["v"] != "old" || got["_rev"] == rev {
+	killedAt(a, "couch.after-begin", func() { _, _ = w.Send(update) })
+	w.Holding("guarded", "target")
+	if got := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON(); got["v"] != "old" || got["_rev"] == rev {
 		t.Fatalf("no barrier: %v", got)
 	}
-	if exit, out := code(w.command(nil, "quarantine", "retry", "--all")); exit != 0 || w.member("doc", "v", http.StatusOK) != "new" {
+	if exit, out := harness.ExitCode(w.Command(nil, "quarantine", "retry", "--all")); exit != 0 || member(w, "doc", "v", http.StatusOK) != "new" {
 		t.Errorf("not delivered: %d %s", exit, out)
 	}
 }
 
 func TestDoctorTellsWhereSettlementCanWrite(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	writers, err := os.ReadFile("../deploy/couchdb/writers.js")
+	w := harness.NewWorld(t)
+	writers, err := os.ReadFile("deploy/couchdb/writers.js")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +69,7 @@ func TestDoctorTellsWhereSettlementCanWrite(t *testing.T) {
 		{string(writers), "fencerider-reader", "failed", "may not write", "role fencerider"},
 		{"function (n, o, user) { if (n.by !== user.name) throw 'no'; }", "fencerider", "warning", "_design/rules", "FENCERIDER_COUCH_LOGIN"},
 	} {
-		by, _ := w.doctor([]string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
+		by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
 			"/": `{}`, "/results": `{}`, "/_session": fmt.Sprintf(`{"userCtx":{"name":"sidecar","roles":[%q]}}`, c.role),
 			"/results/_all_docs": fmt.Sprintf(`{"rows":[{"id":"_design/rules","doc":{"validate_doc_update":%q}}]}`, c.function),
 		})}, "--database", "results")

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -26,10 +27,10 @@ func keyed(t *testing.T) []string {
 	return []string{"FENCERIDER_API_KEYS_FILE=" + filepath.Join(dir, "keys.json"), "FENCERIDER_API_PEPPER_FILE=" + pepper}
 }
 
-// key creates an API key and returns its id and the key itself.
-func (w *world) key(t *testing.T, settings []string, flags ...string) (id, key string) {
+// createKey creates an API key and returns its id and the key itself.
+func createKey(w *harness.World, t *testing.T, settings []string, flags ...string) (id, key string) {
 	t.Helper()
-	cmd := w.command(settings, append([]string{"key", "create", "--principal", "watcher", "--client", "test"}, flags...)...)
+	cmd := w.Command(settings, append([]string{"key", "create", "--principal", "watcher", "--client", "test"}, flags...)...)
 	var said bytes.Buffer
 	cmd.Stderr = &said
 	out, err := cmd.Output()
@@ -42,15 +43,15 @@ func (w *world) key(t *testing.T, settings []string, flags ...string) (id, key s
 
 func TestEventsOverTCP(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	settings := keyed(t)
-	id, good := w.key(t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/a*")
-	_, reader := w.key(t, settings, "--may", "targets:read", "--allow", "*:*:*:*")
-	api := freeAddr(t)
-	s := w.start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
-	s.ready()
-	a1 := s.acquired(`{"target_id":"a1","ttl_ms":60000}`)
-	s.acquired(`{"target_id":"b1","ttl_ms":60000}`)
+	id, good := createKey(w, t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/a*")
+	_, reader := createKey(w, t, settings, "--may", "targets:read", "--allow", "*:*:*:*")
+	api := harness.FreeAddr(t)
+	s := w.Start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
+	s.Ready()
+	a1 := s.Acquired(`{"target_id":"a1","ttl_ms":60000}`)
+	s.Acquired(`{"target_id":"b1","ttl_ms":60000}`)
 
 	open := func(method, key string) *http.Response {
 		t.Helper()
@@ -106,18 +107,18 @@ func TestEventsOverTCP(t *testing.T) {
 	if e := next("snapshot"); !strings.Contains(e, a1) {
 		t.Errorf("%s", e)
 	}
-	s.acquired(`{"target_id":"b2","ttl_ms":60000}`)
-	a2 := s.acquired(`{"target_id":"a2","ttl_ms":60000}`)
+	s.Acquired(`{"target_id":"b2","ttl_ms":60000}`)
+	a2 := s.Acquired(`{"target_id":"a2","ttl_ms":60000}`)
 	if e := next("lease_acquired"); !strings.Contains(e, a2) {
 		t.Errorf("%s", e)
 	}
-	w.take(target(t, "b1"), leaseclient.StateRevoked)
-	w.take(target(t, "a1"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "b1"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "a1"), leaseclient.StateRevoked)
 	if e := next("lease_lost"); !strings.Contains(e, a1) || !strings.Contains(e, `"revoked"`) {
 		t.Errorf("%s", e)
 	}
 	// The stream of a revoked key ends.
-	if out, err := w.command(settings, "key", "revoke", id).CombinedOutput(); err != nil {
+	if out, err := w.Command(settings, "key", "revoke", id).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
 	ended := make(chan struct{})
@@ -133,11 +134,11 @@ func TestEventsOverTCP(t *testing.T) {
 		t.Error("a revoked key goes on hearing")
 	}
 	// A stream ends with the sidecar, and the sidecar does not wait for its reader.
-	_, other := w.key(t, settings, "--may", "targets:events", "--allow", "*:*:*:*")
+	_, other := createKey(w, t, settings, "--may", "targets:events", "--allow", "*:*:*:*")
 	res = open("GET", other)
 	lines = bufio.NewScanner(res.Body)
 	next2 := lines.Scan()
-	s.stop()
+	s.Stop()
 	saw := false
 	for lines.Scan() {
 		saw = saw || strings.Contains(lines.Text(), "shutting_down")
@@ -150,12 +151,12 @@ func TestEventsOverTCP(t *testing.T) {
 // TestStreamEndsWhenItsKeyMaySeeSomethingElse changes the scopes of a key while a stream is open.
 func TestStreamEndsWhenItsKeyMaySeeSomethingElse(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	settings := keyed(t)
-	_, key := w.key(t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/secret*")
-	api := freeAddr(t)
-	s := w.start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
-	s.ready()
+	_, key := createKey(w, t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/secret*")
+	api := harness.FreeAddr(t)
+	s := w.Start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
+	s.Ready()
 	r, err := http.NewRequest(http.MethodGet, "http://"+api+"/v1/events", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -184,5 +185,5 @@ func TestStreamEndsWhenItsKeyMaySeeSomethingElse(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Error("it goes on with the scopes of before")
 	}
-	s.stop()
+	s.Stop()
 }

@@ -8,28 +8,29 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // A pool lets its processes finish their jobs. Only a lost lease interrupts them.
 func TestExecPassesSignalsToTheFirstProcessAlone(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	const pool = `trap "echo usr1" USR1; trap 'touch $DONE; wait; exit' TERM
 		(echo up; until [ -e $DONE ]; do sleep 0.05; done; echo finished) & while :; do sleep 0.05; done`
-	s, out := w.execs("signalled", pool, nil, "DONE="+filepath.Join(t.TempDir(), "done"))
-	s.says(out, "up")
-	s.signal(syscall.SIGUSR1)
-	s.says(out, "usr1")
-	s.signal(syscall.SIGTERM)
-	if s.status(); !strings.Contains(out.String(), "finished") {
+	s, out := w.Execs("signalled", pool, nil, "DONE="+filepath.Join(t.TempDir(), "done"))
+	s.Says(out, "up")
+	s.Signal(syscall.SIGUSR1)
+	s.Says(out, "usr1")
+	s.Signal(syscall.SIGTERM)
+	if s.Status(); !strings.Contains(out.String(), "finished") {
 		t.Errorf("the job was not finished:\n%s", out)
 	}
 
-	s, out = w.execs("lost", pool, nil, "DONE="+filepath.Join(t.TempDir(), "done"))
-	s.says(out, "up")
-	w.take(target(t, "lost"), leaseclient.StateRevoked)
-	if s.status(); strings.Contains(out.String(), "finished") {
+	s, out = w.Execs("lost", pool, nil, "DONE="+filepath.Join(t.TempDir(), "done"))
+	s.Says(out, "up")
+	w.Take(harness.Target(t, "lost"), leaseclient.StateRevoked)
+	if s.Status(); strings.Contains(out.String(), "finished") {
 		t.Errorf("the job went on without its lease:\n%s", out)
 	}
 }
@@ -37,26 +38,26 @@ func TestExecPassesSignalsToTheFirstProcessAlone(t *testing.T) {
 // The process that is left has no environment, no open file, no parent and a session of its own.
 func TestExecKillsWhatAKilledExecHasLeft(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	first, out := w.execs("first", fmt.Sprintf(`(setsid env -i sh -c 'echo $$ > %[1]s; exec sleep 120' <&- >/dev/null 2>&1 &)
+	first, out := w.Execs("first", fmt.Sprintf(`(setsid env -i sh -c 'echo $$ > %[1]s; exec sleep 120' <&- >/dev/null 2>&1 &)
 		until [ -s %[1]s ]; do sleep 0.05; done; echo up; exec sleep 120`, file), nil)
-	first.says(out, "up")
-	sockets := "FENCERIDER_SOCKET_DIR=" + filepath.Join(first.dir, "s")
-	if beside, _ := w.execs("beside", "true", nil, sockets); beside.status() == 0 || !alive(t, file) {
+	first.Says(out, "up")
+	sockets := "FENCERIDER_SOCKET_DIR=" + filepath.Join(first.Dir, "s")
+	if beside, _ := w.Execs("beside", "true", nil, sockets); beside.Status() == 0 || !alive(t, file) {
 		t.Fatal("an exec on the sockets of a running one has started, or has killed a process of it")
 	}
-	first.signal(syscall.SIGKILL)
-	<-first.exited
-	if other, _ := w.execs("other", "true", nil); other.status() != 0 || !alive(t, file) {
+	first.Signal(syscall.SIGKILL)
+	<-first.Exited
+	if other, _ := w.Execs("other", "true", nil); other.Status() != 0 || !alive(t, file) {
 		t.Fatal("an exec on other sockets has failed, or has killed the process")
 	}
 	pid, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	next, out := w.execs("next", fmt.Sprintf(`! grep -s sleep /proc/%s/cmdline`, strings.TrimSpace(string(pid))), nil, sockets)
-	if next.status() != 0 {
+	next, out := w.Execs("next", fmt.Sprintf(`! grep -s sleep /proc/%s/cmdline`, strings.TrimSpace(string(pid))), nil, sockets)
+	if next.Status() != 0 {
 		t.Errorf("the next command has started beside the process: %s", out)
 	}
 }

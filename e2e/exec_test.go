@@ -2,67 +2,21 @@ package e2e
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/creack/pty"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
-
-// output collects the output of a process while it runs.
-type output struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-// Write implements [io.Writer].
-func (o *output) Write(p []byte) (int, error) { o.mu.Lock(); defer o.mu.Unlock(); return o.b.Write(p) }
-
-// String returns the output so far.
-func (o *output) String() string { o.mu.Lock(); defer o.mu.Unlock(); return o.b.String() }
-
-// execs runs a shell script with `fencerider exec` and the lease of a target.
-func (w *world) execs(target, script string, flags []string, more ...string) (*sidecar, *output) {
-	w.t.Helper()
-	out := &output{}
-	args := append(append([]string{"exec"}, flags...), "--", "bash", "-c", script)
-	return w.startWith("guarded", out, args, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...), out
-}
-
-// says waits until the output of the worker contains a text.
-func (s *sidecar) says(out *output, text string) {
-	s.w.t.Helper()
-	eventually(s.w.t, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
-}
-
-// status waits for the end of the sidecar and returns its exit status.
-func (s *sidecar) status() int {
-	s.w.t.Helper()
-	select {
-	case <-s.exited:
-	case <-time.After(40 * time.Second):
-		s.w.t.Fatal("it does not end")
-	}
-	if e, ok := errors.AsType[*exec.ExitError](s.err); ok {
-		return e.ExitCode()
-	}
-	if s.err != nil {
-		s.w.t.Fatal(s.err)
-	}
-	return 0
-}
 
 // alive reports whether the process whose id is in a file still runs.
 func alive(t *testing.T, file string) bool {
@@ -79,23 +33,16 @@ func alive(t *testing.T, file string) bool {
 	return err == nil && !bytes.Contains(stat, []byte(") Z "))
 }
 
-// basic returns the header Authorization with CouchDB's user and password.
-func (w *world) basic() string {
-	r := &http.Request{Header: make(http.Header)}
-	w.credentials(r)
-	return r.Header.Get("Authorization")
-}
-
 func TestWorkerOfExecHasItsLeaseAndNoSecrets(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `env; curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}`+w.db+`/doc"; exit 7`, nil,
-		"AUTH="+w.basic(), "COUCHDB_URL=http://elsewhere/", "KEPT=yes")
-	if n := s.status(); n != 7 {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `env; curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}`+w.DB+`/doc"; exit 7`, nil,
+		"AUTH="+w.Basic(), "COUCHDB_URL=http://elsewhere/", "KEPT=yes")
+	if n := s.Status(); n != 7 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	got := out.String()
-	for _, want := range []string{"FENCERIDER_FENCING_TOKEN=1\n", "FENCERIDER_LEASE_ID=lease_", "COUCHDB_URL=http://" + s.couch + "/\n", "AMQP_URL=amqp://" + s.amqp + "/", "FENCERIDER_EVENTS_SOCKET=", "KEPT=yes\n", "write 201\n"} {
+	for _, want := range []string{"FENCERIDER_FENCING_TOKEN=1\n", "FENCERIDER_LEASE_ID=lease_", "COUCHDB_URL=http://" + s.Couch + "/\n", "AMQP_URL=amqp://" + s.AMQP + "/", "FENCERIDER_EVENTS_SOCKET=", "KEPT=yes\n", "write 201\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in\n%s", want, got)
 		}
@@ -105,32 +52,32 @@ func TestWorkerOfExecHasItsLeaseAndNoSecrets(t *testing.T) {
 			t.Errorf("the worker sees %s", secret)
 		}
 	}
-	if n := stampToken(w.direct("GET", "/doc", "", 200)); n != 1 {
+	if n := harness.StampToken(w.Direct("GET", "/doc", "", 200)); n != 1 {
 		t.Errorf("stored under token %d", n)
 	}
 	// The sidecar has released the lease, and has not left it to expire.
-	if _, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
 
 func TestWorkerOfExecEndsWithItsLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`, nil)
-	s.says(out, "up")
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	if n := s.status(); n != 5 || !strings.Contains(out.String(), "asked") {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`, nil)
+	s.Says(out, "up")
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	if n := s.Status(); n != 5 || !strings.Contains(out.String(), "asked") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 
 	// A worker that ignores SIGTERM is killed, with every process that it has started.
 	dir := t.TempDir()
 	stubborn := fmt.Sprintf(`trap "" TERM; bash -c 'trap "" TERM; echo $$ > %[1]s/below; while :; do sleep 0.1; done' & echo $$ > %[1]s/above; while [ ! -s %[1]s/below ]; do sleep 0.05; done; echo up; wait; while :; do sleep 0.1; done`, dir)
-	s, out = w.execs("other", stubborn, []string{"--grace", "300ms"})
-	s.says(out, "up")
-	w.take(target(t, "other"), leaseclient.StateRevoked)
-	if n := s.status(); n != 5 {
+	s, out = w.Execs("other", stubborn, []string{"--grace", "300ms"})
+	s.Says(out, "up")
+	w.Take(harness.Target(t, "other"), leaseclient.StateRevoked)
+	if n := s.Status(); n != 5 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"above", "below"} {
@@ -142,22 +89,22 @@ func TestWorkerOfExecEndsWithItsLease(t *testing.T) {
 
 func TestWorkerOfExecDiesWithItsSidecar(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s, out := w.execs("target", `trap "" TERM; echo $$ > `+file+`; echo up; while :; do sleep 0.1; done`, nil)
-	s.says(out, "up")
-	s.signal(syscall.SIGKILL)
-	<-s.exited
-	eventually(t, "the worker is gone", func() bool { return !alive(t, file) })
+	s, out := w.Execs("target", `trap "" TERM; echo $$ > `+file+`; echo up; while :; do sleep 0.1; done`, nil)
+	s.Says(out, "up")
+	s.Signal(syscall.SIGKILL)
+	<-s.Exited
+	harness.Eventually(t, "the worker is gone", func() bool { return !alive(t, file) })
 }
 
 func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s, out := w.execs("target", `(bash -c 'echo $$ > `+file+`; exec sleep 0.3' &) ; echo up; while :; do sleep 0.1; done`, nil)
-	s.says(out, "up")
-	eventually(t, "the orphan is gone and noted", func() bool {
+	s, out := w.Execs("target", `(bash -c 'echo $$ > `+file+`; exec sleep 0.3' &) ; echo up; while :; do sleep 0.1; done`, nil)
+	s.Says(out, "up")
+	harness.Eventually(t, "the orphan is gone and noted", func() bool {
 		raw, err := os.ReadFile(file)
 		if err != nil || len(raw) == 0 {
 			return false
@@ -165,47 +112,47 @@ func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 		_, err = os.Stat("/proc/" + strings.TrimSpace(string(raw)))
 		return err != nil
 	})
-	s.signal(syscall.SIGTERM)
-	if n := s.status(); n != 128+int(syscall.SIGTERM) {
+	s.Signal(syscall.SIGTERM)
+	if n := s.Status(); n != 128+int(syscall.SIGTERM) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
 
 func TestSignalsReachTheWorkerOfExec(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `trap "echo usr1" USR1; trap "echo term; exit 3" TERM; echo up; while :; do sleep 0.1; done`, nil)
-	s.says(out, "up")
-	s.signal(syscall.SIGUSR1)
-	s.says(out, "usr1")
-	s.signal(syscall.SIGTERM)
-	if n := s.status(); n != 3 || !strings.Contains(out.String(), "term") {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `trap "echo usr1" USR1; trap "echo term; exit 3" TERM; echo up; while :; do sleep 0.1; done`, nil)
+	s.Says(out, "up")
+	s.Signal(syscall.SIGUSR1)
+	s.Says(out, "usr1")
+	s.Signal(syscall.SIGTERM)
+	if n := s.Status(); n != 3 || !strings.Contains(out.String(), "term") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	// The exit status shows whether a signal has ended the worker.
-	s, out = w.execs("other", `echo up; kill -KILL $$`, nil)
-	if n := s.status(); n != 128+int(syscall.SIGKILL) {
+	s, out = w.Execs("other", `echo up; kill -KILL $$`, nil)
+	if n := s.Status(); n != 128+int(syscall.SIGKILL) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
 
 func TestWorkerOfExecIsStartedAgainUnderANewLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `echo "life $FENCERIDER_FENCING_TOKEN"; trap "exit 0" TERM; while :; do sleep 0.1; done`, []string{"--restart"})
-	s.says(out, "life 1")
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	s.says(out, "life 2")
-	s.signal(syscall.SIGTERM)
-	if n := s.status(); n != 0 {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `echo "life $FENCERIDER_FENCING_TOKEN"; trap "exit 0" TERM; while :; do sleep 0.1; done`, []string{"--restart"})
+	s.Says(out, "life 1")
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	s.Says(out, "life 2")
+	s.Signal(syscall.SIGTERM)
+	if n := s.Status(); n != 0 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
 
 func TestExecThatCannotStart(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	holder := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	holder := w.Holding("guarded", "target")
 	for name, c := range map[string]struct {
 		args []string
 		env  []string
@@ -221,50 +168,50 @@ func TestExecThatCannotStart(t *testing.T) {
 		"a grace of no use": {[]string{"exec", "--grace", "-1s", "--", "true"}, []string{"FENCERIDER_LEASE_TARGET_ID=x"}, 2, "--grace"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := w.startWith("guarded", nil, c.args, c.env...)
-			if n := s.status(); n != c.want || !strings.Contains(s.logs(), c.text) {
-				t.Errorf("status %d, want %d with %q:\n%s", n, c.want, c.text, s.logs())
+			s := w.StartWith("guarded", nil, c.args, c.env...)
+			if n := s.Status(); n != c.want || !strings.Contains(s.Logs(), c.text) {
+				t.Errorf("status %d, want %d with %q:\n%s", n, c.want, c.text, s.Logs())
 			}
 		})
 	}
-	if n := w.counter(target(t, "free")); n != 0 {
+	if n := w.Counter(harness.Target(t, "free")); n != 0 {
 		t.Errorf("token %d was given out for a command that is not there", n)
 	}
-	holder.stop()
+	holder.Stop()
 }
 
 // TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker starts a second `fencerider exec` with the socket directory of the first. Its
 // worker would otherwise begin under the lease of the first.
 func TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	first, out := w.execs("target", "echo up; sleep 60", nil)
-	first.says(out, "up")
-	second, _ := w.execs("target", "true", nil, "FENCERIDER_SOCKET_DIR="+filepath.Join(first.dir, "s"))
-	if n := second.status(); n != 1 || !strings.Contains(second.logs(), "needs a FENCERIDER_SOCKET_DIR of its own") {
-		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, second.logs())
+	w := harness.NewWorld(t)
+	first, out := w.Execs("target", "echo up; sleep 60", nil)
+	first.Says(out, "up")
+	second, _ := w.Execs("target", "true", nil, "FENCERIDER_SOCKET_DIR="+filepath.Join(first.Dir, "s"))
+	if n := second.Status(); n != 1 || !strings.Contains(second.Logs(), "needs a FENCERIDER_SOCKET_DIR of its own") {
+		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, second.Logs())
 	}
-	if strings.Contains(second.logs(), "worker started") {
-		t.Errorf("a worker started without a lease of its own:\n%s", second.logs())
+	if strings.Contains(second.Logs(), "worker started") {
+		t.Errorf("a worker started without a lease of its own:\n%s", second.Logs())
 	}
-	third, _ := w.execs("other", "true", nil, "FENCERIDER_AMQP_LISTEN="+first.amqp)
-	if n := third.status(); n != 1 || !strings.Contains(third.logs(), "FENCERIDER_AMQP_LISTEN: "+first.amqp+" is in use") {
-		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, third.logs())
+	third, _ := w.Execs("other", "true", nil, "FENCERIDER_AMQP_LISTEN="+first.AMQP)
+	if n := third.Status(); n != 1 || !strings.Contains(third.Logs(), "FENCERIDER_AMQP_LISTEN: "+first.AMQP+" is in use") {
+		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, third.Logs())
 	}
-	first.signal(syscall.SIGTERM)
-	first.status()
+	first.Signal(syscall.SIGTERM)
+	first.Status()
 }
 
 func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	dir := t.TempDir()
 	// These processes have left the worker's process group and session, and one has lost its
 	// parent. They must end with the worker all the same.
 	escape := `setsid bash -c 'trap "" TERM HUP; (trap "" TERM HUP; while :; do sleep 0.1; done) & echo $! > %[1]s/far$$; mv %[1]s/far$$ %[1]s/far; echo $$ > %[1]s/near; wait' & while [ ! -s %[1]s/near ]; do sleep 0.05; done; `
 
-	s, out := w.execs("returns", fmt.Sprintf(escape+`echo up; exit 3`, dir), nil)
-	if n := s.status(); n != 3 {
+	s, out := w.Execs("returns", fmt.Sprintf(escape+`echo up; exit 3`, dir), nil)
+	if n := s.Status(); n != 3 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"near", "far"} {
@@ -280,34 +227,34 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	second := t.TempDir()
 	script := fmt.Sprintf(`if [ $FENCERIDER_FENCING_TOKEN = 1 ]; then `+escape+`trap "exit 0" TERM; echo "life 1"; while :; do sleep 0.1; done; fi
 		for p in near far; do kill -0 $(cat %[1]s/$p) 2>/dev/null && echo "$p lives"; done; echo "life 2"; exit 0`, second)
-	s, out = w.execs("again", script, []string{"--restart"})
-	s.says(out, "life 1")
-	w.take(target(t, "again"), leaseclient.StateRevoked)
-	s.says(out, "life 2")
-	if n := s.status(); n != 0 || strings.Contains(out.String(), "lives") {
+	s, out = w.Execs("again", script, []string{"--restart"})
+	s.Says(out, "life 1")
+	w.Take(harness.Target(t, "again"), leaseclient.StateRevoked)
+	s.Says(out, "life 2")
+	if n := s.Status(); n != 0 || strings.Contains(out.String(), "lives") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 
 	// After a second signal the sidecar ends at once, and no process of the worker is left.
 	third := t.TempDir()
-	s, out = w.execs("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
-	s.says(out, "up")
-	s.signal(syscall.SIGTERM)
-	eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.logs(), "worker is asked to end") })
-	eventually(t, "a second one ends it", func() bool {
-		s.signal(syscall.SIGTERM)
+	s, out = w.Execs("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
+	s.Says(out, "up")
+	s.Signal(syscall.SIGTERM)
+	harness.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "worker is asked to end") })
+	harness.Eventually(t, "a second one ends it", func() bool {
+		s.Signal(syscall.SIGTERM)
 		select {
-		case <-s.exited:
+		case <-s.Exited:
 			return true
 		default:
 			return false
 		}
 	})
-	if n := s.status(); n != 130 {
+	if n := s.Status(); n != 130 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"worker", "near", "far"} {
-		eventually(t, p+" is gone", func() bool { return !alive(t, filepath.Join(third, p)) })
+		harness.Eventually(t, p+" is gone", func() bool { return !alive(t, filepath.Join(third, p)) })
 	}
 }
 
@@ -315,43 +262,43 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 // process and one to its group. The second one must not shorten the worker's grace.
 func TestSignalsThatComeTogetherAreOne(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `trap "sleep 0.3; exit 3" TERM INT; echo up; while :; do sleep 0.1; done`, nil)
-	s.says(out, "up")
-	s.signal(syscall.SIGTERM)
-	s.signal(syscall.SIGINT)
-	if n := s.status(); n != 3 {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `trap "sleep 0.3; exit 3" TERM INT; echo up; while :; do sleep 0.1; done`, nil)
+	s.Says(out, "up")
+	s.Signal(syscall.SIGTERM)
+	s.Signal(syscall.SIGINT)
+	if n := s.Status(); n != 3 {
 		t.Errorf("status %d: %s", n, out)
 	}
 }
 
 func TestLeaseOfExecIsReleasedAfterTheWorkerHasEnded(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	// The worker asks the sidecar to end, and writes once more. That write must still have its lease.
-	script := `put() { curl -s -o /dev/null -w "$1 %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}` + w.db + `/$1"; }
+	script := `put() { curl -s -o /dev/null -w "$1 %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}` + w.DB + `/$1"; }
 		trap "put late; echo done; exit 0" TERM
 		curl -s -o /dev/null -X POST --unix-socket "$FENCERIDER_CONTROL_SOCKET" http://x/quitquitquit
 		echo asked; while :; do sleep 0.1; done`
-	s, out := w.execs("target", script, nil, "AUTH="+w.basic())
-	if n := s.status(); n != 0 {
+	s, out := w.Execs("target", script, nil, "AUTH="+w.Basic())
+	if n := s.Status(); n != 0 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	if got := out.String(); !strings.Contains(got, "late 201\n") || !strings.Contains(got, "done") {
 		t.Errorf("the worker said:\n%s", got)
 	}
-	w.direct("GET", "/late", "", 200)
-	if _, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	w.Direct("GET", "/late", "", 200)
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
 
 func TestFlagsOfExecNameTheLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("environment", `echo up; while :; do sleep 0.1; done`, []string{"--target", "flag"})
-	s.says(out, "up")
-	if _, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "flag"), Deadline: time.Now().Add(5 * time.Second)}); err != nil {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("environment", `echo up; while :; do sleep 0.1; done`, []string{"--target", "flag"})
+	s.Says(out, "up")
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "flag"), Deadline: time.Now().Add(5 * time.Second)}); err != nil {
 		t.Error(err)
 	}
 }
@@ -360,23 +307,23 @@ func TestFlagsOfExecNameTheLease(t *testing.T) {
 // and Ctrl-Z and fg must work as without a sidecar.
 func TestTerminalOfExec(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	term, shell, err := pty.Open()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = term.Close(); _ = shell.Close() }()
-	screen := &output{}
+	screen := &harness.Output{}
 	go func() { _, _ = io.Copy(screen, term) }()
 
 	// Only an interactive shell has job control. The test types the commands.
-	s := w.prepare("guarded", shell, nil, "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_TTL=4s", "PS1=prompt>", "TERM=dumb")
-	logs := filepath.Join(s.dir, "log")
-	s.cmd.Env = append(s.cmd.Env, "FENCERIDER_TEST_BINARY="+s.cmd.Path, "FENCERIDER_TEST_LOG="+logs)
-	s.cmd.Path, s.cmd.Args = "/bin/bash", []string{"bash", "--norc", "--noprofile", "-i"}
-	s.cmd.Stdin, s.cmd.Stderr = shell, shell
-	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	s.begin()
+	s := w.Prepare("guarded", shell, nil, "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_TTL=4s", "PS1=prompt>", "TERM=dumb")
+	logs := filepath.Join(s.Dir, "log")
+	s.Cmd.Env = append(s.Cmd.Env, "FENCERIDER_TEST_BINARY="+s.Cmd.Path, "FENCERIDER_TEST_LOG="+logs)
+	s.Cmd.Path, s.Cmd.Args = "/bin/bash", []string{"bash", "--norc", "--noprofile", "-i"}
+	s.Cmd.Stdin, s.Cmd.Stderr = shell, shell
+	s.Cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	s.Begin()
 	t.Cleanup(func() {
 		if raw, err := os.ReadFile(logs); t.Failed() && err == nil {
 			t.Logf("the screen:\n%s\nthe log:\n%s", screen, raw)
@@ -384,7 +331,7 @@ func TestTerminalOfExec(t *testing.T) {
 	})
 	shows := func(text string) {
 		t.Helper()
-		eventually(t, "the screen shows "+text, func() bool { return strings.Contains(screen.String(), text) })
+		harness.Eventually(t, "the screen shows "+text, func() bool { return strings.Contains(screen.String(), text) })
 	}
 	keys := func(text string) {
 		t.Helper()
@@ -407,38 +354,38 @@ func TestTerminalOfExec(t *testing.T) {
 	// Sidecar and worker are stopped for longer than the TTL. The lease is lost, and the worker
 	// ends after fg.
 	keys("\x1a")
-	eventually(t, "both are stopped again", func() bool { return strings.Count(screen.String(), "prompt>") == 4 })
-	eventually(t, "the lease has run out", func() bool {
-		in, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "target"), Deadline: time.Now().Add(5 * time.Second)})
+	harness.Eventually(t, "both are stopped again", func() bool { return strings.Count(screen.String(), "prompt>") == 4 })
+	harness.Eventually(t, "the lease has run out", func() bool {
+		in, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)})
 		return err == nil && in.Lease.State == leaseclient.StateExpired || leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 	})
 	before := strings.Count(screen.String(), "prompt>")
 	keys("fg\n")
-	eventually(t, "the shell asks again", func() bool { return strings.Count(screen.String(), "prompt>") > before })
+	harness.Eventually(t, "the shell asks again", func() bool { return strings.Count(screen.String(), "prompt>") > before })
 	keys("echo status $?\n")
 	shows("status 5")
 	keys("exit\n")
-	<-s.exited
+	<-s.Exited
 }
 
 // TestExecOutlivesTheReaderOfItsLog closes the pipe with the sidecar's log. That must not end the
 // sidecar, which would leave the worker behind.
 func TestExecOutlivesTheReaderOfItsLog(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	out := &output{}
+	w := harness.NewWorld(t)
+	out := &harness.Output{}
 	r, log, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := w.prepare("guarded", out, []string{"exec", "--", "bash", "-c", `exec 2>/dev/null; trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`}, "FENCERIDER_LEASE_TARGET_ID=target")
-	s.cmd.Stderr = log
-	s.begin()
+	s := w.Prepare("guarded", out, []string{"exec", "--", "bash", "-c", `exec 2>/dev/null; trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`}, "FENCERIDER_LEASE_TARGET_ID=target")
+	s.Cmd.Stderr = log
+	s.Begin()
 	_ = log.Close()
-	s.says(out, "up")
+	s.Says(out, "up")
 	_ = r.Close()
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	if n := s.status(); n != 5 || !strings.Contains(out.String(), "asked") {
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	if n := s.Status(); n != 5 || !strings.Contains(out.String(), "asked") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }

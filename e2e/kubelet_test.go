@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -143,20 +144,20 @@ func (k *kubelet) watch(ctx context.Context, ended <-chan struct{}) {
 	}
 }
 
-// deaf returns a worker that knows nothing of leases. It ignores answers and signals, and writes
+// deafWorker returns a worker that knows nothing of leases. It ignores answers and signals, and writes
 // documents all the time. Each document has an id of the worker's process (its life).
-func (s *sidecar) deaf() *exec.Cmd {
+func deafWorker(s *harness.Sidecar) *exec.Cmd {
 	cmd := exec.Command("bash", "-c", fmt.Sprintf(`trap "" TERM INT HUP; life=$(cat /proc/sys/kernel/random/uuid); n=0
 		while :; do n=$((n+1)); curl -s -m 5 -o /dev/null -X PUT -H "Authorization: %s" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "http://%s/%s/$life-$n"; sleep 0.1; done`,
-		s.w.basic(), s.couch, s.w.db))
+		s.World.Basic(), s.Couch, s.World.DB))
 	return cmd
 }
 
 // lives returns the fencing tokens under which each life of a worker has written.
-func (w *world) lives() map[string]map[uint64]bool {
-	w.t.Helper()
+func lives(w *harness.World) map[string]map[uint64]bool {
+	w.T.Helper()
 	out := map[string]map[uint64]bool{}
-	rows, _ := w.direct(http.MethodGet, "/_all_docs?include_docs=true", "", http.StatusOK).json()["rows"].([]any)
+	rows, _ := w.Direct(http.MethodGet, "/_all_docs?include_docs=true", "", http.StatusOK).JSON()["rows"].([]any)
 	for _, r := range rows {
 		row, _ := r.(map[string]any)
 		doc, _ := row["doc"].(map[string]any)
@@ -175,18 +176,18 @@ func (w *world) lives() map[string]map[uint64]bool {
 }
 
 // oneLease checks that no life of a worker has written under more than one lease.
-func (w *world) oneLease() {
-	w.t.Helper()
-	for life, tokens := range w.lives() {
+func oneLease(w *harness.World) {
+	w.T.Helper()
+	for life, tokens := range lives(w) {
 		if len(tokens) != 1 {
-			w.t.Errorf("life %s has written under the tokens %v", life, tokens)
+			w.T.Errorf("life %s has written under the tokens %v", life, tokens)
 		}
 	}
 }
 
 // wroteUnder reports whether a worker has written under a token.
-func (w *world) wroteUnder(token uint64) bool {
-	for _, tokens := range w.lives() {
+func wroteUnder(w *harness.World, token uint64) bool {
+	for _, tokens := range lives(w) {
 		if tokens[token] {
 			return true
 		}
@@ -199,28 +200,28 @@ func (w *world) wroteUnder(token uint64) bool {
 func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		lose func(w *world, s *sidecar) *sidecar
+		lose func(w *harness.World, s *harness.Sidecar) *harness.Sidecar
 		// next is the token of the lease after the loss.
 		next uint64
 	}{
-		"sidecar killed, another one has had the target": {func(w *world, s *sidecar) *sidecar {
-			s.ended(syscall.SIGKILL)
-			b := w.holding("guarded", "target")
-			b.wrote("successor", `{}`)
-			b.stop()
-			return s.again()
+		"sidecar killed, another one has had the target": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
+			s.Ended(syscall.SIGKILL)
+			b := w.Holding("guarded", "target")
+			b.Wrote("successor", `{}`)
+			b.Stop()
+			return startAgain(s)
 		}, 3},
-		"revoked": {func(w *world, s *sidecar) *sidecar {
-			w.take(target(w.t, "target"), leaseclient.StateRevoked)
+		"revoked": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
+			w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
 			return s
 		}, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			s := w.holding("guarded", "target")
-			k := &kubelet{admin: s.admin, start: s.deaf}
-			k.startup, k.liveness = probes(t, "../deploy/kubernetes/worker-with-sidecar.yaml")
+			w := harness.NewWorld(t)
+			s := w.Holding("guarded", "target")
+			k := &kubelet{admin: s.Admin, start: func() *exec.Cmd { return deafWorker(s) }}
+			k.startup, k.liveness = probes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
 			var group sync.WaitGroup
 			ctx, end := context.WithCancel(t.Context())
 			defer group.Wait()
@@ -230,13 +231,13 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 					t.Error(err)
 				}
 			})
-			eventually(t, "the worker writes", func() bool { return w.wroteUnder(1) })
+			harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 			s = tc.lose(w, s)
 			lost := time.Now()
-			eventuallyIn(t, time.Minute, "the worker is back at work", func() bool { return w.wroteUnder(tc.next) })
+			harness.EventuallyIn(t, time.Minute, "the worker is back at work", func() bool { return wroteUnder(w, tc.next) })
 			t.Logf("back at work after %v", time.Since(lost).Round(time.Second))
-			s.ready()
-			w.oneLease()
+			s.Ready()
+			oneLease(w)
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			if k.restarts != 1 {

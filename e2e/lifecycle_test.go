@@ -10,61 +10,48 @@ import (
 	"testing"
 	"time"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
-
-// probe returns the status of a path of the admin listener, or 0 when nobody answers.
-func (s *sidecar) probe(path string) int {
-	s.w.t.Helper()
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.admin+path, nil)
-	if err != nil {
-		s.w.t.Fatal(err)
-	}
-	a, err := s.w.send(r)
-	if err != nil {
-		return 0
-	}
-	return a.code
-}
 
 // TestStartedReadyAndAliveAreThreeThings checks the three probes while a sidecar waits for its
 // lease, holds it, and has lost it.
 func TestStartedReadyAndAliveAreThreeThings(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	holder := w.holding("guarded", "target")
-	s := w.start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
+	w := harness.NewWorld(t)
+	holder := w.Holding("guarded", "target")
+	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	expect := func(when string, start, live, ready int) {
 		t.Helper()
-		eventually(t, when, func() bool {
-			return s.probe("/startupz") == start && s.probe("/livez") == live && s.probe("/readyz") == ready
+		harness.Eventually(t, when, func() bool {
+			return s.Probe("/startupz") == start && s.Probe("/livez") == live && s.Probe("/readyz") == ready
 		})
 	}
 	expect("alive while it waits for its lease", 503, 200, 503)
-	wait := w.command([]string{"FENCERIDER_ADMIN_LISTEN=" + s.admin}, "wait", "--max", "300ms")
-	if n, text := code(wait); n != 3 || !strings.Contains(text, "not ready: lease: not held") {
+	wait := w.Command([]string{"FENCERIDER_ADMIN_LISTEN=" + s.Admin}, "wait", "--max", "300ms")
+	if n, text := harness.ExitCode(wait); n != 3 || !strings.Contains(text, "not ready: lease: not held") {
 		t.Errorf("wait ended with %d and does not name the missing lease: %s", n, text)
 	}
-	wait = w.command([]string{"FENCERIDER_ADMIN_LISTEN=" + s.admin}, "wait", "--max", "20s")
-	holder.stop()
-	if n, text := code(wait); n != 0 {
+	wait = w.Command([]string{"FENCERIDER_ADMIN_LISTEN=" + s.Admin}, "wait", "--max", "20s")
+	holder.Stop()
+	if n, text := harness.ExitCode(wait); n != 0 {
 		t.Errorf("wait ended with %d: %s", n, text)
 	}
 	expect("ready with its lease", 200, 200, 200)
-	w.take(target(t, "target"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	expect("started once and for all", 200, 200, 503)
-	if n, text := code(w.command([]string{"FENCERIDER_ADMIN_LISTEN=off"}, "wait")); n != 2 {
+	if n, text := harness.ExitCode(w.Command([]string{"FENCERIDER_ADMIN_LISTEN=off"}, "wait")); n != 2 {
 		t.Errorf("wait for nobody ended with %d: %s", n, text)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestWorkerAsksItsSidecarToEnd covers a worker that is a job and ends its sidecar at its own end.
 // The lease is released, and only users of the control socket can do this.
 func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
 	ask := func(method, base string, tr *http.Transport) int {
 		t.Helper()
 		r, err := http.NewRequest(method, base+"/quitquitquit", nil)
@@ -79,24 +66,24 @@ func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
 		_ = res.Body.Close()
 		return res.StatusCode
 	}
-	if n := ask(http.MethodPost, "http://"+s.admin, &http.Transport{}); n != http.StatusNotFound {
+	if n := ask(http.MethodPost, "http://"+s.Admin, &http.Transport{}); n != http.StatusNotFound {
 		t.Errorf("over the network: %d", n)
 	}
-	if n := ask(http.MethodGet, "http://local", s.socket()); n == http.StatusAccepted {
+	if n := ask(http.MethodGet, "http://local", s.Socket()); n == http.StatusAccepted {
 		t.Errorf("a GET was taken")
 	}
-	if n := ask(http.MethodPost, "http://local", s.socket()); n != http.StatusAccepted {
+	if n := ask(http.MethodPost, "http://local", s.Socket()); n != http.StatusAccepted {
 		t.Errorf("over the socket: %d", n)
 	}
 	select {
-	case <-s.exited:
+	case <-s.Exited:
 	case <-time.After(30 * time.Second):
 		t.Fatal("it does not end")
 	}
-	if s.err != nil {
-		t.Errorf("ended with %v", s.err)
+	if s.Err != nil {
+		t.Errorf("ended with %v", s.Err)
 	}
-	if _, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
@@ -105,12 +92,12 @@ func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
 // the holder.
 func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("documents.yaml")
-	s := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	w.WithPolicy("documents.yaml")
+	s := w.Holding("guarded", "target")
 	ask := func() string {
 		t.Helper()
-		n, text := code(w.command(nil, "policy", "explain", "--couch", "PUT /"+w.db+"/target:1", "--body", `{"target_id":"target"}`))
+		n, text := harness.ExitCode(w.Command(nil, "policy", "explain", "--couch", "PUT /"+w.DB+"/target:1", "--body", `{"target_id":"target"}`))
 		if n != 0 {
 			t.Errorf("%d %s", n, text)
 		}
@@ -119,7 +106,7 @@ func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 	if text := ask(); !strings.Contains(text, "lease:    held by fencerider as instance_") || !strings.Contains(text, "fencing token 1") {
 		t.Errorf("%s", text)
 	}
-	s.stop()
+	s.Stop()
 	if text := ask(); !strings.Contains(text, "lease:    nobody holds it") {
 		t.Errorf("%s", text)
 	}
@@ -132,7 +119,7 @@ func TestACommandThatHangsEnds(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(built(t, "guarded"), "policy", "check", pipe)
+	cmd := exec.Command(harness.Built(t, "guarded"), "policy", "check", pipe)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +140,7 @@ func TestACommandThatHangsEnds(t *testing.T) {
 func TestABuildThatGuardsNothingSaysSo(t *testing.T) {
 	t.Parallel()
 	for build, want := range map[string]bool{"guarded": false, "open": true} {
-		out, err := exec.Command(built(t, build), "version").Output()
+		out, err := exec.Command(harness.Built(t, build), "version").Output()
 		if err != nil || strings.Contains(string(out), "+gateoff") != want {
 			t.Errorf("%s: %v %s", build, err, out)
 		}

@@ -10,20 +10,22 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // TestSidecarLogsInForItsWorkers gives workers a password that only the sidecar accepts. CouchDB
 // and RabbitMQ must refuse it.
 func TestSidecarLogsInForItsWorkers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(file, []byte("of the worker\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := w.holding("guarded", "target", "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_WORKER_PASSWORD_FILE="+file)
+	s := w.Holding("guarded", "target", "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_WORKER_PASSWORD_FILE="+file)
 
-	couch := func(base, method, path, user, password, body string) answer {
+	couch := func(base, method, path, user, password, body string) harness.Answer {
 		t.Helper()
 		r, err := http.NewRequest(method, base+path, strings.NewReader(body))
 		if err != nil {
@@ -35,38 +37,38 @@ func TestSidecarLogsInForItsWorkers(t *testing.T) {
 		if user != "" {
 			r.SetBasicAuth(user, password)
 		}
-		a, err := w.send(r)
+		a, err := w.Send(r)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return a
 	}
-	direct := *w.couch
+	direct := *w.Couch
 	direct.User = nil
-	doc, own := "/"+w.db+"/doc", "http://"+s.couch
-	if a := couch(strings.TrimSuffix(direct.String(), "/"), http.MethodPut, doc, "any", "of the worker", `{}`); a.code < http.StatusBadRequest {
-		t.Fatalf("the worker gets in without its sidecar: %d %s", a.code, a.body)
+	doc, own := "/"+w.DB+"/doc", "http://"+s.Couch
+	if a := couch(strings.TrimSuffix(direct.String(), "/"), http.MethodPut, doc, "any", "of the worker", `{}`); a.Code < http.StatusBadRequest {
+		t.Fatalf("the worker gets in without its sidecar: %d %s", a.Code, a.Body)
 	}
 	for _, wrong := range []string{"", "of the worker ", "other"} {
-		if a := couch(own, http.MethodPut, doc, "any", wrong, `{}`); a.code != http.StatusUnauthorized || a.header.Get("WWW-Authenticate") == "" {
-			t.Errorf("password %q: %d %s", wrong, a.code, a.body)
+		if a := couch(own, http.MethodPut, doc, "any", wrong, `{}`); a.Code != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") == "" {
+			t.Errorf("password %q: %d %s", wrong, a.Code, a.Body)
 		}
-		if a := couch(own, http.MethodGet, doc, "any", wrong, ""); a.code != http.StatusUnauthorized {
-			t.Errorf("reading with password %q: %d", wrong, a.code)
+		if a := couch(own, http.MethodGet, doc, "any", wrong, ""); a.Code != http.StatusUnauthorized {
+			t.Errorf("reading with password %q: %d", wrong, a.Code)
 		}
 	}
-	if a := couch(own, http.MethodPut, doc, "", "", `{}`); a.code != http.StatusUnauthorized {
-		t.Errorf("without a password: %d", a.code)
+	if a := couch(own, http.MethodPut, doc, "", "", `{}`); a.Code != http.StatusUnauthorized {
+		t.Errorf("without a password: %d", a.Code)
 	}
-	if a := couch(own, http.MethodPut, doc, "any", "of the worker", `{"x":1}`); a.code != http.StatusCreated {
-		t.Errorf("with it: %d %s", a.code, a.body)
+	if a := couch(own, http.MethodPut, doc, "any", "of the worker", `{"x":1}`); a.Code != http.StatusCreated {
+		t.Errorf("with it: %d %s", a.Code, a.Body)
 	}
-	if n := stampToken(w.direct(http.MethodGet, "/doc", "", http.StatusOK)); n != 1 {
+	if n := harness.StampToken(w.Direct(http.MethodGet, "/doc", "", http.StatusOK)); n != 1 {
 		t.Errorf("stored under token %d", n)
 	}
 	a := couch(own, http.MethodPost, "/_session", "any", "of the worker", `{"name":"any","password":"of the worker"}`)
-	if a.code != http.StatusOK || !strings.Contains(a.body, `"ok":true`) || a.header.Get("Set-Cookie") != "" {
-		t.Errorf("a login for a cookie: %d %s", a.code, a.body)
+	if a.Code != http.StatusOK || !strings.Contains(a.Body, `"ok":true`) || a.Header.Get("Set-Cookie") != "" {
+		t.Errorf("a login for a cookie: %d %s", a.Code, a.Body)
 	}
 
 	dial := func(addr, password string, sasl ...amqp091.Authentication) (*amqp091.Connection, error) {
@@ -77,21 +79,21 @@ func TestSidecarLogsInForItsWorkers(t *testing.T) {
 		}
 		return conn, err
 	}
-	if _, err := dial(w.amqp.Host, "of the worker"); err == nil {
+	if _, err := dial(w.AMQP.Host, "of the worker"); err == nil {
 		t.Fatal("the worker gets in without its sidecar")
 	}
 	for _, wrong := range []string{"", "other"} {
-		if _, err := dial(s.amqp, wrong); err == nil || !strings.Contains(err.Error(), "username or password not allowed") && !strings.Contains(err.Error(), "ACCESS_REFUSED") {
+		if _, err := dial(s.AMQP, wrong); err == nil || !strings.Contains(err.Error(), "username or password not allowed") && !strings.Contains(err.Error(), "ACCESS_REFUSED") {
 			t.Errorf("password %q: %v", wrong, err)
 		}
 	}
-	if _, err := dial(s.amqp, "", &amqp091.ExternalAuth{}); err == nil {
+	if _, err := dial(s.AMQP, "", &amqp091.ExternalAuth{}); err == nil {
 		t.Error("a login that shows no password is let in")
 	}
 	for name, sasl := range map[string]amqp091.Authentication{
 		"PLAIN": &amqp091.PlainAuth{Username: "any", Password: "of the worker"}, "AMQPLAIN": &amqp091.AMQPlainAuth{Username: "any", Password: "of the worker"},
 	} {
-		conn, err := dial(s.amqp, "", sasl)
+		conn, err := dial(s.AMQP, "", sasl)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -99,26 +101,26 @@ func TestSidecarLogsInForItsWorkers(t *testing.T) {
 		if err := conn.UpdateSecret("another", "rotation"); err != nil {
 			t.Errorf("%s: a new secret: %v", name, err)
 		}
-		w.workerOn(conn).confirmed("by " + name)
+		w.WorkerOn(conn).Confirmed("by " + name)
 	}
-	if ms := w.received(); len(ms) != 2 || token(ms[0]) != 1 {
-		t.Errorf("%s", bodies(ms))
+	if ms := w.Received(); len(ms) != 2 || harness.Token(ms[0]) != 1 {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
-	if strings.Contains(s.logs(), "of the worker") {
+	if strings.Contains(s.Logs(), "of the worker") {
 		t.Error("the log shows the password")
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestWorkerOfExecNeedsNoPassword runs a worker without any password under `fencerider exec`.
 func TestWorkerOfExecNeedsNoPassword(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	for name, more := range map[string][]string{"open": nil, "shown": {"FENCERIDER_WORKER_PASSWORD=p w"}} {
 		t.Run(name, func(t *testing.T) {
-			script := `curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}` + w.db + `/` + name + `"; env | grep -c "` + w.couch.User.String() + `"; echo end`
-			s, out := w.execs(name, script, nil, append(more, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")...)
-			if n := s.status(); n != 0 || !strings.Contains(out.String(), "write 201\n0\nend\n") {
+			script := `curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}` + w.DB + `/` + name + `"; env | grep -c "` + w.Couch.User.String() + `"; echo end`
+			s, out := w.Execs(name, script, nil, append(more, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")...)
+			if n := s.Status(); n != 0 || !strings.Contains(out.String(), "write 201\n0\nend\n") {
 				t.Errorf("status %d\n%s", n, out)
 			}
 		})
@@ -129,22 +131,22 @@ func TestWorkerOfExecNeedsNoPassword(t *testing.T) {
 // The worker must not be able to read the sidecar's memory and environment.
 func TestWorkerCannotReadItsSidecarsSecrets(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	const nobody = 65534
 	script := `cat /proc/self/environ > /dev/null && echo own; for f in environ mem maps; do head -c 1 /proc/$PPID/$f > /dev/null 2>&1 && echo "read $f"; done; echo end`
-	out := &output{}
-	s := w.prepare("guarded", out, []string{"exec", "--", "bash", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
-	for _, dir := range []string{s.dir, s.points} {
+	out := &harness.Output{}
+	s := w.Prepare("guarded", out, []string{"exec", "--", "bash", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
+	for _, dir := range []string{s.Dir, s.Points} {
 		if err := os.Chown(dir, nobody, nobody); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := os.Chmod(filepath.Dir(s.cmd.Path), 0o711); err != nil { //nolint:gosec // others run what is in it
+	if err := os.Chmod(filepath.Dir(s.Cmd.Path), 0o711); err != nil { //nolint:gosec // others run what is in it
 		t.Fatal(err)
 	}
-	s.cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
-	s.begin()
-	if n := s.status(); n != 0 || out.String() != "own\nend\n" {
+	s.Cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+	s.Begin()
+	if n := s.Status(); n != 0 || out.String() != "own\nend\n" {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }

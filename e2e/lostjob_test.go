@@ -11,25 +11,27 @@ import (
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // beside returns the settings of a command that talks to a sidecar.
-func (s *sidecar) beside() []string {
-	return []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.admin}
+func beside(s *harness.Sidecar) []string {
+	return []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.Admin}
 }
 
 // showsJob waits until `fencerider status` has a text.
-func (s *sidecar) showsJob(text string) {
-	s.w.t.Helper()
-	eventually(s.w.t, "the status says "+text, func() bool {
-		_, out := code(s.w.command(s.beside(), "status"))
+func showsJob(s *harness.Sidecar, text string) {
+	s.World.T.Helper()
+	harness.Eventually(s.World.T, "the status says "+text, func() bool {
+		_, out := harness.ExitCode(s.World.Command(beside(s), "status"))
 		return strings.Contains(out, text)
 	})
 }
 
 // awaitJob returns the next delivery.
-func (w *world) awaitJob(jobs <-chan amqp091.Delivery) amqp091.Delivery {
-	w.t.Helper()
+func awaitJob(w *harness.World, jobs <-chan amqp091.Delivery) amqp091.Delivery {
+	w.T.Helper()
 	select {
 	case d, ok := <-jobs:
 		if ok {
@@ -37,31 +39,31 @@ func (w *world) awaitJob(jobs <-chan amqp091.Delivery) amqp091.Delivery {
 		}
 	case <-time.After(30 * time.Second):
 	}
-	w.t.Fatal("no job has come")
+	w.T.Fatal("no job has come")
 	return amqp091.Delivery{}
 }
 
 // finishes counts a job and acknowledges it.
-func (s *sidecar) finishes(d amqp091.Delivery) {
-	s.w.t.Helper()
-	if r, err := s.count(of(s.w.t, d), 0); err != nil || r.code != http.StatusCreated || d.Ack(false) != nil {
-		s.w.t.Fatalf("%s: %v %+v", d.Body, err, r)
+func finishes(s *harness.Sidecar, d amqp091.Delivery) {
+	s.World.T.Helper()
+	if r, err := count(s, of(s.World.T, d), 0); err != nil || r.Code != http.StatusCreated || d.Ack(false) != nil {
+		s.World.T.Fatalf("%s: %v %+v", d.Body, err, r)
 	}
 }
 
 // finishesOne does one job on a channel of its own.
-func (s *sidecar) finishesOne() {
-	s.w.t.Helper()
-	ch, jobs := s.taker(s.w.queue, 1)
-	s.finishes(s.w.awaitJob(jobs))
+func finishesOne(s *harness.Sidecar) {
+	s.World.T.Helper()
+	ch, jobs := taker(s, s.World.Queue, 1)
+	finishes(s, awaitJob(s.World, jobs))
 	_ = ch.Close()
 }
 
 // hasCounted checks the count in the document of the target x.
-func (w *world) hasCounted(want float64) {
-	w.t.Helper()
-	if doc := w.direct(http.MethodGet, "/x", "", http.StatusOK).json(); doc["n"] != want {
-		w.t.Errorf("want the count %v: %v", want, doc)
+func hasCounted(w *harness.World, want float64) {
+	w.T.Helper()
+	if doc := w.Direct(http.MethodGet, "/x", "", http.StatusOK).JSON(); doc["n"] != want {
+		w.T.Errorf("want the count %v: %v", want, doc)
 	}
 }
 
@@ -70,87 +72,87 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 	for name, sig := range map[string]syscall.Signal{"channel closed": 0, "sidecar stopped": syscall.SIGTERM, "sidecar killed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			w.withPolicy("delivery.yaml")
-			a, b := w.start("guarded"), w.start("guarded")
-			a.ready()
-			b.ready()
-			w.jobs(w.queue, "x")
-			ch, jobs := a.taker(w.queue, 1)
-			old := w.awaitJob(jobs)
+			w := harness.NewWorld(t)
+			w.WithPolicy("delivery.yaml")
+			a, b := w.Start("guarded"), w.Start("guarded")
+			a.Ready()
+			b.Ready()
+			publishJobs(w, w.Queue, "x")
+			ch, jobs := taker(a, w.Queue, 1)
+			old := awaitJob(w, jobs)
 			if sig != 0 {
-				a.ended(sig)
-				a = a.again()
-				a.ready()
+				a.Ended(sig)
+				a = startAgain(a)
+				a.Ready()
 			}
 			_ = ch.Close()
-			b.finishesOne()
+			finishesOne(b)
 
-			w.jobs(w.queue, "x")
-			_, jobs = a.taker(w.queue, 1)
-			a.showsJob("a lost job may still run")
-			if r, err := a.count(of(t, old), 0); err != nil || r.header.Get("Fencerider-Code") != "lease_lost" {
+			publishJobs(w, w.Queue, "x")
+			_, jobs = taker(a, w.Queue, 1)
+			showsJob(a, "a lost job may still run")
+			if r, err := count(a, of(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 				t.Errorf("the late write: %v %+v", err, r)
 			}
-			w.hasCounted(1)
+			hasCounted(w, 1)
 
 			if sig == syscall.SIGTERM {
-				if n, text := code(w.command(a.beside(), "begin")); n != 0 {
+				if n, text := harness.ExitCode(w.Command(beside(a), "begin")); n != 0 {
 					t.Fatalf("%d %s", n, text)
 				}
-				_, jobs = a.taker(w.queue, 1)
+				_, jobs = taker(a, w.Queue, 1)
 			} else {
-				_, conn := a.talks()
+				_, conn := a.Talks()
 				fmt.Fprintf(conn, "{\"ack\":%q}\n", old.Headers["x-fencerider-job-lease"])
 			}
-			a.finishes(w.awaitJob(jobs))
-			w.hasCounted(2)
+			finishes(a, awaitJob(w, jobs))
+			hasCounted(w, 2)
 		})
 	}
 }
 
 func TestLostJobDoesNotStallASingleReplica(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("delivery.yaml")
-	broker, url := link(t, w.amqp)
-	s := w.start("guarded", "FENCERIDER_AMQP_URL="+url)
-	s.ready()
-	w.jobs(w.queue, "x", "x", "x")
-	_, jobs := s.taker(w.queue, 1)
-	w.awaitJob(jobs)
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	broker, url := harness.Link(t, w.AMQP)
+	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+url)
+	s.Ready()
+	publishJobs(w, w.Queue, "x", "x", "x")
+	_, jobs := taker(s, w.Queue, 1)
+	awaitJob(w, jobs)
 	broker.Cut()
-	_, jobs = s.taker(w.queue, 1)
+	_, jobs = taker(s, w.Queue, 1)
 	for range 3 {
-		s.finishes(w.awaitJob(jobs))
+		finishes(s, awaitJob(w, jobs))
 	}
-	w.hasCounted(3)
+	hasCounted(w, 3)
 }
 
 // TestLostJobRestartsItsWorker plays the worker's part itself. The supervised command only tells of its starts.
 func TestLostJobRestartsItsWorker(t *testing.T) {
 	t.Parallel()
 	const script = "echo start; exec sleep 300"
-	for name, supervise := range map[string]func(t *testing.T, w *world, out *output) *sidecar{
-		"exec": func(_ *testing.T, w *world, out *output) *sidecar {
-			return w.startWith("guarded", out, []string{"exec", "--", "sh", "-c", script})
+	for name, supervise := range map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar{
+		"exec": func(_ *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
+			return w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", script})
 		},
-		"follow, across a restart of the sidecar": func(_ *testing.T, w *world, out *output) *sidecar {
-			s := w.start("guarded")
-			w.startWith("guarded", out, []string{"follow", "--", "sh", "-c", script}, s.beside()...)
-			s.says(out, "start")
-			s.ended(syscall.SIGKILL)
-			return s.again()
+		"follow, across a restart of the sidecar": func(_ *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
+			s := w.Start("guarded")
+			w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", script}, beside(s)...)
+			s.Says(out, "start")
+			s.Ended(syscall.SIGKILL)
+			return startAgain(s)
 		},
-		"kubelet": func(t *testing.T, w *world, out *output) *sidecar {
-			s := w.start("guarded")
-			s.ready()
-			k := &kubelet{admin: s.admin, start: func() *exec.Cmd {
+		"kubelet": func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
+			s := w.Start("guarded")
+			s.Ready()
+			k := &kubelet{admin: s.Admin, start: func() *exec.Cmd {
 				cmd := exec.Command("sh", "-c", script)
 				cmd.Stdout = out
 				return cmd
 			}}
-			k.startup, k.liveness = probes(t, "../deploy/kubernetes/worker-with-sidecar.yaml")
+			k.startup, k.liveness = probes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
 			ended := make(chan error)
 			go func() { ended <- k.run(t.Context()) }()
 			t.Cleanup(func() { <-ended })
@@ -159,32 +161,32 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w, out := newWorld(t), &output{}
-			w.withPolicy("delivery.yaml")
-			a, b := supervise(t, w, out), w.start("guarded")
-			a.ready()
-			b.ready()
-			a.says(out, "start")
-			w.jobs(w.queue+"-back", "y")
-			_, others := a.taker(w.queue+"-back", 1)
-			other := w.awaitJob(others)
-			w.jobs(w.queue, "x")
-			ch, jobs := a.taker(w.queue, 1)
-			w.awaitJob(jobs)
+			w, out := harness.NewWorld(t), &harness.Output{}
+			w.WithPolicy("delivery.yaml")
+			a, b := supervise(t, w, out), w.Start("guarded")
+			a.Ready()
+			b.Ready()
+			a.Says(out, "start")
+			publishJobs(w, w.Queue+"-back", "y")
+			_, others := taker(a, w.Queue+"-back", 1)
+			other := awaitJob(w, others)
+			publishJobs(w, w.Queue, "x")
+			ch, jobs := taker(a, w.Queue, 1)
+			awaitJob(w, jobs)
 			_ = ch.Close()
-			b.finishesOne()
+			finishesOne(b)
 
-			w.jobs(w.queue, "x")
-			a.taker(w.queue, 1)
-			a.showsJob("the worker is restarted when its other jobs have ended")
+			publishJobs(w, w.Queue, "x")
+			taker(a, w.Queue, 1)
+			showsJob(a, "the worker is restarted when its other jobs have ended")
 			if out.String() != "start\n" {
 				t.Fatal("the worker was restarted under a job")
 			}
-			a.finishes(other)
-			a.says(out, "start\nstart\n")
-			a.finishesOne()
-			w.hasCounted(2)
-			if n := w.waiting(w.queue + "-back"); n != 0 {
+			finishes(a, other)
+			a.Says(out, "start\nstart\n")
+			finishesOne(a)
+			hasCounted(w, 2)
+			if n := w.Waiting(w.Queue + "-back"); n != 0 {
 				t.Errorf("the other job has come back %d times", n)
 			}
 		})
@@ -193,20 +195,20 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 
 func TestFollowRestartsAQueueWorkerWhoseJobsAreUnknown(t *testing.T) {
 	t.Parallel()
-	w, out := newWorld(t), &output{}
-	w.withPolicy("delivery.yaml")
-	s := w.start("guarded", "FENCERIDER_STATE_FILE=off")
-	w.startWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, s.beside()...)
-	s.says(out, "start")
-	s.ended(syscall.SIGKILL)
-	s.again().says(out, "start\nstart\n")
+	w, out := harness.NewWorld(t), &harness.Output{}
+	w.WithPolicy("delivery.yaml")
+	s := w.Start("guarded", "FENCERIDER_STATE_FILE=off")
+	w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, beside(s)...)
+	s.Says(out, "start")
+	s.Ended(syscall.SIGKILL)
+	startAgain(s).Says(out, "start\nstart\n")
 }
 
 func TestFollowEndsWithoutALeaseOrAPolicy(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.start("guarded")
-	if n, text := code(w.command(s.beside(), "follow", "--", "true")); n != 2 || !strings.Contains(text, "no lease of its own") {
+	w := harness.NewWorld(t)
+	s := w.Start("guarded")
+	if n, text := harness.ExitCode(w.Command(beside(s), "follow", "--", "true")); n != 2 || !strings.Contains(text, "no lease of its own") {
 		t.Errorf("%d %s", n, text)
 	}
 }

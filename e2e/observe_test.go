@@ -12,16 +12,12 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// get reads a document from CouchDB, without a sidecar.
-func (w *world) get(id string) map[string]any {
-	w.t.Helper()
-	return w.direct(http.MethodGet, "/"+id, "", http.StatusOK).json()
-}
-
 // observed returns the number of writes that an adapter would have decided with each code.
-func (s *sidecar) observed(t *testing.T, adapter string) map[string]float64 {
+func observed(s *harness.Sidecar, t *testing.T, adapter string) map[string]float64 {
 	t.Helper()
 	var v struct {
 		Mode     string
@@ -31,7 +27,7 @@ func (s *sidecar) observed(t *testing.T, adapter string) map[string]float64 {
 		}
 		Unprotected []string
 	}
-	if err := json.Unmarshal([]byte(s.shows(t)), &v); err != nil {
+	if err := json.Unmarshal([]byte(s.Shows(t)), &v); err != nil {
 		t.Fatal(err)
 	}
 	if v.Mode != "observe" || len(v.Unprotected) == 0 {
@@ -48,17 +44,17 @@ func (s *sidecar) observed(t *testing.T, adapter string) map[string]float64 {
 
 func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_LEASE_TARGET_ID=target")
-	s.ready()
+	w := harness.NewWorld(t)
+	s := w.Start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_LEASE_TARGET_ID=target")
+	s.Ready()
 	// In observe mode a sidecar is ready without its lease.
-	eventually(t, "the lease is held", func() bool { return strings.Contains(s.shows(t), `"fencing_token":1`) })
+	harness.Eventually(t, "the lease is held", func() bool { return strings.Contains(s.Shows(t), `"fencing_token":1`) })
 	large := strings.Repeat("x", 3<<20)
 	// write sends every kind of write. Each must be counted with the given code, and stored unchanged.
 	write := func(round, code string) {
 		t.Helper()
 		rev := func(id string) string {
-			rev, _ := w.get(id + round)["_rev"].(string)
+			rev, _ := w.Get(id + round)["_rev"].(string)
 			return rev
 		}
 		for _, x := range []struct {
@@ -84,38 +80,38 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 				x.path = path + "?rev=" + rev(id)
 			}
 			want := cmp.Or(x.code, code)
-			before := s.observed(t, "couch")[want]
-			if r := s.write(x.method, x.path, x.body, x.header...); r.code != x.status {
+			before := observed(s, t, "couch")[want]
+			if r := sendThrough(s, x.method, x.path, x.body, x.header...); r.Code != x.status {
 				t.Errorf("%s %s: %+v", x.method, x.path, r)
 			}
-			if n := s.observed(t, "couch")[want] - before; n != x.judged {
-				t.Errorf("%s %s: judged %v times as %s, want %v: %v", x.method, x.path, n, want, x.judged, s.observed(t, "couch"))
+			if n := observed(s, t, "couch")[want] - before; n != x.judged {
+				t.Errorf("%s %s: judged %v times as %s, want %v: %v", x.method, x.path, n, want, x.judged, observed(s, t, "couch"))
 			}
 		}
 		for _, id := range []string{"post", "b2", "large"} {
-			if doc := w.get(id + round); doc["fence"] != nil {
+			if doc := w.Get(id + round); doc["fence"] != nil {
 				t.Errorf("%s was stamped: %v", id, doc)
 			}
 		}
-		if doc := w.get("put" + round); fmt.Sprint(doc["fence"]) != "map[mine:true]" || doc["_attachments"] == nil {
+		if doc := w.Get("put" + round); fmt.Sprint(doc["fence"]) != "map[mine:true]" || doc["_attachments"] == nil {
 			t.Errorf("%v", doc)
 		}
-		if a := w.direct(http.MethodGet, "/large"+round+"/att", "", 200); a.body != large {
-			t.Errorf("the attachment has %d bytes", len(a.body))
+		if a := w.Direct(http.MethodGet, "/large"+round+"/att", "", 200); a.Body != large {
+			t.Errorf("the attachment has %d bytes", len(a.Body))
 		}
 	}
 	write("-held", "accepted")
-	events := s.events()
-	w.take(target(t, "target"), "revoked")
-	until(t, events, "lease_lost")
+	events := s.Events()
+	w.Take(harness.Target(t, "target"), "revoked")
+	harness.Until(t, events, "lease_lost")
 	write("-lost", "lease_lost")
-	if ok, body := s.readiness(); !ok || !strings.Contains(body, "nothing is protected") {
+	if ok, body := s.Readiness(); !ok || !strings.Contains(body, "nothing is protected") {
 		t.Errorf("%v %s", ok, body)
 	}
-	if !strings.Contains(s.logs(), "this write would be refused and passes") || !strings.Contains(s.logs(), "nothing is protected") {
-		t.Errorf("%s", s.logs())
+	if !strings.Contains(s.Logs(), "this write would be refused and passes") || !strings.Contains(s.Logs(), "nothing is protected") {
+		t.Errorf("%s", s.Logs())
 	}
-	res, err := http.Get("http://" + s.admin + "/metrics")
+	res, err := http.Get("http://" + s.Admin + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,46 +120,46 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	// The sidecar's own databases are closed in observe mode, too.
-	r, err := http.NewRequest(http.MethodPut, "http://"+s.couch+"/fencerider-registry/x", strings.NewReader(`{}`))
+	r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/fencerider-registry/x", strings.NewReader(`{}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.credentials(r)
-	if a, err := w.send(r); err != nil || a.code != http.StatusForbidden {
+	w.Credentials(r)
+	if a, err := w.Send(r); err != nil || a.Code != http.StatusForbidden {
 		t.Errorf("%v %+v", err, a)
 	}
-	s.stop()
+	s.Stop()
 }
 
 func TestObserveModeLetsMessagesPass(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	store, addr := link(t, w.valkey)
-	s := w.start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_VALKEY_URL="+addr)
-	s.ready()
-	k := s.worker()
-	k.confirmed("no lease")
+	w := harness.NewWorld(t)
+	store, addr := harness.Link(t, w.Valkey)
+	s := w.Start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_VALKEY_URL="+addr)
+	s.Ready()
+	k := s.Worker()
+	k.Confirmed("no lease")
 	// Writes do not wait for the lease store.
 	store.Down(true)
-	k.confirmed("no store")
-	if r, err := s.put("doc", `{}`); err != nil || r.code != http.StatusCreated {
+	k.Confirmed("no store")
+	if r, err := s.Put("doc", `{}`); err != nil || r.Code != http.StatusCreated {
 		t.Errorf("%v %+v", err, r)
 	}
-	ch, err := k.conn.Channel()
+	ch, err := k.Conn.Channel()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := ch.Tx(); err != nil {
 		t.Fatal(err)
 	}
-	if err := ch.PublishWithContext(context.Background(), "", w.queue, false, false, amqp091.Publishing{Body: []byte("in a transaction")}); err != nil {
+	if err := ch.PublishWithContext(context.Background(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte("in a transaction")}); err != nil {
 		t.Fatal(err)
 	}
 	if err := ch.TxCommit(); err != nil {
 		t.Fatal(err)
 	}
-	ms := w.received()
-	if got := bodies(ms); got != "no lease/0 no store/0 in a transaction/0" {
+	ms := w.Received()
+	if got := harness.Bodies(ms); got != "no lease/0 no store/0 in a transaction/0" {
 		t.Errorf("%s", got)
 	}
 	for _, m := range ms {
@@ -171,7 +167,7 @@ func TestObserveModeLetsMessagesPass(t *testing.T) {
 			t.Errorf("%s carries %v", m.Body, m.Headers)
 		}
 	}
-	if v := s.observed(t, "rabbit"); v["lease_lost"] != 3 {
+	if v := observed(s, t, "rabbit"); v["lease_lost"] != 3 {
 		t.Errorf("%v", v)
 	}
 }

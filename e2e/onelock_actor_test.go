@@ -13,51 +13,52 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // actorOf starts a sidecar with the policy that is shipped for one lock, and an actor that takes its
 // jobs from a queue and publishes results to an exchange of its own.
-func (w *oneLock) actorOf(jobs, documents string) (*sidecar, *worker, <-chan amqp091.Delivery) {
-	w.t.Helper()
-	shipped, err := os.ReadFile("../deploy/policies/starintel-one-lock.yaml")
+func (w *oneLock) actorOf(jobs, documents string) (*harness.Sidecar, *harness.Worker, <-chan amqp091.Delivery) {
+	w.T.Helper()
+	shipped, err := os.ReadFile("deploy/policies/starintel-one-lock.yaml")
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
-	w.policy = filepath.Join(w.t.TempDir(), "policy.yaml")
-	mustWrite(w.t, w.policy, strings.ReplaceAll(string(shipped), "exchange: documents", "exchange: "+documents))
-	if _, err := w.ch.QueueDeclare(jobs, true, false, false, false, nil); err != nil {
-		w.t.Fatal(err)
+	w.Policy = filepath.Join(w.T.TempDir(), "policy.yaml")
+	harness.MustWrite(w.T, w.Policy, strings.ReplaceAll(string(shipped), "exchange: documents", "exchange: "+documents))
+	if _, err := w.Channel.QueueDeclare(jobs, true, false, false, false, nil); err != nil {
+		w.T.Fatal(err)
 	}
-	w.t.Cleanup(func() { _, _ = w.ch.QueueDelete(jobs, false, false, false) })
-	if err := w.ch.ExchangeDeclare(documents, "topic", true, false, false, false, nil); err != nil {
-		w.t.Fatal(err)
+	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(jobs, false, false, false) })
+	if err := w.Channel.ExchangeDeclare(documents, "topic", true, false, false, false, nil); err != nil {
+		w.T.Fatal(err)
 	}
-	w.t.Cleanup(func() { _ = w.ch.ExchangeDelete(documents, false, false) })
-	if err := w.ch.QueueBind(w.queue, "documents.ingest.#", documents, false, nil); err != nil {
-		w.t.Fatal(err)
+	w.T.Cleanup(func() { _ = w.Channel.ExchangeDelete(documents, false, false) })
+	if err := w.Channel.QueueBind(w.Queue, "documents.ingest.#", documents, false, nil); err != nil {
+		w.T.Fatal(err)
 	}
-	s := w.start("guarded", w.setting)
-	s.ready()
-	k := s.worker()
-	deliveries, err := k.ch.Consume(jobs, "", false, false, false, false, nil)
+	s := w.Start("guarded", w.setting)
+	s.Ready()
+	k := s.Worker()
+	deliveries, err := k.Channel.Consume(jobs, "", false, false, false, false, nil)
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	return s, k, deliveries
 }
 
 // dispatch sends a target to an actor, with the lease that StarIntel holds for it, if any.
 func (w *oneLock) dispatch(jobs, target string, l *leasetest.StarIntelLease) {
-	w.t.Helper()
+	w.T.Helper()
 	extensions := "{}"
 	if l != nil {
 		extensions = fmt.Sprintf(`{"target_lease_id":%q,"target_fencing_token":%d}`, l.LeaseID, l.Token)
 	}
 	body := fmt.Sprintf(`{"_id":%q,"dtype":"target","extensions":%s}`, target, extensions)
-	if err := w.ch.PublishWithContext(w.t.Context(), "", jobs, true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}); err != nil {
-		w.t.Fatal(err)
+	if err := w.Channel.PublishWithContext(w.T.Context(), "", jobs, true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}); err != nil {
+		w.T.Fatal(err)
 	}
 }
 
@@ -87,9 +88,9 @@ func targetOfStarIntel(t testing.TB, document string) leaseclient.Identity {
 func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	jobs := "bbp." + w.queue
-	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
-	free, busy := w.ns+":free", w.ns+":busy"
+	jobs := "bbp." + w.Queue
+	_, k, deliveries := w.actorOf(jobs, w.Queue+"-documents")
+	free, busy := w.Namespace+":free", w.Namespace+":busy"
 	held := w.grant(targetOfStarIntel(t, busy), time.Minute)
 	w.dispatch(jobs, free, nil)
 	w.dispatch(jobs, busy, nil)
@@ -109,30 +110,30 @@ func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 	if err := d.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "StarIntel gets the target again", func() bool {
+	harness.Eventually(t, "StarIntel gets the target again", func() bool {
 		_, err := w.star.Acquire(t.Context(), *held.Identity, "prn_star", time.Minute)
 		return err == nil
 	})
-	if ms := w.received(); len(ms) != 1 || token(ms[0]) != held.Token+1 {
-		t.Errorf("results: %s", bodies(ms))
+	if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != held.Token+1 {
+		t.Errorf("results: %s", harness.Bodies(ms))
 	}
 }
 
 // result publishes what an actor has found.
-func (w *oneLock) result(k *worker, target string) {
-	w.t.Helper()
+func (w *oneLock) result(k *harness.Worker, target string) {
+	w.T.Helper()
 	if !w.taken(k, target) {
-		w.t.Fatalf("the result of %s was not taken", target)
+		w.T.Fatalf("the result of %s was not taken", target)
 	}
 }
 
 // taken publishes a result, and reports whether it was confirmed.
-func (w *oneLock) taken(k *worker, target string) bool {
-	w.t.Helper()
+func (w *oneLock) taken(k *harness.Worker, target string) bool {
+	w.T.Helper()
 	body := fmt.Sprintf(`{"dtype":"domain","extensions":{"star_server":{"parent_id":%q}}}`, target)
-	d, err := k.ch.PublishWithDeferredConfirmWithContext(w.t.Context(), w.queue+"-documents", "documents.ingest.domain", true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
+	d, err := k.Channel.PublishWithDeferredConfirmWithContext(w.T.Context(), w.Queue+"-documents", "documents.ingest.domain", true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	return d.Wait()
 }
@@ -143,9 +144,9 @@ func (w *oneLock) taken(k *worker, target string) bool {
 func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	jobs := "bbp." + w.queue
-	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
-	one, two := w.ns+":one", w.ns+":two"
+	jobs := "bbp." + w.Queue
+	_, k, deliveries := w.actorOf(jobs, w.Queue+"-documents")
+	one, two := w.Namespace+":one", w.Namespace+":two"
 	for range 2 {
 		l := w.grant(targetOfStarIntel(t, one), time.Minute)
 		w.dispatch(jobs, one, l)
@@ -157,10 +158,10 @@ func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 		if err := d.Ack(false); err != nil {
 			t.Fatal(err)
 		}
-		if ms := w.received(); len(ms) != 1 || token(ms[0]) != l.Token || ms[0].Headers["x-fence-lease-id"] != l.LeaseID {
-			t.Errorf("results under the lease %+v: %s", l, bodies(ms))
+		if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != l.Token || ms[0].Headers["x-fence-lease-id"] != l.LeaseID {
+			t.Errorf("results under the lease %+v: %s", l, harness.Bodies(ms))
 		}
-		eventually(t, "the target is free again", func() bool { return w.there(*l.Identity) == nil })
+		harness.Eventually(t, "the target is free again", func() bool { return w.there(*l.Identity) == nil })
 	}
 	l := w.grant(targetOfStarIntel(t, two), time.Minute)
 	w.end(l)
@@ -170,8 +171,8 @@ func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 	if err := d.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	if ms := w.received(); len(ms) != 1 || token(ms[0]) != l.Token+1 {
-		t.Errorf("results without a lease of StarIntel: %s", bodies(ms))
+	if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != l.Token+1 {
+		t.Errorf("results without a lease of StarIntel: %s", harness.Bodies(ms))
 	}
 }
 
@@ -189,34 +190,34 @@ func noJob(t testing.TB, deliveries <-chan amqp091.Delivery, while string) {
 func TestAdoptedLeaseFencesReplicas(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	jobs, name := "bbp."+w.queue, w.ns+":one"
+	jobs, name := "bbp."+w.Queue, w.Namespace+":one"
 	l := w.grant(targetOfStarIntel(t, name), time.Hour)
-	paused, first, deliveries := w.actorOf(jobs+"-first", w.queue+"-documents")
-	_, second, copies := w.actorOf(jobs, w.queue+"-documents")
+	paused, first, deliveries := w.actorOf(jobs+"-first", w.Queue+"-documents")
+	_, second, copies := w.actorOf(jobs, w.Queue+"-documents")
 	w.dispatch(jobs+"-first", name, l)
 	nextJob(t, deliveries)
 	w.result(first, name)
 	w.dispatch(jobs, name, l)
 	noJob(t, copies, "while another replica has adopted its lease")
-	paused.signal(syscall.SIGSTOP)
+	paused.Signal(syscall.SIGSTOP)
 	nextJob(t, copies)
 	w.result(second, name)
-	paused.signal(syscall.SIGCONT)
+	paused.Signal(syscall.SIGCONT)
 	if w.taken(first, name) {
 		t.Error("the late result was confirmed")
 	}
 	w.result(second, name)
-	if ms := w.received(); len(ms) != 3 || token(ms[0]) != l.Token || token(ms[1]) != l.Token+1 || token(ms[2]) != l.Token+1 {
-		t.Errorf("results: %s", bodies(ms))
+	if ms := w.Received(); len(ms) != 3 || harness.Token(ms[0]) != l.Token || harness.Token(ms[1]) != l.Token+1 || harness.Token(ms[2]) != l.Token+1 {
+		t.Errorf("results: %s", harness.Bodies(ms))
 	}
 }
 
 func TestRevocationAtStarIntelPausesTheJob(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	jobs := "bbp." + w.queue
-	_, k, deliveries := w.actorOf(jobs, w.queue+"-documents")
-	own, adopted := w.ns+":own", w.ns+":adopted"
+	jobs := "bbp." + w.Queue
+	_, k, deliveries := w.actorOf(jobs, w.Queue+"-documents")
+	own, adopted := w.Namespace+":own", w.Namespace+":adopted"
 	for name, l := range map[string]*leasetest.StarIntelLease{own: nil, adopted: w.grant(targetOfStarIntel(t, adopted), time.Hour)} {
 		w.dispatch(jobs, name, l)
 		d := nextJob(t, deliveries)
@@ -236,17 +237,17 @@ func TestUnadoptableLeaseIsReplacedOnTheControlSocket(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
 	id := w.identity("one")
-	w.holding("guarded", id.TargetID).stop()
-	l, s := w.grant(id, time.Hour), w.start("guarded", w.setting)
-	s.ready()
+	w.Holding("guarded", id.TargetID).Stop()
+	l, s := w.grant(id, time.Hour), w.Start("guarded", w.setting)
+	s.Ready()
 	for range 2 {
-		r := s.control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"request_id":"r","target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token))
-		if r.code != http.StatusOK {
+		r := s.Control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"request_id":"r","target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token))
+		if r.Code != http.StatusOK {
 			t.Fatalf("adopt: %+v", r)
 		}
 	}
-	s.worker().confirmed("result")
-	if ms := w.received(); len(ms) != 1 || token(ms[0]) != 2 || w.there(id).Token != 2 {
-		t.Errorf("results: %s; StarIntel has %+v", bodies(ms), w.there(id))
+	s.Worker().Confirmed("result")
+	if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != 2 || w.there(id).Token != 2 {
+		t.Errorf("results: %s; StarIntel has %+v", harness.Bodies(ms), w.there(id))
 	}
 }

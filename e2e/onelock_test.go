@@ -12,13 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // oneLock is a corner whose sidecars share their locks with StarIntel.
 type oneLock struct {
-	*world
+	*harness.World
 	star leasetest.StarIntel
 	// setting switches it on.
 	setting string
@@ -27,50 +28,50 @@ type oneLock struct {
 // newOneLock makes the corner. The namespace was made by a build that may not know the setting.
 func newOneLock(t testing.TB, build string) *oneLock {
 	t.Helper()
-	w := newWorldOf(t, build)
-	star := leasetest.StarIntel{Client: w.admin, Prefix: leasetest.StarIntelPrefix}
-	u, err := url.Parse(star.User(t, "../deploy/valkey/users-starintel.acl", w.valkey.String()))
+	w := harness.NewWorldOf(t, build)
+	star := leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix}
+	u, err := url.Parse(star.User(t, "deploy/valkey/users-starintel.acl", w.Valkey.String()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.valkey = u
-	return &oneLock{world: w, star: star, setting: "FENCERIDER_STARINTEL_PREFIX=" + star.Prefix}
+	w.Valkey = u
+	return &oneLock{World: w, star: star, setting: "FENCERIDER_STARINTEL_PREFIX=" + star.Prefix}
 }
 
 // identity names a target of this test alone: StarIntel's keys are outside the namespaces.
 func (w *oneLock) identity(target string) leaseclient.Identity {
-	w.t.Helper()
-	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: w.ns + "-" + target, ActorName: "actor"}.Normalize()
+	w.T.Helper()
+	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: w.Namespace + "-" + target, ActorName: "actor"}.Normalize()
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	return id
 }
 
 // grant has StarIntel take a target.
 func (w *oneLock) grant(id leaseclient.Identity, ttl time.Duration) *leasetest.StarIntelLease {
-	w.t.Helper()
-	l, err := w.star.Acquire(w.t.Context(), id, "prn_star", ttl)
+	w.T.Helper()
+	l, err := w.star.Acquire(w.T.Context(), id, "prn_star", ttl)
 	if err != nil {
-		w.t.Fatalf("StarIntel acquires: %v", err)
+		w.T.Fatalf("StarIntel acquires: %v", err)
 	}
 	return l
 }
 
 // end has StarIntel end a lease.
 func (w *oneLock) end(l *leasetest.StarIntelLease) {
-	w.t.Helper()
-	if gone, err := w.star.End(w.t.Context(), l); err != nil || !gone {
-		w.t.Fatalf("StarIntel ends its lease: %v %v", gone, err)
+	w.T.Helper()
+	if gone, err := w.star.End(w.T.Context(), l); err != nil || !gone {
+		w.T.Fatalf("StarIntel ends its lease: %v %v", gone, err)
 	}
 }
 
 // there reads who has a target at StarIntel.
 func (w *oneLock) there(id leaseclient.Identity) *leasetest.StarIntelLease {
-	w.t.Helper()
-	l, err := w.star.Lease(w.t.Context(), id)
+	w.T.Helper()
+	l, err := w.star.Lease(w.T.Context(), id)
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	return l
 }
@@ -81,42 +82,42 @@ func (w *oneLock) there(id leaseclient.Identity) *leasetest.StarIntelLease {
 func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	s := w.start("guarded", w.setting)
-	s.ready()
+	s := w.Start("guarded", w.setting)
+	s.Ready()
 	id := w.identity("one")
 	// The command that adopts the lease is done before it expires.
 	const ttl = 10 * time.Second
 	l := w.grant(id, ttl)
 	adopt := fmt.Sprintf(`{"target_id":%q,"lease_id":%q,"fencing_token":%d,"execution_id":%q}`, id.TargetID, l.LeaseID, l.Token, l.ExecutionID)
-	if r := s.control("/v1/leases/adopt-starintel", strings.Replace(adopt, l.LeaseID, "01KOTHER", 1)); r.code != http.StatusConflict {
+	if r := s.Control("/v1/leases/adopt-starintel", strings.Replace(adopt, l.LeaseID, "01KOTHER", 1)); r.Code != http.StatusConflict {
 		t.Errorf("another lease id: %+v", r)
 	}
-	events := s.events()
-	out, err := w.command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.dir, "s", "control.sock")},
+	events := s.Events()
+	out, err := w.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.Dir, "s", "control.sock")},
 		"lease", "adopt", l.LeaseID, "--token", fmt.Sprint(l.Token), "--target", id.TargetID).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), l.LeaseID) {
 		t.Fatalf("adopt: %v\n%s", err, out)
 	}
-	if e := until(t, events, "lease_acquired"); fmt.Sprint(e["lease"].(map[string]any)["lease_id"]) != l.LeaseID {
+	if e := harness.Until(t, events, "lease_acquired"); fmt.Sprint(e["lease"].(map[string]any)["lease_id"]) != l.LeaseID {
 		t.Errorf("event %v", e)
 	}
-	k := s.worker()
+	k := s.Worker()
 	// For longer than StarIntel gave it.
 	for i, end := 0, time.UnixMilli(l.ExpiresAt).Add(time.Second); time.Now().Before(end); i++ {
-		k.confirmed(fmt.Sprint("message ", i))
-		pauseFor(t.Context(), 200*time.Millisecond)
+		k.Confirmed(fmt.Sprint("message ", i))
+		harness.PauseFor(t.Context(), 200*time.Millisecond)
 	}
 	if f := w.there(id); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt <= l.ExpiresAt || f.PrincipalID != "prn_star" {
 		t.Fatalf("StarIntel has %+v", f)
 	}
-	for _, m := range w.received() {
-		if token(m) != l.Token || m.Headers["x-fence-lease-id"] != l.LeaseID {
+	for _, m := range w.Received() {
+		if harness.Token(m) != l.Token || m.Headers["x-fence-lease-id"] != l.LeaseID {
 			t.Fatalf("%s has the stamp %v", m.Body, m.Headers)
 		}
 	}
 	w.end(w.there(id))
 	toldOfEnd(t, events, ttl)
-	if !k.refused("late") {
+	if !k.Refused("late") {
 		t.Error("a write under StarIntel's former lease was accepted")
 	}
 
@@ -124,15 +125,15 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 	for _, release := range []bool{true, false} {
 		id := w.identity(fmt.Sprint("release-", release))
 		l := w.grant(id, time.Minute)
-		if r := s.control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token)); r.code != http.StatusOK {
+		if r := s.Control("/v1/leases/adopt-starintel", fmt.Sprintf(`{"target_id":%q,"lease_id":%q,"fencing_token":%d}`, id.TargetID, l.LeaseID, l.Token)); r.Code != http.StatusOK {
 			t.Fatalf("adopt: %+v", r)
 		}
 		if release {
-			if r := s.control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, l.LeaseID)); r.code != http.StatusOK {
+			if r := s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, l.LeaseID)); r.Code != http.StatusOK {
 				t.Errorf("release: %+v", r)
 			}
 		} else {
-			s.stop()
+			s.Stop()
 		}
 		if f := w.there(id); (f == nil) != release {
 			t.Errorf("released %v: StarIntel has %+v", release, f)
@@ -145,16 +146,16 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 func TestLeaseRevokedAtStarIntelIsTold(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	s := w.start("guarded", w.setting)
-	s.ready()
-	events := s.events()
+	s := w.Start("guarded", w.setting)
+	s.Ready()
+	events := s.Events()
 	id := w.identity("one")
-	if r := s.control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, id.TargetID)); r.code != http.StatusOK {
+	if r := s.Control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, id.TargetID)); r.Code != http.StatusOK {
 		t.Fatalf("acquire: %+v", r)
 	}
-	until(t, events, "lease_acquired")
+	harness.Until(t, events, "lease_acquired")
 	w.end(w.there(id))
-	toldOfEnd(t, events, leaseTTL)
+	toldOfEnd(t, events, harness.LeaseTTL)
 }
 
 // toldOfEnd waits until a worker is told that its lease is over, which takes a third of the TTL. Whether
@@ -186,16 +187,16 @@ func toldOfEnd(t testing.TB, events <-chan map[string]any, ttl time.Duration) {
 // StarIntel has it.
 func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 	t.Parallel()
-	for _, release := range releases(t) {
+	for _, release := range harness.Releases(t) {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			w := newOneLock(t, release)
 			id := w.identity("one")
-			sidecars := map[string]*sidecar{
-				"released": w.start(release), "without": w.start(present().build), "with": w.start(present().build, w.setting), "too": w.start(present().build, w.setting),
+			sidecars := map[string]*harness.Sidecar{
+				"released": w.Start(release), "without": w.Start(harness.Present().Build), "with": w.Start(harness.Present().Build, w.setting), "too": w.Start(harness.Present().Build, w.setting),
 			}
 			for _, s := range sidecars {
-				s.ready()
+				s.Ready()
 			}
 			var mu sync.Mutex
 			tokens, count := map[int64]string{}, map[string]int{}
@@ -214,17 +215,17 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 			for who, s := range sidecars {
 				work.Go(func() {
 					for time.Now().Before(end) {
-						r := s.control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"ttl_ms":2000,"wait_ms":500}`, id.TargetID))
+						r := s.Control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"ttl_ms":2000,"wait_ms":500}`, id.TargetID))
 						var a struct {
 							Lease struct {
 								ID    string `json:"lease_id"`
 								Token int64  `json:"fencing_token"`
 							}
 						}
-						if r.code == http.StatusConflict || r.code == http.StatusRequestTimeout {
+						if r.Code == http.StatusConflict || r.Code == http.StatusRequestTimeout {
 							continue
 						}
-						if err := json.Unmarshal([]byte(r.body), &a); err != nil || r.code != http.StatusOK {
+						if err := json.Unmarshal([]byte(r.Body), &a); err != nil || r.Code != http.StatusOK {
 							t.Errorf("%s: acquire: %+v", who, r)
 							return
 						}
@@ -234,7 +235,7 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 								t.Errorf("%s has the target while StarIntel has it: %+v", who, f)
 							}
 						}
-						if r := s.control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, a.Lease.ID)); r.code != http.StatusOK {
+						if r := s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, a.Lease.ID)); r.Code != http.StatusOK {
 							t.Errorf("%s: release: %+v", who, r)
 						}
 					}
@@ -250,7 +251,7 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 					} else if !errors.Is(err, leasetest.ErrHeld) {
 						t.Error(err)
 					}
-					pauseFor(t.Context(), 5*time.Millisecond) // or the sidecars would never find the target free
+					harness.PauseFor(t.Context(), 5*time.Millisecond) // or the sidecars would never find the target free
 				}
 			})
 			work.Wait()
@@ -259,7 +260,7 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 				t.Errorf("not everybody had the target: %v", count)
 			}
 			for _, s := range sidecars {
-				s.stop()
+				s.Stop()
 			}
 		})
 	}
@@ -269,19 +270,19 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 func TestStarIntelOnAClusterIsRefusedAtTheStart(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
-	u := *w.valkey
+	u := *w.Valkey
 	u.RawQuery = "cluster=true"
-	out, err := w.command([]string{"FENCERIDER_VALKEY_URL=" + u.String(), w.setting, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run").CombinedOutput()
+	out, err := w.Command([]string{"FENCERIDER_VALKEY_URL=" + u.String(), w.setting, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "different slots") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	// The user of the list without StarIntel's keys.
-	plain := service(t, "FENCERIDER_TEST_VALKEY_URL").String()
-	out, _ = w.command([]string{"FENCERIDER_VALKEY_URL=" + plain, w.setting}, "doctor").CombinedOutput()
+	plain := harness.Service(t, "FENCERIDER_TEST_VALKEY_URL").String()
+	out, _ = w.Command([]string{"FENCERIDER_VALKEY_URL=" + plain, w.setting}, "doctor").CombinedOutput()
 	if !strings.Contains(string(out), "users-starintel.acl") {
 		t.Errorf("doctor says\n%s", out)
 	}
-	out, _ = w.command([]string{w.setting}, "doctor").CombinedOutput()
+	out, _ = w.Command([]string{w.setting}, "doctor").CombinedOutput()
 	if !strings.Contains(string(out), "lease store: StarIntel") {
 		t.Errorf("doctor says\n%s", out)
 	}

@@ -6,66 +6,61 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// ask runs a command against the sidecar's control socket, and returns its exit code and output.
-func (s *sidecar) ask(args ...string) (int, string) {
-	return code(s.w.command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.dir, "s", "control.sock")}, args...))
-}
-
 // TestReloadDisturbsNothing reloads the policy and a certificate while a connection publishes.
 func TestReloadDisturbsNothing(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	policy := filepath.Join(t.TempDir(), "policy.yaml")
 	write := func(rules string) {
 		t.Helper()
 		text := "version: 1\ndefaults: {tenant_id: tenant, program_id: program, target_namespace: ns, target_id: target, actor_name: actor}\n" + rules
-		mustWrite(t, policy, text)
+		harness.MustWrite(t, policy, text)
 	}
-	rabbit := "rabbit: {rules: [{exchange: '', routing_key: '" + w.queue + "', identity: {}}]}\n"
-	write("couch: {rules: [{database: '" + w.db + "', documents: 'a*', identity: {}}]}\n" + rabbit)
+	rabbit := "rabbit: {rules: [{exchange: '', routing_key: '" + w.Queue + "', identity: {}}]}\n"
+	write("couch: {rules: [{database: '" + w.DB + "', documents: 'a*', identity: {}}]}\n" + rabbit)
 	ca := leasetest.NewAuthority(t)
 	front := ca.Issue("front")
-	s := w.holding("guarded", "target", "FENCERIDER_POLICY_FILE="+policy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)
+	s := w.Holding("guarded", "target", "FENCERIDER_POLICY_FILE="+policy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)
 	dial := func() *amqp091.Connection {
 		t.Helper()
-		conn, err := s.dialTLS(ca.Pool)
+		conn, err := s.DialTLS(ca.Pool)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = conn.Close() })
 		return conn
 	}
-	k := w.workerOn(dial())
-	k.confirmed("before")
-	if a, err := s.put("b1", `{}`); err != nil || a.code != http.StatusForbidden {
-		t.Errorf("a document without a rule: %v %v", a.code, err)
+	k := w.WorkerOn(dial())
+	k.Confirmed("before")
+	if a, err := s.Put("b1", `{}`); err != nil || a.Code != http.StatusForbidden {
+		t.Errorf("a document without a rule: %v %v", a.Code, err)
 	}
 
 	// `fencerider reload` prints the result.
-	write("couch: {rules: [{database: '" + w.db + "', documents: 'b*', identity: {}}]}\n" + rabbit)
+	write("couch: {rules: [{database: '" + w.DB + "', documents: 'b*', identity: {}}]}\n" + rabbit)
 	ca.Issue("front", leasetest.Named("second"))
-	if n, text := s.ask("reload"); n != 0 || !strings.Contains(text, "policy: read anew") || !strings.Contains(text, "workers' way to RabbitMQ: read anew") {
+	if n, text := s.Ask("reload"); n != 0 || !strings.Contains(text, "policy: read anew") || !strings.Contains(text, "workers' way to RabbitMQ: read anew") {
 		t.Errorf("%d %s", n, text)
 	}
-	if a, err := s.put("b1", `{}`); err != nil || a.code != http.StatusCreated {
-		t.Errorf("under the new policy: %v %v", a.code, err)
+	if a, err := s.Put("b1", `{}`); err != nil || a.Code != http.StatusCreated {
+		t.Errorf("under the new policy: %v %v", a.Code, err)
 	}
-	if a, err := s.put("a1", `{}`); err != nil || a.code != http.StatusForbidden {
-		t.Errorf("the old policy still counts: %v %v", a.code, err)
+	if a, err := s.Put("a1", `{}`); err != nil || a.Code != http.StatusForbidden {
+		t.Errorf("the old policy still counts: %v %v", a.Code, err)
 	}
-	k.confirmed("after")
+	k.Confirmed("after")
 	if name := dial().ConnectionState().PeerCertificates[0].Subject.CommonName; name != "second" {
 		t.Errorf("a new connection sees the certificate of %s", name)
 	}
@@ -73,102 +68,102 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	// A policy with a mistake is not used. The new certificate is, all the same.
 	write("couch: {rulez: []}\n")
 	ca.Issue("front", leasetest.Named("third"))
-	if n, text := s.ask("reload"); n != 2 || !strings.Contains(text, `did you mean "rules"`) || !strings.Contains(text, "stays as it was") || !strings.Contains(text, "workers' way to RabbitMQ: read anew") {
+	if n, text := s.Ask("reload"); n != 2 || !strings.Contains(text, `did you mean "rules"`) || !strings.Contains(text, "stays as it was") || !strings.Contains(text, "workers' way to RabbitMQ: read anew") {
 		t.Errorf("%d %s", n, text)
 	}
 	write("couch: {stamp: other}\n")
-	if n, text := s.ask("reload"); n != 2 || !strings.Contains(text, "needs a restart") {
+	if n, text := s.Ask("reload"); n != 2 || !strings.Contains(text, "needs a restart") {
 		t.Errorf("%d %s", n, text)
 	}
 	if err := os.Remove(front.KeyFile); err != nil {
 		t.Fatal(err)
 	}
-	if n, text := s.ask("reload"); n != 2 || !strings.Contains(text, "the private key of workers' way to RabbitMQ") {
+	if n, text := s.Ask("reload"); n != 2 || !strings.Contains(text, "the private key of workers' way to RabbitMQ") {
 		t.Errorf("%d %s", n, text)
 	}
-	if a, err := s.put("b2", `{}`); err != nil || a.code != http.StatusCreated {
-		t.Errorf("after a bad file: %v %v", a.code, err)
+	if a, err := s.Put("b2", `{}`); err != nil || a.Code != http.StatusCreated {
+		t.Errorf("after a bad file: %v %v", a.Code, err)
 	}
 	if name := dial().ConnectionState().PeerCertificates[0].Subject.CommonName; name != "third" {
 		t.Errorf("a new connection sees the certificate of %s", name)
 	}
-	k.confirmed("after a bad file")
+	k.Confirmed("after a bad file")
 
 	// SIGHUP reloads, too.
-	write("couch: {rules: [{database: '" + w.db + "', documents: 'c*', identity: {}}]}\n" + rabbit)
-	s.signal(syscall.SIGHUP)
-	eventually(t, "the policy is read anew", func() bool {
-		a, err := s.put("c1", `{}`)
-		return err == nil && (a.code == http.StatusCreated || a.code == http.StatusConflict)
+	write("couch: {rules: [{database: '" + w.DB + "', documents: 'c*', identity: {}}]}\n" + rabbit)
+	s.Signal(syscall.SIGHUP)
+	harness.Eventually(t, "the policy is read anew", func() bool {
+		a, err := s.Put("c1", `{}`)
+		return err == nil && (a.Code == http.StatusCreated || a.Code == http.StatusConflict)
 	})
-	k.confirmed("after the signal")
-	if ms := w.received(); len(ms) != 4 {
-		t.Errorf("%s", bodies(ms))
+	k.Confirmed("after the signal")
+	if ms := w.Received(); len(ms) != 4 {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
-	if !strings.Contains(s.logs(), "target_lease_reload") {
+	if !strings.Contains(s.Logs(), "target_lease_reload") {
 		t.Error("the audit knows of no reload")
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestPassiveSidecarFinishesWhatItHas takes a sidecar out of service and back.
 func TestPassiveSidecarFinishesWhatItHas(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
-	events := s.events()
-	if n, text := s.ask("passive"); n != 0 {
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
+	events := s.Events()
+	if n, text := s.Ask("passive"); n != 0 {
 		t.Fatalf("%d %s", n, text)
 	}
-	until(t, events, "passive")
-	if ok, text := s.readiness(); ok || !strings.Contains(text, "passive") {
+	harness.Until(t, events, "passive")
+	if ok, text := s.Readiness(); ok || !strings.Contains(text, "passive") {
 		t.Errorf("ready: %s", text)
 	}
-	if a := s.control("/v1/leases/acquire", `{"target_id":"other"}`); a.code != http.StatusServiceUnavailable || !strings.Contains(a.body, "passive") {
-		t.Errorf("a new lease: %d %s", a.code, a.body)
+	if a := s.Control("/v1/leases/acquire", `{"target_id":"other"}`); a.Code != http.StatusServiceUnavailable || !strings.Contains(a.Body, "passive") {
+		t.Errorf("a new lease: %d %s", a.Code, a.Body)
 	}
-	if a, err := s.put("doc", `{}`); err != nil || a.code != http.StatusCreated {
-		t.Errorf("a write under the lease that is held: %v %v", a.code, err)
+	if a, err := s.Put("doc", `{}`); err != nil || a.Code != http.StatusCreated {
+		t.Errorf("a write under the lease that is held: %v %v", a.Code, err)
 	}
-	s.worker().confirmed("while passive")
-	if a := s.control("/v1/leases/renew", `{"lease_id":"`+s.held()["lease_id"].(string)+`"}`); a.code != http.StatusOK {
-		t.Errorf("a renewal: %d %s", a.code, a.body)
+	s.Worker().Confirmed("while passive")
+	if a := s.Control("/v1/leases/renew", `{"lease_id":"`+held(s)["lease_id"].(string)+`"}`); a.Code != http.StatusOK {
+		t.Errorf("a renewal: %d %s", a.Code, a.Body)
 	}
-	if n, text := s.ask("passive", "--off"); n != 0 {
+	if n, text := s.Ask("passive", "--off"); n != 0 {
 		t.Fatalf("%d %s", n, text)
 	}
-	until(t, events, "active")
-	s.ready()
-	if a := s.control("/v1/leases/acquire", `{"target_id":"other"}`); a.code != http.StatusOK {
-		t.Errorf("a new lease: %d %s", a.code, a.body)
+	harness.Until(t, events, "active")
+	s.Ready()
+	if a := s.Control("/v1/leases/acquire", `{"target_id":"other"}`); a.Code != http.StatusOK {
+		t.Errorf("a new lease: %d %s", a.Code, a.Body)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestLogLevelChangesAtRunTime also checks the error when no sidecar runs.
 func TestLogLevelChangesAtRunTime(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target", "FENCERIDER_LOG_LEVEL=error")
-	if n, text := s.ask("log-level"); n != 0 || strings.TrimSpace(text) != "error" {
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target", "FENCERIDER_LOG_LEVEL=error")
+	if n, text := s.Ask("log-level"); n != 0 || strings.TrimSpace(text) != "error" {
 		t.Errorf("%d %s", n, text)
 	}
-	if n, text := s.ask("log-level", "debug"); n != 0 || strings.TrimSpace(text) != "debug" {
+	if n, text := s.Ask("log-level", "debug"); n != 0 || strings.TrimSpace(text) != "debug" {
 		t.Errorf("%d %s", n, text)
 	}
-	if n, text := s.ask("log-level", "loud"); n != 2 || !strings.Contains(text, "debug, info, warn or error") {
+	if n, text := s.Ask("log-level", "loud"); n != 2 || !strings.Contains(text, "debug, info, warn or error") {
 		t.Errorf("%d %s", n, text)
 	}
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	eventually(t, "the log says what happens", func() bool { return strings.Contains(s.logs(), `"lease ended"`) })
-	if strings.Contains(s.logs(), "lease acquired") {
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	harness.Eventually(t, "the log says what happens", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
+	if strings.Contains(s.Logs(), "lease acquired") {
 		t.Error("the log said more than it was asked to")
 	}
-	if n, text := s.ask("quit"); n != 0 {
+	if n, text := s.Ask("quit"); n != 0 {
 		t.Errorf("%d %s", n, text)
 	}
-	<-s.exited
-	if n, text := s.ask("reload"); n != 3 || !strings.Contains(text, "Nobody answers at") {
+	<-s.Exited
+	if n, text := s.Ask("reload"); n != 3 || !strings.Contains(text, "Nobody answers at") {
 		t.Errorf("%d %s", n, text)
 	}
 }
@@ -176,7 +171,7 @@ func TestLogLevelChangesAtRunTime(t *testing.T) {
 // TestServiceManagerIsTold checks the notifications to systemd. The test reads them in its place.
 func TestServiceManagerIsTold(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	path := filepath.Join(t.TempDir(), "n")
 	ln, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
@@ -196,7 +191,7 @@ func TestServiceManagerIsTold(t *testing.T) {
 	}()
 	says := func(want string) {
 		t.Helper()
-		eventually(t, "it says "+want, func() bool {
+		harness.Eventually(t, "it says "+want, func() bool {
 			select {
 			case got := <-told:
 				return strings.HasPrefix(got, want)
@@ -205,57 +200,34 @@ func TestServiceManagerIsTold(t *testing.T) {
 			}
 		})
 	}
-	s := w.holding("guarded", "target", "NOTIFY_SOCKET="+path, "WATCHDOG_USEC=200000")
+	s := w.Holding("guarded", "target", "NOTIFY_SOCKET="+path, "WATCHDOG_USEC=200000")
 	says("READY=1")
 	says("WATCHDOG=1")
-	s.signal(syscall.SIGHUP)
+	s.Signal(syscall.SIGHUP)
 	says("RELOADING=1\nMONOTONIC_USEC=")
 	says("READY=1")
-	s.signal(syscall.SIGTERM)
+	s.Signal(syscall.SIGTERM)
 	says("STOPPING=1")
-	<-s.exited
-}
-
-// metric returns a value from /metrics, or 0 when it is missing.
-func (s *sidecar) metric(name string) float64 {
-	s.w.t.Helper()
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.admin+"/metrics", nil)
-	if err != nil {
-		s.w.t.Fatal(err)
-	}
-	a, err := s.w.send(r)
-	if err != nil {
-		s.w.t.Fatal(err)
-	}
-	for line := range strings.Lines(a.body) {
-		if rest, ok := strings.CutPrefix(line, name+" "); ok {
-			v, err := strconv.ParseFloat(strings.TrimSpace(rest), 64)
-			if err != nil {
-				s.w.t.Fatal(err)
-			}
-			return v
-		}
-	}
-	return 0
+	<-s.Exited
 }
 
 // TestMetricsTellWhatHappened compares the metrics with the writes that the test has made.
 func TestMetricsTellWhatHappened(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
 	for _, id := range []string{"a", "b"} {
-		if a, err := s.put(id, `{}`); err != nil || a.code != http.StatusCreated {
-			t.Fatalf("%v %v", a.code, err)
+		if a, err := s.Put(id, `{}`); err != nil || a.Code != http.StatusCreated {
+			t.Fatalf("%v %v", a.Code, err)
 		}
 	}
-	k := s.worker()
-	k.confirmed("one")
-	k.confirmed("two")
-	k.confirmed("three")
+	k := s.Worker()
+	k.Confirmed("one")
+	k.Confirmed("two")
+	k.Confirmed("three")
 	is := func(name string, want float64) {
 		t.Helper()
-		eventually(t, fmt.Sprintf("%s is %v", name, want), func() bool { return s.metric(name) == want })
+		harness.Eventually(t, fmt.Sprintf("%s is %v", name, want), func() bool { return s.Metric(name) == want })
 	}
 	is("fencerider_leases_held", 1)
 	is(`fencerider_verdicts_total{adapter="couch",code="accepted"}`, 2)
@@ -272,39 +244,39 @@ func TestMetricsTellWhatHappened(t *testing.T) {
 	}
 	is(`fencerider_alerts_total{kind="forgotten"}`, 0)
 	for _, some := range []string{`fencerider_bytes_total{direction="in",listener="couch"}`, `fencerider_bytes_total{direction="out",listener="amqp"}`, `fencerider_upstream_seconds_count{result="2xx",upstream="couchdb"}`, `fencerider_upstream_seconds_count{result="2xx",upstream="registry"}`, "fencerider_begin_seconds_count", "fencerider_lease_remaining_seconds", "go_goroutines"} {
-		if s.metric(some) == 0 {
+		if s.Metric(some) == 0 {
 			t.Errorf("%s is nothing", some)
 		}
 	}
-	w.take(target(t, "target"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	is(`fencerider_lease_losses_total{reason="revoked"}`, 1)
 	is("fencerider_leases_held", 0)
-	if a, err := s.put("c", `{}`); err != nil || a.code != http.StatusForbidden {
-		t.Fatalf("%v %v", a.code, err)
+	if a, err := s.Put("c", `{}`); err != nil || a.Code != http.StatusForbidden {
+		t.Fatalf("%v %v", a.Code, err)
 	}
 	is(`fencerider_verdicts_total{adapter="couch",code="lease_lost"}`, 1)
-	s.stop()
+	s.Stop()
 }
 
 // TestTraceOfTheWorkerIsInTheStamp covers W3C Trace Context. The sidecar passes the header on
 // unchanged. The stamp has the worker's trace id if the lease has none.
 func TestTraceOfTheWorkerIsInTheStamp(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	const trace = "4bf92f3577b34da6a3ce929d0e0e4736"
 	const parent = "00-" + trace + "-00f067aa0ba902b7-01"
 	stamped := func(doc string) any {
 		t.Helper()
-		stamp, _ := w.direct(http.MethodGet, "/"+doc, "", http.StatusOK).json()["fence"].(map[string]any)
+		stamp, _ := w.Direct(http.MethodGet, "/"+doc, "", http.StatusOK).JSON()["fence"].(map[string]any)
 		return stamp["trace_id"]
 	}
-	write := func(s *sidecar, doc string) {
+	write := func(s *harness.Sidecar, doc string) {
 		t.Helper()
-		if a := s.write(http.MethodPut, "/"+doc, `{}`, "traceparent", parent); a.code != http.StatusCreated {
+		if a := sendThrough(s, http.MethodPut, "/"+doc, `{}`, "traceparent", parent); a.Code != http.StatusCreated {
 			t.Fatalf("%+v", a)
 		}
-		k := s.worker()
-		d, err := k.ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"traceparent": parent}, Body: []byte(doc)})
+		k := s.Worker()
+		d, err := k.Channel.PublishWithDeferredConfirmWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"traceparent": parent}, Body: []byte(doc)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -312,25 +284,25 @@ func TestTraceOfTheWorkerIsInTheStamp(t *testing.T) {
 			t.Fatalf("%v %v", ok, err)
 		}
 	}
-	s := w.holding("guarded", "without")
+	s := w.Holding("guarded", "without")
 	write(s, "a")
 	if got := stamped("a"); got != trace {
 		t.Errorf("stamped with the trace %v", got)
 	}
-	if a, err := s.put("b", `{}`); err != nil || a.code != http.StatusCreated {
+	if a, err := s.Put("b", `{}`); err != nil || a.Code != http.StatusCreated {
 		t.Fatalf("%v %v", a, err)
 	}
 	if got, _ := stamped("b").(string); !strings.HasPrefix(got, "trace_") {
 		t.Errorf("a write that names no trace is stamped with %q", got)
 	}
-	s.stop()
-	s = w.holding("guarded", "with", "FENCERIDER_LEASE_TRACE_ID=run-7")
+	s.Stop()
+	s = w.Holding("guarded", "with", "FENCERIDER_LEASE_TRACE_ID=run-7")
 	write(s, "c")
 	if got := stamped("c"); got != "run-7" {
 		t.Errorf("stamped with the trace %v", got)
 	}
-	s.stop()
-	for i, m := range w.received() {
+	s.Stop()
+	for i, m := range w.Received() {
 		want := []string{trace, "run-7"}[i]
 		if m.Headers["traceparent"] != parent || m.Headers[fence.HeaderTrace] != want {
 			t.Errorf("%v", m.Headers)
@@ -342,21 +314,21 @@ func TestTraceOfTheWorkerIsInTheStamp(t *testing.T) {
 // reaches its maximum lifetime.
 func TestWorkerHearsThatItsLeaseComesToItsEnd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target", "FENCERIDER_LEASE_TTL=2s", "FENCERIDER_LEASE_MAX_LIFETIME=8s", "FENCERIDER_LEASE_EXPIRING=3s")
-	events := s.events()
-	e := until(t, events, "lease_expiring")
-	if ms, _ := e["remaining_ms"].(float64); ms <= 0 || ms > 3000 || leaseOf(e) != s.held()["lease_id"] {
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=2s", "FENCERIDER_LEASE_MAX_LIFETIME=8s", "FENCERIDER_LEASE_EXPIRING=3s")
+	events := s.Events()
+	e := harness.Until(t, events, "lease_expiring")
+	if ms, _ := e["remaining_ms"].(float64); ms <= 0 || ms > 3000 || leaseOf(e) != held(s)["lease_id"] {
 		t.Errorf("%v", e)
 	}
-	if a, err := s.put("checkpoint", `{}`); err != nil || a.code != http.StatusCreated {
-		t.Errorf("there is no time left: %v %v", a.code, err)
+	if a, err := s.Put("checkpoint", `{}`); err != nil || a.Code != http.StatusCreated {
+		t.Errorf("there is no time left: %v %v", a.Code, err)
 	}
-	if e := until(t, events, "lease_lost"); e["reason"] != "max_lifetime" {
+	if e := harness.Until(t, events, "lease_lost"); e["reason"] != "max_lifetime" {
 		t.Errorf("%v", e)
 	}
-	if n := strings.Count(s.logs(), "comes to the end"); n != 1 {
+	if n := strings.Count(s.Logs(), "comes to the end"); n != 1 {
 		t.Errorf("told %d times", n)
 	}
-	s.stop()
+	s.Stop()
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -18,37 +19,37 @@ import (
 // replaces the lease meanwhile, and must refuse no write because of that.
 func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.pooling("FENCERIDER_LEND_HOLD=2s", "FENCERIDER_LEND_IDLE=1m")
+	w := harness.NewWorld(t)
+	s := pooling(w, "FENCERIDER_LEND_HOLD=2s", "FENCERIDER_LEND_IDLE=1m")
 	end := time.Now().Add(9 * time.Second)
 	var group sync.WaitGroup
 	for i := range 6 {
-		k := s.worker()
+		k := s.Worker()
 		group.Go(func() {
 			for n := 0; time.Now().Before(end); n++ {
-				if r, err := s.put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.code != http.StatusCreated {
+				if r, err := s.Put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.Code != http.StatusCreated {
 					t.Errorf("document %d: %v %+v", n, err, r)
 				}
-				if k.refused(fmt.Sprint("m", n)) {
+				if k.Refused(fmt.Sprint("m", n)) {
 					t.Errorf("message %d was refused", n)
 				}
 			}
 		})
 	}
 	group.Wait()
-	if n := w.counter(target(t, "x")); n < 4 {
+	if n := w.Counter(harness.Target(t, "x")); n < 4 {
 		t.Errorf("token %d: the lease did not change", n)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestTransactionKeepsItsPoolLease leaves an AMQP transaction open for longer than an idle lease is
 // kept. The sidecar must keep the lease until the commit.
 func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.pooling("FENCERIDER_LEND_IDLE=100ms")
-	ch, err := s.worker().conn.Channel()
+	w := harness.NewWorld(t)
+	s := pooling(w, "FENCERIDER_LEND_IDLE=100ms")
+	ch, err := s.Worker().Conn.Channel()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,59 +58,59 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	}
 	send := func(body string) {
 		t.Helper()
-		if err := ch.PublishWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Body: []byte(body)}); err != nil {
+		if err := ch.PublishWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte(body)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i, end := range []func() error{ch.TxCommit, ch.TxRollback, ch.TxCommit} {
 		send("one")
 		// A lease without a transaction is released meanwhile, although it was used later.
-		s.wrote(fmt.Sprint("aside-", i), `{"target":"x"}`)
-		eventually(t, "the other lease is given back", func() bool { return w.stateOf("x") == "" })
-		if got := w.stateOf("message"); got != leaseclient.StateActive {
+		s.Wrote(fmt.Sprint("aside-", i), `{"target":"x"}`)
+		harness.Eventually(t, "the other lease is given back", func() bool { return stateOf(w, "x") == "" })
+		if got := stateOf(w, "message"); got != leaseclient.StateActive {
 			t.Errorf("in the transaction its lease is %q", got)
 		}
 		send("two")
 		if err := end(); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the lease is given back", func() bool { return w.stateOf("message") == "" })
+		harness.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
 	}
-	if ms := w.received(); len(ms) != 4 {
-		t.Errorf("%s", bodies(ms))
+	if ms := w.Received(); len(ms) != 4 {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
 	// When a worker closes its channel in the middle of a transaction, the lease is released, too.
 	send("three")
 	_ = ch.Close()
-	eventually(t, "the lease is given back", func() bool { return w.stateOf("message") == "" })
-	s.stop()
+	harness.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
+	s.Stop()
 }
 
 // TestPoolLeaseThatEndsUnderAWrite revokes a lease while a write under it waits. The worker is asked
 // to try again. Only the second try is refused with lease_lost.
 func TestPoolLeaseThatEndsUnderAWrite(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.pooling("FENCERIDER_LEND_IDLE=1m")
-	s.wrote("one", `{"target":"x"}`)
-	events := s.events()
-	s.arm("couch.before-begin")
-	done := make(chan answer, 1)
+	w := harness.NewWorld(t)
+	s := pooling(w, "FENCERIDER_LEND_IDLE=1m")
+	s.Wrote("one", `{"target":"x"}`)
+	events := s.Events()
+	s.Arm("couch.before-begin")
+	done := make(chan harness.Answer, 1)
 	go func() {
-		r, _ := s.put("two", `{"target":"x"}`)
+		r, _ := s.Put("two", `{"target":"x"}`)
 		done <- r
 	}()
-	s.hit("couch.before-begin")
-	w.take(target(t, "x"), leaseclient.StateRevoked)
-	until(t, events, "lease_lost")
-	s.let("couch.before-begin")
-	if r := <-done; r.code != http.StatusServiceUnavailable || r.header.Get("Fencerider-Code") != "lease_conflict" {
+	s.Hit("couch.before-begin")
+	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+	harness.Until(t, events, "lease_lost")
+	s.Let("couch.before-begin")
+	if r := <-done; r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_conflict" {
 		t.Errorf("%+v", r)
 	}
-	if r, err := s.put("two", `{"target":"x"}`); err != nil || r.header.Get("Fencerider-Code") != "lease_lost" {
+	if r, err := s.Put("two", `{"target":"x"}`); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("%v %+v", err, r)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestLostAnswerToAnAcquisitionOfThePool loses the answer to an acquisition. The sidecar does not
@@ -117,50 +118,50 @@ func TestPoolLeaseThatEndsUnderAWrite(t *testing.T) {
 // that.
 func TestLostAnswerToAnAcquisitionOfThePool(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	l, via := link(t, w.valkey)
-	s := w.pooling("FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEND_WAIT=3s", "FENCERIDER_LEND_IDLE=100ms")
+	w := harness.NewWorld(t)
+	l, via := harness.Link(t, w.Valkey)
+	s := pooling(w, "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEND_WAIT=3s", "FENCERIDER_LEND_IDLE=100ms")
 	// After this write the lease store knows the script and the target, so the next lease takes one
 	// request.
-	s.wrote("zero", `{"target":"x"}`)
-	eventually(t, "it is given back", func() bool { return w.stateOf("x") == "" })
+	s.Wrote("zero", `{"target":"x"}`)
+	harness.Eventually(t, "it is given back", func() bool { return stateOf(w, "x") == "" })
 	// From here on only acquisitions contain this text.
 	l.LoseAnswersTo("execution_")
-	r, err := s.put("one", `{"target":"x"}`)
-	if err != nil || r.code != http.StatusServiceUnavailable || r.header.Get("Fencerider-Code") != "lease_backend_unavailable" {
+	r, err := s.Put("one", `{"target":"x"}`)
+	if err != nil || r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_backend_unavailable" {
 		t.Errorf("%v %+v", err, r)
 	}
-	if n := w.counter(target(t, "x")); n != 2 {
+	if n := w.Counter(harness.Target(t, "x")); n != 2 {
 		t.Errorf("token %d: the lease was not granted, so this shows nothing", n)
 	}
 	l.LoseAnswersTo("nothing that anybody says")
 	l.LoseAnswers(false)
-	eventually(t, "the write goes through, under the lease of the lost answer", func() bool {
-		r, err := s.put("one", `{"target":"x"}`)
-		return err == nil && r.code == http.StatusCreated
+	harness.Eventually(t, "the write goes through, under the lease of the lost answer", func() bool {
+		r, err := s.Put("one", `{"target":"x"}`)
+		return err == nil && r.Code == http.StatusCreated
 	})
-	if w.stamp("one") != 2 {
-		t.Errorf("written under token %d", w.stamp("one"))
+	if w.Stamp("one") != 2 {
+		t.Errorf("written under token %d", w.Stamp("one"))
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAnew takes a lease away from a sidecar that acquires
 // it by itself. Others must have time to get the lease first.
 func TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAnew(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEND_PAUSE=10s")
-	events := a.events()
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	until(t, events, "lease_lost")
-	b := w.holding("guarded", "target")
-	if n := w.counter(target(t, "target")); n != 2 {
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEND_PAUSE=10s")
+	events := a.Events()
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	harness.Until(t, events, "lease_lost")
+	b := w.Holding("guarded", "target")
+	if n := w.Counter(harness.Target(t, "target")); n != 2 {
 		t.Errorf("token %d: it was acquired anew at once", n)
 	}
-	b.stop()
-	a.ready()
-	a.stop()
+	b.Stop()
+	a.Ready()
+	a.Stop()
 }
 
 // TestSidecarsThatNeedTheSameLeasesInAnotherOrder has two sidecars that need the same two leases,
@@ -171,29 +172,29 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 	for _, how := range []string{"messages", "documents"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			w.withPolicy("pool-many.yaml")
-			g := newGroup(t)
+			w := harness.NewWorld(t)
+			w.WithPolicy("pool-many.yaml")
+			g := harness.NewGroup(t)
 			ready := make(chan struct{})
 			for i, order := range [][]string{{"x", "y"}, {"y", "x"}} {
-				s := w.pooling("FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
-				defer s.stop()
-				k := s.worker()
+				s := pooling(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
+				defer s.Stop()
+				k := s.Worker()
 				g.Go(func() {
 					<-ready
 					for n := range 2 {
 						// Each sidecar already holds the first lease that it needs.
-						s.wrote(fmt.Sprint("first-", i, n), `{"target":"`+order[0]+`"}`)
+						s.Wrote(fmt.Sprint("first-", i, n), `{"target":"`+order[0]+`"}`)
 						if how == "documents" {
-							r := s.write(http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"%d-%d-0","target":%q},{"_id":"%d-%d-1","target":%q}]}`, i, n, order[0], i, n, order[1]))
-							if strings.Count(r.body, `"ok":true`) != 2 {
+							r := sendThrough(s, http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"%d-%d-0","target":%q},{"_id":"%d-%d-1","target":%q}]}`, i, n, order[0], i, n, order[1]))
+							if strings.Count(r.Body, `"ok":true`) != 2 {
 								t.Errorf("round %d: %+v", n, r)
 							}
 							continue
 						}
 						var all []*amqp091.DeferredConfirmation
 						for _, of := range append(order, order...) {
-							d, err := k.ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Body: []byte(of), Headers: amqp091.Table{"x-target": of}})
+							d, err := k.Channel.PublishWithDeferredConfirmWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte(of), Headers: amqp091.Table{"x-target": of}})
 							if err != nil {
 								t.Error(err)
 								return
@@ -201,7 +202,7 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 							all = append(all, d)
 						}
 						for m, d := range all {
-							if ok, err := d.WaitContext(g.ctx); err != nil || !ok {
+							if ok, err := d.WaitContext(g.Ctx); err != nil || !ok {
 								t.Errorf("round %d: the message for %s was refused", n, order[m%2])
 							}
 						}
@@ -218,19 +219,19 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 // The sidecar must still acquire the lease for that write.
 func TestLastWritesOfAWorkerThatKnowsNoLeases(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("pool.yaml")
-	s, out := w.execs("own", `trap 'curl -s -w " write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"target\":\"x\"}" "${COUCHDB_URL}`+w.db+`/last"; exit 0' TERM
-		echo works; while :; do sleep 0.05; done`, nil, "AUTH="+w.basic())
-	s.says(out, "works")
-	if r := s.control("/quitquitquit", ""); r.code != http.StatusAccepted {
+	w := harness.NewWorld(t)
+	w.WithPolicy("pool.yaml")
+	s, out := w.Execs("own", `trap 'curl -s -w " write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"target\":\"x\"}" "${COUCHDB_URL}`+w.DB+`/last"; exit 0' TERM
+		echo works; while :; do sleep 0.05; done`, nil, "AUTH="+w.Basic())
+	s.Says(out, "works")
+	if r := s.Control("/quitquitquit", ""); r.Code != http.StatusAccepted {
 		t.Fatalf("%+v", r)
 	}
-	if n := s.status(); n != 0 || !strings.Contains(out.String(), "write 201") {
+	if n := s.Status(); n != 0 || !strings.Contains(out.String(), "write 201") {
 		t.Errorf("status %d\n%s", n, out)
 	}
-	if w.stamp("last") != 1 || w.stateOf("x") != "" {
-		t.Errorf("token %d, and the lease is %q", w.stamp("last"), w.stateOf("x"))
+	if w.Stamp("last") != 1 || stateOf(w, "x") != "" {
+		t.Errorf("token %d, and the lease is %q", w.Stamp("last"), stateOf(w, "x"))
 	}
 }
 
@@ -238,16 +239,16 @@ func TestLastWritesOfAWorkerThatKnowsNoLeases(t *testing.T) {
 // The write is refused at once.
 func TestEndDoesNotWaitForAnotherHolder(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.pooling("FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
-	other := w.holding("guarded", "x")
-	done := make(chan answer, 1)
+	w := harness.NewWorld(t)
+	s := pooling(w, "FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
+	other := w.Holding("guarded", "x")
+	done := make(chan harness.Answer, 1)
 	go func() {
-		r, _ := s.put("one", `{"target":"x"}`)
+		r, _ := s.Put("one", `{"target":"x"}`)
 		done <- r
 	}()
-	eventually(t, "the write is there", func() bool {
-		res, err := http.Get("http://" + s.admin + "/metrics")
+	harness.Eventually(t, "the write is there", func() bool {
+		res, err := http.Get("http://" + s.Admin + "/metrics")
 		if err != nil {
 			return false
 		}
@@ -256,30 +257,30 @@ func TestEndDoesNotWaitForAnotherHolder(t *testing.T) {
 		return err == nil && strings.Contains(string(b), `fencerider_connections{listener="couch"} 1`)
 	})
 	start := time.Now()
-	s.stop()
+	s.Stop()
 	if took := time.Since(start); took > 3*time.Second {
 		t.Errorf("the end took %v", took)
 	}
-	if r := <-done; r.code != http.StatusServiceUnavailable || r.header.Get("Fencerider-Code") != "lease_backend_unavailable" {
+	if r := <-done; r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_backend_unavailable" {
 		t.Errorf("%+v", r)
 	}
-	other.stop()
+	other.Stop()
 }
 
 // TestPoolAcquiresManyLeasesAtOnce needs many leases at once. The limits of the lease API must not
 // apply to leases for writes.
 func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("pool-many.yaml")
+	w := harness.NewWorld(t)
+	w.WithPolicy("pool-many.yaml")
 	// The lease store has more time to answer than a busy machine needs for all of them.
 	const patient = "FENCERIDER_ARRIVAL_BOUND=20s"
-	s := w.pooling("FENCERIDER_API_CONCURRENCY=4", patient)
-	other := w.holding("guarded", "held", patient)
+	s := pooling(w, "FENCERIDER_API_CONCURRENCY=4", patient)
+	other := w.Holding("guarded", "held", patient)
 	var group sync.WaitGroup
 	for i := range 40 {
 		group.Go(func() {
-			if r, err := s.put(fmt.Sprint("d", i), fmt.Sprintf(`{"target":"t%d"}`, i)); err != nil || r.code != http.StatusCreated {
+			if r, err := s.Put(fmt.Sprint("d", i), fmt.Sprintf(`{"target":"t%d"}`, i)); err != nil || r.Code != http.StatusCreated {
 				t.Errorf("%v %+v", err, r)
 			}
 		})
@@ -287,33 +288,33 @@ func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 	group.Wait()
 	// Writes that wait for a held lease must not delay the others.
 	for i := range 10 {
-		group.Go(func() { _, _ = s.put(fmt.Sprint("waits", i), `{"target":"held"}`) })
+		group.Go(func() { _, _ = s.Put(fmt.Sprint("waits", i), `{"target":"held"}`) })
 	}
 	for i := range 20 {
-		if r, err := s.put(fmt.Sprint("e", i), fmt.Sprintf(`{"target":"u%d"}`, i)); err != nil || r.code != http.StatusCreated {
+		if r, err := s.Put(fmt.Sprint("e", i), fmt.Sprintf(`{"target":"u%d"}`, i)); err != nil || r.Code != http.StatusCreated {
 			t.Errorf("%v %+v", err, r)
 		}
 	}
-	other.stop()
+	other.Stop()
 	group.Wait()
-	s.stop()
+	s.Stop()
 }
 
 // TestJobsGoOnWhenTheirLeaseChanges delivers jobs of one target for longer than
 // FENCERIDER_LEND_HOLD. The sidecar must replace the lease between two jobs, not during one.
 func TestJobsGoOnWhenTheirLeaseChanges(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("delivery.yaml")
-	w.jobs(w.queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
-	s := w.start("guarded", "FENCERIDER_LEND_HOLD=4s", "FENCERIDER_LEND_IDLE=1m")
-	s.ready()
-	ch, jobs := s.taker(w.queue, 2)
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	publishJobs(w, w.Queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
+	s := w.Start("guarded", "FENCERIDER_LEND_HOLD=4s", "FENCERIDER_LEND_IDLE=1m")
+	s.Ready()
+	ch, jobs := taker(s, w.Queue, 2)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	for n := range 30 {
 		select {
 		case d := <-jobs:
-			if r, err := s.count(of(t, d), 300*time.Millisecond); err != nil || r.code != http.StatusCreated || d.Redelivered {
+			if r, err := count(s, of(t, d), 300*time.Millisecond); err != nil || r.Code != http.StatusCreated || d.Redelivered {
 				t.Errorf("job %d, redelivered %v: %v %+v", n, d.Redelivered, err, r)
 			}
 			if err := d.Ack(false); err != nil {
@@ -323,43 +324,43 @@ func TestJobsGoOnWhenTheirLeaseChanges(t *testing.T) {
 			t.Fatalf("job %d: %v", n, e)
 		}
 	}
-	if n := w.counter(target(t, "x")); n < 2 {
+	if n := w.Counter(harness.Target(t, "x")); n < 2 {
 		t.Errorf("token %d: the lease did not change", n)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestOperatorsWordThatDidNotComeThrough revokes the lease of a sidecar that is cut off from the
 // lease store, so that it misses the notice.
 func TestOperatorsWordThatDidNotComeThrough(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("pool.yaml")
-	l, via := link(t, w.valkey)
-	s := w.holding("guarded", "env", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=20s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	s.wrote("one", `{"target":"x"}`)
-	events := s.events()
+	w := harness.NewWorld(t)
+	w.WithPolicy("pool.yaml")
+	l, via := harness.Link(t, w.Valkey)
+	s := w.Holding("guarded", "env", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=20s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEASE_ON_LOSS=reacquire")
+	s.Wrote("one", `{"target":"x"}`)
+	events := s.Events()
 	l.Down(true)
 	for _, name := range []string{"x", "env"} {
-		w.take(target(t, name), leaseclient.StateRevoked)
+		w.Take(harness.Target(t, name), leaseclient.StateRevoked)
 	}
 	l.Down(false)
 	for range 2 {
-		if e := until(t, events, "lease_lost"); e["reason"] != "renewal_rejected" {
+		if e := harness.Until(t, events, "lease_lost"); e["reason"] != "renewal_rejected" {
 			t.Errorf("the word came through, so this shows nothing: %v", e)
 		}
 	}
-	eventually(t, "the word counts", func() bool {
-		r, err := s.put("two", `{"target":"x"}`)
-		if err == nil && r.code == http.StatusCreated {
+	harness.Eventually(t, "the word counts", func() bool {
+		r, err := s.Put("two", `{"target":"x"}`)
+		if err == nil && r.Code == http.StatusCreated {
 			t.Fatal("the lease was acquired again at once")
 		}
-		return err == nil && r.code == http.StatusForbidden && r.header.Get("Fencerider-Code") == "lease_lost"
+		return err == nil && r.Code == http.StatusForbidden && r.Header.Get("Fencerider-Code") == "lease_lost"
 	})
-	b := w.holding("guarded", "env")
-	if n := w.counter(target(t, "env")); n != 2 {
+	b := w.Holding("guarded", "env")
+	if n := w.Counter(harness.Target(t, "env")); n != 2 {
 		t.Errorf("token %d", n)
 	}
-	b.stop()
-	s.stop()
+	b.Stop()
+	s.Stop()
 }

@@ -15,148 +15,149 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // stateOf returns the state of a target's lease in the lease store. It is empty when there is no lease.
-func (w *world) stateOf(name string) leaseclient.State {
-	w.t.Helper()
-	in, err := w.store.Inspect(w.t.Context(), leaseclient.InspectRequest{Identity: target(w.t, name), Deadline: time.Now().Add(5 * time.Second)})
+func stateOf(w *harness.World, name string) leaseclient.State {
+	w.T.Helper()
+	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(w.T, name), Deadline: time.Now().Add(5 * time.Second)})
 	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
 		return ""
 	}
 	if err != nil {
-		w.t.Fatal(err)
+		w.T.Fatal(err)
 	}
 	return in.Lease.State
 }
 
 // pooling starts a sidecar whose lease pool acquires the leases that its workers' writes need.
-func (w *world) pooling(more ...string) *sidecar {
-	w.t.Helper()
-	if w.policy == "" {
-		w.withPolicy("pool.yaml")
+func pooling(w *harness.World, more ...string) *harness.Sidecar {
+	w.T.Helper()
+	if w.Policy == "" {
+		w.WithPolicy("pool.yaml")
 	}
-	s := w.start("guarded", more...)
-	s.ready()
+	s := w.Start("guarded", more...)
+	s.Ready()
 	return s
 }
 
 func TestWriteOfAWorkerThatKnowsNoLeases(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.pooling("FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=1s")
-	a.wrote("one", `{"target":"x"}`)
-	if s := w.stateOf("x"); w.stamp("one") != 1 || s != leaseclient.StateActive {
-		t.Errorf("written under token %d, and the lease is %q", w.stamp("one"), s)
+	w := harness.NewWorld(t)
+	a := pooling(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=1s")
+	a.Wrote("one", `{"target":"x"}`)
+	if s := stateOf(w, "x"); w.Stamp("one") != 1 || s != leaseclient.StateActive {
+		t.Errorf("written under token %d, and the lease is %q", w.Stamp("one"), s)
 	}
-	a.worker().confirmed("message")
-	if ms := w.received(); len(ms) != 1 || token(ms[0]) != 1 {
-		t.Errorf("%s", bodies(ms))
+	a.Worker().Confirmed("message")
+	if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != 1 {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
 	// Under a rule without acquire, the worker must acquire the lease.
-	if r, err := a.put("own:1", `{"target":"y"}`); err != nil || r.code != http.StatusForbidden || r.header.Get("Fencerider-Code") != "lease_lost" || w.stateOf("y") != "" {
+	if r, err := a.Put("own:1", `{"target":"y"}`); err != nil || r.Code != http.StatusForbidden || r.Header.Get("Fencerider-Code") != "lease_lost" || stateOf(w, "y") != "" {
 		t.Errorf("%v %+v", err, r)
 	}
 	// Idle leases are released long before they expire.
-	eventually(t, "the leases are given back", func() bool { return w.stateOf("x") == "" && w.stateOf("message") == "" })
-	a.wrote("two", `{"target":"x"}`)
-	if w.stamp("two") != 2 {
-		t.Errorf("written under token %d", w.stamp("two"))
+	harness.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
+	a.Wrote("two", `{"target":"x"}`)
+	if w.Stamp("two") != 2 {
+		t.Errorf("written under token %d", w.Stamp("two"))
 	}
-	if a.stop(); w.stateOf("x") != "" {
+	if a.Stop(); stateOf(w, "x") != "" {
 		t.Error("the end of the sidecar did not give it back")
 	}
 }
 
 func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	// The wait of the first one has a tenth of its time for the last question to the store.
-	a, b := w.pooling("FENCERIDER_LEND_WAIT=2s"), w.pooling("FENCERIDER_LEND_WAIT=20s")
-	other := w.start("guarded")
-	other.ready()
-	id := other.acquired(`{"target_id":"x","ttl_ms":300000}`)
-	r, err := a.put("one", `{"target":"x"}`)
-	if err != nil || r.code != http.StatusServiceUnavailable || r.header.Get("Fencerider-Code") != "lease_conflict" || r.header.Get("Retry-After") == "" {
+	a, b := pooling(w, "FENCERIDER_LEND_WAIT=2s"), pooling(w, "FENCERIDER_LEND_WAIT=20s")
+	other := w.Start("guarded")
+	other.Ready()
+	id := other.Acquired(`{"target_id":"x","ttl_ms":300000}`)
+	r, err := a.Put("one", `{"target":"x"}`)
+	if err != nil || r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_conflict" || r.Header.Get("Retry-After") == "" {
 		t.Errorf("%v %+v", err, r)
 	}
-	if a.worker(); !strings.Contains(r.body, `"retryable":true`) {
-		t.Errorf("%s", r.body)
+	if a.Worker(); !strings.Contains(r.Body, `"retryable":true`) {
+		t.Errorf("%s", r.Body)
 	}
 	// The request has three documents, and somebody else holds the lease of one. The other two are
 	// written.
-	bulk := a.write(http.MethodPost, "/_bulk_docs", `{"docs":[{"_id":"b1","target":"y"},{"_id":"b2","target":"x"},{"_id":"b3","target":"z"}]}`)
-	if bulk.code != http.StatusCreated || strings.Count(bulk.body, `"ok":true`) != 2 || !strings.Contains(bulk.body, "lease_conflict") {
+	bulk := sendThrough(a, http.MethodPost, "/_bulk_docs", `{"docs":[{"_id":"b1","target":"y"},{"_id":"b2","target":"x"},{"_id":"b3","target":"z"}]}`)
+	if bulk.Code != http.StatusCreated || strings.Count(bulk.Body, `"ok":true`) != 2 || !strings.Contains(bulk.Body, "lease_conflict") {
 		t.Errorf("%+v", bulk)
 	}
-	done := make(chan answer, 1)
+	done := make(chan harness.Answer, 1)
 	go func() {
-		r, _ := b.put("one", `{"target":"x"}`)
+		r, _ := b.Put("one", `{"target":"x"}`)
 		done <- r
 	}()
-	if r := other.control("/v1/leases/release", `{"lease_id":"`+id+`"}`); r.code != http.StatusOK {
+	if r := other.Control("/v1/leases/release", `{"lease_id":"`+id+`"}`); r.Code != http.StatusOK {
 		t.Fatalf("%+v", r)
 	}
-	if r := <-done; r.code != http.StatusCreated || w.stamp("one") != 2 {
+	if r := <-done; r.Code != http.StatusCreated || w.Stamp("one") != 2 {
 		t.Errorf("%+v", r)
 	}
-	a.stop()
-	b.stop()
-	other.stop()
+	a.Stop()
+	b.Stop()
+	other.Stop()
 }
 
 func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.pooling("FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=2s")
-	a.wrote("one", `{"target":"x"}`)
+	w := harness.NewWorld(t)
+	a := pooling(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=2s")
+	a.Wrote("one", `{"target":"x"}`)
 	for _, to := range []leaseclient.State{leaseclient.StateRevoked, leaseclient.StateReleased} {
-		events := a.events()
-		w.take(target(t, "x"), to)
-		until(t, events, "lease_lost")
-		if r, err := a.put("late", `{"target":"x"}`); err != nil || r.code != http.StatusForbidden || r.header.Get("Fencerider-Code") != "lease_lost" {
+		events := a.Events()
+		w.Take(harness.Target(t, "x"), to)
+		harness.Until(t, events, "lease_lost")
+		if r, err := a.Put("late", `{"target":"x"}`); err != nil || r.Code != http.StatusForbidden || r.Header.Get("Fencerider-Code") != "lease_lost" {
 			t.Errorf("%s: %v %+v", to, err, r)
 		}
 		n := 0
-		eventually(t, "it is acquired again", func() bool {
+		harness.Eventually(t, "it is acquired again", func() bool {
 			n++
-			r, err := a.put(fmt.Sprintf("%s-%d", to, n), `{"target":"x"}`)
-			return err == nil && r.code == http.StatusCreated
+			r, err := a.Put(fmt.Sprintf("%s-%d", to, n), `{"target":"x"}`)
+			return err == nil && r.Code == http.StatusCreated
 		})
 	}
 	// A passive sidecar acquires no leases for its workers, either.
-	if r := a.control("/passive", ""); r.code != http.StatusOK {
+	if r := a.Control("/passive", ""); r.Code != http.StatusOK {
 		t.Fatalf("%+v", r)
 	}
-	if r, err := a.put("new", `{"target":"new"}`); err != nil || r.code != http.StatusServiceUnavailable || w.stateOf("new") != "" {
+	if r, err := a.Put("new", `{"target":"new"}`); err != nil || r.Code != http.StatusServiceUnavailable || stateOf(w, "new") != "" {
 		t.Errorf("%v %+v", err, r)
 	}
-	a.wrote("old", `{"target":"x"}`)
-	a.stop()
+	a.Wrote("old", `{"target":"x"}`)
+	a.Stop()
 }
 
 // TestPoolsOfTwoSidecarsTakeTurns runs workers of two sidecars that write the same documents and know
 // nothing of leases. The sidecars must take turns.
 func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	var group sync.WaitGroup
 	var mu sync.Mutex
 	acknowledged := map[string]bool{}
 	for _, name := range []string{"a", "b"} {
-		s := w.pooling("FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_LEND_HOLD=1s", "FENCERIDER_LEND_WAIT=20s")
-		defer s.stop()
+		s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_LEND_HOLD=1s", "FENCERIDER_LEND_WAIT=20s")
+		defer s.Stop()
 		for worker := range 3 {
 			group.Go(func() {
 				for n := range 25 {
 					id := name + strconv.Itoa(worker) + "-" + strconv.Itoa(n)
-					r, err := s.put(id, `{"target":"`+[]string{"x", "y"}[n%2]+`","by":"`+id+`"}`)
-					if err == nil && r.code == http.StatusCreated {
+					r, err := s.Put(id, `{"target":"`+[]string{"x", "y"}[n%2]+`","by":"`+id+`"}`)
+					if err == nil && r.Code == http.StatusCreated {
 						mu.Lock()
 						acknowledged[id] = true
 						mu.Unlock()
-					} else if err != nil || r.code != http.StatusServiceUnavailable || r.header.Get("Fencerider-Code") != "lease_conflict" {
+					} else if err != nil || r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_conflict" {
 						t.Errorf("%s: %v %+v", id, err, r)
 					}
 				}
@@ -167,10 +168,10 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	if len(acknowledged) < 50 {
 		t.Errorf("only %d of 150 writes got through", len(acknowledged))
 	}
-	byTarget := map[string][]change{}
-	for _, c := range w.changes() {
-		delete(acknowledged, c.id)
-		n, err := strconv.Atoi(c.id[strings.LastIndexByte(c.id, '-')+1:])
+	byTarget := map[string][]harness.Change{}
+	for _, c := range w.Changes() {
+		delete(acknowledged, c.ID)
+		n, err := strconv.Atoi(c.ID[strings.LastIndexByte(c.ID, '-')+1:])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,10 +184,10 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 		t.Errorf("documents of %d targets are there", len(byTarget))
 	}
 	for of, cs := range byTarget {
-		if v := disorder(cs); len(v) > 0 {
+		if v := harness.Disorder(cs); len(v) > 0 {
 			t.Errorf("target %s: %s", of, strings.Join(v, "\n"))
 		}
-		if last := cs[len(cs)-1]; last.token < 2 {
+		if last := cs[len(cs)-1]; last.Token < 2 {
 			t.Errorf("target %s never changed hands", of)
 		}
 	}
@@ -197,20 +198,20 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 	for _, how := range []string{"keep", "stop"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			s := w.holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS="+how, "FENCERIDER_LEASE_TTL=60s")
-			k := s.worker()
+			w := harness.NewWorld(t)
+			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS="+how, "FENCERIDER_LEASE_TTL=60s")
+			k := s.Worker()
 			for i := range 3 {
-				k.confirmed(fmt.Sprint("job ", i))
+				k.Confirmed(fmt.Sprint("job ", i))
 			}
-			taker, err := k.conn.Channel()
+			taker, err := k.Conn.Channel()
 			if err != nil {
 				t.Fatal(err)
 			}
 			if err := taker.Qos(1, 0, false); err != nil {
 				t.Fatal(err)
 			}
-			jobs, err := taker.Consume(w.queue, "", false, false, false, false, nil)
+			jobs, err := taker.Consume(w.Queue, "", false, false, false, false, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -219,9 +220,9 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			if string(first.Body) != "job 0" {
 				t.Fatalf("%s", first.Body)
 			}
-			events := s.events()
-			w.take(target(t, "target"), leaseclient.StateRevoked)
-			until(t, events, "lease_lost")
+			events := s.Events()
+			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+			harness.Until(t, events, "lease_lost")
 			if how == "keep" {
 				// Without a policy an acknowledgement needs no lease, so the next job comes.
 				if err := first.Ack(false); err != nil {
@@ -240,15 +241,15 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 				t.Errorf("%s was given out after the loss", d.Body)
 			}
 			// The worker's other channel stays open, and all jobs are back in their queue.
-			if _, err := k.ch.QueueDeclarePassive(w.queue, true, false, false, false, nil); err != nil {
+			if _, err := k.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil); err != nil {
 				t.Error(err)
 			}
-			eventually(t, "the jobs are back", func() bool {
-				q, err := w.ch.QueueDeclarePassive(w.queue, true, false, false, false, nil)
+			harness.Eventually(t, "the jobs are back", func() bool {
+				q, err := w.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil)
 				return err == nil && q.Messages == 3 && q.Consumers == 0
 			})
-			if ms := w.received(); len(ms) != 3 || !ms[0].Redelivered {
-				t.Errorf("%s", bodies(ms))
+			if ms := w.Received(); len(ms) != 3 || !ms[0].Redelivered {
+				t.Errorf("%s", harness.Bodies(ms))
 			}
 		})
 	}
@@ -259,27 +260,27 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 // since no write would release it.
 func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	// The leases outlive the restart, so the next sidecar finds both of them active.
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=1m"}
-	a := w.pooling(same...)
-	kept := a.acquired(`{"target_id":"kept","ttl_ms":60000}`)
-	a.wrote("one", `{"target":"x"}`)
-	by, _ := w.get("one")["fence"].(map[string]any)
+	a := pooling(w, same...)
+	kept := a.Acquired(`{"target_id":"kept","ttl_ms":60000}`)
+	a.Wrote("one", `{"target":"x"}`)
+	by, _ := w.Get("one")["fence"].(map[string]any)
 	pooled, _ := by["lease_id"].(string)
-	eventually(t, "it is in the state file", func() bool {
+	harness.Eventually(t, "it is in the state file", func() bool {
 		b, err := os.ReadFile(strings.TrimPrefix(same[0], "FENCERIDER_STATE_FILE="))
 		return err == nil && bytes.Contains(b, []byte(`"lent":true`))
 	})
-	a.signal(syscall.SIGKILL)
-	<-a.exited
-	b := w.pooling(same...)
-	eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.shows(t), kept) })
+	a.Signal(syscall.SIGKILL)
+	<-a.Exited
+	b := pooling(w, same...)
+	harness.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.Shows(t), kept) })
 	// Other sidecars need not wait until the lease expires.
-	eventually(t, "the lease of the pool is released", func() bool { return w.inspect(pooled).State == leaseclient.StateReleased })
-	b.wrote("two", `{"target":"x"}`)
-	if w.stamp("two") != 2 {
-		t.Errorf("written under token %d", w.stamp("two"))
+	harness.Eventually(t, "the lease of the pool is released", func() bool { return w.Inspect(pooled).State == leaseclient.StateReleased })
+	b.Wrote("two", `{"target":"x"}`)
+	if w.Stamp("two") != 2 {
+		t.Errorf("written under token %d", w.Stamp("two"))
 	}
-	b.stop()
+	b.Stop()
 }

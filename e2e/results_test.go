@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // TestStaleHolderOfAnExclusiveResult publishes a result as the former holder of a target. The
@@ -15,21 +17,21 @@ import (
 // get the message.
 func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.withPolicy("results.yaml")
-	exchange := w.queue + "-results"
-	if err := w.ch.ExchangeDeclare(exchange, "topic", true, false, false, false, nil); err != nil {
+	w := harness.NewWorld(t)
+	w.WithPolicy("results.yaml")
+	exchange := w.Queue + "-results"
+	if err := w.Channel.ExchangeDeclare(exchange, "topic", true, false, false, false, nil); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = w.ch.ExchangeDelete(exchange, false, false) })
-	if err := w.ch.QueueBind(w.queue, "documents.new.#", exchange, false, nil); err != nil {
+	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(exchange, false, false) })
+	if err := w.Channel.QueueBind(w.Queue, "documents.new.#", exchange, false, nil); err != nil {
 		t.Fatal(err)
 	}
 	message := func(found string) amqp091.Publishing {
 		return amqp091.Publishing{DeliveryMode: amqp091.Persistent, ContentType: "application/json", Body: []byte(`{"target_id":"target","found":"` + found + `"}`)}
 	}
-	confirmed := func(k *worker, found string) bool {
-		d, err := k.ch.PublishWithDeferredConfirmWithContext(t.Context(), exchange, "documents.new.page", false, false, message(found))
+	confirmed := func(k *harness.Worker, found string) bool {
+		d, err := k.Channel.PublishWithDeferredConfirmWithContext(t.Context(), exchange, "documents.new.page", false, false, message(found))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,19 +43,19 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 		}
 		return ok
 	}
-	a := w.holding("guarded", "target")
-	events, k := a.events(), a.worker()
+	a := w.Holding("guarded", "target")
+	events, k := a.Events(), a.Worker()
 	if !confirmed(k, "first") {
 		t.Fatal("the holder's own result was refused")
 	}
 	// The next holder would deliver messages that are still in the commit log.
-	eventually(t, "the log is empty", func() bool { return !w.unsettled() })
-	a.signal(syscall.SIGSTOP)
-	b := w.holding("guarded", "target")
-	a.signal(syscall.SIGCONT)
-	until(t, events, "lease_lost")
+	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	a.Signal(syscall.SIGSTOP)
+	b := w.Holding("guarded", "target")
+	a.Signal(syscall.SIGCONT)
+	harness.Until(t, events, "lease_lost")
 
-	returned := k.ch.NotifyReturn(make(chan amqp091.Return, 1))
+	returned := k.Channel.NotifyReturn(make(chan amqp091.Return, 1))
 	if confirmed(k, "stale") {
 		t.Error("a stale result was confirmed")
 	}
@@ -61,7 +63,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 		t.Errorf("returned with %d %s", r.ReplyCode, r.ReplyText)
 	}
 	// Without confirms, the refusal closes this channel and no other one.
-	ch, err := k.conn.Channel()
+	ch, err := k.Conn.Channel()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,22 +74,22 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != 403 || !strings.Contains(e.Reason, "lease_lost") {
 		t.Errorf("closed with %v", e)
 	}
-	if !confirmed(b.worker(), "successor") {
+	if !confirmed(b.Worker(), "successor") {
 		t.Error("the successor's result was refused")
 	}
 	if confirmed(k, "stale") {
 		t.Error("a stale result was confirmed")
 	}
 	var found []string
-	for _, m := range w.received() {
+	for _, m := range w.Received() {
 		found = append(found, string(m.Body))
-		if token(m) != int64(len(found)) {
-			t.Errorf("%s has token %d", m.Body, token(m))
+		if harness.Token(m) != int64(len(found)) {
+			t.Errorf("%s has token %d", m.Body, harness.Token(m))
 		}
 	}
 	if got := strings.Join(found, " "); got != string(message("first").Body)+" "+string(message("successor").Body) {
 		t.Errorf("published: %s", got)
 	}
-	b.stop()
-	a.stop()
+	b.Stop()
+	a.Stop()
 }

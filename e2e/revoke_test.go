@@ -10,36 +10,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
-
-// take force-releases or revokes the lease of an identity, as an administrator would, and returns
-// the lease.
-func (w *world) take(id leaseclient.Identity, to leaseclient.State) leaseclient.Lease {
-	w.t.Helper()
-	l, err := w.tryTake(id, to)
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	return *l
-}
-
-// tryTake does the same as take, but returns an error when the lease has ended.
-func (w *world) tryTake(id leaseclient.Identity, to leaseclient.State) (*leaseclient.Lease, error) {
-	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
-	seen, err := w.store.Inspect(w.t.Context(), leaseclient.InspectRequest{Identity: id, Deadline: call.Deadline})
-	if err != nil {
-		return nil, err
-	}
-	_, err = w.store.Invalidate(w.t.Context(), leaseclient.InvalidateRequest{
-		Call: call, To: to, Identity: id, LeaseID: seen.Lease.LeaseID, Token: seen.Lease.Token,
-		Admin:  leaseclient.Owner{PrincipalID: "admin", ClientID: "admin", CredentialID: "key_admin", InstanceID: "instance_admin"},
-		Reason: "it misbehaves", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
-	})
-	return &seen.Lease, err
-}
 
 // leaseOf returns the lease id in an event.
 func leaseOf(event map[string]any) any {
@@ -49,16 +23,16 @@ func leaseOf(event map[string]any) any {
 
 func TestTakenLeaseIsToldToItsWorkerWithoutARenewal(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	for to, reason := range map[leaseclient.State]string{leaseclient.StateRevoked: "revoked", leaseclient.StateReleased: "force_released"} {
 		t.Run(reason, func(t *testing.T) {
 			// The next renewal is twenty minutes away. Only the lease store's notice can tell the
 			// sidecar earlier.
-			s := w.holding("guarded", "taken-"+reason, "FENCERIDER_LEASE_TTL=1h", "FENCERIDER_LEASE_MAX_LIFETIME=2h", "FENCERIDER_TTL_MAX=2h")
-			events := s.events()
-			until(t, events, "snapshot")
-			l := w.take(target(t, "taken-"+reason), to)
-			e := until(t, events, "lease_lost")
+			s := w.Holding("guarded", "taken-"+reason, "FENCERIDER_LEASE_TTL=1h", "FENCERIDER_LEASE_MAX_LIFETIME=2h", "FENCERIDER_TTL_MAX=2h")
+			events := s.Events()
+			harness.Until(t, events, "snapshot")
+			l := w.Take(harness.Target(t, "taken-"+reason), to)
+			e := harness.Until(t, events, "lease_lost")
 			if e["reason"] != reason || leaseOf(e) != l.LeaseID {
 				t.Errorf("%v", e)
 			}
@@ -70,15 +44,15 @@ func TestTakenLeaseIsToldToItsWorkerWithoutARenewal(t *testing.T) {
 // is revoked. The notice is lost, and the next renewal must show the loss.
 func TestBrokenSubscriptionIsMadeUpByRenewal(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	cut, via := link(t, w.valkey)
-	s := w.holding("guarded", "cut-off", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEASE_TTL=60s")
-	events := s.events()
-	until(t, events, "snapshot")
+	w := harness.NewWorld(t)
+	cut, via := harness.Link(t, w.Valkey)
+	s := w.Holding("guarded", "cut-off", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEASE_TTL=60s")
+	events := s.Events()
+	harness.Until(t, events, "snapshot")
 	cut.Down(true)
-	l := w.take(target(t, "cut-off"), leaseclient.StateRevoked)
+	l := w.Take(harness.Target(t, "cut-off"), leaseclient.StateRevoked)
 	cut.Down(false)
-	if e := until(t, events, "lease_lost"); leaseOf(e) != l.LeaseID {
+	if e := harness.Until(t, events, "lease_lost"); leaseOf(e) != l.LeaseID {
 		t.Errorf("%v", e)
 	}
 }
@@ -107,24 +81,24 @@ func audited(t *testing.T, file, kind string) []map[string]any {
 
 func TestRefusedCommitsAreAudited(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "audit.jsonl")
-	s := w.holding("guarded", "refused", "FENCERIDER_AUDIT_FILE="+file)
-	k := s.worker()
-	k.confirmed("good")
-	if a, err := s.put("good", `{"x":1}`); err != nil || a.code != http.StatusCreated {
+	s := w.Holding("guarded", "refused", "FENCERIDER_AUDIT_FILE="+file)
+	k := s.Worker()
+	k.Confirmed("good")
+	if a, err := s.Put("good", `{"x":1}`); err != nil || a.Code != http.StatusCreated {
 		t.Fatalf("%+v %v", a, err)
 	}
-	l := w.take(target(t, "refused"), leaseclient.StateRevoked)
-	refused, err := s.put("stale", `{"x":1}`)
-	if err != nil || refused.code == http.StatusCreated {
+	l := w.Take(harness.Target(t, "refused"), leaseclient.StateRevoked)
+	refused, err := s.Put("stale", `{"x":1}`)
+	if err != nil || refused.Code == http.StatusCreated {
 		t.Fatalf("%+v %v", refused, err)
 	}
-	if !k.refused("stale") {
+	if !k.Refused("stale") {
 		t.Fatal("a stale publish was confirmed")
 	}
-	w.direct(http.MethodGet, "/stale", "", http.StatusNotFound)
-	eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
+	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
+	harness.Eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
 	adapters := map[any]bool{}
 	for _, e := range audited(t, file, "target_lease_commit_rejected") {
 		adapters[e["adapter"]] = true
@@ -132,8 +106,8 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 			t.Errorf("%v", e)
 		}
 		// The worker's answer and the audit event have the same correlation id.
-		if e["adapter"] == "couch" && e["correlation_id"] != refused.json()["correlation_id"] {
-			t.Errorf("the worker got %v, the event has %v", refused.json()["correlation_id"], e["correlation_id"])
+		if e["adapter"] == "couch" && e["correlation_id"] != refused.JSON()["correlation_id"] {
+			t.Errorf("the worker got %v, the event has %v", refused.JSON()["correlation_id"], e["correlation_id"])
 		}
 	}
 	if !adapters["couch"] || !adapters["rabbit"] {
@@ -145,25 +119,25 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 // appears in the status and the audit, and nothing waits for it.
 func TestWorkersWordThatItHasStoppedIsShownAndRecorded(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "audit")
-	s := w.holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_AUDIT_FILE="+file)
-	c, err := net.Dial("unix", filepath.Join(s.dir, "s", "events.sock"))
+	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_AUDIT_FILE="+file)
+	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	l := w.take(target(t, "target"), leaseclient.StateRevoked)
+	l := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	for _, line := range []string{"garbage", `{"ack":"` + l.LeaseID + `"}`} {
 		if _, err := c.Write([]byte(line + "\n")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "it is recorded", func() bool {
+	harness.Eventually(t, "it is recorded", func() bool {
 		es := audited(t, file, "target_lease_acknowledge")
 		return len(es) == 1 && es[0]["lease_id"] == l.LeaseID && es[0]["code"] == "loss_acknowledged" && es[0]["target_id"] == "target"
 	})
-	if out, err := exec.Command("curl", "-s", "--unix-socket", filepath.Join(s.dir, "s", "control.sock"), "http://x/v1/status").Output(); err != nil || !strings.Contains(string(out), `"acknowledged":[{"lease_id":"`+l.LeaseID) {
+	if out, err := exec.Command("curl", "-s", "--unix-socket", filepath.Join(s.Dir, "s", "control.sock"), "http://x/v1/status").Output(); err != nil || !strings.Contains(string(out), `"acknowledged":[{"lease_id":"`+l.LeaseID) {
 		t.Errorf("%v %s", err, out)
 	}
 }

@@ -13,18 +13,19 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // begins sends a PUT with only the first part of its body.
-func (s *sidecar) begins(path string, length int, half string) net.Conn {
-	s.w.t.Helper()
-	c, err := net.Dial("tcp", s.couch)
+func begins(s *harness.Sidecar, path string, length int, half string) net.Conn {
+	s.World.T.Helper()
+	c, err := net.Dial("tcp", s.Couch)
 	if err != nil {
-		s.w.t.Fatal(err)
+		s.World.T.Fatal(err)
 	}
-	s.w.t.Cleanup(func() { _ = c.Close() })
-	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.w.db, path, s.w.basic(), length, half)
+	s.World.T.Cleanup(func() { _ = c.Close() })
+	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.World.DB, path, s.World.Basic(), length, half)
 	return c
 }
 
@@ -32,34 +33,34 @@ func (s *sidecar) begins(path string, length int, half string) net.Conn {
 // must finish the upload and every accepted message.
 func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
 	first, second := `{"text":"`+strings.Repeat("a", 100_000), strings.Repeat("b", 100_000)+`"}`
-	upload := s.begins("doc", len(first)+len(second), first)
+	upload := begins(s, "doc", len(first)+len(second), first)
 
 	// This client has an idle connection, which must not delay the end.
-	idle, err := net.Dial("tcp", s.couch)
+	idle, err := net.Dial("tcp", s.Couch)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = idle.Close() }()
-	k := s.worker()
+	k := s.Worker()
 	var sent []*amqp091.DeferredConfirmation
 	for i := range 500 {
-		d, err := k.publish(fmt.Sprint(i))
+		d, err := k.Publish(fmt.Sprint(i))
 		if err != nil {
 			t.Fatal(err)
 		}
 		sent = append(sent, d)
 	}
-	s.signal(syscall.SIGTERM)
-	eventually(t, "the end has begun", func() bool { return strings.Contains(s.logs(), `"phase":"tell workers"`) })
-	if ok, _ := s.readiness(); ok {
+	s.Signal(syscall.SIGTERM)
+	harness.Eventually(t, "the end has begun", func() bool { return strings.Contains(s.Logs(), `"phase":"tell workers"`) })
+	if ok, _ := s.Readiness(); ok {
 		t.Error("it is ready while it ends")
 	}
 	// The sidecar accepts no new connections.
-	eventually(t, "new connections are refused", func() bool {
-		c, err := net.Dial("tcp", s.couch)
+	harness.Eventually(t, "new connections are refused", func() bool {
+		c, err := net.Dial("tcp", s.Couch)
 		if err == nil {
 			_ = c.Close()
 		}
@@ -76,10 +77,10 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 	if res.StatusCode != http.StatusCreated {
 		t.Errorf("the upload ended with %d", res.StatusCode)
 	}
-	if n := s.status(); n != 0 {
+	if n := s.Status(); n != 0 {
 		t.Errorf("status %d", n)
 	}
-	if text, _ := w.direct(http.MethodGet, "/doc", "", http.StatusOK).json()["text"].(string); len(text) != 200_000 {
+	if text, _ := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()["text"].(string); len(text) != 200_000 {
 		t.Errorf("%d characters are stored", len(text))
 	}
 	// Every confirmed message is in the queue. An unconfirmed one may be there, but only once.
@@ -93,7 +94,7 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 		default:
 		}
 	}
-	ms := w.received()
+	ms := w.Received()
 	seen := map[string]int{}
 	for _, m := range ms {
 		seen[string(m.Body)]++
@@ -110,10 +111,10 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 	if confirmed == 0 || len(seen) < confirmed {
 		t.Errorf("%d confirmed, %d there", confirmed, len(seen))
 	}
-	if w.unsettled() {
+	if w.Unsettled() {
 		t.Error("something is left to finish")
 	}
-	if _, err := w.store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
@@ -122,41 +123,41 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 // FENCERIDER_SHUTDOWN_TIMEOUT.
 func TestTheEndHasAnEnd(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	store, at := link(t, w.valkey)
-	s := w.holding("guarded", "target", "FENCERIDER_VALKEY_URL="+at, "FENCERIDER_DRAIN_TIMEOUT=500ms", "FENCERIDER_SHUTDOWN_TIMEOUT=1500ms",
+	w := harness.NewWorld(t)
+	store, at := harness.Link(t, w.Valkey)
+	s := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+at, "FENCERIDER_DRAIN_TIMEOUT=500ms", "FENCERIDER_SHUTDOWN_TIMEOUT=1500ms",
 		"FENCERIDER_AUDIT_FILE="+filepath.Join(t.TempDir(), "audit"))
 	// The clients are an upload that stops in the middle, a feed that never ends, a reader of
 	// events that does not read, and a publisher that gets no confirms.
-	s.begins("doc", 1<<20, "{")
-	feed, err := net.Dial("tcp", s.couch)
+	begins(s, "doc", 1<<20, "{")
+	feed, err := net.Dial("tcp", s.Couch)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = feed.Close() }()
-	fmt.Fprintf(feed, "GET /%s/_changes?feed=continuous HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\n\r\n", w.db, w.basic())
+	fmt.Fprintf(feed, "GET /%s/_changes?feed=continuous HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\n\r\n", w.DB, w.Basic())
 	if _, err := http.ReadResponse(bufio.NewReader(feed), nil); err != nil {
 		t.Fatal(err)
 	}
-	deaf, err := net.Dial("unix", filepath.Join(s.dir, "s", "events.sock"))
+	deaf, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = deaf.Close() }()
-	k := s.worker()
+	k := s.Worker()
 	store.TakeRequests("EVAL")
 	for i := range 100 {
-		if _, err := k.publish(fmt.Sprint(i)); err != nil {
+		if _, err := k.Publish(fmt.Sprint(i)); err != nil {
 			break
 		}
 	}
 	began := time.Now()
-	s.signal(syscall.SIGTERM)
-	if n := s.status(); n != 0 {
+	s.Signal(syscall.SIGTERM)
+	if n := s.Status(); n != 0 {
 		t.Errorf("status %d", n)
 	}
 	t.Logf("it took %v", time.Since(began))
-	if !strings.Contains(s.logs(), "shutdown phase did not finish") {
+	if !strings.Contains(s.Logs(), "shutdown phase did not finish") {
 		t.Error("nothing hung")
 	}
 }

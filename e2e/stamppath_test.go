@@ -6,56 +6,58 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // stampsAt puts a policy into force whose documents belong to a target, and carry their stamps
 // at a path.
-func (w *world) stampsAt(path, target string) {
-	w.policy = filepath.Join(w.t.TempDir(), "policy.yaml")
-	mustWrite(w.t, w.policy, fmt.Sprintf("version: 2\ndefaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\ncouch: {stamp: %s, rules: [{database: %s, identity: {target_id: %s}}]}\n", path, w.db, target))
+func stampsAt(w *harness.World, path, target string) {
+	w.Policy = filepath.Join(w.T.TempDir(), "policy.yaml")
+	harness.MustWrite(w.T, w.Policy, fmt.Sprintf("version: 2\ndefaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\ncouch: {stamp: %s, rules: [{database: %s, identity: {target_id: %s}}]}\n", path, w.DB, target))
 }
 
 // inner is the stamp of a document that has it in extensions.fence.
-func (w *world) inner(id string) map[string]any {
-	w.t.Helper()
-	doc := w.direct(http.MethodGet, "/"+id, "", http.StatusOK).json()
+func inner(w *harness.World, id string) map[string]any {
+	w.T.Helper()
+	doc := w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
 	extensions, _ := doc["extensions"].(map[string]any)
 	stamp, _ := extensions["fence"].(map[string]any)
 	if stamp["lock_key"] == nil || doc["fence"] != nil {
-		w.t.Fatalf("%s: %v", id, doc)
+		w.T.Fatalf("%s: %v", id, doc)
 	}
 	return stamp
 }
 
 func TestStampsInsideAnotherMemberAreSettledGuardedAndRelocked(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	w.stampsAt("extensions.fence", "old")
-	if out, err := w.command(nil, "guard", "install", "--shared", w.db).CombinedOutput(); err != nil {
+	w := harness.NewWorld(t)
+	stampsAt(w, "extensions.fence", "old")
+	if out, err := w.Command(nil, "guard", "install", "--shared", w.DB).CombinedOutput(); err != nil {
 		t.Fatalf("%v %s", err, out)
 	}
-	w.direct(http.MethodPut, "/round", `{"extensions":{}}`, http.StatusForbidden)
-	a := w.holding("guarded", "old")
-	a.wrote("doc", `{"extensions":{"mine":1}}`)
-	a.arm("couch.after-begin")
-	go func() { _, _ = a.put("left", `{"by":"a"}`) }()
-	a.hit("couch.after-begin")
-	a.signal(syscall.SIGKILL)
-	b := w.holding("guarded", "old")
-	eventually(t, "the write is finished", func() bool {
-		left, err := w.do(w.couch.String(), http.MethodGet, "/left", "")
-		return err == nil && left.code == http.StatusOK
+	w.Direct(http.MethodPut, "/round", `{"extensions":{}}`, http.StatusForbidden)
+	a := w.Holding("guarded", "old")
+	a.Wrote("doc", `{"extensions":{"mine":1}}`)
+	a.Arm("couch.after-begin")
+	go func() { _, _ = a.Put("left", `{"by":"a"}`) }()
+	a.Hit("couch.after-begin")
+	a.Signal(syscall.SIGKILL)
+	b := w.Holding("guarded", "old")
+	harness.Eventually(t, "the write is finished", func() bool {
+		left, err := w.Do(w.Couch.String(), http.MethodGet, "/left", "")
+		return err == nil && left.Code == http.StatusOK
 	})
-	if by, own := w.inner("left")["fencing_token"], w.inner("doc")["fencing_token"]; by != own {
+	if by, own := inner(w, "left")["fencing_token"], inner(w, "doc")["fencing_token"]; by != own {
 		t.Errorf("finished with token %v instead of %v", by, own)
 	}
-	b.stop()
-	w.stampsAt("extensions.fence", "new")
-	w.relock().wants(t, 0, 2)
-	if got := w.inner("doc")["lock_key"]; got != target(t, "new").LockKey() {
+	b.Stop()
+	stampsAt(w, "extensions.fence", "new")
+	relock(w).wants(t, 0, 2)
+	if got := inner(w, "doc")["lock_key"]; got != harness.Target(t, "new").LockKey() {
 		t.Errorf("moved to %v", got)
 	}
-	w.stampsAt("fence", "new")
-	by, _ := w.doctor(nil, "--database", w.db)
-	is(t, by, "couchdb: database "+w.db+": guard", "failed", "expects stamps in extensions.fence", "guard install")
+	stampsAt(w, "fence", "new")
+	by, _ := doctor(w, nil, "--database", w.DB)
+	is(t, by, "couchdb: database "+w.DB+": guard", "failed", "expects stamps in extensions.fence", "guard install")
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -14,21 +15,21 @@ import (
 // browser.
 func TestStatusShowsWhatHappens(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target-1")
-	if a := s.control("/v1/leases/acquire", `{"target_id":"target-2"}`); a.code != http.StatusOK {
-		t.Fatal(a.body)
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target-1")
+	if a := s.Control("/v1/leases/acquire", `{"target_id":"target-2"}`); a.Code != http.StatusOK {
+		t.Fatal(a.Body)
 	}
 	put := func(id, lease string, want int) {
 		t.Helper()
-		if a := s.write(http.MethodPut, "/"+id, `{}`, "Fencerider-Lease", lease); a.code != want {
+		if a := sendThrough(s, http.MethodPut, "/"+id, `{}`, "Fencerider-Lease", lease); a.Code != want {
 			t.Fatalf("%+v", a)
 		}
 	}
 	leases := map[string]string{}
 	status := func() map[string]any {
 		t.Helper()
-		_, text := s.ask("status", "--json")
+		_, text := s.Ask("status", "--json")
 		var v map[string]any
 		if err := json.Unmarshal([]byte(text[:strings.IndexByte(text, '\n')+1]), &v); err != nil {
 			t.Fatalf("%v: %s", err, text)
@@ -38,27 +39,27 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	for _, l := range status()["leases"].([]any) {
 		l := l.(map[string]any)
 		leases[l["lock_identity"].(map[string]any)["target_id"].(string)] = l["lease_id"].(string)
-		if ms := l["remaining_ms"].(float64); ms <= 0 || ms > float64(leaseTTL.Milliseconds()) {
+		if ms := l["remaining_ms"].(float64); ms <= 0 || ms > float64(harness.LeaseTTL.Milliseconds()) {
 			t.Errorf("%v ms are left", ms)
 		}
 	}
 	put("a", leases["target-2"], http.StatusCreated)
-	w.take(target(t, "target-2"), leaseclient.StateRevoked)
-	eventually(t, "the loss is known", func() bool { return len(status()["losses"].([]any)) == 1 })
+	w.Take(harness.Target(t, "target-2"), leaseclient.StateRevoked)
+	harness.Eventually(t, "the loss is known", func() bool { return len(status()["losses"].([]any)) == 1 })
 	put("b", leases["target-2"], http.StatusForbidden)
 	put("c", leases["target-2"], http.StatusForbidden)
 
-	n, text := s.ask("status")
+	n, text := s.Ask("status")
 	if n != 0 {
 		t.Errorf("status %d", n)
 	}
-	for _, want := range []string{", ready", "+ lease_store", "target-1", "of " + leaseTTL.String() + " left", "couch  accepted", "lease_lost", "target-2", "2 times", "revoked"} {
+	for _, want := range []string{", ready", "+ lease_store", "target-1", "of " + harness.LeaseTTL.String() + " left", "couch  accepted", "lease_lost", "target-2", "2 times", "revoked"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}
 	}
 
-	dom, err := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", "http://"+s.admin+"/").Output()
+	dom, err := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", "http://"+s.Admin+"/").Output()
 	if err != nil {
 		t.Fatalf("chromium: %v", err)
 	}
@@ -73,18 +74,18 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		}
 	}
 	// After the loss of its lease, the command and the page say that the sidecar is not ready.
-	w.take(target(t, "target-1"), leaseclient.StateRevoked)
-	eventually(t, "the command says that it is not ready", func() bool {
-		n, text := s.ask("status")
+	w.Take(harness.Target(t, "target-1"), leaseclient.StateRevoked)
+	harness.Eventually(t, "the command says that it is not ready", func() bool {
+		n, text := s.Ask("status")
 		return n == 3 && strings.Contains(text, "not ready") && strings.Contains(text, "no lease is held")
 	})
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.admin+"/", nil)
+	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	a, err := w.send(r)
-	if err != nil || !strings.Contains(a.body, "not ready") || !strings.Contains(a.header.Get("Content-Security-Policy"), "default-src 'none'") {
-		t.Errorf("%v %s", err, a.body)
+	a, err := w.Send(r)
+	if err != nil || !strings.Contains(a.Body, "not ready") || !strings.Contains(a.Header.Get("Content-Security-Policy"), "default-src 'none'") {
+		t.Errorf("%v %s", err, a.Body)
 	}
-	s.stop()
+	s.Stop()
 }

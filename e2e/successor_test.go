@@ -11,32 +11,27 @@ import (
 	"testing"
 	"time"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// again starts the sidecar again with the same settings, addresses and folder, as a supervisor
+// startAgain starts the sidecar again with the same settings, addresses and folder, as a supervisor
 // would that does not restart the worker.
-func (s *sidecar) again(more ...string) *sidecar {
-	s.w.t.Helper()
-	<-s.exited
-	b := s.w.prepare("guarded", nil, s.cmd.Args[1:])
-	b.dir, b.couch, b.amqp, b.admin, b.points = s.dir, s.couch, s.amqp, s.admin, s.points
-	b.cmd.Path, b.cmd.Env = s.cmd.Path, append(append([]string(nil), s.cmd.Env...), more...)
-	b.begin()
+func startAgain(s *harness.Sidecar, more ...string) *harness.Sidecar {
+	s.World.T.Helper()
+	<-s.Exited
+	b := s.World.Prepare("guarded", nil, s.Cmd.Args[1:])
+	b.Dir, b.Couch, b.AMQP, b.Admin, b.Points = s.Dir, s.Couch, s.AMQP, s.Admin, s.Points
+	b.Cmd.Path, b.Cmd.Env = s.Cmd.Path, append(append([]string(nil), s.Cmd.Env...), more...)
+	b.Begin()
 	return b
 }
 
-// ended sends a signal to the sidecar and waits for its end.
-func (s *sidecar) ended(sig syscall.Signal) {
-	s.signal(sig)
-	<-s.exited
-}
-
 // waits waits until the sidecar says that its worker must be restarted.
-func (s *sidecar) waits() {
-	s.w.t.Helper()
-	eventually(s.w.t, "the sidecar waits for a new worker", func() bool {
-		_, body := s.readiness()
+func waits(s *harness.Sidecar) {
+	s.World.T.Helper()
+	harness.Eventually(s.World.T, "the sidecar waits for a new worker", func() bool {
+		_, body := s.Readiness()
 		return strings.Contains(body, "must be restarted")
 	})
 }
@@ -50,72 +45,77 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 	for name, tc := range map[string]struct {
 		settings []string
 		// end ends the sidecar, or makes it lose its lease.
-		end func(w *world, s *sidecar)
+		end func(w *harness.World, s *harness.Sidecar)
 		// between runs while the sidecar is down.
-		between func(t *testing.T, s *sidecar)
+		between func(t *testing.T, s *harness.Sidecar)
 	}{
-		"killed":       {end: func(_ *world, s *sidecar) { s.ended(syscall.SIGKILL) }},
-		"failed probe": {end: func(_ *world, s *sidecar) { s.ended(syscall.SIGTERM) }},
+		"killed":       {end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) }},
+		"failed probe": {end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGTERM) }},
 		"ends with its lease": {
 			settings: []string{"FENCERIDER_LEASE_ON_LOSS=exit"},
-			end:      func(w *world, s *sidecar) { w.take(target(w.t, "target"), leaseclient.StateRevoked); <-s.exited },
+			end: func(w *harness.World, s *harness.Sidecar) {
+				w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
+				<-s.Exited
+			},
 		},
 		"longest life": {
 			settings: []string{"FENCERIDER_LEASE_ON_LOSS=exit", "FENCERIDER_LEASE_MAX_LIFETIME=4s"},
-			end:      func(_ *world, s *sidecar) { <-s.exited },
+			end:      func(_ *harness.World, s *harness.Sidecar) { <-s.Exited },
 		},
 		"state file lost": {
-			end: func(_ *world, s *sidecar) { s.ended(syscall.SIGKILL) },
-			between: func(t *testing.T, s *sidecar) {
-				if err := os.RemoveAll(filepath.Join(s.dir, "s")); err != nil {
+			end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) },
+			between: func(t *testing.T, s *harness.Sidecar) {
+				if err := os.RemoveAll(filepath.Join(s.Dir, "s")); err != nil {
 					t.Fatal(err)
 				}
 			},
 		},
 		"state file damaged": {
-			end:     func(_ *world, s *sidecar) { s.ended(syscall.SIGKILL) },
-			between: func(t *testing.T, s *sidecar) { mustWrite(t, filepath.Join(s.dir, "s", "state.json"), `{"version":1,`) },
+			end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) },
+			between: func(t *testing.T, s *harness.Sidecar) {
+				harness.MustWrite(t, filepath.Join(s.Dir, "s", "state.json"), `{"version":1,`)
+			},
 		},
 		"no state file": {
 			settings: []string{"FENCERIDER_STATE_FILE=off"},
-			end:      func(_ *world, s *sidecar) { s.ended(syscall.SIGTERM) },
+			end:      func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGTERM) },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			a := w.holding("guarded", "target", tc.settings...)
-			a.wrote("doc", `{"by":"first"}`)
-			read := w.direct(http.MethodGet, "/doc", "", http.StatusOK).json()
+			w := harness.NewWorld(t)
+			a := w.Holding("guarded", "target", tc.settings...)
+			a.Wrote("doc", `{"by":"first"}`)
+			read := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 			tc.end(w, a)
 			if tc.between != nil {
 				tc.between(t, a)
 			}
-			b := w.holding("guarded", "target")
-			if r, err := b.put("doc", fmt.Sprintf(`{"by":"successor","_rev":%q}`, read["_rev"])); err != nil || r.code != http.StatusCreated {
+			b := w.Holding("guarded", "target")
+			if r, err := b.Put("doc", fmt.Sprintf(`{"by":"successor","_rev":%q}`, read["_rev"])); err != nil || r.Code != http.StatusCreated {
 				t.Fatalf("%v %+v", err, r)
 			}
-			b.stop()
+			b.Stop()
 
-			a = a.again()
-			a.waits()
-			latest := w.direct(http.MethodGet, "/doc", "", http.StatusOK).json()
+			a = startAgain(a)
+			waits(a)
+			latest := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 			for range 3 {
-				if r, err := a.put("doc", fmt.Sprintf(`{"by":"first, later","_rev":%q}`, latest["_rev"])); err != nil || r.code != http.StatusForbidden {
+				if r, err := a.Put("doc", fmt.Sprintf(`{"by":"first, later","_rev":%q}`, latest["_rev"])); err != nil || r.Code != http.StatusForbidden {
 					t.Errorf("the old worker was answered: %v %+v", err, r)
 				}
 			}
-			if k := a.worker(); !k.refused("stale") {
+			if k := a.Worker(); !k.Refused("stale") {
 				t.Error("a publish of the old worker was confirmed")
 			}
-			if got := w.direct(http.MethodGet, "/doc", "", http.StatusOK).json(); got["by"] != "successor" || w.stamp("doc") != 2 {
+			if got := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON(); got["by"] != "successor" || w.Stamp("doc") != 2 {
 				t.Errorf("the store holds %v", got)
 			}
-			if ms := w.received(); len(ms) != 0 {
+			if ms := w.Received(); len(ms) != 0 {
 				t.Errorf("%d messages of the old worker arrived", len(ms))
 			}
 			// While the sidecar waits for a new worker, others can acquire the target.
-			w.holding("guarded", "target").stop()
+			w.Holding("guarded", "target").Stop()
 		})
 	}
 }
@@ -124,41 +124,41 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 // worker goes on with the same lease.
 func TestSidecarThatRestartsInTimeDisturbsNobody(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
-	a.wrote("one", `{}`)
-	a.ended(syscall.SIGKILL)
-	a = a.again()
-	a.ready()
-	a.wrote("two", `{}`)
-	if w.stamp("two") != 1 || w.counter(target(t, "target")) != 1 {
-		t.Errorf("token %d", w.stamp("two"))
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
+	a.Wrote("one", `{}`)
+	a.Ended(syscall.SIGKILL)
+	a = startAgain(a)
+	a.Ready()
+	a.Wrote("two", `{}`)
+	if w.Stamp("two") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
+		t.Errorf("token %d", w.Stamp("two"))
 	}
-	a.stop()
+	a.Stop()
 }
 
 // TestSidecarWithoutAWorkerStartsAnew restarts a sidecar to which no worker has connected. It
 // acquires its next lease without waiting.
 func TestSidecarWithoutAWorkerStartsAnew(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	a := w.holding("guarded", "target")
-	a.ended(syscall.SIGTERM)
-	a = a.again()
-	a.ready()
-	a.wrote("one", `{}`)
-	if n := w.stamp("one"); n != 2 {
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target")
+	a.Ended(syscall.SIGTERM)
+	a = startAgain(a)
+	a.Ready()
+	a.Wrote("one", `{}`)
+	if n := w.Stamp("one"); n != 2 {
 		t.Errorf("token %d", n)
 	}
-	a.stop()
+	a.Stop()
 }
 
 // follows starts a worker like [sidecar.deaf] under `fencerider follow`.
-func (s *sidecar) follows(more ...string) *sidecar {
-	s.w.t.Helper()
-	deaf := s.deaf()
-	f := s.w.prepare("guarded", nil, append([]string{"follow", "--restart", "--grace", "1s", "--"}, deaf.Args...), append(more, "FENCERIDER_EVENTS_SOCKET="+filepath.Join(s.dir, "s", "events.sock"))...)
-	f.begin()
+func follows(s *harness.Sidecar, more ...string) *harness.Sidecar {
+	s.World.T.Helper()
+	deaf := deafWorker(s)
+	f := s.World.Prepare("guarded", nil, append([]string{"follow", "--restart", "--grace", "1s", "--"}, deaf.Args...), append(more, "FENCERIDER_EVENTS_SOCKET="+filepath.Join(s.Dir, "s", "events.sock"))...)
+	f.Begin()
 	return f
 }
 
@@ -167,90 +167,90 @@ func (s *sidecar) follows(more ...string) *sidecar {
 // had the target, and then loses its lease to an operator.
 func TestFollowEndsAWorkerWithItsLease(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target", "FENCERIDER_LEASE_TTL=8s")
-	f := s.follows()
-	eventually(t, "the worker writes", func() bool { return w.wroteUnder(1) })
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=8s")
+	f := follows(s)
+	harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 
-	s.ended(syscall.SIGKILL)
-	s = s.again()
-	s.ready()
-	before := len(w.lives())
-	eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.logs(), "sidecar is away") })
-	s.wrote("same", `{}`)
-	if n := w.stamp("same"); n != 1 || len(w.lives()) != before {
-		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, w.lives())
+	s.Ended(syscall.SIGKILL)
+	s = startAgain(s)
+	s.Ready()
+	before := len(lives(w))
+	harness.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "sidecar is away") })
+	s.Wrote("same", `{}`)
+	if n := w.Stamp("same"); n != 1 || len(lives(w)) != before {
+		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, lives(w))
 	}
 
-	s.ended(syscall.SIGKILL)
-	b := w.holding("guarded", "target")
-	b.wrote("successor", `{}`)
-	b.stop()
-	s = s.again()
-	eventually(t, "the next life writes under the next lease", func() bool { return w.wroteUnder(3) })
+	s.Ended(syscall.SIGKILL)
+	b := w.Holding("guarded", "target")
+	b.Wrote("successor", `{}`)
+	b.Stop()
+	s = startAgain(s)
+	harness.Eventually(t, "the next life writes under the next lease", func() bool { return wroteUnder(w, 3) })
 
-	w.take(target(t, "target"), leaseclient.StateRevoked)
-	eventuallyIn(t, time.Minute, "and the one after it", func() bool { return w.wroteUnder(4) })
-	w.oneLease()
-	f.signal(syscall.SIGTERM)
-	f.status()
-	s.stop()
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	harness.EventuallyIn(t, time.Minute, "and the one after it", func() bool { return wroteUnder(w, 4) })
+	oneLease(w)
+	f.Signal(syscall.SIGTERM)
+	f.Status()
+	s.Stop()
 }
 
 // TestWorkerThatSaysSoBeginsAnew covers a worker that sends {"begin":"anew"} and continues in the
 // same process. Requests from before that line must not pass.
 func TestWorkerThatSaysSoBeginsAnew(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
-	s.wrote("one", `{}`)
-	s.ended(syscall.SIGTERM)
-	s = s.again()
-	s.waits()
-	events, c := s.talks()
-	if e := until(t, events, "snapshot"); e["restart_worker"] != true {
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
+	s.Wrote("one", `{}`)
+	s.Ended(syscall.SIGTERM)
+	s = startAgain(s)
+	waits(s)
+	events, c := s.Talks()
+	if e := harness.Until(t, events, "snapshot"); e["restart_worker"] != true {
 		t.Errorf("%v", e)
 	}
 	// This request begins before the line, and its body comes under the next lease.
-	late := s.begins("late", 12, `{"text":`)
+	late := begins(s, "late", 12, `{"text":`)
 	if _, err := c.Write([]byte("{\"begin\":\"anew\"}\n")); err != nil {
 		t.Fatal(err)
 	}
-	if e := until(t, events, "lease_acquired"); e["configured"] != true {
+	if e := harness.Until(t, events, "lease_acquired"); e["configured"] != true {
 		t.Errorf("%v", e)
 	}
 	_, _ = late.Write([]byte(`1   }`))
-	s.wrote("two", `{}`)
-	if n := w.stamp("two"); n != 2 {
+	s.Wrote("two", `{}`)
+	if n := w.Stamp("two"); n != 2 {
 		t.Errorf("token %d", n)
 	}
-	w.direct(http.MethodGet, "/late", "", http.StatusNotFound)
+	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
 	// When the sidecar does not wait for the line, it answers with the lease that it holds.
 	if _, err := c.Write([]byte("{\"begin\":\"anew\"}\n")); err != nil {
 		t.Fatal(err)
 	}
-	until(t, events, "lease_acquired")
-	s.stop()
+	harness.Until(t, events, "lease_acquired")
+	s.Stop()
 }
 
 // TestScriptSaysThatThereIsANewWorker covers `fencerider begin`, for scripts that start workers.
 func TestScriptSaysThatThereIsANewWorker(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
-	s.wrote("one", `{}`)
-	s.ended(syscall.SIGTERM)
-	s = s.again()
-	s.waits()
-	own := []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.admin}
-	if n, text := code(w.command(own, "begin", "--max", "20s")); n != 0 {
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
+	s.Wrote("one", `{}`)
+	s.Ended(syscall.SIGTERM)
+	s = startAgain(s)
+	waits(s)
+	own := []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.Admin}
+	if n, text := harness.ExitCode(w.Command(own, "begin", "--max", "20s")); n != 0 {
 		t.Fatalf("%d %s", n, text)
 	}
-	s.wrote("two", `{}`)
-	if n := w.stamp("two"); n != 2 {
+	s.Wrote("two", `{}`)
+	if n := w.Stamp("two"); n != 2 {
 		t.Errorf("token %d", n)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestSidecarThatIsKilledWhileItHandsOver kills a sidecar that has acquired the next lease, before
@@ -260,36 +260,36 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 	for _, point := range []string{"proxy.sealed", "proxy.new-worker", "proxy.handed"} {
 		t.Run(point, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			s := w.holding("guarded", "target", "FENCERIDER_LEASE_TTL=4s")
-			s.wrote("one", `{}`)
-			s.ended(syscall.SIGTERM)
-			s = s.again()
-			s.waits()
-			s.arm(point)
-			s.control("/begin", "")
-			s.hit(point)
+			w := harness.NewWorld(t)
+			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=4s")
+			s.Wrote("one", `{}`)
+			s.Ended(syscall.SIGTERM)
+			s = startAgain(s)
+			waits(s)
+			s.Arm(point)
+			s.Control("/begin", "")
+			s.Hit(point)
 			// Without the lease in its state file, the next sidecar would repeat the request for it, and get
 			// the same one.
-			eventually(t, "the state file has the next lease", func() bool {
+			harness.Eventually(t, "the state file has the next lease", func() bool {
 				var kept struct{ Leases []json.RawMessage }
-				b, err := os.ReadFile(filepath.Join(s.dir, "s", "state.json"))
+				b, err := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
 				return err == nil && json.Unmarshal(b, &kept) == nil && len(kept.Leases) == 1
 			})
-			s.ended(syscall.SIGKILL)
-			s = s.again()
-			s.waits()
-			if r, err := s.put("stale", `{}`); err != nil || r.code != http.StatusForbidden {
+			s.Ended(syscall.SIGKILL)
+			s = startAgain(s)
+			waits(s)
+			if r, err := s.Put("stale", `{}`); err != nil || r.Code != http.StatusForbidden {
 				t.Errorf("%v %+v", err, r)
 			}
-			s.control("/begin", "")
-			s.ready()
-			s.wrote("two", `{}`)
-			if n := w.stamp("two"); n != 3 {
+			s.Control("/begin", "")
+			s.Ready()
+			s.Wrote("two", `{}`)
+			if n := w.Stamp("two"); n != 3 {
 				t.Errorf("token %d", n)
 			}
-			w.direct(http.MethodGet, "/stale", "", http.StatusNotFound)
-			s.stop()
+			w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
+			s.Stop()
 		})
 	}
 }
@@ -299,20 +299,20 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 // knows of this worker.
 func TestSidecarThatIsKilledAtTheFirstConnection(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.holding("guarded", "target")
-	s.arm("proxy.connected")
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
+	s.Arm("proxy.connected")
 	done := make(chan error, 1)
-	go func() { _, err := s.put("one", `{}`); done <- err }()
-	s.hit("proxy.connected")
-	s.ended(syscall.SIGKILL)
+	go func() { _, err := s.Put("one", `{}`); done <- err }()
+	s.Hit("proxy.connected")
+	s.Ended(syscall.SIGKILL)
 	if err := <-done; err == nil {
 		t.Error("it was served before it was noted")
 	}
-	s = s.again()
-	s.ready()
-	s.wrote("two", `{}`)
-	s.stop()
+	s = startAgain(s)
+	s.Ready()
+	s.Wrote("two", `{}`)
+	s.Stop()
 }
 
 // TestWhatAKilledExecHasLeftIsEnded kills `fencerider exec`. The kernel ends only the worker's
@@ -320,19 +320,19 @@ func TestSidecarThatIsKilledAtTheFirstConnection(t *testing.T) {
 // the lease.
 func TestWhatAKilledExecHasLeftIsEnded(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s, out := w.execs("target", `setsid bash -c 'life=$(cat /proc/sys/kernel/random/uuid); n=0; while :; do n=$((n+1))
-			curl -s -m 5 -o /dev/null -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "${COUCHDB_URL}`+w.db+`/$life-$n"; sleep 0.1; done' >/dev/null 2>&1 &
-		echo up; wait`, nil, "AUTH="+w.basic())
-	s.says(out, "up")
-	eventually(t, "the worker writes", func() bool { return w.wroteUnder(1) })
-	s.ended(syscall.SIGKILL)
-	s = s.again()
-	eventually(t, "the next one writes", func() bool { return w.wroteUnder(2) })
-	w.oneLease()
-	if !strings.Contains(s.logs(), "has left processes") {
+	w := harness.NewWorld(t)
+	s, out := w.Execs("target", `setsid bash -c 'life=$(cat /proc/sys/kernel/random/uuid); n=0; while :; do n=$((n+1))
+			curl -s -m 5 -o /dev/null -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "${COUCHDB_URL}`+w.DB+`/$life-$n"; sleep 0.1; done' >/dev/null 2>&1 &
+		echo up; wait`, nil, "AUTH="+w.Basic())
+	s.Says(out, "up")
+	harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
+	s.Ended(syscall.SIGKILL)
+	s = startAgain(s)
+	harness.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
+	oneLease(w)
+	if !strings.Contains(s.Logs(), "has left processes") {
 		t.Error("nothing is said of what was left")
 	}
-	s.signal(syscall.SIGTERM)
-	s.status()
+	s.Signal(syscall.SIGTERM)
+	s.Status()
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -59,47 +60,47 @@ func terminate(t testing.TB, a *leasetest.Authority, to string) string {
 
 func TestBothLegsOverTLS(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	ca, stranger := leasetest.NewAuthority(t), leasetest.NewAuthority(t)
-	up := *w.amqp
-	up.Scheme, up.Host = "amqps", terminate(t, ca, w.amqp.Host)
+	up := *w.AMQP
+	up.Scheme, up.Host = "amqps", terminate(t, ca, w.AMQP.Host)
 	shown, front := ca.Issue("sidecar-at-broker"), ca.Issue("sidecar")
 	env := []string{
 		"FENCERIDER_AMQP_URL=" + up.String(), "FENCERIDER_AMQP_CA_FILE=" + ca.File, "FENCERIDER_AMQP_CERT_FILE=" + shown.CertFile, "FENCERIDER_AMQP_KEY_FILE=" + shown.KeyFile,
 		"FENCERIDER_AMQP_LISTEN_CERT_FILE=" + front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE=" + front.KeyFile,
 		"FENCERIDER_COUCH_LISTEN_CERT_FILE=" + front.CertFile, "FENCERIDER_COUCH_LISTEN_KEY_FILE=" + front.KeyFile,
 	}
-	s := w.holding("guarded", "target", env...)
-	conn, err := s.dialTLS(ca.Pool)
+	s := w.Holding("guarded", "target", env...)
+	conn, err := s.DialTLS(ca.Pool)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	w.workerOn(conn).confirmed("over TLS")
-	if ms := w.received(); len(ms) != 1 || string(ms[0].Body) != "over TLS" || token(ms[0]) != 1 {
-		t.Errorf("%s", bodies(ms))
+	w.WorkerOn(conn).Confirmed("over TLS")
+	if ms := w.Received(); len(ms) != 1 || string(ms[0].Body) != "over TLS" || harness.Token(ms[0]) != 1 {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
 	cl := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}}
-	r, err := http.NewRequest(http.MethodPut, "https://"+s.couch+"/"+w.db+"/doc", strings.NewReader(`{"x":1}`))
+	r, err := http.NewRequest(http.MethodPut, "https://"+s.Couch+"/"+w.DB+"/doc", strings.NewReader(`{"x":1}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.credentials(r)
+	w.Credentials(r)
 	res, err := cl.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = res.Body.Close()
-	if res.StatusCode != http.StatusCreated || stampToken(w.direct(http.MethodGet, "/doc", "", http.StatusOK)) != 1 {
+	if res.StatusCode != http.StatusCreated || harness.StampToken(w.Direct(http.MethodGet, "/doc", "", http.StatusOK)) != 1 {
 		t.Errorf("%d", res.StatusCode)
 	}
 	// A client without the sidecar's authority cannot connect, nor can a client without TLS.
-	if c, err := s.dialTLS(stranger.Pool); err == nil {
+	if c, err := s.DialTLS(stranger.Pool); err == nil {
 		_ = c.Close()
 		t.Error("a certificate of a stranger was taken")
 	}
-	clear := *w.amqp
-	clear.Host = s.amqp
+	clear := *w.AMQP
+	clear.Host = s.AMQP
 	if c, err := amqp091.Dial(clear.String()); err == nil {
 		_ = c.Close()
 		t.Error("a connection in the clear was taken")
@@ -118,9 +119,9 @@ func TestBothLegsOverTLS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := append(env[:len(env):len(env)], tc.more...)
-			b := w.start("guarded", env...)
-			eventually(t, "readiness says what is wrong with the certificate", func() bool {
-				r, err := http.Get("http://" + b.admin + "/readyz")
+			b := w.Start("guarded", env...)
+			harness.Eventually(t, "readiness says what is wrong with the certificate", func() bool {
+				r, err := http.Get("http://" + b.Admin + "/readyz")
 				if err != nil {
 					return false
 				}
@@ -128,19 +129,19 @@ func TestBothLegsOverTLS(t *testing.T) {
 				text, err := io.ReadAll(r.Body)
 				return err == nil && r.StatusCode == http.StatusServiceUnavailable && strings.Contains(string(text), tc.want)
 			})
-			if c, err := b.dialTLS(ca.Pool); err == nil {
+			if c, err := b.DialTLS(ca.Pool); err == nil {
 				_ = c.Close()
 				t.Error("it reached the broker")
 			}
-			b.stop()
-			by, _ := w.doctor(env)
+			b.Stop()
+			by, _ := doctor(w, env)
 			is(t, by, "rabbitmq: reach", "failed", tc.want, "_CA_FILE")
 		})
 	}
 	if err := os.Chmod(front.KeyFile, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if c, text := code(w.command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "run")); c != 2 || !strings.Contains(text, "private key") {
+	if c, text := harness.ExitCode(w.Command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "run")); c != 2 || !strings.Contains(text, "private key") {
 		t.Errorf("a key that others can read: %d %s", c, text)
 	}
 }
@@ -150,37 +151,37 @@ func TestBothLegsOverTLS(t *testing.T) {
 // commands must use the nodes and the authority of the settings. So must the checks of the broker.
 func TestEveryWayToCouchDBKnowsItsNodesAndAuthorities(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	ca := leasetest.NewAuthority(t)
-	to := *w.couch
+	to := *w.Couch
 	to.User = nil
 	front := httptest.NewUnstartedServer(httputil.NewSingleHostReverseProxy(&to))
 	front.TLS = &tls.Config{Certificates: []tls.Certificate{ca.Issue("couchdb").Pair}, MinVersion: tls.VersionTLS12}
 	front.StartTLS()
 	t.Cleanup(front.Close)
-	up := *w.couch
+	up := *w.Couch
 	up.Scheme, up.Host = "https", "127.0.0.1:1" // nobody listens there
-	broker := *w.amqp
+	broker := *w.AMQP
 	broker.Host = up.Host
-	events := w.db + "-audit"
-	w.settings = append(w.settings, "FENCERIDER_COUCHDB_URL="+up.String(), "FENCERIDER_COUCHDB_HOSTS="+front.Listener.Addr().String(),
+	events := w.DB + "-audit"
+	w.Settings = append(w.Settings, "FENCERIDER_COUCHDB_URL="+up.String(), "FENCERIDER_COUCHDB_HOSTS="+front.Listener.Addr().String(),
 		"FENCERIDER_COUCHDB_CA_FILE="+ca.File, "FENCERIDER_AUDIT_DATABASE="+events,
-		"FENCERIDER_AMQP_URL="+broker.String(), "FENCERIDER_AMQP_HOSTS="+w.amqp.Host)
-	t.Cleanup(func() { _, _ = w.do(to.String(), http.MethodDelete, "-audit", "") })
-	s := w.holding("guarded", "target")
-	s.wrote("doc", `{}`)
-	s.stop()
+		"FENCERIDER_AMQP_URL="+broker.String(), "FENCERIDER_AMQP_HOSTS="+w.AMQP.Host)
+	t.Cleanup(func() { _, _ = w.Do(to.String(), http.MethodDelete, "-audit", "") })
+	s := w.Holding("guarded", "target")
+	s.Wrote("doc", `{}`)
+	s.Stop()
 	for _, args := range [][]string{
-		{"audit", "search", "--code", "lease_acquired", "--target", "target"}, {"guard", "install", w.db}, {"guard", "status", w.db},
-		{"recover", "--dry-run", "--from-documents", w.db},
+		{"audit", "search", "--code", "lease_acquired", "--target", "target"}, {"guard", "install", w.DB}, {"guard", "status", w.DB},
+		{"recover", "--dry-run", "--from-documents", w.DB},
 	} {
-		if n, out := code(w.command(nil, args...)); n != 0 {
+		if n, out := harness.ExitCode(w.Command(nil, args...)); n != 0 {
 			t.Errorf("%v: %d %s", args, n, out)
 		}
 	}
-	by, _ := w.doctor([]string{"FENCERIDER_AUDIT_FILE="}, "--database", w.db)
+	by, _ := doctor(w, []string{"FENCERIDER_AUDIT_FILE="}, "--database", w.DB)
 	is(t, by, "registry", "ok", "", "")
 	is(t, by, "couchdb: reach", "ok", "version", "")
-	is(t, by, "couchdb: database "+w.db+": guard", "ok", "is installed", "")
+	is(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
 	is(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
 }

@@ -14,6 +14,7 @@ import (
 	spans "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -21,7 +22,7 @@ import (
 // a collector that is down.
 func TestSpansGoToTheCollector(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	var mu sync.Mutex
 	got := map[string][]*spans.Span{}
 	srv := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
@@ -43,26 +44,26 @@ func TestSpansGoToTheCollector(t *testing.T) {
 	}))
 	t.Cleanup(srv.Close)
 	const document, message, unsampled = "4bf92f3577b34da6a3ce929d0e0e4736", "0af7651916cd43dd8448eb211c80319c", "11111111111111111111111111111111"
-	put := func(s *sidecar, doc, parent string, want int) {
+	put := func(s *harness.Sidecar, doc, parent string, want int) {
 		t.Helper()
-		if a := s.write(http.MethodPut, "/"+doc, `{}`, "traceparent", parent); a.code != want {
+		if a := sendThrough(s, http.MethodPut, "/"+doc, `{}`, "traceparent", parent); a.Code != want {
 			t.Fatalf("%+v", a)
 		}
 	}
-	s := w.holding("guarded", "target", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	s := w.Holding("guarded", "target", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	put(s, "a", "00-"+document+"-00f067aa0ba902b7-01", http.StatusCreated)
 	put(s, "b", "00-"+unsampled+"-00f067aa0ba902b7-00", http.StatusCreated)
-	k := s.worker()
-	d, err := k.ch.PublishWithDeferredConfirmWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"traceparent": "00-" + message + "-b7ad6b7169203331-01"}, Body: []byte("m")})
+	k := s.Worker()
+	d, err := k.Channel.PublishWithDeferredConfirmWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"traceparent": "00-" + message + "-b7ad6b7169203331-01"}, Body: []byte("m")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if ok, err := d.WaitContext(t.Context()); err != nil || !ok {
 		t.Fatalf("%v %v", ok, err)
 	}
-	w.take(target(t, "target"), leaseclient.StateRevoked)
+	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	put(s, "c", "00-"+document+"-00f067aa0ba902b7-01", http.StatusForbidden)
-	s.stop() // the sidecar exports the remaining spans at its end
+	s.Stop() // the sidecar exports the remaining spans at its end
 	mu.Lock()
 	defer mu.Unlock()
 	names := func(trace, parent string) []string {
@@ -95,7 +96,7 @@ func TestSpansGoToTheCollector(t *testing.T) {
 
 	// Writes do not wait for a collector that is down.
 	srv.Close()
-	s = w.holding("guarded", "other", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	s = w.Holding("guarded", "other", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	put(s, "d", "00-"+document+"-00f067aa0ba902b7-01", http.StatusCreated)
-	s.stop()
+	s.Stop()
 }

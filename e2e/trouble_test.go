@@ -15,6 +15,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
 )
 
@@ -24,7 +25,7 @@ func TestLateArrivalComesBeforeTheSuccessor(t *testing.T) {
 	t.Parallel()
 	for name, late := range map[string]amqp091.Publishing{
 		"a message":            {},
-		"a repeatable message": repeatable("a1"),
+		"a repeatable message": harness.Repeatable("a1"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -36,29 +37,29 @@ func TestLateArrivalComesBeforeTheSuccessor(t *testing.T) {
 
 // lateArrival runs the test with one kind of message.
 func lateArrival(t *testing.T, late amqp091.Publishing) {
-	w := newWorld(t)
-	slow := *w.amqp
-	link := newBuffers(t, w.amqp.Host)
+	w := harness.NewWorld(t)
+	slow := *w.AMQP
+	link := newBuffers(t, w.AMQP.Host)
 	slow.Host = link.ln.Addr().String()
-	a := w.holding("guarded", "target", "FENCERIDER_AMQP_URL="+slow.String())
-	k := a.worker()
-	k.confirmed("a0")
+	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+slow.String())
+	k := a.Worker()
+	k.Confirmed("a0")
 	sent, arrives := link.hold(late.Body)
 	defer arrives()
-	if err := k.ch.PublishWithContext(t.Context(), "", w.queue, false, false, late); err != nil {
+	if err := k.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, late); err != nil {
 		t.Fatal(err)
 	}
 	<-sent
-	a.signal(syscall.SIGKILL)
+	a.Signal(syscall.SIGKILL)
 
-	b := w.holding("guarded", "target")
-	next, err := b.worker().publish("b1")
+	b := w.Holding("guarded", "target")
+	next, err := b.Worker().Publish("b1")
 	if err != nil {
 		t.Fatal(err)
 	}
 	select {
 	case <-next.Done():
-	case <-time.After(2*arrivalBound + 2*time.Second): // the successor waits, as it should
+	case <-time.After(2*harness.ArrivalBound + 2*time.Second): // the successor waits, as it should
 	}
 	arrives()
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
@@ -66,10 +67,10 @@ func lateArrival(t *testing.T, late amqp091.Publishing) {
 	if ok, err := next.WaitContext(ctx); !ok || err != nil {
 		t.Fatalf("confirmed %v, %v", ok, err)
 	}
-	eventually(t, "the log is empty", func() bool { return !w.unsettled() })
+	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	var got []string
 	commits := map[any]string{}
-	for _, m := range w.received() {
+	for _, m := range w.Received() {
 		id := m.Headers[fence.HeaderCommitID]
 		if commits[id] == "" {
 			got = append(got, string(m.Body))
@@ -165,38 +166,38 @@ func (b *buffers) forward(client, broker net.Conn) {
 // of a certain user.
 func TestBrokerInTrouble(t *testing.T) {
 	t.Parallel()
-	b := newOwnBroker(t, "", "")
-	w := newWorld(t)
-	w.on(b)
-	s := w.holding("guarded", "target")
-	k := s.worker()
+	b := harness.NewOwnBroker(t, "", "")
+	w := harness.NewWorld(t)
+	w.On(b)
+	s := w.Holding("guarded", "target")
+	k := s.Worker()
 	t.Run("memory alarm", func(t *testing.T) {
-		b.services("ctl", "set_vm_memory_high_watermark", "0.00001")
-		eventually(t, "the alarm is on", func() bool {
-			d, err := k.publish("waits")
+		b.Services("ctl", "set_vm_memory_high_watermark", "0.00001")
+		harness.Eventually(t, "the alarm is on", func() bool {
+			d, err := k.Publish("waits")
 			if err != nil {
 				t.Fatal(err)
 			}
 			select {
 			case <-d.Done():
 				return false
-			case <-time.After(5 * arrivalBound):
+			case <-time.After(5 * harness.ArrivalBound):
 				return true
 			}
 		})
-		late, err := k.publish("waits")
+		late, err := k.Publish("waits")
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.services("ctl", "set_vm_memory_high_watermark", "0.4")
+		b.Services("ctl", "set_vm_memory_high_watermark", "0.4")
 		ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
 		defer cancel()
 		if ok, err := late.WaitContext(ctx); !ok || err != nil {
 			t.Fatalf("confirmed %v, %v", ok, err)
 		}
-		eventually(t, "the log is empty", func() bool { return !w.unsettled() })
+		harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 		seen := map[any]bool{}
-		for _, m := range w.received() {
+		for _, m := range w.Received() {
 			if id := m.Headers[fence.HeaderCommitID]; seen[id] {
 				t.Errorf("%v arrived twice", id)
 			} else {
@@ -205,20 +206,20 @@ func TestBrokerInTrouble(t *testing.T) {
 		}
 	})
 	t.Run("user without the right", func(t *testing.T) {
-		if err := w.ch.ExchangeDeclare("payments", "fanout", true, false, false, false, nil); err != nil {
+		if err := w.Channel.ExchangeDeclare("payments", "fanout", true, false, false, false, nil); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.ch.QueueBind(w.queue, "", "payments", false, nil); err != nil {
+		if err := w.Channel.QueueBind(w.Queue, "", "payments", false, nil); err != nil {
 			t.Fatal(err)
 		}
-		b.services("ctl", "add_user", "limited", "secret")
-		b.services("ctl", "set_permissions", "limited", "^$", "^other$", ".*")
-		conn, err := amqp091.Dial("amqp://limited:secret@" + s.amqp + "/")
+		b.Services("ctl", "add_user", "limited", "secret")
+		b.Services("ctl", "set_permissions", "limited", "^$", "^other$", ".*")
+		conn, err := amqp091.Dial("amqp://limited:secret@" + s.AMQP + "/")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		ch := w.workerOn(conn).ch
+		ch := w.WorkerOn(conn).Channel
 		closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 		if err := ch.PublishWithContext(t.Context(), "payments", "", false, false, amqp091.Publishing{Body: []byte("not allowed")}); err != nil {
 			t.Fatal(err)
@@ -226,9 +227,9 @@ func TestBrokerInTrouble(t *testing.T) {
 		if e := <-closed; e == nil || e.Code != 403 || !strings.Contains(e.Reason, "payments") {
 			t.Errorf("closed with %v", e)
 		}
-		eventually(t, "the log is empty", func() bool { return !w.unsettled() })
-		if ms := w.received(); len(ms) > 0 || len(w.quarantined()) > 0 {
-			t.Errorf("%d messages in the queue, %d in quarantine", len(ms), len(w.quarantined()))
+		harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+		if ms := w.Received(); len(ms) > 0 || len(w.Quarantined()) > 0 {
+			t.Errorf("%d messages in the queue, %d in quarantine", len(ms), len(w.Quarantined()))
 		}
 	})
 }

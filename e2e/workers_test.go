@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // workersFile writes a workers file and returns the setting that names it.
@@ -34,9 +36,9 @@ func workersFile(t *testing.T, lines ...string) string {
 }
 
 // shown sends a request with a worker's token as the password.
-func (s *sidecar) shown(t *testing.T, token, method, path, body string) answer {
+func shown(s *harness.Sidecar, t *testing.T, token, method, path, body string) harness.Answer {
 	t.Helper()
-	r, err := http.NewRequest(method, "http://"+s.couch+"/"+s.w.db+path, strings.NewReader(body))
+	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +46,7 @@ func (s *sidecar) shown(t *testing.T, token, method, path, body string) answer {
 		r.SetBasicAuth("worker", token)
 	}
 	r.Header.Set("Content-Type", "application/json")
-	a, err := s.w.send(r)
+	a, err := s.World.Send(r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +55,7 @@ func (s *sidecar) shown(t *testing.T, token, method, path, body string) answer {
 
 func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	token := map[string]string{"a": "token-of-a-0123456789", "b": "token-of-b-0123456789"}
 	var lines []string
 	for _, name := range []string{"a", "b"} {
@@ -61,21 +63,21 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 		lines = append(lines, fmt.Sprintf("name: %s, token_sha256: %s, leases: [{target_id: %q}]", name, hex.EncodeToString(sum[:]), name+"*"))
 	}
 	file := workersFile(t, lines...)
-	if n, out := code(w.command([]string{file, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run")); n != 2 || !strings.Contains(out, "COUCH_LOGIN=sidecar") {
+	if n, out := harness.ExitCode(w.Command([]string{file, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run")); n != 2 || !strings.Contains(out, "COUCH_LOGIN=sidecar") {
 		t.Errorf("tokens that nobody can show: %d %s", n, out)
 	}
-	s := w.start("guarded", file, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")
-	s.ready()
+	s := w.Start("guarded", file, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")
+	s.Ready()
 	leases := map[string]string{}
 	for _, target := range []string{"a1", "b1", "b2"} {
-		leases[target] = s.acquired(`{"target_id":"` + target + `","ttl_ms":60000}`)
+		leases[target] = s.Acquired(`{"target_id":"` + target + `","ttl_ms":60000}`)
 	}
 	// Without a policy, a worker's writes use its only lease. Worker b has two leases and must name
 	// one.
-	if r := s.shown(t, token["a"], "PUT", "/one", `{}`); r.code != 201 || w.stamp("one") != 1 {
+	if r := shown(s, t, token["a"], "PUT", "/one", `{}`); r.Code != 201 || w.Stamp("one") != 1 {
 		t.Errorf("%+v", r)
 	}
-	if r := s.shown(t, token["b"], "PUT", "/two", `{}`); r.code != 403 || !strings.Contains(r.body, "policy_denied") {
+	if r := shown(s, t, token["b"], "PUT", "/two", `{}`); r.Code != 403 || !strings.Contains(r.Body, "policy_denied") {
 		t.Errorf("%+v", r)
 	}
 	for _, tc := range []struct {
@@ -84,7 +86,7 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 	}{
 		{token["b"], leases["b2"], 201}, {token["a"], leases["b1"], 403}, {token["b"], leases["a1"], 403}, {"", leases["a1"], 401}, {"token-of-nobody-0123", leases["a1"], 401},
 	} {
-		r, err := http.NewRequest(http.MethodPut, "http://"+s.couch+"/"+w.db+"/by-"+strconv.Itoa(tc.want)+tc.lease, strings.NewReader(`{}`))
+		r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/by-"+strconv.Itoa(tc.want)+tc.lease, strings.NewReader(`{}`))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -92,12 +94,12 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 			r.SetBasicAuth("anything", tc.token)
 		}
 		r.Header.Set("Fencerider-Lease", tc.lease)
-		if a, err := w.send(r); err != nil || a.code != tc.want {
+		if a, err := w.Send(r); err != nil || a.Code != tc.want {
 			t.Errorf("%+v: %v %+v", tc, err, a)
 		}
 	}
 	dial := func(token string) (*amqp091.Channel, error) {
-		c, err := amqp091.Dial((&url.URL{Scheme: "amqp", User: url.UserPassword("w", token), Host: s.amqp, Path: "/"}).String())
+		c, err := amqp091.Dial((&url.URL{Scheme: "amqp", User: url.UserPassword("w", token), Host: s.AMQP, Path: "/"}).String())
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +118,7 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		d, err := ch.PublishWithDeferredConfirmWithContext(context.Background(), "", w.queue, false, false, amqp091.Publishing{Body: []byte(lease), Headers: amqp091.Table{"x-fencerider-lease": lease}})
+		d, err := ch.PublishWithDeferredConfirmWithContext(context.Background(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte(lease), Headers: amqp091.Table{"x-fencerider-lease": lease}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -124,33 +126,33 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 			t.Errorf("a message under %s was confirmed: %v", lease, got)
 		}
 	}
-	if ms := w.received(); len(ms) != 1 || string(ms[0].Body) != leases["a1"] {
-		t.Errorf("%s", bodies(ms))
+	if ms := w.Received(); len(ms) != 1 || string(ms[0].Body) != leases["a1"] {
+		t.Errorf("%s", harness.Bodies(ms))
 	}
-	for _, c := range w.changes() {
-		if strings.HasPrefix(c.id, "by-4") {
-			t.Errorf("%s is there", c.id)
+	for _, c := range w.Changes() {
+		if strings.HasPrefix(c.ID, "by-4") {
+			t.Errorf("%s is there", c.ID)
 		}
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestWorkersAreKnownByTheirUsers runs one worker as another user and one as the sidecar's user.
 func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	const other = 54321
-	s := w.start("guarded", workersFile(t,
+	s := w.Start("guarded", workersFile(t,
 		fmt.Sprintf("name: mine, uid: %d, leases: [{target_id: mine}]", os.Getuid()),
 		fmt.Sprintf("name: other, uid: %d, leases: [{target_id: other}]", other),
 	), "FENCERIDER_SOCKET_MODE=0666")
-	s.ready()
-	for _, dir := range []string{s.dir, filepath.Join(s.dir, "s")} {
+	s.Ready()
+	for _, dir := range []string{s.Dir, filepath.Join(s.Dir, "s")} {
 		if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // another user must reach the sockets
 			t.Fatal(err)
 		}
 	}
-	mine := s.acquired(`{"target_id":"mine","ttl_ms":60000}`)
+	mine := s.Acquired(`{"target_id":"mine","ttl_ms":60000}`)
 	// as runs a shell script as a user.
 	as := func(uid uint32, script string) string {
 		t.Helper()
@@ -163,16 +165,16 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 		}
 		return string(out)
 	}
-	socket := "curl -s --unix-socket " + filepath.Join(s.dir, "s", "control.sock") + " http://x"
+	socket := "curl -s --unix-socket " + filepath.Join(s.Dir, "s", "control.sock") + " http://x"
 	put := func(id string) string {
-		return fmt.Sprintf(`curl -s -o /dev/null -w '%%{http_code} %%header{fencerider-code}' -X PUT -H 'Authorization: %s' -H 'Content-Type: application/json' -d '{}' http://%s/%s/%s`, w.basic(), s.couch, w.db, id)
+		return fmt.Sprintf(`curl -s -o /dev/null -w '%%{http_code} %%header{fencerider-code}' -X PUT -H 'Authorization: %s' -H 'Content-Type: application/json' -d '{}' http://%s/%s/%s`, w.Basic(), s.Couch, w.DB, id)
 	}
 	if got := as(other, put("early")); got != "403 lease_lost" {
 		t.Errorf("without a lease of its own: %s", got)
 	}
-	events := exec.Command("sh", "-c", "exec nc -U "+filepath.Join(s.dir, "s", "events.sock"))
+	events := exec.Command("sh", "-c", "exec nc -U "+filepath.Join(s.Dir, "s", "events.sock"))
 	events.Dir, events.SysProcAttr = "/", &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: other, Gid: other}}
-	said := &output{}
+	said := &harness.Output{}
 	events.Stdout = said
 	hold, err := events.StdinPipe()
 	if err != nil {
@@ -182,9 +184,9 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = events.Process.Kill(); _ = events.Wait() })
-	s.says(said, "snapshot")
+	s.Says(said, "snapshot")
 	fmt.Fprintf(hold, "{\"bind\":%q}\n", mine)
-	s.says(said, `"refused"`)
+	s.Says(said, `"refused"`)
 
 	var got struct {
 		Code  string
@@ -198,7 +200,7 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 			t.Errorf("%s: %v %s", body, err, out)
 		}
 		if want == "lease_acquired" {
-			s.says(said, got.Lease.ID)
+			s.Says(said, got.Lease.ID)
 		}
 	}
 	for path, want := range map[string]string{
@@ -218,36 +220,36 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 	if got := as(12345, put("strangers")); got != "403 access_denied" {
 		t.Errorf("a stranger: %s", got)
 	}
-	if w.inspect(mine).TargetID != "mine" || w.inspect(mine).State != "active" || strings.Contains(said.String(), `"target_id":"mine"`) {
+	if w.Inspect(mine).TargetID != "mine" || w.Inspect(mine).State != "active" || strings.Contains(said.String(), `"target_id":"mine"`) {
 		t.Errorf("another's lease was touched or told of: %s", said)
 	}
 	for id, want := range map[string]string{"theirs": "other", "ours": "mine"} {
-		lease, _ := w.get(id)["fence"].(map[string]any)
+		lease, _ := w.Get(id)["fence"].(map[string]any)
 		lid, _ := lease["lease_id"].(string)
-		if w.inspect(lid).TargetID != want {
-			t.Errorf("%s was written under %s", id, w.inspect(lid).TargetID)
+		if w.Inspect(lid).TargetID != want {
+			t.Errorf("%s was written under %s", id, w.Inspect(lid).TargetID)
 		}
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestWorkerGoesOnWhenAnothersLeaseIsLost revokes the lease of one of two workers. The consumers of
 // the other worker must stay open.
 func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := harness.NewWorld(t)
 	var lines []string
 	for _, name := range []string{"a", "b"} {
 		sum := sha256.Sum256([]byte("token-of-" + name + "-0123456789"))
 		lines = append(lines, fmt.Sprintf("name: %s, token_sha256: %s, leases: [{target_id: %s}]", name, hex.EncodeToString(sum[:]), name))
 	}
-	s := w.start("guarded", workersFile(t, lines...), "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop")
-	s.ready()
+	s := w.Start("guarded", workersFile(t, lines...), "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop")
+	s.Ready()
 	closed := map[string]chan *amqp091.Error{}
 	jobs := map[string]<-chan amqp091.Delivery{}
 	for _, name := range []string{"a", "b"} {
-		s.acquired(`{"target_id":"` + name + `","ttl_ms":60000}`)
-		c, err := amqp091.Dial((&url.URL{Scheme: "amqp", User: url.UserPassword("w", "token-of-"+name+"-0123456789"), Host: s.amqp, Path: "/"}).String())
+		s.Acquired(`{"target_id":"` + name + `","ttl_ms":60000}`)
+		c, err := amqp091.Dial((&url.URL{Scheme: "amqp", User: url.UserPassword("w", "token-of-"+name+"-0123456789"), Host: s.AMQP, Path: "/"}).String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -257,15 +259,15 @@ func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 			t.Fatal(err)
 		}
 		closed[name] = ch.NotifyClose(make(chan *amqp091.Error, 1))
-		if jobs[name], err = ch.Consume(w.queue, "", true, false, false, false, nil); err != nil {
+		if jobs[name], err = ch.Consume(w.Queue, "", true, false, false, false, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.take(target(t, "a"), "revoked")
+	w.Take(harness.Target(t, "a"), "revoked")
 	if e := <-closed["a"]; e == nil || !strings.Contains(e.Reason, "lease_lost") {
 		t.Errorf("%v", e)
 	}
-	if err := w.ch.PublishWithContext(t.Context(), "", w.queue, false, false, amqp091.Publishing{Body: []byte("job")}); err != nil {
+	if err := w.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte("job")}); err != nil {
 		t.Fatal(err)
 	}
 	select {
@@ -276,24 +278,24 @@ func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 	case e := <-closed["b"]:
 		t.Errorf("the other worker lost its channel: %v", e)
 	}
-	s.stop()
+	s.Stop()
 }
 
 // TestObserveModeLetsStrangersPassAndSaysSo sends writes of a worker that is not in the workers
 // file. In observe mode they pass, and the metrics count them.
 func TestObserveModeLetsStrangersPassAndSaysSo(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	s := w.start("guarded", workersFile(t, "name: other, uid: 54321, leases: [{target_id: other}]"), "FENCERIDER_MODE=observe")
-	s.ready()
-	if r, err := s.put("one", `{"n":1}`); err != nil || r.code != http.StatusCreated {
+	w := harness.NewWorld(t)
+	s := w.Start("guarded", workersFile(t, "name: other, uid: 54321, leases: [{target_id: other}]"), "FENCERIDER_MODE=observe")
+	s.Ready()
+	if r, err := s.Put("one", `{"n":1}`); err != nil || r.Code != http.StatusCreated {
 		t.Errorf("%v %+v", err, r)
 	}
-	s.worker().confirmed("message")
+	s.Worker().Confirmed("message")
 	for _, adapter := range []string{"couch", "rabbit"} {
-		if n := s.observed(t, adapter)["access_denied"]; n != 1 {
+		if n := observed(s, t, adapter)["access_denied"]; n != 1 {
 			t.Errorf("%s: told of %v strangers", adapter, n)
 		}
 	}
-	s.stop()
+	s.Stop()
 }

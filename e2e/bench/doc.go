@@ -1,0 +1,2 @@
+// Package bench measures the sidecar beside peers in the same run. docs/performance.md has the figures.
+package bench

@@ -1,0 +1,221 @@
+package bench
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// resident returns the resident memory of a process, in MiB.
+func resident(b *testing.B, pid int) float64 {
+	b.Helper()
+	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	if err != nil {
+		b.Fatal(err)
+	}
+	pages, err := strconv.Atoi(strings.Fields(string(raw))[1])
+	if err != nil {
+		b.Fatal(err)
+	}
+	return float64(pages*os.Getpagesize()) / (1 << 20)
+}
+
+// median returns the median of durations. It sorts them.
+func median(ts []time.Duration) time.Duration {
+	slices.Sort(ts)
+	return ts[len(ts)/2]
+}
+
+// millis reports a duration in milliseconds.
+func millis(b *testing.B, d time.Duration, unit string) {
+	b.ReportMetric(float64(d.Microseconds())/1000, unit)
+}
+
+// asker returns a function that sends requests to the control socket and reuses its connections.
+func asker(s *harness.Sidecar) func(path, body string) (int, map[string]any) {
+	tr := s.Socket()
+	tr.DisableKeepAlives, tr.MaxIdleConnsPerHost = false, 64
+	cl := &http.Client{Timeout: time.Minute, Transport: tr}
+	s.World.T.Cleanup(cl.CloseIdleConnections)
+	return func(path, body string) (int, map[string]any) {
+		res, err := cl.Post("http://control"+path, "application/json", strings.NewReader(body))
+		if err != nil {
+			s.World.T.Error(err)
+			return 0, nil
+		}
+		defer res.Body.Close()
+		var out map[string]any
+		if err := json.NewDecoder(res.Body).Decode(&out); err != nil {
+			s.World.T.Error(err)
+		}
+		return res.StatusCode, out
+	}
+}
+
+// acquires acquires the lease of a target and returns it.
+func acquires(b *testing.B, ask func(path, body string) (int, map[string]any), name string) map[string]any {
+	b.Helper()
+	code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, name))
+	l, _ := answer["lease"].(map[string]any)
+	if code != http.StatusOK || l == nil {
+		b.Fatalf("%d %v", code, answer)
+	}
+	return l
+}
+
+// BenchmarkSidecarStart measures the time from the start of the process until it is ready with its
+// lease, and from SIGTERM until the process has ended.
+func BenchmarkSidecarStart(b *testing.B) {
+	w := harness.NewWorld(b)
+	plainSidecar(b, w).Stop()
+	var starts, ends []time.Duration
+	for range 10 {
+		began := time.Now()
+		s := plainSidecar(b, w)
+		starts = append(starts, time.Since(began))
+		began = time.Now()
+		s.Stop()
+		ends = append(ends, time.Since(began))
+	}
+	b.ReportMetric(0, "ns/op")
+	millis(b, median(starts), "ms-until-ready")
+	millis(b, median(ends), "ms-until-ended")
+}
+
+// idleTime is how long the benchmark measures a sidecar that only renews leases.
+const idleTime = 20 * time.Second
+
+// BenchmarkSidecarMemory measures the memory and processor time of an idle sidecar with one lease,
+// and with a thousand.
+func BenchmarkSidecarMemory(b *testing.B) {
+	w := harness.NewWorld(b)
+	s := plainSidecar(b, w)
+	<-time.After(idleTime)
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(resident(b, s.Cmd.Process.Pid), "MiB-idle")
+
+	ask := asker(s)
+	var group sync.WaitGroup
+	next := make(chan int)
+	for range 16 {
+		group.Go(func() {
+			for i := range next {
+				if code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":"t-%d","ttl_ms":30000}`, i)); code != http.StatusOK {
+					b.Errorf("%d %v", code, answer)
+				}
+			}
+		})
+	}
+	for i := range 1000 {
+		next <- i
+	}
+	close(next)
+	group.Wait()
+	before := cpuTime(b, []int{s.Cmd.Process.Pid})
+	<-time.After(idleTime)
+	used := cpuTime(b, []int{s.Cmd.Process.Pid}) - before
+	b.ReportMetric(resident(b, s.Cmd.Process.Pid), "MiB-1000-leases")
+	b.ReportMetric(100*used.Seconds()/idleTime.Seconds(), "%-of-a-core-1000-leases")
+	began := time.Now()
+	s.Stop()
+	millis(b, time.Since(began), "ms-until-ended-1000-leases")
+}
+
+// BenchmarkRevoke measures the time from the request to revoke a lease until its worker reads the
+// event.
+func BenchmarkRevoke(b *testing.B) {
+	w := harness.NewWorld(b)
+	s := plainSidecar(b, w)
+	events, ask := s.Events(), asker(s)
+	var took, revoked []time.Duration
+	for i := range 50 {
+		name := fmt.Sprintf("t-%d", i)
+		l := acquires(b, ask, name)
+		call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
+		began := time.Now()
+		if _, err := w.Store.Invalidate(b.Context(), leaseclient.InvalidateRequest{
+			Call: call, To: leaseclient.StateRevoked, Identity: harness.Target(b, name), LeaseID: l["lease_id"].(string), Token: uint64(l["fencing_token"].(float64)),
+			Admin:  leaseclient.Owner{PrincipalID: "admin", ClientID: "admin", CredentialID: "key_admin", InstanceID: "instance_admin"},
+			Reason: "bench", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
+		}); err != nil {
+			b.Fatal(err)
+		}
+		revoked = append(revoked, time.Since(began))
+		for e := range events {
+			if e["event"] == "lease_lost" {
+				break
+			}
+		}
+		took = append(took, time.Since(began))
+	}
+	b.ReportMetric(0, "ns/op")
+	millis(b, median(revoked), "ms-until-revoked")
+	millis(b, median(took), "ms-until-event")
+	s.Stop()
+}
+
+// BenchmarkTakeover measures the time from a release until a waiting acquisition has the lease. It
+// also measures the time from the SIGKILL of a holder until its successor's first write is stored,
+// without TTL and arrival bound.
+func BenchmarkTakeover(b *testing.B) {
+	w := harness.NewWorld(b)
+	one, two := plainSidecar(b, w), w.Start("plain", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s")
+	two.Ready()
+	first, second := asker(one), asker(two)
+	var took []time.Duration
+	for i := range 30 {
+		name := fmt.Sprintf("t-%d", i)
+		l := acquires(b, first, name)
+		done := make(chan time.Time, 1)
+		go func() {
+			if code, answer := second("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":20000}`, name)); code != http.StatusOK {
+				b.Errorf("%d %v", code, answer)
+			}
+			done <- time.Now()
+		}()
+		<-time.After(50 * time.Millisecond) // by then the acquisition waits
+		began := time.Now()
+		if code, answer := first("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, l["lease_id"])); code != http.StatusOK {
+			b.Fatalf("%d %v", code, answer)
+		}
+		took = append(took, (<-done).Sub(began))
+	}
+	b.ReportMetric(0, "ns/op")
+	millis(b, median(took), "ms-after-release")
+
+	const ttl, bound = 3 * time.Second, 5 * time.Second
+	var over []time.Duration
+	for i := range 3 {
+		name := fmt.Sprintf("k-%d", i)
+		a := w.Holding("plain", name, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND="+bound.String(), "FENCERIDER_LEASE_TTL="+ttl.String())
+		if r, err := a.Put(name, `{"by":"a"}`); err != nil || r.Code != http.StatusCreated {
+			b.Fatalf("%v %v", r, err)
+		}
+		a.Signal(syscall.SIGKILL)
+		began := time.Now()
+		<-a.Exited
+		c := w.Start("plain", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND="+bound.String(), "FENCERIDER_LEASE_TARGET_ID="+name)
+		for {
+			if r, err := c.Put(name+"-2", `{"by":"c"}`); err == nil && r.Code == http.StatusCreated {
+				break
+			}
+			<-time.After(20 * time.Millisecond)
+		}
+		over = append(over, time.Since(began)-ttl-bound)
+		c.Stop()
+	}
+	b.ReportMetric(median(over).Seconds(), "s-after-kill-beyond-TTL+F")
+	one.Stop()
+	two.Stop()
+}

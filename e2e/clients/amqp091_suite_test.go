@@ -1,0 +1,146 @@
+package clients
+
+import (
+	"bytes"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// amqp091Exceptions names the tests of amqp091-go's suite that do not run here, and the reasons.
+// The keys are regular expressions.
+var amqp091Exceptions = map[string]string{
+	"TestConnectionRecovery.*":                       "they cut connections through the broker's management interface, at port 15672 of localhost",
+	"TestConnection_Close_WhenMemoryAlarmIsActive":   "it sets an alarm on the broker, which stops every other test's publishes",
+	"TestIntegrationConnectionNegotiatesMaxChannels": "it wants 2,047 channels, of which the sidecar uses one",
+	"TestChannelCounterShouldNotPanicIssue136":       "it opens and closes 80,000 channels, which takes minutes with the broker alone",
+}
+
+// suiteTests lists the tests of amqp091-go that need a broker. They are in files with a build tag.
+func suiteTests(t testing.TB, dir string) []string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := regexp.MustCompile(`(?m)^func (Test\w+)\(\w+ \*testing\.T\)`)
+	var out []string
+	for _, f := range files {
+		b, err := os.ReadFile(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !bytes.Contains(b, []byte("\n//go:build integration\n")) {
+			continue
+		}
+		for _, m := range name.FindAllSubmatch(b, -1) {
+			out = append(out, string(m[1]))
+		}
+	}
+	return out
+}
+
+// suiteRun runs a built suite against a broker and returns the outcome of each test. Some tests
+// wait for 200 ms at most, which is too short on a busy machine. So failed tests run once more.
+func suiteRun(t testing.TB, dir, url, tests string) map[string]string {
+	t.Helper()
+	got, out, err := suiteOnce(dir, url, tests)
+	if err == nil {
+		return got
+	}
+	t.Logf("%s: %v\n%s", url, err, out)
+	failed := 0
+	for name, result := range got {
+		if result != "FAIL" {
+			continue
+		}
+		failed++
+		again, out, err := suiteOnce(dir, url, "^"+name+"$")
+		if err != nil {
+			t.Errorf("%s: %s by itself: %v\n%s", url, name, err, out)
+		}
+		got[name] = again[name]
+	}
+	if failed == 0 {
+		t.Errorf("%s: %v, and no test of it failed", url, err)
+	}
+	return got
+}
+
+// suiteOnce runs the selected tests of a built suite, and returns their outcomes and the output.
+func suiteOnce(dir, url, tests string) (map[string]string, []byte, error) {
+	cmd := exec.Command(filepath.Join(dir, "suite"), "-test.v", "-test.timeout=5m", "-test.run", tests)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "AMQP_URL="+url)
+	out, err := cmd.CombinedOutput()
+	got := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^ *--- (PASS|FAIL|SKIP): (\S+) `).FindAllSubmatch(out, -1) {
+		got[string(m[2])] = string(m[1])
+	}
+	return got, out, err
+}
+
+// TestAmqp091IntegrationSuite runs the client's own tests directly at the broker, and through a
+// sidecar that holds its lease all the time. The same tests must pass.
+func TestAmqp091IntegrationSuite(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	module := strings.TrimSpace(harness.Must(t, exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rabbitmq/amqp091-go")))
+	if err := os.CopyFS(dir, os.DirFS(module)); err != nil {
+		t.Fatal(err)
+	}
+	build := exec.Command("go", "test", "-c", "-tags", "integration", "-o", "suite", ".")
+	build.Dir = dir
+	harness.Must(t, build)
+
+	except := regexp.MustCompile("^(" + strings.Join(slices.Collect(maps.Keys(amqp091Exceptions)), "|") + ")$")
+	run := slices.DeleteFunc(suiteTests(t, dir), except.MatchString)
+	tests := "^(" + strings.Join(run, "|") + ")$"
+
+	r := newAMQPRun(t)
+	direct := suiteRun(t, dir, r.w.AMQP.String(), tests)
+	through := suiteRun(t, dir, r.url, tests)
+	for _, name := range run {
+		if direct[name] != "PASS" {
+			t.Errorf("%s does not pass at the broker: %q", name, direct[name])
+		}
+	}
+	for name, want := range direct {
+		if through[name] != want {
+			t.Errorf("%s: %s at the broker, %q through the sidecar", name, want, through[name])
+		}
+	}
+	// The sidecar has checked the lease of the suite's publishes, and accepted all of them.
+	if v := verdicts(r.s, "rabbit"); len(v) != 1 || v["accepted"] == "" {
+		t.Errorf("verdicts: %v", v)
+	}
+	r.s.Stop()
+}
+
+// verdicts returns how many writes an adapter has decided with each code, from the metrics.
+func verdicts(s *harness.Sidecar, adapter string) map[string]string {
+	s.World.T.Helper()
+	res, err := http.Get("http://" + s.Admin + "/metrics")
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	out := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^fencerider_verdicts_total\{adapter="`+adapter+`",code="(\w*)"\} (.*)$`).FindAllStringSubmatch(string(b), -1) {
+		out[m[1]] = m[2]
+	}
+	return out
+}

@@ -1,0 +1,221 @@
+package clients
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// clientFile returns the path of a CouchDB client in testdata.
+func clientFile(t testing.TB, name string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join("e2e", "testdata", "clients", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// installing is locked while a test installs packages.
+var installing sync.Mutex
+
+// npmModules installs the clients for Node, and returns a folder with their modules and the
+// scripts. The folder stays for later runs with the same versions.
+func npmModules(t testing.TB) string {
+	t.Helper()
+	installing.Lock()
+	defer installing.Unlock()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	lock, err := os.ReadFile(clientFile(t, "package-lock.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	sum := sha256.Sum256(lock)
+	dir := filepath.Join(cache, "fencerider-clients", hex.EncodeToString(sum[:8]))
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"package.json", "package-lock.json", "nano.js", "pouchdb.js"} {
+		b, err := os.ReadFile(clientFile(t, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, name), b, 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	done := filepath.Join(dir, "installed")
+	if _, err := os.Stat(done); err == nil {
+		return dir
+	}
+	cmd := exec.Command("npm", "ci", "--no-audit", "--no-fund", "--omit=optional")
+	cmd.Dir = dir
+	harness.Must(t, cmd)
+	if err := os.WriteFile(done, nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// clientRun holds the servers and the output of a client.
+type clientRun struct {
+	w      *harness.World
+	prefix string
+	out    map[string]any
+}
+
+// expect compares members of the client's output with the wanted ones.
+func (c clientRun) expect(want map[string]string) {
+	c.w.T.Helper()
+	for k, v := range want {
+		if got, _ := c.out[k].(string); got != v {
+			c.w.T.Errorf("%s: %q, want %q; all: %v", k, got, v, c.out)
+		}
+	}
+}
+
+// stored checks the documents that the client has written.
+func (c clientRun) stored(bulk ...string) {
+	c.w.T.Helper()
+	c.w.Direct(http.MethodGet, "/"+c.prefix+"-doc", "", http.StatusNotFound)
+	c.w.Direct(http.MethodGet, "/"+c.prefix+"-lost", "", http.StatusNotFound)
+	for _, id := range bulk {
+		if a := c.w.Direct(http.MethodGet, "/"+c.prefix+"-"+id, "", http.StatusOK); harness.StampToken(a) != 1 {
+			c.w.T.Errorf("stored %s", a.Body)
+		}
+	}
+	made := 0
+	for _, ch := range c.w.Changes() {
+		if ch.Token != 1 && ch.ID != c.prefix+"-doc" {
+			c.w.T.Errorf("%s has no stamp", ch.ID)
+		}
+		if !strings.HasPrefix(ch.ID, c.prefix) {
+			made++
+		}
+	}
+	if made != 1 {
+		c.w.T.Errorf("%d documents without an id of the client's", made)
+	}
+}
+
+// runClient runs a client against a sidecar with the lease and one without.
+func runClient(t *testing.T, prefix string, command func(holder, lost, db string) *exec.Cmd) clientRun {
+	t.Helper()
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target")
+	b := w.Start("guarded")
+	b.Ready()
+	url := func(s *harness.Sidecar) string {
+		u := *w.Couch
+		u.Host = s.Couch
+		return strings.TrimSuffix(u.String(), "/")
+	}
+	cmd := command(url(a), url(b), w.DB)
+	if u := w.Couch.User; u != nil {
+		pw, _ := u.Password()
+		cmd.Env = append(os.Environ(), "COUCH_USER="+u.Username(), "COUCH_PASSWORD="+pw)
+	}
+	c := clientRun{w: w, prefix: prefix, out: map[string]any{}}
+	text := harness.Must(t, cmd)
+	if json.Unmarshal([]byte(text), &c.out) != nil {
+		for line := range strings.Lines(text) {
+			k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
+			c.out[k] = v
+		}
+	}
+	a.Stop()
+	b.Stop()
+	return c
+}
+
+// bare returns a URL without its credentials.
+func bare(raw string) string {
+	if i := strings.LastIndex(raw, "@"); i >= 0 {
+		return "http://" + raw[i+1:]
+	}
+	return raw
+}
+
+func TestClientNano(t *testing.T) {
+	t.Parallel()
+	dir := npmModules(t)
+	c := runClient(t, "nano", func(holder, lost, db string) *exec.Cmd {
+		return exec.Command("node", filepath.Join(dir, "nano.js"), holder, lost, db)
+	})
+	c.expect(map[string]string{"conflict": "409 conflict", "attachment": "hello", "rows": "ok ok conflict", "read": "nano-b1", "lost": "403 forbidden lease_lost"})
+	c.stored("b1", "b2")
+}
+
+func TestClientPouchDB(t *testing.T) {
+	t.Parallel()
+	dir := npmModules(t)
+	c := runClient(t, "pouch", func(holder, lost, db string) *exec.Cmd {
+		return exec.Command("node", filepath.Join(dir, "pouchdb.js"), holder, lost, db)
+	})
+	c.expect(map[string]string{
+		"conflict": "409 conflict", "attachment": "hello", "rows": "ok ok conflict", "read": "pouch-b1", "lost": "403 forbidden lease_lost",
+		"pulled": "pouch-b2", "pushed": "error forbidden",
+	})
+	c.stored("b1", "b2")
+	c.w.Direct(http.MethodGet, "/pouch-pushed", "", http.StatusNotFound)
+}
+
+func TestClientKivik(t *testing.T) {
+	t.Parallel()
+	exe := filepath.Join(t.TempDir(), "kivik")
+	build := exec.Command("go", "build", "-o", exe, ".")
+	build.Dir = clientFile(t, "kivik")
+	harness.Must(t, build)
+	c := runClient(t, "kivik", func(holder, lost, db string) *exec.Cmd { return exec.Command(exe, bare(holder), bare(lost), db) })
+	c.expect(map[string]string{"conflict": "409", "attachment": "hello", "rows": "ok ok 409", "read": "kivik-b1", "lost": "403 lease_lost"})
+	c.stored("b1", "b2")
+}
+
+func TestClientDrakma(t *testing.T) {
+	t.Parallel()
+	harness.Needs(t, "test", "-e", "/usr/share/common-lisp/source/drakma/drakma.asd")
+	c := runClient(t, "lisp", func(holder, lost, db string) *exec.Cmd {
+		return exec.Command("sbcl", "--script", clientFile(t, "drakma.lisp"), bare(holder), bare(lost), db)
+	})
+	c.expect(map[string]string{"conflict": "409 conflict", "attachment": "hello", "rows": "ok conflict", "lost": "403 forbidden lease_lost"})
+	c.stored("b1")
+}
+
+func TestClientCurl(t *testing.T) {
+	t.Parallel()
+	script := filepath.Join(t.TempDir(), "curl.sh")
+	if err := os.WriteFile(script, []byte(`set -eu
+ask() { curl -sS -o "$tmp" -w '%{http_code}' "$@"; }
+rev() { sed 's/.*"rev":"\([^"]*\)".*/\1/' "$tmp"; }
+tmp=$(mktemp); trap 'rm -f "$tmp"' EXIT
+json='Content-Type: application/json'
+ask -X PUT "$1/$3/curl-doc" -d '{"n":1}' >/dev/null; one=$(rev)
+ask -X PUT "$1/$3/curl-doc" -H "If-Match: \"$one\"" -d '{"n":2}' >/dev/null; two=$(rev)
+echo "conflict=$(ask -X PUT "$1/$3/curl-doc?rev=$one" -d '{"n":3}')"
+# An upload waits for 100 Continue, and its length is not announced.
+echo hello-from-curl | ask -T - -H 'Expect: 100-continue' -H 'Content-Type: text/plain' "$1/$3/curl-doc/a.txt?rev=$two" >/dev/null; three=$(rev)
+echo "attachment=$(curl -sS --http1.0 "$1/$3/curl-doc/a.txt")"
+echo "copied=$(ask -X COPY -H 'Destination: curl-b1' "$1/$3/curl-doc")"
+ask -X DELETE "$1/$3/curl-doc?rev=$three" >/dev/null
+echo "created=$(ask -X POST -H "$json" "$1/$3" -d '{"made":"without an id"}')"
+echo "head=$(curl -sS -I -o /dev/null -w '%{http_code}' "$1/$3/curl-b1")"
+echo "lost=$(ask -X PUT "$2/$3/curl-lost" -d '{}') $(cut -d: -f3 "$tmp" | tr -d '"')"
+`), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	c := runClient(t, "curl", func(holder, lost, db string) *exec.Cmd { return exec.Command("bash", script, holder, lost, db) })
+	c.expect(map[string]string{"conflict": "409", "attachment": "hello-from-curl", "copied": "201", "created": "201", "head": "200", "lost": "403 lease_lost"})
+	c.stored("b1")
+}

@@ -1,0 +1,181 @@
+package clients
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// actor is a replica of an external actor under `fencerider exec`.
+type actor struct {
+	*harness.Sidecar
+	out *harness.Output
+	in  io.WriteCloser
+}
+
+// pid returns the process id of the actor itself.
+func (a *actor) pid() int {
+	a.World.T.Helper()
+	a.Says(a.out, "up ")
+	n, err := strconv.Atoi(regexp.MustCompile(`up (\d+)`).FindStringSubmatch(a.out.String())[1])
+	if err != nil {
+		a.World.T.Fatal(err)
+	}
+	return n
+}
+
+// both sends a signal to the actor and its sidecar.
+func (a *actor) both(sig syscall.Signal) {
+	_ = syscall.Kill(a.pid(), sig)
+	a.Signal(sig)
+}
+
+// TestActorsOfStarIntel replays the messages of StarIntel and of two replicas of an actor, with each
+// shipped policy: start, targets of both schemas, results, a capture, update, events and malformed targets.
+// One replica is paused in the middle of a target, and the other one gets that target.
+func TestActorsOfStarIntel(t *testing.T) {
+	t.Parallel()
+	harness.Needs(t, harness.Python, "-c", "import pika")
+	for _, policy := range []string{"starintel", "starintel-one-lock"} {
+		t.Run(policy, func(t *testing.T) { replayActors(t, "deploy/policies/"+policy+".yaml") })
+	}
+}
+
+// replayActors is [TestActorsOfStarIntel] with one policy.
+func replayActors(t *testing.T, policy string) {
+	t.Helper()
+	w := harness.NewWorld(t)
+	documents, events, targets := w.Queue+"-documents", w.Queue+"-events", "bbp."+w.Queue
+	for _, exchange := range []string{documents, events} {
+		if err := w.Channel.ExchangeDeclare(exchange, "topic", true, false, false, false, nil); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = w.Channel.ExchangeDelete(exchange, false, false) })
+	}
+	if _, err := w.Channel.QueueDeclare(targets, true, false, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(targets, false, false, false) })
+	for _, b := range [][3]string{
+		{targets, "documents.target.dispatch.bbp", documents}, {targets, "documents.new.domain", documents},
+		{w.Queue, "documents.ingest.#", documents}, {w.Queue, "documents.updated.#", documents}, {w.Queue, "event.#", events},
+	} {
+		if err := w.Channel.QueueBind(b[0], b[1], b[2], false, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	shipped, err := os.ReadFile(policy)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, strings.NewReplacer("exchange: documents", "exchange: "+documents, "exchange: events", "exchange: "+events).Replace(string(shipped)))
+
+	begin := func() *actor {
+		a := &actor{out: &harness.Output{}}
+		a.Sidecar = w.Prepare("guarded", a.out, []string{"exec", "--", harness.Python, "e2e/testdata/amqp/starintel_actor.py"},
+			"FENCERIDER_LEND_HOLD=1h", "ACTOR_DOCUMENTS="+documents, "ACTOR_EVENTS="+events, "ACTOR_QUEUE="+targets, "PYTHONDONTWRITEBYTECODE=1")
+		if a.in, err = a.Cmd.StdinPipe(); err != nil {
+			t.Fatal(err)
+		}
+		a.Begin()
+		return a
+	}
+	a, b := begin(), begin()
+	a.pid()
+	b.pid()
+	dispatch := func(key, body string) {
+		t.Helper()
+		if err := w.Channel.PublishWithContext(t.Context(), documents, key, true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	target := func(name string, long bool) {
+		t.Helper()
+		dispatch("documents.target.dispatch.bbp", fmt.Sprintf(`{"_id":%q,"dtype":"target","data":{"actor":"nmap","target":"example.org","long":%t},"extensions":{"target_lease_id":"none"}}`, name, long))
+	}
+	said := func(text string) *actor {
+		t.Helper()
+		var who *actor
+		harness.Eventually(t, "an actor says "+text, func() bool {
+			for _, x := range []*actor{a, b} {
+				if strings.Contains(x.out.String(), text+"\n") {
+					who = x
+				}
+			}
+			return who != nil
+		})
+		return who
+	}
+	dispatch("documents.target.dispatch.bbp", `{"id":"flat","schemaVersion":"0.10.1","dtype":"target","actor":"nmap","capture":true}`)
+	said("done flat")
+	target("target: one/1", false)
+	said("done target: one/1")
+	dispatch("documents.new.domain", `{"_id":"domain:example.org","dtype":"domain"}`)
+	said("done domain:example.org")
+	dispatch("documents.target.dispatch.bbp", `{"dtype":`)
+	said("malformed")
+
+	target("long", true)
+	paused := said("half long")
+	other := b
+	if paused == b {
+		other = a
+	}
+	paused.both(syscall.SIGSTOP)
+	target("long", false)
+	other.Says(other.out, "done long")
+	paused.both(syscall.SIGCONT)
+	if _, err := paused.in.Write([]byte("\n")); err != nil {
+		t.Fatal(err)
+	}
+	paused.Says(paused.out, "refused long")
+
+	free, tokens := 0, map[string][]int64{}
+	for _, m := range w.Received() {
+		var doc struct {
+			Extensions struct {
+				Server struct {
+					Parent string `json:"parent_id"`
+				} `json:"star_server"`
+			} `json:"extensions"`
+		}
+		if err := json.Unmarshal(m.Body, &doc); err != nil {
+			t.Fatal(err)
+		}
+		if parent := doc.Extensions.Server.Parent; parent != "" {
+			tokens[parent] = append(tokens[parent], harness.Token(m))
+		} else if m.Type == "web-capture" {
+			tokens["flat"] = append(tokens["flat"], harness.Token(m))
+		} else if free++; harness.Token(m) != 0 {
+			t.Errorf("%s %s needed a lease", m.RoutingKey, m.Body)
+		}
+	}
+	if free != 3 {
+		t.Errorf("%d manifests and events, want 3", free)
+	}
+	if fmt.Sprint(tokens["flat"]) != "[1 1 1]" || len(tokens["target: one/1"]) != 2 || len(tokens["domain:example.org"]) != 1 {
+		t.Errorf("results: %v", tokens)
+	}
+	// The queue has the results that the first replica sent before its pause, then all results of
+	// the second one, and no late ones.
+	if got := fmt.Sprint(tokens["long"][:min(3, len(tokens["long"]))]); got != "[1 2 2]" {
+		t.Errorf("results of the target that changed hands: %v", tokens["long"])
+	}
+	for _, n := range tokens["long"][min(3, len(tokens["long"])):] {
+		if n <= 2 {
+			t.Errorf("something stale arrived: %v", tokens["long"])
+		}
+	}
+}

@@ -1,0 +1,109 @@
+package harness
+
+import (
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+)
+
+// OwnBroker is a RabbitMQ that only one test uses. The test can configure, kill and restart it.
+type OwnBroker struct {
+	T   testing.TB
+	dir string
+	URL *url.URL
+}
+
+// NewOwnBroker starts a broker with lines of configuration and, unless it is empty, a plugin. It
+// copies files into the broker's folder. In the lines, @DIR@ stands for that folder.
+func NewOwnBroker(t testing.TB, conf, plugin string, files ...string) *OwnBroker {
+	t.Helper()
+	// RabbitMQ needs a short path, and that of t.TempDir is long.
+	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // said above
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := &OwnBroker{T: t, dir: dir}
+	t.Cleanup(func() {
+		b.Stop()
+		_ = os.RemoveAll(dir)
+	})
+	for _, from := range files {
+		text, err := os.ReadFile(from)
+		if err == nil {
+			err = os.WriteFile(filepath.Join(dir, filepath.Base(from)), text, 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	file := filepath.Join(dir, "given.conf")
+	if err := os.WriteFile(file, []byte(strings.ReplaceAll(conf, "@DIR@", dir)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b.Services("broker", file, plugin)
+	env, err := os.ReadFile(filepath.Join(dir, "env"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, raw, _ := strings.Cut(strings.TrimSpace(string(env)), "=")
+	if b.URL, err = url.Parse(raw); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// Services runs deploy/services.sh for the broker's folder.
+func (b *OwnBroker) Services(command string, more ...string) {
+	b.T.Helper()
+	out, err := exec.Command("deploy/services.sh", append([]string{command, b.dir}, more...)...).CombinedOutput()
+	if err != nil {
+		log, _ := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "out"))
+		b.T.Fatalf("%s: %v\n%s\n%s", command, err, out, log)
+	}
+}
+
+// Start starts the broker again, with its data.
+func (b *OwnBroker) Start() { b.T.Helper(); b.Services("broker") }
+
+// Stop ends the broker in order.
+func (b *OwnBroker) Stop() { b.T.Helper(); b.Services("stop") }
+
+// Kill ends the broker with SIGKILL.
+func (b *OwnBroker) Kill() {
+	b.T.Helper()
+	raw, err := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "pid"))
+	if err != nil {
+		b.T.Fatal(err)
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(raw)))
+	if err != nil {
+		b.T.Fatal(err)
+	}
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		b.T.Fatal(err)
+	}
+}
+
+// On makes the world use this broker, and declares the world's queue there.
+func (w *World) On(b *OwnBroker) {
+	w.T.Helper()
+	w.AMQP = b.URL
+	conn, err := amqp091.Dial(b.URL.String())
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.T.Cleanup(func() { _ = conn.Close() })
+	if w.Channel, err = conn.Channel(); err != nil {
+		w.T.Fatal(err)
+	}
+	if _, err := w.Channel.QueueDeclare(w.Queue, true, false, false, false, nil); err != nil {
+		w.T.Fatal(err)
+	}
+}

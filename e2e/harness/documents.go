@@ -1,0 +1,178 @@
+package harness
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+)
+
+// Credentials adds CouchDB's user and password to a request.
+func (w *World) Credentials(r *http.Request) {
+	if u := w.Couch.User; u != nil {
+		pw, _ := u.Password()
+		r.SetBasicAuth(u.Username(), pw)
+	}
+}
+
+// Answer is an HTTP response with its whole body.
+type Answer struct {
+	Code   int
+	Header http.Header
+	Body   string
+}
+
+// JSON decodes the body as an object. It returns nil for another body.
+func (a Answer) JSON() map[string]any {
+	var m map[string]any
+	_ = json.Unmarshal([]byte(a.Body), &m)
+	return m
+}
+
+// Do sends a request about the world's database to base, which is CouchDB or a sidecar.
+func (w *World) Do(base, method, path, body string) (Answer, error) {
+	r, err := http.NewRequest(method, strings.TrimSuffix(base, "/")+"/"+w.DB+path, strings.NewReader(body))
+	if err != nil {
+		return Answer{}, err
+	}
+	w.Credentials(r)
+	r.Header.Set("Content-Type", "application/json")
+	return w.Send(r)
+}
+
+// Send sends a request on a new connection and reads the response.
+func (w *World) Send(r *http.Request) (Answer, error) {
+	cl := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 60 * time.Second}
+	res, err := cl.Do(r)
+	if err != nil {
+		return Answer{}, err
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	return Answer{res.StatusCode, res.Header, string(b)}, err
+}
+
+// Direct sends a request to CouchDB without a sidecar, and fails the test at another status than want.
+func (w *World) Direct(method, path, body string, want int) Answer {
+	w.T.Helper()
+	bare := *w.Couch
+	bare.User = nil
+	a, err := w.Do(bare.String(), method, path, body)
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	if a.Code != want {
+		w.T.Fatalf("%s %s: %d %s", method, path, a.Code, a.Body)
+	}
+	return a
+}
+
+// Put writes a document through the sidecar.
+func (s *Sidecar) Put(id, body string) (Answer, error) {
+	return s.World.Do("http://"+s.Couch, http.MethodPut, "/"+id, body)
+}
+
+// StampToken reads the fencing token of a document.
+func StampToken(a Answer) int64 {
+	var m struct {
+		Fence struct {
+			Token int64 `json:"fencing_token"`
+		} `json:"fence"`
+	}
+	_ = json.Unmarshal([]byte(a.Body), &m)
+	return m.Fence.Token
+}
+
+// Basic returns the header Authorization with CouchDB's user and password.
+func (w *World) Basic() string {
+	r := &http.Request{Header: make(http.Header)}
+	w.Credentials(r)
+	return r.Header.Get("Authorization")
+}
+
+// Change is a line of the database's feed: a document and the fencing token of its last write.
+type Change struct {
+	ID    string
+	Token int64
+	By    string
+}
+
+// Changes returns documents in the order of their last write.
+func (w *World) Changes() []Change {
+	w.T.Helper()
+	var feed struct {
+		Results []struct {
+			ID  string `json:"id"`
+			Doc struct {
+				By    string `json:"by"`
+				Fence struct {
+					Token int64 `json:"fencing_token"`
+				} `json:"fence"`
+			} `json:"doc"`
+		} `json:"results"`
+	}
+	a := w.Direct(http.MethodGet, "/_changes?include_docs=true", "", http.StatusOK)
+	if err := json.Unmarshal([]byte(a.Body), &feed); err != nil {
+		w.T.Fatal(err)
+	}
+	var out []Change
+	for _, r := range feed.Results {
+		out = append(out, Change{r.ID, r.Doc.Fence.Token, r.Doc.By})
+	}
+	return out
+}
+
+// Stamp returns the fencing token of a document.
+func (w *World) Stamp(id string) uint64 {
+	w.T.Helper()
+	var doc struct {
+		Fence json.RawMessage `json:"fence"`
+	}
+	if err := json.Unmarshal([]byte(w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).Body), &doc); err != nil {
+		w.T.Fatal(err)
+	}
+	s, err := fence.ParseDocument(doc.Fence)
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return s.Token
+}
+
+// Wrote writes a document and expects success. It repeats the write while the lease store accepts none.
+func (s *Sidecar) Wrote(id, body string) {
+	s.World.T.Helper()
+	a, err := s.Put(id, body)
+	if err != nil || a.Code != http.StatusCreated {
+		s.World.T.Fatalf("put %s: %v %+v", id, err, a)
+	}
+}
+
+// Get reads a document from CouchDB, without a sidecar.
+func (w *World) Get(id string) map[string]any {
+	w.T.Helper()
+	return w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
+}
+
+// Bare returns CouchDB's URL without credentials.
+func (w *World) Bare() string {
+	u := *w.Couch
+	u.User = nil
+	return u.String()
+}
+
+// Disorder lists changes with a lower fencing token than an earlier change.
+func Disorder(cs []Change) []string {
+	var out []string
+	high := int64(0)
+	for _, c := range cs {
+		if c.Token < high {
+			out = append(out, fmt.Sprintf("%s of token %d changed after token %d", c.ID, c.Token, high))
+		}
+		high = max(high, c.Token)
+	}
+	return out
+}

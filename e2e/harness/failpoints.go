@@ -1,0 +1,31 @@
+package harness
+
+import (
+	"os"
+	"path/filepath"
+)
+
+// Arm makes the sidecar stop at a fail point, once.
+func (s *Sidecar) Arm(point string) {
+	s.World.T.Helper()
+	if err := os.WriteFile(filepath.Join(s.Points, point+".armed"), nil, 0o600); err != nil {
+		s.World.T.Fatal(err)
+	}
+}
+
+// Hit waits until the sidecar has stopped at the point.
+func (s *Sidecar) Hit(point string) {
+	s.World.T.Helper()
+	Eventually(s.World.T, "the sidecar reaches "+point, func() bool {
+		_, err := os.Stat(filepath.Join(s.Points, point+".hit"))
+		return err == nil
+	})
+}
+
+// Let lets the sidecar continue from a fail point.
+func (s *Sidecar) Let(point string) {
+	s.World.T.Helper()
+	if err := os.WriteFile(filepath.Join(s.Points, point+".release"), nil, 0o600); err != nil {
+		s.World.T.Fatal(err)
+	}
+}

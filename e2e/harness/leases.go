@@ -1,0 +1,125 @@
+package harness
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Unsettled reports whether any lock of the namespace has open commits.
+func (w *World) Unsettled() bool {
+	w.T.Helper()
+	for shard := range 2 {
+		key := fmt.Sprintf("{%s:s%d}:unsettled", w.Namespace, shard)
+		n, err := w.Admin.Do(w.T.Context(), w.Admin.B().Zcard().Key(key).Build()).AsInt64()
+		if err != nil {
+			w.T.Fatal(err)
+		}
+		if n > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// Accepted returns the number of open commits of a lock, from the lease store.
+func (w *World) Accepted(id leaseclient.Identity) int {
+	w.T.Helper()
+	l, err := w.Store.LoggedOf(w.T.Context(), id.LockKey())
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return l.Total
+}
+
+// Target returns the identity of the target with this name, as the sidecars of a world build it.
+func Target(t testing.TB, name string) leaseclient.Identity {
+	t.Helper()
+	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: name, ActorName: "actor"}.Normalize()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return id
+}
+
+// KeysOf returns the possible keys for a part of a lock in the lease store. The lock is in one of two
+// shards, so there is one key for each.
+func (w *World) KeysOf(part string, id leaseclient.Identity) []string {
+	var out []string
+	for shard := range 2 {
+		out = append(out, fmt.Sprintf("{%s:s%d}:%s:%s", w.Namespace, shard, part, strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix)))
+	}
+	return out
+}
+
+// Counter reads the last fencing token of an identity from the lease store.
+func (w *World) Counter(id leaseclient.Identity) uint64 {
+	w.T.Helper()
+	for _, key := range w.KeysOf("fence", id) {
+		s, err := w.Admin.Do(w.T.Context(), w.Admin.B().Hget().Key(key).Field("token").Build()).ToString()
+		if err != nil {
+			continue
+		}
+		n, err := strconv.ParseUint(s, 10, 64)
+		if err != nil {
+			w.T.Fatal(err)
+		}
+		return n
+	}
+	return 0
+}
+
+// Inspect reads a lease from the lease store.
+func (w *World) Inspect(id string) leaseclient.Lease {
+	w.T.Helper()
+	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{LeaseID: id, Deadline: time.Now().Add(5 * time.Second)})
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return in.Lease
+}
+
+// Quarantined returns the output of `fencerider quarantine list`.
+func (w *World) Quarantined() []map[string]any {
+	w.T.Helper()
+	out, err := w.Command(nil, "quarantine", "list", "--json").Output()
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	var rows []map[string]any
+	if err := json.Unmarshal(out, &rows); err != nil {
+		w.T.Fatalf("%v: %s", err, out)
+	}
+	return rows
+}
+
+// Take force-releases or revokes the lease of an identity, as an administrator would, and returns
+// the lease.
+func (w *World) Take(id leaseclient.Identity, to leaseclient.State) leaseclient.Lease {
+	w.T.Helper()
+	l, err := w.TryTake(id, to)
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return *l
+}
+
+// TryTake does the same as take, but returns an error when the lease has ended.
+func (w *World) TryTake(id leaseclient.Identity, to leaseclient.State) (*leaseclient.Lease, error) {
+	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
+	seen, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: id, Deadline: call.Deadline})
+	if err != nil {
+		return nil, err
+	}
+	_, err = w.Store.Invalidate(w.T.Context(), leaseclient.InvalidateRequest{
+		Call: call, To: to, Identity: id, LeaseID: seen.Lease.LeaseID, Token: seen.Lease.Token,
+		Admin:  leaseclient.Owner{PrincipalID: "admin", ClientID: "admin", CredentialID: "key_admin", InstanceID: "instance_admin"},
+		Reason: "it misbehaves", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
+	})
+	return &seen.Lease, err
+}

@@ -1,0 +1,128 @@
+package harness
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// AMQPFile returns the path of a RabbitMQ client in testdata.
+func AMQPFile(t testing.TB, name string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join("e2e", "testdata", "amqp", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// Python is Debian's Python. Only this one finds the packages that Debian has installed.
+const Python = "/usr/bin/python3"
+
+// Needs fails the test unless a probe finds a client.
+func Needs(t testing.TB, probe ...string) {
+	t.Helper()
+	if out, err := exec.Command(probe[0], probe[1:]...).CombinedOutput(); err != nil {
+		t.Fatalf("a client is missing, deploy/services.sh tools installs it: %v: %v\n%s", probe, err, out)
+	}
+}
+
+// Must runs a command and returns its output. The test fails when the command fails.
+func Must(t testing.TB, cmd *exec.Cmd) string {
+	t.Helper()
+	var errs strings.Builder
+	cmd.Stderr = &errs
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s%s", strings.Join(cmd.Args, " "), err, out, errs.String())
+	}
+	return string(out)
+}
+
+// Examples is the folder of the example workers.
+const Examples = "deploy/examples"
+
+// ExampleFile returns the absolute path of a file of the example workers.
+func ExampleFile(t testing.TB, name string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join(Examples, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// Output collects the output of a process while it runs.
+type Output struct {
+	mu sync.Mutex
+	b  bytes.Buffer
+}
+
+// Write implements [io.Writer].
+func (o *Output) Write(p []byte) (int, error) { o.mu.Lock(); defer o.mu.Unlock(); return o.b.Write(p) }
+
+// String returns the output so far.
+func (o *Output) String() string { o.mu.Lock(); defer o.mu.Unlock(); return o.b.String() }
+
+// MustWrite replaces a file in one step.
+func MustWrite(t testing.TB, path, text string) {
+	t.Helper()
+	if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Rename(path+".new", path); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Limit sets the largest size of files that a running process may write.
+func Limit(t *testing.T, pid int, bytes uint64) {
+	t.Helper()
+	if err := unix.Prlimit(pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Stderr returns the standard error of a command that has failed.
+func Stderr(err error) string {
+	if e, ok := errors.AsType[*exec.ExitError](err); ok {
+		return string(e.Stderr)
+	}
+	return ""
+}
+
+// ExitCode runs a command and returns its exit code and its output.
+func ExitCode(cmd *exec.Cmd) (int, string) {
+	out, err := cmd.CombinedOutput()
+	if e, ok := errors.AsType[*exec.ExitError](err); ok {
+		return e.ExitCode(), string(out)
+	}
+	if err != nil {
+		return -1, err.Error()
+	}
+	return 0, string(out)
+}
+
+// UseQueueExample gives sidecars the example's policy, with the world's queue in the place of one of its queues.
+func (w *World) UseQueueExample(queue string) {
+	t := w.T
+	t.Helper()
+	b, err := os.ReadFile(ExampleFile(t, "queue/policy.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	policy := strings.NewReplacer("database: results", "database: "+w.DB, "queue: "+queue, "queue: "+w.Queue).Replace(string(b))
+	if err := os.WriteFile(w.Policy, []byte(policy), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	// Celery creates an exchange with the name of its queue.
+	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(w.Queue, false, false) })
+}

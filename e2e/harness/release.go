@@ -1,0 +1,92 @@
+package harness
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/gofrs/flock"
+)
+
+// ReleasesDir has a directory for each recorded release, with the name of its tag or commit.
+const ReleasesDir = "e2e/testdata/releases"
+
+// Program is one version of Fencerider.
+type Program struct {
+	// Build is the name of its build, see [builds].
+	Build string
+	// Source is the directory of its source code.
+	Source string
+}
+
+// Present is the version under test.
+func Present() Program { return Program{Build: "plain", Source: "."} }
+
+// Released returns a release, which is built from the repository's history.
+func Released(t testing.TB, name string) Program {
+	t.Helper()
+	Built(t, name)
+	return Program{Build: name, Source: releaseSource(name)}
+}
+
+// releaseSource returns the directory for the source code of a release. All runs have the same one, since
+// Go compiles a package again that is in another directory.
+func releaseSource(name string) string {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = run.dir
+	}
+	return filepath.Join(cache, "fencerider-releases", name)
+}
+
+// Releases returns the names of all recorded releases.
+func Releases(t testing.TB) []string {
+	t.Helper()
+	entries, err := os.ReadDir(ReleasesDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out []string
+	for _, e := range entries {
+		if e.IsDir() {
+			out = append(out, e.Name())
+		}
+	}
+	if len(out) == 0 {
+		t.Fatalf("%s names no release", ReleasesDir)
+	}
+	return out
+}
+
+// checkOut clones the repository into a directory, at a release, unless an earlier run has done so.
+func checkOut(name, dir string) error {
+	top, err := filepath.Abs(".")
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return err
+	}
+	lock := flock.New(dir + ".lock")
+	if err := lock.Lock(); err != nil {
+		return err
+	}
+	defer func() { _ = lock.Close() }()
+	if exec.Command("git", "-C", dir, "diff", "--quiet", name).Run() == nil {
+		return nil
+	}
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := exec.Command("git", "-C", top, "cat-file", "-e", name+"^{commit}").Run(); err != nil {
+		return fmt.Errorf("the repository does not have release %s: this test needs a clone with the whole history (git fetch --unshallow --tags)", name)
+	}
+	for _, args := range [][]string{{"clone", "--quiet", "--no-checkout", top, dir}, {"-C", dir, "checkout", "--quiet", "--detach", name}} {
+		if out, err := exec.Command("git", args...).CombinedOutput(); err != nil {
+			return fmt.Errorf("git %s: %w\n%s", args[0], err, out)
+		}
+	}
+	return nil
+}

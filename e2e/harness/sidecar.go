@@ -1,0 +1,193 @@
+package harness
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// Sidecar is one running sidecar.
+type Sidecar struct {
+	World  *World
+	Cmd    *exec.Cmd
+	Dir    string
+	Couch  string
+	AMQP   string
+	Admin  string
+	Points string
+	Exited chan struct{}
+	Err    error
+
+	mu  sync.Mutex
+	log bytes.Buffer
+}
+
+// Write implements [io.Writer] for the sidecar's log.
+func (s *Sidecar) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.log.Write(p)
+}
+
+// Logs returns what the sidecar has logged.
+func (s *Sidecar) Logs() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.log.String()
+}
+
+// Start starts a sidecar of a build. It is killed at the end of the test.
+func (w *World) Start(build string, more ...string) *Sidecar {
+	w.T.Helper()
+	return w.StartWith(build, nil, []string{"run"}, more...)
+}
+
+// StartWith starts a command of a build in place of `run`. Its standard output goes to out.
+func (w *World) StartWith(build string, out io.Writer, args []string, more ...string) *Sidecar {
+	w.T.Helper()
+	s := w.Prepare(build, out, args, more...)
+	s.Begin()
+	return s
+}
+
+// Prepare returns a sidecar whose process is not started yet. Call begin to start it.
+func (w *World) Prepare(build string, out io.Writer, args []string, more ...string) *Sidecar {
+	w.T.Helper()
+	// The path of a unix socket must be short, and that of t.TempDir is long.
+	dir, err := os.MkdirTemp("", "fr")
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	s := &Sidecar{World: w, Dir: dir, Couch: FreeAddr(w.T), AMQP: FreeAddr(w.T), Admin: FreeAddr(w.T), Points: filepath.Join(dir, "points"), Exited: make(chan struct{})}
+	if err := os.Mkdir(s.Points, 0o700); err != nil {
+		w.T.Fatal(err)
+	}
+	s.Cmd = w.Command(append([]string{
+		"FENCERIDER_COUCH_LISTEN=" + s.Couch, "FENCERIDER_AMQP_LISTEN=" + s.AMQP, "FENCERIDER_ADMIN_LISTEN=" + s.Admin,
+		"FENCERIDER_SOCKET_DIR=" + filepath.Join(dir, "s"), "FENCERIDER_TEST_FAILPOINTS=" + s.Points,
+	}, more...), args...)
+	s.Cmd.Path = Built(w.T, build)
+	s.Cmd.Stdout, s.Cmd.Stderr = out, s
+	return s
+}
+
+// Begin starts a prepared sidecar. It is killed at the end of the test.
+func (s *Sidecar) Begin() {
+	w := s.World
+	w.T.Helper()
+	if err := s.Cmd.Start(); err != nil {
+		w.T.Fatal(err)
+	}
+	go func() {
+		s.Err = s.Cmd.Wait()
+		close(s.Exited)
+	}()
+	w.T.Cleanup(func() {
+		s.Signal(syscall.SIGCONT)
+		s.Signal(syscall.SIGKILL)
+		<-s.Exited
+		if w.T.Failed() {
+			w.T.Logf("log of the sidecar in %s:\n%s", s.Dir, s.Logs())
+		}
+		if strings.Contains(s.Logs(), "DATA RACE") {
+			w.T.Errorf("data race in the sidecar:\n%s", s.Logs())
+		}
+		_ = os.RemoveAll(s.Dir)
+	})
+}
+
+// Holding starts a sidecar for a target and waits until it holds its lease.
+func (w *World) Holding(build, target string, more ...string) *Sidecar {
+	w.T.Helper()
+	s := w.Start(build, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...)
+	s.Ready()
+	return s
+}
+
+// Signal sends a signal to the sidecar. It ignores a process that has ended.
+func (s *Sidecar) Signal(sig syscall.Signal) { _ = s.Cmd.Process.Signal(sig) }
+
+// Stop sends SIGTERM and fails the test when the sidecar does not exit with 0.
+func (s *Sidecar) Stop() {
+	s.World.T.Helper()
+	s.Signal(syscall.SIGTERM)
+	select {
+	case <-s.Exited:
+		if s.Err != nil {
+			s.World.T.Errorf("sidecar ended with %v", s.Err)
+		}
+	case <-time.After(40 * time.Second):
+		s.World.T.Fatal("sidecar does not end")
+	}
+}
+
+// Readiness returns whether /readyz says that the sidecar is ready, and its answer.
+func (s *Sidecar) Readiness() (bool, string) {
+	cl := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 5 * time.Second}
+	res, err := cl.Get("http://" + s.Admin + "/readyz")
+	if err != nil {
+		return false, err.Error()
+	}
+	defer res.Body.Close()
+	b, _ := io.ReadAll(res.Body)
+	return res.StatusCode == http.StatusOK, string(b)
+}
+
+// Ready waits until the sidecar is ready.
+func (s *Sidecar) Ready() {
+	s.World.T.Helper()
+	Eventually(s.World.T, "the sidecar is ready", func() bool {
+		select {
+		case <-s.Exited:
+			s.World.T.Fatalf("sidecar ended: %v\n%s", s.Err, s.Logs())
+		default:
+		}
+		ok, _ := s.Readiness()
+		return ok
+	})
+}
+
+// Execs runs a shell script with `fencerider exec` and the lease of a target.
+func (w *World) Execs(target, script string, flags []string, more ...string) (*Sidecar, *Output) {
+	w.T.Helper()
+	out := &Output{}
+	args := append(append([]string{"exec"}, flags...), "--", "bash", "-c", script)
+	return w.StartWith("guarded", out, args, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...), out
+}
+
+// Says waits until the output of the worker contains a text.
+func (s *Sidecar) Says(out *Output, text string) {
+	s.World.T.Helper()
+	Eventually(s.World.T, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
+}
+
+// Status waits for the end of the sidecar and returns its exit status.
+func (s *Sidecar) Status() int {
+	s.World.T.Helper()
+	select {
+	case <-s.Exited:
+	case <-time.After(40 * time.Second):
+		s.World.T.Fatal("it does not end")
+	}
+	if e, ok := errors.AsType[*exec.ExitError](s.Err); ok {
+		return e.ExitCode()
+	}
+	if s.Err != nil {
+		s.World.T.Fatal(s.Err)
+	}
+	return 0
+}
+
+// Ended sends a signal to the sidecar and waits for its end.
+func (s *Sidecar) Ended(sig syscall.Signal) {
+	s.Signal(sig)
+	<-s.Exited
+}

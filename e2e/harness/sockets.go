@@ -1,0 +1,142 @@
+package harness
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// Socket returns a transport to the control socket that opens a connection for each request.
+func (s *Sidecar) Socket() *http.Transport {
+	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(s.Dir, "s", "control.sock"))
+	}}
+}
+
+// Control sends a request to the control socket.
+func (s *Sidecar) Control(path, body string) Answer {
+	s.World.T.Helper()
+	res, err := (&http.Client{Transport: s.Socket(), Timeout: 30 * time.Second}).Post("http://control"+path, "application/json", strings.NewReader(body))
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	return Answer{res.StatusCode, res.Header, string(b)}
+}
+
+// Events reads the event socket until the test ends, and returns a channel with the events. It waits
+// for the first event, since the sidecar sends nothing to a reader that it has not accepted yet.
+func (s *Sidecar) Events() <-chan map[string]any {
+	s.World.T.Helper()
+	events, _ := s.Talks()
+	return events
+}
+
+// Talks returns the events and the connection, on which a worker can send lines.
+func (s *Sidecar) Talks() (<-chan map[string]any, net.Conn) {
+	s.World.T.Helper()
+	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	s.World.T.Cleanup(func() { _ = c.Close() })
+	out := make(chan map[string]any, 1000)
+	heard := make(chan struct{})
+	go func() {
+		defer close(out)
+		first := sync.OnceFunc(func() { close(heard) })
+		defer first()
+		sc := bufio.NewScanner(c)
+		for sc.Scan() {
+			var m map[string]any
+			if json.Unmarshal(sc.Bytes(), &m) == nil {
+				out <- m
+				first()
+			}
+		}
+	}()
+	<-heard
+	return out, c
+}
+
+// Probe returns the status of a path of the admin listener, or 0 when nobody answers.
+func (s *Sidecar) Probe(path string) int {
+	s.World.T.Helper()
+	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+path, nil)
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	a, err := s.World.Send(r)
+	if err != nil {
+		return 0
+	}
+	return a.Code
+}
+
+// Shows returns the answer of GET /v1/status.
+func (s *Sidecar) Shows(t *testing.T) string {
+	t.Helper()
+	res, err := (&http.Client{Transport: s.Socket(), Timeout: 20 * time.Second}).Get("http://control/v1/status")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	b, err := io.ReadAll(res.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+// Acquired acquires a lease over the control socket and returns its id.
+func (s *Sidecar) Acquired(body string) string {
+	s.World.T.Helper()
+	r := s.Control("/v1/leases/acquire", body)
+	l, _ := r.JSON()["lease"].(map[string]any)
+	id, _ := l["lease_id"].(string)
+	if r.Code != http.StatusOK || id == "" {
+		s.World.T.Fatalf("%+v", r)
+	}
+	return id
+}
+
+// Ask runs a command against the sidecar's control socket, and returns its exit code and output.
+func (s *Sidecar) Ask(args ...string) (int, string) {
+	return ExitCode(s.World.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.Dir, "s", "control.sock")}, args...))
+}
+
+// Metric returns a value from /metrics, or 0 when it is missing.
+func (s *Sidecar) Metric(name string) float64 {
+	s.World.T.Helper()
+	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/metrics", nil)
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	a, err := s.World.Send(r)
+	if err != nil {
+		s.World.T.Fatal(err)
+	}
+	for line := range strings.Lines(a.Body) {
+		if rest, ok := strings.CutPrefix(line, name+" "); ok {
+			v, err := strconv.ParseFloat(strings.TrimSpace(rest), 64)
+			if err != nil {
+				s.World.T.Fatal(err)
+			}
+			return v
+		}
+	}
+	return 0
+}

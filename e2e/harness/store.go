@@ -1,0 +1,201 @@
+package harness
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/valkey-io/valkey-go"
+)
+
+// OwnStore is a Valkey that only one test uses. The test can kill it and change its data.
+type OwnStore struct {
+	T    testing.TB
+	Addr string
+	Dir  string
+	Args []string
+	env  []string
+	// Wrap is shell code that runs before the server starts.
+	Wrap string
+	// clock is the file that sets the server's clock, see settable.
+	clock string
+	Cmd   *exec.Cmd
+}
+
+// NewStore starts a durable lease store, unless args make it volatile.
+func NewStore(t testing.TB, args ...string) *OwnStore {
+	t.Helper()
+	s := PrepareStore(t, args...)
+	s.Start()
+	return s
+}
+
+// PrepareStore returns a lease store that is not started yet.
+func PrepareStore(t testing.TB, args ...string) *OwnStore {
+	t.Helper()
+	s := &OwnStore{T: t, Addr: FreeAddr(t), Dir: t.TempDir()}
+	_, port, _ := net.SplitHostPort(s.Addr)
+	s.Args = append([]string{
+		"--bind", "127.0.0.1", "--port", port, "--dir", s.Dir, "--logfile", filepath.Join(s.Dir, "log"), "--save", "",
+		"--appendonly", "yes", "--appendfsync", "always",
+	}, args...)
+	t.Cleanup(s.Kill)
+	return s
+}
+
+// Settable gives the server a clock that [ownStore.shows] can change. Call it before the start.
+func (s *OwnStore) Settable() {
+	s.T.Helper()
+	shim := filepath.Join(s.Dir, "clock.so")
+	if out, err := exec.Command("gcc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", shim, filepath.Join("e2e", "testdata", "clock.c")).CombinedOutput(); err != nil {
+		s.T.Fatalf("build the clock: %v\n%s", err, out)
+	}
+	s.clock = filepath.Join(s.Dir, "clock")
+	s.Shows("0")
+	s.env = []string{"LD_PRELOAD=" + shim, "TEST_CLOCK=" + s.clock}
+}
+
+// Shows sets the server's clock. The text is a number of seconds to add to the real time, or "="
+// and the second at which the clock stops.
+func (s *OwnStore) Shows(text string) { s.T.Helper(); MustWrite(s.T, s.clock, text) }
+
+// Start starts the server, also after it was killed.
+func (s *OwnStore) Start() {
+	s.T.Helper()
+	server := Service(s.T, "FENCERIDER_TEST_VALKEY_SERVER").Path
+	s.Cmd = exec.Command(server, s.Args...)
+	if s.Wrap != "" {
+		s.Cmd = exec.Command("/bin/sh", append([]string{"-c", s.Wrap + ` exec "$0" "$@"`, server}, s.Args...)...)
+	}
+	s.Cmd.Env = append(os.Environ(), s.env...)
+	// Wait returns when nobody holds the output any more: neither the server nor a child of it that
+	// still writes a file into its folder.
+	s.Cmd.Stdout = io.Discard
+	if err := s.Cmd.Start(); err != nil {
+		s.T.Fatal(err)
+	}
+	Eventually(s.T, "the lease store answers", func() bool { return s.Ask("PING") == nil })
+}
+
+// Kill ends the server with SIGKILL.
+func (s *OwnStore) Kill() {
+	if s.Cmd != nil {
+		_ = s.Cmd.Process.Signal(syscall.SIGCONT)
+		_ = s.Cmd.Process.Kill()
+		_ = s.Cmd.Wait()
+		s.Cmd = nil
+	}
+}
+
+// URL returns the server's URL.
+func (s *OwnStore) URL() *url.URL { return &url.URL{Scheme: "valkey", Host: s.Addr} }
+
+// World creates a world on this lease store.
+func (s *OwnStore) World(settings ...string) *World {
+	s.T.Helper()
+	return NewWorldOn(s.T, s.URL(), s.URL(), settings...)
+}
+
+// Client opens a new connection.
+func (s *OwnStore) Client() (valkey.Client, error) {
+	return valkey.NewClient(valkey.ClientOption{
+		InitAddress: []string{s.Addr}, DisableCache: true, ForceSingleClient: true, DisableRetry: true, Dialer: net.Dialer{Timeout: time.Second},
+		ConnWriteTimeout: 2 * time.Second,
+	})
+}
+
+// Ask runs a command and returns its error.
+func (s *OwnStore) Ask(args ...string) error {
+	c, err := s.Client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.Do(context.Background(), c.B().Arbitrary(args...).Build()).Error()
+}
+
+// Do runs a command, and fails the test when it fails.
+func (s *OwnStore) Do(args ...string) {
+	s.T.Helper()
+	if err := s.Ask(args...); err != nil && !valkey.IsValkeyNil(err) {
+		s.T.Fatalf("%v: %v", args, err)
+	}
+}
+
+// Restart kills the server and starts it again with its data.
+func (s *OwnStore) Restart() {
+	s.T.Helper()
+	s.Kill()
+	s.Start()
+}
+
+// Yesterday restarts the server, and copies its data to a folder meanwhile.
+func (s *OwnStore) Yesterday() string {
+	s.T.Helper()
+	s.Kill()
+	defer s.Start()
+	to := s.T.TempDir()
+	CopyTree(s.T, filepath.Join(s.Dir, "appendonlydir"), filepath.Join(to, "appendonlydir"))
+	return to
+}
+
+// BackTo restarts the server with older data from a folder.
+func (s *OwnStore) BackTo(from string) {
+	s.T.Helper()
+	s.Kill()
+	defer s.Start()
+	if err := os.RemoveAll(filepath.Join(s.Dir, "appendonlydir")); err != nil {
+		s.T.Fatal(err)
+	}
+	CopyTree(s.T, filepath.Join(from, "appendonlydir"), filepath.Join(s.Dir, "appendonlydir"))
+}
+
+// CopyTree copies a folder.
+func CopyTree(t testing.TB, from, to string) {
+	t.Helper()
+	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
+		t.Fatal(err)
+	}
+	err := filepath.WalkDir(to, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			return os.Chmod(path, 0o600)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Text runs a command whose answer is a text.
+func (s *OwnStore) Text(args ...string) (string, error) {
+	c, err := s.Client()
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	return c.Do(context.Background(), c.B().Arbitrary(args...).Build()).ToString()
+}
+
+// Time returns the server's time.
+func (s *OwnStore) Time() (time.Time, error) {
+	c, err := s.Client()
+	if err != nil {
+		return time.Time{}, err
+	}
+	defer c.Close()
+	v, err := c.Do(context.Background(), c.B().Time().Build()).AsIntSlice()
+	if err != nil || len(v) != 2 {
+		return time.Time{}, fmt.Errorf("time of the lease store: %w", err)
+	}
+	return time.Unix(v[0], v[1]*1000), nil
+}

@@ -1,0 +1,84 @@
+package harness
+
+import (
+	"context"
+	"testing"
+	"time"
+)
+
+// Until reads events up to the first one with the given name, and returns that one.
+func Until(t testing.TB, events <-chan map[string]any, name string) map[string]any {
+	t.Helper()
+	limit := time.After(30 * time.Second)
+	for {
+		select {
+		case e, ok := <-events:
+			if !ok {
+				t.Fatalf("event stream ended before %s", name)
+			}
+			if e["event"] == name {
+				return e
+			}
+		case <-limit:
+			t.Fatalf("no event %s", name)
+		}
+	}
+}
+
+// Eventually repeats f until it returns true, for up to 40 seconds.
+func Eventually(t testing.TB, what string, f func() bool) {
+	t.Helper()
+	EventuallyIn(t, 40*time.Second, what, f)
+}
+
+// EventuallyIn repeats f until it returns true, and fails the test after the given time. The pauses grow,
+// since most of what tests wait for takes seconds, and a look at a sidecar's readiness has all servers work.
+func EventuallyIn(t testing.TB, most time.Duration, what string, f func() bool) {
+	t.Helper()
+	limit := time.After(most)
+	for pause := 10 * time.Millisecond; !f(); pause = min(pause*3/2, 200*time.Millisecond) {
+		select {
+		case <-time.After(pause):
+		case <-limit:
+			t.Fatalf("not in time: %s", what)
+		}
+	}
+}
+
+// Next waits for a value from a channel, and fails the test when none comes in time.
+func Next[T any](t testing.TB, what string, from <-chan T) T {
+	t.Helper()
+	select {
+	case v := <-from:
+		return v
+	case <-time.After(40 * time.Second):
+		t.Fatalf("not in time: %s", what)
+		panic("unreachable")
+	}
+}
+
+// Patience is how long a fault waits for work that it can disturb. When a fault begins, the lease
+// store may be closed and its clock may jump.
+const Patience = 2 * time.Minute
+
+// Soon waits for a signal, at most for patience.
+func Soon(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	case <-time.After(Patience):
+		return false
+	}
+}
+
+// PauseFor waits, and returns false if ctx has ended.
+func PauseFor(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,176 @@
+package harness
+
+import (
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/valkey-io/valkey-go"
+
+	"github.com/starintel/fencerider/fence/registry"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+// Service returns the URL of a service from the environment. The test fails when it is not set.
+func Service(t testing.TB, name string) *url.URL {
+	t.Helper()
+	raw := os.Getenv(name)
+	if raw == "" {
+		t.Fatalf("%s is not set: this test needs real services, `make test` starts them", name)
+	}
+	u, err := url.Parse(raw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return u
+}
+
+// World is the part of the services that one test uses: a namespace of the lease store, a database
+// and a queue.
+type World struct {
+	T         testing.TB
+	Namespace string
+	DB        string
+	Queue     string
+	Valkey    *url.URL
+	Couch     *url.URL
+	AMQP      *url.URL
+	Admin     valkey.Client
+	Store     *valkeystore.Store
+	Channel   *amqp091.Channel
+	Policy    string
+	// Build names the build of the binary that runs commands, see [builds].
+	Build string
+	// Settings are NAME=value pairs for every run of the binary.
+	Settings []string
+}
+
+// Short times for the sidecars under test, so that tests do not wait long for a lease to expire.
+const (
+	LeaseTTL     = 3 * time.Second
+	ArrivalBound = time.Second
+)
+
+// NewWorld creates a world with the present build.
+func NewWorld(t testing.TB) *World {
+	t.Helper()
+	return NewWorldOf(t, "guarded")
+}
+
+// NewWorldOf creates a world whose namespace is initialized by the given build.
+func NewWorldOf(t testing.TB, build string) *World {
+	t.Helper()
+	return worldOn(t, build, Service(t, "FENCERIDER_TEST_VALKEY_URL"), Service(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL"))
+}
+
+// NewWorldOn creates a world on a lease store that the test has started.
+func NewWorldOn(t testing.TB, store, admin *url.URL, settings ...string) *World {
+	t.Helper()
+	return worldOn(t, "guarded", store, admin, settings...)
+}
+
+// worldOn creates a world on a lease store, with a build.
+func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...string) *World {
+	t.Helper()
+	w := &World{
+		T: t, Build: build, Settings: settings, Valkey: store, Couch: Service(t, "FENCERIDER_TEST_COUCHDB_URL"), AMQP: Service(t, "FENCERIDER_TEST_AMQP_URL"),
+		Namespace: "fencerider-" + strings.ReplaceAll(leaseclient.NewID("t"), "_", "-"),
+	}
+	w.DB = "e" + strings.TrimPrefix(leaseclient.NewID(""), "_")
+	w.Queue = leaseclient.NewID("q")
+	co, err := valkey.ParseURL(admin.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	// With retries, valkey-go returns a command to its pool while the writer of the broken
+	// connection may still read it, which the race detector reports.
+	co.DisableCache, co.ForceSingleClient, co.DisableRetry = true, true, true
+	if w.Admin, err = valkey.NewClient(co); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(w.Admin.Close)
+	witness, err := registry.Open(registry.Options{URL: w.Couch, Namespace: w.Namespace})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = witness.Close() })
+	w.Store, err = valkeystore.Open(valkeystore.Options{URL: w.Valkey.String(), Namespace: w.Namespace, Bound: ArrivalBound, Registry: witness, AllowVolatile: slices.Contains(settings, "FENCERIDER_ALLOW_VOLATILE_STORE=true")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(w.Store.Close)
+	conn, err := amqp091.Dial(w.AMQP.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if w.Channel, err = conn.Channel(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.Channel.QueueDeclare(w.Queue, true, false, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(w.Queue, false, false, false) })
+	// The tests read the order of writes from the feed of changes. Only a database with one shard
+	// keeps that order.
+	w.Direct(http.MethodPut, "?q=1", "", http.StatusCreated)
+	t.Cleanup(func() { w.Direct(http.MethodDelete, "", "", http.StatusOK) })
+	w.init()
+	return w
+}
+
+// init makes the world's namespace. For a sidecar of the present build with the harness's settings, the
+// test does what `fencerider init` does, since a process of a build with the race detector costs more than
+// the rest of a new world.
+func (w *World) init() {
+	w.T.Helper()
+	const shards = 2
+	if w.Build == "guarded" && len(w.Settings) == 0 {
+		if _, err := w.Store.Init(w.T.Context(), valkeystore.InitOptions{Shards: shards}); err != nil {
+			w.T.Fatalf("init: %v", err)
+		}
+		return
+	}
+	if out, err := w.Command(nil, "init", "--shards", strconv.Itoa(shards)).CombinedOutput(); err != nil {
+		w.T.Fatalf("init: %v\n%s", err, out)
+	}
+}
+
+// Command prepares a run of the binary with the world's settings, followed by more.
+func (w *World) Command(more []string, args ...string) *exec.Cmd {
+	w.T.Helper()
+	cmd := exec.Command(Built(w.T, w.Build), args...)
+	cmd.Env = append(os.Environ(),
+		"FENCERIDER_VALKEY_URL="+w.Valkey.String(), "FENCERIDER_COUCHDB_URL="+w.Couch.String(), "FENCERIDER_AMQP_URL="+w.AMQP.String(),
+		"FENCERIDER_NAMESPACE="+w.Namespace, "FENCERIDER_TTL_MIN=200ms", "FENCERIDER_TTL_DEFAULT="+LeaseTTL.String(), "FENCERIDER_ARRIVAL_BOUND="+ArrivalBound.String(),
+		"FENCERIDER_SWEEP_INTERVAL=300ms", "FENCERIDER_LOG_LEVEL=debug",
+		"FENCERIDER_LEASE_TENANT_ID=tenant", "FENCERIDER_LEASE_PROGRAM_ID=program", "FENCERIDER_LEASE_TARGET_NAMESPACE=ns", "FENCERIDER_LEASE_ACTOR_NAME=actor",
+	)
+	if w.Policy != "" {
+		cmd.Env = append(cmd.Env, "FENCERIDER_POLICY_FILE="+w.Policy)
+	}
+	cmd.Env = append(append(cmd.Env, w.Settings...), more...)
+	return cmd
+}
+
+// WithPolicy makes the sidecars of the world use a policy from testdata.
+func (w *World) WithPolicy(name string) {
+	w.T.Helper()
+	b, err := os.ReadFile(filepath.Join("e2e", "testdata", name))
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.Policy = filepath.Join(w.T.TempDir(), "policy.yaml")
+	if err := os.WriteFile(w.Policy, []byte(strings.NewReplacer("DATABASE", w.DB, "EXCHANGE", w.Queue+"-results", "QUEUE", w.Queue).Replace(string(b))), 0o600); err != nil {
+		w.T.Fatal(err)
+	}
+}

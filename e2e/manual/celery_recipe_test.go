@@ -1,0 +1,48 @@
+package manual
+
+import (
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// Celery runs with the example's policy, its default control messages and the user of the setup script. Its
+// producer sends a URL by delay, with a countdown, for a retry and through a chain.
+func TestCeleryRecipe(t *testing.T) {
+	t.Parallel()
+	harness.Needs(t, harness.Python, "-c", "import kombu, celery")
+	w, dir := harness.NewWorld(t), t.TempDir()
+	run := func(env []string, command ...string) {
+		t.Helper()
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Env = append(os.Environ(), env...)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", command, err, out)
+		}
+	}
+	ctl, password := []string{"deploy/services.sh", "ctl", os.Getenv("FENCERIDER_TEST_SERVICES_DIR")}, filepath.Join(dir, "password")
+	harness.MustWrite(t, password, "secret\n")
+	run([]string{"CELERY=true", "SIDECAR_USER=" + w.Queue, "SIDECAR_PASSWORD_FILE=" + password, "RABBITMQCTL=" + strings.Join(ctl, " ")}, "deploy/rabbitmq/setup.sh", w.Queue, w.Queue)
+	t.Cleanup(func() { run(nil, append(ctl, "delete_user", w.Queue)...) })
+	w.UseQueueExample("celery")
+
+	limited, producer := *w.AMQP, harness.AMQPFile(t, "celery_recipe.py")
+	limited.User = url.UserPassword(w.Queue, "secret")
+	env := []string{"PYTHONPATH=" + harness.ExampleFile(t, "queue") + ":" + filepath.Dir(producer) + ":" + os.Getenv("PYTHONPATH"), "PYTHONDONTWRITEBYTECODE=1", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue}
+	const page = "https://example.com/a b?c=1"
+	node := "celery@" + w.Queue
+	s := w.StartWith("guarded", &harness.Output{}, []string{"exec", "--", harness.Python, "-m", "celery", "-A", "celery_recipe", "worker", "-c", "2", "-n", node},
+		append(env, "FENCERIDER_AMQP_URL="+limited.String(), "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCH_LOGIN=sidecar")...)
+	defer s.Stop()
+	run(append(env, "AMQP_URL="+w.AMQP.String(), "COUCHDB_URL="+w.Bare()), harness.Python, producer, page, node)
+	harness.Eventually(t, "each of the six tasks has counted", func() bool {
+		a, err := w.Do(w.Bare(), http.MethodGet, "/"+url.PathEscape(page), "")
+		return err == nil && a.JSON()["count"] == 6.0 && harness.StampToken(a) > 0
+	})
+}

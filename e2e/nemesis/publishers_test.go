@@ -1,0 +1,325 @@
+package nemesis
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// lockOf and leaseIn return the lock key and the lease id in a message's stamp.
+func lockOf(d amqp091.Delivery) string { s, _ := d.Headers[fence.HeaderLockKey].(string); return s }
+
+func leaseIn(d amqp091.Delivery) string { s, _ := d.Headers[fence.HeaderLeaseID].(string); return s }
+
+// audit checks all messages in the queue after a run, in the order of arrival. Every body was
+// published once, so a second message with the same body is a repetition.
+func audit(ms []amqp091.Delivery, confirmed map[string]bool) []string {
+	var out []string
+	bad := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	high, leases, commits, there := map[string]int64{}, map[string]string{}, map[string]string{}, map[string]bool{}
+	for i, m := range ms {
+		n, id, lock, body := harness.Token(m), harness.CommitOf(m), lockOf(m), string(m.Body)
+		if n == 0 || id == "" || lock == "" {
+			bad("message %d (%s) has no stamp", i, body)
+			continue
+		}
+		if n < high[lock] && !there[body] {
+			bad("message %d (%s) of token %d came after token %d", i, body, n, high[lock])
+		}
+		if known, ok := commits[body]; ok && known != id {
+			bad("message %d (%s) is there under two commits", i, body)
+		}
+		of := fmt.Sprint(lock, "/", n)
+		if known, ok := leases[of]; ok && known != leaseIn(m) {
+			bad("message %d (%s): two leases have token %d", i, body, n)
+		}
+		high[lock], leases[of], commits[body], there[body] = max(high[lock], n), leaseIn(m), id, true
+	}
+	for body := range confirmed {
+		if !there[body] {
+			bad("%s was confirmed and is not there", body)
+		}
+	}
+	return out
+}
+
+// load is a run of publishers under faults.
+type load struct {
+	w     *harness.World
+	build string
+	total atomic.Int64
+	// calm is the shortest time between two faults of a sidecar.
+	calm time.Duration
+	// restarts is the number of restarts of the broker that are still to come.
+	restarts atomic.Int64
+
+	mu        sync.Mutex
+	confirmed map[string]bool
+	refused   int
+	faults    map[string]int
+}
+
+// did counts a fault that has happened.
+func (l *load) did(fault string) { l.mu.Lock(); defer l.mu.Unlock(); l.faults[fault]++ }
+
+// publishing publishes through a sidecar until stop is called. It opens a new connection when one
+// breaks.
+func (l *load) publishing(s *harness.Sidecar, name string) (stop func()) {
+	ctx, cancel := context.WithCancel(l.w.T.Context())
+	var group sync.WaitGroup
+	group.Go(func() {
+		u := *l.w.AMQP
+		u.Host = s.AMQP
+		for life := 0; ctx.Err() == nil; life++ {
+			conn, err := amqp091.Dial(u.String())
+			if err != nil {
+				if !harness.PauseFor(ctx, 50*time.Millisecond) {
+					return
+				}
+				continue
+			}
+			l.publishOn(ctx, conn, fmt.Sprint(name, ".", life))
+			_ = conn.CloseDeadline(time.Now().Add(time.Second))
+		}
+	})
+	return func() { cancel(); group.Wait() }
+}
+
+// window is the highest number of unconfirmed publishes of a worker.
+const window = 64
+
+// publishOn publishes on one connection until it breaks.
+func (l *load) publishOn(ctx context.Context, conn *amqp091.Connection, name string) {
+	ch, err := conn.Channel()
+	if err != nil || ch.Confirm(false) != nil {
+		return
+	}
+	places := make(chan struct{}, window)
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	for n := 0; ctx.Err() == nil && !ch.IsClosed(); n++ {
+		select {
+		case places <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+		body := fmt.Sprint(name, "/", n)
+		d, err := ch.PublishWithDeferredConfirmWithContext(ctx, "", l.w.Queue, false, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
+		if err != nil {
+			return
+		}
+		waiting.Go(func() {
+			defer func() { <-places }()
+			// A stopped sidecar answers when it continues. When a sidecar has ended, the connection
+			// breaks, and no more messages are confirmed.
+			limit, done := context.WithTimeout(context.Background(), 20*time.Second)
+			defer done()
+			ok, err := d.WaitContext(limit)
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			if err == nil && ok {
+				l.confirmed[body] = true
+				l.total.Add(1)
+			} else {
+				l.refused++
+			}
+		})
+	}
+}
+
+// faults names the faults of a sidecar, which happen in turn.
+var faults = []string{"killed", "stopped", "revoked", "cut off from the broker", "ended in order"}
+
+// run starts one sidecar after the other for a publisher, each with a fault, until enough messages
+// are confirmed or ctx ends.
+func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) {
+	r := rand.New(rand.NewPCG(uint64(len(name)), uint64(until)))
+	cut, via := harness.Link(t, l.w.AMQP)
+	hold := func() *harness.Sidecar {
+		return l.w.Holding(l.build, name, "FENCERIDER_LEASE_TTL=1500ms", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_AMQP_URL="+via)
+	}
+	s := hold()
+	for life := 0; ctx.Err() == nil && (l.total.Load() < until || life < len(faults) || l.restarts.Load() > 0); life++ {
+		stop := l.publishing(s, fmt.Sprint(name, ".", life))
+		harness.PauseFor(ctx, l.calm+time.Duration(r.IntN(500))*time.Millisecond)
+		fault := faults[life%len(faults)]
+		switch fault {
+		case "killed":
+			s.Signal(syscall.SIGKILL)
+			<-s.Exited
+			stop()
+			s = hold()
+		case "stopped":
+			s.Signal(syscall.SIGSTOP)
+			next := hold()
+			stopNext := l.publishing(next, fmt.Sprint(name, ".", life, "b"))
+			harness.PauseFor(ctx, 300*time.Millisecond)
+			// The former holder continues, and publishes the messages that it had and new ones.
+			s.Signal(syscall.SIGCONT)
+			harness.PauseFor(ctx, 700*time.Millisecond)
+			s.Signal(syscall.SIGKILL)
+			<-s.Exited
+			stop()
+			stopNext()
+			s = next
+		case "revoked":
+			// The lease may have ended before.
+			_, _ = l.w.TryTake(harness.Target(t, name), leaseclient.StateRevoked)
+			harness.PauseFor(ctx, 200*time.Millisecond)
+			stop()
+			s.Stop()
+			s = hold()
+		case "cut off from the broker":
+			for range 3 {
+				cut.Cut()
+				harness.PauseFor(ctx, 200*time.Millisecond)
+			}
+			stop()
+		case "ended in order":
+			s.Stop()
+			stop()
+			s = hold()
+		}
+		l.did(fault)
+	}
+	s.Stop()
+}
+
+// restart restarts the broker while publishers run, until ctx ends. It kills the broker and stops
+// it in order, in turn. After each restart it waits until messages are confirmed again.
+func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
+	for n := 0; ctx.Err() == nil; n++ {
+		harness.PauseFor(ctx, 5*l.calm)
+		fault := "broker killed"
+		if n%2 == 0 {
+			b.Kill()
+		} else {
+			fault = "broker stopped"
+			b.Stop()
+		}
+		b.Start()
+		before := l.total.Load()
+		harness.Eventually(b.T, "messages are confirmed again", func() bool { return l.total.Load() > before || ctx.Err() != nil })
+		l.did(fault)
+		l.restarts.Add(-1)
+	}
+}
+
+// suffer runs publishers under faults and returns the messages in the queue. With restarts, the
+// publishers have a broker of their own, which restarts at least that often.
+func suffer(t *testing.T, build string, publishers int, messages, restarts int64) (*load, []amqp091.Delivery) {
+	t.Helper()
+	w := harness.NewWorld(t)
+	l := &load{w: w, build: build, calm: 300 * time.Millisecond, confirmed: make(map[string]bool), faults: make(map[string]int)}
+	if messages > 10_000 {
+		l.calm = 3 * time.Second
+	}
+	g := harness.NewGroup(t)
+	// The publishers go on until the broker has restarted often enough.
+	publishing, end := context.WithCancel(g.Ctx)
+	defer end()
+	var left atomic.Int64
+	left.Store(int64(publishers))
+	var b *harness.OwnBroker
+	if restarts > 0 {
+		b = harness.NewOwnBroker(t, "", "")
+		w.On(b)
+		l.restarts.Store(restarts)
+		g.Go(func() { l.restart(publishing, b) })
+	}
+	for i := range publishers {
+		g.Go(func() {
+			l.run(g.Ctx, t, fmt.Sprint("lock-", i), messages)
+			if left.Add(-1) == 0 {
+				end()
+			}
+		})
+	}
+	g.Wait()
+	if build == "guarded" {
+		sweeper := w.Holding(build, "sweeper")
+		harness.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
+		sweeper.Stop()
+		if rows := w.Quarantined(); len(rows) > 0 {
+			t.Errorf("%d commits are in quarantine", len(rows))
+		}
+	}
+	if b != nil {
+		// The test's own connection broke with the broker.
+		w.On(b)
+	}
+	return l, w.Received()
+}
+
+// TestPublishersUnderLoadAndFaults publishes while sidecars suffer faults. Afterwards the queue
+// must have every confirmed message, no stale one, and fencing tokens in order. With
+// FENCERIDER_TEST_LONG it publishes 200,000 messages.
+func TestPublishersUnderLoadAndFaults(t *testing.T) {
+	t.Parallel()
+	messages := int64(3000)
+	if os.Getenv("FENCERIDER_TEST_LONG") != "" {
+		messages = 200_000
+	}
+	l, ms := suffer(t, "guarded", 5, messages, 2)
+	if v := audit(ms, l.confirmed); len(v) > 0 {
+		t.Errorf("%d violations:\n%s", len(v), strings.Join(v[:min(len(v), 20)], "\n"))
+	}
+	for _, f := range faults {
+		if l.faults[f] < 5 {
+			t.Errorf("%s: only %d times", f, l.faults[f])
+		}
+	}
+	if l.faults["broker killed"] < 1 || l.faults["broker stopped"] < 1 {
+		t.Errorf("the broker did not end both ways: %v", l.faults)
+	}
+	if int64(len(ms)) < messages || l.refused == 0 {
+		t.Errorf("%d messages, %d refused", len(ms), l.refused)
+	}
+	t.Logf("%d messages in the queue, %d confirmed, %d refused or unknown, faults %v", len(ms), len(l.confirmed), l.refused, l.faults)
+}
+
+func TestWithoutTheGateTheSameLoadIsFoundOut(t *testing.T) {
+	t.Parallel()
+	l, ms := suffer(t, "open", 2, 500, 0)
+	if v := audit(ms, l.confirmed); len(v) == 0 {
+		t.Errorf("the audit finds nothing wrong with sidecars that guard nothing: %d messages, faults %v", len(ms), l.faults)
+	}
+}
+
+func TestAuditFindsWhatIsPlanted(t *testing.T) {
+	t.Parallel()
+	m := func(body string, n int64, lease, commit string) amqp091.Delivery {
+		return amqp091.Delivery{Body: []byte(body), Headers: amqp091.Table{
+			fence.HeaderToken: n, fence.HeaderLeaseID: lease, fence.HeaderLockKey: "lock", fence.HeaderCommitID: commit,
+		}}
+	}
+	sound := []amqp091.Delivery{m("a", 1, "l1", "c1"), m("b", 2, "l2", "c2"), m("a", 1, "l1", "c1"), m("c", 2, "l2", "c3")}
+	confirmed := map[string]bool{"a": true, "c": true}
+	if v := audit(sound, confirmed); len(v) > 0 {
+		t.Errorf("a sound run: %v", v)
+	}
+	for name, ms := range map[string][]amqp091.Delivery{
+		"stale":       append(sound[:4:4], m("d", 1, "l1", "c9")),
+		"no stamp":    append(sound[:4:4], amqp091.Delivery{Body: []byte("d")}),
+		"lost":        sound[:3],
+		"two commits": append(sound[:4:4], m("c", 2, "l2", "c8")),
+		"two leases":  append(sound[:4:4], m("d", 2, "l3", "c7")),
+	} {
+		if v := audit(ms, confirmed); len(v) != 1 {
+			t.Errorf("%s: %v", name, v)
+		}
+	}
+}

@@ -1,0 +1,276 @@
+package release
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// Names in the stored data of a release. They must be the same in every run.
+const (
+	storedName     = "fencerider-released"
+	storedRegistry = storedName + "-registry"
+	storedExchange = storedName + "-gone"
+)
+
+// stored is a folder with the stored data of a release: the files of the lease store, documents,
+// and files of the sidecar.
+type stored string
+
+func dataOf(release string) stored {
+	return stored(filepath.Join(harness.ReleasesDir, release, "data"))
+}
+
+func (d stored) file(name string) string { return filepath.Join(string(d), name) }
+
+// text reads a file without its last line end.
+func (d stored) text(t testing.TB, name string) string {
+	t.Helper()
+	b, err := os.ReadFile(d.file(name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(b))
+}
+
+// views lists commands that show the stored data. Later versions must print the same.
+var views = [][]string{
+	{"lease", "inspect", "--target", "held"}, {"lease", "inspect", "--target", "first"}, {"lease", "inspect", "--target", "expired"},
+	{"lease", "list", "--by", "program"},
+	{"lease", "history", "--target", "revoked"}, {"lease", "history", "--target", "released"},
+	{"quarantine", "list"}, {"log", "list"},
+}
+
+// storedWorld creates a world with the names of the stored data, on a lease store of its own.
+func storedWorld(t testing.TB, build string, store *harness.OwnStore) *harness.World {
+	t.Helper()
+	w := &harness.World{
+		T: t, Build: build, Valkey: store.URL(), Couch: harness.Service(t, "FENCERIDER_TEST_COUCHDB_URL"), AMQP: harness.Service(t, "FENCERIDER_TEST_AMQP_URL"),
+		Namespace: storedName, DB: storedName, Queue: storedName,
+		Settings: []string{"FENCERIDER_REGISTRY_DATABASE=" + storedRegistry, "FENCERIDER_TTL_MAX=2h"},
+	}
+	conn, err := amqp091.Dial(w.AMQP.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if w.Channel, err = conn.Channel(); err != nil {
+		t.Fatal(err)
+	}
+	remove := func() {
+		_, _ = w.Channel.QueueDelete(w.Queue, false, false, false)
+		_ = w.Channel.ExchangeDelete(storedExchange, false, false)
+		for _, db := range []string{w.DB, storedRegistry} {
+			if _, err := inDatabase(w, db).Do(w.Couch.String(), http.MethodDelete, "", ""); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	remove()
+	t.Cleanup(remove)
+	if _, err := w.Channel.QueueDeclare(w.Queue, true, false, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	w.Direct(http.MethodPut, "?q=1", "", http.StatusCreated)
+	return w
+}
+
+// inDatabase returns a copy of the world with another database.
+func inDatabase(w *harness.World, db string) *harness.World {
+	other := *w
+	other.DB = db
+	return &other
+}
+
+// view runs one of the views and returns its output, without the parts that differ in each answer.
+func view(w *harness.World, t testing.TB, s *harness.Sidecar, args []string) string {
+	t.Helper()
+	out, err := w.Command([]string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s")}, append(args, "--json")...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s", args, err, out)
+	}
+	return regexp.MustCompile(`"(correlation|request)_id":"[^"]*",?`).ReplaceAllString(string(out), "")
+}
+
+// tells publishes a message with the target in a header.
+func tells(k *harness.Worker, exchange, target, body string) *amqp091.DeferredConfirmation {
+	k.T.Helper()
+	d, err := k.Channel.PublishWithDeferredConfirm(exchange, k.World.Queue, false, false, amqp091.Publishing{
+		Body: []byte(body), DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": target},
+	})
+	if err != nil {
+		k.T.Fatal(err)
+	}
+	return d
+}
+
+// leaveBehind runs a release until it has stored all kinds of data, and copies the data into its
+// folder of testdata.
+func leaveBehind(t *testing.T, release string) {
+	t.Helper()
+	build, d := harness.Released(t, release).Build, dataOf(release)
+	if err := errors.Join(os.RemoveAll(string(d)), os.MkdirAll(string(d), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	store := harness.NewStore(t)
+	w := storedWorld(t, build, store)
+	run := func(more []string, args ...string) string {
+		t.Helper()
+		out, err := w.Command(more, args...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %v\n%s", args, err, out)
+		}
+		return string(out)
+	}
+	run(nil, "init", "--shards", "2")
+	token := regexp.MustCompile(`token: +(\S+)\ntoken_sha256: (\S+)`).FindStringSubmatch(run(nil, "worker-token"))
+	if token == nil {
+		t.Fatalf("no token in %q", run(nil, "worker-token"))
+	}
+	harness.MustWrite(t, d.file("worker-token"), token[1])
+	harness.MustWrite(t, d.file("workers.yaml"), "version: 1\nworkers:\n  - name: enricher\n    token_sha256: "+token[2]+"\n    leases: [{tenant_id: tenant, target_id: \"work*\"}]\n")
+	harness.MustWrite(t, d.file("policy.yaml"), `version: 1
+defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
+couch:
+  rules: [{database: `+storedName+`, identity: {target_id: "{doc.target}"}}]
+rabbit:
+  rules: [{exchange: "*", identity: {target_id: "{header.target}"}}]
+`)
+	harness.MustWrite(t, d.file("pepper"), strings.Repeat("pepper", 10))
+	keeps(w, t, d)
+	key := regexp.MustCompile(`star_sk_v1_\S+`).FindString(run(nil, "key", "create", "--principal", "scheduler", "--client", "dispatcher",
+		"--may", "targets:lease", "--may", "targets:read", "--may", "targets:force-release", "--allow", "*:*:*:*"))
+	harness.MustWrite(t, d.file("key"), key)
+	// A key cannot take away its own leases, so the operator has another key.
+	admin := regexp.MustCompile(`star_sk_v1_\S+`).FindString(run(nil, "key", "create", "--principal", "operator", "--client", "shell",
+		"--may", "targets:read", "--may", "targets:force-release", "--allow", "*:*:*:*"))
+
+	api := harness.FreeAddr(t)
+	a := w.Start(build, "FENCERIDER_API_LISTEN="+api, "FENCERIDER_AUDIT_FILE="+d.file("audit.jsonl"))
+	a.Ready()
+	harness.MustWrite(t, d.file("first.json"), run(firstAsks(api, key), firstRequest...))
+	ask := func(args ...string) string { t.Helper(); return run(firstAsks(api, key), args...) }
+	acquire := func(target, ttl string) (id, token string) {
+		t.Helper()
+		var out struct {
+			Lease struct {
+				ID    string `json:"lease_id"`
+				Token int64  `json:"fencing_token"`
+			}
+		}
+		text := ask("lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", target, "--instance", "i1", "--ttl", ttl, "--json")
+		if err := json.Unmarshal([]byte(text), &out); err != nil {
+			t.Fatal(err)
+		}
+		return out.Lease.ID, strconv.FormatInt(out.Lease.Token, 10)
+	}
+	acquire("expired", "1s")
+	id, n := acquire("revoked", "1h")
+	run(firstAsks(api, admin), "lease", "revoke", id, "--token", n, "--reason", "a reason", "--incident", "incident_1")
+	id, n = acquire("released", "1h")
+	ask("lease", "release", id, "--token", n, "--instance", "i1")
+
+	// An accepted message whose exchange is gone goes to quarantine.
+	if err := w.Channel.ExchangeDeclare(storedExchange, "fanout", false, false, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	broker, url := harness.Link(t, w.AMQP)
+	broker.TakeRequests("aside")
+	q := w.Holding(build, "aside", "FENCERIDER_AMQP_URL="+url)
+	tells(q.Worker(), storedExchange, "aside", "set aside")
+	<-broker.Taken()
+	q.Signal(syscall.SIGKILL)
+	if err := w.Channel.ExchangeDelete(storedExchange, false, false); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the message is set aside", func() bool { return len(w.Quarantined()) == 1 })
+
+	// A sidecar is killed after it has accepted a document and a message, and before they arrive.
+	couch, couchURL := harness.Link(t, w.Couch)
+	broker, url = harness.Link(t, w.AMQP)
+	b := w.Holding(build, "held", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+url, "FENCERIDER_LEASE_TTL=1h")
+	if r, err := b.Put("finished", `{"target":"held","text":"finished"}`); err != nil || r.Code != http.StatusCreated {
+		t.Fatalf("%v %+v", err, r)
+	}
+	couch.TakeRequests("on its way")
+	go func() { _, _ = b.Put("open", `{"target":"held","text":"on its way"}`) }()
+	<-couch.Taken()
+	broker.TakeRequests("on its way")
+	tells(b.Worker(), "", "held", "on its way")
+	<-broker.Taken()
+	b.Signal(syscall.SIGKILL)
+	<-b.Exited
+	state, err := os.ReadFile(filepath.Join(b.Dir, "s", "state.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.MustWrite(t, d.file("state.json"), string(state))
+
+	var seen []string
+	for _, v := range views {
+		seen = append(seen, strings.Join(v, " ")+"\n"+view(w, t, a, v))
+	}
+	harness.MustWrite(t, d.file("views.txt"), strings.Join(seen, "\n"))
+	a.Stop()
+
+	docs := make(map[string]json.RawMessage)
+	for _, db := range []string{storedName, storedRegistry} {
+		docs[db] = json.RawMessage(inDatabase(w, db).Direct(http.MethodGet, "/_all_docs?include_docs=true", "", http.StatusOK).Body)
+	}
+	text, err := json.MarshalIndent(docs, "", " ")
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.MustWrite(t, d.file("couchdb.json"), string(text))
+	at, err := store.Time()
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.MustWrite(t, d.file("time"), strconv.FormatInt(at.Unix(), 10))
+	store.Do("BGREWRITEAOF")
+	harness.Eventually(t, "the lease store has rewritten its file", func() bool {
+		info, err := store.Text("INFO", "persistence")
+		return err == nil && strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0") && !strings.Contains(info, "aof_last_rewrite_time_sec:-1")
+	})
+	store.Kill()
+	if err := os.Remove(d.file("keys.json.lock")); err != nil {
+		t.Fatal(err)
+	}
+	harness.CopyTree(t, filepath.Join(store.Dir, "appendonlydir"), d.file("valkey"))
+}
+
+// firstRequest is an acquisition. A later version must return the same result when it is repeated.
+var firstRequest = []string{
+	"lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", "first", "--instance", "i1",
+	"--ttl", "1h", "--execution-id", "execution_1", "--job-id", "job_1", "--trace-id", "trace_1", "--request-id", "request_first", "--json",
+}
+
+// firstAsks returns the settings with which commands use the lease API and a key.
+func firstAsks(api, key string) []string {
+	return []string{"FENCERIDER_API_URL=http://" + api, "FENCERIDER_API_KEY=" + key}
+}
+
+// keeps makes the sidecars of the world use the files of the stored data.
+func keeps(w *harness.World, t testing.TB, d stored) {
+	t.Helper()
+	path := func(name string) string {
+		p, err := filepath.Abs(d.file(name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	w.Policy = path("policy.yaml")
+	w.Settings = append(w.Settings, "FENCERIDER_API_KEYS_FILE="+path("keys.json"), "FENCERIDER_API_PEPPER_FILE="+path("pepper"))
+}

@@ -1,0 +1,262 @@
+package release
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+)
+
+// TestOneVersionFinishesWhatAnotherHasAccepted kills a sidecar after it has accepted a document and
+// a message. A sidecar of the other version acquires the lease and must finish both.
+func TestOneVersionFinishesWhatAnotherHasAccepted(t *testing.T) {
+	t.Parallel()
+	for _, release := range harness.Releases(t) {
+		for _, way := range [][2]string{{release, harness.Present().Build}, {harness.Present().Build, release}} {
+			t.Run(way[0]+" to "+way[1], func(t *testing.T) {
+				t.Parallel()
+				w := harness.NewWorldOf(t, release)
+				couch, couchURL := harness.Link(t, w.Couch)
+				broker, brokerURL := harness.Link(t, w.AMQP)
+				a := w.Holding(way[0], "one", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+brokerURL)
+				couch.TakeRequests("on its way")
+				go func() { _, _ = a.Put("one", `{"text":"on its way"}`) }()
+				<-couch.Taken()
+				broker.TakeRequests("on its way")
+				if _, err := a.Worker().Publish("on its way"); err != nil {
+					t.Fatal(err)
+				}
+				<-broker.Taken()
+				a.Signal(syscall.SIGKILL)
+
+				b := w.Holding(way[1], "one")
+				first := w.Direct(http.MethodGet, "/one", "", http.StatusOK).JSON()
+				if first["text"] != "on its way" || w.Stamp("one") != 1 {
+					t.Errorf("the successor works on %v", first)
+				}
+				if r, err := b.Put("one", fmt.Sprintf(`{"_rev":%q,"text":"mine"}`, first["_rev"])); err != nil || r.Code != http.StatusCreated || w.Stamp("one") != 2 {
+					t.Errorf("%v %+v, and the document has token %d", err, r, w.Stamp("one"))
+				}
+				b.Worker().Confirmed("mine")
+				if got := harness.Bodies(w.Received()); got != "on its way/1 mine/2" {
+					t.Errorf("the queue has %s", got)
+				}
+				idle(w)
+			})
+		}
+	}
+}
+
+// idle waits until the namespace has no open commits.
+func idle(w *harness.World) {
+	w.T.Helper()
+	harness.Eventually(w.T, "everything that was accepted is finished", func() bool {
+		out, err := w.Command(nil, "log", "list", "--json").Output()
+		return err == nil && strings.TrimSpace(string(out)) == "[]"
+	})
+}
+
+// entry is one write of a worker. The document has a list of all entries.
+type entry struct {
+	ID    string `json:"id"`
+	Token int64  `json:"token"`
+	Build string `json:"build"`
+}
+
+// journal is the document of a target in the rolling update.
+type journal struct {
+	Rev    string  `json:"_rev,omitempty"`
+	Writes []entry `json:"writes"`
+}
+
+// roller is a worker in the rolling update. Its sidecar has one of the two versions.
+type roller struct {
+	w     *harness.World
+	s     *harness.Sidecar
+	build string
+	name  string
+	// refused counts the writes that were refused, since the lease was lost.
+	refused int
+
+	// written and sent are the ids of acknowledged document writes and messages.
+	written, sent []string
+}
+
+// acquire takes the lease of a target if it is free.
+func (r *roller) acquire(target string) (id string, token int64) {
+	body := fmt.Sprintf(`{"target_id":%q,"ttl_ms":1000,"wait_ms":500}`, target)
+	res, err := (&http.Client{Transport: r.s.Socket(), Timeout: 20 * time.Second}).Post("http://control/v1/leases/acquire", "application/json", strings.NewReader(body))
+	if err != nil {
+		return "", 0
+	}
+	defer res.Body.Close()
+	var out struct {
+		Lease struct {
+			ID    string `json:"lease_id"`
+			Token int64  `json:"fencing_token"`
+		}
+	}
+	_ = json.NewDecoder(res.Body).Decode(&out)
+	return out.Lease.ID, out.Lease.Token
+}
+
+// write adds an entry to the target's document and publishes a message. It reports whether the
+// lease is still held.
+func (r *roller) write(ch *amqp091.Channel, target, lease string, token int64, n int) bool {
+	e := entry{ID: fmt.Sprintf("%s-%d", r.name, n), Token: token, Build: r.build}
+	var doc journal
+	if a, err := r.w.Do(r.w.Couch.String(), http.MethodGet, "/"+target, ""); err != nil || json.Unmarshal([]byte(a.Body), &doc) != nil {
+		return true
+	}
+	doc.Writes = append(doc.Writes, e)
+	body, _ := json.Marshal(doc)
+	q, err := http.NewRequest(http.MethodPut, "http://"+r.s.Couch+"/"+r.w.DB+"/"+target, bytes.NewReader(body))
+	if err != nil {
+		return true
+	}
+	r.w.Credentials(q)
+	q.Header.Set("Fencerider-Lease", lease)
+	counts := true
+	switch a, err := r.w.Send(q); {
+	case err != nil:
+	case a.Code == http.StatusCreated:
+		r.written = append(r.written, e.ID)
+	case a.Code == http.StatusForbidden:
+		// The message is published all the same. A document can be refused because of its stamp, a
+		// message only because of the lease.
+		r.refused++
+		counts = false
+	}
+	d, err := ch.PublishWithDeferredConfirm("", r.w.Queue, false, false, amqp091.Publishing{
+		Body: []byte(e.ID), DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"x-fencerider-lease": lease},
+	})
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	if ok, err := d.WaitContext(ctx); err == nil && ok {
+		r.sent = append(r.sent, e.ID)
+	}
+	return counts
+}
+
+// work acquires the targets in turn until the time is over. During every third lease its sidecar is
+// stopped until the lease has expired, so the worker does not know of the loss.
+func (r *roller) work(ch *amqp091.Channel, targets []string, end time.Time) {
+	for n, held := 0, 0; time.Now().Before(end); {
+		target := targets[held%len(targets)]
+		held++
+		lease, token := r.acquire(target)
+		for i := 0; lease != "" && i < 8; i++ {
+			n++
+			if i == 4 && held%3 == 0 {
+				r.s.Signal(syscall.SIGSTOP)
+				<-time.After(2 * time.Second)
+				r.s.Signal(syscall.SIGCONT)
+			}
+			if !r.write(ch, target, lease, token, n) {
+				break
+			}
+		}
+		if res, err := (&http.Client{Transport: r.s.Socket(), Timeout: 20 * time.Second}).Post("http://control/v1/leases/release", "application/json", strings.NewReader(fmt.Sprintf(`{"lease_id":%q}`, lease))); err == nil {
+			_, _ = io.Copy(io.Discard, res.Body)
+			_ = res.Body.Close()
+		}
+	}
+}
+
+// TestRollingUpdateUnderLoad runs sidecars of a release and of the present version in one
+// namespace, with the same targets. No acknowledged write may be lost, and no worker may write
+// after its successor.
+func TestRollingUpdateUnderLoad(t *testing.T) {
+	t.Parallel()
+	for _, release := range harness.Releases(t) {
+		t.Run(release, func(t *testing.T) {
+			w := harness.NewWorldOf(t, release)
+			targets := []string{"one", "two"}
+			for _, target := range targets {
+				w.Direct(http.MethodPut, "/"+target, `{"writes":[]}`, http.StatusCreated)
+			}
+			var rollers []*roller
+			var work sync.WaitGroup
+			for i, build := range []string{release, harness.Present().Build, release, harness.Present().Build} {
+				r := &roller{w: w, s: w.Start(build), build: build, name: fmt.Sprintf("w%d", i)}
+				r.s.Ready()
+				rollers = append(rollers, r)
+			}
+			end := time.Now().Add(12 * time.Second)
+			for _, r := range rollers {
+				ch := r.s.Worker().Channel
+				work.Go(func() { r.work(ch, targets, end) })
+			}
+			work.Wait()
+			idle(w)
+
+			var written, sent, kept []string
+			refused := 0
+			for _, r := range rollers {
+				written, sent, refused = append(written, r.written...), append(sent, r.sent...), refused+r.refused
+			}
+			changes := make(map[[2]string]int)
+			for _, target := range targets {
+				var doc journal
+				if err := json.Unmarshal([]byte(w.Direct(http.MethodGet, "/"+target, "", http.StatusOK).Body), &doc); err != nil {
+					t.Fatal(err)
+				}
+				for i, e := range doc.Writes {
+					kept = append(kept, e.ID)
+					if i == 0 {
+						continue
+					}
+					if before := doc.Writes[i-1]; e.Token < before.Token {
+						t.Errorf("%s: %v was written after %v", target, e, before)
+					} else if e.Token > before.Token {
+						changes[[2]string{before.Build, e.Build}]++
+					}
+				}
+			}
+			slices.Sort(kept)
+			if twice := len(kept) - len(slices.Compact(slices.Clone(kept))); twice > 0 {
+				t.Errorf("%d writes are there twice", twice)
+			}
+			arrived, last := make(map[string]bool), make(map[string]int64)
+			for _, m := range w.Received() {
+				lock, _ := m.Headers[fence.HeaderLockKey].(string)
+				// A message whose confirm was lost may come twice.
+				if first := !arrived[string(m.Body)]; first && harness.Token(m) < last[lock] {
+					t.Errorf("message %s of token %d came after one of token %d", m.Body, harness.Token(m), last[lock])
+				}
+				arrived[string(m.Body)], last[lock] = true, max(last[lock], harness.Token(m))
+			}
+			for _, id := range written {
+				if _, there := slices.BinarySearch(kept, id); !there {
+					t.Errorf("the acknowledged write %s is lost", id)
+				}
+			}
+			for _, id := range sent {
+				if !arrived[id] {
+					t.Errorf("the confirmed message %s is lost", id)
+				}
+			}
+			t.Logf("%d writes, %d messages, %d refused, leases changed hands: %v", len(written), len(sent), refused, changes)
+			old, current := release, harness.Present().Build
+			if changes[[2]string{old, current}] == 0 || changes[[2]string{current, old}] == 0 || refused == 0 || len(sent) == 0 {
+				t.Error("the versions have not taken over from each other, or nobody came too late")
+			}
+		})
+	}
+}

@@ -1,0 +1,117 @@
+package release
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// markers reads the markers of the namespace.
+func markers(w *harness.World) map[string]string {
+	w.T.Helper()
+	out := make(map[string]string)
+	for shard := range 2 {
+		m, err := w.Admin.Do(w.T.Context(), w.Admin.B().Hgetall().Key(fmt.Sprintf("{%s:s%d}:marker", w.Namespace, shard)).Build()).AsStrMap()
+		if err != nil {
+			w.T.Fatal(err)
+		}
+		for field, value := range m {
+			out[fmt.Sprint(shard, " ", field)] = value
+		}
+	}
+	return out
+}
+
+// refusesLaterFormat checks that a sidecar and commands of a version refuse the namespace, say why,
+// and change nothing.
+func refusesLaterFormat(w *harness.World, s *harness.Sidecar, why string) {
+	w.T.Helper()
+	sealed := markers(w)
+	if r, err := s.Put("late", `{}`); err != nil || r.Code != http.StatusServiceUnavailable {
+		w.T.Errorf("a sidecar that runs writes on: %v %+v", err, r)
+	}
+	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
+	for _, command := range [][]string{{"init", "--shards", "2"}, {"recover", "--reason", "test"}} {
+		out, err := w.Command(nil, command...).CombinedOutput()
+		// The first release's `recover` refuses with another text.
+		if err == nil || !strings.Contains(string(out), why) && (command[0] == "init" || w.Build == harness.Present().Build) {
+			w.T.Errorf("%v ends with %v:\n%s", command, err, out)
+		}
+	}
+	if !strings.Contains(s.Logs(), why) {
+		w.T.Error("the sidecar does not say why it refuses")
+	}
+	if now := markers(w); !maps.Equal(now, sealed) {
+		w.T.Errorf("the markers were %v and are %v", sealed, now)
+	}
+}
+
+// TestLaterFormatIsRefused sets the marker of an unknown storage format in the namespace. Every
+// command must refuse the namespace and say why.
+func TestLaterFormatIsRefused(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorldOf(t, harness.Present().Build)
+	s := w.Holding(w.Build, "one")
+	const why = "kept in format 3, which needs a later version of Fencerider"
+	for shard := range 2 {
+		if err := w.Admin.Do(t.Context(), w.Admin.B().Hset().Key(fmt.Sprintf("{%s:s%d}:marker", w.Namespace, shard)).FieldValue().
+			FieldValue("format", "3").FieldValue("shards", "0").FieldValue("state", why).Build()).Error(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	refusesLaterFormat(w, s, why)
+}
+
+// TestUpgradeOfANamespace moves the namespace of a release on to the latest format, while a sidecar
+// of the release has accepted messages that are not at the broker yet. That sidecar must refuse to
+// go on, and a present one must finish the messages before its own.
+func TestUpgradeOfANamespace(t *testing.T) {
+	t.Parallel()
+	// This release knows format 1 only.
+	const release = "27c0af0"
+	w := harness.NewWorldOf(t, release)
+	later := *w
+	later.Build = harness.Present().Build
+	upgrade := func(args ...string) string {
+		t.Helper()
+		out, err := later.Command(nil, append([]string{"upgrade"}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		return string(out)
+	}
+	broker, brokerURL := harness.Link(t, w.AMQP)
+	s := w.Holding(release, "one", "FENCERIDER_AMQP_URL="+brokerURL)
+	s.Wrote("one", `{}`)
+	if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || markers(w)["0 format"] != "" {
+		t.Errorf("the dry run says %q, and the markers are %v", out, markers(w))
+	}
+	broker.TakeRequests("on its way")
+	if _, err := s.Worker().Publish("on its way"); err != nil {
+		t.Fatal(err)
+	}
+	<-broker.Taken()
+	if out := upgrade(); !strings.Contains(out, "has format 2") {
+		t.Error(out)
+	}
+	refusesLaterFormat(w, s, "kept in format 2, which needs a later version of Fencerider")
+	s.Signal(syscall.SIGKILL)
+
+	successor := later.Holding(later.Build, "one")
+	successor.Worker().Confirmed("mine")
+	if got := harness.Bodies(w.Received()); got != "on its way/1 mine/2" {
+		t.Errorf("the queue has %s", got)
+	}
+	if r, err := successor.Put("two", `{}`); err != nil || r.Code != http.StatusCreated || w.Stamp("two") != 2 {
+		t.Errorf("%v %+v, and the document has token %d", err, r, w.Stamp("two"))
+	}
+	if out := upgrade(); !strings.Contains(out, "already") {
+		t.Error(out)
+	}
+	idle(&later)
+}
