@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -64,7 +65,7 @@ func Parse(data []byte, o ParseOptions) (*Policy, error) {
 	if err := dec.Decode(&doc); err != nil {
 		return nil, &ParseError{Problems: []string{"not a YAML document: " + notYAML(err)}}
 	}
-	p := &parser{policy: &Policy{classes: o.Classes}, version: o.version}
+	p := &parser{policy: &Policy{classes: o.Classes, sum: sha256.Sum256(data)}, version: o.version}
 	if len(p.policy.classes) == 0 {
 		p.policy.classes = []string{leaseclient.DefaultComponent}
 	}

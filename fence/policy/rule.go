@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"slices"
 
@@ -20,6 +21,8 @@ type Policy struct {
 	couch   couchPolicy
 	rabbit  rabbitPolicy
 	classes []string
+	// sum is the SHA-256 of the file.
+	sum [sha256.Size]byte
 }
 
 // couchPolicy is the half of the file about CouchDB.
@@ -171,6 +174,14 @@ func componentsOf(id *leaseclient.Identity) [7]*string {
 		&id.TenantID, &id.ProgramID, &id.TargetNamespace, &id.TargetID,
 		&id.ActorName, &id.WorkflowName, &id.OperationClass,
 	}
+}
+
+// Digest returns the first 12 digits that sha256sum prints for the file; empty without a file.
+func (p *Policy) Digest() string {
+	if p == nil {
+		return ""
+	}
+	return fmt.Sprintf("%x", p.sum[:6])
 }
 
 // StampMember is the member of a document that carries the stamp.
