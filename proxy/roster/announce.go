@@ -1,0 +1,104 @@
+package roster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// checkEvery is the pause between two checks whether the report has changed.
+	checkEvery = time.Second
+	// repeatEvery is the pause after which an unchanged report is written again, and expiry is how long its activity counts.
+	repeatEvery = 10 * time.Second
+	expiry      = 3 * repeatEvery
+	// bytesPerCheck slows large reports down, since each report goes into the store's log.
+	bytesPerCheck = 16 << 10
+	// maxItems bounds the items of a report.
+	maxItems = 500
+	// putTime bounds the writing of a report, and leaveTime that of the last one.
+	putTime   = 5 * time.Second
+	leaveTime = time.Second
+)
+
+// Writer keeps reports.
+type Writer interface {
+	PutReport(ctx context.Context, process, about, activity string, keep time.Duration) error
+}
+
+// Announce keeps the report of a sidecar up to date until ctx ends, and then reports that the sidecar has ended.
+func Announce(ctx context.Context, store Writer, current func() (About, Activity), log *zap.Logger) {
+	// A report that is cancelled on its way could arrive after the last one.
+	put := func(s Sidecar, limit time.Duration) (int, error) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+		defer cancel()
+		about, activity, err := s.encode()
+		if err == nil {
+			err = store.PutReport(ctx, name(s.Principal, s.Instance), string(about), string(activity), expiry)
+		}
+		if err != nil {
+			log.Debug("the sidecar's report was not written", zap.Error(err))
+		}
+		return len(activity), err
+	}
+	var written Sidecar
+	var due time.Time
+	for {
+		s, pause := Sidecar{Running: true}, checkEvery
+		s.About, s.Activity = current()
+		if s.Items = merged(s.Items); !s.same(written) || !time.Now().Before(due) {
+			if size, err := put(s, putTime); err == nil {
+				written, due = s, time.Now().Add(repeatEvery)
+				pause = min(checkEvery*time.Duration(1+size/bytesPerCheck), repeatEvery)
+			}
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			if written.Running {
+				_, _ = put(Sidecar{About: s.About}, leaveTime) // otherwise the activity expires
+			}
+			return
+		}
+	}
+}
+
+// merged returns the items oldest first, with one item for all jobs that differ only in their times.
+func merged(items []Item) []Item {
+	var out []Item
+	places := map[Item]int{}
+	for _, item := range slices.SortedStableFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(b.AgeMS, a.AgeMS) }) {
+		if i, found := places[item.timeless()]; found {
+			out[i].Jobs += item.Jobs
+			continue
+		}
+		places[item.timeless()], out = len(out), append(out, item)
+	}
+	return out
+}
+
+// same reports whether two reports differ only in their times.
+func (s Sidecar) same(o Sidecar) bool {
+	return s.About == o.About && s.State == o.State && s.Leases == o.Leases &&
+		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.timeless() == b.timeless() })
+}
+
+// encode returns the texts of a report, with as many items as fit.
+func (s Sidecar) encode() (about, activity []byte, err error) {
+	if about, err = json.Marshal(s.About); err != nil || !s.Running {
+		return about, nil, err
+	}
+	all := len(s.Items)
+	for n := min(all, maxItems); ; n /= 2 {
+		s.Items, s.Omitted = s.Items[:n], all-n
+		if activity, err = json.Marshal(s.Activity); n == 0 || len(about)+len(activity) <= leaseclient.MaxReportBytes {
+			return about, activity, err
+		}
+	}
+}

@@ -1,0 +1,85 @@
+package roster
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// readers bounds the shards that are read side by side.
+	readers = 8
+	// readTime bounds the reading of all shards, since a frozen node of a cluster answers nothing.
+	readTime = 3 * time.Second
+)
+
+// Reader reads reports.
+type Reader interface {
+	Shards(ctx context.Context) (int, error)
+	Reports(ctx context.Context, shard int) ([]leaseclient.Report, error)
+	Report(ctx context.Context, process string) (leaseclient.Report, error)
+	Watchers(ctx context.Context) (int, error)
+}
+
+// List has the running sidecars of a namespace.
+type List struct {
+	// Sidecars are ordered by host.
+	Sidecars []Sidecar `json:"sidecars"`
+	// Others counts the sidecars of other owners that are left out.
+	Others int `json:"of_other_owners"`
+	// Silent counts the connected processes that write no report.
+	Silent int `json:"without_report"`
+	// Incomplete is set when a part of the store has not answered. Silent is zero then.
+	Incomplete bool `json:"incomplete"`
+}
+
+// Read lists the running sidecars. It fails only when no shard answers.
+func Read(ctx context.Context, store Reader) (List, error) {
+	shards, err := store.Shards(ctx)
+	if err != nil {
+		return List{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTime)
+	defer cancel()
+	list, answered := List{Sidecars: []Sidecar{}}, false
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(readers)
+	for shard := range shards {
+		group.Go(func() error {
+			reports, err := store.Reports(ctx, shard)
+			mu.Lock()
+			defer mu.Unlock()
+			answered = answered || err == nil
+			for _, r := range reports {
+				if s, ok := decode(r); ok && s.Running {
+					list.Sidecars = append(list.Sidecars, s)
+				}
+			}
+			return err
+		})
+	}
+	if err = group.Wait(); !answered {
+		return List{}, err
+	}
+	watchers := 0
+	if err == nil {
+		watchers, err = store.Watchers(ctx)
+	}
+	list.Silent, list.Incomplete = max(0, watchers-len(list.Sidecars)), err != nil
+	slices.SortFunc(list.Sidecars, func(a, b Sidecar) int { return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID)) })
+	return list, nil
+}
+
+// Find returns the last report of the sidecar that has acquired a lease, and false where the store has none.
+func Find(ctx context.Context, store Reader, owner leaseclient.Owner) (Sidecar, bool, error) {
+	r, err := store.Report(ctx, name(owner.PrincipalID, owner.InstanceID))
+	s, found := decode(r)
+	return s, found, err
+}

@@ -1,0 +1,96 @@
+package roster
+
+import (
+	"encoding/json"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// About describes a sidecar. The JSON is stored, and other versions read it.
+type About struct {
+	Instance  string `json:"service_instance_id"`
+	Principal string `json:"owner_principal_id"`
+	// Host is the name of the machine or the pod.
+	Host    string `json:"host"`
+	PID     int    `json:"pid"`
+	Version string `json:"version"`
+	// Format is the latest format of a namespace that the sidecar knows.
+	Format int `json:"format"`
+	// Policy is the beginning of the SHA-256 of the policy file in force; empty without a file.
+	Policy string `json:"policy_digest"`
+}
+
+// Activity is what a sidecar is doing. The JSON is stored, and other versions read it.
+type Activity struct {
+	// State is "ready", or says why the sidecar is not.
+	State   string `json:"state"`
+	UpMS    int64  `json:"up_ms"`
+	Leases  int    `json:"leases"`
+	Waiting int    `json:"waiting"`
+	Items   []Item `json:"items,omitempty"`
+	// Omitted counts the youngest items, for which the report has no room.
+	Omitted int `json:"omitted,omitempty"`
+}
+
+// Kind says what a sidecar has to do with a lock.
+type Kind string
+
+// The kinds of items. The first three are the states of jobs.
+const (
+	Waiting Kind = "waiting"
+	InHand  Kind = "in_hand"
+	Lost    Kind = "lost"
+	// Held is a lease without a job.
+	Held Kind = "held"
+	// Blocked is a lock whose new writes wait for earlier ones.
+	Blocked Kind = "blocked"
+)
+
+// Item is one thing that a sidecar has to do with a lock.
+type Item struct {
+	Kind     Kind                 `json:"kind"`
+	Identity leaseclient.Identity `json:"lock_identity"`
+	LeaseID  string               `json:"lease_id,omitempty"`
+	Token    uint64               `json:"fencing_token,omitempty"`
+	// Principal is who waits, where that is not the sidecar's own principal.
+	Principal string `json:"owner_principal_id,omitempty"`
+	// Jobs counts the jobs of Queue that the item stands for. The times are those of the oldest job.
+	Queue  string `json:"queue,omitempty"`
+	Jobs   int    `json:"jobs,omitempty"`
+	AgeMS  int64  `json:"age_ms"`
+	LeftMS int64  `json:"remaining_ms,omitempty"`
+	Detail string `json:"detail,omitempty"`
+}
+
+// timeless returns the item without what changes by the passing of time.
+func (i Item) timeless() Item {
+	i.AgeMS, i.LeftMS = 0, 0
+	return i
+}
+
+// Sidecar is the last report of a sidecar, with its times as of the reading.
+type Sidecar struct {
+	About
+	Activity
+	// Running is false when the sidecar has ended, or its activity has expired.
+	Running bool `json:"running"`
+	// SeenMS is the age of the report.
+	SeenMS int64 `json:"report_age_ms"`
+}
+
+// name is the name of a sidecar's report in the store.
+func name(principal, instance string) string { return principal + " " + instance }
+
+// decode reads a report, and returns false for one that is not a sidecar's.
+func decode(r leaseclient.Report) (Sidecar, bool) {
+	s := Sidecar{Running: r.Activity != "", SeenMS: r.Age().Milliseconds()}
+	if json.Unmarshal([]byte(r.About), &s.About) != nil || s.Instance == "" || s.Running && json.Unmarshal([]byte(r.Activity), &s.Activity) != nil {
+		return Sidecar{}, false
+	}
+	s.UpMS += s.SeenMS
+	for i := range s.Items {
+		item := &s.Items[i]
+		item.AgeMS, item.LeftMS = item.AgeMS+s.SeenMS, max(0, item.LeftMS-s.SeenMS)
+	}
+	return s, true
+}

@@ -1,0 +1,88 @@
+package roster
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// giveUp ends a wait without a further attempt. A waiter asks at least once a second.
+	giveUp = 3 * time.Second
+	// giveUpFixed is giveUp for the configured lease, which is asked for every five to seven seconds.
+	giveUpFixed = 10 * time.Second
+	// maxWaits bounds the waits that are tracked.
+	maxWaits = 10_000
+)
+
+// Wait is a lock that is asked for again and again while somebody else holds it.
+type Wait struct {
+	Identity  leaseclient.Identity `json:"lock_identity"`
+	Principal string               `json:"-"`
+	// Fixed is set for the configured lease. A standby waits for that lease by design.
+	Fixed bool  `json:"fixed_target"`
+	AgeMS int64 `json:"age_ms"`
+}
+
+// Waits finds the waits of a sidecar in the store's answers to its acquisitions. So the waits of jobs, of writes, of the configured
+// lease and of the lease API are all found, and a job that returns from its queue continues its wait. Waits is safe for concurrent use.
+type Waits struct {
+	// Fixed is the identity of the configured lease.
+	Fixed leaseclient.Identity
+
+	mu sync.Mutex
+	// refused has the conflicts of each wait. The keys have no age.
+	refused map[Wait]conflicts
+}
+
+// conflicts are the refusals of one wait.
+type conflicts struct {
+	first, ends time.Time
+	repeated    bool
+}
+
+// Note records the answer to an acquisition.
+func (w *Waits) Note(r leaseclient.AcquireRequest, err error) {
+	key, now := Wait{Identity: r.Identity, Principal: r.Owner.PrincipalID, Fixed: r.Identity == w.Fixed}, time.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err == nil {
+		delete(w.refused, key)
+	}
+	c, known := w.refused[key]
+	if leaseclient.CodeOf(err) != leaseclient.CodeConflict || !known && len(w.refused) >= maxWaits {
+		return
+	}
+	if c.repeated = now.Before(c.ends); !c.repeated {
+		c.first = now
+	}
+	if c.ends = now.Add(giveUp); key.Fixed {
+		c.ends = now.Add(giveUpFixed)
+	}
+	if w.refused == nil {
+		w.refused = map[Wait]conflicts{}
+	}
+	w.refused[key] = c
+}
+
+// All returns the waits, the longest first, and forgets those that were given up.
+func (w *Waits) All() []Wait {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	out, now := []Wait{}, time.Now()
+	maps.DeleteFunc(w.refused, func(_ Wait, c conflicts) bool { return !now.Before(c.ends) })
+	for wait, c := range w.refused {
+		if c.repeated || wait.Fixed {
+			wait.AgeMS = now.Sub(c.first).Milliseconds()
+			out = append(out, wait)
+		}
+	}
+	slices.SortFunc(out, func(a, b Wait) int {
+		return cmp.Or(cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.Identity.TargetID, b.Identity.TargetID))
+	})
+	return out
+}
