@@ -1,17 +1,17 @@
 package rabbit
 
 import (
-	"encoding/binary"
 	"slices"
 	"strconv"
 
+	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/wire"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // splitAcks finds the leases that the acknowledgements among commands need. An acknowledgement of
@@ -65,31 +65,16 @@ func (c *conn) resolveAck(use *session.Use) admission {
 	target := "acknowledgement " + use.Queue
 	return admission{ref: ref, commit: leaseclient.Commit{
 		ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: target[:min(len(target), leaseclient.MaxTargetBytes)],
-		Effect: encodeAck(c.vhost, use.Queue, last, n), Once: true,
+		Effect: settle.EncodeAck(c.vhost, use.Queue, last, n), Once: true,
 	}}
 }
-
-// effectAck is the first octet of what the log carries of an acknowledgement.
-const effectAck = 2
-
-// encodeAck encodes an acknowledgement for the log: version, virtual host, queue, the last tag, and
-// the number of messages. An entry with zero messages names a presence queue; see [naming].
-func encodeAck(vhost, queue string, last uint64, messages int) []byte {
-	out := wire.AppendShort([]byte{effectAck}, vhost)
-	out = wire.AppendShort(out, queue)
-	out = binary.BigEndian.AppendUint64(out, last)
-	return binary.BigEndian.AppendUint32(out, uint32(messages))
-}
-
-// isAck reports whether a log entry is an acknowledgement.
-func isAck(effect []byte) bool { return len(effect) > 0 && effect[0] == effectAck }
 
 // acknowledge carries out what was decided about an acknowledgement.
 func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker chan<- outbound) {
 	if cmd.ack.Unknown && ch != nil {
 		// The broker would answer the same, but the tag may be that of another message there.
 		text := "PRECONDITION_FAILED - unknown delivery tag " + strconv.FormatUint(cmd.ack.Tag, 10)
-		c.refuseChannel(cmd.channel, ch, preconditionFailed, text, cmd.method, toBroker)
+		c.refuseChannel(cmd.channel, ch, amqp091.PreconditionFailed, text, cmd.method, toBroker)
 		return
 	}
 	c.requeueIncomplete(&cmd, adm)
@@ -119,13 +104,13 @@ func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker ch
 		}
 	case session.Closes:
 		if transacted {
-			c.closeRefused(cmd.channel, ch, preconditionFailed, c.refusedTx(err), cmd.method, toBroker)
+			c.closeRefused(cmd.channel, ch, amqp091.PreconditionFailed, c.refusedTx(err), cmd.method, toBroker)
 			break
 		}
 		// The protocol has no answer to an acknowledgement. Closing the channel is the only way to tell
 		// the worker, and it puts the message back into its queue.
 		text := c.refused("an acknowledgement", "ACCESS_REFUSED", err, zap.String("queue", cmd.ack.Queue))
-		c.closeRefused(cmd.channel, ch, accessRefused, text, cmd.method, toBroker)
+		c.closeRefused(cmd.channel, ch, amqp091.AccessRefused, text, cmd.method, toBroker)
 	default:
 		out := ch.outbound(cmd.channel, cmd.frame)
 		if m.Fenced() {

@@ -13,6 +13,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -154,7 +155,7 @@ func TestAcknowledgementsWithTheirLease(t *testing.T) {
 	s.closed()
 	for _, b := range s.gate.Begun() {
 		for _, c := range b {
-			if o, _ := s.gate.Outcome(c.ID); o != leaseclient.OutcomeConfirmed || !isAck(c.Effect) {
+			if o, _ := s.gate.Outcome(c.ID); o != leaseclient.OutcomeConfirmed || !settle.IsAck(c.Effect) {
 				t.Errorf("%s ended as %s", c.Target, o)
 			}
 		}
@@ -299,11 +300,11 @@ func TestAcknowledgementsInATransaction(t *testing.T) {
 
 func TestAcknowledgementThatIsNotSentIsNotFinishedByOthers(t *testing.T) {
 	s := newAckSetup(t, "x")
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Kind: leaseclient.KindPublish, Effect: encodeAck("/", s.queue, 1, 1)}}
+	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Kind: leaseclient.KindPublish, Effect: settle.EncodeAck("/", s.queue, 1, 1)}}
 	out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{})
 	if err != nil || !slices.Equal(out, []leaseclient.Outcome{leaseclient.OutcomeCancelled}) {
 		t.Errorf("%v %v", out, err)

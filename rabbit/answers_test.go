@@ -6,51 +6,13 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
-
-// TestRejectedMessageIsSetAside settles a message for an exchange with a full queue. The other
-// queues get a few copies, and later messages of the lock are settled.
-func TestRejectedMessageIsSetAside(t *testing.T) {
-	s := newSetup(t)
-	exchange, full := leaseclient.NewID("x"), leaseclient.NewID("q")
-	if err := s.direct.ExchangeDeclare(exchange, "fanout", false, true, false, false, nil); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.direct.QueueDeclare(full, false, false, false, false, amqp091.Table{"x-max-length": int32(1), "x-overflow": "reject-publish"}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _, _ = s.direct.QueueDelete(full, false, false, false) })
-	if err := s.direct.PublishWithContext(t.Context(), "", full, false, false, amqp091.Publishing{Body: []byte("fills it")}); err != nil {
-		t.Fatal(err)
-	}
-	for _, q := range []string{full, s.queue} {
-		if err := s.direct.QueueBind(q, "", exchange, false, nil); err != nil {
-			t.Fatal(err)
-		}
-	}
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	entry := func(exchange, key string) leaseclient.Entry {
-		p := &publish{raw: []byte{0, 0}, body: []byte("m")}
-		p.Exchange, p.RoutingKey = exchange, key
-		return leaseclient.Entry{Commit: leaseclient.Commit{ID: leaseclient.NewID("commit"), Effect: encodeEffect("/", p)}, LockKey: "k:" + full, LeaseID: "l", Token: 5}
-	}
-	out, err := e.Settle(t.Context(), []leaseclient.Entry{entry(exchange, ""), entry("", s.queue)}, fence.Claim{})
-	if err != nil || !slices.Equal(out, []leaseclient.Outcome{leaseclient.OutcomeQuarantined, leaseclient.OutcomeConfirmed}) {
-		t.Fatalf("%v %v", out, err)
-	}
-	if n := len(s.received()); n != rejections+1 {
-		t.Errorf("%d messages in the other queue, want %d copies and the next one", n, rejections)
-	}
-}
 
 // TestReturnedMessageMayBeSentAgain: when a repeatable message could not be routed, the worker may
 // send it again under the same id.
@@ -105,24 +67,24 @@ rabbit:
 	}
 	s.policy = p
 	s.leases.Refs[0].Identity, s.leases.Refs[0].LockKey = d.Identity, d.Identity.LockKey()
-	w := s.byHand(initialFrame - stampRoom)
-	if _, err := w.conn.Write(openFrame(5)); err != nil {
+	w := s.byHand(upstream.InitialFrame - stampRoom)
+	if _, err := w.Write(openFrame(5)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.expect(wire.ChannelOpenOK); err != nil {
+	if _, err := w.Expect(wire.ChannelOpenOK); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 {
-		if _, err := w.conn.Write(slices.Concat(publishFrames(5, "no-such-exchange", "", []byte("first")), publishFrames(5, "", s.queue, []byte("stale")))); err != nil {
+		if _, err := w.Write(slices.Concat(publishFrames(5, "no-such-exchange", "", []byte("first")), publishFrames(5, "", s.queue, []byte("stale")))); err != nil {
 			t.Fatal(err)
 		}
-		if f, err := w.next(); err != nil || f.Method() != wire.ChannelClose {
+		if f, err := w.Next(); err != nil || f.Method() != wire.ChannelClose {
 			t.Fatalf("%q %v", f, err)
 		}
-		if _, err := w.conn.Write(slices.Concat(closeOKFrame(5), openFrame(5))); err != nil {
+		if _, err := w.Write(slices.Concat(closeOKFrame(5), openFrame(5))); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := w.expect(wire.ChannelOpenOK); err != nil {
+		if _, err := w.Expect(wire.ChannelOpenOK); err != nil {
 			t.Fatalf("the connection does not live on: %v", err)
 		}
 	}
@@ -154,24 +116,24 @@ func TestLateCommitIsNotSent(t *testing.T) {
 // the worker's answer, or it keeps the number of the channel.
 func TestWorkerAndBrokerCloseAChannel(t *testing.T) {
 	s := newSetup(t)
-	w := s.byHand(initialFrame - stampRoom)
+	w := s.byHand(upstream.InitialFrame - stampRoom)
 	for range 20 {
-		if _, err := w.conn.Write(openFrame(5)); err != nil {
+		if _, err := w.Write(openFrame(5)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := w.expect(wire.ChannelOpenOK); err != nil {
+		if _, err := w.Expect(wire.ChannelOpenOK); err != nil {
 			t.Fatalf("the number cannot be used again: %v", err)
 		}
-		if _, err := w.conn.Write(slices.Concat(publishFrames(5, "no-such-exchange", "", []byte("m")), closeFrame(5))); err != nil {
+		if _, err := w.Write(slices.Concat(publishFrames(5, "no-such-exchange", "", []byte("m")), closeFrame(5))); err != nil {
 			t.Fatal(err)
 		}
 		// A slow worker gets both frames of the broker before it answers.
 		for _, m := range []wire.Method{wire.ChannelClose, wire.ChannelCloseOK} {
-			if f, err := w.next(); err != nil || f.Method() != m {
+			if f, err := w.Next(); err != nil || f.Method() != m {
 				t.Fatalf("%q %v", f, err)
 			}
 		}
-		if _, err := w.conn.Write(closeOKFrame(5)); err != nil {
+		if _, err := w.Write(closeOKFrame(5)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -278,9 +279,9 @@ func selectFrame(ch uint16) []byte {
 	return wire.AppendMethod(nil, ch, wire.ConfirmSelect, []byte{0})
 }
 func publishFrames(ch uint16, exchange, key string, body []byte) []byte {
-	p := &publish{raw: []byte{0, 0}, body: body}
+	p := &settle.Message{Raw: []byte{0, 0}, Body: body}
 	p.Exchange, p.RoutingKey = exchange, key
-	return p.appendTo(nil, ch, p.raw, 131072)
+	return p.AppendTo(nil, ch, p.Raw, 131072)
 }
 
 // deliverFrame is the method of a delivery; header and body follow.
@@ -643,20 +644,20 @@ func TestNackedMessageMayBeSentAgain(t *testing.T) {
 			w, b := s.starts()
 			w.put(openFrame(1), selectFrame(1))
 			w.until(wire.ConfirmSelectOK)
-			p := &publish{raw: []byte{0, 0}, body: []byte("m")}
+			p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("m")}
 			if again {
 				table := wire.AppendTextField(nil, "other", "x")
 				table = append(table, byte(len(headerIdempotent)))
 				table = append(table, headerIdempotent...)
 				table = append(table, 't', 1)
-				props, err := wire.ParseProperties(p.raw)
+				props, err := wire.ParseProperties(p.Raw)
 				if err != nil {
 					t.Fatal(err)
 				}
-				p.raw = props.Rewrite(func(string) bool { return false }, table, "message-1")
+				p.Raw = props.Rewrite(func(string) bool { return false }, table, "message-1")
 			}
 			p.RoutingKey = "q"
-			w.put(p.appendTo(nil, 1, p.raw, 131072))
+			w.put(p.AppendTo(nil, 1, p.Raw, 131072))
 			b.until(wire.BasicPublish)
 			b.put(wire.AppendNack(nil, 1, 1))
 			w.until(wire.BasicNack)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence/failpoint"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -59,7 +60,7 @@ func (c *conn) readBroker() {
 func (c *conn) cutToSize(f wire.Frame) []wire.Frame {
 	most := c.frameMax - wire.Overhead
 	if f.Type() == wire.FrameHeader && len(f.Payload()) > most {
-		return []wire.Frame{withoutStamp(f)}
+		return []wire.Frame{settle.WithoutStamp(f)}
 	}
 	if f.Type() != wire.FrameBody || len(f.Payload()) <= most {
 		return []wire.Frame{f}

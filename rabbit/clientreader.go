@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -196,7 +197,7 @@ func (a *assembler) finish(ch uint16, c *content) (command, bool, error) {
 	if err != nil {
 		return command{}, false, err
 	}
-	return command{channel: ch, method: wire.BasicPublish, publish: &publish{Publish: c.publish, props: props, raw: c.raw, body: c.body}}, true, nil
+	return command{channel: ch, method: wire.BasicPublish, publish: &settle.Message{Publish: c.publish, Props: props, Raw: c.raw, Body: c.body}}, true, nil
 }
 
 // readBatch blocks for the first command, and then adds those that are already in the

@@ -1,12 +1,11 @@
 package rabbit
 
 import (
+	"encoding/binary"
 	"errors"
 	"net"
 	"sync"
 	"time"
-
-	"encoding/binary"
 
 	"github.com/starintel/fencerider/rabbit/wire"
 )

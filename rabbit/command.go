@@ -2,21 +2,9 @@ package rabbit
 
 import (
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
-
-// publish is one whole message.
-type publish struct {
-	wire.Publish
-	props *wire.Properties
-	// raw are the encoded properties as the worker has sent them.
-	raw  []byte
-	body []byte
-	// short is set when the message gets the short stamp.
-	short bool
-	// notes are for the settlement of the message.
-	notes notes
-}
 
 // command is what a worker says with one frame, or with all frames of a publish. It moves through
 // the pipeline as one.
@@ -24,7 +12,7 @@ type command struct {
 	channel uint16
 	method  wire.Method
 	frame   wire.Frame
-	publish *publish
+	publish *settle.Message
 	// ack is set for an acknowledgement that needs a lease.
 	ack *session.Use
 }
@@ -32,7 +20,7 @@ type command struct {
 // size is about how many bytes a command takes.
 func (cmd command) size() int {
 	if cmd.publish != nil {
-		return len(cmd.publish.raw) + len(cmd.publish.body)
+		return len(cmd.publish.Raw) + len(cmd.publish.Body)
 	}
 	return len(cmd.frame)
 }

@@ -3,7 +3,6 @@ package rabbit
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -11,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
@@ -18,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -33,9 +34,6 @@ const (
 	afterBlock = 10 * time.Second
 	// watchEvery is how often arrival bounds and heartbeats are checked.
 	watchEvery = 100 * time.Millisecond
-	// initialFrame bounds frames before a size is agreed on; tokens of a login
-	// can be long.
-	initialFrame = 128 << 10
 )
 
 // Reasons why a connection to the broker ends.
@@ -199,25 +197,12 @@ func (c *conn) cut(err error) {
 	up := c.up
 	c.mu.Unlock()
 	if up != nil {
-		reset(up)
+		upstream.Reset(up)
 	}
 	c.cancel()
 	c.clientWriter.loosen()
 	_ = c.client.SetReadDeadline(time.Unix(1, 0))
 	c.notify()
-}
-
-// reset drops a connection together with what the kernel still holds of it.
-func reset(nc net.Conn) {
-	raw := nc
-	if t, ok := nc.(*tls.Conn); ok {
-		// Not the TLS layer's own close, which would write once more.
-		raw = t.NetConn()
-	}
-	if t, ok := raw.(*net.TCPConn); ok {
-		_ = t.SetLinger(0)
-	}
-	_ = raw.Close()
 }
 
 // failure returns why the connection was cut.
@@ -324,7 +309,7 @@ func (c *conn) farewell() {
 		text = "CONNECTION_FORCED - " + string(leaseclient.CodeUpstreamUnavailable) + ": the connection to the broker was lost; accepted messages are delivered"
 	}
 	if text != "" {
-		_ = c.clientWriter.inject(0, wire.Close{Code: connectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
+		_ = c.clientWriter.inject(0, wire.Close{Code: amqp091.ConnectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
 	}
 	c.clientWriter.close(linger)
 	c.lastWords()

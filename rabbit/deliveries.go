@@ -3,6 +3,8 @@ package rabbit
 import (
 	"time"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
@@ -14,7 +16,7 @@ func (c *conn) rules() session.Rules {
 	o := &c.s.opts
 	return session.Rules{
 		Refused:       refusedMessages,
-		Allowed:       func(right string) bool { return o.Effector.rights.has(right) },
+		Allowed:       func(right string) bool { return o.Effector.Rights.Has(right) },
 		FencesAcks:    func(queue string) bool { return o.Policy().AcksFenced(queue) },
 		FencesAnyAcks: func() bool { return o.Policy().FencesAcks() },
 		OnDelivery:    func(queue string) bool { return o.Jobs != nil && o.Observe == nil && o.Policy().OnDelivery(queue) },
@@ -49,7 +51,7 @@ func (c *conn) request(cmd command, ch *channel, toBroker chan<- outbound) {
 	case r.Refusal != "" && c.s.opts.Observe != nil:
 		c.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal})
 	case r.Refusal != "":
-		c.refuseChannel(cmd.channel, ch, accessRefused, "ACCESS_REFUSED - "+string(leaseclient.CodeUnsupported)+": "+r.Refusal, cmd.method, toBroker)
+		c.refuseChannel(cmd.channel, ch, amqp091.AccessRefused, "ACCESS_REFUSED - "+string(leaseclient.CodeUnsupported)+": "+r.Refusal, cmd.method, toBroker)
 		return
 	}
 	c.pass(ch.outbound(cmd.channel, r.Frames), toBroker)

@@ -3,9 +3,12 @@ package rabbit
 import (
 	"context"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -13,7 +16,7 @@ import (
 func (c *conn) pass(out outbound, toBroker chan<- outbound) {
 	out.room = int64(len(out.bytes))
 	if out.publish != nil {
-		out.room = int64(len(out.properties) + len(out.publish.body))
+		out.room = int64(len(out.properties) + len(out.publish.Body))
 	}
 	out.room = min(out.room, queueBytes)
 	// Acquire cannot fail: the forwarder empties the queue even when the connection is gone.
@@ -189,12 +192,12 @@ func (c *conn) publish(cmd command, adm *admission, toBroker chan<- outbound) {
 		}
 	case session.Closes:
 		if transacted {
-			c.closeRefused(cmd.channel, ch, preconditionFailed, c.refusedTx(err), cmd.method, toBroker)
+			c.closeRefused(cmd.channel, ch, amqp091.PreconditionFailed, c.refusedTx(err), cmd.method, toBroker)
 			return
 		}
 		ch.dropsResults = mayPass(err, adm.ref)
 		c.dropResult(ch, cmd.publish)
-		c.closeRefused(cmd.channel, ch, accessRefused, c.refusedPublish(cmd.publish, err), cmd.method, toBroker)
+		c.closeRefused(cmd.channel, ch, amqp091.AccessRefused, c.refusedPublish(cmd.publish, err), cmd.method, toBroker)
 	case session.Holds:
 		c.hold(m, cmd.publish, adm)
 	case session.Unopened:
@@ -206,12 +209,12 @@ func (c *conn) publish(cmd command, adm *admission, toBroker chan<- outbound) {
 
 // stamp says what the admission of a publish means for the session. It returns the properties with
 // which the message goes to the broker, or the reason why it does not go.
-func (c *conn) stamp(p *publish, adm *admission) (session.Admission, []byte, error) {
+func (c *conn) stamp(p *settle.Message, adm *admission) (session.Admission, []byte, error) {
 	switch {
 	case adm.err != nil:
 		return session.Denied, nil, adm.err
 	case adm.free:
-		return session.Admitted, p.clean(), nil
+		return session.Admitted, p.Clean(), nil
 	case adm.held:
 		return session.Denied, nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: "the transaction that this message came for is not there"}
 	}
@@ -219,7 +222,7 @@ func (c *conn) stamp(p *publish, adm *admission) (session.Admission, []byte, err
 	if decision != session.Admitted {
 		return decision, nil, err
 	}
-	properties := p.stamped(adm.accepted.Stamp)
+	properties := p.Stamped(adm.accepted.Stamp)
 	if c.tooLong(properties) {
 		return session.Denied, nil, session.StampTooLong()
 	}

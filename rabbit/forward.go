@@ -7,6 +7,7 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -25,7 +26,7 @@ type outbound struct {
 	// bytes are the frames of a command. A message has publish and properties instead: its frames are
 	// made when they are written into the buffer for the broker.
 	bytes      []byte
-	publish    *publish
+	publish    *settle.Message
 	properties []byte
 	// room is how many bytes of the queue's bound it takes.
 	room int64
@@ -108,7 +109,7 @@ func (c *conn) place(out outbound, buf []byte, held []*session.Message) ([]byte,
 	switch {
 	case !p.Send:
 	case out.publish != nil:
-		buf = out.publish.appendTo(buf, out.channel, out.properties, c.upFrameMax)
+		buf = out.publish.AppendTo(buf, out.channel, out.properties, c.upFrameMax)
 	default:
 		buf = append(buf, out.bytes...)
 	}

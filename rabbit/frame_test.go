@@ -2,13 +2,13 @@ package rabbit
 
 import (
 	"bytes"
-	"net"
 	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -76,27 +76,14 @@ func TestBodiesAreCutToTheWorkersFrames(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The test is its own client, since libraries accept frames that are too large.
-	nc, err := net.Dial("tcp", s.addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = nc.Close() })
-	p := newPublisher(nc)
-	p.limit = leastFrame(t)
-	up, err := newBroker(brokerURL(t), nil, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.open(up.uri); err != nil {
-		t.Fatal(err)
-	}
+	p := s.byHand(leastFrame(t))
 	get := append(wire.AppendShort([]byte{0, 0}, s.queue), 1)
-	if _, err := nc.Write(wire.AppendMethod(nil, 1, wire.BasicGet, get)); err != nil {
+	if _, err := p.Write(wire.AppendMethod(nil, 1, wire.BasicGet, get)); err != nil {
 		t.Fatal(err)
 	}
 	var got []byte
 	for len(got) < len(body) {
-		f, err := wire.ReadFrame(p.r, p.limit)
+		f, err := wire.ReadFrame(p.Reader, p.FrameMax)
 		if err != nil {
 			t.Fatalf("after %d bytes: %v", len(got), err)
 		}
@@ -115,14 +102,14 @@ func TestStampThatDoesNotFitRefusesTheMessageOnly(t *testing.T) {
 	w, b := s.starts()
 	w.put(openFrame(1), selectFrame(1))
 	w.until(wire.ConfirmSelectOK)
-	p := &publish{body: []byte("m")}
+	p := &settle.Message{Body: []byte("m")}
 	p.RoutingKey = "q"
 	props, err := wire.ParseProperties([]byte{0, 0})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.raw = props.Rewrite(func(string) bool { return false }, wire.AppendTextField(nil, "k", strings.Repeat("x", 4000)), "")
-	w.put(p.appendTo(nil, 1, p.raw, wire.MinFrameMax))
+	p.Raw = props.Rewrite(func(string) bool { return false }, wire.AppendTextField(nil, "k", strings.Repeat("x", 4000)), "")
+	w.put(p.AppendTo(nil, 1, p.Raw, wire.MinFrameMax))
 	ret := w.until(wire.BasicReturn)
 	if !bytes.Contains(ret, []byte(leaseclient.CodeTooLarge)) {
 		t.Errorf("returned with %q", ret)

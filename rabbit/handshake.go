@@ -9,9 +9,13 @@ import (
 	"net"
 	"time"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -34,7 +38,7 @@ func (c *conn) handshake() error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, handshakeTime)
 	defer cancel()
-	up, r, err := c.s.up.dial(ctx)
+	up, r, err := c.s.up.Dial(ctx)
 	if err != nil {
 		c.unreachable()
 		return fmt.Errorf("reach the broker: %w", err)
@@ -66,7 +70,7 @@ var errLeft = errors.New("worker closed the connection during the handshake")
 // the connection is open.
 func (c *conn) relayHandshake() error {
 	for {
-		f, err := wire.ReadFrame(c.ur, initialFrame)
+		f, err := wire.ReadFrame(c.ur, upstream.InitialFrame)
 		if err != nil {
 			return fmt.Errorf("read the broker's handshake: %w", err)
 		}
@@ -135,8 +139,8 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 	}
 	l := c.s.opts.Login
 	if l == nil {
-		if e := c.s.opts.Effector; e != nil && !s.Is(c.s.up.uri.Username, c.s.up.uri.Password) {
-			c.user = e.rights.user(s)
+		if e := c.s.opts.Effector; e != nil && !s.Is(c.s.up.URI.Username, c.s.up.URI.Password) {
+			c.user = e.Rights.User(s)
 		}
 		return s.Append(nil), c.admit("")
 	}
@@ -150,7 +154,7 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 		c.turnAway(pe)
 		return nil, pe
 	}
-	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.s.up.uri.Username, c.s.up.uri.Password)
+	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.s.up.URI.Username, c.s.up.URI.Password)
 	return s.Append(nil), nil
 }
 
@@ -185,7 +189,7 @@ func (c *conn) leases() fence.Leases {
 // connection.close. Any other frame ends the connection with an error for the worker.
 func (c *conn) answer(want wire.Method) (wire.Frame, error) {
 	for {
-		g, err := wire.ReadFrame(c.cr, initialFrame)
+		g, err := wire.ReadFrame(c.cr, upstream.InitialFrame)
 		switch {
 		case err != nil:
 			if pe := protocolOf(err); pe != nil {
@@ -242,11 +246,6 @@ func offered(tune wire.Frame) (wire.Frame, error) {
 // stamp, frames get no room for the stamp.
 const minOffer = 8192
 
-// brokerHeartbeat is the longest heartbeat towards the broker, in seconds, even when the worker
-// chooses a longer one for itself. Within three heartbeats the broker notices that the machine of a
-// sidecar is gone, and other sidecars can settle its messages.
-const brokerHeartbeat = 5
-
 // maxFrame bounds frames when neither broker nor worker sets a limit.
 const maxFrame = 16 << 20
 
@@ -275,8 +274,8 @@ func (c *conn) tuned(tune, tuneOK wire.Frame) (wire.Frame, error) {
 	c.frameMax = max(min(int(size), maxFrame), wire.MinFrameMax)
 	c.upFrameMax = max(min(int(up), maxFrame), c.frameMax)
 	c.heartbeat = time.Duration(chosen.Heartbeat) * time.Second
-	if chosen.Heartbeat == 0 || chosen.Heartbeat > brokerHeartbeat {
-		chosen.Heartbeat = brokerHeartbeat
+	if chosen.Heartbeat == 0 || chosen.Heartbeat > upstream.Heartbeat {
+		chosen.Heartbeat = upstream.Heartbeat
 	}
 	c.upHeartbeat = time.Duration(chosen.Heartbeat) * time.Second
 	switch n := chosen.ChannelMax; {
@@ -287,14 +286,14 @@ func (c *conn) tuned(tune, tuneOK wire.Frame) (wire.Frame, error) {
 		c.presence.channel = chosen.ChannelMax
 	}
 	if c.presence.channel != 0 {
-		c.presence.queue = newPresenceQueue()
+		c.presence.queue = settle.NewPresenceQueue()
 	}
 	return chosen.Append(nil, wire.ConnectionTuneOK), nil
 }
 
 // relayRefusal passes a worker's answer to a broker that turned it away.
 func (c *conn) relayRefusal() error {
-	if g, err := wire.ReadFrame(c.cr, initialFrame); err == nil && g.Method() == wire.ConnectionCloseOK {
+	if g, err := wire.ReadFrame(c.cr, upstream.InitialFrame); err == nil && g.Method() == wire.ConnectionCloseOK {
 		_, _ = c.up.Write(g)
 	}
 	c.lastWords()
@@ -313,10 +312,10 @@ func (c *conn) unreachable() {
 	if _, err := c.client.Write(wire.AppendMethod(nil, 0, wire.ConnectionStart, start)); err != nil {
 		return
 	}
-	if _, err := wire.ReadFrame(c.cr, initialFrame); err != nil {
+	if _, err := wire.ReadFrame(c.cr, upstream.InitialFrame); err != nil {
 		return
 	}
 	text := "CONNECTION_FORCED - " + string(leaseclient.CodeUpstreamUnavailable) + ": the broker cannot be reached; nothing was sent"
-	_, _ = c.client.Write(wire.Close{Code: connectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
+	_, _ = c.client.Write(wire.Close{Code: amqp091.ConnectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
 	c.lastWords()
 }

@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"net"
 	"strings"
 	"testing"
 
@@ -9,38 +8,19 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// byHand logs in through the proxy with a frame size, and returns the connection. So a test can
-// read single frames, and can send frames that no library would send.
-func (s *setup) byHand(frameMax int) *publisher {
-	s.t.Helper()
-	nc, err := net.Dial("tcp", s.addr)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { _ = nc.Close() })
-	p := newPublisher(nc)
-	p.limit = frameMax
-	up, err := newBroker(brokerURL(s.t), nil, nil)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	if err := p.open(up.uri); err != nil {
-		s.t.Fatal(err)
-	}
-	return p
-}
-
 // withHeader returns a message to the test's queue, with one header of the given length.
-func (s *setup) withHeader(size int) *publish {
+func (s *setup) withHeader(size int) *settle.Message {
 	s.t.Helper()
 	none, err := wire.ParseProperties([]byte{0, 0})
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	p := &publish{raw: none.Rewrite(stamps, wire.AppendTextField(nil, "trace", strings.Repeat("x", size)), ""), body: []byte("job")}
+	p := &settle.Message{Raw: none.Rewrite(nil, wire.AppendTextField(nil, "trace", strings.Repeat("x", size)), ""), Body: []byte("job")}
 	p.RoutingKey = s.queue
 	return p
 }
@@ -53,25 +33,25 @@ func TestConsumerWithSmallFrames(t *testing.T) {
 	w := s.byHand(frames)
 	// The broker itself accepts headers of this length from the client.
 	m := s.withHeader(frames - wire.Overhead - wire.HeaderSize - 2 - 4 - len("\x05traceS1234"))
-	if _, err := w.conn.Write(m.appendTo(nil, 1, m.raw, frames)); err != nil {
+	if _, err := w.Write(m.AppendTo(nil, 1, m.Raw, frames)); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := w.next(); err != nil || f.Method() != wire.BasicAck {
+	if f, err := w.Next(); err != nil || f.Method() != wire.BasicAck {
 		t.Fatalf("%v %v", f, err)
 	}
 	get := append(wire.AppendShort([]byte{0, 0}, s.queue), 1)
-	if _, err := w.conn.Write(wire.AppendMethod(nil, 1, wire.BasicGet, get)); err != nil {
+	if _, err := w.Write(wire.AppendMethod(nil, 1, wire.BasicGet, get)); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := w.next(); err != nil || f.Method() != wire.BasicGetOK {
+	if f, err := w.Next(); err != nil || f.Method() != wire.BasicGetOK {
 		t.Fatalf("%v %v", f, err)
 	}
-	f, err := w.next()
+	f, err := w.Next()
 	if err != nil || len(f) > frames {
 		t.Fatalf("a header frame of %d bytes, %v", len(f), err)
 	}
-	if h, err := wire.ParseHeader(f.Payload()); err != nil || string(h.Properties) != string(m.raw) {
-		t.Errorf("the properties are not those that the worker sent: %d bytes of %d, %v", len(h.Properties), len(m.raw), err)
+	if h, err := wire.ParseHeader(f.Payload()); err != nil || string(h.Properties) != string(m.Raw) {
+		t.Errorf("the properties are not those that the worker sent: %d bytes of %d, %v", len(h.Properties), len(m.Raw), err)
 	}
 }
 
@@ -79,17 +59,17 @@ func TestConsumerWithSmallFrames(t *testing.T) {
 // The connection stays open.
 func TestLongHeadersCostOneMessage(t *testing.T) {
 	s := newSetup(t)
-	w := s.byHand(initialFrame - stampRoom) // the size that was offered; some clients send longer headers
+	w := s.byHand(upstream.InitialFrame - stampRoom) // the size that was offered; some clients send longer headers
 	for _, tc := range []struct {
 		size  int
 		taken bool
 	}{{128_000, true}, {129_500, true}, {131_000, false}, {10, true}} {
 		m := s.withHeader(tc.size)
-		if _, err := w.conn.Write(m.appendTo(nil, 1, m.raw, initialFrame)); err != nil {
+		if _, err := w.Write(m.AppendTo(nil, 1, m.Raw, upstream.InitialFrame)); err != nil {
 			t.Fatal(err)
 		}
 		for {
-			f, err := w.next()
+			f, err := w.Next()
 			if err != nil {
 				t.Fatalf("headers of %d bytes: %v", tc.size, err)
 			}
@@ -135,8 +115,8 @@ rabbit: {rules: [{exchange: "", identity: {target_namespace: ns, target_id: x}, 
 		}
 	}
 	// Settlement sends the same bytes.
-	_, m, err := decodeEffect(s.gate.Begun()[0][0].Effect)
-	if err != nil || !m.short {
-		t.Errorf("the log has a message with a short stamp: %v %v", m.short, err)
+	_, m, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
+	if err != nil || !m.Short {
+		t.Errorf("the log has a message with a short stamp: %v %v", m.Short, err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -43,9 +44,9 @@ func TestLeastFrameSizeOfLaterBrokers(t *testing.T) {
 	w.put(openFrame(1), selectFrame(1))
 	w.until(wire.ConfirmSelectOK)
 	body := bytes.Repeat([]byte("x"), 20_000)
-	p := &publish{raw: []byte{0, 0}, body: body}
+	p := &settle.Message{Raw: []byte{0, 0}, Body: body}
 	p.RoutingKey = "q"
-	w.put(p.appendTo(nil, 1, p.raw, 8192))
+	w.put(p.AppendTo(nil, 1, p.Raw, 8192))
 	b.until(wire.BasicPublish)
 	if f := b.next(); len(f) > 8192 || f.Type() != wire.FrameHeader {
 		t.Fatalf("a header of %d bytes", len(f))

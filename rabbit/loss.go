@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -65,6 +66,6 @@ func (c *conn) leaseLost(ref leaseclient.Ref, consumers bool, toBroker chan<- ou
 		e := &leaseclient.Error{Code: leaseclient.CodeLost, Op: "consume", Detail: "what was delivered on this channel goes back to its queue"}
 		correlation := leaseclient.NewID("corr")
 		c.log.Info("closed a channel that takes messages for a lost lease", refusalFields(e, correlation)...)
-		c.refuseChannel(loss.ID, ch, accessRefused, refusalText("ACCESS_REFUSED", e, correlation), wire.BasicConsume, toBroker)
+		c.refuseChannel(loss.ID, ch, amqp091.AccessRefused, refusalText("ACCESS_REFUSED", e, correlation), wire.BasicConsume, toBroker)
 	}
 }

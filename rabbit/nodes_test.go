@@ -11,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -49,13 +50,13 @@ func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
 	s.await(1)
 
 	// Settlement finds a node in the same way.
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t), Hosts: names})
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t), Hosts: names})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &publish{raw: []byte{0, 0}, body: []byte("settled")}
+	m := &settle.Message{Raw: []byte{0, 0}, Body: []byte("settled")}
 	m.Exchange, m.RoutingKey = "", s.queue
-	effect := encodeEffect("/", m)
+	effect := settle.EncodeEffect("/", m)
 	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Effect: effect}}
 	out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{})
 	if err != nil || len(out) != 1 || out[0] != leaseclient.OutcomeConfirmed {

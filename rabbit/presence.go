@@ -5,16 +5,11 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 const (
-	// presenceQueue begins the names of presence queues.
-	presenceQueue = "fencerider.presence."
-	// noPresence stands in the commit log for a connection that has no presence queue. Settlement cannot
-	// see the end of such a connection, and waits for all of [drainTime].
-	noPresence = presenceQueue + "none"
 	// declareTime bounds the wait for a presence queue. A cluster that has lost a node may take messages
 	// and declare no queue.
 	declareTime = 3 * time.Second
@@ -62,7 +57,7 @@ func (c *conn) openOwnChannel() []byte {
 
 // StoreLost deletes the presence queues of all connections, each as soon as no fenced message is on
 // its way. A sidecar that cannot reach the lease store cannot end its commits there. The successor
-// then looks whether the presence queue still exists, and would wait for all of [drainTime].
+// then looks whether the presence queue still exists, and would wait for all of [settle.DrainTime].
 // The next fenced message of a connection declares another queue.
 func (s *Server) StoreLost() {
 	s.mu.Lock()
@@ -82,7 +77,7 @@ func (c *conn) leave() {
 	idle := p.leaving && c.session.Idle() && len(c.uncommitted) == 0
 	if idle {
 		// The broker reader reads the number of the channel without the lock.
-		c.presence.queue = newPresenceQueue()
+		c.presence.queue = settle.NewPresenceQueue()
 		c.presence.asked, c.presence.answered, c.presence.there, c.presence.leaving = false, false, false, false
 	}
 	c.mu.Unlock()
@@ -121,11 +116,11 @@ func (c *conn) awaitBroker() {
 	c.await(0, nil, func() bool { return c.losses != losses || !c.blocked })
 }
 
-// present returns the name of the presence queue, or [noPresence]. It is empty where the broker allows
+// present returns the name of the presence queue, or [settle.NoPresence]. It is empty where the broker allows
 // only one channel. The connection's lock is held.
 func (c *conn) present() string {
 	if c.presence.channel != 0 && !c.presence.there {
-		return noPresence
+		return settle.NoPresence
 	}
 	return c.presence.queue
 }
@@ -161,20 +156,5 @@ func presenceTrouble(cl wire.Close) string {
 		return `RabbitMQ does not let the worker's user consume from its presence queue, so a policy with "expires" can delete the queue, ` +
 			`and a message can then arrive behind later ones. Let the user read queues named ^fencerider\.`
 	}
-	return "a connection has no presence queue, so its unconfirmed messages wait " + drainTime.String() + " if it breaks: " + QueueRefusal(cl.Code)
+	return "a connection has no presence queue, so its unconfirmed messages wait " + settle.DrainTime.String() + " if it breaks: " + settle.QueueRefusal(cl.Code)
 }
-
-// QueueRefusal names the cause for which RabbitMQ refuses a queue of the sidecar's own with a reply code.
-func QueueRefusal(code uint16) string {
-	switch code {
-	case accessRefused:
-		return `the user may not configure queues named ^fencerider\.`
-	case preconditionFailed:
-		return "the virtual host (max-queues) or the cluster (cluster_queue_limit) is at its limit of queues"
-	}
-	return "RabbitMQ has refused the queue; its log says why"
-}
-
-// newPresenceQueue returns a random name for a presence queue. Only who reads the commit log learns
-// it.
-func newPresenceQueue() string { return presenceQueue + leaseclient.NewID("c") }

@@ -8,6 +8,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // presenceOf returns the presence queue that the log names with the latest message.
@@ -15,11 +16,11 @@ func (s *setup) presenceOf() string {
 	s.t.Helper()
 	begun := s.gate.Begun()
 	commits := begun[len(begun)-1]
-	_, m, err := decodeEffect(commits[len(commits)-1].Effect)
-	if err != nil || m.notes.presence == "" {
+	_, m, err := settle.DecodeEffect(commits[len(commits)-1].Effect)
+	if err != nil || m.Notes.Presence == "" {
 		s.t.Fatalf("%+v %v", m, err)
 	}
-	return m.notes.presence
+	return m.Notes.Presence
 }
 
 // there reports whether an exclusive queue of another connection exists.

@@ -25,6 +25,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -410,7 +412,7 @@ func TestCloseRightAfterPublishing(t *testing.T) {
 
 func TestBrokerLostMeansSettlement(t *testing.T) {
 	s := newSetup(t)
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -446,12 +448,12 @@ func TestBrokerLostMeansSettlement(t *testing.T) {
 	var want []string
 	for _, batch := range s.gate.Begun() {
 		for _, cm := range batch {
-			_, m, err := decodeEffect(cm.Effect)
+			_, m, err := settle.DecodeEffect(cm.Effect)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if string(m.body) != "first" {
-				want = append(want, string(m.body))
+			if string(m.Body) != "first" {
+				want = append(want, string(m.Body))
 			}
 		}
 	}
@@ -475,19 +477,19 @@ func TestTheLogCarriesTheVirtualHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.await(1)
-	vhost, m, err := decodeEffect(s.gate.Begun()[0][0].Effect)
+	vhost, m, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
 	uri, uriErr := amqp091.ParseURI(brokerURL(t).String())
-	if err != nil || uriErr != nil || vhost != uri.Vhost || string(m.body) != "x" {
+	if err != nil || uriErr != nil || vhost != uri.Vhost || string(m.Body) != "x" {
 		t.Errorf("%q %v %v", vhost, err, uriErr)
 	}
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	// When a virtual host does not exist, its messages must not be delivered to another one.
-	p := &publish{raw: []byte{0, 0}, body: []byte("astray")}
+	p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("astray")}
 	p.RoutingKey = s.queue
-	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: encodeEffect("no-such-vhost", p)}, Token: 5, LeaseID: "l", LockKey: "k"}
+	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: settle.EncodeEffect("no-such-vhost", p)}, Token: 5, LeaseID: "l", LockKey: "k"}
 	if out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{}); err != nil || !slices.Equal(out, []leaseclient.Outcome{leaseclient.OutcomeQuarantined}) {
 		t.Errorf("%v %v", out, err)
 	}
@@ -647,44 +649,14 @@ func TestHeartbeatsKeepAQuietConnection(t *testing.T) {
 	s.closed()
 }
 
-// open does the client's side of the whole handshake.
-func (p *publisher) open(uri amqp091.URI) error {
-	if _, err := p.conn.Write(wire.ProtocolHeader); err != nil {
-		return err
-	}
-	if err := p.login(uri); err != nil {
-		return err
-	}
-	return p.openChannel()
-}
-
-// rawClient logs in without a library, so that a test can send frames that no library would send.
-func (s *setup) rawClient() (net.Conn, *bufio.Reader) {
-	s.t.Helper()
-	c, err := net.Dial("tcp", s.addr)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() { _ = c.Close() })
-	p := newPublisher(c)
-	up, err := newBroker(brokerURL(s.t), nil, nil)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	if err := p.open(up.uri); err != nil {
-		s.t.Fatal(err)
-	}
-	return c, p.r
-}
-
 // TestPipeliningDoesNotGetRoundTheFence sends several commands in one write. Clients send them step
 // by step.
 func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 	s := newSetup(t)
 	message := func(ch uint16) []byte {
-		p := &publish{raw: []byte{0, 0}, body: []byte("sneaked")}
+		p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("sneaked")}
 		p.RoutingKey = s.queue
-		return p.appendTo(nil, ch, p.raw, initialFrame)
+		return p.AppendTo(nil, ch, p.Raw, upstream.InitialFrame)
 	}
 	open := func(ch uint16) []byte { return wire.AppendMethod(nil, ch, wire.ChannelOpen, []byte{0}) }
 	end := func(ch uint16) []byte { return wire.Close{Code: 200}.Append(nil, ch, wire.ChannelClose) }
@@ -703,7 +675,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 		}
 		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
 		for {
-			f, err := wire.ReadFrame(r, initialFrame+wire.Overhead)
+			f, err := wire.ReadFrame(r, upstream.InitialFrame+wire.Overhead)
 			if err != nil {
 				t.Errorf("%s: the connection ended without a word: %v", name, err)
 				break
@@ -844,47 +816,6 @@ func TestWorkerThatNeverReads(t *testing.T) {
 	}
 }
 
-func TestSettleSetsAside(t *testing.T) {
-	s := newSetup(t)
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	entry := func(ex, rk, body string) leaseclient.Entry {
-		p := &publish{raw: []byte{0, 0}, body: []byte(body)}
-		p.Exchange, p.RoutingKey = ex, rk
-		r := fencetest.Ref("x", 5)
-		return leaseclient.Entry{
-			Commit:  leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Effect: encodeEffect("/", p)},
-			LockKey: r.LockKey, LeaseID: r.LeaseID, Token: 5, ExecutionID: "e", TraceID: "t", ExpiresAt: 1,
-		}
-	}
-	bad := entry("", s.queue, "x")
-	bad.Effect = []byte("?")
-	in := []leaseclient.Entry{entry("", s.queue, "a"), entry("no-such-exchange", "k", "b"), entry("", "no-such-"+s.queue, "c"), bad, entry("", s.queue, "d")}
-	out, err := e.Settle(t.Context(), in, fence.Claim{})
-	want := []leaseclient.Outcome{leaseclient.OutcomeConfirmed, leaseclient.OutcomeQuarantined, leaseclient.OutcomeQuarantined, leaseclient.OutcomeQuarantined, leaseclient.OutcomeConfirmed}
-	if err != nil || !slices.Equal(out, want) {
-		t.Fatalf("%v %v", out, err)
-	}
-	got := s.await(2)
-	if string(got[0].Body) != "a" || string(got[1].Body) != "d" || got[0].Headers[fence.HeaderCommitID] != in[0].ID || got[0].MessageId != in[0].ID {
-		t.Errorf("%+v", got)
-	}
-}
-
-func FuzzDecodeEffect(f *testing.F) {
-	p := &publish{raw: []byte{0, 0}, body: []byte("b")}
-	p.Exchange = "e"
-	f.Add(encodeEffect("/", p))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		vhost, p, err := decodeEffect(b)
-		if err == nil && !bytes.Equal(encodeEffect(vhost, p), b) {
-			t.Fatalf("%q", b)
-		}
-	})
-}
-
 func BenchmarkPublish(b *testing.B) {
 	s := newSetup(b)
 	run := func(b *testing.B, ch *amqp091.Channel) {
@@ -912,4 +843,26 @@ func BenchmarkPublish(b *testing.B) {
 		run(b, ch)
 	})
 	_, _ = s.direct.QueuePurge(s.queue, false)
+}
+
+// byHand logs in through the proxy with a frame size, and opens channel 1 in confirm mode. So a test
+// can read single frames, and can send frames that no library would send.
+func (s *setup) byHand(frameMax int) *upstream.Client {
+	s.t.Helper()
+	up, err := upstream.New(brokerURL(s.t), []string{s.addr}, nil)
+	must(s.t, err)
+	nc, r, err := up.Dial(s.t.Context())
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = nc.Close() })
+	c := &upstream.Client{Conn: nc, Reader: r, FrameMax: frameMax}
+	must(s.t, c.Login(up.URI))
+	must(s.t, c.OpenChannel(1))
+	must(s.t, c.SetDeadline(time.Now().Add(3*patience)))
+	return c
+}
+
+// rawClient is byHand with the usual frame size.
+func (s *setup) rawClient() (net.Conn, *bufio.Reader) {
+	c := s.byHand(upstream.InitialFrame)
+	return c.Conn, c.Reader
 }

@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // randomWorker uses a few channels of one connection in random ways that the protocol allows.
 type randomWorker struct {
 	s        *setup
-	p        *publisher
+	p        *upstream.Client
 	r        *rand.Rand
 	name     int
 	frames   chan wire.Frame
@@ -57,15 +58,15 @@ func TestRandomWorkers(t *testing.T) {
 	workers := make([]*randomWorker, 8)
 	for i := range workers {
 		w := &randomWorker{
-			s: s, p: s.byHand(initialFrame - stampRoom), r: rand.New(rand.NewPCG(seed, uint64(i))), name: i, frames: make(chan wire.Frame, 10_000),
+			s: s, p: s.byHand(upstream.InitialFrame - stampRoom), r: rand.New(rand.NewPCG(seed, uint64(i))), name: i, frames: make(chan wire.Frame, 10_000),
 			channels: make(map[uint16]*randomChannel), confirmed: make(map[string]bool), refused: make(map[string]bool),
 		}
 		workers[i] = w
-		_ = w.p.conn.SetDeadline(time.Time{})
+		_ = w.p.SetDeadline(time.Time{})
 		group.Go(func() {
 			defer close(w.frames)
 			for {
-				f, err := w.p.next()
+				f, err := w.p.Next()
 				if err != nil {
 					return
 				}
@@ -102,7 +103,7 @@ func TestRandomWorkers(t *testing.T) {
 				t.Errorf("%s is refused, and there", body)
 			}
 		}
-		_ = w.p.conn.Close()
+		_ = w.p.Close()
 	}
 	group.Wait()
 }
@@ -190,7 +191,7 @@ func (w *randomWorker) act() bool {
 			out = append(out, closeFrame(id)...) // as the broker does, at the same time
 		}
 	}
-	if _, err := w.p.conn.Write(out); err != nil {
+	if _, err := w.p.Write(out); err != nil {
 		w.s.t.Errorf("worker %d cannot write: %v", w.name, err)
 	}
 	return true

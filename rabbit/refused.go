@@ -4,27 +4,30 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // refusedBy returns a function that recognizes the messages which the broker refuses with a
 // channel.close. The close has no delivery tag, so refusedBy reads its text. The texts are those of
 // RabbitMQ 3.10 to 4.3. The result is nil when the text names no message.
-func refusedBy(cl wire.Close) func(m *publish) bool {
+func refusedBy(cl wire.Close) func(m *settle.Message) bool {
 	_, text, ok := strings.Cut(cl.Text, " - ")
 	if !ok {
 		return nil
 	}
-	names := func(before string) func(m *publish) bool {
-		return func(m *publish) bool { return strings.HasPrefix(text, before+exchangeText(m)) }
+	names := func(before string) func(m *settle.Message) bool {
+		return func(m *settle.Message) bool { return strings.HasPrefix(text, before+exchangeText(m)) }
 	}
-	if _, after, ok := strings.Cut(text, "access to "); ok && cl.Code == accessRefused {
+	if _, after, ok := strings.Cut(text, "access to "); ok && cl.Code == amqp091.AccessRefused {
 		// Later versions say which access, "write access to ...".
 		text = after
 		if strings.HasPrefix(text, "topic '") {
-			return func(m *publish) bool {
-				return m.routes(func(key string) bool { return strings.HasPrefix(text, "topic '"+key+"' in "+exchangeText(m)) })
+			return func(m *settle.Message) bool {
+				return routes(m, func(key string) bool { return strings.HasPrefix(text, "topic '"+key+"' in "+exchangeText(m)) })
 			}
 		}
 		return names("")
@@ -35,17 +38,17 @@ func refusedBy(cl wire.Close) func(m *publish) bool {
 	case strings.HasPrefix(text, "cannot publish to internal exchange '"):
 		return names("cannot publish to internal ")
 	case strings.HasPrefix(text, "message size "):
-		return func(m *publish) bool {
-			return strings.HasPrefix(text, "message size "+strconv.Itoa(len(m.body))+" is larger than ")
+		return func(m *settle.Message) bool {
+			return strings.HasPrefix(text, "message size "+strconv.Itoa(len(m.Body))+" is larger than ")
 		}
 	case strings.HasPrefix(text, "invalid expiration '"):
-		return func(m *publish) bool {
-			v, ok := m.props.Expiration()
+		return func(m *settle.Message) bool {
+			v, ok := m.Props.Expiration()
 			return ok && strings.HasPrefix(text, "invalid expiration '"+v+"'")
 		}
 	case strings.HasPrefix(text, "user_id property set to '"):
-		return func(m *publish) bool {
-			v, ok := m.props.UserID()
+		return func(m *settle.Message) bool {
+			v, ok := m.Props.UserID()
 			return ok && strings.HasPrefix(text, "user_id property set to '"+v+"'")
 		}
 	}
@@ -53,7 +56,7 @@ func refusedBy(cl wire.Close) func(m *publish) bool {
 }
 
 // exchangeText returns the exchange of a message in the words of the broker's texts.
-func exchangeText(m *publish) string {
+func exchangeText(m *settle.Message) string {
 	if m.Exchange == "" {
 		return "exchange 'amq.default'"
 	}
@@ -61,7 +64,7 @@ func exchangeText(m *publish) string {
 }
 
 // routes reports whether a function holds for one of a message's routing keys.
-func (p *publish) routes(f func(key string) bool) bool {
+func routes(p *settle.Message, f func(key string) bool) bool {
 	keys, _ := moreKeys(p)
 	for _, k := range append(keys, p.RoutingKey) {
 		if f(k) {
@@ -79,7 +82,7 @@ func refusedMessages(cl wire.Close) func(*session.Message) bool {
 		return nil
 	}
 	return func(m *session.Message) bool {
-		_, p, err := decodeEffect(m.Accepted.Commit.Effect)
+		_, p, err := settle.DecodeEffect(m.Accepted.Commit.Effect)
 		return err == nil && is(p)
 	}
 }

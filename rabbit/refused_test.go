@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -53,13 +54,13 @@ func TestRefusedByTheBrokerIsOver(t *testing.T) {
 			abandoned := s.gate.Abandoned()
 			for _, batch := range s.gate.Begun() {
 				for _, cm := range batch {
-					_, m, err := decodeEffect(cm.Effect)
+					_, m, err := settle.DecodeEffect(cm.Effect)
 					if err != nil {
 						t.Fatal(err)
 					}
 					o, _ := s.gate.Outcome(cm.ID)
-					if refused := string(m.body) == "refused"; refused != (o == leaseclient.OutcomeRefused) || refused && slices.Contains(abandoned, cm.ID) {
-						t.Errorf("%s ended as %s, abandoned: %v", m.body, o, slices.Contains(abandoned, cm.ID))
+					if refused := string(m.Body) == "refused"; refused != (o == leaseclient.OutcomeRefused) || refused && slices.Contains(abandoned, cm.ID) {
+						t.Errorf("%s ended as %s, abandoned: %v", m.Body, o, slices.Contains(abandoned, cm.ID))
 					}
 				}
 			}
@@ -69,15 +70,15 @@ func TestRefusedByTheBrokerIsOver(t *testing.T) {
 
 // TestWhichMessageWasRefused checks that the texts of RabbitMQ's versions name the right messages.
 func TestWhichMessageWasRefused(t *testing.T) {
-	message := func(exchange, key string, mod func(f *fields)) *publish {
+	message := func(exchange, key string, mod func(f *fields)) *settle.Message {
 		f := fields{}
 		if mod != nil {
 			mod(&f)
 		}
-		p := &publish{raw: f.encode(), body: []byte("12345")}
+		p := &settle.Message{Raw: f.encode(), Body: []byte("12345")}
 		p.Exchange, p.RoutingKey = exchange, key
 		var err error
-		if p.props, err = wire.ParseProperties(p.raw); err != nil {
+		if p.Props, err = wire.ParseProperties(p.Raw); err != nil {
 			t.Fatal(err)
 		}
 		return p
@@ -86,7 +87,7 @@ func TestWhichMessageWasRefused(t *testing.T) {
 	for _, c := range []struct {
 		code     uint16
 		text     string
-		yes, not *publish
+		yes, not *settle.Message
 	}{
 		{404, "NOT_FOUND - no exchange 'pay' in vhost '/'", plain, other},
 		{403, "ACCESS_REFUSED - access to exchange 'pay' in vhost '/' refused for user 'u'", plain, other},
@@ -95,7 +96,7 @@ func TestWhichMessageWasRefused(t *testing.T) {
 		{403, "ACCESS_REFUSED - access to topic 'a.b' in exchange 'pay' in vhost '/' refused for user 'u'", plain, message("pay", "a", nil)},
 		{403, "ACCESS_REFUSED - write access to topic 'a.b' in exchange 'pay' in vhost '/' refused for user 'u'", plain, message("p", "a.b", nil)},
 		{403, "ACCESS_REFUSED - cannot publish to internal exchange 'pay' in vhost '/'", plain, other},
-		{406, "PRECONDITION_FAILED - message size 5 is larger than configured max size 4", plain, &publish{body: []byte("1234")}},
+		{406, "PRECONDITION_FAILED - message size 5 is larger than configured max size 4", plain, &settle.Message{Body: []byte("1234")}},
 		{
 			406, "PRECONDITION_FAILED - invalid expiration 'soon': {leftover_string,\"soon\"}",
 			message("", "q", func(f *fields) { f.expiration = "soon" }), message("", "q", func(f *fields) { f.expiration = "5" }),

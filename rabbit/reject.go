@@ -3,22 +3,14 @@ package rabbit
 import (
 	"strings"
 
+	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
-)
-
-// Reply codes of the protocol.
-const (
-	accessRefused      = 403
-	notFound           = 404
-	resourceLocked     = 405
-	preconditionFailed = 406
-	connectionForced   = 320
-	notAllowed         = 530
 )
 
 // maxText is the longest short string.
@@ -51,7 +43,7 @@ func (c *conn) refused(what, class string, err error, subject ...zap.Field) stri
 }
 
 // refusedPublish is refused for one message.
-func (c *conn) refusedPublish(p *publish, err error) string {
+func (c *conn) refusedPublish(p *settle.Message, err error) string {
 	return c.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
 }
 
@@ -64,7 +56,7 @@ func misreadsReturns(product string) bool {
 
 // refuseConfirm reports the refusal of a publish in confirm mode, and returns the frames for the
 // worker in the form that its client understands.
-func (c *conn) refuseConfirm(channel uint16, p *publish, tag uint64, err error) []byte {
+func (c *conn) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
 	text := c.refusedPublish(p, err)
 	if form := c.s.opts.Policy().Refusal(); form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(c.product) {
 		return wire.AppendNack(nil, channel, tag)
@@ -75,15 +67,15 @@ func (c *conn) refuseConfirm(channel uint16, p *publish, tag uint64, err error) 
 // rejectConfirm returns the frames that refuse one publish in confirm mode: the message comes back
 // with the reason, and its tag is nacked. Both go to the worker in one write, since clients take a
 // nack that comes later for the answer to another message.
-func rejectConfirm(channel uint16, p *publish, tag uint64, text string, frameMax int) []byte {
-	props := p.raw
+func rejectConfirm(channel uint16, p *settle.Message, tag uint64, text string, frameMax int) []byte {
+	props := p.Raw
 	if len(props)+wire.HeaderSize+wire.Overhead > frameMax {
 		// The worker has sent a larger frame than it agreed on, and may not accept one of that size.
-		props = p.props.Rewrite(func(string) bool { return true }, nil, "")
+		props = p.Props.Rewrite(func(string) bool { return true }, nil, "")
 	}
-	out := wire.Return{Code: accessRefused, Text: text, Exchange: p.Exchange, RoutingKey: p.RoutingKey}.Append(nil, channel)
-	out = wire.Header{BodySize: uint64(len(p.body)), Properties: props}.Append(out, channel)
-	out = wire.AppendBody(out, channel, p.body, frameMax)
+	out := wire.Return{Code: amqp091.AccessRefused, Text: text, Exchange: p.Exchange, RoutingKey: p.RoutingKey}.Append(nil, channel)
+	out = wire.Header{BodySize: uint64(len(p.Body)), Properties: props}.Append(out, channel)
+	out = wire.AppendBody(out, channel, p.Body, frameMax)
 	return wire.AppendNack(out, channel, tag)
 }
 

@@ -2,13 +2,12 @@ package rabbit
 
 import (
 	"context"
-	"encoding/binary"
 	"slices"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/wire"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // naming is an entry of the commit log that names the presence queue of a connection for repeatable
@@ -26,36 +25,18 @@ type naming struct {
 // encodeNaming writes the effect of a naming: an acknowledgement of zero messages. Behind it stand
 // commit id and right of each repeatable message whose right is not proved.
 func (c *conn) encodeNaming(queue string, commits []leaseclient.Commit, repeatable []bool) []byte {
-	out := encodeAck(c.vhost, queue, 0, 0)
+	unproved := make(map[string]string)
 	for i, cm := range commits {
 		if c.user == "" || !repeatable[i] {
 			continue
 		}
-		if _, m, err := decodeEffect(cm.Effect); err == nil {
+		if _, m, err := settle.DecodeEffect(cm.Effect); err == nil {
 			if right := c.unproved(m.Exchange); right != "" {
-				out = wire.AppendShort(wire.AppendShort(out, cm.ID), right)
+				unproved[cm.ID] = right
 			}
 		}
 	}
-	return out
-}
-
-// decodeNaming reads what encodeNaming wrote. unproved has rights by commit id. ok is false for every
-// other acknowledgement.
-func decodeNaming(effect []byte) (vhost, queue string, unproved map[string]string, ok bool) {
-	rest, err := readShorts(effect[1:], &vhost, &queue)
-	if err != nil || len(rest) < 12 || binary.BigEndian.Uint32(rest[8:]) != 0 {
-		return "", "", nil, false
-	}
-	unproved = make(map[string]string)
-	for rest = rest[12:]; len(rest) > 0; {
-		var id, right string
-		if rest, err = readShorts(rest, &id, &right); err != nil {
-			return "", "", nil, false
-		}
-		unproved[id] = right
-	}
-	return vhost, queue, unproved, true
+	return settle.EncodeNaming(c.vhost, queue, unproved)
 }
 
 // accept asks the gate to accept commits of one lease. repeatable has a place for each commit, and
@@ -133,7 +114,7 @@ func (c *conn) abandon(as []*fence.Accepted) {
 // find the entry in front of the messages. This process does not need it: the effector knows for
 // each message which presence queue it must wait for.
 func (c *conn) named(n *naming) *fence.Accepted {
-	c.s.opts.Effector.hand(n.a.Commit.ID, notes{})
+	c.s.opts.Effector.Hand(n.a.Commit.ID, settle.Notes{})
 	return n.a
 }
 

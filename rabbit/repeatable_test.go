@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
@@ -9,7 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/wire"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // TestRepeatableMessagesNameTheirConnection: an entry of the log names the connection of repeatable
@@ -37,8 +36,8 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 				t.Errorf("%d commits were begun together", len(b))
 			}
 		}
-		_, queue, _, ok := decodeNaming(all[0].Effect)
-		if len(all) != n+1 || !ok || !strings.HasPrefix(queue, presenceQueue) {
+		_, queue, _, ok := settle.DecodeNaming(all[0].Effect)
+		if len(all) != n+1 || !ok || !strings.HasPrefix(queue, "fencerider.presence.") {
 			t.Errorf("%d commits for %d messages, and the first one names %q", len(all), n, queue)
 		}
 		if o, _ := s.gate.Outcome(all[0].ID); o != leaseclient.OutcomeCancelled {
@@ -48,20 +47,4 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 	if got := len(s.received()); got != 1+session.MaxTxMessages {
 		t.Errorf("%d messages have arrived", got)
 	}
-}
-
-func FuzzDecodeNaming(f *testing.F) {
-	f.Add(wire.AppendShort(wire.AppendShort(encodeAck("/", noPresence, 0, 0), "commit"), "right"))
-	f.Fuzz(func(t *testing.T, effect []byte) {
-		if !isAck(effect) {
-			return
-		}
-		if _, _, _, ok := decodeNaming(effect); !ok {
-			return
-		}
-		longer := wire.AppendShort(wire.AppendShort(slices.Clone(effect), "id"), "r")
-		if _, _, unproved, _ := decodeNaming(longer); unproved["id"] != "r" {
-			t.Errorf("a further right is read as %v", unproved)
-		}
-	})
 }

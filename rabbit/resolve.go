@@ -10,6 +10,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -52,13 +53,13 @@ func (c *conn) wouldRefuse(err error) {
 }
 
 // askPolicy returns what the policy says about a publish.
-func (c *conn) askPolicy(p *publish) (policy.Decision, error) {
+func (c *conn) askPolicy(p *settle.Message) (policy.Decision, error) {
 	keys, ok := moreKeys(p)
 	if !ok {
 		return policy.Decision{}, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: "CC and BCC must be lists of texts"}
 	}
 	d, err := c.s.opts.Policy().ResolvePublish(policy.Publish{
-		Exchange: p.Exchange, RoutingKey: p.RoutingKey, MoreKeys: keys, Header: session.Headers(p.props), Body: p.body,
+		Exchange: p.Exchange, RoutingKey: p.RoutingKey, MoreKeys: keys, Header: session.Headers(p.Props), Body: p.Body,
 	})
 	if err != nil {
 		return d, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: d.Reason, Err: err}
@@ -68,7 +69,7 @@ func (c *conn) askPolicy(p *publish) (policy.Decision, error) {
 
 // resolve asks the policy which lease a publish needs, and makes its commit. atOnce reports whether
 // a lease that another holder has must be refused instead of waited for.
-func (c *conn) resolve(p *publish, atOnce func() bool) admission {
+func (c *conn) resolve(p *settle.Message, atOnce func() bool) admission {
 	w := wishesOf(p)
 	d, err := c.askPolicy(p)
 	switch {
@@ -89,25 +90,25 @@ func (c *conn) resolve(p *publish, atOnce func() bool) admission {
 	if err != nil {
 		return admission{err: err}
 	}
-	p.short = d.ShortStamp
-	if effectSize(c.vhost, p) > c.s.opts.MaxEffect {
+	p.Short = d.ShortStamp
+	if settle.EffectSize(c.vhost, p) > c.s.opts.MaxEffect {
 		return admission{release: release, err: &leaseclient.Error{
 			Code: leaseclient.CodeTooLarge, Op: "seal",
 			Detail: "a fenced message may have at most " + strconv.Itoa(c.s.opts.MaxEffect) + " bytes with its properties",
 		}}
 	}
 	id, repeatable := leaseclient.NewID("commit"), false
-	if mid, _ := p.props.MessageID(); w.idempotent && mid != "" {
+	if mid, _ := p.Props.MessageID(); w.idempotent && mid != "" {
 		sum := sha256.Sum256([]byte(ref.LockKey + "\x00" + mid))
 		id, repeatable = "commit_"+hex.EncodeToString(sum[:16]), true
 	}
-	n := notes{presence: c.awaitPresence(), right: c.rightFor(p.Exchange)}
+	n := settle.Notes{Presence: c.awaitPresence(), Right: c.rightFor(p.Exchange)}
 	if !repeatable {
-		p.notes = n
+		p.Notes = n
 	} // else the effect must be the same each time that the worker sends the message; see naming
-	effect := encodeEffect(c.vhost, p)
+	effect := settle.EncodeEffect(c.vhost, p)
 	target := p.Exchange + " " + p.RoutingKey
-	return admission{ref: ref, repeatable: repeatable, right: n.right, release: release, commit: leaseclient.Commit{
+	return admission{ref: ref, repeatable: repeatable, right: n.Right, release: release, commit: leaseclient.Commit{
 		ID: id, Kind: leaseclient.KindPublish, Target: target, Effect: effect, TraceID: fence.TraceOf(ref, w.traceparent), Traceparent: w.traceparent,
 		Once: !repeatable,
 	}}
@@ -123,9 +124,9 @@ type wishes struct {
 }
 
 // wishesOf reads the wishes of a message.
-func wishesOf(p *publish) wishes {
+func wishesOf(p *settle.Message) wishes {
 	var w wishes
-	p.props.Headers(func(f wire.Field) {
+	p.Props.Headers(func(f wire.Field) {
 		switch f.Key {
 		case headerLease:
 			w.lease, _ = f.Text()
@@ -140,9 +141,9 @@ func wishesOf(p *publish) wishes {
 
 // moreKeys returns the routing keys of the headers CC and BCC, by which RabbitMQ routes a message,
 // too. ok is false when one of the headers is not a list of texts.
-func moreKeys(p *publish) (keys []string, ok bool) {
+func moreKeys(p *settle.Message) (keys []string, ok bool) {
 	ok = true
-	p.props.Headers(func(f wire.Field) {
+	p.Props.Headers(func(f wire.Field) {
 		if f.Key == "CC" || f.Key == "BCC" {
 			k, texts := f.Texts()
 			ok = ok && texts

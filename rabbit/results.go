@@ -9,6 +9,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -155,7 +156,7 @@ func mayPass(err error, presented leaseclient.Ref) bool {
 
 // dropResult tells the jobs of a message that ends with its channel. Without confirms the worker
 // learns of that too late to hold its acknowledgement back.
-func (c *conn) dropResult(ch *channel, p *publish) {
+func (c *conn) dropResult(ch *channel, p *settle.Message) {
 	if ch == nil || !ch.dropsResults || c.s.opts.Jobs == nil {
 		return
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // newResultSetup returns a setup whose gate accepts a result only while a job of its target has the
@@ -28,7 +29,7 @@ rabbit:
 	must(t, err)
 	s.policy = p
 	s.gate.Refuse = func(ref leaseclient.Ref, commits []leaseclient.Commit) error {
-		if !isAck(commits[0].Effect) {
+		if !settle.IsAck(commits[0].Effect) {
 			begins()
 		}
 		l.mu.Lock()
@@ -139,7 +140,7 @@ func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
 			s, out := newResultSetup(t, slowly)
 			sent := make(chan struct{})
 			s.gate.Refuse = func(ref leaseclient.Ref, commits []leaseclient.Commit) error {
-				if <-sent; isAck(commits[0].Effect) || ref.Identity.TargetID != "x" {
+				if <-sent; settle.IsAck(commits[0].Effect) || ref.Identity.TargetID != "x" {
 					return nil
 				}
 				return &leaseclient.Error{Code: tc.code, Op: "begin"}

@@ -10,12 +10,13 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // withOwnUser starts a proxy whose workers log in as another user than the sidecar's.
-func withOwnUser(t *testing.T) (*setup, *Effector) {
+func withOwnUser(t *testing.T) (*setup, *settle.Effector) {
 	t.Helper()
-	e, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +46,7 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 	if len(entries) != 2 {
 		t.Fatalf("%d commits were accepted, want a naming and its message", len(entries))
 	}
-	another, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	another, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,10 +65,10 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
 	s, e := withOwnUser(t)
 	_, ch := s.worker()
-	logged := func(n int) (entry leaseclient.Entry, m *publish) {
+	logged := func(n int) (entry leaseclient.Entry, m *settle.Message) {
 		t.Helper()
 		entry = fencetest.EntryOf(fence.NewAccepted(s.gate.Begun()[n][0], fence.Stamp{LockKey: "k:l", LeaseID: "l", Token: 5}, leaseclient.SystemClock(), 0, ""))
-		_, m, err := decodeEffect(entry.Effect)
+		_, m, err := settle.DecodeEffect(entry.Effect)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,10 +82,10 @@ func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
 		s.closed()
 	}
 	first, m := logged(0)
-	if m.notes.right == "" {
+	if m.Notes.Right == "" {
 		t.Error("the first message of a user names no right")
 	}
-	if _, m := logged(1); m.notes.right != "" {
+	if _, m := logged(1); m.Notes.Right != "" {
 		t.Error("the user has shown that it may publish there")
 	}
 	if err := ch.Close(); err != nil {
@@ -94,12 +95,12 @@ func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
 
 	// Another process does not know of that earlier message. An operator can still have the message
 	// delivered.
-	another, err := NewEffector(EffectorOptions{Upstream: brokerURL(t)})
+	another, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tc := range []struct {
-		by    *Effector
+		by    *settle.Effector
 		claim fence.Claim
 		want  leaseclient.Outcome
 	}{

@@ -17,6 +17,8 @@ import (
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
 // Defaults of [Options].
@@ -50,7 +52,7 @@ type Options struct {
 	Leases fence.Leases
 	Gate   fence.Gate
 	// Effector, when set, publishes the messages that this server hands over to settlement.
-	Effector *Effector
+	Effector *settle.Effector
 	// Pool, when set, acquires the leases of publishes whose rule in the policy says so. Jobs does that
 	// for deliveries.
 	Pool fence.LeasePool
@@ -90,7 +92,7 @@ type Options struct {
 // Server is the fencing proxy. It is safe for concurrent use.
 type Server struct {
 	opts Options
-	up   *broker
+	up   *upstream.Broker
 	// channels counts the channels that workers have opened.
 	channels atomic.Uint64
 
@@ -103,7 +105,7 @@ type Server struct {
 
 // New returns a server.
 func New(o Options) (*Server, error) {
-	up, err := newBroker(o.Upstream, o.Hosts, o.TLS)
+	up, err := upstream.New(o.Upstream, o.Hosts, o.TLS)
 	if err != nil {
 		return nil, err
 	}

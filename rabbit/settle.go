@@ -5,6 +5,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // abandonAll hands every accepted message without a confirm over to settlement, in order, when the
@@ -47,9 +48,9 @@ func (c *conn) settle(all []*session.Message, lives bool) {
 		}
 		switch {
 		case lives:
-			c.s.opts.Effector.hand(m.Accepted.Commit.ID, notes{right: m.Right})
+			c.s.opts.Effector.Hand(m.Accepted.Commit.ID, settle.Notes{Right: m.Right})
 		case m.Repeatable:
-			c.s.opts.Effector.hand(m.Accepted.Commit.ID, notes{presence, m.Right})
+			c.s.opts.Effector.Hand(m.Accepted.Commit.ID, settle.Notes{Presence: presence, Right: m.Right})
 		}
 		as = append(as, m.Accepted)
 	}
@@ -68,7 +69,7 @@ func (c *conn) finish(all []session.Ending) {
 		}
 		// A queue can reject only a message whose user had the right to publish it.
 		if e.Right != "" {
-			c.s.opts.Effector.rights.show(e.Right, e.Answer != session.Refused)
+			c.s.opts.Effector.Rights.Show(e.Right, e.Answer != session.Refused)
 		}
 		if e.Fenced() {
 			c.end(e.Accepted, e.Outcome())

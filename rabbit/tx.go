@@ -3,16 +3,19 @@ package rabbit
 import (
 	"context"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // uncommitted is a publish that waits in the sidecar for the commit of its transaction.
 type uncommitted struct {
-	publish *publish
+	publish *settle.Message
 	// properties have the stamp. They are set when the gate has accepted the message.
 	properties []byte
 	// release, when set, ends the use of a lease that was acquired for the message.
@@ -43,7 +46,7 @@ func (c *conn) txSelect(cmd command, ch *channel, toBroker chan<- outbound) {
 		c.pass(ch.outbound(cmd.channel, cmd.frame), toBroker)
 	case session.Closes:
 		text := "PRECONDITION_FAILED - " + string(leaseclient.CodeUnsupported) + ": " + refusal
-		c.closeRefused(cmd.channel, ch, preconditionFailed, text, cmd.method, toBroker)
+		c.closeRefused(cmd.channel, ch, amqp091.PreconditionFailed, text, cmd.method, toBroker)
 	default: // the channel has ended
 	}
 }
@@ -89,7 +92,7 @@ func (c *conn) txCommit(cmd command, ch *channel, toBroker chan<- outbound) {
 		for _, a := range accepted {
 			c.end(a, leaseclient.OutcomeCancelled)
 		}
-		c.refuseChannel(cmd.channel, ch, preconditionFailed, c.refusedTx(err), cmd.method, toBroker)
+		c.refuseChannel(cmd.channel, ch, amqp091.PreconditionFailed, c.refusedTx(err), cmd.method, toBroker)
 		return
 	}
 	for _, s := range send {
@@ -105,7 +108,7 @@ func (c *conn) txCommit(cmd command, ch *channel, toBroker chan<- outbound) {
 			if out.publish, out.properties = p.publish, p.properties; m.Fenced() {
 				c.s.opts.OnResult(fence.WriteResult{})
 			} else {
-				out.properties = p.publish.clean()
+				out.properties = p.publish.Clean()
 			}
 		}
 		c.pass(out, toBroker)
@@ -116,7 +119,7 @@ func (c *conn) txCommit(cmd command, ch *channel, toBroker chan<- outbound) {
 // fit into one frame.
 func (c *conn) stampUncommitted(m *session.Message) bool {
 	p := c.uncommitted[m]
-	p.properties = p.publish.stamped(m.Accepted.Stamp)
+	p.properties = p.publish.Stamped(m.Accepted.Stamp)
 	return !c.tooLong(p.properties)
 }
 
@@ -144,7 +147,7 @@ func (c *conn) beginTx(tx session.Transaction) ([]*fence.Accepted, error) {
 
 // hold keeps a publish until its transaction ends. The transaction also keeps the lease that was
 // acquired for it.
-func (c *conn) hold(m *session.Message, p *publish, adm *admission) {
+func (c *conn) hold(m *session.Message, p *settle.Message, adm *admission) {
 	if c.uncommitted == nil {
 		c.uncommitted = make(map[*session.Message]*uncommitted)
 	}

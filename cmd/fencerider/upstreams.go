@@ -21,7 +21,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/certs"
-	"github.com/starintel/fencerider/rabbit"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // withPassword puts a password from a setting of its own into a URL.
@@ -89,7 +89,7 @@ type upstreams struct {
 	couchTransport *nodes.Transport
 	effectors      map[leaseclient.Kind]fence.Effector
 	// messages is the effector for RabbitMQ.
-	messages *rabbit.Effector
+	messages *settle.Effector
 	// documents is the effector for CouchDB. The handler shares its memory and its pending writes.
 	documents *couch.Effector
 }
@@ -128,7 +128,7 @@ func openUpstreams(c *config.Config, f *files, memory docwrite.Memory, log *zap.
 		u.effectors[leaseclient.KindDocument] = u.documents
 	}
 	if u.amqp != nil {
-		u.messages, err = rabbit.NewEffector(rabbit.EffectorOptions{Upstream: u.amqp, Hosts: c.AMQPHosts, TLS: u.amqpTLS, Logger: log})
+		u.messages, err = settle.New(settle.Options{Upstream: u.amqp, Hosts: c.AMQPHosts, TLS: u.amqpTLS, Logger: log})
 		if err != nil {
 			u.Close()
 			return nil, err

@@ -6,7 +6,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/rabbit"
+	"github.com/starintel/fencerider/rabbit/settle"
 )
 
 // presence declares a queue and consumes from it, as a sidecar does on each connection that publishes.
@@ -30,7 +30,7 @@ func presence(check string, conn *amqp091.Connection) Finding {
 		return bad(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
 			`let the user read queues named ^fencerider\.: deploy/rabbitmq/setup.sh`)
 	default:
-		return bad(check, Warning, "is refused, so a target waits after every broken connection: "+rabbit.QueueRefusal(uint16(e.Code)),
+		return bad(check, Warning, "is refused, so a target waits after every broken connection: "+settle.QueueRefusal(uint16(e.Code)),
 			"allow one queue for each connection that publishes; deploy/rabbitmq/setup.sh gives the rights")
 	}
 }

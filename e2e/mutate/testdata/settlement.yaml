@@ -11,28 +11,28 @@
   package: fence
   test: TestFullQuarantineRefusesNewCommitsAndDropsNone
 - rule: the wait for an earlier connection is bounded
-  file: rabbit/effector.go
+  file: rabbit/settle/effector.go
   from: " || s.e.drains.over(entry)"
   to: ""
-  package: rabbit
+  package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
 - rule: the wait counts only while RabbitMQ takes messages
-  file: rabbit/effector.go
+  file: rabbit/settle/effector.go
   from: "e.drains.interrupt(entry.LockKey)"
   to: ""
-  package: rabbit
+  package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
 - rule: a connection without a presence queue is waited for
-  file: rabbit/publisher.go
-  from: "queue == noPresence"
+  file: rabbit/settle/queues.go
+  from: "queue == NoPresence"
   to: "false"
-  package: rabbit
+  package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
 - rule: a later message has a wait of its own
-  file: rabbit/drain.go
+  file: rabbit/settle/drain.go
   from: "e.AcceptedAt <= w.covers && time"
   to: "time"
-  package: rabbit
+  package: rabbit/settle
   test: TestDrainCoversWhatWasAcceptedBeforeItsStart
 - rule: one message is accepted on an unproved right
   file: rabbit/rights.go
@@ -41,9 +41,9 @@
   package: rabbit
   test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
 - rule: settlement respects the right of an idempotent message
-  file: rabbit/effector.go
-  from: "notes{right: right}"
-  to: "notes{right: right[:0]}"
+  file: rabbit/settle/effector.go
+  from: "Notes{Right: right}"
+  to: "Notes{Right: right[:0]}"
   package: rabbit
   test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
 - rule: a frozen node of CouchDB is left

@@ -1,4 +1,4 @@
-package rabbit
+package settle
 
 import (
 	"errors"
@@ -18,7 +18,7 @@ func TestDrainCoversWhatWasAcceptedBeforeItsStart(t *testing.T) {
 			return leaseclient.Entry{LockKey: "lock", AcceptedAt: accepted}
 		}
 		d.start(at(10), 20, time.Now())
-		<-time.After(drainTime - 1)
+		<-time.After(DrainTime - 1)
 		if d.start(at(15), 30, time.Now()); d.over(at(10)) {
 			t.Error("the wait is over too early")
 		}
@@ -34,27 +34,26 @@ func TestDrainCoversWhatWasAcceptedBeforeItsStart(t *testing.T) {
 
 // TestSettlementWaitsForAnEarlierConnectionWithinItsBound uses queues that stay, as those of a dead node do.
 func TestSettlementWaitsForAnEarlierConnectionWithinItsBound(t *testing.T) {
-	lock, presence := leaseclient.NewID("lock"), newPresenceQueue()
-	for name, tc := range map[string]struct{ stays, named string }{
-		"a presence queue":             {presence, presence},
-		"the queue of a settler":       {settleQueue + lock, ""},
-		"a connection without a queue": {newPresenceQueue(), noPresence},
+	t.Parallel()
+	presence, lock := NewPresenceQueue(), leaseclient.NewID("lock")
+	for name, tc := range map[string]struct{ stays, named, lock string }{
+		"a presence queue":             {presence, presence, lock + "a"},
+		"the queue of a settler":       {settleQueue + lock, "", lock},
+		"a connection without a queue": {NewPresenceQueue(), NoPresence, lock + "b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSetup(t)
 			if _, err := s.direct.QueueDeclare(tc.stays, false, false, true, false, nil); err != nil {
 				t.Fatal(err)
 			}
-			e, err := NewEffector(EffectorOptions{Upstream: s.server.opts.Upstream})
-			if err != nil {
-				t.Fatal(err)
-			}
-			p := &publish{raw: []byte{0, 0}, body: []byte("m"), notes: notes{presence: tc.named}}
+			e := s.effector
+			p := &Message{Raw: []byte{0, 0}, Body: []byte("m"), Notes: Notes{Presence: tc.named}}
 			p.RoutingKey = s.queue
-			if p.props, err = wire.ParseProperties(p.raw); err != nil {
+			var err error
+			if p.Props, err = wire.ParseProperties(p.Raw); err != nil {
 				t.Fatal(err)
 			}
-			entries := []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "c", Effect: encodeEffect("/", p)}, LockKey: "k:" + lock, LeaseID: "l", Token: 5}}
+			entries := []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "c", Effect: EncodeEffect("/", p)}, LockKey: "k:" + tc.lock, LeaseID: "l", Token: 5}}
 			settle := func() error {
 				_, err := e.Settle(t.Context(), entries, fence.NewClaim(leaseclient.SystemClock(), 1<<62))
 				return err
@@ -64,7 +63,7 @@ func TestSettlementWaitsForAnEarlierConnectionWithinItsBound(t *testing.T) {
 					t.Fatalf("settlement has not waited %s: %v", when, err)
 				}
 				for key, w := range e.drains.byLock {
-					e.drains.byLock[key] = drain{w.since.Add(-drainTime), w.covers}
+					e.drains.byLock[key] = drain{w.since.Add(-DrainTime), w.covers}
 				}
 			}
 			waitsOut("at first")

@@ -1,4 +1,4 @@
-package rabbit
+package settle
 
 import (
 	"context"
@@ -13,13 +13,14 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// EffectorOptions configure an [Effector].
-type EffectorOptions struct {
+// Options configure an [Effector].
+type Options struct {
 	// Upstream is the broker's URL; its credentials are those of settlement.
 	Upstream *url.URL
-	// Hosts and TLS are those of [Options].
+	// Hosts and TLS are those of [upstream.New].
 	Hosts  []string
 	TLS    *tls.Config
 	Logger *zap.Logger
@@ -30,26 +31,17 @@ type EffectorOptions struct {
 // the headers and encode them anew. It makes a connection for each settlement, and is safe for
 // concurrent use.
 type Effector struct {
-	opts EffectorOptions
-	up   *broker
+	opts Options
+	up   *upstream.Broker
 
-	rights *rights
+	// Rights are those that workers' users have proved.
+	Rights *Rights
 	drains drains
 
 	mu sync.Mutex
 	// handed has, by commit id, what settlement must know of messages of this process and does not
 	// find in the commit log. By [namedKey] it has what namings have said about messages of others.
-	handed map[string]notes
-}
-
-// notes are what settlement must know of a message, besides its effect and its stamp.
-type notes struct {
-	// presence is the queue that must be gone before the message is sent again. It is empty when the
-	// message can no longer arrive from its first connection.
-	presence string
-	// right is the right that the worker's user needed for the message. It is empty when the user is
-	// known to have it.
-	right string
+	handed map[string]Notes
 }
 
 var _ fence.Effector = (*Effector)(nil)
@@ -58,20 +50,20 @@ var _ fence.Effector = (*Effector)(nil)
 // it may be sent later, but never too early.
 const maxHanded = 10_000
 
-// NewEffector returns an effector.
-func NewEffector(o EffectorOptions) (*Effector, error) {
-	up, err := newBroker(o.Upstream, o.Hosts, o.TLS)
+// New returns an effector.
+func New(o Options) (*Effector, error) {
+	up, err := upstream.New(o.Upstream, o.Hosts, o.TLS)
 	if err != nil {
 		return nil, err
 	}
 	if o.Logger == nil {
 		o.Logger = zap.NewNop()
 	}
-	return &Effector{opts: o, up: up, rights: newRights(), handed: make(map[string]notes)}, nil
+	return &Effector{opts: o, up: up, Rights: newRights(), handed: make(map[string]Notes)}, nil
 }
 
-// hand keeps the notes of a commit of this process that is handed over to settlement.
-func (e *Effector) hand(commitID string, n notes) {
+// Hand keeps the notes of a commit of this process that is handed over to settlement.
+func (e *Effector) Hand(commitID string, n Notes) {
 	if e == nil {
 		return
 	}
@@ -87,7 +79,7 @@ func (e *Effector) hand(commitID string, n notes) {
 func namedKey(leaseID, commitID string) string { return leaseID + " " + commitID }
 
 // notesOf returns the notes of an entry: those of this process, or else those in the commit log.
-func (e *Effector) notesOf(entry leaseclient.Entry, logged notes) notes {
+func (e *Effector) notesOf(entry leaseclient.Entry, logged Notes) Notes {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, key := range []string{entry.ID, namedKey(entry.LeaseID, entry.ID)} {
@@ -144,7 +136,7 @@ type settlement struct {
 
 // settle finishes one entry.
 func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (leaseclient.Outcome, error) {
-	if isAck(entry.Effect) {
+	if IsAck(entry.Effect) {
 		// Only the channel that the message was delivered on can acknowledge it. If the
 		// acknowledgement did not arrive, the broker gives the message out again.
 		return leaseclient.OutcomeCancelled, s.readNaming(ctx, entry)
@@ -153,22 +145,22 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 		s.e.opts.Logger.Warn("set a message aside: "+why, zap.String("commit_id", entry.ID), zap.String("exchange_and_routing_key", entry.Target))
 		return leaseclient.OutcomeQuarantined, nil
 	}
-	vhost, m, err := decodeEffect(entry.Effect)
+	vhost, m, err := DecodeEffect(entry.Effect)
 	if err != nil {
 		return aside(err.Error())
 	}
-	n := s.e.notesOf(entry, m.notes)
-	switch err := s.awaitEarlier(ctx, entry, vhost, n.presence); {
+	n := s.e.notesOf(entry, m.Notes)
+	switch err := s.awaitEarlier(ctx, entry, vhost, n.Presence); {
 	case vhostGone(err):
 		return aside("its virtual host is gone")
 	case err != nil:
 		return "", err
-	case n.right != "" && !s.byOperator() && !s.e.rights.has(n.right):
+	case n.Right != "" && !s.byOperator() && !s.e.Rights.Has(n.Right):
 		return aside("RabbitMQ has not said yet whether its worker's user may publish to that exchange")
 	case s.claim.Late():
 		return "", fence.ErrClaimLate
 	}
-	o, err := s.p.deliver(ctx, m, m.stamped(fence.StampOf(entry)))
+	o, err := s.p.deliver(ctx, m, m.Stamped(fence.StampOf(entry)))
 	if o == leaseclient.OutcomeQuarantined {
 		return aside("it cannot be delivered")
 	}
@@ -179,17 +171,17 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 // decided that they may be published, and they come behind later ones in any case.
 func (s *settlement) byOperator() bool { return s.claim == fence.Claim{} }
 
-// readNaming notes the unproved rights of a [naming], and waits for the end of its connection. It does
+// readNaming notes the unproved rights of a naming, and waits for the end of its connection. It does
 // nothing for another acknowledgement.
 func (s *settlement) readNaming(ctx context.Context, entry leaseclient.Entry) error {
-	vhost, queue, unproved, ok := decodeNaming(entry.Effect)
+	vhost, queue, unproved, ok := DecodeNaming(entry.Effect)
 	if !ok {
 		return nil
 	}
 	for id, right := range unproved {
-		s.e.hand(namedKey(entry.LeaseID, id), notes{right: right})
+		s.e.Hand(namedKey(entry.LeaseID, id), Notes{Right: right})
 	}
-	if s.e.notesOf(entry, notes{presence: queue}).presence == "" {
+	if s.e.notesOf(entry, Notes{Presence: queue}).Presence == "" {
 		return nil
 	}
 	if err := s.awaitEarlier(ctx, entry, vhost, queue); !vhostGone(err) {
@@ -200,7 +192,7 @@ func (s *settlement) readNaming(ctx context.Context, entry leaseclient.Entry) er
 
 // awaitEarlier connects to a virtual host, and makes sure that no earlier connection can still deliver
 // an entry: neither that of another settlement, nor the one with a presence queue. The error is
-// [errStillThere] until the broker has deleted their queues or [drainTime] has passed.
+// [errStillThere] until the broker has deleted their queues or [DrainTime] has passed.
 func (s *settlement) awaitEarlier(ctx context.Context, entry leaseclient.Entry, vhost, presence string) (err error) {
 	if s.p == nil || s.vhost != vhost || s.p.ended {
 		s.disconnect(true)

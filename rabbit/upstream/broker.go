@@ -1,4 +1,6 @@
-package rabbit
+// Package upstream connects to RabbitMQ. It may change with any version: other programs must not
+// import it.
+package upstream
 
 import (
 	"bufio"
@@ -15,15 +17,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// broker has what is needed to connect to RabbitMQ.
-type broker struct {
-	uri   amqp091.URI
+// Broker has what is needed to connect to RabbitMQ.
+type Broker struct {
+	URI   amqp091.URI
 	nodes *nodes.Nodes
 	tls   *tls.Config
 }
 
-// newBroker reads a broker's URL. hosts and base are Hosts and TLS of [Options].
-func newBroker(u *url.URL, hosts []string, base *tls.Config) (*broker, error) {
+// New reads a broker's URL. hosts are the nodes of a cluster, and base is for amqps://. Both may be nil.
+func New(u *url.URL, hosts []string, base *tls.Config) (*Broker, error) {
 	if u == nil {
 		return nil, &leaseclient.InvalidError{Field: "amqp_url", Reason: "missing"}
 	}
@@ -32,7 +34,7 @@ func newBroker(u *url.URL, hosts []string, base *tls.Config) (*broker, error) {
 		// The library's text may repeat the URL, and with it a password.
 		return nil, &leaseclient.InvalidError{Field: "amqp_url", Reason: "must be amqp://[user:password@]host[:port][/vhost] or amqps://"}
 	}
-	b := &broker{uri: uri, nodes: nodes.New(hosts...)}
+	b := &Broker{URI: uri, nodes: nodes.New(hosts...)}
 	if uri.Scheme == "amqps" {
 		b.tls = &tls.Config{MinVersion: tls.VersionTLS12}
 		if base != nil {
@@ -43,11 +45,11 @@ func newBroker(u *url.URL, hosts []string, base *tls.Config) (*broker, error) {
 	return b, nil
 }
 
-// dial connects to a node that answers the protocol header. The reader holds the
+// Dial connects to a node that answers the protocol header. The reader holds the
 // beginning of its answer; the connection's deadline is the caller's to set.
-func (b *broker) dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {
+func (b *Broker) Dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {
 	var r *bufio.Reader
-	addr := net.JoinHostPort(b.uri.Host, portText(b.uri.Port))
+	addr := net.JoinHostPort(b.URI.Host, strconv.Itoa(b.URI.Port))
 	c, err := b.nodes.Dial(ctx, "tcp", addr, func(ctx context.Context, c net.Conn) (net.Conn, error) {
 		if b.tls != nil {
 			t := tls.Client(c, b.tls)
@@ -69,5 +71,23 @@ func (b *broker) dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {
 	return c, r, err
 }
 
-// portText returns a port as text.
-func portText(p int) string { return strconv.Itoa(p) }
+// Reset drops a connection together with what the kernel still holds of it.
+func Reset(nc net.Conn) {
+	raw := nc
+	if t, ok := nc.(*tls.Conn); ok {
+		// Not the TLS layer's own close, which would write once more.
+		raw = t.NetConn()
+	}
+	if t, ok := raw.(*net.TCPConn); ok {
+		_ = t.SetLinger(0)
+	}
+	_ = raw.Close()
+}
+
+// Heartbeat is the longest heartbeat towards the broker, in seconds, even when the worker
+// chooses a longer one for itself. Within three heartbeats the broker notices that the machine of a
+// sidecar is gone, and other sidecars can settle its messages.
+const Heartbeat = 5
+
+// InitialFrame bounds frames before a size is agreed on; tokens of a login can be long.
+const InitialFrame = 128 << 10

@@ -1,17 +1,18 @@
-package rabbit
+package settle
 
 import (
 	"sync"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// drainTime is how long settlement waits for the end of earlier connections, while RabbitMQ takes
+// DrainTime is how long settlement waits for the end of earlier connections, while RabbitMQ takes
 // messages. A sidecar that runs has cut its connection before the wait begins, or has got its confirms.
 // RabbitMQ closes the connection of a stopped sidecar within three heartbeats. So a queue that is
 // there for longer belongs to a connection with nothing of the lock in it, or to a node that is down.
-const drainTime = 3 * brokerHeartbeat * time.Second
+const DrainTime = 3 * upstream.Heartbeat * time.Second
 
 // maxDrains bounds the locks whose waits are remembered. A wait that was dropped begins again.
 const maxDrains = 10_000
@@ -43,12 +44,12 @@ func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime, since tim
 	d.byLock[e.LockKey] = drain{since, max(now, e.AcceptedAt)}
 }
 
-// over reports whether an entry has waited for drainTime.
+// over reports whether an entry has waited for DrainTime.
 func (d *drains) over(e leaseclient.Entry) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	w, ok := d.byLock[e.LockKey]
-	return ok && e.AcceptedAt <= w.covers && time.Since(w.since) >= drainTime
+	return ok && e.AcceptedAt <= w.covers && time.Since(w.since) >= DrainTime
 }
 
 // interrupt drops the wait of a lock. A broker that takes no messages does not read earlier

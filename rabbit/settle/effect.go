@@ -1,0 +1,158 @@
+package settle
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// effectVersion is the first octet of what the commit log carries of a message.
+const effectVersion = 1
+
+// headerPresence names the presence queue of the connection that a message is sent on. It stands in
+// the commit log, and never in a published message. It has the prefix of the stamp, so that every
+// version of the sidecar removes it before it publishes the message.
+const headerPresence = fence.HeaderPrefix + "presence"
+
+// headerRight names the right that a message needs and that its worker's user is not known to have.
+// It stands in the commit log only.
+const headerRight = fence.HeaderPrefix + "right"
+
+// headerShort says that a message gets the short stamp. It stands in the commit log only.
+const headerShort = fence.HeaderPrefix + "short"
+
+// EncodeEffect writes a message as the log carries it, without its stamp:
+// version, mandatory, virtual host, exchange, routing key, length of the
+// properties, the properties, the body. The properties have the message's notes.
+func EncodeEffect(vhost string, p *Message) []byte {
+	raw := p.Raw
+	var note []byte
+	if p.Notes.Presence != "" {
+		note = wire.AppendTextField(note, headerPresence, p.Notes.Presence)
+	}
+	if p.Notes.Right != "" {
+		note = wire.AppendTextField(note, headerRight, p.Notes.Right)
+	}
+	if p.Short {
+		note = wire.AppendIntField(note, headerShort, 1)
+	}
+	if note != nil {
+		raw = p.Props.Rewrite(stamps, note, "")
+	}
+	out := make([]byte, 0, EffectSize(vhost, p)+len(raw)-len(p.Raw))
+	out = append(out, effectVersion, flag(p.Mandatory))
+	out = wire.AppendShort(out, vhost)
+	out = wire.AppendShort(out, p.Exchange)
+	out = wire.AppendShort(out, p.RoutingKey)
+	out = binary.BigEndian.AppendUint32(out, uint32(len(raw)))
+	out = append(out, raw...)
+	return append(out, p.Body...)
+}
+
+// EffectSize is what EncodeEffect makes of a message, without the presence queue.
+func EffectSize(vhost string, p *Message) int {
+	return 2 + 3 + len(vhost) + len(p.Exchange) + len(p.RoutingKey) + 4 + len(p.Raw) + len(p.Body)
+}
+
+// flag writes a boolean.
+func flag(b bool) byte {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// errEffect is an effect that cannot be read.
+var errEffect = errors.New("commit log carries a message that cannot be read")
+
+// DecodeEffect reads what EncodeEffect wrote.
+func DecodeEffect(b []byte) (vhost string, p *Message, err error) {
+	if len(b) < 2 || b[0] != effectVersion || b[1] > 1 {
+		return "", nil, errEffect
+	}
+	p = &Message{}
+	p.Mandatory = b[1] == 1
+	b, err = readShorts(b[2:], &vhost, &p.Exchange, &p.RoutingKey)
+	if err != nil || len(b) < 4 {
+		return "", nil, errEffect
+	}
+	n := binary.BigEndian.Uint32(b)
+	b = b[4:]
+	if uint64(n) > uint64(len(b)) {
+		return "", nil, errEffect
+	}
+	p.Raw, p.Body = b[:n], b[n:]
+	props, err := wire.ParseProperties(p.Raw)
+	if err != nil {
+		return "", nil, errEffect
+	}
+	p.Props = props
+	props.Headers(func(f wire.Field) {
+		switch f.Key {
+		case headerPresence:
+			p.Notes.Presence, _ = f.Text()
+		case headerRight:
+			p.Notes.Right, _ = f.Text()
+		case headerShort:
+			p.Short = true
+		}
+	})
+	return vhost, p, nil
+}
+
+// readShorts reads short strings, and returns what follows them.
+func readShorts(b []byte, to ...*string) ([]byte, error) {
+	for _, s := range to {
+		if len(b) < 1 || len(b) < 1+int(b[0]) {
+			return nil, errEffect
+		}
+		*s = string(b[1 : 1+int(b[0])])
+		b = b[1+int(b[0]):]
+	}
+	return b, nil
+}
+
+// effectAck is the first octet of what the log carries of an acknowledgement.
+const effectAck = 2
+
+// EncodeAck encodes an acknowledgement for the log: version, virtual host, queue, the last tag, and
+// the number of messages. An entry with zero messages names a presence queue; see [EncodeNaming].
+func EncodeAck(vhost, queue string, last uint64, messages int) []byte {
+	out := wire.AppendShort([]byte{effectAck}, vhost)
+	out = wire.AppendShort(out, queue)
+	out = binary.BigEndian.AppendUint64(out, last)
+	return binary.BigEndian.AppendUint32(out, uint32(messages))
+}
+
+// IsAck reports whether a log entry is an acknowledgement.
+func IsAck(effect []byte) bool { return len(effect) > 0 && effect[0] == effectAck }
+
+// EncodeNaming writes the effect of a naming: an acknowledgement of zero messages, which names the
+// presence queue of repeatable messages. unproved has their unproved rights by commit id.
+func EncodeNaming(vhost, queue string, unproved map[string]string) []byte {
+	out := EncodeAck(vhost, queue, 0, 0)
+	for id, right := range unproved {
+		out = wire.AppendShort(wire.AppendShort(out, id), right)
+	}
+	return out
+}
+
+// DecodeNaming reads what EncodeNaming wrote. unproved has rights by commit id. ok is false for every
+// other acknowledgement.
+func DecodeNaming(effect []byte) (vhost, queue string, unproved map[string]string, ok bool) {
+	rest, err := readShorts(effect[1:], &vhost, &queue)
+	if err != nil || len(rest) < 12 || binary.BigEndian.Uint32(rest[8:]) != 0 {
+		return "", "", nil, false
+	}
+	unproved = make(map[string]string)
+	for rest = rest[12:]; len(rest) > 0; {
+		var id, right string
+		if rest, err = readShorts(rest, &id, &right); err != nil {
+			return "", "", nil, false
+		}
+		unproved[id] = right
+	}
+	return vhost, queue, unproved, true
+}

@@ -1,0 +1,124 @@
+package settle
+
+import (
+	"net/url"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"go.uber.org/goleak"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// setup is an effector, and a queue on the real broker.
+type setup struct {
+	t        testing.TB
+	effector *Effector
+	// link leads from the effector to the broker.
+	link   *leasetest.Link
+	direct *amqp091.Channel
+	queue  string
+}
+
+func newSetup(t *testing.T) *setup {
+	t.Helper()
+	t.Parallel()
+	must := func(err error) {
+		if err != nil {
+			t.Fatalf("this test needs the RabbitMQ of FENCERIDER_TEST_AMQP_URL, `make test` starts one: %v", err)
+		}
+	}
+	u, err := url.Parse(os.Getenv("FENCERIDER_TEST_AMQP_URL"))
+	must(err)
+	conn, err := amqp091.Dial(u.String())
+	must(err)
+	t.Cleanup(func() { _ = conn.Close() })
+	s := &setup{t: t, link: leasetest.NewLink(t, u.Host), queue: leaseclient.NewID("q")}
+	s.direct, err = conn.Channel()
+	must(err)
+	_, err = s.direct.QueueDeclare(s.queue, false, false, true, false, nil)
+	must(err)
+	u.Host = s.link.Addr()
+	s.effector, err = New(Options{Upstream: u})
+	must(err)
+	return s
+}
+
+// received empties the queue.
+func (s *setup) received() (all []amqp091.Delivery) {
+	for d, ok, err := s.direct.Get(s.queue, true); ok || err != nil; d, ok, err = s.direct.Get(s.queue, true) {
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		all = append(all, d)
+	}
+	return all
+}
+
+func TestSettleSetsAside(t *testing.T) {
+	s := newSetup(t)
+	e := s.effector
+	entry := func(ex, rk, body string) leaseclient.Entry {
+		p := &Message{Raw: []byte{0, 0}, Body: []byte(body)}
+		p.Exchange, p.RoutingKey = ex, rk
+		r := fencetest.Ref("x", 5)
+		return leaseclient.Entry{
+			Commit:  leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Effect: EncodeEffect("/", p)},
+			LockKey: r.LockKey, LeaseID: r.LeaseID, Token: 5, ExecutionID: "e", TraceID: "t", ExpiresAt: 1,
+		}
+	}
+	bad := entry("", s.queue, "x")
+	bad.Effect = []byte("?")
+	in := []leaseclient.Entry{entry("", s.queue, "a"), entry("no-such-exchange", "k", "b"), entry("", "no-such-"+s.queue, "c"), bad, entry("", s.queue, "d")}
+	out, err := e.Settle(t.Context(), in, fence.Claim{})
+	want := []leaseclient.Outcome{leaseclient.OutcomeConfirmed, leaseclient.OutcomeQuarantined, leaseclient.OutcomeQuarantined, leaseclient.OutcomeQuarantined, leaseclient.OutcomeConfirmed}
+	if err != nil || !slices.Equal(out, want) {
+		t.Fatalf("%v %v", out, err)
+	}
+	got := s.received()
+	if len(got) != 2 || string(got[0].Body) != "a" || string(got[1].Body) != "d" || got[0].Headers[fence.HeaderCommitID] != in[0].ID || got[0].MessageId != in[0].ID {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestRejectedMessageIsSetAside settles a message for an exchange with a full queue. The other
+// queues get a few copies, and later messages of the lock are settled.
+func TestRejectedMessageIsSetAside(t *testing.T) {
+	s := newSetup(t)
+	exchange, full := leaseclient.NewID("x"), leaseclient.NewID("q")
+	if err := s.direct.ExchangeDeclare(exchange, "fanout", false, true, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.direct.QueueDeclare(full, false, false, false, false, amqp091.Table{"x-max-length": int32(1), "x-overflow": "reject-publish"}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = s.direct.QueueDelete(full, false, false, false) })
+	if err := s.direct.PublishWithContext(t.Context(), "", full, false, false, amqp091.Publishing{Body: []byte("fills it")}); err != nil {
+		t.Fatal(err)
+	}
+	for _, q := range []string{full, s.queue} {
+		if err := s.direct.QueueBind(q, "", exchange, false, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	e := s.effector
+	entry := func(exchange, key string) leaseclient.Entry {
+		p := &Message{Raw: []byte{0, 0}, Body: []byte("m")}
+		p.Exchange, p.RoutingKey = exchange, key
+		return leaseclient.Entry{Commit: leaseclient.Commit{ID: leaseclient.NewID("commit"), Effect: EncodeEffect("/", p)}, LockKey: "k:" + full, LeaseID: "l", Token: 5}
+	}
+	out, err := e.Settle(t.Context(), []leaseclient.Entry{entry(exchange, ""), entry("", s.queue)}, fence.Claim{})
+	if err != nil || !slices.Equal(out, []leaseclient.Outcome{leaseclient.OutcomeQuarantined, leaseclient.OutcomeConfirmed}) {
+		t.Fatalf("%v %v", out, err)
+	}
+	if n := len(s.received()); n != rejections+1 {
+		t.Errorf("%d messages in the other queue, want %d copies and the next one", n, rejections)
+	}
+}

@@ -1,0 +1,100 @@
+package settle
+
+import (
+	"strings"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// Message is one whole message.
+type Message struct {
+	wire.Publish
+	Props *wire.Properties
+	// Raw are the encoded properties as the worker has sent them.
+	Raw  []byte
+	Body []byte
+	// Short is set when the message gets the short stamp.
+	Short bool
+	// Notes are for the settlement of the message.
+	Notes Notes
+}
+
+// Notes are what settlement must know of a message, besides its effect and its stamp.
+type Notes struct {
+	// Presence is the queue that must be gone before the message is sent again. It is empty when the
+	// message can no longer arrive from its first connection.
+	Presence string
+	// Right is the right that the worker's user needed for the message. It is empty when the user is
+	// known to have it.
+	Right string
+}
+
+// stamps reports whether a header belongs to a stamp. Some readers of headers ignore the case of
+// letters, and so does stamps.
+func stamps(key string) bool { return hasPrefixFold(key, fence.HeaderPrefix) }
+
+// ours reports whether a header belongs to the sidecar: to a stamp, or to the headers with which a
+// worker tells the sidecar how to treat a message.
+func ours(key string) bool { return stamps(key) || hasPrefixFold(key, "x-fencerider-") }
+
+// hasPrefixFold reports whether a text begins with a prefix, whatever the case of its letters.
+func hasPrefixFold(s, prefix string) bool {
+	return len(s) >= len(prefix) && strings.EqualFold(s[:len(prefix)], prefix)
+}
+
+// stampBytes is enough for the headers of most stamps.
+const stampBytes = 512
+
+// Stamped returns the properties with the stamp. When the worker has given no message id, the
+// commit id becomes the message id.
+func (p *Message) Stamped(s fence.Stamp) []byte {
+	table := make([]byte, 0, stampBytes)
+	headers := s.Message()
+	if p.Short {
+		headers = s.ShortMessage()
+	}
+	for _, h := range headers {
+		if h.Text != "" {
+			table = wire.AppendTextField(table, h.Key, h.Text)
+		} else {
+			table = wire.AppendIntField(table, h.Key, h.Int)
+		}
+	}
+	return p.Props.Rewrite(ours, table, s.CommitID)
+}
+
+// WithoutStamp returns the header frame of a message as its worker has sent it. A message id that
+// is the same as the commit id was set by the sidecar, and is taken out, too.
+func WithoutStamp(f wire.Frame) wire.Frame {
+	h, err := wire.ParseHeader(f.Payload())
+	if err != nil {
+		return f
+	}
+	props, err := wire.ParseProperties(h.Properties)
+	if err != nil {
+		return f
+	}
+	commit := ""
+	props.Headers(func(g wire.Field) {
+		if g.Key == fence.HeaderCommitID {
+			commit, _ = g.Text()
+		}
+	})
+	if id, has := props.MessageID(); has && id == commit {
+		props = props.WithoutMessageID()
+	}
+	h.Properties = props.Rewrite(stamps, nil, "")
+	return h.Append(nil, f.Channel())
+}
+
+// Clean returns the properties of a message that needs no lease. Headers that look like a stamp are
+// taken out, since only the sidecar may write them.
+func (p *Message) Clean() []byte { return p.Props.Rewrite(ours, nil, "") }
+
+// AppendTo writes the message with the given properties.
+func (p *Message) AppendTo(dst []byte, channel uint16, props []byte, frameMax int) []byte {
+	dst = p.Append(dst, channel)
+	dst = wire.Header{BodySize: uint64(len(p.Body)), Properties: props}.Append(dst, channel)
+	return wire.AppendBody(dst, channel, p.Body, frameMax)
+}

@@ -1,0 +1,121 @@
+package upstream
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// StepTime bounds the time for one request to the broker and its answer.
+const StepTime = 10 * time.Second
+
+// Client is a connection on which the sidecar itself asks the broker, one request at a time.
+type Client struct {
+	net.Conn
+	Reader *bufio.Reader
+	// FrameMax is the largest frame size that the client asks for, and after Login the agreed one.
+	FrameMax int
+}
+
+// errBlocked says that the broker is short of memory or disk.
+var errBlocked = &fence.WaitError{For: fence.ForAlarm}
+
+// RefusedError says that the broker has closed a channel or the connection instead of answering.
+type RefusedError struct{ wire.Close }
+
+func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused: %d", e.Code) }
+
+// Login is the client's side of the handshake after the protocol header.
+func (c *Client) Login(uri amqp091.URI) error {
+	_ = c.SetDeadline(time.Now().Add(StepTime))
+	if _, err := c.Expect(wire.ConnectionStart); err != nil {
+		return err
+	}
+	properties, _, err := wire.WithCapability(nil, "connection.blocked")
+	if err != nil {
+		return err
+	}
+	login := wire.StartOK{Properties: properties, Mechanism: "PLAIN", Response: wire.Plain(uri.Username, uri.Password), Locale: "en_US"}
+	if _, err := c.Write(login.Append(nil)); err != nil {
+		return err
+	}
+	f, err := c.Expect(wire.ConnectionTune)
+	if err != nil {
+		return err
+	}
+	tune, err := wire.ParseTune(f.Payload())
+	if err != nil {
+		return err
+	}
+	tune.Heartbeat = Heartbeat
+	if tune.FrameMax == 0 || int64(tune.FrameMax) > int64(c.FrameMax) {
+		tune.FrameMax = uint32(c.FrameMax)
+	}
+	c.FrameMax = int(tune.FrameMax)
+	out := tune.Append(nil, wire.ConnectionTuneOK)
+	out = wire.AppendMethod(out, 0, wire.ConnectionOpen, append(wire.AppendShort(nil, uri.Vhost), 0, 0))
+	if _, err := c.Write(out); err != nil {
+		return err
+	}
+	_, err = c.Expect(wire.ConnectionOpenOK)
+	return err
+}
+
+// OpenChannel opens a channel in confirm mode.
+func (c *Client) OpenChannel(id uint16) error {
+	out := wire.AppendMethod(nil, id, wire.ChannelOpen, []byte{0})
+	out = wire.AppendMethod(out, id, wire.ConfirmSelect, []byte{0})
+	if _, err := c.Write(out); err != nil {
+		return err
+	}
+	if _, err := c.Expect(wire.ChannelOpenOK); err != nil {
+		return err
+	}
+	_, err := c.Expect(wire.ConfirmSelectOK)
+	return err
+}
+
+// Next reads the next frame. It answers heartbeats, and fails when the broker blocks the connection.
+func (c *Client) Next() (wire.Frame, error) {
+	for {
+		f, err := wire.ReadFrame(c.Reader, c.FrameMax+wire.Overhead)
+		if err != nil {
+			return nil, err
+		}
+		switch {
+		case f.Type() == wire.FrameHeartbeat:
+			if _, err := c.Write(wire.Heartbeat); err != nil {
+				return nil, err
+			}
+		case f.Method() == wire.ConnectionBlocked:
+			return nil, errBlocked
+		default:
+			return f, nil
+		}
+	}
+}
+
+// Expect reads the next method, which must be the given one.
+func (c *Client) Expect(m wire.Method) (wire.Frame, error) {
+	f, err := c.Next()
+	switch {
+	case err != nil:
+		return nil, err
+	case f.Method() == m:
+		return f, nil
+	case f.Method() == wire.ConnectionClose, f.Method() == wire.ChannelClose:
+		cl, err := wire.ParseClose(f.Payload())
+		if err != nil {
+			return nil, err
+		}
+		return nil, &RefusedError{cl}
+	}
+	return nil, errors.New("the broker answered with something unexpected")
+}
