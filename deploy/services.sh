@@ -99,8 +99,9 @@ rabbit_env() {
   # A node that is killed writes its crash dump into its own directory.
   export ERL_CRASH_DUMP=$base/erl_crash.dump ERL_CRASH_DUMP_SECONDS=0
   export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="-kernel inet_dist_use_interface {127,0,0,1}"
-  # With a scheduler for each processor, rabbitmqctl takes twice as much time of the processors.
-  export RABBITMQ_CTL_ERL_ARGS="+S 1"
+  # With a scheduler for each processor, rabbitmqctl takes twice as much time of the processors. One that
+  # spins gives its turn away again and again, so that a call takes a minute on a busy machine.
+  export RABBITMQ_CTL_ERL_ARGS="+S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
   choose_services
   [ -x "$rabbit_home/sbin/rabbitmq-server" ] || die "there is no RabbitMQ in $rabbit_home"
 }
