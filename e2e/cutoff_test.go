@@ -12,7 +12,7 @@ import (
 // lives on. The successor must publish all the same.
 func TestSidecarWithoutItsStoreKeepsNobodyWaiting(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	l, store := harness.Link(t, w.Valkey)
 	a := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+store, "FENCERIDER_LEASE_ON_LOSS=stay")
 	old := a.Worker()

@@ -60,7 +60,7 @@ func sendThrough(s *harness.Sidecar, method, path, body string, header ...string
 
 func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	w.WithPolicy("documents.yaml")
 	a := w.Holding("guarded", "target")
 	revs := map[string]string{}
@@ -134,6 +134,7 @@ func uploadSize() int {
 }
 
 func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
+	t.Parallel()
 	for _, p := range points("couch") {
 		if p.syscall {
 			// After the last check of the lease, only the revision protects the document from a
@@ -142,7 +143,7 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 		}
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
-			w := harness.NewWorld(t)
+			w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 			a := w.Holding("guarded", "target")
 			events := a.Events()
 			first, err := a.Put("shared", `{"by":"a0"}`)

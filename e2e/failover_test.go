@@ -111,6 +111,7 @@ func storeSays(s *harness.OwnStore, line string) bool {
 // TestTroubleAtTheStore makes a lease store fail in several ways. Writes are refused meanwhile, the
 // lease stays, and the sidecar recovers by itself.
 func TestTroubleAtTheStore(t *testing.T) {
+	t.Parallel()
 	trouble := map[string]struct {
 		args  []string
 		wrap  string
@@ -196,6 +197,7 @@ func storeAnswers(s *harness.OwnStore, t *testing.T, class string, command ...st
 // TestClockOfTheStoreThatIsSetOrStandsStill changes the lease store's clock. The sidecar must
 // accept no write by such a clock, no lease may last longer, and the sidecar recovers by itself.
 func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
+	t.Parallel()
 	for name, set := range map[string]func() string{
 		"an hour ahead": func() string { return "3600" }, "an hour back": func() string { return "-3600" },
 		"frozen": func() string { return fmt.Sprint("=", time.Now().Unix()) },

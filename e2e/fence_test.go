@@ -70,11 +70,12 @@ func stopPublishing(t *testing.T, w *harness.World, build string, p point, sig s
 }
 
 func TestStoppedPublisherNeverLandsAfterItsSuccessor(t *testing.T) {
-	for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
-		for _, p := range points("rabbit") {
+	t.Parallel()
+	for i, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
+		for j, p := range points("rabbit") {
 			t.Run(fmt.Sprintf("%v/%s", sig, p.name), func(t *testing.T) {
 				t.Parallel()
-				w := harness.NewWorld(t)
+				w := harness.NewRecommendedWorld(t, harness.AlternateLogin(i+j))
 				ms := stopPublishing(t, w, "guarded", p, sig)
 				if v := harness.Violations(ms, "b1", p.syscall); len(v) > 0 {
 					t.Errorf("%s\n%s", strings.Join(v, "\n"), harness.Bodies(ms))
@@ -102,7 +103,7 @@ func TestStoppedPublisherNeverLandsAfterItsSuccessor(t *testing.T) {
 
 func TestWithoutTheGateTheSamePublishCheckFails(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	p := points("rabbit")[1]
 	ms := stopPublishing(t, w, "open", p, syscall.SIGSTOP)
 	if v := harness.Violations(ms, "b1", false); len(v) == 0 {
@@ -111,10 +112,11 @@ func TestWithoutTheGateTheSamePublishCheckFails(t *testing.T) {
 }
 
 func TestSweeperFinishesWhatAKilledPublisherLeft(t *testing.T) {
+	t.Parallel()
 	for _, p := range points("rabbit")[1:] {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
-			w := harness.NewWorld(t)
+			w := harness.NewRecommendedWorld(t, harness.SidecarLogin)
 			a := w.Holding("guarded", "target")
 			k := a.Worker()
 			a.Arm(p.name)
@@ -191,11 +193,12 @@ func stopWriting(t *testing.T, w *harness.World, build string, p point, sig sysc
 }
 
 func TestStoppedWriterNeverLandsAfterItsSuccessor(t *testing.T) {
-	for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
-		for _, p := range points("couch") {
+	t.Parallel()
+	for i, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
+		for j, p := range points("couch") {
 			t.Run(fmt.Sprintf("%v/%s", sig, p.name), func(t *testing.T) {
 				t.Parallel()
-				w := harness.NewWorld(t)
+				w := harness.NewRecommendedWorld(t, harness.AlternateLogin(i+j))
 				stopWriting(t, w, "guarded", p, sig)
 				cs := w.Changes()
 				if v := harness.Disorder(cs); len(v) > 0 {
@@ -218,7 +221,7 @@ func TestStoppedWriterNeverLandsAfterItsSuccessor(t *testing.T) {
 
 func TestWithoutTheGateTheSameWriteCheckFails(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	stopWriting(t, w, "open", points("couch")[1], syscall.SIGSTOP)
 	if v := harness.Disorder(w.Changes()); len(v) == 0 {
 		t.Fatalf("the check finds nothing wrong with a sidecar that guards nothing: %v", w.Changes())
@@ -227,7 +230,7 @@ func TestWithoutTheGateTheSameWriteCheckFails(t *testing.T) {
 
 func TestSweeperFinishesWhatAKilledWriterLeft(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	a := w.Holding("guarded", "target")
 	a.Arm("couch.after-begin")
 	go func() { _, _ = a.Put("x", `{"by":"a1"}`) }()
@@ -247,7 +250,7 @@ func TestSweeperFinishesWhatAKilledWriterLeft(t *testing.T) {
 
 func TestPausedSidecarTellsItsWorkerAtOnce(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=stay")
 	events := a.Events()
 	harness.Until(t, events, "snapshot")
@@ -269,10 +272,10 @@ func TestPausedSidecarTellsItsWorkerAtOnce(t *testing.T) {
 // learns of its own lease. Otherwise it would overwrite them.
 func TestWhatASuccessorReadsHasEverythingThatWasAccepted(t *testing.T) {
 	t.Parallel()
-	for _, how := range []string{"by the environment", "by the worker", "adopted"} {
+	for i, how := range []string{"by the environment", "by the worker", "adopted"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			w := harness.NewWorld(t)
+			w := harness.NewRecommendedWorld(t, harness.AlternateLogin(i))
 			a := w.Holding("guarded", "target")
 			first, err := a.Put("shared", `{"members":["one"]}`)
 			if err != nil || first.Code != http.StatusCreated {

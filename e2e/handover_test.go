@@ -17,7 +17,7 @@ import (
 func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 	t.Parallel()
 	const n = 1000
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.SidecarLogin)
 	cut, via := harness.Link(t, w.AMQP)
 	bound := "FENCERIDER_ARRIVAL_BOUND=8s"
 	a := w.Holding("guarded", "target", bound, "FENCERIDER_AMQP_URL="+via)

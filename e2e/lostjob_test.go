@@ -72,7 +72,7 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 	for name, sig := range map[string]syscall.Signal{"channel closed": 0, "sidecar stopped": syscall.SIGTERM, "sidecar killed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := harness.NewWorld(t)
+			w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 			w.WithPolicy("delivery.yaml")
 			a, b := w.Start("guarded"), w.Start("guarded")
 			a.Ready()
@@ -113,7 +113,7 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 
 func TestLostJobDoesNotStallASingleReplica(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	w.WithPolicy("delivery.yaml")
 	broker, url := harness.Link(t, w.AMQP)
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+url)
@@ -161,7 +161,7 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w, out := harness.NewWorld(t), &harness.Output{}
+			w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}
 			w.WithPolicy("delivery.yaml")
 			a, b := supervise(t, w, out), w.Start("guarded")
 			a.Ready()
@@ -195,7 +195,7 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 
 func TestFollowRestartsAQueueWorkerWhoseJobsAreUnknown(t *testing.T) {
 	t.Parallel()
-	w, out := harness.NewWorld(t), &harness.Output{}
+	w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}
 	w.WithPolicy("delivery.yaml")
 	s := w.Start("guarded", "FENCERIDER_STATE_FILE=off")
 	w.StartWith("guarded", out, []string{"follow", "--", "sh", "-c", "echo start; exec sleep 300"}, beside(s)...)
@@ -206,7 +206,7 @@ func TestFollowRestartsAQueueWorkerWhoseJobsAreUnknown(t *testing.T) {
 
 func TestFollowEndsWithoutALeaseOrAPolicy(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	s := w.Start("guarded")
 	if n, text := harness.ExitCode(w.Command(beside(s), "follow", "--", "true")); n != 2 || !strings.Contains(text, "no lease of its own") {
 		t.Errorf("%d %s", n, text)

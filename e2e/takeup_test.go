@@ -36,7 +36,7 @@ func member(w *harness.World, id, name string, want int) any {
 // serves the worker, or the old write could later overwrite a newer one.
 func TestLeaseTakenUpAgainHasItsOwnWritesFirst(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 	a := w.Holding("guarded", "target", same...)
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", `{"v":"old"}`) })
@@ -58,7 +58,7 @@ func TestLeaseTakenUpAgainHasItsOwnWritesFirst(t *testing.T) {
 // after a crash of the sidecar. The worker gets the outcome of the first one.
 func TestRepeatedWriteIsToldWhatBecameOfItBeforeTheCrash(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 	write := func(s *harness.Sidecar) (harness.Answer, error) {
 		r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/doc", strings.NewReader(`{"v":1}`))
@@ -103,7 +103,7 @@ func TestWriteThatHadLandedIsNotMadeAgain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := harness.NewWorld(t)
+			w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 			same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 			a := w.Holding("guarded", "target", same...)
 			killedAt(a, "couch.after-effect", func() { _, _ = a.Put("doc", `{"v":"old"}`) })
@@ -124,7 +124,7 @@ func TestWriteThatHadLandedIsNotMadeAgain(t *testing.T) {
 // That worker must read the writes that the first sidecar had accepted.
 func TestAdopterReadsWhatItsDispatcherHadAccepted(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_STATE_FILE=off")
 	r, err := a.Put("doc", `{"done":0}`)
 	if err != nil || r.Code != http.StatusCreated {
@@ -149,7 +149,7 @@ func TestAdopterReadsWhatItsDispatcherHadAccepted(t *testing.T) {
 // sidecar takes up the lease, and that message must come before newer ones.
 func TestMessagesOfBeforeARestartComeFirst(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 	a := w.Holding("guarded", "target", same...)
 	k := a.Worker()

@@ -37,7 +37,7 @@ func TestLateArrivalComesBeforeTheSuccessor(t *testing.T) {
 
 // lateArrival runs the test with one kind of message.
 func lateArrival(t *testing.T, late amqp091.Publishing) {
-	w := harness.NewWorld(t)
+	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	slow := *w.AMQP
 	link := newBuffers(t, w.AMQP.Host)
 	slow.Host = link.ln.Addr().String()

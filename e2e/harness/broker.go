@@ -94,7 +94,7 @@ func (b *OwnBroker) Kill() {
 // On makes the world use this broker, and declares the world's queue there.
 func (w *World) On(b *OwnBroker) {
 	w.T.Helper()
-	w.AMQP = b.URL
+	w.AMQP, w.brokerDir = b.URL, b.dir
 	conn, err := amqp091.Dial(b.URL.String())
 	if err != nil {
 		w.T.Fatal(err)

@@ -11,9 +11,13 @@ import (
 	"github.com/starintel/fencerider/fence"
 )
 
-// Credentials adds CouchDB's user and password to a request.
+// Credentials adds a login to a request: the administrator's where it goes to CouchDB itself, else a worker's.
 func (w *World) Credentials(r *http.Request) {
-	if u := w.Couch.User; u != nil {
+	u := w.WorkerCouch().User
+	if r.Host == w.Couch.Host {
+		u = w.Couch.User
+	}
+	if u != nil {
 		pw, _ := u.Password()
 		r.SetBasicAuth(u.Username(), pw)
 	}
@@ -121,7 +125,9 @@ func (w *World) Changes() []Change {
 	}
 	var out []Change
 	for _, r := range feed.Results {
-		out = append(out, Change{r.ID, r.Doc.Fence.Token, r.Doc.By})
+		if r.ID != WritersDocument {
+			out = append(out, Change{r.ID, r.Doc.Fence.Token, r.Doc.By})
+		}
 	}
 	return out
 }

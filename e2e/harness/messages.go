@@ -41,7 +41,7 @@ type Worker struct {
 // Worker connects a client to the sidecar.
 func (s *Sidecar) Worker() *Worker {
 	s.World.T.Helper()
-	u := *s.World.AMQP
+	u := s.World.WorkerAMQP()
 	u.Host = s.AMQP
 	conn, err := amqp091.Dial(u.String())
 	if err != nil {
@@ -66,7 +66,7 @@ func (w *World) WorkerOn(conn *amqp091.Connection) *Worker {
 
 // DialTLS connects a client over TLS that trusts the authorities in pool.
 func (s *Sidecar) DialTLS(pool *x509.CertPool) (*amqp091.Connection, error) {
-	u := *s.World.AMQP
+	u := s.World.WorkerAMQP()
 	u.Scheme, u.Host = "amqps", s.AMQP
 	return amqp091.DialTLS(u.String(), &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12})
 }

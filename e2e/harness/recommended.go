@@ -7,55 +7,142 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"testing"
+
+	"github.com/gofrs/flock"
 )
 
-// RecommendedUsers are the addresses of the servers with the users that the shipped scripts create.
-type RecommendedUsers struct {
-	SidecarCouch, WorkerCouch *url.URL
-	SidecarAMQP, WorkerAMQP   *url.URL
+// Login says whose user a worker's writes have.
+type Login string
+
+// The logins, as the settings spell them.
+const (
+	WorkerLogin  Login = "worker"
+	SidecarLogin Login = "sidecar"
+)
+
+// AlternateLogin returns one login for an even number and the other for an odd one.
+func AlternateLogin(n int) Login { return []Login{WorkerLogin, SidecarLogin}[n%2] }
+
+// Settings returns the settings of a sidecar for the login.
+func (l Login) Settings() []string {
+	return []string{"FENCERIDER_COUCH_LOGIN=" + string(l), "FENCERIDER_AMQP_LOGIN=" + string(l)}
 }
 
-// Recommend runs the shipped set-up scripts for the world's database and queue. The world gets a new
-// namespace, whose registry the sidecar's user can write. PouchDB Server has no users, so there the
-// administrator's login stays.
-func (w *World) Recommend() RecommendedUsers {
+// The users that deploy/rabbitmq/setup.sh creates for all worlds of a broker: a pair for workers that
+// log in, and one for sidecars that log in for their workers.
+const (
+	brokerSidecar = "recommended-sidecar"
+	brokerWorker  = "recommended-worker"
+	brokerAlone   = "recommended-alone"
+	userPassword  = "recommended-password"
+)
+
+// WritersDocument is the design document that deploy/couchdb/setup.sh writes.
+const WritersDocument = "_design/fencerider-writers"
+
+// users are the names with which sidecars and workers log in. An empty name means the administrator.
+type users struct{ sidecarCouch, workerCouch, sidecarAMQP, workerAMQP string }
+
+// NewRecommendedWorld creates a world as [World.Recommend] describes it, whose sidecars all have one login.
+func NewRecommendedWorld(t testing.TB, login Login) *World {
+	t.Helper()
+	w := NewWorld(t)
+	w.Recommend()
+	w.Settings = append(w.Settings, login.Settings()...)
+	return w
+}
+
+// Recommend runs the shipped set-up scripts. From then on the world's sidecars and workers have the
+// users that the scripts create, whatever the addresses in their settings say. The test itself stays
+// administrator. PouchDB Server has no users, so there everybody does.
+func (w *World) Recommend() {
 	w.T.Helper()
-	dir := w.T.TempDir()
-	sidecar, worker, registry := w.DB+"-sidecar", w.DB+"-worker", w.DB+"-registry"
-	password, netrc := filepath.Join(dir, "password"), filepath.Join(dir, "netrc")
-	MustWrite(w.T, password, w.Queue)
-	script := func(env []string, path string, args ...string) {
-		cmd := exec.Command(path, args...)
-		cmd.Env = append(append(os.Environ(), env...), "SIDECAR_USER="+sidecar, "WORKER_USER="+worker, "SIDECAR_PASSWORD_FILE="+password, "WORKER_PASSWORD_FILE="+password)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			w.T.Fatalf("%s: %v\n%s", path, err, out)
+	w.setUpBroker()
+	if os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") != "pouchdb" {
+		w.setUpCouchDB()
+	}
+}
+
+// setUpBroker creates the users once for each broker, since that takes ten starts of rabbitmqctl.
+func (w *World) setUpBroker() {
+	w.users.sidecarAMQP, w.users.workerAMQP = brokerSidecar, brokerWorker
+	dir := w.brokerDir
+	if dir == "" {
+		dir = Service(w.T, "FENCERIDER_TEST_SERVICES_DIR").Path
+	}
+	done := filepath.Join(dir, "rabbitmq", "recommended")
+	lock := flock.New(done + ".lock")
+	if err := lock.Lock(); err != nil {
+		w.T.Fatal(err)
+	}
+	defer func() { _ = lock.Close() }()
+	if _, err := os.Stat(done); err == nil {
+		return
+	}
+	const queues = "q_.*"
+	for sidecar, worker := range map[string]string{brokerSidecar: brokerWorker, brokerAlone: ""} {
+		w.setUp("rabbitmq", sidecar, worker, []string{"RABBITMQCTL=deploy/services.sh ctl " + dir, "CONFIGURE=" + queues}, `amq\.default|`+queues, queues)
+	}
+	MustWrite(w.T, done, "")
+}
+
+// setUpCouchDB creates users for the world, and gives its database their rights and the validation function.
+func (w *World) setUpCouchDB() {
+	sidecar, worker, netrc := w.DB+"-sidecar", w.DB+"-worker", filepath.Join(w.T.TempDir(), "netrc")
+	secret, _ := w.Couch.User.Password()
+	MustWrite(w.T, netrc, fmt.Sprintf("machine %s login %s password %s\n", w.Couch.Hostname(), w.Couch.User.Username(), secret))
+	w.setUp("couchdb", sidecar, worker, []string{"COUCHDB_URL=" + strings.TrimSuffix(w.Bare(), "/"), "COUCHDB_NETRC=" + netrc}, w.DB)
+	w.users.sidecarCouch, w.users.workerCouch = sidecar, worker
+	w.T.Cleanup(func() {
+		accounts := World{T: w.T, Couch: w.Couch, DB: "_users"}
+		for _, name := range []string{sidecar, worker} {
+			path := "/org.couchdb.user:" + name
+			accounts.Direct(http.MethodDelete, fmt.Sprint(path, "?rev=", accounts.Direct(http.MethodGet, path, "", http.StatusOK).JSON()["_rev"]), "", http.StatusOK)
+		}
+	})
+}
+
+// setUp runs the shipped script of a server. It creates a worker's user unless that name is empty.
+func (w *World) setUp(server, sidecar, worker string, env []string, args ...string) {
+	password := filepath.Join(w.T.TempDir(), "password")
+	MustWrite(w.T, password, userPassword)
+	cmd := exec.Command("deploy/"+server+"/setup.sh", args...)
+	cmd.Env = append(append(os.Environ(), env...), "SIDECAR_USER="+sidecar, "SIDECAR_PASSWORD_FILE="+password)
+	if worker != "" {
+		cmd.Env = append(cmd.Env, "WORKER_USER="+worker, "WORKER_PASSWORD_FILE="+password)
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		w.T.Fatalf("%s: %v\n%s", cmd.Path, err, out)
+	}
+}
+
+// as returns a server's address with a user, or with its own for an empty name.
+func as(server url.URL, user string) *url.URL {
+	if user != "" {
+		server.User = url.UserPassword(user, userPassword)
+	}
+	return &server
+}
+
+// WorkerCouch returns CouchDB's address with the login of workers.
+func (w *World) WorkerCouch() *url.URL { return as(*w.Couch, w.users.workerCouch) }
+
+// WorkerAMQP returns RabbitMQ's address with the login of workers.
+func (w *World) WorkerAMQP() *url.URL { return as(*w.AMQP, w.users.workerAMQP) }
+
+// logIn puts the sidecar's users into the addresses among its settings.
+func (u users) logIn(settings []string) {
+	if u.sidecarAMQP != "" && slices.Contains(settings, "FENCERIDER_AMQP_LOGIN=sidecar") {
+		u.sidecarAMQP = brokerAlone
+	}
+	userOf := map[string]string{"FENCERIDER_COUCHDB_URL": u.sidecarCouch, "FENCERIDER_AMQP_URL": u.sidecarAMQP}
+	for i, setting := range settings {
+		name, value, _ := strings.Cut(setting, "=")
+		if server, err := url.Parse(value); err == nil && server.Host != "" && userOf[name] != "" {
+			settings[i] = name + "=" + as(*server, userOf[name]).String()
 		}
 	}
-	as := func(server *url.URL, user string) *url.URL {
-		u := *server
-		u.User = url.UserPassword(user, w.Queue)
-		return &u
-	}
-	users := RecommendedUsers{w.Couch, w.Couch, as(w.AMQP, sidecar), as(w.AMQP, worker)}
-	control := "RABBITMQCTL=deploy/services.sh ctl " + Service(w.T, "FENCERIDER_TEST_SERVICES_DIR").Path
-	script([]string{control, "CONFIGURE=" + w.Queue}, "deploy/rabbitmq/setup.sh", `amq\.default|`+w.Queue, w.Queue)
-	if os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") != "pouchdb" {
-		secret, _ := w.Couch.User.Password()
-		MustWrite(w.T, netrc, fmt.Sprintf("machine %s login %s password %s\n", w.Couch.Hostname(), w.Couch.User.Username(), secret))
-		script([]string{"COUCHDB_URL=" + strings.TrimSuffix(w.Bare(), "/"), "COUCHDB_NETRC=" + netrc, "REGISTRY_DATABASE=" + registry}, "deploy/couchdb/setup.sh", w.DB)
-		users.SidecarCouch, users.WorkerCouch = as(w.Couch, sidecar), as(w.Couch, worker)
-		w.T.Cleanup(func() {
-			accounts := World{T: w.T, Couch: w.Couch, DB: "_users"}
-			for _, name := range []string{sidecar, worker} {
-				path := "/org.couchdb.user:" + name
-				accounts.Direct(http.MethodDelete, fmt.Sprint(path, "?rev=", accounts.Direct(http.MethodGet, path, "", http.StatusOK).JSON()["_rev"]), "", http.StatusOK)
-			}
-		})
-	}
-	w.Namespace += "-r"
-	w.Settings = append(w.Settings, "FENCERIDER_REGISTRY_DATABASE="+registry)
-	w.init()
-	w.T.Cleanup(func() { w.Direct(http.MethodDelete, "-registry", "", http.StatusOK) })
-	return users
 }

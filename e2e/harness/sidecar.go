@@ -58,7 +58,7 @@ func (w *World) StartWith(build string, out io.Writer, args []string, more ...st
 	return s
 }
 
-// Prepare returns a sidecar whose process is not started yet. Call begin to start it.
+// Prepare returns a sidecar whose process is not started yet. Call [Sidecar.Begin] to start it.
 func (w *World) Prepare(build string, out io.Writer, args []string, more ...string) *Sidecar {
 	w.T.Helper()
 	// The path of a unix socket must be short, and that of t.TempDir is long.

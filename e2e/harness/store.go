@@ -26,7 +26,7 @@ type OwnStore struct {
 	env  []string
 	// Wrap is shell code that runs before the server starts.
 	Wrap string
-	// clock is the file that sets the server's clock, see settable.
+	// clock is the file that sets the server's clock, see [OwnStore.Settable].
 	clock string
 	Cmd   *exec.Cmd
 }
@@ -52,7 +52,7 @@ func PrepareStore(t testing.TB, args ...string) *OwnStore {
 	return s
 }
 
-// Settable gives the server a clock that [ownStore.shows] can change. Call it before the start.
+// Settable gives the server a clock that [OwnStore.Shows] can change. Call it before the start.
 func (s *OwnStore) Settable() {
 	s.T.Helper()
 	shim := filepath.Join(s.Dir, "clock.so")

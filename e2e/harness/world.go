@@ -52,6 +52,10 @@ type World struct {
 	Build string
 	// Settings are NAME=value pairs for every run of the binary.
 	Settings []string
+
+	users users
+	// brokerDir is the folder of the world's own broker, if it has one.
+	brokerDir string
 }
 
 // Short times for the sidecars under test, so that tests do not wait long for a lease to expire.
@@ -159,6 +163,7 @@ func (w *World) Command(more []string, args ...string) *exec.Cmd {
 		cmd.Env = append(cmd.Env, "FENCERIDER_POLICY_FILE="+w.Policy)
 	}
 	cmd.Env = append(append(cmd.Env, w.Settings...), more...)
+	w.users.logIn(cmd.Env)
 	return cmd
 }
 

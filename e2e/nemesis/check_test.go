@@ -78,6 +78,13 @@ type (
 		Clock []clockShown
 		// Losses are the times at which the lease store lost data.
 		Losses []loss
+		// Calm is the end of the last fault, and Targets are those that workers had asked for by then.
+		Calm    time.Duration
+		Targets []string
+		// Unproved counts for each lease the unconfirmed messages that a worker's own user has published
+		// before the first confirm of their connection.
+		Unproved    map[string]int
+		Quarantined []quarantined
 	}
 	// loss is the time of a data loss: At since the start of the run, and Real in milliseconds of
 	// real time.
@@ -110,6 +117,8 @@ var checkers = []checker{
 	{"nothing lost: every acknowledged document, member and message is there", nothingLost},
 	{"no way round: nothing is there without a stamp, or that a worker tried without a lease", noWayRound},
 	{"linearizable: acquisitions and writes of each target as one register saw them", linearizable},
+	{"progress: after the last fault every lock takes a write within " + progressBound.String(), stuck},
+	{"quarantine: it holds only writes whose cause the guarantees name", unexplainedQuarantine},
 }
 
 // spans returns the real times at which the lease store's clock may have shown an instant, or may
@@ -469,6 +478,12 @@ func TestCheckersFindWhatIsPlanted(t *testing.T) {
 		"a message is lost":                            {5, func(h *history) { h.Messages = h.Messages[1:2] }},
 		"the holder before is accepted after another":  {7, func(h *history) { h.Writes[3].Outcome = acknowledged }},
 		"a write is accepted before its acquisition":   {7, func(h *history) { h.Writes[4].Call, h.Writes[4].Return = 1, 2 }},
+		"a lock takes no write after the last fault":   {8, func(h *history) { h.Targets, h.Calm = []string{"t"}, time.Hour }},
+		"a lock takes its write too late":              {8, func(h *history) { h.Targets, h.Calm = []string{"t"}, -progressBound }},
+		"a message of a proved right is in quarantine": {9, func(h *history) { h.Quarantined = []quarantined{{leaseclient.KindPublish, "l1"}} }},
+		"a document is in quarantine": {9, func(h *history) {
+			h.Unproved, h.Quarantined = map[string]int{"l1": 1}, []quarantined{{leaseclient.KindDocument, "l1"}}
+		}},
 	} {
 		h := sound()
 		p.plant(h)

@@ -60,7 +60,7 @@ func (p *jobReplica) startSidecar() {
 func (p *jobReplica) startWorker() {
 	t, out := p.c.t, &harness.Output{}
 	cmd := exec.Command(harness.Python, p.program()[1:]...)
-	cmd.Env = append(slices.Concat(os.Environ(), p.settings), "COUCHDB_URL="+harness.Through(p.c.users.WorkerCouch, p.s.Couch), "AMQP_URL="+harness.Through(p.c.users.WorkerAMQP, p.s.AMQP))
+	cmd.Env = append(slices.Concat(os.Environ(), p.settings), "COUCHDB_URL="+harness.Through(p.c.w.WorkerCouch(), p.s.Couch), "AMQP_URL="+harness.Through(p.c.w.WorkerAMQP(), p.s.AMQP))
 	cmd.Stderr = out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -31,9 +31,8 @@ const (
 
 // jobCampaign is one run of the nemesis with queue workers.
 type jobCampaign struct {
-	t     *testing.T
-	w     *harness.World
-	users harness.RecommendedUsers
+	t *testing.T
+	w *harness.World
 	// dir has the workers' journal, and the files with which the nemesis prolongs a run.
 	dir      string
 	results  string
@@ -49,7 +48,8 @@ type jobCampaign struct {
 func newJobCampaign(t *testing.T, build string) *jobCampaign {
 	t.Helper()
 	w := harness.NewWorldOf(t, build)
-	c := &jobCampaign{t: t, w: w, users: w.Recommend(), dir: t.TempDir(), results: w.Queue + "-results", targets: map[string]string{}, seq: "0"}
+	w.Recommend()
+	c := &jobCampaign{t: t, w: w, dir: t.TempDir(), results: w.Queue + "-results", targets: map[string]string{}, seq: "0"}
 	harness.MustWrite(t, filepath.Join(c.dir, "journal"), "")
 	if _, err := w.Channel.QueueDeclare(c.results, true, false, false, false, nil); err != nil {
 		t.Fatal(err)
@@ -88,18 +88,15 @@ rabbit:
   rules: [{exchange: "", routing_key: %s, %s}]
   acks: [{queue: %s, identity: {target_id: "{header.target_id}"}, acquire: on_delivery}]
 `, c.w.DB, documents, c.results, messages, c.w.Queue))
-	login := c.users.SidecarAMQP
 	if p.child {
-		// Where workers have no logins, the set-up gives the sidecar's user the rights of this one.
-		login = c.users.WorkerAMQP
-		p.settings = []string{"FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar"}
+		p.settings = harness.SidecarLogin.Settings()
 	}
 	var store, broker string
 	p.c = c
 	p.store, store = harness.Link(c.t, c.w.Valkey)
-	p.broker, broker = harness.Link(c.t, login)
+	p.broker, broker = harness.Link(c.t, c.w.AMQP)
 	p.settings = append(p.settings,
-		"FENCERIDER_VALKEY_URL="+store, "FENCERIDER_AMQP_URL="+broker, "FENCERIDER_COUCHDB_URL="+c.users.SidecarCouch.String(), "FENCERIDER_POLICY_FILE="+policy,
+		"FENCERIDER_VALKEY_URL="+store, "FENCERIDER_AMQP_URL="+broker, "FENCERIDER_POLICY_FILE="+policy,
 		"FENCERIDER_TTL_DEFAULT="+jobTTL.String(), "FENCERIDER_ARRIVAL_BOUND=2s", "FENCERIDER_LEND_HOLD="+longestJob.String(), "FENCERIDER_LEND_WAIT=1s",
 		"FENCERIDER_DRAIN_TIMEOUT=2s", "FENCERIDER_LOG_LEVEL=warn",
 		"WORKER_NAME="+p.name, "WORKER_FOLDER="+c.dir, "WORKER_QUEUE="+c.w.Queue, "WORKER_RESULTS="+c.results, "WORKER_DATABASE="+c.w.DB)
@@ -268,9 +265,15 @@ func TestNemesisOfJobs(t *testing.T) {
 			t.Errorf("%s: %d violations:\n%s", name, len(found), strings.Join(found[:min(len(found), 10)], "\n"))
 		}
 	}
+	// The guarantees name one cause that a run has: the first message of a worker's own user, without an
+	// answer. A fault interrupts one replica, and so at most one such message.
+	aside := c.w.Quarantined()
 	events := map[string]int{}
 	for _, e := range c.h.journal {
 		events[e.Event]++
+	}
+	if len(aside) > events["stalled"] || slices.ContainsFunc(aside, func(row map[string]any) bool { return row["kind"] != "publish" }) {
+		t.Errorf("in quarantine: %v", aside)
 	}
 	if events["refused"] == 0 {
 		t.Error("no old run has tried to write")

@@ -33,8 +33,9 @@ import (
 // The size of a run.
 const (
 	nemesisTTL     = 2 * time.Second
+	leaseLifetime  = 10 * time.Second
 	nemesisSlots   = 5
-	nemesisTargets = 200
+	nemesisTargets = 60
 	// sharedTarget is the target whose document all changing workers read and write.
 	sharedTarget = "shared"
 	// streamTarget is the target under which all publishing workers publish.
@@ -60,6 +61,7 @@ type slot struct {
 	w                   *harness.World
 	build               string
 	valkey, couch, amqp *leasetest.Link
+	login               harness.Login
 	settings            []string
 	// busy is held while a fault is done to the sidecar.
 	busy sync.Mutex
@@ -83,7 +85,7 @@ func (p *slot) now() *harness.Sidecar {
 
 // restart puts a new sidecar into the slot. The old one must have ended.
 func (p *slot) restart() {
-	s := p.w.Start(p.build, p.settings...)
+	s := p.w.Start(p.build, append(p.login.Settings(), p.settings...)...)
 	p.mu.Lock()
 	p.s = s
 	p.mu.Unlock()
@@ -175,10 +177,14 @@ func (c *campaign) own() *harness.OwnStore {
 // storeOfNemesis starts a lease store on which every fault is possible.
 func storeOfNemesis(t *testing.T, args ...string) *harness.OwnStore {
 	t.Helper()
-	s := harness.PrepareStore(t, append([]string{
-		"--repl-diskless-sync-delay", "0", "--auto-aof-rewrite-percentage", "0",
-		"--user", "sidecar", "on", "nopass", "~*", "&*", "+@all",
-	}, args...)...)
+	shipped, err := os.ReadFile("deploy/valkey/users.acl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Sidecars have the shipped user. The run itself needs the default one.
+	users := filepath.Join(t.TempDir(), "users.acl")
+	harness.MustWrite(t, users, strings.NewReplacer("#@PASSWORD_SHA256@", "nopass", "default off", "default on nopass").Replace(string(shipped)))
+	s := harness.PrepareStore(t, append([]string{"--repl-diskless-sync-delay", "0", "--auto-aof-rewrite-percentage", "0", "--aclfile", users}, args...)...)
 	// With this trap a full disk is an error for the server, and does not kill it.
 	s.Wrap = "trap '' XFSZ;"
 	s.Settable()
@@ -186,7 +192,8 @@ func storeOfNemesis(t *testing.T, args ...string) *harness.OwnStore {
 	return s
 }
 
-// newCampaign starts the lease store, the links and the sidecars.
+// newCampaign starts the lease store, the links and the sidecars, with the recommended users. Every
+// second sidecar logs in for its workers.
 func newCampaign(t *testing.T, build string, seed uint64, broker *harness.OwnBroker) *campaign {
 	t.Helper()
 	store := storeOfNemesis(t)
@@ -195,22 +202,23 @@ func newCampaign(t *testing.T, build string, seed uint64, broker *harness.OwnBro
 	c := &campaign{
 		t: t, w: harness.NewWorldOn(t, at, at), store: store, front: front, broker: broker, seed: seed, began: time.Now(),
 		codes: map[string]int{}, asked: map[string]bool{}, leases: map[string]ended{}, final: map[string]bool{},
-		h: history{Documents: map[string]bool{}, Members: map[string]bool{}, Forbidden: map[string]string{}, Clock: []clockShown{{To: 1 << 60}}},
+		h: history{Documents: map[string]bool{}, Members: map[string]bool{}, Forbidden: map[string]string{}, Unproved: map[string]int{}, Clock: []clockShown{{To: 1 << 60}}},
 	}
 	w := c.w
 	if broker != nil {
 		w.On(broker)
 	}
+	w.Recommend()
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, fmt.Sprintf(`version: 1
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
 couch: {rules: [{database: %s, identity: {target_id: "{doc.target_id}"}}]}
 rabbit: {rules: [{exchange: "", routing_key: %s, identity: {target_id: "{header.x-target-id}"}}]}
 `, w.DB, w.Queue))
-	for range nemesisSlots {
-		p := &slot{w: w, build: build, conns: map[net.Conn]bool{}}
+	for i := range nemesisSlots {
+		p := &slot{w: w, build: build, login: harness.AlternateLogin(i), conns: map[net.Conn]bool{}}
 		var store, couch, amqp string
-		p.valkey, store = harness.Link(t, &url.URL{Scheme: "valkey", User: url.UserPassword("sidecar", "x"), Host: front.Addr()})
+		p.valkey, store = harness.Link(t, &url.URL{Scheme: "valkey", User: url.UserPassword("fencerider", "x"), Host: front.Addr()})
 		p.couch, couch = harness.Link(t, w.Couch)
 		p.amqp, amqp = harness.Link(t, w.AMQP)
 		p.settings = []string{
@@ -275,6 +283,8 @@ type session struct {
 	// life is the value of the slot's deaths when the session began. A higher value means that
 	// the worker was killed.
 	life int64
+	// mayAll gives the worker the login of RabbitMQ's administrator, so that only the fence can stop it.
+	mayAll bool
 }
 
 // session starts a session of a worker beside the sidecar that is in the slot.
@@ -333,7 +343,7 @@ func (n *session) acquire(ctx context.Context, target string) bool {
 	n.c.asked[target] = true
 	n.c.mu.Unlock()
 	call := n.c.since()
-	code, out := n.control(ctx, "/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":2000,"maximum_lifetime_ms":10000}`, target))
+	code, out := n.control(ctx, "/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":2000,"maximum_lifetime_ms":%d}`, target, leaseLifetime.Milliseconds()))
 	ret := n.c.since()
 	n.c.answered(fmt.Sprint("acquire ", out["code"]))
 	l, _ := out["lease"].(map[string]any)
@@ -467,7 +477,10 @@ func (n *session) document() {
 
 // broker connects to RabbitMQ through the sidecar. An empty name means the default virtual host.
 func (n *session) broker(vhost string) (*amqp091.Connection, error) {
-	u := *n.c.w.AMQP
+	u := *n.c.w.WorkerAMQP()
+	if n.mayAll {
+		u.User = n.c.w.AMQP.User
+	}
 	u.Host = n.s.AMQP
 	if vhost != "" {
 		u.Path = "/" + vhost
@@ -493,6 +506,7 @@ func (n *session) messages() {
 	if err != nil || ch.Confirm(false) != nil {
 		return
 	}
+	proved := n.p.login == harness.SidecarLogin
 	for range 1 + n.r.IntN(5) {
 		n.c.point(n.p)
 		id := fmt.Sprint("m", n.c.ids.Add(1))
@@ -512,6 +526,11 @@ func (n *session) messages() {
 			outcome = acknowledged
 		case err == nil && !ch.IsClosed():
 			outcome = refusedLost
+		}
+		if proved = proved || outcome == acknowledged; !proved {
+			n.c.mu.Lock()
+			n.c.h.Unproved[n.lease]++
+			n.c.mu.Unlock()
 		}
 		n.c.wrote(write{n.target, n.lease, n.token, "message", id, outcome, call, n.c.since(), n.worker})
 		if ch.IsClosed() {
@@ -598,6 +617,9 @@ func (c *campaign) watch(ctx context.Context) {
 		}
 		c.mu.Lock()
 		for _, r := range feed.Results {
+			if r.ID == harness.WritersDocument {
+				continue
+			}
 			c.h.Documents[r.ID] = true
 			for name := range r.Doc.Files {
 				c.h.Documents[r.ID+"/"+name] = true
@@ -771,6 +793,9 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 			c.t.Fatal(err)
 		}
 	}
+	for _, row := range c.w.Quarantined() {
+		c.h.Quarantined = append(c.h.Quarantined, quarantined{leaseclient.Kind(fmt.Sprint(row["kind"])), fmt.Sprint(row["lease_id"])})
+	}
 	c.h.Leases = slices.Collect(maps.Values(c.leases))
 	if c.broker != nil {
 		// The old connection may have ended together with the broker.
@@ -810,6 +835,7 @@ func (c *campaign) judge() *result {
 		Operations: map[string]int{
 			"acquired": len(c.h.Grants), "revisions seen": len(c.h.Revisions), "revisions of the shared document": len(c.h.Chain), "messages in the queue": len(c.h.Messages),
 			"leases remembered": len(c.h.Leases), "pauses of workers": int(c.stopped.Load()), "writes tried round the fence": len(c.h.Forbidden),
+			"locks probed": len(c.h.Targets), "writes in quarantine": len(c.h.Quarantined),
 		},
 	}
 	for _, w := range c.h.Writes {
@@ -871,7 +897,10 @@ func TestNemesis(t *testing.T) {
 	seed := number(t, "FENCERIDER_TEST_NEMESIS_SEED", uint64(time.Now().UnixNano()))
 	t.Logf("seed %d", seed)
 	c := newCampaign(t, "guarded", seed, broker)
-	c.run([]work{changing, publishing, mixing}, func(ctx context.Context) { c.nemesis(ctx, faults, duration) })
+	c.run([]work{changing, publishing, mixing}, func(ctx context.Context) {
+		c.nemesis(ctx, faults, duration)
+		c.probe(ctx)
+	})
 	r := c.judge()
 	writeReport(t, r, duration)
 	for name, v := range r.Violations {

@@ -88,12 +88,12 @@ var storeFaults = []fault{
 	{no: 17, name: "everything of a lock is deleted by hand", store: true, do: deleted("fence", "lease", "hist", "done", "doneq", "logq", "logm", "loge", "claim")},
 	{no: 17, name: "rights at the lease store are taken away", store: true, do: func(c *campaign, r *rand.Rand, _ *slot) string {
 		s := c.own()
-		if s.Ask("ACL", "SETUSER", "sidecar", "-eval", "-evalsha") != nil {
+		if s.Ask("ACL", "SETUSER", "fencerider", "-eval", "-evalsha") != nil {
 			return ""
 		}
-		defer surely(s, "ACL", "SETUSER", "sidecar", "+eval", "+evalsha")
+		defer surely(s, "ACL", "SETUSER", "fencerider", "+eval", "+evalsha")
 		rest(between(r, 500*time.Millisecond, nemesisTTL))
-		text, _ := s.Text("ACL", "DRYRUN", "sidecar", "EVALSHA", "x", "0")
+		text, _ := s.Text("ACL", "DRYRUN", "fencerider", "EVALSHA", "x", "0")
 		if !strings.Contains(text, "no permissions") {
 			return ""
 		}

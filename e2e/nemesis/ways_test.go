@@ -16,6 +16,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -208,7 +209,11 @@ func wayFaults() []fault {
 	for _, w := range ways {
 		out = append(out, fault{no: w.no, name: "worker without a lease tries " + w.name, brief: w.brief, do: func(c *campaign, r *rand.Rand, p *slot) string {
 			return tries(200*time.Millisecond, func() string {
+				if p.login == harness.SidecarLogin {
+					p = c.slots[0]
+				}
 				n := c.session(p, -1, r)
+				n.mayAll = true
 				if !n.acquire(context.Background(), fmt.Sprint("t-", r.IntN(nemesisTargets))) {
 					return ""
 				}
@@ -426,7 +431,7 @@ func twins(c *campaign, r *rand.Rand, p *slot) string {
 	if tries(200*time.Millisecond, acquire) == "" {
 		return ""
 	}
-	twin := &slot{w: p.w, build: p.build, settings: append(p.settings[:len(p.settings):len(p.settings)], "FENCERIDER_INSTANCE_ID="+one.instance), conns: map[net.Conn]bool{}}
+	twin := &slot{w: p.w, build: p.build, login: p.login, settings: append(p.settings[:len(p.settings):len(p.settings)], "FENCERIDER_INSTANCE_ID="+one.instance), conns: map[net.Conn]bool{}}
 	twin.restart()
 	defer func() {
 		twin.now().Signal(syscall.SIGKILL)
