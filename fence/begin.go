@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Begin implements [Gate].
@@ -92,7 +93,7 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 	}
 	lost := false
 	var limit time.Duration
-	pause := askFirst
+	pauses := retry.Backoff{First: askFirst, Max: askMax}
 	last := req.Deadline
 	for {
 		if !lost {
@@ -168,8 +169,7 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 				// The store has decided.
 			}
 		}
-		if again && wait(ctx, pause) {
-			pause = min(2*pause, askMax)
+		if again && pauses.Wait(ctx) {
 			continue
 		}
 		if !lost || code == leaseclient.CodeLost {
@@ -207,7 +207,7 @@ func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit
 		endings[i] = leaseclient.Ending{ID: cm.ID, Outcome: leaseclient.OutcomeCancelled, Attempt: req.Attempt}
 	}
 	started := c.goes(func() {
-		if left := limit - c.opts.Clock.Boot(); left > 0 && !wait(c.work, left) {
+		if left := limit - c.opts.Clock.Boot(); left > 0 && !retry.Sleep(c.work, left) {
 			after()
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of the completion queue. Every ending that waits here has an entry in the
@@ -55,7 +56,7 @@ type completionQueue struct {
 	// Begin will probably take more.
 	taken map[string]bool
 	// pauses spaces attempts at a lock whose last one failed.
-	pauses map[string]time.Duration
+	pauses map[string]*retry.Backoff
 	left   int
 	wake   chan struct{}
 	empty  chan struct{}
@@ -68,7 +69,7 @@ type completionQueue struct {
 // newCompletionQueue starts the workers.
 func newCompletionQueue(c *Coordinator) *completionQueue {
 	e := &completionQueue{
-		c: c, queues: make(map[string][]ending), planned: make(map[string]bool), pauses: make(map[string]time.Duration),
+		c: c, queues: make(map[string][]ending), planned: make(map[string]bool), pauses: make(map[string]*retry.Backoff),
 		held: make(map[string]bool), missed: make(map[string]bool), taken: make(map[string]bool), due: make(map[string]bool),
 		wake: make(chan struct{}, completionWorkers), empty: make(chan struct{}),
 	}
@@ -96,7 +97,7 @@ func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, afte
 func (e *completionQueue) enqueue(lockKey string, items []ending) {
 	e.queues[lockKey] = append(e.queues[lockKey], items...)
 	// Somebody may wait for an ending that is not forgotten, so it does not gather with others.
-	urgent := !items[len(items)-1].Forget && e.pauses[lockKey] == 0
+	urgent := !items[len(items)-1].Forget && e.pauses[lockKey] == nil
 	if !e.held[lockKey] && (urgent || !e.planned[lockKey]) {
 		e.plan(lockKey)
 	}
@@ -271,7 +272,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 	}
 	last.after = call
 	e.c.goes(func() {
-		if wait(e.c.work, settlePoll) {
+		if retry.Sleep(e.c.work, settlePoll) {
 			e.mu.Lock()
 			defer e.mu.Unlock()
 			e.enqueue(key, again)
@@ -288,7 +289,7 @@ func (e *completionQueue) replan(key string, pause time.Duration) {
 	case pause > 0 && !missed:
 		e.planned[key] = true
 		e.c.goes(func() {
-			for wait(e.c.work, pause) {
+			for retry.Sleep(e.c.work, pause) {
 				e.mu.Lock()
 				again := e.taken[key]
 				delete(e.taken, key)
@@ -348,11 +349,12 @@ func (e *completionQueue) work() {
 func (e *completionQueue) later(key string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	pause := min(max(2*e.pauses[key], completionFirst), completionMax)
-	e.pauses[key] = pause
+	if e.pauses[key] == nil {
+		e.pauses[key] = &retry.Backoff{First: completionFirst, Max: completionMax}
+	}
 	delete(e.held, key)
 	delete(e.missed, key)
-	e.replan(key, pause)
+	e.replan(key, e.pauses[key].Next())
 }
 
 // permanent reports whether repeating an ending cannot help.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -43,7 +44,7 @@ func TestEndingsLeaveWhileOthersBegin(t *testing.T) {
 			}
 			most := 0
 			for range 40 {
-				wait(t.Context(), 50*time.Millisecond)
+				retry.Sleep(t.Context(), 50*time.Millisecond)
 				left, err := b.store.LoggedOf(t.Context(), l.LockKey)
 				if err != nil {
 					t.Fatal(err)
@@ -141,17 +142,17 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 				working, rest := context.WithCancel(t.Context())
 				var trouble, callers sync.WaitGroup
 				trouble.Go(func() {
-					for wait(working, time.Duration(20+below(300))*time.Millisecond) {
+					for retry.Sleep(working, time.Duration(20+below(300))*time.Millisecond) {
 						faults++
 						// A fault is short: it must not meet every attempt of somebody who pauses between them.
 						if below(2) == 0 {
 							b.link.DeliverLate(c.name+":", time.Duration(below(600))*time.Millisecond)
-							wait(working, 20*time.Millisecond)
+							retry.Sleep(working, 20*time.Millisecond)
 							b.link.Punctual()
 							continue
 						}
 						b.link.LoseAnswers(true)
-						wait(working, 5*time.Millisecond)
+						retry.Sleep(working, 5*time.Millisecond)
 						b.link.LoseAnswers(false)
 					}
 				})
@@ -166,7 +167,7 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 				for i := range 6 {
 					callers.Go(func() {
 						for n := 0; time.Since(began) < time.Second; n++ {
-							wait(t.Context(), time.Duration(below(10))*time.Millisecond)
+							retry.Sleep(t.Context(), time.Duration(below(10))*time.Millisecond)
 							var ids []string
 							for k := range 1 + below(9) {
 								ids = append(ids, fmt.Sprintf("%d.%d.%d.%d", number, i, n, k))
@@ -209,7 +210,7 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 					})
 				}
 				if dies {
-					wait(t.Context(), time.Duration(below(400))*time.Millisecond)
+					retry.Sleep(t.Context(), time.Duration(below(400))*time.Millisecond)
 					stop()
 				}
 				callers.Wait()
@@ -362,7 +363,7 @@ func TestSettlementTakesNoMoreThanItAsksFor(t *testing.T) {
 				return out, ErrClaimLate
 			}
 			sent = append(sent, e.ID)
-			if !wait(ctx, 12*time.Millisecond) {
+			if !retry.Sleep(ctx, 12*time.Millisecond) {
 				return out, ctx.Err() // the answer has not come
 			}
 			out = append(out, leaseclient.OutcomeConfirmed)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Defaults of [Options].
@@ -214,19 +215,7 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 // a settler would send its effect.
 func (c *Coordinator) cancelAgain(a *Accepted, v []leaseclient.Ending) {
 	defer c.addOpen(-1)
-	if wait(c.work, a.begun+c.opts.Bound-c.opts.Clock.Boot()) {
+	if retry.Sleep(c.work, a.begun+c.opts.Bound-c.opts.Clock.Boot()) {
 		c.completions.add(a.lockKey, v, nil)
-	}
-}
-
-// wait pauses and reports whether the context still stands.
-func wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(max(d, time.Millisecond))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // journal is the commit log of one lock behind a network that delays, loses and refuses, by
@@ -307,7 +308,7 @@ func TestRequestsInFlightAtTheRealStore(t *testing.T) {
 	lost := make(chan int)
 	go func() {
 		n := 0
-		for wait(working, 100*time.Millisecond) {
+		for retry.Sleep(working, 100*time.Millisecond) {
 			b.link.LoseAnswers(true)
 			select {
 			case <-b.link.Dropped():

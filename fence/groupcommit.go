@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of a group: what one call to the store may carry together. A Begin that is
@@ -133,7 +134,7 @@ func (c *Coordinator) decide(q *lockQueue, b *pendingBegin) ([]*Accepted, error)
 // of them is answered or back in the queue when it returns.
 func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 	if q.follows() {
-		wait(leader.ctx, flightPause)
+		retry.Sleep(leader.ctx, flightPause)
 	}
 	group, err := q.take(leader)
 	if err != nil {

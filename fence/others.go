@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // job is the settlement of what others have left, which all Begins of a lock wait for.
@@ -109,7 +110,7 @@ func (c *Coordinator) runJob(q *lockQueue, j *job, id leaseclient.Identity) {
 			j.failure, alone = err, j.waiters == 0
 			q.mu.Unlock()
 		}
-		if j.through || alone || !wait(c.work, s.pause) {
+		if j.through || alone || !retry.Sleep(c.work, s.pause) {
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Abandon implements [Gate].
@@ -120,7 +121,7 @@ func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcom
 		if err != nil {
 			c.failed("settle abandoned commits", err)
 		}
-		if len(open) > 0 && !wait(c.work, s.pause) {
+		if len(open) > 0 && !retry.Sleep(c.work, s.pause) {
 			return
 		}
 	}

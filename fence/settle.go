@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of settlement.
@@ -41,14 +42,19 @@ type settlement struct {
 	identity leaseclient.Identity
 	// claims is set while the store may have a claim of this settler.
 	claims bool
-	// pause is how long the settler waits before its next step.
-	pause time.Duration
+	// pause is how long the settler waits before its next step. polls space the steps that get no entries,
+	// and retries those that fail.
+	pause          time.Duration
+	polls, retries retry.Backoff
 }
 
 // newSettlement names a claimer of its own: two settlements of one process must
 // not share a claim.
 func (c *Coordinator) newSettlement(lockKey string, id leaseclient.Identity, mode leaseclient.ClaimMode) *settlement {
-	return &settlement{c: c, lockKey: lockKey, identity: id, mode: mode, claimer: leaseclient.NewID(c.name)}
+	return &settlement{
+		c: c, lockKey: lockKey, identity: id, mode: mode, claimer: leaseclient.NewID(c.name),
+		polls: retry.Backoff{First: settleLook, Max: settlePoll}, retries: retry.Backoff{First: settleFirst, Max: settleMax},
+	}
 }
 
 // step claims entries and finishes them. It returns the store's answer, which is empty where there was
@@ -70,7 +76,7 @@ func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (clai
 		if s.mode != leaseclient.ClaimSweep {
 			s.waits(ForSidecar)
 		}
-		s.pause = min(max(2*s.pause, settleLook), settlePoll, max(claimed.Wait, settleLook))
+		s.pause = min(s.polls.Next(), max(claimed.Wait, settleLook))
 		return claimed, nil, nil
 	default:
 		s.claims, s.identity = true, claimed.Entries[0].Identity
@@ -78,9 +84,11 @@ func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (clai
 	}
 	if err == nil {
 		s.pause = 0
+		s.polls.Reset()
+		s.retries.Reset()
 	} else {
 		s.unclaim()
-		s.pause = min(max(2*s.pause, settleFirst, s.c.opts.Clock.Boot()-start), settleMax)
+		s.pause = min(max(s.retries.Next(), s.c.opts.Clock.Boot()-start), settleMax)
 	}
 	return claimed, outcomes, err
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of the sweeper.
@@ -35,8 +36,8 @@ type sweeper struct {
 
 // failure is when a lock may be tried again, on the boot clock.
 type failure struct {
-	pause time.Duration
-	next  time.Duration
+	pauses retry.Backoff
+	next   time.Duration
 }
 
 // sweep makes rounds until ctx ends.
@@ -46,12 +47,9 @@ func sweep(ctx context.Context, c *Coordinator) {
 		return
 	}
 	s := &sweeper{c: c, failures: make(map[string]failure), resume: make(map[int]leaseclient.UnsettledCursor)}
-	for {
-		// The jitter keeps sidecars that were started together apart.
-		pause := c.opts.SweepInterval
-		if !wait(ctx, pause-rand.N(pause/4+1)) {
-			return
-		}
+	// The jitter keeps sidecars that were started together apart.
+	pauses := retry.Backoff{First: c.opts.SweepInterval, Max: c.opts.SweepInterval}
+	for pauses.Wait(ctx) {
 		s.round(ctx)
 	}
 }
@@ -149,7 +147,7 @@ func (s *sweeper) postpone(key string) {
 		clear(s.failures)
 	}
 	f := s.failures[key]
-	f.pause = min(max(2*f.pause, sweepBackoff), sweepBackoffMax)
-	f.next = s.c.opts.Clock.Boot() + f.pause
+	f.pauses.First, f.pauses.Max = sweepBackoff, sweepBackoffMax
+	f.next = s.c.opts.Clock.Boot() + f.pauses.Next()
 	s.failures[key] = f
 }

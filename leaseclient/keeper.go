@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of the keeper's times.
@@ -192,7 +194,7 @@ func (k *Keeper) run(ctx context.Context) {
 	defer k.aside.Wait()
 	defer k.stop()
 	defer k.opts.Notices.unsubscribe(k.sub)
-	pause := retryFirst
+	pauses := retry.Backoff{First: retryFirst, Max: retryMax}
 	var lastErr error
 	next := k.schedule()
 	for {
@@ -234,7 +236,8 @@ func (k *Keeper) run(ctx context.Context) {
 			k.lose(LossShuttingDown, ctx.Err())
 			return
 		case err == nil:
-			lastErr, pause = nil, retryFirst
+			lastErr = nil
+			pauses.Reset()
 			next = k.schedule()
 		case CodeOf(err) == CodeLost:
 			k.lose(LossRenewalRejected, err)
@@ -246,8 +249,7 @@ func (k *Keeper) run(ctx context.Context) {
 			if k.opts.OnFailed != nil {
 				k.opts.OnFailed(l, err)
 			}
-			next = k.opts.Clock.Boot() + pause + rand.N(pause/2)
-			pause = min(2*pause, retryMax)
+			next = k.opts.Clock.Boot() + pauses.Next()
 		}
 	}
 }

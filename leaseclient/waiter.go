@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // The pauses of a waiting acquisition between two attempts. A release that is
@@ -70,7 +72,8 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 	// Subscribed before the first attempt, so that no release falls in between.
 	sub := w.notices.subscribe(r.Identity.LockKey())
 	defer w.notices.unsubscribe(sub)
-	for pause := waitFirst; ; pause = min(2*pause, waitMax) {
+	pauses := retry.Backoff{First: waitFirst, Max: waitMax}
+	for {
 		a, err := w.store.Acquire(ctx, r)
 		if CodeOf(err) != CodeConflict {
 			return a, err
@@ -84,22 +87,16 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 			return nil, late
 		}
 		// A lease that is about to run out is asked for when it does.
-		next := min(pause/2+rand.N(pause/2+1), max(AsError(err).RetryAfter, time.Millisecond))
+		next := min(pauses.Next(), max(AsError(err).RetryAfter, time.Millisecond))
 		next = min(next, end.Sub(now), r.Deadline.Sub(now))
-		t := time.NewTimer(next)
 		select {
-		case <-t.C:
+		case <-time.After(next):
 		case <-sub.ready:
 			sub.take()
-			t.Reset(rand.N(wakeSpread))
-			select {
-			case <-t.C:
-			case <-ctx.Done():
-			}
-			pause = waitFirst / 2
+			retry.Sleep(ctx, rand.N(wakeSpread))
+			pauses.Reset()
 		case <-ctx.Done():
 		}
-		t.Stop()
 		if ctx.Err() != nil {
 			// Nothing is under way; the last answer was a refusal.
 			late.Err = ctx.Err()

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/leases"
 )
 
@@ -32,9 +33,7 @@ func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *event
 			e := newEvent(eventStart)
 			return &e
 		}
-		select {
-		case <-time.After(readyEvery):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, readyEvery) {
 			return nil
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/child"
 )
@@ -136,7 +137,7 @@ func passed() (signals chan os.Signal, stop func()) {
 
 // lives runs a worker, and again whenever its lease was lost where restart says so.
 func lives(cmd *cobra.Command, restart bool, live func() error) error {
-	pause := againFirst
+	pauses := retry.Backoff{First: againFirst, Max: againMax}
 	for {
 		began := time.Now()
 		err := live()
@@ -144,15 +145,13 @@ func lives(cmd *cobra.Command, restart bool, live func() error) error {
 			return err
 		}
 		if time.Since(began) > againSound {
-			pause = againFirst
+			pauses.Reset()
 		}
+		pause := pauses.Next().Round(100 * time.Millisecond)
 		fmt.Fprintf(cmd.ErrOrStderr(), "fencerider: %v; again in %v\n", err, pause)
-		select {
-		case <-time.After(pause):
-		case <-cmd.Context().Done():
+		if !retry.Sleep(cmd.Context(), pause) {
 			return err
 		}
-		pause = min(2*pause, againMax)
 	}
 }
 

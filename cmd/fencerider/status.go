@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/api"
 )
 
@@ -97,9 +98,7 @@ func statusCommand(environ []string) *cobra.Command {
 					}
 					return nil
 				}
-				select {
-				case <-time.After(watchEvery):
-				case <-cmd.Context().Done():
+				if !retry.Sleep(cmd.Context(), watchEvery) {
 					return nil
 				}
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Documents reads and writes the documents of a database. In production it is a [couch.Restamper].
@@ -220,28 +221,15 @@ func away(err error) bool {
 // patiently repeats f while a server is not available, a bounded number of times. The end of ctx
 // does not end a call of f.
 func (r *run) patiently(ctx context.Context, f func(ctx context.Context) error) error {
-	pause := pollInterval
+	pauses := retry.Backoff{First: pollInterval, Max: pollInterval << patience}
 	for n := 1; ; n++ {
 		err := f(context.WithoutCancel(ctx))
 		if err == nil || !away(err) || n == patience {
 			return err
 		}
-		if !wait(ctx, pause) {
+		if !pauses.Wait(ctx) {
 			return ErrInterrupted
 		}
-		pause *= 2
-	}
-}
-
-// wait pauses. It returns false when ctx ends first.
-func wait(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -537,7 +525,7 @@ func (r *run) await(ctx context.Context, m *move) (done bool, err error) {
 		if stuck || time.Now().After(end) {
 			break
 		}
-		if !wait(ctx, pollInterval) {
+		if !retry.Sleep(ctx, pollInterval) {
 			return false, ErrInterrupted
 		}
 	}

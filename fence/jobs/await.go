@@ -8,6 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // reason says what a job waits for, in the words of the status.
@@ -139,10 +140,7 @@ func (j *job) acquire(ctx context.Context) error {
 		r.Lifetime = math.MaxInt64 // any number of jobs may join
 	}
 	if pause > 0 {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
+		retry.Sleep(ctx, pause)
 	}
 	var h fence.Handle
 	err := ctx.Err()

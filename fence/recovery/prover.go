@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Pauses between two attempts at a proof that could not be finished.
@@ -66,7 +67,8 @@ func (p *Prover) Run(ctx context.Context) {
 
 // prove proves everything, however often it takes.
 func (p *Prover) prove(ctx context.Context) {
-	for pause := proveFirst; ; pause = min(2*pause, proveMax) {
+	pauses := retry.Backoff{First: proveFirst, Max: proveMax}
+	for {
 		got, err := p.store.Prove(ctx, p.events.Progress)
 		if err == nil {
 			p.events.Done(got)
@@ -76,14 +78,7 @@ func (p *Prover) prove(ctx context.Context) {
 			return
 		}
 		p.events.Failed(err)
-		if errors.Is(err, leaseclient.ErrForgotten) {
-			return
-		}
-		t := time.NewTimer(pause)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if errors.Is(err, leaseclient.ErrForgotten) || !pauses.Wait(ctx) {
 			return
 		}
 	}

@@ -125,7 +125,8 @@ func probeOf(docID string) string {
 func (r *Registry) reach(ctx context.Context, docID string) error {
 	db := r.client.DB(r.opts.Database)
 	id := probeOf(docID)
-	for attempt := range attempts {
+	pauses := conflictPauses()
+	for range attempts {
 		var p probe
 		if err := db.Get(ctx, id).ScanDoc(&p); err != nil && kivik.HTTPStatus(err) != http.StatusNotFound {
 			return fmt.Errorf("read a probe of the registry: %w", err)
@@ -137,8 +138,8 @@ func (r *Registry) reach(ctx context.Context, docID string) error {
 			}
 			return nil
 		}
-		if err := pause(ctx, attempt); err != nil {
-			return err
+		if !pauses.Wait(ctx) {
+			return ctx.Err()
 		}
 	}
 	return errors.New("write a probe of the registry: others change it all the time")

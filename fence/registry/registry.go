@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/nodes"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Defaults and bounds of [Options].
@@ -155,6 +155,7 @@ func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(k
 	}
 	db := r.client.DB(r.opts.Database)
 	written, reached, broken := "", false, false
+	pauses := conflictPauses()
 	for attempt := range attempts {
 		d, known, err := r.read(ctx, id)
 		if err != nil {
@@ -197,8 +198,8 @@ func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(k
 			}
 		case kivik.HTTPStatus(err) == http.StatusConflict:
 			written = ""
-			if err := pause(ctx, attempt); err != nil {
-				return fmt.Errorf("write a registry entry: %w", err)
+			if !pauses.Wait(ctx) {
+				return fmt.Errorf("write a registry entry: %w", ctx.Err())
 			}
 		case kivik.HTTPStatus(err) == http.StatusNotFound && attempt == 0:
 			if err := r.look(ctx); err != nil {
@@ -230,16 +231,9 @@ func (r *Registry) create(ctx context.Context) error {
 	return nil
 }
 
-// pause waits for a random time, so that several writers of one entry do not meet again.
-func pause(ctx context.Context, attempt int) error {
-	t := time.NewTimer(rand.N(time.Duration(attempt+1) * 5 * time.Millisecond))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+// conflictPauses keep several writers of one entry from meeting again.
+func conflictPauses() retry.Backoff {
+	return retry.Backoff{First: 4 * time.Millisecond, Max: 60 * time.Millisecond}
 }
 
 // Register implements [leaseclient.Registry].

@@ -3,7 +3,6 @@ package valkeystore
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +11,7 @@ import (
 	"github.com/valkey-io/valkey-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // The pause before a broken subscription is tried again.
@@ -22,23 +22,18 @@ const (
 
 // Watch implements [leaseclient.Watcher].
 func (s *Store) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
-	pause := watchFirst
+	pauses := retry.Backoff{First: watchFirst, Max: watchMax}
 	for {
 		stood := s.watchOnce(ctx, f)
 		if s.closed.Load() {
 			return errors.New("watch leases: store is closed")
 		}
 		if stood {
-			pause = watchFirst
+			pauses.Reset()
 		}
-		t := time.NewTimer(pause + rand.N(pause))
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		if !pauses.Wait(ctx) {
 			return ctx.Err()
-		case <-t.C:
 		}
-		pause = min(2*pause, watchMax)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
@@ -123,14 +124,8 @@ func (s *Store) rest(ctx context.Context, d time.Duration, deadline time.Time) e
 	if !deadline.IsZero() && time.Until(deadline) < d {
 		return context.DeadlineExceeded
 	}
-	t := time.NewTimer(max(d, time.Millisecond))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	retry.Sleep(ctx, d)
+	return ctx.Err()
 }
 
 // register notes at the registry that a lease is about to commit, under the

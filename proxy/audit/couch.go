@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence/nodes"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // CouchOptions configure a database of events.
@@ -83,14 +84,8 @@ func (s *couchSink) Write(lines [][]byte) error {
 	}
 	status, answer, err := s.send(ctx, http.MethodPost, "_bulk_docs", body)
 	tries := 1
-	for pause := writePause; tries < writeTries && (err != nil || mayPass(status)); pause *= 2 {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			tries = writeTries // The last answer says more than the end of the time.
-			continue
-		}
-		tries++
+	pauses := retry.Backoff{First: writePause, Max: writePause << writeTries}
+	for ; tries < writeTries && (err != nil || mayPass(status)) && pauses.Wait(ctx); tries++ {
 		status, answer, err = s.send(ctx, http.MethodPost, "_bulk_docs", body)
 	}
 	if err == nil && status == http.StatusNotFound {

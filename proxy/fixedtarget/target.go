@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/leases"
 )
 
@@ -166,7 +166,8 @@ func (t *Target) nextLease(ctx, patience context.Context) (*leaseclient.Keeper, 
 func (t *Target) acquire(ctx, patience context.Context) (*leaseclient.Acquired, error) {
 	r := acquire.Request{AcquireRequest: t.opts.Lease.Request, OnNew: func(r leaseclient.AcquireRequest) { t.savePending(&r) }}
 	r.Metadata = t.metadata()
-	for wait, pause := time.Duration(0), acquireFirst; sleep(ctx, wait); {
+	pauses := retry.Backoff{First: acquireFirst, Max: acquireMax}
+	for wait := time.Duration(0); retry.Sleep(ctx, wait); {
 		if wait = checkEvery; t.opts.Passive() {
 			continue
 		}
@@ -187,19 +188,9 @@ func (t *Target) acquire(ctx, patience context.Context) (*leaseclient.Acquired, 
 			say = t.log.Info
 		}
 		say("the configured lease cannot be acquired yet", zap.String("code", string(e.Code)), zap.NamedError("cause", err))
-		wait = max(pause, min(e.RetryAfter, acquireMax))
-		wait, pause = wait+rand.N(wait/4+1), min(2*pause, acquireMax)
+		wait = max(pauses.Next(), min(e.RetryAfter, acquireMax))
 	}
 	return nil, ctx.Err()
-}
-
-// sleep returns false when ctx has ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }
 
 // needRestart has the next lease wait for a new worker.

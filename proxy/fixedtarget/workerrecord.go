@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // placesKey names the places of a lease's worker in the metadata of the lease.
@@ -98,13 +99,14 @@ func (t *Target) workerMayBeLeft(ctx context.Context) bool {
 	if t.opts.State != nil && t.opts.State.Known() {
 		return t.opts.State.WorkedAt(t.worker.places)
 	}
-	for pause := acquireFirst; ; pause = min(2*pause, acquireMax) {
+	pauses := retry.Backoff{First: acquireFirst, Max: acquireMax}
+	for {
 		left, err := t.storeKnowsWorker(ctx)
 		if err == nil {
 			return left
 		}
 		t.log.Info("the lease store does not answer yet whether a previous worker may still run", zap.Error(err))
-		if !sleep(ctx, pause) {
+		if !pauses.Wait(ctx) {
 			return true
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/fence/workers"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Options are what a [Handover] is made of.
@@ -136,9 +137,7 @@ func (h *Handover) Hand(ctx context.Context, cancelled <-chan struct{}, admit fu
 		}
 		resume()
 		h.opts.Logger.Error("connections of the old worker could not be ended, so the worker must be restarted once more", zap.Error(err))
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, time.Second) {
 			return false
 		}
 	}

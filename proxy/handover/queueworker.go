@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // queueEvery is the pause between two checks whether a queue worker must be restarted.
@@ -96,12 +98,7 @@ func (q *QueueWorker) ask(generation int) {
 // Run restarts the worker whenever that is due, until ctx ends.
 func (q *QueueWorker) Run(ctx context.Context) {
 	defer close(q.ended)
-	for {
-		select {
-		case <-time.After(queueEvery):
-		case <-ctx.Done():
-			return
-		}
+	for retry.Sleep(ctx, queueEvery) {
 		running, _ := q.state()
 		q.jobs.SetSupervised(running || q.h.isProbed())
 		if !q.h.Needed() && q.jobs.RestartDue() {

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
@@ -34,10 +35,7 @@ func (m *Manager) leave(l *lease, why leaseclient.LossReason) {
 		// Nobody renews the lease, but it may have minutes left. So the release is repeated while the store is away.
 		last := l.keeper.Lease()
 		for end := m.opts.Clock.Boot() + last.TTL(); m.ctx.Err() == nil && !m.releaseOnce(m.ctx, l, m.opts.Clock.Boot() >= end); {
-			select {
-			case <-time.After(releasePause):
-			case <-m.ctx.Done():
-			}
+			retry.Sleep(m.ctx, releasePause)
 		}
 	})
 }
@@ -112,18 +110,15 @@ func Drain(ctx context.Context, store leaseclient.Invalidator, id leaseclient.Id
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	left := -1
-	for pause := 20 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
+	pauses := retry.Backoff{First: 20 * time.Millisecond, Max: 500 * time.Millisecond}
+	for {
 		n, err := store.InFlight(ctx, id, time.Now().Add(deadline))
 		if err == nil {
 			if left = n; n == 0 {
 				return 0
 			}
 		}
-		t := time.NewTimer(pause)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if !pauses.Wait(ctx) {
 			return left
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/state"
 )
 
@@ -42,14 +43,10 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 			log.Info("a lease of before that no worker asked for is given back")
 		case err == nil:
 		case code.Info().Retryable:
-			t := time.NewTimer(resumePause)
-			select {
-			case <-t.C:
-				continue
-			case <-ctx.Done():
-				t.Stop()
+			if !retry.Sleep(ctx, resumePause) {
 				return
 			}
+			continue
 		default:
 			log.Info("a lease of before is lost", zap.String("code", string(code)), zap.NamedError("cause", err))
 		}
