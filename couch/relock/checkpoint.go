@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
+
+	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
 // checkpointVersion is the version of the file format.
@@ -85,32 +86,12 @@ func (p *Checkpoint) Skipped() int { return p.skipped }
 func (p *Checkpoint) Keep(last string, skipped int) error {
 	b, err := json.Marshal(checkpointFile{checkpointVersion, p.work, last, p.skipped + skipped})
 	if err == nil {
-		err = p.replace(append(b, '\n'))
+		err = atomicfile.Write(p.path, append(b, '\n'))
 	}
 	if err != nil {
 		return fmt.Errorf("write checkpoint file: %w", err)
 	}
 	return nil
-}
-
-// replace writes a new file beside the old one and renames it.
-func (p *Checkpoint) replace(b []byte) error {
-	tmp, err := os.CreateTemp(filepath.Dir(p.path), filepath.Base(p.path)+".*")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.Remove(tmp.Name()) }()
-	_, err = tmp.Write(b)
-	if err == nil {
-		err = tmp.Sync()
-	}
-	if cerr := tmp.Close(); err == nil {
-		err = cerr
-	}
-	if err == nil {
-		err = os.Rename(tmp.Name(), p.path)
-	}
-	return err
 }
 
 // Remove removes the file when the run is finished.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"github.com/starintel/fencerider/fence/atomicfile"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -200,49 +201,13 @@ func (f File) change(do func(c *contents) (text string, err error)) error {
 			return fmt.Errorf("show the new key, so nothing was changed: %w", err)
 		}
 	}
-	if err := f.replace(append(b, '\n')); err != nil {
+	if err := atomicfile.Write(f.path, append(b, '\n')); err != nil {
 		if shown {
 			err = fmt.Errorf("%w; do not use the key that was shown", err)
 		}
-		return err
-	}
-	return nil
-}
-
-// replace puts new contents in the place of the file, on disk.
-func (f File) replace(b []byte) (err error) {
-	tmp, err := os.CreateTemp(filepath.Dir(f.path), ".keys-*")
-	if err != nil {
 		return fmt.Errorf("write API keys: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			_ = tmp.Close()
-			_ = os.Remove(tmp.Name())
-			err = fmt.Errorf("write API keys: %w", err)
-		}
-	}()
-	if err = tmp.Chmod(0o600); err != nil {
-		return err
-	}
-	if _, err = tmp.Write(b); err != nil {
-		return err
-	}
-	if err = tmp.Sync(); err != nil {
-		return err
-	}
-	if err = tmp.Close(); err != nil {
-		return err
-	}
-	if err = os.Rename(tmp.Name(), f.path); err != nil {
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(f.path))
-	if err != nil {
-		return err
-	}
-	defer func() { _ = dir.Close() }()
-	return dir.Sync()
+	return nil
 }
 
 // Create adds a key and returns it with its whole text, which is shown once and stored nowhere. Create makes the id, the creation time

@@ -25,6 +25,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/starintel/fencerider/fence/atomicfile"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/apikey"
@@ -120,7 +121,7 @@ func Open(path, namespace string) (*File, error) {
 		_ = lock.Close()
 		return nil, err
 	}
-	if err := f.save(); err != nil {
+	if err := f.save(atomicfile.Write); err != nil {
 		_ = lock.Close()
 		return nil, err
 	}
@@ -194,7 +195,7 @@ func (f *File) SetWorked(places []string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.c.Worked = places
-	err := f.save()
+	err := f.save(atomicfile.Write)
 	if err == nil {
 		return nil
 	}
@@ -226,7 +227,7 @@ func (f *File) SetLeases(ls []Lease) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.c.Leases = ls
-	return f.save()
+	return f.save(atomicfile.WriteUnsynced)
 }
 
 // SetPending replaces the acquisition that is under way. When it returns, the file is written.
@@ -234,7 +235,7 @@ func (f *File) SetPending(p *Pending) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.c.Pending = p
-	return f.save()
+	return f.save(atomicfile.Write)
 }
 
 // Jobs returns the jobs that may still run.
@@ -249,27 +250,17 @@ func (f *File) SetJobs(all []jobs.Saved) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.c.Jobs = all
-	return f.save()
+	return f.save(atomicfile.WriteUnsynced)
 }
 
-// save replaces the file in one step. The file is not synced, since it does not count after a crash of the machine.
-func (f *File) save() error {
+// save replaces the file in one step. Leases and jobs are not synced: they change with every job, and do not count after a crash
+// of the machine.
+func (f *File) save(write func(string, []byte) error) error {
 	b, err := json.Marshal(f.c)
 	if err != nil {
 		return fmt.Errorf("encode the state: %w", err)
 	}
-	tmp, err := os.OpenFile(f.path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC|unix.O_NOFOLLOW, 0o600)
-	if err != nil {
-		return fmt.Errorf("write the state file: %w", err)
-	}
-	_, err = tmp.Write(b)
-	if closing := tmp.Close(); err == nil {
-		err = closing
-	}
-	if err == nil {
-		err = os.Rename(tmp.Name(), f.path)
-	}
-	if err != nil {
+	if err := write(f.path, b); err != nil {
 		return fmt.Errorf("write the state file: %w", err)
 	}
 	return nil

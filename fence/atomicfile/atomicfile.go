@@ -1,0 +1,42 @@
+// Package atomicfile replaces a file so that a crash leaves either the old or the new contents.
+package atomicfile
+
+import (
+	"os"
+	"path/filepath"
+
+	"github.com/google/renameio/v2"
+)
+
+// Write replaces the file at path by one that only its owner can read. The file and its directory are
+// synced when Write returns.
+func Write(path string, contents []byte) error {
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = dir.Close() }()
+	if err := replace(path, contents, (*renameio.PendingFile).CloseAtomicallyReplace); err != nil {
+		return err
+	}
+	return dir.Sync()
+}
+
+// WriteUnsynced is [Write] without the wait for the disk. The contents outlive a crash of the process, but
+// not one of the machine.
+func WriteUnsynced(path string, contents []byte) error {
+	return replace(path, contents, func(next *renameio.PendingFile) error { return os.Rename(next.Name(), path) })
+}
+
+// replace writes a file beside path, and has rename put it in place.
+func replace(path string, contents []byte, rename func(*renameio.PendingFile) error) error {
+	next, err := renameio.TempFile(filepath.Dir(path), path)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = next.Cleanup() }()
+	if _, err := next.Write(contents); err != nil {
+		return err
+	}
+	return rename(next)
+}

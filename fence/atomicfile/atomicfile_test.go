@@ -1,0 +1,32 @@
+package atomicfile
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestWriteLeavesOnePrivateFile(t *testing.T) {
+	for name, write := range map[string]func(string, []byte) error{"synced": Write, "unsynced": WriteUnsynced} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			path, occupied := filepath.Join(dir, "file"), filepath.Join(dir, "directory")
+			if err := errors.Join(os.WriteFile(path, []byte("the old text"), 0o644), os.Mkdir(occupied, 0o700), write(path, []byte("new"))); err != nil {
+				t.Fatal(err)
+			}
+			if b, err := os.ReadFile(path); string(b) != "new" {
+				t.Errorf("the file holds %q, %v", b, err)
+			}
+			if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
+				t.Errorf("the file is %v, %v", info, err)
+			}
+			if write(occupied, nil) == nil {
+				t.Error("a directory was replaced")
+			}
+			if left, err := os.ReadDir(dir); len(left) != 2 {
+				t.Errorf("the directory holds %v, %v", left, err)
+			}
+		})
+	}
+}
