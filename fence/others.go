@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // job is the settlement of what others have left, which all Begins of a lock wait for.
@@ -92,7 +91,7 @@ func (q *lockQueue) finish(j *job) {
 
 // runJob settles until the store says that nothing is left.
 func (c *Coordinator) runJob(q *lockQueue, j *job, id leaseclient.Identity) {
-	s := c.newSettlement(q.lockKey, id, leaseclient.ClaimBefore)
+	s := c.newSettlement(id, leaseclient.ClaimRequest{LockKey: q.lockKey, Mode: leaseclient.ClaimBefore, Token: j.token, Writer: c.name, UpTo: j.upTo})
 	defer func() {
 		q.finish(j)
 		// Others may have begun something behind what was settled.
@@ -100,18 +99,16 @@ func (c *Coordinator) runJob(q *lockQueue, j *job, id leaseclient.Identity) {
 		// The queue may have been kept only for this job.
 		c.leave(c.queue(q.lockKey))
 	}()
-	for {
-		claimed, _, err := s.step(c.work, leaseclient.ClaimRequest{Token: j.token, Writer: c.name, UpTo: j.upTo})
+	s.run(c.work, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {
 		j.upTo, j.through = max(j.upTo, claimed.UpTo), claimed.Settled
-		alone := false
-		if err != nil {
-			c.failed("settle what others have left", err)
-			q.mu.Lock()
-			j.failure, alone = err, j.waiters == 0
-			q.mu.Unlock()
+		s.request.UpTo = j.upTo
+		if err == nil {
+			return j.through
 		}
-		if j.through || alone || !retry.Sleep(c.work, s.pause) {
-			return
-		}
-	}
+		c.failed("settle what others have left", err)
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		j.failure = err
+		return j.waiters == 0
+	})
 }

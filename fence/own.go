@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Abandon implements [Gate].
@@ -23,6 +22,7 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 		case a.returned.Swap(true):
 			outcomes[i] = leaseclient.OutcomeUnknown
 		default:
+			outcomes[i] = leaseclient.OutcomeUnknown
 			byLock[a.lockKey] = append(byLock[a.lockKey], i)
 		}
 	}
@@ -32,9 +32,7 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 	}
 	// The queues are held before this returns, so that no later Begin overtakes.
 	var pending sync.WaitGroup
-	n := 0
 	for key, at := range byLock {
-		n += len(at)
 		q := c.queue(key)
 		release := q.hold(as[at[0]].Commit.Kind)
 		before, done := q.nextSettlement()
@@ -56,9 +54,6 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 			c.settleOwn(key, as, at, outcomes)
 		})
 		if !started {
-			for _, i := range at {
-				outcomes[i] = leaseclient.OutcomeUnknown
-			}
 			finish()
 		}
 	}
@@ -73,11 +68,10 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 // not send any more, finishing them where they are open. It writes the outcomes
 // at the given places.
 func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcomes []leaseclient.Outcome) {
-	s := c.newSettlement(lockKey, as[at[0]].ref.Identity, leaseclient.ClaimOwn)
+	s := c.newSettlement(as[at[0]].ref.Identity, leaseclient.ClaimRequest{LockKey: lockKey, Mode: leaseclient.ClaimOwn})
 	defer s.unclaim()
 	open := make(map[string]int, len(at))
 	for _, i := range at {
-		outcomes[i] = leaseclient.OutcomeUnknown
 		open[as[i].Commit.ID] = i
 	}
 	note := func(id string, o leaseclient.Outcome) {
@@ -86,28 +80,26 @@ func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcom
 			delete(open, id)
 		}
 	}
-	// asked are the oldest open commits: as many as one claim names.
-	asked := func() (of []*Accepted) {
+	// next names the oldest open commits in the request, and returns them.
+	next := func() (of []*Accepted) {
+		r := &s.request
+		r.IDs, r.Attempts = nil, nil
 		for _, i := range at {
 			if _, ok := open[as[i].Commit.ID]; ok && len(of) < settleEntries {
-				of = append(of, as[i])
+				of, r.IDs, r.Attempts = append(of, as[i]), append(r.IDs, as[i].Commit.ID), append(r.Attempts, as[i].attempt)
 			}
 		}
 		return of
 	}
-	for len(open) > 0 {
-		var r leaseclient.ClaimRequest
-		for _, a := range asked() {
-			r.IDs, r.Attempts = append(r.IDs, a.Commit.ID), append(r.Attempts, a.attempt)
-		}
-		claimed, got, err := s.step(c.work, r)
+	next()
+	s.run(c.work, func(claimed *leaseclient.Claimed, got []leaseclient.Outcome, err error) bool {
 		for id, o := range claimed.Ended {
 			note(id, o)
 		}
 		for i, o := range got {
 			note(claimed.Entries[i].ID, o)
 		}
-		if forgotten := asked(); claimed.Settled && len(forgotten) > 0 {
+		if forgotten := next(); claimed.Settled && len(forgotten) > 0 {
 			// What must be settled first needs the claim.
 			s.unclaim()
 			var lost []*Accepted
@@ -121,10 +113,8 @@ func (c *Coordinator) settleOwn(lockKey string, as []*Accepted, at []int, outcom
 		if err != nil {
 			c.failed("settle abandoned commits", err)
 		}
-		if len(open) > 0 && !retry.Sleep(c.work, s.pause) {
-			return
-		}
-	}
+		return len(next()) == 0
+	})
 }
 
 // acceptAnew has the store accept commits once more that are neither open nor ended

@@ -19,11 +19,11 @@ const (
 	// another settler has the claim.
 	settlePoll  = 250 * time.Millisecond
 	settleFirst = 100 * time.Millisecond
-	// settleLook is the first pause between two looks at what others have left: a writer
+	// settleCheck is the first pause between two checks of what others have left: a writer
 	// that lives mostly ends its commits soon.
-	settleLook = 5 * time.Millisecond
-	settleMax  = time.Second
-	settleCall = 5 * time.Second
+	settleCheck = 5 * time.Millisecond
+	settleMax   = time.Second
+	settleCall  = 5 * time.Second
 	// settleMargin is given up at the end of a claim, for the time between the
 	// last look and the arrival of the effect.
 	settleMargin = 500 * time.Millisecond
@@ -34,10 +34,9 @@ var errNoEffector = errors.New("this sidecar cannot finish commits of this kind"
 
 // settlement is one settler's work on one lock under one claim.
 type settlement struct {
-	c       *Coordinator
-	lockKey string
-	claimer string
-	mode    leaseclient.ClaimMode
+	c *Coordinator
+	// request is what the next step claims.
+	request leaseclient.ClaimRequest
 	// identity is that of the lock; zero until the sweeper has got an entry.
 	identity leaseclient.Identity
 	// claims is set while the store may have a claim of this settler.
@@ -50,10 +49,21 @@ type settlement struct {
 
 // newSettlement names a claimer of its own: two settlements of one process must
 // not share a claim.
-func (c *Coordinator) newSettlement(lockKey string, id leaseclient.Identity, mode leaseclient.ClaimMode) *settlement {
+func (c *Coordinator) newSettlement(id leaseclient.Identity, r leaseclient.ClaimRequest) *settlement {
+	r.Claimer, r.MaxEntries, r.MaxBytes = leaseclient.NewID(c.name), settleEntries, settleBytes
 	return &settlement{
-		c: c, lockKey: lockKey, identity: id, mode: mode, claimer: leaseclient.NewID(c.name),
-		polls: retry.Backoff{First: settleLook, Max: settlePoll}, retries: retry.Backoff{First: settleFirst, Max: settleMax},
+		c: c, request: r, identity: id,
+		polls: retry.Backoff{First: settleCheck, Max: settlePoll}, retries: retry.Backoff{First: settleFirst, Max: settleMax},
+	}
+}
+
+// run is the settlement loop. It makes steps until ctx ends or done, which gets the result of each step,
+// returns true.
+func (s *settlement) run(ctx context.Context, done func(*leaseclient.Claimed, []leaseclient.Outcome, error) bool) {
+	for !done(s.step(ctx)) {
+		if !retry.Sleep(ctx, s.pause) {
+			return
+		}
 	}
 }
 
@@ -63,20 +73,20 @@ func (c *Coordinator) newSettlement(lockKey string, id leaseclient.Identity, mod
 // A settler that fails gives its claim up, and pauses for as long as it had the claim, up to settleMax.
 // It may be waiting for the writer, who cannot end a commit under the claim of another. Or another
 // settler may reach a server that this one does not.
-func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (claimed *leaseclient.Claimed, outcomes []leaseclient.Outcome, err error) {
+func (s *settlement) step(ctx context.Context) (claimed *leaseclient.Claimed, outcomes []leaseclient.Outcome, err error) {
 	start := s.c.opts.Clock.Boot()
-	claimed, err = s.claim(ctx, r)
+	claimed, err = s.claim(ctx)
 	switch {
 	case err != nil:
 		claimed, s.claims = &leaseclient.Claimed{}, true
 		s.waits(ForStore)
 	case claimed.Settled:
-		s.c.waits.settled(s.lockKey)
+		s.c.waits.settled(s.request.LockKey)
 	case len(claimed.Entries) == 0:
-		if s.mode != leaseclient.ClaimSweep {
+		if s.request.Mode != leaseclient.ClaimSweep {
 			s.waits(ForSidecar)
 		}
-		s.pause = min(s.polls.Next(), max(claimed.Wait, settleLook))
+		s.pause = min(s.polls.Next(), max(claimed.Wait, settleCheck))
 		return claimed, nil, nil
 	default:
 		s.claims, s.identity = true, claimed.Entries[0].Identity
@@ -95,17 +105,15 @@ func (s *settlement) step(ctx context.Context, r leaseclient.ClaimRequest) (clai
 
 // waits records what the lock waits for.
 func (s *settlement) waits(cause Wait) {
-	s.c.waits.note(s.lockKey, s.identity, cause, s.mode == leaseclient.ClaimOwn)
+	s.c.waits.note(s.request.LockKey, s.identity, cause, s.request.Mode == leaseclient.ClaimOwn)
 }
 
 // claim asks for entries.
-func (s *settlement) claim(ctx context.Context, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
+func (s *settlement) claim(ctx context.Context) (*leaseclient.Claimed, error) {
 	ctx, cancel := context.WithTimeout(ctx, settleCall)
 	defer cancel()
-	r.LockKey, r.Mode, r.Claimer = s.lockKey, s.mode, s.claimer
-	r.MaxEntries, r.MaxBytes = settleEntries, settleBytes
-	r.Deadline = time.Now().Add(settleCall)
-	return s.c.opts.Log.Claim(ctx, r)
+	s.request.Deadline = time.Now().Add(settleCall)
+	return s.c.opts.Log.Claim(ctx, s.request)
 }
 
 // unclaim lets others at the log before the claim runs out. A failure costs
@@ -117,7 +125,7 @@ func (s *settlement) unclaim() {
 	s.claims = false
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.c.work), settleCall)
 	defer cancel()
-	if err := s.c.opts.Log.Unclaim(ctx, s.lockKey, s.claimer); err != nil {
+	if err := s.c.opts.Log.Unclaim(ctx, s.request.LockKey, s.request.Claimer); err != nil {
 		s.c.failed("give a claim up", err)
 	}
 }
@@ -145,7 +153,7 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 			n++
 		}
 		var got []leaseclient.Outcome
-		got, failure = s.run(ctx, rest[:n], claim)
+		got, failure = s.send(ctx, rest[:n], claim)
 		outcomes = append(outcomes, got...)
 		if failure == nil && len(got) < n {
 			failure = errors.New("effector stopped without saying why")
@@ -167,21 +175,21 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 	}
 	end, cancelEnd := context.WithTimeout(context.WithoutCancel(ctx), settleCall)
 	defer cancelEnd()
-	if err := s.c.opts.Log.End(end, s.lockKey, s.claimer, endings); err != nil {
+	if err := s.c.opts.Log.End(end, s.request.LockKey, s.request.Claimer, endings); err != nil {
 		s.waits(ForStore)
 		return nil, errors.Join(failure, fmt.Errorf("end settled commits: %w", err))
 	}
-	s.c.waits.settled(s.lockKey)
+	s.c.waits.settled(s.request.LockKey)
 	for i, o := range outcomes {
 		if s.c.opts.Events.Settled != nil {
-			s.c.opts.Events.Settled(claimed.Entries[i], s.mode, o)
+			s.c.opts.Events.Settled(claimed.Entries[i], s.request.Mode, o)
 		}
 	}
 	return outcomes, failure
 }
 
-// run hands entries of one kind to their effector and keeps what is decided.
-func (s *settlement) run(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+// send hands entries of one kind to their effector and keeps what is decided.
+func (s *settlement) send(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 	effector := s.c.opts.Effectors[entries[0].Kind]
 	if effector == nil {
 		return nil, errNoEffector

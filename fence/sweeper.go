@@ -122,23 +122,20 @@ func (s *sweeper) lock(ctx context.Context, key string) {
 	if f, ok := s.failures[key]; ok && now < f.next {
 		return
 	}
-	work := s.c.newSettlement(key, leaseclient.Identity{}, leaseclient.ClaimSweep)
+	work := s.c.newSettlement(leaseclient.Identity{}, leaseclient.ClaimRequest{LockKey: key, Mode: leaseclient.ClaimSweep})
 	defer work.unclaim()
-	for ctx.Err() == nil {
-		claimed, _, err := work.step(ctx, leaseclient.ClaimRequest{})
+	work.run(ctx, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {
 		if err != nil {
 			if !errors.Is(err, errNoEffector) {
 				s.report(ctx, err)
 			}
 			s.postpone(key)
-			return
-		}
-		if len(claimed.Entries) == 0 {
+		} else if len(claimed.Entries) == 0 {
 			// The lock is settled, or somebody else settles it. The next round looks again.
 			delete(s.failures, key)
-			return
 		}
-	}
+		return err != nil || len(claimed.Entries) == 0
+	})
 }
 
 // postpone spaces the attempts at a lock that cannot be settled now.
