@@ -53,7 +53,7 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 	}
 	if v, _ := body.Member("all_or_nothing"); v.True() {
 		// No row may be accepted: settlement would write it by itself.
-		if !h.turnedAway(w, r) {
+		if !h.precheck(w, r) {
 			writeJSON(w, http.StatusExpectationFailed, abortedRows(rows))
 		}
 		return

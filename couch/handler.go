@@ -242,7 +242,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.wouldRefuse(r, err)
 		h.pass(w, r, req)
 	case err != nil:
-		if own || !h.turnedAway(w, r) {
+		if own || !h.precheck(w, r) {
 			h.refuse(w, r, err)
 		}
 	case fenced && h.opts.Observe != nil:

@@ -156,7 +156,7 @@ func (s *stream) render(boundary string, doc []byte) (src io.Reader, total, befo
 
 // stream sends a document together with its attachments.
 func (h *Handler) stream(w http.ResponseWriter, r *http.Request, req *exchange, x *documentWrite, s *stream) {
-	a, err := h.writer.Through(req.base, h.opts.Timeout, &x.Write, func(ctx context.Context, doc []byte, accept func() (*fence.Accepted, error)) (*docwrite.Answer, error) {
+	a, err := h.writer.DoStreamed(req.base, h.opts.Timeout, &x.Write, func(ctx context.Context, doc []byte, accept func() (*fence.Accepted, error)) (*docwrite.Answer, error) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		boundary := newDocumentID()

@@ -64,7 +64,7 @@ func newWrite(rev request.Revision, deletes bool) *documentWrite {
 // with a refusal of the sidecar.
 func (h *Handler) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if a, ok := errors.AsType[*docwrite.WordError](err); ok {
-		if h.turnedAway(w, r) {
+		if h.precheck(w, r) {
 			return
 		}
 		couchError(w, a.Status, a.Word, a.Reason)

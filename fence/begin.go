@@ -206,7 +206,7 @@ func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit
 	for i, cm := range req.Commits {
 		endings[i] = leaseclient.Ending{ID: cm.ID, Outcome: leaseclient.OutcomeCancelled, Attempt: req.Attempt}
 	}
-	started := c.goes(func() {
+	started := c.spawn(func() {
 		if left := limit - c.opts.Clock.Boot(); left > 0 && !retry.Sleep(c.work, left) {
 			after()
 			return

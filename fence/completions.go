@@ -74,7 +74,7 @@ func newCompletionQueue(c *Coordinator) *completionQueue {
 		wake: make(chan struct{}, completionWorkers), empty: make(chan struct{}),
 	}
 	for range completionWorkers {
-		c.goes(e.work)
+		c.spawn(e.work)
 	}
 	return e
 }
@@ -271,7 +271,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 		after = append(after, last.after)
 	}
 	last.after = call
-	e.c.goes(func() {
+	e.c.spawn(func() {
 		if retry.Sleep(e.c.work, settlePoll) {
 			e.mu.Lock()
 			defer e.mu.Unlock()
@@ -288,7 +288,7 @@ func (e *completionQueue) replan(key string, pause time.Duration) {
 	case e.planned[key]:
 	case pause > 0 && !missed:
 		e.planned[key] = true
-		e.c.goes(func() {
+		e.c.spawn(func() {
 			for retry.Sleep(e.c.work, pause) {
 				e.mu.Lock()
 				again := e.taken[key]

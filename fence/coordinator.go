@@ -156,9 +156,9 @@ func (c *Coordinator) Open() int {
 	return c.open
 }
 
-// goes starts background work unless the coordinator has ended, and reports
+// spawn starts background work unless the coordinator has ended, and reports
 // whether it did.
-func (c *Coordinator) goes(f func()) bool {
+func (c *Coordinator) spawn(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -202,7 +202,7 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 		ID: a.Commit.ID, Outcome: outcome, Attempt: a.attempt, Receipt: a.receipt, Forget: a.Commit.Once && a.receipt != "",
 	}}
 	c.completions.add(a.lockKey, v, nil)
-	if outcome != leaseclient.OutcomeCancelled || a.receipt != "" || !c.goes(func() { c.cancelAgain(a, v) }) {
+	if outcome != leaseclient.OutcomeCancelled || a.receipt != "" || !c.spawn(func() { c.cancelAgain(a, v) }) {
 		c.addOpen(-1)
 	}
 	if c.opts.Events.Ended != nil {

@@ -31,8 +31,8 @@ type lockQueue struct {
 	changed chan struct{}
 	// settling is closed when the last settlement of abandoned commits has ended.
 	settling chan struct{}
-	// job settles a predecessor. All Begins of the lock wait for the same job.
-	job *job
+	// takeover settles a predecessor. All Begins of the lock wait for the same takeover.
+	takeover *takeover
 }
 
 // queue returns the queue of a lock. Every call is paired with leave.
@@ -62,7 +62,7 @@ func (c *Coordinator) leave(q *lockQueue) {
 func (q *lockQueue) idle() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.held) == 0 && q.job == nil
+	return len(q.held) == 0 && q.takeover == nil
 }
 
 // hold keeps new commits of a kind waiting until the returned function is called.

@@ -8,8 +8,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// job is the settlement of what others have left, which all Begins of a lock wait for.
-type job struct {
+// takeover is the settlement of what others have left, which all Begins of a lock wait for.
+type takeover struct {
 	done chan struct{}
 	// token is that of the first lease that asked: what lower ones left is settled. A
 	// later lease may find something of this one's.
@@ -19,7 +19,7 @@ type job struct {
 	upTo uint64
 	// through is set before done is closed when nothing is left.
 	through bool
-	// waiters counts Begins; without any, a failing job ends.
+	// waiters counts Begins; without any, a failing takeover ends.
 	waiters int
 	// failure is why the last step did not get on.
 	failure error
@@ -32,15 +32,15 @@ type job struct {
 // earlier position, or given up. The result says whether it was none of these.
 func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leaseclient.Ref, upTo uint64) (bool, error) {
 	q.mu.Lock()
-	j, fresh := q.job, q.job == nil
+	j, fresh := q.takeover, q.takeover == nil
 	if fresh {
-		j = &job{done: make(chan struct{}), token: ref.Token, upTo: upTo}
-		q.job = j
+		j = &takeover{done: make(chan struct{}), token: ref.Token, upTo: upTo}
+		q.takeover = j
 	}
 	j.waiters++
 	q.mu.Unlock()
 	// The coordinator's lock is taken before that of a queue, never after it.
-	if fresh && !c.goes(func() { c.runJob(q, j, ref.Identity) }) {
+	if fresh && !c.spawn(func() { c.runTakeover(q, j, ref.Identity) }) {
 		q.finish(j)
 	}
 	defer func() {
@@ -81,22 +81,22 @@ func (c *Coordinator) SettleBefore(ctx context.Context, ref leaseclient.Ref) err
 	}
 }
 
-// finish ends a job and lets its waiters go.
-func (q *lockQueue) finish(j *job) {
+// finish ends a takeover and lets its waiters go.
+func (q *lockQueue) finish(j *takeover) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.job = nil
+	q.takeover = nil
 	close(j.done)
 }
 
-// runJob settles until the store says that nothing is left.
-func (c *Coordinator) runJob(q *lockQueue, j *job, id leaseclient.Identity) {
+// runTakeover settles until the store says that nothing is left.
+func (c *Coordinator) runTakeover(q *lockQueue, j *takeover, id leaseclient.Identity) {
 	s := c.newSettlement(id, leaseclient.ClaimRequest{LockKey: q.lockKey, Mode: leaseclient.ClaimBefore, Token: j.token, Writer: c.name, UpTo: j.upTo})
 	defer func() {
 		q.finish(j)
 		// Others may have begun something behind what was settled.
 		s.unclaim()
-		// The queue may have been kept only for this job.
+		// The queue may have been kept only for this takeover.
 		c.leave(c.queue(q.lockKey))
 	}()
 	s.run(c.work, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {

@@ -29,9 +29,9 @@ type PoolRequest struct {
 	// ForWrite says that the lease is for one write, whose worker knows nothing of
 	// it, and not for a message that is delivered with its lease.
 	ForWrite bool
-	// Came is the lease that came with the message. It is adopted where it is the target's
+	// MessageLease is the lease that came with the message. It is adopted where it is the target's
 	// current one, and a lease is acquired otherwise.
-	Came policy.Came
+	MessageLease policy.MessageLease
 	// Lifetime is the maximum lifetime of a lease for a job. The pool cuts it to its ceiling.
 	Lifetime time.Duration
 	// Shared lets a job join the lease of other jobs. Otherwise a job gets a lease of its own.

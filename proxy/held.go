@@ -17,7 +17,7 @@ func (h held) Coming(leaseID string) bool              { return h.s.leases.Recov
 func (h held) Count() int                              { return h.s.leases.Count() }
 
 // Keep implements [api.Held].
-func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Bond) error {
+func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liveness) error {
 	var conn leases.Conn
 	if c, ok := ctx.Value(connKey{}).(*controlConn); ok && b.Connection {
 		c.keeps.Store(true)

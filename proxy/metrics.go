@@ -155,8 +155,8 @@ func (m *Metrics) Bytes(listener string) func(in, out int) {
 // metered is a listener whose connections are counted, and their bytes.
 type metered struct {
 	net.Listener
-	told func(in, out int)
-	open *atomic.Int64
+	onBytes func(in, out int)
+	open    *atomic.Int64
 }
 
 // meter counts what the listener for CouchDB does.
@@ -171,25 +171,25 @@ func (l metered) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	l.open.Add(1)
-	return &meteredConn{Conn: c, told: l.told, gone: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
+	return &meteredConn{Conn: c, onBytes: l.onBytes, gone: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
 }
 
 // meteredConn is one of its connections.
 type meteredConn struct {
 	net.Conn
-	told func(in, out int)
-	gone func()
+	onBytes func(in, out int)
+	gone    func()
 }
 
 func (c *meteredConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.told(n, 0)
+	c.onBytes(n, 0)
 	return n, err
 }
 
 func (c *meteredConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	c.told(0, n)
+	c.onBytes(0, n)
 	return n, err
 }
 

@@ -256,7 +256,7 @@ func (s *Sidecar) Run(ctx context.Context, a Adapters) error {
 		}
 	})
 	s.group.Go(func() { s.heartbeat(envCtx) })
-	s.group.Go(func() { s.look(envCtx) })
+	s.group.Go(func() { s.monitor(envCtx) })
 	for _, u := range s.unprotected() {
 		s.log.Warn("something is unprotected", zap.String("what", u))
 	}

@@ -70,7 +70,7 @@ func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string
 	out := make(map[string]*Document, len(ids))
 	var born []string
 	for _, id := range ids {
-		if revs, told := leaves[id]; told && len(revs) == 0 {
+		if revs, known := leaves[id]; known && len(revs) == 0 {
 			out[id] = &Document{}
 		} else {
 			born = append(born, id)

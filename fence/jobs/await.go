@@ -135,7 +135,7 @@ func (j *job) acquire(ctx context.Context) error {
 	// The lifetime has room for each job that may come first, and as much again for jobs that overtake.
 	room := 2 * (len(t.in[acquiring]) + len(t.in[ready]) + len(t.in[inHand]) + 1)
 	t.mu.Unlock()
-	r := fence.PoolRequest{Identity: j.target.id, Came: j.Decision.Came, Lifetime: time.Duration(room) * t.opts.Hold, Shared: !j.Decision.Alone, OnBusy: j.busy}
+	r := fence.PoolRequest{Identity: j.target.id, MessageLease: j.Decision.MessageLease, Lifetime: time.Duration(room) * t.opts.Hold, Shared: !j.Decision.Alone, OnBusy: j.busy}
 	if r.Shared {
 		r.Lifetime = math.MaxInt64 // any number of jobs may join
 	}

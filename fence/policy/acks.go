@@ -24,8 +24,8 @@ type ackRule struct {
 	alone, keepChannel bool
 	unidentified       Unidentified
 	lostJob            LostJob
-	// came is nil where messages come without a lease.
-	came *cameTemplate
+	// messageLease is nil where messages come without a lease.
+	messageLease *messageLeaseTemplate
 }
 
 // Unidentified is what becomes of a message that names no identity where its lease is
@@ -107,7 +107,7 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	}
 	return Decision{
 		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
-		Came: r.came.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob,
+		MessageLease: r.messageLease.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob,
 	}, nil
 }
 
@@ -152,7 +152,7 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 			r.requeue = s == "requeue"
 		}
 	}
-	r.came = p.came(m["adopt"], at+".adopt", r.onDelivery)
+	r.messageLease = p.messageLease(m["adopt"], at+".adopt", r.onDelivery)
 	latest := p.policy.version >= 2
 	r.keepChannel = p.deliveryChoice(m, at, "on_loss", r.onDelivery, latest, "close", "requeue") == "requeue"
 	r.alone = p.deliveryChoice(m, at, "per_target", r.onDelivery, latest, "many", "one") == "one"

@@ -157,7 +157,7 @@ rabbit:
 	if err != nil {
 		t.Fatal(err)
 	}
-	for extensions, want := range map[string]Came{
+	for extensions, want := range map[string]MessageLease{
 		`{"target_lease_id":"01K","target_fencing_token":7}`:     {LeaseID: "01K", Token: 7},
 		`{"target_lease_id":"01K","target_fencing_token":"7"}`:   {LeaseID: "01K", Token: 7},
 		`{"target_lease_id":"01K"}`:                              {},
@@ -170,10 +170,10 @@ rabbit:
 	} {
 		for _, queue := range []string{"q", "other"} {
 			if queue == "other" {
-				want = Came{}
+				want = MessageLease{}
 			}
 			d, err := p.ResolveAck(Delivery{Queue: queue, Body: []byte(`{"_id":"x","extensions":` + extensions + `}`)})
-			if err != nil || d.Verdict != Fenced || d.Came != want {
+			if err != nil || d.Verdict != Fenced || d.MessageLease != want {
 				t.Errorf("%s, %s: %+v %v", queue, extensions, d, err)
 			}
 		}

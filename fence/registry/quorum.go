@@ -35,9 +35,9 @@ func (q quorum) RoundTrip(req *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// look asks for the database, makes it where it is not there, and notes how many copies
+// checkDatabase asks for the database, makes it where it is not there, and notes how many copies
 // the server keeps of each document.
-func (r *Registry) look(ctx context.Context) error {
+func (r *Registry) checkDatabase(ctx context.Context) error {
 	db := r.client.DB(r.opts.Database)
 	about, err := db.Stats(ctx)
 	if kivik.HTTPStatus(err) == http.StatusNotFound {
@@ -63,7 +63,7 @@ func (r *Registry) look(ctx context.Context) error {
 // again: a write succeeds when most copies have the revision that it follows.
 func (r *Registry) several(ctx context.Context) (bool, error) {
 	if r.copies.Load() == 0 {
-		if err := r.look(ctx); err != nil {
+		if err := r.checkDatabase(ctx); err != nil {
 			return false, err
 		}
 	}

@@ -202,7 +202,7 @@ func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(k
 				return fmt.Errorf("write a registry entry: %w", ctx.Err())
 			}
 		case kivik.HTTPStatus(err) == http.StatusNotFound && attempt == 0:
-			if err := r.look(ctx); err != nil {
+			if err := r.checkDatabase(ctx); err != nil {
 				return err
 			}
 		case connectionBroke(err) && !broken:
@@ -328,7 +328,7 @@ func (r *Registry) Page(ctx context.Context, after string, limit int) ([]leasecl
 func (r *Registry) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
-	err := r.look(ctx)
+	err := r.checkDatabase(ctx)
 	switch kivik.HTTPStatus(err) {
 	case http.StatusUnauthorized:
 		return &leaseclient.Error{Code: leaseclient.CodeInvalidCredential, Op: "read the registry", Err: err}

@@ -46,7 +46,7 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 	if err != nil {
 		return nil, err
 	}
-	bond, err := bondOf(e, in.Heartbeat, in.Bind)
+	liveness, err := livenessOf(e, in.Heartbeat, in.Bind)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 				keep, cancel = context.WithDeadline(ctx, call.Deadline)
 			}
 			defer cancel()
-			if err := s.opts.Held.Keep(keep, a, bond); err != nil {
+			if err := s.opts.Held.Keep(keep, a, liveness); err != nil {
 				e.event.OfLease(a.Lease)
 				return nil, err
 			}
@@ -138,26 +138,26 @@ const (
 	maxHeartbeat = time.Hour
 )
 
-// bondOf reads what ties a lease to its worker.
-func bondOf(e *exchange, heartbeat *int64, bind string) (Bond, error) {
+// livenessOf reads what ties a lease to its worker.
+func livenessOf(e *exchange, heartbeat *int64, bind string) (Liveness, error) {
 	h, err := positive("heartbeat_ms", heartbeat)
 	if err != nil {
-		return Bond{}, err
+		return Liveness{}, err
 	}
 	local := e.principal.Class == audit.ClassLocal
 	switch {
 	case h != 0 && (h < minHeartbeat || h > maxHeartbeat):
-		return Bond{}, &leaseclient.InvalidError{Field: "heartbeat_ms", Reason: fmt.Sprintf("must be from %d to %d", minHeartbeat.Milliseconds(), maxHeartbeat.Milliseconds())}
+		return Liveness{}, &leaseclient.InvalidError{Field: "heartbeat_ms", Reason: fmt.Sprintf("must be from %d to %d", minHeartbeat.Milliseconds(), maxHeartbeat.Milliseconds())}
 	case h != 0 && !local:
-		return Bond{}, &leaseclient.InvalidError{Field: "heartbeat_ms", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
+		return Liveness{}, &leaseclient.InvalidError{Field: "heartbeat_ms", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
 	case bind != "" && bind != "connection":
-		return Bond{}, &leaseclient.InvalidError{Field: "bind", Reason: `must be "connection"`}
+		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: `must be "connection"`}
 	case bind != "" && !local:
-		return Bond{}, &leaseclient.InvalidError{Field: "bind", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
+		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
 	case bind != "" && e.closes:
-		return Bond{}, &leaseclient.InvalidError{Field: "bind", Reason: "needs a connection that stays open after the answer"}
+		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "needs a connection that stays open after the answer"}
 	}
-	return Bond{Heartbeat: h, Connection: bind != ""}, nil
+	return Liveness{Heartbeat: h, Connection: bind != ""}, nil
 }
 
 // derived is an identifier that a caller left out. It follows from the request

@@ -57,7 +57,7 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	}
 	e.event.Reason, e.event.IncidentID = in.Reason, in.Incident
 	e.event.LeaseID, e.event.Token = in.LeaseID, in.Token
-	l, err := s.look(ctx, e, in.LeaseID, call.Deadline)
+	l, err := s.findLease(ctx, e, in.LeaseID, call.Deadline)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (s *Server) nameTarget(ctx context.Context, e *exchange) {
 	if e.event.LeaseID == "" {
 		return
 	}
-	if l, err := s.look(ctx, e, e.event.LeaseID, time.Now().Add(min(s.opts.Deadline, time.Second))); err == nil {
+	if l, err := s.findLease(ctx, e, e.event.LeaseID, time.Now().Add(min(s.opts.Deadline, time.Second))); err == nil {
 		e.event.Identity, e.event.BackendHealth = l.Identity, audit.BackendOK
 	}
 }

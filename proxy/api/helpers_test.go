@@ -98,7 +98,7 @@ func (h *held) start(a *leaseclient.Acquired, adopted bool) {
 	}
 }
 
-func (h *held) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Bond) error {
+func (h *held) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Liveness) error {
 	h.start(a, false)
 	return nil
 }

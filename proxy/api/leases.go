@@ -104,7 +104,7 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 		return fail(&leaseclient.InvalidError{Field: "service_instance_id", Reason: "missing"})
 	}
 	e.event.InstanceID = in.InstanceID
-	l, err := s.look(ctx, e, in.LeaseID, call.Deadline)
+	l, err := s.findLease(ctx, e, in.LeaseID, call.Deadline)
 	if err != nil {
 		return fail(err)
 	}
@@ -124,7 +124,7 @@ func (s *Server) former(ctx context.Context, e *exchange, call *leaseclient.Call
 		e.event.BackendHealth = audit.BackendNotAsked
 		return nil, notHeld(e.op.name)
 	}
-	l, err := s.look(ctx, e, in.LeaseID, call.Deadline)
+	l, err := s.findLease(ctx, e, in.LeaseID, call.Deadline)
 	if err != nil {
 		return nil, err
 	}
@@ -153,8 +153,8 @@ func first(op string, call leaseclient.Call, err error) error {
 	return err
 }
 
-// look reads a lease by its id for a mutation: one that is not there is lost.
-func (s *Server) look(ctx context.Context, e *exchange, leaseID string, deadline time.Time) (*leaseclient.Lease, error) {
+// findLease reads a lease by its id for a mutation: one that is not there is lost.
+func (s *Server) findLease(ctx context.Context, e *exchange, leaseID string, deadline time.Time) (*leaseclient.Lease, error) {
 	in, err := s.opts.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: leaseID, Deadline: deadline})
 	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
 		return nil, lost(e.op.name)

@@ -27,10 +27,10 @@ const HeaderCorrelation = "X-Correlation-Id"
 
 // Held is the sidecar's own leases.
 type Held interface {
-	// Keep renews a lease from now on, for as long as its bond says. One that is kept
+	// Keep renews a lease from now on, for as long as its liveness says. One that is kept
 	// already is left as it is, but for one more connection that it is bound to; another
 	// heartbeat than it has is [leaseclient.CodeIdempotencyConflict].
-	Keep(ctx context.Context, a *leaseclient.Acquired, b Bond) error
+	Keep(ctx context.Context, a *leaseclient.Acquired, b Liveness) error
 	// Adopt watches a lease that another process acquired.
 	Adopt(a *leaseclient.Adopted)
 	// Find returns the keeper of a lease, or nil.
@@ -43,9 +43,9 @@ type Held interface {
 	Closed() string
 }
 
-// Bond ties a lease to the worker that asked for it: without one it is kept until it is
+// Liveness ties a lease to the worker that asked for it: without one it is kept until it is
 // given back, taken, or at its longest life's end.
-type Bond struct {
+type Liveness struct {
 	// Heartbeat is how long the worker may be silent; zero for as long as it likes.
 	Heartbeat time.Duration
 	// Connection gives the lease back when the connection of the request ends.

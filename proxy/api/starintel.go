@@ -57,7 +57,7 @@ func (s *Server) replace(ctx context.Context, e *exchange, refusal error, r leas
 	}
 	e.event.OfLease(a.Lease)
 	e.event.At = a.Now
-	if err := s.opts.Held.Keep(ctx, a, Bond{}); err != nil {
+	if err := s.opts.Held.Keep(ctx, a, Liveness{}); err != nil {
 		return nil, err
 	}
 	v := envelopeOf(a.Lease)

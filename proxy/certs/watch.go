@@ -59,8 +59,8 @@ type Watch struct {
 
 	mu   sync.Mutex
 	ends map[Holder]time.Time
-	// told is when each was last told of.
-	told map[Holder]time.Time
+	// announced is when each was last announced.
+	announced map[Holder]time.Time
 }
 
 // NewWatch returns a watch that knows no certificate yet.
@@ -75,7 +75,7 @@ func NewWatch(o Options) *Watch {
 		o.Now = time.Now
 	}
 	return &Watch{
-		opts: o, ends: make(map[Holder]time.Time), told: make(map[Holder]time.Time),
+		opts: o, ends: make(map[Holder]time.Time), announced: make(map[Holder]time.Time),
 		desc: prometheus.NewDesc("fencerider_certificate_days_left", "Days until a certificate ends, by who shows it; negative afterwards.", []string{"holder"}, nil),
 	}
 }
@@ -89,7 +89,7 @@ func (w *Watch) Shown(h Holder, chain ...*x509.Certificate) {
 	w.mu.Lock()
 	if w.ends[h] != end {
 		w.ends[h] = end
-		delete(w.told, h)
+		delete(w.announced, h)
 	}
 	w.mu.Unlock()
 	w.tell(h)
@@ -113,10 +113,10 @@ func (w *Watch) Server(h Holder, c *tls.Config) *tls.Config {
 func (w *Watch) tell(h Holder) {
 	now := w.opts.Now()
 	w.mu.Lock()
-	end, told := w.ends[h], w.told[h]
-	due := end.Sub(now) < w.opts.Warn && now.Sub(told) >= day
+	end, announced := w.ends[h], w.announced[h]
+	due := end.Sub(now) < w.opts.Warn && now.Sub(announced) >= day
 	if due {
-		w.told[h] = now
+		w.announced[h] = now
 	}
 	w.mu.Unlock()
 	fields := []zap.Field{zap.String("holder", string(h)), zap.Time("ends", end)}

@@ -76,7 +76,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	}
 	h.offer()
 	begun, _, failing, restarted := h.signals()
-	wait := func(also <-chan struct{}) (told bool, err error) {
+	wait := func(also <-chan struct{}) (announced bool, err error) {
 		select {
 		case <-begun:
 			return true, nil
@@ -88,7 +88,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 			return false, ctx.Err()
 		}
 	}
-	told, err := wait(failing)
+	announced, err := wait(failing)
 	if err != nil {
 		return resume, err
 	}
@@ -96,8 +96,8 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	if err := h.shutOut(ctx); err != nil {
 		return resume, err
 	}
-	if !told {
-		if told, err = wait(restarted); err != nil {
+	if !announced {
+		if announced, err = wait(restarted); err != nil {
 			return resume, err
 		}
 	}
@@ -110,7 +110,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	}
 	// A new worker that waits for the lease has not connected yet, so no connection outside is its own. A new container may have
 	// connected. Connections of the old container have no owner any more.
-	if keep = func(c net.Conn) bool { _, err := workers.PeerOf(c).UID(); return err == nil }; told {
+	if keep = func(c net.Conn) bool { _, err := workers.PeerOf(c).UID(); return err == nil }; announced {
 		keep = nobody
 	}
 	return resume, nil

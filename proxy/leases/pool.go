@@ -197,7 +197,7 @@ func (m *Manager) try(ctx context.Context, r fence.PoolRequest) (*handle, *wait,
 func (m *Manager) join(l *lease, r fence.PoolRequest) bool {
 	young, hasJob := m.opts.Clock.Boot() < l.use.retire, l.use.jobs > 0
 	// StarIntel ends a lease before it grants the next one.
-	replaced := l.keeper.Adopted() && r.Came != (policy.Came{}) && r.Came.LeaseID != l.ref.LeaseID
+	replaced := l.keeper.Adopted() && r.MessageLease != (policy.MessageLease{}) && r.MessageLease.LeaseID != l.ref.LeaseID
 	joins := r.Shared && young && hasJob && !replaced
 	if r.ForWrite {
 		joins = young || hasJob

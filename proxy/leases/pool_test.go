@@ -111,7 +111,9 @@ func TestPoolPausesAfterALeaseWasTakenAway(t *testing.T) {
 	for by, want := range map[string]leaseclient.Code{"operator": leaseclient.CodeLost, "starintel": leaseclient.CodeLost, "recovery": "", "p": ""} {
 		for _, notice := range []bool{true, false} {
 			virtual(t, func(s *sidecar) {
-				came := func() policy.Decision { return policy.Decision{Came: policy.Came{LeaseID: s.grant("a").Lease.LeaseID}} }
+				came := func() policy.Decision {
+					return policy.Decision{MessageLease: policy.MessageLease{LeaseID: s.grant("a").Lease.LeaseID}}
+				}
 				j := s.job(came())
 				s.store.end(target("a"), leaseclient.StateReleased, by, notice)
 				<-j.Lost()

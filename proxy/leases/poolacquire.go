@@ -82,7 +82,7 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	from := StarIntel
 	if code := leaseclient.CodeOf(err); a == nil && (err == nil || code == leaseclient.CodeLost || code == leaseclient.CodeConflict) {
 		req := m.newRequest(r)
-		req.Replaces, req.NoPause = r.Came, errors.Is(err, leaseclient.ErrUnadoptable)
+		req.Replaces, req.NoPause = r.MessageLease, errors.Is(err, leaseclient.ErrUnadoptable)
 		from = Own
 		a, err = m.acquirer.Acquire(ctx, req)
 	}
@@ -123,19 +123,19 @@ func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 
 // adopt takes the lease that came with a message. It returns nil when no lease came.
 func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.Acquired, error) {
-	if !m.opts.Pool.Adopt || r.Came == (policy.Came{}) {
+	if !m.opts.Pool.Adopt || r.MessageLease == (policy.MessageLease{}) {
 		return nil, nil
 	}
 	a, err := m.opts.Store.Adopt(context.WithoutCancel(ctx), leaseclient.AdoptRequest{
-		Identity: r.Identity, LeaseID: r.Came.LeaseID, Token: r.Came.Token, Deadline: time.Now().Add(m.opts.Deadline),
+		Identity: r.Identity, LeaseID: r.MessageLease.LeaseID, Token: r.MessageLease.Token, Deadline: time.Now().Add(m.opts.Deadline),
 	})
-	e := m.event(audit.TypeAdopt, leaseclient.Lease{Identity: r.Identity, LeaseID: r.Came.LeaseID, Token: r.Came.Token}, leaseclient.CodeAdopted)
+	e := m.event(audit.TypeAdopt, leaseclient.Lease{Identity: r.Identity, LeaseID: r.MessageLease.LeaseID, Token: r.MessageLease.Token}, leaseclient.CodeAdopted)
 	if err != nil {
 		e.Code = leaseclient.CodeOf(err)
 	}
 	m.opts.Audit.Record(e)
 	if e.Code == leaseclient.CodeLost {
-		m.log.Info("the lease that came with a message is not adopted", zap.String("lease_id", r.Came.LeaseID), zap.Error(err))
+		m.log.Info("the lease that came with a message is not adopted", zap.String("lease_id", r.MessageLease.LeaseID), zap.Error(err))
 	}
 	if err != nil {
 		return nil, err

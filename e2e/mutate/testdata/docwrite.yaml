@@ -47,7 +47,7 @@
   package: couch
   test: TestSettlementFinishesForWritersOfTheRecommendedInstallation
 - rule: a key belongs to one request
-  file: couch/docwrite/key.go
+  file: couch/docwrite/idempotency.go
   from: 'case digest != first:'
   to: 'case digest == "":'
   package: couch
@@ -65,7 +65,7 @@
   package: couch/docwrite
   test: TestSettlementWaitsWithoutEndOnlyForAnOutage
 - rule: a question is shared only within a login
-  file: couch/docwrite/together.go
+  file: couch/docwrite/coalesce.go
   from: 'digestOf(x.Login)'
   to: 'digestOf(nil)'
   package: couch/docwrite

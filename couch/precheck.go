@@ -9,10 +9,10 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// turnedAway answers in CouchDB's words where CouchDB itself would refuse the request first: the
+// precheck answers in CouchDB's words where CouchDB itself would refuse the request first: the
 // login is wrong, the user is no member of the database, or the database does not exist. CouchDB
-// checks these before it reads a request. turnedAway reports whether it has answered.
-func (h *Handler) turnedAway(w http.ResponseWriter, r *http.Request) bool {
+// checks these before it reads a request. precheck reports whether it has answered.
+func (h *Handler) precheck(w http.ResponseWriter, r *http.Request) bool {
 	a, own := w.(*ownAnswer)
 	if !own || a.hasHeard() {
 		// CouchDB has already answered a request for this worker, and the sidecar has acted on that

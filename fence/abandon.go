@@ -44,7 +44,7 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 			c.addOpen(-len(at))
 			pending.Done()
 		}
-		started := c.goes(func() {
+		started := c.spawn(func() {
 			defer finish()
 			// What was abandoned earlier is settled earlier.
 			select {
@@ -57,7 +57,7 @@ func (c *Coordinator) Abandon(as ...*Accepted) *Settlement {
 			finish()
 		}
 	}
-	if !c.goes(func() { pending.Wait(); resolve(outcomes) }) {
+	if !c.spawn(func() { pending.Wait(); resolve(outcomes) }) {
 		pending.Wait()
 		resolve(outcomes)
 	}

@@ -60,7 +60,7 @@ func (a *actor) together(out *Writer, ids []string) {
 		}
 		group[i] = &creation{Write: x, ctx: ctx, doc: doc}
 	}
-	out.createTogether(xs[0].Header, group)
+	out.createCoalesced(xs[0].Header, group)
 	for _, c := range group {
 		res, err := out.finish(ctx, c.Write, out.answerTo(c))
 		a.tell(c.Write, res, err)

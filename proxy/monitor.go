@@ -7,18 +7,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// lookEvery is the pause between two looks at what is not the sidecar's own.
-const lookEvery = 15 * time.Second
+// monitorEvery is the pause between two checks of the servers.
+const monitorEvery = 15 * time.Second
 
-// remindEvery is the pause between two words about not being protected.
+// remindEvery is the pause between two warnings about not being protected.
 const remindEvery = 5 * time.Minute
 
-// look keeps the metrics of the checks and of what is set aside, until ctx ends.
-func (s *Sidecar) look(ctx context.Context) {
-	tick := time.NewTicker(lookEvery)
+// monitor keeps the metrics of the checks and of what is set aside, until ctx ends.
+func (s *Sidecar) monitor(ctx context.Context) {
+	tick := time.NewTicker(monitorEvery)
 	defer tick.Stop()
-	reminded, told := time.Now(), newReadiness(s.log)
-	for s.tally(ctx, told); ctx.Err() == nil; s.tally(ctx, told) {
+	reminded, log := time.Now(), newReadiness(s.log)
+	for s.tally(ctx, log); ctx.Err() == nil; s.tally(ctx, log) {
 		select {
 		case <-tick.C:
 			if s.opts.Observe && time.Since(reminded) > remindEvery {
@@ -31,13 +31,13 @@ func (s *Sidecar) look(ctx context.Context) {
 	}
 }
 
-// tally looks once.
-func (s *Sidecar) tally(ctx context.Context, told *readiness) {
+// tally checks once.
+func (s *Sidecar) tally(ctx context.Context, log *readiness) {
 	checks, _ := s.check(ctx)
 	if ctx.Err() != nil {
 		return
 	}
-	told.tell(checks)
+	log.tell(checks)
 	for _, c := range checks {
 		ok := 0.0
 		if c.OK {

@@ -16,9 +16,9 @@ var errPrior = errors.New("the commit has ended before")
 // the last byte that CouchDB needs. When accept fails, it sends nothing more.
 type Sender func(ctx context.Context, doc []byte, accept func() (*fence.Accepted, error)) (*Answer, error)
 
-// Through writes a document that is being sent while the gate accepts it. The commit log does not
+// DoStreamed writes a document that is being sent while the gate accepts it. The commit log does not
 // have the content of such a write. timeout limits every step except for the body.
-func (w *Writer) Through(base context.Context, timeout time.Duration, x *Write, send Sender) (*Answer, error) {
+func (w *Writer) DoStreamed(base context.Context, timeout time.Duration, x *Write, send Sender) (*Answer, error) {
 	ctx, cancel := context.WithTimeout(base, timeout)
 	defer cancel()
 	if a, err := w.recallOrAsk(ctx, x); a != nil || err != nil {

@@ -49,10 +49,10 @@ type winnerQuery struct {
 func (w *Writer) winnerBefore(ctx context.Context, x *Write) (*Document, error) {
 	q := &winnerQuery{Write: x, ctx: ctx}
 	if !hurried(ctx) {
-		w.winnerQueries.do(shareKey{x.Database, digestOf(x.Login)}, q, len(x.ID), w.queryTogether)
+		w.winnerQueries.do(shareKey{x.Database, digestOf(x.Login)}, q, len(x.ID), w.queryCoalesced)
 	}
 	if q.winner == nil && q.err == nil {
-		w.queryTogether([]*winnerQuery{q})
+		w.queryCoalesced([]*winnerQuery{q})
 	}
 	if q.err == nil {
 		w.Cache.admit(x.Database, x.Login)
@@ -60,8 +60,8 @@ func (w *Writer) winnerBefore(ctx context.Context, x *Write) (*Document, error) 
 	return q.winner, q.err
 }
 
-// queryTogether reads the leaves of one document, or finds out which of several have never been written.
-func (w *Writer) queryTogether(group []*winnerQuery) {
+// queryCoalesced reads the leaves of one document, or finds out which of several have never been written.
+func (w *Writer) queryCoalesced(group []*winnerQuery) {
 	first := group[0]
 	if len(group) == 1 {
 		first.winner, first.err = w.Client.winnerOfLeaves(first.ctx, first.Database, first.ID, first.Member, first.Login)
@@ -75,7 +75,7 @@ func (w *Writer) queryTogether(group []*winnerQuery) {
 	}
 	found, _ := w.Client.leafRevisions(ctx, first.Database, ids, first.Login)
 	for _, q := range group {
-		if revs, told := found[q.ID]; told && len(revs) == 0 {
+		if revs, known := found[q.ID]; known && len(revs) == 0 {
 			q.winner = &Document{}
 		}
 	}
@@ -116,7 +116,7 @@ func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Answer {
 		for _, name := range perRequest {
 			header.Del(name)
 		}
-		w.createTogether(header, group)
+		w.createCoalesced(header, group)
 	})
 	return w.answerTo(c)
 }
@@ -130,10 +130,10 @@ func (w *Writer) answerTo(c *creation) *Answer {
 	return c.answer
 }
 
-// createTogether sends creations with one request, and sets the answer of each. A creation that
+// createCoalesced sends creations with one request, and sets the answer of each. A creation that
 // CouchDB refuses is sent once more by itself. The worker then gets CouchDB's own answer, and no
 // worker gets the refusal of another one's document.
-func (w *Writer) createTogether(header http.Header, group []*creation) {
+func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 	var sent []*creation
 	var xs []*Write
 	var ids []string

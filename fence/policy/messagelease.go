@@ -8,36 +8,36 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Came is a lease that has come with a message: StarIntel can hold a target for the actor that
+// MessageLease is a lease that has come with a message: StarIntel can hold a target for the actor that
 // it sends the target to. The zero value says that the message names none.
-type Came = leaseclient.StarIntelLease
+type MessageLease = leaseclient.StarIntelLease
 
-// cameTemplate reads it from the message.
-type cameTemplate struct{ leaseID, token Template }
+// messageLeaseTemplate reads it from the message.
+type messageLeaseTemplate struct{ leaseID, token Template }
 
 // read returns the lease that a message names. What is missing or malformed names none: the
 // sidecar acquires a lease of its own then, as for any other message.
-func (t *cameTemplate) read(get lookup) Came {
+func (t *messageLeaseTemplate) read(get lookup) MessageLease {
 	if t == nil {
-		return Came{}
+		return MessageLease{}
 	}
 	id, _, err := t.leaseID.render(get)
 	if err != nil || leaseclient.ValidateIdentifier("lease_id", id) != nil {
-		return Came{}
+		return MessageLease{}
 	}
 	text, _, err := t.token.render(get)
 	if err != nil {
-		return Came{}
+		return MessageLease{}
 	}
 	token, err := strconv.ParseUint(text, 10, 64)
 	if err != nil || token == 0 || token > leaseclient.MaxToken {
-		return Came{}
+		return MessageLease{}
 	}
-	return Came{LeaseID: id, Token: token}
+	return MessageLease{LeaseID: id, Token: token}
 }
 
-// came reads where messages name the lease that they come with.
-func (p *parser) came(n *yaml.Node, at string, onDelivery bool) *cameTemplate {
+// messageLease reads where messages name the lease that they come with.
+func (p *parser) messageLease(n *yaml.Node, at string, onDelivery bool) *messageLeaseTemplate {
 	if n == nil {
 		return nil
 	}
@@ -48,7 +48,7 @@ func (p *parser) came(n *yaml.Node, at string, onDelivery bool) *cameTemplate {
 	if m == nil {
 		return nil
 	}
-	var t cameTemplate
+	var t messageLeaseTemplate
 	for name, into := range map[string]*Template{"lease_id": &t.leaseID, "fencing_token": &t.token} {
 		v := m[name]
 		if v == nil {
