@@ -10,6 +10,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // guard is a guard for the test's server.
@@ -116,26 +117,10 @@ func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
 		t.Fatalf("%v %v", changed, err)
 	}
 	next := s.stored("/new").member("_rev")
-	eventuallyCouch(t, func() bool { return s.round("new", next, nil).code == 403 })
+	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() bool { return s.round("new", next, nil).code == 403 })
 	s.must(s.via("PUT", "/new", `{"v":1,"_rev":"`+next+`"}`), 201)
 	if s.stampOf("/new").Token != 5 {
 		t.Error("stamp")
-	}
-}
-
-// eventuallyCouch waits until f succeeds. CouchDB uses a changed validation function only after
-// some time.
-func eventuallyCouch(t *testing.T, f func() bool) {
-	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(20 * time.Second)
-	for !f() {
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatal("CouchDB does not take the change into account")
-		}
 	}
 }
 

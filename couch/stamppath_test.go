@@ -11,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // inExtensions is where the policy of these tests puts the stamp.
@@ -227,7 +228,7 @@ func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
 	}
 	s.guarded(GuardOptions{Member: inExtensions, Shared: true})
 	other := fencetest.Ref("y", 2)
-	eventuallyCouch(t, func() bool { return m.Restamp(t.Context(), s.db, s.read(m, "doc"), other) == nil })
+	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() bool { return m.Restamp(t.Context(), s.db, s.read(m, "doc"), other) == nil })
 	if rest, st := s.extensionsOf("/doc"); st.LockKey != other.LockKey || rest["mine"] == nil {
 		t.Errorf("moved to %+v", st)
 	}

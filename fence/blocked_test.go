@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // failing returns an effector that never gets through.
@@ -18,7 +19,7 @@ func failing(err error) *recorder {
 // awaitBlocked waits until a coordinator shows the lock of a lease as blocked, for a cause.
 func awaitBlocked(t *testing.T, c *Coordinator, l leaseclient.Lease, cause Wait) {
 	t.Helper()
-	eventually(t, "the lock waits for "+string(cause), func() bool {
+	leasetest.Eventually(t, "the lock waits for "+string(cause), func() bool {
 		all := c.Blocked()
 		return len(all) == 1 && all[0].LockKey == l.LockKey && all[0].Identity == l.Identity && all[0].For == cause
 	})
@@ -86,7 +87,7 @@ func TestSettlerWithoutItsServerLetsAnotherOneSettle(t *testing.T) {
 	if got := r.settled(); !slices.Equal(got, []string{"a1"}) {
 		t.Errorf("settled %v", got)
 	}
-	eventually(t, "the first sidecar shows no wait", func() bool { return len(cutOff.Blocked()) == 0 })
+	leasetest.Eventually(t, "the first sidecar shows no wait", func() bool { return len(cutOff.Blocked()) == 0 })
 }
 
 func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
@@ -283,7 +284,7 @@ func TestEndingThatMustWaitIsNotForgotten(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "the log is claimed", func() bool {
+			leasetest.Eventually(t, "the log is claimed", func() bool {
 				got, err := b.store.Claim(t.Context(), leaseclient.ClaimRequest{
 					LockKey: l.LockKey, Mode: leaseclient.ClaimBefore, Token: l.Token, Writer: "other", Claimer: "dead", Deadline: time.Now().Add(5 * time.Second),
 				})

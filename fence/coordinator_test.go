@@ -216,21 +216,6 @@ func begin(t *testing.T, c *Coordinator, l leaseclient.Lease, ids ...string) []*
 	return as
 }
 
-// eventually polls a condition, since the work behind it has no other signal.
-func eventually(t *testing.T, what string, f func() bool) {
-	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(20 * time.Second)
-	for !f() {
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // open counts the entries of a lock that others could settle, whatever their age.
 func (b *bench) open(t *testing.T, l leaseclient.Lease, ids ...string) int {
 	t.Helper()
@@ -266,7 +251,7 @@ func TestBeginAndEnd(t *testing.T) {
 	if o, ok := again[0].Prior(); !ok || o != leaseclient.OutcomeConfirmed {
 		t.Errorf("prior %q %v", o, ok)
 	}
-	eventually(t, "acceptance runs out", as[0].Late)
+	leasetest.Eventually(t, "acceptance runs out", as[0].Late)
 }
 
 func TestSuccessorSettlesFirstAndInOrder(t *testing.T) {
@@ -424,7 +409,7 @@ func TestStoreDownIsUnavailable(t *testing.T) {
 		t.Fatalf("begin: %v", err)
 	}
 	b.link.Down(false)
-	eventually(t, "the store takes commits again", func() bool {
+	leasetest.Eventually(t, "the store takes commits again", func() bool {
 		as, err := c.Begin(t.Context(), l.Ref(), publishes(leaseclient.NewID("c")))
 		if err != nil {
 			return false
@@ -486,7 +471,7 @@ func TestSweeperFinishesWhatNobodyTakes(t *testing.T) {
 	r := &recorder{}
 	b.coordinator(t, r, 50*time.Millisecond)
 	b.coordinator(t, r, 50*time.Millisecond)
-	eventually(t, "acceptance is past its bound", func() bool {
+	leasetest.Eventually(t, "acceptance is past its bound", func() bool {
 		keys := 0
 		for shard := range 2 {
 			ks, _, err := b.store.Unsettled(t.Context(), shard, leaseclient.UnsettledCursor{}, 10)
@@ -536,7 +521,7 @@ func TestSweeperAfterRelease(t *testing.T) {
 	r := &recorder{}
 	b.coordinator(t, r, 50*time.Millisecond)
 	b.coordinator(t, r, 50*time.Millisecond)
-	eventually(t, "everything is swept", func() bool { return len(r.settled()) >= len(want) })
+	leasetest.Eventually(t, "everything is swept", func() bool { return len(r.settled()) >= len(want) })
 	if got := r.settled(); !slices.Equal(got, want) {
 		t.Fatalf("swept %d in another order or twice", len(got))
 	}
@@ -566,7 +551,7 @@ func TestLocksThatCannotBeSettledDoNotKeepTheSweeperFromOthers(t *testing.T) {
 		return leaseclient.OutcomeConfirmed, nil
 	}}
 	b.coordinator(t, r, 50*time.Millisecond)
-	eventually(t, "those that can be settled are", func() bool { return len(r.settled()) >= len(want) })
+	leasetest.Eventually(t, "those that can be settled are", func() bool { return len(r.settled()) >= len(want) })
 	got := r.settled()
 	slices.Sort(got)
 	if !slices.Equal(got, want) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
@@ -362,7 +363,7 @@ func TestRequestsInFlightAtTheRealStore(t *testing.T) {
 			last = at
 		}
 	}
-	eventually(t, "nothing is left in the log", func() bool {
+	leasetest.Eventually(t, "nothing is left in the log", func() bool {
 		left, err := b.store.LoggedOf(t.Context(), l.LockKey)
 		return err == nil && left.Total == 0
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/valkey-io/valkey-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // memory is what the server holds of a namespace: its keys, each with its end and its content.
@@ -161,7 +162,7 @@ func TestSettlementWhoseEndGetsLostSendsNothingAgain(t *testing.T) {
 	l := b.acquire(t, "one")
 	a := begin(t, dead, l, "a1")[0]
 	stop()
-	eventually(t, "others may finish it", a.Late)
+	leasetest.Eventually(t, "others may finish it", a.Late)
 	r := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) {
 		b.link.FailAt(1, false)
 		return leaseclient.OutcomeConfirmed, nil

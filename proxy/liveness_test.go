@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/leases"
 )
@@ -301,7 +302,7 @@ func TestLeaseIsGivenBackWhenTheStoreIsThereAgain(t *testing.T) {
 	c := r.connect(t)
 	id, _ := c.acquire(`{"target_id":"x","bind":"connection"}`)
 	_ = c.c.Close()
-	eventually(t, "it is released", func() bool { return !r.stored(id) })
+	leasetest.Eventually(t, "it is released", func() bool { return !r.stored(id) })
 }
 
 // TestLeaseThatExpiresSoonIsToldOfFirst: an end without a beginning says nothing.

@@ -297,24 +297,9 @@ func TestLeasesAreTakenUpSideBySide(t *testing.T) {
 	}
 	// Whatever is written now must still name both.
 	_, _ = r.post(t, "/v1/leases/acquire", `{"target_id":"third"}`)
-	eventually(t, "the state file has three leases", func() bool { return len(file.Leases()) == 3 })
+	leasetest.Eventually(t, "the state file has three leases", func() bool { return len(file.Leases()) == 3 })
 	close(s.let)
-	eventually(t, "the slow one is taken up", func() bool { return r.leases.Keeper(s.slow) != nil })
-}
-
-// eventually polls a condition, since the work behind it has no other signal.
-func eventually(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(10 * time.Second)
-	for !f() {
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
+	leasetest.Eventually(t, "the slow one is taken up", func() bool { return r.leases.Keeper(s.slow) != nil })
 }
 
 func TestEnvelopes(t *testing.T) {

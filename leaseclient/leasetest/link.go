@@ -6,7 +6,10 @@ package leasetest
 
 import (
 	"bytes"
+	"crypto/tls"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -41,6 +44,11 @@ type Link struct {
 	lose   bool
 	// late is for the next request that contains its text.
 	late *Late
+	// seen is closed when a request contains awaited.
+	awaited []byte
+	seen    chan struct{}
+	// sent has the requests of each connection. It is nil until Record is called.
+	sent map[net.Conn][]byte
 
 	dropped  chan struct{}
 	taken    chan struct{}
@@ -60,6 +68,21 @@ func NewLinkAt(t testing.TB, at, target string) *Link {
 	if err != nil {
 		t.Fatalf("listen for link: %v", err)
 	}
+	return newLink(t, ln, target)
+}
+
+// NewTLSLink is [NewLink] for clients that speak TLS. The server gets the plain bytes.
+func NewTLSLink(t testing.TB, target string, config *tls.Config) *Link {
+	t.Helper()
+	ln, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	if err != nil {
+		t.Fatalf("listen for link: %v", err)
+	}
+	return newLink(t, ln, target)
+}
+
+// newLink relays the connections of a listener.
+func newLink(t testing.TB, ln net.Listener, target string) *Link {
 	l := &Link{target: target, ln: ln, conns: make(map[net.Conn]bool), dropped: make(chan struct{}, 1024), taken: make(chan struct{}, 1024), stranded: make(chan struct{}, 1024)}
 	l.wg.Go(l.accept)
 	t.Cleanup(l.close)
@@ -68,6 +91,27 @@ func NewLinkAt(t testing.TB, at, target string) *Link {
 
 // Addr is where clients connect.
 func (l *Link) Addr() string { return l.ln.Addr().String() }
+
+// Seen returns a channel that is closed when a client has sent a text. Under [Link.HoldRequests] the link
+// reads one more piece of each connection. A later call replaces the text.
+func (l *Link) Seen(text string) <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.awaited, l.seen = []byte(text), make(chan struct{})
+	return l.seen
+}
+
+// Record keeps what clients send. sent returns the bytes of each connection that has sent any.
+func (l *Link) Record() (sent func() [][]byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sent = make(map[net.Conn][]byte)
+	return func() [][]byte {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return slices.Collect(maps.Values(l.sent))
+	}
+}
 
 // LoseAnswers lets requests through and, at the first byte of an answer, cuts
 // the connection instead of passing it on. False ends it.
@@ -127,7 +171,8 @@ func (l *Link) fails() (now, lose bool) {
 func (l *Link) Taken() <-chan struct{} { return l.taken }
 
 // HoldRequests keeps what clients send until release is called; their connections
-// stand. When it has returned, nothing more reaches the server.
+// stand. When it has returned, nothing more reaches the server. What was kept arrives
+// even if its client has gone meanwhile, as it does from the buffers of a kernel.
 func (l *Link) HoldRequests() (release func()) {
 	l.requests.Lock()
 	return sync.OnceFunc(l.requests.Unlock)
@@ -278,9 +323,8 @@ func (l *Link) relay(client net.Conn) {
 				tell(l.dropped)
 				break
 			}
-			if l.pass(&l.answers, client, buf[:n]) != nil {
-				break
-			}
+			// When the client has gone, carry delivers the rest and closes the server's end.
+			_ = l.pass(&l.answers, client, buf[:n])
 		}
 		if err != nil {
 			break
@@ -343,6 +387,13 @@ func (l *Link) carry(server, client net.Conn, mute *atomic.Bool) (*Late, []byte)
 			}
 			recent = append(recent, buf[:n]...)
 			l.mu.Lock()
+			if l.sent != nil {
+				l.sent[client] = append(l.sent[client], buf[:n]...)
+			}
+			if l.seen != nil && bytes.Contains(recent, l.awaited) {
+				close(l.seen)
+				l.seen = nil
+			}
 			if len(l.deafTo) > 0 && bytes.Contains(recent, l.deafTo) {
 				l.deaf = true
 			}

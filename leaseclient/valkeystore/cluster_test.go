@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // cluster is three primaries without replicas.
@@ -43,7 +44,7 @@ func newCluster(t *testing.T) *cluster {
 func (c *cluster) agrees(t *testing.T) {
 	t.Helper()
 	for _, n := range c.nodes {
-		eventually(t, "the cluster agrees", func() bool {
+		leasetest.Eventually(t, "the cluster agrees", func() bool {
 			text, err := n.ask(t.Context(), "CLUSTER", "INFO").ToString()
 			return err == nil && strings.Contains(text, "cluster_state:ok") && strings.Contains(text, "cluster_slots_ok:16384") &&
 				strings.Contains(text, "cluster_known_nodes:3")
@@ -185,13 +186,13 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 	c.nodes[down].cmd = nil
 	fresh := openStore(t, "valkey://"+c.nodes[(down+1)%3].addr()+"?cluster=true", asShipped, func(o *Options) { o.Namespace, o.Registry = s.opts.Namespace, s.opts.Registry })
 	for _, s := range []*Store{s, fresh} {
-		eventually(t, "it is ready without the node", func() bool { return s.Ready(t.Context()) == nil })
+		leasetest.Eventually(t, "it is ready without the node", func() bool { return s.Ready(t.Context()) == nil })
 		for shard := range shards {
 			id := inShard(t, shard, shards, fmt.Sprintf("b%p", s))
 			if where[shard] == down {
 				// What was on a connection when it broke may have run; from then
 				// on nothing can.
-				eventually(t, "its shards are out of reach", func() bool {
+				leasetest.Eventually(t, "its shards are out of reach", func() bool {
 					_, acquire := s.Acquire(t.Context(), acquireRequest(id, "one"))
 					_, renew := s.Renew(t.Context(), renewRequest(held[shard]))
 					for _, err := range []error{acquire, renew} {
@@ -203,7 +204,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 				})
 				continue
 			}
-			eventually(t, "the other nodes serve", func() bool {
+			leasetest.Eventually(t, "the other nodes serve", func() bool {
 				_, err := s.Acquire(t.Context(), acquireRequest(id, "one"))
 				return err == nil || leaseclient.CodeOf(err) == leaseclient.CodeConflict
 			})
@@ -222,7 +223,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 			continue
 		}
 		var next *leaseclient.Acquired
-		eventually(t, "the node is back", func() bool {
+		leasetest.Eventually(t, "the node is back", func() bool {
 			_, err := s.Renew(t.Context(), renewRequest(l))
 			return err == nil
 		})
@@ -300,7 +301,7 @@ func TestClusterSlotThatMigratesIsNeverGrantedTwice(t *testing.T) {
 		for _, n := range []int{to, from, 3 - to - from} {
 			c.nodes[n].do(t, "CLUSTER", "SETSLOT", fmt.Sprint(slot), "NODE", c.ids[to])
 		}
-		eventually(t, "the slot is served where it is now", func() bool {
+		leasetest.Eventually(t, "the slot is served where it is now", func() bool {
 			_, err := s.Renew(t.Context(), renewRequest(l))
 			if leaseclient.CodeOf(err) == leaseclient.CodeLost {
 				t.Fatal("the lease got lost on the way")

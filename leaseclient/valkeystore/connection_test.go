@@ -24,7 +24,7 @@ func named(t *testing.T) (old, next *server, name *leasetest.Link) {
 // inStep waits until a replica has everything.
 func inStep(t *testing.T, old, next *server) {
 	t.Helper()
-	eventually(t, "the replica is in step", func() bool {
+	leasetest.Eventually(t, "the replica is in step", func() bool {
 		return next.info(t.Context(), "master_link_status") == "up" && next.info(t.Context(), "slave_repl_offset") == old.info(t.Context(), "master_repl_offset")
 	})
 }
@@ -44,7 +44,7 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 	old.do(t, "REPLICAOF", "127.0.0.1", next.port)
 	name.Turn(next.addr())
 	start := time.Now()
-	eventually(t, "the lease is renewed at the new primary", func() bool {
+	leasetest.Eventually(t, "the lease is renewed at the new primary", func() bool {
 		_, err := s.Renew(t.Context(), renewRequest(l))
 		if code := leaseclient.CodeOf(err); err != nil && code != leaseclient.CodeUnavailable {
 			t.Fatal(err)
@@ -58,7 +58,7 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 		t.Error(err)
 	}
 	// Whoever waits for notices hears of them there, too.
-	eventually(t, "a release is told", func() bool {
+	leasetest.Eventually(t, "a release is told", func() bool {
 		l := f.acquire(t, testIdentity(leaseclient.NewID("b")), "one").Lease
 		f.release(t, l)
 		for {
@@ -93,7 +93,7 @@ func TestConnectionsHaveALongestLife(t *testing.T) {
 		}
 		return at
 	}
-	eventually(t, "renewals go to the server behind the name", func() bool {
+	leasetest.Eventually(t, "renewals go to the server behind the name", func() bool {
 		if _, err := s.Renew(t.Context(), renewRequest(l)); err != nil {
 			t.Fatalf("renew: %v", err)
 		}
@@ -113,7 +113,7 @@ func TestCallAfterARestartIsNeverUnknown(t *testing.T) {
 		l := f.acquire(t, testIdentity(leaseclient.NewID("a")), "one").Lease
 		n.stop(t)
 		n.start(t)
-		eventually(t, "a lease is acquired and one renewed", func() bool {
+		leasetest.Eventually(t, "a lease is acquired and one renewed", func() bool {
 			_, err := s.Acquire(t.Context(), acquireRequest(testIdentity(leaseclient.NewID("b")), "one"))
 			_, renewed := s.Renew(t.Context(), renewRequest(l))
 			for _, err := range []error{err, renewed} {
@@ -164,7 +164,7 @@ func TestOnlyACallThatWasNotSentIsCertain(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = far.Close()
-	eventually(t, "the end has arrived", func() bool { return hungUp(raw) })
+	leasetest.Eventually(t, "the end has arrived", func() bool { return hungUp(raw) })
 	next := steps.Add(1)
 	for _, f := range []func([]byte) (int, error){c.Write, c.Read, c.Write} {
 		_, err := f(b)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestFullDiskDoesNotEndTheProcess: a server that cannot write to its disk refuses even a PING,
@@ -51,7 +52,7 @@ func TestFullDiskDoesNotEndTheProcess(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.do(t, "BGSAVE")
-			eventually(t, "the server refuses a PING", func() bool {
+			leasetest.Eventually(t, "the server refuses a PING", func() bool {
 				err := n.ask(t.Context(), "PING").Error()
 				return err != nil && strings.HasPrefix(err.Error(), "MISCONF")
 			})
@@ -70,7 +71,7 @@ func TestFullDiskDoesNotEndTheProcess(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.do(t, "BGSAVE")
-			eventually(t, "it grants again", func() bool {
+			leasetest.Eventually(t, "it grants again", func() bool {
 				_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("b"), "two"))
 				return err == nil
 			})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // beginNow accepts a commit, and fails when that takes a pause.
@@ -68,12 +69,12 @@ func TestBackupOfTheLeaseStoreIsNoRestart(t *testing.T) {
 	cli(t, "-p", n.port, "--rdb", filepath.Join(t.TempDir(), "backup.rdb"))
 	works("backup")
 	// The last replica has been gone for as long as the server waits for it.
-	eventually(t, "the server takes another id", func() bool { return n.info(t.Context(), "master_replid") != id })
+	leasetest.Eventually(t, "the server takes another id", func() bool { return n.info(t.Context(), "master_replid") != id })
 	works("backlog")
 	// A restart is still one.
 	n.kill()
 	n.start(t)
-	eventually(t, "nothing is granted without a registry", func() bool {
+	leasetest.Eventually(t, "nothing is granted without a registry", func() bool {
 		_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("restart"), "one"))
 		return err != nil && n.info(t.Context(), "loading") == "0" && changes == 1
 	})
@@ -90,14 +91,14 @@ func TestPauseAfterARestartIsCountedFromTheRestart(t *testing.T) {
 	leases := inEachShard(t, s, 4)
 	n.kill()
 	n.start(t)
-	eventually(t, "nothing begins at once", func() bool {
+	leasetest.Eventually(t, "nothing begins at once", func() bool {
 		err := beginNow(t, s, leases[0])
 		if err == nil {
 			t.Fatal("it began at once")
 		}
 		return leaseclient.CodeOf(err) == leaseclient.CodeDeadlineExceeded
 	})
-	eventually(t, "the pause is over", func() bool {
+	leasetest.Eventually(t, "the pause is over", func() bool {
 		up, err := strconv.Atoi(n.info(t.Context(), "uptime_in_seconds"))
 		return err == nil && time.Duration(up)*time.Second > bound+time.Second
 	})
@@ -118,7 +119,7 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 	before := openStore(t, old.url(), func(o *Options) { o.Bound, o.TrustHistory = bound, true })
 	initStore(t, before, 4)
 	leases := inEachShard(t, before, 4)
-	eventually(t, "the replica is in step and has run for longer than the pause", func() bool {
+	leasetest.Eventually(t, "the replica is in step and has run for longer than the pause", func() bool {
 		up, err := strconv.Atoi(next.info(t.Context(), "uptime_in_seconds"))
 		return err == nil && time.Duration(up)*time.Second > bound+2*time.Second &&
 			next.info(t.Context(), "slave_repl_offset") == old.info(t.Context(), "master_repl_offset")

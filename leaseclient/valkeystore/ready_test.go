@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestReadyFailsWhereWritesCannotPass(t *testing.T) {
@@ -15,7 +16,7 @@ func TestReadyFailsWhereWritesCannotPass(t *testing.T) {
 	initStore(t, s, 1)
 	want := func(what string, cause error) {
 		t.Helper()
-		eventually(t, what, func() bool { return errors.Is(s.Ready(t.Context()), cause) })
+		leasetest.Eventually(t, what, func() bool { return errors.Is(s.Ready(t.Context()), cause) })
 	}
 	replica := startReplica(t, n)
 	for setting, cause := range map[string]error{"maxmemory": leaseclient.ErrNoRoom, "min-replicas-to-write": leaseclient.ErrReplicas} {

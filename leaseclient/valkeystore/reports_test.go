@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // running returns the activities of all shards, by the descriptions of their processes.
@@ -43,7 +44,7 @@ func TestReportsOfEndedProcessesStayUntilTheShardIsFull(t *testing.T) {
 	report(t, s, "ends", "busy", time.Hour)
 	report(t, s, "ends", "", time.Hour)
 	report(t, s, "dies", "busy", time.Millisecond)
-	eventually(t, "the activity expires", func() bool {
+	leasetest.Eventually(t, "the activity expires", func() bool {
 		r, err := s.Report(t.Context(), "dies")
 		return err == nil && r.About == "dies" && r.Activity == ""
 	})
@@ -83,7 +84,7 @@ func TestReportsAndWatchersAreFoundOnEveryNodeOfACluster(t *testing.T) {
 	if got := running(t, s, shards); len(got) != processes {
 		t.Errorf("running: %v", got)
 	}
-	eventually(t, "each watcher is counted once", func() bool {
+	leasetest.Eventually(t, "each watcher is counted once", func() bool {
 		n, err := s.Watchers(ctx)
 		return err == nil && n == processes
 	})

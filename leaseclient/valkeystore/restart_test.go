@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // shippedServer starts a server with the two files of deploy/valkey. Only the password is
@@ -100,7 +101,7 @@ func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	}
 	n.stop(t)
 	n.start(t)
-	eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
+	leasetest.Eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
 	after := n.contents(t)
 	for key, was := range before {
 		if after[key] != was {
@@ -115,7 +116,7 @@ func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 		t.Errorf("the server refused a part of its own file: %v\n%s", err, log)
 	}
 	// The lease of before stands, and what was accepted under it is still there.
-	eventually(t, "the lease is renewed", func() bool {
+	leasetest.Eventually(t, "the lease is renewed", func() bool {
 		_, err := s.Renew(t.Context(), renewRequest(held))
 		return err == nil
 	})
@@ -123,7 +124,7 @@ func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	if err != nil || logged.Total != 2 {
 		t.Errorf("%d accepted commits are left: %v", logged.Total, err)
 	}
-	eventually(t, "nobody else gets the lease", func() bool {
+	leasetest.Eventually(t, "nobody else gets the lease", func() bool {
 		_, err := s.Acquire(t.Context(), acquireRequest(held.Identity, "two"))
 		if err == nil {
 			t.Fatal("somebody else got it")
@@ -219,20 +220,20 @@ func TestServerThatDiedInTheMiddleOfAScriptLosesNothingLater(t *testing.T) {
 	}
 	n.start(t)
 	var held leaseclient.Lease
-	eventually(t, "a lease is acquired", func() bool {
+	leasetest.Eventually(t, "a lease is acquired", func() bool {
 		a, err := s.Acquire(t.Context(), acquireRequest(testIdentity("b"), "one"))
 		if err == nil {
 			held = a.Lease
 		}
 		return err == nil
 	})
-	eventually(t, "the file is written anew", func() bool {
+	leasetest.Eventually(t, "the file is written anew", func() bool {
 		return n.info(t.Context(), "aof_rewrite_in_progress") == "0" && n.info(t.Context(), "aof_rewrite_scheduled") == "0" && n.info(t.Context(), "aof_rewrites") != "0"
 	})
 	before := n.contents(t)
 	n.stop(t)
 	n.start(t)
-	eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
+	leasetest.Eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
 	after := n.contents(t)
 	for key, was := range before {
 		if after[key] != was {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // replicated is a primary with one replica, and sentinels over them.
@@ -28,7 +29,7 @@ func startReplica(t *testing.T, primary *server, args ...string) *server {
 	r := startServer(t, slices.Concat([]string{"--replicaof", "127.0.0.1 " + primary.port}, replication, args)...)
 	// After its first synchronization it writes its log anew, and confirms nothing
 	// until that is done.
-	eventually(t, "the replica is in step", func() bool {
+	leasetest.Eventually(t, "the replica is in step", func() bool {
 		return r.info(t.Context(), "master_link_status") == "up" && r.info(t.Context(), "aof_rewrite_in_progress") == "0" &&
 			r.info(t.Context(), "aof_rewrite_scheduled") == "0"
 	})
@@ -50,13 +51,13 @@ func startAgain(t *testing.T, n, primary *server) {
 // primary accepts from now on is on the primary only.
 func cutOff(t *testing.T, primary, replica *server) {
 	t.Helper()
-	eventually(t, "the replica has all", func() bool {
+	leasetest.Eventually(t, "the replica has all", func() bool {
 		at := primary.info(t.Context(), "master_repl_offset")
 		return at != "" && at == replica.info(t.Context(), "slave_repl_offset")
 	})
 	primary.do(t, "ACL", "SETUSER", "replica", "off")
 	primary.do(t, "CLIENT", "KILL", "TYPE", "replica")
-	eventually(t, "the replica is cut off", func() bool { return primary.info(t.Context(), "connected_slaves") == "0" })
+	leasetest.Eventually(t, "the replica is cut off", func() bool { return primary.info(t.Context(), "connected_slaves") == "0" })
 }
 
 // newReplicated starts them.
@@ -98,7 +99,7 @@ func (r *replicated) paired(t *testing.T) {
 // sentinel says so and what else is asked for.
 func (r *replicated) agreed(t *testing.T, ready func(m map[string]string) bool, primaries ...int) {
 	t.Helper()
-	eventually(t, "servers and sentinels agree", func() bool {
+	leasetest.Eventually(t, "servers and sentinels agree", func() bool {
 		return slices.ContainsFunc(primaries, func(primary int) bool {
 			p, f := r.servers[primary], r.servers[1-primary]
 			return p.info(t.Context(), "role") == "master" && f.info(t.Context(), "role") == "slave" && f.info(t.Context(), "master_port") == p.port &&
@@ -113,7 +114,7 @@ func (r *replicated) agreed(t *testing.T, ready func(m map[string]string) bool, 
 // moved waits for the sentinels to have moved the name to a server.
 func (r *replicated) moved(t *testing.T, primary int) {
 	t.Helper()
-	eventually(t, "the name has moved", func() bool {
+	leasetest.Eventually(t, "the name has moved", func() bool {
 		v, err := r.sentinels[0].ask(t.Context(), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "fence").AsStrSlice()
 		return err == nil && len(v) == 2 && v[1] == r.servers[primary].port && r.servers[primary].info(t.Context(), "role") == "master"
 	})
@@ -226,7 +227,7 @@ func (c *contenders) more(t *testing.T, n int) {
 	c.mu.Lock()
 	want := c.grants + n
 	c.mu.Unlock()
-	eventually(t, "leases are granted", func() bool {
+	leasetest.Eventually(t, "leases are granted", func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.grants >= want
@@ -237,7 +238,7 @@ func (c *contenders) more(t *testing.T, n int) {
 func confirm(t *testing.T, s *Store, r leaseclient.AcquireRequest) *leaseclient.Acquired {
 	t.Helper()
 	var a *leaseclient.Acquired
-	eventually(t, "the acquisition is confirmed", func() bool {
+	leasetest.Eventually(t, "the acquisition is confirmed", func() bool {
 		var err error
 		r.Deadline = soon()
 		a, err = s.Acquire(t.Context(), r)
@@ -281,7 +282,7 @@ func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 	c.more(t, 20)
 	check := func(name string) {
 		t.Helper()
-		eventually(t, name+": the holder renews", func() bool {
+		leasetest.Eventually(t, name+": the holder renews", func() bool {
 			_, err := s.Renew(t.Context(), renewRequest(held.Lease))
 			if leaseclient.CodeOf(err) == leaseclient.CodeLost {
 				t.Fatalf("%s: the holder has lost its lease", name)
@@ -320,7 +321,7 @@ func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 	c.stop()
 
 	l := held.Lease
-	eventually(t, "the watcher stands again", func() bool {
+	leasetest.Eventually(t, "the watcher stands again", func() bool {
 		f.release(t, l)
 		l = confirm(t, s, acquireRequest(id, "one")).Lease
 		select {

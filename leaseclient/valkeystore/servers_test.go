@@ -17,6 +17,7 @@ import (
 	"github.com/valkey-io/valkey-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // server is a process of a test's own.
@@ -41,21 +42,6 @@ func freePort(t *testing.T) string {
 	return port
 }
 
-// eventually polls until the condition holds.
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(60 * time.Second)
-	for !cond() {
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // startServer starts a durable server with more settings and waits for it.
 func startServer(t *testing.T, args ...string) *server {
 	t.Helper()
@@ -74,7 +60,7 @@ func startCluster(t *testing.T, args ...string) (n *server, url string) {
 	t.Helper()
 	n = startServer(t, append([]string{"--cluster-enabled", "yes", "--cluster-config-file", "nodes.conf"}, args...)...)
 	n.do(t, "CLUSTER", "ADDSLOTSRANGE", "0", "16383")
-	eventually(t, "the cluster is up", func() bool { return n.ask(t.Context(), "SET", "x", "y").Error() == nil })
+	leasetest.Eventually(t, "the cluster is up", func() bool { return n.ask(t.Context(), "SET", "x", "y").Error() == nil })
 	return n, n.url() + "?cluster=true"
 }
 
@@ -106,7 +92,7 @@ func (n *server) start(t *testing.T) {
 	if err := n.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the server on port "+n.port+" answers", func() bool {
+	leasetest.Eventually(t, "the server on port "+n.port+" answers", func() bool {
 		c, err := net.Dial("tcp", n.addr())
 		if err == nil {
 			_ = c.Close()

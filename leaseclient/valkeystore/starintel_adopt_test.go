@@ -273,7 +273,7 @@ func TestUnadoptableLeaseIsReplaced(t *testing.T) {
 		"no metadata":         func(_ *shared, l *leasetest.StarIntelLease) { l.Metadata = nil },
 		"older than a failover": func(s *shared, l *leasetest.StarIntelLease) {
 			s.raw(t, "HSET", s.shardKey(t, "marker", *l.Identity), "changed_at", strconv.FormatInt(l.AcquiredAt+1, 10))
-			eventually(t, "the failover is past", func() bool { return time.Now().UnixMilli() > l.AcquiredAt+1 })
+			leasetest.Eventually(t, "the failover is past", func() bool { return time.Now().UnixMilli() > l.AcquiredAt+1 })
 		},
 	} {
 		s := newShared(t)

@@ -188,7 +188,7 @@ func TestStoreWithoutStarIntelBesideOneWithIt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it runs out there", func() bool {
+		leasetest.Eventually(t, "it runs out there", func() bool {
 			if _, err := s.alone.Renew(t.Context(), renewRequest(a.Lease)); err != nil {
 				t.Fatal(err)
 			}
@@ -286,11 +286,11 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.start(t)
-	eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
+	leasetest.Eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })
 	s.admin = connect() // a connection to the killed server fails once
 	s.star.Client = s.admin
 	// A lease of before stands on both sides.
-	eventually(t, "the lease is renewed", func() bool {
+	leasetest.Eventually(t, "the lease is renewed", func() bool {
 		_, err := s.Renew(t.Context(), renewRequest(held))
 		return err == nil
 	})

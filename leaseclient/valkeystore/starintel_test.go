@@ -238,11 +238,11 @@ func TestLeaseRunsOutOnBothSides(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.granted(t, theirs, 1100*time.Millisecond)
-	eventually(t, "StarIntel gets the lock", func() bool {
+	leasetest.Eventually(t, "StarIntel gets the lock", func() bool {
 		_, err := s.star.Acquire(t.Context(), mine, "prn_star", time.Minute)
 		return err == nil
 	})
-	eventually(t, "this store gets the lock", func() bool {
+	leasetest.Eventually(t, "this store gets the lock", func() bool {
 		_, err := s.Acquire(t.Context(), acquireRequest(theirs, "one"))
 		return err == nil
 	})

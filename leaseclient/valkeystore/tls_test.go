@@ -7,13 +7,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -80,85 +78,14 @@ func tlsServer(t *testing.T, ca *leasetest.Authority, shown leasetest.Certificat
 	}, args...)...), tlsPort
 }
 
-// recorder passes connections on to an address and keeps what clients send.
-type recorder struct {
-	ln   net.Listener
-	wg   sync.WaitGroup
-	mu   sync.Mutex
-	sent []*bytes.Buffer
-	open []net.Conn
-}
-
-// newRecorder starts one.
-func newRecorder(t *testing.T, to string) *recorder {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := &recorder{ln: ln}
-	r.wg.Go(func() {
-		for {
-			client, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			server, err := net.Dial("tcp", to)
-			if err != nil {
-				_ = client.Close()
-				continue
-			}
-			buf := &bytes.Buffer{}
-			r.mu.Lock()
-			r.sent, r.open = append(r.sent, buf), append(r.open, client, server)
-			r.mu.Unlock()
-			r.wg.Go(func() {
-				b := make([]byte, 32<<10)
-				for {
-					n, err := client.Read(b)
-					r.mu.Lock()
-					buf.Write(b[:n])
-					r.mu.Unlock()
-					if n > 0 {
-						if _, err := server.Write(b[:n]); err != nil {
-							break
-						}
-					}
-					if err != nil {
-						break
-					}
-				}
-				_ = server.Close()
-			})
-			r.wg.Go(func() { _, _ = io.Copy(client, server); _ = client.Close() })
-		}
-	})
-	t.Cleanup(func() {
-		_ = ln.Close()
-		r.mu.Lock()
-		for _, c := range r.open {
-			_ = c.Close()
-		}
-		r.mu.Unlock()
-		r.wg.Wait()
-	})
-	return r
-}
-
 // onlyTLS fails when a connection did not begin with a handshake, or when
 // anything of the protocol or of the store went over it in the clear.
-func (r *recorder) onlyTLS(t *testing.T) {
+func onlyTLS(t *testing.T, sent [][]byte) {
 	t.Helper()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(r.sent) == 0 {
+	if len(sent) == 0 {
 		t.Error("nothing was sent at all")
 	}
-	for _, buf := range r.sent {
-		b := buf.Bytes()
-		if len(b) == 0 {
-			continue
-		}
+	for _, b := range sent {
 		if b[0] != 0x16 || b[1] != 0x03 {
 			t.Errorf("a connection begins with %q", b[:min(20, len(b))])
 		}
@@ -174,8 +101,9 @@ func TestTLSServesEveryOperationToTheShippedUserAndNothingGoesInTheClear(t *test
 	t.Parallel()
 	ca := leasetest.NewAuthority(t)
 	_, port := tlsServer(t, ca, issue(ca, "127.0.0.1", time.Now().Add(time.Hour)))
-	r := newRecorder(t, net.JoinHostPort("127.0.0.1", port))
-	s := openStore(t, "valkeys://"+r.ln.Addr().String(), func(o *Options) {
+	r := leasetest.NewLink(t, net.JoinHostPort("127.0.0.1", port))
+	sent := r.Record()
+	s := openStore(t, "valkeys://"+r.Addr(), func(o *Options) {
 		o.Username, o.Password, o.TLS = "fencerider", password, &tls.Config{RootCAs: ca.Pool, MinVersion: tls.VersionTLS12}
 	})
 	initStore(t, s, 4)
@@ -187,7 +115,7 @@ func TestTLSServesEveryOperationToTheShippedUserAndNothingGoesInTheClear(t *test
 	if n := next(t, notices); n.LeaseID != l.LeaseID {
 		t.Errorf("notice %+v", n)
 	}
-	r.onlyTLS(t)
+	onlyTLS(t, sent())
 }
 
 func TestTLSRefusesAServerThatCannotProveItself(t *testing.T) {
@@ -209,15 +137,16 @@ func TestTLSRefusesAServerThatCannotProveItself(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, port := tlsServer(t, ca, issue(tc.by, tc.host, tc.until))
-			r := newRecorder(t, net.JoinHostPort("127.0.0.1", port))
-			s := openStore(t, "valkeys://"+r.ln.Addr().String(), func(o *Options) { o.Username, o.Password, o.TLS = "fencerider", password, tc.conf })
+			r := leasetest.NewLink(t, net.JoinHostPort("127.0.0.1", port))
+			sent := r.Record()
+			s := openStore(t, "valkeys://"+r.Addr(), func(o *Options) { o.Username, o.Password, o.TLS = "fencerider", password, tc.conf })
 			for op, run := range map[string]func() error{
 				"init":    func() error { _, err := s.Init(t.Context(), InitOptions{}); return err },
 				"acquire": func() error { _, err := s.Acquire(t.Context(), acquireRequest(testIdentity("a"), "one")); return err },
 				"ready":   func() error { return s.Ready(t.Context()) },
 			} {
 				// The way there may fail for another reason, too; it never succeeds.
-				eventually(t, op+" tells why", func() bool {
+				leasetest.Eventually(t, op+" tells why", func() bool {
 					err := run()
 					if err == nil || leaseclient.CodeOf(err) != leaseclient.CodeUnavailable {
 						t.Fatalf("%s: %v (%s)", op, err, privateText(err))
@@ -225,17 +154,18 @@ func TestTLSRefusesAServerThatCannotProveItself(t *testing.T) {
 					return strings.Contains(privateText(err), tc.want)
 				})
 			}
-			r.onlyTLS(t)
+			onlyTLS(t, sent())
 		})
 	}
 	t.Run("no TLS at all", func(t *testing.T) {
 		n := startServer(t)
-		r := newRecorder(t, n.addr())
-		s := openStore(t, "valkeys://"+r.ln.Addr().String(), func(o *Options) {
+		r := leasetest.NewLink(t, n.addr())
+		sent := r.Record()
+		s := openStore(t, "valkeys://"+r.Addr(), func(o *Options) {
 			o.Username, o.Password, o.DialTimeout = "fencerider", password, 500*time.Millisecond
 		})
 		wantCode(t, s.Ready(t.Context()), leaseclient.CodeUnavailable)
-		r.onlyTLS(t)
+		onlyTLS(t, sent())
 	})
 	t.Run("a certificate for a plain URL", func(t *testing.T) {
 		if _, err := Open(Options{URL: "valkey://127.0.0.1:1", TLS: &tls.Config{RootCAs: ca.Pool}}); err == nil {
@@ -417,7 +347,7 @@ func TestRightThatIsTakenAwayNeverMakesAFalseGrant(t *testing.T) {
 	held := f.acquire(t, testIdentity("off"), "one").Lease
 	n.do(t, "ACL", "SETUSER", "fencerider", "off", "-@all")
 	n.do(t, "CLIENT", "KILL", "USER", "fencerider")
-	eventually(t, "it is unavailable", func() bool {
+	leasetest.Eventually(t, "it is unavailable", func() bool {
 		_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("late"), "one"))
 		_, renewErr := s.Renew(t.Context(), renewRequest(held))
 		if err == nil || renewErr == nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestServerThatMayForgetOrEvictIsRefusedWithTheReasonAndTheWayOut(t *testing.T) {
@@ -44,7 +45,7 @@ func TestServerThatMayForgetOrEvictIsRefusedWithTheReasonAndTheWayOut(t *testing
 			t.Errorf("%s %s: allowed, and yet: %v", set.name, set.bad, err)
 		}
 		n.do(t, "CONFIG", "SET", set.name, set.good)
-		eventually(t, "it is accepted again", func() bool { return s.Ready(t.Context()) == nil })
+		leasetest.Eventually(t, "it is accepted again", func() bool { return s.Ready(t.Context()) == nil })
 	}
 	if _, err := s.Acquire(t.Context(), acquireRequest(testIdentity("a"), "one")); err != nil {
 		t.Errorf("after all was mended: %v", err)

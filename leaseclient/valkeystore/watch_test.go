@@ -137,7 +137,7 @@ func TestWatcherEndsWhileTheServerIsBusy(t *testing.T) {
 	}()
 	<-stands
 	go n.ask(context.Background(), "EVAL", "while true do end", "0")
-	eventually(t, "the server is busy", func() bool {
+	leasetest.Eventually(t, "the server is busy", func() bool {
 		err := n.ask(t.Context(), "GET", "x").Error()
 		return err != nil && strings.HasPrefix(err.Error(), "BUSY")
 	})
