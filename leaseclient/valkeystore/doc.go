@@ -84,7 +84,7 @@
 //   - Stores without the prefix may share the namespace. They neither see StarIntel's leases
 //     nor write theirs there; the first renewal by a store with the prefix does that.
 //
-// Lines of the scripts that begin with "--starintel" are comments for all other stores.
+// The scripts do all this in hooks, which are empty for all other stores: scripts/lib/hooks.lua.
 //
 // # Formats
 //

@@ -34,10 +34,10 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 			op: op, script: scripts.acquire, lockKey: key, identity: r.Identity, guarded: true, deadline: r.Deadline, repeated: r.Repeated, durable: true,
 			args: func(_ *layout, shard int) []string {
 				return append(identityArgs(r.Identity),
-					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), newLeaseID(shard),
-					r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
-					millis(ttl), millis(life), r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata,
-					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10))
+					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), millis(ttl), millis(life),
+					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
+					newLeaseID(shard), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
+					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata)
 			},
 		}, r.Identity)
 	}

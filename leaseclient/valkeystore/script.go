@@ -5,7 +5,6 @@ import (
 	"embed"
 	"encoding/hex"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -68,7 +67,12 @@ return out
 
 // library names the files of scripts/lib in the order in which one builds on the
 // other.
-var library = []string{"values", "marker", "record", "starintel_digest", "starintel", "history", "joint", "lease", "log", "batch", "grant"}
+func library(starIntel bool) []string {
+	if starIntel {
+		return []string{"values", "marker", "record", "starintel_digest", "starintel", "history", "joint", "lease", "log", "batch", "grant"}
+	}
+	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "grant"}
+}
 
 // definition is one of the library: a function, or variables.
 type definition struct {
@@ -93,10 +97,7 @@ var plainScripts = sync.OnceValue(func() *linker { return newLinker("") })
 func newLinker(starIntel string) *linker {
 	l := &linker{starIntel: starIntel}
 	known := make(map[string]bool)
-	for _, name := range library {
-		if starIntel == "" && (strings.HasPrefix(name, "starintel") || name == "joint") {
-			continue
-		}
+	for _, name := range library(starIntel != "") {
 		for i, text := range strings.Split("\n"+l.read("lib/"+name+".lua"), "\nlocal ") {
 			if i == 0 {
 				continue // comments
@@ -127,20 +128,17 @@ func words(text string) []string {
 	})
 }
 
-// withoutComments leaves out what the server need not get: lines that are a comment.
+// withoutComments leaves out what the server need not get. No text in a script has " -- " in it.
 func withoutComments(text string) string {
 	var b strings.Builder
 	b.Grow(len(text))
 	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(strings.TrimLeft(line, " "), "--") {
-			b.WriteString(line)
+		if code, _, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " -- "); strings.TrimSpace(code) != "" && !strings.HasPrefix(strings.TrimSpace(code), "--") {
+			b.WriteString(code + "\n")
 		}
 	}
 	return b.String()
 }
-
-// forStarIntel finds the lines that are comments without StarIntel's prefix.
-var forStarIntel = regexp.MustCompile(`(?m)^( *)--starintel `)
 
 // link puts those definitions in front of a script that it uses, directly or through
 // others. A server runs all of them at every call, before the script itself.
@@ -167,9 +165,6 @@ func (l *linker) read(name string) string {
 	b, err := scriptFiles.ReadFile("scripts/" + name)
 	if err != nil {
 		panic(fmt.Sprintf("read embedded script: %v", err))
-	}
-	if l.starIntel != "" {
-		b = forStarIntel.ReplaceAll(b, []byte("$1"))
 	}
 	return strings.ReplaceAll(withoutComments(string(b)), "@STARINTEL@", l.starIntel)
 }

@@ -118,12 +118,7 @@ var ErrExhausted = errors.New("fencing tokens of this lock are used up")
 var ErrVolatile = leaseclient.ErrVolatile
 
 // identityArgs are the arguments of operations that present an identity.
-func identityArgs(id leaseclient.Identity) []string {
-	return []string{
-		id.Canonical(), id.TenantID, id.ProgramID, id.TargetNamespace, id.TargetID,
-		id.ActorName, id.WorkflowName, id.OperationClass,
-	}
-}
+func identityArgs(id leaseclient.Identity) []string { return []string{id.Canonical()} }
 
 // millis writes a duration for a script.
 func millis(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }

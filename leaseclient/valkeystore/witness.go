@@ -196,7 +196,7 @@ func (s *Store) closeShards(ctx context.Context, l *layout, why error) error {
 			op: "close", script: scripts.shut, shard: shard,
 			args: func(*layout, int) []string {
 				// The places of a lock and its identity are empty.
-				return append(make([]string, 10), "shard", "", "0", why.Error())
+				return append(make([]string, 3), "shard", "", "0", why.Error())
 			},
 		}, l)
 		if err == nil && a.code != "closed" && a.code != "unavailable" {

@@ -1,7 +1,6 @@
 #!lua
 -- Accepts commits of one lock, in order, all or none. This is the linearization
 -- point of every authoritative write.
--- ARGV[6] is the canonical identity, and its components follow.
 local lease_id, principal, token,
   bound, max_entries, max_bytes, max_aside, -- arrival bound in ms, limits of the log and of the quarantine
   attempt, count,
@@ -11,7 +10,7 @@ local lease_id, principal, token,
   size, -- of targets and effects, in bytes
   after, -- or empty; the attempt that must have made the last entry
   width, -- how many commits each entry is for: more than one in a batch
-  keep_ms, keep_entries, ending = unpack(ARGV, 14, 34) -- as in batches.lua; of how many batches commits have ended
+  keep_ms, keep_entries, ending = unpack(ARGV, 7, 27) -- as in batches.lua; of how many batches commits have ended
 token, count, width, ending = tonumber(token), tonumber(count), tonumber(width), tonumber(ending)
 -- Behind these arguments come
 --   * id and effect of each commit,
@@ -19,7 +18,7 @@ token, count, width, ending = tonumber(token), tonumber(count), tonumber(width),
 --   * id and marks of each batch of which commits have ended.
 -- The script only adds position and times to a text: joining texts in a script takes the server
 -- longer than writing the records of the entry.
-local ids_and_effects, entry_texts = 35, 34 + 2 * count
+local ids_and_effects, entry_texts = 28, 27 + 2 * count
 local function digest_and_size(i)
   local bytes, of = string.match(ARGV[entry_texts + i], '^(%d+) %S+ (%x+) ')
   return of, tonumber(bytes)

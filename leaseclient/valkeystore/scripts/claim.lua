@@ -1,9 +1,14 @@
 #!lua flags=allow-oom
 -- Hands out entries of one lock to a settler, and the right to end them.
--- ARGV: 6 mode, 7 claimer, 8 how long the claim stands in ms, 9 token for
---   "before", 10 maximum entries, 11 maximum bytes, 12 writer or empty, 13 position up
---   to which "before" settles the writer's own lease, 0 where that is not known yet,
---   14 number of ids, then the ids, and the attempt or nothing for each
+local mode, claimer, claim_ms,
+  token, -- for the mode "before"
+  max_entries, max_bytes,
+  writer, upto, -- or empty; the position up to which "before" settles the writer's own lease, 0 where that is not known yet
+  ids = unpack(ARGV, 6, 14)
+local named = 14 -- behind this argument come the ids, and then the attempt or nothing for each
+claim_ms, token, upto, ids = tonumber(claim_ms), tonumber(token), tonumber(upto), tonumber(ids)
+max_entries, max_bytes = tonumber(max_entries), tonumber(max_bytes)
+
 local no, m = closed()
 if no then return no end
 no = late()
@@ -18,10 +23,8 @@ local claim
 claim, damage = load_claim()
 if damage then return corrupt(damage) end
 
-local mode, claimer, ids = ARGV[6], ARGV[7], tonumber(ARGV[14])
-local token, upto = tonumber(ARGV[9]), tonumber(ARGV[13])
-if mode == 'before' and upto == 0 and ARGV[12] ~= '' then
-  upto = others_left(head, fence, token, ARGV[12], 0, m.changed_number)
+if mode == 'before' and upto == 0 and writer ~= '' then
+  upto = others_left(head, fence, token, writer, 0, m.changed_number)
 end
 -- before reports whether an entry must be finished before the claimer's new commits.
 local function before(e) return e.token < token or (e.token == token and e.seq <= upto) end
@@ -41,10 +44,10 @@ end
 local ended, wanted, open = {}, {}, 0
 if mode == 'own' then
   for i = 1, ids do
-    local id = ARGV[14 + i]
+    local id = ARGV[named + i]
     local done = redis.call('HGET', lock('done'), id)
     local there, batch, ill = redis.call('HEXISTS', lock('logm'), id) == 1, nil, nil
-    if not there then batch, ill = batch_with(id, ARGV[14 + ids + i]) end
+    if not there then batch, ill = batch_with(id, ARGV[named + ids + i]) end
     if ill then return corrupt(ill) end
     if there or (batch and string.sub(batch.marks, batch.place[id], batch.place[id]) == '-') then
       local entry = batch and batch.id or id
@@ -73,13 +76,13 @@ end
 if mode ~= 'own' and head.not_after > NOW then return answer(head.not_after - NOW, 'open', {}, ended) end
 
 -- No claim stands for longer than it was made for: the clock was set back.
-if claim and claim.stands > tonumber(ARGV[8]) then
-  claim.stands = tonumber(ARGV[8])
+if claim and claim.stands > claim_ms then
+  claim.stands = claim_ms
   redis.call('HSET', lock('claim'), 'until', text(NOW + claim.stands))
 end
 if claim and claim.stands > 0 and claim.claimer ~= claimer then return answer(claim.stands, 'open', {}, ended) end
 
-local max_entries, max_bytes, bytes, commits, entries = tonumber(ARGV[10]), tonumber(ARGV[11]), 0, 0, {}
+local bytes, commits, entries = 0, 0, {}
 local start, step = 0, 100
 -- The last batch may have more commits than fit. The client leaves them for the next claim.
 while commits < max_entries do
@@ -105,7 +108,7 @@ while commits < max_entries do
   if full or #batch < 2 * step then break end
   start = start + step
 end
-local deadline = NOW + tonumber(ARGV[8])
+local deadline = NOW + claim_ms
 redis.call('HSET', lock('claim'), 'claimer', (mode == 'own' and 'own:' or '') .. claimer, 'until', text(deadline))
 redis.call('PEXPIREAT', lock('claim'), text(deadline))
 return answer(0, 'open', entries, ended)

@@ -30,7 +30,7 @@ local stay = {}
 -- Everything is read before anything is taken out. A commit that is no entry by itself may be
 -- one of a batch.
 local entries, batches, members, aside, seen, ids = {}, {}, {}, 0, {}, {}
-for i = 1, count do ids[i] = ARGV[7 + 3 * i] end
+for i = 1, count do ids[i] = ending(i) end
 local metas = count > 0 and redis.call('HMGET', lock('logm'), unpack(ids))
 for i = 1, count do
   local meta = metas[i]

@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Reads terminal records of an identity, the latest first.
--- ARGV: 6 canonical identity, 7-13 its components, 14 how many, 15 only tokens
---   below this one
+local count, below = unpack(ARGV, 7) -- only tokens below this one
+count, below = tonumber(count), tonumber(below)
 local no = closed()
 if no then return no end
 local fence, _, damage = presented()
@@ -9,7 +9,6 @@ if damage then return corrupt(damage) end
 no = late()
 if no then return no end
 
-local count, below = tonumber(ARGV[14]), tonumber(ARGV[15])
 local out, rows = { 'listed', text(NOW), '0' }, 0
 damage = each_ended(fence, function(entry)
   -- The token of the last row is where the next page goes on.
@@ -19,7 +18,7 @@ damage = each_ended(fence, function(entry)
     return true
   end
   rows = rows + 1
-  reply_lease(out, entry.raw)
+  with_record(out, entry)
   out[#out + 1] = entry.ended_at
   for _, name in ipairs({ 'ended_by', 'reason', 'incident_id' }) do out[#out + 1] = entry[name] or '' end
   return false

@@ -1,21 +1,21 @@
 #!lua
 -- Makes the marker of one shard, once.
--- ARGV: 1 generation, 2 shards, 3 epoch (in the place of the deadline), 6 format, 7 whether
---   a marker of another format will do
+local epoch, _, _, format, -- the epoch is in the place of the deadline
+  any_format = unpack(ARGV, 3) -- not empty where a marker of another format will do
 if not is(KEYS[1], 'hash') then return { 'conflict', text(NOW), 'the marker key holds something else' } end
 if redis.call('HLEN', KEYS[1]) == 0 then
   local history = history_of(replication())
-  redis.call('HSET', KEYS[1], 'version', '2', 'generation', GENERATION, 'epoch', ARGV[3], 'why', '', 'history', history,
+  redis.call('HSET', KEYS[1], 'version', '2', 'generation', GENERATION, 'epoch', epoch, 'why', '', 'history', history,
     'trusted', history, 'changed_at', '0', 'server', (this_server()))
-  set_format(tonumber(ARGV[6]), SHARDS, 'ready')
+  set_format(tonumber(format), SHARDS, 'ready')
   return { 'made', text(NOW) }
 end
 local m, no = load_marker()
 if no then return { 'conflict', text(NOW), no[3] } end
-if text(m.format) ~= ARGV[6] and ARGV[7] == '' then
+if text(m.format) ~= format and any_format == '' then
   return { 'conflict', text(NOW), 'the shard is kept in format ' .. text(m.format) }
 end
-if m.generation == GENERATION and m.shards == SHARDS and m.epoch == ARGV[3] then
+if m.generation == GENERATION and m.shards == SHARDS and m.epoch == epoch then
   return { 'exists', text(NOW) }
 end
 return { 'conflict', text(NOW), 'the shard has a marker with other settings' }

@@ -2,15 +2,12 @@
 -- Reads the current record of an identity, or the record of a lease id whatever
 -- became of it. It may record that a lease has run out, and write to the list of
 -- corrupt locks, and to nothing else.
--- ARGV by identity: 6 canonical identity, 7-13 its components
--- ARGV by lease id: 4 and 5 are empty, 6 is the lease id
+local id = DIGEST == '' and IDENTITY -- without a lock, a lease id is in the place of the identity
 local no = closed()
 if no then return no end
 
-local id = nil
-if DIGEST == '' then
-  id = ARGV[6]
-  --starintel if granted_there(id) then find_there(id) end
+if id then
+  hook_find(id)
   local key = PREFIX .. 'lid:' .. id
   if not is(key, 'hash') then return corrupt('evidence: wrong type', id) end
   if redis.call('EXISTS', key) == 0 then return late() or { 'lease_not_found', text(NOW) } end
@@ -29,25 +26,20 @@ if damage then return corrupt(damage) end
 no = late()
 if no then return no end
 
-if lease and (not id or lease.lease_id == id) then return reply_lease({ 'lease_inspected', text(NOW) }, lease.raw) end
+if lease and (not id or lease.lease_id == id) then return with_record({ 'lease_inspected', text(NOW) }, lease) end
 if id then
   local evidence
   evidence, damage = kept_evidence(id, fence)
   if damage then return corrupt(damage) end
-  local raw = evidence.raw
-  raw[26] = state_of(id, raw[26], lease)
-  return reply_lease({ 'lease_inspected', text(NOW) }, raw)
+  evidence.state = state_of(id, evidence.state, lease)
+  return with_record({ 'lease_inspected', text(NOW) }, evidence)
 end
---starintel local other, raw, ill
---starintel other, ill = other_there(nil)
---starintel if ill then return corrupt(ill) end
---starintel if other then raw, ill = raw_there(other) end
---starintel if ill then return { 'unavailable', text(NOW), ill } end
---starintel if raw then return reply_lease({ 'lease_inspected', text(NOW) }, raw) end
+no = hook_inspect()
+if no then return no end
 -- The last lease of the identity is told when it ran out: its holder did not say
 -- that it was done with it.
 local last
 last, damage = last_ended(fence)
 if damage then return corrupt(damage) end
-if last and last.state == 'expired' then return reply_lease({ 'lease_inspected', text(NOW) }, last.raw) end
+if last and last.state == 'expired' then return with_record({ 'lease_inspected', text(NOW) }, last) end
 return { 'lease_not_found', text(NOW) }

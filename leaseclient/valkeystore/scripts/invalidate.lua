@@ -1,44 +1,41 @@
 #!lua flags=allow-oom
 -- Takes a lease away from its holder: exactly the one that was observed, and
 -- never a successor. The audit event is written in the same step.
--- ARGV: 6 canonical identity, 7-13 its components, 14 request digest,
---   15 idempotency key, 16 lease id, 17 token, 18 retention ms,
---   19 operation: force_release or revoke, 20 state: released or revoked,
---   21 principal, 22 client, 23 credential, 24 instance of the administrator,
---   25 reason, 26 incident, 27 request id, 28 correlation id, 29 decision id,
---   30 how many audit events are kept
+local request_digest, request, lease_id, token, retention,
+  op, state, -- force_release and released, or revoke and revoked
+  principal, client, credential, instance, -- of the administrator
+  reason, incident, request_id, correlation, decision, max_events = unpack(ARGV, 7)
 local no = closed()
 if no then return no end
 
-local idem = PREFIX .. 'idem:' .. ARGV[15]
+local idem = PREFIX .. 'idem:' .. request
 if not is(idem, 'hash') then return corrupt('idempotency: wrong type') end
 local fence, lease, damage = presented()
 if damage then return corrupt(damage) end
 
-local op, state = ARGV[19], ARGV[20]
 local first, known = hash(idem)
 if known > 0 then
   if first.op ~= op or not digest(first.digest, 64) or not number(first.in_flight) or known ~= 4 or not leaves(idem) then
     return corrupt('idempotency: a field is missing or malformed')
   end
-  if first.digest ~= ARGV[14] then return { 'idempotency_conflict', text(NOW) } end
-  if first.lease_id ~= ARGV[16] then return corrupt('idempotency: its result is of another lease') end
+  if first.digest ~= request_digest then return { 'idempotency_conflict', text(NOW) } end
+  if first.lease_id ~= lease_id then return corrupt('idempotency: its result is of another lease') end
   local evidence
-  evidence, damage = kept_evidence(ARGV[16], fence)
+  evidence, damage = kept_evidence(lease_id, fence)
   if damage then return corrupt(damage) end
   if evidence.state ~= state then return corrupt('evidence: the lease has another state') end
   -- Written again, so that waiting for the disk proves the first one.
   redis.call('HSET', idem, 'op', op)
-  return reply_lease({ 'lease_invalidated', text(NOW), 'replayed', first.in_flight }, evidence.raw)
+  return with_record({ 'lease_invalidated', text(NOW), 'replayed', first.in_flight }, evidence)
 end
 
 no = late()
 if no then return no end
-if not lease or lease.lease_id ~= ARGV[16] or text(lease.fencing_token) ~= ARGV[17] then
+if not lease or lease.lease_id ~= lease_id or text(lease.fencing_token) ~= token then
   return { 'lease_lost', text(NOW) }
 end
 -- Taking a lease away needs another credential than holding it.
-if lease.owner_credential_id == ARGV[23] then return { 'access_denied', text(NOW) } end
+if lease.owner_credential_id == credential then return { 'access_denied', text(NOW) } end
 damage = unretirable(lease, fence)
 if damage then return corrupt(damage) end
 local entries, head
@@ -48,21 +45,20 @@ local audit = PREFIX .. 'audit'
 if not is(audit, 'stream') then return corrupt('audit: wrong type') end
 
 local in_flight = text(commits_in(entries))
-retire(lease, state, NOW, ARGV[18], { ended_by = ARGV[21], reason = ARGV[25], incident_id = ARGV[26] })
+retire(lease, state, NOW, retention, { ended_by = principal, reason = reason, incident_id = incident })
 -- What the holder left behind may be swept as soon as it is old enough.
 if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST) end
-redis.call('HSET', idem, 'op', op, 'digest', ARGV[14], 'lease_id', ARGV[16], 'in_flight', in_flight)
-keep(idem, ARGV[18])
-redis.call('XADD', audit, 'MAXLEN', '~', ARGV[30], '*', 'v', '1', 'event_type', 'target_lease_' .. op, 'at', text(NOW),
+redis.call('HSET', idem, 'op', op, 'digest', request_digest, 'lease_id', lease_id, 'in_flight', in_flight)
+keep(idem, retention)
+redis.call('XADD', audit, 'MAXLEN', '~', max_events, '*', 'v', '1', 'event_type', 'target_lease_' .. op, 'at', text(NOW),
   'code', state == 'revoked' and 'lease_revoked' or 'lease_released',
-  'request_id', ARGV[27], 'correlation_id', ARGV[28], 'decision_id', ARGV[29],
+  'request_id', request_id, 'correlation_id', correlation, 'decision_id', decision,
   'trace_id', lease.trace_id, 'execution_id', lease.execution_id, 'job_id', lease.job_id,
-  'principal_id', ARGV[21], 'client_id', ARGV[22], 'credential_id', ARGV[23], 'service_instance_id', ARGV[24],
-  'tenant_id', ARGV[7], 'program_id', ARGV[8], 'target_namespace', ARGV[9], 'target_id', ARGV[10],
-  'actor_name', ARGV[11], 'workflow_name', ARGV[12], 'operation_class', ARGV[13],
+  'principal_id', principal, 'client_id', client, 'credential_id', credential, 'service_instance_id', instance,
+  'tenant_id', lease.tenant_id, 'program_id', lease.program_id, 'target_namespace', lease.target_namespace, 'target_id', lease.target_id,
+  'actor_name', lease.actor_name, 'workflow_name', lease.workflow_name, 'operation_class', lease.operation_class,
   'lease_id', lease.lease_id, 'fencing_token', text(lease.fencing_token),
-  'previous_state', 'active', 'resulting_state', state, 'reason', ARGV[25], 'incident_id', ARGV[26],
+  'previous_state', 'active', 'resulting_state', state, 'reason', reason, 'incident_id', incident,
   'in_flight', in_flight)
 notify(op, lease)
-lease.raw[26] = state
-return reply_lease({ 'lease_invalidated', text(NOW), 'first', in_flight }, lease.raw)
+return with_record({ 'lease_invalidated', text(NOW), 'first', in_flight }, lease)

@@ -2,22 +2,22 @@
 -- Lists accepted commits of one shard that are not finished: whose they are and
 -- what is known of each, without their effects: id, text and, for a batch, what is
 -- known of its commits.
--- ARGV: 4 how many locks, 5 how many commits of each, and no less than one entry
+local locks, commits = unpack(ARGV, 4) -- how many locks, and how many commits of each, but no less than one entry
 local no = closed()
 if no then return no end
 local list = PREFIX .. 'unsettled'
 if not is(list, 'zset') then return { 'corrupt', text(NOW), 'unsettled: wrong type' } end
 local out = { 'logged', text(NOW), text(redis.call('ZCARD', list)) }
-for _, d in ipairs(redis.call('ZRANGE', list, 0, tonumber(ARGV[4]) - 1)) do
+for _, d in ipairs(redis.call('ZRANGE', list, 0, tonumber(locks) - 1)) do
   DIGEST, LOCK_KEY = d, LOCK_PREFIX .. d
   local fence, damage = load_fence(nil)
   local entries, _
   if not damage then entries, _, damage = load_log(fence) end
   local rows, shown = {}, 0
   if not damage then
-    for _, id in ipairs(redis.call('ZRANGE', lock('logq'), 0, tonumber(ARGV[5]) - 1)) do
+    for _, id in ipairs(redis.call('ZRANGE', lock('logq'), 0, tonumber(commits) - 1)) do
       -- The script has to read all effects of a batch to show its commits, so it stops early.
-      if shown >= tonumber(ARGV[5]) then break end
+      if shown >= tonumber(commits) then break end
       local meta = redis.call('HGET', lock('logm'), id)
       local e = parse_entry(meta)
       if not e then damage = 'log: an entry is damaged' end

@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Reads what is known of the accepted commits of one lock that are not finished,
 -- without their effects, and whose lock it is.
--- ARGV: 6 how many commits
+local count = unpack(ARGV, 6)
 local no = closed()
 if no then return no end
 local fence, damage = load_fence(nil)
@@ -10,7 +10,7 @@ local entries, _
 entries, _, damage = load_log(fence)
 if damage then return corrupt(damage) end
 local out = { 'read', text(NOW), fence and fence.identity or '', text(commits_in(entries)) }
-for _, id in ipairs(redis.call('ZRANGE', lock('logq'), 0, tonumber(ARGV[6]) - 1)) do
+for _, id in ipairs(redis.call('ZRANGE', lock('logq'), 0, tonumber(count) - 1)) do
   local meta = redis.call('HGET', lock('logm'), id)
   if not parse_entry(meta) then return corrupt('log: an entry is damaged') end
   out[#out + 1] = id

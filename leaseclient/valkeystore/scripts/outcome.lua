@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Tells how a commit has ended: 'unknown' while it is open, and nothing where the log has no
 -- record of it.
-local id = ARGV[6]
+local id = unpack(ARGV, 6)
 local no = closed()
 if no then return no end
 if not is(lock('logm'), 'hash') or not is(lock('done'), 'hash') then return corrupt('log: wrong type') end

@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Reads quarantined commits of a lock: what is known of all, or, for those that
 -- are named, that and their effects.
--- ARGV: 6 number of ids, then the ids
+local count, ids = unpack(ARGV, 6, 6), 6 -- the ids follow their number
 local no = closed()
 if no then return no end
 local fence, damage = load_fence(nil)
@@ -15,14 +15,14 @@ local function add(id, meta, effect)
   out[#out + 1] = effect or ''
   return true
 end
-if ARGV[6] == '0' then
+if count == '0' then
   local flat = redis.call('HGETALL', lock('qtn'))
   for i = 1, #flat, 2 do
     if not add(flat[i], flat[i + 1]) then return corrupt('log: a quarantined entry is damaged') end
   end
 end
-for i = 1, tonumber(ARGV[6]) do
-  local id = ARGV[6 + i]
+for i = 1, tonumber(count) do
+  local id = ARGV[ids + i]
   local meta = redis.call('HGET', lock('qtn'), id)
   if meta and not add(id, meta, redis.call('HGET', lock('qte'), id)) then return corrupt('log: a quarantined entry is damaged') end
 end

@@ -5,7 +5,8 @@
 -- is taken away.
 -- With "any" in the place of the generation it only says what it would do, in
 -- every state of the namespace.
--- ARGV: 6 canonical identity, or nothing where it is not known, 7 token
+local canonical, token = unpack(ARGV, 6) -- the identity is empty where it is not known
+token = tonumber(token)
 local dry = GENERATION == 'any'
 local m, no = whole_marker()
 if dry then
@@ -15,7 +16,6 @@ else
   if m.state ~= 'recovering' or m.generation ~= GENERATION then return { 'moved', text(NOW), 'this recovery is not the current one' } end
   GENERATED = m.generation_number
 end
-local canonical, token = ARGV[6], tonumber(ARGV[7])
 
 -- refused lists the lock as damaged, unless nothing is to be changed.
 local function refused(what)
@@ -46,9 +46,8 @@ local function remains()
   return r
 end
 
---starintel local _, ill = record_there()
---starintel if not ill then _, ill = counter_there() end
---starintel if ill then return refused(ill) end
+local ill = hook_damage()
+if ill then return refused(ill) end
 local fence, damage = load_fence(canonical)
 local was, removed = 0, ''
 if fence then
@@ -93,6 +92,6 @@ else
       'hwm', text(r.token), 'hwm_lease', r.lease_id, 'seq', text(r.seq), 'log_bytes', text(r.bytes), 'created_at', text(NOW))
   end
 end
---starintel if not dry then raise_there(math.max(was, token)) end
+if not dry then hook_raise(math.max(was, token)) end
 if not dry and is(PREFIX .. 'corrupt', 'hash') then redis.call('HDEL', PREFIX .. 'corrupt', DIGEST) end
 return { 'raised', text(NOW), text(was), text(math.max(was, token)), removed }

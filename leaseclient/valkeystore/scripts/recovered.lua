@@ -1,10 +1,10 @@
 #!lua flags=allow-oom
 -- Opens a shard after its recovery.
--- ARGV: 1 generation, 2 shards, 3 epoch (in the place of the deadline)
+local epoch = unpack(ARGV, 3) -- in the place of the deadline
 local m, no = whole_marker()
 if not m then return no end
 if m.generation ~= GENERATION or m.shards ~= SHARDS then return { 'moved', text(NOW), 'this recovery is not the current one' } end
-if tonumber(ARGV[3]) < m.epoch_number then return { 'conflict', text(NOW), 'an epoch is never lowered' } end
+if tonumber(epoch) < m.epoch_number then return { 'conflict', text(NOW), 'an epoch is never lowered' } end
 -- What was granted before the generation is void, so nothing may be granted
 -- before it.
 if NOW < m.generation_number then return { 'conflict', text(NOW), 'the clock is behind the generation of this recovery' } end
@@ -12,5 +12,5 @@ if m.state == 'ready' then return { 'ready', text(NOW), 'before' } end
 if m.state ~= 'recovering' then return { 'conflict', text(NOW), 'the shard is not recovering' } end
 if not went_on(m, (this_server())) then return { 'conflict', text(NOW), 'the lease store has changed while it was recovered: begin again' } end
 set_state(m.format, 'ready', '')
-redis.call('HSET', KEYS[1], 'epoch', ARGV[3])
+redis.call('HSET', KEYS[1], 'epoch', epoch)
 return { 'ready', text(NOW), 'first' }

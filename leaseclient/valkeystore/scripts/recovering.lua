@@ -2,8 +2,8 @@
 -- Closes a shard for recovery, under a new generation, so that no client of the
 -- old one does anything from here on. A shard without a marker, or with a damaged
 -- one, gets a new one: nothing of it is relied on.
--- ARGV: 1 new generation, 2 shards, 3 epoch at least (in the place of the deadline),
---   6 format of the other shards, for a marker that is made anew
+local epoch, _, _, -- the lowest epoch, in the place of the deadline
+  format = unpack(ARGV, 3) -- of the other shards, for a marker that is made anew
 local m, no = whole_marker()
 if not m and no[1] ~= 'absent' then redis.call('DEL', KEYS[1]) end
 if m and m.shards ~= SHARDS then return { 'conflict', text(NOW), 'the shard was made for another number of shards' } end
@@ -12,7 +12,7 @@ if m and m.generation_number > tonumber(GENERATION) and state ~= 'recovering' th
   return { 'conflict', text(NOW), 'the shard has a later generation' }
 end
 local now = history_of(replication())
-set_format(m and m.format or tonumber(ARGV[6]), SHARDS, 'recovering')
+set_format(m and m.format or tonumber(format), SHARDS, 'recovering')
 redis.call('HSET', KEYS[1], 'version', '2', 'why', '', 'history', now, 'trusted', now,
-  'changed_at', '0', 'server', (this_server()), 'generation', GENERATION, 'epoch', text(math.max(m and m.epoch_number or 0, tonumber(ARGV[3]))))
+  'changed_at', '0', 'server', (this_server()), 'generation', GENERATION, 'epoch', text(math.max(m and m.epoch_number or 0, tonumber(epoch))))
 return { 'recovering', text(NOW), state }

@@ -1,14 +1,14 @@
 #!lua flags=allow-oom
 -- Takes commits out of the quarantine of a lock.
--- ARGV: 6 number of ids, then the ids
+local count, ids = unpack(ARGV, 6, 6), 6 -- the ids follow their number
 local no = closed()
 if no then return no end
 local list = PREFIX .. 'aside'
 if not is(lock('qtn'), 'hash') or not is(lock('qte'), 'hash') or not is(list, 'zset') then return corrupt('log: wrong type') end
 local taken = 0
-for i = 1, tonumber(ARGV[6]) do
-  taken = taken + redis.call('HDEL', lock('qtn'), ARGV[6 + i])
-  redis.call('HDEL', lock('qte'), ARGV[6 + i])
+for i = 1, tonumber(count) do
+  taken = taken + redis.call('HDEL', lock('qtn'), ARGV[ids + i])
+  redis.call('HDEL', lock('qte'), ARGV[ids + i])
 end
 if redis.call('HLEN', lock('qtn')) == 0 then redis.call('ZREM', list, DIGEST) end
 return { 'taken', text(NOW), text(taken) }

@@ -1,8 +1,10 @@
 #!lua flags=no-writes
 -- Lists locks of this shard whose oldest entry may be settled by anybody, from a
 -- place in the list on.
--- ARGV: 4 how many, 5 score of the last lock seen or -inf, 6 its digest, 7 how many ms
---   ahead a lock may be listed
+local count,
+  score, digest, -- of the last lock seen; the score is -inf for none
+  ahead = unpack(ARGV, 4) -- how many ms ahead a lock may be listed
+count = tonumber(count)
 local no = closed()
 if no then return no end
 local list = PREFIX .. 'unsettled'
@@ -18,7 +20,6 @@ local function behind(a, b)
   return #a > #b
 end
 
-local count, score, digest = tonumber(ARGV[4]), ARGV[5], ARGV[6]
 local out = { 'listed', text(NOW) }
 local function take(from, to)
   local start, more = 0, true
@@ -36,6 +37,6 @@ end
 take(score, text(NOW))
 -- What lies further ahead than that was listed before the clock was set back. Whoever
 -- claims it puts that right.
-local far = NOW + tonumber(ARGV[7])
+local far = NOW + tonumber(ahead)
 take((tonumber(score) or 0) > far and score or '(' .. text(far), '+inf')
 return out

@@ -19,36 +19,33 @@ end
 -- under which it was asked, the highest token that it knows, and the requests that it
 -- knows of. Those are the second result.
 local function prove_counter(m, fence, counter, from)
-  if ARGV[from] == 'registry' then
+  local witness, asked_under, highest = unpack(ARGV, from, from + 2)
+  if witness == 'registry' then
     if not fence or fence.proved ~= m.history then
-      if ARGV[from + 1] ~= m.history then return { 'unproved', text(NOW), m.history } end
-      if tonumber(ARGV[from + 2]) > counter then return { 'regressed', text(NOW), text(counter) } end
-      return nil, rest(from + 3)
+      if asked_under ~= m.history then return { 'unproved', text(NOW), m.history } end
+      if tonumber(highest) > counter then return { 'regressed', text(NOW), text(counter) } end
+      return nil, { unpack(ARGV, from + 3) }
     end
-  elseif ARGV[from] == 'none' and m.history ~= m.trusted then
+  elseif witness == 'none' and m.history ~= m.trusted then
     return { 'unavailable', text(NOW), 'the lease store may have forgotten, and there is no registry to prove it by' }
   end
   return nil, {}
 end
 
 -- grant writes a record as the active lease, with its evidence and its token in the counter.
-local function grant(m, fence, raw, canonical, witness, retention, reclamation)
-  local flat = {}
-  for i, name in ipairs(FIELDS) do
-    flat[#flat + 1] = name
-    flat[#flat + 1] = raw[i]
-  end
+local function grant(m, fence, r, witness, retention, reclamation)
+  local flat, token = with_record({}, r, true), text(r.fencing_token)
   local proved = witness == 'registry' and m.history or (fence and fence.proved or '')
   if fence then
-    redis.call('HSET', lock('fence'), 'token', raw[15], 'proved', proved)
+    redis.call('HSET', lock('fence'), 'token', token, 'proved', proved)
   else
-    redis.call('HSET', lock('fence'), 'v', '2', 'proved', proved, 'lock_key', LOCK_KEY, 'identity', canonical, 'token', raw[15],
+    redis.call('HSET', lock('fence'), 'v', '2', 'proved', proved, 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'token', token,
       'hwm', '0', 'hwm_lease', '', 'seq', '0', 'log_bytes', '0', 'created_at', text(NOW))
   end
   redis.call('HSET', lock('lease'), unpack(flat))
-  redis.call('PEXPIREAT', lock('lease'), text(tonumber(raw[18]) + tonumber(reclamation)))
-  for _, name in ipairs(indexes(raw)) do redis.call('ZADD', name, '0', DIGEST) end
-  local evidence = PREFIX .. 'lid:' .. raw[10]
+  redis.call('PEXPIREAT', lock('lease'), text(r.expires_at + tonumber(reclamation)))
+  for _, name in ipairs(indexes(r)) do redis.call('ZADD', name, '0', DIGEST) end
+  local evidence = PREFIX .. 'lid:' .. r.lease_id
   redis.call('HSET', evidence, unpack(flat))
   keep(evidence, retention)
 end

@@ -25,23 +25,23 @@ local function index_of(kind, parts)
   return PREFIX .. 'ix:' .. redis.sha1hex(s)
 end
 
--- indexes names the indexes of a record in wire order. They are looked at before the
+-- indexes names the indexes of a record. They are looked at before the
 -- first write and changed after it.
 local INDEXES = {}
-local function indexes(raw)
-  if not INDEXES[raw] then
-    INDEXES[raw] = {
-      index_of('owner', { raw[3], raw[4], raw[11] }),
-      index_of('target', { raw[3], raw[4], raw[5], raw[6] }),
-      index_of('program', { raw[3], raw[4] }),
+local function indexes(r)
+  if not INDEXES[r] then
+    INDEXES[r] = {
+      index_of('owner', { r.tenant_id, r.program_id, r.owner_principal_id }),
+      index_of('target', { r.tenant_id, r.program_id, r.target_namespace, r.target_id }),
+      index_of('program', { r.tenant_id, r.program_id }),
     }
   end
-  return INDEXES[raw]
+  return INDEXES[r]
 end
 
 -- indexes_ok reports whether they can be written.
-local function indexes_ok(raw)
-  for _, key in ipairs(indexes(raw)) do
+local function indexes_ok(r)
+  for _, key in ipairs(indexes(r)) do
     if not is(key, 'zset') then return false end
   end
   return true
@@ -56,7 +56,7 @@ local function evidence_of(lease_id, fence)
   if n == 0 then return nil end
   r.ended_at = n > #FIELDS and redis.call('HGET', key, 'ended_at')
   local damage
-  r, damage = judge('evidence', r, fence, r.raw)
+  r, damage = judge('evidence', r, fence)
   if damage then return nil, damage end
   if r.lease_id ~= lease_id then return nil, 'evidence: another lease' end
   if r.state == 'active' then
@@ -100,6 +100,7 @@ end
 local function history_entry(v, fence)
   local ok, r = pcall(cjson.decode, v)
   if not ok or type(r) ~= 'table' then return nil, 'history: an entry is malformed' end
+  for _, name in ipairs(FIELDS) do r[name] = type(r[name]) == 'string' and r[name] end
   local damage
   r, damage = judge('history', r, fence)
   if damage then return nil, damage end
@@ -141,7 +142,7 @@ local function unretirable(r, fence)
   local _
   _, damage = evidence_of(r.lease_id, fence)
   if damage then return damage end
-  if not indexes_ok(r.raw) then return 'index: wrong type' end
+  if not indexes_ok(r) then return 'index: wrong type' end
   return nil
 end
 
@@ -151,14 +152,9 @@ end
 -- The last argument holds more members of the history entry.
 local function retire(r, state, at, retention, more)
   local key = PREFIX .. 'lid:' .. r.lease_id
-  local flat, entry = {}, {}
-  for i, name in ipairs(FIELDS) do
-    local v = r.raw[i]
-    if name == 'state' then v = state end
-    flat[#flat + 1] = name
-    flat[#flat + 1] = v
-    entry[name] = v
-  end
+  r.state = state
+  local flat, entry = with_record({}, r, true), {}
+  for i = 1, #flat, 2 do entry[flat[i]] = flat[i + 1] end
   entry.ended_at = text(at)
   for name, v in pairs(more or {}) do entry[name] = v end
   redis.call('HSET', key, 'ended_at', entry.ended_at, unpack(flat))
@@ -170,7 +166,7 @@ local function retire(r, state, at, retention, more)
   redis.call('LPUSH', lock('hist'), cjson.encode(entry))
   redis.call('LTRIM', lock('hist'), 0, MAX_HISTORY - 1)
   redis.call('PEXPIRE', lock('hist'), HISTORY_MS)
-  for _, name in ipairs(indexes(r.raw)) do redis.call('ZREM', name, DIGEST) end
+  for _, name in ipairs(indexes(r)) do redis.call('ZREM', name, DIGEST) end
   redis.call('DEL', lock('lease'))
-  --starintel leave_there(r, state, (more or {}).ended_by)
+  hook_retire(r, state, entry.ended_by)
 end

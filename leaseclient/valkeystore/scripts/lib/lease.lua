@@ -9,7 +9,7 @@ local function load_lease(fence)
   if n == 0 then return nil end
   if n ~= #FIELDS then return nil, 'lease: unknown or missing fields' end
   local damage
-  r, damage = judge('lease', r, fence, r.raw)
+  r, damage = judge('lease', r, fence)
   if damage then return nil, damage end
   if r.state ~= 'active' then return nil, 'lease: not in state active' end
   -- The counter may have been raised over one that a recovery has made void.
@@ -44,8 +44,7 @@ local function anchor(r)
   if r.renewed_at <= NOW then return end
   r.acquired_at, r.renewed_at = math.min(r.acquired_at, NOW), NOW
   r.expires_at = math.min(NOW + r.ttl_ms, r.acquired_at + r.maximum_lifetime_ms)
-  r.raw[16], r.raw[17], r.raw[18] = text(r.acquired_at), text(r.renewed_at), text(r.expires_at)
-  redis.call('HSET', lock('lease'), 'acquired_at', r.raw[16], 'renewed_at', r.raw[17], 'expires_at', r.raw[18])
+  redis.call('HSET', lock('lease'), 'acquired_at', text(r.acquired_at), 'renewed_at', text(NOW), 'expires_at', text(r.expires_at))
 end
 
 -- over retires a lease that has run out, so that it stays over even if the clock
@@ -54,8 +53,8 @@ end
 -- be recorded.
 local function over(r, fence)
   if r then anchor(r) end
-  --starintel local gone, ill = over_there(r, fence)
-  --starintel if gone or ill then return nil, ill end
+  local gone, ill = hook_ended(r, fence)
+  if gone or ill then return nil, ill end
   local void = r and r.expires_at > NOW and r.acquired_at < GENERATED
   if not r or (r.expires_at > NOW and not void) then return r end
   local damage = unretirable(r, fence)
@@ -65,8 +64,7 @@ local function over(r, fence)
     return nil
   end
   retire(r, 'expired', r.expires_at)
-  r.raw[26] = 'expired'
-  SEEN[#SEEN + 1] = r.raw
+  SEEN[#SEEN + 1] = with_record({}, r)
   return nil
 end
 
@@ -75,12 +73,6 @@ local function state_of(lease_id, recorded, r)
   if recorded ~= 'active' then return recorded end
   if r and r.lease_id == lease_id and r.expires_at > NOW then return 'active' end
   return 'expired'
-end
-
--- reply_lease appends a record in wire order.
-local function reply_lease(out, raw)
-  for i = 1, #FIELDS do out[#out + 1] = raw[i] end
-  return out
 end
 
 -- current reads the fence and the active lease of the lock; one that has run
@@ -97,4 +89,4 @@ local function current(canonical)
 end
 
 -- presented does the same for the identity that the caller presents.
-local function presented() return current(ARGV[6]) end
+local function presented() return current(IDENTITY) end

@@ -222,8 +222,8 @@ local function load_claim()
   local v, n = fields(key, 'claimer', 'until')
   if not n then return nil, 'claim: wrong type' end
   if n == 0 then return nil end
-  local c = { claimer = v[1], ['until'] = v[2] }
-  c.stands = number(c['until'])
+  local claimer, ends = unpack(v)
+  local c = { claimer = claimer, stands = number(ends) }
   if n ~= 2 or not c.stands or not identifier(c.claimer) then return nil, 'claim: a field is missing or malformed' end
   if not leaves(key) then return nil, 'claim: it never leaves the store' end
   c.stands = c.stands - NOW

@@ -30,13 +30,14 @@ local function whole_marker()
     'format', 'spread', 'phase')
   if not n then return bad('wrong type') end
   if n == 0 then return nil, { 'absent', text(NOW), 'the namespace has no marker' } end
+  local version, generation, shards, epoch, state, why, history, trusted, changed_at, server, format, spread, phase = unpack(v)
   local m = {
-    version = v[1], generation = v[2], shards = v[3], epoch = v[4], state = v[5], why = v[6], history = v[7], trusted = v[8],
-    changed_at = v[9], server = v[10] or nil, format = 1,
+    version = version, generation = generation, shards = shards, epoch = epoch, state = state, why = why, history = history,
+    trusted = trusted, changed_at = changed_at, server = server or nil, format = 1,
   }
-  if v[11] == text(FORMAT) then
+  if format == text(FORMAT) then
     if m.shards ~= '0' or m.state ~= SEAL then return bad('its seal is broken') end
-    m.format, m.shards, m.state = FORMAT, v[12], v[13]
+    m.format, m.shards, m.state = FORMAT, spread, phase
   elseif m.state == SEAL then
     return bad('its format is missing')
   end

@@ -12,10 +12,8 @@ local function load_fence(canonical)
   local v, n = fields(key, 'v', 'lock_key', 'identity', 'token', 'hwm', 'hwm_lease', 'seq', 'log_bytes', 'created_at', 'proved')
   if not n then return nil, 'fence: wrong type' end
   if n == 0 then return nil end
-  local f = {
-    v = v[1], lock_key = v[2], identity = v[3], token = v[4], hwm = v[5], hwm_lease = v[6], seq = v[7], log_bytes = v[8],
-    created_at = v[9], proved = v[10],
-  }
+  local f = {}
+  f.v, f.lock_key, f.identity, f.token, f.hwm, f.hwm_lease, f.seq, f.log_bytes, f.created_at, f.proved = unpack(v)
   if n ~= 10 or f.v ~= '2' then return nil, 'fence: unknown version or fields' end
   if f.lock_key ~= LOCK_KEY then return nil, 'fence: another lock key' end
   if not f.identity or (canonical and f.identity ~= canonical) or (not canonical and not string.match(f.identity, CANONICAL)) then
@@ -34,7 +32,9 @@ local function load_fence(canonical)
   return f
 end
 
-local TIMES = { 'fencing_token', 'acquired_at', 'renewed_at', 'expires_at', 'ttl_ms', 'maximum_lifetime_ms' }
+-- A record is a table with the members of FIELDS. These are numbers, and all others are texts.
+local NUMBERS = { fencing_token = true, acquired_at = true, renewed_at = true, expires_at = true, ttl_ms = true, maximum_lifetime_ms = true }
+local COMPONENTS = { 'tenant_id', 'program_id', 'target_namespace', 'target_id', 'actor_name', 'workflow_name', 'operation_class' }
 local IDENTIFIERS = {
   'lease_id', 'owner_principal_id', 'owner_client_id', 'owner_credential_id', 'service_instance_id', 'execution_id',
   'job_id', 'trace_id', 'request_id',
@@ -45,55 +45,48 @@ local IDENTIFIERS = {
 local function read_lease(key)
   local v, n = fields(key, unpack(FIELDS))
   if not v then return n and {}, n end
-  return {
-    raw = v,
-    record_version = v[1], lock_key = v[2], tenant_id = v[3], program_id = v[4], target_namespace = v[5], target_id = v[6],
-    actor_name = v[7], workflow_name = v[8], operation_class = v[9], lease_id = v[10], owner_principal_id = v[11],
-    owner_client_id = v[12], owner_credential_id = v[13], service_instance_id = v[14], fencing_token = v[15],
-    acquired_at = v[16], renewed_at = v[17], expires_at = v[18], ttl_ms = v[19], maximum_lifetime_ms = v[20],
-    execution_id = v[21], job_id = v[22], trace_id = v[23], request_id = v[24], metadata = v[25], state = v[26],
-  }, n
+  local r = {}
+  for i = 1, #FIELDS do r[FIELDS[i]] = v[i] end
+  return r, n
 end
 
--- The record that was judged last. A script that reads a second one mostly reads the evidence
--- of the same lease: what that has word for word as the first needs no second look. Renewals and
--- the end of a lease change its times and its state only.
-local JUDGED
-local function judged_before(raw)
-  if not JUDGED or JUDGED.lock_key ~= LOCK_KEY then return false end
-  for i = 1, 25 do
-    if raw[i] ~= JUDGED.raw[i] and i ~= 17 and i ~= 18 then return false end
-  end
-  return true
-end
-
--- judge reads a record in any state, wherever it is kept. It returns nil and a
--- text when it is not whole or not this lock's. Numbers become numbers; the
--- record as stored stays in .raw, where read_lease has put it already.
-local function judge(what, r, fence, raw)
-  if not raw then
-    raw = {}
-    for i, name in ipairs(FIELDS) do raw[i] = type(r[name]) == 'string' and r[name] end
-  end
+-- with_record appends the values of a record to a list, in wire order; each behind its name, if asked.
+local function with_record(out, r, named)
   for i = 1, #FIELDS do
-    if not raw[i] then return nil, what .. ': ' .. FIELDS[i] .. ' is missing' end
+    local name = FIELDS[i]
+    if named then out[#out + 1] = name end
+    out[#out + 1] = NUMBERS[name] and text(r[name]) or r[name]
+  end
+  return out
+end
+
+-- identity_of writes the identity of a record as the client does. Components need no escaping.
+local function identity_of(r)
+  return '["' .. r.tenant_id .. '","' .. r.program_id .. '","' .. r.target_namespace .. '","' .. r.target_id .. '","' .. r.actor_name
+    .. '","' .. r.workflow_name .. '","' .. r.operation_class .. '"]'
+end
+
+-- set_identity is the reverse of identity_of.
+local function set_identity(r, canonical)
+  r.tenant_id, r.program_id, r.target_namespace, r.target_id, r.actor_name, r.workflow_name, r.operation_class = unpack(cjson.decode(canonical))
+end
+
+-- judge makes a record of stored texts, in any state. It returns nil and a text when the record
+-- is not whole or not this lock's.
+local function judge(what, r, fence)
+  for i = 1, #FIELDS do
+    if not r[FIELDS[i]] then return nil, what .. ': ' .. FIELDS[i] .. ' is missing' end
   end
   if not fence then return nil, what .. ': there is no counter' end
-  if judged_before(raw) then
-    for _, name in ipairs(TIMES) do r[name] = JUDGED[name] end
-    r.renewed_at, r.expires_at = number(raw[17]), number(raw[18])
-  else
-    if r.record_version ~= '1' then return nil, what .. ': unknown record version' end
-    if r.lock_key ~= LOCK_KEY then return nil, what .. ': another lock key' end
-    -- Components need no escaping, so this is how the client writes them.
-    if fence.identity ~= '["' .. table.concat(raw, '","', 3, 9) .. '"]' then return nil, what .. ': another identity' end
-    for _, name in ipairs(IDENTIFIERS) do
-      if not identifier(r[name]) then return nil, what .. ': ' .. name .. ' is malformed' end
-    end
-    if not object(r.metadata) then return nil, what .. ': metadata is malformed' end
-    for _, name in ipairs(TIMES) do r[name] = number(r[name]) end
+  if r.record_version ~= '1' then return nil, what .. ': unknown record version' end
+  if r.lock_key ~= LOCK_KEY then return nil, what .. ': another lock key' end
+  if fence.identity and fence.identity ~= identity_of(r) then return nil, what .. ': another identity' end
+  for _, name in ipairs(IDENTIFIERS) do
+    if not identifier(r[name]) then return nil, what .. ': ' .. name .. ' is malformed' end
   end
-  for _, name in ipairs(TIMES) do
+  if not object(r.metadata) then return nil, what .. ': metadata is malformed' end
+  for name in pairs(NUMBERS) do
+    r[name] = number(r[name])
     if not r[name] then return nil, what .. ': ' .. name .. ' is not a number' end
   end
   if r.renewed_at < r.acquired_at or r.expires_at <= r.renewed_at or r.ttl_ms == 0
@@ -101,7 +94,5 @@ local function judge(what, r, fence, raw)
     return nil, what .. ': its times contradict each other'
   end
   if r.fencing_token == 0 or r.fencing_token > fence.token then return nil, what .. ': its token is not below the counter' end
-  r.raw = raw
-  JUDGED = r
   return r
 end

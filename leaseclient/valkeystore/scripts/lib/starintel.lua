@@ -1,6 +1,6 @@
 -- The lock as StarIntel's own lease service keeps it, under keys of its own. Only a store
--- that is told their prefix has these definitions in its scripts: a line that begins with
--- "--starintel" is a comment for all others.
+-- that is told their prefix has these definitions in its scripts. With joint.lua they take the
+-- place of hooks.lua.
 --
 -- A lease that was granted here is written there, too, and is lost when it is not there any
 -- more before its time. A lease that was granted there keeps its id and its token when it
@@ -18,8 +18,6 @@ local function joint_key() return PREFIX .. 'joint:' .. digest_there() end
 -- granted_there reports whether StarIntel has granted a lease: ids that are made here begin
 -- with their shard.
 local function granted_there(lease_id) return not string.find(lease_id, '^lease_%x%x%x_') end
-
-local NUMBERS_THERE = { fencing_token = true, acquired_at = true, renewed_at = true, expires_at = true, ttl_ms = true, maximum_lifetime_ms = true }
 
 -- get_there reads a text of StarIntel's: false where there is none, nil where it is something
 -- else.
@@ -43,7 +41,7 @@ local function judge_there()
   if r.lock_key ~= LOCK_PREFIX .. digest_there() then return nil, 'another lock key' end
   if type(r.lease_id) ~= 'string' or r.lease_id == '' then return nil, 'lease_id is malformed' end
   if r.state ~= 'active' then return nil, 'not in state active' end
-  for name in pairs(NUMBERS_THERE) do
+  for name in pairs(NUMBERS) do
     local n = r[name]
     if type(n) ~= 'number' or n < 0 or n > MAX_NUMBER or n % 1 ~= 0 then return nil, name .. ' is not a number' end
   end
@@ -77,10 +75,10 @@ end
 -- stands.
 local function written_there()
   if not is(joint_key(), 'hash') then return nil, nil, 'joint: wrong type' end
-  local v = redis.call('HMGET', joint_key(), 'lease_id', 'until')
-  if not v[1] then return nil end
-  if not number(v[2]) then return nil, nil, 'joint: its end is malformed' end
-  return v[1], number(v[2])
+  local lease_id, stands = unpack(redis.call('HMGET', joint_key(), 'lease_id', 'until'))
+  if not lease_id then return nil end
+  if not number(stands) then return nil, nil, 'joint: its end is malformed' end
+  return lease_id, number(stands)
 end
 
 -- note_there notes that a lease is written there.
@@ -92,24 +90,33 @@ end
 -- same_there reports whether StarIntel's record is of exactly this lease.
 local function same_there(f, r) return f ~= nil and f.lease_id == r.lease_id and f.fencing_token == r.fencing_token end
 
--- write_there writes a lease there, in the form of StarIntel's service, until its end here.
+-- hook_raise raises StarIntel's counter, so that it grants above what was granted here.
+local function hook_raise(token)
+  local c = counter_there()
+  if c and c < token and token <= MAX_THERE then redis.call('SET', key_there('fence'), text(token)) end
+end
+
+-- hook_write writes a lease there, in the form of StarIntel's service, until its end here.
 -- A lease that StarIntel has granted keeps its texts, its TTL and a later end that it has there.
-local function write_there(r, raw)
-  local expires, f = number(raw[18]), record_there()
+local function hook_write(r)
+  local expires, f = r.expires_at, record_there()
   local adopted = same_there(f, r) and granted_there(r.lease_id)
   if adopted then expires = math.max(expires, f.expires_at) end
   local identity, members = {}, {}
-  for i = 3, 9 do identity[#identity + 1] = '"' .. FIELDS[i] .. '":' .. cjson.encode(raw[i]) end
-  for i = 10, #FIELDS do
-    local name, v = FIELDS[i], raw[i]
+  for i, name in ipairs(COMPONENTS) do identity[i] = '"' .. name .. '":' .. cjson.encode(r[name]) end
+  -- Version, lock key and components are the first fields.
+  for i = 3 + #COMPONENTS, #FIELDS do
+    local name = FIELDS[i]
+    local v = NUMBERS[name] and text(r[name]) or r[name]
     if name == 'expires_at' then v = text(expires) end
     if name == 'ttl_ms' and adopted then v = text(f.ttl_ms) end
-    if not NUMBERS_THERE[name] and name ~= 'metadata' then v = cjson.encode(adopted and f[name] or v) end
+    if not NUMBERS[name] and name ~= 'metadata' then v = cjson.encode(adopted and f[name] or v) end
     members[#members + 1] = '"' .. name .. '":' .. v
   end
   redis.call('SET', key_there('lease'), '{"record_version":1,"lock_key":' .. cjson.encode(LOCK_PREFIX .. digest_there()) .. ',"identity":{' .. table.concat(identity, ',')
     .. '},' .. table.concat(members, ',') .. '}', 'PX', text(expires - NOW))
   note_there(r.lease_id, expires)
+  hook_raise(r.fencing_token)
 end
 
 -- other_there returns the lease by which StarIntel has the lock, nil where it is free there or
@@ -123,9 +130,9 @@ local function other_there(r)
   return f
 end
 
--- held_there answers an acquisition while StarIntel has the lock, unless the acquisition
+-- hook_acquire answers an acquisition while StarIntel has the lock, unless the acquisition
 -- replaces exactly that lease, which it names by id and token.
-local function held_there(replaces)
+local function hook_acquire(replaces)
   local f, damage = other_there(nil)
   if damage then return corrupt(damage) end
   if f and not (granted_there(f.lease_id) and replaces == f.lease_id .. ' ' .. text(f.fencing_token)) then
@@ -133,9 +140,9 @@ local function held_there(replaces)
   end
 end
 
--- above_both returns the higher one of a counter and StarIntel's. The second result is the
+-- hook_counter returns the higher one of a counter and StarIntel's. The second result is the
 -- answer to give where nothing can be granted above them.
-local function above_both(counter)
+local function hook_counter(counter)
   local c, damage = counter_there()
   if damage then return counter, corrupt(damage) end
   if math.max(counter, c) >= MAX_THERE then
@@ -144,11 +151,8 @@ local function above_both(counter)
   return math.max(counter, c)
 end
 
--- raise_there raises StarIntel's counter, so that it grants above what was granted here.
-local function raise_there(token)
-  local c = counter_there()
-  if c and c < token and token <= MAX_THERE then redis.call('SET', key_there('fence'), text(token)) end
-end
+-- hook_damage says what is damaged in StarIntel's keys.
+local function hook_damage() return select(2, record_there()) or select(2, counter_there()) end
 
 -- ended_there returns the state in which StarIntel has ended a lease, and nil while it
 -- stands; the second result is what is damaged there.
@@ -172,9 +176,9 @@ local function ended_there(r)
   return granted_there(r.lease_id) and 'released' or 'revoked'
 end
 
--- leave_there takes a lease away there that ends here, and no other. What StarIntel has granted
+-- hook_retire takes a lease away there that ends here, and no other. What StarIntel has granted
 -- ends there only when somebody has ended it on purpose.
-local function leave_there(r, state, by)
+local function hook_retire(r, state, by)
   if same_there(record_there(), r) and not (granted_there(r.lease_id) and (state == 'expired' or by == 'recovery')) then
     redis.call('DEL', key_there('lease'))
     READ_THERE[DIGEST] = nil

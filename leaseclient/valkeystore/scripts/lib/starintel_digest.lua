@@ -59,10 +59,10 @@ end
 
 -- digest_there returns StarIntel's digest of this lock, by the identity that the caller presents
 -- or the counter has.
-local DIGESTS_THERE = {}
+local DIGESTS_THERE, PRESENTED = {}, DIGEST
 local function digest_there()
   if not DIGESTS_THERE[DIGEST] then
-    local identity = DIGEST == ARGV[4] and string.match(ARGV[6] or '', '^%[".*') or redis.pcall('HGET', lock('fence'), 'identity')
+    local identity = DIGEST == PRESENTED and string.match(IDENTITY or '', '^%[".*') or redis.pcall('HGET', lock('fence'), 'identity')
     local escaped, n = string.gsub(type(identity) == 'string' and identity or '', '[\194-\244][\128-\191]+', json_escape)
     DIGESTS_THERE[DIGEST] = n > 0 and digest_text(sha256(escaped)) or DIGEST
   end

@@ -23,8 +23,10 @@ local NOW = tonumber(clock[1]) * 1000 + math.floor(tonumber(clock[2]) / 1000)
 local MAX_NUMBER = 9007199254740991
 local LOCK_PREFIX = 'starintel:target-lease:v1:'
 
-local GENERATION, SHARDS, DEADLINE = ARGV[1], ARGV[2], tonumber(ARGV[3])
-local DIGEST, LOCK_KEY = ARGV[4], ARGV[5]
+-- Every call begins with these arguments. A call about a lock goes on with its digest and key, and
+-- then with its canonical identity where the caller presents one. A script names its own arguments
+-- in its first lines.
+local GENERATION, SHARDS, DEADLINE, DIGEST, LOCK_KEY, IDENTITY = unpack(ARGV, 1, 6)
 
 -- The order in which a record crosses the wire.
 local FIELDS = {
@@ -110,7 +112,7 @@ local function digest(s, n) return type(s) == 'string' and #s == n and string.ma
 
 -- late answers when the caller's time is up.
 local function late()
-  if NOW >= DEADLINE then return { 'deadline_exceeded', text(NOW) } end
+  if NOW >= tonumber(DEADLINE) then return { 'deadline_exceeded', text(NOW) } end
   return nil
 end
 
@@ -129,12 +131,14 @@ end
 
 -- object reports whether a text is a JSON object. The decoder is a strict one of
 -- its own: the shared one takes numbers that are not JSON.
+local LAST_OBJECT = '{}'
 local function object(s)
-  if s == '{}' then return true end
+  if s == LAST_OBJECT then return true end
   if type(s) ~= 'string' or string.sub(s, 1, 1) ~= '{' then return false end
   local json = cjson.new()
   json.decode_invalid_numbers(false)
-  return (pcall(json.decode, s))
+  if pcall(json.decode, s) then LAST_OBJECT = s end
+  return s == LAST_OBJECT
 end
 
 -- keep lets a key live for so many milliseconds from now, and no shorter than it
@@ -143,13 +147,6 @@ end
 local function keep(key, ms)
   local at = NOW + tonumber(ms)
   if redis.call('PEXPIRETIME', key) < at then redis.call('PEXPIREAT', key, text(at)) end
-end
-
--- rest returns the arguments from a place on.
-local function rest(from)
-  local out = {}
-  for i = from, #ARGV do out[#out + 1] = ARGV[i] end
-  return out
 end
 
 local DAY_MS = 24 * 3600 * 1000
