@@ -52,23 +52,25 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		return func(ln net.Listener) net.Listener { return wrap(s.pausable(ln)) }
 	}
 	// The wrappers of connections stay below TLS, since an HTTP server looks for TLS itself.
-	tcp := func(name, addr string, cert *tls.Config, wrap func(net.Listener) net.Listener) (net.Listener, error) {
+	tcp := func(name, addr string, cert *tls.Config, wrap func(net.Listener) net.Listener, serve func(net.Listener) server) error {
 		ln, err := net.Listen("tcp", addr)
 		if err != nil {
 			setting := "FENCERIDER_" + strings.ToUpper(name) + "_LISTEN"
 			if errors.Is(err, syscall.EADDRINUSE) {
-				return nil, fmt.Errorf("%s: %s is in use by another process; each sidecar on a machine needs an address of its own: %w", setting, addr, err)
+				return fmt.Errorf("%s: %s is in use by another process; each sidecar on a machine needs an address of its own: %w", setting, addr, err)
 			}
-			return nil, fmt.Errorf("%s: %w", setting, err)
+			return fmt.Errorf("%s: %w", setting, err)
 		}
 		s.mu.Lock()
 		s.bound[name] = ln.Addr().String()
 		s.mu.Unlock()
-		ln = wrap(ln)
-		if cert != nil {
-			ln = tls.NewListener(ln, cert)
+		for _, ln := range s.withIPv6(name, ln) {
+			if ln = wrap(ln); cert != nil {
+				ln = tls.NewListener(ln, cert)
+			}
+			servers = append(servers, serve(ln))
 		}
-		return ln, nil
+		return nil
 	}
 	unix := func(name string) (net.Listener, error) {
 		path := filepath.Join(s.opts.SocketDir, name+".sock")
@@ -95,32 +97,46 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	}
 	servers = append(servers, s.eventServer(ln))
 	if s.opts.AdminListen != "" {
-		if ln, err = tcp("admin", s.opts.AdminListen, nil, plain); err != nil {
+		serve := func(ln net.Listener) server { return s.httpServer("admin", ln, s.adminHandler()) }
+		if err = tcp("admin", s.opts.AdminListen, nil, plain, serve); err != nil {
 			return servers, err
 		}
-		servers = append(servers, s.httpServer("admin", ln, s.adminHandler()))
 	}
 	if s.opts.APIListen != "" {
-		if ln, err = tcp("api", s.opts.APIListen, s.opts.APITLS, plain); err != nil {
+		serve := func(ln net.Listener) server { return s.httpServer("api", ln, s.api.Remote()) }
+		if err = tcp("api", s.opts.APIListen, s.opts.APITLS, plain, serve); err != nil {
 			return servers, err
 		}
-		servers = append(servers, s.httpServer("api", ln, s.api.Remote()))
 	}
 	if s.adapters.Couch != nil {
-		if ln, err = tcp("couch", s.opts.CouchListen, s.opts.CouchTLS, way(s.opts.Metrics.meter)); err != nil {
+		serve := func(ln net.Listener) server { return s.httpServer("couch", ln, s.adapters.Couch, s.handover.ConnState) }
+		if err = tcp("couch", s.opts.CouchListen, s.opts.CouchTLS, way(s.opts.Metrics.meter), serve); err != nil {
 			return servers, err
 		}
-		servers = append(servers, s.httpServer("couch", ln, s.adapters.Couch, s.handover.ConnState))
 		s.opts.Metrics.watchConnections("couch", func() int { return int(s.opts.Metrics.conns.Load()) })
 	}
 	if s.adapters.Rabbit != nil {
-		if ln, err = tcp("amqp", s.opts.AMQPListen, s.opts.AMQPTLS, way(plain)); err != nil {
+		if err = tcp("amqp", s.opts.AMQPListen, s.opts.AMQPTLS, way(plain), s.rabbitServer); err != nil {
 			return servers, err
 		}
-		servers = append(servers, s.rabbitServer(ln))
 		s.opts.Metrics.watchConnections("amqp", s.adapters.Rabbit.Connections)
 	}
 	return servers, nil
+}
+
+// withIPv6 adds a listener on ::1 to one on 127.0.0.1, where the machine has IPv6. Some clients try only ::1 for "localhost".
+func (s *Sidecar) withIPv6(name string, ln net.Listener) []net.Listener {
+	if host, port, _ := net.SplitHostPort(ln.Addr().String()); host == "127.0.0.1" {
+		addr := net.JoinHostPort("::1", port)
+		second, err := net.Listen("tcp", addr)
+		if err == nil {
+			return []net.Listener{ln, second}
+		}
+		if errors.Is(err, syscall.EADDRINUSE) {
+			s.log.Warn("another process has this port on IPv6: a client of localhost may reach that process instead of the sidecar", zap.String("listener", name), zap.String("address", addr))
+		}
+	}
+	return []net.Listener{ln}
 }
 
 // pausable lets the handover pause a listener of workers, since the next lease may be for a new worker alone.

@@ -32,7 +32,7 @@ type workerRecord struct {
 
 // ListensAt records a listener of workers. It is called before [Target.Run].
 func (t *Target) ListensAt(ln net.Listener) {
-	if tcp, ok := ln.(*net.TCPListener); ok {
+	if tcp, ok := ln.(*net.TCPListener); ok && !slices.Contains(t.worker.places, listenerID(tcp)) {
 		t.worker.places = append(t.worker.places, listenerID(tcp))
 	}
 }
