@@ -1,0 +1,211 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding"
+	utf "golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+)
+
+// maxEnvFile bounds an env file, and also what its ${NAME} add to it.
+const maxEnvFile = 1 << 20
+
+// Lookup returns the value of a variable in an environment of the form of [os.Environ]. The last entry that is not empty counts.
+func Lookup(environ []string, name string) string {
+	for _, v := range slices.Backward(environ) {
+		if value, ok := strings.CutPrefix(v, name+"="); ok && value != "" {
+			return value
+		}
+	}
+	return ""
+}
+
+// WithEnvFiles adds the variables of env files to an environment. The environment wins over the files, and a later line
+// over an earlier one. The error is an [*Error]. It names file and line, and never a value.
+func WithEnvFiles(environ []string, paths ...string) ([]string, error) {
+	f := &envFiles{environ: environ, values: map[string]string{}}
+	for _, path := range paths {
+		raw, err := readEnvFile(path)
+		if err == nil {
+			err = f.parse(raw)
+		}
+		if err != nil {
+			return nil, &Error{Problems: []string{fmt.Sprintf("env file %s: %v", path, err)}}
+		}
+	}
+	out := slices.DeleteFunc(slices.Clone(environ), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		_, filled := f.values[name]
+		return filled
+	})
+	for _, name := range f.names {
+		out = append(out, name+"="+f.values[name])
+	}
+	return out, nil
+}
+
+// readEnvFile reads a file, which may be a pipe.
+func readEnvFile(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("cannot be read: %s", reason(err))
+	}
+	defer func() { _ = file.Close() }()
+	raw, err := io.ReadAll(io.LimitReader(file, maxEnvFile+1))
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("cannot be read: %s", reason(err))
+	case len(raw) > maxEnvFile:
+		return nil, fmt.Errorf("is longer than %d bytes", maxEnvFile)
+	}
+	return raw, nil
+}
+
+// envFiles collects the variables of files. It reads what shells, systemd and dotenv libraries agree on. Those libraries
+// are not used, since they drop the "$word" of a password and quote the file in their errors.
+type envFiles struct {
+	environ []string
+	// names are in the order of the files.
+	names  []string
+	values map[string]string
+	// expanded counts the bytes that ${NAME} have added.
+	expanded int
+}
+
+var (
+	// assignment matches a line up to its value.
+	assignment = regexp.MustCompile(`^(?:export[\t\pZ]+)?([A-Za-z_][\w.-]*)[\t\pZ]*=`)
+	// quotedValue matches a value in quotes, which may have several lines, and the rest of its last line.
+	quotedValue = regexp.MustCompile(`^[\t\pZ]*('[^']*'|"(?s:[^"\\]|\\.)*")[\t\pZ]*(?:#.*)?(?:\n|$)`)
+	comment     = regexp.MustCompile(`[\t\pZ]#.*`)
+	// secondSetting matches a setting that a shell would read from the same line.
+	secondSetting = regexp.MustCompile(`\s` + Prefix + `\w+=`)
+	// special matches what is replaced outside of single quotes.
+	special = regexp.MustCompile(`\\["\\$]|\$\{[^}]*\}?|\$\(|\$\w+`)
+)
+
+// parse reads the text of one file: UTF-8, or UTF-16 with its mark, with any line ends.
+func (f *envFiles) parse(raw []byte) error {
+	raw, _, err := transform.Bytes(utf.BOMOverride(encoding.Nop.NewDecoder()), raw)
+	if err != nil || slices.Contains(raw, 0) {
+		return errors.New("is not text; save it as UTF-8")
+	}
+	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(raw))
+	for rest := text; ; {
+		if rest = strings.TrimLeftFunc(rest, invisible); rest == "" {
+			return nil
+		}
+		next, err := f.line(rest)
+		if err != nil {
+			return fmt.Errorf("line %d: %w", 1+strings.Count(text[:len(text)-len(rest)], "\n"), err)
+		}
+		rest = next
+	}
+}
+
+// invisible reports whether a character is white space, or a mark that editors and browsers leave in a text.
+func invisible(r rune) bool {
+	return unicode.IsSpace(r) || r == '\uFEFF' || r == '\u200B' || r == '\x1A'
+}
+
+// line reads the comment or assignment with which a text begins, and returns the text behind it.
+func (f *envFiles) line(text string) (rest string, err error) {
+	if text[0] == '#' || text[0] == ';' {
+		_, rest, _ = strings.Cut(text, "\n")
+		return rest, nil
+	}
+	m := assignment.FindStringSubmatch(text)
+	if m == nil {
+		return "", errors.New("must be NAME=value, or a comment that begins with #")
+	}
+	name := m[1]
+	if upper := strings.ToUpper(name); upper != name && strings.HasPrefix(upper, Prefix) {
+		return "", fmt.Errorf("%s must be in capitals", name)
+	}
+	value, rest, err := f.value(text[len(m[0]):])
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("%s %w", name, err)
+	case !utf8.ValidString(value):
+		return "", fmt.Errorf("%s is not UTF-8; save the file as UTF-8", name)
+	case Lookup(f.environ, name) != "":
+		return rest, nil
+	}
+	if _, again := f.values[name]; !again {
+		f.names = append(f.names, name)
+	}
+	f.values[name] = value
+	return rest, nil
+}
+
+// value reads the value with which a text begins.
+func (f *envFiles) value(text string) (value, rest string, err error) {
+	if m := quotedValue.FindStringSubmatch(text); m != nil {
+		if value = m[1][1 : len(m[1])-1]; m[1][0] == '"' {
+			value, err = f.expand(value)
+		}
+		return value, text[len(m[0]):], err
+	}
+	value, rest, _ = strings.Cut(text, "\n")
+	value = strings.TrimFunc(comment.ReplaceAllString(value, ""), invisible)
+	switch first, _ := utf8.DecodeRuneInString(value); {
+	case first == '"' || first == '\'':
+		return "", "", errors.New("has a quote that is not closed, or text behind its closing quote")
+	case unicode.Is(unicode.Quotation_Mark, first):
+		return "", "", errors.New(`has typographic quotes; use " or '`)
+	case strings.HasSuffix(value, `\`):
+		return "", "", errors.New("ends with a backslash; write the value in one line, or in single quotes")
+	case secondSetting.MatchString(value):
+		return "", "", errors.New("is followed by another setting; write one setting a line")
+	}
+	value, err = f.expand(value)
+	return value, rest, err
+}
+
+// expand replaces ${NAME}, ${NAME:-default} and escapes. "$word" stays, as in a password, unless it may mean a variable.
+func (f *envFiles) expand(value string) (string, error) {
+	var problem string
+	value = special.ReplaceAllStringFunc(value, func(s string) string {
+		name, fallback, optional := strings.Cut(strings.Trim(s, "${}"), ":-")
+		found := f.values[name] + Lookup(f.environ, name) // only one of them has the name
+		switch {
+		case s[0] == '\\':
+			return s[1:]
+		case s == "$(":
+			problem = "has $(...), but no command is run here"
+		case s[1] != '{' && found != "":
+			problem = "has $NAME of a variable that is set; write ${NAME} for its value"
+		case s[1] != '{':
+		case !strings.HasSuffix(s, "}") || strings.Contains(fallback, "${"):
+			problem = "has ${ that is not closed, or is inside another one"
+		case found == "" && optional:
+			return fallback
+		case found == "":
+			problem = "has ${NAME} of a variable that is not set"
+		case f.expanded+len(found) > maxEnvFile:
+			problem = fmt.Sprintf("has ${NAME} that add more than %d bytes", maxEnvFile)
+		default:
+			f.expanded += len(found)
+			return found
+		}
+		return s
+	})
+	if problem != "" {
+		return "", errors.New(problem + "; in single quotes the text stays as it is")
+	}
+	return value, nil
+}
+
+// EnvLine returns the line of an env file that sets a variable.
+func EnvLine(name, value string) string {
+	return name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`).Replace(value) + "\"\n"
+}
