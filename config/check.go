@@ -84,9 +84,6 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	if c.LeaseTTL != 0 && c.LeaseTTL <= c.TTLMin {
 		bad(p+"LEASE_TTL", "must be longer than %sTTL_MIN", p)
 	}
-	if c.LendHold <= c.TTLMin {
-		bad(p+"LEND_HOLD", "must be longer than %sTTL_MIN", p)
-	}
 	if c.LeaseMaxLifetime > c.MaxLifetimeCeiling {
 		bad(p+"LEASE_MAX_LIFETIME", "must not be longer than %sMAX_LIFETIME_CEILING", p)
 	}
@@ -98,15 +95,6 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	}
 	if c.DeadlineCeiling < c.Deadline {
 		bad(p+"DEADLINE_CEILING", "must not be shorter than %sDEADLINE_DEFAULT", p)
-	}
-	if c.LeaseTargetID != "" {
-		for name, value := range map[string]string{
-			"LEASE_TENANT_ID": c.LeaseTenantID, "LEASE_PROGRAM_ID": c.LeaseProgramID, "LEASE_TARGET_NAMESPACE": c.LeaseTargetNamespace, "LEASE_ACTOR_NAME": c.LeaseActorName,
-		} {
-			if value == "" {
-				bad(p+name, "is not set, and %sLEASE_TARGET_ID is: an identity needs all of it", p)
-			}
-		}
 	}
 	if (c.ValkeyCAFile != "" || c.ValkeyCertFile != "") && c.ValkeyURL.u != nil && c.ValkeyURL.u.Scheme != "valkeys" && c.ValkeyURL.u.Scheme != "rediss" {
 		bad(p+"VALKEY_CA_FILE", "or a certificate is set, and %sVALKEY_URL is not valkeys://", p)
@@ -248,5 +236,5 @@ func checkAPI(c *Config, whole bool, bad func(name, format string, args ...any))
 // Loopback reports whether a host can be reached from this machine only.
 func Loopback(host string) bool {
 	a, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && a.IsLoopback()
+	return strings.EqualFold(host, "localhost") || err == nil && a.IsLoopback()
 }

@@ -94,7 +94,6 @@ func TestLoadRefuses(t *testing.T) {
 		{least(Prefix + "EXPOSE=api"), "must be couch, amqp or admin"},
 		{least(Prefix + "COUCH_LISTEN=5984"), "COUCH_LISTEN: must be an address"},
 		{least(Prefix+"TTL_DEFAULT=1s", Prefix+"TTL_MIN=2s"), "TTL_DEFAULT: must be longer"},
-		{least(Prefix + "LEASE_TARGET_ID=x"), "LEASE_TENANT_ID: is not set"},
 		{least(Prefix + "VALKEY_CA_FILE=x"), "VALKEY_CA_FILE"},
 		{least(Prefix + "REGISTRY=maybe"), "REGISTRY: must be couchdb, off or trust-store"},
 		{least(Prefix + "REGISTRY=couchdb"), "neither FENCERIDER_REGISTRY_URL nor FENCERIDER_COUCHDB_URL is set"},

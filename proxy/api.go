@@ -39,6 +39,9 @@ func (s *Sidecar) controlHandler() http.Handler {
 			}
 		})
 	}
+	for pattern, h := range s.opts.Control {
+		mux.Handle(pattern, h)
+	}
 	local := s.api.Local()
 	mux.Handle("/", local)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -13,6 +13,9 @@ type leaseListener struct{ s *Sidecar }
 // Admitted implements [leases.Listener].
 func (h leaseListener) Admitted(l leaseclient.Lease) {
 	h.s.jobs.Granted(l.Ref())
+	if h.s.opts.OnLease != nil {
+		h.s.opts.OnLease(l.Ref(), "")
+	}
 	if h.s.isConfigured(l) {
 		h.s.fixed.Admitted()
 		h.s.handover.Admitted()
@@ -41,6 +44,9 @@ func (h leaseListener) Renewed(ok bool) {
 // Lost implements [leases.Listener].
 func (h leaseListener) Lost(l leaseclient.Lease, loss leaseclient.Loss) {
 	s := h.s
+	if s.opts.OnLease != nil {
+		s.opts.OnLease(l.Ref(), loss.Reason)
+	}
 	if s.isConfigured(l) {
 		s.handover.Lost() // before anybody can answer to the loss
 	}

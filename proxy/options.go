@@ -150,8 +150,12 @@ type Options struct {
 	// WorkerTime: then it must run out.
 	Worker     <-chan struct{}
 	WorkerTime time.Duration
-	// OnStart, when set, is called once, when every listener accepts.
-	OnStart func()
+	// OnStart, when set, is called once, when every listener accepts. addr is [Sidecar.Addr].
+	OnStart func(addr func(name string) string)
+	// OnLease, when set, is called when writes may present a lease, and with the reason when that lease has ended.
+	OnLease func(ref leaseclient.Ref, ended leaseclient.LossReason)
+	// Control has further endpoints of the control socket, by their patterns.
+	Control map[string]http.HandlerFunc
 
 	Checks []Check
 	// Unprotected lists what the policy in force lets through without a lease; nil

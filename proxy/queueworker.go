@@ -15,7 +15,7 @@ const readyEvery = 100 * time.Millisecond
 // hasQueueWorker reports whether the worker needs no lease to begin, since its leases come with its messages and writes.
 func (s *Sidecar) hasQueueWorker() bool {
 	p := s.opts.Policy()
-	if s.fixed != nil || p == nil {
+	if s.fixed != nil || p == nil && !s.opts.Observe {
 		return false
 	}
 	return p.FencesAcks() || !slices.ContainsFunc(s.leases.All(), func(v leases.View) bool { return !v.Pooled })

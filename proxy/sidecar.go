@@ -263,7 +263,7 @@ func (s *Sidecar) Run(ctx context.Context, a Adapters) error {
 	s.log.Info("sidecar runs", zap.String("version", s.opts.Version), zap.Any("listeners", s.bound))
 	close(s.started)
 	if s.opts.OnStart != nil {
-		s.opts.OnStart()
+		s.opts.OnStart(s.Addr)
 	}
 
 	var cause error

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"io"
+	"net/http"
 	"os"
 	"strconv"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/dev"
 	"github.com/starintel/fencerider/proxy/leases"
 	"github.com/starintel/fencerider/proxy/tracing"
 )
@@ -33,11 +35,29 @@ func inBackground(ctx context.Context, f func(ctx context.Context)) (end func())
 	return func() { cancel(); <-done }
 }
 
+// surroundings are what a command puts around a sidecar.
+type surroundings struct {
+	logs io.Writer
+	// console takes the place of the log under dev.
+	console *dev.Console
+	// supervise, when set, adds the options of a worker that is the sidecar's child.
+	supervise func(o *proxy.Options)
+}
+
+// logger returns the log, and the level by which it goes.
+func (s surroundings) logger(c *config.Config) (*zap.Logger, *zap.AtomicLevel, error) {
+	log, level, err := newLogger(c, s.logs)
+	if err == nil && s.console != nil {
+		log = s.console.Logger(level)
+	}
+	return log, level, err
+}
+
 // run builds every room and runs the sidecar.
-func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *proxy.Options)) error {
+func run(ctx context.Context, c *config.Config, around surroundings) error {
 	harden()
 	finishing()
-	log, level, err := newLogger(c, logs)
+	log, level, err := around.logger(c)
 	if err != nil {
 		return err
 	}
@@ -159,8 +179,13 @@ func run(ctx context.Context, c *config.Config, logs io.Writer, mod ...func(o *p
 		events.Record(audit.Event{EventType: audit.TypeReload, Code: code})
 		return all
 	}
-	for _, m := range mod {
-		m(&o)
+	o.Control = map[string]http.HandlerFunc{}
+	if around.console != nil {
+		shown := dev.NewGate(writes, around.console, store)
+		writes, floods.lines, o.OnLease, o.Control["POST "+dev.RevokePath] = shown, log, shown.Lease, shown.Revoke
+	}
+	if around.supervise != nil {
+		around.supervise(&o)
 	}
 	s, err := proxy.New(o)
 	if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,12 +17,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/child"
+	"github.com/starintel/fencerider/proxy/dev"
 )
 
 // Pauses between two lives of a worker that is started again, and how long one must
@@ -61,11 +64,79 @@ func (i *identityFlags) settings() []string {
 	return out
 }
 
+// sidecarFlags are the flags of commands that run a sidecar.
+type sidecarFlags struct {
+	id      identityFlags
+	policy  string
+	observe bool
+}
+
+func (s *sidecarFlags) register(f *pflag.FlagSet) {
+	s.id.register(f)
+	f.StringVar(&s.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
+	f.BoolVar(&s.observe, "observe", false, "let every write pass, and say what would be refused")
+}
+
+// settings are the flags that were given, as the settings that they override.
+func (s *sidecarFlags) settings() []string {
+	out := s.id.settings()
+	if s.policy != "" {
+		out = append(out, config.Prefix+"POLICY_FILE="+s.policy)
+	}
+	if s.observe {
+		out = append(out, config.Prefix+"MODE=observe")
+	}
+	return out
+}
+
+// supervised is a worker that runs as the child of its sidecar.
+type supervised struct {
+	sidecarFlags
+	grace   time.Duration
+	restart bool
+	// console is set under dev.
+	console *dev.Console
+	// environ returns the worker's environment, from settings with the addresses that the listeners have got.
+	environ func(bound *config.Config) []string
+}
+
+func (w *supervised) register(f *pflag.FlagSet) {
+	w.sidecarFlags.register(f)
+	f.DurationVar(&w.grace, "grace", 10*time.Second, "how long the command may take to end after SIGTERM")
+	f.BoolVar(&w.restart, "restart", false, "acquire the lease anew and start the command again after the lease was lost")
+}
+
+// commandBehindDash is the rule of a command whose arguments are a worker.
+func commandBehindDash(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
+		return &usageError{fmt.Errorf("%s needs a command behind --", cmd.Name())}
+	}
+	return nil
+}
+
+// check finds mistakes before anything is connected or held.
+func (w *supervised) check(cmd *cobra.Command, args []string) error {
+	if w.grace <= 0 {
+		return &usageError{errors.New("--grace must be positive")}
+	}
+	return canRun(cmd, args[0])
+}
+
+// run runs the sidecar and its worker.
+func (w *supervised) run(cmd *cobra.Command, c *config.Config, args []string) error {
+	// A worker that is not quite dead must not write under the next lease, nor under
+	// the same one beside the next worker: with --restart it is the whole sidecar that
+	// starts over, and one that was killed leaves its lease to run out.
+	c.LeaseOnLoss, c.StateFile, c.WorkerEnds = "stay", "off", true
+	signals, stop := passed()
+	defer stop()
+	o := child.Options{Args: args, Events: filepath.Join(c.SocketDir, "events.sock"), Queue: c.LeaseTargetID == "", Grace: w.grace, Signals: signals}
+	return lives(cmd, w.restart, func() error { return w.live(cmd, c, o) })
+}
+
 // execCommand is a sidecar with its worker as a child.
 func execCommand(environ []string) *cobra.Command {
-	var grace time.Duration
-	var restart bool
-	var id identityFlags
+	w := supervised{environ: func(bound *config.Config) []string { return childEnv(environ, bound) }}
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run the sidecar and, while the lease is held, a worker",
 		Long: "Runs the sidecar, and starts the command when the lease of FENCERIDER_LEASE_... or of the flags\n" +
@@ -77,41 +148,22 @@ func execCommand(environ []string) *cobra.Command {
 			"With a policy file and without a target, the command starts when the sidecar is ready. Its\n" +
 			"leases then come with its messages and writes. It is restarted when a lost job may still run in\n" +
 			"it and other jobs wait for that.",
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
-				return &usageError{errors.New("exec needs a command behind --")}
-			}
-			return nil
-		},
+		Args: commandBehindDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := config.Load(append(slices.Clone(environ), id.settings()...))
+			c, err := config.Load(slices.Concat(environ, w.settings()))
 			if err != nil {
 				return err
 			}
-			// Before anything is connected or held.
-			if err := canRun(cmd, args[0]); err != nil {
+			if err := w.check(cmd, args); err != nil {
 				return err
 			}
-			if c.LeaseTargetID == "" && c.PolicyFile == "" {
-				return &usageError{fmt.Errorf("exec needs a lease: set %[1]sLEASE_TARGET_ID and what belongs to it, or %[1]sPOLICY_FILE where leases come with messages and writes; a worker that acquires its leases itself can run beside `fencerider run`", config.Prefix)}
+			if c.LeaseTargetID == "" && c.PolicyFile == "" && c.Mode != "observe" {
+				return &usageError{fmt.Errorf("exec needs a lease: give --target (%[1]sLEASE_TARGET_ID), or --policy (%[1]sPOLICY_FILE) where leases come with messages and writes; a worker that acquires its leases itself can run beside `fencerider run`", config.Prefix)}
 			}
-			if grace <= 0 {
-				return &usageError{errors.New("--grace must be positive")}
-			}
-			// A worker that is not quite dead must not write under the next lease, nor under
-			// the same one beside the next worker: with --restart it is the whole sidecar that
-			// starts over, and one that was killed leaves its lease to run out.
-			c.LeaseOnLoss, c.StateFile, c.WorkerEnds = "stay", "off", true
-			signals, stop := passed()
-			defer stop()
-			o := child.Options{Args: args, Env: childEnv(environ, c), Events: filepath.Join(c.SocketDir, "events.sock"), Grace: grace, Signals: signals}
-			o.Queue = c.LeaseTargetID == ""
-			return lives(cmd, restart, func() error { return withChild(cmd, c, o) })
+			return w.run(cmd, c, args)
 		},
 	}
-	id.register(cmd.Flags())
-	cmd.Flags().DurationVar(&grace, "grace", 10*time.Second, "how long the command may take to end after SIGTERM")
-	cmd.Flags().BoolVar(&restart, "restart", false, "acquire the lease anew and start the command again after the lease was lost")
+	w.register(cmd.Flags())
 	return cmd
 }
 
@@ -155,9 +207,10 @@ func lives(cmd *cobra.Command, restart bool, live func() error) error {
 	}
 }
 
-// withChild runs one sidecar with one life of its worker.
-func withChild(cmd *cobra.Command, c *config.Config, o child.Options) error {
-	log, _, err := newLogger(c, cmd.ErrOrStderr())
+// live runs one sidecar with one life of its worker.
+func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options) error {
+	around := surroundings{logs: cmd.ErrOrStderr(), console: w.console}
+	log, _, err := around.logger(c)
 	if err != nil {
 		return err
 	}
@@ -173,10 +226,18 @@ func withChild(cmd *cobra.Command, c *config.Config, o child.Options) error {
 	watching, gone := context.WithCancelCause(serving)
 	ended := make(chan error, 1)
 	worker, started := make(chan struct{}), make(chan struct{})
+	around.supervise = func(p *proxy.Options) {
+		p.Worker, p.WorkerTime = worker, o.Grace+afterGrace
+		p.OnStart = func(addr func(name string) string) {
+			bound := *c
+			bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))
+			bound.AdminListen = cmp.Or(addr("admin"), c.AdminListen)
+			o.Env = w.environ(&bound)
+			close(started)
+		}
+	}
 	go func() {
-		err := run(serving, c, cmd.ErrOrStderr(), func(p *proxy.Options) {
-			p.Worker, p.WorkerTime, p.OnStart = worker, o.Grace+afterGrace, func() { close(started) }
-		})
+		err := run(serving, c, around)
 		gone(errors.Join(errors.New("the sidecar ended"), err))
 		ended <- err
 	}()
@@ -203,6 +264,19 @@ func withChild(cmd *cobra.Command, c *config.Config, o child.Options) error {
 		return &statusError{status}
 	}
 	return nil
+}
+
+// withPort puts the port that a listener has got into its setting. The host stays, since a certificate may name it.
+func withPort(setting, bound string) string {
+	host, _, _ := net.SplitHostPort(setting)
+	_, port, _ := net.SplitHostPort(bound)
+	return net.JoinHostPort(host, port)
+}
+
+// anyPort reports whether the setting of a listener leaves its port to the kernel.
+func anyPort(setting string) bool {
+	_, port, _ := net.SplitHostPort(setting)
+	return strings.Trim(port, "0") == ""
 }
 
 // childEnv is the worker's environment: that of the sidecar without the sidecar's

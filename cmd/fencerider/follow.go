@@ -56,6 +56,9 @@ func followCommand(environ []string) *cobra.Command {
 			}
 			defer func() { _ = log.Sync() }()
 			finishing()
+			if c.CouchDBURL.Get() != nil && anyPort(c.CouchListen) || c.AMQPURL.Get() != nil && anyPort(c.AMQPListen) {
+				return &usageError{fmt.Errorf("%[1]sCOUCH_LISTEN or %[1]sAMQP_LISTEN has the port 0, which is another port after each restart of the sidecar; name a port, or use `fencerider exec`", config.Prefix)}
+			}
 			signals, stop := passed()
 			defer stop()
 			o := child.Options{

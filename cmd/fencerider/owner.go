@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/api"
@@ -100,6 +101,11 @@ func identities(c *config.Config, o *proxy.Options) error {
 	if c.LeaseTargetID == "" {
 		return nil
 	}
+	var p *policy.Policy
+	if o.Policy != nil {
+		p = o.Policy()
+	}
+	o.Identity = p.Complete(o.Identity)
 	id, err := o.Identity.NormalizeTyped()
 	if err != nil {
 		return &usageError{fmt.Errorf("the lease of the environment: %w", err)}

@@ -124,11 +124,14 @@ func (o *output) Write(p []byte) (int, error) {
 
 // execute runs one command and returns its exit code.
 func execute(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
+	environ, err := withEnvFiles(args, environ)
 	root, out := newRoot(environ), &output{Writer: stdout}
 	root.SetArgs(args)
 	root.SetOut(out)
 	root.SetErr(stderr)
-	err := root.ExecuteContext(ctx)
+	if err == nil {
+		err = root.ExecuteContext(ctx)
+	}
 	if err == nil && out.err != nil {
 		err = fmt.Errorf("write the output: %w", out.err)
 	}
@@ -153,9 +156,11 @@ func newRoot(environ []string) *cobra.Command {
 	root.SetVersionTemplate("fencerider {{.Version}}\n")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &usageError{err} })
 	root.AddCommand(runCommand(environ), execCommand(environ), followCommand(environ), beginCommand(environ), waitCommand(environ), statusCommand(environ), reloadCommand(environ), passiveCommand(environ), logLevelCommand(environ), quitCommand(environ), initCommand(environ), upgradeCommand(environ), doctorCommand(environ), configCommand(environ), leaseCommand(environ), keyCommand(environ), workerTokenCommand(), auditCommand(environ), quarantineCommand(environ), recoverCommand(environ), relockCommand(environ), logCommand(environ), guardCommand(environ), policyCommand(environ), versionCommand())
+	root.AddCommand(devCommand(environ))
+	root.PersistentFlags().StringArray(envFileFlag, nil, "read variables from this `file`, NAME=value a line; may be repeated, and the environment wins")
 	group(root)
 	for _, cmd := range root.Commands() {
-		if cmd.HasSubCommands() {
+		if cmd.HasSubCommands() && !cmd.Runnable() {
 			group(cmd)
 		}
 	}
@@ -189,16 +194,19 @@ func none(cmd *cobra.Command, args []string) error {
 
 // runCommand runs the sidecar.
 func runCommand(environ []string) *cobra.Command {
-	return &cobra.Command{
+	var flags sidecarFlags
+	cmd := &cobra.Command{
 		Use: "run", Short: "Run the sidecar", Args: none,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := config.Load(environ)
+			c, err := config.Load(slices.Concat(environ, flags.settings()))
 			if err != nil {
 				return err
 			}
-			return run(cmd.Context(), c, cmd.ErrOrStderr())
+			return run(cmd.Context(), c, surroundings{logs: cmd.ErrOrStderr()})
 		},
 	}
+	flags.register(cmd.Flags())
+	return cmd
 }
 
 // plainError is an error for the person at the terminal, with its cause.

@@ -229,7 +229,7 @@ func (p *parser) defaultIdentity(n *yaml.Node) {
 				p.problem(v, at, "must be a plain text that is not empty")
 				continue
 			}
-			p.defaults[i] = literalComponent(s)
+			p.defaults[i], *componentsOf(&p.policy.defaults)[i] = literalComponent(s), s
 		}
 	}
 }

@@ -23,6 +23,8 @@ type Policy struct {
 	classes []string
 	// sum is the SHA-256 of the file.
 	sum [sha256.Size]byte
+	// defaults are the components that the file names for all rules.
+	defaults leaseclient.Identity
 }
 
 // couchPolicy is the half of the file about CouchDB.

@@ -1,0 +1,57 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/proxy/dev"
+)
+
+// envFileFlag is the flag of every command that names env files.
+const envFileFlag = "env-file"
+
+// withEnvFiles adds the env files of a command line to the environment. Commands get their environment when they are built, so
+// the line is parsed once before that. Its mistakes are left to the second parse.
+func withEnvFiles(args, environ []string) ([]string, error) {
+	cmd, rest, _ := newRoot(nil).Find(args)
+	_ = cmd.ParseFlags(rest)
+	paths, _ := cmd.Flags().GetStringArray(envFileFlag)
+	environ, err := config.WithEnvFiles(environ, paths...)
+	if err != nil {
+		return nil, err
+	}
+	for cmd.HasParent() && cmd.Parent().HasParent() {
+		cmd = cmd.Parent()
+	}
+	if !slices.Contains([]string{"status", "why", "sidecars", "lease", "reload", "log-level", "wait", "quit"}, cmd.Name()) {
+		return environ, nil
+	}
+	if runs := devRuns(environ, "control.sock"); len(runs) > 0 {
+		return config.WithEnvFiles(environ, filepath.Join(runs[0], dev.SettingsFile))
+	}
+	return environ, nil
+}
+
+// devRuns returns the runs of `fencerider dev` that have a file, the latest first. It returns none where a command may mean
+// another sidecar: one that the settings name, or one in the default place.
+func devRuns(environ []string, file string) []string {
+	if slices.ContainsFunc(environ, func(v string) bool {
+		name, _, _ := strings.Cut(strings.TrimPrefix(v, config.Prefix), "=")
+		return strings.HasPrefix(v, config.Prefix) && slices.Contains([]string{"SOCKET_DIR", "CONTROL_SOCKET", "API_URL", "ADMIN_LISTEN"}, name)
+	}) {
+		return nil
+	}
+	if c, err := config.LoadPart(environ); err != nil {
+		return nil
+	} else if _, err := os.Stat(controlSocket(c)); err == nil {
+		return nil
+	}
+	return devHome(environ).Runs(file)
+}
+
+func devHome(environ []string) dev.Home {
+	return dev.HomeOf(func(name string) string { return config.Lookup(environ, name) })
+}

@@ -1,0 +1,90 @@
+package dev
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Console prints lines for the author of a worker. It is safe for concurrent use.
+type Console struct {
+	mu  sync.Mutex
+	out io.Writer
+	now func() time.Time
+}
+
+// NewConsole returns a console that writes to out.
+func NewConsole(out io.Writer, now func() time.Time) *Console { return &Console{out: out, now: now} }
+
+// Say prints one line. Names come from jobs, so their control characters do not reach the terminal.
+func (c *Console) Say(kind, text string) {
+	text = strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fmt.Fprintf(c.out, "%s fencerider %-8s %s\n", c.now().Format(time.TimeOnly), kind, text)
+}
+
+// Logger returns a logger that prints refusals, and every other entry from a level on.
+func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
+	return zap.New(logLines{console: c, level: level})
+}
+
+// logLines turns entries of the log into lines of a console. It implements [zapcore.Core].
+type logLines struct {
+	console *Console
+	level   zapcore.LevelEnabler
+}
+
+// Enabled includes the level at which adapters log refusals.
+func (l logLines) Enabled(level zapcore.Level) bool {
+	return level >= zap.InfoLevel || l.level.Enabled(level)
+}
+
+func (l logLines) With([]zap.Field) zapcore.Core { return l }
+func (logLines) Sync() error                     { return nil }
+
+func (l logLines) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	return checked.AddCore(e, l)
+}
+
+func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
+	kind := e.Level.String()
+	text, refused := strings.CutPrefix(e.Message, "refused ")
+	if refused {
+		kind = "REFUSED"
+	} else if !l.level.Enabled(e.Level) {
+		return nil
+	}
+	var subject []string
+	reason := ""
+	values := zapcore.NewMapObjectEncoder()
+	for _, f := range fields {
+		err, _ := f.Interface.(error)
+		if cause, ok := errors.AsType[*leaseclient.Error](err); ok && f.Key == "cause" {
+			reason = fmt.Sprintf(": %s: %s", cause.Code, cause.Public())
+		} else if !slices.Contains([]string{"", "adapter", "code", "correlation_id", "lease_id"}, f.Key) {
+			f.AddTo(values)
+			subject = append(subject, fmt.Sprintf("%s=%v", f.Key, values.Fields[f.Key]))
+		}
+	}
+	if len(subject) > 0 {
+		text += " (" + strings.Join(subject, " ") + ")"
+	}
+	l.console.Say(kind, text+reason)
+	return nil
+}

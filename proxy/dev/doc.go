@@ -1,0 +1,8 @@
+// Package dev has what `fencerider dev` puts around an ordinary sidecar: a private lease store, the worker's
+// addresses, and a console that prints one line for each lease, write and refusal.
+//
+// This package may change with any version: other programs must not import it.
+//
+// The package never decides about a write. All runs of one user share one lease store, and its data outlives them:
+// two workers must exclude each other, and a document refuses a fencing token below that of its stamp.
+package dev

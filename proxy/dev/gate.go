@@ -1,0 +1,134 @@
+package dev
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/api"
+)
+
+// revokeTime bounds one revocation.
+const revokeTime = 5 * time.Second
+
+// RevokePath is where the control socket serves [Gate.Revoke].
+const RevokePath = "/dev/revoke"
+
+// Gate is a [fence.Gate] that shows leases and accepted writes on a console, and revokes leases on request.
+type Gate struct {
+	fence.Gate
+	console *Console
+	store   leaseclient.Invalidator
+	// armed is set while the lease of the next write is to be revoked.
+	armed atomic.Bool
+
+	mu   sync.Mutex
+	held map[string]leaseclient.Ref
+}
+
+// NewGate wraps a gate.
+func NewGate(inner fence.Gate, console *Console, store leaseclient.Invalidator) *Gate {
+	return &Gate{Gate: inner, console: console, store: store, held: map[string]leaseclient.Ref{}}
+}
+
+// Lease shows a lease that was acquired, or that has ended for a reason.
+func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.held, ref.LeaseID)
+	switch ended {
+	case "":
+		g.held[ref.LeaseID] = ref
+		g.console.Say("lease", "acquired "+nameOf(ref))
+	case leaseclient.LossReleased, leaseclient.LossShuttingDown:
+		g.console.Say("lease", "released "+nameOf(ref))
+	default:
+		g.console.Say("lease", fmt.Sprintf("LOST %s: %s", nameOf(ref), ended))
+	}
+}
+
+func nameOf(ref leaseclient.Ref) string {
+	return fmt.Sprintf("(target %s, token %d)", ref.Identity.TargetID, ref.Token)
+}
+
+// Begin implements [fence.Gate].
+func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+	if g.armed.Swap(false) {
+		if err := g.revoke(ctx, ref); err != nil {
+			g.console.Say("warn", "the lease "+nameOf(ref)+" was not revoked: "+leaseclient.AsError(err).Public())
+		}
+	}
+	accepted, err := g.Gate.Begin(ctx, ref, commits)
+	for _, a := range accepted {
+		kind, subject := describe(a.Commit)
+		g.console.Say(kind, subject+" "+nameOf(ref))
+	}
+	return accepted, err
+}
+
+// End implements [fence.Gate].
+func (g *Gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
+	if outcome == leaseclient.OutcomeRefused {
+		_, subject := describe(a.Commit)
+		g.console.Say("failed", subject+" had its lease, but was not stored")
+	}
+	g.Gate.End(a, outcome)
+}
+
+// describe says what a commit does, and to what.
+func describe(c leaseclient.Commit) (kind, subject string) {
+	if c.Kind == leaseclient.KindDocument {
+		path, _ := url.PathUnescape(c.Target) // the adapter has escaped it
+		return "write", path
+	}
+	exchange, key, _ := strings.Cut(c.Target, " ")
+	if exchange == "acknowledgement" {
+		return "ack", "queue " + key
+	}
+	return "publish", fmt.Sprintf("exchange %q, routing key %q", exchange, key)
+}
+
+// Revoked is the answer of [Gate.Revoke].
+type Revoked struct {
+	Targets []string `json:"targets"`
+}
+
+// Revoke revokes the leases that the sidecar holds. Most jobs are over before a person can type a command. So without any
+// lease, that of the next write is revoked directly before the write.
+func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
+	g.mu.Lock()
+	held := slices.Collect(maps.Values(g.held))
+	g.mu.Unlock()
+	var answer Revoked
+	for _, ref := range held {
+		switch err := g.revoke(r.Context(), ref); {
+		case err == nil:
+			answer.Targets = append(answer.Targets, ref.Identity.TargetID)
+		case leaseclient.CodeOf(err) != leaseclient.CodeLost:
+			api.Fail(w, leaseclient.NewID("corr"), "", leaseclient.AsError(err))
+			return
+		}
+	}
+	g.armed.Store(len(answer.Targets) == 0)
+	api.Answer(w, http.StatusOK, answer)
+}
+
+func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
+	_, err := g.store.Invalidate(ctx, leaseclient.InvalidateRequest{
+		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: g.console.now().Add(revokeTime)},
+		To:   leaseclient.StateRevoked, Identity: ref.Identity, LeaseID: ref.LeaseID, Token: ref.Token,
+		// The store lets no credential revoke its own leases.
+		Admin:  leaseclient.Owner{PrincipalID: "developer", ClientID: "dev", CredentialID: "dev-revoke", InstanceID: "dev"},
+		Reason: "fencerider dev revoke", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
+	})
+	return err
+}

@@ -1,0 +1,135 @@
+package dev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/gofrs/flock"
+)
+
+const (
+	// valkeyTime bounds the start and the end of the private lease store.
+	valkeyTime = 30 * time.Second
+	pollEvery  = 10 * time.Millisecond
+)
+
+// ErrNoValkey says that the private lease store cannot be started, since its program is missing.
+var ErrNoValkey = errors.New("valkey-server is not installed: run `sudo apt install valkey-server` or `sudo dnf install valkey`, " +
+	"or name a server with FENCERIDER_VALKEY_URL=valkey://127.0.0.1:6379")
+
+// ValkeyURL is the address of the private lease store.
+func (h Home) ValkeyURL() string {
+	return (&url.URL{Scheme: "unix", Path: h.path("valkey.sock")}).String()
+}
+
+// UseValkey starts the private lease store, unless another run has done so. The last run that calls leave stops the store.
+func (h Home) UseValkey(ctx context.Context) (leave func() error, err error) {
+	users := flock.New(h.path("users.lock"))
+	err = h.alone(ctx, func(ctx context.Context) error {
+		if !h.valkeyListens() {
+			if err := h.startValkey(ctx); err != nil {
+				return err
+			}
+		}
+		return users.RLock()
+	})
+	if err != nil {
+		return nil, err
+	}
+	return func() error {
+		return h.alone(context.WithoutCancel(ctx), func(ctx context.Context) error {
+			_ = users.Unlock()
+			defer func() { _ = users.Close() }()
+			if last, err := users.TryLock(); !last || !h.valkeyListens() {
+				return err
+			}
+			return h.stopValkey(ctx)
+		})
+	}, nil
+}
+
+// alone calls f while no other run starts or stops the store.
+func (h Home) alone(ctx context.Context, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, valkeyTime)
+	defer cancel()
+	lock := flock.New(h.path("valkey.lock"))
+	if _, err := lock.TryLockContext(ctx, pollEvery); err != nil {
+		return fmt.Errorf("wait for %s: %w", lock.Path(), err)
+	}
+	defer func() { _ = lock.Close() }()
+	return f(ctx)
+}
+
+func (h Home) valkeyListens() bool {
+	c, err := net.DialTimeout("unix", h.path("valkey.sock"), time.Second)
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}
+
+// startValkey starts the server in a session of its own, so that Ctrl-C ends the worker first.
+func (h Home) startValkey(ctx context.Context) error {
+	cmd := exec.Command("valkey-server", "--port", "0", "--unixsocket", h.path("valkey.sock"), "--unixsocketperm", "600",
+		"--dir", string(h), "--appendonly", "yes", "--appendfsync", "always", "--save", "")
+	if errors.Is(cmd.Err, exec.ErrNotFound) {
+		return ErrNoValkey
+	}
+	log, err := os.Create(h.path("valkey.log"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = log.Close() }()
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("start valkey-server: %w", err)
+	}
+	err = os.WriteFile(h.path("valkey.pid"), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
+	for err == nil && !h.valkeyListens() {
+		if ended, _ := syscall.Wait4(cmd.Process.Pid, nil, syscall.WNOHANG, nil); ended > 0 {
+			return fmt.Errorf("valkey-server has ended at its start; %s says why", log.Name())
+		}
+		err = pause(ctx)
+	}
+	if err != nil {
+		_ = cmd.Process.Kill()
+		return fmt.Errorf("start valkey-server, see %s: %w", log.Name(), err)
+	}
+	return cmd.Process.Release()
+}
+
+// stopValkey ends a server that listens, and waits until the server has written its data.
+func (h Home) stopValkey(ctx context.Context) error {
+	text, err := os.ReadFile(h.path("valkey.pid"))
+	if err != nil {
+		return err
+	}
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	if pid <= 1 {
+		return fmt.Errorf("%s names no process", h.path("valkey.pid"))
+	}
+	err = syscall.Kill(pid, syscall.SIGTERM)
+	for err == nil && h.valkeyListens() {
+		err = pause(ctx)
+	}
+	return err
+}
+
+// pause waits between two looks at the server.
+func pause(ctx context.Context) error {
+	select {
+	case <-time.After(pollEvery):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
