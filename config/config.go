@@ -124,18 +124,18 @@ type Config struct {
 
 	Mode             string   `env:"MODE" default:"enforce" doc:"enforce, or observe: every write passes unchanged, nothing is protected, and what would be refused is logged and counted" choice:"enforce,observe"`
 	PolicyFile       string   `env:"POLICY_FILE" doc:"Which lease a write needs, YAML. Without it every write needs the sidecar's single lease"`
-	OperationClasses []string `env:"OPERATION_CLASSES" default:"default" doc:"Closed list of operation classes, separated by commas"`
+	OperationClasses []string `env:"OPERATION_CLASSES" component:"yes" default:"default" doc:"Closed list of operation classes, separated by commas"`
 
 	PrincipalID  string `env:"PRINCIPAL_ID" default:"fencerider" doc:"Owner of the leases of this sidecar"`
 	ClientID     string `env:"CLIENT_ID" default:"sidecar" doc:"Client software named in leases"`
 	CredentialID string `env:"CREDENTIAL_ID" default:"local" doc:"Name of the credential in leases. It is not a secret"`
 	InstanceID   string `env:"INSTANCE_ID" doc:"Name of this run of the sidecar in leases. Without it, each start chooses a new one"`
 
-	LeaseTenantID        string        `env:"LEASE_TENANT_ID" doc:"Identity: tenant. The components given here are also the defaults of requests on the control socket"`
-	LeaseProgramID       string        `env:"LEASE_PROGRAM_ID" doc:"Identity: program"`
+	LeaseTenantID        string        `env:"LEASE_TENANT_ID" component:"yes" doc:"Identity: tenant. The components given here are also the defaults of requests on the control socket"`
+	LeaseProgramID       string        `env:"LEASE_PROGRAM_ID" component:"yes" doc:"Identity: program"`
 	LeaseTargetNamespace string        `env:"LEASE_TARGET_NAMESPACE" doc:"Identity: namespace of the target"`
 	LeaseTargetID        string        `env:"LEASE_TARGET_ID" doc:"Identity: target. When it is set, the lease is acquired at the start and kept"`
-	LeaseActorName       string        `env:"LEASE_ACTOR_NAME" doc:"Identity: actor"`
+	LeaseActorName       string        `env:"LEASE_ACTOR_NAME" component:"yes" doc:"Identity: actor"`
 	LeaseWorkflowName    string        `env:"LEASE_WORKFLOW_NAME" default:"default" doc:"Identity: workflow"`
 	LeaseOperationClass  string        `env:"LEASE_OPERATION_CLASS" default:"default" doc:"Identity: operation class"`
 	LeaseExecutionID     string        `env:"LEASE_EXECUTION_ID" doc:"Execution named in the lease and in stamps. Without it, the sidecar chooses one"`

@@ -24,7 +24,9 @@ type field struct {
 	// choices are the values that a setting may have; nil means any.
 	choices    []string
 	need, file bool
-	index      int
+	// component is set where the value is compared with identities, which are in lower case.
+	component bool
+	index     int
 }
 
 // fields reads the struct's tags.
@@ -35,7 +37,7 @@ func fields() []field {
 		g := t.Field(i).Tag
 		f := field{
 			name: Prefix + g.Get("env"), def: g.Get("default"), doc: g.Get("doc"), min: g.Get("min"), max: g.Get("max"),
-			need: g.Get("need") == "yes", file: g.Get("file") == "yes", index: i,
+			need: g.Get("need") == "yes", file: g.Get("file") == "yes", component: g.Get("component") == "yes", index: i,
 		}
 		if choices := g.Get("choice"); choices != "" {
 			f.choices = strings.Split(choices, ",")
@@ -134,6 +136,11 @@ func load(environ []string, whole bool) (*Config, error) {
 	}
 	for _, f := range fields() {
 		if value, set := vars[f.name]; set {
+			if !f.file && strings.Contains(value, "${") && !strings.Contains(value, "{any:") {
+				bad(f.name, "has a ${...} that nobody has replaced")
+				delete(vars, f.name)
+				continue
+			}
 			if vars[f.name] = f.typed(value); vars[f.name] == "" {
 				delete(vars, f.name)
 			}
@@ -184,6 +191,9 @@ func reasonOf(err error) string {
 			return errPassword.Error() + ", or set the password by itself (the variable that ends in _PASSWORD or _PASSWORD_FILE)"
 		}
 		return errURL.Error()
+	}
+	if strings.HasSuffix(nameOf(err), "_BYTES") {
+		return "must be a size such as 65536, 500kB or 8MiB"
 	}
 	return "must be a number"
 }

@@ -4,18 +4,28 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 )
 
 // typed turns a value as people type it into the form that the program compares: without
 // spaces around it, without the quotes that a container's env file leaves in place, and
-// with choices, switches and "off" in lower case. A secret is taken exactly as it is.
+// with units converted, and choices, switches and "off" in lower case. A secret is taken exactly as it is.
 func (f field) typed(value string) string {
 	t := reflect.TypeFor[Config]().Field(f.index).Type
 	if t == reflect.TypeFor[Secret]() {
 		return value
 	}
 	value = unquoted(value)
+	if f.component {
+		value = strings.ToLower(value)
+	}
 	switch {
+	case t == reflect.TypeFor[time.Duration]():
+		return goDuration(value)
+	case strings.HasSuffix(f.name, "_BYTES"):
+		return inBytes(value)
+	case t.Kind() == reflect.Int:
+		return wholeNumber(value)
 	case t.Kind() == reflect.Bool:
 		return switched(value)
 	case t.Kind() == reflect.Slice:
