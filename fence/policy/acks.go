@@ -132,18 +132,18 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 	var ok bool
 	if v := m["queue"]; v == nil {
 		p.problem(n, at, "queue is missing")
-	} else if r.queue, ok = p.glob(v, at+".queue"); ok && r.queue.raw == "" {
+	} else if r.queue, ok = p.glob(v, at+".queue", matchesQueue); ok && r.queue.raw == "" {
 		p.problem(v, at+".queue", "is empty")
 		ok = false
 	}
 	where := ackSide
-	if v := m["acquire"]; v != nil && v.Value == acquireOnDelivery {
+	if v := m["acquire"]; v != nil && keyword(v.Value) == acquireOnDelivery {
 		where = deliverySide
 	}
 	r.identity = p.identityOrOff(n, m, at, where)
 	r.onDelivery = p.acquire(m, at, r.identity, acquireOnDelivery)
 	if v := m["on_conflict"]; v != nil {
-		switch s, _ := p.text(v, at+".on_conflict"); {
+		switch s, _ := p.word(v, at+".on_conflict"); {
 		case s != "hold" && s != "requeue":
 			p.problem(v, at+".on_conflict", "must be hold or requeue")
 		case !r.onDelivery:
@@ -189,7 +189,7 @@ func (p *parser) deliveryChoice(m map[string]*yaml.Node, at, key string, onDeliv
 		}
 		return choices[0]
 	}
-	s, ok := p.text(v, at+"."+key)
+	s, ok := p.word(v, at+"."+key)
 	switch {
 	case !ok:
 	case !slices.Contains(choices, s):

@@ -173,6 +173,9 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 				continue
 			}
 			_, final = t.Literal()
+			if err := t.satisfiable(); err != nil && !final {
+				p.problem(item, at, "%v", err)
+			}
 			c.templates = append(c.templates, t)
 		}
 	}

@@ -163,7 +163,26 @@ func (p *parser) text(n *yaml.Node, at string) (string, bool) {
 		p.problem(n, at, "must be a text")
 		return "", false
 	}
+	if strings.Contains(n.Value, "${") {
+		p.problem(n, at, "%v", errVariable)
+		return "", false
+	}
 	return n.Value, true
+}
+
+// word reads a scalar that is one of a few words.
+func (p *parser) word(n *yaml.Node, at string) (string, bool) {
+	s, ok := p.text(n, at)
+	return keyword(s), ok
+}
+
+// keyword returns the word of the policy that a text means. Tools for YAML 1.1, such as Helm, rewrite off as false.
+func keyword(text string) string {
+	text = strings.NewReplacer("-", "_", " ", "_").Replace(strings.ToLower(strings.TrimSpace(text)))
+	if text == "false" {
+		return "off"
+	}
+	return text
 }
 
 // list reads a sequence.
@@ -239,7 +258,7 @@ func (p *parser) unmatched(n *yaml.Node, at string) unmatched {
 	if n == nil {
 		return unmatchedDeny
 	}
-	switch s, ok := p.text(n, at); {
+	switch s, ok := p.word(n, at); {
 	case !ok || s == "deny":
 	case s == "pass":
 		return unmatchedPass
@@ -263,7 +282,7 @@ func (p *parser) couch(n *yaml.Node) {
 		}
 	}
 	if v := m["stamp_on_reads"]; v != nil {
-		switch s, _ := p.text(v, "couch.stamp_on_reads"); s {
+		switch s, _ := p.word(v, "couch.stamp_on_reads"); s {
 		case "show":
 		case "hide":
 			p.policy.couch.hideStamps = true
@@ -278,8 +297,8 @@ func (p *parser) couch(n *yaml.Node) {
 	}
 }
 
-// glob reads a pattern.
-func (p *parser) glob(n *yaml.Node, at string) (Glob, bool) {
+// glob reads a pattern. matches says why it can match no name.
+func (p *parser) glob(n *yaml.Node, at string, matches func(Glob) error) (Glob, bool) {
 	s, ok := p.text(n, at)
 	if !ok {
 		return Glob{}, false
@@ -287,6 +306,10 @@ func (p *parser) glob(n *yaml.Node, at string) (Glob, bool) {
 	g, err := ParseGlob(s)
 	if err != nil {
 		p.problem(n, at, "%v", err)
+		return Glob{}, false
+	}
+	if err := matches(g); err != nil {
+		p.problem(n, at, "can never match: %v", err)
 		return Glob{}, false
 	}
 	return g, true
@@ -302,20 +325,20 @@ func (p *parser) couchRule(n *yaml.Node, at string) {
 	var ok bool
 	if v := m["database"]; v == nil {
 		p.problem(n, at, "database is missing")
-	} else if r.database, ok = p.glob(v, at+".database"); ok && r.database.raw == "" {
+	} else if r.database, ok = p.glob(v, at+".database", matchesDatabase); ok && r.database.raw == "" {
 		p.problem(v, at+".database", "is empty")
 		ok = false
 	}
 	r.documents, _ = ParseGlob("*")
 	if v := m["documents"]; v != nil {
 		var fine bool
-		r.documents, fine = p.glob(v, at+".documents")
+		r.documents, fine = p.glob(v, at+".documents", matchesDocument)
 		ok = ok && fine
 	}
 	r.need = p.need(n, m, at, couchSide)
 	r.onWrite = p.acquire(m, at, r.identity, "on_write")
 	if v := m["locks"]; v != nil {
-		switch s, _ := p.text(v, at+".locks"); s {
+		switch s, _ := p.word(v, at+".locks"); s {
 		case "exclusive":
 		case "shared":
 			r.shared = true
@@ -324,7 +347,7 @@ func (p *parser) couchRule(n *yaml.Node, at string) {
 		}
 	}
 	if v := m["unstamped"]; v != nil {
-		switch s, _ := p.text(v, at+".unstamped"); s {
+		switch s, _ := p.word(v, at+".unstamped"); s {
 		case "take":
 		case "refuse":
 			r.stampedOnly = true
@@ -354,7 +377,7 @@ func (p *parser) opening(n *yaml.Node, at string) {
 	if v := m["database"]; v == nil {
 		p.problem(n, at, "database is missing")
 	} else {
-		o.database, _ = p.glob(v, at+".database")
+		o.database, _ = p.glob(v, at+".database", matchesDatabase)
 	}
 	v := m["endpoints"]
 	if v == nil {
@@ -366,7 +389,7 @@ func (p *parser) opening(n *yaml.Node, at string) {
 		known = append(known, string(e))
 	}
 	for i, item := range p.list(v, at+".endpoints") {
-		s, ok := p.text(item, fmt.Sprintf("%s.endpoints[%d]", at, i))
+		s, ok := p.word(item, fmt.Sprintf("%s.endpoints[%d]", at, i))
 		if !ok {
 			continue
 		}
@@ -407,7 +430,7 @@ func (p *parser) rabbitRule(n *yaml.Node, at string) {
 	if v := m["exchange"]; v == nil {
 		p.problem(n, at, `exchange is missing; the default exchange is ""`)
 	} else {
-		r.exchange, ok = p.glob(v, at+".exchange")
+		r.exchange, ok = p.glob(v, at+".exchange", matchesExchange)
 	}
 	r.routingKey, _ = ParseTopic("#")
 	if v := m["routing_key"]; v != nil {
@@ -423,7 +446,7 @@ func (p *parser) rabbitRule(n *yaml.Node, at string) {
 	r.need = p.need(n, m, at, rabbitSide)
 	r.onWrite = p.acquire(m, at, r.identity, "on_write")
 	if v := m["stamp"]; v != nil {
-		switch s, _ := p.text(v, at+".stamp"); {
+		switch s, _ := p.word(v, at+".stamp"); {
 		case s != "full" && s != "short":
 			p.problem(v, at+".stamp", "must be full or short")
 		case r.off():
@@ -451,7 +474,7 @@ func (p *parser) need(n *yaml.Node, m map[string]*yaml.Node, at string, where si
 	}
 	if m["identity"] != nil || m["fence"] != nil {
 		p.problem(n, at, "has lease beside identity or fence; a rule has one of them")
-	} else if s, ok := p.text(v, at+".lease"); ok && s != "in_hand" {
+	} else if s, ok := p.word(v, at+".lease"); ok && s != "in_hand" {
 		p.problem(v, at+".lease", "must be in_hand: the lease of the message that the worker has in hand")
 	}
 	return need{inHand: true}
@@ -466,7 +489,7 @@ func (p *parser) identityOrOff(n *yaml.Node, m map[string]*yaml.Node, at string,
 	case identity != nil:
 		return p.identity(identity, at+".identity", where)
 	case fence != nil:
-		if s, ok := p.text(fence, at+".fence"); ok && s != "off" {
+		if s, ok := p.word(fence, at+".fence"); ok && s != "off" {
 			p.problem(fence, at+".fence", "must be off; a rule that fences has an identity")
 		}
 	default:
@@ -482,7 +505,7 @@ func (p *parser) acquire(m map[string]*yaml.Node, at string, identity *identityT
 	if v == nil {
 		return false
 	}
-	s, ok := p.text(v, at+".acquire")
+	s, ok := p.word(v, at+".acquire")
 	switch {
 	case !ok || s == "worker":
 	case s != word:

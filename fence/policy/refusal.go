@@ -31,7 +31,7 @@ func (p *parser) refusal(n *yaml.Node) Refusal {
 	if n == nil {
 		return RefusalAuto
 	}
-	i := slices.Index([]string{RefusalAuto: "auto", RefusalReturn: "return", RefusalNack: "nack"}, n.Value)
+	i := slices.Index([]string{RefusalAuto: "auto", RefusalReturn: "return", RefusalNack: "nack"}, keyword(n.Value))
 	if i < 0 {
 		p.problem(n, "rabbit.refusal", "must be auto, return or nack")
 		return RefusalAuto

@@ -151,8 +151,8 @@ func TestSchemaAcceptsWhatParseAccepts(t *testing.T) {
 	}
 	rule := "version: \"1\"\ndefaults: {tenant_id: a, program_id: b, actor_name: c, target_namespace: 7}\n"
 	for _, text := range []string{
-		rule + "couch: {rules: [{database: 2024, identity: {target_id: 'a{{b}}-{sha256:doc.a\\}\\.b.c}'}}]}\n",
-		rule + "couch: {rules: [{database: 'a\\*?', documents: _design/*, fence: off, locks: exclusive, unstamped: refuse}]}\n",
+		rule + "couch: {rules: [{database: d, documents: 2024, identity: {target_id: 'a{{b}}-{any:doc.a\\}\\.b.c}'}}]}\n",
+		rule + "couch: {rules: [{database: 'a?', documents: '_design/\\**', fence: off, locks: exclusive, unstamped: refuse}]}\n",
 		rule + "couch: {stamp: 1st, stamp_on_reads: show, open: [{database: '', endpoints: []}]}\n",
 		rule + "couch: {stamp: [extensions, _fence.x]}\n",
 		rule + "rabbit: {rules: [{exchange: '', routing_key: '#.a..*', identity: {target_id: '{routing_key[254]}{header.x-\\}}'}}]}\n",

@@ -152,7 +152,7 @@ func (l line) worker() (*Worker, error) {
 				text = "*"
 			}
 			delete(m, name)
-			g, err := policy.ParseGlob(text)
+			g, err := policy.ParseComponentGlob(text)
 			if err != nil {
 				return nil, fmt.Errorf("leases[%d].%s: %w", i, name, err)
 			}

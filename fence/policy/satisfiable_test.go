@@ -1,0 +1,75 @@
+package policy
+
+import (
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const withDefaults = "version: 2\ndefaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}\n"
+
+func TestParseRefusesWhatNeverMatches(t *testing.T) {
+	target := func(s string) string { return `couch: {rules: [{database: d, identity: {target_id: "` + s + `"}}]}` }
+	for text, want := range map[string]string{
+		target("${doc.id}"): "${...}", target("${any:doc.id}"): "${...}",
+		target("pages/{doc.id}"): "never", target("_{doc.id}"): "never", target("{doc.a} {doc.b}"): "never", target("{doc.a}..{sha256:doc.b}"): "never",
+		target("pages/{any:doc.id}"): "", target("Page:{doc.id}"): "",
+
+		`couch: {rules: [{database: Results, fence: off}]}`:                          "never",
+		`couch: {open: [{database: "results.*", endpoints: [w]}]}`:                   "never",
+		`couch: {rules: [{database: "*-2", documents: "_d*", fence: off}]}`:          "",
+		`couch: {rules: [{database: d, documents: _design, fence: off}]}`:            "never",
+		`couch: {rules: [{database: d, documents: "", fence: off}]}`:                 "never",
+		`rabbit: {rules: [{exchange: amq.default, fence: off}]}`:                     "never",
+		`rabbit: {rules: [{exchange: e, routing_key: "${KEY}", fence: off}]}`:        "${...}",
+		`rabbit: {acks: [{queue: "${QUEUE}", fence: off}]}`:                          "${...}",
+		`rabbit: {acks: [{queue: ` + strings.Repeat("q", 256) + `, fence: off}]}`:    "never",
+		`rabbit: {acks: [{queue: "` + strings.Repeat("q", 255) + `*", fence: off}]}`: "",
+	} {
+		if _, err := Parse([]byte(withDefaults+text), ParseOptions{}); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v; want %q", text, err, want)
+		}
+	}
+}
+
+func TestParseReadsWordsInAnyCase(t *testing.T) {
+	const typed = withDefaults + `
+couch:
+  unmatched: Pass
+  stamp_on_reads: HIDE
+  open: [{database: a, endpoints: [Create-Database]}]
+  rules: [{database: a, lease: In-Hand, locks: Shared, unstamped: Refuse}, {database: b, fence: Off}, {database: c, fence: False}]
+rabbit:
+  refusal: Nack
+  rules: [{exchange: e, identity: {target_id: x}, acquire: On-Write, stamp: Short}]
+  acks: [{queue: q, identity: {target_id: "{body.x}"}, acquire: ON_DELIVERY, on_conflict: Hold, unidentified: Dead-Letter}]`
+	want, err := Parse([]byte(strings.NewReplacer("-", "_", "false", "off").Replace(strings.ToLower(typed))), ParseOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := Parse([]byte(typed), ParseOptions{}); err != nil || !reflect.DeepEqual(got.couch, want.couch) || !reflect.DeepEqual(got.rabbit, want.rabbit) {
+		t.Errorf("%+v, %v; want %+v", got, err, want)
+	}
+}
+
+func TestComponentGlobMatchesAsIdentitiesAreSpelled(t *testing.T) {
+	for pattern, target := range map[string]string{"Example": "EXAMPLE", " Cafe\u0301-*": "café-1", "{any:https://a.b/C?d}": "https://a.b/C?d"} {
+		if g, err := ParseComponentGlob(pattern); err != nil || !g.Match(leaseclient.ComponentOf(target)) || g.Match("other") {
+			t.Errorf("%q does not match just %q: %v", pattern, target, err)
+		}
+	}
+	for _, pattern := range []string{"", "https://*", "a,b", "[ab]", "${TARGET}", ".*"} {
+		if _, err := ParseComponentGlob(pattern); err == nil {
+			t.Errorf("%q is accepted", pattern)
+		}
+	}
+}
+
+func TestCompletePrefersWhatIsGivenToDefaults(t *testing.T) {
+	p, err := Parse([]byte(withDefaults), ParseOptions{})
+	if got := p.Complete(leaseclient.Identity{TargetID: "x", ActorName: "b"}).Canonical(); err != nil || got != `["t","p","n","x","b","default","default"]` {
+		t.Errorf("%s, %v", got, err)
+	}
+}
