@@ -16,20 +16,18 @@ import (
 
 // splitAcks finds the leases that the acknowledgements among commands need. An acknowledgement of
 // messages with different leases is split, so that each part needs one lease.
-func (c *conn) splitAcks(commands []command) []command {
+func (l *loop) splitAcks(commands []command) []command {
 	if !slices.ContainsFunc(commands, command.acknowledges) {
 		return commands
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	out := make([]command, 0, len(commands))
 	for _, cmd := range commands {
-		ch := c.channels[cmd.channel]
+		ch := l.session.Channel(cmd.channel)
 		if ch == nil || !cmd.acknowledges() {
 			out = append(out, cmd)
 			continue
 		}
-		for _, p := range c.session.SplitAck(ch.Channel, cmd.frame) {
+		for _, p := range l.session.SplitAck(ch, cmd.frame) {
 			out = append(out, command{channel: cmd.channel, method: cmd.method, frame: p.Frames, ack: p.Use})
 		}
 	}
@@ -40,7 +38,7 @@ func (c *conn) splitAcks(commands []command) []command {
 // commit like that of a publish, so it comes before every commit of a later holder. But no other
 // sidecar can settle it: only the channel that got the message can acknowledge it. When the
 // acknowledgement is lost, the broker delivers the message again.
-func (c *conn) resolveAck(use *session.Use) admission {
+func (r *resolver) resolveAck(use *session.Use) admission {
 	if use.Back || use.Decision.Verdict == policy.Off && !use.Overflow {
 		return admission{free: true}
 	}
@@ -57,7 +55,7 @@ func (c *conn) resolveAck(use *session.Use) admission {
 		ref = use.Job.Ref()
 	} else {
 		var err error
-		if ref, err = fence.Choose(c.leases(), use.Decision, ""); err != nil {
+		if ref, err = fence.Choose(r.leases(), use.Decision, ""); err != nil {
 			return admission{err: err}
 		}
 	}
@@ -65,19 +63,19 @@ func (c *conn) resolveAck(use *session.Use) admission {
 	target := "acknowledgement " + use.Queue
 	return admission{ref: ref, commit: leaseclient.Commit{
 		ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: target[:min(len(target), leaseclient.MaxTargetBytes)],
-		Effect: settle.EncodeAck(c.vhost, use.Queue, last, n), Once: true,
+		Effect: settle.EncodeAck(r.vhost, use.Queue, last, n), Once: true,
 	}}
 }
 
 // acknowledge carries out what was decided about an acknowledgement.
-func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker chan<- outbound) {
+func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 	if cmd.ack.Unknown && ch != nil {
 		// The broker would answer the same, but the tag may be that of another message there.
 		text := "PRECONDITION_FAILED - unknown delivery tag " + strconv.FormatUint(cmd.ack.Tag, 10)
-		c.refuseChannel(cmd.channel, ch, amqp091.PreconditionFailed, text, cmd.method, toBroker)
+		l.refuseChannel(ch, amqp091.PreconditionFailed, text, cmd.method)
 		return
 	}
-	c.requeueIncomplete(&cmd, adm)
+	l.requeueIncomplete(&cmd, adm)
 	m := &session.Message{Accepted: adm.accepted, Ack: true}
 	decision, err := session.Admitted, adm.err
 	transacted := ch != nil && ch.Transacted()
@@ -91,39 +89,32 @@ func (c *conn) acknowledge(cmd command, ch *channel, adm *admission, toBroker ch
 	if err != nil {
 		decision = session.Denied
 	}
-	c.mu.Lock()
-	way, txErr := c.session.Acknowledge(cmd.channel, m, cmd.ack, decision)
-	c.mu.Unlock()
+	way, txErr := l.session.Acknowledge(cmd.channel, m, cmd.ack, decision)
 	if txErr != nil {
 		err = txErr
 	}
 	switch way {
 	case session.Drops:
-		if adm.accepted != nil {
-			c.end(adm.accepted, leaseclient.OutcomeCancelled)
-		}
+		l.ledger.cancel(adm.accepted)
 	case session.Closes:
 		if transacted {
-			c.closeRefused(cmd.channel, ch, amqp091.PreconditionFailed, c.refusedTx(err), cmd.method, toBroker)
+			l.closeRefused(ch, amqp091.PreconditionFailed, l.refusedTx(err), cmd.method)
 			break
 		}
 		// The protocol has no answer to an acknowledgement. Closing the channel is the only way to tell
 		// the worker, and it puts the message back into its queue.
-		text := c.refused("an acknowledgement", "ACCESS_REFUSED", err, zap.String("queue", cmd.ack.Queue))
-		c.closeRefused(cmd.channel, ch, amqp091.AccessRefused, text, cmd.method, toBroker)
+		text := l.refused("an acknowledgement", "ACCESS_REFUSED", err, zap.String("queue", cmd.ack.Queue))
+		l.closeRefused(ch, amqp091.AccessRefused, text, cmd.method)
 	default:
-		out := ch.outbound(cmd.channel, cmd.frame)
+		out := framesFor(ch, cmd.frame)
 		if m.Fenced() {
 			out.Message = m
-			c.s.opts.OnResult(fence.WriteResult{})
+			l.opts.OnResult(fence.WriteResult{})
 		}
-		c.pass(out, toBroker)
+		l.outbox.add(out)
 	}
 	// The lease is released only when the commit has ended, and so after the acknowledgement was
 	// written.
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if cmd.ack.Done(); ch != nil {
-		c.advance(ch)
-	}
+	cmd.ack.Done()
+	l.advance(ch)
 }

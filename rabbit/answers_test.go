@@ -95,8 +95,8 @@ rabbit:
 // that makes the messages visible.
 func TestLateCommitIsNotSent(t *testing.T) {
 	s := newConfirming(t)
-	ch := s.c.session.Open(1)
-	if way, refusal := s.c.session.SelectTransactions(ch); way != session.Sends {
+	ch := s.l.session.Open(1)
+	if way, refusal := s.l.session.SelectTransactions(ch); way != session.Sends {
 		t.Fatal(refusal)
 	}
 	s.gate.Bound = -1
@@ -105,9 +105,11 @@ func TestLateCommitIsNotSent(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := session.Outbound{Channel: ch, Message: &session.Message{Accepted: as[0]}}
-	s.c.session.Add(ch, m.Message)
-	_, sent := s.c.place(outbound{Outbound: m, channel: 1}, nil, nil)
-	if _, held := s.c.place(outbound{Outbound: session.Outbound{Channel: ch, Step: session.Commits, Due: sent[0]}, channel: 1, bytes: []byte("commit")}, nil, nil); !slices.Equal(held, sent) {
+	s.l.session.Add(ch, m.Message)
+	var commit brokerWrite
+	s.l.place(&outbound{Outbound: m}, &brokerWrite{})
+	s.l.place(&outbound{Outbound: session.Outbound{Channel: ch, Step: session.Commits, Due: m.Message}, bytes: []byte("commit")}, &commit)
+	if held := commit.messages; !slices.Equal(held, []*session.Message{m.Message}) {
 		t.Errorf("the write of the commit is held against %d messages", len(held))
 	}
 }

@@ -3,94 +3,80 @@ package rabbit
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// group is one Begin of a batch: the publishes of one lease.
-type group struct {
-	// at are the places of the publishes in the batch.
-	at []int
-	// cancel ends the Begin early; done is closed when it has ended.
-	cancel context.CancelFunc
-	done   chan struct{}
-	// left counts the publishes that were not executed yet.
-	left int
-}
-
-// batch has the admissions of commands that are decided together.
+// batch is commands that are decided together.
 type batch struct {
+	// admissions are those of the first commands. The others go into the next batch.
+	commands   []command
 	admissions []admission
-	groups     []*group
-	// progress gets one value from each group whose Begin has ended. It has room for all of them.
-	progress chan struct{}
+	// resolved counts the commands whose leases are known. decision is what the policy says about the
+	// next one.
+	resolved int
+	decision policy.Decision
+	// patience ends the waiting of all commands for leases that other holders have.
+	patience time.Time
+	// presence is the name of the presence queue.
+	presence string
+	groups   []*group
+	// answered counts the groups that are done.
+	answered int
 }
 
-// await waits for a Begin. A batch keeps its order, so messages of another lock that are accepted
-// already may have to wait behind this Begin. It is cancelled early enough that they can still be
-// sent.
-func (b *batch) await(g *group) {
-	for {
-		select {
-		case <-g.done:
-			return
-		default:
-		}
-		var limit <-chan time.Time
-		var timer *time.Timer
-		if left, ok := b.behind(g); ok {
-			timer = time.NewTimer(left / 2)
-			limit = timer.C
-		}
-		select {
-		case <-b.progress:
-		case <-limit:
-			g.cancel()
-			<-g.done
-		}
-		if timer != nil {
-			timer.Stop()
-		}
+// group is one Begin of a batch: the commands of one lease.
+type group struct {
+	// at are the places of the commands in the batch. left counts those that were not executed yet.
+	at   []int
+	left int
+	// cancel ends the Begin early; done is set when it has ended.
+	cancel context.CancelFunc
+	done   bool
+}
+
+// impatient reports whether a lease that another holder has is refused at once.
+func (b *batch) impatient() bool { return len(b.groups) > 0 || time.Now().After(b.patience) }
+
+// join adds a command to the group of its lease.
+func (b *batch) join(i int) {
+	adm := &b.admissions[i]
+	n := slices.IndexFunc(b.groups, func(g *group) bool { return b.admissions[g.at[0]].ref == adm.ref })
+	if n < 0 {
+		n, b.groups = len(b.groups), append(b.groups, &group{})
 	}
+	g := b.groups[n]
+	adm.group, g.at, g.left = g, append(g.at, i), g.left+1
 }
 
-// behind looks for accepted messages of other groups that were not executed yet, and returns how
-// long the most urgent of them may still be sent.
-func (b *batch) behind(g *group) (time.Duration, bool) {
-	var least time.Duration
-	found := false
-	for _, o := range b.groups {
-		if o == g || o.left == 0 {
+// behind looks for accepted messages that were not executed yet, and returns how long the most urgent
+// of them may still be sent.
+func (b *batch) behind() (least time.Duration, found bool) {
+	for _, g := range b.groups {
+		if !g.done || g.left == 0 {
 			continue
 		}
-		select {
-		case <-o.done:
-		default:
-			continue
-		}
-		for _, i := range o.at {
-			a := b.admissions[i].accepted
-			if a == nil {
-				continue
-			}
-			if _, prior := a.Prior(); prior {
-				continue
-			}
-			if left := a.Remaining(); !found || left < least {
-				least, found = left, true
+		for _, i := range g.at {
+			if a := b.admissions[i].accepted; a != nil {
+				_, prior := a.Prior()
+				if left := a.Remaining(); !prior && (!found || left < least) {
+					least, found = left, true
+				}
 			}
 		}
 	}
 	return least, found
 }
 
-// begin asks the gate about the publishes of one lease.
-func (c *conn) begin(ctx context.Context, ref leaseclient.Ref, at []int, out []admission) {
+// accept asks the gate about the commands of one lease. It changes only their admissions.
+func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
+	out := b.admissions
 	first := make(map[string]bool)
 	fresh := make([]int, 0, len(at))
 	commits := make([]leaseclient.Commit, 0, len(at))
-	repeatable := make([]bool, 0, len(at))
 	for _, i := range at {
 		id := out[i].commit.ID
 		if first[id] {
@@ -105,13 +91,13 @@ func (c *conn) begin(ctx context.Context, ref leaseclient.Ref, at []int, out []a
 			first[id] = true // the ids of all other messages are random
 		}
 		fresh = append(fresh, i)
-		commits, repeatable = append(commits, out[i].commit), append(repeatable, out[i].repeatable)
+		commits = append(commits, out[i].commit)
 	}
-	as, err := c.accept(ctx, ref, commits, repeatable)
+	as, err := g.accept(ctx, out[at[0]].ref, b.presence, commits)
 	if err != nil && len(fresh) > 1 && repeats(err) {
 		// A message whose id was used before must not have the others refused.
 		for _, i := range fresh {
-			c.begin(ctx, ref, []int{i}, out)
+			b.accept(ctx, g, []int{i})
 		}
 		return
 	}

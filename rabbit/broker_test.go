@@ -20,6 +20,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -342,11 +343,13 @@ rabbit:
 }
 
 // channel is what the proxy knows of a channel of its only connection.
-func (s *scripted) channel(id uint16) *channel {
+func (s *scripted) channel(id uint16) *session.Channel {
 	s.server.mu.Lock()
 	defer s.server.mu.Unlock()
 	for c := range s.server.conns {
-		return c.channel(id)
+		found := make(chan *session.Channel, 1)
+		c.post(func(l *loop) { found <- l.session.Channel(id) })
+		return <-found
 	}
 	return nil
 }

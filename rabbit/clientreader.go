@@ -6,10 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"time"
-
-	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -19,7 +16,7 @@ import (
 const (
 	batchCommands = 128
 	batchBytes    = 1 << 20
-	// readAhead is how many batches may wait while the decider is at work on an earlier one.
+	// readAhead is how many batches may wait while the loop is at work on an earlier one.
 	readAhead = 3
 	// maxHeld bounds the bytes of unfinished messages on all channels together.
 	maxHeld = 64 << 20
@@ -49,57 +46,32 @@ func protocolOf(err error) *protocolError {
 }
 
 // readClient turns what the worker sends into batches.
-func (c *conn) readClient(batches chan<- []command) {
-	a := newAssembler(c.s.opts.MaxMessage)
-	// silence is the time by which the next frame must have come.
-	var silence time.Time
-	c.intake.arm = func(within time.Duration) error {
-		deadline := silence
-		if within != 0 {
-			deadline = time.Now().Add(within)
-		}
-		_ = c.client.SetReadDeadline(deadline)
-		// finished is asked after the deadline is set. In the other order, the new deadline could replace
-		// the one by which stop has just interrupted the reader.
-		if c.finished() {
-			return net.ErrClosed
-		}
-		return nil
-	}
+func (c *conn) readClient() {
+	defer close(c.batches)
+	a := newAssembler(c.opts.MaxMessage)
 	before := func() error {
 		if c.heartbeat > 0 {
-			silence = time.Now().Add(c.heartbeat*5/2 + time.Second)
+			c.intake.silence = time.Now().Add(c.heartbeat*5/2 + time.Second)
 		}
 		c.intake.between = len(a.open) == 0 && c.cr.Buffered() == 0
 		return c.intake.arm(0)
 	}
 	c.intake.setReading(c.worker, true)
 	defer c.intake.setReading(c.worker, false)
-	for {
+	for !c.intake.stopped.Load() {
 		commands, err := readBatch(c.cr, a, c.upFrameMax+wire.Overhead, before)
 		if len(commands) > 0 {
 			c.intake.count(commands, nil)
-			batches <- commands
+			c.batches <- commands
 		}
 		if err == nil {
 			continue
 		}
 		if pe := protocolOf(err); pe != nil {
-			c.violated(pe)
+			c.post(func(l *loop) { l.onViolation(pe) })
 		}
 		return
 	}
-}
-
-// violated ends a connection whose worker broke the protocol. Messages that were accepted before
-// are still confirmed.
-func (c *conn) violated(pe *protocolError) {
-	c.log.Info("a worker broke the protocol", zap.Error(pe))
-	_ = c.clientWriter.inject(0, wire.Close{Code: pe.code, Text: pe.text}.Append(nil, 0, wire.ConnectionClose))
-	c.mu.Lock()
-	c.ended = true
-	c.mu.Unlock()
-	_ = c.client.SetReadDeadline(time.Unix(1, 0))
 }
 
 // content is a publish that is being read. header is set when its header has come, with the
@@ -201,16 +173,18 @@ func (a *assembler) finish(ch uint16, c *content) (command, bool, error) {
 }
 
 // readBatch blocks for the first command, and then adds those that are already in the
-// buffer. It may return commands together with an error.
+// buffer. It may return commands together with an error. before is called when a read may block.
 func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error) ([]command, error) {
 	var commands []command
 	size := 0
 	for {
-		if len(commands) > 0 && !whole(r) {
-			return commands, nil
-		}
-		if err := before(); err != nil {
-			return commands, err
+		if !whole(r) {
+			if len(commands) > 0 {
+				return commands, nil
+			}
+			if err := before(); err != nil {
+				return nil, err
+			}
 		}
 		f, err := wire.ReadFrame(r, frameMax)
 		if err != nil {
@@ -245,4 +219,28 @@ func whole(r *bufio.Reader) bool {
 // ended reports whether a reading error is the end of a connection.
 func ended(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// more adds the commands that were read while the last batch was decided. One Begin for many
+// messages costs the store little more than one for a few.
+func more(commands []command, batches <-chan []command) []command {
+	size := 0
+	for _, cmd := range commands {
+		size += cmd.size()
+	}
+	for len(commands) <= batchCommands && size < batchBytes {
+		select {
+		case next, ok := <-batches:
+			if !ok {
+				return commands
+			}
+			for _, cmd := range next {
+				size += cmd.size()
+			}
+			commands = append(commands, next...)
+		default:
+			return commands
+		}
+	}
+	return commands
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -28,8 +29,8 @@ var errSlowWorker = errors.New("worker does not read what the sidecar has for it
 // their channel.
 type clientWriter struct {
 	conn net.Conn
-	// told is called with the number of bytes that were written.
-	told func(in, out int)
+	// onBytes is called with the number of bytes that were written.
+	onBytes func(in, out int)
 
 	mu    sync.Mutex
 	cond  *sync.Cond
@@ -45,37 +46,33 @@ type clientWriter struct {
 	// their size together.
 	pending map[uint16][]byte
 	held    int
-	// eager reports whether the broker reader must go on past the soft bound, since a confirm may come
+	// eager is set while the broker reader must go on past the soft bound, since a confirm may come
 	// behind the deliveries that a slow worker does not read.
-	eager func() bool
+	eager atomic.Bool
 	// loose is set when the broker is gone. Nobody waits for room from then on.
 	loose  bool
 	closed bool
 	err    error
 	wrote  time.Time
-	done   chan struct{}
 }
 
 // newClientWriter returns an empty queue. Its method write must run in a goroutine, which close
-// ends. eager is called under the queue's lock while the queue is larger than its soft bound.
-func newClientWriter(c net.Conn, eager func() bool, told func(in, out int)) *clientWriter {
+// ends.
+func newClientWriter(c net.Conn, onBytes func(in, out int)) *clientWriter {
 	w := &clientWriter{
-		conn: c, told: told, left: make(map[uint16]int64), pending: make(map[uint16][]byte), eager: eager,
-		done: make(chan struct{}), wrote: time.Now(),
+		conn: c, onBytes: onBytes, left: make(map[uint16]int64), pending: make(map[uint16][]byte), wrote: time.Now(),
 	}
 	w.cond = sync.NewCond(&w.mu)
 	return w
 }
 
-// push adds a frame of the broker. It waits for room.
-func (w *clientWriter) push(f wire.Frame) error {
+// push adds a frame of the broker. When the worker cannot get it, its reader is interrupted.
+func (w *clientWriter) push(f wire.Frame) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.crowded() && !w.loose && !w.closed && w.err == nil {
-		w.cond.Wait()
-	}
 	if w.err != nil || w.closed || w.loose {
-		return net.ErrClosed
+		_ = w.conn.SetReadDeadline(time.Unix(1, 0))
+		return
 	}
 	w.add(f)
 	ch := f.Channel()
@@ -99,17 +96,16 @@ func (w *clientWriter) push(f wire.Frame) error {
 			w.add(p)
 		}
 	}
-	return nil
 }
 
 // crowded reports whether a frame of the broker has to wait; the lock is held.
 func (w *clientWriter) crowded() bool {
 	// Deliveries that are held count for the hard bound alone. They wait for leases, and the worker
 	// that has such a lease may need an answer of the broker before it can release it.
-	return w.size+w.kept+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager()
+	return w.size+w.kept+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager.Load()
 }
 
-// awaitRoom waits like push, and adds nothing.
+// awaitRoom has the broker reader wait for a slow worker.
 func (w *clientWriter) awaitRoom() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -137,11 +133,15 @@ func (w *clientWriter) inContent(channel uint16) bool {
 	return open
 }
 
-// wake has a waiting push check again whether there is room.
-func (w *clientWriter) wake() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.cond.Broadcast()
+// setEager notes whether a confirm is to come.
+func (w *clientWriter) setEager(eager bool) {
+	if was := w.eager.Swap(eager); eager && !was {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if w.size > clientQueueSoft {
+			w.cond.Broadcast()
+		}
+	}
 }
 
 // loosen ends all waiting for room. The queue is still written.
@@ -201,7 +201,6 @@ func (w *clientWriter) add(b []byte) {
 
 // write writes the queue to the worker until the queue is closed and empty.
 func (w *clientWriter) write() {
-	defer close(w.done)
 	for {
 		w.mu.Lock()
 		for len(w.queue) == 0 && !w.closed {
@@ -215,7 +214,7 @@ func (w *clientWriter) write() {
 			return
 		}
 		wrote, err := q.WriteTo(w.conn)
-		w.told(0, int(wrote))
+		w.onBytes(0, int(wrote))
 		w.mu.Lock()
 		w.wrote = time.Now()
 		if err != nil {
@@ -235,12 +234,11 @@ func (w *clientWriter) idle() time.Duration {
 	return time.Since(w.wrote)
 }
 
-// close waits until the queue is written, at most for linger, and ends the goroutine that writes.
+// close ends the goroutine that writes when the queue is written, at the latest after linger.
 func (w *clientWriter) close(linger time.Duration) {
 	_ = w.conn.SetWriteDeadline(time.Now().Add(linger))
 	w.mu.Lock()
 	w.closed = true
 	w.cond.Broadcast()
 	w.mu.Unlock()
-	<-w.done
 }

@@ -6,8 +6,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// command is what a worker says with one frame, or with all frames of a publish. It moves through
-// the pipeline as one.
+// command is what a worker says with one frame, or with all frames of a publish.
 type command struct {
 	channel uint16
 	method  wire.Method

@@ -9,22 +9,22 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/url"
 	"testing"
+	"time"
 
-	"go.uber.org/zap"
-
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// confirming drives the two numberings of confirms without a broker. It plays the forwarder and the
+// confirming drives the two numberings of confirms without a broker. It is the host of a loop, plays the
 // broker, and reads what the worker gets.
 type confirming struct {
-	t    *testing.T
-	c    *conn
+	t *testing.T
+	host
+	l    *loop
 	gate *fencetest.Gate
 	n    int
 	// sent has, by channel, the worker's latest tag, and heard the tags that were confirmed.
@@ -39,26 +39,28 @@ func newConfirming(t *testing.T) *confirming {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _, _ = near.Close(), far.Close() })
 	f := &confirming{t: t, gate: &fencetest.Gate{}, sent: map[uint16]uint64{}, heard: map[uint16]map[uint64]bool{}, confirms: map[uint16]bool{}}
-	nothing := func(int, int) {}
-	f.c = newConn(&Server{opts: Options{Gate: f.gate, Logger: zap.NewNop(), OnBytes: nothing, OnResult: func(fence.WriteResult) {}}}, near)
-	f.c.frameMax, f.c.upFrameMax = 8192, 8192
-	t.Cleanup(f.c.cancel)
+	s, err := New(Options{Upstream: &url.URL{Scheme: "amqp", Host: "broker"}, Gate: f.gate, Leases: &fencetest.Leases{}})
+	must(t, err)
+	f.l = newLoop(t.Context(), &terms{server: s, opts: &s.opts, log: s.opts.Logger, frameMax: 8192, upFrameMax: 8192}, f, &intake{conn: near}, newClientWriter(near, nil))
 	return f
 }
 
-// publish sends a message as the decider and the forwarder do.
+func (f *confirming) now() time.Time    { return time.Time{} }
+func (f *confirming) write(brokerWrite) { f.l.onWritten(nil) }
+
+// says gives the loop a frame of the broker.
+func (f *confirming) says(frame wire.Frame) { f.l.onFrames([]wire.Frame{frame}) }
+
+// publish has the loop execute a publish.
 func (f *confirming) publish(id uint16, fenced, confirm bool) {
-	ch := f.c.channels[id]
-	if ch == nil || ch.Ended() {
-		ch = new(Server).newChannel(f.c.session.Open(id))
-		f.c.channels[id] = ch
+	if ch := f.l.session.Channel(id); ch == nil || ch.Ended() {
+		f.l.session.Open(id)
 		f.sent[id], f.heard[id], f.confirms[id] = 0, map[uint64]bool{}, false
 	}
-	m := &session.Message{}
+	adm := &admission{free: !fenced}
 	if confirm && !f.confirms[id] {
 		f.confirms[id] = true
-		ch.SelectConfirms()
-		f.c.place(outbound{Outbound: session.Outbound{Channel: ch.Channel, Step: session.SelectsConfirms}, channel: id}, nil, nil)
+		f.l.execute(command{channel: id, method: wire.ConfirmSelect}, nil)
 	}
 	f.n++
 	if fenced {
@@ -66,28 +68,26 @@ func (f *confirming) publish(id uint16, fenced, confirm bool) {
 		if err != nil {
 			f.t.Fatal(err)
 		}
-		m.Accepted = as[0]
+		adm.accepted = as[0]
 	}
-	if _, err := f.c.session.Publish(id, m, session.Admitted); err != nil {
-		f.t.Fatal(err)
+	if f.confirms[id] {
+		f.sent[id]++
 	}
-	if m.Tag != 0 {
-		f.sent[id] = m.Tag
-	}
-	o := session.Outbound{Channel: ch.Channel, Message: m}
-	f.c.place(outbound{Outbound: o, channel: id}, nil, nil)
-	f.c.handOver()
+	props, err := wire.ParseProperties([]byte{0, 0})
+	must(f.t, err)
+	f.l.execute(command{channel: id, method: wire.BasicPublish, publish: &settle.Message{Props: props}}, adm)
+	f.l.forward()
 }
 
 // listen reads the frames that the worker has got since the last call.
 func (f *confirming) listen() {
-	f.c.clientWriter.mu.Lock()
+	f.l.toWorker.mu.Lock()
 	var told bytes.Buffer
-	for _, b := range f.c.clientWriter.queue {
+	for _, b := range f.l.toWorker.queue {
 		told.Write(b)
 	}
-	f.c.clientWriter.queue, f.c.clientWriter.size = nil, 0
-	f.c.clientWriter.mu.Unlock()
+	f.l.toWorker.queue, f.l.toWorker.size = nil, 0
+	f.l.toWorker.mu.Unlock()
 	r := bufio.NewReader(&told)
 	for {
 		fr, err := wire.ReadFrame(r, 1<<20)
@@ -145,28 +145,28 @@ func FuzzConfirms(f *testing.F) {
 			case 0x00, 0x10, 0x20, 0x30:
 				s.publish(id, op&1 != 0, op&2 != 0)
 			case 0x40, 0x50:
-				s.c.decided(id, frame(wire.BasicAck, id, uint64(arg), false))
+				s.says(frame(wire.BasicAck, id, uint64(arg), false))
 			case 0x60:
-				s.c.decided(id, frame(wire.BasicAck, id, uint64(arg), true))
+				s.says(frame(wire.BasicAck, id, uint64(arg), true))
 			case 0x70:
-				s.c.decided(id, frame(wire.BasicNack, id, uint64(arg), arg&1 != 0))
+				s.says(frame(wire.BasicNack, id, uint64(arg), arg&1 != 0))
 			case 0x80, 0x90:
-				s.c.decided(id, wire.Close{Code: 404, Text: "NOT_FOUND - no exchange ''", Method: wire.BasicPublish}.Append(nil, id, wire.ChannelClose))
+				s.says(wire.Close{Code: 404, Text: "NOT_FOUND - no exchange ''", Method: wire.BasicPublish}.Append(nil, id, wire.ChannelClose))
 			case 0xa0, 0xb0:
-				s.c.decided(id, wire.AppendMethod(nil, id, wire.ChannelCloseOK, nil))
+				s.says(wire.AppendMethod(nil, id, wire.ChannelCloseOK, nil))
 			case 0xc0:
-				s.c.decided(id, frame(wire.BasicAck, id, 1<<63|uint64(arg), true))
+				s.says(frame(wire.BasicAck, id, 1<<63|uint64(arg), true))
 			default:
-				s.c.brokerLeaves()
+				s.says(wire.Close{}.Append(nil, 0, wire.ConnectionClose))
 			}
 			s.listen()
 		}
-		s.c.abandonAll()
+		s.l.end()
 		s.listen()
 		if missing, twice := s.gate.Open(); len(missing) > 0 || len(twice) > 0 {
 			t.Fatalf("never given back %v, twice %v", missing, twice)
 		}
-		if n := s.c.unconfirmed.Load(); n != 0 {
+		if n := s.l.session.Unconfirmed(); n != 0 {
 			t.Fatalf("%d messages count as unconfirmed", n)
 		}
 	})

@@ -2,214 +2,121 @@ package rabbit
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// admission is what policy, lease and gate have said about one publish or one acknowledgement.
-type admission struct {
-	// free is set when the command needs no lease. Otherwise ref is its lease, and commit what the
-	// gate is asked to accept.
-	free   bool
-	ref    leaseclient.Ref
-	commit leaseclient.Commit
-	// held is set for a command of a transaction. The gate is asked at the commit of the transaction.
-	held bool
-	// release, when set, ends the use of a lease that was acquired for the message.
-	release func()
-	// repeatable is set when the commit id follows from the message's own id, so that the worker may
-	// send the message once more and get the same commit.
-	repeatable bool
-	// right is what the worker's user needs for the message and is not known to have.
-	right string
-	// group is the Begin that accepted and err come from; nil when there was none.
-	group    *group
-	accepted *fence.Accepted
-	err      error
-}
-
-// planned returns the commit that a message of a transaction needs; nil when it needs no lease.
-func (a *admission) planned() *session.Planned {
-	if a.free {
-		return nil
-	}
-	return &session.Planned{Ref: a.ref, Commit: a.commit}
-}
-
-// decide asks the policy and the gate about every batch, and puts what is allowed into the queue to
-// the broker, in the order in which the worker has sent it.
-func (c *conn) decide(batches <-chan []command, toBroker chan<- outbound) {
-	defer c.dropTransactions()
-	for {
-		c.sendOwn(toBroker)
-		var commands []command
-		var ok bool
-		select {
-		case f := <-c.tasks:
-			f(toBroker)
-			c.forgetDropped()
-			continue
-		case commands, ok = <-batches:
-		}
-		if !ok {
-			return
-		}
-		commands = more(commands, batches)
-		for len(commands) > 0 {
-			commands = c.carryBehindResults(commands, batches, toBroker)
-		}
-	}
-}
-
-// carryAll is carry for commands as the worker has sent them.
-func (c *conn) carryAll(commands []command, toBroker chan<- outbound) {
+// decideAll decides commands as the worker has sent them.
+func (l *loop) decideAll(commands []command) {
 	for len(commands) > 0 {
 		n := cutAtCommit(commands)
-		c.carry(c.splitAcks(commands[:n]), toBroker)
-		c.intake.count(nil, commands[:n])
+		l.decide(l.splitAcks(commands[:n]))
+		l.intake.count(nil, commands[:n])
 		commands = commands[n:]
 	}
 }
 
-// more adds the commands that were read while the last batch was decided. One Begin for many
-// messages costs the store little more than one for a few.
-func more(commands []command, batches <-chan []command) []command {
-	size := 0
-	for _, cmd := range commands {
-		size += cmd.size()
-	}
-	for len(commands) <= batchCommands && size < batchBytes {
-		select {
-		case next, ok := <-batches:
-			if !ok {
-				return commands
-			}
-			for _, cmd := range next {
-				size += cmd.size()
-			}
-			commands = append(commands, next...)
-		default:
-			return commands
-		}
-	}
-	return commands
-}
-
-// carry decides about commands and executes them.
-func (c *conn) carry(commands []command, toBroker chan<- outbound) {
-	// All commands of the batch together wait no longer than this for leases that other holders have.
-	patience := time.Now().Add(c.s.opts.Timeout)
+// decide asks the policy and the gate about commands, and executes them in their order.
+func (l *loop) decide(commands []command) {
+	patience := time.Now().Add(l.opts.Timeout)
 	for len(commands) > 0 {
-		b := c.judge(commands, patience)
-		for i, cmd := range commands[:len(b.admissions)] {
+		b := l.newBatch(commands, patience)
+		if !l.resolver.resolve(l.ctx, b, false) {
+			l.call(func() { l.resolver.resolve(l.ctx, b, true) })
+		}
+		l.encodeEffects(b)
+		l.begin(b)
+		for i := range b.admissions {
 			adm := &b.admissions[i]
 			if adm.group != nil {
-				b.await(adm.group)
+				l.awaitBegin(b, adm.group)
 				adm.group.left--
 			}
-			c.execute(cmd, adm, toBroker)
-			c.forgetDropped()
-			if adm.release != nil {
+			l.execute(commands[i], adm)
+			if l.forgetDropped(); adm.release != nil {
 				adm.release()
 			}
+			if adm.right != "" && adm.accepted != nil {
+				// Settlement can only put a message with an unproved right into quarantine, so a connection has
+				// one at a time. The wait ends with its arrival bound.
+				l.awaitBroker(l.session.Idle)
+			}
+			l.await(l.outbox.hasRoom)
 		}
-		c.awaitProof(&b.admissions[len(b.admissions)-1])
 		commands = commands[len(b.admissions):]
 	}
 }
 
-// judge finds the lease of every publish, and asks the gate to accept the commits: one Begin for
-// each lease, all at the same time. When a publish has to wait until another holder releases its
-// lease, the batch ends before it. The publishes before it are executed first and release the
-// leases that were acquired for them.
-func (c *conn) judge(commands []command, patience time.Time) *batch {
-	out := make([]admission, len(commands))
-	var groups []*group
-	byRef := make(map[leaseclient.Ref]*group)
-	modes := make(map[uint16]bool)
-	atOnce := func() bool { return len(groups) > 0 || time.Now().After(patience) }
+// newBatch returns a batch with what the session knows of its commands.
+func (l *loop) newBatch(commands []command, patience time.Time) *batch {
+	b := &batch{commands: commands, admissions: make([]admission, len(commands)), patience: patience}
+	// transacted has the channels that an earlier command of the batch opens, or puts into transactions.
+	transacted := make(map[uint16]bool)
 	for i, cmd := range commands {
-		if cmd.publish == nil && cmd.ack == nil {
-			switch cmd.method {
-			case wire.ChannelOpen:
-				modes[cmd.channel] = false
-			case wire.TxSelect:
-				modes[cmd.channel] = true
-			}
-			continue
-		}
-		if ch := c.channel(cmd.channel); ch != nil && c.dropping(ch) {
-			// The message is dropped together with its channel. A new channel may have the same number
+		switch ch := l.session.Channel(cmd.channel); {
+		case cmd.method == wire.ChannelOpen, cmd.method == wire.TxSelect:
+			transacted[cmd.channel] = cmd.method == wire.TxSelect
+		case ch != nil && ch.Ended():
+			// A message is dropped together with its channel. A new channel may have the same number
 			// before the message is executed. Then the message is refused, since the policy was not asked
 			// whether it needs a lease.
-			out[i].err = &leaseclient.Error{
+			b.admissions[i].err = &leaseclient.Error{
 				Code: leaseclient.CodeUnavailable, Op: "begin", Detail: "the channel was being closed when this message came",
 			}
-			continue
+		default:
+			tx, changed := transacted[cmd.channel]
+			b.admissions[i].held = tx || !changed && ch != nil && ch.Transacted()
 		}
-		adm := c.resolveCommand(cmd, atOnce)
-		if len(groups) > 0 && errors.Is(adm.err, fence.ErrBusy) {
-			out = out[:i]
-			break
-		}
-		adm.held = c.inTx(cmd.channel, modes)
-		out[i] = adm
-		if adm.err != nil || adm.free || adm.held {
-			continue
-		}
-		g := byRef[adm.ref]
-		if g == nil {
-			g = &group{done: make(chan struct{})}
-			byRef[adm.ref] = g
-			groups = append(groups, g)
-		}
-		g.at = append(g.at, i)
-		g.left++
-		out[i].group = g
-		if adm.right != "" {
-			out = out[:i+1] // see awaitProof
-			break
-		}
-	}
-	if len(groups) > 0 {
-		c.awaitBroker()
-		failpoint.Hit("rabbit.before-begin")
-	}
-	b := &batch{admissions: out, groups: groups, progress: make(chan struct{}, len(groups))}
-	for _, g := range groups {
-		ctx, cancel := context.WithTimeout(c.ctx, c.s.opts.Timeout)
-		g.cancel = cancel
-		start := func() {
-			defer func() {
-				cancel()
-				close(g.done)
-				b.progress <- struct{}{}
-			}()
-			c.begin(ctx, out[g.at[0]].ref, g.at, out)
-			failpoint.Hit("rabbit.after-begin")
-		}
-		if len(groups) == 1 {
-			start()
-			continue
-		}
-		// The decider waits for each of these goroutines in batch.await.
-		go start()
 	}
 	return b
 }
 
-// inTx reports whether a publish is part of a transaction. modes has the channels on which an
-// earlier command of the same batch selects transactions, or opens a new channel.
-func (c *conn) inTx(id uint16, modes map[uint16]bool) bool {
-	if tx, ok := modes[id]; ok {
-		return tx
+// encodeEffects writes the fenced messages of a batch into their commits.
+func (l *loop) encodeEffects(b *batch) {
+	for i := range b.admissions {
+		adm, p := &b.admissions[i], b.commands[i].publish
+		if p == nil || adm.free || adm.err != nil {
+			continue
+		}
+		// The effect of a repeatable message must be the same each time that it is sent; see [naming].
+		if b.presence = l.awaitPresence(); !adm.repeatable {
+			p.Notes = settle.Notes{Presence: b.presence, Right: adm.right}
+		}
+		adm.commit.Effect = settle.EncodeEffect(l.vhost, p)
 	}
-	ch := c.channel(id)
-	return ch != nil && ch.Transacted()
+}
+
+// begin starts one Begin for each lease of a batch.
+func (l *loop) begin(b *batch) {
+	if len(b.groups) > 0 {
+		l.awaitUnblocked()
+	}
+	for _, g := range b.groups {
+		ctx, cancel := context.WithTimeout(l.ctx, l.opts.Timeout)
+		g.cancel = cancel
+		l.host.spawn(func() {
+			defer cancel()
+			failpoint.Hit("rabbit.before-begin")
+			b.accept(ctx, &l.ledger, g.at)
+			failpoint.Hit("rabbit.after-begin")
+		}, func(*loop) { g.done, b.answered = true, b.answered+1 })
+	}
+}
+
+// awaitBegin waits for a Begin. A batch keeps its order, so messages of another lock that are accepted
+// already may have to wait behind this Begin. It is cancelled early enough that they can still be
+// sent.
+func (l *loop) awaitBegin(b *batch, g *group) {
+	for !g.done {
+		before := b.answered
+		answer := func() bool { return b.answered > before }
+		if left, ok := b.behind(); ok && !l.awaitWithin(left/2, answer) {
+			g.cancel()
+		}
+		l.await(answer)
+	}
 }

@@ -1,19 +1,20 @@
 package rabbit
 
 import (
-	"time"
+	"context"
 
 	"github.com/rabbitmq/amqp091-go"
+	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // rules are what the session must know of the options and of the policy that is in force.
-func (c *conn) rules() session.Rules {
-	o := &c.s.opts
+func (l *loop) rules() session.Rules {
+	o := l.opts
 	return session.Rules{
 		Refused:       refusedMessages,
 		Allowed:       func(right string) bool { return o.Effector.Rights.Has(right) },
@@ -21,11 +22,11 @@ func (c *conn) rules() session.Rules {
 		FencesAnyAcks: func() bool { return o.Policy().FencesAcks() },
 		OnDelivery:    func(queue string) bool { return o.Jobs != nil && o.Observe == nil && o.Policy().OnDelivery(queue) },
 		ResolveAck:    func(v policy.Delivery) (policy.Decision, error) { return o.Policy().ResolveAck(v) },
-		AddJob:        c.addJob,
-		NameLease:     c.nameLease,
-		Now:           time.Now,
+		AddJob:        l.addJob,
+		NameLease:     l.nameLease,
+		Now:           l.host.now,
 		Wait:          o.LendWait,
-		CutToSize:     c.cutToSize,
+		CutToSize:     l.cutToSize,
 		Prefetch:      uint16(o.LendPrefetch),
 		Returns:       o.LendReturns,
 		Observe:       o.Observe != nil,
@@ -34,47 +35,82 @@ func (c *conn) rules() session.Rules {
 
 // request passes a command on that asks for queues or deliveries, or that the sidecar need not
 // know.
-func (c *conn) request(cmd command, ch *channel, toBroker chan<- outbound) {
+func (l *loop) request(cmd command, ch *session.Channel) {
 	if ch == nil {
-		c.pass(ch.outbound(cmd.channel, cmd.frame), toBroker)
+		l.outbox.add(framesFor(ch, cmd.frame))
 		return
 	}
-	c.mu.Lock()
 	if ch.Ended() {
-		c.mu.Unlock()
 		return
 	}
-	r := c.session.Requests(ch.Channel, cmd.frame)
-	c.advance(ch)
-	c.mu.Unlock()
+	r := l.session.Requests(ch, cmd.frame)
+	l.advance(ch)
 	switch {
-	case r.Refusal != "" && c.s.opts.Observe != nil:
-		c.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal})
+	case r.Refusal != "" && l.opts.Observe != nil:
+		l.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal})
 	case r.Refusal != "":
-		c.refuseChannel(cmd.channel, ch, amqp091.AccessRefused, "ACCESS_REFUSED - "+string(leaseclient.CodeUnsupported)+": "+r.Refusal, cmd.method, toBroker)
+		l.refuseChannel(ch, amqp091.AccessRefused, "ACCESS_REFUSED - "+string(leaseclient.CodeUnsupported)+": "+r.Refusal, cmd.method)
 		return
 	}
-	c.pass(ch.outbound(cmd.channel, r.Frames), toBroker)
+	l.outbox.add(framesFor(ch, r.Frames))
 }
 
-// delivered handles a frame of the broker that belongs to a delivery or answers a request. It
-// reports whether the worker gets the frame at once.
-func (c *conn) delivered(id uint16, f wire.Frame) bool {
-	c.mu.Lock()
-	d, err := c.session.FromBroker(f)
-	if ch := c.channels[id]; ch != nil && (d.Arrived || f.Type() == wire.FrameMethod && !f.Method().HasContent()) {
-		c.advance(ch)
+// advance carries out what the session decides about the held deliveries of a channel. It is called
+// after everything that can change them. The channel may be nil.
+func (l *loop) advance(ch *session.Channel) {
+	if ch == nil {
+		return
 	}
-	c.mu.Unlock()
-	if err != nil {
-		c.cut(err)
-		return false
+	m := l.session.Advance(ch)
+	l.toWorker.hand(ch.ID(), m.ToWorker, l.session.HeldBytes())
+	for _, a := range m.Ask {
+		ctx, cancel := context.WithTimeout(l.ctx, l.opts.LendWait)
+		l.waits[a] = cancel
+		job := a.Job
+		var err error
+		l.host.spawn(func() {
+			defer cancel()
+			l.toWorker.room()
+			err = job.Await(ctx)
+		}, func(l *loop) {
+			delete(l.waits, a)
+			l.session.Answer(a, err)
+			l.advance(ch)
+		})
 	}
-	if d.Arrived {
-		// The reader waits for room after whole deliveries only. While one is incomplete, it
-		// cannot be handed out, which would make room.
-		c.clientWriter.awaitRoom()
+	for _, a := range m.Stop {
+		if cancel := l.waits[a]; cancel != nil {
+			cancel()
+		}
 	}
-	// When the worker has got the beginning of a content, it gets the rest, too.
-	return d.Pass || !d.Held && f.Type() != wire.FrameMethod && c.clientWriter.inContent(id)
+	for _, n := range m.Notes {
+		fields := []zap.Field{zap.String("queue", n.Queue)}
+		if n.Cause != nil {
+			e := leaseclient.AsError(n.Cause)
+			fields = append(fields, zap.String("code", string(e.Code)), zap.String("reason", e.Detail), zap.NamedError("cause", e))
+		}
+		l.log.Warn(n.Text, fields...)
+	}
+}
+
+// advanceAll is advance for all channels.
+func (l *loop) advanceAll() {
+	for _, ch := range l.session.Renumbered() {
+		l.advance(ch)
+	}
+}
+
+// addJob records the job of a held delivery.
+func (l *loop) addJob(ch *session.Channel, a *session.Arrival) fence.Job {
+	r := fence.JobRequest{Decision: a.Decision, Queue: a.Queue, Channel: ch.Number, NoPrefetch: a.NoPrefetch()}
+	r.Waits = func(cause error) {
+		l.host.post(func(l *loop) {
+			l.session.Waits(a, cause)
+			l.advance(ch)
+		})
+	}
+	if l.worker != nil {
+		r.May = l.worker.May
+	}
+	return l.opts.Jobs.Add(r)
 }

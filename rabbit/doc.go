@@ -23,16 +23,22 @@
 //
 // # How a connection works
 //
-//	client reader -> decide -> forward -> broker
-//	client writer <- broker reader
+//	client reader ->        -> broker writer
+//	                  loop  <-> calls that block: a Begin, the wait for a lease
+//	client writer <-        <- broker reader
 //
-// The commands of one read are a batch. The stages work at the same time: while one batch is
-// decided, with one Begin for each lease, the next one is read and the last one is written. The
-// queues between the stages are bounded. So a slow broker slows the worker down, and no queue grows
-// without limit. The client writer has a queue of its own, to which the stages add their refusals
-// without waiting. So a worker that only publishes and does not read cannot block its own refusals.
+// One goroutine, the loop, owns the [session.Session], so no lock guards it. The loop never blocks on
+// a socket or on the gate. Its events are commands of the worker, frames of the broker, the end of a
+// write or of a call, a lost lease, and a tick.
 //
-// All stages ask the same [session.Session]. Its methods are called under the connection's lock.
+// The commands of one read are a batch, with one Begin for each lease. While a command waits, the
+// loop handles every event except further commands: the last batch is written and confirmed, and the
+// next one is read. So the session can change across a call whose name begins with "await", and across
+// call. The methods for events never wait.
+//
+// All queues are bounded. So a slow broker slows the worker down, and a slow worker the broker reader.
+// The loop adds refusals to the client writer's queue without waiting. So a worker that only publishes
+// and does not read cannot block its own refusals.
 //
 // # The states of a message
 //

@@ -375,7 +375,7 @@ func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
 	select {
 	case d := <-msgs:
 		t.Errorf("%s was given out beside %s", d.Body, a.Body)
-	case <-time.After(3 * watchEvery):
+	case <-time.After(3 * tickEvery):
 	}
 	if err := a.Ack(false); err != nil {
 		t.Fatal(err)

@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"net"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -38,18 +35,13 @@ func (c *conn) handshake() error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, handshakeTime)
 	defer cancel()
-	up, r, err := c.s.up.Dial(ctx)
+	up, r, err := c.server.up.Dial(ctx)
 	if err != nil {
 		c.unreachable()
 		return fmt.Errorf("reach the broker: %w", err)
 	}
-	c.mu.Lock()
-	c.up = up
-	c.mu.Unlock()
-	if t, ok := up.(*net.TCPConn); ok {
-		_ = t.SetNoDelay(true)
-	}
-	c.ur = r
+	c.up, c.ur = up, r
+	defer context.AfterFunc(c.ctx, func() { upstream.Reset(up) })()
 	_ = up.SetDeadline(time.Now().Add(handshakeTime))
 	return c.relayHandshake()
 }
@@ -77,13 +69,13 @@ func (c *conn) relayHandshake() error {
 		if f.Type() == wire.FrameHeartbeat {
 			continue
 		}
-		told := f
+		relayed := f
 		if f.Method() == wire.ConnectionTune {
-			if told, err = offered(f); err != nil {
+			if relayed, err = offered(f); err != nil {
 				return fmt.Errorf("read the broker's handshake: %w", err)
 			}
 		}
-		if _, err := c.client.Write(told); err != nil {
+		if _, err := c.client.Write(relayed); err != nil {
 			return fmt.Errorf("answer the worker's handshake: %w", err)
 		}
 		switch f.Method() {
@@ -137,15 +129,15 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 	if s.Properties, c.hearsBlocked, err = wire.WithCapability(s.Properties, "connection.blocked"); err != nil {
 		return nil, err
 	}
-	l := c.s.opts.Login
+	l := c.opts.Login
 	if l == nil {
-		if e := c.s.opts.Effector; e != nil && !s.Is(c.s.up.URI.Username, c.s.up.URI.Password) {
+		if e := c.opts.Effector; e != nil && !s.Is(c.server.up.URI.Username, c.server.up.URI.Password) {
 			c.user = e.Rights.User(s)
 		}
 		return s.Append(nil), c.admit("")
 	}
 	shown, _ := s.Password()
-	if c.s.opts.Workers != nil {
+	if c.opts.Workers != nil {
 		if err := c.admit(shown); err != nil {
 			return nil, err
 		}
@@ -154,35 +146,27 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 		c.turnAway(pe)
 		return nil, pe
 	}
-	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.s.up.URI.Username, c.s.up.URI.Password)
+	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.server.up.URI.Username, c.server.up.URI.Password)
 	return s.Append(nil), nil
 }
 
 // admit finds out which of the configured workers has connected, and turns all others away. Without
 // configured workers it admits everybody.
 func (c *conn) admit(token string) error {
-	if c.s.opts.Workers == nil {
+	if c.opts.Workers == nil {
 		return nil
 	}
 	var err error
-	if c.worker, err = c.s.opts.Workers.Admit(workers.PeerOf(c.client), token); err == nil {
+	if c.worker, err = c.opts.Workers.Admit(workers.PeerOf(c.client), token); err == nil {
 		return nil
 	}
 	const why = "this sidecar serves the workers that its file names"
-	if c.s.opts.Observe != nil && c.s.opts.Login == nil {
+	if c.opts.Observe != nil && c.opts.Login == nil {
 		c.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "admit worker", Detail: why, Err: err})
 		return nil
 	}
 	c.turnAway(&protocolError{403, "ACCESS_REFUSED - " + string(leaseclient.CodeAccessDenied) + ": " + why})
 	return fmt.Errorf("admit worker: %w", err)
-}
-
-// leases returns the leases that this connection's worker may use.
-func (c *conn) leases() fence.Leases {
-	if c.worker == nil {
-		return c.s.opts.Leases
-	}
-	return fence.Only(c.s.opts.Leases, c.worker.May)
 }
 
 // answer reads the next frame of the worker's handshake. It must be the given method, or
@@ -280,13 +264,10 @@ func (c *conn) tuned(tune, tuneOK wire.Frame) (wire.Frame, error) {
 	c.upHeartbeat = time.Duration(chosen.Heartbeat) * time.Second
 	switch n := chosen.ChannelMax; {
 	case n == 0 && limit.ChannelMax == 0:
-		c.presence.channel = math.MaxUint16
+		c.ownChannel = math.MaxUint16
 	case n != 0 && n != math.MaxUint16 && (limit.ChannelMax == 0 || n < limit.ChannelMax):
 		chosen.ChannelMax++
-		c.presence.channel = chosen.ChannelMax
-	}
-	if c.presence.channel != 0 {
-		c.presence.queue = settle.NewPresenceQueue()
+		c.ownChannel = chosen.ChannelMax
 	}
 	return chosen.Append(nil, wire.ConnectionTuneOK), nil
 }

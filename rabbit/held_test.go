@@ -207,9 +207,9 @@ func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
 		s.server.mu.Lock()
 		defer s.server.mu.Unlock()
 		for c := range s.server.conns {
-			c.clientWriter.mu.Lock()
-			defer c.clientWriter.mu.Unlock()
-			return c.clientWriter.crowded()
+			c.toWorker.mu.Lock()
+			defer c.toWorker.mu.Unlock()
+			return c.toWorker.crowded()
 		}
 		return false
 	})
@@ -390,11 +390,11 @@ func TestManyConsumersCountNothing(t *testing.T) {
 	s.server.mu.Lock()
 	defer s.server.mu.Unlock()
 	for c := range s.server.conns {
-		c.clientWriter.mu.Lock()
-		if c.clientWriter.kept != 0 {
-			t.Errorf("%d bytes are kept for nobody", c.clientWriter.kept)
+		c.toWorker.mu.Lock()
+		if c.toWorker.kept != 0 {
+			t.Errorf("%d bytes are kept for nobody", c.toWorker.kept)
 		}
-		c.clientWriter.mu.Unlock()
+		c.toWorker.mu.Unlock()
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/starintel/fencerider/fence/workers"
@@ -33,12 +34,14 @@ type mark struct {
 // has sent so far is decided. It is safe for concurrent use.
 type intake struct {
 	conn net.Conn
-	// told is called with the number of bytes that were read.
-	told func(in, out int)
-	// arm sets the usual deadline of a read, or another one. It fails when nothing more is to be
-	// read. between is set while no message is half read. Only the reader uses the two.
-	arm     func(within time.Duration) error
+	// onBytes is called with the number of bytes that were read.
+	onBytes func(in, out int)
+	// silence, when set, is the time by which the next frame must have come. between is set while no
+	// message is half read. Only the reader uses the two.
+	silence time.Time
 	between bool
+	// stopped is set when nothing more is to be read.
+	stopped atomic.Bool
 
 	mu sync.Mutex
 	// worker is who has logged in. reading is set from the end of the handshake to the last read.
@@ -49,6 +52,28 @@ type intake struct {
 	read, decided int64
 	// asked are the marks whose place is not known yet, and placed the others that are not passed.
 	asked, placed []*mark
+}
+
+// arm sets the usual deadline of a read, or another one. It fails when nothing more is to be read.
+func (in *intake) arm(within time.Duration) error {
+	deadline := in.silence
+	if within != 0 {
+		deadline = time.Now().Add(within)
+	}
+	// In the other order, the new deadline could replace the one of stopAt.
+	if _ = in.conn.SetReadDeadline(deadline); in.stopped.Load() {
+		return net.ErrClosed
+	}
+	return nil
+}
+
+// stop ends the reader at once.
+func (in *intake) stop() { in.stopAt(time.Unix(1, 0)) }
+
+// stopAt ends the reader after its present read, and at the latest at a deadline.
+func (in *intake) stopAt(deadline time.Time) {
+	in.stopped.Store(true)
+	_ = in.conn.SetReadDeadline(deadline)
 }
 
 // mark returns a mark for this moment; nil for the connection of another worker.
@@ -81,7 +106,7 @@ func (in *intake) Read(p []byte) (n int, err error) {
 		}
 	}
 	in.between = false
-	in.told(n, 0)
+	in.onBytes(n, 0)
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.bytes += int64(n)

@@ -9,11 +9,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-const (
-	// declareTime bounds the wait for a presence queue. A cluster that has lost a node may take messages
-	// and declare no queue.
-	declareTime = 3 * time.Second
-)
+// declareTime bounds the wait for a presence queue. A cluster that has lost a node may take messages
+// and declare no queue.
+const declareTime = 3 * time.Second
 
 // presence is an exclusive queue that the sidecar declares on the worker's connection to
 // RabbitMQ before its first fenced message. RabbitMQ deletes the queue when it is done with
@@ -22,37 +20,59 @@ const (
 // each message, and settlement waits until it is gone. The queue has a consumer, since a policy with
 // "expires" deletes queues without one.
 type presence struct {
-	// channel is the number of a channel that the sidecar uses for itself; zero where the broker
-	// allows only one channel.
+	// channel is [terms.ownChannel]. queue is set when the queue was declared.
 	channel uint16
 	queue   string
-	// open is set when the sidecar's channel was opened, asked when the queue was declared, answered
-	// when nobody waits for the declaration, and there when the queue exists.
-	open, asked, answered, there bool
+	// open is set when the sidecar's channel was opened, answered when nobody waits for the
+	// declaration, and there when the queue exists.
+	open, answered, there bool
 	// leaving is set when the queue is to be deleted as soon as no fenced message is on its way.
 	leaving bool
 }
 
-// declarePresence declares the presence queue of the connection, once. The decider calls it. It
-// does not wait for the broker's answer.
-func (c *conn) declarePresence() {
-	p := &c.presence
-	if p.asked || p.channel == 0 {
-		return
+// name returns the name for the commit log: that of the queue, or [settle.NoPresence]. It is empty where
+// the broker allows only one channel.
+func (p *presence) name() string {
+	if p.channel != 0 && !p.there {
+		return settle.NoPresence
 	}
-	p.asked = true
-	c.send(wire.AppendIdleConsumer(wire.AppendExclusiveQueue(c.openOwnChannel(), p.channel, p.queue), p.channel, p.queue))
+	return p.queue
 }
 
-// openOwnChannel returns the frame that opens the sidecar's channel; nil when the channel is open.
-func (c *conn) openOwnChannel() []byte {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.presence.open {
+// declare returns the frames that declare the queue, once.
+func (p *presence) declare() []byte {
+	if p.queue != "" || p.channel == 0 {
 		return nil
 	}
-	c.presence.open = true
-	return wire.AppendMethod(nil, c.presence.channel, wire.ChannelOpen, []byte{0})
+	p.queue = settle.NewPresenceQueue()
+	return wire.AppendIdleConsumer(wire.AppendExclusiveQueue(p.openChannel(), p.channel, p.queue), p.channel, p.queue)
+}
+
+// leave returns the frames that delete the queue.
+func (p *presence) leave() []byte {
+	frames := wire.AppendDeleteQueue(p.openChannel(), p.channel, p.queue)
+	*p = presence{channel: p.channel, open: true}
+	return frames
+}
+
+// openChannel returns the frame that opens the sidecar's channel; nil when the channel is open.
+func (p *presence) openChannel() []byte {
+	if p.open {
+		return nil
+	}
+	p.open = true
+	return wire.AppendMethod(nil, p.channel, wire.ChannelOpen, []byte{0})
+}
+
+// awaitPresence declares the presence queue before the first fenced message, and returns its name.
+func (l *loop) awaitPresence() string {
+	p := &l.presence
+	if p.channel != 0 && !p.answered {
+		l.sendUrgent(p.declare())
+		l.awaitWithin(declareTime, func() bool { return p.answered })
+		p.answered = true
+	}
+	return p.name()
 }
 
 // StoreLost deletes the presence queues of all connections, each as soon as no fenced message is on
@@ -60,83 +80,18 @@ func (c *conn) openOwnChannel() []byte {
 // then looks whether the presence queue still exists, and would wait for all of [settle.DrainTime].
 // The next fenced message of a connection declares another queue.
 func (s *Server) StoreLost() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for c := range s.conns {
-		c.mu.Lock()
-		c.presence.leaving = c.presence.there
-		c.mu.Unlock()
-	}
+	s.notify(func(l *loop) { l.presence.leaving = l.presence.there })
 }
 
-// leave deletes the presence queue, unless a fenced message is on its way. The decider calls it, so
-// that no message is being accepted at the same time.
-func (c *conn) leave() {
-	c.mu.Lock()
-	p := c.presence
-	idle := p.leaving && c.session.Idle() && len(c.uncommitted) == 0
-	if idle {
-		// The broker reader reads the number of the channel without the lock.
-		c.presence.queue = settle.NewPresenceQueue()
-		c.presence.asked, c.presence.answered, c.presence.there, c.presence.leaving = false, false, false, false
-	}
-	c.mu.Unlock()
-	if idle {
-		c.send(wire.AppendDeleteQueue(c.openOwnChannel(), p.channel, p.queue))
-	}
-}
-
-// awaitPresence declares the presence queue before the first fenced message, and returns its name for
-// the commit log. The decider calls it.
-func (c *conn) awaitPresence() string {
-	if c.presence.channel == 0 || c.s.opts.Observe != nil {
-		return ""
-	}
-	c.mu.Lock()
-	answered, queue := c.presence.answered, c.present()
-	c.mu.Unlock()
-	if answered {
-		return queue
-	}
-	c.declarePresence()
-	c.await(declareTime, nil, func() bool { return c.presence.answered })
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.presence.answered = true
-	return c.present()
-}
-
-// awaitBroker waits while the broker blocks the connection. awaitBroker also returns when the
-// connection has ended, and when a lease is lost: the store then refuses the messages, and the worker
-// hears of it at once.
-func (c *conn) awaitBroker() {
-	c.mu.Lock()
-	losses := c.losses
-	c.mu.Unlock()
-	c.await(0, nil, func() bool { return c.losses != losses || !c.blocked })
-}
-
-// present returns the name of the presence queue, or [settle.NoPresence]. It is empty where the broker allows
-// only one channel. The connection's lock is held.
-func (c *conn) present() string {
-	if c.presence.channel != 0 && !c.presence.there {
-		return settle.NoPresence
-	}
-	return c.presence.queue
-}
-
-// presenceAnswered takes a frame of the broker on the sidecar's own channel.
-func (c *conn) presenceAnswered(f wire.Frame) {
+// onPresenceFrame takes a frame of the broker on the sidecar's own channel.
+func (l *loop) onPresenceFrame(f wire.Frame) {
 	m := f.Method()
 	if m == wire.ChannelClose {
-		c.send(wire.AppendMethod(nil, f.Channel(), wire.ChannelCloseOK, nil))
+		l.sendUrgent(wire.AppendMethod(nil, f.Channel(), wire.ChannelCloseOK, nil))
 		cl, _ := wire.ParseClose(f.Payload())
-		c.log.Warn(presenceTrouble(cl), zap.Uint16("reply_code", cl.Code), zap.String("vhost", c.vhost))
+		l.log.Warn(presenceTrouble(cl), zap.Uint16("reply_code", cl.Code), zap.String("vhost", l.vhost))
 	}
-	defer c.notify()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch p := &c.presence; m {
+	switch p := &l.presence; m {
 	case wire.QueueDeclareOK:
 		p.there = true
 	case wire.BasicConsumeOK:

@@ -75,7 +75,7 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 		}
 	}
 	s.server.StoreLost()
-	<-time.After(5 * watchEvery)
+	<-time.After(5 * tickEvery)
 	if !s.there(first) {
 		t.Error("the queue was deleted while a message was on its way")
 	}
@@ -87,7 +87,7 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 		select {
 		case <-deadline:
 			t.Fatal("the queue is still there")
-		case <-time.After(watchEvery):
+		case <-time.After(tickEvery):
 		}
 	}
 	for range 2 {

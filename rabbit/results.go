@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -26,15 +27,15 @@ func results(commands []command) (n int64) {
 	return n
 }
 
-// marks returns a mark for each other connection of a connection's worker.
-func (s *Server) marks(c *conn) (all []*mark) {
+// marks returns a mark for each other connection of a worker.
+func (s *Server) marks(own *intake, of *workers.Worker) (all []*mark) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for o := range s.conns {
-		if o == c {
+	for c := range s.conns {
+		if c.intake == own {
 			continue
 		}
-		if m := o.intake.mark(c.worker); m != nil {
+		if m := c.intake.mark(of); m != nil {
 			all = append(all, m)
 		}
 	}
@@ -42,86 +43,75 @@ func (s *Server) marks(c *conn) (all []*mark) {
 }
 
 // endsJobs reports whether a command may take jobs out of their queue.
-func (c *conn) endsJobs(cmd command) bool {
-	if !cmd.acknowledges() {
-		return false
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.session.EndsJobs(cmd.frame)
-}
+func (l *loop) endsJobs(cmd command) bool { return cmd.acknowledges() && l.session.EndsJobs(cmd.frame) }
 
-// carryBehindResults carries commands out. The acknowledgement of a job ends its lease, so it waits
-// until everything is decided that the worker has sent on its other connections. It returns the
-// commands that were read in the meantime.
-func (c *conn) carryBehindResults(commands []command, batches <-chan []command, toBroker chan<- outbound) (later []command) {
+// decideBehindResults decides commands. The acknowledgement of a job ends its lease, so it waits until
+// everything is decided that the worker has sent on its other connections.
+func (l *loop) decideBehindResults(commands []command) {
 	var marks []*mark
-	first := slices.IndexFunc(commands, c.endsJobs)
+	first := slices.IndexFunc(commands, l.endsJobs)
 	if first >= 0 {
-		marks = c.s.marks(c)
+		marks = l.server.marks(l.intake, l.worker)
 	}
-	if len(marks) == 0 {
-		c.carryAll(commands, toBroker)
-		return nil
+	if len(marks) > 0 {
+		l.decideAll(commands[:first])
+		commands = commands[first:]
 	}
-	c.carryAll(commands[:first], toBroker)
-	commands = commands[first:]
-	decided := c.awaitMarks(marks, toBroker, func() {
-		// Two connections may wait for each other. So the commands behind the acknowledgements go first.
-		var all bool
+	// Two connections may wait for each other. So the commands behind the acknowledgements go first.
+	yield := func() (all bool) {
 		acked := make(map[uint16]bool)
-		if commands, all = c.carryAhead(commands, acked, toBroker); all {
-			later, all = c.carryAhead(later, acked, toBroker)
+		if commands, all = l.decideAhead(commands, acked); all {
+			l.commands, all = l.decideAhead(l.commands, acked)
 		}
-		if all && len(later) < session.MaxUnacked {
-			later, _ = c.carryAhead(append(later, more(nil, batches)...), acked, toBroker)
-		}
-	})
-	if !decided {
-		c.requeueInstead(commands)
+		return all && len(l.commands) < session.MaxUnacked
 	}
-	c.carryAll(commands, toBroker)
-	return later
+	if slices.ContainsFunc(marks, func(m *mark) bool { return !l.awaitMark(m, yield) }) {
+		l.requeueInstead(commands)
+	}
+	l.decideAll(commands)
 }
 
-// awaitMarks waits until all marks are passed. It gives up when a connection has decided nothing for
-// [Options.Timeout]. It calls yield while another connection waits for this one.
-func (c *conn) awaitMarks(marks []*mark, toBroker chan<- outbound, yield func()) bool {
-	check := time.NewTicker(resultsCheck)
-	defer check.Stop()
-	seen, since := int64(-1), time.Now()
-	for len(marks) > 0 {
+// awaitMark waits until a mark is passed. It gives up when the mark's connection has decided nothing
+// for [Options.Timeout]. It calls yield while another connection waits for this one; yield reports
+// whether it wants more commands.
+func (l *loop) awaitMark(m *mark, yield func() bool) bool {
+	seen, since := int64(-1), l.host.now()
+	// The loop reads commands as long as it has no more than wanted.
+	checked, wanted := since, -1
+	for !l.session.Lost() {
+		l.step(wakeup{commands: len(l.commands) <= wanted && !l.workerEnded, after: resultsCheck, closed: m.passed})
 		select {
-		case <-marks[0].passed:
-			marks, seen = marks[1:], -1
-		case f := <-c.tasks:
-			f(toBroker)
-			c.sendOwn(toBroker)
-		case <-c.ctx.Done():
+		case <-m.passed:
+			return true
+		default:
+		}
+		l.betweenBatches()
+		now := l.host.now()
+		if now.Sub(checked) < resultsCheck {
+			continue
+		}
+		if n, _ := m.in.progress(); n != seen {
+			seen, since = n, now
+		} else if now.Sub(since) > l.opts.Timeout {
 			return false
-		case <-check.C:
-			if n, _ := marks[0].in.progress(); n != seen {
-				seen, since = n, time.Now()
-			} else if time.Since(since) > c.s.opts.Timeout {
-				return false
-			}
-			if _, awaited := c.intake.progress(); awaited {
-				yield()
-			}
+		}
+		checked, wanted = now, -1
+		if _, awaited := l.intake.progress(); awaited && yield() {
+			wanted = len(l.commands)
 		}
 	}
-	return true
+	return false
 }
 
-// carryAhead carries out the commands that may overtake the acknowledgements of jobs, and returns the
+// decideAhead decides the commands that may overtake the acknowledgements of jobs, and returns the
 // others. acked has the channels of such acknowledgements. all is false when a command would put
 // their messages back, so that it waits with everything behind it.
-func (c *conn) carryAhead(commands []command, acked map[uint16]bool, toBroker chan<- outbound) (rest []command, all bool) {
+func (l *loop) decideAhead(commands []command, acked map[uint16]bool) (rest []command, all bool) {
 	var ahead []command
-	defer func() { c.carryAll(ahead, toBroker) }()
+	defer func() { l.decideAll(ahead) }()
 	for i, cmd := range commands {
 		switch {
-		case cmd.acknowledges() && acked[cmd.channel], c.endsJobs(cmd):
+		case cmd.acknowledges() && acked[cmd.channel], l.endsJobs(cmd):
 			acked[cmd.channel], rest = true, append(rest, cmd)
 		case cmd.channel == 0, acked[cmd.channel] && cmd.endsDeliveries():
 			return append(rest, commands[i:]...), false
@@ -134,13 +124,13 @@ func (c *conn) carryAhead(commands []command, acked map[uint16]bool, toBroker ch
 
 // requeueInstead has the acknowledgements of jobs put their messages back. The results that were not
 // decided are refused when the leases end, so the jobs must run again.
-func (c *conn) requeueInstead(commands []command) {
+func (l *loop) requeueInstead(commands []command) {
 	for i, cmd := range commands {
-		if !c.endsJobs(cmd) {
+		if !l.endsJobs(cmd) {
 			continue
 		}
-		c.log.Warn("an acknowledged job goes back to its queue: messages on another connection of its worker are not decided",
-			zap.Uint16("channel", cmd.channel), zap.Duration("limit", c.s.opts.Timeout))
+		l.log.Warn("an acknowledged job goes back to its queue: messages on another connection of its worker are not decided",
+			zap.Uint16("channel", cmd.channel), zap.Duration("limit", l.opts.Timeout))
 		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // endsJobs has read it
 		a.Requeue = true
 		commands[i].method, commands[i].frame = wire.BasicNack, a.Append(nil, cmd.channel, wire.BasicNack)
@@ -156,34 +146,30 @@ func mayPass(err error, presented leaseclient.Ref) bool {
 
 // dropResult tells the jobs of a message that ends with its channel. Without confirms the worker
 // learns of that too late to hold its acknowledgement back.
-func (c *conn) dropResult(ch *channel, p *settle.Message) {
-	if ch == nil || !ch.dropsResults || c.s.opts.Jobs == nil {
+func (l *loop) dropResult(ch *session.Channel, p *settle.Message) {
+	if ch == nil || !ch.DropsResults || l.opts.Jobs == nil {
 		return
 	}
-	d, err := c.askPolicy(p)
+	d, err := l.resolver.askPolicy(p)
 	if err != nil {
 		return
 	}
-	if ref, err := fence.Choose(c.leases(), d, wishesOf(p).lease); err == nil {
-		c.s.opts.Jobs.ResultDropped(ref.Identity)
+	if ref, err := fence.Choose(l.leases(), d, wishesOf(p).lease); err == nil {
+		l.opts.Jobs.ResultDropped(ref.Identity)
 	}
 }
 
 // requeueIncomplete has an acknowledgement put its jobs back when one of their results was dropped.
 // On a stream the acknowledgement is refused instead.
-func (c *conn) requeueIncomplete(cmd *command, adm *admission) {
+func (l *loop) requeueIncomplete(cmd *command, adm *admission) {
 	if cmd.method != wire.BasicAck || !cmd.ack.Incomplete() {
 		return
 	}
-	c.log.Warn("an acknowledged job must run again: one of its messages was refused on a channel without confirms",
+	l.log.Warn("an acknowledged job must run again: one of its messages was refused on a channel without confirms",
 		zap.String("queue", cmd.ack.Queue), zap.String("lease_id", adm.ref.LeaseID))
-	if adm.accepted != nil {
-		c.end(adm.accepted, leaseclient.OutcomeCancelled)
-	}
+	l.ledger.cancel(adm.accepted)
 	adm.free, adm.accepted, adm.err = true, nil, nil
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if cmd.frame = c.session.Requeue(cmd.ack); cmd.frame == nil {
+	if cmd.frame = l.session.Requeue(cmd.ack); cmd.frame == nil {
 		adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "a message of this job was refused on another channel"}
 	}
 }

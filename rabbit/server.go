@@ -96,10 +96,8 @@ type Server struct {
 	// channels counts the channels that workers have opened.
 	channels atomic.Uint64
 
-	mu sync.Mutex
-	// conns has, for each connection, a channel that is closed when the connection has ended.
-	conns    map[*conn]chan struct{}
-	group    sync.WaitGroup
+	mu       sync.Mutex
+	conns    map[*conn]struct{}
 	stopping bool
 }
 
@@ -148,7 +146,7 @@ func New(o Options) (*Server, error) {
 	if o.OnResult == nil {
 		o.OnResult = func(fence.WriteResult) {}
 	}
-	return &Server{opts: o, up: up, conns: make(map[*conn]chan struct{})}, nil
+	return &Server{opts: o, up: up, conns: make(map[*conn]struct{})}, nil
 }
 
 // Serve accepts workers until ctx ends or the listener fails; it closes the
@@ -182,15 +180,14 @@ func (s *Server) start(nc net.Conn) {
 		return
 	}
 	c := newConn(s, nc)
-	over := make(chan struct{})
-	s.conns[c] = over
-	s.group.Go(func() {
-		defer close(over)
+	s.conns[c] = struct{}{}
+	go func() { // Disconnect waits for done
+		defer close(c.done)
 		c.run()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.conns, c)
-	})
+	}()
 }
 
 // Shutdown ends all connections. It takes no new publishes, waits until the accepted ones are
@@ -199,27 +196,8 @@ func (s *Server) start(nc net.Conn) {
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping = true
-	for c := range s.conns {
-		c.stop()
-	}
 	s.mu.Unlock()
-	done := make(chan struct{})
-	go func() {
-		s.group.Wait()
-		close(done)
-	}()
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-	}
-	s.mu.Lock()
-	for c := range s.conns {
-		c.cut(errors.New("shutdown took too long"))
-	}
-	s.mu.Unlock()
-	<-done
-	return ctx.Err()
+	return s.Disconnect(ctx)
 }
 
 // Disconnect ends the present connections as [Server.Shutdown] does, and returns when all of them
@@ -231,14 +209,16 @@ func (s *Server) Disconnect(ctx context.Context) error {
 	for c := range all {
 		c.stop()
 	}
-	for c, over := range all {
-		select {
-		case <-over:
-			continue
-		case <-ctx.Done():
+	inTime := context.AfterFunc(ctx, func() {
+		for c := range all {
+			c.abort(errors.New("the connection did not end in time"))
 		}
-		c.cut(errors.New("its worker was to be disconnected, and that took too long"))
-		<-over
+	})
+	for c := range all {
+		<-c.done
+	}
+	if inTime() {
+		return nil
 	}
 	return ctx.Err()
 }
@@ -248,4 +228,16 @@ func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
+}
+
+// notify sends the loop of every connection an event, and does not wait.
+func (s *Server) notify(event func(*loop)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		select {
+		case c.notices <- event:
+		default:
+		}
+	}
 }

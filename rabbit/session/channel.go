@@ -43,6 +43,11 @@ const (
 
 // Channel is what the sidecar knows of a worker's channel.
 type Channel struct {
+	// The owner sets these two. Number tells the channel from all others of the sidecar. DropsResults is
+	// set when a refusal that may pass has closed the channel.
+	Number       uint64
+	DropsResults bool
+
 	id   uint16
 	life Life
 	// confirm and tag are the worker's own mode and numbering.

@@ -22,20 +22,8 @@
 //
 // # Who calls it
 //
-// The owner is the connection in package rabbit. Every method of a [Session] and of its channels is
-// called under the lock of that connection, by these goroutines:
-//
-//	decider            Publish, Acknowledge, SplitAck, Requeue, Requests, ToBroker and LeaseLost; Open, Reopen,
-//	                   WorkerCloses, WorkerAnswers, Refuse and Dismiss; SelectTransactions, Commit,
-//	                   Accepted, Rollback, DropTransactions and Dropped
-//	forwarder          Place, Drained and Unsent
-//	broker reader      FromBroker and BrokerLeaves
-//	waits for leases   Waits and Answer
-//	watch              Oldest
-//	each of them       Lose, GivenUp and Advance
-//
-// End comes last, when all of these goroutines have ended. One method needs no lock: the decider
-// asks for Transacted, which only the decider changes.
+// The owner is the loop of a connection in package rabbit. No other goroutine uses a [Session] or its
+// channels.
 //
 // # The way of a message
 //

@@ -34,8 +34,8 @@ type Message struct {
 // Fenced reports whether a message has a commit.
 func (m *Message) Fenced() bool { return m.Accepted != nil }
 
-// Listed reports whether the broker's answer or the end of the channel decides about the message.
-func (m *Message) Listed() bool { return m.listed }
+// EndsWithWrite reports whether the write decides about a message, since no answer comes for it.
+func (m *Message) EndsWithWrite() bool { return m.Ack && !m.listed }
 
 // Answer is what a broker can answer about one message. The documentation of package rabbit has a
 // table of what each answer means.

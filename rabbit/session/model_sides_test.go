@@ -299,7 +299,7 @@ func (w *world) flushes() bool {
 	}
 	w.buffer = nil
 	for _, m := range held {
-		if l := w.of[m]; m.Ack && !m.Listed() {
+		if l := w.of[m]; m.EndsWithWrite() {
 			w.say("  >log %s confirmed", l)
 			if l.back++; w.cut {
 				w.fail("%s is over, and was not written", l)

@@ -221,6 +221,17 @@ func (s *Session) Oldest(f func(*Message) bool) bool {
 // Channel returns a channel; nil when neither side uses it.
 func (s *Session) Channel(id uint16) *Channel { return s.channels[id] }
 
+// Renumbered returns the channels that have ever held a delivery, in the order of their numbers.
+func (s *Session) Renumbered() (all []*Channel) {
+	for _, ch := range s.channels {
+		if ch.renumbered {
+			all = append(all, ch)
+		}
+	}
+	slices.SortFunc(all, func(a, b *Channel) int { return cmp.Compare(a.id, b.id) })
+	return all
+}
+
 // FromBroker decides about a frame on a channel of the worker.
 func (s *Session) FromBroker(f wire.Frame) (d Decision, err error) {
 	ch := s.channels[f.Channel()]
@@ -322,7 +333,7 @@ func (s *Session) giveUp(all []*Message) { s.givenUp = append(s.givenUp, all...)
 // with those.
 func (s *Session) Unsent(held []*Message) {
 	for _, m := range held {
-		if m.Ack && !m.listed {
+		if m.EndsWithWrite() {
 			s.givenUp = append(s.givenUp, m)
 		}
 	}
@@ -351,10 +362,13 @@ func (s *Session) Dismiss() {
 // Lose notes that the connection to the broker is gone.
 func (s *Session) Lose() { s.lost = true }
 
+// Lost reports whether the connection to the broker is gone.
+func (s *Session) Lost() bool { return s.lost }
+
 // GivenUp returns the messages that are to be settled, in the order in which they were decided.
 // Messages of one channel also keep their order over several calls.
 func (s *Session) GivenUp() []*Message {
-	if s.lost {
+	if s.lost || len(s.givenUp) == 0 {
 		return nil
 	}
 	return s.settled()

@@ -35,9 +35,9 @@
   package: rabbit/settle
   test: TestDrainCoversWhatWasAcceptedBeforeItsStart
 - rule: one message is accepted on an unproved right
-  file: rabbit/rights.go
-  from: "adm.right == \"\" ||"
-  to: "true ||"
+  file: rabbit/decide.go
+  from: "l.awaitBroker(l.session.Idle)"
+  to: ""
   package: rabbit
   test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
 - rule: settlement respects the right of an idempotent message

@@ -19,9 +19,8 @@ import (
 func TestOneLateMessageStopsTheWrite(t *testing.T) {
 	const messages = 3
 	for late := range messages + 1 { // the last round has no late message
-		f := newConfirming(t)
+		gate := &fencetest.Gate{}
 		broker, sidecar := net.Pipe()
-		f.c.up = sidecar
 		received := make(chan string, 1)
 		go func() {
 			b, _ := io.ReadAll(broker)
@@ -29,19 +28,19 @@ func TestOneLateMessageStopsTheWrite(t *testing.T) {
 		}()
 		var held []*session.Message
 		for i := range messages {
-			f.gate.Bound = time.Minute
+			gate.Bound = time.Minute
 			if i == late {
-				f.gate.Bound = -time.Second
+				gate.Bound = -time.Second
 			}
-			as, err := f.gate.Begin(context.Background(), fencetest.Ref("x", 1), []leaseclient.Commit{{ID: fmt.Sprint(i)}})
+			as, err := gate.Begin(context.Background(), fencetest.Ref("x", 1), []leaseclient.Commit{{ID: fmt.Sprint(i)}})
 			if err != nil {
 				t.Fatal(err)
 			}
 			held = append(held, &session.Message{Accepted: as[0]})
 		}
-		f.c.flush([]byte("messages"), held)
+		err := brokerWrite{frames: []byte("messages"), messages: held}.send(sidecar)
 		_ = sidecar.Close()
-		got, err := <-received, f.c.failure()
+		got := <-received
 		if late < messages && (got != "" || !errors.Is(err, errLate)) {
 			t.Errorf("message %d is late: sent %q, connection ended with %v", late, got, err)
 		}

@@ -34,17 +34,17 @@ func refusalFields(e *leaseclient.Error, correlation string) []zap.Field {
 
 // refused reports a refusal to metrics, audit and log, and returns the text for the worker. what
 // and subject say in the log line what was refused.
-func (c *conn) refused(what, class string, err error, subject ...zap.Field) string {
+func (t *terms) refused(what, class string, err error, subject ...zap.Field) string {
 	err = fence.Correlate(err)
-	c.s.opts.OnResult(fence.ResultOf(err))
+	t.opts.OnResult(fence.ResultOf(err))
 	e, id := leaseclient.AsError(err), fence.CorrelationOf(err)
-	c.log.Info("refused "+what, append(refusalFields(e, id), subject...)...)
+	t.log.Info("refused "+what, append(refusalFields(e, id), subject...)...)
 	return refusalText(class, e, id)
 }
 
 // refusedPublish is refused for one message.
-func (c *conn) refusedPublish(p *settle.Message, err error) string {
-	return c.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
+func (t *terms) refusedPublish(p *settle.Message, err error) string {
+	return t.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
 }
 
 // misreadsReturns reports whether a client takes basic.return with basic.nack for something else than
@@ -56,12 +56,12 @@ func misreadsReturns(product string) bool {
 
 // refuseConfirm reports the refusal of a publish in confirm mode, and returns the frames for the
 // worker in the form that its client understands.
-func (c *conn) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
-	text := c.refusedPublish(p, err)
-	if form := c.s.opts.Policy().Refusal(); form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(c.product) {
+func (t *terms) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
+	text := t.refusedPublish(p, err)
+	if form := t.opts.Policy().Refusal(); form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(t.product) {
 		return wire.AppendNack(nil, channel, tag)
 	}
-	return rejectConfirm(channel, p, tag, text, c.frameMax)
+	return rejectConfirm(channel, p, tag, text, t.frameMax)
 }
 
 // rejectConfirm returns the frames that refuse one publish in confirm mode: the message comes back
@@ -79,8 +79,18 @@ func rejectConfirm(channel uint16, p *settle.Message, tag uint64, text string, f
 	return wire.AppendNack(out, channel, tag)
 }
 
-// rejectChannel returns the frame that refuses something by closing its channel. A worker without
-// confirms notices nothing else.
-func rejectChannel(channel uint16, code uint16, text string, m wire.Method) []byte {
-	return wire.Close{Code: code, Text: text, Method: m}.Append(nil, channel, wire.ChannelClose)
+// refusedTx reports the refusal of a transaction, and returns the text for the worker. The channel
+// is closed with it, so that the broker rolls its part of the transaction back.
+func (t *terms) refusedTx(err error) string {
+	return t.refused("a transaction", "PRECONDITION_FAILED", err)
+}
+
+// wouldRefuse reports to metrics, audit and log that observe mode passes something on that would be
+// refused.
+func (t *terms) wouldRefuse(err error) {
+	err = fence.Correlate(err)
+	v := fence.ResultOf(err)
+	v.Observed = true
+	t.opts.OnResult(v)
+	t.log.Warn("observe mode: this would be refused and passes", refusalFields(leaseclient.AsError(err), v.Correlation)...)
 }

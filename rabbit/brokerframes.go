@@ -1,0 +1,88 @@
+package rabbit
+
+import (
+	"errors"
+	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// onFrames takes frames of the broker, and passes the worker's on.
+func (l *loop) onFrames(frames []wire.Frame) {
+	for _, f := range frames {
+		pass := false
+		switch f.Channel() {
+		case 0:
+			pass = l.onConnectionFrame(f.Method())
+		case l.ownChannel:
+			l.onPresenceFrame(f)
+		default:
+			pass = l.onChannelFrame(f)
+		}
+		if pass {
+			for _, g := range l.cutToSize(f) {
+				l.toWorker.push(g)
+			}
+		}
+	}
+}
+
+// onConnectionFrame takes a method on channel 0, and reports whether the worker gets it.
+func (l *loop) onConnectionFrame(m wire.Method) bool {
+	switch m {
+	case wire.ConnectionClose, wire.ConnectionCloseOK:
+		l.leaving.Store(true)
+		l.session.BrokerLeaves()
+		l.advanceAll()
+		l.abandonGivenUp()
+	case wire.ConnectionBlocked, wire.ConnectionUnblocked:
+		l.onBlocked(m == wire.ConnectionBlocked)
+		return l.hearsBlocked
+	}
+	return true
+}
+
+// onChannelFrame carries out what the session decides about a frame, and reports whether the worker
+// gets it.
+func (l *loop) onChannelFrame(f wire.Frame) bool {
+	id, m := f.Channel(), f.Method()
+	ch := l.session.Channel(id)
+	d, err := l.session.FromBroker(f)
+	if err != nil {
+		l.cut(err)
+		return false
+	}
+	// Neither a confirm nor a part of a content changes the held deliveries.
+	if d.Arrived || f.Type() == wire.FrameMethod && !m.HasContent() && len(d.Ended) == 0 || m == wire.ChannelClose {
+		l.advance(ch)
+	}
+	for _, e := range d.Ended {
+		l.ledger.finish(e)
+	}
+	l.abandonGivenUp()
+	// The broker must get the answer to a close before the worker uses the number of the channel again.
+	l.sendUrgent(d.ToBroker)
+	if len(d.ToWorker) > 0 {
+		if err := l.toWorker.inject(id, d.ToWorker); errors.Is(err, errSlowWorker) {
+			l.cut(err)
+		}
+	}
+	// When the worker has got the beginning of a content, it gets the rest, too.
+	return d.Pass || !d.Held && f.Type() != wire.FrameMethod && l.toWorker.inContent(id)
+}
+
+// onBrokerEnd takes the end of the broker reader.
+func (l *loop) onBrokerEnd(err error) {
+	if l.brokerEnded = true; l.leaving.Load() && !l.session.Lost() {
+		l.intake.stopAt(time.Now().Add(linger))
+	} else {
+		l.cut(errors.Join(errBrokerLost, err))
+	}
+}
+
+// abandonGivenUp hands the messages that the session has given up over to settlement.
+func (l *loop) abandonGivenUp() {
+	if all := l.session.GivenUp(); len(all) > 0 {
+		l.ledger.abandon(all, l.presence.name(), !l.leaving.Load())
+	}
+}

@@ -1,0 +1,62 @@
+package rabbit
+
+import (
+	"net"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/failpoint"
+	"github.com/starintel/fencerider/rabbit/session"
+)
+
+// brokerWrite is one write to the broker.
+type brokerWrite struct {
+	frames []byte
+	// messages are those whose time limits hold for the frames.
+	messages []*session.Message
+	// excused is set when the broker may take longer than the arrival bound, and present when the
+	// presence queue exists. Settlement sends no message of the connection while both hold.
+	excused, present bool
+}
+
+// writeBroker carries out the writes of the loop.
+func (c *conn) writeBroker() {
+	for w := range c.writes {
+		err := w.send(c.up)
+		if err != nil {
+			c.reset(err)
+		}
+		c.post(func(l *loop) { l.onWritten(err) })
+	}
+}
+
+// send writes the frames. Directly before the system call it checks once more that every fenced
+// message among them may still be sent.
+func (w brokerWrite) send(to net.Conn) error {
+	// The clock is read once for all messages. It also counts the time while the machine is suspended,
+	// and so each reading costs a system call.
+	var first *fence.Accepted
+	for _, m := range w.messages {
+		if m.Fenced() && (first == nil || m.Accepted.Sooner(first)) {
+			first = m.Accepted
+		}
+	}
+	var deadline time.Time
+	if first != nil {
+		left := first.Remaining()
+		if left <= 0 && !(w.excused && w.present) {
+			return errLate
+		}
+		if !w.excused {
+			deadline = time.Now().Add(left)
+		}
+		failpoint.Hit("rabbit.before-send")
+	}
+	_ = to.SetWriteDeadline(deadline)
+	_, err := to.Write(w.frames)
+	if failpoint.Enabled && err == nil && slices.ContainsFunc(w.messages, (*session.Message).EndsWithWrite) {
+		failpoint.Hit("rabbit.after-effect")
+	}
+	return err
+}

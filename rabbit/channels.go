@@ -1,0 +1,61 @@
+package rabbit
+
+import (
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// open starts a channel. When the broker has not closed an earlier channel with the same number yet,
+// open waits for that. A client need not wait, and the sidecar must not mix up the two channels.
+func (l *loop) open(cmd command) {
+	switch {
+	case cmd.channel == l.ownChannel:
+		l.onViolation(&protocolError{530, "NOT_ALLOWED - channel number is larger than the negotiated channel_max"})
+	case l.session.Reopen(cmd.channel) == session.Violates:
+		l.onViolation(&protocolError{504, "CHANNEL_ERROR - second 'channel.open' seen"})
+	case !l.awaitWithin(closeWait, func() bool { return l.session.Reopen(cmd.channel) == session.Opens }):
+		l.cut(errChannelOpen)
+	default:
+		ch := l.session.Open(cmd.channel)
+		ch.Number = l.server.channels.Add(1)
+		l.outbox.add(framesFor(ch, cmd.frame))
+	}
+}
+
+// workerCloses handles the worker's channel.close.
+func (l *loop) workerCloses(cmd command, ch *session.Channel) {
+	pass := l.session.WorkerCloses(cmd.channel)
+	if l.advance(ch); pass {
+		l.closeAtBroker(ch, cmd.frame)
+	} else {
+		// The channel was closed before, and the worker did not know that yet.
+		_ = l.toWorker.inject(cmd.channel, wire.AppendMethod(nil, cmd.channel, wire.ChannelCloseOK, nil))
+	}
+}
+
+// closeAtBroker queues a channel.close. The broker gets it after it has confirmed the messages that
+// were accepted before. Otherwise settlement would publish them a second time.
+func (l *loop) closeAtBroker(ch *session.Channel, frame []byte) {
+	l.outbox.add(outbound{Outbound: session.Outbound{Channel: ch, Step: session.ClosesChannel}, bytes: frame, drains: ch != nil})
+}
+
+// refuseChannel closes a channel on both sides, unless it ends for another reason.
+func (l *loop) refuseChannel(ch *session.Channel, code uint16, text string, m wire.Method) {
+	if l.session.Refuse(ch) {
+		l.closeRefused(ch, code, text, m)
+	}
+}
+
+// closeRefused tells both sides that the session has closed a channel.
+func (l *loop) closeRefused(ch *session.Channel, code uint16, text string, m wire.Method) {
+	l.advance(ch)
+	l.refuse(ch.ID(), wire.Close{Code: code, Text: text, Method: m}.Append(nil, ch.ID(), wire.ChannelClose))
+	l.closeAtBroker(ch, wire.Close{Code: 200, Text: "fenced"}.Append(nil, ch.ID(), wire.ChannelClose))
+}
+
+// refuse sends the worker a refusal. A worker that cannot get it loses its connection.
+func (l *loop) refuse(id uint16, frames []byte) {
+	if err := l.toWorker.inject(id, frames); err != nil {
+		l.cut(err)
+	}
+}

@@ -1,0 +1,219 @@
+package rabbit
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+const (
+	// tickEvery is how often arrival bounds, held deliveries and heartbeats are checked.
+	tickEvery = 100 * time.Millisecond
+	// closeWait is how long the broker has to close a channel.
+	closeWait = 5 * time.Second
+)
+
+// Reasons why a connection to the broker ends.
+var (
+	errBrokerLost  = errors.New("connection to the broker was lost")
+	errUnconfirmed = errors.New("the broker did not confirm a message within its arrival bound")
+	errLate        = errors.New("the time to send a message has run out")
+	errChannelOpen = errors.New("the broker did not close a channel in time")
+)
+
+// host gives a loop its events and does everything for it that blocks. A [conn] is the host in
+// production, and the model in tests.
+type host interface {
+	// step waits for one event and calls the loop's method for it.
+	step(wakeup)
+	// spawn calls work in another goroutine. Its end is the event then.
+	spawn(work func(), then func(*loop))
+	// post sends the loop an event from another goroutine.
+	post(event func(*loop))
+	// write starts a write to the broker. Its end is the event onWritten.
+	write(brokerWrite)
+	// reset drops the connection to the broker with its unsent bytes, and ends the loop's context.
+	reset(reason error)
+	now() time.Time
+}
+
+// wakeup says what else ends a step: commands of the worker, a time, or a channel that is closed.
+type wakeup struct {
+	commands bool
+	after    time.Duration
+	closed   <-chan struct{}
+}
+
+// loop is the one owner of a connection's session. It decides the worker's commands in their order.
+// While a command waits, the loop handles all other events. The methods for events begin with "on",
+// and never wait.
+type loop struct {
+	*terms
+	host     host
+	ctx      context.Context
+	session  *session.Session
+	intake   *intake
+	toWorker *clientWriter
+	outbox   outbox
+	resolver resolver
+	ledger   ledger
+	presence presence
+	alarm    alarm
+
+	// commands and losses are not decided yet.
+	commands []command
+	losses   []leaseLoss
+	// waits has, for each delivery whose lease is awaited, the function that cancels the wait.
+	waits map[*session.Arrival]context.CancelFunc
+	// uncommitted are the publishes of all open transactions.
+	uncommitted map[*session.Message]*uncommitted
+	// workerEnded and brokerEnded are set when the reader of that side has ended.
+	workerEnded, brokerEnded bool
+	// leaving is set when connection.close is on its way, from either side. The broker reader reads it.
+	leaving atomic.Bool
+}
+
+// newLoop returns the loop of a connection that is open.
+func newLoop(ctx context.Context, t *terms, h host, in *intake, toWorker *clientWriter) *loop {
+	l := &loop{
+		terms: t, host: h, ctx: ctx, intake: in, toWorker: toWorker, presence: presence{channel: t.ownChannel},
+		resolver: resolver{terms: t}, ledger: ledger{terms: t, namings: make(map[*fence.Accepted]*naming)},
+		waits: make(map[*session.Arrival]context.CancelFunc), uncommitted: make(map[*session.Message]*uncommitted),
+	}
+	l.session = session.New(l.rules())
+	return l
+}
+
+// serve returns when the worker's last command is written, and the broker has answered for every
+// fenced message or is lost.
+func (l *loop) serve() {
+	for !l.workerEnded || len(l.commands) > 0 {
+		if l.betweenBatches(); len(l.commands) == 0 {
+			l.step(wakeup{commands: true})
+			continue
+		}
+		commands := l.commands
+		l.commands = nil
+		l.decideBehindResults(commands)
+	}
+	l.session.DropTransactions()
+	l.forgetDropped()
+	l.await(func() bool { return l.outbox.empty() && l.drained(nil) })
+	l.outbox.closed = true
+	l.dismiss()
+}
+
+// end waits for the last calls, and hands every accepted message without a
+// confirm over to settlement. The connection to the broker is closed, and the context has ended.
+func (l *loop) end() {
+	l.await(func() bool { return len(l.waits) == 0 })
+	l.ledger.abandon(l.session.End(), l.presence.name(), false)
+}
+
+// betweenBatches does the sidecar's own work that must not come between the commands of a batch.
+func (l *loop) betweenBatches() {
+	l.await(l.outbox.hasRoom)
+	for _, loss := range l.losses {
+		l.takeBack(loss)
+	}
+	l.losses = nil
+	l.forgetDropped()
+	if l.presence.leaving && l.presence.answered && l.session.Idle() && len(l.uncommitted) == 0 {
+		l.sendUrgent(l.presence.leave())
+	}
+	for _, f := range l.session.ToBroker() {
+		l.outbox.add(framesFor(f.Channel, f.Bytes))
+	}
+}
+
+// step writes what is queued for the broker, or else handles one event. Either may be what the caller
+// waits for.
+func (l *loop) step(w wakeup) {
+	if !l.forward() {
+		l.toWorker.setEager(l.session.Unconfirmed() > 0)
+		l.host.step(w)
+	}
+}
+
+// await handles events until a condition holds.
+func (l *loop) await(met func() bool) {
+	for !met() {
+		l.step(wakeup{})
+	}
+}
+
+// awaitWithin is await with a limit. It also ends when the broker is lost, and reports whether the
+// condition holds.
+func (l *loop) awaitWithin(limit time.Duration, met func() bool) bool {
+	for end := l.host.now().Add(limit); !met(); limit = end.Sub(l.host.now()) {
+		if limit <= 0 || l.session.Lost() {
+			return false
+		}
+		l.step(wakeup{after: limit})
+	}
+	return true
+}
+
+// call handles events until a function that blocks has returned. The function must not use the session.
+func (l *loop) call(work func()) {
+	returned := false
+	l.host.spawn(work, func(*loop) { returned = true })
+	l.await(func() bool { return returned })
+}
+
+// onCommands takes commands of the worker. No commands mean that its reader has ended.
+func (l *loop) onCommands(commands []command) {
+	if l.workerEnded = len(commands) == 0; len(l.commands) > 0 {
+		commands = append(l.commands, commands...)
+	}
+	l.commands = commands
+}
+
+// onTick times held deliveries, enforces arrival bounds and sends heartbeats.
+func (l *loop) onTick() {
+	for _, ch := range l.session.Renumbered() {
+		if ch.Holds() {
+			l.advance(ch)
+		}
+	}
+	now := l.host.now()
+	if !l.alarm.excuses(now) && l.session.Oldest(func(m *session.Message) bool { return m.Accepted.Late() }) {
+		l.cut(errUnconfirmed)
+	}
+	if l.heartbeat > 0 && l.toWorker.idle() >= l.heartbeat/2 {
+		_ = l.toWorker.inject(0, wire.Heartbeat)
+	}
+	if !l.outbox.writing && now.Sub(l.outbox.wrote) >= l.upHeartbeat/2 {
+		l.sendUrgent(wire.Heartbeat)
+	}
+}
+
+// cut resets the connection to the broker, so that no message arrives late.
+func (l *loop) cut(reason error) {
+	l.host.reset(reason)
+	l.session.Lose()
+	l.toWorker.loosen()
+	l.intake.stop()
+}
+
+// dismiss ends every channel for a worker that has gone. Its deliveries go back to their queues at
+// the broker.
+func (l *loop) dismiss() {
+	l.session.Dismiss()
+	l.advanceAll()
+}
+
+// onViolation ends a connection whose worker broke the protocol. Messages that were accepted before
+// are still confirmed.
+func (l *loop) onViolation(pe *protocolError) {
+	l.log.Info("a worker broke the protocol", zap.Error(pe))
+	_ = l.toWorker.inject(0, wire.Close{Code: pe.code, Text: pe.text}.Append(nil, 0, wire.ConnectionClose))
+	l.intake.stop()
+}

@@ -1,0 +1,151 @@
+package rabbit
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+const (
+	// writeBytes is how much is gathered for one write.
+	writeBytes = 256 << 10
+	// The next command waits while the outbox has more than outboxBytes or outboxLength.
+	outboxBytes  = 8 << 20
+	outboxLength = 2 * batchCommands
+)
+
+// outbound is a message or a command in the outbox.
+type outbound struct {
+	session.Outbound
+	// bytes are the frames of a command, or the properties with which publish is sent.
+	bytes   []byte
+	publish *settle.Message
+	// drains is set when it is sent only after the broker has answered for every earlier fenced message
+	// of its channel. Without a channel it waits for all channels.
+	drains bool
+	// last is set for the last command of the connection.
+	last bool
+}
+
+// framesFor returns frames that change nothing in the session. The channel may be nil.
+func framesFor(ch *session.Channel, frames []byte) outbound {
+	return outbound{Outbound: session.Outbound{Channel: ch}, bytes: frames}
+}
+
+func (out *outbound) size() int {
+	if out.publish != nil {
+		return len(out.bytes) + len(out.publish.Body)
+	}
+	return len(out.bytes)
+}
+
+// outbox is the queue to the broker.
+type outbox struct {
+	queue []outbound
+	size  int
+	// urgent are small frames that overtake the queue. The queue may rely on them.
+	urgent []byte
+	// current is the latest write, whose memory the next one uses. The broker writer has it while
+	// writing is set. wrote is when it ended.
+	current brokerWrite
+	writing bool
+	wrote   time.Time
+	// closed is set when nothing more is written.
+	closed bool
+}
+
+func (o *outbox) add(out outbound) { o.queue, o.size = append(o.queue, out), o.size+out.size() }
+
+func (o *outbox) hasRoom() bool { return o.size <= outboxBytes && len(o.queue) <= outboxLength }
+
+func (o *outbox) empty() bool { return len(o.queue)+len(o.urgent) == 0 && !o.writing }
+
+// sendUrgent has small frames overtake the queue. When many wait, the broker has not read for a long
+// time, and the connection is cut.
+func (l *loop) sendUrgent(frames []byte) {
+	if l.outbox.urgent = append(l.outbox.urgent, frames...); len(l.outbox.urgent) > writeBytes {
+		l.cut(errBrokerLost)
+	}
+}
+
+// drained reports whether no confirm is to come on a channel, or on any channel for nil. That holds at
+// the latest when an arrival bound has passed, since the connection is cut then.
+func (l *loop) drained(ch *session.Channel) bool { return l.session.Lost() || l.session.Drained(ch) }
+
+// forward gathers the head of the outbox into one write, unless one is under way. It reports whether
+// it has taken anything.
+func (l *loop) forward() bool {
+	o, w := &l.outbox, &l.outbox.current
+	if o.writing || o.closed || o.empty() {
+		return false
+	}
+	w.frames, o.urgent = append(w.frames, o.urgent...), nil
+	n := 0
+	for ; n < len(o.queue) && len(w.frames) < writeBytes; n++ {
+		out := &o.queue[n]
+		if out.drains && (len(w.frames) > 0 || !l.drained(out.Channel)) {
+			break
+		}
+		l.place(out, w)
+		o.size -= out.size()
+	}
+	o.queue = slices.Delete(o.queue, 0, n)
+	l.abandonGivenUp()
+	switch {
+	case len(w.frames) == 0:
+		return n > 0
+	case l.session.Lost():
+		l.onWritten(errBrokerLost)
+	default:
+		w.excused, w.present, o.writing = l.alarm.excuses(l.host.now()), l.presence.there, true
+		l.host.write(*w)
+	}
+	return true
+}
+
+// place adds frames to a write, or leaves them out, as the session decides.
+func (l *loop) place(out *outbound, w *brokerWrite) {
+	if out.last {
+		l.leaving.Store(true)
+	}
+	p := l.session.Place(out.Outbound)
+	if p.Refused {
+		l.ledger.finish(session.Ending{Message: out.Message, Answer: session.Refused})
+	}
+	if p.Held != nil {
+		w.messages = append(w.messages, p.Held)
+	}
+	if p.SelectFirst {
+		w.frames = wire.AppendMethod(w.frames, out.Channel.ID(), wire.ConfirmSelect, []byte{1})
+	}
+	switch {
+	case !p.Send:
+	case out.publish != nil:
+		w.frames = out.publish.AppendTo(w.frames, out.Channel.ID(), out.bytes, l.upFrameMax)
+	default:
+		w.frames = append(w.frames, out.bytes...)
+	}
+}
+
+// onWritten takes the end of a write. It ends the commits of acknowledgements, since the broker does
+// not answer them.
+func (l *loop) onWritten(err error) {
+	o, w := &l.outbox, l.outbox.current
+	if err != nil {
+		l.cut(err)
+		l.session.Unsent(w.messages)
+	}
+	for _, m := range w.messages {
+		if err == nil && m.EndsWithWrite() {
+			l.ledger.end(m.Accepted, leaseclient.OutcomeConfirmed)
+		}
+	}
+	if clear(w.messages); cap(w.frames) > 4*writeBytes {
+		w.frames = nil
+	}
+	o.current, o.writing, o.wrote = brokerWrite{frames: w.frames[:0], messages: w.messages[:0]}, false, l.host.now()
+}

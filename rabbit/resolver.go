@@ -1,0 +1,191 @@
+package rabbit
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"strconv"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// Headers of a message with which a worker tells the sidecar how to treat it.
+const (
+	headerLease      = "x-fencerider-lease"
+	headerIdempotent = "x-fencerider-idempotent"
+)
+
+// maxExchanges bounds the proved exchanges that a connection remembers.
+const maxExchanges = 10_000
+
+// resolver finds the leases of commands and makes their commits. It does not use the session, so the
+// loop can have another goroutine run it while a lease is acquired.
+type resolver struct {
+	*terms
+	// proved are the exchanges to which the worker's own user is known to have the right to publish.
+	proved map[string]bool
+}
+
+// resolve goes on with the commands of a batch. Unless it may wait, it stops before a publish whose
+// lease must be acquired, and returns false.
+//
+// When a publish has to wait until another holder releases its lease, the batch ends before it. The
+// publishes before it are executed first and release the leases that were acquired for them.
+func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
+	for resumed := mayWait; b.resolved < len(b.admissions); b.resolved, resumed = b.resolved+1, false {
+		cmd, adm := b.commands[b.resolved], &b.admissions[b.resolved]
+		held := adm.held
+		switch {
+		case adm.err != nil, cmd.ack == nil && cmd.publish == nil:
+			continue
+		case cmd.ack != nil:
+			*adm = r.resolveAck(cmd.ack)
+		default:
+			if !resumed {
+				b.decision, adm.err = r.askPolicy(cmd.publish)
+			}
+			if adm.err != nil {
+				break
+			}
+			if b.decision.OnWrite && !mayWait {
+				return false
+			}
+			*adm = r.resolvePublish(ctx, cmd.publish, b.decision, b.decision.OnWrite && b.impatient())
+		}
+		if r.opts.Observe != nil && !adm.free {
+			r.observe(adm)
+		}
+		switch adm.held = held; {
+		case len(b.groups) > 0 && errors.Is(adm.err, fence.ErrBusy):
+			b.admissions = b.admissions[:b.resolved]
+		case adm.err == nil && !adm.free && !held:
+			if b.join(b.resolved); adm.right != "" {
+				b.admissions = b.admissions[:b.resolved+1] // see decide
+			}
+		}
+	}
+	return true
+}
+
+// observe reports what the gate would say, and lets the command pass.
+func (r *resolver) observe(adm *admission) {
+	if adm.err == nil {
+		adm.err = r.opts.Observe.Current(adm.ref)
+	}
+	if adm.err != nil {
+		r.wouldRefuse(adm.err)
+	} else {
+		r.opts.OnResult(fence.WriteResult{})
+	}
+	*adm = admission{free: true}
+}
+
+// resolvePublish finds the lease that the policy asks for, and makes the commit without its effect.
+// With noWait, a lease that another holder has is refused instead of waited for.
+func (r *resolver) resolvePublish(ctx context.Context, p *settle.Message, d policy.Decision, noWait bool) admission {
+	if d.Verdict == policy.Off || d.Verdict == policy.Pass {
+		return admission{free: true}
+	}
+	if d.OnWrite {
+		// Acquiring a lease may take time, and nothing else bounds it here.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.opts.Timeout)
+		defer cancel()
+	}
+	w := wishesOf(p)
+	ref, release, err := fence.ChooseOrAcquire(ctx, r.leases(), r.opts.Pool, d, w.lease, noWait)
+	if err != nil {
+		return admission{err: err}
+	}
+	p.Short = d.ShortStamp
+	if settle.EffectSize(r.vhost, p) > r.opts.MaxEffect {
+		return admission{release: release, err: &leaseclient.Error{
+			Code: leaseclient.CodeTooLarge, Op: "seal",
+			Detail: "a fenced message may have at most " + strconv.Itoa(r.opts.MaxEffect) + " bytes with its properties",
+		}}
+	}
+	id, repeatable := leaseclient.NewID("commit"), false
+	if mid, _ := p.Props.MessageID(); w.idempotent && mid != "" {
+		sum := sha256.Sum256([]byte(ref.LockKey + "\x00" + mid))
+		id, repeatable = "commit_"+hex.EncodeToString(sum[:16]), true
+	}
+	return admission{ref: ref, repeatable: repeatable, right: r.rightFor(p.Exchange), release: release, commit: leaseclient.Commit{
+		ID: id, Kind: leaseclient.KindPublish, Target: p.Exchange + " " + p.RoutingKey, Once: !repeatable,
+		TraceID: fence.TraceOf(ref, w.traceparent), Traceparent: w.traceparent,
+	}}
+}
+
+// rightFor is unproved with a cache.
+func (r *resolver) rightFor(exchange string) string {
+	if r.user == "" || r.proved[exchange] {
+		return ""
+	}
+	if right := r.unproved(exchange); right != "" {
+		return right
+	}
+	if r.proved == nil || len(r.proved) >= maxExchanges {
+		r.proved = make(map[string]bool)
+	}
+	r.proved[exchange] = true
+	return ""
+}
+
+// askPolicy returns what the policy says about a publish.
+func (r *resolver) askPolicy(p *settle.Message) (policy.Decision, error) {
+	keys, ok := moreKeys(p)
+	if !ok {
+		return policy.Decision{}, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: "CC and BCC must be lists of texts"}
+	}
+	d, err := r.opts.Policy().ResolvePublish(policy.Publish{
+		Exchange: p.Exchange, RoutingKey: p.RoutingKey, MoreKeys: keys, Header: session.Headers(p.Props), Body: p.Body,
+	})
+	if err != nil {
+		return d, &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: d.Reason, Err: err}
+	}
+	return d, nil
+}
+
+// wishes are what a worker asks for in the headers of a message.
+type wishes struct {
+	lease      string
+	idempotent bool
+	// traceparent is passed on unchanged. The stamp takes its trace id from it when the lease has
+	// none.
+	traceparent string
+}
+
+// wishesOf reads the wishes of a message.
+func wishesOf(p *settle.Message) wishes {
+	var w wishes
+	p.Props.Headers(func(f wire.Field) {
+		switch f.Key {
+		case headerLease:
+			w.lease, _ = f.Text()
+		case fence.HeaderTraceparent:
+			w.traceparent, _ = f.Text()
+		case headerIdempotent:
+			w.idempotent = f.True()
+		}
+	})
+	return w
+}
+
+// moreKeys returns the routing keys of the headers CC and BCC, by which RabbitMQ routes a message,
+// too. ok is false when one of the headers is not a list of texts.
+func moreKeys(p *settle.Message) (keys []string, ok bool) {
+	ok = true
+	p.Props.Headers(func(f wire.Field) {
+		if f.Key == "CC" || f.Key == "BCC" {
+			k, texts := f.Texts()
+			ok = ok && texts
+			keys = append(keys, k...)
+		}
+	})
+	return keys, ok
+}
