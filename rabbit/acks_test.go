@@ -12,6 +12,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -42,13 +43,20 @@ rabbit:
 // jobs fills the test's queue with a message for each target.
 func (s *setup) jobs(targets ...string) {
 	s.t.Helper()
+	must(s.t, s.direct.Confirm(false))
+	var sent []*amqp091.DeferredConfirmation
 	for i, n := range targets {
 		h := amqp091.Table{"target": n}
 		if n == "" {
 			h = nil
 		}
-		if err := s.direct.PublishWithContext(s.t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(fmt.Sprint(i)), Headers: h}); err != nil {
-			s.t.Fatal(err)
+		d, err := s.direct.PublishWithDeferredConfirmWithContext(s.t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(fmt.Sprint(i)), Headers: h})
+		must(s.t, err)
+		sent = append(sent, d)
+	}
+	for _, d := range sent {
+		if !d.Wait() {
+			s.t.Fatal("the broker has not taken a job")
 		}
 	}
 }
@@ -91,6 +99,7 @@ func newAckSetup(t testing.TB, targets ...string) *setup {
 // TestStaleHolderCannotAcknowledge: when a worker has lost its lease, its job goes back to the
 // queue, and the next holder gets it.
 func TestStaleHolderCannotAcknowledge(t *testing.T) {
+	t.Parallel()
 	for name, ack := range map[string]func(d amqp091.Delivery) error{
 		"ack":             func(d amqp091.Delivery) error { return d.Ack(false) },
 		"ack up to":       func(d amqp091.Delivery) error { return d.Ack(true) },
@@ -119,12 +128,13 @@ func TestStaleHolderCannotAcknowledge(t *testing.T) {
 				t.Fatal(err)
 			}
 			s.closed()
-			eventually(t, "the successor's acknowledgement is accepted", func() bool { return len(s.gate.Begun()) == 1 })
+			leasetest.Eventually(t, "the successor's acknowledgement is accepted", func() bool { return len(s.gate.Begun()) == 1 })
 		})
 	}
 }
 
 func TestAcknowledgementsWithTheirLease(t *testing.T) {
+	t.Parallel()
 	s := newAckSetup(t, "x", "y")
 	s.jobs("x", "x", "y", "y", "x", "x")
 	conn, ch := s.worker()
@@ -142,7 +152,7 @@ func TestAcknowledgementsWithTheirLease(t *testing.T) {
 		}
 		return n
 	}
-	eventually(t, "the acknowledgements are accepted", func() bool { return accepted() == 4 })
+	leasetest.Eventually(t, "the acknowledgements are accepted", func() bool { return accepted() == 4 })
 	s.closed()
 	// Giving a message back needs no lease.
 	s.lost.Store(true)
@@ -166,6 +176,7 @@ func TestAcknowledgementsWithTheirLease(t *testing.T) {
 }
 
 func TestAcknowledgementOfSeveralLeasesStopsAtTheLostOne(t *testing.T) {
+	t.Parallel()
 	s := newAckSetup(t, "x") // the sidecar has no lease of y
 	s.jobs("x", "x", "y", "x")
 	conn, ch := s.worker()
@@ -182,6 +193,7 @@ func TestAcknowledgementOfSeveralLeasesStopsAtTheLostOne(t *testing.T) {
 }
 
 func TestWhatCannotBeAcknowledgedUnderALease(t *testing.T) {
+	t.Parallel()
 	for name, do := range map[string]func(s *setup, ch *amqp091.Channel) error{
 		"consume without acknowledgements": func(s *setup, ch *amqp091.Channel) error {
 			_, err := ch.Consume(s.queue, "", true, false, false, false, nil)
@@ -220,6 +232,7 @@ func TestWhatCannotBeAcknowledgedUnderALease(t *testing.T) {
 }
 
 func TestGetAndOtherQueues(t *testing.T) {
+	t.Parallel()
 	s := newAckSetup(t, "x")
 	free := s.queueWith(nil)
 	s.jobs("x")
@@ -257,6 +270,7 @@ func TestGetAndOtherQueues(t *testing.T) {
 }
 
 func TestAcknowledgementsInATransaction(t *testing.T) {
+	t.Parallel()
 	s := newAckSetup(t, "x")
 	s.jobs("x", "x")
 	conn, ch := s.transacted()
@@ -299,6 +313,7 @@ func TestAcknowledgementsInATransaction(t *testing.T) {
 }
 
 func TestAcknowledgementThatIsNotSentIsNotFinishedByOthers(t *testing.T) {
+	t.Parallel()
 	s := newAckSetup(t, "x")
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
@@ -315,6 +330,7 @@ func TestAcknowledgementThatIsNotSentIsNotFinishedByOthers(t *testing.T) {
 }
 
 func TestTooManyUnacknowledged(t *testing.T) {
+	t.Parallel()
 	p, l := fencedAcks(t, "q", "x")
 	s := newScripted(t, script{policy: p, leases: l})
 	w, b := s.starts()

@@ -17,6 +17,7 @@ import (
 // TestReturnedMessageMayBeSentAgain: when a repeatable message could not be routed, the worker may
 // send it again under the same id.
 func TestReturnedMessageMayBeSentAgain(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -49,6 +50,7 @@ func TestReturnedMessageMayBeSentAgain(t *testing.T) {
 // TestBothCloseAChannel: the sidecar wants to close a channel over one message, and waits for the
 // broker's answer to an earlier one. The broker closes the channel over that earlier one.
 func TestBothCloseAChannel(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	p, err := policy.Parse([]byte(`
 version: 1
@@ -94,6 +96,7 @@ rabbit:
 // TestLateCommitIsNotSent: the arrival bound is also checked before tx.commit is sent, since only
 // that makes the messages visible.
 func TestLateCommitIsNotSent(t *testing.T) {
+	t.Parallel()
 	s := newConfirming(t)
 	ch := s.l.session.Open(1)
 	if way, refusal := s.l.session.SelectTransactions(ch); way != session.Sends {
@@ -117,6 +120,7 @@ func TestLateCommitIsNotSent(t *testing.T) {
 // TestWorkerAndBrokerCloseAChannel: both close the channel at the same time. The broker must get
 // the worker's answer, or it keeps the number of the channel.
 func TestWorkerAndBrokerCloseAChannel(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	w := s.byHand(upstream.InitialFrame - stampRoom)
 	for range 20 {

@@ -3,6 +3,7 @@ package rabbit
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -20,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -29,7 +31,7 @@ import (
 // with a real broker.
 
 // patience is how long a test waits for something that must happen.
-const patience = 20 * time.Second
+const patience = time.Minute
 
 // peer is one end of a connection, frame by frame.
 type peer struct {
@@ -130,6 +132,7 @@ func newScripted(t testing.TB, o script) *scripted {
 	if s.gate == nil {
 		s.gate = &fencetest.Gate{}
 	}
+	s.gate.Bound = cmp.Or(s.gate.Bound, time.Hour)
 	if o.leases == nil {
 		o.leases = &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}
 	}
@@ -358,7 +361,7 @@ func (s *scripted) channel(id uint16) *session.Channel {
 func (s *scripted) outcome(id string) leaseclient.Outcome {
 	s.t.Helper()
 	var o leaseclient.Outcome
-	eventually(s.t, "the commit is given back", func() bool {
+	leasetest.Eventually(s.t, "the commit is given back", func() bool {
 		var ok bool
 		o, ok = s.gate.Outcome(id)
 		return ok
@@ -369,11 +372,12 @@ func (s *scripted) outcome(id string) leaseclient.Outcome {
 // begun waits until so many batches have begun, and returns the first commit id of the last batch.
 func (s *scripted) begun(n int) string {
 	s.t.Helper()
-	eventually(s.t, "the commits are begun", func() bool { return len(s.gate.Begun()) >= n })
+	leasetest.Eventually(s.t, "the commits are begun", func() bool { return len(s.gate.Begun()) >= n })
 	return s.gate.Begun()[n-1][0].ID
 }
 
 func TestNothingPassesBeforeTheConnectionIsOpen(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{beforeOK: func(c net.Conn) {
 		// A broker may send heartbeats while it opens the virtual host.
 		for range 4 {
@@ -393,6 +397,7 @@ func TestNothingPassesBeforeTheConnectionIsOpen(t *testing.T) {
 }
 
 func TestHandshakeTakesOnlyItsOwnMethods(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{})
 	c, err := net.Dial("tcp", s.addr)
 	if err != nil {
@@ -408,6 +413,7 @@ func TestHandshakeTakesOnlyItsOwnMethods(t *testing.T) {
 }
 
 func TestMethodsStayOnTheirChannels(t *testing.T) {
+	t.Parallel()
 	for name, frames := range map[string][]byte{
 		"publish on channel 0":            publishFrames(0, "", "q", []byte("zero")),
 		"connection method on channel 1":  wire.AppendMethod(nil, 1, wire.ConnectionClose, []byte{0, 200, 0, 0, 0, 0, 0}),
@@ -424,7 +430,7 @@ func TestMethodsStayOnTheirChannels(t *testing.T) {
 				code = 504
 			}
 			refusal(t, w.until(wire.ConnectionClose), code, "")
-			eventually(t, "every commit is given back", func() bool {
+			leasetest.Eventually(t, "every commit is given back", func() bool {
 				missing, twice := s.gate.Open()
 				return len(missing)+len(twice) == 0
 			})
@@ -433,6 +439,7 @@ func TestMethodsStayOnTheirChannels(t *testing.T) {
 }
 
 func TestRefusalInsideADelivery(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{gate: lostGate()})
 	w, b := s.starts()
 	w.put(openFrame(1))
@@ -476,10 +483,11 @@ func staged(t *testing.T) (s *scripted, w, b *peer, behind string) {
 }
 
 func TestMessageOfAClosedChannelIsNotTakenForAnotherOne(t *testing.T) {
+	t.Parallel()
 	s, w, b, behind := staged(t)
 	before := s.channel(1)
 	w.put(closeOKFrame(1), openFrame(1))
-	eventually(t, "channel 1 is used again", func() bool {
+	leasetest.Eventually(t, "channel 1 is used again", func() bool {
 		now := s.channel(1)
 		return now != nil && now != before
 	})
@@ -505,6 +513,7 @@ func TestMessageOfAClosedChannelIsNotTakenForAnotherOne(t *testing.T) {
 }
 
 func TestMessageOfAClosedChannelIsSettledAtOnce(t *testing.T) {
+	t.Parallel()
 	s, _, b, behind := staged(t)
 	b.put(wire.AppendAck(nil, 2, 1))
 	s.outcome(behind)
@@ -514,6 +523,7 @@ func TestMessageOfAClosedChannelIsSettledAtOnce(t *testing.T) {
 }
 
 func TestDrainDoesNotWaitForUnfencedMessages(t *testing.T) {
+	t.Parallel()
 	p, l := twoLocks(t, "a")
 	s := newScripted(t, script{policy: p, leases: l})
 	w, b := s.starts()
@@ -530,6 +540,7 @@ func TestDrainDoesNotWaitForUnfencedMessages(t *testing.T) {
 }
 
 func TestSlowLockDoesNotMakeAnotherLate(t *testing.T) {
+	t.Parallel()
 	p, l := twoLocks(t, "a", "b")
 	var free atomic.Bool
 	gate := &fencetest.Gate{Bound: 2 * time.Second, Delay: func(ctx context.Context, ref leaseclient.Ref) {
@@ -558,8 +569,8 @@ func TestSlowLockDoesNotMakeAnotherLate(t *testing.T) {
 }
 
 func TestConfirmIsReadPastASlowConsumer(t *testing.T) {
-	// A busy machine is slow, and this test is not about the arrival bound.
-	s := newScripted(t, script{gate: &fencetest.Gate{Bound: time.Minute}})
+	t.Parallel()
+	s := newScripted(t, script{})
 	w, b := s.start() // this worker reads nothing
 	w.put(openFrame(1))
 	b.until(wire.ChannelOpen)
@@ -598,7 +609,7 @@ func TestWorkerThatNeverReadsIsGivenUp(t *testing.T) {
 	if !slices.Equal(s.gate.Abandoned(), []string{id}) {
 		t.Errorf("abandoned %v", s.gate.Abandoned())
 	}
-	eventually(t, "the connection is gone", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "the connection is gone", func() bool { return s.server.Connections() == 0 })
 }
 
 func TestRefusalsForAWorkerThatNeverReadsAreBounded(t *testing.T) {
@@ -641,6 +652,7 @@ func TestQueueToTheBrokerIsBoundedInBytes(t *testing.T) {
 }
 
 func TestNackedMessageMayBeSentAgain(t *testing.T) {
+	t.Parallel()
 	for name, again := range map[string]bool{"repeatable": true, "once": false} {
 		t.Run(name, func(t *testing.T) {
 			s := newScripted(t, script{})

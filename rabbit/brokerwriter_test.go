@@ -17,6 +17,7 @@ import (
 // Several messages go to the broker in one write. When the time limit of one of them has passed,
 // none of them is sent. The position of that message does not matter.
 func TestOneLateMessageStopsTheWrite(t *testing.T) {
+	t.Parallel()
 	const messages = 3
 	for late := range messages + 1 { // the last round has no late message
 		gate := &fencetest.Gate{}

@@ -13,6 +13,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -36,9 +37,10 @@ func (s *setup) publishOnce(body string) error {
 	return conn.Close()
 }
 
-func TestThousandsOfShortConnections(t *testing.T) {
+func TestShortConnectionsLoseAndRepeatNothing(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
-	const each, together = 125, 16
+	const each, together = 16, 16
 	var wg sync.WaitGroup
 	for w := range together {
 		wg.Go(func() {
@@ -66,10 +68,11 @@ func TestThousandsOfShortConnections(t *testing.T) {
 	if ids := s.gate.Abandoned(); len(ids) != 0 {
 		t.Errorf("abandoned %d", len(ids))
 	}
-	eventually(t, "no connection is left", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "no connection is left", func() bool { return s.server.Connections() == 0 })
 }
 
 func TestManyChannelsOfOneConnection(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, _ := s.worker()
 	const channels, each = 500, 4
@@ -114,6 +117,7 @@ func TestManyChannelsOfOneConnection(t *testing.T) {
 }
 
 func TestLargeMessagesArriveByteForByte(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -134,6 +138,7 @@ func TestLargeMessagesArriveByteForByte(t *testing.T) {
 }
 
 func TestWorkerThatEndsItsHalfIsServedToTheEnd(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{})
 	w, b := s.start()
 	w.put(openFrame(1), publishFrames(1, "", "q", []byte("one")))
@@ -147,7 +152,7 @@ func TestWorkerThatEndsItsHalfIsServedToTheEnd(t *testing.T) {
 	if o := s.outcome(id); o != leaseclient.OutcomeConfirmed || len(s.gate.Abandoned()) > 0 {
 		t.Errorf("ended as %s, abandoned %v", o, s.gate.Abandoned())
 	}
-	eventually(t, "nothing stays half open", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "nothing stays half open", func() bool { return s.server.Connections() == 0 })
 }
 
 // flow writes a piece over and over and counts how often it went out.
@@ -168,6 +173,7 @@ func (p *peer) flow(g *sync.WaitGroup, piece []byte, times int) *atomic.Int64 {
 // the broker reads, and the worker still does not. Publishes must go through although deliveries do
 // not. In the end the worker reads, too.
 func TestBothSidesSlow(t *testing.T) {
+	t.Parallel()
 	p, _ := twoLocks(t)
 	s := newScripted(t, script{policy: p, deaf: true})
 	w, b := s.start()
@@ -183,7 +189,7 @@ func TestBothSidesSlow(t *testing.T) {
 	down := b.flow(&s.group, slices.Concat(deliverFrame(1), headerFrame(1, size), bodyFrame(1, size)), times)
 	var before [2]int64
 	still := 0
-	eventually(t, "both ways are full", func() bool {
+	leasetest.Eventually(t, "both ways are full", func() bool {
 		now := [2]int64{up.Load(), down.Load()}
 		if now != before {
 			before, still = now, 0

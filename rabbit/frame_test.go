@@ -42,6 +42,7 @@ func leastFrame(t *testing.T) int {
 }
 
 func TestStampHasRoomInAFullHeader(t *testing.T) {
+	t.Parallel()
 	for name, size := range map[string]int{"least": leastFrame(t), "whatever the broker has": 0} {
 		t.Run(name, func(t *testing.T) {
 			s := newSetup(t)
@@ -70,6 +71,7 @@ func TestStampHasRoomInAFullHeader(t *testing.T) {
 }
 
 func TestBodiesAreCutToTheWorkersFrames(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	body := bytes.Repeat([]byte("0123456789"), 5_000)
 	if err := s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: body}); err != nil {
@@ -97,6 +99,7 @@ func TestBodiesAreCutToTheWorkersFrames(t *testing.T) {
 }
 
 func TestStampThatDoesNotFitRefusesTheMessageOnly(t *testing.T) {
+	t.Parallel()
 	// A broker with the smallest frame size leaves no room for the stamp.
 	s := newScripted(t, script{frameMax: wire.MinFrameMax})
 	w, b := s.starts()
@@ -125,6 +128,7 @@ func TestStampThatDoesNotFitRefusesTheMessageOnly(t *testing.T) {
 }
 
 func TestWorkersFrameSize(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name             string
 		broker, offer    uint32

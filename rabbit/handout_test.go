@@ -17,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // testPool is a [fence.LeasePool]. It acquires the leases of all targets that are not busy.
@@ -175,6 +176,7 @@ func (s *setup) unacked(total int) int {
 }
 
 func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
+	t.Parallel()
 	for prefetch, want := range map[int]int{0: 3, 2: 2, 5: 5} {
 		s, l := newPoolSetup(t, "hold", func(o *Options) { o.LendPrefetch = 3 })
 		s.jobs(strings.Split(strings.Repeat("x", 8), "")...)
@@ -204,7 +206,7 @@ func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+		leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 		if err := ch.Close(); err != nil {
 			t.Error(err)
 		}
@@ -218,6 +220,7 @@ func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
 // TestHeldMessagesAreNobodysYet: an acknowledgement of everything includes only the messages that
 // the worker has got. When the consumer is cancelled, the held messages are in the queue again.
 func TestHeldMessagesAreNobodysYet(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
 	s.jobs("x", "y", "x", "y", "x")
@@ -227,7 +230,7 @@ func TestHeldMessagesAreNobodysYet(t *testing.T) {
 	for range 3 {
 		got = append(got, <-msgs)
 	}
-	eventually(t, "the broker has sent all", func() bool { return s.unacked(5) == 5 })
+	leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(5) == 5 })
 	// The latest message is acknowledged first, by itself. Then "everything" means the two before it.
 	if err := got[2].Ack(false); err != nil {
 		t.Fatal(err)
@@ -238,16 +241,16 @@ func TestHeldMessagesAreNobodysYet(t *testing.T) {
 	if err := ch.Ack(0, true); err != nil { // the worker has no message any more
 		t.Fatal(err)
 	}
-	eventually(t, "what the worker had is done", func() bool { return l.inUse() == 0 && len(s.gate.Begun()) > 0 })
+	leasetest.Eventually(t, "what the worker had is done", func() bool { return l.inUse() == 0 && len(s.gate.Begun()) > 0 })
 	if err := ch.Cancel("c", false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "what it had not is back", func() bool { return s.unacked(2) == 0 })
+	leasetest.Eventually(t, "what it had not is back", func() bool { return s.unacked(2) == 0 })
 	// The channel is still open, and gets the messages when the lease is free.
 	l.occupy("y", false)
 	again := consumes(t, ch, s.queue)
 	comeAgain(t, again, "1", "3")
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }
 
@@ -266,6 +269,7 @@ func comeAgain(t *testing.T, msgs <-chan amqp091.Delivery, bodies ...string) {
 }
 
 func TestGetOfMessagesWithLeases(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "y")
 	conn, ch := s.worker()
@@ -276,7 +280,7 @@ func TestGetOfMessagesWithLeases(t *testing.T) {
 	if err := d.Nack(false, true); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a message that is given back needs no lease", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "a message that is given back needs no lease", func() bool { return l.inUse() == 0 })
 	l.occupy("x", true)
 	l.occupy("y", true)
 	// A worker that sends basic.get gets an answer although somebody else holds the lease.
@@ -291,6 +295,7 @@ func TestGetOfMessagesWithLeases(t *testing.T) {
 // TestMessageWithoutALeaseToBeHad: a message whose lease cannot be acquired goes back to its queue.
 // The messages behind it are delivered.
 func TestMessageWithoutALeaseToBeHad(t *testing.T) {
+	t.Parallel()
 	for name, target := range map[string]string{"names no identity": "", "somebody else has it": "y"} {
 		t.Run(name, func(t *testing.T) {
 			s, l := newPoolSetup(t, "requeue")
@@ -307,7 +312,7 @@ func TestMessageWithoutALeaseToBeHad(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			eventually(t, "both are done", func() bool { return l.inUse() == 0 })
+			leasetest.Eventually(t, "both are done", func() bool { return l.inUse() == 0 })
 			s.closed()
 			if got := s.left(conn); !slices.Equal(got, []string{"0"}) {
 				t.Errorf("left in the queue: %v", got)
@@ -336,6 +341,7 @@ func (s *setup) onePerChannel() (*amqp091.Connection, [2]*amqp091.Channel) {
 // TestLostLeaseTakesItsChannelOnly: a lost lease closes the channel that has its message. Messages
 // of other leases stay with their worker.
 func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "y")
 	conn, both := s.onePerChannel()
@@ -349,7 +355,7 @@ func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
 	closed := chans["x"].NotifyClose(make(chan *amqp091.Error, 1))
 	s.server.LeaseLost(fencetest.Ref("x", 1), false)
 	refusedWith(t, <-closed, 403, "lease_lost")
-	eventually(t, "its message is back", func() bool { return s.unacked(2) == 1 })
+	leasetest.Eventually(t, "its message is back", func() bool { return s.unacked(2) == 1 })
 	// The consumer is cancelled first, or it could get the other message.
 	if err := chans["y"].Cancel("c", false); err != nil {
 		t.Fatal(err)
@@ -357,7 +363,7 @@ func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
 	if err := ds["y"].Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	if got := s.left(conn); !slices.Equal(got, []string{"0"}) {
 		t.Errorf("left in the queue: %v", got)
 	}
@@ -366,12 +372,13 @@ func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
 // TestChannelsOfOneSidecarTakeTurns: the channels of one sidecar share a lease, but only one of
 // them at a time has a message of the target.
 func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "x")
 	_, both := s.onePerChannel()
 	a := <-consumes(t, both[0], s.queue)
 	msgs := consumes(t, both[1], s.queue)
-	eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
+	leasetest.Eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
 	select {
 	case d := <-msgs:
 		t.Errorf("%s was given out beside %s", d.Body, a.Body)
@@ -383,11 +390,12 @@ func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
 	if err := (<-msgs).Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }
 
 func TestLeasesOnDeliveryAndTransactions(t *testing.T) {
+	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	s.jobs("x")
 	_, ch := s.transacted()
@@ -402,7 +410,7 @@ func TestLeasesOnDeliveryAndTransactions(t *testing.T) {
 	if ch, err = conn.Channel(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a message is there", func() bool {
+	leasetest.Eventually(t, "a message is there", func() bool {
 		_, ok, err := ch.Get(s.queue, false)
 		return ok && err == nil
 	})
@@ -415,6 +423,7 @@ func TestLeasesOnDeliveryAndTransactions(t *testing.T) {
 // TestLargeMessagesWithLeases: large messages that were held arrive whole, and in frames that the
 // worker can read. The sidecar counts their bytes.
 func TestLargeMessagesWithLeases(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	body := strings.Repeat("0123456789", 120_000)
 	const n = 12 // more than the sidecar queues for a worker
@@ -430,7 +439,7 @@ func TestLargeMessagesWithLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	msgs := consumes(t, ch, s.queue)
-	eventually(t, "the broker has sent all", func() bool { return s.unacked(n) == n })
+	leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(n) == n })
 	l.occupy("x", false)
 	for range n {
 		d := <-msgs
@@ -449,25 +458,27 @@ func TestLargeMessagesWithLeases(t *testing.T) {
 
 // TestRecoveredMessagesComeAgain: basic.recover also puts held messages back.
 func TestRecoveredMessagesComeAgain(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
 	s.jobs("x", "y")
 	_, ch := s.worker()
 	msgs := consumes(t, ch, s.queue)
 	<-msgs
-	eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
+	leasetest.Eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
 	if err := ch.Recover(true); err != nil { //nolint:staticcheck // workers that are as old do it
 		t.Fatal(err)
 	}
 	l.occupy("y", false)
 	comeAgain(t, msgs, "0", "1")
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }
 
 // TestPolicyIsReadAnewUnderAConsumer: when a reloaded policy fences the acknowledgements of a
 // queue, it also does so for a consumer that was there before.
 func TestPolicyIsReadAnewUnderAConsumer(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	fenced, leases := fencedAcks(t, s.queue, "y")
 	s.server.opts.Leases = leases
@@ -494,12 +505,13 @@ func TestPolicyIsReadAnewUnderAConsumer(t *testing.T) {
 // TestOtherConsumersBesideHeldMessages: deliveries of other queues overtake a held message, and their
 // acknowledgement does not include it.
 func TestOtherConsumersBesideHeldMessages(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("x", true)
 	s.jobs("x")
 	_, ch := s.worker()
 	msgs := consumes(t, ch, s.queue)
-	eventually(t, "the broker has sent the message", func() bool { return s.unacked(1) == 1 })
+	leasetest.Eventually(t, "the broker has sent the message", func() bool { return s.unacked(1) == 1 })
 	for _, noAck := range []bool{true, false} {
 		free := s.queueWith(nil)
 		if err := s.direct.PublishWithContext(t.Context(), "", free, false, false, amqp091.Publishing{Body: []byte("free")}); err != nil {
@@ -520,13 +532,14 @@ func TestOtherConsumersBesideHeldMessages(t *testing.T) {
 	}
 	must(t, held.Ack(false))
 	must(t, ch.Cancel("c", false))
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.closed()
 }
 
 // TestAcknowledgementSparesWhatGoesBack: a message is on its way back to its queue while the worker
 // acknowledges everything up to a later one. The broker must not take the message for done.
 func TestAcknowledgementSparesWhatGoesBack(t *testing.T) {
+	t.Parallel()
 	for range 5 { // the sidecar may happen to reject the message in time
 		var in atomic.Int64
 		s, l := newPoolSetup(t, "requeue", func(o *Options) { o.OnBytes = func(n, _ int) { in.Add(int64(n)) } })
@@ -543,9 +556,9 @@ func TestAcknowledgementSparesWhatGoesBack(t *testing.T) {
 		if err := last.Ack(true); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the sidecar has read the acknowledgement", func() bool { return in.Load() > before })
+		leasetest.Eventually(t, "the sidecar has read the acknowledgement", func() bool { return in.Load() > before })
 		close(busy)
-		eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+		leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 		if got := s.left(conn); !slices.Equal(got, []string{"1"}) {
 			t.Fatalf("left in the queue: %v", got)
 		}

@@ -28,6 +28,7 @@ func (s *setup) withHeader(size int) *settle.Message {
 // TestConsumerWithSmallFrames: with the stamp, the headers of a message are longer than the
 // consumer's frames. The consumer gets them without the stamp.
 func TestConsumerWithSmallFrames(t *testing.T) {
+	t.Parallel()
 	const frames = 8192
 	s := newSetup(t)
 	w := s.byHand(frames)
@@ -58,6 +59,7 @@ func TestConsumerWithSmallFrames(t *testing.T) {
 // TestLongHeadersCostOneMessage: when headers are too long with the stamp, that message is refused.
 // The connection stays open.
 func TestLongHeadersCostOneMessage(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	w := s.byHand(upstream.InitialFrame - stampRoom) // the size that was offered; some clients send longer headers
 	for _, tc := range []struct {
@@ -85,6 +87,7 @@ func TestLongHeadersCostOneMessage(t *testing.T) {
 }
 
 func TestShortStamp(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	p, err := policy.Parse([]byte(`
 version: 1

@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -98,6 +99,7 @@ func (s *setup) pausable(heartbeat time.Duration) (*amqp091.Connection, *pausabl
 
 // TestOneLargeMessageWithALease: a single message is larger than the bound of the worker's queue.
 func TestOneLargeMessageWithALease(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	const size = clientQueueSoft + 1<<20
 	s.large("x", 2, size)
@@ -110,12 +112,13 @@ func TestOneLargeMessageWithALease(t *testing.T) {
 			}
 		}
 	})
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 }
 
 // TestOthersGoOnBesideHeldMessages: while one channel waits for a lease, the broker's answers still
 // reach the channel that uses the lease.
 func TestOthersGoOnBesideHeldMessages(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x")
 	conn, first := s.worker()
@@ -135,7 +138,7 @@ func TestOthersGoOnBesideHeldMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	msgs := consumes(t, second, s.queue)
-	eventually(t, "the broker has sent all", func() bool { return s.unacked(13) == 13 })
+	leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(13) == 13 })
 	soon(t, "the answer to a question, and the rest", func() {
 		if _, err := first.QueueDeclarePassive(s.queue, false, false, false, false, nil); err != nil {
 			t.Error(err)
@@ -149,7 +152,7 @@ func TestOthersGoOnBesideHeldMessages(t *testing.T) {
 			}
 		}
 	})
-	eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 }
 
 // reads returns a worker that has got its first message, with a prefetch.
@@ -170,23 +173,25 @@ func (s *setup) reads(t *testing.T, prefetch int) (*amqp091.Connection, *pausabl
 // TestWorkerGoesWithHeldMessages: when a worker goes, its leases are released and its messages are
 // in the queue again, in whatever way it goes and however much is held for it.
 func TestWorkerGoesWithHeldMessages(t *testing.T) {
+	t.Parallel()
 	for name, leave := range map[string]func(*amqp091.Connection, *pausable){
 		"it closes":     func(c *amqp091.Connection, _ *pausable) { _ = c.Close() },
 		"it is killed":  func(_ *amqp091.Connection, p *pausable) { _ = p.Close() },
 		"it is stopped": func(_ *amqp091.Connection, p *pausable) { close(p.paused) },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, l := newPoolSetup(t, "hold")
 			l.occupy("y", true)
 			s.jobs("x")
 			const n = 70
 			s.large("y", n, 1<<20)
 			conn, p := s.reads(t, n+1)
-			eventually(t, "the broker has sent all", func() bool { return s.unacked(n+1) == n+1 })
+			leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(n+1) == n+1 })
 			soon(t, "the worker goes", func() { leave(conn, p) })
-			eventually(t, "its lease is free", func() bool { return l.inUse() == 0 })
-			eventually(t, "its messages are back", func() bool { return s.unacked(n+1) == 0 })
-			eventually(t, "its connection is over", func() bool { return s.server.Connections() == 0 })
+			leasetest.Eventually(t, "its lease is free", func() bool { return l.inUse() == 0 })
+			leasetest.Eventually(t, "its messages are back", func() bool { return s.unacked(n+1) == 0 })
+			leasetest.Eventually(t, "its connection is over", func() bool { return s.server.Connections() == 0 })
 		})
 	}
 }
@@ -194,6 +199,7 @@ func TestWorkerGoesWithHeldMessages(t *testing.T) {
 // TestCancelWithMoreThanThereIsRoomFor: a consumer is cancelled while the sidecar holds as much as
 // it can. The held messages go back, and the worker gets the broker's answer.
 func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
 	const n = 80
@@ -203,7 +209,7 @@ func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
 		t.Fatal(err)
 	}
 	consumes(t, ch, s.queue)
-	eventually(t, "there is no room", func() bool {
+	leasetest.Eventually(t, "there is no room", func() bool {
 		s.server.mu.Lock()
 		defer s.server.mu.Unlock()
 		for c := range s.server.conns {
@@ -218,25 +224,27 @@ func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	eventually(t, "all are back", func() bool { return s.unacked(n) == 0 })
+	leasetest.Eventually(t, "all are back", func() bool { return s.unacked(n) == 0 })
 }
 
 // TestWorkerStopsToRead: a worker that does not read its messages loses them and their leases after
 // a while.
 func TestWorkerStopsToRead(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	const n = 40
 	s.jobs("x")
 	_, p := s.reads(t, n+1)
 	close(p.paused)
 	s.large("x", n, 1<<20)
-	eventually(t, "its leases are free", func() bool { return s.server.Connections() == 0 && l.inUse() == 0 })
-	eventually(t, "its messages are back", func() bool { return s.unacked(n+1) == 0 })
+	leasetest.Eventually(t, "its leases are free", func() bool { return s.server.Connections() == 0 && l.inUse() == 0 })
+	leasetest.Eventually(t, "its messages are back", func() bool { return s.unacked(n+1) == 0 })
 }
 
 // TestCancelledBehindOthers: when a consumer is cancelled, its held messages do not wait for their
 // leases any more, at any place in the queue. A new consumer with the same tag does not get them.
 func TestCancelledBehindOthers(t *testing.T) {
+	t.Parallel()
 	for _, noWait := range []bool{false, true} {
 		s, l := newPoolSetup(t, "hold")
 		l.occupy("y", true)
@@ -244,13 +252,13 @@ func TestCancelledBehindOthers(t *testing.T) {
 		s.jobs("y", "z", "y")
 		_, ch := s.worker()
 		msgs := consumes(t, ch, s.queue)
-		eventually(t, "the broker has sent all", func() bool { return s.unacked(3) == 3 })
+		leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(3) == 3 })
 		if err := ch.Cancel("c", noWait); err != nil {
 			t.Fatal(err)
 		}
 		free := s.queueWith(nil)
 		others := consumes(t, ch, free)
-		eventually(t, "all are back", func() bool { return s.unacked(3) == 0 })
+		leasetest.Eventually(t, "all are back", func() bool { return s.unacked(3) == 0 })
 		select {
 		case d, ok := <-msgs:
 			if ok {
@@ -269,6 +277,7 @@ func TestCancelledBehindOthers(t *testing.T) {
 // TestPolicyLetsGoOfHeldMessages: when a reloaded policy asks for no lease, held messages are
 // delivered at once.
 func TestPolicyLetsGoOfHeldMessages(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
 	now := s.policy
@@ -281,7 +290,7 @@ func TestPolicyLetsGoOfHeldMessages(t *testing.T) {
 	s.jobs("y", "y")
 	_, ch := s.worker()
 	msgs := consumes(t, ch, s.queue)
-	eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
+	leasetest.Eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
 	mu.Lock()
 	now = nil
 	mu.Unlock()
@@ -303,6 +312,7 @@ func TestPolicyLetsGoOfHeldMessages(t *testing.T) {
 // TestPolicyLetsGoUnderAJob: a worker has a message with its lease, and a reloaded policy asks for
 // no lease. The lease is still released with the acknowledgement.
 func TestPolicyLetsGoUnderAJob(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
 	now := s.policy
@@ -320,11 +330,12 @@ func TestPolicyLetsGoUnderAJob(t *testing.T) {
 	if err := d.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the lease is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return l.inUse() == 0 })
 }
 
 // TestAcknowledgementOfWhatIsHeld: a worker may not acknowledge a message that it has not got.
 func TestAcknowledgementOfWhatIsHeld(t *testing.T) {
+	t.Parallel()
 	for _, multiple := range []bool{false, true} {
 		s, l := newPoolSetup(t, "hold")
 		l.occupy("y", true)
@@ -332,7 +343,7 @@ func TestAcknowledgementOfWhatIsHeld(t *testing.T) {
 		conn, ch := s.worker()
 		closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 		d := <-consumes(t, ch, s.queue)
-		eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
+		leasetest.Eventually(t, "the broker has sent both", func() bool { return s.unacked(2) == 2 })
 		if err := ch.Ack(d.DeliveryTag+1, multiple); err != nil {
 			t.Fatal(err)
 		}
@@ -351,6 +362,7 @@ func TestAcknowledgementOfWhatIsHeld(t *testing.T) {
 // message was delivered. A later lease of the sidecar is no use, since somebody else may have held
 // the target in between.
 func TestAcknowledgementNeedsTheLeaseOfItsDelivery(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
 	var asked []leaseclient.Ref
@@ -368,7 +380,7 @@ func TestAcknowledgementNeedsTheLeaseOfItsDelivery(t *testing.T) {
 	if err := d.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the lease is given back", func() bool { return l.inUse() == 0 })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return l.inUse() == 0 })
 	mu.Lock()
 	defer mu.Unlock()
 	if len(asked) != 1 || asked[0].Token != 1 {
@@ -379,6 +391,7 @@ func TestAcknowledgementNeedsTheLeaseOfItsDelivery(t *testing.T) {
 // TestManyConsumersCountNothing: the answers to the sidecar's own requests take no room in the
 // worker's queue.
 func TestManyConsumersCountNothing(t *testing.T) {
+	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	_, ch := s.worker()
 	for range 5 {
@@ -424,6 +437,7 @@ rabbit: {unmatched: pass, acks: [{queue: q, identity: {target_id: x}, acquire: o
 // TestRecoverWithMessagesOnTheirWay: with its answer to basic.recover, the broker has all messages
 // back, also those that it had sent before it read the basic.recover.
 func TestRecoverWithMessagesOnTheirWay(t *testing.T) {
+	t.Parallel()
 	w, b, l := poolScripted(t)
 	message := bytes.Join([][]byte{deliverFrame(1), headerFrame(1, 1), bodyFrame(1, 1)}, nil)
 	w.put(wire.AppendMethod(nil, 1, wire.BasicRecover, []byte{1}))
@@ -439,6 +453,7 @@ func TestRecoverWithMessagesOnTheirWay(t *testing.T) {
 // TestAcknowledgementOfEverythingWithNothingInHand: an acknowledgement of everything does not
 // include a message that is still on its way to the worker.
 func TestAcknowledgementOfEverythingWithNothingInHand(t *testing.T) {
+	t.Parallel()
 	w, b, _ := poolScripted(t)
 	w.put(wire.Ack{Multiple: true}.Append(nil, 1, wire.BasicAck), wire.Qos{Messages: 5}.Append(nil, 1))
 	for f := b.next(); ; f = b.next() {

@@ -7,6 +7,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // latest returns the policy of [newPoolSetup] in version 2, with further settings in its rule.
@@ -43,6 +44,7 @@ func gets(t *testing.T, msgs <-chan amqp091.Delivery, body string) amqp091.Deliv
 // TestWorkerHasOneMessageOfATargetAtATime: the next message of a target waits until the worker has
 // acknowledged the last one, even if the prefetch allows more.
 func TestWorkerHasOneMessageOfATargetAtATime(t *testing.T) {
+	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	s.latest("")
 	s.jobs("x", "x", "y")
@@ -71,6 +73,7 @@ func TestWorkerHasOneMessageOfATargetAtATime(t *testing.T) {
 // queue. The broker does not get the worker's late acknowledgement, and the worker gets further
 // messages.
 func TestLostLeaseCostsOneMessageAndNotTheChannel(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.latest("")
 	s.jobs("x", "y")
@@ -112,6 +115,7 @@ func (s *setup) nothingLeft(conn *amqp091.Connection) {
 }
 
 func TestMessageThatNamesNoTargetDoesNotStopAQueue(t *testing.T) {
+	t.Parallel()
 	for unidentified, delivered := range map[string]bool{"": true, ", unidentified: deliver": true, ", unidentified: dead_letter": false} {
 		s, _ := newPoolSetup(t, "hold")
 		s.latest(unidentified)
@@ -133,6 +137,7 @@ func TestMessageThatNamesNoTargetDoesNotStopAQueue(t *testing.T) {
 // TestWritesNeedTheLeaseInHand: a publish uses the lease of the job that the worker has. No rule
 // names an identity for it.
 func TestWritesNeedTheLeaseInHand(t *testing.T) {
+	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	p, err := policy.Parse([]byte(`
 version: 2
@@ -173,7 +178,7 @@ rabbit:
 	if err := x.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "one message is in hand", func() bool { return len(l.jobs.InHand("", policy.Decision{}.Fits)) == 1 })
+	leasetest.Eventually(t, "one message is in hand", func() bool { return len(l.jobs.InHand("", policy.Decision{}.Fits)) == 1 })
 	if !publish() {
 		t.Error("refused with one target in hand")
 	}

@@ -11,6 +11,7 @@ import (
 
 // TestIntakeKeepsATLSConnectionWhole: marks interrupt the reader, also inside a record.
 func TestIntakeKeepsATLSConnectionWhole(t *testing.T) {
+	t.Parallel()
 	s, out := newResultSetup(t, slowly)
 	web := httptest.NewTLSServer(nil) // for its certificate
 	web.Close()

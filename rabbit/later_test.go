@@ -15,6 +15,7 @@ import (
 // of it. From 4.0 on the limit is 16 MiB, and it may be set lower. The message was refused, so
 // there is nothing to settle.
 func TestMessageOverTheBrokersLimit(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{})
 	w, b := s.starts()
 	w.put(openFrame(1), openFrame(2), selectFrame(1))
@@ -39,6 +40,7 @@ func TestMessageOverTheBrokersLimit(t *testing.T) {
 
 // From 4.1 on RabbitMQ accepts no frame size below 8,192, so that is the least that it offers.
 func TestLeastFrameSizeOfLaterBrokers(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{frameMax: 8192})
 	w, b := s.starts()
 	w.put(openFrame(1), selectFrame(1))

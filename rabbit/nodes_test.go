@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"net"
 	"strings"
 	"testing"
 
@@ -15,21 +14,13 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// deadAddress returns an address on which nobody listens.
-func deadAddress(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = ln.Close() }()
-	return ln.Addr().String()
-}
-
 func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
+	t.Parallel()
 	host := brokerURL(t).Host
 	one, two := leasetest.NewLink(t, host), leasetest.NewLink(t, host)
-	names := []string{deadAddress(t), one.Addr(), two.Addr()}
+	away := leasetest.NewLink(t, host)
+	away.Down(true)
+	names := []string{away.Addr(), one.Addr(), two.Addr()}
 	s := newSetup(t, func(o *Options) { o.Hosts = names })
 	// The host of the URL is not one of the nodes.
 	s.link.Down(true)
@@ -74,6 +65,7 @@ func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
 }
 
 func TestUpstreamOverIPv6(t *testing.T) {
+	t.Parallel()
 	link := leasetest.NewLinkAt(t, "[::1]:0", brokerURL(t).Host)
 	s := newSetup(t, func(o *Options) {
 		u := *o.Upstream
@@ -91,6 +83,7 @@ func TestUpstreamOverIPv6(t *testing.T) {
 // When a broker closes a connection for maintenance, or an operator closes it, the worker's
 // connection is closed, too. Messages that were accepted and not confirmed are settled.
 func TestBrokerThatClosesForMaintenance(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{gate: &fencetest.Gate{}})
 	w, b := s.starts()
 	w.put(openFrame(1), openFrame(2), selectFrame(1))
@@ -110,7 +103,7 @@ func TestBrokerThatClosesForMaintenance(t *testing.T) {
 	w.put(publishFrames(2, "", "q", []byte("too late")), wire.AppendMethod(nil, 0, wire.ConnectionCloseOK, nil))
 	b.until(wire.ConnectionCloseOK)
 	_ = b.Close()
-	eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
 	if _, more := <-w.frames; more {
 		t.Error("the worker heard more")
 	}
@@ -128,6 +121,7 @@ func TestBrokerThatClosesForMaintenance(t *testing.T) {
 
 // The sidecar does not wait for a worker that does not answer the broker's connection.close.
 func TestBrokerThatClosesOnASilentWorker(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{})
 	w, b := s.starts()
 	w.put(openFrame(1))
@@ -135,5 +129,5 @@ func TestBrokerThatClosesOnASilentWorker(t *testing.T) {
 	b.put(wire.Close{Code: 320, Text: "CONNECTION_FORCED - closed"}.Append(nil, 0, wire.ConnectionClose))
 	w.until(wire.ConnectionClose)
 	_ = b.Close()
-	eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
 }

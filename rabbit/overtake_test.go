@@ -8,6 +8,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
@@ -45,7 +46,7 @@ const some = -1
 // queueHas waits until the test's queue has so many ready messages and consumers.
 func (s *setup) queueHas(messages, consumers int) {
 	s.t.Helper()
-	eventually(s.t, strconv.Itoa(messages)+" messages and "+strconv.Itoa(consumers)+" consumers", func() bool {
+	leasetest.Eventually(s.t, strconv.Itoa(messages)+" messages and "+strconv.Itoa(consumers)+" consumers", func() bool {
 		q, err := s.direct.QueueDeclarePassive(s.queue, false, false, false, false, nil)
 		must(s.t, err)
 		return q.Messages == messages && (consumers == some || q.Consumers == consumers)
@@ -64,6 +65,7 @@ func does(t *testing.T, msgs <-chan amqp091.Delivery, jobs ...int) {
 func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, shared bool), mod ...func(*Options)) {
 	for name, kind := range map[string]string{"classic": "classic", "quorum": "quorum", "shared": "classic"} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, mod...)
 			test(t, s, l, name == "shared")
 		})
@@ -71,6 +73,7 @@ func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, s
 }
 
 func TestOvertakingWithPrefetchOne(t *testing.T) {
+	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		l.occupy("y", true)
 		s.jobs("y", "y", "x", "y", "z", "x")
@@ -94,6 +97,7 @@ func TestOvertakingWithPrefetchOne(t *testing.T) {
 }
 
 func TestOvertakingHasABoundOfJobs(t *testing.T) {
+	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		l.occupy("y", true)
 		s.jobs(append(slices.Repeat([]string{"y"}, session.MaxWaiting), "x", "y", "y", "x")...)
@@ -106,18 +110,20 @@ func TestOvertakingHasABoundOfJobs(t *testing.T) {
 }
 
 func TestOvertakingHasABoundOfBytes(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, "", nil)
 	l.occupy("y", true)
 	s.large("y", 6, session.MaxWaitingBytes/4)
 	s.queueHas(6, 0)
 	s.consumer(1, false)
-	eventually(t, "four jobs wait", func() bool { return s.unacked(6) >= 4 })
+	leasetest.Eventually(t, "four jobs wait", func() bool { return s.unacked(6) >= 4 })
 	asked := l.requests()
-	eventually(t, "they wait for a while", func() bool { return l.requests() > asked+2 })
+	leasetest.Eventually(t, "they wait for a while", func() bool { return l.requests() > asked+2 })
 	s.queueHas(2, 1)
 }
 
 func TestOvertakingGoesOnAfterRecover(t *testing.T) {
+	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		l.occupy("y", true)
 		s.jobs("y", "y", "x")
@@ -132,6 +138,7 @@ func TestOvertakingGoesOnAfterRecover(t *testing.T) {
 }
 
 func TestOvertakingWithGet(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{"classic", "quorum"} {
 		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, func(o *Options) { o.LendWait = patience })
 		l.occupy("y", true)
@@ -151,6 +158,7 @@ func TestOvertakingWithGet(t *testing.T) {
 
 // TestSpareConsumerEndsWithItsQueue: the worker hears of the end of its own consumer alone.
 func TestSpareConsumerEndsWithItsQueue(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, "", nil)
 	l.occupy("y", true)
 	s.jobs("y")
@@ -168,6 +176,7 @@ func TestSpareConsumerEndsWithItsQueue(t *testing.T) {
 }
 
 func TestCountdownWaitsWithoutALease(t *testing.T) {
+	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		later := func(due time.Time) {
 			headers := amqp091.Table{"target": "x", "task": "job", "eta": due.Format(time.RFC3339Nano)}
@@ -185,7 +194,7 @@ func TestCountdownWaitsWithoutALease(t *testing.T) {
 		if d := gets(t, msgs, "later"); time.Now().Before(due) || d.Ack(true) != nil {
 			t.Errorf("the task came %v early", time.Until(due))
 		}
-		eventually(t, "no lease is in use", func() bool { return l.inUse() == 0 })
+		leasetest.Eventually(t, "no lease is in use", func() bool { return l.inUse() == 0 })
 		must(t, ch.Cancel("c", false))
 		s.queueHas(many, 0)
 	})
@@ -194,6 +203,7 @@ func TestCountdownWaitsWithoutALease(t *testing.T) {
 // TestHandoverKeepsTheOrderOfATarget compares with a worker that puts its jobs back in one step, at the
 // broker itself. RabbitMQ 3.10 keeps the whole order then; 4.2 serves the next consumer at the cancel.
 func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
+	t.Parallel()
 	order := func(direct bool, finished int) (got []string) {
 		s, _ := newJobSetup(t, "", amqp091.Table{"x-single-active-consumer": true})
 		if direct {
@@ -226,6 +236,7 @@ func TestHandoverKeepsTheOrderOfATarget(t *testing.T) {
 }
 
 func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
+	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		s.latest(", on_conflict: requeue")
 		l.occupy("y", true)
@@ -233,7 +244,7 @@ func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
 		s.jobs(append(slices.Repeat([]string{"y"}, n), "x")...)
 		_, msgs := s.consumer(1, shared)
 		free := gets(t, msgs, strconv.Itoa(n))
-		eventually(t, "the jobs that wait go back", func() bool { return s.unacked(n+1) <= 2 })
+		leasetest.Eventually(t, "the jobs that wait go back", func() bool { return s.unacked(n+1) <= 2 })
 		l.occupy("y", false)
 		must(t, free.Ack(false))
 		for i := range n {
@@ -243,6 +254,7 @@ func TestRequeueKeepsTheOrderOfATarget(t *testing.T) {
 }
 
 func TestRequeuedJobStaysAheadOfItsTarget(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, "", nil)
 	l.occupy("y", true)
 	s.jobs("y", "y", "y", "x")
@@ -255,6 +267,7 @@ func TestRequeuedJobStaysAheadOfItsTarget(t *testing.T) {
 
 // TestTransactionOnARenumberedChannel: a rollback gives the worker its own tags back.
 func TestTransactionOnARenumberedChannel(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, "", nil)
 	l.occupy("y", true)
 	s.jobs("y", "x")
@@ -275,6 +288,7 @@ func TestTransactionOnARenumberedChannel(t *testing.T) {
 }
 
 func TestStreamTakesNothingBack(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, ", on_conflict: requeue, unidentified: dead_letter", amqp091.Table{"x-queue-type": "stream"})
 	for n, target := range []string{"", "y", "x"} {
 		must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(strconv.Itoa(n)), Headers: amqp091.Table{"target": target}}))
@@ -286,7 +300,7 @@ func TestStreamTakesNothingBack(t *testing.T) {
 		must(t, err)
 		does(t, msgs, 0)
 		asked := l.requests()
-		eventually(t, "the wait is over twice", func() bool { return l.requests() > asked+2 })
+		leasetest.Eventually(t, "the wait is over twice", func() bool { return l.requests() > asked+2 })
 		return msgs
 	}
 	read("cancelled")
@@ -305,12 +319,14 @@ func TestStreamTakesNothingBack(t *testing.T) {
 // TestWaitingJobsReturnInOrder: the jobs of spare consumers stay behind that of the worker's own consumer,
 // and ahead of those that never left their quorum queue. Each counts one return.
 func TestWaitingJobsReturnInOrder(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(*setup, *amqp091.Connection, *amqp091.Channel) error{
 		"channel":    func(_ *setup, _ *amqp091.Connection, ch *amqp091.Channel) error { return ch.Close() },
 		"connection": func(_ *setup, conn *amqp091.Connection, _ *amqp091.Channel) error { return conn.Close() },
 		"sidecar":    func(s *setup, _ *amqp091.Connection, _ *amqp091.Channel) error { s.stop(); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			const taken, ready = 32, 3 // RabbitMQ 3.10 sorts at most 32 consumers
 			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": "quorum"})
 			l.occupy("y", true)

@@ -8,6 +8,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
@@ -47,6 +48,7 @@ func (s *setup) there(queue string) bool {
 // deleted as soon as every message on the connection is answered, and not before. The worker
 // keeps its connection, and its next message has another queue.
 func TestPresenceQueueGoesWithTheStore(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -66,14 +68,7 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 	first := s.presenceOf()
 	release := s.link.HoldAnswers()
 	open := publish()
-	deadline := time.After(10 * time.Second)
-	for len(s.gate.Begun()) < 2 {
-		select {
-		case <-deadline:
-			t.Fatal("the second message is not accepted")
-		case <-time.After(time.Millisecond):
-		}
-	}
+	leasetest.Eventually(t, "the second message is accepted", func() bool { return len(s.gate.Begun()) == 2 })
 	s.server.StoreLost()
 	<-time.After(5 * tickEvery)
 	if !s.there(first) {
@@ -83,13 +78,7 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 	if !open.Wait() {
 		t.Fatal("not confirmed")
 	}
-	for s.there(first) {
-		select {
-		case <-deadline:
-			t.Fatal("the queue is still there")
-		case <-time.After(tickEvery):
-		}
-	}
+	leasetest.Eventually(t, "the queue is deleted", func() bool { return !s.there(first) })
 	for range 2 {
 		if !publish().Wait() {
 			t.Fatal("not confirmed")

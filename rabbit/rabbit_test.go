@@ -65,7 +65,7 @@ type setup struct {
 func newSetup(t testing.TB, mod ...func(*Options)) *setup {
 	t.Helper()
 	up := brokerURL(t)
-	s := &setup{t: t, gate: &fencetest.Gate{}, leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, link: leasetest.NewLink(t, up.Host)}
+	s := &setup{t: t, gate: &fencetest.Gate{Bound: time.Hour}, leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, link: leasetest.NewLink(t, up.Host)}
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		if s.lost.Load() {
 			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
@@ -98,7 +98,7 @@ func newSetup(t testing.TB, mod ...func(*Options)) *setup {
 	s.stop = sync.OnceFunc(func() {
 		cancel()
 		wg.Wait()
-		end, cancelEnd := context.WithTimeout(context.Background(), 20*time.Second)
+		end, cancelEnd := context.WithTimeout(context.Background(), patience)
 		defer cancelEnd()
 		if err := srv.Shutdown(end); err != nil {
 			t.Errorf("shutdown: %v", err)
@@ -166,32 +166,17 @@ func (s *setup) received() []amqp091.Delivery {
 func (s *setup) await(n int) []amqp091.Delivery {
 	s.t.Helper()
 	var out []amqp091.Delivery
-	eventually(s.t, fmt.Sprint(n, " messages at the broker"), func() bool {
+	leasetest.Eventually(s.t, fmt.Sprint(n, " messages at the broker"), func() bool {
 		out = append(out, s.received()...)
 		return len(out) >= n
 	})
 	return out
 }
 
-// eventually polls a condition.
-func eventually(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(20 * time.Second)
-	for !f() {
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // closed checks that every accepted commit was ended or abandoned once.
 func (s *setup) closed() {
 	s.t.Helper()
-	eventually(s.t, "every commit is given back", func() bool {
+	leasetest.Eventually(s.t, "every commit is given back", func() bool {
 		missing, twice := s.gate.Open()
 		return len(missing)+len(twice) == 0
 	})
@@ -204,7 +189,7 @@ func confirm(t testing.TB, ch *amqp091.Channel, publish func() (*amqp091.Deferre
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	ok, err := d.WaitContext(ctx)
 	if err != nil {
@@ -221,6 +206,7 @@ func (s *setup) deferred(ch *amqp091.Channel, body string) func() (*amqp091.Defe
 }
 
 func TestPublishIsStamped(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := s.send(ch, "one"); err != nil {
@@ -241,6 +227,7 @@ func TestPublishIsStamped(t *testing.T) {
 }
 
 func TestOrderAndConfirms(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -273,6 +260,7 @@ func TestOrderAndConfirms(t *testing.T) {
 }
 
 func TestRefusalInConfirmModeKeepsTheChannel(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -305,6 +293,7 @@ func TestRefusalInConfirmModeKeepsTheChannel(t *testing.T) {
 }
 
 func TestRefusalWithoutConfirmsClosesTheChannelOnly(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
 	other, err := conn.Channel()
@@ -361,6 +350,7 @@ func TestRefusalWithoutConfirmsClosesTheChannelOnly(t *testing.T) {
 }
 
 func TestConsumersAndReturnsPassThrough(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	msgs, err := ch.Consume(s.queue, "", false, false, false, false, nil)
@@ -391,6 +381,7 @@ func TestConsumersAndReturnsPassThrough(t *testing.T) {
 }
 
 func TestCloseRightAfterPublishing(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for i := range 20 {
 		conn, ch := s.worker()
@@ -411,6 +402,7 @@ func TestCloseRightAfterPublishing(t *testing.T) {
 }
 
 func TestBrokerLostMeansSettlement(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	if err != nil {
@@ -441,7 +433,7 @@ func TestBrokerLostMeansSettlement(t *testing.T) {
 		t.Errorf("worker heard %v", err2)
 	}
 	s.link.LoseAnswers(false)
-	eventually(t, "the connection is given up", func() bool { return s.server.Connections() == 0 })
+	leasetest.Eventually(t, "the connection is given up", func() bool { return s.server.Connections() == 0 })
 	s.closed()
 	// The messages that were accepted before the connection broke arrive, in order. The others may be
 	// missing.
@@ -471,6 +463,7 @@ func TestBrokerLostMeansSettlement(t *testing.T) {
 }
 
 func TestTheLogCarriesTheVirtualHost(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := s.send(ch, "x"); err != nil {
@@ -499,6 +492,7 @@ func TestTheLogCarriesTheVirtualHost(t *testing.T) {
 }
 
 func TestExchangeThatIsNotThere(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
@@ -515,6 +509,7 @@ func TestExchangeThatIsNotThere(t *testing.T) {
 }
 
 func TestImmediateIsRefusedAsTheBrokerDoes(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
@@ -531,6 +526,7 @@ func TestImmediateIsRefusedAsTheBrokerDoes(t *testing.T) {
 }
 
 func TestLateMessagesAreNotSent(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.gate.Bound = -time.Second
 	conn, ch := s.worker()
@@ -546,6 +542,7 @@ func TestLateMessagesAreNotSent(t *testing.T) {
 }
 
 func TestUnreachableBroker(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.link.Down(true)
 	up := brokerURL(t)
@@ -588,6 +585,7 @@ func TestUnreachableBroker(t *testing.T) {
 }
 
 func TestGarbage(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	talk := func(in []byte) []byte {
 		c, err := net.Dial("tcp", s.addr)
@@ -595,7 +593,7 @@ func TestGarbage(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+		_ = c.SetDeadline(time.Now().Add(patience))
 		if _, err := c.Write(in); err != nil {
 			t.Fatal(err)
 		}
@@ -624,6 +622,7 @@ func TestGarbage(t *testing.T) {
 }
 
 func TestHeartbeatsKeepAQuietConnection(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	via := *brokerURL(t)
 	via.Host = s.addr
@@ -652,6 +651,7 @@ func TestHeartbeatsKeepAQuietConnection(t *testing.T) {
 // TestPipeliningDoesNotGetRoundTheFence sends several commands in one write. Clients send them step
 // by step.
 func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	message := func(ch uint16) []byte {
 		p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("sneaked")}
@@ -673,7 +673,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 		if _, err := c.Write(bytes.Join(in, nil)); err != nil {
 			t.Fatal(err)
 		}
-		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
+		_ = c.SetReadDeadline(time.Now().Add(patience))
 		for {
 			f, err := wire.ReadFrame(r, upstream.InitialFrame+wire.Overhead)
 			if err != nil {
@@ -694,6 +694,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 }
 
 func TestPolicyFindsTheLease(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	p, err := policy.Parse([]byte(`
 version: 1
@@ -751,6 +752,7 @@ rabbit:
 }
 
 func TestTooLargeForTheLog(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.MaxEffect = 1000; o.MaxMessage = 100_000 })
 	conn, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -772,6 +774,7 @@ func TestTooLargeForTheLog(t *testing.T) {
 }
 
 func TestShutdownConfirmsWhatWasAccepted(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
@@ -792,6 +795,7 @@ func TestShutdownConfirmsWhatWasAccepted(t *testing.T) {
 }
 
 func TestWorkerThatNeverReads(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -809,7 +813,7 @@ func TestWorkerThatNeverReads(t *testing.T) {
 		}
 		last = d
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if ok, err := last.WaitContext(ctx); err != nil || ok {
 		t.Errorf("%v %v", ok, err)

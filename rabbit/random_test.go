@@ -44,6 +44,7 @@ type randomChannel struct {
 // TestRandomWorkers has workers open, use and close channels in random orders, over RabbitMQ
 // itself. Nothing that a worker may do costs it the connection, and it hears of each message once.
 func TestRandomWorkers(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	var begins atomic.Int64
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {

@@ -19,6 +19,7 @@ import (
 // The commit of the refused message has ended when the worker hears of the refusal. The others may
 // be settled.
 func TestRefusedByTheBrokerIsOver(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		exchange string
 		message  amqp091.Publishing
@@ -70,6 +71,7 @@ func TestRefusedByTheBrokerIsOver(t *testing.T) {
 
 // TestWhichMessageWasRefused checks that the texts of RabbitMQ's versions name the right messages.
 func TestWhichMessageWasRefused(t *testing.T) {
+	t.Parallel()
 	message := func(exchange, key string, mod func(f *fields)) *settle.Message {
 		f := fields{}
 		if mod != nil {
@@ -138,6 +140,7 @@ func (f fields) encode() []byte {
 // TestRefusalHasOneCorrelationID: the worker, the log and the audit know a refused publish by
 // the same id, and the log says where the message was to go.
 func TestRefusalHasOneCorrelationID(t *testing.T) {
+	t.Parallel()
 	logged, lines := observer.New(zap.InfoLevel)
 	results := make(chan fence.WriteResult, 1)
 	s := newSetup(t, func(o *Options) {

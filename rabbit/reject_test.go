@@ -9,6 +9,7 @@ import (
 )
 
 func TestRefusalHasTheFormOfItsClientOrOfThePolicy(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		product, form string
 		returned      int

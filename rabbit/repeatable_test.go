@@ -15,6 +15,7 @@ import (
 // messages, and ends with the last of them. That also holds for the largest transaction that the
 // store takes.
 func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.transacted()
 	for _, n := range []int{1, session.MaxTxMessages} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
@@ -57,7 +58,7 @@ func finishes(t *testing.T, d amqp091.Delivery, on *amqp091.Channel, out string,
 // arrive waits until a queue has n messages.
 func (s *setup) arrive(queue string, n int) {
 	s.t.Helper()
-	eventually(s.t, "all results are in their queue", func() bool {
+	leasetest.Eventually(s.t, "all results are in their queue", func() bool {
 		q, err := s.direct.QueueDeclarePassive(queue, false, false, false, false, nil)
 		return err == nil && q.Messages == n
 	})
@@ -67,6 +68,7 @@ func (s *setup) arrive(queue string, n int) {
 func slowly() { time.Sleep(2 * time.Millisecond) }
 
 func TestAcknowledgementWaitsForResultsOnAnotherConnection(t *testing.T) {
+	t.Parallel()
 	for name, size := range map[string]int{"more than the sockets hold": 500_000, "kept back by Nagle's algorithm": 10} {
 		t.Run(name, func(t *testing.T) {
 			s, out := newResultSetup(t, slowly)
@@ -89,6 +91,7 @@ func TestAcknowledgementWaitsForResultsOnAnotherConnection(t *testing.T) {
 // TestAcknowledgementsOfTwoConnectionsWaitForEachOther: each connection has a result of the other
 // one's job behind the acknowledgement of its own.
 func TestAcknowledgementsOfTwoConnectionsWaitForEachOther(t *testing.T) {
+	t.Parallel()
 	sent := make(chan struct{})
 	s, out := newResultSetup(t, func() { <-sent; slowly() })
 	s.jobs("x", "y", "z")
@@ -108,6 +111,7 @@ func TestAcknowledgementsOfTwoConnectionsWaitForEachOther(t *testing.T) {
 }
 
 func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
+	t.Parallel()
 	stuck := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(stuck) })
 	defer goOn()
@@ -126,6 +130,7 @@ func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
 // TestAcknowledgedJobGoesBackWhenItsResultWasDropped: the refusal of x's result closes the channel, and
 // y's result is dropped with it. z has no result.
 func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		code           leaseclient.Code
 		sameConnection bool
@@ -168,6 +173,7 @@ func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
 }
 
 func TestAcknowledgementOfAStreamIsRefusedWhenAResultWasDropped(t *testing.T) {
+	t.Parallel()
 	s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": "stream"})
 	must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("0"), Headers: amqp091.Table{"target": "x"}}))
 	_, ch := s.worker()

@@ -5,11 +5,14 @@ import (
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestJobOfABusyTargetIsNotLost has a queue that drops a message when it comes back five times, and
 // a target that is busy for longer than that.
 func TestJobOfABusyTargetIsNotLost(t *testing.T) {
+	t.Parallel()
 	const enough = 15 // so often the sidecar tries to acquire the lease, and could put the message back
 	prepare := func(t *testing.T) (*setup, *testPool, *amqp091.Channel) {
 		s, l := newPoolSetup(t, "requeue", func(o *Options) { o.LendWait, o.LendReturns = 20*time.Millisecond, 2 })
@@ -25,25 +28,27 @@ func TestJobOfABusyTargetIsNotLost(t *testing.T) {
 		return s, l, ch
 	}
 	t.Run("consumer", func(t *testing.T) {
+		t.Parallel()
 		s, l, ch := prepare(t)
 		msgs := consumes(t, ch, s.queue)
-		eventually(t, "the lease is asked for again and again", func() bool { return l.requests() > enough })
+		leasetest.Eventually(t, "the lease is asked for again and again", func() bool { return l.requests() > enough })
 		l.occupy("y", false)
 		if err := (<-msgs).Ack(false); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the job is done", func() bool { return l.inUse() == 0 })
+		leasetest.Eventually(t, "the job is done", func() bool { return l.inUse() == 0 })
 	})
 	t.Run("get", func(t *testing.T) {
+		t.Parallel()
 		s, l, ch := prepare(t)
-		eventually(t, "the lease is asked for again and again", func() bool {
+		leasetest.Eventually(t, "the lease is asked for again and again", func() bool {
 			if _, ok, err := ch.Get(s.queue, false); ok || err != nil {
 				t.Fatalf("a job of a busy target: %v %v", ok, err)
 			}
 			return l.requests() > enough
 		})
 		l.occupy("y", false)
-		eventually(t, "the job is there", func() bool {
+		leasetest.Eventually(t, "the job is there", func() bool {
 			d, ok, err := ch.Get(s.queue, false)
 			if err != nil {
 				t.Fatal(err)
@@ -53,6 +58,6 @@ func TestJobOfABusyTargetIsNotLost(t *testing.T) {
 			}
 			return ok && err == nil
 		})
-		eventually(t, "the job is done", func() bool { return l.inUse() == 0 })
+		leasetest.Eventually(t, "the job is done", func() bool { return l.inUse() == 0 })
 	})
 }

@@ -4,12 +4,14 @@ import (
 	"net/url"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
@@ -28,7 +30,9 @@ func withOwnUser(t *testing.T) (*setup, *settle.Effector) {
 }
 
 func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
+	t.Parallel()
 	s, _ := withOwnUser(t)
+	s.gate.Bound = time.Second
 	conn, ch := s.worker()
 	s.link.TakeRequests("burst")
 	for range 20 {
@@ -37,7 +41,7 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "the arrival bound ends the connection", conn.IsClosed)
+	leasetest.Eventually(t, "the arrival bound ends the connection", conn.IsClosed)
 	s.link.Cut()
 	var entries []leaseclient.Entry
 	for _, cm := range slices.Concat(s.gate.Begun()...) {
@@ -51,7 +55,7 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out []leaseclient.Outcome
-	eventually(t, "another sidecar has settled them", func() bool {
+	leasetest.Eventually(t, "another sidecar has settled them", func() bool {
 		out, err = another.Settle(t.Context(), entries, fence.NewClaim(leaseclient.SystemClock(), 1<<62))
 		return err == nil
 	})
@@ -63,6 +67,7 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 // TestSettlementHasTheRightsOfTheWorker: settlement delivers a message only when RabbitMQ has taken
 // an earlier message of the same user for the same exchange.
 func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
+	t.Parallel()
 	s, e := withOwnUser(t)
 	_, ch := s.worker()
 	logged := func(n int) (entry leaseclient.Entry, m *settle.Message) {

@@ -24,6 +24,7 @@ func (s *setup) queueWith(args amqp091.Table) string {
 
 // TestCopiesNeedTheLeaseToo: CC and BCC route a message as its routing key does.
 func TestCopiesNeedTheLeaseToo(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	other := s.queueWith(nil)
 	s.policy, s.leases = twoLocks(t, s.queue)
@@ -73,6 +74,7 @@ func TestCopiesNeedTheLeaseToo(t *testing.T) {
 }
 
 func TestMandatoryReturnsComeBeforeTheirAcks(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	if err := ch.Confirm(false); err != nil {
@@ -103,6 +105,7 @@ func TestMandatoryReturnsComeBeforeTheirAcks(t *testing.T) {
 }
 
 func TestNackOfTheBrokerIsPassedOn(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	full := s.queueWith(amqp091.Table{"x-max-length": int32(1), "x-overflow": "reject-publish"})
 	_, ch := s.worker()

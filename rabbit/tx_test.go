@@ -46,6 +46,7 @@ func refusedWith(t testing.TB, err error, code int, text string) {
 }
 
 func TestTransactionIsDecidedAtItsCommit(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.transacted()
 	s.mustSend(ch, "one", "two")
@@ -89,6 +90,7 @@ func TestTransactionIsDecidedAtItsCommit(t *testing.T) {
 }
 
 func TestTransactionOfAStaleHolderIsRolledBack(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	if err := s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("job")}); err != nil {
 		t.Fatal(err)
@@ -132,6 +134,7 @@ func TestTransactionOfAStaleHolderIsRolledBack(t *testing.T) {
 }
 
 func TestTransactionHasOneLock(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.policy, s.leases = twoLocks(t, s.queue, "other")
 	srv := s.server
@@ -170,6 +173,7 @@ func TestTransactionHasOneLock(t *testing.T) {
 }
 
 func TestTransactionThatTheBrokerRefuses(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.transacted()
 	s.mustSend(ch, "before")
@@ -190,6 +194,7 @@ func TestTransactionThatTheBrokerRefuses(t *testing.T) {
 }
 
 func TestTransactionReturnsWhatCannotBeRouted(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.transacted()
 	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))
@@ -211,6 +216,7 @@ func TestTransactionReturnsWhatCannotBeRouted(t *testing.T) {
 }
 
 func TestTransactionLimits(t *testing.T) {
+	t.Parallel()
 	for name, publish := range map[string]func(s *setup, ch *amqp091.Channel){
 		"messages": func(s *setup, ch *amqp091.Channel) {
 			for i := range session.MaxTxMessages + 1 {
@@ -244,6 +250,7 @@ func TestTransactionLimits(t *testing.T) {
 }
 
 func TestTransactionsAndConfirmsOfOneChannel(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
 	s.mustSend(ch, "fenced")
@@ -268,6 +275,7 @@ func TestTransactionsAndConfirmsOfOneChannel(t *testing.T) {
 }
 
 func TestTransactionWithoutAnAnswerIsSettled(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{})
 	w, b := s.starts()
 	w.put(openFrame(1), wire.AppendMethod(nil, 1, wire.TxSelect, nil), publishFrames(1, "", "q", []byte("one")), publishFrames(1, "", "q", []byte("two")),
@@ -286,6 +294,7 @@ func TestTransactionWithoutAnAnswerIsSettled(t *testing.T) {
 }
 
 func TestPipelinedTransactionDoesNotGetRoundTheFence(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{gate: lostGate()})
 	w, b := s.starts()
 	sel, commit := wire.AppendMethod(nil, 1, wire.TxSelect, nil), wire.AppendMethod(nil, 1, wire.TxCommit, nil)
@@ -303,6 +312,7 @@ func TestPipelinedTransactionDoesNotGetRoundTheFence(t *testing.T) {
 }
 
 func TestCommitsOfATransactionKeepTheirOrder(t *testing.T) {
+	t.Parallel()
 	s := newScripted(t, script{gate: &fencetest.Gate{}})
 	w, b := s.starts()
 	sel, commit := wire.AppendMethod(nil, 1, wire.TxSelect, nil), wire.AppendMethod(nil, 1, wire.TxCommit, nil)
