@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -127,9 +128,7 @@ func (p *publisher) deliver(ctx context.Context, m *Message, props []byte) (leas
 		if n == rejections {
 			return leaseclient.OutcomeQuarantined, nil
 		}
-		select {
-		case <-time.After(rejectionPause):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, rejectionPause) {
 			return "", ctx.Err()
 		}
 	}

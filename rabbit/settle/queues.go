@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -81,7 +82,8 @@ func (p *publisher) ask(declare []byte) (uint16, error) {
 func (p *publisher) askUntil(ctx context.Context, declare []byte) (uint16, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	for pause := askFirst; ; pause = min(2*pause, askMax) {
+	pause := retry.Backoff{First: askFirst, Max: askMax}
+	for {
 		_ = p.SetDeadline(deadlineOf(ctx))
 		code, err := p.ask(declare)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -91,9 +93,7 @@ func (p *publisher) askUntil(ctx context.Context, declare []byte) (uint16, error
 		if err != nil || code != amqp091.ResourceLocked {
 			return code, err
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !pause.Wait(ctx) {
 			return 0, errStillThere
 		}
 	}
