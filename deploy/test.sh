@@ -42,9 +42,8 @@ fuzz() {
 # failures lists the parts of a run that failed.
 failures=()
 
-# faults names the tests with random faults. They get no second try, since a violation may show only
-# once in many runs.
-faults='TestNemesis|TestNemesisOfJobs|TestPublishersUnderLoadAndFaults'
+# results has the output of go test -json, and stays after the run.
+results=$PWD/.cache/tests.json
 
 # unmet NEED: prints the tests of test-needs.txt that have the need, if this run cannot meet it.
 unmet() {
@@ -80,12 +79,13 @@ searches() {
 # everything runs every test and every fuzz target.
 everything() {
   aside searches
-  local searches=$!
-  packages "$(go list ./... | grep -vE '/e2e(/sim)?$' | xargs)"
+  local searches=$! rooms
+  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|manual|release|clients|nemesis))?$')
+  packages "${rooms[@]}"
   wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
   # TestContractIndex checks that each rule of the contract has a test that passed in this run.
-  FENCERIDER_TEST_RESULTS="$state/results" go test -vet=off -count=1 -v -run '^TestContractIndex$' ./e2e || failures+=("index of the contract")
+  FENCERIDER_TEST_RESULTS="$results" go test -vet=off -count=1 -v -run '^TestContractIndex$' ./e2e || failures+=("index of the contract")
   verdict "the tests and $(grep -c '^== ' "$state/fuzz.log") fuzz targets"
 }
 
@@ -93,36 +93,32 @@ everything() {
 latest() {
   local rooms
   mapfile -t rooms < <(grep -rlE 'FENCERIDER_TEST_(VALKEY|AMQP)|services\.sh' --include='*_test.go' . | xargs -n1 dirname | grep -v '^./e2e' | sort -u)
-  rooms+=(./e2e/{clients,manual,nemesis,release})
-  packages "${rooms[*]}"
-  verdict "every test of $((${#rooms[@]} + 1)) packages that use Valkey or RabbitMQ, on their latest versions"
+  packages "${rooms[@]}"
+  verdict "every test of e2e and of ${#rooms[@]} packages that use Valkey or RabbitMQ, on their latest versions"
 }
 
 # bare runs the demo, and the tests that depend on the kind of CouchDB most.
 bare() {
-  tests -- -shuffle=on -skip "$(skipped 'TestModel.*')" ./couch/...
+  tests 2 4 ./couch/...
   GOFLAGS=$ordinary deploy/demo/run.sh up || failures+=(demo)
   deploy/demo/run.sh down
   verdict "the demo and the tests of couch, with PouchDB Server"
 }
 
-# packages LIST: runs the tests of e2e and of the packages in LIST. Most tests wait for leases to expire,
-# so several run side by side. A busy machine can make a test late, so a failed test runs once more at the
-# end, and the summary names it.
+# packages PACKAGE...: runs the tests of the packages, and then those that start sidecars.
 packages() {
-  # The longest package comes first.
-  tests --rerun-fails=1 --rerun-fails-max-failures=12 --rerun-fails-abort-on-data-race --rerun-fails-run-root-test --packages "./e2e $1" \
-    --jsonfile "$state/results" -- -shuffle=on -skip "$(skipped "TestContractIndex|$faults")"
-  tests --jsonfile "$state/faults" -- -run "^($faults)\$" ./e2e/nemesis
-  cat "$state/faults" >>"$state/results"
+  # The harness compiles every build first, so that no test with a lease waits behind a compiler.
+  tests 1 4 ./e2e/harness
+  tests 3 4 "$@"
+  # Most scenarios wait for leases to expire, so many run side by side.
+  tests 2 8 ./e2e ./e2e/{manual,release,clients,nemesis}
 }
 
-# tests [OPTION...] -- ARG...: runs go test with options of gotestsum and arguments of go test.
+# tests PACKAGES TESTS PACKAGE...: runs so many packages at once, and so many tests of each.
 tests() {
-  local options=()
-  while [ "$1" != -- ]; do options+=("$1"); shift; done
-  "$state/gotestsum" --format pkgname --hide-summary=skipped "${options[@]}" -- \
-    -vet=off -count=1 -p 2 -parallel 4 -timeout 40m "${@:2}" || failures+=(tests)
+  "$state/gotestsum" --format pkgname --hide-summary=skipped --jsonfile "$state/part" -- -vet=off -count=1 -shuffle=on -timeout 40m \
+    -skip "$(skipped TestContractIndex)" -p "$1" -parallel "$2" "${@:3}" || failures+=(tests)
+  cat "$state/part" >>"$results"
 }
 
 # verdict WHAT: prints the result of the run, and exits with 1 after a failure.
@@ -165,6 +161,8 @@ deploy/services.sh install
 case ${1:-test} in
   test | bare)
     deploy/services.sh tools
+    mkdir -p .cache
+    : >"$results"
     # With the same flags for go vet, the tests and gotestsum, every package is compiled once.
     # Meanwhile the servers start.
     # The hash of API keys takes a third of the time when the detector does not watch its arithmetic.

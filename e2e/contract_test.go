@@ -164,8 +164,7 @@ func contractRules(t *testing.T) []string {
 	return out
 }
 
-// outcomes reads the outcome of each test from the output of `go test -json`. For a test that ran
-// again, that is the outcome of its last run.
+// outcomes reads the outcome of each test from the output of `go test -json`.
 func outcomes(t *testing.T, r io.Reader) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
@@ -178,11 +177,8 @@ func outcomes(t *testing.T, r io.Reader) map[string]string {
 		}
 		name, sub, _ := strings.Cut(e.Test, "/")
 		key := strings.TrimPrefix(e.Package, harness.Module) + "." + name
-		switch {
-		case e.Action == "run" && sub == "":
-			delete(out, key)
 		// A skipped or failed subtest counts for its test, whatever the test's own outcome is.
-		case e.Action == "skip" || e.Action == "fail" || (e.Action == "pass" && sub == "" && out[key] == ""):
+		if e.Action == "skip" || e.Action == "fail" || (e.Action == "pass" && sub == "" && out[key] == "") {
 			out[key] = e.Action
 		}
 	}
@@ -287,10 +283,10 @@ func TestContractIndexFindsWhatIsMissing(t *testing.T) {
 `))
 	rules := []string{"AA-1", "AA-2", "AA-3", "AA-4", "AA-5"}
 	got := broken(rules, map[string][]string{
-		"AA-1": {"a.TestGood", "a.TestLate"}, "AA-2": {"a.TestBad"}, "AA-3": {"a.TestHalf"}, "AA-4": {"a.TestNone"}, "BB-1": {"a.TestGood"},
+		"AA-1": {"a.TestGood"}, "AA-2": {"a.TestBad", "a.TestLate"}, "AA-3": {"a.TestHalf"}, "AA-4": {"a.TestNone"}, "BB-1": {"a.TestGood"},
 	}, results)
 	want := []string{
-		"rule AA-2: a.TestBad ended with fail", "rule AA-3: a.TestHalf ended with skip", "rule AA-4: a.TestNone did not run",
+		"rule AA-2: a.TestBad ended with fail", "rule AA-2: a.TestLate ended with fail", "rule AA-3: a.TestHalf ended with skip", "rule AA-4: a.TestNone did not run",
 		"rule AA-5 has no test", "rule BB-1 is not in the contract",
 	}
 	if !slices.Equal(got, want) {

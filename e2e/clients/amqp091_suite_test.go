@@ -49,44 +49,39 @@ func suiteTests(t testing.TB, dir string) []string {
 	return out
 }
 
-// suiteRun runs a built suite against a broker and returns the outcome of each test. Some tests
-// wait for 200 ms at most, which is too short on a busy machine. So failed tests run once more.
-func suiteRun(t testing.TB, dir, url, tests string) map[string]string {
+// lengthenTimeouts gives each wait of the suite 30 s before it fails. Many have 200 ms, which is too short
+// on a busy machine.
+func lengthenTimeouts(t testing.TB, dir string) {
 	t.Helper()
-	got, out, err := suiteOnce(dir, url, tests)
-	if err == nil {
-		return got
+	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Logf("%s: %v\n%s", url, err, out)
-	failed := 0
-	for name, result := range got {
-		if result != "FAIL" {
-			continue
-		}
-		failed++
-		again, out, err := suiteOnce(dir, url, "^"+name+"$")
+	timeout := regexp.MustCompile(`time\.After\(.*\)(:\s+(t\.Fatal|panic))`)
+	for _, f := range files {
+		b, err := os.ReadFile(f)
 		if err != nil {
-			t.Errorf("%s: %s by itself: %v\n%s", url, name, err, out)
+			t.Fatal(err)
 		}
-		got[name] = again[name]
+		harness.MustWrite(t, f, timeout.ReplaceAllString(string(b), "time.After(30 * time.Second)$1"))
 	}
-	if failed == 0 {
-		t.Errorf("%s: %v, and no test of it failed", url, err)
-	}
-	return got
 }
 
-// suiteOnce runs the selected tests of a built suite, and returns their outcomes and the output.
-func suiteOnce(dir, url, tests string) (map[string]string, []byte, error) {
+// suiteRun runs the selected tests of a built suite against a broker, and returns their outcomes.
+func suiteRun(t testing.TB, dir, url, tests string) map[string]string {
+	t.Helper()
 	cmd := exec.Command(filepath.Join(dir, "suite"), "-test.v", "-test.timeout=5m", "-test.run", tests)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "AMQP_URL="+url)
 	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("%s: %v\n%s", url, err, out)
+	}
 	got := map[string]string{}
 	for _, m := range regexp.MustCompile(`(?m)^ *--- (PASS|FAIL|SKIP): (\S+) `).FindAllSubmatch(out, -1) {
 		got[string(m[2])] = string(m[1])
 	}
-	return got, out, err
+	return got
 }
 
 // TestAmqp091IntegrationSuite runs the client's own tests directly at the broker, and through a
@@ -98,6 +93,7 @@ func TestAmqp091IntegrationSuite(t *testing.T) {
 	if err := os.CopyFS(dir, os.DirFS(module)); err != nil {
 		t.Fatal(err)
 	}
+	lengthenTimeouts(t, dir)
 	build := exec.Command("go", "test", "-c", "-tags", "integration", "-o", "suite", ".")
 	build.Dir = dir
 	harness.Must(t, build)
