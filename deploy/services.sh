@@ -99,8 +99,8 @@ rabbit_env() {
   # A node that is killed writes its crash dump into its own directory.
   export ERL_CRASH_DUMP=$base/erl_crash.dump ERL_CRASH_DUMP_SECONDS=0
   export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="-kernel inet_dist_use_interface {127,0,0,1}"
-  # With a scheduler for each processor, rabbitmqctl takes twice as much time of the processors. One that
-  # spins gives its turn away again and again, so that a call takes a minute on a busy machine.
+  # With a scheduler for each processor, rabbitmqctl takes twice as much time of the processors. It gives
+  # its turn away often, so it runs in a session of its own, which gets its share of a busy machine.
   export RABBITMQ_CTL_ERL_ARGS="+S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
   choose_services
   [ -x "$rabbit_home/sbin/rabbitmq-server" ] || die "there is no RabbitMQ in $rabbit_home"
@@ -319,7 +319,7 @@ case $command in
         start_services
         ;;
       broker) broker "${@:3}" ;;
-      ctl) rabbit_env && timeout 60 "$rabbit_home/sbin/rabbitmqctl" "${@:3}" ;;
+      ctl) rabbit_env && setsid -w timeout 60 "$rabbit_home/sbin/rabbitmqctl" "${@:3}" ;;
       stop) stop_services ;;
       status) status_services ;;
       env) cat "$dir/env" ;;

@@ -38,6 +38,8 @@ func TestBrokerSettings(t *testing.T) {
 	})
 	t.Run("first burst", func(t *testing.T) { firstBurst(t, in(t, "")) })
 	t.Run("idempotent message without the right", func(t *testing.T) { repeatableWithoutRight(t, in(t, "")) })
+	t.Run("user without the right", func(t *testing.T) { publishWithoutRight(t, in(t, "")) })
+	t.Run("memory alarm", func(t *testing.T) { publishInAlarm(t, in(t, ""), b) })
 	t.Run("handover in an alarm", func(t *testing.T) { handoverInAlarm(t, in(t, ""), b) })
 }
 
@@ -82,13 +84,12 @@ func followsInOrder(s *harness.Sidecar) {
 // successorWaitsForLateMessage keeps a message of a killed sidecar on its way until the successor says
 // that it waits for it.
 func successorWaitsForLateMessage(t *testing.T, w *harness.World) {
-	slow, link := *w.AMQP, newBuffers(t, w.AMQP.Host)
-	slow.Host = link.ln.Addr().String()
-	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+slow.String())
+	link, via := harness.Link(t, w.AMQP)
+	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+via)
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	k := a.Worker()
 	k.Confirmed("a0")
-	sent, arrives := link.hold([]byte("a1-late"))
+	sent, arrives := link.Seen("a1-late"), link.HoldRequests()
 	defer arrives()
 	if _, err := k.Publish("a1-late"); err != nil {
 		t.Fatal(err)

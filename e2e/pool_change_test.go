@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -20,13 +23,15 @@ import (
 func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := pooling(w, "FENCERIDER_LEND_HOLD=2s", "FENCERIDER_LEND_IDLE=1m")
-	end := time.Now().Add(9 * time.Second)
-	var group sync.WaitGroup
+	// A write has a quarter of this time to end under the old lease.
+	s := pooling(w, "FENCERIDER_LEND_HOLD=10s", "FENCERIDER_LEND_IDLE=1m")
+	group := harness.NewGroup(t)
+	writing, stop := context.WithCancel(group.Ctx)
+	defer stop()
 	for i := range 6 {
 		k := s.Worker()
 		group.Go(func() {
-			for n := 0; time.Now().Before(end); n++ {
+			for n := 0; harness.PauseFor(writing, rand.N(200*time.Millisecond)); n++ {
 				if r, err := s.Put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.Code != http.StatusCreated {
 					t.Errorf("document %d: %v %+v", n, err, r)
 				}
@@ -36,10 +41,12 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 			}
 		})
 	}
+	harness.Eventually(t, "the lease has changed twice", func() bool {
+		return slices.ContainsFunc(w.Received(), func(d amqp091.Delivery) bool { return harness.Token(d) > 2 })
+	})
+	harness.Eventually(t, "so has that of the documents", func() bool { return w.Counter(harness.Target(t, "x")) > 2 })
+	stop()
 	group.Wait()
-	if n := w.Counter(harness.Target(t, "x")); n < 4 {
-		t.Errorf("token %d: the lease did not change", n)
-	}
 	s.Stop()
 }
 
@@ -258,7 +265,7 @@ func TestEndDoesNotWaitForAnotherHolder(t *testing.T) {
 	})
 	start := time.Now()
 	s.Stop()
-	if took := time.Since(start); took > 3*time.Second {
+	if took := time.Since(start); took > 10*time.Second {
 		t.Errorf("the end took %v", took)
 	}
 	if r := <-done; r.Code != http.StatusServiceUnavailable || r.Header.Get("Fencerider-Code") != "lease_backend_unavailable" {

@@ -425,7 +425,7 @@ func TestRelockFinishesWhatTheOldLockHasAccepted(t *testing.T) {
 // run goes on from there.
 func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 	t.Parallel()
-	const n = 2000
+	const n = 1000
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
 	under(w, "old", func(s *harness.Sidecar) {

@@ -3,13 +3,11 @@ package e2e
 import (
 	"crypto/tls"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"os"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -22,40 +20,9 @@ import (
 // certificate of the authority.
 func terminate(t testing.TB, a *leasetest.Authority, to string) string {
 	t.Helper()
-	pair := a.Issue("broker").Pair
-	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
-		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: a.Pool, MinVersion: tls.VersionTLS12,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var group sync.WaitGroup
-	group.Go(func() {
-		for {
-			c, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			group.Go(func() {
-				defer c.Close()
-				up, err := net.Dial("tcp", to)
-				if err != nil {
-					return
-				}
-				defer up.Close()
-				group.Go(func() {
-					_, _ = io.Copy(up, c)
-					_ = up.Close()
-				})
-				_, _ = io.Copy(c, up)
-			})
-		}
-	})
-	t.Cleanup(func() {
-		_ = ln.Close()
-		group.Wait()
-	})
-	return ln.Addr().String()
+	return leasetest.NewTLSLink(t, to, &tls.Config{
+		Certificates: []tls.Certificate{a.Issue("broker").Pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: a.Pool, MinVersion: tls.VersionTLS12,
+	}).Addr()
 }
 
 func TestBothLegsOverTLS(t *testing.T) {

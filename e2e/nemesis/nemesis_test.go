@@ -275,6 +275,7 @@ type session struct {
 	target string
 	lease  string
 	token  uint64
+	ttl    time.Duration
 	// instance is the sidecar's instance id, and record is the lease as the sidecar returned it.
 	instance string
 	record   map[string]any
@@ -289,7 +290,7 @@ type session struct {
 
 // session starts a session of a worker beside the sidecar that is in the slot.
 func (c *campaign) session(p *slot, worker int, r *rand.Rand) *session {
-	n := &session{c: c, p: p, s: p.now(), worker: worker, r: r, life: p.deaths.Load()}
+	n := &session{c: c, p: p, s: p.now(), worker: worker, r: r, ttl: nemesisTTL, life: p.deaths.Load()}
 	n.http = &http.Client{Timeout: workerTime, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 		return n.dial(ctx, addr)
 	}}}
@@ -343,7 +344,8 @@ func (n *session) acquire(ctx context.Context, target string) bool {
 	n.c.asked[target] = true
 	n.c.mu.Unlock()
 	call := n.c.since()
-	code, out := n.control(ctx, "/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":2000,"maximum_lifetime_ms":%d}`, target, leaseLifetime.Milliseconds()))
+	code, out := n.control(ctx, "/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":2000,"maximum_lifetime_ms":%d,"ttl_ms":%d}`,
+		target, leaseLifetime.Milliseconds(), n.ttl.Milliseconds()))
 	ret := n.c.since()
 	n.c.answered(fmt.Sprint("acquire ", out["code"]))
 	l, _ := out["lease"].(map[string]any)

@@ -48,7 +48,10 @@ func (c *campaign) probe(ctx context.Context) {
 				if len(left) == 0 {
 					return
 				}
-				if n := c.session(c.slots[i%nemesisSlots], -3-i, r); n.acquire(ctx, left[r.IntN(len(left))]) {
+				n := c.session(c.slots[i%nemesisSlots], -3-i, r)
+				// A busy machine is no fault of the run, so this lease must not expire by it.
+				n.ttl = leaseLifetime
+				if n.acquire(ctx, left[r.IntN(len(left))]) {
 					id := fmt.Sprint("d", c.ids.Add(1))
 					n.put("document", id, "/"+id, n.body())
 					n.control(ctx, "/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, n.lease))

@@ -198,10 +198,10 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 	s.Stop()
 }
 
-// restart restarts the broker while publishers run, until ctx ends. It kills the broker and stops
+// restart restarts the broker while publishers run. It kills the broker and stops
 // it in order, in turn. After each restart it waits until messages are confirmed again.
 func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
-	for n := 0; ctx.Err() == nil; n++ {
+	for n := 0; ctx.Err() == nil && l.restarts.Load() > 0; n++ {
 		harness.PauseFor(ctx, 5*l.calm)
 		fault := "broker killed"
 		if n%2 == 0 {
@@ -219,7 +219,7 @@ func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
 }
 
 // suffer runs publishers under faults and returns the messages in the queue. With restarts, the
-// publishers have a broker of their own, which restarts at least that often.
+// publishers have a broker of their own, which restarts that often.
 func suffer(t *testing.T, build string, publishers int, messages, restarts int64) (*load, []amqp091.Delivery) {
 	t.Helper()
 	w := harness.NewWorld(t)
@@ -274,11 +274,11 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 // FENCERIDER_TEST_LONG it publishes 200,000 messages.
 func TestPublishersUnderLoadAndFaults(t *testing.T) {
 	t.Parallel()
-	messages := int64(3000)
+	messages, restarts := int64(3000), int64(2)
 	if os.Getenv("FENCERIDER_TEST_LONG") != "" {
-		messages = 200_000
+		messages, restarts = 200_000, 10
 	}
-	l, ms := suffer(t, "guarded", 5, messages, 2)
+	l, ms := suffer(t, "guarded", 5, messages, restarts)
 	if v := audit(ms, l.confirmed); len(v) > 0 {
 		t.Errorf("%d violations:\n%s", len(v), strings.Join(v[:min(len(v), 20)], "\n"))
 	}
