@@ -1,6 +1,6 @@
 // Package sim runs the code of production in virtual time, under seeded faults.
 //
-// Each of three sidecars has the real lease manager, job table, gate, CouchDB handler and store client.
+// Each of three sidecars has the real lease manager, job table, gate, CouchDB handler, store client and registry.
 // The real scripts run on an in-memory Valkey, and documents go to the model of package couchtest. RabbitMQ
 // is not imitated: a message arrives when its sender calls the judge.
 //
@@ -8,17 +8,22 @@
 //
 // Requests and answers of both servers are late or lost. A sender stands still in front of its last
 // look at the clock. A sidecar is cut off, or killed while its worker goes on. A worker loses its
-// channel. The lease store restarts with its data. Timers of a sidecar never stand still, and the store
-// never forgets: the nemesis has these faults.
+// channel. The lease store restarts with its data. With an even seed it also comes back without its last
+// seconds, and an operator recovers the namespace once a sidecar has closed it. Timers of a sidecar never
+// stand still: the nemesis has that fault.
 //
 // # What is checked
 //
+//   - No two leases write with one token.
 //   - No write arrives behind one of a later lease, and every accepted write arrives.
 //   - A writer sends before not_after, and another settler after it.
 //   - A job begins when the writes of earlier leases have arrived.
 //   - No run of a job writes after another worker has had its target.
 //   - After the last fault, a job of every target is completed within 30 s, and no write of
 //     a job is refused from then on.
+//
+// A write that the store has forgotten may be lost, or be held up by its server beyond a later lease. A message
+// whose ending the store has forgotten may arrive once more. A forgotten job counts only if it has written.
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
 // seed can differ. A failure therefore prints its history.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -21,18 +22,26 @@ type judge struct {
 	history    []string
 	violations []string
 	runs       []*run
-	// begun has for each lock the highest token with which a job has begun or a write has arrived.
-	begun map[string]uint64
+	// begun has for each lock the highest token with which a job has begun, and written that of a write.
+	begun, written map[string]uint64
+	// leases has the id of the lease that has written, by lock and token.
+	leases map[string]string
 	// open has the accepted messages that have not arrived, and arrived has all writes that have.
-	open, arrived map[string]bool
+	open    map[string]leaseclient.StoreTime
+	arrived map[string]bool
 	// completed has the targets with a complete job after the last fault.
 	completed map[string]bool
 	// settlements counts the commits that a settler has ended.
 	settlements int
+	forgotten   []period
+	recoveries  int
 }
 
 func newJudge() *judge {
-	j := &judge{start: time.Now(), begun: map[string]uint64{}, open: map[string]bool{}, arrived: map[string]bool{}, completed: map[string]bool{}}
+	j := &judge{
+		start: time.Now(), begun: map[string]uint64{}, written: map[string]uint64{}, leases: map[string]string{},
+		open: map[string]leaseclient.StoreTime{}, arrived: map[string]bool{}, completed: map[string]bool{},
+	}
 	j.couch = couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody, Landed: func(_ string, n, _, _ *couchtest.Node) {
 		j.arrives(*n.Stamp, strings.Trim(string(n.Body["run"]), `"`))
 	}}
@@ -91,7 +100,7 @@ func (j *judge) accepted(s fence.Stamp) {
 	defer j.mu.Unlock()
 	j.record("%s is accepted with token %d", s.CommitID, s.Token)
 	if !j.arrived[s.CommitID] {
-		j.open[s.CommitID] = true
+		j.open[s.CommitID] = s.AcceptedAt
 	}
 }
 
@@ -105,13 +114,24 @@ func (j *judge) deliver(s fence.Stamp, runID string) {
 // arrives checks a message or a revision. The lock is held.
 func (j *judge) arrives(s fence.Stamp, runID string) {
 	j.record("%s of %s arrives with token %d", s.CommitID, runID, s.Token)
-	j.check(s.Token >= j.begun[s.LockKey], "%s arrives after token %d has begun", s.CommitID, j.begun[s.LockKey])
-	j.begun[s.LockKey], j.arrived[s.CommitID] = max(j.begun[s.LockKey], s.Token), true
+	grant, again := fmt.Sprint(s.LockKey, " ", s.Token), j.arrived[s.CommitID]
+	j.check(cmp.Or(j.leases[grant], s.LeaseID) == s.LeaseID, "two leases write with token %d", s.Token)
+	j.leases[grant], j.arrived[s.CommitID] = s.LeaseID, true
+	switch {
+	case again && j.isForgotten(s.AcceptedAt, now()):
+		return // the store may have forgotten the ending, so a settler sends a copy
+	case now() > s.NotAfter && j.isForgotten(s.AcceptedAt, s.AcceptedAt):
+		return // nobody knows of the write, and its server has held it for longer than the arrival bound
+	}
+	highest := max(j.begun[s.LockKey], j.written[s.LockKey])
+	j.check(s.Token >= highest, "%s arrives after token %d has begun", s.CommitID, highest)
+	j.written[s.LockKey] = max(j.written[s.LockKey], s.Token)
 	delete(j.open, s.CommitID)
 	r := j.runs[slices.IndexFunc(j.runs, func(r *run) bool { return r.id == runID })]
+	r.wrote = true
 	for _, o := range j.runs {
 		between := o.decision.Identity == r.decision.Identity && o.worker != r.worker && r.token <= o.token && o.token <= s.Token
-		j.check(!between, "%s writes behind %s", r.id, o.id)
+		j.check(!between || o.forgotten && !o.wrote, "%s writes behind %s", r.id, o.id)
 	}
 }
 

@@ -38,7 +38,7 @@ func (s *sidecar) dial(context.Context, string) (net.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns = append(s.conns, near)
-	s.w.relay(near, storeConn{far, s.w.store}, &s.requests)
+	s.w.relay(near, far, &s.requests)
 	s.w.relay(far, near, &s.answers)
 	return client, nil
 }
@@ -94,7 +94,11 @@ func (s *sidecar) RoundTrip(r *http.Request) (*http.Response, error) {
 		w.stall(12, 3*ttl)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		answer <- w.couch.Serve(method, &address, "bob", body)
+		if address.Host == registryHost {
+			answer <- w.serveRegistry(method, &address, body)
+		} else {
+			answer <- w.couch.Serve(method, &address, "bob", body)
+		}
 	})
 	if w.faultHits(15) {
 		return nil, errReset

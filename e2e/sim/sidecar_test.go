@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"net"
+	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -15,6 +16,8 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/recovery"
+	"github.com/starintel/fencerider/fence/registry"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -28,10 +31,11 @@ type sidecar struct {
 	ctx  context.Context
 	end  context.CancelFunc
 
-	store *valkeystore.Store
-	jobs  *jobs.Table
-	gate  fence.Gate
-	couch *couch.Handler
+	store    *valkeystore.Store
+	registry *registry.Registry
+	jobs     *jobs.Table
+	gate     fence.Gate
+	couch    *couch.Handler
 
 	requests, answers valve
 
@@ -46,7 +50,18 @@ func (w *world) startSidecar(name string, saved []jobs.Saved) *sidecar {
 	s.ctx, s.end = context.WithCancel(context.Background())
 	rules := func() *policy.Policy { return w.policy }
 	upstream, pending := &url.URL{Scheme: "http", Host: "couchdb.invalid"}, docwrite.NewPending()
-	s.store = must(valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: s.dial, Clock: &w.clock, Bound: bound, ClaimTime: claimTime, TrustHistory: true}))
+	s.registry = must(registry.Open(registry.Options{
+		URL: &url.URL{Scheme: "http", Host: registryHost}, Database: "db", Namespace: "fencerider", Transport: func(http.RoundTripper) http.RoundTripper { return s },
+	}))
+	prover := recovery.NewProver(recovery.ProverEvents{
+		HistoryChanged: func(int) {}, Progress: func(leaseclient.Proof) {}, Done: func(leaseclient.Proof) {},
+		Failed: func(err error) { w.note("the proof of %s fails: %v", name, err) },
+	})
+	s.store = must(valkeystore.Open(valkeystore.Options{
+		URL: "valkey://valkey.invalid:1", Dial: s.dial, Clock: &w.clock, Bound: bound, ClaimTime: claimTime, Registry: s.registry, OnHistoryChange: prover.HistoryChanged,
+	}))
+	prover.Use(s.store)
+	w.group.Go(func() { prover.Run(s.ctx) })
 	documents := must(couch.NewEffector(couch.EffectorOptions{Upstream: upstream, Transport: s, Memory: s.store, Pending: pending}))
 	gate := must(fence.New(fence.Options{
 		Log: s.store, Clock: &w.clock, Bound: bound, Effectors: map[leaseclient.Kind]fence.Effector{leaseclient.KindPublish: s, leaseclient.KindDocument: documents},
@@ -70,6 +85,7 @@ func (w *world) startSidecar(name string, saved []jobs.Saved) *sidecar {
 		manager.Wait()
 		s.jobs.Close()
 		s.store.Close()
+		_ = s.registry.Close()
 		_ = events.Close()
 	})
 	return s

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -47,10 +48,12 @@ var targets = []string{"x", "y"}
 // world is one run.
 type world struct {
 	*judge
-	clock   leasetest.Clock
-	policy  *policy.Policy
-	store   *leaseStore
-	workers []*worker
+	clock  leasetest.Clock
+	policy *policy.Policy
+	store  *leasetest.Valkey
+	// registry has the documents of the registry. The lock of the judge guards it.
+	registry couchtest.Server
+	workers  []*worker
 	// group owns every goroutine of the run.
 	group sync.WaitGroup
 
@@ -106,16 +109,14 @@ func (w *world) fault(serial int) {
 		k.sidecar.Store(w.startSidecar(fmt.Sprint(k.name, serial), s.kill()))
 	default:
 		w.note("the lease store restarts")
-		w.store.restart()
-		for _, k := range w.workers {
-			k.sidecar.Load().cut()
-		}
+		w.store.Restart()
 	}
 }
 
 // simulate runs one seed inside a bubble of virtual time.
 func simulate(t *testing.T, seed uint64) *judge {
-	w := &world{judge: newJudge(), store: newLeaseStore(t), random: rand.New(rand.NewPCG(seed, 0)), policy: must(policy.Parse([]byte(policyText), policy.ParseOptions{}))}
+	w := &world{judge: newJudge(), store: leasetest.NewValkey(t), random: rand.New(rand.NewPCG(seed, 0)), policy: must(policy.Parse([]byte(policyText), policy.ParseOptions{}))}
+	w.registry = couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody}
 	ctx, stop := context.WithTimeout(t.Context(), faultTime+recoveryTime+calmTime)
 	defer stop()
 	var consumers sync.WaitGroup
@@ -130,6 +131,10 @@ func simulate(t *testing.T, seed uint64) *judge {
 			consumers.Go(func() { k.consume(ctx, id) })
 		}
 	}
+	consumers.Go(func() { w.operate(ctx) })
+	if seed%2 == 0 {
+		consumers.Go(w.forget)
+	}
 	for serial := 1; w.faultHits(1); serial++ {
 		w.fault(serial)
 		time.Sleep(w.upTo(5 * time.Second))
@@ -139,16 +144,15 @@ func simulate(t *testing.T, seed uint64) *judge {
 		k.sidecar.Load().kill()
 	}
 	w.group.Wait()
-	w.store.Close()
-	// The client library ends its last goroutines with timers.
-	time.Sleep(2 * time.Minute)
-	w.require(len(w.open) == 0, "accepted messages have not arrived: %v", w.open)
+	for id, at := range w.open {
+		w.require(w.isForgotten(at, at), "%s was accepted and has not arrived", id)
+	}
 	w.require(len(w.completed) == len(targets), "only these targets have had a complete job within %v after the last fault: %v", recoveryTime, w.completed)
 	return w.judge
 }
 
 func TestSimulation(t *testing.T) {
-	var runs, writes, settlements int
+	var runs, writes, settlements, recoveries int
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		var j *judge
 		synctest.Test(t, func(t *testing.T) { j = simulate(t, seed) })
@@ -156,7 +160,8 @@ func TestSimulation(t *testing.T) {
 			t.Fatalf("history:\n%s\n\nseed %d:\n%s", strings.Join(j.history, "\n"), seed, strings.Join(j.violations, "\n"))
 		}
 		runs, writes, settlements = runs+len(j.runs), writes+len(j.arrived), settlements+j.settlements
-		t.Logf("up to seed %d: %d runs of jobs, %d writes, %d settlements", seed, runs, writes, settlements)
+		recoveries += j.recoveries
+		t.Logf("up to seed %d: %d runs of jobs, %d writes, %d settlements, %d recoveries", seed, runs, writes, settlements, recoveries)
 	}
 	if settlements == 0 {
 		t.Error("no fault has met a write")

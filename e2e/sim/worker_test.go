@@ -31,6 +31,8 @@ type run struct {
 	// token is that of the lease with which the job was handed out.
 	token uint64
 	began time.Time
+	// forgotten is set when the store has forgotten the beginning, and wrote when a write has arrived.
+	forgotten, wrote bool
 }
 
 // consume takes one job of a target after the other, until ctx ends.

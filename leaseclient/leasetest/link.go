@@ -1,11 +1,13 @@
 // Package leasetest has what tests of leases need: a link to a server that can
-// be cut at a chosen moment, and a clock that is set by hand. It owns nothing
+// be cut at a chosen moment, an in-memory server, and a clock that is set by hand.
+// It owns nothing
 // that runs in production and must never be imported there. It may change with
 // any version: other programs must not import it.
 package leasetest
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"maps"
 	"net"
@@ -20,8 +22,9 @@ import (
 // on, hold it back, let it through slowly, or cut everything. It is safe for
 // concurrent use.
 type Link struct {
-	ln net.Listener
-	wg sync.WaitGroup
+	addr string
+	dial func(target string) (net.Conn, error)
+	wg   sync.WaitGroup
 	// requests and answers are held for reading by whoever writes in that
 	// direction.
 	requests, answers sync.RWMutex
@@ -68,7 +71,7 @@ func NewLinkAt(t testing.TB, at, target string) *Link {
 	if err != nil {
 		t.Fatalf("listen for link: %v", err)
 	}
-	return newLink(t, ln, target)
+	return serveLink(t, ln, target)
 }
 
 // NewTLSLink is [NewLink] for clients that speak TLS. The server gets the plain bytes.
@@ -78,19 +81,39 @@ func NewTLSLink(t testing.TB, target string, config *tls.Config) *Link {
 	if err != nil {
 		t.Fatalf("listen for link: %v", err)
 	}
-	return newLink(t, ln, target)
+	return serveLink(t, ln, target)
 }
 
-// newLink relays the connections of a listener.
-func newLink(t testing.TB, ln net.Listener, target string) *Link {
-	l := &Link{target: target, ln: ln, conns: make(map[net.Conn]bool), dropped: make(chan struct{}, 1024), taken: make(chan struct{}, 1024), stranded: make(chan struct{}, 1024)}
-	l.wg.Go(l.accept)
+// serveLink relays the connections of a listener.
+func serveLink(t testing.TB, ln net.Listener, target string) *Link {
+	l := newLink(t, target, func(target string) (net.Conn, error) { return net.DialTimeout("tcp", target, 5*time.Second) })
+	l.addr = ln.Addr().String()
+	l.wg.Go(func() { l.accept(ln) })
+	t.Cleanup(func() { _ = ln.Close() })
+	return l
+}
+
+// newLink returns a link that reaches its server through dial.
+func newLink(t testing.TB, target string, dial func(string) (net.Conn, error)) *Link {
+	l := &Link{target: target, dial: dial, conns: make(map[net.Conn]bool), dropped: make(chan struct{}, 1024), taken: make(chan struct{}, 1024), stranded: make(chan struct{}, 1024)}
 	t.Cleanup(l.close)
 	return l
 }
 
 // Addr is where clients connect.
-func (l *Link) Addr() string { return l.ln.Addr().String() }
+func (l *Link) Addr() string { return l.addr }
+
+// Dial connects a client in memory.
+func (l *Link) Dial(context.Context, string) (net.Conn, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return nil, net.ErrClosed
+	}
+	client, near := net.Pipe()
+	l.wg.Go(func() { l.relay(near) })
+	return client, nil
+}
 
 // Seen returns a channel that is closed when a client has sent a text. Under [Link.HoldRequests] the link
 // reads one more piece of each connection. A later call replaces the text.
@@ -243,16 +266,15 @@ func (l *Link) cut() {
 func (l *Link) close() {
 	l.mu.Lock()
 	l.closed = true
-	_ = l.ln.Close()
 	l.cut()
 	l.mu.Unlock()
 	l.wg.Wait()
 }
 
 // accept relays connections.
-func (l *Link) accept() {
+func (l *Link) accept(ln net.Listener) {
 	for {
-		c, err := l.ln.Accept()
+		c, err := ln.Accept()
 		if err != nil {
 			return
 		}
@@ -289,7 +311,7 @@ func (l *Link) relay(client net.Conn) {
 	l.mu.Lock()
 	target := l.target
 	l.mu.Unlock()
-	server, err := net.DialTimeout("tcp", target, 5*time.Second)
+	server, err := l.dial(target)
 	if err != nil {
 		return
 	}

@@ -1,0 +1,95 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/couch/couchtest"
+	"github.com/starintel/fencerider/fence/recovery"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
+)
+
+const registryHost = "registry.invalid"
+
+// serveRegistry answers a request for the database of the registry. The lock is held.
+func (w *world) serveRegistry(method string, u *url.URL, body []byte) *http.Response {
+	switch u.Path {
+	case "/db":
+		return couchtest.Reply(http.StatusOK, struct{}{})
+	case "/db/_all_docs":
+		// One page holds all targets.
+		rows := []map[string]json.RawMessage{}
+		for _, id := range slices.Sorted(maps.Keys(w.registry.Docs)) {
+			res := w.registry.Serve(http.MethodGet, &url.URL{Path: "/db/" + id}, "bob", nil)
+			rows = append(rows, map[string]json.RawMessage{"id": must(json.Marshal(id)), "doc": must(io.ReadAll(res.Body))})
+			_ = res.Body.Close()
+		}
+		return couchtest.Reply(http.StatusOK, map[string][]map[string]json.RawMessage{"rows": rows})
+	}
+	return w.registry.Serve(method, u, "bob", body)
+}
+
+// forget has the lease store come back without its last seconds, several times while the faults last.
+func (w *world) forget() {
+	const longest = 10 * time.Second
+	for time.Since(w.start)+2*longest < faultTime {
+		time.Sleep(w.upTo(longest))
+		restore, since := w.store.Backup(), time.Now()
+		time.Sleep(w.upTo(longest))
+		restore()
+		w.forgot(since)
+		time.Sleep(longest)
+	}
+}
+
+// operate is the operator, who recovers the namespace when a sidecar has closed it.
+func (w *world) operate(ctx context.Context) {
+	for retry.Sleep(ctx, 3*time.Second) {
+		s := w.workers[w.intN(len(w.workers))].sidecar.Load()
+		states, err := s.store.Survey(s.ctx, 1)
+		if err != nil || states[0].State == "ready" {
+			continue
+		}
+		w.note("the namespace is %s: %s", states[0].State, states[0].Why)
+		_, err = recovery.Run(s.ctx, recovery.Options{Store: s.store, Registry: s.registry})
+		w.recovered(err)
+	}
+}
+
+// period is a time of the lease store, with both ends.
+type period struct{ from, to leaseclient.StoreTime }
+
+// forgot records that the store has lost everything since a time. A message that was accepted since may never
+// arrive. A job that has begun since and has not written may have left no trace of its token.
+func (j *judge) forgot(since time.Time) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.record("the lease store forgets its last %v", time.Since(since))
+	j.forgotten = append(j.forgotten, period{leaseclient.StoreTime(since.UnixMilli()), now()})
+	clear(j.begun)
+	for _, r := range j.runs {
+		r.forgotten = r.forgotten || !r.began.Before(since)
+	}
+}
+
+// isForgotten reports whether the store has forgotten any moment of a period. The lock is held.
+func (j *judge) isForgotten(from, to leaseclient.StoreTime) bool {
+	return slices.ContainsFunc(j.forgotten, func(p period) bool { return p.from <= to && from <= p.to })
+}
+
+func (j *judge) recovered(err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.record("a recovery ends: %v", err)
+	j.check(len(j.forgotten) > 0, "the namespace was closed, though the store has forgotten nothing")
+	if err == nil {
+		j.recoveries++
+	}
+}

@@ -1,0 +1,136 @@
+package leasetest
+
+import (
+	"crypto/sha1"
+	"fmt"
+	"net"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/alicebob/miniredis/v2/server"
+)
+
+// Valkey is an in-memory server that runs the real scripts inside a synctest bubble. It is miniredis, with
+// what that lacks of Valkey.
+type Valkey struct {
+	redis *miniredis.Miniredis
+
+	mu      sync.Mutex
+	starts  int
+	started time.Time
+	// aged is the time up to which keys have expired.
+	aged time.Time
+	// digests maps the digest of a script to that of its changed text.
+	digests map[string]string
+	conns   []net.Conn
+}
+
+// NewValkey starts a server that ends with the test.
+func NewValkey(t testing.TB) *Valkey {
+	t.Helper()
+	s := &Valkey{redis: miniredis.NewMiniRedis(), starts: 1, started: time.Now().Add(-time.Hour), aged: time.Now(), digests: map[string]string{}}
+	// The first connection creates the server.
+	c, err := s.Dial()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = c.Close()
+	s.redis.Server().SetPreHook(s.intercept)
+	t.Cleanup(func() {
+		s.redis.Close()
+		// The client library ends its last goroutines with timers.
+		<-time.After(2 * time.Minute)
+	})
+	return s
+}
+
+// Dial opens a connection.
+func (s *Valkey) Dial() (net.Conn, error) {
+	c, err := s.redis.Dial()
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns = append(s.conns, c)
+	return agingConn{c, s}, nil
+}
+
+// Link returns a link to the server. Clients connect with [Link.Dial]. Such a link must not hold or slow
+// its traffic: virtual time stands still while a goroutine waits for a mutex.
+func (s *Valkey) Link(t testing.TB) *Link {
+	return newLink(t, "", func(string) (net.Conn, error) { return s.Dial() })
+}
+
+// intercept reports whether it has answered a command.
+func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch command {
+	case "INFO":
+		c.WriteBulk(fmt.Sprintf("role:master\r\nconnected_slaves:0\r\nrun_id:%040[1]d\r\nmaster_replid:%040[1]d\r\nmaster_replid2:%040d\r\nuptime_in_seconds:%d\r\n"+
+			"aof_enabled:1\r\naof_last_write_status:ok\r\nmaxmemory_policy:noeviction\r\n", s.starts, 0, time.Since(s.started)/time.Second))
+		return true
+	case "WAITAOF":
+		c.WriteLen(2)
+		c.WriteInt(1)
+		c.WriteInt(0)
+		return true
+	case "EVAL":
+		// miniredis cannot read the first line of a script, which has flags for Valkey.
+		s.digests[scriptName(args[0])] = scriptName("--" + args[0])
+		args[0] = "--" + args[0]
+	case "EVALSHA":
+		if changed, ok := s.digests[args[0]]; ok {
+			args[0] = changed
+		}
+	}
+	return false
+}
+
+// scriptName is the name by which a server knows a script.
+func scriptName(script string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(script))) }
+
+// Restart ends all connections, and gives the server a new history with the same data.
+func (s *Valkey) Restart() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.conns {
+		_ = c.Close()
+	}
+	s.starts, s.started, s.conns = s.starts+1, time.Now(), nil
+}
+
+// Backup copies the data. restore restarts the server with the latest copy, so that the server has forgotten
+// everything since.
+func (s *Valkey) Backup() (restore func()) {
+	synctest.Wait()
+	s.redis.DB(1).FlushDB()
+	for _, key := range s.redis.Keys() {
+		_ = s.redis.Copy(0, key, 1, key) // only a missing key fails
+	}
+	return func() {
+		synctest.Wait()
+		s.redis.SwapDB(0, 1)
+		s.Restart()
+	}
+}
+
+// agingConn is a connection to the store. miniredis expires keys only when it is told the time.
+type agingConn struct {
+	net.Conn
+	s *Valkey
+}
+
+// Write implements [net.Conn].
+func (c agingConn) Write(b []byte) (int, error) {
+	c.s.mu.Lock()
+	passed := time.Since(c.s.aged)
+	c.s.aged = time.Now()
+	c.s.mu.Unlock()
+	c.s.redis.FastForward(passed)
+	return c.Conn.Write(b)
+}
