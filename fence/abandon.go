@@ -139,7 +139,7 @@ func (c *Coordinator) acceptAnew(as []*Accepted) (lost []*Accepted, err error) {
 	ctx, cancel := context.WithTimeout(c.work, DefaultBeginTimeout)
 	defer cancel()
 	req := c.newRequest(as[0].ref, time.Now().Add(DefaultBeginTimeout), askedAgain(commits))
-	_, err = c.ask(ctx, q, req, nil)
+	_, err = c.ask(ctx, q, req)
 	switch code := leaseclient.CodeOf(err); {
 	case err == nil:
 		for _, a := range as {

@@ -83,10 +83,7 @@ const (
 // up to the deadline that the request carries. From then on no refusal but lease_lost
 // says that nothing was accepted: the answer is lease_outcome_unknown, and the commits
 // are withdrawn.
-//
-// A refusal counts only when the request before this one has landed: until then it may be
-// meant for both. before is nil where there is none.
-func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.BeginRequest, before *flight) (*leaseclient.Begun, error) {
+func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.BeginRequest) (*leaseclient.Begun, error) {
 	if err := c.work.Err(); err != nil {
 		// The commits that were waited for were let go of, not finished.
 		return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: "this sidecar is ending; nothing was accepted", Err: err}
@@ -105,31 +102,11 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 				limit -= req.Deadline.Sub(last)
 				req.Deadline = last
 			}
-		}
-		if before.refused() {
-			if lost {
-				c.withdraw(q, req, limit)
-			}
-			return nil, errNotBehind
-		}
-		req.After = before.flying()
-		if !lost {
 			req.Endings = c.completions.lend(req.Ref.LockKey)
 		}
 		begun, err := c.opts.Log.Begin(ctx, req)
 		c.completions.returned(req.Ref.LockKey, len(req.Endings), err == nil && begun.Ended)
 		req.Endings = nil
-		if err == nil && !before.wait(ctx) {
-			// It was accepted behind a request that may yet be withdrawn.
-			if !lost {
-				limit = 0
-			}
-			c.withdraw(q, req, limit)
-			if before.refused() {
-				return nil, errNotBehind
-			}
-			return nil, withdrawn(ctx.Err())
-		}
 		if err == nil {
 			if lost {
 				// The first request may still arrive. The store then has to know how the
@@ -141,12 +118,6 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 			return begun, nil
 		}
 		code := leaseclient.CodeOf(err)
-		if req.After != "" && code != leaseclient.CodeLost && (code != leaseclient.CodeOutcomeUnknown || isInFlight(err)) {
-			if before.wait(ctx) || before.refused() {
-				continue
-			}
-			err, code = beginTimeout(ctx.Err()), leaseclient.CodeDeadlineExceeded
-		}
 		again := false
 		if u, ok := errors.AsType[*leaseclient.UnsettledError](err); ok {
 			var settled bool

@@ -56,29 +56,11 @@
 //	Claim  entries       the settler may send these effects until the claim runs out
 //	       silence       the claim may stand: others wait until it has run out
 //
-// # Two requests at a time
+// # One request at a time
 //
-// The Begins of a lock wait in a queue, and those that wait together share one request. While
-// the store writes one request to its disk, the next one may already be on its way, if it is
-// worth it. It names the attempt of the request before it, and the store accepts it only
-// directly behind the entries of that attempt. So the log has both in their order, or the
-// earlier one alone, or neither, whatever the network does. What is known of the earlier
-// request, A, decides what an answer to the later one, B, means:
-//
-//	A accepted            every answer to B counts. A refusal may have been for coming too
-//	                      early, so B is asked once more, without naming A.
-//	A refused             nothing of B was accepted. B goes back to its place in the queue, and
-//	                      nothing leaves before it.
-//	A without an answer   B waits, and nothing of it is sent, even if B was accepted: A may be
-//	                      withdrawn, and if this process died, a settler would send A after B.
-//	A withdrawn           B is withdrawn, too, and goes back to its place. It is asked again when
-//	                      both withdrawals are through.
-//
-// A lost answer of B is handled as that of any other request: the same attempt is repeated. B
-// goes back when A has failed, and is withdrawn first, since its lost request may still arrive.
-// What others have left, a changed history and an attempt in flight are refusals like every other:
-// they are dealt with when A has its answer. The caller of B waits no longer than its own
-// deadline; when that has passed, B is withdrawn, and the caller hears lease_outcome_unknown.
+// The Begins of a lock wait in a queue, and those that wait together share one request. The next
+// request leaves when the one before it is answered. New commits also wait for the withdrawal of earlier
+// ones of their kind. So the log has the commits in the order of the queue, whatever the network does.
 //
 // # Endings
 //

@@ -1,14 +1,11 @@
 package fence
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // Bounds of a group: what one call to the store may carry together. A Begin that is
@@ -33,8 +30,6 @@ type pendingBegin struct {
 	// alone is set when a group was refused: a refusal that is meant for one member
 	// must not answer the others.
 	alone bool
-	// place orders the Begins of a queue.
-	place uint64
 
 	// elected tells the Begin that it is the leader, answered that another leader has
 	// asked for it, and returned that another leader has put it back into the queue.
@@ -60,16 +55,14 @@ func newPendingBegin(ctx context.Context, deadline time.Time, ref leaseclient.Re
 func (q *lockQueue) join(b *pendingBegin) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.joined++
-	b.place = q.joined
 	q.pending = append(q.pending, b)
 	q.elect()
 }
 
-// elect makes the head of the queue the leader, unless there is one or nothing may leave.
+// elect makes the head of the queue the leader, unless there is one.
 // The queue is locked.
 func (q *lockQueue) elect() {
-	if q.led || len(q.pending) == 0 || !q.mayLeave() {
+	if q.led || len(q.pending) == 0 {
 		return
 	}
 	q.led = true
@@ -133,17 +126,10 @@ func (c *Coordinator) decide(q *lockQueue, b *pendingBegin) ([]*Accepted, error)
 // lead asks the store for the leader and for those behind it that may share the call. Each
 // of them is answered or back in the queue when it returns.
 func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
-	if q.follows() {
-		retry.Sleep(leader.ctx, flightPause)
-	}
+	defer q.stepDown()
 	group, err := q.take(leader)
 	if err != nil {
-		q.stepDown()
 		leader.answer(nil, beginTimeout(err))
-		return
-	}
-	if len(group) == 0 {
-		q.stepDown() // others came back into the queue in front of it
 		return
 	}
 	ctx := leader.ctx
@@ -154,8 +140,7 @@ func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 		defer cancel()
 	}
 	req := c.requestFor(group)
-	f := q.depart(req)
-	begun, err := c.ask(ctx, q, req, f.before)
+	begun, err := c.ask(ctx, q, req)
 	switch code := leaseclient.CodeOf(err); {
 	case err == nil:
 		as := c.accept(req, begun)
@@ -163,17 +148,14 @@ func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 			b.answer(as[:len(b.commits):len(b.commits)], nil)
 			as = as[len(b.commits):]
 		}
-	case errors.Is(err, errNotBehind):
-		q.putBack(group, false)
 	case len(group) == 1, code == leaseclient.CodeUnavailable, code == leaseclient.CodeOutcomeUnknown && !isInFlight(err):
 		for _, b := range group {
 			b.answer(nil, err)
 		}
 	default:
 		// The refusal may be meant for one member only.
-		q.putBack(group, true)
+		q.putBack(group)
 	}
-	q.land(f, err == nil)
 }
 
 // answer ends the wait of a Begin.
@@ -208,15 +190,11 @@ func earliest(group []*pendingBegin) time.Time {
 // take waits until no settlement holds the leader's kind, and takes the leader out of
 // the queue together with those behind it that may share its call. Both happen under
 // one lock: a Begin that came after a hold must not go with one that came before it.
-// It takes nobody when the leader is not the head of the queue any more.
 func (q *lockQueue) take(leader *pendingBegin) ([]*pendingBegin, error) {
 	for {
 		q.mu.Lock()
 		changed, err, n := q.changed, leader.ctx.Err(), 0
 		switch {
-		case q.pending[0] != leader:
-			q.mu.Unlock()
-			return nil, nil
 		case err != nil:
 			// Its caller has gone and would not hear the answer.
 			n = 1
@@ -269,21 +247,20 @@ func (b *pendingBegin) hurried() bool {
 	return b.ctx.Err() != nil || time.Until(b.deadline) < groupTime
 }
 
-// putBack returns a group to its place in the queue. alone says that each member goes alone
-// then. The store may have seen the commits, and a settler may have finished them, so they are
+// putBack returns a group to the head of the queue, where each member goes alone.
+// The store may have seen the commits, and a settler may have finished them, so they are
 // asked for by their ids from here on.
-func (q *lockQueue) putBack(group []*pendingBegin, alone bool) {
+func (q *lockQueue) putBack(group []*pendingBegin) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, b := range group {
-		b.alone, b.commits = b.alone || alone, askedAgain(b.commits)
+		b.alone, b.commits = true, askedAgain(b.commits)
 		select {
 		case b.returned <- struct{}{}:
 		default: // it has not heard of the last time yet
 		}
 	}
 	q.pending = append(slices.Clone(group), q.pending...)
-	slices.SortFunc(q.pending, func(a, b *pendingBegin) int { return cmp.Compare(a.place, b.place) })
 }
 
 // askedAgain returns commits whose ids were asked for before.

@@ -148,7 +148,6 @@ func TestAGroupIsBounded(t *testing.T) {
 		large := publishes("large")
 		large[0].Effect = make([]byte, groupBytes)
 		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"),
-			func() ([]*Accepted, error) { return c.Begin(t.Context(), refOf("k"), many("second", flightCommits)) },
 			func() ([]*Accepted, error) { return c.Begin(t.Context(), refOf("k"), many("x", groupCommits-1)) },
 			asks(t.Context(), c, refOf("k"), "last"),
 			asks(t.Context(), c, refOf("k"), "over"),
@@ -161,7 +160,7 @@ func TestAGroupIsBounded(t *testing.T) {
 		for _, ids := range log.asked {
 			sizes = append(sizes, len(ids))
 		}
-		if want := []int{1, flightCommits, groupCommits, 1, 1, 1}; !slices.Equal(sizes, want) {
+		if want := []int{1, groupCommits, 1, 1, 1}; !slices.Equal(sizes, want) {
 			t.Errorf("calls of %v commits, want %v", sizes, want)
 		}
 	})

@@ -19,12 +19,6 @@ type lockQueue struct {
 	// sent next.
 	pending []*pendingBegin
 	led     bool
-	// joined counts the Begins that came.
-	joined uint64
-	// flights are the requests that the store has not answered yet, in their order.
-	// grounded is set when one of them was refused: no other leaves before the rest is back.
-	flights  []*flight
-	grounded bool
 	// held counts, by kind, the settlements that must end before new commits of that
 	// kind begin. changed is closed and renewed when a count falls.
 	held    map[leaseclient.Kind]int
