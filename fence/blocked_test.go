@@ -9,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // failing returns an effector that never gets through.
@@ -26,7 +27,8 @@ func awaitBlocked(t *testing.T, c *Coordinator, l leaseclient.Lease, cause Wait)
 }
 
 func TestFullQuarantineRefusesNewCommitsAndDropsNone(t *testing.T) {
-	b := newBench(t)
+	t.Parallel()
+	b := realBench(t, valkeystore.LatestFormat)
 	c, _ := b.coordinator(t, &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) { return leaseclient.OutcomeQuarantined, nil }}, -1)
 	l := b.acquire(t, "one")
 	ids := []string{"c1", "c2", "c3", "c4"}
@@ -51,53 +53,56 @@ func TestFullQuarantineRefusesNewCommitsAndDropsNone(t *testing.T) {
 }
 
 func TestSettlerThatWaitsForTheWriterLetsItEndTheCommit(t *testing.T) {
-	b := newBench(t)
-	old, _ := b.coordinator(t, &recorder{}, -1)
-	first := b.acquire(t, "one")
-	open := begin(t, old, first, "a1")
-	b.release(t, first)
+	virtual(t, func(t *testing.T, b *bench) {
+		old, _ := b.coordinator(t, &recorder{}, -1)
+		first := b.acquire(t, "one")
+		open := begin(t, old, first, "a1")
+		b.release(t, first)
 
-	c, _ := b.coordinator(t, failing(&WaitError{For: ForConnection}), -1)
-	second := b.acquire(t, "two")
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	settled := make(chan error, 1)
-	go func() { settled <- c.SettleBefore(ctx, second.Ref()) }()
-	awaitBlocked(t, c, second, ForConnection)
-	old.End(open[0], leaseclient.OutcomeConfirmed)
-	if err := <-settled; err != nil {
-		t.Fatal(err)
-	}
-	if left := c.Blocked(); len(left) > 0 {
-		t.Errorf("still shown: %+v", left)
-	}
+		c, _ := b.coordinator(t, failing(&WaitError{For: ForConnection}), -1)
+		second := b.acquire(t, "two")
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		settled := make(chan error, 1)
+		go func() { settled <- c.SettleBefore(ctx, second.Ref()) }()
+		awaitBlocked(t, c, second, ForConnection)
+		old.End(open[0], leaseclient.OutcomeConfirmed)
+		if err := <-settled; err != nil {
+			t.Fatal(err)
+		}
+		if left := c.Blocked(); len(left) > 0 {
+			t.Errorf("still shown: %+v", left)
+		}
+	})
 }
 
 func TestSettlerWithoutItsServerLetsAnotherOneSettle(t *testing.T) {
-	b := newBench(t)
-	cutOff, _ := b.coordinator(t, failing(errors.New("no route")), -1)
-	first := b.acquire(t, "one")
-	cutOff.Abandon(begin(t, cutOff, first, "a1")...)
-	awaitBlocked(t, cutOff, first, ForRabbitMQ)
-	b.release(t, first)
+	virtual(t, func(t *testing.T, b *bench) {
+		cutOff, _ := b.coordinator(t, failing(errors.New("no route")), -1)
+		first := b.acquire(t, "one")
+		cutOff.Abandon(begin(t, cutOff, first, "a1")...)
+		awaitBlocked(t, cutOff, first, ForRabbitMQ)
+		b.release(t, first)
 
-	r := &recorder{}
-	c, _ := b.coordinator(t, r, -1)
-	begin(t, c, b.acquire(t, "two"), "b1")
-	if got := r.settled(); !slices.Equal(got, []string{"a1"}) {
-		t.Errorf("settled %v", got)
-	}
-	leasetest.Eventually(t, "the first sidecar shows no wait", func() bool { return len(cutOff.Blocked()) == 0 })
+		r := &recorder{}
+		c, _ := b.coordinator(t, r, -1)
+		begin(t, c, b.acquire(t, "two"), "b1")
+		if got := r.settled(); !slices.Equal(got, []string{"a1"}) {
+			t.Errorf("settled %v", got)
+		}
+		leasetest.Eventually(t, "the first sidecar shows no wait", func() bool { return len(cutOff.Blocked()) == 0 })
+	})
 }
 
 func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {
-	b := newBench(t)
-	c, _ := b.coordinator(t, &recorder{}, -1)
-	l := b.acquire(t, "one")
-	c.waits.note(l.LockKey, l.Identity, ForAlarm, false)
-	awaitBlocked(t, c, l, ForAlarm)
-	begin(t, c, l, "next")
-	if left := c.Blocked(); len(left) > 0 {
-		t.Errorf("still shown: %+v", left)
-	}
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		c.waits.note(l.LockKey, l.Identity, ForAlarm, false)
+		awaitBlocked(t, c, l, ForAlarm)
+		begin(t, c, l, "next")
+		if left := c.Blocked(); len(left) > 0 {
+			t.Errorf("still shown: %+v", left)
+		}
+	})
 }

@@ -7,8 +7,8 @@ import (
 	"runtime"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -23,15 +23,14 @@ func TestEndingsLeaveWhileOthersBegin(t *testing.T) {
 	for format := 1; format <= 2; format++ {
 		t.Run(fmt.Sprint("format=", format), func(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-			b := newBenchIn(t, format, bound)
+			b := realBench(t, format)
 			c, _ := b.coordinator(t, &recorder{}, -1)
 			l := b.acquire(t, "one")
-			working, rest := context.WithCancel(t.Context())
 			var callers sync.WaitGroup
-			var written atomic.Int64
+			var most [4]int
 			for i := range 4 {
 				callers.Go(func() {
-					for n := 0; working.Err() == nil; n++ {
+					for n := range 120 {
 						commits := publishesOnce(fmt.Sprintf("c%d.%d", i, n))
 						as, err := c.Begin(t.Context(), l.Ref(), commits)
 						if err != nil {
@@ -39,24 +38,20 @@ func TestEndingsLeaveWhileOthersBegin(t *testing.T) {
 							return
 						}
 						c.End(as[0], leaseclient.OutcomeConfirmed)
-						written.Add(1)
+						if n%30 == 29 {
+							left, err := b.store.LoggedOf(t.Context(), l.LockKey)
+							if err != nil {
+								t.Error(err)
+								return
+							}
+							most[i] = max(most[i], left.Total)
+						}
 					}
 				})
 			}
-			most := 0
-			for range 40 {
-				retry.Sleep(t.Context(), 50*time.Millisecond)
-				left, err := b.store.LoggedOf(t.Context(), l.LockKey)
-				if err != nil {
-					t.Fatal(err)
-				}
-				most = max(most, left.Total)
-			}
-			rest()
 			callers.Wait()
-			t.Logf("%d commits, and at most %d of them were in the log", written.Load(), most)
-			if most > 200 {
-				t.Error("their endings have not reached the store")
+			if n := slices.Max(most[:]); n > 200 {
+				t.Errorf("the endings of %d commits have not reached the store", n)
 			}
 		})
 	}
@@ -121,12 +116,12 @@ const many = 100
 // their work. Whatever is finished and was told to the store is sent by nobody else. Namespaces of the
 // earlier format are upgraded on the way.
 func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
+	t.Parallel()
 	for seed := range uint64(3) {
 		format := 2 - int(seed%3/2)
 		t.Run(fmt.Sprintf("seed=%d, format=%d", seed, format), func(t *testing.T) {
 			t.Parallel()
-			const bound = time.Second
-			b := newBenchIn(t, format, bound)
+			b := realBench(t, format)
 			broker := &arrivals{number: make(map[string]int)}
 			random := rand.New(rand.NewPCG(seed, 3))
 			var guard sync.Mutex
@@ -136,27 +131,10 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 			}
 			l := b.acquire(t, "one")
 			all := &life{least: make(map[string]int), most: make(map[string]int)}
-			accepted, faults := 0, 0
+			accepted := 0
 			for number := range 4 {
-				began := time.Now()
 				c, stop := sidecar()
-				working, rest := context.WithCancel(t.Context())
 				var trouble, callers sync.WaitGroup
-				trouble.Go(func() {
-					for retry.Sleep(working, time.Duration(20+below(300))*time.Millisecond) {
-						faults++
-						// A fault is short: it must not meet every attempt of somebody who pauses between them.
-						if below(2) == 0 {
-							b.link.DeliverLate(c.name+":", time.Duration(below(600))*time.Millisecond)
-							retry.Sleep(working, 20*time.Millisecond)
-							b.link.Punctual()
-							continue
-						}
-						b.link.LoseAnswers(true)
-						retry.Sleep(working, 5*time.Millisecond)
-						b.link.LoseAnswers(false)
-					}
-				})
 				if number == 1 {
 					trouble.Go(func() {
 						if _, err := b.store.Upgrade(t.Context(), false); err != nil {
@@ -167,7 +145,17 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 				dies := below(3) == 0
 				for i := range 6 {
 					callers.Go(func() {
-						for n := 0; time.Since(began) < time.Second; n++ {
+						for n := range 12 {
+							// The first caller makes the faults, each of which meets one request.
+							switch {
+							case i > 0:
+							case dies && n == 7:
+								stop()
+							case n%6 == 2:
+								b.link.FailAt(1+below(3), true)
+							case n%6 == 5:
+								b.link.DeliverLate(c.name+":", time.Duration(below(600))*time.Millisecond)
+							}
 							retry.Sleep(t.Context(), time.Duration(below(10))*time.Millisecond)
 							var ids []string
 							for k := range 1 + below(9) {
@@ -210,12 +198,9 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 						}
 					})
 				}
-				if dies {
-					retry.Sleep(t.Context(), time.Duration(below(400))*time.Millisecond)
-					stop()
-				}
 				callers.Wait()
-				rest()
+				b.link.Punctual()
+				b.link.FailAt(0, false)
 				trouble.Wait()
 				if !dies {
 					if err := c.Drain(t.Context()); err != nil {
@@ -223,13 +208,13 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 					}
 				}
 				stop()
+				b.connect(t)
 				if below(2) == 0 {
 					b.release(t, l)
 					l = b.acquire(t, "one")
 				} else {
 					b.renew(t, l)
 				}
-				b.connect(t)
 			}
 			c, stop := sidecar()
 			defer stop()
@@ -255,9 +240,8 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 				}
 				last = a
 			}
-			t.Logf("%d commits accepted, %d faults", accepted, faults)
-			if accepted < 500 || faults < 10 {
-				t.Error("that is too few to show anything")
+			if lost := len(b.link.Dropped()); accepted < 200 || lost == 0 {
+				t.Errorf("%d accepted commits and %d lost answers are too few to show anything", accepted, lost)
 			}
 		})
 	}
@@ -269,39 +253,40 @@ func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
 func TestEndingThatMustWaitIsNotForgotten(t *testing.T) {
 	for _, ends := range []bool{false, true} {
 		t.Run(map[bool]string{false: "it goes on", true: "it ends"}[ends], func(t *testing.T) {
-			b := newBench(t)
-			r := &recorder{}
-			c, stop := b.coordinator(t, r, -1)
-			l := b.acquire(t, "one")
-			c.End(begin(t, c, l, "a1")[0], leaseclient.OutcomeConfirmed)
-			if err := c.Drain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			finished := begin(t, c, l, "a2")[0]
-			// The other one has asked before, and has waited for what was there then.
-			if _, err := b.store.Begin(t.Context(), leaseclient.BeginRequest{
-				Ref: l.Ref(), Deadline: time.Now().Add(5 * time.Second), Commits: publishes("b1"), Writer: "other", Attempt: "other:1", Settled: 1,
-			}); err != nil {
-				t.Fatal(err)
-			}
-			leasetest.Eventually(t, "the log is claimed", func() bool {
-				got, err := b.store.Claim(t.Context(), leaseclient.ClaimRequest{
-					LockKey: l.LockKey, Mode: leaseclient.ClaimBefore, Token: l.Token, Writer: "other", Claimer: "dead", Deadline: time.Now().Add(5 * time.Second),
-				})
-				return err == nil && len(got.Entries) == 2
-			})
-			c.End(finished, leaseclient.OutcomeConfirmed)
-			if ends {
+			virtual(t, func(t *testing.T, b *bench) {
+				r := &recorder{}
+				c, stop := b.coordinator(t, r, -1)
+				l := b.acquire(t, "one")
+				c.End(begin(t, c, l, "a1")[0], leaseclient.OutcomeConfirmed)
 				if err := c.Drain(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				stop()
-				c, _ = b.coordinator(t, r, -1)
-			}
-			c.End(begin(t, c, l, "a3")[0], leaseclient.OutcomeConfirmed)
-			if got := r.settled(); !slices.Equal(got, []string{"b1"}) {
-				t.Errorf("sent %v, and only b1 was not finished", got)
-			}
+				finished := begin(t, c, l, "a2")[0]
+				// The other one has asked before, and has waited for what was there then.
+				if _, err := b.store.Begin(t.Context(), leaseclient.BeginRequest{
+					Ref: l.Ref(), Deadline: time.Now().Add(5 * time.Second), Commits: publishes("b1"), Writer: "other", Attempt: "other:1", Settled: 1,
+				}); err != nil {
+					t.Fatal(err)
+				}
+				leasetest.Eventually(t, "the log is claimed", func() bool {
+					got, err := b.store.Claim(t.Context(), leaseclient.ClaimRequest{
+						LockKey: l.LockKey, Mode: leaseclient.ClaimBefore, Token: l.Token, Writer: "other", Claimer: "dead", Deadline: time.Now().Add(5 * time.Second),
+					})
+					return err == nil && len(got.Entries) == 2
+				})
+				c.End(finished, leaseclient.OutcomeConfirmed)
+				if ends {
+					if err := c.Drain(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+					stop()
+					c, _ = b.coordinator(t, r, -1)
+				}
+				c.End(begin(t, c, l, "a3")[0], leaseclient.OutcomeConfirmed)
+				if got := r.settled(); !slices.Equal(got, []string{"b1"}) {
+					t.Errorf("sent %v, and only b1 was not finished", got)
+				}
+			})
 		})
 	}
 }
@@ -311,32 +296,33 @@ func TestEndingThatMustWaitIsNotForgotten(t *testing.T) {
 func TestCancelledCommitStaysCancelled(t *testing.T) {
 	for _, ids := range [][]string{{"a1"}, {"a1", "a2"}} {
 		t.Run(fmt.Sprint(len(ids)), func(t *testing.T) {
-			b := newBench(t)
-			c, _ := b.coordinator(t, &recorder{}, -1)
-			l := b.acquire(t, "one")
-			c.End(begin(t, c, l, "before")[0], leaseclient.OutcomeConfirmed)
-			if err := c.Drain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			late := b.link.DeliverLate(c.name+":", bound/2)
-			commits := publishesOnce(ids...)
-			as, err := c.Begin(t.Context(), l.Ref(), commits)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, a := range as {
-				c.End(a, leaseclient.OutcomeCancelled)
-			}
-			if answer, heard := <-late.Answer(); !heard {
-				t.Fatalf("the late request had no answer: %q", answer)
-			}
-			if err := c.Drain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			left, err := b.store.LoggedOf(t.Context(), l.LockKey)
-			if err != nil || left.Total > 0 {
-				t.Errorf("%d commits are in the log, and others will send them: %v, %+v", left.Total, err, left.Entries)
-			}
+			virtual(t, func(t *testing.T, b *bench) {
+				c, _ := b.coordinator(t, &recorder{}, -1)
+				l := b.acquire(t, "one")
+				c.End(begin(t, c, l, "before")[0], leaseclient.OutcomeConfirmed)
+				if err := c.Drain(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				late := b.link.DeliverLate(c.name+":", bound/2)
+				commits := publishesOnce(ids...)
+				as, err := c.Begin(t.Context(), l.Ref(), commits)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, a := range as {
+					c.End(a, leaseclient.OutcomeCancelled)
+				}
+				if answer, heard := <-late.Answer(); !heard {
+					t.Fatalf("the late request had no answer: %q", answer)
+				}
+				if err := c.Drain(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				left, err := b.store.LoggedOf(t.Context(), l.LockKey)
+				if err != nil || left.Total > 0 {
+					t.Errorf("%d commits are in the log, and others will send them: %v, %+v", left.Total, err, left.Entries)
+				}
+			})
 		})
 	}
 }
@@ -344,38 +330,122 @@ func TestCancelledCommitStaysCancelled(t *testing.T) {
 // TestSettlementTakesNoMoreThanItAsksFor: commits that were accepted together are handed out in portions, as
 // others are. All at once would outlast the claim, and what is under way then is sent a second time.
 func TestSettlementTakesNoMoreThanItAsksFor(t *testing.T) {
-	b := newBench(t)
-	dead, stop := b.coordinator(t, &recorder{}, -1)
-	l := b.acquire(t, "one")
-	var ids []string
-	for i := range valkeystore.MaxBatch {
-		ids = append(ids, fmt.Sprint("a", i))
-	}
-	commits := publishesOnce(ids...)
-	if _, err := dead.Begin(t.Context(), l.Ref(), commits); err != nil {
-		t.Fatal(err)
-	}
-	stop()
-	b.release(t, l)
-	var sent []string
-	c, _ := b.coordinator(t, effectorFunc(func(ctx context.Context, entries []leaseclient.Entry, claim Claim) (out []leaseclient.Outcome, err error) {
-		for _, e := range entries {
-			if claim.Late() {
-				return out, ErrClaimLate
-			}
-			sent = append(sent, e.ID)
-			if !retry.Sleep(ctx, 12*time.Millisecond) {
-				return out, ctx.Err() // the answer has not come
-			}
-			out = append(out, leaseclient.OutcomeConfirmed)
+	virtual(t, func(t *testing.T, b *bench) {
+		dead, stop := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		var ids []string
+		for i := range valkeystore.MaxBatch {
+			ids = append(ids, fmt.Sprint("a", i))
 		}
-		return out, nil
-	}), -1)
-	l = b.acquire(t, "two")
-	if err := c.SettleBefore(t.Context(), l.Ref()); err != nil {
-		t.Fatal(err)
+		commits := publishesOnce(ids...)
+		if _, err := dead.Begin(t.Context(), l.Ref(), commits); err != nil {
+			t.Fatal(err)
+		}
+		stop()
+		b.release(t, l)
+		var sent []string
+		c, _ := b.coordinator(t, effectorFunc(func(ctx context.Context, entries []leaseclient.Entry, claim Claim) (out []leaseclient.Outcome, err error) {
+			for _, e := range entries {
+				if claim.Late() {
+					return out, ErrClaimLate
+				}
+				sent = append(sent, e.ID)
+				if !retry.Sleep(ctx, 12*time.Millisecond) {
+					return out, ctx.Err() // the answer has not come
+				}
+				out = append(out, leaseclient.OutcomeConfirmed)
+			}
+			return out, nil
+		}), -1)
+		l = b.acquire(t, "two")
+		if err := c.SettleBefore(t.Context(), l.Ref()); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(sent, ids) {
+			t.Errorf("%d effects were sent for %d commits", len(sent), len(ids))
+		}
+	})
+}
+
+func TestEndingNamesItsAttempt(t *testing.T) {
+	var attempts []string
+	log := &tap{}
+	log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+		attempts = append(attempts, r.Attempt)
+		return nil
 	}
-	if !slices.Equal(sent, ids) {
-		t.Errorf("%d effects were sent for %d commits", len(sent), len(ids))
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		for range 2 {
+			as, err := c.Begin(t.Context(), log.under(1), publishes("c1"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.End(as[0], leaseclient.OutcomeCancelled)
+			synctest.Wait()
+		}
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		if len(log.ended) != 2 || attempts[0] == attempts[1] || log.ended[0].Attempt != attempts[0] || log.ended[1].Attempt != attempts[1] {
+			t.Errorf("attempts %v ended as %+v", attempts, log.ended)
+		}
+	})
+}
+
+func TestDamagedLockDoesNotHoldUpTheEndingsOfOthers(t *testing.T) {
+	log := &tap{}
+	var good leaseclient.Lease
+	log.end = func(key string) error {
+		if key != good.LockKey {
+			return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "end"}
+		}
+		return nil
 	}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		good = log.lease(1)
+		for _, key := range []string{"bad1", "bad2", "bad3", "bad4", "bad5", "bad6"} {
+			as, err := c.Begin(t.Context(), new(log.acquireOn(t, key, "one")).Ref(), publishes("c"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.End(as[0], leaseclient.OutcomeConfirmed)
+		}
+		synctest.Wait()
+		start := time.Now()
+		as, err := c.Begin(t.Context(), good.Ref(), publishes("c"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		synctest.Wait()
+		if len(log.ended) != 1 || time.Since(start) != 0 {
+			t.Errorf("%d ended after %v", len(log.ended), time.Since(start))
+		}
+	})
+}
+
+// TestAnEndingThatCannotBeIsNotRepeated: it would keep every later one of its lock waiting. The
+// commit stays in the log, where it is settled.
+func TestAnEndingThatCannotBeIsNotRepeated(t *testing.T) {
+	asked := 0
+	log := &tap{end: func(string) error {
+		if asked++; asked == 1 {
+			return &leaseclient.InvalidError{Field: "endings", Reason: "malformed"}
+		}
+		return nil
+	}}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		for _, id := range []string{"malformed", "sound"} {
+			as, err := c.Begin(t.Context(), log.under(1), publishes(id))
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.End(as[0], leaseclient.OutcomeConfirmed)
+			if err := c.Drain(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if asked != 2 || len(log.ended) != 1 || log.ended[0].ID != "sound" {
+			t.Errorf("asked %d times, ended %+v", asked, log.ended)
+		}
+	})
 }

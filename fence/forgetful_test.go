@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // memory is what the server holds of a namespace: its keys, each with its end and its content.
@@ -91,9 +92,11 @@ func (b *bench) forget(t *testing.T, admin func(args ...string) valkey.ValkeyRes
 // TestEndingsThatWentAlongSurviveAForgetfulStore: the store comes back without the Begin that took endings
 // along. What was finished is not sent again, and what was under way is.
 func TestEndingsThatWentAlongSurviveAForgetfulStore(t *testing.T) {
+	t.Parallel()
 	for format := 1; format <= 2; format++ {
 		t.Run(fmt.Sprint("format=", format), func(t *testing.T) {
-			b := newBenchIn(t, format, bound)
+			t.Parallel()
+			b := realBench(t, format)
 			admin := b.admin(t)
 			r := &recorder{}
 			c, _ := b.coordinator(t, r, -1)
@@ -137,7 +140,8 @@ func TestEndingsThatWentAlongSurviveAForgetfulStore(t *testing.T) {
 // TestWhatWasSettledIsNotSettledAgain: the store forgets that a settlement has ended commits, those of a
 // process that is dead and one of its own.
 func TestWhatWasSettledIsNotSettledAgain(t *testing.T) {
-	b := newBench(t)
+	t.Parallel()
+	b := realBench(t, valkeystore.LatestFormat)
 	admin := b.admin(t)
 	dead, stop := b.coordinator(t, &recorder{}, -1)
 	l := b.acquire(t, "one")
@@ -157,19 +161,20 @@ func TestWhatWasSettledIsNotSettledAgain(t *testing.T) {
 // TestSettlementWhoseEndGetsLostSendsNothingAgain: the store has not heard that the effect has arrived, and
 // the settler knows it.
 func TestSettlementWhoseEndGetsLostSendsNothingAgain(t *testing.T) {
-	b := newBench(t)
-	dead, stop := b.coordinator(t, &recorder{}, -1)
-	l := b.acquire(t, "one")
-	a := begin(t, dead, l, "a1")[0]
-	stop()
-	leasetest.Eventually(t, "others may finish it", a.Late)
-	r := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) {
-		b.link.FailAt(1, false)
-		return leaseclient.OutcomeConfirmed, nil
-	}}
-	c, _ := b.coordinator(t, r, -1)
-	c.End(begin(t, c, l, "b1")[0], leaseclient.OutcomeConfirmed)
-	if sent := r.settled(); !slices.Equal(sent, []string{"a1"}) || !b.link.Failed() {
-		t.Errorf("sent %v", sent)
-	}
+	virtual(t, func(t *testing.T, b *bench) {
+		dead, stop := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		a := begin(t, dead, l, "a1")[0]
+		stop()
+		leasetest.Eventually(t, "others may finish it", a.Late)
+		r := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) {
+			b.link.FailAt(1, false)
+			return leaseclient.OutcomeConfirmed, nil
+		}}
+		c, _ := b.coordinator(t, r, -1)
+		c.End(begin(t, c, l, "b1")[0], leaseclient.OutcomeConfirmed)
+		if sent := r.settled(); !slices.Equal(sent, []string{"a1"}) || !b.link.Failed() {
+			t.Errorf("sent %v", sent)
+		}
+	})
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// turnstile is a commit log whose first Begin waits until the test lets it go, so
+// turnstile is a tap whose first Begin waits until the test lets it go, so
 // that others gather behind it.
 type turnstile struct {
-	scriptedLog
+	tap
 	open chan struct{}
 	// refuse answers a request that is not the first.
 	refuse func(r leaseclient.BeginRequest) error
@@ -27,7 +27,7 @@ type turnstile struct {
 // newTurnstile builds one.
 func newTurnstile() *turnstile {
 	s := &turnstile{}
-	s.begin = func(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	s.begin = func(ctx context.Context, r leaseclient.BeginRequest) error {
 		var ids []string
 		for _, cm := range r.Commits {
 			ids = append(ids, cm.ID)
@@ -40,13 +40,13 @@ func newTurnstile() *turnstile {
 			<-s.open
 		} else if s.refuse != nil {
 			if err := s.refuse(r); err != nil {
-				return nil, err
+				return err
 			}
 		}
 		if err := ctx.Err(); err != nil {
-			return nil, &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin", Err: err}
+			return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin", Err: err}
 		}
-		return begins(ctx, r)
+		return nil
 	}
 	return s
 }
@@ -54,7 +54,7 @@ func newTurnstile() *turnstile {
 // run runs a test in virtual time, in which the channels must be made too.
 func (s *turnstile) run(t *testing.T, f func(t *testing.T, c *Coordinator)) {
 	t.Helper()
-	scripted(t, &s.scriptedLog, nil, func(t *testing.T, c *Coordinator) {
+	tapped(t, &s.tap, nil, func(t *testing.T, c *Coordinator) {
 		s.open = make(chan struct{})
 		f(t, c)
 	})
@@ -107,8 +107,7 @@ func asks(ctx context.Context, c *Coordinator, ref leaseclient.Ref, ids ...strin
 func TestBeginsThatWaitShareOneCall(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
-		ref, other := refOf("k"), refOf("k")
-		other.LeaseID = "another"
+		other, ref := log.under(1), log.under(2)
 		document := publishes("d")
 		document[0].Kind = leaseclient.KindDocument
 		ctx := t.Context()
@@ -122,7 +121,8 @@ func TestBeginsThatWaitShareOneCall(t *testing.T) {
 		)
 		close(log.open)
 		for i, o := range got() {
-			if o.err != nil {
+			// The other lease is over, and the second h meets the first.
+			if (o.err != nil) != (i == 4 || i == 8) {
 				t.Errorf("begin %d: %v", i, o.err)
 			}
 			for k, a := range o.as {
@@ -147,12 +147,12 @@ func TestAGroupIsBounded(t *testing.T) {
 		}
 		large := publishes("large")
 		large[0].Effect = make([]byte, groupBytes)
-		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"),
-			func() ([]*Accepted, error) { return c.Begin(t.Context(), refOf("k"), many("x", groupCommits-1)) },
-			asks(t.Context(), c, refOf("k"), "last"),
-			asks(t.Context(), c, refOf("k"), "over"),
-			func() ([]*Accepted, error) { return c.Begin(t.Context(), refOf("k"), large) },
-			asks(t.Context(), c, refOf("k"), "behind"),
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"),
+			func() ([]*Accepted, error) { return c.Begin(t.Context(), log.under(1), many("x", groupCommits-1)) },
+			asks(t.Context(), c, log.under(1), "last"),
+			asks(t.Context(), c, log.under(1), "over"),
+			func() ([]*Accepted, error) { return c.Begin(t.Context(), log.under(1), large) },
+			asks(t.Context(), c, log.under(1), "behind"),
 		)
 		close(log.open)
 		got()
@@ -181,8 +181,8 @@ func TestWhatIsMeantForOneOfAGroupIsNotSaidToAll(t *testing.T) {
 			log.run(t, func(t *testing.T, c *Coordinator) {
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 				defer cancel()
-				got := queued(t, c, asks(ctx, c, refOf("k"), "a"),
-					asks(ctx, c, refOf("k"), "b"), asks(ctx, c, refOf("k"), "bad"), asks(ctx, c, refOf("k"), "c"))
+				got := queued(t, c, asks(ctx, c, log.under(1), "a"),
+					asks(ctx, c, log.under(1), "b"), asks(ctx, c, log.under(1), "bad"), asks(ctx, c, log.under(1), "c"))
 				close(log.open)
 				for i, o := range got() {
 					if want := map[int]leaseclient.Code{2: code}[i]; leaseclient.CodeOf(o.err) != want {
@@ -207,14 +207,14 @@ func TestAGroupWhoseOutcomeIsUnknownIsWithdrawnWhole(t *testing.T) {
 		return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin"}
 	}
 	log.run(t, func(t *testing.T, c *Coordinator) {
-		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"), asks(t.Context(), c, refOf("k"), "b"), asks(t.Context(), c, refOf("k"), "c"))
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"), asks(t.Context(), c, log.under(1), "b"), asks(t.Context(), c, log.under(1), "c"))
 		close(log.open)
 		for i, o := range got()[1:] {
 			if leaseclient.CodeOf(o.err) != leaseclient.CodeOutcomeUnknown {
 				t.Errorf("begin %d: %v", i+1, o.err)
 			}
 		}
-		as := begin(t, c, leaseclient.Lease{LockKey: "k", LeaseID: "l", Token: 1}, "after")
+		as := begin(t, c, log.lease(1), "after")
 		c.End(as[0], leaseclient.OutcomeConfirmed)
 		synctest.Wait()
 		var ended []string
@@ -246,7 +246,7 @@ func TestOneOfAGroupThatGoesAwayTakesNobodyAlong(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 			gone[i] = cancel
 			defer cancel()
-			calls = append(calls, asks(ctx, c, refOf("k"), fmt.Sprint(i)))
+			calls = append(calls, asks(ctx, c, log.under(1), fmt.Sprint(i)))
 		}
 		got := queued(t, c, calls...)
 		// One goes before it is asked for, the leader and another one while they are.
@@ -283,8 +283,8 @@ func TestWhoHasGoneIsNotAskedForAlone(t *testing.T) {
 			synctest.Wait()
 			return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "begin"}
 		}
-		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"),
-			asks(t.Context(), c, refOf("k"), "b"), asks(gone, c, refOf("k"), "gone"), asks(t.Context(), c, refOf("k"), "c"))
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"),
+			asks(t.Context(), c, log.under(1), "b"), asks(gone, c, log.under(1), "gone"), asks(t.Context(), c, log.under(1), "c"))
 		close(log.open)
 		for i, o := range got() {
 			if want := map[int]leaseclient.Code{2: leaseclient.CodeDeadlineExceeded}[i]; leaseclient.CodeOf(o.err) != want {
@@ -300,8 +300,8 @@ func TestOneInAHurryGoesAlone(t *testing.T) {
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		short, cancel := context.WithTimeout(t.Context(), groupTime/2)
 		defer cancel()
-		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"), asks(t.Context(), c, refOf("k"), "b"),
-			asks(short, c, refOf("k"), "hurried"), asks(t.Context(), c, refOf("k"), "c"), asks(t.Context(), c, refOf("k"), "d"))
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"), asks(t.Context(), c, log.under(1), "b"),
+			asks(short, c, log.under(1), "hurried"), asks(t.Context(), c, log.under(1), "c"), asks(t.Context(), c, log.under(1), "d"))
 		close(log.open)
 		got()
 		log.want(t, "a b hurried c+d")
@@ -314,10 +314,10 @@ func TestNothingSlipsPastAHoldInAGroup(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		close(log.open)
-		l := c.queue("k")
+		l := c.queue(log.lease(1).LockKey)
 		defer c.leave(l)
 		release := l.hold(leaseclient.KindPublish)
-		got := queued(t, c, asks(t.Context(), c, refOf("k"), "a"), asks(t.Context(), c, refOf("k"), "b"))
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"), asks(t.Context(), c, log.under(1), "b"))
 		again := l.hold(leaseclient.KindPublish)
 		release()
 		synctest.Wait()

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // network delays, loses and refuses the Begins on their way to the store.
@@ -79,13 +77,7 @@ func (n *network) Begin(ctx context.Context, r leaseclient.BeginRequest) (*lease
 func TestLockQueueKeepsItsOrderUnderFaults(t *testing.T) {
 	accepted, refused := 0, 0
 	for seed := range uint64(8) {
-		synctest.Test(t, func(t *testing.T) {
-			o := valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: leasetest.NewValkey(t).Link(t).Dial, Clock: &leasetest.Clock{}, Bound: bound}
-			b := &bench{options: o}
-			b.connect(t)
-			if _, err := b.store.Init(t.Context(), valkeystore.InitOptions{Shards: 1}); err != nil {
-				t.Fatal(err)
-			}
+		virtual(t, func(t *testing.T, b *bench) {
 			n := &network{CommitLog: b.store, t: t, random: rand.New(rand.NewPCG(seed, 1)), asked: map[string]string{}, position: map[string]uint64{}}
 			c, stop := runs(t, Options{Log: n, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
 			defer stop()

@@ -17,102 +17,106 @@ import (
 func TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst(t *testing.T) {
 	for _, told := range []bool{true, false} {
 		t.Run(map[bool]string{true: "before the worker is told", false: "before the first commit"}[told], func(t *testing.T) {
-			b := newBench(t)
-			dead, stop := b.coordinator(t, &recorder{}, -1)
-			l := b.acquire(t, "one")
-			begin(t, dead, l, "a1", "a2")
-			stop()
-			r := &recorder{}
-			c, _ := b.coordinator(t, r, -1)
-			if told {
-				if err := c.SettleBefore(t.Context(), l.Ref()); err != nil {
-					t.Fatal(err)
+			virtual(t, func(t *testing.T, b *bench) {
+				dead, stop := b.coordinator(t, &recorder{}, -1)
+				l := b.acquire(t, "one")
+				begin(t, dead, l, "a1", "a2")
+				stop()
+				r := &recorder{}
+				c, _ := b.coordinator(t, r, -1)
+				if told {
+					if err := c.SettleBefore(t.Context(), l.Ref()); err != nil {
+						t.Fatal(err)
+					}
+				} else {
+					c.End(begin(t, c, l, "b1")[0], leaseclient.OutcomeConfirmed)
 				}
-			} else {
-				c.End(begin(t, c, l, "b1")[0], leaseclient.OutcomeConfirmed)
-			}
-			if got := r.settled(); !slices.Equal(got, []string{"a1", "a2"}) {
-				t.Fatalf("settled %v", got)
-			}
-			// A worker that repeats its write hears what became of it.
-			if o, ended := begin(t, c, l, "a2")[0].Prior(); !ended || o != leaseclient.OutcomeConfirmed {
-				t.Errorf("told %q %v", o, ended)
-			}
+				if got := r.settled(); !slices.Equal(got, []string{"a1", "a2"}) {
+					t.Fatalf("settled %v", got)
+				}
+				// A worker that repeats its write hears what became of it.
+				if o, ended := begin(t, c, l, "a2")[0].Prior(); !ended || o != leaseclient.OutcomeConfirmed {
+					t.Errorf("told %q %v", o, ended)
+				}
+			})
 		})
 	}
 }
 
 // TestRepeatedCommitOfBeforeTheRestartIsSettledAndTold: the worker asks for nothing else.
 func TestRepeatedCommitOfBeforeTheRestartIsSettledAndTold(t *testing.T) {
-	b := newBench(t)
-	dead, stop := b.coordinator(t, &recorder{}, -1)
-	l := b.acquire(t, "one")
-	begin(t, dead, l, "a1")
-	stop()
-	c, _ := b.coordinator(t, &recorder{}, -1)
-	if o, ended := begin(t, c, l, "a1")[0].Prior(); !ended || o != leaseclient.OutcomeConfirmed {
-		t.Errorf("told %q %v", o, ended)
-	}
+	virtual(t, func(t *testing.T, b *bench) {
+		dead, stop := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		begin(t, dead, l, "a1")
+		stop()
+		c, _ := b.coordinator(t, &recorder{}, -1)
+		if o, ended := begin(t, c, l, "a1")[0].Prior(); !ended || o != leaseclient.OutcomeConfirmed {
+			t.Errorf("told %q %v", o, ended)
+		}
+	})
 }
 
 // TestTwoWritersOfOneLeaseDoNotKeepEachOtherOut: a dispatcher and the sidecar that has
 // adopted its lease both write. Each waits for what the other has open, and nothing is
 // sent twice.
 func TestTwoWritersOfOneLeaseDoNotKeepEachOtherOut(t *testing.T) {
-	b := newBench(t)
-	r := &recorder{}
-	l := b.acquire(t, "one")
-	var wg sync.WaitGroup
-	for _, name := range []string{"a", "b"} {
-		c, _ := b.coordinator(t, r, -1)
-		wg.Go(func() {
-			for i := range 30 {
-				as, err := c.Begin(t.Context(), l.Ref(), publishes(fmt.Sprint(name, i)))
-				if err != nil {
-					t.Errorf("%s%d: %v", name, i, err)
-					return
+	virtual(t, func(t *testing.T, b *bench) {
+		r := &recorder{}
+		l := b.acquire(t, "one")
+		var wg sync.WaitGroup
+		for _, name := range []string{"a", "b"} {
+			c, _ := b.coordinator(t, r, -1)
+			wg.Go(func() {
+				for i := range 10 {
+					as, err := c.Begin(t.Context(), l.Ref(), publishes(fmt.Sprint(name, i)))
+					if err != nil {
+						t.Errorf("%s%d: %v", name, i, err)
+						return
+					}
+					c.End(as[0], leaseclient.OutcomeConfirmed)
 				}
-				c.End(as[0], leaseclient.OutcomeConfirmed)
-			}
-		})
-	}
-	wg.Wait()
-	if got := r.settled(); len(got) > 0 {
-		t.Errorf("sent again: %v", got)
-	}
+			})
+		}
+		wg.Wait()
+		if got := r.settled(); len(got) > 0 {
+			t.Errorf("sent again: %v", got)
+		}
+	})
 }
 
 // TestLateEndDoesNotLetASuccessorOvertakeASettler: the effect is being sent for the second
 // time when its own sidecar hears that the first time was enough.
 func TestLateEndDoesNotLetASuccessorOvertakeASettler(t *testing.T) {
-	b := newBench(t)
-	first, _ := b.coordinator(t, &recorder{}, -1)
-	l := b.acquire(t, "one")
-	as := begin(t, first, l, "a1")
-	b.release(t, l)
-	sending, arrives := make(chan struct{}), make(chan struct{})
-	settles := effectorFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
-		close(sending)
-		<-arrives
-		return slices.Repeat([]leaseclient.Outcome{leaseclient.OutcomeConfirmed}, len(entries)), nil
+	virtual(t, func(t *testing.T, b *bench) {
+		first, _ := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		as := begin(t, first, l, "a1")
+		b.release(t, l)
+		sending, arrives := make(chan struct{}), make(chan struct{})
+		settles := effectorFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
+			close(sending)
+			<-arrives
+			return slices.Repeat([]leaseclient.Outcome{leaseclient.OutcomeConfirmed}, len(entries)), nil
+		})
+		b.coordinator(t, settles, bound/4)
+		<-sending
+		first.End(as[0], leaseclient.OutcomeConfirmed)
+		draining, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		if err := first.Drain(draining); err == nil {
+			t.Error("the commit has left the log while its effect was under way")
+		}
+		c, _ := b.coordinator(t, &recorder{}, -1)
+		second := b.acquire(t, "two")
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		if _, err := c.Begin(ctx, second.Ref(), publishes("b1")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded {
+			t.Errorf("a successor began while the effect was under way: %v", err)
+		}
+		close(arrives)
+		begin(t, c, second, "b2")
 	})
-	b.coordinator(t, settles, 50*time.Millisecond)
-	<-sending
-	first.End(as[0], leaseclient.OutcomeConfirmed)
-	draining, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if err := first.Drain(draining); err == nil {
-		t.Error("the commit has left the log while its effect was under way")
-	}
-	c, _ := b.coordinator(t, &recorder{}, -1)
-	second := b.acquire(t, "two")
-	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-	defer cancel()
-	if _, err := c.Begin(ctx, second.Ref(), publishes("b1")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded {
-		t.Errorf("a successor began while the effect was under way: %v", err)
-	}
-	close(arrives)
-	begin(t, c, second, "b2")
 }
 
 // TestCommitThatTheLogHasForgotten is accepted anew by the sidecar that still has it, or
@@ -121,19 +125,21 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 	for name, over := range map[string]bool{"is accepted anew": false, "is told as unknown": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l, r := newLedger(), &recorder{}
+				l, r := new(tap).attach(t), &recorder{}
 				var forgotten []string
 				c, stop := runs(t, Options{
-					Log: l, Clock: &l.clock, SweepInterval: -1, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: r},
+					Log: l, Clock: l.options.Clock, SweepInterval: -1, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: r},
 					Events: Events{Forgotten: func(cm leaseclient.Commit, _ leaseclient.Ref) { forgotten = append(forgotten, cm.ID) }},
 				})
 				defer stop()
-				as, err := c.Begin(t.Context(), under(1), publishes("a1", "a2", "a3"))
-				if err != nil {
-					t.Fatal(err)
+				as := begin(t, c, l.lease(1), "a1")
+				restore := l.server.Backup()
+				as = append(as, begin(t, c, l.lease(1), "a2", "a3")...)
+				restore()
+				l.reconnect()
+				if over {
+					l.release(t, l.lease(1))
 				}
-				l.goesBack(l.open[:1])
-				l.over = over
 				want, sent := leaseclient.OutcomeConfirmed, []string{"a1", "a2", "a3"}
 				if over {
 					want, sent = leaseclient.OutcomeUnknown, sent[:1]
@@ -153,21 +159,23 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 // TestEndingThatTheLogHasForgotten: the entry is back, and nothing is sent for it.
 func TestEndingThatTheLogHasForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, r := newLedger(), &recorder{}
+		l, r := new(tap).attach(t), &recorder{}
 		c, stop := l.sidecar(t, r, -1)
 		defer stop()
-		as, err := c.Begin(t.Context(), under(1), publishes("a1", "a2"))
+		as, err := c.Begin(t.Context(), l.under(1), publishes("a1", "a2"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		before := slices.Clone(l.open)
+		restore := l.server.Backup()
 		c.End(as[0], leaseclient.OutcomeConfirmed)
 		c.End(as[1], leaseclient.OutcomeCancelled)
 		if err := c.Drain(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		l.goesBack(before)
-		if as, err = c.Begin(t.Context(), under(1), publishes("a3")); err != nil {
+		restore()
+		clear(l.outcomes)
+		l.reconnect()
+		if as, err = c.Begin(t.Context(), l.under(1), publishes("a3")); err != nil {
 			t.Fatal(err)
 		}
 		if got := r.settled(); len(got) > 0 || l.outcomes["a1"] != leaseclient.OutcomeConfirmed || l.outcomes["a2"] != leaseclient.OutcomeCancelled {
@@ -175,51 +183,4 @@ func TestEndingThatTheLogHasForgotten(t *testing.T) {
 		}
 		c.End(as[0], leaseclient.OutcomeConfirmed)
 	})
-}
-
-// TestNothingWasAcceptedIsSaidOnlyWhenItIsSure: the answer to a first request was lost, so
-// whatever refusal comes for the second, the first may still be accepted. Only a lease
-// that is over is over for both.
-func TestNothingWasAcceptedIsSaidOnlyWhenItIsSure(t *testing.T) {
-	refusal := func(code leaseclient.Code, why error) error {
-		return &leaseclient.Error{Code: code, Op: "begin", Err: why}
-	}
-	for name, second := range map[string]error{
-		"full": refusal(leaseclient.CodeRateLimited, &leaseclient.LogFullError{}), "not there": refusal(leaseclient.CodeUnavailable, nil),
-		"too late": refusal(leaseclient.CodeDeadlineExceeded, nil), "in flight": refusal(leaseclient.CodeOutcomeUnknown, &leaseclient.InFlightError{}),
-		"unsettled": refusal(leaseclient.CodeUnavailable, &leaseclient.UnsettledError{}), "conflict": refusal(leaseclient.CodeIdempotencyConflict, nil),
-		"lost": refusal(leaseclient.CodeLost, nil),
-	} {
-		t.Run(name, func(t *testing.T) {
-			asked := 0
-			log := &scriptedLog{claim: func(context.Context, leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
-				return &leaseclient.Claimed{Wait: time.Hour}, nil
-			}}
-			log.begin = func(context.Context, leaseclient.BeginRequest) (*leaseclient.Begun, error) {
-				if asked++; asked == 1 {
-					return nil, refusal(leaseclient.CodeOutcomeUnknown, nil)
-				}
-				return nil, second
-			}
-			scripted(t, log, nil, func(t *testing.T, c *Coordinator) {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-				_, err := c.Begin(ctx, refOf("k"), publishes("c1"))
-				if name == "lost" {
-					if leaseclient.CodeOf(err) != leaseclient.CodeLost {
-						t.Errorf("told %v", err)
-					}
-					return
-				}
-				if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || isInFlight(err) {
-					t.Errorf("told %v", err)
-				}
-				advance(time.Minute)
-				synctest.Wait()
-				if len(log.ended) != 1 || log.ended[0].Outcome != leaseclient.OutcomeCancelled {
-					t.Errorf("withdrawn: %v", log.ended)
-				}
-			})
-		})
-	}
 }

@@ -20,7 +20,9 @@ var errVariable = errors.New("has ${...}, but no variables are replaced here; a 
 var databaseName = regexp.MustCompile(`^[a-z_][a-z0-9_$()+/-]*$`)
 
 // IsDatabase reports whether a text can be the name of a database.
-func IsDatabase(name string) bool { return len(name) <= maxPatternBytes && databaseName.MatchString(name) }
+func IsDatabase(name string) bool {
+	return len(name) <= maxPatternBytes && databaseName.MatchString(name)
+}
 
 // sample returns a name that the pattern matches, with a letter for each wildcard. Where that name is not valid, none is.
 func (g Glob) sample() string {

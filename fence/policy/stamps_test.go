@@ -73,7 +73,7 @@ func TestFencedDatabases(t *testing.T) {
 	}{
 		"": {"", false},
 		"{database: a, documents: 'x*', " + identity + "}, {database: a, " + identity + "}, {database: b, fence: off}, {database: 'c$', " + identity + "}": {"a c$", false},
-		"{database: 'a*', " + identity + "}, {database: b, " + identity + "}":                                                                                {"b", true},
+		"{database: 'a*', " + identity + "}, {database: b, " + identity + "}":                                                                              {"b", true},
 	} {
 		p, err := Parse([]byte("version: 1\ncouch: {rules: ["+rules+"]}\n"), ParseOptions{})
 		if err != nil {

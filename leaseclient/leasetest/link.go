@@ -141,7 +141,7 @@ func (l *Link) Record() (sent func() [][]byte) {
 func (l *Link) LoseAnswers(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.deaf = on
+	l.deaf, l.deafTo = on, nil
 }
 
 // Dropped receives one value for every answer that was lost.

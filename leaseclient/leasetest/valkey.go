@@ -94,6 +94,9 @@ func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool 
 // scriptName is the name by which a server knows a script.
 func scriptName(script string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(script))) }
 
+// Keys returns the names of all keys.
+func (s *Valkey) Keys() []string { return s.redis.Keys() }
+
 // Restart ends all connections, and gives the server a new history with the same data.
 func (s *Valkey) Restart() {
 	s.mu.Lock()

@@ -1,0 +1,84 @@
+package fence
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestAbandonSettlesAtOnceAndHoldsLaterCommits(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		r := &recorder{blocked: make(chan struct{})}
+		c, _ := b.coordinator(t, r, -1)
+		l := b.acquire(t, "one")
+		as := begin(t, c, l, "c1", "c2")
+		s := c.Abandon(as...)
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		if got := s.Wait(ctx); !slices.Equal(got, []leaseclient.Outcome{leaseclient.OutcomeUnknown, leaseclient.OutcomeUnknown}) {
+			t.Fatalf("outcomes %v", got)
+		}
+		if _, err := c.Begin(ctx, l.Ref(), publishes("c3")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded {
+			t.Fatalf("a later commit overtook: %v", err)
+		}
+		close(r.blocked)
+		if got := s.Wait(t.Context()); !slices.Equal(got, []leaseclient.Outcome{leaseclient.OutcomeConfirmed, leaseclient.OutcomeConfirmed}) {
+			t.Fatalf("outcomes %v", got)
+		}
+		begin(t, c, l, "c4")
+		if got := r.settled(); !slices.Equal(got, []string{"c1", "c2"}) {
+			t.Errorf("settled %v", got)
+		}
+	})
+}
+
+func TestAbandonedCommitThatASuccessorFinished(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		mine := &recorder{}
+		c, _ := b.coordinator(t, mine, -1)
+		l := b.acquire(t, "one")
+		as := begin(t, c, l, "c1")
+		b.release(t, l)
+		theirs := &recorder{}
+		d, _ := b.coordinator(t, theirs, -1)
+		begin(t, d, b.acquire(t, "two"), "d1")
+		if got := c.Abandon(as...).Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed {
+			t.Errorf("outcome %v", got)
+		}
+		if len(mine.settled()) != 0 || !slices.Equal(theirs.settled(), []string{"c1"}) {
+			t.Errorf("finished by itself %v, by the successor %v", mine.settled(), theirs.settled())
+		}
+	})
+}
+
+func TestAbandonedCommitsAreSettledInOrder(t *testing.T) {
+	// The first look at the log fails, so a settlement that does not wait for the
+	// one before it would be through first.
+	var failed atomic.Bool
+	log := &tap{fault: func(op string) (bool, bool) { return op == "claim" && !failed.Swap(true), false }}
+	r := &recorder{}
+	tapped(t, log, r, func(t *testing.T, c *Coordinator) {
+		var as []*Accepted
+		for _, id := range []string{"c1", "c2", "c3"} {
+			a, err := c.Begin(t.Context(), log.under(1), publishes(id))
+			if err != nil {
+				t.Fatal(err)
+			}
+			as = append(as, a...)
+		}
+		var settlements []*Settlement
+		for _, a := range as {
+			settlements = append(settlements, c.Abandon(a))
+		}
+		for _, s := range settlements {
+			s.Wait(t.Context())
+		}
+		if got := r.settled(); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
+			t.Errorf("settled %v", got)
+		}
+	})
+}

@@ -1,0 +1,221 @@
+package fence
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestWithdrawalWaitsUntilTheStoreCannotAcceptAnyMore(t *testing.T) {
+	var deadlines []time.Time
+	lost := true
+	log := &tap{}
+	log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+		deadlines = append(deadlines, r.Deadline)
+		if lost {
+			return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin"}
+		}
+		return nil
+	}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := c.Begin(ctx, log.under(1), publishes("c1")); leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
+			t.Fatalf("begin: %v", err)
+		}
+		for _, d := range deadlines {
+			if d.Sub(start) != time.Second {
+				t.Errorf("the store may accept it for %v, the caller had a second", d.Sub(start))
+			}
+		}
+		deadlines, start = nil, time.Now()
+		if _, err := c.Begin(t.Context(), log.under(1), publishes("c2")); leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
+			t.Fatalf("begin: %v", err)
+		}
+		for _, d := range deadlines {
+			if d.Sub(start) > DefaultBound {
+				t.Errorf("the store may accept it for %v, past the arrival bound", d.Sub(start))
+			}
+		}
+		given := time.Now()
+		lost = false
+		if _, err := c.Begin(t.Context(), log.under(1), publishes("c3")); err != nil {
+			t.Fatalf("begin: %v", err)
+		}
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		if len(log.endsAt) != 2 || log.endsAt[1].Sub(start) < DefaultBound || given.Sub(start) > DefaultBound+askMax {
+			t.Errorf("withdrawn after %v, the answer came after %v; want the withdrawal past %v", log.endsAt, given.Sub(start), DefaultBound)
+		}
+		if id := log.ended[1].ID; id != "c2" || log.ended[1].Attempt == "" {
+			t.Errorf("withdrew %+v", log.ended[1])
+		}
+	})
+}
+
+func TestAnAttemptUnderWayIsNotJoined(t *testing.T) {
+	asked := 0
+	log := &tap{}
+	log.begin = func(context.Context, leaseclient.BeginRequest) error {
+		asked++
+		return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin", Err: &leaseclient.InFlightError{}}
+	}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		_, err := c.Begin(t.Context(), log.under(1), publishes("c1"))
+		if _, ok := errors.AsType[*leaseclient.InFlightError](err); !ok || asked != 1 {
+			t.Errorf("asked %d times: %v", asked, err)
+		}
+		synctest.Wait()
+		if len(log.ended) != 0 {
+			t.Errorf("withdrew what belongs to another attempt: %+v", log.ended)
+		}
+	})
+}
+
+// TestABeginThatComesLateIsSentAgain: the store takes each attempt for a short while only, and the
+// caller has more time than that.
+func TestABeginThatComesLateIsSentAgain(t *testing.T) {
+	var slow atomic.Bool
+	slow.Store(true)
+	log := &tap{}
+	log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+		if slow.Load() {
+			advance(time.Until(r.Deadline) + time.Millisecond)
+			return &leaseclient.Error{Code: leaseclient.CodeDeadlineExceeded, Op: "begin"}
+		}
+		return nil
+	}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		time.AfterFunc(DefaultBound, func() { slow.Store(false) })
+		if _, err := c.Begin(t.Context(), log.under(1), publishes("c1")); err != nil {
+			t.Errorf("with time left: %v", err)
+		}
+		slow.Store(true)
+		start := time.Now()
+		if _, err := c.Begin(t.Context(), log.under(1), publishes("c2")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded || time.Since(start) > DefaultBeginTimeout+time.Second {
+			t.Errorf("without: %v after %v", err, time.Since(start))
+		}
+	})
+}
+
+// losesAnswers lets the link swallow answers from now on: those to requests, not
+// those to a first greeting.
+func (b *bench) losesAnswers(t *testing.T, c *Coordinator, l leaseclient.Lease) {
+	t.Helper()
+	c.End(begin(t, c, l, "c0")[0], leaseclient.OutcomeConfirmed)
+	if err := c.Drain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	b.link.LoseAnswersTo(c.name + ":")
+}
+
+func TestLostAnswerOfBeginIsResolvedByItsIDs(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		b.losesAnswers(t, c, l)
+		go func() {
+			<-b.link.Dropped()
+			b.link.LoseAnswers(false)
+		}()
+		as := begin(t, c, l, "c1")
+		if n := b.open(t, l, "c1"); n != 1 {
+			t.Fatalf("%d entries", n)
+		}
+		if as[0].Remaining() > bound {
+			t.Errorf("remaining %v", as[0].Remaining())
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+	})
+}
+
+func TestUnknownBeginIsWithdrawnBeforeAnythingElse(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		r := &recorder{}
+		c, _ := b.coordinator(t, r, -1)
+		l := b.acquire(t, "one")
+		b.losesAnswers(t, c, l)
+		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
+		defer cancel()
+		_, err := c.Begin(ctx, l.Ref(), publishes("c1"))
+		if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
+			t.Fatalf("begin: %v", err)
+		}
+		b.link.LoseAnswers(false)
+		as := begin(t, c, l, "c2")
+		if n := b.open(t, l, "c1"); n != 0 {
+			t.Error("the withdrawn commit is still in the log after a later one began")
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		if got := r.settled(); len(got) != 0 {
+			t.Errorf("settled %v", got)
+		}
+	})
+}
+
+func TestUnknownBeginIsNotAskedAboutForLongerThanItCouldBeSent(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		b.losesAnswers(t, c, l)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := c.Begin(ctx, l.Ref(), publishes("c1"))
+		if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || ctx.Err() != nil {
+			t.Fatalf("begin: %v", err)
+		}
+		b.link.LoseAnswers(false)
+		begin(t, c, l, "c2")
+	})
+}
+
+// TestNothingWasAcceptedIsSaidOnlyWhenItIsSure: the answer to a first request was lost, so
+// whatever refusal comes for the second, the first may still be accepted. Only a lease
+// that is over is over for both.
+func TestNothingWasAcceptedIsSaidOnlyWhenItIsSure(t *testing.T) {
+	refusal := func(code leaseclient.Code, why error) error {
+		return &leaseclient.Error{Code: code, Op: "begin", Err: why}
+	}
+	for name, second := range map[string]error{
+		"full": refusal(leaseclient.CodeRateLimited, &leaseclient.LogFullError{}), "not there": refusal(leaseclient.CodeUnavailable, nil),
+		"too late": refusal(leaseclient.CodeDeadlineExceeded, nil), "in flight": refusal(leaseclient.CodeOutcomeUnknown, &leaseclient.InFlightError{}),
+		"unsettled": refusal(leaseclient.CodeUnavailable, &leaseclient.UnsettledError{}), "conflict": refusal(leaseclient.CodeIdempotencyConflict, nil),
+		"lost": refusal(leaseclient.CodeLost, nil),
+	} {
+		t.Run(name, func(t *testing.T) {
+			asked := 0
+			log := &tap{fault: func(op string) (bool, bool) { return op == "claim", false }}
+			log.begin = func(context.Context, leaseclient.BeginRequest) error {
+				if asked++; asked == 1 {
+					return refusal(leaseclient.CodeOutcomeUnknown, nil)
+				}
+				return second
+			}
+			tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				_, err := c.Begin(ctx, log.under(1), publishes("c1"))
+				if name == "lost" {
+					if leaseclient.CodeOf(err) != leaseclient.CodeLost {
+						t.Errorf("told %v", err)
+					}
+					return
+				}
+				if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || isInFlight(err) {
+					t.Errorf("told %v", err)
+				}
+				advance(time.Minute)
+				synctest.Wait()
+				if len(log.ended) != 1 || log.ended[0].Outcome != leaseclient.OutcomeCancelled {
+					t.Errorf("withdrawn: %v", log.ended)
+				}
+			})
+		})
+	}
+}

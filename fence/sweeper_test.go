@@ -1,0 +1,169 @@
+package fence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+func TestSweeperFinishesWhatNobodyTakes(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		dead, stop := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		begin(t, dead, l, "a1", "a2")
+		stop()
+		r := &recorder{}
+		b.coordinator(t, r, bound/4)
+		b.coordinator(t, r, bound/4)
+		advance(2 * bound)
+		if got := r.settled(); len(got) != 0 {
+			t.Fatalf("swept while the lease stands: %v", got)
+		}
+		b.release(t, l)
+		// The lease ended early, so its place in the list is after its natural end.
+		// A successor would not wait for the sweeper; here the list is what the
+		// sweeper would see then.
+		d, _ := b.coordinator(t, r, -1)
+		begin(t, d, b.acquire(t, "two"), "b1")
+		if got := r.settled(); !slices.Equal(got, []string{"a1", "a2"}) {
+			t.Fatalf("settled %v", got)
+		}
+	})
+}
+
+func TestSweeperAfterRelease(t *testing.T) {
+	t.Parallel()
+	b := realBench(t, valkeystore.LatestFormat)
+	dead, stop := b.coordinator(t, &recorder{}, -1)
+	l := b.acquire(t, "one")
+	var want []string
+	for i := range 150 {
+		id := fmt.Sprintf("a%03d", i)
+		want = append(want, id)
+		begin(t, dead, l, id)
+	}
+	stop()
+	b.release(t, l)
+	r := &recorder{}
+	b.coordinator(t, r, bound/4)
+	b.coordinator(t, r, bound/4)
+	leasetest.Eventually(t, "everything is swept", func() bool { return len(r.settled()) >= len(want) })
+	if got := r.settled(); !slices.Equal(got, want) {
+		t.Fatalf("swept %d in another order or twice", len(got))
+	}
+}
+
+func TestLocksThatCannotBeSettledDoNotKeepTheSweeperFromOthers(t *testing.T) {
+	t.Parallel()
+	b := realBench(t, valkeystore.LatestFormat)
+	dead, stop := b.coordinator(t, &recorder{}, -1)
+	// Two shards get more of them than one page holds, and they wait longest.
+	for i := range 2*sweepPage + 50 {
+		l := b.acquireOn(t, fmt.Sprint("stuck", i), "one")
+		begin(t, dead, l, fmt.Sprint("stuck", i))
+		b.release(t, l)
+	}
+	var want []string
+	for i := range 4 {
+		l := b.acquireOn(t, fmt.Sprint("good", i), "one")
+		want = append(want, fmt.Sprint("good", i))
+		begin(t, dead, l, want[i])
+		b.release(t, l)
+	}
+	stop()
+	r := &recorder{answer: func(e leaseclient.Entry) (leaseclient.Outcome, error) {
+		if strings.HasPrefix(e.ID, "stuck") {
+			return "", errors.New("down")
+		}
+		return leaseclient.OutcomeConfirmed, nil
+	}}
+	b.coordinator(t, r, bound/4)
+	leasetest.Eventually(t, "those that can be settled are", func() bool { return len(r.settled()) >= len(want) })
+	got := r.settled()
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		t.Errorf("settled %v", got)
+	}
+}
+
+// manyLocks lists more locks than one round of the sweeper takes, and counts the claims.
+type manyLocks struct {
+	leaseclient.CommitLog
+	claims atomic.Int64
+}
+
+const listedLocks = sweepLocks + 50
+
+func (*manyLocks) Shards(context.Context) (int, error) { return 1, nil }
+
+func (l *manyLocks) Claim(context.Context, leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
+	l.claims.Add(1)
+	return &leaseclient.Claimed{Settled: true}, nil
+}
+
+func (*manyLocks) Unsettled(_ context.Context, _ int, after leaseclient.UnsettledCursor, limit int) (keys []string, next leaseclient.UnsettledCursor, _ error) {
+	from, _ := strconv.Atoi(after.LockKey)
+	for i := from; i < min(from+limit, listedLocks); i++ {
+		keys = append(keys, strconv.Itoa(i+1))
+	}
+	if from+limit < listedLocks {
+		next.LockKey = keys[len(keys)-1]
+	}
+	return keys, next, nil
+}
+
+// TestARoundOfTheSweeperIsBounded: where more locks are unsettled than one round may look at, the
+// next one goes on behind them.
+func TestARoundOfTheSweeperIsBounded(t *testing.T) {
+	log := &manyLocks{}
+	synctest.Test(t, func(t *testing.T) {
+		_, stop := runs(t, Options{Log: log, Clock: &leasetest.Clock{}, SweepInterval: time.Second})
+		for _, want := range []int64{sweepLocks, listedLocks} {
+			advance(time.Second)
+			synctest.Wait()
+			if n := log.claims.Load(); n != want {
+				t.Errorf("%d locks were looked at, want %d", n, want)
+			}
+		}
+		stop()
+	})
+}
+
+// TestASweeperThatEndsLetsOthersGoOn has it end while it finishes the first of two commits, when
+// the second may still be on its way.
+func TestASweeperThatEndsLetsOthersGoOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := new(tap).attach(t)
+		c, stop := l.sidecar(t, nil, -1)
+		begin(t, c, l.lease(1), "old")
+		advance(DefaultBound - time.Second)
+		begin(t, c, l.lease(1), "young")
+		l.lease(2)
+		stop()
+		asked := make(chan struct{})
+		_, stop = l.sidecar(t, effectorFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
+			close(asked)
+			advance(time.Second)
+			return slices.Repeat([]leaseclient.Outcome{leaseclient.OutcomeConfirmed}, len(entries)), nil
+		}), time.Second)
+		<-asked
+		stop()
+		if !slices.Equal(l.finished, []string{"old"}) || l.claimed() {
+			t.Errorf("ended %v, claimed: %v", l.finished, l.claimed())
+		}
+		c, stop = l.sidecar(t, &recorder{}, -1)
+		l.goesOn(t, c)
+		stop()
+	})
+}
