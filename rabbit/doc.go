@@ -91,4 +91,10 @@
 //   - The acknowledgement of a job sets a mark on each other connection of its worker. The reader
 //     there places the mark when its socket is empty. The acknowledgement waits until the publishes
 //     before all marks are decided, since it ends their lease.
+//
+// # Tests
+//
+// The model is the host of a loop: it plays worker, broker, gate and pool in random orders, and
+// -model.seed shows one of its runs. It also plays the files in testdata/conversations, which have a
+// line for each event, and indented below it what goes out.
 package rabbit

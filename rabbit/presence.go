@@ -80,8 +80,10 @@ func (l *loop) awaitPresence() string {
 // then looks whether the presence queue still exists, and would wait for all of [settle.DrainTime].
 // The next fenced message of a connection declares another queue.
 func (s *Server) StoreLost() {
-	s.notify(func(l *loop) { l.presence.leaving = l.presence.there })
+	s.notify((*loop).onStoreLost)
 }
+
+func (l *loop) onStoreLost() { l.presence.leaving = l.presence.there }
 
 // onPresenceFrame takes a frame of the broker on the sidecar's own channel.
 func (l *loop) onPresenceFrame(f wire.Frame) {

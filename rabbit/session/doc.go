@@ -75,11 +75,4 @@
 // Each side must get an answer to its own close. RabbitMQ keeps the number of a channel until then,
 // and ends the connection when the number is used before. When two closes cross, RabbitMQ may
 // forget to answer the other close if the answer to its own comes directly behind it.
-//
-// # Tests
-//
-// The files in testdata are conversations: a line for each frame that comes in, and indented below
-// it the frames that go out. The model drives a session through random orders of what a worker, a
-// broker and a connection can do. Tests plant mistakes in it, and the model must find each of them.
-// -model.seed shows one of its runs.
 package session

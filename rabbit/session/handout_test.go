@@ -6,6 +6,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 func TestJobForAnotherReplicaGoesBackSoonWhereReturnsAreFree(t *testing.T) {
@@ -29,3 +30,6 @@ func TestJobForAnotherReplicaGoesBackSoonWhereReturnsAreFree(t *testing.T) {
 		}
 	}
 }
+
+// errBusy is the answer about a target that somebody else holds.
+var errBusy = &leaseclient.Error{Code: leaseclient.CodeConflict}

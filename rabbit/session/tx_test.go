@@ -1,6 +1,10 @@
 package session
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/starintel/fencerider/fence"
+)
 
 // TestLostTransactionIsSettledOnce: the last message of a transaction also stands for its
 // tx.commit, and is given up once all the same.
@@ -10,7 +14,7 @@ func TestLostTransactionIsSettledOnce(t *testing.T) {
 	if way, refusal := s.SelectTransactions(ch); way != Sends {
 		t.Fatal(refusal)
 	}
-	m := &Message{Accepted: accepted(&letter{}), Ack: true}
+	m := &Message{Accepted: &fence.Accepted{}, Ack: true}
 	s.Add(ch, m)
 	s.Lose()
 	for _, o := range []Outbound{{Channel: ch, Message: m}, {Channel: ch, Step: Commits, Due: m}} {

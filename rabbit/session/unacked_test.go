@@ -84,7 +84,8 @@ func acknowledge(r *rand.Rand) error {
 // takesExactly expects acknowledgements of the given tags, each under its rule.
 func (b brokersList) takesExactly(parts []Part, meant map[uint64]string) error {
 	for _, p := range parts {
-		for _, f := range frames(p.Frames) {
+		for chunk := range slices.Chunk(p.Frames, len(wire.AppendAck(nil, 0, 0))) {
+			f := wire.Frame(chunk)
 			a, _ := wire.ParseAcknowledgement(f.Method(), f.Payload())
 			taken, err := b.takes(a)
 			if err != nil {

@@ -2,55 +2,55 @@
   file: rabbit/session/handout.go
   from: "if !ahead[a.order()] && ch.hasRoom"
   to: "if ch.hasRoom"
-  package: rabbit/session
+  package: rabbit
   test: TestModel
 - rule: a lease is awaited only while the worker has room in its prefetch
   file: rabbit/session/credit.go
   from: "return ch.room(from) > 0"
   to: "return ch.room(from) > 0 || !from.get"
-  package: rabbit/session
+  package: rabbit
   test: TestModel
 - rule: later lines overtake a busy target
   file: rabbit/session/handout.go
   from: "trying = trying || a.standing == untried"
   to: "trying = true"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: a line goes back as a whole
   file: rabbit/session/putback.go
   from: "return o == a || o.line == a.line && a.line != line{}"
   to: "return o == a"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: an acknowledgement of everything up to a tag includes no held delivery
   file: rabbit/session/unacked.go
   from: "lowest = min(lowest, a.tag)"
   to: "_ = a"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: a spare consumer is cancelled when it is needed no more
   file: rabbit/session/credit.go
   from: "if !wanted || from.spent {"
   to: "if false {"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: a shared prefetch is raised by the deliveries that wait
   file: rabbit/session/credit.go
   from: "c.raised = credit"
   to: "c.raised = 0"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: a delivery that the worker does not get ends its job
   file: rabbit/session/putback.go
   from: "if ch.stop(a); a.Job != nil {"
   to: "if ch.stop(a); false {"
-  package: rabbit/session
+  package: rabbit
   test: TestModel
 - rule: the worker hears its own number of a confirm
   file: rabbit/session/publish.go
   from: "m.Tag = ch.tag"
   to: "if m.Tag = ch.tag; a == Denied { ch.tag-- }"
-  package: rabbit/session
+  package: rabbit
   test: TestConversations
 - rule: a job whose result was dropped goes back
   file: rabbit/session/unacked.go

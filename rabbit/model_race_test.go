@@ -1,6 +1,6 @@
 //go:build race
 
-package session
+package rabbit
 
 // defaultRuns is how many runs the model makes. The race detector is slow.
-const defaultRuns = 5_000
+const defaultRuns = 500

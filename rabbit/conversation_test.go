@@ -1,4 +1,4 @@
-package session
+package rabbit
 
 import (
 	"os"
@@ -18,7 +18,7 @@ import (
 // out. A lease is named by the broker's tag of its delivery. Odd tags are of one target, and even
 // tags of another one.
 func TestConversations(t *testing.T) {
-	files, err := filepath.Glob("testdata/*.txt")
+	files, err := filepath.Glob("testdata/conversations/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
 	}
@@ -36,43 +36,38 @@ func TestConversations(t *testing.T) {
 
 // converse plays one conversation.
 func converse(t *testing.T, text string) {
-	w := newWorld(1, sound, true)
-	w.talks, w.s.rules.Returns = true, 1
-	w.rule.Alone, w.rule.Requeue, w.rule.KeepChannel = true, false, true
-	for _, line := range strings.Split(text, "\n") {
-		if strings.HasPrefix(line, " ") || strings.HasPrefix(line, "#") {
-			continue
-		}
-		who, what, ok := strings.Cut(line, "> ")
-		if !ok {
-			t.Fatalf("%q is not a line of a conversation", line)
-		}
-		w.hears(t, who, strings.Fields(what))
-		for w.err == nil && (w.goesOn() || w.flushes() || w.forwards()) {
-		}
-	}
-	got := strings.Join(w.trace, "\n")
-	var want []string
-	for _, line := range strings.Split(text, "\n") {
-		if !strings.HasPrefix(line, "#") {
-			want = append(want, line)
+	w := newWorld(1, true)
+	w.connect(modelPolicies()[0], 1, 0)
+	want := slices.DeleteFunc(strings.Split(text, "\n"), func(line string) bool { return strings.HasPrefix(line, "#") })
+	in := slices.DeleteFunc(slices.Clone(want), func(line string) bool { return strings.HasPrefix(line, " ") })
+	w.script = func(wk wakeup) {
+		switch {
+		case w.sidecarReads() || w.writes() || w.returns() || w.endsCancelledWait():
+		case !wk.commands:
+			w.fail("the loop takes no command")
+		case len(in) == 0:
+			w.loud = false
+			w.loses()
+			w.l.onCommands(nil)
+		default:
+			w.say("%s", in[0])
+			who, what, _ := strings.Cut(in[0], "> ")
+			in = in[1:]
+			w.hears(t, who, strings.Fields(what))
 		}
 	}
-	if w.err != nil || got != strings.Join(want, "\n") {
-		t.Errorf("%v\n%s\nwant\n%s", w.err, got, text)
+	if err := w.run(); err != nil || !slices.Equal(w.trace, want) {
+		t.Errorf("%v\n%s\nwant\n%s", err, strings.Join(w.trace, "\n"), text)
 	}
 }
 
-// goesOn does what the sidecar does by itself: it asks the gate about a transaction, ends cancelled
-// waits, and sends its own frames.
-func (w *world) goesOn() bool {
-	for _, j := range w.awaited {
-		if j.stopped {
-			w.acquires(j, errBusy)
-			return true
-		}
+// endsCancelledWait ends a wait for a lease that the loop has cancelled.
+func (w *world) endsCancelledWait() bool {
+	i := slices.IndexFunc(w.awaited, func(j *job) bool { return j.ctx.Err() != nil })
+	if i >= 0 {
+		w.acquires(w.awaited[i], false)
 	}
-	return (w.committing != nil || w.s.Due()) && w.decides()
+	return i >= 0
 }
 
 // leaseSays plays what becomes of the lease of a job.
@@ -81,14 +76,13 @@ func (w *world) leaseSays(j *job, what string) {
 		w.loseLease(j)
 		return
 	}
-	w.say("lease> %d %s", j.p.tag, what)
 	switch {
 	case !slices.Contains(w.awaited, j):
 		w.fail("the lease of delivery %d is not awaited", j.p.tag)
 	case what == "busy":
-		w.waits(j)
+		w.isBusy(j)
 	default:
-		w.acquires(j, nil)
+		w.acquires(j, true)
 	}
 }
 
@@ -100,8 +94,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 			w.loses()
 			return
 		}
-		w.say("connection> ends")
-		w.settles(w.s.End())
+		w.l.onCommands(nil)
 		return
 	}
 	number := func(i int) uint64 {
@@ -124,9 +117,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.say("time> %s", words[0])
-		w.now = w.now.Add(d)
-		w.advances()
+		w.passes(d)
 		return
 	}
 	id := uint16(number(1))
@@ -139,10 +130,8 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		case wire.BasicPublish:
 			s.letter = w.letterOf(t, id, words[2:])
 		case wire.BasicConsume:
-			s.consumer = &consumer{tag: words[2], queue: words[3]}
-			s.frame = wire.AppendMethod(nil, id, m, consumeArgs(words[3], words[2], 1))
+			s.frame = wire.AppendMethod(nil, id, m, w.consumeArgs(&consumer{tag: words[2], queue: words[3]}, 1))
 		case wire.BasicCancel:
-			s.consumer = &consumer{tag: words[2]}
 			s.frame = wire.AppendMethod(nil, id, m, append(wire.AppendShort(nil, words[2]), 0))
 		case wire.BasicGet:
 			s.frame = wire.AppendMethod(nil, id, m, append(wire.AppendShort([]byte{0, 0}, words[2]), 0))
@@ -153,7 +142,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		default:
 		}
 		w.toSidecar = append(w.toSidecar, s)
-		w.decides()
+		w.hands(1)
 		return
 	case m == wire.BasicAck, m == wire.BasicNack:
 		f := wire.Frame(wire.AppendAck(nil, id, number(2)))
@@ -163,10 +152,6 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		if len(words) > 3 {
 			f[len(f)-2] = 1
 		}
-		// The model's broker notes this when it confirms a message. It does not run here.
-		for _, l := range w.letters {
-			l.answered = m == wire.BasicAck
-		}
 		w.fromBroker = append(w.fromBroker, f)
 	case m == wire.BasicDeliver, m == wire.BasicGetOK:
 		if w.broker[id] == nil {
@@ -174,43 +159,32 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		}
 		var c *consumer
 		if m == wire.BasicDeliver {
-			c = &consumer{tag: words[3]}
+			c = &consumer{tag: words[3], of: w.consumers[0]}
 		}
 		w.delivers(id, w.broker[id], c)
-		w.parcels[len(w.parcels)-1].target = int(number(2) % 2)
-		for len(w.fromBroker) > 1 {
-			w.sidecarReads()
-		}
 	case m == wire.BasicCancelOK:
 		w.fromBroker = append(w.fromBroker, wire.AppendMethod(nil, id, m, wire.AppendShort(nil, words[2])))
 	case m == wire.ChannelClose:
 		w.troubled = true
-		w.fromBroker = append(w.fromBroker, wire.Close{Code: 404, Text: strings.Join(words[2:], " "), Method: wire.BasicPublish}.Append(nil, id, m))
+		w.fromBroker = append(w.fromBroker, wire.Close{Code: 404, Text: "NOT_FOUND - " + strings.Join(words[2:], " "), Method: wire.BasicPublish}.Append(nil, id, m))
 	default:
-		for _, l := range w.letters {
-			l.answered = l.answered || m == wire.TxCommitOK
-		}
 		w.fromBroker = append(w.fromBroker, wire.AppendMethod(nil, id, m, nil))
 	}
-	w.sidecarReads()
 }
 
 // letterOf reads a message: its name, its admission, and its exchange.
 func (w *world) letterOf(t *testing.T, id uint16, words []string) *letter {
 	t.Helper()
-	l := &letter{n: len(w.letters), name: words[0], channel: id, fenced: true, exchange: "good"}
+	l := &letter{n: len(w.letters), name: words[0], channel: id, rule: "x", exchange: "good"}
 	switch words[1] {
 	case "accepted":
-	case "refused":
-		l.admission = Denied
+	case "refused", "free":
+		l.rule = words[1]
 	case "known":
-		l.admission = Known
-	case "free":
-		l.fenced = false
+		l.known = true
 	default:
 		t.Fatalf("%v: want accepted, refused, known or free", words)
 	}
-	l.said = " " + strings.Join(words[1:], " ")
 	if len(words) > 2 {
 		l.exchange = words[2]
 	}

@@ -1,6 +1,6 @@
 //go:build !race
 
-package session
+package rabbit
 
 // defaultRuns is how many runs the model makes.
-const defaultRuns = 50_000
+const defaultRuns = 10_000

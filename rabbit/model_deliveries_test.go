@@ -1,14 +1,13 @@
-package session
+package rabbit
 
 import (
+	"context"
 	"encoding/binary"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -17,6 +16,8 @@ import (
 const (
 	leased = "leased"
 	plain  = "plain"
+	// The acknowledgements of guarded need the worker's own lease.
+	guarded = "guarded"
 )
 
 // isLeased is what the model's policy says about a queue.
@@ -29,6 +30,8 @@ type consumer struct {
 	started bool
 	// prefetch is its own at the broker. asked is the one that the worker expects.
 	prefetch, asked int
+	// of is set at the broker: the worker's consumer for which this one takes messages.
+	of *consumer
 }
 
 // parcel is a delivery of the model's broker, and what has become of it.
@@ -64,10 +67,11 @@ type job struct {
 	fence.Job
 	w       *world
 	p       *parcel
-	ch      *Channel
-	arrival *Arrival
-	// told is set when the present wait has reported a busy target, and stopped when it is cancelled.
-	told, stopped       bool
+	request fence.JobRequest
+	// call and ctx are those of the present wait. told is set when it has reported a busy target.
+	call                *spawned
+	ctx                 context.Context
+	told                bool
 	leased, given, lost bool
 	// over counts how often the job was ended.
 	over int
@@ -76,11 +80,15 @@ type job struct {
 func (j *job) Ref() leaseclient.Ref { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
 func (j *job) Yield()               { j.leased = false }
 func (j *job) Done()                { j.over++ }
+func (j *job) Abandon()             { j.over++ }
+func (j *job) Incomplete() bool     { return false }
 
-func (j *job) Abandon() {
-	if j.w.fault != keepsLeases {
-		j.over++
+func (j *job) Await(ctx context.Context) error {
+	j.call, j.ctx, j.told, j.w.awaited = j.w.running, ctx, false, append(j.w.awaited, j)
+	if j.call.pause(struct{}{}); !j.leased {
+		return errBusy
 	}
+	return nil
 }
 
 func (j *job) HandOut() bool {
@@ -88,7 +96,7 @@ func (j *job) HandOut() bool {
 		j.w.fail("the worker gets delivery %d without a lease, or for a consumer that it has cancelled", j.p.tag)
 	}
 	for _, o := range j.w.parcels[:j.p.n] {
-		if o.job != nil && o.job.ch == j.ch && o.target == j.p.target && (o.consumer == nil) == (j.p.consumer == nil) && o.job.over == 0 && !o.job.given {
+		if o.job != nil && o.by == j.p.by && o.target == j.p.target && (o.consumer == nil) == (j.p.consumer == nil) && o.job.over == 0 && !o.job.given {
 			j.w.fail("delivery %d overtakes delivery %d of its target", j.p.tag, o.tag)
 		}
 	}
@@ -140,41 +148,22 @@ type deliveries struct {
 	// jobs is how many messages the broker still delivers.
 	jobs    int
 	parcels []*parcel
-	// opened are all channels, and awaited the jobs whose leases the sidecar waits for.
-	opened  []*Channel
-	awaited []*job
-	// rule is what the policy says about every job. Somebody else holds target 0 for ever when taken is
-	// set.
-	rule  policy.Decision
+	// arriving is the latest delivery that the loop has got, and awaited are the jobs that it waits for.
+	arriving  *parcel
+	awaited   []*job
+	consumers []*consumer
+	// Somebody else holds target 0 for ever when taken is set.
 	taken bool
-	now   time.Time
-}
-
-// resolves is the model's policy.
-func (w *world) resolves(v policy.Delivery) (policy.Decision, error) {
-	n, _ := strconv.Atoi(v.RoutingKey)
-	d := w.rule
-	if d.Identity.TargetID = strconv.Itoa(w.parcels[n].target); w.fault == passesHeld {
-		d.Identity.TargetID = v.RoutingKey
-	}
-	return d, nil
-}
-
-// addsJob records the job of a held delivery.
-func (w *world) addsJob(ch *Channel, a *Arrival) fence.Job {
-	p := w.parcelOf(a.frames[0])
-	p.job = &job{w: w, p: p, ch: ch, arrival: a}
-	return p.job
 }
 
 // workerTakes has the worker ask for deliveries or acknowledge some.
 func (w *world) workerTakes(id uint16, ch *side) bool {
-	says := func(m wire.Method, payload []byte, c *consumer) {
-		s := sheet{channel: id, method: m, frame: wire.AppendMethod(nil, id, m, payload), consumer: c}
+	says := func(m wire.Method, payload []byte) {
+		s := sheet{channel: id, method: m, frame: wire.AppendMethod(nil, id, m, payload)}
 		w.say("    the worker says %s", s)
 		w.toSidecar = append(w.toSidecar, s)
 	}
-	queue := plain
+	queue := []string{plain, guarded}[ch.life%2]
 	if !ch.tx && w.r.IntN(4) > 0 {
 		queue = leased
 	}
@@ -183,7 +172,7 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 	case n == 9, n == 0 && len(ch.consumers) == 0:
 		q := wire.Qos{Messages: uint16(1 + w.r.IntN(2)), Global: w.r.IntN(3) == 0}
 		ch.limits(q)
-		says(wire.BasicQos, wire.Frame(q.Append(nil, id)).Payload()[4:], nil)
+		says(wire.BasicQos, wire.Frame(q.Append(nil, id)).Payload()[4:])
 	case n < 3:
 		c := &consumer{tag: string(rune('a' + w.r.IntN(2))), queue: queue, started: noWait == 1, asked: ch.each}
 		used := func(o *consumer) bool { return o.tag == c.tag }
@@ -191,20 +180,20 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 			return true
 		}
 		ch.consumers = append(ch.consumers, c)
-		says(wire.BasicConsume, consumeArgs(queue, c.tag, noWait), c)
+		says(wire.BasicConsume, w.consumeArgs(c, noWait))
 	case n == 3 && len(ch.consumers) > 0 && ch.consumers[0].started:
 		c := ch.consumers[0]
 		ch.consumers = ch.consumers[1:]
 		if noWait == 0 {
 			ch.ending = append(ch.ending, c)
 		}
-		says(wire.BasicCancel, append(wire.AppendShort(nil, c.tag), noWait), c)
+		says(wire.BasicCancel, append(wire.AppendShort(nil, c.tag), noWait))
 	case n == 4 && !ch.asks:
 		ch.asks = true
-		says(wire.BasicGet, append(wire.AppendShort([]byte{0, 0}, queue), 0), nil)
+		says(wire.BasicGet, append(wire.AppendShort([]byte{0, 0}, queue), 0))
 	case n == 5 && !ch.asks && !ch.recovers && w.r.IntN(4) == 0:
 		ch.recovers = true
-		says(wire.BasicRecover, []byte{1}, nil)
+		says(wire.BasicRecover, []byte{1})
 	case n > 4 && len(ch.has) > 0 && !ch.recovers:
 		i, multiple := w.r.IntN(len(ch.has)), w.r.IntN(2)
 		m := []wire.Method{wire.BasicAck, wire.BasicAck, wire.BasicNack}[w.r.IntN(3)]
@@ -217,11 +206,6 @@ func (w *world) workerTakes(id uint16, ch *side) bool {
 		ch.has = slices.Delete(ch.has, i*(1-multiple), i+1)
 	}
 	return true
-}
-
-// consumeArgs are the arguments of basic.consume.
-func consumeArgs(queue, tag string, noWait byte) []byte {
-	return append(wire.AppendShort(wire.AppendShort([]byte{0, 0}, queue), tag), noWait<<3, 0, 0, 0, 0)
 }
 
 // workerGets has the worker take a delivery or an answer about deliveries.
@@ -256,7 +240,7 @@ func (w *world) workerGets(ch *side, f wire.Frame) {
 	if m == wire.BasicDeliver || m == wire.BasicGetOK {
 		p := w.parcelOf(f)
 		d, _ := wire.ParseDelivery(m, f.Payload())
-		if d.Tag != ch.last+1 || p.workerTag != 0 || strings.HasPrefix(d.Consumer, sparePrefix) {
+		if d.Tag != ch.last+1 || p.workerTag != 0 || p.consumer != nil && d.Consumer != p.consumer.of.tag {
 			w.fail("the worker gets delivery %d as %+v after %d", p.tag, d, ch.last)
 		}
 		p.workerTag, ch.last, ch.has = d.Tag, d.Tag, append(ch.has, p)
@@ -270,148 +254,27 @@ func (w *world) parcelOf(f wire.Frame) *parcel {
 	return w.parcels[n]
 }
 
-// requests takes a request of the worker for deliveries.
-func (w *world) requests(ch *Channel, c sheet) {
-	r := w.s.Requests(ch, c.frame)
-	if c.method == wire.BasicCancel {
-		for _, p := range w.parcels {
-			p.cancelled = p.cancelled || p.consumer == c.consumer
-		}
-	}
-	if r.Refusal != "" {
-		w.fail("a request is refused: %s", r.Refusal)
-	}
-	w.enqueues(ch, r.Frames, c.consumer)
-}
-
-// enqueues puts frames into the queue to the broker.
-func (w *world) enqueues(ch *Channel, b []byte, c *consumer) {
-	for _, f := range frames(b) {
-		w.queue = append(w.queue, queued{Outbound: Outbound{Channel: ch}, sheet: sheet{channel: ch.id, method: f.Method(), frame: f, consumer: c}})
-	}
-}
-
-// splits takes an acknowledgement of deliveries.
-func (w *world) splits(ch *Channel, c sheet) {
-	for _, p := range w.s.SplitAck(ch, c.frame) {
-		if p.Use != nil {
-			if way, err := w.s.Acknowledge(ch.id, &Message{Ack: true}, p.Use, Admitted); way != Sends || p.Use.Unknown {
-				w.fail("the worker may not acknowledge what it has: %v", err)
-			}
-			p.Use.Done()
-		}
-		if w.fault == acksHeld {
-			p.Frames[len(p.Frames)-2] = 1 // multiple
-		}
-		w.enqueues(ch, p.Frames, nil)
-	}
-}
-
-// sidecarTakes takes a frame of the broker that a trace does not show.
-func (w *world) sidecarTakes(f wire.Frame) {
-	d, err := w.s.FromBroker(f)
-	if err != nil {
-		w.fail("%v", err)
-	}
-	if d.Pass {
-		w.toWorker = append(w.toWorker, f)
-	}
-	w.advances()
-}
-
-// advances carries out what the session decides about held deliveries.
-func (w *world) advances() {
-	for _, ch := range w.opened {
-		m := w.s.Advance(ch)
-		for _, b := range m.ToWorker {
-			w.tells(frames(b)[0])
-		}
-		for _, p := range w.parcels {
-			j := p.job
-			if j == nil || j.ch != ch {
-				continue
-			}
-			if slices.Contains(m.Ask, j.arrival) {
-				j.told, j.stopped, w.awaited = false, false, append(w.awaited, j)
-			}
-			j.stopped = j.stopped || slices.Contains(m.Stop, j.arrival)
-			if j.leased && !j.given && j.over == 0 && !w.s.silent(ch) {
-				w.fail("delivery %d has a lease and waits", p.tag)
-			}
-			if c := p.consumer; c != nil && c.asked > 0 && w.inHand(j.arrival.from) > c.asked {
-				w.fail("the worker gets more than its prefetch of %d", c.asked)
-			}
-		}
-	}
-}
-
-// inHand counts the jobs of a consumer that the worker has with their leases.
-func (w *world) inHand(from *source) (n int) {
-	for _, p := range w.parcels {
-		if j := p.job; j != nil && j.arrival.from == from && j.given && !j.lost && j.over == 0 {
-			n++
-		}
-	}
-	return n
-}
-
-// sendsOwn sends the sidecar's rejects and credit.
-func (w *world) sendsOwn() {
-	for _, own := range w.s.ToBroker() {
-		for _, f := range frames(own.Bytes) {
-			if m := f.Method(); !(w.fault == losesHeld && m == wire.BasicReject || w.fault == givesNoCredit && m == wire.BasicConsume) {
-				w.enqueues(own.Channel, f, nil)
-			}
-		}
-	}
-}
-
 // errBusy is the answer about a target that somebody else holds.
 var errBusy = &leaseclient.Error{Code: leaseclient.CodeConflict}
 
-// handsOut has the pool answer for an awaited job, or lets time pass.
+// handsOut has the pool answer for an awaited job.
 func (w *world) handsOut() bool {
 	for _, i := range w.r.Perm(len(w.awaited)) {
 		j := w.awaited[i]
 		taken := w.taken && j.p.target == 0
 		switch {
-		case j.stopped && (taken || w.r.IntN(2) == 0):
-			w.acquires(j, errBusy)
+		case j.ctx.Err() != nil && (taken || w.r.IntN(2) == 0):
+			w.acquires(j, false)
 		case !j.told && (taken || w.r.IntN(3) == 0):
-			w.waits(j)
+			w.isBusy(j)
 		case taken, w.acts > 0 && w.r.IntN(3) == 0:
 			continue
 		default:
-			w.acquires(j, nil)
+			w.acquires(j, true)
 		}
 		return true
 	}
-	return w.acts > 0 && w.r.IntN(10) == 0 && w.passes()
-}
-
-// passes lets the time of a wait pass, and reports whether anything was held.
-func (w *world) passes() bool {
-	holds := slices.ContainsFunc(w.opened, (*Channel).Holds)
-	w.now = w.now.Add(w.s.rules.Wait)
-	w.advances()
-	return holds
-}
-
-// waits reports that the target of a job is busy.
-func (w *world) waits(j *job) {
-	j.told = true
-	w.s.Waits(j.arrival, errBusy)
-	w.advances()
-}
-
-// acquires ends the wait for the lease of a job.
-func (w *world) acquires(j *job, err error) {
-	w.awaited = slices.DeleteFunc(w.awaited, func(o *job) bool { return o == j })
-	j.leased = err == nil
-	w.s.Answer(j.arrival, err)
-	if w.advances(); j.given && w.fault == keepsHeld {
-		w.enqueues(j.ch, wire.Ack{Tag: j.p.tag, Requeue: true}.Append(nil, j.ch.id, wire.BasicReject), nil)
-	}
+	return false
 }
 
 // losesLease has the sidecar lose the lease of a delivery that the worker has.
@@ -427,18 +290,6 @@ func (w *world) losesLease() bool {
 	return true
 }
 
-// loseLease tells the session that the lease of a job is lost.
-func (w *world) loseLease(j *job) {
-	w.say("lease> %d lost", j.p.tag)
-	j.lost = true
-	for _, loss := range w.s.LeaseLost(j.Ref(), false) {
-		if ch := w.s.Channel(loss.ID); loss.Closes && w.s.Refuse(ch) {
-			w.refuses(ch)
-		}
-	}
-	w.releases()
-}
-
 // brokerTakes has the broker act on a request for deliveries or on an acknowledgement.
 func (w *world) brokerTakes(ch *side, f sheet) {
 	answer := func(m wire.Method, payload []byte) { w.speaks(wire.AppendMethod(nil, f.channel, m, payload)) }
@@ -450,18 +301,16 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 		answer(wire.BasicQosOK, nil)
 	case wire.BasicConsume:
 		c, _ := wire.ParseConsume(p)
-		if f.consumer == nil {
-			f.consumer = &consumer{tag: c.Tag, queue: c.Queue}
-		}
-		f.consumer.prefetch, ch.consumers = ch.each, append(ch.consumers, f.consumer)
+		of := w.consumers[p[len(p)-1]]
+		ch.consumers = append(ch.consumers, &consumer{tag: c.Tag, queue: c.Queue, prefetch: ch.each, of: of})
 		if !c.NoWait {
-			answer(wire.BasicConsumeOK, wire.AppendShort(nil, f.consumer.tag))
+			answer(wire.BasicConsumeOK, wire.AppendShort(nil, c.Tag))
 		}
 	case wire.BasicCancel:
 		tag, _ := wire.ParseName(p)
 		ch.consumers = slices.DeleteFunc(ch.consumers, func(c *consumer) bool { return c.tag == tag })
 		if p[len(p)-1] == 0 {
-			answer(wire.BasicCancelOK, wire.AppendShort(nil, f.consumer.tag))
+			answer(wire.BasicCancelOK, wire.AppendShort(nil, tag))
 		}
 	case wire.BasicGet:
 		if w.jobs == 0 {
@@ -516,13 +365,16 @@ func (w *world) delivers(id uint16, ch *side, c *consumer) {
 	w.jobs--
 	ch.last++
 	p := &parcel{n: len(w.parcels), channel: id, tag: ch.last, by: ch, consumer: c, target: w.r.IntN(3)}
+	if w.script != nil {
+		p.target = int(p.tag % 2)
+	}
 	w.parcels, ch.has = append(w.parcels, p), append(ch.has, p)
 	m, payload := wire.BasicGetOK, []byte(nil)
 	if c != nil {
 		m, payload = wire.BasicDeliver, wire.AppendShort(nil, c.tag)
 	}
 	payload = append(binary.BigEndian.AppendUint64(payload, p.tag), 0)
-	payload = wire.AppendShort(wire.AppendShort(payload, ""), strconv.Itoa(p.n))
+	payload = wire.AppendShort(wire.AppendShort(payload, "t"+strconv.Itoa(p.target)), strconv.Itoa(p.n))
 	if c == nil {
 		payload = append(payload, 0, 0, 0, 0)
 	}
@@ -567,7 +419,75 @@ func (w *world) restsOfLeases() {
 			w.fail("the job of delivery %d was ended %d times", p.tag, p.job.over)
 		}
 	}
-	if n := w.s.HeldBytes(); n != 0 {
+	if w.handles != 0 {
+		w.fail("%d leases of messages are not released", w.handles)
+	}
+	if n := w.l.session.HeldBytes(); n != 0 {
 		w.fail("%d bytes are held for nobody", n)
 	}
+}
+
+// consumeArgs returns the arguments of basic.consume. Their last byte tells the broker the consumer.
+func (w *world) consumeArgs(c *consumer, noWait byte) []byte {
+	table := wire.AppendIntField(nil, "n", int64(len(w.consumers)))
+	w.consumers = append(w.consumers, c)
+	args := append(wire.AppendShort(wire.AppendShort([]byte{0, 0}, c.queue), c.tag), noWait<<3, 0, 0, 0, byte(len(table)))
+	return append(args, table...)
+}
+
+// Add implements [fence.Jobs].
+func (w *world) Add(r fence.JobRequest) fence.Job {
+	w.arriving.job = &job{w: w, p: w.arriving, request: r}
+	return w.arriving.job
+}
+
+// ResultDropped implements [fence.Jobs]. No letter is the result of a job.
+func (w *world) ResultDropped(leaseclient.Identity) {}
+
+// checkHands looks at the jobs that have leases.
+func (w *world) checkHands() {
+	inHand := make(map[*consumer]int)
+	for _, p := range w.parcels {
+		switch j := p.job; {
+		case j == nil || !j.leased || j.lost || j.over > 0 || w.cut:
+		case !j.given:
+			w.fail("delivery %d has a lease and waits", p.tag)
+		case p.consumer != nil:
+			c := p.consumer.of
+			if inHand[c]++; c.asked > 0 && inHand[c] > c.asked {
+				w.fail("the worker gets more than its prefetch of %d", c.asked)
+			}
+		}
+	}
+}
+
+// passes lets time pass. That is always possible.
+func (w *world) passes(d time.Duration) bool {
+	w.note("time> %v", d)
+	w.clock = w.clock.Add(d)
+	w.l.onTick()
+	return true
+}
+
+// isBusy reports that the target of a job is busy.
+func (w *world) isBusy(j *job) {
+	w.note("lease> %d busy", j.p.tag)
+	j.told = true
+	j.request.Waits(errBusy)
+}
+
+// acquires ends the wait for the lease of a job.
+func (w *world) acquires(j *job, leased bool) {
+	w.note("lease> %d acquired: %v", j.p.tag, leased)
+	w.awaited = slices.DeleteFunc(w.awaited, func(o *job) bool { return o == j })
+	j.leased = leased
+	j.call.resume()
+	j.call.then(w.l)
+}
+
+// loseLease tells the loop that the lease of a job is lost.
+func (w *world) loseLease(j *job) {
+	w.note("lease> %d lost", j.p.tag)
+	j.lost, w.lostLease = true, true
+	w.l.onLeaseLost(leaseLoss{ref: j.Ref()})
 }
