@@ -27,7 +27,7 @@ func (c *conn) writeBroker() {
 		if err != nil {
 			c.reset(err)
 		}
-		c.post(func(l *loop) { l.onWritten(err) })
+		c.written <- err
 	}
 }
 

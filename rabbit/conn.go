@@ -38,10 +38,11 @@ type conn struct {
 	// of the server, which does not wait.
 	events, notices chan func(*loop)
 	ticks           <-chan time.Time
-	// writes are for the broker writer, and calls for the goroutine of [conn.spawn].
-	writes chan brokerWrite
-	calls  chan func()
-	group  sync.WaitGroup
+	// writes are for the broker writer, which answers with written. calls are for [conn.spawn].
+	writes  chan brokerWrite
+	written chan error
+	calls   chan func()
+	group   sync.WaitGroup
 
 	// ctx ends when the connection to the broker is cut, with the first reason as its cause. Anybody
 	// may call abort.
@@ -58,7 +59,7 @@ func newConn(s *Server, client net.Conn) *conn {
 		terms:  terms{server: s, opts: &s.opts, log: s.opts.Logger.With(zap.String("adapter", "rabbit"))},
 		client: client, intake: &intake{conn: client, onBytes: s.opts.OnBytes}, toWorker: newClientWriter(client, s.opts.OnBytes),
 		batches: make(chan []command, readAhead), events: make(chan func(*loop)), notices: make(chan func(*loop), maxLosses),
-		writes: make(chan brokerWrite, 1), calls: make(chan func()), done: make(chan struct{}),
+		writes: make(chan brokerWrite, 1), written: make(chan error, 1), calls: make(chan func()), done: make(chan struct{}),
 	}
 	c.cr = bufio.NewReaderSize(c.intake, 64<<10)
 	c.ctx, c.abort = context.WithCancelCause(context.Background())
@@ -166,6 +167,10 @@ func (c *conn) step(w wakeup) {
 	if w.commands {
 		batches = c.batches
 	}
+	var written <-chan error
+	if w.written {
+		written = c.written
+	}
 	var limit <-chan time.Time
 	if w.after > 0 {
 		limit = time.After(w.after)
@@ -173,6 +178,8 @@ func (c *conn) step(w wakeup) {
 	select {
 	case commands := <-batches:
 		c.loop.onCommands(more(commands, batches))
+	case err := <-written:
+		c.loop.onWritten(err)
 	case event := <-c.events:
 		event(c.loop)
 	case notice := <-c.notices:

@@ -42,7 +42,7 @@ func converse(t *testing.T, text string) {
 	in := slices.DeleteFunc(slices.Clone(want), func(line string) bool { return strings.HasPrefix(line, " ") })
 	w.script = func(wk wakeup) {
 		switch {
-		case w.sidecarReads() || w.writes() || w.returns() || w.endsCancelledWait():
+		case w.sidecarReads() || w.writes(wk) || w.returns() || w.endsCancelledWait():
 		case !wk.commands:
 			w.fail("the loop takes no command")
 		case len(in) == 0:

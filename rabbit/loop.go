@@ -44,11 +44,12 @@ type host interface {
 	now() time.Time
 }
 
-// wakeup says what else ends a step: commands of the worker, a time, or a channel that is closed.
+// wakeup says what else ends a step: commands of the worker, the end of the write, a time, or a channel
+// that is closed.
 type wakeup struct {
-	commands bool
-	after    time.Duration
-	closed   <-chan struct{}
+	commands, written bool
+	after             time.Duration
+	closed            <-chan struct{}
 }
 
 // loop is the one owner of a connection's session. It decides the worker's commands in their order.
@@ -138,6 +139,7 @@ func (l *loop) betweenBatches() {
 func (l *loop) step(w wakeup) {
 	if !l.forward() {
 		l.toWorker.setEager(l.session.Unconfirmed() > 0)
+		w.written = l.workerEnded || l.outbox.needsWriter()
 		l.host.step(w)
 	}
 }
@@ -190,7 +192,7 @@ func (l *loop) onTick() {
 	if l.heartbeat > 0 && l.toWorker.idle() >= l.heartbeat/2 {
 		_ = l.toWorker.inject(0, wire.Heartbeat)
 	}
-	if !l.outbox.writing && now.Sub(l.outbox.wrote) >= l.upHeartbeat/2 {
+	if len(l.outbox.urgent) == 0 && now.Sub(l.outbox.wrote) >= l.upHeartbeat/2 {
 		l.sendUrgent(wire.Heartbeat)
 	}
 }

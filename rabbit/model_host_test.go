@@ -183,9 +183,9 @@ func (w *world) sends(l *letter, header wire.Frame, b brokerWrite) {
 
 // writes puts the frames of a write on their way, or tells the loop of its end. The broker may answer
 // in between.
-func (w *world) writes() bool {
+func (w *world) writes(wk wakeup) bool {
 	switch b := w.writing; {
-	case b == nil:
+	case b == nil, !wk.written && (w.cut || len(w.sheets) == 0):
 		return false
 	case w.cut:
 		w.writing, w.sheets = nil, nil

@@ -146,7 +146,8 @@ func (w *world) step(wk wakeup) {
 	}
 	others := []func() bool{w.workerActs, w.workerReads, w.brokerReads, w.brokerAnswers, w.brokerDelivers, w.brokerRecovers}
 	events := []func() bool{
-		w.sidecarReads, w.writes, w.returns, w.handsOut, w.losesLease,
+		w.sidecarReads, w.returns, w.handsOut, w.losesLease,
+		func() bool { return w.writes(wk) },
 		func() bool { return wk.commands && w.hands(1+w.r.IntN(6)) },
 		func() bool { return wk.after == 0 && w.acts > 0 && w.r.IntN(10) == 0 && w.passes(w.l.opts.LendWait) },
 	}
@@ -327,7 +328,7 @@ func frames(b []byte) (out []wire.Frame) {
 
 // rests looks at what is left when nothing is under way any more.
 func (w *world) rests() {
-	if !w.l.outbox.empty() {
+	if len(w.l.outbox.queue)+len(w.l.outbox.urgent) > 0 {
 		w.fail("the outbox stands still")
 	}
 	if !w.cut && (!w.gone || w.leaves && !w.troubled) {

@@ -50,7 +50,7 @@ type outbox struct {
 	// urgent are small frames that overtake the queue. The queue may rely on them.
 	urgent []byte
 	// current is the latest write, whose memory the next one uses. The broker writer has it while
-	// writing is set. wrote is when it ended.
+	// writing is set. wrote is when it began.
 	current brokerWrite
 	writing bool
 	wrote   time.Time
@@ -63,6 +63,12 @@ func (o *outbox) add(out outbound) { o.queue, o.size = append(o.queue, out), o.s
 func (o *outbox) hasRoom() bool { return o.size <= outboxBytes && len(o.queue) <= outboxLength }
 
 func (o *outbox) empty() bool { return len(o.queue)+len(o.urgent) == 0 && !o.writing }
+
+// needsWriter reports whether something waits for the end of the present write. Otherwise that end need
+// not wake the loop, which spares a single publish one switch of goroutines.
+func (o *outbox) needsWriter() bool {
+	return len(o.queue)+len(o.urgent) > 0 || slices.ContainsFunc(o.current.messages, (*session.Message).EndsWithWrite)
+}
 
 // sendUrgent has small frames overtake the queue. When many wait, the broker has not read for a long
 // time, and the connection is cut.
@@ -101,7 +107,8 @@ func (l *loop) forward() bool {
 	case l.session.Lost():
 		l.onWritten(errBrokerLost)
 	default:
-		w.excused, w.present, o.writing = l.alarm.excuses(l.host.now()), l.presence.there, true
+		o.writing, o.wrote = true, l.host.now()
+		w.excused, w.present = l.alarm.excuses(o.wrote), l.presence.there
 		l.host.write(*w)
 	}
 	return true
@@ -147,5 +154,5 @@ func (l *loop) onWritten(err error) {
 	if clear(w.messages); cap(w.frames) > 4*writeBytes {
 		w.frames = nil
 	}
-	o.current, o.writing, o.wrote = brokerWrite{frames: w.frames[:0], messages: w.messages[:0]}, false, l.host.now()
+	o.current, o.writing = brokerWrite{frames: w.frames[:0], messages: w.messages[:0]}, false
 }
