@@ -192,7 +192,7 @@ func TestAcknowledgementOfSeveralLeasesStopsAtTheLostOne(t *testing.T) {
 	s.closed()
 }
 
-func TestWhatCannotBeAcknowledgedUnderALease(t *testing.T) {
+func TestAcknowledgementThatCannotBeFencedIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, do := range map[string]func(s *setup, ch *amqp091.Channel) error{
 		"consume without acknowledgements": func(s *setup, ch *amqp091.Channel) error {
@@ -231,7 +231,7 @@ func TestWhatCannotBeAcknowledgedUnderALease(t *testing.T) {
 	refusedWith(t, <-closed, 403, "policy_denied")
 }
 
-func TestGetAndOtherQueues(t *testing.T) {
+func TestAcknowledgementsOfGetAndOfUnfencedQueues(t *testing.T) {
 	t.Parallel()
 	s := newAckSetup(t, "x")
 	free := s.queueWith(nil)
@@ -329,7 +329,7 @@ func TestAcknowledgementThatIsNotSentIsNotFinishedByOthers(t *testing.T) {
 	}
 }
 
-func TestTooManyUnacknowledged(t *testing.T) {
+func TestUnacknowledgedDeliveriesAreBounded(t *testing.T) {
 	t.Parallel()
 	p, l := fencedAcks(t, "q", "x")
 	s := newScripted(t, script{policy: p, leases: l})

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
@@ -48,5 +51,45 @@ func TestOneLateMessageStopsTheWrite(t *testing.T) {
 		if late == messages && (got != "messages" || err != nil) {
 			t.Errorf("no message is late: sent %q, connection ended with %v", got, err)
 		}
+	}
+}
+
+func TestLateMessagesAreNotSent(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	s.gate.Bound = -time.Second
+	conn, ch := s.worker()
+	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
+	if err := s.send(ch, "late"); err != nil {
+		t.Fatal(err)
+	}
+	<-gone
+	s.closed()
+	if got := s.received(); len(got) != 0 || len(s.gate.Abandoned()) != 1 {
+		t.Errorf("%d messages were sent, %d abandoned", len(got), len(s.gate.Abandoned()))
+	}
+}
+
+// TestLateCommitIsNotSent: the arrival bound is also checked before tx.commit is sent, since only
+// that makes the messages visible.
+func TestLateCommitIsNotSent(t *testing.T) {
+	t.Parallel()
+	s := newConfirming(t)
+	ch := s.l.session.Open(1)
+	if way, refusal := s.l.session.SelectTransactions(ch); way != session.Sends {
+		t.Fatal(refusal)
+	}
+	s.gate.Bound = -1
+	as, err := s.gate.Begin(t.Context(), fencetest.Ref("x", 1), []leaseclient.Commit{{ID: "1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := session.Outbound{Channel: ch, Message: &session.Message{Accepted: as[0]}}
+	s.l.session.Add(ch, m.Message)
+	var commit brokerWrite
+	s.l.place(&outbound{Outbound: m}, &brokerWrite{})
+	s.l.place(&outbound{Outbound: session.Outbound{Channel: ch, Step: session.Commits, Due: m.Message}, bytes: []byte("commit")}, &commit)
+	if held := commit.messages; !slices.Equal(held, []*session.Message{m.Message}) {
+		t.Errorf("the write of the commit is held against %d messages", len(held))
 	}
 }

@@ -115,9 +115,9 @@ func TestOneLargeMessageWithALease(t *testing.T) {
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 }
 
-// TestOthersGoOnBesideHeldMessages: while one channel waits for a lease, the broker's answers still
+// TestHeldMessagesDoNotStopOtherChannels: while one channel waits for a lease, the broker's answers still
 // reach the channel that uses the lease.
-func TestOthersGoOnBesideHeldMessages(t *testing.T) {
+func TestHeldMessagesDoNotStopOtherChannels(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x")
@@ -170,9 +170,9 @@ func (s *setup) reads(t *testing.T, prefetch int) (*amqp091.Connection, *pausabl
 	return conn, p
 }
 
-// TestWorkerGoesWithHeldMessages: when a worker goes, its leases are released and its messages are
+// TestHeldMessagesReturnWhenTheWorkerLeaves: when a worker goes, its leases are released and its messages are
 // in the queue again, in whatever way it goes and however much is held for it.
-func TestWorkerGoesWithHeldMessages(t *testing.T) {
+func TestHeldMessagesReturnWhenTheWorkerLeaves(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*amqp091.Connection, *pausable){
 		"it closes":     func(c *amqp091.Connection, _ *pausable) { _ = c.Close() },
@@ -241,9 +241,9 @@ func TestWorkerStopsToRead(t *testing.T) {
 	leasetest.Eventually(t, "its messages are back", func() bool { return s.unacked(n+1) == 0 })
 }
 
-// TestCancelledBehindOthers: when a consumer is cancelled, its held messages do not wait for their
+// TestCancelOfAConsumerBehindHeldMessages: when a consumer is cancelled, its held messages do not wait for their
 // leases any more, at any place in the queue. A new consumer with the same tag does not get them.
-func TestCancelledBehindOthers(t *testing.T) {
+func TestCancelOfAConsumerBehindHeldMessages(t *testing.T) {
 	t.Parallel()
 	for _, noWait := range []bool{false, true} {
 		s, l := newPoolSetup(t, "hold")
@@ -274,9 +274,9 @@ func TestCancelledBehindOthers(t *testing.T) {
 	}
 }
 
-// TestPolicyLetsGoOfHeldMessages: when a reloaded policy asks for no lease, held messages are
+// TestPolicyReloadReleasesHeldMessages: when a reloaded policy asks for no lease, held messages are
 // delivered at once.
-func TestPolicyLetsGoOfHeldMessages(t *testing.T) {
+func TestPolicyReloadReleasesHeldMessages(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
@@ -309,9 +309,9 @@ func TestPolicyLetsGoOfHeldMessages(t *testing.T) {
 	}
 }
 
-// TestPolicyLetsGoUnderAJob: a worker has a message with its lease, and a reloaded policy asks for
+// TestPolicyReloadWhileAJobIsInHand: a worker has a message with its lease, and a reloaded policy asks for
 // no lease. The lease is still released with the acknowledgement.
-func TestPolicyLetsGoUnderAJob(t *testing.T) {
+func TestPolicyReloadWhileAJobIsInHand(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
@@ -388,9 +388,9 @@ func TestAcknowledgementNeedsTheLeaseOfItsDelivery(t *testing.T) {
 	}
 }
 
-// TestManyConsumersCountNothing: the answers to the sidecar's own requests take no room in the
+// TestConsumersLeaveNoHeldBytes: the answers to the sidecar's own requests take no room in the
 // worker's queue.
-func TestManyConsumersCountNothing(t *testing.T) {
+func TestConsumersLeaveNoHeldBytes(t *testing.T) {
 	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	_, ch := s.worker()

@@ -7,14 +7,12 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
-	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
+func TestNodeThatIsAwayIsSkipped(t *testing.T) {
 	t.Parallel()
 	host := brokerURL(t).Host
 	one, two := leasetest.NewLink(t, host), leasetest.NewLink(t, host)
@@ -78,56 +76,4 @@ func TestUpstreamOverIPv6(t *testing.T) {
 	}
 	s.await(1)
 	s.closed()
-}
-
-// When a broker closes a connection for maintenance, or an operator closes it, the worker's
-// connection is closed, too. Messages that were accepted and not confirmed are settled.
-func TestBrokerThatClosesForMaintenance(t *testing.T) {
-	t.Parallel()
-	s := newScripted(t, script{gate: &fencetest.Gate{}})
-	w, b := s.starts()
-	w.put(openFrame(1), openFrame(2), selectFrame(1))
-	w.until(wire.ConfirmSelectOK)
-	w.put(publishFrames(1, "", "q", []byte("confirmed")))
-	b.until(wire.BasicPublish)
-	confirmed := s.begun(1)
-	b.put(wire.AppendAck(nil, 1, 1))
-	w.until(wire.BasicAck)
-	w.put(publishFrames(1, "", "q", []byte("under way")))
-	b.until(wire.BasicPublish)
-	pending := s.begun(2)
-	const text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"
-	b.put(wire.Close{Code: 320, Text: text}.Append(nil, 0, wire.ConnectionClose))
-	refusal(t, w.until(wire.ConnectionClose), 320, text)
-	// Nothing more is accepted on a connection that ends.
-	w.put(publishFrames(2, "", "q", []byte("too late")), wire.AppendMethod(nil, 0, wire.ConnectionCloseOK, nil))
-	b.until(wire.ConnectionCloseOK)
-	_ = b.Close()
-	leasetest.Eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
-	if _, more := <-w.frames; more {
-		t.Error("the worker heard more")
-	}
-	if o := s.outcome(confirmed); o != leaseclient.OutcomeConfirmed {
-		t.Errorf("the confirmed message ended as %s", o)
-	}
-	s.outcome(pending)
-	if got := s.gate.Abandoned(); len(got) == 0 || got[0] != pending {
-		t.Errorf("abandoned %v, want %s", got, pending)
-	}
-	if n := len(s.gate.Begun()); n != 2 {
-		t.Errorf("%d begins", n)
-	}
-}
-
-// The sidecar does not wait for a worker that does not answer the broker's connection.close.
-func TestBrokerThatClosesOnASilentWorker(t *testing.T) {
-	t.Parallel()
-	s := newScripted(t, script{})
-	w, b := s.starts()
-	w.put(openFrame(1))
-	w.until(wire.ChannelOpenOK)
-	b.put(wire.Close{Code: 320, Text: "CONNECTION_FORCED - closed"}.Append(nil, 0, wire.ConnectionClose))
-	w.until(wire.ConnectionClose)
-	_ = b.Close()
-	leasetest.Eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
 }

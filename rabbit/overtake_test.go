@@ -12,14 +12,6 @@ import (
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
-// must ends the test after an error.
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // newJobSetup is [newPoolSetup] with the defaults of the latest policy and a queue of a given kind.
 func newJobSetup(t *testing.T, rule string, arguments amqp091.Table, mod ...func(*Options)) (*setup, *testPool) {
 	t.Helper()

@@ -62,7 +62,7 @@ func (s *setup) received() (all []amqp091.Delivery) {
 	return all
 }
 
-func TestSettleSetsAside(t *testing.T) {
+func TestEffectorSetsUndeliverableMessagesAside(t *testing.T) {
 	s := newSetup(t)
 	e := s.effector
 	entry := func(ex, rk, body string) leaseclient.Entry {

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rabbitmq/amqp091-go"
+
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -170,4 +172,37 @@ func FuzzConfirms(f *testing.F) {
 			t.Fatalf("%d messages count as unconfirmed", n)
 		}
 	})
+}
+
+func TestConfirmsAndMessagesKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	_, ch := s.worker()
+	if err := ch.Confirm(false); err != nil {
+		t.Fatal(err)
+	}
+	const n = 500
+	var ds []*amqp091.DeferredConfirmation
+	for i := range n {
+		d, err := s.deferred(ch, fmt.Sprint(i))()
+		if err != nil {
+			t.Fatal(err)
+		}
+		ds = append(ds, d)
+	}
+	for i, d := range ds {
+		if ok, err := d.WaitContext(t.Context()); err != nil || !ok || d.DeliveryTag != uint64(i+1) {
+			t.Fatalf("confirm %d: %v %v", i, ok, err)
+		}
+	}
+	got := s.await(n)
+	for i, m := range got {
+		if string(m.Body) != fmt.Sprint(i) {
+			t.Fatalf("message %d is %s", i, m.Body)
+		}
+	}
+	s.closed()
+	if b := len(s.gate.Begun()); b >= n {
+		t.Errorf("%d begins for %d messages: nothing was batched", b, n)
+	}
 }

@@ -217,9 +217,9 @@ func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
 	}
 }
 
-// TestHeldMessagesAreNobodysYet: an acknowledgement of everything includes only the messages that
+// TestHeldMessagesDoNotBelongToTheWorker: an acknowledgement of everything includes only the messages that
 // the worker has got. When the consumer is cancelled, the held messages are in the queue again.
-func TestHeldMessagesAreNobodysYet(t *testing.T) {
+func TestHeldMessagesDoNotBelongToTheWorker(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
@@ -292,9 +292,9 @@ func TestGetOfMessagesWithLeases(t *testing.T) {
 	}
 }
 
-// TestMessageWithoutALeaseToBeHad: a message whose lease cannot be acquired goes back to its queue.
+// TestDeliveryWhoseLeaseCannotBeAcquired: a message whose lease cannot be acquired goes back to its queue.
 // The messages behind it are delivered.
-func TestMessageWithoutALeaseToBeHad(t *testing.T) {
+func TestDeliveryWhoseLeaseCannotBeAcquired(t *testing.T) {
 	t.Parallel()
 	for name, target := range map[string]string{"names no identity": "", "somebody else has it": "y"} {
 		t.Run(name, func(t *testing.T) {
@@ -502,9 +502,9 @@ func TestPolicyIsReadAnewUnderAConsumer(t *testing.T) {
 	refusedWith(t, <-closed, 403, "lease_lost")
 }
 
-// TestOtherConsumersBesideHeldMessages: deliveries of other queues overtake a held message, and their
+// TestHeldMessagesDoNotStopOtherConsumers: deliveries of other queues overtake a held message, and their
 // acknowledgement does not include it.
-func TestOtherConsumersBesideHeldMessages(t *testing.T) {
+func TestHeldMessagesDoNotStopOtherConsumers(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("x", true)

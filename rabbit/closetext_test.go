@@ -6,19 +6,16 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// TestRefusedByTheBrokerIsOver publishes a message that the broker refuses, between two good ones.
+// TestMessageThatTheBrokerRefusesIsNotSettled publishes a message that the broker refuses, between two good ones.
 // The commit of the refused message has ended when the worker hears of the refusal. The others may
 // be settled.
-func TestRefusedByTheBrokerIsOver(t *testing.T) {
+func TestMessageThatTheBrokerRefusesIsNotSettled(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		exchange string
@@ -69,8 +66,8 @@ func TestRefusedByTheBrokerIsOver(t *testing.T) {
 	}
 }
 
-// TestWhichMessageWasRefused checks that the texts of RabbitMQ's versions name the right messages.
-func TestWhichMessageWasRefused(t *testing.T) {
+// TestCloseTextNamesTheRefusedMessage checks that the texts of RabbitMQ's versions name the right messages.
+func TestCloseTextNamesTheRefusedMessage(t *testing.T) {
 	t.Parallel()
 	message := func(exchange, key string, mod func(f *fields)) *settle.Message {
 		f := fields{}
@@ -135,33 +132,4 @@ func (f fields) encode() []byte {
 		out = wire.AppendShort(out, f.userID)
 	}
 	return out
-}
-
-// TestRefusalHasOneCorrelationID: the worker, the log and the audit know a refused publish by
-// the same id, and the log says where the message was to go.
-func TestRefusalHasOneCorrelationID(t *testing.T) {
-	t.Parallel()
-	logged, lines := observer.New(zap.InfoLevel)
-	results := make(chan fence.WriteResult, 1)
-	s := newSetup(t, func(o *Options) {
-		o.Logger = zap.New(logged)
-		o.OnResult = func(v fence.WriteResult) { results <- v }
-	})
-	s.lost.Store(true)
-	_, ch := s.worker()
-	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
-	if err := s.send(ch, "refused"); err != nil {
-		t.Fatal(err)
-	}
-	told, audited := <-closed, <-results
-	if told == nil || audited.Correlation == "" || !strings.Contains(told.Reason, audited.Correlation) {
-		t.Fatalf("the worker was told %v, the audit %+v", told, audited)
-	}
-	refusals := lines.FilterMessage("refused a publish").All()
-	if len(refusals) != 1 {
-		t.Fatalf("logged %+v", refusals)
-	}
-	if f := refusals[0].ContextMap(); f["correlation_id"] != audited.Correlation || f["exchange"] != "" || f["routing_key"] != s.queue {
-		t.Errorf("logged %+v", f)
-	}
 }

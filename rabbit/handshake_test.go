@@ -1,0 +1,135 @@
+package rabbit
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+func TestUnreachableBroker(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	s.link.Down(true)
+	up := brokerURL(t)
+	via := *up
+	via.Host = s.addr
+	// The first address accepts connections and cuts them. Nobody listens on the other one.
+	if _, err := amqp091.Dial(via.String()); err == nil {
+		t.Fatal("connected without a broker")
+	}
+	dead := *up
+	dead.Host = "127.0.0.1:1"
+	srv, err := New(Options{Upstream: &dead, Leases: s.leases, Gate: s.gate})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = srv.Serve(ctx, ln) })
+	via.Host = ln.Addr().String()
+	_, err = amqp091.Dial(via.String())
+	cancel()
+	wg.Wait()
+	if err := srv.Shutdown(t.Context()); err != nil {
+		t.Error(err)
+	}
+	e, ok := errors.AsType[*amqp091.Error](err)
+	if !ok || !strings.Contains(e.Reason, "upstream_unavailable") {
+		t.Fatalf("worker heard %v", err)
+	}
+	s.link.Down(false)
+	_, ch := s.worker()
+	if err := s.send(ch, "alive"); err != nil {
+		t.Fatal(err)
+	}
+	s.await(1)
+}
+
+func TestHandshakeAnswersGarbageWithAnError(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	talk := func(in []byte) []byte {
+		c, err := net.Dial("tcp", s.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		_ = c.SetDeadline(time.Now().Add(patience))
+		if _, err := c.Write(in); err != nil {
+			t.Fatal(err)
+		}
+		_ = c.(*net.TCPConn).CloseWrite()
+		out, err := io.ReadAll(c)
+		if err != nil {
+			t.Fatalf("%q: %v", in, err)
+		}
+		return out
+	}
+	for _, in := range []string{"GET / HTTP/1.1\r\n\r\n", "AMQP\x03\x01\x00\x00", "AMQP\x00\x01\x00\x00", "AMQP\x01\x01\x08\x00", "AMQP\x00\x00\x09\x02", "xx"} {
+		if got := talk([]byte(in)); string(got) != "AMQP\x00\x00\x09\x01" {
+			t.Errorf("%q was answered %q", in, got)
+		}
+	}
+	got := talk([]byte("AMQP\x00\x00\x09\x01\x07garbage"))
+	if !bytes.Contains(got, []byte("FRAME_ERROR")) {
+		t.Errorf("garbage was answered %q", got)
+	}
+	_, ch := s.worker()
+	if err := s.send(ch, "alive"); err != nil {
+		t.Fatal(err)
+	}
+	s.await(1)
+	s.closed()
+}
+
+func TestHandshakeLetsNoMessagePass(t *testing.T) {
+	t.Parallel()
+	s := newScripted(t, script{beforeOK: func(c net.Conn) {
+		// A broker may send heartbeats while it opens the virtual host.
+		for range 4 {
+			_, _ = c.Write(wire.Heartbeat)
+		}
+	}})
+	w := s.dial(openFrame(1), publishFrames(1, "", "q", []byte("early"))).reads(&s.group, nil)
+	w.until(wire.ConnectionOpenOK)
+	b := <-s.broker
+	b.until(wire.BasicPublish)
+	if f := b.next(); !bytes.Contains(f.Payload(), []byte(fence.HeaderToken)) {
+		t.Errorf("a message without a stamp reached the broker: %q", f.Payload())
+	}
+	if n := len(s.gate.Begun()); n != 1 {
+		t.Errorf("%d begins", n)
+	}
+}
+
+func TestHandshakeTakesOnlyItsOwnMethods(t *testing.T) {
+	t.Parallel()
+	s := newScripted(t, script{})
+	c, err := net.Dial("tcp", s.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	w := &peer{Conn: c, t: t, r: bufio.NewReader(c), frames: make(chan wire.Frame, 16)}
+	w.reads(&s.group, nil)
+	w.put(wire.ProtocolHeader)
+	w.until(wire.ConnectionStart)
+	w.put(publishFrames(1, "", "q", []byte("first")))
+	refusal(t, w.until(wire.ConnectionClose), 503, "COMMAND_INVALID")
+}

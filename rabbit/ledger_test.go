@@ -1,0 +1,237 @@
+package rabbit
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// TestRepeatableMessagesNameTheirConnection: an entry of the log names the connection of repeatable
+// messages, and ends with the last of them. That also holds for the largest transaction that the
+// store takes.
+func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	_, ch := s.transacted()
+	for _, n := range []int{1, session.MaxTxMessages} {
+		before := len(s.gate.Begun())
+		for range n {
+			if err := ch.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{
+				MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true},
+			}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := ch.TxCommit(); err != nil {
+			t.Fatal(err)
+		}
+		s.closed()
+		var all []leaseclient.Commit
+		for _, b := range s.gate.Begun()[before:] {
+			if all = append(all, b...); len(b) > session.MaxTxMessages {
+				t.Errorf("%d commits were begun together", len(b))
+			}
+		}
+		_, queue, _, ok := settle.DecodeNaming(all[0].Effect)
+		if len(all) != n+1 || !ok || !strings.HasPrefix(queue, "fencerider.presence.") {
+			t.Errorf("%d commits for %d messages, and the first one names %q", len(all), n, queue)
+		}
+		if o, _ := s.gate.Outcome(all[0].ID); o != leaseclient.OutcomeCancelled {
+			t.Errorf("the entry with the name ended as %s", o)
+		}
+	}
+	if got := len(s.received()); got != 1+session.MaxTxMessages {
+		t.Errorf("%d messages have arrived", got)
+	}
+}
+
+func TestRejectedMessageWithoutConfirmsIsLogged(t *testing.T) {
+	t.Parallel()
+	core, lines := observer.New(zap.WarnLevel)
+	s := newSetup(t, func(o *Options) { o.Logger = zap.New(core) })
+	full, err := s.direct.QueueDeclare("", false, false, true, false, amqp091.Table{"x-max-length": int32(0), "x-overflow": "reject-publish"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, ch := s.worker()
+	if err := ch.PublishWithContext(t.Context(), "", full.Name, false, false, amqp091.Publishing{}); err != nil {
+		t.Fatal(err)
+	}
+	leasetest.Eventually(t, "the log tells of the message", func() bool { return lines.FilterMessageSnippet("has rejected").Len() == 1 })
+	if lines.FilterField(zap.String("commit_id", s.gate.Begun()[0][0].ID)).Len() != 1 {
+		t.Errorf("the log does not name the commit: %v", lines.All())
+	}
+}
+
+func TestBrokerLostMeansSettlement(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.gate.Settle = func(a *fence.Accepted) leaseclient.Outcome {
+		o, err := e.Settle(context.Background(), []leaseclient.Entry{fencetest.EntryOf(a)}, fence.Claim{})
+		if err != nil || len(o) != 1 {
+			t.Errorf("settle: %v %v", o, err)
+			return leaseclient.OutcomeUnknown
+		}
+		return o[0]
+	}
+	conn, ch := s.worker()
+	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
+	if err := s.send(ch, "first"); err != nil {
+		t.Fatal(err)
+	}
+	s.await(1)
+	s.link.LoseAnswers(true)
+	for i := range 5 {
+		if err := s.send(ch, fmt.Sprint(i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err2 := <-gone
+	if err2 == nil || err2.Code != 320 || !strings.Contains(err2.Reason, "upstream_unavailable") {
+		t.Errorf("worker heard %v", err2)
+	}
+	s.link.LoseAnswers(false)
+	leasetest.Eventually(t, "the connection is given up", func() bool { return s.server.Connections() == 0 })
+	s.closed()
+	// The messages that were accepted before the connection broke arrive, in order. The others may be
+	// missing.
+	var want []string
+	for _, batch := range s.gate.Begun() {
+		for _, cm := range batch {
+			_, m, err := settle.DecodeEffect(cm.Effect)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if string(m.Body) != "first" {
+				want = append(want, string(m.Body))
+			}
+		}
+	}
+	seen := map[string]bool{}
+	var order []string
+	for _, m := range s.await(len(want)) {
+		if !seen[m.MessageId] {
+			order = append(order, string(m.Body))
+		}
+		seen[m.MessageId] = true
+	}
+	if len(want) == 0 || !slices.Equal(order, want) {
+		t.Errorf("order of first arrivals %v, accepted %v", order, want)
+	}
+}
+
+func TestEffectCarriesTheVirtualHost(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	_, ch := s.worker()
+	if err := s.send(ch, "x"); err != nil {
+		t.Fatal(err)
+	}
+	s.await(1)
+	vhost, m, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
+	uri, uriErr := amqp091.ParseURI(brokerURL(t).String())
+	if err != nil || uriErr != nil || vhost != uri.Vhost || string(m.Body) != "x" {
+		t.Errorf("%q %v %v", vhost, err, uriErr)
+	}
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// When a virtual host does not exist, its messages must not be delivered to another one.
+	p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("astray")}
+	p.RoutingKey = s.queue
+	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: settle.EncodeEffect("no-such-vhost", p)}, Token: 5, LeaseID: "l", LockKey: "k"}
+	if out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{}); err != nil || !slices.Equal(out, []leaseclient.Outcome{leaseclient.OutcomeQuarantined}) {
+		t.Errorf("%v %v", out, err)
+	}
+	if got := s.received(); len(got) != 0 {
+		t.Errorf("%d messages went to another virtual host", len(got))
+	}
+}
+
+func TestNackedMessageMayBeSentAgain(t *testing.T) {
+	t.Parallel()
+	for name, again := range map[string]bool{"repeatable": true, "once": false} {
+		t.Run(name, func(t *testing.T) {
+			s := newScripted(t, script{})
+			w, b := s.starts()
+			w.put(openFrame(1), selectFrame(1))
+			w.until(wire.ConfirmSelectOK)
+			p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("m")}
+			if again {
+				table := wire.AppendTextField(nil, "other", "x")
+				table = append(table, byte(len(headerIdempotent)))
+				table = append(table, headerIdempotent...)
+				table = append(table, 't', 1)
+				props, err := wire.ParseProperties(p.Raw)
+				if err != nil {
+					t.Fatal(err)
+				}
+				p.Raw = props.Rewrite(func(string) bool { return false }, table, "message-1")
+			}
+			p.RoutingKey = "q"
+			w.put(p.AppendTo(nil, 1, p.Raw, 131072))
+			b.until(wire.BasicPublish)
+			b.put(wire.AppendNack(nil, 1, 1))
+			w.until(wire.BasicNack)
+			want := leaseclient.OutcomeRefused
+			if again {
+				want = leaseclient.OutcomeCancelled
+			}
+			if o := s.outcome(s.begun(1)); o != want {
+				t.Errorf("ended as %s, want %s", o, want)
+			}
+		})
+	}
+}
+
+// TestReturnedMessageMayBeSentAgain: when a repeatable message could not be routed, the worker may
+// send it again under the same id.
+func TestReturnedMessageMayBeSentAgain(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	_, ch := s.worker()
+	if err := ch.Confirm(false); err != nil {
+		t.Fatal(err)
+	}
+	returned := ch.NotifyReturn(make(chan amqp091.Return, 2))
+	for _, tc := range []struct {
+		key  string
+		want leaseclient.Outcome
+	}{{"no-such-" + s.queue, leaseclient.OutcomeCancelled}, {s.queue, leaseclient.OutcomeConfirmed}} {
+		if !confirm(t, ch, func() (*amqp091.DeferredConfirmation, error) {
+			return ch.PublishWithDeferredConfirmWithContext(t.Context(), "", tc.key, true, false, amqp091.Publishing{
+				MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true}, Body: []byte("x"),
+			})
+		}) {
+			t.Error("not confirmed")
+		}
+		s.closed()
+		all := s.gate.Begun()
+		last := all[len(all)-1] // the first commit names the connection
+		if o, _ := s.gate.Outcome(last[1].ID); o != tc.want {
+			t.Errorf("for %s it ended as %s, want %s", tc.key, o, tc.want)
+		}
+	}
+	if len(returned) != 1 {
+		t.Errorf("%d messages came back", len(returned))
+	}
+}

@@ -1,0 +1,228 @@
+package rabbit
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"go.uber.org/goleak"
+
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/upstream"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// brokerURL returns the URL of the real broker.
+func brokerURL(t testing.TB) *url.URL {
+	t.Helper()
+	raw := os.Getenv("FENCERIDER_TEST_AMQP_URL")
+	if raw == "" {
+		t.Fatal("FENCERIDER_TEST_AMQP_URL is not set: this test needs a real RabbitMQ, `make test` starts one")
+	}
+	u, err := url.Parse(raw)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return u
+}
+
+// setup is a proxy in front of the real broker.
+type setup struct {
+	t      testing.TB
+	gate   *fencetest.Gate
+	lost   atomic.Bool
+	leases *fencetest.Leases
+	policy *policy.Policy
+	server *Server
+	link   *leasetest.Link
+	addr   string
+	direct *amqp091.Channel
+	queue  string
+	stop   func()
+}
+
+// newSetup starts a proxy, and makes a queue on the broker.
+func newSetup(t testing.TB, mod ...func(*Options)) *setup {
+	t.Helper()
+	up := brokerURL(t)
+	s := &setup{t: t, gate: &fencetest.Gate{Bound: time.Hour}, leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, link: leasetest.NewLink(t, up.Host)}
+	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
+		if s.lost.Load() {
+			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
+		}
+		return nil
+	}
+	via := *up
+	via.Host = s.link.Addr()
+	o := Options{Upstream: &via, Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate}
+	for _, m := range mod {
+		m(&o)
+	}
+	srv, err := New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.server = srv
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.addr = ln.Addr().String()
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if err := srv.Serve(ctx, ln); err != nil {
+			t.Errorf("serve: %v", err)
+		}
+	})
+	s.stop = sync.OnceFunc(func() {
+		cancel()
+		wg.Wait()
+		end, cancelEnd := context.WithTimeout(context.Background(), patience)
+		defer cancelEnd()
+		if err := srv.Shutdown(end); err != nil {
+			t.Errorf("shutdown: %v", err)
+		}
+	})
+	t.Cleanup(s.stop)
+	conn, err := amqp091.Dial(up.String())
+	if err != nil {
+		t.Fatalf("dial broker: %v", err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if s.direct, err = conn.Channel(); err != nil {
+		t.Fatal(err)
+	}
+	s.queue = leaseclient.NewID("q")
+	if _, err := s.direct.QueueDeclare(s.queue, false, false, false, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = s.direct.QueueDelete(s.queue, false, false, false) })
+	return s
+}
+
+// worker is a client that talks through the proxy.
+func (s *setup) worker() (*amqp091.Connection, *amqp091.Channel) {
+	s.t.Helper()
+	up := brokerURL(s.t)
+	via := *up
+	via.Host = s.addr
+	conn, err := amqp091.Dial(via.String())
+	if err != nil {
+		s.t.Fatalf("dial through the proxy: %v", err)
+	}
+	s.t.Cleanup(func() { _ = conn.Close() })
+	ch, err := conn.Channel()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return conn, ch
+}
+
+// send publishes to the test's queue.
+func (s *setup) send(ch *amqp091.Channel, body string) error {
+	return ch.PublishWithContext(s.t.Context(), "", s.queue, false, false, amqp091.Publishing{
+		ContentType: "text/plain", Body: []byte(body), Headers: amqp091.Table{"mine": "kept", "x-fence-lease-id": "forged", "x-fencerider-wish": "gone"},
+	})
+}
+
+// received empties the queue, directly at the broker.
+func (s *setup) received() []amqp091.Delivery {
+	s.t.Helper()
+	var out []amqp091.Delivery
+	for {
+		d, ok, err := s.direct.Get(s.queue, true)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		if !ok {
+			return out
+		}
+		out = append(out, d)
+	}
+}
+
+// await polls the queue until so many messages are there.
+func (s *setup) await(n int) []amqp091.Delivery {
+	s.t.Helper()
+	var out []amqp091.Delivery
+	leasetest.Eventually(s.t, fmt.Sprint(n, " messages at the broker"), func() bool {
+		out = append(out, s.received()...)
+		return len(out) >= n
+	})
+	return out
+}
+
+// closed checks that every accepted commit was ended or abandoned once.
+func (s *setup) closed() {
+	s.t.Helper()
+	leasetest.Eventually(s.t, "every commit is given back", func() bool {
+		missing, twice := s.gate.Open()
+		return len(missing)+len(twice) == 0
+	})
+}
+
+// confirm waits for the confirm of one publish.
+func confirm(t testing.TB, ch *amqp091.Channel, publish func() (*amqp091.DeferredConfirmation, error)) bool {
+	t.Helper()
+	d, err := publish()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	ok, err := d.WaitContext(ctx)
+	if err != nil {
+		t.Fatalf("no confirm: %v", err)
+	}
+	return ok
+}
+
+// deferred publishes in confirm mode.
+func (s *setup) deferred(ch *amqp091.Channel, body string) func() (*amqp091.DeferredConfirmation, error) {
+	return func() (*amqp091.DeferredConfirmation, error) {
+		return ch.PublishWithDeferredConfirmWithContext(s.t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(body)})
+	}
+}
+
+// byHand logs in through the proxy with a frame size, and opens channel 1 in confirm mode. So a test
+// can read single frames, and can send frames that no library would send.
+func (s *setup) byHand(frameMax int) *upstream.Client {
+	s.t.Helper()
+	up, err := upstream.New(brokerURL(s.t), []string{s.addr}, nil)
+	must(s.t, err)
+	nc, r, err := up.Dial(s.t.Context())
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = nc.Close() })
+	c := &upstream.Client{Conn: nc, Reader: r, FrameMax: frameMax}
+	must(s.t, c.Login(up.URI))
+	must(s.t, c.OpenChannel(1))
+	must(s.t, c.SetDeadline(time.Now().Add(3*patience)))
+	return c
+}
+
+// rawClient is byHand with the usual frame size.
+func (s *setup) rawClient() (net.Conn, *bufio.Reader) {
+	c := s.byHand(upstream.InitialFrame)
+	return c.Conn, c.Reader
+}
+
+// must ends the test after an error.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
