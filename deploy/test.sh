@@ -72,7 +72,7 @@ searches() {
   local failed=0
   renice -n 19 "$BASHPID" >/dev/null
   fuzz 10000x -race >"$state/fuzz.log" 2>&1 || { failed=1; cat "$state/fuzz.log"; }
-  GOFLAGS=$ordinary go test -vet=off -count=1 -timeout 40m -run '^(TestModel|TestSimulation)' ./couch/docwrite ./rabbit/session ./e2e/sim || failed=1
+  GOFLAGS=$ordinary go test -vet=off -count=1 -timeout 40m -run '^(TestModel|TestSimulation)' ./couch/docwrite ./rabbit ./e2e/sim || failed=1
   return $failed
 } >"$state/searches.log" 2>&1
 
