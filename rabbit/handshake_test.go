@@ -30,7 +30,9 @@ func TestUnreachableBroker(t *testing.T) {
 		t.Fatal("connected without a broker")
 	}
 	dead := *up
-	dead.Host = "127.0.0.1:1"
+	closed, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	dead.Host = closed.Addr().String()
 	srv, err := New(Options{Upstream: &dead, Leases: s.leases, Gate: s.gate})
 	if err != nil {
 		t.Fatal(err)
@@ -43,6 +45,7 @@ func TestUnreachableBroker(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(ctx, ln) })
 	via.Host = ln.Addr().String()
+	must(t, closed.Close())
 	_, err = amqp091.Dial(via.String())
 	cancel()
 	wg.Wait()
