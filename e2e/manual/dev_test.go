@@ -1,0 +1,100 @@
+package manual
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- python3 deploy/examples/queue/pika_worker.py")
+	run.says("not for production")
+	x.send(`{"target_id":"a"}`)
+	run.says("released (target a, token 1)", "acquired (target a", "write    "+x.DB+"/a (target a", "ack      queue "+x.Queue)
+	x.start("fencerider status; fencerider dev revoke").ends(0, "accepted", "the next write loses its lease")
+	x.send(`{"target_id":"b"}`)
+	run.ends(1, "LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
+	x.Direct(http.MethodGet, "/b", "", http.StatusNotFound)
+	harness.Eventually(t, "the job is back in its queue", func() bool { return x.Waiting(x.Queue) == 1 })
+}
+
+// TestDevRunsShareOneStoreThatOutlivesThem has workers with CouchDB alone, behind a path, and with the database in their address.
+func TestDevRunsShareOneStoreThatOutlivesThem(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	gateway := httptest.NewServer(http.StripPrefix("/couch", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: x.Couch.Host})))
+	defer gateway.Close()
+	worker := func(id, then string) *script {
+		return x.start(fmt.Sprintf(`COUCHDB_URL=http://%s@%s/couch/%s fencerider dev -- sh -c 'curl -sS -X PUT $COUCHDB_URL/%s -d {}; %s'`,
+			x.Couch.User, gateway.Listener.Addr(), x.DB, id, then))
+	}
+	first := worker("1", "sleep 600")
+	first.says(`"ok":true`)
+	second := worker("2", "sleep 600")
+	second.says("dev revoke")
+	first.stop()
+	second.says(`"ok":true`)
+	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
+	second.ends(5, "LOST")
+	if _, err := os.Stat(filepath.Join(x.dir, "fencerider", "valkey.sock")); err == nil {
+		t.Error("the private store outlives the last run")
+	}
+	worker("3", "exit 9").ends(9)
+	if got := fmt.Sprint(x.Stamp("1"), x.Stamp("2"), x.Stamp("3")); got != "1 2 3" {
+		t.Errorf("the documents have the tokens %s", got)
+	}
+}
+
+func TestDevTakesCelerysBrokerAndANamedStore(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.start(fmt.Sprintf(`CELERY_BROKER_URL='py%s/?heartbeat=9' FENCERIDER_VALKEY_URL=%s fencerider dev --target t -- sh -c 'echo $CELERY_BROKER_URL; amqp-publish -u ${AMQP_URL%%//*} -r jobs -b hi'`,
+		x.AMQP, x.Valkey)).ends(0, "//?heartbeat=9", "publish ", "(target t, token 1)")
+	if got := harness.Bodies(x.Received()); got != "hi/1" {
+		t.Errorf("the queue has %s", got)
+	}
+}
+
+func TestDevNamesWhatIsMissing(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.start("fencerider dev -- true").ends(2, "set COUCHDB_URL")
+	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").ends(2, "AMQP_URL: must be an address")
+	x.start("COUCHDB_URL=http://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach COUCHDB_URL")
+	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach AMQP_URL")
+	x.start(x.addresses()+"PATH=$PWD/bin fencerider dev -- /bin/true").ends(2, "apt install valkey-server")
+	x.start("fencerider dev revoke").ends(3, "no `fencerider dev`")
+	x.start("fencerider --env-file nowhere lease list").ends(2, "env file nowhere: cannot be read")
+}
+
+func TestExecHandsOnThePortThatItHasGot(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	settings := x.production() + "export FENCERIDER_COUCH_LISTEN=127.0.0.1:0\n"
+	run := x.start(settings + `fencerider exec --env-file fencerider.env --target t -- sh -c 'echo "at $COUCHDB_URL;"; sleep 600' --env-file=the-workers`)
+	run.says("/;")
+	address := regexp.MustCompile(`at (\S+)/;`).FindStringSubmatch(run.out.String())[1]
+	addresses := []string{address}
+	if ln, err := net.Listen("tcp", "[::1]:0"); err == nil {
+		_ = ln.Close()
+		addresses = append(addresses, strings.Replace(address, "127.0.0.1", "[::1]", 1))
+	}
+	for i, at := range addresses {
+		if a, err := x.Do(at, http.MethodPut, fmt.Sprint("/", i), "{}"); err != nil || x.Stamp(fmt.Sprint(i)) != 1 {
+			t.Errorf("%s: %+v, %v", at, a, err)
+		}
+	}
+	x.start(settings+"fencerider follow --env-file fencerider.env -- true").ends(2, "has the port 0")
+}

@@ -1,0 +1,166 @@
+package manual
+
+import (
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// terminal runs commands as the manual prints them, with this test's servers and names in place of those in the text. Its
+// directory has the binary and the examples.
+type terminal struct {
+	*harness.World
+	dir   string
+	env   []string
+	names *strings.Replacer
+}
+
+func newTerminal(t *testing.T) *terminal {
+	t.Helper()
+	x := &terminal{World: harness.NewWorld(t)}
+	var err error
+	// The path of a unix socket must be short.
+	if x.dir, err = os.MkdirTemp("", "fr"); err != nil { //nolint:usetesting // said above
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(x.dir) })
+	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r deploy/examples $1/deploy`, "sh", x.dir, harness.Built(t, "guarded")))
+	couch, amqp, listener := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/"), harness.FreeAddr(t)
+	x.names = strings.NewReplacer(
+		"make build && ", "", "/tmp/fencerider", filepath.Join(x.dir, "s")+"\nFENCERIDER_COUCH_LISTEN="+listener,
+		"http://admin:secret@localhost:5984", couch, "amqp://guest:guest@localhost:5672", amqp,
+		"valkey://valkey.internal:6379", x.Valkey.String(), "127.0.0.1:5984", listener,
+		"http://fencerider:secret@couchdb.internal:5984", couch, "amqp://fencerider:secret@rabbit.internal:5672", amqp,
+		"URL/results", "URL/"+x.DB, "database: results", "database: "+x.DB, "queue: jobs", "queue: "+x.Queue, "-q jobs", "-q "+x.Queue, "-r jobs", "-r "+x.Queue,
+	)
+	x.write("deploy/examples/queue/policy.yaml", x.read("deploy/examples/queue/policy.yaml"))
+	x.env = append(os.Environ(),
+		"PATH="+x.dir+"/bin:/usr/bin:"+os.Getenv("PATH"), "XDG_STATE_HOME="+x.dir, "FENCERIDER_NAMESPACE="+x.Namespace+"-manual",
+		"COUCHDB_URL=", "AMQP_URL=", "CELERY_BROKER_URL=", "WORKER_DATABASE="+x.DB, "WORKER_QUEUE="+x.Queue, "PYTHONDONTWRITEBYTECODE=1",
+	)
+	return x
+}
+
+// read returns a file of the checkout.
+func (x *terminal) read(path string) string {
+	x.T.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		x.T.Fatal(err)
+	}
+	return string(b)
+}
+
+// write creates a file in the terminal's directory.
+func (x *terminal) write(name, text string) {
+	x.T.Helper()
+	harness.MustWrite(x.T, filepath.Join(x.dir, name), x.names.Replace(text))
+}
+
+// shown returns the indented blocks below a heading of a page, up to the next heading.
+func (x *terminal) shown(page, heading string) []string {
+	x.T.Helper()
+	_, text, _ := strings.Cut(x.read(page), "\n## "+heading+"\n")
+	text, _, _ = strings.Cut(text, "\n## ")
+	blocks := regexp.MustCompile(`(?m)(^    .*\n)+`).FindAllString(text, -1)
+	if len(blocks) == 0 {
+		x.T.Fatalf("%s shows no commands below %q", page, heading)
+	}
+	return blocks
+}
+
+// addresses returns the quick start without its last line, which runs a worker.
+func (x *terminal) addresses() string {
+	before, _, _ := strings.Cut(x.shown("README.md", "Quick start")[0], "fencerider dev")
+	return before
+}
+
+// production writes the README's env file, and returns the commands before the one that runs a worker.
+func (x *terminal) production() string {
+	blocks := x.shown("README.md", "In production")
+	x.write("fencerider.env", blocks[0]+"FENCERIDER_AMQP_LISTEN="+harness.FreeAddr(x.T)+"\nFENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(x.T))
+	before, _, _ := strings.Cut(blocks[1], "fencerider exec")
+	return before
+}
+
+// send puts a job into the queue.
+func (x *terminal) send(body string) {
+	x.T.Helper()
+	if err := x.Channel.PublishWithContext(x.T.Context(), "", x.Queue, false, false, amqp091.Publishing{Body: []byte(body)}); err != nil {
+		x.T.Fatal(err)
+	}
+}
+
+// stamped waits until a document has a stamp and a text.
+func (x *terminal) stamped(document, text string) {
+	x.T.Helper()
+	harness.Eventually(x.T, document+" is written as the manual says", func() bool {
+		a, err := x.Do(x.Bare(), http.MethodGet, "/"+document, "")
+		return err == nil && a.Code == http.StatusOK && harness.StampToken(a) > 0 && strings.Contains(a.Body, text)
+	})
+}
+
+// script is a shell that runs.
+type script struct {
+	t     testing.TB
+	cmd   *exec.Cmd
+	out   *harness.Output
+	ended chan int
+}
+
+// start runs commands until they end, or until the end of the test.
+func (x *terminal) start(commands string) *script {
+	x.T.Helper()
+	s := &script{t: x.T, cmd: exec.Command("bash", "-ec", x.names.Replace(commands)), out: &harness.Output{}, ended: make(chan int, 1)}
+	s.cmd.Dir, s.cmd.Env, s.cmd.Stdout, s.cmd.Stderr = x.dir, x.env, s.out, s.out
+	s.cmd.SysProcAttr, s.cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, 30*time.Second
+	if err := s.cmd.Start(); err != nil {
+		x.T.Fatal(err)
+	}
+	go func() {
+		defer close(s.ended)
+		_ = s.cmd.Wait()
+		s.ended <- s.cmd.ProcessState.ExitCode()
+	}()
+	x.T.Cleanup(func() {
+		if s.stop(); x.T.Failed() {
+			x.T.Logf("%s\n%s", commands, s.out)
+		}
+	})
+	return s
+}
+
+// stop ends the commands and waits for them.
+func (s *script) stop() {
+	select {
+	case <-s.ended:
+	default:
+		_ = syscall.Kill(-s.cmd.Process.Pid, syscall.SIGTERM)
+		<-s.ended
+	}
+}
+
+func (s *script) says(texts ...string) {
+	s.t.Helper()
+	for _, text := range texts {
+		harness.Eventually(s.t, "the output has "+text, func() bool { return strings.Contains(s.out.String(), text) })
+	}
+}
+
+func (s *script) ends(want int, texts ...string) {
+	s.t.Helper()
+	if got := harness.Next(s.t, "the commands end", s.ended); got != want {
+		s.t.Fatalf("the exit code is %d, want %d", got, want)
+	}
+	s.says(texts...)
+}
