@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -145,6 +146,13 @@ func rules(flag string, texts []string) ([]apikey.Rule, error) {
 		p := strings.SplitN(t, ":", 4)
 		if len(p) != 4 {
 			return nil, &usageError{fmt.Errorf("%s must be tenant:program:actor:namespace/target", flag)}
+		}
+		for _, part := range append(strings.SplitN(p[3], "/", 2), p[:3]...) {
+			// A scope knows no other wildcard than *, and is compared as it is written.
+			g, err := policy.ParseComponentGlob(part)
+			if err != nil || strings.Contains(part, "?") || g.String() != strings.ToLower(part) {
+				return nil, &usageError{fmt.Errorf("%s: %q can never match; write it as `fencerider lease list` shows it, or end it with *", flag, part)}
+			}
 		}
 		out = append(out, apikey.Rule{Tenant: p[0], Program: p[1], Actor: p[2], Target: p[3]})
 	}

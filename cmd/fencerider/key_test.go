@@ -131,6 +131,7 @@ func TestMistakesAboutKeysChangeNothing(t *testing.T) {
 	}{
 		{env, []string{"key", "create", "--client", "c"}, "principal_id"}, {env, []string{"key", "create", "--principal", "p"}, "client_id"},
 		{env, create("--may", "everything"), "capabilities"}, {env, create("--allow", "a:b:c"), "--allow must be"}, {env, create("--deny", "x"), "--deny must be"},
+		{env, create("--deny", "*:*:*:ns/https://a"), "never match"}, {env, create("--allow", "${T}:*:*:*"), "never match"},
 		{env, create("--allow", "A:*:*:*"), "lower case"}, {env, create("--allow", "*:*:*:x"), "target"}, {env, create("--allow", "*a:*:*:*"), "at its end"},
 		{env, create("--note", "a\nb"), "note"}, {env, create("extra"), "extra"}, {env, []string{"key", "revoke"}, "want one key id"},
 		{env, []string{"key", "revoke", "key_unknown"}, "no key of that id"}, {env, []string{"key", "revoke", "x", "--reason", "a\nb"}, "reason"},
