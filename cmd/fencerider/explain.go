@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,23 +28,29 @@ const explainTime = 3 * time.Second
 // explanation are the flags of policy explain.
 type explanation struct {
 	file, couch, exchange, body string
-	headers, classes            []string
+	// delivery has the queue and the origin of a job.
+	delivery         policy.Delivery
+	headers, classes []string
 }
 
 // explainCommand says what a policy makes of one write.
 func explainCommand(environ []string) *cobra.Command {
 	var x explanation
 	cmd := &cobra.Command{
-		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY) [flags]",
-		Short: "Say which rule decides about a write, which lease it needs, and what would happen",
+		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY | --delivery QUEUE) [flags]",
+		Short: "Say which rule decides about a write or a job, which lease it needs, and what would happen",
 		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
-			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1",
+			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
+			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("couch") == cmd.Flags().Changed("publish") {
-				return &usageError{errors.New("policy explain needs one of --couch and --publish")}
+			if left := slices.DeleteFunc([]string{"couch", "publish", "delivery"}, cmd.Flags().Changed); len(left) != 2 {
+				return &usageError{errors.New("policy explain needs one of --couch and --publish, or --delivery")}
+			}
+			if x.delivery.Queue == "" && slices.ContainsFunc([]string{"delivery", "exchange", "routing-key"}, cmd.Flags().Changed) {
+				return &usageError{errors.New("--delivery needs the name of a queue; --exchange and --routing-key go with it")}
 			}
 			if want := map[bool]int{true: 1, false: 0}[cmd.Flags().Changed("publish")]; len(args) != want {
-				return &usageError{errors.New("--publish EXCHANGE needs one routing key behind it, --couch needs nothing")}
+				return &usageError{errors.New("--publish EXCHANGE needs one routing key behind it, --couch and --delivery need nothing")}
 			}
 			return nil
 		},
@@ -84,6 +91,12 @@ func explainCommand(environ []string) *cobra.Command {
 			}
 			if p == nil {
 				fmt.Fprintln(out, "policy:   none; every fenced write needs the sidecar's single lease")
+			}
+			if m := x.delivery; m.Queue != "" {
+				if m.Header, m.Body = messageHeaders(header), body; m.Exchange == "" && m.RoutingKey == "" {
+					m.RoutingKey = m.Queue
+				}
+				return explainDelivery(out, p, m, look)
 			}
 			if len(args) == 1 {
 				d, _ := p.ResolvePublish(policy.Publish{Exchange: x.exchange, RoutingKey: args[0], Header: messageHeaders(header), Body: body})
@@ -131,6 +144,9 @@ func explainCommand(environ []string) *cobra.Command {
 	f.StringVar(&x.file, "policy", "", "policy file; FENCERIDER_POLICY_FILE where it is not given")
 	f.StringVar(&x.couch, "couch", "", "a request to CouchDB: method and target")
 	f.StringVar(&x.exchange, "publish", "", "a message to RabbitMQ: its exchange; the routing key follows")
+	f.StringVar(&x.delivery.Queue, "delivery", "", "a job from RabbitMQ: its queue")
+	f.StringVar(&x.delivery.Exchange, "exchange", "", "with --delivery: the exchange that the job was sent to")
+	f.StringVar(&x.delivery.RoutingKey, "routing-key", "", "with --delivery: the job's routing key")
 	f.StringVar(&x.body, "body", "", "body or @file; for a deletion, a copy or an attachment the stored document")
 	f.StringArrayVar(&x.headers, "header", nil, "name=value, may be repeated")
 	f.StringSliceVar(&x.classes, "operation-classes", []string{leaseclient.DefaultComponent}, "closed list of operation classes")

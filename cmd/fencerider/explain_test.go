@@ -23,6 +23,10 @@ rabbit:
   rules:
     - {exchange: documents, routing_key: "documents.new.#", identity: {target_id: "{header.x-target-id}"}}
     - {exchange: "", routing_key: "amq.rabbitmq.reply-to.#", fence: off}
+  acks:
+    - {queue: jobs, identity: {target_id: "{body.url}"}, acquire: on_delivery, on_conflict: requeue}
+    - {queue: celery, identity: {target_id: "{body.0.0}"}, acquire: on_delivery, unidentified: deliver}
+    - {queue: own, identity: {target_id: "{routing_key[1]}"}}
 `
 
 func TestPolicyExplain(t *testing.T) {
@@ -55,6 +59,13 @@ func TestPolicyExplain(t *testing.T) {
 		{"a fenced message", []string{"--publish", "documents", "documents.new.page", "--header", "x-target-id=one"}, exitOK, []string{"rabbit.rules[0]", `"one"`, "lock key"}},
 		{"a message without its header", []string{"--publish", "documents", "documents.new.page"}, exitDenied, []string{"verdict:  refused", "header.x-target-id"}},
 		{"a message that is free", []string{"--publish", "", "amq.rabbitmq.reply-to.abc"}, exitOK, []string{"rabbit.rules[1]", "passes as it is"}},
+		{"a job", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"rabbit.acks[0]", `"one"`, "by the sidecar", "if busy:  the job goes back", "channel is closed"}},
+		{"a job without its target", []string{"--delivery", "jobs", "--body", "{}"}, exitDenied, []string{"goes back to its queue each time", "{body.url} is absent"}},
+		{"a task without arguments", []string{"--delivery", "celery", "--body", "[[]]"}, exitOK, []string{"without a lease"}},
+		{"a countdown", []string{"--delivery", "celery", "--body", "[[7]]", "--header", "task=t", "--header", "eta=2030-01-01T00:00:00Z"}, exitOK, []string{`"7"`, "due:      2030"}},
+		{"a job under an own lease", []string{"--delivery", "own", "--routing-key", "a.one"}, exitOK, []string{`"one"`, "by the worker"}},
+		{"a queue without a rule", []string{"--delivery", "job"}, exitOK, []string{`matches the queue "job"`, "passes as it is"}},
+		{"no queue", []string{"--delivery", ""}, exitUsage, []string{"name of a queue"}},
 		{"nothing asked", nil, exitUsage, []string{"one of --couch and --publish"}},
 		{"no routing key", []string{"--publish", "documents"}, exitUsage, []string{"one routing key"}},
 		{"no target", []string{"--couch", "PUT"}, exitUsage, []string{"a method and a target"}},
