@@ -1,0 +1,18 @@
+// Package traffic suggests a policy from the jobs and writes that a sidecar sees in observe mode.
+//
+// This package may change with any version: other programs must not import it.
+//
+// A [Recorder] keeps samples in memory. A sample has the names of members and a keyed hash of each value, never a value. The
+// key ends with the process. A link says that a member of a write has the same value as a member of a job.
+//
+// [Recorder.Suggest] first chooses the members that name the target of each queue's jobs: those with links, with many
+// values, and with a fitting name. Then each database and each routing key gets the first of these rules under which all of its
+// samples pass:
+//
+//	the writes                                       rule
+//	name the target of a job in hand                 identity, with {in_hand} for those that name nothing
+//	come while exactly one target is in hand         lease: in_hand
+//	name a target, but not always one in hand        identity, acquire: on_write
+//	are other documents                              the document's id, acquire: on_write
+//	are other messages                               fence: off
+package traffic

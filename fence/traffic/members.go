@@ -1,0 +1,111 @@
+package traffic
+
+import (
+	"encoding/json"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Bounds of what is read of one job or write.
+const (
+	maxMembers  = 128
+	maxDepth    = 6
+	maxElements = 8
+	maxValue    = 4096
+)
+
+var (
+	// plainName matches a name that a programmer has chosen. Other names may be content, as the keys of a map by address are.
+	plainName = regexp.MustCompile(`^[\pL_@$][\pL\d_-]{0,63}$`)
+	integer   = regexp.MustCompile(`^(0|-?[1-9]\d{0,14})$`)
+	// machineHeader matches the headers of the broker, of stamps and of traces.
+	machineHeader = regexp.MustCompile(`(?i)^(x-(fence|delivery-|acquired-|stream-|first-death|last-death)|trace(parent|state)$)`)
+	// celeryHeaders are the headers of Celery's protocol.
+	celeryHeaders = strings.Fields("lang task id shadow eta expires group group_index retries root_id parent_id argsrepr kwargsrepr origin replaced_task_nesting compression")
+)
+
+// texts are the values that a policy can read, by their sources, such as "body.url".
+type texts map[string]string
+
+func (t texts) add(source, text string) {
+	if text != "" && len(text) <= maxValue && len(t) < maxMembers {
+		t[source] = text
+	}
+}
+
+// addJSON adds the strings and integers of a JSON text, those near the top first.
+func (t texts) addJSON(root string, raw []byte) {
+	level := children(root, raw)
+	for range maxDepth {
+		next := map[string]json.RawMessage{}
+		for _, source := range slices.Sorted(maps.Keys(level)) {
+			var text string
+			switch value := level[source]; {
+			case value[0] == '"' && json.Unmarshal(value, &text) == nil:
+				// An object that is keyed by the value would put content into the source.
+				if !strings.Contains(source[len(root):]+".", "."+text+".") {
+					t.add(source, text)
+				}
+			case integer.Match(value):
+				t.add(source, string(value))
+			case len(next) < maxMembers:
+				maps.Copy(next, children(source, value))
+			}
+		}
+		level = next
+	}
+}
+
+// children returns the members of an object or the first elements of an array, by their sources. A stamp has none.
+func children(source string, raw []byte) map[string]json.RawMessage {
+	out := map[string]json.RawMessage{}
+	var object map[string]json.RawMessage
+	var array []json.RawMessage
+	if json.Unmarshal(raw, &object) == nil && (object["fencing_token"] == nil || object["commit_id"] == nil) {
+		for name, value := range object {
+			if plainName.MatchString(name) && name != "_rev" && name != "_attachments" {
+				out[source+"."+name] = value
+			}
+		}
+	} else if json.Unmarshal(raw, &array) == nil {
+		for i, value := range array[:min(len(array), maxElements)] {
+			out[source+"."+strconv.Itoa(i)] = value
+		}
+	}
+	return out
+}
+
+// Message is a message in either direction. Nothing of it is kept.
+type Message struct {
+	Exchange, RoutingKey string
+	// Headers are those that are texts or integers.
+	Headers map[string]string
+	Body    []byte
+}
+
+// celeryTask reports whether a message is a task of Celery.
+func (m Message) celeryTask() bool { return m.Headers["task"] != "" && m.Headers["id"] != "" }
+
+func (m Message) texts() texts {
+	t := texts{}
+	for name, text := range m.Headers {
+		if plainName.MatchString(name) && !machineHeader.MatchString(name) && (!m.celeryTask() || !slices.Contains(celeryHeaders, name)) {
+			t.add("header."+name, text)
+		}
+	}
+	t.add("routing_key", m.RoutingKey)
+	if words := strings.Split(m.RoutingKey, "."); len(words) > 1 {
+		for i, word := range words[:min(len(words), maxElements)] {
+			t.add("routing_key["+strconv.Itoa(i)+"]", word)
+		}
+	}
+	t.addJSON("body", m.Body)
+	if m.celeryTask() {
+		// The third element has the tasks that follow.
+		maps.DeleteFunc(t, func(source, _ string) bool { return strings.HasPrefix(source, "body.2.") })
+	}
+	return t
+}

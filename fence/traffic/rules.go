@@ -1,0 +1,159 @@
+package traffic
+
+import (
+	"fmt"
+	"slices"
+)
+
+// noSource is the last alternative for messages that name nothing. They share one lease.
+const noSource = ""
+
+// targets are the targets of all queues, by their names.
+type targets map[string]target
+
+// rule is what is suggested for the writes of one destination. Without sources and inHand it switches the fence off.
+type rule struct {
+	sources         []string
+	inHand, onWrite bool
+	shared          bool
+	notes           []string
+}
+
+// names reports whether a source of a write has the target of a job, and whether that job was in hand.
+func (ts targets) names(w *write, source string) (named, inHand bool) {
+	for _, l := range w.links {
+		if l.to == source && l.ofTarget(ts[l.job.Queue].sources) {
+			named, inHand = true, inHand || !l.late
+		}
+	}
+	return named, inHand
+}
+
+// inHand returns the targets that the worker had in hand during a write. With oneAtATime, the jobs of consumers without a
+// prefetch count as one, as they do under "lease: in_hand".
+func (ts targets) inHand(w *write, oneAtATime bool) (values []value) {
+	for _, j := range w.hand {
+		_, v := j.members.first(ts[j.Queue].sources)
+		if v == 0 && j == w.hand[0] {
+			return nil // the worker is most likely at its oldest job, which has no lease
+		}
+		if v != 0 && !slices.Contains(values, v) && (!oneAtATime || !j.NoPrefetch || len(values) == 0) {
+			values = append(values, v)
+		}
+	}
+	return values
+}
+
+// sourcesOf returns the alternatives by which most writes name the target of a job.
+func (ts targets) sourcesOf(writes []*write) (sources []string) {
+	for rest := slices.Clone(writes); len(sources) < maxSources; {
+		scores, right := map[string]float64{}, map[string]int{}
+		for _, w := range rest {
+			for source := range w.members {
+				switch named, inHand := ts.names(w, source); {
+				case inHand:
+					right[source] += 3
+				case named:
+					right[source] += 2
+				default:
+					right[source] -= 2
+				}
+			}
+		}
+		for source, n := range right {
+			if n > 0 {
+				scores[source] = float64(n) + hintOf(source)/100
+			}
+		}
+		if len(scores) == 0 {
+			break
+		}
+		best := ranked(scores)[0]
+		sources = append(sources, best)
+		rest = slices.DeleteFunc(rest, func(w *write) bool { return w.members[best] != 0 })
+	}
+	return sources
+}
+
+// ruleFor returns the strictest rule under which all samples pass.
+func (ts targets) ruleFor(to destination, writes []*write) rule {
+	if to.couch && to.key == designDocuments {
+		return rule{notes: []string{"UNPROTECTED: design documents belong to no target."}}
+	}
+	r := rule{sources: ts.sourcesOf(writes)}
+	var named, late, byHand, alone, crowded int
+	for _, w := range writes {
+		source, _ := w.members.first(r.sources)
+		switch ofJob, inHand := ts.names(w, source); {
+		case inHand:
+			named++
+		case ofJob:
+			late++
+		case source == "" && len(ts.inHand(w, false)) == 1:
+			byHand++
+		}
+		if n := len(ts.inHand(w, true)); n == 1 {
+			alone++
+		} else if n > 1 {
+			crowded++
+		}
+	}
+	const needsOne = "Such a write is refused while the worker has jobs of several targets: keep its prefetch at 1."
+	const weak = "A write without a job's lease gets one of its own, so a late result is NOT refused."
+	switch all := len(writes); {
+	case named == all:
+		r.note("Each write names the target of its job.")
+	case named > 0 && named+byHand == all:
+		r.inHand = true
+		r.note("GUESS: writes that name no target belong to the job in hand.", needsOne)
+	case alone == all && late == 0:
+		r.sources, r.inHand = nil, true
+		r.note("GUESS: these writes do not name their job's target, and belong to the job in hand.", needsOne)
+	case len(r.sources) == 0 && !to.couch:
+		r.note("GUESS, UNPROTECTED: these messages name no job's target, and came without exactly one job in hand.")
+	default:
+		r.onWrite = true
+		if late > 0 {
+			r.note(fmt.Sprintf("WEAK: %d of %d sampled writes came after their job was acknowledged.", late, all),
+				"Let the worker acknowledge after its work, and remove the line with acquire.")
+		}
+		if other := all - named - late; other > 0 {
+			r.note(fmt.Sprintf("GUESS, WEAK: %d of %d sampled writes name no job's target. A worker of one target needs --target and no policy.", other, all))
+			if last := map[bool]string{true: "doc._id", false: noSource}[to.couch]; !slices.Contains(r.sources, last) {
+				r.sources = append(r.sources, last)
+			}
+		}
+		r.note(weak)
+	}
+	if crowded > 0 && named+late == 0 {
+		r.note("The worker had several jobs in hand. Put the target into these writes, or use a prefetch of 1 and lease: in_hand.")
+	}
+	if to.couch {
+		ts.findShared(&r, writes)
+	}
+	return r
+}
+
+func (r *rule) note(lines ...string) { r.notes = append(r.notes, lines...) }
+
+// findShared notices documents that would be refused since they belong to another lock.
+func (ts targets) findShared(r *rule, writes []*write) {
+	owners := map[value]value{}
+	for _, w := range writes {
+		_, v := w.members.first(r.sources)
+		if v == 0 {
+			v = ts.inHand(w, true)[0]
+		}
+		switch id := w.members["doc._id"]; {
+		case owners[id] != 0 && owners[id] != v:
+			r.note("Jobs of several targets write the same document, hence locks: shared.")
+		case w.stamped && w.owner != v:
+			r.note("GUESS: stored documents carry stamps of another lock, hence locks: shared. `fencerider relock` moves them.")
+		default:
+			owners[id] = v
+			continue
+		}
+		r.shared = true
+		return
+	}
+}

@@ -1,0 +1,239 @@
+package traffic
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// fewTargets is the number of different targets below which a shared value may be chance.
+const fewTargets = 3
+
+// Suggest returns a commented policy under which the sampled traffic passes. It is empty before the first job or write.
+func (r *Recorder) Suggest() string {
+	s := r.snapshot()
+	if len(s.queues)+len(s.writes)+len(s.endpoints) == 0 {
+		return ""
+	}
+	var writes []*write
+	for _, w := range s.writes {
+		writes = append(writes, w.all()...)
+	}
+	for name, jobs := range s.queues {
+		s.targets[name] = queueSamples{jobs.all(), writes}.target()
+	}
+	s.lines("# ", "Suggested from the traffic that a sidecar has seen. Check the lines marked GUESS, WEAK and UNPROTECTED.",
+		"To see what this file would refuse, run the worker with --observe and --policy.")
+	if s.full {
+		s.lines("# ", fmt.Sprintf("INCOMPLETE: names beyond %d, or with odd characters, are missing. Cover them with patterns such as \"user-*\".", maxNames))
+	}
+	id := r.defaults
+	defaults := fmt.Sprintf("tenant_id: %q, program_id: %q, target_namespace: %q, actor_name: %q", id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName)
+	if id.WorkflowName != leaseclient.DefaultComponent || id.OperationClass != leaseclient.DefaultComponent {
+		defaults += fmt.Sprintf(", workflow_name: %q, operation_class: %q", id.WorkflowName, id.OperationClass)
+	}
+	s.lines("", "version: 2", "# Two workers exclude each other where these names and the target are the same.", "defaults: {"+defaults+"}")
+	s.couch(r.stamp)
+	s.rabbit()
+	return s.text.String()
+}
+
+// suggestion is a policy while it is written, with a copy of the samples. Traffic does not wait for it.
+type suggestion struct {
+	queues       map[string]*samples[job]
+	writes       map[destination]*samples[write]
+	endpoints    map[string][]policy.Endpoint
+	celery, full bool
+
+	targets targets
+	text    strings.Builder
+}
+
+func (r *Recorder) snapshot() *suggestion {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return &suggestion{queues: copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints), celery: r.celery, full: r.full, targets: targets{}}
+}
+
+func copies[K comparable, T job | write](all map[K]*samples[T]) map[K]*samples[T] {
+	out := make(map[K]*samples[T], len(all))
+	for key, s := range all {
+		out[key] = &samples[T]{seen: s.seen, items: [][]*T{s.all()}}
+	}
+	return out
+}
+
+// Beginnings of the lines of a list of rules.
+const (
+	noteLine  = "    # "
+	firstLine = "    - "
+	ruleLine  = "      "
+)
+
+func (s *suggestion) lines(start string, lines ...string) {
+	for _, line := range lines {
+		s.text.WriteString(start + line + "\n")
+	}
+}
+
+// destinations returns the databases or the exchanges. Of two patterns that overlap, the narrower one comes first.
+func (s *suggestion) destinations(couch bool) []destination {
+	all := slices.DeleteFunc(slices.Collect(maps.Keys(s.writes)), func(d destination) bool { return d.couch != couch })
+	// In this order, "a" and "a.b" are before "a.#".
+	order := func(d destination) string { return strings.ReplaceAll(d.key, "#", "\xff") }
+	slices.SortFunc(all, func(a, b destination) int {
+		return cmp.Or(strings.Compare(a.name, b.name), strings.Compare(order(a), order(b)))
+	})
+	if len(all) > 0 {
+		s.lines("  ", "rules:")
+	}
+	return all
+}
+
+func (s *suggestion) couch(stamp policy.StampPath) {
+	s.lines("", "", "couch:", "  unmatched: deny  # databases that were not seen")
+	if stamp != policy.DefaultStampMember {
+		s.lines("  ", "stamp: "+listOf(stamp.Names()))
+	}
+	for _, to := range s.destinations(true) {
+		selects := []string{"database: " + exactly(to.name)}
+		if to.key != "" {
+			selects = append(selects, "documents: "+strconv.Quote(to.key))
+		}
+		s.rule(s.ruleFor(to), selects...)
+	}
+	if len(s.endpoints) > 0 {
+		s.lines("  ", "# UNPROTECTED: the worker sends these requests, which cannot be fenced.", "open:")
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.endpoints)) {
+		s.lines(firstLine, fmt.Sprintf("{database: %q, endpoints: %s}", name, listOf(s.endpoints[name])))
+	}
+}
+
+func (s *suggestion) rabbit() {
+	s.lines("", "", "rabbit:")
+	if s.celery {
+		s.lines("  ", "unmatched: pass  # UNPROTECTED: Celery's retries, chained tasks, events and answers")
+	} else {
+		s.lines("  ", "unmatched: deny  # exchanges that were not seen")
+	}
+	if len(s.queues) > 0 {
+		s.lines("  ", "acks:")
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.queues)) {
+		s.queue(name)
+	}
+	all := s.destinations(false)
+	var strictest rule
+	for i, to := range all {
+		r := s.ruleFor(to)
+		s.rule(r, "exchange: "+exactly(to.name), "routing_key: "+strconv.Quote(to.key))
+		if strictest.sources == nil && (r.sources != nil || r.inHand) {
+			strictest = r
+		}
+		if i+1 < len(all) && all[i+1].name == to.name {
+			continue
+		}
+		// The routing keys of the default exchange are queues, which have nothing in common.
+		if to.name != "" && to.key != "#" {
+			strictest.inHand = strictest.inHand || strictest.sources != nil && !strictest.onWrite
+			strictest.notes = []string{"GUESS: routing keys that were not seen are like those above."}
+			if strictest.sources == nil && !strictest.inHand {
+				strictest.note("UNPROTECTED: they need no lease.")
+			}
+			s.rule(strictest, "exchange: "+exactly(to.name))
+		}
+		strictest = rule{}
+	}
+}
+
+// queue writes the rule of a queue.
+func (s *suggestion) queue(name string) {
+	t, jobs := s.targets[name], s.queues[name].all()
+	s.lines(noteLine, fmt.Sprintf("Jobs seen: %d.", s.queues[name].seen))
+	var r rule
+	if slices.ContainsFunc(jobs, func(j *job) bool { return j.AutoAck }) {
+		r.note("UNPROTECTED: the worker takes these jobs with auto-ack, so nothing says when a job is over.")
+		s.rule(r, "queue: "+exactly(name))
+		return
+	}
+	switch r.sources = t.sources; {
+	case t.shared == 0:
+		r.note("GUESS: no write has this value. The target is what two workers must not work on at once.")
+	case t.values < fewTargets || hintOf(t.sources[0]) < 0:
+		r.note(fmt.Sprintf("GUESS: the jobs share this value with their writes, but that may be chance. Different values seen: %d.", t.values))
+	default:
+		r.note("The jobs share this value with their writes.")
+	}
+	if len(t.rivals) > 0 {
+		r.note("GUESS: the target could also be " + strings.Join(t.rivals, " or ") + ".")
+	}
+	if t.missing > 0 {
+		r.note("Some jobs name no target. They run without a lease.")
+	}
+	if slices.ContainsFunc(jobs, func(j *job) bool { return j.celery }) {
+		r.note("Celery needs task_acks_late. body.0.0 is a task's first argument, body.1.NAME a keyword argument.")
+	}
+	s.rule(r, "queue: "+exactly(name))
+	s.lines(ruleLine, "acquire: on_delivery")
+}
+
+func (s *suggestion) ruleFor(to destination) rule {
+	r := s.targets.ruleFor(to, s.writes[to].all())
+	r.notes = slices.Insert(r.notes, 0, fmt.Sprintf("Writes seen: %d.", s.writes[to].seen))
+	return r
+}
+
+// rule writes a rule behind the keys that select its writes.
+func (s *suggestion) rule(r rule, selects ...string) {
+	s.lines(noteLine, r.notes...)
+	s.lines(firstLine, selects[0])
+	s.lines(ruleLine, selects[1:]...)
+	var templates []string
+	for _, source := range r.sources {
+		if source == noSource {
+			templates = append(templates, "no-target")
+		} else {
+			templates = append(templates, "{any:"+source+"}")
+		}
+	}
+	if r.inHand {
+		templates = append(templates, "{in_hand}")
+	}
+	switch {
+	case len(templates) == 0:
+		s.lines(ruleLine, "fence: off")
+	case len(r.sources) == 0:
+		s.lines(ruleLine, "lease: in_hand")
+	case len(templates) == 1:
+		s.lines(ruleLine, "identity: {target_id: "+strconv.Quote(templates[0])+"}")
+	default:
+		s.lines(ruleLine, "identity: {target_id: "+listOf(templates)+"}")
+	}
+	if r.onWrite {
+		s.lines(ruleLine, "acquire: on_write")
+	}
+	if r.shared {
+		s.lines(ruleLine, "locks: shared")
+	}
+}
+
+// exactly returns the pattern that matches one name, in YAML.
+func exactly(name string) string {
+	return strconv.Quote(strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`).Replace(name))
+}
+
+// listOf returns a list in YAML.
+func listOf[T ~string](items []T) string {
+	quoted := make([]string, len(items))
+	for i, item := range items {
+		quoted[i] = strconv.Quote(string(item))
+	}
+	return "[" + strings.Join(quoted, ", ") + "]"
+}
