@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -70,6 +71,9 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 	}
 	for _, row := range rows {
 		h.reportResult(row.err)
+		if e, own := errors.AsType[*leaseclient.Error](row.err); own && h.opts.LogIDs {
+			h.opts.Logger.Info("refused a document", h.fields(r, row.id, e, fence.CorrelationOf(row.err))...)
+		}
 	}
 	if err := refusedWhole(rows); err != nil {
 		h.fail(w, r, err)

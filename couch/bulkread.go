@@ -92,7 +92,7 @@ func bulkOptions(req *exchange, body *jsonedit.Object) (open bool, err error) {
 		asked = append(asked, policy.EndpointQuorum)
 	}
 	for _, e := range asked {
-		if !req.policy.Opened(req.class.Database, e) {
+		if !req.opened(e) {
 			return false, unconditional(e)
 		}
 	}

@@ -1,6 +1,7 @@
 package couch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/login"
+	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
@@ -56,8 +58,10 @@ type Options struct {
 	// Observe, when set, turns the fence off and reports what it would do. Every write goes to
 	// CouchDB unchanged, and a write that the fence would refuse is reported. Databases of the
 	// sidecar itself stay closed.
-	Observe fence.Observer
+	Observe *observe.Observer
 	Logger  *zap.Logger
+	// LogIDs puts the ids of documents into the lines about refusals, as Observe does.
+	LogIDs bool
 	// Login, when set, sends workers' requests with the credentials of the URL instead
 	// of their own.
 	Login *login.Login
@@ -145,7 +149,7 @@ func New(o Options) (*Handler, error) {
 		o.OnResult = func(fence.WriteResult) {}
 	}
 	if o.Observe != nil {
-		o.Pool = fence.ObservingPool()
+		o.Leases, o.Pool = o.Observe, o.Observe
 	}
 	if o.OnFirstStamp == nil {
 		o.OnFirstStamp = func(leaseclient.Ref) {}
@@ -182,6 +186,9 @@ type exchange struct {
 	// login has the worker's credentials, and header the headers for CouchDB. All writes of the
 	// request share them, and no write changes them.
 	login, header http.Header
+	// observer is set in observe mode. asked then has the documents that the policy was asked about.
+	observer *observe.Observer
+	asked    []*bulkRow
 }
 
 // done releases the leases that the pool has lent for the request.
@@ -199,15 +206,19 @@ func upstreamError(err error) error {
 	}
 }
 
-// fields are the fields of a log line about a request. The line never shows the document or its id:
-// ids can hold data of another owner.
-func fields(r *http.Request, e *leaseclient.Error, correlation string) []zap.Field {
-	database, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
-	return []zap.Field{
+// fields are the fields of a log line about a refusal. id is that of the document where the path has none. Ids can hold data of
+// another owner, so the line shows them only with [Options].LogIDs. It never shows the document.
+func (h *Handler) fields(r *http.Request, id string, e *leaseclient.Error, correlation string) []zap.Field {
+	database, rest, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
+	fields := []zap.Field{
 		zap.String("adapter", "couch"), zap.String("method", r.Method), zap.String("database", database[:min(len(database), maxDatabaseShown)]),
 		zap.String("code", string(e.Code)),
 		zap.String("correlation_id", correlation), zap.NamedError("cause", e),
 	}
+	if id = cmp.Or(id, rest); id != "" && (h.opts.LogIDs || h.opts.Observe != nil) {
+		fields = append(fields, zap.String("document", id[:min(len(id), maxDatabaseShown)]))
+	}
+	return fields
 }
 
 // ServeHTTP looks a request up in the table of endpoints and in the policy. The request is then
@@ -227,7 +238,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		couchError(w, http.StatusBadRequest, "bad_request", "invalid_url_encoding")
 		return
 	}
-	req := &exchange{method: request.EffectiveMethod(r), target: t, address: addressOf(r), policy: h.opts.Policy(), leases: leases}
+	req := &exchange{method: request.EffectiveMethod(r), target: t, address: addressOf(r), policy: h.opts.Policy(), leases: leases, observer: h.opts.Observe}
 	req.class = request.Classify(req.method, t)
 	fenced, err := route(req.class, req.policy, h.opts.Reserved)
 	own := req.class.Database != "" && slices.Contains(h.opts.Reserved, req.class.Database)
@@ -238,15 +249,12 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	switch {
-	case observed:
-		h.wouldRefuse(r, err)
-		h.pass(w, r, req)
+	case observed, err == nil && h.opts.Observe != nil && req.class.Kind != request.Read:
+		h.observe(w, r, req, fenced, err)
 	case err != nil:
 		if own || !h.precheck(w, r) {
 			h.refuse(w, r, err)
 		}
-	case fenced && h.opts.Observe != nil:
-		h.observe(w, r, req)
 	case fenced:
 		h.write(w, r, req)
 	default:

@@ -38,7 +38,7 @@ func (h *Handler) admit(w http.ResponseWriter, r *http.Request) (fence.Leases, b
 	}
 	err = &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "admit worker", Detail: "this sidecar serves the workers that its file names", Err: err}
 	if h.opts.Observe != nil {
-		h.wouldRefuse(r, err)
+		h.wouldRefuse(r, &bulkRow{}, err)
 		return h.opts.Leases, true
 	}
 	h.refuse(w, r, err)

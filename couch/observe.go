@@ -2,10 +2,13 @@ package couch
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -19,14 +22,24 @@ import (
 // observePatience is how long a write waits to be checked. It is forwarded in any case.
 const observePatience = 500 * time.Millisecond
 
-// observe checks a write as if it were fenced, reports the result, and forwards the write
-// unchanged.
-func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange) {
+// observe reports what the fence would do with a request that writes, and forwards the request unchanged. fenced and refusal are
+// the results of [route]. Documents that the policy leaves open are read too, for the suggestion of a policy.
+func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange, fenced bool, refusal error) {
 	req.base = r.Context()
-	if open, err := options(req); err != nil || open {
-		if err != nil {
-			h.wouldRefuse(r, err)
+	if req.class.Kind == request.Endpoint {
+		req.observer.Endpoint(req.class.Database, req.class.Endpoint)
+	}
+	documents, _ := route(req.class, nil, nil)
+	if documents {
+		open, err := options(req)
+		if documents = !open && err == nil; fenced {
+			refusal = err
 		}
+	}
+	if refusal != nil {
+		h.wouldRefuse(r, &bulkRow{}, refusal)
+	}
+	if !documents {
 		h.pass(w, r, req)
 		return
 	}
@@ -45,14 +58,17 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange)
 	aside.Body = io.NopCloser(rec)
 	// The checks change the exchange, and the request itself is still to be forwarded.
 	trial := *req
-	for _, err := range h.resultsIfFenced(w, aside, &trial) {
-		switch {
+	rows := h.rowsIfFenced(w, aside, &trial)
+	h.record(aside, &trial, rows)
+	for _, row := range rows {
+		if !fenced || row.err == nil && row.write == nil {
+			continue // it needs no lease
+		}
+		switch err := h.foretell(ctx, row); {
 		case err == nil:
 			h.reportResult(nil)
-		case isWord(err):
-			// CouchDB gives this answer itself.
-		default:
-			h.wouldRefuse(r, err)
+		case !isWord(err):
+			h.wouldRefuse(r, row, err)
 		}
 	}
 	trial.done()
@@ -72,32 +88,69 @@ func isWord(err error) bool {
 	return leaseclient.CodeOf(err) == leaseclient.CodeUpstreamUnavailable || leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown
 }
 
-// resultsIfFenced returns the error that the fence would give each document of a request; nil where
-// the write would be accepted. It reads as much of the body as that takes.
-func (h *Handler) resultsIfFenced(w http.ResponseWriter, r *http.Request, req *exchange) []error {
+// opened reports whether the policy lets an endpoint through that the request uses.
+func (req *exchange) opened(e policy.Endpoint) bool {
+	if req.observer != nil {
+		req.observer.Endpoint(req.class.Database, e)
+	}
+	return req.policy.Opened(req.class.Database, e)
+}
+
+// record reads the stored documents that a request replaces, and shows its writes to the observer.
+func (h *Handler) record(r *http.Request, req *exchange, rows []*bulkRow) {
+	unread := slices.DeleteFunc(slices.Clone(req.asked), func(row *bulkRow) bool { return row.write.Winner != nil || row.write.Fresh })
+	if err := h.fetchWinners(r, req, unread); err != nil {
+		h.opts.Logger.Debug("stored documents were not compared with a write", zap.Error(err))
+	}
+	for _, row := range req.asked {
+		lockKey := ""
+		if stored := row.write.Winner; stored != nil && stored.Stamp != nil {
+			lockKey = stored.Stamp.LockKey
+		}
+		req.observer.Document(req.class.Database, row.id, row.doc, lockKey)
+	}
+	for _, row := range rows {
+		// Without a policy a design document is refused before anything is asked.
+		if req.policy == nil && strings.HasPrefix(row.id, "_design/") {
+			req.observer.Document(req.class.Database, row.id, nil, "")
+		}
+	}
+}
+
+// foretell returns the error that the policy, the gate or the stored document would give a write.
+func (h *Handler) foretell(ctx context.Context, row *bulkRow) error {
+	if row.err != nil {
+		return row.err
+	}
+	x := row.write
+	if err := cmp.Or(h.opts.Observe.Current(x.Ref), x.winnerErr); err != nil || x.Ref.LockKey == "" {
+		return err
+	}
+	if x.Ref.LeaseID == "" {
+		x.Ref.Token = leaseclient.MaxToken // the lease would be a new one
+	}
+	if x.Winner != nil {
+		if err := h.writer.CheckWinner(ctx, &x.Write); !isWord(err) {
+			return err
+		}
+	}
+	if x.Shared || x.Fresh {
+		return nil
+	}
+	return h.opts.Observe.Stamp(x.Database, x.ID, x.Ref.LockKey)
+}
+
+// rowsIfFenced prepares each document of a request as the fence does. It reads as much of the body as that takes.
+func (h *Handler) rowsIfFenced(w http.ResponseWriter, r *http.Request, req *exchange) []*bulkRow {
 	if req.class.Kind == request.Bulk {
 		_, rows, err := h.readBulk(r, req)
+		if err == nil {
+			err = h.prepareRows(r, req, rows)
+		}
 		if err != nil {
-			return []error{err}
+			return []*bulkRow{{err: err}}
 		}
-		if len(rows) == 0 {
-			return nil
-		}
-		if err := h.prepareRows(r, req, rows); err != nil {
-			return []error{err}
-		}
-		var out []error
-		for _, row := range rows {
-			if row.err == nil && row.write == nil {
-				continue // it needs no lease
-			}
-			err := row.err
-			if err == nil {
-				err = h.opts.Observe.Current(row.write.Ref)
-			}
-			out = append(out, err)
-		}
-		return out
+		return rows
 	}
 	prepare := h.prepare
 	switch class := req.class.Kind; {
@@ -112,13 +165,11 @@ func (h *Handler) resultsIfFenced(w http.ResponseWriter, r *http.Request, req *e
 	if s != nil {
 		s.discard()
 	}
-	switch {
-	case err != nil:
-		return []error{err}
-	case x == nil:
-		return nil
+	row := &bulkRow{id: req.class.ID, write: x, err: err}
+	if len(req.asked) > 0 {
+		row.id = req.asked[0].id
 	}
-	return []error{h.opts.Observe.Current(x.Ref)}
+	return []*bulkRow{row}
 }
 
 // attachmentAside is [Handler.prepareAttachment] without reading the attachment.
@@ -136,21 +187,28 @@ func (h *Handler) attachmentAside(_ http.ResponseWriter, r *http.Request, req *e
 		body = seen.Body
 	}
 	x := newWrite(request.Revision{}, false)
+	x.Winner = seen
 	if err := h.decide(r, req, x, req.class.Database, id, body); err != nil {
 		return nil, nil, err
 	}
 	if x.decision.Verdict == policy.Off || x.decision.Verdict == policy.Pass {
 		return nil, nil, nil
 	}
-	return x, nil, nil
+	return x, nil, h.complete(r, req, x, id, body)
 }
 
 // wouldRefuse reports to metrics, audit and log that a write passes which the fence would refuse.
-func (h *Handler) wouldRefuse(r *http.Request, err error) {
+func (h *Handler) wouldRefuse(r *http.Request, row *bulkRow, err error) {
 	err = fence.Correlate(err)
 	v := fence.ResultOf(err)
 	v.Observed = true
 	h.opts.OnResult(v)
-	e := leaseclient.AsError(err)
-	h.opts.Logger.Warn("observe mode: this write would be refused and passes", fields(r, e, v.Correlation)...)
+	fields, target := h.fields(r, row.id, leaseclient.AsError(err), v.Correlation), v.Ref.Identity.TargetID
+	if row.write != nil {
+		target = cmp.Or(target, row.write.Ref.Identity.TargetID)
+	}
+	if target != "" {
+		fields = append(fields, zap.String("target_id", target))
+	}
+	h.opts.Logger.Warn("observe mode: this write would be refused and passes", fields...)
 }

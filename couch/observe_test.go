@@ -9,13 +9,27 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// knows is an observer that reports either every lease as lost or none.
-type knows struct{ lost bool }
+// knows is a table that reports either every lease as lost or none.
+type knows struct {
+	fence.LeaseTable
+	lost bool
+}
+
+// observing switches observe mode on.
+func observing(o *Options, lost bool) {
+	o.Observe = observe.New(observe.Options{
+		Leases: knows{o.Leases, lost}, Policy: o.Policy, Traffic: traffic.NewRecorder(nil, leaseclient.Identity{}), Hold: time.Hour, Now: time.Now, Logger: zap.NewNop(),
+	})
+}
 
 func (k knows) Current(leaseclient.Ref) error {
 	if k.lost {
@@ -30,7 +44,7 @@ func TestMultipartPassesWhileItIsObserved(t *testing.T) {
 			var mu sync.Mutex
 			var seen []fence.WriteResult
 			s := newSetup(t, func(o *Options) {
-				o.Observe = knows{lost}
+				observing(o, lost)
 				o.OnResult = func(v fence.WriteResult) { mu.Lock(); defer mu.Unlock(); seen = append(seen, v) }
 			})
 			big := string(noise(maxInline + 1))
@@ -51,7 +65,7 @@ func TestMultipartPassesWhileItIsObserved(t *testing.T) {
 
 // TestObservedWriteDoesNotWaitForOthers allows one write at a time, and keeps a slow one under way.
 func TestObservedWriteDoesNotWaitForOthers(t *testing.T) {
-	s := newSetup(t, func(o *Options) { o.Observe, o.MaxWrites = knows{}, 1 })
+	s := newSetup(t, func(o *Options) { observing(o, false); o.MaxWrites = 1 })
 	body, more := io.Pipe()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPut, s.url+"/"+s.db+"/slow", body)
 	if err != nil {
@@ -97,10 +111,14 @@ func TestNoReplicationIntoTheSidecarsDatabases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, observe := range map[string]fence.Observer{"observed": knows{}, "opened by the policy": nil} {
+	for name, observed := range map[string]bool{"observed": true, "opened by the policy": false} {
 		t.Run(name, func(t *testing.T) {
-			s := newSetup(t, func(o *Options) { o.Observe, o.Reserved = observe, []string{"", "own"} })
-			if observe == nil {
+			s := newSetup(t, func(o *Options) {
+				if o.Reserved = []string{"", "own"}; observed {
+					observing(o, false)
+				}
+			})
+			if !observed {
 				s.policy = open
 			}
 			for _, target := range []string{`"own"`, `"http://u:p@127.0.0.1:5984/own/"`, `"other","target":"own","target":"other"`, `{"url":"http://127.0.0.1:5984/%6fwn?x=y"}`} {

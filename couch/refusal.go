@@ -74,7 +74,7 @@ func (h *Handler) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	e := leaseclient.AsError(err)
 	code, _ := status(e.Code)
 	body := refusalOf(err)
-	h.opts.Logger.Info("refused a request", fields(r, e, body.Correlation)...)
+	h.opts.Logger.Info("refused a request", h.fields(r, "", e, body.Correlation)...)
 	w.Header().Set(HeaderCode, string(e.Code))
 	if e.RetryAfter > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(max(1, int(math.Ceil(e.RetryAfter.Seconds())))))

@@ -65,7 +65,7 @@ func options(req *exchange) (open bool, err error) {
 		asked = append(asked, policy.EndpointQuorum)
 	}
 	for _, e := range asked {
-		if !req.policy.Opened(req.class.Database, e) {
+		if !req.opened(e) {
 			return false, unconditional(e)
 		}
 	}

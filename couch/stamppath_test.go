@@ -129,7 +129,8 @@ func TestStampHasNoPlaceInADocument(t *testing.T) {
 func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
 	var seen []fence.WriteResult
 	s := newSetup(t, func(o *Options) {
-		o.Observe, o.OnResult = knows{}, func(v fence.WriteResult) { seen = append(seen, v) }
+		observing(o, false)
+		o.OnResult = func(v fence.WriteResult) { seen = append(seen, v) }
 	})
 	s.pathPolicy("")
 	s.must(s.via("PUT", "/doc", `{"extensions":5}`), 201)

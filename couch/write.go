@@ -288,7 +288,7 @@ func (h *Handler) documentID(r *http.Request, req *exchange, o *jsonedit.Object)
 // openLocal reports whether an id is that of a local document and the policy lets those
 // of its database through.
 func (req *exchange) openLocal(id string) bool {
-	return strings.HasPrefix(id, "_local/") && req.policy.Opened(req.class.Database, policy.EndpointLocal)
+	return strings.HasPrefix(id, "_local/") && req.opened(policy.EndpointLocal)
 }
 
 // reservedID refuses ids that no worker may write, and ids that CouchDB does not treat as ordinary
@@ -319,6 +319,9 @@ func (h *Handler) decide(r *http.Request, req *exchange, x *documentWrite, datab
 
 // ask sets the decision of the policy.
 func (h *Handler) ask(r *http.Request, req *exchange, x *documentWrite, database, id string, doc []byte) error {
+	if req.observer != nil {
+		req.asked = append(req.asked, &bulkRow{id: id, write: x, doc: doc})
+	}
 	var err error
 	x.decision, err = req.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: doc, Header: headerSource(r.Header)})
 	if err != nil {

@@ -17,16 +17,19 @@ import (
 type pool struct {
 	asked []leaseclient.Identity
 	err   error
-	fence.LeasePool
+	fence.Handle
 }
 
-func (l *pool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+func (l *pool) Acquire(_ context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	l.asked = append(l.asked, r.Identity)
 	if l.err != nil {
 		return nil, l.err
 	}
-	return fence.ObservingPool().Acquire(ctx, r)
+	return l, nil
 }
+
+func (*pool) Ref() leaseclient.Ref { return leaseclient.Ref{} }
+func (*pool) Release(fence.Linger) {}
 
 func TestLeasesOfOneWorker(t *testing.T) {
 	x, y := fencetest.Ref("x", 1), fencetest.Ref("y", 2)
@@ -144,19 +147,6 @@ func TestChoose(t *testing.T) {
 			t.Errorf("verdict %d: %v", v, err)
 		}
 	}
-}
-
-func TestWhatWouldBeAcquiredHasNoLease(t *testing.T) {
-	handle, err := fence.ObservingPool().Acquire(t.Context(), fence.PoolRequest{Identity: fencetest.Ref("x", 1).Identity})
-	if err != nil || handle.Ref() != (leaseclient.Ref{}) {
-		t.Fatalf("%+v %v", handle, err)
-	}
-	select {
-	case <-handle.Lost():
-		t.Error("it is lost")
-	default:
-	}
-	handle.Release(fence.LingerNone)
 }
 
 func TestCoordinatorRefusesWhatItCannotWorkWith(t *testing.T) {

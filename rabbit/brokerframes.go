@@ -17,6 +17,7 @@ func (l *loop) onFrames(frames []wire.Frame) {
 		case l.ownChannel:
 			l.onPresenceFrame(f)
 		default:
+			l.tap.fromBroker(f)
 			pass = l.onChannelFrame(f)
 		}
 		if pass {

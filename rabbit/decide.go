@@ -13,7 +13,13 @@ import (
 // decideAll decides commands as the worker has sent them.
 func (l *loop) decideAll(commands []command) {
 	for len(commands) > 0 {
-		n := cutAtCommit(commands)
+		// An observed publish is judged by the jobs that the commands before it have left in hand.
+		n := 1
+		if l.opts.Observe == nil {
+			n = cutAtCommit(commands)
+		} else {
+			l.tap.fromWorker(commands[0])
+		}
 		l.decide(l.splitAcks(commands[:n]))
 		l.intake.count(nil, commands[:n])
 		commands = commands[n:]

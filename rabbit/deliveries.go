@@ -30,6 +30,7 @@ func (l *loop) rules() session.Rules {
 		Prefetch:      uint16(o.LendPrefetch),
 		Returns:       o.LendReturns,
 		Observe:       o.Observe != nil,
+		Observed:      l.tap.begins,
 	}
 }
 
@@ -47,7 +48,7 @@ func (l *loop) request(cmd command, ch *session.Channel) {
 	l.advance(ch)
 	switch {
 	case r.Refusal != "" && l.opts.Observe != nil:
-		l.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal})
+		l.wouldRefuse("consumer", &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal}, zap.String("queue", r.Queue))
 	case r.Refusal != "":
 		l.refuseChannel(ch, amqp091.AccessRefused, "ACCESS_REFUSED - "+string(leaseclient.CodeUnsupported)+": "+r.Refusal, cmd.method)
 		return

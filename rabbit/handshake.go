@@ -162,7 +162,7 @@ func (c *conn) admit(token string) error {
 	}
 	const why = "this sidecar serves the workers that its file names"
 	if c.opts.Observe != nil && c.opts.Login == nil {
-		c.wouldRefuse(&leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "admit worker", Detail: why, Err: err})
+		c.wouldRefuse("connection", &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "admit worker", Detail: why, Err: err})
 		return nil
 	}
 	c.turnAway(&protocolError{403, "ACCESS_REFUSED - " + string(leaseclient.CodeAccessDenied) + ": " + why})

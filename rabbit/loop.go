@@ -67,6 +67,7 @@ type loop struct {
 	ledger   ledger
 	presence presence
 	alarm    alarm
+	tap      tap
 
 	// commands and losses are not decided yet.
 	commands []command
@@ -85,7 +86,7 @@ type loop struct {
 func newLoop(ctx context.Context, t *terms, h host, in *intake, toWorker *clientWriter) *loop {
 	l := &loop{
 		terms: t, host: h, ctx: ctx, intake: in, toWorker: toWorker, presence: presence{channel: t.ownChannel},
-		resolver: resolver{terms: t}, ledger: ledger{terms: t, namings: make(map[*fence.Accepted]*naming)},
+		resolver: resolver{terms: t}, tap: tap{terms: t}, ledger: ledger{terms: t, namings: make(map[*fence.Accepted]*naming)},
 		waits: make(map[*session.Arrival]context.CancelFunc), uncommitted: make(map[*session.Message]*uncommitted),
 	}
 	l.session = session.New(l.rules())
@@ -114,6 +115,7 @@ func (l *loop) serve() {
 // end waits for the last calls, and hands every accepted message without a
 // confirm over to settlement. The connection to the broker is closed, and the context has ended.
 func (l *loop) end() {
+	defer l.tap.end()
 	l.await(func() bool { return len(l.waits) == 0 })
 	l.ledger.abandon(l.session.End(), l.presence.name(), false)
 }

@@ -87,10 +87,13 @@ func (t *terms) refusedTx(err error) string {
 
 // wouldRefuse reports to metrics, audit and log that observe mode passes something on that would be
 // refused.
-func (t *terms) wouldRefuse(err error) {
+func (t *terms) wouldRefuse(what string, err error, subject ...zap.Field) {
 	err = fence.Correlate(err)
 	v := fence.ResultOf(err)
 	v.Observed = true
 	t.opts.OnResult(v)
-	t.log.Warn("observe mode: this would be refused and passes", refusalFields(leaseclient.AsError(err), v.Correlation)...)
+	if target := v.Ref.Identity.TargetID; target != "" {
+		subject = append(subject, zap.String("target_id", target))
+	}
+	t.log.Warn("observe mode: this "+what+" would be refused and passes", append(refusalFields(leaseclient.AsError(err), v.Correlation), subject...)...)
 }

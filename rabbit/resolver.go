@@ -7,6 +7,8 @@ import (
 	"errors"
 	"strconv"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
@@ -59,7 +61,7 @@ func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
 			*adm = r.resolvePublish(ctx, cmd.publish, b.decision, b.decision.OnWrite && b.impatient())
 		}
 		if r.opts.Observe != nil && !adm.free {
-			r.observe(adm)
+			r.observe(cmd, adm)
 		}
 		switch adm.held = held; {
 		case len(b.groups) > 0 && errors.Is(adm.err, fence.ErrBusy):
@@ -74,14 +76,19 @@ func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
 }
 
 // observe reports what the gate would say, and lets the command pass.
-func (r *resolver) observe(adm *admission) {
+func (r *resolver) observe(cmd command, adm *admission) {
 	if adm.err == nil {
 		adm.err = r.opts.Observe.Current(adm.ref)
 	}
-	if adm.err != nil {
-		r.wouldRefuse(adm.err)
-	} else {
+	switch {
+	case cmd.ack != nil && (r.opts.Policy().OnDelivery(cmd.ack.Queue) || cmd.ack.Overflow):
+	// The tap judges the acknowledgements of jobs. The fence would have given their consumer a prefetch.
+	case adm.err == nil:
 		r.opts.OnResult(fence.WriteResult{})
+	case cmd.ack != nil:
+		r.wouldRefuse("acknowledgement", adm.err, zap.String("queue", cmd.ack.Queue))
+	default:
+		r.wouldRefuse("publish", adm.err, zap.String("exchange", cmd.publish.Exchange), zap.String("routing_key", cmd.publish.RoutingKey))
 	}
 	*adm = admission{free: true}
 }

@@ -43,7 +43,9 @@ func (s *Server) marks(own *intake, of *workers.Worker) (all []*mark) {
 }
 
 // endsJobs reports whether a command may take jobs out of their queue.
-func (l *loop) endsJobs(cmd command) bool { return cmd.acknowledges() && l.session.EndsJobs(cmd.frame) }
+func (l *loop) endsJobs(cmd command) bool {
+	return cmd.acknowledges() && (l.session.EndsJobs(cmd.frame) || l.tap.hasJobs(cmd.channel))
+}
 
 // decideBehindResults decides commands. The acknowledgement of a job ends its lease, so it waits until
 // everything is decided that the worker has sent on its other connections.
@@ -65,7 +67,7 @@ func (l *loop) decideBehindResults(commands []command) {
 		}
 		return all && len(l.commands) < session.MaxUnacked
 	}
-	if slices.ContainsFunc(marks, func(m *mark) bool { return !l.awaitMark(m, yield) }) {
+	if slices.ContainsFunc(marks, func(m *mark) bool { return !l.awaitMark(m, yield) }) && l.opts.Observe == nil {
 		l.requeueInstead(commands)
 	}
 	l.decideAll(commands)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/login"
+	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -71,7 +72,7 @@ type Options struct {
 	Workers *workers.Workers
 	// Observe, when set, is asked instead of the gate. Everything passes unchanged, and what the fence
 	// would refuse is reported.
-	Observe fence.Observer
+	Observe *observe.Observer
 	Logger  *zap.Logger
 	// MaxConnections bounds workers' connections; 1,000.
 	MaxConnections int
@@ -141,7 +142,7 @@ func New(o Options) (*Server, error) {
 		o.OnBytes = func(int, int) {}
 	}
 	if o.Observe != nil {
-		o.Pool = fence.ObservingPool()
+		o.Leases, o.Pool = o.Observe, o.Observe
 	}
 	if o.OnResult == nil {
 		o.OnResult = func(fence.WriteResult) {}

@@ -7,6 +7,7 @@ import (
 	"github.com/starintel/fencerider/couch"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
@@ -27,7 +28,7 @@ type adapters struct {
 	live    *files
 	up      *upstreams
 	jobs    *jobs.Table
-	observe fence.Observer
+	observe *observe.Observer
 	gate    fence.Gate
 	workers *workers.Workers
 	owner   leaseclient.Owner
@@ -35,6 +36,8 @@ type adapters struct {
 	metrics *proxy.Metrics
 	recent  *proxy.Recent
 	log     *zap.Logger
+	// logIDs is set under dev, where the worker's author reads the lines.
+	logIDs bool
 }
 
 // openCouch builds the handler for CouchDB.
@@ -45,6 +48,7 @@ func (a *adapters) openCouch() (*couch.Handler, error) {
 		Memory: a.up.documents.Memory, Pending: a.up.documents.Pending,
 		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		MaxBody: c.CouchMaxBody, MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
+		LogIDs:       a.logIDs,
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},
 		OnFirstStamp: func(ref leaseclient.Ref) { a.events.Record(audit.FirstStamp(a.owner, ref)) },
 		OnResult:     a.result("couch"),

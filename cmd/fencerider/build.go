@@ -194,10 +194,12 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	defer s.Close()
 	a := &adapters{
 		c: c, live: live, up: up, jobs: s.Jobs(), gate: s.Leases().Gate(writes), workers: o.Workers, owner: o.Owner,
-		events: events, metrics: metrics, recent: o.Recent, log: floods.lines,
+		events: events, metrics: metrics, recent: o.Recent, log: floods.lines, logIDs: around.console != nil,
 	}
 	if o.Observe {
-		a.observe = s.Leases()
+		var save func()
+		a.observe, save = openObserver(o, s.Leases(), a.log)
+		defer save()
 	}
 	var ways proxy.Adapters
 	if up.couch != nil {

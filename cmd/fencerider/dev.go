@@ -68,6 +68,7 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return err
 	}
 	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
+	w.console.OnlyTraffic = c.Mode == "observe" && c.PolicyFile == "" && c.LeaseTargetID == ""
 	finishing()
 	if c.ValkeyURL.String() == home.ValkeyURL() {
 		leave, err := home.UseValkey(ctx)

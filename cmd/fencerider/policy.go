@@ -13,7 +13,7 @@ import (
 
 // policyCommand looks at policy files.
 func policyCommand(environ []string) *cobra.Command {
-	cmd := &cobra.Command{Use: "policy", Short: "Look at policy files"}
+	cmd := &cobra.Command{Use: "policy", Short: "Suggest, check and explain policy files"}
 	var classes []string
 	check := &cobra.Command{
 		Use: "check FILE", Short: "Say whether a policy file is valid, and what it leaves unprotected",
@@ -54,7 +54,7 @@ func policyCommand(environ []string) *cobra.Command {
 			return err
 		},
 	}
-	cmd.AddCommand(check, explainCommand(environ), schema)
+	cmd.AddCommand(check, explainCommand(environ), suggestCommand(environ), schema)
 	return cmd
 }
 

@@ -50,9 +50,10 @@ func TestActorsOfStarIntel(t *testing.T) {
 	for _, policy := range []string{"starintel", "starintel-one-lock"} {
 		t.Run(policy, func(t *testing.T) { replayActors(t, "deploy/policies/"+policy+".yaml") })
 	}
+	t.Run("suggested", func(t *testing.T) { replayActors(t, "") })
 }
 
-// replayActors is [TestActorsOfStarIntel] with one policy.
+// replayActors is [TestActorsOfStarIntel] with one policy. Without a file, the policy is suggested from other targets.
 func replayActors(t *testing.T, policy string) {
 	t.Helper()
 	w := harness.NewWorld(t)
@@ -75,26 +76,18 @@ func replayActors(t *testing.T, policy string) {
 			t.Fatal(err)
 		}
 	}
-	shipped, err := os.ReadFile(policy)
-	if err != nil {
-		t.Fatal(err)
-	}
-	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	harness.MustWrite(t, w.Policy, strings.NewReplacer("exchange: documents", "exchange: "+documents, "exchange: events", "exchange: "+events).Replace(string(shipped)))
-
-	begin := func() *actor {
+	begin := func(mode string) *actor {
 		a := &actor{out: &harness.Output{}}
 		a.Sidecar = w.Prepare("guarded", a.out, []string{"exec", "--", harness.Python, "e2e/testdata/amqp/starintel_actor.py"},
-			"FENCERIDER_LEND_HOLD=1h", "ACTOR_DOCUMENTS="+documents, "ACTOR_EVENTS="+events, "ACTOR_QUEUE="+targets, "PYTHONDONTWRITEBYTECODE=1")
+			"FENCERIDER_MODE="+mode, "FENCERIDER_LEND_HOLD=1h", "ACTOR_DOCUMENTS="+documents, "ACTOR_EVENTS="+events, "ACTOR_QUEUE="+targets, "PYTHONDONTWRITEBYTECODE=1")
+		var err error
 		if a.in, err = a.Cmd.StdinPipe(); err != nil {
 			t.Fatal(err)
 		}
 		a.Begin()
 		return a
 	}
-	a, b := begin(), begin()
-	a.pid()
-	b.pid()
+	var a, b *actor
 	dispatch := func(key, body string) {
 		t.Helper()
 		if err := w.Channel.PublishWithContext(t.Context(), documents, key, true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}); err != nil {
@@ -118,14 +111,34 @@ func replayActors(t *testing.T, policy string) {
 		})
 		return who
 	}
-	dispatch("documents.target.dispatch.bbp", `{"id":"flat","schemaVersion":"0.10.1","dtype":"target","actor":"nmap","capture":true}`)
-	said("done flat")
-	target("target: one/1", false)
-	said("done target: one/1")
-	dispatch("documents.new.domain", `{"_id":"domain:example.org","dtype":"domain"}`)
-	said("done domain:example.org")
-	dispatch("documents.target.dispatch.bbp", `{"dtype":`)
-	said("malformed")
+	everyKind := func(suffix string) {
+		dispatch("documents.target.dispatch.bbp", `{"id":"flat`+suffix+`","schemaVersion":"0.10.1","dtype":"target","actor":"nmap","capture":true}`)
+		said("done flat" + suffix)
+		target("target: one/1"+suffix, false)
+		said("done target: one/1" + suffix)
+		dispatch("documents.new.domain", `{"_id":"domain:example.org`+suffix+`","dtype":"domain"}`)
+		said("done domain:example.org" + suffix)
+		dispatch("documents.target.dispatch.bbp", `{"dtype":`)
+		said("malformed")
+	}
+	if policy == "" {
+		a = begin("observe")
+		b = a
+		everyKind("-secret")
+		useSuggestion(t, a.Sidecar)
+		w.Received()
+	} else {
+		shipped, err := os.ReadFile(policy)
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+		harness.MustWrite(t, w.Policy, strings.NewReplacer("exchange: documents", "exchange: "+documents, "exchange: events", "exchange: "+events).Replace(string(shipped)))
+	}
+	a, b = begin("enforce"), begin("enforce")
+	a.pid()
+	b.pid()
+	everyKind("")
 
 	target("long", true)
 	paused := said("half long")

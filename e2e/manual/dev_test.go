@@ -19,15 +19,15 @@ import (
 func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- python3 deploy/examples/queue/pika_worker.py")
+	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'")
 	run.says("not for production")
 	x.send(`{"target_id":"a"}`)
 	run.says("released (target a, token 1)", "acquired (target a", "write    "+x.DB+"/a (target a", "ack      queue "+x.Queue)
 	x.start("fencerider status; fencerider dev revoke").ends(0, "accepted", "the next write loses its lease")
 	x.send(`{"target_id":"b"}`)
-	run.ends(1, "LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
-	x.Direct(http.MethodGet, "/b", "", http.StatusNotFound)
-	harness.Eventually(t, "the job is back in its queue", func() bool { return x.Waiting(x.Queue) == 1 })
+	run.says("LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
+	x.stamped("b", `"fencing_token":2`)
+	x.stamped("b", `"count":1`)
 }
 
 // TestDevRunsShareOneStoreThatOutlivesThem has workers with CouchDB alone, behind a path, and with the database in their address.

@@ -1,8 +1,14 @@
 package manual
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // pikaWorker makes the example the "./worker" of the README.
@@ -14,6 +20,50 @@ func TestQuickStartRunsAsPrinted(t *testing.T) {
 	x.send(`{"target_id":"page-1"}`)
 	x.start(pikaWorker + x.shown("README.md", "Quick start")[0])
 	x.stamped("page-1", `"count":1`)
+}
+
+// TestCeleryIsFencedAsPrinted has a worker with Celery's defaults, and with its broker in its code.
+func TestCeleryIsFencedAsPrinted(t *testing.T) {
+	t.Parallel()
+	harness.Needs(t, harness.Python, "-c", "import kombu, celery")
+	x := newTerminal(t)
+	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+	x.write("results.py", x.read("deploy/examples/queue/results.py"))
+	x.write("tasks.py", `import os, time, celery, results
+app = celery.Celery('tasks', broker='amqp://guest:guest@localhost:5672')
+app.conf.update(task_default_queue=os.environ['WORKER_QUEUE'], control_exchange=os.environ['WORKER_QUEUE'], worker_concurrency=2)
+
+@app.task
+def fetch(depth: int, url: str) -> None:
+    time.sleep(0.3)  # an early acknowledgement would come before the write
+    results.count(url)
+    print('finished ' + url)
+`)
+	task := func(url string) {
+		err := x.Channel.Publish("", x.Queue, false, false, amqp091.Publishing{
+			ContentType: "application/json", Headers: amqp091.Table{"task": "tasks.fetch", "id": "id-" + url}, Body: fmt.Appendf(nil, `[[1,%q],{},{}]`, url),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	// Not every package of Celery has its command.
+	lines := strings.Split(strings.ReplaceAll(x.shown("README.md", "Fence a Celery worker")[0], "-- celery", "-- python3 -m celery"), "\n")
+	x.start(lines[1]).ends(3, "no sidecar has observed")
+	task("a")
+	task("b")
+	run := x.start(x.addresses() + lines[0])
+	run.says("finished a", "finished b", "saw      a job")
+	run.stop()
+	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").ends(0, "{any:body.0.1}")
+	task("c")
+	run = x.start(x.addresses() + lines[2])
+	run.says("released (target c")
+	x.stamped("c", `"count":1`)
+	x.start("fencerider dev revoke").ends(0)
+	task("d")
+	run.says("REFUSED", "document=d", "released (target d, token 2)")
+	x.stamped("d", `"count":1`)
 }
 
 func TestProductionRunsAsPrinted(t *testing.T) {
@@ -29,7 +79,7 @@ func TestProductionRunsAsPrinted(t *testing.T) {
 func TestPageOfQueueWorkersRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.Direct("DELETE", "", "", 200) // the page creates the database
+	x.Direct(http.MethodDelete, "", "", http.StatusOK) // the page creates the database
 	x.start(x.addresses() + strings.Join(x.shown("docs/queue-workers.md", "Try it")[:2], ""))
 	x.stamped("target-1", `"count":1`)
 }

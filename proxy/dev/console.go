@@ -18,6 +18,9 @@ import (
 
 // Console prints lines for the author of a worker. It is safe for concurrent use.
 type Console struct {
+	// OnlyTraffic leaves out what observe mode would refuse. Without a policy and a target, that is every write.
+	OnlyTraffic bool
+
 	mu  sync.Mutex
 	out io.Writer
 	now func() time.Time
@@ -39,7 +42,7 @@ func (c *Console) Say(kind, text string) {
 	fmt.Fprintf(c.out, "%s fencerider %-8s %s\n", c.now().Format(time.TimeOnly), kind, text)
 }
 
-// Logger returns a logger that prints refusals, and every other entry from a level on.
+// Logger returns a logger that prints refusals, observed traffic, and every other entry from a level on.
 func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
 	return zap.New(logLines{console: c, level: level})
 }
@@ -50,10 +53,8 @@ type logLines struct {
 	level   zapcore.LevelEnabler
 }
 
-// Enabled includes the level at which adapters log refusals.
-func (l logLines) Enabled(level zapcore.Level) bool {
-	return level >= zap.InfoLevel || l.level.Enabled(level)
-}
+// Enabled is true for all levels, since Write chooses by the message.
+func (logLines) Enabled(zapcore.Level) bool { return true }
 
 func (l logLines) With([]zap.Field) zapcore.Core { return l }
 func (logLines) Sync() error                     { return nil }
@@ -63,12 +64,15 @@ func (l logLines) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore
 }
 
 func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
-	kind := e.Level.String()
-	text, refused := strings.CutPrefix(e.Message, "refused ")
-	if refused {
+	kind, text, _ := strings.Cut(e.Message, " ")
+	switch {
+	case kind == "refused":
 		kind = "REFUSED"
-	} else if !l.level.Enabled(e.Level) {
+	case kind == "saw":
+	case !l.level.Enabled(e.Level), l.console.OnlyTraffic && strings.Contains(text, "would be refused"):
 		return nil
+	default:
+		kind, text = e.Level.String(), e.Message
 	}
 	var subject []string
 	reason := ""

@@ -8,10 +8,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-var (
-	_ fence.LeaseTable = (*Manager)(nil)
-	_ fence.Observer   = (*Manager)(nil)
-)
+var _ fence.LeaseTable = (*Manager)(nil)
 
 // View is a lease that is held.
 type View struct {
@@ -112,11 +109,8 @@ func (m *Manager) Named(leaseID string) (leaseclient.Ref, bool) {
 	return m.byID[leaseID].give()
 }
 
-// Current implements [fence.Observer]: what the keeper of a lease knows.
+// Current returns the error of a Begin where the keeper of a lease knows that the lease is lost.
 func (m *Manager) Current(ref leaseclient.Ref) error {
-	if ref == (leaseclient.Ref{}) {
-		return nil
-	}
 	if k := m.Keeper(ref.LeaseID); k == nil || k.Loss().Reason != "" {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: "the lease is not held any more"}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -108,6 +109,10 @@ func (s *Session) begins(ch *Channel, f wire.Frame) bool {
 		return false
 	}
 	from, spare := s.sourceOf(ch, f.Method(), v.Consumer)
+	if s.rules.Observe && from != nil {
+		unlimited := f.Method() == wire.BasicDeliver && from.prefetch == 0 && ch.consumers.shared == 0
+		s.rules.Observed(ch, v, traffic.Consumer{Queue: from.PolicyName(), AutoAck: from.NoAck, NoPrefetch: unlimited})
+	}
 	fenced := from != nil && !from.NoAck && s.rules.FencesAcks(from.PolicyName())
 	ch.fencesAcks = ch.fencesAcks || fenced || ch.renumbered
 	if !fenced && !ch.renumbered {

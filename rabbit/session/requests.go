@@ -21,6 +21,8 @@ type Request struct {
 	Frames []byte
 	// Refusal is why the request is refused. The owner then closes the channel.
 	Refusal string
+	// Queue is the one whose messages the worker asks for.
+	Queue string
 }
 
 // Requests takes a command of the worker that only asks for queues or deliveries, or that the
@@ -40,6 +42,7 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 	case wire.BasicConsume:
 		consumes = true
 		if q, err := wire.ParseConsume(p); err == nil {
+			r.Queue = q.Queue
 			r.Frames, r.Refusal = s.consumes(ch, q, f)
 		}
 	case wire.BasicCancel:
@@ -59,6 +62,7 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(p); err == nil {
+			r.Queue = q.Queue
 			r.Frames, r.Refusal = s.gets(ch, q, f)
 		}
 	case wire.BasicRecover, wire.BasicRecoverAsync:

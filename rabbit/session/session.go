@@ -8,6 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -44,6 +45,8 @@ type Rules struct {
 	Returns int
 	// Observe is set when nothing is refused and everything passes unchanged.
 	Observe bool
+	// Observed is called in observe mode with the first frame of each delivery.
+	Observed func(ch *Channel, v wire.Delivery, from traffic.Consumer)
 }
 
 // Session is one worker's connection, together with its connection to the broker. It is not safe

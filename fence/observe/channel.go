@@ -1,0 +1,183 @@
+package observe
+
+import (
+	"cmp"
+	"container/list"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// maxJobs bounds the unacknowledged jobs of a channel that are followed.
+const maxJobs = 50_000
+
+// Delivery is a message that a worker gets. Nothing of the message is kept.
+type Delivery struct {
+	traffic.Consumer
+	traffic.Message
+	Tag uint64
+	// Header reads the headers for the policy.
+	Header func(name string) policy.Value
+	// Transacted is set on a channel with transactions.
+	Transacted bool
+	// May says which leases the worker may use; nil for all.
+	May func(leaseclient.Identity) bool
+}
+
+// job is a delivery that is not acknowledged.
+type job struct {
+	tag   uint64
+	queue string
+	// recorded tells the recorder that the job is over.
+	recorded func()
+
+	// place is in [Observer].hand; nil for a job that would have no lease.
+	place *list.Element
+	id    leaseclient.Identity
+	// since is when the time of the job has begun, or begins.
+	since time.Time
+	// alone is set where the worker would get the job only while it has no other target.
+	alone bool
+}
+
+// Channel follows the jobs of one channel. It is not safe for concurrent use.
+type Channel struct {
+	o *Observer
+	// jobs are in the order of their tags.
+	jobs []*job
+	// skipped is the latest tag that is not followed; zero for none.
+	skipped uint64
+}
+
+// Channel returns a channel without jobs. The caller ends it with [Channel.Requeue].
+func (o *Observer) Channel() *Channel { return &Channel{o: o} }
+
+// HasJobs reports whether the worker has a job of the channel in hand.
+func (c *Channel) HasJobs() bool { return len(c.jobs) > 0 }
+
+// Deliver takes a message before the worker gets it. The error says why the worker would not get it.
+func (c *Channel) Deliver(d Delivery) error {
+	o := c.o
+	if len(c.jobs) >= maxJobs {
+		c.skip(d.Tag)
+		return nil
+	}
+	j := &job{tag: d.Tag, queue: d.Queue, recorded: o.opts.Traffic.Job(d.Consumer, d.Message)}
+	if !traffic.CeleryControl(d.Queue) {
+		o.opts.Logger.Debug("saw a job", zap.String("queue", d.Queue))
+	}
+	if d.AutoAck {
+		j.recorded()
+		return nil
+	}
+	c.jobs = append(c.jobs, j)
+	p := o.opts.Policy()
+	if !p.OnDelivery(d.Queue) {
+		return nil
+	}
+	decision, err := p.ResolveAck(policy.Delivery{Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Header, Body: d.Body})
+	switch {
+	case d.Transacted:
+		return &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "deliver", Detail: "a lease that is acquired on delivery does not go together with transactions"}
+	case err != nil && decision.Unidentified == policy.Deliver:
+		o.opts.Logger.Warn("observe mode: this job names no target, and would run without a lease", zap.String("queue", d.Queue), zap.Error(err))
+		return nil
+	case err != nil:
+		return &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "deliver", Detail: fmt.Sprintf("%s (unidentified: %s)", decision.Reason, decision.Unidentified)}
+	case d.May != nil && !d.May(decision.Identity):
+		return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "deliver", Detail: "this worker may not use the lease that this message needs"}
+	}
+	j.id, j.since, j.alone = decision.Identity, decision.NotBefore, d.NoPrefetch && p.NeedsOneInHand()
+	j.beginAt(o.opts.Now())
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	j.place = o.hand.PushBack(j)
+	o.targets[j.id]++
+	return nil
+}
+
+// beginAt starts the time of a job anew, unless the job is not due.
+func (j *job) beginAt(now time.Time) {
+	if now.After(j.since) {
+		j.since = now
+	}
+}
+
+// skip notes the latest tag that is not followed, or with zero that all are followed again.
+func (c *Channel) skip(tag uint64) {
+	c.o.mu.Lock()
+	defer c.o.mu.Unlock()
+	switch {
+	case c.skipped == 0 && tag != 0:
+		c.o.crowded++
+		c.o.opts.Logger.Warn("observe mode: a channel has too many unacknowledged jobs, so every target counts as in hand; set a prefetch", zap.Int("limit", maxJobs))
+	case c.skipped != 0 && tag == 0:
+		c.o.crowded--
+	}
+	c.skipped = tag
+}
+
+// Ended is a job that would have had a lease.
+type Ended struct {
+	Queue, Target string
+	// Err is set where the job would have lost its lease.
+	Err error
+}
+
+// Acknowledge takes basic.ack, basic.nack or basic.reject.
+func (c *Channel) Acknowledge(tag uint64, multiple bool) (ended []Ended) {
+	from, found := slices.BinarySearchFunc(c.jobs, tag, func(j *job, tag uint64) int { return cmp.Compare(j.tag, tag) })
+	to := from
+	if found {
+		to++
+	}
+	if multiple {
+		if from = 0; tag == 0 {
+			to, tag = len(c.jobs), c.skipped
+		}
+	}
+	if tag >= c.skipped {
+		c.skip(0)
+	}
+	for _, j := range c.jobs[from:to] {
+		if j.recorded(); j.place != nil {
+			ended = append(ended, Ended{j.queue, j.id.TargetID, c.o.end(j)})
+		}
+	}
+	c.jobs = slices.Delete(c.jobs, from, to)
+	return ended
+}
+
+// Requeue notes that all jobs have gone back to their queues, as at the end of the channel.
+func (c *Channel) Requeue() { c.Acknowledge(0, true) }
+
+// end takes a job out of the worker's hand. The time of the next job begins with the end of the oldest one.
+func (o *Observer) end(j *job) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var err error
+	if j.place == o.hand.Front() {
+		if err = o.overdue(j); j.place.Next() != nil {
+			j.place.Next().Value.(*job).beginAt(o.opts.Now())
+		}
+	}
+	o.hand.Remove(j.place)
+	if o.targets[j.id]--; o.targets[j.id] == 0 {
+		delete(o.targets, j.id)
+	}
+	return err
+}
+
+// overdue returns the refusal of the oldest job where its time is up.
+func (o *Observer) overdue(j *job) error {
+	if o.opts.Now().Sub(j.since) <= o.opts.Hold {
+		return nil
+	}
+	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: fmt.Sprintf("the job takes longer than FENCERIDER_LEND_HOLD (%v)", o.opts.Hold)}
+}

@@ -1,0 +1,155 @@
+package observe
+
+import (
+	"container/list"
+	"context"
+	"hash/maphash"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// maxStamps bounds the documents whose imagined stamps are remembered.
+const maxStamps = 100_000
+
+// Leases are the leases that a sidecar really holds.
+type Leases interface {
+	fence.LeaseTable
+	// Current returns the error of a Begin where this process knows that a lease is lost.
+	Current(ref leaseclient.Ref) error
+}
+
+// Options configure an [Observer]. All of them are needed.
+type Options struct {
+	Leases  Leases
+	Policy  func() *policy.Policy
+	Traffic *traffic.Recorder
+	// Hold is the longest time of a job.
+	Hold   time.Duration
+	Now    func() time.Time
+	Logger *zap.Logger
+}
+
+// Observer implements [fence.Leases] and [fence.LeasePool]. It is safe for concurrent use.
+type Observer struct {
+	fence.LeaseTable
+	opts Options
+	seed maphash.Seed
+
+	mu sync.Mutex
+	// hand has the jobs that would have a lease, the oldest first. targets counts them by identity.
+	hand    list.List
+	targets map[leaseclient.Identity]int
+	// crowded counts the channels with jobs that are not followed.
+	crowded int
+	// stamps has the hash of a lock key by the hash of a document's name.
+	stamps map[uint64]uint64
+}
+
+// New returns an observer.
+func New(o Options) *Observer {
+	return &Observer{LeaseTable: o.Leases, opts: o, seed: maphash.MakeSeed(), targets: map[leaseclient.Identity]int{}, stamps: map[uint64]uint64{}}
+}
+
+// imagined is a lease that would have been acquired. It implements [fence.Handle].
+type imagined leaseclient.Identity
+
+func (id imagined) Ref() leaseclient.Ref {
+	return leaseclient.Ref{Identity: leaseclient.Identity(id), LockKey: leaseclient.Identity(id).LockKey()}
+}
+func (imagined) Lost() <-chan struct{} { return nil }
+func (imagined) Release(fence.Linger)  {}
+
+// Acquire implements [fence.LeasePool].
+func (*Observer) Acquire(_ context.Context, r fence.PoolRequest) (fence.Handle, error) {
+	return imagined(r.Identity), nil
+}
+
+// Held implements [fence.Leases].
+func (o *Observer) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
+	o.mu.Lock()
+	inHand := o.targets[id] > 0 || o.crowded > 0
+	o.mu.Unlock()
+	if inHand {
+		return imagined(id).Ref(), true
+	}
+	return o.LeaseTable.Held(id)
+}
+
+// InHand implements [fence.Leases]. It stops at the second lease, which refuses a write as all further ones do. The lease has no
+// lock key where the write may belong to any of several jobs that the worker would have got one by one.
+func (o *Observer) InHand(_ string, fits func(leaseclient.Identity) bool) (refs []leaseclient.Ref) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now := o.opts.Now()
+	for e := o.hand.Front(); e != nil && len(refs) < 2; e = e.Next() {
+		switch j := e.Value.(*job); {
+		case j.since.After(now), !fits(j.id), len(refs) > 0 && refs[0].Identity == j.id:
+		case len(refs) > 0 && j.alone:
+			refs[0].LockKey = ""
+			return refs
+		default:
+			refs = append(refs, imagined(j.id).Ref())
+		}
+	}
+	if len(refs) == 0 && o.crowded > 0 {
+		return []leaseclient.Ref{{}}
+	}
+	return refs
+}
+
+// Current returns the error with which the gate would refuse a lease, as far as this process knows.
+func (o *Observer) Current(ref leaseclient.Ref) error {
+	if ref.LeaseID != "" {
+		return o.opts.Leases.Current(ref)
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if e := o.hand.Front(); e != nil && e.Value.(*job).id == ref.Identity {
+		return o.overdue(e.Value.(*job))
+	}
+	return nil
+}
+
+// Stamp notes that a document would get the stamp of a lock. It returns the refusal where an earlier write would have given the
+// document to another lock.
+func (o *Observer) Stamp(database, id, lockKey string) error {
+	document, lock := maphash.Comparable(o.seed, [2]string{database, id}), maphash.String(o.seed, lockKey)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if owner, ok := o.stamps[document]; ok && owner != lock {
+		return &leaseclient.Error{
+			Code: leaseclient.CodeLockMismatch, Op: "observe", Detail: "the document was written for another target before; locks: shared in its rule allows that",
+		}
+	}
+	if len(o.stamps) >= maxStamps {
+		clear(o.stamps)
+	}
+	o.stamps[document] = lock
+	return nil
+}
+
+// Document records the write of a document. lockKey is that of the stored document's stamp; empty without one.
+func (o *Observer) Document(database, id string, doc []byte, lockKey string) {
+	o.opts.Traffic.Document(database, id, doc, lockKey)
+	o.opts.Logger.Debug("saw a write", zap.String("database", database), zap.String("document", id))
+}
+
+// Endpoint records a request to CouchDB that cannot be fenced.
+func (o *Observer) Endpoint(database string, e policy.Endpoint) {
+	o.opts.Traffic.Endpoint(database, e)
+	o.opts.Logger.Debug("saw a request", zap.String("database", database), zap.String("endpoint", string(e)))
+}
+
+// Publish records a message of a worker.
+func (o *Observer) Publish(m traffic.Message) {
+	if o.opts.Traffic.Publish(m); !traffic.CeleryControl(m.Exchange) {
+		o.opts.Logger.Debug("saw a publish", zap.String("exchange", m.Exchange), zap.String("routing_key", m.RoutingKey))
+	}
+}

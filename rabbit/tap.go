@@ -1,0 +1,122 @@
+package rabbit
+
+import (
+	"strconv"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/observe"
+	"github.com/starintel/fencerider/fence/traffic"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// tap shows the deliveries, acknowledgements and publishes of a connection to the observer. It changes none of them. Outside of
+// observe mode it has no channels.
+type tap struct {
+	*terms
+	channels map[uint16]*tapped
+}
+
+// tapped is a channel that has had a delivery.
+type tapped struct {
+	*observe.Channel
+	// arriving is the delivery whose content is not whole yet, and left the bytes of its body that are still to come.
+	arriving *observe.Delivery
+	left     uint64
+}
+
+// begins takes the first frame of a delivery.
+func (t *tap) begins(ch *session.Channel, v wire.Delivery, from traffic.Consumer) {
+	if t.channels == nil {
+		t.channels = make(map[uint16]*tapped)
+	}
+	if t.channels[ch.ID()] == nil {
+		t.channels[ch.ID()] = &tapped{Channel: t.opts.Observe.Channel()}
+	}
+	d := &observe.Delivery{Consumer: from, Message: traffic.Message{Exchange: v.Exchange, RoutingKey: v.RoutingKey}, Tag: v.Tag, Transacted: ch.Transacted()}
+	if t.worker != nil {
+		d.May = t.worker.May
+	}
+	t.channels[ch.ID()].arriving = d
+}
+
+// fromBroker takes a frame before the worker gets it.
+func (t *tap) fromBroker(f wire.Frame) {
+	ch := t.channels[f.Channel()]
+	if ch == nil {
+		return
+	}
+	d := ch.arriving
+	switch m := f.Method(); {
+	case m == wire.ChannelClose, m == wire.ChannelCloseOK:
+		ch.Requeue()
+		delete(t.channels, f.Channel())
+		return
+	case d == nil, f.Type() == wire.FrameMethod:
+		return
+	case f.Type() == wire.FrameHeader:
+		h, _ := wire.ParseHeader(f.Payload()) // a header that cannot be read announces nothing
+		if props, err := wire.ParseProperties(h.Properties); err == nil {
+			d.Header, d.Headers = session.Headers(props), headerTexts(props)
+		}
+		ch.left = h.BodySize
+	default:
+		d.Body, ch.left = append(d.Body, f.Payload()...), ch.left-min(ch.left, uint64(len(f.Payload())))
+	}
+	if ch.left > 0 {
+		return
+	}
+	ch.arriving = nil
+	if err := ch.Deliver(*d); err != nil {
+		t.wouldRefuse("delivery", err, zap.String("queue", d.Queue))
+	}
+}
+
+// fromWorker takes a command when all earlier ones are decided.
+func (t *tap) fromWorker(cmd command) {
+	switch ch, p := t.channels[cmd.channel], cmd.publish; {
+	case p != nil:
+		t.opts.Observe.Publish(traffic.Message{Exchange: p.Exchange, RoutingKey: p.RoutingKey, Headers: headerTexts(p.Props), Body: p.Body})
+	case ch == nil:
+	case cmd.method == wire.BasicRecover, cmd.method == wire.BasicRecoverAsync:
+		ch.Requeue()
+	case cmd.acknowledges():
+		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // one that cannot be read ends the connection
+		for _, job := range ch.Acknowledge(a.Tag, a.Multiple) {
+			switch {
+			case a.Requeue:
+			case job.Err != nil:
+				t.wouldRefuse("acknowledgement", job.Err, zap.String("queue", job.Queue), zap.String("target_id", job.Target))
+			default:
+				t.opts.OnResult(fence.WriteResult{})
+			}
+		}
+	}
+}
+
+// hasJobs reports whether the worker has a job of a channel in hand.
+func (t *tap) hasJobs(channel uint16) bool {
+	return t.channels[channel] != nil && t.channels[channel].HasJobs()
+}
+
+// end takes the end of the connection.
+func (t *tap) end() {
+	for _, ch := range t.channels {
+		ch.Requeue()
+	}
+}
+
+// headerTexts returns the headers that a policy can read.
+func headerTexts(props *wire.Properties) map[string]string {
+	texts := map[string]string{}
+	props.Headers(func(f wire.Field) {
+		if text, ok := f.Text(); ok {
+			texts[f.Key] = text
+		} else if n, ok := f.Integer(); ok {
+			texts[f.Key] = strconv.FormatInt(n, 10)
+		}
+	})
+	return texts
+}
