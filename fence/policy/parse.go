@@ -42,7 +42,7 @@ type ParseError struct {
 func (e *ParseError) Error() string { return strings.Join(e.Problems, "\n") }
 
 // notYAML says what is wrong with a file that is no YAML.
-func notYAML(err error) string {
+func notYAML(file string, err error) string {
 	text := strings.TrimPrefix(err.Error(), "yaml: ")
 	switch {
 	case errors.Is(err, io.EOF):
@@ -50,6 +50,14 @@ func notYAML(err error) string {
 	case strings.Contains(text, "expected alphabetic or numeric character"):
 		// YAML reads the * as the beginning of an alias.
 		return text + "; a value that begins with * needs quotes"
+	case strings.Contains(file, "```"):
+		return text + "; remove the lines with ```"
+	case strings.Contains(file, "\n\t"):
+		return text + "; indent with spaces, not with tabs"
+	case strings.Contains(file, "\u00a0"):
+		return text + "; the file has a no-break space"
+	case strings.Contains(file, "${"):
+		return text + "; the file " + errVariable.Error()
 	}
 	return text
 }
@@ -63,7 +71,7 @@ func Parse(data []byte, o ParseOptions) (*Policy, error) {
 	dec := yaml.NewDecoder(strings.NewReader(string(data)))
 	var doc, more yaml.Node
 	if err := dec.Decode(&doc); err != nil {
-		return nil, &ParseError{Problems: []string{"not a YAML document: " + notYAML(err)}}
+		return nil, &ParseError{Problems: []string{"not a YAML document: " + notYAML(string(data), err)}}
 	}
 	p := &parser{policy: &Policy{classes: o.Classes, sum: sha256.Sum256(data)}, version: o.version}
 	if len(p.policy.classes) == 0 {
