@@ -57,7 +57,7 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return &usageError{err}
 	}
 	defer release()
-	c, err := loadRunnable(slices.Concat(devDefaults(home, environ), environ, servers.settings(), []string{config.Prefix + "SOCKET_DIR=" + dir}))
+	c, err := loadRunnable(slices.Concat(devDefaults(home, dir, environ), environ, servers.settings()))
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	if err := makeNamespace(ctx, c); err != nil {
 		return err
 	}
-	if err := saveDevSettings(c); err != nil {
+	if err := saveDevSettings(dir, c); err != nil {
 		return err
 	}
 	w.environ = func(bound *config.Config) []string {
@@ -97,11 +97,11 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 }
 
 // devDefaults are the settings that dev uses where the environment has none.
-func devDefaults(home dev.Home, environ []string) []string {
+func devDefaults(home dev.Home, dir string, environ []string) []string {
 	set := func(name string) string { return config.Lookup(environ, config.Prefix+name) }
 	out := []string{
 		"COUCH_LISTEN=127.0.0.1:0", "AMQP_LISTEN=127.0.0.1:0", "ADMIN_LISTEN=127.0.0.1:0", "NAMESPACE=fencerider-dev",
-		"LOG_LEVEL=warn", "LEND_PAUSE=3s", "ALLOW_VOLATILE_STORE=true",
+		"LOG_LEVEL=warn", "LEND_PAUSE=3s", "ALLOW_VOLATILE_STORE=true", "SOCKET_DIR=" + dir,
 	}
 	if set("VALKEY_URL") == "" {
 		// After each start of a lease store, nothing begins for the arrival bound.
@@ -142,7 +142,7 @@ func makeNamespace(ctx context.Context, c *config.Config) error {
 }
 
 // saveDevSettings writes the env file with which other commands find this sidecar and its store. It has no password.
-func saveDevSettings(c *config.Config) error {
+func saveDevSettings(dir string, c *config.Config) error {
 	var text strings.Builder
 	line := func(name, value string) { text.WriteString(config.EnvLine(config.Prefix+name, value)) }
 	for name, address := range map[string]config.URL{"VALKEY_URL": c.ValkeyURL, "COUCHDB_URL": c.CouchDBURL, "AMQP_URL": c.AMQPURL} {
@@ -160,7 +160,7 @@ func saveDevSettings(c *config.Config) error {
 	if path, err := filepath.Abs(c.PolicyFile); err == nil && c.PolicyFile != "" {
 		line("POLICY_FILE", path)
 	}
-	return os.WriteFile(filepath.Join(c.SocketDir, dev.SettingsFile), []byte(text.String()), 0o600)
+	return os.WriteFile(filepath.Join(dir, dev.SettingsFile), []byte(text.String()), 0o600)
 }
 
 // greet says what runs, and what to try next.
@@ -192,12 +192,16 @@ func devRevokeCommand(environ []string) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var answered bool
 			var failed error
-			for _, dir := range devHome(environ).Runs("control.sock") {
+			dirs := devHome(environ).Runs("control.sock")
+			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
+				dirs = []string{dir}
+			}
+			for _, dir := range dirs {
 				var answer dev.Revoked
 				status, err := control(cmd.Context(), []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, nil, &answer)
 				switch {
-				case err != nil:
-					continue // a run that was killed has left its socket
+				case err != nil, status == http.StatusNotFound:
+					continue // a run that was killed has left its socket, or the sidecar is not one of dev
 				case status != http.StatusOK:
 					failed = unreachable("revoke", "the lease store does not answer")
 				case len(answer.Targets) == 0:

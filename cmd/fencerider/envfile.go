@@ -26,7 +26,9 @@ func withEnvFiles(args, environ []string) ([]string, error) {
 	for cmd.HasParent() && cmd.Parent().HasParent() {
 		cmd = cmd.Parent()
 	}
-	if !slices.Contains([]string{"status", "why", "sidecars", "lease", "reload", "log-level", "wait", "quit"}, cmd.Name()) {
+	// Settings of dev must not complete those of a deployment.
+	deployed := config.Lookup(environ, config.Prefix+"COUCHDB_URL")+config.Lookup(environ, config.Prefix+"AMQP_URL") != ""
+	if deployed || !slices.Contains([]string{"status", "why", "sidecars", "lease", "reload", "log-level"}, cmd.Name()) {
 		return environ, nil
 	}
 	if runs := devRuns(environ, "control.sock"); len(runs) > 0 {
@@ -40,7 +42,7 @@ func withEnvFiles(args, environ []string) ([]string, error) {
 func devRuns(environ []string, file string) []string {
 	if slices.ContainsFunc(environ, func(v string) bool {
 		name, _, _ := strings.Cut(strings.TrimPrefix(v, config.Prefix), "=")
-		return strings.HasPrefix(v, config.Prefix) && slices.Contains([]string{"SOCKET_DIR", "CONTROL_SOCKET", "API_URL", "ADMIN_LISTEN"}, name)
+		return strings.HasPrefix(v, config.Prefix) && slices.Contains([]string{"SOCKET_DIR", "CONTROL_SOCKET", "API_URL"}, name)
 	}) {
 		return nil
 	}
