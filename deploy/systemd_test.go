@@ -1,6 +1,8 @@
 package deploy
 
 import (
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -152,4 +154,44 @@ func TestSystemdWorker(t *testing.T) {
 	if want := []string{"COUCHDB_URL=http://" + c.CouchListen, "AMQP_URL=amqp://" + c.AMQPListen + "/"}; !slices.Equal(u["Service"]["Environment"], want) {
 		t.Errorf("the worker gets %q, want %q", u["Service"]["Environment"], want)
 	}
+}
+
+// envFile returns the lines NAME=value of a file.
+func envFile(t *testing.T, path string) []string {
+	t.Helper()
+	var out []string
+	for line := range strings.Lines(read(t, path)) {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
+			out = append(out, line)
+		}
+	}
+	return out
+}
+
+// loads reads an environment as the sidecar does. Password files must be in the folder place. The test
+// writes them into a folder of its own, with the given mode.
+func loads(t *testing.T, env []string, place string, mode os.FileMode) (*config.Config, error) {
+	t.Helper()
+	dir := t.TempDir()
+	for i, v := range env {
+		name, value, _ := strings.Cut(v, "=")
+		if !slices.Contains(config.Names(), name) {
+			t.Errorf("%s is not a setting", name)
+		}
+		if !strings.HasSuffix(name, "_FILE") || !strings.Contains(name, "PASSWORD") {
+			continue
+		}
+		if filepath.Dir(value) != place {
+			t.Errorf("%s is %s, which is not in %s", name, value, place)
+		}
+		file := filepath.Join(dir, filepath.Base(value))
+		if err := os.WriteFile(file, []byte("hunter2\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Chmod(file, mode); err != nil {
+			t.Fatal(err)
+		}
+		env[i] = name + "=" + file
+	}
+	return config.Load(env)
 }

@@ -13,7 +13,7 @@ import (
 
 // allowed lists the rooms that each room may import.
 var allowed = map[string][]string{
-	"cmd":         {"config", "proxy", "couch", "rabbit", "fence", "leaseclient"},
+	"cmd":         {"config", "deploy", "proxy", "couch", "rabbit", "fence", "leaseclient"},
 	"config":      {"fence"},
 	"proxy":       {"couch", "rabbit", "fence", "leaseclient"},
 	"couch":       {"fence", "leaseclient"},

@@ -1,89 +1,44 @@
-# Many targets, one for each pod: the target of pod worker-0 is worker-0.
-#
-# Put this file into kustomization.yaml in place of worker-with-sidecar.yaml, which explains the
-# settings.
+# Many targets, one for each pod: the target of pod shard-0 is shard-0.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: worker
-  labels: {app.kubernetes.io/name: worker}
+  name: shard
+  labels:
+    fencerider/sidecar: "true"
 spec:
   replicas: 3
-  serviceName: worker
-  # The pods need not start one after the other.
+  serviceName: shard
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: worker}
+    matchLabels: {app.kubernetes.io/name: shard}
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: worker
+        app.kubernetes.io/name: shard
         fencerider/sidecar: "true"
+      annotations:
+        fencerider/target: "{pod}"
+        fencerider/replaced: '{"container":"worker","env":{"AMQP_URL":null,"COUCHDB_URL":null,"FENCERIDER_CONTROL_SOCKET":null,"FENCERIDER_EVENTS_SOCKET":null},"livenessProbe":null,"startupProbe":null,"terminationGracePeriodSeconds":null}'
     spec:
-      terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
-      enableServiceLinks: false
-      shareProcessNamespace: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
-      initContainers:
-        - name: fencerider
-          image: fencerider
-          restartPolicy: Always
-          args: [run]
-          envFrom:
-            - configMapRef: {name: fencerider-settings}
-          env:
-            - {name: FENCERIDER_LEASE_TENANT_ID, value: tenant-main}
-            - {name: FENCERIDER_LEASE_PROGRAM_ID, value: sample}
-            - {name: FENCERIDER_LEASE_TARGET_NAMESPACE, value: sample}
-            - name: FENCERIDER_LEASE_TARGET_ID
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: FENCERIDER_LEASE_ACTOR_NAME, value: worker}
-            - {name: FENCERIDER_LEASE_MAX_LIFETIME, value: 24h}
-          ports:
-            - {name: admin, containerPort: 9464}
-          startupProbe:
-            httpGet: {path: /startupz, port: admin}
-            periodSeconds: 2
-            timeoutSeconds: 4
-            failureThreshold: 1000000
-          livenessProbe:
-            httpGet: {path: /livez, port: admin}
-            periodSeconds: 10
-            timeoutSeconds: 2
-            failureThreshold: 3
-          readinessProbe:
-            httpGet: {path: /readyz, port: admin}
-            periodSeconds: 5
-            timeoutSeconds: 4
-            failureThreshold: 2
-          securityContext: &locked
-            runAsNonRoot: true
-            seccompProfile: {type: RuntimeDefault}
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          resources:
-            requests: {cpu: 50m, memory: 64Mi}
-            limits: {memory: 512Mi}
-          volumeMounts:
-            - {name: sockets, mountPath: /run/fencerider}
-            - {name: state, mountPath: /var/lib/fencerider}
-            - {name: tmp, mountPath: /tmp}
-            - {name: secrets, mountPath: /run/secrets/fencerider, readOnly: true}
       containers:
         - name: worker
-          image: worker
+          image: registry.example.com/worker:1
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
             - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
-            - {name: FENCERIDER_EVENTS_SOCKET, value: /run/fencerider/events.sock}
-            - {name: FENCERIDER_CONTROL_SOCKET, value: /run/fencerider/control.sock}
+            - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
+            - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
+          volumeMounts:
+            - {name: fencerider-sockets, mountPath: /run/fencerider, readOnly: true}
           startupProbe:
             httpGet: {path: /worker/startupz, port: 9464}
             periodSeconds: 1
@@ -95,18 +50,70 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 4
             terminationGracePeriodSeconds: 15
-          securityContext: *locked
+      terminationGracePeriodSeconds: 60
+      initContainers:
+        - name: fencerider
+          image: "registry.example.com/fencerider:1"
+          restartPolicy: Always
+          args: [run]
+          envFrom:
+            - configMapRef: {name: "fencerider"}
+          env:
+            - name: FENCERIDER_VALKEY_PASSWORD
+              valueFrom: {secretKeyRef: {name: "fencerider", key: valkey-password, optional: true}}
+            - name: FENCERIDER_COUCHDB_PASSWORD
+              valueFrom: {secretKeyRef: {name: "fencerider", key: couchdb-password, optional: true}}
+            - name: FENCERIDER_AMQP_PASSWORD
+              valueFrom: {secretKeyRef: {name: "fencerider", key: amqp-password, optional: true}}
+            - {name: FENCERIDER_COUCH_LISTEN, value: "127.0.0.1:5984"}
+            - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
+            - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
+            - {name: FENCERIDER_EXPOSE, value: admin}
+            - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
+            - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: "metadata.name"}}
+            - {name: FENCERIDER_LEASE_TARGET_ID, value: "$(POD_NAME)"}
+          ports:
+            - {name: fencerider, containerPort: 9464}
+          startupProbe:
+            httpGet: {path: /startupz, port: 9464}
+            periodSeconds: 2
+            timeoutSeconds: 4
+            failureThreshold: 1000000
+          livenessProbe:
+            httpGet: {path: /livez, port: 9464}
+            periodSeconds: 10
+            timeoutSeconds: 2
+            failureThreshold: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: 9464}
+            periodSeconds: 5
+            timeoutSeconds: 4
+            failureThreshold: 2
+          securityContext:
+            runAsNonRoot: true
+            seccompProfile: {type: RuntimeDefault}
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 100m, memory: 128Mi}
+            requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 512Mi}
           volumeMounts:
-            - {name: sockets, mountPath: /run/fencerider, readOnly: true}
+            - {name: fencerider-sockets, mountPath: /run/fencerider}
+            - {name: fencerider-state, mountPath: /var/lib/fencerider}
+            - {name: fencerider-tmp, mountPath: /tmp}
+            - {name: fencerider-files, mountPath: /etc/fencerider, readOnly: true}
+            - {name: fencerider-secrets, mountPath: /run/secrets/fencerider, readOnly: true}
       volumes:
-        - name: sockets
+        - name: fencerider-sockets
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: state
-          emptyDir: {medium: Memory, sizeLimit: 1Mi}
-        - name: tmp
+        - name: fencerider-state
+          emptyDir: {medium: Memory, sizeLimit: 64Mi}
+        - name: fencerider-tmp
           emptyDir: {sizeLimit: 2Gi}
-        - name: secrets
-          secret: {secretName: fencerider, defaultMode: 0440}
+        - name: fencerider-files
+          configMap: {name: "fencerider-files"}
+        - name: fencerider-secrets
+          secret: {secretName: "fencerider", defaultMode: 288}

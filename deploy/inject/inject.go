@@ -1,0 +1,92 @@
+package inject
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Injector collects manifests, and edits their workloads.
+type Injector struct {
+	// Flags are values of [Options] by name. They replace those in the annotations of each workload.
+	Flags map[string]string
+	// Image is for workloads that have no sidecar yet, and name no image.
+	Image string
+	// Undo takes the sidecar out.
+	Undo bool
+
+	documents, warnings []string
+	workloads           int
+}
+
+// Read adds the manifests of one file: YAML or JSON, with any number of objects and Lists.
+func (in *Injector) Read(r io.Reader) error {
+	documents, err := readDocuments(r)
+	if err != nil {
+		return err
+	}
+	var refusals []error
+	lines := 0
+	for _, source := range documents {
+		out, err := in.editDocument(source, lines)
+		refusals = append(refusals, err)
+		if strings.TrimSpace(out) != "" {
+			in.documents = append(in.documents, strings.TrimSuffix(out, "\n")+"\n")
+		}
+		lines += strings.Count(source, "\n") + 1
+	}
+	return errors.Join(refusals...)
+}
+
+// Result returns all manifests as one YAML stream, and what the user should check in them.
+func (in *Injector) Result() (manifests string, warnings []string, err error) {
+	if in.workloads == 0 {
+		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob or Pod")
+	}
+	return strings.Join(in.documents, "---\n"), in.warnings, nil
+}
+
+// editDocument returns a document without workloads as it is.
+func (in *Injector) editDocument(source string, linesBefore int) (string, error) {
+	doc, err := parseDocument(source, linesBefore)
+	if err != nil {
+		return "", withLikelyCause(err, source)
+	}
+	if !doc.exists() {
+		return source, nil
+	}
+	object, before := node{doc.Content[0]}, in.workloads
+	if object.str("kind") == "" && object.Tag != "!!null" {
+		return "", fmt.Errorf("line %d: this is no object of Kubernetes, since it has no kind; kubectl get needs -o yaml", linesBefore+object.Line)
+	}
+	if err := in.editObject(object); err != nil || in.workloads == before {
+		return source, err
+	}
+	return format(doc, source)
+}
+
+func (in *Injector) editObject(object node) error {
+	if strings.HasSuffix(object.str("kind"), "List") && object.get("items").is(yaml.SequenceNode) {
+		var refusals []error
+		for _, item := range object.get("items").items() {
+			refusals = append(refusals, in.editObject(item))
+		}
+		return errors.Join(refusals...)
+	}
+	w, known := newWorkload(object)
+	var err error
+	if known {
+		in.workloads++
+		err = w.edit(in)
+	} else if object.get("spec", "template", "spec", "containers").exists() {
+		w.warn("gets no sidecar, since this kind of apiVersion %q is not known", object.str("apiVersion"))
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", w.title(), err)
+	}
+	in.warnings = append(in.warnings, w.warnings...)
+	return nil
+}

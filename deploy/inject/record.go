@@ -1,0 +1,145 @@
+package inject
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/deploy/helm"
+)
+
+// hidden stands for a password in the record. Annotations end up in logs and metrics.
+const hidden = ":PASSWORD@"
+
+func (w *workload) injected() bool {
+	return w.template.get("metadata", "annotations", recordAnnotation).exists()
+}
+
+func (w *workload) readRecord() (err error) {
+	w.replaced = mustParse("{}")
+	if !w.injected() {
+		return nil
+	}
+	if w.replaced, err = parse(w.template.str("metadata", "annotations", recordAnnotation)); err != nil || w.replaced.str("container") == "" {
+		return fmt.Errorf("the annotation %s is not as inject has written it", recordAnnotation)
+	}
+	return nil
+}
+
+func (w *workload) writeRecord() error {
+	var fields map[string]any
+	if err := w.replaced.Decode(&fields); err != nil {
+		return err
+	}
+	b, err := json.Marshal(fields)
+	record := text(string(b))
+	record.Style = yaml.SingleQuotedStyle
+	w.template.mapping("metadata").mapping("annotations").set(recordAnnotation, record)
+	return err
+}
+
+// remember records the first value of a key.
+func remember(record node, key string, old node) {
+	if !old.exists() {
+		old = plain("null")
+	}
+	if record.index(key) < 0 {
+		old = old.clone()
+		old.walk(func(n node) { n.Value = password.ReplaceAllString(n.Value, "${1}"+hidden) })
+		record.Content = append(record.Content, text(key).Node, old.Node)
+	}
+}
+
+// replace sets a field, and records its old value.
+func (w *workload) replace(parent node, key string, value node) {
+	remember(w.replaced, key, parent.get(key))
+	if w.live {
+		nullMissing(parent.get(key), value)
+	}
+	parent.set(key, value)
+}
+
+// nullMissing sets the fields that only the old value has to null in the new one.
+func nullMissing(old, value node) {
+	for _, key := range old.keys() {
+		if value.is(yaml.MappingNode) && value.index(key) < 0 {
+			value.set(key, plain("null"))
+		}
+		nullMissing(old.get(key), value.get(key))
+	}
+}
+
+// setVariable sets a variable of the worker, and records its old value.
+func (w *workload) setVariable(worker node, name, value string) {
+	old := worker.get("env").named(name)
+	remember(w.replaced.mapping("env"), name, old)
+	switch {
+	case !old.exists():
+		worker.list("env").put(variable(name, value))
+		return
+	case old.get("valueFrom").exists() && w.live:
+		old.set("valueFrom", plain("null"))
+	case old.get("valueFrom").exists():
+		old.remove("valueFrom")
+	}
+	old.set("value", text(value))
+}
+
+// restore puts back a field that was replaced.
+func (w *workload) restore(parent node, key string) {
+	if parent.exists() && w.replaced.index(key) >= 0 {
+		parent.set(key, w.recalled(key, w.replaced.get(key)))
+		w.replaced.remove(key)
+	}
+}
+
+// recalled returns a value of the record, with a warning if it lacks its password.
+func (w *workload) recalled(name string, value node) node {
+	value.walk(func(n node) {
+		if strings.Contains(n.Value, hidden) {
+			w.warn("the password in %s was not kept: write it in place of PASSWORD", name)
+		}
+	})
+	return value
+}
+
+// undo takes the sidecar out. The annotations with options stay.
+func (w *workload) undo() error {
+	if !w.injected() {
+		w.warn("has no sidecar that inject has added")
+		return nil
+	}
+	worker := w.pod.get("containers").named(w.replaced.str("container"))
+	if !worker.exists() {
+		return fmt.Errorf("the sidecar served container %s, which is gone; inject once more with --container, then undo", w.replaced.str("container"))
+	}
+	for _, name := range w.replaced.get("env").keys() {
+		if old := w.replaced.get("env", name); old.exists() {
+			worker.list("env").put(w.recalled(name, old))
+		} else {
+			worker.drop("env", name)
+		}
+	}
+	for _, field := range probeFields {
+		w.restore(worker, field)
+	}
+	w.restore(w.pod, graceField)
+	w.restore(w.controller, "strategy")
+	w.pod.drop("initContainers", sidecarName)
+	parts := mustParse(helm.Sidecar)
+	for _, volume := range parts.get("volumes").items() {
+		w.pod.drop("volumes", volume.str("name"))
+		for _, c := range w.containers() {
+			c.drop("volumeMounts", volume.str("name"))
+		}
+	}
+	for _, owner := range []node{w.object, w.template} {
+		owner.get("metadata", "annotations").remove(recordAnnotation)
+		owner.get("metadata", "labels").remove(parts.get("labels").keys()...)
+		owner.get("metadata").prune("annotations", "labels")
+		owner.prune("metadata")
+	}
+	return nil
+}

@@ -1,0 +1,93 @@
+package inject
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/config"
+)
+
+const (
+	targetSetting = config.Prefix + "LEASE_TARGET_ID"
+	policySetting = config.Prefix + "POLICY_FILE"
+)
+
+// password finds the password in an address, unless the password is a reference to a variable.
+var password = regexp.MustCompile(`(://[^/:@]*):(?:[^$]|\$[^(]).*@`)
+
+// mergeSettings returns lines NAME=VALUE in sorted order, with the last value of each name. NAME= removes a setting.
+func mergeSettings(lines string) string {
+	var merged []string
+	for line := range strings.Lines(lines) {
+		line = strings.TrimSpace(line)
+		name, _, _ := strings.Cut(line, "=")
+		merged = slices.DeleteFunc(merged, func(old string) bool { return strings.HasPrefix(old, name+"=") })
+		if line != "" && line != name+"=" && line[0] != '#' {
+			merged = append(merged, line)
+		}
+	}
+	slices.Sort(merged)
+	return strings.Join(merged, "\n")
+}
+
+// addSettings adds the variables that the options ask for to those of the sidecar.
+func (w *workload) addSettings(env node) error {
+	policy := w.option("policy")
+	if policy == "" && w.option("target") == "" {
+		policy = "policy.yaml"
+	}
+	if policy != "" && policy != "none" {
+		env.put(variable(policySetting, "/etc/fencerider/"+policy))
+	}
+	for line := range strings.Lines(mergeSettings(w.option("set"))) {
+		name, value, ok := strings.Cut(strings.TrimSpace(line), "=")
+		switch {
+		case !ok || !strings.HasPrefix(name, config.Prefix):
+			return fmt.Errorf("--set needs %sNAME=VALUE", config.Prefix)
+		case slices.Contains(config.Names(), name+"_FILE") || password.MatchString(value):
+			return fmt.Errorf("--set %s would put a password into the manifest: put it into the secret", name)
+		case name == targetSetting || name == policySetting:
+			return fmt.Errorf("--set cannot change %s: use --target and --policy", name)
+		case env.named(name).exists():
+			return fmt.Errorf("--set cannot change %s, on which probes, volumes or the worker's addresses depend", name)
+		}
+		if err := checkSetting(name, value); err != nil {
+			return err
+		}
+		env.put(variable(name, literal(value)))
+	}
+	return nil
+}
+
+// checkSetting reports what is wrong with a setting by itself. Its files and the other settings are in the cluster.
+func checkSetting(name, value string) error {
+	known := slices.Contains(config.Names(), name)
+	if known && strings.HasSuffix(name, "_FILE") {
+		return nil
+	}
+	_, err := config.LoadPart([]string{name + "=" + value})
+	if bad, ok := errors.AsType[*config.Error](err); ok {
+		for _, problem := range bad.Problems {
+			if reason, own := strings.CutPrefix(problem, name+":"); own && (!known || !strings.Contains(reason, config.Prefix)) {
+				return errors.New(problem)
+			}
+		}
+	}
+	return nil
+}
+
+// literal keeps Kubernetes from reading $(NAME) in a value as a reference.
+func literal(value string) string { return strings.ReplaceAll(value, "$", "$$") }
+
+func variable(name, value string) node {
+	v := mustParse("{}")
+	v.set("name", text(name))
+	if strings.Contains(name, "_") {
+		v.get("name").Style = 0 // no word that Kubernetes takes for a boolean
+	}
+	v.set("value", text(value))
+	return v
+}

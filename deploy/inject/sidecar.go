@@ -1,0 +1,152 @@
+package inject
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/deploy/helm"
+)
+
+const (
+	sidecarName = "fencerider"
+	// imageUser is the user of the sidecar's image.
+	imageUser  = 65532
+	graceField = "terminationGracePeriodSeconds"
+	// defaultGrace is the grace period of Kubernetes, and sidecarGrace is what the sidecar adds, in seconds. The
+	// sidecar gets its signal when the worker has ended.
+	defaultGrace, sidecarGrace = 30, 30
+)
+
+func (w *workload) sidecar() node { return w.pod.get("initContainers").named(sidecarName) }
+
+// inject adds the sidecar, or brings it up to date.
+func (w *workload) inject(in *Injector) error {
+	imageAnnotated := w.option("image") != ""
+	if err := w.takeOptions(in.Flags); err != nil {
+		return err
+	}
+	image := cmp.Or(w.option("image"), w.sidecar().str("image"))
+	if image == "" {
+		image = in.Image
+		w.warn("the nodes must have the image %s; --image names one in your registry", image)
+	}
+	if !imageAnnotated {
+		// The container keeps the image. An annotation would take back a later `kubectl set image`.
+		w.annotations(prefix + "image").remove(prefix + "image")
+	}
+	names := strings.NewReplacer("@NAME@", cmp.Or(w.option("name"), sidecarName), "@SECRET@", cmp.Or(w.option("secret"), sidecarName))
+	parts := mustParse(names.Replace(helm.Sidecar))
+	sidecar := parts.get("sidecar")
+	sidecar.set("image", text(image))
+	if err := w.checkRoom(parts); err != nil {
+		return err
+	}
+	worker, err := w.chooseWorker()
+	if err != nil {
+		return err
+	}
+	env := sidecar.get("env")
+	if err := cmp.Or(w.override(sidecar), w.shareUser(worker, sidecar), w.addSettings(env), w.addTarget(env), w.extendGrace(), w.connect(worker, parts.get("worker"))); err != nil {
+		return err
+	}
+	if list := w.pod.list("initContainers"); w.sidecar().exists() {
+		list.put(sidecar)
+	} else {
+		list.Content = slices.Insert(list.Content, 0, sidecar.Node)
+	}
+	for _, volume := range parts.get("volumes").items() {
+		w.pod.list("volumes").put(volume)
+	}
+	for _, label := range parts.get("labels").keys() {
+		for _, owner := range []node{w.object, w.template} {
+			owner.mapping("metadata").mapping("labels").set(label, parts.get("labels", label).clone())
+		}
+	}
+	return w.writeRecord()
+}
+
+// checkRoom refuses a pod in which the sidecar cannot run, or cannot keep its passwords and leases to itself.
+func (w *workload) checkRoom(parts node) error {
+	switch {
+	case w.pod.isTrue("hostNetwork"):
+		return errors.New("has hostNetwork, with which every process of the node could write under this sidecar's leases")
+	case w.pod.isTrue("shareProcessNamespace") || w.pod.isTrue("hostPID"):
+		return errors.New("has shareProcessNamespace or hostPID, with which processes of an old worker can outlive its restart, and can reach the sidecar's passwords")
+	case w.pod.str("os", "name") == "windows" || w.pod.str("nodeSelector", "kubernetes.io/os") == "windows":
+		return errors.New("runs on Windows, and the sidecar needs Linux")
+	}
+	for _, c := range w.containers() {
+		if c == w.sidecar() && w.injected() {
+			continue
+		}
+		if c.str("name") == sidecarName {
+			return fmt.Errorf("has a container %s that inject did not add; remove it with its volumes, or leave this workload out with the annotation %s: \"false\"", sidecarName, skipAnnotation)
+		}
+		if strings.Contains(commandLine(c), "fencerider exec ") {
+			return fmt.Errorf("container %s has a sidecar already, since it runs `fencerider exec`; let it start the worker alone", c.str("name"))
+		}
+		for _, port := range c.get("ports").items() {
+			for _, v := range parts.get("sidecar", "env").items() {
+				if n := port.str("containerPort"); strings.HasSuffix(v.str("value"), ":"+n) && cmp.Or(port.str("protocol"), "TCP") == "TCP" {
+					return fmt.Errorf("container %s has the port %s, on which the sidecar listens; move it, or leave this workload out with the annotation %s: \"false\"", c.str("name"), n, skipAnnotation)
+				}
+			}
+		}
+	}
+	for _, volume := range parts.get("volumes").items() {
+		if name := volume.str("name"); w.pod.get("volumes").named(name).exists() && !w.injected() {
+			return fmt.Errorf("has a volume %s, whose name the sidecar needs", name)
+		}
+	}
+	return nil
+}
+
+func (w *workload) override(sidecar node) error {
+	allowed := []string{"resources", "securityContext", "startupProbe", "imagePullPolicy"}
+	fields, err := parse(w.option("override"))
+	if err != nil || fields.exists() && !fields.is(yaml.MappingNode) {
+		return errors.New("--override must be a YAML mapping, such as {resources: {limits: {cpu: 2, memory: 1Gi}}}")
+	}
+	for _, key := range fields.keys() {
+		if !slices.Contains(allowed, key) {
+			return fmt.Errorf("--override cannot replace %s, only %s", key, strings.Join(allowed, ", "))
+		}
+		sidecar.set(key, fields.get(key))
+	}
+	return nil
+}
+
+func (w *workload) extendGrace() error {
+	grace, ok := w.pod.integer(graceField, defaultGrace)
+	if !ok {
+		return fmt.Errorf("%s must be a number", graceField)
+	}
+	if w.replaced.index(graceField) < 0 {
+		w.replace(w.pod, graceField, number(grace+sidecarGrace))
+	}
+	return nil
+}
+
+// shareUser runs the sidecar as the worker's user, since only the sidecar's user and root can use its sockets.
+func (w *workload) shareUser(worker, sidecar node) error {
+	const field, unknown = "runAsUser", -1
+	ofPod, podOK := w.pod.get("securityContext").integer(field, unknown)
+	ofWorker, workerOK := worker.get("securityContext").integer(field, ofPod)
+	switch {
+	case !podOK || !workerOK:
+		return fmt.Errorf("%s must be a number", field)
+	case sidecar.get("securityContext", field).exists():
+	case ofWorker > 0 && ofWorker != ofPod:
+		sidecar.mapping("securityContext").set(field, number(ofWorker))
+	case ofPod == 0:
+		sidecar.mapping("securityContext").set(field, number(imageUser))
+	case ofWorker == unknown && (follows(worker) || w.option("policy") == "none"):
+		w.warn("container %s can open the sidecar's sockets only as root or as user %d; for another user set its runAsUser", worker.str("name"), imageUser)
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package inject
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+var placeholder = regexp.MustCompile(`\{\w*\}`)
+
+// addTarget adds a fixed target to the variables of the sidecar.
+func (w *workload) addTarget(env node) error {
+	target := literal(w.option("target"))
+	if target == "" {
+		w.restore(w.controller, "strategy")
+		return nil
+	}
+	perPod := placeholder.FindAllString(target, -1)
+	for _, p := range perPod {
+		name, field, err := w.podField(p)
+		if err != nil {
+			return err
+		}
+		env.put(mustParse(fmt.Sprintf("name: %s\nvalueFrom: {fieldRef: {fieldPath: %q}}", name, field)))
+		target = strings.ReplaceAll(target, p, "$("+name+")")
+	}
+	env.put(variable(targetSetting, target))
+	if len(perPod) > 0 {
+		return nil
+	}
+	replicas, _ := w.controller.integer("replicas", 1)
+	parallelism, _ := w.controller.integer("parallelism", 1)
+	if replicas > 1 || parallelism > 1 || w.kind == "DaemonSet" {
+		return errors.New("has several pods, and all but one would wait for the one target; run one pod, or use {pod} or {index} in the target of a StatefulSet or an indexed Job")
+	}
+	if w.kind == "Deployment" {
+		// A new pod is not ready before the old one has released the target. With the strategy Recreate, no new pod
+		// would start while the old one is on a dead node.
+		w.replace(w.controller, "strategy", mustParse("type: RollingUpdate\nrollingUpdate: {maxSurge: 0, maxUnavailable: 1}"))
+	}
+	return nil
+}
+
+// podField returns a variable for a placeholder, and the field of the pod from which Kubernetes fills it.
+func (w *workload) podField(p string) (name, field string, err error) {
+	switch {
+	case p == "{pod}" && (w.kind == "StatefulSet" || w.kind == "Pod"):
+		return "POD_NAME", "metadata.name", nil
+	case p == "{pod}":
+		return "", "", errors.New("{pod} needs a StatefulSet or a Pod: here the next pod has another name, so its lease would not fence the old pod")
+	case p == "{index}" && w.kind == "StatefulSet":
+		return "POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']", nil
+	case p == "{index}" && w.controller.str("completionMode") == "Indexed":
+		return "POD_INDEX", "metadata.annotations['batch.kubernetes.io/job-completion-index']", nil
+	case p == "{index}":
+		return "", "", errors.New("{index} needs a StatefulSet, or a Job with completionMode: Indexed")
+	}
+	return "", "", fmt.Errorf("the target has %s; known are {pod} and {index}", p)
+}

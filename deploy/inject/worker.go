@@ -1,0 +1,87 @@
+package inject
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"strings"
+)
+
+// probeFields are the probes by which the kubelet restarts a worker.
+var probeFields = []string{"startupProbe", "livenessProbe"}
+
+// chooseWorker returns the worker's container. There is only one, since the restart of a container opens the next
+// lease for the whole pod.
+func (w *workload) chooseWorker() (node, error) {
+	containers := w.pod.get("containers")
+	var names []string
+	for _, c := range containers.items() {
+		names = append(names, c.str("name"))
+	}
+	before := w.replaced.str("container")
+	name := cmp.Or(w.option("container"), before, w.template.str("metadata", "annotations", "kubectl.kubernetes.io/default-container"))
+	if name == "" && len(names) == 1 {
+		name = names[0]
+	}
+	switch {
+	case !containers.named(name).exists():
+		return node{}, fmt.Errorf("--container must name the worker, one of %s", strings.Join(names, ", "))
+	case name != before && containers.named(before).exists():
+		return node{}, fmt.Errorf("the sidecar serves container %s; take it out with --undo before it serves %s", before, name)
+	}
+	w.replaced.set("container", text(name))
+	return containers.named(name), nil
+}
+
+// connect gives the worker its part of the definition: addresses, sockets and probes.
+func (w *workload) connect(worker, part node) error {
+	for _, v := range part.get("env").items() {
+		if s, isAddress := servers[v.str("name")]; !isAddress {
+			w.setVariable(worker, v.str("name"), v.str("value"))
+		} else if err := w.redirect(worker, s, v); err != nil {
+			return err
+		}
+	}
+	w.warnOfBypasses(worker)
+	for _, mount := range part.get("volumeMounts").items() {
+		for _, own := range worker.get("volumeMounts").items() {
+			if path.Clean(own.str("mountPath")) == mount.str("mountPath") && own.str("name") != mount.str("name") {
+				return fmt.Errorf("container %s mounts %s at %s, where the sidecar's sockets belong", worker.str("name"), own.str("name"), mount.str("mountPath"))
+			}
+		}
+		worker.list("volumeMounts").put(mount)
+	}
+	return w.addProbes(worker, part)
+}
+
+func (w *workload) addProbes(worker, part node) error {
+	choice := w.option("probes")
+	if choice == "keep" && !follows(worker) {
+		w.warn("nothing restarts container %s after a lost lease, unless its image starts the worker with `fencerider follow --restart --`", worker.str("name"))
+	}
+	for _, field := range probeFields {
+		switch own := worker.get(field); {
+		case choice == "keep" || choice == "" && follows(worker):
+			w.restore(worker, field)
+		case own.str("httpGet", "path") == part.str(field, "httpGet", "path"):
+			// The probe is the sidecar's. Its times may be the user's.
+		case own.exists() && choice == "":
+			return fmt.Errorf("container %s has a %s, and the sidecar needs that probe to restart the worker after a lost lease; "+
+				"use --probes replace, or start the worker with `fencerider follow --restart --` and use --probes keep", worker.str("name"), field)
+		default:
+			w.replace(worker, field, part.get(field))
+		}
+	}
+	return nil
+}
+
+func commandLine(container node) string {
+	var words []string
+	for _, word := range append(container.get("command").items(), container.get("args").items()...) {
+		words = append(words, word.str())
+	}
+	return strings.Join(words, " ")
+}
+
+// follows reports whether `fencerider follow` restarts the worker.
+func follows(worker node) bool { return strings.Contains(commandLine(worker), "fencerider follow ") }

@@ -1,0 +1,85 @@
+package kubernetes
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"text/template"
+
+	"github.com/Masterminds/sprig/v3"
+	"github.com/santhosh-tekuri/jsonschema/v6"
+	"go.yaml.in/yaml/v3"
+)
+
+// Values of the chart.
+const (
+	servers = "valkey: {url: 'valkey://f@valkey'}\ncouchdb: {url: 'http://f@couchdb'}\namqp: {url: 'amqp://f@rabbitmq/'}\n"
+	extras  = `config: {FENCERIDER_COUCH_MAX_BODY_BYTES: 16777216, FENCERIDER_REGISTRY: false}
+policy: {version: 2}
+files: {ca.pem: text}
+imagePullSecrets: [{name: registry}]
+init: {args: [--shards, "4"]}
+sidecar: {resources: {limits: {cpu: "2"}}}
+networkPolicy: {enabled: true, also: [{podSelector: {matchLabels: {app: backup}}}], monitoring: [{namespaceSelector: {}}]}
+`
+	chartDir = "deploy/helm/fencerider"
+)
+
+// chartFiles is .Files in a template.
+type chartFiles struct{}
+
+func (chartFiles) Get(name string) (string, error) {
+	b, err := os.ReadFile(filepath.Join(chartDir, name))
+	return string(b), err
+}
+
+// render returns the chart's manifests without Helm, which takes minutes to compile. It uses Helm's libraries for templates
+// and schemas, and TestCluster compares its result with that of Helm.
+func render(t *testing.T, given string) (string, error) {
+	t.Helper()
+	funcs := sprig.TxtFuncMap()
+	values := funcs["mergeOverwrite"].(func(tree, ...tree) any)(decode[tree](t, read(t, chartDir+"/values.yaml"))[0], decode[tree](t, given)...)
+	if err := jsonschema.NewCompiler().MustCompile(chartDir + "/values.schema.json").Validate(values); err != nil {
+		return "", err
+	}
+	templates := template.New("").Option("missingkey=zero")
+	funcs["fromYaml"] = func(s string) tree { return decode[tree](t, s)[0] }
+	funcs["toYaml"] = func(v any) (string, error) {
+		b, err := yaml.Marshal(v)
+		return strings.TrimSuffix(string(b), "\n"), err
+	}
+	funcs["include"] = func(name string, data any) (string, error) {
+		var out strings.Builder
+		err := templates.ExecuteTemplate(&out, name, data)
+		return out.String(), err
+	}
+	context := tree{"Values": values, "Files": chartFiles{}, "Release": tree{"Name": "fencerider"}, "Chart": tree{"AppVersion": "devel"}}
+	files, _ := filepath.Glob(chartDir + "/templates/*.yaml")
+	template.Must(templates.Funcs(funcs).ParseFiles(append(files, chartDir+"/templates/_helpers.tpl")...))
+	var out strings.Builder
+	for _, file := range files {
+		if err := templates.ExecuteTemplate(&out, filepath.Base(file), context); err != nil {
+			return "", err
+		}
+		out.WriteString("\n---\n")
+	}
+	return out.String(), nil
+}
+
+func TestChartRefusesWithTheReason(t *testing.T) {
+	t.Parallel()
+	for reason, values := range map[string]string{
+		"set valkey.url":         "{}",
+		"or both":                "valkey: {url: v}",
+		"no registry":            "{valkey: {url: v}, amqp: {url: a}}",
+		"would put a password":   strings.Replace(servers, "f@", "f:hunter2@", 1),
+		"container sets it":      servers + "config: {FENCERIDER_ADMIN_LISTEN: x}",
+		"'polcy' not allowed":    servers + "polcy: x",
+		"does not match pattern": servers + "config: {LOG_LEVEL: debug}",
+	} {
+		if _, err := render(t, values); err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("want %q, got %v", reason, err)
+		}
+	}
+}
