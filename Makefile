@@ -8,8 +8,8 @@ SHELL := /bin/bash
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-build: ## build bin/fencerider
-	go build -trimpath -o bin/fencerider ./cmd/fencerider
+build: ## build the static binary bin/fencerider
+	CGO_ENABLED=0 go build -trimpath -o bin/fencerider ./cmd/fencerider
 
 demo: ## show the main job on real services: two sidecars, two workers, one target
 	@deploy/demo/run.sh up
@@ -23,7 +23,7 @@ test: ## run every test on real services; with SERVICES=latest those of Valkey a
 test-bare: ## the demo and the tests of couch, as on a machine without conda and Docker
 	@deploy/test.sh bare
 
-test-cluster: ## handovers and a nemesis on three nodes of each server; SEED="1 2 3" runs three seeds
+test-cluster: ## handovers and a nemesis on three nodes of each server, the chart on a real API server; SEED="1 2 3" runs three seeds
 	@deploy/cluster.sh $(SEED)
 
 check: ## formatting, linters, types, generated files
@@ -50,14 +50,14 @@ mutate: ## plant bugs, each of which a test must notice; ROOM=fence plants those
 fuzz: ## run every fuzz target for a short while
 	@deploy/test.sh fuzz
 
-record: ## keep the interface and data of RELEASE, a tag or a commit, so that tests hold later versions to them
+record: ## keep the interface and data of RELEASE, a commit, so that tests hold later versions to them
 	@deploy/test.sh record $(RELEASE)
 
-release: ## static binaries for amd64 and arm64 with sums and SBOM, in dist
+release: ## archives, packages and the chart with sums and SBOM, in dist; RELEASE=v1.2.3 is its number
 	@deploy/release.sh
 
-release-check: ## build the release twice, in two places, and compare every byte
-	@deploy/release.sh check
+release-check: ## build the release twice and compare every byte; install it in each way and run the manual
+	@deploy/release-check.sh
 
 clean: ## remove what was built
 	rm -rf bin dist .cache

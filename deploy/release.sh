@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the release of a commit: static binaries for linux/amd64 and linux/arm64, each
-# in an archive with the documentation, an SBOM (CycloneDX), and checksums.
-# Everybody who builds the same commit with the same Go gets the same bytes.
+# Builds the release of a commit for linux/amd64 and linux/arm64: an archive, a .deb, an .rpm and an SBOM
+# (CycloneDX) each, the Helm chart, and checksums. Everybody who builds the same version gets the same bytes.
 #
 #   release.sh [DIR [COMMIT]]   builds COMMIT (HEAD) into DIR (dist)
-#   release.sh check            builds it twice, in two places, and compares
+#
+# RELEASE=v1.2.3 builds that release of the table in docs/compatibility.md, or gives COMMIT this new number.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
@@ -16,69 +16,84 @@ die() { echo "release: $*" >&2; exit 1; }
 
 # The release must not depend on the caller's settings, such as build tags, another processor or
 # another Go than that of go.mod.
-unset GOEXPERIMENT GOFIPS140
-export GOFLAGS=-mod=readonly GOAMD64=v1 GOARM64=v8.0 GOTOOLCHAIN=go$go_wanted
+unset GOEXPERIMENT GOFIPS140 GOOS GOARCH GZIP TAR_OPTIONS
+export GOFLAGS='-mod=readonly -trimpath' CGO_ENABLED=0 GOAMD64=v1 GOARM64=v8.0 GOTOOLCHAIN=go$go_wanted TZ=UTC LC_ALL=C
+umask 022
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/fencerider-release.XXXXXX")
-stop() { rm -rf "$work"; }
-trap stop EXIT
+trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-commit=$(git rev-parse --verify --quiet "${2:-HEAD}^{commit}") || die "there is no commit ${2:-HEAD} here"
+# releases prints the number and the commit of each release.
+releases() { awk '$1 == "|" && $2 ~ /^v[0-9.]+$/ { print $2, $4 }' docs/compatibility.md; }
 
-# build DIR: builds a fresh clone, so that files which are not committed have no effect. The files move
-# to DIR only when all are complete.
-build() {
-  local to=$1 out=$work/out epoch name version arch files
-  git clone --quiet --no-hardlinks "$root" "$work/src"
-  git -C "$work/src" -c advice.detachedHead=false checkout --quiet "$commit"
-  epoch=$(git -c log.showSignature=false show -s --format=%ct "$commit")
-  mkdir -p "$to" "$out"
-  for arch in amd64 arm64; do
-    (cd "$work/src" && CGO_ENABLED=0 GOOS=linux GOARCH=$arch go build -trimpath -buildvcs=true -ldflags='-s -w' -o "$work/$arch/fencerider" ./cmd/fencerider)
-    # Go names a binary by the tag of its commit, or by time and commit.
-    version=$(go version -m "$work/$arch/fencerider" | awk '$1 == "mod" { print $3 }')
-    case $version in '' | '(devel)' | *+dirty) die "the binary has no version: '$version'" ;; esac
-    name=fencerider-$version-linux-$arch
-    files=$work/$arch/$name
-    mkdir -p "$files"
-    cp -r "$work/$arch/fencerider" "$work/src/README.md" "$work/src/docs" "$work/src/LICENSE" "$work/src/CHANGELOG.md" "$files/"
-    tar --sort=name --mtime="@$epoch" --owner=0 --group=0 --numeric-owner --format=ustar --mode='u=rwX,go=rX' -C "$work/$arch" -cf - "$name" | gzip -n -9 >"$out/$name.tar.gz"
-    go tool -modfile=.tools/release.mod cyclonedx-gomod bin -json -std -noserial -notimestamp -version "$version" -output "$out/$name.cdx.json" "$work/$arch/fencerider" 2>"$work/sbom.log" ||
-      die "the list of what is in it was not made: $(tail -n 1 "$work/sbom.log")"
-    echo "release: $name"
-  done
-  (cd "$out" && sha256sum fencerider-*.tar.gz fencerider-*.cdx.json >SHA256SUMS)
-  rm -f "$to"/fencerider-*.tar.gz "$to"/fencerider-*.cdx.json "$to"/SHA256SUMS
-  mv "$out"/* "$to/"
-  rm -rf "${work:?}"/src "${work:?}"/amd64 "${work:?}"/arm64 "${work:?}"/out
+to=$(realpath -m "${1:-dist}") number=${RELEASE:-}
+[[ $number =~ ^(v[01]\.[0-9]+\.[0-9]+(-[0-9A-Za-z.]+)?)?$ ]] || die "RELEASE is '$number'; want a number such as v1.2.3, below v2"
+wanted=$(releases | awk -v number="$number" '$1 == number { print $2 }')
+wanted=${wanted:-${2:-HEAD}}
+commit=$(git rev-parse --verify --quiet "$wanted^{commit}") || die "there is no commit $wanted here"
+number=${number:-$(git describe --tags --exact-match --match 'v[0-9]*' "$commit" 2>/dev/null || true)}
+
+# In a fresh clone, files that are not committed have no effect. Go names a binary by the tag of its commit, or by
+# the last tag, time and commit. The clone gets its tags from the table.
+git clone --quiet --no-tags --no-hardlinks --no-checkout "$root" "$work/src"
+git -C "$work/src" checkout --quiet --detach "$commit"
+{ releases; [ -z "$number" ] || echo "$number $commit"; } | while read -r tag at; do
+  git -C "$work/src" update-ref "refs/tags/$tag" "$at" || die "release $tag is not in the history: git fetch --unshallow"
+done
+cd "$work/src"
+if ! cmp -s deploy/release.sh "$root/deploy/release.sh"; then
+  echo "release: using the script of commit $commit"
+  deploy/release.sh "$to"
+  exit
+fi
+SOURCE_DATE_EPOCH=$(git -c log.showSignature=false show -s --format=%ct)
+export SOURCE_DATE_EPOCH
+
+# archive DIR NAME: prints the folder NAME of DIR as a compressed archive.
+archive() {
+  tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --format=ustar -C "$1" -cf - "$2" | gzip -n -9
 }
 
-if [ "${1:-}" = check ]; then
-  build "$work/one"
-  # The second build has another directory, cache, time and umask, and a caller with build settings.
-  (umask 077; GOCACHE="$work/cache" GOFLAGS=-tags=gateoff GOAMD64=v3 deploy/release.sh "$work/two" "$commit")
-  diff -r "$work/one" "$work/two" || die "two builds of one commit differ"
-  case $(uname -m) in
-    x86_64) arch=amd64 ;;
-    aarch64) arch=arm64 ;;
-    *) die "no binary for this machine" ;;
-  esac
-  tar -xzf "$work"/two/fencerider-*-linux-"$arch".tar.gz -C "$work"
-  binary=$(echo "$work"/fencerider-*-linux-"$arch"/fencerider)
-  said=$("$binary" version --json)
-  echo "$said"
-  case $said in *"$commit"*) ;; *) die "it does not name its commit" ;; esac
-  for f in "$work"/two/*.cdx.json; do
-    grep -q 'pkg:golang/github.com/valkey-io/valkey-go@' "$f" || die "$f does not name what is in it"
+# packages ARCH NAME: makes the .deb and the .rpm from the folder of the archive.
+packages() (
+  cd "$work/$1"
+  mv "$2" share
+  mv share/{fencerider,man,completions} .
+  sed -i 's#/usr/local/bin/fencerider#/usr/bin/fencerider#' share/deploy/systemd/*.service
+  find . -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
+  for format in deb rpm; do
+    ARCH=$1 VERSION=$version "$work/tools/nfpm" package -f "$work/src/deploy/nfpm.yaml" -t "$work/out/$2.$format" >/dev/null
   done
-  (cd "$work/two" && sha256sum --quiet -c SHA256SUMS)
-  echo "release: two builds are the same, byte for byte"
-  exit 0
-fi
+)
 
-out=${1:-dist}
-case $out in /*) ;; *) out=$root/$out ;; esac
-build "$out"
-echo "release: in $out"
+go build -modfile=.tools/release.mod -o "$work/tools/" tool
+for arch in amd64 arm64; do
+  GOOS=linux GOARCH=$arch go build -buildvcs=true -ldflags='-s -w' -o "$work/$arch/fencerider" ./cmd/fencerider
+done
+native=$work/$(go env GOHOSTARCH)/fencerider
+version=$(go version -m "$native" | awk '$1 == "mod" { print $3 }')
+case $version in '' | '(devel)' | *+dirty) die "the binary has no version: '$version'" ;; esac
+[ "${number:-$version}" = "$version" ] || die "Go names this commit $version, not $number"
+
+mkdir "$work/out"
+deploy/release-files.sh "$work/files" "$native" "$version"
+archive "$work/files/deploy/helm" fencerider >"$work/out/fencerider-$version-chart.tgz"
+for arch in amd64 arm64; do
+  name=fencerider-$version-linux-$arch
+  "$work/tools/cyclonedx-gomod" bin -json -std -noserial -notimestamp -version "$version" -output "$work/out/$name.cdx.json" "$work/$arch/fencerider" 2>"$work/sbom.log" ||
+    die "the SBOM was not made: $(tail -n 1 "$work/sbom.log")"
+  cp -r "$work/files" "$work/$arch/$name"
+  mv "$work/$arch/fencerider" "$work/$arch/$name/"
+  archive "$work/$arch" "$name" >"$work/out/$name.tar.gz"
+  packages $arch "$name"
+  echo "release: $name"
+done
+
+# The files move only when all are complete.
+(cd "$work/out" && sha256sum fencerider-* >SHA256SUMS)
+mkdir -p "$to"
+rm -f "$to"/fencerider-v*.{tar.gz,tgz,deb,rpm,cdx.json}
+mv "$work"/out/* "$to/"
+echo "release: in $to"
