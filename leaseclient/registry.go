@@ -37,7 +37,8 @@ func (r Registered) Highest() uint64 { return max(r.Token, r.RevokedThrough) }
 type Registry interface {
 	// Register notes that a lease is about to commit for the first time. It
 	// fails with a [*RegistryError] when the entry of the identity does not allow
-	// it; nothing was changed then. request names the acquisition of the lease.
+	// it; nothing was changed then. request names the acquisition of the lease; it is
+	// empty for one with [AcquireRequest].Brief.
 	Register(ctx context.Context, id Identity, token uint64, leaseID, request string) error
 	// Revoke keeps everything up to a token from being registered from now on.
 	Revoke(ctx context.Context, id Identity, token uint64) error

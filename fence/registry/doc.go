@@ -19,6 +19,10 @@
 //     already with the same values: an entry that is read may be one that too few
 //     nodes of a cluster have, and a write that enough of them took is one that
 //     the next reader meets.
+//   - A brief lease that follows this process's own is written without a read, onto the revision that
+//     the process has written. CouchDB refuses that where anybody has changed the entry since. A conflicting
+//     revision that a replication brings to a single server shows only at the next read, such as a proof.
+//   - On a server that keeps one copy, writes that wait at the same time share a request.
 //   - A cluster may answer a read from one copy that has missed a write. So an entry that
 //     a token is judged by is written again as it was read, which fails where most copies
 //     have a later revision. Where there is no entry, a probe is written that has its copies

@@ -72,7 +72,7 @@ var requestName = regexp.MustCompile(`^[0-9A-Za-z_-]{1,64}$`)
 func with(known []string, requests ...string) []string {
 	out := slices.Clone(known)
 	for _, r := range requests {
-		if !slices.Contains(out, r) {
+		if r != "" && !slices.Contains(out, r) {
 			out = append(out, r)
 		}
 	}

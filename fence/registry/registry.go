@@ -14,6 +14,7 @@ import (
 	"github.com/go-kivik/kivik/v4/couchdb"
 
 	"github.com/starintel/fencerider/fence/nodes"
+	"github.com/starintel/fencerider/fence/sharing"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
@@ -66,7 +67,9 @@ type Registry struct {
 	client *kivik.Client
 	http   *nodes.Transport
 	// copies is how many copies the server keeps of an entry; zero while it is not known.
-	copies atomic.Int32
+	copies    atomic.Int32
+	revisions revisions
+	writes    sharing.Requests[write]
 }
 
 var _ leaseclient.Registry = (*Registry)(nil)
@@ -120,6 +123,7 @@ func (r *Registry) read(ctx context.Context, id leaseclient.Identity) (*document
 	var d document
 	err := db.Get(ctx, r.idOf(id), kivik.Param("conflicts", true)).ScanDoc(&d)
 	if kivik.HTTPStatus(err) == http.StatusNotFound {
+		r.revisions.note(document{ID: r.idOf(id)})
 		return nil, none, nil
 	}
 	if err != nil {
@@ -145,8 +149,8 @@ func (r *Registry) read(ctx context.Context, id leaseclient.Identity) (*document
 
 // change replaces an entry by what f makes of it, and does so again when somebody
 // else was faster. In a cluster it looks once more behind its write: two writers can both
-// be told that they have succeeded there.
-func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(known leaseclient.Registered) (leaseclient.Registered, error)) error {
+// be told that they have succeeded there. last, when set, takes the place of the first read.
+func (r *Registry) change(ctx context.Context, id leaseclient.Identity, last *revision, f func(known leaseclient.Registered) (leaseclient.Registered, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
 	several, err := r.several(ctx)
@@ -157,8 +161,11 @@ func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(k
 	written, reached, broken := "", false, false
 	pauses := conflictPauses()
 	for attempt := range attempts {
-		d, known, err := r.read(ctx, id)
-		if err != nil {
+		var d *document
+		var known leaseclient.Registered
+		if attempt == 0 && last != nil {
+			d, known = &document{Rev: last.rev}, leaseclient.Registered{Identity: id, RevokedThrough: last.revoked, Requests: last.requests}
+		} else if d, known, err = r.read(ctx, id); err != nil {
 			return err
 		}
 		next, err := f(known)
@@ -183,9 +190,11 @@ func (r *Registry) change(ctx context.Context, id leaseclient.Identity, f func(k
 		if d != nil {
 			doc.Rev = d.Rev
 		}
-		written, err = db.Put(ctx, doc.ID, doc)
+		written, err = r.put(ctx, doc, several)
 		switch {
 		case err == nil:
+			doc.Rev = written
+			r.revisions.note(doc)
 			// The revisions that lost say nothing any more; one that stays is
 			// read again next time.
 			if d != nil {
@@ -238,7 +247,11 @@ func conflictPauses() retry.Backoff {
 
 // Register implements [leaseclient.Registry].
 func (r *Registry) Register(ctx context.Context, id leaseclient.Identity, token uint64, leaseID, request string) error {
-	return r.change(ctx, id, func(known leaseclient.Registered) (leaseclient.Registered, error) {
+	var last *revision
+	if request == "" {
+		last = r.revisions.before(r.idOf(id), token)
+	}
+	return r.change(ctx, id, last, func(known leaseclient.Registered) (leaseclient.Registered, error) {
 		if token < known.Token || token <= known.RevokedThrough || token == known.Token && leaseID != known.LeaseID {
 			return known, &leaseclient.RegistryError{Known: known, Token: token, LeaseID: leaseID}
 		}
@@ -249,7 +262,7 @@ func (r *Registry) Register(ctx context.Context, id leaseclient.Identity, token 
 
 // Revoke implements [leaseclient.Registry].
 func (r *Registry) Revoke(ctx context.Context, id leaseclient.Identity, token uint64) error {
-	return r.change(ctx, id, func(known leaseclient.Registered) (leaseclient.Registered, error) {
+	return r.change(ctx, id, nil, func(known leaseclient.Registered) (leaseclient.Registered, error) {
 		known.RevokedThrough = max(known.RevokedThrough, token)
 		return known, nil
 	})
@@ -268,7 +281,7 @@ func (r *Registry) Lookup(ctx context.Context, id leaseclient.Identity) (leasecl
 		return known, err
 	}
 	known := leaseclient.Registered{Identity: id}
-	err = r.change(ctx, id, func(k leaseclient.Registered) (leaseclient.Registered, error) {
+	err = r.change(ctx, id, nil, func(k leaseclient.Registered) (leaseclient.Registered, error) {
 		known = k
 		return k, nil
 	})
