@@ -38,6 +38,9 @@ type AcquireRequest struct {
 	// Replaces is the lease of StarIntel that came with the caller's job. While no adopter holds that
 	// lease, it is no conflict: the new lease takes its place in one step, with a higher token.
 	Replaces StarIntelLease
+	// Brief says that the lease is for a job or a write that follows at once, and that the request is
+	// not repeated once it has been answered. The store registers such a lease with its grant.
+	Brief bool
 }
 
 // StarIntelLease names a lease that StarIntel has granted. The zero value names none.
@@ -68,6 +71,20 @@ type ReleaseRequest struct {
 	PrincipalID string
 	InstanceID  string
 	Token       uint64
+	// Brief, when set, says that the lease was acquired with [AcquireRequest].Brief.
+	Brief *BriefRelease
+}
+
+// BriefRelease ends a lease about which only its holder could ask. A minute later the store has forgotten
+// its requests and its id, and has only a short entry in the history.
+type BriefRelease struct {
+	// AcquiredBy is the request id of the acquisition.
+	AcquiredBy string
+	// IfIdle keeps the lease while its lock has a commit that has not ended. The error wraps [ErrNotIdle] then.
+	IfIdle bool
+	// Endings may be taken out of the log first, as those of a [BeginRequest]. A release that succeeds
+	// with IfIdle has done that.
+	Endings []Ending
 }
 
 // InspectRequest reads a record by its identity or by its lease id; exactly one

@@ -15,6 +15,9 @@ var ErrDamaged = errors.New("record at the lease store is damaged")
 // is recovered.
 var ErrForgotten = errors.New("lease store has lost what it acknowledged")
 
+// ErrNotIdle is wrapped by the error of a release with [BriefRelease].IfIdle that has kept the lease.
+var ErrNotIdle = errors.New("the lock has commits that have not ended")
+
 // Acquired is the result of an acquisition.
 type Acquired struct {
 	// Lease is the grant as it was first made.
@@ -29,6 +32,8 @@ type Acquired struct {
 	// Sent is the boot time at which the request left. The local end of the
 	// lease counts from here, never from when the answer arrived.
 	Sent time.Duration
+	// Settled says that earlier leases have left no unfinished commit.
+	Settled bool
 }
 
 // Renewed is the result of a renewal.

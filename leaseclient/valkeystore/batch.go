@@ -29,13 +29,19 @@ func batchable(r leaseclient.BeginRequest) bool {
 	if len(r.Commits) < 2 || r.Attempt == "" {
 		return false
 	}
+	size := 0
 	for _, c := range r.Commits {
 		if !c.Once || c.Kind != r.Commits[0].Kind {
 			return false
 		}
+		size += len(c.Effect)
 	}
-	return true
+	return r.Commits[0].Kind != leaseclient.KindDocument || size <= maxDocumentBatch
 }
+
+// maxDocumentBatch bounds the bytes of documents in one entry. Documents are settled one by one, and
+// each time a script reads the whole entry.
+const maxDocumentBatch = 1 << 20
 
 // plural is the kind of an entry for many commits.
 func plural(k leaseclient.Kind) leaseclient.Kind {

@@ -36,10 +36,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 	var whole *batch
 	var texts []string
 	in := 0 // the shard
-	ended := members(r.Endings)
-	if len(ended.rest) > 0 || len(ended.told) > 0 {
-		ended.batches = nil // these are for a call of their own
-	}
+	ended := along(r.Endings)
 	a, err := s.begin(ctx, call{
 		op: op, script: scripts.begin, lockKey: r.Ref.LockKey, identity: r.Ref.Identity, guarded: true, deadline: r.Deadline,
 		args: func(_ *layout, shard int) []string {
@@ -58,12 +55,12 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 				attempt, strconv.Itoa(len(commits)),
 				s.witness(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quiet()),
 				r.Writer, strconv.FormatUint(r.Settled, 10), strconv.Itoa(size), r.After, strconv.Itoa(width),
-				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(ended.batches)/2))
+				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(ended)/2))
 			args = slices.Grow(args, 3*len(commits))
 			for _, c := range commits {
 				args = append(args, c.ID, string(c.Effect))
 			}
-			return append(append(args, texts...), ended.batches...)
+			return append(append(args, texts...), ended...)
 		},
 	}, r.Ref)
 	if err != nil {

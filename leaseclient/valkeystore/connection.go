@@ -176,6 +176,9 @@ func (s *Store) Close() {
 	if !s.closed.Swap(true) {
 		close(s.done)
 	}
+	for _, r := range s.registering {
+		r.cancel()
+	}
 	s.mu.Unlock()
 	if c := s.client.Swap(nil); c != nil {
 		c.client.Close()

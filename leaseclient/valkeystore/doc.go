@@ -38,6 +38,7 @@
 //	rnw:<l>         hash    first results of the renewals of one lease
 //	lid:<l>         hash    evidence of a lease and its terminal state
 //	hist:<d>        list    terminal records, the latest first, bounded
+//	brief:<d>       list    the same for brief leases, one short row each
 //	logq:<d>        zset    ids of open commits and batches by their position in the log
 //	logm:<d>        hash    what is known of each
 //	loge:<d>        hash    the effect of each
@@ -48,6 +49,8 @@
 //	claim:<d>       hash    who may settle the log, and until when
 //	qtn:<d>, qte:<d> hash   quarantined commits and their effects
 //	aside           zset    digests of locks with quarantined commits
+//	about:<h>       hash    description of a process; activity:<h> says what it does, and the
+//	                        zset processes orders both; bounded
 //	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
 //	                        it stands there, and its adopter; only with [Options].StarIntelPrefix
 //
@@ -125,6 +128,20 @@
 //   - Each key is changed by one command for the whole batch.
 //   - The fence has Begins of a lock share a call, which takes earlier endings along. So under
 //     load a batch costs one call and one write to the disk, not two.
+//
+// # What a job costs
+//
+// A lease that a sidecar acquires for one job or write is brief ([leaseclient.AcquireRequest].Brief).
+// A job that writes, publishes and acknowledges makes five calls:
+//
+//   - The grant says whether the log is empty, and names the server's history. The lease is
+//     registered under that history while the worker reads. begin.lua checks this as for any lease.
+//   - Each of the three Begins takes the previous ending along.
+//   - The release takes the last ending along, and is refused while the log has an entry. It cuts
+//     first results and evidence to a minute, and writes a row into the list "brief".
+//
+// A brief lease that ends in any other way is kept like every lease. Earlier releases pass over the
+// list "brief": they decide nothing by the history of another process's brief leases.
 //
 // # Decisions
 //

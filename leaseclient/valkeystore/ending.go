@@ -118,3 +118,23 @@ func byReceipt(claimer string, endings []leaseclient.Ending) []string {
 	copy(args, []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.FormatUint(size, 10), strconv.Itoa(n), strconv.Itoa(len(told) / 3)})
 	return append(args, told...)
 }
+
+// along makes the arguments for endings that another call takes along, see end_batches in
+// scripts/lib/batch.lua. It returns nil where they need a call of their own.
+func along(endings []leaseclient.Ending) []string {
+	m := members(endings)
+	// receipts.lua ends many single commits faster.
+	if len(m.told) > 0 || len(m.rest) > maxSingleAlong {
+		return nil
+	}
+	for _, e := range m.rest {
+		if _, ok := parseReceipt(e); !ok || !e.Forget || markOf(e.Outcome) == 0 {
+			return nil
+		}
+		m.batches = append(m.batches, e.ID, e.Receipt)
+	}
+	return m.batches
+}
+
+// maxSingleAlong bounds the endings of single commits that another call takes along.
+const maxSingleAlong = 16

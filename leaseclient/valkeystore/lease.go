@@ -53,7 +53,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 	}
 	switch a.code {
 	case "lease_acquired":
-		lease, err := a.lease(2, key, "")
+		lease, err := a.lease(4, key, "")
 		if err != nil {
 			return nil, unknown(op, err)
 		}
@@ -61,11 +61,14 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		if err != nil {
 			return nil, unknown(op, err)
 		}
-		out := &leaseclient.Acquired{Lease: *lease, Replayed: a.rest[0] == "replayed", Current: current, Now: a.now, Sent: a.sent}
+		out := &leaseclient.Acquired{Lease: *lease, Replayed: a.rest[0] == "replayed", Current: current, Now: a.now, Sent: a.sent, Settled: a.rest[3] == "settled"}
 		if !out.Replayed && s.late(a, lease) {
 			if out.Current, err = s.stateOf(ctx, op, lease.LeaseID); err != nil {
 				return nil, err
 			}
+		}
+		if r.Brief && out.Current == leaseclient.StateActive {
+			s.registerAhead(ctx, lease.Ref(), a.rest[2])
 		}
 		return out, nil
 	case "lease_conflict":
@@ -172,22 +175,36 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 		return nil, err
 	}
 	key := r.Identity.LockKey()
+	var acquisition, ifIdle string
+	var endings []string
+	if b := r.Brief; b != nil {
+		acquisition, endings = requestName("acquire", digestText(key), r.PrincipalID, b.AcquiredBy), along(b.Endings)
+		if b.IfIdle {
+			ifIdle = "1"
+		}
+	}
 	a, err := s.do(ctx, call{
 		op: op, script: scripts.release, lockKey: key, identity: r.Identity, deadline: r.Deadline, repeated: r.Repeated,
 		args: func(*layout, int) []string {
-			return append(identityArgs(r.Identity),
+			args := append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.PrincipalID, r.RequestID),
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
-				s.retention(s.opts.Policy.MaxLifetimeCeiling))
+				s.retention(s.opts.Policy.MaxLifetimeCeiling), acquisition, millis(briefFor), ifIdle,
+				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(endings)/2))
+			return append(args, endings...)
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
+	if a.code == "in_flight" && ifIdle != "" {
+		return nil, unavailable(op, leaseclient.ErrNotIdle)
+	}
 	lease, replayed, err := s.mutated(op, "lease_released", a, key, r.LeaseID)
 	if err != nil {
 		return nil, err
 	}
+	s.forgetRegistration(r.LeaseID)
 	return &leaseclient.Released{Lease: *lease, Replayed: replayed, Now: a.now}, nil
 }
 

@@ -100,6 +100,10 @@ const (
 // memory only; until then whoever comes by records that the lease has expired.
 const reclamation = 24 * time.Hour
 
+// briefFor is how long the requests and the id of a brief lease are remembered after its release. A copy
+// of its acquisition that the network has held back for longer is past its deadline.
+const briefFor = time.Minute
+
 // withDefaults fills what was left out and refuses what cannot be.
 func (o Options) withDefaults() (Options, error) {
 	def := func(d *time.Duration, v time.Duration) {

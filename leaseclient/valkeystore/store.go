@@ -49,6 +49,8 @@ type Store struct {
 	time     timekeeper
 	// registered says under which history a lease was registered.
 	registered map[string]string
+	// registering has the registrations that are under way, by lease id.
+	registering map[string]*registration
 	// replayAsked is when the server was last asked what its next start keeps, on the
 	// boot clock; zero for never.
 	replayAsked time.Duration
@@ -100,7 +102,8 @@ func Open(o Options) (*Store, error) {
 	o.MinReplicas = max(0, o.MinReplicas)
 	return &Store{
 		opts: o, keys: keys, starIntel: starIntel, clientOption: co, dialing: make(chan struct{}, 1), dedicated: make(chan struct{}, maxDedicated),
-		done: make(chan struct{}), registered: make(map[string]string), single: make(map[int]bool), adopter: leaseclient.NewID("adopter"),
+		done: make(chan struct{}), registered: make(map[string]string), registering: make(map[string]*registration),
+		single: make(map[int]bool), adopter: leaseclient.NewID("adopter"),
 	}, nil
 }
 

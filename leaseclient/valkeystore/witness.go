@@ -86,6 +86,9 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 // that. It waits while the effects of what the store may have forgotten are under
 // way.
 func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*answer, error) {
+	if err := s.awaitRegistration(ctx, ref.LeaseID); err != nil {
+		return nil, unavailable(c.op, fmt.Errorf("register the lease: %w", err))
+	}
 	for asked := 0; ; {
 		a, err := s.do(ctx, c)
 		if err != nil {
@@ -126,33 +129,6 @@ func (s *Store) rest(ctx context.Context, d time.Duration, deadline time.Time) e
 	}
 	retry.Sleep(ctx, d)
 	return ctx.Err()
-}
-
-// register notes at the registry that a lease is about to commit, under the
-// history of the store at that time.
-func (s *Store) register(ctx context.Context, op string, ref leaseclient.Ref, history, requestID string) error {
-	request := requestName("acquire", digestText(ref.LockKey), ref.OwnerPrincipalID, requestID)
-	err := s.opts.Registry.Register(ctx, ref.Identity, ref.Token, ref.LeaseID, request)
-	if refused, ok := errors.AsType[*leaseclient.RegistryError](err); ok {
-		return s.suspect(ctx, op, ref.Identity, "lease", ref.LeaseID, ref.Token, fmt.Errorf("%w: %w", ErrForgotten, refused))
-	}
-	if err != nil {
-		return unavailable(op, fmt.Errorf("register the lease: %w", err))
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.registered) >= maxRegistered {
-		clear(s.registered)
-	}
-	s.registered[ref.LeaseID] = history
-	return nil
-}
-
-// registeredUnder is the history under which a lease was registered.
-func (s *Store) registeredUnder(leaseID string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.registered[leaseID]
 }
 
 // suspect has the store judge once more what the witness contradicts, and closes

@@ -15,7 +15,7 @@ token, count, width, ending = tonumber(token), tonumber(count), tonumber(width),
 -- Behind these arguments come
 --   * id and effect of each commit,
 --   * the text of each entry from its size on, and
---   * id and marks of each batch of which commits have ended.
+--   * the endings that come along, see end_batches.
 -- The script only adds position and times to a text: joining texts in a script takes the server
 -- longer than writing the records of the entry.
 local ids_and_effects, entry_texts = 28, 27 + 2 * count
@@ -133,6 +133,7 @@ end
 local seq, not_after = fence and fence.seq or 0, NOW + tonumber(bound)
 local ends = text(fresh > 0 and lease.expires_at or 0)
 local out = { 'begun', text(NOW), text(seq + 1), text(not_after), ends, '0' }
+local ended_flag = #out
 local times = table.concat({ '', text(token), text(NOW), text(not_after), ends, '' }, ' ')
 -- Each kind of record is written by one command for all commits.
 local order, written, effects, n, with_effect = {}, {}, {}, 0, 0
@@ -161,19 +162,11 @@ if fresh > 0 then
   redis.call('ZADD', lock('logq'), unpack(order))
   redis.call('HSET', lock('logm'), unpack(written))
   if with_effect > 0 then redis.call('HSET', lock('loge'), unpack(effects)) end
-  local free, claim = 0, nil
-  if ending > 0 then
-    -- Endings are part of the same write. Where a settler may be at work or an entry is damaged,
-    -- nothing is ended, and the client sends the endings in a call of their own.
-    claim, damage = load_claim()
-    if not damage and not (claim and claim.stands > 0 and not claim.own) then
-      local ended, bytes_free = end_batches(entry_texts + count + 1, ending, keep_ms, keep_entries)
-      if ended then free, out[6] = bytes_free, '1' end
-    end
-  end
-  redis.call('HSET', lock('fence'), 'seq', text(seq), 'log_bytes', text(math.max(0, fence.log_bytes + bytes - free)), 'hwm', text(token),
-    'hwm_lease', lease_id)
-  if free > 0 then
+  local free = end_along(entry_texts + count + 1, ending, keep_ms, keep_entries)
+  if free then out[ended_flag] = '1' end
+  redis.call('HSET', lock('fence'), 'seq', text(seq), 'log_bytes', text(math.max(0, fence.log_bytes + bytes - (free or 0))),
+    'hwm', text(token), 'hwm_lease', lease_id)
+  if free then
     list_unsettled()
   elseif not head then
     redis.call('ZADD', PREFIX .. 'unsettled', text(not_after), DIGEST)

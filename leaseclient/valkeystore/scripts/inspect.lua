@@ -39,7 +39,7 @@ if no then return no end
 -- The last lease of the identity is told when it ran out: its holder did not say
 -- that it was done with it.
 local last
-last, damage = last_ended(fence)
+last, damage = last_ended('hist', fence)
 if damage then return corrupt(damage) end
 if last and last.state == 'expired' then return with_record({ 'lease_inspected', text(NOW) }, last) end
 return { 'lease_not_found', text(NOW) }

@@ -56,7 +56,7 @@ if fence then
   local what = redis.call('HEXISTS', PREFIX .. 'corrupt', DIGEST) == 1 and each_ended(fence, function() return false end)
   if what then
     removed = what
-    if not dry then redis.call('DEL', lock('hist')) end
+    if not dry then redis.call('DEL', lock('hist'), lock('brief')) end
   end
   local lease
   lease, damage = load_lease(fence)

@@ -1,6 +1,11 @@
 #!lua flags=allow-oom
 -- Gives back the lease of exactly this owner, instance and token.
-local request_digest, request, lease_id, principal, instance, token, retention = unpack(ARGV, 7)
+local request_digest, request, lease_id, principal, instance, token, retention,
+  acquisition, brief_ms, -- for a brief lease, the request that has acquired it, and how long that is remembered
+  if_idle, -- not empty where the lease stays while the log has an entry
+  keep_ms, keep_entries, ending = unpack(ARGV, 7, 19) -- as in begin.lua
+local endings_at = 20
+
 local no = closed()
 if no then return no end
 
@@ -32,7 +37,24 @@ local _, head
 _, head, damage = load_log(fence)
 if damage then return corrupt(damage) end
 
-retire(lease, 'released', NOW, retention, { ended_by = principal })
+local free = end_along(endings_at, tonumber(ending), keep_ms, keep_entries)
+if free then
+  redis.call('HSET', lock('fence'), 'log_bytes', text(math.max(0, fence.log_bytes - free)))
+  head = list_unsettled()
+end
+if if_idle ~= '' and redis.call('ZCARD', lock('logq')) > 0 then return { 'in_flight', text(NOW) } end
+
+-- A caller that has renewed the lease may repeat that, and its result needs the evidence.
+local acquired = PREFIX .. 'idem:' .. acquisition
+local brief = acquisition ~= '' and redis.pcall('HGET', acquired, 'lease_id') == lease_id
+  and redis.call('EXISTS', PREFIX .. 'rnw:' .. lease_id) == 0
+-- An inspection reads only the list "hist" to learn whether the last lease has run out.
+local last = brief and last_ended('hist', fence)
+if brief then retention = brief_ms end
+retire(lease, 'released', NOW, retention, { ended_by = principal }, brief and not (last and last.state == 'expired'))
+if brief then
+  for _, key in ipairs({ acquired, PREFIX .. 'lid:' .. lease_id }) do redis.call('PEXPIREAT', key, text(NOW + tonumber(retention))) end
+end
 -- What the holder left behind may be swept as soon as it is old enough, not only
 -- when the lease would have run out.
 if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST) end

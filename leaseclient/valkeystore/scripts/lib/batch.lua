@@ -111,7 +111,8 @@ local function end_batch(e, keep_ms, keep_entries)
 end
 
 -- end_batches notes how commits of batches have ended. The arguments from a place on are the id
--- and the marks of so many batches. It returns the entries and how many bytes are free then;
+-- and the marks of so many batches. A single commit whose outcome nobody asks for may be among
+-- them, with its receipt in the place of the marks. It returns the entries and how many bytes are free then;
 -- nothing where one is not there, or not as its writer knows it; and a text for damage.
 local function end_batches(from, count, keep_ms, keep_entries)
   local ids, entries, free = {}, {}, 0
@@ -120,16 +121,28 @@ local function end_batches(from, count, keep_ms, keep_entries)
   for i, id in ipairs(ids) do
     local e = metas[i] and parse_entry(metas[i])
     if metas[i] and not e then return nil, nil, 'log: an entry is damaged' end
-    if not e or e.count ~= #ARGV[from + 2 * i - 1] then return nil end
-    e.id, e.meta = id, metas[i]
+    local given = ARGV[from + 2 * i - 1]
+    if not e or (e.count and e.count ~= #given) or (not e.count and given ~= metas[i]) then return nil end
+    e.id, e.meta, e.given = id, metas[i], given
     entries[i] = e
   end
   if not placed(entries) then return nil, nil, 'log: an entry is damaged' end
-  for i, e in ipairs(entries) do
-    mark(e, ARGV[from + 2 * i - 1])
+  for _, e in ipairs(entries) do
+    if e.count then mark(e, e.given) else e.marks = '' end
     free = free + end_batch(e, keep_ms, keep_entries)
   end
   return entries, free
+end
+
+-- end_along is end_batches for a script that takes endings along. It returns how many bytes are free
+-- then. Where a settler may be at work or an entry is damaged, it ends nothing and returns nothing:
+-- the client sends the endings in a call of their own.
+local function end_along(from, count, keep_ms, keep_entries)
+  if count == 0 then return nil end
+  local claim, damage = load_claim()
+  if damage or (claim and claim.stands > 0 and not claim.own) then return nil end
+  local _, free = end_batches(from, count, keep_ms, keep_entries)
+  return free
 end
 
 -- times_at are the times of one commit of a batch, as its ending repeats them.

@@ -1,16 +1,15 @@
 -- What makes a record the active lease of its lock.
 
 -- ungrantable says what is damaged of a lock without an active lease. Nothing is granted
--- over it.
+-- over it. The second result is how many entries the log has.
 local function ungrantable(fence)
-  local _, _, damage = load_log(fence)
-  if damage then return damage end
-  _, damage = last_ended(fence)
+  local entries, _, damage = load_log(fence)
+  damage = damage or select(2, last_ended('hist', fence)) or select(2, last_ended('brief', fence))
   if damage then return damage end
   if not fence and redis.call('EXISTS', lock('done'), lock('qtn')) > 0 then
     return 'fence: the counter is gone, its log is not'
   end
-  return nil
+  return nil, entries
 end
 
 -- prove_counter answers a grant whose counter the witness must prove first: a server that may

@@ -84,23 +84,46 @@ local function notify(what, r)
   redis.pcall('PUBLISH', channel, table.concat({ '1', what, LOCK_KEY, r.lease_id, text(r.fencing_token) }, ' '))
 end
 
-local MAX_HISTORY = 100
+-- The history of a lock is in two lists, each with the latest entry first. "hist" has JSON objects.
+-- "brief" has the leases that a sidecar has acquired and released by itself: a row of these
+-- fields for each, with one space between them. Only the last may hold spaces itself.
+local MAX_HISTORY = { hist = 100, brief = 20 }
 local HISTORY_MS = 30 * DAY_MS
+local ROW = {
+  'fencing_token', 'acquired_at', 'renewed_at', 'expires_at', 'ended_at', 'ttl_ms', 'maximum_lifetime_ms', 'lease_id',
+  'owner_principal_id', 'owner_client_id', 'owner_credential_id', 'service_instance_id', 'execution_id', 'job_id', 'trace_id',
+  'request_id', 'metadata',
+}
 
--- history_damage says what is wrong with the history as a key.
-local function history_damage()
-  local key = lock('hist')
+-- history_damage says what is wrong with a list of the history as a key.
+local function history_damage(list)
+  local key = lock(list)
   local n = redis.pcall('LLEN', key)
   if type(n) ~= 'number' then return 'history: wrong type' end
   if n > 0 and not leaves(key) then return 'history: it never leaves the store' end
   return nil, n
 end
 
--- history_entry reads one terminal record.
-local function history_entry(v, fence)
-  local ok, r = pcall(cjson.decode, v)
-  if not ok or type(r) ~= 'table' then return nil, 'history: an entry is malformed' end
+-- parse_row and parse_object return the texts of an entry by their names.
+local function parse_row(v, fence)
+  local values = { string.match(v, '^' .. string.rep('(%S+) ', #ROW - 1) .. '(.*)$') }
+  local r = { record_version = '1', lock_key = LOCK_KEY, state = 'released' }
+  for i, name in ipairs(ROW) do r[name] = values[i] end
+  r.ended_by = r.owner_principal_id
+  set_identity(r, fence.identity)
+  return r
+end
+local function parse_object(v)
+  local r = cjson.decode(v)
   for _, name in ipairs(FIELDS) do r[name] = type(r[name]) == 'string' and r[name] end
+  return r
+end
+
+-- history_entry reads one terminal record.
+local function history_entry(list, v, fence)
+  if not fence then return nil, 'history: there is no counter' end
+  local ok, r = pcall(list == 'brief' and parse_row or parse_object, v, fence)
+  if not ok then return nil, 'history: an entry is malformed' end
   local damage
   r, damage = judge('history', r, fence)
   if damage then return nil, damage end
@@ -115,29 +138,40 @@ end
 -- each_ended calls f for every terminal record, the latest first, until it returns true.
 -- It returns what is wrong with one of them or with their order.
 local function each_ended(fence, f)
-  local last, entry, damage = nil, nil, history_damage()
+  local damage = history_damage('hist') or history_damage('brief')
   if damage then return damage end
-  for _, v in ipairs(redis.call('LRANGE', lock('hist'), 0, -1)) do
-    entry, damage = history_entry(v, fence)
-    if damage then return damage end
+  local function reader(list)
+    local all, i = redis.call('LRANGE', lock(list), 0, -1), 0
+    return function()
+      local entry
+      i = i + 1
+      if all[i] and not damage then entry, damage = history_entry(list, all[i], fence) end
+      return entry
+    end
+  end
+  local next_whole, next_brief = reader('hist'), reader('brief')
+  local whole, brief, last = next_whole(), next_brief(), nil
+  while (whole or brief) and not damage do
+    local entry = whole and (not brief or whole.fencing_token > brief.fencing_token) and whole or brief
     if last and entry.fencing_token >= last then return 'history: its entries are not in the order of their tokens' end
     last = entry.fencing_token
     if f(entry) then return nil end
+    if entry == whole then whole = next_whole() else brief = next_brief() end
   end
-  return nil
+  return damage
 end
 
--- last_ended reads the latest terminal record, nil where there is none.
-local function last_ended(fence)
-  local damage, n = history_damage()
+-- last_ended reads the latest terminal record of a list, nil where there is none.
+local function last_ended(list, fence)
+  local damage, n = history_damage(list)
   if damage or n == 0 then return nil, damage end
-  return history_entry(redis.call('LINDEX', lock('hist'), 0), fence)
+  return history_entry(list, redis.call('LINDEX', lock(list), 0), fence)
 end
 
 -- unretirable says what keeps retire() from writing: it overwrites evidence and
 -- adds to history and indexes, and damage there must stay to be looked at.
 local function unretirable(r, fence)
-  local damage = history_damage()
+  local damage = history_damage('hist') or history_damage('brief')
   if damage then return damage end
   local _
   _, damage = evidence_of(r.lease_id, fence)
@@ -149,8 +183,8 @@ end
 -- retire keeps the terminal evidence of a record and takes the record out of
 -- force. The evidence is kept for as long as a result may point at it: so many
 -- milliseconds from now, or, without a number, as long as it is kept already.
--- The last argument holds more members of the history entry.
-local function retire(r, state, at, retention, more)
+-- "more" holds more members of the history entry, and "brief" makes the entry a row.
+local function retire(r, state, at, retention, more, brief)
   local key = PREFIX .. 'lid:' .. r.lease_id
   r.state = state
   local flat, entry = with_record({}, r, true), {}
@@ -163,9 +197,12 @@ local function retire(r, state, at, retention, more)
   elseif redis.call('PEXPIRETIME', key) < 0 then
     keep(key, DAY_MS)
   end
-  redis.call('LPUSH', lock('hist'), cjson.encode(entry))
-  redis.call('LTRIM', lock('hist'), 0, MAX_HISTORY - 1)
-  redis.call('PEXPIRE', lock('hist'), HISTORY_MS)
+  local list, row = brief and 'brief' or 'hist', {}
+  for i, name in ipairs(ROW) do row[i] = entry[name] end
+  if redis.call('LPUSH', lock(list), brief and table.concat(row, ' ') or cjson.encode(entry)) > MAX_HISTORY[list] then
+    redis.call('LTRIM', lock(list), 0, MAX_HISTORY[list] - 1)
+  end
+  redis.call('PEXPIRE', lock(list), HISTORY_MS)
   for _, name in ipairs(indexes(r)) do redis.call('ZREM', name, DIGEST) end
   redis.call('DEL', lock('lease'))
   hook_retire(r, state, entry.ended_by)

@@ -271,7 +271,7 @@ local function keep_endings(endings, ms, most)
 end
 
 -- list_unsettled puts the lock into the list of unsettled ones by its first entry. A lock
--- whose log is empty leaves the list, and nobody's claim stands any more.
+-- whose log is empty leaves the list, and nobody's claim stands any more. It returns that entry.
 local function list_unsettled()
   local head = first_entry()
   if head then
@@ -280,4 +280,5 @@ local function list_unsettled()
     redis.call('ZREM', PREFIX .. 'unsettled', DIGEST)
     redis.call('DEL', lock('claim'))
   end
+  return head
 end

@@ -1,0 +1,188 @@
+package valkeystore
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// acquireBrief expects the grant of a brief lease.
+func (f *fixture) acquireBrief(t *testing.T, id leaseclient.Identity) *leaseclient.Acquired {
+	t.Helper()
+	r := acquireRequest(id, "one")
+	r.Brief = true
+	a, err := f.Acquire(t.Context(), r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+// releaseBrief releases a brief lease unless commits are open, and expects an error or none.
+func (f *fixture) releaseBrief(t *testing.T, l leaseclient.Lease, want error, endings ...leaseclient.Ending) {
+	t.Helper()
+	r := releaseRequest(l)
+	r.Brief = &leaseclient.BriefRelease{AcquiredBy: l.RequestID, IfIdle: true, Endings: endings}
+	if _, err := f.Release(t.Context(), r); !errors.Is(err, want) {
+		t.Fatalf("release: %v, want %v", err, want)
+	}
+}
+
+// beginAlong begins one commit, takes endings along, and returns the commit's own ending.
+func (f *fixture) beginAlong(t *testing.T, l leaseclient.Lease, id string, endings ...leaseclient.Ending) leaseclient.Ending {
+	t.Helper()
+	r := beginRequest(l, commit(id))
+	r.Endings = endings
+	b, err := f.Begin(t.Context(), r)
+	if err != nil || b.Ended != (len(endings) > 0) {
+		t.Fatalf("%+v %v", b, err)
+	}
+	return leaseclient.Ending{ID: r.Commits[0].ID, Outcome: leaseclient.OutcomeConfirmed, Attempt: r.Attempt, Receipt: b.Commits[0].Receipt, Forget: true}
+}
+
+// lasting returns the keys that outlive what is kept of a brief lease, without the markers.
+func (f *fixture) lasting(t *testing.T) []string {
+	t.Helper()
+	keys, err := f.raw(t, "KEYS", "{"+f.ns+":*}:*:*").AsStrSlice()
+	if err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(keys)
+	return slices.DeleteFunc(keys, func(key string) bool {
+		left, _ := f.raw(t, "PTTL", key).AsInt64()
+		return left != -1 && left <= briefFor.Milliseconds()
+	})
+}
+
+func TestBriefReleaseNeedsAllEndingsAndLeavesCounterAndHistory(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquireBrief(t, id).Lease
+	last := f.beginAlong(t, l, "2", f.beginAlong(t, l, "1"))
+	forged := last
+	forged.Receipt += "x"
+	f.releaseBrief(t, l, leaseclient.ErrNotIdle)
+	f.releaseBrief(t, l, leaseclient.ErrNotIdle, forged)
+
+	claim := f.key(t, "claim", id)
+	f.raw(t, "HSET", claim, "claimer", "settler", "until", "9000000000000")
+	f.raw(t, "EXPIRE", claim, "600")
+	f.releaseBrief(t, l, leaseclient.ErrNotIdle, last)
+	f.raw(t, "DEL", claim)
+
+	f.releaseBrief(t, l, nil, last)
+	if got, want := f.lasting(t), []string{f.key(t, "brief", id), f.key(t, "fence", id)}; !slices.Equal(got, want) {
+		t.Errorf("the store keeps %v", got)
+	}
+	if n := f.hash(t, f.key(t, "fence", id))["log_bytes"]; n != "0" || f.exists(t, f.shardKey(t, "unsettled", id)) {
+		t.Errorf("the log has %s bytes, or is listed as unsettled", n)
+	}
+	// A copy of the acquisition arrives late.
+	again := acquireRequest(id, "one")
+	again.RequestID = l.RequestID
+	if a, err := f.Acquire(t.Context(), again); err != nil || a.Current != leaseclient.StateReleased {
+		t.Errorf("%+v %v", a, err)
+	}
+}
+
+func TestBriefReleaseKeepsWhatACallerMayRepeat(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquireBrief(t, id).Lease
+	if _, err := f.Renew(t.Context(), renewRequest(l)); err != nil {
+		t.Fatal(err)
+	}
+	f.releaseBrief(t, l, nil)
+	if !slices.Contains(f.lasting(t), f.shardKey(t, "lid:"+l.LeaseID, id)) {
+		t.Error("the result of the renewal outlives its evidence")
+	}
+}
+
+func TestAcquireSaysWhetherCommitsAreLeft(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	first := f.acquireBrief(t, id)
+	f.begin(t, first.Lease, "1")
+	f.release(t, first.Lease)
+	if second := f.acquireBrief(t, id); !first.Settled || second.Settled {
+		t.Errorf("settled: %v at first, %v behind an open commit", first.Settled, second.Settled)
+	}
+}
+
+func TestHistoryHasTheLastBriefLeasesWholeAmongTheOthers(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	var want, got []leaseclient.Lease
+	for i := range 27 {
+		l := f.acquireBrief(t, id).Lease
+		if i%9 == 0 {
+			f.release(t, l)
+		} else {
+			f.releaseBrief(t, l, nil)
+		}
+		// Of 24 brief leases the first four go.
+		if l.State = leaseclient.StateReleased; i == 0 || i > 4 {
+			want = slices.Insert(want, 0, l)
+		}
+	}
+	for r := (leaseclient.HistoryRequest{Identity: id, Limit: 4}); got == nil || r.Cursor != ""; {
+		r.Deadline = soon()
+		page, err := f.History(t.Context(), r)
+		if err != nil || len(page.Entries) == 0 {
+			t.Fatal(page, err)
+		}
+		for _, e := range page.Entries {
+			if got = append(got, e.Lease); e.EndedBy != e.Lease.PrincipalID {
+				t.Errorf("ended by %q", e.EndedBy)
+			}
+		}
+		r.Cursor = page.Next
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v\nwant %+v", got, want)
+	}
+}
+
+func TestInspectForgetsAnExpiredLeaseBehindABriefOne(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	f.expire(t, f.acquireBrief(t, id).Lease)
+	f.releaseBrief(t, f.acquireBrief(t, id).Lease, nil)
+	_, err := f.Inspect(t.Context(), leaseclient.InspectRequest{Identity: id, Deadline: soon()})
+	wantCode(t, err, leaseclient.CodeNotFound)
+}
+
+func TestBriefHistoryThatContradictsTheCounterStopsGrants(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	for name, damage := range map[string][]string{
+		"no-counter": {"DEL", "fence"}, "lower-counter": {"HSET", "fence", "token", "1"},
+		"half-a-row": {"LSET", "brief", "0", "2 17"}, "no-list": {"SET", "brief", "x"}, "no-expiry": {"PERSIST", "brief"},
+	} {
+		id := testIdentity(name)
+		for range 2 {
+			f.releaseBrief(t, f.acquireBrief(t, id).Lease, nil)
+		}
+		damage[1] = f.key(t, damage[1], id)
+		f.raw(t, damage...)
+		if _, err := f.Acquire(t.Context(), acquireRequest(id, "two")); !errors.Is(err, ErrCorrupt) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestBriefLeaseCommitsOnlyWhenItIsRegistered(t *testing.T) {
+	t.Parallel()
+	for name, refusal := range map[string]error{"agrees": nil, "is down": errors.New("down"), "objects": &leaseclient.RegistryError{}} {
+		registry, id, asked := &witness{}, testIdentity("a"), 0
+		registry.meanwhile = func() { registry.err, asked = refusal, asked+1 }
+		f := newFixture(t, func(o *Options) { o.Registry = registry })
+		_, err := f.Begin(t.Context(), beginRequest(f.acquireBrief(t, id).Lease, commit("1")))
+		if accepted := len(f.logged(t, id)) > 0; accepted != (refusal == nil) || accepted && asked != 1 || errors.Is(err, ErrForgotten) != (name == "objects") {
+			t.Errorf("the registry %s: asked %d times, accepted %v, %v", name, asked, accepted, err)
+		}
+	}
+}
