@@ -19,6 +19,8 @@ type Saved struct {
 	LeaseID     string               `json:"lease_id"`
 	Token       uint64               `json:"fencing_token"`
 	PrincipalID string               `json:"owner_principal_id"`
+	ExecutionID string               `json:"execution_id"`
+	TraceID     string               `json:"trace_id"`
 	// LastToken ends the row of this sidecar's leases that began with the job's.
 	LastToken uint64 `json:"last_token"`
 	// Repeated is set when the worker has done the job again.
@@ -33,7 +35,10 @@ func (t *Table) restore(all []Saved) {
 	defer t.mu.Unlock()
 	for _, s := range all {
 		j := t.add(fence.JobRequest{Queue: s.Queue, Decision: policy.Decision{Identity: s.Identity}})
-		j.ref = leaseclient.Ref{Identity: s.Identity, LockKey: s.Identity.LockKey(), LeaseID: s.LeaseID, Token: s.Token, OwnerPrincipalID: s.PrincipalID}
+		j.ref = leaseclient.Ref{
+			Identity: s.Identity, LockKey: s.Identity.LockKey(), LeaseID: s.LeaseID, Token: s.Token, OwnerPrincipalID: s.PrincipalID,
+			ExecutionID: s.ExecutionID, TraceID: s.TraceID,
+		}
 		j.lose("the sidecar was restarted")
 		j.abandoned, j.lastToken, j.until = true, s.LastToken, cmp.Or(s.Until, j.until)
 		if s.Repeated {
@@ -81,7 +86,7 @@ func (t *Table) snapshot() ([]Saved, uint64) {
 		}
 		s := Saved{
 			Identity: j.target.id, Queue: j.Queue, LeaseID: j.ref.LeaseID, Token: j.ref.Token, PrincipalID: j.ref.OwnerPrincipalID,
-			LastToken: j.lastToken, Repeated: j.repeat == repeated,
+			ExecutionID: j.ref.ExecutionID, TraceID: j.ref.TraceID, LastToken: j.lastToken, Repeated: j.repeat == repeated,
 		}
 		if j.abandoned {
 			s.Until = j.until
