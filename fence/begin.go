@@ -213,5 +213,6 @@ func (c *Coordinator) accept(req leaseclient.BeginRequest, begun *leaseclient.Be
 		}
 	}
 	c.addOpen(open)
+	c.completions.accepted(ref.LockKey, open)
 	return out
 }

@@ -55,6 +55,8 @@ type completionQueue struct {
 	// taken marks locks whose endings went along with a Begin since their timer last ran: the next
 	// Begin will probably take more.
 	taken map[string]bool
+	// gatherings are those of the locks that jobs have.
+	gatherings map[string]*Gathering
 	// pauses spaces attempts at a lock whose last one failed.
 	pauses map[string]*retry.Backoff
 	left   int
@@ -71,7 +73,7 @@ func newCompletionQueue(c *Coordinator) *completionQueue {
 	e := &completionQueue{
 		c: c, queues: make(map[string][]ending), planned: make(map[string]bool), pauses: make(map[string]*retry.Backoff),
 		held: make(map[string]bool), missed: make(map[string]bool), taken: make(map[string]bool), due: make(map[string]bool),
-		wake: make(chan struct{}, completionWorkers), empty: make(chan struct{}),
+		wake: make(chan struct{}, completionWorkers), empty: make(chan struct{}), gatherings: make(map[string]*Gathering),
 	}
 	for range completionWorkers {
 		c.spawn(e.work)
@@ -90,6 +92,7 @@ func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, afte
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.left += len(items)
+	e.gatherings[lockKey].add(items)
 	e.enqueue(lockKey, items)
 }
 
@@ -98,7 +101,7 @@ func (e *completionQueue) enqueue(lockKey string, items []ending) {
 	e.queues[lockKey] = append(e.queues[lockKey], items...)
 	// Somebody may wait for an ending that is not forgotten, so it does not gather with others.
 	urgent := !items[len(items)-1].Forget && e.pauses[lockKey] == nil
-	if !e.held[lockKey] && (urgent || !e.planned[lockKey]) {
+	if !e.held[lockKey] && !e.gatherings[lockKey].holds() && (urgent || !e.planned[lockKey]) {
 		e.plan(lockKey)
 	}
 }
@@ -126,7 +129,7 @@ func (e *completionQueue) next() (string, []ending) {
 		switch {
 		case e.held[key]:
 			e.missed[key] = true
-		case len(q) > 0:
+		case len(q) > 0 && !e.gatherings[key].holds():
 			e.held[key] = true
 			delete(e.due, key)
 			return key, q[:min(len(q), completionBatch)]
@@ -207,9 +210,12 @@ func (e *completionQueue) returned(key string, n int, ended bool) {
 	case n == 0:
 	case ended:
 		e.mu.Lock()
-		e.taken[key] = true
+		var rest time.Duration
+		if e.gatherings[key] == nil {
+			e.taken[key], rest = true, completionRest
+		}
 		e.mu.Unlock()
-		e.done(key, n, nil, completionRest)
+		e.done(key, n, nil, rest)
 	default:
 		e.mu.Lock()
 		defer e.mu.Unlock()
@@ -282,6 +288,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 
 // replan gives a lock another turn, after a pause, unless it has one. The queue is locked.
 func (e *completionQueue) replan(key string, pause time.Duration) {
+	e.gatherings[key].signal()
 	missed := e.missed[key]
 	delete(e.missed, key)
 	switch {

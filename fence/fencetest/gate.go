@@ -153,3 +153,6 @@ func (g *Gate) Open() (missing, twice []string) {
 	}
 	return missing, append([]string(nil), g.twice...)
 }
+
+// Gather holds no ending back.
+func (g *Gate) Gather(string) *fence.Gathering { return nil }

@@ -1,0 +1,54 @@
+- rule: a job keeps its lease while a commit is open
+  file: leaseclient/valkeystore/scripts/release.lua
+  from: "if if_idle ~= '' and"
+  to: "if false and"
+  package: leaseclient/valkeystore
+  test: TestBriefReleaseNeedsAllEndingsAndLeavesCounterAndHistory
+- rule: an ending that comes along needs its receipt
+  file: leaseclient/valkeystore/scripts/lib/batch.lua
+  from: "given ~= metas[i]"
+  to: "false"
+  package: leaseclient/valkeystore
+  test: TestBriefReleaseNeedsAllEndingsAndLeavesCounterAndHistory
+- rule: no ending comes along under a settler's claim
+  file: leaseclient/valkeystore/scripts/lib/batch.lua
+  from: "claim.stands > 0"
+  to: "false"
+  package: leaseclient/valkeystore
+  test: TestBriefReleaseNeedsAllEndingsAndLeavesCounterAndHistory
+- rule: a repeatable renewal keeps its evidence
+  file: leaseclient/valkeystore/scripts/release.lua
+  from: "'rnw:' .. lease_id) == 0"
+  to: "'rnw:' .. lease_id) >= 0"
+  package: leaseclient/valkeystore
+  test: TestBriefReleaseKeepsWhatACallerMayRepeat
+- rule: a grant tells of what is left
+  file: leaseclient/valkeystore/scripts/acquire.lua
+  from: "entries == 0 and"
+  to: "true and"
+  package: leaseclient/valkeystore
+  test: TestAcquireSaysWhetherCommitsAreLeft
+- rule: the history of jobs witnesses the counter
+  file: leaseclient/valkeystore/scripts/lib/grant.lua
+  from: " or select(2, last_ended('brief', fence))"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestBriefHistoryThatContradictsTheCounterStopsGrants
+- rule: a registration with the grant counts only when it succeeds
+  file: leaseclient/valkeystore/registration.go
+  from: "r.err == nil {"
+  to: "true {"
+  package: leaseclient/valkeystore
+  test: TestBriefLeaseCommitsOnlyWhenItIsRegistered
+- rule: a remembered revision is only for the next token
+  file: fence/registry/revisions.go
+  from: "token != max(last.token, last.revoked)+1"
+  to: "false"
+  package: fence/registry
+  test: TestRememberedRevisionSavesTheReadAndHidesNoChange
+- rule: the ending of a refused write is not held back
+  file: fence/gathering.go
+  from: " || v.Outcome != leaseclient.OutcomeConfirmed"
+  to: ""
+  package: fence
+  test: TestGatheringGivesEndingsToTheNextCallOfTheJob

@@ -1,0 +1,83 @@
+package fence
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// callLog accepts everything, and notes each call with its time and the number of its endings.
+type callLog struct {
+	leaseclient.CommitLog
+	start time.Time
+	mu    sync.Mutex
+	calls []string
+}
+
+func (l *callLog) note(call string, endings []leaseclient.Ending) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.calls = append(l.calls, fmt.Sprintf("%s+%d@%d", call, len(endings), time.Since(l.start).Milliseconds()))
+}
+
+func (l *callLog) Begin(_ context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	l.note("begin", r.Endings)
+	return &leaseclient.Begun{Commits: []leaseclient.BegunCommit{{Receipt: "receipt"}}, Ended: true}, nil
+}
+
+func (l *callLog) End(_ context.Context, _, _ string, endings []leaseclient.Ending) error {
+	l.note("end", endings)
+	return nil
+}
+
+// A job writes, pauses, and writes again. Its second commit ends 3 ms after the job.
+func TestGatheringGivesEndingsToTheNextCallOfTheJob(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		name     string
+		pause    time.Duration
+		outcome  leaseclient.Outcome
+		released bool
+		want     string
+	}{
+		{"quick job", 19 * time.Millisecond, leaseclient.OutcomeConfirmed, true, "begin+0@0 begin+1@19 release+1@22"},
+		{"slow job", time.Second, leaseclient.OutcomeConfirmed, true, "begin+0@0 end+1@20 begin+0@1000 release+1@1003"},
+		{"refused writes", time.Millisecond, leaseclient.OutcomeRefused, true, "begin+0@0 end+1@0 begin+0@1 end+1@4 release+0@4"},
+		{"failed release", time.Millisecond, leaseclient.OutcomeConfirmed, false, "begin+0@0 begin+1@1 release+1@4 end+1@4"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &callLog{start: time.Now()}
+			c, err := New(Options{Log: log, SweepInterval: -1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			go func() { _ = c.Run(t.Context()) }()
+			begin := func() *Accepted {
+				as, err := c.Begin(t.Context(), leaseclient.Ref{LockKey: "lock"}, []leaseclient.Commit{{ID: leaseclient.NewID("commit"), Once: true}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return as[0]
+			}
+			g := c.Gather("lock")
+			defer g.Stop()
+			c.End(begin(), tc.outcome)
+			<-time.After(tc.pause)
+			last := begin()
+			time.AfterFunc(3*time.Millisecond, func() { c.End(last, tc.outcome) })
+			g.Last(t.Context(), func(endings []leaseclient.Ending) bool {
+				log.note("release", endings)
+				return tc.released
+			})
+			if err := c.Drain(t.Context()); err != nil || strings.Join(log.calls, " ") != tc.want {
+				t.Errorf("%s: %v %v, want %s", tc.name, log.calls, err, tc.want)
+			}
+		})
+	}
+}
