@@ -235,7 +235,8 @@ func (w *Writer) newCommit(x *Write) error {
 	if err != nil {
 		return err
 	}
-	x.Commit.Effect = b
+	// Only a request with an Idempotency-Key is asked about again.
+	x.Commit.Effect, x.Commit.Once = b, x.Digest == nil
 	return nil
 }
 
