@@ -27,8 +27,7 @@ type Gate interface {
 	fence.Gate
 	// Run does the fence's background work until ctx ends.
 	Run(ctx context.Context) error
-	// SettleBefore waits until what earlier leases of the lock had accepted is finished.
-	SettleBefore(ctx context.Context, ref leaseclient.Ref) error
+	leases.Settler
 	// Drain waits until accepted commits are finished.
 	Drain(ctx context.Context) error
 }

@@ -141,7 +141,7 @@ func (s *Sidecar) openLeases() {
 		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LastToken: s.leases.LastToken, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
 	}
 	if o.State != nil {
-		j.Saved, j.Save = o.State.Jobs(), o.State.SetJobs
+		j.Saved, j.Save = o.State.Jobs(), s.leases.SaveJobs
 		s.knowsJobs.Store(o.State.Known())
 	}
 	s.jobs = jobs.New(j)

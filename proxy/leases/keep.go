@@ -52,7 +52,9 @@ func (m *Manager) keep(a *leaseclient.Acquired, t Terms, u *use) *lease {
 	} else {
 		m.advance(l, sealed)
 	}
-	m.settleBefore(l.keeper)
+	if u == nil || !a.Settled {
+		m.settleBefore(l.keeper)
+	}
 	if t.HandOver != nil && !t.HandOver(l.keeper.Lost(), func() { m.admit(l) }) {
 		return l
 	}
@@ -68,7 +70,7 @@ func (m *Manager) advance(l *lease, to step) {
 	defer m.mu.Unlock()
 	l.step = max(l.step, to)
 	l.give()
-	m.changed()
+	m.leaseChanged(l)
 }
 
 // settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle.
@@ -107,6 +109,9 @@ func (m *Manager) enter(a *leaseclient.Acquired, from Origin, u *use) (l *lease,
 	// The lease is counted before its keeper starts, since it may be lost at once.
 	m.group.Add(1)
 	l.ref, l.use = a.Lease.Ref(), u
+	if u != nil && u.forJob && from == Own {
+		u.endings = m.opts.Settler.Gather(l.ref.LockKey)
+	}
 	l.keeper = leaseclient.StartKeeper(m.ctx, leaseclient.KeeperOptions{
 		OnLost: func(*leaseclient.Keeper) {
 			defer m.group.Done()

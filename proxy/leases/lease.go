@@ -66,10 +66,13 @@ func (m *Manager) end(l *lease) {
 	if l.use != nil && l.step != leaving {
 		m.acquirer.Lost(l.keeper.Lease(), l.keeper.Loss().Reason, m.opts.Pool.Pause)
 	}
+	if l.use != nil {
+		l.use.endings.Stop()
+	}
 	l.step = ended
 	close(l.gone)
 	m.current = slices.DeleteFunc(m.current, func(o *lease) bool { return o == l })
-	m.changed()
+	m.leaseChanged(l)
 	if m.past = append(m.past, l); len(m.past) > maxEnded {
 		m.forget(m.past[0])
 	}

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -21,9 +22,10 @@ type Store interface {
 	leaseclient.Invalidator
 }
 
-// Settler is the part of the fence that finishes what earlier leases had accepted.
+// Settler is the part of the fence that finishes what earlier leases had accepted, and has the last endings of a job.
 type Settler interface {
 	SettleBefore(ctx context.Context, ref leaseclient.Ref) error
+	Gather(lockKey string) *fence.Gathering
 }
 
 // Listener hears what becomes of leases. Its methods must not wait.
@@ -102,6 +104,8 @@ type Manager struct {
 	admitted uint64
 	// pending has the acquisitions of the pool that are under way.
 	pending map[leaseclient.Identity]*wait
+	// stale is set while the state file lacks a change of a job's lease.
+	stale bool
 }
 
 // NewManager returns a manager that does nothing until [Manager.Start]. It knows the leases of the state file: a worker must not
@@ -157,6 +161,7 @@ func (m *Manager) watch(ctx context.Context) {
 		select {
 		case <-idle:
 			m.checkIdle()
+			m.saveIfStale()
 		case <-lifetimes:
 			m.checkLifetimes()
 		case <-workers:

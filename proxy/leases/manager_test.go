@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/state"
@@ -67,6 +68,7 @@ func (s *sidecar) Acquired(leaseclient.Lease)                        { s.note("a
 func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)         { s.note("expiring") }
 func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss)      { s.note(string(l.Reason)) }
 func (*sidecar) Renewed(bool)                                        {}
+func (*sidecar) Gather(string) *fence.Gathering                      { return nil }
 func (*sidecar) SettleBefore(context.Context, leaseclient.Ref) error { return nil }
 
 func is[T comparable](s *sidecar, got, want T) {

@@ -58,6 +58,9 @@ type use struct {
 	// retire is the boot time from which the lease gets no new use. Writes are an exception while a job uses the lease, since the
 	// worker may need them to finish the job.
 	retire time.Duration
+	// forJob is set when the lease was acquired for a job. Then endings has what its release takes along.
+	forJob  bool
+	endings *fence.Gathering
 }
 
 // count adds to the writes or to the jobs.

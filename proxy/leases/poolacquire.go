@@ -99,7 +99,7 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	if from == Own {
 		life = min(life, m.opts.Pool.Hold)
 	}
-	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4)}
+	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4), forJob: !r.ForWrite}
 	u.count(r.ForWrite, 1)
 	l := m.keep(a, Terms{Origin: from}, u)
 	if l.use != u || l.lost() {
@@ -112,7 +112,7 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	o := m.opts.Pool
 	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
-		Identity: r.Identity, Owner: m.opts.Owner, TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
+		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
 		ExecutionID: leaseclient.NewID("execution"), JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
 	}}
 	if !r.NoWait {

@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"go.uber.org/zap"
@@ -28,6 +29,9 @@ func (m *Manager) leave(l *lease, why leaseclient.LossReason) {
 	m.group.Go(func() {
 		// A job that has run out of time may write on and on. Its successor finishes what was accepted.
 		if why != leaseclient.LossMaxLifetime {
+			if l.timed() && m.releaseIdle(l) {
+				return
+			}
 			if left := Drain(m.ctx, m.opts.Store, l.ref.Identity, m.opts.Drain, m.opts.Deadline); left > 0 {
 				m.log.Warn("a lease is given back before what was accepted under it is finished", zap.String("lease_id", l.ref.LeaseID), zap.Int("in_flight", left))
 			}
@@ -40,23 +44,60 @@ func (m *Manager) leave(l *lease, why leaseclient.LossReason) {
 	})
 }
 
+// brief returns how a lease is released that the pool has acquired, and nil for any other lease.
+func brief(l *lease) *leaseclient.BriefRelease {
+	if !l.timed() {
+		return nil
+	}
+	return &leaseclient.BriefRelease{AcquiredBy: l.keeper.Lease().RequestID}
+}
+
+// releaseIdle ends the last commits of a lease of the pool and releases it, in one call. It reports whether the lease has ended.
+func (m *Manager) releaseIdle(l *lease) (over bool) {
+	l.use.endings.Last(m.ctx, func(endings []leaseclient.Ending) (taken bool) {
+		b := brief(l)
+		b.IfIdle, b.Endings = true, endings
+		over, taken = m.tryRelease(m.ctx, l, b, false)
+		return taken
+	})
+	if over {
+		m.endReleased(l)
+	}
+	return over
+}
+
 // releaseOnce tries to release a leaving lease, and reports whether the lease has ended. After the last try it has.
 func (m *Manager) releaseOnce(ctx context.Context, l *lease, last bool) bool {
+	over, _ := m.tryRelease(ctx, l, brief(l), last)
+	if over {
+		m.endReleased(l)
+	}
+	return over
+}
+
+// tryRelease asks the store, unless another release was the last one. over says that no release follows, and released
+// that this one has succeeded.
+func (m *Manager) tryRelease(ctx context.Context, l *lease, b *leaseclient.BriefRelease, last bool) (over, released bool) {
 	select {
 	case l.releasing <- struct{}{}:
 	case <-l.gone:
-		return true
+		return true, false
 	case <-ctx.Done():
-		return false
+		return false, false
 	}
-	if !m.release(ctx, l.keeper) && !last {
+	err := m.release(ctx, l.keeper, b)
+	if err != nil && leaseclient.CodeOf(err).Info().Retryable && !last {
 		<-l.releasing
-		return false
+		return false, false
 	}
+	return true, err == nil
+}
+
+// endReleased ends a lease after its last release.
+func (m *Manager) endReleased(l *lease) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.end(l)
-	return true
 }
 
 // ReleaseAll releases every lease at the end of the sidecar.
@@ -92,16 +133,27 @@ func each(all []*lease, f func(*lease)) {
 	_ = group.Wait()
 }
 
-// release releases one lease. It reports false when the release must be tried again.
-func (m *Manager) release(ctx context.Context, k *leaseclient.Keeper) bool {
+// release releases one lease.
+func (m *Manager) release(ctx context.Context, k *leaseclient.Keeper, b *leaseclient.BriefRelease) (err error) {
 	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(m.opts.Deadline)}
-	r, err := k.Release(ctx, call)
 	l := k.Lease()
+	var r *leaseclient.Released
+	if b == nil {
+		r, err = k.Release(ctx, call)
+	} else {
+		k.Stop(leaseclient.LossReleased)
+		r, err = m.opts.Store.Release(ctx, leaseclient.ReleaseRequest{
+			Call: call, Identity: l.Identity, LeaseID: l.LeaseID, PrincipalID: l.PrincipalID, InstanceID: l.InstanceID, Token: l.Token, Brief: b,
+		})
+	}
+	if errors.Is(err, leaseclient.ErrNotIdle) {
+		return err
+	}
 	m.recordReleased(l, call, r, err)
 	if err != nil {
 		m.log.Warn("a lease was not given back; it runs out by itself", zap.String("lease_id", l.LeaseID), zap.Error(err))
 	}
-	return err == nil || !leaseclient.CodeOf(err).Info().Retryable
+	return err
 }
 
 // Drain waits, at most for limit, until no accepted commit of an identity is in flight. It returns how many are left, and -1 when

@@ -5,6 +5,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/state"
 )
@@ -19,6 +20,32 @@ func (m *Manager) changed() {
 	default:
 		// The next write of the file has this change, too.
 	}
+}
+
+// leaseChanged is changed for one lease. The lease of a job is written together with the next job, or at the next
+// check, so that a job costs one write. The lock is held.
+func (m *Manager) leaseChanged(l *lease) {
+	if l.use != nil && l.use.forJob {
+		m.stale = true
+		return
+	}
+	m.changed()
+}
+
+// saveIfStale schedules a write for the changes that no job has taken along.
+func (m *Manager) saveIfStale() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.stale {
+		m.changed()
+	}
+}
+
+// SaveJobs writes the jobs that may still run to the state file, together with the held leases.
+func (m *Manager) SaveJobs(all []jobs.Saved) error {
+	m.saving.Lock()
+	defer m.saving.Unlock()
+	return m.opts.State.SetJobs(all, m.heldState())
 }
 
 // writeState writes the state file after each change, until the manager is closed.
@@ -49,6 +76,7 @@ func (m *Manager) Save() {
 func (m *Manager) heldState() []state.Lease {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.stale = false
 	out := []state.Lease{}
 	for _, l := range m.current {
 		switch {

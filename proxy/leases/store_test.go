@@ -101,6 +101,9 @@ func (s *memory) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*le
 	if _, err := s.Renew(ctx, leaseclient.RenewRequest{Identity: r.Identity, LeaseID: r.LeaseID}); err != nil {
 		return nil, err
 	}
+	if n, _ := s.InFlight(ctx, r.Identity, r.Deadline); n > 0 && r.Brief != nil && r.Brief.IfIdle {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Err: leaseclient.ErrNotIdle}
+	}
 	s.end(r.Identity, leaseclient.StateReleased, r.PrincipalID, true)
 	return &leaseclient.Released{}, nil
 }

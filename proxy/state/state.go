@@ -245,11 +245,11 @@ func (f *File) Jobs() []jobs.Saved {
 	return slices.Clone(f.c.Jobs)
 }
 
-// SetJobs replaces the jobs that may still run.
-func (f *File) SetJobs(all []jobs.Saved) error {
+// SetJobs replaces the jobs that may still run, and the leases that are held.
+func (f *File) SetJobs(all []jobs.Saved, held []Lease) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.c.Jobs = all
+	f.c.Jobs, f.c.Leases = all, held
 	return f.save(atomicfile.WriteUnsynced)
 }
 
