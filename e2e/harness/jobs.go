@@ -1,0 +1,231 @@
+package harness
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// WithJobs gives the world a queue of jobs, and a policy by which each job gets the lease of its target.
+// Results go to the world's queue.
+func (w *World) WithJobs() {
+	w.T.Helper()
+	if _, err := w.Channel.QueueDeclare(w.jobQueue(), true, false, false, false, nil); err != nil {
+		w.T.Fatal(err)
+	}
+	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(w.jobQueue(), false, false, false) })
+	w.Policy = filepath.Join(w.T.TempDir(), "policy.yaml")
+	MustWrite(w.T, w.Policy, fmt.Sprintf(`version: 2
+defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
+couch:
+  rules: [{database: %s, identity: {target_id: "{doc.target}"}}]
+rabbit:
+  rules: [{exchange: "", routing_key: %s, identity: {target_id: "{header.target}"}}]
+  acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: on_delivery}]
+`, w.DB, w.Queue, w.jobQueue()))
+}
+
+func (w *World) jobQueue() string { return w.Queue + "-jobs" }
+
+// forTarget is a persistent message that names its target.
+func forTarget(target string, body []byte) amqp091.Publishing {
+	return amqp091.Publishing{Headers: amqp091.Table{"target": target}, DeliveryMode: amqp091.Persistent, Body: body}
+}
+
+// QueueJobs publishes a job for each target.
+func (w *World) QueueJobs(targets ...string) {
+	w.T.Helper()
+	for _, target := range targets {
+		if err := w.Channel.Publish("", w.jobQueue(), false, false, forTarget(target, nil)); err != nil {
+			w.T.Fatal(err)
+		}
+	}
+	EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.Waiting(w.jobQueue()) == len(targets) })
+}
+
+// JobWorker does whole jobs. It reads the target's document of 1 KiB, counts its member "jobs" up, writes it,
+// publishes it with a confirm, and acknowledges the job.
+type JobWorker struct {
+	// Around runs each job, for a worker that takes locks by itself.
+	Around   func(target string, job func() error) error
+	w        *World
+	couch    string
+	http     *http.Client
+	channels []*amqp091.Channel
+}
+
+// JobWorker connects consumers with a prefetch of one to the addresses of CouchDB and RabbitMQ, or of a sidecar.
+func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
+	w.T.Helper()
+	k := &JobWorker{
+		w: w, couch: couch, http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: consumers}},
+		Around: func(_ string, job func() error) error { return job() },
+	}
+	conn, err := amqp091.Dial(Through(w.WorkerAMQP(), amqp))
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.T.Cleanup(func() {
+		k.http.CloseIdleConnections()
+		_ = conn.Close()
+	})
+	for range consumers {
+		ch := w.WorkerOn(conn).Channel
+		if err := ch.Qos(1, 0, false); err != nil {
+			w.T.Fatal(err)
+		}
+		k.channels = append(k.channels, ch)
+	}
+	return k
+}
+
+// Work does the n jobs that are in the queue.
+func (k *JobWorker) Work(n int) {
+	k.w.T.Helper()
+	ctx, finish := context.WithTimeout(k.w.T.Context(), 2*time.Minute)
+	defer finish()
+	group, ctx := errgroup.WithContext(ctx)
+	var done atomic.Int64
+	for _, ch := range k.channels {
+		group.Go(func() error {
+			jobs, err := ch.ConsumeWithContext(ctx, k.w.jobQueue(), "", false, false, false, false, nil)
+			if err != nil && ctx.Err() != nil {
+				return nil //nolint:nilerr // the other consumers have done all jobs, or tell why not
+			}
+			for err == nil {
+				d, more := <-jobs
+				if !more {
+					break
+				}
+				target := fmt.Sprint(d.Headers["target"])
+				if err = k.Around(target, func() error { return k.job(ctx, ch, d, target) }); done.Add(1) == int64(n) {
+					finish()
+				}
+			}
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil || done.Load() != int64(n) {
+		k.w.T.Fatalf("%d of %d jobs: %v", done.Load(), n, err)
+	}
+}
+
+// job does one job.
+func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Delivery, target string) error {
+	var doc struct {
+		Rev    string `json:"_rev,omitempty"`
+		Target string `json:"target"`
+		Jobs   int    `json:"jobs"`
+		Text   string `json:"text"`
+	}
+	body, err := k.request(ctx, http.MethodGet, target, nil)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(body, &doc); err != nil {
+		return err
+	}
+	doc.Target, doc.Jobs, doc.Text = target, doc.Jobs+1, strings.Repeat("x", 900)
+	if body, err = json.Marshal(doc); err != nil {
+		return err
+	}
+	if _, err := k.request(ctx, http.MethodPut, target, body); err != nil {
+		return err
+	}
+	confirm, err := ch.PublishWithDeferredConfirm("", k.w.Queue, false, false, forTarget(target, body))
+	if err != nil {
+		return err
+	}
+	if ok, _ := confirm.WaitContext(ctx); !ok {
+		return fmt.Errorf("the result for %s is not confirmed", target)
+	}
+	return d.Ack(false)
+}
+
+// request reads or writes a document. One that is missing is no error for a read.
+func (k *JobWorker) request(ctx context.Context, method, id string, body []byte) ([]byte, error) {
+	r, err := http.NewRequestWithContext(ctx, method, "http://"+k.couch+"/"+k.w.DB+"/"+id, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	k.w.Credentials(r)
+	r.Header.Set("Content-Type", "application/json")
+	res, err := k.http.Do(r)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = res.Body.Close() }()
+	if res.StatusCode > http.StatusCreated && (method != http.MethodGet || res.StatusCode != http.StatusNotFound) {
+		return nil, fmt.Errorf("%s %s: %s", method, id, res.Status)
+	}
+	return io.ReadAll(res.Body)
+}
+
+// CountRegistry returns a setting with which a sidecar's requests for entries of the registry are counted.
+func (w *World) CountRegistry() (setting string, requests *atomic.Int64) {
+	requests = new(atomic.Int64)
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: w.Couch.Scheme, Host: w.Couch.Host})
+	way := &http.Transport{MaxIdleConnsPerHost: 32}
+	proxy.Transport = way
+	front := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
+		if strings.Contains(strings.Trim(r.URL.Path, "/"), "/") {
+			requests.Add(1)
+		}
+		proxy.ServeHTTP(out, r)
+	}))
+	w.T.Cleanup(way.CloseIdleConnections)
+	w.T.Cleanup(front.Close)
+	return "FENCERIDER_REGISTRY_URL=" + Through(w.Couch, front.Listener.Addr().String()), requests
+}
+
+// LastingBytes returns the memory of the world's keys that the lease store will still have in five minutes.
+func (w *World) LastingBytes() int64 {
+	w.T.Helper()
+	n, err := w.Admin.Do(w.T.Context(), w.Admin.B().Eval().Script(`
+local sum = 0
+for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
+  local left = redis.call('TTL', key)
+  if left == -1 or left > 300 then sum = sum + redis.call('MEMORY', 'USAGE', key, 'SAMPLES', 0) end
+end
+return sum`).Numkeys(0).Arg("{"+w.Namespace+":*").Build()).AsInt64()
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return n
+}
+
+// Released waits until nobody holds the targets.
+func (w *World) Released(targets ...string) {
+	w.T.Helper()
+	for _, name := range targets {
+		EventuallyIn(w.T, time.Minute, name+" is released", func() bool {
+			_, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: Target(w.T, name), Deadline: time.Now().Add(time.Minute)})
+			return leaseclient.CodeOf(err) == leaseclient.CodeNotFound
+		})
+	}
+}
+
+// History returns the ended leases of a target, the latest first.
+func (w *World) History(target string) []leaseclient.Ended {
+	w.T.Helper()
+	page, err := w.Store.History(w.T.Context(), leaseclient.HistoryRequest{Identity: Target(w.T, target), Deadline: time.Now().Add(time.Minute)})
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	return page.Entries
+}
