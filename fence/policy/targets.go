@@ -94,14 +94,16 @@ func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourc
 	return out
 }
 
-// Common returns the components on which all rules agree, without a target.
+// Common returns the components on which all rules agree, and the defaults for the others. The result has no target.
 func (p *Policy) Common() Pattern {
-	locks := p.Locks("any")
-	if len(locks) == 0 {
+	if p == nil {
 		return Pattern{}
 	}
-	common := locks[0]
-	for _, l := range locks {
+	var common Pattern
+	for n, l := range p.Locks("any") {
+		if n == 0 {
+			common = l
+		}
 		for i, c := range common.components() {
 			if *c != *l.components()[i] {
 				*c = ""
@@ -109,7 +111,7 @@ func (p *Policy) Common() Pattern {
 		}
 	}
 	common.TargetID = ""
-	return common
+	return common.Or(Pattern(p.defaults))
 }
 
 // FencesExchange reports whether a message to an exchange can need a lease.

@@ -24,7 +24,7 @@ func TestLocksHaveTheIdentityThatAWriteOfTheTargetGets(t *testing.T) {
 				t.Errorf("%s: %q has the locks %v, and its write gets %v: %v", template, spelled, locks, d.Identity, err)
 			}
 		}
-		if got := p.Common(); got != (Pattern{TenantID: "t", ProgramID: "p", WorkflowName: "default", OperationClass: "default"}) {
+		if got := p.Common(); got != (Pattern{TenantID: "t", ProgramID: "p", ActorName: "a", WorkflowName: "default", OperationClass: "default"}) {
 			t.Errorf("the rules have in common: %+v", got)
 		}
 	}

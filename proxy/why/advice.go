@@ -1,0 +1,63 @@
+package why
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// advise returns what would help a lock, the most urgent step first.
+func advise(l Lock) []Advice {
+	var out []Advice
+	switch {
+	case l.Problem == problemDamaged:
+		out = append(out, Advice{"No lease is granted until the record is repaired. This shows what a recovery would do:", "fencerider recover --dry-run"})
+	case l.Problem != "":
+		out = append(out, Advice{"Check the lease store:", "fencerider doctor"})
+	case slices.ContainsFunc(l.Unfinished.Oldest, func(w Write) bool { return w.Overdue }):
+		out = append(out, Advice{"New writes wait for the overdue ones. A running sidecar settles them when their server takes them. Check the servers:", "fencerider doctor"})
+	}
+	if l.Quarantined.Total > 0 {
+		out = append(out, adviseQuarantine(l.Quarantined))
+	}
+	for _, p := range l.Lost {
+		a := Advice{"The worker of " + p.Who.String() + " may still run a lost job. If it hangs, end it, and run this there before the next one starts:", "fencerider begin"}
+		if !p.Other && !slices.Contains(out, a) {
+			out = append(out, a)
+		}
+	}
+	switch {
+	case l.Holder != nil:
+		out = append(out, adviseHolder(*l.Holder))
+	case len(l.Waiting) > 0 && len(out) == 0:
+		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
+	}
+	return out
+}
+
+func adviseQuarantine(w Writes) Advice {
+	var ids []string
+	for _, write := range w.Oldest {
+		if write.CommitID != "" {
+			ids = append(ids, write.CommitID)
+		}
+	}
+	if len(ids) < w.Total {
+		return Advice{"Remove the cause of the quarantine, then retry or drop the writes that this lists:", "fencerider quarantine list"}
+	}
+	return Advice{"Remove the cause of the quarantine, then deliver the writes:", "fencerider quarantine retry " + strings.Join(ids, " ")}
+}
+
+func adviseHolder(h Holder) Advice {
+	if h.Unrenewed {
+		return Advice{Text: "The holder is late with its renewal, and may be dead. Unless it renews the lease, the target is free in " + Span(h.ExpiresMS) + "."}
+	}
+	wait := "The holder may keep the target for " + Span(h.LimitMS) + " more."
+	if h.Other {
+		return Advice{Text: wait + " With the credentials of the lease store, --all-owners names the holder."}
+	}
+	return Advice{
+		wait + " If it hangs, stop its worker and sidecar, or take the lease away with an API key that has targets:force-release:",
+		fmt.Sprintf("fencerider lease force-release %s --token %d --reason stuck", h.LeaseID, h.Token),
+	}
+}

@@ -1,0 +1,41 @@
+package why
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
+	own, other := Lease{LeaseID: "lease_1", Token: 7}, Lease{Who: Who{Other: true}}
+	for name, c := range map[string]struct {
+		lock Lock
+		want string
+	}{
+		"slow holder":      {Lock{Holder: &Holder{Lease: own}}, "fencerider lease force-release lease_1 --token 7 --reason stuck;"},
+		"dead holder":      {Lock{Holder: &Holder{Lease: own, Unrenewed: true}}, ";"},
+		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []Party{{Who: other.Who}}}, ";"},
+		"lost jobs":        {Lock{Lost: []Party{{}, {}}, Waiting: []Party{{}}}, "fencerider begin;"},
+		"free and awaited": {Lock{Waiting: []Party{{}}}, "fencerider status;"},
+		"write on its way": {Lock{Unfinished: Writes{1, []Write{{}}}}, ""},
+		"overdue write":    {Lock{Unfinished: Writes{1, []Write{{Overdue: true}}}}, "fencerider doctor;"},
+		"quarantine":       {Lock{Quarantined: Writes{2, []Write{{CommitID: "a"}, {CommitID: "b"}}}}, "fencerider quarantine retry a b;"},
+		"long quarantine":  {Lock{Quarantined: Writes{20, []Write{{CommitID: "a"}}}}, "fencerider quarantine list;"},
+		"damage":           {Lock{Problem: problemDamaged}, "fencerider recover --dry-run;"},
+	} {
+		var got strings.Builder
+		for _, a := range advise(c.lock) {
+			got.WriteString(a.Command + ";")
+		}
+		if got.String() != c.want {
+			t.Errorf("%s: %q, want %q", name, got.String(), c.want)
+		}
+	}
+}
+
+func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {
+	var out strings.Builder
+	err := Answer{Locks: []Lock{{Waiting: []Party{{Queue: "a\x1b[2J\nb", Jobs: 2}}}}}.Print(&out, "target")
+	if err != nil || !strings.Contains(out.String(), "2 jobs from a [2J b") {
+		t.Errorf("%q, %v", out.String(), err)
+	}
+}

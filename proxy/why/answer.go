@@ -1,0 +1,127 @@
+package why
+
+import (
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// Answer is the answer to a [Question].
+type Answer struct {
+	Document *Document `json:"document,omitempty"`
+	Locks    []Lock    `json:"locks"`
+	// Notes say what the answer may lack.
+	Notes []string `json:"notes,omitempty"`
+}
+
+// Who is the process behind a lease or a wait.
+type Who struct {
+	// Other is set for another owner. All other members are empty then.
+	Other     bool   `json:"other_owner,omitempty"`
+	Principal string `json:"owner_principal_id,omitempty"`
+	Instance  string `json:"service_instance_id,omitempty"`
+	// Host and PID are empty for a process that has never written a report.
+	Host string `json:"host,omitempty"`
+	PID  int    `json:"pid,omitempty"`
+	// Gone is set when the process has stopped to write reports.
+	Gone bool `json:"gone,omitempty"`
+}
+
+// Lock is the state of one lock.
+type Lock struct {
+	Identity leaseclient.Identity `json:"lock_identity"`
+	// Problem says why the records of the lock could not be read completely.
+	Problem string  `json:"problem,omitempty"`
+	Holder  *Holder `json:"holder,omitempty"`
+	// Waiting has the jobs and requests that wait, Lost the jobs that may still run, and Blocked the sidecars whose writes wait.
+	Waiting     []Party `json:"waiting,omitempty"`
+	Lost        []Party `json:"lost_jobs,omitempty"`
+	Blocked     []Party `json:"blocked,omitempty"`
+	Unfinished  Writes  `json:"unfinished"`
+	Quarantined Writes  `json:"quarantined"`
+	// Last has the latest ended leases, the newest first.
+	Last   []Ended  `json:"last_leases,omitempty"`
+	Advice []Advice `json:"advice,omitempty"`
+}
+
+// quiet reports whether nothing is going on at the lock.
+func (l Lock) quiet() bool {
+	return l.Holder == nil && l.Problem == "" && len(l.Waiting)+len(l.Lost)+len(l.Blocked)+l.Unfinished.Total+l.Quarantined.Total == 0
+}
+
+// Lease is one lease of a lock.
+type Lease struct {
+	Who
+	LeaseID    string                `json:"lease_id,omitempty"`
+	Token      uint64                `json:"fencing_token"`
+	AcquiredAt leaseclient.StoreTime `json:"acquired_at"`
+	HeldMS     int64                 `json:"held_ms"`
+}
+
+// Holder is the active lease.
+type Holder struct {
+	Lease
+	// Queue is where the job in hand came from.
+	Queue string `json:"queue,omitempty"`
+	// ExpiresMS is the time until the lease expires without a renewal. LimitMS is the time until the job or the lease has used up its time.
+	ExpiresMS int64 `json:"expires_in_ms"`
+	LimitMS   int64 `json:"limit_in_ms"`
+	// Unrenewed is set when the renewal of the lease is overdue.
+	Unrenewed bool `json:"unrenewed,omitempty"`
+}
+
+// Ended is a lease that has ended.
+type Ended struct {
+	Lease
+	State   leaseclient.State     `json:"state"`
+	EndedAt leaseclient.StoreTime `json:"ended_at"`
+	// Reason is that of the operator who took the lease away.
+	Reason string `json:"reason,omitempty"`
+}
+
+// Party is a [roster.Item] with its sidecar.
+type Party struct {
+	Who
+	Queue  string `json:"queue,omitempty"`
+	Jobs   int    `json:"jobs,omitempty"`
+	AgeMS  int64  `json:"age_ms"`
+	Detail string `json:"detail,omitempty"`
+}
+
+// Writes are the oldest of some accepted writes.
+type Writes struct {
+	Total  int     `json:"total"`
+	Oldest []Write `json:"oldest,omitempty"`
+}
+
+// Write is an accepted write. It has neither id nor destination unless its lease is known to be the asker's.
+type Write struct {
+	CommitID string           `json:"commit_id,omitempty"`
+	Kind     leaseclient.Kind `json:"kind"`
+	To       string           `json:"goes_to,omitempty"`
+	Token    uint64           `json:"fencing_token"`
+	AgeMS    int64            `json:"age_ms"`
+	Overdue  bool             `json:"overdue,omitempty"`
+	Cause    string           `json:"cause,omitempty"`
+}
+
+// Advice is one thing that would help.
+type Advice struct {
+	Text    string `json:"text"`
+	Command string `json:"command,omitempty"`
+}
+
+// Document is the winning revision of a document. Token is zero where the revision has no stamp.
+type Document struct {
+	Name       string                `json:"name"`
+	Revision   string                `json:"revision"`
+	Deleted    bool                  `json:"deleted,omitempty"`
+	Token      uint64                `json:"fencing_token,omitempty"`
+	AcceptedAt leaseclient.StoreTime `json:"accepted_at,omitempty"`
+	// Writer is nil where the store does not remember the lease.
+	Writer *Lease `json:"writer,omitempty"`
+}
+
+// whoOf names a sidecar.
+func whoOf(s roster.Sidecar) Who {
+	return Who{Principal: s.Principal, Instance: s.Instance, Host: s.Host, PID: s.PID, Gone: !s.Running}
+}

@@ -1,0 +1,35 @@
+package why
+
+import (
+	"context"
+	"time"
+
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// The causes of quarantined writes are memos of one scope, which the store bounds.
+const (
+	causeScope = "causes of quarantine"
+	causeKept  = 30 * 24 * time.Hour
+	// causeTime bounds the writing of a cause, for which settlement waits.
+	causeTime = 500 * time.Millisecond
+)
+
+func causeName(e leaseclient.Entry) string { return e.LeaseID + " " + e.ID }
+
+// KeepCause stores why a write goes to quarantine. Every owner may read the cause, so it names nothing of the write.
+func KeepCause(ctx context.Context, memory docwrite.Memory, e leaseclient.Entry, cause string) error {
+	ctx, cancel := context.WithTimeout(ctx, causeTime)
+	defer cancel()
+	_, err := memory.KeepMemo(ctx, causeScope, causeName(e), cause, causeKept)
+	return err
+}
+
+// cause returns why a write is in quarantine.
+func (in *inquiry) cause(ctx context.Context, e leaseclient.Entry) string {
+	if cause, err := in.Store.Memo(ctx, causeScope, causeName(e)); err == nil && cause != "" {
+		return cause
+	}
+	return "the cause is not on record; the log of a sidecar has it"
+}

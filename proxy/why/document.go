@@ -1,0 +1,72 @@
+package why
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"strings"
+
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// document adds a document, its writer and its lock to the answer.
+func (in *inquiry) document(ctx context.Context, name string) error {
+	stored, err := in.read(ctx, name)
+	if err != nil {
+		return err
+	}
+	d := &Document{Name: name, Revision: stored.Rev.String(), Deleted: stored.Deleted}
+	if stamp := stored.Stamp; stamp != nil {
+		d.Token, d.AcceptedAt = stamp.Token, stamp.AcceptedAt
+		switch log, err := in.Store.LoggedOf(ctx, stamp.LockKey); {
+		case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeInvalid:
+			return err
+		case log.Identity == leaseclient.Identity{}:
+			in.note("The stamp names a lock that this namespace has never had.")
+		case !in.sees(log.Identity):
+			return errNoDocument(name)
+		default:
+			if d.Writer, err = in.findLease(ctx, log.Identity, stamp.LeaseID); err != nil {
+				return err
+			}
+			in.answer.Locks = append(in.answer.Locks, in.lock(ctx, log.Identity))
+		}
+	}
+	in.answer.Document = d
+	return nil
+}
+
+// errNoDocument is the error for a document that does not exist, or whose lock is out of scope.
+func errNoDocument(name string) error {
+	return &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "why", Detail: "there is no document " + name + " in this sidecar's scope"}
+}
+
+// read returns the winning revision of DATABASE/ID. A slash in the name of the database is written %2F.
+func (in *inquiry) read(ctx context.Context, name string) (*docwrite.Document, error) {
+	database, id, _ := strings.Cut(strings.TrimPrefix(name, "/"), "/")
+	database = strings.NewReplacer("%2F", "/", "%2f", "/").Replace(database)
+	problem := ""
+	switch {
+	case !databaseName.MatchString(database) || strings.Trim(id, ".") == "" || id[0] == '_' && !strings.HasPrefix(id, "_design/"):
+		problem = "must be DATABASE/ID"
+	case in.Winner == nil:
+		problem = "cannot be read without FENCERIDER_COUCHDB_URL"
+	case !in.AllOwners && !in.Policy().Fenced(database):
+		problem = "is in the database " + database + ", which the policy does not fence"
+	}
+	if problem != "" {
+		return nil, &leaseclient.InvalidError{Field: "document", Reason: problem}
+	}
+	d, err := in.Winner(ctx, database, id)
+	switch {
+	case errors.Is(err, docwrite.ErrNoDatabase), err == nil && !d.Exists:
+		return nil, errNoDocument(name)
+	case err != nil:
+		return nil, &leaseclient.Error{Code: leaseclient.CodeUpstreamUnavailable, Op: "why", Detail: "CouchDB does not give " + name + " to the sidecar's user; `fencerider doctor` says more"}
+	}
+	return d, nil
+}
+
+// databaseName matches the names that CouchDB allows for databases of users.
+var databaseName = regexp.MustCompile(`^[a-z][a-z0-9_$()+/-]*$`)

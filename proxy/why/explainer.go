@@ -1,0 +1,128 @@
+package why
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+const (
+	// answerTime bounds the work for one answer.
+	answerTime = 8 * time.Second
+	// maxLocks bounds the locks that are read for one answer.
+	maxLocks = 50
+)
+
+// Store is what an [Explainer] reads.
+type Store interface {
+	roster.Reader
+	leaseclient.Reader
+	leaseclient.LogReader
+	leaseclient.Quarantine
+	Inspect(ctx context.Context, r leaseclient.InspectRequest) (*leaseclient.Inspected, error)
+	Memo(ctx context.Context, scope, name string) (string, error)
+}
+
+// Explainer answers the questions of one asker. It is safe for concurrent use.
+type Explainer struct {
+	Store  Store
+	Policy func() *policy.Policy
+	// Identity has the components that the settings name.
+	Identity leaseclient.Identity
+	// Winner reads a document; nil without CouchDB.
+	Winner func(ctx context.Context, database, id string) (*docwrite.Document, error)
+	// Principal is the asker, and Covers is the asker's scope. AllOwners lifts both limits.
+	Principal string
+	Covers    func(leaseclient.Identity) bool
+	AllOwners bool
+}
+
+// Question names a target or a document.
+type Question struct {
+	// Text is a target as a job spells it. Where no such target is known, or with Document, Text is read as DATABASE/ID.
+	Text     string `json:"text"`
+	Document bool   `json:"document"`
+	// Within has the other components of the identity, as far as the asker names them.
+	Within policy.Pattern `json:"within"`
+}
+
+func (e *Explainer) owns(principal string) bool { return e.AllOwners || principal == e.Principal }
+
+func (e *Explainer) sees(id leaseclient.Identity) bool { return e.AllOwners || e.Covers(id) }
+
+// Sidecars lists the asker's running sidecars, and counts the others.
+func (e *Explainer) Sidecars(ctx context.Context) (roster.List, error) {
+	list, err := roster.Read(ctx, e.Store)
+	all := len(list.Sidecars)
+	list.Sidecars = slices.DeleteFunc(list.Sidecars, func(s roster.Sidecar) bool { return !e.owns(s.Principal) })
+	list.Others = all - len(list.Sidecars)
+	for i := range list.Sidecars {
+		s := &list.Sidecars[i]
+		s.Items = slices.DeleteFunc(s.Items, func(i roster.Item) bool { return !e.sees(i.Identity) || i.Principal != "" && !e.owns(i.Principal) })
+	}
+	return list, err
+}
+
+// inquiry is the work on one question.
+type inquiry struct {
+	*Explainer
+	answer   Answer
+	sidecars []roster.Sidecar
+	deadline time.Time
+}
+
+// note adds a note to the answer, once.
+func (in *inquiry) note(text string) {
+	if !slices.Contains(in.answer.Notes, text) {
+		in.answer.Notes = append(in.answer.Notes, text)
+	}
+}
+
+// Explain answers a question. The answer has no lock where nothing is known of the target.
+func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
+	if strings.TrimSpace(q.Text) == "" {
+		return Answer{}, &leaseclient.InvalidError{Field: "target", Reason: "is empty"}
+	}
+	in := &inquiry{Explainer: e, answer: Answer{Locks: []Lock{}}, deadline: time.Now().Add(answerTime)}
+	ctx, cancel := context.WithDeadline(ctx, in.deadline)
+	defer cancel()
+	list, err := roster.Read(ctx, e.Store)
+	if err != nil {
+		return Answer{}, err
+	}
+	in.sidecars, in.answer.Notes = list.Sidecars, gaps(list)
+	if slices.ContainsFunc(list.Sidecars, func(s roster.Sidecar) bool { return s.Omitted > 0 }) {
+		in.note("A sidecar has more jobs and leases than its report holds. The youngest are missing.")
+	}
+	if q.Document {
+		err = in.document(ctx, q.Text)
+		return in.answer, err
+	}
+	ids, guessed := in.search(ctx, q)
+	if len(ids) > maxLocks {
+		in.note(fmt.Sprintf("Only %d of %d locks were read. Choose with --namespace, --actor or --workflow.", maxLocks, len(ids)))
+		ids = ids[:maxLocks]
+	}
+	for _, id := range ids {
+		if l := in.lock(ctx, id); !l.quiet() || len(l.Last) > 0 {
+			in.answer.Locks = append(in.answer.Locks, l)
+		}
+	}
+	if len(in.answer.Locks) > 0 {
+		return in.answer, nil
+	}
+	switch err := in.document(ctx, q.Text); {
+	case leaseclient.CodeOf(err) == leaseclient.CodeUpstreamUnavailable:
+		in.note("CouchDB has not said whether there is a document of this name.")
+	case err != nil && guessed:
+		in.note("The policy and the settings do not name the whole identity. Name the rest with --tenant, --program, --namespace and --actor.")
+	}
+	return in.answer, nil
+}

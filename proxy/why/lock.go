@@ -1,0 +1,155 @@
+package why
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// An answer shows so many ended leases of a lock, and so many writes of each sort.
+const (
+	maxEnded  = 5
+	maxWrites = 10
+)
+
+// The values of [Lock.Problem].
+const (
+	problemDamaged = "a record of the lock is damaged"
+	problemAway    = "the lease store does not answer for this lock"
+)
+
+// lock describes one lock. The reports are used even where the store fails.
+func (in *inquiry) lock(ctx context.Context, id leaseclient.Identity) Lock {
+	l := Lock{Identity: id}
+	switch err := in.readRecords(ctx, &l); {
+	case errors.Is(err, leaseclient.ErrDamaged):
+		l.Problem = problemDamaged
+	case err != nil:
+		l.Problem = problemAway
+	}
+	for _, s := range in.sidecars {
+		for _, item := range s.Items {
+			if item.Identity == id {
+				in.addItem(&l, s, item)
+			}
+		}
+	}
+	slices.SortStableFunc(l.Waiting, func(a, b Party) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
+	l.Advice = advise(l)
+	return l
+}
+
+// addItem adds what a sidecar reports about the lock.
+func (in *inquiry) addItem(l *Lock, s roster.Sidecar, item roster.Item) {
+	p := Party{Who: whoOf(s), Queue: item.Queue, Jobs: item.Jobs, AgeMS: item.AgeMS, Detail: item.Detail}
+	if p.Principal = cmp.Or(item.Principal, s.Principal); !in.owns(s.Principal) || !in.owns(p.Principal) {
+		p = Party{Who: Who{Other: true}, AgeMS: item.AgeMS}
+	}
+	switch item.Kind {
+	case roster.Waiting:
+		l.Waiting = append(l.Waiting, p)
+	case roster.Lost:
+		l.Lost = append(l.Lost, p)
+	case roster.Blocked:
+		l.Blocked = append(l.Blocked, p)
+	case roster.InHand, roster.Held:
+		// A sidecar that has adopted the lease is its holder, whoever has acquired it.
+		if h := l.Holder; h != nil && !p.Other && h.Token == item.Token {
+			h.Who, h.LeaseID, h.Queue, h.LimitMS = p.Who, item.LeaseID, item.Queue, min(h.LimitMS, cmp.Or(item.LeftMS, h.LimitMS))
+		}
+	}
+}
+
+// readRecords fills in what the store knows of the lock.
+func (in *inquiry) readRecords(ctx context.Context, l *Lock) error {
+	switch r, err := in.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: l.Identity, Deadline: in.deadline}); {
+	case err == nil && r.Lease.State == leaseclient.StateActive:
+		l.Holder = &Holder{
+			Lease: in.lease(ctx, r.Lease, r.Now), ExpiresMS: int64(r.Lease.ExpiresAt - r.Now), LimitMS: int64(r.Lease.LastInstant() - r.Now),
+			Unrenewed: r.Now.Sub(r.Lease.RenewedAt) > r.Lease.TTL()/2 && r.Lease.ExpiresAt < r.Lease.LastInstant(),
+		}
+	case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeNotFound:
+		return err
+	}
+	history, err := in.Store.History(ctx, leaseclient.HistoryRequest{Identity: l.Identity, Limit: maxEnded, Deadline: in.deadline})
+	if err != nil {
+		return err
+	}
+	for _, e := range history.Entries {
+		ended := Ended{Lease: in.lease(ctx, e.Lease, e.EndedAt), State: e.Lease.State, EndedAt: e.EndedAt}
+		if !ended.Other {
+			ended.Reason = cmp.Or(e.Reason, e.Incident)
+		}
+		l.Last = append(l.Last, ended)
+	}
+	log, err := in.Store.LoggedOf(ctx, l.Identity.LockKey())
+	if err != nil {
+		return err
+	}
+	l.Unfinished = Writes{log.Total, in.writes(ctx, log.Entries, history.Now, false)}
+	aside, err := in.Store.Quarantined(ctx, l.Identity.LockKey())
+	l.Quarantined = Writes{len(aside), in.writes(ctx, aside, history.Now, true)}
+	return err
+}
+
+// writes describes the oldest of some accepted writes.
+func (in *inquiry) writes(ctx context.Context, entries []leaseclient.Entry, now leaseclient.StoreTime, quarantined bool) []Write {
+	var out []Write
+	for _, e := range entries[:min(len(entries), maxWrites)] {
+		w := Write{Kind: e.Kind, Token: e.Token, AgeMS: max(0, int64(now-e.AcceptedAt)), Overdue: !quarantined && now > e.NotAfter}
+		if l, _ := in.findLease(ctx, e.Identity, e.LeaseID); in.AllOwners || l != nil && !l.Other {
+			w.CommitID, w.To = e.ID, e.Target
+		}
+		switch {
+		case quarantined:
+			w.Cause = in.cause(ctx, e)
+		case w.Overdue:
+			w.Cause = "overdue: its sidecar has got no answer, and no sidecar has settled it yet"
+		default:
+			w.Cause = "on its way"
+		}
+		out = append(out, w)
+	}
+	return out
+}
+
+// findLease returns a lease of a lock, or nil where the store does not remember it.
+func (in *inquiry) findLease(ctx context.Context, id leaseclient.Identity, leaseID string) (*Lease, error) {
+	r, inspectErr := in.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: in.deadline})
+	if inspectErr == nil && r.Lease.LeaseID == leaseID {
+		return new(in.lease(ctx, r.Lease, min(r.Now, r.Lease.ExpiresAt))), nil
+	}
+	history, err := in.Store.History(ctx, leaseclient.HistoryRequest{Identity: id, Deadline: in.deadline})
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range history.Entries {
+		if e.Lease.LeaseID == leaseID {
+			return new(in.lease(ctx, e.Lease, e.EndedAt)), nil
+		}
+	}
+	return nil, nil
+}
+
+// lease describes a lease that was held up to a time, as the asker may see it.
+func (in *inquiry) lease(ctx context.Context, l leaseclient.Lease, until leaseclient.StoreTime) Lease {
+	out := Lease{Who: Who{Other: true}, Token: l.Token, AcquiredAt: l.AcquiredAt, HeldMS: max(0, int64(until-l.AcquiredAt))}
+	if !in.owns(l.PrincipalID) {
+		return out
+	}
+	out.LeaseID, out.Who = l.LeaseID, Who{Principal: l.PrincipalID, Instance: l.InstanceID}
+	ctx, cancel := context.WithTimeout(ctx, time.Until(in.deadline)/4) // the report may be on a node that is frozen
+	defer cancel()
+	switch s, found, err := roster.Find(ctx, in.Store, l.Owner); {
+	case err != nil:
+		in.note(noteIncomplete)
+	case found:
+		out.Who = whoOf(s)
+	}
+	return out
+}

@@ -1,0 +1,108 @@
+package why
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// maxPages bounds the pages of one listing of leases.
+const maxPages = 50
+
+// usual has the components that an identity may leave out.
+var usual = policy.Pattern{WorkflowName: leaseclient.DefaultComponent, OperationClass: leaseclient.DefaultComponent}
+
+// search returns the identities that a target can have. The store has no index by target alone, so search combines the rules of
+// the policy, the settings, the reports and the listings. guessed is set when a rule leaves components open, or there is no rule.
+func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
+	within := q.Within.Canonical()
+	within.TargetID = ""
+	patterns := in.Policy().Locks(q.Text)
+	configured := policy.Pattern(in.Identity).Canonical().Or(usual)
+	configured.TargetID = leaseclient.ComponentOf(leaseclient.ExpandTarget(q.Text))
+	if _, whole := configured.Identity(); whole || len(patterns) == 0 {
+		patterns = append(patterns, configured)
+	}
+	add := func(id leaseclient.Identity) {
+		named := slices.ContainsFunc(patterns, func(p policy.Pattern) bool { return p.TargetID == id.TargetID })
+		if named && within.Fits(id) && in.sees(id) && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	for _, s := range in.sidecars {
+		for _, item := range s.Items {
+			add(item.Identity)
+		}
+	}
+	// A fixed target has defaults for the components that its settings leave out.
+	add(in.Policy().Complete(leaseclient.Identity(within.Or(configured))))
+	listed, complete := map[leaseclient.ListRequest]bool{}, true
+	for _, p := range patterns {
+		p = within.Or(p)
+		if id, whole := p.Identity(); whole {
+			add(id)
+		} else {
+			guessed = true
+		}
+		r := leaseclient.ListRequest{By: leaseclient.ListByProgram, TenantID: p.TenantID, ProgramID: p.ProgramID}
+		if p.TargetNamespace != "" {
+			r.By, r.TargetNamespace, r.TargetID = leaseclient.ListByTarget, p.TargetNamespace, p.TargetID
+		}
+		if r.TenantID != "" && r.ProgramID != "" && !listed[r] {
+			listed[r], complete = true, complete && in.eachHeld(ctx, r, add)
+		}
+	}
+	if !complete || guessed && !in.eachWithWrites(ctx, add) {
+		in.note("The search has not covered the whole lease store. The target may have further locks.")
+	}
+	return ids, guessed
+}
+
+// searchTime leaves half of the remaining time for the locks that are found.
+func (in *inquiry) searchTime(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, time.Until(in.deadline)/2)
+}
+
+// eachHeld calls add for the active leases of a listing, and reports whether it has seen all.
+func (in *inquiry) eachHeld(ctx context.Context, r leaseclient.ListRequest, add func(leaseclient.Identity)) bool {
+	ctx, cancel := in.searchTime(ctx)
+	defer cancel()
+	r.Limit, r.Deadline = leaseclient.MaxPage, in.deadline
+	for range maxPages {
+		page, err := in.Store.List(ctx, r)
+		if err != nil {
+			return false
+		}
+		for _, l := range page.Leases {
+			add(l.Identity)
+		}
+		if r.Cursor = page.Next; r.Cursor == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// eachWithWrites calls add for the locks with unfinished or quarantined writes, and reports whether it has seen all.
+func (in *inquiry) eachWithWrites(ctx context.Context, add func(leaseclient.Identity)) bool {
+	ctx, cancel := in.searchTime(ctx)
+	defer cancel()
+	shards, err := in.Store.Shards(ctx)
+	all := err == nil
+	for shard := range shards {
+		logs, total, logErr := in.Store.Logged(ctx, shard)
+		keys, err := in.Store.Aside(ctx, shard, "", leaseclient.MaxAside)
+		all = all && logErr == nil && err == nil && total == len(logs) && len(keys) < leaseclient.MaxAside
+		for _, key := range keys {
+			l, err := in.Store.LoggedOf(ctx, key)
+			logs, all = append(logs, l), all && err == nil
+		}
+		for _, l := range logs {
+			add(l.Identity)
+		}
+	}
+	return all
+}

@@ -1,0 +1,211 @@
+package why
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode"
+
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// Span writes milliseconds for people.
+func Span(ms int64) string {
+	d := time.Duration(ms) * time.Millisecond
+	if d >= time.Second {
+		d = d.Round(time.Second)
+	}
+	return d.String()
+}
+
+// count writes a number with its noun.
+func count(n int, one, many string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return strconv.Itoa(n) + " " + many
+}
+
+// table writes aligned rows.
+type table struct{ *tabwriter.Writer }
+
+func newTable(w io.Writer) table { return table{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)} }
+
+// row writes one line. Workers choose the names of queues and documents, so no control character reaches the terminal.
+func (t table) row(cells ...string) {
+	for i, c := range cells {
+		cells[i] = strings.Map(func(r rune) rune {
+			if unicode.IsControl(r) {
+				return ' '
+			}
+			return r
+		}, c)
+	}
+	fmt.Fprintln(t, strings.TrimRight(strings.Join(cells, "\t"), "\t"))
+}
+
+// end writes the notes below the rows.
+func (t table) end(notes []string) error {
+	for _, n := range notes {
+		t.row()
+		t.row(n)
+	}
+	return t.Flush()
+}
+
+// String names the process for people.
+func (w Who) String() string {
+	switch {
+	case w.Other:
+		return "another owner"
+	case w.Host == "":
+		return w.Instance + " of " + w.Principal + " (host not reported)"
+	case w.Gone:
+		return fmt.Sprintf("%s (pid %d, gone)", w.Host, w.PID)
+	}
+	return fmt.Sprintf("%s (pid %d)", w.Host, w.PID)
+}
+
+// Print writes the answer to a question about subject for people.
+func (a Answer) Print(w io.Writer, subject string) error {
+	t := newTable(w)
+	if a.Document != nil {
+		t.document(*a.Document)
+	} else if len(a.Locks) == 0 {
+		t.row(subject + ": no holder, no waiting job, no unfinished write and no earlier lease was found")
+	}
+	for i, l := range a.Locks {
+		if i > 0 || a.Document != nil {
+			t.row()
+		}
+		t.lock(l)
+	}
+	return t.end(a.Notes)
+}
+
+func (t table) document(d Document) {
+	verb := "written"
+	if d.Deleted {
+		verb = "deleted"
+	}
+	switch {
+	case d.Token == 0:
+		t.row(d.Name + " has no stamp: it was " + verb + " without a lease")
+	case d.Writer == nil:
+		t.row(d.Name + " was " + verb + " under a lease that the lease store does not remember; `fencerider audit search` finds it by the stamp's lease id")
+	default:
+		t.row(d.Name + " was " + verb + " by " + d.Writer.String())
+	}
+	t.row("  revision", d.Revision)
+	if d.AcceptedAt != 0 {
+		t.row("  accepted", d.AcceptedAt.String())
+	}
+	if d.Token != 0 {
+		t.row("  lease", cmp.Or(d.Writer, &Lease{Token: d.Token}).name())
+	}
+}
+
+// name writes the token and the id of a lease.
+func (l Lease) name() string {
+	return strings.TrimSuffix(fmt.Sprintf("token %d, %s", l.Token, l.LeaseID), ", ")
+}
+
+func (t table) lock(l Lock) {
+	id, h := l.Identity, l.Holder
+	switch {
+	case l.Problem != "":
+		t.row(id.TargetID + ": " + l.Problem)
+	case h != nil:
+		t.row(id.TargetID + " is held by " + h.String() + " for " + Span(h.HeldMS))
+	default:
+		t.row(id.TargetID + " is free")
+	}
+	t.row("  identity", fmt.Sprintf("tenant %s, program %s, namespace %s, actor %s, workflow %s, class %s",
+		id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName, id.WorkflowName, id.OperationClass))
+	if h != nil {
+		t.row("  lease", h.name()+", since "+h.AcquiredAt.String())
+		if h.Queue != "" {
+			t.row("  in hand", "a job from the queue "+h.Queue)
+		}
+	}
+	t.parties("waiting", l.Waiting)
+	t.parties("lost jobs", l.Lost)
+	t.parties("blocked writes", l.Blocked)
+	t.writes("unfinished", l.Unfinished)
+	t.writes("in quarantine", l.Quarantined)
+	t.heading("last leases", len(l.Last))
+	for _, e := range l.Last {
+		t.row(fmt.Sprintf("  token %d", e.Token), e.String(), string(e.State)+" after "+Span(e.HeldMS), e.EndedAt.String(), e.Reason)
+	}
+	t.heading("what helps", len(l.Advice))
+	for _, a := range l.Advice {
+		t.row("  " + a.Text)
+		if a.Command != "" {
+			t.row("    " + a.Command)
+		}
+	}
+}
+
+// heading begins a section that has rows.
+func (t table) heading(title string, rows int) {
+	if rows > 0 {
+		t.row()
+		t.row(title)
+	}
+}
+
+func (t table) parties(title string, parties []Party) {
+	t.heading(title, len(parties))
+	for _, p := range parties {
+		what := p.Detail
+		if p.Jobs > 0 {
+			what = count(p.Jobs, "job", "jobs") + " from " + p.Queue + ": " + what
+		}
+		t.row("  "+p.String(), "for "+Span(p.AgeMS), what)
+	}
+}
+
+func (t table) writes(title string, w Writes) {
+	t.heading(title, w.Total)
+	for _, x := range w.Oldest {
+		t.row("  "+cmp.Or(x.CommitID, "-"), string(x.Kind)+" "+x.To, fmt.Sprintf("token %d", x.Token), Span(x.AgeMS)+" old", x.Cause)
+	}
+	if more := w.Total - len(w.Oldest); more > 0 {
+		t.row(fmt.Sprintf("  and %d more", more))
+	}
+}
+
+const noteIncomplete = "A part of the lease store does not answer. Sidecars may be missing."
+
+// gaps says which sidecars a list lacks.
+func gaps(l roster.List) []string {
+	switch {
+	case l.Incomplete:
+		return []string{noteIncomplete}
+	case l.Silent > 0:
+		return []string{count(l.Silent, "further process is", "further processes are") +
+			" connected without a report. Sidecars of earlier versions and programs that use the Go package write none."}
+	}
+	return nil
+}
+
+// PrintSidecars writes a list of sidecars for people.
+func PrintSidecars(w io.Writer, l roster.List) error {
+	t, notes := newTable(w), gaps(l)
+	if len(l.Sidecars) == 0 {
+		t.row("no sidecar has reported in the last 30 s")
+	} else {
+		t.row("HOST", "PID", "OWNER", "VERSION", "POLICY", "UP", "REPORTED", "LEASES", "WAITING", "STATE")
+	}
+	for _, s := range l.Sidecars {
+		t.row(s.Host, strconv.Itoa(s.PID), s.Principal, s.Version, cmp.Or(s.Policy, "-"), Span(s.UpMS), Span(s.SeenMS)+" ago", strconv.Itoa(s.Leases), strconv.Itoa(s.Waiting), s.State)
+	}
+	if l.Others > 0 {
+		notes = append(notes, count(l.Others, "sidecar of another owner is", "sidecars of other owners are")+" left out; see --all-owners.")
+	}
+	return t.end(notes)
+}
