@@ -2,10 +2,13 @@ package e2e
 
 import (
 	"encoding/json"
+	"html"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
@@ -16,7 +19,9 @@ import (
 func TestStatusShowsWhatHappens(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target-1")
+	// The leases must outlast the start of a browser on a busy machine.
+	const ttl = 2 * time.Minute
+	s := w.Holding("guarded", "target-1", "FENCERIDER_TTL_DEFAULT="+ttl.String(), "FENCERIDER_ARRIVAL_BOUND=30s")
 	if a := s.Control("/v1/leases/acquire", `{"target_id":"target-2"}`); a.Code != http.StatusOK {
 		t.Fatal(a.Body)
 	}
@@ -39,7 +44,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	for _, l := range status()["leases"].([]any) {
 		l := l.(map[string]any)
 		leases[l["lock_identity"].(map[string]any)["target_id"].(string)] = l["lease_id"].(string)
-		if ms := l["remaining_ms"].(float64); ms <= 0 || ms > float64(harness.LeaseTTL.Milliseconds()) {
+		if ms := l["remaining_ms"].(float64); ms <= 0 || ms > float64(ttl.Milliseconds()) {
 			t.Errorf("%v ms are left", ms)
 		}
 	}
@@ -53,17 +58,35 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	if n != 0 {
 		t.Errorf("status %d", n)
 	}
-	for _, want := range []string{", ready", "+ lease_store", "target-1", "of " + harness.LeaseTTL.String() + " left", "couch  accepted", "lease_lost", "target-2", "2 times", "revoked"} {
+	for _, want := range []string{", ready", "+ lease_store", "target-1", "of " + ttl.String() + " left", "held for", "couch  accepted", "lease_lost", "target-2", "2 times", "revoked"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}
 	}
 
-	dom, err := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", "http://"+s.Admin+"/").Output()
+	page := func() harness.Answer {
+		t.Helper()
+		r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		a, err := w.Send(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return a
+	}
+	s.Control("/v1/leases/release", `{"lease_id":"`+s.Acquired(`{"target_id":"`+strings.Repeat("long", 60)+`"}`)+`"}`)
+	// The frame has the width of a phone. The script replaces it by its content, and counts what would have to be scrolled sideways.
+	phone := filepath.Join(t.TempDir(), "phone.html")
+	harness.MustWrite(t, phone, `<iframe width="390" srcdoc="`+html.EscapeString(page().Body)+`" onload="const d = this.contentDocument;
+		const wide = [...d.querySelectorAll('html, section')].filter(e => e.scrollWidth > e.clientWidth);
+		document.body.innerHTML = d.documentElement.innerHTML + wide.length + ' parts are too wide'"></iframe>`)
+	dom, err := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", "file://"+phone).Output()
 	if err != nil {
 		t.Fatalf("chromium: %v", err)
 	}
-	for _, want := range []string{"<title>ready", "target-1", leases["target-1"], "lease_lost", "revoked", leases["target-2"], "lease_store", "<progress"} {
+	for _, want := range []string{"<title>ready", "target-1", leases["target-1"], "lease_lost", "revoked", leases["target-2"], "lease_store", "<progress", "held for", "0 parts are too wide"} {
 		if !strings.Contains(string(dom), want) {
 			t.Errorf("the page shows no %q:\n%s", want, dom)
 		}
@@ -79,13 +102,8 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		n, text := s.Ask("status")
 		return n == 3 && strings.Contains(text, "not ready") && strings.Contains(text, "no lease is held")
 	})
-	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/", nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	a, err := w.Send(r)
-	if err != nil || !strings.Contains(a.Body, "not ready") || !strings.Contains(a.Header.Get("Content-Security-Policy"), "default-src 'none'") {
-		t.Errorf("%v %s", err, a.Body)
+	if a := page(); !strings.Contains(a.Body, "not ready") || !strings.Contains(a.Header.Get("Content-Security-Policy"), "default-src 'none'") {
+		t.Error(a.Body)
 	}
 	s.Stop()
 }

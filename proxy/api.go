@@ -24,6 +24,10 @@ func (s *Sidecar) controlHandler() http.Handler {
 	})
 	mux.HandleFunc("POST /reload", s.apiReload)
 	mux.HandleFunc("POST /begin", s.apiBegin)
+	if s.opts.Why != nil {
+		mux.HandleFunc("POST /why", s.apiWhy)
+		mux.HandleFunc("POST /sidecars", s.apiSidecars)
+	}
 	for path, passive := range map[string]bool{"POST /passive": true, "POST /active": false} {
 		mux.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) {
 			s.setPassive(passive)

@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // The status and the metrics name so many blocked locks, those with the longest waits.
@@ -19,6 +20,7 @@ type blockedLock struct {
 	WaitingMS int64      `json:"waiting_ms"`
 	WaitsFor  fence.Wait `json:"waits_for"`
 	Cause     string     `json:"cause"`
+	identity  leaseclient.Identity
 }
 
 // blockedLocks returns the blocked locks of a gate, the longest wait first.
@@ -27,7 +29,7 @@ func blockedLocks(gate Gate, limit int) []blockedLock {
 	if g, ok := gate.(interface{ Blocked() []fence.Blocked }); ok {
 		all := g.Blocked()
 		for _, b := range all[:min(len(all), limit)] {
-			out = append(out, blockedLock{b.Identity.TargetID, b.LockKey, b.Time.Milliseconds(), b.For, b.For.Text()})
+			out = append(out, blockedLock{b.Identity.TargetID, b.LockKey, b.Time.Milliseconds(), b.For, b.For.Text(), b.Identity})
 		}
 	}
 	return out

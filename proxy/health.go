@@ -59,6 +59,15 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 		})
 	}
 	wg.Wait()
+	var failing []string
+	for _, c := range out {
+		if !c.OK {
+			failing = append(failing, c.Name)
+		}
+	}
+	if !errors.Is(ctx.Err(), context.Canceled) {
+		s.failing.Store(&failing)
+	}
 	if s.fixed != nil {
 		state, ok := s.fixed.State()
 		out = append(out, checkResult{Name: "lease", OK: ok, State: state})

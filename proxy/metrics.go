@@ -3,6 +3,7 @@ package proxy
 import (
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/leases"
+	"github.com/starintel/fencerider/proxy/roster"
 )
 
 // Metrics are all metrics of a sidecar, in a registry of their own. The values
@@ -200,11 +202,8 @@ func (c *meteredConn) Close() error {
 
 // watchLeases adds what is read from the leases at every scrape.
 func (m *Metrics) watchLeases(held func() []leases.View, open func() int) {
-	gauge := func(name, help string, f func() float64) {
-		m.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "fencerider", Name: name, Help: help}, f))
-	}
-	gauge("leases_held", "Leases that this sidecar holds.", func() float64 { return float64(len(held())) })
-	gauge("lease_remaining_seconds", "Shortest remaining time of the held leases, 0 without a lease.", func() float64 {
+	m.gauge("leases_held", "Leases that this sidecar holds.", func() float64 { return float64(len(held())) })
+	m.gauge("lease_remaining_seconds", "Shortest remaining time of the held leases, 0 without a lease.", func() float64 {
 		least := time.Duration(-1)
 		for _, k := range held() {
 			if r := k.Remaining(); least < 0 || r < least {
@@ -213,7 +212,31 @@ func (m *Metrics) watchLeases(held func() []leases.View, open func() int) {
 		}
 		return max(0, least.Seconds())
 	})
-	gauge("commits_open", "Accepted writes of this sidecar that are not finished.", func() float64 { return float64(open()) })
+	m.gauge("lease_oldest_seconds", "Age of the oldest held lease, 0 without a lease.", func() float64 {
+		var oldest time.Duration
+		for _, k := range held() {
+			oldest = max(oldest, ageOf(k))
+		}
+		return oldest.Seconds()
+	})
+	m.gauge("commits_open", "Accepted writes of this sidecar that are not finished.", func() float64 { return float64(open()) })
+}
+
+// watchWaits adds the waits for other holders. A standby's wait for its fixed target is no fault, and is left out.
+func (m *Metrics) watchWaits(all func() []roster.Wait) {
+	waits := func() []roster.Wait { return slices.DeleteFunc(all(), func(w roster.Wait) bool { return w.Fixed }) }
+	m.gauge("targets_awaited", "Targets that somebody else holds while jobs, writes or requests wait for them.", func() float64 { return float64(len(waits())) })
+	m.gauge("target_wait_seconds", "Longest wait of a job, write or request for a target that somebody else holds, 0 without one.", func() float64 {
+		if w := waits(); len(w) > 0 {
+			return float64(w[0].AgeMS) / 1000
+		}
+		return 0
+	})
+}
+
+// gauge adds a value that is read at every scrape.
+func (m *Metrics) gauge(name, help string, f func() float64) {
+	m.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "fencerider", Name: name, Help: help}, f))
 }
 
 // watchConnections adds the connections of a listener.

@@ -18,7 +18,9 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/leases"
+	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/state"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // Gate is the fence as the sidecar runs it: [fence.Coordinator], or a stand-in in
@@ -155,6 +157,12 @@ type Options struct {
 	OnLease func(ref leaseclient.Ref, ended leaseclient.LossReason)
 	// Control has further endpoints of the control socket, by their patterns.
 	Control map[string]http.HandlerFunc
+
+	// Roster keeps the sidecar's report, and About describes the sidecar there. Why answers questions about targets and sidecars.
+	// Without them the sidecar writes no report and answers no such question.
+	Roster roster.Writer
+	About  func() roster.About
+	Why    *why.Explainer
 
 	Checks []Check
 	// Unprotected lists what the policy in force lets through without a lease; nil

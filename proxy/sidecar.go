@@ -20,6 +20,7 @@ import (
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/handover"
 	"github.com/starintel/fencerider/proxy/leases"
+	"github.com/starintel/fencerider/proxy/roster"
 )
 
 // lastGrace is how long background work may take to end after the last phase.
@@ -34,6 +35,7 @@ type Sidecar struct {
 	leases *leases.Manager
 	jobs   *jobs.Table
 	api    *api.Server
+	waits  roster.Waits
 	// group waits for the sidecar's own background work.
 	group sync.WaitGroup
 
@@ -46,6 +48,8 @@ type Sidecar struct {
 	started chan struct{}
 	// wasReady is set when every check has passed once.
 	wasReady atomic.Bool
+	// failing names the servers whose last check has failed.
+	failing atomic.Pointer[[]string]
 	// quit is closed when the worker beside the sidecar asks it to end.
 	quit chan struct{}
 	// passive says that no new work is taken.
@@ -122,6 +126,7 @@ func New(o Options) (*Sidecar, error) {
 	o.Metrics.watchLeases(s.leases.All, s.open)
 	o.Metrics.watchBlocked(o.Gate)
 	o.Metrics.watchJobs(s.jobs.Status)
+	o.Metrics.watchWaits(s.waits.All)
 	if o.Observe {
 		o.Metrics.observing.Set(1)
 	}
@@ -132,7 +137,7 @@ func New(o Options) (*Sidecar, error) {
 func (s *Sidecar) openLeases() {
 	o := &s.opts
 	s.leases = leases.NewManager(leases.Options{
-		Store: o.Store, Watcher: o.Watcher, Settler: o.Gate, Listener: leaseListener{s}, Pool: o.Pool, State: o.State, Audit: o.Audit,
+		Store: notingStore{o.Store, &s.waits}, Watcher: o.Watcher, Settler: o.Gate, Listener: leaseListener{s}, Pool: o.Pool, State: o.State, Audit: o.Audit,
 		Clock: o.Clock, Logger: o.Logger, Owner: o.Owner, Passive: s.passive.Load, Deadline: o.Deadline, MaxWait: o.MaxWait,
 		Settle: o.Settle, Drain: o.Drain, Expiring: o.Expiring, FirstHeartbeat: o.HeartbeatFirst, MaxLeases: cmp.Or(max(0, o.MaxLeases), 10_000),
 		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
@@ -153,6 +158,7 @@ func (s *Sidecar) openLeases() {
 	}})
 	s.queue = handover.NewQueueWorker(s.handover, s.jobs, s.askForRestart)
 	if o.Fixed != nil {
+		s.waits.Fixed = o.Fixed.Request.Identity
 		s.fixed = fixedtarget.New(fixedtarget.Options{
 			Lease: *o.Fixed, Leases: s.leases, Store: o.Store, Handover: s.handover, State: o.State, Observe: o.Observe, Passive: s.passive.Load,
 			OnRestart: s.askForRestart, Deadline: o.Deadline, Logger: o.Logger,
@@ -256,6 +262,7 @@ func (s *Sidecar) Run(ctx context.Context, a Adapters) error {
 		}
 	})
 	s.group.Go(func() { s.heartbeat(envCtx) })
+	s.group.Go(func() { s.announce(gateCtx) })
 	s.group.Go(func() { s.monitor(envCtx) })
 	for _, u := range s.unprotected() {
 		s.log.Warn("something is unprotected", zap.String("what", u))

@@ -5,6 +5,7 @@ import (
 	_ "embed"
 	"html/template"
 	"net/http"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -12,15 +13,18 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
-// maxPageLeases bounds the leases, and the jobs, on the status page.
+// maxPageLeases bounds the leases, the jobs and the waits on the status page.
 const maxPageLeases = 200
 
 // heldLease is a held lease with the time that it still has, by this machine's clock.
 type heldLease struct {
 	api.Lease
 	RemainingMS int64 `json:"remaining_ms"`
+	AgeMS       int64 `json:"age_ms"`
 	// HeartbeatMS is how long the worker may be silent. Bound is set when the lease ends with a connection of the worker.
 	HeartbeatMS int64 `json:"heartbeat_ms,omitempty"`
 	Bound       bool  `json:"bound,omitempty"`
@@ -39,6 +43,10 @@ type status struct {
 	Leases      []heldLease   `json:"leases"`
 	Jobs        []jobs.Status `json:"jobs"`
 	CommitsOpen int           `json:"commits_open"`
+	// Waits are the targets that somebody else holds while this sidecar asks for them.
+	Waits []roster.Wait `json:"waits"`
+	// Waiting sums up the longest wait in a few words; empty when nothing waits.
+	Waiting string `json:"waiting,omitempty"`
 	// Blocked are the locks whose new writes wait.
 	Blocked []blockedLock `json:"blocked_locks"`
 	// Verdicts are counted since the start.
@@ -77,11 +85,31 @@ func (s *Sidecar) statusNow(ctx context.Context) status {
 	}
 	for _, k := range s.leases.All() {
 		l := k.Lease()
-		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), k.Heartbeat.Milliseconds(), k.Bound})
+		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), ageOf(k).Milliseconds(), k.Heartbeat.Milliseconds(), k.Bound})
 	}
+	out.Waits = s.waits.All()
+	out.Waiting = out.longestWait()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out
+}
+
+// longestWait names the target that has been waited for the longest, from one second on. Jobs count while the worker has none in hand.
+func (v status) longestWait() string {
+	var longest roster.Wait
+	if len(v.Waits) > 0 {
+		longest = v.Waits[0]
+	}
+	idle := !slices.ContainsFunc(v.Jobs, func(j jobs.Status) bool { return j.State == jobs.InHand })
+	for _, j := range v.Jobs {
+		if idle && j.State == jobs.Waiting && j.AgeMS > longest.AgeMS {
+			longest = roster.Wait{Identity: j.Identity, AgeMS: j.AgeMS}
+		}
+	}
+	if longest.AgeMS < time.Second.Milliseconds() {
+		return ""
+	}
+	return "has waited " + why.Span(longest.AgeMS) + " for " + longest.Identity.TargetID
 }
 
 // apiStatus answers with the status as JSON.
@@ -98,11 +126,7 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 var statusPage string
 
 // page is the status page. It has no script, loads nothing, and reloads itself.
-var page = template.Must(template.New("status").Funcs(template.FuncMap{
-	"seconds": func(ms int64) string {
-		return (time.Duration(ms) * time.Millisecond).Round(100 * time.Millisecond).String()
-	},
-}).Parse(statusPage))
+var page = template.Must(template.New("status").Funcs(template.FuncMap{"seconds": why.Span}).Parse(statusPage))
 
 // pageView is what the page shows beside the status.
 type pageView struct {
@@ -124,6 +148,8 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Word, v.Tone = "not protected (observe mode)", "bad"
 	case !v.Ready:
 		v.Word, v.Tone = "not ready", "bad"
+	case v.Waiting != "" || len(v.Blocked) > 0:
+		v.Word, v.Tone = "ready, waiting", "warn"
 	}
 	if n := len(v.Leases); n > maxPageLeases {
 		v.Leases, v.More = v.Leases[:maxPageLeases], n-maxPageLeases
@@ -131,6 +157,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	if n := len(v.Jobs); n > maxPageLeases {
 		v.Jobs, v.MoreJobs = v.Jobs[:maxPageLeases], n-maxPageLeases
 	}
+	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
 	h.Set("Cache-Control", "no-store")

@@ -146,6 +146,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	if err := identities(c, &o); err != nil {
 		return err
 	}
+	joinRoster(c, live, store, up, &o)
 	if err := openAPI(c, live, &o); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -76,6 +77,14 @@ func controlSocket(c *config.Config) string {
 		return c.ControlSocket
 	}
 	return filepath.Join(c.SocketDir, "control.sock")
+}
+
+// namesSocket reports whether the environment chooses a sidecar by its socket.
+func namesSocket(environ []string) bool {
+	return slices.ContainsFunc(environ, func(variable string) bool {
+		name, value, _ := strings.Cut(variable, "=")
+		return value != "" && (name == config.Prefix+"SOCKET_DIR" || name == config.Prefix+"CONTROL_SOCKET")
+	})
 }
 
 // answered is an answer of the API.

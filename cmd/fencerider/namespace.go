@@ -1,11 +1,15 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // initCommand creates the namespace in the lease store.
@@ -42,21 +46,28 @@ func initCommand(environ []string) *cobra.Command {
 
 // upgradeCommand moves the namespace on to the latest format.
 func upgradeCommand(environ []string) *cobra.Command {
-	var dry bool
+	var dry, strict bool
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Move the namespace on to the latest format, when all sidecars have this version", Args: none,
 		Long: "A namespace keeps its format until you run this command, so that sidecars of two versions can\n" +
 			"share it. The latest format makes publishing cheaper for the lease store. Versions that do not\n" +
 			"know it refuse to work on the namespace from then on, and there is no way back. Sidecars may go\n" +
-			"on meanwhile; they use the new format after their next start.",
-		Example: "  fencerider upgrade --dry-run\n  fencerider upgrade",
+			"on meanwhile; they use the new format after their next start. The command lists the sidecars\n" +
+			"first. With --strict it changes nothing unless all of them have reported that they know the format.",
+		Example: "  fencerider upgrade --dry-run\n  fencerider upgrade --strict",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, store, err := loadStore(environ)
 			if err != nil {
 				return err
 			}
 			defer store.Close()
-			moved, err := store.Upgrade(cmd.Context(), dry)
+			moved, err := store.Upgrade(cmd.Context(), true)
+			if err == nil && moved > 0 {
+				if err := checkSidecars(cmd, store, strict); err != nil {
+					return err
+				}
+				moved, err = store.Upgrade(cmd.Context(), dry)
+			}
 			if err != nil {
 				return plain("upgrade the namespace", err)
 			}
@@ -73,6 +84,28 @@ func upgradeCommand(environ []string) *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&strict, "strict", false, "fail while a connected process may not know the latest format")
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "say what would be done and change nothing")
 	return cmd
+}
+
+// checkSidecars lists the sidecars on standard error, and warns of those that an upgrade may stop. The warning is an error only with
+// strict, since some versions that write no report know the latest format.
+func checkSidecars(cmd *cobra.Command, store roster.Reader, strict bool) error {
+	list, err := roster.Read(cmd.Context(), store)
+	if err != nil {
+		return plain("list the sidecars", err)
+	}
+	if err := why.PrintSidecars(cmd.ErrOrStderr(), list); err != nil {
+		return err
+	}
+	if list.Silent == 0 && !list.Incomplete && !slices.ContainsFunc(list.Sidecars, func(s roster.Sidecar) bool { return s.Format < valkeystore.LatestFormat }) {
+		return nil
+	}
+	doubt := fmt.Sprintf("not every connected process has reported that it knows format %d; one that does not know it stops working", valkeystore.LatestFormat)
+	if strict {
+		return errors.New("nothing was changed: " + doubt)
+	}
+	fmt.Fprintln(cmd.ErrOrStderr(), "warning: "+doubt)
+	return nil
 }

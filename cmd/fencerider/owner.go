@@ -25,11 +25,7 @@ import (
 func openAPI(c *config.Config, f *files, o *proxy.Options) error {
 	o.APIRate, o.APIBurst, o.APIConcurrency = c.APIRate, c.APIBurst, c.APIConcurrency
 	o.MaxLeases, o.MaxWait = c.LeasesMax, c.WaitMax
-	scope := o.Identity
-	if c.LocalScope == "any" {
-		scope = leaseclient.Identity{}
-	}
-	o.LocalGrant = api.LocalGrant(scope)
+	o.LocalGrant = localGrant(c, o.Identity)
 	if c.APIKeysFile == "" {
 		return nil
 	}
@@ -49,6 +45,14 @@ func openAPI(c *config.Config, f *files, o *proxy.Options) error {
 	o.APIListen = c.APIListen
 	o.APITLS, err = f.certificate("the lease API", certs.API, c.APICertFile, c.APIKeyFile)
 	return err
+}
+
+// localGrant is what the control socket grants where the settings name an identity.
+func localGrant(c *config.Config, id leaseclient.Identity) apikey.Grant {
+	if c.LocalScope == "any" {
+		id = leaseclient.Identity{}
+	}
+	return api.LocalGrant(id)
 }
 
 // openState opens the state file, or returns nil when it is off.

@@ -155,9 +155,10 @@ func newRoot(environ []string) *cobra.Command {
 	}
 	root.SetVersionTemplate("fencerider {{.Version}}\n")
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &usageError{err} })
-	root.AddCommand(runCommand(environ), execCommand(environ), followCommand(environ), beginCommand(environ), waitCommand(environ), statusCommand(environ), reloadCommand(environ), passiveCommand(environ), logLevelCommand(environ), quitCommand(environ), initCommand(environ), upgradeCommand(environ), doctorCommand(environ), configCommand(environ), leaseCommand(environ), keyCommand(environ), workerTokenCommand(), auditCommand(environ), quarantineCommand(environ), recoverCommand(environ), relockCommand(environ), logCommand(environ), guardCommand(environ), policyCommand(environ), versionCommand())
+	root.AddCommand(runCommand(environ), execCommand(environ), followCommand(environ), beginCommand(environ), waitCommand(environ), statusCommand(environ), whyCommand(environ), sidecarsCommand(environ), reloadCommand(environ), passiveCommand(environ), logLevelCommand(environ), quitCommand(environ), initCommand(environ), upgradeCommand(environ), doctorCommand(environ), configCommand(environ), leaseCommand(environ), keyCommand(environ), workerTokenCommand(), auditCommand(environ), quarantineCommand(environ), recoverCommand(environ), relockCommand(environ), logCommand(environ), guardCommand(environ), policyCommand(environ), versionCommand())
 	root.AddCommand(devCommand(environ), injectCommand(), manCommand())
 	root.PersistentFlags().StringArray(envFileFlag, nil, "read variables from this `file`, NAME=value a line; may be repeated, and the environment wins")
+	groupHelp(root)
 	group(root)
 	for _, cmd := range root.Commands() {
 		if cmd.HasSubCommands() && !cmd.Runnable() {

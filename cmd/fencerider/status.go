@@ -14,6 +14,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // watchEvery is the pause between two looks of `fencerider status --watch`.
@@ -32,8 +34,11 @@ type statusView struct {
 	Leases []struct {
 		api.Lease
 		RemainingMS int64 `json:"remaining_ms"`
+		AgeMS       int64 `json:"age_ms"`
 	} `json:"leases"`
 	Jobs        []jobs.Status `json:"jobs"`
+	Waits       []roster.Wait `json:"waits"`
+	Waiting     string        `json:"waiting"`
 	CommitsOpen int           `json:"commits_open"`
 	Verdicts    []struct {
 		Adapter string `json:"adapter"`
@@ -69,7 +74,7 @@ func statusCommand(environ []string) *cobra.Command {
 	var asJSON, watch bool
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what the sidecar beside this is doing", Args: none,
-		Long: "Shows the checks, the leases with their remaining time, the jobs, the number of accepted and refused\n" +
+		Long: "Shows the checks, the waits, the leases with their age, the jobs, the number of accepted and refused\n" +
 			"writes, and the last refusals and lost leases. Exit code 0 when the sidecar is ready, 3 when it\n" +
 			"is not.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -121,6 +126,9 @@ func showStatus(out io.Writer, v statusView) {
 	if n := len(v.Blocked); n > 0 {
 		word += fmt.Sprintf("; locks: %d blocked", n)
 	}
+	if v.Waiting != "" {
+		word += "; " + v.Waiting
+	}
 	fmt.Fprintf(out, "sidecar %s, %s\n", v.Version, word)
 	table := func(title string, n int, row func(w io.Writer, i int)) {
 		if n == 0 {
@@ -143,7 +151,10 @@ func showStatus(out io.Writer, v statusView) {
 	})
 	table("blocked locks", len(v.Blocked), func(w io.Writer, i int) {
 		b := v.Blocked[i]
-		fmt.Fprintf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, (time.Duration(b.WaitingMS) * time.Millisecond).Round(time.Second), b.Cause)
+		fmt.Fprintf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, why.Span(b.WaitingMS), b.Cause)
+	})
+	table("waiting for other holders (`fencerider why TARGET` names them)", len(v.Waits), func(w io.Writer, i int) {
+		fmt.Fprintf(w, "  %s\tfor %s\n", v.Waits[i].Identity.TargetID, why.Span(v.Waits[i].AgeMS))
 	})
 	if len(v.Leases) == 0 {
 		fmt.Fprintln(out, "\nno lease is held")
@@ -151,14 +162,14 @@ func showStatus(out io.Writer, v statusView) {
 	table("leases", len(v.Leases), func(w io.Writer, i int) {
 		l := v.Leases[i]
 		left := (time.Duration(l.RemainingMS) * time.Millisecond).Round(100 * time.Millisecond)
-		fmt.Fprintf(w, "  %s\t%s\ttoken %d\t%v of %v left\n", l.Identity.TargetID, l.LeaseID, l.Token, left, time.Duration(l.TTLMillis)*time.Millisecond)
+		fmt.Fprintf(w, "  %s\t%s\ttoken %d\t%v of %v left\theld for %s\n", l.Identity.TargetID, l.LeaseID, l.Token, left, time.Duration(l.TTLMillis)*time.Millisecond, why.Span(l.AgeMS))
 	})
 	table("jobs", len(v.Jobs), func(w io.Writer, i int) {
 		j, left := v.Jobs[i], ""
 		if j.RemainingMS > 0 {
-			left = fmt.Sprintf(", %v left", (time.Duration(j.RemainingMS) * time.Millisecond).Round(time.Second))
+			left = fmt.Sprintf(", %v left", why.Span(j.RemainingMS))
 		}
-		fmt.Fprintf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, (time.Duration(j.AgeMS) * time.Millisecond).Round(time.Second), left, j.Detail)
+		fmt.Fprintf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, why.Span(j.AgeMS), left, j.Detail)
 	})
 	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(v.Verdicts), func(w io.Writer, i int) {
 		c := v.Verdicts[i]

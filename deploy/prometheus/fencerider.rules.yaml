@@ -62,6 +62,29 @@ groups:
         annotations:
           summary: "the lock {{ $labels.lock_key }} takes no writes: it waits for {{ $labels.waits_for }}"
           description: "`fencerider status` and `fencerider doctor` name its target; docs/operations.md says what ends the wait."
+      - alert: FenceriderTargetBusy
+        expr: max by (job, instance) (fencerider_target_wait_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} waits for a target that somebody else holds"
+          description: "`fencerider status` names the target, and `fencerider why TARGET` its holder."
+      - alert: FenceriderWorkerIdle
+        expr: >-
+          max by (job, instance) (fencerider_job_oldest_seconds{state="waiting"}) > 60
+          unless on (job, instance) (fencerider_jobs{state="in_hand"} > 0 or fencerider_target_wait_seconds > 60)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: jobs wait while the worker has none"
+          description: "A lost job or a revocation may be in the way. `fencerider status` says what each job waits for."
+      - alert: FenceriderJobSlow
+        expr: max by (job, instance) (fencerider_job_oldest_seconds{state="in_hand"}) > 420
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a job has held its lease for eight minutes"
+          description: "It loses the lease after FENCERIDER_LEND_HOLD, ten minutes by default. Change this rule with that setting."
       - alert: FenceriderCommitsStay
         expr: max by (job) (fencerider_locks_unfinished) > 0 and min_over_time(max by (job) (fencerider_locks_unfinished)[15m:1m]) > 0
         for: 15m

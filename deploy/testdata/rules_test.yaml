@@ -63,6 +63,40 @@ tests:
             exp_annotations:
               summary: "accepted writes are set aside and not delivered"
               description: "`fencerider quarantine list` shows them; retry them when what was missing is there again, or drop them."
+  - name: a slow job idles another worker, a lost job idles a third one, and short waits are no fault
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_job_oldest_seconds{job="f",instance="holder",state="in_hand"}', values: '5+60x9'}
+      - {series: 'fencerider_job_oldest_seconds{job="f",instance="holder",state="waiting"}', values: '5+60x9'}
+      - {series: 'fencerider_jobs{job="f",instance="holder",state="in_hand"}', values: '1x9'}
+      - {series: 'fencerider_job_oldest_seconds{job="f",instance="waiter",state="waiting"}', values: '5+60x9'}
+      - {series: 'fencerider_target_wait_seconds{job="f",instance="waiter"}', values: '5+60x9'}
+      - {series: 'fencerider_job_oldest_seconds{job="f",instance="idle",state="waiting"}', values: '5+60x9'}
+      - {series: 'fencerider_jobs{job="f",instance="idle",state="in_hand"}', values: '0x9'}
+      - {series: 'fencerider_target_wait_seconds{job="f",instance="brisk"}', values: '4x9'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: FenceriderJobSlow}
+      - eval_time: 2m
+        alertname: FenceriderTargetBusy
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: waiter}
+            exp_annotations:
+              summary: "waiter waits for a target that somebody else holds"
+              description: "`fencerider status` names the target, and `fencerider why TARGET` its holder."
+      - eval_time: 2m
+        alertname: FenceriderWorkerIdle
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: idle}
+            exp_annotations:
+              summary: "idle: jobs wait while the worker has none"
+              description: "A lost job or a revocation may be in the way. `fencerider status` says what each job waits for."
+      - eval_time: 8m
+        alertname: FenceriderJobSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: holder}
+            exp_annotations:
+              summary: "holder: a job has held its lease for eight minutes"
+              description: "It loses the lease after FENCERIDER_LEND_HOLD, ten minutes by default. Change this rule with that setting."
   - name: a certificate comes to its end
     interval: 1m
     input_series:

@@ -91,12 +91,19 @@ func TestUpgradeOfANamespace(t *testing.T) {
 	if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || markers(w)["0 format"] != "" {
 		t.Errorf("the dry run says %q, and the markers are %v", out, markers(w))
 	}
+	harness.Eventually(t, "the release's sidecar is counted, and its lease is shown", func() bool {
+		out := harness.Must(t, later.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "why", "one"))
+		return strings.Contains(out, "1 further process is connected") && strings.Contains(out, "one is held by instance_")
+	})
+	if n, out := harness.ExitCode(later.Command(nil, "upgrade", "--strict")); n != 1 || markers(w)["1 format"] != "" {
+		t.Errorf("a strict upgrade beside the release ends with %d: %s", n, out)
+	}
 	broker.TakeRequests("on its way")
 	if _, err := s.Worker().Publish("on its way"); err != nil {
 		t.Fatal(err)
 	}
 	<-broker.Taken()
-	if out := upgrade(); !strings.Contains(out, "has format 2") {
+	if out := upgrade(); !strings.Contains(out, "has format 2") || !strings.Contains(out, "warning") {
 		t.Error(out)
 	}
 	refusesLaterFormat(w, s, "kept in format 2, which needs a later version of Fencerider")

@@ -1,0 +1,142 @@
+package e2e
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// queueWorld is a world whose identities come from the queue example's policy alone.
+func queueWorld(t *testing.T) *harness.World {
+	t.Helper()
+	w := harness.NewWorld(t)
+	w.UseQueueExample("jobs")
+	w.Settings = []string{
+		"FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_LEASE_PROGRAM_ID=", "FENCERIDER_LEASE_TARGET_NAMESPACE=", "FENCERIDER_LEASE_ACTOR_NAME=", "FENCERIDER_TTL_DEFAULT=1m",
+	}
+	return w
+}
+
+// askSocket runs a command that has no setting but the sidecar's socket.
+func askSocket(s *harness.Sidecar, command string) (int, string) {
+	return harness.ExitCode(s.World.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_VALKEY_URL=", "FENCERIDER_POLICY_FILE="}, strings.Fields(command)...))
+}
+
+// prints repeats a command beside a sidecar until its output has all texts, and returns that output with single spaces.
+func prints(s *harness.Sidecar, command string, texts ...string) (out string) {
+	t := s.World.T
+	t.Helper()
+	defer func() { t.Logf("%s: %s", command, out) }()
+	harness.Eventually(t, fmt.Sprintf("%s prints %q", command, texts), func() bool {
+		_, out = askSocket(s, command)
+		out = strings.Join(strings.Fields(out), " ")
+		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out, text) })
+	})
+	return out
+}
+
+// process is how `why` begins to name a sidecar.
+func process(s *harness.Sidecar) string {
+	host, _ := os.Hostname()
+	return fmt.Sprintf("%s (pid %d", host, s.Cmd.Process.Pid)
+}
+
+func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
+	t.Parallel()
+	const target, job = "https://example.com/A?b", `{"target_id":"https://example.com/A?b"}`
+	w := queueWorld(t)
+	consume := func() (*harness.Sidecar, <-chan amqp091.Delivery) {
+		s := w.Start("guarded")
+		s.Ready()
+		ch := s.Worker().Channel
+		if err := errors.Join(ch.Qos(1, 0, false), w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(job)})); err != nil {
+			t.Fatal(err)
+		}
+		jobs, err := ch.Consume(w.Queue, "", false, false, false, false, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s, jobs
+	}
+	a, jobsOfA := consume()
+	first := harness.Next(t, "the first job", jobsOfA)
+	a.Wrote("page", job)
+	b, jobsOfB := consume()
+	harness.Eventually(t, "the wait is measured", func() bool { return b.Metric("fencerider_target_wait_seconds") > 1.5 })
+	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
+		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
+	}
+	prints(b, "status", "ready; has waited", "waiting for other holders")
+	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue, "waiting "+process(b), "1 job from "+w.Queue,
+		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
+	file, _ := os.ReadFile(w.Policy)
+	prints(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")
+
+	if err := first.Ack(false); err != nil {
+		t.Fatal(err)
+	}
+	harness.Next(t, "the second job", jobsOfB)
+	if n := b.Metric("fencerider_targets_awaited"); n != 0 {
+		t.Errorf("%v targets are waited for after the grant", n)
+	}
+	a.Stop()
+	prints(b, "why "+w.DB+"/page", "was written by "+process(a)+", gone)", "is held by "+process(b), "last leases token 1 "+process(a))
+	w.Direct(http.MethodPut, "/plain", `{}`, http.StatusCreated)
+	prints(b, "why --document "+w.DB+"/plain", "has no stamp")
+	for command, want := range map[string]int{"why unknown": 0, "why --document " + w.DB + "/absent": 8, "why --document " + w.DB + "/_changes": 2, "why --document unfenced/a": 2} {
+		if n, text := askSocket(b, command); n != want {
+			t.Errorf("%s: %d %s", command, n, text)
+		}
+	}
+	// The settings serve when no sidecar is left.
+	b.Ended(syscall.SIGKILL)
+	if n, text := b.Ask("why", target); n != 0 || !strings.Contains(text, "is held by "+process(b)) {
+		t.Errorf("%d %s", n, text)
+	}
+}
+
+func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.Settings = []string{"FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_ARRIVAL_BOUND=30s"}
+	other := w.Start("guarded", "FENCERIDER_PRINCIPAL_ID=secret-owner", "FENCERIDER_INSTANCE_ID=secret-instance", "FENCERIDER_LOCAL_SCOPE=any")
+	other.Ready()
+	foreign := other.Acquired(`{"target_id":"target","tenant_id":"secret-tenant"}`)
+	other.Wrote("foreign", `{}`)
+	other.Control("/v1/leases/release", `{"lease_id":"`+foreign+`"}`)
+	other.Control("/v1/leases/release", `{"lease_id":"`+other.Acquired(`{"target_id":"target"}`)+`"}`)
+	lease := other.Acquired(`{"target_id":"target"}`)
+	other.Wrote("page", `{}`)
+	other.Arm("rabbit.before-send")
+	if _, err := other.Worker().Publish("secret content"); err != nil {
+		t.Fatal(err)
+	}
+	other.Hit("rabbit.before-send")
+	other.Acquired(`{"target_id":"target","tenant_id":"secret-tenant"}`)
+	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
+	harness.Eventually(t, "the lease store's user sees everything", func() bool {
+		_, text := s.Ask("why", "target", "--all-owners")
+		return strings.Count(text, "is held by "+process(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
+	})
+	shown := prints(s, "why target", "is held by another owner", "waiting "+process(s), "unfinished -", "token 1 another owner") +
+		prints(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
+		prints(s, "why --document "+w.DB+"/foreign", "there is no document") +
+		prints(s, "why target --tenant secret-tenant", "no holder") +
+		prints(s, "sidecars --json", `"of_other_owners":1`)
+	for _, private := range []string{"secret", lease, w.Queue, process(other), "starintel:target-lease"} {
+		if strings.Contains(shown, private) {
+			t.Errorf("%q is shown", private)
+		}
+	}
+	prints(other, "why target --tenant tenant", "waiting another owner")
+}

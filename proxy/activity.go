@@ -1,0 +1,109 @@
+package proxy
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/leases"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// notingStore shows the answer to every acquisition to the sidecar's waits.
+type notingStore struct {
+	leases.Store
+	waits *roster.Waits
+}
+
+// Acquire implements [leaseclient.Store].
+func (s notingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
+	a, err := s.Store.Acquire(ctx, r)
+	s.waits.Note(r, err)
+	return a, err
+}
+
+// ageOf returns how long a lease has been held. The result does not depend on this machine's time of day.
+func ageOf(k leases.View) time.Duration {
+	l := k.Lease()
+	return max(0, l.ExpiresAt.Sub(l.AcquiredAt)-k.Remaining())
+}
+
+// announce keeps the sidecar's report in the lease store until ctx ends.
+func (s *Sidecar) announce(ctx context.Context) {
+	if s.opts.Roster == nil {
+		return
+	}
+	start := time.Now()
+	roster.Announce(ctx, s.opts.Roster, func() (roster.About, roster.Activity) {
+		a := s.activity()
+		a.UpMS = time.Since(start).Milliseconds()
+		return s.opts.About(), a
+	}, s.log)
+}
+
+// activity collects what the sidecar holds and waits for.
+func (s *Sidecar) activity() roster.Activity {
+	held := s.leases.All()
+	a := roster.Activity{State: s.state(), Leases: len(held)}
+	tokens, inHand, awaited := map[string]uint64{}, map[string]bool{}, map[leaseclient.Identity]bool{}
+	for _, k := range held {
+		l := k.Lease()
+		tokens[l.LeaseID] = l.Token
+	}
+	for _, j := range s.jobs.Status() {
+		kind := roster.Kind(j.State)
+		a.Items = append(a.Items, roster.Item{
+			Kind: kind, Identity: j.Identity, LeaseID: j.LeaseID, Token: tokens[j.LeaseID], Queue: j.Queue, Jobs: 1, AgeMS: j.AgeMS, LeftMS: j.RemainingMS, Detail: j.Detail,
+		})
+		if inHand[j.LeaseID] = kind == roster.InHand; kind == roster.Waiting {
+			awaited[j.Identity] = true
+			a.Waiting++
+		}
+	}
+	for _, k := range held {
+		if l := k.Lease(); !inHand[l.LeaseID] {
+			a.Items = append(a.Items, roster.Item{Kind: roster.Held, Identity: l.Identity, LeaseID: l.LeaseID, Token: l.Token, AgeMS: ageOf(k).Milliseconds()})
+		}
+	}
+	for _, w := range s.waits.All() {
+		item := roster.Item{Kind: roster.Waiting, Identity: w.Identity, AgeMS: w.AgeMS, Detail: "a write or a request asks for the lease"}
+		switch {
+		case w.Principal != s.opts.Owner.PrincipalID:
+			item.Principal = w.Principal
+		case awaited[w.Identity]:
+			continue
+		case w.Fixed:
+			item.Detail = "this is the sidecar's fixed target"
+		}
+		a.Items = append(a.Items, item)
+		a.Waiting++
+	}
+	for _, b := range blockedLocks(s.opts.Gate, maxBlockedShown) {
+		a.Items = append(a.Items, roster.Item{Kind: roster.Blocked, Identity: b.identity, AgeMS: b.WaitingMS, Detail: b.Cause})
+	}
+	return a
+}
+
+// state says in a few words whether the sidecar works. It asks no server, and goes by their last checks.
+func (s *Sidecar) state() string {
+	var failing []string
+	if last := s.failing.Load(); last != nil {
+		failing = *last
+	}
+	switch {
+	case s.ending():
+		return "shutting down"
+	case s.passive.Load():
+		return "passive"
+	case s.opts.Observe:
+		return "observing"
+	case len(failing) > 0:
+		return "not ready: " + strings.Join(failing, ", ")
+	case s.fixed != nil:
+		if state, ok := s.fixed.State(); !ok {
+			return "lease " + state
+		}
+	}
+	return "ready"
+}

@@ -1,0 +1,53 @@
+package proxy
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/http"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// maxQuestion bounds the body of a question.
+const maxQuestion = 256 << 10
+
+// apiWhy answers `fencerider why`.
+func (s *Sidecar) apiWhy(w http.ResponseWriter, r *http.Request) {
+	answerAudited(s, w, audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}, func(e *audit.Event) (why.Answer, error) {
+		var q why.Question
+		if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxQuestion)).Decode(&q) != nil {
+			return why.Answer{}, &leaseclient.InvalidError{Field: "question", Reason: "must be a JSON object of at most 256 KiB"}
+		}
+		a, err := s.opts.Why.Explain(r.Context(), q)
+		if len(a.Locks) > 0 {
+			e.Identity = a.Locks[0].Identity
+		}
+		return a, err
+	})
+}
+
+// apiSidecars answers `fencerider sidecars`.
+func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
+	answerAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (roster.List, error) {
+		return s.opts.Why.Sidecars(r.Context())
+	})
+}
+
+// answerAudited answers with the result of ask, and records the request as the lease API records its reads.
+func answerAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+	start := time.Now()
+	result, err := ask(&e)
+	e.PrincipalClass, e.PrincipalID, e.CorrelationID = audit.ClassLocal, s.opts.Owner.PrincipalID, leaseclient.NewID("corr")
+	e.Code, e.LatencyMS = cmp.Or(leaseclient.CodeOf(err), e.Code), time.Since(start).Milliseconds()
+	s.opts.Audit.Record(e)
+	if err != nil {
+		api.Fail(w, e.CorrelationID, "", err)
+		return
+	}
+	api.Answer(w, http.StatusOK, result)
+}
