@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"html"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -106,4 +107,32 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		t.Error(a.Body)
 	}
 	s.Stop()
+}
+
+func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	holder := w.Holding("guarded", "target")
+	standby := w.Prepare("guarded", nil, []string{"run"}, "FENCERIDER_LEASE_TARGET_ID=target")
+	wait := func(s *harness.Sidecar, admin, most string) (int, string) {
+		return harness.ExitCode(w.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_ADMIN_LISTEN=" + admin}, "wait", "--max", most))
+	}
+	if n, text := wait(standby, holder.Admin, "1s"); n != 3 || !strings.Contains(text, "nobody answers") {
+		t.Errorf("before the start: %d %s", n, text)
+	}
+	standby.Begin()
+	harness.Eventually(t, "wait names the standby's missing lease", func() bool {
+		n, text := wait(standby, holder.Admin, "1s")
+		return n == 3 && strings.Contains(text, "lease: not held")
+	})
+	if n, text := wait(holder, "off", "30s"); n != 0 {
+		t.Errorf("without an admin listener: %d %s", n, text)
+	}
+	// A worker's container may have the setting and lack the volume.
+	if err := os.Remove(holder.Dir + "/s/control.sock"); err != nil {
+		t.Fatal(err)
+	}
+	if n, text := wait(holder, holder.Admin, "30s"); n != 0 {
+		t.Errorf("without the socket: %d %s", n, text)
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -106,6 +107,10 @@ func (s *Sidecar) adminHandler() http.Handler {
 		api.Answer(w, http.StatusOK, map[string]string{"status": "alive"})
 	})
 	probe := func(w http.ResponseWriter, r *http.Request) {
+		if dir := r.URL.Query().Get("socket_dir"); dir != "" && dir != filepath.Clean(s.opts.SocketDir) {
+			api.Answer(w, http.StatusMisdirectedRequest, map[string]string{"status": "this is another sidecar"})
+			return
+		}
 		checks, ready := s.check(r.Context())
 		code := http.StatusOK
 		if !ready {

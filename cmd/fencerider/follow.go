@@ -119,14 +119,6 @@ func beginCommand(environ []string) *cobra.Command {
 			"the previous worker has ended, and waits until the sidecar is ready for the next one. Exit code\n" +
 			"0 when it is ready, 3 when it was not in time. For a queue worker it says that no lost job runs.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := config.LoadPart(environ)
-			if err != nil {
-				return err
-			}
-			at, err := readyAddress(c)
-			if err != nil {
-				return err
-			}
 			var answer struct {
 				Message string `json:"msg"`
 			}
@@ -137,7 +129,7 @@ func beginCommand(environ []string) *cobra.Command {
 			case code != http.StatusAccepted:
 				return &usageError{fmt.Errorf("the sidecar does not take it: %s", answer.Message)}
 			}
-			return waitReady(cmd.Context(), at, most)
+			return waitReady(cmd.Context(), environ, most)
 		},
 	}
 	cmd.Flags().DurationVar(&most, "max", time.Minute, "how long to wait at most")
