@@ -12,7 +12,7 @@ var remedies = map[string]string{
 	"registry":    "look at FENCERIDER_REGISTRY_URL, or FENCERIDER_COUCHDB_URL where it is not set; `fencerider doctor` says more",
 	"couchdb":     "look at FENCERIDER_COUCHDB_URL; `fencerider doctor` says more",
 	"rabbitmq":    "look at FENCERIDER_AMQP_URL; `fencerider doctor` says more",
-	"lease":       "`fencerider lease inspect` says who holds it",
+	"lease":       "`fencerider why TARGET` says who holds it",
 }
 
 // readiness remembers which checks fail, so that each failure and its end are logged once.

@@ -82,8 +82,9 @@ func (a *adapters) result(adapter string) func(v fence.WriteResult) {
 
 // fenceEvents count and log what the fence does in the background.
 func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
+	var failures repeats
 	e := metrics.FenceEvents(func(what string, err error) {
-		log.Warn("background work failed, it is tried again", zap.String("what", what), zap.Error(err))
+		log.Log(failures.level(what+": "+err.Error()), "background work failed, it is tried again", zap.String("what", what), zap.Error(err))
 	})
 	counted := e.Settled
 	e.Settled = func(x leaseclient.Entry, mode leaseclient.ClaimMode, o leaseclient.Outcome) {

@@ -166,6 +166,7 @@ func (t *Target) nextLease(ctx, patience context.Context) (*leaseclient.Keeper, 
 func (t *Target) acquire(ctx, patience context.Context) (*leaseclient.Acquired, error) {
 	r := acquire.Request{AcquireRequest: t.opts.Lease.Request, OnNew: func(r leaseclient.AcquireRequest) { t.savePending(&r) }}
 	r.Metadata = t.metadata()
+	logged := ""
 	pauses := retry.Backoff{First: acquireFirst, Max: acquireMax}
 	for wait := time.Duration(0); retry.Sleep(ctx, wait); {
 		if wait = checkEvery; t.opts.Passive() {
@@ -184,9 +185,13 @@ func (t *Target) acquire(ctx, patience context.Context) (*leaseclient.Acquired, 
 		}
 		// A lease that somebody else holds is no fault, and a store without an answer is.
 		say := t.log.Warn
-		if e.Code == leaseclient.CodeConflict {
+		switch {
+		case err.Error() == logged:
+			say = t.log.Debug
+		case e.Code == leaseclient.CodeConflict:
 			say = t.log.Info
 		}
+		logged = err.Error()
 		say("the configured lease cannot be acquired yet", zap.String("code", string(e.Code)), zap.NamedError("cause", err))
 		wait = max(pauses.Next(), min(e.RetryAfter, acquireMax))
 	}
