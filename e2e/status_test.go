@@ -136,3 +136,20 @@ func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
 		t.Errorf("without the socket: %d %s", n, text)
 	}
 }
+
+func TestLeaseCommandsTakeTheIdentityFromThePolicy(t *testing.T) {
+	t.Parallel()
+	w := queueWorld(t)
+	harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: t, program_id: p, actor_name: a, workflow_name: nightly},
+		couch: {rules: [{database: results, identity: {target_namespace: pages, target_id: "{doc._id}"}}]}}`)
+	s := w.Start("guarded")
+	s.Ready()
+	lease := s.Acquired(`{"target_id":"x"}`)
+	for _, command := range []string{"lease list", "lease list --target x", "lease inspect --target x"} {
+		prints(s, command, lease, "pages/x", "nightly")
+	}
+	whole := s.Acquired(`{"tenant_id":"t","program_id":"p","actor_name":"a","target_namespace":"pages","target_id":"x"}`)
+	if got := w.Inspect(whole).WorkflowName; got != "default" {
+		t.Errorf("the policy has moved a complete request to the workflow %s", got)
+	}
+}

@@ -111,7 +111,7 @@ func New(o Options) (*Sidecar, error) {
 		Local:    api.Principal{Class: audit.ClassLocal, Owner: o.Owner, Grant: o.LocalGrant},
 		Within:   s.within,
 		Events:   s.hub.follow,
-		Identity: o.Identity, Classes: o.Classes, Keys: o.Keys, InstanceID: o.Owner.InstanceID, CursorKey: o.CursorKey,
+		Identity: o.Identity, Policy: o.Policy, Classes: o.Classes, Keys: o.Keys, InstanceID: o.Owner.InstanceID, CursorKey: o.CursorKey,
 		Deadline: o.Deadline, DeadlineCeiling: o.DeadlineCeiling, Rate: o.APIRate, Burst: o.APIBurst, Concurrency: o.APIConcurrency, MaxLeases: o.MaxLeases,
 		OnOperation: o.Metrics.Operation,
 	})

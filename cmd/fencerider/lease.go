@@ -275,6 +275,12 @@ func (a *asker) listCommand() *cobra.Command {
 		Use: "list", Short: "List active leases of a program, an owner or a target", Args: none,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
+			switch {
+			case by == "" && target != "":
+				by = string(leaseclient.ListByTarget)
+			case by == "" && owner != "":
+				by = string(leaseclient.ListByOwner)
+			}
 			give(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace, "target_id", target)
 			p.into(body)
 			return a.ask(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
@@ -286,12 +292,12 @@ func (a *asker) listCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&by, "by", "", "program, owner or target")
+	f.StringVar(&by, "by", "", "program, owner or target; without it, the other flags decide")
 	f.StringVar(&tenant, "tenant", "", "tenant")
 	f.StringVar(&program, "program", "", "program")
-	f.StringVar(&owner, "owner", "", "principal that owns the leases, with --by owner")
-	f.StringVar(&namespace, "namespace", "", "namespace of the target, with --by target")
-	f.StringVar(&target, "target", "", "target, with --by target")
+	f.StringVar(&owner, "owner", "", "principal that owns the leases")
+	f.StringVar(&namespace, "namespace", "", "namespace of the target")
+	f.StringVar(&target, "target", "", "target; {any:TEXT} for a URL or any other text")
 	p.register(f)
 	return cmd
 }

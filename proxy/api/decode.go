@@ -11,6 +11,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
 )
@@ -186,7 +187,7 @@ func (s *Server) call(e *exchange, m callMembers, extra time.Duration) (leasecli
 // identity completes and canonicalizes the identity of a request.
 func (s *Server) identity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
 	if e.principal.Class == audit.ClassLocal {
-		id = complete(id, s.opts.Identity)
+		id = s.complete(id)
 	}
 	n, err := id.NormalizeTyped()
 	if err != nil {
@@ -198,20 +199,24 @@ func (s *Server) identity(e *exchange, id leaseclient.Identity) (leaseclient.Ide
 	return n, nil
 }
 
-// complete fills in components that are missing.
-func complete(id, d leaseclient.Identity) leaseclient.Identity {
-	for _, f := range [...]struct {
-		have *string
-		def  string
-	}{
-		{&id.TenantID, d.TenantID}, {&id.ProgramID, d.ProgramID}, {&id.TargetNamespace, d.TargetNamespace}, {&id.TargetID, d.TargetID},
-		{&id.ActorName, d.ActorName}, {&id.WorkflowName, d.WorkflowName}, {&id.OperationClass, d.OperationClass},
-	} {
-		if *f.have == "" {
-			*f.have = f.def
+// complete fills in the components that a request on the control socket leaves out. The policy has a say only where the settings do not
+// suffice, so that a request which is valid without a policy names the same lock with one.
+func (s *Server) complete(named leaseclient.Identity) leaseclient.Identity {
+	settings := policy.Pattern(s.opts.Identity)
+	id := policy.Pattern(named).Or(settings)
+	if s.opts.Policy == nil || !slices.Contains([]string{id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName}, "") {
+		return leaseclient.Identity(id)
+	}
+	for _, unset := range []*string{&settings.WorkflowName, &settings.OperationClass} {
+		if *unset == leaseclient.DefaultComponent {
+			*unset = ""
 		}
 	}
-	return id
+	p := s.opts.Policy()
+	if id = policy.Pattern(named).Or(settings); p == nil && id == (policy.Pattern{TargetID: id.TargetID}) {
+		return p.Complete(leaseclient.Identity(id)) // a target alone means the same as in the settings
+	}
+	return leaseclient.Identity(id.Or(p.Common()))
 }
 
 // scoped canonicalizes an identity and refuses one that is out of scope.

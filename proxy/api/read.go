@@ -94,7 +94,7 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		r.By = leaseclient.ListByProgram
 	}
 	if e.principal.Class == audit.ClassLocal {
-		d := complete(leaseclient.Identity{TenantID: r.TenantID, ProgramID: r.ProgramID, TargetNamespace: r.TargetNamespace}, s.opts.Identity)
+		d := s.complete(leaseclient.Identity{TenantID: r.TenantID, ProgramID: r.ProgramID, TargetNamespace: r.TargetNamespace})
 		r.TenantID, r.ProgramID = d.TenantID, d.ProgramID
 		if r.By == leaseclient.ListByTarget {
 			r.TargetNamespace = d.TargetNamespace

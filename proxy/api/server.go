@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -67,6 +68,8 @@ type Options struct {
 	// may use; nil for all.
 	Within   func(ctx context.Context) func(id leaseclient.Identity) bool
 	Identity leaseclient.Identity
+	// Policy, when set, returns the policy in force. Its components complete what Identity leaves incomplete.
+	Policy func() *policy.Policy
 	// Classes is the closed list of operation classes.
 	Classes []string
 	// Keys verifies API keys; nil refuses every one.
