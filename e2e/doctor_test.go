@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -89,6 +90,26 @@ func TestDoctorOfASoundDeployment(t *testing.T) {
 	out, err := w.Command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "doctor", "--database", "results").Output()
 	if err != nil || !strings.Contains(string(out), "warning      couchdb: database results: guard: is not installed") || !strings.Contains(string(out), "-> fencerider guard install") || !strings.Contains(string(out), " 0 failed (") {
 		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestDoctorJudgesRightsByWhatWorkersNeed(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	for _, args := range [][]string{{"add_user", w.DB, w.Queue}, {"set_permissions", w.DB, ".*", "^documents$", ".*"}} {
+		harness.Must(t, exec.Command("deploy/services.sh", append([]string{"ctl", harness.Service(t, "FENCERIDER_TEST_SERVICES_DIR").Path}, args...)...))
+	}
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, w.DB, w.Queue), "FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
+		"/": `{}`, "/_session": `{"userCtx":{"name":"admin","roles":["_admin"]}}`, "/results": `{}`,
+		"/results/_security": `{"members":{"roles":["_admin"]},"admins":{"roles":["_admin"]}}`,
+	})}
+	for _, c := range []struct{ exchange, login, state string }{{"documents", "sidecar", "ok"}, {"*", "worker", "warning"}} {
+		harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n},
+			rabbit: {rules: [{exchange: "`+c.exchange+`", identity: {target_id: x}}]}}`)
+		by, _ := doctor(w, []string{"FENCERIDER_COUCH_LOGIN=" + c.login}, "--database", "results")
+		is(t, by, "couchdb: database results: members", c.state, "", "")
+		is(t, by, "rabbitmq: rights", c.state, "default exchange", "")
 	}
 }
 

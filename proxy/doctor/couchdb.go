@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/couch"
@@ -147,6 +148,10 @@ func database(ctx context.Context, o Options, db string, s session) []Finding {
 		out = append(out, bad(at+": members", NotChecked, orStatus(err, status), ""))
 	case len(security.Members.Names)+len(security.Members.Roles) == 0:
 		out = append(out, bad(at+": members", Warning, "has none, so whoever can log in reads and writes it", "set members in its _security: deploy/couchdb"))
+	case !o.CouchLogin && !slices.ContainsFunc(slices.Concat(security.Members.Names, security.Members.Roles, security.Admins.Names, security.Admins.Roles),
+		func(name string) bool { return name != "_admin" }):
+		out = append(out, bad(at+": members", Warning, "admits only the server's administrators, and workers log in by themselves: CouchDB refuses every other worker",
+			"add the workers' user to the members in its _security (deploy/couchdb), or FENCERIDER_COUCH_LOGIN=sidecar"))
 	default:
 		out = append(out, good(at+": members", "%d names, %d roles", len(security.Members.Names), len(security.Members.Roles)))
 	}

@@ -95,6 +95,10 @@ func rabbitmq(ctx context.Context, o Options) []Finding {
 	switch {
 	case err != nil:
 		out = append(out, bad("rabbitmq: rights", NotChecked, "whether its user may publish is not known", ""))
+	case !may && !o.Policy.FencesExchange(""):
+		out = append(out, good("rabbitmq: rights", "the policy fences nothing on the default exchange; other exchanges were not tried"))
+	case !may && o.Policy == nil:
+		out = append(out, bad("rabbitmq: rights", NotChecked, "its user may not publish to the default exchange, and no policy says whether workers use it", "where they do, give it write permission on amq.default: deploy/rabbitmq"))
 	case !may:
 		out = append(out, bad("rabbitmq: rights", Warning, "its user may not publish to the default exchange: what is accepted for it could not be delivered", "give it write permission on what workers publish to: deploy/rabbitmq"))
 	default:
