@@ -58,6 +58,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 		}
 	}
 	first, second := rows[0]["commit_id"].(string), rows[1]["commit_id"].(string)
+	prints(b, "why target", "its exchange does not exist", "fencerider quarantine retry "+first+" "+second)
 	file := filepath.Join(t.TempDir(), "audit.jsonl")
 	env := []string{"FENCERIDER_AUDIT_FILE=" + file}
 

@@ -8,12 +8,14 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // queueWorld is a world whose identities come from the queue example's policy alone.
@@ -139,4 +141,23 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 		}
 	}
 	prints(other, "why target --tenant tenant", "waiting another owner")
+}
+
+func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	a := w.Holding("guarded", "target", "FENCERIDER_TTL_DEFAULT=1m")
+	a.Arm("couch.before-send")
+	var writer sync.WaitGroup
+	writer.Go(func() { _, _ = a.Put("page", `{}`) })
+	a.Hit("couch.before-send")
+	a.Ended(syscall.SIGKILL)
+	writer.Wait()
+	w.Direct(http.MethodDelete, "", "", http.StatusOK)
+	defer w.Direct(http.MethodPut, "", "", http.StatusCreated)
+	// This sidecar replaces the report of the dead one, and knows no tenant.
+	dead := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	b := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_INSTANCE_ID="+dead.InstanceID)
+	b.Ready()
+	prints(b, "why TARGET", "target is free", "in quarantine", "its database does not exist", "revoked after")
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/why"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
@@ -113,6 +114,11 @@ func openUpstreams(c *config.Config, f *files, memory docwrite.Memory, log *zap.
 		couch: withPassword(c.CouchDBURL.Get(), c.CouchDBPassword.Reveal()), amqp: withPassword(c.AMQPURL.Get(), c.AMQPPassword.Reveal()),
 		effectors: make(map[leaseclient.Kind]fence.Effector),
 	}
+	keepCause := func(ctx context.Context, e leaseclient.Entry, cause string) {
+		if err := why.KeepCause(ctx, memory, e, cause); err != nil {
+			log.Warn("the cause of a quarantine was not stored", zap.String("commit_id", e.ID), zap.String("cause", cause), zap.Error(err))
+		}
+	}
 	var err error
 	if u.amqpTLS, err = f.clientTLS("RabbitMQ", certs.RabbitMQClient, c.AMQPCertFile, c.AMQPKeyFile, c.AMQPCAFile); err != nil {
 		return nil, err
@@ -125,10 +131,11 @@ func openUpstreams(c *config.Config, f *files, memory docwrite.Memory, log *zap.
 		if err != nil {
 			return nil, err
 		}
+		u.documents.OnQuarantine = keepCause
 		u.effectors[leaseclient.KindDocument] = u.documents
 	}
 	if u.amqp != nil {
-		u.messages, err = settle.New(settle.Options{Upstream: u.amqp, Hosts: c.AMQPHosts, TLS: u.amqpTLS, Logger: log})
+		u.messages, err = settle.New(settle.Options{Upstream: u.amqp, Hosts: c.AMQPHosts, TLS: u.amqpTLS, Logger: log, OnQuarantine: keepCause})
 		if err != nil {
 			u.Close()
 			return nil, err

@@ -42,6 +42,8 @@ type Effector struct {
 	// rights of Login, whoever its worker was, and replaces its own barrier.
 	Redeliver bool
 	Logger    *zap.Logger
+	// OnQuarantine, when set, is told why a write goes to quarantine. The cause names nothing of the write.
+	OnQuarantine func(ctx context.Context, entry leaseclient.Entry, cause string)
 
 	patience patience
 }
@@ -61,6 +63,14 @@ type settling struct {
 	held bool
 	// ends is set when the write is not repeated. It is the outcome once the write is barred.
 	ends leaseclient.Outcome
+	// cause says why the write goes to quarantine.
+	cause string
+}
+
+// quarantine notes a cause, and returns the outcome.
+func (x *settling) quarantine(cause string) leaseclient.Outcome {
+	x.cause = cause
+	return leaseclient.OutcomeQuarantined
 }
 
 // Settle implements [fence.Effector].
@@ -102,19 +112,23 @@ func (e *Effector) read(entry leaseclient.Entry, claim fence.Claim) (*settling, 
 }
 
 // settle takes steps until a commit has its outcome.
-func (e *Effector) settle(ctx context.Context, entry leaseclient.Entry, claim fence.Claim) (leaseclient.Outcome, error) {
+func (e *Effector) settle(ctx context.Context, entry leaseclient.Entry, claim fence.Claim) (o leaseclient.Outcome, err error) {
 	x, err := e.read(entry, claim)
+	defer func(ctx context.Context) {
+		if o == leaseclient.OutcomeQuarantined && e.OnQuarantine != nil {
+			e.OnQuarantine(ctx, entry, cmp.Or(x.cause, "an earlier settlement has barred it"))
+		}
+	}(ctx)
 	if err != nil {
 		e.Logger.Error("a commit in the log cannot be read", zap.String("commit_id", entry.ID), zap.Error(err))
-		return leaseclient.OutcomeQuarantined, nil
+		return x.quarantine("its entry in the commit log cannot be read"), nil
 	}
 	limit, last := settleTimeout, e.patience.over(entry.ID)
 	if last {
-		limit, x.ends = briefly, leaseclient.OutcomeQuarantined
+		limit, x.ends = briefly, x.quarantine("its settlement fails again and again")
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	var o leaseclient.Outcome
 	for n := 0; n < settleSteps && o == "" && err == nil; n++ {
 		o, err = e.step(ctx, x)
 		if a, ok := errors.AsType[*AnswerError](err); ok && x.own && a.Status >= http.StatusBadRequest && a.Status <= http.StatusForbidden {
@@ -127,7 +141,7 @@ func (e *Effector) settle(ctx context.Context, entry leaseclient.Entry, claim fe
 	case o != "":
 		return o, nil
 	case errors.Is(err, ErrNoDatabase):
-		return leaseclient.OutcomeQuarantined, nil
+		return x.quarantine("its database does not exist"), nil
 	case last:
 		return e.unbarred(x, "its settlement fails again and again"), nil
 	}
@@ -193,7 +207,7 @@ func (e *Effector) standing(x *settling, f finding) standing {
 func (e *Effector) allowed(ctx context.Context, x *settling, winner *Document) (leaseclient.Outcome, error) {
 	switch {
 	case x.Plan.Cut && x.Rev == "" && x.Plan.Asked:
-		return leaseclient.OutcomeQuarantined, nil
+		return x.quarantine("the document was too long for the commit log"), nil
 	case x.Plan.Cut, !x.Plan.Asked && (winner.Foreign || Check(winner, x.Revision(), x.Terms(x.entry)) != nil):
 		return leaseclient.OutcomeRefused, nil
 	case !x.Plan.Asked, x.own, e.Redeliver, x.Plan.User != "" && x.Plan.User == basicUser(e.Login):
@@ -205,7 +219,7 @@ func (e *Effector) allowed(ctx context.Context, x *settling, winner *Document) (
 	}
 	e.Logger.Warn("CouchDB lets this write in or not by who writes, so the sidecar's user may not finish it",
 		zap.String("commit_id", x.entry.ID), zap.String("database", x.Database))
-	return leaseclient.OutcomeQuarantined, nil
+	return x.quarantine("the database validates by user, and the worker's login is not at hand"), nil
 }
 
 // repeat sends the same bytes that the write's own sidecar would send.
@@ -234,7 +248,7 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 		return "", (*AnswerError)(a)
 	case m == TurnedDown, !x.own && refusedFor(a, writersOnly), refusedFor(a, leaseLost):
 		// The refusal is about the settler's user, or about the time of the repetition.
-		x.ends = leaseclient.OutcomeQuarantined
+		x.ends = x.quarantine("CouchDB refuses it from the sidecar's user, or the guard refuses it as late")
 	default:
 		e.Pending.use(x.entry.ID, keep)
 		x.ends = leaseclient.OutcomeRefused
@@ -275,5 +289,5 @@ func (e *Effector) resolve(ctx context.Context, x *settling, login http.Header) 
 func (e *Effector) unbarred(x *settling, why string) leaseclient.Outcome {
 	e.Logger.Error("an accepted write is neither found nor barred; its first request may have arrived, or may arrive late",
 		zap.String("commit_id", x.entry.ID), zap.String("database", x.Database), zap.String("cause", why))
-	return leaseclient.OutcomeQuarantined
+	return x.quarantine(why)
 }

@@ -13,7 +13,7 @@ const (
 	causeScope = "causes of quarantine"
 	causeKept  = 30 * 24 * time.Hour
 	// causeTime bounds the writing of a cause, for which settlement waits.
-	causeTime = 500 * time.Millisecond
+	causeTime = 2 * time.Second
 )
 
 func causeName(e leaseclient.Entry) string { return e.LeaseID + " " + e.ID }

@@ -24,6 +24,8 @@ type Options struct {
 	Hosts  []string
 	TLS    *tls.Config
 	Logger *zap.Logger
+	// OnQuarantine, when set, is told why a message goes to quarantine. The cause names nothing of the message.
+	OnQuarantine func(ctx context.Context, entry leaseclient.Entry, cause string)
 }
 
 // Effector publishes accepted messages for which their own sidecar has got no confirm, with exactly
@@ -143,6 +145,9 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 	}
 	aside := func(why string) (leaseclient.Outcome, error) {
 		s.e.opts.Logger.Warn("set a message aside: "+why, zap.String("commit_id", entry.ID), zap.String("exchange_and_routing_key", entry.Target))
+		if s.e.opts.OnQuarantine != nil {
+			s.e.opts.OnQuarantine(ctx, entry, why)
+		}
 		return leaseclient.OutcomeQuarantined, nil
 	}
 	vhost, m, err := DecodeEffect(entry.Effect)
@@ -162,7 +167,7 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 	}
 	o, err := s.p.deliver(ctx, m, m.Stamped(fence.StampOf(entry)))
 	if o == leaseclient.OutcomeQuarantined {
-		return aside("it cannot be delivered")
+		return aside("it cannot be delivered: " + s.p.cause)
 	}
 	return o, err
 }

@@ -30,6 +30,25 @@ type publisher struct {
 	asks, excludes bool
 	// ended is set when the broker has closed the connection.
 	ended bool
+	// cause says why the last message that went to quarantine could not be delivered.
+	cause string
+}
+
+// quarantine notes a cause, and returns the outcome.
+func (p *publisher) quarantine(cause string) leaseclient.Outcome {
+	p.cause = cause
+	return leaseclient.OutcomeQuarantined
+}
+
+// causeOfClose says why the broker has closed a channel over a message.
+func causeOfClose(f wire.Frame) string {
+	switch cl, err := wire.ParseClose(f.Payload()); {
+	case err == nil && cl.Code == amqp091.NotFound:
+		return "its exchange does not exist"
+	case err == nil && cl.Code == amqp091.AccessRefused:
+		return "the sidecar's user may not publish to its exchange"
+	}
+	return "RabbitMQ refuses its size or a property, such as user-id"
 }
 
 // vhostGone reports whether an error says that the virtual host of a message does not exist. The broker
@@ -126,7 +145,7 @@ func (p *publisher) deliver(ctx context.Context, m *Message, props []byte) (leas
 			return o, err
 		}
 		if n == rejections {
-			return leaseclient.OutcomeQuarantined, nil
+			return p.quarantine("a queue rejects it, as a full one does"), nil
 		}
 		if !retry.Sleep(ctx, rejectionPause) {
 			return "", ctx.Err()
@@ -143,7 +162,7 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 	// and not lost.
 	msg.Mandatory, msg.Immediate = true, false
 	if len(props)+wire.HeaderSize+wire.Overhead > p.FrameMax {
-		return leaseclient.OutcomeQuarantined, nil
+		return p.quarantine("its headers do not fit into a frame"), nil
 	}
 	if _, err := p.Write(msg.AppendTo(nil, publishChannel, props, p.FrameMax)); err != nil {
 		return "", err
@@ -156,7 +175,7 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 		}
 		switch f.Method() {
 		case wire.BasicReturn:
-			outcome = leaseclient.OutcomeQuarantined
+			outcome = p.quarantine("no queue is bound for its routing key")
 		case wire.BasicAck:
 			return outcome, nil
 		case wire.BasicNack:
@@ -165,7 +184,7 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 			if _, err := p.Write(wire.AppendMethod(nil, publishChannel, wire.ChannelCloseOK, nil)); err != nil {
 				return "", err
 			}
-			return leaseclient.OutcomeQuarantined, p.OpenChannel(publishChannel)
+			return p.quarantine(causeOfClose(f)), p.OpenChannel(publishChannel)
 		case wire.ConnectionClose:
 			cl, err := wire.ParseClose(f.Payload())
 			if err != nil {
@@ -175,7 +194,7 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 			if p.ended = true; cl.Method == wire.BasicPublish {
 				// The broker would close the connection each time that it gets this message.
 				p.log.Warn("RabbitMQ closed the connection over a message", zap.Uint16("reply_code", cl.Code))
-				return leaseclient.OutcomeQuarantined, nil
+				return p.quarantine("RabbitMQ closes the connection over it"), nil
 			}
 			return "", errors.New("the broker closed the connection")
 		}
