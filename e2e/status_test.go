@@ -153,3 +153,13 @@ func TestLeaseCommandsTakeTheIdentityFromThePolicy(t *testing.T) {
 		t.Errorf("the policy has moved a complete request to the workflow %s", got)
 	}
 }
+
+func TestBrokerThatIsAwayIsNoRefusedLogin(t *testing.T) {
+	t.Parallel()
+	s := harness.NewWorld(t).Start("guarded", "FENCERIDER_AMQP_URL=amqp://user:password@"+harness.FreeAddr(t))
+	prints(s, "status", "- rabbitmq unreachable")
+	_, out := harness.ExitCode(exec.Command("/usr/bin/python3", "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
+	if !strings.Contains(out, "upstream_unavailable") || strings.Contains(out, "Probable") {
+		t.Error(out)
+	}
+}

@@ -281,22 +281,9 @@ func (c *conn) relayRefusal() error {
 	return errors.New("the broker refused the login")
 }
 
-// unreachable tells a worker that the broker cannot be reached. Before they have logged in, clients
-// understand that in one way only: the handshake begins, and then the connection is closed with a
-// reason.
+// unreachable tells a worker that the broker cannot be reached. The reason takes the place of connection.start,
+// since pika takes every later end of the handshake for a refused login.
 func (c *conn) unreachable() {
-	start := []byte{0, 9, 0, 0, 0, 0}
-	for _, s := range []string{"PLAIN AMQPLAIN", "en_US"} {
-		start = append(start, 0, 0, 0, byte(len(s)))
-		start = append(start, s...)
-	}
-	if _, err := c.client.Write(wire.AppendMethod(nil, 0, wire.ConnectionStart, start)); err != nil {
-		return
-	}
-	if _, err := wire.ReadFrame(c.cr, upstream.InitialFrame); err != nil {
-		return
-	}
 	text := "CONNECTION_FORCED - " + string(leaseclient.CodeUpstreamUnavailable) + ": the broker cannot be reached; nothing was sent"
-	_, _ = c.client.Write(wire.Close{Code: amqp091.ConnectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
-	c.lastWords()
+	c.turnAway(&protocolError{amqp091.ConnectionForced, text})
 }
