@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"html"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -158,8 +159,23 @@ func TestBrokerThatIsAwayIsNoRefusedLogin(t *testing.T) {
 	t.Parallel()
 	s := harness.NewWorld(t).Start("guarded", "FENCERIDER_AMQP_URL=amqp://user:password@"+harness.FreeAddr(t))
 	prints(s, "status", "- rabbitmq unreachable")
-	_, out := harness.ExitCode(exec.Command("/usr/bin/python3", "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
+	_, out := harness.ExitCode(exec.Command(harness.Python, "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
 	if !strings.Contains(out, "upstream_unavailable") || strings.Contains(out, "Probable") {
 		t.Error(out)
 	}
+}
+
+func TestStatusNamesARefusedLogin(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	couch := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, _, sent := r.BasicAuth(); sent {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	t.Cleanup(couch.Close)
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, "nobody", "wrong-password")}
+	prints(w.Start("guarded", "FENCERIDER_AMQP_LOGIN=worker"), "status", "+ couchdb ok", "+ rabbitmq login refused")
+	s := w.Start("guarded", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCHDB_URL=http://nobody:wrong-password@"+couch.Listener.Addr().String())
+	prints(s, "status", "- couchdb login refused", "- rabbitmq login refused")
 }

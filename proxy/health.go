@@ -56,6 +56,8 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 					}
 				}
 				out[i] = checkResult{Name: c.Name, State: word}
+			} else if c.Login.refused(ctx) {
+				out[i] = checkResult{Name: c.Name, OK: !c.Login.Needed, State: "login refused: the sidecar's user or password is wrong"}
 			}
 		})
 	}

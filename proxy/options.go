@@ -54,6 +54,8 @@ type Rabbit interface {
 type Check struct {
 	Name  string
 	Probe func(ctx context.Context) error
+	// Login, when set, is checked after a probe that has passed.
+	Login *Login
 }
 
 // Reloaded is what came of reading one thing anew. With an error, what was there

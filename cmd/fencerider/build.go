@@ -110,12 +110,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 		return err
 	}
 	defer up.Close()
-	if up.couch != nil {
-		checks = append(checks, reachCouch(up.couch, up.couchTransport))
-	}
-	if up.amqp != nil {
-		checks = append(checks, reachRabbit(up.amqp, live.watched(certs.RabbitMQ, up.amqp, up.amqpTLS), c.AMQPHosts...))
-	}
+	checks = append(checks, up.checks(c, live)...)
 	gate, err := fence.New(fence.Options{
 		Log: store, Effectors: up.effectors, Bound: c.ArrivalBound, SweepInterval: c.SweepInterval, Events: fenceEvents(log, metrics),
 	})

@@ -8,12 +8,14 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch"
 	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/fence/nodes"
@@ -100,6 +102,36 @@ func (u *upstreams) Close() {
 	if u.couchTransport != nil {
 		u.couchTransport.CloseIdleConnections()
 	}
+}
+
+// checks returns the checks of the servers that are set.
+func (u *upstreams) checks(c *config.Config, live *files) []proxy.Check {
+	var out []proxy.Check
+	if u.couch != nil {
+		check := reachCouch(u.couch, u.couchTransport)
+		if u.couch.User != nil {
+			check.Login = &proxy.Login{Try: u.tryCouchLogin, Needed: c.CouchLogin == "sidecar" || c.Mode != "observe"}
+		}
+		out = append(out, check)
+	}
+	if u.amqp != nil {
+		check := reachRabbit(u.amqp, live.watched(certs.RabbitMQ, u.amqp, u.amqpTLS), c.AMQPHosts...)
+		if u.amqp.User != nil {
+			check.Login = &proxy.Login{Try: u.messages.TryLogin, Needed: c.AMQPLogin == "sidecar"}
+		}
+		out = append(out, check)
+	}
+	return out
+}
+
+// tryCouchLogin reports whether CouchDB refuses the sidecar's credentials. CouchDB answers 403 to a user that it has locked out.
+func (u *upstreams) tryCouchLogin(ctx context.Context) (refused bool, err error) {
+	a, err := u.documents.Client.Get(ctx, http.MethodGet, request.Target{Segments: []string{"_session"}}, u.documents.Login)
+	if err != nil {
+		return false, err
+	}
+	_, reason := (*docwrite.AnswerError)(a).Words()
+	return a.Status == http.StatusUnauthorized || a.Status == http.StatusForbidden && strings.Contains(reason, "locked"), nil
 }
 
 // couchTransport is the way of HTTP requests to CouchDB.

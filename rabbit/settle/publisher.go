@@ -80,6 +80,22 @@ func (e *Effector) connect(ctx context.Context, vhost string) (*publisher, error
 	return p, nil
 }
 
+// TryLogin reports whether the broker refuses the user or the password of settlement. After an error that is not known.
+func (e *Effector) TryLogin(ctx context.Context) (refused bool, err error) {
+	nc, r, err := e.up.Dial(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer context.AfterFunc(ctx, func() { upstream.Reset(nc) })()
+	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrame}}
+	err = p.Login(e.up.URI)
+	p.end(err == nil)
+	if closed, ok := errors.AsType[*upstream.RefusedError](err); ok {
+		return closed.Code == amqp091.AccessRefused, nil // workers may use other virtual hosts than that of the URL
+	}
+	return false, err
+}
+
 // end closes the connection. An orderly end waits until the broker has deleted the exclusive queues
 // of the connection. Otherwise the connection is reset, so that no message arrives later.
 func (p *publisher) end(orderly bool) {

@@ -39,6 +39,10 @@ func (c *Client) Login(uri amqp091.URI) error {
 		return err
 	}
 	properties, _, err := wire.WithCapability(nil, "connection.blocked")
+	if err == nil {
+		// Without this capability the broker answers a wrong password with three seconds of silence.
+		properties, _, err = wire.WithCapability(properties, "authentication_failure_close")
+	}
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,51 @@
+package proxy
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// loginEvery is the pause after a login that was accepted.
+	loginEvery = time.Minute
+	// The pause after a refused login grows from loginFirst to loginEvery. The user may be created a moment after the sidecar has
+	// started, and servers lock out a user who fails often.
+	loginFirst = 2 * time.Second
+)
+
+// Login checks the sidecar's own credentials at a server, far less often than readiness is asked for. It is safe for concurrent use.
+type Login struct {
+	// Try logs in once. After an error the last result stands.
+	Try func(ctx context.Context) (refused bool, err error)
+	// Needed says that workers cannot work while the login is refused.
+	Needed bool
+
+	mu   sync.Mutex
+	next time.Time
+	// pause is zero unless the last result was a refusal.
+	pause time.Duration
+}
+
+// refused reports whether the server has refused the last login. A nil Login is never refused.
+func (l *Login) refused(ctx context.Context) bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !time.Now().Before(l.next) {
+		wait := loginEvery
+		switch refused, err := l.Try(ctx); {
+		case err != nil:
+			wait = loginFirst
+		case refused:
+			l.pause = min(max(loginFirst, 3*l.pause), loginEvery)
+			wait = l.pause
+		default:
+			l.pause = 0
+		}
+		l.next = time.Now().Add(wait)
+	}
+	return l.pause > 0
+}
