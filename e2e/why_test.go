@@ -120,6 +120,7 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 	lease := other.Acquired(`{"target_id":"target"}`)
 	other.Wrote("page", `{}`)
 	other.Arm("rabbit.before-send")
+	defer other.Ended(syscall.SIGKILL) // its worker cannot close a connection that stands at a fail point
 	if _, err := other.Worker().Publish("secret content"); err != nil {
 		t.Fatal(err)
 	}

@@ -464,7 +464,7 @@ func TestHealth(t *testing.T) {
 	var mu sync.Mutex
 	var down error
 	r := start(t, func(o *Options) {
-		o.Checks = []Check{{"lease_store", func(context.Context) error { mu.Lock(); defer mu.Unlock(); return down }}}
+		o.Checks = []Check{{Name: "lease_store", Probe: func(context.Context) error { mu.Lock(); defer mu.Unlock(); return down }}}
 		o.Fixed = &fixedtarget.Lease{Request: leaseclient.AcquireRequest{
 			Identity: leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "env", ActorName: "a", WorkflowName: "default", OperationClass: "default"},
 			Owner:    o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t",
