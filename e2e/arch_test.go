@@ -20,7 +20,7 @@ var allowed = map[string][]string{
 	"rabbit":      {"fence", "leaseclient"},
 	"fence":       {"leaseclient"},
 	"leaseclient": {},
-	"deploy":      {"config"},
+	"deploy":      {"config", "leaseclient"},
 	"e2e":         {"fence", "leaseclient"},
 }
 

@@ -12,6 +12,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/text/encoding/unicode"
+
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/deploy/helm"
 )
 
 type flags = map[string]string
@@ -83,7 +86,7 @@ func TestInjectEditsWorkloads(t *testing.T) {
 		has, lacks, warning string
 	}{
 		"queue worker":      {source: changed(), has: "/etc/fencerider/policy.yaml", lacks: "maxSurge"},
-		"fixed target":      {source: changed(), flags: flags{"target": "a$(B)"}, has: `TARGET_ID","value":"a$$(B)"`, lacks: "POLICY_FILE"},
+		"fixed target":      {source: changed(), flags: flags{"target": "{any:a$(B)}"}, has: `TARGET_ID","value":"{any:a$$(B)}"`, lacks: "POLICY_FILE"},
 		"old pod first":     {source: changed("replicas: 1", "strategy: {type: Recreate}"), flags: flags{"target": "a"}, has: `{"maxSurge":0,"maxUnavailable":1},"type":"RollingUpdate"`},
 		"annotation":        {source: changed("metadata:", "metadata:\n  annotations: {fencerider/target: b}"), has: `TARGET_ID","value":"b"`},
 		"flag wins":         {source: changed("metadata:", "metadata:\n  annotations: {fencerider/target: b}"), flags: flags{"target": "c"}, has: `TARGET_ID","value":"c"`},
@@ -169,6 +172,7 @@ func TestInjectRefusesWithTheReason(t *testing.T) {
 		check(reason, source, nil)
 	}
 	for reason, f := range map[string]flags{
+		"{any:TEXT}":                        {"target": "two words?"},
 		"several pods":                      {"target": "a"},
 		"{pod} needs":                       {"target": "{pod}"},
 		"{index} needs":                     {"target": "{index}"},
@@ -251,6 +255,32 @@ func TestExamplesAreMadeFromTheDefinition(t *testing.T) {
 		if must(t, Injector{}, must(t, Injector{Undo: true}, string(b))) != string(b) {
 			t.Errorf("replace %s by the output of: fencerider inject --undo FILE | fencerider inject --image registry.example.com/fencerider:1 -", file)
 		}
+	}
+}
+
+func TestDefinitionKeepsSecretsFromTheWorkerAndWaitsForItsLease(t *testing.T) {
+	parts := mustParse(helm.Sidecar)
+	if mounts := parts.get("worker", "volumeMounts").items(); len(mounts) != 1 || mounts[0].str("name") != "fencerider-sockets" || !mounts[0].isTrue("readOnly") {
+		t.Error("the worker mounts more than the sockets, or can replace them")
+	}
+	if exposed := parts.get("sidecar", "env").named("FENCERIDER_EXPOSE").str("value"); exposed != "admin" {
+		t.Errorf("other pods reach %s", exposed)
+	}
+	if parts.str("sidecar", "restartPolicy") != "Always" {
+		t.Error("the worker waits for the end of the sidecar")
+	}
+	of := func(probe, field string) int {
+		n, _ := parts.get("sidecar", probe).integer(field, 0)
+		return n
+	}
+	if wait := of("startupProbe", "periodSeconds") * of("startupProbe", "failureThreshold"); wait < 7*24*3600 {
+		t.Errorf("a sidecar that waits for its lease is ended after %d s", wait)
+	}
+	if min(of("startupProbe", "timeoutSeconds"), of("readinessProbe", "timeoutSeconds")) <= 3 {
+		t.Error("a probe gives up before the readiness check, which may take three seconds")
+	}
+	if c, err := config.LoadPart(nil); err != nil || c.ShutdownTimeout.Seconds() >= sidecarGrace {
+		t.Errorf("the sidecar may need more than its grace to end: %v", err)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 var placeholder = regexp.MustCompile(`\{\w*\}`)
@@ -15,6 +17,14 @@ func (w *workload) addTarget(env node) error {
 	if target == "" {
 		w.restore(w.controller, "strategy")
 		return nil
+	}
+	const other = leaseclient.DefaultComponent
+	sample := leaseclient.Identity{
+		TenantID: other, ProgramID: other, TargetNamespace: other, ActorName: other, WorkflowName: other, OperationClass: other,
+		TargetID: placeholder.ReplaceAllString(w.option("target"), "0"),
+	}
+	if _, err := sample.NormalizeTyped(); err != nil {
+		return err
 	}
 	perPod := placeholder.FindAllString(target, -1)
 	for _, p := range perPod {

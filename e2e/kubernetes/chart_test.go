@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -81,5 +82,21 @@ func TestChartRefusesWithTheReason(t *testing.T) {
 		if _, err := render(t, values); err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("want %q, got %v", reason, err)
 		}
+	}
+}
+
+func TestChartLetsOnlySidecarsAndNamedPeersReachAServer(t *testing.T) {
+	t.Parallel()
+	chart, err := render(t, servers+"networkPolicy: {enabled: true, servers: [{name: db, labels: {app: db}, ports: [5984]}], also: [{ipBlock: {cidr: 10.0.0.0/8}}]}")
+	check(t, err)
+	objects := decode[tree](t, chart)
+	want := decode[tree](t, `
+podSelector: {matchLabels: {app: db}}
+policyTypes: [Ingress]
+ingress:
+  - {from: [{podSelector: {matchLabels: {fencerider/sidecar: "true"}}}], ports: [{protocol: TCP, port: 5984}]}
+  - {from: [{podSelector: {matchLabels: {app: db}}}, {ipBlock: {cidr: 10.0.0.0/8}}]}`)[0]
+	if got := objects[len(objects)-1]["spec"]; fmt.Sprint(got) != fmt.Sprint(want) {
+		t.Errorf("got %v\nwant %v", got, want)
 	}
 }

@@ -97,3 +97,14 @@ func TestManifestsFitTheSchema(t *testing.T) {
 		}
 	}
 }
+
+// TestInjectPrintsNothingAfterARefusal keeps kubectl from applying half of the input.
+func TestInjectPrintsNothingAfterARefusal(t *testing.T) {
+	t.Parallel()
+	cmd := exec.Command(harness.Built(t, "plain"), "inject", crawlerFile, "-")
+	cmd.Stdin = strings.NewReader(read(t, crawlerFile) + "      hostNetwork: true\n")
+	out, err := cmd.Output()
+	if said := harness.Stderr(err); len(out) > 0 || cmd.ProcessState.ExitCode() != 2 || !strings.Contains(said, "standard input: Deployment crawler: has hostNetwork") {
+		t.Errorf("%v: %s\n%s", err, said, out)
+	}
+}
