@@ -3,6 +3,8 @@ package main
 import (
 	"errors"
 	"os"
+	"regexp"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
@@ -21,7 +23,21 @@ func manCommand() *cobra.Command {
 			}
 			root := cmd.Root()
 			root.DisableAutoGenTag = true
+			escapeDescriptions(root)
 			return doc.GenManTree(root, &doc.GenManHeader{Section: "1", Source: "Fencerider " + version(), Manual: "Fencerider"}, args[0])
 		},
+	}
+}
+
+// escapeDescriptions keeps characters in the help texts that the generator would take for Markdown.
+func escapeDescriptions(cmd *cobra.Command) {
+	cmd.Long = regexp.MustCompile("`[^`]*`|[_*<]").ReplaceAllStringFunc(cmd.Long, func(s string) string {
+		if strings.HasPrefix(s, "`") {
+			return s
+		}
+		return `\` + s
+	})
+	for _, below := range cmd.Commands() {
+		escapeDescriptions(below)
 	}
 }

@@ -27,6 +27,12 @@ type terminal struct {
 
 func newTerminal(t *testing.T) *terminal {
 	t.Helper()
+	return newTerminalOf(t, harness.Built(t, "guarded"), ".")
+}
+
+// newTerminalOf takes the examples from a folder of installed files.
+func newTerminalOf(t *testing.T, binary, files string) *terminal {
+	t.Helper()
 	x := &terminal{World: harness.NewWorld(t)}
 	var err error
 	// The path of a unix socket must be short.
@@ -34,7 +40,7 @@ func newTerminal(t *testing.T) *terminal {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(x.dir) })
-	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r deploy/examples $1/deploy`, "sh", x.dir, harness.Built(t, "guarded")))
+	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy`, "sh", x.dir, binary, files))
 	couch, amqp, listener := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/"), harness.FreeAddr(t)
 	x.names = strings.NewReplacer(
 		"make build && ", "", "/tmp/fencerider", filepath.Join(x.dir, "s")+"\nFENCERIDER_COUCH_LISTEN="+listener,
@@ -43,7 +49,7 @@ func newTerminal(t *testing.T) *terminal {
 		"http://fencerider:secret@couchdb.internal:5984", couch, "amqp://fencerider:secret@rabbit.internal:5672", amqp,
 		"URL/results", "URL/"+x.DB, "database: results", "database: "+x.DB, "queue: jobs", "queue: "+x.Queue, "-q jobs", "-q "+x.Queue, "-r jobs", "-r "+x.Queue,
 	)
-	x.write("deploy/examples/queue/policy.yaml", x.read("deploy/examples/queue/policy.yaml"))
+	x.write("deploy/examples/queue/policy.yaml", x.read(files+"/deploy/examples/queue/policy.yaml"))
 	x.env = append(os.Environ(),
 		"PATH="+x.dir+"/bin:/usr/bin:"+os.Getenv("PATH"), "XDG_STATE_HOME="+x.dir, "FENCERIDER_NAMESPACE="+x.Namespace+"-manual",
 		"COUCHDB_URL=", "AMQP_URL=", "CELERY_BROKER_URL=", "WORKER_DATABASE="+x.DB, "WORKER_QUEUE="+x.Queue, "PYTHONDONTWRITEBYTECODE=1",

@@ -1,0 +1,65 @@
+package manual
+
+import (
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// TestInstalledRelease uses a binary and files outside the checkout: those that `make release-check` has installed, or
+// else the files that a release would have.
+func TestInstalledRelease(t *testing.T) {
+	t.Parallel()
+	binary, files := os.Getenv("FENCERIDER_TEST_BINARY"), os.Getenv("FENCERIDER_TEST_FILES")
+	if binary == "" {
+		binary, files = harness.Built(t, "plain"), t.TempDir()
+		harness.Must(t, exec.Command("deploy/release-files.sh", files, binary, "v1.2.3"))
+		harness.Must(t, exec.Command("zgrep", "-qw", "FENCERIDER_LEASE_", files+"/man/man1/fencerider-exec.1.gz"))
+		harness.Must(t, exec.Command("grep", "-qx", "appVersion: v1.2.3", files+"/deploy/helm/fencerider/Chart.yaml"))
+	}
+	t.Run("files of the manual", func(t *testing.T) { checkNamedFiles(t, files) })
+	t.Run("quick start", func(t *testing.T) {
+		x := newTerminalOf(t, binary, files)
+		x.send(`{"target_id":"page-1"}`)
+		x.start(pikaWorker + x.shown(files+"/README.md", "Quick start")[0])
+		x.stamped("page-1", `"count":1`)
+	})
+	t.Run("queue worker", func(t *testing.T) {
+		x := newTerminalOf(t, binary, files)
+		x.Direct(http.MethodDelete, "", "", http.StatusOK) // the page creates the database
+		x.start(x.addresses() + strings.Join(x.shown(files+"/docs/queue-workers.md", "Try it")[:2], ""))
+		x.stamped("target-1", `"count":1`)
+	})
+}
+
+// checkNamedFiles checks that each link of the installed manual, and each path below deploy in it, leads to a file.
+func checkNamedFiles(t *testing.T, files string) {
+	t.Helper()
+	pages, _ := filepath.Glob("docs/*.md")
+	named, found := regexp.MustCompile(`\]\(([\w./@-]+)[#)]|\b(deploy/[\w./@-]*\w)`), 0
+	for _, page := range append(pages, "README.md") {
+		text, err := os.ReadFile(filepath.Join(files, page))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range named.FindAllStringSubmatch(string(text), -1) {
+			path := m[2]
+			if m[1] != "" {
+				path = filepath.Join(filepath.Dir(page), m[1])
+			}
+			if _, err := os.Stat(filepath.Join(files, path)); err != nil {
+				t.Errorf("%s names %s, which deploy/release-files.sh leaves out", page, path)
+			}
+			found++
+		}
+	}
+	if found < 100 {
+		t.Errorf("the manual names %d files only", found)
+	}
+}
