@@ -1,16 +1,18 @@
 package harness
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"github.com/gofrs/flock"
 )
 
-// ReleasesDir has a directory for each recorded release, with the name of its tag or commit.
+// ReleasesDir has a directory for each recorded release, with the name of its commit.
 const ReleasesDir = "e2e/testdata/releases"
 
 // Program is one version of Fencerider.
@@ -60,8 +62,23 @@ func Releases(t testing.TB) []string {
 	return out
 }
 
+// Commits returns the commit of each release by its number, from the table that deploy/release.sh reads.
+func Commits() (map[string]string, error) {
+	page, err := os.ReadFile("docs/compatibility.md")
+	commits := map[string]string{}
+	for _, row := range regexp.MustCompile(`(?m)^\| (v[\d.]+) \| (\w+) \|`).FindAllStringSubmatch(string(page), -1) {
+		commits[row[1]] = row[2]
+	}
+	return commits, err
+}
+
 // checkOut clones the repository into a directory, at a release, unless an earlier run has done so.
 func checkOut(name, dir string) error {
+	commits, err := Commits()
+	if err != nil {
+		return err
+	}
+	name = cmp.Or(commits[name], name)
 	top, err := filepath.Abs(".")
 	if err != nil {
 		return err
@@ -81,7 +98,7 @@ func checkOut(name, dir string) error {
 		return err
 	}
 	if err := exec.Command("git", "-C", top, "cat-file", "-e", name+"^{commit}").Run(); err != nil {
-		return fmt.Errorf("the repository does not have release %s: this test needs a clone with the whole history (git fetch --unshallow --tags)", name)
+		return fmt.Errorf("the repository does not have release %s: this test needs a clone with the whole history (git fetch --unshallow)", name)
 	}
 	for _, args := range [][]string{{"clone", "--quiet", "--no-checkout", top, dir}, {"-C", dir, "checkout", "--quiet", "--detach", name}} {
 		if out, err := exec.Command("git", args...).CombinedOutput(); err != nil {
