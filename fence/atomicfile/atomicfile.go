@@ -25,7 +25,7 @@ func Write(path string, contents []byte) error {
 // WriteUnsynced is [Write] without the wait for the disk. The contents outlive a crash of the process, but
 // not one of the machine.
 func WriteUnsynced(path string, contents []byte) error {
-	return replace(path, contents, func(next *renameio.PendingFile) error { return os.Rename(next.Name(), path) })
+	return replace(path, contents, func(next *renameio.PendingFile) error { return exchange(next.Name(), path) })
 }
 
 // replace writes a file beside path, and has rename put it in place.

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package atomicfile
+
+import "os"
+
+// exchange puts a file in the place of another one.
+func exchange(from, to string) error { return os.Rename(from, to) }
