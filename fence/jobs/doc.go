@@ -55,5 +55,5 @@
 //
 // Jobs of one target get their leases oldest first, each a lease of its own. The store keeps no
 // queue of waiters, so a sidecar leaves a target free for a moment: after each job while others use
-// the target, too, and otherwise a few times a second.
+// the target, too, and otherwise at least once a second.
 package jobs

@@ -12,7 +12,9 @@ const (
 	// notice of a release, and one request.
 	turnPause = 40 * time.Millisecond
 	// turnTime is how long jobs follow each other without that pause while no other user is known.
-	turnTime = 250 * time.Millisecond
+	// After a pause that nobody has used it is turnTimeAlone.
+	turnTime      = 250 * time.Millisecond
+	turnTimeAlone = time.Second
 	// turnMemory is how long another user of a target is remembered, and a target without jobs.
 	turnMemory = time.Second
 )
@@ -24,9 +26,9 @@ type target struct {
 	jobs []*job
 	// token is that of the latest lease of a job.
 	token uint64
-	// began, freed and contended are boot times: when this sidecar's turn began, when a job last
+	// turnEnds, freed and contended are boot times: when this sidecar's turn ends, when a job last
 	// released the lease, and until when somebody else is taken to want the target.
-	began, freed, contended time.Duration
+	turnEnds, freed, contended time.Duration
 }
 
 // inUse reports whether another job of the target comes before j.
@@ -51,10 +53,12 @@ func (g *target) pause(now time.Duration) time.Duration {
 		return 0
 	}
 	left := g.freed + turnPause - now
-	if left > 0 && now >= g.contended && now < g.began+turnTime {
+	if left > 0 && now >= g.contended && now < g.turnEnds {
 		return 0
 	}
-	g.began = now + max(0, left)
+	if g.turnEnds = now + turnTime; left > 0 && g.token != 0 && now >= g.contended {
+		g.turnEnds = now + turnTimeAlone
+	}
 	return left
 }
 

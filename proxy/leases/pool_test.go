@@ -163,3 +163,19 @@ func TestPoolsTakeTurnsAtATarget(t *testing.T) {
 		}
 	})
 }
+
+func TestPoolAloneAtATargetPausesOnceASecond(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		pauses := 0
+		for start := time.Now(); time.Since(start) < 5*time.Second; {
+			asked := time.Now()
+			j := s.job(policy.Decision{Alone: true})
+			if asked != start && time.Since(asked) > roundTrip {
+				pauses++
+			}
+			time.Sleep(10 * time.Millisecond)
+			j.Done()
+		}
+		is(s, pauses, 5)
+	})
+}
