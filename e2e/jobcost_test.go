@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"net/http"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -29,4 +31,26 @@ func TestJobOfAKnownTargetAsksTheRegistryOnceAndLeavesLittle(t *testing.T) {
 	if counted, ended := w.Get("a")["jobs"], len(w.History("a")); counted != jobs+1.0 || ended != jobs+1 {
 		t.Errorf("the document counts %v jobs, the history %d", counted, ended)
 	}
+}
+
+func TestStoreThatIsNearlyFullShowsInDoctorAndMetrics(t *testing.T) {
+	t.Parallel()
+	const check = "lease store: memory"
+	store := harness.NewStore(t, "--maxmemory", "40mb")
+	w := store.World()
+	if by, _ := doctor(w, nil); by[check].State != "ok" {
+		t.Errorf("an empty store: %+v", by[check])
+	}
+	store.Do("SETRANGE", "ballast", "33000000", "x")
+	if by, _ := doctor(w, nil); by[check].State != "warning" {
+		t.Errorf("a nearly full store: %+v", by[check])
+	}
+	r, err := http.NewRequest(http.MethodGet, "http://"+w.Holding("guarded", "a").Admin+"/metrics", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the metric is above the limit of the alert", func() bool {
+		a, _ := w.Send(r)
+		return regexp.MustCompile(`fencerider_store_memory_ratio 0\.[89]`).MatchString(a.Body)
+	})
 }

@@ -92,3 +92,19 @@ type Examination struct {
 	Replay       Replay
 	DefaultLogin Login
 }
+
+// Memory says how full a server of the lease store is, in bytes.
+type Memory struct {
+	// Limit is the server's maxmemory, or the memory of its machine where Unbounded is set. It is zero
+	// where the server tells neither.
+	Used, Limit int64
+	Unbounded   bool
+}
+
+// Share returns which part of the limit is used, and zero where the limit is not known.
+func (m Memory) Share() float64 {
+	if m.Limit <= 0 {
+		return 0
+	}
+	return float64(m.Used) / float64(m.Limit)
+}

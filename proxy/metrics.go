@@ -42,6 +42,7 @@ type Metrics struct {
 	bytes      *prometheus.CounterVec
 	conns      atomic.Int64
 	unfinished prometheus.Gauge
+	storeFull  prometheus.Gauge
 	aside      prometheus.Gauge
 	checks     *prometheus.GaugeVec
 	dropped    prometheus.Counter
@@ -89,6 +90,7 @@ func NewMetrics(version string) *Metrics {
 		upstream:   times("upstream_seconds", "Time until CouchDB or another upstream begins its answer, by upstream and result.", "upstream", "result"),
 		bytes:      counter("bytes_total", "Bytes from and to workers, by listener and direction.", "listener", "direction"),
 		unfinished: gauge("locks_unfinished", "Locks of the namespace with accepted writes that are not finished, at the last round of the sweeper."),
+		storeFull:  gauge("store_memory_ratio", "Used share of the lease store's maxmemory, or else of its machine's memory; the fullest node of a cluster."),
 		aside:      gauge("locks_quarantined", "Locks of the namespace with writes in quarantine, at the last round of the sweeper."),
 		observing:  gauge("observing", "1 in observe mode, where every write passes and nothing is protected, else 0."),
 		checks:     gauges("check_ok", "1 if a readiness check has passed last time, else 0.", "check"),
@@ -101,7 +103,7 @@ func NewMetrics(version string) *Metrics {
 	})
 	build.Set(1)
 	m.Registry.MustRegister(m.renewals, m.losses, m.verdicts, m.begin, m.ended, m.settled, m.background, m.operations, m.alerts, m.unrecorded, m.reloads, m.restarts, m.proved, m.unproved, m.commits, m.upstream, m.bytes,
-		m.unfinished, m.aside, m.checks, m.dropped, m.observing, build,
+		m.unfinished, m.aside, m.storeFull, m.checks, m.dropped, m.observing, build,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	// Prometheus sees an increase only if the counter was there with the value zero before.
 	for _, r := range leaseclient.LossReasons() {

@@ -45,6 +45,12 @@ func (s *Sidecar) tally(ctx context.Context, log *readiness) {
 		}
 		s.opts.Metrics.checks.WithLabelValues(c.Name).Set(ok)
 	}
+	if s.opts.StoreMemory != nil {
+		// The checks tell of a store that does not answer.
+		if m, err := s.opts.StoreMemory(ctx); err == nil {
+			s.opts.Metrics.storeFull.Set(m.Share())
+		}
+	}
 	if s.opts.Aside != nil {
 		n, err := s.opts.Aside(ctx)
 		if err == nil {

@@ -173,6 +173,8 @@ type Options struct {
 	// Reload reads policy and certificates anew and says what came of each; nil where
 	// there is nothing to read. It is safe for concurrent use.
 	Reload func() []Reloaded
+	// StoreMemory says how full the lease store is; nil where nobody asks.
+	StoreMemory func(ctx context.Context) (leaseclient.Memory, error)
 	// Aside counts the locks of the namespace that have commits set aside; nil where
 	// nobody counts them.
 	Aside func(ctx context.Context) (int, error)

@@ -119,6 +119,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	}
 	o := proxy.Options{
 		Store: store, Watcher: store, Audit: events, Gate: gate, Pool: pool, Logger: log, Metrics: metrics, Version: version(), Checks: checks,
+		StoreMemory: store.Memory,
 		Aside:       func(ctx context.Context) (int, error) { return countAside(ctx, store) },
 		Unprotected: func() []string { return live.policy().Unprotected() }, LogLevel: level, Policy: live.policy, Observe: c.Mode == "observe",
 		StopConsumers: c.LeaseOnLossConsumers == "stop", CouchListen: c.CouchListen, AMQPListen: c.AMQPListen, AdminListen: c.AdminListen, SocketDir: c.SocketDir, Classes: c.OperationClasses,

@@ -118,6 +118,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: policy or certificates could not be read anew"
           description: "What was in force stays. `fencerider reload` says what is wrong."
+      - alert: FenceriderStoreNearlyFull
+        expr: max by (job) (fencerider_store_memory_ratio) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the lease store has used {{ $value | humanizePercentage }} of its memory"
+          description: "A full store grants no lease and accepts no write. Give it more memory: Sizing in docs/operations.md."
       - alert: FenceriderSlowStore
         expr: histogram_quantile(0.99, sum by (job, le) (rate(fencerider_begin_seconds_bucket[5m]))) > 0.5
         for: 10m

@@ -54,6 +54,7 @@ type Store interface {
 	leaseclient.Quarantine
 	Ready(ctx context.Context) error
 	Examine(ctx context.Context) (leaseclient.Examination, error)
+	Memory(ctx context.Context) (leaseclient.Memory, error)
 }
 
 // Guard is what it asks of the guard.
@@ -203,6 +204,7 @@ func store(ctx context.Context, o Options) []Finding {
 		out = append(out, bad("lease store: restart", NotChecked, "what it keeps is not known: the server does not say, or its user may not run ACL DRYRUN",
 			`as an administrator, see that ACL GETUSER default shows ~* and +@all`))
 	}
+	out = append(out, memory(ctx, o.Store))
 	if err := o.Store.Ready(ctx); err != nil {
 		return append(out, storeTrouble("lease store: namespace "+o.Namespace, err))
 	}
