@@ -21,12 +21,18 @@ func (r *Recorder) Suggest() string {
 	if len(s.queues)+len(s.writes)+len(s.endpoints) == 0 {
 		return ""
 	}
-	var writes []*write
-	for _, w := range s.writes {
-		writes = append(writes, w.all()...)
+	linked := map[string][]*write{}
+	for _, writes := range s.writes {
+		for _, w := range writes.all() {
+			for _, l := range w.links {
+				if have := linked[l.job.Queue]; len(have) == 0 || have[len(have)-1] != w {
+					linked[l.job.Queue] = append(have, w)
+				}
+			}
+		}
 	}
 	for name, jobs := range s.queues {
-		s.targets[name] = queueSamples{jobs.all(), writes}.target()
+		s.targets[name] = queueSamples{jobs.all(), linked[name]}.target()
 	}
 	s.lines("# ", "Suggested from the traffic that a sidecar has seen. Check the lines marked GUESS, WEAK and UNPROTECTED.",
 		"To see what this file would refuse, run the worker with --observe and --policy.")

@@ -54,7 +54,7 @@ type target struct {
 	shared, values, missing int
 }
 
-// queueSamples are the jobs of one queue, and the writes of all destinations.
+// queueSamples are the jobs of one queue, and the writes that have links to that queue.
 type queueSamples struct {
 	jobs   []*job
 	writes []*write

@@ -1,0 +1,26 @@
+package traffic
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestRecorderStaysWithinItsBounds(t *testing.T) {
+	r := NewRecorder(nil, leaseclient.Identity{})
+	for n := range 2 * maxFinished {
+		body := fmt.Appendf(nil, `{"member%d":%d}`, n, n)
+		done := r.Job(Consumer{Queue: "jobs"}, Message{Body: body})
+		r.Publish(Message{Exchange: "e", RoutingKey: strings.Repeat("k", 1+n%40), Body: body})
+		r.Document(fmt.Sprint("db", n), "id", body, "")
+		done()
+	}
+	if values, jobs := len(r.index), len(r.queues["jobs"].all()); values != maxFinished+1 || jobs > maxShapes*perShape || len(r.writes) != maxNames {
+		t.Errorf("%d values, %d jobs, %d destinations", values, jobs, len(r.writes))
+	}
+	if text := r.Suggest(); !strings.Contains(text, "INCOMPLETE") || strings.Count(text, "routing_key:") != maxKeys+1 {
+		t.Error(text)
+	}
+}

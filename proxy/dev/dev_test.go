@@ -1,0 +1,40 @@
+package dev
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestConsolePrintsARefusalAsOneLine(t *testing.T) {
+	var out strings.Builder
+	log := NewConsole(&out, func() time.Time { return time.Time{} }).Logger(zap.WarnLevel)
+	log.Info("sidecar runs")
+	log.Info("refused a request", zap.String("adapter", "couch"), zap.String("document", "a\n\x1b"),
+		zap.NamedError("cause", &leaseclient.Error{Code: leaseclient.CodeLost, Detail: "gone", Err: errors.New("raw")}))
+	if want := "00:00:00 fencerider REFUSED  a request (document=a  ): lease_lost: gone\n"; out.String() != want {
+		t.Errorf("%q, want %q", out.String(), want)
+	}
+}
+
+func TestHomeThatOthersCanWriteIsRefused(t *testing.T) {
+	t.Chdir(t.TempDir())
+	h := Home("home")
+	_, release, err := h.Claim()
+	if err != nil || len(h.Runs("run.lock")) != 1 {
+		t.Fatal(err)
+	}
+	release()
+	if err := os.Chmod("home", 0o777); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := h.Claim(); err == nil || h.Runs("run.lock") != nil {
+		t.Error("a home that others can write is used")
+	}
+}
