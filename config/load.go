@@ -193,7 +193,7 @@ func reasonOf(err error) string {
 		return errURL.Error()
 	}
 	if strings.HasSuffix(nameOf(err), "_BYTES") {
-		return "must be a size such as 65536, 500kB or 8MiB"
+		return "must be a number of bytes such as 65536, 500kB or 8MiB"
 	}
 	return "must be a number"
 }

@@ -37,7 +37,7 @@ type explanation struct {
 func explainCommand(environ []string) *cobra.Command {
 	var x explanation
 	cmd := &cobra.Command{
-		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY | --delivery QUEUE) [flags]",
+		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY) [flags]\n  fencerider policy explain --delivery QUEUE [flags]",
 		Short: "Say which rule decides about a write or a job, which lease it needs, and what would happen",
 		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
 			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
