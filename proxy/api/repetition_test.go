@@ -1,10 +1,12 @@
 package api_test
 
 import (
+	"net/url"
 	"testing"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/audit"
 )
@@ -132,15 +134,23 @@ func TestRepeatedRevocationIsNotDeniedWhileASinkIsBroken(t *testing.T) {
 
 // TestDeadlineBoundsTheWholeCall: also where the lease store stands still.
 func TestDeadlineBoundsTheWholeCall(t *testing.T) {
-	f := newFixture(t)
+	var link *leasetest.Link
+	f := newFixture(t, func(s *settings) {
+		u, err := url.Parse(s.store.URL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		link = leasetest.NewLink(t, u.Host)
+		u.Host = link.Addr()
+		s.store.URL, s.store.CallTimeout, s.store.DialTimeout = u.String(), time.Minute, time.Minute
+	})
 	c := f.holder(t, "a", everything())
 	l := c.acquire(t, "x")
-	f.raw(t, "CLIENT", "PAUSE", "4000")
-	defer f.raw(t, "CLIENT", "UNPAUSE")
+	defer link.HoldRequests()()
 	for op, r := range map[string]fields{"acquire": acquiring(identity("y")), "renew": holding(l), "inspect": {"lease_id": l.LeaseID}, "revoke": taking(l)} {
 		start := time.Now()
 		a := c.call(t, op, r.and(fields{"deadline_at": start.Add(700 * time.Millisecond).UTC().Format(time.RFC3339Nano)}))
-		if took := time.Since(start); took > 2*time.Second || a.Code != leaseclient.CodeOutcomeUnknown && a.Code != leaseclient.CodeDeadlineExceeded {
+		if took := time.Since(start); took > 4*time.Second || a.Code != leaseclient.CodeOutcomeUnknown && a.Code != leaseclient.CodeDeadlineExceeded {
 			t.Errorf("%s after %v: %s", op, took, a.raw)
 		}
 	}

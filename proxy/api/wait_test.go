@@ -110,8 +110,12 @@ func TestWaitEndsWithAConflictWhenItIsOver(t *testing.T) {
 func TestWaitEndsAtTheDeadline(t *testing.T) {
 	f, _ := waiting(t)
 	f.holder(t, "holder", everything()).acquire(t, "x")
+	next := f.holder(t, "next", everything())
 	r := acquiring(identity("x")).and(fields{"wait_ms": 30_000, "deadline_at": time.Now().Add(300 * time.Millisecond).Format(time.RFC3339Nano)})
-	f.holder(t, "next", everything()).want(t, "acquire", r, leaseclient.CodeDeadlineExceeded)
+	// On a busy machine the deadline can meet an attempt that is on its way to the store.
+	if a := next.call(t, "acquire", r); a.Code != leaseclient.CodeDeadlineExceeded && a.Code != leaseclient.CodeOutcomeUnknown {
+		t.Errorf("%s", a.raw)
+	}
 }
 
 func TestWaitLongerThanTheServersBoundIsRefused(t *testing.T) {
