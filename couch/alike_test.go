@@ -31,6 +31,7 @@ func TestAPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
 
 // TestRevisionsThatClientsMadeUp: replication can bring revisions with any hash into the database.
 func TestRevisionsThatClientsMadeUp(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{}`), 201)
 	for _, rev := range []string{"1-xyz", "1-" + strings.Repeat("z", 32), "1-" + strings.Repeat("z", 16), "1-A%20b", "x-1", "1"} {
@@ -53,6 +54,7 @@ func TestRevisionsThatClientsMadeUp(t *testing.T) {
 
 // TestAFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
 func TestAFormIsTakenFromAPageOfTheServer(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	var err error
 	if s.policy, err = policy.Parse([]byte("version: 1\ncouch: {rules: [{database: '*', fence: off}]}\n"), policy.ParseOptions{}); err != nil {
@@ -69,6 +71,7 @@ func TestAFormIsTakenFromAPageOfTheServer(t *testing.T) {
 
 // TestMethodsThatTheServerDoesNotHave: CouchDB itself answers which methods it has.
 func TestMethodsThatTheServerDoesNotHave(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for _, path := range []string{"/_uuids", "/_all_dbs", "/_up"} {
 		for _, method := range []string{"POST", "PUT", "DELETE"} {
@@ -81,6 +84,7 @@ func TestMethodsThatTheServerDoesNotHave(t *testing.T) {
 
 // TestCouchDBTurnsAwayBeforeARequestIsRead: the login and the database come first.
 func TestCouchDBTurnsAwayBeforeARequestIsRead(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	type ask struct{ method, path, body string }
 	bad := []ask{{"PUT", "/doc?rev=x", `{}`}, {"PUT", "/doc", `{`}, {"DELETE", "/doc?rev=x", ""}, {"POST", "/_bulk_docs", `{}`}, {"PUT", "/doc/_a", "x"}}
@@ -109,6 +113,7 @@ func TestCouchDBTurnsAwayBeforeARequestIsRead(t *testing.T) {
 
 // TestAttachmentsAreRefusedInCouchDBsOrder is about attachments and revisions that are not there.
 func TestAttachmentsAreRefusedInCouchDBsOrder(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	first := s.must(s.via("PUT", "/doc", `{"_attachments":{"a":{"data":"eA=="}}}`), 201).member("rev")
 	s.must(s.via("PUT", "/doc", `{"_rev":"`+first+`","_attachments":{"b":{"data":"eA=="}}}`), 201)

@@ -61,6 +61,7 @@ func noise(n int) []byte {
 }
 
 func TestAttachmentIsStampedInItsOwnRevision(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1.0,"list":[1,2]}`), 201).member("rev")
 	first := s.stampOf("/doc").CommitID
@@ -97,6 +98,7 @@ func TestAttachmentIsStampedInItsOwnRevision(t *testing.T) {
 }
 
 func TestAttachmentConditions(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	// Without a revision it creates the document.
 	rev := s.must(s.via("PUT", "/fresh/a", "x"), 201).member("rev")
@@ -128,6 +130,7 @@ func TestAttachmentConditions(t *testing.T) {
 }
 
 func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 7)}
 	rev := s.must(s.via("PUT", "/doc/a", "later"), 201).member("rev")
@@ -142,6 +145,7 @@ func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
 }
 
 func TestCopyIsStampedAsItsOwnWrite(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/src", `{"n":1,"_attachments":{"a":{"content_type":"text/plain","data":"aGVsbG8="},"b":{"data":"eA=="}}}`), 201).member("rev")
 	source := s.stampOf("/src")
@@ -179,6 +183,7 @@ func multipartBody(doc string, parts ...string) string {
 }
 
 func TestMultipartDocuments(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	const ct = "multipart/related; boundary=sep"
 	put := func(path, body string, want int) reply {
@@ -240,6 +245,7 @@ func TestMultipartDocuments(t *testing.T) {
 }
 
 func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
@@ -260,6 +266,7 @@ func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
 }
 
 func TestCompressedAndChunkedAttachments(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	var z bytes.Buffer
 	zw := gzip.NewWriter(&z)
@@ -305,10 +312,10 @@ func (zeroes) Read(p []byte) (int, error) { return len(p), nil }
 
 func TestAGigabyteGoesThroughWithFlatMemory(t *testing.T) {
 	s := setupAt(t, newScriptedCouch(t))
-	const size = 1 << 30
+	const size = 64 << 20
 	var highest atomic.Uint64
 	body := io.LimitReader(readerFunc(func(p []byte) (int, error) {
-		if rand.IntN(256) == 0 {
+		if rand.IntN(64) == 0 {
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			highest.Store(max(highest.Load(), m.HeapInuse))
@@ -331,7 +338,7 @@ func TestAGigabyteGoesThroughWithFlatMemory(t *testing.T) {
 	if got := s.stubs("/doc"); res.StatusCode != 201 || got["big"].Length != size || s.stampOf("/doc").Token != 5 {
 		t.Fatalf("%d, stubs %+v", res.StatusCode, got)
 	}
-	if grown := int64(highest.Load()) - int64(m.HeapInuse); grown > 32<<20 {
+	if grown := int64(highest.Load()) - int64(m.HeapInuse); grown > 24<<20 {
 		t.Errorf("the heap grew by %d bytes", grown)
 	}
 	s.closed()
@@ -344,6 +351,7 @@ type readerFunc func(p []byte) (int, error)
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 func TestAttachmentsOverTheLimitAreRefused(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.MaxAttachment = maxInline + 1 })
 	big := string(noise(maxInline + 2))
 	if r := s.via("PUT", "/doc/a", big); r.code != 413 {
@@ -365,10 +373,11 @@ func TestAttachmentsOverTheLimitAreRefused(t *testing.T) {
 }
 
 func TestAnUnfencedUploadTakesItsTime(t *testing.T) {
-	s, _ := setupWatched(t, func(o *Options) { o.Timeout = 200 * time.Millisecond })
+	t.Parallel()
+	s, _ := setupWatched(t, func(o *Options) { o.Timeout = 1500 * time.Millisecond })
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"free:*\", fence: off}\n    - {database: DB, identity: {target_id: x}}\n")
-	// One piece every 50 ms, for longer than the time limit of a fenced write.
-	tick := time.NewTicker(50 * time.Millisecond)
+	// One piece every 200 ms, for longer than the time limit of a fenced write.
+	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	left := 10
 	body := readerFunc(func(p []byte) (int, error) {

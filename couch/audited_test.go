@@ -20,6 +20,7 @@ import (
 // TestRefusalHasOneCorrelationID: the worker's answer, the log and the audit name a refusal by
 // the same id, whatever refused it.
 func TestRefusalHasOneCorrelationID(t *testing.T) {
+	t.Parallel()
 	named, err := policy.Parse([]byte("version: 2\ncouch:\n  rules:\n    - {database: '*', identity: {tenant_id: a, program_id: b, target_namespace: c, target_id: '{doc.target}', actor_name: d}}\n"), policy.ParseOptions{})
 	if err != nil {
 		t.Fatal(err)
@@ -46,6 +47,7 @@ func TestRefusalHasOneCorrelationID(t *testing.T) {
 
 // TestWhatCouchDBRefusesIsNoDecisionOfTheFence: who shows no login hears CouchDB's own answer.
 func TestWhatCouchDBRefusesIsNoDecisionOfTheFence(t *testing.T) {
+	t.Parallel()
 	var mu sync.Mutex
 	var seen []fence.WriteResult
 	s := newSetup(t, func(o *Options) {
@@ -60,6 +62,7 @@ func TestWhatCouchDBRefusesIsNoDecisionOfTheFence(t *testing.T) {
 
 // TestUnreachableCouchDBIsReportedAsTheWorkerIsTold: status and metrics have the code of the worker's answer.
 func TestUnreachableCouchDBIsReportedAsTheWorkerIsTold(t *testing.T) {
+	t.Parallel()
 	gone := httptest.NewServer(http.NotFoundHandler())
 	up, err := url.Parse(gone.URL)
 	if err != nil {

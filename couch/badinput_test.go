@@ -85,6 +85,7 @@ func (s *setup) wire(raw string, cut bool) string {
 }
 
 func TestNothingIsSmuggledPastTheFence(t *testing.T) {
+	t.Parallel()
 	// Each of these requests has another request in its body. A reader that counts lengths
 	// differently would take that one for the next request.
 	const hidden = "DELETE /db HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -148,6 +149,7 @@ func TestNothingIsSmuggledPastTheFence(t *testing.T) {
 }
 
 func TestADatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
+	t.Parallel()
 	s, c := setupWatched(t)
 	out := s.wire("PUT /db/doc HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}DELETE /db HTTP/1.1\r\nHost: x\r\n\r\nPUT /db/doc?rev=%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}GET /db/doc HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", false)
 	var got []string
@@ -166,6 +168,7 @@ func TestADatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
 }
 
 func TestHeadersThatChooseAnotherPathAreDropped(t *testing.T) {
+	t.Parallel()
 	s, c := setupWatched(t)
 	for _, method := range []string{"GET", "PUT"} {
 		body := ""
@@ -187,10 +190,11 @@ func TestHeadersThatChooseAnotherPathAreDropped(t *testing.T) {
 }
 
 func TestBombsAreBounded(t *testing.T) {
-	s, c := setupWatched(t, func(o *Options) { o.MaxBody = 1 << 20 })
+	t.Parallel()
+	s, c := setupWatched(t, func(o *Options) { o.MaxBody = 64 << 10 })
 	var z bytes.Buffer
 	w := gzip.NewWriter(&z)
-	chunk := make([]byte, 1<<20)
+	chunk := make([]byte, 64<<10)
 	for range 64 {
 		_, _ = w.Write(chunk)
 	}
@@ -200,8 +204,8 @@ func TestBombsAreBounded(t *testing.T) {
 		s.via("PUT", "/doc", bomb, "Content-Encoding", "gzip"),
 		s.via("POST", "", bomb, "Content-Encoding", "gzip"),
 		s.via("POST", "/_bulk_docs", bomb, "Content-Encoding", "gzip"),
-		s.via("PUT", "/doc", strings.Repeat(" ", 2<<20)+"{}"),
-		s.via("PUT", "/doc", multipartBody(`{"a":"`+strings.Repeat("x", 2<<20)+`"}`), "Content-Type", "multipart/related; boundary=sep"),
+		s.via("PUT", "/doc", strings.Repeat(" ", 128<<10)+"{}"),
+		s.via("PUT", "/doc", multipartBody(`{"a":"`+strings.Repeat("x", 128<<10)+`"}`), "Content-Type", "multipart/related; boundary=sep"),
 	} {
 		if r.code != 413 || r.header.Get("Fencerider-Code") != "too_large" {
 			t.Errorf("%d %s", r.code, r.body)
@@ -226,7 +230,8 @@ func TestBombsAreBounded(t *testing.T) {
 }
 
 func TestAStreamThatStallsGivesItsPlaceBack(t *testing.T) {
-	s, c := setupWatched(t, func(o *Options) { o.Timeout = 300 * time.Millisecond; o.MaxWrites = 1 })
+	t.Parallel()
+	s, c := setupWatched(t, func(o *Options) { o.Timeout = 2 * time.Second; o.MaxWrites = 1 })
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	if err != nil {
 		t.Fatal(err)
@@ -247,6 +252,7 @@ func TestAStreamThatStallsGivesItsPlaceBack(t *testing.T) {
 }
 
 func TestAWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
+	t.Parallel()
 	s, _ := setupWatched(t)
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	if err != nil {

@@ -21,6 +21,7 @@ func as(user, password string) map[string]string {
 // TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB compares the answers to the same request, sent
 // directly and through the sidecar.
 func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	admin := s.user.Username()
 	type attempt struct {
@@ -63,6 +64,7 @@ func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 // TestABulkThatTheSidecarRefusesAsAWhole: a client that looks at the status alone must not take a
 // lost lease for success.
 func TestABulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for code, status := range map[leaseclient.Code]int{leaseclient.CodeLost: 403, leaseclient.CodeUnavailable: 503} {
 		s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
@@ -80,6 +82,7 @@ func TestABulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
 
 // TestARowTellsWhyItsDocumentWasNotWritten is about errors that concern one document.
 func TestARowTellsWhyItsDocumentWasNotWritten(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/wooden", `{"fence":"wooden"}`, nil), 201)
 	r := s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a"},{"_id":"wooden"},{"_id":"b","_rev":"1-abc"}]}`), 201)
@@ -94,6 +97,7 @@ func TestARowTellsWhyItsDocumentWasNotWritten(t *testing.T) {
 // TestConflictsAreResolvedAsTheGuideTeaches: one request writes the merged document over the winner
 // and deletes the losers.
 func TestConflictsAreResolvedAsTheGuideTeaches(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	root, winner, loser, other := "1-"+hashOf("a"), "2-"+hashOf("f"), "2-"+hashOf("b"), "2-"+hashOf("c")
 	s.leaf("doc", root, "", false, "")
@@ -125,6 +129,7 @@ func TestConflictsAreResolvedAsTheGuideTeaches(t *testing.T) {
 
 // TestALoserOfALaterLeaseStays: only the current lease resolves conflicts.
 func TestALoserOfALaterLeaseStays(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.leaf("doc", "1-"+hashOf("a"), "", false, "")
 	s.leaf("doc", "2-"+hashOf("f"), "1-"+hashOf("a"), false, "")
@@ -134,6 +139,7 @@ func TestALoserOfALaterLeaseStays(t *testing.T) {
 }
 
 func TestLocalDocumentsThatThePolicyOpens(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.refused(s.via("POST", "", `{"_id":"_local/a"}`), leaseclient.CodeUnsupported)
 	var err error
@@ -158,6 +164,7 @@ func TestLocalDocumentsThatThePolicyOpens(t *testing.T) {
 // TestStampsMayTakeABulkOverItsBound: the bound counts the bytes of the worker's request, without
 // the stamps.
 func TestStampsMayTakeABulkOverItsBound(t *testing.T) {
+	t.Parallel()
 	long := []byte(`"` + strings.Repeat("x", DefaultMaxBody) + `"`)
 	for _, c := range []struct {
 		body string

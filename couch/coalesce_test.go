@@ -104,6 +104,7 @@ func TestCreationsThatWaitGoTogether(t *testing.T) {
 // TestADocumentWithAMadeUpIDNeedsNoLook: nobody else can have created the document, and CouchDB has
 // just let its worker use the database.
 func TestADocumentWithAMadeUpIDNeedsNoLook(t *testing.T) {
+	t.Parallel()
 	way := nodes.NewTransport(nodes.TransportOptions{})
 	t.Cleanup(way.CloseIdleConnections)
 	counted := &slowWay{RoundTripper: way}

@@ -180,8 +180,10 @@ func (s *sequence) step() string {
 
 // TestSequencesAreAlikeDirectlyAndThroughTheSidecar compares answers, documents and feed after every request.
 func TestSequencesAreAlikeDirectlyAndThroughTheSidecar(t *testing.T) {
+	t.Parallel()
 	for seed := *compareSeed; seed < *compareSeed+*compareRuns; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
 			var sides [2]*sequence
 			for i := range sides {
 				s := newSetup(t)

@@ -305,6 +305,7 @@ func openPolicy(t *testing.T, dbs ...string) *policy.Policy {
 }
 
 func TestTheSameRequestsAreAnsweredAlike(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	through := &side{s, s.url, s.db + "v", map[string]string{}}
 	direct := &side{s, s.direct, s.db + "d", map[string]string{}}
@@ -339,6 +340,7 @@ func TestTheSameRequestsAreAnsweredAlike(t *testing.T) {
 // TestRecordedAnswersAreGivenAgain sends recorded requests through the sidecar to a scripted
 // server and compares what the worker hears with the recording.
 func TestRecordedAnswersAreGivenAgain(t *testing.T) {
+	t.Parallel()
 	s := setupAt(t, newScriptedCouch(t))
 	through := &side{s, s.url, s.db, map[string]string{}}
 	asked := 0

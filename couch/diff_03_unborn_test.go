@@ -9,6 +9,7 @@ import (
 // conflict. CouchDB takes any revision for such a document, unless the database
 // has a validation function.
 func TestDiff03ARevisionOfNothingIsAConflict(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for i, body := range []string{`{"_rev":"5-aaaa"}`, `{"_rev":"1-00","_deleted":true}`} {
 		path := fmt.Sprintf("/never%d", i)

@@ -8,6 +8,7 @@ import (
 // diff_05: a write must extend the winner. CouchDB takes the revision of any leaf,
 // a losing or a deleted one, too, and so lets a writer act on what no reader sees.
 func TestDiff05OnlyTheWinnerIsExtended(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.leaf("doc", "1-"+hashOf("a"), "", false, "")
 	s.leaf("doc", "2-"+hashOf("f"), "1-"+hashOf("a"), false, "")

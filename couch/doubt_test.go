@@ -151,6 +151,7 @@ func (s *setup) member(role string) []string {
 }
 
 func TestCreationInDoubtHoldsItsDeletionBack(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	rev := d.must(d.inDoubt(leaseclient.OutcomeConfirmed, "PUT", "/doc", `{"v":"first"}`), 201).member("rev")
 	rev = d.must(d.via("PUT", "/doc?rev="+rev, `{"v":"second"}`), 201).member("rev")
@@ -169,6 +170,7 @@ func TestCreationInDoubtHoldsItsDeletionBack(t *testing.T) {
 }
 
 func TestLongCreationInDoubtIsNeverCalledFailed(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	if r := d.inDoubt(leaseclient.OutcomeQuarantined, "PUT", "/doc", `{`+tooLong+`}`); r.member("code") != "lease_outcome_unknown" {
 		t.Error(r.body)
@@ -182,6 +184,7 @@ func TestLongCreationInDoubtIsNeverCalledFailed(t *testing.T) {
 }
 
 func TestBulkInDoubtIsAnsweredByWhatIsStored(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.validates(`function (n) { if (!n.v) throw {forbidden: 'no v'}; }`)
 	r := d.must(d.inDoubt(leaseclient.OutcomeConfirmed, "POST", "/_bulk_docs", `{"docs":[{"_id":"bad"},{"_id":"good","v":"1"}]}`), 201)
@@ -191,6 +194,7 @@ func TestBulkInDoubtIsAnsweredByWhatIsStored(t *testing.T) {
 }
 
 func TestSettlementFinishesForWritersOfTheRecommendedInstallation(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	function, err := os.ReadFile("../deploy/couchdb/writers.js")
 	if err != nil {
@@ -206,6 +210,7 @@ func TestSettlementFinishesForWritersOfTheRecommendedInstallation(t *testing.T) 
 }
 
 func TestQuarantinedUpdateIsDeliveredOverItsBarrierOnly(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	d.validates(`function (n, o, user) { if (!user.name) throw {forbidden: 'log in'}; }`)
 	login := d.member("worker")
@@ -226,6 +231,7 @@ func TestQuarantinedUpdateIsDeliveredOverItsBarrierOnly(t *testing.T) {
 }
 
 func TestSettlementOutlivesTheLoginOfItsWorker(t *testing.T) {
+	t.Parallel()
 	for status, body := range map[int]string{
 		401: `{"error":"unauthorized","reason":"exp not in future"}`,
 		403: `{"error":"forbidden","reason":"Account is temporarily locked due to multiple authentication failures"}`,
@@ -247,6 +253,7 @@ func TestSettlementOutlivesTheLoginOfItsWorker(t *testing.T) {
 
 // TestSettlementOutlivesTheKeyOfAToken: CouchDB answers 400 to a token whose key has been replaced.
 func TestSettlementOutlivesTheKeyOfAToken(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	login := d.member("worker")
 	d.before = func(r *http.Request) *http.Response {
@@ -260,6 +267,7 @@ func TestSettlementOutlivesTheKeyOfAToken(t *testing.T) {
 }
 
 func TestBarrierNeverCrownsALoser(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	d.leaf("doc", "1-"+hashOf("f"), "", false, "")
 	d.leaf("doc", "1-"+hashOf("0"), "", false, "")
@@ -270,6 +278,7 @@ func TestBarrierNeverCrownsALoser(t *testing.T) {
 }
 
 func TestBarrierThatFailsIsNoSuccess(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	d.validates(`function (n, o) { if (o && n.v === o.v) throw {forbidden: 'change it'}; }`)
 	rev := d.must(d.via("PUT", "/doc", `{"v":"1"}`), 201).member("rev")
@@ -290,6 +299,7 @@ func TestBarrierThatFailsIsNoSuccess(t *testing.T) {
 }
 
 func TestValidationThatThrowsAnythingIsAnsweredWithoutSettlement(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.validates(`function (n) { if (n.thrown) throw n.thrown; var e = new Error('no'); if (n.name) e.name = n.name; throw e; }`)
 	for _, body := range []string{`{}`, `{"name":"Invalid"}`, `{"thrown":"no"}`, `{"thrown":{"invalid":"no"}}`, `{"thrown":{"error":"a","reason":"b"}}`, `{"thrown":5}`} {
@@ -304,6 +314,7 @@ func TestValidationThatThrowsAnythingIsAnsweredWithoutSettlement(t *testing.T) {
 
 // TestCreationsOfTheSecondReleaseAreSettled: they bring their own revision along, and leave graves.
 func TestCreationsOfTheSecondReleaseAreSettled(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	ref, rev := fencetest.Ref("x", 5), "1-"+hashOf("a")
 	entry := func(id string) leaseclient.Entry {
@@ -327,6 +338,7 @@ func TestCreationsOfTheSecondReleaseAreSettled(t *testing.T) {
 }
 
 func TestTombstoneInDoubtOverATombstoneIsAConflict(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.leaf("doc", "1-"+hashOf("a"), "", true, "")
 	d.must(d.inDoubt(leaseclient.OutcomeRefused, "PUT", "/doc", `{"_deleted":true}`), 409)

@@ -52,6 +52,7 @@ func (s *setup) round(id, rev string, st *fence.Stamp) reply {
 }
 
 func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.guarded(GuardOptions{})
 	rev := s.must(s.via("PUT", "/doc", `{"v":1}`), 201).member("rev")
@@ -105,6 +106,7 @@ func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
 }
 
 func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.round("old", "", nil), 201).member("rev")
 	g := s.guarded(GuardOptions{Adopt: true})
@@ -125,6 +127,7 @@ func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
 }
 
 func TestGuardOfSharedDocumentsAndLateWrites(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.guarded(GuardOptions{Shared: true, Late: true, SkewMS: 1000})
 	now := time.Now().UnixMilli()
@@ -145,6 +148,7 @@ func TestGuardOfSharedDocumentsAndLateWrites(t *testing.T) {
 }
 
 func TestGuardIsInstalledOnceAndRemoved(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	g := s.guarded(GuardOptions{})
 	state := func(want string) {
@@ -192,6 +196,7 @@ func TestGuardIsInstalledOnceAndRemoved(t *testing.T) {
 }
 
 func TestNoPolicyLetsAWorkerWriteTheGuardOrTheSidecarsDatabases(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.Reserved = []string{"", "audit"} })
 	p, err := policy.Parse([]byte(`
 version: 1

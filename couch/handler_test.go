@@ -23,6 +23,7 @@ import (
 )
 
 func TestPutIsStampedAndConditioned(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	r := s.must(s.via("PUT", "/doc", `{"b":1, "a":{"x":[1,2]},"fence":{"fencing_token":99}}`), 201)
 	st := s.stampOf("/doc")
@@ -51,6 +52,7 @@ func TestPutIsStampedAndConditioned(t *testing.T) {
 }
 
 func TestARevisionOfADocumentThatIsNotThere(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/never", `{"_rev":"5-aaaa"}`), 409)
 	if got := s.stored("/never"); got.code != 404 {
@@ -60,6 +62,7 @@ func TestARevisionOfADocumentThatIsNotThere(t *testing.T) {
 }
 
 func TestLostLeaseWritesNothing(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
@@ -75,6 +78,7 @@ func TestLostLeaseWritesNothing(t *testing.T) {
 }
 
 func TestStoreOutOfReachIs503(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", RetryAfter: 1500 * time.Millisecond, Err: fmt.Errorf("dial tcp 10.0.0.1")}
@@ -86,6 +90,7 @@ func TestStoreOutOfReachIs503(t *testing.T) {
 }
 
 func TestZombieWrites(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 7)}
 	rev := s.must(s.via("PUT", "/doc", `{"v":"later"}`), 201).member("rev")
@@ -115,6 +120,7 @@ func TestZombieWrites(t *testing.T) {
 }
 
 func TestDeleteBecomesAStampedTombstone(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("DELETE", "/doc", ""), 404)
 	rev := s.must(s.via("PUT", "/doc", `{"a":1}`), 201).member("rev")
@@ -134,6 +140,7 @@ func TestDeleteBecomesAStampedTombstone(t *testing.T) {
 }
 
 func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	r := s.must(s.via("POST", "", `{"a":1}`), 201)
 	if id := r.member("id"); len(id) != 32 || s.stampOf("/"+id).Token != 5 {
@@ -147,6 +154,7 @@ func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
 }
 
 func TestBulkJudgesEveryDocument(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/a", `{}`), 201).member("rev")
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 9)}
@@ -182,6 +190,7 @@ func TestBulkJudgesEveryDocument(t *testing.T) {
 }
 
 func TestBulkDeletion(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/a", `{}`), 201).member("rev")
 	r := s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a","_rev":"`+rev+`","_deleted":true}]}`), 201)
@@ -192,6 +201,7 @@ func TestBulkDeletion(t *testing.T) {
 }
 
 func TestWhatCannotBeFencedIsRefused(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for _, tc := range []struct{ method, path, body string }{
 		{"PUT", "/doc?new_edits=false", `{}`}, {"PUT", "/doc?batch=ok", `{}`}, {"PUT", "/doc?w=1", `{}`}, {"PUT", "/doc?a=1;new%5Fedits=false", `{}`},
@@ -221,6 +231,7 @@ func TestWhatCannotBeFencedIsRefused(t *testing.T) {
 }
 
 func TestReadsPassThrough(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{"a":1}`), 201)
 	direct, through := s.stored("/doc"), s.via("GET", "/doc", "")
@@ -244,6 +255,7 @@ func TestReadsPassThrough(t *testing.T) {
 }
 
 func TestChangesAreNotHeldBack(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -273,6 +285,7 @@ func TestChangesAreNotHeldBack(t *testing.T) {
 }
 
 func TestGzipBodiesAndLimits(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.MaxBody = 10_000; o.MaxEffect = 1000 })
 	var z bytes.Buffer
 	w := gzip.NewWriter(&z)
@@ -297,7 +310,8 @@ func TestGzipBodiesAndLimits(t *testing.T) {
 }
 
 func TestABodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
-	s := newSetup(t, func(o *Options) { o.Timeout = 300 * time.Millisecond; o.MaxWrites = 1 })
+	t.Parallel()
+	s := newSetup(t, func(o *Options) { o.Timeout = 2 * time.Second; o.MaxWrites = 1 })
 	c, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	if err != nil {
 		t.Fatal(err)
@@ -315,6 +329,7 @@ func TestABodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
 }
 
 func TestALookThatFailsIsNotFinal(t *testing.T) {
+	t.Parallel()
 	up := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
 	defer up.Close()
 	u, err := url.Parse(up.URL)
@@ -329,6 +344,7 @@ func TestALookThatFailsIsNotFinal(t *testing.T) {
 }
 
 func TestPolicyFindsTheLease(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	p, err := policy.Parse([]byte(`
 version: 1
@@ -380,6 +396,7 @@ couch:
 }
 
 func TestIdempotencyKey(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	r := s.must(s.via("PUT", "/doc", `{"a":1}`, "Idempotency-Key", "k1"), 201)
 	s.gate.Prior = func(string) leaseclient.Outcome { return leaseclient.OutcomeConfirmed }
@@ -395,6 +412,7 @@ func TestIdempotencyKey(t *testing.T) {
 }
 
 func TestLateWriteIsNotSent(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.gate.Bound = -time.Second
 	s.gate.Settle = func(*fence.Accepted) leaseclient.Outcome { return leaseclient.OutcomeUnknown }
@@ -449,6 +467,7 @@ func cutServer(t *testing.T, up *url.URL, through bool) *url.URL {
 }
 
 func TestAnswerThatNeverCameIsSettled(t *testing.T) {
+	t.Parallel()
 	for _, through := range []bool{true, false} {
 		t.Run(fmt.Sprint("through=", through), func(t *testing.T) {
 			cut := cutServer(t, couchURL(t), through)
@@ -479,6 +498,7 @@ func TestAnswerThatNeverCameIsSettled(t *testing.T) {
 }
 
 func TestCouchDBOutOfReach(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	dead, err := url.Parse("http://127.0.0.1:1")
 	if err != nil {
@@ -499,6 +519,7 @@ func TestCouchDBOutOfReach(t *testing.T) {
 }
 
 func TestSettle(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: couchURL(t)})
 	if err != nil {

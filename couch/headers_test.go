@@ -115,6 +115,7 @@ func TestASessionIsRenewedByEveryAnswer(t *testing.T) {
 }
 
 func TestALocationNamesTheServerAsTheWorkerKnowsIt(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for i, tc := range []struct {
 		header []string

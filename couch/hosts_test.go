@@ -12,6 +12,7 @@ import (
 )
 
 func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
+	t.Parallel()
 	c := &scriptedCouch{docs: make(map[string]*scriptedDoc)}
 	var hits [2]int
 	node := func(i int) *httptest.Server {

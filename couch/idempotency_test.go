@@ -14,6 +14,7 @@ import (
 func key(text string) []string { return []string{"Idempotency-Key", text} }
 
 func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	long := string(noise(maxInline))
 	for name, c := range map[string]struct{ method, path, body string }{
@@ -53,6 +54,7 @@ func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
 }
 
 func TestKeyRepeatsARefusal(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.validates(`function () { throw {forbidden: 'no ' + Math.random()}; }`)
 	first := s.must(s.via("PUT", "/doc", `{}`, key("k")...), 403)
@@ -62,6 +64,7 @@ func TestKeyRepeatsARefusal(t *testing.T) {
 }
 
 func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, true)
 	d.guarded(GuardOptions{Member: "fence"})
 	body := `{"v":"1",` + tooLong + `}`
@@ -84,6 +87,7 @@ func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
 
 // TestKeyOfAReleasedVersionIsKnown: those versions have kept the outcome and no memo.
 func TestKeyOfAReleasedVersionIsKnown(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	first := s.must(s.via("PUT", "/doc", `{"v": 1.0}`, key("k")...), 201)
 	s.memory.Expire()
@@ -94,6 +98,7 @@ func TestKeyOfAReleasedVersionIsKnown(t *testing.T) {
 }
 
 func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.leaf("doc", "1-"+hashOf("f"), "", false, "")
 	s.leaf("doc", "1-"+hashOf("0"), "", false, "")
@@ -106,6 +111,7 @@ func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
 }
 
 func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	var overtaken atomic.Bool
 	d.before = func(*http.Request) *http.Response {
@@ -120,6 +126,7 @@ func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
 }
 
 func TestKeyKeepsNoRefusalOfALeaseOrALogin(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	for id, reason := range map[string]string{"/late": "lease_lost: the write has arrived too late", "/expired": "writers_only: this user may read here"} {
 		var refused atomic.Bool
@@ -136,6 +143,7 @@ func TestKeyKeepsNoRefusalOfALeaseOrALogin(t *testing.T) {
 }
 
 func TestKeyRepeatsAConflictAfterACompaction(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.must(d.via("PUT", "/doc", `{}`), 201)
 	read := d.via("GET", "/doc", "").member("_rev")
@@ -153,6 +161,7 @@ func TestKeyRepeatsAConflictAfterACompaction(t *testing.T) {
 }
 
 func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	rev := d.must(d.via("PUT", "/old", `{}`), 201).member("rev")
 	for _, c := range [][3]string{{"DELETE", "/old?rev=" + rev}, {"PUT", "/a", `{}`}, {"PUT", "/b/file", "x"}, {"POST", "/_bulk_docs", `{"docs":[{"_id":"c"}]}`}} {
@@ -166,6 +175,7 @@ func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
 }
 
 func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.before = func(r *http.Request) *http.Response {
 		if !strings.HasSuffix(r.URL.Path, "/_bulk_docs") {

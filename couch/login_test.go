@@ -9,6 +9,7 @@ import (
 )
 
 func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
+	t.Parallel()
 	for session, want := range map[string]string{
 		`{"info":{"authentication_handlers":["cookie","default"]}}`: "boss",
 		`{"info":{"authentication_handlers":["proxy","default"]}}`:  "",

@@ -39,6 +39,7 @@ func (k knows) Current(leaseclient.Ref) error {
 }
 
 func TestMultipartPassesWhileItIsObserved(t *testing.T) {
+	t.Parallel()
 	for _, lost := range []bool{false, true} {
 		t.Run(fmt.Sprint("lost ", lost), func(t *testing.T) {
 			var mu sync.Mutex
@@ -65,6 +66,7 @@ func TestMultipartPassesWhileItIsObserved(t *testing.T) {
 
 // TestObservedWriteDoesNotWaitForOthers allows one write at a time, and keeps a slow one under way.
 func TestObservedWriteDoesNotWaitForOthers(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t, func(o *Options) { observing(o, false); o.MaxWrites = 1 })
 	body, more := io.Pipe()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPut, s.url+"/"+s.db+"/slow", body)
@@ -95,6 +97,7 @@ func TestObservedWriteDoesNotWaitForOthers(t *testing.T) {
 // TestMemberOfTheStampsNameThatIsNoStamp is about databases that are older than the sidecar. The
 // worker must be told what to do about the member, and not that CouchDB is not available.
 func TestMemberOfTheStampsNameThatIsNoStamp(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	r := s.must(s.do("PUT", s.direct+"/"+s.db+"/doc", `{"fence":"wooden"}`, nil), 201)
 	s.refused(s.via("PUT", "/doc", `{"_rev":"`+r.member("rev")+`"}`), leaseclient.CodePolicyDenied)
@@ -107,6 +110,7 @@ func TestMemberOfTheStampsNameThatIsNoStamp(t *testing.T) {
 // TestNoReplicationIntoTheSidecarsDatabases: CouchDB itself would write there, so no setting may
 // open this.
 func TestNoReplicationIntoTheSidecarsDatabases(t *testing.T) {
+	t.Parallel()
 	open, err := policy.Parse([]byte("version: 1\ncouch: {unmatched: pass, open: [{database: '', endpoints: [_replicate]}, {database: _replicator, endpoints: [_replicate]}]}\n"), policy.ParseOptions{})
 	if err != nil {
 		t.Fatal(err)

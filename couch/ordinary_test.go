@@ -11,6 +11,7 @@ import (
 )
 
 func TestCreationCostsAtMostTwoRequests(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	var requests atomic.Int32
 	d.before = func(*http.Request) *http.Response { requests.Add(1); return nil }
@@ -48,6 +49,7 @@ func TestCreationCountsTowardsTheLimitOfItsPartition(t *testing.T) {
 }
 
 func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {
+	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.before = func(r *http.Request) *http.Response {
 		if r.Header.Get("X-Forwarded-User") != "worker" {
@@ -60,6 +62,7 @@ func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {
 }
 
 func TestBoundaryNeedsNoQuotes(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for i, boundary := range []string{"ab/c+d==", "----=_Part_0"} {
 		body := strings.ReplaceAll("--B\r\nContent-Type: application/json\r\n\r\n"+`{"_attachments":{"a":{"follows":true,"length":2}}}`+"\r\n--B\r\n\r\nhi\r\n--B--", "B", boundary)
@@ -72,6 +75,7 @@ func TestBoundaryNeedsNoQuotes(t *testing.T) {
 }
 
 func TestListAndShowFunctionsAnswerOptions(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	const method = `{"f":"function (_, req) { return req.method; }"}`
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/d", `{"views":{"v":{"map":"function (d) {}"}},"lists":`+method+`,"shows":`+method+`}`, nil), 201)

@@ -39,6 +39,7 @@ func (l *slowList) Close() error { return nil }
 
 // TestAListIsReadInFewPieces: to wake up for every row costs more than to copy the rows.
 func TestAListIsReadInFewPieces(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		what                    string
 		size, rate, reads, most int

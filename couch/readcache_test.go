@@ -10,6 +10,7 @@ import (
 )
 
 func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
+	t.Parallel()
 	s, c := setupWatched(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	asked := func(f func()) []string {
@@ -35,6 +36,7 @@ func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
 }
 
 func TestWhatWasReadIsHeldAgainstTheLease(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	s.must(s.via("GET", "/doc", ""), 200)

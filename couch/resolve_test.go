@@ -75,6 +75,7 @@ func stampText(token uint64, accepted int64, commit string) string {
 func hashOf(digit string) string { return strings.Repeat(digit, 32) }
 
 func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for name, tc := range map[string]struct {
 		// The leaves have revisions 2-ff.., 2-ee.., so that CouchDB prefers the
@@ -138,6 +139,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 }
 
 func TestAnEditThatCameByReplicationIsNotRemoved(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	root, old := "1-"+hashOf("a"), "1-"+hashOf("b")
 	s.leaf("doc", root, "", false, "")
@@ -180,6 +182,7 @@ func quorumMissed(t *testing.T, s **setup, stamp string) *url.URL {
 }
 
 func TestAWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		stamp string
 		code  leaseclient.Code
@@ -234,6 +237,7 @@ func TestAWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
 
 // TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease: the other worker may have been told 201.
 func TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease(t *testing.T) {
+	t.Parallel()
 	var s *setup
 	up := quorumMissed(t, &s, stampText(5, 1, "other"))
 	s = newSetup(t, func(o *Options) { o.Upstream = up })
@@ -245,6 +249,7 @@ func TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease(t *testing.T) {
 }
 
 func TestAConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
+	t.Parallel()
 	var s *setup
 	missed := quorumMissed(t, &s, stampText(4, 1, "other"))
 	var written atomic.Bool
@@ -266,6 +271,7 @@ func TestAConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 }
 
 func TestAnAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
+	t.Parallel()
 	cut := cutServer(t, couchURL(t), true)
 	s := newSetup(t, func(o *Options) { o.Upstream = cut })
 	s.gate.Settle = func(*fence.Accepted) leaseclient.Outcome {
@@ -284,6 +290,7 @@ func TestAnAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
 }
 
 func TestARepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	seen := map[string]bool{}
 	s.gate.Prior = func(id string) leaseclient.Outcome {
@@ -317,6 +324,7 @@ func TestARepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
 }
 
 func TestBulkComplaintsAreCouchDBsOwn(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for body, reason := range map[string]string{
 		`{"docs":5}`:                             "`docs` parameter must be an array.",

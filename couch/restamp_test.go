@@ -44,6 +44,7 @@ func (s *setup) read(m *Restamper, id string) *Stored {
 }
 
 func TestMoveWritesADocumentAnewUnderAnotherLock(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
 	rev := s.must(s.via("PUT", "/doc", `{"n":1.50,"text":"\u00e9","z":{"a":[1,{}]}}`), 201).member("rev")
@@ -88,6 +89,7 @@ func TestMoveWritesADocumentAnewUnderAnotherLock(t *testing.T) {
 }
 
 func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/plain", `{"v":1}`, nil), 201)
@@ -120,6 +122,7 @@ func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
 // TestMoveThatIsSettledElsewhere: the commit log has everything that a settler needs to finish the
 // move, or to find out that it is no longer possible.
 func TestMoveThatIsSettledElsewhere(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: s.up})
 	if err != nil {
@@ -173,6 +176,7 @@ func TestMoveThatIsSettledElsewhere(t *testing.T) {
 }
 
 func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
 	s.must(s.via("PUT", "/doc", `{}`), 201)
@@ -193,6 +197,7 @@ func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
 // TestPagesOfLongDocuments: documents that are too long for one answer are read in smaller pages. A
 // document that is too long by itself is reported.
 func TestPagesOfLongDocuments(t *testing.T) {
+	t.Parallel()
 	const bound = 1 << 16
 	ids := []string{"a", "b", "long", "y", "z"}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -254,6 +259,7 @@ func TestPagesOfLongDocuments(t *testing.T) {
 }
 
 func TestPagesHaveEveryDocumentOnce(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
 	var want []string

@@ -8,6 +8,7 @@ import (
 )
 
 func TestAnEndpointIsOpenedOneByOne(t *testing.T) {
+	t.Parallel()
 	p, err := policy.Parse([]byte(`
 version: 1
 couch:

@@ -214,7 +214,11 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 	for _, k := range []string{"_id", "_rev", "_revisions", "_attachments", "_deleted"} {
 		delete(body, k)
 	}
-	sum := md5.Sum(fmt.Append(nil, old.rev, body, next.atts))
+	content := fmt.Append(nil, old.rev, body)
+	for _, a := range next.atts {
+		content = fmt.Append(content, a.name, a.contentType, a.digest)
+	}
+	sum := md5.Sum(content)
 	if next.rev = fmt.Sprintf("%d-%x", gen(old.rev)+1, sum); named {
 		next.rev = base
 	}

@@ -179,7 +179,7 @@ func (s *setup) stampOf(path string) fence.Stamp {
 	return st
 }
 
-// config changes a setting of the server until the test ends.
+// config changes a setting of the server until the test ends. Such a test does not run in parallel.
 func (s *setup) config(section, key, value string) {
 	s.t.Helper()
 	at := s.direct + "/_node/_local/_config/" + section + "/" + key

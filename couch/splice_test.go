@@ -86,6 +86,7 @@ func FuzzSplice(f *testing.F) {
 }
 
 func TestBodiesThatAreNoDocuments(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	for name, body := range map[string]string{
 		"ten thousand levels": `{"a":` + strings.Repeat("[", 10_000) + strings.Repeat("]", 10_000) + `}`,
@@ -113,6 +114,7 @@ func TestBodiesThatAreNoDocuments(t *testing.T) {
 }
 
 func TestNumbersAndOrderArriveAsTheyWereWritten(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{"z":1,"big":123456789012345678901234567890,"\u0061":{"y":[],"x":null},"fence":"mine","f\u0065nce":5}`), 201)
 	got := s.stored("/doc").body

@@ -26,6 +26,7 @@ func hidden(t *testing.T, r io.Reader) string {
 }
 
 func TestStampsAreTakenOutOfARunningText(t *testing.T) {
+	t.Parallel()
 	st := stampText(5, 1, "c")
 	for in, want := range map[string]string{
 		`{"a":1,"fence":` + st + `}`:                                      `{"a":1}`,
@@ -93,6 +94,7 @@ func (s *setup) parsePolicy(couch string) {
 }
 
 func TestPolicyHidesStampsFromReaders(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.parsePolicy("  stamp_on_reads: hide\n  rules: [{database: DB, identity: {target_id: x}}]\n")
 	rev := s.must(s.via("PUT", "/doc", `{"n":1.50,"z":{"fence":{"mine":true}},"_attachments":{"a":{"content_type":"application/json","data":"`+"eyJhIjoxfQ=="+`"}}}`), 201).member("rev")
@@ -119,6 +121,7 @@ func TestPolicyHidesStampsFromReaders(t *testing.T) {
 }
 
 func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
+	t.Parallel()
 	var told []leaseclient.Ref
 	s := newSetup(t, func(o *Options) { o.OnFirstStamp = func(r leaseclient.Ref) { told = append(told, r) } })
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"strict:*\", identity: {target_id: x}, unstamped: refuse}\n    - {database: DB, identity: {target_id: x}, unstamped: take}\n")
@@ -145,6 +148,7 @@ func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
 }
 
 func TestSharedDocumentsGoFromLockToLock(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"shared:*\", identity: {target_id: \"{header.x-target}\"}, locks: shared}\n    - {database: DB, identity: {target_id: \"{header.x-target}\"}}\n")
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 7), fencetest.Ref("y", 2)}
@@ -173,6 +177,7 @@ func TestSharedDocumentsGoFromLockToLock(t *testing.T) {
 }
 
 func TestDesignDocumentsAndIndexesByPolicy(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"_design/*\", identity: {target_id: x}}\n    - {database: DB, identity: {target_id: x}}\n  open:\n    - {database: DB, endpoints: [_index]}\n")
 	rev := s.must(s.via("PUT", "/_design/d", `{"views":{}}`), 201).member("rev")

@@ -57,6 +57,7 @@ func (s *setup) extensionsOf(path string) (map[string]json.RawMessage, fence.Sta
 }
 
 func TestStampInsideAnotherMember(t *testing.T) {
+	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	_, first := s.extensionsOf("/doc")
@@ -101,6 +102,7 @@ func TestStampInsideAnotherMember(t *testing.T) {
 }
 
 func TestStampHasNoPlaceInADocument(t *testing.T) {
+	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	begun := len(s.gate.Begun())
@@ -127,6 +129,7 @@ func TestStampHasNoPlaceInADocument(t *testing.T) {
 }
 
 func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
+	t.Parallel()
 	var seen []fence.WriteResult
 	s := newSetup(t, func(o *Options) {
 		observing(o, false)
@@ -141,6 +144,7 @@ func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
 }
 
 func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
+	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	_, st := s.extensionsOf("/doc")
@@ -183,6 +187,7 @@ func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
 }
 
 func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
+	t.Parallel()
 	s := pathSetup(t)
 	e, err := NewEffector(EffectorOptions{Memory: s.memory, Upstream: s.up, StampMember: func() policy.StampPath { return "fence" }})
 	if err != nil {
@@ -236,6 +241,7 @@ func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
 }
 
 func TestDotInTheNameOfTheStampOfVersion1(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.parsePolicy("  stamp: extensions.fence\n  rules: [{database: DB, identity: {target_id: x}}]\n")
 	s.must(s.via("PUT", "/doc", `{"extensions":5}`), 201)
@@ -246,6 +252,7 @@ func TestDotInTheNameOfTheStampOfVersion1(t *testing.T) {
 }
 
 func TestHiddenStampInsideAnotherMember(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.pathPolicy("  stamp_on_reads: hide\n")
 	s.must(s.via("PUT", "/doc", `{"extensions":{"mine":1}}`), 201)

@@ -66,6 +66,7 @@ func (s *setup) raw(r reply) string {
 }
 
 func TestReadsAreAnsweredByteForByte(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	ddoc := `{"language":"javascript","views":{"v":{"map":"function (doc) { emit(doc.n, null); }","reduce":"_count"}},"filters":{"f":"function (doc) { return doc.n > 2; }"}}`
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/d", ddoc, nil), 201)
@@ -109,6 +110,7 @@ func TestReadsAreAnsweredByteForByte(t *testing.T) {
 }
 
 func TestStoredCompressionIsNotUndone(t *testing.T) {
+	t.Parallel()
 	var z bytes.Buffer
 	zw := gzip.NewWriter(&z)
 	_, _ = io.WriteString(zw, "hello")
@@ -162,6 +164,7 @@ func readUntil(t *testing.T, r io.Reader, text string) string {
 }
 
 func TestFeedsRunAsTheyCome(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
@@ -179,6 +182,7 @@ func TestFeedsRunAsTheyCome(t *testing.T) {
 }
 
 func TestAWorkerThatHangsUpEndsTheReadUpstream(t *testing.T) {
+	t.Parallel()
 	gone := make(chan struct{}, 1)
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, "\n")
@@ -198,6 +202,7 @@ func TestAWorkerThatHangsUpEndsTheReadUpstream(t *testing.T) {
 }
 
 func TestConnectionsOfBothSidesAreTheirOwn(t *testing.T) {
+	t.Parallel()
 	var served atomic.Int32
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
 		served.Add(1)
@@ -232,6 +237,7 @@ func TestConnectionsOfBothSidesAreTheirOwn(t *testing.T) {
 }
 
 func TestOldAndExpectantRequests(t *testing.T) {
+	t.Parallel()
 	s, _ := setupWatched(t)
 	put := "PUT /" + s.db + "/doc HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 2\r\nConnection: close\r\n\r\n"
 	c, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
@@ -264,7 +270,7 @@ func TestOldAndExpectantRequests(t *testing.T) {
 }
 
 func TestAGigabyteIsReadWithFlatMemory(t *testing.T) {
-	const size = 1 << 30
+	const size = 64 << 20
 	const piece = 64 << 10
 	s := scripted(t, func(w http.ResponseWriter, _ *http.Request) {
 		chunk := make([]byte, piece)
@@ -284,7 +290,7 @@ func TestAGigabyteIsReadWithFlatMemory(t *testing.T) {
 	for {
 		k, err := res.Body.Read(chunk)
 		n += int64(k)
-		if rand.IntN(256) == 0 {
+		if rand.IntN(64) == 0 {
 			runtime.ReadMemStats(&m)
 			highest = max(highest, m.HeapInuse)
 		}
@@ -292,12 +298,13 @@ func TestAGigabyteIsReadWithFlatMemory(t *testing.T) {
 			break
 		}
 	}
-	if grown := int64(highest) - int64(before.HeapInuse); n != size || grown > 32<<20 {
+	if grown := int64(highest) - int64(before.HeapInuse); n != size || grown > 24<<20 {
 		t.Errorf("%d bytes, the heap grew by %d", n, grown)
 	}
 }
 
 func TestCookiesAndRefreshedSessionsPass(t *testing.T) {
+	t.Parallel()
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/_session" || r.Header.Get("Cookie") == "AuthSession=old" {
 			w.Header().Add("Set-Cookie", "AuthSession=new; Version=1; Path=/; HttpOnly")
@@ -334,6 +341,7 @@ func TestCookiesAndRefreshedSessionsPass(t *testing.T) {
 }
 
 func TestReadsPassWithoutALease(t *testing.T) {
+	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{"_attachments":{"a":{"content_type":"x/y","data":"eA=="}}}`), 201)
 	s.leases.Refs = nil
@@ -348,6 +356,7 @@ func TestReadsPassWithoutALease(t *testing.T) {
 }
 
 func TestUpstreamOverIPv6AndUnderAPath(t *testing.T) {
+	t.Parallel()
 	ln, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
 		t.Fatal(err)

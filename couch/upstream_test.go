@@ -8,6 +8,7 @@ import (
 
 // TestHeadersAreNamedAsTheServerNamesThem: names are compared as they are written.
 func TestHeadersAreNamedAsTheServerNamesThem(t *testing.T) {
+	t.Parallel()
 	for _, name := range slices.Concat(droppedHeaders, credentialHeaders, ownBodyHeaders) {
 		if name != http.CanonicalHeaderKey(name) {
 			t.Errorf("%s would never be found", name)
@@ -17,6 +18,7 @@ func TestHeadersAreNamedAsTheServerNamesThem(t *testing.T) {
 
 // TestForwardedHeadersLeaveTheWorkersAlone: they share their values.
 func TestForwardedHeadersLeaveTheWorkersAlone(t *testing.T) {
+	t.Parallel()
 	in := http.Header{
 		"Accept": append(make([]string, 0, 4), "a"), "Connection": {"x-one, close"}, "X-One": {"1"}, "Te": {"trailers"}, "Fencerider-Lease": {"l"},
 		"X-Fence-Token": {"7"}, "X-Fencerider-Any": {"1"}, "X-Forwarded-For": {"10.0.0.1"},

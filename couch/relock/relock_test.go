@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -338,25 +339,27 @@ func TestADocumentThatChangesIsReadAnew(t *testing.T) {
 }
 
 func TestALockThatIsHeldIsWaitedForOnce(t *testing.T) {
-	s := newSetup(t)
-	for i := range 9 {
-		s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
-	}
-	s.docs.put("b-free", `{"target":"y"}`, "old")
-	key := identity(t, "x").LockKey()
-	s.store.active[key] = leaseclient.Lease{LockKey: key}
-	begin := time.Now()
-	o := s.options(func(o *Options) { o.Wait = 700 * time.Millisecond })
-	r, err := Run(t.Context(), o)
-	if err != nil || r.Moved != 1 || r.Skipped[ReasonHeld] != 9 || len(s.left) != 9 {
-		t.Errorf("%v %+v", err, r)
-	}
-	if took := time.Since(begin); took < o.Wait || took > 3*o.Wait {
-		t.Errorf("it took %v", took)
-	}
-	if _, held := s.store.active[key]; !held || len(s.store.active) != 1 {
-		t.Error("somebody else's lease was touched, or an own one kept")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newSetup(t)
+		for i := range 9 {
+			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
+		}
+		s.docs.put("b-free", `{"target":"y"}`, "old")
+		key := identity(t, "x").LockKey()
+		s.store.active[key] = leaseclient.Lease{LockKey: key}
+		begin := time.Now()
+		o := s.options(func(o *Options) { o.Wait = 700 * time.Millisecond })
+		r, err := Run(t.Context(), o)
+		if err != nil || r.Moved != 1 || r.Skipped[ReasonHeld] != 9 || len(s.left) != 9 {
+			t.Errorf("%v %+v", err, r)
+		}
+		if took := time.Since(begin); took < o.Wait || took > 3*o.Wait {
+			t.Errorf("it took %v", took)
+		}
+		if _, held := s.store.active[key]; !held || len(s.store.active) != 1 {
+			t.Error("somebody else's lease was touched, or an own one kept")
+		}
+	})
 }
 
 func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
