@@ -34,6 +34,7 @@ func (f *fixture) audited(t *testing.T, id leaseclient.Identity) []map[string]st
 }
 
 func TestInvalidationEndsExactlyTheObservedLease(t *testing.T) {
+	t.Parallel()
 	for to, event := range map[leaseclient.State][2]string{
 		leaseclient.StateReleased: {"target_lease_force_release", "lease_released"},
 		leaseclient.StateRevoked:  {"target_lease_revoke", "lease_revoked"},
@@ -113,6 +114,7 @@ func TestInvalidationEndsExactlyTheObservedLease(t *testing.T) {
 }
 
 func TestInvalidationNeedsAReason(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	l := f.acquire(t, testIdentity("a"), "one").Lease
 	long := make([]byte, leaseclient.MaxReasonBytes+1)
@@ -144,6 +146,7 @@ func TestInvalidationNeedsAReason(t *testing.T) {
 }
 
 func TestInvalidationIsDurableOrUnknown(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -166,6 +169,7 @@ func TestInvalidationIsDurableOrUnknown(t *testing.T) {
 }
 
 func TestInvalidationOverDamageDoesNothing(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	for name, damage := range map[string]func(l leaseclient.Lease){
 		"audit": func(l leaseclient.Lease) { f.raw(t, "SET", f.shardKey(t, "audit", l.Identity), "x") },
@@ -188,8 +192,8 @@ func TestInvalidationOverDamageDoesNothing(t *testing.T) {
 }
 
 func TestRevokeRacesRenewAndRelease(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
-	const rounds = 200
 	for i := range rounds {
 		id := testIdentity(fmt.Sprint("r", i))
 		l := f.acquire(t, id, "one").Lease
@@ -215,6 +219,7 @@ func TestRevokeRacesRenewAndRelease(t *testing.T) {
 }
 
 func TestAlertsTellWhatDoesNotMendItself(t *testing.T) {
+	t.Parallel()
 	var mu sync.Mutex
 	var alerts []Alert
 	f := newFixture(t, func(o *Options) {

@@ -274,6 +274,7 @@ func happens(name string, do func(t *testing.T, w *twin)) step {
 // compares all that they tell. In the later format commits that are accepted together are one
 // entry, and nobody can see that. Some of the namespaces of the later format are upgraded on the way.
 func TestBothFormatsDoTheSame(t *testing.T) {
+	t.Parallel()
 	for seed := range uint64(9) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
@@ -417,6 +418,7 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 // TestDamagedBatchIsNeitherSentNorEnded damages a batch in every part. Whoever needs the part is
 // refused, and nothing is changed.
 func TestDamagedBatchIsNeitherSentNorEnded(t *testing.T) {
+	t.Parallel()
 	const logm, loge = "logm", "loge"
 	for name, d := range map[string]struct {
 		key    string
@@ -467,6 +469,7 @@ func TestDamagedBatchIsNeitherSentNorEnded(t *testing.T) {
 // TestRecoveryWithoutAMarkerTakesCommitsOneByOne: a store that has written batches goes on in the
 // format that a recovery gives a namespace whose marker is gone.
 func TestRecoveryWithoutAMarkerTakesCommitsOneByOne(t *testing.T) {
+	t.Parallel()
 	w := newTwin(t, 2)
 	if o := beginStep(1, 0, 3, true).do(t, w); o.code != "" || len(w.logged(t, w.lease.Identity)) != 1 {
 		t.Fatalf("%+v, %v", o, w.logged(t, w.lease.Identity))
@@ -501,6 +504,7 @@ func TestRecoveryWithoutAMarkerTakesCommitsOneByOne(t *testing.T) {
 // TestBeginLeavesToASettlerWhatItMayBeSending: a Begin takes no ending along while another settler has
 // claimed the log. Were the entry gone, a successor would begin before its effect has arrived.
 func TestBeginLeavesToASettlerWhatItMayBeSending(t *testing.T) {
+	t.Parallel()
 	w := newTwin(t, 2)
 	for _, s := range []step{beginStep(1, 0, 3, true), {"time passes", func(t *testing.T, w *twin) told { w.age(t, w.lease.Identity); return told{} }}} {
 		if o := s.do(t, w); o.code != "" {
@@ -519,6 +523,7 @@ func TestBeginLeavesToASettlerWhatItMayBeSending(t *testing.T) {
 // TestBatchIsRepeatedAsABatch: an upgrade that was interrupted leaves shards in both formats. A request
 // whose answer was lost must find what it has accepted, whatever another shard has said meanwhile.
 func TestBatchIsRepeatedAsABatch(t *testing.T) {
+	t.Parallel()
 	w := newTwin(t, 2)
 	for shard := range 4 {
 		w.raw(t, "DEL", w.keys.marker(shard))
@@ -555,6 +560,7 @@ func TestBatchIsRepeatedAsABatch(t *testing.T) {
 // TestBatchEndsWhenMemoryIsFull: a request that is refused for want of memory ends nothing, and everything
 // that gives memory back goes through.
 func TestBatchEndsWhenMemoryIsFull(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	w := &twin{fixture: f, lease: f.acquire(t, testIdentity("a"), "one").Lease, receipts: map[string]string{}, attempts: map[string]string{}}
 	if o := beginStep(1, 0, 6, true).do(t, w); o.code != "" {
@@ -588,6 +594,7 @@ func TestBatchEndsWhenMemoryIsFull(t *testing.T) {
 // TestListingReadsNoMoreThanItShows: the list of commit logs has the first commits of each lock. To read
 // whole logs for it, with all their effects, would keep the server from renewing leases.
 func TestListingReadsNoMoreThanItShows(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	w := &twin{fixture: f, lease: f.acquire(t, testIdentity("a"), "one").Lease, receipts: map[string]string{}, attempts: map[string]string{}}
 	const size, batches = 20, 50

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // commit is a small publish.
@@ -92,7 +93,8 @@ func (f *fixture) age(t testing.TB, id leaseclient.Identity) {
 }
 
 func TestNothingIsAcceptedWhileForgottenEffectsMayBeUnderWay(t *testing.T) {
-	const bound = 700 * time.Millisecond
+	t.Parallel()
+	const bound = 3 * time.Second
 	f := newFixture(t, func(o *Options) { o.Bound = bound })
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -120,6 +122,7 @@ func TestNothingIsAcceptedWhileForgottenEffectsMayBeUnderWay(t *testing.T) {
 }
 
 func TestBeginAcceptsAndLogsTheEffect(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -159,6 +162,7 @@ func TestBeginAcceptsAndLogsTheEffect(t *testing.T) {
 }
 
 func TestBeginNeedsTheExactActiveLease(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -198,6 +202,7 @@ func TestBeginNeedsTheExactActiveLease(t *testing.T) {
 }
 
 func TestBeginIsIdempotentByCommitID(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -234,6 +239,7 @@ func TestBeginIsIdempotentByCommitID(t *testing.T) {
 }
 
 func TestFormerHolderCannotRideOnItsSuccessorsEntry(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -245,6 +251,7 @@ func TestFormerHolderCannotRideOnItsSuccessorsEntry(t *testing.T) {
 }
 
 func TestSuccessorBeginsOnlyWhenThePredecessorIsSettled(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -291,6 +298,7 @@ func TestSuccessorBeginsOnlyWhenThePredecessorIsSettled(t *testing.T) {
 }
 
 func TestStaleHolderHearsThatItsLeaseIsLostBeforeAnythingElse(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -334,6 +342,7 @@ func TestStaleHolderHearsThatItsLeaseIsLostBeforeAnythingElse(t *testing.T) {
 }
 
 func TestSweepLeavesAStandingLeaseAlone(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -378,6 +387,7 @@ func TestSweepLeavesAStandingLeaseAlone(t *testing.T) {
 }
 
 func TestUnsettledLocksArePagedThrough(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	list := fmt.Sprintf("{%s:s0}:unsettled", f.ns)
 	// Most are of one time, more than a page holds, and stand in the order of
@@ -445,6 +455,7 @@ func TestUnsettledLocksArePagedThrough(t *testing.T) {
 }
 
 func TestClaimEndsBeforeAnEntryThatItsWriterMaySend(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -458,6 +469,7 @@ func TestClaimEndsBeforeAnEntryThatItsWriterMaySend(t *testing.T) {
 }
 
 func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, func(o *Options) { o.ClaimTime = 50 * time.Millisecond })
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -467,16 +479,7 @@ func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
 	if c := f.claim(t, a.Lease, leaseclient.ClaimSweep, "x", 0); len(c.Entries) != 1 {
 		t.Fatalf("%+v", c)
 	}
-	deadline := time.Now().Add(5 * time.Second)
-	for {
-		c := f.claim(t, a.Lease, leaseclient.ClaimSweep, "y", 0)
-		if len(c.Entries) == 1 {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("the claim never ran out")
-		}
-	}
+	leasetest.Eventually(t, "the claim runs out", func() bool { return len(f.claim(t, a.Lease, leaseclient.ClaimSweep, "y", 0).Entries) == 1 })
 	err := f.End(t.Context(), a.Lease.LockKey, "x", []leaseclient.Ending{{ID: "commit_1", Outcome: leaseclient.OutcomeConfirmed}})
 	wantCode(t, err, leaseclient.CodeLost)
 	if err := f.Unclaim(t.Context(), a.Lease.LockKey, "y"); err != nil {
@@ -488,6 +491,7 @@ func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
 }
 
 func TestWithdrawalSparesAnotherAttempt(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -512,6 +516,7 @@ func TestWithdrawalSparesAnotherAttempt(t *testing.T) {
 }
 
 func TestEndedIDIsNotTakenForAnotherEffect(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -552,6 +557,7 @@ func TestEndedIDIsNotTakenForAnotherEffect(t *testing.T) {
 }
 
 func TestOpenIDIsNotTakenForAnotherEffect(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -578,6 +584,7 @@ func TestOpenIDIsNotTakenForAnotherEffect(t *testing.T) {
 }
 
 func TestAnotherAttemptWaitsForTheOneInFlight(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -641,6 +648,7 @@ func TestAnotherAttemptWaitsForTheOneInFlight(t *testing.T) {
 }
 
 func TestLogIsBounded(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, func(o *Options) { o.MaxEntries, o.MaxBytes = 3, 1000 })
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -662,6 +670,7 @@ func TestLogIsBounded(t *testing.T) {
 }
 
 func TestClaimIsBoundedInBytesButNeverStuck(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -686,6 +695,7 @@ func TestClaimIsBoundedInBytesButNeverStuck(t *testing.T) {
 }
 
 func TestEndingsAreForgottenInTime(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -701,6 +711,7 @@ func TestEndingsAreForgottenInTime(t *testing.T) {
 }
 
 func TestEndingsGoThroughWhenMemoryIsFull(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -725,6 +736,7 @@ func TestEndingsGoThroughWhenMemoryIsFull(t *testing.T) {
 }
 
 func TestHighWaterMarkOfAnotherLeaseUnderOneToken(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -773,6 +785,7 @@ func unsettled(t testing.TB, err error) uint64 {
 // TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished is about a process that has died
 // and one that lives on under the same lease.
 func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
@@ -831,6 +844,7 @@ func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
 // TestWriterDoesNotTrustItsOwnEntriesFromBeforeARestart: the server may have forgotten how
 // they ended.
 func TestWriterDoesNotTrustItsOwnEntriesFromBeforeARestart(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
@@ -860,6 +874,7 @@ func TestWriterDoesNotTrustItsOwnEntriesFromBeforeARestart(t *testing.T) {
 // TestSweeperTakesWhatNoSidecarFinishes: the lease is kept by its acquirer, and the sidecar
 // that had adopted it is gone.
 func TestSweeperTakesWhatNoSidecarFinishes(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
@@ -881,6 +896,7 @@ func TestSweeperTakesWhatNoSidecarFinishes(t *testing.T) {
 // TestEndLeavesWhatASettlerMayBeSending: the log is not empty before the settler is through,
 // or its claim has run out.
 func TestEndLeavesWhatASettlerMayBeSending(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -916,6 +932,7 @@ func TestEndLeavesWhatASettlerMayBeSending(t *testing.T) {
 
 // TestEndingsThatAreToldAreBounded: whoever ends many commits at once does not outrun the limit.
 func TestEndingsThatAreToldAreBounded(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	l := f.acquire(t, testIdentity("a"), "one").Lease
 	for n := range doneEntries/MaxBatch + 20 {

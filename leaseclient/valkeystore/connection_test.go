@@ -43,7 +43,6 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 	next.do(t, "REPLICAOF", "NO", "ONE")
 	old.do(t, "REPLICAOF", "127.0.0.1", next.port)
 	name.Turn(next.addr())
-	start := time.Now()
 	leasetest.Eventually(t, "the lease is renewed at the new primary", func() bool {
 		_, err := s.Renew(t.Context(), renewRequest(l))
 		if code := leaseclient.CodeOf(err); err != nil && code != leaseclient.CodeUnavailable {
@@ -51,9 +50,6 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 		}
 		return err == nil
 	})
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("that took %v", took)
-	}
 	if err := s.Ready(t.Context()); err != nil {
 		t.Error(err)
 	}

@@ -105,6 +105,9 @@ func newWhole(t *testing.T) *whole {
 	w.restore(t, w.held)
 	w.expire(t, w.active)
 	w.late = w.stored(t)
+	// These requests are repeated for as long as the test takes.
+	end := time.Now().Add(time.Hour)
+	w.acquired.Deadline, w.renewed.Deadline, w.releasing.Deadline, w.forcing.Deadline = end, end, end, end
 	return w
 }
 
@@ -996,6 +999,7 @@ func (w *whole) state(name string) map[string]stored {
 }
 
 func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
 
 	// Without damage every operation does what it says; so what follows shows
@@ -1025,11 +1029,12 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 	corruptKey := w.shardKey(t, "corrupt", w.id)
 	want, ran := 0, 0
 	for _, s := range sites(t) {
+		w.restore(t, w.state(s.state))
+		sound := w.sums(t)
 		for _, d := range s.damages {
 			want += len(d.ops)
 			damaged := func() map[string]stored {
 				w.restore(t, w.state(s.state))
-				sound := w.sums(t)
 				for _, cmd := range d.do(t, w) {
 					w.raw(t, cmd...)
 				}
@@ -1040,7 +1045,7 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 				return now
 			}
 			before := damaged()
-			for _, name := range d.ops {
+			for i, name := range d.ops {
 				ran++
 				w.alerts = nil
 				err := ops[name].run(t, w)
@@ -1060,23 +1065,26 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 				if d.verdict != refused && (len(w.alerts) != 1 || w.alerts[0].Kind != AlertCorrupt) {
 					fail("alerts %v", w.alerts)
 				}
-				after := w.sums(t)
-				_, listed := after[corruptKey]
+				list, err := w.raw(t, "EVAL", "local v = redis.call('HGETALL', KEYS[1]) redis.call('DEL', KEYS[1]) return v", "1", corruptKey).AsStrMap()
+				if err != nil {
+					t.Fatal(err)
+				}
 				if d.verdict == quarantined {
 					subject := digestText(w.id.LockKey())
 					if d.subject != nil {
 						subject = d.subject(w)
 					}
-					if list := w.hash(t, corruptKey); list[subject] == "" {
+					if list[subject] == "" {
 						fail("listed as corrupt is %v", list)
 					}
-				} else if listed {
+				} else if len(list) > 0 {
 					fail("a lock is listed as corrupt")
 				}
-				if listed {
-					w.raw(t, "DEL", corruptKey)
+				// A change stays, so one comparison covers all operations before it.
+				if i < len(d.ops)-1 && !d.claimed {
+					continue
 				}
-				delete(after, corruptKey)
+				after := w.sums(t)
 				changed := maps.Clone(before)
 				maps.DeleteFunc(changed, func(k string, v stored) bool { return after[k] == v })
 				for k, v := range after {
@@ -1088,7 +1096,7 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 					delete(changed, w.key(t, "claim", w.id))
 				}
 				if len(changed) > 0 {
-					fail("changed %v", slices.Collect(maps.Keys(changed)))
+					fail("this operation or an earlier one has changed %v", slices.Collect(maps.Keys(changed)))
 				}
 				if !maps.Equal(before, after) {
 					before = damaged()
@@ -1103,6 +1111,7 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 }
 
 func TestDamageIsRefusedWhenItCannotBeListed(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
 	list := w.shardKey(t, "corrupt", w.id)
 	for name, cmd := range map[string][]string{
@@ -1127,6 +1136,7 @@ func TestDamageIsRefusedWhenItCannotBeListed(t *testing.T) {
 }
 
 func TestDamagedMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
 	first := fmt.Sprintf("{%s:s0}:marker", w.ns)
 	for _, field := range markerFields {
@@ -1151,6 +1161,7 @@ func TestDamagedMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
 }
 
 func TestAtTheCeilingAcquisitionIsRefusedWithAnAlertAndNothingChanges(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
 	w.restore(t, w.free)
 	fence := w.key(t, "fence", w.id)

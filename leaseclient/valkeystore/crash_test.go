@@ -62,6 +62,7 @@ func (f *fixture) retry(t *testing.T, requestID string) *leaseclient.Acquired {
 }
 
 func TestRace10ServiceThatCrashedAfterTheGrantFindsIt(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	for i := range 5 {
@@ -83,6 +84,7 @@ func TestRace10ServiceThatCrashedAfterTheGrantFindsIt(t *testing.T) {
 }
 
 func TestRace11ServiceThatCrashedBeforeTheGrantMayStillMakeItOnce(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	for i := range 5 {

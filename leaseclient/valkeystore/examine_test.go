@@ -10,6 +10,7 @@ import (
 )
 
 func TestExamine(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	x, err := f.Examine(t.Context())
 	if err != nil || !strings.HasPrefix(x.Server, "Valkey ") || x.Offset.Abs() > time.Minute {
@@ -41,6 +42,7 @@ func TestExamine(t *testing.T) {
 }
 
 func TestForgedAnswerMakesNoUserMighty(t *testing.T) {
+	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL")
 	link := newForger(t, addrOf(t, raw))
 	admin, err := Open(Options{URL: strings.Replace(raw, addrOf(t, raw), link.addr, 1)})

@@ -85,6 +85,9 @@ func (f *forger) relay(client net.Conn, to string) {
 		if err != nil {
 			return
 		}
+		if request[0] == "WAITAOF" {
+			raw = array("EVAL", "return {1, 0}", "0") // no forgery depends on the disk
+		}
 		if _, err := server.Write(raw); err != nil {
 			return
 		}
@@ -269,10 +272,18 @@ var upkeep = map[string]func(ctx context.Context, w *whole) error{
 // an operation ends with an error that says that nothing was done, or that nobody knows;
 // and where it says the former, that is true.
 func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
-	w.raw(t, "CONFIG", "SET", "appendonly", "yes")
+	w.raw(t, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "no")
 	link, through := throughForger(t)
 	sound, ran := w.Store, 0
+	// Each run has a new store, which takes over the connections of the one before it.
+	var open *connection
+	defer func() {
+		if open != nil {
+			open.client.Close()
+		}
+	}()
 	all := maps.Clone(ops)
 	for name, run := range upkeep {
 		all[name] = operation{run: func(t *testing.T, w *whole) error { return run(t.Context(), w) }}
@@ -286,7 +297,8 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 				w.Store = w.second(t, through, func(o *Options) {
 					o.ClaimTime, o.Registry = time.Hour, &witness{known: leaseclient.Registered{Identity: w.id}}
 				})
-				defer func() { w.Close(); w.Store = sound }()
+				w.client.Store(open)
+				defer func() { open = w.client.Swap(nil); w.Close(); w.Store = sound }()
 				return op.run(t, w)
 			}
 			answers := make(map[reply][]string)
@@ -347,6 +359,7 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 // TestNoticeOfAnExpiryThatCannotBeReadCostsNoGrant: the leases that a call was the first to
 // see expired come behind the time of its answer.
 func TestNoticeOfAnExpiryThatCannotBeReadCostsNoGrant(t *testing.T) {
+	t.Parallel()
 	link, through := throughForger(t)
 	var expired []leaseclient.Lease
 	f := newFixture(t, through, func(o *Options) { o.OnExpired = func(l leaseclient.Lease) { expired = append(expired, l) } })

@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -27,9 +29,19 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/valkey-io/valkey-go.(*call).DelayDo.func1"))
 }
 
+// ownServers has the URLs of servers by the name of the test that has started them.
+var ownServers sync.Map
+
 // serverURL returns the URL of the real server; without one the test fails.
 func serverURL(t testing.TB, name string) string {
 	t.Helper()
+	if name == "FENCERIDER_TEST_VALKEY_URL" || name == "FENCERIDER_TEST_VALKEY_ADMIN_URL" {
+		for test := t.Name(); test != "."; test = filepath.Dir(test) {
+			if u, ok := ownServers.Load(test); ok {
+				return u.(string)
+			}
+		}
+	}
 	u := os.Getenv(name)
 	if u == "" {
 		t.Fatalf("%s is not set: this test needs a real Valkey, `make test` starts one", name)
@@ -110,12 +122,11 @@ func rawFixture(t testing.TB, mod ...func(*Options)) *fixture {
 }
 
 // ownServer starts a server for a test that changes the server's own settings,
-// and returns a fixture on it. The shared server has other tests on it.
+// and returns a fixture on it. The test and its subtests use no other server from then on.
 func ownServer(t *testing.T) *fixture {
 	t.Helper()
-	n := startServer(t)
-	t.Setenv("FENCERIDER_TEST_VALKEY_URL", n.url())
-	t.Setenv("FENCERIDER_TEST_VALKEY_ADMIN_URL", n.url())
+	ownServers.Store(t.Name(), startServer(t).url())
+	t.Cleanup(func() { ownServers.Delete(t.Name()) })
 	return newFixture(t)
 }
 

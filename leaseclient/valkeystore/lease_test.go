@@ -18,6 +18,7 @@ import (
 )
 
 func TestAcquireGrantsAndKeepsTheWholeRecord(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
@@ -55,6 +56,7 @@ func TestAcquireGrantsAndKeepsTheWholeRecord(t *testing.T) {
 }
 
 func TestAcquireConflictChangesNothing(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	f.acquire(t, id, "one")
@@ -77,6 +79,7 @@ func TestAcquireConflictChangesNothing(t *testing.T) {
 }
 
 func TestTokensGrowAndSurviveEveryEnd(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	var last uint64
@@ -102,6 +105,7 @@ func TestTokensGrowAndSurviveEveryEnd(t *testing.T) {
 }
 
 func TestAcquireReplayReturnsTheFirstResult(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
@@ -156,6 +160,7 @@ func TestAcquireReplayReturnsTheFirstResult(t *testing.T) {
 }
 
 func TestAcquireReplayProvesThatTheGrantIsOnDisk(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
 	// This server never says that its log is on disk.
@@ -200,6 +205,7 @@ func TestAcquireReplayProvesThatTheGrantIsOnDisk(t *testing.T) {
 }
 
 func TestAcquireReplayOfAnExpiredLease(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
@@ -220,6 +226,7 @@ func TestAcquireReplayOfAnExpiredLease(t *testing.T) {
 }
 
 func TestConcurrentAcquiresHaveOneWinner(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	const workers = 20
@@ -251,6 +258,7 @@ func TestConcurrentAcquiresHaveOneWinner(t *testing.T) {
 }
 
 func TestRenewExtendsWithinTheLifetimeOnly(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
@@ -293,6 +301,7 @@ func TestRenewExtendsWithinTheLifetimeOnly(t *testing.T) {
 }
 
 func TestRenewAndReleaseNeedEveryField(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -325,6 +334,7 @@ func TestRenewAndReleaseNeedEveryField(t *testing.T) {
 }
 
 func TestNothingRevivesAnExpiredLease(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -349,6 +359,7 @@ func TestNothingRevivesAnExpiredLease(t *testing.T) {
 }
 
 func TestReleaseKeepsEvidence(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -388,6 +399,7 @@ func (f *fixture) ends(t testing.TB, key string) int64 {
 }
 
 func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	idem := func(op, principal, request string) string {
@@ -428,6 +440,7 @@ func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
 }
 
 func TestEvidenceThatIsMadeAnewEnds(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	for name, end := range map[string]func(l leaseclient.Lease){
@@ -446,6 +459,7 @@ func TestEvidenceThatIsMadeAnewEnds(t *testing.T) {
 }
 
 func TestHistoryIsBounded(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	for range 105 {
@@ -457,6 +471,7 @@ func TestHistoryIsBounded(t *testing.T) {
 }
 
 func TestDeadlineIsJudgedByTheScript(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
@@ -480,6 +495,7 @@ func TestDeadlineIsJudgedByTheScript(t *testing.T) {
 }
 
 func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
+	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
 	f := newFixture(t, func(o *Options) { o.URL = strings.Replace(raw, addrOf(t, raw), link.Addr(), 1) })
@@ -515,6 +531,7 @@ func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
 }
 
 func TestStoreOutOfReach(t *testing.T) {
+	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
 	f := newFixture(t, func(o *Options) {
@@ -553,6 +570,7 @@ func TestStoreOutOfReach(t *testing.T) {
 }
 
 func TestNamespaceMustExistAndBeReady(t *testing.T) {
+	t.Parallel()
 	f := rawFixture(t)
 	id := testIdentity("a")
 	_, err := f.Acquire(t.Context(), acquireRequest(id, "one"))
@@ -597,6 +615,7 @@ func TestNamespaceMustExistAndBeReady(t *testing.T) {
 }
 
 func TestHalfMadeNamespaceIsFinished(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	gen := f.hash(t, fmt.Sprintf("{%s:s3}:marker", f.ns))["generation"]
@@ -614,6 +633,7 @@ func TestHalfMadeNamespaceIsFinished(t *testing.T) {
 }
 
 func TestTokenCeilingAndEpochs(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -642,6 +662,7 @@ func TestTokenCeilingAndEpochs(t *testing.T) {
 }
 
 func TestPolicyBoundsTimes(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	for name, change := range map[string]func(*leaseclient.AcquireRequest){
 		"too short":       func(r *leaseclient.AcquireRequest) { r.TTL = time.Second },
@@ -661,6 +682,7 @@ func TestPolicyBoundsTimes(t *testing.T) {
 }
 
 func TestTimesAreWholeMilliseconds(t *testing.T) {
+	t.Parallel()
 	p := leaseclient.DefaultTimePolicy()
 	p.MinTTL = 0
 	f := newFixture(t, func(o *Options) { o.Policy = p })
@@ -719,6 +741,7 @@ func wireFields(t *testing.T) []string {
 }
 
 func TestCallsEndWithTheirContext(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Nanosecond)
 	defer cancel()
@@ -737,23 +760,13 @@ func busy(t *testing.T, f *fixture) func() {
 	for i := range maxDedicated {
 		wg.Go(func() { _, _ = f.Acquire(ctx, acquireRequest(testIdentity(fmt.Sprint("busy", i)), "one")) })
 	}
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(20 * time.Second)
-	for {
+	leasetest.Eventually(t, "all connections are occupied", func() bool {
 		info, err := f.raw(t, "INFO", "clients").ToString()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if strings.Contains(info, fmt.Sprintf("\nblocked_clients:%d\r", maxDedicated)) {
-			break
-		}
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatalf("the connections are not all occupied: %s", info)
-		}
-	}
+		return strings.Contains(info, fmt.Sprintf("\nblocked_clients:%d\r", maxDedicated))
+	})
 	return func() {
 		cancel()
 		wg.Wait()
@@ -762,19 +775,19 @@ func busy(t *testing.T, f *fixture) func() {
 }
 
 func TestAcquireWaitsForAConnectionOnlyAsLongAsItMay(t *testing.T) {
+	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
 	free := busy(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	sent := time.Now()
 	_, err := f.Acquire(ctx, acquireRequest(id, "one"))
-	took := time.Since(sent)
+	blocked, _ := f.raw(t, "INFO", "clients").ToString()
 	free()
 	// Nothing was sent, so nothing is unknown.
 	wantCode(t, err, leaseclient.CodeDeadlineExceeded)
-	if took > 2*time.Second {
-		t.Errorf("it took %v", took)
+	if strings.Contains(blocked, "\nblocked_clients:0\r") {
+		t.Error("it has waited until the connections were free")
 	}
 	if f.counter(t, id) != 0 {
 		t.Error("something was granted")
@@ -783,6 +796,7 @@ func TestAcquireWaitsForAConnectionOnlyAsLongAsItMay(t *testing.T) {
 }
 
 func TestClassOutsideTheListOfAProgramIsRefused(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, func(o *Options) { o.Classes = []string{"default", "nightly"} })
 	id := testIdentity("a")
 	for class, code := range map[string]leaseclient.Code{"default": "", "nightly": "", "other": leaseclient.CodeInvalid} {

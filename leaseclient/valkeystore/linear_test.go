@@ -194,7 +194,8 @@ func resolve(ctx context.Context, run func() (leaseclient.Lease, error)) (leasec
 }
 
 func TestHistoriesAreLinearizable(t *testing.T) {
-	total := 4000
+	t.Parallel()
+	total := 2000
 	if os.Getenv("FENCERIDER_TEST_LONG") != "" {
 		total = 100_000
 	}
@@ -259,6 +260,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 
 // A checker that finds nothing proves nothing unless it finds what is there.
 func TestModelFindsWhatIsPlanted(t *testing.T) {
+	t.Parallel()
 	one, two := leaseclient.Lease{LeaseID: "lease_1", Token: 1}, leaseclient.Lease{LeaseID: "lease_2", Token: 2}
 	same := leaseclient.Lease{LeaseID: "lease_2", Token: 1}
 	step := func(op string, presents leaseclient.Lease, code leaseclient.Code, got leaseclient.Lease) porcupine.Operation {

@@ -9,6 +9,7 @@ import (
 // TestLogOfOneLockIsReadByItsKeyAlone: a stamp names its lock by a hash, and that is
 // enough to find what is open, and whose it was, for as long as there is a counter.
 func TestLogOfOneLockIsReadByItsKeyAlone(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("logged")
 	if l, err := f.LoggedOf(t.Context(), id.LockKey()); err != nil || l.Total != 0 || l.Identity != (leaseclient.Identity{}) || l.LockKey != id.LockKey() {

@@ -9,6 +9,7 @@ import (
 )
 
 func TestMemoKeepsItsFirstTextForItsTime(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	keep := func(scope, name, text string, d time.Duration, want string) {
 		t.Helper()
@@ -38,6 +39,7 @@ func TestMemoKeepsItsFirstTextForItsTime(t *testing.T) {
 }
 
 func TestOutcomeOfCommitsThatAreOpenEndedOrAbsent(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	l := f.acquire(t, testIdentity("outcome"), "a").Lease
 	f.begin(t, l, "open", "ended")

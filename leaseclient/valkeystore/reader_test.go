@@ -13,6 +13,7 @@ import (
 )
 
 func TestInspectByLeaseIDFollowsItToItsEnd(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	inspect := func(leaseID string) (*leaseclient.Inspected, error) {
@@ -57,6 +58,7 @@ func adoptRequest(l leaseclient.Lease) leaseclient.AdoptRequest {
 }
 
 func TestAdoptComparesEveryPartOfTheEnvelope(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -101,6 +103,7 @@ func TestAdoptComparesEveryPartOfTheEnvelope(t *testing.T) {
 }
 
 func TestAdoptRefusesARecordOfAnotherIdentity(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
@@ -132,6 +135,7 @@ func (f *fixture) collect(t *testing.T, r leaseclient.ListRequest) (leases []lea
 }
 
 func TestListingsAreCompleteStableAndPaged(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	const n = 23
 	var all []leaseclient.Lease
@@ -199,6 +203,7 @@ func TestListingsAreCompleteStableAndPaged(t *testing.T) {
 }
 
 func TestListedIsBoundedAndRefusesForeignCursors(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	good := leaseclient.ListRequest{By: leaseclient.ListByProgram, TenantID: "tenant-main", ProgramID: "program-a", Deadline: soon()}
 	for name, change := range map[string]func(*leaseclient.ListRequest){
@@ -238,6 +243,7 @@ func TestListedIsBoundedAndRefusesForeignCursors(t *testing.T) {
 }
 
 func TestHistoryTellsEveryEndOnceNewestFirst(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	var want []leaseclient.State
@@ -321,6 +327,7 @@ func TestHistoryTellsEveryEndOnceNewestFirst(t *testing.T) {
 }
 
 func TestExpiryIsSeenByExactlyOne(t *testing.T) {
+	t.Parallel()
 	var mu sync.Mutex
 	seen := map[string]int{}
 	f := newFixture(t, func(o *Options) {

@@ -12,6 +12,7 @@ import (
 // TestReceiptsEndWhatTheyName: with receipts the log ends up as it does without, whatever has
 // happened to its entries since.
 func TestReceiptsEndWhatTheyName(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
@@ -101,6 +102,7 @@ func TestReceiptsEndWhatTheyName(t *testing.T) {
 
 // TestReceiptsWaitForASettler: what a settler may be sending stays in the log.
 func TestReceiptsWaitForASettler(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
@@ -125,6 +127,7 @@ func TestReceiptsWaitForASettler(t *testing.T) {
 // TestARequestDoesNotOvertakeTheOneBeforeIt: a writer that sends a request before the earlier
 // one is answered has it refused unless that one was accepted first.
 func TestARequestDoesNotOvertakeTheOneBeforeIt(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease

@@ -12,6 +12,7 @@ import (
 // TestRecoveryOfMarkersThatDisagree: a damaged marker is made anew, and nothing else is
 // guessed.
 func TestRecoveryOfMarkersThatDisagree(t *testing.T) {
+	t.Parallel()
 	ahead := strconv.FormatInt(time.Now().Add(time.Hour).UnixMilli(), 10)
 	for name, tc := range map[string]struct {
 		shards int

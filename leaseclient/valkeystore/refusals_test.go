@@ -15,6 +15,7 @@ import (
 // TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent asks a store that has no server: what
 // would be sent ends as unavailable.
 func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
+	t.Parallel()
 	s := openStore(t, "valkey://127.0.0.1:1")
 	ctx, id, long := t.Context(), testIdentity("a"), strings.Repeat("a", leaseclient.MaxTargetBytes+1)
 	l := leaseclient.Lease{
@@ -108,6 +109,7 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 }
 
 func TestOptionsThatCannotBeAreRefusedAndTellNoSecret(t *testing.T) {
+	t.Parallel()
 	const secret = "hunter2"
 	for _, o := range []Options{
 		{Namespace: "Upper"}, {Namespace: "a}b"}, {Namespace: strings.Repeat("a", 65)},
@@ -125,6 +127,7 @@ func TestOptionsThatCannotBeAreRefusedAndTellNoSecret(t *testing.T) {
 }
 
 func TestClosedStoreDoesNothing(t *testing.T) {
+	t.Parallel()
 	w := newWhole(t)
 	before := w.sums(t)
 	w.Store = w.second(t)

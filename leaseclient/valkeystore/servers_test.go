@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -30,15 +31,18 @@ type server struct {
 	user, password string
 }
 
-// freePort returns a port that nothing listens on.
-func freePort(t *testing.T) string {
+// ports counts the ports that were tried.
+var ports atomic.Int64
+
+// freePort returns a port that nothing listens on. The port is below those that the kernel gives to
+// connections, so it stays free while its server restarts.
+func freePort(t *testing.T) (port string) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = ln.Close() }()
-	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	leasetest.Eventually(t, "a port is free", func() bool {
+		port = strconv.FormatInt(7000+(int64(os.Getpid())*300+ports.Add(1))%3000, 10)
+		ln, err := net.Listen("tcp", "127.0.0.1:"+port)
+		return err == nil && ln.Close() == nil
+	})
 	return port
 }
 

@@ -9,6 +9,7 @@ import (
 )
 
 func TestStoredRecordHasTheMembersOfTheGoldenFile(t *testing.T) {
+	t.Parallel()
 	b, err := os.ReadFile("../testdata/record.json")
 	if err != nil {
 		t.Fatal(err)
@@ -33,6 +34,7 @@ func TestStoredRecordHasTheMembersOfTheGoldenFile(t *testing.T) {
 // TestStateTable makes every state by every event that leads to it, and then
 // tries every event on it.
 func TestStateTable(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	type event struct {
 		name string

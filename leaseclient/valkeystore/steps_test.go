@@ -14,6 +14,7 @@ import (
 // started anew. Each call is repeated with its own request id until it is answered; nothing
 // of that is done twice.
 func TestEveryStepOfALeaseMayFail(t *testing.T) {
+	t.Parallel()
 	link, through := throughLink(t)
 	f := newFixture(t, through, witnessed(t), func(o *Options) { o.Bound = time.Millisecond })
 	id := testIdentity("a")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // readings feeds a timekeeper: each answer is on its way for two milliseconds
@@ -27,6 +28,7 @@ func (r *readings) pass(boot, store time.Duration) error {
 }
 
 func TestClockThatRunsSteadilyIsTrusted(t *testing.T) {
+	t.Parallel()
 	for name, rate := range map[string]float64{"exactly": 1, "slow": 0.9995, "fast": 1.0005} {
 		r := readings{boot: time.Hour, store: 1e6 * time.Hour}
 		for i := range 10_000 {
@@ -43,6 +45,7 @@ func TestClockThatRunsSteadilyIsTrusted(t *testing.T) {
 }
 
 func TestClockThatJumpsOrStandsStillIsNot(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ boot, store time.Duration }{
 		"ahead":     {time.Second, 3 * time.Second},
 		"far ahead": {time.Second, 24 * time.Hour},
@@ -72,6 +75,7 @@ func TestClockThatJumpsOrStandsStillIsNot(t *testing.T) {
 }
 
 func TestClockThatStandsStillIsNoticedHoweverOftenItIsRead(t *testing.T) {
+	t.Parallel()
 	r := readings{boot: time.Hour, store: 1e6 * time.Hour}
 	for i := range 1000 {
 		if err := r.pass(10*time.Millisecond, 0); err != nil {
@@ -85,6 +89,7 @@ func TestClockThatStandsStillIsNoticedHoweverOftenItIsRead(t *testing.T) {
 }
 
 func TestSlowAnswersProveNothing(t *testing.T) {
+	t.Parallel()
 	r := readings{boot: time.Hour, store: 1e6 * time.Hour}
 	if err := r.pass(0, 0); err != nil {
 		t.Fatal(err)
@@ -106,6 +111,7 @@ type skewedClock struct {
 func (c skewedClock) Boot() time.Duration { return c.Clock.Boot() + *c.skew }
 
 func TestUnsteadyClockClosesTheStoreForGrants(t *testing.T) {
+	t.Parallel()
 	var skew time.Duration
 	var alerts []Alert
 	f := newFixture(t, func(o *Options) {
@@ -148,26 +154,17 @@ func TestUnsteadyClockClosesTheStoreForGrants(t *testing.T) {
 	}
 	// It opens again by itself once readings have fitted together for a while;
 	// the attempts themselves are the readings.
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	limit := time.After(30 * time.Second)
-	for {
+	leasetest.Eventually(t, "the store grants again", func() bool {
 		_, err := f.Acquire(t.Context(), acquireRequest(testIdentity("b"), "one"))
-		if err == nil {
-			break
-		}
-		if !errors.Is(err, ErrClock) {
+		if err != nil && !errors.Is(err, ErrClock) {
 			t.Fatal(err)
 		}
-		select {
-		case <-tick.C:
-		case <-limit:
-			t.Fatal("it stays closed")
-		}
-	}
+		return err == nil
+	})
 }
 
 func TestGrantThatRevealsTheJumpIsUnknown(t *testing.T) {
+	t.Parallel()
 	var skew time.Duration
 	f := newFixture(t, func(o *Options) { o.Clock = skewedClock{leaseclient.SystemClock(), &skew} })
 	f.acquire(t, testIdentity("a"), "one")
@@ -182,6 +179,7 @@ func TestGrantThatRevealsTheJumpIsUnknown(t *testing.T) {
 // TestWhatAClockAheadHasWrittenIsTakenBackToNow moves a lease, its log and a claim an
 // hour ahead, as a clock leaves them that is set right afterwards.
 func TestWhatAClockAheadHasWrittenIsTakenBackToNow(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease

@@ -109,6 +109,7 @@ func TestClusterIsRefusedForOneNodeAndWithoutAny(t *testing.T) {
 // TestServerThatCouldNotWriteItsLogIsRefused changes what the server says, since its disk
 // cannot be filled.
 func TestServerThatCouldNotWriteItsLogIsRefused(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	link, through := throughForger(t)
 	link.set(func(to reply, v []string) []byte {

@@ -43,6 +43,7 @@ func next(t *testing.T, notices <-chan leaseclient.Notice) leaseclient.Notice {
 }
 
 func TestNoticesTellWhatEnded(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	notices := watch(t, f.Store)
 	want := func(l leaseclient.Lease, state leaseclient.State, forced bool) {
@@ -72,6 +73,7 @@ func TestNoticesTellWhatEnded(t *testing.T) {
 }
 
 func TestBrokenSubscriptionStandsAgainAndSaysSo(t *testing.T) {
+	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
 	f := newFixture(t, func(o *Options) { o.URL = strings.Replace(raw, addrOf(t, raw), link.Addr(), 1) })
@@ -91,6 +93,7 @@ func TestBrokenSubscriptionStandsAgainAndSaysSo(t *testing.T) {
 }
 
 func TestWatchEndsWithItsStore(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t)
 	done := make(chan error, 1)
 	stands := make(chan struct{}, 8)

@@ -41,6 +41,7 @@ func (w *witness) Page(context.Context, string, int) ([]leaseclient.Registered, 
 // TestRegistryThatObjectsOrFails: without its word nothing is granted or accepted, and what
 // contradicts the store closes the whole namespace.
 func TestRegistryThatObjectsOrFails(t *testing.T) {
+	t.Parallel()
 	id, down := testIdentity("a"), errors.New("the registry is down")
 	higher := leaseclient.Registered{Identity: id, Token: 7}
 	acquire := func(f *fixture, _ leaseclient.Lease) error {
