@@ -7,8 +7,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// TestAPlusSignMeansWhatCouchDBTakesItFor: CouchDB has a setting for plus signs in paths.
-func TestAPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
+// TestPlusSignMeansWhatCouchDBTakesItFor: CouchDB has a setting for plus signs in paths.
+func TestPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
 	for _, literal := range []bool{false, true} {
 		s := newSetup(t)
 		first, second := "a b", "c d"
@@ -52,8 +52,8 @@ func TestRevisionsThatClientsMadeUp(t *testing.T) {
 	s.closed()
 }
 
-// TestAFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
-func TestAFormIsTakenFromAPageOfTheServer(t *testing.T) {
+// TestFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
+func TestFormIsTakenFromAPageOfTheServer(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	var err error
@@ -82,8 +82,8 @@ func TestMethodsThatTheServerDoesNotHave(t *testing.T) {
 	}
 }
 
-// TestCouchDBTurnsAwayBeforeARequestIsRead: the login and the database come first.
-func TestCouchDBTurnsAwayBeforeARequestIsRead(t *testing.T) {
+// TestPrecheckAnswersBeforeARequestIsRead: the login and the database come first.
+func TestPrecheckAnswersBeforeARequestIsRead(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	type ask struct{ method, path, body string }

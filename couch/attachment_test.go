@@ -310,7 +310,7 @@ type zeroes struct{}
 // Read implements [io.Reader].
 func (zeroes) Read(p []byte) (int, error) { return len(p), nil }
 
-func TestAGigabyteGoesThroughWithFlatMemory(t *testing.T) {
+func TestAttachmentIsStreamedWithFlatMemory(t *testing.T) {
 	s := setupAt(t, newScriptedCouch(t))
 	const size = 64 << 20
 	var highest atomic.Uint64
@@ -372,7 +372,7 @@ func TestAttachmentsOverTheLimitAreRefused(t *testing.T) {
 	}
 }
 
-func TestAnUnfencedUploadTakesItsTime(t *testing.T) {
+func TestUnfencedUploadTakesItsTime(t *testing.T) {
 	t.Parallel()
 	s, _ := setupWatched(t, func(o *Options) { o.Timeout = 1500 * time.Millisecond })
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"free:*\", fence: off}\n    - {database: DB, identity: {target_id: x}}\n")

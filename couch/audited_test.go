@@ -45,8 +45,8 @@ func TestRefusalHasOneCorrelationID(t *testing.T) {
 	}
 }
 
-// TestWhatCouchDBRefusesIsNoDecisionOfTheFence: who shows no login hears CouchDB's own answer.
-func TestWhatCouchDBRefusesIsNoDecisionOfTheFence(t *testing.T) {
+// TestRefusalOfCouchDBIsNoDecisionOfTheFence: who shows no login hears CouchDB's own answer.
+func TestRefusalOfCouchDBIsNoDecisionOfTheFence(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	var seen []fence.WriteResult

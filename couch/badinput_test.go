@@ -84,7 +84,7 @@ func (s *setup) wire(raw string, cut bool) string {
 	return string(b)
 }
 
-func TestNothingIsSmuggledPastTheFence(t *testing.T) {
+func TestSmuggledRequestsDoNotPassTheFence(t *testing.T) {
 	t.Parallel()
 	// Each of these requests has another request in its body. A reader that counts lengths
 	// differently would take that one for the next request.
@@ -148,7 +148,7 @@ func TestNothingIsSmuggledPastTheFence(t *testing.T) {
 	}
 }
 
-func TestADatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
+func TestDatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
 	t.Parallel()
 	s, c := setupWatched(t)
 	out := s.wire("PUT /db/doc HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}DELETE /db HTTP/1.1\r\nHost: x\r\n\r\nPUT /db/doc?rev=%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}GET /db/doc HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", false)
@@ -229,7 +229,7 @@ func TestBombsAreBounded(t *testing.T) {
 	}
 }
 
-func TestAStreamThatStallsGivesItsPlaceBack(t *testing.T) {
+func TestStreamThatStallsGivesItsPlaceBack(t *testing.T) {
 	t.Parallel()
 	s, c := setupWatched(t, func(o *Options) { o.Timeout = 2 * time.Second; o.MaxWrites = 1 })
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
@@ -251,7 +251,7 @@ func TestAStreamThatStallsGivesItsPlaceBack(t *testing.T) {
 	s.closed()
 }
 
-func TestAWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
+func TestWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
 	t.Parallel()
 	s, _ := setupWatched(t)
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))

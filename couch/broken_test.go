@@ -17,9 +17,9 @@ func linked(t *testing.T) (*setup, *leasetest.Link) {
 	return newSetup(t, func(o *Options) { o.Upstream = up }), link
 }
 
-// TestNothingWasWrittenIsSaidOnlyWhereItIsTrue: the policy lets writes of this database pass
+// TestUnfencedWriteWithoutAnAnswerIsUnknown: the policy lets writes of this database pass
 // without a fence. So nobody finds out whether such a write was done.
-func TestNothingWasWrittenIsSaidOnlyWhereItIsTrue(t *testing.T) {
+func TestUnfencedWriteWithoutAnAnswerIsUnknown(t *testing.T) {
 	t.Parallel()
 	s, link := linked(t)
 	var err error
@@ -46,8 +46,8 @@ func TestNothingWasWrittenIsSaidOnlyWhereItIsTrue(t *testing.T) {
 	}
 }
 
-// TestAReadIsSentAgainWhereCouchDBHasClosedTheConnection is about connections that were idle.
-func TestAReadIsSentAgainWhereCouchDBHasClosedTheConnection(t *testing.T) {
+// TestReadIsSentAgainWhereCouchDBHasClosedTheConnection is about connections that were idle.
+func TestReadIsSentAgainWhereCouchDBHasClosedTheConnection(t *testing.T) {
 	t.Parallel()
 	s, link := linked(t)
 	s.must(s.via("PUT", "/doc", `{"n":1}`), 201)

@@ -18,9 +18,9 @@ func as(user, password string) map[string]string {
 	return map[string]string{"Authorization": r.Header.Get("Authorization")}
 }
 
-// TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB compares the answers to the same request, sent
+// TestBulkThatFailsAsAWholeIsAnsweredAsByCouchDB compares the answers to the same request, sent
 // directly and through the sidecar.
-func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
+func TestBulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	admin := s.user.Username()
@@ -61,9 +61,9 @@ func TestABulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 	s.closed()
 }
 
-// TestABulkThatTheSidecarRefusesAsAWhole: a client that looks at the status alone must not take a
+// TestBulkThatTheSidecarRefusesAsAWhole: a client that looks at the status alone must not take a
 // lost lease for success.
-func TestABulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
+func TestBulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for code, status := range map[leaseclient.Code]int{leaseclient.CodeLost: 403, leaseclient.CodeUnavailable: 503} {
@@ -80,8 +80,8 @@ func TestABulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
 	s.closed()
 }
 
-// TestARowTellsWhyItsDocumentWasNotWritten is about errors that concern one document.
-func TestARowTellsWhyItsDocumentWasNotWritten(t *testing.T) {
+// TestRowTellsWhyItsDocumentWasNotWritten is about errors that concern one document.
+func TestRowTellsWhyItsDocumentWasNotWritten(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/wooden", `{"fence":"wooden"}`, nil), 201)
@@ -127,8 +127,8 @@ func TestConflictsAreResolvedAsTheGuideTeaches(t *testing.T) {
 	s.closed()
 }
 
-// TestALoserOfALaterLeaseStays: only the current lease resolves conflicts.
-func TestALoserOfALaterLeaseStays(t *testing.T) {
+// TestLoserOfALaterLeaseStays: only the current lease resolves conflicts.
+func TestLoserOfALaterLeaseStays(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.leaf("doc", "1-"+hashOf("a"), "", false, "")

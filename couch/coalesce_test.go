@@ -33,9 +33,9 @@ func (s *slowWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	return s.RoundTripper.RoundTrip(r)
 }
 
-// TestCreationsThatWaitGoTogether: each worker gets the answer that it would get if its document
+// TestCreationsThatWaitAreCoalesced: each worker gets the answer that it would get if its document
 // had been written alone.
-func TestCreationsThatWaitGoTogether(t *testing.T) {
+func TestCreationsThatWaitAreCoalesced(t *testing.T) {
 	way := nodes.NewTransport(nodes.TransportOptions{})
 	t.Cleanup(way.CloseIdleConnections)
 	counted := &slowWay{RoundTripper: way, asked: make(map[string]int)}
@@ -101,9 +101,9 @@ func TestCreationsThatWaitGoTogether(t *testing.T) {
 	}
 }
 
-// TestADocumentWithAMadeUpIDNeedsNoLook: nobody else can have created the document, and CouchDB has
+// TestCreationWithAMadeUpIDNeedsNoRead: nobody else can have created the document, and CouchDB has
 // just let its worker use the database.
-func TestADocumentWithAMadeUpIDNeedsNoLook(t *testing.T) {
+func TestCreationWithAMadeUpIDNeedsNoRead(t *testing.T) {
 	t.Parallel()
 	way := nodes.NewTransport(nodes.TransportOptions{})
 	t.Cleanup(way.CloseIdleConnections)

@@ -304,7 +304,7 @@ func openPolicy(t *testing.T, dbs ...string) *policy.Policy {
 	return p
 }
 
-func TestTheSameRequestsAreAnsweredAlike(t *testing.T) {
+func TestSameRequestsAreAnsweredAlike(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	through := &side{s, s.url, s.db + "v", map[string]string{}}

@@ -51,7 +51,7 @@ func TestPutIsStampedAndConditioned(t *testing.T) {
 	s.closed()
 }
 
-func TestARevisionOfADocumentThatIsNotThere(t *testing.T) {
+func TestRevisionOfADocumentThatIsNotThere(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/never", `{"_rev":"5-aaaa"}`), 409)
@@ -200,7 +200,7 @@ func TestBulkDeletion(t *testing.T) {
 	s.closed()
 }
 
-func TestWhatCannotBeFencedIsRefused(t *testing.T) {
+func TestUnfenceableRequestIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for _, tc := range []struct{ method, path, body string }{
@@ -309,7 +309,7 @@ func TestGzipBodiesAndLimits(t *testing.T) {
 	s.closed()
 }
 
-func TestABodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
+func TestBodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.Timeout = 2 * time.Second; o.MaxWrites = 1 })
 	c, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
@@ -328,7 +328,7 @@ func TestABodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
 	s.closed()
 }
 
-func TestALookThatFailsIsNotFinal(t *testing.T) {
+func TestWinnerReadThatFailsIsNotFinal(t *testing.T) {
 	t.Parallel()
 	up := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
 	defer up.Close()

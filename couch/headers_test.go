@@ -51,8 +51,8 @@ func TestPreflightsPass(t *testing.T) {
 	}
 }
 
-// TestAPageCanReadEveryAnswer: without these headers a browser shows "Failed to fetch" in place of the answer.
-func TestAPageCanReadEveryAnswer(t *testing.T) {
+// TestPageCanReadEveryAnswer: without these headers a browser shows "Failed to fetch" in place of the answer.
+func TestPageCanReadEveryAnswer(t *testing.T) {
 	s := newSetup(t)
 	withCORS(s)
 	page := []string{"Origin", "http://app.example"}
@@ -79,8 +79,8 @@ func TestAPageCanReadEveryAnswer(t *testing.T) {
 	s.closed()
 }
 
-// TestASessionIsRenewedByEveryAnswer: CouchDB renews a cookie with any answer when a tenth of its time is over.
-func TestASessionIsRenewedByEveryAnswer(t *testing.T) {
+// TestSessionIsRenewedByEveryAnswer: CouchDB renews a cookie with any answer when a tenth of its time is over.
+func TestSessionIsRenewedByEveryAnswer(t *testing.T) {
 	s := newSetup(t)
 	s.config("chttpd_auth", "timeout", "10")
 	password, _ := s.user.Password()
@@ -114,7 +114,7 @@ func TestASessionIsRenewedByEveryAnswer(t *testing.T) {
 	s.closed()
 }
 
-func TestALocationNamesTheServerAsTheWorkerKnowsIt(t *testing.T) {
+func TestLocationNamesTheServerAsTheWorkerKnowsIt(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for i, tc := range []struct {

@@ -11,7 +11,7 @@ import (
 	"github.com/starintel/fencerider/fence/nodes"
 )
 
-func TestTheNextNodeIsTakenWhenOneIsAway(t *testing.T) {
+func TestNextNodeIsTakenWhenOneIsAway(t *testing.T) {
 	t.Parallel()
 	c := &scriptedCouch{docs: make(map[string]*scriptedDoc)}
 	var hits [2]int

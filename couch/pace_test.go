@@ -37,8 +37,8 @@ func (l *slowList) Read(p []byte) (int, error) {
 // Close implements [io.Closer].
 func (l *slowList) Close() error { return nil }
 
-// TestAListIsReadInFewPieces: to wake up for every row costs more than to copy the rows.
-func TestAListIsReadInFewPieces(t *testing.T) {
+// TestListIsReadInFewPieces: to wake up for every row costs more than to copy the rows.
+func TestListIsReadInFewPieces(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		what                    string

@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
+func TestReadCacheSavesTheReadOfAnUpdate(t *testing.T) {
 	t.Parallel()
 	s, c := setupWatched(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
@@ -35,7 +35,7 @@ func TestWritingBackWhatWasReadNeedsNoLook(t *testing.T) {
 	s.closed()
 }
 
-func TestWhatWasReadIsHeldAgainstTheLease(t *testing.T) {
+func TestReadCacheIsCheckedAgainstTheLease(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")

@@ -138,7 +138,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 	}
 }
 
-func TestAnEditThatCameByReplicationIsNotRemoved(t *testing.T) {
+func TestEditThatCameByReplicationIsNotRemoved(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	root, old := "1-"+hashOf("a"), "1-"+hashOf("b")
@@ -181,7 +181,7 @@ func quorumMissed(t *testing.T, s **setup, stamp string) *url.URL {
 	})
 }
 
-func TestAWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
+func TestWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		stamp string
@@ -248,7 +248,7 @@ func TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease(t *testing.T) {
 	s.closed()
 }
 
-func TestAConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
+func TestConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 	t.Parallel()
 	var s *setup
 	missed := quorumMissed(t, &s, stampText(4, 1, "other"))
@@ -270,7 +270,7 @@ func TestAConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 	s.closed()
 }
 
-func TestAnAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
+func TestAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
 	t.Parallel()
 	cut := cutServer(t, couchURL(t), true)
 	s := newSetup(t, func(o *Options) { o.Upstream = cut })
@@ -289,7 +289,7 @@ func TestAnAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
 	s.closed()
 }
 
-func TestARepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
+func TestRepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	seen := map[string]bool{}

@@ -7,7 +7,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-func TestAnEndpointIsOpenedOneByOne(t *testing.T) {
+func TestEndpointIsOpenedOneByOne(t *testing.T) {
 	t.Parallel()
 	p, err := policy.Parse([]byte(`
 version: 1

@@ -181,7 +181,7 @@ func TestFeedsRunAsTheyCome(t *testing.T) {
 	}
 }
 
-func TestAWorkerThatHangsUpEndsTheReadUpstream(t *testing.T) {
+func TestWorkerThatHangsUpEndsTheReadUpstream(t *testing.T) {
 	t.Parallel()
 	gone := make(chan struct{}, 1)
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
@@ -269,7 +269,7 @@ func TestOldAndExpectantRequests(t *testing.T) {
 	s.closed()
 }
 
-func TestAGigabyteIsReadWithFlatMemory(t *testing.T) {
+func TestReadIsStreamedWithFlatMemory(t *testing.T) {
 	const size = 64 << 20
 	const piece = 64 << 10
 	s := scripted(t, func(w http.ResponseWriter, _ *http.Request) {

@@ -53,7 +53,7 @@ func (d *differ) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func TestOnlyWhatNeverWasIsTakenForUnborn(t *testing.T) {
+func TestUnbornDocumentIsOnlyOneThatNeverExisted(t *testing.T) {
 	t.Parallel()
 	const missing = `"missing":["` + docwrite.HighRev + `"]`
 	const known = `"lives":{` + missing + `,"possible_ancestors":["1-a"]},"deleted":{` + missing + `,"possible_ancestors":["2-b"]}`

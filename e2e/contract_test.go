@@ -77,7 +77,7 @@ var contractIndex = map[string][]string{
 		"leaseclient/valkeystore.TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished", "e2e.TestLeaseTakenUpAgainHasItsOwnWritesFirst",
 		"e2e.TestMessagesOfBeforeARestartComeFirst", "e2e.TestAdopterReadsWhatItsDispatcherHadAccepted",
 	},
-	"CM-6": {"fence.TestNothingWasAcceptedIsSaidOnlyWhenItIsSure"},
+	"CM-6": {"fence.TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure"},
 	"CM-7": {"fence.TestCommitThatTheLogHasForgotten", "e2e.TestMessageThatTheStoreHasForgottenArrives"},
 
 	"FL-1": {"leaseclient/valkeystore.TestStoreOutOfReach", "e2e.TestServicesOutOfReach"},

@@ -59,7 +59,7 @@ func TestWithdrawalWaitsUntilTheStoreCannotAcceptAnyMore(t *testing.T) {
 	})
 }
 
-func TestAnAttemptUnderWayIsNotJoined(t *testing.T) {
+func TestAttemptUnderWayIsNotJoined(t *testing.T) {
 	asked := 0
 	log := &tap{}
 	log.begin = func(context.Context, leaseclient.BeginRequest) error {
@@ -78,9 +78,9 @@ func TestAnAttemptUnderWayIsNotJoined(t *testing.T) {
 	})
 }
 
-// TestABeginThatComesLateIsSentAgain: the store takes each attempt for a short while only, and the
+// TestBeginThatComesLateIsSentAgain: the store takes each attempt for a short while only, and the
 // caller has more time than that.
-func TestABeginThatComesLateIsSentAgain(t *testing.T) {
+func TestBeginThatComesLateIsSentAgain(t *testing.T) {
 	var slow atomic.Bool
 	slow.Store(true)
 	log := &tap{}
@@ -175,10 +175,10 @@ func TestUnknownBeginIsNotAskedAboutForLongerThanItCouldBeSent(t *testing.T) {
 	})
 }
 
-// TestNothingWasAcceptedIsSaidOnlyWhenItIsSure: the answer to a first request was lost, so
+// TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure: the answer to a first request was lost, so
 // whatever refusal comes for the second, the first may still be accepted. Only a lease
 // that is over is over for both.
-func TestNothingWasAcceptedIsSaidOnlyWhenItIsSure(t *testing.T) {
+func TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure(t *testing.T) {
 	refusal := func(code leaseclient.Code, why error) error {
 		return &leaseclient.Error{Code: code, Op: "begin", Err: why}
 	}

@@ -111,11 +111,11 @@ func (l *life) expect(least, most int, commits ...leaseclient.Commit) {
 // many is more often than anything arrives.
 const many = 100
 
-// TestEveryCommitArrivesAndNoFinishedOneAgain has sidecars write one after the other, under one lease
+// TestCommitsAllArriveAndNoFinishedOneAgain has sidecars write one after the other, under one lease
 // or the next one, while answers of the store get lost and requests reach it late. Some sidecars die at
 // their work. Whatever is finished and was told to the store is sent by nobody else. Namespaces of the
 // earlier format are upgraded on the way.
-func TestEveryCommitArrivesAndNoFinishedOneAgain(t *testing.T) {
+func TestCommitsAllArriveAndNoFinishedOneAgain(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(3) {
 		format := 2 - int(seed%3/2)
@@ -423,9 +423,9 @@ func TestDamagedLockDoesNotHoldUpTheEndingsOfOthers(t *testing.T) {
 	})
 }
 
-// TestAnEndingThatCannotBeIsNotRepeated: it would keep every later one of its lock waiting. The
+// TestEndingThatCannotBeIsNotRepeated: it would keep every later one of its lock waiting. The
 // commit stays in the log, where it is settled.
-func TestAnEndingThatCannotBeIsNotRepeated(t *testing.T) {
+func TestEndingThatCannotBeIsNotRepeated(t *testing.T) {
 	asked := 0
 	log := &tap{end: func(string) error {
 		if asked++; asked == 1 {

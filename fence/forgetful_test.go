@@ -137,9 +137,9 @@ func TestEndingsThatWentAlongSurviveAForgetfulStore(t *testing.T) {
 	}
 }
 
-// TestWhatWasSettledIsNotSettledAgain: the store forgets that a settlement has ended commits, those of a
+// TestSettlementIsNotRepeatedWhenTheStoreForgetsIt: the store forgets that a settlement has ended commits, those of a
 // process that is dead and one of its own.
-func TestWhatWasSettledIsNotSettledAgain(t *testing.T) {
+func TestSettlementIsNotRepeatedWhenTheStoreForgetsIt(t *testing.T) {
 	t.Parallel()
 	b := realBench(t, valkeystore.LatestFormat)
 	admin := b.admin(t)

@@ -135,7 +135,7 @@ func TestBeginsThatWaitShareOneCall(t *testing.T) {
 	})
 }
 
-func TestAGroupIsBounded(t *testing.T) {
+func TestGroupIsBounded(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		many := func(prefix string, n int) []leaseclient.Commit {
@@ -166,7 +166,7 @@ func TestAGroupIsBounded(t *testing.T) {
 	})
 }
 
-func TestWhatIsMeantForOneOfAGroupIsNotSaidToAll(t *testing.T) {
+func TestGroupDoesNotShareTheRefusalOfOneMember(t *testing.T) {
 	for _, code := range []leaseclient.Code{
 		leaseclient.CodeIdempotencyConflict, leaseclient.CodeLost, leaseclient.CodeRateLimited,
 	} {
@@ -198,7 +198,7 @@ func TestWhatIsMeantForOneOfAGroupIsNotSaidToAll(t *testing.T) {
 	}
 }
 
-func TestAGroupWhoseOutcomeIsUnknownIsWithdrawnWhole(t *testing.T) {
+func TestGroupWhoseOutcomeIsUnknownIsWithdrawnWhole(t *testing.T) {
 	log := newTurnstile()
 	log.refuse = func(r leaseclient.BeginRequest) error {
 		if r.Commits[0].ID == "after" {
@@ -231,7 +231,7 @@ func TestAGroupWhoseOutcomeIsUnknownIsWithdrawnWhole(t *testing.T) {
 	})
 }
 
-func TestOneOfAGroupThatGoesAwayTakesNobodyAlong(t *testing.T) {
+func TestGroupOutlivesAMemberThatLeaves(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		arrived, answer := make(chan struct{}), make(chan struct{})
@@ -271,7 +271,7 @@ func TestOneOfAGroupThatGoesAwayTakesNobodyAlong(t *testing.T) {
 }
 
 // A group that is refused is asked for one by one, save for who has gone meanwhile.
-func TestWhoHasGoneIsNotAskedForAlone(t *testing.T) {
+func TestGroupDropsAMemberThatHasLeft(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		gone, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -295,7 +295,7 @@ func TestWhoHasGoneIsNotAskedForAlone(t *testing.T) {
 	})
 }
 
-func TestOneInAHurryGoesAlone(t *testing.T) {
+func TestGroupExcludesABeginWithLittleTime(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		short, cancel := context.WithTimeout(t.Context(), groupTime/2)
@@ -310,7 +310,7 @@ func TestOneInAHurryGoesAlone(t *testing.T) {
 
 // A hold that comes while the leader waits for another one must keep back what came
 // after it.
-func TestNothingSlipsPastAHoldInAGroup(t *testing.T) {
+func TestGroupWaitsForEveryHold(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		close(log.open)

@@ -105,9 +105,9 @@ func (f effectorFunc) Settle(ctx context.Context, entries []leaseclient.Entry, c
 	return f(ctx, entries, claim)
 }
 
-// TestAnEffectorIsBelievedOnlyWhatItCanKnow has the first answer about two commits be wrong. What
+// TestEffectorIsBelievedOnlyWhatItCanKnow has the first answer about two commits be wrong. What
 // it says of those behind the mistake, refused, must not come true.
-func TestAnEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
+func TestEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
 	const yes, no, unknown = leaseclient.OutcomeConfirmed, leaseclient.OutcomeRefused, leaseclient.OutcomeUnknown
 	for name, first := range map[string]struct {
 		outcomes []leaseclient.Outcome
@@ -149,9 +149,9 @@ func TestAnEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
 	}
 }
 
-// TestEveryCallOfASettlementMayFail has one call after the other fail on its way to the log, or
+// TestSettlementSurvivesTheFailureOfEveryCall has one call after the other fail on its way to the log, or
 // on the way back.
-func TestEveryCallOfASettlementMayFail(t *testing.T) {
+func TestSettlementSurvivesTheFailureOfEveryCall(t *testing.T) {
 	for _, done := range []bool{false, true} {
 		everyWay(t, map[bool]string{false: "fails", true: "answer is lost"}[done], func(t *testing.T, _ *tap, way leaseclient.ClaimMode) {
 			for step, reached := int64(1), true; reached; step++ {
@@ -163,9 +163,9 @@ func TestEveryCallOfASettlementMayFail(t *testing.T) {
 	}
 }
 
-// TestWhatASidecarCannotFinishIsLeftToOthers: one that knows no documents finishes messages up to
+// TestSettlementLeavesUnknownKindsToOthers: one that knows no documents finishes messages up to
 // the first document, and nothing behind it.
-func TestWhatASidecarCannotFinishIsLeftToOthers(t *testing.T) {
+func TestSettlementLeavesUnknownKindsToOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		l.accepts(t)
@@ -188,10 +188,10 @@ func TestWhatASidecarCannotFinishIsLeftToOthers(t *testing.T) {
 // advance lets the time of a bubble pass, which takes none.
 func advance(d time.Duration) { <-time.After(d) }
 
-// TestWhoeverStopsWaitingLeavesNothingBehind has everything wait that can, and then the caller go
+// TestWaitThatIsGivenUpLeavesNothingBehind has everything wait that can, and then the caller go
 // away or the whole sidecar end. Nothing slips past what it waited for, no claim keeps others
 // waiting, and the next lease goes on in order.
-func TestWhoeverStopsWaitingLeavesNothingBehind(t *testing.T) {
+func TestWaitThatIsGivenUpLeavesNothingBehind(t *testing.T) {
 	type scene struct {
 		log *tap
 		c   *Coordinator
@@ -306,10 +306,10 @@ func TestWhoeverStopsWaitingLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-// TestSettledBeforeIsSettledForThisLease: whoever is told of a lease reads what it is
+// TestSettleBeforeCoversItsOwnLease: whoever is told of a lease reads what it is
 // going to change, so the settlement that an earlier lease of this sidecar has asked for
 // is not enough, and neither is one that was given up.
-func TestSettledBeforeIsSettledForThisLease(t *testing.T) {
+func TestSettleBeforeCoversItsOwnLease(t *testing.T) {
 	t.Run("an earlier one's", func(t *testing.T) {
 		log, r := &tap{}, &recorder{}
 		tapped(t, log, r, func(t *testing.T, c *Coordinator) {

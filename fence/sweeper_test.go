@@ -64,7 +64,7 @@ func TestSweeperAfterRelease(t *testing.T) {
 	}
 }
 
-func TestLocksThatCannotBeSettledDoNotKeepTheSweeperFromOthers(t *testing.T) {
+func TestSweeperPassesLocksThatCannotBeSettled(t *testing.T) {
 	t.Parallel()
 	b := realBench(t, valkeystore.LatestFormat)
 	dead, stop := b.coordinator(t, &recorder{}, -1)
@@ -123,9 +123,9 @@ func (*manyLocks) Unsettled(_ context.Context, _ int, after leaseclient.Unsettle
 	return keys, next, nil
 }
 
-// TestARoundOfTheSweeperIsBounded: where more locks are unsettled than one round may look at, the
+// TestSweeperRoundIsBounded: where more locks are unsettled than one round may look at, the
 // next one goes on behind them.
-func TestARoundOfTheSweeperIsBounded(t *testing.T) {
+func TestSweeperRoundIsBounded(t *testing.T) {
 	log := &manyLocks{}
 	synctest.Test(t, func(t *testing.T) {
 		_, stop := runs(t, Options{Log: log, Clock: &leasetest.Clock{}, SweepInterval: time.Second})
@@ -140,9 +140,9 @@ func TestARoundOfTheSweeperIsBounded(t *testing.T) {
 	})
 }
 
-// TestASweeperThatEndsLetsOthersGoOn has it end while it finishes the first of two commits, when
+// TestSweeperThatEndsLetsOthersGoOn has it end while it finishes the first of two commits, when
 // the second may still be on its way.
-func TestASweeperThatEndsLetsOthersGoOn(t *testing.T) {
+func TestSweeperThatEndsLetsOthersGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		c, stop := l.sidecar(t, nil, -1)

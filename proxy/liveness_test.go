@@ -242,7 +242,7 @@ func TestLeaseIsAcquiredAnewForTheWorkerThatItIsFor(t *testing.T) {
 	}
 }
 
-func TestWordsOfWorkers(t *testing.T) {
+func TestWorkerMessages(t *testing.T) {
 	r := start(t)
 	events := r.reader(t)
 	say := func(format string, args ...any) { _, _ = fmt.Fprintf(events.c, format+"\n", args...) }

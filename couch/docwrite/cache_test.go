@@ -14,7 +14,7 @@ type hand struct{ now time.Duration }
 // Boot implements [leaseclient.Clock].
 func (h *hand) Boot() time.Duration { return h.now }
 
-func TestAWinnerIsFreshForAWhileAndForItsReader(t *testing.T) {
+func TestWinnerIsFreshForAWhileAndForItsReader(t *testing.T) {
 	clock := &hand{now: time.Hour}
 	c := NewCache()
 	c.clock = clock

@@ -37,7 +37,7 @@ func TestReleasedVersionsReadTheEffect(t *testing.T) {
 	}
 }
 
-func TestTheEffectOfAReleasedVersionIsRead(t *testing.T) {
+func TestEffectOfAReleasedVersionIsRead(t *testing.T) {
 	e, err := DecodeEffect([]byte(`{"v":1,"db":"d","id":"i","rev":"2-b","member":"fence"}` + "\n" + `{"a":1}`))
 	if err != nil || e.Database != "d" || e.ID != "i" || e.Rev != "2-b" || string(e.Doc) != `{"a":1}` {
 		t.Errorf("%+v %v", e, err)

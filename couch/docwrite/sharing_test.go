@@ -60,8 +60,8 @@ func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	return couchtest.Reply(http.StatusOK, rows), nil
 }
 
-// TestOneQuestionForEachDocument: an answer for another document is left out.
-func TestOneQuestionForEachDocument(t *testing.T) {
+// TestWinnerIsQueriedOnceForEachDocument: an answer for another document is left out.
+func TestWinnerIsQueriedOnceForEachDocument(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		way := &lookWay{asked: make(map[string][]string), surplus: true}
 		c := &Client{Base: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}
@@ -78,9 +78,9 @@ func TestOneQuestionForEachDocument(t *testing.T) {
 	})
 }
 
-// TestQuestionsAreSharedWithinALogin: an answer to one user tells nothing about the rights of
+// TestWinnerQueriesAreSharedWithinALogin: an answer to one user tells nothing about the rights of
 // another user.
-func TestQuestionsAreSharedWithinALogin(t *testing.T) {
+func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 	for _, fails := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			way := &lookWay{asked: make(map[string][]string), fails: fails}

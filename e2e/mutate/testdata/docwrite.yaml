@@ -69,4 +69,4 @@
   from: 'digestOf(x.Login)'
   to: 'digestOf(nil)'
   package: couch/docwrite
-  test: TestQuestionsAreSharedWithinALogin
+  test: TestWinnerQueriesAreSharedWithinALogin
