@@ -157,10 +157,22 @@ func TestLeaseCommandsTakeTheIdentityFromThePolicy(t *testing.T) {
 
 func TestBrokerThatIsAwayIsNoRefusedLogin(t *testing.T) {
 	t.Parallel()
-	s := harness.NewWorld(t).Start("guarded", "FENCERIDER_AMQP_URL=amqp://user:password@"+harness.FreeAddr(t))
-	prints(s, "status", "- rabbitmq unreachable")
+	w := harness.NewWorld(t)
+	broker, brokerURL := harness.Link(t, w.AMQP)
+	broker.Down(true)
+	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+brokerURL, "FENCERIDER_AMQP_LOGIN=sidecar")
+	prints(s, "status", "+ service")
 	_, out := harness.ExitCode(exec.Command(harness.Python, "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
 	if !strings.Contains(out, "upstream_unavailable") || strings.Contains(out, "Probable") {
+		t.Error(out)
+	}
+	bunny := func() *exec.Cmd {
+		return exec.Command("ruby", "-rbunny", "-e", "Bunny.new(ARGV[0]).start.close", "amqp://"+s.AMQP)
+	}
+	broker.Down(false)
+	harness.Must(t, bunny())
+	broker.Down(true)
+	if _, out := harness.ExitCode(bunny()); !strings.Contains(out, "ECONNRESET") {
 		t.Error(out)
 	}
 }

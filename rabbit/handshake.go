@@ -125,6 +125,7 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 		return nil, err
 	}
 	c.product = s.Product()
+	c.server.needsStart.Store(c.product == "Bunny" || c.product == "aiormq")
 	// The sidecar needs connection.blocked even when the worker's client does not take it.
 	if s.Properties, c.hearsBlocked, err = wire.WithCapability(s.Properties, "connection.blocked"); err != nil {
 		return nil, err
@@ -282,8 +283,13 @@ func (c *conn) relayRefusal() error {
 }
 
 // unreachable tells a worker that the broker cannot be reached. The reason takes the place of connection.start,
-// since pika takes every later end of the handshake for a refused login.
+// since pika takes every later end of the handshake for a refused login. Bunny and aio-pika cannot read a reason there,
+// and get a reset, after which they reconnect. A client names itself only later, so the last login stands in for it.
 func (c *conn) unreachable() {
+	if c.server.needsStart.Load() {
+		upstream.Reset(c.client)
+		return
+	}
 	text := "CONNECTION_FORCED - " + string(leaseclient.CodeUpstreamUnavailable) + ": the broker cannot be reached; nothing was sent"
 	c.turnAway(&protocolError{amqp091.ConnectionForced, text})
 }

@@ -96,6 +96,8 @@ type Server struct {
 	up   *upstream.Broker
 	// channels counts the channels that workers have opened.
 	channels atomic.Uint64
+	// needsStart is set when the client that logged in last takes nothing in the place of connection.start.
+	needsStart atomic.Bool
 
 	mu       sync.Mutex
 	conns    map[*conn]struct{}
