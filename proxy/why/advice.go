@@ -28,7 +28,7 @@ func advise(l Lock) []Advice {
 	}
 	switch {
 	case l.Holder != nil:
-		out = append(out, adviseHolder(*l.Holder))
+		out = append(out, adviseHolder(*l.Holder)...)
 	case len(l.Waiting) > 0 && len(out) == 0:
 		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
 	}
@@ -48,16 +48,16 @@ func adviseQuarantine(w Writes) Advice {
 	return Advice{"Remove the cause of the quarantine, then deliver the writes:", "fencerider quarantine retry " + strings.Join(ids, " ")}
 }
 
-func adviseHolder(h Holder) Advice {
+func adviseHolder(h Holder) []Advice {
 	if h.Unrenewed {
-		return Advice{Text: "The holder is late with its renewal, and may be dead. Unless it renews the lease, the target is free in " + Span(h.ExpiresMS) + "."}
+		return []Advice{{Text: "The holder is late with its renewal, and may be dead. Unless it renews the lease, the target is free in " + Span(h.ExpiresMS) + "."}}
 	}
 	wait := "The holder may keep the target for " + Span(h.LimitMS) + " more."
 	if h.Other {
-		return Advice{Text: wait + " With the credentials of the lease store, --all-owners names the holder."}
+		return []Advice{{Text: wait + " With the credentials of the lease store, --all-owners names the holder."}}
 	}
-	return Advice{
-		wait + " If it hangs, stop its worker and sidecar, or take the lease away with an API key that has targets:force-release:",
-		fmt.Sprintf("fencerider lease force-release %s --token %d --reason stuck", h.LeaseID, h.Token),
+	return []Advice{
+		{Text: wait + " If it hangs, stop its worker and sidecar."},
+		{"Or take the lease away, with an API key that has targets:force-release:", fmt.Sprintf("fencerider lease force-release %s --token %d --reason stuck", h.LeaseID, h.Token)},
 	}
 }

@@ -11,7 +11,7 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		lock Lock
 		want string
 	}{
-		"slow holder":      {Lock{Holder: &Holder{Lease: own}}, "fencerider lease force-release lease_1 --token 7 --reason stuck;"},
+		"slow holder":      {Lock{Holder: &Holder{Lease: own}}, ";fencerider lease force-release lease_1 --token 7 --reason stuck;"},
 		"dead holder":      {Lock{Holder: &Holder{Lease: own, Unrenewed: true}}, ";"},
 		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []Party{{Who: other.Who}}}, ";"},
 		"lost jobs":        {Lock{Lost: []Party{{}, {}}, Waiting: []Party{{}}}, "fencerider begin;"},

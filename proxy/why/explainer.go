@@ -76,6 +76,8 @@ type inquiry struct {
 	answer   Answer
 	sidecars []roster.Sidecar
 	deadline time.Time
+	// ended has the processes that were looked up since they are not among the running sidecars.
+	ended map[leaseclient.Owner]Who
 }
 
 // note adds a note to the answer, once.
@@ -90,7 +92,7 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 	if strings.TrimSpace(q.Text) == "" {
 		return Answer{}, &leaseclient.InvalidError{Field: "target", Reason: "is empty"}
 	}
-	in := &inquiry{Explainer: e, answer: Answer{Locks: []Lock{}}, deadline: time.Now().Add(answerTime)}
+	in := &inquiry{Explainer: e, answer: Answer{Locks: []Lock{}}, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(answerTime)}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)
 	defer cancel()
 	list, err := roster.Read(ctx, e.Store)

@@ -100,9 +100,14 @@ func (in *inquiry) readRecords(ctx context.Context, l *Lock) error {
 // writes describes the oldest of some accepted writes.
 func (in *inquiry) writes(ctx context.Context, entries []leaseclient.Entry, now leaseclient.StoreTime, quarantined bool) []Write {
 	var out []Write
+	own := map[string]bool{}
 	for _, e := range entries[:min(len(entries), maxWrites)] {
 		w := Write{Kind: e.Kind, Token: e.Token, AgeMS: max(0, int64(now-e.AcceptedAt)), Overdue: !quarantined && now > e.NotAfter}
-		if l, _ := in.findLease(ctx, e.Identity, e.LeaseID); in.AllOwners || l != nil && !l.Other {
+		if _, known := own[e.LeaseID]; !known {
+			l, err := in.findLease(ctx, e.Identity, e.LeaseID)
+			own[e.LeaseID] = in.AllOwners || err == nil && l != nil && !l.Other
+		}
+		if own[e.LeaseID] {
 			w.CommitID, w.To = e.ID, e.Target
 		}
 		switch {
@@ -139,17 +144,28 @@ func (in *inquiry) findLease(ctx context.Context, id leaseclient.Identity, lease
 // lease describes a lease that was held up to a time, as the asker may see it.
 func (in *inquiry) lease(ctx context.Context, l leaseclient.Lease, until leaseclient.StoreTime) Lease {
 	out := Lease{Who: Who{Other: true}, Token: l.Token, AcquiredAt: l.AcquiredAt, HeldMS: max(0, int64(until-l.AcquiredAt))}
-	if !in.owns(l.PrincipalID) {
-		return out
+	if in.owns(l.PrincipalID) {
+		out.LeaseID, out.Who = l.LeaseID, in.who(ctx, l.Owner)
 	}
-	out.LeaseID, out.Who = l.LeaseID, Who{Principal: l.PrincipalID, Instance: l.InstanceID}
+	return out
+}
+
+// who names the process that has acquired a lease.
+func (in *inquiry) who(ctx context.Context, o leaseclient.Owner) Who {
+	if i := slices.IndexFunc(in.sidecars, func(s roster.Sidecar) bool { return s.Principal == o.PrincipalID && s.Instance == o.InstanceID }); i >= 0 {
+		return whoOf(in.sidecars[i])
+	}
+	if w, known := in.ended[o]; known {
+		return w
+	}
 	ctx, cancel := context.WithTimeout(ctx, time.Until(in.deadline)/4) // the report may be on a node that is frozen
 	defer cancel()
-	switch s, found, err := roster.Find(ctx, in.Store, l.Owner); {
+	in.ended[o] = Who{Principal: o.PrincipalID, Instance: o.InstanceID}
+	switch s, found, err := roster.Find(ctx, in.Store, o); {
 	case err != nil:
 		in.note(noteIncomplete)
 	case found:
-		out.Who = whoOf(s)
+		in.ended[o] = whoOf(s)
 	}
-	return out
+	return in.ended[o]
 }

@@ -197,7 +197,7 @@ func gaps(l roster.List) []string {
 func PrintSidecars(w io.Writer, l roster.List) error {
 	t, notes := newTable(w), gaps(l)
 	if len(l.Sidecars) == 0 {
-		t.row("no sidecar has reported in the last 30 s")
+		t.row("no report of a running sidecar was found")
 	} else {
 		t.row("HOST", "PID", "OWNER", "VERSION", "POLICY", "UP", "REPORTED", "LEASES", "WAITING", "STATE")
 	}

@@ -1,0 +1,18 @@
+- rule: a lease of another owner names no process
+  file: proxy/why/lock.go
+  from: 'if in.owns(l.PrincipalID) {'
+  to: 'if true {'
+  package: proxy/why
+  test: TestExplainFindsTheLocksOfATargetWithinOwnerAndScope
+- rule: a lock outside the scope is not shown
+  file: proxy/why/search.go
+  from: ' && in.sees(id)'
+  to: ''
+  package: proxy/why
+  test: TestExplainFindsTheLocksOfATargetWithinOwnerAndScope
+- rule: a wait ends with its grant
+  file: proxy/roster/waits.go
+  from: 'delete(w.refused, key)'
+  to: ''
+  package: proxy/roster
+  test: TestWaitsLastFromTheFirstConflictToTheGrantOrTheLastAttempt

@@ -1,0 +1,63 @@
+package why
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+func TestExplainFindsTheLocksOfATargetWithinOwnerAndScope(t *testing.T) {
+	store, err := valkeystore.Open(valkeystore.Options{URL: os.Getenv("FENCERIDER_TEST_VALKEY_URL"), Namespace: leaseclient.NewID("fencerider")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	if _, err := store.Init(t.Context(), valkeystore.InitOptions{Shards: 2}); err != nil {
+		t.Fatal(err)
+	}
+	// No holder writes a report, and the policy knows neither namespace nor actor.
+	p, err := policy.Parse([]byte(`{version: 2, defaults: {tenant_id: t, program_id: p}, couch: {rules: [
+		{database: "*", identity: {target_namespace: "{database}", actor_name: "{doc.actor}", target_id: "host-{doc.host}"}}]}}`), policy.ParseOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for actor, principal := range map[string]string{"crawler": "me", "scanner": "them", "hidden": "me"} {
+		_, err := store.Acquire(t.Context(), leaseclient.AcquireRequest{
+			Call:     leaseclient.Call{RequestID: "request", Deadline: time.Now().Add(time.Minute)},
+			Identity: p.Complete(leaseclient.Identity{TargetNamespace: "pages", TargetID: "host-a", ActorName: actor}),
+			Owner:    leaseclient.Owner{PrincipalID: principal, ClientID: "client", CredentialID: "key", InstanceID: "instance"},
+			TTL:      2 * time.Minute, ExecutionID: "execution", JobID: "job", TraceID: "trace",
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	e := Explainer{Store: store, Policy: func() *policy.Policy { return p }, Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.ActorName != "hidden" }}
+	for _, c := range []struct {
+		target, actor string
+		all           bool
+		want          string
+	}{
+		{"A", "", false, "crawler:me scanner:"},
+		{"host-a", "Crawler", false, "crawler:me"},
+		{"a", "", true, "crawler:me hidden:me scanner:them"},
+		{"b", "", true, ""},
+	} {
+		e.AllOwners = c.all
+		a, err := e.Explain(t.Context(), Question{Text: c.target, Within: policy.Pattern{ActorName: c.actor}})
+		var got []string
+		for _, l := range a.Locks {
+			got = append(got, fmt.Sprint(l.Identity.ActorName, ":", l.Holder.Principal))
+		}
+		if slices.Sort(got); err != nil || strings.Join(got, " ") != c.want {
+			t.Errorf("%+v: %v, %v", c, got, err)
+		}
+	}
+}
