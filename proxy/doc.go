@@ -1,6 +1,6 @@
 // Package proxy is the running sidecar: its listeners, the two unix sockets that workers talk to, health, metrics, the status page,
 // and the order of starting and ending. Package leases keeps the leases, fixedtarget the one that the configuration names, and
-// handover replaces a worker.
+// handover replaces a worker. Package roster reports to other sidecars, and package why explains a target.
 //
 // This package and those below it may change with any version: other programs must not
 // import them.
