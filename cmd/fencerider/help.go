@@ -2,6 +2,7 @@ package main
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 )
@@ -21,6 +22,10 @@ var helpGroups = []struct {
 
 // groupHelp has --help show the commands in their groups.
 func groupHelp(root *cobra.Command) {
+	// Scripts find the commands in the one paragraph below this heading.
+	root.SetUsageTemplate(strings.NewReplacer(
+		"{{range $group := .Groups}}\n\n", "\n\nAvailable Commands:{{range $group := .Groups}}\n ", "\n\nAdditional Commands:", "\n For everybody:",
+	).Replace(root.UsageTemplate()))
 	for _, g := range helpGroups {
 		root.AddGroup(&cobra.Group{ID: g.title, Title: g.title})
 		for _, cmd := range root.Commands() {
