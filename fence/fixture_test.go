@@ -74,7 +74,6 @@ func (r *recorder) settled() []string {
 type bench struct {
 	store *valkeystore.Store
 	link  *leasetest.Link
-	ns    string
 	// server is nil for the real one.
 	server *leasetest.Valkey
 	// options are those of the store.
@@ -84,16 +83,16 @@ type bench struct {
 // virtual runs a test in virtual time, with the real scripts on an in-memory server.
 func virtual(t *testing.T, f func(t *testing.T, b *bench)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { f(t, virtualBench(t, bound)) })
+	synctest.Test(t, func(t *testing.T) { f(t, virtualBench(t, valkeystore.LatestFormat, bound)) })
 }
 
 // virtualBench makes a namespace inside a bubble.
-func virtualBench(t *testing.T, bound time.Duration) *bench {
+func virtualBench(t *testing.T, format int, bound time.Duration) *bench {
 	t.Helper()
 	b := &bench{server: leasetest.NewValkey(t)}
 	b.link = b.server.Link(t)
 	b.options = valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: b.link.Dial, Clock: &leasetest.Clock{}, Bound: bound, ClaimTime: 3 * time.Second, TrustHistory: true}
-	b.init(t, valkeystore.InitOptions{Shards: 1})
+	b.init(t, valkeystore.InitOptions{Shards: 1, Format: format})
 	return b
 }
 
@@ -108,9 +107,9 @@ func realBench(t *testing.T, format int) *bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{ns: "fencerider-" + strings.ReplaceAll(leaseclient.NewID("t"), "_", "-"), link: leasetest.NewLink(t, u.Host)}
+	b := &bench{link: leasetest.NewLink(t, u.Host)}
 	u.Host = b.link.Addr()
-	b.options = valkeystore.Options{URL: u.String(), Namespace: b.ns, Bound: bound, ClaimTime: 5 * time.Second, MaxQuarantined: quarantined}
+	b.options = valkeystore.Options{URL: u.String(), Namespace: "fencerider-" + strings.ReplaceAll(leaseclient.NewID("t"), "_", "-"), Bound: bound, ClaimTime: 5 * time.Second, MaxQuarantined: quarantined}
 	b.init(t, valkeystore.InitOptions{Shards: 2, Format: format})
 	return b
 }

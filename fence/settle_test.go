@@ -3,6 +3,7 @@ package fence
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -87,10 +88,13 @@ func (l *tap) finishes(t *testing.T, e Effector, way leaseclient.ClaimMode, faul
 	stop()
 }
 
-// everyWay runs a test for each way in which commits are finished for somebody who did not.
+// ways are the three ways in which commits are settled.
+var ways = []leaseclient.ClaimMode{leaseclient.ClaimBefore, leaseclient.ClaimOwn, leaseclient.ClaimSweep}
+
+// everyWay runs a test for each way.
 func everyWay(t *testing.T, name string, f func(t *testing.T, l *tap, way leaseclient.ClaimMode)) {
 	t.Helper()
-	for _, way := range []leaseclient.ClaimMode{leaseclient.ClaimBefore, leaseclient.ClaimOwn, leaseclient.ClaimSweep} {
+	for _, way := range ways {
 		t.Run(name+", "+string(way), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { f(t, new(tap).attach(t), way) })
 		})
@@ -153,13 +157,17 @@ func TestEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
 // on the way back.
 func TestSettlementSurvivesTheFailureOfEveryCall(t *testing.T) {
 	for _, done := range []bool{false, true} {
-		everyWay(t, map[bool]string{false: "fails", true: "answer is lost"}[done], func(t *testing.T, _ *tap, way leaseclient.ClaimMode) {
+		for _, way := range ways {
 			for step, reached := int64(1), true; reached; step++ {
 				var n atomic.Int64
-				new(tap).attach(t).finishes(t, &recorder{}, way, func(string) (bool, bool) { return n.Add(1) == step, done })
+				t.Run(fmt.Sprintf("%s, call %d, done %v", way, step, done), func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						new(tap).attach(t).finishes(t, &recorder{}, way, func(string) (bool, bool) { return n.Add(1) == step, done })
+					})
+				})
 				reached = n.Load() >= step
 			}
-		})
+		}
 	}
 }
 

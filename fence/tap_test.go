@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // tap stands between a coordinator and the real scripts, in virtual time. It records the calls, and has
@@ -40,7 +41,7 @@ type tap struct {
 // attach connects the tap to a new store inside a bubble.
 func (l *tap) attach(t *testing.T) *tap {
 	t.Helper()
-	l.t, l.bench, l.outcomes = t, virtualBench(t, DefaultBound), make(map[string]leaseclient.Outcome)
+	l.t, l.bench, l.outcomes = t, virtualBench(t, valkeystore.LatestFormat, DefaultBound), make(map[string]leaseclient.Outcome)
 	return l
 }
 
