@@ -97,7 +97,8 @@ func (w *workload) warnOfBypasses(worker node) {
 			places = append(places, "its command")
 		}
 		if len(places) > 0 && c != w.sidecar() {
-			w.warn("container %s keeps an address or a password of a server in %s; what it writes there directly is not fenced", c.str("name"), strings.Join(places, ", "))
+			w.warn("container %s keeps an address or a password of a server in %s; what it writes there directly is not fenced. "+
+				"--couchdb-env and --amqp-env lead the worker's URLs to the sidecar", c.str("name"), strings.Join(places, ", "))
 		}
 	}
 	for _, from := range worker.get("envFrom").items() {

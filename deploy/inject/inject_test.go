@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -89,6 +90,7 @@ func TestInjectEditsWorkloads(t *testing.T) {
 		"fixed target":      {source: changed(), flags: flags{"target": "{any:a$(B)}"}, has: `TARGET_ID","value":"{any:a$$(B)}"`, lacks: "POLICY_FILE"},
 		"old pod first":     {source: changed("replicas: 1", "strategy: {type: Recreate}"), flags: flags{"target": "a"}, has: `{"maxSurge":0,"maxUnavailable":1},"type":"RollingUpdate"`},
 		"annotation":        {source: changed("metadata:", "metadata:\n  annotations: {fencerider/target: b}"), has: `TARGET_ID","value":"b"`},
+		"of Helm":           {source: changed("metadata:", "metadata:\n  annotations: {meta.helm.sh/release-name: r}"), warning: "Helm release r"},
 		"flag wins":         {source: changed("metadata:", "metadata:\n  annotations: {fencerider/target: b}"), flags: flags{"target": "c"}, has: `TARGET_ID","value":"c"`},
 		"left out":          {source: changed("metadata:", "metadata:\n  annotations: {fencerider/inject: 'false'}"), has: "worker:1", lacks: "initContainers"},
 		"index":             {source: changed("Deployment", "StatefulSet", "replicas: 1", "replicas: 3"), flags: flags{"target": "s-{index}"}, has: `pod-index']"}}},{"name":"FENCERIDER_LEASE_TARGET_ID","value":"s-$(POD_INDEX)"`},
@@ -124,8 +126,7 @@ func TestInjectEditsWorkloads(t *testing.T) {
 			if got := meaning(t, out); !strings.Contains(got, tc.has) || tc.lacks != "" && strings.Contains(got, tc.lacks) {
 				t.Errorf("want %s, and not %q, in\n%s", tc.has, tc.lacks, got)
 			}
-			// The first warning is about the image.
-			if _, rest, _ := strings.Cut(warnings, "\n"); !strings.Contains(rest, tc.warning) || tc.warning == "" && rest != "" {
+			if rest := regexp.MustCompile(`.*must have the image.*`).ReplaceAllString(warnings, ""); !strings.Contains(rest, tc.warning) || tc.warning == "" && rest != "" {
 				t.Errorf("want the warning %q, got %q", tc.warning, rest)
 			}
 			if again := must(t, Injector{}, out); again != out {

@@ -73,6 +73,9 @@ func (w *workload) edit(in *Injector) error {
 	if in.Undo {
 		return w.undo()
 	}
+	if release := w.object.str("metadata", "annotations", "meta.helm.sh/release-name"); release != "" {
+		w.warn("an upgrade of the Helm release %s can put the worker's direct addresses back; let its chart use the template fencerider.pod", release)
+	}
 	return w.inject(in)
 }
 

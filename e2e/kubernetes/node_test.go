@@ -96,7 +96,7 @@ type pod struct {
 
 func (n *node) schedule(s spec) pod {
 	n.t.Helper()
-	dir, err := os.MkdirTemp("", "pod") //nolint:usetesting // the path of a unix socket must be short
+	dir, err := os.MkdirTemp("", "pod") // the path of a unix socket must be short
 	check(n.t, err)
 	n.t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	for _, v := range s.Volumes {
