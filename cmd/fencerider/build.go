@@ -152,7 +152,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	if o.AMQPTLS, err = live.certificate("workers' way to RabbitMQ", certs.AMQPListener, c.AMQPListenCert, c.AMQPListenKey); err != nil {
 		return err
 	}
-	if o.Workers, err = readWorkers(c); err != nil {
+	if o.Workers, err = readWorkers(c, log); err != nil {
 		return err
 	}
 	floods := newFlood(log)

@@ -118,7 +118,7 @@ func doctorOptions(c *config.Config, f doctorFlags) (*doctor.Options, func(), er
 	var p *policy.Policy
 	if c.PolicyFile != "" {
 		var err error
-		if p, err = readPolicy(c.PolicyFile, c.OperationClasses); err != nil {
+		if p, err = parsePolicy(c.PolicyFile, policy.ParseOptions{Classes: c.OperationClasses}); err != nil {
 			return nil, nil, err
 		}
 	}

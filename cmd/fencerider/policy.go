@@ -24,7 +24,7 @@ func policyCommand(environ []string) *cobra.Command {
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, err := readPolicy(args[0], classes)
+			p, err := parsePolicy(args[0], policy.ParseOptions{Classes: classes})
 			if err != nil {
 				return err
 			}
@@ -58,13 +58,17 @@ func policyCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// readPolicy reads and parses a policy file.
+// readPolicy reads a policy file to work with it.
 func readPolicy(path string, classes []string) (*policy.Policy, error) {
+	return parsePolicy(path, policy.ParseOptions{Classes: classes, Lenient: true})
+}
+
+func parsePolicy(path string, o policy.ParseOptions) (*policy.Policy, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return nil, &usageError{fmt.Errorf("read policy: %w", err)}
 	}
-	p, err := policy.Parse(b, policy.ParseOptions{Classes: classes})
+	p, err := policy.Parse(b, o)
 	if err != nil {
 		return nil, fmt.Errorf("policy %s is not valid:\n%w", path, err)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,7 +56,7 @@ func (f *files) openPolicy(c *config.Config) error {
 	if err != nil {
 		return err
 	}
-	f.pol.Store(p)
+	f.usePolicy(p)
 	f.parts = append(f.parts, part{"policy", func() (func(), error) {
 		p, err := readPolicy(c.PolicyFile, c.OperationClasses)
 		if err != nil {
@@ -65,9 +66,18 @@ func (f *files) openPolicy(c *config.Config) error {
 		if now := f.pol.Load().StampMember(); p.StampMember() != now {
 			return nil, fmt.Errorf("couch.stamp changes from %q to %q, which needs a restart", now, p.StampMember())
 		}
-		return func() { f.pol.Store(p) }, nil
+		return func() { f.usePolicy(p) }, nil
 	}})
 	return nil
+}
+
+// usePolicy puts a policy in force.
+func (f *files) usePolicy(p *policy.Policy) {
+	log := cmp.Or(f.log, zap.NewNop())
+	for _, where := range p.Futile() {
+		log.Error("a rule of the policy can never apply: " + where)
+	}
+	f.pol.Store(p)
 }
 
 // reload reloads all parts. A part that cannot be read keeps its content, and its error is

@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
+	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence/workers"
@@ -16,7 +17,7 @@ import (
 
 // readWorkers reads the workers file, or returns nil without one. Whoever can write the
 // file decides who may use which lease, so others must not be able to.
-func readWorkers(c *config.Config) (*workers.Workers, error) {
+func readWorkers(c *config.Config, log *zap.Logger) (*workers.Workers, error) {
 	if c.WorkersFile == "" {
 		return nil, nil
 	}
@@ -40,6 +41,9 @@ func readWorkers(c *config.Config) (*workers.Workers, error) {
 	}
 	if err != nil {
 		return nil, &usageError{fmt.Errorf("%s: %w", at, err)}
+	}
+	for _, where := range w.Futile() {
+		log.Error(at + ": " + where)
 	}
 	if name, need := w.NeedTokens(); need {
 		for _, l := range [...]struct {

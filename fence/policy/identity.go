@@ -174,7 +174,7 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 			}
 			_, final = t.Literal()
 			if err := t.satisfiable(); err != nil && !final {
-				p.problem(item, at, "%v", err)
+				p.futile(item, at, err)
 			}
 			c.templates = append(c.templates, t)
 		}

@@ -28,6 +28,9 @@ type ParseOptions struct {
 	// Classes is the closed list of operation classes; empty means only
 	// "default".
 	Classes []string
+	// Lenient accepts rules that can never apply, since released versions have run with such files.
+	// [Policy.Futile] names them.
+	Lenient bool
 	// version, when set, is taken instead of that of the file.
 	version int
 }
@@ -73,7 +76,7 @@ func Parse(data []byte, o ParseOptions) (*Policy, error) {
 	if err := dec.Decode(&doc); err != nil {
 		return nil, &ParseError{Problems: []string{"not a YAML document: " + notYAML(string(data), err)}}
 	}
-	p := &parser{policy: &Policy{classes: o.Classes, sum: sha256.Sum256(data)}, version: o.version}
+	p := &parser{policy: &Policy{classes: o.Classes, sum: sha256.Sum256(data)}, version: o.version, lenient: o.Lenient}
 	if len(p.policy.classes) == 0 {
 		p.policy.classes = []string{leaseclient.DefaultComponent}
 	}
@@ -93,6 +96,7 @@ type parser struct {
 	version  int
 	defaults identityTemplate
 	problems []string
+	lenient  bool
 }
 
 // problem notes what is wrong at a place.
@@ -172,8 +176,7 @@ func (p *parser) text(n *yaml.Node, at string) (string, bool) {
 		return "", false
 	}
 	if strings.Contains(n.Value, "${") {
-		p.problem(n, at, "%v", errVariable)
-		return "", false
+		return n.Value, p.futile(n, at, errVariable)
 	}
 	return n.Value, true
 }
@@ -317,8 +320,7 @@ func (p *parser) glob(n *yaml.Node, at string, matches func(Glob) error) (Glob, 
 		return Glob{}, false
 	}
 	if err := matches(g); err != nil {
-		p.problem(n, at, "can never match: %v", err)
-		return Glob{}, false
+		return g, p.futile(n, at, fmt.Errorf("%w: %w", ErrNeverMatches, err))
 	}
 	return g, true
 }

@@ -21,6 +21,7 @@ type Policy struct {
 	couch   couchPolicy
 	rabbit  rabbitPolicy
 	classes []string
+	futile  []string
 	// sum is the SHA-256 of the file.
 	sum [sha256.Size]byte
 	// defaults are the components that the file names for all rules.

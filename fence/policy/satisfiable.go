@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 
+	"go.yaml.in/yaml/v3"
 	"golang.org/x/text/unicode/norm"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -16,6 +17,22 @@ const maxAMQPName = 255
 
 // errVariable refuses what a shell or a deployment tool was meant to replace.
 var errVariable = errors.New("has ${...}, but no variables are replaced here; a source of an identity has no $, as in {body.id}")
+
+// ErrNeverMatches marks a pattern that is well-formed and matches nothing.
+var ErrNeverMatches = errors.New("can never match")
+
+// futile notes a text with which a rule can never apply, and reports whether the file is accepted with it.
+func (p *parser) futile(n *yaml.Node, at string, why error) bool {
+	if !p.lenient {
+		p.problem(n, at, "%v", why)
+	} else if len(p.policy.futile) < maxProblems {
+		p.policy.futile = append(p.policy.futile, fmt.Sprintf("line %d: %s: %v", n.Line, at, why))
+	}
+	return p.lenient
+}
+
+// Futile says where and why rules of the policy can never apply.
+func (p *Policy) Futile() []string { return p.futile }
 
 var databaseName = regexp.MustCompile(`^[a-z_][a-z0-9_$()+/-]*$`)
 
@@ -97,7 +114,7 @@ func (t Template) satisfiable() error {
 // {any:TEXT} is the target of that text. A pattern that matches no component is refused.
 func ParseComponentGlob(pattern string) (Glob, error) {
 	if strings.Contains(pattern, "${") {
-		return Glob{}, errVariable
+		return Glob{}, fmt.Errorf("%w: it %w", ErrNeverMatches, errVariable)
 	}
 	if _, err := ParseGlob(pattern); err != nil && leaseclient.ExpandTarget(pattern) == pattern {
 		return Glob{}, err // before a change of case hides bytes that are no text
@@ -107,7 +124,7 @@ func ParseComponentGlob(pattern string) (Glob, error) {
 		return Glob{}, err
 	}
 	if err := componentProblem(g.sample()); err != nil {
-		return Glob{}, fmt.Errorf("can never match: %w; {any:TEXT} is the target of any text", err)
+		return Glob{}, fmt.Errorf("%w: %w; {any:TEXT} is the target of any text", ErrNeverMatches, err)
 	}
 	return g, nil
 }

@@ -74,3 +74,18 @@ func TestCompletePrefersWhatIsGivenToDefaults(t *testing.T) {
 		t.Errorf("%s, %v", got, err)
 	}
 }
+
+func TestParseOpensAReleasedFileWithFutileRules(t *testing.T) {
+	p, err := Parse([]byte(withDefaults+`couch:
+  rules:
+    - {database: Old, fence: off}
+    - {database: pages, identity: {target_id: "pages/{doc.id}"}}
+    - {database: results, identity: {target_id: "{doc.id}"}}
+rabbit: {acks: [{queue: "${QUEUE}", fence: off}]}`), ParseOptions{Lenient: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := p.Futile(); len(p.couch.rules) != 3 || len(got) != 3 || !strings.HasPrefix(got[0], "line 5: couch.rules[0].database: can never match") {
+		t.Errorf("%d rules, futile: %q", len(p.couch.rules), got)
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"go.yaml.in/yaml/v3"
 
@@ -38,6 +39,8 @@ type Worker struct {
 	// token is the hash of what it shows; nil for nothing.
 	token  []byte
 	scopes []scope
+	// futile names the patterns that can never match. Their scopes are left out.
+	futile []string
 }
 
 // scope names identities: a pattern for each component, in the order of
@@ -116,7 +119,19 @@ func Parse(data []byte) (*Workers, error) {
 		seen[w.Name], seen[key] = true, true
 		out.list = append(out.list, w)
 	}
+	if !slices.ContainsFunc(out.list, func(w *Worker) bool { return len(w.scopes) > 0 }) {
+		return nil, errors.New(out.Futile()[0])
+	}
 	return out, nil
+}
+
+// Futile names the patterns that can never match. Released versions have run with such files, so
+// [Parse] refuses only one with which no worker could write.
+func (ws *Workers) Futile() (out []string) {
+	for _, w := range ws.list {
+		out = append(out, w.futile...)
+	}
+	return out
 }
 
 // worker reads one line.
@@ -146,6 +161,7 @@ func (l line) worker() (*Worker, error) {
 	}
 	for i, m := range l.Leases {
 		var s scope
+		usable := true
 		for k, name := range components {
 			text, ok := m[name]
 			if !ok {
@@ -153,7 +169,9 @@ func (l line) worker() (*Worker, error) {
 			}
 			delete(m, name)
 			g, err := policy.ParseComponentGlob(text)
-			if err != nil {
+			if errors.Is(err, policy.ErrNeverMatches) {
+				usable, w.futile = false, append(w.futile, fmt.Sprintf("worker %s: leases[%d].%s: %v", l.Name, i, name, err))
+			} else if err != nil {
 				return nil, fmt.Errorf("leases[%d].%s: %w", i, name, err)
 			}
 			s[k] = g
@@ -161,7 +179,9 @@ func (l line) worker() (*Worker, error) {
 		for name := range m {
 			return nil, fmt.Errorf("leases[%d]: unknown component %.64q; known are %v", i, name, components)
 		}
-		w.scopes = append(w.scopes, s)
+		if usable {
+			w.scopes = append(w.scopes, s)
+		}
 	}
 	return w, nil
 }

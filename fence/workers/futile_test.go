@@ -1,0 +1,22 @@
+package workers
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestParseRefusesAFutilePatternOnlyWhereNobodyCouldWrite(t *testing.T) {
+	const file = "version: 1\nworkers:\n- {name: a, uid: 1, leases: [{target_id: 'https://*'}]}\n"
+	if _, err := Parse([]byte(file)); err == nil || !strings.Contains(err.Error(), "leases[0].target_id: can never match") {
+		t.Errorf("alone: %v", err)
+	}
+	ws, err := Parse([]byte(file + "- {name: b, uid: 2, leases: [{target_id: x}]}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if x := (leaseclient.Identity{TargetID: "x"}); len(ws.Futile()) != 1 || ws.list[0].May(x) || !ws.list[1].May(x) {
+		t.Errorf("beside another worker: %q", ws.Futile())
+	}
+}
