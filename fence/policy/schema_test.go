@@ -282,7 +282,7 @@ func TestSchemaKeysAreTheParsers(t *testing.T) {
 	// A mapping that the parser learns to read must be added here and there: ten
 	// places read one, and the one of identities serves three sides.
 	var reads int
-	for _, f := range []string{"parse.go", "acks.go", "came.go", "identity.go"} {
+	for _, f := range []string{"parse.go", "acks.go", "messagelease.go", "identity.go"} {
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
