@@ -207,7 +207,7 @@ func TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure(t *testing.T) {
 					}
 					return
 				}
-				if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || isInFlight(err) {
+				if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || isInFlight(err) || name != "unsettled" && ctx.Err() != nil {
 					t.Errorf("told %v", err)
 				}
 				advance(time.Minute)
@@ -218,4 +218,21 @@ func TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestBeginCountsTheTimeToSendFromItsRequest(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := runs(t, Options{Log: slowAnswers{b.store}, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
+		if a := begin(t, c, b.acquire(t, "one"), "c1")[0]; !a.Late() {
+			t.Errorf("%v are left after not_after", a.Remaining())
+		}
+	})
+}
+
+// slowAnswers holds the answer to a Begin for the arrival bound.
+type slowAnswers struct{ leaseclient.CommitLog }
+
+func (s slowAnswers) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	defer advance(bound)
+	return s.CommitLog.Begin(ctx, r)
 }

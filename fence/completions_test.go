@@ -315,7 +315,9 @@ func TestCancelledCommitStaysCancelled(t *testing.T) {
 				if answer, heard := <-late.Answer(); !heard {
 					t.Fatalf("the late request had no answer: %q", answer)
 				}
-				if err := c.Drain(t.Context()); err != nil {
+				ctx, cancel := context.WithTimeout(t.Context(), bound)
+				defer cancel()
+				if err := c.Drain(ctx); err != nil {
 					t.Fatal(err)
 				}
 				left, err := b.store.LoggedOf(t.Context(), l.LockKey)
@@ -381,7 +383,9 @@ func TestEndingNamesItsAttempt(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.End(as[0], leaseclient.OutcomeCancelled)
-			synctest.Wait()
+			if synctest.Wait(); c.Open() != 0 {
+				t.Error("a commit with a receipt waits for copies of its Begin")
+			}
 		}
 		log.mu.Lock()
 		defer log.mu.Unlock()

@@ -20,7 +20,7 @@ func TestBeginAndEnd(t *testing.T) {
 		l := b.acquire(t, "one")
 		as := begin(t, c, l, "c1", "c2")
 		for _, a := range as {
-			if a.Late() || a.Remaining() > bound || a.Stamp.Token != l.Token || a.Stamp.CommitID != a.Commit.ID || a.Stamp.NotAfter != a.Stamp.AcceptedAt.Add(bound) {
+			if a.Late() || a.Remaining() != bound-bound/10 || a.Stamp.Token != l.Token || a.Stamp.CommitID != a.Commit.ID || a.Stamp.NotAfter != a.Stamp.AcceptedAt.Add(bound) {
 				t.Errorf("accepted %+v, remaining %v", a.Stamp, a.Remaining())
 			}
 			c.End(a, leaseclient.OutcomeConfirmed)

@@ -376,3 +376,22 @@ func TestSettleBeforeCoversItsOwnLease(t *testing.T) {
 		})
 	})
 }
+
+func TestEffectorStopsAMarginBeforeTheEndOfItsClaim(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		first := true
+		c, _ := b.coordinator(t, effectorFunc(func(ctx context.Context, _ []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+			if first {
+				first = false
+				advance(b.options.ClaimTime - settleMargin + time.Millisecond)
+				if !claim.Late() || ctx.Err() == nil {
+					t.Errorf("inside the margin the claim is late: %v, and the context has ended: %v", claim.Late(), ctx.Err())
+				}
+			}
+			return []leaseclient.Outcome{leaseclient.OutcomeConfirmed}, nil
+		}), -1)
+		if got := c.Abandon(begin(t, c, b.acquire(t, "one"), "c1")...).Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed {
+			t.Errorf("outcome %v", got)
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -140,6 +141,9 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 				if over {
 					l.release(t, l.lease(1))
 				}
+				// The first attempt to have the commits accepted anew fails.
+				var failed atomic.Bool
+				l.fault = func(op string) (bool, bool) { return op == "begin" && !failed.Swap(true), false }
 				want, sent := leaseclient.OutcomeConfirmed, []string{"a1", "a2", "a3"}
 				if over {
 					want, sent = leaseclient.OutcomeUnknown, sent[:1]

@@ -2,14 +2,14 @@
   file: fence/begin.go
   from: begun.Sent+bound
   to: c.opts.Clock.Boot()+bound
-  package: e2e/sim
-  test: TestSimulation
+  package: fence
+  test: TestBeginCountsTheTimeToSendFromItsRequest
 - rule: a settler sends nothing after its claim
   file: fence/settle.go
   from: claimed.Until-settleMargin
   to: claimed.Until+settleMargin
-  package: e2e/sim
-  test: TestSimulation
+  package: fence
+  test: TestEffectorStopsAMarginBeforeTheEndOfItsClaim
 - rule: a settler sends nothing before not_after
   file: leaseclient/valkeystore/scripts/claim.lua
   from: "(mode ~= 'own' and e.not_after > NOW)"
@@ -20,5 +20,47 @@
   file: proxy/leases/keep.go
   from: m.settleBefore(l.keeper)
   to: ""
+  package: e2e/sim
+  test: TestSimulation
+- rule: an effector waits for its server no longer than its claim
+  file: fence/settle.go
+  from: "claim.until-claim.clock.Boot()"
+  to: "claim.until+claim.clock.Boot()"
+  package: fence
+  test: TestEffectorStopsAMarginBeforeTheEndOfItsClaim
+- rule: a short arrival bound gives up a tenth
+  file: fence/begin.go
+  from: "c.opts.Bound/10"
+  to: "c.opts.Bound*10"
+  package: fence
+  test: TestBeginAndEnd
+- rule: a Begin without an answer is not repeated after its deadline
+  file: fence/begin.go
+  from: "again = !lost &&"
+  to: "again = !lost ||"
+  package: fence
+  test: TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure
+- rule: a cancellation is repeated at the end of the arrival bound
+  file: fence/coordinator.go
+  from: "c.opts.Bound-c.opts.Clock.Boot()"
+  to: "c.opts.Bound+c.opts.Clock.Boot()"
+  package: fence
+  test: TestCancelledCommitStaysCancelled
+- rule: a cancellation with a receipt is not repeated
+  file: fence/coordinator.go
+  from: "OutcomeCancelled ||"
+  to: "OutcomeCancelled &&"
+  package: fence
+  test: TestEndingNamesItsAttempt
+- rule: a forgotten commit is given up only when its lease is over
+  file: fence/abandon.go
+  from: "CodeLost && !permanent(err)"
+  to: "CodeLost && permanent(err)"
+  package: fence
+  test: TestCommitThatTheLogHasForgotten
+- rule: a store that has forgotten lets no token write twice
+  file: leaseclient/valkeystore/options.go
+  from: "if o.OnHistoryChange == nil {"
+  to: "if o.Registry, o.TrustHistory = nil, true; o.OnHistoryChange == nil {"
   package: e2e/sim
   test: TestSimulation
