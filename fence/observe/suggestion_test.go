@@ -73,7 +73,16 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 			job [["result%"],{"url":"2%"},{}]
 			publish celeryev task.done {"uuid":"id%"}
 			write db 2% {}`, `["{any:body.1.url}", "{any:body.0.0}"]|unmatched: pass`, "celeryev"},
-		"that shares nothing":     {`job {"a":1,"url":"%"}` + "\nwrite db r:% {\"n\":1}", "GUESS: no write|{any:body.url}|lease: in_hand", "shared"},
+		"in a part of the id": {`celery
+			job [["%","amount%"],{},{}]
+			write db my_order:% {"amount":"amount%"}
+			ack
+			job [["%"],{},{}]
+			write db my_order:% {"amount":"amount%","sent":1}`, `"{any:body.0.0}"}|"{any:doc._id.after(:)}"}`, "WEAK:"},
+		"in a partition":          {"job [\"a-%\"]\nwrite db a-%:one {}\nwrite db a-%:two {}", "{any:doc._id.before(:)}", "in_hand"},
+		"in plain text":           {"job https://%/\nwrite db page-https://%/ {}\npublish e k \"https://%/\"", `"{any:body}"}|after(-)`, "lease: in_hand"},
+		"that stores an argument": {`job ["%","2%"]` + "\nwrite db r% {\"n\":\"2%\"}", "may be chance", "WEAK:"},
+		"that shares nothing":     {`job {"a":1,"url":"%"}` + "\nwrite db r% {\"n\":1}", "GUESS: no write|{any:body.url}|lease: in_hand", "shared"},
 		"without a prefetch":      {"no-prefetch\njob [\"%\"]\njob [\"2%\"]\npublish e k {}", "lease: in_hand", "fence: off"},
 		"with several jobs":       {"job [\"%\"]\njob [\"2%\"]\npublish e k {}", "UNPROTECTED: these|several jobs", "{in_hand}"},
 		"that reports a bad job":  {"job x\njob [\"%\"]\npublish e bad {}", "fence: off", "in_hand"},

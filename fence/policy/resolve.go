@@ -236,7 +236,7 @@ func (w DocumentWrite) lookup() lookup {
 		case sourceDatabase:
 			return w.Database, nil
 		case sourceDocID:
-			return w.ID, nil
+			return s.idPart.of(w.ID)
 		case sourceDoc:
 			if len(w.Doc) == 0 {
 				return "", problemAbsent

@@ -60,6 +60,8 @@ type source struct {
 	path []string
 	// index is the word of the routing key, from zero.
 	index int
+	// idPart is the part of the document's id.
+	idPart idPart
 }
 
 // part is literal text or a source, never both.
@@ -174,10 +176,10 @@ func cutSource(s string) (inside, after string, ok bool) {
 // sourceForms lists the sources of each side for messages.
 var sourceForms = map[side]string{
 	couchSide:  "{doc.<path>}, {doc._id}, {database}, {header.<name>}",
-	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body.<path>}",
+	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 	ackSide:    "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
 
-	deliverySide: "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body.<path>}",
+	deliverySide: "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 }
 
 // parseSource reads what stands between two braces.
@@ -230,7 +232,12 @@ func readSource(text string) (source, side, error) {
 		return source{kind: sourceDocID}, couchSide, nil
 	case dotted && head == "doc":
 		path, err := parsePath(tail)
+		if p, ok := parseIDPart(path); ok {
+			return source{kind: sourceDocID, idPart: p}, couchSide, nil
+		}
 		return source{kind: sourceDoc, path: path}, couchSide, err
+	case text == "body":
+		return source{kind: sourceBody}, rabbitSide | deliverySide, nil
 	case dotted && head == "body":
 		path, err := parsePath(tail)
 		return source{kind: sourceBody, path: path}, rabbitSide | deliverySide, err

@@ -65,6 +65,9 @@ func (p *payload) member(path []string) (string, error) {
 		p.checked, p.valid = true, utf8.Valid(p.raw) && json.Valid(p.raw)
 	}
 	if !p.valid {
+		if len(path) == 0 && utf8.Valid(p.raw) {
+			return string(p.raw), nil // {body} of a message in plain text
+		}
 		return "", problemNotJSON
 	}
 	value := json.RawMessage(p.raw)

@@ -1,12 +1,14 @@
 package traffic
 
 import (
+	"bytes"
 	"encoding/json"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 )
 
 // Bounds of what is read of one job or write.
@@ -38,13 +40,13 @@ func (t texts) add(source, text string) {
 
 // addJSON adds the strings and integers of a JSON text, those near the top first.
 func (t texts) addJSON(root string, raw []byte) {
-	level := children(root, raw)
-	for range maxDepth {
+	level := map[string]json.RawMessage{root: bytes.TrimSpace(raw)}
+	for range 1 + maxDepth {
 		next := map[string]json.RawMessage{}
 		for _, source := range slices.Sorted(maps.Keys(level)) {
 			var text string
 			switch value := level[source]; {
-			case value[0] == '"' && json.Unmarshal(value, &text) == nil:
+			case bytes.HasPrefix(value, []byte(`"`)) && json.Unmarshal(value, &text) == nil:
 				// An object that is keyed by the value would put content into the source.
 				if !strings.Contains(source[len(root):]+".", "."+text+".") {
 					t.add(source, text)
@@ -56,6 +58,19 @@ func (t texts) addJSON(root string, raw []byte) {
 			}
 		}
 		level = next
+	}
+}
+
+// idPart begins the source of a part of a document's id.
+const idPart = "doc._id."
+
+// addID adds the id of a document and its parts, since ids such as "order:42" are often the only place of the target.
+func (t texts) addID(id string) {
+	t["doc._id"] = id
+	for _, separator := range []string{":", "/", "_", "-"} {
+		if before, after, _ := strings.Cut(id, separator); before != "" && after != "" {
+			t[idPart+"before("+separator+")"], t[idPart+"after("+separator+")"] = before, after
+		}
 	}
 }
 
@@ -102,7 +117,11 @@ func (m Message) texts() texts {
 			t.add("routing_key["+strconv.Itoa(i)+"]", word)
 		}
 	}
-	t.addJSON("body", m.Body)
+	if json.Valid(m.Body) {
+		t.addJSON("body", m.Body)
+	} else if utf8.Valid(m.Body) {
+		t.add("body", string(m.Body))
+	}
 	if m.celeryTask() {
 		// The third element has the tasks that follow.
 		maps.DeleteFunc(t, func(source, _ string) bool { return strings.HasPrefix(source, "body.2.") })

@@ -151,7 +151,9 @@ func (r *Recorder) hash(t texts) (m members, shape value) {
 	m = make(members, len(t))
 	for source, text := range t {
 		m[source] = r.valueOf(text)
-		shape ^= value(maphash.String(r.seed, source))
+		if !strings.HasPrefix(source, idPart) {
+			shape ^= value(maphash.String(r.seed, source))
+		}
 	}
 	return m, shape
 }
@@ -246,7 +248,8 @@ func (r *Recorder) Document(database, id string, doc []byte, lockKey string) {
 		to.key = designDocuments
 	}
 	t.addJSON("doc", doc)
-	t["doc._id"] = id
+	delete(t, "doc") // a document is an object
+	t.addID(id)
 	w := &write{stamped: lockKey != ""}
 	if identity := r.defaults; w.stamped {
 		for _, text := range t {

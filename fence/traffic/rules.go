@@ -146,7 +146,8 @@ func (ts targets) findShared(r *rule, writes []*write) {
 		}
 		switch id := w.members["doc._id"]; {
 		case owners[id] != 0 && owners[id] != v:
-			r.note("Jobs of several targets write the same document, hence locks: shared.")
+			r.note("GUESS: jobs of several targets write the same document, hence locks: shared.",
+				"These jobs do not exclude each other. If they should, the target is wrong.")
 		case w.stamped && w.owner != v:
 			r.note("GUESS: stored documents carry stamps of another lock, hence locks: shared. `fencerider relock` moves them.")
 		default:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +15,9 @@ import (
 
 // fewTargets is the number of different targets below which a shared value may be chance.
 const fewTargets = 3
+
+// laterArgument matches an element of an array after the first one. Such a value is more often data to store than a target.
+var laterArgument = regexp.MustCompile(`\.[1-9]$`)
 
 // Suggest returns a commented policy under which the sampled traffic passes. It is empty before the first job or write.
 func (r *Recorder) Suggest() string {
@@ -172,7 +176,7 @@ func (s *suggestion) queue(name string) {
 	switch r.sources = t.sources; {
 	case t.shared == 0:
 		r.note("GUESS: no write has this value. The target is what two workers must not work on at once.")
-	case t.values < fewTargets || hintOf(t.sources[0]) < 0:
+	case t.values < fewTargets || hintOf(t.sources[0]) < 0 || laterArgument.MatchString(t.sources[0]):
 		r.note(fmt.Sprintf("GUESS: the jobs share this value with their writes, but that may be chance. Different values seen: %d.", t.values))
 	default:
 		r.note("The jobs share this value with their writes.")
