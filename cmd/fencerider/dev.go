@@ -176,9 +176,12 @@ func greet(console *dev.Console, c *config.Config) {
 	if c.AdminListen != "off" {
 		say("status page: http://" + c.AdminListen + "/")
 	}
-	if c.Mode == "observe" {
+	switch {
+	case c.Mode == "observe" && c.PolicyFile != "":
+		say("let the worker do some jobs; if no line foretells a refusal, run it again without --observe")
+	case c.Mode == "observe":
 		say("let the worker do some jobs, end it with Ctrl-C, and run: fencerider policy suggest > policy.yaml")
-	} else {
+	default:
 		say("to take the lease away, run in another terminal: fencerider dev revoke")
 	}
 }

@@ -91,6 +91,7 @@ func explainCommand(environ []string) *cobra.Command {
 			}
 			if p == nil {
 				fmt.Fprintln(out, "policy:   none; every fenced write needs the sidecar's single lease")
+				fmt.Fprintln(out, "          where your sidecar runs with --policy, give that flag here, too")
 			}
 			if m := x.delivery; m.Queue != "" {
 				if m.Header, m.Body = messageHeaders(header), body; m.Exchange == "" && m.RoutingKey == "" {

@@ -219,7 +219,7 @@ type plainError struct {
 func (e *plainError) Error() string {
 	le := leaseclient.AsError(e.err)
 	text := fmt.Sprintf("cannot %s: %s", e.doing, le.Public())
-	if le.Err != nil {
+	if le.Err != nil && le.Err.Error() != le.Public() {
 		text += " (" + le.Err.Error() + ")"
 	}
 	return text

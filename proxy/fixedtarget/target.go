@@ -202,6 +202,6 @@ func (t *Target) acquire(ctx, patience context.Context) (*leaseclient.Acquired, 
 func (t *Target) needRestart(why string) {
 	t.opts.Handover.Need()
 	t.opts.OnRestart()
-	t.log.Warn("the worker must be restarted: until then the sidecar accepts none of its writes. The kubelet does that where the worker's container is probed at /worker/livez and /worker/startupz; "+
-		"elsewhere run the worker with `fencerider follow`, or run `fencerider begin` when it has ended", zap.String("why", why), zap.String("target_id", t.Identity().TargetID))
+	t.log.Warn("the worker must be restarted: until then the sidecar accepts none of its writes. exec, dev and follow do that with --restart, "+
+		"and the kubelet with probes at /worker/livez and /worker/startupz; elsewhere run `fencerider begin` when the worker has ended", zap.String("why", why), zap.String("target_id", t.Identity().TargetID))
 }
