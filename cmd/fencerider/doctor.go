@@ -25,6 +25,7 @@ import (
 // doctorFlags are what the command takes beside the settings.
 type doctorFlags struct {
 	workerCouchDB, workerAMQP, management string
+	policy                                string
 	databases                             []string
 	json, strict                          bool
 }
@@ -39,7 +40,7 @@ func doctorCommand(environ []string) *cobra.Command {
 			"checks whether the worker can write without the sidecar. It leaves nothing behind. Exit code 0\n" +
 			"when no check has failed, else 1; with --strict, warnings count as failures.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := loadRunnable(environ)
+			c, err := loadRunnable(slices.Concat(environ, (&sidecarFlags{policy: f.policy}).settings()))
 			if err != nil {
 				return err
 			}
@@ -67,6 +68,7 @@ func doctorCommand(environ []string) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
+	flags.StringVar(&f.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
 	flags.StringVar(&f.workerCouchDB, "worker-couchdb-url", "", "CouchDB itself, with the credentials that a worker has; @FILE reads it from a file")
 	flags.StringVar(&f.management, "rabbitmq-management-url", "", "RabbitMQ's management API, with a user that has the tag monitoring; @FILE reads it from a file")
 	flags.StringVar(&f.workerAMQP, "worker-amqp-url", "", "RabbitMQ itself, with the credentials that a worker has; @FILE reads it from a file")

@@ -3,6 +3,8 @@ package main
 import (
 	"bytes"
 	"context"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -48,6 +50,16 @@ func TestUsage(t *testing.T) {
 		if code != tc.code || !strings.Contains(out+errs, tc.want) {
 			t.Errorf("%v: code %d, %s%s", tc.args, code, out, errs)
 		}
+	}
+}
+
+func TestDoctorTakesThePolicyOfItsFlag(t *testing.T) {
+	couch := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(couch.Close)
+	dir := t.TempDir()
+	environ := []string{"FENCERIDER_VALKEY_URL=unix://" + dir + "/none", "FENCERIDER_COUCHDB_URL=" + couch.URL, "FENCERIDER_SOCKET_DIR=" + dir}
+	if code, out, errs := exec(t, environ, "doctor", "--policy", dir+"/missing.yaml"); code == exitOK || !strings.Contains(out+errs, "missing.yaml") {
+		t.Errorf("%d %s%s", code, out, errs)
 	}
 }
 
