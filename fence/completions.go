@@ -99,8 +99,7 @@ func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, afte
 // enqueue puts endings at the end of the queue of their lock. The queue is locked.
 func (e *completionQueue) enqueue(lockKey string, items []ending) {
 	e.queues[lockKey] = append(e.queues[lockKey], items...)
-	// Somebody may wait for an ending that is not forgotten, so it does not gather with others.
-	urgent := !items[len(items)-1].Forget && e.pauses[lockKey] == nil
+	urgent := slices.ContainsFunc(items, mustGo) && e.pauses[lockKey] == nil
 	if !e.held[lockKey] && !e.gatherings[lockKey].holds() && (urgent || !e.planned[lockKey]) {
 		e.plan(lockKey)
 	}
@@ -245,6 +244,9 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 		e.queues[key] = rest
 	} else {
 		delete(e.queues, key)
+	}
+	if slices.ContainsFunc(e.queues[key], func(v ending) bool { return v.Outcome != leaseclient.OutcomeConfirmed }) {
+		e.plan(key) // a write has failed during the call, see mustGo
 	}
 	e.replan(key, pause)
 	if n > 0 {

@@ -3,6 +3,7 @@ package fence
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -77,6 +78,44 @@ func TestGatheringGivesEndingsToTheNextCallOfTheJob(t *testing.T) {
 			})
 			if err := c.Drain(t.Context()); err != nil || strings.Join(log.calls, " ") != tc.want {
 				t.Errorf("%s: %v %v, want %s", tc.name, log.calls, err, tc.want)
+			}
+		})
+	}
+}
+
+// The endings of a busy lock rest after a call. A write ends in that rest, alone or while a Begin has other endings.
+func TestEndingOfAFailedWriteDoesNotRest(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		outcome leaseclient.Outcome
+		begin   bool
+		want    string
+	}{
+		{leaseclient.OutcomeConfirmed, false, "end+16@0 end+2@10"},
+		{leaseclient.OutcomeRefused, false, "end+16@0 end+2@0"},
+		{leaseclient.OutcomeCancelled, true, "end+16@0 end+1@0"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &callLog{start: time.Now()}
+			c, err := New(Options{Log: log, SweepInterval: -1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			go func() { _ = c.Run(t.Context()) }()
+			end := func(o leaseclient.Outcome, n int) {
+				c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: o, Forget: true}}, n), nil)
+				synctest.Wait()
+			}
+			end(leaseclient.OutcomeConfirmed, completionBusy)
+			end(leaseclient.OutcomeConfirmed, 1)
+			lent := 0
+			if tc.begin {
+				lent = len(c.completions.lend("lock"))
+			}
+			end(tc.outcome, 1)
+			c.completions.returned("lock", lent, true)
+			if err := c.Drain(t.Context()); err != nil || strings.Join(log.calls, " ") != tc.want {
+				t.Errorf("%s: %v %v, want %s", tc.outcome, log.calls, err, tc.want)
 			}
 		})
 	}
