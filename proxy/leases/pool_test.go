@@ -109,14 +109,16 @@ func TestPoolLeavesNoLeaseThatNobodyKeeps(t *testing.T) {
 
 func TestPoolPausesAfterALeaseWasTakenAway(t *testing.T) {
 	for by, want := range map[string]leaseclient.Code{"operator": leaseclient.CodeLost, "starintel": leaseclient.CodeLost, "recovery": "", "p": ""} {
-		for _, notice := range []bool{true, false} {
+		for _, foundBy := range []string{"notice", "renewal", "release"} {
 			virtual(t, func(s *sidecar) {
 				came := func() policy.Decision {
 					return policy.Decision{MessageLease: policy.MessageLease{LeaseID: s.grant("a").Lease.LeaseID}}
 				}
 				j := s.job(came())
-				s.store.end(target("a"), leaseclient.StateReleased, by, notice)
-				<-j.Lost()
+				s.store.end(target("a"), leaseclient.StateReleased, by, foundBy == "notice")
+				if foundBy != "release" {
+					<-j.Lost()
+				}
 				j.Done()
 				if is(s, s.refusal("a"), want); want != "" {
 					s.job(came()).Done() // StarIntel's next lease does not wait

@@ -90,6 +90,10 @@ func (m *Manager) tryRelease(ctx context.Context, l *lease, b *leaseclient.Brief
 		<-l.releasing
 		return false, false
 	}
+	if l.use != nil && leaseclient.CodeOf(err) == leaseclient.CodeLost {
+		// The lease may have been taken away, and its last user was faster than the notice.
+		m.acquirer.Lost(l.keeper.Lease(), leaseclient.LossReleased, m.opts.Pool.Pause)
+	}
 	return true, err == nil
 }
 
