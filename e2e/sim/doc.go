@@ -22,8 +22,9 @@
 //   - After the last fault, a job of every target is completed within 30 s, and no write of
 //     a job is refused from then on.
 //
-// A write that the store has forgotten may be lost, or be held up by its server beyond a later lease. A message
-// whose ending the store has forgotten may arrive once more. A forgotten job counts only if it has written.
+// A write that the store has forgotten may be lost, arrive after the next job has begun, or be held up by its
+// server beyond that job's writes. A write whose ending the store has forgotten may arrive late. A forgotten
+// job counts only if it has written.
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
 // seed can differ. A failure therefore prints its history.

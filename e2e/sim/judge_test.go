@@ -117,16 +117,19 @@ func (j *judge) arrives(s fence.Stamp, runID string) {
 	grant, again := fmt.Sprint(s.LockKey, " ", s.Token), j.arrived[s.CommitID]
 	j.check(cmp.Or(j.leases[grant], s.LeaseID) == s.LeaseID, "two leases write with token %d", s.Token)
 	j.leases[grant], j.arrived[s.CommitID] = s.LeaseID, true
+	_, open := j.open[s.CommitID]
+	delete(j.open, s.CommitID)
+	forgotten, highest := j.isForgotten(s.AcceptedAt, s.AcceptedAt), j.written[s.LockKey]
 	switch {
-	case again && j.isForgotten(s.AcceptedAt, now()):
-		return // the store may have forgotten the ending, so a settler sends a copy
-	case now() > s.NotAfter && j.isForgotten(s.AcceptedAt, s.AcceptedAt):
+	case (again || !open && !forgotten) && j.isForgotten(s.AcceptedAt, now()):
+		return // the store may have forgotten the ending or the withdrawal, so a settler sends the write
+	case forgotten && now() > s.NotAfter:
 		return // nobody knows of the write, and its server has held it for longer than the arrival bound
+	case !forgotten: // after a restart only writes wait for the arrival bound, and jobs do not
+		highest = max(highest, j.begun[s.LockKey])
 	}
-	highest := max(j.begun[s.LockKey], j.written[s.LockKey])
 	j.check(s.Token >= highest, "%s arrives after token %d has begun", s.CommitID, highest)
 	j.written[s.LockKey] = max(j.written[s.LockKey], s.Token)
-	delete(j.open, s.CommitID)
 	r := j.runs[slices.IndexFunc(j.runs, func(r *run) bool { return r.id == runID })]
 	r.wrote = true
 	for _, o := range j.runs {
