@@ -146,6 +146,8 @@ func replayActors(t *testing.T, policy string) {
 	if paused == b {
 		other = a
 	}
+	// With an open commit, the successor would wait until the broker has dropped the paused connection.
+	harness.Eventually(t, "the first result has left the commit log", func() bool { return !w.Unsettled() })
 	paused.both(syscall.SIGSTOP)
 	target("long", false)
 	other.Says(other.out, "done long")
