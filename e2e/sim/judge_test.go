@@ -151,5 +151,8 @@ func (j *judge) settled(by string, e leaseclient.Entry, o leaseclient.Outcome) {
 	defer j.mu.Unlock()
 	j.settlements++
 	j.record("%s settles %s: %s", by, e.ID, o)
+	if j.arrived[e.ID] && j.isForgotten(e.AcceptedAt, now()) {
+		return // the store may have forgotten the true outcome
+	}
 	j.check(o != leaseclient.OutcomeQuarantined && j.arrived[e.ID] == (o == leaseclient.OutcomeConfirmed), "%s ends as %s; has arrived: %v", e.ID, o, j.arrived[e.ID])
 }
