@@ -58,6 +58,7 @@ func shipped(b *testing.B, w *harness.World, more ...string) *harness.Sidecar {
 
 // BenchmarkGrowthLeases measures the cost of held leases with a TTL of 30 s that are only renewed.
 func BenchmarkGrowthLeases(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	s := shipped(b, w, "FENCERIDER_LEASES_MAX=20000")
 	ask := asker(s)
@@ -247,6 +248,7 @@ const manyIdentities = 1_000_000
 // BenchmarkGrowthIdentities acquires and releases a lease while the store knows more and more
 // identities. To create them fast, it copies the keys that one released lease has left.
 func BenchmarkGrowthIdentities(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	const n = 500
 	once := func(name string) error {

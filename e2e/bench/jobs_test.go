@@ -181,6 +181,7 @@ func BenchmarkJobCluster(b *testing.B) {
 // of 10,000 known targets. One job goes through a sidecar. The others repeat its acquisition and its release: BenchmarkJobCost
 // shows that the commits between them leave nothing.
 func BenchmarkGrowthJobs(b *testing.B) {
+	oneRound(b)
 	const known = 10_000
 	server := harness.NewStore(b)
 	w := server.World()

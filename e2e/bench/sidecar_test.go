@@ -31,6 +31,13 @@ func resident(b *testing.B, pid int) float64 {
 	return float64(pages*os.Getpagesize()) / (1 << 20)
 }
 
+// oneRound keeps the testing package from calling a benchmark without rounds a second time.
+func oneRound(b *testing.B) {
+	for b.Loop() {
+		continue
+	}
+}
+
 // median returns the median of durations. It sorts them.
 func median(ts []time.Duration) time.Duration {
 	slices.Sort(ts)
@@ -77,6 +84,7 @@ func acquires(b *testing.B, ask func(path, body string) (int, map[string]any), n
 // BenchmarkSidecarStart measures the time from the start of the process until it is ready with its
 // lease, and from SIGTERM until the process has ended.
 func BenchmarkSidecarStart(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	plainSidecar(b, w).Stop()
 	var starts, ends []time.Duration
@@ -99,6 +107,7 @@ const idleTime = 20 * time.Second
 // BenchmarkSidecarMemory measures the memory and processor time of an idle sidecar with one lease,
 // and with a thousand.
 func BenchmarkSidecarMemory(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	s := plainSidecar(b, w)
 	<-time.After(idleTime)
@@ -135,6 +144,7 @@ func BenchmarkSidecarMemory(b *testing.B) {
 // BenchmarkRevoke measures the time from the request to revoke a lease until its worker reads the
 // event.
 func BenchmarkRevoke(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	s := plainSidecar(b, w)
 	events, ask := s.Events(), asker(s)
@@ -169,6 +179,7 @@ func BenchmarkRevoke(b *testing.B) {
 // also measures the time from the SIGKILL of a holder until its successor's first write is stored,
 // without TTL and arrival bound.
 func BenchmarkTakeover(b *testing.B) {
+	oneRound(b)
 	w := harness.NewWorld(b)
 	one, two := plainSidecar(b, w), w.Start("plain", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s")
 	two.Ready()
