@@ -270,7 +270,16 @@ func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
 			own := harness.NewStore(t)
 			w := own.World()
 			s := w.Holding("guarded", "target")
-			s.Wrote("one", `{}`)
+			// The store keeps an ending only where somebody may ask for it.
+			r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/one", strings.NewReader(`{}`))
+			if err != nil {
+				t.Fatal(err)
+			}
+			w.Credentials(r)
+			r.Header.Set("Idempotency-Key", "one")
+			if _, err := w.Send(r); err != nil {
+				t.Fatal(err)
+			}
 			s.Stop()
 			own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
 			b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")

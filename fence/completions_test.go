@@ -17,7 +17,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// TestEndingsLeaveWhileOthersBegin has callers write without a pause. In the earlier format no Begin takes
+// noneAlong is a log whose Begins take no endings along.
+type noneAlong struct{ leaseclient.CommitLog }
+
+func (l noneAlong) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	r.Endings = nil
+	return l.CommitLog.Begin(ctx, r)
+}
+
+// TestEndingsLeaveWhileOthersBegin has callers write without a pause. In the first run no Begin takes
 // endings along, and with one processor the next Begin is always there before whoever sends them.
 func TestEndingsLeaveWhileOthersBegin(t *testing.T) {
 	for format := 1; format <= 2; format++ {
@@ -25,6 +33,9 @@ func TestEndingsLeaveWhileOthersBegin(t *testing.T) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 			b := realBench(t, format)
 			c, _ := b.coordinator(t, &recorder{}, -1)
+			if format == 1 {
+				c.opts.Log = noneAlong{c.opts.Log}
+			}
 			l := b.acquire(t, "one")
 			var callers sync.WaitGroup
 			var most [4]int

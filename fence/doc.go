@@ -74,6 +74,8 @@
 // Such endings go along with the next Begin of their lock. While Begins come one after the other,
 // endings wait for them, some 20 ms at the most, and else they have a request of their own. A
 // Begin that is refused or has no answer has ended nothing: its endings go to the store once more.
+// Under a job's lease the ending of a confirmed commit waits that long in any case, and the release takes
+// the last ones along: see [Gathering].
 //
 // # Who waits for whom
 //

@@ -408,7 +408,7 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 					batches++
 				}
 			}
-			if batches == 0 || b.along == 0 && upgrade < 0 || a.along != 0 {
+			if batches == 0 || b.along == 0 && upgrade < 0 {
 				t.Errorf("%d times fewer entries; endings went along %d times, and %d times in format 1", batches, b.along, a.along)
 			}
 		})
