@@ -80,7 +80,10 @@ func (j *judge) begins(r *run) {
 	r.id = fmt.Sprintf("run %d (%s, %s)", len(j.runs), r.worker.name, r.decision.Identity.TargetID)
 	j.runs = append(j.runs, r)
 	lock := r.decision.Identity.LockKey()
-	j.begun[lock] = max(j.begun[lock], r.token)
+	// The answer with a grant can arrive after the store has forgotten the grant.
+	if r.forgotten = j.isForgotten(now().Add(-ttl), now()); !r.forgotten {
+		j.begun[lock] = max(j.begun[lock], r.token)
+	}
 	j.record("%s begins with token %d", r.id, r.token)
 }
 

@@ -31,7 +31,7 @@ type run struct {
 	// token is that of the lease with which the job was handed out.
 	token uint64
 	began time.Time
-	// forgotten is set when the store has forgotten the beginning, and wrote when a write has arrived.
+	// forgotten is set when the store may have forgotten the grant, and wrote when a write has arrived.
 	forgotten, wrote bool
 }
 
