@@ -212,13 +212,15 @@ func TestAStoreIsProvedUntilItIsKnown(t *testing.T) {
 		// anew: it starts anew during the first proof.
 		anew                bool
 		asked, done, failed int
+		// jitter is how many more attempts may fail, since a pause can be a quarter shorter.
+		jitter int
 	}{
 		"it is sound":      {answers: []error{nil}, asked: 1, done: 1},
 		"it starts anew":   {answers: []error{nil, nil}, anew: true, asked: 2, done: 2},
 		"it was away":      {answers: []error{errStep, errStep, nil}, asked: 3, done: 1, failed: 2},
 		"it has forgotten": {answers: []error{leaseclient.ErrForgotten}, asked: 1, failed: 1},
 		// The pauses grow to a minute.
-		"it is away":         {answers: slices.Repeat([]error{errStep}, 100), asked: 65, failed: 65},
+		"it is away":         {answers: slices.Repeat([]error{errStep}, 100), asked: 65, failed: 65, jitter: 20},
 		"it does not answer": {answers: []error{context.DeadlineExceeded}, asked: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -240,7 +242,7 @@ func TestAStoreIsProvedUntilItIsKnown(t *testing.T) {
 				p.HistoryChanged(0)
 				p.HistoryChanged(1)
 				p.Run(ctx)
-				if asked != tc.asked || done != tc.done || failed != tc.failed {
+				if more := asked - tc.asked; more < 0 || more > tc.jitter || done != tc.done || failed != tc.failed+more {
 					t.Errorf("asked %d times, done %d, failed %d; want %d, %d, %d", asked, done, failed, tc.asked, tc.done, tc.failed)
 				}
 			})

@@ -1,5 +1,5 @@
-// Package retry spaces repeated attempts. It may change with any version: other programs must not
-// import it.
+// Package retry spaces repeated attempts with growing pauses. It may change with any version: other
+// programs must not import it.
 package retry
 
 import (

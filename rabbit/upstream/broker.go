@@ -1,5 +1,5 @@
-// Package upstream connects to RabbitMQ. It may change with any version: other programs must not
-// import it.
+// Package upstream connects to RabbitMQ, for workers and with the sidecar's own login. It may change with
+// any version: other programs must not import it.
 package upstream
 
 import (
