@@ -110,6 +110,7 @@ func makeBinary(name, path string) error {
 	return os.WriteFile(path, b, 0o755)
 }
 
+// Module is the beginning of every import path of the project.
 const Module = "github.com/starintel/fencerider/"
 
 // GoPackages lists the packages that other programs may import.

@@ -6,23 +6,24 @@ import (
 	"testing"
 )
 
-// group runs parts of one test side by side. t.Fatal ends only the goroutine that calls it. So ctx ends
+// Group runs parts of one test side by side. t.Fatal ends only the goroutine that calls it. So ctx ends
 // when a part fails and when the test ends, and every loop of a part must check ctx.
-type group struct {
+type Group struct {
 	t       testing.TB
 	Ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-func NewGroup(t testing.TB) *group {
+// NewGroup returns a group of goroutines of a test.
+func NewGroup(t testing.TB) *Group {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
-	return &group{t: t, Ctx: ctx, cancel: cancel}
+	return &Group{t: t, Ctx: ctx, cancel: cancel}
 }
 
 // Go starts a part.
-func (g *group) Go(part func()) {
+func (g *Group) Go(part func()) {
 	g.running.Go(func() {
 		returned := false
 		defer func() {
@@ -36,7 +37,7 @@ func (g *group) Go(part func()) {
 }
 
 // Wait waits for all parts, and ends the test if a part has called t.Fatal.
-func (g *group) Wait() {
+func (g *Group) Wait() {
 	g.t.Helper()
 	g.running.Wait()
 	if g.Ctx.Err() != nil {
