@@ -14,6 +14,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // talk sends bytes to an address and returns the whole answer.
@@ -138,7 +139,7 @@ func TestServicesOutOfReach(t *testing.T) {
 	mq.Down(true)
 	s := w.Start("guarded", "FENCERIDER_VALKEY_URL="+viaValkey, "FENCERIDER_COUCHDB_URL="+viaCouch, "FENCERIDER_AMQP_URL="+viaAMQP,
 		"FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_WRITE_TIMEOUT=3s")
-	harness.Eventually(t, "the sidecar listens", func() bool { _, err := net.Dial("tcp", s.Admin); return err == nil })
+	leasetest.Eventually(t, "the sidecar listens", func() bool { _, err := net.Dial("tcp", s.Admin); return err == nil })
 	ok, body := s.Readiness()
 	if ok || !strings.Contains(body, `"lease_store","ok":false`) || strings.Contains(body, "127.0.0.1") {
 		t.Errorf("readiness without any service: %v %s", ok, body)
@@ -197,7 +198,7 @@ func TestAddressWhereNobodyListens(t *testing.T) {
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
 	s.Stop()
 	b := w.Start("guarded", "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_COUCHDB_URL="+silent(t, w.Couch), "FENCERIDER_AMQP_URL="+silent(t, w.AMQP), "FENCERIDER_LEASE_TARGET_ID=target")
-	harness.Eventually(t, "the lease is held", func() bool { _, body := b.Readiness(); return strings.Contains(body, `"state":"held"`) })
+	leasetest.Eventually(t, "the lease is held", func() bool { _, body := b.Readiness(); return strings.Contains(body, `"state":"held"`) })
 	if a, err := b.Put("doc", `{}`); err != nil || a.Code != 503 || a.Header.Get("Fencerider-Code") != "upstream_unavailable" {
 		t.Errorf("%v %+v", err, a)
 	}

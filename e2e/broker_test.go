@@ -155,7 +155,7 @@ func TestMessageOverTheBrokersLimit(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != 406 || !strings.Contains(e.Reason, "larger than configured max size 65536") {
 		t.Errorf("worker heard %v", e)
 	}
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	if rows := w.Quarantined(); len(rows) != 0 {
 		t.Errorf("%d commits in quarantine", len(rows))
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestBrokerSettings uses the users, policies, limits and alarms of a broker in production.
@@ -57,7 +58,7 @@ func workerAs(s *harness.Sidecar, user string) *harness.Worker {
 // blockedFor waits until status and metrics of a sidecar say what the lock of "target" waits for.
 func blockedFor(s *harness.Sidecar, cause string) {
 	s.World.T.Helper()
-	harness.Eventually(s.World.T, "the lock waits for "+cause, func() bool {
+	leasetest.Eventually(s.World.T, "the lock waits for "+cause, func() bool {
 		_, text := s.Ask("status", "--json")
 		return strings.Contains(text, `"waits_for":"`+cause+`"`)
 	})
@@ -110,10 +111,10 @@ func firstBurst(t *testing.T, w *harness.World) {
 	for range 100 {
 		_, _ = k.Publish("burst") // the connection may have ended already
 	}
-	harness.Eventually(t, "the connection ends", k.Conn.IsClosed)
+	leasetest.Eventually(t, "the connection ends", k.Conn.IsClosed)
 	cut.TakeRequests("")
 	cut.Cut()
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	if accepted, aside := s.Metric(`fencerider_verdicts_total{adapter="rabbit",code="accepted"}`), len(w.Quarantined()); accepted != 1 || aside != 1 {
 		t.Errorf("%v messages were accepted on an unproved right, and %d are in quarantine", accepted, aside)
 	}
@@ -147,7 +148,7 @@ func handoverInAlarm(t *testing.T, w *harness.World, broker *harness.OwnBroker) 
 	// A connection cannot be closed during the alarm.
 	endAlarm := sync.OnceFunc(func() { broker.Services("ctl", "set_vm_memory_high_watermark", "0.4") })
 	defer endAlarm()
-	harness.Eventually(t, "the alarm is on", func() bool {
+	leasetest.Eventually(t, "the alarm is on", func() bool {
 		d, err := k.Publish("a1-late")
 		if err != nil {
 			t.Fatal(err)

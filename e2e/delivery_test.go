@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // job is the body of a message in these tests.
@@ -159,7 +160,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 		if doc := w.Direct(http.MethodGet, "/"+name, "", http.StatusOK).JSON(); doc["n"] != float64(each) {
 			t.Errorf("%s was counted %v times", name, doc["n"])
 		}
-		harness.Eventually(t, "the lease of "+name+" is given back", func() bool { return stateOf(w, name) == "" })
+		leasetest.Eventually(t, "the lease of "+name+" is given back", func() bool { return stateOf(w, name) == "" })
 	}
 	if n := w.Waiting(w.Queue); n != 0 {
 		t.Errorf("%d jobs are left", n)
@@ -201,13 +202,13 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 		}
 		does("free")
 		if queue != w.Queue {
-			harness.Eventually(t, "the other job goes back", func() bool { return strings.Contains(a.Logs(), "a message goes back to its queue") })
+			leasetest.Eventually(t, "the other job goes back", func() bool { return strings.Contains(a.Logs(), "a message goes back to its queue") })
 		}
 		if r := other.Control("/v1/leases/release", `{"lease_id":"`+busy+`"}`); r.Code != http.StatusOK {
 			t.Fatalf("%+v", r)
 		}
 		does("busy")
-		harness.Eventually(t, "everything is given back", func() bool { return stateOf(w, "busy") == "" && stateOf(w, "free") == "" })
+		leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "busy") == "" && stateOf(w, "free") == "" })
 		if err := ch.Close(); err != nil {
 			t.Error(err)
 		}
@@ -235,7 +236,7 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != amqp091.AccessRefused || !strings.Contains(e.Reason, "lease_lost") {
 		t.Errorf("%v", e)
 	}
-	harness.Eventually(t, "the jobs are back", func() bool { return w.Waiting(w.Queue) == 2 })
+	leasetest.Eventually(t, "the jobs are back", func() bool { return w.Waiting(w.Queue) == 2 })
 	if r, err := count(a, of(t, first), 0); err != nil || r.Code != http.StatusForbidden || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("%v %+v", err, r)
 	}
@@ -260,7 +261,7 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
+	leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
 	if n := w.Stamp("x"); n != 3 {
 		t.Errorf("written under token %d", n)
 	}

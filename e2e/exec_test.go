@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // alive reports whether the process whose id is in a file still runs.
@@ -95,7 +96,7 @@ func TestWorkerOfExecDiesWithItsSidecar(t *testing.T) {
 	s.Says(out, "up")
 	s.Signal(syscall.SIGKILL)
 	<-s.Exited
-	harness.Eventually(t, "the worker is gone", func() bool { return !alive(t, file) })
+	leasetest.Eventually(t, "the worker is gone", func() bool { return !alive(t, file) })
 }
 
 func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
@@ -104,7 +105,7 @@ func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	s, out := w.Execs("target", `(bash -c 'echo $$ > `+file+`; exec sleep 0.3' &) ; echo up; while :; do sleep 0.1; done`, nil)
 	s.Says(out, "up")
-	harness.Eventually(t, "the orphan is gone and noted", func() bool {
+	leasetest.Eventually(t, "the orphan is gone and noted", func() bool {
 		raw, err := os.ReadFile(file)
 		if err != nil || len(raw) == 0 {
 			return false
@@ -240,8 +241,8 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	s, out = w.Execs("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
 	s.Says(out, "up")
 	s.Signal(syscall.SIGTERM)
-	harness.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "worker is asked to end") })
-	harness.Eventually(t, "a second one ends it", func() bool {
+	leasetest.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "worker is asked to end") })
+	leasetest.Eventually(t, "a second one ends it", func() bool {
 		s.Signal(syscall.SIGTERM)
 		select {
 		case <-s.Exited:
@@ -254,7 +255,7 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"worker", "near", "far"} {
-		harness.Eventually(t, p+" is gone", func() bool { return !alive(t, filepath.Join(third, p)) })
+		leasetest.Eventually(t, p+" is gone", func() bool { return !alive(t, filepath.Join(third, p)) })
 	}
 }
 
@@ -331,7 +332,7 @@ func TestTerminalOfExec(t *testing.T) {
 	})
 	shows := func(text string) {
 		t.Helper()
-		harness.Eventually(t, "the screen shows "+text, func() bool { return strings.Contains(screen.String(), text) })
+		leasetest.Eventually(t, "the screen shows "+text, func() bool { return strings.Contains(screen.String(), text) })
 	}
 	keys := func(text string) {
 		t.Helper()
@@ -354,14 +355,14 @@ func TestTerminalOfExec(t *testing.T) {
 	// Sidecar and worker are stopped for longer than the TTL. The lease is lost, and the worker
 	// ends after fg.
 	keys("\x1a")
-	harness.Eventually(t, "both are stopped again", func() bool { return strings.Count(screen.String(), "prompt>") == 4 })
-	harness.Eventually(t, "the lease has run out", func() bool {
+	leasetest.Eventually(t, "both are stopped again", func() bool { return strings.Count(screen.String(), "prompt>") == 4 })
+	leasetest.Eventually(t, "the lease has run out", func() bool {
 		in, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)})
 		return err == nil && in.Lease.State == leaseclient.StateExpired || leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 	})
 	before := strings.Count(screen.String(), "prompt>")
 	keys("fg\n")
-	harness.Eventually(t, "the shell asks again", func() bool { return strings.Count(screen.String(), "prompt>") > before })
+	leasetest.Eventually(t, "the shell asks again", func() bool { return strings.Count(screen.String(), "prompt>") > before })
 	keys("echo status $?\n")
 	shows("status 5")
 	keys("exit\n")

@@ -28,7 +28,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	primary := harness.NewStore(t, "--repl-diskless-sync-delay", "0")
 	cut := leasetest.NewLink(t, primary.Addr)
 	replica := replicaOf(t, cut.Addr())
-	harness.Eventually(t, "the replica is there", func() bool { return primary.Ask("WAIT", "1", "100") == nil && storeSays(primary, "connected_slaves:1") })
+	leasetest.Eventually(t, "the replica is there", func() bool { return primary.Ask("WAIT", "1", "100") == nil && storeSays(primary, "connected_slaves:1") })
 	w := primary.World("FENCERIDER_VALKEY_MIN_REPLICAS=1")
 	a := w.Holding("guarded", "target")
 	events := a.Events()
@@ -54,7 +54,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 		}
 	})
 	counts := func() (int, int) { mu.Lock(); defer mu.Unlock(); return accepted, refused }
-	harness.Eventually(t, "the holder writes", func() bool { n, _ := counts(); return n > 20 })
+	leasetest.Eventually(t, "the holder writes", func() bool { n, _ := counts(); return n > 20 })
 
 	cut.Down(true)
 	replica.Do("REPLICAOF", "NO", "ONE")
@@ -62,7 +62,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	defer second.Kill()
 	b := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+replica.URL().String())
 	for i := range 20 {
-		harness.Eventually(t, "the successor writes", func() bool {
+		leasetest.Eventually(t, "the successor writes", func() bool {
 			r, err := b.Put(fmt.Sprint("b-", i), `{"by":"b"}`)
 			return err == nil && r.Code == http.StatusCreated
 		})
@@ -74,7 +74,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	// The connection is back, and the old primary becomes a replica.
 	h, p, _ := strings.Cut(replica.Addr, ":")
 	primary.Do("REPLICAOF", h, p)
-	harness.Eventually(t, "the old holder hears of it", func() bool {
+	leasetest.Eventually(t, "the old holder hears of it", func() bool {
 		select {
 		case e := <-events:
 			return e["event"] == "lease_lost"
@@ -169,7 +169,7 @@ func TestTroubleAtTheStore(t *testing.T) {
 			w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 			tc.end(t, own)
 			writesAgain(s, "three")
-			harness.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
+			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
 			s.Worker().Confirmed("m2")
 			if got := w.Stamp("three"); got != 1 {
 				t.Errorf("token %d: the lease was lost for it", got)
@@ -188,7 +188,7 @@ func storeAnswers(s *harness.OwnStore, t *testing.T, class string, command ...st
 	if len(command) == 0 {
 		command = []string{"GET", "x"}
 	}
-	harness.Eventually(t, "the lease store says "+class, func() bool {
+	leasetest.Eventually(t, "the lease store says "+class, func() bool {
 		err := s.Ask(command...)
 		return err != nil && strings.HasPrefix(err.Error(), class)
 	})
@@ -216,7 +216,7 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 			// A clock that was set ahead has ended the lease. In the other cases the lease is still
 			// held, and nobody else may write.
 			other := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-			harness.Eventually(t, "the clock is seen", func() bool {
+			leasetest.Eventually(t, "the clock is seen", func() bool {
 				if a, err := other.Put("stolen", `{}`); err == nil && a.Code == http.StatusCreated && name != "an hour ahead" {
 					t.Fatal("somebody else has written under a clock that is wrong")
 				}
@@ -225,7 +225,7 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 			other.Signal(syscall.SIGKILL)
 			own.Shows("0")
 			writesAgain(s, "two")
-			harness.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
+			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
 			if v := harness.Disorder(w.Changes()); len(v) > 0 {
 				t.Errorf("%s", strings.Join(v, "\n"))
 			}
@@ -261,7 +261,7 @@ func TestClockThatWasAheadLeavesNothingBehind(t *testing.T) {
 		t.Errorf("token %d", got)
 	}
 	// Nobody acquires the other lock, so the sweeper must finish its accepted write.
-	harness.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
 	w.Direct(http.MethodGet, "/left-alone", "", http.StatusOK)
 	s.Stop()
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // point is a fail point at which a test stops a sidecar.
@@ -128,7 +129,7 @@ func TestSweeperFinishesWhatAKilledPublisherLeft(t *testing.T) {
 			// A sidecar with another target finishes the write.
 			c := w.Holding("guarded", "other")
 			var ms []amqp091.Delivery
-			harness.Eventually(t, "the message is delivered", func() bool {
+			leasetest.Eventually(t, "the message is delivered", func() bool {
 				ms = append(ms, w.Received()...)
 				return len(ms) > 0
 			})
@@ -136,7 +137,7 @@ func TestSweeperFinishesWhatAKilledPublisherLeft(t *testing.T) {
 				t.Errorf("%s", harness.Bodies(ms))
 			}
 			// The settled message must leave the log, or the next holder would wait for it.
-			harness.Eventually(t, "the commit log is empty", func() bool { return !w.Unsettled() })
+			leasetest.Eventually(t, "the commit log is empty", func() bool { return !w.Unsettled() })
 			c.Stop()
 		})
 	}
@@ -237,7 +238,7 @@ func TestSweeperFinishesWhatAKilledWriterLeft(t *testing.T) {
 	a.Hit("couch.after-begin")
 	a.Signal(syscall.SIGKILL)
 	c := w.Holding("guarded", "other")
-	harness.Eventually(t, "the document is written", func() bool {
+	leasetest.Eventually(t, "the document is written", func() bool {
 		for _, ch := range w.Changes() {
 			if ch.ID == "x" && ch.By == "a1" && ch.Token == 1 {
 				return true
@@ -260,7 +261,7 @@ func TestPausedSidecarTellsItsWorkerAtOnce(t *testing.T) {
 	woke := time.Now()
 	e := harness.Until(t, events, "lease_lost")
 	t.Logf("heard %v after waking: %v", time.Since(woke), e["reason"])
-	harness.Eventually(t, "the sidecar says that its worker must be restarted", func() bool {
+	leasetest.Eventually(t, "the sidecar says that its worker must be restarted", func() bool {
 		ok, body := a.Readiness()
 		return !ok && strings.Contains(body, "lost; the worker must be restarted")
 	})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestHandoverOfAThousandUnconfirmedMessages kills a sidecar with a thousand accepted messages. All
@@ -29,7 +30,7 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Eventually(t, "all are accepted", func() bool { return w.Accepted(harness.Target(t, "target")) == n })
+	leasetest.Eventually(t, "all are accepted", func() bool { return w.Accepted(harness.Target(t, "target")) == n })
 	out, err := w.Command(nil, "log", "list", "--json").Output()
 	var logs []struct {
 		Total   int

@@ -11,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // recovered runs `fencerider recover` and returns its report.
@@ -56,7 +57,7 @@ func highest(w *harness.World) uint64 {
 // writesAgain repeats a write until it succeeds.
 func writesAgain(s *harness.Sidecar, id string) {
 	s.World.T.Helper()
-	harness.Eventually(s.World.T, "it writes again", func() bool { a, err := s.Put(id, `{}`); return err == nil && a.Code == http.StatusCreated })
+	leasetest.Eventually(s.World.T, "it writes again", func() bool { a, err := s.Put(id, `{}`); return err == nil && a.Code == http.StatusCreated })
 }
 
 // rising checks that the later document has a higher fencing token than the earlier one.
@@ -70,14 +71,14 @@ func rising(w *harness.World, earlier, later string) {
 // closed waits until the sidecar logs that the namespace is closed, and checks that a write is refused.
 func closed(s *harness.Sidecar, id string) {
 	s.World.T.Helper()
-	harness.Eventually(s.World.T, "the sidecar answers", func() bool {
+	leasetest.Eventually(s.World.T, "the sidecar answers", func() bool {
 		a, err := s.Put(id, `{}`)
 		if err == nil && a.Code < 400 {
 			s.World.T.Errorf("a write was accepted: %+v", a)
 		}
 		return err == nil
 	})
-	harness.Eventually(s.World.T, "the sidecar is not ready", func() bool { ok, _ := s.Readiness(); return !ok })
+	leasetest.Eventually(s.World.T, "the sidecar is not ready", func() bool { ok, _ := s.Readiness(); return !ok })
 }
 
 func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) {
@@ -109,7 +110,7 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 	}
 	// Both sidecars recover without a restart.
 	var s *harness.Sidecar
-	harness.Eventually(t, "one of them holds the lease", func() bool {
+	leasetest.Eventually(t, "one of them holds the lease", func() bool {
 		for _, s = range []*harness.Sidecar{a, b} {
 			if r, err := s.Put("after", `{}`); err == nil && r.Code == http.StatusCreated {
 				return true
@@ -158,7 +159,7 @@ func TestCounterThatWasDeletedByHandClosesTheNamespace(t *testing.T) {
 		own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
 	}
 	other := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	harness.Eventually(t, "somebody is told why", func() bool {
+	leasetest.Eventually(t, "somebody is told why", func() bool {
 		return strings.Contains(other.Logs(), "the registry knows fencing token 1") && strings.Contains(other.Logs(), `"alert":"forgotten"`)
 	})
 	closed(other, "two")
@@ -246,7 +247,7 @@ func TestRestoredStoreIsFoundOutWhereNobodyAcquires(t *testing.T) {
 	own.BackTo(yesterday)
 	// This sidecar has a new target, which the old data does not affect.
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
-	harness.Eventually(t, "the proof fails", func() bool { return strings.Contains(b.Logs(), "the proof of counters was not finished") })
+	leasetest.Eventually(t, "the proof fails", func() bool { return strings.Contains(b.Logs(), "the proof of counters was not finished") })
 	closed(b, "refused")
 }
 
@@ -280,7 +281,7 @@ func TestRestartsCostNoLease(t *testing.T) {
 	for range 100 {
 		own.Restart()
 		// A restart takes less than half the TTL. If less than that is left, wait for the next renewal.
-		harness.Eventually(t, "more than half of the lease is left", func() bool { return remaining(s, t) > 5*time.Second })
+		leasetest.Eventually(t, "more than half of the lease is left", func() bool { return remaining(s, t) > 5*time.Second })
 	}
 	// The first write can fail, on a connection that broke with the store.
 	writesAgain(s, "after")
@@ -321,7 +322,7 @@ func TestRegistryOutOfReach(t *testing.T) {
 	}
 	w.Direct(http.MethodGet, "/three", "", http.StatusNotFound)
 	cut.Down(false)
-	harness.Eventually(t, "it goes on by itself", func() bool { a, err := fresh.Put("three", `{}`); return err == nil && a.Code == http.StatusCreated })
+	leasetest.Eventually(t, "it goes on by itself", func() bool { a, err := fresh.Put("three", `{}`); return err == nil && a.Code == http.StatusCreated })
 }
 
 // TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt restores the lease store to a time before a
@@ -337,7 +338,7 @@ func TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt(t *testing.T) {
 	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	own.BackTo(before)
 	// The lease is active again in the restored store, and its former holder tries to write.
-	harness.Eventually(t, "the namespace is closed", func() bool {
+	leasetest.Eventually(t, "the namespace is closed", func() bool {
 		if a, err := s.Put("two", `{}`); err == nil && a.Code < 400 {
 			t.Fatalf("a revoked lease has written: %+v", a)
 		}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestJobOfAKnownTargetAsksTheRegistryOnceAndLeavesLittle(t *testing.T) {
@@ -49,7 +50,7 @@ func TestStoreThatIsNearlyFullShowsInDoctorAndMetrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "the metric is above the limit of the alert", func() bool {
+	leasetest.Eventually(t, "the metric is above the limit of the alert", func() bool {
 		a, _ := w.Send(r)
 		return regexp.MustCompile(`fencerider_store_memory_ratio 0\.[89]`).MatchString(a.Body)
 	})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // probe is a probe of a container in a manifest.
@@ -231,10 +232,10 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 					t.Error(err)
 				}
 			})
-			harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
+			leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 			s = tc.lose(w, s)
 			lost := time.Now()
-			harness.EventuallyIn(t, time.Minute, "the worker is back at work", func() bool { return wroteUnder(w, tc.next) })
+			leasetest.EventuallyIn(t, time.Minute, "the worker is back at work", func() bool { return wroteUnder(w, tc.next) })
 			t.Logf("back at work after %v", time.Since(lost).Round(time.Second))
 			s.Ready()
 			oneLease(w)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
@@ -84,7 +85,7 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 	var leases []map[string]any
 	for range 2 {
 		var a harness.Answer
-		harness.Eventually(t, "the store is back", func() bool {
+		leasetest.Eventually(t, "the store is back", func() bool {
 			a = s.Control("/v1/leases/acquire", body)
 			return a.Code == http.StatusOK
 		})
@@ -132,7 +133,7 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 	}
 	// The sidecar renews both leases, so they last longer than their TTL.
 	deadline := time.Now().Add(2 * harness.LeaseTTL)
-	harness.Eventually(t, "twice the TTL has passed", func() bool { return time.Now().After(deadline) })
+	leasetest.Eventually(t, "twice the TTL has passed", func() bool { return time.Now().After(deadline) })
 	for name, id := range ids {
 		a := s.Control("/v1/leases/inspect", fmt.Sprintf(`{"target_id":%q}`, name))
 		l, _ := a.JSON()["lease"].(map[string]any)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestStartedReadyAndAliveAreThreeThings checks the three probes while a sidecar waits for its
@@ -23,7 +24,7 @@ func TestStartedReadyAndAliveAreThreeThings(t *testing.T) {
 	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	expect := func(when string, start, live, ready int) {
 		t.Helper()
-		harness.Eventually(t, when, func() bool {
+		leasetest.Eventually(t, when, func() bool {
 			return s.Probe("/startupz") == start && s.Probe("/livez") == live && s.Probe("/readyz") == ready
 		})
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // speaker is a process that is connected to the event socket. It sends the output of a shell script
@@ -76,7 +77,7 @@ func TestLeaseOfAWorkerThatIsGoneGoesToTheNext(t *testing.T) {
 			id := a.Acquired(tc.acquire)
 			worker := speaks(a, strings.ReplaceAll(tc.script, "ID", id))
 			if strings.Contains(tc.script, "bind") {
-				harness.Eventually(t, "the lease is bound", func() bool { return strings.Contains(a.Shows(t), `"bound":true`) })
+				leasetest.Eventually(t, "the lease is bound", func() bool { return strings.Contains(a.Shows(t), `"bound":true`) })
 			}
 			a.Wrote("before", `{}`)
 			worker.signal(tc.end)
@@ -122,7 +123,7 @@ func TestLeaseIsGivenBackWhenWhatWasAcceptedIsThrough(t *testing.T) {
 	if r := <-done; r.Code != http.StatusCreated {
 		t.Errorf("%+v", r)
 	}
-	harness.Eventually(t, "the lease is released", func() bool { return w.Inspect(id).State == leaseclient.StateReleased })
+	leasetest.Eventually(t, "the lease is released", func() bool { return w.Inspect(id).State == leaseclient.StateReleased })
 	if w.Stamp("x") != 1 {
 		t.Error("the accepted write is not there")
 	}
@@ -163,7 +164,7 @@ func TestBondOutlivesItsSidecar(t *testing.T) {
 	id := a.Acquired(`{"target_id":"target","ttl_ms":300000}`)
 	kept := a.Acquired(`{"target_id":"kept","ttl_ms":300000}`)
 	speaks(a, `echo '{"bind":"`+id+`"}'; sleep 1000`)
-	harness.Eventually(t, "the bond is in the state file", func() bool {
+	leasetest.Eventually(t, "the bond is in the state file", func() bool {
 		raw, err := os.ReadFile(strings.TrimPrefix(same[0], "FENCERIDER_STATE_FILE="))
 		return err == nil && bytes.Contains(raw, []byte(`"bound":true`))
 	})
@@ -172,7 +173,7 @@ func TestBondOutlivesItsSidecar(t *testing.T) {
 	// The worker has died together with its sidecar, as on a machine without memory.
 	b := w.Start("guarded", same...)
 	b.Ready()
-	harness.Eventually(t, "the lease is given back", func() bool { return w.Inspect(id).State == leaseclient.StateReleased })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return w.Inspect(id).State == leaseclient.StateReleased })
 	if w.Inspect(kept).State != leaseclient.StateActive {
 		t.Error("a lease without a bond was given back, too")
 	}
@@ -208,7 +209,7 @@ func TestConnectionThatAcquiredItIsTheBond(t *testing.T) {
 		t.Error("it is gone while the connection is there")
 	}
 	tr.CloseIdleConnections()
-	harness.Eventually(t, "the lease is given back", func() bool { return w.Inspect(m.Lease.ID).State == leaseclient.StateReleased })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return w.Inspect(m.Lease.ID).State == leaseclient.StateReleased })
 	a.Stop()
 }
 
@@ -250,7 +251,7 @@ func TestWorkerWritesOnOverACrashOfItsSidecar(t *testing.T) {
 	more := func() {
 		t.Helper()
 		before := written.Load()
-		harness.Eventually(t, "something is written", func() bool { return written.Load() > before+5 })
+		leasetest.Eventually(t, "something is written", func() bool { return written.Load() > before+5 })
 	}
 	more()
 	for _, away := range []bool{false, true} {
@@ -259,7 +260,7 @@ func TestWorkerWritesOnOverACrashOfItsSidecar(t *testing.T) {
 		l.Down(away)
 		a = w.Start("guarded", same...)
 		if away {
-			harness.Eventually(t, "the sidecar is up", func() bool {
+			leasetest.Eventually(t, "the sidecar is up", func() bool {
 				_, body := a.Readiness()
 				return strings.Contains(body, "lease_store")
 			})

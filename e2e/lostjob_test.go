@@ -13,6 +13,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // beside returns the settings of a command that talks to a sidecar.
@@ -23,7 +24,7 @@ func beside(s *harness.Sidecar) []string {
 // showsJob waits until `fencerider status` has a text.
 func showsJob(s *harness.Sidecar, text string) {
 	s.World.T.Helper()
-	harness.Eventually(s.World.T, "the status says "+text, func() bool {
+	leasetest.Eventually(s.World.T, "the status says "+text, func() bool {
 		_, out := harness.ExitCode(s.World.Command(beside(s), "status"))
 		return strings.Contains(out, text)
 	})

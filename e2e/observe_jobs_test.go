@@ -12,6 +12,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestObserveModeForetellsWhatIsEnforced runs one worker with right and wrong writes in both modes.
@@ -94,7 +95,7 @@ rabbit:
 		}
 	}
 	released := func() {
-		harness.Eventually(t, "no lease is held", func() bool { return s.Metric("fencerider_leases_held") == 0 })
+		leasetest.Eventually(t, "no lease is held", func() bool { return s.Metric("fencerider_leases_held") == 0 })
 	}
 
 	job := take("a")

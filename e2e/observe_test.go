@@ -14,6 +14,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // observed returns the number of writes that an adapter would have decided with each code.
@@ -48,7 +49,7 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 	s := w.Start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_LEASE_TARGET_ID=target")
 	s.Ready()
 	// In observe mode a sidecar is ready without its lease.
-	harness.Eventually(t, "the lease is held", func() bool { return strings.Contains(s.Shows(t), `"fencing_token":1`) })
+	leasetest.Eventually(t, "the lease is held", func() bool { return strings.Contains(s.Shows(t), `"fencing_token":1`) })
 	large := strings.Repeat("x", 3<<20)
 	// write sends every kind of write. Each must be counted with the given code, and stored unchanged.
 	write := func(round, code string) {

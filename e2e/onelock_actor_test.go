@@ -110,7 +110,7 @@ func TestJobOfATargetThatStarIntelHoldsWaits(t *testing.T) {
 	if err := d.Ack(false); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "StarIntel gets the target again", func() bool {
+	leasetest.Eventually(t, "StarIntel gets the target again", func() bool {
 		_, err := w.star.Acquire(t.Context(), *held.Identity, "prn_star", time.Minute)
 		return err == nil
 	})
@@ -161,7 +161,7 @@ func TestActorWorksUnderTheLeaseThatCameWithItsTarget(t *testing.T) {
 		if ms := w.Received(); len(ms) != 1 || harness.Token(ms[0]) != l.Token || ms[0].Headers["x-fence-lease-id"] != l.LeaseID {
 			t.Errorf("results under the lease %+v: %s", l, harness.Bodies(ms))
 		}
-		harness.Eventually(t, "the target is free again", func() bool { return w.there(*l.Identity) == nil })
+		leasetest.Eventually(t, "the target is free again", func() bool { return w.there(*l.Identity) == nil })
 	}
 	l := w.grant(targetOfStarIntel(t, two), time.Minute)
 	w.end(l)

@@ -92,7 +92,7 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	// SIGHUP reloads, too.
 	write("couch: {rules: [{database: '" + w.DB + "', documents: 'c*', identity: {}}]}\n" + rabbit)
 	s.Signal(syscall.SIGHUP)
-	harness.Eventually(t, "the policy is read anew", func() bool {
+	leasetest.Eventually(t, "the policy is read anew", func() bool {
 		a, err := s.Put("c1", `{}`)
 		return err == nil && (a.Code == http.StatusCreated || a.Code == http.StatusConflict)
 	})
@@ -155,7 +155,7 @@ func TestLogLevelChangesAtRunTime(t *testing.T) {
 		t.Errorf("%d %s", n, text)
 	}
 	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	harness.Eventually(t, "the log says what happens", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
+	leasetest.Eventually(t, "the log says what happens", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
 	if strings.Contains(s.Logs(), "lease acquired") {
 		t.Error("the log said more than it was asked to")
 	}
@@ -191,7 +191,7 @@ func TestServiceManagerIsTold(t *testing.T) {
 	}()
 	says := func(want string) {
 		t.Helper()
-		harness.Eventually(t, "it says "+want, func() bool {
+		leasetest.Eventually(t, "it says "+want, func() bool {
 			select {
 			case got := <-told:
 				return strings.HasPrefix(got, want)
@@ -227,7 +227,7 @@ func TestMetricsTellWhatHappened(t *testing.T) {
 	k.Confirmed("three")
 	is := func(name string, want float64) {
 		t.Helper()
-		harness.Eventually(t, fmt.Sprintf("%s is %v", name, want), func() bool { return s.Metric(name) == want })
+		leasetest.Eventually(t, fmt.Sprintf("%s is %v", name, want), func() bool { return s.Metric(name) == want })
 	}
 	is("fencerider_leases_held", 1)
 	is(`fencerider_verdicts_total{adapter="couch",code="accepted"}`, 2)

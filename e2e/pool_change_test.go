@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestPoolReplacesALeaseWithoutARefusal writes for longer than FENCERIDER_LEND_HOLD. The sidecar
@@ -41,10 +42,10 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 			}
 		})
 	}
-	harness.Eventually(t, "the lease has changed twice", func() bool {
+	leasetest.Eventually(t, "the lease has changed twice", func() bool {
 		return slices.ContainsFunc(w.Received(), func(d amqp091.Delivery) bool { return harness.Token(d) > 2 })
 	})
-	harness.Eventually(t, "so has that of the documents", func() bool { return w.Counter(harness.Target(t, "x")) > 2 })
+	leasetest.Eventually(t, "so has that of the documents", func() bool { return w.Counter(harness.Target(t, "x")) > 2 })
 	stop()
 	group.Wait()
 	s.Stop()
@@ -73,7 +74,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 		send("one")
 		// A lease without a transaction is released meanwhile, although it was used later.
 		s.Wrote(fmt.Sprint("aside-", i), `{"target":"x"}`)
-		harness.Eventually(t, "the other lease is given back", func() bool { return stateOf(w, "x") == "" })
+		leasetest.Eventually(t, "the other lease is given back", func() bool { return stateOf(w, "x") == "" })
 		if got := stateOf(w, "message"); got != leaseclient.StateActive {
 			t.Errorf("in the transaction its lease is %q", got)
 		}
@@ -81,7 +82,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 		if err := end(); err != nil {
 			t.Fatal(err)
 		}
-		harness.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
+		leasetest.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
 	}
 	if ms := w.Received(); len(ms) != 4 {
 		t.Errorf("%s", harness.Bodies(ms))
@@ -89,7 +90,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	// When a worker closes its channel in the middle of a transaction, the lease is released, too.
 	send("three")
 	_ = ch.Close()
-	harness.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
+	leasetest.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
 	s.Stop()
 }
 
@@ -131,7 +132,7 @@ func TestLostAnswerToAnAcquisitionOfThePool(t *testing.T) {
 	// After this write the lease store knows the script and the target, so the next lease takes one
 	// request.
 	s.Wrote("zero", `{"target":"x"}`)
-	harness.Eventually(t, "it is given back", func() bool { return stateOf(w, "x") == "" })
+	leasetest.Eventually(t, "it is given back", func() bool { return stateOf(w, "x") == "" })
 	// From here on only acquisitions contain this text.
 	l.LoseAnswersTo("execution_")
 	r, err := s.Put("one", `{"target":"x"}`)
@@ -143,7 +144,7 @@ func TestLostAnswerToAnAcquisitionOfThePool(t *testing.T) {
 	}
 	l.LoseAnswersTo("nothing that anybody says")
 	l.LoseAnswers(false)
-	harness.Eventually(t, "the write goes through, under the lease of the lost answer", func() bool {
+	leasetest.Eventually(t, "the write goes through, under the lease of the lost answer", func() bool {
 		r, err := s.Put("one", `{"target":"x"}`)
 		return err == nil && r.Code == http.StatusCreated
 	})
@@ -254,7 +255,7 @@ func TestEndDoesNotWaitForAnotherHolder(t *testing.T) {
 		r, _ := s.Put("one", `{"target":"x"}`)
 		done <- r
 	}()
-	harness.Eventually(t, "the write is there", func() bool {
+	leasetest.Eventually(t, "the write is there", func() bool {
 		res, err := http.Get("http://" + s.Admin + "/metrics")
 		if err != nil {
 			return false
@@ -357,7 +358,7 @@ func TestOperatorsWordThatDidNotComeThrough(t *testing.T) {
 			t.Errorf("the word came through, so this shows nothing: %v", e)
 		}
 	}
-	harness.Eventually(t, "the word counts", func() bool {
+	leasetest.Eventually(t, "the word counts", func() bool {
 		r, err := s.Put("two", `{"target":"x"}`)
 		if err == nil && r.Code == http.StatusCreated {
 			t.Fatal("the lease was acquired again at once")

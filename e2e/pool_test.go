@@ -17,6 +17,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // stateOf returns the state of a target's lease in the lease store. It is empty when there is no lease.
@@ -60,7 +61,7 @@ func TestWriteOfAWorkerThatKnowsNoLeases(t *testing.T) {
 		t.Errorf("%v %+v", err, r)
 	}
 	// Idle leases are released long before they expire.
-	harness.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
+	leasetest.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
 	a.Wrote("two", `{"target":"x"}`)
 	if w.Stamp("two") != 2 {
 		t.Errorf("written under token %d", w.Stamp("two"))
@@ -120,7 +121,7 @@ func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 			t.Errorf("%s: %v %+v", to, err, r)
 		}
 		n := 0
-		harness.Eventually(t, "it is acquired again", func() bool {
+		leasetest.Eventually(t, "it is acquired again", func() bool {
 			n++
 			r, err := a.Put(fmt.Sprintf("%s-%d", to, n), `{"target":"x"}`)
 			return err == nil && r.Code == http.StatusCreated
@@ -244,7 +245,7 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			if _, err := k.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil); err != nil {
 				t.Error(err)
 			}
-			harness.Eventually(t, "the jobs are back", func() bool {
+			leasetest.Eventually(t, "the jobs are back", func() bool {
 				q, err := w.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil)
 				return err == nil && q.Messages == 3 && q.Consumers == 0
 			})
@@ -268,16 +269,16 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 	a.Wrote("one", `{"target":"x"}`)
 	by, _ := w.Get("one")["fence"].(map[string]any)
 	pooled, _ := by["lease_id"].(string)
-	harness.Eventually(t, "it is in the state file", func() bool {
+	leasetest.Eventually(t, "it is in the state file", func() bool {
 		b, err := os.ReadFile(strings.TrimPrefix(same[0], "FENCERIDER_STATE_FILE="))
 		return err == nil && bytes.Contains(b, []byte(`"lent":true`))
 	})
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := pooling(w, same...)
-	harness.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.Shows(t), kept) })
+	leasetest.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.Shows(t), kept) })
 	// Other sidecars need not wait until the lease expires.
-	harness.Eventually(t, "the lease of the pool is released", func() bool { return w.Inspect(pooled).State == leaseclient.StateReleased })
+	leasetest.Eventually(t, "the lease of the pool is released", func() bool { return w.Inspect(pooled).State == leaseclient.StateReleased })
 	b.Wrote("two", `{"target":"x"}`)
 	if w.Stamp("two") != 2 {
 		t.Errorf("written under token %d", w.Stamp("two"))

@@ -11,6 +11,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
@@ -38,7 +39,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 		}
 	}
 	a.Hit("rabbit.before-send")
-	harness.Eventually(t, "both are accepted", func() bool {
+	leasetest.Eventually(t, "both are accepted", func() bool {
 		n, err := w.Store.InFlight(t.Context(), harness.Target(t, "target"), time.Now().Add(10*time.Second))
 		return err == nil && n == 2
 	})
@@ -49,8 +50,8 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	}
 	// Another sidecar tries to deliver both messages, and puts them into quarantine.
 	b := w.Holding("guarded", "other")
-	harness.Eventually(t, "both are set aside", func() bool { return len(w.Quarantined()) == 2 })
-	harness.Eventually(t, "it is logged", func() bool { return strings.Contains(b.Logs(), `"alert":"quarantined"`) })
+	leasetest.Eventually(t, "both are set aside", func() bool { return len(w.Quarantined()) == 2 })
+	leasetest.Eventually(t, "it is logged", func() bool { return strings.Contains(b.Logs(), `"alert":"quarantined"`) })
 	rows := w.Quarantined()
 	for _, r := range rows {
 		if r["kind"] != "publish" || r["fencing_token"] != 1.0 || !strings.Contains(r["target"].(string), exchange) {

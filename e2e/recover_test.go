@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence/registry"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // epochTokens is the number of fencing tokens in an epoch.
@@ -243,7 +244,7 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	recovered(w)
 	unknown := func(when string) {
 		t.Helper()
-		harness.Eventually(t, "the store is open", func() bool { ok, _ := s.Readiness(); return ok })
+		leasetest.Eventually(t, "the store is open", func() bool { ok, _ := s.Readiness(); return ok })
 		if a := s.Control("/v1/leases/acquire", old); a.Code != http.StatusServiceUnavailable || a.JSON()["code"] != "lease_outcome_unknown" {
 			t.Errorf("%s: %+v", when, a)
 		}
@@ -283,7 +284,7 @@ func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
 			s.Stop()
 			own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
 			b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-			harness.Eventually(t, "somebody is told why", func() bool { return strings.Contains(b.Logs(), "log: its keys contradict each other") })
+			leasetest.Eventually(t, "somebody is told why", func() bool { return strings.Contains(b.Logs(), "log: its keys contradict each other") })
 			if report := recovered(w); report["damaged"] != 1.0 || report["removed"] != 1.0 {
 				t.Errorf("%v", report)
 			}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // policyOf makes the world use a policy by which all documents need the lease of the given target.
@@ -281,7 +282,7 @@ func TestRelockBesideAWorkerOfTheOldLock(t *testing.T) {
 	moved := harness.Meanwhile(t, func() relocked {
 		return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}, "--documents", "worker-first")
 	})
-	harness.Eventually(t, "the move is accepted", func() bool {
+	leasetest.Eventually(t, "the move is accepted", func() bool {
 		_, err := os.Stat(filepath.Join(points, "couch.after-begin.hit"))
 		return err == nil
 	})
@@ -371,7 +372,7 @@ func TestRelockUnderLoad(t *testing.T) {
 			g.Wait()
 		}
 	}
-	harness.Eventually(t, "every document is moved", func() bool {
+	leasetest.Eventually(t, "every document is moved", func() bool {
 		r := relock(w)
 		if r.code > 1 {
 			t.Fatalf("%d %s", r.code, r.stderr)
@@ -462,7 +463,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		harness.Eventually(t, "a page is finished", func() bool { return last() > at })
+		leasetest.Eventually(t, "a page is finished", func() bool { return last() > at })
 		_ = cmd.Process.Signal(sig)
 		r := said(w, cmd, cmd.Wait(), &out, &errs)
 		if at = last(); at == "" || at >= fmt.Sprintf("d-%05d", n-1) {
@@ -533,7 +534,7 @@ func TestRelockThatIsKilledInTheMiddleOfAWrite(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		harness.Eventually(t, "it reaches "+point, func() bool {
+		leasetest.Eventually(t, "it reaches "+point, func() bool {
 			_, err := os.Stat(filepath.Join(points, point+".hit"))
 			return err == nil
 		})
@@ -624,7 +625,7 @@ func TestRelockTellsOfConflictsAndOfLeasesTakenAway(t *testing.T) {
 	points := t.TempDir()
 	harness.MustWrite(t, filepath.Join(points, "couch.before-begin.armed"), "")
 	moved := harness.Meanwhile(t, func() relocked { return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}) })
-	harness.Eventually(t, "it is about to begin", func() bool {
+	leasetest.Eventually(t, "it is about to begin", func() bool {
 		_, err := os.Stat(filepath.Join(points, "couch.before-begin.hit"))
 		return err == nil
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestStaleHolderOfAnExclusiveResult publishes a result as the former holder of a target. The
@@ -49,7 +50,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 		t.Fatal("the holder's own result was refused")
 	}
 	// The next holder would deliver messages that are still in the commit log.
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	a.Signal(syscall.SIGSTOP)
 	b := w.Holding("guarded", "target")
 	a.Signal(syscall.SIGCONT)

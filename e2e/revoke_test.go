@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // leaseOf returns the lease id in an event.
@@ -98,7 +99,7 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 		t.Fatal("a stale publish was confirmed")
 	}
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
-	harness.Eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
+	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
 	adapters := map[any]bool{}
 	for _, e := range audited(t, file, "target_lease_commit_rejected") {
 		adapters[e["adapter"]] = true
@@ -133,7 +134,7 @@ func TestWorkersWordThatItHasStoppedIsShownAndRecorded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Eventually(t, "it is recorded", func() bool {
+	leasetest.Eventually(t, "it is recorded", func() bool {
 		es := audited(t, file, "target_lease_acknowledge")
 		return len(es) == 1 && es[0]["lease_id"] == l.LeaseID && es[0]["code"] == "loss_acknowledged" && es[0]["target_id"] == "target"
 	})

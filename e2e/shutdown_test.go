@@ -15,6 +15,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // begins sends a PUT with only the first part of its body.
@@ -54,12 +55,12 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 		sent = append(sent, d)
 	}
 	s.Signal(syscall.SIGTERM)
-	harness.Eventually(t, "the end has begun", func() bool { return strings.Contains(s.Logs(), `"phase":"tell workers"`) })
+	leasetest.Eventually(t, "the end has begun", func() bool { return strings.Contains(s.Logs(), `"phase":"tell workers"`) })
 	if ok, _ := s.Readiness(); ok {
 		t.Error("it is ready while it ends")
 	}
 	// The sidecar accepts no new connections.
-	harness.Eventually(t, "new connections are refused", func() bool {
+	leasetest.Eventually(t, "new connections are refused", func() bool {
 		c, err := net.Dial("tcp", s.Couch)
 		if err == nil {
 			_ = c.Close()

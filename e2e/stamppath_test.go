@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // stampsAt puts a policy into force whose documents belong to a target, and carry their stamps
@@ -44,7 +45,7 @@ func TestStampsInsideAnotherMemberAreSettledGuardedAndRelocked(t *testing.T) {
 	a.Hit("couch.after-begin")
 	a.Signal(syscall.SIGKILL)
 	b := w.Holding("guarded", "old")
-	harness.Eventually(t, "the write is finished", func() bool {
+	leasetest.Eventually(t, "the write is finished", func() bool {
 		left, err := w.Do(w.Couch.String(), http.MethodGet, "/left", "")
 		return err == nil && left.Code == http.StatusOK
 	})

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // held returns the lease that the sidecar's status shows.
@@ -75,7 +76,7 @@ func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
 	same := []string{"FENCERIDER_STATE_FILE=" + file}
 	a := w.Holding("guarded", "target", same...)
 	before := held(a)
-	harness.Eventually(t, "the lease is on disk", func() bool {
+	leasetest.Eventually(t, "the lease is on disk", func() bool {
 		raw, err := os.ReadFile(file)
 		return err == nil && strings.Contains(string(raw), before["lease_id"].(string))
 	})
@@ -83,7 +84,7 @@ func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
 	<-a.Exited
 	b := w.Holding("guarded", "target")
 	c := w.Start("guarded", append(same, "FENCERIDER_LEASE_TARGET_ID=target")...)
-	harness.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "a lease of before is lost") })
+	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "a lease of before is lost") })
 	if r, err := c.Put("stale", `{}`); err != nil || r.Code != http.StatusForbidden {
 		t.Errorf("%v %+v", err, r)
 	}
@@ -107,7 +108,7 @@ func TestAcquisitionWhoseAnswerIsLostInACrashIsFoundAgain(t *testing.T) {
 	// Only the request after the comparison with the registry has this text.
 	cut.LoseAnswersTo("registry\r\n$40\r\n")
 	a := w.Start("guarded", append(same, "FENCERIDER_VALKEY_URL="+via)...)
-	harness.Eventually(t, "the lease is granted", func() bool { return w.Counter(harness.Target(t, "target")) == 1 })
+	leasetest.Eventually(t, "the lease is granted", func() bool { return w.Counter(harness.Target(t, "target")) == 1 })
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := w.Start("guarded", same...)

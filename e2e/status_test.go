@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestStatusShowsWhatHappens checks the output of `fencerider status`, and the status page in a
@@ -52,7 +53,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	}
 	put("a", leases["target-2"], http.StatusCreated)
 	w.Take(harness.Target(t, "target-2"), leaseclient.StateRevoked)
-	harness.Eventually(t, "the loss is known", func() bool { return len(status()["losses"].([]any)) == 1 })
+	leasetest.Eventually(t, "the loss is known", func() bool { return len(status()["losses"].([]any)) == 1 })
 	put("b", leases["target-2"], http.StatusForbidden)
 	put("c", leases["target-2"], http.StatusForbidden)
 
@@ -100,7 +101,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	}
 	// After the loss of its lease, the command and the page say that the sidecar is not ready.
 	w.Take(harness.Target(t, "target-1"), leaseclient.StateRevoked)
-	harness.Eventually(t, "the command says that it is not ready", func() bool {
+	leasetest.Eventually(t, "the command says that it is not ready", func() bool {
 		n, text := s.Ask("status")
 		return n == 3 && strings.Contains(text, "not ready") && strings.Contains(text, "no lease is held")
 	})
@@ -122,7 +123,7 @@ func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
 		t.Errorf("before the start: %d %s", n, text)
 	}
 	standby.Begin()
-	harness.Eventually(t, "wait names the standby's missing lease", func() bool {
+	leasetest.Eventually(t, "wait names the standby's missing lease", func() bool {
 		n, text := wait(standby, holder.Admin, "1s")
 		return n == 3 && strings.Contains(text, "lease: not held")
 	})

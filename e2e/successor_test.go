@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // startAgain starts the sidecar again with the same settings, addresses and folder, as a supervisor
@@ -30,7 +31,7 @@ func startAgain(s *harness.Sidecar, more ...string) *harness.Sidecar {
 // waits waits until the sidecar says that its worker must be restarted.
 func waits(s *harness.Sidecar) {
 	s.World.T.Helper()
-	harness.Eventually(s.World.T, "the sidecar waits for a new worker", func() bool {
+	leasetest.Eventually(s.World.T, "the sidecar waits for a new worker", func() bool {
 		_, body := s.Readiness()
 		return strings.Contains(body, "must be restarted")
 	})
@@ -170,13 +171,13 @@ func TestFollowEndsAWorkerWithItsLease(t *testing.T) {
 	w := harness.NewWorld(t)
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=8s")
 	f := follows(s)
-	harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
+	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 
 	s.Ended(syscall.SIGKILL)
 	s = startAgain(s)
 	s.Ready()
 	before := len(lives(w))
-	harness.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "sidecar is away") })
+	leasetest.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "sidecar is away") })
 	s.Wrote("same", `{}`)
 	if n := w.Stamp("same"); n != 1 || len(lives(w)) != before {
 		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, lives(w))
@@ -187,10 +188,10 @@ func TestFollowEndsAWorkerWithItsLease(t *testing.T) {
 	b.Wrote("successor", `{}`)
 	b.Stop()
 	s = startAgain(s)
-	harness.Eventually(t, "the next life writes under the next lease", func() bool { return wroteUnder(w, 3) })
+	leasetest.Eventually(t, "the next life writes under the next lease", func() bool { return wroteUnder(w, 3) })
 
 	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	harness.EventuallyIn(t, time.Minute, "and the one after it", func() bool { return wroteUnder(w, 4) })
+	leasetest.EventuallyIn(t, time.Minute, "and the one after it", func() bool { return wroteUnder(w, 4) })
 	oneLease(w)
 	f.Signal(syscall.SIGTERM)
 	f.Status()
@@ -271,7 +272,7 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 			s.Hit(point)
 			// Without the lease in its state file, the next sidecar would repeat the request for it, and get
 			// the same one.
-			harness.Eventually(t, "the state file has the next lease", func() bool {
+			leasetest.Eventually(t, "the state file has the next lease", func() bool {
 				var kept struct{ Leases []json.RawMessage }
 				b, err := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
 				return err == nil && json.Unmarshal(b, &kept) == nil && len(kept.Leases) == 1
@@ -325,10 +326,10 @@ func TestWhatAKilledExecHasLeftIsEnded(t *testing.T) {
 			curl -s -m 5 -o /dev/null -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "${COUCHDB_URL}`+w.DB+`/$life-$n"; sleep 0.1; done' >/dev/null 2>&1 &
 		echo up; wait`, nil, "AUTH="+w.Basic())
 	s.Says(out, "up")
-	harness.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
+	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 	s.Ended(syscall.SIGKILL)
 	s = startAgain(s)
-	harness.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
+	leasetest.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
 	oneLease(w)
 	if !strings.Contains(s.Logs(), "has left processes") {
 		t.Error("nothing is said of what was left")

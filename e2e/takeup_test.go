@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // killedAt starts a write and kills the sidecar at a fail point of it.
@@ -173,7 +174,7 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+via, "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_ARRIVAL_BOUND=4s")
 	k := a.Worker()
 	k.Confirmed("a0")
-	harness.Eventually(t, "a0 has left the log", func() bool { return w.Accepted(harness.Target(t, "target")) == 0 })
+	leasetest.Eventually(t, "a0 has left the log", func() bool { return w.Accepted(harness.Target(t, "target")) == 0 })
 	before := store.Yesterday()
 	// The copy needed a restart of the lease store, which accepts no writes for the arrival bound
 	// afterwards.
@@ -187,7 +188,7 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 	cut.TakeRequests("")
 	cut.Cut()
 	seen := ""
-	harness.Eventually(t, "the message arrives", func() bool {
+	leasetest.Eventually(t, "the message arrives", func() bool {
 		for _, m := range w.Received() {
 			seen += " " + string(m.Body)
 		}
@@ -197,7 +198,7 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 		t.Errorf("arrived:%s", seen)
 	}
 	// New messages come after it.
-	harness.Eventually(t, "the sidecar goes on", func() bool { return !a.Worker().Refused("a3") })
+	leasetest.Eventually(t, "the sidecar goes on", func() bool { return !a.Worker().Refused("a3") })
 }
 
 // TestVersionsFinishWhatEachOtherHasAccepted kills a sidecar of a release after it has accepted a

@@ -87,7 +87,7 @@ func TestBothLegsOverTLS(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			env := append(env[:len(env):len(env)], tc.more...)
 			b := w.Start("guarded", env...)
-			harness.Eventually(t, "readiness says what is wrong with the certificate", func() bool {
+			leasetest.Eventually(t, "readiness says what is wrong with the certificate", func() bool {
 				r, err := http.Get("http://" + b.Admin + "/readyz")
 				if err != nil {
 					return false

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestLateArrivalComesBeforeTheSuccessor kills a sidecar while a message of it is still in the
@@ -60,7 +61,7 @@ func lateArrival(t *testing.T, late amqp091.Publishing) {
 	if ok, err := next.WaitContext(ctx); !ok || err != nil {
 		t.Fatalf("confirmed %v, %v", ok, err)
 	}
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	var got []string
 	commits := map[any]string{}
 	for _, m := range w.Received() {
@@ -81,7 +82,7 @@ func lateArrival(t *testing.T, late amqp091.Publishing) {
 func publishInAlarm(t *testing.T, w *harness.World, b *harness.OwnBroker) {
 	k := w.Holding("guarded", "target").Worker()
 	b.Services("ctl", "set_vm_memory_high_watermark", "0.00001")
-	harness.Eventually(t, "the alarm is on", func() bool {
+	leasetest.Eventually(t, "the alarm is on", func() bool {
 		d, err := k.Publish("waits")
 		if err != nil {
 			t.Fatal(err)
@@ -103,7 +104,7 @@ func publishInAlarm(t *testing.T, w *harness.World, b *harness.OwnBroker) {
 	if ok, err := late.WaitContext(ctx); !ok || err != nil {
 		t.Fatalf("confirmed %v, %v", ok, err)
 	}
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	seen := map[any]bool{}
 	for _, m := range w.Received() {
 		if id := m.Headers[fence.HeaderCommitID]; seen[id] {
@@ -130,7 +131,7 @@ func publishWithoutRight(t *testing.T, w *harness.World) {
 	if e := <-closed; e == nil || e.Code != 403 || !strings.Contains(e.Reason, "payments") {
 		t.Errorf("closed with %v", e)
 	}
-	harness.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
 	if ms := w.Received(); len(ms) > 0 || len(w.Quarantined()) > 0 {
 		t.Errorf("%d messages in the queue, %d in quarantine", len(ms), len(w.Quarantined()))
 	}

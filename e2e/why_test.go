@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // queueWorld is a world whose identities come from the queue example's policy alone.
@@ -39,7 +40,7 @@ func prints(s *harness.Sidecar, command string, texts ...string) (out string) {
 	t := s.World.T
 	t.Helper()
 	defer func() { t.Logf("%s: %s", command, out) }()
-	harness.Eventually(t, fmt.Sprintf("%s prints %q", command, texts), func() bool {
+	leasetest.Eventually(t, fmt.Sprintf("%s prints %q", command, texts), func() bool {
 		_, out = askSocket(s, command)
 		out = strings.Join(strings.Fields(out), " ")
 		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out, text) })
@@ -74,7 +75,7 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	first := harness.Next(t, "the first job", jobsOfA)
 	a.Wrote("page", job)
 	b, jobsOfB := consume()
-	harness.Eventually(t, "the wait is measured", func() bool { return b.Metric("fencerider_target_wait_seconds") > 1.5 })
+	leasetest.Eventually(t, "the wait is measured", func() bool { return b.Metric("fencerider_target_wait_seconds") > 1.5 })
 	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
@@ -127,7 +128,7 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 	other.Hit("rabbit.before-send")
 	other.Acquired(`{"target_id":"target","tenant_id":"secret-tenant"}`)
 	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-	harness.Eventually(t, "the lease store's user sees everything", func() bool {
+	leasetest.Eventually(t, "the lease store's user sees everything", func() bool {
 		_, text := s.Ask("why", "target", "--all-owners")
 		return strings.Count(text, "is held by "+process(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
 	})

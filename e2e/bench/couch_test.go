@@ -18,6 +18,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // benchConns is the number of connections of each peer.
@@ -155,7 +156,7 @@ http {
 			b.Logf("nginx: %s", log.String())
 		}
 	})
-	harness.Eventually(b, "nginx answers", func() bool {
+	leasetest.Eventually(b, "nginx answers", func() bool {
 		res, err := http.Get("http://" + addr + "/")
 		if err != nil {
 			return false

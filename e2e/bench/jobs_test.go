@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -150,7 +151,7 @@ func BenchmarkJobCluster(b *testing.B) {
 		nodes = append(nodes, n)
 	}
 	for _, n := range nodes {
-		harness.EventuallyIn(b, time.Minute, "the cluster is whole", func() bool {
+		leasetest.EventuallyIn(b, time.Minute, "the cluster is whole", func() bool {
 			info, _ := n.Text("CLUSTER", "INFO")
 			return strings.Contains(info, "cluster_state:ok")
 		})

@@ -21,6 +21,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // benchMessages is the number of messages in one round of a peer. At most benchWindow of them are
@@ -53,7 +54,7 @@ func haproxy(b *testing.B, to string) peer {
 			b.Logf("haproxy: %s", log.String())
 		}
 	})
-	harness.Eventually(b, "haproxy listens", func() bool {
+	leasetest.Eventually(b, "haproxy listens", func() bool {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			return false

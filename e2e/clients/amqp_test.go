@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // amqpRun runs a RabbitMQ client through a sidecar, and takes the lease away while the client runs.
@@ -55,7 +56,7 @@ func newAMQPRun(t *testing.T) *amqpRun {
 // takeLease revokes the lease as soon as the queue holds the given number of messages.
 func (r *amqpRun) takeLease(held int) {
 	r.w.T.Helper()
-	harness.Eventually(r.w.T, "what was published is in the queue", func() bool {
+	leasetest.Eventually(r.w.T, "what was published is in the queue", func() bool {
 		q, err := r.w.Channel.QueueDeclarePassive(r.w.Queue, true, false, false, false, nil)
 		if err != nil {
 			r.w.T.Fatal(err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // queueWorker is one of the example workers that take jobs from a queue.
@@ -83,12 +84,12 @@ func countsEveryJob(t *testing.T, k queueWorker) {
 	}
 	for n := range targets {
 		name := fmt.Sprint("t", n)
-		harness.Eventually(t, "every job of "+name+" counts", func() bool {
+		leasetest.Eventually(t, "every job of "+name+" counts", func() bool {
 			r, err := w.Do(w.Bare(), http.MethodGet, "/"+name, "")
 			return err == nil && r.JSON()["count"] == float64(each)
 		})
 	}
-	harness.Eventually(t, "nothing is left in the queue", func() bool { return w.Waiting(w.Queue) == 0 })
+	leasetest.Eventually(t, "nothing is left in the queue", func() bool { return w.Waiting(w.Queue) == 0 })
 	for n := range targets {
 		doc := w.Direct(http.MethodGet, fmt.Sprint("/t", n), "", http.StatusOK).JSON()
 		if rev, _ := doc["_rev"].(string); !strings.HasPrefix(rev, fmt.Sprintf("%d-", each)) {

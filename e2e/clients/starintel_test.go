@@ -15,6 +15,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // actor is a replica of an external actor under `fencerider exec`.
@@ -101,7 +102,7 @@ func replayActors(t *testing.T, policy string) {
 	said := func(text string) *actor {
 		t.Helper()
 		var who *actor
-		harness.Eventually(t, "an actor says "+text, func() bool {
+		leasetest.Eventually(t, "an actor says "+text, func() bool {
 			for _, x := range []*actor{a, b} {
 				if strings.Contains(x.out.String(), text+"\n") {
 					who = x
@@ -147,7 +148,7 @@ func replayActors(t *testing.T, policy string) {
 		other = a
 	}
 	// With an open commit, the successor would wait until the broker has dropped the paused connection.
-	harness.Eventually(t, "the first result has left the commit log", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the first result has left the commit log", func() bool { return !w.Unsettled() })
 	paused.both(syscall.SIGSTOP)
 	target("long", false)
 	other.Says(other.out, "done long")

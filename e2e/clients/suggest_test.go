@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // useSuggestion gives later sidecars the policy that an observing one suggests, and ends that one.
@@ -44,7 +45,7 @@ func TestSuggestionWorksUnedited(t *testing.T) {
 				s.Ready()
 				beginWorker(w, s, k)
 				for n := range 3 {
-					harness.Eventually(t, "a job is done", func() bool {
+					leasetest.Eventually(t, "a job is done", func() bool {
 						a, err := w.Do(w.Bare(), http.MethodGet, fmt.Sprint("/", prefix, n), "")
 						return err == nil && a.Code == http.StatusOK
 					})

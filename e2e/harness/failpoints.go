@@ -3,6 +3,8 @@ package harness
 import (
 	"os"
 	"path/filepath"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Arm makes the sidecar stop at a fail point, once.
@@ -16,7 +18,7 @@ func (s *Sidecar) Arm(point string) {
 // Hit waits until the sidecar has stopped at the point.
 func (s *Sidecar) Hit(point string) {
 	s.World.T.Helper()
-	Eventually(s.World.T, "the sidecar reaches "+point, func() bool {
+	leasetest.Eventually(s.World.T, "the sidecar reaches "+point, func() bool {
 		_, err := os.Stat(filepath.Join(s.Points, point+".hit"))
 		return err == nil
 	})

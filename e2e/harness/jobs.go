@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // WithJobs gives the world a queue of jobs, and a policy by which each job gets the lease of its target.
@@ -55,7 +56,7 @@ func (w *World) QueueJobs(targets ...string) {
 			w.T.Fatal(err)
 		}
 	}
-	EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.Waiting(w.jobQueue()) == len(targets) })
+	leasetest.EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.Waiting(w.jobQueue()) == len(targets) })
 }
 
 // JobWorker does whole jobs. It reads the target's document of 1 KiB, counts its member "jobs" up, writes it,
@@ -213,7 +214,7 @@ return sum`).Numkeys(0).Arg("{"+w.Namespace+":*").Build()).AsInt64()
 func (w *World) Released(targets ...string) {
 	w.T.Helper()
 	for _, name := range targets {
-		EventuallyIn(w.T, time.Minute, name+" is released", func() bool {
+		leasetest.EventuallyIn(w.T, time.Minute, name+" is released", func() bool {
 			_, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: Target(w.T, name), Deadline: time.Now().Add(time.Minute)})
 			return leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 		})

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Sidecar is one running sidecar.
@@ -144,7 +146,7 @@ func (s *Sidecar) Readiness() (bool, string) {
 // Ready waits until the sidecar is ready.
 func (s *Sidecar) Ready() {
 	s.World.T.Helper()
-	Eventually(s.World.T, "the sidecar is ready", func() bool {
+	leasetest.Eventually(s.World.T, "the sidecar is ready", func() bool {
 		select {
 		case <-s.Exited:
 			s.World.T.Fatalf("sidecar ended: %v\n%s", s.Err, s.Logs())
@@ -166,7 +168,7 @@ func (w *World) Execs(target, script string, flags []string, more ...string) (*S
 // Says waits until the output of the worker contains a text.
 func (s *Sidecar) Says(out *Output, text string) {
 	s.World.T.Helper()
-	Eventually(s.World.T, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
+	leasetest.Eventually(s.World.T, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
 }
 
 // Status waits for the end of the sidecar and returns its exit status.

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/valkey-io/valkey-go"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // OwnStore is a Valkey that only one test uses. The test can kill it and change its data.
@@ -83,7 +85,7 @@ func (s *OwnStore) Start() {
 	if err := s.Cmd.Start(); err != nil {
 		s.T.Fatal(err)
 	}
-	Eventually(s.T, "the lease store answers", func() bool { return s.Ask("PING") == nil })
+	leasetest.Eventually(s.T, "the lease store answers", func() bool { return s.Ask("PING") == nil })
 }
 
 // Kill ends the server with SIGKILL.

@@ -25,26 +25,6 @@ func Until(t testing.TB, events <-chan map[string]any, name string) map[string]a
 	}
 }
 
-// Eventually repeats f until it returns true, for up to 40 seconds.
-func Eventually(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	EventuallyIn(t, 40*time.Second, what, f)
-}
-
-// EventuallyIn repeats f until it returns true, and fails the test after the given time. The pauses grow,
-// since most of what tests wait for takes seconds, and a look at a sidecar's readiness has all servers work.
-func EventuallyIn(t testing.TB, most time.Duration, what string, f func() bool) {
-	t.Helper()
-	limit := time.After(most)
-	for pause := 10 * time.Millisecond; !f(); pause = min(pause*3/2, 200*time.Millisecond) {
-		select {
-		case <-time.After(pause):
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // Next waits for a value from a channel, and fails the test when none comes in time.
 func Next[T any](t testing.TB, what string, from <-chan T) T {
 	t.Helper()

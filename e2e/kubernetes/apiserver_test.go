@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // cluster is a private control plane without nodes. Its commands run in a temporary folder, which is also their home, so
@@ -72,7 +73,7 @@ func (c cluster) run(script string) string {
 
 func (c cluster) await(script string) {
 	c.t.Helper()
-	harness.EventuallyIn(c.t, 3*time.Minute, script, func() bool { return c.command(script).Run() == nil })
+	leasetest.EventuallyIn(c.t, 3*time.Minute, script, func() bool { return c.command(script).Run() == nil })
 }
 
 func (c cluster) list(what string) []object {
@@ -83,7 +84,7 @@ func (c cluster) list(what string) []object {
 // pod waits for a pod that has the label, and whose first container has the image.
 func (c cluster) pod(label, image string) (found object) {
 	c.t.Helper()
-	harness.Eventually(c.t, "a pod with "+label+" and "+image, func() bool {
+	leasetest.Eventually(c.t, "a pod with "+label+" and "+image, func() bool {
 		return slices.ContainsFunc(c.list("pods -l "+label), func(o object) bool {
 			found = o
 			return slices.Concat(o.Spec.InitContainers, o.Spec.Containers)[0].Image == image

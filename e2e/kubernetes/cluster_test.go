@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 const firstImage, secondImage = "registry.example.com/fencerider:1", "registry.example.com/fencerider:2"
@@ -112,7 +113,7 @@ func (c cluster) createExamples() {
 		c.t.Errorf("the notes of a second release are\n%s", notes)
 	}
 	c.run("helm upgrade own deploy/helm/example --set fencerider.config.FENCERIDER_LOG_LEVEL=debug")
-	harness.Eventually(c.t, "new settings start a new pod", func() bool { return len(c.list("replicasets -l app=own")) == 2 })
+	leasetest.Eventually(c.t, "new settings start a new pod", func() bool { return len(c.list("replicasets -l app=own")) == 2 })
 }
 
 // compareRender holds the tests that run without Helm to what Helm does.

@@ -14,6 +14,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // These types have the fields of objects that the tests read.
@@ -151,7 +152,7 @@ func (p pod) start(c container, probes ...probe) (stop func()) {
 		r, err := http.NewRequest(http.MethodGet, address, nil)
 		check(p.t, err)
 		r.Header.Set("User-Agent", "kube-probe/1.29")
-		harness.Eventually(p.t, "the probe "+address, func() bool {
+		leasetest.Eventually(p.t, "the probe "+address, func() bool {
 			a, err := p.Send(r)
 			return err == nil && a.Code == http.StatusOK
 		})
@@ -191,7 +192,7 @@ func (n *node) work(s spec, target string) {
 	defer p.start(sidecar, sidecar.StartupProbe, sidecar.LivenessProbe, sidecar.ReadinessProbe)()
 	defer p.start(worker, worker.StartupProbe, worker.LivenessProbe)()
 	check(n.t, n.Channel.PublishWithContext(n.t.Context(), "", n.Queue, false, false, amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, target)}))
-	harness.Eventually(n.t, "a stamped result for "+target, func() bool {
+	leasetest.Eventually(n.t, "a stamped result for "+target, func() bool {
 		a, err := n.Do(n.Bare(), http.MethodGet, "/"+target, "")
 		return err == nil && harness.StampToken(a) > 0
 	})

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Celery runs with the example's policy, its default control messages and the user of the setup script. Its
@@ -41,7 +42,7 @@ func TestCeleryRecipe(t *testing.T) {
 		append(env, "FENCERIDER_AMQP_URL="+limited.String(), "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCH_LOGIN=sidecar")...)
 	defer s.Stop()
 	run(append(env, "AMQP_URL="+w.AMQP.String(), "COUCHDB_URL="+w.Bare()), harness.Python, producer, page, node)
-	harness.Eventually(t, "each of the six tasks has counted", func() bool {
+	leasetest.Eventually(t, "each of the six tasks has counted", func() bool {
 		a, err := w.Do(w.Bare(), http.MethodGet, "/"+url.PathEscape(page), "")
 		return err == nil && a.JSON()["count"] == 6.0 && harness.StampToken(a) > 0
 	})

@@ -21,6 +21,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestExamplesAreShort(t *testing.T) {
@@ -146,7 +147,7 @@ func (x *example) asChild() {
 	run := func(token, from int64) (*harness.Sidecar, *harness.Output) {
 		out := &harness.Output{}
 		s := x.StartWith("guarded", out, append([]string{"exec", "--"}, x.command...), env...)
-		harness.Eventually(x.T, fmt.Sprintf("the worker counts under token %d", token), func() bool {
+		leasetest.Eventually(x.T, fmt.Sprintf("the worker counts under token %d", token), func() bool {
 			select {
 			case <-s.Exited:
 				x.T.Fatalf("it ended: %v\n%s\n%s", s.Err, out, s.Logs())
@@ -219,7 +220,7 @@ func (x *example) start(document string, env ...string) (*exec.Cmd, *harness.Out
 func (x *example) begin(document string, env ...string) (*exec.Cmd, *harness.Output) {
 	x.T.Helper()
 	cmd, out := x.start(document, env...)
-	harness.Eventually(x.T, "the worker counts in "+document, func() bool {
+	leasetest.Eventually(x.T, "the worker counts in "+document, func() bool {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d/exe", cmd.Process.Pid)); err != nil {
 			x.T.Fatalf("it ended\n%s", out)
 		}

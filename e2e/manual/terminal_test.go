@@ -14,6 +14,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // terminal runs commands as the manual prints them, with this test's servers and names in place of those in the text. Its
@@ -110,7 +111,7 @@ func (x *terminal) send(body string) {
 // stamped waits until a document has a stamp and a text.
 func (x *terminal) stamped(document, text string) {
 	x.T.Helper()
-	harness.Eventually(x.T, document+" is written as the manual says", func() bool {
+	leasetest.Eventually(x.T, document+" is written as the manual says", func() bool {
 		a, err := x.Do(x.Bare(), http.MethodGet, "/"+document, "")
 		return err == nil && a.Code == http.StatusOK && harness.StampToken(a) > 0 && strings.Contains(a.Body, text)
 	})
@@ -159,7 +160,7 @@ func (s *script) stop() {
 func (s *script) says(texts ...string) {
 	s.t.Helper()
 	for _, text := range texts {
-		harness.Eventually(s.t, "the output has "+text, func() bool { return strings.Contains(s.out.String(), text) })
+		leasetest.Eventually(s.t, "the output has "+text, func() bool { return strings.Contains(s.out.String(), text) })
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 const (
@@ -118,7 +119,7 @@ func startClusters(t *testing.T) *clusters {
 	}
 	first := c.nodes["couchdb"][0].addr
 	for _, path := range []string{"/_node/_local/_nodes/couch1@127.0.0.1", "/_node/_local/_nodes/couch2@127.0.0.1"} {
-		harness.EventuallyIn(t, nodeStart, "PUT "+path, func() bool {
+		leasetest.EventuallyIn(t, nodeStart, "PUT "+path, func() bool {
 			code := c.request(t.Context(), "admin", http.MethodPut, first+path, "{}").Code
 			return code == http.StatusCreated || code == http.StatusConflict
 		})
@@ -222,17 +223,17 @@ func (c *clusters) heal(t testing.TB) {
 		}
 	}
 	for i := range clusterSize {
-		harness.EventuallyIn(t, nodeStart, "RabbitMQ runs", func() bool { return strings.Contains(c.nodes["rabbitmq"][i].output(), "completed with") })
-		harness.EventuallyIn(t, nodeStart, "a node of CouchDB sees all others", func() bool {
+		leasetest.EventuallyIn(t, nodeStart, "RabbitMQ runs", func() bool { return strings.Contains(c.nodes["rabbitmq"][i].output(), "completed with") })
+		leasetest.EventuallyIn(t, nodeStart, "a node of CouchDB sees all others", func() bool {
 			// The answer lists the nodes that are connected, and those that should be.
 			return strings.Count(c.request(context.Background(), "admin", http.MethodGet, c.nodes["couchdb"][i].addr+"/_membership", "").Body, "@") == 2*clusterSize
 		})
-		harness.EventuallyIn(t, nodeStart, "a sentinel sees all others", func() bool {
+		leasetest.EventuallyIn(t, nodeStart, "a sentinel sees all others", func() bool {
 			info := c.valkey(c.sentinels[i], "info", "sentinel")
 			return strings.Contains(info, "slaves=2,sentinels=3") && strings.Contains(info, "sentinel_tilt:0")
 		})
 	}
-	harness.EventuallyIn(t, nodeStart, "Valkey has two replicas", func() bool { return c.primary(2, -1) >= 0 })
+	leasetest.EventuallyIn(t, nodeStart, "Valkey has two replicas", func() bool { return c.primary(2, -1) >= 0 })
 }
 
 // primary returns the node of Valkey that is a primary with so many replicas, or -1. It does not ask

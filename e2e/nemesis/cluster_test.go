@@ -16,6 +16,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 const (
@@ -79,13 +80,13 @@ func (w *clusterWorld) at(node int) []string {
 func (w *clusterWorld) fail(server string, node int, sig syscall.Signal, then func()) {
 	w.T.Helper()
 	if server == "valkey" {
-		harness.Eventually(w.T, "Valkey has a primary", func() bool { node = w.c.primary(2, -1); return node >= 0 })
+		leasetest.Eventually(w.T, "Valkey has a primary", func() bool { node = w.c.primary(2, -1); return node >= 0 })
 	}
 	w.c.nodes[server][node].signal(sig)
 	then()
 	start := time.Now()
 	for i, n := range w.c.nodes[server] {
-		harness.EventuallyIn(w.T, nodeStart, "a direct client writes to "+server, func() bool {
+		leasetest.EventuallyIn(w.T, nodeStart, "a direct client writes to "+server, func() bool {
 			ctx, cancel := context.WithTimeout(w.T.Context(), 5*time.Second)
 			defer cancel()
 			switch {
@@ -108,7 +109,7 @@ func (w *clusterWorld) fail(server string, node int, sig syscall.Signal, then fu
 func (w *clusterWorld) progress(limit time.Duration, what string, done func() bool) {
 	w.T.Helper()
 	start := time.Now()
-	harness.EventuallyIn(w.T, limit, what, done)
+	leasetest.EventuallyIn(w.T, limit, what, done)
 	took := time.Since(start)
 	if w.T.Logf("%s after another %.1f s", what, took.Seconds()); took > limit {
 		w.T.Errorf("%s later than after %v", what, limit)
@@ -118,7 +119,7 @@ func (w *clusterWorld) progress(limit time.Duration, what string, done func() bo
 // fenced heals the clusters, and returns the messages that came through sidecars.
 func (w *clusterWorld) fenced() (out []amqp091.Delivery) {
 	w.c.heal(w.T)
-	harness.Eventually(w.T, "the commit log is empty", func() bool { return w.Accepted(harness.Target(w.T, "target")) == 0 })
+	leasetest.Eventually(w.T, "the commit log is empty", func() bool { return w.Accepted(harness.Target(w.T, "target")) == 0 })
 	w.On(&harness.OwnBroker{URL: w.AMQP})
 	for _, m := range w.Received() {
 		if m.Type != "direct" {
@@ -137,7 +138,7 @@ func (w *clusterWorld) handover(server string) {
 	}
 	a := w.Holding("guarded", "target", w.at(1)...)
 	old := w.publisher(a.AMQP)
-	harness.Eventually(t, "the holder publishes", func() bool { return old.publish(ctx, amqp091.Publishing{Body: []byte("a0")}) })
+	leasetest.Eventually(t, "the holder publishes", func() bool { return old.publish(ctx, amqp091.Publishing{Body: []byte("a0")}) })
 	a.Arm("rabbit.before-send")
 	a.Arm("couch.after-begin")
 	go old.publish(ctx, amqp091.Publishing{Body: []byte("a1")})

@@ -108,7 +108,7 @@ func (p *jobReplica) signalAll(sig syscall.Signal) {
 
 // restartSidecar waits for the end of the sidecar and starts the next one.
 func (p *jobReplica) restartSidecar() {
-	harness.Eventually(p.c.t, "the sidecar of "+p.name+" ends", func() bool { return hasExited(p.s) })
+	leasetest.Eventually(p.c.t, "the sidecar of "+p.name+" ends", func() bool { return hasExited(p.s) })
 	p.startSidecar()
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 const (
@@ -67,7 +68,7 @@ func newJobCampaign(t *testing.T, build string) *jobCampaign {
 	for _, p := range c.replicas {
 		c.start(p)
 	}
-	harness.Eventually(t, "every worker consumes", func() bool {
+	leasetest.Eventually(t, "every worker consumes", func() bool {
 		q, err := w.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil)
 		return err == nil && q.Consumers >= len(c.replicas)
 	})
@@ -200,7 +201,7 @@ func (c *jobCampaign) besideBusyTarget() {
 func (c *jobCampaign) prolong(p *jobReplica) (long jobRun, finish func()) {
 	from := len(c.h.journal)
 	harness.MustWrite(c.t, filepath.Join(c.dir, p.name+".stall"), "")
-	harness.EventuallyIn(c.t, 2*longestJob, p.name+" takes a job", func() bool {
+	leasetest.EventuallyIn(c.t, 2*longestJob, p.name+" takes a job", func() bool {
 		c.sendToAll()
 		return c.within(2*time.Second, func() bool {
 			return slices.ContainsFunc(c.h.journal[from:], func(e jobEvent) bool {

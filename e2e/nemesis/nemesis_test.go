@@ -775,7 +775,7 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	cancel()
 	workers.Wait()
 	if c.slots[0].build == "guarded" {
-		harness.Eventually(c.t, "everybody is ready and everything accepted is settled", func() bool {
+		leasetest.Eventually(c.t, "everybody is ready and everything accepted is settled", func() bool {
 			c.tend()
 			for _, p := range c.slots {
 				if ok, _ := p.now().Readiness(); !ok {

@@ -17,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // lockOf and leaseIn return the lock key and the lease id in a message's stamp.
@@ -212,7 +213,7 @@ func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
 		}
 		b.Start()
 		before := l.total.Load()
-		harness.Eventually(b.T, "messages are confirmed again", func() bool { return l.total.Load() > before || ctx.Err() != nil })
+		leasetest.Eventually(b.T, "messages are confirmed again", func() bool { return l.total.Load() > before || ctx.Err() != nil })
 		l.did(fault)
 		l.restarts.Add(-1)
 	}
@@ -256,7 +257,7 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 	g.Wait()
 	if build == "guarded" {
 		sweeper := w.Holding(build, "sweeper")
-		harness.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
+		leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
 		sweeper.Stop()
 		if rows := w.Quarantined(); len(rows) > 0 {
 			t.Errorf("%d commits are in quarantine", len(rows))

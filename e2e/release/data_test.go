@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestReleasedDataOpens opens the stored data of each release with the present version. This
@@ -85,19 +86,19 @@ func openData(t *testing.T, release string) {
 		t.Errorf("a document of before cannot be written: %v %+v", err, r)
 	}
 	b.Stop()
-	harness.Eventually(t, "the document arrives", func() bool {
+	leasetest.Eventually(t, "the document arrives", func() bool {
 		r, err := w.Do(w.Couch.String(), http.MethodGet, "/open", "")
 		return err == nil && r.Code == http.StatusOK && strings.Contains(r.Body, "on its way")
 	})
 	var arrived []amqp091.Delivery
-	harness.Eventually(t, "the message arrives", func() bool {
+	leasetest.Eventually(t, "the message arrives", func() bool {
 		arrived = append(arrived, w.Received()...)
 		return len(arrived) > 0
 	})
 	if len(arrived) != 1 || string(arrived[0].Body) != "on its way" || harness.Token(arrived[0]) != 1 || w.Stamp("open") != 1 {
 		t.Errorf("the document has token %d, and there are %s", w.Stamp("open"), harness.Bodies(arrived))
 	}
-	harness.Eventually(t, "the log is empty", func() bool { return !strings.Contains(view(w, t, a, []string{"log", "list"}), "commit_id") })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !strings.Contains(view(w, t, a, []string{"log", "list"}), "commit_id") })
 
 	// The next lease of every lock has a higher fencing token.
 	for _, target := range []string{"held", "expired", "revoked", "released", "aside"} {

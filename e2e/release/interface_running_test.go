@@ -21,6 +21,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // observed collects lines about a running version, by the file of the recorded interface to which
@@ -199,7 +200,7 @@ func runningOf(t *testing.T, p harness.Program) observed {
 	x.hear("passive")
 	does([]string{control}, "passive", "--off")
 	x.hear("active")
-	harness.Eventually(t, "the state file has both leases", func() bool {
+	leasetest.Eventually(t, "the state file has both leases", func() bool {
 		b, _ := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
 		return strings.Count(string(b), "lease_id") == 2
 	})
@@ -260,12 +261,12 @@ func runningOf(t *testing.T, p harness.Program) observed {
 	<-db.Taken()
 	o.file(t, "state", filepath.Join(a.Dir, "s", "state.json"))
 	a.Signal(syscall.SIGKILL)
-	harness.Eventually(t, "the write is finished", func() bool {
+	leasetest.Eventually(t, "the write is finished", func() bool {
 		r, err := w.Do(w.Couch.String(), http.MethodGet, "/held", "")
 		return err == nil && r.Code == http.StatusOK
 	})
 	// The metric changes after the write has arrived.
-	harness.Eventually(t, "the settlement is counted", func() bool { return o.metrics(t, s)["fencerider_commits_settled_total"] != nil })
+	leasetest.Eventually(t, "the settlement is counted", func() bool { return o.metrics(t, s)["fencerider_commits_settled_total"] != nil })
 	s.Signal(syscall.SIGTERM)
 	x.hear("shutting_down")
 	// A second signal would end the sidecar at once.

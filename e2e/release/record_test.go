@@ -15,6 +15,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Names in the stored data of a release. They must be the same in every run.
@@ -194,7 +195,7 @@ rabbit:
 	if err := w.Channel.ExchangeDelete(storedExchange, false, false); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "the message is set aside", func() bool { return len(w.Quarantined()) == 1 })
+	leasetest.Eventually(t, "the message is set aside", func() bool { return len(w.Quarantined()) == 1 })
 
 	// A sidecar is killed after it has accepted a document and a message, and before they arrive.
 	couch, couchURL := harness.Link(t, w.Couch)
@@ -239,7 +240,7 @@ rabbit:
 	}
 	harness.MustWrite(t, d.file("time"), strconv.FormatInt(at.Unix(), 10))
 	store.Do("BGREWRITEAOF")
-	harness.Eventually(t, "the lease store has rewritten its file", func() bool {
+	leasetest.Eventually(t, "the lease store has rewritten its file", func() bool {
 		info, err := store.Text("INFO", "persistence")
 		return err == nil && strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0") && !strings.Contains(info, "aof_last_rewrite_time_sec:-1")
 	})

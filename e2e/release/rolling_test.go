@@ -18,6 +18,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestOneVersionFinishesWhatAnotherHasAccepted kills a sidecar after it has accepted a document and
@@ -63,7 +64,7 @@ func TestOneVersionFinishesWhatAnotherHasAccepted(t *testing.T) {
 // idle waits until the namespace has no open commits.
 func idle(w *harness.World) {
 	w.T.Helper()
-	harness.Eventually(w.T, "everything that was accepted is finished", func() bool {
+	leasetest.Eventually(w.T, "everything that was accepted is finished", func() bool {
 		out, err := w.Command(nil, "log", "list", "--json").Output()
 		return err == nil && strings.TrimSpace(string(out)) == "[]"
 	})

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // markers reads the markers of the namespace.
@@ -91,7 +92,7 @@ func TestUpgradeOfANamespace(t *testing.T) {
 	if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || markers(w)["0 format"] != "" {
 		t.Errorf("the dry run says %q, and the markers are %v", out, markers(w))
 	}
-	harness.Eventually(t, "the release's sidecar is counted, and its lease is shown", func() bool {
+	leasetest.Eventually(t, "the release's sidecar is counted, and its lease is shown", func() bool {
 		out := harness.Must(t, later.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "why", "one"))
 		return strings.Contains(out, "1 further process is connected") && strings.Contains(out, "one is held by instance_")
 	})
