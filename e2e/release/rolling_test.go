@@ -83,14 +83,34 @@ type journal struct {
 	Writes []entry `json:"writes"`
 }
 
+// agenda has how often each thing must still happen in a rolling update. The workers go on until it is
+// empty, so a slow machine tests as much as a fast one.
+type agenda struct {
+	mu   sync.Mutex
+	left map[string]int
+}
+
+func (a *agenda) happened(what string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.left[what]--; a.left[what] <= 0 {
+		delete(a.left, what)
+	}
+}
+
+func (a *agenda) empty() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.left) == 0
+}
+
 // roller is a worker in the rolling update. Its sidecar has one of the two versions.
 type roller struct {
 	w     *harness.World
 	s     *harness.Sidecar
 	build string
 	name  string
-	// refused counts the writes that were refused, since the lease was lost.
-	refused int
+	ahead *agenda
 
 	// written and sent are the ids of acknowledged document writes and messages.
 	written, sent []string
@@ -135,10 +155,14 @@ func (r *roller) write(ch *amqp091.Channel, target, lease string, token int64, n
 	case err != nil:
 	case a.Code == http.StatusCreated:
 		r.written = append(r.written, e.ID)
+		r.ahead.happened("write")
+		if last := len(doc.Writes) - 2; last >= 0 && doc.Writes[last].Build != r.build {
+			r.ahead.happened("takeover by " + r.build)
+		}
 	case a.Code == http.StatusForbidden:
 		// The message is published all the same. A document can be refused because of its stamp, a
 		// message only because of the lease.
-		r.refused++
+		r.ahead.happened("refusal by " + r.build)
 		counts = false
 	}
 	d, err := ch.PublishWithDeferredConfirm("", r.w.Queue, false, false, amqp091.Publishing{
@@ -151,20 +175,24 @@ func (r *roller) write(ch *amqp091.Channel, target, lease string, token int64, n
 	defer cancel()
 	if ok, err := d.WaitContext(ctx); err == nil && ok {
 		r.sent = append(r.sent, e.ID)
+		r.ahead.happened("message")
 	}
 	return counts
 }
 
-// work acquires the targets in turn until the time is over. During every third lease its sidecar is
+// work acquires the targets in turn until the agenda is empty. During every third lease its sidecar is
 // stopped until the lease has expired, so the worker does not know of the loss.
 func (r *roller) work(ch *amqp091.Channel, targets []string, end time.Time) {
-	for n, held := 0, 0; time.Now().Before(end); {
-		target := targets[held%len(targets)]
-		held++
+	for n, turn, held := 0, 0, 0; !r.ahead.empty() && time.Now().Before(end); turn++ {
+		target := targets[turn%len(targets)]
 		lease, token := r.acquire(target)
-		for i := 0; lease != "" && i < 8; i++ {
+		if lease == "" {
+			continue
+		}
+		held++
+		for i := range 4 {
 			n++
-			if i == 4 && held%3 == 0 {
+			if i == 2 && held%3 == 1 {
 				r.s.Signal(syscall.SIGSTOP)
 				<-time.After(2 * time.Second)
 				r.s.Signal(syscall.SIGCONT)
@@ -187,19 +215,23 @@ func TestRollingUpdateUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, release := range harness.Releases(t) {
 		t.Run(release, func(t *testing.T) {
-			w := harness.NewWorldOf(t, release)
+			t.Parallel()
+			w, present := harness.NewWorldOf(t, release), harness.Present().Build
+			ahead := &agenda{left: map[string]int{
+				"write": 40, "message": 40, "takeover by " + release: 2, "takeover by " + present: 2, "refusal by " + release: 1, "refusal by " + present: 1,
+			}}
 			targets := []string{"one", "two"}
 			for _, target := range targets {
 				w.Direct(http.MethodPut, "/"+target, `{"writes":[]}`, http.StatusCreated)
 			}
 			var rollers []*roller
 			var work sync.WaitGroup
-			for i, build := range []string{release, harness.Present().Build, release, harness.Present().Build} {
-				r := &roller{w: w, s: w.Start(build), build: build, name: fmt.Sprintf("w%d", i)}
+			for i, build := range []string{release, present, release, present} {
+				r := &roller{w: w, s: w.Start(build), build: build, name: fmt.Sprintf("w%d", i), ahead: ahead}
 				r.s.Ready()
 				rollers = append(rollers, r)
 			}
-			end := time.Now().Add(12 * time.Second)
+			end := time.Now().Add(3 * time.Minute)
 			for _, r := range rollers {
 				ch := r.s.Worker().Channel
 				work.Go(func() { r.work(ch, targets, end) })
@@ -208,11 +240,9 @@ func TestRollingUpdateUnderLoad(t *testing.T) {
 			idle(w)
 
 			var written, sent, kept []string
-			refused := 0
 			for _, r := range rollers {
-				written, sent, refused = append(written, r.written...), append(sent, r.sent...), refused+r.refused
+				written, sent = append(written, r.written...), append(sent, r.sent...)
 			}
-			changes := make(map[[2]string]int)
 			for _, target := range targets {
 				var doc journal
 				if err := json.Unmarshal([]byte(w.Direct(http.MethodGet, "/"+target, "", http.StatusOK).Body), &doc); err != nil {
@@ -225,8 +255,6 @@ func TestRollingUpdateUnderLoad(t *testing.T) {
 					}
 					if before := doc.Writes[i-1]; e.Token < before.Token {
 						t.Errorf("%s: %v was written after %v", target, e, before)
-					} else if e.Token > before.Token {
-						changes[[2]string{before.Build, e.Build}]++
 					}
 				}
 			}
@@ -253,10 +281,8 @@ func TestRollingUpdateUnderLoad(t *testing.T) {
 					t.Errorf("the confirmed message %s is lost", id)
 				}
 			}
-			t.Logf("%d writes, %d messages, %d refused, leases changed hands: %v", len(written), len(sent), refused, changes)
-			old, current := release, harness.Present().Build
-			if changes[[2]string{old, current}] == 0 || changes[[2]string{current, old}] == 0 || refused == 0 || len(sent) == 0 {
-				t.Error("the versions have not taken over from each other, or nobody came too late")
+			if !ahead.empty() {
+				t.Errorf("still to happen after %d writes: %v", len(written), ahead.left)
 			}
 		})
 	}
