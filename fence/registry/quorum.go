@@ -5,35 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"net/http"
 
 	"github.com/go-kivik/kivik/v4"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
-
-var errTooFewNodes = errors.New("fewer nodes than needed have taken the write")
-
-// quorum turns the answer of a cluster that a write is on fewer nodes than it
-// should be into a failure, and bounds answers.
-type quorum struct{ next http.RoundTripper }
-
-func (q quorum) RoundTrip(req *http.Request) (*http.Response, error) {
-	res, err := q.next.RoundTrip(req)
-	if err != nil {
-		return nil, err
-	}
-	if res.StatusCode == http.StatusAccepted {
-		_ = res.Body.Close()
-		return nil, errTooFewNodes
-	}
-	res.Body = struct {
-		io.Reader
-		io.Closer
-	}{io.LimitReader(res.Body, maxAnswer), res.Body}
-	return res, nil
-}
 
 // checkDatabase asks for the database, makes it where it is not there, and notes how many copies
 // the server keeps of each document.

@@ -95,7 +95,7 @@ func Open(o Options) (*Registry, error) {
 	if o.Transport != nil {
 		way = o.Transport(way)
 	}
-	options := []kivik.Option{couchdb.OptionHTTPClient(&http.Client{Transport: quorum{way}}), couchdb.OptionNoRequestCompression()}
+	options := []kivik.Option{couchdb.OptionHTTPClient(&http.Client{Transport: transport{way}}), couchdb.OptionNoRequestCompression()}
 	if o.URL.User != nil {
 		password, _ := o.URL.User.Password()
 		options = append(options, couchdb.BasicAuth(o.URL.User.Username(), password))
