@@ -236,6 +236,16 @@ func compare(w *harness.World, b *testing.B, peers []*peer, n, want int, request
 	})
 }
 
+// speeds returns the speed of one peer as a ratio to another one's, for each round, the least first.
+func speeds(of, to *peer) []float64 {
+	ratios := make([]float64, len(of.took))
+	for i := range ratios {
+		ratios[i] = to.took[i].Seconds() / of.took[i].Seconds()
+	}
+	slices.Sort(ratios)
+	return ratios
+}
+
 // rounds runs work of n units with every peer in turn. It reports the speed of the last peer as a
 // ratio to each other one: the median of all rounds, the least and the most.
 func rounds(b *testing.B, peers []*peer, n int, unit string, work func(p *peer, round int)) {
@@ -257,11 +267,7 @@ func rounds(b *testing.B, peers []*peer, n int, unit string, work func(p *peer, 
 	}
 	mine := peers[len(peers)-1]
 	for _, p := range peers[:len(peers)-1] {
-		ratios := make([]float64, round)
-		for i := range ratios {
-			ratios[i] = p.took[i].Seconds() / mine.took[i].Seconds()
-		}
-		slices.Sort(ratios)
+		ratios := speeds(mine, p)
 		b.ReportMetric(ratios[round/2], "of_"+p.name)
 		b.ReportMetric(ratios[0], "of_"+p.name+"_least")
 		b.ReportMetric(ratios[round-1], "of_"+p.name+"_most")

@@ -51,25 +51,28 @@ func storeMicros(b *testing.B, store *harness.OwnStore) float64 {
 	return 1e6 * (figure(b, store, "used_cpu_user") + figure(b, store, "used_cpu_sys"))
 }
 
-// BenchmarkJobs compares whole jobs through a sidecar with the same worker that takes a bare lock for each job.
+// BenchmarkJobs compares whole jobs through a sidecar with the same worker that takes a bare lock for each job,
+// and with the floor of the protocol.
 func BenchmarkJobs(b *testing.B) {
 	w := harness.NewWorld(b)
 	w.WithJobs()
 	s := jobSidecar(w)
+	couch, broker := haproxy(b, w.Couch.Host), haproxy(b, w.AMQP.Host)
 	for _, row := range []struct {
 		consumers, jobs int
 		kind            string
 	}{{1, 60, "new"}, {1, 60, "known"}, {1, 60, "same"}, {16, 240, "new"}, {16, 240, "known"}} {
 		bare := w.JobWorker(w.Couch.Host, w.AMQP.Host, row.consumers)
-		bare.Around = func(target string, job func() error) error {
-			key := w.Namespace + ":bare:" + target
-			if err := w.Admin.Do(b.Context(), w.Admin.B().Set().Key(key).Value(target).Nx().PxMilliseconds(30_000).Build()).Error(); err != nil {
+		bare.Around = func(target string, job harness.Job) error {
+			if err := bareLock(w, target); err != nil {
 				return err
 			}
-			return errors.Join(job(), bareRelease.Exec(b.Context(), w.Admin, []string{key}, []string{target}).Error())
+			return errors.Join(job(nil), bareUnlock(w, target))
 		}
-		peers := []*peer{{name: "bare-lock"}, {name: "sidecar", pids: []int{s.Cmd.Process.Pid}}}
-		for i, k := range []*harness.JobWorker{bare, w.JobWorker(s.Couch, s.AMQP, row.consumers)} {
+		least := w.JobWorker(couch.base, broker.base, row.consumers)
+		least.Around = newFloor(w).around
+		peers := []*peer{{name: "bare-lock"}, {name: "floor"}, {name: "sidecar", pids: []int{s.Cmd.Process.Pid}}}
+		for i, k := range []*harness.JobWorker{bare, least, w.JobWorker(s.Couch, s.AMQP, row.consumers)} {
 			var names []string
 			peers[i].work = func() { k.Work(row.jobs) }
 			peers[i].before = func() {
@@ -89,7 +92,8 @@ func BenchmarkJobs(b *testing.B) {
 				p.work()
 			}
 			rounds(b, peers, row.jobs, "job", func(p *peer, _ int) { p.work() })
-			millis(b, (median(peers[1].took)-median(peers[0].took))/time.Duration(row.jobs), "ms_added/job")
+			b.ReportMetric(speeds(peers[1], peers[0])[b.N/2], "floor_of_bare-lock")
+			millis(b, (median(peers[2].took)-median(peers[0].took))/time.Duration(row.jobs), "ms_added/job")
 		})
 	}
 }

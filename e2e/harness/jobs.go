@@ -59,11 +59,14 @@ func (w *World) QueueJobs(targets ...string) {
 	leasetest.EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.Waiting(w.jobQueue()) == len(targets) })
 }
 
+// Job does one job. It calls before, if that is set, before the write, the publish and the acknowledgement.
+type Job func(before func(effect []byte) error) error
+
 // JobWorker does whole jobs. It reads the target's document of 1 KiB, counts its member "jobs" up, writes it,
 // publishes it with a confirm, and acknowledges the job.
 type JobWorker struct {
 	// Around runs each job, for a worker that takes locks by itself.
-	Around   func(target string, job func() error) error
+	Around   func(target string, job Job) error
 	w        *World
 	couch    string
 	http     *http.Client
@@ -75,7 +78,7 @@ func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
 	w.T.Helper()
 	k := &JobWorker{
 		w: w, couch: couch, http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: consumers}},
-		Around: func(_ string, job func() error) error { return job() },
+		Around: func(_ string, job Job) error { return job(nil) },
 	}
 	conn, err := amqp091.Dial(Through(w.WorkerAMQP(), amqp))
 	if err != nil {
@@ -114,7 +117,8 @@ func (k *JobWorker) Work(n int) {
 					break
 				}
 				target := fmt.Sprint(d.Headers["target"])
-				if err = k.Around(target, func() error { return k.job(ctx, ch, d, target) }); done.Add(1) == int64(n) {
+				err = k.Around(target, func(before func([]byte) error) error { return k.job(ctx, ch, d, target, before) })
+				if done.Add(1) == int64(n) {
 					finish()
 				}
 			}
@@ -127,7 +131,10 @@ func (k *JobWorker) Work(n int) {
 }
 
 // job does one job.
-func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Delivery, target string) error {
+func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Delivery, target string, before func([]byte) error) error {
+	if before == nil {
+		before = func([]byte) error { return nil }
+	}
 	var doc struct {
 		Rev    string `json:"_rev,omitempty"`
 		Target string `json:"target"`
@@ -145,7 +152,13 @@ func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Deli
 	if body, err = json.Marshal(doc); err != nil {
 		return err
 	}
+	if err := before(body); err != nil {
+		return err
+	}
 	if _, err := k.request(ctx, http.MethodPut, target, body); err != nil {
+		return err
+	}
+	if err := before(body); err != nil {
 		return err
 	}
 	confirm, err := ch.PublishWithDeferredConfirm("", k.w.Queue, false, false, forTarget(target, body))
@@ -154,6 +167,9 @@ func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Deli
 	}
 	if ok, _ := confirm.WaitContext(ctx); !ok {
 		return fmt.Errorf("the result for %s is not confirmed", target)
+	}
+	if err := before(nil); err != nil {
+		return err
 	}
 	return d.Ack(false)
 }
