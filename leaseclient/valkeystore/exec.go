@@ -26,7 +26,7 @@ func (s *Store) exec(ctx context.Context, c call, client valkey.Client, keys, ar
 	durable := c.durable && !s.opts.AllowVolatile
 	if !durable && client.Mode() != valkey.ClientModeCluster {
 		sent := s.send()
-		return s.decode(c, c.script.lua.Exec(ctx, client, keys, args), sent)
+		return s.decode(c, c.script.linked().lua.Exec(ctx, client, keys, args), sent)
 	}
 	select {
 	case s.dedicated <- struct{}{}:
@@ -58,9 +58,9 @@ func (s *Store) exec(ctx context.Context, c call, client valkey.Client, keys, ar
 func (s *Store) execOn(ctx context.Context, c call, dedicated valkey.DedicatedClient, durable bool, keys, args []string) (*answer, error) {
 	sent := s.send()
 	b := dedicated.B()
-	res := dedicated.Do(ctx, b.Evalsha().Sha1(c.script.sha).Numkeys(int64(len(keys))).Key(keys...).Arg(args...).Build())
+	res := dedicated.Do(ctx, b.Evalsha().Sha1(c.script.linked().sha).Numkeys(int64(len(keys))).Key(keys...).Arg(args...).Build())
 	if e, ok := valkey.IsValkeyErr(res.Error()); ok && e.IsNoScript() {
-		res = dedicated.Do(ctx, b.Eval().Script(c.script.source).Numkeys(int64(len(keys))).Key(keys...).Arg(args...).Build())
+		res = dedicated.Do(ctx, b.Eval().Script(c.script.linked().source).Numkeys(int64(len(keys))).Key(keys...).Arg(args...).Build())
 	}
 	if durable && res.Error() == nil {
 		if err := s.waitDurable(ctx, dedicated); err != nil {

@@ -163,7 +163,7 @@ var scriptNames = sync.OnceValue(func() map[string]string {
 	}
 	for _, file := range files {
 		name := strings.TrimSuffix(strings.TrimPrefix(file, "scripts/"), ".lua")
-		s := mustScript(name)
+		s := mustScript(name).linked()
 		names[s.sha], names[s.source] = name, name
 	}
 	return names

@@ -75,7 +75,7 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 	for shard := o.Shards - 1; shard >= 0; shard-- {
 		args := []string{generation, strconv.Itoa(o.Shards), strconv.FormatUint(o.Epoch, 10), "", "", strconv.Itoa(o.Format), others}
 		sent := s.send()
-		a, err := s.decode(call{op: op}, scripts.init.lua.Exec(ctx, client, []string{s.keys.marker(shard)}, args), sent)
+		a, err := s.decode(call{op: op}, scripts.init.linked().lua.Exec(ctx, client, []string{s.keys.marker(shard)}, args), sent)
 		if err != nil {
 			return made, err
 		}
@@ -125,7 +125,7 @@ func (s *Store) generation(ctx context.Context, client valkey.Client, shards int
 // readMarker runs the script that reads the marker of a shard.
 func (s *Store) readMarker(ctx context.Context, op string, client valkey.Client, shard int) (*answer, error) {
 	sent := s.send()
-	res := scripts.marker.lua.Exec(ctx, client, []string{s.keys.marker(shard)}, []string{"0", "0", "0"})
+	res := scripts.marker.linked().lua.Exec(ctx, client, []string{s.keys.marker(shard)}, []string{"0", "0", "0"})
 	return s.decode(call{op: op}, res, sent)
 }
 

@@ -19,6 +19,12 @@ var scriptFiles embed.FS
 type script struct {
 	// name is the file's name without its suffix, and what logs and metrics say.
 	name string
+	// linked links the script at its first use, since most commands need few scripts or none.
+	linked func() linkedScript
+}
+
+// linkedScript is a script with the definitions that it uses.
+type linkedScript struct {
 	// source is the text that the server runs, sha its name there.
 	source, sha string
 	lua         *valkey.Lua
@@ -170,10 +176,14 @@ func (l *linker) read(name string) string {
 }
 
 // mustScript makes a script of a store that has its locks to itself.
-func mustScript(name string) *script { return plainScripts().script(name) }
+func mustScript(name string) *script { return newScript(name, plainScripts) }
+
+func newScript(name string, l func() *linker) *script {
+	return &script{name: name, linked: sync.OnceValue(func() linkedScript { return l().script(name) })}
+}
 
 // script makes a function of a script's text and puts in front what it uses.
-func (l *linker) script(name string) *script {
+func (l *linker) script(name string) linkedScript {
 	engine, rest, ok := strings.Cut(l.read(name+".lua"), "\n")
 	if !ok || !strings.HasPrefix(engine, "#!lua") {
 		panic(fmt.Sprintf("script %s does not name its engine", name))
@@ -181,5 +191,5 @@ func (l *linker) script(name string) *script {
 	source := engine + "\n" + l.link("local function main()\n"+rest+epilogue)
 	// Never the retryable form: a script whose answer was lost may have run.
 	sum := sha1.Sum([]byte(source))
-	return &script{name: name, source: source, sha: hex.EncodeToString(sum[:]), lua: valkey.NewLuaScript(source)}
+	return linkedScript{source: source, sha: hex.EncodeToString(sum[:]), lua: valkey.NewLuaScript(source)}
 }

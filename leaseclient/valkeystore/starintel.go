@@ -40,7 +40,7 @@ func starIntelScripts(o Options, cluster bool) (map[string]*script, error) {
 	l, out := newLinker(o.StarIntelPrefix), make(map[string]*script, len(files))
 	for _, f := range files {
 		name := strings.TrimSuffix(strings.TrimPrefix(f, "scripts/"), ".lua")
-		out[name] = l.script(name)
+		out[name] = newScript(name, func() *linker { return l })
 	}
 	return out, nil
 }

@@ -222,13 +222,13 @@ func TestScriptsWithoutStarIntelHaveNothingOfIt(t *testing.T) {
 	trace := regexp.MustCompile(`\w+_there\b|STARINTEL|'joint'`)
 	touched := 0
 	for name, sc := range with {
-		if trace.MatchString(sc.source) {
+		if trace.MatchString(sc.linked().source) {
 			touched++
 		}
 		if name == scripts.adoptThere.name {
 			continue
 		}
-		if found := trace.FindString(mustScript(name).source); found != "" {
+		if found := trace.FindString(mustScript(name).linked().source); found != "" {
 			t.Errorf("%s has %q", name, found)
 		}
 	}
