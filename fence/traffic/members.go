@@ -21,7 +21,7 @@ const (
 
 var (
 	// plainName matches a name that a programmer has chosen. Other names may be content, as the keys of a map by address are.
-	plainName = regexp.MustCompile(`^[\pL_@$][\pL\d_-]{0,63}$`)
+	plainName = regexp.MustCompile(`^[\pL_@$][\pL\d_-]*$`)
 	integer   = regexp.MustCompile(`^(0|-?[1-9]\d{0,14})$`)
 	// machineHeader matches the headers of the broker, of stamps and of traces.
 	machineHeader = regexp.MustCompile(`(?i)^(x-(fence|delivery-|acquired-|stream-|first-death|last-death)|trace(parent|state)$)`)
@@ -81,7 +81,7 @@ func children(source string, raw []byte) map[string]json.RawMessage {
 	var array []json.RawMessage
 	if json.Unmarshal(raw, &object) == nil && (object["fencing_token"] == nil || object["commit_id"] == nil) {
 		for name, value := range object {
-			if plainName.MatchString(name) && name != "_rev" && name != "_attachments" {
+			if plain(plainName, name, 64) && name != "_rev" && name != "_attachments" {
 				out[source+"."+name] = value
 			}
 		}
@@ -107,7 +107,7 @@ func (m Message) celeryTask() bool { return m.Headers["task"] != "" && m.Headers
 func (m Message) texts() texts {
 	t := texts{}
 	for name, text := range m.Headers {
-		if plainName.MatchString(name) && !machineHeader.MatchString(name) && (!m.celeryTask() || !slices.Contains(celeryHeaders, name)) {
+		if plain(plainName, name, 64) && !machineHeader.MatchString(name) && (!m.celeryTask() || !slices.Contains(celeryHeaders, name)) {
 			t.add("header."+name, text)
 		}
 	}
@@ -127,4 +127,10 @@ func (m Message) texts() texts {
 		maps.DeleteFunc(t, func(source, _ string) bool { return strings.HasPrefix(source, "body.2.") })
 	}
 	return t
+}
+
+// plain reports whether a text of at most so many characters matches. With the count in it, a pattern
+// of letters takes milliseconds and megabytes at every start.
+func plain(pattern *regexp.Regexp, text string, most int) bool {
+	return utf8.RuneCountInString(text) <= most && pattern.MatchString(text)
 }

@@ -289,13 +289,13 @@ func (r *Recorder) Publish(m Message) {
 }
 
 // plainWord matches a word of a routing key that does not look like an id.
-var plainWord = regexp.MustCompile(`^[\pL_-]{1,40}\d?$`)
+var plainWord = regexp.MustCompile(`^[\pL_-]+\d?$`)
 
 // patternOf cuts a routing key where its content begins: at a word that looks like an id, or at a value of a job.
 func (r *Recorder) patternOf(key string) string {
 	words := strings.Split(key, ".")
 	for i, word := range words {
-		content := key != "" && !plainWord.MatchString(word) || i >= maxElements || i == 1 && words[0] == "amq"
+		content := key != "" && !plain(plainWord, word, 40) || i >= maxElements || i == 1 && words[0] == "amq"
 		for end := i + 1; end <= len(words) && !content; end++ {
 			for at := range r.index[r.valueOf(strings.Join(words[i:end], "."))] {
 				// The first word of a routing key is its kind.
