@@ -2,6 +2,7 @@ package session
 
 import (
 	"encoding/binary"
+	"slices"
 	"strconv"
 	"time"
 
@@ -185,13 +186,13 @@ func (s *Session) arrives(ch *Channel, f wire.Frame) bool {
 		a.message.Header = headersOf(f)
 	case wire.FrameBody:
 		a.left -= int64(len(f.Payload()))
-		if a.from != nil {
-			a.message.Body = append(a.message.Body, f.Payload()...)
-		}
 	}
 	a.size, a.frames = a.size+len(f), append(a.frames, f)
 	if a.left != 0 {
 		return false
+	}
+	if a.from != nil {
+		a.message.Body = bodyOf(a.frames)
 	}
 	if ch.held.arriving = nil; a.from != nil && a.from.get {
 		a.from.fetching--
@@ -204,6 +205,17 @@ func (s *Session) arrives(ch *Channel, f wire.Frame) bool {
 		s.enqueue(ch, a)
 	}
 	return true
+}
+
+// bodyOf joins the body of a message in one allocation.
+func bodyOf(frames []wire.Frame) []byte {
+	var parts [][]byte
+	for _, f := range frames {
+		if f.Type() == wire.FrameBody {
+			parts = append(parts, f.Payload())
+		}
+	}
+	return slices.Concat(parts...)
 }
 
 // enqueue holds a whole delivery until it has its lease.
