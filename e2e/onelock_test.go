@@ -4,9 +4,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // oneLock is a corner whose sidecars share their locks with StarIntel.
@@ -105,7 +108,7 @@ func TestWorkUnderALeaseOfStarIntel(t *testing.T) {
 	// For longer than StarIntel gave it.
 	for i, end := 0, time.UnixMilli(l.ExpiresAt).Add(time.Second); time.Now().Before(end); i++ {
 		k.Confirmed(fmt.Sprint("message ", i))
-		harness.PauseFor(t.Context(), 200*time.Millisecond)
+		retry.Sleep(t.Context(), 200*time.Millisecond)
 	}
 	if f := w.there(id); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt <= l.ExpiresAt || f.PrincipalID != "prn_star" {
 		t.Fatalf("StarIntel has %+v", f)
@@ -200,7 +203,6 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 			}
 			var mu sync.Mutex
 			tokens, count := map[int64]string{}, map[string]int{}
-			var stars int
 			note := func(who string, token int64) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -210,12 +212,18 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 				tokens[token] = who
 				count[who]++
 			}
-			end := time.Now().Add(8 * time.Second)
+			// Everybody goes on until each one has had the target five times.
+			end := time.Now().Add(3 * time.Minute)
+			enough := func() bool {
+				mu.Lock()
+				defer mu.Unlock()
+				return len(tokens) >= 100 && len(count) == 5 && slices.Min(slices.Collect(maps.Values(count))) >= 5
+			}
 			var work sync.WaitGroup
 			for who, s := range sidecars {
 				work.Go(func() {
-					for time.Now().Before(end) {
-						r := s.Control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"ttl_ms":2000,"wait_ms":500}`, id.TargetID))
+					for !enough() && !t.Failed() && time.Now().Before(end) {
+						r := s.Control("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"ttl_ms":20000,"wait_ms":500}`, id.TargetID))
 						var a struct {
 							Lease struct {
 								ID    string `json:"lease_id"`
@@ -242,21 +250,20 @@ func TestOneLockIsSwitchedOnSidecarBySidecar(t *testing.T) {
 				})
 			}
 			work.Go(func() {
-				for time.Now().Before(end) {
+				for !enough() && !t.Failed() && time.Now().Before(end) {
 					l, err := w.star.Acquire(t.Context(), id, "prn_star", time.Minute)
 					if err == nil {
-						stars++
 						note("StarIntel", l.Token)
 						w.end(l)
 					} else if !errors.Is(err, leasetest.ErrHeld) {
 						t.Error(err)
 					}
-					harness.PauseFor(t.Context(), 5*time.Millisecond) // or the sidecars would never find the target free
+					retry.Sleep(t.Context(), 5*time.Millisecond) // or the sidecars would never find the target free
 				}
 			})
 			work.Wait()
 			t.Logf("leases: %v", count)
-			if len(count) != 5 {
+			if !enough() {
 				t.Errorf("not everybody had the target: %v", count)
 			}
 			for _, s := range sidecars {

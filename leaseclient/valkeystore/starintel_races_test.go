@@ -125,11 +125,12 @@ func TestNobodySharesALockWithStarIntel(t *testing.T) {
 		grants[side].Add(1)
 		holders[side].Add(-1)
 	}
-	end := time.Now().Add(2 * time.Second)
+	end := time.Now().Add(time.Minute)
+	enough := func() bool { return min(grants[0].Load(), grants[1].Load()) >= 30 }
 	var work sync.WaitGroup
 	for range 4 {
 		work.Go(func() {
-			for time.Now().Before(end) {
+			for !enough() && time.Now().Before(end) {
 				a, err := s.Acquire(t.Context(), acquireRequest(id, "one"))
 				if leaseclient.CodeOf(err) == leaseclient.CodeConflict {
 					continue
@@ -145,7 +146,7 @@ func TestNobodySharesALockWithStarIntel(t *testing.T) {
 			}
 		})
 		work.Go(func() {
-			for time.Now().Before(end) {
+			for !enough() && time.Now().Before(end) {
 				f, err := s.star.Acquire(t.Context(), id, "prn_star", time.Minute)
 				if errors.Is(err, leasetest.ErrHeld) {
 					continue
@@ -162,7 +163,7 @@ func TestNobodySharesALockWithStarIntel(t *testing.T) {
 		})
 	}
 	work.Wait()
-	if grants[0].Load() == 0 || grants[1].Load() == 0 {
+	if !enough() {
 		t.Errorf("%d leases were granted here, %d there", grants[0].Load(), grants[1].Load())
 	}
 }
