@@ -17,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // TestPoolReplacesALeaseWithoutARefusal writes for longer than FENCERIDER_LEND_HOLD. The sidecar
@@ -32,7 +33,7 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	for i := range 6 {
 		k := s.Worker()
 		group.Go(func() {
-			for n := 0; harness.PauseFor(writing, rand.N(200*time.Millisecond)); n++ {
+			for n := 0; retry.Sleep(writing, rand.N(200*time.Millisecond)); n++ {
 				if r, err := s.Put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.Code != http.StatusCreated {
 					t.Errorf("document %d: %v %+v", n, err, r)
 				}

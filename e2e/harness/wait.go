@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"context"
 	"testing"
 	"time"
 )
@@ -47,18 +46,6 @@ func Soon(ch <-chan struct{}) bool {
 	case <-ch:
 		return true
 	case <-time.After(Patience):
-		return false
-	}
-}
-
-// PauseFor waits, and returns false if ctx has ended.
-func PauseFor(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
 		return false
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // fault is one kind of fault. do causes the fault and returns the evidence that the fault really
@@ -500,7 +501,7 @@ func (c *campaign) nemesis(ctx context.Context, faults []fault, d time.Duration)
 			for round := 0; round == 0 || c.since() < until; round++ {
 				r.Shuffle(len(mine), func(i, j int) { mine[i], mine[j] = mine[j], mine[i] })
 				for _, f := range mine {
-					if round > 0 && c.since() >= until || !harness.PauseFor(lanes.Ctx, between(r, 100*time.Millisecond, 500*time.Millisecond)) {
+					if round > 0 && c.since() >= until || !retry.Sleep(lanes.Ctx, between(r, 100*time.Millisecond, 500*time.Millisecond)) {
 						return
 					}
 					// Each fault has its own random numbers, so they do not depend on how long
@@ -532,7 +533,7 @@ func (c *campaign) nemesis(ctx context.Context, faults []fault, d time.Duration)
 		for n := uint64(0); pausing.Err() == nil; n++ {
 			next := c.since() + 5*time.Second
 			c.do(pausing, pauses[n%2], nil, rand.New(rand.NewPCG(c.seed, n)))
-			harness.PauseFor(pausing, next-c.since())
+			retry.Sleep(pausing, next-c.since())
 		}
 	})
 	lanes.Wait()

@@ -27,6 +27,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -558,7 +559,7 @@ func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
 			target, do = fmt.Sprint("t-", r.IntN(nemesisTargets)), []func(){n.document, n.messages}
 		}
 		if !n.acquire(ctx, target) {
-			harness.PauseFor(ctx, 100*time.Millisecond)
+			retry.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
 		var admin sync.WaitGroup
@@ -585,7 +586,7 @@ func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
 			if code == http.StatusOK || code == http.StatusConflict || p.now() != n.s {
 				break
 			}
-			harness.PauseFor(ctx, 200*time.Millisecond)
+			retry.Sleep(ctx, 200*time.Millisecond)
 		}
 	}
 }
@@ -643,7 +644,7 @@ func (c *campaign) watch(ctx context.Context) {
 		if last {
 			return
 		}
-		harness.PauseFor(ctx, 50*time.Millisecond)
+		retry.Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
@@ -762,7 +763,7 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	reader.Go(func() {
 		// The store keeps only the last leases of each target, so it is read often. A look that
 		// fails is made up for by the next one.
-		for harness.PauseFor(reading, 10*time.Second) {
+		for retry.Sleep(reading, 10*time.Second) {
 			_ = c.look(reading)
 		}
 	})
@@ -939,7 +940,7 @@ func TestNemesisWithoutTheGateLosesUpdates(t *testing.T) {
 		for until := c.since() + time.Minute; c.since() < until && !c.lost(); {
 			c.do(ctx, pauses[changing], nil, rand.New(rand.NewPCG(1, uint64(len(c.faults)))))
 			// The feed shows a write a moment later.
-			harness.PauseFor(ctx, time.Second)
+			retry.Sleep(ctx, time.Second)
 		}
 	})
 	if r := c.judge(); r.Lost == 0 {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // progressBound is the time within which a lock takes writes again: the 30 s of the guarantees, after
@@ -33,7 +34,7 @@ func (c *campaign) probe(ctx context.Context) {
 	workers, operator := harness.NewGroup(c.t), harness.NewGroup(c.t)
 	// Damage that a fault has left shows when its lock is used.
 	operator.Go(func() {
-		for harness.PauseFor(ctx, time.Second) {
+		for retry.Sleep(ctx, time.Second) {
 			c.tend()
 		}
 	})
@@ -41,7 +42,7 @@ func (c *campaign) probe(ctx context.Context) {
 	for i := range count {
 		workers.Go(func() {
 			r := rand.New(rand.NewPCG(c.seed, uint64(i)))
-			for harness.PauseFor(ctx, 10*time.Millisecond) {
+			for retry.Sleep(ctx, 10*time.Millisecond) {
 				c.mu.Lock()
 				left := slices.DeleteFunc(stuck(&c.h), func(target string) bool { return slices.Index(c.h.Targets, target)%count != i })
 				c.mu.Unlock()

@@ -18,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // lockOf and leaseIn return the lock key and the lease id in a message's stamp.
@@ -87,7 +88,7 @@ func (l *load) publishing(s *harness.Sidecar, name string) (stop func()) {
 		for life := 0; ctx.Err() == nil; life++ {
 			conn, err := amqp091.Dial(u.String())
 			if err != nil {
-				if !harness.PauseFor(ctx, 50*time.Millisecond) {
+				if !retry.Sleep(ctx, 50*time.Millisecond) {
 					return
 				}
 				continue
@@ -155,7 +156,7 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 	s := hold()
 	for life := 0; ctx.Err() == nil && (l.total.Load() < until || life < len(faults) || l.restarts.Load() > 0); life++ {
 		stop := l.publishing(s, fmt.Sprint(name, ".", life))
-		harness.PauseFor(ctx, l.calm+time.Duration(r.IntN(500))*time.Millisecond)
+		retry.Sleep(ctx, l.calm+time.Duration(r.IntN(500))*time.Millisecond)
 		fault := faults[life%len(faults)]
 		switch fault {
 		case "killed":
@@ -167,10 +168,10 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 			s.Signal(syscall.SIGSTOP)
 			next := hold()
 			stopNext := l.publishing(next, fmt.Sprint(name, ".", life, "b"))
-			harness.PauseFor(ctx, 300*time.Millisecond)
+			retry.Sleep(ctx, 300*time.Millisecond)
 			// The former holder continues, and publishes the messages that it had and new ones.
 			s.Signal(syscall.SIGCONT)
-			harness.PauseFor(ctx, 700*time.Millisecond)
+			retry.Sleep(ctx, 700*time.Millisecond)
 			s.Signal(syscall.SIGKILL)
 			<-s.Exited
 			stop()
@@ -179,14 +180,14 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 		case "revoked":
 			// The lease may have ended before.
 			_, _ = l.w.TryTake(harness.Target(t, name), leaseclient.StateRevoked)
-			harness.PauseFor(ctx, 200*time.Millisecond)
+			retry.Sleep(ctx, 200*time.Millisecond)
 			stop()
 			s.Stop()
 			s = hold()
 		case "cut off from the broker":
 			for range 3 {
 				cut.Cut()
-				harness.PauseFor(ctx, 200*time.Millisecond)
+				retry.Sleep(ctx, 200*time.Millisecond)
 			}
 			stop()
 		case "ended in order":
@@ -203,7 +204,7 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 // it in order, in turn. After each restart it waits until messages are confirmed again.
 func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
 	for n := 0; ctx.Err() == nil && l.restarts.Load() > 0; n++ {
-		harness.PauseFor(ctx, 5*l.calm)
+		retry.Sleep(ctx, 5*l.calm)
 		fault := "broker killed"
 		if n%2 == 0 {
 			b.Kill()
