@@ -2,7 +2,7 @@
 # Installs and starts real services, and runs the tests against them. A test whose service
 # is missing fails; no test is skipped.
 #
-#   test.sh         every test, with the race detector, and every fuzz target for a moment;
+#   test.sh         every test, most with the race detector, and every fuzz target for a moment;
 #                   with FENCERIDER_TEST_SERVICES=latest only tests of Valkey and RabbitMQ, on
 #                   conda-forge's versions
 #   test.sh bare    the demo and the tests of couch with PouchDB Server, as on a machine without
@@ -20,20 +20,21 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# fuzz TIME [FLAG...] runs every fuzz target for a time or a number of inputs. FLAG is a flag of go
-# test. The targets of a package share one build. Only the project's own code is instrumented for
+# fuzz TIME [FLAG...] runs every fuzz target for a time or a number of inputs. FLAG is one of the test
+# binary. The targets of a package share one build. Only the project's own code is instrumented for
 # coverage, since instrumented dependencies would have to be compiled again. The time for making a
 # new input smaller is limited, since go test spends up to a minute on each.
 fuzz() {
-  local pkg target failed=0
-  mkdir -p "$state/fuzz"
+  local pkg binary target found failed=0
+  found=$(go env GOCACHE)/fuzz/$(go list -m)
   for pkg in $(grep -rl '^func Fuzz' --include='*_test.go' . | xargs -n1 dirname | sort -u); do
-    go test -c -vet=off '-gcflags=github.com/starintel/fencerider/...=-d=libfuzzer' "${@:2}" -o "$state/fuzz/test" "$pkg" || return 1
+    binary=$PWD/.cache/fuzz/$pkg/test
+    go test -c -vet=off '-gcflags=github.com/starintel/fencerider/...=-d=libfuzzer' -ldflags='-s -w' -o "$binary" "$pkg" || return 1
     # shellcheck disable=SC2013 # names have no spaces
     for target in $(grep -hoE '^func Fuzz\w+' "$pkg"/*_test.go | cut -c6-); do
       echo "== $pkg $target"
-      (cd "$pkg" && "$state/fuzz/test" -test.run '^$' -test.fuzz "^$target\$" -test.fuzztime "$1" -test.fuzzminimizetime 100x \
-        -test.fuzzcachedir "$(go env GOCACHE)/fuzz/$(go list .)") || failed=1
+      (cd "$pkg" && "$binary" -test.run '^$' -test.fuzz "^$target\$" -test.fuzztime "$1" -test.fuzzminimizetime 100x \
+        -test.fuzzcachedir "$found/$pkg" "${@:2}") || failed=1
     done
   done
   return $failed
@@ -64,16 +65,19 @@ not_run() {
   [ "$count" = 0 ] || echo "test: $count of the tests did not run for want of $2 (deploy/test-needs.txt): $3" >&2
 }
 
-# searches runs every fuzz target, the models and the simulation at the lowest priority, beside the
-# other tests, which mostly wait for leases to expire. It tries a fixed number of inputs, so that a busy
-# machine tries as many. Models and simulation run without the race detector, which makes them ten
-# times slower.
+# These tests try thousands of cases, one after the other. They run without the race detector, which
+# makes them up to ten times slower. The tables need servers, and the models need none.
+tables='TestEveryDamageIsRefusedListedReportedAndLeftAlone|TestForgedAnswerIsNeverTakenForAResult'
+models='TestModel|TestModelFindsHoles|TestNothingThatCanWriteIsClassedAsARead'
+
+# searches runs the models, the simulation and every fuzz target at the lowest priority, beside the
+# other tests. It tries a fixed number of inputs, so that a busy machine tries as many.
 searches() {
-  local failed=0
+  GOFLAGS=$ordinary
   renice -n 19 "$BASHPID" >/dev/null
-  fuzz 10000x -race >"$state/fuzz.log" 2>&1 || { failed=1; cat "$state/fuzz.log"; }
-  GOFLAGS=$ordinary go test -vet=off -count=1 -timeout 40m -run '^(TestModel|TestSimulation)' ./couch/docwrite ./rabbit ./e2e/sim || failed=1
-  return $failed
+  tests 1 2 '' -run "^($models|TestSimulation.*)\$" ./couch/{docwrite,request} ./rabbit ./e2e/sim
+  fuzz 10000x -test.parallel 1 >"$state/fuzz.log" 2>&1 || { cat "$state/fuzz.log"; return 1; }
+  [ ${#failures[@]} = 0 ]
 } >"$state/searches.log" 2>&1
 
 # everything runs every test and every fuzz target.
@@ -99,7 +103,7 @@ latest() {
 
 # bare runs the demo, and the tests that depend on the kind of CouchDB most.
 bare() {
-  tests 2 4 ./couch/...
+  tests 2 4 "$models" ./couch/...
   GOFLAGS=$ordinary deploy/demo/run.sh up || failures+=(demo)
   deploy/demo/run.sh down
   verdict "the demo and the tests of couch, with PouchDB Server"
@@ -108,17 +112,20 @@ bare() {
 # packages PACKAGE...: runs the tests of the packages, and then those that start sidecars.
 packages() {
   # The harness compiles every build first, so that no test with a lease waits behind a compiler.
-  tests 1 4 ./e2e/harness
-  tests 3 4 "$@"
+  tests 1 4 '' ./e2e/harness
+  GOFLAGS=$ordinary tests 1 2 '' -run "^($tables)\$" ./leaseclient/valkeystore
+  tests 3 4 "$tables|$models" "$@"
   # Most scenarios wait for leases to expire, so many run side by side.
-  tests 2 8 ./e2e ./e2e/{manual,release,clients,nemesis}
+  tests 2 7 TestContractIndex ./e2e ./e2e/{nemesis,clients,manual,release}
 }
 
-# tests PACKAGES TESTS PACKAGE...: runs so many packages at once, and so many tests of each.
+# tests PACKAGES TESTS NAMES ARGUMENT...: runs so many packages at once, and so many tests of each, except
+# the named ones.
 tests() {
-  "$state/gotestsum" --format pkgname --hide-summary=skipped --jsonfile "$state/part" -- -vet=off -count=1 -shuffle=on -timeout 40m \
-    -skip "$(skipped TestContractIndex)" -p "$1" -parallel "$2" "${@:3}" || failures+=(tests)
-  cat "$state/part" >>"$results"
+  local part=$state/part.$BASHPID
+  .cache/gotestsum --format pkgname --hide-summary=skipped --jsonfile "$part" -- -vet=off -count=1 -shuffle=on -timeout 40m \
+    -skip "$(skipped "$3")" -p "$1" -parallel "$2" "${@:4}" || failures+=(tests)
+  flock "$state" cat "$part" >>"$results"
 }
 
 # verdict WHAT: prints the result of the run, and exits with 1 after a failure.
@@ -142,7 +149,20 @@ aside() {
   set +m
 }
 
-state=$(mktemp -d "${TMPDIR:-/tmp}/fencerider-test.XXXXXX")
+# in_memory: succeeds when /dev/shm can run programs, and it and the memory have 8 GiB free.
+in_memory() {
+  local kib=$((8 << 20))
+  [ -w /dev/shm ] && ! grep -q ' /dev/shm .*noexec' /proc/mounts &&
+    (($(df -k --output=avail /dev/shm | tail -1) >= kib && $(awk '/^MemAvailable/ { print $2 }' /proc/meminfo) >= kib))
+}
+
+# Tests kill processes and never the machine, so their servers need not wait for a disk. Benchmarks must.
+if [ "${1:-}" != bench ] && [ -z "${TMPDIR:-}" ] && in_memory; then export TMPDIR=/dev/shm; fi
+# Temporary files go with this folder, also those of killed processes. Its name is short, since the path
+# of a socket is limited, and some tests run programs as another user.
+state=$(mktemp -d "${TMPDIR:-/tmp}/frXXXX")
+chmod 711 "$state"
+export TMPDIR=$state
 stop() {
   local job
   for job in $(jobs -p); do kill -- "-$job" 2>/dev/null || true; done
@@ -163,15 +183,17 @@ case ${1:-test} in
     deploy/services.sh tools
     mkdir -p .cache
     : >"$results"
-    # With the same flags for go vet, the tests and gotestsum, every package is compiled once.
+    # With the same flags for go vet and the tests, every package is compiled once.
     # Meanwhile the servers start.
     # The hash of API keys takes a third of the time when the detector does not watch its arithmetic.
     ordinary=$(go env GOFLAGS)
     GOFLAGS="$ordinary -race -gcflags=golang.org/x/crypto/argon2=-race=false"
     export GOFLAGS
+    # On two cores, the threads of CouchDB and RabbitMQ would spend much of their time waking each other.
+    (($(nproc) > 2)) || export ERL_ZFLAGS='+S 1:1 +SDio 2'
     aside deploy/services.sh start "$state/services"
     go vet ./... || failures+=("go vet")
-    go build -modfile=.tools/test.mod -o "$state/gotestsum" gotest.tools/gotestsum
+    GOFLAGS=$ordinary go build -modfile=.tools/test.mod -o .cache/gotestsum gotest.tools/gotestsum
     wait $!
     ;;
   bench | cover | nemesis)

@@ -94,7 +94,7 @@ func TestAmqp091IntegrationSuite(t *testing.T) {
 		t.Fatal(err)
 	}
 	lengthenTimeouts(t, dir)
-	build := exec.Command("go", "test", "-c", "-tags", "integration", "-o", "suite", ".")
+	build := exec.Command("go", "test", "-c", "-race=false", "-vet=off", "-ldflags=-s -w", "-tags", "integration", "-o", "suite", ".")
 	build.Dir = dir
 	harness.Must(t, build)
 

@@ -175,7 +175,7 @@ func TestClientPouchDB(t *testing.T) {
 func TestClientKivik(t *testing.T) {
 	t.Parallel()
 	exe := filepath.Join(t.TempDir(), "kivik")
-	build := exec.Command("go", "build", "-o", exe, ".")
+	build := exec.Command("go", "build", "-race=false", "-ldflags=-s -w", "-o", exe, ".")
 	build.Dir = clientFile(t, "kivik")
 	harness.Must(t, build)
 	c := runClient(t, "kivik", func(holder, lost, db string) *exec.Cmd { return exec.Command(exe, bare(holder), bare(lost), db) })

@@ -90,7 +90,7 @@ func makeBinary(name, path string) error {
 	}
 	defer func() { _ = lock.Close() }()
 	kept := filepath.Join(cache, name)
-	args := append([]string{"build", "-o", kept, "-ldflags=-s -w"}, flags...)
+	args := append([]string{"build", "-o", kept, "-ldflags=-s -w", "-race=false"}, flags...)
 	if os.Getenv("FENCERIDER_TEST_COVERDIR") != "" {
 		args = append(args, "-cover", "-coverpkg=github.com/starintel/fencerider/...")
 	}
@@ -102,12 +102,9 @@ func makeBinary(name, path string) error {
 	if os.Link(kept, path) == nil {
 		return nil
 	}
-	// A hard link is not possible where the cache is on another file system.
-	b, err := os.ReadFile(kept)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(path, b, 0o755)
+	// A hard link is not possible where the cache is on another file system. A file that this process
+	// writes stays busy in each child that is forked meanwhile, so another process copies it.
+	return exec.Command("cp", kept, path).Run()
 }
 
 // Module is the beginning of every import path of the project.

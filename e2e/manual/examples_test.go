@@ -61,7 +61,7 @@ func TestExampleInBash(t *testing.T) {
 func TestExampleInGo(t *testing.T) {
 	t.Parallel()
 	exe := filepath.Join(t.TempDir(), "worker")
-	harness.Must(t, exec.Command("go", "build", "-race", "-o", exe, harness.ExampleFile(t, "go")))
+	harness.Must(t, exec.Command("go", "build", "-race", "-ldflags=-s -w", "-o", exe, harness.ExampleFile(t, "go")))
 	runExample(t, true, exe)
 }
 

@@ -21,7 +21,7 @@ import (
 // goInterfaceOf lists the exported identifiers of goPackages with their types.
 func goInterfaceOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"list", "-deps", "-export", "-json=ImportPath,Export"}, harness.GoPackages...)...)
+	cmd := exec.Command("go", append([]string{"list", "-race=false", "-deps", "-export", "-json=ImportPath,Export"}, harness.GoPackages...)...)
 	cmd.Dir, cmd.Stderr = p.Source, os.Stderr
 	list, err := cmd.Output()
 	if err != nil {

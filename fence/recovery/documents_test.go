@@ -39,7 +39,8 @@ func TestStampsAreReadToTheLastOrNotAtAll(t *testing.T) {
 			t.Fatalf("%s %s: %s", method, path, res.Status)
 		}
 	}
-	do(http.MethodPut, "", "")
+	// With several shards, the same page seldom ends at the same place twice.
+	do(http.MethodPut, "?q=1", "")
 	defer do(http.MethodDelete, "", "")
 	docs := []string{`{"_id":"plain"}`, `{"_id":"other","fence":"of wood"}`}
 	for i := range stamped {

@@ -227,7 +227,7 @@ func newFixture(t testing.TB, mod ...func(s *settings)) *fixture {
 	f := &fixture{observed: logs, sink: &sink{}, metrics: proxy.NewMetrics("test")}
 	f.keysPath = filepath.Join(t.TempDir(), "keys.json")
 	f.keys = apikey.OpenFile(f.keysPath)
-	if _, _, err := f.keys.Create(apikey.Key{PrincipalID: "prn_nobody", ClientID: "client_nobody"}, pepper); err != nil {
+	if err := os.WriteFile(f.keysPath, firstKeys(t), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	verifier, err := apikey.NewVerifier(f.keys, pepper)
@@ -303,6 +303,26 @@ func newFixture(t testing.TB, mod ...func(s *settings)) *fixture {
 	}
 	f.serve(t)
 	return f
+}
+
+var keysOfNobody struct {
+	once sync.Once
+	file []byte
+}
+
+// firstKeys returns a file of keys that no test uses. It is made once, since the hash of a key takes long.
+func firstKeys(t testing.TB) []byte {
+	keysOfNobody.once.Do(func() {
+		path := filepath.Join(t.TempDir(), "keys.json")
+		_, _, err := apikey.OpenFile(path).Create(apikey.Key{PrincipalID: "prn_nobody", ClientID: "client_nobody"}, pepper)
+		if err == nil {
+			keysOfNobody.file, err = os.ReadFile(path)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	})
+	return keysOfNobody.file
 }
 
 // serve opens both ways to the API.
