@@ -116,7 +116,9 @@ packages() {
   GOFLAGS=$ordinary tests 1 2 '' -run "^($tables)\$" ./leaseclient/valkeystore
   tests 3 4 "$tables|$models" "$@"
   # Most scenarios wait for leases to expire, so many run side by side.
-  tests 2 7 TestContractIndex ./e2e ./e2e/{nemesis,clients,manual,release}
+  tests 2 7 TestContractIndex ./e2e ./e2e/{clients,manual,release}
+  # The workers of a nemesis take what the processors give, and would starve the leases of other tests.
+  tests 1 8 '' ./e2e/nemesis
 }
 
 # tests PACKAGES TESTS NAMES ARGUMENT...: runs so many packages at once, and so many tests of each, except

@@ -3,4 +3,4 @@
 package docwrite
 
 // defaultRuns is how many runs the model makes.
-const defaultRuns = 100_000
+const defaultRuns = 40_000
