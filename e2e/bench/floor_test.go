@@ -23,7 +23,7 @@ func bareUnlock(w *harness.World, name string) error {
 
 // floor adds to a bare lock only the requests that the protocol needs for a job: a lookup of a new target, a
 // registration beside the worker's read, and a synced SET before each effect. It checks nothing, so it is
-// no fence. Behind HAProxy it shows how fast a sidecar would be whose code and scripts took no time.
+// no fence. Behind HAProxy it shows about how fast a sidecar would be whose code and scripts took no time.
 type floor struct {
 	w        *harness.World
 	registry *registry.Registry
