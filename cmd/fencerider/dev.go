@@ -15,6 +15,7 @@ import (
 
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/dev"
 )
@@ -127,7 +128,7 @@ func makeNamespace(ctx context.Context, c *config.Config) error {
 		return err
 	}
 	defer store.Close()
-	for limit := time.Now().Add(devStoreTime); store.Ready(ctx) != nil; time.Sleep(100 * time.Millisecond) {
+	for limit := time.Now().Add(devStoreTime); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
 		_, err := store.Init(ctx, valkeystore.InitOptions{})
 		switch {
 		case err == nil:

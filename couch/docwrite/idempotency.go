@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
@@ -161,7 +162,7 @@ func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Ou
 			last, x.Commit.ID = o, firstAttempt(x.Commit.ID)+attemptMark+strconv.Itoa(n)
 		case o == leaseclient.OutcomeUnknown && polls < endingPolls:
 			polls++
-			time.Sleep(endingPause)
+			retry.Sleep(ctx, endingPause)
 		default:
 			return o, nil
 		}

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/gofrs/flock"
+
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
@@ -98,7 +100,8 @@ func (h Home) startValkey(ctx context.Context) error {
 		if ended, _ := syscall.Wait4(cmd.Process.Pid, nil, syscall.WNOHANG, nil); ended > 0 {
 			return fmt.Errorf("valkey-server has ended at its start; %s says why", log.Name())
 		}
-		err = pause(ctx)
+		retry.Sleep(ctx, pollEvery)
+		err = ctx.Err()
 	}
 	if err != nil {
 		_ = cmd.Process.Kill()
@@ -119,17 +122,8 @@ func (h Home) stopValkey(ctx context.Context) error {
 	}
 	err = syscall.Kill(pid, syscall.SIGTERM)
 	for err == nil && h.valkeyListens() {
-		err = pause(ctx)
+		retry.Sleep(ctx, pollEvery)
+		err = ctx.Err()
 	}
 	return err
-}
-
-// pause waits between two looks at the server.
-func pause(ctx context.Context) error {
-	select {
-	case <-time.After(pollEvery):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
@@ -58,9 +59,7 @@ func Announce(ctx context.Context, store Writer, current func() (About, Activity
 				pause = min(checkEvery*time.Duration(1+size/bytesPerCheck), repeatEvery)
 			}
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, pause) {
 			if written.Running {
 				_, _ = put(Sidecar{About: s.About}, leaveTime) // otherwise the activity expires
 			}
