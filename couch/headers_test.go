@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // browserHeaders are what lets a page read an answer.
@@ -88,11 +88,9 @@ func TestSessionIsRenewedByEveryAnswer(t *testing.T) {
 	cookie, _, _ := strings.Cut(login.header.Get("Set-Cookie"), ";")
 	session := []string{"Authorization", "", "Cookie", cookie}
 	// The cookie has the second in which it was made. CouchDB renews it two seconds later.
-	for end := time.Now().Add(20 * time.Second); s.do("GET", s.direct+"/", "", map[string]string{"Authorization": "", "Cookie": cookie}).header.Get("Set-Cookie") == ""; {
-		if time.Now().After(end) {
-			t.Fatal("the server does not renew the cookie")
-		}
-	}
+	leasetest.Eventually(t, "the server renews the cookie", func() bool {
+		return s.do("GET", s.direct+"/", "", map[string]string{"Authorization": "", "Cookie": cookie}).header.Get("Set-Cookie") != ""
+	})
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/old", `{}`, nil), 201)
 	for name, r := range map[string]reply{
 		"a bulk":                       s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a"}]}`, session...), 201),

@@ -131,12 +131,7 @@ func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 	if e := events.next(eventLost); e.Lease.LeaseID != id || e.Reason != leaseclient.LossWorkerGone {
 		t.Errorf("%+v", e)
 	}
-	gone := func() bool { return !r.stored(id) }
-	for limit := time.Now().Add(10 * time.Second); !gone(); {
-		if time.Now().After(limit) {
-			t.Fatal("it was not released")
-		}
-	}
+	leasetest.EventuallyIn(t, 10*time.Second, "the lease is released", func() bool { return !r.stored(id) })
 	if !r.stored(kept) {
 		t.Error("a lease without a bond ended with the connection")
 	}

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // shared is a buffer that a command writes to while the test reads it.
@@ -91,15 +92,10 @@ func TestTailFollowsUntilItIsInterrupted(t *testing.T) {
 	out, errs, done := &shared{}, &shared{}, make(chan int, 1)
 	// The file is not there yet.
 	go func() { done <- execute(ctx, []string{"audit", "tail", "-f"}, env, out, errs) }()
-	var ids []string
+	t.Cleanup(func() { t.Logf("output: %s%s", out, errs) })
 	for _, principal := range []string{"a", "b"} {
 		id, _ := makeKey(t, both, principal)
-		ids = append(ids, id)
-		for limit := time.Now().Add(20 * time.Second); !strings.Contains(out.String(), "principal="+principal); {
-			if time.Now().After(limit) {
-				t.Fatalf("%s is not shown: %s%s", ids, out, errs)
-			}
-		}
+		leasetest.Eventually(t, "key "+id+" is shown", func() bool { return strings.Contains(out.String(), "principal="+principal) })
 	}
 	cancel()
 	if code := <-done; code != exitOK || strings.Count(out.String(), "\n") != 2 {

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
 // AMQPFile returns the path of a RabbitMQ client in testdata.
@@ -74,10 +76,7 @@ func (o *Output) String() string { o.mu.Lock(); defer o.mu.Unlock(); return o.b.
 // MustWrite replaces a file in one step.
 func MustWrite(t testing.TB, path, text string) {
 	t.Helper()
-	if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(path+".new", path); err != nil {
+	if err := atomicfile.Write(path, []byte(text)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // stored is an event as a file has it; its lease id tells it apart.
@@ -204,9 +205,7 @@ func TestFollowedFileLosesNothingOverRotations(t *testing.T) {
 			want = append(want, fmt.Sprint("after-", round, i))
 			write(want[len(want)-1])
 		}
-		for limit := time.Now().Add(20 * time.Second); len(c.found()) < len(want) && time.Now().Before(limit); {
-			continue
-		}
+		leasetest.Eventually(t, "the reader has found every event", func() bool { return len(c.found()) >= len(want) })
 	}
 	cancel()
 	if err := <-done; err != nil {
