@@ -105,7 +105,7 @@ func (e *completionQueue) enqueue(lockKey string, items []ending) {
 	}
 }
 
-// plan gives a lock its turn. The queue is locked.
+// plan queues a lock for the workers. The queue is locked.
 func (e *completionQueue) plan(lockKey string) {
 	e.planned[lockKey] = true
 	e.ready = append(e.ready, lockKey)
@@ -138,8 +138,8 @@ func (e *completionQueue) next() (string, []ending) {
 }
 
 // lend gives endings of a lock to a Begin that takes them along. The endings stay in the queue until
-// they are returned. lend gives none while other endings of the lock are on their way, nor when it is
-// the turn of the workers.
+// they are returned. lend gives none while other endings of the lock are on their way, nor when the
+// endings are due for a request of their own.
 func (e *completionQueue) lend(key string) []leaseclient.Ending {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -288,7 +288,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 	})
 }
 
-// replan gives a lock another turn, after a pause, unless it has one. The queue is locked.
+// replan plans a lock again, after a pause, unless it is planned. The queue is locked.
 func (e *completionQueue) replan(key string, pause time.Duration) {
 	e.gatherings[key].signal()
 	missed := e.missed[key]

@@ -144,7 +144,7 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 		}
 	} else if !l.Admits(shown) {
 		pe := &protocolError{403, "ACCESS_REFUSED - Login was refused using authentication mechanism " + s.Mechanism}
-		c.turnAway(pe)
+		c.refuseHandshake(pe)
 		return nil, pe
 	}
 	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.server.up.URI.Username, c.server.up.URI.Password)
@@ -166,7 +166,7 @@ func (c *conn) admit(token string) error {
 		c.wouldRefuse("connection", &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "admit worker", Detail: why, Err: err})
 		return nil
 	}
-	c.turnAway(&protocolError{403, "ACCESS_REFUSED - " + string(leaseclient.CodeAccessDenied) + ": " + why})
+	c.refuseHandshake(&protocolError{403, "ACCESS_REFUSED - " + string(leaseclient.CodeAccessDenied) + ": " + why})
 	return fmt.Errorf("admit worker: %w", err)
 }
 
@@ -178,7 +178,7 @@ func (c *conn) answer(want wire.Method) (wire.Frame, error) {
 		switch {
 		case err != nil:
 			if pe := protocolOf(err); pe != nil {
-				c.turnAway(pe)
+				c.refuseHandshake(pe)
 			}
 			return nil, fmt.Errorf("read the worker's handshake: %w", err)
 		case g.Type() == wire.FrameHeartbeat:
@@ -191,13 +191,13 @@ func (c *conn) answer(want wire.Method) (wire.Frame, error) {
 			return nil, errLeft
 		}
 		pe := &protocolError{503, "COMMAND_INVALID - the connection is not open yet"}
-		c.turnAway(pe)
+		c.refuseHandshake(pe)
 		return nil, fmt.Errorf("read the worker's handshake: %w", pe)
 	}
 }
 
-// turnAway ends a handshake with a reason.
-func (c *conn) turnAway(pe *protocolError) {
+// refuseHandshake ends a handshake with a reason.
+func (c *conn) refuseHandshake(pe *protocolError) {
 	_, _ = c.client.Write(wire.Close{Code: pe.code, Text: pe.text}.Append(nil, 0, wire.ConnectionClose))
 	c.lastWords()
 }
@@ -291,5 +291,5 @@ func (c *conn) unreachable() {
 		return
 	}
 	text := "CONNECTION_FORCED - " + string(leaseclient.CodeUpstreamUnavailable) + ": the broker cannot be reached; nothing was sent"
-	c.turnAway(&protocolError{amqp091.ConnectionForced, text})
+	c.refuseHandshake(&protocolError{amqp091.ConnectionForced, text})
 }

@@ -31,8 +31,8 @@ const (
 	Busy
 	// Gone: the database does not exist.
 	Gone
-	// TurnedDown: CouchDB does not accept the login. That is no verdict on the document.
-	TurnedDown
+	// LoginRefused: CouchDB does not accept the login. That is no verdict on the document.
+	LoginRefused
 	// Failed: CouchDB has ended the request with an error of the kind that a validation function causes.
 	// Other causes have the same name, so only the document shows that nothing was written.
 	Failed
@@ -60,7 +60,7 @@ func MeaningOf(a *Answer) Meaning {
 	case a.Status == http.StatusRequestTimeout:
 		return Doubt
 	case a.Status == http.StatusUnauthorized, a.Status == http.StatusForbidden && bytes.Contains(a.Body, []byte(lockedOut)):
-		return TurnedDown
+		return LoginRefused
 	case a.Status < http.StatusInternalServerError:
 		return Refused
 	case a.Status == http.StatusInternalServerError:

@@ -64,7 +64,7 @@ func (e *Effector) bar(ctx context.Context, x *settling, winner *Document) (leas
 			return "", nil
 		case Busy, Gone, Doubt:
 			return "", (*AnswerError)(a)
-		case Refused, Failed, TurnedDown:
+		case Refused, Failed, LoginRefused:
 		}
 	}
 	return e.unbarred(x, "CouchDB refuses its barrier"), nil

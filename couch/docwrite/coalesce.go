@@ -159,7 +159,7 @@ func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 		case Conflict:
 			c.answer = &Answer{a.Status, answerHeader(), fmt.Appendf(nil, "{\"error\":%q,\"reason\":%q}\n", ErrConflict.Word, ErrConflict.Reason)}
 			shareHeaders(c.answer, res)
-		case Refused, Failed, TurnedDown:
+		case Refused, Failed, LoginRefused:
 			c.again = true
 		case Gone, Busy:
 			c.answer = &Answer{a.Status, a.Header.Clone(), a.Body}

@@ -39,7 +39,7 @@ func (w *Writer) end(ctx context.Context, x *Write, a *Answer) (Result, bool) {
 		return as(leaseclient.OutcomeConfirmed, Result{Answer: a})
 	case (m == Refused || m == Gone) && !late:
 		return as(leaseclient.OutcomeRefused, Result{Answer: a})
-	case (m == Busy || m == TurnedDown) && !late:
+	case (m == Busy || m == LoginRefused) && !late:
 		return as(leaseclient.OutcomeCancelled, Result{Answer: a})
 	}
 	ctx, cancel := unhurried(ctx)

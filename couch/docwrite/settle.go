@@ -242,11 +242,11 @@ func (e *Effector) repeat(ctx context.Context, x *settling) (leaseclient.Outcome
 		e.Pending.use(x.entry.ID, keep)
 		return "", e.resolve(ctx, x, x.login)
 	case m == Conflict && !x.createsTombstone():
-	case m == Busy, m == Gone, m == Doubt, m == TurnedDown && (x.own || a.Status == http.StatusForbidden),
+	case m == Busy, m == Gone, m == Doubt, m == LoginRefused && (x.own || a.Status == http.StatusForbidden),
 		// CouchDB takes a request with an expired cookie for one without a login.
 		x.own && a.Status == http.StatusForbidden && x.login.Get("Cookie") != "":
 		return "", (*AnswerError)(a)
-	case m == TurnedDown, !x.own && refusedFor(a, writersOnly), refusedFor(a, leaseLost):
+	case m == LoginRefused, !x.own && refusedFor(a, writersOnly), refusedFor(a, leaseLost):
 		// The refusal is about the settler's user, or about the time of the repetition.
 		x.ends = x.quarantine("CouchDB refuses it from the sidecar's user, or the guard refuses it as late")
 	default:

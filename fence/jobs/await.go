@@ -15,7 +15,7 @@ import (
 type reason string
 
 const (
-	whyTurn    reason = "the worker has other jobs first"
+	whyQueued  reason = "the worker has other jobs first"
 	whyHere    reason = "the worker has another job of this target"
 	whyHolder  reason = "somebody else holds the target"
 	whyLostJob reason = "a lost job may still run in the worker"
@@ -49,7 +49,7 @@ func (j *job) Await(ctx context.Context) error {
 			continue
 		case s != waiting:
 			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "deliver", Err: context.Canceled, Detail: "the job has ended"}
-		case why != announced && why != whyTurn:
+		case why != announced && why != whyQueued:
 			announced = why
 			j.Waits(errWaits(why, nil))
 		}
@@ -103,7 +103,7 @@ func (j *job) advance() (state, reason) {
 	case j.target.inUse(j):
 		j.why = whyHere
 	default:
-		if j.why = whyTurn; !j.handFull(waiting) {
+		if j.why = whyQueued; !j.handFull(waiting) {
 			j.t.move(j, acquiring)
 		}
 	}
@@ -118,7 +118,7 @@ func (j *job) advance() (state, reason) {
 func (j *job) handFull(from state) bool {
 	for s := from; j.solo && s <= inHand; s++ {
 		for _, o := range j.t.in[s] {
-			first := s >= ready || o.why == whyTurn && (s == acquiring || o.awaited && o.number < j.number)
+			first := s >= ready || o.why == whyQueued && (s == acquiring || o.awaited && o.number < j.number)
 			if first && o.target != j.target && j.May(o.target.id) {
 				return true
 			}
@@ -145,7 +145,7 @@ func (j *job) acquire(ctx context.Context) error {
 	var h fence.Handle
 	err := ctx.Err()
 	if err != nil {
-		err = errWaits(whyTurn, err)
+		err = errWaits(whyQueued, err)
 	} else {
 		h, err = t.opts.Pool.Acquire(ctx, r)
 	}
@@ -154,7 +154,7 @@ func (j *job) acquire(ctx context.Context) error {
 	if err == nil {
 		t.granted(h.Ref())
 		j.target.took(h.Ref().Token, j.why == whyHolder, t.now())
-		j.why = whyTurn
+		j.why = whyQueued
 		short := !r.Shared && len(t.in[ready])+len(t.in[inHand]) >= room-1
 		if j.state == acquiring && !short && !j.barred() && !j.handFull(ready) {
 			j.handle, j.ref, j.lastToken = h, h.Ref(), h.Ref().Token

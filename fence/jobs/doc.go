@@ -51,7 +51,7 @@
 // Of the jobs that run out of time only the first counts: a worker that hangs loses all of its jobs
 // within twice the time.
 //
-// # Turns
+// # Fairness
 //
 // Jobs of one target get their leases oldest first, each a lease of its own. The store keeps no
 // queue of waiters, so a sidecar leaves a target free for a moment: after each job while others use

@@ -121,7 +121,7 @@ func (t *Table) add(r fence.JobRequest) *job {
 		t.targets[id] = &target{id: id}
 	}
 	t.added++
-	j := &job{t: t, JobRequest: r, number: t.added, target: t.targets[id], since: t.now(), wake: make(chan struct{}, 1), why: whyTurn}
+	j := &job{t: t, JobRequest: r, number: t.added, target: t.targets[id], since: t.now(), wake: make(chan struct{}, 1), why: whyQueued}
 	j.target.jobs, t.in[waiting] = append(j.target.jobs, j), append(t.in[waiting], j)
 	if t.timer == nil {
 		t.timer, t.checked = time.AfterFunc(checkEvery, t.check), t.now()
@@ -191,7 +191,7 @@ func (t *Table) check() {
 			t.wake(j, true)
 		}
 	}
-	maps.DeleteFunc(t.targets, func(_ leaseclient.Identity, g *target) bool { return len(g.jobs) == 0 && now > g.freed+turnMemory })
+	maps.DeleteFunc(t.targets, func(_ leaseclient.Identity, g *target) bool { return len(g.jobs) == 0 && now > g.freed+targetMemory })
 	t.mu.Unlock()
 	_ = t.save() // an older version only has more jobs
 	t.mu.Lock()

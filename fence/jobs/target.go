@@ -8,15 +8,15 @@ import (
 )
 
 const (
-	// turnPause is how long a target is left free. A waiter elsewhere needs up to 10 ms after the
+	// freeTime is how long a target is left free. A waiter elsewhere needs up to 10 ms after the
 	// notice of a release, and one request.
-	turnPause = 40 * time.Millisecond
-	// turnTime is how long jobs follow each other without that pause while no other user is known.
-	// After a pause that nobody has used it is turnTimeAlone.
-	turnTime      = 250 * time.Millisecond
-	turnTimeAlone = time.Second
-	// turnMemory is how long another user of a target is remembered, and a target without jobs.
-	turnMemory = time.Second
+	freeTime = 40 * time.Millisecond
+	// streakTime is how long jobs follow each other without that pause while no other user is known.
+	// After a pause that nobody has used it is streakTimeAlone.
+	streakTime      = 250 * time.Millisecond
+	streakTimeAlone = time.Second
+	// targetMemory is how long another user of a target is remembered, and a target without jobs.
+	targetMemory = time.Second
 )
 
 // target has the jobs of one identity. The table's lock guards it.
@@ -26,9 +26,9 @@ type target struct {
 	jobs []*job
 	// token is that of the latest lease of a job.
 	token uint64
-	// turnEnds, freed and contended are boot times: when this sidecar's turn ends, when a job last
+	// streakEnds, freed and contended are boot times: when the next pause is due, when a job last
 	// released the lease, and until when somebody else is taken to want the target.
-	turnEnds, freed, contended time.Duration
+	streakEnds, freed, contended time.Duration
 }
 
 // inUse reports whether another job of the target comes before j.
@@ -52,12 +52,12 @@ func (g *target) pause(now time.Duration) time.Duration {
 	if slices.ContainsFunc(g.jobs, func(o *job) bool { return o.state == ready || o.state == inHand }) {
 		return 0
 	}
-	left := g.freed + turnPause - now
-	if left > 0 && now >= g.contended && now < g.turnEnds {
+	left := g.freed + freeTime - now
+	if left > 0 && now >= g.contended && now < g.streakEnds {
 		return 0
 	}
-	if g.turnEnds = now + turnTime; left > 0 && g.token != 0 && now >= g.contended {
-		g.turnEnds = now + turnTimeAlone
+	if g.streakEnds = now + streakTime; left > 0 && g.token != 0 && now >= g.contended {
+		g.streakEnds = now + streakTimeAlone
 	}
 	return left
 }
@@ -65,7 +65,7 @@ func (g *target) pause(now time.Duration) time.Duration {
 // took notes a lease that was acquired for a job.
 func (g *target) took(token uint64, waited bool, now time.Duration) {
 	if waited || g.token != 0 && token > g.token+1 {
-		g.contended = now + turnMemory
+		g.contended = now + targetMemory
 	}
 	g.token = token
 }
