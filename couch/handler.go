@@ -180,7 +180,7 @@ type exchange struct {
 	// base is the context of the worker's connection. The context of the request ends earlier, with
 	// the time limit of a fenced write. That limit must not end a body that is still arriving.
 	base context.Context //nolint:containedctx // it lives as long as the request
-	// handles release the leases that the pool has lent for this request. They are called when the
+	// handles release the leases that the pool holds for this request. They are called when the
 	// request has been answered.
 	handles []func()
 	// login has the worker's credentials, and header the headers for CouchDB. All writes of the
@@ -191,7 +191,7 @@ type exchange struct {
 	asked    []*bulkRow
 }
 
-// done releases the leases that the pool has lent for the request.
+// done releases the leases that the pool holds for the request.
 func (r *exchange) done() {
 	for _, f := range r.handles {
 		f()

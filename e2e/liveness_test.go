@@ -155,7 +155,7 @@ func TestLeaseOfTheEnvironmentWaitsForAWorker(t *testing.T) {
 	a.Stop()
 }
 
-func TestBondOutlivesItsSidecar(t *testing.T) {
+func TestLeaseStaysBoundAcrossARestartOfItsSidecar(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_HEARTBEAT_FIRST=2s"}
@@ -164,7 +164,7 @@ func TestBondOutlivesItsSidecar(t *testing.T) {
 	id := a.Acquired(`{"target_id":"target","ttl_ms":300000}`)
 	kept := a.Acquired(`{"target_id":"kept","ttl_ms":300000}`)
 	speaks(a, `echo '{"bind":"`+id+`"}'; sleep 1000`)
-	leasetest.Eventually(t, "the bond is in the state file", func() bool {
+	leasetest.Eventually(t, "the state file says that the lease is bound", func() bool {
 		raw, err := os.ReadFile(strings.TrimPrefix(same[0], "FENCERIDER_STATE_FILE="))
 		return err == nil && bytes.Contains(raw, []byte(`"bound":true`))
 	})
@@ -175,14 +175,14 @@ func TestBondOutlivesItsSidecar(t *testing.T) {
 	b.Ready()
 	leasetest.Eventually(t, "the lease is given back", func() bool { return w.Inspect(id).State == leaseclient.StateReleased })
 	if w.Inspect(kept).State != leaseclient.StateActive {
-		t.Error("a lease without a bond was given back, too")
+		t.Error("an unbound lease was given back, too")
 	}
 	b.Stop()
 }
 
-// TestConnectionThatAcquiredItIsTheBond binds a lease to the HTTP connection that has acquired it.
+// TestLeaseIsBoundToTheConnectionThatAcquiredIt binds a lease to the HTTP connection that has acquired it.
 // The lease ends when the connection closes.
-func TestConnectionThatAcquiredItIsTheBond(t *testing.T) {
+func TestLeaseIsBoundToTheConnectionThatAcquiredIt(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	a := w.Start("guarded")

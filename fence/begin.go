@@ -190,11 +190,11 @@ func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit
 }
 
 // sendMargin is given up at the end of the arrival bound, for the time between the
-// last look and the arrival of the effect. It is a tenth of the bound where the
+// last check and the arrival of the effect. It is a tenth of the bound where the
 // bound is short.
 const sendMargin = 500 * time.Millisecond
 
-// accept turns the store's word into what the adapter works with.
+// accept turns the store's answer into what the adapter works with.
 func (c *Coordinator) accept(req leaseclient.BeginRequest, begun *leaseclient.Begun) []*Accepted {
 	ref, out := req.Ref, make([]*Accepted, len(req.Commits))
 	open := 0

@@ -24,7 +24,7 @@ func NewClaim(clock leaseclient.Clock, until time.Duration) Claim {
 	return Claim{clock: clock, until: until}
 }
 
-// Late is the last look of an [Effector], directly before it sends an effect. When
+// Late is the last check of an [Effector], directly before it sends an effect. When
 // Late is true the effector must not send; it returns [ErrClaimLate].
 func (c Claim) Late() bool { return c.clock != nil && c.clock.Boot() >= c.until }
 

@@ -53,7 +53,7 @@ type Events struct {
 	// it took since its Begin was sent.
 	Ended func(kind leaseclient.Kind, outcome leaseclient.Outcome, took time.Duration)
 	// Settled is told about every commit that was finished for somebody else,
-	// or by a second look.
+	// or after Abandon.
 	Settled func(e leaseclient.Entry, mode leaseclient.ClaimMode, outcome leaseclient.Outcome)
 	// Forgotten is told about every accepted commit that the store has forgotten and that
 	// cannot be accepted anew, because its lease is over. Nobody can tell what became of it.

@@ -109,13 +109,13 @@
 //     arrived or can arrive no more, and not while a settler may be sending it. A settler
 //     ends it under its claim, for the same reasons.
 //  3. A writer sends nothing after not_after, a settler nothing before it and nothing
-//     after its claim. Both look at the boot clock directly before the first byte.
+//     after its claim. Both check the boot clock directly before the first byte.
 //
 // So every effect of a predecessor has arrived, or never will, when the first commit of a
 // successor is accepted; and a worker that is told of its lease behind
 // [Coordinator.SettleBefore] reads all of them.
 //
 // What remains is a process that is stopped in the few instructions between the last
-// look and the system call, and a server that acts on what it had received before its
+// check and the system call, and a server that acts on what it had received before its
 // connection was cut. Each adapter says what that means for its kind of effect.
 package fence

@@ -11,7 +11,7 @@ import (
 // Gate is the only way to write. Around every effect stand two steps:
 //
 //	accepted, err := gate.Begin(ctx, ref, commits)   // from here on accepted
-//	... stamp, look at Late, send ...
+//	... stamp, check Late, send ...
 //	gate.End(accepted[i], outcome)                    // or gate.Abandon(...)
 //
 // Every [*Accepted] must be given back exactly once, through End or Abandon.
@@ -88,7 +88,7 @@ func (a *Accepted) Remaining() time.Duration { return a.cutoff - a.clock.Boot() 
 // Sooner reports whether the time to send this effect ends before that of another one.
 func (a *Accepted) Sooner(than *Accepted) bool { return a.cutoff < than.cutoff }
 
-// Late is the last look, directly before the first byte is sent. When it is
+// Late is the last check, directly before the first byte is sent. When it is
 // true the caller must not send; it calls Abandon, and the log says what
 // became of the commit.
 func (a *Accepted) Late() bool { return a.Remaining() <= 0 }

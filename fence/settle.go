@@ -25,7 +25,7 @@ const (
 	settleMax   = time.Second
 	settleCall  = 5 * time.Second
 	// settleMargin is given up at the end of a claim, for the time between the
-	// last look and the arrival of the effect.
+	// last check and the arrival of the effect.
 	settleMargin = 500 * time.Millisecond
 )
 

@@ -60,9 +60,9 @@ func (k *Keeper) granted(ctx context.Context, r *Renewed, end time.Duration) (ti
 	return k.confirm(ctx, r.Lease)
 }
 
-// look is the renewal of an adopted lease: it reads what its acquirer has made
+// checkAdopted is the renewal of an adopted lease: it reads what its acquirer has made
 // of it.
-func (k *Keeper) look(ctx context.Context, l Lease) error {
+func (k *Keeper) checkAdopted(ctx context.Context, l Lease) error {
 	in, err := k.inspect(ctx, l)
 	if CodeOf(err) == CodeNotFound {
 		return &Error{Code: CodeLost, Op: "look at adopted lease", Err: err}
@@ -118,7 +118,7 @@ func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	if k.watches() {
-		return k.look(ctx, l)
+		return k.checkAdopted(ctx, l)
 	}
 	call, start := Call{RequestID: NewID("request"), Deadline: time.Now().Add(wait)}, k.opts.Clock.Boot()
 	r, err := k.opts.Store.Renew(ctx, RenewRequest{

@@ -23,9 +23,9 @@ const (
 	eventWrite    = 2 * time.Second
 	heartbeatTime = 5 * time.Second
 	maxSaidLine   = 1024
-	// idleWords and idleBurst bound, for one reader, what is logged and audited of its
-	// words: all but heartbeats and bonds. What comes faster is read more slowly.
-	idleWords = 20
+	// idleRate and idleBurst bound, for one reader, what is logged and audited of its
+	// messages: all but "alive" and "bind". What comes faster is read more slowly.
+	idleRate  = 20
 	idleBurst = 100
 )
 

@@ -133,7 +133,7 @@ func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 	}
 	leasetest.EventuallyIn(t, 10*time.Second, "the lease is released", func() bool { return !r.stored(id) })
 	if !r.stored(kept) {
-		t.Error("a lease without a bond ended with the connection")
+		t.Error("an unbound lease ended with the connection")
 	}
 }
 
@@ -342,7 +342,7 @@ func TestWorkerThatTalksNonsenseIsHeardSlowly(t *testing.T) {
 	for e := events.next(eventRefused); e.LeaseID == ""; e = events.next(eventRefused) {
 		continue
 	}
-	if took := time.Since(start); took < idleBurst*time.Second/idleWords*9/10 {
+	if took := time.Since(start); took < idleBurst*time.Second/idleRate*9/10 {
 		t.Errorf("%d words were heard within %v", seen.Len(), took)
 	}
 }

@@ -141,8 +141,8 @@ type Options struct {
 	// Expiring is how long before the end of its longest life a worker is told of its
 	// lease's end, at most half of that life; zero: never.
 	Expiring time.Duration
-	// HeartbeatFirst is how long the first heartbeat for the lease of the environment may
-	// take, and a worker's new bond after a restart of the sidecar; one minute.
+	// HeartbeatFirst is how long the first heartbeat for the configured lease may take,
+	// and how long a worker has to bind its lease again after a restart of the sidecar; one minute.
 	HeartbeatFirst time.Duration
 	// Drain bounds how long accepted commits may take at the end, Shutdown the
 	// whole of it.

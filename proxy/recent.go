@@ -36,8 +36,8 @@ type loss struct {
 	Token    uint64                 `json:"fencing_token"`
 }
 
-// verdictCount is how many writes of an adapter ended with a code.
-type verdictCount struct {
+// resultCount is how many writes of an adapter ended with a code.
+type resultCount struct {
 	Adapter string           `json:"adapter"`
 	Code    leaseclient.Code `json:"code"`
 	Count   uint64           `json:"count"`
@@ -49,11 +49,11 @@ type Recent struct {
 	mu       sync.Mutex
 	refusals []refusal
 	losses   []loss
-	counts   map[verdictCount]uint64
+	counts   map[resultCount]uint64
 }
 
 // NewRecent returns an empty Recent.
-func NewRecent() *Recent { return &Recent{counts: make(map[verdictCount]uint64)} }
+func NewRecent() *Recent { return &Recent{counts: make(map[resultCount]uint64)} }
 
 // moment returns the present time as text.
 func moment() string { return time.Now().UTC().Format(leaseclient.TimeFormat) }
@@ -63,7 +63,7 @@ func moment() string { return time.Now().UTC().Format(leaseclient.TimeFormat) }
 func (r *Recent) Result(adapter string, v fence.WriteResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	key := verdictCount{Adapter: adapter, Code: v.Code}
+	key := resultCount{Adapter: adapter, Code: v.Code}
 	if v.Code == "" {
 		key.Code = codeAccepted
 	}
@@ -94,13 +94,13 @@ func (r *Recent) lost(l leaseclient.Lease, reason leaseclient.LossReason) {
 }
 
 // show returns copies, the latest first.
-func (r *Recent) show() (refusals []refusal, losses []loss, counts []verdictCount) {
+func (r *Recent) show() (refusals []refusal, losses []loss, counts []resultCount) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	refusals, losses, counts = append([]refusal{}, r.refusals...), append([]loss{}, r.losses...), []verdictCount{}
+	refusals, losses, counts = append([]refusal{}, r.refusals...), append([]loss{}, r.losses...), []resultCount{}
 	slices.Reverse(refusals)
 	slices.Reverse(losses)
-	for _, key := range slices.SortedFunc(maps.Keys(r.counts), func(a, b verdictCount) int {
+	for _, key := range slices.SortedFunc(maps.Keys(r.counts), func(a, b resultCount) int {
 		return slices.Compare([]string{a.Adapter, string(a.Code)}, []string{b.Adapter, string(b.Code)})
 	}) {
 		key.Count = r.counts[key]

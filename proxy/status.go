@@ -50,9 +50,9 @@ type status struct {
 	// Blocked are the locks whose new writes wait.
 	Blocked []blockedLock `json:"blocked_locks"`
 	// Verdicts are counted since the start.
-	Verdicts []verdictCount `json:"verdicts"`
-	Refusals []refusal      `json:"refusals"`
-	Losses   []loss         `json:"losses"`
+	Verdicts []resultCount `json:"verdicts"`
+	Refusals []refusal     `json:"refusals"`
+	Losses   []loss        `json:"losses"`
 	// Unprotected is what the policy lets through without a lease.
 	Unprotected []string `json:"unprotected"`
 	// Acknowledged are the latest words of workers that they have stopped.

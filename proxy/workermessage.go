@@ -93,7 +93,7 @@ func (h *hub) tell(ch chan []byte, e event) {
 func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(leaseclient.Identity) bool) {
 	defer h.onGone(eventConn(ch))
 	r := bufio.NewReaderSize(c, maxSaidLine)
-	idle := rate.NewLimiter(idleWords, idleBurst)
+	idle := rate.NewLimiter(idleRate, idleBurst)
 	for {
 		line, err := r.ReadSlice('\n')
 		switch {

@@ -214,11 +214,11 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	}
 	var background sync.WaitGroup
 	defer background.Wait()
-	told, stop := context.WithCancel(context.WithoutCancel(ctx))
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	background.Go(func() { floods.run(told) })
-	background.Go(func() { reloadOnHangup(told, o.Reload) })
-	background.Go(func() { tellSystemd(told, s.Started(), ctx.Done()) })
+	background.Go(func() { floods.run(running) })
+	background.Go(func() { reloadOnHangup(running, o.Reload) })
+	background.Go(func() { tellSystemd(running, s.Started(), ctx.Done()) })
 	defer raiseHeap()() // not earlier, or it would fill with the garbage of the start
 	return s.Run(ctx, ways)
 }

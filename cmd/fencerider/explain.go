@@ -83,7 +83,7 @@ func explainCommand(environ []string) *cobra.Command {
 				return err
 			}
 			out := cmd.OutOrStdout()
-			look := func(id leaseclient.Identity) string {
+			leaseState := func(id leaseclient.Identity) string {
 				if configured != nil {
 					return "not looked up: the settings of a sidecar are not there"
 				}
@@ -97,11 +97,11 @@ func explainCommand(environ []string) *cobra.Command {
 				if m.Header, m.Body = messageHeaders(header), body; m.Exchange == "" && m.RoutingKey == "" {
 					m.RoutingKey = m.Queue
 				}
-				return explainDelivery(out, p, m, look)
+				return explainDelivery(out, p, m, leaseState)
 			}
 			if len(args) == 1 {
 				d, _ := p.ResolvePublish(policy.Publish{Exchange: x.exchange, RoutingKey: args[0], Header: messageHeaders(header), Body: body})
-				if explain(out, d, look); d.Verdict == policy.Deny {
+				if explain(out, d, leaseState); d.Verdict == policy.Deny {
 					return errExplained
 				}
 				return nil
@@ -129,7 +129,7 @@ func explainCommand(environ []string) *cobra.Command {
 				if len(e.Documents) > 1 {
 					fmt.Fprintf(out, "\ndocument: %s\n", doc.ID)
 				}
-				explain(out, doc.Decision, look)
+				explain(out, doc.Decision, leaseState)
 				if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
 					fmt.Fprintf(out, "stamp:    %s\n", p.StampMember())
 				}
@@ -158,13 +158,13 @@ func explainCommand(environ []string) *cobra.Command {
 var errExplained = &statusError{exitDenied}
 
 // explain prints a policy decision.
-func explain(w io.Writer, d policy.Decision, look func(leaseclient.Identity) string) {
+func explain(w io.Writer, d policy.Decision, leaseState func(leaseclient.Identity) string) {
 	if d.Rule != "" {
 		fmt.Fprintf(w, "rule:     %s\n", d.Rule)
 	}
 	switch d.Verdict {
 	case policy.Fenced:
-		fmt.Fprintf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(), d.Identity.LockKey(), look(d.Identity))
+		fmt.Fprintf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(), d.Identity.LockKey(), leaseState(d.Identity))
 		if d.OnWrite {
 			fmt.Fprintln(w, "acquired: by the sidecar for this write, where it does not hold it")
 		}

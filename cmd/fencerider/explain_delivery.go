@@ -11,7 +11,7 @@ import (
 
 // explainDelivery prints what becomes of a message on its way to the worker. The error is errExplained where the worker does
 // not get the message, or cannot acknowledge it.
-func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, look func(leaseclient.Identity) string) error {
+func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseState func(leaseclient.Identity) string) error {
 	line := func(name, text string) { fmt.Fprintf(w, "%-9s %s\n", name+":", text) }
 	either := func(name string, condition bool, yes, no string) {
 		if !condition {
@@ -35,7 +35,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, look func
 			return nil
 		}
 	case onDelivery:
-		explain(w, d, look)
+		explain(w, d, leaseState)
 		line("acquired", "by the sidecar before the worker gets the job, until the acknowledgement")
 		if !d.NotBefore.IsZero() {
 			line("due", d.NotBefore.Format(time.RFC3339)+"; the job waits without a lease until then")
@@ -46,7 +46,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, look func
 		either("if busy", d.Requeue, "the job goes back to its queue after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
 		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
 	default:
-		if explain(w, d, look); d.Verdict != policy.Off {
+		if explain(w, d, leaseState); d.Verdict != policy.Off {
 			line("acquired", "by the worker; it gets the message at once, and the verdict is that of its acknowledgement")
 		}
 	}

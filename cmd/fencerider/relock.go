@@ -282,7 +282,7 @@ type relockShow struct {
 	// shown counts lines about documents that were skipped, and skippedBefore those of
 	// the runs that this one goes on from. told is what failed in telling.
 	shown, skippedBefore int
-	told                 error
+	writeErr             error
 }
 
 // page prints the progress at most every few seconds.
@@ -302,7 +302,7 @@ func (s *relockShow) tell(r *relock.Report) {
 // skipped prints why a document was not moved.
 func (s *relockShow) skipped(l relock.Left) {
 	if s.f.asJSON {
-		s.told = cmp.Or(s.told, printJSON(s.out, l))
+		s.writeErr = cmp.Or(s.writeErr, printJSON(s.out, l))
 		return
 	}
 	switch s.shown++; {
@@ -324,10 +324,10 @@ func (s *relockShow) end(r *relock.Report, err error) error {
 		return err
 	}
 	if s.f.asJSON {
-		s.told = cmp.Or(s.told, printJSON(s.out, r))
+		s.writeErr = cmp.Or(s.writeErr, printJSON(s.out, r))
 	} else {
 		s.tell(r)
-		s.told = showRelock(s.out, r)
+		s.writeErr = showRelock(s.out, r)
 	}
 	switch n := r.SkippedAll(); {
 	case err != nil && r.Last == "":
@@ -340,8 +340,8 @@ func (s *relockShow) end(r *relock.Report, err error) error {
 		return fmt.Errorf("%w\nstopped behind document %q; %s", relockFailure(err), r.Last, how)
 	case err != nil:
 		return err
-	case s.told != nil:
-		return fmt.Errorf("write the report: %w", s.told)
+	case s.writeErr != nil:
+		return fmt.Errorf("write the report: %w", s.writeErr)
 	case s.skippedBefore > 0:
 		return fmt.Errorf("%d documents were skipped, %d of them before this run went on; run it again to try them anew", n+s.skippedBefore, s.skippedBefore)
 	case n > 0:

@@ -15,8 +15,8 @@ import (
 	"github.com/starintel/fencerider/couch/couchtest"
 )
 
-// lookWay answers _revs_diff, and records who has asked for which documents.
-type lookWay struct {
+// revsDiffServer answers _revs_diff, and records who has asked for which documents.
+type revsDiffServer struct {
 	mu    sync.Mutex
 	asked map[string][]string
 	// fails answers a group with an error.
@@ -26,7 +26,7 @@ type lookWay struct {
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
+func (l *revsDiffServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
 		time.Sleep(time.Millisecond)
 		return couchtest.Reply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
@@ -63,7 +63,7 @@ func (l *lookWay) RoundTrip(r *http.Request) (*http.Response, error) {
 // TestWinnerIsQueriedOnceForEachDocument: an answer for another document is left out.
 func TestWinnerIsQueriedOnceForEachDocument(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		way := &lookWay{asked: make(map[string][]string), surplus: true}
+		way := &revsDiffServer{asked: make(map[string][]string), surplus: true}
 		c := &Client{Base: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}
 		ids := []string{"ü/<b>", "a", "a", `"`}
 		leaves, err := c.leafRevisions(t.Context(), "db", ids, login("bob"))
@@ -83,7 +83,7 @@ func TestWinnerIsQueriedOnceForEachDocument(t *testing.T) {
 func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 	for _, fails := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			way := &lookWay{asked: make(map[string][]string), fails: fails}
+			way := &revsDiffServer{asked: make(map[string][]string), fails: fails}
 			w := &Writer{Client: &Client{Base: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}, Cache: NewCache()}
 			var group sync.WaitGroup
 			for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {

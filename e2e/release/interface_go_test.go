@@ -18,7 +18,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// goInterfaceOf lists the exported identifiers of goPackages with their types.
+// goInterfaceOf lists the exported identifiers of [harness.GoPackages] with their types.
 func goInterfaceOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
 	cmd := exec.Command("go", append([]string{"list", "-race=false", "-deps", "-export", "-json=ImportPath,Export"}, harness.GoPackages...)...)

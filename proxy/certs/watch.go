@@ -39,8 +39,8 @@ const DefaultWarn = 14 * 24 * time.Hour
 
 const (
 	day = 24 * time.Hour
-	// lookEvery is the pause between two looks at all certificates.
-	lookEvery = time.Hour
+	// checkEvery is the pause between two checks of all certificates.
+	checkEvery = time.Hour
 )
 
 // Options configure a [Watch]. Zero values mean the defaults.
@@ -131,7 +131,7 @@ func (w *Watch) tell(h Holder) {
 
 // Run looks at all certificates every hour, until ctx ends.
 func (w *Watch) Run(ctx context.Context) {
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		select {

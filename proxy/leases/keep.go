@@ -171,7 +171,7 @@ func stateAfter(why leaseclient.LossReason) leaseclient.State {
 	}
 }
 
-// lifetimesEvery is the pause between two looks for leases that come to their end.
+// lifetimesEvery is the pause between two checks for leases that come to their end.
 const lifetimesEvery = 500 * time.Millisecond
 
 // checkLifetimes tells workers in time of leases whose longest life, or whose job's time, is nearly over.

@@ -33,13 +33,13 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 		}
 		call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(min(left, m.opts.Deadline))}
 		var err error
-		if l.Lent {
+		if l.Pooled {
 			err = m.returnPooled(ctx, l, call)
 		} else {
 			err = m.renewResumed(ctx, l, call, log)
 		}
 		switch code := leaseclient.CodeOf(err); {
-		case err == nil && l.Lent:
+		case err == nil && l.Pooled:
 			log.Info("a lease of before that no worker asked for is given back")
 		case err == nil:
 		case code.Info().Retryable:

@@ -96,5 +96,5 @@ func (m *Manager) heldState() []state.Lease {
 func (m *Manager) stateOf(l leaseclient.Lease, returned bool) state.Lease {
 	// Renewals go on without the state file, so End is the end of the lease's longest life.
 	end := m.opts.Clock.Boot() + time.Duration(l.AcquiredAt.Add(time.Duration(l.MaxLifetimeMillis)*time.Millisecond)-l.RenewedAt)*time.Millisecond
-	return state.Lease{Identity: l.Identity, LeaseID: l.LeaseID, Token: l.Token, PrincipalID: l.Owner.PrincipalID, End: end, Lent: returned}
+	return state.Lease{Identity: l.Identity, LeaseID: l.LeaseID, Token: l.Token, PrincipalID: l.Owner.PrincipalID, End: end, Pooled: returned}
 }

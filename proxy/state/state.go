@@ -52,8 +52,8 @@ type Lease struct {
 	Heartbeat time.Duration `json:"heartbeat_ns,omitempty"`
 	// Bound is set when the lease ends with a connection of its worker.
 	Bound bool `json:"bound,omitempty"`
-	// Lent is set when no worker asked for the lease. The next process releases it instead of taking it up again.
-	Lent bool `json:"lent,omitempty"`
+	// Pooled is set when no worker asked for the lease. The next process releases it instead of taking it up again.
+	Pooled bool `json:"lent,omitempty"`
 }
 
 // Pending is an acquisition whose outcome was not known yet.
