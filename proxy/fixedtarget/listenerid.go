@@ -8,11 +8,11 @@ import (
 	"os"
 )
 
-// placeBytes is how many bytes of the digest name a place.
-const placeBytes = 12
+// listenerIDBytes is how many bytes of the digest make a listener id.
+const listenerIDBytes = 12
 
 // listenerID returns a name for the place where workers reach a listener. A worker that has reached one sidecar can reach its successor
-// exactly if both have a place in common.
+// exactly if both have an id in common.
 func listenerID(ln *net.TCPListener) string {
 	at, _ := ln.Addr().(*net.TCPAddr)
 	where, err := "", error(nil)
@@ -23,8 +23,8 @@ func listenerID(ln *net.TCPListener) string {
 		where, err = os.Hostname()
 	}
 	if err != nil {
-		where = "" // then every sidecar on this port is at one place, which is safe
+		where = "" // then every sidecar on this port has the same id, which is safe
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", where, at.Port))
-	return base64.RawURLEncoding.EncodeToString(sum[:placeBytes])
+	return base64.RawURLEncoding.EncodeToString(sum[:listenerIDBytes])
 }

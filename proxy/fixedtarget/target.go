@@ -26,11 +26,11 @@ const (
 
 // Target keeps the configured lease. It is safe for concurrent use.
 type Target struct {
-	opts      Options
-	log       *zap.Logger
-	acquirer  *acquire.Acquirer
-	sightings *sightings
-	worker    workerRecord
+	opts        Options
+	log         *zap.Logger
+	acquirer    *acquire.Acquirer
+	signsOfLife *signsOfLife
+	worker      workerRecord
 }
 
 // New returns a target that does nothing until [Target.Run].
@@ -42,14 +42,14 @@ func New(o Options) *Target {
 			o.Lease.OnLoss = OnLossStay
 		}
 	}
-	return &Target{opts: o, log: o.Logger, acquirer: o.Leases.NewAcquirer(), sightings: newSightings()}
+	return &Target{opts: o, log: o.Logger, acquirer: o.Leases.NewAcquirer(), signsOfLife: newSignsOfLife()}
 }
 
 // Identity is that of the configured lease.
 func (t *Target) Identity() leaseclient.Identity { return t.opts.Lease.Request.Identity }
 
 // WorkerSeen takes a sign of life of a worker that the lease can be for.
-func (t *Target) WorkerSeen() { t.sightings.note() }
+func (t *Target) WorkerSeen() { t.signsOfLife.note() }
 
 // State says in words whether the worker has the lease.
 func (t *Target) State() (state string, ok bool) {
@@ -120,7 +120,7 @@ func (t *Target) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bo
 	case why == leaseclient.LossWorkerGone, why == leaseclient.LossWorkerSilent:
 		t.log.Info("the lease is acquired anew when a worker shows up")
 		select {
-		case <-t.sightings.next():
+		case <-t.signsOfLife.next():
 		case <-ctx.Done():
 		}
 	}

@@ -14,14 +14,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// placesKey names the places of a lease's worker in the metadata of the lease.
-const placesKey = "worker_places"
+// listenersKey names, in the metadata of a lease, the ids of the listeners that its worker uses.
+const listenersKey = "worker_places"
 
 // workerRecord tells the next sidecar that a worker may still run that has used the configured lease. It is in the state file, and
 // in the lease store in case the file is lost.
 type workerRecord struct {
-	// places is where workers reach this sidecar, see [listenerID].
-	places []string
+	// listeners has the ids of this sidecar's listeners, see [listenerID].
+	listeners []string
 
 	mu sync.Mutex
 	// connected is set when a worker has connected, and leased when the configured lease was held.
@@ -32,8 +32,8 @@ type workerRecord struct {
 
 // ListensAt records a listener of workers. It is called before [Target.Run].
 func (t *Target) ListensAt(ln net.Listener) {
-	if tcp, ok := ln.(*net.TCPListener); ok && !slices.Contains(t.worker.places, listenerID(tcp)) {
-		t.worker.places = append(t.worker.places, listenerID(tcp))
+	if tcp, ok := ln.(*net.TCPListener); ok && !slices.Contains(t.worker.listeners, listenerID(tcp)) {
+		t.worker.listeners = append(t.worker.listeners, listenerID(tcp))
 	}
 }
 
@@ -42,27 +42,27 @@ func (t *Target) metadata() map[string]any {
 	if t.opts.Lease.WorkerEnds {
 		return nil
 	}
-	return metadataOf(t.worker.places)
+	return metadataOf(t.worker.listeners)
 }
 
-// metadataOf puts places into metadata.
-func metadataOf(places []string) map[string]any {
-	if len(places) == 0 {
+// metadataOf puts listener ids into metadata.
+func metadataOf(listeners []string) map[string]any {
+	if len(listeners) == 0 {
 		return nil
 	}
-	all := make([]any, len(places))
-	for i, p := range places {
+	all := make([]any, len(listeners))
+	for i, p := range listeners {
 		all[i] = p
 	}
-	return map[string]any{placesKey: all}
+	return map[string]any{listenersKey: all}
 }
 
-// wasHere reports whether the worker of a lease was at one of this sidecar's places.
+// wasHere reports whether the worker of a lease has used one of this sidecar's listeners.
 func (w *workerRecord) wasHere(l leaseclient.Lease) bool {
-	all, _ := l.Metadata[placesKey].([]any)
+	all, _ := l.Metadata[listenersKey].([]any)
 	return slices.ContainsFunc(all, func(p any) bool {
 		name, ok := p.(string)
-		return ok && slices.Contains(w.places, name)
+		return ok && slices.Contains(w.listeners, name)
 	})
 }
 
@@ -76,7 +76,7 @@ func (t *Target) record(set func(w *workerRecord)) bool {
 	if w.noted || !w.connected || !w.leased || t.opts.State == nil || t.opts.Lease.WorkerEnds {
 		return true
 	}
-	if err := t.opts.State.SetWorked(w.places); err != nil {
+	if err := t.opts.State.SetWorked(w.listeners); err != nil {
 		t.log.Error("the state file can neither be written nor removed, so a worker is not let in: the next sidecar would not know of it", zap.Error(err))
 		return false
 	}
@@ -97,7 +97,7 @@ func (t *Target) Admitted() { t.record(func(w *workerRecord) { w.leased = true }
 // again and again until ctx ends.
 func (t *Target) workerMayBeLeft(ctx context.Context) bool {
 	if t.opts.State != nil && t.opts.State.Known() {
-		return t.opts.State.WorkedAt(t.worker.places)
+		return t.opts.State.WorkedAt(t.worker.listeners)
 	}
 	pauses := retry.Backoff{First: acquireFirst, Max: acquireMax}
 	for {
@@ -112,7 +112,7 @@ func (t *Target) workerMayBeLeft(ctx context.Context) bool {
 	}
 }
 
-// storeKnowsWorker looks for leases whose workers were at one of this sidecar's places. The store keeps the last hundred leases of an
+// storeKnowsWorker looks for leases whose workers have used one of this sidecar's listeners. The store keeps the last hundred leases of an
 // identity.
 func (t *Target) storeKnowsWorker(ctx context.Context) (bool, error) {
 	id := t.opts.Lease.Request.Identity

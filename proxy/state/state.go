@@ -34,7 +34,7 @@ import (
 // maxBytes bounds the file. It has room for far more leases than a sidecar holds.
 const maxBytes = 16 << 20
 
-// anywhere is the place of a worker when the file does not name one.
+// anywhere is the listener id of a worker when the file does not name one.
 const anywhere = "*"
 
 // ErrInUse is wrapped by the error of Open when another process has the file.
@@ -64,8 +64,8 @@ type Pending struct {
 	ExecutionID string `json:"execution_id"`
 	JobID       string `json:"job_id"`
 	TraceID     string `json:"trace_id"`
-	// Places are the places that the request names, see [File.WorkedAt].
-	Places []string `json:"worker_places,omitempty"`
+	// Listeners are the listener ids that the request names, see [File.WorkedAt].
+	Listeners []string `json:"worker_places,omitempty"`
 }
 
 // contents is the file.
@@ -182,19 +182,19 @@ func (f *File) Ignored() string { return f.ignored }
 // Known reports whether the file had contents that count. Otherwise it may have been lost.
 func (f *File) Known() bool { return f.known }
 
-// WorkedAt reports whether a worker has used a lease at one of these places, and so may still run there. The caller chooses the names of
-// places.
-func (f *File) WorkedAt(places []string) bool {
+// WorkedAt reports whether a worker has used a lease through one of these listeners, and so may still run. The caller chooses the ids of
+// listeners.
+func (f *File) WorkedAt(listeners []string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.ContainsFunc(f.c.Worked, func(p string) bool { return p == anywhere || slices.Contains(places, p) })
+	return slices.ContainsFunc(f.c.Worked, func(p string) bool { return p == anywhere || slices.Contains(listeners, p) })
 }
 
-// SetWorked replaces these places. A file that cannot be written is removed, since the old contents would deny that there was a worker.
-func (f *File) SetWorked(places []string) error {
+// SetWorked replaces these listener ids. A file that cannot be written is removed, since the old contents would deny that there was a worker.
+func (f *File) SetWorked(listeners []string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.c.Worked = places
+	f.c.Worked = listeners
 	err := f.save(atomicfile.Write)
 	if err == nil {
 		return nil

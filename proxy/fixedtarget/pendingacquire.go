@@ -16,7 +16,7 @@ func (t *Target) savePending(r *leaseclient.AcquireRequest) {
 	if r != nil {
 		p = &state.Pending{RequestID: r.RequestID, Identity: r.Identity, ExecutionID: r.ExecutionID, JobID: r.JobID, TraceID: r.TraceID}
 		if r.Metadata != nil {
-			p.Places = t.worker.places
+			p.Listeners = t.worker.listeners
 		}
 	}
 	if err := t.opts.State.SetPending(p); err != nil {
@@ -30,7 +30,7 @@ func (t *Target) resumePending() {
 		return
 	}
 	if p, r := t.opts.State.Pending(), t.opts.Lease.Request; p != nil && p.Identity == r.Identity {
-		r.RequestID, r.ExecutionID, r.JobID, r.TraceID, r.Metadata = p.RequestID, p.ExecutionID, p.JobID, p.TraceID, metadataOf(p.Places)
+		r.RequestID, r.ExecutionID, r.JobID, r.TraceID, r.Metadata = p.RequestID, p.ExecutionID, p.JobID, p.TraceID, metadataOf(p.Listeners)
 		t.acquirer.Resume(r)
 	}
 }
