@@ -52,7 +52,7 @@
 //
 // A creation could bring its own revision along (new_edits=false), which CouchDB never takes twice. But
 // CouchDB treats such a write as replication: it finds no conflict, reports no missed quorum, and shows
-// validation functions other documents. Release 1df5c5d has done so; released.go settles its entries.
+// validation functions other documents. Release 1df5c5d has done so; legacy.go settles its entries.
 //
 // # Repetitions
 //
