@@ -59,7 +59,7 @@ func TestWithdrawalWaitsUntilTheStoreCannotAcceptAnyMore(t *testing.T) {
 	})
 }
 
-func TestAttemptUnderWayIsNotJoined(t *testing.T) {
+func TestBeginDoesNotJoinAnAttemptInFlight(t *testing.T) {
 	asked := 0
 	log := &tap{}
 	log.begin = func(context.Context, leaseclient.BeginRequest) error {

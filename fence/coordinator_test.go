@@ -117,7 +117,7 @@ func TestBeginGivesUpWithItsContextWhileAPredecessorIsUnsettled(t *testing.T) {
 	})
 }
 
-func TestStoreDownIsUnavailable(t *testing.T) {
+func TestBeginFailsWhileTheStoreIsDown(t *testing.T) {
 	virtual(t, func(t *testing.T, b *bench) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")

@@ -149,7 +149,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func TestCoordinatorRefusesWhatItCannotWorkWith(t *testing.T) {
+func TestCoordinatorRefusesInvalidOptionsAndAnEmptyBegin(t *testing.T) {
 	if _, err := fence.New(fence.Options{}); err == nil {
 		t.Error("it works without a log")
 	}

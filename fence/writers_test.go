@@ -44,8 +44,8 @@ func TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst(t *testing.T) {
 	}
 }
 
-// TestRepeatedCommitOfBeforeTheRestartIsSettledAndTold: the worker asks for nothing else.
-func TestRepeatedCommitOfBeforeTheRestartIsSettledAndTold(t *testing.T) {
+// TestCommitRepeatedAfterARestartGetsItsSettledOutcome: the worker asks for nothing else.
+func TestCommitRepeatedAfterARestartGetsItsSettledOutcome(t *testing.T) {
 	virtual(t, func(t *testing.T, b *bench) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")

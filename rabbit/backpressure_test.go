@@ -140,10 +140,10 @@ func (p *peer) flow(g *sync.WaitGroup, piece []byte, times int) *atomic.Int64 {
 	return &sent
 }
 
-// TestBothSidesSlow fills the connections in both directions until nobody can write any more. Then
+// TestPublishesPassWhileDeliveriesAreBackedUp fills the connections in both directions until nobody can write any more. Then
 // the broker reads, and the worker still does not. Publishes must go through although deliveries do
 // not. In the end the worker reads, too.
-func TestBothSidesSlow(t *testing.T) {
+func TestPublishesPassWhileDeliveriesAreBackedUp(t *testing.T) {
 	t.Parallel()
 	p, _ := twoLocks(t)
 	s := newScripted(t, script{policy: p, deaf: true})

@@ -71,7 +71,7 @@ func TestShortConnectionsLoseAndRepeatNothing(t *testing.T) {
 	leasetest.Eventually(t, "no connection is left", func() bool { return s.server.Connections() == 0 })
 }
 
-func TestManyChannelsOfOneConnection(t *testing.T) {
+func TestConnectionCarriesManyChannels(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	conn, _ := s.worker()
@@ -134,7 +134,7 @@ func TestWorkerThatEndsItsHalfIsServedToTheEnd(t *testing.T) {
 	leasetest.Eventually(t, "nothing stays half open", func() bool { return s.server.Connections() == 0 })
 }
 
-func TestCloseRightAfterPublishing(t *testing.T) {
+func TestConnectionCloseWaitsForConfirms(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for i := range 20 {

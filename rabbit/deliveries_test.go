@@ -369,9 +369,9 @@ func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
 	}
 }
 
-// TestChannelsOfOneSidecarTakeTurns: the channels of one sidecar share a lease, but only one of
+// TestTargetIsOnOneChannelAtATime: the channels of one sidecar share a lease, but only one of
 // them at a time has a message of the target.
-func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
+func TestTargetIsOnOneChannelAtATime(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "x")
@@ -394,7 +394,7 @@ func TestChannelsOfOneSidecarTakeTurns(t *testing.T) {
 	s.closed()
 }
 
-func TestLeasesOnDeliveryAndTransactions(t *testing.T) {
+func TestTransactionsExcludeLeasesOnDelivery(t *testing.T) {
 	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	s.jobs("x")
@@ -475,9 +475,9 @@ func TestRecoveredMessagesComeAgain(t *testing.T) {
 	s.closed()
 }
 
-// TestPolicyIsReadAnewUnderAConsumer: when a reloaded policy fences the acknowledgements of a
+// TestPolicyReloadAppliesToAnExistingConsumer: when a reloaded policy fences the acknowledgements of a
 // queue, it also does so for a consumer that was there before.
-func TestPolicyIsReadAnewUnderAConsumer(t *testing.T) {
+func TestPolicyReloadAppliesToAnExistingConsumer(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	fenced, leases := fencedAcks(t, s.queue, "y")

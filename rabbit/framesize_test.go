@@ -127,7 +127,7 @@ func TestStampThatDoesNotFitRefusesTheMessageOnly(t *testing.T) {
 	w.until(wire.BasicAck)
 }
 
-func TestWorkersFrameSize(t *testing.T) {
+func TestFrameSizeIsNegotiatedWithRoomForTheStamp(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name             string

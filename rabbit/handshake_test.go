@@ -18,7 +18,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-func TestUnreachableBroker(t *testing.T) {
+func TestHandshakeFailsWithoutABroker(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.link.Down(true)

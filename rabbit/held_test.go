@@ -97,8 +97,8 @@ func (s *setup) pausable(heartbeat time.Duration) (*amqp091.Connection, *pausabl
 	return conn, p
 }
 
-// TestOneLargeMessageWithALease: a single message is larger than the bound of the worker's queue.
-func TestOneLargeMessageWithALease(t *testing.T) {
+// TestHeldMessageMayExceedTheWorkersQueue: a single message is larger than the bound of the worker's queue.
+func TestHeldMessageMayExceedTheWorkersQueue(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	const size = clientQueueSoft + 1<<20
@@ -196,9 +196,9 @@ func TestHeldMessagesReturnWhenTheWorkerLeaves(t *testing.T) {
 	}
 }
 
-// TestCancelWithMoreThanThereIsRoomFor: a consumer is cancelled while the sidecar holds as much as
+// TestCancelOfAConsumerWhileHeldBytesAreAtTheirBound: a consumer is cancelled while the sidecar holds as much as
 // it can. The held messages go back, and the worker gets the broker's answer.
-func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
+func TestCancelOfAConsumerWhileHeldBytesAreAtTheirBound(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
@@ -227,9 +227,9 @@ func TestCancelWithMoreThanThereIsRoomFor(t *testing.T) {
 	leasetest.Eventually(t, "all are back", func() bool { return s.unacked(n) == 0 })
 }
 
-// TestWorkerStopsToRead: a worker that does not read its messages loses them and their leases after
+// TestWorkerThatStopsReadingLosesItsJobs: a worker that does not read its messages loses them and their leases after
 // a while.
-func TestWorkerStopsToRead(t *testing.T) {
+func TestWorkerThatStopsReadingLosesItsJobs(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	const n = 40

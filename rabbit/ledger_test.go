@@ -77,7 +77,7 @@ func TestRejectedMessageWithoutConfirmsIsLogged(t *testing.T) {
 	}
 }
 
-func TestBrokerLostMeansSettlement(t *testing.T) {
+func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})

@@ -32,8 +32,8 @@ func (s *setup) queueWith(args amqp091.Table) string {
 	return q
 }
 
-// TestCopiesNeedTheLeaseToo: CC and BCC route a message as its routing key does.
-func TestCopiesNeedTheLeaseToo(t *testing.T) {
+// TestCCAndBCCNeedTheLeaseToo: CC and BCC route a message as its routing key does.
+func TestCCAndBCCNeedTheLeaseToo(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	other := s.queueWith(nil)

@@ -6,8 +6,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestLostLeaseIsToldInItsState: a worker must not read that a revoked lease is active.
-func TestLostLeaseIsToldInItsState(t *testing.T) {
+// TestLostLeaseIsAnnouncedWithItsState: a worker must not read that a revoked lease is active.
+func TestLostLeaseIsAnnouncedWithItsState(t *testing.T) {
 	want := map[leaseclient.LossReason]leaseclient.State{
 		leaseclient.LossRevoked: leaseclient.StateRevoked, leaseclient.LossForceReleased: leaseclient.StateReleased, leaseclient.LossReleased: leaseclient.StateReleased,
 		leaseclient.LossExpired: leaseclient.StateExpired, leaseclient.LossMaxLifetime: leaseclient.StateExpired,

@@ -143,7 +143,7 @@ func TestPoolAcquiresNothingForABarredJob(t *testing.T) {
 	})
 }
 
-func TestPoolsTakeTurnsAtATarget(t *testing.T) {
+func TestPoolsAlternateAtATarget(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		var replicas sync.WaitGroup
 		for _, r := range []*sidecar{s, s.another(nil), s.another(nil)} {

@@ -34,9 +34,9 @@ func TestConsumersKnowTheirQueues(t *testing.T) {
 	}
 }
 
-// TestOwnQuestionsStayWithTheSidecar: the worker gets only the answers to its own requests, and not
+// TestAnswersToTheSidecarsRequestsDoNotReachTheWorker: the worker gets only the answers to its own requests, and not
 // those to the requests of the sidecar.
-func TestOwnQuestionsStayWithTheSidecar(t *testing.T) {
+func TestAnswersToTheSidecarsRequestsDoNotReachTheWorker(t *testing.T) {
 	var c consumers
 	qosOK := wire.Frame(wire.AppendMethod(nil, 1, wire.BasicQosOK, nil))
 	c.sendsQos(wire.Qos{Messages: 1}, true)

@@ -39,7 +39,7 @@
   from: 'return left'
   to: 'return 0'
   package: proxy/leases
-  test: TestPoolsTakeTurnsAtATarget
+  test: TestPoolsAlternateAtATarget
 - rule: A lease is kept while it is used.
   file: proxy/leases/pool.go
   from: 'u.jobs+u.writes == 0'
