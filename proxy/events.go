@@ -117,7 +117,7 @@ type hub struct {
 // maxAcks bounds the acknowledgements that are remembered.
 const maxAcks = 100
 
-// ack is a worker's word that it has stopped.
+// ack is a worker's message that it has stopped.
 type ack struct {
 	LeaseID string `json:"lease_id"`
 	At      string `json:"at"`

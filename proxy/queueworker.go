@@ -40,7 +40,7 @@ func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *event
 	return nil
 }
 
-// supervises takes a supervisor's word that it runs a queue worker. A worker from before this process is restarted where no state
+// supervises handles a supervisor's message that it runs a queue worker. A worker from before this process is restarted where no state
 // file says which jobs it had.
 func (s *Sidecar) supervises(conn leases.Conn) *event {
 	if s.fixed != nil || s.opts.Observe {

@@ -55,7 +55,7 @@ type status struct {
 	Losses   []loss        `json:"losses"`
 	// Unprotected is what the policy lets through without a lease.
 	Unprotected []string `json:"unprotected"`
-	// Acknowledged are the latest words of workers that they have stopped.
+	// Acknowledged are the latest messages of workers that they have stopped.
 	Acknowledged []ack `json:"acknowledged"`
 }
 

@@ -144,7 +144,7 @@ func (s *Sidecar) showsUp(k *leaseclient.Keeper, may func(leaseclient.Identity) 
 	}
 }
 
-// begins takes the word that a new worker begins. When nobody has waited for that and the lease is held, the answer is the lease.
+// begins handles the message that a new worker begins. When nobody has waited for that and the lease is held, the answer is the lease.
 func (s *Sidecar) begins(may func(leaseclient.Identity) bool) *event {
 	if s.fixed == nil || may != nil && !may(s.fixed.Identity()) {
 		e := newEvent(eventRefused)

@@ -429,7 +429,7 @@ func (c *campaign) promotes(replica *harness.OwnStore, shown string) string {
 		c.mu.Lock()
 		c.store = replica
 		c.mu.Unlock()
-		c.front.Turn(replica.Addr)
+		c.front.Redirect(replica.Addr)
 		c.front.Cut()
 		return shown
 	})

@@ -231,8 +231,8 @@ func (l *Link) Strand() {
 // leads nowhere.
 func (l *Link) Stranded() <-chan struct{} { return l.stranded }
 
-// Turn leads new connections to another server.
-func (l *Link) Turn(target string) {
+// Redirect leads new connections to another server.
+func (l *Link) Redirect(target string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.target = target

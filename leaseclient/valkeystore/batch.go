@@ -166,11 +166,11 @@ func markOf(o leaseclient.Outcome) byte {
 }
 
 // memberEndings are endings by receipts, as scripts take them: how the commits of each batch have
-// ended, and what is told of those that somebody may ask about.
+// ended, and the outcomes of those that somebody may ask about.
 type memberEndings struct {
 	// batches has the id and the marks of each batch.
-	batches []string
-	told    []string
+	batches  []string
+	outcomes []string
 	// rest are endings without such a receipt, and those that need more than a mark.
 	rest []leaseclient.Ending
 }
@@ -198,7 +198,7 @@ func members(endings []leaseclient.Ending) (m memberEndings) {
 		}
 		if !e.Forget {
 			mark -= 'a' - 'A'
-			m.told = append(m.told, strconv.Itoa(b.number), strconv.Itoa(r.place+1), e.ID, string(e.Outcome))
+			m.outcomes = append(m.outcomes, strconv.Itoa(b.number), strconv.Itoa(r.place+1), e.ID, string(e.Outcome))
 		}
 		b.marks[r.place] = mark
 	}
@@ -218,8 +218,8 @@ func (s *Store) endMembers(ctx context.Context, lockKey string, endings []leasec
 	a, err := s.do(ctx, call{
 		op: "end", script: scripts.batches, lockKey: lockKey,
 		args: func(*layout, int) []string {
-			args := []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(m.batches) / 2), strconv.Itoa(len(m.told) / 4)}
-			return append(append(args, m.batches...), m.told...)
+			args := []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(m.batches) / 2), strconv.Itoa(len(m.outcomes) / 4)}
+			return append(append(args, m.batches...), m.outcomes...)
 		},
 	})
 	switch {

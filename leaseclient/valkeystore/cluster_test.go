@@ -103,7 +103,7 @@ func (c *cluster) slotOf(t *testing.T, s *Store, shard int) int64 {
 	return -1
 }
 
-// clusterStore opens a store whose shards are spread over all nodes, and returns
+// open opens a store whose shards are spread over all nodes, and returns
 // the node of each shard.
 func (c *cluster) open(t *testing.T, shards int) (s *Store, where []int) {
 	t.Helper()

@@ -42,7 +42,7 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 	inStep(t, old, next)
 	next.do(t, "REPLICAOF", "NO", "ONE")
 	old.do(t, "REPLICAOF", "127.0.0.1", next.port)
-	name.Turn(next.addr())
+	name.Redirect(next.addr())
 	leasetest.Eventually(t, "the lease is renewed at the new primary", func() bool {
 		_, err := s.Renew(t.Context(), renewRequest(l))
 		if code := leaseclient.CodeOf(err); err != nil && code != leaseclient.CodeUnavailable {
@@ -80,7 +80,7 @@ func TestConnectionsHaveALongestLife(t *testing.T) {
 	l := (&fixture{Store: s}).acquire(t, testIdentity("a"), "one").Lease
 	inStep(t, old, next)
 	next.do(t, "REPLICAOF", "NO", "ONE")
-	name.Turn(next.addr())
+	name.Redirect(next.addr())
 	record := (&fixture{Store: s, ns: s.opts.Namespace}).key(t, "lease", l.Identity)
 	renewedAt := func(n *server) int64 {
 		at, err := n.do(t, "HGET", record, "renewed_at").AsInt64()

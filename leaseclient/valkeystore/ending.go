@@ -98,7 +98,7 @@ func byReceipt(claimer string, endings []leaseclient.Ending) []string {
 	if claimer != "" {
 		return nil
 	}
-	rs, size, told := make([]receipt, len(endings)), uint64(0), []string(nil)
+	rs, size, outcomes := make([]receipt, len(endings)), uint64(0), []string(nil)
 	for i, e := range endings {
 		var ok bool
 		if rs[i], ok = parseReceipt(e); !ok || e.Outcome == leaseclient.OutcomeQuarantined {
@@ -112,11 +112,11 @@ func byReceipt(claimer string, endings []leaseclient.Ending) []string {
 	for i, r := range rs {
 		args[5+i], args[5+n+i], args[5+2*n+i] = r.ID, r.Receipt, r.position
 		if !r.Forget {
-			told = append(told, r.ID, strings.Join([]string{string(r.Outcome), r.position, r.times, ""}, " "), " "+r.digest)
+			outcomes = append(outcomes, r.ID, strings.Join([]string{string(r.Outcome), r.position, r.times, ""}, " "), " "+r.digest)
 		}
 	}
-	copy(args, []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.FormatUint(size, 10), strconv.Itoa(n), strconv.Itoa(len(told) / 3)})
-	return append(args, told...)
+	copy(args, []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.FormatUint(size, 10), strconv.Itoa(n), strconv.Itoa(len(outcomes) / 3)})
+	return append(args, outcomes...)
 }
 
 // along makes the arguments for endings that another call takes along, see end_batches in
@@ -124,7 +124,7 @@ func byReceipt(claimer string, endings []leaseclient.Ending) []string {
 func along(endings []leaseclient.Ending) []string {
 	m := members(endings)
 	// receipts.lua ends many single commits faster.
-	if len(m.told) > 0 || len(m.rest) > maxSingleAlong {
+	if len(m.outcomes) > 0 || len(m.rest) > maxSingleAlong {
 		return nil
 	}
 	for _, e := range m.rest {

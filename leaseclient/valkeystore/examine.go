@@ -94,9 +94,9 @@ func rightsOf(ctx context.Context, client valkey.Client) leaseclient.Rights {
 	if denied(err) {
 		return leaseclient.RightsFew
 	}
-	commands, told := about["commands"]
+	commands, listed := about["commands"]
 	rules, err2 := commands.ToString()
-	if err != nil || !told || err2 != nil {
+	if err != nil || !listed || err2 != nil {
 		return leaseclient.RightsUnknown
 	}
 	if strings.HasPrefix(rules, "+@all") && !strings.Contains(rules, "-") {

@@ -35,7 +35,7 @@ const (
 	TypeRelock Type = "target_lease_relock"
 	// TypeFirstStamp is a write to a document that had no stamp yet.
 	TypeFirstStamp Type = "target_lease_first_stamp"
-	// TypeAcknowledge is a worker's word that it has stopped.
+	// TypeAcknowledge is a worker's message that it has stopped.
 	TypeAcknowledge Type = "target_lease_acknowledge"
 	// TypeRequest is a request that reached no operation.
 	TypeRequest Type = "target_lease_request"

@@ -223,7 +223,7 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*lease, error) {
 			case e.Event == "lease_acquired" && e.Lease != nil && (e.Configured || !asks):
 				return e.Lease, nil
 			case e.Event == "refused" && shown != nil:
-				return shown, nil // a sidecar of a release that does not know the word
+				return shown, nil // a sidecar of a release that does not know the message
 			case e.Event == "refused":
 				return nil, fmt.Errorf("%w: %s", ErrNoLease, e.Detail)
 			case e.Event == "start_worker":

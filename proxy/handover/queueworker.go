@@ -63,7 +63,7 @@ func (q *QueueWorker) state() (running bool, generation int) {
 	return len(q.supervisors) > 0, q.generation
 }
 
-// Begin takes the word that the caller's processes of the worker have ended, and returns when the next one may start. While another
+// Begin handles the message that the caller's processes of the worker have ended, and returns when the next one may start. While another
 // supervisor's process runs, a lost job may be that one's, so the job stays. Begin returns false when ctx or Run ends first.
 func (q *QueueWorker) Begin(ctx context.Context) bool {
 	_, first := q.state()

@@ -39,7 +39,7 @@ func (o once) give() { o.given.Do(func() { close(o.c) }) }
 type restart struct {
 	mu     sync.Mutex
 	needed bool
-	// open is set while a worker has the lease. The word that a new worker begins then changes nothing.
+	// open is set while a worker has the lease. The message that a new worker begins then changes nothing.
 	open bool
 	// begun is given when somebody has said that a new worker begins. It is replaced when that worker gets a lease.
 	begun once
@@ -88,7 +88,7 @@ func (r *restart) Needed() bool {
 	return r.needed
 }
 
-// Begin takes the word that nothing of earlier workers is left, and that the next worker begins when it hears that the lease is held.
+// Begin handles the message that nothing of earlier workers is left, and that the next worker begins when it hears that the lease is held.
 // It reports whether the next worker still has to wait for the lease.
 func (r *restart) Begin() bool {
 	r.mu.Lock()

@@ -43,7 +43,7 @@ func (m *Manager) recordAcquired(r leaseclient.AcquireRequest, a *leaseclient.Ac
 	m.opts.Audit.Record(e)
 }
 
-// RecordStopped records a worker's word that it has stopped its work under a lease.
+// RecordStopped records a worker's message that it has stopped its work under a lease.
 func (m *Manager) RecordStopped(leaseID string) {
 	l := leaseclient.Lease{LeaseID: leaseID}
 	if k := m.Keeper(leaseID); k != nil {

@@ -2,8 +2,8 @@
 -- Ends commits of batches for the writer that has made them. Where a settler is at work, or a
 -- batch is not there any more, nothing is done, and end.lua finds out what it is.
 local keep_ms, keep_entries, -- for how long endings are kept, and how many
-  count, told = unpack(ARGV, 6, 9) -- how many batches, and how many endings are kept
-count, told = tonumber(count), tonumber(told)
+  count, kept = unpack(ARGV, 6, 9) -- how many batches, and how many endings are kept
+count, kept = tonumber(count), tonumber(kept)
 -- Behind them come the id and the marks of each batch, and for each ending that is kept the
 -- number of its batch, its place there, its id and its outcome.
 
@@ -15,11 +15,11 @@ if damage then return corrupt(damage) end
 if not entries then return { 'differs', text(NOW) } end
 if free > 0 then redis.call('HSET', lock('fence'), 'log_bytes', text(math.max(0, fence.log_bytes - free))) end
 local endings = {}
-for i = 1, told do
+for i = 1, kept do
   local batch, place, id, outcome = unpack(ARGV, 6 + 2 * count + 4 * i, 9 + 2 * count + 4 * i)
   endings[2 * i - 1] = id
   endings[2 * i] = outcome .. ' ' .. times_at(entries[tonumber(batch)], tonumber(place)) .. ' ' .. text(NOW) .. ' ' .. NO_DIGEST
 end
-if told > 0 then keep_endings(endings, keep_ms, keep_entries) end
+if kept > 0 then keep_endings(endings, keep_ms, keep_entries) end
 list_unsettled()
 return { 'ended', text(NOW) }

@@ -4,8 +4,8 @@
 -- anything differs, or a settler is at work, nothing is done, and end.lua finds out what it is.
 local keep_ms, keep_entries, -- for how long endings are kept, and how many
   bytes, count, -- what the entries have together, and how many they are
-  told = unpack(ARGV, 6, 10) -- how many endings are kept
-count, told = tonumber(count), tonumber(told)
+  kept = unpack(ARGV, 6, 10) -- how many endings are kept
+count, kept = tonumber(count), tonumber(kept)
 -- Behind them come ids, entries and positions, in the order of the positions, and for each
 -- ending that is kept its id and what it has before and behind the time.
 local ids, entry, position, ending = 11, 10 + count, 10 + 2 * count, 11 + 3 * count
@@ -33,9 +33,9 @@ redis.call('ZREM', lock('logq'), unpack(ARGV, ids, entry))
 redis.call('HDEL', lock('logm'), unpack(ARGV, ids, entry))
 redis.call('HDEL', lock('loge'), unpack(ARGV, ids, entry))
 redis.call('HSET', lock('fence'), 'log_bytes', text(math.max(0, fence.log_bytes - tonumber(bytes))))
-if told > 0 then
+if kept > 0 then
   local endings = {}
-  for i = 1, told do
+  for i = 1, kept do
     local at = ending + 3 * (i - 1)
     endings[2 * i - 1], endings[2 * i] = ARGV[at], ARGV[at + 1] .. text(NOW) .. ARGV[at + 2]
   end
