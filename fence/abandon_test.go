@@ -22,6 +22,8 @@ func TestAbandonSettlesAtOnceAndHoldsLaterCommits(t *testing.T) {
 		if got := s.Wait(ctx); !slices.Equal(got, []leaseclient.Outcome{leaseclient.OutcomeUnknown, leaseclient.OutcomeUnknown}) {
 			t.Fatalf("outcomes %v", got)
 		}
+		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
 		if _, err := c.Begin(ctx, l.Ref(), publishes("c3")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded {
 			t.Fatalf("a later commit overtook: %v", err)
 		}

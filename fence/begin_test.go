@@ -236,3 +236,31 @@ func (s slowAnswers) Begin(ctx context.Context, r leaseclient.BeginRequest) (*le
 	defer advance(bound)
 	return s.CommitLog.Begin(ctx, r)
 }
+
+// TestWithdrawalOfACancelledBeginWaitsAndHoldsLaterCommits has the caller give up long before the deadline
+// of its request. Until that deadline the store may still accept the request.
+func TestWithdrawalOfACancelledBeginWaitsAndHoldsLaterCommits(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var deadline time.Time
+		log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+			if r.Commits[0].ID != "c1" {
+				return nil
+			}
+			deadline = r.Deadline
+			cancel()
+			return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin"}
+		}
+		if _, err := c.Begin(ctx, log.under(1), publishes("c1")); leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
+			t.Fatalf("begin: %v", err)
+		}
+		begin(t, c, log.lease(1), "c2")
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		if len(log.endsAt) != 1 || log.endsAt[0].Before(deadline) {
+			t.Errorf("withdrawals before the next commit: %v, want one at %v or later", log.endsAt, deadline)
+		}
+	})
+}

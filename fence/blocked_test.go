@@ -106,3 +106,15 @@ func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {
 		}
 	})
 }
+
+func TestBlockedLockNamesWhatItWaitsFor(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, failing(&WaitError{For: ForAlarm}), -1)
+		l := b.acquire(t, "one")
+		c.Abandon(begin(t, c, l, "a1")...)
+		advance(2 * blockedAfter)
+		if all := c.Blocked(); len(all) != 1 || all[0].Identity != l.Identity || all[0].For != ForAlarm {
+			t.Errorf("blocked: %+v", all)
+		}
+	})
+}

@@ -120,3 +120,27 @@ func TestEndingOfAFailedWriteDoesNotRest(t *testing.T) {
 		})
 	}
 }
+
+func TestEndingThatWentWithARefusedBeginIsSentAgain(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		defer c.Gather(log.lease(1).LockKey).Stop()
+		as, err := c.Begin(t.Context(), log.under(1), publishesOnce("c1"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		along := 0
+		log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+			along = len(r.Endings)
+			return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+		}
+		if _, err := c.Begin(t.Context(), log.under(1), publishesOnce("c2")); err == nil || along != 1 {
+			t.Fatalf("a Begin with %d endings: %v", along, err)
+		}
+		advance(time.Second)
+		if n := log.left(); n != 0 {
+			t.Errorf("%d commits are still in the log", n)
+		}
+	})
+}

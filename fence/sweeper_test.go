@@ -167,3 +167,19 @@ func TestSweeperThatEndsLetsOthersGoOn(t *testing.T) {
 		stop()
 	})
 }
+
+func TestSweeperAloneFinishesALockThatNobodyAcquires(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		dead, stop := b.coordinator(t, &recorder{}, -1)
+		l := b.acquire(t, "one")
+		begin(t, dead, l, "a1", "a2")
+		stop()
+		b.release(t, l)
+		r := &recorder{}
+		b.coordinator(t, r, bound/4)
+		advance(2 * bound)
+		if got := r.settled(); !slices.Equal(got, []string{"a1", "a2"}) {
+			t.Errorf("settled %v", got)
+		}
+	})
+}

@@ -188,3 +188,17 @@ func TestEndingThatTheLogHasForgotten(t *testing.T) {
 		c.End(as[0], leaseclient.OutcomeConfirmed)
 	})
 }
+
+// TestBeginLongAfterARestartOfTheStoreDoesNotWait is the first call that the restarted server gets.
+func TestBeginLongAfterARestartOfTheStoreDoesNotWait(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		l := log.lease(1)
+		log.server.Backup()()
+		log.reconnect()
+		start := time.Now()
+		if begin(t, c, l, "a1"); time.Since(start) > 0 {
+			t.Errorf("the Begin has waited for %v", time.Since(start))
+		}
+	})
+}
