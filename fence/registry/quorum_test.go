@@ -2,6 +2,7 @@ package registry_test
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -25,6 +26,8 @@ type lagging struct {
 	few bool
 	// misses says how many reads are answered so; the next one is in step.
 	misses int
+	// written, when set, is called after an entry was written and before the answer.
+	written func()
 }
 
 // lag keeps what the server answers to some requests.
@@ -45,6 +48,9 @@ func (l *lagging) cluster(c *corner) *registry.Registry {
 	proxy.ModifyResponse = func(res *http.Response) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
+		if l.written != nil && res.Request.Method == http.MethodPut && strings.Contains(res.Request.URL.Path, "/ns:") {
+			l.written()
+		}
 		if l.few && res.Request.Method == http.MethodPut && res.StatusCode == http.StatusCreated {
 			res.StatusCode, res.Status = http.StatusAccepted, "202 Accepted"
 		}
@@ -56,7 +62,7 @@ func (l *lagging) cluster(c *corner) *registry.Registry {
 		if err != nil {
 			return err
 		}
-		path := strings.TrimPrefix(res.Request.URL.EscapedPath(), "/"+c.db)
+		path := strings.TrimPrefix(res.Request.URL.Path, "/"+c.db)
 		if path == "" || path == "/" {
 			b = bytes.Replace(b, []byte(`"n":1`), []byte(`"n":3`), 1)
 			if !bytes.Contains(b, []byte(`"n":3`)) {
@@ -88,7 +94,9 @@ func TestCopyThatHasMissedAWriteProvesNothing(t *testing.T) {
 	for name, tc := range map[string]struct {
 		// before is registered when the copy is in step, zero for nothing.
 		before uint64
-	}{"of an entry": {5}, "of a new entry": {0}} {
+		// misses is how many reads are old. The read behind a probe is not, since most copies answer then.
+		misses int
+	}{"of an entry": {5, 2}, "of a new entry": {0, 1}} {
 		t.Run(name, func(t *testing.T) {
 			c, l := open(t), &lagging{}
 			r := l.cluster(c)
@@ -101,7 +109,7 @@ func TestCopyThatHasMissedAWriteProvesNothing(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			l.lag(c, 2, path(id), "/_all_docs?include_docs=true")
+			l.lag(c, tc.misses, path(id), "/_all_docs?include_docs=true")
 			listing := l.old["/_all_docs?include_docs=true"]
 			if err := c.Register(t.Context(), id, 9, "lease_b", "request_b"); err != nil {
 				t.Fatal(err)
@@ -162,4 +170,24 @@ func TestAbsenceIsWrittenInAClusterAndHidesNothing(t *testing.T) {
 	if got, err := r.Lookup(t.Context(), id); err != nil || got.Token != 1 || got.LeaseID != "lease_a" {
 		t.Errorf("%+v %v", got, err)
 	}
+}
+
+// TestWriteInAClusterIsReadAgain has another lease get the same token beside the write. Two writers of a
+// cluster can both be told that they have succeeded.
+func TestWriteInAClusterIsReadAgain(t *testing.T) {
+	c, l := open(t), &lagging{}
+	id := identity(t, "a")
+	if err := c.Register(t.Context(), id, 5, "lease_other", "request_other"); err != nil {
+		t.Fatal(err)
+	}
+	other := c.stored(id)
+	other["_rev"] = "1-" + strings.Repeat("f", 32)
+	rival, err := json.Marshal(map[string]any{"new_edits": false, "docs": []any{other}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// A second database gets that entry as a conflicting revision, directly behind the write.
+	c = open(t)
+	l.written = func() { c.do(http.MethodPost, "/_bulk_docs", rival) }
+	refused(t, l.cluster(c).Register(t.Context(), id, 5, "lease_a", "request_a"))
 }
