@@ -415,3 +415,26 @@ func TestOldRunNeverWritesAfterAnotherReplica(t *testing.T) {
 		t.Error("no history had a late write")
 	}
 }
+
+func TestJobsOfOneTargetComeOldestFirst(t *testing.T) {
+	run(t, "behind a job in hand", byIdentity, func(s *sidecar) {
+		current := s.gets("a")
+		var all []fence.Job
+		got := make(chan fence.Job, 3)
+		for range cap(got) {
+			j := s.add("a")
+			all = append(all, j)
+			go func() {
+				if j.Await(s.t.Context()) == nil && j.HandOut() {
+					got <- j
+				}
+			}()
+		}
+		synctest.Wait()
+		for _, oldest := range all {
+			current.Done()
+			current = <-got
+			s.want(current == oldest, "the oldest job")
+		}
+	})
+}
