@@ -181,3 +181,12 @@ func TestPoolAloneAtATargetPausesOnceASecond(t *testing.T) {
 		is(s, pauses, 5)
 	})
 }
+
+func TestPoolReleasesTheLeaseOfAJobAtItsEnd(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		j := s.job(policy.Decision{Alone: true})
+		s.write("a").Release(fence.LingerIdle)
+		j.Done()
+		s.after(0, "a", "1 released")
+	})
+}

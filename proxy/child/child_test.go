@@ -1,0 +1,37 @@
+package child
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+func TestSignalLetsTheWorkerFinish(t *testing.T) {
+	// The job runs in a second process, and finishes with status 7 when the first process tells it to.
+	const pool = `exec 3<>"$1/finish"; trap 'echo >&3; wait $!; exit $?' TERM; (echo >"$1/up"; read -r line <&3; exit 7) & wait`
+	dir := t.TempDir()
+	for _, name := range []string{"up", "finish"} {
+		if err := syscall.Mkfifo(filepath.Join(dir, name), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	signals := make(chan os.Signal, 1)
+	o := Options{Args: []string{"sh", "-c", pool, "sh", dir}, Grace: time.Minute, Signals: signals, Logger: zap.NewNop()}
+	held := lease{ID: "l", Token: 1}
+	p, err := start(o, held)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.restore()
+	if _, err := os.ReadFile(filepath.Join(dir, "up")); err != nil {
+		t.Error(err)
+	}
+	signals <- syscall.SIGTERM
+	if status, err := p.watch(t.Context(), o, &stream{}, held); status != 7 || err != nil {
+		t.Errorf("the job has not finished: status %d, error %v", status, err)
+	}
+}

@@ -1,0 +1,105 @@
+package leases
+
+import (
+	"context"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
+	"github.com/starintel/fencerider/proxy/state"
+)
+
+// slowSettler needs a time to finish what earlier leases had accepted.
+type slowSettler struct {
+	Settler
+	takes time.Duration
+}
+
+func (s slowSettler) SettleBefore(ctx context.Context, _ leaseclient.Ref) error {
+	retry.Sleep(ctx, s.takes)
+	return ctx.Err()
+}
+
+func (s *sidecar) stepOf(leaseID string) step {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.byID[leaseID].step
+}
+
+func TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound(t *testing.T) {
+	for _, c := range []struct {
+		origin   Origin
+		takes    time.Duration
+		warnings int
+	}{{Own, time.Second / 2, 0}, {Adopted, time.Second / 2, 0}, {Own, time.Hour, 1}} {
+		virtual(t, func(s *sidecar) {
+			core, warnings := observer.New(zap.WarnLevel)
+			s.opts.Settler, s.log = slowSettler{s, c.takes}, zap.New(core)
+			go s.Keep(s.grant("a"), Terms{Origin: c.origin})
+			s.after(min(c.takes, s.opts.Settle)-time.Millisecond, "a", "1 active")
+			s.hasHeard("")
+			_, writes := s.Held(target("a"))
+			is(s, writes, true)
+			s.after(time.Millisecond, "a", "1 active")
+			s.hasHeard("acquired")
+			is(s, warnings.Len(), c.warnings)
+		})
+	}
+}
+
+func TestPoolGivesALeaseAfterSettlement(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		takes, start := s.opts.Settle/2, time.Now()
+		s.opts.Settler = slowSettler{s, takes}
+		s.write("a")
+		is(s, time.Since(start), roundTrip+takes)
+	})
+}
+
+func TestLeaseThatLeavesBeforeItIsAnnouncedDoesNotComeBack(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		s.store.locked(func() { s.store.inFlight = 1 })
+		a := s.grant("a")
+		s.Keep(a, Terms{HandOver: func(_ <-chan struct{}, admit func()) bool {
+			admit()
+			is(s, s.Bind(a.Lease.LeaseID, x), true)
+			s.Gone(x)
+			synctest.Wait()
+			return true
+		}})
+		is(s, s.stepOf(a.Lease.LeaseID), leaving)
+	})
+}
+
+func TestRecoveringLeaseIsNobodys(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		file, err := state.Open(filepath.Join(t.TempDir(), "state"), "n")
+		is(s, err, nil)
+		defer func() { s.crash(); _ = file.Close() }()
+		l := s.grant("a").Lease
+		is(s, file.SetLeases([]state.Lease{s.stateOf(l, false)}), nil)
+		s = s.another(file)
+		_, named := s.Named(l.LeaseID)
+		is(s, s.Recovering(l.LeaseID) && !named, true)
+		s.Resume(s.t.Context())
+		_, named = s.Named(l.LeaseID)
+		is(s, named, true)
+	})
+}
+
+func TestLeavingLeaseEndsWithItsTTLWhileTheStoreIsAway(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		id := s.Keep(s.grant("a"), Terms{}).Lease().LeaseID
+		is(s, s.Bind(id, x), true)
+		s.store.locked(func() { s.store.away = true })
+		s.Gone(x)
+		s.after(ttl+time.Second, "a", "1 expired")
+		is(s, s.stepOf(id), ended)
+	})
+}
