@@ -193,3 +193,14 @@ func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyGivesADocumentWithoutAnIDTheSameID(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	post := func(key string) string {
+		return s.must(s.via("POST", "", `{"v":1}`, "Idempotency-Key", key), 201).member("id")
+	}
+	if first, again, other := post("a"), post("a"), post("b"); again != first || other == first {
+		t.Errorf("the ids are %s and %s under one key, and %s under another one", first, again, other)
+	}
+}

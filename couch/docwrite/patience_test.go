@@ -59,3 +59,24 @@ func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {
 		}
 	}
 }
+
+func TestSettlementTriesAnErrorTenTimes(t *testing.T) {
+	effect, err := Effect{Version: EffectVersion, Database: "db", ID: "doc", Member: "fence", Doc: []byte(`{}`), Plan: Plan{Asked: true}}.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		e := &Effector{
+			Client: &Client{Base: &url.URL{}, Transport: faultyWay{status: 507}}, Login: login("admin"), Memory: &fencetest.Memory{}, Logger: zap.NewNop(),
+		}
+		entries := []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "commit_a", Effect: effect}}}
+		for n := range 10 {
+			if got, err := e.Settle(t.Context(), entries, fence.Claim{}); err == nil {
+				t.Fatalf("%v after %d errors", got, n)
+			}
+		}
+		if got, err := e.Settle(t.Context(), entries, fence.Claim{}); !slices.Equal(got, []leaseclient.Outcome{leaseclient.OutcomeQuarantined}) {
+			t.Errorf("after 10 errors: %v, %v", got, err)
+		}
+	})
+}
