@@ -185,3 +185,20 @@ func TestAcknowledgementOfAStreamIsRefusedWhenAResultWasDropped(t *testing.T) {
 	must(t, d.Ack(false))
 	soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(leaseclient.CodeUnavailable)) })
 }
+
+// TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection closes the job's channel while the gate has not
+// decided about the result. The close comes behind the acknowledgement.
+func TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection(t *testing.T) {
+	t.Parallel()
+	stuck := make(chan struct{})
+	defer close(stuck)
+	s, out := newResultSetup(t, func() { <-stuck }, func(o *Options) { o.Timeout = 300 * time.Millisecond })
+	_, on := s.worker()
+	s.jobs("x")
+	conn, ch := s.worker()
+	finishes(t, gets(t, consumes(t, ch, s.queue), "0"), on, out, 1, 1)
+	must(t, ch.Close())
+	if !slices.Equal(s.left(conn), []string{"0"}) {
+		t.Error("the job is gone without its result")
+	}
+}

@@ -71,7 +71,11 @@ func TestRejectedMessageWithoutConfirmsIsLogged(t *testing.T) {
 	if err := ch.PublishWithContext(t.Context(), "", full.Name, false, false, amqp091.Publishing{}); err != nil {
 		t.Fatal(err)
 	}
-	leasetest.Eventually(t, "the log tells of the message", func() bool { return lines.FilterMessageSnippet("has rejected").Len() == 1 })
+	// The close of a channel waits for the broker's answers.
+	must(t, ch.Close())
+	if lines.FilterMessageSnippet("has rejected").Len() != 1 {
+		t.Fatalf("the log does not tell of the message: %v", lines.All())
+	}
 	if lines.FilterField(zap.String("commit_id", s.gate.Begun()[0][0].ID)).Len() != 1 {
 		t.Errorf("the log does not name the commit: %v", lines.All())
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // TestLostTransactionIsSettledOnce: the last message of a transaction also stands for its
@@ -24,5 +25,19 @@ func TestLostTransactionIsSettledOnce(t *testing.T) {
 	}
 	if all := s.End(); len(all) != 1 {
 		t.Errorf("%d messages are settled", len(all))
+	}
+}
+
+func TestTransactionRefusesASecondLock(t *testing.T) {
+	s := New(Rules{})
+	s.SelectTransactions(s.Open(1))
+	publish := func(lock string) (Way, error) {
+		return s.Publish(1, &Message{Planned: &Planned{Ref: leaseclient.Ref{LockKey: lock}, Commit: leaseclient.Commit{ID: lock}}}, Admitted)
+	}
+	if way, err := publish("x"); way != Holds {
+		t.Fatalf("the first message: way %d, error %v", way, err)
+	}
+	if way, err := publish("y"); way != Closes || leaseclient.CodeOf(err) != leaseclient.CodeLockMismatch {
+		t.Errorf("a message of another lock: way %d, error %v", way, err)
 	}
 }

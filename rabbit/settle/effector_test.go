@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"errors"
 	"net/url"
 	"os"
 	"slices"
@@ -120,5 +121,16 @@ func TestRejectedMessageIsSetAside(t *testing.T) {
 	}
 	if n := len(s.received()); n != rejections+1 {
 		t.Errorf("%d messages in the other queue, want %d copies and the next one", n, rejections)
+	}
+}
+
+func TestEffectorPublishesNothingAfterItsClaim(t *testing.T) {
+	s := newSetup(t)
+	p := &Message{Raw: []byte{0, 0}, Body: []byte("m")}
+	p.RoutingKey = s.queue
+	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: EncodeEffect("/", p)}, LockKey: "k:" + s.queue, LeaseID: "l", Token: 5}
+	out, err := s.effector.Settle(t.Context(), []leaseclient.Entry{entry}, fence.NewClaim(leaseclient.SystemClock(), 0))
+	if got := s.received(); len(got) > 0 || len(out) > 0 || !errors.Is(err, fence.ErrClaimLate) {
+		t.Errorf("%d messages have arrived; outcomes %v, error %v", len(got), out, err)
 	}
 }
