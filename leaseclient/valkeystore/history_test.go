@@ -63,7 +63,7 @@ func TestBackupOfTheLeaseStoreIsNoRestart(t *testing.T) {
 			}
 		}
 		if err != nil || changes != 0 {
-			t.Errorf("%s: told of %d restarts, %v", when, changes, err)
+			t.Fatalf("%s: told of %d restarts, %v", when, changes, err)
 		}
 	}
 	cli(t, "-p", n.port, "--rdb", filepath.Join(t.TempDir(), "backup.rdb"))
@@ -135,6 +135,16 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 	for shard, l := range leases {
 		if err := beginNow(t, s, l); err != nil {
 			t.Errorf("begin in shard %d after the pause: %v", shard, err)
+		}
+	}
+}
+
+func TestPauseIsLongerWhereReplicasCount(t *testing.T) {
+	t.Parallel()
+	for replicas, want := range []time.Duration{5 * time.Second, 8 * time.Second} {
+		s := &Store{opts: Options{Bound: 5 * time.Second, MinReplicas: replicas}}
+		if got := s.quiet(); got != want {
+			t.Errorf("with %d replicas the pause is %v, want %v", replicas, got, want)
 		}
 	}
 }
