@@ -1,0 +1,96 @@
+- rule: a Begin without an answer is withdrawn
+  file: fence/begin.go
+  from: 'c.withdraw(q, req, limit)'
+  to: ''
+  package: fence
+  test: TestUnknownBeginIsWithdrawnBeforeAnythingElse
+- rule: a Begin without an answer is repeated
+  file: fence/begin.go
+  from: 'again = lost && c.opts.Clock.Boot() < limit'
+  to: 'again = false'
+  package: fence
+  test: TestLostAnswerOfBeginIsResolvedByItsIDs
+- rule: a withdrawal waits for the deadline of its Begin
+  file: fence/begin.go
+  from: 'left > 0 && !retry'
+  to: 'left < 0 && !retry'
+  package: fence
+  test: TestWithdrawalOfACancelledBeginWaitsAndHoldsLaterCommits
+- rule: new commits wait for a withdrawal
+  file: fence/begin.go
+  from: 'q.hold(req.Commits[0].Kind)'
+  to: 'q.hold("")'
+  package: fence
+  test: TestWithdrawalOfACancelledBeginWaitsAndHoldsLaterCommits
+- rule: new commits wait for an abandoned commit
+  file: fence/abandon.go
+  from: 'q.hold(as[at[0]].Commit.Kind)'
+  to: 'q.hold("")'
+  package: fence
+  test: TestAbandonSettlesAtOnceAndHoldsLaterCommits
+- rule: a repeated Begin gives no receipt
+  file: fence/begin.go
+  from: 'begun.Commits[i].Receipt = ""'
+  to: '_ = i'
+  package: fence
+  test: TestCancelledCommitStaysCancelled
+- rule: a repeated Begin is told the outcome
+  file: fence/begin.go
+  from: ', b.Prior)'
+  to: ', "")'
+  package: fence
+  test: TestCommitRepeatedAfterARestartGetsItsSettledOutcome
+- rule: an ending is repeated while a settler may send the effect
+  file: fence/completions.go
+  from: 'settling.IDs'
+  to: 'nil'
+  package: fence
+  test: TestEndingThatMustWaitIsNotForgotten
+- rule: a writer ends no commit while a settler may send it
+  file: leaseclient/valkeystore/scripts/end.lua
+  from: 'claim.stands > 0 and not claim.own'
+  to: 'false'
+  package: fence
+  test: TestLateEndDoesNotLetASuccessorOvertakeASettler
+- rule: a Begin that is refused has ended nothing
+  file: fence/begin.go
+  from: 'err == nil && begun.Ended'
+  to: 'err != nil || begun.Ended'
+  package: fence
+  test: TestEndingThatWentWithARefusedBeginIsSentAgain
+- rule: the Begins of a lock keep their order
+  file: fence/groupcommit.go
+  from: 'q.pending = append(q.pending, b)'
+  to: 'q.pending = slices.Insert(q.pending, min(1, len(q.pending)), b)'
+  package: fence
+  test: TestBeginsThatWaitShareOneCall
+- rule: a forgotten ending is repeated without sending
+  file: fence/settle.go
+  from: 'known[rest[0].ID]; ended'
+  to: 'known[rest[0].ID]; !ended && o != ""'
+  package: fence
+  test: TestEndingThatTheLogHasForgotten
+- rule: a forgotten write whose lease is over is reported
+  file: fence/abandon.go
+  from: 'c.opts.Events.Forgotten(a.Commit, a.ref)'
+  to: '_ = a'
+  package: fence
+  test: TestCommitThatTheLogHasForgotten
+- rule: an ending without an answer is repeated
+  file: fence/completions.go
+  from: 'e.later(key)'
+  to: 'e.done(key, len(batch), nil, 0)'
+  package: fence
+  test: TestSettlementSurvivesTheFailureOfEveryCall
+- rule: the store keeps the outcome of a commit that can be asked for
+  file: fence/coordinator.go
+  from: 'a.Commit.Once && '
+  to: ''
+  package: fence
+  test: TestBeginAndEnd
+- rule: Begins that wait together share a request
+  file: fence/groupcommit.go
+  from: 'head.alone || len(q.pending) == 1'
+  to: 'true'
+  package: fence
+  test: TestBeginsThatWaitShareOneCall

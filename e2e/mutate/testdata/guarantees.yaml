@@ -1,0 +1,180 @@
+- rule: the sweeper finishes a lock that nobody acquires
+  file: fence/sweeper.go
+  from: 's.lock(ctx, key)'
+  to: '_ = key'
+  package: fence
+  test: TestSweeperAloneFinishesALockThatNobodyAcquires
+- rule: a restarted writer finishes the earlier commits of its lease first
+  file: leaseclient/valkeystore/scripts/lib/log.lua
+  from: "if writer == '' or"
+  to: 'if true or'
+  package: fence
+  test: TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst
+- rule: a worker is told of a resumed lease after its earlier commits
+  file: fence/takeover.go
+  from: 'Writer: c.name, '
+  to: ''
+  package: fence
+  test: TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst
+- rule: a lock names what it waits for
+  file: fence/settle.go
+  from: 's.waits(waitOf(claimed.Entries[0].Kind, failure))'
+  to: ''
+  package: fence
+  test: TestBlockedLockNamesWhatItWaitsFor
+- rule: a duplicate carries the same commit id
+  file: fence/stamp.go
+  from: 'CommitID: e.ID,'
+  to: 'CommitID: e.ID + e.Attempt + "2",'
+  package: rabbit/settle
+  test: TestEffectorSetsUndeliverableMessagesAside
+- rule: a worker is told of its lease although settlement takes too long
+  file: proxy/leases/keep.go
+  from: 'm.ctx, m.opts.Settle)'
+  to: 'm.ctx, 2*m.opts.Settle)'
+  package: proxy/leases
+  test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
+- rule: a worker is told of its lease after settlement
+  file: proxy/leases/keep.go
+  from: 'u == nil || !a.Settled'
+  to: 'u != nil && !a.Settled'
+  package: proxy/leases
+  test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
+- rule: a job gets its lease after settlement
+  file: proxy/leases/keep.go
+  from: 'u == nil || !a.Settled'
+  to: 'u == nil'
+  package: proxy/leases
+  test: TestPoolGivesALeaseAfterSettlement
+- rule: an acknowledgement waits for the messages on other connections
+  file: rabbit/jobresults.go
+  from: 'if first >= 0 {'
+  to: 'if false {'
+  package: rabbit
+  test: TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection
+- rule: a job whose results are not decided goes back
+  file: rabbit/jobresults.go
+  from: 'a.Requeue = true'
+  to: 'a.Requeue = false'
+  package: rabbit
+  test: TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection
+- rule: a signal lets the worker finish within its grace
+  file: proxy/child/child.go
+  from: 'end("signal", s.(syscall.Signal))'
+  to: 'end("signal", syscall.SIGKILL)'
+  package: proxy/child
+  test: TestSignalLetsTheWorkerFinish
+- rule: a signal reaches only the first process of the worker
+  file: proxy/child/child.go
+  from: 'p.pass(s)'
+  to: 'p.signal(s)'
+  package: proxy/child
+  test: TestSignalLetsTheWorkerFinish
+- rule: any text can be a target
+  file: fence/policy/template.go
+  from: 'anyText = true'
+  to: 'anyText = false'
+  package: fence/policy
+  test: TestIdentityOfArraysAlternativesAndAnyText
+- rule: two texts are two targets
+  file: leaseclient/anytext.go
+  from: 'Sum256([]byte(text))'
+  to: 'Sum256([]byte(readable(text)))'
+  package: leaseclient
+  test: TestComponentOfIsValidAndWithoutCollisions
+- rule: a message goes to quarantine after three nacks
+  file: rabbit/settle/publisher.go
+  from: 'n == rejections'
+  to: 'n > rejections'
+  package: rabbit/settle
+  test: TestRejectedMessageIsSetAside
+- rule: a message that no queue takes goes to quarantine
+  file: rabbit/settle/publisher.go
+  from: 'msg.Immediate = true, false'
+  to: 'msg.Immediate = false, false'
+  package: rabbit/settle
+  test: TestEffectorSetsUndeliverableMessagesAside
+- rule: a message whose exchange is gone goes to quarantine
+  file: rabbit/settle/publisher.go
+  from: 'p.quarantine(causeOfClose(f))'
+  to: 'leaseclient.OutcomeRefused'
+  package: rabbit/settle
+  test: TestEffectorSetsUndeliverableMessagesAside
+- rule: a document whose database is gone goes to quarantine
+  file: couch/docwrite/settle.go
+  from: 'x.quarantine("its database does not exist")'
+  to: 'leaseclient.OutcomeRefused'
+  package: couch
+  test: TestSettle
+- rule: a writer sends no document after not_after
+  file: couch/docwrite/latebody.go
+  from: 'slices.ContainsFunc(b.Accepted,'
+  to: 'slices.ContainsFunc(b.Accepted[:0],'
+  package: couch
+  test: TestLateWriteIsNotSent
+- rule: after a 202 the highest token stays
+  file: couch/docwrite/conflicts.go
+  from: 's.Token > o.Token'
+  to: 's.Token < o.Token'
+  package: couch
+  test: TestConflictsAreResolvedByTokenAndAcceptance
+- rule: after a 202 the last accepted write of a token stays
+  file: couch/docwrite/conflicts.go
+  from: 's.AcceptedAt > o.AcceptedAt'
+  to: 's.AcceptedAt < o.AcceptedAt'
+  package: couch
+  test: TestConflictsAreResolvedByTokenAndAcceptance
+- rule: after a 202 the other revisions are deleted
+  file: couch/docwrite/conflicts.go
+  from: 'd == best || d.Deleted ||'
+  to: 'd == best || !d.Deleted ||'
+  package: couch
+  test: TestConflictsAreResolvedByTokenAndAcceptance
+- rule: a worker gets 202 only when its write was kept
+  file: couch/docwrite/finish.go
+  from: 'case best.Carries(x.Commit.ID):'
+  to: 'case best != nil:'
+  package: couch
+  test: TestWriteWithoutQuorumStandsOrIsRefused
+- rule: a nack without confirms is logged
+  file: rabbit/ledger.go
+  from: '&& e.Tag == 0'
+  to: '&& e.Tag != 0'
+  package: rabbit
+  test: TestRejectedMessageWithoutConfirmsIsLogged
+- rule: a repeated message gets the outcome of the first one
+  file: rabbit/session/publish.go
+  from: 'return Known, nil'
+  to: 'return Admitted, nil'
+  package: rabbit
+  test: TestConversations
+- rule: a holder writes soon after its server is back
+  file: fence/settle.go
+  from: 'start), settleMax)'
+  to: 'start), settleMax) + time.Minute'
+  package: fence
+  test: TestSuccessorWaitsForAnEffectorThatFailsAtFirst
+- rule: an accepted write always finds room in quarantine
+  file: leaseclient/valkeystore/scripts/end.lua
+  from: "redis.call('HSET', lock('qtn'), e.id, e.meta)"
+  to: "if redis.call('HLEN', lock('qtn')) < 2 then redis.call('HSET', lock('qtn'), e.id, e.meta) end"
+  package: fence
+  test: TestFullQuarantineRefusesNewCommitsAndDropsNone
+- rule: the worker of an adopted lease is told after settlement
+  file: proxy/leases/keep.go
+  from: 'u == nil || !a.Settled'
+  to: 't.Origin == Own && (u == nil || !a.Settled)'
+  package: proxy/leases
+  test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
+- rule: the log warns when a worker is told before settlement
+  file: proxy/leases/keep.go
+  from: 'err != nil && k.Loss().Reason == ""'
+  to: 'err != nil && k.Loss().Reason != ""'
+  package: proxy/leases
+  test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
+- rule: a message with the same key is the same commit
+  file: rabbit/resolver.go
+  from: 'w.idempotent = f.True()'
+  to: ''
+  package: rabbit
+  test: TestNackedMessageMayBeSentAgain

@@ -1,0 +1,66 @@
+- rule: the store decides about a lease of the state file
+  file: proxy/leases/resume.go
+  from: 'case code.Info().Retryable:'
+  to: 'case false:'
+  package: proxy/leases
+  test: TestResumeAsksTheStoreAboutEachLease
+- rule: nobody uses a recovering lease
+  file: proxy/leases/table.go
+  from: 'l == nil || l.number == 0'
+  to: 'l == nil'
+  package: proxy/leases
+  test: TestRecoveringLeaseIsNobodys
+- rule: nobody uses a sealed lease
+  file: proxy/leases/keep.go
+  from: 'm.advance(l, sealed)'
+  to: 'm.admit(l)'
+  package: proxy/leases
+  test: TestSealedLeaseIsNobodysBeforeTheHandOver
+- rule: a leaving lease waits for its writes
+  file: proxy/leases/release.go
+  from: 'left = n; n == 0'
+  to: 'left = n; n >= 0'
+  package: proxy/leases
+  test: TestLeavingLeaseWaitsForItsWritesAndForTheStore
+- rule: a release that fails is tried again
+  file: proxy/leases/release.go
+  from: 'Retryable && !last'
+  to: 'Retryable && last'
+  package: proxy/leases
+  test: TestLeavingLeaseWaitsForItsWritesAndForTheStore
+- rule: a write presents an ended lease
+  file: proxy/leases/table.go
+  from: 'slices.Concat(m.past, m.current)'
+  to: 'slices.Concat(m.current)'
+  package: proxy/leases
+  test: TestManagerPresentsALostLeaseUntilTheNextOne
+- rule: a lease only moves down its steps
+  file: proxy/leases/keep.go
+  from: 'l.step = max(l.step, to)'
+  to: 'l.step = to'
+  package: proxy/leases
+  test: TestLeaseThatLeavesBeforeItIsAnnouncedDoesNotComeBack
+- rule: a lease for writes is kept for the idle time
+  file: proxy/leases/pool.go
+  from: ' + m.opts.Pool.Idle'
+  to: ''
+  package: proxy/leases
+  test: TestPoolKeepsLeaseWhileInUse
+- rule: the lease of a job is released when the job ends
+  file: proxy/leases/pool.go
+  from: '!h.write && u.jobs == 0'
+  to: 'false'
+  package: proxy/leases
+  test: TestPoolReleasesTheLeaseOfAJobAtItsEnd
+- rule: a write joins the lease of a job
+  file: proxy/leases/pool.go
+  from: 'joins = young || hasJob'
+  to: 'joins = young && !hasJob'
+  package: proxy/leases
+  test: TestPoolGivesEachJobALeaseOfItsOwn
+- rule: a release is given up when the TTL has passed
+  file: proxy/leases/release.go
+  from: 'm.opts.Clock.Boot() >= end'
+  to: 'm.opts.Clock.Boot() >= end+time.Hour'
+  package: proxy/leases
+  test: TestLeavingLeaseEndsWithItsTTLWhileTheStoreIsAway

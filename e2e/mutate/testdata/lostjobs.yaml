@@ -1,0 +1,102 @@
+- rule: an old job never writes under a later lease of its target
+  file: fence/jobs/lost.go
+  from: 'return l.target == j.target || !l.overdue'
+  to: 'return l.target != j.target && !l.overdue'
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a lost job bars all targets where writes take the lease in hand
+  file: fence/jobs/lost.go
+  from: ' || t.opts.Policy().NeedsOneInHand()'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a job is saved before the worker gets it
+  file: fence/jobs/await.go
+  from: 'err := t.save(); err != nil'
+  to: 'err := t.save(); false'
+  package: fence/jobs
+  test: TestJobIsNotHandedOutUnsaved
+- rule: a lost job is over when the worker acknowledges it
+  file: fence/jobs/job.go
+  from: "if j.state == over || j.abandoned {\n\t\treturn\n\t}\n\tif"
+  to: "if j.state >= lost {\n\t\treturn\n\t}\n\tif"
+  package: fence/jobs
+  test: TestLostJobOnAnOpenChannel
+- rule: a lost job is over when the worker says so
+  file: fence/jobs/worker.go
+  from: 't.forget(j, "the worker says so")'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a lost job is over when the worker is a new one
+  file: fence/jobs/worker.go
+  from: 't.forget(j, "the worker is a new one")'
+  to: '_ = j'
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a job ends with its channel where the policy says so
+  file: fence/jobs/job.go
+  from: 'j.Decision.LostJob == policy.EndsWithChannel'
+  to: 'false'
+  package: fence/jobs
+  test: TestLostJobThatNeedsNoWait
+- rule: a lost job is over after the longest time of a job
+  file: fence/jobs/table.go
+  from: 'case j.abandoned:'
+  to: 'case false:'
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a lost job on an open channel outlasts that time
+  file: fence/jobs/table.go
+  from: 'case j.abandoned:'
+  to: 'case true:'
+  package: fence/jobs
+  test: TestLostJobOnAnOpenChannel
+- rule: no job is handed out before a restart of the worker
+  file: fence/jobs/lost.go
+  from: 'barred || t.draining()'
+  to: 'barred'
+  package: fence/jobs
+  test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
+- rule: a worker that nobody can restart gets jobs after the second run
+  file: fence/jobs/lost.go
+  from: ' || j.repeat == repeated && !j.t.supervised'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
+- rule: a lost job bars other targets once a write names none
+  file: fence/jobs/lost.go
+  from: ' || t.targetless'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobBarsOtherTargetsOnceAWriteNamesNone
+- rule: a worker that names its lease waits for nothing
+  file: fence/jobs/lost.go
+  from: ' || t.named && !t.unnamed'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobThatNeedsNoWait
+- rule: the lifetime of a lease has room for the jobs before it
+  file: fence/jobs/await.go
+  from: 'time.Duration(room) * t.opts.Hold'
+  to: 'time.Duration(2) * t.opts.Hold'
+  package: fence/jobs
+  test: TestJobTime
+- rule: a worker that hangs loses all jobs within twice the time
+  file: fence/jobs/lost.go
+  from: 'return !l.abandoned'
+  to: 'return false'
+  package: fence/jobs
+  test: TestJobTime
+- rule: jobs of one target get their leases oldest first
+  file: fence/jobs/target.go
+  from: 'o.number < j.number'
+  to: 'o.number > j.number'
+  package: fence/jobs
+  test: TestJobsOfOneTargetComeOldestFirst
+- rule: a sidecar leaves a target free once a second
+  file: fence/jobs/target.go
+  from: 'now + streakTimeAlone'
+  to: 'now + 100*streakTimeAlone'
+  package: proxy/leases
+  test: TestPoolAloneAtATargetPausesOnceASecond

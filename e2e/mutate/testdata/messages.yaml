@@ -1,0 +1,126 @@
+- rule: a channel with fenced messages is in confirm mode
+  file: rabbit/session/session.go
+  from: 'p.SelectFirst = true, true'
+  to: 'p.SelectFirst = true, false'
+  package: rabbit
+  test: TestConversations
+- rule: a nack of the broker refuses the message
+  file: rabbit/session/confirms.go
+  from: 'answer := Rejected'
+  to: 'answer := Taken'
+  package: rabbit
+  test: TestConversations
+- rule: a returned idempotent message may be sent again
+  file: rabbit/session/message.go
+  from: ' && !e.Repeatable'
+  to: ''
+  package: rabbit
+  test: TestReturnedMessageMayBeSentAgain
+- rule: a message over which the broker closes its channel is refused
+  file: rabbit/session/session.go
+  from: 'err != nil || cl.Method != wire.BasicPublish'
+  to: 'err != nil || cl.Method != 0'
+  package: rabbit
+  test: TestConversations
+- rule: a connection is cut when a confirm is late
+  file: rabbit/loop.go
+  from: 'return m.Accepted.Late() })'
+  to: 'return false })'
+  package: rabbit
+  test: TestLateConfirmCutsTheConnectionExceptInAnAlarm
+- rule: no connection is cut during an alarm
+  file: rabbit/loop.go
+  from: '!l.alarm.excuses(now) && '
+  to: ''
+  package: rabbit
+  test: TestLateConfirmCutsTheConnectionExceptInAnAlarm
+- rule: a transaction has one lock
+  file: rabbit/session/tx.go
+  from: 'err := t.joins(p.Ref); err != nil'
+  to: 'err := t.joins(p.Ref); false'
+  package: rabbit/session
+  test: TestTransactionRefusesASecondLock
+- rule: the frame size leaves room for the stamp
+  file: rabbit/handshake.go
+  from: 'chosen.FrameMax += stampRoom'
+  to: ''
+  package: rabbit
+  test: TestStampHasRoomInAFullHeader
+- rule: a publish whose stamp does not fit is refused
+  file: rabbit/admission.go
+  from: 't.tooLong(properties)'
+  to: 'false'
+  package: rabbit
+  test: TestModel
+- rule: a job goes back when its lease is lost
+  file: rabbit/session/loss.go
+  from: 'case acquired && !d.returned:'
+  to: 'case false:'
+  package: rabbit
+  test: TestConversations
+- rule: a crossed close of the broker is answered last
+  file: rabbit/session/channel.go
+  from: 'ch.life = BrokerLast'
+  to: 'return true'
+  package: rabbit
+  test: TestConversations
+- rule: a waiting basic.get is sent again
+  file: rabbit/session/credit.go
+  from: '(more || !ch.holdsOf(from))'
+  to: '!ch.holdsOf(from)'
+  package: rabbit
+  test: TestConversations
+- rule: an idempotent message names its connection
+  file: rabbit/ledger.go
+  from: 'queue == "" && g.user == "" ||'
+  to: 'true ||'
+  package: rabbit
+  test: TestRepeatableMessagesNameTheirConnection
+- rule: the presence queue goes with the lease store
+  file: rabbit/presence.go
+  from: 'l.presence.leaving = l.presence.there'
+  to: ''
+  package: rabbit
+  test: TestPresenceQueueIsDeletedWhenTheStoreIsLost
+- rule: settlement waits for the presence queue
+  file: rabbit/settle/effector.go
+  from: 'presence != "" && presence != s.gone'
+  to: 'presence == NoPresence'
+  package: rabbit/settle
+  test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
+- rule: settlement waits for an earlier settler
+  file: rabbit/settle/queues.go
+  from: 'if p.excludes {'
+  to: 'if true {'
+  package: rabbit/settle
+  test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
+- rule: a settler publishes nothing after its claim
+  file: rabbit/settle/effector.go
+  from: 'case s.claim.Late():'
+  to: 'case false:'
+  package: rabbit/settle
+  test: TestEffectorPublishesNothingAfterItsClaim
+- rule: a transaction is committed only when all of it was accepted
+  file: rabbit/tx.go
+  from: 'l.refuseChannel(ch, amqp091.PreconditionFailed, l.refusedTx(err), cmd.method)'
+  to: 'l.outbox.add(framesFor(ch, cmd.frame))'
+  package: rabbit
+  test: TestModel
+- rule: unconfirmed messages are settled in their order
+  file: rabbit/session/session.go
+  from: 'a.seq, b.seq'
+  to: 'b.seq, a.seq'
+  package: rabbit
+  test: TestConversations
+- rule: a lost lease does not end the connection
+  file: rabbit/loss.go
+  from: 'l.advance(ch)'
+  to: 'l.cut(errBrokerLost)'
+  package: rabbit
+  test: TestConversations
+- rule: the queue to the broker is bounded
+  file: rabbit/outbox.go
+  from: 'o.size <= outboxBytes && '
+  to: ''
+  package: rabbit
+  test: TestOutboxIsBoundedInBytes
