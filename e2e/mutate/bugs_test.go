@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -65,5 +66,12 @@ func (b bug) source(t *testing.T) string {
 }
 
 func TestBugsFitTheSource(t *testing.T) {
-	eachBug(t, func(t *testing.T, b bug) { b.source(t) })
+	eachBug(t, func(t *testing.T, b bug) {
+		b.source(t)
+		name, _, _ := strings.Cut(b.Test, "/")
+		files, err := filepath.Glob(filepath.Join(top, b.Package, "*_test.go"))
+		if err != nil || !slices.ContainsFunc(files, func(path string) bool { return bytes.Contains(read(t, path), []byte("func "+name+"(")) }) {
+			t.Errorf("%s has no %s: %v", b.Package, name, err)
+		}
+	})
 }

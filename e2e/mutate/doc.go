@@ -4,5 +4,6 @@
 // of the checkout changes. Its test must pass without the bug, and fail with it by an assertion: a
 // panic, a time-out and an error of the compiler do not count.
 //
-// `make mutate` plants the bugs. `make test` only checks that each of them still fits the source.
+// `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
+// test exists.
 package mutate

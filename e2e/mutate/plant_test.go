@@ -13,11 +13,11 @@ import (
 )
 
 // notAnAssertion matches the output of a test that has crashed or waited in vain.
-var notAnAssertion = regexp.MustCompile(`(?m)^(panic|fatal error): |not in time: `)
+var notAnAssertion = regexp.MustCompile(`(?m)^(panic|fatal error): |not in time: |not within \S+: `)
 
 // run runs the bug's test. The flags are in the environment, so they also reach the builds of a test.
 func (b bug) run(flags string) (output string, passed bool) {
-	cmd := exec.Command("go", "test", "-vet=off", "-count=1", "-failfast", "-timeout=3m", "-run=^"+b.Test+"$", "./"+b.Package)
+	cmd := exec.Command("go", "test", "-vet=off", "-ldflags=-s -w", "-count=1", "-failfast", "-timeout=3m", "-run=^"+b.Test+"$", "./"+b.Package)
 	cmd.Dir, cmd.Env = top, append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flags)
 	out, err := cmd.CombinedOutput()
 	return string(out), err == nil
