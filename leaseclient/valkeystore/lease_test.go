@@ -510,8 +510,8 @@ func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
 		_, err := f.Acquire(t.Context(), r)
 		link.LoseAnswers(false)
 		if code := leaseclient.CodeOf(err); code != leaseclient.CodeOutcomeUnknown {
-			// The very first dedicated connection is lost in its handshake.
-			if code != leaseclient.CodeUnavailable {
+			// A new dedicated connection is lost in its handshake, so nothing has run.
+			if code != leaseclient.CodeUnavailable || f.counter(t, id) != uint64(i) {
 				t.Fatalf("round %d: %v", i, err)
 			}
 		}
