@@ -75,6 +75,7 @@ func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 		l.refuseChannel(ch, amqp091.PreconditionFailed, text, cmd.method)
 		return
 	}
+	l.requeueRefused(&cmd, ch, adm)
 	l.requeueIncomplete(&cmd, adm)
 	m := &session.Message{Accepted: adm.accepted, Ack: true}
 	decision, err := session.Admitted, adm.err

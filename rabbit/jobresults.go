@@ -161,6 +161,17 @@ func (l *loop) dropResult(ch *session.Channel, p *settle.Message) {
 	}
 }
 
+// requeueRefused has a refused acknowledgement put its jobs back, where their next run may pass. The
+// end of the channel would do the same, but it also ends the worker's other jobs, and some workers exit.
+func (l *loop) requeueRefused(cmd *command, ch *session.Channel, adm *admission) {
+	if adm.err == nil || !mayPass(adm.err, adm.ref) || !cmd.ack.GoesBackAlone(ch) {
+		return
+	}
+	l.refused("an acknowledgement, and put its job back into the queue", "", adm.err, zap.String("queue", cmd.ack.Queue))
+	adm.free, adm.err = true, nil
+	cmd.method, cmd.frame = wire.BasicNack, l.session.Requeue(cmd.ack)
+}
+
 // requeueIncomplete has an acknowledgement put its jobs back when one of their results was dropped.
 // On a stream the acknowledgement is refused instead.
 func (l *loop) requeueIncomplete(cmd *command, adm *admission) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -184,6 +185,46 @@ func TestAcknowledgementOfAStreamIsRefusedWhenAResultWasDropped(t *testing.T) {
 	s.server.opts.Jobs.ResultDropped(l.leases.Refs[0].Identity)
 	must(t, d.Ack(false))
 	soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(leaseclient.CodeUnavailable)) })
+}
+
+func TestRefusedAcknowledgementPutsItsJobBack(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		code   leaseclient.Code
+		rule   string
+		closes bool
+	}{
+		"while the store is away":       {leaseclient.CodeUnavailable, "", false},
+		"after an unknown outcome":      {leaseclient.CodeOutcomeUnknown, "", false},
+		"before the loss is known":      {leaseclient.CodeLost, "", false},
+		"with its channel, by the rule": {leaseclient.CodeUnavailable, ", on_loss: close", true},
+		"with its channel, for good":    {leaseclient.CodeTooLarge, "", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, _ := newJobSetup(t, tc.rule, nil)
+			var refused atomic.Bool
+			s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
+				if refused.Swap(true) {
+					return nil
+				}
+				return &leaseclient.Error{Code: tc.code, Op: "begin"}
+			}
+			s.jobs("x")
+			conn, ch := s.worker()
+			closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+			msgs := consumes(t, ch, s.queue)
+			must(t, gets(t, msgs, "0").Ack(false))
+			if tc.closes {
+				soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(tc.code)) })
+				return
+			}
+			must(t, gets(t, msgs, "0").Ack(false))
+			must(t, ch.Close())
+			if left := s.left(conn); len(left) > 0 {
+				t.Errorf("the queue has the jobs %q", left)
+			}
+		})
+	}
 }
 
 // TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection closes the job's channel while the gate has not

@@ -59,7 +59,7 @@ func (p *parcel) belongsToWorker() bool {
 	if p.job == nil {
 		return p.consumer == nil || !isLeased(p.consumer.queue)
 	}
-	return p.job.given && !p.job.lost
+	return p.job.given && !p.job.lost && !p.job.refused
 }
 
 // job is the record of a held delivery.
@@ -73,6 +73,8 @@ type job struct {
 	ctx                 context.Context
 	told                bool
 	leased, given, lost bool
+	// refused is set when the gate has refused the acknowledgement.
+	refused bool
 	// over counts how often the job was ended.
 	over int
 }

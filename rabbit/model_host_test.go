@@ -278,11 +278,16 @@ func (w *world) sidecarReads() bool {
 }
 
 // Begin implements [fence.Gate].
-func (w *world) Begin(_ context.Context, _ leaseclient.Ref, commits []leaseclient.Commit) (all []*fence.Accepted, err error) {
+func (w *world) Begin(_ context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) (all []*fence.Accepted, err error) {
 	if w.blocked && !w.lostLease && !w.cut {
 		w.fail("a commit is accepted while the broker reads nothing")
 	}
 	if w.script == nil && w.r.IntN(20) == 0 {
+		for _, p := range w.parcels {
+			if p.job != nil && p.job.Ref() == ref {
+				p.job.refused = true
+			}
+		}
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost}
 	}
 	_, named, _, _ := settle.DecodeNaming(commits[0].Effect)

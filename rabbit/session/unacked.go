@@ -226,6 +226,13 @@ func (u *Use) Incomplete() bool {
 	return slices.ContainsFunc(u.spans, func(s span) bool { return s.Job != nil && s.Job.Incomplete() })
 }
 
+// GoesBackAlone reports whether the deliveries are jobs that can go back to their queue while their
+// channel stays open. ch is the channel that has their channel's number.
+func (u *Use) GoesBackAlone(ch *Channel) bool {
+	return ch != nil && u.ch == ch && !ch.Ended() && !ch.transacted && !u.Overflow &&
+		!slices.ContainsFunc(u.spans, func(s span) bool { return s.Job == nil || !s.goesBackAlone() })
+}
+
 // Requeue returns the frames that put the deliveries of a [Part] back. They replace the part's own.
 // A stream takes nothing back, so there are none for it.
 func (s *Session) Requeue(u *Use) []byte {
