@@ -155,6 +155,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		check, state, found, do string
 	}{
 		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider init"},
+		"a lost namespace":     {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider recover"},
 		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "does not answer", "VALKEY_URL"},
 		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + with(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
 		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "not to be reached", "COUCHDB_URL"},

@@ -223,7 +223,8 @@ func storeTrouble(check string, err error) Finding {
 	}
 	switch {
 	case errors.Is(err, leaseclient.ErrNotMade):
-		return bad(check, Failed, "the namespace is not made", "run `fencerider init`, once for all sidecars")
+		return bad(check, Failed, "the namespace is not made",
+			"for a new deployment run `fencerider init`, once for all sidecars; where the store has lost the namespace, run `fencerider recover`")
 	case errors.Is(err, leaseclient.ErrStarIntelCluster):
 		return bad(check, Failed, "locks cannot be shared with StarIntel on a Valkey Cluster", "use a single server or Sentinel for both, or leave FENCERIDER_STARINTEL_PREFIX out")
 	case errors.Is(err, leaseclient.ErrStarIntelRights):
