@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
@@ -19,6 +20,7 @@ const (
 	whyHere    reason = "the worker has another job of this target"
 	whyHolder  reason = "somebody else holds the target"
 	whyLostJob reason = "a lost job may still run in the worker"
+	whyPaused  reason = "an operator has taken the lease away; this sidecar waits for FENCERIDER_LEND_PAUSE"
 )
 
 // Await implements [fence.Job].
@@ -73,7 +75,10 @@ func errWaits(why reason, err error) error {
 func (j *job) failed(err error) error {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
-	if code := leaseclient.CodeOf(err); code != leaseclient.CodeConflict && code != leaseclient.CodeDeadlineExceeded {
+	switch code := leaseclient.CodeOf(err); {
+	case errors.Is(err, acquire.ErrTakenAway):
+		j.why = whyPaused
+	case code != leaseclient.CodeConflict && code != leaseclient.CodeDeadlineExceeded:
 		j.why = "the lease cannot be acquired: " + reason(code)
 	}
 	return err

@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/acquire"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
@@ -73,6 +75,9 @@ func run(t *testing.T, name, writes string, f func(s *sidecar)) {
 
 func (s *sidecar) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	name := r.Identity.TargetID
+	if name == "revoked" {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Err: acquire.ErrTakenAway}
+	}
 	if name == "busy" {
 		r.OnBusy()
 		<-ctx.Done()
@@ -414,6 +419,17 @@ func TestOldRunNeverWritesAfterAnotherReplica(t *testing.T) {
 	if late == 0 {
 		t.Error("no history had a late write")
 	}
+}
+
+func TestStatusNamesThePauseAfterARevocation(t *testing.T) {
+	run(t, "revoked", byIdentity, func(s *sidecar) {
+		j := s.add("revoked")
+		defer j.Done()
+		err := j.Await(s.t.Context())
+		if all := s.table.Status(); err == nil || len(all) != 1 || !strings.Contains(all[0].Detail, "FENCERIDER_LEND_PAUSE") {
+			s.t.Errorf("%v, and the status is %+v", err, all)
+		}
+	})
 }
 
 func TestJobsOfOneTargetComeOldestFirst(t *testing.T) {
