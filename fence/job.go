@@ -53,6 +53,9 @@ type Job interface {
 	Lost() <-chan struct{}
 	// Incomplete reports whether a result of the job was dropped, so that it must run again.
 	Incomplete() bool
+	// Postpone notes that the job goes back after a refusal. The next job of its target then waits for a
+	// moment, since the cause may last.
+	Postpone()
 	// Done notes that the worker has acknowledged or rejected the message, also after the lease was
 	// lost. Of Done and Abandon the first call counts.
 	Done()

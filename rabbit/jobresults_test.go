@@ -213,12 +213,17 @@ func TestRefusedAcknowledgementPutsItsJobBack(t *testing.T) {
 			conn, ch := s.worker()
 			closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 			msgs := consumes(t, ch, s.queue)
-			must(t, gets(t, msgs, "0").Ack(false))
+			first := gets(t, msgs, "0")
+			acknowledged := time.Now()
+			must(t, first.Ack(false))
 			if tc.closes {
 				soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(tc.code)) })
 				return
 			}
 			must(t, gets(t, msgs, "0").Ack(false))
+			if took := time.Since(acknowledged); took < time.Second {
+				t.Errorf("the job runs again after %v", took)
+			}
 			must(t, ch.Close())
 			if left := s.left(conn); len(left) > 0 {
 				t.Errorf("the queue has the jobs %q", left)
@@ -241,5 +246,20 @@ func TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection(t *testing.T) 
 	must(t, ch.Close())
 	if !slices.Equal(s.left(conn), []string{"0"}) {
 		t.Error("the job is gone without its result")
+	}
+}
+
+func TestRefusedAcknowledgementKeepsItsJobInTheQueue(t *testing.T) {
+	t.Parallel()
+	s, _ := newJobSetup(t, "", nil)
+	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+	}
+	s.jobs("x")
+	conn, ch := s.worker()
+	must(t, gets(t, consumes(t, ch, s.queue), "0").Ack(false))
+	must(t, ch.Close())
+	if left := s.left(conn); !slices.Equal(left, []string{"0"}) {
+		t.Errorf("the queue has the jobs %q", left)
 	}
 }

@@ -84,6 +84,7 @@ func (j *job) Yield()               { j.leased = false }
 func (j *job) Done()                { j.over++ }
 func (j *job) Abandon()             { j.over++ }
 func (j *job) Incomplete() bool     { return false }
+func (j *job) Postpone()            {}
 
 func (j *job) Await(ctx context.Context) error {
 	j.call, j.ctx, j.told, j.w.awaited = j.w.running, ctx, false, append(j.w.awaited, j)

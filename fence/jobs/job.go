@@ -83,6 +83,13 @@ func (j *job) Incomplete() bool {
 	return j.incomplete
 }
 
+// Postpone implements [fence.Job].
+func (j *job) Postpone() {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	j.target.postponed = j.t.now() + rerunPause
+}
+
 // leaseEnded reports whether the job's lease is lost.
 func (j *job) leaseEnded() bool {
 	select {

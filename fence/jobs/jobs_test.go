@@ -454,3 +454,16 @@ func TestJobsOfOneTargetComeOldestFirst(t *testing.T) {
 		}
 	})
 }
+
+func TestPostponedJobDelaysOnlyItsOwnTarget(t *testing.T) {
+	run(t, "for a second", byIdentity, func(s *sidecar) {
+		j, start := s.gets("a"), time.Now()
+		j.Postpone()
+		j.Done()
+		s.gets("b").Done()
+		s.want(time.Since(start) == 0, "another target at once")
+		again := s.add("a")
+		defer again.Done()
+		s.want(again.Await(s.t.Context()) == nil && time.Since(start) == time.Second, "the same target after a second")
+	})
+}

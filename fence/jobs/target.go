@@ -17,6 +17,9 @@ const (
 	streakTimeAlone = time.Second
 	// targetMemory is how long another user of a target is remembered, and a target without jobs.
 	targetMemory = time.Second
+	// rerunPause is how long a target waits after a job has gone back for a refusal. Without it the job
+	// would run as fast as it can for as long as a server is away.
+	rerunPause = time.Second
 )
 
 // target has the jobs of one identity. The table's lock guards it.
@@ -29,6 +32,8 @@ type target struct {
 	// streakEnds, freed and contended are boot times: when the next pause is due, when a job last
 	// released the lease, and until when somebody else is taken to want the target.
 	streakEnds, freed, contended time.Duration
+	// postponed is the boot time before which no job asks for the lease.
+	postponed time.Duration
 }
 
 // inUse reports whether another job of the target comes before j.
@@ -49,6 +54,9 @@ func (g *target) inUse(j *job) bool {
 
 // pause returns how long the target stays free before the next job asks for it.
 func (g *target) pause(now time.Duration) time.Duration {
+	if now < g.postponed {
+		return g.postponed - now
+	}
 	if slices.ContainsFunc(g.jobs, func(o *job) bool { return o.state == ready || o.state == inHand }) {
 		return 0
 	}

@@ -233,9 +233,14 @@ func (u *Use) GoesBackAlone(ch *Channel) bool {
 		!slices.ContainsFunc(u.spans, func(s span) bool { return s.Job == nil || !s.goesBackAlone() })
 }
 
-// Requeue returns the frames that put the deliveries of a [Part] back. They replace the part's own.
-// A stream takes nothing back, so there are none for it.
+// Requeue postpones the jobs of a [Part], and returns the frames that put its deliveries back. They replace
+// the part's own. A stream takes nothing back, so there are none for it.
 func (s *Session) Requeue(u *Use) []byte {
+	for _, d := range u.spans {
+		if d.Job != nil {
+			d.Job.Postpone()
+		}
+	}
 	if slices.ContainsFunc(u.spans, func(d span) bool { return d.from != nil && d.from.stream }) {
 		return nil
 	}

@@ -124,3 +124,15 @@
   to: ''
   package: rabbit
   test: TestOutboxIsBoundedInBytes
+- rule: a job whose acknowledgement is refused runs again after a pause
+  file: rabbit/session/unacked.go
+  from: "d.Job.Postpone()"
+  to: ""
+  package: rabbit
+  test: TestRefusedAcknowledgementPutsItsJobBack
+- rule: a refused acknowledgement takes no job out of its queue
+  file: rabbit/jobresults.go
+  from: "cmd.method, cmd.frame = wire.BasicNack, l.session.Requeue(cmd.ack)"
+  to: ""
+  package: rabbit
+  test: TestRefusedAcknowledgementKeepsItsJobInTheQueue
