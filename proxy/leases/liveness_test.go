@@ -63,9 +63,16 @@ func TestLiveness(t *testing.T) {
 			_ = l.tie("a", beat, false, nil)
 			l.start("a", false)
 			for range 10 {
-				l.pass(9 * time.Second)
 				l.alive("a")
+				l.pass(9 * time.Second)
 			}
+		}, nil},
+		"a connection counts as a heartbeat": {func(l *lively) {
+			_ = l.tie("a", beat, false, nil)
+			l.start("a", false)
+			l.pass(9 * time.Second)
+			l.bind("a", x, yes)
+			l.pass(9 * time.Second)
 		}, nil},
 		"the first heartbeat may take longer": {func(l *lively) {
 			_ = l.tie("a", beat, false, nil)

@@ -197,3 +197,24 @@ func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
 		s.hasHeard("acquired worker_silent")
 	})
 }
+
+func TestManagerPresentsTheLatestOfSeveralLostLeases(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		earlier, later := s.Keep(s.grant("a"), Terms{}), s.Keep(s.grant("b"), Terms{})
+		later.Stop(leaseclient.LossExpired)
+		earlier.Stop(leaseclient.LossExpired)
+		synctest.Wait()
+		ref, _ := s.Single(nil)
+		is(s, ref.LeaseID, later.Lease().LeaseID)
+	})
+}
+
+func TestStateHasTheEndOfALeasesLongestLife(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		end := s.opts.Clock.Boot() + time.Hour
+		s.Keep(s.grant("a"), Terms{})
+		s.after(10*time.Minute, "a", "1 active")
+		saved := s.heldState()[0].End
+		is(s, end <= saved && saved <= end+ttl, true)
+	})
+}

@@ -190,3 +190,31 @@ func TestPoolReleasesTheLeaseOfAJobAtItsEnd(t *testing.T) {
 		s.after(0, "a", "1 released")
 	})
 }
+
+func TestPoolKeepsLeaseThatAJobAndAWriteUse(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		j, h := s.job(policy.Decision{Alone: true}), s.write("a")
+		s.after(time.Second, "a", "1 active")
+		j.Done()
+		s.after(time.Second, "a", "1 active")
+		h.Release(fence.LingerNone)
+		s.after(0, "a", "1 released")
+	})
+}
+
+// TestPoolSharesAnAdoptedLeaseOnlyWithItsOwnMessages has StarIntel end a lease unnoticed, and grant the next one.
+func TestPoolSharesAnAdoptedLeaseOnlyWithItsOwnMessages(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		use := func(leaseID string) (fence.Handle, error) {
+			return s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("a"), Shared: true, NoWait: true, MessageLease: policy.MessageLease{LeaseID: leaseID}})
+		}
+		first := s.grant("a").Lease.LeaseID
+		for _, named := range []string{first, first, ""} {
+			h, err := use(named)
+			is(s, err == nil && h.Ref().LeaseID == first, true)
+		}
+		s.store.end(target("a"), leaseclient.StateReleased, "starintel", false)
+		_, err := use(s.grant("a").Lease.LeaseID)
+		is(s, leaseclient.CodeOf(err), leaseclient.CodeConflict)
+	})
+}

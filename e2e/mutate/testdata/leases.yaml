@@ -64,3 +64,33 @@
   to: 'm.opts.Clock.Boot() >= end+time.Hour'
   package: proxy/leases
   test: TestLeavingLeaseEndsWithItsTTLWhileTheStoreIsAway
+- rule: a lease is kept while a job and a write use it
+  file: proxy/leases/pool.go
+  from: "u.jobs+u.writes == 0"
+  to: "u.jobs-u.writes == 0"
+  package: proxy/leases
+  test: TestPoolKeepsLeaseThatAJobAndAWriteUse
+- rule: a message with a later lease of StarIntel does not share the earlier one
+  file: proxy/leases/pool.go
+  from: "r.MessageLease.LeaseID != l.ref.LeaseID"
+  to: "false"
+  package: proxy/leases
+  test: TestPoolSharesAnAdoptedLeaseOnlyWithItsOwnMessages
+- rule: a heartbeat gives the worker its whole time again
+  file: proxy/leases/liveness.go
+  from: "x.heartbeat > 0 {\n\t\tx.due = b.clock.Boot() + x.heartbeat"
+  to: "x.heartbeat > 0 {\n\t\tx.due = b.clock.Boot()"
+  package: proxy/leases
+  test: TestLiveness
+- rule: a write without a lease presents the latest lost one
+  file: proxy/leases/table.go
+  from: "l.number > one.number"
+  to: "l.number < one.number"
+  package: proxy/leases
+  test: TestManagerPresentsTheLatestOfSeveralLostLeases
+- rule: a saved lease ends with its longest life
+  file: proxy/leases/statefile.go
+  from: "end := m.opts.Clock.Boot() + "
+  to: "end := m.opts.Clock.Boot() - "
+  package: proxy/leases
+  test: TestStateHasTheEndOfALeasesLongestLife
