@@ -41,6 +41,8 @@ func TestCreationCostsAtMostTwoRequests(t *testing.T) {
 func TestCreationCountsTowardsTheLimitOfItsPartition(t *testing.T) {
 	s := newSetup(t)
 	s.must(s.do("DELETE", s.direct+"/"+s.db, "", nil), 200)
+	// For a moment after a deletion, CouchDB can refuse to create a database of the same name.
+	s.db += "-partitioned"
 	s.must(s.do("PUT", s.direct+"/"+s.db+"?partitioned=true&q=1", "", nil), 201)
 	s.must(s.via("PUT", "/full:1", `{"text":"`+strings.Repeat("x", 4000)+`"}`), 201)
 	s.config("couchdb", "max_partition_size", "2000")
