@@ -112,6 +112,49 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 	}
 }
 
+// TestLostJobNeverWritesBehindAReplicaThatGotItsToken has no registry, as if the registration of the
+// forgotten lease had not arrived.
+func TestLostJobNeverWritesBehindAReplicaThatGotItsToken(t *testing.T) {
+	t.Parallel()
+	own := harness.NewStore(t)
+	w := own.World("FENCERIDER_REGISTRY=trust-store")
+	w.WithPolicy("delivery.yaml")
+	empty := own.Yesterday()
+	a := w.Start("guarded")
+	a.Ready()
+	publishJobs(w, w.Queue, "x")
+	ch, jobs := taker(a, w.Queue, 1)
+	old := awaitJob(w, jobs)
+	_ = ch.Close()
+	w.Released("x")
+
+	own.BackTo(empty)
+	b := w.Start("guarded")
+	b.Ready()
+	ch, jobs = taker(b, w.Queue, 1)
+	again := awaitJob(w, jobs)
+	leasetest.Eventually(t, "the store accepts writes", func() bool {
+		r, err := count(b, of(t, again), 0)
+		return err == nil && r.Code == http.StatusCreated
+	})
+	if err := again.Ack(false); err != nil || w.Stamp("x") != 1 {
+		t.Fatalf("the other replica has written with token %d: %v", w.Stamp("x"), err)
+	}
+	w.Released("x")
+	_ = ch.Close()
+
+	publishJobs(w, w.Queue, "x")
+	taker(a, w.Queue, 1)
+	leasetest.Eventually(t, "the next job is handed out or barred", func() bool {
+		status := a.Shows(t)
+		return strings.Contains(status, "a lost job may still run") || strings.Contains(status, `"state":"in_hand"`)
+	})
+	if r, err := count(a, of(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
+		t.Errorf("the late write: %v %+v", err, r)
+	}
+	hasCounted(w, 1)
+}
+
 func TestLostJobDoesNotStallASingleReplica(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)

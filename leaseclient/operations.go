@@ -15,6 +15,8 @@ type Adopted struct {
 	// Renewable says that StarIntel has granted the lease. It does not know of the adopter's
 	// store, so whoever adopts the lease renews it, and may release it.
 	Renewable bool
+	// Predecessor is the id of the lease before this one, as in [Acquired].
+	Predecessor string
 }
 
 // AdoptRequest presents a lease that another process acquired and handed on in

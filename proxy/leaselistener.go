@@ -11,8 +11,8 @@ import (
 type leaseListener struct{ s *Sidecar }
 
 // Admitted implements [leases.Listener].
-func (h leaseListener) Admitted(l leaseclient.Lease) {
-	h.s.jobs.Granted(l.Ref())
+func (h leaseListener) Admitted(l leaseclient.Lease, predecessor string) {
+	h.s.jobs.Granted(l.Ref(), predecessor)
 	if h.s.opts.OnLease != nil {
 		h.s.opts.OnLease(l.Ref(), "")
 	}

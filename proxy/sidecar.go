@@ -143,7 +143,7 @@ func (s *Sidecar) openLeases() {
 		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
 	})
 	j := jobs.Options{
-		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LastToken: s.leases.LastToken, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
+		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LatestOfOthers: s.leases.LatestOfOthers, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
 	}
 	if o.State != nil {
 		j.Saved, j.Save = o.State.Jobs(), s.leases.SaveJobs

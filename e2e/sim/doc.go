@@ -24,7 +24,7 @@
 //
 // A write that the store has forgotten may be lost, arrive after the next job has begun, or be held up by its
 // server beyond that job's writes. A write whose ending the store has forgotten may arrive late. A forgotten
-// job counts only if it has written. A lost job may write behind a job that has got a forgotten token of its worker.
+// job counts only if it has written.
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
 // seed can differ. A failure therefore prints its history.

@@ -137,16 +137,8 @@ func (j *judge) arrives(s fence.Stamp, runID string) {
 	r.wrote = true
 	for _, o := range j.runs {
 		between := o.decision.Identity == r.decision.Identity && o.worker != r.worker && r.token <= o.token && o.token <= s.Token
-		j.check(!between || o.forgotten && !o.wrote || j.hadTokenOf(r.worker, o), "%s writes behind %s", r.id, o.id)
+		j.check(!between || o.forgotten && !o.wrote, "%s writes behind %s", r.id, o.id)
 	}
-}
-
-// hadTokenOf reports whether the store has forgotten a grant to a worker, and has given its token to another
-// worker's run. The first worker's sidecar then sees no gap in its tokens. The lock is held.
-func (j *judge) hadTokenOf(k *worker, o *run) bool {
-	return slices.ContainsFunc(j.runs, func(p *run) bool {
-		return p.worker == k && p.forgotten && p.token == o.token && p.decision.Identity == o.decision.Identity
-	})
 }
 
 // toldStored checks an answer 201.

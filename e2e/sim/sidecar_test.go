@@ -75,7 +75,7 @@ func (w *world) startSidecar(name string, saved []jobs.Saved) *sidecar {
 		Deadline: 2 * time.Second, Settle: time.Hour, Drain: bound, MaxLeases: 100,
 		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
 	})
-	s.jobs = jobs.New(jobs.Options{Leases: manager, Pool: manager, Expire: manager.Expire, LastToken: manager.LastToken, Policy: rules, Hold: hold, Clock: &w.clock, Saved: saved, Save: s.save})
+	s.jobs = jobs.New(jobs.Options{Leases: manager, Pool: manager, Expire: manager.Expire, LatestOfOthers: manager.LatestOfOthers, Policy: rules, Hold: hold, Clock: &w.clock, Saved: saved, Save: s.save})
 	s.gate = manager.Gate(gate)
 	s.couch = must(couch.New(couch.Options{Upstream: upstream, Transport: s, Policy: rules, Leases: s.jobs, Pool: s.jobs, Gate: s.gate, Memory: s.store, Pending: pending}))
 	manager.Start(s.ctx)
@@ -112,11 +112,11 @@ func (s *sidecar) save(all []jobs.Saved) error {
 
 // These methods implement [leases.Listener].
 
-func (s *sidecar) Admitted(l leaseclient.Lease)              { s.jobs.Granted(l.Ref()) }
-func (s *sidecar) Acquired(leaseclient.Lease)                {}
-func (s *sidecar) Expiring(leaseclient.Lease, time.Duration) {}
-func (s *sidecar) Lost(leaseclient.Lease, leaseclient.Loss)  {}
-func (s *sidecar) Renewed(bool)                              {}
+func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.Granted(l.Ref(), before) }
+func (s *sidecar) Acquired(leaseclient.Lease)                  {}
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   {}
+func (s *sidecar) Lost(leaseclient.Lease, leaseclient.Loss)    {}
+func (s *sidecar) Renewed(bool)                                {}
 
 // publish has a message accepted, and sends it in the background.
 func (s *sidecar) publish(r *run) error {

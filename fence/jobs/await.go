@@ -157,12 +157,11 @@ func (j *job) acquire(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil {
-		t.granted(h.Ref())
 		j.target.took(h.Ref().Token, j.why == whyHolder, t.now())
 		j.why = whyQueued
 		short := !r.Shared && len(t.in[ready])+len(t.in[inHand]) >= room-1
 		if j.state == acquiring && !short && !j.barred() && !j.handFull(ready) {
-			j.handle, j.ref, j.lastToken = h, h.Ref(), h.Ref().Token
+			j.handle, j.ref, j.lastLease = h, h.Ref(), h.Ref().LeaseID
 			t.move(j, ready)
 			return nil
 		}

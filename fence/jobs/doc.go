@@ -37,7 +37,8 @@
 //
 //   - While nobody else has had the target, the worker may do the job again. The two runs then share
 //     the new lease. Once the second run is done, a worker that nobody can restart gets further jobs
-//     on the same condition.
+//     on the same condition. The store proves it: each grant names the lease before it, and that must
+//     be this sidecar's.
 //   - When a lost job is in the way and somebody can restart the worker, no job is handed out. The
 //     restart is due when the last job in hand has ended.
 //   - Where the lease in hand is only the policy's last alternative, a worker that nobody can restart

@@ -48,11 +48,12 @@ type sidecar struct {
 	rule  policy.LostJob
 	clock leasetest.Clock
 
-	mu     sync.Mutex
-	tokens map[string]uint64
-	latest map[string]lease
-	saved  []jobs.Saved
-	full   error
+	mu sync.Mutex
+	// granted has the ids of the leases that the store knows, by target and in the order of their tokens.
+	granted map[string][]string
+	latest  map[string]lease
+	saved   []jobs.Saved
+	full    error
 }
 
 func run(t *testing.T, name, writes string, f func(s *sidecar)) {
@@ -64,7 +65,7 @@ func run(t *testing.T, name, writes string, f func(s *sidecar)) {
 	}
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			s := &sidecar{LeaseTable: &fencetest.Leases{}, t: t, tokens: map[string]uint64{}, latest: map[string]lease{}}
+			s := &sidecar{LeaseTable: &fencetest.Leases{}, t: t, granted: map[string][]string{}, latest: map[string]lease{}}
 			s.opts = jobs.Options{Leases: s, Pool: s, Clock: &s.clock, Expire: s.expire, Save: s.save, Hold: hold, Policy: func() *policy.Policy { return p }}
 			s.table = jobs.New(s.opts)
 			defer func() { s.table.Close() }()
@@ -83,12 +84,34 @@ func (s *sidecar) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handl
 		<-ctx.Done()
 		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict}
 	}
+	life, end := context.WithTimeout(s.t.Context(), cmp.Or(r.Lifetime, hold))
+	ref, predecessor := s.grant(name)
+	s.table.Granted(ref, predecessor)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.tokens[name]++
-	life, end := context.WithTimeout(s.t.Context(), cmp.Or(r.Lifetime, hold))
-	s.latest[name] = lease{life, end, fencetest.Ref(name, s.tokens[name])}
+	s.latest[name] = lease{life, end, ref}
 	return s.latest[name], nil
+}
+
+// grant is the store's part of an acquisition.
+func (s *sidecar) grant(target string) (ref leaseclient.Ref, predecessor string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.granted[target]
+	if len(known) > 0 {
+		predecessor = known[len(known)-1]
+	}
+	ref = fencetest.Ref(target, uint64(len(known)+1))
+	ref.LeaseID = leaseclient.NewID("lease")
+	s.granted[target] = append(known, ref.LeaseID)
+	return ref, predecessor
+}
+
+// forgets has the store forget the last grants of a target.
+func (s *sidecar) forgets(target string, grants int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.granted[target] = s.granted[target][:len(s.granted[target])-grants]
 }
 
 func (s *sidecar) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
@@ -129,12 +152,12 @@ func (s *sidecar) save(all []jobs.Saved) error {
 
 // elsewhere has another replica do a job of a target.
 func (s *sidecar) elsewhere(target string) {
+	s.grant(target)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if l, ok := s.latest[target]; ok {
 		l.end()
 	}
-	s.tokens[target]++
 }
 
 // crash replaces the table by one that has only what was saved.
@@ -285,6 +308,24 @@ func TestLostJobIsRepeatedWhileNobodyElseHadTheTarget(t *testing.T) {
 		other.Done()
 		s.want(s.table.RestartDue(), "a restart")
 	})
+}
+
+func TestLostJobIsNotRepeatedBehindAReplicaThatGotAForgottenToken(t *testing.T) {
+	for forgotten := 1; forgotten <= 3; forgotten++ {
+		for others := 1; others <= 4; others++ {
+			run(t, fmt.Sprintf("%d forgotten, %d of others", forgotten, others), byIdentity, func(s *sidecar) {
+				s.gets("a").Done()
+				s.gets("a").Done()
+				s.gets("a").Abandon()
+				s.forgets("a", forgotten)
+				for range others {
+					s.elsewhere("a")
+				}
+				s.barred("a")
+				s.want(!s.accepts("a", "", true), "the late write is refused")
+			})
+		}
+	}
 }
 
 func TestLostJobThatNeedsNoWait(t *testing.T) {

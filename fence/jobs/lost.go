@@ -34,9 +34,9 @@ type loss struct {
 	// abandoned is set when the channel has ended. overdue is set when the channel is open, and the
 	// worker has not acknowledged within the longest time of a job.
 	abandoned, overdue bool
-	// lastToken ends the row of this sidecar's leases that began with the job's. overtaken is set when
-	// somebody else has had the target since. nextAsk is the boot time from which the store is asked.
-	lastToken uint64
+	// lastLease ends the row of this sidecar's leases that began with the job's. overtaken is set when
+	// somebody else may have had the target since. nextAsk is the boot time from which the store is asked.
+	lastLease string
 	overtaken bool
 	nextAsk   time.Duration
 	repeat    repetition
@@ -118,27 +118,28 @@ func (j *job) barred() bool {
 }
 
 // findOvertaken asks the store whether others have had the targets of the lost jobs that matter to
-// j. The next token would show that, too, but a lease that is acquired in vain would overtake the
+// j. The next grant would show that, too, but a lease that is acquired in vain would overtake the
 // lost jobs of other replicas.
 func (t *Table) findOvertaken(ctx context.Context, j *job) error {
-	if t.opts.LastToken == nil {
+	if t.opts.LatestOfOthers == nil {
 		return nil
 	}
-	var ask []*job
+	// The row of a job can grow while the store is asked, so the answer may name either end.
+	rowEnds := map[*job]string{}
 	t.mu.Lock()
 	for _, l := range t.in[lost] {
 		if j.state == waiting && !l.overtaken && t.now() >= l.nextAsk && j.reachedBy(l) && (l.target == j.target || l.repeat == repeated) {
-			ask, l.nextAsk = append(ask, l), t.now()+askEvery
+			rowEnds[l], l.nextAsk = l.lastLease, t.now()+askEvery
 		}
 	}
 	t.mu.Unlock()
-	for _, l := range ask {
-		token, err := t.opts.LastToken(ctx, l.target.id)
+	for l, end := range rowEnds {
+		latest, err := t.opts.LatestOfOthers(ctx, l.target.id)
 		t.mu.Lock()
 		if err != nil {
 			l.nextAsk = 0
 		}
-		l.overtaken = l.overtaken || token > l.lastToken
+		l.overtaken = l.overtaken || latest != "" && latest != end && latest != l.lastLease
 		t.mu.Unlock()
 		if err != nil {
 			return j.failed(err)
@@ -147,20 +148,17 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 	return nil
 }
 
-// Granted notes a lease of this sidecar. It is called before any write can use the lease.
-func (t *Table) Granted(ref leaseclient.Ref) {
+// Granted notes a lease of this sidecar, with the id of the one before it. It must be called before
+// any write can use the lease. Consecutive tokens would prove no row: a store that has forgotten
+// this sidecar's lease gives its token to somebody else.
+func (t *Table) Granted(ref leaseclient.Ref, predecessor string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.granted(ref)
-}
-
-// granted is Granted with the lock held. The tokens of a target have no gaps.
-func (t *Table) granted(ref leaseclient.Ref) {
 	for _, l := range t.jobsOf(ref.Identity) {
 		switch {
-		case !l.state.leased() || ref.Token <= l.lastToken:
-		case ref.Token == l.lastToken+1:
-			l.lastToken = ref.Token
+		case !l.state.leased() || ref.LeaseID == l.lastLease:
+		case predecessor == l.lastLease:
+			l.lastLease = ref.LeaseID
 			t.version++
 		default:
 			l.overtaken = true

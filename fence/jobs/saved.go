@@ -21,8 +21,8 @@ type Saved struct {
 	PrincipalID string               `json:"owner_principal_id"`
 	ExecutionID string               `json:"execution_id"`
 	TraceID     string               `json:"trace_id"`
-	// LastToken ends the row of this sidecar's leases that began with the job's.
-	LastToken uint64 `json:"last_token"`
+	// LastLeaseID ends the row of this sidecar's leases that began with the job's.
+	LastLeaseID string `json:"last_lease_id"`
 	// Repeated is set when the worker has done the job again.
 	Repeated bool `json:"repeated,omitempty"`
 	// Until is the boot time at which the job counts as over; zero while its channel was open.
@@ -40,7 +40,7 @@ func (t *Table) restore(all []Saved) {
 			ExecutionID: s.ExecutionID, TraceID: s.TraceID,
 		}
 		j.lose("the sidecar was restarted")
-		j.abandoned, j.lastToken, j.until = true, s.LastToken, cmp.Or(s.Until, j.until)
+		j.abandoned, j.lastLease, j.until = true, cmp.Or(s.LastLeaseID, s.LeaseID), cmp.Or(s.Until, j.until)
 		if s.Repeated {
 			j.repeat = repeated
 		}
@@ -86,7 +86,7 @@ func (t *Table) snapshot() ([]Saved, uint64) {
 		}
 		s := Saved{
 			Identity: j.target.id, Queue: j.Queue, LeaseID: j.ref.LeaseID, Token: j.ref.Token, PrincipalID: j.ref.OwnerPrincipalID,
-			ExecutionID: j.ref.ExecutionID, TraceID: j.ref.TraceID, LastToken: j.lastToken, Repeated: j.repeat == repeated,
+			ExecutionID: j.ref.ExecutionID, TraceID: j.ref.TraceID, LastLeaseID: j.lastLease, Repeated: j.repeat == repeated,
 		}
 		if j.abandoned {
 			s.Until = j.until

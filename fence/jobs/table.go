@@ -23,15 +23,16 @@ const checkEvery = 50 * time.Millisecond
 // been stopped, too, so that time does not count towards the end of a lost job.
 const ownPause = time.Second
 
-// Options are what a [Table] is made of. Only Leases and Pool must be set.
+// Options are what a [Table] is made of. Only Leases and Pool must be set. Whoever holds the leases
+// calls [Table.Granted] for each.
 type Options struct {
 	Leases fence.LeaseTable
 	Pool   fence.LeasePool
 	// Expire ends the lease of a job that has run out of time. It must neither wait nor call the table.
 	Expire func(leaseID string)
-	// LastToken asks the store for the token of an identity's latest lease; zero when that lease is
-	// this sidecar's.
-	LastToken func(ctx context.Context, id leaseclient.Identity) (uint64, error)
+	// LatestOfOthers asks the store for the id of an identity's latest lease. It is empty without one,
+	// and when that lease is this sidecar's.
+	LatestOfOthers func(ctx context.Context, id leaseclient.Identity) (string, error)
 	// Policy returns the policy in force.
 	Policy func() *policy.Policy
 	// Saved are the jobs of the previous process. Save replaces them.

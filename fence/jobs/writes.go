@@ -72,7 +72,6 @@ func (t *Table) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle,
 	if err != nil {
 		return nil, err
 	}
-	t.Granted(h.Ref())
 	if old, ok := t.stale(r.Identity); ok {
 		h.Release(fence.LingerNone)
 		return staleHandle(old), nil

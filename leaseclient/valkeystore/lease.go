@@ -53,7 +53,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 	}
 	switch a.code {
 	case "lease_acquired":
-		lease, err := a.lease(4, key, "")
+		lease, err := a.lease(5, key, "")
 		if err != nil {
 			return nil, unknown(op, err)
 		}
@@ -61,7 +61,9 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		if err != nil {
 			return nil, unknown(op, err)
 		}
-		out := &leaseclient.Acquired{Lease: *lease, Replayed: a.rest[0] == "replayed", Current: current, Now: a.now, Sent: a.sent, Settled: a.rest[3] == "settled"}
+		out := &leaseclient.Acquired{
+			Lease: *lease, Replayed: a.rest[0] == "replayed", Current: current, Now: a.now, Sent: a.sent, Settled: a.rest[3] == "settled", Predecessor: a.rest[4],
+		}
 		if !out.Replayed && s.late(a, lease) {
 			if out.Current, err = s.stateOf(ctx, op, lease.LeaseID); err != nil {
 				return nil, err

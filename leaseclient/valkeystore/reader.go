@@ -122,7 +122,7 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 	}
 	switch a.code {
 	case "lease_adopted":
-		lease, err := a.lease(0, r.LockKey, r.LeaseID)
+		lease, err := a.lease(1, r.LockKey, r.LeaseID)
 		if errors.Is(err, errOtherIdentity) {
 			// The envelope named none, so the script had nothing to compare with.
 			return nil, s.quarantine(ctx, op, r.LockKey, "", err.Error())
@@ -130,7 +130,7 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 		if err != nil {
 			return nil, unavailable(op, err)
 		}
-		return &leaseclient.Adopted{Lease: *lease, Now: a.now, Sent: a.sent}, nil
+		return &leaseclient.Adopted{Lease: *lease, Now: a.now, Sent: a.sent, Predecessor: a.rest[0]}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	}

@@ -120,11 +120,11 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 	}
 	switch a.code {
 	case "lease_adopted":
-		lease, err := a.lease(0, key, r.LeaseID)
+		lease, err := a.lease(1, key, r.LeaseID)
 		if err != nil {
 			return nil, unknown(op, err)
 		}
-		return &leaseclient.Adopted{Lease: *lease, Renewable: true, Now: a.now, Sent: a.sent}, nil
+		return &leaseclient.Adopted{Lease: *lease, Renewable: true, Now: a.now, Sent: a.sent, Predecessor: a.rest[0]}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case "lease_conflict":

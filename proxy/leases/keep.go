@@ -108,7 +108,7 @@ func (m *Manager) enter(a *leaseclient.Acquired, from Origin, u *use) (l *lease,
 	}
 	// The lease is counted before its keeper starts, since it may be lost at once.
 	m.group.Add(1)
-	l.ref, l.use = a.Lease.Ref(), u
+	l.ref, l.predecessor, l.use = a.Lease.Ref(), a.Predecessor, u
 	if u != nil && u.forJob && from == Own {
 		u.endings = m.opts.Settler.Gather(l.ref.LockKey)
 	}
@@ -130,7 +130,7 @@ func (m *Manager) enter(a *leaseclient.Acquired, from Origin, u *use) (l *lease,
 
 // admit lets writes present a lease, in place of the previous one of its identity.
 func (m *Manager) admit(l *lease) {
-	m.opts.Listener.Admitted(l.keeper.Lease())
+	m.opts.Listener.Admitted(l.keeper.Lease(), l.predecessor)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if old := m.latest[l.ref.Identity]; old != nil && old.step == ended && (old.use == nil || old.use.writes == 0) {

@@ -26,6 +26,8 @@ const (
 type lease struct {
 	ref  leaseclient.Ref
 	step step
+	// predecessor is the id of the lease before this one, where the store has named it.
+	predecessor string
 	// keeper is nil until the store has granted or renewed the lease. saved is what the state file said at the start.
 	keeper *leaseclient.Keeper
 	saved  state.Lease

@@ -30,8 +30,8 @@ type Settler interface {
 
 // Listener hears what becomes of leases. Its methods must not wait.
 type Listener interface {
-	// Admitted is called directly before workers can use a lease.
-	Admitted(l leaseclient.Lease)
+	// Admitted is called directly before workers can use a lease. predecessor is that of [leaseclient.Acquired].
+	Admitted(l leaseclient.Lease, predecessor string)
 	// Acquired is called when workers are to hear of a lease.
 	Acquired(l leaseclient.Lease)
 	// Expiring is called once when a lease comes to the end of its longest life.

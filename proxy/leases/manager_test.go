@@ -52,7 +52,7 @@ func (s *sidecar) another(file *state.File) *sidecar {
 		Pool: PoolOptions{Hold: hold, Adopt: true}, Deadline: time.Second, Settle: time.Second, Drain: 10 * time.Second, Expiring: 10 * time.Second, MaxLeases: 3,
 		FirstHeartbeat: time.Minute, JobLeft: func(ref leaseclient.Ref) (time.Duration, time.Duration) { return n.jobs.Left(ref) },
 	})
-	n.jobs = jobs.New(jobs.Options{Leases: n.Manager, Pool: n.Manager, Expire: n.Expire, LastToken: n.LastToken, Hold: hold, Clock: &s.store.clock})
+	n.jobs = jobs.New(jobs.Options{Leases: n.Manager, Pool: n.Manager, Expire: n.Expire, LatestOfOthers: n.LatestOfOthers, Hold: hold, Clock: &s.store.clock})
 	ctx, cancel := context.WithCancel(s.t.Context())
 	n.Start(ctx)
 	n.crash = func() { cancel(); n.jobs.Close(); n.Close(); n.Wait() }
@@ -63,7 +63,7 @@ func (s *sidecar) another(file *state.File) *sidecar {
 
 func (s *sidecar) note(what string) { s.store.locked(func() { s.heard = append(s.heard, what) }) }
 
-func (s *sidecar) Admitted(l leaseclient.Lease)                      { s.jobs.Granted(l.Ref()) }
+func (s *sidecar) Admitted(l leaseclient.Lease, before string)       { s.jobs.Granted(l.Ref(), before) }
 func (s *sidecar) Acquired(leaseclient.Lease)                        { s.note("acquired") }
 func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)         { s.note("expiring") }
 func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss)      { s.note(string(l.Reason)) }

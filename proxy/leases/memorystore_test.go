@@ -72,7 +72,16 @@ func (s *memory) Acquire(_ context.Context, r leaseclient.AcquireRequest) (*leas
 	if s.unanswered--; s.unanswered >= 0 {
 		return nil, refusal(leaseclient.CodeOutcomeUnknown)
 	}
-	return &leaseclient.Acquired{Lease: e.Lease, Current: e.Lease.State, Now: now, Sent: s.clock.Boot()}, nil
+	return &leaseclient.Acquired{Lease: e.Lease, Current: e.Lease.State, Now: now, Sent: s.clock.Boot(), Predecessor: s.predecessor(e.Lease)}, nil
+}
+
+func (s *memory) predecessor(l leaseclient.Lease) string {
+	for _, e := range s.all {
+		if e.Lease.Identity == l.Identity && e.Lease.Token == l.Token-1 {
+			return e.Lease.LeaseID
+		}
+	}
+	return ""
 }
 
 func (s *memory) Renew(_ context.Context, r leaseclient.RenewRequest) (*leaseclient.Renewed, error) {
@@ -94,7 +103,9 @@ func (s *memory) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasec
 	if err != nil {
 		return nil, err
 	}
-	return &leaseclient.Adopted{Lease: n.Lease, Now: n.Now, Sent: n.Sent}, nil
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return &leaseclient.Adopted{Lease: n.Lease, Now: n.Now, Sent: n.Sent, Predecessor: s.predecessor(n.Lease)}, nil
 }
 
 func (s *memory) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*leaseclient.Released, error) {

@@ -218,3 +218,34 @@ func TestPoolSharesAnAdoptedLeaseOnlyWithItsOwnMessages(t *testing.T) {
 		is(s, leaseclient.CodeOf(err), leaseclient.CodeConflict)
 	})
 }
+
+func TestLostJobIsRepeatedUnderARowOfOwnLeases(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		for range 3 {
+			s.job(policy.Decision{Alone: true}).Abandon()
+		}
+		s.after(0, "a", "3 released")
+		is(s, len(s.jobs.Status()), 3)
+	})
+}
+
+// A lease that is acquired in vain would overtake the lost jobs of other replicas.
+func TestLostJobBehindAnotherReplicaAcquiresNothing(t *testing.T) {
+	for _, forgets := range []bool{false, true} {
+		virtual(t, func(s *sidecar) {
+			s.job(policy.Decision{Alone: true}).Abandon()
+			s.after(0, "a", "1 released")
+			want := "2 released"
+			if forgets {
+				s.store.locked(func() { s.store.all[0].Lease.Identity = target("forgotten") })
+				want = "1 released"
+			}
+			s.another(nil).job(policy.Decision{Alone: true}).Done()
+			ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
+			defer cancel()
+			err := s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx)
+			is(s, errors.Is(err, fence.ErrElsewhere), true)
+			s.after(0, "a", want)
+		})
+	}
+}

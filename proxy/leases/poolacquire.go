@@ -140,27 +140,27 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	if err != nil {
 		return nil, err
 	}
-	return &leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, nil
+	return &leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent, Predecessor: a.Predecessor}, nil
 }
 
-// LastToken returns the token of the latest lease of an identity, held or not; zero when that lease is this sidecar's.
-func (m *Manager) LastToken(ctx context.Context, id leaseclient.Identity) (uint64, error) {
+// LatestOfOthers returns the id of the latest lease of an identity, held or not. It is empty without one, and when that lease is this sidecar's.
+func (m *Manager) LatestOfOthers(ctx context.Context, id leaseclient.Identity) (string, error) {
 	deadline := time.Now().Add(m.opts.Deadline)
 	var last leaseclient.Lease
 	switch in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: deadline}); {
 	case err == nil:
 		last = in.Lease
 	case leaseclient.CodeOf(err) != leaseclient.CodeNotFound:
-		return 0, err
+		return "", err
 	default:
 		page, err := m.opts.Store.History(ctx, leaseclient.HistoryRequest{Identity: id, Limit: 1, Deadline: deadline})
 		if err != nil || len(page.Entries) == 0 {
-			return 0, err
+			return "", err
 		}
 		last = page.Entries[0].Lease
 	}
 	if last.InstanceID == m.opts.Owner.InstanceID {
-		return 0, nil
+		return "", nil
 	}
-	return last.Token, nil
+	return last.LeaseID, nil
 }

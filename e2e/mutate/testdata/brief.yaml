@@ -29,9 +29,9 @@
   package: leaseclient/valkeystore
   test: TestAcquireSaysWhetherCommitsAreLeft
 - rule: the history of jobs witnesses the counter
-  file: leaseclient/valkeystore/scripts/lib/grant.lua
-  from: " or select(2, last_ended('brief', fence))"
-  to: ""
+  file: leaseclient/valkeystore/scripts/lib/history.lua
+  from: "brief, damage = last_ended('brief', fence)"
+  to: "brief = last_ended('brief', fence)"
   package: leaseclient/valkeystore
   test: TestBriefHistoryThatContradictsTheCounterStopsGrants
 - rule: a registration with the grant counts only when it succeeds

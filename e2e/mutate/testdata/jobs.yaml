@@ -12,8 +12,8 @@
   test: TestLostJobBarsLeasesUntilItIsOver
 - rule: A job is repeated only while nobody else has had the target.
   file: fence/jobs/lost.go
-  from: 'ref.Token == l.lastToken+1'
-  to: 'ref.Token > l.lastToken'
+  from: 'predecessor == l.lastLease'
+  to: 'predecessor != ""'
   package: fence/jobs
   test: TestOldRunNeverWritesAfterAnotherReplica
 - rule: No lease is acquired for the write of a lost job.

@@ -100,3 +100,27 @@
   to: 'now + 100*streakTimeAlone'
   package: proxy/leases
   test: TestPoolAloneAtATargetPausesOnceASecond
+- rule: a forgotten lease ends the row of a lost job
+  file: fence/jobs/lost.go
+  from: 'case predecessor == l.lastLease:'
+  to: 'case predecessor == l.lastLease || ref.Token <= l.ref.Token+1:'
+  package: fence/jobs
+  test: TestLostJobIsNotRepeatedBehindAReplicaThatGotAForgottenToken
+- rule: the row of a lost job grows with each own lease
+  file: proxy/leases/keep.go
+  from: 'a.Lease.Ref(), a.Predecessor, u'
+  to: 'a.Lease.Ref(), "", u'
+  package: proxy/leases
+  test: TestLostJobIsRepeatedUnderARowOfOwnLeases
+- rule: no lease is acquired for a job that a lost one bars
+  file: fence/jobs/lost.go
+  from: 'l.overtaken || latest != "" &&'
+  to: 'l.overtaken || latest == "" &&'
+  package: proxy/leases
+  test: TestLostJobBehindAnotherReplicaAcquiresNothing
+- rule: a predecessor has the token before
+  file: leaseclient/valkeystore/scripts/lib/history.lua
+  from: 'ended.fencing_token == r.fencing_token - 1'
+  to: 'ended.fencing_token < r.fencing_token'
+  package: leaseclient/valkeystore
+  test: TestGrantNamesItsPredecessor

@@ -47,7 +47,7 @@ if known > 0 then
   redis.call('HSET', idem, 'op', 'acquire')
   local state = state_of(first.lease_id, granted.state, lease)
   granted.renewed_at, granted.expires_at, granted.state = number(first.acquired_at), number(first.expires_at), 'active'
-  return with_record({ 'lease_acquired', text(NOW), 'replayed', state, m.history, '' }, granted)
+  return with_record({ 'lease_acquired', text(NOW), 'replayed', state, m.history, '', predecessor(granted, latest_ended(fence)) }, granted)
 end
 
 no = late()
@@ -62,8 +62,8 @@ no = history_changed(m)
 if no then return no end
 -- It would be void at once: its acquisition would lie before the generation.
 if NOW < GENERATED then return { 'unavailable', text(NOW), 'the clock is behind the last recovery' } end
-local entries
-damage, entries = ungrantable(fence)
+local entries, last
+damage, entries, last = ungrantable(fence)
 if damage then return corrupt(damage) end
 if redis.call('EXISTS', PREFIX .. 'lid:' .. r.lease_id) ~= 0 then return corrupt('evidence: the lease id exists') end
 
@@ -87,4 +87,4 @@ hook_write(r)
 redis.call('HSET', idem, 'op', 'acquire', 'digest', request_digest, 'lease_id', r.lease_id, 'acquired_at', text(NOW),
   'expires_at', text(r.expires_at))
 keep(idem, retention)
-return with_record({ 'lease_acquired', text(NOW), 'first', 'active', m.history, entries == 0 and 'settled' or '' }, r)
+return with_record({ 'lease_acquired', text(NOW), 'first', 'active', m.history, entries == 0 and 'settled' or '', predecessor(r, last) }, r)

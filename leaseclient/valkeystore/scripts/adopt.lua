@@ -4,7 +4,7 @@
 local lease_id, token, expires, execution, trace = unpack(ARGV, 6) -- as the envelope names them
 local no = closed()
 if no then return no end
-local _, lease, damage = current()
+local fence, lease, damage = current()
 if damage then return corrupt(damage) end
 no = late()
 if no then return no end
@@ -14,4 +14,4 @@ if not lease or lease.lease_id ~= lease_id or text(lease.fencing_token) ~= token
   or lease.execution_id ~= execution or lease.trace_id ~= trace then
   return { 'lease_lost', text(NOW) }
 end
-return with_record({ 'lease_adopted', text(NOW) }, lease)
+return with_record({ 'lease_adopted', text(NOW), predecessor(lease, latest_ended(fence)) }, lease)

@@ -35,7 +35,7 @@ if damage then return corrupt(damage) end
 if not r or not named(r) or (lease and not same_there(r, lease)) then return { 'lease_lost', text(NOW) } end
 if lease then
   if redis.pcall('HGET', joint_key(), 'adopter') ~= adopter then return { 'lease_conflict', text(NOW) } end
-  return with_record({ 'lease_adopted', text(NOW) }, lease)
+  return with_record({ 'lease_adopted', text(NOW), predecessor(lease, latest_ended(fence)) }, lease)
 end
 
 -- refused says why a lease that stands there cannot be used here.
@@ -55,7 +55,8 @@ if r.acquired_at < GENERATED then return refused('it was granted before the leas
 
 no = history_changed(m)
 if no then return no end
-damage = ungrantable(fence)
+local _, last
+damage, _, last = ungrantable(fence)
 if damage then return corrupt(damage) end
 local counter = math.max(fence and fence.token or 0, m.epoch_number * 1099511627776)
 local witnessed
@@ -72,4 +73,4 @@ forget(witnessed, retention)
 grant(m, fence, record, ARGV[witness_at], retention, reclamation)
 note_there(r.lease_id, stands_there)
 redis.call('HSET', joint_key(), 'adopter', adopter)
-return with_record({ 'lease_adopted', text(NOW) }, record)
+return with_record({ 'lease_adopted', text(NOW), predecessor(record, last) }, record)

@@ -1,15 +1,17 @@
 -- What makes a record the active lease of its lock.
 
 -- ungrantable says what is damaged of a lock without an active lease. Nothing is granted
--- over it. The second result is how many entries the log has.
+-- over it. The further results are how many entries the log has, and the latest terminal record.
 local function ungrantable(fence)
   local entries, _, damage = load_log(fence)
-  damage = damage or select(2, last_ended('hist', fence)) or select(2, last_ended('brief', fence))
+  if damage then return damage end
+  local last
+  last, damage = latest_ended(fence)
   if damage then return damage end
   if not fence and redis.call('EXISTS', lock('done'), lock('qtn')) > 0 then
     return 'fence: the counter is gone, its log is not'
   end
-  return nil, entries
+  return nil, entries, last
 end
 
 -- prove_counter answers a grant whose counter the witness must prove first: a server that may

@@ -168,6 +168,22 @@ local function last_ended(list, fence)
   return history_entry(list, redis.call('LINDEX', lock(list), 0), fence)
 end
 
+-- latest_ended reads the latest terminal record of both lists, nil where there is none.
+local function latest_ended(fence)
+  local whole, damage = last_ended('hist', fence)
+  if damage then return nil, damage end
+  local brief
+  brief, damage = last_ended('brief', fence)
+  if damage then return nil, damage end
+  return whole and (not brief or whole.fencing_token > brief.fencing_token) and whole or brief
+end
+
+-- predecessor returns the id of a terminal record that has the token before that of r. It is
+-- empty for any other record, and without one.
+local function predecessor(r, ended)
+  return ended and ended.fencing_token == r.fencing_token - 1 and ended.lease_id or ''
+end
+
 -- unretirable says what keeps retire() from writing: it overwrites evidence and
 -- adds to history and indexes, and damage there must stay to be looked at.
 local function unretirable(r, fence)

@@ -1,0 +1,63 @@
+package valkeystore
+
+import (
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestGrantNamesItsPredecessor(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	for _, end := range []struct {
+		how   string
+		named bool
+		do    func(l leaseclient.Lease)
+	}{
+		{"brief", true, func(l leaseclient.Lease) { f.releaseBrief(t, l, nil) }},
+		{"released", true, func(l leaseclient.Lease) { f.release(t, l) }},
+		{"expired", true, func(l leaseclient.Lease) { f.expire(t, l) }},
+		{"reclaimed unseen", false, func(leaseclient.Lease) { f.raw(t, "DEL", f.key(t, "lease", id)) }},
+	} {
+		before, want := f.acquireBrief(t, id).Lease, ""
+		if end.do(before); end.named {
+			want = before.LeaseID
+		}
+		r := acquireRequest(id, "two")
+		var l leaseclient.Lease
+		for _, replayed := range []bool{false, true} {
+			a, err := f.Acquire(t.Context(), r)
+			if err != nil || a.Replayed != replayed || a.Predecessor != want {
+				t.Fatalf("%s: %+v %v, want the predecessor %q", end.how, a, err, want)
+			}
+			l = a.Lease
+		}
+		a, err := f.Adopt(t.Context(), leaseclient.AdoptRequest{
+			LockKey: l.LockKey, LeaseID: l.LeaseID, Token: l.Token, ExpiresAt: l.ExpiresAt, ExecutionID: l.ExecutionID, TraceID: l.TraceID, Deadline: soon(),
+		})
+		if err != nil || a.Predecessor != want {
+			t.Errorf("%s: adopted %+v %v, want the predecessor %q", end.how, a, err, want)
+		}
+		f.release(t, l)
+	}
+}
+
+func TestLeaseOfStarIntelHasNoPredecessorBehindOneThatWasNotAdopted(t *testing.T) {
+	t.Parallel()
+	s, id := newShared(t), testIdentity(ownTarget())
+	adopts := func(want string) string {
+		t.Helper()
+		theirs := s.granted(t, id, 20*time.Second)
+		for range 2 {
+			if a, err := s.Adopt(t.Context(), envelope(theirs)); err != nil || a.Predecessor != want {
+				t.Fatalf("%+v %v, want the predecessor %q", a, err, want)
+			}
+		}
+		s.end(t, theirs)
+		return theirs.LeaseID
+	}
+	adopts(adopts(""))
+	s.end(t, s.granted(t, id, 20*time.Second))
+	adopts("")
+}
