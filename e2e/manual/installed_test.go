@@ -1,7 +1,6 @@
 package manual
 
 import (
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,14 +24,13 @@ func TestInstalledRelease(t *testing.T) {
 	}
 	t.Run("files of the manual", func(t *testing.T) { checkNamedFiles(t, files) })
 	t.Run("quick start", func(t *testing.T) {
-		x := newTerminalOf(t, binary, files)
+		x := newTerminalOf(t, harness.NewWorld(t), binary, files)
 		x.send(`{"target_id":"page-1"}`)
 		x.start(pikaWorker + x.shown(files+"/README.md", "Quick start")[0])
 		x.stamped("page-1", `"count":1`)
 	})
 	t.Run("queue worker", func(t *testing.T) {
-		x := newTerminalOf(t, binary, files)
-		x.Direct(http.MethodDelete, "", "", http.StatusOK) // the page creates the database
+		x := newTerminalOf(t, worldWithoutDatabase(t), binary, files)
 		x.start(x.addresses() + strings.Join(x.shown(files+"/docs/queue-workers.md", "Try it")[:2], ""))
 		x.stamped("target-1", `"count":1`)
 	})

@@ -2,7 +2,6 @@ package manual
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -78,8 +77,7 @@ func TestProductionRunsAsPrinted(t *testing.T) {
 
 func TestPageOfQueueWorkersRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	x := newTerminal(t)
-	x.Direct(http.MethodDelete, "", "", http.StatusOK) // the page creates the database
+	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
 	x.start(x.addresses() + strings.Join(x.shown("docs/queue-workers.md", "Try it")[:2], ""))
 	x.stamped("target-1", `"count":1`)
 }

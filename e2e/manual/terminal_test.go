@@ -28,13 +28,23 @@ type terminal struct {
 
 func newTerminal(t *testing.T) *terminal {
 	t.Helper()
-	return newTerminalOf(t, harness.Built(t, "guarded"), ".")
+	return newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "guarded"), ".")
+}
+
+// worldWithoutDatabase is for a page that creates its database. That gets a new name: for a moment after a
+// deletion, CouchDB can refuse to create a database of the same name.
+func worldWithoutDatabase(t *testing.T) *harness.World {
+	t.Helper()
+	w := harness.NewWorld(t)
+	w.Direct(http.MethodDelete, "", "", http.StatusOK)
+	w.DB += "-new"
+	return w
 }
 
 // newTerminalOf takes the examples from a folder of installed files.
-func newTerminalOf(t *testing.T, binary, files string) *terminal {
+func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *terminal {
 	t.Helper()
-	x := &terminal{World: harness.NewWorld(t)}
+	x := &terminal{World: w}
 	var err error
 	// The path of a unix socket must be short.
 	if x.dir, err = os.MkdirTemp("", "fr"); err != nil { //nolint:usetesting // said above
