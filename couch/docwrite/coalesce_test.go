@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/couch/couchtest"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // revsDiffServer answers _revs_diff, and records who has asked for which documents.
@@ -113,4 +115,108 @@ func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 			}
 		})
 	}
+}
+
+// behind holds the request with the given name, starts the calls in order while that request is under way, and
+// lets it go after a pause. The first call must send that request. bulk, when set, answers every _bulk_docs.
+func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, calls ...func()) (early, late string) {
+	release := make(chan struct{})
+	s.before = func(call string, _ []byte) *http.Response {
+		if call == held {
+			<-release
+		} else if call == "POST _bulk_docs" {
+			return bulk
+		}
+		return nil
+	}
+	s.asked()
+	var group sync.WaitGroup
+	for _, call := range calls {
+		group.Go(call)
+		synctest.Wait()
+	}
+	time.Sleep(pause) // virtual time
+	synctest.Wait()
+	early = s.asked()
+	close(release)
+	group.Wait()
+	return early, s.asked()
+}
+
+func TestQuestionsWaitForTheOneBeforeThemFor50ms(t *testing.T) {
+	for pause, want := range map[time.Duration][2]string{
+		50*time.Millisecond - 1: {"GET a", "POST _revs_diff, GET old"},
+		50 * time.Millisecond:   {"GET a, POST _revs_diff, GET old", ""},
+	} {
+		inScene(t, func(t *testing.T, s *scene) {
+			s.stored("old")
+			asks := func(id string) func() {
+				return func() {
+					if d, err := s.writer.winnerBefore(t.Context(), bobs(id, "", `{}`)); err != nil || d == nil || d.Exists != (id == "old") {
+						t.Errorf("%s: %+v, %v", id, d, err)
+					}
+				}
+			}
+			if early, late := s.behind("GET a", pause, nil, asks("a"), asks("b"), asks("old")); [2]string{early, late} != want {
+				t.Errorf("within %s CouchDB has got %q, and then %q; want %q", pause, early, late, want)
+			}
+		})
+	}
+}
+
+// sends returns a call that sends an accepted write, and expects a status. Zero means no answer.
+func (s *scene) sends(x *Write, want int) func() {
+	return func() {
+		got := 0
+		if a := s.writer.send(s.t.Context(), x); a != nil {
+			got = a.Status
+		}
+		if got != want {
+			s.t.Errorf("%s gets the status %d, want %d", x.ID, got, want)
+		}
+	}
+}
+
+func TestOnlyCreationsOfOneLoginShareARequest(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		eves := bobs("eves", "", `{}`)
+		eves.Login, eves.Header = login("eve"), login("eve")
+		var calls []func()
+		for _, x := range []*Write{bobs("a", "", `{}`), bobs("b", "", `{}`), bobs("old", s.stored("old"), `{}`), eves, bobs("c", "", `{}`)} {
+			calls = append(calls, s.sends(s.accepted(x), http.StatusCreated))
+		}
+		if early, late := s.behind("PUT a", 0, nil, calls...); early != "PUT a, PUT old, PUT eves" || late != "POST _bulk_docs" {
+			t.Errorf("CouchDB has got %q, and then %q", early, late)
+		}
+	})
+}
+
+func TestLateCreationIsLeftOutOfItsGroup(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		a, b, late := s.accepted(bobs("a", "", `{}`)), s.accepted(bobs("b", "", `{}`)), s.accepted(bobs("late", "", `{}`))
+		late.Accepted = fence.NewAccepted(late.Commit, late.Accepted.Stamp, s, 5*time.Millisecond, "")
+		s.behind("PUT a", 10*time.Millisecond, nil, s.sends(a, http.StatusCreated), s.sends(b, http.StatusCreated), s.sends(late, 0))
+		if s.server.Docs["late"] != nil {
+			t.Error("the late creation is stored")
+		}
+	})
+}
+
+func TestGroupWithoutAClearAnswerLeavesEachCreationInDoubt(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		var calls []func()
+		for _, id := range []string{"a", "b", "c"} {
+			calls = append(calls, func() {
+				x := bobs(id, "", `{}`)
+				s.do(x)
+				if got, _ := s.gate.Outcome(x.Commit.ID); got != leaseclient.OutcomeConfirmed {
+					t.Errorf("the commit of %s ends as %q", id, got)
+				}
+			})
+		}
+		s.behind("PUT a", 0, couchtest.Error(http.StatusBadGateway, "gateway", ""), calls...)
+		if left := s.gate.Abandoned(); len(left) != 2 {
+			t.Errorf("settlement has got %v, want the two creations of the group", left)
+		}
+	})
 }
