@@ -145,6 +145,9 @@ func TestGuardOfSharedDocumentsAndLateWrites(t *testing.T) {
 	if s.stored("/doc").member("_rev") != rev {
 		t.Error("a late write is there")
 	}
+	// The stamps of barriers and of writes with streamed attachments have no time limit.
+	timeless := `{"lock_key":"other","lease_id":"` + ref.LeaseID + `","fencing_token":2,"commit_id":"c4"}`
+	s.must(s.do("PUT", s.direct+"/"+s.db+"/doc?rev="+rev, `{"fence":`+timeless+`}`, nil), 201)
 }
 
 func TestGuardIsInstalledOnceAndRemoved(t *testing.T) {

@@ -204,3 +204,19 @@ func TestKeyGivesADocumentWithoutAnIDTheSameID(t *testing.T) {
 		t.Errorf("the ids are %s and %s under one key, and %s under another one", first, again, other)
 	}
 }
+
+func TestIDsFollowFromTheKeyAndItsScope(t *testing.T) {
+	t.Parallel()
+	for name, id := range map[string]func(*http.Request, string, string) string{"commit": commitID, "document": repeatableID} {
+		seen := make(map[string]bool)
+		// The scope is the lock of a commit, and the database of a document.
+		for _, c := range [][3]string{{"k", "scope", "part"}, {"other", "scope", "part"}, {"k", "other", "part"}, {"k", "scope", "other"}} {
+			r := &http.Request{Header: http.Header{"Idempotency-Key": {c[0]}}}
+			first, again := id(r, c[1], c[2]), id(r, c[1], c[2])
+			if again != first || seen[first] {
+				t.Errorf("%s ids of %q: %s and %s, beside %v", name, c, first, again, seen)
+			}
+			seen[first] = true
+		}
+	}
+}
