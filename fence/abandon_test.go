@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -81,6 +82,37 @@ func TestAbandonedCommitsAreSettledInOrder(t *testing.T) {
 		}
 		if got := r.settled(); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
 			t.Errorf("settled %v", got)
+		}
+	})
+}
+
+func TestAbandonDoesNotWaitForTheArrivalBound(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
+		as, start := begin(t, c, log.lease(1), "c1"), time.Now()
+		if got := c.Abandon(as...).Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed || time.Since(start) > 0 {
+			t.Errorf("outcome %v after %v", got, time.Since(start))
+		}
+	})
+}
+
+// TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses has the store grant the claim all the same.
+func TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses(t *testing.T) {
+	var claims []time.Time
+	log := &tap{fault: func(op string) (bool, bool) {
+		if op == "claim" {
+			claims = append(claims, time.Now())
+		}
+		return op == "claim" && len(claims) == 1, true
+	}}
+	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
+		s := c.Abandon(begin(t, c, log.lease(1), "c1")...)
+		synctest.Wait()
+		if log.claimed() {
+			t.Error("the claim stands in the pause")
+		}
+		if got := s.Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed || claims[1].Sub(claims[0]) < settleFirst/2 {
+			t.Errorf("outcome %v, with claims at %v", got, claims)
 		}
 	})
 }

@@ -264,3 +264,20 @@ func TestWithdrawalOfACancelledBeginWaitsAndHoldsLaterCommits(t *testing.T) {
 		}
 	})
 }
+
+// TestBeginWaitsForSettlementNoLongerThanItsDeadline has a predecessor leave a commit, which a settler may
+// send only after the arrival bound.
+func TestBeginWaitsForSettlementNoLongerThanItsDeadline(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
+		dead, stop := log.sidecar(t, nil, -1)
+		begin(t, dead, log.lease(1), "a1")
+		stop()
+		ref, start := log.under(2), time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := c.Begin(ctx, ref, publishes("b1")); leaseclient.CodeOf(err) != leaseclient.CodeDeadlineExceeded || time.Since(start) != time.Second {
+			t.Errorf("after %v: %v", time.Since(start), err)
+		}
+	})
+}

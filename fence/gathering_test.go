@@ -144,3 +144,43 @@ func TestEndingThatWentWithARefusedBeginIsSentAgain(t *testing.T) {
 		}
 	})
 }
+
+// The endings of a busy lock rest after a call. A Begin takes one of them along, and no Begin follows.
+func TestEndingWaitsForTheNextBeginFor20ms(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		log := &callLog{start: time.Now()}
+		c, err := New(Options{Log: log, SweepInterval: -1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() { _ = c.Run(t.Context()) }()
+		for _, n := range []int{completionBusy, 1} {
+			c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, n), nil)
+			synctest.Wait()
+		}
+		as, err := c.Begin(t.Context(), leaseclient.Ref{LockKey: "lock"}, publishesOnce("c1"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		const want = "end+16@0 begin+1@0 end+1@20"
+		if err := c.Drain(t.Context()); err != nil || strings.Join(log.calls, " ") != want {
+			t.Errorf("%v %v, want %s", log.calls, err, want)
+		}
+	})
+}
+
+func TestEndingBringsItsReceiptBack(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		as, err := c.Begin(t.Context(), log.under(1), publishesOnce("c1"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		if err := c.Drain(t.Context()); err != nil || len(log.ended) != 1 || log.ended[0].Receipt == "" || !log.ended[0].Forget {
+			t.Errorf("the store has got %+v: %v", log.ended, err)
+		}
+	})
+}
