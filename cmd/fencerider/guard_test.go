@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestGuardCommand(t *testing.T) {
@@ -66,15 +67,12 @@ func TestGuardCommand(t *testing.T) {
 			t.Errorf("%v shows the password", step.args)
 		}
 	}
-	if code := do("PUT", "/doc", `{}`); code != 403 {
-		t.Errorf("a write that went round the sidecar: %d", code)
-	}
+	// CouchDB caches validation functions, and uses a changed one only after a moment.
+	leasetest.Eventually(t, "a write that went round the sidecar is refused", func() bool { return do("POST", "", `{}`) == 403 })
 	if code, out, errs := exec(t, env, "guard", "remove", db); code != exitOK || !strings.Contains(out, "is removed") {
 		t.Errorf("remove: %d %s%s", code, out, errs)
 	}
-	if code := do("PUT", "/doc", `{}`); code != 201 {
-		t.Errorf("a write without the guard: %d", code)
-	}
+	leasetest.Eventually(t, "a write without the guard is taken", func() bool { return do("POST", "", `{}`) == 201 })
 	if code, _, errs := exec(t, nil, "guard", "status", db); code != exitUsage || !strings.Contains(errs, "FENCERIDER_COUCHDB_URL is not set") {
 		t.Errorf("%d %s", code, errs)
 	}
