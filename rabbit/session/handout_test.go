@@ -33,3 +33,26 @@ func TestJobForAnotherReplicaGoesBackSoonWhereReturnsAreFree(t *testing.T) {
 
 // errBusy is the answer about a target that somebody else holds.
 var errBusy = &leaseclient.Error{Code: leaseclient.CodeConflict}
+
+// recordedJob is a job on which no method is called.
+type recordedJob struct{ fence.Job }
+
+func TestJobOvertakesOnlyABusyTargetAndNeverInAStream(t *testing.T) {
+	for _, stream := range []bool{false, true} {
+		ch, from := &Channel{}, &source{stream: stream}
+		for _, target := range []string{"busy", "free"} {
+			d := &Delivery{Queue: "q", Job: recordedJob{}, from: from, line: line{queue: "q", lockKey: target}}
+			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: d})
+		}
+		s, first := New(Rules{}), ch.held.queue[0]
+		s.handOut(ch, time.Unix(1, 0))
+		if ch.held.queue[1].asked {
+			t.Errorf("stream %v: the second job is awaited before the first target is known to be busy", stream)
+		}
+		s.Waits(first, errBusy)
+		s.handOut(ch, time.Unix(1, 0))
+		if overtakes := ch.held.queue[1].asked; !first.asked || overtakes == stream {
+			t.Errorf("stream %v: the first job is awaited: %v, the second one: %v", stream, first.asked, overtakes)
+		}
+	}
+}

@@ -1,0 +1,89 @@
+package session
+
+import (
+	"embed"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// sources are embedded, so that the test reads what the compiler has read, also under an overlay.
+//
+//go:embed *.go
+var sources embed.FS
+
+func TestSessionHasNoSocketLockClockGoroutineOrGate(t *testing.T) {
+	packages := []string{"context", "crypto", "io", "net", "os", "sync", "syscall"}
+	names := []string{
+		"time.Now", "time.Since", "time.Until", "time.Sleep", "time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker",
+		"leaseclient.SystemClock", "fence.Gate",
+	}
+	files, err := fs.Glob(sources, "*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := token.NewFileSet()
+	for _, name := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
+		text, err := sources.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		file, err := parser.ParseFile(set, name, text, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(file) {
+			switch n := node.(type) {
+			case *ast.ImportSpec:
+				if first, _, _ := strings.Cut(strings.Trim(n.Path.Value, `"`), "/"); slices.Contains(packages, first) {
+					t.Errorf("%v imports %s", set.Position(n.Pos()), n.Path.Value)
+				}
+			case *ast.SelectorExpr:
+				if used := types.ExprString(n); slices.Contains(names, used) || n.Sel.Name == "Await" {
+					t.Errorf("%v uses %s", set.Position(n.Pos()), used)
+				}
+			case *ast.GoStmt, *ast.SelectStmt, *ast.ChanType:
+				t.Errorf("%v has a %T", set.Position(n.Pos()), n)
+			}
+		}
+	}
+}
+
+func TestClosedChannelIsForgotten(t *testing.T) {
+	s := New(Rules{})
+	ch := s.Open(1)
+	s.WorkerCloses(1)
+	s.Place(Outbound{Channel: ch, Step: ClosesChannel})
+	if s.Channel(1) != ch || s.Reopen(1) != Waits {
+		t.Error("the number is free before the broker has answered")
+	}
+	if _, err := s.FromBroker(wire.AppendMethod(nil, 1, wire.ChannelCloseOK, nil)); err != nil {
+		t.Fatal(err)
+	}
+	if s.Channel(1) != nil || s.Reopen(1) != Opens {
+		t.Error("the session keeps a channel that neither side uses")
+	}
+}
+
+// TestLossesComeInTheOrderOfTheirChannels: the order of a map must not reach the owner.
+func TestLossesComeInTheOrderOfTheirChannels(t *testing.T) {
+	s := New(Rules{FencesAnyAcks: func() bool { return false }})
+	var want, got []uint16
+	for id := range uint16(100) {
+		s.Open(id+1).started, want = 1, append(want, id+1)
+	}
+	for _, l := range s.LeaseLost(leaseclient.Ref{}, true) {
+		got = append(got, l.ID)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the channels are closed in the order %v", got)
+	}
+}
