@@ -10,6 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -120,5 +121,48 @@ func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
 	}
 	if n := len(s.received()); n != 2 {
 		t.Errorf("%d messages were delivered", n)
+	}
+}
+
+// unprovedFor publishes a message to an exchange, and returns the right that its commit names.
+func (s *setup) unprovedFor(ch *amqp091.Channel, exchange string) string {
+	s.t.Helper()
+	must(s.t, ch.Confirm(false))
+	if !confirm(s.t, ch, func() (*amqp091.DeferredConfirmation, error) {
+		return ch.PublishWithDeferredConfirmWithContext(s.t.Context(), exchange, s.queue, false, false, amqp091.Publishing{})
+	}) {
+		s.t.Fatalf("the message for exchange %q is refused", exchange)
+	}
+	begun := s.gate.Begun()
+	_, m, err := settle.DecodeEffect(begun[len(begun)-1][0].Effect)
+	must(s.t, err)
+	return m.Notes.Right
+}
+
+func TestRightIsProvedForOneExchange(t *testing.T) {
+	t.Parallel()
+	s, _ := withOwnUser(t)
+	_, ch := s.worker()
+	for i, exchange := range []string{"", "amq.direct", "", "amq.direct"} {
+		if right := s.unprovedFor(ch, exchange); (right != "") != (i < 2) {
+			t.Errorf("message %d, for exchange %q, names the right %q", i, exchange, right)
+		}
+	}
+}
+
+func TestNoRightIsUnprovedWhenTheSidecarLogsIn(t *testing.T) {
+	t.Parallel()
+	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
+	must(t, err)
+	s := newSetup(t, func(o *Options) { o.Login, o.Effector = login.New("of the worker"), e })
+	via := *brokerURL(t)
+	via.Host, via.User = s.addr, url.UserPassword("worker", "of the worker")
+	conn, err := amqp091.Dial(via.String())
+	must(t, err)
+	defer conn.Close()
+	ch, err := conn.Channel()
+	must(t, err)
+	if right := s.unprovedFor(ch, ""); right != "" {
+		t.Errorf("the first message names the right %q, so settlement would put it into quarantine", right)
 	}
 }
