@@ -54,6 +54,8 @@ type sidecar struct {
 	latest  map[string]lease
 	saved   []jobs.Saved
 	full    error
+	// asked is the latest request that got a lease.
+	asked fence.PoolRequest
 }
 
 func run(t *testing.T, name, writes string, f func(s *sidecar)) {
@@ -89,7 +91,7 @@ func (s *sidecar) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handl
 	s.table.Granted(ref, predecessor)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.latest[name] = lease{life, end, ref}
+	s.latest[name], s.asked = lease{life, end, ref}, r
 	return s.latest[name], nil
 }
 
@@ -273,6 +275,15 @@ func TestLostJobOnAnOpenChannel(t *testing.T) {
 		old.Done()
 		s.gets("a")
 	})
+	run(t, "bars other targets for the time of a job", inHand, func(s *sidecar) {
+		s.gets("a")
+		s.elsewhere("a")
+		s.barred("a")
+		s.barred("b")
+		time.Sleep(hold)
+		s.gets("b").Done()
+		s.barred("a")
+	})
 	run(t, "does not stall a single replica", byIdentity, func(s *sidecar) {
 		s.expire(s.gets("a").Ref().LeaseID)
 		s.barred("a")
@@ -352,6 +363,13 @@ func TestLostJobThatNeedsNoWait(t *testing.T) {
 }
 
 func TestJobTime(t *testing.T) {
+	run(t, "is the whole time for a single job", byIdentity, func(s *sidecar) {
+		s.gets("a")
+		time.Sleep(hold - time.Second)
+		s.want(s.accepts("a", "", false), "the job writes")
+		time.Sleep(2 * time.Second)
+		s.want(!s.accepts("a", "", false), "the job is lost")
+	})
 	run(t, "begins when the jobs before have ended", byIdentity, func(s *sidecar) {
 		var all []fence.Job
 		for n := range 20 {
@@ -506,5 +524,56 @@ func TestPostponedJobDelaysOnlyItsOwnTarget(t *testing.T) {
 		again := s.add("a")
 		defer again.Done()
 		s.want(again.Await(s.t.Context()) == nil && time.Since(start) == time.Second, "the same target after a second")
+	})
+}
+
+func TestWorkerWithTooManyLostJobsGetsNoJob(t *testing.T) {
+	run(t, "10,000", byIdentity, func(s *sidecar) {
+		for n := range 10_000 {
+			s.saved = append(s.saved, jobs.Saved{Identity: leaseclient.Identity{TargetID: fmt.Sprint(n)}, LeaseID: fmt.Sprint(n)})
+		}
+		s.crash()
+		if _, err := s.try("free"); !errors.Is(err, fence.ErrElsewhere) {
+			s.t.Fatalf("a job beside 10,000 lost ones: %v", err)
+		}
+		s.table.Stopped("0", nil)
+		if j, err := s.try("free"); j == nil {
+			s.t.Fatalf("no job beside 9,999 lost ones: %v", err)
+		}
+	})
+}
+
+func TestReadyJobWaitsAgainWhenItsLeaseEnds(t *testing.T) {
+	run(t, "before it is handed out", byIdentity, func(s *sidecar) {
+		j := s.add("a")
+		s.want(j.Await(s.t.Context()) == nil, "a lease")
+		s.elsewhere("a")
+		s.want(!j.HandOut() && !s.table.MayRun(), "the worker does not get the job")
+		s.want(j.Await(s.t.Context()) == nil && j.HandOut() && s.accepts("a", "", false), "the job writes under a new lease")
+	})
+}
+
+func TestJobsShareALeaseOnlyWhereThePolicySaysSo(t *testing.T) {
+	for perTarget, alone := range map[string]bool{"one": true, "many": false} {
+		run(t, perTarget, byIdentity, func(s *sidecar) {
+			j := s.table.Add(fence.JobRequest{Decision: policy.Decision{Identity: fencetest.Ref("a", 0).Identity, Alone: alone}})
+			s.want(j.Await(s.t.Context()) == nil && s.asked.Shared != alone, "the pool is told whether the job shares its lease")
+		})
+	}
+}
+
+func TestJobThatGetsNoLeaseIsInTheWayOfNoOther(t *testing.T) {
+	run(t, "of its target", byIdentity, func(s *sidecar) {
+		s.want(errors.Is(s.add("revoked").Await(s.t.Context()), acquire.ErrTakenAway), "no lease")
+		_, err := s.try("revoked")
+		s.want(errors.Is(err, acquire.ErrTakenAway), "the next job asks the pool")
+	})
+}
+
+func TestJobThatIsOverLeavesNoRecord(t *testing.T) {
+	run(t, "acknowledged", byIdentity, func(s *sidecar) {
+		s.gets("a").Done()
+		time.Sleep(2 * time.Second)
+		s.want(len(s.table.Status()) == 0 && s.table.Targets() == 0, "no job and no target")
 	})
 }
