@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -88,6 +89,8 @@ type held struct {
 	mu      sync.Mutex
 	keepers map[string]*leaseclient.Keeper
 	ending  bool
+	// unsettled is set while earlier leases have unfinished writes.
+	unsettled atomic.Bool
 }
 
 func (h *held) start(a *leaseclient.Acquired, adopted bool) {
@@ -100,6 +103,9 @@ func (h *held) start(a *leaseclient.Acquired, adopted bool) {
 
 func (h *held) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Liveness) error {
 	h.start(a, false)
+	if h.unsettled.Load() {
+		return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "acquire", RetryAfter: time.Second}
+	}
 	return nil
 }
 

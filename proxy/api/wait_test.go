@@ -176,3 +176,12 @@ func TestWaitEndsWhenTheClientHangsUp(t *testing.T) {
 		t.Errorf("the store holds %v", rec)
 	}
 }
+
+func TestOnlyTheControlSocketWaitsForSettlement(t *testing.T) {
+	f := newFixture(t)
+	f.held.unsettled.Store(true)
+	if l := f.holder(t, "a", everything()).acquire(t, "remote"); f.held.Find(l.LeaseID) != nil {
+		t.Error("the sidecar keeps a lease that was acquired with an API key")
+	}
+	f.local().want(t, "acquire", acquiring(identity("local")).without("service_instance_id", "execution_id"), leaseclient.CodeOutcomeUnknown)
+}

@@ -1,0 +1,36 @@
+package proxy
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// blockedGate is a fence with one lock that has waited 40 s for CouchDB.
+type blockedGate struct{ gate }
+
+func (*blockedGate) Blocked() []fence.Blocked {
+	return []fence.Blocked{{LockKey: "key", Identity: leaseclient.Identity{TargetID: "target"}, For: fence.ForCouchDB, Time: 40 * time.Second}}
+}
+
+func TestBlockedLockIsInTheStatusAndTheMetric(t *testing.T) {
+	r := start(t, func(o *Options) { o.Gate = &blockedGate{} })
+	shown, err := json.Marshal(r.statusNow(t.Context()))
+	want := fmt.Sprintf(`"blocked_locks":[{"target_id":"target","lock_key":"key","waiting_ms":40000,"waits_for":"couchdb","cause":%q}]`, fence.ForCouchDB.Text())
+	if err != nil || !strings.Contains(string(shown), want) {
+		t.Errorf("the status is %s, error %v", shown, err)
+	}
+	const name = "fencerider_lock_blocked_seconds"
+	series := "# HELP " + name + " How long new writes of a lock have waited, by lock and cause; the ten longest waits of this sidecar.\n" +
+		"# TYPE " + name + " gauge\n" + name + `{lock_key="key",waits_for="couchdb"} 40` + "\n"
+	if err := testutil.GatherAndCompare(r.opts.Metrics.Registry, strings.NewReader(series), name); err != nil {
+		t.Error(err)
+	}
+}

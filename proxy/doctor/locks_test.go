@@ -1,0 +1,63 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// oneLock is a store with one shard and one lock, whose target is "t".
+type oneLock struct {
+	Store
+	log   []leaseclient.Entry
+	aside int
+}
+
+func (oneLock) Shards(context.Context) (int, error) { return 1, nil }
+
+func (oneLock) Examine(context.Context) (leaseclient.Examination, error) {
+	return leaseclient.Examination{}, nil
+}
+
+func (s oneLock) Logged(context.Context, int) ([]leaseclient.Logged, int, error) {
+	return []leaseclient.Logged{{LockKey: "key", Identity: leaseclient.Identity{TargetID: "t"}, Total: len(s.log), Entries: s.log}}, 1, nil
+}
+
+func (oneLock) Aside(context.Context, int, string, int) ([]string, error) {
+	return []string{"key"}, nil
+}
+
+func (s oneLock) Quarantined(context.Context, string, ...string) ([]leaseclient.Entry, error) {
+	all := make([]leaseclient.Entry, s.aside)
+	for i := range all {
+		all[i].Identity.TargetID = "t"
+	}
+	return all, nil
+}
+
+func TestLocksNamesWhatABlockedLockWaitsFor(t *testing.T) {
+	due := func(kind leaseclient.Kind, in time.Duration) []leaseclient.Entry {
+		return []leaseclient.Entry{{Commit: leaseclient.Commit{Kind: kind}, NotAfter: leaseclient.StoreTime(time.Now().Add(in).UnixMilli())}}
+	}
+	for name, c := range map[string]struct {
+		store oneLock
+		want  []string
+	}{
+		"a write in time":    {oneLock{log: due(leaseclient.KindDocument, time.Hour)}, []string{"none is blocked"}},
+		"a late document":    {oneLock{log: due(leaseclient.KindDocument, -time.Hour)}, []string{"lock of target t", "key has 1", "for CouchDB"}},
+		"a late message":     {oneLock{log: due(leaseclient.KindPublish, -time.Hour)}, []string{"lock of target t", "key has 1", "for RabbitMQ"}},
+		"room in quarantine": {oneLock{aside: 999}, []string{"none is blocked"}},
+		"a full quarantine":  {oneLock{aside: 1000}, []string{"quarantine of target t", "key refuses new writes"}},
+	} {
+		found := fmt.Sprint(locks(t.Context(), c.store))
+		for _, want := range c.want {
+			if !strings.Contains(found, want) {
+				t.Errorf("%s: %s lacks %q", name, found, want)
+			}
+		}
+	}
+}
