@@ -19,7 +19,16 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// asCommand is set in the environment of a test binary that is to be the command itself.
+const asCommand = "TEST_BINARY_IS_THE_COMMAND"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asCommand) != "" {
+		main()
+		return
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // lockedBuffer is a buffer that is written and read at one time.
 type lockedBuffer struct {
