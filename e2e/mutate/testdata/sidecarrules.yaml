@@ -1,0 +1,498 @@
+- rule: Open ends when the broker closes the channel
+  file: rabbit/session/channel.go
+  from: "ch.life = BrokerCloses\n\t\treturn f, nil"
+  to: 'return f, nil'
+  package: rabbit
+  test: TestConversations
+- rule: in WorkerCloses the sidecar answers a close that the broker does not get
+  file: rabbit/session/channel.go
+  from: 'append(slices.Clone(f), answer...)'
+  to: 'slices.Clone(f)'
+  package: rabbit
+  test: TestConversations
+- rule: in CloseSent the worker gets the answer of the broker
+  file: rabbit/session/channel.go
+  from: "s.drop(ch)\n\t\td.Pass = true"
+  to: 's.drop(ch)'
+  package: rabbit
+  test: TestConversations
+- rule: in BrokerCloses the broker gets the answer of the worker
+  file: rabbit/session/channel.go
+  from: "s.drop(ch)\n\t\treturn true"
+  to: 's.drop(ch)'
+  package: rabbit
+  test: TestConversations
+- rule: in BothClose the answer of the worker is still to come after that of the broker
+  file: rabbit/session/channel.go
+  from: 'ch.life, d.Pass = BrokerCloses, true'
+  to: 'ch.life, d.Pass = Closed, true'
+  package: rabbit
+  test: TestConversations
+- rule: in BrokerLast the broker gets the answer of the worker after its own
+  file: rabbit/session/channel.go
+  from: 'd.Pass, d.ToBroker = true, answer'
+  to: 'd.Pass = true'
+  package: rabbit
+  test: TestConversations
+- rule: in Refusing the sidecar answers a close of the broker
+  file: rabbit/session/channel.go
+  from: 'return nil, answer'
+  to: 'return nil, nil'
+  package: rabbit
+  test: TestConversations
+- rule: in RefusalSent the answer of the broker frees the number
+  file: rabbit/session/channel.go
+  from: "case RefusalSent:\n\t\tch.life = Gone"
+  to: 'case RefusalSent:'
+  package: rabbit
+  test: TestModel
+- rule: in RefusalCrossed the broker gets the answer of the sidecar after its own
+  file: rabbit/session/channel.go
+  from: 'ch.life, d.ToBroker = Gone, answer'
+  to: 'ch.life = Gone'
+  package: rabbit
+  test: TestConversations
+- rule: in Gone the number is free
+  file: rabbit/session/channel.go
+  from: 'ch.life == Gone || ch.life == Closed'
+  to: 'ch.life == Closed'
+  package: rabbit
+  test: TestConversations
+- rule: in Closed the channel is forgotten
+  file: rabbit/session/channel.go
+  from: "\n\tdelete(s.channels, ch.id)"
+  to: ''
+  package: rabbit/session
+  test: TestClosedChannelIsForgotten
+- rule: the worker gets an answer to its close of a refused channel
+  file: rabbit/session/channel.go
+  from: "if ch.life != Open {\n\t\treturn false\n\t}\n\tch.life = WorkerCloses"
+  to: 'ch.life = WorkerCloses'
+  package: rabbit
+  test: TestConversations
+- rule: a message is returned only once by the answer of the broker
+  file: rabbit/session/confirms.go
+  from: "taken = append(taken, *at)\n\t\t\t*at = nil"
+  to: "if taken = append(taken, *at); n == l.low+1 {\n*at = nil\n}"
+  package: rabbit
+  test: TestModel
+- rule: a message is returned only once by GivenUp
+  file: rabbit/session/session.go
+  from: "\n\ts.givenUp = nil"
+  to: ''
+  package: rabbit
+  test: TestConversations
+- rule: a message of a lost transaction is returned only once
+  file: rabbit/session/session.go
+  from: 'o.Due != nil && !o.Due.listed'
+  to: 'false'
+  package: rabbit/session
+  test: TestLostTransactionIsSettledOnce
+- rule: a message that is not sent is returned
+  file: rabbit/session/session.go
+  from: "s.givenUp = append(s.givenUp, m)\n\t\treturn Placed{}"
+  to: 'return Placed{}'
+  package: rabbit
+  test: TestModel
+- rule: a message without an answer is returned by End
+  file: rabbit/session/session.go
+  from: "s.giveUp(s.all(ch))\n\t\ts.recovers(ch)"
+  to: 's.recovers(ch)'
+  package: rabbit
+  test: TestConversations
+- rule: an acknowledgement whose write has failed is returned
+  file: rabbit/session/session.go
+  from: 'if m.EndsWithWrite() {'
+  to: 'if false {'
+  package: rabbit
+  test: TestModel
+- rule: the messages of a transaction are returned by the answer to its commit
+  file: rabbit/session/confirms.go
+  from: 's.take(ch, 0, last)'
+  to: 's.take(ch, last, last)'
+  package: rabbit
+  test: TestConversations
+- rule: a message of a transaction without a commit is returned by Dropped
+  file: rabbit/session/tx.go
+  from: 's.dropped = append(s.dropped, ch.open.publishes...)'
+  to: ''
+  package: rabbit
+  test: TestModel
+- rule: a refusal in confirm mode is reported for the very message
+  file: rabbit/session/publish.go
+  from: 'case m.Tag != 0:'
+  to: 'case false:'
+  package: rabbit
+  test: TestConversations
+- rule: a refusal without confirms closes the channel
+  file: rabbit/session/publish.go
+  from: "return Nacks, nil\n\t}\n\ts.Refuse(ch)\n\treturn Closes, nil"
+  to: "return Nacks, nil\n\t}\n\treturn Drops, nil"
+  package: rabbit
+  test: TestConversations
+- rule: the tags of the worker count deliveries in the order in which it gets them
+  file: rabbit/session/handout.go
+  from: 'a.consumer, ch.unacked.add(a.tag, d))'
+  to: 'a.consumer, max(a.tag, ch.unacked.add(a.tag, d)))'
+  package: rabbit
+  test: TestConversations
+- rule: later lines wait until a target is known to be busy
+  file: rabbit/session/handout.go
+  from: 'trying = trying || a.standing == untried'
+  to: 'trying = false'
+  package: rabbit/session
+  test: TestJobOvertakesOnlyABusyTargetAndNeverInAStream
+- rule: a spare consumer takes one message
+  file: rabbit/session/credit.go
+  from: 'wire.Qos{Messages: 1}'
+  to: 'wire.Qos{Messages: 2}'
+  package: rabbit
+  test: TestConversations
+- rule: overtaking has a bound of jobs
+  file: rabbit/session/credit.go
+  from: 'len(ch.held.queue) <= MaxWaiting && '
+  to: ''
+  package: rabbit/session
+  test: TestCreditEndsWhereFurtherJobsWouldBeHeldInVain
+- rule: overtaking has a bound of bytes
+  file: rabbit/session/credit.go
+  from: 's.heldBytes <= MaxWaitingBytes && '
+  to: ''
+  package: rabbit/session
+  test: TestCreditEndsWhereFurtherJobsWouldBeHeldInVain
+- rule: no job of a stream overtakes another one
+  file: rabbit/session/handout.go
+  from: 'return line{queue: a.Queue}'
+  to: 'return a.line'
+  package: rabbit/session
+  test: TestJobOvertakesOnlyABusyTargetAndNeverInAStream
+- rule: a session has no socket
+  file: rabbit/session/message.go
+  from: "leaseclient\"\n)"
+  to: "leaseclient\"\n\t\"net\"\n)\n\nvar broker net.Conn"
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: a session has no lock
+  file: rabbit/session/message.go
+  from: "leaseclient\"\n)"
+  to: "leaseclient\"\n\t\"sync\"\n)\n\nvar mu sync.Mutex"
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: a session has no clock
+  file: rabbit/session/handout.go
+  from: 'now := s.rules.Now()'
+  to: 'now := time.Now()'
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: a session has no goroutine
+  file: rabbit/session/handout.go
+  from: 'a.Job.Yield()'
+  to: 'go a.Job.Yield()'
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: a session never asks the gate
+  file: rabbit/session/session.go
+  from: 'type Rules struct {'
+  to: "type Rules struct {\n\tGate fence.Gate"
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: a session calls no method of a job that waits
+  file: rabbit/session/handout.go
+  from: 'if a.Job.HandOut() {'
+  to: 'if a.Job.Await(nil) == nil && a.Job.HandOut() {'
+  package: rabbit/session
+  test: TestSessionHasNoSocketLockClockGoroutineOrGate
+- rule: the same calls of a session have the same results
+  file: rabbit/session/loss.go
+  from: 'cmp.Compare(a.ID, b.ID)'
+  to: 'cmp.Compare(a.ID, a.ID)'
+  package: rabbit/session
+  test: TestLossesComeInTheOrderOfTheirChannels
+- rule: no right is unproved when the sidecar logs in for its workers
+  file: rabbit/handshake.go
+  from: 'shown, _ := s.Password()'
+  to: "shown, _ := s.Password()\n\tc.user = c.opts.Effector.Rights.User(s)"
+  package: rabbit
+  test: TestNoRightIsUnprovedWhenTheSidecarLogsIn
+- rule: a message with an unproved right goes to quarantine
+  file: rabbit/settle/effector.go
+  from: 'case n.Right != "" && !s.byOperator() &&'
+  to: 'case n.Right != "" && s.byOperator() &&'
+  package: rabbit
+  test: TestSettlementHasTheRightsOfTheWorker
+- rule: an answer of the broker proves a right
+  file: rabbit/ledger.go
+  from: 'e.Answer != session.Refused)'
+  to: 'false)'
+  package: rabbit
+  test: TestSettlementHasTheRightsOfTheWorker
+- rule: a right is proved for one exchange
+  file: rabbit/terms.go
+  from: 'r.Name(t.user, t.vhost, exchange)'
+  to: 'r.Name(t.user, t.vhost)'
+  package: rabbit
+  test: TestRightIsProvedForOneExchange
+- rule: a worker with 10,000 lost jobs gets no further job
+  file: fence/jobs/lost.go
+  from: '>= maxLost'
+  to: '> maxLost'
+  package: fence/jobs
+  test: TestWorkerWithTooManyLostJobsGetsNoJob
+- rule: a write that may belong to a lost job presents the lease of that job
+  file: fence/jobs/writes.go
+  from: 'return old, true'
+  to: '_ = old'
+  package: fence/jobs
+  test: TestLostJobThatNeedsNoWait
+- rule: a waiting job acquires only when no other job is in the way
+  file: fence/jobs/await.go
+  from: 'case j.target.inUse(j):'
+  to: 'case false:'
+  package: fence/jobs
+  test: TestJobsOfOneTargetComeOldestFirst
+- rule: an acquiring job waits again when it gets no lease
+  file: fence/jobs/await.go
+  from: 't.move(j, waiting)'
+  to: ''
+  package: fence/jobs
+  test: TestJobThatGetsNoLeaseIsInTheWayOfNoOther
+- rule: a ready job waits again when its lease has ended
+  file: fence/jobs/job.go
+  from: 'if j.leaseEnded() || j.barred() {'
+  to: 'if j.barred() {'
+  package: fence/jobs
+  test: TestReadyJobWaitsAgainWhenItsLeaseEnds
+- rule: a ready job that waits again releases its lease
+  file: fence/jobs/job.go
+  from: 'j.state == ready || j.state == inHand'
+  to: 'j.state == inHand'
+  package: fence/jobs
+  test: TestJobIsNotHandedOutUnsaved
+- rule: a job in hand is lost when its lease ends
+  file: fence/jobs/lost.go
+  from: 'j.lose("its lease has ended")'
+  to: 'j.release(over)'
+  package: fence/jobs
+  test: TestLostJobOnAnOpenChannel
+- rule: a job in hand is over when the worker acknowledges it
+  file: fence/jobs/job.go
+  from: "j.restartLater()\n\tj.release(over)"
+  to: "j.restartLater()\n\tj.release(lost)"
+  package: fence/jobs
+  test: TestPostponedJobDelaysOnlyItsOwnTarget
+- rule: the record of a job that is over is gone
+  file: fence/jobs/table.go
+  from: 'j.target.jobs = slices.DeleteFunc(j.target.jobs, is)'
+  to: ''
+  package: fence/jobs
+  test: TestJobThatIsOverLeavesNoRecord
+- rule: the two runs of a job share the new lease
+  file: fence/jobs/lost.go
+  from: 'j.repeat == repeating || '
+  to: ''
+  package: fence/jobs
+  test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
+- rule: a worker that can be restarted gets no further job after the second run
+  file: fence/jobs/lost.go
+  from: ' && !j.t.supervised'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
+- rule: a worker is restarted only for a lost job that is in the way
+  file: fence/jobs/worker.go
+  from: 'l.inTheWay && '
+  to: ''
+  package: fence/jobs
+  test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
+- rule: a worker gets jobs of other targets until a write names none
+  file: fence/jobs/lost.go
+  from: 't.opts.Policy().NeedsOneInHand()'
+  to: 't.opts.Policy().UsesInHand()'
+  package: fence/jobs
+  test: TestLostJobBarsOtherTargetsOnceAWriteNamesNone
+- rule: a worker waits for nothing where the policy says that it names its lease
+  file: fence/jobs/lost.go
+  from: 'j.Decision.LostJob == policy.NamesLease || '
+  to: 'j.Decision.LostJob == policy.NamesLease && '
+  package: fence/jobs
+  test: TestLostJobThatNeedsNoWait
+- rule: on an open channel the longest time ends the wait of a target that nobody else has had
+  file: fence/jobs/lost.go
+  from: '(j.abandoned || j.overdue)'
+  to: 'j.abandoned'
+  package: fence/jobs
+  test: TestLostJobOnAnOpenChannel
+- rule: on an open channel the longest time ends the wait of other targets
+  file: fence/jobs/lost.go
+  from: '!l.overdue && t.opts'
+  to: 't.opts'
+  package: fence/jobs
+  test: TestLostJobOnAnOpenChannel
+- rule: a pause of the machine ends no lost job
+  file: fence/jobs/table.go
+  from: 'late > ownPause'
+  to: 'false'
+  package: fence/jobs
+  test: TestLostJobOutlastsAPauseOfTheMachine
+- rule: a worker ends only the lost jobs of its own leases
+  file: fence/jobs/worker.go
+  from: ' || may != nil && !may(j.target.id)'
+  to: ''
+  package: fence/jobs
+  test: TestLostJobBarsLeasesUntilItIsOver
+- rule: a job has the whole of its time
+  file: fence/jobs/job.go
+  from: "j.until = t.now() + t.opts.Hold\n\tt.move"
+  to: "j.until = t.now() + t.opts.Hold/2\n\tt.move"
+  package: fence/jobs
+  test: TestJobTime
+- rule: a job that runs out of time loses its lease
+  file: fence/jobs/table.go
+  from: 't.opts.Expire(j.ref.LeaseID)'
+  to: ''
+  package: fence/jobs
+  test: TestJobTime
+- rule: a later job does not prolong an earlier one
+  file: fence/jobs/job.go
+  from: 'hands[slices.Index(hands, j)+1:]'
+  to: 'hands[min(0, slices.Index(hands, j)+1):]'
+  package: fence/jobs
+  test: TestJobTime
+- rule: a job that waits for a busy target stops no other job
+  file: fence/jobs/await.go
+  from: 'o.why == whyQueued && (s == acquiring'
+  to: '(s == acquiring'
+  package: fence/jobs
+  test: TestJobsWithoutPrefetchComeOneAtATime
+- rule: a target is left free after each job while others use it
+  file: fence/jobs/target.go
+  from: 'g.contended = now + targetMemory'
+  to: ''
+  package: proxy/leases
+  test: TestPoolsAlternateAtATarget
+- rule: jobs share a lease with per_target many
+  file: fence/jobs/await.go
+  from: 'Shared: !j.Decision.Alone'
+  to: 'Shared: false'
+  package: fence/jobs
+  test: TestJobsShareALeaseOnlyWhereThePolicySaysSo
+- rule: each job asks for a lease of its own
+  file: fence/jobs/await.go
+  from: 'Shared: !j.Decision.Alone'
+  to: 'Shared: true'
+  package: fence/jobs
+  test: TestJobsShareALeaseOnlyWhereThePolicySaysSo
+- rule: the status names a blocked lock
+  file: proxy/status.go
+  from: 'blockedLocks(s.opts.Gate, maxBlockedShown)'
+  to: 'blockedLocks(nil, maxBlockedShown)'
+  package: proxy
+  test: TestBlockedLockIsInTheStatusAndTheMetric
+- rule: a metric names a blocked lock
+  file: proxy/sidecar.go
+  from: 'watchBlocked(o.Gate)'
+  to: 'watchBlocked(nil)'
+  package: proxy
+  test: TestBlockedLockIsInTheStatusAndTheMetric
+- rule: the alert of a blocked lock reads a metric that exists
+  file: proxy/blocked.go
+  from: '"fencerider_lock_blocked_seconds"'
+  to: '"fencerider_blocked_seconds"'
+  package: proxy
+  test: TestAlertsNameMetricsThatExist
+- rule: the command status names what a blocked lock waits for
+  file: cmd/fencerider/status.go
+  from: '`json:"cause"`'
+  to: '`json:"why"`'
+  package: cmd/fencerider
+  test: TestStatusNamesABlockedLock
+- rule: doctor names a blocked lock
+  file: proxy/doctor/locks.go
+  from: 'NotAfter > now'
+  to: 'NotAfter < now'
+  package: proxy/doctor
+  test: TestLocksNamesWhatABlockedLockWaitsFor
+- rule: doctor names the server that a lock waits for
+  file: proxy/doctor/locks.go
+  from: 'first.Kind == leaseclient.KindDocument'
+  to: 'false'
+  package: proxy/doctor
+  test: TestLocksNamesWhatABlockedLockWaitsFor
+- rule: doctor names a full quarantine
+  file: proxy/doctor/locks.go
+  from: 'len(aside) >= leaseclient'
+  to: 'len(aside) > leaseclient'
+  package: proxy/doctor
+  test: TestLocksNamesWhatABlockedLockWaitsFor
+- rule: an acquisition with an API key is answered at once
+  file: proxy/api/acquire.go
+  from: "if e.principal.Class == audit.ClassLocal {\n\t\t\tkeep"
+  to: "if true {\n\t\t\tkeep"
+  package: proxy/api
+  test: TestOnlyTheControlSocketWaitsForSettlement
+- rule: an acquisition on the control socket is answered after settlement
+  file: proxy/api/acquire.go
+  from: 's.opts.Held.Keep(keep, a, liveness); err != nil'
+  to: 's.opts.Held.Keep(keep, a, liveness); false'
+  package: proxy/api
+  test: TestOnlyTheControlSocketWaitsForSettlement
+- rule: a signal to follow lets the worker finish
+  file: cmd/fencerider/follow.go
+  from: 'context.WithoutCancel(cmd.Context())'
+  to: 'cmd.Context()'
+  package: cmd/fencerider
+  test: TestSignalToFollowLetsTheWorkerFinish
+- rule: the worker of follow has its grace
+  file: cmd/fencerider/follow.go
+  from: 'Grace: grace,'
+  to: 'Grace: 0,'
+  package: cmd/fencerider
+  test: TestSignalToFollowLetsTheWorkerFinish
+- rule: a restarted sidecar knows the jobs from its state file
+  file: proxy/sidecar.go
+  from: 'o.State.Jobs(), s.leases.SaveJobs'
+  to: 'nil, s.leases.SaveJobs'
+  package: proxy
+  test: TestRestartedSidecarKnowsTheJobsOrRestartsItsWorker
+- rule: the state file counts until the machine restarts
+  file: proxy/state/state.go
+  from: 'case c.Boot != fresh.Boot:'
+  to: 'case false:'
+  package: proxy
+  test: TestRestartedSidecarKnowsTheJobsOrRestartsItsWorker
+- rule: without a state file follow restarts its worker
+  file: proxy/queueworker.go
+  from: 's.knowsJobs.Load() && '
+  to: ''
+  package: proxy
+  test: TestRestartedSidecarKnowsTheJobsOrRestartsItsWorker
+- rule: a new worker of exec or follow ends the lost jobs
+  file: proxy/queueworker.go
+  from: 's.opts.Workers == nil && !s.queue.Begin(ctx)'
+  to: 'false'
+  package: proxy
+  test: TestSupervisorEndsLostJobsOnlyWithoutAFileOfWorkers
+- rule: with a file of workers exec and follow end no lost job
+  file: proxy/queueworker.go
+  from: 's.opts.Workers == nil && !s.queue.Begin(ctx)'
+  to: '!s.queue.Begin(ctx)'
+  package: proxy
+  test: TestSupervisorEndsLostJobsOnlyWithoutAFileOfWorkers
+- rule: the fence imports no adapter
+  file: fence/jobs/worker.go
+  from: "leaseclient\"\n"
+  to: "leaseclient\"\n\t_ \"github.com/starintel/fencerider/rabbit/wire\"\n"
+  package: e2e
+  test: TestArrowsPointOneWay
+- rule: only the command imports the store
+  file: proxy/blocked.go
+  from: "leaseclient\"\n"
+  to: "leaseclient\"\n\t_ \"github.com/starintel/fencerider/leaseclient/valkeystore\"\n"
+  package: e2e
+  test: TestArrowsPointOneWay
+- rule: one message of a batch is accepted on an unproved right
+  file: rabbit/resolver.go
+  from: 'b.join(b.resolved); adm.right != ""'
+  to: 'b.join(b.resolved); false'
+  package: rabbit
+  test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
