@@ -47,15 +47,18 @@ func (l *loop) decide(commands []command) {
 				adm.release()
 			}
 			if adm.right != "" && adm.accepted != nil {
-				// Settlement can only put a message with an unproved right into quarantine, so a connection has
-				// one at a time. The wait ends with its arrival bound.
-				l.awaitBroker(l.session.Idle)
+				l.awaitProof()
 			}
 			l.await(l.outbox.hasRoom)
 		}
 		commands = commands[len(b.admissions):]
 	}
 }
+
+// awaitProof waits for the broker's answer to what was accepted on an unproved right. Settlement can only
+// put that into quarantine, so a connection has one such message or transaction at a time. The wait ends
+// with its arrival bound.
+func (l *loop) awaitProof() { l.awaitBroker(l.session.Idle) }
 
 // newBatch returns a batch with what the session knows of its commands.
 func (l *loop) newBatch(commands []command, patience time.Time) *batch {

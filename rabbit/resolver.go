@@ -68,7 +68,7 @@ func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
 			b.admissions = b.admissions[:b.resolved]
 		case adm.err == nil && !adm.free && !held:
 			if b.join(b.resolved); adm.right != "" {
-				b.admissions = b.admissions[:b.resolved+1] // see decide
+				b.admissions = b.admissions[:b.resolved+1] // see awaitProof
 			}
 		}
 	}

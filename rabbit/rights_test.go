@@ -3,6 +3,7 @@ package rabbit
 import (
 	"net/url"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -62,6 +63,45 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 	})
 	if n := len(s.received()); out[1] != leaseclient.OutcomeQuarantined || n > 0 {
 		t.Errorf("the message is %s, and %d have arrived", out[1], n)
+	}
+}
+
+func TestUnprovedRightHasOneTransaction(t *testing.T) {
+	t.Parallel()
+	s, _ := withOwnUser(t)
+	s.gate.Bound = time.Second
+	conn, _ := s.worker()
+	var channels []*amqp091.Channel
+	for range 5 {
+		ch, err := conn.Channel()
+		must(t, err)
+		must(t, ch.Tx())
+		must(t, ch.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("burst")}))
+		channels = append(channels, ch)
+	}
+	s.link.TakeRequests("burst")
+	var commits sync.WaitGroup
+	for _, ch := range channels {
+		commits.Go(func() { _ = ch.TxCommit() }) // the arrival bound ends the connection
+	}
+	commits.Wait()
+	s.link.Cut()
+	if n := len(s.gate.Begun()); n != 1 {
+		t.Errorf("%d transactions were accepted, want one", n)
+	}
+}
+
+func TestTransactionProvesARight(t *testing.T) {
+	t.Parallel()
+	s, _ := withOwnUser(t)
+	conn, ch := s.worker()
+	must(t, ch.Tx())
+	must(t, ch.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{}))
+	must(t, ch.TxCommit())
+	ch, err := conn.Channel()
+	must(t, err)
+	if right := s.unprovedFor(ch, ""); right != "" {
+		t.Errorf("the next message names the right %q", right)
 	}
 }
 

@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"context"
+	"slices"
 
 	"github.com/rabbitmq/amqp091-go"
 
@@ -100,6 +101,9 @@ func (l *loop) txCommit(cmd command, ch *session.Channel) {
 			}
 		}
 		l.outbox.add(out)
+	}
+	if slices.ContainsFunc(send, func(s session.Outbound) bool { return s.Message != nil && s.Message.Right != "" }) {
+		l.awaitProof()
 	}
 }
 

@@ -52,3 +52,9 @@
   to: "false"
   package: fence/nodes
   test: TestTransportLeavesOnlyASilentNode
+- rule: one transaction is accepted on an unproved right
+  file: rabbit/tx.go
+  from: "l.awaitProof()"
+  to: ""
+  package: rabbit
+  test: TestUnprovedRightHasOneTransaction
