@@ -143,8 +143,8 @@ func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 			if got := s.ended(t, l); got != leaseclient.StateRevoked {
 				t.Errorf("%s, replaced %v: the lease is %s", name, replaced, got)
 			}
-			if n := nextOf(t, notices, l); n.State != leaseclient.StateRevoked || !n.Forced {
-				t.Errorf("%s, replaced %v: notice %+v", name, replaced, n)
+			if n := s.heard(t, notices); len(n) != 1 || n[0].LeaseID != l.LeaseID || n[0].State != leaseclient.StateRevoked || !n[0].Forced {
+				t.Errorf("%s, replaced %v: notices %+v", name, replaced, n)
 			}
 			if got := s.logged(t, id); len(got) != 1 {
 				t.Errorf("%s: the log holds %v", name, got)
@@ -156,16 +156,6 @@ func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 			if err != nil || len(h.Entries) != 1 || h.Entries[0].EndedBy != "starintel" || h.Entries[0].Reason == "" {
 				t.Errorf("%s: history %+v, %v", name, h, err)
 			}
-		}
-	}
-}
-
-// nextOf returns the next notice about a lease.
-func nextOf(t *testing.T, notices <-chan leaseclient.Notice, l leaseclient.Lease) leaseclient.Notice {
-	t.Helper()
-	for {
-		if n := next(t, notices); n.LeaseID == l.LeaseID {
-			return n
 		}
 	}
 }

@@ -42,15 +42,28 @@ func next(t *testing.T, notices <-chan leaseclient.Notice) leaseclient.Notice {
 	}
 }
 
+// heard returns the notices that were published until now. It publishes a last one by itself, so
+// that a missing notice needs no time-out.
+func (f *fixture) heard(t *testing.T, notices <-chan leaseclient.Notice) []leaseclient.Notice {
+	t.Helper()
+	const last = "lease_000_last"
+	f.raw(t, "PUBLISH", f.keys.notices(), "1 released "+testIdentity("last").LockKey()+" "+last+" 1")
+	var all []leaseclient.Notice
+	for n := next(t, notices); n.LeaseID != last; n = next(t, notices) {
+		all = append(all, n)
+	}
+	return all
+}
+
 func TestNoticesTellWhatEnded(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	notices := watch(t, f.Store)
 	want := func(l leaseclient.Lease, state leaseclient.State, forced bool) {
 		t.Helper()
-		n := next(t, notices)
-		if n != (leaseclient.Notice{LockKey: l.LockKey, LeaseID: l.LeaseID, Token: l.Token, State: state, Forced: forced}) {
-			t.Errorf("notice %+v", n)
+		all := f.heard(t, notices)
+		if len(all) != 1 || all[0] != (leaseclient.Notice{LockKey: l.LockKey, LeaseID: l.LeaseID, Token: l.Token, State: state, Forced: forced}) {
+			t.Errorf("notices %+v", all)
 		}
 	}
 	id := testIdentity("a")
