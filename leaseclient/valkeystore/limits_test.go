@@ -1,0 +1,123 @@
+package valkeystore
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// The tests of this file repeat the figures of the manual, so that a changed constant fails them.
+
+// fill adds the members 1 to n to a hash and to the sorted set that orders it, all with one time.
+// Both keys expire after a minute.
+func (f *fixture) fill(t *testing.T, hash, order string, n int, at leaseclient.StoreTime) {
+	t.Helper()
+	f.raw(t, "EVAL", `for i = 1, tonumber(ARGV[1]) do
+		redis.call('HSET', KEYS[1], i, 'x')
+		redis.call('ZADD', KEYS[2], ARGV[2], i)
+	end
+	redis.call('PEXPIRE', KEYS[1], 60000)
+	redis.call('PEXPIRE', KEYS[2], 60000)`, "2", hash, order, strconv.Itoa(n), strconv.FormatInt(int64(at), 10))
+	t.Cleanup(func() { _ = f.admin.Do(context.Background(), f.admin.B().Unlink().Key(hash, order).Build()).Error() })
+}
+
+// size counts the fields of a hash.
+func (f *fixture) size(t *testing.T, key string) int64 {
+	t.Helper()
+	n, err := f.raw(t, "HLEN", key).AsInt64()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func TestOutcomesAreKeptForAnHour(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquire(t, id, "one").Lease
+	f.begin(t, l, "old", "young", "new")
+	f.end(t, l, "", leaseclient.OutcomeConfirmed, "old", "young")
+	for name, age := range map[string]time.Duration{"old": time.Hour, "young": 59 * time.Minute} {
+		f.raw(t, "ZADD", f.key(t, "doneq", id), strconv.FormatInt(int64(l.AcquiredAt.Add(-age)), 10), commit(name).ID)
+	}
+	f.end(t, l, "", leaseclient.OutcomeConfirmed, "new")
+	for name, want := range map[string]leaseclient.Outcome{"old": "", "young": leaseclient.OutcomeConfirmed} {
+		if got, err := f.Outcome(t.Context(), l.LockKey, commit(name).ID); err != nil || got != want {
+			t.Errorf("the %s outcome is %q, want %q: %v", name, got, want, err)
+		}
+	}
+	if kept := leaseclient.StoreTime(f.ends(t, f.key(t, "done", id))).Sub(l.AcquiredAt); kept < time.Hour {
+		t.Errorf("the outcomes of an idle lock expire after %v", kept)
+	}
+}
+
+func TestLockKeepsItsLatest10000Outcomes(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquire(t, id, "one").Lease
+	done := f.key(t, "done", id)
+	f.begin(t, l, "last", "over")
+	f.fill(t, done, f.key(t, "doneq", id), 9_999, l.AcquiredAt-1)
+	for _, name := range []string{"last", "over"} {
+		f.end(t, l, "", leaseclient.OutcomeConfirmed, name)
+		got, err := f.Outcome(t.Context(), l.LockKey, commit(name).ID)
+		if n := f.size(t, done); n != 10_000 || err != nil || got != leaseclient.OutcomeConfirmed {
+			t.Errorf("%d outcomes are kept, and that of %s is %q: %v", n, name, got, err)
+		}
+	}
+}
+
+func TestQuarantineIsFullWith1000Writes(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquire(t, id, "one").Lease
+	f.raw(t, "EVAL", "for i = 1, 999 do redis.call('HSET', KEYS[1], i, 'x') end", "1", f.key(t, "qtn", id))
+	f.begin(t, l, "last")
+	f.end(t, l, "", leaseclient.OutcomeQuarantined, "last")
+	if _, err := f.Begin(t.Context(), beginRequest(l, commit("over"))); !errors.Is(err, leaseclient.ErrQuarantineFull) {
+		t.Errorf("a write beside 1,000 quarantined ones: %v", err)
+	}
+}
+
+// TestScopeKeepsItsLatest20000Memos: the documents in doubt of a database are the memos of one scope.
+func TestScopeKeepsItsLatest20000Memos(t *testing.T) {
+	t.Parallel()
+	// The canonical form of an identity is a scope with the digest of that lock.
+	f, id := newFixture(t), testIdentity("a")
+	memos, now := f.key(t, "memo", id), f.acquire(t, id, "one").Now
+	f.fill(t, memos, f.key(t, "memoq", id), 19_999, now.Add(time.Minute))
+	for _, name := range []string{"last", "over"} {
+		if _, err := f.KeepMemo(t.Context(), id.Canonical(), name, "text", time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		got, err := f.Memo(t.Context(), id.Canonical(), name)
+		if n := f.size(t, memos); n != 20_000 || err != nil || got != "text" {
+			t.Errorf("%d memos are kept, and %s is %q: %v", n, name, got, err)
+		}
+	}
+}
+
+func TestRecordIsReclaimedADayAfterItsLeaseEnds(t *testing.T) {
+	t.Parallel()
+	s := newShared(t)
+	want := func(what string, l leaseclient.Lease) {
+		t.Helper()
+		if after := leaseclient.StoreTime(s.ends(t, s.key(t, "lease", l.Identity))).Sub(l.ExpiresAt); after != 24*time.Hour {
+			t.Errorf("%s: the record expires %v after the lease", what, after)
+		}
+	}
+	l := s.acquire(t, testIdentity(ownTarget()), "one").Lease
+	want("acquired", l)
+	// A renewal in the same millisecond would not show whether it sets the expiry.
+	s.raw(t, "PEXPIRE", s.key(t, "lease", l.Identity), "3600000")
+	r, err := s.Renew(t.Context(), renewRequest(l))
+	if err != nil {
+		t.Fatal(err)
+	}
+	want("renewed", r.Lease)
+	want("adopted", s.adopt(t, s.granted(t, testIdentity(ownTarget()), time.Minute)))
+}
