@@ -1,8 +1,10 @@
 package valkeystore
 
 import (
+	"errors"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -146,5 +148,91 @@ func TestPauseIsLongerWhereReplicasCount(t *testing.T) {
 		if got := s.quiet(); got != want {
 			t.Errorf("with %d replicas the pause is %v, want %v", replicas, got, want)
 		}
+	}
+}
+
+// anotherHistory makes the markers look as if the server had had another replication id when they
+// were written. The store keeps its layout, so only its scripts can notice. The argument replaces
+// further words of the field "server": 0 is the run id, 3 the number of bytes received as a replica.
+func (f *fixture) anotherHistory(t *testing.T, change map[int]string) {
+	t.Helper()
+	for shard := range 4 {
+		server := strings.Fields(f.hash(t, f.keys.marker(shard))["server"])
+		server[1] = earlierID
+		for i, word := range change {
+			server[i] = word
+		}
+		f.raw(t, "HSET", f.keys.marker(shard), "history", earlierID, "trusted", earlierID, "server", strings.Join(server, " "))
+	}
+}
+
+// earlierID is a run id or replication id that the server does not have.
+const earlierID = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
+
+// TestScriptsThatGrantNoticeAnotherHistory: without a registry, a server that may have forgotten
+// grants nothing. Its leases are still renewed.
+func TestScriptsThatGrantNoticeAnotherHistory(t *testing.T) {
+	t.Parallel()
+	ownServer(t) // another history makes the server rewrite its files
+	s := newShared(t, func(o *Options) { o.Bound = time.Millisecond })
+	l := s.acquire(t, testIdentity(ownTarget()), "one").Lease
+	acquire := func() error {
+		_, err := s.Acquire(t.Context(), acquireRequest(testIdentity(ownTarget()), "one"))
+		return err
+	}
+	begin := func() error {
+		_, err := s.Begin(t.Context(), beginRequest(l, commit("1")))
+		return err
+	}
+	adopt := func() error {
+		_, err := s.Adopt(t.Context(), envelope(s.granted(t, testIdentity(ownTarget()), time.Minute)))
+		return err
+	}
+	restarted := map[int]string{0: earlierID}
+	for name, tc := range map[string]struct {
+		change map[int]string
+		run    func() error
+		want   leaseclient.Code
+	}{
+		"acquire after a backup":    {nil, acquire, ""},
+		"acquire after a restart":   {restarted, acquire, leaseclient.CodeUnavailable},
+		"begin after a restart":     {restarted, begin, leaseclient.CodeUnavailable},
+		"adopt after a restart":     {restarted, adopt, leaseclient.CodeUnavailable},
+		"acquire after replication": {map[int]string{3: "7"}, acquire, leaseclient.CodeUnavailable},
+	} {
+		s.anotherHistory(t, tc.change)
+		if err := tc.run(); leaseclient.CodeOf(err) != tc.want {
+			t.Errorf("%s: %v", name, err)
+		}
+		for shard := range 4 {
+			if kept := s.hash(t, s.keys.marker(shard))["history"] == earlierID; kept != (tc.want == "") {
+				t.Errorf("%s: shard %d has kept its history: %v", name, shard, kept)
+			}
+		}
+		// The renewal also makes the store read its layout before the next case.
+		if _, err := s.Renew(t.Context(), renewRequest(l)); err != nil {
+			t.Errorf("%s: renew: %v", name, err)
+		}
+	}
+}
+
+func TestRegistryIsAskedAgainUnderAnotherHistory(t *testing.T) {
+	t.Parallel()
+	ownServer(t) // another history makes the server rewrite its files
+	registrations := 0
+	registry := &witness{meanwhile: func() { registrations++ }}
+	f, id := newFixture(t, func(o *Options) { o.Registry, o.Bound = registry, time.Millisecond }), testIdentity("a")
+	f.anotherHistory(t, nil)
+	l := f.acquire(t, id, "one").Lease
+	f.begin(t, l, "before")
+	f.anotherHistory(t, map[int]string{0: earlierID})
+	f.begin(t, l, "after")
+	if registrations != 2 {
+		t.Errorf("the lease was registered %d times under two histories", registrations)
+	}
+	f.release(t, l)
+	registry.known = leaseclient.Registered{Identity: id, Token: 7}
+	if _, err := f.Acquire(t.Context(), acquireRequest(id, "two")); !errors.Is(err, ErrForgotten) {
+		t.Errorf("a counter that was proved under the earlier history: %v", err)
 	}
 }

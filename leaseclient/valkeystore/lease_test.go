@@ -78,6 +78,18 @@ func TestAcquireConflictChangesNothing(t *testing.T) {
 	}
 }
 
+func TestRequestThatMetAConflictMayBeRepeated(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	held, r := f.acquire(t, id, "one").Lease, acquireRequest(id, "two")
+	_, err := f.Acquire(t.Context(), r)
+	wantCode(t, err, leaseclient.CodeConflict)
+	f.release(t, held)
+	if a, err := f.Acquire(t.Context(), r); err != nil || a.Replayed {
+		t.Errorf("the same request for the free lock: %+v %v", a, err)
+	}
+}
+
 func TestTokensGrowAndSurviveEveryEnd(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -806,4 +818,26 @@ func TestClassOutsideTheListOfAProgramIsRefused(t *testing.T) {
 			t.Errorf("%s: %v", class, err)
 		}
 	}
+}
+
+func TestRequestThatIsCancelledOnItsWayIsUnknown(t *testing.T) {
+	t.Parallel()
+	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
+	link := leasetest.NewLink(t, addrOf(t, raw))
+	f := newFixture(t, func(o *Options) { o.URL = strings.Replace(raw, addrOf(t, raw), link.Addr(), 1) })
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	link.TakeRequests(l.LeaseID)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	go func() {
+		select {
+		case <-link.Taken():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	_, err := f.Renew(ctx, renewRequest(l))
+	// Close would wait for the connection that has lost the request.
+	link.Down(true)
+	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 }

@@ -263,6 +263,23 @@ func TestAdoptedLeaseKeepsTheTextsAndTimesOfStarIntel(t *testing.T) {
 	}
 }
 
+func TestAdoptedLeaseEndsWithTheLongestLifeThatStarIntelGaveIt(t *testing.T) {
+	t.Parallel()
+	s, id := newShared(t), testIdentity(ownTarget())
+	theirs := s.granted(t, id, 20*time.Second)
+	// The lease is a minute old, and a renewal for its TTL would pass its longest life.
+	theirs.AcquiredAt -= 60_000
+	theirs.TTLMillis, theirs.MaxLifetimeMillis = 25_000, theirs.ExpiresAt-theirs.AcquiredAt
+	s.rewrite(t, theirs)
+	r, err := s.Renew(t.Context(), renewRequest(s.adopt(t, theirs)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if f := s.there(t, id); int64(r.Lease.ExpiresAt) != theirs.ExpiresAt || f.ExpiresAt != theirs.ExpiresAt {
+		t.Errorf("the lease ends at %d here and at %d there, want %d", r.Lease.ExpiresAt, f.ExpiresAt, theirs.ExpiresAt)
+	}
+}
+
 func TestUnadoptableLeaseIsReplaced(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(s *shared, l *leasetest.StarIntelLease){

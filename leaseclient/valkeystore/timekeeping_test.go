@@ -102,6 +102,22 @@ func TestSlowAnswersProveNothing(t *testing.T) {
 	}
 }
 
+// TestDeadlineIsNeverStretched: the server may have read its clock at the very end of a slow call.
+func TestDeadlineIsNeverStretched(t *testing.T) {
+	t.Parallel()
+	const now = leaseclient.StoreTime(1_000_000)
+	s := &Store{opts: Options{Clock: leaseclient.SystemClock()}}
+	deadline := time.Now().Add(time.Minute)
+	received := s.opts.Clock.Boot()
+	if err := s.observe(now, received-10*time.Second, received); err != nil {
+		t.Fatal(err)
+	}
+	at, err := strconv.ParseInt(s.storeDeadline(deadline), 10, 64)
+	if left := leaseclient.StoreTime(at).Sub(now); err != nil || left <= 0 || left > time.Minute {
+		t.Errorf("a deadline in one minute is %v after the store's last answer: %v", left, err)
+	}
+}
+
 // skewedClock is a boot clock that a test moves against the server's.
 type skewedClock struct {
 	leaseclient.Clock
@@ -173,6 +189,18 @@ func TestGrantThatRevealsTheJumpIsUnknown(t *testing.T) {
 	_, err := f.Acquire(t.Context(), r)
 	if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || !errors.Is(err, ErrClock) {
 		t.Fatalf("%v", err)
+	}
+}
+
+func TestUnsteadyClockAdoptsNoLeaseOfStarIntel(t *testing.T) {
+	t.Parallel()
+	var skew time.Duration
+	s := newShared(t, func(o *Options) { o.Clock = skewedClock{leaseclient.SystemClock(), &skew} })
+	s.acquire(t, testIdentity(ownTarget()), "one")
+	theirs := s.granted(t, testIdentity(ownTarget()), time.Minute)
+	skew += time.Minute
+	if _, err := s.Adopt(t.Context(), envelope(theirs)); !errors.Is(err, ErrClock) {
+		t.Errorf("adopt: %v", err)
 	}
 }
 
