@@ -77,3 +77,15 @@ func TestDamageOfAShardListsNoLock(t *testing.T) {
 		}
 	}
 }
+
+func TestEffectOfAnotherSizeIsNotQuarantined(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	l := f.acquire(t, id, "one").Lease
+	f.begin(t, l, "1")
+	f.raw(t, "HSET", f.key(t, "loge", id), "commit_1", "x")
+	err := f.End(t.Context(), l.LockKey, "", []leaseclient.Ending{{ID: "commit_1", Outcome: leaseclient.OutcomeQuarantined}})
+	if !errors.Is(err, ErrCorrupt) || len(f.logged(t, id)) != 1 {
+		t.Errorf("the log holds %v: %v", f.logged(t, id), err)
+	}
+}

@@ -841,3 +841,13 @@ func TestRequestThatIsCancelledOnItsWayIsUnknown(t *testing.T) {
 	link.Down(true)
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 }
+
+// TestErrorInsideAScriptIsUnknown: the script may have written before, although the error has the
+// class of a refusal.
+func TestErrorInsideAScriptIsUnknown(t *testing.T) {
+	t.Parallel()
+	f := rawFixture(t)
+	res := f.admin.Do(t.Context(), f.admin.B().Eval().Script("error({err = 'TRYAGAIN later'})").Numkeys(0).Build())
+	_, err := f.decode(call{op: "test"}, res, f.send())
+	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
+}
