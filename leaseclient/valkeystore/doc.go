@@ -153,8 +153,8 @@
 //     was reclaimed; the counter, which is never reclaimed, sees to it that the
 //     next token is higher all the same.
 //   - A listing goes out without its damaged rows, so that one of them does not
-//     hide the others. Damage to a marker, to an index or to the list of unsettled
-//     locks is no lock's fault and lists none.
+//     hide the others. Damage to a marker lists no lock. Damage to an index or to the
+//     list of unsettled locks lists only a lock whose own operation meets it.
 //   - In a cluster every script has a connection of its own, so that no redirection
 //     is followed: a node that imports a slot takes the keys that it has not got
 //     yet for absent, and would grant a lease once more. While the keys of a slot
