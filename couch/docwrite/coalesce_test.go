@@ -122,9 +122,10 @@ func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, calls ...func()) (early, late string) {
 	release := make(chan struct{})
 	s.before = func(call string, _ []byte) *http.Response {
-		if call == held {
+		switch call {
+		case held:
 			<-release
-		} else if call == "POST _bulk_docs" {
+		case "POST _bulk_docs":
 			return bulk
 		}
 		return nil
