@@ -84,6 +84,7 @@
 //	settler    the writer                           not_after
 //	settler    the claim of another settler         that settler fails once, or its claim runs out
 //	End        the claim of a settler               the same
+//	End        the settlement of a tried document   the sweeper or the next holder has settled it
 //	effector   the writer's connection to a server  a bound that its adapter states
 //	effector   its server                           the end of the claim; then it tries again
 //
@@ -107,7 +108,9 @@
 //     had open when they asked.
 //  2. An entry leaves the log with its outcome. Its writer ends it when the effect has
 //     arrived or can arrive no more, and not while a settler may be sending it. A settler
-//     ends it under its claim, for the same reasons.
+//     ends it under its claim, for the same reasons. CouchDB can hold a settler's request beyond
+//     the claim. So a document that a settler has tried is neither cancelled nor refused by its
+//     writer: the next settler finds, repeats or bars it.
 //  3. A writer sends nothing after not_after, a settler nothing before it and nothing
 //     after its claim. Both check the boot clock directly before the first byte.
 //

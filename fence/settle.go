@@ -134,7 +134,8 @@ func (s *settlement) unclaim() {
 // those that are decided out of the log. It returns their outcomes, a prefix of
 // the entries, and why it stopped early. An entry that this process has ended before
 // came back because the store has forgotten the ending: it ends in the same way, and
-// nothing is sent.
+// nothing is sent. That does not hold for a document which has not arrived and which a settler has
+// tried, since the request of that settler may still land.
 func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) ([]leaseclient.Outcome, error) {
 	claim := NewClaim(s.c.opts.Clock, claimed.Until-settleMargin)
 	claim.At = claimed.Now
@@ -143,6 +144,11 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 	var outcomes []leaseclient.Outcome
 	var failure error
 	known := s.c.completions.outcomes(claimed.Entries)
+	for _, e := range claimed.Entries {
+		if e.Kind == leaseclient.KindDocument && e.Seq <= claimed.Tried && known[e.ID] != leaseclient.OutcomeConfirmed {
+			delete(known, e.ID)
+		}
+	}
 	for rest := claimed.Entries; len(rest) > 0 && failure == nil; {
 		if o, ended := known[rest[0].ID]; ended {
 			outcomes, rest = append(outcomes, o), rest[1:]

@@ -182,7 +182,7 @@ func (e *LogFullError) Error() string { return "commit log of this lock is full"
 // log, since another settler may be sending their effects at this moment: were they
 // gone, a successor would begin before those effects have arrived. All others were
 // taken out. The ending is repeated until the settler is through or its claim has run
-// out.
+// out. A document that a settler has had stays until it is confirmed, or a settler ends it.
 type SettlingError struct {
 	IDs []string
 }
@@ -281,6 +281,9 @@ type Claimed struct {
 	// may be sent for it any more from then on.
 	Until time.Duration
 	Now   StoreTime
+	// Tried is the position up to which earlier claims have handed documents to settlers.
+	// Their requests may still be on their way.
+	Tried uint64
 }
 
 // Logged is what the commit log of one lock holds: accepted commits that are not

@@ -85,7 +85,7 @@ var storeFaults = []fault{
 		return "SCRIPT FLUSH was done"
 	}},
 	{no: 17, name: "a counter is deleted by hand", store: true, do: deleted("fence")},
-	{no: 17, name: "everything of a lock is deleted by hand", store: true, do: deleted("fence", "lease", "hist", "done", "doneq", "logq", "logm", "loge", "claim")},
+	{no: 17, name: "everything of a lock is deleted by hand", store: true, do: deleted("fence", "lease", "hist", "done", "doneq", "logq", "logm", "loge", "claim", "tried")},
 	{no: 17, name: "rights at the lease store are taken away", store: true, do: func(c *campaign, r *rand.Rand, _ *slot) string {
 		s := c.own()
 		if s.Ask("ACL", "SETUSER", "fencerider", "-eval", "-evalsha") != nil {

@@ -329,12 +329,13 @@ func (s *Store) Claim(ctx context.Context, r leaseclient.ClaimRequest) (*leasecl
 	return s.decodeClaimed(ctx, a, r)
 }
 
-// decodeClaimed reads: wait, settled, position, identity, n, three values an entry,
-// then pairs of id and outcome.
+// decodeClaimed reads: wait, settled, position, identity, n, the last tried position, three
+// values an entry, then pairs of id and outcome.
 func (s *Store) decodeClaimed(ctx context.Context, a *answer, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
+	const head = 6
 	// The claim may stand.
 	bad := func(err error) (*leaseclient.Claimed, error) { return nil, unknown("claim", err) }
-	if len(a.rest) < 5 {
+	if len(a.rest) < head {
 		return bad(errors.New("script answered with too little"))
 	}
 	wait, err := number(a.rest[0])
@@ -345,13 +346,17 @@ func (s *Store) decodeClaimed(ctx context.Context, a *answer, r leaseclient.Clai
 	if err != nil {
 		return bad(err)
 	}
+	tried, err := number(a.rest[5])
+	if err != nil {
+		return bad(err)
+	}
 	count, err := number(a.rest[4])
 	n := int(count)
-	if err != nil || len(a.rest) < 5+3*n || (len(a.rest)-5-3*n)%2 != 0 {
+	if err != nil || len(a.rest) < head+3*n || (len(a.rest)-head-3*n)%2 != 0 {
 		return bad(errors.New("script answered with another number of entries"))
 	}
 	out := &leaseclient.Claimed{
-		Wait: time.Duration(wait) * time.Millisecond, Settled: a.rest[1] == "settled", UpTo: uint64(upto), Now: a.now,
+		Wait: time.Duration(wait) * time.Millisecond, Settled: a.rest[1] == "settled", UpTo: uint64(upto), Tried: uint64(tried), Now: a.now,
 		Until: a.sent + s.opts.ClaimTime, Ended: make(map[string]leaseclient.Outcome),
 	}
 	if n > 0 {
@@ -360,7 +365,7 @@ func (s *Store) decodeClaimed(ctx context.Context, a *answer, r leaseclient.Clai
 			return nil, s.quarantine(ctx, "claim", r.LockKey, r.Claimer, "fence: another identity")
 		}
 		for i := range n {
-			v := a.rest[5+3*i:]
+			v := a.rest[head+3*i:]
 			es, err := parseEntries(v[0], v[1], v[2])
 			if err != nil {
 				return nil, s.quarantine(ctx, "claim", r.LockKey, r.Claimer, err.Error())
@@ -376,7 +381,7 @@ func (s *Store) decodeClaimed(ctx context.Context, a *answer, r leaseclient.Clai
 		}
 		out.Entries = out.Entries[:min(len(out.Entries), r.MaxEntries)]
 	}
-	for i := 5 + 3*n; i < len(a.rest); i += 2 {
+	for i := head + 3*n; i < len(a.rest); i += 2 {
 		out.Ended[a.rest[i]] = leaseclient.Outcome(a.rest[i+1])
 	}
 	return out, nil

@@ -1094,6 +1094,7 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 				}
 				if d.claimed {
 					delete(changed, w.key(t, "claim", w.id))
+					delete(changed, w.key(t, "tried", w.id))
 				}
 				if len(changed) > 0 {
 					fail("this operation or an earlier one has changed %v", slices.Collect(maps.Keys(changed)))

@@ -47,6 +47,8 @@
 //	memo:<h>        hash    short texts of one scope, each with its end; memoq:<h> orders
 //	                        them by it; bounded
 //	claim:<d>       hash    who may settle the log, and until when
+//	tried:<d>       hash    position of the last document that a settler has had, until the
+//	                        log is empty; earlier releases pass over it
 //	qtn:<d>, qte:<d> hash   quarantined commits and their effects
 //	aside           zset    digests of locks with quarantined commits
 //	about:<h>       hash    description of a process; activity:<h> says what it does, and the

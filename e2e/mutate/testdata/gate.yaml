@@ -94,3 +94,33 @@
   to: 'true'
   package: fence
   test: TestBeginsThatWaitShareOneCall
+- rule: a tried document is not cancelled by its writer
+  file: leaseclient/valkeystore/scripts/end.lua
+  from: " and was_tried(e)"
+  to: " and false"
+  package: fence
+  test: TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived
+- rule: a tried document is confirmed by its writer
+  file: leaseclient/valkeystore/scripts/end.lua
+  from: "outcome ~= 'confirmed' and "
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestTriedDocumentEndsOnlyAsConfirmed
+- rule: a tried document is not ended by its receipt
+  file: leaseclient/valkeystore/scripts/lib/log.lua
+  from: "head.seq <= last_tried()"
+  to: "false"
+  package: fence
+  test: TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived
+- rule: a tried document is not ended along with another call
+  file: leaseclient/valkeystore/scripts/lib/batch.lua
+  from: " or was_tried(e)"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestTriedDocumentDoesNotEndAlongWithARelease
+- rule: a tried document is settled by its own process, too
+  file: fence/settle.go
+  from: "e.Seq <= claimed.Tried"
+  to: "e.Seq < claimed.Tried"
+  package: fence
+  test: TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived

@@ -28,8 +28,9 @@ if mode == 'before' and upto == 0 and writer ~= '' then
 end
 -- before reports whether an entry must be finished before the claimer's new commits.
 local function before(e) return e.token < token or (e.token == token and e.seq <= upto) end
+local tried = last_tried()
 local function answer(wait, settled, entries, ended)
-  local out = { 'claimed', text(NOW), text(wait), settled, text(upto), fence and fence.identity or '', text(#entries) }
+  local out = { 'claimed', text(NOW), text(wait), settled, text(upto), fence and fence.identity or '', text(#entries), text(tried) }
   for _, e in ipairs(entries) do
     out[#out + 1] = e.id
     out[#out + 1] = e.meta
@@ -108,6 +109,11 @@ while commits < max_entries do
   if full or #batch < 2 * step then break end
   start = start + step
 end
+local tries = tried
+for _, e in ipairs(entries) do
+  if mode ~= 'own' and DOCUMENTS[e.kind] then tries = math.max(tries, e.seq + (e.count or 1) - 1) end
+end
+if tries > tried then redis.call('HSET', lock('tried'), 'seq', text(tries)) end
 local deadline = NOW + claim_ms
 redis.call('HSET', lock('claim'), 'claimer', (mode == 'own' and 'own:' or '') .. claimer, 'until', text(deadline))
 redis.call('PEXPIREAT', lock('claim'), text(deadline))

@@ -26,6 +26,11 @@ if claimer ~= '' and (not claim or claim.claimer ~= claimer or claim.stands <= 0
 -- claim, too, but nobody else ends those commits.
 local settling = claimer == '' and claim and claim.stands > 0 and not claim.own
 local stay = {}
+-- stays reports whether an entry is left to settlers. The writer only knows what has become of its
+-- own request, so it ends a document that a settler has tried only where that has arrived.
+local function stays(e, outcome)
+  return settling and e.not_after <= NOW or claimer == '' and outcome ~= 'confirmed' and was_tried(e)
+end
 
 -- Everything is read before anything is taken out. A commit that is no entry by itself may be
 -- one of a batch.
@@ -38,7 +43,7 @@ for i = 1, count do
   if meta and not seen[id] then
     local e = parse_entry(meta)
     if not e then return corrupt('log: an entry is damaged') end
-    if (attempt == '' or attempt == e.attempt) and settling and e.not_after <= NOW then
+    if (attempt == '' or attempt == e.attempt) and stays(e, outcome) then
       stay[#stay + 1] = id
     elseif attempt == '' or attempt == e.attempt then
       seen[id] = true
@@ -55,7 +60,7 @@ for i = 1, count do
     if ill then return corrupt(ill) end
     local place = b and b.place[id]
     if b and string.sub(b.marks, place, place) == '-' then
-      if settling and b.not_after <= NOW then
+      if stays(b, outcome) then
         stay[#stay + 1] = id
       else
         seen[id] = true

@@ -113,7 +113,7 @@ end
 -- end_batches notes how commits of batches have ended. The arguments from a place on are the id
 -- and the marks of so many batches. A single commit whose outcome nobody asks for may be among
 -- them, with its receipt in the place of the marks. It returns the entries and how many bytes are free then;
--- nothing where one is not there, or not as its writer knows it; and a text for damage.
+-- nothing where one is not there, not as its writer knows it, or tried by a settler; and a text for damage.
 local function end_batches(from, count, keep_ms, keep_entries)
   local ids, entries, free = {}, {}, 0
   for i = 1, count do ids[i] = ARGV[from + 2 * i - 2] end
@@ -122,7 +122,7 @@ local function end_batches(from, count, keep_ms, keep_entries)
     local e = metas[i] and parse_entry(metas[i])
     if metas[i] and not e then return nil, nil, 'log: an entry is damaged' end
     local given = ARGV[from + 2 * i - 1]
-    if not e or (e.count and e.count ~= #given) or (not e.count and given ~= metas[i]) then return nil end
+    if not e or (e.count and e.count ~= #given) or (not e.count and given ~= metas[i]) or was_tried(e) then return nil end
     e.id, e.meta, e.given = id, metas[i], given
     entries[i] = e
   end

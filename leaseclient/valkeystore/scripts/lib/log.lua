@@ -232,9 +232,22 @@ local function load_claim()
   return c
 end
 
+-- last_tried returns the position of the last document that a settler has had; 0 without one. A
+-- damaged mark stands for all positions, until the log is empty.
+local function last_tried()
+  local seq = redis.pcall('HGET', lock('tried'), 'seq')
+  return seq and (number(seq) or MAX_NUMBER) or 0
+end
+
+local DOCUMENTS = { document = true, documents = true }
+
+-- was_tried reports whether a settler may have sent a document. CouchDB can hold that request
+-- for longer than the claim stands.
+local function was_tried(e) return e.not_after <= NOW and DOCUMENTS[e.kind] and e.seq <= last_tried() end
+
 -- for_receipts reads the counter of the lock for a script that ends commits by their receipts. It
 -- returns nil and the answer to give where the script must not do that. The answer is "differs"
--- where the log is empty or a settler may be at work.
+-- where the log is empty, or a settler may be at work or has been.
 local function for_receipts()
   local no = closed()
   if no then return nil, no end
@@ -246,7 +259,9 @@ local function for_receipts()
   local claim
   claim, damage = load_claim()
   if damage then return nil, corrupt(damage) end
-  if not head or (claim and claim.stands > 0 and not claim.own) then return nil, { 'differs', text(NOW) } end
+  if not head or (claim and claim.stands > 0 and not claim.own) or (head.not_after <= NOW and head.seq <= last_tried()) then
+    return nil, { 'differs', text(NOW) }
+  end
   return fence
 end
 
@@ -278,7 +293,7 @@ local function list_unsettled()
     redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST)
   elseif redis.call('ZCARD', lock('logq')) == 0 then
     redis.call('ZREM', PREFIX .. 'unsettled', DIGEST)
-    redis.call('DEL', lock('claim'))
+    redis.call('DEL', lock('claim'), lock('tried'))
   end
   return head
 end

@@ -1,0 +1,77 @@
+package fence
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+// lateEnding is a writer's ending of documents that comes after their not_after.
+type lateEnding struct {
+	outcome leaseclient.Outcome
+	// tried is set when a settler has had the documents and has failed.
+	tried bool
+	// once makes the documents a batch.
+	once bool
+}
+
+// CouchDB may still hold the request of a settler that has failed. Were the commit taken out of the
+// log, that request would land behind the writes of the successor.
+func TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived(t *testing.T) {
+	for _, outcome := range []leaseclient.Outcome{leaseclient.OutcomeCancelled, leaseclient.OutcomeRefused, leaseclient.OutcomeConfirmed} {
+		for _, e := range []lateEnding{{outcome, false, false}, {outcome, false, true}, {outcome, true, false}, {outcome, true, true}} {
+			t.Run(fmt.Sprintf("%+v", e), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var want []string
+					if e.tried && outcome != leaseclient.OutcomeConfirmed {
+						want = []string{"a", "b"}
+					}
+					if got := e.settled(t); !slices.Equal(got, want) {
+						t.Errorf("%v were settled, want %v", got, want)
+					}
+				})
+			})
+		}
+	}
+}
+
+// settled returns what the writer's own process settles for its next lease.
+func (e lateEnding) settled(t *testing.T) []string {
+	t.Helper()
+	b, effector := virtualBench(t, valkeystore.LatestFormat, bound), &recorder{}
+	c, _ := b.coordinator(t, effector, -1)
+	l, documents := b.acquire(t, "one"), publishes("a", "b")
+	for i := range documents {
+		documents[i].Kind, documents[i].Once = leaseclient.KindDocument, e.once
+	}
+	as, err := c.Begin(t.Context(), l.Ref(), documents)
+	if err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(bound)
+	b.release(t, l)
+	if e.tried {
+		claimed, err := b.store.Claim(t.Context(), leaseclient.ClaimRequest{LockKey: l.LockKey, Mode: leaseclient.ClaimSweep, Claimer: "other", Deadline: time.Now().Add(time.Second)})
+		if err != nil || len(claimed.Entries) != len(as) {
+			t.Fatalf("%+v %v", claimed, err)
+		}
+		time.Sleep(b.options.ClaimTime)
+	}
+	for _, a := range as {
+		c.End(a, e.outcome)
+	}
+	time.Sleep(time.Second)
+	if err := c.SettleBefore(t.Context(), new(b.acquire(t, "one")).Ref()); err != nil {
+		t.Fatal(err)
+	}
+	if left := slices.DeleteFunc(b.server.Keys(), func(key string) bool { return !strings.Contains(key, ":tried:") }); len(left) > 0 {
+		t.Errorf("%v stays beside an empty log", left)
+	}
+	return effector.settled()
+}
