@@ -159,13 +159,14 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 func withdrawn(err error) error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "begin", RetryAfter: time.Second,
-		Detail: "the lease store did not answer; the write is being withdrawn and nothing was sent", Err: err,
+		Detail: "the lease store did not answer; the write is being withdrawn, but may still arrive", Err: err,
 	}
 }
 
 // withdraw takes back commits that the store may have accepted, or may still
 // accept up to the limit. New commits of the lock wait for it: were the withdrawn
-// ones finished by somebody else later, they would come out of order.
+// ones finished by somebody else later, they would come out of order. A document that a settler
+// has tried cannot be taken back, so the writer settles it.
 func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit time.Duration) {
 	release := q.hold(req.Commits[0].Kind)
 	c.queue(q.lockKey)
@@ -182,7 +183,18 @@ func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit
 			after()
 			return
 		}
-		c.completions.add(req.Ref.LockKey, endings, after)
+		ctx, cancel := context.WithCancel(c.work)
+		defer cancel()
+		w := withdrawal{through: func() { after(); cancel() }, stays: make(chan struct{}, 1)}
+		c.completions.add(req.Ref.LockKey, endings, w)
+		for {
+			select {
+			case <-w.stays:
+				_ = c.SettleBefore(ctx, req.Ref) // it fails only when ctx ends
+			case <-ctx.Done():
+				return
+			}
+		}
 	})
 	if !started {
 		after()

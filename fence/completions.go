@@ -32,6 +32,15 @@ const (
 type ending struct {
 	leaseclient.Ending
 	after func()
+	stays chan<- struct{}
+}
+
+// withdrawal is told what becomes of its endings.
+type withdrawal struct {
+	// through is called when the store has the last of them.
+	through func()
+	// stays gets a signal whenever the store leaves one of them to settlement. It holds one.
+	stays chan struct{}
 }
 
 // completionQueue sends endings to the store, off the path of the worker, and repeats
@@ -81,14 +90,13 @@ func newCompletionQueue(c *Coordinator) *completionQueue {
 	return e
 }
 
-// add puts endings of one lock into the queue. after, when set, is called when
-// the store has the last of them.
-func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, after func()) {
+// add puts endings of one lock into the queue. w is empty unless they are a withdrawal.
+func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, w withdrawal) {
 	items := make([]ending, len(endings))
 	for i, v := range endings {
-		items[i].Ending = v
+		items[i].Ending, items[i].stays = v, w.stays
 	}
-	items[len(items)-1].after = after
+	items[len(items)-1].after = w.through
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.left += len(items)
@@ -235,6 +243,10 @@ func (e *completionQueue) done(key string, n int, repeat []string, pause time.Du
 		e.keep(v.Ending)
 		if slices.Contains(repeat, v.ID) {
 			again = append(again, v)
+			select {
+			case v.stays <- struct{}{}:
+			default:
+			}
 			continue
 		}
 		finished = append(finished, v)

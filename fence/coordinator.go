@@ -201,7 +201,7 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 	v := []leaseclient.Ending{{
 		ID: a.Commit.ID, Outcome: outcome, Attempt: a.attempt, Receipt: a.receipt, Forget: a.Commit.Once && a.receipt != "",
 	}}
-	c.completions.add(a.lockKey, v, nil)
+	c.completions.add(a.lockKey, v, withdrawal{})
 	if outcome != leaseclient.OutcomeCancelled || a.receipt != "" || !c.spawn(func() { c.cancelAgain(a, v) }) {
 		c.addOpen(-1)
 	}
@@ -216,6 +216,6 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 func (c *Coordinator) cancelAgain(a *Accepted, v []leaseclient.Ending) {
 	defer c.addOpen(-1)
 	if retry.Sleep(c.work, a.begun+c.opts.Bound-c.opts.Clock.Boot()) {
-		c.completions.add(a.lockKey, v, nil)
+		c.completions.add(a.lockKey, v, withdrawal{})
 	}
 }

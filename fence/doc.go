@@ -84,7 +84,7 @@
 //	settler    the writer                           not_after
 //	settler    the claim of another settler         that settler fails once, or its claim runs out
 //	End        the claim of a settler               the same
-//	End        the settlement of a tried document   the sweeper or the next holder has settled it
+//	End        the settlement of a tried document   a settler is through; a withdrawal starts one
 //	effector   the writer's connection to a server  a bound that its adapter states
 //	effector   its server                           the end of the claim; then it tries again
 //

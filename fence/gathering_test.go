@@ -103,7 +103,7 @@ func TestEndingOfAFailedWriteDoesNotRest(t *testing.T) {
 			}
 			go func() { _ = c.Run(t.Context()) }()
 			end := func(o leaseclient.Outcome, n int) {
-				c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: o, Forget: true}}, n), nil)
+				c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: o, Forget: true}}, n), withdrawal{})
 				synctest.Wait()
 			}
 			end(leaseclient.OutcomeConfirmed, completionBusy)
@@ -156,7 +156,7 @@ func TestEndingWaitsForTheNextBeginFor20ms(t *testing.T) {
 		}
 		go func() { _ = c.Run(t.Context()) }()
 		for _, n := range []int{completionBusy, 1} {
-			c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, n), nil)
+			c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, n), withdrawal{})
 			synctest.Wait()
 		}
 		as, err := c.Begin(t.Context(), leaseclient.Ref{LockKey: "lock"}, publishesOnce("c1"))

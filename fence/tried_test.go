@@ -1,9 +1,11 @@
 package fence
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,4 +76,44 @@ func (e lateEnding) settled(t *testing.T) []string {
 		t.Errorf("%v stays beside an empty log", left)
 	}
 	return effector.settled()
+}
+
+// The sweeper leaves a standing lease alone, and new commits of the writer wait for the withdrawal.
+func TestWriterSettlesATriedDocumentThatItCannotWithdraw(t *testing.T) {
+	var away, fails atomic.Bool
+	log := &tap{fault: func(op string) (bool, bool) { return away.Load(), op == "begin" }}
+	effector := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) {
+		if fails.Load() {
+			return "", errors.New("CouchDB is away")
+		}
+		return leaseclient.OutcomeConfirmed, nil
+	}}
+	tapped(t, log, effector, func(t *testing.T, c *Coordinator) {
+		l := log.lease(1)
+		write := func(id string) error {
+			_, err := c.Begin(t.Context(), l.Ref(), []leaseclient.Commit{{ID: id, Kind: leaseclient.KindDocument, Target: "t", Effect: []byte(id)}})
+			return err
+		}
+		away.Store(true)
+		if err := write("a"); leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
+			t.Fatal(err)
+		}
+		time.Sleep(DefaultBound)
+		claimed, err := log.store.Claim(t.Context(), leaseclient.ClaimRequest{
+			LockKey: l.LockKey, Mode: leaseclient.ClaimBefore, Token: l.Token, Writer: "other", Claimer: "dead", Deadline: time.Now().Add(time.Second),
+		})
+		if err != nil || len(claimed.Entries) != 1 {
+			t.Fatalf("%+v %v", claimed, err)
+		}
+		fails.Store(true)
+		away.Store(false)
+		time.Sleep(20 * time.Second)
+		if blocked := c.Blocked(); len(blocked) != 1 {
+			t.Errorf("the blocked locks are %+v", blocked)
+		}
+		fails.Store(false)
+		if err := write("b"); err != nil || !slices.Equal(effector.settled(), []string{"a"}) {
+			t.Errorf("the next write: %v, after the settlement of %v", err, effector.settled())
+		}
+	})
 }

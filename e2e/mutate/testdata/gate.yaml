@@ -124,3 +124,15 @@
   to: "e.Seq < claimed.Tried"
   package: fence
   test: TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived
+- rule: a tried document is settled by the writer that cannot withdraw it
+  file: fence/begin.go
+  from: "_ = c.SettleBefore(ctx, req.Ref)"
+  to: ""
+  package: fence
+  test: TestWriterSettlesATriedDocumentThatItCannotWithdraw
+- rule: a tried document of the same lease comes before new commits
+  file: leaseclient/valkeystore/scripts/claim.lua
+  from: "math.max(tried, others_left"
+  to: "math.max(0, others_left"
+  package: fence
+  test: TestWriterSettlesATriedDocumentThatItCannotWithdraw

@@ -23,12 +23,13 @@ local claim
 claim, damage = load_claim()
 if damage then return corrupt(damage) end
 
+local tried = last_tried()
 if mode == 'before' and upto == 0 and writer ~= '' then
-  upto = others_left(head, fence, token, writer, 0, m.changed_number)
+  -- What a settler has tried is not the writer's own any more.
+  upto = math.max(tried, others_left(head, fence, token, writer, 0, m.changed_number))
 end
 -- before reports whether an entry must be finished before the claimer's new commits.
 local function before(e) return e.token < token or (e.token == token and e.seq <= upto) end
-local tried = last_tried()
 local function answer(wait, settled, entries, ended)
   local out = { 'claimed', text(NOW), text(wait), settled, text(upto), fence and fence.identity or '', text(#entries), text(tried) }
   for _, e in ipairs(entries) do
