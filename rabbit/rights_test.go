@@ -1,6 +1,8 @@
 package rabbit
 
 import (
+	"bytes"
+	"net"
 	"net/url"
 	"slices"
 	"sync"
@@ -31,18 +33,56 @@ func withOwnUser(t *testing.T) (*setup, *settle.Effector) {
 	}), e
 }
 
+// corked is a worker's connection that can keep its bytes back.
+type corked struct {
+	net.Conn
+	mu sync.Mutex
+	// kept is nil while bytes pass.
+	kept *bytes.Buffer
+}
+
+// Write implements [net.Conn].
+func (c *corked) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.kept != nil {
+		return c.kept.Write(b)
+	}
+	return c.Conn.Write(b)
+}
+
+// atOnce sends what f writes in one piece, so that the sidecar reads it as one batch.
+func (c *corked) atOnce(f func()) error {
+	c.mu.Lock()
+	c.kept = new(bytes.Buffer)
+	c.mu.Unlock()
+	f()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, err := c.kept.WriteTo(c.Conn)
+	c.kept = nil
+	return err
+}
+
 func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 	t.Parallel()
 	s, _ := withOwnUser(t)
 	s.gate.Bound = time.Second
-	conn, ch := s.worker()
+	socket, err := net.Dial("tcp", s.addr)
+	must(t, err)
+	worker := &corked{Conn: socket}
+	conn, err := amqp091.DialConfig(brokerURL(t).String(), amqp091.Config{Dial: func(string, string) (net.Conn, error) { return worker, nil }})
+	must(t, err)
+	defer conn.Close()
+	ch, err := conn.Channel()
+	must(t, err)
 	s.link.TakeRequests("burst")
-	for range 20 {
-		m := amqp091.Publishing{Body: []byte("burst"), MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true}}
-		if err := ch.PublishWithContext(t.Context(), "", s.queue, false, false, m); err != nil {
-			t.Fatal(err)
+	must(t, worker.atOnce(func() {
+		for range 20 {
+			m := amqp091.Publishing{Body: []byte("burst"), MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true}}
+			must(t, ch.PublishWithContext(t.Context(), "", s.queue, false, false, m))
 		}
-	}
+	}))
 	leasetest.Eventually(t, "the arrival bound ends the connection", conn.IsClosed)
 	s.link.Cut()
 	var entries []leaseclient.Entry
