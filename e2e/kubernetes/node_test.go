@@ -207,6 +207,7 @@ func TestInjectedWorkersAreFencedWithTheChartsSettings(t *testing.T) {
 	objects := decode[object](t, chart)
 	n.learn(objects)
 	n.complete(objects[len(objects)-1].Spec.Template.Spec)
-	n.work(decode[object](t, inject(t, crawlerFile))[0].Spec.Template.Spec, "of-a-job")
+	// A pod may be stopped before it has acknowledged its job. So the one that can do any target comes last.
 	n.work(decode[object](t, inject(t, "--target", "fixed", crawlerFile))[0].Spec.Template.Spec, "fixed")
+	n.work(decode[object](t, inject(t, crawlerFile))[0].Spec.Template.Spec, "of-a-job")
 }
