@@ -148,7 +148,7 @@ func (w *World) Stamp(id string) uint64 {
 	return s.Token
 }
 
-// Wrote writes a document and expects success. It repeats the write while the lease store accepts none.
+// Wrote writes a document and expects success.
 func (s *Sidecar) Wrote(id, body string) {
 	s.World.T.Helper()
 	a, err := s.Put(id, body)

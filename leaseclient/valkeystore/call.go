@@ -50,6 +50,8 @@ type call struct {
 	// deadline is the caller's; the zero value means that there is none, for
 	// operations that must go through whenever they can.
 	deadline time.Time
+	// patience is how long the answer is waited for at least, however near the deadline is.
+	patience time.Duration
 	// repeated asks for a first result only.
 	repeated bool
 	// durable waits for the log of the server to be on disk.
@@ -145,7 +147,7 @@ func (s *Store) limit(c call) time.Duration {
 	if left <= 0 {
 		left = lateGrace
 	}
-	return min(left, s.opts.CallTimeout)
+	return min(max(left, c.patience), s.opts.CallTimeout)
 }
 
 // run sends a script and reads its answer.

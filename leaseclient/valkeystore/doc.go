@@ -212,6 +212,7 @@
 //   - The caller's deadline is judged by the script. It is carried over to the
 //     store's clock by the last answer seen: at that moment the store's clock
 //     showed at least what the answer says, so a deadline is never stretched.
+//     A Begin that has waited for the registry still waits up to 2 s for its answer.
 //   - Release, renewal, endings and claims run when the server's memory is full;
 //     acquisitions and begins are refused then.
 package valkeystore

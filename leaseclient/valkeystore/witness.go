@@ -86,6 +86,9 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 // that. It waits while the effects of what the store may have forgotten are under
 // way.
 func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*answer, error) {
+	// These waits may leave less time than an answer takes. Not to wait for it would make the
+	// outcome unknown although the store is well.
+	c.patience = min(s.limit(c), lateGrace)
 	if err := s.awaitRegistration(ctx, ref.LeaseID); err != nil {
 		return nil, unavailable(c.op, fmt.Errorf("register the lease: %w", err))
 	}

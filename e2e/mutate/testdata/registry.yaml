@@ -70,3 +70,9 @@
   to: ''
   package: fence/registry
   test: TestConflictingRevisionsAreReadAsTheHighestOfEach
+- rule: a slow registration leaves time for the store's answer
+  file: leaseclient/valkeystore/call.go
+  from: "max(left, c.patience)"
+  to: "left"
+  package: fence
+  test: TestFirstWriteIsAcceptedHoweverLongItsRegistrationTakes
