@@ -55,6 +55,8 @@ func TestGuardCommand(t *testing.T) {
 		{[]string{"guard", "status", "--json", db}, exitOK, `"state":"current"`},
 		{[]string{"guard", "install", "--adopt", "--late", "--skew", "3s", db}, exitOK, "is installed"},
 		{[]string{"guard", "status", "--json", db}, exitOK, `"adopt":true,"shared":false,"late":true,"skew_ms":3000`},
+		{[]string{"guard", "install", "--shared", "--member", "stamp", db}, exitOK, "is installed"},
+		{[]string{"guard", "status", "--json", db}, exitOK, `"member":"stamp","adopt":false,"shared":true,"late":false`},
 		{[]string{"guard", "install", "--skew", "48h", db}, exitUsage, "skew"},
 		{[]string{"guard", "install", "--adopt=false", db, "no-such-database"}, exitNotFound, "the database does not exist"},
 		{[]string{"guard", "install"}, exitUsage, "at least one database"},

@@ -1,6 +1,7 @@
 package docwrite
 
 import (
+	"context"
 	"net/http"
 	"strings"
 	"testing"
@@ -20,6 +21,24 @@ func TestCreationInDoubtHoldsDeletionsBackForAMinute(t *testing.T) {
 		s.expect(deletion(), string(leaseclient.CodeUpstreamUnavailable))
 		time.Sleep(time.Nanosecond)
 		s.expect(deletion(), "Created")
+	})
+}
+
+// A deletion between the repetition and the note would let the first request create the document again.
+func TestCreationInDoubtIsNotedBeforeItIsRepeated(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		x := s.accepted(bobs("doc", "", `{}`))
+		deletion := bobs("doc", "", `{"_deleted":true}`)
+		var atRepetition error
+		s.before = func(call string, _ []byte) *http.Response {
+			if call == "PUT doc" {
+				atRepetition = s.writer.Admit(t.Context(), deletion)
+			}
+			return nil
+		}
+		if o := s.settle(x.Accepted); o != leaseclient.OutcomeConfirmed || leaseclient.CodeOf(atRepetition) != leaseclient.CodeUpstreamUnavailable {
+			t.Errorf("the creation is %s, and a deletion during its repetition gets %v", o, atRepetition)
+		}
 	})
 }
 
@@ -63,6 +82,27 @@ func TestKeyKeepsItsVerdictForAnHour(t *testing.T) {
 		s.expect(keyed(`{}`), "Forbidden")
 		time.Sleep(time.Nanosecond)
 		s.expect(keyed(`{}`), "Created")
+	})
+}
+
+// slowMemory takes a second to keep a text.
+type slowMemory struct{ Memory }
+
+// KeepMemo implements [Memory].
+func (m slowMemory) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
+	<-time.After(time.Second)
+	return m.Memory.KeepMemo(ctx, scope, name, text, keep)
+}
+
+func TestVerdictIsKeptBeforeItsWorkerHearsIt(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		s.writer.Memory = slowMemory{s}
+		s.fails("PUT doc", 1, http.StatusForbidden, "forbidden", "no")
+		s.expect(keyed(`{}`), "Forbidden")
+		if got := s.do(keyed(`{}`)); got != "Forbidden" {
+			t.Errorf("a repetition that follows at once gets %q", got)
+		}
+		<-time.After(time.Second) // a memo that is still under way ends inside the bubble
 	})
 }
 

@@ -598,3 +598,27 @@
   to: "case leaseclient.OutcomeUnknown:\n\t\t\toutcomes[i] = leaseclient.OutcomeRefused"
   package: fence
   test: TestEffectorIsBelievedOnlyWhatItCanKnow
+- rule: a creation in doubt is noted before it is repeated
+  file: couch/docwrite/settle.go
+  from: "_, err := e.Memory.KeepMemo(ctx, doubtScope(x.Database), hashOf(x.ID), x.entry.ID, doubtFor)\n\t\treturn \"\", err"
+  to: 'defer e.Memory.KeepMemo(ctx, doubtScope(x.Database), hashOf(x.ID), x.entry.ID, doubtFor)'
+  package: couch/docwrite
+  test: TestCreationInDoubtIsNotedBeforeItIsRepeated
+- rule: a verdict is kept before its worker hears it
+  file: couch/docwrite/finish.go
+  from: 'w.KeepAnswer(ctx, x, r.Answer)'
+  to: 'go w.KeepAnswer(ctx, x, r.Answer)'
+  package: couch/docwrite
+  test: TestVerdictIsKeptBeforeItsWorkerHearsIt
+- rule: a creation is asked about with the login of its worker
+  file: couch/docwrite/coalesce.go
+  from: 'first.Member, first.Login)'
+  to: 'first.Member, nil)'
+  package: couch/docwrite
+  test: TestWriteOfALoginThatCouchDBRefusesIsNotAccepted
+- rule: a shared question is asked with the login of its worker
+  file: couch/docwrite/coalesce.go
+  from: 'ids, first.Login)'
+  to: 'ids, nil)'
+  package: couch/docwrite
+  test: TestWinnerQueriesAreSharedWithinALogin

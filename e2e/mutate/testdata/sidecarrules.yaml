@@ -496,3 +496,33 @@
   to: 'b.join(b.resolved); false'
   package: rabbit
   test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
+- rule: nobody sees what names the work of another owner
+  file: proxy/api/view.go
+  from: 'v.InstanceID, v.ExecutionID, v.JobID, v.TraceID = "", "", "", ""'
+  to: ''
+  package: proxy/api
+  test: TestAnothersLeaseIsShownWithoutWhatNamesItsWork
+- rule: only who may take a lease away sees its id
+  file: proxy/api/view.go
+  from: "if !p.May(mayForceRelease) {\n\t\tv.LeaseID"
+  to: "if false {\n\t\tv.LeaseID"
+  package: proxy/api
+  test: TestAnothersLeaseIsShownWithoutWhatNamesItsWork
+- rule: only the holder of a lease sees its lock key
+  file: proxy/api/view.go
+  from: 'Identity: l.Identity, LeaseID'
+  to: 'Identity: l.Identity, LockKey: l.LockKey, LeaseID'
+  package: proxy/api
+  test: TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields
+- rule: no answer shows a raw error
+  file: proxy/api/answer.go
+  from: 'Msg: le.Public()'
+  to: 'Msg: le.Error()'
+  package: proxy/api
+  test: TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields
+- rule: a slow reader of events is dropped
+  file: proxy/events.go
+  from: "case ch <- line:\n\t\tdefault:\n\t\t\tdelete(h.readers, ch)"
+  to: "case ch <- line:\n\t\tdefault:\n\t\t\tcontinue"
+  package: proxy
+  test: TestEventsTellInOrderAndDropSlowReaders
