@@ -58,10 +58,11 @@ type World struct {
 	brokerDir string
 }
 
-// Short times for the sidecars under test, so that tests do not wait long for a lease to expire.
+// Short times for the sidecars under test, so that tests do not wait long for a lease to expire. A broker
+// that is silent for the arrival bound ends a worker's connection, and on a busy machine it can be for a second.
 const (
 	LeaseTTL     = 3 * time.Second
-	ArrivalBound = time.Second
+	ArrivalBound = 2 * time.Second
 )
 
 // NewWorld creates a world with the present build.

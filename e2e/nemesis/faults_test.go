@@ -185,7 +185,7 @@ func late(method, path string, kill bool) func(c *campaign, r *rand.Rand, p *slo
 		defer worker.Wait()
 		defer done()
 		return tries(0, func() string {
-			delay := between(r, 200*time.Millisecond, harness.ArrivalBound+2*nemesisTTL)
+			delay := between(r, 200*time.Millisecond, nemesisBound+2*nemesisTTL)
 			d := p.couch.DeliverLate(method+" /"+c.w.DB+path, delay)
 			if !harness.Soon(d.Begun()) {
 				return ""
@@ -252,7 +252,7 @@ func standsAt(name string) func(c *campaign, r *rand.Rand, p *slot) string {
 			if _, err := os.Stat(at + ".hit"); err != nil {
 				return ""
 			}
-			d := between(r, harness.ArrivalBound+200*time.Millisecond, nemesisTTL+harness.ArrivalBound)
+			d := between(r, nemesisBound+200*time.Millisecond, nemesisTTL+nemesisBound)
 			rest(d)
 			return fmt.Sprintf("one stood at %s for %v", name, d.Round(time.Millisecond))
 		})

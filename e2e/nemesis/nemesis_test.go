@@ -34,6 +34,7 @@ import (
 // The size of a run.
 const (
 	nemesisTTL     = 2 * time.Second
+	nemesisBound   = time.Second
 	leaseLifetime  = 10 * time.Second
 	nemesisSlots   = 5
 	nemesisTargets = 60
@@ -206,6 +207,7 @@ func newCampaign(t *testing.T, build string, seed uint64, broker *harness.OwnBro
 		h: history{Documents: map[string]bool{}, Members: map[string]bool{}, Forbidden: map[string]string{}, Unproved: map[string]int{}, Clock: []clockShown{{To: 1 << 60}}},
 	}
 	w := c.w
+	w.Settings = []string{"FENCERIDER_ARRIVAL_BOUND=" + nemesisBound.String()}
 	if broker != nil {
 		w.On(broker)
 	}
@@ -706,7 +708,7 @@ func (c *campaign) look(ctx context.Context) error {
 
 // reader returns a client that accepts the lease store whatever its settings are.
 func (c *campaign) reader() (*valkeystore.Store, error) {
-	return valkeystore.Open(valkeystore.Options{URL: c.own().URL().String(), Namespace: c.w.Namespace, Bound: harness.ArrivalBound, AllowVolatile: true, CallTimeout: 10 * time.Second})
+	return valkeystore.Open(valkeystore.Options{URL: c.own().URL().String(), Namespace: c.w.Namespace, Bound: nemesisBound, AllowVolatile: true, CallTimeout: 10 * time.Second})
 }
 
 // lookAt reads the leases of one target.

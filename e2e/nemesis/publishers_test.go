@@ -242,7 +242,7 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 	}
 	// With the sidecar's login, no fault of this test is a cause for quarantine.
 	w.Recommend()
-	w.Settings = harness.SidecarLogin.Settings()
+	w.Settings = append(harness.SidecarLogin.Settings(), "FENCERIDER_ARRIVAL_BOUND="+nemesisBound.String())
 	if b != nil {
 		l.restarts.Store(restarts)
 		g.Go(func() { l.restart(publishing, b) })

@@ -112,7 +112,7 @@ func writeReport(t *testing.T, r *result, duration time.Duration) {
 	if duration > 0 {
 		fmt.Fprintf(&b, " Repeat it with `make nemesis-long DURATION=%v SEED=%d`.", duration, r.Seed)
 	}
-	fmt.Fprintf(&b, "\n\nFive sidecars with three workers each; TTL %v, arrival bound %v. One worker of each reads one document that they share, thinks for up to two seconds and writes it back over whatever revision is there; one publishes messages under one lock in the same way; one writes documents, several at once, attachments and messages over %d locks, whose leases run out, are given back, and taken away. No worker looks whether it still has its lease. Every five seconds one of those in the middle of a change stands still, together with its sidecar, until another has written.\n\n", nemesisTTL, harness.ArrivalBound, nemesisTargets)
+	fmt.Fprintf(&b, "\n\nFive sidecars with three workers each; TTL %v, arrival bound %v. One worker of each reads one document that they share, thinks for up to two seconds and writes it back over whatever revision is there; one publishes messages under one lock in the same way; one writes documents, several at once, attachments and messages over %d locks, whose leases run out, are given back, and taken away. No worker looks whether it still has its lease. Every five seconds one of those in the middle of a change stands still, together with its sidecar, until another has written.\n\n", nemesisTTL, nemesisBound, nemesisTargets)
 	fmt.Fprintf(&b, "**%d of %d acknowledged updates of the shared document were lost.**\n\n| check | violations |\n|---|---|\n", r.Lost, r.Updates)
 	for _, c := range checkers {
 		fmt.Fprintf(&b, "| %s | %d |\n", c.name, len(r.Violations[c.name]))
