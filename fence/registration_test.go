@@ -46,7 +46,7 @@ func (c distantConn) Write(p []byte) (int, error) {
 }
 
 // The registration ends at each moment around the deadline of the first request.
-func TestFirstWriteIsAcceptedHoweverLongItsRegistrationTakes(t *testing.T) {
+func TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound(t *testing.T) {
 	for takes := bound - 5*roundTrip; takes <= bound+roundTrip; takes += roundTrip / 2 {
 		synctest.Test(t, func(t *testing.T) {
 			b := virtualBench(t, valkeystore.LatestFormat, bound)

@@ -75,4 +75,4 @@
   from: "max(left, c.patience)"
   to: "left"
   package: fence
-  test: TestFirstWriteIsAcceptedHoweverLongItsRegistrationTakes
+  test: TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound
