@@ -132,7 +132,7 @@ func TestCouchDBSetup(t *testing.T) {
 			t.Errorf("user %s: %d %v", name, code, m)
 		}
 	}
-	for name, roles := range map[string]string{registry: "[fencerider]", db: "[fencerider fencerider-worker fencerider-reader]"} {
+	for name, roles := range map[string]string{registry: "[_admin fencerider]", db: "[_admin fencerider fencerider-worker fencerider-reader]"} {
 		code, m := s.admin(http.MethodGet, "/"+name+"/_security", nil)
 		members, _ := m["members"].(map[string]any)
 		admins, _ := m["admins"].(map[string]any)
@@ -140,8 +140,8 @@ func TestCouchDBSetup(t *testing.T) {
 			t.Errorf("%s: %d %v", name, code, m)
 		}
 	}
-	if code, m := s.admin(http.MethodGet, "/"+db+"/_design/fencerider-writers", nil); code != http.StatusOK || !strings.HasPrefix(fmt.Sprint(m["_rev"]), "2-") {
-		t.Errorf("the second run: %d %v", code, m)
+	if code, m := s.admin(http.MethodGet, "/"+db+"/_design/fencerider-writers", nil); code != http.StatusOK || !strings.HasPrefix(fmt.Sprint(m["_rev"]), "1-") {
+		t.Errorf("the second run has changed the validation function: %d %v", code, m)
 	}
 	// The administrator may write, too.
 	if code, m := s.admin(http.MethodPut, "/"+db+"/doc", map[string]any{}); code != http.StatusCreated {
@@ -174,6 +174,8 @@ func TestCouchDBSetup(t *testing.T) {
 		}
 	}
 
+	checkSetupAdds(s, env, id)
+
 	for name, bad := range map[string][]string{"an empty name": {""}, "a name that needs escapes": {"a/b"}} {
 		if err := runs(t, env, "couchdb/setup.sh", bad...); err == nil {
 			t.Errorf("%s: no error", name)
@@ -181,6 +183,49 @@ func TestCouchDBSetup(t *testing.T) {
 	}
 	if err := runs(t, append(env, "WORKER_PASSWORD_FILE="+secretFile(t, `hunter2"`)), "couchdb/setup.sh", db); err == nil || !strings.Contains(err.Error(), "quote") {
 		t.Errorf("a password with a quote: %v", err)
+	}
+}
+
+// checkSetupAdds runs the script on a user and databases that are in use.
+func checkSetupAdds(s couchServer, env []string, id string) {
+	t := s.t
+	type object = map[string]any
+	web, closed, open := id+"-web", id+"-closed", id+"-open"
+	account, login := "/_users/org.couchdb.user:"+web, url.UserPassword(web, "hunter2-worker")
+	const odd = `a "],{ \ ü`
+	t.Cleanup(func() {
+		_, user := s.admin(http.MethodGet, account, nil)
+		for _, path := range []string{fmt.Sprint(account, "?rev=", user["_rev"]), "/" + closed, "/" + open} {
+			s.admin(http.MethodDelete, path, nil)
+		}
+	})
+	s.admin(http.MethodPut, account, object{"name": web, "password": "hunter2-worker", "roles": []string{"shop"}, "type": "user", "note": odd})
+	for name, security := range map[string]object{closed: {"members": object{"names": []string{odd, web}}, "note": []int{1, 2}}, open: {}} {
+		s.admin(http.MethodPut, "/"+name, nil)
+		s.admin(http.MethodPut, "/"+name+"/_security", security)
+	}
+	cmd := exec.Command("couchdb/setup.sh", closed, open)
+	cmd.Env = append(append(os.Environ(), env...), "WORKER_PASSWORD_FILE=")
+	said, err := cmd.CombinedOutput()
+	for _, want := range []string{closed + ": added the roles", `"` + web + `", whose writes`, open + ": stays open to everybody"} {
+		if err != nil || !strings.Contains(string(said), want) {
+			t.Errorf("the script does not say %q: %v\n%s", want, err, said)
+		}
+	}
+	for database, user := range map[string]*url.Userinfo{closed: login, open: nil} {
+		if code, m := s.do(user, http.MethodPut, "/"+database+"/doc", object{}); code != http.StatusCreated {
+			t.Errorf("an earlier user of %s cannot write: %d %v", database, code, m)
+		}
+	}
+	want := fmt.Sprint(object{"members": object{"names": []string{odd, web}, "roles": "[fencerider fencerider-worker]"}, "note": []int{1, 2}})
+	if _, got := s.admin(http.MethodGet, "/"+closed+"/_security", nil); fmt.Sprint(got) != want {
+		t.Errorf("the database's security is %v, want %v", got, want)
+	}
+	if err := runs(t, append(env, "WORKER_USER="+web), "couchdb/setup.sh"); err != nil {
+		t.Fatal(err)
+	}
+	if code, user := s.admin(http.MethodGet, account, nil); fmt.Sprint(user["roles"]) != "[shop fencerider-worker]" || user["note"] != odd {
+		t.Errorf("a user that existed has lost something: %d %v", code, user)
 	}
 }
 
@@ -231,9 +276,11 @@ func TestRabbitMQSetup(t *testing.T) {
 		"SIDECAR_PASSWORD_FILE=" + secretFile(t, "hunter2-sidecar\n"), "WORKER_PASSWORD_FILE=" + secretFile(t, "hunter2-worker\n"),
 	}
 	const exchanges, queues = "documents", "jobs"
-	for range 2 {
-		if err := runs(t, env, "rabbitmq/setup.sh", exchanges, queues); err != nil {
-			t.Fatal(err)
+	for _, want := range []string{"user worker: may write ^(documents)$", "user worker: permissions unchanged"} {
+		cmd := exec.Command("rabbitmq/setup.sh", exchanges, queues)
+		cmd.Env = append(os.Environ(), env...)
+		if said, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(said, []byte(want)) || bytes.Contains(said, []byte("hunter2")) {
+			t.Fatalf("the script must say %q, and no password: %v\n%s", want, err, said)
 		}
 	}
 
@@ -321,8 +368,19 @@ func TestRabbitMQSetup(t *testing.T) {
 			t.Errorf("%s: %d, want %d", tc.name, got, tc.want)
 		}
 	}
-	if err := runs(t, append(env, "IMPERSONATE=true"), "rabbitmq/setup.sh", exchanges, queues); err != nil {
+	// This run names another exchange. The users keep the first one, and their tags.
+	if err := services("ctl", "set_user_tags", "fencerider", "monitoring", "other"); err != nil {
 		t.Fatal(err)
+	}
+	if err := runs(t, append(env, "IMPERSONATE=true"), "rabbitmq/setup.sh", "documents-2", queues); err != nil {
+		t.Fatal(err)
+	}
+	if got := as(worker, publish("documents-2", "")); got != 0 {
+		t.Errorf("the worker cannot publish to the exchange that was added: %d", got)
+	}
+	users, err := exec.Command("./services.sh", "ctl", dir, "list_users").Output()
+	if !strings.Contains(string(users), "[monitoring, other, impersonator]") {
+		t.Errorf("the sidecar's user has lost tags: %v\n%s", err, users)
 	}
 	if got := as(sidecar, publish("documents", "worker")); got != 0 {
 		t.Errorf("settlement of a message with user-id: %d", got)

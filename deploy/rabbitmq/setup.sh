@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Creates RabbitMQ users for sidecars and workers. It is safe to repeat.
+# Creates RabbitMQ users for sidecars and workers. It adds to the tags and permissions that a user has,
+# prints each change, and is safe to repeat. A user that exists gets the password of the file.
 #
 #   SIDECAR_PASSWORD_FILE=... [WORKER_PASSWORD_FILE=...] setup.sh EXCHANGES QUEUES
 #
@@ -52,23 +53,40 @@ read -ra ctl <<<"${RABBITMQCTL:-rabbitmqctl}"
 # input, so that no list of processes shows it. rabbitmqctl reads standard input only when it has no
 # options.
 user() {
-  local command=add_user
-  if grep -qxF "$1" <<<"$(cut -f1 <<<"$users")"; then command=change_password; fi
+  local command=add_user change=created
+  if grep -qxF "$1" <<<"$(cut -f1 <<<"$users")"; then command=change_password change="set the password"; fi
   if ! timeout 120 "${ctl[@]}" "$command" "$1" <"$2" >/dev/null; then
     echo "setup.sh: rabbitmqctl $command $1 has failed, or waits for a password that it does not read: RABBITMQCTL must have no options of rabbitmqctl" >&2
     exit 1
   fi
+  echo "setup: user $1: $change"
 }
 
-users=$("${ctl[@]}" -q list_users --no-table-headers </dev/null)
-user "$sidecar" "${SIDECAR_PASSWORD_FILE:?}"
-tags=()
-[ "${IMPERSONATE:-false}" = true ] && tags=(impersonator)
-"${ctl[@]}" -q set_user_tags "$sidecar" ${tags[@]+"${tags[@]}"} </dev/null
+# column TABLE USER NUMBER: prints a column of a user's row.
+column() { user=$2 awk -F '\t' -v n="$3" '$1 == ENVIRON["user"] { print $n }' <<<"$1"; }
 
-# permit USER READ DECLARED: sets the rights to configure, write and read.
+users=$("${ctl[@]}" -q list_users --no-table-headers </dev/null)
+permissions=$("${ctl[@]}" -q list_permissions -p "$vhost" --no-table-headers </dev/null)
+user "$sidecar" "${SIDECAR_PASSWORD_FILE:?}"
+read -ra tags <<<"$(column "$users" "$sidecar" 2 | tr '[],' '   ')"
+if [ "${IMPERSONATE:-false}" = true ] && [[ " ${tags[*]:-} " != *' impersonator '* ]]; then
+  "${ctl[@]}" -q set_user_tags "$sidecar" ${tags[@]+"${tags[@]}"} impersonator </dev/null
+  echo "setup: user $sidecar: added the tag impersonator"
+fi
+
+# permit USER READ DECLARED: adds to the permissions to configure, write and read.
 permit() {
-  "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$" </dev/null
+  local wanted=("^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$") verbs=(configure write read) all=() added='' i old
+  for i in 0 1 2; do
+    old=$(column "$permissions" "$1" $((i + 2)))
+    all[i]=$old
+    if [ "$old" != '.*' ] && [[ "|$old|" != *"|${wanted[i]}|"* ]]; then
+      all[i]=${old:+$old|}${wanted[i]}
+      added+="setup: user $1: may ${verbs[i]} ${wanted[i]} in $vhost${old:+, besides $old}"$'\n'
+    fi
+  done
+  [ -z "$added" ] || "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "${all[@]}" </dev/null
+  printf %s "${added:-"setup: user $1: permissions unchanged"$'\n'}"
 }
 
 if [ -n "${WORKER_PASSWORD_FILE:-}" ]; then
