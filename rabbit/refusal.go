@@ -49,8 +49,12 @@ func (t *terms) refusedPublish(p *settle.Message, err error) string {
 
 // misreadsReturns reports whether a client takes basic.return with basic.nack for something else than
 // the refusal of that one message. aiormq, which aio-pika uses, reports success. The others also fail
-// the next publish.
-func misreadsReturns(product string) bool {
+// the next publish. PHP's extension does so unless the program has a callback for returns, which it needs
+// only for mandatory messages.
+func misreadsReturns(product string, mandatory bool) bool {
+	if product == "php-amqp extension" {
+		return !mandatory
+	}
 	return product == "aiormq" || product == "AMQPStorm" || product == "rabbitpy"
 }
 
@@ -58,7 +62,8 @@ func misreadsReturns(product string) bool {
 // worker in the form that its client understands.
 func (t *terms) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
 	text := t.refusedPublish(p, err)
-	if form := t.opts.Policy().Refusal(); form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(t.product) {
+	form := t.opts.Policy().Refusal()
+	if form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(t.product, p.Mandatory) {
 		return wire.AppendNack(nil, channel, tag)
 	}
 	return rejectConfirm(channel, p, tag, text, t.frameMax)

@@ -261,7 +261,7 @@ func TestAMQPClientPHPExtension(t *testing.T) {
 	r.client(2, r.php("amqp.php"))
 	r.expect(map[string]string{
 		"confirmed": "yes", "job": "job", "alive": "yes",
-		"refused": "nacked 403 lease_lost", "dropped": "AMQPQueueException 403 lease_lost",
+		"refused": "nacked 403 lease_lost", "bare": "nacked", "dropped": "AMQPQueueException 403 lease_lost",
 	})
 	r.delivered("confirmed", "sent")
 }

@@ -33,14 +33,36 @@ func (s StartOK) Append(dst []byte) []byte {
 
 // Product returns the name that the client gives itself; empty when it gives none.
 func (s StartOK) Product() (name string) {
+	var binding string
 	// The broker refuses a table that cannot be read.
 	_ = WalkTable(s.Properties, func(f Field) error {
-		if f.Key == "product" {
+		switch f.Key {
+		case "product":
 			name, _ = f.Text()
+		case "client":
+			binding = f.textInside("type")
 		}
 		return nil
 	})
+	// Bindings of the C library, such as PHP's extension, leave its name as the product.
+	if name == "rabbitmq-c" && binding != "" {
+		return binding
+	}
 	return name
+}
+
+// textInside returns a text of a table; empty where there is none.
+func (f Field) textInside(key string) (text string) {
+	if f.Type != 'F' {
+		return ""
+	}
+	_ = WalkTable(f.Value[4:], func(g Field) error { // the outer walk has checked the table
+		if g.Key == key {
+			text, _ = g.Text()
+		}
+		return nil
+	})
+	return text
 }
 
 // capabilities is the table inside a client's properties that says what it understands.

@@ -42,8 +42,16 @@ $jobs->cancel();
 echo "ready\n";
 fgets(STDIN);
 
-exchange($confirming)->publish('refused', $queue);
+exchange($confirming)->publish('refused', $queue, AMQP_MANDATORY);
 $confirming->waitForConfirm(10);
+// A program without mandatory messages has no callback for returns.
+$second = new AMQPConnection(['host' => $host, 'port' => $port, 'login' => $user, 'password' => $password, 'vhost' => $vhost]);
+$second->connect();
+$bare = new AMQPChannel($second);
+$bare->confirmSelect();
+$bare->setConfirmCallback(function () { echo "bare=confirmed\n"; return false; }, function () { echo "bare=nacked\n"; return false; });
+exchange($bare)->publish('refused', $queue);
+$bare->waitForConfirm(10);
 try {
     exchange($plain)->publish('dropped', $queue);
     // A publish does not wait for the broker, so the next request on the channel fails.
