@@ -110,7 +110,7 @@ func (r *resolver) resolvePublish(ctx context.Context, p *settle.Message, d poli
 	if err != nil {
 		return admission{err: err}
 	}
-	p.Short = d.ShortStamp
+	p.Short, p.Text = d.ShortStamp, r.opts.Policy().TextStamps()
 	if settle.EffectSize(r.vhost, p) > r.opts.MaxEffect {
 		return admission{release: release, err: &leaseclient.Error{
 			Code: leaseclient.CodeTooLarge, Op: "seal",

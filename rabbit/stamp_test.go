@@ -123,3 +123,27 @@ rabbit: {rules: [{exchange: "", identity: {target_namespace: ns, target_id: x}, 
 		t.Errorf("the log has a message with a short stamp: %v %v", m.Short, err)
 	}
 }
+
+func TestStampOfTextsSurvivesTheCommitLog(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	p, err := policy.Parse([]byte(`
+version: 2
+defaults: {tenant_id: tenant, program_id: program, actor_name: actor}
+rabbit: {stamp_headers: text, rules: [{exchange: "", identity: {target_namespace: ns, target_id: x}}]}
+`), policy.ParseOptions{})
+	must(t, err)
+	d, err := p.ResolvePublish(policy.Publish{RoutingKey: s.queue})
+	must(t, err)
+	s.policy, s.leases.Refs[0].Identity = p, d.Identity
+	_, ch := s.worker()
+	must(t, s.send(ch, "texts"))
+	if token := s.await(1)[0].Headers[fence.HeaderToken]; token != "5" {
+		t.Errorf("the fencing token is %#v, not a text", token)
+	}
+	_, logged, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
+	must(t, err)
+	if !logged.Text {
+		t.Error("settlement would publish the fencing token as an integer")
+	}
+}

@@ -414,7 +414,8 @@ func (p *parser) opening(n *yaml.Node, at string) {
 
 // rabbit reads the half about messages.
 func (p *parser) rabbit(n *yaml.Node) {
-	m := p.object(n, "rabbit", "unmatched", "rules", "acks", "refusal")
+	m := p.object(n, "rabbit", "unmatched", "rules", "acks", "refusal", "stamp_headers")
+	p.policy.rabbit.textStamps = p.textStamps(m["stamp_headers"])
 	p.policy.rabbit.refusal = p.refusal(m["refusal"])
 	p.policy.rabbit.unmatched = p.unmatched(m["unmatched"], "rabbit.unmatched")
 	if v := m["rules"]; v != nil {

@@ -44,6 +44,8 @@ type rabbitPolicy struct {
 	rules     []rabbitRule
 	acks      []ackRule
 	refusal   Refusal
+	// textStamps has the stamp of a message consist of texts.
+	textStamps bool
 }
 
 // unmatched says what happens to a write that no rule matches.

@@ -23,6 +23,9 @@ const headerRight = fence.HeaderPrefix + "right"
 // headerShort says that a message gets the short stamp. It stands in the commit log only.
 const headerShort = fence.HeaderPrefix + "short"
 
+// headerText says that the stamp of a message consists of texts. It stands in the commit log only.
+const headerText = fence.HeaderPrefix + "text"
+
 // EncodeEffect writes a message as the log carries it, without its stamp:
 // version, mandatory, virtual host, exchange, routing key, length of the
 // properties, the properties, the body. The properties have the message's notes.
@@ -37,6 +40,9 @@ func EncodeEffect(vhost string, p *Message) []byte {
 	}
 	if p.Short {
 		note = wire.AppendIntField(note, headerShort, 1)
+	}
+	if p.Text {
+		note = wire.AppendIntField(note, headerText, 1)
 	}
 	if note != nil {
 		raw = p.Props.Rewrite(stamps, note, "")
@@ -97,6 +103,8 @@ func DecodeEffect(b []byte) (vhost string, p *Message, err error) {
 			p.Notes.Right, _ = f.Text()
 		case headerShort:
 			p.Short = true
+		case headerText:
+			p.Text = true
 		}
 	})
 	return vhost, p, nil

@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"strconv"
 	"strings"
 
 	"github.com/starintel/fencerider/fence"
@@ -16,6 +17,8 @@ type Message struct {
 	Body []byte
 	// Short is set when the message gets the short stamp.
 	Short bool
+	// Text is set when every header of the stamp is a text.
+	Text bool
 	// Notes are for the settlement of the message.
 	Notes Notes
 }
@@ -55,9 +58,12 @@ func (p *Message) Stamped(s fence.Stamp) []byte {
 		headers = s.ShortMessage()
 	}
 	for _, h := range headers {
-		if h.Text != "" {
+		switch {
+		case h.Text != "":
 			table = wire.AppendTextField(table, h.Key, h.Text)
-		} else {
+		case p.Text:
+			table = wire.AppendTextField(table, h.Key, strconv.FormatInt(h.Int, 10))
+		default:
 			table = wire.AppendIntField(table, h.Key, h.Int)
 		}
 	}
