@@ -11,11 +11,9 @@ import (
 	"strings"
 
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/config/redirect"
 	"github.com/starintel/fencerider/proxy/dev"
 )
-
-// celeryBroker is the variable that Celery prefers to the broker in its code.
-const celeryBroker = "CELERY_BROKER_URL"
 
 // devServers are the servers of a worker under dev. An address is nil where the worker has none.
 type devServers struct {
@@ -33,8 +31,8 @@ func findServers(ctx context.Context, environ []string) (*devServers, error) {
 	}
 	couch, couchErr := workerAddress(environ, "COUCHDB_URL", "http", "https")
 	amqp, amqpErr := workerAddress(environ, "AMQP_URL", "amqp", "amqps", "pyamqp")
-	if amqp == nil && amqpErr == nil && celeryUsesAMQP(environ) {
-		amqp, amqpErr = workerAddress(environ, celeryBroker, "amqp", "amqps", "pyamqp")
+	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, redirect.CeleryBroker)) {
+		amqp, amqpErr = workerAddress(environ, redirect.CeleryBroker, "amqp", "amqps", "pyamqp")
 	}
 	if err := errors.Join(couchErr, amqpErr); err != nil {
 		return nil, &usageError{err}
@@ -57,17 +55,14 @@ func findServers(ctx context.Context, environ []string) (*devServers, error) {
 	return s, nil
 }
 
-// celeryUsesAMQP reports whether Celery's variable names RabbitMQ, or nothing.
-func celeryUsesAMQP(environ []string) bool {
-	scheme, _, _ := strings.Cut(config.Lookup(environ, celeryBroker), "://")
-	return scheme == "" || strings.Contains(scheme, "amqp")
-}
-
 // workerAddress reads the address in a variable of the worker.
 func workerAddress(environ []string, name string, schemes ...string) (*url.URL, error) {
 	text := strings.TrimSpace(config.Lookup(environ, name))
 	if text == "" {
 		return nil, nil
+	}
+	if first, ok := redirect.Parse(text); ok {
+		text = first.String()
 	}
 	var u config.URL
 	if err := u.UnmarshalText([]byte(text)); err != nil {
@@ -105,27 +100,16 @@ func (s *devServers) reachBroker(ctx context.Context, c *config.Config) error {
 	return conn.Close()
 }
 
-// workerEnv is [childEnv], except that the worker's addresses keep their login, database and options.
+// workerEnv is [childEnv], except that the worker's addresses keep the end of their paths as they are. A worker that has no
+// address of a server gets the login of the sidecar's setting.
 func (s *devServers) workerEnv(environ []string, c *config.Config) []string {
-	env := childEnv(environ, c)
-	through := func(name string, own *url.URL, prefix string) string {
-		sidecar, err := url.Parse(config.Lookup(env, name))
-		if err != nil {
-			return ""
-		}
-		u := *own
-		u.Scheme, u.Host, u.User = sidecar.Scheme, sidecar.Host, cmp.Or(sidecar.User, own.User)
-		u.Path, u.RawPath = strings.TrimPrefix(u.Path, prefix), strings.TrimPrefix(u.RawPath, prefix)
-		return u.String()
-	}
-	if s.couch != nil {
-		env = append(env, "COUCHDB_URL="+through("COUCHDB_URL", s.couch, strings.TrimSuffix(s.couchRoot.Path, "/")))
-	}
-	if s.amqp != nil {
-		address := through("AMQP_URL", s.amqp, "")
-		if env = append(env, "AMQP_URL="+address); celeryUsesAMQP(environ) {
-			env = append(env, celeryBroker+"="+address)
+	env := slices.Clone(environ)
+	for name, own := range map[string]*url.URL{"COUCHDB_URL": s.couch, "AMQP_URL": s.amqp} {
+		if own != nil {
+			env = append(env, name+"="+own.String())
 		}
 	}
-	return env
+	couch, amqp := listeners(c)
+	couch.Path, amqp.Path = "", ""
+	return redirected(env, c, couch, amqp)
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"os"
 	osexec "os/exec"
 	"os/signal"
@@ -142,9 +141,10 @@ func execCommand(environ []string) *cobra.Command {
 		Long: "Runs the sidecar, and starts the command when the lease of FENCERIDER_LEASE_... or of the flags\n" +
 			"is held. When the lease is lost, the command's whole process group gets SIGTERM, and SIGKILL\n" +
 			"after the grace. When the command has ended, the lease is released.\n\n" +
-			"The command finds COUCHDB_URL, AMQP_URL, FENCERIDER_LEASE_ID, FENCERIDER_FENCING_TOKEN,\n" +
-			"FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET in its environment, and none of the\n" +
-			"sidecar's settings. The exit status is that of the command; 5 says that the lease was lost.\n\n" +
+			"The command finds COUCHDB_URL, AMQP_URL, CELERY_BROKER_URL, FENCERIDER_LEASE_ID,\n" +
+			"FENCERIDER_FENCING_TOKEN, FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET in its\n" +
+			"environment, and none of the sidecar's settings. Its own addresses keep their database and\n" +
+			"virtual host. The exit status is that of the command; 5 says that the lease was lost.\n\n" +
 			"With a policy file and without a target, the command starts when the sidecar is ready. Its\n" +
 			"leases then come with its messages and writes. It is restarted when a lost job may still run in\n" +
 			"it and other jobs wait for that.",
@@ -233,6 +233,7 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 			bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))
 			bound.AdminListen = cmp.Or(addr("admin"), c.AdminListen)
 			o.Env = w.environ(&bound)
+			warnOfDirectBackend(log, o.Env)
 			close(started)
 		}
 	}
@@ -277,41 +278,4 @@ func withPort(setting, bound string) string {
 func anyPort(setting string) bool {
 	_, port, _ := net.SplitHostPort(setting)
 	return strings.Trim(port, "0") == ""
-}
-
-// childEnv is the worker's environment: that of the sidecar without the sidecar's
-// own settings, which hold the real passwords, and with the ways through it.
-func childEnv(environ []string, c *config.Config) []string {
-	var out []string
-	for _, v := range environ {
-		name, _, _ := strings.Cut(v, "=")
-		mine := name == "COUCHDB_URL" || name == "AMQP_URL" || name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_") || strings.HasPrefix(name, config.Prefix)
-		if !mine {
-			out = append(out, v)
-		}
-	}
-	way := func(scheme, listen, cert, login, path string) string {
-		host, port, err := net.SplitHostPort(listen)
-		if err != nil {
-			return ""
-		}
-		if ip := net.ParseIP(host); host == "" || (ip != nil && ip.IsUnspecified()) {
-			host = "127.0.0.1"
-		}
-		if cert != "" {
-			scheme += "s"
-		}
-		u := &url.URL{Scheme: scheme, Host: net.JoinHostPort(host, port)}
-		if pw := c.WorkerPassword.Reveal(); login == "sidecar" && pw != "" {
-			u.User = url.UserPassword("worker", pw)
-		}
-		return u.String() + path
-	}
-	if c.CouchDBURL.Get() != nil {
-		out = append(out, "COUCHDB_URL="+way("http", c.CouchListen, c.CouchListenCert, c.CouchLogin, "/"))
-	}
-	if u := c.AMQPURL.Get(); u != nil {
-		out = append(out, "AMQP_URL="+way("amqp", c.AMQPListen, c.AMQPListenCert, c.AMQPLogin, u.EscapedPath()))
-	}
-	return append(out, config.Prefix+"EVENTS_SOCKET="+filepath.Join(c.SocketDir, "events.sock"), config.Prefix+"CONTROL_SOCKET="+filepath.Join(c.SocketDir, "control.sock"))
 }

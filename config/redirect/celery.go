@@ -1,0 +1,27 @@
+package redirect
+
+import "strings"
+
+const (
+	// CeleryBroker is the variable that Celery prefers to the broker in its code.
+	CeleryBroker = "CELERY_BROKER_URL"
+	// CeleryBackend is the variable with Celery's result backend.
+	CeleryBackend = "CELERY_RESULT_BACKEND"
+	// CeleryCouchDB is the scheme by which Celery chooses CouchDB as its result backend.
+	CeleryCouchDB = "couchdb"
+)
+
+// CeleryBrokers are all variables from which Celery takes a broker.
+var CeleryBrokers = []string{CeleryBroker, "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"}
+
+// OtherBroker reports whether a value names a broker that does not speak AMQP, such as Redis.
+func OtherBroker(value string) bool {
+	scheme, _, isAddress := strings.Cut(strings.ToLower(value), "://")
+	return isAddress && !strings.Contains(scheme, "amqp") && !strings.Contains(scheme, "rabbitmq")
+}
+
+// CouchDBBackend reports whether a value names CouchDB as Celery's result backend.
+func CouchDBBackend(value string) bool {
+	a, _ := Parse(value)
+	return strings.EqualFold(a.Scheme, CeleryCouchDB)
+}
