@@ -21,7 +21,7 @@
 # DECLARE=true is for workers that declare and bind EXCHANGES and QUEUES at their start.
 #
 # CELERY=true includes DECLARE=true. It adds the default exchange, through which Celery sends retries
-# and chains, and the exchanges and queues of Celery's control messages and events.
+# and chains, and the exchanges and queues of Celery's control messages, events and delays.
 #
 # IMPERSONATE=true gives the sidecar's user the tag impersonator. Where workers set the property
 # user-id, settlement can finish their messages only with this tag.
@@ -40,7 +40,7 @@ configure=$presence${CONFIGURE:+|$CONFIGURE}
 # Workers have all three rights on what they declare: a binding writes to its queue and reads its exchange.
 declared=
 if [ "${CELERY:-false}" = true ]; then
-  declared="|$exchanges|$queues"'|(.*\.)?celery\.pidbox|celeryev(\..*)?'
+  declared="|$exchanges|$queues"'|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)'
   exchanges+='|amq\.default'
 elif [ "${DECLARE:-false}" = true ]; then
   declared="|$exchanges|$queues"
