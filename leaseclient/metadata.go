@@ -13,6 +13,9 @@ import (
 // secretKey matches member names that would hold a credential.
 var secretKey = regexp.MustCompile(`(?i)(pass(word|wd|phrase)?$|secret|token$|api[_-]?key|authorization|credential|private[_-]?key|bearer|cookie|connection[_-]?string|dsn$)`)
 
+// databasePorts are the usual ports of SQL Server, Oracle, MySQL, PostgreSQL, RabbitMQ, CouchDB, Valkey and MongoDB.
+const databasePorts = "1433|1521|3306|5432|6432|5671|5672|5984|6984|6379|27017"
+
 // secretValue matches texts that are a credential by their form: bearer and basic
 // authorization, this project's API keys, private keys, signed tokens, keys of
 // widespread services, and URLs with a password.
@@ -26,8 +29,9 @@ var secretValue = regexp.MustCompile(strings.Join([]string{
 	`\bxox[abprs]-[A-Za-z0-9-]{10,}`,
 	`\bsk-[A-Za-z0-9_-]{20,}`,
 	`[A-Za-z][A-Za-z0-9+.-]*://[^/\s:@]*:[^/\s@]+@`,
-	// Addresses without a scheme: "user:password@tcp(host)/db", "user:password@host:5432/db", "user:password@/db".
-	`(^|[\s="'])[\w.-]*:[^\s/]\S*@((tcp[46]?|unix|cloudsql)?\(|/\w|[\w.-]+:[0-9]+/)`,
+	// Addresses of databases without a scheme: "user:password@tcp(host)/db", "user:password@/db", "user:password@host:5432/db".
+	// Only the port tells the last form from an address such as "sip:alice@pbx:5060/x".
+	`(^|[\s="'])[\w.-]*:[^\s/]\S*@((tcp[46]?|unix|cloudsql)\(|\([\w.-]+:[0-9]+\)/|/\w+($|\?)|[\w.-]+:(` + databasePorts + `)/)`,
 	// Connection strings of databases and queues that are no URLs: "Server=a;Password=b".
 	`(?i:\b(password|passwd|pwd|(account|access|shared|sas)_?(access_?)?key|client_?secret|secret)\s*=\s*[^\s;]+)`,
 }, "|"))

@@ -81,9 +81,9 @@ func give(body map[string]any, pairs ...string) {
 	}
 }
 
-// giveTime adds the duration of a flag that was set, in milliseconds. The sidecar judges it, zero included.
-func giveTime(body map[string]any, name string, f *pflag.Flag, d time.Duration) {
-	if f.Changed {
+// giveTime adds the duration of a flag in milliseconds. Zero is the flag's default, and leaves the choice to the sidecar.
+func giveTime(body map[string]any, name string, d time.Duration) {
+	if d != 0 {
 		body[name] = d.Milliseconds()
 	}
 }
@@ -135,9 +135,9 @@ func (a *asker) acquireCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			id.into(body)
-			giveTime(body, "ttl_ms", cmd.Flag("ttl"), ttl)
-			giveTime(body, "maximum_lifetime_ms", cmd.Flag("max-lifetime"), life)
-			giveTime(body, "wait_ms", cmd.Flag("wait"), wait)
+			giveTime(body, "ttl_ms", ttl)
+			giveTime(body, "maximum_lifetime_ms", life)
+			giveTime(body, "wait_ms", wait)
 			give(body, "service_instance_id", instance, "execution_id", execution, "job_id", job, "trace_id", trace)
 			if metadata != "" {
 				var m map[string]any
@@ -202,7 +202,7 @@ func (a *asker) takeCommand(name, short string) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
 			give(body, "reason", reason, "incident_id", incident)
-			giveTime(body, "drain_ms", cmd.Flag("drain"), drain)
+			giveTime(body, "drain_ms", drain)
 			return a.ask(cmd, "/v1/leases/"+name, body, func(w io.Writer, s api.Success) {
 				showLease(w, s)
 				if s.InFlight != nil && *s.InFlight > 0 {

@@ -292,6 +292,19 @@ func TestMetadataThatLooksLikeACredentialIsRefused(t *testing.T) {
 	c.want(t, "acquire", naming(identity("x")).and(fields{"metadata": fields{"token_count": 3, "note": "the bearer of news, mailto:a@example.com, image:1@sha256:12", "a": fields{"b": fields{"c": []any{1}}}}}), leaseclient.CodeAcquired)
 }
 
+func TestMetadataWithAnAddressIsNoCredential(t *testing.T) {
+	f := newFixture(t)
+	for i, text := range []string{
+		"sip:alice@pbx:5060/x", "sips:alice@pbx:5061/x", "xmpp:alice@example.org:5222/phone", "owner:alice@host:8080/inbox",
+		"meeting 12:30@(home)", "checkout:main@/srv/build",
+	} {
+		request := naming(identity("x" + strings.Repeat("y", i))).and(fields{"metadata": fields{"a": text}})
+		if a := f.local().call(t, "acquire", request); a.Code != leaseclient.CodeAcquired {
+			t.Errorf("the metadata %q is refused: %s", text, a.raw)
+		}
+	}
+}
+
 func TestBodyOfTenMegabytesIsTooLarge(t *testing.T) {
 	f := newFixture(t)
 	before := f.dump(t)
