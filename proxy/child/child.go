@@ -41,8 +41,8 @@ type Options struct {
 	Queue bool
 	// Grace is how long the worker may take to end after it was asked to.
 	Grace time.Duration
-	// Signals are passed on to the worker's first process. SIGTERM and SIGINT begin
-	// its grace.
+	// Signals are passed on to the worker's first process, and to the programs that it has started as a script.
+	// SIGTERM and SIGINT begin its grace.
 	Signals <-chan os.Signal
 	Logger  *zap.Logger
 }
@@ -93,6 +93,8 @@ type process struct {
 	stopped chan struct{}
 	// tty is the terminal that the worker's group has; -1 without one.
 	tty int
+	// told has the processes that were asked to end one by one.
+	told map[int]bool
 }
 
 // start runs the worker in a process group of its own, which gets the terminal if
@@ -115,7 +117,7 @@ func start(o Options, held lease) (*process, error) {
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	p := &process{ended: make(chan int, 1), stopped: make(chan struct{}, 1), tty: -1}
+	p := &process{ended: make(chan int, 1), stopped: make(chan struct{}, 1), tty: -1, told: map[int]bool{}}
 	if tty := int(os.Stdin.Fd()); foreground(tty) {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, tty
 		p.tty = tty
@@ -193,8 +195,8 @@ const Twice = 100 * time.Millisecond
 // signal reaches the whole group. One that is gone is no matter.
 func (p *process) signal(s syscall.Signal) { _ = syscall.Kill(-p.pid, s) }
 
-// pass signals the first process alone. That process decides how its children end: a pool lets them finish their jobs.
-func (p *process) pass(s syscall.Signal) { _ = syscall.Kill(p.pid, s) }
+// leftEvery is the pause between two looks at the processes that outlive the first one within its grace.
+const leftEvery = 50 * time.Millisecond
 
 // watch waits for the worker's end, its lease's end, or a signal.
 func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (int, error) {
@@ -219,6 +221,11 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held lease) (
 	for {
 		select {
 		case status := <-p.ended:
+			// A wrapper can end at the signal, while its worker still needs the grace.
+			if inGrace := grace != nil && lost == nil; inGrace && p.passToLeft() {
+				time.AfterFunc(leftEvery, func() { p.ended <- status })
+				continue
+			}
 			// What it has started goes with it, and before anything else begins.
 			p.signal(syscall.SIGKILL)
 			sweep(o.Logger)

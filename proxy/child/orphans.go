@@ -33,7 +33,7 @@ func startOf(pid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if f[columnState] == "Z" && f[columnThreads] == "1" {
+	if hasEnded(f) {
 		return "", syscall.ESRCH
 	}
 	return f[columnStart], nil

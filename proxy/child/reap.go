@@ -50,9 +50,16 @@ var processes = "/proc"
 const (
 	columnState   = 0
 	columnParent  = 1
+	columnGroup   = 2
+	columnFlags   = 6
 	columnThreads = 17
 	columnStart   = 19
+	columnIgnored = 30
+	columnCaught  = 31
 )
+
+// hasEnded reports whether the columns are those of a process that only waits for its parent.
+func hasEnded(f []string) bool { return f[columnState] == "Z" && f[columnThreads] == "1" }
 
 // statOf reads what the kernel tells of a process, from behind its name.
 func statOf(pid int) ([]string, error) {

@@ -64,7 +64,13 @@
   to: 'end("signal", syscall.SIGKILL)'
   package: proxy/child
   test: TestSignalLetsTheWorkerFinish
-- rule: a signal reaches only the first process of the worker
+- rule: a signal spares the pool of a worker behind a script
+  file: proxy/child/signals.go
+  from: ' || !parent.shell && (!parent.ignores(s) || m.forked)'
+  to: ''
+  package: proxy/child
+  test: TestSignalReachesTheWorkerBehindAWrapperAndSparesItsPool
+- rule: a signal does not reach the whole group of the worker
   file: proxy/child/child.go
   from: 'p.pass(s)'
   to: 'p.signal(s)'
