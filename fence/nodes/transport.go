@@ -121,18 +121,22 @@ func (t *Transport) try(r *http.Request) (*http.Response, error) {
 		defer time.AfterFunc(suspectAfter, func() { t.leaveSilentNode(server) }).Stop()
 	}
 	var connected, reused atomic.Bool
+	var conn atomic.Pointer[checkedConn]
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false) },
 		GotConn: func(info httptrace.GotConnInfo) {
 			connected.Store(true)
 			reused.Store(info.Reused)
-			if c, ok := info.Conn.(*checkedConn); ok && info.Reused {
+			c := checked(info.Conn)
+			conn.Store(c)
+			if c != nil && info.Reused {
 				c.begins.Store(true)
 			}
 		},
 	}
 	res, err := t.serving().RoundTrip(r.WithContext(httptrace.WithClientTrace(r.Context(), trace)))
 	if err == nil {
+		retireAfterError(res, conn.Load())
 		return res, nil
 	}
 	err = quoteNothing(err)
@@ -239,6 +243,8 @@ type checkedConn struct {
 	net.Conn
 	// begins is set when the next write begins a request on a connection that was used before.
 	begins atomic.Bool
+	// retired is set when the connection must begin no further request.
+	retired atomic.Bool
 	// detach has the transport forget the connection.
 	detach func() bool
 }
@@ -251,7 +257,7 @@ func (c *checkedConn) Close() error {
 
 // Write implements [net.Conn]. An error of the check means that nothing was written.
 func (c *checkedConn) Write(p []byte) (int, error) {
-	if c.begins.Swap(false) && !quiet(c.Conn) {
+	if c.begins.Swap(false) && (c.retired.Load() || !quiet(c.Conn)) {
 		return 0, errClosedBefore
 	}
 	return c.Conn.Write(p)
