@@ -9,8 +9,8 @@ import (
 
 // TestPlusSignMeansWhatCouchDBTakesItFor: CouchDB has a setting for plus signs in paths.
 func TestPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
+	s := newSetup(t)
 	for _, literal := range []bool{false, true} {
-		s := newSetup(t)
 		first, second := "a b", "c d"
 		if literal {
 			s.config("chttpd", "decode_plus_to_space", "false")
@@ -27,6 +27,19 @@ func TestPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
 		}
 		s.closed()
 	}
+}
+
+func TestPlusSignInTheNameOfANewDatabase(t *testing.T) {
+	s := newSetup(t)
+	var err error
+	if s.policy, err = policy.Parse([]byte("version: 1\ncouch: {unmatched: pass}\n"), policy.ParseOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	s.must(s.via("PUT", "+b", ""), 400)
+	s.config("chttpd", "decode_plus_to_space", "false")
+	s.must(s.via("PUT", "+b", ""), 201)
+	s.must(s.stored("%2Bb"), 200)
+	s.must(s.via("DELETE", "+b", ""), 200)
 }
 
 // TestRevisionsThatClientsMadeUp: replication can bring revisions with any hash into the database.

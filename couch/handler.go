@@ -102,7 +102,6 @@ type Handler struct {
 	opts    Options
 	up      *docwrite.Client
 	forward *httputil.ReverseProxy
-	plus    plusSetting
 	origins origins
 	cache   *docwrite.Cache
 	writer  *docwrite.Writer
