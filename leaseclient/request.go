@@ -76,7 +76,7 @@ type ReleaseRequest struct {
 }
 
 // BriefRelease ends a lease about which only its holder could ask. A minute later the store has forgotten
-// its requests and its id, and has only a short entry in the history.
+// its requests, and has only a short entry in the history.
 type BriefRelease struct {
 	// AcquiredBy is the request id of the acquisition.
 	AcquiredBy string

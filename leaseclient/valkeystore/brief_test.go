@@ -186,3 +186,40 @@ func TestBriefLeaseCommitsOnlyWhenItIsRegistered(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaseIsFoundByItsIDWhileTheHistoryHasIt(t *testing.T) {
+	t.Parallel()
+	f, id := newFixture(t), testIdentity("a")
+	var leases []leaseclient.Lease
+	for i := range 22 {
+		l := f.acquireBrief(t, id).Lease
+		if i == 0 {
+			f.release(t, l)
+		} else {
+			f.releaseBrief(t, l, nil)
+		}
+		f.raw(t, "DEL", f.shardKey(t, "lid:"+l.LeaseID, id)) // as when its time is over
+		l.State = leaseclient.StateReleased
+		leases = append(leases, l)
+	}
+	f.acquireBrief(t, id)
+	inspect := func(leaseID string) (*leaseclient.Inspected, error) {
+		return f.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: leaseID, Deadline: soon()})
+	}
+	// The history keeps 20 of the 21 brief leases.
+	const dropped = 1
+	for _, l := range slices.Delete(slices.Clone(leases), dropped, dropped+1) {
+		if in, err := inspect(l.LeaseID); err != nil || !reflect.DeepEqual(in.Lease, l) {
+			t.Errorf("the lease with token %d is inspected as %+v: %v", l.Token, in, err)
+		}
+	}
+	for name, leaseID := range map[string]string{
+		"a lease that has left the history": leases[dropped].LeaseID,
+		"a lock that was never held":        newLeaseID(0, testIdentity("b").LockKey()),
+		"an id that names no lock":          "lease_000_gurkuuqa3espzpqgqykm2xg7kr",
+	} {
+		if _, err := inspect(leaseID); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+			t.Errorf("the inspection of %s ends with %v", name, err)
+		}
+	}
+}

@@ -58,8 +58,8 @@
 //
 // Leases that end before their time are told on the channel "{<namespace>}:notices".
 //
-// A lease id begins with its shard ("lease_01f_..."), so that it can be looked
-// up by itself.
+// A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So
+// it is found by itself, in its evidence and afterwards in the history of the lock.
 //
 // # StarIntel
 //

@@ -1,7 +1,6 @@
 package valkeystore
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
@@ -47,11 +46,6 @@ func (k keyspace) notices() string { return "{" + k.namespace + "}:notices" }
 // shardOf returns the shard of a lock.
 func shardOf(digest [sha256.Size]byte, shards int) int {
 	return int(binary.BigEndian.Uint64(digest[:8]) % uint64(shards))
-}
-
-// newLeaseID proposes a lease id. The store refuses one that exists.
-func newLeaseID(shard int) string {
-	return fmt.Sprintf("lease_%03x_%s", shard, strings.ToLower(rand.Text()))
 }
 
 // digestText is the form of a digest inside key names.

@@ -36,7 +36,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 				return append(identityArgs(r.Identity),
 					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), millis(ttl), millis(life),
 					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
-					newLeaseID(shard), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
+					newLeaseID(shard, key), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
 					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata)
 			},
 		}, r.Identity)

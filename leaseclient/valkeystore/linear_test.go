@@ -172,7 +172,7 @@ func (f *fixture) history(t *testing.T, lock string, clients []*Store, ops int) 
 // phantom is a lease that nobody ever had.
 func (f *fixture) phantom(id leaseclient.Identity) leaseclient.Lease {
 	return leaseclient.Lease{
-		Identity: id, LockKey: id.LockKey(), LeaseID: newLeaseID(0), Owner: owner("nobody"), Token: 1,
+		Identity: id, LockKey: id.LockKey(), LeaseID: newLeaseID(0, id.LockKey()), Owner: owner("nobody"), Token: 1,
 		ExpiresAt: leaseclient.StoreTime(time.Now().Add(time.Hour).UnixMilli()), ExecutionID: "execution_1", TraceID: "trace_1",
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -25,19 +24,6 @@ func (s *Store) read(ctx context.Context, c call) (*answer, error) {
 	return a, err
 }
 
-// leaseIDPattern is the form of the ids that newLeaseID makes.
-var leaseIDPattern = regexp.MustCompile(`^lease_([0-9a-f]{3})_[a-z0-9]{1,64}$`)
-
-// shardOfLease reads the shard out of a lease id.
-func shardOfLease(id string) (int, bool) {
-	m := leaseIDPattern.FindStringSubmatch(id)
-	if m == nil {
-		return 0, false
-	}
-	n, err := strconv.ParseInt(m[1], 16, 32)
-	return int(n), err == nil
-}
-
 // Inspect implements [leaseclient.Store].
 func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
 	const op = "inspect"
@@ -55,7 +41,7 @@ func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*lea
 			return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: op}
 		}
 		c.shard = shard
-		c.args = func(*layout, int) []string { return []string{"", "", r.LeaseID} }
+		c.args = func(*layout, int) []string { return []string{"", "", r.LeaseID, lockOfLease(r.LeaseID)} }
 	}
 	a, err := s.read(ctx, c)
 	if err != nil {

@@ -52,3 +52,9 @@
   to: ""
   package: fence
   test: TestGatheringGivesEndingsToTheNextCallOfTheJob
+- rule: the history answers only for the very lease id
+  file: leaseclient/valkeystore/scripts/inspect.lua
+  from: 'entry.lease_id == id and '
+  to: ''
+  package: leaseclient/valkeystore
+  test: TestLeaseIsFoundByItsIDWhileTheHistoryHasIt

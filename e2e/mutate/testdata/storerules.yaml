@@ -629,7 +629,7 @@
   package: leaseclient/valkeystore
   test: TestErrorInsideAScriptIsUnknown
 - rule: a lease id begins with its shard
-  file: leaseclient/valkeystore/keys.go
+  file: leaseclient/valkeystore/leaseid.go
   from: '%s", shard, strings.ToLower'
   to: '%s", shard+1, strings.ToLower'
   package: leaseclient/valkeystore

@@ -6,12 +6,15 @@ local id = DIGEST == '' and IDENTITY -- without a lock, a lease id is in the pla
 local no = closed()
 if no then return no end
 
+local has_evidence
 if id then
   hook_find(id)
   local key = PREFIX .. 'lid:' .. id
   if not is(key, 'hash') then return corrupt('evidence: wrong type', id) end
-  if redis.call('EXISTS', key) == 0 then return late() or { 'lease_not_found', text(NOW) } end
-  LOCK_KEY = redis.call('HGET', key, 'lock_key') or ''
+  local named = ARGV[7] -- the lock key that the id names, if it names one
+  has_evidence = redis.call('EXISTS', key) == 1
+  if not has_evidence and named == '' then return late() or { 'lease_not_found', text(NOW) } end
+  LOCK_KEY = has_evidence and (redis.call('HGET', key, 'lock_key') or '') or named
   DIGEST = string.match(LOCK_KEY, '([^:]+)$') or ''
   if LOCK_KEY ~= LOCK_PREFIX .. DIGEST or #DIGEST ~= 43 then return corrupt('evidence: it names no lock', id) end
 end
@@ -27,6 +30,15 @@ no = late()
 if no then return no end
 
 if lease and (not id or lease.lease_id == id) then return with_record({ 'lease_inspected', text(NOW) }, lease) end
+if id and not has_evidence then
+  local found
+  damage = each_ended(fence, function(entry)
+    if entry.lease_id == id and number(entry.ended_at) + HISTORY_MS > NOW then found = entry end
+    return found
+  end)
+  if damage then return corrupt(damage) end
+  return found and with_record({ 'lease_inspected', text(NOW) }, found) or { 'lease_not_found', text(NOW) }
+end
 if id then
   local evidence
   evidence, damage = kept_evidence(id, fence)
