@@ -209,6 +209,14 @@ func (row *bulkRow) take(res docwrite.Result) {
 	}
 }
 
+// result is the reverse of [bulkRow.take].
+func (row *bulkRow) result() docwrite.Result {
+	if row.err != nil {
+		return docwrite.Result{Err: row.err}
+	}
+	return docwrite.Result{Answer: &docwrite.Answer{Status: row.status, Body: row.answer}}
+}
+
 // acceptRows begins the commits of all rows at the gate, with one Begin for each lease, in the
 // order of the request.
 func (h *Handler) acceptRows(r *http.Request, rows []*bulkRow) {
@@ -271,7 +279,7 @@ func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object
 	}
 	if keyed(r) && !docwrite.RefusedWhole(res) {
 		_ = eachRow(fenced(sent), func(row *bulkRow) error {
-			h.writer.KeepAnswer(ctx, &row.write.Write, &docwrite.Answer{Status: row.status, Body: row.answer})
+			h.writer.KeepResult(ctx, &row.write.Write, row.result())
 			return nil
 		})
 	}

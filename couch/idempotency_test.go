@@ -220,3 +220,51 @@ func TestIDsFollowFromTheKeyAndItsScope(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyIsNotUsedUpByARefusalOfTheGate(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ method, path, body string }{
+		"document": {"PUT", "/doc", `{"v":"CONTENT"}`},
+		"bulk":     {"POST", "/_bulk_docs", `{"docs":[{"_id":"doc","v":"CONTENT"}]}`},
+		"stream":   {"PUT", "/doc/a", string(noise(maxInline)) + "CONTENT"},
+	} {
+		s := newSetup(t)
+		send := func(content string) reply {
+			return s.via(c.method, c.path, strings.Replace(c.body, "CONTENT", content, 1), key("k")...)
+		}
+		for _, code := range []leaseclient.Code{leaseclient.CodeLost, leaseclient.CodeRateLimited} {
+			s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error { return &leaseclient.Error{Code: code} }
+			if r := send(string(code)); r.header.Get("Fencerider-Code") != string(code) {
+				t.Fatalf("%s: the gate refuses with %s, and the worker is told %s", name, code, r.body)
+			}
+		}
+		s.gate.Refuse = nil
+		first := send("next")
+		if !strings.Contains(first.body, `"ok":true`) {
+			t.Fatalf("%s: the next holder is told %s", name, first.body)
+		}
+		if again := send("next"); again.body != first.body {
+			t.Errorf("%s: the repetition is told %s, and the first request %s", name, again.body, first.body)
+		}
+		if other := send("lease_lost"); !strings.Contains(other.body, "idempotency_conflict") {
+			t.Errorf("%s: the content that was never stored is told %s", name, other.body)
+		}
+		s.closed()
+	}
+}
+
+func TestKeyIsFreeAfterTheGuardHasRefusedTheLease(t *testing.T) {
+	t.Parallel()
+	d := newDoubtSetup(t, false)
+	var refused atomic.Bool
+	d.before = func(r *http.Request) *http.Response {
+		if r.Method == http.MethodPut && !refused.Swap(true) {
+			return gatewayAnswer(403, `{"error":"forbidden","reason":"lease_lost: the write has arrived too late"}`)
+		}
+		return nil
+	}
+	d.refused(d.via("PUT", "/doc", `{"v":"1"}`, key("k")...), leaseclient.CodeLost)
+	d.must(d.via("PUT", "/doc", `{"v":"2"}`, key("k")...), 201)
+	d.refused(d.via("PUT", "/doc", `{"v":"1"}`, key("k")...), leaseclient.CodeIdempotencyConflict)
+	d.holds("/doc", "2")
+}

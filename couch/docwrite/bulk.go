@@ -121,6 +121,9 @@ func (w *Writer) FinishMany(ctx context.Context, xs []*Write, answers []*Answer)
 
 // Ended returns the result of a write that had ended before this request.
 func (w *Writer) Ended(ctx context.Context, x *Write) Result {
+	if x.key.deferred {
+		return Result{Err: OutcomeUnknown()} // The commit may be that of another request. A repetition finds out.
+	}
 	o, _ := x.Accepted.Prior()
 	return w.ended(ctx, x, o, nil)
 }

@@ -62,6 +62,10 @@
 // commit id. Where no attempt has written anything and none is open, the repetition is a new commit whose
 // id has the number of the attempt. It replaces the barrier of an earlier attempt.
 //
+// A request that the gate refuses leaves its digest behind, and must not keep the key from another
+// request. So where the log has no attempt, the log decides between the two: the key is unbound, and the
+// accepted request binds it. An accepted write that is refused with lease_lost unbinds its key, too.
+//
 // # What goes together
 //
 // Writes of one worker to one database that wait at the same time share requests. Each keeps its

@@ -21,7 +21,7 @@ func (w *Writer) finish(ctx context.Context, x *Write, a *Answer) (*Answer, erro
 	} else if r, ended = w.end(ctx, x, a); !ended {
 		r = w.abandon(ctx, x)[0]
 	}
-	w.KeepAnswer(ctx, x, r.Answer)
+	w.KeepResult(ctx, x, r)
 	return r.Answer, r.Err
 }
 

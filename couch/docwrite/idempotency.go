@@ -42,28 +42,14 @@ func otherRequest() error {
 	}
 }
 
-// bindKey keeps the digest of the request under its key, with the tombstone that a creation replaces.
-func (w *Writer) bindKey(ctx context.Context, x *Write) error {
-	if x.Digest == nil {
-		return nil
-	}
-	digest, err := x.Digest()
-	if err != nil {
-		return err
-	}
-	first, err := w.Memory.KeepMemo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID), digest+" "+x.Plan.Over, keyFor)
-	if first != "" && !strings.HasPrefix(first, digest+" ") {
-		return otherRequest()
-	}
-	return err
-}
-
 // answerMemo returns the name of the memo with the answer to a request.
 func (x *Write) answerMemo(digest string) string { return hashOf(firstAttempt(x.Commit.ID), digest) }
 
-// KeepAnswer keeps CouchDB's verdict on an accepted write for repetitions under the same key. A refusal of
+// KeepResult keeps CouchDB's verdict on an accepted write for repetitions under the same key. A refusal of
 // the lease or the login is not kept, since the repetition may have another one.
-func (w *Writer) KeepAnswer(ctx context.Context, x *Write, a *Answer) {
+func (w *Writer) KeepResult(ctx context.Context, x *Write, r Result) {
+	w.unbindLost(ctx, x, r)
+	a := r.Answer
 	if x.Digest == nil || x.Accepted == nil || a == nil {
 		return
 	}
@@ -95,6 +81,10 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Answer, error) {
 	if err != nil || memo == "" && last == "" {
 		return nil, err
 	}
+	hasMemo := memo != ""
+	if memo == unbound {
+		memo = ""
+	}
 	first, over, _ := strings.Cut(memo, " ")
 	e := x.Effect
 	e.Plan = Plan{Asked: memo != "", Over: over}
@@ -111,12 +101,12 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Answer, error) {
 	case err != nil:
 		return nil, err
 	case memo == "" && last == leaseclient.OutcomeConfirmed:
-		return w.recallReleased(x, f)
+		return w.recallUnbound(ctx, x, f)
 	case memo == "" && last == leaseclient.OutcomeUnknown:
 		return nil, OutcomeUnknown()
 	case memo == "", kept == "" && f.standing != landed && f.standing != unclear && last != leaseclient.OutcomeConfirmed && last != leaseclient.OutcomeUnknown:
 		// The barrier of an earlier attempt has the content that the worker has read.
-		if x.Rev != "" && memo != "" && f.winner.bars(x.Commit.ID) {
+		if x.Rev != "" && hasMemo && f.winner.bars(x.Commit.ID) {
 			x.Rev, x.Winner = f.winner.Rev.String(), f.winner
 		}
 		return nil, nil
@@ -134,7 +124,7 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Answer, error) {
 	return nil, OutcomeUnknown()
 }
 
-// keptAnswer parses the memo of [Writer.KeepAnswer].
+// keptAnswer parses the memo of [Writer.KeepResult].
 func (w *Writer) keptAnswer(x *Write, memo string) (*Answer, error) {
 	number, text, _ := strings.Cut(memo, " ")
 	status, err := strconv.Atoi(number)

@@ -13,6 +13,8 @@ type Memory interface {
 	Memo(ctx context.Context, scope, name string) (string, error)
 	// KeepMemo keeps a text for a time. An earlier text of the name stays and is returned.
 	KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error)
+	// ReplaceMemo is KeepMemo, except that the new text also takes the place of the given old one.
+	ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error)
 	// Outcome is how a commit has ended: unknown while it is open, and empty where there is no record.
 	Outcome(ctx context.Context, lockKey, commitID string) (leaseclient.Outcome, error)
 }

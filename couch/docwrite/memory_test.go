@@ -142,3 +142,23 @@ func TestRepetitionReplacesTheBarrierOfAnEarlierAttempt(t *testing.T) {
 		}
 	})
 }
+
+// TestLogDecidesBetweenTwoRequestsOfOneKey lets both requests reach the gate together.
+func TestLogDecidesBetweenTwoRequestsOfOneKey(t *testing.T) {
+	docs := [2]string{`{"v":"first"}`, `{"v":"second"}`}
+	for winner := range docs {
+		inScene(t, func(t *testing.T, s *scene) {
+			writes := [2]*Write{keyed(docs[0]), keyed(docs[1])}
+			for _, x := range writes {
+				if err := s.writer.Admit(t.Context(), x); err != nil {
+					t.Fatal(err)
+				}
+			}
+			x := writes[winner]
+			s.accepted(x)
+			s.gate.End(x.Accepted, s.settle(x.Accepted))
+			s.expect(keyed(docs[1-winner]), string(leaseclient.CodeIdempotencyConflict))
+			s.expect(keyed(docs[winner]), "Created")
+		})
+	}
+}

@@ -246,6 +246,11 @@ func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep
 	return w.memory.KeepMemo(ctx, scope, name, commitID, keep)
 }
 
+// ReplaceMemo implements [Memory].
+func (w *world) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
+	return w.memory.ReplaceMemo(ctx, scope, name, old, text, keep)
+}
+
 // Outcome implements [Memory].
 func (w *world) Outcome(_ context.Context, _, commitID string) (leaseclient.Outcome, error) {
 	return w.log.ended[commitID], nil

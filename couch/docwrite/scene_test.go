@@ -93,10 +93,18 @@ func (s *scene) Memo(ctx context.Context, scope, name string) (string, error) {
 }
 
 // KeepMemo implements [Memory].
-func (s *scene) KeepMemo(_ context.Context, scope, name, text string, keep time.Duration) (string, error) {
+func (s *scene) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
+	return s.ReplaceMemo(ctx, scope, name, "", text, keep)
+}
+
+// ReplaceMemo implements [Memory].
+func (s *scene) ReplaceMemo(_ context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.memos[[2]string{scope, name}]; time.Now().Before(m.until) {
+		if m.text == old {
+			s.memos[[2]string{scope, name}] = memo{text, time.Now().Add(keep)}
+		}
 		return m.text, nil
 	}
 	s.memos[[2]string{scope, name}] = memo{text, time.Now().Add(keep)}

@@ -50,6 +50,8 @@ type Write struct {
 	Accepted *fence.Accepted
 	// streamed is set where attachments follow the document, so that nobody can repeat the write.
 	streamed bool
+	// key is set where the request has an Idempotency-Key.
+	key keyMemo
 }
 
 // traceID returns the trace of the write.
@@ -217,6 +219,7 @@ func (w *Writer) Accept(ctx context.Context, xs ...*Write) error {
 		}
 		for i, x := range group {
 			x.Accepted = as[i]
+			w.bindAccepted(ctx, x)
 		}
 	}
 	failpoint.Hit("couch.after-begin")

@@ -1,7 +1,6 @@
 package fencetest
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -24,14 +23,21 @@ func (m *Memory) Memo(ctx context.Context, scope, name string) (string, error) {
 }
 
 // KeepMemo keeps a text, unless the name has one. It returns the earlier text.
-func (m *Memory) KeepMemo(_ context.Context, scope, name, text string, _ time.Duration) (string, error) {
+func (m *Memory) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
+	return m.ReplaceMemo(ctx, scope, name, "", text, keep)
+}
+
+// ReplaceMemo keeps a text, unless the name has another one than old. It returns the earlier text.
+func (m *Memory) ReplaceMemo(_ context.Context, scope, name, old, text string, _ time.Duration) (string, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.memos == nil {
 		m.memos = make(map[[2]string]string)
 	}
 	earlier := m.memos[[2]string{scope, name}]
-	m.memos[[2]string{scope, name}] = cmp.Or(earlier, text)
+	if earlier == "" || earlier == old {
+		m.memos[[2]string{scope, name}] = text
+	}
 	return earlier, nil
 }
 

@@ -28,6 +28,11 @@ func (s *Store) Memo(ctx context.Context, scope, name string) (string, error) {
 // It returns that earlier text. In both cases the memo is kept for the given time from this call on,
 // so the call may be repeated. A scope holds 20,000 memos of up to 8 KiB.
 func (s *Store) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
+	return s.ReplaceMemo(ctx, scope, name, "", text, keep)
+}
+
+// ReplaceMemo is [Store.KeepMemo], except that the new text also takes the place of the given old one.
+func (s *Store) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
 	if len(name)+len(text) > maxMemoBytes || keep < time.Millisecond {
 		return "", &leaseclient.InvalidError{Field: "memo", Reason: fmt.Sprintf("must have at most %d bytes, and be kept for 1 ms or more", maxMemoBytes)}
 	}
@@ -35,7 +40,7 @@ func (s *Store) KeepMemo(ctx context.Context, scope, name, text string, keep tim
 	digest := sha256.Sum256([]byte(scope))
 	a, err := s.read(ctx, call{
 		op: "use memo", script: scripts.memo, lockKey: leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(digest[:]), success: "memo",
-		args: func(*layout, int) []string { return []string{name, text, millis(keep), strconv.Itoa(maxMemos)} },
+		args: func(*layout, int) []string { return []string{name, text, millis(keep), strconv.Itoa(maxMemos), old} },
 	})
 	if err != nil {
 		return "", err

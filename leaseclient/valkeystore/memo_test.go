@@ -38,6 +38,18 @@ func TestMemoKeepsItsFirstTextForItsTime(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeInvalid)
 }
 
+func TestMemoIsReplacedOnlyWhereItHasTheOldText(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	for _, step := range []struct{ old, text, was string }{
+		{"none", "first", ""}, {"other", "second", "first"}, {"first", "third", "first"}, {"", "fourth", "third"}, {"", "", "third"},
+	} {
+		if got, err := f.ReplaceMemo(t.Context(), "a", "name", step.old, step.text, time.Hour); err != nil || got != step.was {
+			t.Fatalf("before %q the memo has %q, want %q: %v", step.text, got, step.was, err)
+		}
+	}
+}
+
 func TestOutcomeOfCommitsThatAreOpenEndedOrAbsent(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -606,8 +606,8 @@
   test: TestCreationInDoubtIsNotedBeforeItIsRepeated
 - rule: a verdict is kept before its worker hears it
   file: couch/docwrite/finish.go
-  from: 'w.KeepAnswer(ctx, x, r.Answer)'
-  to: 'go w.KeepAnswer(ctx, x, r.Answer)'
+  from: 'w.KeepResult(ctx, x, r)'
+  to: 'go w.KeepResult(ctx, x, r)'
   package: couch/docwrite
   test: TestVerdictIsKeptBeforeItsWorkerHearsIt
 - rule: a creation is asked about with the login of its worker
@@ -622,3 +622,15 @@
   to: 'ids, nil)'
   package: couch/docwrite
   test: TestWinnerQueriesAreSharedWithinALogin
+- rule: a key for which two requests compete belongs to neither before the log has decided
+  file: couch/docwrite/key.go
+  from: 'w.replaceKey(ctx, x, first, unbound)'
+  to: 'w.replaceKey(ctx, x, first, x.key.text)'
+  package: couch/docwrite
+  test: TestLogDecidesBetweenTwoRequestsOfOneKey
+- rule: the accepted request binds an unbound key
+  file: couch/docwrite/write.go
+  from: 'w.bindAccepted(ctx, x)'
+  to: ''
+  package: couch
+  test: TestKeyIsNotUsedUpByARefusalOfTheGate

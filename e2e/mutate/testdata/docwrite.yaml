@@ -54,7 +54,7 @@
   test: TestKeyBelongsToOneRequestAlsoAfterADeletion
 - rule: a repetition gets the first verdict
   file: couch/docwrite/finish.go
-  from: 'w.KeepAnswer(ctx, x, r.Answer)'
+  from: 'w.KeepResult(ctx, x, r)'
   to: ''
   package: couch
   test: TestKeyRepeatsARefusal

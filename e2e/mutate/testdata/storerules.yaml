@@ -186,7 +186,7 @@
   test: TestScopeKeepsItsLatest20000Memos
 - rule: a memo keeps its first text
   file: leaseclient/valkeystore/scripts/memo.lua
-  from: '(stored or given)'
+  from: '(stored ~= replaced and stored or given)'
   to: 'given'
   package: leaseclient/valkeystore
   test: TestMemoKeepsItsFirstTextForItsTime

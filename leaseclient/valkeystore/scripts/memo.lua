@@ -1,7 +1,8 @@
 #!lua flags=allow-oom
 -- Returns the text of a memo, or an empty one. A text that is given is stored where the memo has
--- none, and the time of the memo begins again. Settlement needs this script on a full server, too.
-local name, given, keep_ms, most = unpack(ARGV, 6, 9)
+-- none or the replaced one, and the time of the memo begins again. Settlement needs this script on a
+-- full server, too.
+local name, given, keep_ms, most, replaced = unpack(ARGV, 6, 10)
 local no = closed()
 if no then return no end
 local memos, order = lock('memo'), lock('memoq')
@@ -10,7 +11,7 @@ local ends, stored = string.match(redis.call('HGET', memos, name) or '', '^(%d+)
 if not ends or tonumber(ends) <= NOW then stored = nil end
 if given ~= '' then
   ends = text(NOW + tonumber(keep_ms))
-  redis.call('HSET', memos, name, ends .. ' ' .. (stored or given))
+  redis.call('HSET', memos, name, ends .. ' ' .. (stored ~= replaced and stored or given))
   redis.call('ZADD', order, ends, name)
   local old = redis.call('ZRANGEBYSCORE', order, '-inf', text(NOW), 'LIMIT', 0, 100)
   if #old == 0 and redis.call('ZCARD', order) > tonumber(most) then old = redis.call('ZRANGE', order, 0, 0) end
