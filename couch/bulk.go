@@ -1,11 +1,13 @@
 package couch
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
 
 	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/couch/jsonedit"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -16,6 +18,8 @@ type bulkRow struct {
 	write *documentWrite
 	// doc is the document that is sent to CouchDB.
 	doc []byte
+	// anonymous is the worker's document where it has no id.
+	anonymous *jsonedit.Object
 	// answer is the row of the answer; nil until the result is known.
 	answer json.RawMessage
 	// status is what CouchDB would answer to the row as a single write; zero without an answer.
@@ -63,9 +67,14 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.fail(w, r, err)
 		return
 	}
+	if req.targets > 1 {
+		// Acquiring the leases had its own time limit. The time limit of the writes begins here.
+		ctx, cancel := context.WithTimeout(req.base, h.timeFor(req.targets))
+		defer cancel()
+		r = r.WithContext(ctx)
+	}
 	h.checkRows(r, req, rows)
-	h.acceptRows(r, rows)
-	if res := h.sendRows(r, req, body, rows); res != nil {
+	if res := h.writeRows(r, req, body, rows); res != nil {
 		h.relay(w, r, res.Status, res.Header, res.Body)
 		return
 	}

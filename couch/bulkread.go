@@ -118,7 +118,7 @@ func (h *Handler) readRow(r *http.Request, req *exchange, v jsonedit.Value, plac
 	}
 	m, found := o.Member("_id")
 	if !found {
-		row.id = repeatableID(r, req.class.Database, strconv.Itoa(place))
+		row.id, row.anonymous = repeatableID(r, req.class.Database, strconv.Itoa(place)), o
 	} else {
 		text, ok := m.Text()
 		if !ok || text == "" {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/starintel/fencerider/couch/docwrite"
@@ -65,12 +64,10 @@ func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) e
 			row.err = h.ask(r, req, row.write, req.class.Database, row.id, doc)
 		}
 	}
-	for _, row := range inOrderOfLocks(fenced(rows)) {
-		row.err = h.choose(r, req, row.write)
-	}
+	h.chooseLeases(r, req, fenced(rows))
 	for _, row := range fenced(rows) {
 		if v := row.write.decision.Verdict; v == policy.Off || v == policy.Pass {
-			row.write = nil
+			row.err = row.unfence()
 			continue
 		}
 		row.err = h.complete(r, req, row.write, row.id, row.doc)
@@ -78,20 +75,18 @@ func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) e
 	return nil
 }
 
-// inOrderOfLocks sorts rows into an order that is the same in every sidecar. Leases are acquired in
-// this order. Otherwise two requests that need the same two leases could each hold one and wait for
-// the other.
-func inOrderOfLocks(rows []*bulkRow) []*bulkRow {
-	keys := make(map[*bulkRow]string)
-	for _, row := range rows {
-		if row.write.decision.OnWrite {
-			keys[row] = row.write.decision.Identity.Canonical()
-		}
+// unfence lets a row go without a lease. A document without an id gets the one that the policy has judged,
+// which is also the one by which its row of the answer is found.
+func (row *bulkRow) unfence() error {
+	row.write = nil
+	if row.anonymous == nil {
+		return nil
 	}
-	if len(keys) > 1 {
-		slices.SortStableFunc(rows, func(a, b *bulkRow) int { return strings.Compare(keys[a], keys[b]) })
+	var err error
+	if row.doc, err = row.anonymous.With(jsonedit.Member{Name: "_id", Value: jsonedit.Quote(row.id)}); err != nil {
+		return badRequest("invalid UTF-8 JSON")
 	}
-	return rows
+	return nil
 }
 
 // fetchWinners reads the winners of rows, many with one request, and one by one where CouchDB's
@@ -125,8 +120,8 @@ func (h *Handler) fetchWinners(r *http.Request, req *exchange, rows []*bulkRow) 
 	})
 }
 
-// eachRow calls f for every row, a few at a time, and returns the first error.
-func eachRow(rows []*bulkRow, f func(*bulkRow) error) error {
+// eachRow calls f for every row or group of rows, a few at a time, and returns the first error.
+func eachRow[Row *bulkRow | []*bulkRow](rows []Row, f func(Row) error) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var first error
@@ -217,33 +212,6 @@ func (row *bulkRow) result() docwrite.Result {
 	return docwrite.Result{Answer: &docwrite.Answer{Status: row.status, Body: row.answer}}
 }
 
-// acceptRows begins the commits of all rows at the gate, with one Begin for each lease, in the
-// order of the request.
-func (h *Handler) acceptRows(r *http.Request, rows []*bulkRow) {
-	var order []leaseclient.Ref
-	byRef := make(map[leaseclient.Ref][]*bulkRow)
-	for _, row := range fenced(rows) {
-		if row.done() {
-			continue
-		}
-		if _, ok := byRef[row.write.Ref]; !ok {
-			order = append(order, row.write.Ref)
-		}
-		byRef[row.write.Ref] = append(byRef[row.write.Ref], row)
-	}
-	for _, ref := range order {
-		group := byRef[ref]
-		err := h.writer.Accept(r.Context(), writesOf(group)...)
-		for _, row := range group {
-			if row.write.Accepted == nil {
-				row.err = err
-			} else if _, ended := row.write.Accepted.Prior(); ended {
-				row.take(h.writer.Ended(r.Context(), &row.write.Write))
-			}
-		}
-	}
-}
-
 // writesOf returns the writes of rows.
 func writesOf(rows []*bulkRow) []*docwrite.Write {
 	out := make([]*docwrite.Write, len(rows))
@@ -253,13 +221,9 @@ func writesOf(rows []*bulkRow) []*docwrite.Write {
 	return out
 }
 
-// sendRows sends the rows that have no result yet with one request, and sets their results. It returns
-// CouchDB's answer where that answer refuses the whole request and no row is stored.
-func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object, rows []*bulkRow) *docwrite.Answer {
-	sent := slices.DeleteFunc(slices.Clone(rows), (*bulkRow).done)
-	if len(sent) == 0 {
-		return nil
-	}
+// sendRows sends rows with one request, and sets their results. It returns CouchDB's answer where that
+// answer refuses the whole request.
+func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object, sent []*bulkRow) *docwrite.Answer {
 	docs, ids := make([][]byte, len(sent)), make([]string, len(sent))
 	for i, row := range sent {
 		docs[i], ids[i] = row.doc, row.id
@@ -274,10 +238,10 @@ func (h *Handler) sendRows(r *http.Request, req *exchange, body *jsonedit.Object
 	defer cancel()
 	res := h.up.PostMany(ctx, req.class.Database, writeHeaders(r.Header, "application/json"), writesOf(fenced(sent)), bulkRequest(body, docs))
 	h.takeAnswers(r, sent, docwrite.RowAnswers(res, ids))
-	if docwrite.RefusedWhole(res) && !slices.ContainsFunc(rows, (*bulkRow).mayBeStored) {
+	if docwrite.RefusedWhole(res) {
 		return res
 	}
-	if keyed(r) && !docwrite.RefusedWhole(res) {
+	if keyed(r) {
 		_ = eachRow(fenced(sent), func(row *bulkRow) error {
 			h.writer.KeepResult(ctx, &row.write.Write, row.result())
 			return nil

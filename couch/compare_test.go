@@ -7,13 +7,14 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 )
 
 var (
-	compareRuns = flag.Uint64("compare.runs", uint64(len(ordinaryRules)), "seeded sequences that are sent directly and through the sidecar")
+	compareRuns = flag.Uint64("compare.runs", uint64(len(ordinaryRules)), "seeded sequences of the first layout; each other one has half as many")
 	compareSeed = flag.Uint64("compare.seed", 0, "the seed of the first sequence")
 )
 
@@ -28,7 +29,47 @@ var ordinaryRules = []string{
 	`if (n.odd) throw (o ? new Error('odd') : 'odd'); if (n._deleted && o && o.owner === 'b') throw {forbidden: 'it stays'};`,
 }
 
+// layout is a kind of database, and how a policy fences it.
+type layout struct {
+	name string
+	// rules is the section couch of the policy; empty for one lease and no policy.
+	rules       string
+	partitioned bool
+}
+
+// Rules of a policy: one that gives each document a lease of its own, and one that fences only some documents.
+const (
+	ownTargets    = `{database: "*", identity: {target_id: "{any:doc._id}"}, acquire: on_write}`
+	someDocuments = `{database: "*", documents: "*a", identity: {target_id: x}}, {database: "*", documents: "*d", identity: {target_id: x}}`
+)
+
+// layouts are compared one by one.
+var layouts = []layout{
+	{name: "whole"},
+	{name: "in part", rules: `{unmatched: pass, rules: [` + someDocuments + `]}`},
+	{name: "many targets", rules: `{rules: [` + ownTargets + `]}`},
+	{name: "partitioned", partitioned: true},
+	{name: "partitioned in part by many targets", partitioned: true,
+		rules: `{rules: [{database: "*", documents: "*b", fence: off}, ` + ownTargets + `]}`},
+}
+
+// setup returns a handler in front of a database of this layout.
+func (l layout) setup(t *testing.T) *setup {
+	t.Helper()
+	s := newSetup(t, func(o *Options) { o.Pool = &testPool{} })
+	if l.rules != "" {
+		s.fences(l.rules)
+	}
+	if l.partitioned {
+		s.must(s.do("DELETE", s.direct+"/"+s.db, "", nil), 200)
+		s.must(s.do("PUT", s.direct+"/"+s.db+"?q=1&partitioned=true", "", nil), 201)
+	}
+	return s
+}
+
 var (
+	// madeID matches an id that CouchDB or the sidecar has chosen.
+	madeID = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
 	// madeHash matches the hash of a revision that CouchDB has made. The stamp changes it (difference 02).
 	madeHash = regexp.MustCompile(`-[0-9a-f]{32}`)
 	// stampMember matches the stamp, which is never the first member.
@@ -39,9 +80,12 @@ var (
 // numbers, and take revisions from their own database.
 type sequence struct {
 	*setup
-	base string
-	rng  *rand.Rand
-	n    int
+	partitioned bool
+	// faulty is set when the request that is being made has a fault.
+	faulty bool
+	base   string
+	rng    *rand.Rand
+	n      int
 	// since is the position in the feed, and docs has the last row of each document.
 	since string
 	docs  map[string]feedDoc
@@ -59,7 +103,34 @@ type feedDoc struct {
 
 func (s *sequence) pick(of ...string) string { return of[s.rng.IntN(len(of))] }
 
-func (s *sequence) id() string { return s.pick("a", "b", "c") }
+func (s *sequence) id() string { return s.inPartition(s.pick("a", "b", "c")) }
+
+// mayFail reports whether the request may get one more fault. In a partitioned database a second one is difference 11.
+func (s *sequence) mayFail() bool {
+	may := !s.partitioned || !s.faulty
+	s.faulty = true
+	return may
+}
+
+// inPartition returns the id for a name. In a partitioned database some ids are illegal.
+func (s *sequence) inPartition(name string) string {
+	if !s.partitioned {
+		return name
+	}
+	if s.rng.IntN(10) == 0 && s.mayFail() {
+		return s.pick("", ":", "p:_") + name
+	}
+	return "p:" + name
+}
+
+// posted returns a body for a POST, which may leave the id to the server.
+func (s *sequence) posted(id string) string {
+	if s.rng.IntN(6) == 0 && s.mayFail() {
+		s.n++
+		return fmt.Sprintf(`{"n":%d,"owner":%q}`, s.n, s.pick("a", "a", "b"))
+	}
+	return s.document(id)
+}
 
 // rev returns the revision for a write: mostly the right one, else none, an old one, or a loser for a
 // deletion. The other revisions are differences 03 and 05.
@@ -95,27 +166,36 @@ func (s *sequence) document(id string) string {
 	}
 	s.n++
 	more := s.pick("", "", "", "", "", "", `,"odd":true`, `,"odd":true`, `,"_attachments":{"x":{"content_type":"image/png","data":"eA=="}}`, `,"_unknown":1`)
+	if strings.Contains(more, "_unknown") && !s.mayFail() {
+		more = ""
+	}
 	return doc + fmt.Sprintf(`,"n":%d,"owner":%q%s}`, s.n, s.pick("a", "a", "b"), more)
 }
 
 // request returns the next request.
 func (s *sequence) request() (method, path, body string, header map[string]string) {
+	s.faulty = false
 	id := s.id()
 	switch n := s.rng.IntN(20); {
 	case n < 5:
 		return "PUT", "/" + id, s.document(id), nil
 	case n < 7:
-		return "POST", "", s.document(id), nil
+		return "POST", "", s.posted(id), nil
 	case n < 11:
 		return "DELETE", "/" + id + s.query(id, true), "", nil
 	case n < 14:
 		option := s.pick("", "", "", "", `"new_edits":true,`, `"all_or_nothing":true,`)
-		return "POST", "/_bulk_docs", `{` + option + `"docs":[` + s.document(id) + "," + s.document(s.pick("d", "e", id)) + `]}`, nil
+		if strings.Contains(option, "all_or_nothing") && !s.mayFail() {
+			option = ""
+		}
+		docs := []string{s.posted(id), s.posted(s.pick(s.inPartition("d"), s.inPartition("e"), id)), s.posted(s.inPartition("f"))}
+		return "POST", "/_bulk_docs", `{` + option + `"docs":[` + strings.Join(docs, ",") + `]}`, nil
 	case n < 16:
 		return "PUT", "/" + id + "/" + s.pick("x", "y") + s.query(id, false), s.pick("some", "bytes"), map[string]string{"Content-Type": "image/png"}
 	case n < 17:
 		return "DELETE", "/" + id + "/x" + s.query(id, false), "", nil
 	case n < 18 && s.docs[id].Attachments == nil: // Copied attachments are difference 10.
+		s.faulty = true // A copy to an illegal id is difference 11.
 		to := s.id()
 		return "COPY", "/" + id, "", map[string]string{"Destination": to + s.query(to, false)}
 	}
@@ -147,6 +227,7 @@ func (s *sequence) feed() string {
 	}
 	s.since = feed.Last
 	text, _, _ := strings.Cut(feed.Last, "-")
+	var rows []string
 	for _, row := range feed.Results {
 		var d feedDoc
 		if err := json.Unmarshal(row.Doc, &d); err != nil {
@@ -156,9 +237,16 @@ func (s *sequence) feed() string {
 			s.old[row.ID] = was.Rev
 		}
 		s.docs[row.ID] = d
-		text += fmt.Sprintf("\n%s %s", row.Changes, row.Doc)
+		rows = append(rows, fmt.Sprintf("\n%s %s", row.Changes, row.Doc))
 	}
-	return text
+	// The changes of one request are in the order of their ids, and some ids are random.
+	slices.SortFunc(rows, func(a, b string) int { return strings.Compare(withoutChance(a), withoutChance(b)) })
+	return text + strings.Join(rows, "")
+}
+
+// withoutChance removes from a text what differs by chance or by the stamp.
+func withoutChance(text string) string {
+	return madeID.ReplaceAllString(madeHash.ReplaceAllString(stampMember.ReplaceAllString(text, ""), "-"), "ID")
 }
 
 // step sends the next request, and returns it with its answer and its changes.
@@ -175,34 +263,44 @@ func (s *sequence) step() string {
 	}
 	text := fmt.Sprintf("%s %s %v %s\n%d %s %s %sfeed %s", method, path, header, body,
 		r.code, r.header.Get("Etag"), strings.TrimPrefix(r.header.Get("Location"), s.base), r.body, feed)
-	return madeHash.ReplaceAllString(stampMember.ReplaceAllString(text, ""), "-")
+	return withoutChance(text)
 }
 
 // TestSequencesAreAlikeDirectlyAndThroughTheSidecar compares answers, documents and feed after every request.
 func TestSequencesAreAlikeDirectlyAndThroughTheSidecar(t *testing.T) {
 	t.Parallel()
-	for seed := *compareSeed; seed < *compareSeed+*compareRuns; seed++ {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			t.Parallel()
-			var sides [2]*sequence
-			for i := range sides {
-				s := newSetup(t)
-				if rule := ordinaryRules[seed%uint64(len(ordinaryRules))]; rule != "" {
-					s.validates("function (n, o) { " + rule + " }")
-				}
-				sides[i] = &sequence{
-					setup: s, base: []string{s.direct, s.url}[i] + "/" + s.db, rng: rand.New(rand.NewPCG(seed, 1)),
-					since: "0", docs: map[string]feedDoc{}, old: map[string]string{},
-				}
+	for i, l := range layouts {
+		for seed := *compareSeed; seed < *compareSeed+*compareRuns; seed++ {
+			if i > 0 && seed%2 != uint64(i)%2 {
+				continue
 			}
-			for n := range compareSteps {
-				if direct, through := sides[0].step(), sides[1].step(); direct != through {
-					t.Fatalf("request %d, directly:\n%s\nthrough the sidecar:\n%s", n, direct, through)
-				}
-			}
-			sides[1].closed()
-		})
+			t.Run(fmt.Sprint(l.name, " seed ", seed), func(t *testing.T) {
+				t.Parallel()
+				compare(t, l, seed)
+			})
+		}
 	}
+}
+
+// compare sends one sequence both ways.
+func compare(t *testing.T, l layout, seed uint64) {
+	var sides [2]*sequence
+	for i := range sides {
+		s := l.setup(t)
+		if rule := ordinaryRules[seed%uint64(len(ordinaryRules))]; rule != "" {
+			s.validates("function (n, o) { " + rule + " }")
+		}
+		sides[i] = &sequence{
+			setup: s, partitioned: l.partitioned, base: []string{s.direct, s.url}[i] + "/" + s.db, rng: rand.New(rand.NewPCG(seed, uint64(len(l.name)))),
+			since: "0", docs: map[string]feedDoc{}, old: map[string]string{},
+		}
+	}
+	for n := range compareSteps {
+		if direct, through := sides[0].step(), sides[1].step(); direct != through {
+			t.Fatalf("request %d, directly:\n%s\nthrough the sidecar:\n%s", n, direct, through)
+		}
+	}
+	sides[1].closed()
 }
 
 // validates gives the database a validation function.

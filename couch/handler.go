@@ -182,6 +182,8 @@ type exchange struct {
 	// handles release the leases that the pool holds for this request. They are called when the
 	// request has been answered.
 	handles []func()
+	// targets counts the leases that a _bulk_docs needs from the pool.
+	targets int
 	// login has the worker's credentials, and header the headers for CouchDB. All writes of the
 	// request share them, and no write changes them.
 	login, header http.Header

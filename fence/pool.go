@@ -68,11 +68,16 @@ const (
 	LingerNone
 )
 
+// Acquires reports whether a write gets its lease from the pool.
+func Acquires(pool LeasePool, d policy.Decision, named string) bool {
+	return pool != nil && d.OnWrite && d.Verdict == policy.Fenced && named == ""
+}
+
 // ChooseOrAcquire is [Choose], except that a write whose rule says so gets its lease
 // from the pool when the worker names none. The returned function ends the use of the
 // lease; it is called when the write has been answered, and it is never nil.
 func ChooseOrAcquire(ctx context.Context, l Leases, pool LeasePool, d policy.Decision, named string, noWait bool) (leaseclient.Ref, func(), error) {
-	if pool == nil || !d.OnWrite || d.Verdict != policy.Fenced || named != "" {
+	if !Acquires(pool, d, named) {
 		ref, err := Choose(l, d, named)
 		return ref, func() {}, err
 	}

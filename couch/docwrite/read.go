@@ -1,6 +1,7 @@
 package docwrite
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -147,6 +148,10 @@ func (c *Client) leafRevisions(ctx context.Context, database string, ids []strin
 	res, err := c.Query(ctx, t, login, body)
 	if err != nil {
 		return nil, err
+	}
+	if res.Status == http.StatusBadRequest && bytes.Contains(res.Body, []byte(`"error":"illegal_`)) {
+		// A partitioned database refuses an id. _all_docs would say so in the middle of its list.
+		return nil, (*AnswerError)(res)
 	}
 	if res.Status != http.StatusOK || !strings.HasPrefix(res.Header.Get("Server"), "CouchDB/") {
 		return nil, nil

@@ -634,3 +634,15 @@
   to: ''
   package: couch
   test: TestKeyIsNotUsedUpByARefusalOfTheGate
+- rule: a bulk waits for a lease only without the leases behind it
+  file: couch/bulkleases.go
+  from: 't.release(fence.LingerNone)'
+  to: '_ = t'
+  package: couch
+  test: TestBulkWaitsForATargetOnlyWithTheLeasesBeforeIt
+- rule: accepted rows do not wait for a blocked lock
+  file: couch/bulksend.go
+  from: 'Accepted.Remaining() / 2'
+  to: 'Accepted.Remaining() * 2'
+  package: couch
+  test: TestBulkSendsItsAcceptedRowsWhileAnotherLockIsBlocked

@@ -1,0 +1,94 @@
+package couch
+
+import (
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/couch/jsonedit"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// writeRows has the gate accept the rows that have no result yet, and sends them. They go in one request,
+// unless accepting all of them takes too long: an accepted row must be sent within the arrival bound. It
+// returns CouchDB's answer where that answer refuses a whole request and no row is stored.
+func (h *Handler) writeRows(r *http.Request, req *exchange, body *jsonedit.Object, rows []*bulkRow) *docwrite.Answer {
+	ready := make(map[*bulkRow]bool)
+	var groups [][]*bulkRow
+	places := make(map[leaseclient.Ref]int)
+	for _, row := range rows {
+		switch {
+		case row.done():
+		case row.write == nil:
+			ready[row] = true
+		default:
+			if _, known := places[row.write.Ref]; !known {
+				places[row.write.Ref], groups = len(groups), append(groups, nil)
+			}
+			groups[places[row.write.Ref]] = append(groups[places[row.write.Ref]], row)
+		}
+	}
+	var wg sync.WaitGroup
+	accepted := make(chan []*bulkRow)
+	wg.Go(func() {
+		defer close(accepted)
+		_ = eachRow(groups, func(group []*bulkRow) error {
+			accepted <- h.acceptRows(r, group)
+			return nil
+		})
+	})
+	refusals := make(chan *docwrite.Answer, len(groups)+1)
+	for more := true; more; clear(ready) {
+		more = collect(accepted, ready)
+		if sent := slices.DeleteFunc(slices.Clone(rows), func(row *bulkRow) bool { return !ready[row] }); len(sent) > 0 {
+			wg.Go(func() {
+				if res := h.sendRows(r, req, body, sent); res != nil {
+					refusals <- res
+				}
+			})
+		}
+	}
+	wg.Wait()
+	if len(refusals) == 0 || slices.ContainsFunc(rows, (*bulkRow).mayBeStored) {
+		return nil
+	}
+	return <-refusals
+}
+
+// collect adds accepted rows to a set until half of the time to send the first of them has passed. It
+// reports whether more rows can follow.
+func collect(accepted <-chan []*bulkRow, ready map[*bulkRow]bool) bool {
+	var due <-chan time.Time
+	for {
+		select {
+		case <-due:
+			return true
+		case group, more := <-accepted:
+			if !more {
+				return false
+			}
+			for _, row := range group {
+				ready[row] = true
+			}
+			if due == nil && len(group) > 0 {
+				due = time.After(group[0].write.Accepted.Remaining() / 2)
+			}
+		}
+	}
+}
+
+// acceptRows begins the commits of rows of one lease at the gate, in the order of the request. It returns
+// the rows that are to be sent.
+func (h *Handler) acceptRows(r *http.Request, group []*bulkRow) []*bulkRow {
+	err := h.writer.Accept(r.Context(), writesOf(group)...)
+	for _, row := range group {
+		if row.write.Accepted == nil {
+			row.err = err
+		} else if _, ended := row.write.Accepted.Prior(); ended {
+			row.take(h.writer.Ended(r.Context(), &row.write.Write))
+		}
+	}
+	return slices.DeleteFunc(group, (*bulkRow).done)
+}
