@@ -44,8 +44,8 @@ type ParseError struct {
 // Error joins the problems.
 func (e *ParseError) Error() string { return strings.Join(e.Problems, "\n") }
 
-// notYAML says what is wrong with a file that is no YAML.
-func notYAML(file string, err error) string {
+// NotYAML says what is wrong with a file that is no YAML.
+func NotYAML(file string, err error) string {
 	text := strings.TrimPrefix(err.Error(), "yaml: ")
 	switch {
 	case errors.Is(err, io.EOF):
@@ -74,7 +74,7 @@ func Parse(data []byte, o ParseOptions) (*Policy, error) {
 	dec := yaml.NewDecoder(strings.NewReader(string(data)))
 	var doc, more yaml.Node
 	if err := dec.Decode(&doc); err != nil {
-		return nil, &ParseError{Problems: []string{"not a YAML document: " + notYAML(string(data), err)}}
+		return nil, &ParseError{Problems: []string{"not a YAML document: " + NotYAML(string(data), err)}}
 	}
 	p := &parser{policy: &Policy{classes: o.Classes, sum: sha256.Sum256(data)}, version: o.version, lenient: o.Lenient}
 	if len(p.policy.classes) == 0 {

@@ -92,7 +92,7 @@ func Parse(data []byte) (*Workers, error) {
 	dec := yaml.NewDecoder(bytes.NewReader(data))
 	dec.KnownFields(true)
 	if err := dec.Decode(&f); err != nil {
-		return nil, fmt.Errorf("not a file of workers: %w", err)
+		return nil, explain(data, err)
 	}
 	if err := dec.Decode(&struct{}{}); !errors.Is(err, io.EOF) {
 		return nil, errors.New("has something behind its first document")
@@ -110,11 +110,11 @@ func Parse(data []byte) (*Workers, error) {
 	for i, l := range f.Workers {
 		w, err := l.worker()
 		if err != nil {
-			return nil, fmt.Errorf("workers[%d]: %w", i, err)
+			return nil, fmt.Errorf("%s: %w", placeOf(data, i), err)
 		}
 		key := fmt.Sprintf("%d %x", w.uid, w.token)
 		if seen[w.Name] || seen[key] {
-			return nil, fmt.Errorf("workers[%d]: %s has the name, or the uid and token, of one before it", i, w.Name)
+			return nil, fmt.Errorf("%s: %s has the name, or the uid and token, of one before it", placeOf(data, i), w.Name)
 		}
 		seen[w.Name], seen[key] = true, true
 		out.list = append(out.list, w)
@@ -177,7 +177,7 @@ func (l line) worker() (*Worker, error) {
 			s[k] = g
 		}
 		for name := range m {
-			return nil, fmt.Errorf("leases[%d]: unknown component %.64q; known are %v", i, name, components)
+			return nil, fmt.Errorf("leases[%d]: %s", i, unknownKey(name, components[:]))
 		}
 		if usable {
 			w.scopes = append(w.scopes, s)

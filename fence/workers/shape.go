@@ -1,0 +1,129 @@
+package workers
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// maxProblems bounds how many problems are told at once.
+const maxProblems = 20
+
+// shape finds the places where a file does not have the form of [file]. It only explains: the decoder decides which
+// files are valid, and its errors name types of Go.
+type shape struct{ problems []string }
+
+// explain returns what is wrong with a file that the decoder has refused.
+func explain(data []byte, refusal error) error {
+	var doc yaml.Node
+	if yaml.Unmarshal(data, &doc) == nil && len(doc.Content) > 0 {
+		var s shape
+		if s.file(doc.Content[0]); len(s.problems) > 0 {
+			return errors.New(strings.Join(s.problems, "\n"))
+		}
+	}
+	return errors.New("not a YAML document: " + policy.NotYAML(string(data), refusal))
+}
+
+func (s *shape) problem(n *yaml.Node, at, text string) {
+	if at != "" {
+		text = at + ": " + text
+	}
+	if len(s.problems) < maxProblems {
+		s.problems = append(s.problems, fmt.Sprintf("line %d: %s", n.Line, text))
+	}
+}
+
+func (s *shape) file(n *yaml.Node) {
+	fields := s.mapping(n, "", "version", "workers")
+	s.number(fields["version"], "version")
+	for i, worker := range s.list(fields["workers"], "workers") {
+		at := fmt.Sprintf("workers[%d]", i)
+		fields := s.mapping(worker, at, "name", "uid", "token_sha256", "leases")
+		s.text(fields["name"], at+".name")
+		s.number(fields["uid"], at+".uid")
+		s.text(fields["token_sha256"], at+".token_sha256")
+		for k, lease := range s.list(fields["leases"], at+".leases") {
+			at := fmt.Sprintf("%s.leases[%d]", at, k)
+			patterns := s.mapping(lease, at, components[:]...)
+			for _, name := range components {
+				s.text(patterns[name], at+"."+name)
+			}
+		}
+	}
+}
+
+// written reports whether a node has a value at this place. The value of an alias is judged at its anchor.
+func written(n *yaml.Node) bool { return n != nil && n.Kind != yaml.AliasNode && n.Tag != "!!null" }
+
+// mapping returns the values of a mapping with a closed set of keys.
+func (s *shape) mapping(n *yaml.Node, at string, known ...string) map[string]*yaml.Node {
+	if !written(n) {
+		return nil
+	}
+	if n.Kind != yaml.MappingNode {
+		s.problem(n, at, "must be a mapping of "+strings.Join(known, ", "))
+		return nil
+	}
+	values := map[string]*yaml.Node{}
+	for pair := range slices.Chunk(n.Content, 2) {
+		switch key := pair[0]; {
+		case key.Tag == "!!merge":
+		case !slices.Contains(known, key.Value):
+			s.problem(key, at, unknownKey(key.Value, known))
+		case values[key.Value] != nil:
+			s.problem(key, at, fmt.Sprintf("key %q is there twice", key.Value))
+		default:
+			values[key.Value] = pair[1]
+		}
+	}
+	return values
+}
+
+// unknownKey describes a key that a mapping must not have.
+func unknownKey(key string, known []string) string {
+	key = key[:min(len(key), 64)]
+	hint := ""
+	if near := policy.Nearest(key, known); near != "" {
+		hint = fmt.Sprintf(", did you mean %q", near)
+	}
+	return fmt.Sprintf("unknown key %q%s; known are %s", key, hint, strings.Join(known, ", "))
+}
+
+func (s *shape) list(n *yaml.Node, at string) []*yaml.Node {
+	if !written(n) {
+		return nil
+	}
+	if n.Kind != yaml.SequenceNode {
+		s.problem(n, at, "must be a list")
+		return nil
+	}
+	return n.Content
+}
+
+func (s *shape) text(n *yaml.Node, at string) {
+	if written(n) && n.Kind != yaml.ScalarNode {
+		s.problem(n, at, "must be a text; a value that begins with { or [ needs quotes")
+	}
+}
+
+func (s *shape) number(n *yaml.Node, at string) {
+	if written(n) && n.Decode(new(int)) != nil {
+		s.problem(n, at, "must be a number, without quotes")
+	}
+}
+
+// placeOf names a worker of a file that has the right form, with its line.
+func placeOf(data []byte, index int) string {
+	at := fmt.Sprintf("workers[%d]", index)
+	var lines struct{ Workers []yaml.Node }
+	if yaml.Unmarshal(data, &lines) != nil || index >= len(lines.Workers) {
+		return at
+	}
+	return fmt.Sprintf("line %d: %s", lines.Workers[index].Line, at)
+}
