@@ -66,7 +66,7 @@ type Options struct {
 	// of their own.
 	Login *login.Login
 	// Reserved are databases of the sidecar's own, where no worker writes
-	// anything, whatever the policy says. Empty names are ignored.
+	// anything, whatever the policy says, and none reads with the sidecar's login. Empty names are ignored.
 	Reserved []string
 	// MaxBody bounds the body of a fenced write, in bytes, after
 	// decompression; 8 MiB.
@@ -242,6 +242,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := &exchange{method: request.EffectiveMethod(r), target: t, address: addressOf(r), policy: h.opts.Policy(), leases: leases, observer: h.opts.Observe}
 	req.class = request.Classify(req.method, t)
 	fenced, err := route(req.class, req.policy, h.opts.Reserved)
+	err = cmp.Or(err, h.readsReserved(req.class.Database))
 	own := req.class.Database != "" && slices.Contains(h.opts.Reserved, req.class.Database)
 	observed := err != nil && h.opts.Observe != nil && !own
 	if err == nil || observed {

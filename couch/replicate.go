@@ -33,14 +33,14 @@ func (h *Handler) replicates(r *http.Request, req *exchange) error {
 	}{io.MultiReader(bytes.NewReader(rec.read.Bytes()), r.Body), r.Body}
 	// json.Valid also bounds the depth of the nesting.
 	if json.Valid(body) && h.intoReserved(json.NewDecoder(bytes.NewReader(body)), false) {
-		return unsupported("this replication writes to a database that is the sidecar's own")
+		return unsupported("this replication uses a database that is the sidecar's own")
 	}
 	return nil
 }
 
-// intoReserved looks for a reserved database among the targets of replications. A target can be a
-// name, a URL or an object with a URL, and replications can be nested in documents. Where a name is
-// there twice, intoReserved reads both members, since CouchDB may use either.
+// intoReserved looks for a reserved database among the targets of replications, and with the sidecar's login among
+// their sources. A target can be a name, a URL or an object with a URL, and replications can be nested in documents.
+// Where a name is there twice, intoReserved reads both members, since CouchDB may use either.
 func (h *Handler) intoReserved(d *json.Decoder, target bool) bool {
 	found := false
 	switch t, _ := d.Token(); t := t.(type) {
@@ -52,7 +52,7 @@ func (h *Handler) intoReserved(d *json.Decoder, target bool) bool {
 			inside := target
 			if t == '{' {
 				key, _ := d.Token()
-				inside = target && key == "url" || key == "target"
+				inside = target && key == "url" || key == "target" || key == "source" && h.opts.Login != nil
 			}
 			found = h.intoReserved(d, inside) || found
 		}

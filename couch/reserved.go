@@ -1,0 +1,16 @@
+package couch
+
+import (
+	"slices"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// readsReserved refuses a read of a database of the sidecar itself with the sidecar's login. These databases hold the
+// targets and lease ids of all tenants. A worker that logs in itself reads what CouchDB permits its user.
+func (h *Handler) readsReserved(database string) error {
+	if h.opts.Login == nil || database == "" || !slices.Contains(h.opts.Reserved, database) {
+		return nil
+	}
+	return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "classify", Detail: "this database is the sidecar's own"}
+}
