@@ -20,6 +20,7 @@ contents:
   # Not in /usr/share/doc, which small images leave out.
   - {src: share, dst: /usr/share/fencerider, type: tree}
   - {src: share/LICENSE, dst: /usr/share/doc/fencerider/copyright, packager: deb}
+  - {src: share/THIRD-PARTY-NOTICES, dst: /usr/share/doc/fencerider/THIRD-PARTY-NOTICES}
   - {src: share/deploy/systemd/fencerider@.service, dst: /usr/lib/systemd/system/fencerider@.service}
   - {dst: /etc/fencerider, type: dir}
   - {src: man/man1/*, dst: /usr/share/man/man1/}

@@ -79,6 +79,7 @@ case $version in '' | '(devel)' | *+dirty) die "the binary has no version: '$ver
 
 mkdir "$work/out"
 deploy/release-files.sh "$work/files" "$native" "$version"
+deploy/notices.sh >"$work/files/THIRD-PARTY-NOTICES"
 archive "$work/files/deploy/helm" fencerider >"$work/out/fencerider-$version-chart.tgz"
 for arch in amd64 arm64; do
   name=fencerider-$version-linux-$arch
