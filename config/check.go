@@ -12,6 +12,12 @@ import (
 	"time"
 )
 
+// schemes has the schemes of each setting that is an address.
+var schemes = map[string][]string{
+	"VALKEY_URL": {"valkey", "valkeys", "redis", "rediss", "unix"}, "COUCHDB_URL": {"http", "https"}, "AMQP_URL": {"amqp", "amqps"},
+	"API_URL": {"http", "https"}, "REGISTRY_URL": {"http", "https"}, "OTLP_ENDPOINT": {"http", "https"},
+}
+
 // check judges ranges and contradictions.
 func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	v := reflect.ValueOf(*c)
@@ -46,18 +52,14 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	if whole && c.CouchDBURL.u == nil && c.AMQPURL.u == nil {
 		bad(p+"COUCHDB_URL", "is not set, and %sAMQP_URL is not either: there is nothing to stand in front of", p)
 	}
-	for name, u := range map[string]struct {
-		u       URL
-		schemes []string
-	}{
-		"VALKEY_URL": {c.ValkeyURL, []string{"valkey", "valkeys", "redis", "rediss", "unix"}}, "COUCHDB_URL": {c.CouchDBURL, []string{"http", "https"}}, "AMQP_URL": {c.AMQPURL, []string{"amqp", "amqps"}},
-		"API_URL": {c.APIURL, []string{"http", "https"}}, "REGISTRY_URL": {c.RegistryURL, []string{"http", "https"}},
-		"OTLP_ENDPOINT": {c.OTLPEndpoint, []string{"http", "https"}},
+	for name, u := range map[string]URL{
+		"VALKEY_URL": c.ValkeyURL, "COUCHDB_URL": c.CouchDBURL, "AMQP_URL": c.AMQPURL,
+		"API_URL": c.APIURL, "REGISTRY_URL": c.RegistryURL, "OTLP_ENDPOINT": c.OTLPEndpoint,
 	} {
-		if u.u.u != nil && !slices.Contains(u.schemes, u.u.u.Scheme) {
-			bad(p+name, "has the scheme %q; known are %s", u.u.u.Scheme, strings.Join(u.schemes, ", "))
+		if u.u != nil && !slices.Contains(schemes[name], u.u.Scheme) {
+			bad(p+name, "has the scheme %q; known are %s", u.u.Scheme, strings.Join(schemes[name], ", "))
 		}
-		checkOptions(name, u.u.u, bad)
+		checkOptions(name, u.u, bad)
 	}
 	if c.WorkersFile != "" && c.WorkerPassword.Reveal() != "" {
 		bad(p+"WORKERS_FILE", "is set, and %sWORKER_PASSWORD is, too: each worker has a token of its own", p)

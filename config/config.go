@@ -122,6 +122,9 @@ type Config struct {
 	StateFile       string   `env:"STATE_FILE" doc:"File with which a restarted sidecar takes up its leases again, and knows which jobs may still run. Without it, state.json in SOCKET_DIR; \"off\" for none"`
 	SocketMode      string   `env:"SOCKET_MODE" default:"0600" doc:"File mode of both sockets, octal. Only the sidecar's user and root get in, whatever the mode, unless WORKERS_FILE names others"`
 
+	// Released versions ignore variables that begin with SERVICE_, so a new manifest also starts an older image.
+	ProbeToken Secret `env:"SERVICE_PROBE_TOKEN" doc:"Token that the kubelet's probes of the worker show in the header Fencerider-Probe. The chart and fencerider inject set it"`
+
 	Mode             string   `env:"MODE" default:"enforce" doc:"enforce, or observe: every write passes unchanged, nothing is protected, and what would be refused is logged and counted" choice:"enforce,observe"`
 	PolicyFile       string   `env:"POLICY_FILE" doc:"Which lease a write needs, YAML. Without it every write needs the sidecar's single lease"`
 	OperationClasses []string `env:"OPERATION_CLASSES" component:"yes" default:"default" doc:"Closed list of operation classes, separated by commas"`
@@ -192,7 +195,7 @@ type Config struct {
 	APIConcurrency int           `env:"API_CONCURRENCY" default:"256" doc:"Highest number of requests that the lease API handles at once" min:"1" max:"100000"`
 	LeasesMax      int           `env:"LEASES_MAX" default:"10000" doc:"Active leases that one principal may acquire through one sidecar, counted anew after its restart" min:"1" max:"1000000"`
 	WaitMax        time.Duration `env:"WAIT_MAX" default:"30s" doc:"Longest time that an acquisition may wait for a lease" min:"1s" max:"10m"`
-	LocalScope     string        `env:"LOCAL_SCOPE" default:"identity" doc:"Identities that requests on the control socket may name: identity (only the tenant, program and actor of LEASE_...) or any" choice:"identity,any"`
+	LocalScope     string        `env:"LOCAL_SCOPE" default:"identity" doc:"Identities that requests on the control socket may name: identity (only the tenant, program and actor of LEASE_...; without LEASE_TENANT_ID, only the tenants that the policy names) or any" choice:"identity,any"`
 
 	ControlSocket string `env:"CONTROL_SOCKET" doc:"Control socket that commands such as fencerider lease use. Without it, control.sock in SOCKET_DIR. fencerider exec sets it for its worker"`
 	APIURL        URL    `env:"API_URL" doc:"Lease API that fencerider lease uses, http:// or https://. Without it, the control socket"`

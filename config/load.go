@@ -94,10 +94,13 @@ func load(environ []string, whole bool) (*Config, error) {
 	known := Names()
 	for _, kv := range environ {
 		name, value, _ := strings.Cut(kv, "=")
-		if !strings.HasPrefix(name, Prefix) || ignored(name) {
+		if !strings.HasPrefix(name, Prefix) {
 			continue
 		}
 		if !slices.Contains(known, name) {
+			if ignored(name) || isLink(name, value) {
+				continue
+			}
 			if near := policy.Nearest(name[:min(len(name), 128)], known); near != "" {
 				bad(name, "is not a setting; did you mean %s?", near)
 			} else {

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -65,6 +66,8 @@ type kubelet struct {
 	startup, liveness probe
 	// admin is the address to which the probes go.
 	admin string
+	// token is what the probes show; released manifests have none.
+	token string
 	// start starts a container. Its processes are one process group.
 	start func() *exec.Cmd
 
@@ -81,6 +84,7 @@ func (k *kubelet) ask(ctx context.Context, p probe) bool {
 		return false
 	}
 	r.Header.Set("User-Agent", "kube-probe/1.34")
+	r.Header.Set("Fencerider-Probe", k.token)
 	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(r)
 	if err != nil {
 		return false
@@ -204,6 +208,8 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 		lose func(w *harness.World, s *harness.Sidecar) *harness.Sidecar
 		// next is the token of the lease after the loss.
 		next uint64
+		// token is that of the manifest.
+		token string
 	}{
 		"sidecar killed, another one has had the target": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
 			s.Ended(syscall.SIGKILL)
@@ -211,17 +217,17 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 			b.Wrote("successor", `{}`)
 			b.Stop()
 			return startAgain(s)
-		}, 3},
-		"revoked": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
+		}, 3, "token-of-the-manifest"},
+		"revoked, with a released manifest": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
 			w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
 			return s
-		}, 2},
+		}, 2, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			s := w.Holding("guarded", "target")
-			k := &kubelet{admin: s.Admin, start: func() *exec.Cmd { return deafWorker(s) }}
+			s := w.Holding("guarded", "target", "FENCERIDER_EXPOSE=admin", "FENCERIDER_SERVICE_PROBE_TOKEN="+tc.token)
+			k := &kubelet{admin: s.Admin, token: tc.token, start: func() *exec.Cmd { return deafWorker(s) }}
 			k.startup, k.liveness = probes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
 			var group sync.WaitGroup
 			ctx, end := context.WithCancel(t.Context())
@@ -239,6 +245,9 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 			t.Logf("back at work after %v", time.Since(lost).Round(time.Second))
 			s.Ready()
 			oneLease(w)
+			if warned := strings.Contains(s.Logs(), "pose as the kubelet"); warned != (tc.token == "") {
+				t.Errorf("the sidecar must warn of probes without a token, and of no others; it has warned: %v", warned)
+			}
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			if k.restarts != 1 {

@@ -3,11 +3,9 @@ package proxy
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,7 +14,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/certs"
-	"github.com/starintel/fencerider/proxy/handover"
 )
 
 // notProtected is what a sidecar in observe mode says of itself.
@@ -137,32 +134,4 @@ func (s *Sidecar) adminHandler() http.Handler {
 	mux.HandleFunc("GET /{$}", s.servePage)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.opts.Metrics.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	return mux
-}
-
-// kubelet returns when a probe of the kubelet was sent. Nobody else's request says anything
-// about the worker's container.
-func kubelet(r *http.Request) (sent time.Time, ok bool) {
-	c, _ := r.Context().Value(connKey{}).(*net.TCPConn)
-	if c == nil || !strings.HasPrefix(r.UserAgent(), "kube-probe/") {
-		return time.Time{}, false
-	}
-	return handover.LastHeard(c), true
-}
-
-// workerAlive is the liveness probe of the worker's container: it fails while the worker must
-// be restarted and the lease for the next one is held.
-func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
-	if sent, ok := kubelet(r); ok && !s.handover.Alive(sent) {
-		api.Answer(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
-		return
-	}
-	api.Answer(w, http.StatusOK, map[string]string{"status": "alive"})
-}
-
-// workerStarted is the startup probe of the worker's container. It never fails.
-func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
-	if sent, ok := kubelet(r); ok {
-		s.handover.Started(sent)
-	}
-	api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
 }

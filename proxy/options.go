@@ -114,6 +114,10 @@ type Options struct {
 	MaxWait time.Duration
 	// LocalGrant is what the control socket grants.
 	LocalGrant apikey.Grant
+	// LocalTenants, when set, narrows that grant to some tenants.
+	LocalTenants func(tenant string) bool
+	// Probes says which probes of the worker's container the sidecar believes.
+	Probes Probes
 
 	SocketDir  string
 	SocketMode os.FileMode

@@ -48,6 +48,8 @@ type Sidecar struct {
 	started chan struct{}
 	// wasReady is set when every check has passed once.
 	wasReady atomic.Bool
+	// probeWarning logs the first probe of the worker that has no proof.
+	probeWarning sync.Once
 	// failing names the servers whose last check has failed.
 	failing atomic.Pointer[[]string]
 	// quit is closed when the worker beside the sidecar asks it to end.
@@ -108,7 +110,7 @@ func New(o Options) (*Sidecar, error) {
 	s.api, err = api.New(api.Options{
 		// Acquisitions that wait leave room for everything else, above all for whoever takes the lease away that they wait for.
 		Store: o.Store, Waiter: s.leases.Waiter(max(1, o.APIConcurrency/2)), Held: held{s}, Audit: o.Audit, Logger: o.Logger,
-		Local:    api.Principal{Class: audit.ClassLocal, Owner: o.Owner, Grant: o.LocalGrant},
+		Local:    api.Principal{Class: audit.ClassLocal, Owner: o.Owner, Grant: o.LocalGrant, Tenants: o.LocalTenants},
 		Within:   s.within,
 		Events:   s.hub.follow,
 		Identity: o.Identity, Policy: o.Policy, Classes: o.Classes, Keys: o.Keys, InstanceID: o.Owner.InstanceID, CursorKey: o.CursorKey,

@@ -13,10 +13,18 @@ import (
 	"go.uber.org/zap"
 )
 
+// CheckSocketPath refuses a path that is too long for a socket.
+func CheckSocketPath(path string) error {
+	if len(path) > 100 {
+		return fmt.Errorf("socket path %s is longer than 100 bytes, which the system does not take", path)
+	}
+	return nil
+}
+
 // listenUnix makes a socket with the given mode. It replaces the socket of a dead process, and fails when a process answers there.
 func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
-	if len(path) > 100 {
-		return nil, fmt.Errorf("socket path %s is longer than 100 bytes, which the system does not take", path)
+	if err := CheckSocketPath(path); err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, fmt.Errorf("make socket directory: %w", err)

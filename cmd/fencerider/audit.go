@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // auditCommand reads audit events.
@@ -113,16 +114,16 @@ func (a *auditFlags) reader(out, errs io.Writer, found, broken *int) *audit.Read
 		Filter: a.filter,
 		Found: func(raw []byte, e audit.Event) error {
 			*found++
-			line := auditLine(e)
+			line := why.Printable(auditLine(e))
 			if a.json {
 				line = string(raw)
 			}
-			_, err := fmt.Fprintln(out, line)
+			_, err := fmt.Fprintln(jsonText{out}, line)
 			return err
 		},
 		Broken: func(place string, err error) {
 			*broken++
-			fmt.Fprintf(errs, "fencerider: %s %v\n", place, err)
+			printf(errs, "fencerider: %s %v\n", place, err)
 		},
 	}
 }
@@ -174,7 +175,7 @@ func auditSearchCommand(environ []string) *cobra.Command {
 				return unread(cmd.Context(), err)
 			}
 			if broken > 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "fencerider: %d lines are no events and were passed over\n", broken)
+				printf(cmd.ErrOrStderr(), "fencerider: %d lines are no events and were passed over\n", broken)
 			}
 			if found == 0 {
 				return errNothingFound

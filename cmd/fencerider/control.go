@@ -83,7 +83,7 @@ func reloadCommand(environ []string) *cobra.Command {
 			var failed error
 			for _, r := range answer.Reloaded {
 				if r.OK {
-					fmt.Fprintf(cmd.OutOrStdout(), "%s: read anew\n", r.Name)
+					printf(cmd.OutOrStdout(), "%s: read anew\n", r.Name)
 				} else {
 					failed = errors.Join(failed, fmt.Errorf("%s stays as it was: %s", r.Name, r.Reason))
 				}
@@ -112,7 +112,7 @@ func passiveCommand(environ []string) *cobra.Command {
 			if _, err := control(cmd.Context(), environ, http.MethodPost, path, nil, nil); err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "the sidecar is %s\n", word)
+			printf(cmd.OutOrStdout(), "the sidecar is %s\n", word)
 			return nil
 		},
 	}

@@ -49,6 +49,9 @@ func doctorCommand(environ []string) *cobra.Command {
 				return err
 			}
 			defer done()
+			for _, text := range exposedEnvFiles(cmd) {
+				o.Settings = append(o.Settings, doctor.Finding{Check: "env file", State: doctor.Warning, Found: text})
+			}
 			found := doctor.Examine(cmd.Context(), *o)
 			if cmd.Context().Err() != nil {
 				return errInterrupted // what it did not get to looks like a failure
@@ -83,7 +86,7 @@ func doctorOptions(c *config.Config, f doctorFlags) (*doctor.Options, func(), er
 	o := &doctor.Options{
 		Namespace: c.Namespace, StarIntelPrefix: c.StarIntelPrefix, CouchDB: withPassword(c.CouchDBURL.Get(), c.CouchDBPassword.Reveal()), AMQP: withPassword(c.AMQPURL.Get(), c.AMQPPassword.Reveal()),
 		CouchLogin: c.CouchLogin == "sidecar", AMQPLogin: c.AMQPLogin == "sidecar", TrustStore: c.Registry == "trust-store", RegistryDatabase: c.RegistryDatabase,
-		CouchHosts: c.CouchDBHosts, AMQPHosts: c.AMQPHosts, Settings: aboutSettings(c), LendReturns: c.LendReturns,
+		CouchHosts: c.CouchDBHosts, AMQPHosts: c.AMQPHosts, Settings: append(aboutSettings(c), aboutStart(c)...), LendReturns: c.LendReturns,
 	}
 	for _, w := range [...]struct {
 		flag, text string
@@ -193,6 +196,12 @@ func aboutSettings(c *config.Config) []doctor.Finding {
 			warn("listener "+name, "other machines reach it, and whoever does writes with this sidecar's leases", "take it out of "+config.Prefix+"EXPOSE, or name the workers: "+config.Prefix+"WORKERS_FILE")
 		}
 	}
+	if probes := probesOf(c); probes.Token == "" && probes.Unproved {
+		out = append(out, doctor.Finding{
+			Check: "probes", State: doctor.NotChecked, Found: "without a token, whoever reaches the admin listener can pose as the kubelet",
+			Do: "run `fencerider inject` on the workload; outside of Kubernetes, set " + config.Prefix + "SERVICE_PROBE_TOKEN to a random text",
+		})
+	}
 	if c.AuditFile == "" && c.AuditDatabase == "" {
 		warn("audit", "events are in the log only", config.Prefix+"AUDIT_FILE or "+config.Prefix+"AUDIT_DATABASE")
 	}
@@ -229,12 +238,12 @@ func printFindings(w io.Writer, found []doctor.Finding) error {
 	var b strings.Builder
 	for _, f := range found {
 		counts[f.State]++
-		fmt.Fprintf(&b, "%-11s  %s: %s\n", f.State, f.Check, f.Found)
+		printf(&b, "%-11s  %s: %s\n", f.State, f.Check, f.Found)
 		if f.Do != "" {
-			fmt.Fprintf(&b, "%13s-> %s\n", "", f.Do)
+			printf(&b, "%13s-> %s\n", "", f.Do)
 		}
 	}
-	fmt.Fprintf(&b, "\n%d ok, %d not checked, %d warnings, %d failed (%s)\n", counts[doctor.OK], counts[doctor.NotChecked], counts[doctor.Warning], counts[doctor.Failed], time.Now().UTC().Format(time.RFC3339))
+	printf(&b, "\n%d ok, %d not checked, %d warnings, %d failed (%s)\n", counts[doctor.OK], counts[doctor.NotChecked], counts[doctor.Warning], counts[doctor.Failed], time.Now().UTC().Format(time.RFC3339))
 	_, err := io.WriteString(w, b.String())
 	return err
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
+
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/proxy/dev"
 )
@@ -56,4 +58,33 @@ func devRuns(environ []string, file string) []string {
 
 func devHome(environ []string) dev.Home {
 	return dev.HomeOf(func(name string) string { return config.Lookup(environ, name) })
+}
+
+// exposedEnvFiles returns a warning for each env file of a command that others can use.
+func exposedEnvFiles(cmd *cobra.Command) []string {
+	paths, _ := cmd.Flags().GetStringArray(envFileFlag)
+	var warnings []string
+	for _, path := range paths {
+		if text := config.Exposure(path); text != "" {
+			warnings = append(warnings, text)
+		}
+	}
+	return warnings
+}
+
+// warnOfEnvFiles prints those warnings. doctor has them among its findings, and the commands with a log write them there.
+func warnOfEnvFiles(cmd *cobra.Command, environ []string) {
+	warnings := exposedEnvFiles(cmd)
+	if len(warnings) == 0 || cmd.Name() == "doctor" {
+		return
+	}
+	warn := func(text string) { printf(cmd.ErrOrStderr(), "fencerider: warning: %s\n", text) }
+	if c, err := config.LoadPart(environ); err == nil && slices.Contains([]string{"run", "exec", "follow"}, cmd.Name()) {
+		if log, _, err := newLogger(c, cmd.ErrOrStderr()); err == nil {
+			warn = func(text string) { log.Warn(text) }
+		}
+	}
+	for _, text := range warnings {
+		warn(text)
+	}
 }

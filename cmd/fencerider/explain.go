@@ -121,17 +121,17 @@ func explainCommand(environ []string) *cobra.Command {
 			denied := e.Refused != ""
 			switch {
 			case e.Refused != "":
-				fmt.Fprintf(out, "verdict:  refused\nreason:   %s\n", e.Refused)
+				printf(out, "verdict:  refused\nreason:   %s\n", e.Refused)
 			case !e.Fenced:
 				fmt.Fprintln(out, "verdict:  passes as it is, no lease is needed")
 			}
 			for _, doc := range e.Documents {
 				if len(e.Documents) > 1 {
-					fmt.Fprintf(out, "\ndocument: %s\n", doc.ID)
+					printf(out, "\ndocument: %s\n", doc.ID)
 				}
 				explain(out, doc.Decision, leaseState)
 				if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
-					fmt.Fprintf(out, "stamp:    %s\n", p.StampMember())
+					printf(out, "stamp:    %s\n", p.StampMember())
 				}
 				denied = denied || doc.Decision.Verdict == policy.Deny
 			}
@@ -160,11 +160,11 @@ var errExplained = &statusError{exitDenied}
 // explain prints a policy decision.
 func explain(w io.Writer, d policy.Decision, leaseState func(leaseclient.Identity) string) {
 	if d.Rule != "" {
-		fmt.Fprintf(w, "rule:     %s\n", d.Rule)
+		printf(w, "rule:     %s\n", d.Rule)
 	}
 	switch d.Verdict {
 	case policy.Fenced:
-		fmt.Fprintf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(), d.Identity.LockKey(), leaseState(d.Identity))
+		printf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(), d.Identity.LockKey(), leaseState(d.Identity))
 		if d.OnWrite {
 			fmt.Fprintln(w, "acquired: by the sidecar for this write, where it does not hold it")
 		}
@@ -175,7 +175,7 @@ func explain(w io.Writer, d policy.Decision, leaseState func(leaseclient.Identit
 	case policy.Off, policy.Pass:
 		fmt.Fprintln(w, "verdict:  passes as it is, no lease is needed")
 	case policy.Deny:
-		fmt.Fprintf(w, "verdict:  refused\nreason:   %s\n", d.Reason)
+		printf(w, "verdict:  refused\nreason:   %s\n", d.Reason)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // explainDelivery prints what becomes of a message on its way to the worker. The error is errExplained where the worker does
 // not get the message, or cannot acknowledge it.
 func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseState func(leaseclient.Identity) string) error {
-	line := func(name, text string) { fmt.Fprintf(w, "%-9s %s\n", name+":", text) }
+	line := func(name, text string) { printf(w, "%-9s %s\n", name+":", text) }
 	either := func(name string, condition bool, yes, no string) {
 		if !condition {
 			yes = no

@@ -103,7 +103,7 @@ func guardInstall(environ []string) *cobra.Command {
 				if changed {
 					word = "is installed"
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
+				printf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
 				return nil
 			})
 		},
@@ -132,7 +132,7 @@ func guardStatus(environ []string) *cobra.Command {
 				if asJSON {
 					return json.NewEncoder(cmd.OutOrStdout()).Encode(s)
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s: %s\n", name, s.State)
+				printf(cmd.OutOrStdout(), "%s: %s\n", name, s.State)
 				return nil
 			})
 			if err == nil && missing {
@@ -159,7 +159,7 @@ func guardRemove(environ []string) *cobra.Command {
 				if removed {
 					word = "is removed"
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
+				printf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
 				return nil
 			})
 		},

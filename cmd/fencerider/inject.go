@@ -40,7 +40,7 @@ func injectCommand() *cobra.Command {
 			}
 			manifests, warnings, err := in.Result()
 			for _, warning := range warnings {
-				fmt.Fprintf(cmd.ErrOrStderr(), "fencerider: warning: %s\n", warning)
+				printf(cmd.ErrOrStderr(), "fencerider: warning: %s\n", warning)
 			}
 			if err != nil {
 				return &usageError{err}

@@ -104,7 +104,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 			if err != nil {
 				return &usageError{err}
 			}
-			fmt.Fprintf(cmd.ErrOrStderr(), "key %s of %s is made; it is not shown again\n", made.ID, made.PrincipalID)
+			printf(cmd.ErrOrStderr(), "key %s of %s is made; it is not shown again\n", made.ID, made.PrincipalID)
 			if made.May(apikey.Lease) && made.May(apikey.ForceRelease) {
 				fmt.Fprintln(cmd.ErrOrStderr(), "it may acquire leases and take them away, but not those that it acquired itself: two keys are better")
 			}
@@ -185,7 +185,7 @@ func keyListCommand(environ []string) *cobra.Command {
 				if state == "active" && !k.ExpiresAt.IsZero() {
 					state = "until " + k.ExpiresAt.Format(time.RFC3339)
 				}
-				fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", k.ID, k.PrincipalID, k.ClientID, state, orDash(names(k.Capabilities)), orDash(k.Note))
+				printf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", k.ID, k.PrincipalID, k.ClientID, state, orDash(names(k.Capabilities)), orDash(k.Note))
 			}
 			return t.Flush()
 		},
@@ -222,7 +222,7 @@ func keyRotateCommand(environ []string) *cobra.Command {
 			if old.RevokedAt.IsZero() {
 				end = "counts until " + old.ExpiresAt.Format(time.RFC3339)
 			}
-			fmt.Fprintf(cmd.ErrOrStderr(), "key %s of %s is made; it is not shown again. %s %s\n", made.ID, made.PrincipalID, old.ID, end)
+			printf(cmd.ErrOrStderr(), "key %s of %s is made; it is not shown again. %s %s\n", made.ID, made.PrincipalID, old.ID, end)
 			why := "in the place of " + old.ID
 			return errors.Join(recordKey(cmd.Context(), log, made, leaseclient.CodeKeyCreated, why), recordKey(cmd.Context(), log, old, leaseclient.CodeKeyRevoked, "rotated, "+end))
 		},
@@ -262,7 +262,7 @@ func keyRevokeCommand(environ []string) *cobra.Command {
 			if err != nil {
 				return &usageError{err}
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "key %s is revoked\n", k.ID)
+			printf(cmd.OutOrStdout(), "key %s is revoked\n", k.ID)
 			return recordKey(cmd.Context(), log, k, leaseclient.CodeKeyRevoked, reason)
 		},
 	}

@@ -112,7 +112,7 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 		return plain("ask the sidecar", err)
 	}
 	if a.asJSON {
-		fmt.Fprintf(cmd.OutOrStdout(), "%s\n", ans.raw)
+		fmt.Fprintf(jsonText{cmd.OutOrStdout()}, "%s\n", ans.raw)
 	}
 	if ans.failure != nil {
 		return &answerError{*ans.failure, a.requestID}
@@ -206,7 +206,7 @@ func (a *asker) takeCommand(name, short string) *cobra.Command {
 			return a.ask(cmd, "/v1/leases/"+name, body, func(w io.Writer, s api.Success) {
 				showLease(w, s)
 				if s.InFlight != nil && *s.InFlight > 0 {
-					fmt.Fprintf(w, "%d writes that were accepted before are still on their way\n", *s.InFlight)
+					printf(w, "%d writes that were accepted before are still on their way\n", *s.InFlight)
 				}
 			})
 		},
@@ -263,7 +263,7 @@ func (p *pages) into(body map[string]any) {
 // more prints the flag that continues a listing.
 func more(w io.Writer, cursor string) {
 	if cursor != "" {
-		fmt.Fprintf(w, "more: --cursor %s\n", cursor)
+		printf(w, "more: --cursor %s\n", cursor)
 	}
 }
 
@@ -343,7 +343,7 @@ func showLease(w io.Writer, s api.Success) {
 		{"acquired", l.AcquiredAt.String()}, {"expires", l.ExpiresAt.String()}, {"instance", l.InstanceID}, {"execution", l.ExecutionID},
 	} {
 		if row[1] != "" {
-			fmt.Fprintf(t, "%s\t%s\n", row[0], row[1])
+			printf(t, "%s\t%s\n", row[0], row[1])
 		}
 	}
 	_ = t.Flush()
@@ -363,7 +363,7 @@ func showLeases(w io.Writer, leases []api.Lease) {
 	fmt.Fprintln(t, "TARGET\tACTOR\tWORKFLOW\tCLASS\tTOKEN\tEXPIRES\tLEASE")
 	for _, l := range leases {
 		id := l.Identity
-		fmt.Fprintf(t, "%s/%s\t%s\t%s\t%s\t%d\t%s\t%s\n", id.TargetNamespace, id.TargetID, id.ActorName, id.WorkflowName, id.OperationClass, l.Token, l.ExpiresAt, orDash(l.LeaseID))
+		printf(t, "%s/%s\t%s\t%s\t%s\t%d\t%s\t%s\n", id.TargetNamespace, id.TargetID, id.ActorName, id.WorkflowName, id.OperationClass, l.Token, l.ExpiresAt, orDash(l.LeaseID))
 	}
 	_ = t.Flush()
 }
@@ -373,7 +373,7 @@ func showEnded(w io.Writer, entries []api.Ended) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ENDED\tSTATE\tTOKEN\tLEASE\tBY\tREASON\tINCIDENT")
 	for _, e := range entries {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", e.EndedAt, e.Lease.State, e.Lease.Token, e.Lease.LeaseID, orDash(e.EndedBy), orDash(e.Reason), orDash(e.Incident))
+		printf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", e.EndedAt, e.Lease.State, e.Lease.Token, e.Lease.LeaseID, orDash(e.EndedBy), orDash(e.Reason), orDash(e.Incident))
 	}
 	_ = t.Flush()
 }

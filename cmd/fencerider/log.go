@@ -97,17 +97,17 @@ func showLogged(w io.Writer, rows []loggedLock, left int) error {
 	for _, r := range rows {
 		name := r.Identity.TargetNamespace + "/" + r.Identity.TargetID
 		if r.Damage != "" {
-			fmt.Fprintf(t, "%s\tdamaged: %s\n", r.LockKey, r.Damage)
+			printf(t, "%s\tdamaged: %s\n", r.LockKey, r.Damage)
 		}
 		for _, c := range r.Commits {
-			fmt.Fprintf(t, "%s\t%s\t%s\t%q\t%d\t%s\t%s\n", name, c.CommitID, c.Kind, c.Target, c.Token, c.AcceptedAt, c.NotAfter)
+			printf(t, "%s\t%s\t%s\t%q\t%d\t%s\t%s\n", name, c.CommitID, c.Kind, c.Target, c.Token, c.AcceptedAt, c.NotAfter)
 		}
 		if more := r.Total - len(r.Commits); more > 0 {
-			fmt.Fprintf(t, "%s\tand %d more\n", name, more)
+			printf(t, "%s\tand %d more\n", name, more)
 		}
 	}
 	if left > 0 {
-		fmt.Fprintf(t, "and %d more locks\n", left)
+		printf(t, "and %d more locks\n", left)
 	}
 	return t.Flush()
 }

@@ -33,7 +33,7 @@ func newLogger(c *config.Config, w io.Writer) (*zap.Logger, *zap.AtomicLevel, er
 		enc.EncodeLevel = zapcore.CapitalLevelEncoder
 		lines = zapcore.NewConsoleEncoder(enc)
 	}
-	return zap.New(zapcore.NewCore(lines, zapcore.Lock(zapcore.AddSync(w)), level)), &level, nil
+	return zap.New(zapcore.NewCore(lines, zapcore.Lock(zapcore.AddSync(jsonText{w})), level)), &level, nil
 }
 
 // terminal reports whether a person reads what is written.

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -25,7 +27,9 @@ import (
 func openAPI(c *config.Config, f *files, o *proxy.Options) error {
 	o.APIRate, o.APIBurst, o.APIConcurrency = c.APIRate, c.APIBurst, c.APIConcurrency
 	o.MaxLeases, o.MaxWait = c.LeasesMax, c.WaitMax
-	o.LocalGrant = localGrant(c, o.Identity)
+	local := localPrincipal(c, f, o.Identity)
+	o.LocalGrant, o.LocalTenants = local.Grant, local.Tenants
+	o.Probes = probesOf(c)
 	if c.APIKeysFile == "" {
 		return nil
 	}
@@ -47,22 +51,41 @@ func openAPI(c *config.Config, f *files, o *proxy.Options) error {
 	return err
 }
 
-// localGrant is what the control socket grants where the settings name an identity.
-func localGrant(c *config.Config, id leaseclient.Identity) apikey.Grant {
+// localPrincipal is the scope of the control socket. Where the settings name no tenant, the policy in force does.
+func localPrincipal(c *config.Config, f *files, id leaseclient.Identity) *api.Principal {
 	if c.LocalScope == "any" {
-		id = leaseclient.Identity{}
+		return &api.Principal{Grant: api.LocalGrant(leaseclient.Identity{})}
 	}
-	return api.LocalGrant(id)
+	local := &api.Principal{Grant: api.LocalGrant(id)}
+	if id.TenantID == "" {
+		local.Tenants = func(tenant string) bool { return f.policy().AdmitsTenant(tenant) }
+	}
+	return local
 }
 
-// openState opens the state file, or returns nil when it is off.
+// probesOf says which probes a sidecar believes. A kubelet can be behind a probe without a token only in a pod, or on a
+// listener that other machines reach.
+func probesOf(c *config.Config) proxy.Probes {
+	inPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+	return proxy.Probes{Token: c.ProbeToken.Reveal(), Unproved: inPod || slices.Contains(c.Expose, "admin")}
+}
+
+// statePath returns the path of the state file, or no text when it is off.
+func statePath(c *config.Config) string {
+	if c.StateFile == "off" {
+		return ""
+	}
+	return cmp.Or(c.StateFile, filepath.Join(c.SocketDir, "state.json"))
+}
+
+// openState claims the sidecar's folders and opens the state file, or returns nil when it is off.
 func openState(c *config.Config, log *zap.Logger) (*state.File, error) {
-	path := c.StateFile
-	switch path {
-	case "off":
+	if err := claimFolders(c, log); err != nil {
+		return nil, err
+	}
+	path := statePath(c)
+	if path == "" {
 		return nil, nil
-	case "":
-		path = filepath.Join(c.SocketDir, "state.json")
 	}
 	f, err := state.Open(path, c.Namespace)
 	if err != nil {

@@ -28,9 +28,9 @@ func policyCommand(environ []string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%s is valid\n", args[0])
+			printf(cmd.OutOrStdout(), "%s is valid\n", args[0])
 			for _, u := range p.Unprotected() {
-				fmt.Fprintf(cmd.OutOrStdout(), "unprotected: %s\n", u)
+				printf(cmd.OutOrStdout(), "unprotected: %s\n", u)
 			}
 			b, err := os.ReadFile(args[0])
 			if err != nil {
@@ -41,7 +41,7 @@ func policyCommand(environ []string) *cobra.Command {
 				return err
 			}
 			for _, c := range changes {
-				fmt.Fprintf(cmd.OutOrStdout(), "with version 2: %s\n", c)
+				printf(cmd.OutOrStdout(), "with version 2: %s\n", c)
 			}
 			return nil
 		},

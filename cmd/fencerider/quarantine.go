@@ -102,7 +102,7 @@ func quarantineList(environ []string) *cobra.Command {
 			t := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 0, 2, ' ', 0)
 			fmt.Fprintln(t, "COMMIT\tKIND\tGOES TO\tLEASE OF\tTOKEN\tACCEPTED")
 			for _, r := range rows {
-				fmt.Fprintf(t, "%s\t%s\t%q\t%s/%s\t%d\t%s\n", r.CommitID, r.Kind, r.Target, r.Identity.TargetNamespace, r.Identity.TargetID, r.Token, r.AcceptedAt)
+				printf(t, "%s\t%s\t%q\t%s/%s\t%d\t%s\n", r.CommitID, r.Kind, r.Target, r.Identity.TargetNamespace, r.Identity.TargetID, r.Token, r.AcceptedAt)
 			}
 			return t.Flush()
 		},
@@ -212,7 +212,7 @@ func retryOne(
 		return plain("read it", err)
 	}
 	if len(entries) == 0 {
-		fmt.Fprintf(w, "%s is gone already\n", id)
+		printf(w, "%s is gone already\n", id)
 		return nil
 	}
 	effector := effectors[entries[0].Kind]
@@ -238,7 +238,7 @@ func retryOne(
 	if _, err := s.Unquarantine(ctx, key, id); err != nil {
 		return plain("take it out of the quarantine after its delivery", err)
 	}
-	fmt.Fprintf(w, "%s is delivered\n", id)
+	printf(w, "%s is delivered\n", id)
 	return asideEvent(ctx, log, entries[0], leaseclient.CodeQuarantineRetried, "")
 }
 
@@ -274,7 +274,7 @@ func quarantineDrop(environ []string) *cobra.Command {
 				if _, err := s.Unquarantine(ctx, key, id); err != nil {
 					return plain("drop it", err)
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s is dropped\n", id)
+				printf(cmd.OutOrStdout(), "%s is dropped\n", id)
 				if len(entries) == 0 {
 					return nil
 				}

@@ -131,23 +131,23 @@ func stampsOf(c *config.Config, databases []string) (func(context.Context, func(
 func showStep(w io.Writer, c *config.Config, s recovery.Step) {
 	switch s.Name {
 	case "closing":
-		fmt.Fprintf(w, "closing namespace %s to every sidecar\n", c.Namespace)
+		printf(w, "closing namespace %s to every sidecar\n", c.Namespace)
 	case "quiet":
-		fmt.Fprintf(w, "closed under generation %s; waiting until what was accepted before has arrived or was cut off (%s and a little)\n", s.Generation, c.ArrivalBound)
+		printf(w, "closed under generation %s; waiting until what was accepted before has arrived or was cut off (%s and a little)\n", s.Generation, c.ArrivalBound)
 	case "raising":
-		fmt.Fprintf(w, "%d identities of the registry are proved\n", s.Done)
+		printf(w, "%d identities of the registry are proved\n", s.Done)
 	case "scanning":
-		fmt.Fprintf(w, "%d stamps of documents are read\n", s.Done)
+		printf(w, "%d stamps of documents are read\n", s.Done)
 	case "raised":
 		switch {
 		case s.Raised.Removed != "":
-			fmt.Fprintf(w, "%s/%s: a damaged record of a lease is taken away (%s)\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Removed)
+			printf(w, "%s/%s: a damaged record of a lease is taken away (%s)\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Removed)
 		case s.Raised.Unknown:
 		default:
-			fmt.Fprintf(w, "%s/%s: counter from %d to %d\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Was, s.Raised.Token)
+			printf(w, "%s/%s: counter from %d to %d\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Was, s.Raised.Token)
 		}
 	case "epoch":
-		fmt.Fprintf(w, "opening the namespace with epoch %d\n", s.Epoch)
+		printf(w, "opening the namespace with epoch %d\n", s.Epoch)
 	}
 }
 
@@ -180,25 +180,25 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 	for _, s := range slices.Sorted(maps.Keys(r.Shards)) {
 		states = append(states, fmt.Sprintf("%d %s", r.Shards[s], s))
 	}
-	fmt.Fprintf(w, "shards:        %s\n", strings.Join(states, ", "))
+	printf(w, "shards:        %s\n", strings.Join(states, ", "))
 	if r.Closed != "" {
-		fmt.Fprintf(w, "closed for:    %s\n", r.Closed)
+		printf(w, "closed for:    %s\n", r.Closed)
 	}
-	fmt.Fprintf(w, "registry:      %d identities; %d counters were behind, of which the store had forgotten %d\n", r.Registered, r.Raised, r.Forgotten)
+	printf(w, "registry:      %d identities; %d counters were behind, of which the store had forgotten %d\n", r.Registered, r.Raised, r.Forgotten)
 	if r.RegistryError != "" {
-		fmt.Fprintf(w, "               no proof: %s\n", r.RegistryError)
+		printf(w, "               no proof: %s\n", r.RegistryError)
 	}
 	if r.Documents > 0 {
-		fmt.Fprintf(w, "documents:     %d stamps; %d locks are known to them only\n", r.Documents, r.Unknown)
+		printf(w, "documents:     %d stamps; %d locks are known to them only\n", r.Documents, r.Unknown)
 	}
-	fmt.Fprintf(w, "damaged:       %d locks; %d records taken away, %d to be looked at\n", r.Damaged, r.Removed, len(r.StillDamaged))
+	printf(w, "damaged:       %d locks; %d records taken away, %d to be looked at\n", r.Damaged, r.Removed, len(r.StillDamaged))
 	for _, key := range slices.Sorted(maps.Keys(r.StillDamaged)) {
-		fmt.Fprintf(w, "               %s: %s\n", key, r.StillDamaged[key])
+		printf(w, "               %s: %s\n", key, r.StillDamaged[key])
 	}
-	fmt.Fprintf(w, "highest token: %d\n", r.HighestToken)
-	fmt.Fprintf(w, "epoch:         %d, now %d\n", r.EpochBefore, r.Epoch)
+	printf(w, "highest token: %d\n", r.HighestToken)
+	printf(w, "epoch:         %d, now %d\n", r.EpochBefore, r.Epoch)
 	for _, why := range r.Why {
-		fmt.Fprintf(w, "               %s\n", why)
+		printf(w, "               %s\n", why)
 	}
 	switch {
 	case failure != nil && r.Generation != "":
@@ -207,6 +207,6 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 	case r.DryRun:
 		fmt.Fprintln(w, "nothing was changed")
 	default:
-		fmt.Fprintf(w, "the namespace is open, generation %s; every lease must be acquired anew\n", r.Generation)
+		printf(w, "the namespace is open, generation %s; every lease must be acquired anew\n", r.Generation)
 	}
 }

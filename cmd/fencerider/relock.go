@@ -183,7 +183,7 @@ func relockDatabase(ctx context.Context, environ []string, f relockFlags, out, p
 		}
 		show.skippedBefore = p.Skipped()
 		if o.After, o.Finished, done = after, p.Keep, p.Remove; after != "" {
-			fmt.Fprintf(progress, "going on behind document %q\n", after)
+			printf(progress, "going on behind document %q\n", after)
 		}
 	}
 	events, err := openAudit(c, zap.NewNop(), func(string) {})
@@ -296,7 +296,7 @@ func (s *relockShow) page(r *relock.Report) {
 // tell prints the progress.
 func (s *relockShow) tell(r *relock.Report) {
 	rate := float64(r.Read) / max(time.Since(s.began).Seconds(), 0.001)
-	fmt.Fprintf(s.progress, "%d documents, %.0f a second; %d moved, %d skipped; last %q\n", r.Read, rate, r.Moved, r.SkippedAll(), r.Last)
+	printf(s.progress, "%d documents, %.0f a second; %d moved, %d skipped; last %q\n", r.Read, rate, r.Moved, r.SkippedAll(), r.Last)
 }
 
 // skipped prints why a document was not moved.
@@ -310,11 +310,11 @@ func (s *relockShow) skipped(l relock.Left) {
 	case s.shown == relockSkipped:
 		fmt.Fprintln(s.progress, "further ones are only counted; --json lists all")
 	case l.Reason == "":
-		fmt.Fprintf(s.progress, "%q has further revisions, which were not moved: %s\n", l.Document, strings.Join(l.Others, ", "))
+		printf(s.progress, "%q has further revisions, which were not moved: %s\n", l.Document, strings.Join(l.Others, ", "))
 	case l.Detail == "":
-		fmt.Fprintf(s.progress, "skipped %q: %s\n", l.Document, l.Reason)
+		printf(s.progress, "skipped %q: %s\n", l.Document, l.Reason)
 	default:
-		fmt.Fprintf(s.progress, "skipped %q: %s: %s\n", l.Document, l.Reason, l.Detail)
+		printf(s.progress, "skipped %q: %s: %s\n", l.Document, l.Reason, l.Detail)
 	}
 }
 
@@ -380,20 +380,20 @@ func showRelock(out io.Writer, r *relock.Report) error {
 	if r.DryRun {
 		did, had = "to move: ", "have"
 	}
-	fmt.Fprintf(w, "database: %s\nread:     %d documents\n%s %d, of which %d %s no stamp\n", r.Database, r.Read, did, r.Moved, r.Stamped, had)
-	fmt.Fprintf(w, "as it is: %s\nskipped:  %s\n", counted(r.Left), counted(r.Skipped))
+	printf(w, "database: %s\nread:     %d documents\n%s %d, of which %d %s no stamp\n", r.Database, r.Read, did, r.Moved, r.Stamped, had)
+	printf(w, "as it is: %s\nskipped:  %s\n", counted(r.Left), counted(r.Skipped))
 	if r.Conflicted > 0 {
-		fmt.Fprintf(w, "conflicts: %d documents have further revisions, which are not moved\n", r.Conflicted)
+		printf(w, "conflicts: %d documents have further revisions, which are not moved\n", r.Conflicted)
 	}
 	for i, p := range r.Pairs {
 		if i == relockPairs {
-			fmt.Fprintf(w, "and %d more pairs of locks; --json lists them\n", len(r.Pairs)-i)
+			printf(w, "and %d more pairs of locks; --json lists them\n", len(r.Pairs)-i)
 			break
 		}
-		fmt.Fprintf(w, "%d from %s\n   to %s\n   such as %q\n", p.Documents, cmp.Or(p.FromIdentity, p.From, "no lock"), p.ToIdentity, p.Examples)
+		printf(w, "%d from %s\n   to %s\n   such as %q\n", p.Documents, cmp.Or(p.FromIdentity, p.From, "no lock"), p.ToIdentity, p.Examples)
 	}
 	if r.Unlisted > 0 {
-		fmt.Fprintf(w, "and %d documents of further locks\n", r.Unlisted)
+		printf(w, "and %d documents of further locks\n", r.Unlisted)
 	}
 	if r.DryRun {
 		fmt.Fprintln(w, "nothing was changed")

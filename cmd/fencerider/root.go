@@ -137,7 +137,7 @@ func execute(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	}
 	if worker := (*statusError)(nil); err != nil && !errors.As(err, &worker) {
 		for line := range strings.Lines(err.Error()) {
-			fmt.Fprintf(stderr, "fencerider: %s\n", strings.TrimSpace(line))
+			printf(stderr, "fencerider: %s\n", strings.TrimSpace(line))
 		}
 	}
 	return exitCode(err)
@@ -158,6 +158,7 @@ func newRoot(environ []string) *cobra.Command {
 	root.AddCommand(runCommand(environ), execCommand(environ), followCommand(environ), beginCommand(environ), waitCommand(environ), statusCommand(environ), whyCommand(environ), sidecarsCommand(environ), reloadCommand(environ), passiveCommand(environ), logLevelCommand(environ), quitCommand(environ), initCommand(environ), upgradeCommand(environ), doctorCommand(environ), configCommand(environ), leaseCommand(environ), keyCommand(environ), workerTokenCommand(), auditCommand(environ), quarantineCommand(environ), recoverCommand(environ), relockCommand(environ), logCommand(environ), guardCommand(environ), policyCommand(environ), versionCommand())
 	root.AddCommand(devCommand(environ), injectCommand(), manCommand())
 	root.PersistentFlags().StringArray(envFileFlag, nil, "read variables from this `file`, NAME=value a line; may be repeated, and the environment wins")
+	root.PersistentPreRun = func(cmd *cobra.Command, _ []string) { warnOfEnvFiles(cmd, environ) }
 	groupHelp(root)
 	group(root)
 	for _, cmd := range root.Commands() {
@@ -234,7 +235,7 @@ func plain(doing string, err error) error { return &plainError{doing, err} }
 func printJSON(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err == nil {
-		_, err = fmt.Fprintf(w, "%s\n", b)
+		_, err = fmt.Fprintf(jsonText{w}, "%s\n", b)
 	}
 	return err
 }
@@ -255,6 +256,9 @@ func configCommand(environ []string) *cobra.Command {
 				return nil
 			}
 			c, err := loadRunnable(environ)
+			if err == nil {
+				err = checkFiles(c)
+			}
 			if err != nil {
 				return err
 			}

@@ -90,7 +90,7 @@ func statusCommand(environ []string) *cobra.Command {
 				out := cmd.OutOrStdout()
 				switch {
 				case asJSON:
-					fmt.Fprintf(out, "%s\n", raw)
+					fmt.Fprintf(jsonText{out}, "%s\n", raw)
 				default:
 					if watch && terminal(out) {
 						fmt.Fprint(out, "\x1b[H\x1b[2J")
@@ -129,12 +129,12 @@ func showStatus(out io.Writer, v statusView) {
 	if v.Waiting != "" {
 		word += "; " + v.Waiting
 	}
-	fmt.Fprintf(out, "sidecar %s, %s\n", v.Version, word)
+	printf(out, "sidecar %s, %s\n", v.Version, word)
 	table := func(title string, n int, row func(w io.Writer, i int)) {
 		if n == 0 {
 			return
 		}
-		fmt.Fprintf(out, "\n%s\n", title)
+		printf(out, "\n%s\n", title)
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		for i := range n {
 			row(w, i)
@@ -147,14 +147,14 @@ func showStatus(out io.Writer, v statusView) {
 		if !c.OK {
 			mark = "-"
 		}
-		fmt.Fprintf(w, "  %s %s\t%s\n", mark, c.Name, c.State)
+		printf(w, "  %s %s\t%s\n", mark, c.Name, c.State)
 	})
 	table("blocked locks", len(v.Blocked), func(w io.Writer, i int) {
 		b := v.Blocked[i]
-		fmt.Fprintf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, why.Span(b.WaitingMS), b.Cause)
+		printf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, why.Span(b.WaitingMS), b.Cause)
 	})
 	table("waiting for other holders (`fencerider why TARGET` names them)", len(v.Waits), func(w io.Writer, i int) {
-		fmt.Fprintf(w, "  %s\tfor %s\n", v.Waits[i].Identity.TargetID, why.Span(v.Waits[i].AgeMS))
+		printf(w, "  %s\tfor %s\n", v.Waits[i].Identity.TargetID, why.Span(v.Waits[i].AgeMS))
 	})
 	if len(v.Leases) == 0 {
 		fmt.Fprintln(out, "\nno lease is held")
@@ -162,26 +162,26 @@ func showStatus(out io.Writer, v statusView) {
 	table("leases", len(v.Leases), func(w io.Writer, i int) {
 		l := v.Leases[i]
 		left := (time.Duration(l.RemainingMS) * time.Millisecond).Round(100 * time.Millisecond)
-		fmt.Fprintf(w, "  %s\t%s\ttoken %d\t%v of %v left\theld for %s\n", l.Identity.TargetID, l.LeaseID, l.Token, left, time.Duration(l.TTLMillis)*time.Millisecond, why.Span(l.AgeMS))
+		printf(w, "  %s\t%s\ttoken %d\t%v of %v left\theld for %s\n", l.Identity.TargetID, l.LeaseID, l.Token, left, time.Duration(l.TTLMillis)*time.Millisecond, why.Span(l.AgeMS))
 	})
 	table("jobs", len(v.Jobs), func(w io.Writer, i int) {
 		j, left := v.Jobs[i], ""
 		if j.RemainingMS > 0 {
 			left = fmt.Sprintf(", %v left", why.Span(j.RemainingMS))
 		}
-		fmt.Fprintf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, why.Span(j.AgeMS), left, j.Detail)
+		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, why.Span(j.AgeMS), left, j.Detail)
 	})
 	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(v.Verdicts), func(w io.Writer, i int) {
 		c := v.Verdicts[i]
-		fmt.Fprintf(w, "  %s\t%s\t%d\n", c.Adapter, c.Code, c.Count)
+		printf(w, "  %s\t%s\t%d\n", c.Adapter, c.Code, c.Count)
 	})
 	table("refused last", min(len(v.Refusals), 10), func(w io.Writer, i int) {
 		r := v.Refusals[i]
-		fmt.Fprintf(w, "  %s\t%s\t%s\t%s\t%s\t%d times\n", r.At, r.Adapter, r.Code, r.TargetID, r.LeaseID, r.Times)
+		printf(w, "  %s\t%s\t%s\t%s\t%s\t%d times\n", r.At, r.Adapter, r.Code, r.TargetID, r.LeaseID, r.Times)
 	})
 	table("leases that ended", min(len(v.Losses), 10), func(w io.Writer, i int) {
 		l := v.Losses[i]
-		fmt.Fprintf(w, "  %s\t%s\t%s\t%s\ttoken %d\n", l.At, l.Reason, l.TargetID, l.LeaseID, l.Token)
+		printf(w, "  %s\t%s\t%s\t%s\ttoken %d\n", l.At, l.Reason, l.TargetID, l.LeaseID, l.Token)
 	})
-	table("not protected", len(v.Unprotected), func(w io.Writer, i int) { fmt.Fprintf(w, "  %s\n", v.Unprotected[i]) })
+	table("not protected", len(v.Unprotected), func(w io.Writer, i int) { printf(w, "  %s\n", v.Unprotected[i]) })
 }

@@ -162,10 +162,13 @@ func joinRoster(c *config.Config, live *files, store *leaseStore, up *upstreams,
 			Format: valkeystore.LatestFormat, Policy: live.policy().Digest(),
 		}
 	}
-	grant := localGrant(c, o.Identity)
-	o.Why = &why.Explainer{Store: store, Policy: live.policy, Identity: o.Identity, Principal: o.Owner.PrincipalID, Covers: grant.Covers}
+	local := localPrincipal(c, live, o.Identity)
+	o.Why = &why.Explainer{Store: store, Policy: live.policy, Identity: o.Identity, Principal: o.Owner.PrincipalID, Covers: local.Covers}
 	if d := up.documents; d != nil {
 		o.Why.Winner = func(ctx context.Context, database, id string) (*docwrite.Document, error) {
+			if database == c.RegistryDatabase || database == c.AuditDatabase {
+				return nil, docwrite.ErrNoDatabase
+			}
 			return d.Client.FetchWinner(ctx, database, id, d.StampMember(), d.Login)
 		}
 	}

@@ -20,6 +20,7 @@ type Injector struct {
 
 	documents, warnings []string
 	workloads           int
+	scaling             scaling
 }
 
 // Read adds the manifests of one file: YAML or JSON, with any number of objects and Lists.
@@ -44,9 +45,9 @@ func (in *Injector) Read(r io.Reader) error {
 // Result returns all manifests as one YAML stream, and what the user should check in them.
 func (in *Injector) Result() (manifests string, warnings []string, err error) {
 	if in.workloads == 0 {
-		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob or Pod")
+		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob, ScaledJob or Pod")
 	}
-	return strings.Join(in.documents, "---\n"), in.warnings, nil
+	return strings.Join(in.documents, "---\n"), append(in.warnings, in.scaling.warnings()...), nil
 }
 
 // editDocument returns a document without workloads as it is.
@@ -81,12 +82,21 @@ func (in *Injector) editObject(object node) error {
 	if known {
 		in.workloads++
 		err = w.edit(in)
-	} else if object.get("spec", "template", "spec", "containers").exists() {
+	} else if runsContainers(object) {
 		w.warn("gets no sidecar, since this kind of apiVersion %q is not known", object.str("apiVersion"))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", w.title(), err)
 	}
 	in.warnings = append(in.warnings, w.warnings...)
+	in.scaling.note(w)
 	return nil
+}
+
+// runsContainers reports whether an object has a list of containers at any depth of its spec.
+func runsContainers(object node) (found bool) {
+	if spec := object.get("spec"); spec.exists() {
+		spec.walk(func(n node) { found = found || len(n.get("containers").items()) > 0 })
+	}
+	return found
 }

@@ -45,6 +45,18 @@ func changed(pairs ...string) string {
 	return strings.NewReplacer(pairs...).Replace(deployment("", ""))
 }
 
+const scaledJob = `{apiVersion: keda.sh/v1alpha1, kind: ScaledJob, metadata: {name: j},
+  spec: {jobTargetRef: {template: {spec: {containers: [{name: w}]}}}, triggers: [{metadata: {hostFromEnv: AMQP_URL}}]}}`
+
+// scaledObject returns further documents: KEDA's objects for the plain deployment, with a field of its trigger.
+func scaledObject(trigger string) string {
+	return `---
+{apiVersion: keda.sh/v1alpha1, kind: ScaledObject, metadata: {name: s}, spec: {scaleTargetRef: {name: crawler}, triggers: [{` + trigger + `}]}}
+---
+{apiVersion: keda.sh/v1alpha1, kind: TriggerAuthentication, metadata: {name: a}, spec: {env: [{parameter: host, name: COUCHDB_URL}]}}
+`
+}
+
 func run(in Injector, source string) (out, warnings string, err error) {
 	in.Image = "registry.example.com/fencerider:1"
 	if err := in.Read(strings.NewReader(source)); err != nil {
@@ -123,6 +135,11 @@ func TestInjectEditsWorkloads(t *testing.T) {
 		"override":          {source: changed(), flags: flags{"override": "resources: {limits: {cpu: 2}}"}, has: `"resources":{"limits":{"cpu":2}}`},
 		"another release":   {source: changed(), flags: flags{"name": "b", "secret": "c"}, has: `"b-files"`, lacks: `"secretName":"fencerider"`},
 		"unknown workloads": {source: changed() + "---\n" + changed("Deployment", "Rollout"), warning: "Rollout crawler: gets no sidecar"},
+		"job of KEDA":       {source: scaledJob, has: "/worker/livez", warning: "ScaledJob j: KEDA reads AMQP_URL"},
+		"scaled by KEDA":    {source: changed() + scaledObject("metadata: {hostFromEnv: AMQP_URL}"), warning: "ScaledObject s: KEDA reads AMQP_URL"},
+		"login of KEDA":     {source: changed() + scaledObject("authenticationRef: {name: a}"), warning: "KEDA reads COUCHDB_URL"},
+		"KEDA's own host":   {source: changed() + scaledObject("metadata: {hostFromEnv: OTHER}")},
+		"deep containers":   {source: changed() + "---\n{kind: Flow, spec: {steps: [{containers: [{name: w}]}]}}", warning: "Flow: gets no sidecar"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			out, warnings, err := run(Injector{Flags: tc.flags}, tc.source)
@@ -222,6 +239,22 @@ func TestInjectUpgradesAndTakesOptionsBack(t *testing.T) {
 	second := flags{"image": "f:2", "target": "", "set": "FENCERIDER_LEND_HOLD="}
 	if got, want := must(t, Injector{Flags: second}, first), must(t, Injector{Flags: flags{"image": "f:2"}}, changed()); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestProbesAndSidecarShareATokenOfTheirWorkload(t *testing.T) {
+	const ownProbes = "startupProbe: {httpGet: {path: /worker/startupz}}\n        livenessProbe: {httpGet: {path: /worker/livez}}"
+	seen := map[string]bool{}
+	for _, source := range []string{changed(), changed("crawler", "other"), changed("worker:1", "worker:2"), deployment("", ownProbes)} {
+		out := must(t, Injector{}, source)
+		token := mustParse(out).get("spec", "template", "spec", "initContainers").named(sidecarName).get("env").named(tokenSetting).str("value")
+		if len(token) != 2*tokenBytes || seen[token] || strings.Count(out, token) != 3 {
+			t.Errorf("the sidecar and both probes must have the token %q, and no other workload:\n%s", token, out)
+		}
+		seen[token] = true
+		if back := must(t, Injector{Undo: true}, out); strings.Contains(back, tokenHeader) {
+			t.Errorf("undo leaves the token:\n%s", back)
+		}
 	}
 }
 

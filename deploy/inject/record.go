@@ -125,6 +125,9 @@ func (w *workload) undo() error {
 	for _, field := range probeFields {
 		w.restore(worker, field)
 	}
+	for _, get := range w.workerProbes() {
+		get.drop("httpHeaders", tokenHeader)
+	}
 	w.restore(w.pod, graceField)
 	w.restore(w.controller, "strategy")
 	w.pod.drop("initContainers", sidecarName)

@@ -54,6 +54,7 @@ func (w *workload) inject(in *Injector) error {
 	if err := cmp.Or(w.override(sidecar), w.shareUser(worker, sidecar), w.addSettings(env), w.addTarget(env), w.extendGrace(), w.connect(worker, parts.get("worker"))); err != nil {
 		return err
 	}
+	token := w.sidecar().get("env").named(tokenSetting).str("value")
 	if list := w.pod.list("initContainers"); w.sidecar().exists() {
 		list.put(sidecar)
 	} else {
@@ -67,6 +68,7 @@ func (w *workload) inject(in *Injector) error {
 			owner.mapping("metadata").mapping("labels").set(label, parts.get("labels", label).clone())
 		}
 	}
+	w.proveProbes(token)
 	return w.writeRecord()
 }
 

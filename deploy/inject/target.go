@@ -41,6 +41,10 @@ func (w *workload) addTarget(env node) error {
 	}
 	replicas, _ := w.controller.integer("replicas", 1)
 	parallelism, _ := w.controller.integer("parallelism", 1)
+	if w.kind == "ScaledJob" {
+		const kedaDefault = 100
+		replicas, _ = w.object.get("spec").integer("maxReplicaCount", kedaDefault)
+	}
 	if replicas > 1 || parallelism > 1 || w.kind == "DaemonSet" {
 		return errors.New("has several pods, and all but one would wait for the one target; run one pod, or use {pod} or {index} in the target of a StatefulSet or an indexed Job")
 	}

@@ -14,6 +14,7 @@ import (
 var controllers = map[string][]string{
 	"apps/v1 Deployment": {"spec"}, "apps/v1 StatefulSet": {"spec"}, "apps/v1 DaemonSet": {"spec"}, "apps/v1 ReplicaSet": {"spec"},
 	"batch/v1 Job": {"spec"}, "batch/v1 CronJob": {"spec", "jobTemplate", "spec"}, "v1 Pod": nil,
+	kedaVersion + " ScaledJob": {"spec", "jobTargetRef"},
 }
 
 // workload is an object that runs pods.
@@ -21,15 +22,17 @@ type workload struct {
 	kind string
 	// pod is the spec of the template. A Pod is its own template, and has no controller.
 	object, controller, template, pod node
-	// live is set for an object that comes from a cluster.
+	// live is set for an object that comes from a cluster, where it has the id uid.
 	live bool
+	uid  string
 	// replaced maps fields, and under "env" variables, to their values before the first injection. null stands for none.
 	replaced node
 	warnings []string
 }
 
 func newWorkload(object node) (_ *workload, known bool) {
-	w := &workload{kind: object.str("kind"), object: object, template: object, live: object.str("metadata", "uid") != ""}
+	w := &workload{kind: object.str("kind"), object: object, template: object, uid: object.str("metadata", "uid")}
+	w.live = w.uid != ""
 	path, known := controllers[object.str("apiVersion")+" "+w.kind]
 	if path != nil {
 		w.controller = object.get(path...)

@@ -42,12 +42,20 @@ spec:
           volumeMounts:
             - {name: fencerider-sockets, mountPath: /run/fencerider, readOnly: true}
           startupProbe:
-            httpGet: {path: /worker/startupz, port: 9464}
+            httpGet:
+              path: /worker/startupz
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "230f4c2d85c36a408d8530499a67ec63"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: {path: /worker/livez, port: 9464}
+            httpGet:
+              path: /worker/livez
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "230f4c2d85c36a408d8530499a67ec63"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -71,6 +79,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "230f4c2d85c36a408d8530499a67ec63"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - name: POD_INDEX

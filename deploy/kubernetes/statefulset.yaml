@@ -40,12 +40,20 @@ spec:
           volumeMounts:
             - {name: fencerider-sockets, mountPath: /run/fencerider, readOnly: true}
           startupProbe:
-            httpGet: {path: /worker/startupz, port: 9464}
+            httpGet:
+              path: /worker/startupz
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "2dc508ea28f0c9941368bb4ec099ed76"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: {path: /worker/livez, port: 9464}
+            httpGet:
+              path: /worker/livez
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "2dc508ea28f0c9941368bb4ec099ed76"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -69,6 +77,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "2dc508ea28f0c9941368bb4ec099ed76"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - name: POD_NAME

@@ -38,12 +38,20 @@ spec:
           volumeMounts:
             - {name: fencerider-sockets, mountPath: /run/fencerider, readOnly: true}
           startupProbe:
-            httpGet: {path: /worker/startupz, port: 9464}
+            httpGet:
+              path: /worker/startupz
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "c45e7dab77b2538764477aa3e9c0692a"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: {path: /worker/livez, port: 9464}
+            httpGet:
+              path: /worker/livez
+              port: 9464
+              httpHeaders:
+                - {name: "Fencerider-Probe", value: "c45e7dab77b2538764477aa3e9c0692a"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -67,6 +75,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "c45e7dab77b2538764477aa3e9c0692a"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - {name: FENCERIDER_LEASE_TARGET_ID, value: "target-1"}

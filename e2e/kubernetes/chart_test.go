@@ -16,7 +16,7 @@ import (
 // Values of the chart.
 const (
 	servers = "valkey: {url: 'valkey://f@valkey'}\ncouchdb: {url: 'http://f@couchdb'}\namqp: {url: 'amqp://f@rabbitmq/'}\n"
-	extras  = `config: {FENCERIDER_COUCH_MAX_BODY_BYTES: 16777216, FENCERIDER_REGISTRY: false}
+	extras  = `config: {FENCERIDER_COUCH_MAX_BODY_BYTES: 16777216, FENCERIDER_REGISTRY: false, FENCERIDER_LOG_LEVEL: Warning, FENCERIDER_LEND_HOLD: 5 min}
 policy: {version: 2}
 files: {ca.pem: text}
 imagePullSecrets: [{name: registry}]
@@ -55,9 +55,11 @@ func render(t *testing.T, given string) (string, error) {
 		err := templates.ExecuteTemplate(&out, name, data)
 		return out.String(), err
 	}
-	context := tree{"Values": values, "Files": chartFiles{}, "Release": tree{"Name": "fencerider"}, "Chart": tree{"AppVersion": "devel"}}
+	funcs["lookup"] = func(...string) tree { return tree{} }
+	release := tree{"Name": "fencerider", "Namespace": "default"}
+	context := tree{"Values": values, "Files": chartFiles{}, "Release": release, "Chart": tree{"AppVersion": "devel"}}
 	files, _ := filepath.Glob(chartDir + "/templates/*.yaml")
-	template.Must(templates.Funcs(funcs).ParseFiles(append(files, chartDir+"/templates/_helpers.tpl")...))
+	template.Must(templates.Funcs(funcs).ParseFiles(append(files, chartDir+"/templates/_helpers.tpl", chartDir+"/templates/_checks.tpl")...))
 	var out strings.Builder
 	for _, file := range files {
 		if err := templates.ExecuteTemplate(&out, filepath.Base(file), context); err != nil {
@@ -71,13 +73,20 @@ func render(t *testing.T, given string) (string, error) {
 func TestChartRefusesWithTheReason(t *testing.T) {
 	t.Parallel()
 	for reason, values := range map[string]string{
-		"set valkey.url":         "{}",
-		"or both":                "valkey: {url: v}",
-		"no registry":            "{valkey: {url: v}, amqp: {url: a}}",
-		"would put a password":   strings.Replace(servers, "f@", "f:hunter2@", 1),
-		"container sets it":      servers + "config: {FENCERIDER_ADMIN_LISTEN: x}",
-		"'polcy' not allowed":    servers + "polcy: x",
-		"does not match pattern": servers + "config: {LOG_LEVEL: debug}",
+		"set valkey.url":            "{}",
+		"or both":                   "valkey: {url: v}",
+		"no registry":               "{valkey: {url: v}, amqp: {url: a}}",
+		"would put a password":      strings.Replace(servers, "f@", "f:hunter2@", 1),
+		"container sets it":         servers + "config: {FENCERIDER_ADMIN_LISTEN: x}",
+		"'polcy' not allowed":       servers + "polcy: x",
+		"does not match pattern":    servers + "config: {LOG_LEVEL: debug}",
+		"LOG_LEVL is not a setting": servers + "config: {FENCERIDER_LOG_LEVL: debug}",
+		"one of enforce, observe":   servers + "config: {FENCERIDER_MODE: watch}",
+		"must be a time":            servers + "config: {FENCERIDER_LEND_HOLD: 600}",
+		"from 1 to 65535":           servers + "config: {FENCERIDER_LEND_PREFETCH: 0}",
+		"nor among its files":       servers + "config: {FENCERIDER_WORKERS_FILE: /etc/fencerider/workers.yaml}",
+		"with its scheme":           strings.Replace(servers, "http://", "", 1),
+		"AMQP_URL needs a user":     strings.Replace(servers, "f@rabbitmq", "rabbitmq", 1),
 	} {
 		if _, err := render(t, values); err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("want %q, got %v", reason, err)

@@ -108,7 +108,7 @@ func (c cluster) createExamples() {
 		c.pod("app.kubernetes.io/name="+name, firstImage)
 	}
 	c.pod("app=own", firstImage)
-	notes := c.run("kubectl create secret generic echoed --from-file=amqp-password=<(echo a); helm install b " + chartDir + " --set name=b,auth.existingSecret=echoed,valkey.url=v,couchdb.url=c")
+	notes := c.run("kubectl create secret generic echoed --from-file=amqp-password=<(echo a); helm install b " + chartDir + " --set name=b,auth.existingSecret=echoed,valkey.url=valkey://v,couchdb.url=http://f@c")
 	if !strings.Contains(notes, "amqp-password in the secret echoed ends") || !strings.Contains(notes, "--name b --secret echoed -") {
 		c.t.Errorf("the notes of a second release are\n%s", notes)
 	}

@@ -22,8 +22,9 @@ type (
 	reference struct{ Name, Key string }
 	probe     struct {
 		HTTPGet struct {
-			Path string
-			Port int
+			Path        string
+			Port        int
+			HTTPHeaders []struct{ Name, Value string }
 		}
 	}
 	container struct {
@@ -152,6 +153,9 @@ func (p pod) start(c container, probes ...probe) (stop func()) {
 		r, err := http.NewRequest(http.MethodGet, address, nil)
 		check(p.t, err)
 		r.Header.Set("User-Agent", "kube-probe/1.29")
+		for _, header := range probe.HTTPGet.HTTPHeaders {
+			r.Header.Set(header.Name, header.Value)
+		}
 		leasetest.Eventually(p.t, "the probe "+address, func() bool {
 			a, err := p.Send(r)
 			return err == nil && a.Code == http.StatusOK
@@ -206,7 +210,18 @@ func TestInjectedWorkersAreFencedWithTheChartsSettings(t *testing.T) {
 	check(t, err)
 	objects := decode[object](t, chart)
 	n.learn(objects)
-	n.complete(objects[len(objects)-1].Spec.Template.Spec)
+	job := objects[len(objects)-1].Spec.Template.Spec
+	n.complete(job)
+	checkFiles := func() (int, string) { return harness.ExitCode(n.schedule(job).command(job.InitContainers[0])) }
+	if code, said := checkFiles(); code != 0 {
+		t.Errorf("the job refuses valid settings with exit code %d: %s", code, said)
+	}
+	files := n.configMaps["fencerider-files"]
+	files["policy.yaml"] += "cuoch: {}"
+	if code, said := checkFiles(); code != 2 || !strings.Contains(said, "cuoch") {
+		t.Errorf("the job does not refuse a policy that a sidecar refuses: exit code %d, %s", code, said)
+	}
+	files["policy.yaml"] = read(t, n.Policy)
 	// A pod may be stopped before it has acknowledged its job. So the one that can do any target comes last.
 	n.work(decode[object](t, inject(t, "--target", "fixed", crawlerFile))[0].Spec.Template.Spec, "fixed")
 	n.work(decode[object](t, inject(t, crawlerFile))[0].Spec.Template.Spec, "of-a-job")

@@ -31,12 +31,23 @@ type Principal struct {
 	// for a holder of an API key: every request says it.
 	Owner leaseclient.Owner
 	apikey.Grant
+	// Tenants, when set, narrows the grant to some tenants.
+	Tenants func(tenant string) bool
 	// within, when set, are the leases of one of several workers on the control socket.
 	within func(id leaseclient.Identity) bool
 }
 
 // Covers reports whether an identity is in the principal's scope.
-func (p *Principal) Covers(id leaseclient.Identity) bool { return p.Grant.Covers(id) && p.mine(id) }
+func (p *Principal) Covers(id leaseclient.Identity) bool {
+	return p.Grant.Covers(id) && p.admits(id.TenantID) && p.mine(id)
+}
+
+// Reaches reports whether any target of a program can be in the principal's scope.
+func (p *Principal) Reaches(tenant, program string) bool {
+	return p.Grant.Reaches(tenant, program) && p.admits(tenant)
+}
+
+func (p *Principal) admits(tenant string) bool { return p.Tenants == nil || p.Tenants(tenant) }
 
 // mine reports whether an identity is one that this worker may use.
 func (p *Principal) mine(id leaseclient.Identity) bool { return p.within == nil || p.within(id) }

@@ -30,6 +30,19 @@ func count(n int, one, many string) string {
 	return strconv.Itoa(n) + " " + many
 }
 
+// IsControl reports whether a character steers a terminal, or the direction of its text.
+func IsControl(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) }
+
+// Printable replaces each control character of a text by a space.
+func Printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
+
 // table writes aligned rows.
 type table struct{ *tabwriter.Writer }
 
@@ -38,12 +51,7 @@ func newTable(w io.Writer) table { return table{tabwriter.NewWriter(w, 0, 0, 2, 
 // row writes one line. Workers choose the names of queues and documents, so no control character reaches the terminal.
 func (t table) row(cells ...string) {
 	for i, c := range cells {
-		cells[i] = strings.Map(func(r rune) rune {
-			if unicode.IsControl(r) {
-				return ' '
-			}
-			return r
-		}, c)
+		cells[i] = Printable(c)
 	}
 	fmt.Fprintln(t, strings.TrimRight(strings.Join(cells, "\t"), "\t"))
 }

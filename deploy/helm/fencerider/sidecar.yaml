@@ -25,6 +25,8 @@ sidecar:
     # The kubelet sends its probes from outside the pod.
     - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
     - {name: FENCERIDER_EXPOSE, value: admin}
+    # Others reach that port, too. With this token the worker's probes prove that they are the kubelet's.
+    - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "@PROBE_TOKEN@"}
     - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
     - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
   ports:
@@ -71,12 +73,20 @@ worker:
     - {name: FENCERIDER_CONTROL_SOCKET, value: /run/fencerider/control.sock}
   # The sidecar answers these probes. By them the kubelet restarts a worker after a lost lease or a lost job.
   startupProbe:
-    httpGet: {path: /worker/startupz, port: 9464}
+    httpGet:
+      path: /worker/startupz
+      port: 9464
+      httpHeaders:
+        - {name: Fencerider-Probe, value: "@PROBE_TOKEN@"}
     periodSeconds: 1
     timeoutSeconds: 2
     failureThreshold: 300
   livenessProbe:
-    httpGet: {path: /worker/livez, port: 9464}
+    httpGet:
+      path: /worker/livez
+      port: 9464
+      httpHeaders:
+        - {name: Fencerider-Probe, value: "@PROBE_TOKEN@"}
     periodSeconds: 3
     timeoutSeconds: 2
     failureThreshold: 4

@@ -29,6 +29,7 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- range (.Files.Get "sidecar.yaml" | fromYaml).sidecar.env }}
   {{- if hasKey $all .name }}{{ fail (printf "config.%s cannot be set: the sidecar's container sets it" .name) }}{{ end }}
 {{- end }}
+{{- include "fencerider.check" (dict "chart" . "settings" $all) }}
 {{- toYaml $all }}
 {{- end }}
 
@@ -46,11 +47,15 @@ dict of "chart", the context of this chart, and "settings", further variables of
 */}}
 {{- define "fencerider.pod" -}}
 {{- $values := .chart.Values }}
-{{- $pod := .chart.Files.Get "sidecar.yaml" | replace "@NAME@" $values.name | replace "@SECRET@" $values.auth.existingSecret | replace "@IMAGE@" (include "fencerider.image" .chart) | fromYaml }}
+{{- include "fencerider.check" (dict "chart" .chart "settings" (.settings | default dict)) }}
+{{- $sum := print (include "fencerider.settings" .chart) (include "fencerider.files" .chart) | sha256sum }}
+{{- /* A random token would replace the pods at every upgrade. Nobody can guess the id of the secret, where Helm can look it up. */}}
+{{- $secret := lookup "v1" "Secret" .chart.Release.Namespace $values.auth.existingSecret }}
+{{- $token := list (dig "metadata" "uid" "" $secret) .chart.Release.Name .chart.Release.Namespace $sum .settings | toJson | sha256sum | trunc 32 }}
+{{- $pod := .chart.Files.Get "sidecar.yaml" | replace "@PROBE_TOKEN@" $token | replace "@NAME@" $values.name | replace "@SECRET@" $values.auth.existingSecret | replace "@IMAGE@" (include "fencerider.image" .chart) | fromYaml }}
 {{- range $field, $value := $values.sidecar }}{{ $_ := set $pod.sidecar $field $value }}{{ end }}
 {{- range $name, $value := .settings }}
   {{- $_ := set $pod.sidecar "env" (append $pod.sidecar.env (dict "name" $name "value" (toString $value))) }}
 {{- end }}
-{{- $sum := print (include "fencerider.settings" .chart) (include "fencerider.files" .chart) | sha256sum }}
 {{- toYaml (set $pod "annotations" (dict "checksum/fencerider" $sum)) }}
 {{- end }}

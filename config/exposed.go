@@ -1,0 +1,29 @@
+package config
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+)
+
+// writtenSecret matches a line that has a password in an address, or the value of a secret. ${NAME} in their place is no secret.
+var writtenSecret = regexp.MustCompile(`://[^/@\s]*:(?:[^$@\s]|\$[^{])[^@\s]*@|(?:PASSWORD|PEPPER|API_KEY)[ \t]*=[ \t]*["']?(?:[^$#"'\s]|\$[^{])`)
+
+// Exposure returns a warning where every user of the machine can read a secret in an env file, or can change the file.
+// It returns no text for a file that is safe, or that cannot be read.
+func Exposure(path string) string {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() {
+		return ""
+	}
+	const othersRead, othersWrite = 0o004, 0o002
+	mode, harm := info.Mode().Perm(), "change it"
+	if mode&othersWrite == 0 {
+		raw, _ := readEnvFile(path)
+		if mode&othersRead == 0 || !writtenSecret.Match(raw) {
+			return ""
+		}
+		harm = "read its passwords"
+	}
+	return fmt.Sprintf("env file %s has mode %04o, so every user can %s; run chmod 600 on it", path, mode, harm)
+}

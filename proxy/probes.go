@@ -1,0 +1,65 @@
+package proxy
+
+import (
+	"crypto/subtle"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/handover"
+)
+
+// probeHeader carries the token with which the kubelet proves a probe of the worker's container.
+const probeHeader = "Fencerider-Probe"
+
+// Probes says which requests to the admin listener are the kubelet's probes of the worker's container. Such probes tell the
+// sidecar that there is a new worker, so a forged one lets the writes of the old worker pass. The zero value trusts none.
+type Probes struct {
+	// Token is what the pod's manifest gives to both the sidecar and the probes.
+	Token string
+	// Unproved trusts the kubelet's User-Agent where there is no token, as manifests of released versions need.
+	Unproved bool
+}
+
+// kubelet returns when a probe of the kubelet was sent. Nobody else's request says anything about the worker's container.
+func (s *Sidecar) kubelet(r *http.Request) (sent time.Time, ok bool) {
+	c, _ := r.Context().Value(connKey{}).(*net.TCPConn)
+	if c == nil || !strings.HasPrefix(r.UserAgent(), "kube-probe/") {
+		return time.Time{}, false
+	}
+	probes := s.opts.Probes
+	if probes.Token != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get(probeHeader)), []byte(probes.Token)) == 1 {
+		return handover.LastHeard(c), true
+	}
+	trusted := probes.Token == "" && probes.Unproved
+	s.probeWarning.Do(func() {
+		text := "a probe of the worker lacks the sidecar's token and is ignored: it restarts no worker"
+		if trusted {
+			text = "probes of the worker have no token: whoever reaches the admin listener can pose as the kubelet and end a lost job"
+		}
+		s.log.Warn(text, zap.String("from", r.RemoteAddr), zap.String("remedy", "run `fencerider inject` on the workload, or upgrade its chart"))
+	})
+	return handover.LastHeard(c), trusted
+}
+
+// workerAlive is the liveness probe of the worker's container: it fails while the worker must
+// be restarted and the lease for the next one is held.
+func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
+	if sent, ok := s.kubelet(r); ok && !s.handover.Alive(sent) {
+		api.Answer(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
+		return
+	}
+	api.Answer(w, http.StatusOK, map[string]string{"status": "alive"})
+}
+
+// workerStarted is the startup probe of the worker's container. It never fails.
+func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
+	if sent, ok := s.kubelet(r); ok {
+		s.handover.Started(sent)
+	}
+	api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
+}
