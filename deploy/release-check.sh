@@ -41,8 +41,11 @@ deploy/services.sh start "$work/services"
 
 # try WAY BINARY FILES: runs the manual with an installed binary, in the folder of the installed files.
 try() {
+  local tests=TestInstalledRelease
+  # PouchDB Server has no users.
+  [ "$FENCERIDER_TEST_COUCHDB_KIND" = pouchdb ] || tests+='|TestPageOfProductionRunsAsPrinted'
   say "$1: $("$2" --version)"
-  FENCERIDER_TEST_BINARY=$2 FENCERIDER_TEST_FILES=$3 go test -vet=off -count=1 -v -run '^TestInstalledRelease$' ./e2e/manual | tee "$work/test.log"
+  FENCERIDER_TEST_BINARY=$2 FENCERIDER_TEST_FILES=$3 go test -vet=off -count=1 -v -run "^($tests)\$" ./e2e/manual | tee "$work/test.log"
   grep -q '^--- PASS' "$work/test.log" || die "no test has run"
 }
 
@@ -52,6 +55,7 @@ try_package() {
   grep -qx 'ExecStart=/usr/bin/fencerider run' "$usr/lib/systemd/system/fencerider@.service" || die "the unit of the $1 does not start its binary"
   ls "$usr"/share/{man/man1/fencerider-exec.1.gz,bash-completion/completions/fencerider,zsh/*/_fencerider,fish/*/fencerider.fish} >/dev/null
   [ -x "$usr/share/fencerider/deploy/rabbitmq/setup.sh" ] || die "the scripts of the $1 cannot be run"
+  cmp "$usr/share/doc/fencerider/THIRD-PARTY-NOTICES" "$work/archive/THIRD-PARTY-NOTICES" || die "the $1 lacks the notices of its modules"
   try "$1" "$usr/bin/fencerider" "$usr/share/fencerider"
 }
 
@@ -59,6 +63,9 @@ mkdir -p "$work"/{archive,rpm,deb/var/lib/dpkg}
 tar -xzf "$work"/two/*-"$arch".tar.gz --strip-components=1 -C "$work/archive"
 [[ $("$work/archive/fencerider" version --json) == *"$commit"* ]] || die "the binary does not name its commit"
 if ldd "$work/archive/fencerider" >/dev/null 2>&1; then die "the binary is not static"; fi
+for linked in Go $(go version -m "$work/archive/fencerider" | awk '$1 == "dep" { print $2 "@" $3 }'); do
+  grep -qF "======== $linked/" "$work/archive/THIRD-PARTY-NOTICES" || die "the notices lack the licence of $linked"
+done
 try archive "$work/archive/fencerider" "$work/archive"
 
 dpkg=(dpkg --root="$work/deb" --log=/dev/null --force-not-root --path-include='*')

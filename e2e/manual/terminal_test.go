@@ -54,9 +54,9 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy`, "sh", x.dir, binary, files))
 	couch, amqp, listener := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/"), harness.FreeAddr(t)
 	x.names = strings.NewReplacer(
-		"make build && ", "", "/tmp/fencerider", filepath.Join(x.dir, "s")+"\nFENCERIDER_COUCH_LISTEN="+listener,
+		"make build && ", "", "${HOME}/fencerider/run", filepath.Join(x.dir, "s")+"\nFENCERIDER_COUCH_LISTEN="+listener,
 		"http://admin:secret@localhost:5984", couch, "amqp://guest:guest@localhost:5672", amqp,
-		"valkey://valkey.internal:6379", x.Valkey.String(), "127.0.0.1:5984", listener,
+		"valkey://fencerider:secret@valkey.internal:6379", x.Valkey.String(), "127.0.0.1:5984", listener,
 		"http://fencerider:secret@couchdb.internal:5984", couch, "amqp://fencerider:secret@rabbit.internal:5672", amqp,
 		"URL/results", "URL/"+x.DB, "database: results", "database: "+x.DB, "queue: jobs", "queue: "+x.Queue, "-q jobs", "-q "+x.Queue, "-r jobs", "-r "+x.Queue,
 	)
@@ -102,11 +102,11 @@ func (x *terminal) addresses() string {
 	return before
 }
 
-// production writes the README's env file, and returns the commands before the one that runs a worker.
+// production writes the README's env file, and returns the command that creates the namespace.
 func (x *terminal) production() string {
 	blocks := x.shown("README.md", "In production")
 	x.write("fencerider.env", blocks[0]+"FENCERIDER_AMQP_LISTEN="+harness.FreeAddr(x.T)+"\nFENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(x.T))
-	before, _, _ := strings.Cut(blocks[1], "fencerider exec")
+	before, _, _ := strings.Cut(blocks[1], "fencerider doctor")
 	return before
 }
 
