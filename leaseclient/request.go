@@ -41,6 +41,8 @@ type AcquireRequest struct {
 	// Brief says that the lease is for a job or a write that follows at once, and that the request is
 	// not repeated once it has been answered. The store registers such a lease with its grant.
 	Brief bool
+	// Turn, when set, lets earlier jobs of the lock go first.
+	Turn *Turn
 }
 
 // StarIntelLease names a lease that StarIntel has granted. The zero value names none.

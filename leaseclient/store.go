@@ -34,6 +34,8 @@ type Acquired struct {
 	Sent time.Duration
 	// Settled says that earlier leases have left no unfinished commit.
 	Settled bool
+	// Unregistered says that the registry has not taken this brief lease, so that its writes would be refused.
+	Unregistered bool
 	// Predecessor is the id of the lease that had the token before this one. It is empty where the
 	// store's history does not end with such a lease. A token alone does not name a lease: a store
 	// that has forgotten a grant gives its token out again.

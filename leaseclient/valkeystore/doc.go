@@ -46,6 +46,8 @@
 //	                        digests; doneq:<d> orders them by time; bounded
 //	memo:<h>        hash    short texts of one scope, each with its end; memoq:<h> orders
 //	                        them by it; bounded
+//	turns:<d>       hash    places of the jobs that wait for the lock, see scripts/lib/turns.lua;
+//	                        bounded, and gone 15 minutes after its last change
 //	claim:<d>       hash    who may settle the log, and until when
 //	tried:<d>       hash    position of the last document that a settler has had, until the
 //	                        log is empty; earlier releases pass over it

@@ -37,7 +37,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), millis(ttl), millis(life),
 					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
 					newLeaseID(shard, key), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
-					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata)
+					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata, s.turnArgument(r.Turn))
 			},
 		}, r.Identity)
 	}
@@ -70,7 +70,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 			}
 		}
 		if r.Brief && out.Current == leaseclient.StateActive {
-			s.registerAhead(ctx, lease.Ref(), a.rest[2])
+			out.Unregistered = !s.registerBrief(ctx, lease.Ref(), a.rest[2])
 		}
 		return out, nil
 	case "lease_conflict":

@@ -13,6 +13,7 @@ import (
 func (s *Store) register(ctx context.Context, op string, ref leaseclient.Ref, history, requestID string) error {
 	request := requestName("acquire", digestText(ref.LockKey), ref.OwnerPrincipalID, requestID)
 	err := s.opts.Registry.Register(ctx, ref.Identity, ref.Token, ref.LeaseID, request)
+	s.noteRegistry(err)
 	if refused, ok := errors.AsType[*leaseclient.RegistryError](err); ok {
 		return s.suspect(ctx, op, ref.Identity, "lease", ref.LeaseID, ref.Token, fmt.Errorf("%w: %w", ErrForgotten, refused))
 	}
@@ -54,6 +55,23 @@ type registration struct {
 	err    error
 }
 
+// noteRegistry remembers whether the registry has answered a registration. A refusal is an answer.
+func (s *Store) noteRegistry(err error) {
+	_, refused := errors.AsType[*leaseclient.RegistryError](err)
+	s.registryFails.Store(err != nil && !refused)
+}
+
+// registerBrief registers a brief lease, and reports whether its writes can be expected to pass. It waits for the
+// registry only after the latest registration has failed.
+func (s *Store) registerBrief(ctx context.Context, ref leaseclient.Ref, history string) bool {
+	failing := s.registryFails.Load()
+	s.registerAhead(ctx, ref, history)
+	if !failing {
+		return true
+	}
+	return s.awaitRegistration(ctx, ref.LeaseID) == nil && !s.registryFails.Load()
+}
+
 // registerAhead registers a brief lease while its worker reads. Where that fails, the script refuses
 // the first Begin, which then registers the lease like any other.
 func (s *Store) registerAhead(ctx context.Context, ref leaseclient.Ref, history string) {
@@ -67,7 +85,9 @@ func (s *Store) registerAhead(ctx context.Context, ref leaseclient.Ref, history 
 	s.registering[ref.LeaseID] = r
 	s.running.Go(func() {
 		defer cancel()
-		if r.err = s.opts.Registry.Register(ctx, ref.Identity, ref.Token, ref.LeaseID, ""); r.err == nil {
+		r.err = s.opts.Registry.Register(ctx, ref.Identity, ref.Token, ref.LeaseID, "")
+		s.noteRegistry(r.err)
+		if r.err == nil {
 			s.noteRegistered(ref.LeaseID, history)
 		}
 		s.mu.Lock()

@@ -43,7 +43,7 @@ var scripts = struct {
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
 	upgrade, writable                *script
-	memo, outcome                    *script
+	memo, outcome, turn              *script
 	// adoptThere is there only for stores that share their locks with StarIntel.
 	adoptThere *script
 }{
@@ -58,7 +58,7 @@ var scripts = struct {
 	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),
 	recovering: mustScript("recovering"), raise: mustScript("raise"), recovered: mustScript("recovered"),
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
-	memo: mustScript("memo"), outcome: mustScript("outcome"),
+	memo: mustScript("memo"), outcome: mustScript("outcome"), turn: mustScript("turn"),
 	adoptThere: &script{name: "adopt_there"},
 }
 
@@ -75,9 +75,9 @@ return out
 // other.
 func library(starIntel bool) []string {
 	if starIntel {
-		return []string{"values", "marker", "record", "starintel_digest", "starintel", "history", "joint", "lease", "log", "batch", "grant"}
+		return []string{"values", "marker", "record", "starintel_digest", "starintel", "history", "joint", "lease", "log", "batch", "grant", "turns"}
 	}
-	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "grant"}
+	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "grant", "turns"}
 }
 
 // definition is one of the library: a function, or variables.

@@ -51,6 +51,8 @@ type Store struct {
 	registered map[string]string
 	// registering has the registrations that are under way, by lease id.
 	registering map[string]*registration
+	// registryFails is set while the latest registration has got no answer.
+	registryFails atomic.Bool
 	// replayAsked is when the server was last asked what its next start keeps, on the
 	// boot clock; zero for never.
 	replayAsked time.Duration

@@ -6,8 +6,8 @@
   test: TestTokensGrowAndSurviveEveryEnd
 - rule: a lock has one lease at a time
   file: leaseclient/valkeystore/scripts/acquire.lua
-  from: "return { 'lease_conflict', text(NOW) }"
-  to: ''
+  from: "if lease then\n  return { 'lease_conflict', text(NOW) }"
+  to: "if lease then"
   package: leaseclient/valkeystore
   test: TestAcquireConflictChangesNothing
 - rule: an expired lease is not renewed

@@ -6,7 +6,8 @@ local r = { record_version = '1', lock_key = LOCK_KEY, acquired_at = NOW, renewe
 r.lease_id, r.owner_principal_id, r.owner_client_id, r.owner_credential_id, r.service_instance_id,
   r.execution_id, r.job_id, r.trace_id, r.request_id, r.metadata = unpack(ARGV, 14, 23)
 set_identity(r, IDENTITY)
-local witness_at = 24 -- see prove_counter
+local turn = ARGV[24] -- empty, or see wait_for_turn
+local witness_at = 25 -- see prove_counter
 local witness = ARGV[witness_at]
 
 local no, m = closed()
@@ -66,6 +67,7 @@ local entries, last
 damage, entries, last = ungrantable(fence)
 if damage then return corrupt(damage) end
 if redis.call('EXISTS', PREFIX .. 'lid:' .. r.lease_id) ~= 0 then return corrupt('evidence: the lease id exists') end
+if turn ~= '' and wait_for_turn(turn) then return { 'lease_conflict', text(NOW) } end
 
 local base = epoch * 1099511627776
 local counter = math.max(fence and fence.token or 0, base)

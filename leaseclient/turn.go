@@ -1,0 +1,52 @@
+package leaseclient
+
+import (
+	"context"
+	"time"
+)
+
+// Turn is the place of a job among the jobs that wait for a lock. An acquisition with a turn is a conflict while
+// an earlier job waits. An acquisition without one is granted whenever the lock is free.
+type Turn struct {
+	// Waiter names the process that has the job.
+	Waiter string
+	// Since is when the job was delivered.
+	Since time.Time
+}
+
+// Turns keeps the order of the jobs that wait for a lock. The order is advice: no lease depends on it, and a
+// waiter that stops reporting loses its place.
+type Turns interface {
+	// ReportTurn replaces the place of a waiter. It returns one result for each of the report's claims. The result
+	// is the zero value where no such job has been returned. The waiter gets the place of a claimed job that is earlier.
+	ReportTurn(ctx context.Context, r TurnReport) ([]ReturnedJob, error)
+}
+
+// TurnLifetime is how long a place is kept without a further report.
+const TurnLifetime = 3 * time.Second
+
+// MaxTurns bounds the places that are kept for one lock, and the returned jobs and the claims of one report.
+const MaxTurns = 256
+
+// TurnReport is what a waiter has for one lock.
+type TurnReport struct {
+	Identity Identity
+	// Turn is the place of the waiter's oldest job. A zero time gives the place up.
+	Turn Turn
+	// Returned are jobs that go back to their queue and keep their places.
+	Returned []ReturnedJob
+	// Claims are the digests of messages that a queue has delivered again.
+	Claims []string
+}
+
+// ReturnedJob is what the next receiver of a message learns about the message's earlier delivery.
+type ReturnedJob struct {
+	// Digest tells the message from others. It consists of hexadecimal digits.
+	Digest string
+	// Since is when the job was first delivered.
+	Since time.Time
+	// Fresh is set when no worker has had the message.
+	Fresh bool
+	// Overruns counts the runs that have exceeded the time of a job.
+	Overruns int
+}

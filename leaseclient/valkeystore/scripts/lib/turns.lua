@@ -1,0 +1,67 @@
+-- The order of the jobs that wait for a lock, in the hash "turns". No lease depends on it, so
+-- damage is passed over and not listed. Times of delivery are in microseconds.
+--
+--   w:<waiter>   "<since> <ends>"    the oldest job of a process, until the process stops reporting
+--   r:<id>       "<since> <waited> <digest> <note>"
+--                                    a job that went back to its queue. waited is 1 while later
+--                                    jobs wait for it. The next receiver takes the field away.
+--   patience     "<ends>"            until when later jobs wait for jobs that nobody reports
+
+-- TURNS_MS is how long the hash outlives its last change. A job waits no longer in one sidecar.
+local TURNS_MS = 15 * 60 * 1000
+
+-- PATIENCE_MS is how long a free lock is kept for jobs that nobody reports. In that time a queue
+-- delivers a returned job again, and a sidecar reconnects after an outage.
+local PATIENCE_MS = 2000
+
+-- read_turns returns the fields of the hash, and their number.
+local function read_turns()
+  local flat, all = redis.pcall('HGETALL', lock('turns')), {}
+  if flat.err then return nil end
+  for i = 1, #flat, 2 do all[flat[i]] = flat[i + 1] end
+  return all, #flat / 2
+end
+
+-- earlier_than reports whether another waiter reports an earlier job. Otherwise its second result
+-- has the fields of earlier jobs that nobody reports.
+local function earlier_than(all, own, since)
+  local absent = {}
+  for name, value in pairs(all) do
+    local began, second = string.match(value, '^(%d+) (%d+)')
+    if began and name ~= own and tonumber(began) < since then
+      local waiter = string.sub(name, 1, 2) == 'w:'
+      if waiter and tonumber(second) > NOW then return true end
+      if waiter or second == '1' then absent[#absent + 1] = name end
+    end
+  end
+  return false, absent
+end
+
+-- wait_for_turn reports whether a job must leave the free lock to an earlier one. turn is
+-- "<since> <waiter>".
+local function wait_for_turn(turn)
+  local since, waiter = string.match(turn, '^(%d+) (.*)$')
+  local all, key = read_turns(), lock('turns')
+  if not all then return false end
+  since = tonumber(since)
+  local reported, absent = earlier_than(all, 'w:' .. waiter, since)
+  if reported then return true end
+  if #absent > 0 then
+    local ends = tonumber(all.patience or '')
+    if not ends or ends > NOW + PATIENCE_MS then
+      redis.call('HSET', key, 'patience', text(NOW + PATIENCE_MS))
+      keep(key, TURNS_MS)
+      return true
+    end
+    if NOW < ends then return true end
+  end
+  for _, name in ipairs(absent) do
+    if string.sub(name, 1, 2) == 'w:' then
+      redis.call('HDEL', key, name)
+    else
+      redis.call('HSET', key, name, (string.gsub(all[name], ' 1 ', ' 0 ', 1)))
+    end
+  end
+  if all.patience then redis.call('HDEL', key, 'patience') end
+  return false
+end

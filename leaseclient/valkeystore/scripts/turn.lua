@@ -1,0 +1,60 @@
+#!lua flags=allow-oom
+-- Replaces the place of a waiter, notes the jobs that it returns, and takes away those that it
+-- claims. See lib/turns.lua. Jobs keep their order on a full server, too.
+local waiter, since, lifetime_ms, most, returned = unpack(ARGV, 6, 10) -- since is empty without a job
+local returned_at = 11 -- field and value of each returned job; the claimed digests follow
+local claims_at = returned_at + 2 * tonumber(returned)
+local no = closed()
+if no then return no end
+local key, out = lock('turns'), { 'turn', text(NOW) }
+local all, count = read_turns()
+if not all then
+  redis.call('DEL', key)
+  all, count = {}, 0
+end
+
+local function put(name, value)
+  if not all[name] then count = count + 1 end
+  all[name] = value
+  redis.call('HSET', key, name, value)
+end
+
+local function remove(name)
+  if not all[name] then return end
+  all[name], count = nil, count - 1
+  redis.call('HDEL', key, name)
+end
+
+-- oldest returns the field of the earliest job whose value has a pattern.
+local function oldest(pattern)
+  local found, earliest
+  for name, value in pairs(all) do
+    local began = tonumber(string.match(value, pattern) or '')
+    if began and (not earliest or began < earliest) then found, earliest = name, began end
+  end
+  return found
+end
+
+for i = returned_at, claims_at - 1, 2 do put('r:' .. ARGV[i], ARGV[i + 1]) end
+for i = claims_at, #ARGV do
+  local name = oldest('^(%d+) %d ' .. ARGV[i] .. ' ')
+  out[#out + 1] = name and all[name] or ''
+  if name then
+    -- The waiter takes the place over in this step, or a later job could pass in between.
+    local began = string.match(all[name], '^%d+')
+    if since == '' or tonumber(began) < tonumber(since) then since = began end
+    remove(name)
+    remove('patience')
+  end
+end
+if since == '' then
+  remove('w:' .. waiter)
+else
+  put('w:' .. waiter, since .. ' ' .. text(NOW + tonumber(lifetime_ms)))
+end
+while count > tonumber(most) do
+  -- A job that nobody waits for goes first, then a returned one, then a waiter.
+  remove(oldest('^(%d+) 0 ') or oldest('^(%d+) 1 ') or oldest('^(%d+) ') or (next(all)))
+end
+if count > 0 then keep(key, TURNS_MS) end
+return out

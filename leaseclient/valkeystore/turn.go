@@ -1,0 +1,98 @@
+package valkeystore
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+var _ leaseclient.Turns = (*Store)(nil)
+
+// maxDigest bounds the digest of a returned job.
+const maxDigest = 64
+
+// returnedJobFormat is the value of a returned job in scripts/lib/turns.lua.
+const returnedJobFormat = "%d %d %s %t %d"
+
+// ReportTurn implements [leaseclient.Turns].
+func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]leaseclient.ReturnedJob, error) {
+	if err := validateReport(r); err != nil {
+		return nil, err
+	}
+	a, err := s.do(ctx, call{
+		op: "report turn", script: scripts.turn, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
+		args: func(*layout, int) []string { return s.reportArguments(r) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	claimed := make([]leaseclient.ReturnedJob, len(r.Claims))
+	for i, value := range a.rest[:min(len(a.rest), len(claimed))] {
+		claimed[i] = s.parseReturnedJob(value)
+	}
+	return claimed, nil
+}
+
+// validateReport checks what the script relies on.
+func validateReport(r leaseclient.TurnReport) error {
+	if max(len(r.Returned), len(r.Claims)) > leaseclient.MaxTurns {
+		return &leaseclient.InvalidError{Field: "turn", Reason: fmt.Sprintf("must have at most %d returned jobs and claims", leaseclient.MaxTurns)}
+	}
+	digests := append([]string(nil), r.Claims...)
+	for _, job := range r.Returned {
+		digests = append(digests, job.Digest)
+	}
+	for _, digest := range digests {
+		if digest == "" || len(digest) > maxDigest || strings.Trim(digest, "0123456789abcdef") != "" {
+			return &leaseclient.InvalidError{Field: "digest", Reason: fmt.Sprintf("must have 1 to %d hexadecimal digits", maxDigest)}
+		}
+	}
+	return nil
+}
+
+// reportArguments returns the arguments of turn.lua.
+func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
+	since := ""
+	if !r.Turn.Since.IsZero() {
+		since = strconv.FormatInt(s.storeMicros(r.Turn.Since), 10)
+	}
+	args := []string{r.Turn.Waiter, since, millis(leaseclient.TurnLifetime), strconv.Itoa(leaseclient.MaxTurns), strconv.Itoa(len(r.Returned))}
+	for _, job := range r.Returned {
+		const waitedFor = 1
+		value := fmt.Sprintf(returnedJobFormat, s.storeMicros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
+		args = append(args, leaseclient.NewID("job"), value)
+	}
+	return append(args, r.Claims...)
+}
+
+// parseReturnedJob returns the zero value for a text that is empty or damaged.
+func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
+	var job leaseclient.ReturnedJob
+	var since, waitedFor int64
+	if _, err := fmt.Sscanf(value, returnedJobFormat, &since, &waitedFor, &job.Digest, &job.Fresh, &job.Overruns); err != nil {
+		return leaseclient.ReturnedJob{}
+	}
+	now := time.Now()
+	job.Since = now.Add(time.Duration(since-s.storeMicros(now)) * time.Microsecond)
+	return job
+}
+
+// turnArgument returns the argument of acquire.lua for a turn, which may be nil.
+func (s *Store) turnArgument(t *leaseclient.Turn) string {
+	if t == nil {
+		return ""
+	}
+	return strconv.FormatInt(s.storeMicros(t.Since), 10) + " " + t.Waiter
+}
+
+// storeMicros carries a time of this process over to the store's clock, which all waiters share.
+func (s *Store) storeMicros(t time.Time) int64 {
+	boot := s.opts.Clock.Boot() + time.Until(t)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return max(0, (boot + s.time.lo).Microseconds())
+}

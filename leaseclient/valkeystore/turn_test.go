@@ -1,0 +1,164 @@
+package valkeystore
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// line is the order of one lock's jobs in a real store.
+type line struct {
+	*fixture
+	t     *testing.T
+	id    leaseclient.Identity
+	start time.Time
+}
+
+func newLine(t *testing.T) *line {
+	t.Helper()
+	return &line{fixture: newFixture(t), t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+}
+
+// minute returns a time of delivery.
+func (l *line) minute(n int) time.Time { return l.start.Add(time.Duration(n) * time.Minute) }
+
+func (l *line) report(r leaseclient.TurnReport) []leaseclient.ReturnedJob {
+	l.t.Helper()
+	r.Identity = l.id
+	claimed, err := l.ReportTurn(l.t.Context(), r)
+	if err != nil {
+		l.t.Fatalf("report: %v", err)
+	}
+	return claimed
+}
+
+// waits gives a waiter a place that lasts for the whole test.
+func (l *line) waits(waiter string, minute int) {
+	l.t.Helper()
+	l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: waiter, Since: l.minute(minute)}})
+	l.endsAt(waiter, minute, time.Now().Add(time.Hour))
+}
+
+// endsAt sets the end of a waiter's place.
+func (l *line) endsAt(waiter string, minute int, end time.Time) {
+	l.raw(l.t, "HSET", l.key(l.t, "turns", l.id), "w:"+waiter, fmt.Sprint(l.storeMicros(l.minute(minute)), " ", end.UnixMilli()))
+}
+
+// granted reports whether an acquisition succeeds, and releases its lease.
+func (l *line) granted(turn *leaseclient.Turn) bool {
+	l.t.Helper()
+	r := acquireRequest(l.id, "a")
+	r.Turn = turn
+	a, err := l.Acquire(l.t.Context(), r)
+	if err != nil {
+		wantCode(l.t, err, leaseclient.CodeConflict)
+		return false
+	}
+	l.release(l.t, a.Lease)
+	return true
+}
+
+func (l *line) turn(waiter string, minute int) *leaseclient.Turn {
+	return &leaseclient.Turn{Waiter: waiter, Since: l.minute(minute)}
+}
+
+func TestFreeLockGoesToTheEarliestJob(t *testing.T) {
+	t.Parallel()
+	l := newLine(t)
+	l.waits("a", 1)
+	l.waits("b", 2)
+	for name, c := range map[string]struct {
+		turn *leaseclient.Turn
+		want bool
+	}{
+		"the first waiter":             {l.turn("a", 1), true},
+		"the second waiter":            {l.turn("b", 2), false},
+		"a later job of the first one": {l.turn("a", 3), false},
+		"an earlier job":               {l.turn("c", 0), true},
+		"a caller without a turn":      {nil, true},
+	} {
+		if got := l.granted(c.turn); got != c.want {
+			t.Errorf("%s: granted is %v", name, got)
+		}
+	}
+	l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: "a"}})
+	if !l.granted(l.turn("b", 2)) {
+		t.Error("the second waiter waits for a place that was given up")
+	}
+	l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: "b"}})
+	if l.exists(t, l.key(t, "turns", l.id)) {
+		t.Error("a key stays without a waiter")
+	}
+}
+
+func TestJobThatNobodyReportsIsWaitedForOnce(t *testing.T) {
+	t.Parallel()
+	for name, leave := range map[string]func(*line){
+		"its sidecar is silent": func(l *line) { l.endsAt("a", 1, time.Now().Add(-time.Minute)) },
+		"it is in its queue": func(l *line) {
+			l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: "ab", Since: l.minute(1)}}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := newLine(t)
+			leave(l)
+			if l.granted(l.turn("b", 2)) {
+				t.Error("a later job has not waited")
+			}
+			leasetest.Eventually(t, "the later job goes on", func() bool { return l.granted(l.turn("b", 2)) })
+			if !l.granted(l.turn("b", 3)) {
+				t.Error("the next job waits again")
+			}
+		})
+	}
+}
+
+func TestReturnedJobIsClaimedOnce(t *testing.T) {
+	t.Parallel()
+	l := newLine(t)
+	earlier := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(1), Overruns: 2}
+	twin := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(2), Fresh: true}
+	l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{twin, earlier}})
+	claimed := l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: "a"}, Claims: []string{"a", "ab", "ab", "ab"}})
+	for i, want := range []leaseclient.ReturnedJob{{}, earlier, twin, {}} {
+		got := claimed[i]
+		if got.Since.Sub(want.Since).Abs() < 20*time.Second {
+			got.Since = want.Since
+		}
+		if got != want {
+			t.Errorf("claim %d has %+v, want %+v", i, got, want)
+		}
+	}
+	if l.granted(l.turn("b", 3)) || !l.granted(l.turn("a", 1)) {
+		t.Error("the waiter has not got the place of the jobs that it has claimed")
+	}
+}
+
+func TestTurnsAreBoundedAndSurviveDamage(t *testing.T) {
+	t.Parallel()
+	l := newLine(t)
+	key := l.key(t, "turns", l.id)
+	l.raw(t, "LPUSH", key, "another type")
+	if !l.granted(l.turn("b", 2)) {
+		t.Error("a key of another type keeps a job from its lease")
+	}
+	l.waits("a", 0)
+	l.raw(t, "HSET", key, "r:damaged", "no time")
+	var returned []leaseclient.ReturnedJob
+	for n := range leaseclient.MaxTurns {
+		returned = append(returned, leaseclient.ReturnedJob{Digest: fmt.Sprint(n), Since: l.minute(1)})
+	}
+	l.report(leaseclient.TurnReport{Returned: returned})
+	if all := l.hash(t, key); len(all) != leaseclient.MaxTurns || all["w:a"] == "" {
+		t.Errorf("the lock has %d places, and the waiter's is %q", len(all), all["w:a"])
+	}
+	if left, err := l.raw(t, "PTTL", key).AsInt64(); err != nil || left <= 0 {
+		t.Errorf("the key does not expire: %d, %v", left, err)
+	}
+	_, err := l.ReportTurn(t.Context(), leaseclient.TurnReport{Identity: l.id, Claims: []string{".*"}})
+	wantCode(t, err, leaseclient.CodeInvalid)
+}
