@@ -155,11 +155,11 @@ type Config struct {
 	WorkerEnds           bool          `env:"WORKER_ENDS_WITH_SIDECAR" default:"false" doc:"Set this where the supervisor ends the worker whenever the sidecar ends, and starts it after the sidecar, as the units for systemd do. Every sidecar that starts then has a new worker. Otherwise a sidecar waits at its start until a worker that has used a lease was restarted"`
 	LeaseOnLossConsumers string        `env:"LEASE_ON_LOSS_CONSUMERS" default:"keep" doc:"What the sidecar does with consumers of RabbitMQ when a lease is lost: keep them, or stop them: it closes their channel, so that their messages return to the queue" choice:"keep,stop"`
 
-	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write or a delivery waits for another holder, where the sidecar acquires the lease by itself (acquire in the policy)" min:"100ms" max:"30s"`
+	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write or a delivery waits for another holder, where the sidecar acquires the lease by itself (acquire in the policy), and how long a full worker keeps jobs beyond its prefetch" min:"100ms" max:"30s"`
 	LendPrefetch int           `env:"LEND_PREFETCH" default:"10" doc:"How many messages with a lease a consumer gets before it acknowledges, where the policy says acquire: on_delivery and the consumer sets no prefetch" min:"1" max:"65535"`
-	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often the sidecar returns a message to a quorum queue because somebody else has its target. After that it keeps the message, since RabbitMQ 4.0 to 4.2 drops messages that come back too often" min:"1" max:"1000"`
+	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often on_conflict: requeue returns a message to a quorum queue because somebody else has its target. After that it keeps the message, since RabbitMQ 4.0 to 4.2 drops messages that come back too often" min:"1" max:"1000"`
 	LendIdle     time.Duration `env:"LEND_IDLE" default:"5s" doc:"How long the sidecar keeps an unused lease that it has acquired by itself (acquire in the policy)" min:"100ms" max:"1h"`
-	LendHold     time.Duration `env:"LEND_HOLD" default:"10m" doc:"Longest time of a job, of the wait for a lost job, and of a lease that is acquired for writes (acquire in the policy)" min:"1s" max:"24h"`
+	LendHold     time.Duration `env:"LEND_HOLD" default:"10m" doc:"Longest time of a job's first run, of the wait for a lost job, and of a lease that is acquired for writes (acquire in the policy)" min:"1s" max:"24h"`
 	LendPause    time.Duration `env:"LEND_PAUSE" default:"1m" doc:"How long a lease that an operator has taken away is not acquired again by the sidecar itself (acquire in the policy, or LEASE_ON_LOSS=reacquire)" min:"1s" max:"24h"`
 
 	TTLMin             time.Duration `env:"TTL_MIN" default:"1s" doc:"A TTL must be longer than this" min:"0s" max:"1h"`

@@ -78,6 +78,7 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.relay(w, r, res.Status, res.Header, res.Body)
 		return
 	}
+	h.noteRows(req, rows)
 	for _, row := range rows {
 		h.reportResult(row.err)
 		if e, own := errors.AsType[*leaseclient.Error](row.err); own && h.opts.LogIDs {

@@ -89,6 +89,8 @@ type Options struct {
 	MaxWrites int
 	// Timeout bounds a fenced write, with the time that it waits for other writes; 15 s.
 	Timeout time.Duration
+	// Results, when set, hears of the writes that a job has lost, and of those that make the loss good.
+	Results fence.Results
 	// OnResult, when set, is called with the result of every fenced write that the sidecar has
 	// decided.
 	OnResult func(v fence.WriteResult)
@@ -190,6 +192,10 @@ type exchange struct {
 	// observer is set in observe mode. asked then has the documents that the policy was asked about.
 	observer *observe.Observer
 	asked    []*bulkRow
+	// results are the documents that the policy was asked about. rowsNoted is set when [Options].Results has
+	// heard of the documents of a bulk.
+	results   []result
+	rowsNoted bool
 }
 
 // done releases the leases that the pool holds for the request.
@@ -285,6 +291,7 @@ func (h *Handler) write(w http.ResponseWriter, r *http.Request, req *exchange) {
 		return
 	}
 	defer req.done()
+	defer h.noteRequest(w, req)
 	req.base = r.Context()
 	ctx, cancel := context.WithTimeout(r.Context(), h.opts.Timeout)
 	defer cancel()

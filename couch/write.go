@@ -322,6 +322,7 @@ func (h *Handler) ask(r *http.Request, req *exchange, x *documentWrite, database
 	if req.observer != nil {
 		req.asked = append(req.asked, &bulkRow{id: id, write: x, doc: doc})
 	}
+	req.results = append(req.results, result{write: x, id: id, doc: doc})
 	var err error
 	x.decision, err = req.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: doc, Header: headerSource(r.Header)})
 	if err != nil {

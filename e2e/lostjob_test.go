@@ -155,7 +155,8 @@ func TestLostJobNeverWritesBehindAReplicaThatGotItsToken(t *testing.T) {
 	hasCounted(w, 1)
 }
 
-func TestLostJobDoesNotStallASingleReplica(t *testing.T) {
+// TestSingleReplicaRepeatsALostJobAndNoLaterOne has a worker that nobody restarts, and whose first run may go on.
+func TestSingleReplicaRepeatsALostJobAndNoLaterOne(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	w.WithPolicy("delivery.yaml")
@@ -164,10 +165,20 @@ func TestLostJobDoesNotStallASingleReplica(t *testing.T) {
 	s.Ready()
 	publishJobs(w, w.Queue, "x", "x", "x")
 	_, jobs := taker(s, w.Queue, 1)
-	awaitJob(w, jobs)
+	old := awaitJob(w, jobs)
 	broker.Cut()
 	_, jobs = taker(s, w.Queue, 1)
-	for range 3 {
+	finishes(s, awaitJob(w, jobs))
+	showsJob(s, "a lost job may still run")
+	if r, err := count(s, of(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
+		t.Errorf("the late write: %v %+v", err, r)
+	}
+	if !strings.Contains(s.Logs(), "nobody restarts this worker") {
+		t.Error("the log does not say why jobs wait")
+	}
+	_, conn := s.Talks()
+	fmt.Fprintf(conn, "{\"ack\":%q}\n", old.Headers["x-fencerider-job-lease"])
+	for range 2 {
 		finishes(s, awaitJob(w, jobs))
 	}
 	hasCounted(w, 3)

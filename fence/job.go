@@ -3,6 +3,7 @@ package fence
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
@@ -11,11 +12,30 @@ import (
 // Jobs keeps one record for each message whose lease is acquired on delivery. Package jobs
 // implements it and has the protocol. It is safe for concurrent use.
 type Jobs interface {
+	Results
 	// Add records a job that waits. The caller ends it with [Job.Done] or [Job.Abandon].
 	Add(r JobRequest) Job
-	// ResultDropped notes that a message for a target was dropped without an answer to the worker. The
-	// target's jobs in hand become incomplete.
-	ResultDropped(id leaseclient.Identity)
+}
+
+// Results hears what becomes of a worker's writes. A job that has lost a write through the sidecar
+// must run again. It is safe for concurrent use.
+type Results interface {
+	// WriteFailed disturbs the jobs in hand that may have made a write.
+	WriteFailed(w FailedWrite)
+	// WriteAccepted makes the failed writes with the same key good. key is called only while there are any.
+	WriteAccepted(key func() string)
+}
+
+// FailedWrite is a write that the sidecar has refused for a passing reason, or has dropped.
+type FailedWrite struct {
+	// Key is the same for a repetition of the write.
+	Key string
+	// Identity is the write's target, where that is known.
+	Identity leaseclient.Identity
+	// May says which leases the worker may use; nil for all.
+	May func(leaseclient.Identity) bool
+	// MayRecur is set when every run of the job may fail in this way. Such a job runs again only a few times.
+	MayRecur bool
 }
 
 // JobRequest describes a message that has arrived for a worker.
@@ -26,13 +46,28 @@ type JobRequest struct {
 	Queue string
 	// Channel tells the channels of one sidecar apart. No number is used twice.
 	Channel uint64
-	// NoPrefetch is set for a consumer whose worker has set no prefetch.
-	NoPrefetch bool
+	// NoPrefetch is set for a consumer whose worker has set no prefetch, and PrefetchOne where that prefetch is 1.
+	NoPrefetch, PrefetchOne bool
+	// Since is when the message was delivered, or was due. It decides the order of a target's jobs.
+	Since time.Time
+	// Digest recognizes the message when its queue delivers it again. Without a digest the job has no
+	// place in the order of other sidecars.
+	Digest string
+	// Redelivered is set when the queue has delivered the message before.
+	Redelivered bool
 	// May says which leases the worker may use; nil for all.
 	May func(leaseclient.Identity) bool
+	// Process, when set, finds the worker's process. It may take a while, and returns nil without success.
+	Process func() Process
 	// Waits, when set, is called by Await as soon as the job must wait for its target. The cause is the
 	// error with which Await would end.
 	Waits func(cause error)
+}
+
+// Process is a worker's process on this machine.
+type Process interface {
+	// Ended reports whether the process has exited and has left no other process behind.
+	Ended() bool
 }
 
 // Job is one delivery of a message. Only Await waits. The other methods never call back, so the
@@ -51,11 +86,21 @@ type Job interface {
 	Ref() leaseclient.Ref
 	// Lost is closed when that lease is lost.
 	Lost() <-chan struct{}
-	// Incomplete reports whether a result of the job was dropped, so that it must run again.
-	Incomplete() bool
-	// Postpone notes that the job goes back after a refusal. The next job of its target then waits for a
-	// moment, since the cause may last.
-	Postpone()
+	// Lapsed reports whether that lease has run out while it could not be renewed, and the worker's answer is
+	// still expected.
+	Lapsed() bool
+	// Place returns the time that decides the job's order. The time moves to that of the first delivery when a
+	// sidecar has returned the message to its queue. fresh is set when no worker has had such a message.
+	Place() (since time.Time, fresh bool)
+	// Disturbed reports whether the job must run again, whatever the worker answers.
+	Disturbed() bool
+	// Disturb makes Disturbed true for the present run.
+	Disturb()
+	// Again notes that the worker has answered, and that the job waits for another run in its old place.
+	// It reports false for a job that has ended.
+	Again() bool
+	// GoesBack notes that the message returns to its queue. The job keeps its place for the next receiver.
+	GoesBack()
 	// Done notes that the worker has acknowledged or rejected the message, also after the lease was
 	// lost. Of Done and Abandon the first call counts.
 	Done()

@@ -44,6 +44,14 @@ type only struct {
 // this worker's.
 func Only(l Leases, may func(id leaseclient.Identity) bool) Leases { return only{l, may} }
 
+// MayOf returns which leases a table is limited to; nil for all.
+func MayOf(l Leases) func(leaseclient.Identity) bool {
+	if o, ok := l.(only); ok {
+		return o.may
+	}
+	return nil
+}
+
 // Held implements [Leases].
 func (o only) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	if !o.may(id) {

@@ -36,6 +36,8 @@ type PoolRequest struct {
 	Lifetime time.Duration
 	// Shared lets a job join the lease of other jobs. Otherwise a job gets a lease of its own.
 	Shared bool
+	// Turn, when set, lets earlier jobs of the target at other sidecars go first.
+	Turn *leaseclient.Turn
 	// OnBusy, when set, is called when Acquire begins to wait for another holder.
 	OnBusy func()
 }

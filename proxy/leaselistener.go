@@ -59,6 +59,9 @@ func (h leaseListener) Lost(l leaseclient.Lease, loss leaseclient.Loss) {
 	if name == eventLost {
 		e.Code = leaseclient.CodeLost
 	}
+	if loss.Reason == leaseclient.LossBackendUnavailable || loss.Reason == leaseclient.LossExpired {
+		s.jobs.LeaseLapsed(l.Ref())
+	}
 	if s.adapters.Rabbit != nil && loss.Reason != leaseclient.LossShuttingDown {
 		s.adapters.Rabbit.LeaseLost(l.Ref(), name == eventLost && s.opts.StopConsumers && !s.opts.Observe)
 	}

@@ -76,6 +76,8 @@ type Options struct {
 	Store leases.Store
 	// Watcher pushes what became of leases; nil leaves it to renewals.
 	Watcher leaseclient.Watcher
+	// Turns keeps the order of jobs across sidecars; nil for none.
+	Turns leaseclient.Turns
 	// Audit records every request. The caller closes it after Run.
 	Audit *audit.Log
 	Gate  Gate

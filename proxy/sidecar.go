@@ -143,9 +143,11 @@ func (s *Sidecar) openLeases() {
 		Clock: o.Clock, Logger: o.Logger, Owner: o.Owner, Passive: s.passive.Load, Deadline: o.Deadline, MaxWait: o.MaxWait,
 		Settle: o.Settle, Drain: o.Drain, Expiring: o.Expiring, FirstHeartbeat: o.HeartbeatFirst, MaxLeases: cmp.Or(max(0, o.MaxLeases), 10_000),
 		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
+		Overrun: func(ref leaseclient.Ref) string { return s.jobs.Overrun(ref) },
 	})
 	j := jobs.Options{
 		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LatestOfOthers: s.leases.LatestOfOthers, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
+		Timed: s.leases.Timed, Turns: o.Turns, Waiter: o.Owner.InstanceID,
 	}
 	if o.State != nil {
 		j.Saved, j.Save = o.State.Jobs(), s.leases.SaveJobs

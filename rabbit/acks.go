@@ -28,6 +28,9 @@ func (l *loop) splitAcks(commands []command) []command {
 			continue
 		}
 		for _, p := range l.session.SplitAck(ch, cmd.frame) {
+			if cmd.undecided && p.Use != nil {
+				p.Use.Disturb()
+			}
 			out = append(out, command{channel: cmd.channel, method: cmd.method, frame: p.Frames, ack: p.Use})
 		}
 	}
@@ -39,7 +42,7 @@ func (l *loop) splitAcks(commands []command) []command {
 // sidecar can settle it: only the channel that got the message can acknowledge it. When the
 // acknowledgement is lost, the broker delivers the message again.
 func (r *resolver) resolveAck(use *session.Use) admission {
-	if use.Back || use.Decision.Verdict == policy.Off && !use.Overflow {
+	if use.Back || use.Again || use.Decision.Verdict == policy.Off && !use.Overflow {
 		return admission{free: true}
 	}
 	if use.Overflow {
@@ -75,8 +78,7 @@ func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 		l.refuseChannel(ch, amqp091.PreconditionFailed, text, cmd.method)
 		return
 	}
-	l.requeueRefused(&cmd, ch, adm)
-	l.requeueIncomplete(&cmd, adm)
+	l.runAgain(&cmd, ch, adm)
 	m := &session.Message{Accepted: adm.accepted, Ack: true}
 	decision, err := session.Admitted, adm.err
 	transacted := ch != nil && ch.Transacted()
@@ -116,6 +118,6 @@ func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 	}
 	// The lease is released only when the commit has ended, and so after the acknowledgement was
 	// written.
-	cmd.ack.Done()
+	l.session.Done(cmd.ack)
 	l.advance(ch)
 }

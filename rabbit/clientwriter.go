@@ -36,9 +36,6 @@ type clientWriter struct {
 	cond  *sync.Cond
 	queue net.Buffers
 	size  int
-	// kept counts the bytes of deliveries that are held until their leases are acquired. They are not
-	// in the queue yet.
-	kept int
 	// left has, by channel, how many bytes of the broker's unfinished content are still to come. It is
 	// -1 while the content header is still to come.
 	left map[uint16]int64
@@ -100,9 +97,9 @@ func (w *clientWriter) push(f wire.Frame) {
 
 // crowded reports whether a frame of the broker has to wait; the lock is held.
 func (w *clientWriter) crowded() bool {
-	// Deliveries that are held count for the hard bound alone. They wait for leases, and the worker
-	// that has such a lease may need an answer of the broker before it can release it.
-	return w.size+w.kept+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager.Load()
+	// Held deliveries do not count; the prefetch bounds them. They wait for leases, and the worker that has such a
+	// lease may need an answer of the broker before it can release it.
+	return w.size+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager.Load()
 }
 
 // awaitRoom has the broker reader wait for a slow worker.
@@ -166,15 +163,12 @@ func (w *clientWriter) inject(channel uint16, frames []byte) error {
 	return nil
 }
 
-// hand adds whole deliveries without waiting, and notes how many bytes are still held. It reports no
-// error, since the goroutine that writes to the worker notices it.
-func (w *clientWriter) hand(channel uint16, deliveries [][]byte, kept int) {
+// hand adds whole deliveries without waiting. It reports no error, since the goroutine that writes to the worker
+// notices it.
+func (w *clientWriter) hand(channel uint16, deliveries [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if kept < w.kept {
-		w.cond.Broadcast()
-	}
-	if w.kept = kept; w.err == nil && !w.closed {
+	if w.err == nil && !w.closed {
 		for _, frames := range deliveries {
 			w.place(channel, frames)
 		}

@@ -14,6 +14,8 @@ type command struct {
 	publish *settle.Message
 	// ack is set for an acknowledgement that needs a lease.
 	ack *session.Use
+	// undecided is set for an acknowledgement whose jobs may have results that are not decided.
+	undecided bool
 }
 
 // size is about how many bytes a command takes.

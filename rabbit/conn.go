@@ -12,6 +12,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -60,6 +61,9 @@ func newConn(s *Server, client net.Conn) *conn {
 		client: client, intake: &intake{conn: client, onBytes: s.opts.OnBytes}, toWorker: newClientWriter(client, s.opts.OnBytes),
 		batches: make(chan []command, readAhead), events: make(chan func(*loop)), notices: make(chan func(*loop), maxLosses),
 		writes: make(chan brokerWrite, 1), written: make(chan error, 1), calls: make(chan func()), done: make(chan struct{}),
+	}
+	if find := s.opts.FindProcess; find != nil {
+		c.process = sync.OnceValue(func() fence.Process { return find(client) })
 	}
 	c.cr = bufio.NewReaderSize(c.intake, 64<<10)
 	c.ctx, c.abort = context.WithCancelCause(context.Background())

@@ -77,6 +77,8 @@ func (w *world) leaseSays(j *job, what string) {
 		return
 	}
 	switch {
+	case what == "disturbed":
+		j.disturbed = true
 	case !slices.Contains(w.awaited, j):
 		w.fail("the lease of delivery %d is not awaited", j.p.tag)
 	case what == "busy":
@@ -162,7 +164,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 			c = &consumer{tag: words[3], of: w.consumers[0]}
 		}
 		w.delivers(id, w.broker[id], c)
-	case m == wire.BasicCancelOK:
+	case m == wire.BasicCancel, m == wire.BasicCancelOK:
 		w.fromBroker = append(w.fromBroker, wire.AppendMethod(nil, id, m, wire.AppendShort(nil, words[2])))
 	case m == wire.ChannelClose:
 		w.troubled = true

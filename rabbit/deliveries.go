@@ -63,7 +63,7 @@ func (l *loop) advance(ch *session.Channel) {
 		return
 	}
 	m := l.session.Advance(ch)
-	l.toWorker.hand(ch.ID(), m.ToWorker, l.session.HeldBytes())
+	l.toWorker.hand(ch.ID(), m.ToWorker)
 	for _, a := range m.Ask {
 		ctx, cancel := context.WithTimeout(l.ctx, l.opts.LendWait)
 		l.waits[a] = cancel
@@ -103,7 +103,10 @@ func (l *loop) advanceAll() {
 
 // addJob records the job of a held delivery.
 func (l *loop) addJob(ch *session.Channel, a *session.Arrival) fence.Job {
-	r := fence.JobRequest{Decision: a.Decision, Queue: a.Queue, Channel: ch.Number, NoPrefetch: a.NoPrefetch()}
+	r := fence.JobRequest{
+		Decision: a.Decision, Queue: a.Queue, Channel: ch.Number, NoPrefetch: a.NoPrefetch(), PrefetchOne: a.PrefetchOne(), Process: l.process,
+	}
+	r.Since, r.Digest, r.Redelivered = a.Order()
 	r.Waits = func(cause error) {
 		l.host.post(func(l *loop) {
 			l.session.Waits(a, cause)

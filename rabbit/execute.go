@@ -94,28 +94,30 @@ func (l *loop) publish(cmd command, ch *session.Channel, adm *admission) {
 		if adm.accepted != nil {
 			l.opts.OnResult(fence.WriteResult{})
 		}
+		l.noteAccepted(cmd.publish)
 		out := framesFor(ch, nil)
 		out.Message, out.publish, out.bytes = m, cmd.publish, properties
 		l.outbox.add(out)
 	case session.Acks:
+		l.noteAccepted(cmd.publish)
 		if m.Tag != 0 {
 			_ = l.toWorker.inject(cmd.channel, wire.AppendAck(nil, cmd.channel, m.Tag))
 		}
 	case session.Nacks:
+		l.noteRefused(cmd.publish, err)
 		l.refuse(cmd.channel, l.refuseConfirm(cmd.channel, cmd.publish, m.Tag, err))
 	case session.Closes:
+		l.noteClosed(ch, cmd.publish, adm.ref, err)
 		if transacted {
 			l.closeRefused(ch, amqp091.PreconditionFailed, l.refusedTx(err), cmd.method)
 			return
 		}
-		ch.DropsResults = mayPass(err, adm.ref)
-		l.dropResult(ch, cmd.publish)
 		l.closeRefused(ch, amqp091.AccessRefused, l.refusedPublish(cmd.publish, err), cmd.method)
 	case session.Holds:
 		l.hold(m, cmd.publish, adm)
 	case session.Unopened:
 		l.onViolation(&protocolError{504, "CHANNEL_ERROR - expected 'channel.open'"})
 	case session.Drops:
-		l.dropResult(ch, cmd.publish)
+		l.noteDropped(ch, cmd.publish)
 	}
 }

@@ -116,7 +116,7 @@ func TestHeldMessageMayExceedTheWorkersQueue(t *testing.T) {
 }
 
 // TestHeldMessagesDoNotStopOtherChannels: while one channel waits for a lease, the broker's answers still
-// reach the channel that uses the lease.
+// reach the channel that uses the lease, however many bytes are held.
 func TestHeldMessagesDoNotStopOtherChannels(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
@@ -129,16 +129,17 @@ func TestHeldMessagesDoNotStopOtherChannels(t *testing.T) {
 	if err := first.Cancel("c", false); err != nil {
 		t.Fatal(err)
 	}
-	s.large("x", 12, 1<<20)
+	const n, size = 12, clientQueueHard / 10
+	s.large("x", n, size)
 	second, err := conn.Channel()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := second.Qos(12, 0, false); err != nil {
+	if err := second.Qos(n, 0, false); err != nil {
 		t.Fatal(err)
 	}
 	msgs := consumes(t, second, s.queue)
-	leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(13) == 13 })
+	leasetest.Eventually(t, "the broker has sent all", func() bool { return s.unacked(n+1) == n+1 })
 	soon(t, "the answer to a question, and the rest", func() {
 		if _, err := first.QueueDeclarePassive(s.queue, false, false, false, false, nil); err != nil {
 			t.Error(err)
@@ -146,7 +147,7 @@ func TestHeldMessagesDoNotStopOtherChannels(t *testing.T) {
 		if err := a.Ack(false); err != nil {
 			t.Error(err)
 		}
-		for range 12 {
+		for range n {
 			if err := (<-msgs).Ack(false); err != nil {
 				t.Error(err)
 			}
@@ -196,9 +197,9 @@ func TestHeldMessagesReturnWhenTheWorkerLeaves(t *testing.T) {
 	}
 }
 
-// TestCancelOfAConsumerWhileHeldBytesAreAtTheirBound: a consumer is cancelled while the sidecar holds as much as
-// it can. The held messages go back, and the worker gets the broker's answer.
-func TestCancelOfAConsumerWhileHeldBytesAreAtTheirBound(t *testing.T) {
+// TestCancelOfAConsumerWithManyHeldBytes: a consumer is cancelled while the sidecar holds more than the worker's queue
+// could. The held messages go back, and the worker gets the broker's answer.
+func TestCancelOfAConsumerWithManyHeldBytes(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
@@ -209,16 +210,7 @@ func TestCancelOfAConsumerWhileHeldBytesAreAtTheirBound(t *testing.T) {
 		t.Fatal(err)
 	}
 	consumes(t, ch, s.queue)
-	leasetest.Eventually(t, "there is no room", func() bool {
-		s.server.mu.Lock()
-		defer s.server.mu.Unlock()
-		for c := range s.server.conns {
-			c.toWorker.mu.Lock()
-			defer c.toWorker.mu.Unlock()
-			return c.toWorker.crowded()
-		}
-		return false
-	})
+	s.queueHas(0, some)
 	soon(t, "the answer", func() {
 		if err := ch.Cancel("c", false); err != nil {
 			t.Error(err)
@@ -385,29 +377,6 @@ func TestAcknowledgementNeedsTheLeaseOfItsDelivery(t *testing.T) {
 	defer mu.Unlock()
 	if len(asked) != 1 || asked[0].Token != 1 {
 		t.Errorf("acknowledged under %+v", asked)
-	}
-}
-
-// TestConsumersLeaveNoHeldBytes: the answers to the sidecar's own requests take no room in the
-// worker's queue.
-func TestConsumersLeaveNoHeldBytes(t *testing.T) {
-	t.Parallel()
-	s, _ := newPoolSetup(t, "hold")
-	_, ch := s.worker()
-	for range 5 {
-		consumes(t, ch, s.queue)
-		if err := ch.Cancel("c", false); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s.server.mu.Lock()
-	defer s.server.mu.Unlock()
-	for c := range s.server.conns {
-		c.toWorker.mu.Lock()
-		if c.toWorker.kept != 0 {
-			t.Errorf("%d bytes are kept for nobody", c.toWorker.kept)
-		}
-		c.toWorker.mu.Unlock()
 	}
 }
 

@@ -6,11 +6,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/workers"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -68,7 +65,7 @@ func (l *loop) decideBehindResults(commands []command) {
 		return all && len(l.commands) < session.MaxUnacked
 	}
 	if slices.ContainsFunc(marks, func(m *mark) bool { return !l.awaitMark(m, yield) }) && l.opts.Observe == nil {
-		l.requeueInstead(commands)
+		l.markUndecided(commands)
 	}
 	l.decideAll(commands)
 }
@@ -124,65 +121,13 @@ func (l *loop) decideAhead(commands []command, acked map[uint16]bool) (rest []co
 	return rest, true
 }
 
-// requeueInstead has the acknowledgements of jobs put their messages back. The results that were not
-// decided are refused when the leases end, so the jobs must run again.
-func (l *loop) requeueInstead(commands []command) {
+// markUndecided has the acknowledged jobs run again. Their results that were not decided are refused when the leases end.
+func (l *loop) markUndecided(commands []command) {
 	for i, cmd := range commands {
-		if !l.endsJobs(cmd) {
-			continue
+		if l.endsJobs(cmd) {
+			l.log.Warn("an acknowledged job must run again: messages on another connection of its worker are not decided",
+				zap.Uint16("channel", cmd.channel), zap.Duration("limit", l.opts.Timeout))
+			commands[i].undecided = true
 		}
-		l.log.Warn("an acknowledged job goes back to its queue: messages on another connection of its worker are not decided",
-			zap.Uint16("channel", cmd.channel), zap.Duration("limit", l.opts.Timeout))
-		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // endsJobs has read it
-		a.Requeue = true
-		commands[i].method, commands[i].frame = wire.BasicNack, a.Append(nil, cmd.channel, wire.BasicNack)
-	}
-}
-
-// mayPass reports whether the next run of a job may be spared a refusal. A job that went back for any
-// other refusal would run for ever. presented is the lease of the refused message, if it had one.
-func mayPass(err error, presented leaseclient.Ref) bool {
-	code := leaseclient.CodeOf(err)
-	return code.Info().Retryable || code == leaseclient.CodeLost && presented.LeaseID != ""
-}
-
-// dropResult tells the jobs of a message that ends with its channel. Without confirms the worker
-// learns of that too late to hold its acknowledgement back.
-func (l *loop) dropResult(ch *session.Channel, p *settle.Message) {
-	if ch == nil || !ch.DropsResults || l.opts.Jobs == nil {
-		return
-	}
-	d, err := l.resolver.askPolicy(p)
-	if err != nil {
-		return
-	}
-	if ref, err := fence.Choose(l.leases(), d, wishesOf(p).lease); err == nil {
-		l.opts.Jobs.ResultDropped(ref.Identity)
-	}
-}
-
-// requeueRefused has a refused acknowledgement put its jobs back, where their next run may pass. The
-// end of the channel would do the same, but it also ends the worker's other jobs, and some workers exit.
-func (l *loop) requeueRefused(cmd *command, ch *session.Channel, adm *admission) {
-	if adm.err == nil || !mayPass(adm.err, adm.ref) || !cmd.ack.GoesBackAlone(ch) {
-		return
-	}
-	l.refused("an acknowledgement, and put its job back into the queue", "", adm.err, zap.String("queue", cmd.ack.Queue))
-	adm.free, adm.err = true, nil
-	cmd.method, cmd.frame = wire.BasicNack, l.session.Requeue(cmd.ack)
-}
-
-// requeueIncomplete has an acknowledgement put its jobs back when one of their results was dropped.
-// On a stream the acknowledgement is refused instead.
-func (l *loop) requeueIncomplete(cmd *command, adm *admission) {
-	if cmd.method != wire.BasicAck || !cmd.ack.Incomplete() {
-		return
-	}
-	l.log.Warn("an acknowledged job must run again: one of its messages was refused on a channel without confirms",
-		zap.String("queue", cmd.ack.Queue), zap.String("lease_id", adm.ref.LeaseID))
-	l.ledger.cancel(adm.accepted)
-	adm.free, adm.accepted, adm.err = true, nil, nil
-	if cmd.frame = l.session.Requeue(cmd.ack); cmd.frame == nil {
-		adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "a message of this job was refused on another channel"}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -140,13 +141,13 @@ func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
 		"on another connection": {leaseclient.CodeUnavailable, false, []string{"0", "1"}},
 		"on another channel":    {leaseclient.CodeRateLimited, true, []string{"0", "1"}},
 		"behind a lost job's":   {leaseclient.CodeLost, false, []string{"0", "1"}},
-		"but not for ever":      {leaseclient.CodeTooLarge, false, nil},
+		"behind a lasting one":  {leaseclient.CodeTooLarge, false, []string{"1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, out := newResultSetup(t, slowly)
 			sent := make(chan struct{})
 			s.gate.Refuse = func(ref leaseclient.Ref, commits []leaseclient.Commit) error {
-				if <-sent; settle.IsAck(commits[0].Effect) || ref.Identity.TargetID != "x" {
+				if <-sent; ref.Identity.TargetID != "x" || settle.IsAck(commits[0].Effect) && tc.code != leaseclient.CodeLost {
 					return nil
 				}
 				return &leaseclient.Error{Code: tc.code, Op: "begin"}
@@ -182,7 +183,7 @@ func TestAcknowledgementOfAStreamIsRefusedWhenAResultWasDropped(t *testing.T) {
 	msgs, err := ch.Consume(s.queue, "c", false, false, false, false, amqp091.Table{"x-stream-offset": "first"})
 	must(t, err)
 	d := gets(t, msgs, "0")
-	s.server.opts.Jobs.ResultDropped(l.leases.Refs[0].Identity)
+	s.server.opts.Jobs.WriteFailed(fence.FailedWrite{Identity: l.leases.Refs[0].Identity})
 	must(t, d.Ack(false))
 	soon(t, "the end of the channel", func() { refusedWith(t, <-closed, 403, string(leaseclient.CodeUnavailable)) })
 }

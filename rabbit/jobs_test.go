@@ -6,6 +6,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
@@ -87,8 +88,8 @@ func TestLostLeaseCostsOneMessageAndNotTheChannel(t *testing.T) {
 		t.Fatalf("%q came while the worker was still at work on its target", d.Body)
 	case <-time.After(2 * s.server.opts.LendWait):
 	}
-	if refs := s.server.opts.Leases.InHand("", policy.Decision{}.Fits); len(refs) != 2 {
-		t.Errorf("in hand: %v", refs)
+	if all := l.jobs.Status(); len(all) < 2 || all[0].State != jobs.Lost || all[1].State != jobs.InHand {
+		t.Errorf("want a lost job and one in hand: %+v", all)
 	}
 	if err := kept.Ack(true); err != nil { // this includes the message whose lease was lost
 		t.Fatal(err)

@@ -59,7 +59,7 @@ func (p *parcel) belongsToWorker() bool {
 	if p.job == nil {
 		return p.consumer == nil || !isLeased(p.consumer.queue)
 	}
-	return p.job.given && !p.job.lost && !p.job.refused
+	return p.job.given && !p.job.lost && !p.job.refused && !p.job.disturbed
 }
 
 // job is the record of a held delivery.
@@ -75,6 +75,8 @@ type job struct {
 	leased, given, lost bool
 	// refused is set when the gate has refused the acknowledgement.
 	refused bool
+	// disturbed is set when a write of the present run has failed.
+	disturbed bool
 	// over counts how often the job was ended.
 	over int
 }
@@ -83,8 +85,19 @@ func (j *job) Ref() leaseclient.Ref { return leaseclient.Ref{LeaseID: strconv.It
 func (j *job) Yield()               { j.leased = false }
 func (j *job) Done()                { j.over++ }
 func (j *job) Abandon()             { j.over++ }
-func (j *job) Incomplete() bool     { return false }
-func (j *job) Postpone()            {}
+func (j *job) Lapsed() bool         { return false }
+func (j *job) Disturbed() bool      { return j.disturbed }
+func (j *job) Disturb()             { j.disturbed = true }
+func (j *job) GoesBack()            {}
+
+func (j *job) Place() (time.Time, bool) { return j.request.Since, false }
+
+// Again undoes the worker's answer, so the broker must not get that answer.
+func (j *job) Again() bool {
+	j.leased, j.given, j.lost, j.refused, j.disturbed = false, false, false, false, false
+	j.p.workerTag, j.p.done, j.p.requeued = 0, false, false
+	return true
+}
 
 func (j *job) Await(ctx context.Context) error {
 	j.call, j.ctx, j.told, j.w.awaited = j.w.running, ctx, false, append(j.w.awaited, j)
@@ -280,7 +293,7 @@ func (w *world) handsOut() bool {
 	return false
 }
 
-// losesLease has the sidecar lose the lease of a delivery that the worker has.
+// losesLease has the sidecar lose the lease of a delivery that the worker has, or one of its writes.
 func (w *world) losesLease() bool {
 	if len(w.parcels) == 0 || w.acts == 0 || w.r.IntN(15) > 0 {
 		return false
@@ -288,6 +301,11 @@ func (w *world) losesLease() bool {
 	j := w.parcels[w.r.IntN(len(w.parcels))].job
 	if j == nil || !j.given {
 		return false
+	}
+	if w.r.IntN(2) == 0 && !j.p.done && !j.p.requeued {
+		w.note("write> %d failed", j.p.tag)
+		j.disturbed = true
+		return true
 	}
 	w.loseLease(j)
 	return true
@@ -338,6 +356,9 @@ func (w *world) brokerTakes(ch *side, f sheet) {
 		for _, p := range ch.has[first : i+1] {
 			if f.method == wire.BasicAck && !p.done {
 				w.fail("delivery %d on channel %d is acknowledged, and not by the worker", p.tag, f.channel)
+			}
+			if f.method == wire.BasicAck && p.job != nil && p.job.disturbed {
+				w.fail("delivery %d on channel %d is acknowledged after a disturbed run", p.tag, f.channel)
 			}
 			if f.method != wire.BasicAck && p.belongsToWorker() && !p.requeued {
 				w.fail("delivery %d on channel %d goes back, and is the worker's", p.tag, f.channel)
@@ -444,8 +465,9 @@ func (w *world) Add(r fence.JobRequest) fence.Job {
 	return w.arriving.job
 }
 
-// ResultDropped implements [fence.Jobs]. No letter is the result of a job.
-func (w *world) ResultDropped(leaseclient.Identity) {}
+// WriteFailed and WriteAccepted implement [fence.Jobs]. No letter is the result of a job.
+func (w *world) WriteFailed(fence.FailedWrite) {}
+func (w *world) WriteAccepted(func() string)   {}
 
 // checkHands looks at the jobs that have leases.
 func (w *world) checkHands() {

@@ -8,14 +8,21 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
+// patient keeps the jobs that a full worker holds beyond its prefetch for as long as a test may take.
+func patient(o *Options) { o.LendWait = patience }
+
+// impatient has every wait for a lease end soon.
+func impatient(o *Options) { o.LendWait = 200 * time.Millisecond }
+
 // newJobSetup is [newPoolSetup] with the defaults of the latest policy and a queue of a given kind.
 func newJobSetup(t *testing.T, rule string, arguments amqp091.Table, mod ...func(*Options)) (*setup, *testPool) {
 	t.Helper()
-	s, l := newPoolSetup(t, "hold", mod...)
+	s, l := newPoolSetup(t, "hold", append([]func(*Options){patient}, mod...)...)
 	s.latest(rule)
 	_, err := s.direct.QueueDelete(s.queue, false, false, false)
 	must(t, err)
@@ -55,8 +62,13 @@ func does(t *testing.T, msgs <-chan amqp091.Delivery, jobs ...int) {
 
 // eachPrefetch runs a test for each way in which a broker counts a prefetch.
 func eachPrefetch(t *testing.T, test func(t *testing.T, s *setup, l *testPool, shared bool), mod ...func(*Options)) {
+	eachPrefetchOf(t, "", test, mod...)
+}
+
+// eachPrefetchOf is eachPrefetch with a prefix for the names.
+func eachPrefetchOf(t *testing.T, prefix string, test func(t *testing.T, s *setup, l *testPool, shared bool), mod ...func(*Options)) {
 	for name, kind := range map[string]string{"classic": "classic", "quorum": "quorum", "shared": "classic"} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(prefix+name, func(t *testing.T) {
 			t.Parallel()
 			s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, mod...)
 			test(t, s, l, name == "shared")
@@ -92,18 +104,18 @@ func TestOvertakingHasABoundOfJobs(t *testing.T) {
 	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		l.occupy("y", true)
-		s.jobs(append(slices.Repeat([]string{"y"}, session.MaxWaiting), "x", "y", "y", "x")...)
+		s.jobs(append(slices.Repeat([]string{"y"}, policy.DefaultLookAhead), "x", "y", "y", "x")...)
 		ch, msgs := s.consumer(1, shared)
-		does(t, msgs, session.MaxWaiting)
+		does(t, msgs, policy.DefaultLookAhead)
 		s.queueHas(2, some)
 		must(t, ch.Cancel("c", false))
-		s.queueHas(session.MaxWaiting+3, 0)
+		s.queueHas(policy.DefaultLookAhead+3, 0)
 	})
 }
 
 func TestOvertakingHasABoundOfBytes(t *testing.T) {
 	t.Parallel()
-	s, l := newJobSetup(t, "", nil)
+	s, l := newJobSetup(t, "", nil, impatient)
 	l.occupy("y", true)
 	s.large("y", 6, session.MaxWaitingBytes/4)
 	s.queueHas(6, 0)
@@ -132,7 +144,7 @@ func TestOvertakingGoesOnAfterRecover(t *testing.T) {
 func TestOvertakingWithGet(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{"classic", "quorum"} {
-		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind}, func(o *Options) { o.LendWait = patience })
+		s, l := newJobSetup(t, "", amqp091.Table{"x-queue-type": kind})
 		l.occupy("y", true)
 		s.jobs("y", "y", "x", "y")
 		_, ch := s.worker()
@@ -175,7 +187,7 @@ func TestCountdownWaitsWithoutALease(t *testing.T) {
 			must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("later"), Headers: headers}))
 		}
 		ch, msgs := s.consumer(1, shared)
-		const many = session.MaxWaiting + 2
+		const many = 130
 		for range many {
 			later(time.Now().Add(time.Hour))
 		}
@@ -281,7 +293,7 @@ func TestTransactionOnARenumberedChannel(t *testing.T) {
 
 func TestStreamTakesNothingBack(t *testing.T) {
 	t.Parallel()
-	s, l := newJobSetup(t, ", on_conflict: requeue, unidentified: dead_letter", amqp091.Table{"x-queue-type": "stream"})
+	s, l := newJobSetup(t, ", on_conflict: requeue, unidentified: dead_letter", amqp091.Table{"x-queue-type": "stream"}, impatient)
 	for n, target := range []string{"", "y", "x"} {
 		must(t, s.direct.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte(strconv.Itoa(n)), Headers: amqp091.Table{"target": target}}))
 	}

@@ -58,6 +58,8 @@ type Options struct {
 	// for deliveries.
 	Pool fence.LeasePool
 	Jobs fence.Jobs
+	// FindProcess, when set, returns the process at the other end of a worker's connection; nil where it is not known.
+	FindProcess func(net.Conn) fence.Process
 	// LendWait is how long a delivery waits for a lease that somebody else holds, before it goes back
 	// to its queue. The policy can have it wait without a limit. 10 s.
 	LendWait time.Duration

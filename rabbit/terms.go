@@ -36,6 +36,8 @@ type terms struct {
 	vhost string
 	// worker is the worker that has logged in; nil when no workers are configured by name.
 	worker *workers.Worker
+	// process finds the worker's process at its first call; nil where nobody looks for it.
+	process func() fence.Process
 	// ownChannel is the number of the channel of the presence queue; zero where the broker allows only
 	// one channel.
 	ownChannel uint16

@@ -81,6 +81,11 @@ func (l *loop) txCommit(cmd command, ch *session.Channel) {
 		for _, a := range accepted {
 			l.ledger.cancel(a)
 		}
+		for m, p := range publishes {
+			if !m.Ack {
+				l.noteRefused(p.publish, err)
+			}
+		}
 		l.refuseChannel(ch, amqp091.PreconditionFailed, l.refusedTx(err), cmd.method)
 		return
 	}
@@ -94,6 +99,7 @@ func (l *loop) txCommit(cmd command, ch *session.Channel) {
 			// the list of the channel, so that its commit ends with the broker's answer to tx.commit.
 		default:
 			p := publishes[m]
+			l.noteAccepted(p.publish)
 			if out.publish, out.bytes = p.publish, p.properties; m.Fenced() {
 				l.opts.OnResult(fence.WriteResult{})
 			} else {

@@ -12,6 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/peer"
 	"github.com/starintel/fencerider/rabbit"
 )
 
@@ -49,6 +50,7 @@ func (a *adapters) openCouch() (*couch.Handler, error) {
 		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		MaxBody: c.CouchMaxBody, MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
 		LogIDs:       a.logIDs,
+		Results:      a.jobs,
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},
 		OnFirstStamp: func(ref leaseclient.Ref) { a.events.Record(audit.FirstStamp(a.owner, ref)) },
 		OnResult:     a.result("couch"),
@@ -61,7 +63,7 @@ func (a *adapters) openRabbit() (*rabbit.Server, error) {
 	return rabbit.New(rabbit.Options{
 		Upstream: a.up.amqp, Hosts: c.AMQPHosts, TLS: a.up.amqpTLS, Login: loginOf(c, c.AMQPLogin), Effector: a.up.messages,
 		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Jobs: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
-		LendWait: c.LendWait, LendPrefetch: c.LendPrefetch, LendReturns: c.LendReturns,
+		LendWait: c.LendWait, LendPrefetch: c.LendPrefetch, LendReturns: c.LendReturns, FindProcess: peer.Find,
 		MaxConnections: c.AMQPMaxConnections, MaxMessage: c.AMQPMaxMessage, MaxEffect: c.EffectMax, Timeout: c.WriteTimeout,
 		OnResult: a.result("rabbit"), OnBytes: a.metrics.Bytes("amqp"),
 	})

@@ -118,7 +118,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 		return err
 	}
 	o := proxy.Options{
-		Store: store, Watcher: store, Audit: events, Gate: gate, Pool: pool, Logger: log, Metrics: metrics, Version: version(), Checks: checks,
+		Store: store, Watcher: store, Turns: store, Audit: events, Gate: gate, Pool: pool, Logger: log, Metrics: metrics, Version: version(), Checks: checks,
 		StoreMemory: store.Memory,
 		Aside:       func(ctx context.Context) (int, error) { return countAside(ctx, store) },
 		Unprotected: func() []string { return live.policy().Unprotected() }, LogLevel: level, Policy: live.policy, Observe: c.Mode == "observe",

@@ -75,7 +75,10 @@ func (w *world) startSidecar(name string, saved []jobs.Saved) *sidecar {
 		Deadline: 2 * time.Second, Settle: time.Hour, Drain: bound, MaxLeases: 100,
 		JobLeft: func(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) },
 	})
-	s.jobs = jobs.New(jobs.Options{Leases: manager, Pool: manager, Expire: manager.Expire, LatestOfOthers: manager.LatestOfOthers, Policy: rules, Hold: hold, Clock: &w.clock, Saved: saved, Save: s.save})
+	s.jobs = jobs.New(jobs.Options{
+		Leases: manager, Pool: manager, Expire: manager.Expire, LatestOfOthers: manager.LatestOfOthers, Turns: s.store, Waiter: name,
+		Policy: rules, Hold: hold, Clock: &w.clock, Saved: saved, Save: s.save,
+	})
 	s.gate = manager.Gate(gate)
 	s.couch = must(couch.New(couch.Options{Upstream: upstream, Transport: s, Policy: rules, Leases: s.jobs, Pool: s.jobs, Gate: s.gate, Memory: s.store, Pending: pending}))
 	manager.Start(s.ctx)

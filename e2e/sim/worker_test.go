@@ -40,7 +40,7 @@ func (k *worker) consume(ctx context.Context, target leaseclient.Identity) {
 	decision := policy.Decision{Verdict: policy.Fenced, Identity: target, Alone: true}
 	for ; ctx.Err() == nil; time.Sleep(k.w.upTo(6 * time.Second)) {
 		s := k.sidecar.Load()
-		job := s.jobs.Add(fence.JobRequest{Decision: decision, Queue: "jobs", Channel: 1})
+		job := s.jobs.Add(fence.JobRequest{Decision: decision, Queue: "jobs", Channel: 1, Digest: "0"})
 		wait, cancel := context.WithTimeout(s.ctx, hold)
 		err := job.Await(wait)
 		cancel()

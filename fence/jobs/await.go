@@ -18,7 +18,8 @@ type reason string
 const (
 	whyQueued  reason = "the worker has other jobs first"
 	whyHere    reason = "the worker has another job of this target"
-	whyHolder  reason = "somebody else holds the target"
+	whyHolder  reason = "somebody else holds the target, or has an earlier job of it"
+	whyRerun   reason = "a write or the acknowledgement was refused; the job runs again after a pause"
 	whyLostJob reason = "a lost job may still run in the worker"
 	whyPaused  reason = "an operator has taken the lease away; this sidecar waits for FENCERIDER_LEND_PAUSE"
 )
@@ -31,8 +32,12 @@ func (j *job) Await(ctx context.Context) error {
 	}
 	j.setAwaited(true)
 	defer j.setAwaited(false)
+	j.findProcess()
 	var announced reason
 	for {
+		if err := j.awaitPlace(ctx); err != nil {
+			return j.failed(err)
+		}
 		if err := t.findOvertaken(ctx, j); err != nil {
 			return err
 		}
@@ -88,7 +93,9 @@ func (j *job) failed(err error) error {
 func (j *job) setAwaited(awaited bool) {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
-	j.awaited, j.solo = awaited, j.NoPrefetch && j.t.opts.Policy().NeedsOneInHand()
+	// With a prefetch of 1 a worker takes one job at a time, also from several queues.
+	oneAtATime := j.NoPrefetch || j.PrefetchOne && !j.namesLease()
+	j.awaited, j.solo = awaited, oneAtATime && j.t.opts.Policy().NeedsOneInHand()
 	if !awaited {
 		j.t.wake(j, false)
 	}
@@ -107,6 +114,8 @@ func (j *job) advance() (state, reason) {
 		j.why = whyLostJob
 	case j.target.inUse(j):
 		j.why = whyHere
+	case j.t.now() < j.target.postponed:
+		j.why = whyRerun
 	default:
 		if j.why = whyQueued; !j.handFull(waiting) {
 			j.t.move(j, acquiring)
@@ -139,8 +148,11 @@ func (j *job) acquire(ctx context.Context) error {
 	pause := j.target.pause(t.now())
 	// The lifetime has room for each job that may come first, and as much again for jobs that overtake.
 	room := 2 * (len(t.in[acquiring]) + len(t.in[ready]) + len(t.in[inHand]) + 1)
+	r := fence.PoolRequest{
+		Identity: j.target.id, MessageLease: j.Decision.MessageLease, Lifetime: time.Duration(room) * j.longestHold(),
+		Shared: !j.Decision.Alone, Turn: t.turnOf(j), OnBusy: j.busy,
+	}
 	t.mu.Unlock()
-	r := fence.PoolRequest{Identity: j.target.id, MessageLease: j.Decision.MessageLease, Lifetime: time.Duration(room) * t.opts.Hold, Shared: !j.Decision.Alone, OnBusy: j.busy}
 	if r.Shared {
 		r.Lifetime = math.MaxInt64 // any number of jobs may join
 	}
@@ -157,10 +169,11 @@ func (j *job) acquire(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil {
-		j.target.took(h.Ref().Token, j.why == whyHolder, t.now())
 		j.why = whyQueued
 		short := !r.Shared && len(t.in[ready])+len(t.in[inHand]) >= room-1
-		if j.state == acquiring && !short && !j.barred() && !j.handFull(ready) {
+		// An earlier job may have come back from its queue meanwhile, or an outage may have hidden one.
+		passed := !r.Shared && (j.target.hasEarlier(j) || j.orderUnknown())
+		if j.state == acquiring && !short && !passed && !j.barred() && !j.handFull(ready) {
 			j.handle, j.ref, j.lastLease = h, h.Ref(), h.Ref().LeaseID
 			t.move(j, ready)
 			return nil
@@ -176,7 +189,8 @@ func (j *job) acquire(ctx context.Context) error {
 // busy notes that the pool waits for another holder.
 func (j *job) busy() {
 	j.t.mu.Lock()
-	j.why = whyHolder
+	j.why, j.waited = whyHolder, true
+	j.t.report(j.target)
 	j.t.wake(j, false)
 	j.t.mu.Unlock()
 	j.Waits(errWaits(whyHolder, nil))

@@ -4,6 +4,11 @@
 //
 // This package may change with any version: other programs must not import it.
 //
+// # The order of promises
+//
+// Where promises conflict, this order decides: no stale write; no lost job; a target's jobs in order; no
+// idle worker; speed. Weaken a later promise, and say so, before you add a mechanism to save it.
+//
 // # What it must never do
 //
 // It never takes the end of a channel for the end of a job. It never judges a write: a write that
@@ -16,8 +21,9 @@
 //	acquiring   the pool is asked for the lease      ready, or waiting
 //	ready       the job has its lease and is saved   in hand, or waiting
 //	in hand     the worker has the message           over, when the worker acknowledges or rejects;
+//	                                                 waiting, when that run was disturbed;
 //	                                                 lost, when the lease or the channel ends first
-//	lost        the job may still run                over, see below
+//	lost        the job may still run                over, see below; waiting, when it runs again
 //	over        the record is gone
 //
 // A job is saved before the worker gets it. The next process takes every saved job for lost.
@@ -29,16 +35,15 @@
 // in hand. A lost job is over when
 //
 //   - the worker acknowledges or rejects it, or says that it has stopped;
-//   - the worker is a new one;
+//   - the worker is a new one, or its process has ended;
 //   - its channel ends, and the policy says that no job outlives its channel;
 //   - the longest time of a job has passed since its channel ended.
 //
 // These rules keep the worker busy:
 //
 //   - While nobody else has had the target, the worker may do the job again. The two runs then share
-//     the new lease. Once the second run is done, a worker that nobody can restart gets further jobs
-//     on the same condition. The store proves it: each grant names the lease before it, and that must
-//     be this sidecar's.
+//     the new lease. The store proves it: each grant names the lease before it, and that must be this
+//     sidecar's. Later jobs wait, unless the worker has never answered and nobody can restart it.
 //   - When a lost job is in the way and somebody can restart the worker, no job is handed out. The
 //     restart is due when the last job in hand has ended.
 //   - Where the lease in hand is only the policy's last alternative, a worker that nobody can restart
@@ -50,11 +55,27 @@
 // A job may lie in the client's buffer until the jobs before it have ended. So its time starts anew
 // whenever an earlier job ends, and its lease is acquired with a lifetime that has room for that.
 // Of the jobs that run out of time only the first counts: a worker that hangs loses all of its jobs
-// within twice the time.
+// within twice the time. The next run of such a job has three times as long.
 //
-// # Fairness
+// # A disturbed run
 //
-// Jobs of one target get their leases oldest first, each a lease of its own. The store keeps no
-// queue of waiters, so a sidecar leaves a target free for a moment: after each job while others use
-// the target, too, and otherwise at least once a second.
+// The adapters report each write that fails for a passing reason, and each write that is accepted. A run
+// with a failure that no equal write has made good is disturbed, and so is one whose lease has run out in
+// an outage. Its job waits again after the worker's answer, for a pause that grows with each run.
+//
+// # Turns
+//
+// Jobs of one target get their leases oldest first, each a lease of its own. Within a sidecar the table
+// sees to that. Between sidecars the store does ([leaseclient.Turns]):
+//
+//   - A job asks for its lease with the time of its delivery. The store refuses while another sidecar
+//     reports an earlier job. Every wait is for an earlier job, so no waits form a cycle.
+//   - A sidecar reports the oldest job of each target that has to wait, after each change and once a
+//     second. A job that gets its lease at once costs no report.
+//   - A job that runs again keeps its lease until the store has its place.
+//   - After an outage a job waits for a second, so that the other sidecars report, too.
+//   - A job that goes back to its queue leaves a note under the digest of its message: its place, whether a
+//     worker has had it, and its overruns. The next receiver claims the note before it asks for the lease.
+//
+// Callers that take no turns get their chance once a second, when a sidecar leaves the target free for a moment.
 package jobs

@@ -45,9 +45,15 @@ type job struct {
 	solo bool
 	// stopped is set when the worker has said that the job does not run.
 	stopped bool
-	// incomplete is set when a result was dropped.
-	incomplete bool
+	// process is the worker's process; nil where it is not known.
+	process fence.Process
+	// reruns counts the runs that were disturbed, and overruns the earlier runs that took too long. exceeded is set
+	// when the present run does.
+	reruns, overruns int
+	exceeded         bool
 
+	place
+	disturbance
 	loss
 }
 
@@ -74,20 +80,6 @@ func (j *job) Lost() <-chan struct{} {
 		return nil
 	}
 	return j.handle.Lost()
-}
-
-// Incomplete implements [fence.Job].
-func (j *job) Incomplete() bool {
-	j.t.mu.Lock()
-	defer j.t.mu.Unlock()
-	return j.incomplete
-}
-
-// Postpone implements [fence.Job].
-func (j *job) Postpone() {
-	j.t.mu.Lock()
-	defer j.t.mu.Unlock()
-	j.target.postponed = j.t.now() + rerunPause
 }
 
 // leaseEnded reports whether the job's lease is lost.
@@ -117,7 +109,7 @@ func (j *job) HandOut() bool {
 			l.repeat = repeating
 		}
 	}
-	j.until = t.now() + t.opts.Hold
+	j.until, j.ran = t.now()+j.longestHold(), true
 	t.move(j, inHand)
 	return true
 }
@@ -154,6 +146,9 @@ func (j *job) Done() {
 			}
 		}
 	}
+	if j.disturbed() {
+		j.postpone()
+	}
 	j.restartLater()
 	j.release(over)
 }
@@ -174,8 +169,10 @@ func (j *job) Abandon() {
 	if j.state == inHand {
 		j.lose("its channel has ended")
 	}
-	j.abandoned, j.overdue, j.until = true, false, t.now()+t.opts.Hold
+	j.abandoned, j.overdue, j.lapsed, j.until = true, false, false, t.now()+j.hold()
 	t.version++
+	t.report(j.target)
+	t.warnUnsupervised()
 	t.wake(j, true)
 }
 
@@ -185,7 +182,7 @@ func (j *job) restartLater() {
 		return
 	}
 	// A lost job has left the list, and counts as earlier than all.
-	hands, until := j.t.in[inHand], j.t.now()+j.t.opts.Hold
+	hands, until := j.t.in[inHand], j.t.now()+j.longestHold()
 	for _, o := range hands[slices.Index(hands, j)+1:] {
 		o.until = until
 	}

@@ -47,6 +47,8 @@ type sidecar struct {
 	opts  jobs.Options
 	rule  policy.LostJob
 	clock leasetest.Clock
+	// prefetchOne is set for a worker with a prefetch of 1. Other workers set none.
+	prefetchOne bool
 
 	mu sync.Mutex
 	// granted has the ids of the leases that the store knows, by target and in the order of their tokens.
@@ -171,9 +173,12 @@ func (s *sidecar) crash() {
 	s.table = jobs.New(s.opts)
 }
 
-func (s *sidecar) add(target string) fence.Job {
-	return s.table.Add(fence.JobRequest{NoPrefetch: true, Decision: policy.Decision{Identity: fencetest.Ref(target, 0).Identity, Alone: true, LostJob: s.rule}})
+func (s *sidecar) request(target string) fence.JobRequest {
+	decision := policy.Decision{Identity: fencetest.Ref(target, 0).Identity, Alone: true, LostJob: s.rule}
+	return fence.JobRequest{NoPrefetch: !s.prefetchOne, PrefetchOne: s.prefetchOne, Decision: decision}
 }
+
+func (s *sidecar) add(target string) fence.Job { return s.table.Add(s.request(target)) }
 
 func (s *sidecar) try(target string) (fence.Job, error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 100*time.Millisecond)
@@ -298,13 +303,13 @@ func TestLostJobIsRepeatedWhileNobodyElseHadTheTarget(t *testing.T) {
 			s.gets("a").Abandon()
 			s.gets("a")
 			s.crash()
-			for _, target := range []string{"a", "b", "a"} {
-				j := s.gets(target)
-				s.want(s.accepts(target, "", false), "the job writes")
-				j.Done()
-			}
-			s.elsewhere("a")
+			again := s.gets("a")
+			s.want(s.accepts("a", "", false), "the job writes")
+			again.Done()
 			s.barred("a")
+			s.want(!s.accepts("a", "", true), "the old run writes under no later lease")
+			time.Sleep(hold)
+			s.gets("a")
 		})
 	}
 	run(t, "with a supervisor, the next job needs a restart", byIdentity, func(s *sidecar) {
@@ -514,10 +519,10 @@ func TestJobsOfOneTargetComeOldestFirst(t *testing.T) {
 	})
 }
 
-func TestPostponedJobDelaysOnlyItsOwnTarget(t *testing.T) {
+func TestDisturbedJobDelaysOnlyItsOwnTarget(t *testing.T) {
 	run(t, "for a second", byIdentity, func(s *sidecar) {
 		j, start := s.gets("a"), time.Now()
-		j.Postpone()
+		j.Disturb()
 		j.Done()
 		s.gets("b").Done()
 		s.want(time.Since(start) == 0, "another target at once")

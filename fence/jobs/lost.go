@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -52,12 +53,12 @@ func (j *job) noticeLoss() {
 	if !slices.ContainsFunc(j.t.in[lost], func(l *job) bool { return !l.abandoned }) {
 		j.restartLater()
 	}
-	j.lose("its lease has ended")
+	j.lose(cmp.Or(j.overrun(), "its lease has ended"))
 }
 
 // lose moves a job from the worker's hand to the lost ones.
 func (j *job) lose(why string) {
-	j.until = j.t.now() + j.t.opts.Hold
+	j.until = j.t.now() + j.hold()
 	j.release(lost)
 	j.t.opts.Logger.Warn("a job is lost and may still run", j.fields(why)...)
 }
@@ -79,16 +80,22 @@ func (j *job) mayRepeat() bool {
 
 // tolerated reports whether the writes of a lost job may use the worker's later leases.
 func (j *job) tolerated() bool {
-	return !j.overtaken && (j.repeat == repeating || j.repeat == repeated && !j.t.supervised)
+	// Nothing else would end the wait for a job that the worker never answers.
+	neverAnswered := j.repeat == repeated && j.overdue && !j.t.supervised
+	return !j.overtaken && (j.repeat == repeating || neverAnswered)
 }
 
 // reachedBy reports whether a write of the lost job l could use the lease of j.
 func (j *job) reachedBy(l *job) bool {
-	t := j.t
-	if j.Decision.LostJob == policy.NamesLease || t.named && !t.unnamed {
+	if j.namesLease() {
 		return false
 	}
-	return l.target == j.target || !l.overdue && t.opts.Policy().UsesInHand() && j.May(l.target.id)
+	return l.target == j.target || !l.overdue && j.t.opts.Policy().UsesInHand() && j.May(l.target.id)
+}
+
+// namesLease reports whether the job's writes name their lease.
+func (j *job) namesLease() bool {
+	return j.Decision.LostJob == policy.NamesLease || j.t.named && !j.t.unnamed
 }
 
 // barsAllTargets reports whether jobs of other targets wait for a lost job that could reach their leases. Otherwise a

@@ -43,7 +43,7 @@ func (t *Table) Status() []Status {
 			case j.state < inHand:
 				s.State, s.LeaseID, s.Detail = Waiting, "", string(j.why)
 			case j.state == inHand:
-				s.State = InHand
+				s.State, s.Detail = InHand, j.remark()
 			case draining:
 				s.Detail = "may still run; the worker is restarted when its other jobs have ended"
 			case j.tolerated():
@@ -53,10 +53,25 @@ func (t *Table) Status() []Status {
 			default:
 				s.Detail = "may still run; the worker has not acknowledged it"
 			}
+			if j.state == lost && j.exceeded {
+				s.Detail += "; " + j.overrun()
+			}
 			out = append(out, s)
 		}
 	}
 	return out
+}
+
+// remark says what is special about a job in hand; empty for nothing.
+func (j *job) remark() string {
+	switch {
+	case j.disturbed():
+		return "a write was refused; the job runs again unless it repeats that write"
+	case j.overruns > 0 && !j.exceeded:
+		return "an earlier run has exceeded FENCERIDER_LEND_HOLD; this run has " + j.hold().String()
+	default:
+		return j.overrun()
+	}
 }
 
 // Left returns how much time the job that a lease was acquired for has left, and its whole time.
@@ -66,7 +81,7 @@ func (t *Table) Left(ref leaseclient.Ref) (left, whole time.Duration) {
 	defer t.mu.Unlock()
 	for _, j := range t.jobsOf(ref.Identity) {
 		if j.state == inHand && j.ref.LeaseID == ref.LeaseID {
-			return j.until - t.now(), t.opts.Hold
+			return j.until - t.now(), j.hold()
 		}
 	}
 	return 0, 0

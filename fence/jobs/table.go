@@ -3,9 +3,9 @@ package jobs
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -30,6 +30,11 @@ type Options struct {
 	Pool   fence.LeasePool
 	// Expire ends the lease of a job that has run out of time. It must neither wait nor call the table.
 	Expire func(leaseID string)
+	// Timed reports whether Expire ends a lease; nil for all leases. It must not call the table either.
+	Timed func(leaseID string) bool
+	// Turns keeps the order of jobs across sidecars, among which Waiter names this one.
+	Turns  leaseclient.Turns
+	Waiter string
 	// LatestOfOthers asks the store for the id of an identity's latest lease. It is empty without one,
 	// and when that lease is this sidecar's.
 	LatestOfOthers func(ctx context.Context, id leaseclient.Identity) (string, error)
@@ -55,6 +60,13 @@ type Table struct {
 	saved   uint64
 	saveLog rate.Sometimes
 
+	// reports are the goroutines that tell the store of waiting jobs. ctx ends them.
+	reports sync.WaitGroup
+	ctx     context.Context //nolint:containedctx // it lives as long as the table
+	cancel  context.CancelFunc
+	// anyFailed is set while a job in hand may have a failed write.
+	anyFailed atomic.Bool
+
 	mu sync.Mutex
 	// in has the jobs of each state, in the order in which they entered it.
 	in      [over][]*job
@@ -71,6 +83,10 @@ type Table struct {
 	// timer runs while there are targets. checked is the boot time of its last check.
 	checked time.Duration
 	timer   *time.Timer
+	// processesChecked is the boot time at which the processes of lost jobs were last checked.
+	processesChecked time.Duration
+	// warned is set once the log has said what an unsupervised worker risks.
+	warned bool
 	// closed is set under both locks.
 	closed bool
 }
@@ -88,18 +104,22 @@ func New(o Options) *Table {
 		o.Policy = func() *policy.Policy { return nil }
 	}
 	t := &Table{LeaseTable: o.Leases, opts: o, saveLog: rate.Sometimes{Interval: time.Minute}, targets: map[leaseclient.Identity]*target{}}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.restore(o.Saved)
 	return t
 }
 
-// Close saves the jobs for the last time and stops the checks.
+// Close saves the jobs for the last time, stops the checks, and waits for the reports that are under way.
 func (t *Table) Close() {
 	_ = t.save() // an older version only has more jobs
 	t.saving.Lock()
-	defer t.saving.Unlock()
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	t.closed = true
+	t.mu.Unlock()
+	t.saving.Unlock()
+	defer t.cancel()
+	defer time.AfterFunc(lastReports, t.cancel).Stop()
+	t.reports.Wait()
 }
 
 // Add implements [fence.Jobs].
@@ -117,6 +137,9 @@ func (t *Table) add(r fence.JobRequest) *job {
 	if r.Waits == nil {
 		r.Waits = func(error) {}
 	}
+	if r.Since.IsZero() {
+		r.Since = time.Now()
+	}
 	id := r.Decision.Identity
 	if t.targets[id] == nil {
 		t.targets[id] = &target{id: id}
@@ -124,6 +147,8 @@ func (t *Table) add(r fence.JobRequest) *job {
 	t.added++
 	j := &job{t: t, JobRequest: r, number: t.added, target: t.targets[id], since: t.now(), wake: make(chan struct{}, 1), why: whyQueued}
 	j.target.jobs, t.in[waiting] = append(j.target.jobs, j), append(t.in[waiting], j)
+	j.waited = slices.ContainsFunc(j.target.jobs, func(o *job) bool { return o != j && o.state != lost })
+	t.report(j.target)
 	if t.timer == nil {
 		t.timer, t.checked = time.AfterFunc(checkEvery, t.check), t.now()
 	}
@@ -149,6 +174,7 @@ func (t *Table) move(j *job, to state) {
 	if to >= inHand {
 		j.since = t.now()
 	}
+	t.report(j.target)
 	t.wake(j, from == lost || len(t.in[lost]) > 0)
 }
 
@@ -158,6 +184,13 @@ func (t *Table) wake(j *job, all bool) {
 		if o.awaited && o != j && (all || o.solo || o.target == j.target) {
 			o.signal()
 		}
+	}
+}
+
+// wakeTarget has the jobs of a target check again. The lock is held.
+func (t *Table) wakeTarget(g *target) {
+	for _, j := range g.jobs {
+		j.signal()
 	}
 }
 
@@ -171,14 +204,14 @@ func (t *Table) check() {
 	now := t.now()
 	if late := now - t.checked; late > ownPause {
 		for _, j := range t.in[lost] {
-			j.until = min(j.until+late, now+t.opts.Hold)
+			j.until = min(j.until+late, now+j.hold())
 			t.version++
 		}
 	}
 	t.checked = now
 	for _, j := range slices.Clone(t.in[inHand]) {
-		if now >= j.until && t.opts.Expire != nil {
-			t.opts.Expire(j.ref.LeaseID)
+		if now >= j.until {
+			j.expire(now)
 		}
 		j.noticeLoss()
 	}
@@ -192,8 +225,9 @@ func (t *Table) check() {
 			t.wake(j, true)
 		}
 	}
-	maps.DeleteFunc(t.targets, func(_ leaseclient.Identity, g *target) bool { return len(g.jobs) == 0 && now > g.freed+targetMemory })
+	t.checkTargets(now)
 	t.mu.Unlock()
+	t.checkProcesses(now)
 	_ = t.save() // an older version only has more jobs
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -202,4 +236,29 @@ func (t *Table) check() {
 		return
 	}
 	t.timer.Reset(checkEvery)
+}
+
+// checkTargets keeps the places of waiting jobs, and forgets targets without jobs. The lock is held.
+func (t *Table) checkTargets(now time.Duration) {
+	for _, j := range t.in[waiting] {
+		j.waited = j.waited || now >= j.since+checkEvery
+		if j.why == whyRerun && now >= j.target.postponed {
+			j.signal()
+		}
+	}
+	for _, j := range t.in[acquiring] {
+		j.waited = j.waited || now >= j.since+slowGrant
+	}
+	for id, g := range t.targets {
+		if g.turn.caughtUp != 0 && now >= g.turn.caughtUp {
+			g.turn.caughtUp = 0
+			t.wakeTarget(g)
+		}
+		if g.forgotten(now) {
+			g.turn.release(len(g.turn.guards))
+			delete(t.targets, id)
+		} else {
+			t.report(g)
+		}
+	}
 }

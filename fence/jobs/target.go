@@ -8,18 +8,13 @@ import (
 )
 
 const (
-	// freeTime is how long a target is left free. A waiter elsewhere needs up to 10 ms after the
-	// notice of a release, and one request.
-	freeTime = 40 * time.Millisecond
-	// streakTime is how long jobs follow each other without that pause while no other user is known.
-	// After a pause that nobody has used it is streakTimeAlone.
-	streakTime      = 250 * time.Millisecond
-	streakTimeAlone = time.Second
-	// targetMemory is how long another user of a target is remembered, and a target without jobs.
+	// freeTime is how long a target is left free after jobs have followed each other for streakTime. That is the chance
+	// of those who take no turns: callers of the lease API, writes, and sidecars of earlier releases. They need up to
+	// 10 ms after the notice of a release, and one request.
+	freeTime   = 40 * time.Millisecond
+	streakTime = time.Second
+	// targetMemory is how long a target without jobs is remembered.
 	targetMemory = time.Second
-	// rerunPause is how long a target waits after a job has gone back for a refusal. Without it the job
-	// would run as fast as it can for as long as a server is away.
-	rerunPause = time.Second
 )
 
 // target has the jobs of one identity. The table's lock guards it.
@@ -27,11 +22,9 @@ type target struct {
 	id leaseclient.Identity
 	// jobs are in the order of their arrival.
 	jobs []*job
-	// token is that of the latest lease of a job.
-	token uint64
-	// streakEnds, freed and contended are boot times: when the next pause is due, when a job last
-	// released the lease, and until when somebody else is taken to want the target.
-	streakEnds, freed, contended time.Duration
+	turn turn
+	// streakEnds and freed are boot times: when the next pause is due, and when a job last released the lease.
+	streakEnds, freed time.Duration
 	// postponed is the boot time before which no job asks for the lease.
 	postponed time.Duration
 }
@@ -47,33 +40,39 @@ func (g *target) inUse(j *job) bool {
 			joins = true
 		}
 	}
-	return !joins && slices.ContainsFunc(g.jobs, func(o *job) bool {
-		return o.state == waiting && o.awaited && o.number < j.number && o.why != whyLostJob
+	return !joins && g.hasEarlier(j)
+}
+
+// hasEarlier reports whether a job that was delivered before j is still to start.
+func (g *target) hasEarlier(j *job) bool {
+	return slices.ContainsFunc(g.jobs, func(o *job) bool {
+		if o == j || o.why == whyLostJob || o.why == whyPaused {
+			return false
+		}
+		// The jobs of a stream have no places.
+		placed := j.Digest != "" && o.holdsPlace()
+		toStart := o.state == waiting && (o.awaited || placed) || o.state == lost && placed
+		return toStart && (o.before(j) || o.placeUnknown())
 	})
 }
 
 // pause returns how long the target stays free before the next job asks for it.
 func (g *target) pause(now time.Duration) time.Duration {
-	if now < g.postponed {
-		return g.postponed - now
-	}
 	if slices.ContainsFunc(g.jobs, func(o *job) bool { return o.state == ready || o.state == inHand }) {
 		return 0
 	}
 	left := g.freed + freeTime - now
-	if left > 0 && now >= g.contended && now < g.streakEnds {
+	if left > 0 && now < g.streakEnds {
 		return 0
 	}
-	if g.streakEnds = now + streakTime; left > 0 && g.token != 0 && now >= g.contended {
-		g.streakEnds = now + streakTimeAlone
-	}
+	g.streakEnds = now + streakTime
 	return left
 }
 
-// took notes a lease that was acquired for a job.
-func (g *target) took(token uint64, waited bool, now time.Duration) {
-	if waited || g.token != 0 && token > g.token+1 {
-		g.contended = now + targetMemory
+// forgotten reports whether the table need not remember a target.
+func (g *target) forgotten(now time.Duration) bool {
+	if len(g.jobs) > 0 || g.turn.running || now <= max(g.freed+targetMemory, g.postponed) {
+		return false
 	}
-	g.token = token
+	return g.turn.settled() || now > max(g.freed, g.turn.answered)+reportFor
 }

@@ -2,9 +2,14 @@ package jobs
 
 import (
 	"slices"
+	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
+
+// processEvery is the pause between two checks whether the process of a lost job has ended.
+const processEvery = 250 * time.Millisecond
 
 // Stopped takes a worker's word that its work under a lease has stopped. may says which leases the
 // worker may use; nil for all.
@@ -63,4 +68,54 @@ func (t *Table) RestartDue() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.draining() && len(t.in[inHand]) == 0
+}
+
+// findProcess notes the worker's process while that process runs.
+func (j *job) findProcess() {
+	if j.Process == nil {
+		return
+	}
+	process := j.Process()
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	j.process = process
+}
+
+// checkProcesses ends the lost jobs of processes that have ended. Only check calls it, without the lock.
+func (t *Table) checkProcesses(now time.Duration) {
+	if now < t.processesChecked+processEvery {
+		return
+	}
+	t.processesChecked = now
+	lostBy := map[fence.Process][]*job{}
+	t.mu.Lock()
+	for _, j := range t.in[lost] {
+		if j.abandoned && j.process != nil {
+			lostBy[j.process] = append(lostBy[j.process], j)
+		}
+	}
+	t.mu.Unlock()
+	for process, all := range lostBy {
+		if !process.Ended() {
+			continue
+		}
+		t.mu.Lock()
+		for _, j := range all {
+			if j.state == lost {
+				t.forget(j, "the worker's process has ended")
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
+// warnUnsupervised says once what a lost job means for a worker that nobody can restart. The lock is held.
+func (t *Table) warnUnsupervised() {
+	if t.supervised || t.warned {
+		return
+	}
+	t.warned = true
+	t.opts.Logger.Warn("nobody restarts this worker, so later jobs wait for a lost job until its process has ended, at most for FENCERIDER_LEND_HOLD; " +
+		"a lost job that runs longer can overwrite their results. Run the worker under `fencerider exec` or `fencerider follow`, " +
+		"or set lost_job in the policy")
 }

@@ -59,6 +59,10 @@ func (t *Table) InHand(named string, fits func(leaseclient.Identity) bool) []lea
 			t.targetless = t.targetless || len(refs) > 1 || fits(withoutTarget)
 		}
 	}
+	if len(refs) > 1 && len(t.in[inHand]) == 1 {
+		// The write is refused because of a lost job, and may be that of the job in hand.
+		t.in[inHand][0].fail(fence.FailedWrite{MayRecur: true})
+	}
 	return refs
 }
 
@@ -77,15 +81,6 @@ func (t *Table) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle,
 		return staleHandle(old), nil
 	}
 	return h, nil
-}
-
-// ResultDropped implements [fence.Jobs].
-func (t *Table) ResultDropped(id leaseclient.Identity) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, j := range t.jobsOf(id) {
-		j.incomplete = j.incomplete || j.state == inHand
-	}
 }
 
 // staleHandle is the lease of a lost job. It implements [fence.Handle].

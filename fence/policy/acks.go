@@ -24,6 +24,7 @@ type ackRule struct {
 	alone, keepChannel bool
 	unidentified       Unidentified
 	lostJob            LostJob
+	lookAhead          int
 	// messageLease is nil where messages come without a lease.
 	messageLease *messageLeaseTemplate
 }
@@ -74,6 +75,11 @@ func (p *Policy) FencesAcks() bool {
 	return p != nil && slices.ContainsFunc(p.rabbit.acks, func(r ackRule) bool { return r.identity != nil })
 }
 
+// LostJobsMayRun reports whether any rule expects jobs that write after their end without naming their lease.
+func (p *Policy) LostJobsMayRun() bool {
+	return p != nil && slices.ContainsFunc(p.rabbit.acks, func(r ackRule) bool { return r.onDelivery && r.lostJob == MayRun })
+}
+
 // AcksFenced reports whether acknowledgements of a queue need a lease.
 func (p *Policy) AcksFenced(queue string) bool { return p.ackRuleOf(queue).identity != nil }
 
@@ -103,11 +109,11 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	}
 	built, err := p.decide(r.at, r.identity, d.lookup())
 	if err != nil {
-		return Decision{Rule: r.at, Reason: err.Error(), Requeue: r.requeue, Unidentified: r.unidentified}, err
+		return Decision{Rule: r.at, Reason: err.Error(), Requeue: r.requeue, Unidentified: r.unidentified, LookAhead: r.lookAhead}, err
 	}
 	return Decision{
 		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
-		MessageLease: r.messageLease.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob,
+		MessageLease: r.messageLease.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob, LookAhead: r.lookAhead,
 	}, nil
 }
 
@@ -124,7 +130,7 @@ func (d Delivery) lookup() lookup {
 
 // ackRule reads one rule about acknowledgements.
 func (p *parser) ackRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job", "adopt")
+	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job", "adopt", "look_ahead")
 	if m == nil {
 		return
 	}
@@ -153,6 +159,7 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 		}
 	}
 	r.messageLease = p.messageLease(m["adopt"], at+".adopt", r.onDelivery)
+	r.lookAhead = p.lookAhead(m["look_ahead"], at+".look_ahead", r.onDelivery)
 	latest := p.policy.version >= 2
 	r.keepChannel = p.deliveryChoice(m, at, "on_loss", r.onDelivery, latest, "close", "requeue") == "requeue"
 	r.alone = p.deliveryChoice(m, at, "per_target", r.onDelivery, latest, "many", "one") == "one"

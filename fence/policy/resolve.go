@@ -65,6 +65,8 @@ type Decision struct {
 	Unidentified Unidentified
 	// LostJob is what the job can still do when it has ended without an acknowledgement.
 	LostJob LostJob
+	// LookAhead bounds the jobs that wait for busy targets beyond the prefetch of an idle worker.
+	LookAhead int
 	// MessageLease is the lease that the message has come with.
 	MessageLease MessageLease
 	// NotBefore is when the job of the message is due. Until then it needs no lease. Zero means at once.

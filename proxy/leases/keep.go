@@ -53,7 +53,7 @@ func (m *Manager) keep(a *leaseclient.Acquired, t Terms, u *use) *lease {
 		m.advance(l, sealed)
 	}
 	if u == nil || !a.Settled {
-		m.settleBefore(l.keeper)
+		l.unsettled = !m.settleBefore(l.keeper)
 	}
 	if t.HandOver != nil && !t.HandOver(l.keeper.Lost(), func() { m.admit(l) }) {
 		return l
@@ -73,8 +73,8 @@ func (m *Manager) advance(l *lease, to step) {
 	m.leaseChanged(l)
 }
 
-// settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle.
-func (m *Manager) settleBefore(k *leaseclient.Keeper) {
+// settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle. It reports whether they are.
+func (m *Manager) settleBefore(k *leaseclient.Keeper) bool {
 	ctx, cancel := context.WithTimeout(m.ctx, m.opts.Settle)
 	defer cancel()
 	m.group.Go(func() {
@@ -85,9 +85,11 @@ func (m *Manager) settleBefore(k *leaseclient.Keeper) {
 		}
 	})
 	l := k.Lease()
-	if err := m.opts.Settler.SettleBefore(ctx, l.Ref()); err != nil && k.Loss().Reason == "" {
+	err := m.opts.Settler.SettleBefore(ctx, l.Ref())
+	if err != nil && k.Loss().Reason == "" {
 		m.log.Warn("what earlier leases had accepted is not finished yet: what is read now may be older, and writes wait for it", zap.String("lease_id", l.LeaseID), zap.Error(err))
 	}
+	return err == nil
 }
 
 // enter starts the keeper of a lease, unless the lease has one.

@@ -37,6 +37,8 @@ type lease struct {
 	given bool
 	// heard is set when the listener has heard of the lease. It is read once kept is closed.
 	heard bool
+	// unsettled is set when the writes of earlier leases were not finished in time. It is read once kept is closed.
+	unsettled bool
 	// warned is set when workers were told that the lease comes to its end.
 	warned bool
 	// kept is closed when [Manager.Keep] has returned, and gone when the lease has ended.

@@ -52,6 +52,8 @@ type Options struct {
 	Pool     PoolOptions
 	// JobLeft returns what is left of the time of the job that has a lease, and its whole time; zero without a job.
 	JobLeft func(ref leaseclient.Ref) (left, whole time.Duration)
+	// Overrun, when set, says which limit the job of a lease has exceeded; empty for none.
+	Overrun func(ref leaseclient.Ref) string
 	// State is what outlives a crash; nil for nothing.
 	State  *state.File
 	Audit  *audit.Log

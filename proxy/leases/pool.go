@@ -120,6 +120,14 @@ func (m *Manager) checkIdle() {
 // timed reports whether the lease ends with the time of its job. Other leases have their own times.
 func (l *lease) timed() bool { return l.use != nil && !l.keeper.Adopted() }
 
+// Timed reports whether [Manager.Expire] ends a lease.
+func (m *Manager) Timed(leaseID string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[leaseID]
+	return l != nil && l.timed()
+}
+
 // Expire ends the lease of a job that has run out of time.
 func (m *Manager) Expire(leaseID string) {
 	m.mu.Lock()
@@ -173,11 +181,11 @@ func (m *Manager) try(ctx context.Context, r fence.PoolRequest) (*handle, *wait,
 	switch l := m.latest[r.Identity]; {
 	case l == nil || l.step == ended:
 	case !l.held():
-		return nil, &wait{done: l.gone}, nil
+		return nil, &wait{done: l.gone, slow: time.After(busyAfter)}, nil
 	case l.use == nil || m.join(l, r):
 		return &handle{m: m, lease: l, write: r.ForWrite}, nil, nil
 	default:
-		w := &wait{done: l.gone, busy: make(chan struct{})}
+		w := &wait{done: l.gone, busy: make(chan struct{}), slow: time.After(busyAfter)}
 		if l.use.jobs > 0 {
 			close(w.busy)
 		}

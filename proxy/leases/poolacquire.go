@@ -15,10 +15,15 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
+// busyAfter is how long the writes of earlier leases may take to finish before their target counts as busy.
+const busyAfter = 250 * time.Millisecond
+
 // wait is an acquisition or a release that is under way.
 type wait struct {
 	// done is closed at the end, and busy as soon as another holder is in the way.
 	done, busy chan struct{}
+	// slow, when set, has a value when a release has taken busyAfter.
+	slow <-chan time.Time
 	// result takes the place of done for the caller that has begun an acquisition.
 	result chan result
 }
@@ -42,6 +47,10 @@ func (w *wait) await(ctx context.Context, r fence.PoolRequest) (*handle, error) 
 			return got.handle, got.err
 		case <-busy:
 			if busy = nil; r.OnBusy != nil {
+				r.OnBusy()
+			}
+		case <-w.slow:
+			if r.OnBusy != nil {
 				r.OnBusy()
 			}
 		case <-ctx.Done():
@@ -101,18 +110,37 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	}
 	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4), forJob: !r.ForWrite}
 	u.count(r.ForWrite, 1)
+	slow := time.AfterFunc(busyAfter, r.OnBusy)
 	l := m.keep(a, Terms{Origin: from}, u)
+	slow.Stop()
 	if l.use != u || l.lost() {
 		return nil, nil
 	}
-	return &handle{m: m, lease: l, write: r.ForWrite}, nil
+	h := &handle{m: m, lease: l, write: r.ForWrite}
+	if err := cannotWrite(a, l); err != nil && !r.ForWrite {
+		h.Release(fence.LingerNone)
+		return nil, err
+	}
+	return h, nil
+}
+
+// cannotWrite returns why the writes of a new lease would be refused; nil when they would not.
+func cannotWrite(a *leaseclient.Acquired, l *lease) error {
+	switch {
+	case a.Unregistered:
+		return errUnavailable("the registry is unreachable", nil)
+	case l.unsettled:
+		return errConflict(nil)
+	}
+	return nil
 }
 
 // newRequest returns the request for a lease that no worker asks for.
 func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	o := m.opts.Pool
 	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
-		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
+		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, Turn: r.Turn,
+		TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
 		ExecutionID: leaseclient.NewID("execution"), JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
 	}}
 	if !r.NoWait {

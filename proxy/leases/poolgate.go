@@ -21,7 +21,13 @@ type pooledGate struct {
 // Begin implements [fence.Gate].
 func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	as, err := g.Gate.Begin(ctx, ref, commits)
-	if leaseclient.CodeOf(err) != leaseclient.CodeLost || !g.m.inUse(ref.LeaseID) {
+	if leaseclient.CodeOf(err) != leaseclient.CodeLost {
+		return as, err
+	}
+	if overrun := g.m.opts.Overrun; overrun != nil && overrun(ref) != "" {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin", Detail: overrun(ref), Err: err}
+	}
+	if !g.m.inUse(ref.LeaseID) {
 		return as, err
 	}
 	return nil, &leaseclient.Error{

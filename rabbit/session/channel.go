@@ -3,6 +3,7 @@ package session
 import (
 	"slices"
 
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -43,10 +44,10 @@ const (
 
 // Channel is what the sidecar knows of a worker's channel.
 type Channel struct {
-	// The owner sets these two. Number tells the channel from all others of the sidecar. DropsResults is
-	// set when a refusal that may pass has closed the channel.
-	Number       uint64
-	DropsResults bool
+	// The owner sets these two. Number tells the channel from all others of the sidecar. Culprit is set when a
+	// refusal that no retry overcomes has closed the channel. It is the refused message's target, where that is known.
+	Number  uint64
+	Culprit *leaseclient.Identity
 
 	id   uint16
 	life Life

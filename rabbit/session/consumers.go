@@ -43,6 +43,13 @@ type source struct {
 	// prefetch is the consumer's own; zero for none. charged is how much of it is used at the broker.
 	prefetch uint16
 	charged  int
+	// shared is the channel's shared prefetch at the consumer's start. A broker that denies global QoS takes it for the
+	// consumer's own.
+	shared uint16
+	// lookAhead is the rule's bound for the jobs that are held beyond the prefetch. roomAt is when the worker last had
+	// room for a held one.
+	lookAhead int
+	roomAt    time.Time
 	// noPrefetch is set when the prefetch is the sidecar's, since the worker has set none.
 	noPrefetch bool
 	// spare is the tag of the spare consumer, if there is one. spent is set when its message has come.
@@ -131,7 +138,7 @@ func (c *consumers) sendsQos(q wire.Qos, own bool) {
 // Consumes takes basic.consume.
 func (c *consumers) Consumes(q wire.Consume) *source {
 	c.number++
-	from := &source{queue: c.Queue(q.Queue), NoAck: q.NoAck, request: q, number: c.number, prefetch: c.each}
+	from := &source{queue: c.Queue(q.Queue), NoAck: q.NoAck, request: q, number: c.number, prefetch: c.each, shared: c.shared}
 	if q.NoWait {
 		c.add(q.Tag, from)
 	} else {
@@ -167,6 +174,15 @@ func (c *consumers) Source(tag string) *source {
 // Gets takes a basic.get whose answer is not held.
 func (c *consumers) Gets(q wire.Get) {
 	c.getting = append(c.getting, &source{queue: c.Queue(q.Queue), NoAck: q.NoAck})
+}
+
+// getter returns the source of a queue's held answers to basic.get.
+func (c *consumers) getter(q *queue) *source {
+	i := slices.IndexFunc(c.getters, func(from *source) bool { return from.Name == q.Name })
+	if i < 0 {
+		i, c.getters = len(c.getters), append(c.getters, &source{queue: q, get: true, leased: true})
+	}
+	return c.getters[i]
 }
 
 // Cancels takes basic.cancel. When the worker has not asked for an answer, Cancels reports whether

@@ -9,6 +9,9 @@ import (
 // MaxCountdowns is how many deliveries of a channel can wait for their time and be overtaken.
 const MaxCountdowns = 10_000
 
+// maxDue is how many held deliveries of a channel keep further countdowns out of their lines.
+const maxDue = 128
+
 // early reports whether a delivery is not due yet. Celery keeps such a task unacknowledged in the
 // worker. A lease would block the target until then, and might be over when the task begins.
 func (a *Arrival) early() bool {
@@ -25,8 +28,9 @@ func (h *held) postpone(a *Arrival) {
 
 // admitDue moves the deliveries whose time has come into their lines.
 func (s *Session) admitDue(ch *Channel, now time.Time) {
-	for h := &ch.held; len(h.later) > 0 && !now.Before(h.later[0].since) && len(h.queue) <= MaxWaiting; {
+	for h := &ch.held; len(h.later) > 0 && !now.Before(h.later[0].since) && len(h.queue) <= maxDue; {
 		a := next(&h.later)
+		a.delivered = now
 		h.queue = append(h.queue, a)
 		s.resolve(ch, a)
 	}

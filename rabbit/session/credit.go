@@ -1,7 +1,7 @@
 package session
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -9,19 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/wire"
-)
-
-// Bounds of credit. Beyond them the broker sends only what the worker's own prefetch allows.
-const (
-	// MaxWaiting is how many held deliveries of a channel can be overtaken.
-	MaxWaiting = 128
-	// MaxWaitingBytes bounds the held deliveries of a connection that can be overtaken.
-	MaxWaitingBytes = 32 << 20
-	// maxBarred is how many more targets than its prefetch may wait for lost jobs of the worker. Beyond
-	// that, a lost job bars every target, and further jobs would only be kept from other replicas.
-	maxBarred = 2
 )
 
 // sparePrefix begins the tag of a spare consumer. The number of the worker's consumer follows, and
@@ -48,7 +36,8 @@ func (s *Session) ToBroker() (all []Frames) {
 		if ch.due = false; s.silent(ch) {
 			continue
 		}
-		var b []byte
+		b := ch.held.cancels
+		ch.held.cancels = nil
 		if len(ch.held.leaving) > 0 {
 			// A quorum queue keeps no order between two consumers that have room at the same time.
 			for _, from := range ch.consumers.leased {
@@ -88,35 +77,6 @@ func (d *Delivery) refund() {
 	}
 }
 
-// survey counts the held deliveries of consumers that wait for a busy target, and by source those
-// that the worker is about to get. more reports whether the sidecar may hold further ones.
-func (s *Session) survey(ch *Channel) (waiting int, coming map[*source]int, more bool) {
-	more = len(ch.held.queue) <= MaxWaiting && len(ch.held.later) <= MaxCountdowns &&
-		s.heldBytes <= MaxWaitingBytes && len(ch.held.recovering) == 0 && ch.held.paused.IsZero()
-	coming = make(map[*source]int)
-	stops := make(map[line]bool)
-	barred := 0
-	for _, a := range ch.held.queue {
-		waits := a.standing == busy || stops[a.line] || ch.behindOwn(a)
-		if a.line != (line{}) {
-			stops[a.line] = waits || a.Decision.Alone
-		}
-		switch {
-		case !waits:
-			coming[a.from]++
-		case !a.from.get:
-			waiting++
-		}
-		if a.standing == busy && errors.Is(a.cause, fence.ErrElsewhere) {
-			barred++
-			more = more && barred <= int(max(a.from.prefetch, ch.consumers.shared))+maxBarred
-		}
-		// Messages that the sidecar takes in vain come closer to the delivery limit of their queue.
-		more = more && (a.cameBack == 0 || a.cameBack < s.worn())
-	}
-	return waiting, coming, more
-}
-
 // appendCredit has the broker send further messages while the worker has room that the held ones
 // cannot fill.
 func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
@@ -124,17 +84,19 @@ func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
 	if ch.held.arriving != nil {
 		return dst // the rest of the delivery makes the channel due again
 	}
-	waiting, coming, more := s.survey(ch)
+	v := s.survey(ch)
 	for _, from := range c.getters {
-		if len(from.gets) > coming[from]+from.fetching && !from.empty && (more || !ch.holdsOf(from)) {
+		unanswered := v.held[from] == 0 && len(from.gets) > from.fetching
+		if !from.empty && (unanswered || ch.wants(v, from)) {
 			from.fetching++
 			c.getting = append(c.getting, from)
 			dst = wire.AppendGet(dst, ch.id, from.Name)
 		}
 	}
+	reach := 0
 	for _, from := range c.leased {
-		blocked := from.prefetch > 0 && from.charged >= int(from.prefetch)
-		wanted := more && blocked && ch.room(from) > coming[from] && !from.cancelled && !from.stream && !from.request.Exclusive
+		reach = max(reach, ch.held.reach.jobs(from))
+		wanted := !from.cancelled && !from.stream && ch.wants(v, from) && from.needsSpare(v.coming[from])
 		if !wanted || from.spent {
 			dst = ch.appendCancelSpare(dst, from)
 		}
@@ -142,19 +104,37 @@ func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
 			dst = ch.appendSpare(dst, from)
 		}
 	}
+	ch.held.reach.note(s.rules.Now(), v.busy, v.short)
 	c.leased = slices.DeleteFunc(c.leased, func(from *source) bool { return from.cancelled })
 	if c.shared == 0 {
 		return dst
 	}
 	// A prefetch that the consumers of a channel share can be changed at any time.
-	credit := min(waiting, MaxWaiting) + min(len(ch.held.later), MaxCountdowns)
-	if more || credit < c.raised {
+	credit := min(v.waiting, reach) + min(len(ch.held.later), MaxCountdowns)
+	if v.more || credit < c.raised {
 		c.raised = credit
 	}
 	if n := uint16(min(int(c.shared)+c.raised, math.MaxUint16)); n != c.sharedAtBroker {
 		dst = ch.appendQos(dst, wire.Qos{Messages: n, Global: true})
 	}
 	return dst
+}
+
+// withdrawCredit returns the frames that give a channel the worker's own shared prefetch again. A broker that denies
+// global QoS would start the next consumer with the raised one.
+func (ch *Channel) withdrawCredit() []byte {
+	c := &ch.consumers
+	if c.shared == 0 || c.sharedAtBroker == c.shared {
+		return nil
+	}
+	return ch.appendQos(nil, wire.Qos{Messages: c.shared, Global: true})
+}
+
+// needsSpare reports whether the broker may send a consumer nothing more, and would serve a spare one. No answer of
+// the broker says whether it denies global QoS, so a shared prefetch counts, too.
+func (from *source) needsSpare(coming int) bool {
+	prefetch := int(cmp.Or(from.prefetch, from.shared))
+	return from.given+coming < prefetch && from.charged >= prefetch && !from.request.Exclusive
 }
 
 // appendSpare starts a spare consumer, which takes one message for a consumer of the worker. The
@@ -164,8 +144,13 @@ func (ch *Channel) appendSpare(dst []byte, from *source) []byte {
 	c := &ch.consumers
 	c.number++
 	from.spare = fmt.Sprintf("%s%d.%012d", sparePrefix, from.number, c.number)
-	dst = ch.appendQos(dst, wire.Qos{Messages: 1})
+	// A prefetch for each consumer would lift the shared one, which is all that limits this source.
+	global := from.prefetch == 0 && c.shared > 0
+	dst = ch.appendQos(dst, wire.Qos{Messages: 1, Global: global})
 	dst = wire.AppendConsume(dst, ch.id, from.Name, from.spare, from.request.Arguments)
+	if global {
+		return dst // appendCredit sets the shared prefetch again
+	}
 	return ch.appendQos(dst, wire.Qos{Messages: c.each})
 }
 

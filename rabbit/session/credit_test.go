@@ -3,6 +3,7 @@ package session
 import (
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/starintel/fencerider/fence"
 )
@@ -13,11 +14,10 @@ func TestCreditEndsWhereFurtherJobsWouldBeHeldInVain(t *testing.T) {
 		cause                    error
 		more                     bool
 	}{
-		"busy targets":                 {10, 9, 0, errBusy, true},
-		"at both bounds":               {MaxWaiting, 0, MaxWaitingBytes, errBusy, true},
-		"too many jobs":                {MaxWaiting + 1, 0, 0, errBusy, false},
+		"busy targets":                 {10, 1, 0, errBusy, true},
+		"at the bound of bytes":        {1, 0, MaxWaitingBytes, errBusy, true},
 		"too many bytes":               {1, 0, MaxWaitingBytes + 1, errBusy, false},
-		"near the delivery limit":      {1, 10, 0, errBusy, false},
+		"counted twice":                {1, 2, 0, errBusy, false},
 		"a lost job bars its target":   {1, 0, 0, fence.ErrElsewhere, true},
 		"a lost job bars every target": {4, 0, 0, fence.ErrElsewhere, false},
 	} {
@@ -28,8 +28,27 @@ func TestCreditEndsWhereFurtherJobsWouldBeHeldInVain(t *testing.T) {
 		}
 		s := New(Rules{Returns: 5})
 		s.heldBytes = c.bytes
-		if _, _, more := s.survey(ch); more != c.more {
+		if more := s.survey(ch).more; more != c.more {
 			t.Errorf("%s: credit is %v", name, more)
+		}
+	}
+}
+
+func TestLookAheadGrowsWhileTheWorkerStaysIdle(t *testing.T) {
+	ch, from, now := &Channel{}, &source{prefetch: 1, lookAhead: 20}, time.Unix(1, 0)
+	s := New(Rules{})
+	for _, want := range []int{4, 8, 16, 20, 20} {
+		for len(ch.held.queue) <= 2*from.lookAhead && ch.wants(s.survey(ch), from) {
+			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: &Delivery{from: from, line: line{lockKey: "busy"}}, standing: busy})
+		}
+		if beyond := len(ch.held.queue) - 1; beyond != want {
+			t.Fatalf("%d jobs are held beyond the prefetch, want %d", beyond, want)
+		}
+		for range 2 {
+			v := s.survey(ch)
+			ch.wants(v, from)
+			ch.held.reach.note(now, v.busy, v.short)
+			now = now.Add(reachPause)
 		}
 	}
 }

@@ -39,6 +39,12 @@ type Arrival struct {
 	left int64
 	// cameBack is how often the message came back to its quorum queue.
 	cameBack int
+	// delivered decides the order within a line, and digest recognizes the message when it comes again.
+	delivered time.Time
+	digest    string
+	priority  uint8
+	// fresh is set when the message has come back without a worker having had it. ran is set when this worker has had it.
+	fresh, ran bool
 
 	standing standing
 	// cause is why the delivery has no lease. unidentified is set when it names no target.
@@ -55,6 +61,9 @@ type Arrival struct {
 
 // NoPrefetch reports whether the delivery is for a consumer whose worker has set no prefetch.
 func (a *Arrival) NoPrefetch() bool { return a.from.noPrefetch }
+
+// PrefetchOne reports whether the delivery is for a consumer whose worker has set a prefetch of 1.
+func (a *Arrival) PrefetchOne() bool { return a.from.prefetch == 1 || a.from.shared == 1 }
 
 // delivers takes a frame of the broker that belongs to a delivery or answers a request.
 func (s *Session) delivers(ch *Channel, f wire.Frame) (d Decision) {
@@ -81,6 +90,9 @@ func (s *Session) answers(ch *Channel, f wire.Frame) bool {
 	case wire.BasicReturn:
 		ch.returns()
 	case wire.QueueDeclareOK, wire.BasicQosOK, wire.BasicConsumeOK, wire.BasicCancel, wire.BasicCancelOK:
+		if f.Method() == wire.BasicCancel {
+			ch.confirmCancel(f)
+		}
 		own := ch.consumers.Answered(f)
 		if f.Method() == wire.BasicCancel {
 			s.park(ch)
@@ -101,6 +113,15 @@ func (s *Session) answers(ch *Channel, f wire.Frame) bool {
 	default:
 	}
 	return false
+}
+
+// confirmCancel has the sidecar cancel a consumer that the broker has cancelled. After a consumer timeout, RabbitMQ 4.3
+// keeps the consumer and delivers to it again, and each such job would go back at once.
+func (ch *Channel) confirmCancel(f wire.Frame) {
+	tag, err := wire.ParseName(f.Payload())
+	if from := ch.consumers.sources[tag]; err == nil && from != nil && from.leased && !from.cancelled {
+		ch.held.cancels = wire.AppendCancel(ch.appendCancelSpare(ch.held.cancels, from), ch.id, tag)
+	}
 }
 
 // begins takes the first frame of a delivery, and reports whether it is kept from the worker.
@@ -230,18 +251,17 @@ func (s *Session) enqueue(ch *Channel, a *Arrival) {
 	if !a.spare {
 		from.charged++
 	}
-	if from.get {
-		// The worker may never ask again.
-		if a.backAt = a.since; len(from.gets) > 0 {
-			a.backAt = from.gets[0]
-		}
+	if from.roomAt.IsZero() {
+		from.roomAt = a.since
 	}
+	a.delivered = a.since
+	a.describe()
 	s.heldBytes += a.size
 	if s.resolve(ch, a); a.early() {
 		ch.held.postpone(a)
 		return
 	}
-	ch.held.queue = append(ch.held.queue, a)
+	ch.add(a)
 	if from.cancelled {
 		s.park(ch)
 	}
@@ -263,6 +283,14 @@ func (a *Arrival) number(header string) (int, bool) {
 // headersOf returns the function with which a policy reads the headers of a message, from the
 // message's content header.
 func headersOf(f wire.Frame) func(string) policy.Value {
+	if props := propertiesOf(f); props != nil {
+		return Headers(props)
+	}
+	return nil
+}
+
+// propertiesOf returns the properties in a content header; nil when they cannot be read.
+func propertiesOf(f wire.Frame) *wire.Properties {
 	h, err := wire.ParseHeader(f.Payload())
 	if err != nil {
 		return nil
@@ -271,7 +299,7 @@ func headersOf(f wire.Frame) func(string) policy.Value {
 	if err != nil {
 		return nil
 	}
-	return Headers(props)
+	return props
 }
 
 // Headers returns the function with which a policy reads {header.<name>}.

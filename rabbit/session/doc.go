@@ -42,20 +42,24 @@
 //	FromBroker      passes the delivery to the worker, or holds it and records its job
 //	Advance         has the owner await the lease, gives the worker the delivery, or lets it go
 //	Waits, Answer   the target is busy; the wait for the lease has ended
-//	ToBroker        rejects the deliveries that go back, and gives credit for those that wait
-//	SplitAck        the worker acknowledges it; [Use.Done] then ends the job
+//	ToBroker        puts deliveries back, and gives credit for those that wait
+//	SplitAck        the worker acknowledges it; [Session.Done] then ends the job
+//	RunAgain        holds a disturbed job again, in place of the worker's answer
 //
 // The held deliveries of one target and queue are a line. Only the first one of a line is awaited,
 // and only while the worker has room in its prefetch. Later lines overtake it once its target is
-// known to be busy. A line goes back as a whole.
+// known to be busy. A line goes back as a whole, and only where it must: queues and frameworks count a
+// return as a failed attempt.
 //
 // The worker's tags count the deliveries in the order in which it gets them. So its acknowledgement
 // of everything up to a tag never includes a held one.
 //
-// The broker counts held deliveries against the prefetch. Credit makes up for that:
+// The broker counts held deliveries against the prefetch. Credit makes up for those that wait for
+// somebody else, within the look-ahead:
 //
 //	prefetch of a consumer   a spare consumer takes one message and is cancelled
-//	shared prefetch          basic.qos raises it by the number of deliveries that wait
+//	shared prefetch          basic.qos raises it by the number of deliveries that wait; a spare
+//	                         consumer serves where the broker denies global QoS
 //	basic.get                the sidecar sends another one
 //
 // # The life of a channel

@@ -14,9 +14,6 @@ import (
 // askPause is the least time between two attempts at the lease of one delivery.
 const askPause = 100 * time.Millisecond
 
-// elsewhereWait is how long a job for another replica stays when the broker has delivered it again.
-const elsewhereWait = time.Second
-
 // held has the deliveries of a channel that the worker has not got.
 type held struct {
 	// arriving is the delivery whose frames are still coming in. queue has the complete ones, in the
@@ -28,6 +25,15 @@ type held struct {
 	// leaving go back to their queues with the next ToBroker, and dead are rejected for good then.
 	// parked are of cancelled consumers, and go back later.
 	leaving, dead, parked []span
+	// cancels are frames for the next ToBroker; see confirmCancel.
+	cancels []byte
+	reach   reach
+	// lapsed is set while the worker may have a job whose lease has run out in an outage.
+	lapsed bool
+	// deciding counts the answers to jobs that are not carried out yet, and lowestDeciding is their lowest tag at the
+	// broker. Such a job may run again, so no later acknowledgement may include it.
+	deciding       int
+	lowestDeciding uint64
 	// paused, when set, is since when the channel gives no credit; see creditPause.
 	paused time.Time
 	// stranded is set when a message of a stream stays unacknowledged until the channel ends.
@@ -92,7 +98,7 @@ func (s *Session) HeldBytes() int { return s.heldBytes }
 
 // Holds reports whether a channel has something that waits for a time.
 func (ch *Channel) Holds() bool {
-	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0
+	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed
 }
 
 // silent reports whether the worker gets nothing more on a channel.
@@ -107,6 +113,8 @@ func (s *Session) Advance(ch *Channel) (m Moves) {
 	if !s.silent(ch) {
 		now := s.rules.Now()
 		s.admitDue(ch, now)
+		s.takeBackLapsed(ch)
+		ch.held.restorePlaces()
 		s.handOut(ch, now)
 		ch.endGets(now)
 		s.expire(ch, now)
@@ -125,10 +133,15 @@ func (s *Session) handOut(ch *Channel, now time.Time) {
 	ahead := make(map[line]bool)
 	trying := false
 	h.queue = slices.DeleteFunc(h.queue, func(a *Arrival) bool {
-		if trying && a.standing == untried {
-			return false
+		if ch.hasRoom(a.from) {
+			a.from.roomAt = now
 		}
-		if !ahead[a.order()] && ch.hasRoom(a.from) && !ch.behindOwn(a) {
+		switch {
+		case ahead[a.order()] || ch.behindOwn(a):
+			// An earlier job may have come back into the line.
+			ch.withdraw(a)
+		case trying && a.standing == untried:
+		case ch.hasRoom(a.from):
 			if s.try(ch, a, now) {
 				return true
 			}
@@ -194,6 +207,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 func (s *Session) resolve(ch *Channel, a *Arrival) {
 	d, err := s.rules.ResolveAck(a.message)
 	leased := s.rules.OnDelivery(a.from.PolicyName())
+	a.from.lookAhead = d.LookAhead
 	if a.Job != nil {
 		if leased && d == a.Decision {
 			return
@@ -225,7 +239,7 @@ func (s *Session) waits(a *Arrival, st standing, cause error) {
 	elsewhere, wait := errors.Is(cause, fence.ErrElsewhere), s.rules.Wait
 	if elsewhere && a.redelivered && a.cameBack == 0 {
 		// The broker may choose this replica many times before another one, and this queue counts no returns.
-		wait = min(wait, elsewhereWait)
+		wait = min(wait, shortestStay)
 	}
 	if a.backAt.IsZero() && (a.Decision.Requeue || a.hopeless() || elsewhere) {
 		a.backAt = a.askAt.Add(wait - askPause)
@@ -262,14 +276,19 @@ func (s *Session) Answer(a *Arrival, err error) {
 // replicas from the targets. When there is room again, the oldest delivery is tried first.
 func (ch *Channel) rest() {
 	for _, a := range ch.held.queue {
-		if a.standing == acquired {
-			a.Job.Yield()
-		} else if ch.hasRoom(a.from) {
-			continue
+		if a.standing == acquired || !ch.hasRoom(a.from) {
+			ch.withdraw(a)
 		}
-		ch.stop(a)
-		a.standing, a.askAt = untried, time.Time{}
 	}
+}
+
+// withdraw gives up the lease of a held delivery, or the wait for that lease.
+func (ch *Channel) withdraw(a *Arrival) {
+	if a.standing == acquired {
+		a.Job.Yield()
+	}
+	ch.stop(a)
+	a.standing, a.askAt = untried, time.Time{}
 }
 
 // stop has the owner cancel the wait for a delivery's lease.
@@ -286,7 +305,9 @@ func (s *Session) give(ch *Channel, a *Arrival) {
 		next(&a.from.gets)
 	}
 	ch.countInHand(a.Delivery, 1)
+	wire.SetRedelivered(a.frames[0], a.seenBefore())
 	s.write(ch, a, a.Delivery)
+	s.keep(a)
 }
 
 // write gives a delivery the worker's next tag, and adds its frames to those for the worker.
@@ -301,7 +322,6 @@ func (s *Session) write(ch *Channel, a *Arrival, d *Delivery) {
 		}
 	}
 	ch.held.moves.ToWorker = append(ch.held.moves.ToWorker, frames)
-	a.frames, a.message = nil, policy.Delivery{}
 }
 
 // countInHand counts a held delivery that the worker gets, or has no longer.
@@ -323,8 +343,9 @@ func (ch *Channel) countInHand(d *Delivery, n int) {
 }
 
 // leavesHand notes that a delivery of the worker is acknowledged or goes back.
-func (ch *Channel) leavesHand(d *Delivery) {
+func (s *Session) leavesHand(ch *Channel, d *Delivery) {
 	if d.from != nil {
+		s.unkeep(d)
 		ch.countInHand(d, -1)
 		d.refund()
 	}

@@ -17,7 +17,8 @@ type Loss struct {
 }
 
 // LeaseLost decides about the deliveries for which a lost lease was acquired: each goes back to its
-// queue alone, or its channel is closed, as the policy says. With consumers set, the channels are
+// queue alone, or its channel is closed, as the policy says. A job whose lease has run out in an outage
+// stays, and runs again when the worker has answered. With consumers set, the channels are
 // also closed on which the worker could get further messages for the lost lease.
 func (s *Session) LeaseLost(ref leaseclient.Ref, consumers bool) (all []Loss) {
 	fenced := s.rules.FencesAnyAcks()
@@ -29,6 +30,8 @@ func (s *Session) LeaseLost(ref leaseclient.Ref, consumers bool) (all []Loss) {
 			switch {
 			case consumers && fenced && d.Decision.Identity == ref.Identity, acquired && !d.goesBackAlone():
 				closes = true
+			case acquired && d.kept != nil && d.Job.Lapsed():
+				d.lapsed, ch.held.lapsed = true, true
 			case acquired && !d.returned:
 				back = append(back, d)
 			}
@@ -54,10 +57,30 @@ func (d *Delivery) goesBackAlone() bool {
 // takeBack puts deliveries of the worker back, and returns their tags. The held deliveries of their
 // lines go with them, so that these do not overtake them.
 func (s *Session) takeBack(ch *Channel, lost []span) (tags []uint64) {
+	keepPlaces(lost)
 	for _, d := range lost {
-		ch.leavesHand(d.Delivery)
+		s.leavesHand(ch, d.Delivery)
 		d.returned, tags, ch.held.leaving = true, append(tags, d.tag), append(ch.held.leaving, d)
-		ch.held.leaving = append(ch.held.leaving, s.takeLine(ch, d.line, s.worn())...)
+		ch.held.leaving = append(ch.held.leaving, s.takeLine(ch, d.line)...)
 	}
 	return tags
+}
+
+// takeBackLapsed puts the jobs back that have stayed after an outage, once the worker's answer is not expected any longer.
+func (s *Session) takeBackLapsed(ch *Channel) {
+	if !ch.held.lapsed {
+		return
+	}
+	var back []span
+	ch.held.lapsed = false
+	for _, d := range ch.unacked.spans {
+		switch {
+		case !d.lapsed || d.returned:
+		case d.Job.Lapsed():
+			ch.held.lapsed = true
+		default:
+			back = append(back, d)
+		}
+	}
+	s.takeBack(ch, back)
 }

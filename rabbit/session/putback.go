@@ -2,6 +2,7 @@ package session
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -13,6 +14,13 @@ import (
 // acknowledged a delivery after 30 minutes, and the job needs time, too.
 const maxWait = 15 * time.Minute
 
+// shortestStay is how long a job stays that should go to another replica. The broker may deliver it here again at once.
+const shortestStay = time.Second
+
+// once is the bound of returns that no rule asks for: a job goes back only while its queue has counted none. The
+// sidecar does not know the queue's delivery limit.
+const once = 1
+
 // creditPause is how long a channel gives no credit before a line goes back. A later job of the line
 // that is on its way from the broker would otherwise stay, and overtake the others.
 const creditPause = 100 * time.Millisecond
@@ -23,6 +31,7 @@ func (s *Session) letGo(ch *Channel, a *Arrival) span {
 	a.gone, a.frames, a.message = true, nil, policy.Delivery{}
 	a.refund()
 	if ch.stop(a); a.Job != nil {
+		a.Job.GoesBack()
 		a.Job.Abandon()
 	}
 	return span{brokerTag: a.tag, n: 1, Delivery: a.Delivery}
@@ -47,30 +56,49 @@ func (s *Session) expire(ch *Channel, now time.Time) {
 	paused := cmp.Or(ch.held.paused, now)
 	ch.held.paused = time.Time{}
 	for i := 0; i < len(ch.held.queue); i++ {
-		a, returns := ch.held.queue[i], s.rules.Returns
-		switch {
-		case a.from.stream, len(a.from.gets) > 0:
-			continue
-		case now.Sub(a.since) >= maxWait:
-			returns = s.worn()
-		case a.backAt.IsZero(), now.Before(a.backAt):
-			continue
-		}
-		if seen[a.line] {
+		a := ch.held.queue[i]
+		returns, why := s.leaves(ch, a, now)
+		if returns == 0 || seen[a.line] {
 			continue
 		}
 		seen[a.line] = a.line != line{}
 		inLine := func(o *Arrival) bool { return o == a || o.line == a.line && a.line != line{} }
 		switch {
-		case !a.hopeless() && !ch.mayGoBack(inLine, returns):
+		case !ch.mayGoBack(inLine, returns):
 		case !a.from.get && now.Sub(paused) < creditPause:
 			ch.held.paused = paused
 		default:
-			ch.note(a, "a message goes back to its queue: its lease cannot be acquired")
+			if why != "" {
+				ch.note(a, why)
+			}
 			ch.held.leaving = append(ch.held.leaving, s.takeOut(ch, inLine)...)
 			i--
 		}
 	}
+}
+
+// leaves returns the number of counted returns below which a held delivery goes back at this time; zero when it
+// stays. why is for the log, and empty where the return is routine.
+func (s *Session) leaves(ch *Channel, a *Arrival, now time.Time) (returns int, why string) {
+	const noLease = "a message goes back to its queue: its lease cannot be acquired"
+	waited := !a.backAt.IsZero() && !now.Before(a.backAt)
+	// No other worker could start a job that is behind this worker's own.
+	surplus := now.Sub(a.from.roomAt) >= s.rules.Wait && now.Sub(a.since) >= shortestStay && ch.held.inHand[a.line] == 0
+	switch {
+	case a.from.stream, len(a.from.gets) > 0:
+		return 0, ""
+	case waited && a.unidentified:
+		return math.MaxInt, noLease
+	case now.Sub(a.since) >= maxWait:
+		return s.worn(), noLease
+	case waited && a.Decision.Requeue:
+		return s.rules.Returns, noLease
+	case waited:
+		return once, noLease
+	case surplus && !ch.hasRoom(a.from):
+		return once, ""
+	}
+	return 0, ""
 }
 
 // worn returns the number of returns from which on the sidecar adds none that it can avoid.
@@ -96,14 +124,14 @@ func (s *Session) park(ch *Channel) {
 
 // appendRejects writes the frames that put deliveries back. They share one frame where that is
 // possible: after each frame the broker fills the prefetch of the next consumer, with later
-// messages, too.
+// messages, too. RabbitMQ 4.3 counts basic.reject as a failed attempt, and basic.nack not.
 func (ch *Channel) appendRejects(dst []byte) []byte {
 	h := &ch.held
 	dst, h.dead = ch.appendAcks(dst, wire.BasicReject, false, h.dead, 0), nil
 	back := slices.Concat(h.leaving, h.freeParked(nil))
 	h.leaving = nil
 	if len(back) < 2 {
-		return ch.appendAcks(dst, wire.BasicReject, true, back, 0)
+		return ch.appendAcks(dst, wire.BasicNack, true, back, 0)
 	}
 	return ch.appendAcks(dst, wire.BasicNack, true, back, ch.lowestOpen())
 }
@@ -128,13 +156,13 @@ func (s *Session) followers(ch *Channel, d *Delivery) []span {
 	if d.from == nil || d.from.stream || !d.from.get && d.from.prefetch != 1 && ch.consumers.shared != 1 {
 		return nil
 	}
-	return s.takeLine(ch, d.line, s.rules.Returns)
+	return s.takeLine(ch, d.line)
 }
 
-// takeLine takes out all held deliveries of a line, or none when one came back too often.
-func (s *Session) takeLine(ch *Channel, l line, returns int) []span {
+// takeLine takes out all held deliveries of a line, or none when their queue has counted a return of one.
+func (s *Session) takeLine(ch *Channel, l line) []span {
 	inLine := func(a *Arrival) bool { return a.line == l }
-	if l == (line{}) || !ch.mayGoBack(inLine, returns) {
+	if l == (line{}) || !ch.mayGoBack(inLine, once) {
 		return nil
 	}
 	return s.takeOut(ch, inLine)
@@ -143,15 +171,16 @@ func (s *Session) takeLine(ch *Channel, l line, returns int) []span {
 // unpark returns the frames that put all parked deliveries back at once. A worker that asks for
 // messages again gets these before later ones.
 func (ch *Channel) unpark() (frames []byte) {
-	frames, ch.held.parked = ch.appendAcks(nil, wire.BasicReject, true, ch.held.parked, 0), nil
+	frames, ch.held.parked = ch.appendAcks(nil, wire.BasicNack, true, ch.held.parked, 0), nil
 	return frames
 }
 
 // recovers notes that the broker puts all deliveries of a channel back into their queues.
 func (s *Session) recovers(ch *Channel) {
+	keepPlaces(ch.unacked.spans)
 	for _, d := range ch.unacked.spans {
 		if !d.returned {
-			ch.leavesHand(d.Delivery)
+			s.leavesHand(ch, d.Delivery)
 		}
 		if d.Job != nil {
 			d.Job.Abandon()

@@ -95,10 +95,11 @@ func (s *Session) consumes(ch *Channel, q wire.Consume, f wire.Frame) (frames []
 		return f, "name the consumer, or wait for the broker's answer"
 	}
 	from := ch.consumers.Consumes(q)
+	frames = ch.withdrawCredit()
 	if !s.rules.OnDelivery(queue.PolicyName()) {
-		return f, ""
+		return append(frames, f...), ""
 	}
-	frames = ch.unpark()
+	frames = append(frames, ch.unpark()...)
 	if from.prefetch > 0 || ch.consumers.shared > 0 {
 		return append(frames, f...), ""
 	}
@@ -115,15 +116,12 @@ func (s *Session) gets(ch *Channel, q wire.Get, f wire.Frame) (frames []byte, re
 	if refusal = s.refuses(ch, queue, q.NoAck); refusal != "" {
 		return f, refusal
 	}
-	i := slices.IndexFunc(c.getters, func(from *source) bool { return from.Name == queue.Name })
-	if q.NoAck || i < 0 && !s.rules.OnDelivery(queue.PolicyName()) {
+	known := slices.ContainsFunc(c.getters, func(from *source) bool { return from.Name == queue.Name })
+	if q.NoAck || !known && !s.rules.OnDelivery(queue.PolicyName()) {
 		c.Gets(q)
 		return f, ""
 	}
-	if i < 0 {
-		i, c.getters = len(c.getters), append(c.getters, &source{queue: queue, get: true, leased: true})
-	}
-	from := c.getters[i]
+	from := c.getter(queue)
 	if len(from.gets) >= maxConsumers {
 		return f, tooManyQuestions()
 	}

@@ -66,9 +66,10 @@ type Session struct {
 	// not committed.
 	txBytes int
 	dropped []*Message
-	// heldBytes is the size of all held deliveries. due are the channels that ToBroker looks at.
-	heldBytes int
-	due       []*Channel
+	// heldBytes is the size of all held deliveries, and keptBytes that of the jobs in hand that can run again.
+	heldBytes, keptBytes int
+	// due are the channels that ToBroker looks at.
+	due []*Channel
 	// lost is set when the connection to the broker is gone. All messages are then given up together,
 	// at the end, since earlier messages of other channels may still be open.
 	lost bool

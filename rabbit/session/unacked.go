@@ -28,6 +28,10 @@ type Delivery struct {
 	// returned is set when the lease was lost and the sidecar has put the message back into its queue.
 	// The broker does not get the worker's acknowledgement of it.
 	returned bool
+	// lapsed is set when the lease has run out in an outage, and the message stays.
+	lapsed bool
+	// kept has the message while the worker has it, so that the job can run again.
+	kept *Arrival
 }
 
 // unfenced stands for every delivery whose acknowledgement needs no lease. Nothing changes it.
@@ -133,12 +137,16 @@ type Use struct {
 	Overflow bool
 	// Back is set when the messages go back to their queue, which needs no lease.
 	Back bool
+	// Again is set when the jobs run again instead, which needs no lease either.
+	Again bool
 	// Unknown is set when the worker does not have the tag that it names. Tag is that tag.
 	Unknown bool
 	Tag     uint64
 
 	ch    *Channel
 	spans []span
+	// deciding is set while the channel counts the answer; see held.
+	deciding bool
 }
 
 // Messages returns the broker's tag of the last delivery, and the number of deliveries.
@@ -195,8 +203,10 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 		}
 		return s.returned
 	})
-	if back && len(taken) > 0 {
+	again := func(d span) bool { return d.disturbed() && !d.ofStream() }
+	if back && len(taken) > 0 && !slices.ContainsFunc(taken, again) {
 		if with := append(ch.held.freeParked(taken), s.followers(ch, taken[0].Delivery)...); len(with) > 0 {
+			keepPlaces(taken)
 			frames := ch.appendAcks(nil, wire.BasicNack, true, append(with, taken...), ch.lowestOpen())
 			return []Part{{frames, &Use{Delivery: taken[0].Delivery, Back: true, ch: ch, spans: taken}}}
 		}
@@ -210,52 +220,49 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 		}
 	}
 	for len(taken) > 0 {
-		n := 1
-		for n < len(taken) && (back || taken[n].sameLease(taken[0].Delivery)) {
+		first, n := again(taken[0]), 1
+		for n < len(taken) && again(taken[n]) == first && (back || taken[n].sameLease(taken[0].Delivery)) {
 			n++
 		}
-		use := &Use{Delivery: taken[0].Delivery, Back: back, ch: ch, spans: taken[:n]}
-		parts = append(parts, Part{ch.appendAcks(nil, m, a.Requeue, use.spans, below[n-1]), use})
+		use := &Use{Delivery: taken[0].Delivery, Back: back, Again: first, ch: ch, spans: taken[:n]}
+		frames := ch.appendAcks(nil, m, a.Requeue, use.spans, min(below[n-1], ch.held.belowDeciding()))
+		if use.Again || !back && use.Job != nil {
+			ch.held.decides(use)
+		}
+		parts = append(parts, Part{frames, use})
 		taken, below = taken[n:], below[n:]
 	}
 	return parts
 }
 
-// Incomplete reports whether a result of one of the jobs was dropped.
-func (u *Use) Incomplete() bool {
-	return slices.ContainsFunc(u.spans, func(s span) bool { return s.Job != nil && s.Job.Incomplete() })
+// decides counts an answer whose jobs may run again. Its spans are in the broker's order.
+func (h *held) decides(u *Use) {
+	h.lowestDeciding = min(h.belowDeciding(), u.spans[0].brokerTag)
+	h.deciding++
+	u.deciding = true
 }
 
-// GoesBackAlone reports whether the deliveries are jobs that can go back to their queue while their
-// channel stays open. ch is the channel that has their channel's number.
-func (u *Use) GoesBackAlone(ch *Channel) bool {
-	return ch != nil && u.ch == ch && !ch.Ended() && !ch.transacted && !u.Overflow &&
-		!slices.ContainsFunc(u.spans, func(s span) bool { return s.Job == nil || !s.goesBackAlone() })
-}
-
-// Requeue postpones the jobs of a [Part], and returns the frames that put its deliveries back. They replace
-// the part's own. A stream takes nothing back, so there are none for it.
-func (s *Session) Requeue(u *Use) []byte {
-	for _, d := range u.spans {
-		if d.Job != nil {
-			d.Job.Postpone()
-		}
+// belowDeciding returns the tag below which no job may run again.
+func (h *held) belowDeciding() uint64 {
+	if h.deciding == 0 {
+		return math.MaxUint64
 	}
-	if slices.ContainsFunc(u.spans, func(d span) bool { return d.from != nil && d.from.stream }) {
-		return nil
-	}
-	return u.ch.appendAcks(nil, wire.BasicNack, true, append(s.followers(u.ch, u.Delivery), u.spans...), 0)
+	return h.lowestDeciding
 }
 
 // Done ends the jobs of an acknowledgement, whether the broker gets it or not, and frees their
 // places in the worker's prefetch.
-func (u *Use) Done() {
-	for _, s := range u.spans {
-		if !s.returned {
-			u.ch.leavesHand(s.Delivery)
+func (s *Session) Done(u *Use) {
+	if u.deciding {
+		u.deciding = false
+		u.ch.held.deciding--
+	}
+	for _, d := range u.spans {
+		if !d.returned {
+			s.leavesHand(u.ch, d.Delivery)
 		}
-		if s.Job != nil {
-			s.Job.Done()
+		if d.Job != nil {
+			d.Job.Done()
 		}
 	}
 }
@@ -265,7 +272,7 @@ func (ch *Channel) lowestOpen() uint64 {
 	if ch.unacked.overflow || ch.held.stranded {
 		return 0
 	}
-	lowest := uint64(math.MaxUint64)
+	lowest := ch.held.belowDeciding()
 	if !ch.renumbered {
 		return lowest // all other deliveries came later
 	}

@@ -54,6 +54,7 @@ const (
 	flagContentType     = 1 << 15
 	flagContentEncoding = 1 << 14
 	flagHeaders         = 1 << 13
+	flagPriority        = 1 << 11
 	flagExpiration      = 1 << 8
 	flagMessageID       = 1 << 7
 	flagUserID          = 1 << 4
@@ -68,8 +69,8 @@ type Properties struct {
 	headers0, headers1 int
 	// id0 and id1 enclose the message id in the same way.
 	id0, id1 int
-	// expiration and userID are where these begin; zero where there are none.
-	expiration, userID int
+	// priority, expiration and userID are where these begin; zero where there are none.
+	priority, expiration, userID int
 }
 
 // ParseProperties finds the parts of a property list and checks that it is whole:
@@ -107,6 +108,10 @@ func ParseProperties(raw []byte) (*Properties, error) {
 		switch 1 << bit {
 		case flagHeaders:
 			p.headers0, p.headers1 = start, at()
+		case flagPriority:
+			if set {
+				p.priority = start
+			}
 		case flagMessageID:
 			p.id0, p.id1 = start, at()
 		case flagExpiration:
@@ -134,6 +139,14 @@ func (p *Properties) short(at int) (string, bool) {
 		return "", false
 	}
 	return string(p.raw[at+1 : at+1+int(p.raw[at])]), true
+}
+
+// Priority returns the message's priority; zero where it has none.
+func (p *Properties) Priority() uint8 {
+	if p.priority == 0 {
+		return 0
+	}
+	return p.raw[p.priority]
 }
 
 // Expiration returns for how many milliseconds the message may wait, as it was written.

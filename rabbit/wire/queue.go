@@ -171,6 +171,20 @@ func AppendRetagged(dst []byte, f Frame, consumer string, tag uint64) []byte {
 	return AppendFrame(dst, FrameMethod, f.Channel(), binary.BigEndian.AppendUint64(head, tag), r.b)
 }
 
+// SetRedelivered changes that flag in a frame that [ParseDelivery] has read.
+func SetRedelivered(f Frame, redelivered bool) {
+	r := &reader{b: f.Payload()}
+	r.u32()
+	if f.Method() == BasicDeliver {
+		r.short()
+	}
+	r.u64()
+	r.b[0] = 0
+	if redelivered {
+		r.b[0] = 1
+	}
+}
+
 // Ack is basic.ack, basic.nack or basic.reject of a worker.
 type Ack struct {
 	Tag               uint64

@@ -54,8 +54,8 @@
   test: TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection
 - rule: a job whose results are not decided goes back
   file: rabbit/jobresults.go
-  from: 'a.Requeue = true'
-  to: 'a.Requeue = false'
+  from: "commands[i].undecided = true"
+  to: "_ = i"
   package: rabbit
   test: TestAcknowledgementDoesNotOvertakeAResultOnAnotherConnection
 - rule: a signal lets the worker finish within its grace

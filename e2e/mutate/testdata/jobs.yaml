@@ -35,11 +35,11 @@
   package: fence/jobs
   test: TestJobTime
 - rule: Replicas that wait for a target take turns.
-  file: fence/jobs/target.go
-  from: 'return left'
-  to: 'return 0'
-  package: proxy/leases
-  test: TestPoolsAlternateAtATarget
+  file: fence/jobs/await.go
+  from: "Turn: t.turnOf(j), "
+  to: ""
+  package: fence/jobs
+  test: TestJobsStartInTheOrderOfTheirDeliveriesAcrossReplicas
 - rule: A lease is kept while it is used.
   file: proxy/leases/pool.go
   from: 'u.jobs+u.writes == 0'

@@ -58,10 +58,10 @@
   to: 'barred'
   package: fence/jobs
   test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
-- rule: a worker that nobody can restart gets jobs after the second run
+- rule: an old run writes under no lease after that of the second run
   file: fence/jobs/lost.go
-  from: ' || j.repeat == repeated && !j.t.supervised'
-  to: ''
+  from: "j.repeat == repeated && j.overdue && "
+  to: "j.repeat == repeated && "
   package: fence/jobs
   test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
 - rule: a lost job bars other targets once a write names none
@@ -72,14 +72,14 @@
   test: TestLostJobBarsOtherTargetsOnceAWriteNamesNone
 - rule: a worker that names its lease waits for nothing
   file: fence/jobs/lost.go
-  from: ' || t.named && !t.unnamed'
-  to: ''
+  from: " || j.t.named && !j.t.unnamed"
+  to: ""
   package: fence/jobs
   test: TestLostJobThatNeedsNoWait
 - rule: the lifetime of a lease has room for the jobs before it
   file: fence/jobs/await.go
-  from: 'time.Duration(room) * t.opts.Hold'
-  to: 'time.Duration(2) * t.opts.Hold'
+  from: "time.Duration(room) * j.longestHold()"
+  to: "time.Duration(2) * j.longestHold()"
   package: fence/jobs
   test: TestJobTime
 - rule: a worker that hangs loses all jobs within twice the time
@@ -89,15 +89,15 @@
   package: fence/jobs
   test: TestJobTime
 - rule: jobs of one target get their leases oldest first
-  file: fence/jobs/target.go
-  from: 'o.number < j.number'
-  to: 'o.number > j.number'
+  file: fence/jobs/turn.go
+  from: "return j.number < o.number"
+  to: "return j.number > o.number"
   package: fence/jobs
   test: TestJobsOfOneTargetComeOldestFirst
 - rule: a sidecar leaves a target free once a second
   file: fence/jobs/target.go
-  from: 'now + streakTimeAlone'
-  to: 'now + 100*streakTimeAlone'
+  from: "now + streakTime"
+  to: "now + 100*streakTime"
   package: proxy/leases
   test: TestPoolAloneAtATargetPausesOnceASecond
 - rule: a forgotten lease ends the row of a lost job

@@ -66,8 +66,8 @@
   test: TestConversations
 - rule: a waiting basic.get is sent again
   file: rabbit/session/credit.go
-  from: '(more || !ch.holdsOf(from))'
-  to: '!ch.holdsOf(from)'
+  from: "(unanswered || ch.wants(v, from))"
+  to: "unanswered"
   package: rabbit
   test: TestConversations
 - rule: an idempotent message names its connection
@@ -125,14 +125,14 @@
   package: rabbit
   test: TestOutboxIsBoundedInBytes
 - rule: a job whose acknowledgement is refused runs again after a pause
-  file: rabbit/session/unacked.go
-  from: "d.Job.Postpone()"
-  to: ""
+  file: fence/jobs/rerun.go
+  from: "j.restartLater()\n\tj.postpone()"
+  to: "j.restartLater()"
   package: rabbit
   test: TestRefusedAcknowledgementPutsItsJobBack
 - rule: a refused acknowledgement takes no job out of its queue
-  file: rabbit/jobresults.go
-  from: "cmd.method, cmd.frame = wire.BasicNack, l.session.Requeue(cmd.ack)"
+  file: rabbit/rerun.go
+  from: "cmd.frame = l.session.RunAgain(use)"
   to: ""
   package: rabbit
   test: TestRefusedAcknowledgementKeepsItsJobInTheQueue

@@ -1,7 +1,7 @@
 - rule: a job of a target overtakes no earlier one
   file: rabbit/session/handout.go
-  from: "if !ahead[a.order()] && ch.hasRoom"
-  to: "if ch.hasRoom"
+  from: "case ahead[a.order()] || ch.behindOwn(a):"
+  to: "case ch.behindOwn(a):"
   package: rabbit
   test: TestModel
 - rule: a lease is awaited only while the worker has room in its prefetch
@@ -53,8 +53,8 @@
   package: rabbit
   test: TestConversations
 - rule: a job whose result was dropped goes back
-  file: rabbit/session/unacked.go
-  from: s.Job.Incomplete()
+  file: rabbit/session/rerun.go
+  from: "d.Job != nil && d.Job.Disturbed()"
   to: "false"
   package: rabbit
   test: TestAcknowledgedJobGoesBackWhenItsResultWasDropped

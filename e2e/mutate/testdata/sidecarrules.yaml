@@ -144,20 +144,20 @@
   test: TestJobOvertakesOnlyABusyTargetAndNeverInAStream
 - rule: a spare consumer takes one message
   file: rabbit/session/credit.go
-  from: 'wire.Qos{Messages: 1}'
-  to: 'wire.Qos{Messages: 2}'
+  from: "wire.Qos{Messages: 1,"
+  to: "wire.Qos{Messages: 2,"
   package: rabbit
   test: TestConversations
 - rule: overtaking has a bound of jobs
-  file: rabbit/session/credit.go
-  from: 'len(ch.held.queue) <= MaxWaiting && '
-  to: ''
+  file: rabbit/session/lookahead.go
+  from: "return beyond < reach"
+  to: "return true"
   package: rabbit/session
-  test: TestCreditEndsWhereFurtherJobsWouldBeHeldInVain
+  test: TestLookAheadGrowsWhileTheWorkerStaysIdle
 - rule: overtaking has a bound of bytes
-  file: rabbit/session/credit.go
-  from: 's.heldBytes <= MaxWaitingBytes && '
-  to: ''
+  file: rabbit/session/lookahead.go
+  from: "s.heldBytes <= MaxWaitingBytes && "
+  to: ""
   package: rabbit/session
   test: TestCreditEndsWhereFurtherJobsWouldBeHeldInVain
 - rule: no job of a stream overtakes another one
@@ -270,8 +270,8 @@
   test: TestJobIsNotHandedOutUnsaved
 - rule: a job in hand is lost when its lease ends
   file: fence/jobs/lost.go
-  from: 'j.lose("its lease has ended")'
-  to: 'j.release(over)'
+  from: "j.lose(cmp.Or(j.overrun(), \"its lease has ended\"))"
+  to: "j.release(cmp.Or(over))"
   package: fence/jobs
   test: TestLostJobOnAnOpenChannel
 - rule: a job in hand is over when the worker acknowledges it
@@ -279,7 +279,7 @@
   from: "j.restartLater()\n\tj.release(over)"
   to: "j.restartLater()\n\tj.release(lost)"
   package: fence/jobs
-  test: TestPostponedJobDelaysOnlyItsOwnTarget
+  test: TestDisturbedJobDelaysOnlyItsOwnTarget
 - rule: the record of a job that is over is gone
   file: fence/jobs/table.go
   from: 'j.target.jobs = slices.DeleteFunc(j.target.jobs, is)'
@@ -324,8 +324,8 @@
   test: TestLostJobOnAnOpenChannel
 - rule: on an open channel the longest time ends the wait of other targets
   file: fence/jobs/lost.go
-  from: '!l.overdue && t.opts'
-  to: 't.opts'
+  from: "!l.overdue && j.t.opts"
+  to: "j.t.opts"
   package: fence/jobs
   test: TestLostJobOnAnOpenChannel
 - rule: a pause of the machine ends no lost job
@@ -342,14 +342,14 @@
   test: TestLostJobBarsLeasesUntilItIsOver
 - rule: a job has the whole of its time
   file: fence/jobs/job.go
-  from: "j.until = t.now() + t.opts.Hold\n\tt.move"
-  to: "j.until = t.now() + t.opts.Hold/2\n\tt.move"
+  from: "t.now()+j.longestHold(), true"
+  to: "t.now()+j.longestHold()/2, true"
   package: fence/jobs
   test: TestJobTime
 - rule: a job that runs out of time loses its lease
-  file: fence/jobs/table.go
-  from: 't.opts.Expire(j.ref.LeaseID)'
-  to: ''
+  file: fence/jobs/overrun.go
+  from: "t.opts.Expire(j.ref.LeaseID)"
+  to: ""
   package: fence/jobs
   test: TestJobTime
 - rule: a later job does not prolong an earlier one
@@ -364,12 +364,6 @@
   to: '(s == acquiring'
   package: fence/jobs
   test: TestJobsWithoutPrefetchComeOneAtATime
-- rule: a target is left free after each job while others use it
-  file: fence/jobs/target.go
-  from: 'g.contended = now + targetMemory'
-  to: ''
-  package: proxy/leases
-  test: TestPoolsAlternateAtATarget
 - rule: jobs share a lease with per_target many
   file: fence/jobs/await.go
   from: 'Shared: !j.Decision.Alone'

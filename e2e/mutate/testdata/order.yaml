@@ -1,0 +1,126 @@
+- rule: a refused document disturbs its job
+  file: couch/handler.go
+  from: "defer h.noteRequest(w, req)"
+  to: ""
+  package: e2e
+  test: TestRefusedDocumentHasItsJobRunAgain
+- rule: a refused message disturbs its job
+  file: rabbit/execute.go
+  from: "l.noteRefused(cmd.publish, err)"
+  to: ""
+  package: rabbit
+  test: TestRefusedMessageIsMadeGoodByItsRepetition
+- rule: a repeated write makes its failure good
+  file: fence/jobs/rerun.go
+  from: "delete(j.missing, accepted)"
+  to: "_ = accepted"
+  package: fence/jobs
+  test: TestFailedWriteDisturbsItsJobUntilItIsMadeGood
+- rule: a job that may cause its own failure runs again only twice
+  file: fence/jobs/rerun.go
+  from: "j.reruns >= maxRecurring"
+  to: "false"
+  package: fence/jobs
+  test: TestJobRunsAgainAfterAGrowingPause
+- rule: no acknowledgement of several includes a job that runs again
+  file: rabbit/session/unacked.go
+  from: "min(below[n-1], ch.held.belowDeciding())"
+  to: "below[n-1]"
+  package: rabbit
+  test: TestConversations
+- rule: a job that runs again keeps its lease until the store knows its place
+  file: fence/jobs/rerun.go
+  from: "j.target.turn.guards = append(j.target.turn.guards, j.handle)"
+  to: "j.handle.Release(fence.LingerNone)"
+  package: fence/jobs
+  test: TestDisturbedJobRunsBeforeALaterJobAtAnotherReplica
+- rule: after an outage a job waits for the reports of other sidecars
+  file: fence/jobs/turn.go
+  from: "u.caughtUp = now + catchUp"
+  to: ""
+  package: fence/jobs
+  test: TestJobsOfAnOutageKeepTheirOrder
+- rule: a job of a full worker keeps its place
+  file: fence/jobs/table.go
+  from: "j.waited || now >= j.since+checkEvery"
+  to: "j.waited || false"
+  package: fence/jobs
+  test: TestJobOfAFullWorkerKeepsItsPlace
+- rule: a job that a worker has had comes back as redelivered
+  file: fence/jobs/turn.go
+  from: "fresh := !j.ran && ("
+  to: "fresh := ("
+  package: fence/jobs
+  test: TestReturnedJobKeepsItsPlace
+- rule: a redelivered job without a note stays ahead
+  file: fence/jobs/turn.go
+  from: "unnoted && o.number < j.number"
+  to: "unnoted && false"
+  package: fence/jobs
+  test: TestRedeliveredJobWithoutANoteStaysAheadOfTheNextOne
+- rule: a job that has run out of time gets more
+  file: fence/jobs/turn.go
+  from: "Overruns: j.overrunsSoFar()"
+  to: "Overruns: j.overruns"
+  package: fence/jobs
+  test: TestJobThatRanOutOfTimeGetsMoreAtAnyReplica
+- rule: a free lock goes to the earliest job
+  file: leaseclient/valkeystore/scripts/lib/turns.lua
+  from: "if reported then return true end"
+  to: "if reported then return false end"
+  package: leaseclient/valkeystore
+  test: TestFreeLockGoesToTheEarliestJob
+- rule: a job that nobody reports is waited for
+  file: leaseclient/valkeystore/scripts/lib/turns.lua
+  from: "if #absent > 0 then"
+  to: "if false then"
+  package: leaseclient/valkeystore
+  test: TestJobThatNobodyReportsIsWaitedForOnce
+- rule: a claim takes the place over in one step
+  file: leaseclient/valkeystore/scripts/turn.lua
+  from: "then since = began end"
+  to: "then end"
+  package: leaseclient/valkeystore
+  test: TestReturnedJobIsClaimedOnce
+- rule: no job is handed out while the registry is unreachable
+  file: proxy/leases/poolacquire.go
+  from: "case a.Unregistered:"
+  to: "case a.Unregistered && false:"
+  package: e2e
+  test: TestNoJobIsHandedOutWhileTheRegistryIsUnreachable
+- rule: a waiting job goes back to a quorum queue once
+  file: rabbit/session/putback.go
+  from: "const once = 1"
+  to: "const once = 5"
+  package: rabbit/session
+  test: TestWaitingJobGoesBackOnlyWhileThatCannotLoseIt
+- rule: what a full worker holds beyond its prefetch goes back
+  file: rabbit/session/putback.go
+  from: "case surplus && !ch.hasRoom(a.from):"
+  to: "case surplus && false:"
+  package: rabbit
+  test: TestConversations
+- rule: a consumer that the broker has cancelled gets nothing more
+  file: rabbit/session/delivery.go
+  from: "ch.confirmCancel(f)"
+  to: ""
+  package: rabbit
+  test: TestConversations
+- rule: a lost job ends with its process
+  file: fence/jobs/worker.go
+  from: "if !process.Ended() {"
+  to: "if !process.Ended() || true {"
+  package: fence/jobs
+  test: TestLostJobEndsWithItsProcess
+- rule: a process lasts as long as its orphans
+  file: proxy/peer/peer.go
+  from: "return sameGroup && meanwhile && adopted"
+  to: "return sameGroup && meanwhile && adopted && false"
+  package: proxy/peer
+  test: TestProcessLastsAsLongAsItsOrphans
+- rule: a prefetch of 1 means one job on all queues
+  file: fence/jobs/await.go
+  from: " || j.PrefetchOne && !j.namesLease()"
+  to: ""
+  package: fence/jobs
+  test: TestPrefetchOfOneMeansOneJobOnAllQueues

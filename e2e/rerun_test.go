@@ -1,0 +1,170 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// nextJobIs returns the next delivery, which must have a number.
+func nextJobIs(w *harness.World, jobs <-chan amqp091.Delivery, n int) amqp091.Delivery {
+	w.T.Helper()
+	d := awaitJob(w, jobs)
+	if want := fmt.Sprintf(":%d}", n); !strings.HasSuffix(string(d.Body), want) {
+		w.T.Fatalf("want job %d, got %s", n, d.Body)
+	}
+	return d
+}
+
+func TestRefusedDocumentHasItsJobRunAgain(t *testing.T) {
+	t.Parallel()
+	const doc = `{"_id":"result","target":"x"}`
+	for name, c := range map[string]struct{ method, path, body string }{
+		"put":           {http.MethodPut, "/result", doc},
+		"bulk":          {http.MethodPost, "/_bulk_docs", `{"docs":[` + doc + `]}`},
+		"without an id": {http.MethodPost, "", `{"target":"x"}`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.WithPolicy("delivery.yaml")
+			couch, url := harness.Link(t, w.Couch)
+			s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=30s")
+			s.Ready()
+			writes := func() int {
+				answer, err := w.Do("http://"+s.Couch, c.method, c.path, c.body)
+				if err != nil {
+					t.Fatalf("write: %v", err)
+				}
+				return answer.Code
+			}
+			publishJobs(w, w.Queue, "x", "x")
+			_, jobs := taker(s, w.Queue, 1)
+			for _, repeats := range []bool{false, true} {
+				d := nextJobIs(w, jobs, 0)
+				couch.Down(true)
+				if code := writes(); code != http.StatusServiceUnavailable {
+					t.Fatalf("the write gets %d without CouchDB", code)
+				}
+				couch.Down(false)
+				if repeats {
+					leasetest.Eventually(t, "the write is stored", func() bool { return writes() != http.StatusServiceUnavailable })
+				}
+				if err := d.Ack(false); err != nil {
+					t.Fatalf("acknowledge: %v", err)
+				}
+			}
+			nextJobIs(w, jobs, 1)
+		})
+	}
+}
+
+func TestNoJobIsHandedOutWhileTheRegistryIsUnreachable(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	registry, url := harness.Link(t, w.Couch)
+	s := w.Start("plain", "FENCERIDER_REGISTRY_URL="+url, "FENCERIDER_TTL_DEFAULT=30s")
+	s.Ready()
+	w.QueueJobs("x", "x")
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	first := awaitJob(w, jobs)
+	s.Wrote("x", `{"target":"x"}`)
+	registry.Down(true)
+	// The sidecar learns of the outage with the next job.
+	if err := first.Ack(false); err != nil || awaitJob(w, jobs).Ack(false) != nil {
+		t.Fatalf("acknowledge: %v", err)
+	}
+	leasetest.Eventually(t, "the job waits for the registry", func() bool {
+		return len(jobs) > 0 || strings.Contains(s.Shows(t), "the lease cannot be acquired")
+	})
+	select {
+	case <-jobs:
+		t.Fatal("the worker gets a job that cannot write")
+	default:
+	}
+	registry.Down(false)
+	awaitJob(w, jobs)
+	s.Wrote("y", `{"target":"x"}`)
+}
+
+func TestJobThatExceedsItsTimeGetsMore(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	s := w.Start("plain", "FENCERIDER_LEND_HOLD=3s")
+	s.Ready()
+	w.QueueJobs("x")
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	first := awaitJob(w, jobs)
+	w.Released("x")
+	const limit = "longer than 3s, the limit from FENCERIDER_LEND_HOLD"
+	if r, err := s.Put("x", `{"target":"x"}`); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" || !strings.Contains(r.Body, limit) {
+		t.Errorf("the refusal does not name the limit: %v %+v", err, r)
+	}
+	showsJob(s, limit)
+	leasetest.Eventually(t, "the log and `why` name the limit", func() bool {
+		_, why := harness.ExitCode(w.Command(beside(s), "why", "x"))
+		return strings.Contains(why, limit) && strings.Contains(s.Logs(), limit)
+	})
+	if err := first.Ack(false); err != nil {
+		t.Fatalf("acknowledge: %v", err)
+	}
+	awaitJob(w, jobs)
+	if status := s.Shows(t); !strings.Contains(status, "this run has 9s") {
+		t.Errorf("the second run has no more time: %s", status)
+	}
+}
+
+// TestJobThatHasOnlyWaitedIsNotRedelivered: frameworks take that flag for a failed attempt.
+func TestJobThatHasOnlyWaitedIsNotRedelivered(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	a, b := w.Start("plain", "FENCERIDER_TTL_DEFAULT=30s"), w.Start("plain")
+	a.Ready()
+	b.Ready()
+	publishJobs(w, w.Queue, "x", "x")
+	first, jobs := taker(a, w.Queue, 1)
+	running := nextJobIs(w, jobs, 0)
+	second, _ := taker(b, w.Queue, 1)
+	leasetest.Eventually(t, "the store knows of the waiting job", func() bool {
+		n, err := w.Admin.Do(t.Context(), w.Admin.B().Exists().Key(w.KeysOf("turns", harness.Target(t, "x"))...).Build()).AsInt64()
+		return err == nil && n > 0
+	})
+	if err := second.Close(); err != nil || running.Ack(false) != nil {
+		t.Fatalf("end the second worker, and the first job: %v", err)
+	}
+	if nextJobIs(w, jobs, 1).Redelivered {
+		t.Error("a job that no worker has had is redelivered")
+	}
+	_ = first.Close()
+	if _, jobs = taker(b, w.Queue, 1); !nextJobIs(w, jobs, 1).Redelivered {
+		t.Error("a job that a worker has had is not redelivered")
+	}
+}
+
+func TestLostJobEndsWithItsWorkersProcess(t *testing.T) {
+	t.Parallel()
+	harness.Needs(t, "amqp-consume", "--help")
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	a, b := w.Start("plain"), w.Start("plain")
+	a.Ready()
+	b.Ready()
+	publishJobs(w, w.Queue, "x")
+	address := strings.TrimSuffix(harness.Through(w.AMQP, a.AMQP), "/")
+	// The job kills its worker.
+	_ = exec.CommandContext(t.Context(), "amqp-consume", "-u", address, "-q", w.Queue, "--", "sh", "-c", "kill -9 $PPID").Run()
+	finishesOne(b)
+	publishJobs(w, w.Queue, "x")
+	finishesOne(a)
+	hasCounted(w, 2)
+}

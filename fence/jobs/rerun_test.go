@@ -1,0 +1,147 @@
+package jobs_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// fails reports a failed write for a target.
+func (s *sidecar) fails(target, key string) {
+	s.table.WriteFailed(fence.FailedWrite{Identity: fencetest.Ref(target, 0).Identity, Key: key})
+}
+
+// stores reports an accepted write.
+func (s *sidecar) stores(key string) { s.table.WriteAccepted(func() string { return key }) }
+
+// reruns hands a job out again, and returns how long the job has waited.
+func (s *sidecar) reruns(j fence.Job) time.Duration {
+	s.t.Helper()
+	start := time.Now()
+	s.want(j.Again() && j.Await(s.t.Context()) == nil && j.HandOut(), "the job runs again")
+	return time.Since(start).Round(time.Second)
+}
+
+func TestFailedWriteDisturbsItsJobUntilItIsMadeGood(t *testing.T) {
+	run(t, "by the same write", byIdentity, func(s *sidecar) {
+		a, b := s.gets("a"), s.gets("b")
+		s.fails("a", "first")
+		s.fails("a", "second")
+		s.want(a.Disturbed() && !b.Disturbed(), "only the job of the write's target is disturbed")
+		s.stores("first")
+		s.stores("another")
+		s.want(a.Disturbed(), "one write is still missing")
+		s.stores("second")
+		s.want(!a.Disturbed(), "both writes are made good")
+	})
+	run(t, "a write for another target may be any job's", byIdentity, func(s *sidecar) {
+		a, b := s.gets("a"), s.gets("b")
+		s.table.WriteFailed(fence.FailedWrite{Key: "k", May: func(id leaseclient.Identity) bool { return id.TargetID != "b" }})
+		s.want(a.Disturbed() && !b.Disturbed(), "the jobs of the write's worker are disturbed")
+	})
+	run(t, "a write of a lost job is no other job's", byIdentity, func(s *sidecar) {
+		s.gets("a").Abandon()
+		b := s.gets("b")
+		s.fails("a", "k")
+		s.want(!b.Disturbed(), "the other job is not disturbed")
+	})
+}
+
+func TestJobRunsAgainAfterAGrowingPause(t *testing.T) {
+	run(t, "for as long as its writes fail", byIdentity, func(s *sidecar) {
+		j := s.gets("a")
+		for _, seconds := range []time.Duration{1, 2, 4, 8, 16, 30, 30} {
+			s.fails("a", "k")
+			s.want(s.reruns(j) == seconds*time.Second, "the pause doubles up to its bound")
+			s.want(!j.Disturbed() && s.accepts("a", "", false), "the new run starts undisturbed, and writes")
+		}
+	})
+	run(t, "twice where it may be the cause", byIdentity, func(s *sidecar) {
+		j := s.gets("a")
+		for _, again := range []bool{true, true, false} {
+			s.table.WriteFailed(fence.FailedWrite{Key: "k", MayRecur: true})
+			s.want(j.Disturbed() == again, "two further runs, and no third")
+			s.reruns(j)
+		}
+	})
+}
+
+func TestJobWhoseLeaseLapsesWaitsForItsWorker(t *testing.T) {
+	lapses := func(s *sidecar) fence.Job {
+		j := s.gets("a")
+		s.expire(j.Ref().LeaseID)
+		s.table.LeaseLapsed(j.Ref())
+		time.Sleep(time.Second)
+		s.want(j.Lapsed() && j.Disturbed(), "the job stays for another run")
+		return j
+	}
+	run(t, "and runs again", byIdentity, func(s *sidecar) {
+		j := lapses(s)
+		s.reruns(j)
+		s.want(!j.Lapsed() && s.accepts("a", "", false), "the new run writes")
+	})
+	run(t, "for the time of a job", byIdentity, func(s *sidecar) {
+		j := lapses(s)
+		time.Sleep(hold)
+		s.want(!j.Lapsed(), "no answer is expected")
+	})
+	run(t, "unless the worker has stopped it", byIdentity, func(s *sidecar) {
+		j := lapses(s)
+		s.table.Stopped(j.Ref().LeaseID, nil)
+		s.want(!j.Lapsed() && !j.Again(), "no answer is expected")
+	})
+}
+
+// process is a worker's process that a test can end.
+type process struct{ ended chan struct{} }
+
+func (p process) Ended() bool {
+	select {
+	case <-p.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+func TestLostJobEndsWithItsProcess(t *testing.T) {
+	run(t, "and not with its channel", inHand, func(s *sidecar) {
+		p := process{make(chan struct{})}
+		r := s.request("a")
+		r.Process = func() fence.Process { return p }
+		j := s.table.Add(r)
+		s.want(j.Await(s.t.Context()) == nil && j.HandOut(), "a job")
+		j.Abandon()
+		time.Sleep(time.Second)
+		s.barred("b")
+		close(p.ended)
+		time.Sleep(time.Second)
+		s.gets("b")
+	})
+}
+
+func TestPrefetchOfOneMeansOneJobOnAllQueues(t *testing.T) {
+	for name, namesLease := range map[string]bool{"in hand": false, "unless the worker names its lease": true} {
+		run(t, name, inHand, func(s *sidecar) {
+			s.prefetchOne = true
+			first := s.gets("a")
+			s.want(!namesLease || s.accepts("a", first.Ref().LeaseID, false), "the job writes")
+			second, _ := s.try("b")
+			s.want((second != nil) == namesLease, "a second job comes only where its writes can be told apart")
+		})
+	}
+}
+
+func TestOverrunIsNamed(t *testing.T) {
+	run(t, "for the refusal and in the status", byIdentity, func(s *sidecar) {
+		j := s.gets("a")
+		s.want(s.table.Overrun(j.Ref()) == "", "no overrun yet")
+		time.Sleep(hold + time.Second)
+		const limit = "longer than 1m0s, the limit from FENCERIDER_LEND_HOLD; its next run gets 3m0s"
+		s.want(strings.Contains(s.table.Overrun(j.Ref()), limit) && strings.Contains(s.table.Status()[0].Detail, limit), limit)
+	})
+}

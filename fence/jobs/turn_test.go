@@ -1,0 +1,275 @@
+package jobs_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/acquire"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+// replicas are sidecars with jobs of one target, on the real scripts in virtual time.
+type replicas struct {
+	t      *testing.T
+	valkey *leasetest.Valkey
+	clock  leasetest.Clock
+	work   sync.WaitGroup
+
+	mu     sync.Mutex
+	starts []string
+}
+
+// replica is a table with a pool that does not renew its leases.
+type replica struct {
+	*replicas
+	*valkeystore.Store
+	name     string
+	table    *jobs.Table
+	link     *leasetest.Link
+	acquirer *acquire.Acquirer
+	reports  atomic.Int64
+	// ends has the function that ends each lease.
+	ends sync.Map
+}
+
+func withReplicas(t *testing.T, f func(all *replicas, a, b *replica)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		all := &replicas{t: t, valkey: leasetest.NewValkey(t)}
+		a := all.start("a")
+		if _, err := a.Init(t.Context(), valkeystore.InitOptions{Shards: 1}); err != nil {
+			t.Fatalf("init: %v", err)
+		}
+		f(all, a, all.start("b"))
+	})
+}
+
+func (all *replicas) start(name string) *replica {
+	r := &replica{replicas: all, name: name, link: all.valkey.Link(all.t)}
+	var err error
+	if r.Store, err = valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: r.link.Dial, Clock: &all.clock}); err != nil {
+		all.t.Fatalf("open the store: %v", err)
+	}
+	r.acquirer = acquire.New(acquire.Options{Store: r.Store, Clock: &all.clock, Deadline: time.Second})
+	expire := func(leaseID string) {
+		if end, ok := r.ends.Load(leaseID); ok {
+			end.(context.CancelFunc)() //nolint:forcetypeassert // Acquire stores nothing else
+		}
+	}
+	r.table = jobs.New(jobs.Options{Leases: &fencetest.Leases{}, Pool: pool{r}, Turns: r, Waiter: name, Clock: &all.clock, Hold: 5 * time.Second, Expire: expire})
+	all.t.Cleanup(func() {
+		all.work.Wait()
+		r.table.Close()
+		r.Close()
+	})
+	return r
+}
+
+// ReportTurn counts the reports.
+func (r *replica) ReportTurn(ctx context.Context, report leaseclient.TurnReport) ([]leaseclient.ReturnedJob, error) {
+	r.reports.Add(1)
+	return r.Store.ReportTurn(ctx, report)
+}
+
+// pool implements [fence.LeasePool].
+type pool struct{ r *replica }
+
+func (p pool) Acquire(ctx context.Context, want fence.PoolRequest) (fence.Handle, error) {
+	r := p.r
+	owner := leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: r.name}
+	a, err := r.acquirer.Acquire(ctx, acquire.Request{Wait: time.Second, OnBusy: want.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
+		Identity: want.Identity, Owner: owner, Turn: want.Turn, ExecutionID: "execution", JobID: "job", TraceID: "trace",
+	}})
+	if err != nil {
+		return nil, err
+	}
+	life, end := context.WithCancel(r.t.Context())
+	r.ends.Store(a.Lease.LeaseID, end)
+	r.work.Go(func() {
+		<-life.Done()
+		for r.t.Context().Err() == nil && r.release(a.Lease) != nil {
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+	return lease{life, end, a.Lease.Ref()}, nil
+}
+
+func (r *replica) release(l leaseclient.Lease) error {
+	_, err := r.Release(r.t.Context(), leaseclient.ReleaseRequest{
+		Call:     leaseclient.Call{RequestID: "release_" + l.LeaseID, Deadline: time.Now().Add(time.Second)},
+		Identity: l.Identity, LeaseID: l.LeaseID, PrincipalID: l.PrincipalID, InstanceID: l.InstanceID, Token: l.Token,
+	})
+	return err
+}
+
+// delivery is a job with the digest of its message.
+type delivery struct {
+	fence.Job
+	r      *replica
+	digest string
+}
+
+// gets delivers a message, a moment after the last one.
+func (r *replica) gets(digest string, redelivered bool) delivery {
+	time.Sleep(10 * time.Millisecond)
+	decision := policy.Decision{Identity: fencetest.Ref("target", 0).Identity, Alone: true}
+	return delivery{r.table.Add(fence.JobRequest{Decision: decision, Digest: digest, Redelivered: redelivered}), r, digest}
+}
+
+// starts returns when the worker has the job.
+func (d delivery) starts() delivery {
+	for ctx := d.r.t.Context(); d.Await(ctx) != nil || !d.HandOut(); time.Sleep(100 * time.Millisecond) {
+		if ctx.Err() != nil {
+			return d
+		}
+	}
+	d.r.mu.Lock()
+	defer d.r.mu.Unlock()
+	d.r.starts = append(d.r.starts, d.digest)
+	return d
+}
+
+// runs does the job in the background, as soon as the job can start.
+func (d delivery) runs() {
+	d.r.work.Go(func() {
+		d.starts()
+		time.Sleep(20 * time.Millisecond)
+		d.Done()
+	})
+}
+
+func (d delivery) returns() {
+	d.GoesBack()
+	d.Abandon()
+}
+
+// wantOrder gives the jobs time, and checks the order of their starts.
+func (all *replicas) wantOrder(want ...string) {
+	all.t.Helper()
+	time.Sleep(20 * time.Second)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if !slices.Equal(all.starts, want) {
+		all.t.Errorf("the jobs have started in the order %v, want %v", all.starts, want)
+	}
+}
+
+func TestJobsStartInTheOrderOfTheirDeliveriesAcrossReplicas(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		first, want := a.gets("0", false).starts(), []string{"0"}
+		for n, r := range []*replica{b, b, a, all.start("c"), b, a, a} {
+			want = append(want, fmt.Sprint(n+1))
+			r.gets(want[n+1], false).runs()
+		}
+		first.Done()
+		all.wantOrder(want...)
+	})
+}
+
+func TestJobOfAFullWorkerKeepsItsPlace(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		first := a.gets("1", false)
+		time.Sleep(200 * time.Millisecond)
+		b.gets("2", false).runs()
+		time.Sleep(3 * leaseclient.TurnLifetime)
+		first.runs()
+		all.wantOrder("1", "2")
+	})
+}
+
+func TestJobThatGetsItsLeaseAtOnceCostsNoReport(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, _ *replica) {
+		a.gets("1", false).runs()
+		all.wantOrder("1")
+		if n := a.reports.Load(); n != 0 {
+			all.t.Errorf("%d reports for a job of a free target", n)
+		}
+	})
+}
+
+func TestDisturbedJobRunsBeforeALaterJobAtAnotherReplica(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		first := a.gets("1", false).starts()
+		b.gets("2", false).runs()
+		a.link.Down(true)
+		first.Again()
+		first.runs()
+		time.Sleep(3 * time.Second)
+		a.link.Down(false)
+		all.wantOrder("1", "1", "2")
+	})
+}
+
+func TestJobsOfAnOutageKeepTheirOrder(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		a.gets("1", false).runs()
+		b.gets("2", false).runs()
+		all.wantOrder("1", "2")
+		a.link.Down(true)
+		b.link.Down(true)
+		a.gets("3", false).runs()
+		b.gets("4", false).runs()
+		time.Sleep(10 * time.Second)
+		b.link.Down(false)
+		time.Sleep(500 * time.Millisecond)
+		a.link.Down(false)
+		all.wantOrder("1", "2", "3", "4")
+	})
+}
+
+func TestReturnedJobKeepsItsPlace(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		ran, waited := a.gets("1", false).starts(), a.gets("2", false)
+		b.gets("3", false).runs()
+		ran.returns()
+		waited.returns()
+		time.Sleep(time.Second)
+		ran, waited = b.gets("1", true), b.gets("2", true)
+		synctest.Wait()
+		_, ranIsFresh := ran.Place()
+		if _, fresh := waited.Place(); !fresh || ranIsFresh {
+			all.t.Errorf("fresh is %v for the job that has waited, and %v for the job that has run", fresh, ranIsFresh)
+		}
+		waited.runs()
+		ran.runs()
+		all.wantOrder("1", "1", "2", "3")
+	})
+}
+
+func TestRedeliveredJobWithoutANoteStaysAheadOfTheNextOne(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		a.gets("1", false).starts().Done()
+		a.gets("2", false).returns()
+		unnoted, noted := b.gets("1", true), b.gets("2", true)
+		noted.runs()
+		time.Sleep(time.Second)
+		unnoted.runs()
+		all.wantOrder("1", "1", "2")
+	})
+}
+
+func TestJobThatRanOutOfTimeGetsMoreAtAnyReplica(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		for i, r := range []*replica{a, b} {
+			j := r.gets("1", i > 0).starts()
+			began := time.Now()
+			<-j.Lost()
+			if took, want := time.Since(began).Round(time.Second), []time.Duration{5, 15}[i]*time.Second; took != want {
+				all.t.Errorf("run %d has had %v, want %v", i+1, took, want)
+			}
+			j.Done()
+		}
+	})
+}

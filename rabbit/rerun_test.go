@@ -1,0 +1,130 @@
+package rabbit
+
+import (
+	"sync/atomic"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+)
+
+// noReturns is a queue that drops a message at its first return.
+func noReturns() amqp091.Table {
+	return amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": int32(0)}
+}
+
+// disturbs fails a write of the jobs in hand.
+func (s *setup) disturbs() { s.server.opts.Jobs.WriteFailed(fence.FailedWrite{}) }
+
+func TestDisturbedJobRunsAgainWhateverTheWorkerAnswers(t *testing.T) {
+	t.Parallel()
+	for name, answer := range map[string]func(amqp091.Delivery) error{
+		"ack":             func(d amqp091.Delivery) error { return d.Ack(false) },
+		"ack of several":  func(d amqp091.Delivery) error { return d.Ack(true) },
+		"reject":          func(d amqp091.Delivery) error { return d.Reject(false) },
+		"nack to requeue": func(d amqp091.Delivery) error { return d.Nack(false, true) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, _ := newJobSetup(t, "", noReturns())
+			s.jobs("x", "x")
+			conn, ch := s.worker()
+			msgs := consumes(t, ch, s.queue)
+			first := gets(t, msgs, "0")
+			s.disturbs()
+			must(t, answer(first))
+			again := gets(t, msgs, "0")
+			if first.Redelivered || !again.Redelivered {
+				t.Errorf("redelivered is %v at the first run, and %v at the second", first.Redelivered, again.Redelivered)
+			}
+			must(t, again.Ack(false))
+			does(t, msgs, 1)
+			s.nothingLeft(conn)
+		})
+	}
+}
+
+func TestDisturbedJobOfAGetRunsAgain(t *testing.T) {
+	t.Parallel()
+	s, _ := newJobSetup(t, "", noReturns())
+	s.jobs("x")
+	_, ch := s.worker()
+	for run := range 2 {
+		d, ok, err := ch.Get(s.queue, false)
+		if !ok {
+			t.Fatalf("no job for run %d: %v", run, err)
+		}
+		s.disturbs()
+		must(t, d.Ack(false))
+	}
+}
+
+func TestDisturbedJobThatWasNotKeptGoesBack(t *testing.T) {
+	t.Parallel()
+	s, _ := newJobSetup(t, "", nil)
+	for _, target := range []string{"x", "y", "z"} {
+		s.large(target, 1, session.MaxKeptBytes/3)
+	}
+	_, msgs := s.consumer(3, false)
+	soon(t, "two runs of each job", func() {
+		<-msgs
+		<-msgs
+		last := <-msgs
+		s.disturbs()
+		if err := last.Ack(true); err != nil {
+			t.Errorf("acknowledge: %v", err)
+		}
+		for range 3 {
+			if d := <-msgs; !d.Redelivered {
+				t.Error("a job has not come again")
+			}
+		}
+	})
+}
+
+func TestRefusedMessageIsMadeGoodByItsRepetition(t *testing.T) {
+	t.Parallel()
+	for second, runsAgain := range map[string]bool{"result": false, "another result": true} {
+		t.Run(second, func(t *testing.T) {
+			t.Parallel()
+			s, out := newResultSetup(t, slowly)
+			var refused atomic.Bool
+			s.gate.Refuse = func(_ leaseclient.Ref, commits []leaseclient.Commit) error {
+				if settle.IsAck(commits[0].Effect) || refused.Swap(true) {
+					return nil
+				}
+				return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+			}
+			s.jobs("x", "x")
+			ch, msgs := s.consumer(1, false)
+			must(t, ch.Confirm(false))
+			d := gets(t, msgs, "0")
+			for _, body := range []string{"result", second} {
+				confirm, err := ch.PublishWithDeferredConfirm("", out, false, false, amqp091.Publishing{Headers: d.Headers, Body: []byte(body)})
+				must(t, err)
+				confirm.Wait()
+			}
+			must(t, d.Ack(false))
+			if runsAgain {
+				does(t, msgs, 0)
+			}
+			does(t, msgs, 1)
+		})
+	}
+}
+
+func TestJobStaysWhenItsLeaseLapses(t *testing.T) {
+	t.Parallel()
+	s, l := newJobSetup(t, "", noReturns())
+	s.jobs("x", "x")
+	_, msgs := s.consumer(2, false)
+	first := gets(t, msgs, "0")
+	l.jobs.LeaseLapsed(l.leases.Refs[0])
+	l.lose(s.server, l.leases.Refs[0])
+	must(t, first.Ack(false))
+	does(t, msgs, 0, 1)
+}
