@@ -145,6 +145,7 @@ func TestSystemdWorker(t *testing.T) {
 	u.has(t, "Service", map[string]string{
 		"IPAddressDeny": "any", "IPAddressAllow": "localhost", "User": "worker-%i", "SystemCallFilter": "@system-service",
 		"InaccessiblePaths": "-/etc/fencerider -/run/fencerider",
+		"ExecStartPre":      "-+/usr/bin/env FENCERIDER_SOCKET_DIR=%t/fencerider/%i /usr/local/bin/fencerider begin",
 	})
 	u.has(t, "Install", map[string]string{"WantedBy": "fencerider@%i.service"})
 	c, err := config.Load(envFile(t, "systemd/a.env.example"))

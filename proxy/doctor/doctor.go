@@ -112,7 +112,7 @@ func Examine(ctx context.Context, o Options) []Finding {
 	if o.Limit <= 0 {
 		o.Limit = 10 * time.Second
 	}
-	groups := []func(ctx context.Context, o Options) []Finding{store, registry, couchdb, rabbitmq, jobQueues, around, rules}
+	groups := []func(ctx context.Context, o Options) []Finding{store, registry, couchdb, rabbitmq, jobQueues, lostJobs, around, rules}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup
 	for i, f := range groups {

@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 // queue is what RabbitMQ's management API tells of one.
@@ -85,7 +87,7 @@ func jobQueues(ctx context.Context, o Options) []Finding {
 	var out []Finding
 	for _, q := range queues {
 		if q.Type == "quorum" && o.Policy.OnDelivery(q.Name) {
-			out = append(out, jobQueue(at+": "+q.Name, q, major, minor, o.LendReturns))
+			out = append(out, jobQueue(at+": "+q.Name, q, major, minor, returnsTo(q, o)))
 		}
 	}
 	if len(out) == 0 {
@@ -94,17 +96,30 @@ func jobQueues(ctx context.Context, o Options) []Finding {
 	return out
 }
 
+// unaskedReturns is how many attempts a wait can cost a job whose rule does not ask for returns.
+const unaskedReturns = 2
+
+// returnsTo returns how often the sidecars may return a job to a queue.
+func returnsTo(q queue, o Options) int {
+	// The decision has the rule's choice also for a message that names no target.
+	if d, _ := o.Policy.ResolveAck(policy.Delivery{Queue: q.Name}); d.Requeue {
+		return max(o.LendReturns, unaskedReturns)
+	}
+	return unaskedReturns
+}
+
 // jobQueue judges one queue by how often the sidecars may return a job to it.
 func jobQueue(at string, q queue, major, minor, returns int) Finding {
 	limit := q.deliveryLimit(major)
-	counted := major < 4 || major == 4 && minor < 3 // later versions do not count returns
+	// Later versions count basic.reject and a lost connection, and not the basic.nack with which sidecars return a job.
+	counted := major < 4 || major == 4 && minor < 3
 	const unlimit = "set its delivery-limit to -1 (RabbitMQ 4), or "
 	switch deadLetter := cmp.Or(q.Policy.DeadLetter, q.Arguments.DeadLetter); {
 	case limit == unlimited:
 		return good(at, "takes a job back as often as it must")
 	case counted && limit <= returns:
 		return bad(at, Failed, "it gives a job up that comes back more than "+strconv.Itoa(limit)+" times, and sidecars return one up to "+strconv.Itoa(returns)+" times",
-			unlimit+"FENCERIDER_LEND_RETURNS below its limit")
+			unlimit+"above that number; FENCERIDER_LEND_RETURNS sets the number for on_conflict: requeue")
 	case deadLetter == "":
 		return bad(at, Warning, "a job that comes back more than "+strconv.Itoa(limit)+" times is dropped", unlimit+"give it a dead-letter exchange")
 	default:

@@ -36,20 +36,11 @@ func TestQueuesOfJobs(t *testing.T) {
 		}
 	}))
 	defer api.Close()
-	p, err := policy.Parse([]byte(`
-version: 1
-defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
-rabbit:
-  acks: [{queue: "jobs.*", identity: {target_id: "{header.target}"}, acquire: on_delivery}]
-`), policy.ParseOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
 	management, err := url.Parse(api.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := Options{AMQP: &url.URL{Scheme: "amqp", Host: "broker", Path: "/"}, Policy: p, LendReturns: 5}
+	o := Options{AMQP: &url.URL{Scheme: "amqp", Host: "broker", Path: "/"}, Policy: jobsWith(t, ", on_conflict: requeue"), LendReturns: 5}
 	states := func() string {
 		var out []string
 		for _, f := range jobQueues(t.Context(), o) {
@@ -75,8 +66,35 @@ rabbit:
 			t.Errorf("RabbitMQ %s: %s, want %s", v, got, want)
 		}
 	}
+	version, o.Policy = "4.2.5", jobsWith(t, "")
+	if got := states(); !strings.HasPrefix(got, ": jobs.few=warning") {
+		t.Errorf("with a rule that asks for no returns: %s", got)
+	}
 	o.Policy = nil
 	if got := states(); got != "" {
 		t.Errorf("without queues of jobs: %s", got)
+	}
+}
+
+// jobsWith returns a policy whose rule for jobs has further keys.
+func jobsWith(t *testing.T, keys string) *policy.Policy {
+	t.Helper()
+	p, err := policy.Parse([]byte(`
+version: 1
+defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
+rabbit:
+  acks: [{queue: "jobs.*", identity: {target_id: "{header.target}"}, acquire: on_delivery`+keys+`}]
+`), policy.ParseOptions{})
+	if err != nil {
+		t.Fatalf("parse the policy: %v", err)
+	}
+	return p
+}
+
+func TestLostJobsAreNamedWhereTheyMayRun(t *testing.T) {
+	for keys, want := range map[string]int{"": 1, ", lost_job: ends_with_channel": 0, ", lost_job: names_lease": 0} {
+		if got := lostJobs(t.Context(), Options{Policy: jobsWith(t, keys)}); len(got) != want {
+			t.Errorf("a rule with %q: %v", keys, got)
+		}
 	}
 }

@@ -1,0 +1,14 @@
+package doctor
+
+import "context"
+
+// lostJobs says what is not protected where a job may outlive its channel. Only the running sidecar knows who starts its worker.
+func lostJobs(_ context.Context, o Options) []Finding {
+	if !o.Policy.LostJobsMayRun() {
+		return nil
+	}
+	return []Finding{bad("lost jobs", NotChecked,
+		"whether somebody restarts the worker. Beside a plain `fencerider run`, later jobs wait for a lost job until its process has ended, "+
+			"at most for FENCERIDER_LEND_HOLD; a lost job that runs longer can overwrite their results",
+		"run the worker under `fencerider exec` or `fencerider follow`, give it the probes, or set lost_job in the policy")}
+}
