@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-down test test-bare test-cluster check cover bench nemesis nemesis-long sim mutate fuzz build record release release-check clean
+.PHONY: help demo demo-down test test-bare test-cluster check cover bench nemesis nemesis-long sim compare mutate fuzz build record release release-check clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -43,6 +43,9 @@ nemesis-long: ## the same for DURATION (10m) with SEED
 
 sim: ## three sidecars under faults in virtual time; SEEDS (100) runs, from SEED (1) on
 	@. deploy/go.sh && go test -count=1 -v -timeout 24h ./e2e/sim -sim.seed $(or $(SEED),1) -sim.seeds $(or $(SEEDS),100)
+
+compare: ## the same jobs directly and through sidecars under faults; SEEDS (200) runs, from SEED (1) on; RELEASE tries that release
+	@deploy/test.sh compare $(or $(SEED),1) $(or $(SEEDS),200) $(RELEASE)
 
 mutate: ## plant bugs, each of which a test must notice; ROOM=fence plants those of one list
 	@deploy/test.sh mutate $(ROOM)

@@ -11,6 +11,8 @@
 #                   .cache/bench.json
 #   test.sh nemesis TIME SEED
 #                   faults under load, with a report in nemesis-report.md and .json
+#   test.sh compare SEED SEEDS [RELEASE]
+#                   the same jobs directly and through sidecars
 #   test.sh cover   statement coverage by all tests, including the binaries that e2e starts
 #   test.sh mutate [ROOM]
 #                   plants the bugs of e2e/mutate, one at a time
@@ -84,7 +86,7 @@ searches() {
 everything() {
   aside searches
   local searches=$! rooms
-  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|manual|release|clients|nemesis))?$')
+  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|manual|release|clients|nemesis|compare))?$')
   packages "${rooms[@]}"
   wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
@@ -117,6 +119,7 @@ packages() {
   tests 3 4 "$tables|$models" "$@"
   # Most scenarios wait for leases to expire, so many run side by side.
   tests 2 7 TestContractIndex ./e2e ./e2e/{clients,manual,release}
+  tests 1 9 '' ./e2e/compare
   # The workers of a nemesis take what the processors give, and would starve the leases of other tests.
   tests 1 8 '' ./e2e/nemesis
 }
@@ -245,6 +248,9 @@ case ${1:-test} in
     ;;
   record)
     FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e/release
+    ;;
+  compare)
+    go test -count=1 -v -parallel 9 -timeout 24h ./e2e/compare -compare.seed "$2" -compare.seeds "$3" -compare.build "${4:-plain}"
     ;;
   mutate)
     go test -tags mutate -count=1 -v -timeout 2h -run "^TestBugsAreNoticed\$/${2:-}" ./e2e/mutate
