@@ -145,7 +145,7 @@ func TestPoliciesOfTheManualAreValid(t *testing.T) {
 				continue
 			}
 			found++
-			file := regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, "")
+			file := regexp.MustCompile(`(?m)^    `).ReplaceAllString(strings.TrimSuffix(block, "    EOF\n"), "")
 			if _, err := policy.Parse([]byte(file), policy.ParseOptions{}); err != nil {
 				t.Errorf("%s: %v\n%s", path, err, file)
 			}
