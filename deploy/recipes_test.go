@@ -330,7 +330,7 @@ func TestRabbitMQSetup(t *testing.T) {
 		}
 	}
 	declare := func(ch *amqp091.Channel) error {
-		_, err := ch.QueueDeclare("other", false, false, false, false, nil)
+		_, err := ch.QueueDeclare("other", true, false, false, false, nil)
 		return err
 	}
 	get := func(ch *amqp091.Channel) error {

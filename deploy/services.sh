@@ -3,7 +3,8 @@
 #
 #   services.sh install      install what is missing (as root, or with sudo)
 #   services.sh tools        install the clients and tools that only tests need
-#   services.sh start DIR    start Valkey, RabbitMQ and a CouchDB in DIR
+#   services.sh start DIR [CONF]
+#                            start Valkey, RabbitMQ with a configuration, and a CouchDB in DIR
 #   services.sh env DIR      print the environment that tests read
 #   services.sh status DIR   say which servers run
 #   services.sh stop DIR     stop the servers; DIR stays
@@ -237,7 +238,7 @@ start_services() {
   chmod 700 "$dir"
   echo "export FENCERIDER_TEST_SERVICES=${FENCERIDER_TEST_SERVICES:-}" >"$dir/env"
   printf 'export FENCERIDER_TEST_SERVICES_DIR=%q\n' "$dir" >>"$dir/env"
-  prepare_rabbit
+  prepare_rabbit "$@"
   start_rabbit
   start_valkey
   start_couchdb
@@ -316,7 +317,7 @@ case $command in
     case $command in
       start)
         install_services
-        start_services
+        start_services "${@:3}"
         ;;
       broker) broker "${@:3}" ;;
       ctl) rabbit_env && setsid -w timeout 60 "$rabbit_home/sbin/rabbitmqctl" "${@:3}" ;;
@@ -325,5 +326,5 @@ case $command in
       env) cat "$dir/env" ;;
     esac
     ;;
-  *) sed -n '2,18s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
+  *) sed -n '2,19s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
 esac

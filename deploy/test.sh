@@ -4,7 +4,7 @@
 #
 #   test.sh         every test, most with the race detector, and every fuzz target for a moment;
 #                   with FENCERIDER_TEST_SERVICES=latest only tests of Valkey and RabbitMQ, on
-#                   conda-forge's versions
+#                   conda-forge's versions and with the defaults of RabbitMQ 4.3
 #   test.sh bare    the demo and the tests of couch with PouchDB Server, as on a machine without
 #                   conda and Docker
 #   test.sh bench   every benchmark, those with peers in ROUNDS (7) rounds; a table, and
@@ -48,17 +48,22 @@ failures=()
 # results has the output of go test -json, and stays after the run.
 results=$PWD/.cache/tests.json
 
+# broker_conf is the configuration of RabbitMQ; empty for the defaults of its version.
+broker_conf=
+[ "${FENCERIDER_TEST_SERVICES:-}" != latest ] || broker_conf=$PWD/deploy/testdata/rabbitmq-4.3.conf
+
 # unmet NEED: prints the tests of test-needs.txt that have the need, if this run cannot meet it.
 unmet() {
   case $1 in
     couchdb) [ "$FENCERIDER_TEST_COUCHDB_KIND" = pouchdb ] || return 0 ;;
+    transient) [ -n "$broker_conf" ] || return 0 ;;
     root) [ "$(id -u)" != 0 ] || return 0 ;;
   esac
   awk -v need="$1" '$1 == need { print $2 }' deploy/test-needs.txt
 }
 
 # skipped [NAMES]: prints the pattern for go test -skip: the names, and the tests whose needs are not met.
-skipped() { { echo "(${1:-})"; unmet couchdb; unmet root; } | sed 's#/#$/^#g; s#.*#^&$#' | paste -sd'|'; }
+skipped() { { echo "(${1:-})"; unmet couchdb; unmet root; unmet transient; } | sed 's#/#$/^#g; s#.*#^&$#' | paste -sd'|'; }
 
 # not_run NEED WHAT REMEDY: says how many tests did not run for want of something, and how to get it.
 not_run() {
@@ -97,9 +102,17 @@ everything() {
 
 # latest runs the tests that use Valkey or RabbitMQ.
 latest() {
-  local rooms
+  local rooms transient
   mapfile -t rooms < <(grep -rlE 'FENCERIDER_TEST_(VALKEY|AMQP)|services\.sh' --include='*_test.go' . | xargs -n1 dirname | grep -v '^./e2e' | sort -u)
   packages "${rooms[@]}"
+  # These clients do not start with the defaults of RabbitMQ 4.3, so they get a broker without them.
+  transient=$(unmet transient | paste -sd'|')
+  broker_conf=
+  deploy/services.sh stop "$state/services"
+  deploy/services.sh start "$state/permissive"
+  # shellcheck disable=SC1091
+  . "$state/permissive/env"
+  tests 2 7 '' -run "^($transient)\$" ./e2e/{clients,manual,nemesis}
   verdict "every test of e2e and of ${#rooms[@]} packages that use Valkey or RabbitMQ, on their latest versions"
 }
 
@@ -173,6 +186,7 @@ stop() {
   for job in $(jobs -p); do kill -- "-$job" 2>/dev/null || true; done
   wait
   deploy/services.sh stop "$state/services" || true
+  deploy/services.sh stop "$state/permissive" || true
   rm -rf "$state"
 }
 trap stop EXIT
@@ -196,7 +210,7 @@ case ${1:-test} in
     export GOFLAGS
     # On two cores, the threads of CouchDB and RabbitMQ would spend much of their time waking each other.
     (($(nproc) > 2)) || export ERL_ZFLAGS='+S 1:1 +SDio 2'
-    aside deploy/services.sh start "$state/services"
+    aside deploy/services.sh start "$state/services" ${broker_conf:+"$broker_conf"}
     go vet ./... || failures+=("go vet")
     GOFLAGS=$ordinary go build -modfile=.tools/test.mod -o .cache/gotestsum gotest.tools/gotestsum
     wait $!

@@ -204,7 +204,7 @@ func TestAcknowledgementThatCannotBeFencedIsRefused(t *testing.T) {
 			return err
 		},
 		"get of the queue that was declared last": func(s *setup, ch *amqp091.Channel) error {
-			if _, err := ch.QueueDeclare(s.queue, false, false, false, false, nil); err != nil {
+			if _, err := ch.QueueDeclare(s.queue, true, false, false, false, nil); err != nil {
 				return err
 			}
 			_, _, err := ch.Get("", true)

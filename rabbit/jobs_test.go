@@ -151,7 +151,7 @@ rabbit:
 		t.Fatal(err)
 	}
 	s.policy = p
-	results, err := s.direct.QueueDeclare("", false, true, false, false, nil)
+	results, err := s.direct.QueueDeclare("", true, true, false, false, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ import (
 func (s *setup) queueWith(args amqp091.Table) string {
 	s.t.Helper()
 	q := leaseclient.NewID("q")
-	if _, err := s.direct.QueueDeclare(q, false, false, false, false, args); err != nil {
+	if _, err := s.direct.QueueDeclare(q, true, false, false, false, args); err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { _, _ = s.direct.QueueDelete(q, false, false, false) })

@@ -106,7 +106,7 @@ func newSetup(t testing.TB, mod ...func(*Options)) *setup {
 		t.Fatal(err)
 	}
 	s.queue = leaseclient.NewID("q")
-	if _, err := s.direct.QueueDeclare(s.queue, false, false, false, false, nil); err != nil {
+	if _, err := s.direct.QueueDeclare(s.queue, true, false, false, false, nil); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _, _ = s.direct.QueueDelete(s.queue, false, false, false) })

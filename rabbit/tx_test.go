@@ -102,7 +102,7 @@ func TestTransactionOfAStaleHolderIsRolledBack(t *testing.T) {
 	}
 	job := <-jobs
 	results := leaseclient.NewID("results")
-	if _, err := s.direct.QueueDeclare(results, false, true, false, false, nil); err != nil {
+	if _, err := s.direct.QueueDeclare(results, true, true, false, false, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := ch.PublishWithContext(t.Context(), "", results, false, false, amqp091.Publishing{Body: []byte("result")}); err != nil {

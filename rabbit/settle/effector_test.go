@@ -97,7 +97,7 @@ func TestRejectedMessageIsSetAside(t *testing.T) {
 	if err := s.direct.ExchangeDeclare(exchange, "fanout", false, true, false, false, nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.direct.QueueDeclare(full, false, false, false, false, amqp091.Table{"x-max-length": int32(1), "x-overflow": "reject-publish"}); err != nil {
+	if _, err := s.direct.QueueDeclare(full, true, false, false, false, amqp091.Table{"x-max-length": int32(1), "x-overflow": "reject-publish"}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _, _ = s.direct.QueueDelete(full, false, false, false) })
