@@ -147,7 +147,7 @@ func (s *Sidecar) openLeases() {
 	})
 	j := jobs.Options{
 		Leases: s.leases, Pool: s.leases, Expire: s.leases.Expire, LatestOfOthers: s.leases.LatestOfOthers, Policy: o.Policy, Hold: o.Pool.Hold, Clock: o.Clock, Logger: o.Logger,
-		Timed: s.leases.Timed, Turns: o.Turns, Waiter: o.Owner.InstanceID,
+		Timed: s.leases.Timed, Turns: o.Turns, Waiter: o.Owner.InstanceID, Passive: s.passive.Load,
 	}
 	if o.State != nil {
 		j.Saved, j.Save = o.State.Jobs(), s.leases.SaveJobs

@@ -35,6 +35,8 @@ type Options struct {
 	// Turns keeps the order of jobs across sidecars, among which Waiter names this one.
 	Turns  leaseclient.Turns
 	Waiter string
+	// Passive, when set, reports whether the sidecar takes no new work. Other sidecars then do not wait for its jobs.
+	Passive func() bool
 	// LatestOfOthers asks the store for the id of an identity's latest lease. It is empty without one,
 	// and when that lease is this sidecar's.
 	LatestOfOthers func(ctx context.Context, id leaseclient.Identity) (string, error)

@@ -104,7 +104,7 @@ func (t *Table) turnOf(j *job) *leaseclient.Turn {
 
 // oldest returns the time that the store must have for a target; zero for none. A job that gets its lease at once
 // costs no report.
-func (g *target) oldest() time.Time {
+func (t *Table) oldest(g *target) time.Time {
 	var since time.Time
 	waited := false
 	for _, j := range g.jobs {
@@ -116,19 +116,19 @@ func (g *target) oldest() time.Time {
 			since = j.Since
 		}
 	}
-	if !waited {
+	if !waited || t.opts.Passive != nil && t.opts.Passive() {
 		return time.Time{}
 	}
 	return since
 }
 
 // reportDue reports whether the store must hear of a target.
-func (g *target) reportDue(now time.Duration) bool {
-	u := &g.turn
+func (t *Table) reportDue(g *target) bool {
+	u, now := &g.turn, t.now()
 	if u.err != nil {
 		return now >= u.next
 	}
-	since := g.oldest()
+	since := t.oldest(g)
 	changed := !since.Equal(u.reported) || len(u.returned)+len(u.guards) > 0
 	return changed || !since.IsZero() && now >= u.next || slices.ContainsFunc(g.jobs, (*job).placeUnknown)
 }
@@ -141,14 +141,14 @@ func (t *Table) report(g *target) {
 		u.release(len(u.guards))
 		return
 	}
-	if u.running || !g.reportDue(t.now()) {
+	if u.running || !t.reportDue(g) {
 		return
 	}
 	u.running, u.sent = true, t.now()
 	t.reports.Go(func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		for t.ctx.Err() == nil && g.reportDue(t.now()) {
+		for t.ctx.Err() == nil && t.reportDue(g) {
 			t.reportOnce(g)
 		}
 		u.running = false
@@ -159,7 +159,7 @@ func (t *Table) report(g *target) {
 func (t *Table) reportOnce(g *target) {
 	u := &g.turn
 	r := leaseclient.TurnReport{
-		Identity: g.id, Turn: leaseclient.Turn{Waiter: t.opts.Waiter, Since: g.oldest()}, Returned: slices.Clone(u.returned),
+		Identity: g.id, Turn: leaseclient.Turn{Waiter: t.opts.Waiter, Since: t.oldest(g)}, Returned: slices.Clone(u.returned),
 	}
 	var claimants []*job
 	for _, j := range g.jobs {

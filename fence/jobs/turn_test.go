@@ -40,6 +40,7 @@ type replica struct {
 	link     *leasetest.Link
 	acquirer *acquire.Acquirer
 	reports  atomic.Int64
+	passive  atomic.Bool
 	// ends has the function that ends each lease.
 	ends sync.Map
 }
@@ -68,7 +69,10 @@ func (all *replicas) start(name string) *replica {
 			end.(context.CancelFunc)() //nolint:forcetypeassert // Acquire stores nothing else
 		}
 	}
-	r.table = jobs.New(jobs.Options{Leases: &fencetest.Leases{}, Pool: pool{r}, Turns: r, Waiter: name, Clock: &all.clock, Hold: 5 * time.Second, Expire: expire})
+	r.table = jobs.New(jobs.Options{
+		Leases: &fencetest.Leases{}, Pool: pool{r}, Turns: r, Waiter: name, Passive: r.passive.Load,
+		Clock: &all.clock, Hold: 5 * time.Second, Expire: expire,
+	})
 	all.t.Cleanup(func() {
 		all.work.Wait()
 		r.table.Close()
@@ -186,6 +190,17 @@ func TestJobOfAFullWorkerKeepsItsPlace(t *testing.T) {
 		time.Sleep(3 * leaseclient.TurnLifetime)
 		first.runs()
 		all.wantOrder("1", "2")
+	})
+}
+
+func TestNobodyWaitsForTheJobOfAPassiveSidecar(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		a.gets("1", false)
+		time.Sleep(time.Second)
+		b.gets("2", false).runs()
+		all.wantOrder()
+		a.passive.Store(true)
+		all.wantOrder("2")
 	})
 }
 

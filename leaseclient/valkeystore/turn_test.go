@@ -39,7 +39,7 @@ func (l *line) report(r leaseclient.TurnReport) []leaseclient.ReturnedJob {
 func (l *line) waits(waiter string, minute int) {
 	l.t.Helper()
 	l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: waiter, Since: l.minute(minute)}})
-	l.endsAt(waiter, minute, time.Now().Add(time.Hour))
+	l.endsAt(waiter, minute, time.Now().Add(time.Minute))
 }
 
 // endsAt sets the end of a waiter's place.
@@ -98,6 +98,7 @@ func TestJobThatNobodyReportsIsWaitedForOnce(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*line){
 		"its sidecar is silent": func(l *line) { l.endsAt("a", 1, time.Now().Add(-time.Minute)) },
+		"the clock was ahead":   func(l *line) { l.endsAt("a", 1, time.Now().Add(time.Hour)) },
 		"it is in its queue": func(l *line) {
 			l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: "ab", Since: l.minute(1)}}})
 		},

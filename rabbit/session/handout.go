@@ -345,7 +345,9 @@ func (ch *Channel) countInHand(d *Delivery, n int) {
 // leavesHand notes that a delivery of the worker is acknowledged or goes back.
 func (s *Session) leavesHand(ch *Channel, d *Delivery) {
 	if d.from != nil {
-		s.unkeep(d)
+		if a := s.unkeep(d); a != nil {
+			a.dropMessage()
+		}
 		ch.countInHand(d, -1)
 		d.refund()
 	}

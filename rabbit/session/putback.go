@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -28,7 +27,8 @@ const creditPause = 100 * time.Millisecond
 // letGo ends a held delivery that the worker does not get. The caller takes it out of the queue.
 func (s *Session) letGo(ch *Channel, a *Arrival) span {
 	s.heldBytes -= a.size
-	a.gone, a.frames, a.message = true, nil, policy.Delivery{}
+	a.gone = true
+	a.dropMessage()
 	a.refund()
 	if ch.stop(a); a.Job != nil {
 		a.Job.GoesBack()

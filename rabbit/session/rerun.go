@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -14,11 +15,16 @@ const MaxKeptBytes = 32 << 20
 // keep remembers the message of a job that the worker gets.
 func (s *Session) keep(a *Arrival) {
 	a.ran, a.message.Body = true, nil
-	if a.Job != nil && !a.from.stream && s.keptBytes+a.size <= MaxKeptBytes {
-		a.kept = a
-		s.keptBytes += a.size
+	if a.Job == nil || a.from.stream || s.keptBytes+a.size > MaxKeptBytes {
+		a.dropMessage()
+		return
 	}
+	a.kept = a
+	s.keptBytes += a.size
 }
+
+// dropMessage frees the memory of a message. The record of a lost job refers to its delivery for minutes.
+func (a *Arrival) dropMessage() { a.frames, a.message = nil, policy.Delivery{} }
 
 // unkeep forgets the message of a job, and returns it; nil where it was not kept.
 func (s *Session) unkeep(d *Delivery) *Arrival {

@@ -14,6 +14,9 @@ local TURNS_MS = 15 * 60 * 1000
 -- delivers a returned job again, and a sidecar reconnects after an outage.
 local PATIENCE_MS = 2000
 
+-- AHEAD_MS is the most time that a place can have left. More was written by a clock that was ahead.
+local AHEAD_MS = 60 * 1000
+
 -- read_turns returns the fields of the hash, and their number.
 local function read_turns()
   local flat, all = redis.pcall('HGETALL', lock('turns')), {}
@@ -30,7 +33,8 @@ local function earlier_than(all, own, since)
     local began, second = string.match(value, '^(%d+) (%d+)')
     if began and name ~= own and tonumber(began) < since then
       local waiter = string.sub(name, 1, 2) == 'w:'
-      if waiter and tonumber(second) > NOW then return true end
+      local left = tonumber(second) - NOW
+      if waiter and left > 0 and left <= AHEAD_MS then return true end
       if waiter or second == '1' then absent[#absent + 1] = name end
     end
   end
