@@ -104,6 +104,7 @@ func (l *loop) begin(b *batch) {
 	if len(b.groups) > 0 {
 		l.awaitUnblocked()
 	}
+	hasJobs := l.session.HasJobs()
 	for _, g := range b.groups {
 		ctx, cancel := context.WithTimeout(l.ctx, l.opts.Timeout)
 		g.cancel = cancel
@@ -111,6 +112,9 @@ func (l *loop) begin(b *batch) {
 			defer cancel()
 			failpoint.Hit("rabbit.before-begin")
 			b.accept(ctx, &l.ledger, g.at)
+			if hasJobs {
+				b.withdrawLate(&l.ledger, g.at)
+			}
 			failpoint.Hit("rabbit.after-begin")
 		}, func(*loop) { g.done, b.answered = true, b.answered+1 })
 	}

@@ -77,7 +77,8 @@
 //     because it is short of memory or disk, a worker waits as it would without the sidecar. No
 //     message is accepted then, and no connection is cut as long as the lease lasts.
 //   - When one message is too late to be sent, the connection ends. If the message were skipped,
-//     the ones behind it would overtake it.
+//     the ones behind it would overtake it. On a connection with jobs, a message that the store has
+//     accepted too late is withdrawn and refused instead.
 //   - The close of a channel or connection waits until the accepted messages on it are confirmed.
 //     Otherwise every message of a client that publishes and leaves would be published twice.
 //   - The worker is offered a frame size that leaves room for the stamp. Frames to the broker are

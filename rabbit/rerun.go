@@ -2,6 +2,8 @@ package rabbit
 
 import (
 	"crypto/sha256"
+	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -10,6 +12,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
+
+// leastShare is the part of the arrival bound that a message needs at least, to be sent and confirmed: a tenth.
+const leastShare = 10
 
 // mayPass reports whether the next run of a job may be spared a refusal. A job that ran again for any
 // other refusal would run for ever. presented is the lease of the refused message, if it had one.
@@ -83,6 +88,33 @@ func (l *loop) noteDropped(ch *session.Channel, p *settle.Message) {
 		return
 	}
 	l.noteFailed(p, fence.FailedWrite{Identity: target, MayRecur: lasting})
+}
+
+// withdrawLate refuses the commands of one lease when the store has answered too late for one of them. That message would
+// end the connection, and each job of the connection would lose an attempt.
+func (b *batch) withdrawLate(g *ledger, at []int) {
+	late := func(i int) bool {
+		a := b.admissions[i].accepted
+		if a == nil {
+			return false
+		}
+		_, known := a.Prior()
+		return !known && a.Remaining() < a.Stamp.NotAfter.Sub(a.Stamp.AcceptedAt)/leastShare
+	}
+	if !slices.ContainsFunc(at, late) {
+		return
+	}
+	for _, i := range at {
+		adm := &b.admissions[i]
+		if adm.accepted == nil {
+			continue
+		}
+		g.cancel(adm.accepted)
+		adm.accepted, adm.err = nil, &leaseclient.Error{
+			Code: leaseclient.CodeOutcomeUnknown, Op: "begin", RetryAfter: time.Second,
+			Detail: "the lease store has answered too late; the write is being withdrawn, but may still arrive",
+		}
+	}
 }
 
 // runAgain replaces the worker's answer to jobs that the sidecar has disturbed, or whose acknowledgement it has refused.

@@ -128,3 +128,13 @@ func TestJobStaysWhenItsLeaseLapses(t *testing.T) {
 	must(t, first.Ack(false))
 	does(t, msgs, 0, 1)
 }
+
+func TestLateAcceptanceCostsNoJobItsConnection(t *testing.T) {
+	t.Parallel()
+	s, _ := newJobSetup(t, "", noReturns())
+	s.gate.Bound = -1
+	s.jobs("x")
+	_, msgs := s.consumer(1, false)
+	must(t, gets(t, msgs, "0").Ack(false))
+	gets(t, msgs, "0")
+}

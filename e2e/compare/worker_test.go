@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-var errJobFails = errors.New("the job fails by itself")
+var (
+	errJobFails        = errors.New("the job fails by itself")
+	errConnectionEnded = errors.New("the connection has ended")
+)
 
 // worker does one job after the other, and knows nothing of leases.
 type worker struct {
@@ -28,7 +32,9 @@ type worker struct {
 // work consumes until ctx ends, and connects again whenever its connection has ended.
 func (k *worker) work(ctx context.Context, consuming func()) {
 	for ctx.Err() == nil {
-		if err := k.connection(ctx, consuming); err != nil {
+		if err := k.connection(ctx, consuming); ctx.Err() == nil {
+			// Beside a crash, a broker that is silent for the arrival bound ends a connection.
+			k.side.goesBack(k.side.jobs...)
 			k.side.note("replica %d: %v", k.replica, err)
 			retry.Sleep(ctx, 100*time.Millisecond)
 		}
@@ -60,7 +66,7 @@ func (k *worker) connection(ctx context.Context, consuming func()) error {
 			return err
 		}
 	}
-	return nil
+	return cmp.Or(ctx.Err(), errConnectionEnded)
 }
 
 // run does one run of a job, and answers it. An error ends the connection.
@@ -82,7 +88,6 @@ func (k *worker) run(ctx context.Context, d amqp091.Delivery) error {
 	case failure == nil:
 		reaction = acknowledges
 	case j.kind == poison && s.crashes:
-		s.goesBack(s.jobs...)
 		return failure
 	case j.kind == poison && reaction == requeues && s.queue != quorum:
 		reaction = rejects // only a delivery limit would end this job

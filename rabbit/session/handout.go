@@ -96,6 +96,16 @@ func (ch *Channel) note(a *Arrival, text string) {
 // HeldBytes returns the size of the held deliveries of all channels.
 func (s *Session) HeldBytes() int { return s.heldBytes }
 
+// HasJobs reports whether the end of the connection would put jobs back into their queues.
+func (s *Session) HasJobs() bool {
+	for _, ch := range s.channels {
+		if ch.held.given+len(ch.held.queue)+len(ch.held.later) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // Holds reports whether a channel has something that waits for a time.
 func (ch *Channel) Holds() bool {
 	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed

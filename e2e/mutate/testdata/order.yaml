@@ -124,3 +124,9 @@
   to: ""
   package: fence/jobs
   test: TestPrefetchOfOneMeansOneJobOnAllQueues
+- rule: a late acceptance costs no job its connection
+  file: rabbit/decide.go
+  from: "if hasJobs {"
+  to: "if hasJobs && false {"
+  package: rabbit
+  test: TestLateAcceptanceCostsNoJobItsConnection
