@@ -3,6 +3,7 @@ package config
 import (
 	"encoding/json"
 	"net/url"
+	"slices"
 	"time"
 
 	"go.uber.org/zap/zapcore"
@@ -176,14 +177,14 @@ type Config struct {
 	SweepInterval time.Duration `env:"SWEEP_INTERVAL" default:"5s" doc:"Pause between two rounds of the sweeper" min:"100ms" max:"1h"`
 	LogMaxEntries int           `env:"LOG_MAX_ENTRIES" default:"10000" doc:"Highest number of unfinished writes of one lock" min:"1" max:"1000000"`
 	LogMaxBytes   int64         `env:"LOG_MAX_BYTES" default:"67108864" doc:"Largest size of one lock's commit log" min:"1024" max:"1073741824"`
-	EffectMax     int           `env:"EFFECT_MAX_BYTES" default:"1048576" doc:"Largest message, and largest document that the commit log carries" min:"1024" max:"16777216"`
+	EffectMax     int           `env:"EFFECT_MAX_BYTES" default:"1048576" doc:"Largest document that the commit log carries. Where it is set, also the largest fenced message, which otherwise has up to 16 MiB" min:"1024" max:"16777216"`
 
-	CouchMaxBody       int64 `env:"COUCH_MAX_BODY_BYTES" default:"8388608" doc:"Largest body of a fenced document write, uncompressed" min:"1024" max:"67108864"`
-	CouchMaxBulkDocs   int   `env:"COUCH_MAX_BULK_DOCS" default:"1000" doc:"Highest number of documents in one _bulk_docs" min:"1" max:"100000"`
+	CouchMaxBody       int64 `env:"COUCH_MAX_BODY_BYTES" default:"67108864" doc:"Largest body of a fenced document write, uncompressed. Unless it is set, at most a third of the memory budget" min:"1024" max:"67108864"`
+	CouchMaxBulkDocs   int   `env:"COUCH_MAX_BULK_DOCS" default:"10000" doc:"Highest number of documents in one _bulk_docs" min:"1" max:"100000"`
 	CouchMaxAttachment int64 `env:"COUCH_MAX_ATTACHMENT_BYTES" default:"1073741824" doc:"Largest attachment of a fenced write" min:"1024" max:"17179869184"`
 	CouchMaxWrites     int   `env:"COUCH_MAX_WRITES" default:"64" doc:"Highest number of fenced writes in memory" min:"1" max:"10000"`
 	AMQPMaxConnections int   `env:"AMQP_MAX_CONNECTIONS" default:"1000" doc:"Highest number of connections from workers to RabbitMQ" min:"1" max:"100000"`
-	AMQPMaxMessage     int   `env:"AMQP_MAX_MESSAGE_BYTES" default:"16777216" doc:"Largest message that needs no lease" min:"1024" max:"134217728"`
+	AMQPMaxMessage     int   `env:"AMQP_MAX_MESSAGE_BYTES" default:"16777216" doc:"Largest body of any message, except in observe mode" min:"1024" max:"134217728"`
 
 	APIListen      string        `env:"API_LISTEN" default:"off" doc:"Address of the lease API over TCP, for requests with an API key; \"off\" for none"`
 	APICertFile    string        `env:"API_TLS_CERT_FILE" doc:"Certificate of API_LISTEN, PEM. Without it API_LISTEN must be a loopback address"`
@@ -218,4 +219,10 @@ type Config struct {
 	OTLPRatio    float64 `env:"OTLP_RATIO" default:"1" doc:"Share of traces that are sent, where the worker's traceparent does not say whether to send them" min:"0" max:"1"`
 
 	AllowVolatile bool `env:"ALLOW_VOLATILE_STORE" default:"false" doc:"For development only: accept a lease store that can lose or evict data. No guarantee holds then"`
+
+	// given has the variables that have a value.
+	given []string
 }
+
+// IsSet reports whether a setting, named without its prefix, has a value of its own in place of its default.
+func (c *Config) IsSet(name string) bool { return slices.Contains(c.given, Prefix+name) }

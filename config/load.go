@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -34,6 +35,9 @@ func fields() []field {
 	t := reflect.TypeFor[Config]()
 	out := make([]field, 0, t.NumField())
 	for i := range t.NumField() {
+		if !t.Field(i).IsExported() {
+			continue
+		}
 		g := t.Field(i).Tag
 		f := field{
 			name: Prefix + g.Get("env"), def: g.Get("default"), doc: g.Get("doc"), min: g.Get("min"), max: g.Get("max"),
@@ -149,7 +153,7 @@ func load(environ []string, whole bool) (*Config, error) {
 			}
 		}
 	}
-	c := &Config{}
+	c := &Config{given: slices.Sorted(maps.Keys(vars))}
 	err := env.ParseWithOptions(c, env.Options{Environment: vars, Prefix: Prefix, DefaultValueTagName: "default"})
 	if agg, ok := errors.AsType[env.AggregateError](err); ok {
 		for _, e := range agg.Errors {

@@ -1,11 +1,9 @@
 package couch
 
 import (
-	"bytes"
 	"compress/gzip"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -21,39 +19,27 @@ func badRequest(reason string) error {
 	return &docwrite.WordError{Status: http.StatusBadRequest, Word: "bad_request", Reason: reason}
 }
 
-// maxRoom bounds the room that is made for a body before its first byte has arrived.
-const maxRoom = 1 << 20
-
 // readBody reads a body of up to [Options].MaxBody bytes, and decompresses it where needed.
 func (h *Handler) readBody(r *http.Request) ([]byte, error) {
-	var in io.Reader = r.Body
 	switch enc := r.Header.Get("Content-Encoding"); enc {
 	case "", "identity":
+		return h.readWithin(r.Context(), r.Body, r.ContentLength)
 	case "gzip":
 		z, err := gzip.NewReader(r.Body)
 		if err != nil {
 			return nil, badRequest("Request body is not properly gzipped.")
 		}
-		in = z
+		return h.readWithin(r.Context(), z, -1)
 	default:
 		return nil, &docwrite.WordError{Status: http.StatusUnsupportedMediaType, Word: "bad_content_encoding", Reason: "Content-Encoding must be gzip or nothing"}
 	}
-	// A worker that declares a length may send less, so room is made for a part of it at first.
-	room := bytes.NewBuffer(make([]byte, 0, min(max(r.ContentLength, 0), maxRoom)+bytes.MinRead))
-	if _, err := room.ReadFrom(io.LimitReader(in, h.opts.MaxBody+1)); err != nil {
-		return nil, bodyError(err)
-	}
-	if int64(room.Len()) > h.opts.MaxBody {
-		return nil, h.bodyTooLarge()
-	}
-	return room.Bytes(), nil
 }
 
 // bodyTooLarge refuses a body over the limit of a document.
 func (h *Handler) bodyTooLarge() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeTooLarge, Op: "read body",
-		Detail: fmt.Sprintf("the body is longer than the limit of %d bytes", h.opts.MaxBody),
+		Detail: fmt.Sprintf("the body is longer than the limit of %d bytes (FENCERIDER_COUCH_MAX_BODY_BYTES)", h.opts.MaxBody),
 	}
 }
 
@@ -67,7 +53,7 @@ func (h *Handler) parseWhole(body []byte) (*jsonedit.Object, error) {
 	case errors.Is(err, jsonedit.ErrNotObject):
 		return nil, badRequest("Document must be a JSON object")
 	case err != nil:
-		return nil, badRequest("invalid UTF-8 JSON")
+		return nil, notJSON(err)
 	}
 	if _, found := o.Member("_revisions"); found {
 		return nil, unsupported("_revisions takes the revision condition away from a write; send _rev")

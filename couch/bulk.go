@@ -1,7 +1,6 @@
 package couch
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -67,14 +66,7 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.fail(w, r, err)
 		return
 	}
-	if req.targets > 1 {
-		// Acquiring the leases had its own time limit. The time limit of the writes begins here.
-		ctx, cancel := context.WithTimeout(req.base, h.timeFor(req.targets))
-		defer cancel()
-		r = r.WithContext(ctx)
-	}
-	h.checkRows(r, req, rows)
-	if res := h.writeRows(r, req, body, rows); res != nil {
+	if res := h.writeParts(r, req, body, rows); res != nil {
 		h.relay(w, r, res.Status, res.Header, res.Body)
 		return
 	}

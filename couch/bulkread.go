@@ -31,7 +31,7 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 	case errors.Is(err, jsonedit.ErrNotObject):
 		return nil, nil, badRequest("Request body must be a JSON object")
 	case err != nil:
-		return nil, nil, badRequest("invalid UTF-8 JSON")
+		return nil, nil, notJSON(err)
 	}
 	open, err := bulkOptions(req, body)
 	if err != nil {
@@ -48,13 +48,20 @@ func (h *Handler) readBulk(r *http.Request, req *exchange) (*jsonedit.Object, []
 	case docs.Kind() != jsonedit.Array:
 		return nil, nil, badRequest("`docs` parameter must be an array.")
 	}
+	count := 0
+	for range docs.Elements() {
+		count++
+	}
+	if err := h.reserve(r.Context(), rowBytes*int64(min(count, h.opts.MaxBulkDocs))); err != nil {
+		return nil, nil, err
+	}
 	var rows []*bulkRow
 	ids := make(map[string]bool)
 	for v := range docs.Elements() {
 		if len(rows) == h.opts.MaxBulkDocs {
 			return nil, nil, &leaseclient.Error{
 				Code: leaseclient.CodeTooLarge, Op: "read bulk",
-				Detail: fmt.Sprintf("more than %d documents in one request", h.opts.MaxBulkDocs),
+				Detail: fmt.Sprintf("more than %d documents in one request (FENCERIDER_COUCH_MAX_BULK_DOCS)", h.opts.MaxBulkDocs),
 			}
 		}
 		row, err := h.readRow(r, req, v, len(rows))

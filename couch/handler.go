@@ -17,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
@@ -26,9 +27,9 @@ import (
 
 // Defaults of [Options].
 const (
-	DefaultMaxBody       = 8 << 20
+	DefaultMaxBody       = 64 << 20
 	DefaultMaxAttachment = 1 << 30
-	DefaultMaxBulkDocs   = 1000
+	DefaultMaxBulkDocs   = 10_000
 	DefaultMaxEffect     = 1 << 20
 	DefaultMaxWrites     = 64
 	DefaultTimeout       = 15 * time.Second
@@ -68,14 +69,16 @@ type Options struct {
 	// Reserved are databases of the sidecar's own, where no worker writes
 	// anything, whatever the policy says, and none reads with the sidecar's login. Empty names are ignored.
 	Reserved []string
+	// Budget bounds the bodies and the stored documents of all writes together; nil for no bound.
+	Budget *budget.Budget
 	// MaxBody bounds the body of a fenced write, in bytes, after
-	// decompression; 8 MiB.
+	// decompression; 64 MiB.
 	MaxBody int64
 	// MaxAttachment bounds one attachment of a fenced write, in bytes; 1 GiB.
 	// Attachments are streamed, or put into a temporary file where their length
 	// is not known.
 	MaxAttachment int64
-	// MaxBulkDocs bounds the documents of one _bulk_docs; 1,000.
+	// MaxBulkDocs bounds the documents of one _bulk_docs; 10,000.
 	MaxBulkDocs int
 	// MaxEffect bounds the document that the commit log carries; a larger one
 	// is settled by looking for its commit id. 1 MiB.
@@ -157,9 +160,10 @@ func New(o Options) (*Handler, error) {
 	}
 	way, closeWay := transportOr(o.Transport)
 	h := &Handler{
-		opts: o, own: ownHeader(o.Upstream).Get("Authorization"), up: &docwrite.Client{Base: o.Upstream, Transport: hearing{way}}, cache: docwrite.NewCache(),
+		opts: o, own: ownHeader(o.Upstream).Get("Authorization"), cache: docwrite.NewCache(),
 		writes: make(chan struct{}, o.MaxWrites), close: closeWay,
 	}
+	h.up = &docwrite.Client{Base: o.Upstream, Transport: hearing{way}, Weigh: h.weighed}
 	h.forward = h.forwarder(way)
 	h.writer = &docwrite.Writer{Client: h.up, Gate: o.Gate, Cache: h.cache, Memory: o.Memory, Pending: o.Pending, Own: h.own, MaxEffect: o.MaxEffect}
 	return h, nil
@@ -235,12 +239,30 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.passPreflight(w, r)
 		return
 	}
-	w, r = h.answering(w, r)
+	answer, r := h.answering(w, r)
+	body := &watchedBody{ReadCloser: r.Body}
+	if r.ContentLength != 0 {
+		r.Body = body
+		defer h.drain(answer, r, body)
+	}
+	r, giveBack := h.withAccount(r)
+	defer giveBack()
+	if h.admitHead(answer, r) {
+		h.serve(answer, r)
+	}
+}
+
+// serve is [Handler.ServeHTTP] for a request within the limits.
+func (h *Handler) serve(w http.ResponseWriter, r *http.Request) {
 	leases, ok := h.admit(w, r)
 	if !ok || !h.logIn(w, r) {
 		return
 	}
 	t, err := request.ParseTarget(h.readPlus(r))
+	if errors.Is(err, request.ErrManyParts) {
+		h.refuse(w, r, tooLarge(err.Error()))
+		return
+	}
 	if err != nil {
 		couchError(w, http.StatusBadRequest, "bad_request", "invalid_url_encoding")
 		return

@@ -60,7 +60,7 @@ func (h *Handler) multipart(w http.ResponseWriter, r *http.Request, req *exchang
 	}
 	rec := &recorder{r: h.timedBody(w, r)}
 	parts := multipart.NewReader(rec, boundary)
-	raw, err := h.firstPart(parts)
+	raw, err := h.firstPart(r.Context(), parts)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -112,7 +112,7 @@ func (h *Handler) multipart(w http.ResponseWriter, r *http.Request, req *exchang
 }
 
 // firstPart reads the document of a multipart body.
-func (h *Handler) firstPart(parts *multipart.Reader) ([]byte, error) {
+func (h *Handler) firstPart(ctx context.Context, parts *multipart.Reader) ([]byte, error) {
 	part, err := parts.NextRawPart()
 	if err != nil {
 		return nil, badRequest("multipart body has no document")
@@ -120,14 +120,7 @@ func (h *Handler) firstPart(parts *multipart.Reader) ([]byte, error) {
 	if ct, _, err := mime.ParseMediaType(part.Header.Get("Content-Type")); err != nil || ct != "application/json" {
 		return nil, &docwrite.WordError{Status: http.StatusUnsupportedMediaType, Word: "bad_content_type", Reason: "Content-Type must be application/json"}
 	}
-	raw, err := io.ReadAll(io.LimitReader(part, h.opts.MaxBody+1))
-	if err != nil {
-		return nil, bodyError(err)
-	}
-	if int64(len(raw)) > h.opts.MaxBody {
-		return nil, h.bodyTooLarge()
-	}
-	return raw, nil
+	return h.readWithin(ctx, part, -1)
 }
 
 // inline puts the attachments that follow a document into the document.
@@ -179,7 +172,7 @@ func (h *Handler) openStored(r *http.Request, req *exchange, rev request.Revisio
 		return nil, nil, errors.New("read attachments: CouchDB did not answer with a multipart body")
 	}
 	parts := multipart.NewReader(res.Body, params["boundary"])
-	raw, err := h.firstPart(parts)
+	raw, err := h.firstPart(r.Context(), parts)
 	if err != nil {
 		s.close()
 		return nil, nil, err

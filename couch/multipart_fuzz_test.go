@@ -26,7 +26,7 @@ func FuzzMultipart(f *testing.F) {
 		h := &Handler{opts: Options{MaxBody: 1 << 16, MaxAttachment: 1 << 20}}
 		rec := &recorder{r: strings.NewReader(body)}
 		parts := multipart.NewReader(rec, "sep")
-		raw, err := h.firstPart(parts)
+		raw, err := h.firstPart(t.Context(), parts)
 		if !strings.HasPrefix(body, rec.read.String()) {
 			t.Fatal("what was read is not what came")
 		}

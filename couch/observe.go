@@ -67,6 +67,8 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange,
 		switch err := h.foretell(ctx, row); {
 		case err == nil:
 			h.reportResult(nil)
+		case leaseclient.CodeOf(err) == leaseclient.CodeRateLimited:
+			h.opts.Logger.Warn("a write was not judged, too many are waiting", zap.String("adapter", "couch"))
 		case !isWord(err):
 			h.wouldRefuse(r, row, err)
 		}

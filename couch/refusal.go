@@ -71,8 +71,13 @@ func unfencedUnknown(cause error) error {
 
 // refuse answers with an error of the sidecar itself, and logs it once.
 func (h *Handler) refuse(w http.ResponseWriter, r *http.Request, err error) {
+	code, _ := status(leaseclient.AsError(err).Code)
+	h.refuseWith(w, r, code, err)
+}
+
+// refuseWith is [Handler.refuse] with a given status.
+func (h *Handler) refuseWith(w http.ResponseWriter, r *http.Request, code int, err error) {
 	e := leaseclient.AsError(err)
-	code, _ := status(e.Code)
 	body := refusalOf(err)
 	h.opts.Logger.Info("refused a request", h.fields(r, "", e, body.Correlation)...)
 	w.Header().Set(HeaderCode, string(e.Code))
@@ -96,6 +101,8 @@ func writeJSON(w http.ResponseWriter, code int, body any) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "must-revalidate")
+	// With the length, a client has the whole answer while the rest of its body is drained.
+	w.Header().Set("Content-Length", strconv.Itoa(len(b)+1))
 	w.WriteHeader(code)
 	_, _ = w.Write(append(b, '\n'))
 }

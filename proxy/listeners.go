@@ -23,6 +23,8 @@ const (
 	headerTime = 10 * time.Second
 	idleTime   = 2 * time.Minute
 	maxHeaders = 64 << 10
+	// maxCouchHeaders is above the limit of the CouchDB adapter, whose refusal names that limit.
+	maxCouchHeaders = 1 << 20
 )
 
 // server is one listener and what serves it.
@@ -165,6 +167,9 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 				f(c, to)
 			}
 		},
+	}
+	if name == "couch" {
+		srv.MaxHeaderBytes = maxCouchHeaders
 	}
 	return server{
 		name: name, ln: ln,

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
@@ -81,6 +82,8 @@ type Options struct {
 	// Audit records every request. The caller closes it after Run.
 	Audit *audit.Log
 	Gate  Gate
+	// Budget is the memory of the adapters, for the status.
+	Budget *budget.Budget
 	// Observe says that the adapters let every write pass. It is shown wherever somebody
 	// looks, and nothing that only fencing needs keeps the sidecar from being ready.
 	Observe bool

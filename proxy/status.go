@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
@@ -43,6 +44,7 @@ type status struct {
 	Leases      []heldLease   `json:"leases"`
 	Jobs        []jobs.Status `json:"jobs"`
 	CommitsOpen int           `json:"commits_open"`
+	Memory      budget.Status `json:"memory"`
 	// Waits are the targets that somebody else holds while this sidecar asks for them.
 	Waits []roster.Wait `json:"waits"`
 	// Waiting sums up the longest wait in a few words; empty when nothing waits.
@@ -87,7 +89,7 @@ func (s *Sidecar) statusNow(ctx context.Context) status {
 		l := k.Lease()
 		out.Leases = append(out.Leases, heldLease{api.ViewOf(l), max(0, k.Remaining().Milliseconds()), ageOf(k).Milliseconds(), k.Heartbeat.Milliseconds(), k.Bound})
 	}
-	out.Waits = s.waits.All()
+	out.Waits, out.Memory = s.waits.All(), s.opts.Budget.Status()
 	out.Waiting = out.longestWait()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()

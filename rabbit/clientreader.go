@@ -18,7 +18,7 @@ const (
 	batchBytes    = 1 << 20
 	// readAhead is how many batches may wait while the loop is at work on an earlier one.
 	readAhead = 3
-	// maxHeld bounds the bytes of unfinished messages on all channels together.
+	// maxHeld bounds the bytes of unfinished messages on all channels together, unless one message may have more.
 	maxHeld = 64 << 20
 )
 
@@ -48,7 +48,7 @@ func protocolOf(err error) *protocolError {
 // readClient turns what the worker sends into batches.
 func (c *conn) readClient() {
 	defer close(c.batches)
-	a := newAssembler(c.opts.MaxMessage)
+	a := newAssembler(c.opts.MaxMessage, c.reserve)
 	before := func() error {
 		if c.heartbeat > 0 {
 			c.intake.silence = time.Now().Add(c.heartbeat*5/2 + time.Second)
@@ -82,25 +82,30 @@ type content struct {
 	raw     []byte
 	want    uint64
 	body    []byte
+	// got counts the bytes of the body that have come. reserved and dropped are those of the [command].
+	got      uint64
+	reserved int64
+	dropped  error
 }
 
-// assembler puts frames together into commands. It is pure and belongs to the
-// client reader.
+// assembler puts frames together into commands. It belongs to the client reader.
 type assembler struct {
 	maxMessage int
+	// reserve is [conn.reserve].
+	reserve func(size int, mayWait bool) (int64, error)
 	// open are the unfinished messages, by channel. held is how many bytes of their bodies have come.
 	open map[uint16]*content
 	held int
 }
 
 // newAssembler returns an empty assembler.
-func newAssembler(maxMessage int) *assembler {
-	return &assembler{maxMessage: maxMessage, open: make(map[uint16]*content)}
+func newAssembler(maxMessage int, reserve func(size int, mayWait bool) (int64, error)) *assembler {
+	return &assembler{maxMessage: maxMessage, reserve: reserve, open: make(map[uint16]*content)}
 }
 
 // add takes a frame, and returns the command that it completes. ok is false when the frame
-// completes none: the message goes on, or the frame is a heartbeat.
-func (a *assembler) add(f wire.Frame) (cmd command, ok bool, err error) {
+// completes none: the message goes on, or the frame is a heartbeat. mayWait lets a header wait for memory.
+func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err error) {
 	ch := f.Channel()
 	c := a.open[ch]
 	switch f.Type() {
@@ -137,21 +142,27 @@ func (a *assembler) add(f wire.Frame) (cmd command, ok bool, err error) {
 			return command{}, false, &protocolError{501, fmt.Sprintf("FRAME_ERROR - message is larger than the sidecar's limit of %d bytes", a.maxMessage)}
 		}
 		c.header, c.raw, c.want = true, h.Properties, h.BodySize
+		c.reserved, c.dropped = a.reserve(int(c.want)+len(c.raw), mayWait && len(a.open) == 1)
 		return a.finish(ch, c)
 	default:
 		if c == nil || !c.header {
 			return command{}, false, &protocolError{505, "UNEXPECTED_FRAME - body without a content header"}
 		}
 		p := f.Payload()
-		if uint64(len(c.body)+len(p)) > c.want {
+		if c.got += uint64(len(p)); c.got > c.want {
 			return command{}, false, &protocolError{501, "FRAME_ERROR - body is longer than its header says"}
 		}
-		if a.held += len(p); a.held > maxHeld {
-			return command{}, false, &protocolError{506, fmt.Sprintf("RESOURCE_ERROR - more than %d bytes of unfinished messages", maxHeld)}
+		limit := max(maxHeld, a.maxMessage)
+		if a.held += len(p); a.held > limit {
+			return command{}, false, &protocolError{506, fmt.Sprintf("RESOURCE_ERROR - more than %d bytes of unfinished messages", limit)}
 		}
-		if c.body == nil && uint64(len(p)) == c.want {
+		switch {
+		case c.dropped != nil:
+		case c.body == nil && c.got == c.want:
 			c.body = p
-		} else {
+		case c.body == nil && len(a.open) == 1:
+			c.body = append(make([]byte, 0, c.want), p...) // the budget has given this room
+		default:
 			c.body = append(c.body, p...)
 		}
 		return a.finish(ch, c)
@@ -160,16 +171,17 @@ func (a *assembler) add(f wire.Frame) (cmd command, ok bool, err error) {
 
 // finish returns a message when its body is complete.
 func (a *assembler) finish(ch uint16, c *content) (command, bool, error) {
-	if uint64(len(c.body)) < c.want {
+	if c.got < c.want {
 		return command{}, false, nil
 	}
 	delete(a.open, ch)
-	a.held -= len(c.body)
+	a.held -= int(c.got)
 	props, err := wire.ParseProperties(c.raw)
 	if err != nil {
 		return command{}, false, err
 	}
-	return command{channel: ch, method: wire.BasicPublish, publish: &settle.Message{Publish: c.publish, Props: props, Raw: c.raw, Body: c.body}}, true, nil
+	m := &settle.Message{Publish: c.publish, Props: props, Raw: c.raw, Body: c.body}
+	return command{channel: ch, method: wire.BasicPublish, publish: m, reserved: c.reserved, dropped: c.dropped}, true, nil
 }
 
 // readBatch blocks for the first command, and then adds those that are already in the
@@ -186,11 +198,15 @@ func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error)
 				return nil, err
 			}
 		}
+		// Commands that are read must not wait behind a message that waits for memory, since they may hold that memory.
+		if len(commands) > 0 && announcesLarge(r) {
+			return commands, nil
+		}
 		f, err := wire.ReadFrame(r, frameMax)
 		if err != nil {
 			return commands, err
 		}
-		cmd, ok, err := a.add(f)
+		cmd, ok, err := a.add(f, len(commands) == 0)
 		if err != nil {
 			return commands, err
 		}
@@ -214,6 +230,13 @@ func whole(r *bufio.Reader) bool {
 		return false
 	}
 	return uint64(r.Buffered()) >= uint64(binary.BigEndian.Uint32(head[3:]))+wire.Overhead
+}
+
+// announcesLarge reports whether the next frame is the header of a message that is larger than the buffer.
+func announcesLarge(r *bufio.Reader) bool {
+	const sizeAt = 7 + 4
+	head, err := r.Peek(min(r.Buffered(), sizeAt+8))
+	return err == nil && len(head) == sizeAt+8 && head[0] == wire.FrameHeader && binary.BigEndian.Uint64(head[sizeAt:]) > uint64(r.Size())
 }
 
 // ended reports whether a reading error is the end of a connection.

@@ -12,6 +12,9 @@ type command struct {
 	method  wire.Method
 	frame   wire.Frame
 	publish *settle.Message
+	// reserved is what a publish has taken of the memory budget. dropped is set when there was no room for its body.
+	reserved int64
+	dropped  error
 	// ack is set for an acknowledgement that needs a lease.
 	ack *session.Use
 	// undecided is set for an acknowledgement whose jobs may have results that are not decided.

@@ -49,6 +49,9 @@ type conn struct {
 	// may call abort.
 	ctx   context.Context
 	abort context.CancelCauseFunc
+	// reading ends when the reader of the worker must wait for nothing more.
+	reading     context.Context
+	stopReading context.CancelFunc
 	// stopping is set when the server ends the connection. done is closed when it has ended.
 	stopping atomic.Bool
 	done     chan struct{}
@@ -67,11 +70,14 @@ func newConn(s *Server, client net.Conn) *conn {
 	}
 	c.cr = bufio.NewReaderSize(c.intake, 64<<10)
 	c.ctx, c.abort = context.WithCancelCause(context.Background())
+	c.reading, c.stopReading = context.WithCancel(c.ctx)
+	c.account = s.opts.Budget.Open()
 	return c
 }
 
 // run carries one worker from its first byte to its last.
 func (c *conn) run() {
+	defer c.account.Close()
 	defer c.abort(nil)
 	defer func() { _ = c.client.Close() }()
 	if err := c.handshake(); err != nil {
@@ -146,17 +152,32 @@ func (c *conn) farewell() {
 // the worker still sends: a close with unread bytes resets the connection, and the worker would
 // lose those frames.
 func (c *conn) lastWords() {
-	if t, ok := c.client.(*net.TCPConn); ok {
+	if c.stopping.Load() {
+		lastWords(c.client, linger)
+	} else {
+		lastWords(c.client, handshakeTime) // a message that was too large may take long to arrive
+	}
+}
+
+// lastWords reads until a worker is silent for the time linger, and at most for a limit.
+func lastWords(client net.Conn, limit time.Duration) {
+	if t, ok := client.(*net.TCPConn); ok {
 		_ = t.CloseWrite()
 	}
-	_ = c.client.SetReadDeadline(time.Now().Add(linger))
-	_, _ = io.Copy(io.Discard, io.LimitReader(c.client, clientQueueHard))
+	const step = 1 << 20
+	for end := time.Now().Add(limit); time.Now().Before(end); {
+		_ = client.SetReadDeadline(time.Now().Add(min(linger, time.Until(end))))
+		if _, err := io.CopyN(io.Discard, client, step); err != nil {
+			return
+		}
+	}
 }
 
 // stop ends the connection in an orderly way.
 func (c *conn) stop() {
 	c.stopping.Store(true)
 	c.intake.stop()
+	c.stopReading()
 }
 
 func (c *conn) post(event func(*loop)) {

@@ -22,6 +22,7 @@ func (l *loop) decideAll(commands []command) {
 		}
 		l.decide(l.splitAcks(commands[:n]))
 		l.intake.count(nil, commands[:n])
+		l.giveBack(commands[:n])
 		commands = commands[n:]
 	}
 }
@@ -69,6 +70,8 @@ func (l *loop) newBatch(commands []command, patience time.Time) *batch {
 		switch ch := l.session.Channel(cmd.channel); {
 		case cmd.method == wire.ChannelOpen, cmd.method == wire.TxSelect:
 			transacted[cmd.channel] = cmd.method == wire.TxSelect
+		case cmd.dropped != nil:
+			b.admissions[i].err = cmd.dropped
 		case ch != nil && ch.Ended():
 			// A message is dropped together with its channel. A new channel may have the same number
 			// before the message is executed. Then the message is refused, since the policy was not asked

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 
@@ -20,6 +21,9 @@ type ledger struct {
 	mu sync.Mutex
 	// namings has, for each repeatable message, the log entry that names its presence queue.
 	namings map[*fence.Accepted]*naming
+	// effects has the sizes of the effects that the connection holds, and effectBytes their sum.
+	effects     map[*fence.Accepted]int
+	effectBytes atomic.Int64
 }
 
 // naming is an entry of the commit log that names the presence queue of a connection for repeatable
@@ -51,8 +55,8 @@ func (g *ledger) encodeNaming(queue string, commits []leaseclient.Commit) []byte
 	return settle.EncodeNaming(g.vhost, queue, unproved)
 }
 
-// accept asks the gate to accept commits of one lease. queue is the name of the presence queue.
-func (g *ledger) accept(ctx context.Context, ref leaseclient.Ref, queue string, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+// begin is [ledger.accept] without the counting of effects.
+func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	gate := g.opts.Gate
 	if queue == "" && g.user == "" || !slices.ContainsFunc(commits, func(cm leaseclient.Commit) bool { return !cm.Once }) {
 		return gate.Begin(ctx, ref, commits)
@@ -162,11 +166,14 @@ func (g *ledger) named(n *naming) *fence.Accepted {
 	return n.a
 }
 
-// unnamed takes a commit off its naming. It returns the naming when that was its last commit, and
+// unnamed takes a commit out of the connection's effects, and off its naming.
+// It returns the naming when that was its last commit, and
 // nil otherwise.
 func (g *ledger) unnamed(a *fence.Accepted, abandoned bool) *naming {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.effectBytes.Add(-int64(g.effects[a]))
+	delete(g.effects, a)
 	n := g.namings[a]
 	if n == nil {
 		return nil

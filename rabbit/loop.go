@@ -68,6 +68,7 @@ type loop struct {
 	presence presence
 	alarm    alarm
 	tap      tap
+	weighed  weighed
 
 	// commands and losses are not decided yet.
 	commands []command
@@ -89,6 +90,7 @@ func newLoop(ctx context.Context, t *terms, h host, in *intake, toWorker *client
 		resolver: resolver{terms: t}, tap: tap{terms: t}, ledger: ledger{terms: t, namings: make(map[*fence.Accepted]*naming)},
 		waits: make(map[*session.Arrival]context.CancelFunc), uncommitted: make(map[*session.Message]*uncommitted),
 	}
+	l.ledger.effects = make(map[*fence.Accepted]int)
 	l.session = session.New(l.rules())
 	return l
 }
@@ -141,6 +143,7 @@ func (l *loop) betweenBatches() {
 func (l *loop) step(w wakeup) {
 	if !l.forward() {
 		l.toWorker.setEager(l.session.Unconfirmed() > 0)
+		l.weigh()
 		w.written = l.workerEnded || l.outbox.needsWriter()
 		l.host.step(w)
 	}
@@ -188,6 +191,9 @@ func (l *loop) onTick() {
 		}
 	}
 	now := l.host.now()
+	if l.alarm.blocked {
+		l.server.alarmSeen.Store(now.UnixNano())
+	}
 	if !l.alarm.excuses(now) && l.session.Oldest(func(m *session.Message) bool { return m.Accepted.Late() }) {
 		l.cut(errUnconfirmed)
 	}

@@ -13,6 +13,8 @@ import (
 const (
 	// writeBytes is how much is gathered for one write.
 	writeBytes = 256 << 10
+	// keptWriteBytes is the most memory of a write that the next one uses again.
+	keptWriteBytes = 4 * writeBytes
 	// The next command waits while the outbox has more than outboxBytes or outboxLength.
 	outboxBytes  = 8 << 20
 	outboxLength = 2 * batchCommands
@@ -64,10 +66,18 @@ func (o *outbox) hasRoom() bool { return o.size <= outboxBytes && len(o.queue) <
 
 func (o *outbox) empty() bool { return len(o.queue)+len(o.urgent) == 0 && !o.writing }
 
+// largeWrite returns the size of the present write where its memory is given back at its end, and else zero.
+func (o *outbox) largeWrite() int {
+	if cap(o.current.frames) > keptWriteBytes {
+		return len(o.current.frames)
+	}
+	return 0
+}
+
 // needsWriter reports whether something waits for the end of the present write. Otherwise that end need
 // not wake the loop, which spares a single publish one switch of goroutines.
 func (o *outbox) needsWriter() bool {
-	return len(o.queue)+len(o.urgent) > 0 || slices.ContainsFunc(o.current.messages, (*session.Message).EndsWithWrite)
+	return len(o.queue)+len(o.urgent)+o.largeWrite() > 0 || slices.ContainsFunc(o.current.messages, (*session.Message).EndsWithWrite)
 }
 
 // sendUrgent has small frames overtake the queue. When many wait, the broker has not read for a long
@@ -151,7 +161,7 @@ func (l *loop) onWritten(err error) {
 			l.ledger.end(m.Accepted, leaseclient.OutcomeConfirmed)
 		}
 	}
-	if clear(w.messages); cap(w.frames) > 4*writeBytes {
+	if clear(w.messages); cap(w.frames) > keptWriteBytes {
 		w.frames = nil
 	}
 	o.current, o.writing = brokerWrite{frames: w.frames[:0], messages: w.messages[:0]}, false

@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
@@ -76,6 +78,8 @@ type Options struct {
 	// would refuse is reported.
 	Observe *observe.Observer
 	Logger  *zap.Logger
+	// Budget bounds the messages of all connections together; nil for no bound.
+	Budget *budget.Budget
 	// MaxConnections bounds workers' connections; 1,000.
 	MaxConnections int
 	// MaxMessage bounds any message, in bytes; 16 MiB.
@@ -100,6 +104,8 @@ type Server struct {
 	channels atomic.Uint64
 	// needsStart is set when the client that logged in last takes nothing in the place of connection.start.
 	needsStart atomic.Bool
+	// alarmSeen is when a connection has last been blocked by the broker, in nanoseconds of Unix time.
+	alarmSeen atomic.Int64
 
 	mu       sync.Mutex
 	conns    map[*conn]struct{}
@@ -160,6 +166,9 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	stop := context.AfterFunc(ctx, func() { _ = ln.Close() })
 	defer stop()
 	defer func() { _ = ln.Close() }()
+	var refusals errgroup.Group
+	refusals.SetLimit(maxTurnedAway)
+	defer func() { _ = refusals.Wait() }()
 	for {
 		c, err := ln.Accept()
 		if err != nil {
@@ -171,18 +180,23 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 			}
 			return err
 		}
-		s.start(c)
+		if !s.start(c) && !refusals.TryGo(func() error { s.turnAway(c); return nil }) {
+			_ = c.Close()
+		}
 	}
 }
 
-// start serves one worker, unless there are too many already.
-func (s *Server) start(nc net.Conn) {
+// start serves one worker. It returns false when there are too many already.
+func (s *Server) start(nc net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopping || len(s.conns) >= s.opts.MaxConnections {
-		s.opts.Logger.Warn("closed a connection, there are too many", zap.String("adapter", "rabbit"), zap.Int("limit", s.opts.MaxConnections))
+	if s.stopping {
 		_ = nc.Close()
-		return
+		return true
+	}
+	if len(s.conns) >= s.opts.MaxConnections {
+		s.opts.Logger.Warn("closed a connection, there are too many", zap.String("adapter", "rabbit"), zap.Int("limit", s.opts.MaxConnections))
+		return false
 	}
 	c := newConn(s, nc)
 	s.conns[c] = struct{}{}
@@ -193,6 +207,7 @@ func (s *Server) start(nc net.Conn) {
 		defer s.mu.Unlock()
 		delete(s.conns, c)
 	}()
+	return true
 }
 
 // Shutdown ends all connections. It takes no new publishes, waits until the accepted ones are

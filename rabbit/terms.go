@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -19,6 +20,8 @@ type terms struct {
 	server *Server
 	opts   *Options
 	log    *zap.Logger
+	// account is the connection's part of the memory budget.
+	account *budget.Account
 
 	// frameMax is the worker's frame size, upFrameMax the one towards the broker.
 	frameMax   int

@@ -6,6 +6,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/workers"
@@ -37,6 +38,8 @@ type adapters struct {
 	metrics *proxy.Metrics
 	recent  *proxy.Recent
 	log     *zap.Logger
+	budget  *budget.Budget
+	sizes   sizes
 	// logIDs is set under dev, where the worker's author reads the lines.
 	logIDs bool
 }
@@ -48,7 +51,8 @@ func (a *adapters) openCouch() (*couch.Handler, error) {
 		Upstream: a.up.couch, Transport: a.metrics.Transport("couchdb")(a.up.couchTransport), Login: loginOf(c, c.CouchLogin),
 		Memory: a.up.documents.Memory, Pending: a.up.documents.Pending,
 		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
-		MaxBody: c.CouchMaxBody, MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
+		Budget: a.budget, MaxBody: a.sizes.body,
+		MaxBulkDocs: c.CouchMaxBulkDocs, MaxEffect: c.EffectMax, MaxWrites: c.CouchMaxWrites, MaxAttachment: c.CouchMaxAttachment, Timeout: c.WriteTimeout,
 		LogIDs:       a.logIDs,
 		Results:      a.jobs,
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},
@@ -64,7 +68,8 @@ func (a *adapters) openRabbit() (*rabbit.Server, error) {
 		Upstream: a.up.amqp, Hosts: c.AMQPHosts, TLS: a.up.amqpTLS, Login: loginOf(c, c.AMQPLogin), Effector: a.up.messages,
 		Policy: a.live.policy, Leases: a.jobs, Pool: a.jobs, Jobs: a.jobs, Observe: a.observe, Workers: a.workers, Gate: a.gate, Logger: a.log,
 		LendWait: c.LendWait, LendPrefetch: c.LendPrefetch, LendReturns: c.LendReturns, FindProcess: peer.Find,
-		MaxConnections: c.AMQPMaxConnections, MaxMessage: c.AMQPMaxMessage, MaxEffect: c.EffectMax, Timeout: c.WriteTimeout,
+		Budget: a.budget, MaxConnections: c.AMQPMaxConnections,
+		MaxMessage: a.sizes.message, MaxEffect: a.sizes.fencedMessage, Timeout: c.WriteTimeout,
 		OnResult: a.result("rabbit"), OnBytes: a.metrics.Bytes("amqp"),
 	})
 }

@@ -165,6 +165,9 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 		defer spans.Close()
 		writes = spans.Gate(gate)
 	}
+	var closeBudget func()
+	o.Budget, closeBudget = openBudget(around.supervise != nil)
+	defer closeBudget()
 	o.Recent = proxy.NewRecent()
 	o.Reload = func() []proxy.Reloaded {
 		all := live.reload()
@@ -191,6 +194,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 	defer s.Close()
 	a := &adapters{
 		c: c, live: live, up: up, jobs: s.Jobs(), gate: s.Leases().Gate(writes), workers: o.Workers, owner: o.Owner,
+		budget: o.Budget, sizes: sizesOf(c, o.Budget.Status().Limit),
 		events: events, metrics: metrics, recent: o.Recent, log: floods.lines, logIDs: around.console != nil,
 	}
 	if o.Observe {

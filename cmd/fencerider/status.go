@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
@@ -39,6 +40,7 @@ type statusView struct {
 	Jobs        []jobs.Status `json:"jobs"`
 	Waits       []roster.Wait `json:"waits"`
 	Waiting     string        `json:"waiting"`
+	Memory      budget.Status `json:"memory"`
 	CommitsOpen int           `json:"commits_open"`
 	Verdicts    []struct {
 		Adapter string `json:"adapter"`
@@ -149,6 +151,10 @@ func showStatus(out io.Writer, v statusView) {
 		}
 		printf(w, "  %s %s\t%s\n", mark, c.Name, c.State)
 	})
+	if m, mib := v.Memory, float64(1<<20); m.Limit > 0 {
+		printf(out, "\nmemory budget %.0f MiB: writes hold %.1f, jobs %.1f; %d writes wait\n",
+			float64(m.Limit)/mib, float64(m.Writes)/mib, float64(m.Jobs)/mib, m.Waiting)
+	}
 	table("blocked locks", len(v.Blocked), func(w io.Writer, i int) {
 		b := v.Blocked[i]
 		printf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, why.Span(b.WaitingMS), b.Cause)

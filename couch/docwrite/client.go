@@ -21,6 +21,8 @@ type Client struct {
 	Transport http.RoundTripper
 	// Bound is the longest document that is read; zero means [MaxAnswer].
 	Bound int64
+	// Weigh, when set, is called before an answer is read into memory. It may wait, and returns the body to read.
+	Weigh func(ctx context.Context, res *http.Response) (io.Reader, error)
 }
 
 // URL returns the address of a target at the upstream.
@@ -91,7 +93,7 @@ func (c *Client) Send(r *http.Request) (*Answer, error) {
 		return nil, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	b, err := readAll(r.Method, res, MaxAnswer)
+	b, err := c.readAll(r.Context(), r.Method, res, MaxAnswer)
 	if err != nil {
 		return nil, err
 	}
@@ -101,12 +103,18 @@ func (c *Client) Send(r *http.Request) (*Answer, error) {
 // readAll reads the body of an answer up to a limit. Where CouchDB declares the length, it
 // allocates one buffer of that length. The answer to a HEAD declares a length, too, and has no
 // body.
-func readAll(method string, res *http.Response, bound int64) ([]byte, error) {
-	if method == http.MethodHead || res.ContentLength < 0 || res.ContentLength > bound {
-		return io.ReadAll(io.LimitReader(res.Body, bound))
+func (c *Client) readAll(ctx context.Context, method string, res *http.Response, bound int64) (b []byte, err error) {
+	var body io.Reader = res.Body
+	if c.Weigh != nil && method != http.MethodHead {
+		if body, err = c.Weigh(ctx, res); err != nil {
+			return nil, err
+		}
 	}
-	b := make([]byte, res.ContentLength)
-	_, err := io.ReadFull(res.Body, b)
+	if method == http.MethodHead || res.ContentLength < 0 || res.ContentLength > bound {
+		return io.ReadAll(io.LimitReader(body, bound))
+	}
+	b = make([]byte, res.ContentLength)
+	_, err = io.ReadFull(body, b)
 	return b, err
 }
 
@@ -129,7 +137,7 @@ func (c *Client) Get(ctx context.Context, method string, t request.Target, heade
 	}
 	defer func() { _ = res.Body.Close() }()
 	bound := cmp.Or(c.Bound, MaxAnswer)
-	body, err := readAll(method, res, bound+1)
+	body, err := c.readAll(ctx, method, res, bound+1)
 	if err != nil {
 		return nil, err
 	}

@@ -26,6 +26,8 @@ const (
 	// maxNumber bounds one number. Arbitrary integers are legal, but a megabyte of digits costs the server that
 	// parses it quadratic time, and nobody means it.
 	maxNumber = 4096
+	// LongNumber is the [SyntaxError].What of a number over that bound.
+	LongNumber = "a number is longer than the limit of 4096 characters"
 )
 
 // withDefaults fills in the fields that were left zero.
@@ -262,7 +264,7 @@ func (s *scanner) number() error {
 	}
 	size := s.pos - from
 	if size > maxNumber {
-		return s.fail("a number is too long")
+		return s.fail(LongNumber)
 	}
 	if exponent || fraction && size > 300 {
 		f, err := strconv.ParseFloat(string(s.src[from:s.pos]), 64)

@@ -2,12 +2,13 @@ package request
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"unicode/utf8"
 )
 
 // MaxTargetBytes bounds a request's target.
-const MaxTargetBytes = 16 << 10
+const MaxTargetBytes = 1 << 20
 
 // Bounds of the parts of a target.
 const (
@@ -46,6 +47,9 @@ func Document(database, id string, query ...Param) Target {
 	return t
 }
 
+// ErrManyParts says that a target is over the bounds of its parts.
+var ErrManyParts = fmt.Errorf("the URL has more than the limit of %d segments or %d parameters", MaxSegments, maxParams)
+
 // ParseTarget reads a raw request target, in origin form or absolute form.
 func ParseTarget(raw string) (Target, error) {
 	if len(raw) > MaxTargetBytes {
@@ -74,7 +78,7 @@ func ParseTarget(raw string) (Target, error) {
 			return Target{}, err
 		}
 		if len(t.Segments) == MaxSegments {
-			return Target{}, errTarget
+			return Target{}, ErrManyParts
 		}
 		t.Segments = append(t.Segments, d)
 	}
@@ -89,7 +93,7 @@ func ParseTarget(raw string) (Target, error) {
 			return Target{}, err
 		}
 		if len(t.Query) == maxParams {
-			return Target{}, errTarget
+			return Target{}, ErrManyParts
 		}
 		t.Query = append(t.Query, Param{key, value})
 	}

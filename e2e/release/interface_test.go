@@ -78,6 +78,13 @@ func describe(t *testing.T, p harness.Program) map[string]string {
 // openAPI is the recorded OpenAPI document of the lease API.
 const openAPI = "openapi.json"
 
+// raisedLimits are the released defaults that refused writes which the servers take, with their corrections. Every write
+// that a release has accepted is still accepted.
+var raisedLimits = map[string]string{
+	"FENCERIDER_COUCH_MAX_BODY_BYTES is 8388608 by default\n": "FENCERIDER_COUCH_MAX_BODY_BYTES is 67108864 by default\n",
+	"FENCERIDER_COUCH_MAX_BULK_DOCS is 1000 by default\n":     "FENCERIDER_COUCH_MAX_BULK_DOCS is 10000 by default\n",
+}
+
 // missingFrom returns the promises in was that is does not keep.
 func missingFrom(t *testing.T, file, was, is string) []string {
 	t.Helper()
@@ -96,6 +103,9 @@ func missingFrom(t *testing.T, file, was, is string) []string {
 		name, r, ok := rangeOf(line)
 		if wider, there := ranges[name]; ok && there && wider[0] <= r[0] && r[1] <= wider[1] {
 			continue
+		}
+		if raised, corrected := raisedLimits[line]; corrected && !have[line] {
+			line = raised
 		}
 		// ContractVersion changes with the contract, so its value is no promise.
 		if !have[line] && !strings.HasPrefix(line, "leaseclient: const ContractVersion ") {

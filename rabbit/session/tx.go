@@ -11,8 +11,9 @@ import (
 const (
 	// MaxTxMessages is how many commits the store accepts in one step.
 	MaxTxMessages = 256
-	// MaxTxBytes bounds the messages in all open transactions of a connection together.
-	MaxTxBytes = 8 << 20
+	// MaxTxBytes bounds the messages in all open transactions of a connection together. A fenced message
+	// counts twice, so one of 16 MiB fits.
+	MaxTxBytes = 34 << 20
 	// txAckBytes is the size that an acknowledgement counts in a transaction.
 	txAckBytes = 256
 )
@@ -204,3 +205,6 @@ func (s *Session) Dropped() []*Message {
 	s.dropped = nil
 	return all
 }
+
+// TxBytes returns the size of the messages in all open transactions.
+func (s *Session) TxBytes() int { return s.txBytes }

@@ -41,6 +41,7 @@ func (h Header) Append(dst []byte, channel uint16) []byte {
 
 // AppendBody writes a body in frames of at most frameMax.
 func AppendBody(dst []byte, channel uint16, body []byte, frameMax int) []byte {
+	dst = slices.Grow(dst, len(body)+Overhead*(len(body)/(frameMax-Overhead)+1))
 	for len(body) > 0 {
 		n := min(len(body), frameMax-Overhead)
 		dst = AppendFrame(dst, FrameBody, channel, body[:n])
@@ -263,7 +264,7 @@ func walkTable(table []byte, f func(Field) error, depth int) error {
 // not read are refused: it would close the connection over them.
 func valueSize(typ byte, b []byte, depth int) (int, error) {
 	if depth > maxTableDepth {
-		return 0, syntax("tables are nested too deeply")
+		return 0, syntax("tables are nested deeper than the sidecar's limit of %d levels", maxTableDepth)
 	}
 	n := 0
 	switch typ {

@@ -1,0 +1,209 @@
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const mib = 1 << 20
+
+// patient are settings with which large writes pass on a busy machine, too.
+var patient = []string{"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=55s", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info"}
+
+// patientWorld is a world for the build without the race detector, which multiplies memory and time.
+func patientWorld(t *testing.T) *harness.World {
+	t.Helper()
+	store, admin := harness.Service(t, "FENCERIDER_TEST_VALKEY_URL"), harness.Service(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL")
+	w := harness.NewWorldOn(t, store, admin)
+	w.Build, w.Settings = "plain", append(patient, "FENCERIDER_NAMESPACE="+w.Namespace+"-patient")
+	harness.Must(t, w.Command(nil, "init", "--shards", "1"))
+	return w
+}
+
+// checkPeak checks that a sidecar has never had more memory than the chart allows.
+func checkPeak(t *testing.T, s *harness.Sidecar) {
+	t.Helper()
+	number := func(path, pattern string) int {
+		text, err := os.ReadFile(path)
+		m := regexp.MustCompile(pattern).FindSubmatch(text)
+		if m == nil {
+			t.Fatalf("%s has no %s: %v", path, pattern, err)
+		}
+		n, _ := strconv.Atoi(string(m[1]))
+		return n
+	}
+	limit := number("deploy/helm/fencerider/sidecar.yaml", `limits: \{memory: (\d+)Mi`)
+	peak := number(fmt.Sprintf("/proc/%d/status", s.Cmd.Process.Pid), `VmHWM:\s+(\d+)`) >> 10
+	if t.Logf("the sidecar has had %d MiB", peak); peak > limit {
+		t.Errorf("the sidecar has had %d MiB, and the chart allows %d", peak, limit)
+	}
+}
+
+// asInChart gives a sidecar the memory of the chart, whatever cgroup the test has.
+const asInChart = "GOMEMLIMIT=512MiB"
+
+// publishLarge publishes a message of a size, and reports whether it was confirmed.
+func publishLarge(s *harness.Sidecar, ch *amqp091.Channel, size int) (bool, error) {
+	confirm, err := ch.PublishWithDeferredConfirm("", s.World.Queue, false, false, amqp091.Publishing{Body: make([]byte, size)})
+	return err == nil && confirm.Wait(), err
+}
+
+func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
+	t.Helper()
+	conn, err := amqp091.Dial(harness.Through(s.World.AMQP, s.AMQP))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	ch, err := conn.Channel()
+	if err == nil {
+		err = ch.Confirm(false)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ch
+}
+
+// TestLargestWritesOfTheServersPassWithinTheChartsMemory sends all writes at once. The messages alone would take 768 MiB.
+func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
+	w := patientWorld(t)
+	s := w.Holding("plain", "target", asInChart)
+	const messages, rows = 12, 10_000
+	var writers sync.WaitGroup
+	for range messages {
+		ch := confirming(t, s)
+		writers.Go(func() {
+			if confirmed, err := publishLarge(s, ch, 16*mib); !confirmed {
+				t.Errorf("a message of 16 MiB is not confirmed: %v", err)
+			}
+		})
+	}
+	inline := fmt.Sprintf(`{"_id":"inline","_attachments":{"f":{"data":%q}}}`, base64.StdEncoding.EncodeToString(make([]byte, 20_000_000)))
+	for path, body := range map[string]string{"": inline, "/_bulk_docs": `{"docs":[{}` + strings.Repeat(`,{}`, rows-1) + `]}`} {
+		writers.Go(func() {
+			a, err := w.Do("http://"+s.Couch, http.MethodPost, path, body)
+			if err != nil || a.Code != http.StatusCreated || strings.Contains(a.Body, `"error"`) {
+				t.Errorf("POST %q is answered %d %.200s (%v)", path, a.Code, a.Body, err)
+			}
+		})
+	}
+	writers.Wait()
+	if stored, queued := w.Get("")["doc_count"], w.Waiting(w.Queue); stored != float64(rows+1) || queued != messages {
+		t.Errorf("the servers have %v documents and %d messages, want %d and %d", stored, queued, rows+1, messages)
+	}
+	checkPeak(t, s)
+	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+}
+
+// sendWhole sends a whole request before it reads, as Python's http.client does, and returns status and body of the answer.
+func sendWhole(s *harness.Sidecar, header string, body []byte) (string, error) {
+	conn, err := net.Dial("tcp", s.Couch)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	head := fmt.Sprintf("PUT /%s/doc HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\n%sContent-Length: %d\r\n\r\n", s.World.DB, s.World.Basic(), header, len(body))
+	if _, err := conn.Write(append([]byte(head), body...)); err != nil {
+		return "", err
+	}
+	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return "", err
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	return fmt.Sprintf("%d %s", res.StatusCode, text), err
+}
+
+func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
+	t.Parallel()
+	w := patientWorld(t)
+	s := w.Holding("plain", "target", "FENCERIDER_COUCH_MAX_BODY_BYTES=1MiB", "FENCERIDER_AMQP_MAX_CONNECTIONS=1")
+	for want, header := range map[string]string{
+		`^413 .*too_large.*COUCH_MAX_BODY_BYTES`: "",
+		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
+	} {
+		if got, err := sendWhole(s, header, bytes.Repeat([]byte(" "), 30*mib)); !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("the answer is %q (%v), want %s", got, err, want)
+		}
+	}
+	ch := confirming(t, s)
+	second, err := net.Dial("tcp", s.AMQP)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer second.Close()
+	_, _ = second.Write([]byte("AMQP\x00\x00\x09\x01"))
+	if said, err := io.ReadAll(second); err != nil || !bytes.Contains(said, []byte("limit of 1 connections")) {
+		t.Errorf("a connection too many hears %q (%v)", said, err)
+	}
+	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+	_, _ = publishLarge(s, ch, 17*mib)
+	if reason := harness.Next(t, "the connection is closed", closed); reason == nil || !strings.Contains(reason.Reason, "limit of 16777216 bytes") {
+		t.Errorf("a message that is too large ends the connection with %v", reason)
+	}
+}
+
+// TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome has a worker that stalls in the middle of a large body.
+func TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome(t *testing.T) {
+	t.Parallel()
+	w := patientWorld(t)
+	s := w.Holding("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=3s")
+	stalled, err := net.Dial("tcp", s.Couch)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stalled.Close()
+	// The body of a multipart request has its time anew with each byte.
+	fmt.Fprintf(stalled, "PUT /%s/stalled HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/related; boundary=b\r\nContent-Length: %d\r\n\r\n"+
+		"--b\r\nContent-Type: application/json\r\n\r\n%s", w.DB, 8*mib, strings.Repeat(" ", mib))
+	leasetest.Eventually(t, "the stalled write has its memory", func() bool { return !strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	ch := confirming(t, s)
+	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))
+	if _, err := ch.PublishWithDeferredConfirm("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 2*mib)}); err != nil {
+		t.Fatal(err)
+	}
+	leasetest.Eventually(t, "the publish is refused", func() bool {
+		_, _ = stalled.Write([]byte(" "))
+		return len(returns) > 0
+	})
+	if r := <-returns; !strings.Contains(r.ReplyText, "rate_limited: other writes fill the sidecar's memory budget") {
+		t.Errorf("the refusal is %q", r.ReplyText)
+	}
+	_ = stalled.Close()
+	leasetest.Eventually(t, "the memory is free", func() bool { return strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	if confirmed, err := publishLarge(s, ch, 2*mib); !confirmed || w.Waiting(w.Queue) != 1 {
+		t.Errorf("the second attempt must be the only message in the queue; it is confirmed: %v (%v)", confirmed, err)
+	}
+}
+
+func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
+	t.Parallel()
+	w := patientWorld(t)
+	s := w.Start("plain", "FENCERIDER_MODE=observe",
+		"FENCERIDER_COUCH_MAX_BODY_BYTES=1024", "FENCERIDER_AMQP_MAX_MESSAGE_BYTES=1024", "FENCERIDER_EFFECT_MAX_BYTES=1024")
+	s.Ready()
+	if got, err := sendWhole(s, "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib))); !strings.HasPrefix(got, "201") {
+		t.Errorf("a large document is answered %q (%v)", got, err)
+	}
+	if confirmed, err := publishLarge(s, confirming(t, s), mib); !confirmed {
+		t.Errorf("a large message is not confirmed: %v", err)
+	}
+}

@@ -1,0 +1,180 @@
+// Package budget bounds the bytes that one sidecar holds for all its workers: the bodies of writes and the jobs that wait.
+//
+// A write takes its bytes before it reads its body, and waits while the budget lacks them. Jobs come unasked, so they are
+// counted when they are there, and their owner asks for no more while [Budget.FullOfJobs] holds.
+//
+// No wait depends on a job, since only writes can finish jobs. Jobs count for at most their share, and a large write is
+// admitted as if it needed at most half of the budget. So every write is admitted when the writes before it have ended.
+package budget
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Small is the most bytes of a write that does not wait behind larger ones. An eighth of the budget is kept for such writes.
+const Small = 1 << 20
+
+// Budget is the memory of one process. It is safe for concurrent use. A nil budget has no limit.
+type Budget struct {
+	limit int64
+
+	mu           sync.Mutex
+	writes, jobs int64
+	// waiters are in the order of their arrival.
+	waiters []*waiter
+}
+
+// waiter is a write that waits for its bytes.
+type waiter struct {
+	account *Account
+	bytes   int64
+	// admitted is closed when the account has the bytes.
+	admitted chan struct{}
+}
+
+// New returns a budget of so many bytes.
+func New(limit int64) *Budget { return &Budget{limit: limit} }
+
+// Status is what a budget holds.
+type Status struct {
+	Limit   int64 `json:"budget_bytes"`
+	Writes  int64 `json:"write_bytes"`
+	Jobs    int64 `json:"job_bytes"`
+	Waiting int   `json:"waiting_writes"`
+}
+
+// Status returns what the budget holds at this moment.
+func (b *Budget) Status() Status {
+	if b == nil {
+		return Status{}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return Status{Limit: b.limit, Writes: b.writes, Jobs: b.jobs, Waiting: len(b.waiters)}
+}
+
+// jobShare is what jobs may hold.
+func (b *Budget) jobShare() int64 { return b.limit / 4 }
+
+// FullOfJobs reports whether jobs have used up their share.
+func (b *Budget) FullOfJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare() }
+
+// fits reports whether there is room for a write. The lock is held.
+func (b *Budget) fits(bytes int64) bool {
+	room := b.limit - b.writes - min(b.jobs, b.jobShare())
+	if bytes > Small {
+		room -= b.limit / 8
+	}
+	return min(bytes, b.limit/2) <= room
+}
+
+// admit gives waiters their bytes. A large write overtakes no other large one, so that none starves. The lock is held.
+func (b *Budget) admit() {
+	blocked := false
+	b.waiters = slices.DeleteFunc(b.waiters, func(w *waiter) bool {
+		large := w.bytes > Small
+		if large && blocked || !b.fits(w.bytes) {
+			blocked = blocked || large
+			return false
+		}
+		w.account.add(w.bytes)
+		close(w.admitted)
+		return true
+	})
+}
+
+// Account is the part of a budget that one request or one connection holds. It is safe for concurrent use. A nil
+// account counts nothing.
+type Account struct {
+	budget *Budget
+	// The budget's lock guards these fields.
+	writes, jobs int64
+	closed       bool
+}
+
+// Open returns an empty account. The caller closes it.
+func (b *Budget) Open() *Account {
+	if b == nil {
+		return nil
+	}
+	return &Account{budget: b}
+}
+
+// add changes the bytes of writes. The lock is held.
+func (a *Account) add(bytes int64) {
+	if !a.closed {
+		a.writes += bytes
+		a.budget.writes += bytes
+	}
+}
+
+// change changes the account under the lock, and admits the writes that fit afterwards.
+func (a *Account) change(f func()) {
+	if a == nil {
+		return
+	}
+	a.budget.mu.Lock()
+	defer a.budget.mu.Unlock()
+	f()
+	a.budget.admit()
+}
+
+// Take waits until the budget has room for a write, and adds its bytes. When ctx ends first, the error has the code
+// rate_limited.
+func (a *Account) Take(ctx context.Context, bytes int64) error {
+	if a == nil {
+		return nil
+	}
+	b, w := a.budget, &waiter{account: a, bytes: bytes, admitted: make(chan struct{})}
+	a.change(func() { b.waiters = append(b.waiters, w) })
+	select {
+	case <-w.admitted:
+		return nil
+	case <-ctx.Done():
+	}
+	var err error
+	a.change(func() {
+		if i := slices.Index(b.waiters, w); i >= 0 {
+			b.waiters = slices.Delete(b.waiters, i, i+1)
+			err = &leaseclient.Error{
+				Code: leaseclient.CodeRateLimited, Op: "wait for memory", RetryAfter: time.Second,
+				Detail: fmt.Sprintf("other writes fill the sidecar's memory budget of %d bytes", b.limit),
+			}
+		}
+	})
+	return err
+}
+
+// Add counts bytes of writes without waiting. A negative number gives bytes back.
+func (a *Account) Add(bytes int64) { a.change(func() { a.add(bytes) }) }
+
+// Writes returns the bytes of writes that the account holds.
+func (a *Account) Writes() (bytes int64) {
+	a.change(func() { bytes = a.writes })
+	return bytes
+}
+
+// SetJobs sets the bytes of the jobs that the account holds.
+func (a *Account) SetJobs(bytes int64) {
+	a.change(func() {
+		if !a.closed {
+			a.budget.jobs += bytes - a.jobs
+			a.jobs = bytes
+		}
+	})
+}
+
+// Close gives all bytes back. The account counts nothing afterwards.
+func (a *Account) Close() {
+	a.change(func() {
+		a.budget.writes -= a.writes
+		a.budget.jobs -= a.jobs
+		a.writes, a.jobs, a.closed = 0, 0, true
+	})
+}
