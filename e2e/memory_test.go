@@ -4,11 +4,13 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -24,7 +26,7 @@ import (
 const mib = 1 << 20
 
 // patient are settings with which large writes pass on a busy machine, too.
-var patient = []string{"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=55s", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info"}
+var patient = []string{"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=5m", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info"}
 
 // patientWorld is a world for the build without the race detector, which multiplies memory and time.
 func patientWorld(t *testing.T) *harness.World {
@@ -64,7 +66,8 @@ func publishLarge(s *harness.Sidecar, ch *amqp091.Channel, size int) (bool, erro
 	return err == nil && confirm.Wait(), err
 }
 
-func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
+// dialChannel returns a channel on a connection of its own.
+func dialChannel(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	t.Helper()
 	conn, err := amqp091.Dial(harness.Through(s.World.AMQP, s.AMQP))
 	if err != nil {
@@ -72,10 +75,17 @@ func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	}
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
-	if err == nil {
-		err = ch.Confirm(false)
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	return ch
+}
+
+// confirming is dialChannel in confirm mode.
+func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
+	t.Helper()
+	ch := dialChannel(t, s)
+	if err := ch.Confirm(false); err != nil {
 		t.Fatal(err)
 	}
 	return ch
@@ -98,9 +108,9 @@ func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
 	inline := fmt.Sprintf(`{"_id":"inline","_attachments":{"f":{"data":%q}}}`, base64.StdEncoding.EncodeToString(make([]byte, 20_000_000)))
 	for path, body := range map[string]string{"": inline, "/_bulk_docs": `{"docs":[{}` + strings.Repeat(`,{}`, rows-1) + `]}`} {
 		writers.Go(func() {
-			a, err := w.Do("http://"+s.Couch, http.MethodPost, path, body)
-			if err != nil || a.Code != http.StatusCreated || strings.Contains(a.Body, `"error"`) {
-				t.Errorf("POST %q is answered %d %.200s (%v)", path, a.Code, a.Body, err)
+			got, err := sendWhole(s, http.MethodPost, path, "", []byte(body))
+			if !strings.HasPrefix(got, "201") || strings.Contains(got, `"error"`) {
+				t.Errorf("POST %q is answered %.200s (%v)", path, got, err)
 			}
 		})
 	}
@@ -113,13 +123,14 @@ func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
 }
 
 // sendWhole sends a whole request before it reads, as Python's http.client does, and returns status and body of the answer.
-func sendWhole(s *harness.Sidecar, header string, body []byte) (string, error) {
+func sendWhole(s *harness.Sidecar, method, path, header string, body []byte) (string, error) {
 	conn, err := net.Dial("tcp", s.Couch)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	head := fmt.Sprintf("PUT /%s/doc HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\n%sContent-Length: %d\r\n\r\n", s.World.DB, s.World.Basic(), header, len(body))
+	head := fmt.Sprintf("%s /%s%s HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\nContent-Type: application/json\r\n%sContent-Length: %d\r\n\r\n",
+		method, s.World.DB, path, s.World.Basic(), header, len(body))
 	if _, err := conn.Write(append([]byte(head), body...)); err != nil {
 		return "", err
 	}
@@ -140,7 +151,7 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 		`^413 .*too_large.*COUCH_MAX_BODY_BYTES`: "",
 		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
 	} {
-		if got, err := sendWhole(s, header, bytes.Repeat([]byte(" "), 30*mib)); !regexp.MustCompile(want).MatchString(got) {
+		if got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*mib)); !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("the answer is %q (%v), want %s", got, err, want)
 		}
 	}
@@ -161,37 +172,38 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 	}
 }
 
-// TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome has a worker that stalls in the middle of a large body.
+// TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome fills half of a small budget with an open transaction.
 func TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome(t *testing.T) {
 	t.Parallel()
 	w := patientWorld(t)
-	s := w.Holding("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=3s")
-	stalled, err := net.Dial("tcp", s.Couch)
-	if err != nil {
+	s := w.Holding("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=2s")
+	holder := dialChannel(t, s)
+	if err := errors.Join(holder.Tx(), holder.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 8*mib)})); err != nil {
 		t.Fatal(err)
 	}
-	defer stalled.Close()
-	// The body of a multipart request has its time anew with each byte.
-	fmt.Fprintf(stalled, "PUT /%s/stalled HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/related; boundary=b\r\nContent-Length: %d\r\n\r\n"+
-		"--b\r\nContent-Type: application/json\r\n\r\n%s", w.DB, 8*mib, strings.Repeat(" ", mib))
-	leasetest.Eventually(t, "the stalled write has its memory", func() bool { return !strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	leasetest.Eventually(t, "the transaction has its memory", func() bool { return !strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	const refusal = "rate_limited: other writes fill the sidecar's memory budget"
 	ch := confirming(t, s)
 	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))
-	if _, err := ch.PublishWithDeferredConfirm("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 2*mib)}); err != nil {
+	if confirmed, err := publishLarge(s, ch, 4*mib); confirmed || err != nil {
+		t.Fatalf("a message without memory must be refused; it is confirmed: %v (%v)", confirmed, err)
+	}
+	if r := harness.Next(t, "the message comes back", returns); !strings.Contains(r.ReplyText, refusal) || w.Waiting(w.Queue) != 0 {
+		t.Errorf("the refusal is %q, and the queue must be empty", r.ReplyText)
+	}
+	ch = confirming(t, s)
+	document := fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", 6*mib))
+	leasetest.Eventually(t, "a document is refused", func() bool {
+		got, _ := sendWhole(s, http.MethodPut, "/doc", "", document)
+		return strings.HasPrefix(got, "429") && strings.Contains(got, refusal)
+	})
+	if err := holder.TxRollback(); err != nil {
 		t.Fatal(err)
 	}
-	leasetest.Eventually(t, "the publish is refused", func() bool {
-		_, _ = stalled.Write([]byte(" "))
-		return len(returns) > 0
+	leasetest.Eventually(t, "the message is confirmed", func() bool {
+		confirmed, _ := publishLarge(s, ch, 4*mib)
+		return confirmed
 	})
-	if r := <-returns; !strings.Contains(r.ReplyText, "rate_limited: other writes fill the sidecar's memory budget") {
-		t.Errorf("the refusal is %q", r.ReplyText)
-	}
-	_ = stalled.Close()
-	leasetest.Eventually(t, "the memory is free", func() bool { return strings.Contains(s.Shows(t), `"write_bytes":0,`) })
-	if confirmed, err := publishLarge(s, ch, 2*mib); !confirmed || w.Waiting(w.Queue) != 1 {
-		t.Errorf("the second attempt must be the only message in the queue; it is confirmed: %v (%v)", confirmed, err)
-	}
 }
 
 func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
@@ -200,10 +212,56 @@ func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
 	s := w.Start("plain", "FENCERIDER_MODE=observe",
 		"FENCERIDER_COUCH_MAX_BODY_BYTES=1024", "FENCERIDER_AMQP_MAX_MESSAGE_BYTES=1024", "FENCERIDER_EFFECT_MAX_BYTES=1024")
 	s.Ready()
-	if got, err := sendWhole(s, "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib))); !strings.HasPrefix(got, "201") {
+	if got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib))); !strings.HasPrefix(got, "201") {
 		t.Errorf("a large document is answered %q (%v)", got, err)
 	}
 	if confirmed, err := publishLarge(s, confirming(t, s), mib); !confirmed {
 		t.Errorf("a large message is not confirmed: %v", err)
 	}
+}
+
+// TestWaitingJobsStayWithinTheChartsMemory has a backlog for one target, of which the workers' prefetch asks for more than the
+// chart allows. Each job must reach a worker as it was sent.
+func TestWaitingJobsStayWithinTheChartsMemory(t *testing.T) {
+	w := patientWorld(t)
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, fmt.Sprintf(`version: 2
+defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}
+rabbit: {acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: on_delivery}]}`, w.Queue))
+	s := w.Start("plain", asInChart)
+	s.Ready()
+	const connections, prefetch = 8, 36
+	bodyOf := func(id string) []byte { return bytes.Repeat([]byte(id), mib/len(id)) }
+	jobs := make(chan amqp091.Delivery, connections*prefetch)
+	for range connections {
+		ch := dialChannel(t, s)
+		if err := ch.Qos(prefetch, 0, false); err != nil {
+			t.Fatal(err)
+		}
+		deliveries, err := ch.Consume(w.Queue, "", false, false, false, false, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() {
+			for d := range deliveries {
+				jobs <- d
+			}
+		}()
+	}
+	for n := range cap(jobs) {
+		id := fmt.Sprintf("job %d,", n)
+		job := amqp091.Publishing{MessageId: id, Headers: amqp091.Table{"target": "one"}, Body: bodyOf(id)}
+		if err := w.Channel.Publish("", w.Queue, false, false, job); err != nil {
+			t.Fatal(err)
+		}
+	}
+	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return strings.Count(s.Shows(t), `"queue":`) == cap(jobs) })
+	for range cap(jobs) {
+		job := harness.Next(t, "a worker gets a job", jobs)
+		if !bytes.Equal(job.Body, bodyOf(job.MessageId)) || job.Redelivered || job.Ack(false) != nil {
+			t.Fatalf("%s has %d bytes that differ, has come twice, or cannot be acknowledged", job.MessageId, len(job.Body))
+		}
+	}
+	checkPeak(t, s)
+	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.Shows(t), `"job_bytes":0,`) })
 }

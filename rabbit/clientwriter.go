@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -15,6 +16,8 @@ import (
 const (
 	// clientQueueSoft is the size from which on the broker reader waits for a slow worker.
 	clientQueueSoft = 8 << 20
+	// clientQueueCrowded takes the place of clientQueueSoft while jobs crowd the memory of the process.
+	clientQueueCrowded = 64 << 10
 	// clientQueueHard is the size at which a worker that does not read loses its connection. The
 	// sidecar adds its own frames past clientQueueSoft: if it waited for room, it could wait for the
 	// very worker that waits for the sidecar.
@@ -31,6 +34,9 @@ type clientWriter struct {
 	conn net.Conn
 	// onBytes is called with the number of bytes that were written.
 	onBytes func(in, out int)
+	// budget is the memory of the process. unwritten counts the bytes of the queue and of the present write.
+	budget    *budget.Budget
+	unwritten atomic.Int64
 
 	mu    sync.Mutex
 	cond  *sync.Cond
@@ -99,7 +105,12 @@ func (w *clientWriter) push(f wire.Frame) {
 func (w *clientWriter) crowded() bool {
 	// Held deliveries do not count; the prefetch bounds them. They wait for leases, and the worker that has such a
 	// lease may need an answer of the broker before it can release it.
-	return w.size+w.held > clientQueueHard || w.size > clientQueueSoft && !w.eager.Load()
+	return w.size+w.held > clientQueueHard || w.long() && !w.eager.Load()
+}
+
+// long reports whether the queue is above its soft bound; the lock is held.
+func (w *clientWriter) long() bool {
+	return w.size > clientQueueSoft || w.size > clientQueueCrowded && w.budget.CrowdedByJobs()
 }
 
 // awaitRoom has the broker reader wait for a slow worker.
@@ -115,7 +126,7 @@ func (w *clientWriter) awaitRoom() {
 func (w *clientWriter) room() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.size > clientQueueSoft && !w.loose && !w.closed && w.err == nil {
+	for w.long() && !w.loose && !w.closed && w.err == nil {
 		w.cond.Wait()
 	}
 }
@@ -135,7 +146,7 @@ func (w *clientWriter) setEager(eager bool) {
 	if was := w.eager.Swap(eager); eager && !was {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.size > clientQueueSoft {
+		if w.size > clientQueueCrowded {
 			w.cond.Broadcast()
 		}
 	}
@@ -190,6 +201,7 @@ func (w *clientWriter) place(channel uint16, frames []byte) {
 func (w *clientWriter) add(b []byte) {
 	w.queue = append(w.queue, b)
 	w.size += len(b)
+	w.unwritten.Add(int64(len(b)))
 	w.cond.Broadcast()
 }
 
@@ -208,6 +220,7 @@ func (w *clientWriter) write() {
 			return
 		}
 		wrote, err := q.WriteTo(w.conn)
+		w.unwritten.Add(-int64(n))
 		w.onBytes(0, int(wrote))
 		w.mu.Lock()
 		w.wrote = time.Now()

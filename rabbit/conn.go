@@ -71,7 +71,7 @@ func newConn(s *Server, client net.Conn) *conn {
 	c.cr = bufio.NewReaderSize(c.intake, 64<<10)
 	c.ctx, c.abort = context.WithCancelCause(context.Background())
 	c.reading, c.stopReading = context.WithCancel(c.ctx)
-	c.account = s.opts.Budget.Open()
+	c.account, c.toWorker.budget = s.opts.Budget.Open(), s.opts.Budget
 	return c
 }
 

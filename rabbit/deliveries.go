@@ -31,6 +31,7 @@ func (l *loop) rules() session.Rules {
 		Returns:       o.LendReturns,
 		Observe:       o.Observe != nil,
 		Observed:      l.tap.begins,
+		Memory:        jobMemory{o.Budget, l},
 	}
 }
 

@@ -37,6 +37,8 @@ func (c *conn) reserve(size int, mayWait bool) (int64, error) {
 			return bytes, nil
 		case c.reading.Err() != nil, !alarmed && c.opts.Observe == nil:
 			return 0, err
+		case !alarmed:
+			return c.reserve(size, false) // observe mode refuses nothing
 		}
 	}
 }
@@ -62,6 +64,11 @@ func (l *loop) weigh() {
 	if differs(writes, l.weighed.writes) {
 		l.account.Add(writes - l.weighed.writes)
 		l.weighed.writes = writes
+	}
+	jobs := int64(l.session.JobBytes()) + l.toWorker.unwritten.Load()
+	if differs(jobs, l.weighed.jobs) {
+		l.account.SetJobs(jobs)
+		l.weighed.jobs = jobs
 	}
 }
 

@@ -106,6 +106,9 @@ type Server struct {
 	needsStart atomic.Bool
 	// alarmSeen is when a connection has last been blocked by the broker, in nanoseconds of Unix time.
 	alarmSeen atomic.Int64
+	// shelved counts the bodies of jobs that are in files. shelfWarning logs the first one that cannot be stored.
+	shelved      atomic.Int64
+	shelfWarning sync.Once
 
 	mu       sync.Mutex
 	conns    map[*conn]struct{}

@@ -1,7 +1,8 @@
 // Package budget bounds the bytes that one sidecar holds for all its workers: the bodies of writes and the jobs that wait.
 //
 // A write takes its bytes before it reads its body, and waits while the budget lacks them. Jobs come unasked, so they are
-// counted when they are there, and their owner asks for no more while [Budget.FullOfJobs] holds.
+// counted when they are there. Their owner moves large ones to files while [Budget.CrowdedByJobs] holds, and asks for none
+// beyond the workers' prefetch while [Budget.FullOfJobs] holds.
 //
 // No wait depends on a job, since only writes can finish jobs. Jobs count for at most their share, and a large write is
 // admitted as if it needed at most half of the budget. So every write is admitted when the writes before it have ended.
@@ -61,6 +62,9 @@ func (b *Budget) Status() Status {
 
 // jobShare is what jobs may hold.
 func (b *Budget) jobShare() int64 { return b.limit / 4 }
+
+// CrowdedByJobs reports whether jobs have half of their share.
+func (b *Budget) CrowdedByJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare()/2 }
 
 // FullOfJobs reports whether jobs have used up their share.
 func (b *Budget) FullOfJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare() }

@@ -47,7 +47,7 @@ func TestJobsKeepNoWriteOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		jobs := b.Open()
-		if jobs.SetJobs(2 * limit); !b.FullOfJobs() {
+		if jobs.SetJobs(2 * limit); !b.FullOfJobs() || !b.CrowdedByJobs() {
 			t.Error("jobs of twice the budget leave room for more")
 		}
 		if taking(t, b, 2*limit).Writes() == 0 {

@@ -34,6 +34,8 @@ type Arrival struct {
 	// frames are as the broker has sent them, and size is their length together.
 	frames []wire.Frame
 	size   int
+	// shelved, when set, has the body, which frames and message then lack.
+	shelved Shelved
 	// left is how many bytes of the body are still to come. It is -1 while the content header is still
 	// to come.
 	left int64
@@ -257,7 +259,8 @@ func (s *Session) enqueue(ch *Channel, a *Arrival) {
 	a.delivered = a.since
 	a.describe()
 	s.heldBytes += a.size
-	if s.resolve(ch, a); a.early() {
+	s.resolve(ch, a)
+	if s.shelve(a); a.early() {
 		ch.held.postpone(a)
 		return
 	}

@@ -215,7 +215,11 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 
 // resolve asks the policy about a held delivery, and records its job.
 func (s *Session) resolve(ch *Channel, a *Arrival) {
-	d, err := s.rules.ResolveAck(a.message)
+	message, ok := a.whole()
+	if !ok {
+		return
+	}
+	d, err := s.rules.ResolveAck(message)
 	leased := s.rules.OnDelivery(a.from.PolicyName())
 	a.from.lookAhead = d.LookAhead
 	if a.Job != nil {
@@ -316,6 +320,11 @@ func (s *Session) give(ch *Channel, a *Arrival) {
 	}
 	ch.countInHand(a.Delivery, 1)
 	wire.SetRedelivered(a.frames[0], a.seenBefore())
+	if !s.unshelve(ch, a) {
+		// The connection ends. Until then the job counts as one in the worker's hand.
+		ch.unacked.add(a.tag, a.Delivery)
+		return
+	}
 	s.write(ch, a, a.Delivery)
 	s.keep(a)
 }

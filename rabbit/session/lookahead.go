@@ -70,6 +70,7 @@ func (s *Session) survey(ch *Channel) *survey {
 	h := &ch.held
 	v := &survey{held: map[*source]int{}, coming: map[*source]int{}}
 	v.more = len(h.later) <= MaxCountdowns && s.heldBytes <= MaxWaitingBytes && len(h.recovering) == 0 && h.paused.IsZero()
+	v.more = v.more && !s.full()
 	stopped := make(map[line]bool)
 	barred := 0
 	for _, a := range h.queue {

@@ -27,6 +27,7 @@ const creditPause = 100 * time.Millisecond
 // letGo ends a held delivery that the worker does not get. The caller takes it out of the queue.
 func (s *Session) letGo(ch *Channel, a *Arrival) span {
 	s.heldBytes -= a.size
+	s.dropShelved(a)
 	a.gone = true
 	a.dropMessage()
 	a.refund()

@@ -15,7 +15,8 @@ const MaxKeptBytes = 32 << 20
 // keep remembers the message of a job that the worker gets.
 func (s *Session) keep(a *Arrival) {
 	a.ran, a.message.Body = true, nil
-	if a.Job == nil || a.from.stream || s.keptBytes+a.size > MaxKeptBytes {
+	noRoom := s.keptBytes+a.size > MaxKeptBytes || a.size >= smallJob && s.crowded()
+	if a.Job == nil || a.from.stream || noRoom {
 		a.dropMessage()
 		return
 	}

@@ -43,6 +43,8 @@ type Rules struct {
 	Prefetch uint16
 	// Returns bounds how often a message may have come back to its queue and still be put back.
 	Returns int
+	// Memory, when set, bounds the jobs of all connections together.
+	Memory Memory
 	// Observe is set when nothing is refused and everything passes unchanged.
 	Observe bool
 	// Observed is called in observe mode with the first frame of each delivery.
@@ -68,6 +70,8 @@ type Session struct {
 	dropped []*Message
 	// heldBytes is the size of all held deliveries, and keptBytes that of the jobs in hand that can run again.
 	heldBytes, keptBytes int
+	// shelvedBytes is the part of heldBytes that is not in memory.
+	shelvedBytes int
 	// due are the channels that ToBroker looks at.
 	due []*Channel
 	// lost is set when the connection to the broker is gone. All messages are then given up together,

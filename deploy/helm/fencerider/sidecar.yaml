@@ -54,7 +54,7 @@ sidecar:
     allowPrivilegeEscalation: false
     readOnlyRootFilesystem: true
     capabilities: {drop: [ALL]}
-  # There is no CPU limit, since a throttled sidecar renews its leases late.
+  # There is no CPU limit, since a throttled sidecar renews its leases late. The sidecar keeps to the limit of memory.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi}
@@ -100,7 +100,7 @@ volumes:
   # With the state file, a restarted container takes up its leases again.
   - name: fencerider-state
     emptyDir: {medium: Memory, sizeLimit: 64Mi}
-  # Attachments of unknown length are stored here until they are complete.
+  # Attachments of unknown length are stored here until they are complete, and jobs that wait while memory is short.
   - name: fencerider-tmp
     emptyDir: {sizeLimit: 2Gi}
   - name: fencerider-files
