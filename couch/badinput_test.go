@@ -215,7 +215,7 @@ func TestBombsAreBounded(t *testing.T) {
 		t.Errorf("half a bomb: %d", r.code)
 	}
 	var docs strings.Builder
-	for range 1001 {
+	for range DefaultMaxBulkDocs + 1 {
 		docs.WriteString(`{},`)
 	}
 	if r := s.via("POST", "/_bulk_docs", `{"docs":[`+strings.TrimSuffix(docs.String(), ",")+`]}`); r.code != 413 {

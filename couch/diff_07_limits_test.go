@@ -15,6 +15,7 @@ func TestDiff07OwnLimits(t *testing.T) {
 		"2 documents":     s.via("POST", "/_bulk_docs", `{"docs":[{},{},{}]}`),
 		"4096 levels":     s.via("PUT", "/doc", `{"a":`+strings.Repeat("[", 4096)+strings.Repeat("]", 4096)+`}`),
 		"4096 characters": s.via("PUT", "/doc", `{"a":`+strings.Repeat("1", 4097)+`}`),
+		"of 4096 levels":  s.via("POST", "/_bulk_docs", `{"docs":[{},`+strings.Repeat("[", 4096)+strings.Repeat("]", 4096)+`]}`),
 		"256 parameters":  s.via("GET", "/doc?"+strings.Repeat("a=1&", 257), ""),
 	} {
 		if r.code != 413 || r.header.Get("Fencerider-Code") != "too_large" || !strings.Contains(r.body, limit) {

@@ -89,14 +89,13 @@ func TestBodiesThatAreNoDocuments(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for name, body := range map[string]string{
-		"ten thousand levels": `{"a":` + strings.Repeat("[", 10_000) + strings.Repeat("]", 10_000) + `}`,
-		"invalid UTF-8":       "{\"a\":\"\xff\"}",
-		"lone surrogate":      `{"a":"\ud800"}`,
-		"byte order mark":     "\ufeff{}",
-		"not a number":        `{"a":1e400}`,
-		"garbage behind":      `{} {}`,
-		"a string":            `"x"`,
-		"nothing":             ` `,
+		"invalid UTF-8":   "{\"a\":\"\xff\"}",
+		"lone surrogate":  `{"a":"\ud800"}`,
+		"byte order mark": "\ufeff{}",
+		"not a number":    `{"a":1e400}`,
+		"garbage behind":  `{} {}`,
+		"a string":        `"x"`,
+		"nothing":         ` `,
 	} {
 		if r := s.via("PUT", "/doc", body); r.code != 400 || r.member("error") != "bad_request" {
 			t.Errorf("%s: %d %s", name, r.code, r.body)

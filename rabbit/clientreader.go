@@ -68,6 +68,7 @@ func (c *conn) readClient() {
 			continue
 		}
 		if pe := protocolOf(err); pe != nil {
+			c.violated.Store(true)
 			c.post(func(l *loop) { l.onViolation(pe) })
 		}
 		return

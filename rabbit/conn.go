@@ -22,6 +22,8 @@ const (
 	handshakeTime = 10 * time.Second
 	// linger is how long a worker has to read the last frames before its socket is closed.
 	linger = 2 * time.Second
+	// largestMessage is the most that RabbitMQ can be set to take.
+	largestMessage = 512 << 20
 )
 
 // conn is one worker's connection and its own connection to the broker: the sockets and the
@@ -52,6 +54,8 @@ type conn struct {
 	// reading ends when the reader of the worker must wait for nothing more.
 	reading     context.Context
 	stopReading context.CancelFunc
+	// violated is set when the reader has ended at a frame that breaks the protocol or a limit.
+	violated atomic.Bool
 	// stopping is set when the server ends the connection. done is closed when it has ended.
 	stopping atomic.Bool
 	done     chan struct{}
@@ -152,20 +156,20 @@ func (c *conn) farewell() {
 // the worker still sends: a close with unread bytes resets the connection, and the worker would
 // lose those frames.
 func (c *conn) lastWords() {
-	if c.stopping.Load() {
-		lastWords(c.client, linger)
+	if c.violated.Load() && !c.stopping.Load() {
+		lastWords(c.client, largestMessage, handshakeTime) // the rest of a message that is too large may take long
 	} else {
-		lastWords(c.client, handshakeTime) // a message that was too large may take long to arrive
+		lastWords(c.client, clientQueueHard, linger)
 	}
 }
 
-// lastWords reads until a worker is silent for the time linger, and at most for a limit.
-func lastWords(client net.Conn, limit time.Duration) {
+// lastWords reads until a worker is silent for the time linger, and at most so many bytes for so long.
+func lastWords(client net.Conn, bytes int, limit time.Duration) {
 	if t, ok := client.(*net.TCPConn); ok {
 		_ = t.CloseWrite()
 	}
 	const step = 1 << 20
-	for end := time.Now().Add(limit); time.Now().Before(end); {
+	for end := time.Now().Add(limit); bytes > 0 && time.Now().Before(end); bytes -= step {
 		_ = client.SetReadDeadline(time.Now().Add(min(linger, time.Until(end))))
 		if _, err := io.CopyN(io.Discard, client, step); err != nil {
 			return

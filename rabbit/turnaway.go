@@ -31,5 +31,5 @@ func (s *Server) turnAway(client net.Conn) {
 	text := fmt.Sprintf("CONNECTION_FORCED - %s: the sidecar has its limit of %d connections (FENCERIDER_AMQP_MAX_CONNECTIONS)",
 		leaseclient.CodeRateLimited, s.opts.MaxConnections)
 	_, _ = client.Write(wire.Close{Code: amqp091.ConnectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
-	lastWords(client, linger)
+	lastWords(client, clientQueueHard, linger)
 }

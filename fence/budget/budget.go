@@ -130,7 +130,7 @@ func (a *Account) change(f func()) {
 }
 
 // Take waits until the budget has room for a write, and adds its bytes. When ctx ends first, the error has the code
-// rate_limited.
+// lease_rate_limited.
 func (a *Account) Take(ctx context.Context, bytes int64) error {
 	if a == nil {
 		return nil

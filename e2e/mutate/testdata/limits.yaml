@@ -1,0 +1,36 @@
+- rule: a large write overtakes no other large one
+  file: fence/budget/budget.go
+  from: 'blocked = blocked || large'
+  to: 'blocked = false'
+  package: fence/budget
+  test: TestLargeWritesWaitInOrderAndSmallOnesPass
+- rule: jobs keep no write out
+  file: fence/budget/budget.go
+  from: 'min(b.jobs, b.jobShare())'
+  to: 'b.jobs'
+  package: fence/budget
+  test: TestJobsKeepNoWriteOut
+- rule: a message whose body found no memory is refused
+  file: rabbit/decide.go
+  from: 'b.admissions[i].err = cmd.dropped'
+  to: '_ = cmd.dropped'
+  package: e2e
+  test: TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome
+- rule: jobs that crowd the memory move to files
+  file: rabbit/session/shelf.go
+  from: 'a.size < smallJob || !s.crowded()'
+  to: 'true'
+  package: e2e
+  test: TestWaitingJobsStayWithinTheChartsMemory
+- rule: a sidecar with a token believes no probe without it
+  file: proxy/probes.go
+  from: 'probes.Token == "" && probes.Unproved'
+  to: 'probes.Unproved'
+  package: proxy
+  test: TestOnlyTheKubeletsProbesAreBelieved
+- rule: the control socket reaches only the tenants of the policy
+  file: proxy/api/principal.go
+  from: 'p.Grant.Covers(id) && p.admits(id.TenantID)'
+  to: 'p.Grant.Covers(id)'
+  package: e2e
+  test: TestWorkerReachesNothingOfAnotherTenant
