@@ -101,6 +101,8 @@ type Job interface {
 	Again() bool
 	// GoesBack notes that the message returns to its queue. The job keeps its place for the next receiver.
 	GoesBack()
+	// Resign notes that the worker has cancelled the job's consumer, and closes the channel itself. Abandon follows.
+	Resign()
 	// Done notes that the worker has acknowledged or rejected the message, also after the lease was
 	// lost. Of Done and Abandon the first call counts.
 	Done()

@@ -192,3 +192,16 @@ rabbit:
 	}
 	s.nothingLeft(conn)
 }
+
+// TestHandoverInOrderIdlesNobody has two consumers behind a sidecar whose worker nobody restarts.
+func TestHandoverInOrderIdlesNobody(t *testing.T) {
+	t.Parallel()
+	s, _ := newJobSetup(t, "", nil)
+	s.jobs("x", "x")
+	ch, msgs := s.consumer(1, false)
+	gets(t, msgs, "0")
+	must(t, ch.Cancel("c", false))
+	must(t, ch.Close())
+	_, msgs = s.consumer(1, false)
+	does(t, msgs, 0, 1)
+}

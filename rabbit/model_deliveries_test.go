@@ -88,6 +88,7 @@ func (j *job) Abandon()             { j.over++ }
 func (j *job) Lapsed() bool         { return false }
 func (j *job) Disturbed() bool      { return j.disturbed }
 func (j *job) Disturb()             { j.disturbed = true }
+func (j *job) Resign()              {}
 func (j *job) GoesBack()            {}
 
 func (j *job) Place() (time.Time, bool) { return j.request.Since, false }

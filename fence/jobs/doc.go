@@ -43,7 +43,8 @@
 //
 //   - While nobody else has had the target, the worker may do the job again. The two runs then share
 //     the new lease. The store proves it: each grant names the lease before it, and that must be this
-//     sidecar's. Later jobs wait, unless the worker has never answered and nobody can restart it.
+//     sidecar's. Later jobs wait, unless nobody can restart the worker, and it has either never answered
+//     or has cancelled its consumer and closed the channel itself.
 //   - When a lost job is in the way and somebody can restart the worker, no job is handed out. The
 //     restart is due when the last job in hand has ended.
 //   - Where the lease in hand is only the policy's last alternative, a worker that nobody can restart

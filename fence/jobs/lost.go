@@ -35,6 +35,8 @@ type loss struct {
 	// abandoned is set when the channel has ended. overdue is set when the channel is open, and the
 	// worker has not acknowledged within the longest time of a job.
 	abandoned, overdue bool
+	// resigned is set when the worker has given the job up in order.
+	resigned bool
 	// lastLease ends the row of this sidecar's leases that began with the job's. overtaken is set when
 	// somebody else may have had the target since. nextAsk is the boot time from which the store is asked.
 	lastLease string
@@ -80,9 +82,16 @@ func (j *job) mayRepeat() bool {
 
 // tolerated reports whether the writes of a lost job may use the worker's later leases.
 func (j *job) tolerated() bool {
-	// Nothing else would end the wait for a job that the worker never answers.
-	neverAnswered := j.repeat == repeated && j.overdue && !j.t.supervised
-	return !j.overtaken && (j.repeat == repeating || neverAnswered)
+	// Nothing else would end the wait for a job that the worker never answers, and a handover in order is no failure.
+	unlikelyToRun := j.overdue || j.resigned
+	return !j.overtaken && (j.repeat == repeating || j.repeat == repeated && unlikelyToRun && !j.t.supervised)
+}
+
+// Resign implements [fence.Job].
+func (j *job) Resign() {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	j.resigned = true
 }
 
 // reachedBy reports whether a write of the lost job l could use the lease of j.

@@ -168,6 +168,11 @@ func (s *Session) WorkerCloses(id uint16) bool {
 		return true
 	}
 	s.dropTransaction(ch)
+	for _, d := range ch.unacked.spans {
+		if d.Job != nil && d.from != nil && d.from.resigned {
+			d.Job.Resign()
+		}
+	}
 	s.recovers(ch)
 	if ch.life != Open {
 		return false

@@ -58,6 +58,8 @@ type source struct {
 	// cancelled is set when the worker gets no more held deliveries, and over when the broker has ended
 	// the consumer.
 	cancelled, over bool
+	// resigned is set when the worker itself has cancelled the consumer.
+	resigned bool
 	// stream is set when the deliveries look like those of a stream, and noStream when one did not.
 	stream, noStream bool
 
@@ -192,7 +194,9 @@ func (c *consumers) Cancels(tag string, noWait bool) bool {
 	if from == nil {
 		return false
 	}
-	if from.cancelled = true; !noWait {
+	from.resigned = from.resigned || !from.cancelled
+	from.cancelled = true
+	if !noWait {
 		return false
 	}
 	if c.cancelling == nil {

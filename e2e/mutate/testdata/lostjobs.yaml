@@ -60,8 +60,8 @@
   test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
 - rule: an old run writes under no lease after that of the second run
   file: fence/jobs/lost.go
-  from: "j.repeat == repeated && j.overdue && "
-  to: "j.repeat == repeated && "
+  from: "j.overdue || j.resigned"
+  to: "true"
   package: fence/jobs
   test: TestLostJobIsRepeatedWhileNobodyElseHadTheTarget
 - rule: a lost job bars other targets once a write names none
