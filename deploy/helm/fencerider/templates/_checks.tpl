@@ -1,6 +1,7 @@
 {{/*
-Fails for settings with which no sidecar starts. The argument is a dict of "chart", the context of this chart, and
-"settings". The job of the installation checks what a template cannot: times, contradictions, and the text of files.
+Fails for settings with which no sidecar starts. The argument is a dict of "chart", the context of this chart,
+"settings", and "shared" for the settings of all sidecars: a single workload may mount files of its own.
+The job of the installation checks what a template cannot: times, contradictions, and the text of files.
 */}}
 {{- define "fencerider.check" -}}
 {{- $known := .chart.Files.Get "settings.yaml" | fromYaml }}
@@ -16,7 +17,7 @@ Fails for settings with which no sidecar starts. The argument is a dict of "char
     {{- fail (printf "%s must be %s" $name $rule.want) }}
   {{- else if and $rule.max (regexMatch "^-?[0-9]+$" $value) (or (lt (float64 $value) (float64 $rule.min)) (gt (float64 $value) (float64 $rule.max))) }}
     {{- fail (printf "%s must be from %s to %s" $name $rule.min $rule.max) }}
-  {{- else if and (hasSuffix "_FILE" $name) (eq (dir $value) "/etc/fencerider") (not (hasKey $files (base $value))) }}
+  {{- else if and $.shared (hasSuffix "_FILE" $name) (eq (dir $value) "/etc/fencerider") (not (hasKey $files (base $value))) }}
     {{- fail (printf "%s names %s, which is neither the chart's policy nor among its files" $name $value) }}
   {{- end }}
 {{- end }}

@@ -29,7 +29,7 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- range (.Files.Get "sidecar.yaml" | fromYaml).sidecar.env }}
   {{- if hasKey $all .name }}{{ fail (printf "config.%s cannot be set: the sidecar's container sets it" .name) }}{{ end }}
 {{- end }}
-{{- include "fencerider.check" (dict "chart" . "settings" $all) }}
+{{- include "fencerider.check" (dict "chart" . "settings" $all "shared" true) }}
 {{- toYaml $all }}
 {{- end }}
 
