@@ -137,7 +137,8 @@ func chooseFenced(l Leases, id leaseclient.Identity, named string) (leaseclient.
 			return ref, nil
 		}
 		of := func(of leaseclient.Identity, _ string) bool { return of == id }
-		return leaseclient.Ref{}, noLease(l, of, "this sidecar holds no lease of the identity that this write needs")
+		const why = "this sidecar holds no lease of this write's target: the worker has no job of that target from it, and has not acquired one"
+		return leaseclient.Ref{}, noLease(l, of, why)
 	}
 	ref, ok := l.Named(named)
 	if !ok {

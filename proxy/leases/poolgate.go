@@ -28,7 +28,7 @@ func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []le
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin", Detail: overrun(ref), Err: err}
 	}
 	if !g.m.inUse(ref.LeaseID) {
-		return as, err
+		return nil, g.m.explainLost(ref, err)
 	}
 	return nil, &leaseclient.Error{
 		Code: leaseclient.CodeConflict, Op: "begin", RetryAfter: time.Second, Detail: "the lease that was acquired for this write has ended; nothing was written", Err: err,

@@ -1,0 +1,40 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestRefusalSaysWhyTheLeaseIsNotHeld(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	w.QueueJobs("acknowledged", "revoked")
+	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=60s")
+	s.Ready()
+	jobs, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := harness.Next(t, "the first job", jobs).Ack(false); err != nil {
+		t.Fatal(err)
+	}
+	harness.Next(t, "the second job", jobs)
+	w.Released("acknowledged")
+	w.Take(harness.Target(t, "revoked"), leaseclient.StateRevoked)
+	for target, cause := range map[string]string{
+		"acknowledged": "has acknowledged or rejected it before this write",
+		"revoked":      "an operator has revoked the lease",
+		"never":        "has no job of that target",
+	} {
+		leasetest.Eventually(t, "the refusal for the target "+target+" says: "+cause, func() bool {
+			a, err := s.Put(target, `{"target":"`+target+`"}`)
+			reason, _ := a.JSON()["reason"].(string)
+			return err == nil && strings.HasPrefix(reason, "lease_lost: ") && strings.Contains(reason, cause)
+		})
+	}
+}

@@ -1,0 +1,49 @@
+package leases
+
+import "github.com/starintel/fencerider/leaseclient"
+
+// causes say in a worker's terms why its lease is not held.
+var causes = map[leaseclient.LossReason]string{
+	leaseclient.LossExpired:            "the lease has expired before it was renewed, as after a pause of the sidecar",
+	leaseclient.LossRenewalRejected:    "the lease store has refused to renew the lease, since it had ended there",
+	leaseclient.LossBackendUnavailable: "the lease has run out while the lease store was unreachable",
+	leaseclient.LossReleased:           "the lease was released before this write",
+	leaseclient.LossForceReleased:      "an operator has released the lease by force",
+	leaseclient.LossRevoked:            "an operator has revoked the lease",
+	leaseclient.LossMaxLifetime:        "the lease has reached its maximum lifetime",
+	leaseclient.LossWorkerGone:         "the lease was released when the worker's connection to the event socket closed",
+	leaseclient.LossWorkerSilent:       "the lease was released when the worker missed its heartbeat",
+	leaseclient.LossShuttingDown:       "the lease was released because the sidecar shuts down",
+}
+
+const (
+	// causeJobOver is the cause of a job's lease that was released.
+	causeJobOver = "the job of this target is over: the worker has acknowledged or rejected it before this write, or its channel has closed"
+	// causeUnheard is the cause when the store knows of the end before the keeper does.
+	causeUnheard = "the lease has just ended at the lease store: it has expired, or an operator has taken it away"
+)
+
+// explainLost adds to the store's refusal why a lease is not held.
+func (m *Manager) explainLost(ref leaseclient.Ref, refusal error) error {
+	if leaseclient.AsError(refusal).Detail != "" {
+		return refusal
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[ref.LeaseID]
+	if l == nil || l.keeper == nil {
+		return refusal
+	}
+	reason := l.keeper.Loss().Reason
+	if reason == "" && l.step >= leaving {
+		reason = leaseclient.LossReleased
+	}
+	cause := causes[reason]
+	switch {
+	case reason == "":
+		cause = causeUnheard
+	case reason == leaseclient.LossReleased && l.use != nil && l.use.forJob:
+		cause = causeJobOver
+	}
+	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin", Detail: cause, Err: refusal}
+}
