@@ -41,7 +41,7 @@ configure=$presence${CONFIGURE:+|$CONFIGURE}
 declared=
 if [ "${CELERY:-false}" = true ]; then
   declared="|$exchanges|$queues"'|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)'
-  exchanges+='|amq\.default'
+  exchanges+='|amq\.default|celery_delayed_[0-9]+'
 elif [ "${DECLARE:-false}" = true ]; then
   declared="|$exchanges|$queues"
 fi

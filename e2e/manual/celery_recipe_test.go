@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"errors"
 	"net/http"
 	"net/url"
 	"os"
@@ -8,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -35,6 +38,7 @@ func TestCeleryRecipe(t *testing.T) {
 
 	limited, producer := *w.AMQP, harness.AMQPFile(t, "celery_recipe.py")
 	limited.User = url.UserPassword(w.Queue, "secret")
+	declaresDelays(t, limited)
 	env := []string{"PYTHONPATH=" + harness.ExampleFile(t, "queue") + ":" + filepath.Dir(producer) + ":" + os.Getenv("PYTHONPATH"), "PYTHONDONTWRITEBYTECODE=1", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue}
 	const page = "https://example.com/a b?c=1"
 	node := "celery@" + w.Queue
@@ -46,4 +50,26 @@ func TestCeleryRecipe(t *testing.T) {
 		a, err := w.Do(w.Bare(), http.MethodGet, "/"+url.PathEscape(page), "")
 		return err == nil && a.JSON()["count"] == 6.0 && harness.StampToken(a) > 0
 	})
+}
+
+// declaresDelays does what Celery does from version 5.5 on for the countdowns of a quorum queue. Debian's Celery is older.
+func declaresDelays(t *testing.T, broker url.URL) {
+	t.Helper()
+	conn, err := amqp091.Dial(broker.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	ch, err := conn.Channel()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const level, delivery = "celery_delayed_0", "celery_delayed_delivery"
+	_, err = ch.QueueDeclare(level, false, false, true, false, amqp091.Table{"x-dead-letter-exchange": delivery})
+	err = errors.Join(err,
+		ch.ExchangeDeclare(level, "topic", true, false, false, false, nil), ch.ExchangeDeclare(delivery, "topic", true, false, false, false, nil),
+		ch.QueueBind(level, "#", level, false, nil), ch.ExchangeBind(delivery, "#", level, false, nil))
+	if err != nil {
+		t.Errorf("Celery's user cannot declare the queues of delayed delivery: %v", err)
+	}
 }
