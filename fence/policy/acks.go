@@ -25,6 +25,7 @@ type ackRule struct {
 	unidentified       Unidentified
 	lostJob            LostJob
 	lookAhead          int
+	withJob            bool
 	// messageLease is nil where messages come without a lease.
 	messageLease *messageLeaseTemplate
 }
@@ -80,6 +81,11 @@ func (p *Policy) LostJobsMayRun() bool {
 	return p != nil && slices.ContainsFunc(p.rabbit.acks, func(r ackRule) bool { return r.onDelivery && r.lostJob == MayRun })
 }
 
+// AnyWithJob reports whether a rule has "retry_and_reply: with_job".
+func (p *Policy) AnyWithJob() bool {
+	return p != nil && slices.ContainsFunc(p.rabbit.acks, func(r ackRule) bool { return r.withJob })
+}
+
 // AcksFenced reports whether acknowledgements of a queue need a lease.
 func (p *Policy) AcksFenced(queue string) bool { return p.ackRuleOf(queue).identity != nil }
 
@@ -114,6 +120,7 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	return Decision{
 		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
 		MessageLease: r.messageLease.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob, LookAhead: r.lookAhead,
+		WithJob: r.withJob,
 	}, nil
 }
 
@@ -130,7 +137,8 @@ func (d Delivery) lookup() lookup {
 
 // ackRule reads one rule about acknowledgements.
 func (p *parser) ackRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job", "adopt", "look_ahead")
+	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job",
+		"retry_and_reply", "adopt", "look_ahead")
 	if m == nil {
 		return
 	}
@@ -175,6 +183,7 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 	case "names_lease":
 		r.lostJob = NamesLease
 	}
+	r.withJob = p.deliveryChoice(m, at, "retry_and_reply", r.onDelivery, false, "by_rules", "with_job") == "with_job"
 	if !ok {
 		return
 	}

@@ -64,6 +64,7 @@ func (c component) render(get lookup) (string, *ResolveError) {
 		return "", nil
 	}
 	all := missing[0]
+	all.missing = true
 	for _, e := range missing[1:] {
 		all.Problem += "; " + e.cause()
 	}

@@ -327,7 +327,7 @@ func (p *parser) glob(n *yaml.Node, at string, matches func(Glob) error) (Glob, 
 
 // couchRule reads one rule about documents.
 func (p *parser) couchRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "database", "documents", "identity", "lease", "fence", "locks", "unstamped", "acquire")
+	m := p.object(n, at, "database", "documents", "identity", "lease", "fence", "locks", "unstamped", "acquire", "unidentified")
 	if m == nil {
 		return
 	}
@@ -346,6 +346,7 @@ func (p *parser) couchRule(n *yaml.Node, at string) {
 		ok = ok && fine
 	}
 	r.need = p.need(n, m, at, couchSide)
+	r.orPass = p.passesUnidentified(m, at, r.need)
 	r.onWrite = p.acquire(m, at, r.identity, "on_write")
 	if v := m["locks"]; v != nil {
 		switch s, _ := p.word(v, at+".locks"); s {
@@ -432,7 +433,7 @@ func (p *parser) rabbit(n *yaml.Node) {
 
 // rabbitRule reads one rule about messages.
 func (p *parser) rabbitRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "exchange", "routing_key", "identity", "lease", "fence", "acquire", "stamp")
+	m := p.object(n, at, "exchange", "routing_key", "identity", "lease", "fence", "acquire", "stamp", "unidentified")
 	if m == nil {
 		return
 	}
@@ -455,6 +456,7 @@ func (p *parser) rabbitRule(n *yaml.Node, at string) {
 		}
 	}
 	r.need = p.need(n, m, at, rabbitSide)
+	r.orPass = p.passesUnidentified(m, at, r.need)
 	r.onWrite = p.acquire(m, at, r.identity, "on_write")
 	if v := m["stamp"]; v != nil {
 		switch s, _ := p.word(v, at+".stamp"); {

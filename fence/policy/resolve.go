@@ -53,6 +53,10 @@ type Decision struct {
 	OnWrite bool
 	// ShortStamp: the message carries only its fencing token, lease id and commit id.
 	ShortStamp bool
+	// OrPass: a message with the verdict [InHand] needs no lease while its worker has no job.
+	OrPass bool
+	// WithJob: the job's copy and its reply pass for a run that counts, and are withheld from any other run.
+	WithJob bool
 	// Requeue: a message whose lease somebody else holds goes back to its queue after a
 	// while; otherwise it is held back until the lease is free.
 	Requeue bool
@@ -83,6 +87,8 @@ type DocumentWrite struct {
 	// caller hands in the document that is deleted, because a tombstone has
 	// nothing to read. It is not kept.
 	Doc []byte
+	// Creates is set for a write without a revision, which can replace no living document.
+	Creates bool
 	// Header looks up a header of the request; nil means there are none.
 	Header func(name string) Value
 }
@@ -112,6 +118,8 @@ type ResolveError struct {
 	Source string
 	// Problem is what is wrong, in words for the worker.
 	Problem string
+	// missing is set when the write lacks a value for each alternative.
+	missing bool
 }
 
 // Error returns one line with all four parts.
@@ -147,6 +155,9 @@ func (p *Policy) ResolveDocument(w DocumentWrite) (Decision, error) {
 			return Decision{Verdict: InHand, Rule: r.at, Shared: r.shared, StampedOnly: r.stampedOnly}, nil
 		}
 		d, err := p.decide(r.at, r.identity, w.lookup())
+		if r.orPass && w.Creates && namesNothing(err) {
+			return passUnidentified(r.at), nil
+		}
 		if err == nil {
 			d.Shared, d.StampedOnly, d.FromBody, d.OnWrite = r.shared, r.stampedOnly, r.identity.fromBody(), r.onWrite && d.Verdict == Fenced
 		}
@@ -216,10 +227,14 @@ func (p *Policy) resolveKey(m Publish, key string, body *payload) (Decision, err
 			return Decision{Verdict: Off, Rule: r.at}, nil
 		}
 		if r.inHand {
-			return Decision{Verdict: InHand, Rule: r.at, ShortStamp: r.shortStamp}, nil
+			return Decision{Verdict: InHand, Rule: r.at, ShortStamp: r.shortStamp, OrPass: r.orPass}, nil
 		}
 		d, err := p.decide(r.at, r.identity, m.lookup(key, body))
+		if r.orPass && namesNothing(err) {
+			return passUnidentified(r.at), nil
+		}
 		if err == nil {
+			d.OrPass = r.orPass && d.Verdict == InHand
 			d.ShortStamp, d.FromBody, d.OnWrite = r.shortStamp, r.identity.fromBody(), r.onWrite && d.Verdict == Fenced
 		}
 		return d, err

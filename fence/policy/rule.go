@@ -99,6 +99,8 @@ type rabbitRule struct {
 type need struct {
 	identity *identityTemplate
 	inHand   bool
+	// orPass lets a write pass for which no identity is found.
+	orPass bool
 }
 
 // off reports whether no lease is needed.
@@ -256,6 +258,8 @@ func (p *Policy) Unprotected() []string {
 	for _, r := range p.couch.rules {
 		if r.off() {
 			list = append(list, fmt.Sprintf("%s: database %q documents %q: off", r.at, r.database, r.documents))
+		} else if r.orPass {
+			list = append(list, fmt.Sprintf("%s: database %q: new documents that name no target pass", r.at, r.database))
 		}
 	}
 	if p.couch.unmatched == unmatchedPass {
@@ -269,6 +273,8 @@ func (p *Policy) Unprotected() []string {
 	for _, r := range p.rabbit.rules {
 		if r.off() {
 			list = append(list, fmt.Sprintf("%s: exchange %q routing key %q: off", r.at, r.exchange, r.routingKey))
+		} else if r.orPass {
+			list = append(list, fmt.Sprintf("%s: exchange %q routing key %q: messages without a target pass", r.at, r.exchange, r.routingKey))
 		}
 	}
 	if p.rabbit.unmatched == unmatchedPass {

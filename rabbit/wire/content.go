@@ -56,6 +56,8 @@ const (
 	flagContentEncoding = 1 << 14
 	flagHeaders         = 1 << 13
 	flagPriority        = 1 << 11
+	flagCorrelationID   = 1 << 10
+	flagReplyTo         = 1 << 9
 	flagExpiration      = 1 << 8
 	flagMessageID       = 1 << 7
 	flagUserID          = 1 << 4
@@ -70,8 +72,8 @@ type Properties struct {
 	headers0, headers1 int
 	// id0 and id1 enclose the message id in the same way.
 	id0, id1 int
-	// priority, expiration and userID are where these begin; zero where there are none.
-	priority, expiration, userID int
+	// These are where the properties of their names begin; zero where there are none.
+	priority, correlationID, replyTo, expiration, userID int
 }
 
 // ParseProperties finds the parts of a property list and checks that it is whole:
@@ -115,6 +117,14 @@ func ParseProperties(raw []byte) (*Properties, error) {
 			}
 		case flagMessageID:
 			p.id0, p.id1 = start, at()
+		case flagCorrelationID:
+			if set {
+				p.correlationID = start
+			}
+		case flagReplyTo:
+			if set {
+				p.replyTo = start
+			}
 		case flagExpiration:
 			if set {
 				p.expiration = start
@@ -149,6 +159,12 @@ func (p *Properties) Priority() uint8 {
 	}
 	return p.raw[p.priority]
 }
+
+// CorrelationID returns the id that connects a reply with its request.
+func (p *Properties) CorrelationID() (string, bool) { return p.short(p.correlationID) }
+
+// ReplyTo returns where the sender wants the reply.
+func (p *Properties) ReplyTo() (string, bool) { return p.short(p.replyTo) }
 
 // Expiration returns for how many milliseconds the message may wait, as it was written.
 func (p *Properties) Expiration() (string, bool) { return p.short(p.expiration) }
