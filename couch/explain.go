@@ -60,7 +60,9 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 	add := func(id string, doc []byte) {
 		// Where the identity cannot be built, the decision is a refusal with its reason. The error
 		// adds nothing to it.
-		d, _ := p.ResolveDocument(policy.DocumentWrite{Database: c.Database, ID: id, Doc: doc, Header: headerSource(header)})
+		d, _ := p.ResolveDocument(policy.DocumentWrite{
+			Database: c.Database, ID: id, Doc: doc, Creates: creates(c, t, header, doc), Header: headerSource(header),
+		})
 		switch d.Verdict {
 		case policy.Fenced, policy.SingleLease, policy.InHand:
 			// A tombstone can always carry the stamp, whatever document it deletes.
@@ -93,4 +95,16 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 		add(id, v.Bytes())
 	}
 	return out, nil
+}
+
+// creates reports whether a request sends a whole document without a revision.
+func creates(c request.Class, t request.Target, header http.Header, doc []byte) bool {
+	o, err := jsonedit.ParseObject(doc, jsonedit.Limits{MaxBytes: len(doc)})
+	if err != nil || c.Kind != request.Put && c.Kind != request.Create && c.Kind != request.Bulk {
+		return false
+	}
+	_, inBody := o.Member("_rev")
+	_, deleted := o.Member("_deleted")
+	_, inQuery := t.First("rev")
+	return !inBody && !deleted && !inQuery && header.Get("If-Match") == ""
 }

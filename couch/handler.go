@@ -61,6 +61,8 @@ type Options struct {
 	// sidecar itself stay closed.
 	Observe *observe.Observer
 	Logger  *zap.Logger
+	// OnUnfenced, when set, is called for a write that passes without a lease, although no rule has "fence: off" for it.
+	OnUnfenced func(rule, database string)
 	// LogIDs puts the ids of documents into the lines about refusals, as Observe does.
 	LogIDs bool
 	// Login, when set, sends workers' requests with the credentials of the URL instead
@@ -288,7 +290,17 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) {
 	case fenced:
 		h.write(w, r, req)
 	default:
+		if req.class.Kind != request.Read && req.class.Database != "" && req.policy.Unlisted(req.class.Database) {
+			h.noteUnfenced("couch.unmatched", req)
+		}
 		h.pass(w, r, req)
+	}
+}
+
+// noteUnfenced reports a write that passes without a lease for want of a rule or a target.
+func (h *Handler) noteUnfenced(rule string, req *exchange) {
+	if h.opts.OnUnfenced != nil && h.opts.Observe == nil {
+		h.opts.OnUnfenced(rule, req.class.Database[:min(len(req.class.Database), maxDatabaseShown)])
 	}
 }
 

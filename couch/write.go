@@ -324,9 +324,14 @@ func (h *Handler) ask(r *http.Request, req *exchange, x *documentWrite, database
 	}
 	req.results = append(req.results, result{write: x, id: id, doc: doc})
 	var err error
-	x.decision, err = req.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: doc, Header: headerSource(r.Header)})
+	x.decision, err = req.policy.ResolveDocument(policy.DocumentWrite{
+		Database: database, ID: id, Doc: doc, Creates: x.Rev == "" && !x.Deletes, Header: headerSource(r.Header),
+	})
 	if err != nil {
 		return &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: x.decision.Reason, Err: err}
+	}
+	if x.decision.Verdict == policy.Pass {
+		h.noteUnfenced(x.decision.Rule, req)
 	}
 	return nil
 }

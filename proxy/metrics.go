@@ -26,6 +26,7 @@ type Metrics struct {
 	renewals   *prometheus.CounterVec
 	losses     *prometheus.CounterVec
 	verdicts   *prometheus.CounterVec
+	unfenced   *prometheus.CounterVec
 	begin      prometheus.Histogram
 	ended      *prometheus.CounterVec
 	settled    *prometheus.CounterVec
@@ -68,6 +69,7 @@ func NewMetrics(version string) *Metrics {
 		renewals: counter("lease_renewals_total", "Renewals of leases, by result.", "result"),
 		losses:   counter("lease_losses_total", "Leases that were lost, by reason.", "reason"),
 		verdicts: counter("verdicts_total", "Writes that the sidecar has accepted or refused, by adapter and code.", "adapter", "code"),
+		unfenced: counter("unfenced_writes_total", "Writes that have passed without a lease for want of a rule or a target, by adapter.", "adapter"),
 		begin: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "fencerider", Name: "begin_seconds", Help: "Time until the lease store answers whether a write is accepted.",
 			Buckets: seconds,
@@ -103,7 +105,7 @@ func NewMetrics(version string) *Metrics {
 	})
 	build.Set(1)
 	m.Registry.MustRegister(m.renewals, m.losses, m.verdicts, m.begin, m.ended, m.settled, m.background, m.operations, m.alerts, m.unrecorded, m.reloads, m.restarts, m.proved, m.unproved, m.commits, m.upstream, m.bytes,
-		m.unfinished, m.aside, m.storeFull, m.checks, m.dropped, m.observing, build,
+		m.unfinished, m.aside, m.storeFull, m.checks, m.dropped, m.observing, m.unfenced, build,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	// Prometheus sees an increase only if the counter was there with the value zero before.
 	for _, r := range leaseclient.LossReasons() {
@@ -146,6 +148,9 @@ func (t measured) RoundTrip(r *http.Request) (*http.Response, error) {
 	t.m.upstream.WithLabelValues(t.upstream, result).Observe(time.Since(start).Seconds())
 	return res, err
 }
+
+// Unfenced returns the function that counts a write of an adapter that has passed without a lease.
+func (m *Metrics) Unfenced(adapter string) func() { return m.unfenced.WithLabelValues(adapter).Inc }
 
 // Bytes counts what went over a listener.
 func (m *Metrics) Bytes(listener string) func(in, out int) {

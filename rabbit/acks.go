@@ -115,6 +115,7 @@ func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 			l.opts.OnResult(fence.WriteResult{})
 		}
 		l.outbox.add(out)
+		countRuns(cmd.ack)
 	}
 	// The lease is released only when the commit has ended, and so after the acknowledgement was
 	// written.

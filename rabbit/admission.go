@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -23,6 +24,9 @@ type admission struct {
 	repeatable bool
 	// right is what the worker's user needs for the message and is not known to have.
 	right string
+	// of is set for a job's copy or reply that the policy leaves to the job. withheld is set when the job's run does not count.
+	of       *runs.Match
+	withheld bool
 	// group is the Begin that accepted and err come from; nil when there was none.
 	group    *group
 	accepted *fence.Accepted

@@ -18,6 +18,7 @@ func (l *loop) onFrames(frames []wire.Frame) {
 			l.onPresenceFrame(f)
 		default:
 			l.tap.fromBroker(f)
+			l.noteArrival(f)
 			pass = l.onChannelFrame(f)
 		}
 		if pass {

@@ -117,5 +117,5 @@ func (l *loop) addJob(ch *session.Channel, a *session.Arrival) fence.Job {
 	if l.worker != nil {
 		r.May = l.worker.May
 	}
-	return l.opts.Jobs.Add(r)
+	return l.follow(l.opts.Jobs.Add(r), a)
 }

@@ -73,6 +73,9 @@ func (l *loop) publish(cmd command, ch *session.Channel, adm *admission) {
 		l.onViolation(&protocolError{540, "NOT_IMPLEMENTED - immediate=true"})
 		return
 	}
+	if l.withhold(cmd, ch, adm) {
+		return
+	}
 	m := &session.Message{Accepted: adm.accepted, Repeatable: adm.repeatable, Right: adm.right}
 	decision, properties, err := session.Denied, []byte(nil), adm.err
 	transacted := ch != nil && ch.Transacted()

@@ -77,6 +77,8 @@ type loop struct {
 	waits map[*session.Arrival]context.CancelFunc
 	// uncommitted are the publishes of all open transactions.
 	uncommitted map[*session.Message]*uncommitted
+	// arrivals are the deliveries that are coming in, by their channels.
+	arrivals map[uint16]*arrival
 	// workerEnded and brokerEnded are set when the reader of that side has ended.
 	workerEnded, brokerEnded bool
 	// leaving is set when connection.close is on its way, from either side. The broker reader reads it.
@@ -89,6 +91,7 @@ func newLoop(ctx context.Context, t *terms, h host, in *intake, toWorker *client
 		terms: t, host: h, ctx: ctx, intake: in, toWorker: toWorker, presence: presence{channel: t.ownChannel},
 		resolver: resolver{terms: t}, tap: tap{terms: t}, ledger: ledger{terms: t, namings: make(map[*fence.Accepted]*naming)},
 		waits: make(map[*session.Arrival]context.CancelFunc), uncommitted: make(map[*session.Message]*uncommitted),
+		arrivals: make(map[uint16]*arrival),
 	}
 	l.ledger.effects = make(map[*fence.Accepted]int)
 	l.session = session.New(l.rules())

@@ -18,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -100,7 +101,7 @@ func (stoppedClock) Boot() time.Duration { return 0 }
 
 // connect makes the loop.
 func (w *world) connect(p *policy.Policy, returns int, ownChannel uint16) {
-	s := &Server{opts: Options{
+	s := &Server{runs: runs.NewTable(time.Now), opts: Options{
 		Policy: func() *policy.Policy { return p }, Leases: modelLeases, Gate: w, Pool: w, Jobs: w, OnResult: func(fence.WriteResult) {},
 		LendWait: time.Minute, LendPrefetch: 10, LendReturns: returns, MaxEffect: DefaultMaxEffect, Timeout: time.Hour,
 	}}

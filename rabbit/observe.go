@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"cmp"
 	"strconv"
 
 	"go.uber.org/zap"
@@ -17,6 +18,41 @@ import (
 type tap struct {
 	*terms
 	channels map[uint16]*tapped
+	// settings are those of the channels on which the worker has set any.
+	settings map[uint16]channelSettings
+}
+
+// channelSettings are the prefetch of each new consumer, that of all consumers together, and whether there are transactions.
+type channelSettings struct {
+	each, shared int
+	transacted   bool
+}
+
+// configures takes a command that may change the settings of its channel, or start a consumer.
+func (t *tap) configures(cmd command) {
+	s := t.settings[cmd.channel]
+	switch cmd.method {
+	case wire.ChannelOpen:
+		s = channelSettings{}
+	case wire.TxSelect:
+		s.transacted = true
+	case wire.BasicQos:
+		if q, _ := wire.ParseQos(cmd.frame.Payload()); q.Global { // one that cannot be read ends the connection
+			s.shared = int(q.Messages)
+		} else {
+			s.each, s.shared = int(q.Messages), 0
+		}
+	case wire.BasicConsume:
+		if q, err := wire.ParseConsume(cmd.frame.Payload()); err == nil && !q.NoAck {
+			t.opts.Observe.Consumes(q.Queue, min(cmp.Or(s.each, s.shared), cmp.Or(s.shared, s.each)))
+		}
+	default:
+		return
+	}
+	if t.settings == nil {
+		t.settings = make(map[uint16]channelSettings)
+	}
+	t.settings[cmd.channel] = s
 }
 
 // tapped is a channel that has had a delivery.
@@ -35,7 +71,8 @@ func (t *tap) begins(ch *session.Channel, v wire.Delivery, from traffic.Consumer
 	if t.channels[ch.ID()] == nil {
 		t.channels[ch.ID()] = &tapped{Channel: t.opts.Observe.Channel()}
 	}
-	d := &observe.Delivery{Consumer: from, Message: traffic.Message{Exchange: v.Exchange, RoutingKey: v.RoutingKey}, Tag: v.Tag, Transacted: ch.Transacted()}
+	d := &observe.Delivery{Consumer: from, Tag: v.Tag}
+	d.Message = traffic.Message{Exchange: v.Exchange, RoutingKey: v.RoutingKey, Transacted: ch.Transacted()}
 	if t.worker != nil {
 		d.May = t.worker.May
 	}
@@ -59,7 +96,7 @@ func (t *tap) fromBroker(f wire.Frame) {
 	case f.Type() == wire.FrameHeader:
 		h, _ := wire.ParseHeader(f.Payload()) // a header that cannot be read announces nothing
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
-			d.Header, d.Headers = session.Headers(props), headerTexts(props)
+			d.Shown, d.Headers = shown(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 		}
 		ch.left = h.BodySize
 	default:
@@ -68,7 +105,7 @@ func (t *tap) fromBroker(f wire.Frame) {
 	if ch.left > 0 {
 		return
 	}
-	ch.arriving = nil
+	ch.arriving, d.Shown.Body = nil, d.Body
 	if err := ch.Deliver(*d); err != nil {
 		t.wouldRefuse("delivery", err, zap.String("queue", d.Queue))
 	}
@@ -76,20 +113,25 @@ func (t *tap) fromBroker(f wire.Frame) {
 
 // fromWorker takes a command when all earlier ones are decided.
 func (t *tap) fromWorker(cmd command) {
+	t.configures(cmd)
 	switch ch, p := t.channels[cmd.channel], cmd.publish; {
 	case p != nil:
-		t.opts.Observe.Publish(traffic.Message{Exchange: p.Exchange, RoutingKey: p.RoutingKey, Headers: headerTexts(p.Props), Body: p.Body})
+		m := traffic.Message{Exchange: p.Exchange, RoutingKey: p.RoutingKey, Headers: headerTexts(p.Props), Body: p.Body}
+		m.Transacted = t.settings[cmd.channel].transacted
+		t.opts.Observe.Publish(m, shownOf(p))
 	case ch == nil:
 	case cmd.method == wire.BasicRecover, cmd.method == wire.BasicRecoverAsync:
 		ch.Requeue()
 	case cmd.acknowledges():
 		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // one that cannot be read ends the connection
+		if a.Requeue {
+			ch.End(a.Tag, a.Multiple)
+			return
+		}
 		for _, job := range ch.Acknowledge(a.Tag, a.Multiple) {
-			switch {
-			case a.Requeue:
-			case job.Err != nil:
+			if job.Err != nil {
 				t.wouldRefuse("acknowledgement", job.Err, zap.String("queue", job.Queue), zap.String("target_id", job.Target))
-			default:
+			} else {
 				t.opts.OnResult(fence.WriteResult{})
 			}
 		}

@@ -50,6 +50,10 @@ func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
 			*adm = r.resolveAck(cmd.ack)
 		default:
 			if !resumed {
+				if own, ok := r.resolveWithJob(cmd.publish, held); ok {
+					*adm = own
+					break
+				}
 				b.decision, adm.err = r.askPolicy(cmd.publish)
 			}
 			if adm.err != nil {
@@ -96,8 +100,13 @@ func (r *resolver) observe(cmd command, adm *admission) {
 // resolvePublish finds the lease that the policy asks for, and makes the commit without its effect.
 // With noWait, a lease that another holder has is refused instead of waited for.
 func (r *resolver) resolvePublish(ctx context.Context, p *settle.Message, d policy.Decision, noWait bool) admission {
-	if d.Verdict == policy.Off || d.Verdict == policy.Pass {
+	switch {
+	case d.Verdict == policy.Off:
 		return admission{free: true}
+	case d.Verdict == policy.Pass:
+		return r.passUnfenced(d.Rule, p)
+	case r.lacksJob(p, d):
+		return r.passUnfenced(d.Rule+".unidentified", p)
 	}
 	if d.OnWrite {
 		// Acquiring a lease may take time, and nothing else bounds it here.
@@ -110,9 +119,17 @@ func (r *resolver) resolvePublish(ctx context.Context, p *settle.Message, d poli
 	if err != nil {
 		return admission{err: err}
 	}
-	p.Short, p.Text = d.ShortStamp, r.opts.Policy().TextStamps()
+	p.Short = d.ShortStamp
+	adm := r.commitOf(p, ref, w)
+	adm.release = release
+	return adm
+}
+
+// commitOf makes the commit of a message under a lease, without its effect.
+func (r *resolver) commitOf(p *settle.Message, ref leaseclient.Ref, w wishes) admission {
+	p.Text = r.opts.Policy().TextStamps()
 	if settle.EffectSize(r.vhost, p) > r.opts.MaxEffect {
-		return admission{release: release, err: &leaseclient.Error{
+		return admission{err: &leaseclient.Error{
 			Code: leaseclient.CodeTooLarge, Op: "seal",
 			Detail: "a fenced message may have at most " + strconv.Itoa(r.opts.MaxEffect) + " bytes with its properties",
 		}}
@@ -122,7 +139,7 @@ func (r *resolver) resolvePublish(ctx context.Context, p *settle.Message, d poli
 		sum := sha256.Sum256([]byte(ref.LockKey + "\x00" + mid))
 		id, repeatable = "commit_"+hex.EncodeToString(sum[:16]), true
 	}
-	return admission{ref: ref, repeatable: repeatable, right: r.rightFor(p.Exchange), release: release, commit: leaseclient.Commit{
+	return admission{ref: ref, repeatable: repeatable, right: r.rightFor(p.Exchange), commit: leaseclient.Commit{
 		ID: id, Kind: leaseclient.KindPublish, Target: p.Exchange + " " + p.RoutingKey, Once: !repeatable,
 		TraceID: fence.TraceOf(ref, w.traceparent), Traceparent: w.traceparent,
 	}}

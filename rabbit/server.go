@@ -19,6 +19,7 @@ import (
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/upstream"
@@ -94,12 +95,16 @@ type Options struct {
 	OnBytes func(in, out int)
 	// OnResult, when set, is called for every publish that the sidecar has decided about.
 	OnResult func(v fence.WriteResult)
+	// OnUnfenced, when set, is called for a message that passes without a lease, although no rule has "fence: off" for it.
+	OnUnfenced func(rule, exchange, routingKey string)
 }
 
 // Server is the fencing proxy. It is safe for concurrent use.
 type Server struct {
 	opts Options
 	up   *upstream.Broker
+	// runs finds the job of a copy or a reply, on whatever connection it comes.
+	runs *runs.Table
 	// channels counts the channels that workers have opened.
 	channels atomic.Uint64
 	// needsStart is set when the client that logged in last takes nothing in the place of connection.start.
@@ -160,7 +165,7 @@ func New(o Options) (*Server, error) {
 	if o.OnResult == nil {
 		o.OnResult = func(fence.WriteResult) {}
 	}
-	return &Server{opts: o, up: up, conns: make(map[*conn]struct{})}, nil
+	return &Server{opts: o, runs: runs.NewTable(time.Now), up: up, conns: make(map[*conn]struct{})}, nil
 }
 
 // Serve accepts workers until ctx ends or the listener fails; it closes the

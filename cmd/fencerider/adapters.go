@@ -46,7 +46,7 @@ type adapters struct {
 
 // openCouch builds the handler for CouchDB.
 func (a *adapters) openCouch() (*couch.Handler, error) {
-	c := a.c
+	c, unfenced := a.c, a.unfenced("couch")
 	return couch.New(couch.Options{
 		Upstream: a.up.couch, Transport: a.metrics.Transport("couchdb")(a.up.couchTransport), Login: loginOf(c, c.CouchLogin),
 		Memory: a.up.documents.Memory, Pending: a.up.documents.Pending,
@@ -58,6 +58,7 @@ func (a *adapters) openCouch() (*couch.Handler, error) {
 		Reserved:     []string{c.AuditDatabase, c.RegistryDatabase},
 		OnFirstStamp: func(ref leaseclient.Ref) { a.events.Record(audit.FirstStamp(a.owner, ref)) },
 		OnResult:     a.result("couch"),
+		OnUnfenced:   func(rule, database string) { unfenced(rule, database, "") },
 	})
 }
 
@@ -70,7 +71,7 @@ func (a *adapters) openRabbit() (*rabbit.Server, error) {
 		LendWait: c.LendWait, LendPrefetch: c.LendPrefetch, LendReturns: c.LendReturns, FindProcess: peer.Find,
 		Budget: a.budget, MaxConnections: c.AMQPMaxConnections,
 		MaxMessage: a.sizes.message, MaxEffect: a.sizes.fencedMessage, Timeout: c.WriteTimeout,
-		OnResult: a.result("rabbit"), OnBytes: a.metrics.Bytes("amqp"),
+		OnResult: a.result("rabbit"), OnUnfenced: a.unfenced("rabbit"), OnBytes: a.metrics.Bytes("amqp"),
 	})
 }
 

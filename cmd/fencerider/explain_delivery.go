@@ -44,6 +44,9 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			line("adopts", d.MessageLease.LeaseID+", if that is the current lease of the target")
 		}
 		either("if busy", d.Requeue, "the job goes back to its queue after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
+		if d.WithJob {
+			line("retry", "the job's copy and its reply pass for a run that counts, and are withheld from any other run")
+		}
 		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
 	default:
 		if explain(w, d, leaseState); d.Verdict != policy.Off {

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -52,7 +54,8 @@ func suggestCommand(environ []string) *cobra.Command {
 		Use: "suggest", Short: "Print a policy for the jobs and writes that observe mode has seen", Args: none,
 		Long: "Prints a commented policy for the traffic of the sidecar in observe mode beside this, or of the last\n" +
 			"one that has ended. It names queues, databases, exchanges and members, and no value of a job or a\n" +
-			"document. Comments mark every guess.",
+			"document. Comments mark every guess. Where the target of jobs cannot be read, it says what to\n" +
+			"change, prints no policy, and exits with 1.",
 		Example: "  fencerider dev --observe -- ./worker\n  fencerider policy suggest > policy.yaml",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			text, err := findSuggestion(cmd, environ)
@@ -63,6 +66,8 @@ func suggestCommand(environ []string) *cobra.Command {
 				return err
 			case text == "":
 				return errors.New("the sidecar has seen no job and no write; send the worker some jobs, and check that it takes its addresses from COUCHDB_URL and AMQP_URL")
+			case strings.HasPrefix(text, traffic.NoPolicy):
+				return errors.New(strings.TrimSpace(strings.ReplaceAll("\n"+text, "\n# ", "\n")))
 			}
 			fmt.Fprint(cmd.OutOrStdout(), text)
 			return nil
@@ -82,8 +87,14 @@ func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
 	}
 	for _, socket := range sockets {
 		var answer suggestion
-		if status, _ := control(cmd.Context(), []string{config.Prefix + "CONTROL_SOCKET=" + socket}, http.MethodGet, suggestPath, nil, &answer); status == http.StatusOK {
+		status, err := control(cmd.Context(), []string{config.Prefix + "CONTROL_SOCKET=" + socket}, http.MethodGet, suggestPath, nil, &answer)
+		switch {
+		case status == http.StatusOK:
 			return answer.Policy, nil
+		case errors.Is(err, context.DeadlineExceeded):
+			return "", unreachable("suggest a policy", fmt.Sprintf("the sidecar at %s has not answered in time; try again", socket))
+		case errors.Is(err, context.Canceled):
+			return "", errInterrupted
 		}
 	}
 	dirs := append(devRuns(environ, suggestFile), filepath.Dir(sockets[0]))

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -112,7 +113,7 @@ func (k *Worker) Refused(body string) bool {
 
 // Token returns the fencing token in a message's stamp.
 func Token(d amqp091.Delivery) int64 {
-	n, _ := d.Headers[fence.HeaderToken].(int64)
+	n, _ := strconv.ParseInt(fmt.Sprint(d.Headers[fence.HeaderToken]), 10, 64) // a policy can make it a text
 	return n
 }
 

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -22,10 +23,8 @@ type Delivery struct {
 	traffic.Consumer
 	traffic.Message
 	Tag uint64
-	// Header reads the headers for the policy.
-	Header func(name string) policy.Value
-	// Transacted is set on a channel with transactions.
-	Transacted bool
+	// Shown is the message with its properties. Its headers are those that the policy reads.
+	Shown runs.Message
 	// May says which leases the worker may use; nil for all.
 	May func(leaseclient.Identity) bool
 }
@@ -68,7 +67,10 @@ func (c *Channel) Deliver(d Delivery) error {
 		c.skip(d.Tag)
 		return nil
 	}
-	j := &job{tag: d.Tag, queue: d.Queue, recorded: o.opts.Traffic.Job(d.Consumer, d.Message)}
+	p := o.opts.Policy()
+	decision, err := p.ResolveAck(policy.Delivery{Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Shown.Header, Body: d.Body})
+	endSample, endRun := o.opts.Traffic.Job(d.Consumer, d.Message), o.follow(d, decision)
+	j := &job{tag: d.Tag, queue: d.Queue, recorded: func() { endSample(); endRun() }}
 	if !traffic.CeleryControl(d.Queue) {
 		o.opts.Logger.Debug("saw a job", zap.String("queue", d.Queue))
 	}
@@ -77,11 +79,9 @@ func (c *Channel) Deliver(d Delivery) error {
 		return nil
 	}
 	c.jobs = append(c.jobs, j)
-	p := o.opts.Policy()
 	if !p.OnDelivery(d.Queue) {
 		return nil
 	}
-	decision, err := p.ResolveAck(policy.Delivery{Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Header, Body: d.Body})
 	switch {
 	case d.Transacted:
 		return &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "deliver", Detail: "a lease that is acquired on delivery does not go together with transactions"}
@@ -130,8 +130,25 @@ type Ended struct {
 	Err error
 }
 
-// Acknowledge takes basic.ack, basic.nack or basic.reject.
-func (c *Channel) Acknowledge(tag uint64, multiple bool) (ended []Ended) {
+// Acknowledge takes basic.ack, or a basic.nack or basic.reject that takes jobs out of their queue.
+func (c *Channel) Acknowledge(tag uint64, multiple bool) []Ended {
+	if multiple {
+		batch := map[string]int{}
+		for _, j := range c.jobs {
+			if tag != 0 && j.tag > tag {
+				break
+			}
+			batch[j.queue]++
+		}
+		for queue, n := range batch {
+			c.o.opts.Traffic.Batch(queue, n)
+		}
+	}
+	return c.End(tag, multiple)
+}
+
+// End takes any answer of the worker to its jobs.
+func (c *Channel) End(tag uint64, multiple bool) (ended []Ended) {
 	from, found := slices.BinarySearchFunc(c.jobs, tag, func(j *job, tag uint64) int { return cmp.Compare(j.tag, tag) })
 	to := from
 	if found {
@@ -155,7 +172,7 @@ func (c *Channel) Acknowledge(tag uint64, multiple bool) (ended []Ended) {
 }
 
 // Requeue notes that all jobs have gone back to their queues, as at the end of the channel.
-func (c *Channel) Requeue() { c.Acknowledge(0, true) }
+func (c *Channel) Requeue() { c.End(0, true) }
 
 // end takes a job out of the worker's hand. The time of the next job begins with the end of the oldest one.
 func (o *Observer) end(j *job) error {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -41,6 +42,7 @@ type Observer struct {
 	fence.LeaseTable
 	opts Options
 	seed maphash.Seed
+	runs *runs.Table
 
 	mu sync.Mutex
 	// hand has the jobs that would have a lease, the oldest first. targets counts them by identity.
@@ -54,7 +56,10 @@ type Observer struct {
 
 // New returns an observer.
 func New(o Options) *Observer {
-	return &Observer{LeaseTable: o.Leases, opts: o, seed: maphash.MakeSeed(), targets: map[leaseclient.Identity]int{}, stamps: map[uint64]uint64{}}
+	return &Observer{
+		LeaseTable: o.Leases, opts: o, seed: maphash.MakeSeed(), runs: runs.NewTable(o.Now),
+		targets: map[leaseclient.Identity]int{}, stamps: map[uint64]uint64{},
+	}
 }
 
 // imagined is a lease that would have been acquired. It implements [fence.Handle].
@@ -147,9 +152,41 @@ func (o *Observer) Endpoint(database string, e policy.Endpoint) {
 	o.opts.Logger.Debug("saw a request", zap.String("database", database), zap.String("endpoint", string(e)))
 }
 
-// Publish records a message of a worker.
-func (o *Observer) Publish(m traffic.Message) {
-	if o.opts.Traffic.Publish(m); !traffic.CeleryControl(m.Exchange) {
-		o.opts.Logger.Debug("saw a publish", zap.String("exchange", m.Exchange), zap.String("routing_key", m.RoutingKey))
+// Publish records a message of a worker. shown is the same message, with its properties.
+func (o *Observer) Publish(m traffic.Message, shown runs.Message) {
+	if traffic.CeleryControl(m.Exchange) {
+		o.opts.Traffic.Publish(m)
+		return
 	}
+	if of := o.runs.Find(shown, nil, nil); of != nil {
+		o.opts.Traffic.Finishes(of.Queue, of.Reply)
+	} else {
+		o.opts.Traffic.Publish(m)
+	}
+	o.opts.Logger.Debug("saw a publish", zap.String("exchange", m.Exchange), zap.String("routing_key", m.RoutingKey))
+}
+
+// WithJob reports whether the policy would leave a message to the job that it belongs to.
+func (o *Observer) WithJob(m runs.Message) bool {
+	of := o.runs.Find(m, o.opts.Policy(), nil)
+	return of != nil && of.WithJob
+}
+
+// Consumes records a consumer that acknowledges its messages. Its prefetch is zero where it has none.
+func (o *Observer) Consumes(queue string, prefetch int) { o.opts.Traffic.Consumes(queue, prefetch) }
+
+// follow starts the run of a delivery, and returns the function that ends it.
+func (o *Observer) follow(d Delivery, decision policy.Decision) (end func()) {
+	if traffic.CeleryControl(d.Queue) {
+		return func() {}
+	}
+	for _, queue := range o.runs.Arrived(d.Shown) {
+		if queue != d.Queue {
+			o.opts.Traffic.Forwarded(queue)
+		}
+	}
+	job := runs.Job{Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, WithJob: decision.WithJob}
+	job.Ref.Identity = decision.Identity
+	run := o.runs.Start(job, runs.MarksOf(d.Shown))
+	return func() { o.runs.End(run, runs.Counted) }
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -56,7 +58,8 @@ func (w *worker) note(err error) leaseclient.Code {
 
 func (w *worker) job(body string) leaseclient.Code {
 	w.next.Tag, w.next.Body = w.next.Tag+1, []byte(body)
-	w.next.Header = func(name string) policy.Value { return policy.Value{Kind: policy.Text, Text: w.next.Headers[name]} }
+	w.next.Shown = runs.Message{RoutingKey: w.next.Queue, ReplyTo: "caller", CorrelationID: fmt.Sprint(w.next.Tag), Body: w.next.Body}
+	w.next.Shown.Header = func(name string) policy.Value { return policy.Value{Kind: policy.Text, Text: w.next.Headers[name]} }
 	return w.note(w.Deliver(w.next))
 }
 
@@ -72,7 +75,7 @@ func (w *worker) judge(d policy.Decision) (ref leaseclient.Ref, err error) {
 
 func (w *worker) write(database, id, doc string) leaseclient.Code {
 	w.o.Document(database, id, []byte(doc), "")
-	d, _ := w.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: []byte(doc)})
+	d, _ := w.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: []byte(doc), Creates: !strings.Contains(doc, "_rev")})
 	ref, err := w.judge(d)
 	if err == nil && ref.LockKey != "" && !d.Shared {
 		err = w.o.Stamp(database, id, ref.LockKey)
@@ -81,8 +84,18 @@ func (w *worker) write(database, id, doc string) leaseclient.Code {
 }
 
 func (w *worker) publish(exchange, key, body string) {
-	w.o.Publish(traffic.Message{Exchange: exchange, RoutingKey: key, Body: []byte(body)})
+	shown := runs.Message{Exchange: exchange, RoutingKey: key, Body: []byte(body)}
+	if key == "caller" {
+		shown.CorrelationID = fmt.Sprint(w.next.Tag)
+	}
+	w.o.Publish(traffic.Message{Exchange: exchange, RoutingKey: key, Body: []byte(body), Transacted: w.next.Transacted}, shown)
+	if w.o.WithJob(shown) {
+		return
+	}
 	d, _ := w.policy.ResolvePublish(policy.Publish{Exchange: exchange, RoutingKey: key, Body: []byte(body)})
+	if d.OrPass && len(w.o.InHand("", d.Fits)) == 0 {
+		return
+	}
 	_, err := w.judge(d)
 	w.note(err)
 }

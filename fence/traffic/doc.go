@@ -10,9 +10,12 @@
 // samples pass:
 //
 //	the writes                                       rule
-//	name the target of a job in hand                 identity, with {in_hand} for those that name nothing
-//	come while exactly one target is in hand         lease: in_hand
+//	name the target of a job in hand                 identity
+//	come from a worker of one job at a time          lease: in_hand
 //	name a target, but not always one in hand        identity, acquire: on_write
 //	are other documents                              the document's id, acquire: on_write
 //	are other messages                               fence: off
+//
+// Samples show the days on which jobs succeed. So a suggestion refuses nothing for being unknown: other destinations pass,
+// and so do messages and new documents that name no target. A job's copy and its reply are left to the rule of its queue.
 package traffic

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -23,6 +24,8 @@ var (
 	// plainName matches a name that a programmer has chosen. Other names may be content, as the keys of a map by address are.
 	plainName = regexp.MustCompile(`^[\pL_@$][\pL\d_-]*$`)
 	integer   = regexp.MustCompile(`^(0|-?[1-9]\d{0,14})$`)
+	// serializedObject matches the beginning of a JSON string that holds an object in PHP's serialization.
+	serializedObject = regexp.MustCompile(`"O:\d+:\\"`)
 	// machineHeader matches the headers of the broker, of stamps and of traces.
 	machineHeader = regexp.MustCompile(`(?i)^(x-(fence|delivery-|acquired-|stream-|first-death|last-death)|trace(parent|state)$)`)
 	// celeryHeaders are the headers of Celery's protocol.
@@ -99,10 +102,23 @@ type Message struct {
 	// Headers are those that are texts or integers.
 	Headers map[string]string
 	Body    []byte
+	// Transacted is set on a channel with transactions.
+	Transacted bool
 }
 
 // celeryTask reports whether a message is a task of Celery.
 func (m Message) celeryTask() bool { return m.Headers["task"] != "" && m.Headers["id"] != "" }
+
+// opaque reports whether a body is serialized in a form that a policy cannot read. A plain text, such as a URL, is not.
+func (m Message) opaque() bool {
+	structured := func(r rune) bool {
+		return r == utf8.RuneError || unicode.IsControl(r) || strings.ContainsRune(`{}"<>\`, r)
+	}
+	if json.Valid(m.Body) {
+		return serializedObject.Match(m.Body)
+	}
+	return bytes.ContainsFunc(bytes.TrimSpace(m.Body), structured)
+}
 
 func (m Message) texts() texts {
 	t := texts{}

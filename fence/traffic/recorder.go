@@ -1,8 +1,10 @@
 package traffic
 
 import (
+	"cmp"
 	"container/list"
 	"hash/maphash"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -24,6 +26,8 @@ const (
 	maxInHand, maxFinished = 4096, 256
 	// handSample is how many jobs in hand a write remembers.
 	handSample = 8
+	// maxLinks bounds the links of one write.
+	maxLinks = 4 * maxMembers
 )
 
 // value is the keyed hash of a text. Zero stands for none.
@@ -76,6 +80,8 @@ type (
 		Consumer
 		members members
 		celery  bool
+		// opaque is set where a policy cannot read the body.
+		opaque, transacted bool
 	}
 	write struct {
 		members members
@@ -85,6 +91,8 @@ type (
 		// stamped is set where the stored document has a stamp, and owner is the target of that stamp, where that is known.
 		stamped bool
 		owner   value
+		// transacted is set for a message in a transaction.
+		transacted bool
 	}
 )
 
@@ -122,6 +130,7 @@ type Recorder struct {
 
 	mu        sync.Mutex
 	queues    map[string]*samples[job]
+	usages    map[string]usage
 	writes    map[destination]*samples[write]
 	endpoints map[string][]policy.Endpoint
 	index     map[value]map[origin]*holders
@@ -138,6 +147,7 @@ func NewRecorder(p *policy.Policy, given leaseclient.Identity) *Recorder {
 	return &Recorder{
 		seed: maphash.MakeSeed(), defaults: p.Complete(given), stamp: p.StampMember(), queues: map[string]*samples[job]{},
 		writes: map[destination]*samples[write]{}, endpoints: map[string][]policy.Endpoint{}, index: map[value]map[origin]*holders{},
+		usages: map[string]usage{},
 	}
 }
 
@@ -168,12 +178,11 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	t := m.texts()
 	t.add("queue", from.Queue)
 	values, shape := r.hash(t)
-	j := &job{Consumer: from, members: values, celery: m.celeryTask()}
+	j := &job{Consumer: from, members: values, celery: m.celeryTask(), opaque: m.opaque(), transacted: m.Transacted}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.celery = r.celery || j.celery
-	// A queue that the broker has named has another name next time.
-	if CeleryControl(from.Queue) || strings.HasPrefix(from.Queue, "amq.") || r.queues[from.Queue] == nil && !r.admits(from.Queue, len(r.queues)) {
+	if !ofJobs(from.Queue) || r.queues[from.Queue] == nil && !r.admits(from.Queue, len(r.queues)) {
 		return func() {}
 	}
 	if r.queues[from.Queue] == nil {
@@ -285,7 +294,7 @@ func (r *Recorder) Publish(m Message) {
 	if keys >= maxKeys {
 		to.key = "#"
 	}
-	r.record(to, &write{}, t)
+	r.record(to, &write{transacted: m.Transacted}, t)
 }
 
 // plainWord matches a word of a routing key that does not look like an id.
@@ -323,11 +332,16 @@ func (r *Recorder) record(to destination, w *write, t texts) {
 	}
 	var shape value
 	w.members, shape = r.hash(t)
-	for source, v := range w.members {
-		for at, h := range r.index[v] {
-			if len(w.links) < 4*maxMembers {
-				w.links = append(w.links, link{job: h.latest, from: at.source, to: source, late: h.inHand == 0})
+	// Values that many fields have, such as small numbers, must not crowd out the link of the target.
+	rarestFirst := slices.SortedFunc(maps.Keys(w.members), func(a, b string) int {
+		return cmp.Compare(len(r.index[w.members[a]]), len(r.index[w.members[b]]))
+	})
+	for _, source := range rarestFirst {
+		for at, h := range r.index[w.members[source]] {
+			if len(w.links) == maxLinks {
+				break
 			}
+			w.links = append(w.links, link{job: h.latest, from: at.source, to: source, late: h.inHand == 0})
 		}
 	}
 	for e := r.hand.Front(); e != nil && len(w.hand) < handSample; e = e.Next() {

@@ -8,36 +8,61 @@ import (
 // noSource is the last alternative for messages that name nothing. They share one lease.
 const noSource = ""
 
-// targets are the targets of all queues, by their names.
-type targets map[string]target
+// targets has the targets of all queues of jobs.
+type targets struct {
+	of map[string]target
+	// unleased has the queues whose jobs cannot get leases.
+	unleased map[string]bool
+	// oneAtATime is set where the worker can be kept to one target at a time.
+	oneAtATime bool
+	// named has, for the sources of a write that have the target of a job, whether that job was in hand.
+	named map[*write]map[string]bool
+}
+
+// leased reports whether the jobs of a queue get leases.
+func (ts targets) leased(queue string) bool {
+	return ts.of[queue].sources != nil && !ts.unleased[queue]
+}
 
 // rule is what is suggested for the writes of one destination. Without sources and inHand it switches the fence off.
 type rule struct {
 	sources         []string
 	inHand, onWrite bool
 	shared          bool
-	notes           []string
+	// orPass lets writes pass that name no target.
+	orPass bool
+	notes  []string
 }
 
 // names reports whether a source of a write has the target of a job, and whether that job was in hand.
 func (ts targets) names(w *write, source string) (named, inHand bool) {
-	for _, l := range w.links {
-		if l.to == source && l.ofTarget(ts[l.job.Queue].sources) {
-			named, inHand = true, inHand || !l.late
+	if ts.named[w] == nil {
+		ts.named[w] = map[string]bool{}
+		for _, l := range w.links {
+			if l.ofTarget(ts.of[l.job.Queue].sources) {
+				ts.named[w][l.to] = ts.named[w][l.to] || !l.late && ts.leased(l.job.Queue)
+			}
 		}
 	}
+	inHand, named = ts.named[w][source]
 	return named, inHand
 }
 
-// inHand returns the targets that the worker had in hand during a write. With oneAtATime, the jobs of consumers without a
-// prefetch count as one, as they do under "lease: in_hand".
-func (ts targets) inHand(w *write, oneAtATime bool) (values []value) {
+// inHand returns the targets that the worker had in hand during a write. The jobs of consumers without a prefetch count as
+// one, as they do under "lease: in_hand".
+func (ts targets) inHand(w *write) (values []value) {
 	for _, j := range w.hand {
-		_, v := j.members.first(ts[j.Queue].sources)
-		if v == 0 && j == w.hand[0] {
+		if ts.of[j.Queue].sources == nil {
+			continue // the job only waits for its time
+		}
+		_, v := j.members.first(ts.of[j.Queue].sources)
+		if ts.unleased[j.Queue] {
+			v = 0
+		}
+		if v == 0 && len(values) == 0 {
 			return nil // the worker is most likely at its oldest job, which has no lease
 		}
-		if v != 0 && !slices.Contains(values, v) && (!oneAtATime || !j.NoPrefetch || len(values) == 0) {
+		if v != 0 && !slices.Contains(values, v) && (!j.NoPrefetch || len(values) == 0) {
 			values = append(values, v)
 		}
 	}
@@ -80,8 +105,11 @@ func (ts targets) ruleFor(to destination, writes []*write) rule {
 	if to.couch && to.key == designDocuments {
 		return rule{notes: []string{"UNPROTECTED: design documents belong to no target."}}
 	}
+	if slices.ContainsFunc(writes, func(w *write) bool { return w.transacted }) {
+		return rule{notes: []string{"UNPROTECTED: the worker sends these messages in transactions, and a fenced transaction can have only one target."}}
+	}
 	r := rule{sources: ts.sourcesOf(writes)}
-	var named, late, byHand, alone, crowded int
+	var named, late, nameless, alone, crowded int
 	for _, w := range writes {
 		source, _ := w.members.first(r.sources)
 		switch ofJob, inHand := ts.names(w, source); {
@@ -89,28 +117,27 @@ func (ts targets) ruleFor(to destination, writes []*write) rule {
 			named++
 		case ofJob:
 			late++
-		case source == "" && len(ts.inHand(w, false)) == 1:
-			byHand++
+		case source == "":
+			nameless++
 		}
-		if n := len(ts.inHand(w, true)); n == 1 {
+		if n := len(ts.inHand(w)); n == 1 {
 			alone++
 		} else if n > 1 {
 			crowded++
 		}
 	}
-	const needsOne = "Such a write is refused while the worker has jobs of several targets: keep its prefetch at 1."
 	const weak = "A write without a job's lease gets one of its own, so a late result is NOT refused."
 	switch all := len(writes); {
 	case named == all:
 		r.note("Each write names the target of its job.")
-	case named > 0 && named+byHand == all:
-		r.inHand = true
-		r.note("GUESS: writes that name no target belong to the job in hand.", needsOne)
-	case alone == all && late == 0:
+	case alone == all && late == 0 && ts.oneAtATime:
 		r.sources, r.inHand = nil, true
-		r.note("GUESS: these writes do not name their job's target, and belong to the job in hand.", needsOne)
+		r.note("GUESS: not all of these writes name their job's target, so they belong to the job in hand.",
+			"The worker gets one target at a time for that. Do not raise its prefetch above 1.")
 	case len(r.sources) == 0 && !to.couch:
-		r.note("GUESS, UNPROTECTED: these messages name no job's target, and came without exactly one job in hand.")
+		r.note("GUESS, UNPROTECTED: these messages name no job's target, and the worker does not have exactly one job in hand.")
+	case named > 0 && named+nameless == all && !to.couch:
+		r.note(fmt.Sprintf("UNPROTECTED: %d of %d sampled messages name no target.", nameless, all))
 	default:
 		r.onWrite = true
 		if late > 0 {
@@ -125,8 +152,8 @@ func (ts targets) ruleFor(to destination, writes []*write) rule {
 		}
 		r.note(weak)
 	}
-	if crowded > 0 && named+late == 0 {
-		r.note("The worker had several jobs in hand. Put the target into these writes, or use a prefetch of 1 and lease: in_hand.")
+	if (crowded > 0 || !ts.oneAtATime) && named+late < len(writes) {
+		r.note("The worker takes several jobs at a time. Put the target into these writes, or observe it again with a prefetch of 1.")
 	}
 	if to.couch {
 		ts.findShared(&r, writes)
@@ -141,8 +168,8 @@ func (ts targets) findShared(r *rule, writes []*write) {
 	owners := map[value]value{}
 	for _, w := range writes {
 		_, v := w.members.first(r.sources)
-		if v == 0 {
-			v = ts.inHand(w, true)[0]
+		if r.inHand {
+			v = ts.inHand(w)[0]
 		}
 		switch id := w.members["doc._id"]; {
 		case owners[id] != 0 && owners[id] != v:

@@ -12,13 +12,16 @@ import (
 // maxSources bounds the alternatives that are suggested for one target.
 const maxSources = 6
 
+// perJobHint rates a name whose value differs between two jobs of one target.
+const perJobHint = -12
+
 // nameHints rate the name of a member as that of a target. The first match counts.
 var nameHints = []struct {
 	name  *regexp.Regexp
 	score float64
 }{
 	// These differ between two jobs of one target, so a lease of them would exclude nobody.
-	{regexp.MustCompile(`(job|task|request|message|msg|trace|correlation|run|event|lease|execution)[_-]?(uu)?id$|(time|timestamp|date|[_-]at|edat)$|^ts$`), -12},
+	{regexp.MustCompile(`(job|task|request|message|msg|trace|correlation|run|event|lease|execution)[_-]?(uu)?id$|(time|timestamp|date|[_-]at|edat)$|^(ts|uuid)$`), perJobHint},
 	// These are the same for many targets.
 	{regexp.MustCompile(`(type|kind|actor|action|status|state|version|priority|attempts?|retries|depth|^count)$|^queue$`), -6},
 	{regexp.MustCompile(`^routing_key`), -1},
@@ -54,10 +57,16 @@ type target struct {
 	shared, values, missing int
 }
 
-// queueSamples are the jobs of one queue, and the writes that have links to that queue.
+// queueSamples are the jobs of one queue, and the writes that have links to these jobs, by the source in the job.
 type queueSamples struct {
-	jobs   []*job
-	writes []*write
+	jobs  []*job
+	links map[string][]linked
+}
+
+// linked is a write that has a value of a job.
+type linked struct {
+	write *write
+	job   *job
 }
 
 // try counts what some alternatives make of the samples. ok is false where one of the alternatives is never used.
@@ -71,12 +80,15 @@ func (q queueSamples) try(sources ...string) (t target, ok bool) {
 			values[v], used[source] = true, true
 		}
 	}
-	for _, w := range q.writes {
-		if slices.ContainsFunc(w.links, func(l link) bool { return l.job.Queue == q.jobs[0].Queue && l.ofTarget(sources) }) {
-			t.shared++
+	sharing := map[*write]bool{}
+	for i, source := range sources {
+		for _, l := range q.links[source] {
+			if earlier, _ := l.job.members.first(sources[:i]); earlier == "" {
+				sharing[l.write] = true
+			}
 		}
 	}
-	t.values = len(values)
+	t.values, t.shared = len(values), len(sharing)
 	return t, len(used) == len(sources)
 }
 

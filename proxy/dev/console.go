@@ -68,7 +68,7 @@ func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
 	switch {
 	case kind == "refused":
 		kind = "REFUSED"
-	case kind == "saw":
+	case kind == "saw", kind == "withheld":
 	case !l.level.Enabled(e.Level), l.console.OnlyTraffic && strings.Contains(text, "would be refused"):
 		return nil
 	default:

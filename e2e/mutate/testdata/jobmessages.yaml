@@ -1,0 +1,36 @@
+- rule: the copy and the reply of a lost run are withheld
+  file: fence/runs/find.go
+  from: 'case m.ended.IsZero() && !m.spoiled() && '
+  to: 'case m.ended.IsZero() && '
+  package: fence/runs
+  test: TestFateFollowsTheRun
+- rule: a reply behind the acknowledgement of a lost run is withheld
+  file: rabbit/jobruns.go
+  from: "\tj.end(runs.Void)\n\tj.Job.Done()"
+  to: "\tj.end(runs.Counted)\n\tj.Job.Done()"
+  package: rabbit
+  test: TestCopyAndReplyOfALostRunAreWithheld
+- rule: a copy behind an acknowledgement that counts passes
+  file: rabbit/acks.go
+  from: 'countRuns(cmd.ack)'
+  to: ''
+  package: rabbit
+  test: TestCopyAndReplyOfARunThatCountsPass
+- rule: a job runs again when its copy is dropped
+  file: fence/runs/find.go
+  from: 'r.Spoil()'
+  to: ''
+  package: rabbit
+  test: TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy
+- rule: a message for another target is no copy
+  file: fence/runs/find.go
+  from: 'return d.Identity == c.Ref.Identity'
+  to: 'return d.Identity == d.Identity'
+  package: fence/runs
+  test: TestWhatBelongsToAJob
+- rule: a document without a target passes only when it is new
+  file: fence/policy/resolve.go
+  from: 'r.orPass && w.Creates && '
+  to: 'r.orPass && '
+  package: fence/observe
+  test: TestSuggestionPassesWhatFailingJobsWrite

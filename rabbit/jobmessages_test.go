@@ -1,0 +1,167 @@
+package rabbit
+
+import (
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
+)
+
+// retrying is a worker with one job of the target x. The policy has no rule about messages.
+type retrying struct {
+	*setup
+	pool *testPool
+	ch   *amqp091.Channel
+	jobs <-chan amqp091.Delivery
+	// out is the queue of retries and replies.
+	out string
+}
+
+func newRetrying(t *testing.T, rule string, mod ...func(*Options)) *retrying {
+	t.Helper()
+	r := &retrying{}
+	r.setup, r.pool = newPoolSetup(t, "hold", mod...)
+	p, err := policy.Parse([]byte(`
+version: 2
+defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
+rabbit: {acks: [{queue: "`+r.queue+`", identity: {target_id: "{header.target}"}, acquire: on_delivery, retry_and_reply: `+rule+`}]}
+`), policy.ParseOptions{})
+	must(t, err)
+	r.policy, r.out = p, r.queueWith(nil)
+	job := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, ReplyTo: r.out, CorrelationId: "request", Body: []byte("job")}
+	must(t, r.direct.PublishWithContext(t.Context(), "", r.queue, false, false, job))
+	_, r.ch = r.worker()
+	must(t, r.ch.Confirm(false))
+	r.jobs = consumes(t, r.ch, r.queue)
+	return r
+}
+
+// sends publishes a message, and checks whether it is confirmed.
+func (r *retrying) sends(m amqp091.Publishing, want bool) {
+	r.t.Helper()
+	got := confirm(r.t, r.ch, func() (*amqp091.DeferredConfirmation, error) {
+		return r.ch.PublishWithDeferredConfirmWithContext(r.t.Context(), "", r.out, false, false, m)
+	})
+	if got != want {
+		r.t.Fatalf("the message %q is confirmed: %v, want %v", m.Body, got, want)
+	}
+}
+
+func (r *retrying) replies(text string) {
+	r.t.Helper()
+	r.sends(amqp091.Publishing{CorrelationId: "request", Body: []byte(text)}, true)
+}
+
+func copyOf(d amqp091.Delivery) amqp091.Publishing {
+	return amqp091.Publishing{Headers: d.Headers, Body: d.Body}
+}
+
+// arrived checks the bodies in the queue of retries and replies. A message with a stamp has a plus sign behind its body.
+func (r *retrying) arrived(want ...string) {
+	r.t.Helper()
+	var got []string
+	for {
+		d, ok, err := r.direct.Get(r.out, true)
+		must(r.t, err)
+		if !ok {
+			break
+		}
+		if d.Headers[fence.HeaderToken] != nil {
+			d.Body = append(d.Body, '+')
+		}
+		got = append(got, string(d.Body))
+	}
+	if !slices.Equal(got, want) {
+		r.t.Errorf("the queue has %q, want %q", got, want)
+	}
+}
+
+// settled waits until the broker has got everything that the worker has sent.
+func (r *retrying) settled() {
+	_, err := r.ch.QueueDeclarePassive(r.out, false, false, false, false, nil)
+	must(r.t, err)
+}
+
+func TestCopyAndReplyOfARunThatCountsPass(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	d := gets(t, r.jobs, "job")
+	r.replies("progress")
+	r.sends(amqp091.Publishing{Headers: d.Headers, Body: []byte("other")}, false)
+	must(t, d.Reject(false))
+	r.settled()
+	r.sends(copyOf(d), true)
+	r.replies("late")
+	r.arrived("progress+", "job", "late")
+}
+
+func TestCopyAndReplyOfALostRunAreWithheld(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	d := gets(t, r.jobs, "job")
+	r.pool.lose(r.server, r.pool.leases.Refs[0])
+	r.sends(copyOf(d), true)
+	// The next run cannot start before the reply has come.
+	r.pool.occupy("x", true)
+	must(t, d.Ack(false))
+	r.replies("failure")
+	r.pool.occupy("x", false)
+	gets(t, r.jobs, "job")
+	r.replies("success")
+	r.arrived("success+")
+}
+
+func TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	var away atomic.Bool
+	r.gate.Refuse = func(_ leaseclient.Ref, commits []leaseclient.Commit) error {
+		if away.Load() && !settle.IsAck(commits[0].Effect) {
+			return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+		}
+		return nil
+	}
+	d := gets(t, r.jobs, "job")
+	away.Store(true)
+	r.sends(copyOf(d), true)
+	away.Store(false)
+	r.replies("will be retried")
+	must(t, d.Ack(false))
+	gets(t, r.jobs, "job")
+	r.arrived()
+}
+
+func TestCopyThatIsTooLargeForTheLogPassesAndIsCounted(t *testing.T) {
+	t.Parallel()
+	var unfenced atomic.Int64
+	r := newRetrying(t, "with_job", func(o *Options) {
+		o.MaxEffect, o.OnUnfenced = 1, func(_, _, _ string) { unfenced.Add(1) }
+	})
+	r.sends(copyOf(gets(t, r.jobs, "job")), true)
+	r.arrived("job")
+	if n := unfenced.Load(); n != 1 {
+		t.Errorf("%d messages are counted as unfenced, want 1", n)
+	}
+}
+
+func TestJobStaysWhenThePolicyRefusesItsCopy(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	r := newRetrying(t, "by_rules", func(o *Options) { o.Logger = zap.New(core) })
+	d := gets(t, r.jobs, "job")
+	r.sends(copyOf(d), false)
+	must(t, d.Reject(false))
+	gets(t, r.jobs, "job")
+	r.arrived()
+	if logs.FilterMessageSnippet("add `retry_and_reply: with_job`").Len() != 1 {
+		t.Errorf("the log does not name the missing rule: %v", logs.All())
+	}
+}
