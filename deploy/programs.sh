@@ -177,5 +177,7 @@ install_tools() {
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)
+  [ -e /usr/share/php/Symfony/Component/Messenger/Bridge/Amqp/autoload.php ] ||
+    want+=(php-xml php-symfony-{framework-bundle,console,messenger,amqp-messenger,serializer,property-access})
   install "${want[@]}"
 }

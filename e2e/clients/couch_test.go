@@ -32,13 +32,20 @@ var installing sync.Mutex
 // scripts. The folder stays for later runs with the same versions.
 func npmModules(t testing.TB) string {
 	t.Helper()
+	return npmInstall(t, clientFile(t, "."), "nano.js", "pouchdb.js")
+}
+
+// npmInstall installs the packages of a folder's lock file in the user's cache, and returns the place. The named files are
+// copied there, too.
+func npmInstall(t testing.TB, from string, files ...string) string {
+	t.Helper()
 	installing.Lock()
 	defer installing.Unlock()
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	lock, err := os.ReadFile(clientFile(t, "package-lock.json"))
+	lock, err := os.ReadFile(filepath.Join(from, "package-lock.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,8 +54,8 @@ func npmModules(t testing.TB) string {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"package.json", "package-lock.json", "nano.js", "pouchdb.js"} {
-		b, err := os.ReadFile(clientFile(t, name))
+	for _, name := range append(files, "package.json", "package-lock.json") {
+		b, err := os.ReadFile(filepath.Join(from, name))
 		if err != nil {
 			t.Fatal(err)
 		}
