@@ -137,7 +137,8 @@ func chooseFenced(l Leases, id leaseclient.Identity, named string) (leaseclient.
 			return ref, nil
 		}
 		of := func(of leaseclient.Identity, _ string) bool { return of == id }
-		const why = "this sidecar holds no lease of this write's target: the worker has no job of that target from it, and has not acquired one"
+		const why = "this sidecar holds no lease of this write's target: " +
+			"the worker has no job of that target from it, and has not acquired the lease"
 		return leaseclient.Ref{}, noLease(l, of, why)
 	}
 	ref, ok := l.Named(named)

@@ -87,7 +87,8 @@ func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
 	}
 	for _, socket := range sockets {
 		var answer suggestion
-		status, err := control(cmd.Context(), []string{config.Prefix + "CONTROL_SOCKET=" + socket}, http.MethodGet, suggestPath, nil, &answer)
+		settings := []string{config.Prefix + "CONTROL_SOCKET=" + socket}
+		status, err := control(cmd.Context(), settings, http.MethodGet, suggestPath, nil, &answer)
 		switch {
 		case status == http.StatusOK:
 			return answer.Policy, nil

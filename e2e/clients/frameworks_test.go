@@ -46,7 +46,7 @@ func TestFrameworkCelery(t *testing.T) {
 	t.Parallel()
 	harness.Needs(t, harness.Python, "-c", "import kombu, celery")
 	tryFramework(t, framework{
-		command: append([]string{harness.Python}, strings.Fields("-m celery -A celery_app worker -c 2 --without-mingle --without-gossip")...),
+		command: strings.Fields(harness.Python + " -m celery -A celery_app worker -c 2 --without-mingle --without-gossip"),
 		env:     []string{"PYTHONPATH=" + frameworkFile(t, "."), "PYTHONDONTWRITEBYTECODE=1"},
 		job: func(order string) amqp091.Publishing {
 			job := celeryJob(order)

@@ -79,7 +79,8 @@ func (x *shop) start(mode string) {
 	t := x.T
 	t.Helper()
 	// No lease may expire and no message may be late on a busy machine, since the test counts runs.
-	s := x.Start("guarded", "FENCERIDER_MODE="+mode, "FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=20s", "FENCERIDER_LEND_PAUSE=1s")
+	s := x.Start("guarded", "FENCERIDER_MODE="+mode,
+		"FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=20s", "FENCERIDER_LEND_PAUSE=1s")
 	s.Ready()
 	x.mu.Lock()
 	x.sidecar = s

@@ -67,7 +67,8 @@ func declaresDelays(t *testing.T, broker url.URL) {
 	const level, delivery = "celery_delayed_0", "celery_delayed_delivery"
 	_, err = ch.QueueDeclare(level, false, false, true, false, amqp091.Table{"x-dead-letter-exchange": delivery})
 	err = errors.Join(err,
-		ch.ExchangeDeclare(level, "topic", true, false, false, false, nil), ch.ExchangeDeclare(delivery, "topic", true, false, false, false, nil),
+		ch.ExchangeDeclare(level, "topic", true, false, false, false, nil),
+		ch.ExchangeDeclare(delivery, "topic", true, false, false, false, nil),
 		ch.QueueBind(level, "#", level, false, nil), ch.ExchangeBind(delivery, "#", level, false, nil))
 	if err != nil {
 		t.Errorf("Celery's user cannot declare the queues of delayed delivery: %v", err)

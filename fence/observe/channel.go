@@ -68,7 +68,9 @@ func (c *Channel) Deliver(d Delivery) error {
 		return nil
 	}
 	p := o.opts.Policy()
-	decision, err := p.ResolveAck(policy.Delivery{Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Shown.Header, Body: d.Body})
+	decision, err := p.ResolveAck(policy.Delivery{
+		Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Shown.Header, Body: d.Body,
+	})
 	endSample, endRun := o.opts.Traffic.Job(d.Consumer, d.Message), o.follow(d, decision)
 	j := &job{tag: d.Tag, queue: d.Queue, recorded: func() { endSample(); endRun() }}
 	if !traffic.CeleryControl(d.Queue) {

@@ -75,7 +75,8 @@ func (w *worker) judge(d policy.Decision) (ref leaseclient.Ref, err error) {
 
 func (w *worker) write(database, id, doc string) leaseclient.Code {
 	w.o.Document(database, id, []byte(doc), "")
-	d, _ := w.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: []byte(doc), Creates: !strings.Contains(doc, "_rev")})
+	creates := !strings.Contains(doc, "_rev")
+	d, _ := w.policy.ResolveDocument(policy.DocumentWrite{Database: database, ID: id, Doc: []byte(doc), Creates: creates})
 	ref, err := w.judge(d)
 	if err == nil && ref.LockKey != "" && !d.Shared {
 		err = w.o.Stamp(database, id, ref.LockKey)

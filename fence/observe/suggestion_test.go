@@ -95,24 +95,27 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 			ack
 			job [["%"],{},{}]
 			write db my_order:% {"amount":"amount%","sent":1}`, `"{any:body.0.0}"}|"{any:doc._id.after(:)}"}`, "WEAK:"},
-		"in a partition":              {"job [\"a-%\"]\nwrite db a-%:one {}\nwrite db a-%:two {}", "{any:doc._id.before(:)}", "in_hand"},
-		"in plain text":               {"job https://%/\nwrite db page-https://%/ {}\npublish e k \"https://%/\"", `"{any:body}"}|after(-)`, "lease: in_hand"},
-		"that stores an argument":     {`job ["%","2%"]` + "\nwrite db r% {\"n\":\"2%\"}", "may be chance", "WEAK:"},
-		"that shares nothing":         {`job {"a":1,"url":"%"}` + "\nwrite db r% {\"n\":1}", "GUESS: no write|{any:body.url}|lease: in_hand", "shared"},
-		"without a prefetch":          {"no-prefetch\njob [\"%\"]\njob [\"2%\"]\npublish e k {}", "lease: in_hand", "fence: off"},
-		"with several jobs":           {"job [\"%\"]\njob [\"2%\"]\npublish e k {}", "UNPROTECTED: these|several jobs", "{in_hand}"},
-		"that reports a bad job":      {"job x\njob [\"%\"]\npublish e bad {}", "fence: off", "in_hand"},
-		"that acknowledges early":     {"job [\"%\"]\nack\nwrite db % {}", "WEAK: 4 of 4|acquire: on_write", "in_hand"},
-		"with auto-ack":               {"auto-ack\njob [\"%\"]\nwrite db % {}", "with auto-ack", "on_delivery"},
-		"without a queue":             {"index\nwrite db _design/a {}\nwrite db % {\"%\":1}", `{any:doc._id}|["_index"]|"_design/*"`, "acks"},
-		"with a total":                {"job [\"%\"]\nwrite db % {}\nwrite db total {}", "lease: in_hand|locks: shared", "WEAK:"},
-		"after a fixed target":        {"job [\"%\"]\nstamped % default", "locks: shared", "WEAK:"},
-		"after the same policy":       {"job [\"%\"]\nstamped % %", "{any:doc._id}", "locks: shared"},
-		"with a large prefetch":       {"consumes jobs 250\njob [\"%\"]\nwrite db r% {}\npublish e k {}", "several jobs at a time|fence: off", "in_hand"},
-		"that replies":                {"consumes jobs 250\njob [\"%\"]\nwrite db % {}\npublish - caller {}", "retry_and_reply: with_job", "caller"},
+		"in a partition":          {"job [\"a-%\"]\nwrite db a-%:one {}\nwrite db a-%:two {}", "{any:doc._id.before(:)}", "in_hand"},
+		"in plain text":           {"job https://%/\nwrite db page-https://%/ {}\npublish e k \"https://%/\"", `"{any:body}"}|after(-)`, "lease: in_hand"},
+		"that stores an argument": {`job ["%","2%"]` + "\nwrite db r% {\"n\":\"2%\"}", "may be chance", "WEAK:"},
+		"that shares nothing":     {`job {"a":1,"url":"%"}` + "\nwrite db r% {\"n\":1}", "GUESS: no write|{any:body.url}|lease: in_hand", "shared"},
+		"without a prefetch":      {"no-prefetch\njob [\"%\"]\njob [\"2%\"]\npublish e k {}", "lease: in_hand", "fence: off"},
+		"with several jobs":       {"job [\"%\"]\njob [\"2%\"]\npublish e k {}", "UNPROTECTED: these|several jobs", "{in_hand}"},
+		"that reports a bad job":  {"job x\njob [\"%\"]\npublish e bad {}", "fence: off", "in_hand"},
+		"that acknowledges early": {"job [\"%\"]\nack\nwrite db % {}", "WEAK: 4 of 4|acquire: on_write", "in_hand"},
+		"with auto-ack":           {"auto-ack\njob [\"%\"]\nwrite db % {}", "with auto-ack", "on_delivery"},
+		"without a queue":         {"index\nwrite db _design/a {}\nwrite db % {\"%\":1}", `{any:doc._id}|["_index"]|"_design/*"`, "acks"},
+		"with a total":            {"job [\"%\"]\nwrite db % {}\nwrite db total {}", "lease: in_hand|locks: shared", "WEAK:"},
+		"after a fixed target":    {"job [\"%\"]\nstamped % default", "locks: shared", "WEAK:"},
+		"after the same policy":   {"job [\"%\"]\nstamped % %", "{any:doc._id}", "locks: shared"},
+		"with a large prefetch": {"consumes jobs 250\njob [\"%\"]\nwrite db r% {}\npublish e k {}",
+			"several jobs at a time|fence: off", "in_hand"},
+		"that replies": {"consumes jobs 250\njob [\"%\"]\nwrite db % {}\npublish - caller {}",
+			"retry_and_reply: with_job", "caller"},
 		"that retries after a reject": {"job [\"%\"]\nwrite db % {}\nack\npublish delays k [\"%\"]", "with_job", "delays"},
-		"with transactions":           {"transacted\njob [\"%\"]\nwrite db % {}\npublish e k [\"%\",1]", "Turn them off|in transactions", "on_delivery"},
-		"with batches":                {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}\nack-batch", "per_target: many|at least 2", "in_hand"},
+		"with transactions": {"transacted\njob [\"%\"]\nwrite db % {}\npublish e k [\"%\",1]",
+			"Turn them off|in transactions", "on_delivery"},
+		"with batches": {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}\nack-batch", "per_target: many|at least 2", "in_hand"},
 		"with idle queues": {"consumes jobs 4\nconsumes jobs.retry 4\nconsumes jobs.DQ 8000\njob [\"%\"]\nwrite db % {}",
 			"like \"jobs\".\n    - queue: \"jobs.retry\"\n      identity|\"jobs.DQ\"\n      fence: off", "WEAK:"},
 		"that forwards delayed jobs": {`queue later
@@ -182,7 +185,8 @@ func TestNoPolicyIsSuggestedForUnreadableTargets(t *testing.T) {
 			w.play(script+"\nwrite db % {}\nack", fmt.Sprint("order", n))
 		}
 		text := w.o.opts.Traffic.Suggest()
-		if _, err := policy.Parse([]byte(text), policy.ParseOptions{}); err == nil || !strings.Contains(text, `queue "jobs" cannot be read`) {
+		_, err := policy.Parse([]byte(text), policy.ParseOptions{})
+		if err == nil || !strings.Contains(text, `queue "jobs" cannot be read`) {
 			t.Errorf("%s gets a policy, or no reason:\n%s", name, text)
 		}
 	}

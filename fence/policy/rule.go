@@ -274,7 +274,8 @@ func (p *Policy) Unprotected() []string {
 		if r.off() {
 			list = append(list, fmt.Sprintf("%s: exchange %q routing key %q: off", r.at, r.exchange, r.routingKey))
 		} else if r.orPass {
-			list = append(list, fmt.Sprintf("%s: exchange %q routing key %q: messages without a target pass", r.at, r.exchange, r.routingKey))
+			const line = "%s: exchange %q routing key %q: messages without a target pass"
+			list = append(list, fmt.Sprintf(line, r.at, r.exchange, r.routingKey))
 		}
 	}
 	if p.rabbit.unmatched == unmatchedPass {

@@ -106,7 +106,7 @@ func (ts targets) ruleFor(to destination, writes []*write) rule {
 		return rule{notes: []string{"UNPROTECTED: design documents belong to no target."}}
 	}
 	if slices.ContainsFunc(writes, func(w *write) bool { return w.transacted }) {
-		return rule{notes: []string{"UNPROTECTED: the worker sends these messages in transactions, and a fenced transaction can have only one target."}}
+		return rule{notes: []string{"UNPROTECTED: these messages come in transactions, and a fenced one can have only one target."}}
 	}
 	r := rule{sources: ts.sourcesOf(writes)}
 	var named, late, nameless, alone, crowded int

@@ -189,7 +189,8 @@ func (s *suggestion) rabbit() {
 
 // otherKeys writes the rule for the routing keys of an exchange that were not seen. Their words may mean anything.
 func (s *suggestion) otherKeys(exchange string, like rule) {
-	like.sources = slices.DeleteFunc(slices.Clone(like.sources), func(source string) bool { return strings.HasPrefix(source, "routing_key") })
+	ofKey := func(source string) bool { return strings.HasPrefix(source, "routing_key") }
+	like.sources = slices.DeleteFunc(slices.Clone(like.sources), ofKey)
 	if len(like.sources) > 0 || like.inHand {
 		like.notes = []string{"GUESS: routing keys that were not seen are like those above."}
 		s.rule(like, "exchange: "+exactly(exchange))
@@ -219,7 +220,7 @@ func (s *suggestion) leasedQueue(name, like string, r rule) {
 	}
 	s.lines(ruleLine, "per_target: many  # the worker acknowledges several jobs at once")
 	if u.prefetch == 0 {
-		s.lines(ruleLine, fmt.Sprintf("# The worker sets no prefetch. FENCERIDER_LEND_PREFETCH must be at least %d, its largest batch.", u.batch))
+		s.lines(ruleLine, fmt.Sprintf("# Without a prefetch, FENCERIDER_LEND_PREFETCH must be at least %d, the largest batch.", u.batch))
 	}
 }
 
@@ -265,7 +266,7 @@ func (s *suggestion) ruleFor(to destination) rule {
 	if !to.couch && to.name == "" && s.queues[to.key] != nil && s.mayDelay() {
 		r = rule{notes: []string{"UNPROTECTED: the worker may move delayed jobs into this queue, and has no lease then."}}
 	}
-	// A document always has an id, and one without a job in hand may be a late result.
+	// Documents get no such exception under lease: in_hand, since one without a job may be a late result.
 	alwaysNamed := slices.Contains(r.sources, "doc._id") || slices.Contains(r.sources, noSource)
 	r.orPass = len(r.sources) > 0 && !alwaysNamed || r.inHand && !to.couch
 	r.notes = slices.Insert(r.notes, 0, fmt.Sprintf("Writes seen: %d.", s.writes[to].seen))

@@ -7,6 +7,8 @@ from celery import Celery
 
 app = Celery("celery_app", broker=os.environ["AMQP_URL"], backend="rpc://")
 app.conf.update(task_default_queue=os.environ["QUEUE"], task_acks_late=True, task_reject_on_worker_lost=True)
+# Newer brokers refuse the transient queue of control messages.
+app.conf.worker_enable_remote_control = False
 
 
 @app.task(name="count", autoretry_for=(RuntimeError,), max_retries=2, default_retry_delay=0.1)
