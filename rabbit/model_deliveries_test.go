@@ -81,15 +81,16 @@ type job struct {
 	over int
 }
 
-func (j *job) Ref() leaseclient.Ref { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
-func (j *job) Yield()               { j.leased = false }
-func (j *job) Done()                { j.over++ }
-func (j *job) Abandon()             { j.over++ }
-func (j *job) Lapsed() bool         { return false }
-func (j *job) Disturbed() bool      { return j.disturbed }
-func (j *job) Disturb()             { j.disturbed = true }
-func (j *job) Resign()              {}
-func (j *job) GoesBack()            {}
+func (j *job) Ref() leaseclient.Ref  { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
+func (j *job) Yield()                { j.leased = false }
+func (j *job) Done()                 { j.over++ }
+func (j *job) Abandon()              { j.over++ }
+func (j *job) Lapsed() bool          { return false }
+func (j *job) Disturbed() bool       { return j.disturbed }
+func (j *job) Disturb()              { j.disturbed = true }
+func (j *job) Resign()               {}
+func (j *job) Lost() <-chan struct{} { return nil }
+func (j *job) GoesBack()             {}
 
 func (j *job) Place() (time.Time, bool) { return j.request.Since, false }
 
