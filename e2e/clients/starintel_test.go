@@ -181,7 +181,12 @@ func replayActors(t *testing.T, policy string) {
 	if free != 3 {
 		t.Errorf("%d manifests and events, want 3", free)
 	}
-	if fmt.Sprint(tokens["flat"]) != "[1 1 1]" || len(tokens["target: one/1"]) != 2 || len(tokens["domain:example.org"]) != 1 {
+	flat := "[1 1 1]"
+	if policy == "" {
+		// The capture names no target. With the actor's prefetch of 5, the lease in hand could refuse it.
+		flat = "[1 0 1]"
+	}
+	if fmt.Sprint(tokens["flat"]) != flat || len(tokens["target: one/1"]) != 2 || len(tokens["domain:example.org"]) != 1 {
 		t.Errorf("results: %v", tokens)
 	}
 	// The queue has the results that the first replica sent before its pause, then all results of
