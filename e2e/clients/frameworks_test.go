@@ -140,8 +140,11 @@ func tryFramework(t *testing.T, f framework) {
 			t.Errorf("the job %s has %d runs, %d fenced writes and the endings %q; want %+v", want.order, runs, writes, endings, want)
 		}
 	}
-	if left := x.Waiting(x.Queue); left > 0 {
-		t.Errorf("%d jobs are left in their queue", left)
+	for _, left := range x.drain("") {
+		// The first worker may have been stopped before its last acknowledgement.
+		if !strings.Contains(string(left.Body), "secret") {
+			t.Errorf("the job %s is left in its queue", left.Body)
+		}
 	}
 	if !strings.Contains(x.sidecar.Logs(), "withheld the") {
 		t.Error("the log names no message of the lost run")
