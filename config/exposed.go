@@ -7,7 +7,8 @@ import (
 )
 
 // writtenSecret matches a line that has a password in an address, or the value of a secret. ${NAME} in their place is no secret.
-var writtenSecret = regexp.MustCompile(`://[^/@\s]*:(?:[^$@\s]|\$[^{])[^@\s]*@|(?:PASSWORD|PEPPER|API_KEY)[ \t]*=[ \t]*["']?(?:[^$#"'\s]|\$[^{])`)
+var writtenSecret = regexp.MustCompile(`://[^/@\s]*:(?:[^$@\s]|\$[^{])[^@\s]*@|` +
+	`(?:PASSWORD|PEPPER|API_KEY)[ \t]*=[ \t]*["']?(?:[^$#"'\s]|\$[^{])`)
 
 // Exposure returns a warning where every user of the machine can read a secret in an env file, or can change the file.
 // It returns no text for a file that is safe, or that cannot be read.

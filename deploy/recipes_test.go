@@ -199,7 +199,9 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 			s.admin(http.MethodDelete, path, nil)
 		}
 	})
-	s.admin(http.MethodPut, account, object{"name": web, "password": "hunter2-worker", "roles": []string{"shop"}, "type": "user", "note": odd})
+	s.admin(http.MethodPut, account, object{
+		"name": web, "password": "hunter2-worker", "roles": []string{"shop"}, "type": "user", "note": odd,
+	})
 	for name, security := range map[string]object{closed: {"members": object{"names": []string{odd, web}}, "note": []int{1, 2}}, open: {}} {
 		s.admin(http.MethodPut, "/"+name, nil)
 		s.admin(http.MethodPut, "/"+name+"/_security", security)

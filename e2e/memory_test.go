@@ -26,7 +26,9 @@ import (
 const mib = 1 << 20
 
 // patient are settings with which large writes pass on a busy machine, too.
-var patient = []string{"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=5m", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info"}
+var patient = []string{
+	"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=5m", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info",
+}
 
 // patientWorld is a world for the build without the race detector, which multiplies memory and time.
 func patientWorld(t *testing.T) *harness.World {
@@ -151,7 +153,8 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 		`^413 .*too_large.*COUCH_MAX_BODY_BYTES`: "",
 		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
 	} {
-		if got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*mib)); !regexp.MustCompile(want).MatchString(got) {
+		got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*mib))
+		if !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("the answer is %q (%v), want %s", got, err, want)
 		}
 	}
@@ -167,7 +170,8 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 	}
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	_, _ = publishLarge(s, ch, 17*mib)
-	if reason := harness.Next(t, "the connection is closed", closed); reason == nil || !strings.Contains(reason.Reason, "limit of 16777216 bytes") {
+	reason := harness.Next(t, "the connection is closed", closed)
+	if reason == nil || !strings.Contains(reason.Reason, "limit of 16777216 bytes") {
 		t.Errorf("a message that is too large ends the connection with %v", reason)
 	}
 }
@@ -212,7 +216,8 @@ func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
 	s := w.Start("plain", "FENCERIDER_MODE=observe",
 		"FENCERIDER_COUCH_MAX_BODY_BYTES=1024", "FENCERIDER_AMQP_MAX_MESSAGE_BYTES=1024", "FENCERIDER_EFFECT_MAX_BYTES=1024")
 	s.Ready()
-	if got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib))); !strings.HasPrefix(got, "201") {
+	got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib)))
+	if !strings.HasPrefix(got, "201") {
 		t.Errorf("a large document is answered %q (%v)", got, err)
 	}
 	if confirmed, err := publishLarge(s, confirming(t, s), mib); !confirmed {

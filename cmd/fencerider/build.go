@@ -166,7 +166,7 @@ func run(ctx context.Context, c *config.Config, around surroundings) error {
 		writes = spans.Gate(gate)
 	}
 	var closeBudget func()
-	o.Budget, closeBudget = openBudget(around.supervise != nil)
+	o.Budget, closeBudget = openBudget(c, around.supervise != nil)
 	defer closeBudget()
 	o.Recent = proxy.NewRecent()
 	o.Reload = func() []proxy.Reloaded {

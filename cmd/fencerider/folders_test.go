@@ -14,7 +14,8 @@ import (
 
 func TestFolderThatAnotherUserHasPlantedIsRefused(t *testing.T) {
 	shared := t.TempDir()
-	script := `chmod 1777 .; mkdir own open theirs theirs/inside; chmod 777 open; ln -s own link; ln -s theirs alias; chown -h 65534 theirs link`
+	script := `chmod 1777 .; mkdir own open theirs theirs/inside; chmod 777 open
+		ln -s own link; ln -s theirs alias; chown -h 65534 theirs link`
 	prepare := osexec.Command("sh", "-ec", script)
 	prepare.Dir = shared
 	if said, err := prepare.CombinedOutput(); err != nil {

@@ -15,6 +15,8 @@ import (
 const (
 	// usualMemory is the memory of a sidecar that has no limit. The chart gives it as much.
 	usualMemory = 512 << 20
+	// connectionMemory is added to that for each connection that the settings allow beyond their default.
+	connectionMemory = 512 << 10
 	// leastBudget lets a few small writes run side by side.
 	leastBudget = 8 << 20
 	// usualMessage is the largest body that RabbitMQ 4 takes by default, and propertiesRoom more than a frame of properties.
@@ -27,28 +29,29 @@ const (
 
 // memoryOf returns how much memory the sidecar may use. cgroup is the limit of its cgroup and goLimit that of GOMEMLIMIT,
 // each zero where there is none. A worker that is the sidecar's child shares the cgroup.
-func memoryOf(cgroup, goLimit int64, withWorker bool) int64 {
+func memoryOf(cgroup, goLimit int64, connections int, withWorker bool) int64 {
+	usual := usualMemory + connectionMemory*int64(max(0, connections-rabbit.DefaultMaxConnections))
 	switch {
 	case goLimit > 0 && (cgroup == 0 || goLimit < cgroup):
 		return goLimit
 	case cgroup == 0:
-		return usualMemory
+		return usual
 	case withWorker:
-		return min(cgroup/2, usualMemory)
+		return min(cgroup/2, usual)
 	}
 	return cgroup
 }
 
 // openBudget gives half of the sidecar's memory to the budget. The other half is for connections and for garbage, which
 // Go's collector is told to keep below the limit. The function takes that back.
-func openBudget(withWorker bool) (*budget.Budget, func()) {
+func openBudget(c *config.Config, withWorker bool) (*budget.Budget, func()) {
 	cgroup, err := memlimit.FromCgroup()
 	if err != nil || cgroup > math.MaxInt64/2 {
 		cgroup = 0 // no cgroup limits this process
 	}
 	before := debug.SetMemoryLimit(-1)
 	goLimit := before % math.MaxInt64 // Go's value for no limit becomes zero
-	memory := memoryOf(int64(cgroup), goLimit, withWorker)
+	memory := memoryOf(int64(cgroup), goLimit, c.AMQPMaxConnections, withWorker)
 	// The collector counts the floor of the heap, which takes no memory, and does not count the program's own pages.
 	debug.SetMemoryLimit(min(before, max(memory, 2*leastBudget)/4*3+heapFloor))
 	return budget.New(max(memory/2, leastBudget)), func() { debug.SetMemoryLimit(before) }

@@ -12,17 +12,19 @@ const mib = 1 << 20
 func TestMemoryComesFromTheCgroup(t *testing.T) {
 	for name, tc := range map[string]struct {
 		cgroup, goLimit int64
+		connections     int
 		withWorker      bool
 		want            int64
 	}{
 		"no limit":             {want: 512},
+		"many connections":     {connections: 3000, want: 1512},
 		"container":            {cgroup: 2048, want: 2048},
 		"shared with a worker": {cgroup: 256, withWorker: true, want: 128},
 		"large worker":         {cgroup: 8192, withWorker: true, want: 512},
 		"GOMEMLIMIT":           {goLimit: 4096, want: 4096},
 		"GOMEMLIMIT too high":  {cgroup: 256, goLimit: 4096, want: 256},
 	} {
-		if got := memoryOf(tc.cgroup*mib, tc.goLimit*mib, tc.withWorker); got != tc.want*mib {
+		if got := memoryOf(tc.cgroup*mib, tc.goLimit*mib, tc.connections, tc.withWorker); got != tc.want*mib {
 			t.Errorf("%s: the sidecar takes %d MiB, want %d", name, got/mib, tc.want)
 		}
 	}
