@@ -32,5 +32,7 @@ echo "Fencerider's binary contains the software below. These are its licences an
 show "$GOROOT" Go
 modules=$(go env GOMODCACHE)
 sed '/^$/d; s#/[^/]*$##' "$work/licences" | sort -u | while IFS= read -r folder; do
-  show "$folder" "${folder#"$modules"/}"
+  # Go's cache writes a capital as "!" and its small letter.
+  name=$(echo "${folder#"$modules"/}" | sed 's/!\(.\)/\u\1/g')
+  show "$folder" "$name"
 done
