@@ -33,6 +33,6 @@ show "$GOROOT" Go
 modules=$(go env GOMODCACHE)
 sed '/^$/d; s#/[^/]*$##' "$work/licences" | sort -u | while IFS= read -r folder; do
   # Go's cache writes a capital as "!" and its small letter.
-  name=$(echo "${folder#"$modules"/}" | sed 's/!\(.\)/\u\1/g')
+  name=$(printf %s "${folder#"$modules"/}" | sed 's/!\(.\)/\u\1/g')
   show "$folder" "$name"
 done
