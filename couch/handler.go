@@ -202,6 +202,8 @@ type exchange struct {
 	// heard of the documents of a bulk.
 	results   []result
 	rowsNoted bool
+	// stored is set when CouchDB has taken the one document of the request.
+	stored bool
 }
 
 // done releases the leases that the pool holds for the request.

@@ -16,6 +16,8 @@ type result struct {
 	write *documentWrite
 	id    string
 	doc   []byte
+	// stored is set when CouchDB has taken the document.
+	stored bool
 }
 
 // key returns what a repetition of the write has in common with it.
@@ -40,6 +42,7 @@ func (h *Handler) noteRequest(w http.ResponseWriter, req *exchange) {
 		h.note(req, result{id: req.class.ID}, code)
 	}
 	for _, x := range req.results {
+		x.stored = req.stored || x.write.Ref.LeaseID == "" // CouchDB's answer to an unfenced write is not read
 		h.note(req, x, code)
 	}
 }
@@ -53,7 +56,7 @@ func (h *Handler) noteRows(req *exchange, rows []*bulkRow) {
 		if row.err != nil && !inWords && !relayed {
 			code = leaseclient.CodeOf(coded(row.err))
 		}
-		h.note(req, result{write: row.write, id: row.id, doc: row.doc}, code)
+		h.note(req, result{write: row.write, id: row.id, doc: row.doc, stored: row.mayBeStored()}, code)
 	}
 	req.rowsNoted = true
 }
@@ -62,11 +65,13 @@ func (h *Handler) noteRows(req *exchange, rows []*bulkRow) {
 func (h *Handler) note(req *exchange, x result, code leaseclient.Code) {
 	switch {
 	case h.opts.Results == nil:
+	case code == "" && !x.stored:
 	case code == "":
 		h.opts.Results.WriteAccepted(func() string { return x.key(req) })
 	case code.Info().Retryable:
 		failed := fence.FailedWrite{Key: x.key(req), May: fence.MayOf(req.leases)}
-		if x.write != nil {
+		// Any job may write to a target whose lease comes with the write.
+		if x.write != nil && !x.write.decision.OnWrite {
 			failed.Identity = cmp.Or(x.write.Ref.Identity, x.write.decision.Identity)
 		}
 		h.opts.Results.WriteFailed(failed)

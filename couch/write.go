@@ -157,6 +157,7 @@ func (h *Handler) answer(w http.ResponseWriter, r *http.Request, req *exchange, 
 		return
 	}
 	if a.Status < http.StatusMultipleChoices {
+		req.stored = true
 		h.firstStamp(x)
 		req.asWorkerResponse(a)
 	}

@@ -168,3 +168,27 @@ func TestLostJobEndsWithItsWorkersProcess(t *testing.T) {
 	finishesOne(a)
 	hasCounted(w, 2)
 }
+
+func TestConflictDoesNotMakeARefusedDocumentGood(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	couch, url := harness.Link(t, w.Couch)
+	s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=30s")
+	s.Ready()
+	w.Direct(http.MethodPut, "/x", `{"target":"x"}`, http.StatusCreated)
+	publishJobs(w, w.Queue, "x", "x")
+	_, jobs := taker(s, w.Queue, 1)
+	d := nextJobIs(w, jobs, 0)
+	for _, code := range []int{http.StatusServiceUnavailable, http.StatusConflict} {
+		couch.Down(code == http.StatusServiceUnavailable)
+		leasetest.Eventually(t, fmt.Sprint("the write gets ", code), func() bool {
+			answer, err := s.Put("x", `{"target":"x"}`)
+			return err == nil && answer.Code == code
+		})
+	}
+	if err := d.Ack(false); err != nil {
+		t.Fatalf("acknowledge: %v", err)
+	}
+	nextJobIs(w, jobs, 0)
+}

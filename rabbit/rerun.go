@@ -2,6 +2,8 @@ package rabbit
 
 import (
 	"crypto/sha256"
+	"fmt"
+	"hash/crc32"
 	"slices"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // leastShare is the part of the arrival bound that a message needs at least, to be sent and confirmed: a tenth.
@@ -23,10 +26,11 @@ func mayPass(err error, presented leaseclient.Ref) bool {
 	return code.Info().Retryable || code == leaseclient.CodeLost && presented.LeaseID != ""
 }
 
-// keyOf returns what a repetition of a message has in common with it.
-func keyOf(p *settle.Message) string {
-	sum := sha256.Sum256(p.Body)
-	return "message " + p.Exchange + " " + p.RoutingKey + " " + string(sum[:])
+// keyOf returns what a repetition of a message has in common with it. Clients write headers in any order.
+func (l *loop) keyOf(p *settle.Message) string {
+	var headers uint32
+	p.Props.Headers(func(f wire.Field) { headers += crc32.ChecksumIEEE(f.Raw) })
+	return fmt.Sprintf("message %q %q %v %x %x", p.Exchange, p.RoutingKey, l.targetOf(p), headers, sha256.Sum256(p.Body))
 }
 
 // targetOf returns the target of a message; the zero value where the message has none or needs no lease.
@@ -44,7 +48,7 @@ func (l *loop) targetOf(p *settle.Message) leaseclient.Identity {
 // noteAccepted makes an earlier failure of the same message good.
 func (l *loop) noteAccepted(p *settle.Message) {
 	if l.opts.Jobs != nil {
-		l.opts.Jobs.WriteAccepted(func() string { return keyOf(p) })
+		l.opts.Jobs.WriteAccepted(func() string { return l.keyOf(p) })
 	}
 }
 
@@ -53,7 +57,10 @@ func (l *loop) noteFailed(p *settle.Message, w fence.FailedWrite) {
 	if l.opts.Jobs == nil {
 		return
 	}
-	w.Key = keyOf(p)
+	w.Key = l.keyOf(p)
+	if d, _ := l.resolver.askPolicy(p); d.OnWrite {
+		w.Identity = leaseclient.Identity{} // any job may send a message for that target
+	}
 	if l.worker != nil {
 		w.May = l.worker.May
 	}

@@ -88,8 +88,15 @@ func TestDisturbedJobThatWasNotKeptGoesBack(t *testing.T) {
 
 func TestRefusedMessageIsMadeGoodByItsRepetition(t *testing.T) {
 	t.Parallel()
-	for second, runsAgain := range map[string]bool{"result": false, "another result": true} {
-		t.Run(second, func(t *testing.T) {
+	for name, second := range map[string]struct {
+		body, part string
+		runsAgain  bool
+	}{
+		"the same message": {"result", "1", false},
+		"another body":     {"another result", "1", true},
+		"another header":   {"result", "2", true},
+	} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s, out := newResultSetup(t, slowly)
 			var refused atomic.Bool
@@ -103,13 +110,14 @@ func TestRefusedMessageIsMadeGoodByItsRepetition(t *testing.T) {
 			ch, msgs := s.consumer(1, false)
 			must(t, ch.Confirm(false))
 			d := gets(t, msgs, "0")
-			for _, body := range []string{"result", second} {
-				confirm, err := ch.PublishWithDeferredConfirm("", out, false, false, amqp091.Publishing{Headers: d.Headers, Body: []byte(body)})
+			for _, m := range [][2]string{{"result", "1"}, {second.body, second.part}} {
+				message := amqp091.Publishing{Headers: amqp091.Table{"target": "x", "part": m[1]}, Body: []byte(m[0])}
+				confirm, err := ch.PublishWithDeferredConfirm("", out, false, false, message)
 				must(t, err)
 				confirm.Wait()
 			}
 			must(t, d.Ack(false))
-			if runsAgain {
+			if second.runsAgain {
 				does(t, msgs, 0)
 			}
 			does(t, msgs, 1)

@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -114,7 +115,12 @@ func (j *job) Disturb() {
 // postpone has the target wait before its next job. The lock is held.
 func (j *job) postpone() {
 	const maxDoublings = 5
-	j.target.postponed = j.t.now() + min(rerunPause<<min(j.reruns, maxDoublings), maxRerunPause)
+	pause := min(rerunPause<<min(j.reruns, maxDoublings), maxRerunPause)
+	if j.reruns > 0 {
+		// Two jobs that write to each other's targets would refuse each other for ever in equal steps.
+		pause -= rand.N(pause / 2)
+	}
+	j.target.postponed = j.t.now() + pause
 }
 
 // Again implements [fence.Job].

@@ -23,7 +23,7 @@ func (s *sidecar) reruns(j fence.Job) time.Duration {
 	s.t.Helper()
 	start := time.Now()
 	s.want(j.Again() && j.Await(s.t.Context()) == nil && j.HandOut(), "the job runs again")
-	return time.Since(start).Round(time.Second)
+	return time.Since(start)
 }
 
 func TestFailedWriteDisturbsItsJobUntilItIsMadeGood(t *testing.T) {
@@ -54,11 +54,15 @@ func TestFailedWriteDisturbsItsJobUntilItIsMadeGood(t *testing.T) {
 func TestJobRunsAgainAfterAGrowingPause(t *testing.T) {
 	run(t, "for as long as its writes fail", byIdentity, func(s *sidecar) {
 		j := s.gets("a")
-		for _, seconds := range []time.Duration{1, 2, 4, 8, 16, 30, 30} {
+		pauses := map[time.Duration]bool{}
+		for _, seconds := range []time.Duration{1, 2, 4, 8, 16, 30, 30, 30, 30, 30, 30} {
 			s.fails("a", "k")
-			s.want(s.reruns(j) == seconds*time.Second, "the pause doubles up to its bound")
+			pause, most := s.reruns(j), seconds*time.Second
+			pauses[pause] = true
+			s.want(pause >= most/2 && pause <= most+time.Second/10, "the pause doubles up to its bound")
 			s.want(!j.Disturbed() && s.accepts("a", "", false), "the new run starts undisturbed, and writes")
 		}
+		s.want(len(pauses) > 6, "the longest pauses differ")
 	})
 	run(t, "twice where it may be the cause", byIdentity, func(s *sidecar) {
 		j := s.gets("a")

@@ -87,6 +87,8 @@ type Table struct {
 	timer   *time.Timer
 	// processesChecked is the boot time at which the processes of lost jobs were last checked.
 	processesChecked time.Duration
+	// places counts the targets for which the store has a place, or is about to get one. Each check counts them again.
+	places int
 	// warned is set once the log has said what an unsupervised worker risks.
 	warned bool
 	// closed is set under both locks.
@@ -242,8 +244,17 @@ func (t *Table) check() {
 
 // checkTargets keeps the places of waiting jobs, and forgets targets without jobs. The lock is held.
 func (t *Table) checkTargets(now time.Duration) {
+	t.places = 0
+	for _, g := range t.targets {
+		if g.turn.running || !g.turn.reported.IsZero() {
+			t.places++
+		}
+	}
 	for _, j := range t.in[waiting] {
 		j.waited = j.waited || now >= j.since+checkEvery
+		if t.places < maxPlaces {
+			t.report(j.target) // the oldest jobs get the places that are left
+		}
 		if j.why == whyRerun && now >= j.target.postponed {
 			j.signal()
 		}

@@ -20,6 +20,8 @@ const (
 	catchUp    = time.Second
 	// slowGrant is how long an acquisition takes before the store hears of its job.
 	slowGrant = 250 * time.Millisecond
+	// maxPlaces bounds the targets for which a sidecar keeps a place, since each costs a report a second.
+	maxPlaces = 256
 	// reportFor is how long reports are tried for a target whose jobs are all gone.
 	reportFor = time.Minute
 	// lastReports is how long the reports may take when the table is closed.
@@ -129,6 +131,9 @@ func (t *Table) reportDue(g *target) bool {
 		return now >= u.next
 	}
 	since := t.oldest(g)
+	if u.reported.IsZero() && !u.running && t.places >= maxPlaces {
+		since = time.Time{}
+	}
 	changed := !since.Equal(u.reported) || len(u.returned)+len(u.guards) > 0
 	return changed || !since.IsZero() && now >= u.next || slices.ContainsFunc(g.jobs, (*job).placeUnknown)
 }
@@ -145,6 +150,9 @@ func (t *Table) report(g *target) {
 		return
 	}
 	u.running, u.sent = true, t.now()
+	if u.reported.IsZero() {
+		t.places++
+	}
 	t.reports.Go(func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()

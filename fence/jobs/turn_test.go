@@ -214,6 +214,18 @@ func TestJobThatGetsItsLeaseAtOnceCostsNoReport(t *testing.T) {
 	})
 }
 
+func TestPlacesOfASidecarAreBounded(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, _ *replica) {
+		for n := range 400 {
+			a.table.Add(fence.JobRequest{Decision: policy.Decision{Identity: fencetest.Ref(fmt.Sprint(n), 0).Identity}, Digest: "1"})
+		}
+		time.Sleep(900 * time.Millisecond)
+		if n := a.reports.Load(); n != 256 {
+			all.t.Errorf("%d reports for 400 waiting targets, want 256", n)
+		}
+	})
+}
+
 func TestDisturbedJobRunsBeforeALaterJobAtAnotherReplica(t *testing.T) {
 	withReplicas(t, func(all *replicas, a, b *replica) {
 		first := a.gets("1", false).starts()

@@ -27,6 +27,8 @@ type process struct {
 	proc procfs.FS
 	// found is the process as it was found. Its start tells it from a later process with the same number.
 	found procfs.ProcStat
+	// ancestors are the processes that have started it. One of them may have the same start, to the kernel's tick.
+	ancestors []int
 	// latest is the latest start of any process when this one was first seen gone; zero before. A process that starts
 	// later is a new worker's.
 	latest uint64
@@ -64,7 +66,23 @@ func Find(c net.Conn) fence.Process {
 	if oldest == nil {
 		return nil
 	}
+	oldest.ancestors = ancestorsOf(proc, oldest.found)
 	return oldest
+}
+
+// ancestorsOf returns the parent of a process, that one's parent, and so on.
+func ancestorsOf(proc procfs.FS, stat procfs.ProcStat) (all []int) {
+	for stat.PPID > 0 && !slices.Contains(all, stat.PPID) {
+		all = append(all, stat.PPID)
+		parent, err := proc.Proc(stat.PPID)
+		if err == nil {
+			stat, err = parent.Stat()
+		}
+		if err != nil {
+			break
+		}
+	}
+	return all
 }
 
 // socketOf returns the name that the other end of a connection has among the files of its process.
@@ -125,7 +143,7 @@ func (p *process) runs() bool {
 // mayHaveLeft reports whether o may be an orphan of the process. parent is the parent that o has at present.
 func (p *process) mayHaveLeft(o, parent procfs.ProcStat) bool {
 	sameGroup := o.PGRP == p.found.PGRP
-	meanwhile := o.Starttime >= p.found.Starttime && o.Starttime <= p.latest
+	meanwhile := o.Starttime >= p.found.Starttime && o.Starttime <= p.latest && !slices.Contains(p.ancestors, o.PID)
 	adopted := o.PPID == initPID || parent.PGRP != o.PGRP
 	return sameGroup && meanwhile && adopted
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// worker runs a script whose file 3 is a connection. It returns the process that Find has found, once the script has
+// worker runs a script in which CONNECT opens a connection as file 3. It returns the process that Find has found, once the script has
 // written a line to the connection.
 func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
 	t.Helper()
@@ -21,7 +21,7 @@ func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
 		t.Fatalf("listen: %v", err)
 	}
 	defer ln.Close()
-	cmd := exec.Command("bash", "-c", "exec 3<>/dev/tcp/"+strings.Replace(ln.Addr().String(), ":", "/", 1)+"; "+script)
+	cmd := exec.Command("bash", "-c", strings.Replace(script, "CONNECT", "exec 3<>/dev/tcp/"+strings.Replace(ln.Addr().String(), ":", "/", 1), 1))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatalf("start the worker: %v", err)
@@ -46,7 +46,7 @@ func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
 }
 
 func TestProcessEndsWhenItExits(t *testing.T) {
-	cmd, found := worker(t, "echo >&3; exec sleep 300")
+	cmd, found := worker(t, "CONNECT; echo >&3; exec sleep 300")
 	if found.Ended() {
 		t.Error("a process that runs has ended")
 	}
@@ -55,7 +55,7 @@ func TestProcessEndsWhenItExits(t *testing.T) {
 }
 
 func TestProcessLastsAsLongAsItsOrphans(t *testing.T) {
-	cmd, found := worker(t, "sleep 300 3>&- & echo >&3; exec sleep 300")
+	cmd, found := worker(t, "CONNECT; sleep 300 3>&- & echo >&3; exec sleep 300")
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
 	if found.Ended() {
@@ -65,8 +65,18 @@ func TestProcessLastsAsLongAsItsOrphans(t *testing.T) {
 	leasetest.Eventually(t, "the process has ended with its child", found.Ended)
 }
 
+func TestSupervisorIsNoOrphanOfItsWorker(t *testing.T) {
+	_, found := worker(t, "(CONNECT; echo >&3; exec sleep 300); exec sleep 300")
+	p, ok := found.(*process)
+	if !ok {
+		t.Fatalf("found a %T", found)
+	}
+	_ = syscall.Kill(p.found.PID, syscall.SIGKILL)
+	leasetest.Eventually(t, "the worker has ended", found.Ended)
+}
+
 func TestOldestOwnerOfAConnectionIsItsProcess(t *testing.T) {
-	cmd, found := worker(t, "sleep 300 & echo >&3; exec sleep 300")
+	cmd, found := worker(t, "CONNECT; sleep 300 & echo >&3; exec sleep 300")
 	if p, ok := found.(*process); !ok || p.found.PID != cmd.Process.Pid {
 		t.Errorf("found %+v, want the parent %d", found, cmd.Process.Pid)
 	}

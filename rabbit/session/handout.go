@@ -146,6 +146,9 @@ func (s *Session) handOut(ch *Channel, now time.Time) {
 		if ch.hasRoom(a.from) {
 			a.from.roomAt = now
 		}
+		if trying && a.standing == untried && !a.asked {
+			return false
+		}
 		switch {
 		case ahead[a.order()] || ch.behindOwn(a):
 			// An earlier job may have come back into the line.

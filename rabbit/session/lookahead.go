@@ -75,7 +75,9 @@ func (s *Session) survey(ch *Channel) *survey {
 	barred := 0
 	for _, a := range h.queue {
 		waits := a.standing == busy || stopped[a.line]
-		stopped[a.line] = waits && a.line != line{}
+		if waits && a.line != (line{}) {
+			stopped[a.line] = true
+		}
 		v.count(a.from, waits)
 		if a.standing == busy && errors.Is(a.cause, fence.ErrElsewhere) {
 			barred++

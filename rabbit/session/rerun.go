@@ -91,6 +91,7 @@ func (s *Session) holdAgain(ch *Channel, d *Delivery) bool {
 	ch.countInHand(d, -1)
 	if a.from.get {
 		a.from = ch.consumers.getter(a.from.queue)
+		a.from.roomAt = s.rules.Now()
 	}
 	a.message.Body, a.lapsed = bodyOf(a.frames), false
 	a.standing, a.cause, a.askAt, a.backAt = untried, nil, time.Time{}, time.Time{}
