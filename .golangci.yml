@@ -1,7 +1,7 @@
 version: "2"
 run:
   timeout: 10m
-  build-tags: [cluster, failpoint, mutate]
+  build-tags: [cluster, failpoint, mutate, released]
 linters:
   default: none
   enable:

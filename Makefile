@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-down test test-bare test-cluster check cover bench nemesis nemesis-long sim compare mutate fuzz build record release release-check clean
+.PHONY: help demo demo-down test test-bare test-cluster test-released check cover bench nemesis nemesis-long sim compare mutate fuzz build record release release-check clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -25,6 +25,9 @@ test-bare: ## the demo and the tests of couch, as on a machine without conda and
 
 test-cluster: ## handovers and a nemesis on three nodes of each server, the chart on a real API server; SEED="1 2 3" runs three seeds
 	@deploy/cluster.sh $(SEED)
+
+test-released: ## each release's own tests and examples against today's binary; RELEASE=v0.2.0 and RUN=REGEXP select some
+	@FENCERIDER_TEST_RELEASED=$(RELEASE) FENCERIDER_TEST_RELEASED_RUN='$(value RUN)' deploy/test.sh released
 
 check: ## formatting, linters, types, generated files
 	@deploy/check.sh

@@ -17,6 +17,8 @@
 #   test.sh mutate [ROOM]
 #                   plants the bugs of e2e/mutate, one at a time
 #   test.sh fuzz    every fuzz target, FUZZTIME (1m) each
+#   test.sh released
+#                   the tests of each release, from the history, against the present binary
 #   test.sh record RELEASE
 #                   records the interface and the stored data of a release (a tag or a commit)
 set -euo pipefail
@@ -182,11 +184,12 @@ state=$(mktemp -d "${TMPDIR:-/tmp}/frXXXX")
 chmod 711 "$state"
 export TMPDIR=$state
 stop() {
-  local job
+  local job servers
   for job in $(jobs -p); do kill -- "-$job" 2>/dev/null || true; done
   wait
   deploy/services.sh stop "$state/services" || true
   deploy/services.sh stop "$state/permissive" || true
+  for servers in "$state"/v[0-9]*; do [ ! -d "$servers" ] || deploy/services.sh stop "$servers" || true; done
   rm -rf "$state"
 }
 trap stop EXIT
@@ -217,6 +220,11 @@ case ${1:-test} in
     ;;
   bench | cover | nemesis)
     deploy/services.sh tools
+    deploy/services.sh start "$state/services"
+    ;;
+  released)
+    deploy/services.sh tools
+    (($(nproc) > 2)) || export ERL_ZFLAGS='+S 1:1 +SDio 2'
     deploy/services.sh start "$state/services"
     ;;
   *) deploy/services.sh start "$state/services" ;;
@@ -259,6 +267,11 @@ case ${1:-test} in
                         close("sort -k4"); printf "%6.1f %%  %6d  total\n", 100 * got / total, total }' .cache/coverage.out
     echo "the lines that did not run: .cache/coverage.html"
     exit "$failed"
+    ;;
+  released)
+    FENCERIDER_TEST_RELEASED_SKIP=$(skipped) \
+      go test -tags released -vet=off -count=1 -v -timeout 2h -run '^TestSuitesOfReleases$' ./e2e/release || failures+=("tests of releases")
+    verdict "the tests of the releases"
     ;;
   record)
     FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e/release

@@ -33,6 +33,15 @@ func Released(t testing.TB, name string) Program {
 	return Program{Build: name, Source: releaseSource(name)}
 }
 
+// ReleasedSource returns a checkout of a release, and builds nothing.
+func ReleasedSource(t testing.TB, name string) string {
+	t.Helper()
+	if err := checkOut(name, releaseSource(name)); err != nil {
+		t.Fatal(err)
+	}
+	return releaseSource(name)
+}
+
 // releaseSource returns the directory for the source code of a release. All runs have the same one, since
 // Go compiles a package again that is in another directory.
 func releaseSource(name string) string {

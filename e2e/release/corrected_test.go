@@ -1,0 +1,151 @@
+package release
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// correctionsFile lists the tests of releases that may fail with the present version.
+const correctionsFile = "e2e/release/testdata/corrected.yaml"
+
+// correction is one entry of [correctionsFile], which explains the fields.
+type correction struct {
+	Test        string
+	Releases    []string
+	Says, Wrong string
+	Hangs       bool
+}
+
+// corrections reads the list.
+func corrections(t *testing.T) []correction {
+	t.Helper()
+	text, err := os.ReadFile(correctionsFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var list []correction
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder.KnownFields(true)
+	if err := decoder.Decode(&list); err != nil {
+		t.Fatalf("%s: %v", correctionsFile, err)
+	}
+	return list
+}
+
+// names reports whether the entry is about a test or subtest.
+func (c correction) names(release, test string) bool {
+	return (test == c.Test || strings.HasPrefix(test, c.Test+"/")) && slices.Contains(c.Releases, release)
+}
+
+// allows reports whether the entry covers the failure of a test with this output.
+func (c correction) allows(release, test, output string) bool {
+	return c.names(release, test) && strings.Contains(output, c.Says)
+}
+
+// failure is a test or subtest that has not passed, with its own output.
+type failure struct{ test, output string }
+
+// failuresOf reads what test2json has printed of one test, whose process has ended with the given error. It also
+// returns the whole output. A test that skips itself or never ends has proved nothing, so it is a failure. A test
+// that fails only through its subtests is none.
+func failuresOf(test string, events []byte, exit error) (failures []failure, text string) {
+	var all strings.Builder
+	output, ended := make(map[string]string), false
+	for line := range bytes.Lines(events) {
+		var e struct{ Action, Test, Output string }
+		if json.Unmarshal(line, &e) != nil {
+			continue // the last line of a killed process
+		}
+		all.WriteString(e.Output)
+		if !frame.MatchString(e.Output) {
+			output[e.Test] += e.Output
+		}
+		bad := e.Action == "fail" || e.Action == "skip"
+		ended = ended || e.Test == test && (bad || e.Action == "pass")
+		throughSubtests := output[e.Test] == "" && slices.ContainsFunc(failures, func(f failure) bool { return strings.HasPrefix(f.test, e.Test+"/") })
+		if bad && e.Test != "" && !throughSubtests {
+			failures = append(failures, failure{e.Test, output[e.Test]})
+		}
+	}
+	if !ended || exit != nil && len(failures) == 0 {
+		failures = append(failures, failure{test, fmt.Sprintf("the process has ended without a result (%v)\n%s", exit, all.String())})
+	}
+	return failures, all.String()
+}
+
+// frame matches the lines by which go test names a test and its result.
+var frame = regexp.MustCompile(`^\s*(=== [A-Z]+ |--- [A-Z]+: )`)
+
+func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
+	t.Parallel()
+	const (
+		pass    = `{"Action":"pass","Test":"TestA"}` + "\n"
+		fail    = `{"Action":"output","Test":"TestA","Output":"--- FAIL: TestA\n"}` + "\n" + `{"Action":"fail","Test":"TestA"}` + "\n"
+		subtest = `{"Action":"output","Test":"TestA/b","Output":"wrong"}` + "\n" + `{"Action":"fail","Test":"TestA/b"}` + "\n"
+		own     = `{"Action":"output","Test":"TestA","Output":"wrong, too"}` + "\n"
+	)
+	for name, c := range map[string]struct {
+		events string
+		exit   error
+		want   []string
+	}{
+		"passes":               {pass, nil, nil},
+		"passes and crashes":   {pass, os.ErrProcessDone, []string{"TestA"}},
+		"never runs":           {"", nil, []string{"TestA"}},
+		"skips":                {`{"Action":"skip","Test":"TestA"}`, nil, []string{"TestA"}},
+		"fails in a subtest":   {subtest + fail, os.ErrProcessDone, []string{"TestA/b"}},
+		"fails itself as well": {subtest + own + fail, os.ErrProcessDone, []string{"TestA/b", "TestA"}},
+	} {
+		var got []string
+		failures, _ := failuresOf("TestA", []byte(c.events), c.exit)
+		for _, f := range failures {
+			got = append(got, f.test)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("a test that %s has the failures %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestCorrectionsNameATestOfAReleaseAndAWrongResult(t *testing.T) {
+	t.Parallel()
+	commits, err := harness.Commits()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range corrections(t) {
+		if c.Says == "" && !c.Hangs || c.Wrong == "" || len(c.Releases) == 0 {
+			t.Errorf("the entry of %s needs releases, wrong, and says or hangs", c.Test)
+		}
+		function, _, _ := strings.Cut(c.Test, "/")
+		for _, release := range c.Releases {
+			if commits[release] == "" || exec.Command("git", "grep", "-qF", "func "+function+"(", commits[release], "--", "e2e").Run() != nil {
+				t.Errorf("%s is no release with the test %s", release, function)
+			}
+		}
+	}
+}
+
+func TestCorrectionAllowsOnlyItsOwnFailure(t *testing.T) {
+	t.Parallel()
+	c := correction{Test: "TestA", Releases: []string{"v1"}, Says: "got 503"}
+	for failure, want := range map[[3]string]bool{
+		{"v1", "TestA", "a.go:1: got 503"}: true, {"v1", "TestA/part", "got 503"}: true,
+		{"v2", "TestA", "got 503"}: false, {"v1", "TestAB", "got 503"}: false, {"v1", "TestA", "got 500"}: false,
+	} {
+		if got := c.allows(failure[0], failure[1], failure[2]); got != want {
+			t.Errorf("the failure %q is allowed: %v, want %v", failure, got, want)
+		}
+	}
+}

@@ -1,0 +1,184 @@
+//go:build released
+
+package release
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+const (
+	// testsAtOnce is the number of tests that run side by side. Most of them wait for leases to expire.
+	testsAtOnce = 10
+	// testTime bounds one test.
+	testTime = 6 * time.Minute
+	// Bounds of the output that is printed of a failure. Its file has all of it.
+	shownLines = 6
+	shownWidth = 240
+)
+
+var (
+	// underLoad matches the tests whose workers take what the processors give, and would starve the leases of other tests.
+	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|RollingUpdateUnderLoad`)
+	// installs matches the tests that install or compile a client into a folder that all releases share.
+	installs = regexp.MustCompile(`Nano|PouchDB|ClientAmqplib|WorkerAmqplib|Suggestion|Drakma`)
+	// slow matches the tests that are started first, so that the run does not end with them alone.
+	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|FollowEnds`)
+)
+
+// verdict is the result of a test, as the progress shows it.
+type verdict string
+
+const (
+	notRun    verdict = ""
+	passed    verdict = "ok"
+	corrected verdict = "corrected"
+	failed    verdict = "FAILED"
+)
+
+// oldTest is one test of a release. It runs in a process of its own, so that one that hangs or crashes takes no other with it.
+type oldTest struct {
+	*suite
+	name, dir string
+	verdict   verdict
+}
+
+// runner runs tests and shows the progress.
+type runner struct {
+	corrections []correction
+	// realGo and test2json are programs, and shim is the folder of the script that stands in for go.
+	realGo, test2json, shim string
+	began                   time.Time
+	done                    atomic.Int32
+	total                   int
+}
+
+// runAll runs the tests of all releases side by side, and then those under load release by release.
+func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
+	realGo, missing := exec.LookPath("go")
+	shim, err := filepath.Abs("e2e/release/testdata/path")
+	if err := cmp.Or(missing, err, os.RemoveAll(outputDir), os.MkdirAll(outputDir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	r := &runner{
+		corrections: corrections(t), realGo: realGo, shim: shim, began: time.Now(), total: len(tests),
+		test2json: strings.TrimSpace(harness.Must(t, exec.Command("go", "tool", "-n", "test2json"))),
+	}
+	var installing, first, rest []*oldTest
+	loaded := make(map[*suite][]*oldTest)
+	for _, test := range tests {
+		switch {
+		case underLoad.MatchString(test.name):
+			loaded[test.suite] = append(loaded[test.suite], test)
+		case installs.MatchString(test.name):
+			installing = append(installing, test)
+		case slow.MatchString(test.name):
+			first = append(first, test)
+		default:
+			rest = append(rest, test)
+		}
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { r.runSideBySide(ctx, installing, 1) })
+	r.runSideBySide(ctx, slices.Concat(first, rest), testsAtOnce)
+	wg.Wait()
+	for _, group := range loaded {
+		r.runSideBySide(ctx, group, testsAtOnce)
+	}
+}
+
+// runSideBySide runs so many tests at a time.
+func (r *runner) runSideBySide(ctx context.Context, tests []*oldTest, atOnce int) {
+	var wg sync.WaitGroup
+	places := make(chan struct{}, atOnce)
+	for _, test := range tests {
+		if places <- struct{}{}; ctx.Err() != nil {
+			break
+		}
+		wg.Go(func() {
+			defer func() { <-places }()
+			began := time.Now()
+			details := r.judge(ctx, test)
+			fmt.Printf("%6s  %3d/%d  %s  %-9s  %s (%s)\n%s", time.Since(r.began).Round(time.Second), r.done.Add(1), r.total,
+				test.release, test.verdict, test.name, time.Since(began).Round(time.Second), details)
+		})
+	}
+	wg.Wait()
+}
+
+// outputDir has the output of each test of the last run that has not passed.
+const outputDir = ".cache/released"
+
+// judge runs a test and sets its verdict. It returns what is shown of a failure.
+func (r *runner) judge(ctx context.Context, test *oldTest) string {
+	test.verdict = corrected
+	if slices.ContainsFunc(r.corrections, func(c correction) bool { return c.Hangs && c.names(test.release, test.name) }) {
+		return ""
+	}
+	events, err := r.run(ctx, test)
+	failures, text := failuresOf(test.name, events, err)
+	if len(failures) > 0 && strings.Contains(text, "address already in use") {
+		// The tests of v0.1.0 and v0.2.0 reserve a port only within their process.
+		fmt.Printf("%s %s has lost a port to another process, and starts again\n", test.release, test.name)
+		events, err = r.run(ctx, test)
+		failures, text = failuresOf(test.name, events, err)
+	}
+	if len(failures) == 0 {
+		test.verdict = passed
+		return ""
+	}
+	file := filepath.Join(outputDir, test.release+"-"+test.name+".txt")
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		file = err.Error()
+	}
+	for _, f := range failures {
+		if !slices.ContainsFunc(r.corrections, func(c correction) bool { return c.allows(test.release, f.test, f.output) }) {
+			test.verdict = failed
+			shown := fmt.Sprintf("    %s, whole in %s\n", f.test, file)
+			own, _, _ := strings.Cut(f.output, "log of the sidecar")
+			lines := slices.Collect(strings.Lines(own))
+			for _, line := range lines[:min(len(lines), shownLines)] {
+				shown += fmt.Sprintf("    %.*s\n", shownWidth, strings.TrimSpace(line))
+			}
+			return shown
+		}
+	}
+	return ""
+}
+
+// run runs a test with the present binary, and returns the lines of test2json.
+func (r *runner) run(ctx context.Context, test *oldTest) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, r.test2json, test.program(test.dir), "-test.v=test2json", "-test.parallel=4",
+		"-test.timeout="+testTime.String(), "-test.run=^"+test.name+"$", "-test.skip="+unmet.String())
+	cmd.Dir = test.dir
+	cmd.Env = append(slices.Clone(test.env), "PATH="+r.shim+":"+os.Getenv("PATH"), "PWD="+test.dir,
+		"FENCERIDER_TEST_RELEASED_GO="+r.realGo, "FENCERIDER_TEST_RELEASED_SOURCE="+test.source,
+		"FENCERIDER_TEST_RELEASED_BUILDS="+test.builds, "FENCERIDER_TEST_RELEASED_MARK="+filepath.Join(test.builds, test.release))
+	var out bytes.Buffer
+	cmd.Stdout, cmd.SysProcAttr = &out, &syscall.SysProcAttr{Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	err := cmd.Wait()
+	// A test that crashes or times out leaves its sidecars behind.
+	if gone := syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); !errors.Is(gone, syscall.ESRCH) {
+		err = cmp.Or(err, gone)
+	}
+	return out.Bytes(), err
+}

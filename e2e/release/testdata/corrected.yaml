@@ -1,0 +1,50 @@
+# The only tests of releases that may fail in `make test-released`.
+#
+#   test      the test, or TEST/SUBTEST
+#   releases  the releases in which it fails
+#   says      a piece of its output, so that another failure of the same test does not pass
+#   hangs     true in place of says, where the test would wait for minutes; it is not run then
+#   wrong     the wrong result that was corrected
+
+- test: TestDeliveryWaitsForAnotherHolder
+  releases: [v0.1.0, v0.2.0]
+  hangs: true
+  wrong: >
+    A job whose target somebody else held kept the jobs of free targets from their worker. The test expects that they wait.
+
+- test: TestLeaseTakenUpAgainHasItsOwnWritesFirst
+  releases: [v0.2.0]
+  says: the document can be deleted in 60 s at the latest
+  wrong: >
+    A deletion was confirmed while an unanswered creation of the same document could still arrive and undo it. The test
+    deletes such a document at once.
+
+- test: TestAmqp091IntegrationSuite
+  releases: [v0.1.0]
+  says: "FAIL: TestIntegrationConnectionNegotiatesMaxChannels"
+  wrong: >
+    A message of an old connection could arrive behind those of the next holder. The sidecar needs one channel to learn
+    when RabbitMQ has finished with a connection, and the test expects all 2,047.
+
+- test: TestAMQPClientPHPExtension
+  releases: [v0.1.0, v0.2.0, v0.3.0]
+  says: 'refused: "nacked ", want "nacked 403 lease_lost"'
+  wrong: >
+    PHP's extension got a returned message that it had not asked for. Without a callback for returns it raised an error, and
+    gave the nack to the next publish. The test has such a callback, and expects the code for a message that is not mandatory.
+
+# These two rest on how the lease store keeps a namespace, which is no part of the promise.
+
+- test: TestLockWhoseEndingsAreHalfGoneIsRecovered
+  releases: [v0.1.0, v0.2.0]
+  says: "not in time: somebody is told why"
+  wrong: >
+    Every write left a record of its outcome in the store, although only a write with an Idempotency-Key can be asked about.
+    The test damages the record of a write without a key.
+
+- test: TestActorsOfStarIntel
+  releases: [v0.2.0]
+  says: "not in time: the worker says refused long"
+  wrong: >
+    Every confirmed message of a job cost a call of its own to the store. Its entry can stay in the log for 20 ms, and a test
+    that pauses the sidecar within that time sees its worker lose the connection in place of a refusal.
