@@ -58,7 +58,7 @@ type failure struct{ test, output string }
 
 // failuresOf reads what test2json has printed of one test, whose process has ended with the given error. It also
 // returns the whole output. A test that skips itself or never ends has proved nothing, so it is a failure. A test
-// that fails only through its subtests is none.
+// that fails only through its subtests or its parent is none.
 func failuresOf(test string, events []byte, exit error) (failures []failure, text string) {
 	var all strings.Builder
 	output, ended := make(map[string]string), false
@@ -74,7 +74,8 @@ func failuresOf(test string, events []byte, exit error) (failures []failure, tex
 		bad := e.Action == "fail" || e.Action == "skip"
 		ended = ended || e.Test == test && (bad || e.Action == "pass")
 		throughSubtests := output[e.Test] == "" && slices.ContainsFunc(failures, func(f failure) bool { return strings.HasPrefix(f.test, e.Test+"/") })
-		if bad && e.Test != "" && !throughSubtests {
+		throughParent := strings.Contains(output[e.Test], "subtest may have called FailNow on a parent test")
+		if bad && e.Test != "" && !throughSubtests && !throughParent {
 			failures = append(failures, failure{e.Test, output[e.Test]})
 		}
 	}

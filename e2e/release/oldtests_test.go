@@ -25,7 +25,7 @@ import (
 
 const (
 	// testsAtOnce is the number of tests that run side by side. Most of them wait for leases to expire.
-	testsAtOnce = 10
+	testsAtOnce = 8
 	// testTime bounds one test.
 	testTime = 6 * time.Minute
 	// Bounds of the output that is printed of a failure. Its file has all of it.

@@ -149,7 +149,8 @@ func (s *suite) compile(ctx context.Context, t *testing.T) {
 	for _, test := range s.tests {
 		if !built[test.dir] {
 			built[test.dir] = true
-			build(ctx, t, test.dir, "test", "-c", "-overlay", overlay, "-vet=off", "-ldflags=-s -w", "-o", s.program(test.dir))
+			// The optimizer would take half a minute for each package of tests.
+			build(ctx, t, test.dir, "test", "-c", "-overlay", overlay, "-gcflags=-N -l", "-vet=off", "-ldflags=-s -w", "-o", s.program(test.dir))
 		}
 	}
 }

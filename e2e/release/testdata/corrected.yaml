@@ -21,7 +21,7 @@
 
 - test: TestAmqp091IntegrationSuite
   releases: [v0.1.0]
-  says: "FAIL: TestIntegrationConnectionNegotiatesMaxChannels"
+  says: "TestIntegrationConnectionNegotiatesMaxChannels: PASS at the broker"
   wrong: >
     A message of an old connection could arrive behind those of the next holder. The sidecar needs one channel to learn
     when RabbitMQ has finished with a connection, and the test expects all 2,047.
@@ -33,7 +33,49 @@
     PHP's extension got a returned message that it had not asked for. Without a callback for returns it raised an error, and
     gave the nack to the next publish. The test has such a callback, and expects the code for a message that is not mandatory.
 
-# These two rest on how the lease store keeps a namespace, which is no part of the promise.
+- test: TestStaleHolderOfEveryKindOfDocument/results_in_bulk
+  releases: [v0.1.0]
+  says: "code:403"
+  wrong: >
+    A _bulk_docs of a lost lease was answered 201 with nothing stored, which clients that read only the status took for success.
+
+- test: TestRelockBesideAWorkerOfTheOldLock
+  releases: [v0.1.0]
+  says: Document update conflict
+  wrong: >
+    A write on a revision that had been replaced was told lock_mismatch. CouchDB answers a conflict, after which a client reads again.
+
+- test: TestBothLegsOverTLS
+  releases: [v0.1.0]
+  says: "tls_test.go:117: not in time: the sidecar is ready"
+  wrong: >
+    A sidecar called itself ready although no TLS connection to its broker could be made.
+
+- test: TestDoctorFindsWhatIsWrong/no_members
+  releases: [v0.1.0]
+  says: admits only the server's administrators
+  wrong: >
+    A new database of CouchDB 3 admits only administrators. The test expects the warning for a database that admits everybody.
+
+- test: TestPausedSidecarTellsItsWorkerAtOnce
+  releases: [v0.1.0]
+  says: lost; the worker must be restarted
+  wrong: >
+    Readiness advised to restart the sidecar, although a sidecar that restarted alone let its old worker write again.
+
+# The following tests rest on something that is no part of the promise: the form of the lease store's keys, or the server.
+
+- test: TestSidecarLogsInForItsWorkers
+  releases: [v0.1.0]
+  says: Malformed AuthSession cookie
+  wrong: >
+    The test expects 401 for a malformed cookie in a request that bypasses the sidecar. CouchDB answers 400.
+
+- test: TestHandoverOfAThousandUnconfirmedMessages
+  releases: [v0.1.0]
+  says: "not in time: all are accepted"
+  wrong: >
+    Every message was an entry of its own in the store. The test counts these entries, and format 2 keeps a batch as one.
 
 - test: TestLockWhoseEndingsAreHalfGoneIsRecovered
   releases: [v0.1.0, v0.2.0]
