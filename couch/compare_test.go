@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	compareRuns = flag.Uint64("compare.runs", uint64(len(ordinaryRules)), "seeded sequences of the first layout; each other one has half as many")
+	compareRuns = flag.Uint64("compare.runs", uint64(len(ordinaryRules)), "seeded sequences; layouts after the first get half")
 	compareSeed = flag.Uint64("compare.seed", 0, "the seed of the first sequence")
 )
 
@@ -291,7 +291,8 @@ func compare(t *testing.T, l layout, seed uint64) {
 			s.validates("function (n, o) { " + rule + " }")
 		}
 		sides[i] = &sequence{
-			setup: s, partitioned: l.partitioned, base: []string{s.direct, s.url}[i] + "/" + s.db, rng: rand.New(rand.NewPCG(seed, uint64(len(l.name)))),
+			setup: s, partitioned: l.partitioned, base: []string{s.direct, s.url}[i] + "/" + s.db,
+			rng:   rand.New(rand.NewPCG(seed, uint64(len(l.name)))),
 			since: "0", docs: map[string]feedDoc{}, old: map[string]string{},
 		}
 	}

@@ -2,7 +2,7 @@ package couch
 
 import "testing"
 
-// TestDiff11IllegalIDsOfAPartitionedDatabase: the sidecar learns from CouchDB that an id is illegal, and only when it asks for the document.
+// TestDiff11IllegalIDsOfAPartitionedDatabase: the sidecar learns that an id is illegal only when it asks CouchDB for the document.
 func TestDiff11IllegalIDsOfAPartitionedDatabase(t *testing.T) {
 	t.Parallel()
 	s := layout{partitioned: true}.setup(t)

@@ -73,7 +73,8 @@ func failuresOf(test string, events []byte, exit error) (failures []failure, tex
 		}
 		bad := e.Action == "fail" || e.Action == "skip"
 		ended = ended || e.Test == test && (bad || e.Action == "pass")
-		throughSubtests := output[e.Test] == "" && slices.ContainsFunc(failures, func(f failure) bool { return strings.HasPrefix(f.test, e.Test+"/") })
+		hasFailedSubtest := slices.ContainsFunc(failures, func(f failure) bool { return strings.HasPrefix(f.test, e.Test+"/") })
+		throughSubtests := hasFailedSubtest && withoutLogs(output[e.Test]) == ""
 		throughParent := strings.Contains(output[e.Test], "subtest may have called FailNow on a parent test")
 		if bad && e.Test != "" && !throughSubtests && !throughParent {
 			failures = append(failures, failure{e.Test, output[e.Test]})
@@ -85,6 +86,12 @@ func failuresOf(test string, events []byte, exit error) (failures []failure, tex
 	return failures, all.String()
 }
 
+// logsBegin matches the line from which a failed test prints the logs of its sidecars, at its end.
+var logsBegin = regexp.MustCompile(`(?m)^.*: log of the sidecar in `)
+
+// withoutLogs returns what a test has said before those logs.
+func withoutLogs(output string) string { return logsBegin.Split(output, 2)[0] }
+
 // frame matches the lines by which go test names a test and its result.
 var frame = regexp.MustCompile(`^\s*(=== [A-Z]+ |--- [A-Z]+: )`)
 
@@ -94,6 +101,7 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 		pass    = `{"Action":"pass","Test":"TestA"}` + "\n"
 		fail    = `{"Action":"output","Test":"TestA","Output":"--- FAIL: TestA\n"}` + "\n" + `{"Action":"fail","Test":"TestA"}` + "\n"
 		subtest = `{"Action":"output","Test":"TestA/b","Output":"wrong"}` + "\n" + `{"Action":"fail","Test":"TestA/b"}` + "\n"
+		logs    = `{"Action":"output","Test":"TestA","Output":"  a.go:1: log of the sidecar in /a:\n  {}"}` + "\n"
 		own     = `{"Action":"output","Test":"TestA","Output":"wrong, too"}` + "\n"
 	)
 	for name, c := range map[string]struct {
@@ -105,7 +113,7 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 		"passes and crashes":   {pass, os.ErrProcessDone, []string{"TestA"}},
 		"never runs":           {"", nil, []string{"TestA"}},
 		"skips":                {`{"Action":"skip","Test":"TestA"}`, nil, []string{"TestA"}},
-		"fails in a subtest":   {subtest + fail, os.ErrProcessDone, []string{"TestA/b"}},
+		"fails in a subtest":   {subtest + logs + fail, os.ErrProcessDone, []string{"TestA/b"}},
 		"fails itself as well": {subtest + own + fail, os.ErrProcessDone, []string{"TestA/b", "TestA"}},
 	} {
 		var got []string

@@ -151,8 +151,7 @@ func (r *runner) judge(ctx context.Context, test *oldTest) string {
 		if !slices.ContainsFunc(r.corrections, func(c correction) bool { return c.allows(test.release, f.test, f.output) }) {
 			test.verdict = failed
 			shown := fmt.Sprintf("    %s, whole in %s\n", f.test, file)
-			own, _, _ := strings.Cut(f.output, "log of the sidecar")
-			lines := slices.Collect(strings.Lines(own))
+			lines := slices.Collect(strings.Lines(withoutLogs(f.output)))
 			for _, line := range lines[:min(len(lines), shownLines)] {
 				shown += fmt.Sprintf("    %.*s\n", shownWidth, strings.TrimSpace(line))
 			}
