@@ -93,6 +93,7 @@ func socketOf(proc procfs.FS, c net.Conn) (string, bool) {
 		return "", false
 	}
 	is := func(a *net.TCPAddr, ip net.IP, port uint64) bool { return port == uint64(a.Port) && a.IP.Equal(ip) }
+	//nolint:staticcheck // netlink would be faster, but the unit for systemd forbids that address family
 	for _, list := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		sockets, _ := list() // a machine may lack IPv6
 		for _, s := range sockets {
