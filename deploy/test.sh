@@ -269,7 +269,8 @@ case ${1:-test} in
     exit "$failed"
     ;;
   released)
-    FENCERIDER_TEST_RELEASED_SKIP=$(skipped) \
+    # Some of the tests play the kubelet, which gives each container the address of its API server.
+    KUBERNETES_SERVICE_HOST=127.0.0.1 FENCERIDER_TEST_RELEASED_SKIP=$(skipped) \
       go test -tags released -vet=off -count=1 -v -timeout 2h -run '^TestSuitesOfReleases$' ./e2e/release || failures+=("tests of releases")
     verdict "the tests of the releases"
     ;;

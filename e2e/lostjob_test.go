@@ -200,9 +200,10 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 			return startAgain(s)
 		},
 		"kubelet": func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
-			s := w.Start("guarded")
+			const token = "token-of-the-manifest"
+			s := w.Start("guarded", "FENCERIDER_SERVICE_PROBE_TOKEN="+token)
 			s.Ready()
-			k := &kubelet{admin: s.Admin, start: func() *exec.Cmd {
+			k := &kubelet{admin: s.Admin, token: token, start: func() *exec.Cmd {
 				cmd := exec.Command("sh", "-c", script)
 				cmd.Stdout = out
 				return cmd

@@ -33,6 +33,19 @@
     PHP's extension got a returned message that it had not asked for. Without a callback for returns it raised an error, and
     gave the nack to the next publish. The test has such a callback, and expects the code for a message that is not mandatory.
 
+- test: TestLostJobDoesNotStallASingleReplica
+  releases: [v0.3.0]
+  says: no job has come
+  wrong: >
+    Beside a plain `run`, a job whose connection had broken could write under the leases of its target's later jobs, and
+    overwrite their results. The test expects that these jobs start while the old run may go on.
+
+- test: TestAMQPClientAioPika
+  releases: [v0.3.0]
+  says: what was published is in the queue
+  wrong: >
+    A fenced message of 2 MiB, which RabbitMQ takes, was refused by default. The test expects that refusal.
+
 - test: TestStaleHolderOfEveryKindOfDocument/results_in_bulk
   releases: [v0.1.0]
   says: "code:403"
