@@ -42,7 +42,9 @@ func newAMQPRun(t *testing.T) *amqpRun {
 		t.Fatal(err)
 	}
 	// The lease must not expire while a client starts slowly, and a message may be late on a busy machine.
-	r.s = w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=20s")
+	// The limit of fenced messages is low, so that a client can show how it reports a refusal by size.
+	r.s = w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=20s",
+		"FENCERIDER_EFFECT_MAX_BYTES=1048576")
 	u := *w.AMQP
 	u.Host = r.s.AMQP
 	if u.Path == "" || u.Path == "/" {

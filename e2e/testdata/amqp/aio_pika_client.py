@@ -15,7 +15,7 @@ async def main(url: str, queue: str) -> None:
             except aio_pika.exceptions.DeliveryError as err:
                 return type(err).__name__
 
-        print('large=' + await publish(b'x' * (16 << 20)))
+        print('large=' + await publish(b'x' * (2 << 20)))
         print('confirmed=' + await publish(b'confirmed'))
         job = await (await channel.get_queue(queue + '-jobs')).get(timeout=30)
         assert job is not None
