@@ -141,8 +141,11 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.Counter(harness.Target(t, "target")) != 0 {
 		t.Errorf("dry run: %v", dry)
 	}
+	leasetest.Eventually(t, "a renewal has failed", func() bool { return strings.Contains(s.Logs(), "a renewal failed") })
 	recovered(w)
-	writesAgain(s, "two")
+	// The recovery has ended the lease, so the sidecar is ready only with a new one.
+	s.Ready()
+	s.Wrote("two", `{}`)
 	rising(w, "one", "two")
 }
 

@@ -70,6 +70,10 @@ func (s *Sidecar) check(ctx context.Context) ([]checkResult, bool) {
 	}
 	if s.fixed != nil {
 		state, ok := s.fixed.State()
+		// A store that is back may have ended the lease, as a recovery does. The next renewal shows it.
+		if ok && len(failing) == 0 && s.fixed.Unconfirmed() {
+			state, ok = "waits for the lease store to confirm it", false
+		}
 		out = append(out, checkResult{Name: "lease", OK: ok, State: state})
 	}
 	service := checkResult{Name: "service", OK: true, State: "active"}

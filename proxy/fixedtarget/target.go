@@ -66,6 +66,12 @@ func (t *Target) State() (state string, ok bool) {
 	return "lost; the worker must be restarted", false
 }
 
+// Unconfirmed reports whether the lease counts as held although its last renewal has failed.
+func (t *Target) Unconfirmed() bool {
+	v, _ := t.opts.Leases.Of(t.Identity())
+	return v.Unconfirmed
+}
+
 // Run keeps the lease until ctx ends. The error wraps [ErrLease], [ErrLost] or [ErrReleased].
 func (t *Target) Run(ctx context.Context) error {
 	l, patience := t.opts.Lease, ctx

@@ -120,10 +120,14 @@ func (m *Manager) enter(a *leaseclient.Acquired, from Origin, u *use) (l *lease,
 			m.lost(l)
 		},
 		Store: m.opts.Store, Clock: m.opts.Clock, Acquired: a, Adopted: from != Own, Renewable: from == StarIntel, Notices: &m.notices,
-		OnRenewed: func(leaseclient.Lease) { m.opts.Listener.Renewed(true) },
-		OnFailed: func(l leaseclient.Lease, err error) {
+		OnRenewed: func(leaseclient.Lease) {
+			l.unconfirmed.Store(false)
+			m.opts.Listener.Renewed(true)
+		},
+		OnFailed: func(lease leaseclient.Lease, err error) {
+			l.unconfirmed.Store(true)
 			m.opts.Listener.Renewed(false)
-			m.log.Warn("a renewal failed", zap.String("lease_id", l.LeaseID), zap.Error(err))
+			m.log.Warn("a renewal failed", zap.String("lease_id", lease.LeaseID), zap.Error(err))
 		},
 		OnAttempt: m.recordRenewal,
 	})

@@ -2,6 +2,7 @@ package leases
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/state"
@@ -41,6 +42,8 @@ type lease struct {
 	unsettled bool
 	// warned is set when workers were told that the lease comes to its end.
 	warned bool
+	// unconfirmed is set while the last renewal is one that has failed.
+	unconfirmed atomic.Bool
 	// kept is closed when [Manager.Keep] has returned, and gone when the lease has ended.
 	kept, gone chan struct{}
 	// releasing is full while a release is under way, and after the last one.

@@ -18,11 +18,13 @@ type View struct {
 	// Heartbeat is how long the worker may be silent. Bound is set when the lease ends with a connection of the worker.
 	Heartbeat time.Duration
 	Bound     bool
+	// Unconfirmed is set while the last renewal is one that has failed.
+	Unconfirmed bool
 }
 
 // view returns the view of a held lease. The lock is held.
 func (m *Manager) view(l *lease) View {
-	v := View{Keeper: l.keeper, Announced: l.step == announced, Pooled: l.use != nil}
+	v := View{Keeper: l.keeper, Announced: l.step == announced, Pooled: l.use != nil, Unconfirmed: l.unconfirmed.Load()}
 	v.Heartbeat, v.Bound = m.liveness.of(l.ref.LeaseID)
 	return v
 }
