@@ -46,6 +46,20 @@
   wrong: >
     A fenced message of 2 MiB, which RabbitMQ takes, was refused by default. The test expects that refusal.
 
+- test: TestReleasedInterfaceStands
+  releases: [v0.2.0, v0.3.0]
+  says: FENCERIDER_COUCH_MAX_BULK_DOCS is 1000 by default
+  wrong: >
+    Requests of more than 8 MiB or 1,000 documents, which CouchDB takes, were refused by default. The test expects these two defaults.
+    Today's test of the same name checks everything else of each release.
+
+- test: TestActorsOfStarIntel/suggested
+  releases: [v0.3.0]
+  says: "results of the target that changed hands: [0 0 0]"
+  wrong: >
+    Under a suggested policy, consumers that take only texts as headers refused every fenced message. The test asks for a new
+    suggestion, and reads the token as an integer. A policy that a release has suggested keeps the integer.
+
 - test: TestStaleHolderOfEveryKindOfDocument/results_in_bulk
   releases: [v0.1.0]
   says: "code:403"
