@@ -50,6 +50,9 @@ failures=()
 # results has the output of go test -json, and stays after the run.
 results=$PWD/.cache/tests.json
 
+# given_couchdb is the CouchDB that the caller has named, if any. The variable later names the one that was started.
+given_couchdb=${FENCERIDER_TEST_COUCHDB_URL:-}
+
 # broker_conf is the configuration of RabbitMQ; empty for the defaults of its version.
 broker_conf=
 [ "${FENCERIDER_TEST_SERVICES:-}" != latest ] || broker_conf=$PWD/deploy/testdata/rabbitmq-4.3.conf
@@ -111,7 +114,7 @@ latest() {
   transient=$(unmet transient | paste -sd'|')
   broker_conf=
   deploy/services.sh stop "$state/services"
-  deploy/services.sh start "$state/permissive"
+  FENCERIDER_TEST_COUCHDB_URL=$given_couchdb deploy/services.sh start "$state/permissive"
   # shellcheck disable=SC1091
   . "$state/permissive/env"
   tests 2 7 '' -run "^($transient)\$" ./e2e/{clients,manual,nemesis}
