@@ -133,7 +133,7 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
+	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=21s")
 	s.Wrote("one", `{}`)
 	own.Do("FLUSHALL")
 	closed(s, "two")
@@ -141,7 +141,8 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.Counter(harness.Target(t, "target")) != 0 {
 		t.Errorf("dry run: %v", dry)
 	}
-	leasetest.Eventually(t, "a renewal has failed", func() bool { return strings.Contains(s.Logs(), "a renewal failed") })
+	// The pauses between renewals grow, so the recovery ends well before the next one, and before the lease does.
+	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "a renewal failed") >= 6 })
 	recovered(w)
 	// The recovery has ended the lease, so the sidecar is ready only with a new one.
 	s.Ready()
