@@ -19,13 +19,13 @@ func TestBackgroundFailureIsLoggedOnceWhileItLasts(t *testing.T) {
 		for range 2 {
 			for range 60 {
 				events.Failed("sweep", errors.New("no namespace"))
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // virtual time
 			}
 			events.Failed("sweep", errors.New("no answer"))
 			if got := lines.TakeAll(); len(got) != 2 {
 				t.Errorf("two failures have the lines %v", got)
 			}
-			time.Sleep(repeatGap)
+			time.Sleep(repeatGap) // virtual time
 		}
 	})
 }

@@ -30,7 +30,7 @@ type revsDiffServer struct {
 // RoundTrip implements [http.RoundTripper].
 func (l *revsDiffServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
-		time.Sleep(time.Millisecond)
+		time.Sleep(time.Millisecond) // virtual time
 		return couchtest.Reply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
 	}
 	time.Sleep(10 * time.Millisecond) // virtual time

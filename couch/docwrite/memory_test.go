@@ -19,7 +19,7 @@ func TestCreationInDoubtHoldsDeletionsBackForAMinute(t *testing.T) {
 		deletion := func() *Write { return bobs("doc", s.server.Docs["doc"].Winner().Rev, `{"_deleted":true}`) }
 		time.Sleep(time.Minute - 1) // virtual time
 		s.expect(deletion(), string(leaseclient.CodeUpstreamUnavailable))
-		time.Sleep(time.Nanosecond)
+		time.Sleep(time.Nanosecond) // virtual time
 		s.expect(deletion(), "Created")
 	})
 }
@@ -80,7 +80,7 @@ func TestKeyKeepsItsVerdictForAnHour(t *testing.T) {
 		s.expect(keyed(`{}`), "Forbidden")
 		time.Sleep(time.Hour - 1) // virtual time
 		s.expect(keyed(`{}`), "Forbidden")
-		time.Sleep(time.Nanosecond)
+		time.Sleep(time.Nanosecond) // virtual time
 		s.expect(keyed(`{}`), "Created")
 	})
 }

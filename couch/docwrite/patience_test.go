@@ -46,7 +46,7 @@ func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {
 					Client: &Client{Base: &url.URL{}, Transport: faultyWay{status, all}}, Login: login("admin"), Memory: &fencetest.Memory{}, Logger: zap.NewNop(),
 				}
 				var got, want []leaseclient.Outcome
-				for start := time.Now(); got == nil && time.Since(start) < 2*maxFailingFor; time.Sleep(2 * time.Second) {
+				for start := time.Now(); got == nil && time.Since(start) < 2*maxFailingFor; time.Sleep(2 * time.Second) { // virtual time
 					got, _ = e.Settle(t.Context(), []leaseclient.Entry{{Commit: leaseclient.Commit{ID: "commit_a", Effect: effect}}}, fence.Claim{})
 				}
 				if !all || slices.Contains([]int{401, 409, 500, 507}, status) {

@@ -40,12 +40,12 @@ func (w *world) serveRegistry(method string, u *url.URL, body []byte) *http.Resp
 func (w *world) forget() {
 	const longest = 10 * time.Second
 	for time.Since(w.start)+2*longest < faultTime {
-		time.Sleep(w.upTo(longest))
+		time.Sleep(w.upTo(longest)) // virtual time
 		restore, since := w.store.Backup(), time.Now()
-		time.Sleep(w.upTo(longest))
+		time.Sleep(w.upTo(longest)) // virtual time
 		restore()
 		w.forgot(since)
-		time.Sleep(longest)
+		time.Sleep(longest) // virtual time
 	}
 }
 
