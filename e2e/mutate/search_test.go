@@ -5,7 +5,9 @@ package mutate
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"go/scanner"
 	"go/token"
@@ -23,9 +25,37 @@ import (
 )
 
 // searched are the packages whose own tests must notice leastNoticed percent of the mutants.
-var searched = []string{"rabbit/session", "fence/jobs", "fence/leases"}
+// The tests of some take too long for every mutant, so they run with a sample.
+var searched = []struct {
+	pkg     string
+	sampled bool
+}{
+	{pkg: "rabbit/session"},
+	{pkg: "fence/jobs"},
+	{pkg: "fence/leases"},
+	{pkg: "fence/budget"},
+	{pkg: "fence/recovery", sampled: true},
+	{pkg: "fence", sampled: true},
+	{pkg: "rabbit", sampled: true},
+	{pkg: "leaseclient/valkeystore", sampled: true},
+}
 
-const leastNoticed = 90
+const (
+	leastNoticed = 90
+	sampleSize   = 200
+)
+
+var sampleSeed = flag.Int("mutants.seed", 1, "selects the sample of mutants")
+
+// inRandomOrder sorts mutants by a hash of the seed and the changed line. So a change elsewhere in the package leaves
+// most of a sample as it is.
+func inRandomOrder(mutants []mutant) {
+	hash := func(m mutant) []byte {
+		sum := sha256.Sum256(fmt.Appendln(nil, *sampleSeed, m.file, m.changed))
+		return sum[:]
+	}
+	slices.SortStableFunc(mutants, func(a, b mutant) int { return bytes.Compare(hash(a), hash(b)) })
+}
 
 // replacements has, for each of gremlins' kinds of mutants, what replaces an operator.
 var replacements = map[string]map[string]string{
@@ -72,6 +102,9 @@ func mutantsOf(t *testing.T, pkg string) (all []mutant) {
 	}
 	require.NoError(t, json.Unmarshal(read(t, path), &report), "the report of gremlins")
 	for _, f := range report.Files {
+		if strings.Contains(f.Name, "/") {
+			continue // a package below this one
+		}
 		lines := bytes.SplitAfter(read(t, filepath.Join(top, pkg, f.Name)), []byte("\n"))
 		for _, m := range f.Mutations {
 			m.file, m.name = f.Name, fmt.Sprintf("%s:%d:%d:%s", f.Name, m.Line, m.Column, m.Type)
@@ -116,9 +149,15 @@ func runTests(t *testing.T, binary, pkg, mutant string, limit time.Duration) run
 var endlessRun = regexp.MustCompile(`out of memory|cannot allocate memory|test timed out`)
 
 func TestMutantsAreNoticed(t *testing.T) {
-	for _, pkg := range searched {
+	for _, search := range searched {
+		pkg := search.pkg
 		t.Run(filepath.Base(pkg), func(t *testing.T) {
 			mutants := mutantsOf(t, pkg)
+			t.Logf("%s has %d mutants", pkg, len(mutants))
+			if search.sampled {
+				inRandomOrder(mutants)
+				mutants = mutants[:min(len(mutants), sampleSize)]
+			}
 			tests := newTestBinaries(t, pkg, mutants)
 			sound := runTests(t, tests.shared, pkg, "", time.Minute)
 			require.True(t, sound.Success(), "the tests fail without a mutant:\n%s", sound.output)
