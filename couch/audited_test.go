@@ -67,7 +67,7 @@ func TestUnreachableCouchDBIsReportedAsTheWorkerIsTold(t *testing.T) {
 	require.NoError(t, err)
 	gone.Close()
 	var seen []fence.WriteResult
-	h, err := New(withLimits(Options{
+	h, err := New(withLimits(t, Options{
 		Upstream: clientOf(t, up), Policy: func() *policy.Policy { return nil }, Gate: &fencetest.Gate{}, Memory: &fencetest.Memory{},
 		Leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, OnResult: func(v fence.WriteResult) { seen = append(seen, v) },
 	}))

@@ -64,7 +64,7 @@ func TestRowsGoTogetherAndNoneIsHeldBack(t *testing.T) {
 	t.Cleanup(up.Close)
 	u, err := url.Parse(up.URL)
 	require.NoError(t, err)
-	h, err := New(withLimits(Options{Upstream: clientOf(t, u), Leases: &fencetest.Leases{}, Memory: &fencetest.Memory{}, Gate: &fencetest.Gate{}}))
+	h, err := New(withLimits(t, Options{Upstream: clientOf(t, u), Leases: &fencetest.Leases{}, Memory: &fencetest.Memory{}, Gate: &fencetest.Gate{}}))
 	require.NoError(t, err)
 	srv := httptest.NewUnstartedServer(h)
 	counted := &countedListener{Listener: srv.Listener}

@@ -484,7 +484,7 @@ func TestCouchDBOutOfReach(t *testing.T) {
 	s := newSetup(t)
 	dead, err := url.Parse("http://127.0.0.1:1")
 	require.NoError(t, err)
-	h, err := New(withLimits(Options{Upstream: clientOf(t, dead), Leases: s.leases, Gate: s.gate, Memory: s.memory}))
+	h, err := New(withLimits(t, Options{Upstream: clientOf(t, dead), Leases: s.leases, Gate: s.gate, Memory: s.memory}))
 	require.NoError(t, err)
 	srv := httptest.NewServer(h)
 	defer srv.Close()

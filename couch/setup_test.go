@@ -60,7 +60,7 @@ func setupAt(t *testing.T, up *url.URL, mod ...func(*Options)) *setup {
 	bare := *up
 	bare.User = nil
 	s.direct = strings.TrimSuffix(bare.String(), "/")
-	o := withLimits(Options{Upstream: clientOf(t, up), Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate, Memory: s.memory})
+	o := withLimits(t, Options{Upstream: clientOf(t, up), Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate, Memory: s.memory})
 	for _, m := range mod {
 		m(&o)
 	}
@@ -201,8 +201,10 @@ const (
 	testMaxWrites   = 64
 )
 
-// withLimits returns options with the limits that a sidecar has by default.
-func withLimits(o Options) Options {
+// withLimits returns options with the limits that a sidecar has by default, and with a memory budget that must be empty
+// at the end of the test.
+func withLimits(t testing.TB, o Options) Options {
+	o.Budget = fencetest.Budget(t, 1<<30)
 	o.MaxBody, o.MaxBulkDocs, o.MaxWrites = testMaxBody, testMaxBulkDocs, testMaxWrites
 	o.MaxAttachment, o.MaxEffect, o.Timeout = 1<<30, 1<<20, 15*time.Second
 	return o

@@ -42,7 +42,7 @@ func newConfirming(t *testing.T) *confirming {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _, _ = near.Close(), far.Close() })
 	f := &confirming{t: t, gate: &fencetest.Gate{}, sent: map[uint16]uint64{}, heard: map[uint16]map[uint64]bool{}, confirms: map[uint16]bool{}}
-	s, err := New(withLimits(Options{Upstream: &url.URL{Scheme: "amqp", Host: "broker"}, Gate: f.gate, Leases: &fencetest.Leases{}}))
+	s, err := New(withLimits(t, Options{Upstream: &url.URL{Scheme: "amqp", Host: "broker"}, Gate: f.gate, Leases: &fencetest.Leases{}}))
 	must(t, err)
 	f.l = newLoop(t.Context(), &connParams{server: s, opts: &s.opts, log: s.opts.Logger, frameMax: 8192, upFrameMax: 8192}, f, &intake{conn: near}, newClientWriter(near, nil))
 	return f

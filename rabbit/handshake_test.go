@@ -35,7 +35,7 @@ func TestHandshakeFailsWithoutABroker(t *testing.T) {
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	dead.Host = closed.Addr().String()
-	srv, err := New(withLimits(Options{Upstream: &dead, Leases: s.leases, Gate: s.gate}))
+	srv, err := New(withLimits(t, Options{Upstream: &dead, Leases: s.leases, Gate: s.gate}))
 	require.NoError(t, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
@@ -23,6 +25,8 @@ type retrying struct {
 	jobs <-chan amqp091.Delivery
 	// out is the queue of retries and replies.
 	out string
+	// skipped is added to the time by which the runs of jobs expire, in nanoseconds.
+	skipped atomic.Int64
 }
 
 func newRetrying(t *testing.T, rule string, mod ...func(*Options)) *retrying {
@@ -36,6 +40,7 @@ rabbit: {acks: [{queue: "`+r.queue+`", identity: {target_id: "{header.target}"},
 `), policy.ParseOptions{})
 	must(t, err)
 	r.policy, r.out = p, r.queueWith(nil)
+	r.server.runs = runs.NewTable(func() time.Time { return time.Now().Add(time.Duration(r.skipped.Load())) })
 	job := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, ReplyTo: r.out, CorrelationId: "request", Body: []byte("job")}
 	must(t, r.direct.PublishWithContext(t.Context(), "", r.queue, false, false, job))
 	_, r.ch = r.worker()
@@ -117,6 +122,19 @@ func TestCopyAndReplyOfALostRunAreWithheld(t *testing.T) {
 	gets(t, r.jobs, "job")
 	r.replies("success")
 	r.arrived("success+")
+}
+
+// The worker may go on with a job for a long time after the job's channel has closed.
+func TestLateRetryOfARunWithoutAChannelIsWithheld(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	retry := copyOf(gets(t, r.jobs, "job"))
+	must(t, r.ch.Close())
+	r.skipped.Store(int64(2 * runs.JustBehind))
+	_, r.ch = r.worker()
+	must(t, r.ch.Confirm(false))
+	r.sends(retry, true)
+	r.arrived()
 }
 
 func TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy(t *testing.T) {

@@ -122,6 +122,8 @@ type script struct {
 	heartbeat uint16
 	// frameMax is the broker's frame size; zero means the usual one.
 	frameMax uint32
+	// options, if set, changes the options of the proxy.
+	options func(*Options)
 }
 
 // newScripted starts everything but the worker.
@@ -144,10 +146,14 @@ func newScripted(t testing.TB, o script) *scripted {
 		}
 		s.greet(&peer{Conn: c, t: t, r: bufio.NewReader(c), frames: make(chan wire.Frame, 10_000)}, o)
 	})
-	srv, err := New(withLimits(Options{
+	options := withLimits(t, Options{
 		Upstream: &url.URL{Scheme: "amqp", Host: ln.Addr().String(), Path: "/"},
 		Policy:   func() *policy.Policy { return o.policy }, Leases: o.leases, Gate: s.gate,
-	}))
+	})
+	if o.options != nil {
+		o.options(&options)
+	}
+	srv, err := New(options)
 	require.NoError(t, err)
 	s.server = srv
 	front, err := net.Listen("tcp", "127.0.0.1:0")

@@ -60,7 +60,7 @@ func newSetup(t testing.TB, mod ...func(*Options)) *setup {
 	}
 	via := *up
 	via.Host = s.link.Addr()
-	o := withLimits(Options{Upstream: &via, Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate})
+	o := withLimits(t, Options{Upstream: &via, Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate})
 	for _, m := range mod {
 		m(&o)
 	}
@@ -200,8 +200,10 @@ func must(t testing.TB, err error) {
 // testMaxEffect bounds a fenced message in tests.
 const testMaxEffect = 1 << 20
 
-// withLimits returns options with the limits that a sidecar has by default.
-func withLimits(o Options) Options {
+// withLimits returns options with the limits that a sidecar has by default, and with a memory budget that must be empty
+// at the end of the test.
+func withLimits(t testing.TB, o Options) Options {
+	o.Budget = fencetest.Budget(t, 1<<30)
 	o.MaxConnections, o.MaxMessage, o.MaxEffect, o.Timeout = 1000, 16<<20, testMaxEffect, 15*time.Second
 	o.LendWait, o.LendPrefetch, o.LendReturns = 10*time.Second, 10, 5
 	return o

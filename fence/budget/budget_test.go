@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -76,4 +78,51 @@ func TestWaitEndsWithARetryableRefusalAndFreesThoseBehind(t *testing.T) {
 			t.Error("a write still waits behind one that has given up")
 		}
 	})
+}
+
+func TestClosedAccountReturnsItsOwnBytesOnly(t *testing.T) {
+	b := New(limit)
+	leaving, staying := b.Open(), b.Open()
+	for _, a := range []*Account{leaving, staying} {
+		a.Add(10)
+		a.Add(20)
+	}
+	leaving.SetJobs(100)
+	staying.SetJobs(7)
+	staying.SetJobs(5)
+	assert.Equal(t, Status{Limit: limit, Writes: 60, Jobs: 105}, b.Status(), "with both accounts")
+	leaving.Close()
+	assert.Equal(t, Status{Limit: limit, Writes: 30, Jobs: 5}, b.Status(), "after one has closed")
+}
+
+func TestJobsAreSpilledAtAnEighthOfTheBudgetAndStopAtAQuarter(t *testing.T) {
+	b := New(limit)
+	jobs := b.Open()
+	for _, c := range []struct {
+		bytes         int64
+		crowded, full bool
+	}{{limit/8 - 1, false, false}, {limit / 8, true, false}, {limit/4 - 1, true, false}, {limit / 4, true, true}} {
+		jobs.SetJobs(c.bytes)
+		assert.Equal(t, c.crowded, b.CrowdedByJobs(), "crowded with %d bytes", c.bytes)
+		assert.Equal(t, c.full, b.FullOfJobs(), "full with %d bytes", c.bytes)
+	}
+}
+
+func TestSmallWritesMayUseEveryByteThatJobsLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := New(limit)
+		b.Open().SetJobs(Small)
+		b.Open().Add(limit - 2*Small)
+		assert.EqualValues(t, Small, taking(t, b, Small).Writes(), "the write that fills the budget")
+		assert.Zero(t, taking(t, b, 1).Writes(), "the next write")
+	})
+}
+
+func TestNilBudgetHasNoLimit(t *testing.T) {
+	var b *Budget
+	a := b.Open()
+	defer a.Close()
+	a.SetJobs(limit)
+	assert.NoError(t, a.Take(t.Context(), limit))
+	assert.False(t, b.CrowdedByJobs() || b.FullOfJobs(), "jobs are limited")
 }

@@ -1,0 +1,19 @@
+package fencetest
+
+import (
+	"testing"
+
+	"github.com/starintel/fencerider/fence/budget"
+)
+
+// Budget returns a memory budget that must be empty when the test ends. Call it before starting the server that uses it,
+// so that the check runs after the server has stopped.
+func Budget(t testing.TB, limit int64) *budget.Budget {
+	b := budget.New(limit)
+	t.Cleanup(func() {
+		if left := b.Status(); left != (budget.Status{Limit: limit}) {
+			t.Errorf("the memory budget is not empty at the end of the test: %+v", left)
+		}
+	})
+	return b
+}
