@@ -116,3 +116,12 @@ func TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses(t *testing.T) {
 		}
 	})
 }
+
+func TestCommitThatEndsWithAnUnknownOutcomeIsSettled(t *testing.T) {
+	log, r := &tap{}, &recorder{}
+	tapped(t, log, r, func(t *testing.T, c *Coordinator) {
+		c.End(begin(t, c, log.lease(1), "c1")[0], leaseclient.OutcomeUnknown)
+		require.NoError(t, c.Drain(t.Context()))
+		require.Equal(t, []string{"c1"}, r.settled())
+	})
+}

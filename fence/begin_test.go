@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 func TestWithdrawalWaitsUntilTheStoreCannotAcceptAnyMore(t *testing.T) {
@@ -279,4 +280,27 @@ func TestBeginWaitsForSettlementNoLongerThanItsDeadline(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 	})
+}
+
+func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
+	for _, c := range []struct{ store, sidecar, want time.Duration }{
+		{store: 10 * time.Second, sidecar: 10 * time.Second, want: 9500 * time.Millisecond},
+		{store: 2 * time.Second, sidecar: 2 * time.Second, want: 1800 * time.Millisecond},
+		{store: 2 * time.Second, sidecar: 3 * time.Second, want: 1700 * time.Millisecond},
+		{store: 3 * time.Second, sidecar: 2 * time.Second, want: 1800 * time.Millisecond},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := virtualBench(t, valkeystore.LatestFormat, c.store)
+			gate, _ := runs(t, Options{Log: b.store, Clock: b.options.Clock, Bound: c.sidecar, SweepInterval: -1})
+			l := b.acquire(t, "one")
+			first := begin(t, gate, l, "c1")[0]
+			assert.Equal(t, c.want, first.Remaining(), "%+v", c)
+			advance(c.want - 1)
+			assert.False(t, first.Late(), "%+v: late in the last nanosecond", c)
+			second := begin(t, gate, l, "c2")[0]
+			assert.True(t, first.Sooner(second) && !second.Sooner(first), "%+v: the order of the deadlines", c)
+			advance(1)
+			assert.True(t, first.Late(), "%+v: late afterwards", c)
+		})
+	}
 }

@@ -3,10 +3,12 @@ package fence
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -115,5 +117,67 @@ func TestBlockedLockNamesWhatItWaitsFor(t *testing.T) {
 		if all := c.Blocked(); len(all) != 1 || all[0].Identity != l.Identity || all[0].For != ForAlarm {
 			t.Errorf("blocked: %+v", all)
 		}
+	})
+}
+
+// blockedTimes returns, for each blocked lock, its target, the cause and the length of its wait.
+func blockedTimes(c *Coordinator) (all []string) {
+	for _, b := range c.Blocked() {
+		all = append(all, fmt.Sprint(b.Identity.TargetID, " ", b.For, " ", b.Time))
+	}
+	return all
+}
+
+func TestBlockedLocksAreShownAfterASecondWithTheLongestWaitFirst(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, failing(errors.New("no route")), -1)
+		advance(time.Second)
+		c.Abandon(begin(t, c, b.acquireOn(t, "message", "one"), "c1")...)
+		advance(time.Second)
+		document := publishes("c2")
+		document[0].Kind = leaseclient.KindDocument
+		as, err := c.Begin(t.Context(), new(b.acquireOn(t, "document", "one")).Ref(), document)
+		require.NoError(t, err)
+		c.Abandon(as...)
+		assert.Equal(t, []string{"message rabbitmq 1s"}, blockedTimes(c))
+		advance(40 * time.Second)
+		assert.Equal(t, []string{"message rabbitmq 41s", "document couchdb 40s"}, blockedTimes(c))
+	})
+}
+
+func TestLockStaysBlockedForMessagesWhileDocumentsPass(t *testing.T) {
+	virtual(t, func(t *testing.T, b *bench) {
+		c, _ := b.coordinator(t, failing(&WaitError{For: ForAlarm}), -1)
+		l := b.acquire(t, "one")
+		c.Abandon(begin(t, c, l, "c1")...)
+		advance(2 * time.Second)
+		document := publishes("c2")
+		document[0].Kind = leaseclient.KindDocument
+		_, err := c.Begin(t.Context(), l.Ref(), document)
+		require.NoError(t, err)
+		assert.Equal(t, []string{"x rabbitmq_alarm 2s"}, blockedTimes(c))
+	})
+}
+
+// Nothing tells a sidecar that an operator has emptied a quarantine, or that the lease store has been repaired.
+func TestWaitIsShownFor30SecondsAfterItWasLastSeen(t *testing.T) {
+	log := &tap{begin: func(context.Context, leaseclient.BeginRequest) error {
+		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "begin", Err: leaseclient.ErrQuarantineFull}
+	}}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		refusedThen := func(pause time.Duration) {
+			_, err := c.Begin(t.Context(), log.under(1), publishes("c1"))
+			require.ErrorIs(t, err, leaseclient.ErrQuarantineFull)
+			advance(pause)
+		}
+		advance(time.Minute)
+		refusedThen(30 * time.Second)
+		refusedThen(30 * time.Second)
+		assert.Equal(t, []string{"x quarantine 1m0s"}, blockedTimes(c), "a wait that is seen again")
+		advance(time.Second)
+		refusedThen(2 * time.Second)
+		assert.Equal(t, []string{"x quarantine 2s"}, blockedTimes(c), "a new wait")
+		advance(29 * time.Second)
+		assert.Empty(t, blockedTimes(c), "a wait that is not seen again")
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -194,5 +195,66 @@ func TestCompletionQueueKeepsNothingOfALockAndABoundedNumberOfOutcomes(t *testin
 		c.completions.mu.Unlock()
 		require.Zero(t, locks, "records of locks")
 		require.Equal(t, completionsKept, outcomes, "outcomes")
+	})
+}
+
+func TestGatheringIsIdleOnlyWithoutCommits(t *testing.T) {
+	log, r := newTurnstile(), &recorder{}
+	tapped(t, &log.tap, r, func(t *testing.T, c *Coordinator) {
+		log.open, r.blocked = make(chan struct{}), make(chan struct{})
+		l := log.lease(1)
+		g := c.Gather(l.LockKey)
+		defer g.Stop()
+		assert.True(t, g.Idle(), "before the first commit")
+		got := queued(t, c, asks(t.Context(), c, l.Ref(), "c1"))
+		assert.False(t, g.Idle(), "during a Begin")
+		close(log.open)
+		synctest.Wait()
+		second := begin(t, c, l, "c2")[0]
+		got()
+		assert.False(t, g.Idle(), "while one of two commits is open")
+		c.End(second, leaseclient.OutcomeConfirmed)
+		assert.True(t, g.Idle(), "after both have ended")
+		c.Abandon(begin(t, c, l, "c3")...)
+		assert.False(t, g.Idle(), "during a settlement")
+	})
+}
+
+func TestReleaseWaitsForAnOpenCommitForHalfASecond(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		g := c.Gather(log.lease(1).LockKey)
+		defer g.Stop()
+		begin(t, c, log.lease(1), "c1")
+		start := time.Now()
+		g.Last(t.Context(), func([]leaseclient.Ending) bool { return true })
+		assert.Equal(t, 500*time.Millisecond, time.Since(start))
+	})
+}
+
+func TestNilGatheringHoldsNoReleaseBack(t *testing.T) {
+	var g *Gathering
+	released := false
+	g.Last(t.Context(), func([]leaseclient.Ending) bool { released = true; return true })
+	assert.True(t, released)
+	assert.False(t, g.Idle(), "a lock without a gathering counts as idle")
+}
+
+// The next job of a lock may begin before the last one has stopped its gathering.
+func TestOnlyTheLatestGatheringStopsTheRestOfEndings(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		log := &callLog{start: time.Now()}
+		c, _ := runs(t, Options{Log: log, SweepInterval: -1})
+		earlier, latest := c.Gather("lock"), c.Gather("lock")
+		as, err := c.Begin(t.Context(), leaseclient.Ref{LockKey: "lock"}, publishesOnce("c1"))
+		require.NoError(t, err)
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		earlier.Stop()
+		advance(5 * time.Millisecond)
+		latest.Stop()
+		require.NoError(t, c.Drain(t.Context()))
+		earlier.Stop()
+		assert.Equal(t, []string{"begin+0@0", "end+1@5"}, log.calls)
 	})
 }

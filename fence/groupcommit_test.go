@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -327,5 +329,40 @@ func TestGroupWaitsForEveryHold(t *testing.T) {
 		again()
 		got()
 		log.want(t, "a+b")
+	})
+}
+
+func TestGroupSharesAnOutageOfTheStore(t *testing.T) {
+	log := newTurnstile()
+	log.refuse = func(leaseclient.BeginRequest) error {
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+	}
+	log.run(t, func(t *testing.T, c *Coordinator) {
+		ctx, ref := t.Context(), log.under(1)
+		got := queued(t, c, asks(ctx, c, ref, "a"), asks(ctx, c, ref, "b"), asks(ctx, c, ref, "c"))
+		close(log.open)
+		for _, o := range got()[1:] {
+			assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(o.err))
+		}
+		log.want(t, "a b+c")
+	})
+}
+
+func TestStoreCannotAcceptAGroupAfterTheDeadlineOfAnyOfItsBegins(t *testing.T) {
+	log := newTurnstile()
+	var left time.Duration
+	log.refuse = func(r leaseclient.BeginRequest) error {
+		left = time.Until(r.Deadline)
+		return nil
+	}
+	log.run(t, func(t *testing.T, c *Coordinator) {
+		ctx, ref := t.Context(), log.under(1)
+		short, cancel := context.WithTimeout(ctx, groupTime)
+		defer cancel()
+		got := queued(t, c, asks(ctx, c, ref, "a"), asks(ctx, c, ref, "b"), asks(short, c, ref, "c"), asks(ctx, c, ref, "d"))
+		close(log.open)
+		got()
+		log.want(t, "a b+c+d")
+		assert.Equal(t, groupTime, left)
 	})
 }

@@ -3,6 +3,7 @@ package fence_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -188,4 +189,37 @@ func TestCoordinatorRefusesInvalidOptionsAndAnEmptyBegin(t *testing.T) {
 			assert.Equal(t, want, got[0], "%v", got)
 		}
 	}
+}
+
+// inHand is a table whose worker has a job in hand under each lease.
+type inHand struct{ fencetest.Leases }
+
+func (l *inHand) NoteWriteInHand(_ string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
+	return slices.DeleteFunc(slices.Clone(l.Refs), func(r leaseclient.Ref) bool { return !fits(r.Identity) })
+}
+
+func TestWriteUsesTheOnlyJobThatItsWorkerHasInHand(t *testing.T) {
+	x, y := fencetest.Ref("x", 1), fencetest.Ref("y", 2)
+	all := &inHand{fencetest.Leases{Refs: []leaseclient.Ref{x, y}}}
+	d := policy.Decision{Verdict: policy.InHand}
+	mine := fence.Only(all, func(id leaseclient.Identity) bool { return id == y.Identity })
+	ref, err := fence.Choose(mine, d, "")
+	require.NoError(t, err)
+	assert.Equal(t, y, ref)
+	assert.Nil(t, fence.MayOf(all))
+	assert.False(t, fence.MayOf(mine)(x.Identity), "the worker may use the lease of another one")
+
+	_, err = fence.Choose(all, d, "")
+	assert.ErrorContains(t, err, "several targets in hand")
+	_, err = fence.Choose(&inHand{}, d, "")
+	assert.ErrorContains(t, err, "no message in hand")
+}
+
+func TestOnlyAWriteWithATargetAndWithoutANamedLeaseAcquiresOne(t *testing.T) {
+	onWrite := policy.Decision{Verdict: policy.Fenced, OnWrite: true}
+	assert.True(t, fence.Acquires(&pool{}, onWrite, ""))
+	assert.False(t, fence.Acquires(nil, onWrite, ""), "without a pool")
+	assert.False(t, fence.Acquires(&pool{}, onWrite, "lease"), "with a named lease")
+	assert.False(t, fence.Acquires(&pool{}, policy.Decision{Verdict: policy.Fenced}, ""), "without acquire: on_write")
+	assert.False(t, fence.Acquires(&pool{}, policy.Decision{Verdict: policy.Deny, OnWrite: true}, ""), "denied")
 }

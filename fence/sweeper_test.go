@@ -12,6 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
@@ -182,4 +185,60 @@ func TestSweeperAloneFinishesALockThatNobodyAcquires(t *testing.T) {
 			t.Errorf("settled %v", got)
 		}
 	})
+}
+
+// shardedLocks has one unsettled lock in each of three shards. Every claim fails.
+type shardedLocks struct {
+	leaseclient.CommitLog
+	listing error
+	claims  map[string]int
+}
+
+func (*shardedLocks) Shards(context.Context) (int, error)           { return 3, nil }
+func (*shardedLocks) Unclaim(context.Context, string, string) error { return nil }
+
+func (l *shardedLocks) Claim(_ context.Context, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
+	l.claims[r.LockKey]++
+	return nil, errors.New("corrupt")
+}
+
+func (l *shardedLocks) Unsettled(_ context.Context, shard int, _ leaseclient.UnsettledCursor, _ int) ([]string, leaseclient.UnsettledCursor, error) {
+	return []string{strconv.Itoa(shard)}, leaseclient.UnsettledCursor{}, l.listing
+}
+
+// sweepsFor runs a sweeper for a while. It returns the locks that each round has counted, the number of reported failures,
+// and the blocked locks.
+func sweepsFor(t *testing.T, d time.Duration, log leaseclient.CommitLog) (rounds []int, failures int, blocked []Blocked) {
+	synctest.Test(t, func(t *testing.T) {
+		c, stop := runs(t, Options{Log: log, Clock: &leasetest.Clock{}, SweepInterval: time.Second, Events: Events{
+			Swept:  func(locks int) { rounds = append(rounds, locks) },
+			Failed: func(string, error) { failures++ },
+		}})
+		advance(d)
+		stop()
+		blocked = c.Blocked()
+	})
+	return rounds, failures, blocked
+}
+
+func TestSweeperTriesAFailingLockLessAndLessOften(t *testing.T) {
+	log := &shardedLocks{claims: map[string]int{}}
+	rounds, failures, blocked := sweepsFor(t, 10*time.Minute, log)
+	assert.Equal(t, []int{3}, slices.Compact(rounds), "the locks of each round")
+	for _, lock := range []string{"0", "1", "2"} {
+		assert.InDelta(t, 20, log.claims[lock], 10, "attempts at lock %s in ten minutes", lock)
+		failures -= log.claims[lock]
+	}
+	assert.Zero(t, failures, "reported failures less attempts")
+	require.Len(t, blocked, 3)
+	for _, b := range blocked {
+		assert.Equal(t, ForStore, b.For)
+		assert.Greater(t, b.Time, 9*time.Minute, "the wait lasts between two attempts")
+	}
+}
+
+func TestRoundThatCannotListTheLocksIsReportedAndDoesNotCount(t *testing.T) {
+	rounds, failures, _ := sweepsFor(t, 2*time.Second, &shardedLocks{listing: errors.New("down")})
+	assert.Empty(t, rounds)
+	assert.NotZero(t, failures)
 }

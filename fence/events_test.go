@@ -1,0 +1,43 @@
+package fence
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestEventsTellHowLongBeginsAndCommitsTook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := new(tap).attach(t)
+		log.begin = func(context.Context, leaseclient.BeginRequest) error {
+			advance(10 * time.Millisecond)
+			return nil
+		}
+		var got []string
+		c, _ := runs(t, Options{Log: log, Clock: log.options.Clock, SweepInterval: -1, Events: Events{
+			Begun: func(n int, code leaseclient.Code, took time.Duration) {
+				got = append(got, fmt.Sprintf("begun %d %q %v", n, code, took))
+			},
+			Ended: func(kind leaseclient.Kind, o leaseclient.Outcome, took time.Duration) {
+				got = append(got, fmt.Sprint("ended ", kind, " ", o, " ", took))
+			},
+		}})
+		as := begin(t, c, log.lease(1), "c1", "c2")
+		advance(time.Second)
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		c.End(as[0], leaseclient.OutcomeRefused)
+		assert.Equal(t, 1, c.Open(), "open commits")
+		c.End(as[1], leaseclient.OutcomeRefused)
+		log.lease(2)
+		_, err := c.Begin(t.Context(), log.under(1), publishes("c3"))
+		require.Error(t, err)
+		assert.Equal(t, []string{`begun 2 "" 10ms`, "ended publish confirmed 1s", "ended publish refused 1s", `begun 1 "lease_lost" 10ms`}, got)
+	})
+}
