@@ -65,8 +65,8 @@ suggestions: ## generated applications directly and under their suggested polici
 mutate: ## plant bugs, each of which a test must notice; ROOM=fence plants those of one list
 	@deploy/test.sh mutate $(ROOM)
 
-mutants: ## change each operator of three packages, whose own tests must notice 90 %; RUN=jobs/turn.go selects some
-	@. deploy/go.sh && go test -tags mutate -count=1 -v -timeout 3h -run '^TestMutantsAreNoticed$$/$(value RUN)' ./e2e/mutate
+mutants: ## change operators, and demand that a package's own tests notice 90 %; RUN=jobs/turn.go selects some, SEED (1) the sample
+	@deploy/test.sh mutants $(or $(SEED),1) '$(value RUN)'
 
 fuzz: ## run every fuzz target for a short while
 	@deploy/test.sh fuzz

@@ -19,6 +19,8 @@
 #   test.sh cover   statement coverage by all tests, including the binaries that e2e starts
 #   test.sh mutate [ROOM]
 #                   plants the bugs of e2e/mutate, one at a time
+#   test.sh mutants SEED [PACKAGE/REGEXP]
+#                   changes operators, one at a time, and lists those that a package's tests do not notice
 #   test.sh fuzz    every fuzz target, FUZZTIME (1m) each
 #   test.sh released
 #                   the tests of each release, from the history, against the present binary
@@ -362,6 +364,10 @@ case $command in
     ;;
   mutate)
     go test -tags mutate -count=1 -v -timeout 2h -run "^TestBugsAreNoticed\$/${2:-}" ./e2e/mutate
+    ;;
+  mutants)
+    go test -tags mutate -count=1 -v -parallel 4 -timeout 6h -run "^TestMutantsAreNoticed\$/${3:-}" ./e2e/mutate \
+      -mutants.seed "$2" -mutants.skip "$(skipped "$tables|$models")"
     ;;
   fuzz)
     fuzz "${FUZZTIME:-1m}"

@@ -44,7 +44,7 @@ func newTestBinaries(t *testing.T, pkg string, mutants []mutant) *testBinaries {
 		for file, all := range byFile {
 			files[file] = b.withCopies(t, b.source(t, file), all)
 		}
-		binary, out, ok := b.compile(t, files)
+		binary, out, ok := compile(t, pkg, files)
 		if ok {
 			b.shared = binary
 			return b
@@ -63,8 +63,7 @@ func (b *testBinaries) with(t *testing.T, m mutant) (binary string, compiles boo
 	if compiles, inFunction := b.compiles[m.name]; inFunction {
 		return b.shared, compiles
 	}
-	source := b.source(t, m.file)
-	binary, _, compiles = b.compile(t, map[string]string{m.file: source[:m.at] + m.to + source[m.at+len(m.from):]})
+	binary, _, compiles = compile(t, b.pkg, map[string]string{m.file: m.in(b.source(t, m.file))})
 	return binary, compiles
 }
 
@@ -81,7 +80,7 @@ func (b *testBinaries) withCopies(t *testing.T, source string, mutants []mutant)
 	written := 0
 	for _, decl := range file.Decls {
 		f, ok := decl.(*ast.FuncDecl)
-		if !ok {
+		if !ok || f.Body == nil {
 			continue
 		}
 		start, end := offset(f.Body.Lbrace)+1, offset(f.Body.Rbrace)
@@ -105,17 +104,18 @@ func (b *testBinaries) withCopies(t *testing.T, source string, mutants []mutant)
 	return out.String() + source[written:]
 }
 
-// compile builds the tests with other texts in some files of the package.
-func (b *testBinaries) compile(t *testing.T, files map[string]string) (binary, output string, ok bool) {
+// compile builds the tests of a package, with other texts in some of its files.
+func compile(t *testing.T, pkg string, files map[string]string, flags ...string) (binary, output string, ok bool) {
 	dir, replace := t.TempDir(), map[string]string{}
 	for name, text := range files {
-		replace[filepath.Join(b.pkg, name)] = filepath.Join(dir, name)
+		replace[filepath.Join(pkg, name)] = filepath.Join(dir, name)
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600), "a file with mutants")
 	}
 	binary, overlay := filepath.Join(dir, "tests"), filepath.Join(dir, "overlay.json")
 	text, _ := json.Marshal(map[string]map[string]string{"Replace": replace})
 	require.NoError(t, os.WriteFile(overlay, text, 0o600), "the overlay")
-	cmd := exec.Command("go", "test", "-c", "-o", binary, "-vet=off", "-gcflags=-e -l", "-ldflags=-s -w", "-overlay", overlay, "./"+b.pkg)
+	args := []string{"test", "./" + pkg, "-c", "-o", binary, "-vet=off", "-gcflags=-e -l -N", "-ldflags=-s -w", "-overlay", overlay}
+	cmd := exec.Command("go", append(args, flags...)...)
 	cmd.Dir = top
 	out, err := cmd.CombinedOutput()
 	return binary, string(out), err == nil

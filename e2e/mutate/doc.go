@@ -7,8 +7,17 @@
 // `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
 // test exists.
 //
-// `make mutants` tries bugs that nobody has chosen. The tool gremlins lists a mutant for each operator of
-// rabbit/session, fence/jobs and fence/leases. The package's own tests run with each mutant that compiles, and must
-// notice 90 % of them. Here any failure counts, and so does a run that exceeds its CPU time. The output has the line of
-// each survivor: it needs a test, or it does not change what the package does.
+// `make mutants` tries bugs that nobody has chosen. A mutant changes one operator of a package that search_test.go
+// lists. The package's own tests must notice 90 % of the mutants that compile; of the larger packages, a sample of 200
+// is tried, and SEED selects another. RUN=PACKAGE/REGEXP selects mutants by name, also outside the sample.
+//
+// Each test first runs alone, for its coverage and its duration. A mutant then runs with the tests that reach its
+// line, the cheapest first, but not with the long tables and models. Any failure counts if it repeats, and so does a
+// run that takes several times its usual time. The output has the line of each survivor: it needs a test, or it does
+// not change what the package does.
+//
+// If the servers run already, a new test is tried with some survivors like this:
+//
+//	go test -tags mutate -v -parallel 4 ./e2e/mutate -run 'TestMutantsAreNoticed/rabbit/(loop.go:12:|link.go:34:)' \
+//		-mutants.tests TestNew -mutants.skip '^TestModel$'
 package mutate

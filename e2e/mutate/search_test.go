@@ -3,20 +3,12 @@
 package mutate
 
 import (
-	"bytes"
-	"cmp"
-	"crypto/sha256"
-	"encoding/json"
 	"flag"
-	"fmt"
-	"go/scanner"
-	"go/token"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,152 +32,100 @@ var searched = []struct {
 	{pkg: "leaseclient/valkeystore", sampled: true},
 }
 
-const (
-	leastNoticed = 90
-	sampleSize   = 200
+const leastNoticed = 90
+
+var (
+	sampleSeed    = flag.Int("mutants.seed", 1, "selects the sample of mutants")
+	sampleSize    = flag.Int("mutants.sample", 200, "the number of mutants in a sample")
+	selectedTests = flag.String("mutants.tests", "", "only tests that match run, such as new ones with the survivors")
+	skippedTests  = flag.String("mutants.skip", "", "the tests that do not run, as for go test -skip")
 )
 
-var sampleSeed = flag.Int("mutants.seed", 1, "selects the sample of mutants")
-
-// inRandomOrder sorts mutants by a hash of the seed and the changed line. So a change elsewhere in the package leaves
-// most of a sample as it is.
-func inRandomOrder(mutants []mutant) {
-	hash := func(m mutant) []byte {
-		sum := sha256.Sum256(fmt.Appendln(nil, *sampleSeed, m.file, m.changed))
-		return sum[:]
-	}
-	slices.SortStableFunc(mutants, func(a, b mutant) int { return bytes.Compare(hash(a), hash(b)) })
-}
-
-// replacements has, for each of gremlins' kinds of mutants, what replaces an operator.
-var replacements = map[string]map[string]string{
-	"ARITHMETIC_BASE":         {"+": "-", "-": "+", "*": "/", "/": "*", "%": "*"},
-	"CONDITIONALS_BOUNDARY":   {"<": "<=", "<=": "<", ">": ">=", ">=": ">"},
-	"CONDITIONALS_NEGATION":   {"==": "!=", "!=": "==", "<": ">=", "<=": ">", ">": "<=", ">=": "<"},
-	"INCREMENT_DECREMENT":     {"++": "--", "--": "++"},
-	"INVERT_ASSIGNMENTS":      {"+=": "-=", "-=": "+=", "*=": "/=", "/=": "*="},
-	"INVERT_BITWISE":          {"&": "|", "|": "&", "^": "&", "&^": "&", "<<": ">>", ">>": "<<"},
-	"INVERT_BWASSIGN":         {"&=": "|=", "|=": "&=", "^=": "&=", "&^=": "&=", "<<=": ">>=", ">>=": "<<="},
-	"INVERT_LOGICAL":          {"&&": "||", "||": "&&"},
-	"INVERT_LOOPCTRL":         {"break": "continue", "continue": "break"},
-	"REMOVE_SELF_ASSIGNMENTS": {"+=": "=", "-=": "=", "*=": "=", "/=": "=", "&=": "=", "|=": "=", "^=": "=", "&^=": "="},
-}
-
-// mutant is a change of one operator. gremlins reports the exported fields.
-type mutant struct {
-	Type         string
-	Line, Column int
-
-	// name is unique in the package. from and to are the operators, and at is their offset in the file.
-	name, file string
-	from, to   string
-	at         int
-	// changed is the line with the mutant in it.
-	changed string
-}
-
-// mutantsOf has gremlins find the mutants of a package. gremlins does not run them: it would skip every mutant in the
-// condition of a case or in a constant, count one that does not compile as noticed, and compile the tests for each one.
-func mutantsOf(t *testing.T, pkg string) (all []mutant) {
-	path := filepath.Join(t.TempDir(), "mutants.json")
-	cmd := exec.Command("go", "tool", "-modfile=.tools/mutants.mod", "gremlins", "unleash", "--dry-run", "--output", path,
-		"--invert-assignments", "--invert-bitwise", "--invert-bwassign", "--invert-logical", "--invert-loopctrl",
-		"--remove-self-assignments", "--invert-negatives=false", "./"+pkg) // ARITHMETIC_BASE includes the negatives
-	cmd.Dir = top
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "gremlins:\n%s", out)
-	var report struct {
-		Files []struct {
-			Name      string `json:"file_name"`
-			Mutations []mutant
-		}
-	}
-	require.NoError(t, json.Unmarshal(read(t, path), &report), "the report of gremlins")
-	for _, f := range report.Files {
-		if strings.Contains(f.Name, "/") {
-			continue // a package below this one
-		}
-		lines := bytes.SplitAfter(read(t, filepath.Join(top, pkg, f.Name)), []byte("\n"))
-		for _, m := range f.Mutations {
-			m.file, m.name = f.Name, fmt.Sprintf("%s:%d:%d:%s", f.Name, m.Line, m.Column, m.Type)
-			before, rest := lines[m.Line-1][:m.Column-1], lines[m.Line-1][m.Column-1:]
-			m.at = len(bytes.Join(lines[:m.Line-1], nil)) + len(before)
-			m.from = firstToken(rest)
-			m.to = replacements[m.Type][m.from]
-			require.NotEmpty(t, m.to, "the replacement of %s at %s", m.from, m.name)
-			m.changed = strings.TrimSpace(string(before) + m.to + string(rest[len(m.from):]))
-			all = append(all, m)
-		}
-	}
-	slices.SortFunc(all, func(a, b mutant) int {
-		return cmp.Or(cmp.Compare(a.file, b.file), a.at-b.at, cmp.Compare(a.Type, b.Type))
-	})
-	return all
-}
-
-func firstToken(source []byte) string {
-	var s scanner.Scanner
-	s.Init(token.NewFileSet().AddFile("", -1, len(source)), source, nil, 0)
-	_, first, _ := s.Scan()
-	return first.String()
-}
-
-// run is the result of a package's tests.
-type run struct {
-	output []byte
-	*os.ProcessState
-}
-
-// runTests runs a test binary with a mutant. The limit is CPU time, so that a busy machine stops no sound test.
-func runTests(t *testing.T, binary, pkg, mutant string, limit time.Duration) run {
-	cpu := fmt.Sprint("--cpu=", int(limit.Seconds()))
-	cmd := exec.Command("prlimit", cpu, "--data=2147483648", binary, "-test.failfast", "-test.timeout=5m")
-	cmd.Dir, cmd.Env = filepath.Join(top, pkg), append(os.Environ(), mutantVariable+"="+mutant)
-	output, err := cmd.CombinedOutput()
-	require.NotNil(t, cmd.ProcessState, "start the tests: %v", err)
-	return run{output, cmd.ProcessState}
-}
-
-var endlessRun = regexp.MustCompile(`out of memory|cannot allocate memory|test timed out`)
-
 func TestMutantsAreNoticed(t *testing.T) {
-	for _, search := range searched {
-		pkg := search.pkg
-		t.Run(filepath.Base(pkg), func(t *testing.T) {
-			mutants := mutantsOf(t, pkg)
-			t.Logf("%s has %d mutants", pkg, len(mutants))
-			if search.sampled {
-				inRandomOrder(mutants)
-				mutants = mutants[:min(len(mutants), sampleSize)]
+	for _, s := range searched {
+		t.Run(filepath.Base(s.pkg), func(t *testing.T) {
+			mutants := mutantsOf(t, s.pkg)
+			t.Logf("%s has %d mutants", s.pkg, len(mutants))
+			mutants = selected(mutants)
+			size := len(mutants)
+			if s.sampled {
+				// The spare mutants replace those that do not compile.
+				shuffle(mutants, *sampleSeed)
+				size, mutants = *sampleSize, mutants[:min(len(mutants), *sampleSize*3/2)]
 			}
-			tests := newTestBinaries(t, pkg, mutants)
-			sound := runTests(t, tests.shared, pkg, "", time.Minute)
-			require.True(t, sound.Success(), "the tests fail without a mutant:\n%s", sound.output)
-			limit := 3*(sound.UserTime()+sound.SystemTime()) + 2*time.Second
-			t.Logf("a run may take %v of CPU time", limit.Truncate(time.Second))
-			var failed, endless, survived int
-			for _, m := range mutants {
-				t.Run(m.name, func(t *testing.T) {
-					binary, compiles := tests.with(t, m)
-					if !compiles {
-						return
-					}
-					switch r := runTests(t, binary, pkg, m.name, limit); {
-					case r.Success():
-						survived++
-						t.Logf("survives: %s", m.changed)
-					case !r.Exited(), endlessRun.Match(r.output):
-						endless++
-						t.Logf("does not end: %s", m.changed)
-					default:
-						failed++
-					}
-				})
-			}
-			all := failed + endless + survived
-			t.Logf("%d mutants of %s compile: %d fail a test, %d do not end, %d survive", all, pkg, failed, endless, survived)
-			require.NotZero(t, all, "no mutant was run")
-			assert.GreaterOrEqual(t, 100*(failed+endless)/all, leastNoticed, "the percentage of mutants that the tests notice")
+			search(t, s.pkg, mutants, size)
 		})
 	}
+}
+
+// selected returns the mutants that the third part of -run matches. The others need not be compiled.
+func selected(mutants []mutant) []mutant {
+	parts := strings.SplitN(flag.Lookup("test.run").Value.String(), "/", 3)
+	if len(parts) < 3 {
+		return mutants
+	}
+	pattern := regexp.MustCompile(parts[2])
+	return slices.DeleteFunc(mutants, func(m mutant) bool { return !pattern.MatchString(m.name) })
+}
+
+// search runs the first size mutants that compile, as many at once as -parallel allows.
+func search(t *testing.T, pkg string, mutants []mutant, size int) {
+	require.NotEmpty(t, mutants, "the selected mutants")
+	binaries, profiles := newTestBinaries(t, pkg, mutants), profilesOf(t, pkg)
+	var failed, endless, survived atomic.Int64
+	t.Cleanup(func() {
+		noticed := failed.Load() + endless.Load()
+		all := noticed + survived.Load()
+		t.Logf("%d mutants of %s compile: %d fail a test, %d do not end, %d survive",
+			all, pkg, failed.Load(), endless.Load(), survived.Load())
+		assert.GreaterOrEqual(t, int(100*noticed/max(all, 1)), leastNoticed, "the percentage of mutants that the tests notice")
+	})
+	for _, m := range mutants {
+		if size == 0 {
+			break
+		}
+		binary, compiles := binaries.with(t, m)
+		if !compiles {
+			continue
+		}
+		size--
+		t.Run(m.name, func(t *testing.T) {
+			t.Parallel()
+			tests := reaching(profiles, m)
+			switch r, noticed := firstFailure(t, binary, pkg, m, tests); {
+			case !noticed:
+				survived.Add(1)
+				t.Logf("%s survives %d tests: %s", m.name, len(tests), m.changed)
+			case r.endless():
+				endless.Add(1)
+				t.Logf("%s does not end: %s", m.name, m.changed)
+			default:
+				failed.Add(1)
+				t.Logf("%s fails %v", m.name, r.failed())
+			}
+		})
+	}
+}
+
+// firstFailure runs tests with a mutant in growing groups, since most mutants fail one of the first. A failure counts
+// only if it repeats, because a busy machine can cause one, too.
+func firstFailure(t *testing.T, binary, pkg string, m mutant, tests []profile) (r run, found bool) {
+	for size := 2; len(tests) > 0; size = min(2*size, 32) {
+		group := tests[:min(size, len(tests))]
+		tests = tests[len(group):]
+		names, limit := []string{}, cost{cpu: 2 * time.Second, wall: 10 * time.Second}
+		for _, p := range group {
+			names, limit.cpu, limit.wall = append(names, p.test), limit.cpu+3*p.cpu, limit.wall+2*p.wall+5*p.cpu
+		}
+		if r = runTests(t, binary, pkg, m.name, names, limit); r.Success() {
+			continue
+		}
+		if r.failed() != nil {
+			names = r.failed()
+		}
+		if r = runTests(t, binary, pkg, m.name, names, limit); !r.Success() {
+			return r, true
+		}
+	}
+	return r, false
 }
