@@ -69,7 +69,7 @@ func profileOf(t *testing.T, binary, pkg, test string) profile {
 	try := func() run {
 		return runTests(t, binary, pkg, "", []string{test}, limit, "-test.v", "-test.coverprofile="+path)
 	}
-	r := try()
+	start, r := time.Now(), try()
 	if !r.Success() {
 		t.Logf("%s fails without a mutant, and runs again:\n%.3000s", test, r.output)
 		r = try()
@@ -78,8 +78,10 @@ func profileOf(t *testing.T, binary, pkg, test string) profile {
 	p := profile{test: test, cost: cost{cpu: r.UserTime() + r.SystemTime()}, ran: map[block]bool{}}
 	for _, match := range passedAfter.FindAllStringSubmatch(r.output, -1) {
 		took, _ := time.ParseDuration(match[1])
-		p.wall = max(p.wall, took)
+		p.wall += took
 	}
+	// The sum counts subtests twice, and the clock counts the time before the binary has started.
+	p.wall = min(p.wall, time.Since(start))
 	for _, line := range strings.Split(strings.TrimSpace(string(read(t, path))), "\n")[1:] {
 		file, numbers, _ := strings.Cut(line, ":")
 		b, statements, count := block{file: filepath.Base(file)}, 0, 0

@@ -13,7 +13,7 @@
 //
 // Each test first runs alone, for its coverage and its duration. A mutant then runs with the tests that reach its
 // line, the cheapest first, but not with the long tables and models. Any failure counts if it repeats, and so does a
-// run that takes several times its usual time. The output has the line of each survivor: it needs a test, or it does
+// run that takes twice as long as one without it. The output has the line of each survivor: it needs a test, or it does
 // not change what the package does.
 //
 // If the servers run already, a new test is tried with some survivors like this:

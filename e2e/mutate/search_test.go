@@ -107,25 +107,35 @@ func search(t *testing.T, pkg string, mutants []mutant, size int) {
 	}
 }
 
-// firstFailure runs tests with a mutant in growing groups, since most mutants fail one of the first. A failure counts
-// only if it repeats, because a busy machine can cause one, too.
+// firstFailure runs tests with a mutant in growing groups, since most mutants fail one of the first.
 func firstFailure(t *testing.T, binary, pkg string, m mutant, tests []profile) (r run, found bool) {
-	for size := 2; len(tests) > 0; size = min(2*size, 32) {
+	for size := 2; len(tests) > 0 && !found; size = min(2*size, 32) {
 		group := tests[:min(size, len(tests))]
 		tests = tests[len(group):]
-		names, limit := []string{}, cost{cpu: 2 * time.Second, wall: 10 * time.Second}
+		names, usual := []string{}, cost{cpu: time.Second, wall: 4 * time.Second}
 		for _, p := range group {
-			names, limit.cpu, limit.wall = append(names, p.test), limit.cpu+3*p.cpu, limit.wall+2*p.wall+5*p.cpu
+			names, usual.cpu, usual.wall = append(names, p.test), usual.cpu+p.cpu, usual.wall+p.wall+2*p.cpu
 		}
-		if r = runTests(t, binary, pkg, m.name, names, limit); r.Success() {
-			continue
-		}
-		if r.failed() != nil {
-			names = r.failed()
-		}
-		if r = runTests(t, binary, pkg, m.name, names, limit); !r.Success() {
-			return r, true
-		}
+		r, found = fails(t, binary, pkg, m, names, usual)
 	}
-	return r, false
+	return r, found
+}
+
+// fails reports whether tests fail because of a mutant, and not because the machine is busy. A failure must repeat,
+// and a run that does not end must take more than twice the time that suffices without the mutant.
+func fails(t *testing.T, binary, pkg string, m mutant, tests []string, usual cost) (run, bool) {
+	require.Less(t, usual.wall, time.Hour, "%v do not end without a mutant", tests)
+	twice := cost{cpu: 2 * usual.cpu, wall: 2 * usual.wall}
+	r := runTests(t, binary, pkg, m.name, tests, twice)
+	switch {
+	case r.Success():
+		return r, false
+	case r.endless() && runTests(t, binary, pkg, "", tests, usual).endless():
+		return fails(t, binary, pkg, m, tests, twice)
+	case r.endless():
+		return r, true
+	case r.failed() != nil:
+		tests = r.failed()
+	}
+	return r, !runTests(t, binary, pkg, m.name, tests, twice).Success()
 }
