@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -110,13 +109,7 @@ func TestHandshakeLetsNoMessagePass(t *testing.T) {
 
 func TestHandshakeTakesOnlyItsOwnMethods(t *testing.T) {
 	t.Parallel()
-	s := newScripted(t, script{})
-	c, err := net.Dial("tcp", s.addr)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	w := &peer{Conn: c, t: t, r: bufio.NewReader(c), frames: make(chan wire.Frame, 16)}
-	w.reads(&s.group, nil)
-	w.put(wire.ProtocolHeader)
+	w := newScripted(t, script{}).greets()
 	w.until(wire.ConnectionStart)
 	w.put(publishFrames(1, "", "q", []byte("first")))
 	refusal(t, w.until(wire.ConnectionClose), 503, "COMMAND_INVALID")

@@ -3,10 +3,18 @@ package rabbit
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"net"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/workers"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // TestIntakeKeepsATLSConnectionWhole: marks interrupt the reader, also inside a record.
@@ -34,4 +42,102 @@ func TestIntakeKeepsATLSConnectionWhole(t *testing.T) {
 	}
 	s.arrive(out, 30)
 	must(t, conn.Close())
+}
+
+// lateSocket times out just after its deadline, as a socket does in real time.
+type lateSocket struct{ net.Conn }
+
+func (s lateSocket) SetReadDeadline(t time.Time) error {
+	if !t.IsZero() {
+		t = t.Add(1)
+	}
+	return s.Conn.SetReadDeadline(t)
+}
+
+// reading runs a test in virtual time. The worker writes to the socket, and a reader takes every byte from the intake.
+// between says whether the reader is between two messages.
+func reading(t *testing.T, between bool, test func(t *testing.T, in *intake, worker net.Conn)) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		defer func() { _ = far.Close() }()
+		in := &intake{conn: lateSocket{near}, onBytes: func(int, int) {}}
+		in.setReading(nil, true)
+		go func() {
+			defer in.setReading(nil, false)
+			buffer := make([]byte, 1<<20)
+			for err := error(nil); err == nil; {
+				in.between = between
+				_, err = in.Read(buffer)
+			}
+		}()
+		synctest.Wait()
+		test(t, in, far)
+	})
+}
+
+// passesAfter returns how long a barrier takes to pass, up to an hour.
+func passesAfter(m *barrier) time.Duration {
+	start := time.Now()
+	select {
+	case <-m.passed:
+	case <-time.After(time.Hour):
+	}
+	return time.Since(start).Round(time.Millisecond)
+}
+
+func TestBarrierWaitsForThePublishesThatWereRead(t *testing.T) {
+	t.Parallel()
+	reading(t, true, func(t *testing.T, in *intake, worker net.Conn) {
+		assert.Zero(t, passesAfter(in.addBarrier(nil)), "on an idle connection")
+		assert.Nil(t, in.addBarrier(&workers.Worker{}), "the barrier of another worker")
+		publish, commit := []command{{publish: &settle.Message{}}}, []command{{method: wire.TxCommit}, {method: wire.BasicQos}}
+		in.count(publish, nil)
+		in.count(commit, nil)
+		m := in.addBarrier(nil)
+		synctest.Wait()
+		in.count(publish, publish)
+		assert.Equal(t, time.Hour, passesAfter(m), "while the commit is not decided")
+		decided, awaited := in.progress()
+		assert.True(t, decided == 1 && awaited, "%d are decided, and a barrier waits: %v", decided, awaited)
+		in.count(nil, commit)
+		assert.Zero(t, passesAfter(m), "while only a later publish is not decided")
+		_, awaited = in.progress()
+		assert.False(t, awaited, "a barrier waits")
+
+		_, err := worker.Write([]byte{0})
+		assert.NoError(t, err, "the reader goes on")
+		must(t, worker.Close())
+		synctest.Wait()
+		in.count(nil, publish)
+		assert.Zero(t, passesAfter(in.addBarrier(nil)), "after the reader has exited")
+	})
+}
+
+func TestBarrierWaitsHalfASecondForTheRestOfAMessage(t *testing.T) {
+	t.Parallel()
+	reading(t, false, func(t *testing.T, in *intake, _ net.Conn) {
+		assert.Equal(t, 500*time.Millisecond, passesAfter(in.addBarrier(nil)))
+	})
+}
+
+func TestWorkerThatNeverPausesDoesNotHoldABarrierUp(t *testing.T) {
+	t.Parallel()
+	reading(t, false, func(t *testing.T, in *intake, worker net.Conn) {
+		send := func(mib int) {
+			for range mib {
+				_, err := worker.Write(filler[:1<<20])
+				must(t, err)
+			}
+			synctest.Wait()
+		}
+		send(3)
+		first := in.addBarrier(nil)
+		send(7)
+		second := in.addBarrier(nil)
+		waits := blocks(func() { <-first.passed })
+		assert.True(t, waits(), "the barrier passes before the bytes that a send buffer can hold")
+		send(1)
+		assert.False(t, waits(), "the barrier waits for more bytes than a send buffer can hold")
+		assert.Equal(t, restOfMessage, passesAfter(second), "a later barrier")
+	})
 }

@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 	"time"
 
@@ -20,39 +21,17 @@ func withBudget(b *budget.Budget, wait time.Duration) func(*Options) {
 	return func(o *Options) { o.Budget, o.Timeout = b, wait }
 }
 
-// sync waits until the proxy has handled the earlier commands of a worker, and returns the frames that the worker has got
-// meanwhile. Channel 1 must be in confirm mode.
-func (p *peer) sync() (before []wire.Frame) {
-	p.t.Helper()
-	p.put(selectFrame(1))
-	for f := p.next(); f.Method() != wire.ConfirmSelectOK; f = p.next() {
-		before = append(before, f)
-	}
-	return before
-}
-
-// confirmed returns a worker whose channel 1 is open and in confirm mode, and its broker.
-func (s *scripted) confirmed() (worker, broker *peer) {
-	s.t.Helper()
-	worker, broker = s.starts()
-	worker.put(openFrame(1), selectFrame(1))
-	worker.until(wire.ConfirmSelectOK)
-	return worker, broker
-}
-
 func TestConfirmedMessageReturnsItsMemory(t *testing.T) {
 	t.Parallel()
 	const size = 100 << 10
 	memory := fencetest.Budget(t, 64*size)
-	w, b := newScripted(t, script{options: withBudget(memory, patience)}).confirmed()
+	c := newScripted(t, script{options: withBudget(memory, patience)}).confirming()
 	for tag := range uint64(3) {
-		w.put(publishFrames(1, "", "q", make([]byte, size)))
-		b.until(wire.BasicPublish)
-		w.sync()
+		c.sends(publishFrames(1, "", "q", make([]byte, size)))
 		require.EqualValues(t, 1, memory.Status().Writes/size, "the copies of a message that awaits its confirm")
-		b.put(wire.AppendAck(nil, 1, tag+1))
-		w.until(wire.BasicAck)
-		w.sync()
+		c.broker.put(wire.AppendAck(nil, 1, tag+1))
+		c.worker.until(wire.BasicAck)
+		c.sends()
 		require.Zero(t, memory.Status().Writes, "the bytes after the confirm")
 	}
 }
@@ -63,12 +42,12 @@ func TestMessageWaitsForMemory(t *testing.T) {
 	others := memory.Open()
 	others.Add(budget.Small)
 	s := newScripted(t, script{options: withBudget(memory, patience)})
-	w, b := s.confirmed()
-	w.put(publishFrames(1, "", "q", make([]byte, 32<<10)))
+	c := s.confirming()
+	c.worker.put(publishFrames(1, "", "q", make([]byte, 32<<10)))
 	leasetest.Eventually(t, "the message waits", func() bool { return memory.Status().Waiting == 1 })
 	assert.Empty(t, s.gate.Begun())
 	others.Close()
-	b.until(wire.BasicPublish)
+	c.broker.until(wire.BasicPublish)
 }
 
 func TestMessageThatFindsNoMemoryInTimeIsRefused(t *testing.T) {
@@ -78,11 +57,9 @@ func TestMessageThatFindsNoMemoryInTimeIsRefused(t *testing.T) {
 	defer others.Close()
 	others.Add(budget.Small)
 	s := newScripted(t, script{options: withBudget(memory, time.Millisecond)})
-	w, _ := s.confirmed()
-	w.put(publishFrames(1, "", "q", []byte("one")))
-	returned := w.next()
-	assert.Equal(t, wire.BasicReturn, returned.Method())
-	assert.Contains(t, string(returned), "other writes fill the sidecar's memory budget")
+	got := s.confirming().sends(publishFrames(1, "", "q", []byte("one")))
+	assert.Equal(t, "worker basic.return 1, worker basic.nack 1 1", got.String())
+	assert.Contains(t, got.bytes(), "other writes fill the sidecar's memory budget")
 	assert.Empty(t, s.gate.Begun())
 }
 
@@ -113,4 +90,58 @@ func TestWaitingJobsAreSpilledWithinTheLimitOfFiles(t *testing.T) {
 		}
 		leasetest.Eventually(t, "both jobs are done", func() bool { return len(l.jobs.Status()) == 0 })
 	}
+}
+
+// A message that waited here would keep its own connection from reading the end of the other one.
+func TestMessagesWhoseFramesInterleaveDoNotWaitForMemory(t *testing.T) {
+	t.Parallel()
+	memory := fencetest.Budget(t, budget.Small)
+	c := newScripted(t, script{policy: rabbitPolicy(t, "{unmatched: pass}"), options: withBudget(memory, time.Millisecond)}).confirming()
+	c.sends(openFrame(2))
+	const size = 100 << 10
+	others := memory.Open()
+	defer others.Close()
+	others.Add(budget.Small - 5*size)
+	got := c.sends(publishFrame(1), headerFrame(1, size), publishFrame(2), headerFrame(2, size), bodyFrame(2, size), bodyFrame(1, size))
+	assert.Contains(t, got.String(), "broker basic.publish 2, broker basic.publish 1")
+}
+
+func TestObserveModeRefusesNoMessageForLackOfMemory(t *testing.T) {
+	t.Parallel()
+	memory := fencetest.Budget(t, budget.Small)
+	others := memory.Open()
+	defer others.Close()
+	others.Add(budget.Small)
+	o := newObserved(t, "", withBudget(memory, time.Millisecond))
+	got := o.sends(publishFrames(1, "", "q", []byte("the body")))
+	assert.Contains(t, got.bytes(), "the body")
+	assert.Equal(t, "broker basic.publish 1", got.String())
+}
+
+func TestOpenTransactionHoldsMemory(t *testing.T) {
+	t.Parallel()
+	const size = 100 << 10
+	memory := fencetest.Budget(t, 64*size)
+	c := newScripted(t, script{options: withBudget(memory, patience)}).opened()
+	c.sends(methodFrame(1, wire.TxSelect), publishFrames(1, "", "q", make([]byte, size)))
+	assert.EqualValues(t, 2, memory.Status().Writes/size, "the copies of a message and its effect")
+	c.sends(methodFrame(1, wire.TxRollback))
+	assert.Zero(t, memory.Status().Writes, "the bytes after the rollback")
+}
+
+func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
+	t.Parallel()
+	memory := fencetest.Budget(t, 8*budget.Small)
+	s := newScripted(t, script{options: withBudget(memory, patience)})
+	w, b := s.start()
+	w.put(openFrame(1))
+	b.until(wire.ChannelOpen)
+	const size, times = 100 << 10, 200
+	b.flow(&s.group, slices.Concat(deliverFrame(1), headerFrame(1, size), bodyFrame(1, size)), times)
+	leasetest.Eventually(t, "the budget counts the deliveries", func() bool { return memory.Status().Jobs > 0 })
+	w.reads(&s.group, nil)
+	for range times {
+		w.until(wire.BasicDeliver)
+	}
+	leasetest.Eventually(t, "the budget is empty", func() bool { return memory.Status().Jobs == 0 })
 }

@@ -110,6 +110,8 @@ type scripted struct {
 	addr   string
 	broker chan *peer
 	group  sync.WaitGroup
+	// login is the connection.start-ok that the broker has got. It may be read once the handshake has ended.
+	login wire.StartOK
 }
 
 // script configures a [scripted] proxy.
@@ -191,9 +193,11 @@ func (s *scripted) greet(b *peer, o script) {
 		start = append(start, text...)
 	}
 	b.put(wire.AppendMethod(nil, 0, wire.ConnectionStart, start))
-	if _, err := wire.ReadFrame(b.r, 1<<20); err != nil {
+	startOK, err := wire.ReadFrame(b.r, 1<<20)
+	if err != nil {
 		return
 	}
+	s.login, _ = wire.ParseStartOK(startOK.Payload())
 	if o.frameMax == 0 {
 		o.frameMax = 131072
 	}
