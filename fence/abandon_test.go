@@ -125,3 +125,15 @@ func TestCommitThatEndsWithAnUnknownOutcomeIsSettled(t *testing.T) {
 		require.Equal(t, []string{"c1"}, r.settled())
 	})
 }
+
+// Cancelling frees a commit's id, so the worker may send the same commit again.
+func TestOutcomeOfAnEarlierAttemptIsNotTakenForThatOfALaterOne(t *testing.T) {
+	log, r := &tap{}, &recorder{}
+	tapped(t, log, r, func(t *testing.T, c *Coordinator) {
+		c.End(begin(t, c, log.lease(1), "c1")[0], leaseclient.OutcomeCancelled)
+		require.NoError(t, c.Drain(t.Context()))
+		got := c.Abandon(begin(t, c, log.lease(1), "c1")...).Wait(t.Context())
+		require.Equal(t, []leaseclient.Outcome{leaseclient.OutcomeConfirmed}, got)
+		require.Equal(t, []string{"c1"}, r.settled())
+	})
+}

@@ -181,3 +181,15 @@ func TestWaitIsShownFor30SecondsAfterItWasLastSeen(t *testing.T) {
 		assert.Empty(t, blockedTimes(c), "a wait that is not seen again")
 	})
 }
+
+func TestLockThatWaitsForTheCommitOfAnotherSidecarSaysSo(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
+		other, _ := log.sidecar(t, nil, -1)
+		begin(t, other, log.lease(1), "a1")
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		require.ErrorIs(t, c.SettleBefore(ctx, log.under(2)), context.DeadlineExceeded)
+		assert.Equal(t, []string{"x other_sidecar 2s"}, blockedTimes(c))
+	})
+}

@@ -258,3 +258,48 @@ func TestOnlyTheLatestGatheringStopsTheRestOfEndings(t *testing.T) {
 		assert.Equal(t, []string{"begin+0@0", "end+1@5"}, log.calls)
 	})
 }
+
+// slowEnds takes 7 ms for each call with endings.
+type slowEnds struct{ *callLog }
+
+func (l slowEnds) End(ctx context.Context, lockKey, claimer string, endings []leaseclient.Ending) error {
+	advance(7 * time.Millisecond)
+	return l.callLog.End(ctx, lockKey, claimer, endings)
+}
+
+// The store would refuse a release that overtakes an ending.
+func TestReleaseWaitsForEndingsThatAreInFlight(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		log := &callLog{start: time.Now()}
+		c, _ := runs(t, Options{Log: slowEnds{log}, SweepInterval: -1})
+		g := c.Gather("lock")
+		defer g.Stop()
+		as, err := c.Begin(t.Context(), leaseclient.Ref{LockKey: "lock"}, publishesOnce("c1"))
+		require.NoError(t, err)
+		c.End(as[0], leaseclient.OutcomeRefused)
+		g.Last(t.Context(), func(endings []leaseclient.Ending) bool {
+			log.note("release", endings)
+			return true
+		})
+		assert.Equal(t, []string{"begin+0@0", "end+1@7", "release+0@7"}, log.calls)
+	})
+}
+
+func TestOnlyALockWithManyEndingsAndNoBacklogRests(t *testing.T) {
+	t.Parallel()
+	for first, want := range map[int]string{
+		completionBusy - 1: "end+15@0 end+1@0", completionBatch - 1: "end+255@0 end+1@20", completionBatch: "end+256@0 end+1@0",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &callLog{start: time.Now()}
+			c, _ := runs(t, Options{Log: log, SweepInterval: -1})
+			for _, n := range []int{first, 1} {
+				c.completions.add("lock", slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, n), withdrawal{})
+				synctest.Wait()
+			}
+			require.NoError(t, c.Drain(t.Context()))
+			assert.Equal(t, want, strings.Join(log.calls, " "))
+		})
+	}
+}

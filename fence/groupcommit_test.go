@@ -366,3 +366,26 @@ func TestStoreCannotAcceptAGroupAfterTheDeadlineOfAnyOfItsBegins(t *testing.T) {
 		assert.Equal(t, groupTime, left)
 	})
 }
+
+func TestBeginOfARefusedGroupTakesNoLaterOneAlong(t *testing.T) {
+	log := newTurnstile()
+	log.run(t, func(t *testing.T, c *Coordinator) {
+		refuse := make(chan struct{})
+		log.refuse = func(r leaseclient.BeginRequest) error {
+			if len(r.Commits) == 1 {
+				return nil
+			}
+			<-refuse
+			return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "begin"}
+		}
+		ctx, ref := t.Context(), log.under(1)
+		got := queued(t, c, asks(ctx, c, ref, "a"), asks(ctx, c, ref, "b"), asks(ctx, c, ref, "c"))
+		close(log.open)
+		synctest.Wait()
+		later := queued(t, c, asks(ctx, c, ref, "d"))
+		close(refuse)
+		got()
+		later()
+		log.want(t, "a b+c b c d")
+	})
+}

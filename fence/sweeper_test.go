@@ -242,3 +242,24 @@ func TestRoundThatCannotListTheLocksIsReportedAndDoesNotCount(t *testing.T) {
 	assert.Empty(t, rounds)
 	assert.NotZero(t, failures)
 }
+
+// fullShards has two shards. Each has more than half of the locks that one round takes.
+type fullShards struct{ manyLocks }
+
+func (*fullShards) Shards(context.Context) (int, error) { return 2, nil }
+
+func (*fullShards) Unsettled(_ context.Context, _ int, after leaseclient.UnsettledCursor, limit int) (keys []string, next leaseclient.UnsettledCursor, _ error) {
+	const locks = sweepLocks/2 + 30
+	from, _ := strconv.Atoi(after.LockKey)
+	if from+limit < locks {
+		next.LockKey = strconv.Itoa(from + limit)
+	}
+	return make([]string, min(limit, locks-from)), next, nil
+}
+
+func TestBoundOfARoundCoversAllShards(t *testing.T) {
+	log := &fullShards{}
+	rounds, _, _ := sweepsFor(t, time.Second, log)
+	assert.EqualValues(t, sweepLocks, log.claims.Load(), "the locks that were looked at")
+	assert.Empty(t, rounds, "complete rounds")
+}
