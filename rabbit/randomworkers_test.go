@@ -27,9 +27,10 @@ type randomWorker struct {
 	sent      int
 	confirmed map[string]bool
 	refused   map[string]bool
-	// strays counts the answers to closes that a worker has not waited for: every other one uses a
-	// number again as soon as it has answered the broker's own close.
-	strays int
+	// strays counts, by channel, the close-oks that a worker has not waited for: every other worker uses a
+	// number again as soon as it has replied to the broker's own close. One count for all channels would not do,
+	// because a refusal can end a channel before its open-ok, and its close-ok then looks like a stray one.
+	strays map[uint16]int
 }
 
 // randomChannel is one of the worker's channels.
@@ -61,6 +62,7 @@ func TestRandomWorkers(t *testing.T) {
 		w := &randomWorker{
 			s: s, p: s.byHand(upstream.InitialFrame - stampRoom), r: rand.New(rand.NewPCG(seed, uint64(i))), name: i, frames: make(chan wire.Frame, 10_000),
 			channels: make(map[uint16]*randomChannel), confirmed: make(map[string]bool), refused: make(map[string]bool),
+			strays: make(map[uint16]int),
 		}
 		workers[i] = w
 		_ = w.p.SetDeadline(time.Time{})
@@ -168,7 +170,7 @@ func (w *randomWorker) act() bool {
 		if eager := w.name%2 == 0; !ch.closing || eager {
 			delete(w.channels, id)
 			if ch.closing {
-				w.strays++
+				w.strays[id]++
 			}
 		}
 	case ch.closing:
@@ -207,8 +209,8 @@ func (w *randomWorker) hear(f wire.Frame, ok bool) bool {
 	ch := w.channels[f.Channel()]
 	m := f.Method()
 	switch {
-	case m == wire.ChannelCloseOK && (ch == nil || !ch.opened) && w.strays > 0:
-		w.strays--
+	case m == wire.ChannelCloseOK && (ch == nil || !ch.opened) && w.strays[f.Channel()] > 0:
+		w.strays[f.Channel()]--
 		return true
 	case ch == nil && (m == wire.ChannelClose || m == wire.ChannelCloseOK):
 		w.s.t.Errorf("worker %d hears of the end of channel %d, which it does not use: %q", w.name, f.Channel(), f)
