@@ -1,6 +1,8 @@
 package rabbit
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"slices"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -180,5 +183,33 @@ func TestPublishesPassWhileDeliveriesAreBackedUp(t *testing.T) {
 	w.reads(&s.group, nil)
 	for range times {
 		w.until(wire.BasicDeliver)
+	}
+}
+
+func TestOnlyFramesForTheWorkerMakeTheBrokerReaderWaitForIt(t *testing.T) {
+	t.Parallel()
+	const own = 9
+	awaited := slices.Concat(wire.AppendAck(nil, 1, 1), closeFrame(1), methodFrame(0, wire.ConnectionBlocked), methodFrame(own, wire.QueueDeclareOK))
+	for want, frames := range map[bool][]byte{false: awaited, true: slices.Concat(deliverFrame(1), awaited)} {
+		c := &conn{connParams: connParams{upFrameMax: 4096, ownChannel: own}, loop: &loop{}, ur: bufio.NewReader(bytes.NewReader(frames))}
+		_, fills, err := c.readFrames()
+		require.NoError(t, err)
+		assert.Equal(t, want, fills)
+	}
+}
+
+func TestOutboxTakesNoFurtherCommandBeyondItsBounds(t *testing.T) {
+	t.Parallel()
+	for name, entries := range map[string][]outbound{
+		"bytes":   {{bytes: filler[:4<<20], publish: &settle.Message{Body: filler[:2<<20]}}, {bytes: filler[:2<<20]}},
+		"entries": make([]outbound, 256),
+	} {
+		var o outbox
+		for _, out := range entries {
+			o.add(out)
+		}
+		assert.True(t, o.hasRoom(), "at the bound of %s", name)
+		o.add(outbound{bytes: filler[:1]})
+		assert.False(t, o.hasRoom(), "beyond the bound of %s", name)
 	}
 }

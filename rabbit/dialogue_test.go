@@ -224,3 +224,20 @@ type freePool struct{}
 func (freePool) Acquire(_ context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	return heldLease{ref: fencetest.Ref(r.Identity.TargetID, 1)}, nil
 }
+
+// consuming returns a connection whose worker consumes the queue "jobs" on channel 1. The target of a job is in its body.
+// rules is the list of rules about messages, and retries the value of retry_and_reply.
+func consuming(t *testing.T, gate *fencetest.Gate, rules, retries string, mod func(*Options)) *dialogue {
+	t.Helper()
+	p := rabbitPolicy(t, `{refusal: nack, rules: [`+rules+`],
+  acks: [{queue: jobs, identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: `+retries+`}]}`)
+	s := newScripted(t, script{policy: p, gate: gate, options: mod})
+	pool := &testPool{leases: leasesOf("x", "y"), busy: map[string]bool{}, out: map[string]int{}, lost: map[string]chan struct{}{}}
+	pool.serve(t, s.server)
+	d := s.confirming()
+	d.sends(consumeFrame("jobs"))
+	return d
+}
+
+// jobOfX is the body of a job.
+const jobOfX = `{"target": "x"}`

@@ -2,12 +2,16 @@ package rabbit
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -145,5 +149,35 @@ func TestFrameSizeIsNegotiatedWithRoomForTheStamp(t *testing.T) {
 		if o, err := wire.ParseTune(f.Payload()); err != nil || o.FrameMax != tc.toBroker || c.frameMax != tc.frames || c.upFrameMax != tc.framesUp {
 			t.Errorf("%s: told %d, frames of %d and %d", tc.name, o.FrameMax, c.frameMax, c.upFrameMax)
 		}
+	}
+}
+
+// headerOf returns a content header frame of a size. It has the given header fields.
+func headerOf(size int, fields []byte) wire.Frame {
+	with := func(padding int) wire.Frame {
+		table := wire.AppendTextField(slices.Clone(fields), "padding", strings.Repeat("x", padding))
+		return wire.Header{Properties: propertiesWith(table, "")}.Append(nil, 1)
+	}
+	return with(size - len(with(0)))
+}
+
+func TestFramesAreChangedOnlyIfTheyExceedTheAgreedSize(t *testing.T) {
+	t.Parallel()
+	const most = 4096
+	c, ref := &connParams{frameMax: most, upFrameMax: most}, fencetest.Ref("x", 1)
+	stamp, lease := wire.AppendTextField(nil, fence.HeaderLeaseID, "stamp"), wire.AppendTextField(nil, fence.HeaderJobLease, ref.LeaseID)
+	for _, size := range []int{most, most + 1} {
+		fits, header := size == most, headerOf(size, stamp)
+		h, err := wire.ParseHeader(header.Payload())
+		require.NoError(t, err)
+		assert.Equal(t, fits, !c.tooLong(h.Properties), "a header of %d bytes goes to the broker", size)
+		assert.Equal(t, fits, bytes.Contains(c.cutToSize(header)[0], stamp), "a header of %d bytes keeps its stamp", size)
+		assert.Equal(t, fits, len(c.cutToSize(bodyFrame(1, size-wire.Overhead))) == 1, "a body frame of %d bytes stays whole", size)
+		assert.Equal(t, fits, bytes.Contains(c.nameLease(headerOf(size-len(lease), nil), ref), lease), "%d bytes with the job's lease", size)
+
+		props, err := wire.ParseProperties(h.Properties)
+		require.NoError(t, err)
+		returned := rejectConfirm(1, &settle.Message{Raw: h.Properties, Props: props}, 1, "refused", most)
+		assert.Equal(t, fits, bytes.Contains(returned, stamp), "a refused message with a header of %d bytes keeps its fields", size)
 	}
 }

@@ -2,11 +2,13 @@ package rabbit
 
 import (
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // retrying is a worker with one job of the target x. The policy has no rule about messages.
@@ -218,4 +221,60 @@ func TestMessageOfALostJobClosesNoChannelOfOtherJobs(t *testing.T) {
 	finishes(t, other, ch, out, 1, 1)
 	gets(t, msgs, "0")
 	s.arrive(out, 1)
+}
+
+// The worker moves delayed jobs back into their queue. Such a message has the body of a lost run, but is the job itself.
+func TestJobThatHasComeThroughADelayQueueIsNoCopyOfItsLostRun(t *testing.T) {
+	t.Parallel()
+	for body, want := range map[string]string{jobOfX: "broker basic.publish 1", `{"target": "y"}`: ""} {
+		d := consuming(t, nil, "", "with_job", nil)
+		d.delivers("jobs", jobOfX, nil)
+		d.sends(closeFrame(1))
+		d.broker.put(closeOKFrame(1))
+		d.sends(openFrame(1), consumeFrame("delay"))
+		d.delivers("delay", body, nil)
+		assert.Equal(t, want, d.sends(messageFrames("jobs", jobOfX, nil, "")).String(), "after the delivery of %s", body)
+	}
+}
+
+func TestJobRunsAgainIfItsCopyIsDroppedWithAChannelThatTheBrokerHasClosed(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		retries, body string
+		runsAgain     bool
+	}{{"with_job", jobOfX, true}, {"with_job", "another message", false}, {"by_rules", jobOfX, false}} {
+		d := consuming(t, nil, "", c.retries, nil)
+		d.delivers("jobs", jobOfX, nil)
+		d.sends(openFrame(2))
+		d.broker.put(closeFrame(2))
+		d.worker.until(wire.ChannelClose)
+		d.sends(publishFrames(2, "", "retries", []byte(c.body)))
+		assert.Equal(t, !c.runsAgain, strings.Contains(d.sends(ackFrame(1)).String(), "broker basic.ack"), "%+v: acknowledged", c)
+	}
+}
+
+func TestJobStaysWhenThePolicyRefusesAMessageThatLooksLikeItsRetry(t *testing.T) {
+	t.Parallel()
+	for body, retry := range map[string]bool{`{"target": "x", "try": 2}`: true, `{"note": "x"}`: false} {
+		core, logs := observer.New(zap.WarnLevel)
+		d := consuming(t, nil, "", "by_rules", func(o *Options) { o.Logger = zap.New(core) })
+		d.delivers("jobs", jobOfX, nil)
+		assert.Equal(t, "worker basic.nack 1 1", d.sends(messageFrames("jobs", body, nil, "")).String())
+		assert.Equal(t, retry, logs.FilterMessageSnippet("add a rule for its exchange").Len() == 1, "%s: the log names the rule", body)
+		assert.Equal(t, !retry, strings.Contains(d.sends(ackFrame(1)).String(), "broker basic.ack"), "%s: acknowledged", body)
+	}
+}
+
+func TestMessageThatNoRuleFencesIsCounted(t *testing.T) {
+	t.Parallel()
+	var unfenced atomic.Int64
+	d := newScripted(t, script{
+		policy: rabbitPolicy(t, `{unmatched: pass, rules: [{exchange: "", routing_key: free, fence: off},
+  {exchange: "", routing_key: log, lease: in_hand, unidentified: pass}]}`),
+		options: func(o *Options) { o.OnUnfenced = func(_, _, _ string) { unfenced.Add(1) } },
+	}).opened()
+	for key, counted := range map[string]int64{"free": 0, "log": 1, "other": 1} {
+		assert.Equal(t, "broker basic.publish 1", d.sends(message(key)).String(), key)
+		assert.Equal(t, counted, unfenced.Swap(0), key)
+	}
 }

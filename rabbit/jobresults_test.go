@@ -12,6 +12,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
@@ -314,4 +315,45 @@ func TestAcknowledgementInsideAMessageWaitsForIt(t *testing.T) {
 	finishes(t, d, results, out, 1, 200_000)
 	s.arrive(out, 1)
 	assert.False(t, jobIsOver.Load(), "the job has ended before its result")
+}
+
+func TestAcknowledgementWaitsWhileAnotherConnectionProgressesOrWaitsForTheBroker(t *testing.T) {
+	t.Parallel()
+	publish := []command{{publish: &settle.Message{}}}
+	for name, c := range map[string]struct {
+		// other plays the other connection. early is set during the first two seconds.
+		other func(in *intake, early bool)
+		waits time.Duration
+	}{
+		"stuck": {func(*intake, bool) {}, time.Second},
+		"slow": {func(in *intake, early bool) {
+			if early {
+				in.count(publish, publish)
+			}
+		}, 3 * time.Second},
+		"blocked by the broker": {func(in *intake, early bool) { in.waitsForBroker.Store(early) }, 3 * time.Second},
+	} {
+		w, _ := unconfirmed()
+		w.l.opts.Timeout = time.Second
+		start, m := w.clock, &barrier{in: &intake{}}
+		w.script = func(wk wakeup) {
+			w.clock = w.clock.Add(wk.after)
+			require.Less(t, w.clock.Sub(start), time.Minute, "%s: the wait has no end", name)
+			c.other(m.in, w.clock.Sub(start) < 2*time.Second)
+		}
+		assert.False(t, w.l.awaitBarrier(m, func() bool { return true }), name)
+		assert.InDelta(t, c.waits, w.clock.Sub(start), float64(3*resultsCheck), name)
+	}
+}
+
+func TestConnectionTellsOthersWhenItWaitsForTheBroker(t *testing.T) {
+	t.Parallel()
+	waiting, _ := unconfirmed()
+	idle, blocked, full := newWorld(1, false), newWorld(1, false), newWorld(1, false)
+	blocked.l.onBlocked(true)
+	full.l.outbox.add(outbound{bytes: filler})
+	for i, w := range []*world{idle, waiting, blocked, full} {
+		w.passes(1)
+		assert.Equal(t, w != idle, w.l.intake.waitsForBroker.Load(), "connection %d", i)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -144,4 +145,19 @@ func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
 		w.until(wire.BasicDeliver)
 	}
 	leasetest.Eventually(t, "the budget is empty", func() bool { return memory.Status().Jobs == 0 })
+}
+
+func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		memory := budget.New(budget.Small)
+		memory.Open().Add(budget.Small)
+		s := &Server{opts: Options{Timeout: time.Second}}
+		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context()}
+		start := time.Now()
+		s.alarmSeen.Store(start.Add(time.Minute).UnixNano())
+		_, err := c.reserve(1, true)
+		assert.Error(t, err)
+		assert.Equal(t, time.Minute+2*time.Second, time.Since(start))
+	})
 }

@@ -2,15 +2,20 @@ package rabbit
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // presenceOf returns the presence queue that the log names with the latest message.
@@ -83,4 +88,58 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 		t.Error("the connection or a message is lost")
 	}
 	s.closed()
+}
+
+func TestCommitLogNamesThePresenceQueueOnlyWhileItExists(t *testing.T) {
+	t.Parallel()
+	const own = 9
+	declared, consumed := methodFrame(own, wire.QueueDeclareOK), methodFrame(own, wire.BasicConsumeOK)
+	refused := func(m wire.Method) []byte {
+		return wire.Close{Code: 403, Method: m}.Append(nil, own, wire.ChannelClose)
+	}
+	for name, c := range map[string]struct {
+		replies []byte
+		// cancelled is the end of the name of a consumer that the broker cancels, behind the name of the queue.
+		cancelled *string
+		named     bool
+		warning   string
+	}{
+		"declared":                 {replies: slices.Concat(declared, consumed), named: true},
+		"refused":                  {replies: refused(wire.QueueDeclare), warning: "has no presence queue"},
+		"without a consumer":       {replies: slices.Concat(declared, refused(wire.BasicConsume)), named: true, warning: "expires"},
+		"deleted":                  {replies: slices.Concat(declared, consumed), cancelled: new("")},
+		"another queue is deleted": {replies: slices.Concat(declared, consumed), cancelled: new(".other"), named: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			core, logs := observer.New(zap.WarnLevel)
+			d := newScripted(t, script{channels: own, options: func(o *Options) { o.Logger = zap.New(core) }}).opened()
+			d.worker.put(selectFrame(1))
+			queue, err := wire.ParseQueueDeclare(d.broker.until(wire.QueueDeclare).Payload())
+			require.NoError(t, err)
+			if d.broker.put(c.replies); c.cancelled != nil {
+				d.broker.put(wire.AppendCancel(nil, own, queue.Queue+*c.cancelled))
+			}
+			d.sends()
+			d.sends(message("q"))
+			_, m, err := settle.DecodeEffect(d.gate.Begun()[0][0].Effect)
+			require.NoError(t, err)
+			assert.Equal(t, map[bool]string{true: queue.Queue, false: settle.NoPresence}[c.named], m.Notes.Presence)
+			assert.Equal(t, c.warning != "", logs.FilterMessageSnippet(c.warning).Len() > 0, "the log has %v", logs.All())
+		})
+	}
+}
+
+// A cluster that has lost a node may accept messages while it cannot declare queues.
+func TestMessageWaitsThreeSecondsForThePresenceQueue(t *testing.T) {
+	t.Parallel()
+	w, _ := unconfirmed()
+	w.l.presence.exists = false
+	w.script = func(wk wakeup) { w.clock = w.clock.Add(wk.after) }
+	start := w.clock
+	w.l.outbox.writing = true // the broker reads nothing
+	for range 2 {
+		assert.Equal(t, settle.NoPresence, w.l.awaitPresence())
+		assert.Equal(t, 3*time.Second, w.clock.Sub(start), "the wait of all messages together")
+	}
+	assert.Equal(t, lateGrace, w.l.grace(), "the grace while the declaration is overdue")
 }

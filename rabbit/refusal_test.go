@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -164,5 +165,23 @@ func TestRefusalHasOneCorrelationID(t *testing.T) {
 	}
 	if f := refusals[0].ContextMap(); f["correlation_id"] != audited.Correlation || f["exchange"] != "" || f["routing_key"] != s.queue {
 		t.Errorf("logged %+v", f)
+	}
+}
+
+func TestLongRefusalIsCutBeforeItsCorrelationID(t *testing.T) {
+	t.Parallel()
+	for length := 190; length < 260; length++ {
+		text := refusalText("ACCESS_REFUSED", &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Detail: strings.Repeat("x", length)}, "corr_1")
+		require.Len(t, text, min(255, length+len("ACCESS_REFUSED - policy_denied:  (corr_1)")))
+		require.True(t, strings.HasSuffix(text, "x (corr_1)"), text)
+	}
+}
+
+func TestLibrariesThatMisreadAReturnGetOnlyTheNack(t *testing.T) {
+	t.Parallel()
+	for product, want := range map[string][2]bool{
+		"aiormq": {true, true}, "AMQPStorm": {true, true}, "rabbitpy": {true, true}, "php-amqp extension": {true, false}, "pika": {},
+	} {
+		require.Equal(t, want, [2]bool{misreadsReturns(product, false), misreadsReturns(product, true)}, "%s, without and with mandatory", product)
 	}
 }

@@ -9,10 +9,12 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // noReturns is a queue that drops a message at its first return.
@@ -177,4 +179,37 @@ func TestCloseWaitsForTheRequeueOfHeldJobs(t *testing.T) {
 	must(t, ch.Cancel("c", false))
 	must(t, ch.Close())
 	assert.GreaterOrEqual(t, time.Since(start), requeueWait, "the time that the queue gets for the requeue")
+}
+
+func TestRepetitionInTheBatchOfTheAcknowledgementSavesTheRerun(t *testing.T) {
+	t.Parallel()
+	var refused atomic.Bool
+	gate := &fencetest.Gate{Refuse: func(leaseclient.Ref, []leaseclient.Commit) error {
+		if refused.Swap(true) {
+			return nil
+		}
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin"}
+	}}
+	d := consuming(t, gate, byRoutingKey, "by_rules", nil)
+	d.delivers("jobs", jobOfX, nil)
+	assert.Equal(t, "worker basic.nack 1 1", d.sends(message("x")).String())
+	assert.Equal(t, "broker basic.publish 1, broker basic.ack 1 1", d.sends(message("x"), ackFrame(1)).String())
+}
+
+func TestMetricsCountEachFencedWriteOnce(t *testing.T) {
+	t.Parallel()
+	var accepted atomic.Int64
+	d := consuming(t, nil, `{exchange: "", routing_key: free, fence: off}, `+byRoutingKey, "by_rules", func(o *Options) {
+		o.OnResult = func(fence.WriteResult) { accepted.Add(1) }
+	})
+	d.delivers("jobs", jobOfX, nil)
+	d.delivers("jobs", `{"target": "y"}`, nil)
+	counted := func(frames []byte) int64 {
+		d.sends(frames)
+		return accepted.Swap(0)
+	}
+	assert.EqualValues(t, 0, counted(message("free")), "an unfenced message")
+	assert.EqualValues(t, 1, counted(message("x")), "a fenced message")
+	assert.EqualValues(t, 1, counted(ackFrame(1)), "an acknowledgement")
+	assert.EqualValues(t, 0, counted(wire.Ack{Tag: 2, Requeue: true}.Append(nil, 1, wire.BasicNack)), "a requeue")
 }

@@ -124,6 +124,8 @@ type script struct {
 	heartbeat uint16
 	// frameMax is the broker's frame size; zero means the usual one.
 	frameMax uint32
+	// channels is the broker's number of channels; zero means one.
+	channels uint16
 	// options, if set, changes the options of the proxy.
 	options func(*Options)
 }
@@ -202,7 +204,7 @@ func (s *scripted) greet(b *peer, o script) {
 		o.frameMax = 131072
 	}
 	// With one channel there is none for the sidecar, and so no presence queue.
-	b.put(wire.Tune{ChannelMax: 1, FrameMax: o.frameMax, Heartbeat: o.heartbeat}.Append(nil, wire.ConnectionTune))
+	b.put(wire.Tune{ChannelMax: max(o.channels, 1), FrameMax: o.frameMax, Heartbeat: o.heartbeat}.Append(nil, wire.ConnectionTune))
 	for range 2 {
 		if _, err := wire.ReadFrame(b.r, 1<<20); err != nil {
 			return
