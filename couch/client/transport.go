@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence/nodes"
+	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
 // Options configure a [Transport].
@@ -263,7 +264,7 @@ func (c *checkedConn) Close() error {
 
 // Write implements [net.Conn]. An error of the check means that nothing was written.
 func (c *checkedConn) Write(p []byte) (int, error) {
-	if c.begins.Load() && (c.retired.Load() || !quiet(c.Conn)) {
+	if c.begins.Load() && (c.retired.Load() || socket.Peek(c.Conn) != socket.Quiet) {
 		return 0, errStaleConn
 	}
 	c.begins.Store(false)

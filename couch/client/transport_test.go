@@ -15,6 +15,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
 // ask sends a request and returns the body of its answer.
@@ -133,7 +135,7 @@ func TestNoRequestBeginsOnAConnectionThatIsOver(t *testing.T) {
 			require.NoError(t, tc.does(peer))
 			if tc.want != nil {
 				// The kernel needs a moment.
-				for end := time.Now().Add(10 * time.Second); quiet(conn); runtime.Gosched() {
+				for end := time.Now().Add(10 * time.Second); socket.Peek(conn) == socket.Quiet; runtime.Gosched() {
 					if time.Now().After(end) {
 						t.Fatal("nothing arrived")
 					}

@@ -3,7 +3,6 @@ package valkeystore
 import (
 	"errors"
 	"net"
-	"syscall"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
 // named starts a primary with a replica that is in step, and a name that leads to the
@@ -130,11 +130,7 @@ func TestOnlyACallThatWasNotSentIsCertain(t *testing.T) {
 	defer func() { _ = ln.Close() }()
 	near, err := net.Dial("tcp", ln.Addr().String())
 	require.NoError(t, err)
-	raw, ok := near.(syscall.Conn)
-	if !ok {
-		t.Fatalf("%T has no socket", near)
-	}
-	c := &trackedConn{Conn: near, raw: raw}
+	c := &trackedConn{Conn: near, dialled: near}
 	defer func() { _ = c.Close() }()
 	far, err := ln.Accept()
 	require.NoError(t, err)
@@ -149,7 +145,7 @@ func TestOnlyACallThatWasNotSentIsCertain(t *testing.T) {
 	_, err = far.Read(b)
 	require.NoError(t, err)
 	_ = far.Close()
-	leasetest.Eventually(t, "the end has arrived", func() bool { return hungUp(raw) })
+	leasetest.Eventually(t, "the end has arrived", func() bool { return socket.Peek(near) == socket.HungUp })
 	next := steps.Add(1)
 	for _, f := range []func([]byte) (int, error){c.Write, c.Read, c.Write} {
 		_, err := f(b)

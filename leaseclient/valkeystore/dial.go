@@ -10,10 +10,11 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/valkey-io/valkey-go"
+
+	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
 // dialError marks a failed connection attempt, after which nothing was sent.
@@ -101,11 +102,7 @@ func clientOption(o Options) (valkey.ClientOption, error) {
 		if err != nil {
 			return nil, &dialError{err}
 		}
-		raw, _ := conn.(syscall.Conn)
-		if t, ok := conn.(*tls.Conn); ok {
-			raw, _ = t.NetConn().(syscall.Conn)
-		}
-		return &trackedConn{Conn: partingConn{conn}, raw: raw}, nil
+		return &trackedConn{Conn: partingConn{conn}, dialled: conn}, nil
 	}
 	return c, nil
 }
@@ -121,8 +118,8 @@ var steps atomic.Uint64
 // tells whether the call may have run.
 type trackedConn struct {
 	net.Conn
-	// raw is the socket; nil when there is none.
-	raw syscall.Conn
+	// dialled is the connection without its wrappers.
+	dialled net.Conn
 	// greeted is set by the first reply. Until then the library sends only its greeting, so earlier
 	// writes are not calls.
 	greeted atomic.Bool
@@ -184,7 +181,7 @@ func (c *trackedConn) Write(b []byte) (int, error) {
 func (c *trackedConn) begin() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ended || (c.raw != nil && hungUp(c.raw)) {
+	if c.ended || socket.Peek(c.dialled) == socket.HungUp {
 		return false
 	}
 	if c.greeted.Load() {
