@@ -3,6 +3,7 @@ package leaseclient
 import (
 	"fmt"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -17,7 +18,9 @@ type bootClock struct{}
 // Boot implements [Clock].
 func (bootClock) Boot() time.Duration {
 	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
+	// unix.ClockGettime would tell the scheduler that the call may block, which costs more than the call.
+	_, _, err := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0)
+	if err != 0 {
 		// CLOCK_BOOTTIME exists since Linux 2.6.39. Without it the expiry of a
 		// lease cannot be measured, so it is unsafe to continue.
 		panic(fmt.Sprintf("read CLOCK_BOOTTIME: %v", err))

@@ -15,6 +15,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/socket"
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/roster"
 )
@@ -174,7 +175,7 @@ func (l metered) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	l.open.Add(1)
-	return &meteredConn{Conn: c, onBytes: l.onBytes, gone: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
+	return &meteredConn{Conn: socket.Direct(c), onBytes: l.onBytes, gone: sync.OnceFunc(func() { l.open.Add(-1) })}, nil
 }
 
 type meteredConn struct {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence/budget"
+	"github.com/starintel/fencerider/leaseclient/socket"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -215,7 +216,7 @@ func (w *clientWriter) write() {
 		if n == 0 {
 			return
 		}
-		wrote, err := q.WriteTo(w.conn)
+		wrote, err := socket.WriteAll(w.conn, q)
 		w.unwritten.Add(-int64(n))
 		w.onBytes(0, int(wrote))
 		w.mu.Lock()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/socket"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -164,7 +165,7 @@ func (c *conn) drainClient() {
 // drainClient half-closes a worker's socket, and discards its input. It stops at the end of the input, if reading the next
 // MiB takes longer than linger, or at the limits of bytes and time.
 func drainClient(client net.Conn, bytes int, limit time.Duration) {
-	if t, ok := client.(*net.TCPConn); ok {
+	if t, ok := socket.TCP(client); ok {
 		_ = t.CloseWrite()
 	}
 	const step = 1 << 20

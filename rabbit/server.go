@@ -21,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/fence/workers"
+	"github.com/starintel/fencerider/leaseclient/socket"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
@@ -174,7 +175,7 @@ func (s *Server) start(nc net.Conn) bool {
 			zap.String("adapter", "rabbit"), zap.Int("limit", s.opts.MaxConnections))
 		return false
 	}
-	c := newConn(s, nc)
+	c := newConn(s, socket.Direct(nc))
 	s.conns[c] = struct{}{}
 	go func() { // Disconnect waits for done
 		defer close(c.done)

@@ -217,7 +217,7 @@ func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	return &checkedConn{Conn: c, detach: context.AfterFunc(node, func() { _ = c.Close() })}, nil
+	return &checkedConn{Conn: socket.Direct(c), detach: context.AfterFunc(node, func() { _ = c.Close() })}, nil
 }
 
 // CloseIdleConnections closes every connection that no request uses.

@@ -4,6 +4,7 @@ package socket
 
 import (
 	"crypto/tls"
+	"errors"
 	"net"
 	"syscall"
 )
@@ -28,7 +29,7 @@ func Peek(c net.Conn) State {
 		c = t.NetConn()
 	}
 	s, ok := c.(syscall.Conn)
-	if !ok {
+	if !ok || !hasCalls {
 		return Quiet
 	}
 	raw, err := s.SyscallConn()
@@ -36,6 +37,19 @@ func Peek(c net.Conn) State {
 		return Quiet
 	}
 	state := Broken
-	_ = raw.Control(func(fd uintptr) { state = peek(fd) }) // it fails only for a closed socket
+	_ = raw.Control(func(fd uintptr) { state = stateOf(fd) }) // it fails only for a closed socket
 	return state
+}
+
+func stateOf(fd uintptr) State {
+	var one [1]byte
+	switch n, err := peek(fd, one[:]); {
+	case errors.Is(err, syscall.EAGAIN), errors.Is(err, syscall.EINTR):
+		return Quiet
+	case err == nil && n > 0:
+		return Readable
+	case err == nil, errors.Is(err, syscall.ECONNRESET):
+		return HungUp
+	}
+	return Broken
 }

@@ -102,7 +102,7 @@ func clientOption(o Options) (valkey.ClientOption, error) {
 		if err != nil {
 			return nil, &dialError{err}
 		}
-		return &trackedConn{Conn: partingConn{conn}, dialled: conn}, nil
+		return &trackedConn{Conn: partingConn{socket.Direct(conn)}, dialled: conn}, nil
 	}
 	return c, nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/nodes"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/socket"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -51,6 +52,7 @@ func (b *Broker) Dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {
 	var r *bufio.Reader
 	addr := net.JoinHostPort(b.URI.Host, strconv.Itoa(b.URI.Port))
 	c, err := b.nodes.Dial(ctx, "tcp", addr, func(ctx context.Context, c net.Conn) (net.Conn, error) {
+		c = socket.Direct(c)
 		if b.tls != nil {
 			t := tls.Client(c, b.tls)
 			if err := t.HandshakeContext(ctx); err != nil {
@@ -78,7 +80,7 @@ func Reset(nc net.Conn) {
 		// Close the raw connection, because a TLS close would write once more.
 		raw = t.NetConn()
 	}
-	if t, ok := raw.(*net.TCPConn); ok {
+	if t, ok := socket.TCP(raw); ok {
 		_ = t.SetLinger(0)
 	}
 	_ = raw.Close()
