@@ -71,17 +71,35 @@ func (r *resolver) resolveAck(use *session.Use) admission {
 	}}
 }
 
-// finishesJob tries to release a job's lease instead of committing its acknowledgement; see [fence.Job.Finish]. A rejection
-// needs a commit, because its dead letter must come before the messages of the next holder. So does an acknowledgement in a
-// batch with a publish, which may need the lease or make the job run again.
-func (b *batch) finishesJob(ctx context.Context, g *group) bool {
-	i := g.at[0]
-	cmd := b.commands[i]
-	alone := len(g.at) == 1 && results(b.commands) == 0
-	if !alone || cmd.method != wire.BasicAck || cmd.ack.Job == nil {
+// mayFinish reports whether a group is one acknowledgement, whose commit the release of its job's lease may replace. A
+// rejection needs a commit, because its dead letter must come before the messages of the next holder. So does an
+// acknowledgement in a batch with a publish that may need the lease, or make the job run again.
+func (b *batch) mayFinish(g *group, jobs fence.Jobs) bool {
+	ack := b.commands[g.at[0]]
+	if len(g.at) > 1 || ack.method != wire.BasicAck || ack.ack.Job == nil {
 		return false
 	}
-	b.admissions[i].finished = cmd.ack.Job.Finish(ctx)
+	for i, cmd := range b.commands {
+		switch {
+		case cmd.method == wire.TxCommit:
+			return false
+		case cmd.publish == nil:
+		case cmd.channel == ack.channel: // a refusal may close the channel
+			return false
+		case i >= len(b.admissions) || !b.admissions[i].ofOneJob(jobs):
+			return false
+		}
+	}
+	return true
+}
+
+// finishesJob tries to release a job's lease instead of committing its acknowledgement; see [fence.Job.Finish].
+func (b *batch) finishesJob(ctx context.Context, g *group) bool {
+	if !g.mayFinish {
+		return false
+	}
+	i := g.at[0]
+	b.admissions[i].finished = b.commands[i].ack.Job.Finish(ctx)
 	return b.admissions[i].finished
 }
 

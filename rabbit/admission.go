@@ -16,6 +16,8 @@ type admission struct {
 	commit leaseclient.Commit
 	// held is set for a command in a transaction. The gate is called at tx.commit.
 	held bool
+	// onWrite is set if the message's rule acquires its lease on a write. Any job may send such a message.
+	onWrite bool
 	// release, when set, ends the use of a lease that was acquired for the message.
 	release func()
 	// repeatable is set if the commit id is derived from the message id, so that the worker may send the message again and
@@ -42,6 +44,11 @@ func (a *admission) endedBefore() bool {
 	}
 	_, ended := a.accepted.Prior()
 	return ended
+}
+
+// ofOneJob reports whether a publish has the lease of a job in hand, to which alone its refusal would be charged.
+func (a *admission) ofOneJob(jobs fence.Jobs) bool {
+	return a.group != nil && !a.onWrite && jobs.HasJob(a.ref.LeaseID)
 }
 
 // planned returns the commit that a message of a transaction needs, or nil if the message needs no lease.

@@ -36,6 +36,8 @@ type group struct {
 	// at has the indexes of the commands in the batch. left counts those that were not executed yet.
 	at   []int
 	left int
+	// mayFinish is the result of [batch.mayFinish], from before the batch's Begins have changed any admission.
+	mayFinish bool
 	// cancel ends the Begin early; done is set when it has ended.
 	cancel context.CancelFunc
 	done   bool

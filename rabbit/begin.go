@@ -27,6 +27,9 @@ func (l *loop) begin(b *batch) {
 	b.forJobs = l.session.HasJobs() || l.opts.Jobs != nil && l.opts.Jobs.Working()
 	b.deadline = l.host.now().Add(l.opts.Timeout)
 	for _, g := range b.groups {
+		g.mayFinish = b.mayFinish(g, l.opts.Jobs)
+	}
+	for _, g := range b.groups {
 		l.start(b, g)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -17,26 +18,44 @@ type idleJob struct{ fence.Job }
 
 func (idleJob) Finish(context.Context) bool { return true }
 
+// jobsInHand has a job in hand for each lease but the one named "other".
+type jobsInHand struct{ fence.Jobs }
+
+func (jobsInHand) HasJob(leaseID string) bool { return leaseID != "other" }
+
 func TestOnlyALoneAcknowledgementTriesTheRelease(t *testing.T) {
 	t.Parallel()
-	answer := func(m wire.Method, job fence.Job) command {
-		return command{method: m, ack: &session.Use{Delivery: &session.Delivery{Job: job}}}
+	reply := func(m wire.Method, job fence.Job) command {
+		return command{channel: 1, method: m, ack: &session.Use{Delivery: &session.Delivery{Job: job}}}
 	}
-	ack, publish := answer(wire.BasicAck, idleJob{}), command{method: wire.BasicPublish, publish: &settle.Message{}}
+	publish := func(channel uint16) command {
+		return command{channel: channel, method: wire.BasicPublish, publish: &settle.Message{}}
+	}
+	ack, ofJob := reply(wire.BasicAck, idleJob{}), admission{group: &group{}}
 	for name, c := range map[string]struct {
 		commands []command
-		at       []int
-		want     bool
+		// first is the admission of the first command.
+		first admission
+		at    []int
+		want  bool
 	}{
-		"alone":                        {[]command{ack}, []int{0}, true},
-		"beside that of another lease": {[]command{ack, ack}, []int{1}, true},
-		"beside that of its lease":     {[]command{ack, ack}, []int{0, 1}, false},
-		"behind a publish":             {[]command{publish, ack}, []int{1}, false},
-		"a rejection":                  {[]command{answer(wire.BasicReject, idleJob{})}, []int{0}, false},
-		"no job":                       {[]command{answer(wire.BasicAck, nil)}, []int{0}, false},
+		"alone":                               {[]command{ack}, ofJob, []int{0}, true},
+		"beside that of another lease":        {[]command{ack, ack}, ofJob, []int{1}, true},
+		"beside that of its lease":            {[]command{ack, ack}, ofJob, []int{0, 1}, false},
+		"behind a publish of another job":     {[]command{publish(2), ack}, ofJob, []int{1}, true},
+		"behind a publish under its lease":    {[]command{publish(2), ack}, ofJob, []int{0, 1}, false},
+		"behind a publish on its channel":     {[]command{publish(1), ack}, ofJob, []int{1}, false},
+		"behind a publish without a lease":    {[]command{publish(2), ack}, admission{free: true}, []int{1}, false},
+		"behind a publish that acquires":      {[]command{publish(2), ack}, admission{group: &group{}, onWrite: true}, []int{1}, false},
+		"behind a publish of no job":          {[]command{publish(2), ack}, admission{group: &group{}, ref: leaseclient.Ref{LeaseID: "other"}}, []int{1}, false},
+		"behind the end of a transaction":     {[]command{{channel: 2, method: wire.TxCommit}, ack}, admission{}, []int{1}, false},
+		"before a publish for the next batch": {[]command{ack, ack, publish(2)}, ofJob, []int{0}, false},
+		"a rejection":                         {[]command{reply(wire.BasicReject, idleJob{})}, ofJob, []int{0}, false},
+		"no job":                              {[]command{reply(wire.BasicAck, nil)}, ofJob, []int{0}, false},
 	} {
-		b := &batch{commands: c.commands, admissions: make([]admission, len(c.commands))}
-		assert.Equal(t, c.want, b.finishesJob(t.Context(), &group{at: c.at}), name)
+		b, g := &batch{commands: c.commands, admissions: []admission{c.first, {}}}, &group{at: c.at}
+		g.mayFinish = b.mayFinish(g, jobsInHand{})
+		assert.Equal(t, c.want, b.finishesJob(t.Context(), g), name)
 		assert.Equal(t, c.want, b.admissions[c.at[0]].finished, "%s: the admission", name)
 	}
 }

@@ -26,9 +26,9 @@
 //     the acknowledgement.
 //  7. rabbit/acks.go: acknowledge queues the frame for the broker, and Done removes the record.
 //
-// Step 6 takes two calls for a rejection, under a shared lease, in a batch with a publish, and while a commit of the job is
-// open. The gate then accepts the ack or reject like a publish (resolveAck in rabbit/acks.go). After Done, releaseIdle in
-// fence/leases/release.go releases the lease when the last commit has ended.
+// Step 6 takes two calls for a rejection, under a shared lease, in a batch with a publish that may be the job's, and while a
+// commit of the job is open. The gate then accepts the ack or reject like a publish (resolveAck in rabbit/acks.go). After
+// Done, releaseIdle in fence/leases/release.go releases the lease when the last commit has ended.
 //
 // If the job must run again (failures.go), runAgain in rabbit/rerun.go discards the worker's ack or reject in step 7, and
 // the job waits again at step 2. If the lease is lost first, rabbit/loss.go requeues the message, and the job is a lost job.

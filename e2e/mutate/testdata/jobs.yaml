@@ -126,13 +126,19 @@
   test: TestWriteDoesNotJoinALeaseThatIsBeingReleased
 - rule: A rejection keeps its commit.
   file: rabbit/acks.go
-  from: 'cmd.method != wire.BasicAck ||'
-  to: 'cmd.method == wire.TxCommit ||'
+  from: 'ack.method != wire.BasicAck ||'
+  to: 'ack.method == wire.TxCommit ||'
   package: rabbit
   test: TestOnlyALoneAcknowledgementTriesTheRelease
-- rule: An acknowledgement beside a publish keeps its commit.
+- rule: An acknowledgement beside a publish on its channel keeps its commit.
   file: rabbit/acks.go
-  from: 'results(b.commands) == 0'
-  to: 'true'
+  from: 'case cmd.channel == ack.channel:'
+  to: 'case false:'
+  package: rabbit
+  test: TestOnlyALoneAcknowledgementTriesTheRelease
+- rule: An acknowledgement beside a publish that may be its job's keeps its commit.
+  file: rabbit/admission.go
+  from: '!a.onWrite && jobs.HasJob'
+  to: 'jobs.HasJob'
   package: rabbit
   test: TestOnlyALoneAcknowledgementTriesTheRelease
