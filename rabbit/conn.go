@@ -25,6 +25,8 @@ const (
 	linger = 2 * time.Second
 	// largestMessage is the highest value of RabbitMQ's max_message_size.
 	largestMessage = 512 << 20
+	// maxCallers is how many goroutines a connection keeps for its blocking calls.
+	maxCallers = 16
 )
 
 // conn is one worker's connection and its own connection to the broker: the sockets and the
@@ -42,10 +44,12 @@ type conn struct {
 	// does not block on a connection.
 	events, notices chan func(*loop)
 	ticks           <-chan time.Time
-	// writes feeds the broker writer, which sends each result to written. calls feeds the goroutine of [conn.spawn].
+	// writes feeds the broker writer, which sends each result to written. calls feeds the goroutines that
+	// [conn.spawn] keeps, and callers counts them.
 	writes  chan brokerWrite
 	written chan error
 	calls   chan func()
+	callers int
 	group   sync.WaitGroup
 
 	// ctx ends when the connection to the broker is cut, with the first reason as its cause. Anybody
@@ -101,11 +105,6 @@ func (c *conn) run() {
 	c.group.Go(c.readBroker)
 	c.group.Go(c.toWorker.write)
 	c.group.Go(c.writeBroker)
-	c.group.Go(func() {
-		for call := range c.calls {
-			call()
-		}
-	})
 
 	c.loop.serve()
 	c.leaveBroker()
@@ -220,7 +219,7 @@ func (c *conn) step(w wakeup) {
 	}
 }
 
-// spawn prefers the connection's long-lived goroutine, whose stack has already grown to the depth of a Begin.
+// spawn prefers a goroutine of an earlier call, whose stack has already grown to the depth of a Begin.
 func (c *conn) spawn(work func(), then func(*loop)) {
 	call := func() {
 		work()
@@ -228,9 +227,19 @@ func (c *conn) spawn(work func(), then func(*loop)) {
 	}
 	select {
 	case c.calls <- call:
+		return
 	default:
-		c.group.Go(call)
 	}
+	if c.callers == maxCallers {
+		c.group.Go(call)
+		return
+	}
+	c.callers++
+	c.group.Go(func() {
+		for next := call; next != nil; next = <-c.calls {
+			next()
+		}
+	})
 }
 
 func (c *conn) write(w brokerWrite) { c.writes <- w }
