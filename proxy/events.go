@@ -97,10 +97,13 @@ func encode(e control.Event) []byte {
 
 // publish sends an event to every reader that may hear of it.
 func (h *hub) publish(e control.Event) {
-	line := encode(e)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.ending = h.ending || e.Event == control.EventShuttingDown
+	if len(h.readers) == 0 {
+		return
+	}
+	line := encode(e)
 	for ch, may := range h.readers {
 		if may != nil && e.Lease != nil && !may(e.Lease.Identity) {
 			continue

@@ -132,16 +132,16 @@ func (t *Table) oldest(g *target) time.Time {
 
 // reportDue reports whether a report about a target must be sent to the store.
 func (t *Table) reportDue(g *target) bool {
-	u, now := &g.turn, t.now()
+	u := &g.turn
 	if u.err != nil {
-		return now >= u.next
+		return t.now() >= u.next
 	}
 	since := t.oldest(g)
 	if u.reported.IsZero() && !u.running && t.places >= maxPlaces {
 		since = time.Time{}
 	}
 	changed := !since.Equal(u.reported) || len(u.returned)+len(u.guards) > 0
-	return changed || !since.IsZero() && now >= u.next || slices.ContainsFunc(g.jobs, (*job).placeUnknown)
+	return changed || !since.IsZero() && t.now() >= u.next || slices.ContainsFunc(g.jobs, (*job).placeUnknown)
 }
 
 // report starts a goroutine that sends a target's reports, if one is due. t.mu must be held.
