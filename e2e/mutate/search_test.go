@@ -121,8 +121,8 @@ func firstFailure(t *testing.T, binary, pkg string, m mutant, tests []profile) (
 	return r, found
 }
 
-// fails reports whether tests fail because of a mutant, and not because the machine is busy. A failure must repeat,
-// and a run that does not end must take more than twice the time that suffices without the mutant.
+// fails reports whether tests fail because of a mutant, and not because the machine is busy. A failure must repeat
+// after a run without the mutant has passed. A run that does not end must take twice the time that suffices without it.
 func fails(t *testing.T, binary, pkg string, m mutant, tests []string, usual cost) (run, bool) {
 	require.Less(t, usual.wall, time.Hour, "%v do not end without a mutant", tests)
 	twice := cost{cpu: 2 * usual.cpu, wall: 2 * usual.wall}
@@ -137,5 +137,6 @@ func fails(t *testing.T, binary, pkg string, m mutant, tests []string, usual cos
 	case r.failed() != nil:
 		tests = r.failed()
 	}
-	return r, !runTests(t, binary, pkg, m.name, tests, twice).Success()
+	passes := func(mutant string) bool { return runTests(t, binary, pkg, mutant, tests, twice).Success() }
+	return r, passes("") && !passes(m.name)
 }
