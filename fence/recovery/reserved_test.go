@@ -42,6 +42,10 @@ func (n *namespace) recovers() *recovery.Report {
 func TestRecoveryStaysAboveTheTokensOfJobs(t *testing.T) {
 	t.Parallel()
 	none := func(leaseclient.Reservation) (leaseclient.Reservation, error) { return leaseclient.Reservation{}, nil }
+	older := func(r leaseclient.Reservation) (leaseclient.Reservation, error) {
+		r.Ceiling /= 2
+		return r, nil
+	}
 	for name, tc := range map[string]struct {
 		lose  func(t *testing.T, n *namespace)
 		epoch uint64
@@ -58,6 +62,11 @@ func TestRecoveryStaysAboveTheTokensOfJobs(t *testing.T) {
 			n.acquire("other")
 			for shard := range shards {
 				require.NoError(t, n.registry.Reserve(t.Context(), leaseclient.Shard{Number: shard, Of: shards}, none))
+			}
+		}, 1},
+		"the registry was restored to older reservations": {func(t *testing.T, n *namespace) {
+			for shard := range shards {
+				require.NoError(t, n.registry.Reserve(t.Context(), leaseclient.Shard{Number: shard, Of: shards}, older))
 			}
 		}, 1},
 	} {
