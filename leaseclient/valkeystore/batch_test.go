@@ -39,7 +39,7 @@ func newTwin(t *testing.T, format int, mod ...func(*Options)) *twin {
 		f.raw(t, "HSET", f.keys.marker(shard), "generation", "1000")
 	}
 	f.forgetLayout(nil)
-	return &twin{fixture: f, lease: f.acquire(t, testIdentity("a"), "one").Lease, receipts: map[string]string{}, attempts: map[string]string{}}
+	return &twin{fixture: f, lease: f.acquireLong(t, testIdentity("a"), "one"), receipts: map[string]string{}, attempts: map[string]string{}}
 }
 
 // told is what a caller hears of an operation, without times and names that differ between stores.
@@ -248,7 +248,7 @@ func (w *twin) forgets(t *testing.T) {
 	now, err := w.raw(t, "TIME").AsIntSlice()
 	require.NoError(t, err)
 	for shard := range 4 {
-		w.raw(t, "HSET", w.keys.marker(shard), "changed_at", strconv.FormatInt((now[0]-60)*1000, 10))
+		w.raw(t, "HSET", w.keys.marker(shard), "changed_at", strconv.FormatInt((now[0]-30*60)*1000, 10))
 	}
 }
 
@@ -266,11 +266,14 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			r := rand.New(rand.NewPCG(seed, 7))
-			options := func(o *Options) { o.MaxQuarantined = 300 }
-			largest := 6
+			largest, entries := 6, 40
 			if seed%4 == 3 {
-				largest = MaxBatch
-				options = func(o *Options) { o.MaxEntries, o.MaxQuarantined = MaxBatch, 300 }
+				largest, entries = MaxBatch, MaxBatch
+			}
+			options := func(o *Options) {
+				patient(o)
+				// An entry passes its arrival bound only by a step of the test, in both stores at once.
+				o.Bound, o.MaxEntries, o.MaxQuarantined = 10*time.Minute, entries, 300
 			}
 			a, b := newTwin(t, 1, options), newTwin(t, 2, options)
 			upgrade := -1
@@ -297,7 +300,7 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 					if moved, err := b.Upgrade(t.Context(), false); err != nil || moved != 4 {
 						t.Fatalf("%d shards were upgraded: %v", moved, err)
 					}
-					b.Store = b.second(t, func(o *Options) { o.MaxEntries = 40 }, options)
+					b.Store = b.second(t, options)
 				}
 				var s step
 				switch k := r.IntN(20); {
@@ -364,7 +367,7 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 					last = nil
 					s = happens("another holder comes", func(t *testing.T, w *twin) {
 						w.release(t, w.lease)
-						w.lease = w.acquire(t, w.lease.Identity, "next").Lease
+						w.lease = w.acquireLong(t, w.lease.Identity, "next")
 					})
 				case k == 16:
 					picked := some(6)

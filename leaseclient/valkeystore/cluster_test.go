@@ -184,7 +184,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 	c.nodes[down].cmd = nil
 	fresh := openStore(t, "valkey://"+c.nodes[(down+1)%3].addr()+"?cluster=true", asShipped, func(o *Options) { o.Namespace, o.Registry = s.opts.Namespace, s.opts.Registry })
 	for _, s := range []*Store{s, fresh} {
-		leasetest.Eventually(t, "it is ready without the node", func() bool { return s.Ready(t.Context()) == nil })
+		leasetest.Eventually(t, "it is ready without the node", func() error { return s.Ready(t.Context()) })
 		for shard := range shards {
 			id := inShard(t, shard, shards, fmt.Sprintf("b%p", s))
 			if where[shard] == down {
@@ -220,9 +220,9 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 			continue
 		}
 		var next *leaseclient.Acquired
-		leasetest.Eventually(t, "the node is back", func() bool {
+		leasetest.Eventually(t, "the node is back", func() error {
 			_, err := s.Renew(t.Context(), renewRequest(l))
-			return err == nil
+			return err
 		})
 		_, err := s.Acquire(t.Context(), acquireRequest(l.Identity, "two"))
 		wantCode(t, err, leaseclient.CodeConflict)

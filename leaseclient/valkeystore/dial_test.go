@@ -65,9 +65,9 @@ func TestFullDiskDoesNotEndTheProcess(t *testing.T) {
 
 			require.NoError(t, os.Remove(filepath.Join(n.dir, "dump.rdb")))
 			n.do(t, "BGSAVE")
-			leasetest.Eventually(t, "it grants again", func() bool {
+			leasetest.Eventually(t, "it grants again", func() error {
 				_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("b"), "two"))
-				return err == nil
+				return err
 			})
 			f.release(t, l)
 		})

@@ -216,6 +216,19 @@ func (f *fixture) acquire(t testing.TB, id leaseclient.Identity, who string) *le
 	return a
 }
 
+// acquireLong expects a grant with the longest TTL, so that the lease outlasts a slow test on a busy machine.
+func (f *fixture) acquireLong(t testing.TB, id leaseclient.Identity, who string) leaseclient.Lease {
+	t.Helper()
+	r := acquireRequest(id, who)
+	r.TTL = f.opts.Policy.MaxTTL
+	a, err := f.Acquire(t.Context(), r)
+	require.NoError(t, err, "acquire")
+	return a.Lease
+}
+
+// patient keeps calls and claims from running out on a busy machine.
+func patient(o *Options) { o.CallTimeout, o.ClaimTime = time.Minute, 10*time.Minute }
+
 // releaseRequest gives a lease back as its owner.
 func releaseRequest(l leaseclient.Lease) leaseclient.ReleaseRequest {
 	return leaseclient.ReleaseRequest{

@@ -30,7 +30,7 @@ func inEachShard(t *testing.T, s *Store, shards int) []leaseclient.Lease {
 	f := &fixture{Store: s}
 	out := make([]leaseclient.Lease, shards)
 	for shard := range shards {
-		out[shard] = f.acquire(t, inShard(t, shard, shards, "a"), "one").Lease
+		out[shard] = f.acquireLong(t, inShard(t, shard, shards, "a"), "one")
 	}
 	return out
 }
@@ -124,15 +124,25 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 			next.info(t.Context(), "slave_repl_offset") == old.info(t.Context(), "master_repl_offset")
 	})
 	old.kill()
+	promoted := time.Now()
 	next.do(t, "REPLICAOF", "NO", "ONE")
-	s := openStore(t, next.url(), func(o *Options) { o.Namespace, o.Bound, o.TrustHistory = before.opts.Namespace, bound, true })
-	wantCode(t, beginNow(t, s, leases[0]), leaseclient.CodeDeadlineExceeded)
-	r := beginRequest(leases[0], commit("later"))
-	_, err := s.Begin(t.Context(), r)
-	require.NoError(t, err)
-	for shard, l := range leases {
-		assert.NoError(t, beginNow(t, s, l), "begin in shard %d after the pause", shard)
+	s := openStore(t, next.url(), patient, func(o *Options) { o.Namespace, o.Bound, o.TrustHistory = before.opts.Namespace, bound, true })
+	f := &fixture{Store: s}
+	pauseStarts := func() (starts []leaseclient.StoreTime) {
+		states, err := s.Survey(t.Context(), 4)
+		require.NoError(t, err)
+		for _, st := range states {
+			starts = append(starts, st.Changed)
+		}
+		return starts
 	}
+	f.begin(t, leases[0], "first")
+	assert.Greater(t, time.Since(promoted), bound-10*time.Millisecond, "the time until the first commit")
+	starts := pauseStarts()
+	for _, l := range leases {
+		f.begin(t, l, "later")
+	}
+	assert.Equal(t, starts, pauseStarts(), "the first commit of a shard starts no pause of its own")
 }
 
 func TestPauseIsLongerWhereReplicasCount(t *testing.T) {

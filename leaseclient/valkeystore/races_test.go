@@ -732,7 +732,7 @@ func TestRace15PartitionedHolderLosesItsLeaseAndIsRefused(t *testing.T) {
 // ready waits until a store answers again.
 func ready(t testing.TB, s *Store) {
 	t.Helper()
-	leasetest.Eventually(t, "the store comes back", func() bool { return s.Ready(t.Context()) == nil })
+	leasetest.Eventually(t, "the store comes back", func() error { return s.Ready(t.Context()) })
 }
 
 func TestRace16CounterAtItsLimitRefusesAndAlerts(t *testing.T) {

@@ -61,7 +61,7 @@ func TestReplicasOnlyRefusesWhatWouldNotBeSafe(t *testing.T) {
 		return strings.Contains(privateText(err), "wait for replicas: 0 of the 1")
 	})
 	startReplica(t, n, managed...)
-	leasetest.Eventually(t, "the store is ready", func() bool { return s.Ready(t.Context()) == nil })
+	leasetest.Eventually(t, "the store is ready", func() error { return s.Ready(t.Context()) })
 	(&fixture{Store: s}).acquire(t, testIdentity("b"), "one")
 	x, err := s.Examine(t.Context())
 	require.NoError(t, err)

@@ -80,11 +80,11 @@ func (n *server) contents(t *testing.T) map[string]string {
 func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	t.Parallel()
 	n := shippedServer(t, nil)
-	s := openStore(t, n.url(), asShipped, witnessed(t))
+	s := openStore(t, n.url(), asShipped, patient, witnessed(t))
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	everyOperation(t, s, testIdentity("a"), 4)
-	held := f.acquire(t, testIdentity("held"), "one").Lease
+	held := f.acquireLong(t, testIdentity("held"), "one")
 	f.begin(t, held, "1", "2")
 	before := n.contents(t)
 	if len(before) < 20 {
@@ -107,9 +107,9 @@ func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 		t.Errorf("the server refused a part of its own file: %v\n%s", err, log)
 	}
 	// The lease of before stands, and what was accepted under it is still there.
-	leasetest.Eventually(t, "the lease is renewed", func() bool {
+	leasetest.Eventually(t, "the lease is renewed", func() error {
 		_, err := s.Renew(t.Context(), renewRequest(held))
-		return err == nil
+		return err
 	})
 	logged, err := s.LoggedOf(t.Context(), held.LockKey)
 	if err != nil || logged.Total != 2 {
@@ -202,12 +202,12 @@ func TestServerThatDiedInTheMiddleOfAScriptLosesNothingLater(t *testing.T) {
 	require.NoError(t, os.Truncate(files[0], info.Size()-20))
 	n.start(t)
 	var held leaseclient.Lease
-	leasetest.Eventually(t, "a lease is acquired", func() bool {
+	leasetest.Eventually(t, "a lease is acquired", func() error {
 		a, err := s.Acquire(t.Context(), acquireRequest(testIdentity("b"), "one"))
 		if err == nil {
 			held = a.Lease
 		}
-		return err == nil
+		return err
 	})
 	leasetest.Eventually(t, "the file is written anew", func() bool {
 		return n.info(t.Context(), "aof_rewrite_in_progress") == "0" && n.info(t.Context(), "aof_rewrite_scheduled") == "0" && n.info(t.Context(), "aof_rewrites") != "0"

@@ -70,7 +70,7 @@ func startCluster(t *testing.T, args ...string) (n *server, url string) {
 	t.Helper()
 	n = startServer(t, append([]string{"--cluster-enabled", "yes", "--cluster-config-file", "nodes.conf"}, args...)...)
 	n.do(t, "CLUSTER", "ADDSLOTSRANGE", "0", "16383")
-	leasetest.Eventually(t, "the cluster is up", func() bool { return n.ask(t.Context(), "SET", "x", "y").Error() == nil })
+	leasetest.Eventually(t, "the cluster is up", func() error { return n.ask(t.Context(), "SET", "x", "y").Error() })
 	return n, n.url() + "?cluster=true"
 }
 
@@ -98,12 +98,12 @@ func (n *server) start(t *testing.T) {
 	// still writes a file into its folder.
 	n.cmd.Stdout = io.Discard
 	require.NoError(t, n.cmd.Start())
-	leasetest.Eventually(t, "the server on port "+n.port+" answers", func() bool {
+	leasetest.Eventually(t, "the server on port "+n.port+" answers", func() error {
 		c, err := net.Dial("tcp", n.addr())
 		if err == nil {
 			_ = c.Close()
 		}
-		return err == nil
+		return err
 	})
 }
 

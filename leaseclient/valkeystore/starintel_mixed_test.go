@@ -269,9 +269,9 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 	s.admin = connect() // a connection to the killed server fails once
 	s.star.Client = s.admin
 	// A lease of before stands on both sides.
-	leasetest.Eventually(t, "the lease is renewed", func() bool {
+	leasetest.Eventually(t, "the lease is renewed", func() error {
 		_, err := s.Renew(t.Context(), renewRequest(held))
-		return err == nil
+		return err
 	})
 	if f := s.there(t, other); f == nil || f.LeaseID != held.LeaseID {
 		t.Errorf("StarIntel has %+v", f)

@@ -214,13 +214,13 @@ func TestLeaseRunsOutOnBothSides(t *testing.T) {
 	_, err := s.Acquire(t.Context(), r)
 	require.NoError(t, err)
 	s.granted(t, theirs, 1100*time.Millisecond)
-	leasetest.Eventually(t, "StarIntel gets the lock", func() bool {
+	leasetest.Eventually(t, "StarIntel gets the lock", func() error {
 		_, err := s.star.Acquire(t.Context(), mine, "prn_star", time.Minute)
-		return err == nil
+		return err
 	})
-	leasetest.Eventually(t, "this store gets the lock", func() bool {
+	leasetest.Eventually(t, "this store gets the lock", func() error {
 		_, err := s.Acquire(t.Context(), acquireRequest(theirs, "one"))
-		return err == nil
+		return err
 	})
 	_, err = s.Acquire(t.Context(), acquireRequest(mine, "one"))
 	wantCode(t, err, leaseclient.CodeConflict)

@@ -208,12 +208,14 @@ func TestHealingRaisesTheCounterOfStarIntel(t *testing.T) {
 func TestLockWhoseLeaseHasExpiredIsReclaimed(t *testing.T) {
 	t.Parallel()
 	r := newReserving(t, 0, func(o *Options) { o.MaxIdleLocks = 1 })
-	r.acquireBrief(t, testIdentity("a"))
+	expired := r.acquireBrief(t, testIdentity("a")).Lease
 	r.raw(t, "HSET", r.keyOf("lease", "a"), "acquired_at", "1", "renewed_at", "1", "expires_at", "2")
 	r.job(t, "b")
 	r.job(t, "c")
-	assert.False(t, r.exists(t, r.keyOf("fence", "a")), "the counter stays")
-	assert.False(t, r.exists(t, r.keyOf("lease", "a")), "the lease stays")
+	left, err := r.raw(t, "KEYS", r.keyOf("*", "a")).AsStrSlice()
+	require.NoError(t, err)
+	assert.Empty(t, left, "keys of the reclaimed lock")
+	assert.Greater(t, r.job(t, "a").Token, expired.Token, "the token of the lock's next job")
 }
 
 func TestCounterOfAJobThatWasDeletedRepeatsNoToken(t *testing.T) {

@@ -46,7 +46,7 @@ func TestServerThatMayForgetOrEvictIsRefusedWithTheReasonAndTheWayOut(t *testing
 		_, err := dev.Renew(t.Context(), renewRequest(held))
 		assert.NoError(t, err, "%s %s: allowed, and yet", set.name, set.bad)
 		n.do(t, "CONFIG", "SET", set.name, set.good)
-		leasetest.Eventually(t, "it is accepted again", func() bool { return s.Ready(t.Context()) == nil })
+		leasetest.Eventually(t, "it is accepted again", func() error { return s.Ready(t.Context()) })
 	}
 	_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("a"), "one"))
 	assert.NoError(t, err, "after all was mended")
