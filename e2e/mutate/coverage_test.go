@@ -67,7 +67,7 @@ var passedAfter = regexp.MustCompile(`--- PASS: \S+ \((\S+)\)`)
 func profileOf(t *testing.T, binary, pkg, test string) profile {
 	path, limit := filepath.Join(filepath.Dir(binary), test), cost{cpu: 5 * time.Minute, wall: 10 * time.Minute}
 	try := func() run {
-		return runTests(t, binary, pkg, "", []string{test}, limit, "-test.v", "-test.coverprofile="+path)
+		return program{pkg: pkg, binary: binary}.run(t, []string{test}, limit, "-test.v", "-test.coverprofile="+path)
 	}
 	start, r := time.Now(), try()
 	if !r.Success() {

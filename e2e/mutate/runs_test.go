@@ -25,20 +25,23 @@ type run struct {
 	*os.ProcessState
 }
 
-// runTests runs some tests of a binary with a mutant, and then kills the servers that they have left. The limit of
+// program is the test binary of a package, with the name of the mutant that it is to choose, if any.
+type program struct{ pkg, binary, mutant string }
+
+// run runs some tests, and then kills the servers that they have left. The limit of
 // wall time is the binary's own, so that it counts from the binary's start.
-func runTests(t *testing.T, binary, pkg, mutant string, tests []string, limit cost, flags ...string) run {
+func (p program) run(t *testing.T, tests []string, limit cost, flags ...string) run {
 	// The path of a socket is limited, so t.TempDir is too long.
 	dir, err := os.MkdirTemp("", "m") //nolint:usetesting // see above
 	require.NoError(t, err, "the temporary folder of a run")
 	defer func() { _ = os.RemoveAll(dir) }()
 	args := []string{
-		fmt.Sprint("--cpu=", int(limit.cpu.Seconds())), "--data=2147483648", binary,
+		fmt.Sprint("--cpu=", int(limit.cpu.Seconds())), "--data=2147483648", p.binary,
 		"-test.failfast", "-test.parallel=8", "-test.timeout=" + limit.wall.String(),
 		"-test.run=^(" + strings.Join(tests, "|") + ")$", "-test.skip=" + *skippedTests,
 	}
 	cmd := exec.Command("prlimit", append(args, flags...)...)
-	cmd.Dir, cmd.Env = filepath.Join(top, pkg), append(os.Environ(), mutantVariable+"="+mutant, "TMPDIR="+dir)
+	cmd.Dir, cmd.Env = filepath.Join(top, p.pkg), append(os.Environ(), mutantVariable+"="+p.mutant, "TMPDIR="+dir)
 	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, time.Second
 	output, err := cmd.CombinedOutput()
 	require.NotNil(t, cmd.ProcessState, "start the tests: %v", err)

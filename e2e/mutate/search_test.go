@@ -92,7 +92,8 @@ func search(t *testing.T, pkg string, mutants []mutant, size int) {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			tests := reaching(profiles, m)
-			switch r, noticed := firstFailure(t, binary, pkg, m, tests); {
+			mutated, sound := program{pkg, binary, m.name}, program{pkg, binaries.shared, ""}
+			switch r, noticed := firstFailure(t, mutated, sound, tests); {
 			case !noticed:
 				survived.Add(1)
 				t.Logf("%s survives %d tests: %s", m.name, len(tests), m.changed)
@@ -108,7 +109,7 @@ func search(t *testing.T, pkg string, mutants []mutant, size int) {
 }
 
 // firstFailure runs tests with a mutant in growing groups, since most mutants fail one of the first.
-func firstFailure(t *testing.T, binary, pkg string, m mutant, tests []profile) (r run, found bool) {
+func firstFailure(t *testing.T, mutated, sound program, tests []profile) (r run, found bool) {
 	for size := 2; len(tests) > 0 && !found; size = min(2*size, 32) {
 		group := tests[:min(size, len(tests))]
 		tests = tests[len(group):]
@@ -116,27 +117,26 @@ func firstFailure(t *testing.T, binary, pkg string, m mutant, tests []profile) (
 		for _, p := range group {
 			names, usual.cpu, usual.wall = append(names, p.test), usual.cpu+p.cpu, usual.wall+p.wall+2*p.cpu
 		}
-		r, found = fails(t, binary, pkg, m, names, usual)
+		r, found = fails(t, mutated, sound, names, usual)
 	}
 	return r, found
 }
 
 // fails reports whether tests fail because of a mutant, and not because the machine is busy. A failure must repeat
 // after a run without the mutant has passed. A run that does not end must take twice the time that suffices without it.
-func fails(t *testing.T, binary, pkg string, m mutant, tests []string, usual cost) (run, bool) {
+func fails(t *testing.T, mutated, sound program, tests []string, usual cost) (run, bool) {
 	require.Less(t, usual.wall, time.Hour, "%v do not end without a mutant", tests)
 	twice := cost{cpu: 2 * usual.cpu, wall: 2 * usual.wall}
-	r := runTests(t, binary, pkg, m.name, tests, twice)
+	r := mutated.run(t, tests, twice)
 	switch {
 	case r.Success():
 		return r, false
-	case r.endless() && runTests(t, binary, pkg, "", tests, usual).endless():
-		return fails(t, binary, pkg, m, tests, twice)
+	case r.endless() && sound.run(t, tests, usual).endless():
+		return fails(t, mutated, sound, tests, twice)
 	case r.endless():
 		return r, true
 	case r.failed() != nil:
 		tests = r.failed()
 	}
-	passes := func(mutant string) bool { return runTests(t, binary, pkg, mutant, tests, twice).Success() }
-	return r, passes("") && !passes(m.name)
+	return r, sound.run(t, tests, twice).Success() && !mutated.run(t, tests, twice).Success()
 }
