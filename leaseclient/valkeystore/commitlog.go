@@ -55,7 +55,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 				attempt, strconv.Itoa(len(commits)),
 				s.registryMode(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quiet()),
 				r.Writer, strconv.FormatUint(r.Settled, 10), strconv.Itoa(size), r.After, strconv.Itoa(width),
-				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(ended)/2))
+				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(ended)/2), s.receipts.of(r.Ref.LeaseID))
 			args = slices.Grow(args, 3*len(commits))
 			for _, c := range commits {
 				args = append(args, c.ID, string(c.Effect))

@@ -192,6 +192,14 @@ func (w *whole) forgeries(v []string) []forgery {
 	if len(v) < 2 {
 		return out
 	}
+	// The fields of a packed record are forged one by one.
+	packedAt := len(v) - 1
+	v, array := slices.Concat(v[:packedAt], strings.Split(v[packedAt], "\x00")), func(texts ...string) []byte {
+		if len(texts) <= packedAt+1 {
+			return array(texts...)
+		}
+		return array(append(texts[:packedAt:packedAt], strings.Join(texts[packedAt:], "\x00"))...)
+	}
 	with := func(i int, s string) []byte { return array(slices.Concat(v[:i], []string{s}, v[i+1:])...) }
 	out = append(out, forgery{what: "another code", answer: with(0, "x")})
 	// Each of them needs values, or is an answer to somebody else, or says to come again.

@@ -76,8 +76,12 @@ func (s *Store) acquired(ctx context.Context, r leaseclient.AcquireRequest, a *r
 	registration := registration{history: v.text(), format: v.count(), shard: a.layout.shard(a.layout.shardOf(c))}
 	exempt, counter := v.text() == "exempt", v.unsigned()
 	shard := grantReport{history: v.text(), grants: v.unsigned(), inherited: v.unsigned(), ceiling: v.unsigned()}
-	if out.Lease, err = v.lease(c.lockKey, ""); err != nil {
+	var packed string
+	if out.Lease, packed, err = v.packedLease(c.lockKey, ""); err != nil {
 		return nil, unknown(c.op, err)
+	}
+	if !out.Replayed {
+		s.receipts.keep(out.Lease.LeaseID, leaseReceipt{packed, a.end(out.Lease)}, s.opts.Clock.Boot())
 	}
 	if !out.Replayed && counter < a.registered {
 		s.healed(c, "the registry knows fencing token %d of a lock whose counter was at %d", a.registered, counter)
@@ -214,7 +218,7 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
 				s.retention(s.opts.Policy.MaxLifetimeCeiling), acquisition, millis(briefFor), ifIdle,
 				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(endings)/2),
-				s.registryMode(), s.registeredUnder(r.LeaseID), strconv.Itoa(s.opts.MinReplicas))
+				s.registryMode(), s.registeredUnder(r.LeaseID), strconv.Itoa(s.opts.MinReplicas), s.receipts.of(r.LeaseID))
 			return append(args, endings...)
 		},
 	})
@@ -238,14 +242,20 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 	return &leaseclient.Released{Lease: lease, Replayed: replayed, Now: a.now}, nil
 }
 
-// mutated decodes the reply of a renewal or a release.
+// mutated decodes the reply of a renewal or a release, and updates the lease's receipt.
 func (s *Store) mutated(op, success string, a *reply, lockKey, leaseID string) (l leaseclient.Lease, replayed bool, err error) {
 	switch a.code {
 	case success:
 		v := a.values()
 		replayed = v.text() == "replayed"
-		if l, err = v.lease(lockKey, leaseID); err != nil {
+		var packed string
+		if l, packed, err = v.packedLease(lockKey, leaseID); err != nil {
 			return l, false, unknown(op, err)
+		}
+		if l.State != leaseclient.StateActive {
+			s.receipts.forget(leaseID)
+		} else if !replayed {
+			s.receipts.keep(leaseID, leaseReceipt{packed, a.end(l)}, s.opts.Clock.Boot())
 		}
 		return l, replayed, nil
 	case "lease_lost":

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"strconv"
+	"strings"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -73,4 +74,12 @@ func (v *values) lease(lockKey, leaseID string) (leaseclient.Lease, error) {
 		return l, errOtherIdentity
 	}
 	return l, nil
+}
+
+// packedLease is [values.lease] for a record that is packed into one value; see packed in scripts/lib/record.lua.
+func (v *values) packedLease(lockKey, leaseID string) (l leaseclient.Lease, packed string, err error) {
+	packed = v.text()
+	fields := values{left: strings.Split(packed, "\x00"), err: v.end()}
+	l, err = fields.lease(lockKey, leaseID)
+	return l, packed, err
 }

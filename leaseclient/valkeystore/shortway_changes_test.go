@@ -246,6 +246,7 @@ func (g *changer) changeTogether() {
 		everywhere(g.c.Args[0], other) // the generation
 	}
 	g.add(func(c *scriptCase) { c.replace("format 3", "format 2"); c.setField(g.marker, "format", "2") }, "format", "2")
+	g.changeTimesOfLease()
 	for i, arg := range g.c.Args {
 		if words := strings.Split(arg, " "); words[0] == "1" && len(words) > 7 {
 			// A receipt and its entry get another position, token or time. The store never writes an invalid receipt.
@@ -259,6 +260,27 @@ func (g *changer) changeTogether() {
 		for _, proved := range []string{"jobs", "watched", g.history} {
 			if arg == "reserving_registry" && i+1 < len(g.c.Args) {
 				g.add(func(c *scriptCase) { c.Args[i+1] = g.history; c.replace("jobs", proved) }, "registered lease", proved)
+			}
+		}
+	}
+}
+
+// changeTimesOfLease changes a time of the lease in its record and in its receipt. No script packs an invalid record.
+func (g *changer) changeTimesOfLease() {
+	const first, ttl, life = 15, 18, 19 // the places in a record of acquired_at and of the durations
+	at := slices.IndexFunc(g.c.Args, func(arg string) bool { return strings.Contains(arg, "\x00") })
+	if at < 0 {
+		return
+	}
+	key := strings.TrimSuffix(g.marker, "marker") + "lease:" + g.c.Args[3]
+	for i, field := range []string{"acquired_at", "renewed_at", "expires_at"} {
+		for _, other := range g.otherTimes() {
+			record := strings.Split(g.c.Args[at], "\x00")
+			record[first+i] = other
+			number := func(place int) int64 { n, _ := strconv.ParseInt(record[place], 10, 64); return n }
+			acquired, renewed, expires := number(first), number(first+1), number(first+2)
+			if acquired <= renewed && renewed < expires && expires <= min(renewed+number(ttl), acquired+number(life)) {
+				g.add(func(c *scriptCase) { c.Args[at] = strings.Join(record, "\x00"); c.setField(key, field, other) }, "lease and receipt", field, other)
 			}
 		}
 	}

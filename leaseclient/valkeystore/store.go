@@ -63,6 +63,8 @@ type Store struct {
 	registered map[string]string
 	// held has the brief leases that this store has acquired and not released.
 	held heldLeases
+	// receipts has the records of the leases that this store has acquired or renewed.
+	receipts leaseReceipts
 	// released has the leases that this store has released and that could still commit if they came back.
 	released heldLeases
 	// untold has the releases that the registry has not taken yet, as the highest token of each lock.

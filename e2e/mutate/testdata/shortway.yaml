@@ -34,3 +34,9 @@
   to: ""
   package: leaseclient/valkeystore
   test: TestShortWayDoesWhatTheGeneralScriptDoes/commit_with_an_ending
+- rule: the short way hands a lease over that differs from its receipt
+  file: leaseclient/valkeystore/scripts/short/steps/lease.lua
+  from: " == lease_receipt and"
+  to: " and"
+  package: leaseclient/valkeystore
+  test: TestShortWayDoesWhatTheGeneralScriptDoes/first_commit.*

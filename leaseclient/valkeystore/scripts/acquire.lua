@@ -57,8 +57,8 @@ if known > 0 then
   local state = state_of(first.lease_id, granted.state, lease)
   granted.renewed_at, granted.expires_at, granted.state = number(first.acquired_at), number(first.expires_at), 'active'
   local exempt = reserves(m, registry_mode) and fence and EXEMPT[fence.proved]
-  return with_record({ 'lease_acquired', text(NOW), 'replayed', state, '', predecessor(granted, latest_ended(fence)),
-    m.history, text(m.format), exempt and 'exempt' or '', '0', '', '0', '0', '0' }, granted)
+  return { 'lease_acquired', text(NOW), 'replayed', state, '', predecessor(granted, latest_ended(fence)),
+    m.history, text(m.format), exempt and 'exempt' or '', '0', '', '0', '0', '0', packed(granted) }
 end
 
 refusal = check_deadline()
@@ -120,10 +120,11 @@ local reserved = reserves(m, registry_mode)
 local before = predecessor(r, last)
 if reserved and fence and token == m.tokens.floor + 1 and before == '' then before = predecessor_across(m, fence, last, confirmed) end
 local inherited = reserved and seen_in ~= history_name(m) and redis.call('HGET', KEYS[1], 'inherited')
-local out = with_record({
+local out = {
   'lease_acquired', text(NOW), 'first', 'active', entries == 0 and 'settled' or '', before,
   m.history, text(m.format), reserved and EXEMPT[proved] and 'exempt' or '', text(own_counter(m, fence)),
   reserved and history_name(m) or '', text(grants or 0), text(number(inherited) or 0), text(reserved and m.tokens.ceiling or 0),
-}, r)
+  packed(r),
+}
 if proved == 'jobs' then reclaim(m, idle_locks) end
 return out

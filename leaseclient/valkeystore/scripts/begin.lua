@@ -11,6 +11,7 @@ local lease_id, principal, token,
   after, -- or empty; the attempt that must have made the last entry
   width, -- commits in each entry: more than one in a batch
   keep_ms, keep_entries, ending = unpack(ARGV, 7, 27) -- as in batches.lua; the number of batches with endings
+-- ARGV[28] is the receipt of the lease, for the short way.
 token, count, width, ending = tonumber(token), tonumber(count), tonumber(width), tonumber(ending)
 -- The further arguments are
 --   * the id and the effect of each commit,
@@ -18,7 +19,7 @@ token, count, width, ending = tonumber(token), tonumber(count), tonumber(width),
 --   * the endings of earlier commits; see end_batches.
 -- The script only adds the position and the times to the metadata, because joining strings in Lua
 -- takes the server longer than writing the entry.
-local ids_and_effects, entry_texts = 28, 27 + 2 * count
+local ids_and_effects, entry_texts = 29, 28 + 2 * count
 local function digest_and_size(i)
   local bytes, of = string.match(ARGV[entry_texts + i], '^(%d+) %S+ (%x+) ')
   return of, tonumber(bytes)

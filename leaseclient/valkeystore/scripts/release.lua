@@ -4,7 +4,8 @@ local request_digest, request, lease_id, principal, instance, token, retention,
   acquisition, brief_ms, -- for a brief lease, the request that has acquired it or "adopted", and how long that is remembered
   if_idle, -- if not empty, the lease is kept while the log has an entry
   keep_ms, keep_entries, ending, registry_mode, registered, replicas = unpack(ARGV, 7, 22) -- as in begin.lua
-local endings_at = 23
+-- ARGV[23] is the receipt of the lease, for the short way.
+local endings_at = 24
 
 local refusal, m = open_marker()
 if refusal then return refusal end
@@ -25,7 +26,7 @@ if known > 0 then
   evidence, corruption = kept_evidence(lease_id, fence)
   if corruption then return corrupt(corruption) end
   if evidence.state ~= 'released' then return corrupt('evidence: the lease is not released') end
-  return with_record({ 'lease_released', text(NOW), 'replayed' }, evidence)
+  return { 'lease_released', text(NOW), 'replayed', packed(evidence) }
 end
 
 refusal = check_deadline()
@@ -79,4 +80,4 @@ if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIG
 redis.call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', lease_id)
 keep(idem, retention)
 notify('released', lease)
-return with_record({ 'lease_released', text(NOW), 'first' }, lease)
+return { 'lease_released', text(NOW), 'first', packed(lease) }

@@ -26,7 +26,7 @@ if first then
   local stood = number(expires) - number(renewed)
   if stood <= 0 or stood > evidence.ttl_ms then return corrupt('idempotency: the times of a renewal contradict its lease') end
   evidence.renewed_at, evidence.expires_at, evidence.state = number(renewed), number(expires), state_of(lease_id, evidence.state, lease)
-  return with_record({ 'lease_renewed', text(NOW), 'replayed' }, evidence)
+  return { 'lease_renewed', text(NOW), 'replayed', packed(evidence) }
 end
 
 refusal = check_deadline()
@@ -53,4 +53,4 @@ if retention ~= '0' then
 end
 lease.renewed_at, lease.expires_at = NOW, expires
 hook_write(lease)
-return with_record({ 'lease_renewed', text(NOW), 'first' }, lease)
+return { 'lease_renewed', text(NOW), 'first', packed(lease) }

@@ -77,6 +77,10 @@ local function with_record(out, r)
   return out
 end
 
+-- packed returns the values of a record as one string, which is cheaper to send. For an active record
+-- that string is the lease's receipt; see short/steps/lease.lua. No valid value contains the separator.
+local function packed(r) return table.concat(with_record({}, r), '\0') end
+
 -- identity_of returns the canonical identity of a record, as the client encodes it. Components
 -- need no escaping.
 local function identity_of(r)

@@ -81,8 +81,11 @@ if oldest and oldest_token > top then
 else
   call('HSET', KEYS[1], 'grants', grants)
 end
+local packed_record = table.concat({
+  '1', LOCK_KEY, tenant, program, namespace, target, actor, workflow, class, lease_id, principal, client, credential, instance,
+  fencing_token, now, now, expires_at, ttl, life, execution, job, trace, request_id, metadata, 'active',
+}, '\0')
 return {
   'lease_acquired', now, 'first', 'active', 'settled', before, history, '3', 'exempt', format('%d', highest), reserved, grants, '0',
-  format('%d', ceiling), '1', LOCK_KEY, tenant, program, namespace, target, actor, workflow, class, lease_id, principal, client,
-  credential, instance, fencing_token, now, now, expires_at, ttl, life, execution, job, trace, request_id, metadata, 'active',
+  format('%d', ceiling), packed_record,
 }

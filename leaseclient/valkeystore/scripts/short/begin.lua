@@ -1,7 +1,7 @@
 -- The fast path of begin.lua: accepts one entry into a log that is empty, or whose
 -- only entry ends with this call.
 local lease_id, principal, token, bound, max_entries, max_bytes, _, _, count, registry_mode, registered, replicas, quiet, writer, _,
-  size, after, width, _, _, endings, id, effect, entry_text, ended, receipt = unpack(ARGV, 7, 32)
+  size, after, width, _, _, endings, lease_receipt, id, effect, entry_text, ended, receipt = unpack(ARGV, 7, 33)
 assert(count == '1' and endings == (ended and '1' or '0') and after == '' and registry_mode == 'reserving_registry')
 
 include 'start'

@@ -1,7 +1,7 @@
 -- The fast path of release.lua: releases a job's lease whose log is empty, or whose
 -- only entry ends with this call.
 local request_digest, request, lease_id, principal, own_instance, token, _, acquisition, brief_ms, _, _, _, endings, registry_mode,
-  registered, replicas, ended, receipt = unpack(ARGV, 7, 24)
+  registered, replicas, lease_receipt, ended, receipt = unpack(ARGV, 7, 25)
 assert(acquisition ~= '' and endings == (ended and '1' or '0') and registry_mode == 'reserving_registry')
 
 include 'start'
@@ -41,5 +41,4 @@ call('PEXPIREAT', granted, leaves_at)
 call('PEXPIREAT', evidence, leaves_at)
 call('PEXPIREAT', idem, leaves_at)
 redis.pcall('PUBLISH', match(PREFIX, '^({.*):s%d+}:$') .. '}:notices', '1 released ' .. LOCK_KEY .. ' ' .. lease_id .. ' ' .. token)
-record[#record] = 'released'
-return { 'lease_released', now, 'first', unpack(record) }
+return { 'lease_released', now, 'first', string.sub(lease_receipt, 1, -1 - #'active') .. 'released' }
