@@ -1,11 +1,13 @@
 package valkeystore
 
 import (
+	"crypto/sha1"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
-	"fmt"
+	"encoding/hex"
 	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -38,7 +40,27 @@ func newKeyspace(namespace string) (keyspace, error) {
 // marker returns the key of a shard's marker. It is the only key that a script
 // declares, and all others are derived from it.
 func (k keyspace) marker(shard int) string {
-	return fmt.Sprintf("{%s:s%d}:marker", k.namespace, shard)
+	return "{" + k.namespace + ":s" + strconv.Itoa(shard) + "}:marker"
+}
+
+// indexes returns the keys that list a lease by its owner, its target and its program. The fast path takes them from the
+// client, because hashing is slow in a script. They equal those of indexes in scripts/lib/history.lua.
+func (k keyspace) indexes(shard int, id leaseclient.Identity, principal string) []string {
+	prefix := strings.TrimSuffix(k.marker(shard), "marker") + "ix:"
+	index := func(kind string, parts ...string) string {
+		text := append(make([]byte, 0, 256), kind...)
+		for _, part := range parts {
+			text = strconv.AppendInt(append(text, ' '), int64(len(part)), 10)
+			text = append(append(text, ':'), part...)
+		}
+		sum := sha1.Sum(text)
+		return prefix + hex.EncodeToString(sum[:])
+	}
+	return []string{
+		index("owner", id.TenantID, id.ProgramID, principal),
+		index("target", id.TenantID, id.ProgramID, id.TargetNamespace, id.TargetID),
+		index("program", id.TenantID, id.ProgramID),
+	}
 }
 
 // notices returns the channel on which all shards publish releases and

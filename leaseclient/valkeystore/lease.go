@@ -39,7 +39,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
 					newLeaseID(shard, key), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
 					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata, s.turnArgument(r.Turn))
-				return append(args, s.tokenArgs(r.Brief, l, shard)...)
+				return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.Owner.PrincipalID), s.tokenArgs(r.Brief, l, shard))
 			},
 		}, r.Identity)
 	}
@@ -212,14 +212,14 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 	}
 	a, err := s.do(ctx, call{
 		op: op, script: scripts.release, lockKey: key, identity: r.Identity, deadline: r.Deadline, repeated: r.Repeated,
-		args: func(*layout, int) []string {
+		args: func(_ *layout, shard int) []string {
 			args := append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.PrincipalID, r.RequestID),
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
 				s.retention(s.opts.Policy.MaxLifetimeCeiling), acquisition, millis(briefFor), ifIdle,
 				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(endings)/2),
 				s.registryMode(), s.registeredUnder(r.LeaseID), strconv.Itoa(s.opts.MinReplicas), s.receipts.of(r.LeaseID))
-			return append(args, endings...)
+			return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.PrincipalID), endings)
 		},
 	})
 	if err != nil {

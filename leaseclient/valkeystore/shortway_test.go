@@ -204,7 +204,7 @@ func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 	r.raw(t, append([]string{"DEL"}, r.keyNames(t)...)...)
 	marker := r.keys.marker(0)
 	return map[string]scriptCase{
-		"grant of a new lock, with a replica":  withReplica(fresh["acquire"], marker, 26),
+		"grant of a new lock, with a replica":  withReplica(fresh["acquire"], marker, 29),
 		"grant of a known lock":                known["acquire"],
 		"grant with a full list of idle locks": crowded["acquire"],
 		"first commit, with a replica":         withReplica(fresh["first"], marker, 18),
@@ -228,6 +228,17 @@ func withReplica(c scriptCase, marker string, argument int) scriptCase {
 	return c
 }
 
+// nameIndexes gives a call the index keys that the client would send with its other arguments.
+func (r *recorder) nameIndexes(t *testing.T, c scriptCase) {
+	t.Helper()
+	places, named := map[string]struct{ principal, indexes int }{"acquire": {15, 25}, "release": {10, 24}}[c.script]
+	if named {
+		id, err := leaseclient.ParseCanonical(c.Args[5])
+		require.NoError(t, err)
+		copy(c.Args[places.indexes-1:], r.keys.indexes(0, id, c.Args[places.principal-1]))
+	}
+}
+
 // compare runs a call with some changes. It reports whether the short way has replied.
 func (r *recorder) compare(t *testing.T, c scriptCase, changes ...change) bool {
 	t.Helper()
@@ -237,6 +248,7 @@ func (r *recorder) compare(t *testing.T, c scriptCase, changes ...change) bool {
 		ch.apply(&c)
 		names = append(names, ch.name)
 	}
+	r.nameIndexes(t, c)
 	out := r.run(t, c)
 	if out.Differ {
 		assert.Equal(t, out.General, out.Short)

@@ -4,8 +4,8 @@ local request_digest, request, lease_id, principal, instance, token, retention,
   acquisition, brief_ms, -- for a brief lease, the request that has acquired it or "adopted", and how long that is remembered
   if_idle, -- if not empty, the lease is kept while the log has an entry
   keep_ms, keep_entries, ending, registry_mode, registered, replicas = unpack(ARGV, 7, 22) -- as in begin.lua
--- ARGV[23] is the receipt of the lease, for the short way.
-local endings_at = 24
+-- ARGV[23] to ARGV[26] are the receipt and the index keys of the lease, for the short way.
+local endings_at = 27
 
 local refusal, m = open_marker()
 if refusal then return refusal end

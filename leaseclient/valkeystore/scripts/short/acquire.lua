@@ -1,6 +1,7 @@
 -- The fast path of acquire.lua: grants a job's lease on a lock that is new, or whose last lease was a job's.
 local request_digest, request, ttl, life, retention, reclamation, _, lease_id, principal, client, credential, instance,
-  execution, job, trace, request_id, metadata, _, idle_locks, replicas, seen_in, seen, registry_mode = unpack(ARGV, 7, 29)
+  execution, job, trace, request_id, metadata, _, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
+  registry_mode = unpack(ARGV, 7, 32)
 assert(idle_locks ~= '' and registry_mode == 'reserving_registry')
 local ended, receipt = nil, nil
 local tenant, program, namespace, target, actor, workflow, class = unpack(cjson.decode(IDENTITY))
@@ -14,7 +15,7 @@ include 'log'
 include 'marker'
 include 'server'
 include 'fence'
-include 'indexes'
+for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
 local grants = number(call('HGET', KEYS[1], 'grants'))
 assert(generated <= NOW and seen_in == reserved and seen + 0 <= grants and (not counter or exempt and identity == IDENTITY))
 local highest = math.max(counter or 0, epoch * EPOCH_TOKENS)

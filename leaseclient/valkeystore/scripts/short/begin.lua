@@ -20,9 +20,10 @@ if ended then
     and string.sub(ended_attempt, 1, #writer + 1) == writer .. ':')
   bytes = math.max(0, bytes - ended_bytes)
 end
+local position, not_after = format('%d', seq + 1), format('%d', NOW + bound)
+call('ZADD', unsettled_key, not_after, DIGEST)
 
 writing = true
-local position, not_after = format('%d', seq + 1), format('%d', NOW + bound)
 call('ZADD', logq, position, id)
 call('HSET', logm, id, '1 ' .. position .. ' ' .. token .. ' ' .. now .. ' ' .. not_after .. ' ' .. expires_at .. ' ' .. entry_text)
 if effect ~= '' then call('HSET', loge, id, effect) end
@@ -31,6 +32,10 @@ if ended then
   call('HDEL', logm, ended)
   call('HDEL', loge, ended)
 end
-call('HSET', fence_key, 'seq', format('%d', seq + width), 'log_bytes', format('%d', bytes), 'hwm', token, 'hwm_lease', lease_id)
-call('ZADD', unsettled_key, not_after, DIGEST)
+local last, all_bytes = width == '1' and position or format('%d', seq + width), format('%d', bytes)
+if hwm == counter then
+  call('HSET', fence_key, 'seq', last, 'log_bytes', all_bytes)
+else
+  call('HSET', fence_key, 'seq', last, 'log_bytes', all_bytes, 'hwm', token, 'hwm_lease', lease_id)
+end
 return { 'begun', now, position, not_after, expires_at, endings }

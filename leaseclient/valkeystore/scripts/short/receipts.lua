@@ -9,10 +9,10 @@ include 'log'
 include 'marker'
 include 'fence'
 assert(position == ended_seq and find(identity, CANONICAL))
+call('ZREM', unsettled_key, DIGEST)
 
 writing = true
 call('DEL', logq, logm)
 call('HDEL', loge, ended)
 call('HSET', fence_key, 'log_bytes', format('%d', math.max(0, log_bytes - bytes)))
-call('ZREM', unsettled_key, DIGEST)
 return { 'ended', now }

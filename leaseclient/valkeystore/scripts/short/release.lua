@@ -1,7 +1,7 @@
 -- The fast path of release.lua: releases a job's lease whose log is empty, or whose
 -- only entry ends with this call.
 local request_digest, request, lease_id, principal, own_instance, token, _, acquisition, brief_ms, _, _, _, endings, registry_mode,
-  registered, replicas, lease_receipt, ended, receipt = unpack(ARGV, 7, 25)
+  registered, replicas, lease_receipt, by_owner, by_target, by_program, ended, receipt = unpack(ARGV, 7, 28)
 assert(acquisition ~= '' and endings == (ended and '1' or '0') and registry_mode == 'reserving_registry')
 
 include 'start'
@@ -14,17 +14,17 @@ include 'marker'
 include 'server'
 include 'fence'
 include 'lease'
-include 'indexes'
+for _, key in ipairs({ by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
 local brief = PREFIX .. 'brief:' .. DIGEST
 assert(exempt and instance == own_instance and call('HGET', granted, 'lease_id') == lease_id
   and (call('LLEN', brief) == 0 or call('PEXPIRETIME', brief) >= 0) and (found == 0 or last_in_hist(identity, counter).state ~= 'expired'))
+if ended then call('ZREM', unsettled_key, DIGEST) else call('ZCARD', unsettled_key) end
 
 writing = true
 call('DEL', lease_key, logq, logm)
 if ended then
   call('HDEL', loge, ended)
   call('HSET', fence_key, 'log_bytes', format('%d', math.max(0, log_bytes - ended_bytes)))
-  call('ZREM', unsettled_key, DIGEST)
 end
 local row = token .. ' ' .. acquired_at .. ' ' .. renewed_at .. ' ' .. expires_at .. ' ' .. now .. ' ' .. ttl .. ' ' .. life
   .. ' ' .. lease_id .. ' ' .. principal .. ' ' .. client .. ' ' .. credential .. ' ' .. instance .. ' ' .. execution

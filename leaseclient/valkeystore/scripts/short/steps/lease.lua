@@ -2,7 +2,7 @@
 -- script has validated the record in the lease's receipt, so a record that equals the receipt is valid and active.
 local record = call('HMGET', lease_key, unpack(FIELDS))
 assert(table.concat(record, '\0') == lease_receipt and call('HLEN', lease_key) == #FIELDS)
-local _, lock_key, tenant, program, namespace, target, _, _, _, holder, owner, client, credential, instance,
+local _, lock_key, _, _, _, _, _, _, _, holder, owner, client, credential, instance,
   fencing_token, acquired_at, renewed_at, expires_at, ttl, life, execution, job, trace, request_id, metadata = unpack(record)
 assert(holder == lease_id and owner == principal and fencing_token == token and token + 0 == counter
   and lock_key == LOCK_KEY and identity == IDENTITY and (hwm < counter or hwm_lease == holder))

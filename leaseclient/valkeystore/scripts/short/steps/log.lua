@@ -14,4 +14,3 @@ local done, doneq, qtn, qte, claim = PREFIX .. 'done:' .. DIGEST, PREFIX .. 'don
   PREFIX .. 'qte:' .. DIGEST, PREFIX .. 'claim:' .. DIGEST
 assert(ended and call('EXISTS', done, doneq, qtn, qte, claim, PREFIX .. 'tried:' .. DIGEST) == 0
   or not ended and call('EXISTS', logq, logm, loge, done, doneq, qtn, qte, claim) == 0)
-call('ZCARD', unsettled_key)
