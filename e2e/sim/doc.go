@@ -2,7 +2,8 @@
 //
 // Each of three sidecars has the real lease manager, job table, gate, CouchDB handler, store client and registry.
 // The real scripts run on an in-memory Valkey, and documents go to the model of package couchtest. RabbitMQ
-// is not imitated: a message arrives when its sender calls the judge.
+// is not imitated: a message arrives when its sender calls the judge. Two targets are always contended. Others are used
+// for a few seconds each, so that their calls take the fast path of the scripts.
 //
 // # Faults
 //

@@ -29,6 +29,8 @@ type judge struct {
 	// open has the accepted messages that have not arrived, and arrived has all writes that have.
 	open    map[string]leaseclient.StoreTime
 	arrived map[string]bool
+	// fastCalls counts the calls that have taken the fast path of their script.
+	fastCalls int
 	// completed has the targets with a complete job after the last fault.
 	completed map[string]bool
 	// settlements counts the commits that a settler has ended.

@@ -150,7 +150,9 @@ func (s *sidecar) publish(r *run) error {
 	if w.faultHits(6) {
 		s.answers.shut(w.upTo(bound))
 	}
-	as, err := s.gate.Begin(s.ctx, ref, []leaseclient.Commit{{ID: leaseclient.NewID(s.name), Kind: leaseclient.KindPublish, Target: "results", Effect: []byte(r.id)}})
+	as, err := s.gate.Begin(s.ctx, ref, []leaseclient.Commit{{
+		ID: leaseclient.NewID(s.name), Kind: leaseclient.KindPublish, Target: "results", Effect: []byte(r.id), Once: w.intN(8) > 0,
+	}})
 	if err != nil {
 		return err
 	}

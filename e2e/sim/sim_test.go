@@ -13,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence/policy"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
@@ -113,6 +112,12 @@ func (w *world) fault(serial int) {
 	}
 }
 
+// passingTarget returns a target that all workers use for a few seconds. A fault leaves records on a lock that keep its
+// calls off the fast path of the scripts, so only such targets take that path often.
+func (w *world) passingTarget() string {
+	return fmt.Sprint("passing-", int(time.Since(w.start)/(2*ttl)))
+}
+
 // simulate runs one seed inside a bubble of virtual time.
 func simulate(t *testing.T, seed uint64) *judge {
 	w := &world{judge: newJudge(), store: leasetest.NewValkey(t), random: rand.New(rand.NewPCG(seed, 0)), policy: must(policy.Parse([]byte(policyText), policy.ParseOptions{}))}
@@ -131,8 +136,10 @@ func simulate(t *testing.T, seed uint64) *judge {
 			must(k.sidecar.Load().store.Init(ctx, valkeystore.InitOptions{Shards: 1, Format: format}))
 		}
 		for _, target := range targets {
-			id := must(leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: target, ActorName: "actor"}.Normalize())
-			consumers.Go(func() { k.consume(ctx, id) })
+			consumers.Go(func() { k.consume(ctx, func() string { return target }) })
+		}
+		if format == valkeystore.LatestFormat {
+			consumers.Go(func() { k.consume(ctx, w.passingTarget) })
 		}
 	}
 	if format == 2 {
@@ -153,12 +160,15 @@ func simulate(t *testing.T, seed uint64) *judge {
 	for id, at := range w.open {
 		w.require(w.isForgotten(at, at), "%s was accepted and has not arrived", id)
 	}
-	w.require(len(w.completed) == len(targets), "only these targets have had a complete job within %v after the last fault: %v", recoveryTime, w.completed)
+	for _, target := range targets {
+		w.require(w.completed[target], "%s has had no complete job within %v after the last fault", target, recoveryTime)
+	}
+	w.fastCalls = w.store.FastCalls()
 	return w.judge
 }
 
 func TestSimulation(t *testing.T) {
-	var runs, writes, settlements, recoveries int
+	var runs, writes, settlements, recoveries, fastCalls int
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		var j *judge
 		synctest.Test(t, func(t *testing.T) { j = simulate(t, seed) })
@@ -166,10 +176,14 @@ func TestSimulation(t *testing.T) {
 			t.Fatalf("history:\n%s\n\nseed %d:\n%s", strings.Join(j.history, "\n"), seed, strings.Join(j.violations, "\n"))
 		}
 		runs, writes, settlements = runs+len(j.runs), writes+len(j.arrived), settlements+j.settlements
-		recoveries += j.recoveries
-		t.Logf("up to seed %d: %d runs of jobs, %d writes, %d settlements, %d recoveries", seed, runs, writes, settlements, recoveries)
+		recoveries, fastCalls = recoveries+j.recoveries, fastCalls+j.fastCalls
+		t.Logf("up to seed %d: %d runs of jobs, %d writes, %d settlements, %d recoveries, %d calls on the fast path",
+			seed, runs, writes, settlements, recoveries, fastCalls)
 	}
 	if settlements == 0 {
 		t.Error("no fault has met a write")
+	}
+	if onlyFormat2 := *seeds == 1 && *firstSeed%4 == 0; !onlyFormat2 && fastCalls < runs/4 {
+		t.Errorf("only %d calls of %d runs have taken the fast path", fastCalls, runs)
 	}
 }

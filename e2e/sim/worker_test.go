@@ -35,10 +35,11 @@ type run struct {
 	forgotten, wrote bool
 }
 
-// consume takes one job of a target after the other, until ctx ends.
-func (k *worker) consume(ctx context.Context, target leaseclient.Identity) {
-	decision := policy.Decision{Verdict: policy.Fenced, Identity: target, Alone: true}
+// consume takes one job after the other, until ctx ends. next names the target of each.
+func (k *worker) consume(ctx context.Context, next func() string) {
 	for ; ctx.Err() == nil; time.Sleep(k.w.upTo(6 * time.Second)) {
+		target := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: next(), ActorName: "actor"}
+		decision := policy.Decision{Verdict: policy.Fenced, Identity: must(target.Normalize()), Alone: true}
 		s := k.sidecar.Load()
 		job := s.jobs.Add(fence.JobRequest{Decision: decision, Queue: "jobs", Channel: 1, Digest: "0"})
 		wait, cancel := context.WithTimeout(s.ctx, hold)
@@ -57,6 +58,11 @@ func (k *worker) consume(ctx context.Context, target leaseclient.Identity) {
 			continue
 		}
 		k.w.ends(r, r.work(2))
+		if k.w.intN(2) == 0 {
+			finish, cancel := context.WithTimeout(s.ctx, hold)
+			job.Finish(finish)
+			cancel()
+		}
 		job.Done()
 	}
 }

@@ -30,6 +30,8 @@ type Valkey struct {
 	// digests maps the digest of a script to that of its changed text.
 	digests map[string]string
 	conns   []net.Conn
+	// fastCalls counts the calls that the fast path of a script has served.
+	fastCalls int
 }
 
 // newValkey returns a server that has run for an hour, and does not listen.
@@ -100,10 +102,13 @@ func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool 
 		c.WriteInt(1)
 		c.WriteInt(0)
 		return true
+	case "ECHO":
+		s.fastCalls++
 	case "EVAL":
 		// miniredis cannot read the first line of a script, which has flags for Valkey.
 		// It has only one JSON decoder, which has no options.
 		changed := "--" + strings.ReplaceAll(args[0], "cjson.new()", "{decode = cjson.decode, decode_invalid_numbers = tostring}")
+		changed = strings.Replace(changed, "if done then", "if done and redis.call('ECHO', 'fast path') then", 1)
 		s.digests[scriptName(args[0])], args[0] = scriptName(changed), changed
 	case "EVALSHA":
 		if changed, ok := s.digests[args[0]]; ok {
@@ -115,6 +120,13 @@ func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool 
 
 // scriptName returns the SHA-1 by which EVALSHA names a script.
 func scriptName(script string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(script))) }
+
+// FastCalls returns how many calls the fast paths of the scripts have served.
+func (s *Valkey) FastCalls() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.fastCalls
+}
 
 // Keys returns the names of all keys.
 func (s *Valkey) Keys() []string { return s.redis.Keys() }
