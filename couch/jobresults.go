@@ -128,14 +128,14 @@ func (h *Handler) note(req *exchange, all []result) {
 func (x result) fault(outage func() bool) fence.Fault {
 	code := leaseclient.CodeOf(x.err)
 	unreachable := code == leaseclient.CodeUpstreamUnavailable && !errors.Is(x.err, docwrite.ErrDeletionWaits)
-	unanswered := errors.Is(x.err, docwrite.ErrInDoubt) || errors.Is(x.err, errUnfenced)
+	noResponse := errors.Is(x.err, docwrite.ErrInDoubt) || errors.Is(x.err, errUnfenced)
 	// In an outage, a write can also fail because earlier writes still wait for CouchDB.
 	behindOthers := code == leaseclient.CodeDeadlineExceeded || code == leaseclient.CodeRateLimited
 	_, byStamp := errors.AsType[*docwrite.StoredError](x.err)
 	switch {
-	case (unreachable || unanswered || behindOthers) && outage():
+	case (unreachable || noResponse || behindOthers) && outage():
 		return fence.ServerDown
-	case unreachable || unanswered:
+	case unreachable || noResponse:
 		return fence.ServerFailed
 	case byStamp && code == leaseclient.CodeLost && x.write != nil && x.write.decision.OnWrite:
 		return fence.Refused // the lease is current, although no job holds it

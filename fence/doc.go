@@ -137,7 +137,7 @@
 // docs/guarantees.md has the promises and the main limits. These are the corner cases:
 //
 //   - A worker is told of its lease after 15 s at the latest, with a warning, even if earlier writes are unfinished.
-//     Its own writes then wait. A program that acquires over TCP is answered at once, and the sidecar that adopts the
+//     Its own writes then wait. A program that acquires over TCP gets its response at once, and the sidecar that adopts the
 //     lease waits instead.
 //   - A full quarantine needs an operator, and so does a server that refuses the sidecar's login. The quarantine of a
 //     lock is full at 1,000 writes. New writes are refused then, and accepted ones always find room.

@@ -20,7 +20,7 @@ func (s *Sidecar) controlHandler() http.Handler {
 	mux.HandleFunc("/v1/status", s.apiStatus)
 	quit := sync.OnceFunc(func() { close(s.quit) })
 	mux.HandleFunc("POST /quitquitquit", func(w http.ResponseWriter, _ *http.Request) {
-		api.Answer(w, http.StatusAccepted, map[string]string{"status": "shutting down"})
+		api.Respond(w, http.StatusAccepted, map[string]string{"status": "shutting down"})
 		quit()
 	})
 	mux.HandleFunc("POST /reload", s.apiReload)
@@ -32,7 +32,7 @@ func (s *Sidecar) controlHandler() http.Handler {
 	for path, passive := range map[string]bool{"POST /passive": true, "POST /active": false} {
 		mux.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) {
 			s.setPassive(passive)
-			api.Answer(w, http.StatusOK, map[string]bool{"passive": passive})
+			api.Respond(w, http.StatusOK, map[string]bool{"passive": passive})
 		})
 	}
 	if s.opts.LogLevel != nil {
@@ -87,7 +87,7 @@ func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 			api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: leases.ShuttingDown})
 			return
 		}
-		api.Answer(w, http.StatusAccepted, map[string]bool{"waits_for_lease": false})
+		api.Respond(w, http.StatusAccepted, map[string]bool{"waits_for_lease": false})
 		return
 	}
 	if s.fixed == nil {
@@ -95,7 +95,7 @@ func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 			&leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin", Detail: "this sidecar has no lease of its own"})
 		return
 	}
-	api.Answer(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.handover.Begin()})
+	api.Respond(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.handover.Begin()})
 }
 
 // apiReload reads the policy and the certificates again.
@@ -104,7 +104,7 @@ func (s *Sidecar) apiReload(w http.ResponseWriter, _ *http.Request) {
 	if out.Failed() {
 		code = http.StatusUnprocessableEntity
 	}
-	api.Answer(w, code, out)
+	api.Respond(w, code, out)
 }
 
 // views returns the held leases that workers know of, as the API shows them.

@@ -53,7 +53,7 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: "login refused: the sidecar's user or password is wrong"}
 				out[i].Err = ErrLoginRefused
 			} else {
-				out[i].Err = c.Login.unanswered()
+				out[i].Err = c.Login.neverReached()
 			}
 		})
 	}
@@ -107,11 +107,11 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 func (s *Sidecar) adminHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) {
-		api.Answer(w, http.StatusOK, map[string]string{"status": "alive"})
+		api.Respond(w, http.StatusOK, map[string]string{"status": "alive"})
 	})
 	probe := func(w http.ResponseWriter, r *http.Request) {
 		if dir := r.URL.Query().Get("socket_dir"); dir != "" && dir != filepath.Clean(s.opts.SocketDir) {
-			api.Answer(w, http.StatusMisdirectedRequest, map[string]string{"status": "this is another sidecar"})
+			api.Respond(w, http.StatusMisdirectedRequest, map[string]string{"status": "this is another sidecar"})
 			return
 		}
 		checks, ready := s.check(r.Context())
@@ -119,12 +119,12 @@ func (s *Sidecar) adminHandler() http.Handler {
 		if !ready {
 			code = http.StatusServiceUnavailable
 		}
-		api.Answer(w, code, control.Readiness{Ready: ready, Checks: checks})
+		api.Respond(w, code, control.Readiness{Ready: ready, Checks: checks})
 	}
 	mux.HandleFunc("GET /startupz", func(w http.ResponseWriter, r *http.Request) {
 		// Report the sidecar as started while it waits for its worker's restart, too.
 		if s.wasReady.Load() || s.handover.Needed() {
-			api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
+			api.Respond(w, http.StatusOK, map[string]string{"status": "started"})
 			return
 		}
 		probe(w, r)
@@ -133,7 +133,7 @@ func (s *Sidecar) adminHandler() http.Handler {
 	mux.HandleFunc("GET /worker/livez", s.workerAlive)
 	mux.HandleFunc("GET /worker/startupz", s.workerStarted)
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
-		api.Answer(w, http.StatusOK, map[string]string{"version": s.opts.Version})
+		api.Respond(w, http.StatusOK, map[string]string{"version": s.opts.Version})
 	})
 	mux.HandleFunc("GET /{$}", s.servePage)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.opts.Metrics.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))

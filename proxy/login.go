@@ -29,20 +29,20 @@ type Login struct {
 	next time.Time
 	// pause is zero unless the last result was a refusal.
 	pause time.Duration
-	// answered is set once the server has accepted or refused a login. failure is the error of the last try.
-	answered bool
-	failure  error
+	// reached is set once the server has accepted or refused a login. failure is the error of the last try.
+	reached bool
+	failure error
 }
 
-// unanswered returns the error of the last try, as long as the server has never accepted or refused a login. Its port
+// neverReached returns the error of the last try, as long as the server has never accepted or refused a login. Its port
 // may then belong to another kind of server.
-func (l *Login) unanswered() error {
+func (l *Login) neverReached() error {
 	if l == nil {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.answered {
+	if l.reached {
 		return nil
 	}
 	return l.failure
@@ -58,7 +58,7 @@ func (l *Login) refused(ctx context.Context) bool {
 	if !time.Now().Before(l.next) {
 		wait := loginEvery
 		refused, err := l.Try(ctx)
-		l.answered, l.failure = l.answered || err == nil, err
+		l.reached, l.failure = l.reached || err == nil, err
 		switch {
 		case err != nil:
 			wait = loginFirst

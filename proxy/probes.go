@@ -51,10 +51,10 @@ func (s *Sidecar) kubelet(r *http.Request) (sent time.Time, ok bool) {
 // be restarted and the lease for the next one is held.
 func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubelet(r); ok && !s.handover.Alive(sent) {
-		api.Answer(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
+		api.Respond(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
 		return
 	}
-	api.Answer(w, http.StatusOK, map[string]string{"status": "alive"})
+	api.Respond(w, http.StatusOK, map[string]string{"status": "alive"})
 }
 
 // workerStarted is the startup probe of the worker's container. It never fails.
@@ -62,5 +62,5 @@ func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubelet(r); ok {
 		s.handover.Started(sent)
 	}
-	api.Answer(w, http.StatusOK, map[string]string{"status": "started"})
+	api.Respond(w, http.StatusOK, map[string]string{"status": "started"})
 }

@@ -16,9 +16,9 @@ import (
 // maxQuestion bounds the body of a question.
 const maxQuestion = 256 << 10
 
-// apiWhy answers `fencerider why`.
+// apiWhy serves `fencerider why`.
 func (s *Sidecar) apiWhy(w http.ResponseWriter, r *http.Request) {
-	answerAudited(s, w, audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}, func(e *audit.Event) (why.Answer, error) {
+	respondAudited(s, w, audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}, func(e *audit.Event) (why.Answer, error) {
 		var q why.Question
 		if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxQuestion)).Decode(&q) != nil {
 			return why.Answer{}, &leaseclient.InvalidError{Field: "question", Reason: "must be a JSON object of at most 256 KiB"}
@@ -31,15 +31,15 @@ func (s *Sidecar) apiWhy(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// apiSidecars answers `fencerider sidecars`.
+// apiSidecars serves `fencerider sidecars`.
 func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
-	answerAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (roster.List, error) {
+	respondAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (roster.List, error) {
 		return s.opts.Why.Sidecars(r.Context())
 	})
 }
 
-// answerAudited answers with the result of ask, and records the request as the lease API records its reads.
-func answerAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+// respondAudited responds with the result of ask, and records the request as the lease API records its reads.
+func respondAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
 	start := time.Now()
 	result, err := ask(&e)
 	e.PrincipalClass, e.PrincipalID, e.CorrelationID = audit.ClassLocal, s.opts.Owner.PrincipalID, leaseclient.NewID("corr")
@@ -49,5 +49,5 @@ func answerAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter
 		api.Fail(w, e.CorrelationID, "", err)
 		return
 	}
-	api.Answer(w, http.StatusOK, result)
+	api.Respond(w, http.StatusOK, result)
 }

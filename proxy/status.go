@@ -78,14 +78,14 @@ func longestWait(v control.Status) string {
 	return "has waited " + why.Span(longest.AgeMS) + " for " + longest.Identity.TargetID
 }
 
-// apiStatus answers with the status as JSON.
+// apiStatus responds with the status as JSON.
 func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet {
 		w.Header().Set("Allow", http.MethodGet)
 		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeMethodNotAllowed, Op: "status"})
 		return
 	}
-	api.Answer(w, http.StatusOK, s.statusNow(r.Context()))
+	api.Respond(w, http.StatusOK, s.statusNow(r.Context()))
 }
 
 //go:embed status.html

@@ -61,7 +61,7 @@ func (m *Manager) releaseKept(ctx context.Context, l *lease, endings []leaseclie
 	held := l.keeper.Lease()
 	request := m.releaseRequest(held, ifIdle(l, endings))
 	pauses := retry.Backoff{First: finishFirst, Max: finishMax}
-	for unanswered := false; ; {
+	for replyLost := false; ; {
 		request.Deadline = time.Now().Add(m.opts.Deadline)
 		r, err := m.opts.Store.Release(ctx, request)
 		if err == nil {
@@ -69,7 +69,7 @@ func (m *Manager) releaseKept(ctx context.Context, l *lease, endings []leaseclie
 			return true
 		}
 		if errors.Is(err, leaseclient.ErrNotIdle) && request.Brief.IfIdle {
-			if !unanswered {
+			if !replyLost {
 				return false
 			}
 			// The store has restarted, and may have lost the first release, so it accepts no further commit under this
@@ -80,8 +80,8 @@ func (m *Manager) releaseKept(ctx context.Context, l *lease, endings []leaseclie
 			continue
 		}
 		code := leaseclient.CodeOf(err)
-		unanswered = unanswered || code == leaseclient.CodeOutcomeUnknown
-		if !unanswered || !code.Info().Retryable || !pauses.Wait(ctx) {
+		replyLost = replyLost || code == leaseclient.CodeOutcomeUnknown
+		if !replyLost || !code.Info().Retryable || !pauses.Wait(ctx) {
 			return false
 		}
 	}

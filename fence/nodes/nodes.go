@@ -95,10 +95,10 @@ func (n *Nodes) Dial(ctx context.Context, network, addr string, greet func(ctx c
 
 // Seek moves to the first node that responds, beginning with the node in use. It reports
 // whether the node has changed.
-func (n *Nodes) Seek(answers func(node string) bool) bool {
+func (n *Nodes) Seek(responds func(node string) bool) bool {
 	at := n.current.Load()
 	for next := at; next < at+int64(len(n.names)); next++ {
-		if answers(n.names[int(next)%len(n.names)]) {
+		if responds(n.names[int(next)%len(n.names)]) {
 			return next != at && n.current.CompareAndSwap(at, next)
 		}
 	}

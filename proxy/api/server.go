@@ -227,7 +227,7 @@ func (s *Server) handler(local bool) http.Handler {
 		}
 		out.Status, out.Correlation, out.RequestID = "success", e.correlation, e.event.RequestID
 		s.opts.OnOperation(op.name, out.Code)
-		Answer(w, out.Code.Info().HTTP, out)
+		Respond(w, out.Code.Info().HTTP, out)
 	})
 }
 

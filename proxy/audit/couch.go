@@ -23,8 +23,8 @@ const (
 	writePause = 100 * time.Millisecond
 )
 
-// maxAnswer bounds a response of the database.
-const maxAnswer = 4 << 20
+// maxResponse bounds a response of the database.
+const maxResponse = 4 << 20
 
 var (
 	errNoRows  = errors.New("audit database answered something else than rows")
@@ -42,7 +42,7 @@ type couchSink struct {
 // OpenCouch opens a database of events, which is created when it is missing. The sink does not connect yet, and closes the
 // client when it is closed.
 func OpenCouch(server client.Couch, database string) Sink {
-	return &couchSink{server, server.Kivik(maxAnswer).DB(database), 5 * time.Second}
+	return &couchSink{server, server.Kivik(maxResponse).DB(database), 5 * time.Second}
 }
 
 // Name implements [Sink].

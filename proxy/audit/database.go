@@ -15,7 +15,7 @@ import (
 // Database reads the events of a database, page by page. The ids begin with the time, so it asks only for the times that the filter
 // wants.
 func (r *Reader) Database(ctx context.Context, server client.Couch, database string) error {
-	db := server.Kivik(maxAnswer).DB(database)
+	db := server.Kivik(maxResponse).DB(database)
 	start := ""
 	if !r.Filter.Since.IsZero() {
 		// An event is written some time after it happened, never before.

@@ -15,8 +15,8 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// maxAnswer bounds the size of a response.
-const maxAnswer = 16 << 20
+// maxResponse bounds the size of a response.
+const maxResponse = 16 << 20
 
 // Client asks a sidecar. It keeps no connection, and follows no redirect.
 type Client struct {
@@ -30,7 +30,7 @@ type Client struct {
 
 // Do sends a request with the JSON of body, which may be nil. The status is zero if no response has arrived. The error
 // does not name the URL, which may hold a password.
-func (c Client) Do(ctx context.Context, method, path string, body any) (status int, answer []byte, err error) {
+func (c Client) Do(ctx context.Context, method, path string, body any) (status int, response []byte, err error) {
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: c.TLS}
 	if c.Socket != "" {
 		c.Base = "http://fencerider"
@@ -57,12 +57,12 @@ func (c Client) Do(ctx context.Context, method, path string, body any) (status i
 		return 0, nil, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	answer, err = io.ReadAll(io.LimitReader(res.Body, maxAnswer))
-	return res.StatusCode, bytes.TrimSpace(answer), err
+	response, err = io.ReadAll(io.LimitReader(res.Body, maxResponse))
+	return res.StatusCode, bytes.TrimSpace(response), err
 }
 
-// Answer is a response of the lease API.
-type Answer struct {
+// Response is the result of an operation of the lease API.
+type Response struct {
 	Raw     json.RawMessage
 	Success api.Success
 	// Failure is set when the operation was not completed.
@@ -71,9 +71,9 @@ type Answer struct {
 
 // Operation sends one operation of the lease API. An error means that there is no response. The outcome is then unknown if
 // the request may have been sent.
-func (c Client) Operation(ctx context.Context, path string, body map[string]any) (*Answer, error) {
+func (c Client) Operation(ctx context.Context, path string, body map[string]any) (*Response, error) {
 	status, raw, err := c.Do(ctx, http.MethodPost, path, body)
-	out := &Answer{Raw: raw}
+	out := &Response{Raw: raw}
 	var f api.Failure
 	e := &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "read the answer", Err: err}
 	switch {

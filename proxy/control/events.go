@@ -21,9 +21,9 @@ const (
 	// EventRestart says that the sidecar refuses all writes of this worker, because the lease was lost. The worker
 	// must be restarted, or start over and say so.
 	EventRestart = "restart_worker"
-	// EventStart answers a reader that has said that a queue worker begins.
+	// EventStart is the reply to a reader that has said that a queue worker begins.
 	EventStart = "start_worker"
-	// EventBound and EventRefused answer one reader that has sent a line.
+	// EventBound and EventRefused are replies to one reader that has sent a line.
 	EventBound   = "lease_bound"
 	EventRefused = "refused"
 )

@@ -2,7 +2,7 @@ package control
 
 import "slices"
 
-// Reload is the answer to /reload.
+// Reload is the response to /reload.
 type Reload struct {
 	Reloaded []Reloaded `json:"reloaded"`
 }

@@ -107,7 +107,7 @@ type Ack struct {
 	At      string `json:"at"`
 }
 
-// Readiness is the answer to /readyz on the admin listener.
+// Readiness is the response to /readyz on the admin listener.
 type Readiness struct {
 	Checks []Check `json:"checks"`
 	Ready  bool    `json:"ready"`

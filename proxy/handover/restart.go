@@ -105,7 +105,7 @@ func (r *restart) offer() {
 	r.failing, r.restarted = newOnce(), newOnce()
 }
 
-// Alive answers a liveness probe of the kubelet that was sent at a time.
+// Alive decides a liveness probe of the kubelet that was sent at a time.
 func (r *restart) Alive(sent time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -96,7 +96,7 @@
   test: TestFinishAdmitsNothingUnderARevokedLease
 - rule: A release whose answer is lost is repeated before its job runs again.
   file: fence/leases/finish.go
-  from: 'if !unanswered ||'
+  from: 'if !replyLost ||'
   to: 'if true ||'
   package: fence/leases
   test: TestFinishRepeatsAReleaseWhoseAnswerIsLost

@@ -503,7 +503,7 @@
   package: proxy/api
   test: TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields
 - rule: no answer shows a raw error
-  file: proxy/api/answer.go
+  file: proxy/api/response.go
   from: 'Msg: le.Public()'
   to: 'Msg: le.Error()'
   package: proxy/api

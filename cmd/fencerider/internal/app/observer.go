@@ -24,7 +24,7 @@ func (s *sidecar) openObserver() *observe.Observer {
 	}
 	seen := traffic.NewRecorder(traffic.Options{Policy: s.Policy(), Identity: s.identity, LendPrefetch: s.LendPrefetch})
 	s.opts.Control["GET "+control.SuggestionPath] = func(w http.ResponseWriter, _ *http.Request) {
-		api.Answer(w, http.StatusOK, control.Suggestion{Policy: seen.Suggest()})
+		api.Respond(w, http.StatusOK, control.Suggestion{Policy: seen.Suggest()})
 	}
 	s.onClose(func() {
 		if err := atomicfile.Write(filepath.Join(s.SocketDir, SuggestionFile), []byte(seen.Suggest())); err != nil {

@@ -55,15 +55,15 @@ func reloadCommand(environ []string) *cobra.Command {
 			"the result of each. A file with a mistake is reported, and the sidecar keeps the previous one.\n" +
 			"Connections stay open. API keys need no reload.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var answer control.Reload
-			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &answer); err != nil {
+			var response control.Reload
+			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
 				return err
 			}
-			if len(answer.Reloaded) == 0 {
+			if len(response.Reloaded) == 0 {
 				fmt.Fprintln(cmd.OutOrStdout(), "there is nothing to reload: no policy file and no certificate is set")
 			}
 			var failed error
-			for _, r := range answer.Reloaded {
+			for _, r := range response.Reloaded {
 				if r.OK {
 					printf(cmd.OutOrStdout(), "%s: read anew\n", r.Name)
 				} else {
@@ -123,18 +123,18 @@ func logLevelCommand(environ []string) *cobra.Command {
 			if len(args) == 1 {
 				method, body = http.MethodPut, map[string]string{"level": args[0]}
 			}
-			var answer struct {
+			var response struct {
 				Level string `json:"level"`
 				Error string `json:"error"`
 			}
-			code, err := askSidecar(cmd.Context(), environ, method, "/log-level", body, &answer)
+			code, err := askSidecar(cmd.Context(), environ, method, "/log-level", body, &response)
 			if err != nil {
 				return err
 			}
 			if code != http.StatusOK {
-				return usage.Errorf("the sidecar refused the request: %s", answer.Error)
+				return usage.Errorf("the sidecar refused the request: %s", response.Error)
 			}
-			fmt.Fprintln(cmd.OutOrStdout(), answer.Level)
+			fmt.Fprintln(cmd.OutOrStdout(), response.Level)
 			return nil
 		},
 	}

@@ -173,28 +173,28 @@ func devRevokeCommand(environ []string) *cobra.Command {
 		Long: "Revokes the leases that your runs of `fencerider dev` hold. A run that holds none loses the lease\n" +
 			"of its next write, directly before that write.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var answered bool
+			var responded bool
 			var failed error
 			dirs := devHome(environ).Runs("control.sock")
 			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
 				dirs = []string{dir}
 			}
 			for _, dir := range dirs {
-				var answer dev.Revoked
-				status, err := askSidecar(cmd.Context(), []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, nil, &answer)
+				var response dev.Revoked
+				status, err := askSidecar(cmd.Context(), []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, nil, &response)
 				switch {
 				case err != nil, status == http.StatusNotFound:
 					continue // a run that was killed has left its socket, or the sidecar is not one of dev
 				case status != http.StatusOK:
 					failed = unreachable("revoke", "the lease store does not answer")
-				case len(answer.Targets) == 0:
+				case len(response.Targets) == 0:
 					fmt.Fprintln(cmd.OutOrStdout(), "no lease is held; the next write loses its lease")
 				default:
-					fmt.Fprintln(cmd.OutOrStdout(), "revoked the lease of", strings.Join(answer.Targets, ", "))
+					fmt.Fprintln(cmd.OutOrStdout(), "revoked the lease of", strings.Join(response.Targets, ", "))
 				}
-				answered = true
+				responded = true
 			}
-			if !answered {
+			if !responded {
 				return unreachable("revoke", "no `fencerider dev` of this user runs")
 			}
 			return failed

@@ -54,7 +54,7 @@ func findServers(ctx context.Context, environ []string) (*devServers, error) {
 	}
 	defer way.Close()
 	s.couchRoot, err = dev.CouchRoot(ctx, way)
-	if other, answers := errors.AsType[*dev.NotCouchDBError](err); answers && !other.MayNeedTLS() {
+	if other, responds := errors.AsType[*dev.NotCouchDBError](err); responds && !other.MayNeedTLS() {
 		return nil, unreachable("reach COUCHDB_URL", err.Error())
 	} else if err != nil {
 		server := p.Servers().CouchDB

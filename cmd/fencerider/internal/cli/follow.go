@@ -112,15 +112,15 @@ func beginCommand(environ []string) *cobra.Command {
 			"the previous worker has exited, and waits until the sidecar is ready for the next one. Exit code\n" +
 			"0 when it is ready, 3 when it was not in time. For a queue worker it says that no lost job runs.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var answer struct {
+			var response struct {
 				Message string `json:"msg"`
 			}
-			code, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/begin", nil, &answer)
+			code, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/begin", nil, &response)
 			switch {
 			case err != nil:
 				return err
 			case code != http.StatusAccepted:
-				return usage.Errorf("the sidecar refused the request: %s", answer.Message)
+				return usage.Errorf("the sidecar refused the request: %s", response.Message)
 			}
 			return waitReady(cmd.Context(), environ, most)
 		},

@@ -62,12 +62,12 @@ func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
 		sockets = append(sockets, filepath.Join(dir, "control.sock"))
 	}
 	for _, socket := range sockets {
-		var answer control.Suggestion
+		var response control.Suggestion
 		settings := []string{config.Prefix + "CONTROL_SOCKET=" + socket}
-		status, err := askSidecar(cmd.Context(), settings, http.MethodGet, control.SuggestionPath, nil, &answer)
+		status, err := askSidecar(cmd.Context(), settings, http.MethodGet, control.SuggestionPath, nil, &response)
 		switch {
 		case status == http.StatusOK:
-			return answer.Policy, nil
+			return response.Policy, nil
 		case errors.Is(err, context.DeadlineExceeded):
 			return "", unreachable("suggest a policy", fmt.Sprintf("the sidecar at %s has not answered in time; try again", socket))
 		case errors.Is(err, context.Canceled):

@@ -101,7 +101,7 @@ func askReady(ctx context.Context, environ []string, socket, admin string) (v co
 		}
 	}
 	_, raw, _ := control.Client{Base: admin}.Do(ctx, http.MethodGet, "", nil)
-	_ = json.Unmarshal(raw, &v) // without an answer, or with that of another server, there are no checks
+	_ = json.Unmarshal(raw, &v) // without a response, or with that of another server, there are no checks
 	return v
 }
 

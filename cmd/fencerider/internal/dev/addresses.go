@@ -26,5 +26,5 @@ func ServeAddresses(couchDB, amqp *url.URL) http.HandlerFunc {
 	if amqp != nil {
 		a.AMQP = amqp.String()
 	}
-	return func(w http.ResponseWriter, _ *http.Request) { api.Answer(w, http.StatusOK, a) }
+	return func(w http.ResponseWriter, _ *http.Request) { api.Respond(w, http.StatusOK, a) }
 }

@@ -33,12 +33,12 @@ func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s does not answer: %w", at.Host, err)
 		}
-		var answer struct{ Version, Error string }
-		_ = json.NewDecoder(io.LimitReader(res.Body, 64<<10)).Decode(&answer) // any other answer is not CouchDB's
+		var response struct{ Version, Error string }
+		_ = json.NewDecoder(io.LimitReader(res.Body, 64<<10)).Decode(&response) // any other response is not CouchDB's
 		_ = res.Body.Close()
 		// A worker may have its password elsewhere than in the address.
 		status = res.StatusCode
-		if answer.Version != "" || answer.Error == "unauthorized" {
+		if response.Version != "" || response.Error == "unauthorized" {
 			return at, nil
 		}
 	}

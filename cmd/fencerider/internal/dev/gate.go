@@ -115,18 +115,18 @@ func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
 	g.mu.Lock()
 	held := slices.Collect(maps.Values(g.held))
 	g.mu.Unlock()
-	var answer Revoked
+	var response Revoked
 	for _, ref := range held {
 		switch err := g.revoke(r.Context(), ref); {
 		case err == nil:
-			answer.Targets = append(answer.Targets, ref.Identity.TargetID)
+			response.Targets = append(response.Targets, ref.Identity.TargetID)
 		case leaseclient.CodeOf(err) != leaseclient.CodeLost:
 			api.Fail(w, leaseclient.NewID("corr"), "", leaseclient.AsError(err))
 			return
 		}
 	}
-	g.armed.Store(len(answer.Targets) == 0)
-	api.Answer(w, http.StatusOK, answer)
+	g.armed.Store(len(response.Targets) == 0)
+	api.Respond(w, http.StatusOK, response)
 }
 
 func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {

@@ -11,29 +11,29 @@ import (
 // explainStatus explains an HTTP response with an error status.
 func (s Server) explainStatus(err error) (Problem, bool) {
 	status, reason := client.Refusal(err)
-	answers := fmt.Sprintf("it answers %d", status)
+	responds := fmt.Sprintf("it answers %d", status)
 	switch {
 	case status == http.StatusForbidden && strings.Contains(reason, "locked"):
 		return Problem{
-			answers + ": it has locked the user out after several wrong passwords",
+			responds + ": it has locked the user out after several wrong passwords",
 			s.WrongLogin().Remedy + "; the lockout ends by itself, by default after five minutes",
 		}, true
 	case status == http.StatusForbidden, status == http.StatusUnauthorized && strings.HasPrefix(reason, "You are not"):
 		return Problem{
-			answers + ": the user lacks a permission",
+			responds + ": the user lacks a permission",
 			"let the user of " + s.Setting + " read and write the database, as deploy/couchdb/setup.sh does",
 		}, true
 	case status == http.StatusUnauthorized:
 		p := s.WrongLogin()
-		return Problem{answers + ": " + p.Cause, p.Remedy}, true
+		return Problem{responds + ": " + p.Cause, p.Remedy}, true
 	case status == http.StatusNotFound:
 		return s.WrongPath(), true
 	case status == http.StatusInsufficientStorage:
-		return Problem{answers + ": its disk is full", "free disk space on the server, or compact its databases"}, true
+		return Problem{responds + ": its disk is full", "free disk space on the server, or compact its databases"}, true
 	case status == http.StatusInternalServerError:
-		return Problem{answers, "read CouchDB's log, and check its free disk space and memory"}, true
+		return Problem{responds, "read CouchDB's log, and check its free disk space and memory"}, true
 	case status > http.StatusInternalServerError:
-		return Problem{answers, "CouchDB is starting, overloaded or in maintenance, or a proxy cannot reach it: read their logs"}, true
+		return Problem{responds, "CouchDB is starting, overloaded or in maintenance, or a proxy cannot reach it: read their logs"}, true
 	}
 	return Problem{}, false
 }

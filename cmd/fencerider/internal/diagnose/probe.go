@@ -94,7 +94,7 @@ func (s Server) probePlain(ctx context.Context) (string, error) {
 	return string(reply[:n]), nil
 }
 
-// probeTLS reports whether the server answers a handshake in TLS, even if one side then refuses the other.
+// probeTLS reports whether the server responds to a handshake in TLS, even if one side then refuses the other.
 func (s Server) probeTLS(ctx context.Context) bool {
 	c, err := s.dial(ctx)
 	if err != nil {

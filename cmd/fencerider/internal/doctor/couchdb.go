@@ -24,13 +24,13 @@ import (
 // statusOf returns the HTTP status behind the error of a request. Its own error says why there is no usable response.
 func statusOf(err error) (int, error) {
 	status, _ := client.Refusal(err)
-	_, unanswered := errors.AsType[*url.Error](err)
+	_, unreachable := errors.AsType[*url.Error](err)
 	switch {
 	case err == nil:
 		return http.StatusOK, nil
 	case status != 0:
 		return status, nil
-	case unanswered:
+	case unreachable:
 		return 0, errors.New(cmp.Or(certs.Cause(err), "it does not answer")) // the library's text has the address
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return 0, errors.New("its answer was cut off")
@@ -79,13 +79,13 @@ func couchdb(ctx context.Context, o Options) []Finding {
 	out := []Finding{good("couchdb: reach", "version %s", cmp.Or(about, &kivik.ServerVersion{}).Version)}
 	s, err := o.CouchDB.Kivik(client.ShortResponse).Session(ctx)
 	s = cmp.Or(s, &kivik.Session{})
-	switch status, noAnswer := statusOf(err); {
+	switch status, noResponse := statusOf(err); {
 	case status == http.StatusNotFound && rootStatus == http.StatusNotFound:
 		return []Finding{failed("couchdb: reach", unreachable, o.Servers.CouchDB.WrongPath())}
 	case status == http.StatusUnauthorized, status == http.StatusForbidden && isLockout(err):
 		return append(out, failed("couchdb: login", "", explain(ctx, o.Servers.CouchDB, err)))
 	case err != nil:
-		out = append(out, bad("couchdb: login", NotChecked, "/_session: "+orStatus(noAnswer, status), ""))
+		out = append(out, bad("couchdb: login", NotChecked, "/_session: "+orStatus(noResponse, status), ""))
 	case s.Name == "" && isAdmin(s):
 		out = append(out, bad("couchdb: login", Failed, "everybody is the administrator",
 			"create an administrator; until then any worker can bypass the sidecar"))

@@ -161,11 +161,11 @@ func Fail(w http.ResponseWriter, correlation, requestID string, err error) {
 		w.Header().Set("Retry-After", strconv.FormatInt(int64((after+time.Second-1)/time.Second), 10))
 	}
 	w.Header().Set(HeaderCorrelation, correlation)
-	Answer(w, info.HTTP, f)
+	Respond(w, info.HTTP, f)
 }
 
-// Answer writes JSON.
-func Answer(w http.ResponseWriter, status int, body any) {
+// Respond writes a response in JSON.
+func Respond(w http.ResponseWriter, status int, body any) {
 	b, err := json.Marshal(body)
 	if err != nil {
 		status, b = http.StatusInternalServerError, []byte(`{"status":"error","code":"internal_error","msg":"Internal error"}`)
