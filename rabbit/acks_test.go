@@ -314,3 +314,16 @@ func TestUnacknowledgedDeliveriesAreBounded(t *testing.T) {
 	w.put(wire.Ack{Tag: 1}.Append(nil, 1, wire.BasicAck))
 	refusal(t, w.until(wire.ChannelClose), 403, "ACCESS_REFUSED - too_large")
 }
+
+func TestOnlyARequeuePassesWhileTheStoreIsUnavailable(t *testing.T) {
+	t.Parallel()
+	d := newScripted(t, script{
+		policy: rabbitPolicy(t, `{acks: [{queue: jobs, identity: {target_id: x}}]}`),
+		gate:   refusing(map[string]leaseclient.Code{"x": leaseclient.CodeUnavailable}),
+	}).opened()
+	d.sends(consumeFrame("jobs"))
+	d.delivers("jobs", "first", nil)
+	d.delivers("jobs", "second", nil)
+	assert.Equal(t, "broker basic.reject 1 1", d.sends(wire.Ack{Tag: 1, Requeue: true}.Append(nil, 1, wire.BasicReject)).String())
+	assert.Equal(t, "broker channel.close 1, worker channel.close 1", d.sends(ackFrame(2)).String())
+}

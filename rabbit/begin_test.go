@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -115,4 +116,24 @@ func TestMessagesOfOneLeaseShareABeginAndItsRefusal(t *testing.T) {
 	got := withJobs(t, gate, false, patience).sends(message("x"), message("y"), message("x"))
 	assert.Equal(t, "worker basic.nack 1 1, worker basic.nack 1 2, worker basic.nack 1 3", got.String())
 	assert.EqualValues(t, 2, begins.Load(), "Begins")
+}
+
+func TestOnlyMessagesThatAreStillToBeSentLimitTheWaitForAnotherLock(t *testing.T) {
+	t.Parallel()
+	b := &batch{}
+	add := func(g group, left time.Duration, prior leaseclient.Outcome) {
+		g.at = []int{len(b.admissions)}
+		b.groups = append(b.groups, &g)
+		b.admissions = append(b.admissions, admission{accepted: fence.NewAccepted(leaseclient.Commit{}, fence.Stamp{}, stoppedClock{}, left, prior)})
+	}
+	add(group{done: true}, time.Second, "")
+	add(group{done: true, left: 1, withdrawn: true}, time.Second, "")
+	add(group{done: true, left: 1}, time.Second, leaseclient.OutcomeConfirmed)
+	_, limited := b.tightestDeadline()
+	assert.False(t, limited, "a message that was sent, withdrawn or confirmed before limits the wait")
+	for _, left := range []time.Duration{4 * time.Second, 2 * time.Second, 3 * time.Second} {
+		add(group{done: true, left: 1}, left, "")
+	}
+	least, _ := b.tightestDeadline()
+	assert.Equal(t, 2*time.Second, least)
 }

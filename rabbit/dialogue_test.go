@@ -94,13 +94,29 @@ func (p *peer) before(m wire.Method) (all []wire.Frame) {
 // delivers has the broker deliver a message on channel 1, and waits until the worker has all of it.
 func (d *dialogue) delivers(key, body string, headers []byte) {
 	d.t.Helper()
+	d.transfers(wire.BasicDeliver, wire.AppendShort(d.nextDelivery([]byte{1, 'c'}), key), body, headers)
+}
+
+// fetches is delivers for a worker that polls a queue.
+func (d *dialogue) fetches(queue, body string, headers []byte) {
+	d.t.Helper()
+	d.sends(wire.AppendGet(nil, 1, queue))
+	const noneLeft = "\x00\x00\x00\x00"
+	d.transfers(wire.BasicGetOK, append(wire.AppendShort(d.nextDelivery(nil), queue), noneLeft...), body, headers)
+}
+
+// nextDelivery appends the next delivery tag, the flag redelivered and the default exchange to the arguments of a method.
+func (d *dialogue) nextDelivery(args []byte) []byte {
 	d.delivered++
-	method := append(binary.BigEndian.AppendUint64([]byte{1, 'c'}, d.delivered), 0, 0)
+	return append(binary.BigEndian.AppendUint64(args, d.delivered), 0, 0)
+}
+
+// transfers sends a message of the broker whose body has several frames, and waits until the worker has all of them.
+func (d *dialogue) transfers(m wire.Method, args []byte, body string, headers []byte) {
+	d.t.Helper()
 	header := wire.Header{BodySize: uint64(len(body)), Properties: propertiesWith(headers, "")}
-	// The body has several frames.
-	d.broker.put(wire.AppendMethod(nil, 1, wire.BasicDeliver, wire.AppendShort(method, key)), header.Append(nil, 1),
-		wire.AppendBody(nil, 1, []byte(body), wire.Overhead+4))
-	d.worker.until(wire.BasicDeliver)
+	d.broker.put(wire.AppendMethod(nil, 1, m, args), header.Append(nil, 1), wire.AppendBody(nil, 1, []byte(body), wire.Overhead+4))
+	d.worker.until(m)
 	d.sends()
 }
 

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/runs"
 	"github.com/starintel/fencerider/leaseclient"
@@ -277,4 +278,20 @@ func TestMessageThatNoRuleFencesIsCounted(t *testing.T) {
 		assert.Equal(t, "broker basic.publish 1", d.sends(message(key)).String(), key)
 		assert.Equal(t, counted, unfenced.Swap(0), key)
 	}
+}
+
+func TestLogNamesTheMissingRuleForARetryThatFollowsItsAcknowledgement(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	gate := &fencetest.Gate{Refuse: func(_ leaseclient.Ref, commits []leaseclient.Commit) error {
+		if settle.IsAck(commits[0].Effect) {
+			return nil
+		}
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
+	}}
+	d := consuming(t, gate, byRoutingKey, "by_rules", func(o *Options) { o.Logger = zap.New(core) })
+	d.delivers("jobs", jobOfX, nil)
+	d.sends(ackFrame(1))
+	assert.Equal(t, "worker basic.nack 1 1", d.sends(messageFrames("x", jobOfX, nil, "")).String())
+	assert.Equal(t, 1, logs.FilterMessageSnippet("add `retry_and_reply: with_job`").Len(), "the log has %v", logs.All())
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -355,5 +356,42 @@ func TestConnectionTellsOthersWhenItWaitsForTheBroker(t *testing.T) {
 	for i, w := range []*world{idle, waiting, blocked, full} {
 		w.passes(1)
 		assert.Equal(t, w != idle, w.l.intake.waitsForBroker.Load(), "connection %d", i)
+	}
+}
+
+func TestOnlyCommandsThatLeaveAWaitingAcknowledgementValidOvertakeIt(t *testing.T) {
+	t.Parallel()
+	on := func(channel uint16, m wire.Method) command {
+		return command{channel: channel, method: m, frame: wire.AppendMethod(nil, channel, m, make([]byte, 9))}
+	}
+	for name, c := range map[string]struct {
+		command         command
+		overtakes, stop bool
+	}{
+		"a declaration":                 {command: on(1, wire.QueueDeclare), overtakes: true},
+		"a rollback of another channel": {command: on(2, wire.TxRollback), overtakes: true},
+		"an ack of another channel":     {command: on(2, wire.BasicAck), overtakes: true},
+		"a later ack":                   {command: on(1, wire.BasicAck)},
+		"a recover":                     {command: on(1, wire.BasicRecover), stop: true},
+		"a close":                       {command: on(1, wire.ChannelClose), stop: true},
+		"the end of the connection":     {command: on(0, wire.ConnectionClose), stop: true},
+	} {
+		w := newWorld(1, false)
+		rest, all := w.l.decideAhead([]command{c.command}, map[uint16]bool{1: true})
+		assert.Equal(t, c.overtakes, len(rest) == 0, "%s overtakes", name)
+		assert.Equal(t, c.stop, !all, "%s holds later commands back", name)
+	}
+}
+
+func TestAcknowledgementSetsABarrierOnEveryOtherConnectionOfItsWorker(t *testing.T) {
+	t.Parallel()
+	s := &Server{conns: map[*conn]struct{}{{intake: &intake{worker: &workers.Worker{}}}: {}}}
+	for range 4 {
+		s.conns[&conn{intake: &intake{}}] = struct{}{}
+	}
+	for c := range s.conns {
+		if c.intake.worker == nil {
+			assert.Len(t, s.addBarriers(c.intake, nil), 3)
+		}
 	}
 }

@@ -218,3 +218,44 @@ func TestReturnedMessageMayBeSentAgain(t *testing.T) {
 		t.Errorf("%d messages came back", len(returned))
 	}
 }
+
+// A settler must not publish a message that its worker's own user might not have been allowed to publish.
+func TestCommitLogNamesThePermissionOfARepeatableMessageUntilItIsVerified(t *testing.T) {
+	t.Parallel()
+	d := newScripted(t, script{options: func(o *Options) {
+		var err error
+		o.Effector, err = settle.New(settle.Options{Upstream: o.Upstream})
+		require.NoError(t, err)
+	}}).opened()
+	d.sends(methodFrame(1, wire.TxSelect))
+	for i, verified := range []bool{false, true} {
+		repeatable := messageFrames("q", "result", wire.AppendTextField(nil, headerIdempotent, "true"), fmt.Sprint(i))
+		d.worker.put(message("q"), repeatable, methodFrame(1, wire.TxCommit))
+		d.broker.until(wire.TxCommit)
+		d.broker.put(methodFrame(1, wire.TxCommitOK))
+		d.worker.until(wire.TxCommitOK)
+		commits := d.gate.Begun()[i]
+		require.Len(t, commits, 3, "the presence entry and two messages")
+		_, _, unverified, _ := settle.DecodeNaming(commits[0].Effect)
+		assert.Empty(t, unverified[commits[1].ID], "the first message has its permission in its own effect")
+		assert.Equal(t, verified, unverified[commits[2].ID] == "", "transaction %d names no permission", i)
+	}
+}
+
+func TestPresenceEntryOfARefusedTransactionLeavesTheLog(t *testing.T) {
+	t.Parallel()
+	gate := &fencetest.Gate{Refuse: func(_ leaseclient.Ref, commits []leaseclient.Commit) error {
+		if len(commits) == 1 {
+			return nil
+		}
+		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "begin"}
+	}}
+	g := &ledger{connParams: &connParams{opts: &Options{Gate: gate}}}
+	for _, messages := range []int{1, session.MaxTxMessages} {
+		_, err := g.begin(t.Context(), fencetest.Ref("x", 1), "presence", make([]leaseclient.Commit, messages))
+		assert.Equal(t, leaseclient.CodeRateLimited, leaseclient.CodeOf(err))
+	}
+	missing, _ := gate.Open()
+	assert.Len(t, gate.Begun(), 1, "only the largest transaction has its entry accepted beforehand")
+	assert.Empty(t, missing, "open commits")
+}

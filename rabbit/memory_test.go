@@ -161,3 +161,13 @@ func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 		assert.Equal(t, time.Minute+2*time.Second, time.Since(start))
 	})
 }
+
+// No confirm tells the connection that this message has left.
+func TestLargeUnfencedMessageReturnsItsMemoryOnceItIsWritten(t *testing.T) {
+	t.Parallel()
+	memory := fencetest.Budget(t, 64*budget.Small)
+	d := newScripted(t, script{policy: rabbitPolicy(t, "{unmatched: pass}"), options: withBudget(memory, patience)}).opened()
+	d.worker.put(publishFrames(1, "", "q", filler[:2*keptWriteBytes]))
+	d.broker.until(wire.BasicPublish)
+	leasetest.Eventually(t, "the budget is empty", func() bool { return memory.Status().Writes == 0 })
+}

@@ -65,11 +65,14 @@ func newObserved(t *testing.T, section string, mod ...func(*Options)) *observed 
 	return o
 }
 
-// wouldRefuse returns the kind and the code of each refusal that was logged since the last call.
+// wouldRefuse returns the kind, the target and the code of each refusal that was logged since the last call.
 func (o *observed) wouldRefuse() string {
 	var all []string
 	for _, line := range o.logs.TakeAll() {
 		kind := strings.TrimSuffix(strings.TrimPrefix(line.Message, "observe mode: this "), " would be refused and passes")
+		if target, ok := line.ContextMap()["target_id"]; ok {
+			kind += fmt.Sprint(" for ", target)
+		}
 		all = append(all, fmt.Sprint(kind, " ", line.ContextMap()["code"]))
 	}
 	return strings.Join(all, ", ")
@@ -80,7 +83,7 @@ const jobsByBody = `{rules: [` + byRoutingKey + `], acks: [{queue: jobs, identit
 func TestObserveModePassesEveryMessageUnchanged(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, jobsByBody)
-	for target, want := range map[string]string{"held": "", "lost": "publish lease_lost", "other": "publish lease_lost"} {
+	for target, want := range map[string]string{"held": "", "lost": "publish lease_lost", "other": "publish for other lease_lost"} {
 		assert.Equal(t, string(message(target)), o.sends(message(target)).bytes())
 		assert.Equal(t, want, o.wouldRefuse(), target)
 	}
@@ -104,7 +107,7 @@ func TestObservedJobHasALeaseUntilItEnds(t *testing.T) {
 			assert.Equal(t, "broker basic.consume 1 c jobs", o.sends(consumeFrame("jobs")).String())
 			o.delivers("jobs", `{"target": "x"}`, nil)
 			assert.Contains(t, o.sends(message("x"), c.end, message("x")).bytes(), string(c.end))
-			assert.Equal(t, "publish lease_lost", o.wouldRefuse(), "only the second message is too late")
+			assert.Equal(t, "publish for x lease_lost", o.wouldRefuse(), "only the second message is too late")
 			assert.Equal(t, c.accepted, o.accepted.Load(), "accepted writes")
 		})
 	}
@@ -122,7 +125,7 @@ func TestObservedJobEndsWithItsChannel(t *testing.T) {
 		o.broker.put(frame)
 		o.worker.until(m)
 		o.sends(publishFrames(2, "", "x", nil))
-		assert.Equal(t, "publish lease_lost", o.wouldRefuse())
+		assert.Equal(t, "publish for x lease_lost", o.wouldRefuse())
 	}
 }
 
@@ -154,6 +157,7 @@ func TestSuggestionKnowsThePrefetchAndTheHeadersOfAWorker(t *testing.T) {
 		leased, inHand bool
 	}{
 		"no prefetch":                  {nil, true, false},
+		"polling":                      {nil, true, true},
 		"one job":                      {qos(1, false), true, true},
 		"one job of the channel":       {slices.Concat(qos(5, false), qos(1, true)), true, true},
 		"a prefetch that was replaced": {slices.Concat(qos(1, true), qos(5, false)), true, false},
@@ -161,10 +165,14 @@ func TestSuggestionKnowsThePrefetchAndTheHeadersOfAWorker(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newObserved(t, "")
-			o.sends(c.settings, consumeFrame("jobs"))
+			receive := o.fetches
+			if name != "polling" {
+				o.sends(c.settings, consumeFrame("jobs"))
+				receive = o.delivers
+			}
 			for n := range uint64(4) {
 				target := wire.AppendIntField(nil, "account_id", int64(70_000+n))
-				o.delivers("jobs", "job", target)
+				receive("jobs", "job", target)
 				o.sends(messageFrames("results", "result", target, ""), message("log"), ackFrame(n+1))
 			}
 			suggestion := o.traffic.Suggest()

@@ -143,3 +143,12 @@ func TestMessageWaitsThreeSecondsForThePresenceQueue(t *testing.T) {
 	}
 	assert.Equal(t, lateGrace, w.l.grace(), "the grace while the declaration is overdue")
 }
+
+func TestConnectionWhosePresenceQueueIsRefusedGetsNoGrace(t *testing.T) {
+	t.Parallel()
+	w, _ := unconfirmed()
+	w.l.presence.exists, w.l.outbox.writing = false, true
+	w.script = func(wakeup) { w.l.onFrames([]wire.Frame{closeFrame(w.l.ownChannel)}) }
+	assert.Equal(t, settle.NoPresence, w.l.awaitPresence())
+	cutAfter(t, w, time.Second)
+}
