@@ -3,12 +3,14 @@ package rabbit
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
@@ -136,4 +138,27 @@ func TestOnlyMessagesThatAreStillToBeSentLimitTheWaitForAnotherLock(t *testing.T
 	}
 	least, _ := b.tightestDeadline()
 	assert.Equal(t, 2*time.Second, least)
+}
+
+// busyPool has every lease held by somebody else, who releases it if the sidecar waits.
+type busyPool struct{ asked chan string }
+
+func (p busyPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+	if p.asked <- fmt.Sprint(r.Identity.TargetID, " waits: ", !r.NoWait); r.NoWait {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: "acquire", Err: fence.ErrBusy}
+	}
+	return freePool{}.Acquire(ctx, r)
+}
+
+// Two sidecars that each hold one lease and wait for the other would deadlock.
+func TestMessageWaitsForItsLeaseOnlyAfterEarlierOnesHaveReleasedTheirs(t *testing.T) {
+	t.Parallel()
+	pool := busyPool{make(chan string, 10)}
+	d := newScripted(t, script{
+		policy:  rabbitPolicy(t, `{rules: [{exchange: "", identity: {target_id: "{routing_key}"}, acquire: on_write}]}`),
+		options: func(o *Options) { o.Pool, o.Timeout = pool, patience },
+	}).confirming()
+	require.Equal(t, "broker basic.publish 1, broker basic.publish 1", d.sends(message("x"), message("y")).String())
+	require.Len(t, pool.asked, 3)
+	assert.Equal(t, []string{"x waits: true", "y waits: false", "y waits: true"}, []string{<-pool.asked, <-pool.asked, <-pool.asked})
 }

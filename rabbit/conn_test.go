@@ -254,3 +254,10 @@ func TestBrokerThatClosesOnASilentWorker(t *testing.T) {
 	_ = b.Close()
 	leasetest.Eventually(t, "both sides are closed", func() bool { return s.server.Connections() == 0 })
 }
+
+func TestWorkerIsToldThatTheBrokerIsLost(t *testing.T) {
+	t.Parallel()
+	d := newScripted(t, script{}).opened()
+	must(t, d.broker.Close())
+	refusal(t, d.worker.next(), 320, "CONNECTION_FORCED - upstream_unavailable: the connection to the broker was lost")
+}

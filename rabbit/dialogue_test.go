@@ -247,9 +247,11 @@ func consuming(t *testing.T, gate *fencetest.Gate, rules, retries string, mod fu
 	t.Helper()
 	p := rabbitPolicy(t, `{refusal: nack, rules: [`+rules+`],
   acks: [{queue: jobs, identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: `+retries+`}]}`)
-	s := newScripted(t, script{policy: p, gate: gate, options: mod})
+	s := newScripted(t, script{policy: p, gate: gate})
 	pool := &testPool{leases: leasesOf("x", "y"), busy: map[string]bool{}, out: map[string]int{}, lost: map[string]chan struct{}{}}
-	pool.serve(t, s.server)
+	if pool.serve(t, s.server); mod != nil {
+		mod(&s.server.opts)
+	}
 	d := s.confirming()
 	d.sends(consumeFrame("jobs"))
 	return d

@@ -295,3 +295,16 @@ func TestLogNamesTheMissingRuleForARetryThatFollowsItsAcknowledgement(t *testing
 	assert.Equal(t, "worker basic.nack 1 1", d.sends(messageFrames("x", jobOfX, nil, "")).String())
 	assert.Equal(t, 1, logs.FilterMessageSnippet("add `retry_and_reply: with_job`").Len(), "the log has %v", logs.All())
 }
+
+func TestRetryOfALostRunIsWithheldEvenIfTheWorkerRequeuesTheJob(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	d := gets(t, r.jobs, "job")
+	r.pool.occupy("x", true)
+	// The connection has not been told of the loss yet.
+	r.pool.lose(&Server{}, r.pool.leases.Refs[0])
+	must(t, d.Reject(true))
+	r.settled()
+	r.sends(copyOf(d), true)
+	r.arrived()
+}

@@ -395,3 +395,24 @@ func TestAcknowledgementSetsABarrierOnEveryOtherConnectionOfItsWorker(t *testing
 		}
 	}
 }
+
+// The worker acknowledges a job inside a message that it never finishes.
+func TestWaitForTheRestOfAMessageEndsWithTheConnection(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(l *loop, mayRead *bool){
+		"the worker disconnects":        func(l *loop, _ *bool) { l.onCommands(nil) },
+		"the broker is lost":            func(l *loop, _ *bool) { l.cut(errBrokerLost) },
+		"the worker closes the channel": func(_ *loop, mayRead *bool) { *mayRead = false },
+	} {
+		w, _ := unconfirmed()
+		w.l.intake.setReading(nil, true)
+		mayRead, steps := true, 0
+		w.script = func(wakeup) {
+			steps++
+			require.Equal(t, 1, steps, "%s, and the wait goes on", name)
+			end(w.l, &mayRead)
+		}
+		w.l.awaitOwnResults(func() bool { return mayRead })
+		assert.Equal(t, 1, steps, name)
+	}
+}

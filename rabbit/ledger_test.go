@@ -259,3 +259,16 @@ func TestPresenceEntryOfARefusedTransactionLeavesTheLog(t *testing.T) {
 	assert.Len(t, gate.Begun(), 1, "only the largest transaction has its entry accepted beforehand")
 	assert.Empty(t, missing, "open commits")
 }
+
+func TestPresenceEntryEndsWithItsLastRepeatableMessage(t *testing.T) {
+	t.Parallel()
+	gate := &fencetest.Gate{}
+	g := &ledger{connParams: &connParams{opts: &Options{Gate: gate}}, presenceEntries: map[*fence.Accepted]*presenceEntry{}}
+	as, err := g.begin(t.Context(), fencetest.Ref("x", 1), "presence", []leaseclient.Commit{{ID: "a"}, {ID: "b"}, {ID: "once", Once: true}})
+	require.NoError(t, err)
+	for i, last := range []bool{false, true} {
+		g.end(as[i], leaseclient.OutcomeConfirmed)
+		_, ended := gate.Outcome(gate.Begun()[0][0].ID)
+		assert.Equal(t, last, ended, "the entry has ended after message %d", i)
+	}
+}

@@ -158,3 +158,18 @@ func TestBrokerGetsAHeartbeatOfAtMostFiveSeconds(t *testing.T) {
 		assert.Equal(t, time.Duration(want)*time.Second, agreed.upHeartbeat)
 	}
 }
+
+func TestBrokersRefusalOfAConnectionAndTheWorkersReplyAreRelayed(t *testing.T) {
+	t.Parallel()
+	replied := make(chan wire.Frame, 1)
+	s := newScripted(t, script{beforeOK: func(c net.Conn) {
+		_, _ = c.Write(wire.Close{Code: 530, Text: "NOT_ALLOWED - vhost"}.Append(nil, 0, wire.ConnectionClose))
+		f, _ := wire.ReadFrame(bufio.NewReader(c), 1<<20)
+		replied <- f
+	}})
+	w := s.dial().reads(&s.group, nil)
+	refusal(t, w.next(), 530, "NOT_ALLOWED - vhost")
+	w.put(methodFrame(0, wire.ConnectionCloseOK))
+	assert.EqualValues(t, methodFrame(0, wire.ConnectionCloseOK), <-replied)
+	<-s.broker // the broker has finished its part of the handshake
+}

@@ -213,3 +213,32 @@ func TestMetricsCountEachFencedWriteOnce(t *testing.T) {
 	assert.EqualValues(t, 1, counted(ackFrame(1)), "an acknowledgement")
 	assert.EqualValues(t, 0, counted(wire.Ack{Tag: 2, Requeue: true}.Append(nil, 1, wire.BasicNack)), "a requeue")
 }
+
+// requeueCounter counts how often jobs are told that their messages are requeued.
+type requeueCounter struct {
+	fence.Jobs
+	requeues atomic.Int64
+}
+
+type countedJob struct {
+	fence.Job
+	of *requeueCounter
+}
+
+func (c *requeueCounter) Add(r fence.JobRequest) fence.Job { return countedJob{c.Jobs.Add(r), c} }
+
+func (j countedJob) Requeuing() {
+	j.of.requeues.Add(1)
+	j.Job.Requeuing()
+}
+
+func TestJobKeepsItsPlaceOnlyIfItsAcknowledgementDoesNotReachTheBroker(t *testing.T) {
+	t.Parallel()
+	for code, requeued := range map[leaseclient.Code]bool{"": false, leaseclient.CodeTooLarge: true} {
+		jobs := &requeueCounter{}
+		d := consuming(t, refusing(map[string]leaseclient.Code{"x": code}), "", "by_rules", func(o *Options) { jobs.Jobs, o.Jobs = o.Jobs, jobs })
+		d.delivers("jobs", jobOfX, nil)
+		d.sends(ackFrame(1))
+		assert.Equal(t, requeued, jobs.requeues.Load() > 0, "after the refusal %q", code)
+	}
+}

@@ -230,3 +230,19 @@ func TestStalledBrokerIsDialledAgainOnlyWhileAJobIsInHand(t *testing.T) {
 		assert.Equal(t, c.again, jobs.checks < 0, "%s: dialled until the job has ended", name)
 	}
 }
+
+// The store then refuses the waiting messages, so their worker is told at once.
+func TestLostLeaseEndsAWaitForTheBrokerOnlyDuringAnAlarm(t *testing.T) {
+	t.Parallel()
+	block, lose := func(l *loop) { l.onBlocked(true) }, func(l *loop) { l.onLeaseLost(leaseLoss{}) }
+	for _, events := range [][]func(*loop){{block, lose}, {lose, block}} {
+		w := newWorld(1, false)
+		w.script = func(wakeup) {
+			require.NotEmpty(t, events, "the wait goes on after both events")
+			events[0](w.l)
+			events = events[1:]
+		}
+		w.l.awaitBroker(func() bool { return false })
+		assert.Empty(t, events, "the wait ends after one event")
+	}
+}
