@@ -122,7 +122,8 @@ func TestOutboxIsBoundedInBytes(t *testing.T) {
 			break
 		}
 	}
-	if sent > 8 {
+	// The sidecar holds six messages. Linux may grow each of the two receive buffers on their way to 32 MiB.
+	if sent > 16 {
 		t.Errorf("%d messages of 8 MiB were taken while the broker read nothing", sent)
 	}
 }
