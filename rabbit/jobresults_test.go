@@ -318,6 +318,20 @@ func TestAcknowledgementInsideAMessageWaitsForIt(t *testing.T) {
 	assert.False(t, jobIsOver.Load(), "the job has ended before its result")
 }
 
+func TestLaterCommandsOvertakeAnAcknowledgementThatWaitsInsideAMessage(t *testing.T) {
+	t.Parallel()
+	d := consuming(t, nil, `{exchange: "", identity: {target_id: x}}`, "by_rules", nil)
+	d.delivers("jobs", jobOfX, nil)
+	d.sends(openFrame(2))
+	start := time.Now()
+	d.worker.put(publishFrame(2), headerFrame(2, 1), ackFrame(1), openFrame(3))
+	require.Empty(t, heard{broker: d.broker.before(wire.ChannelOpen)}.String(), "the frames before the later command")
+	d.worker.put(bodyFrame(2, 1))
+	tooLate := time.Since(start) >= restOfMessage // on a very busy machine
+	before := heard{broker: d.broker.before(wire.BasicAck)}.String()
+	assert.True(t, tooLate || strings.Contains(before, "basic.publish"), "the frames before the acknowledgement: %s", before)
+}
+
 func TestAcknowledgementWaitsWhileAnotherConnectionProgressesOrWaitsForTheBroker(t *testing.T) {
 	t.Parallel()
 	publish := []command{{publish: &settle.Message{}}}

@@ -93,7 +93,7 @@
   from: "l.awaitOwnResults(yield)"
   to: ""
   package: rabbit
-  test: TestAcknowledgementInsideAMessageWaitsForIt
+  test: TestLaterCommandsOvertakeAnAcknowledgementThatWaitsInsideAMessage
 - rule: an acknowledgement waits behind the earlier messages of its job
   file: rabbit/begin.go
   from: "case l.behindEarlier:"
