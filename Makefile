@@ -25,14 +25,14 @@ test: ## the tests of every package and the scenarios of the guarantees, on real
 
 # Nobody can mend a test of a release that depends on timing. So test-all takes only their manuals and examples,
 # which are the programs that users have copied. test-released runs all of their tests.
-test-all: ## every test with the race detector, clients, simulation, fuzzing, releases; SERVICES=latest takes conda-forge's Valkey and RabbitMQ
+test-all: ## every test with the race detector, clients, simulation, fuzzing, releases; SERVICES=latest takes conda-forge's Valkey and RabbitMQ, with the defaults of 4.3 (needs conda)
 	@FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh all
 	@$(if $(SERVICES),,FENCERIDER_TEST_RELEASED_RUN='AsPrinted|TestExample|TestInstalledRelease' deploy/test.sh released)
 
 test-bare: ## the demo and the tests of couch, as on a machine without conda and Docker
 	@deploy/test.sh bare
 
-test-cluster: ## handovers and a nemesis on three nodes of each server, the chart on a real API server; SEED="1 2 3" runs three seeds
+test-cluster: ## handovers and a nemesis on three nodes of each server, the chart on a real API server; SEED="1 2 3" runs three seeds of two minutes, RUN=nemesis or kubernetes selects tests (needs conda)
 	@deploy/cluster.sh $(SEED)
 
 test-released: ## each release's own tests and examples against today's binary; RELEASE=v0.2.0 and RUN=REGEXP select some
@@ -41,40 +41,40 @@ test-released: ## each release's own tests and examples against today's binary; 
 check: ## formatting, linters, types, generated files
 	@deploy/check.sh
 
-bench: ## run every benchmark, or those that BENCH=REGEXP selects; ratios against a peer in the same run
+bench: ## run every benchmark, or those that BENCH=REGEXP selects; compare within a run, never across machines
 	@deploy/test.sh bench
 
 cover: ## statement coverage by every test, that of the real binary under e2e included
 	@deploy/test.sh cover
 
-nemesis: ## faults under load for three minutes; writes nemesis-report.md and .json
+nemesis: ## faults under load for three minutes, as root; writes nemesis-report.md and .json; SEED repeats a run, FENCERIDER_TEST_NEMESIS_FAULTS=clock selects faults
 	@deploy/test.sh nemesis 3m $(SEED)
 
 nemesis-long: ## the same for DURATION (10m) with SEED
 	@deploy/test.sh nemesis $(or $(DURATION),10m) $(SEED)
 
-sim: ## three sidecars under faults in virtual time; SEEDS (100) runs, from SEED (1) on
+sim: ## three sidecars under faults in virtual time; SEEDS (100) runs of some seconds, from SEED (1) on
 	@. deploy/go.sh && go test -count=1 -v -timeout 24h ./e2e/sim -sim.seed $(or $(SEED),1) -sim.seeds $(or $(SEEDS),100)
 
-compare: ## the same jobs directly and through sidecars under faults; SEEDS (200) runs, from SEED (1) on; RELEASE tries that release
+compare: ## the same jobs directly and through sidecars under faults; SEEDS (200) runs of some seconds, from SEED (1) on; RELEASE tries that release
 	@deploy/test.sh compare $(or $(SEED),1) $(or $(SEEDS),200) $(RELEASE)
 
 suggestions: ## generated applications directly and under their suggested policies; SEEDS (200) runs, from SEED (1) on; RELEASE tries that release
 	@deploy/test.sh suggestions $(or $(SEED),1) $(or $(SEEDS),200) $(RELEASE)
 
-mutate: ## plant bugs, each of which a test must notice; ROOM=fence plants those of one list
+mutate: ## plant bugs, each of which a test must notice; ROOM=fence plants those of one list, and all take an hour
 	@deploy/test.sh mutate $(ROOM)
 
 mutants: ## change operators, and demand that a package's own tests notice 90 %; RUN=jobs/turn.go selects some, SEED (1) the sample
 	@deploy/test.sh mutants $(or $(SEED),1) '$(value RUN)'
 
-fuzz: ## run every fuzz target for a short while
+fuzz: ## run every fuzz target for FUZZTIME (1m)
 	@deploy/test.sh fuzz
 
 record: ## keep the interface and data of RELEASE, a commit, so that tests hold later versions to them
 	@deploy/test.sh record $(RELEASE)
 
-release: ## archives, packages and the chart with sums and SBOM, in dist; RELEASE=v1.2.3 is its number
+release: ## archives and packages for amd64 and arm64 and the chart, with sums and SBOM, in dist; RELEASE=v1.2.3 is its number
 	@deploy/release.sh
 
 release-check: ## build the release twice and compare every byte; install it in each way and run the manual

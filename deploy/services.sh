@@ -16,6 +16,8 @@
 #   services.sh ctl DIR COMMAND...
 #                            rabbitmqctl of the RabbitMQ in DIR
 #
+# The CouchDB is the first that is found: FENCERIDER_TEST_COUCHDB_URL, /opt/couchdb, a container couchdb:3.5, conda-forge's,
+# or PouchDB Server. FENCERIDER_TEST_COUCHDB chooses another one: installed, container, conda-forge or pouchdb.
 # With FENCERIDER_TEST_SERVICES=latest, Valkey and RabbitMQ come from conda-forge.
 # Every start takes free ports and keeps everything in DIR, so several can run
 # side by side. Nothing listens anywhere but on 127.0.0.1.
