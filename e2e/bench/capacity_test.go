@@ -20,7 +20,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// lastRelease is the release with which the cost of a job is compared.
+// lastRelease is the release with which jobs and single writes are compared.
 const lastRelease = "v0.4.0"
 
 // storeRows are the kinds of jobs, as flags of jobcalls. After the warm-up each new target replaces an idle one.

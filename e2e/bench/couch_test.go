@@ -66,10 +66,17 @@ func cpuTime(b *testing.B, pids []int) time.Duration {
 // bound. A busy server can take longer than the short bound of the tests.
 func plainSidecar(b *testing.B, w *harness.World) *harness.Sidecar {
 	b.Helper()
-	return w.Holding("plain", "target", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s")
+	return holding(w, "plain", "target")
 }
 
-// activeKey returns the key of the world's only active lease in the lease store.
+// releasedSidecar is [plainSidecar] for the last release, with a target of its own.
+func releasedSidecar(w *harness.World) *harness.Sidecar { return holding(w, lastRelease, "earlier") }
+
+func holding(w *harness.World, build, target string) *harness.Sidecar {
+	return w.Holding(build, target, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s")
+}
+
+// activeKey returns the key of an active lease of the world in the lease store.
 func activeKey(w *harness.World) string {
 	w.T.Helper()
 	keys, err := w.Admin.Do(w.T.Context(), w.Admin.B().Keys().Pattern("*"+w.Namespace+"*").Build()).AsStrSlice()
@@ -218,9 +225,11 @@ feed:
 	}
 }
 
-// compare sends the same requests through every peer, and reports the results.
+// compare sends the same requests through every peer and through the last release, and reports the results.
 func compare(w *harness.World, b *testing.B, peers []*peer, n, want int, request func(name string, round, i int) (method, path, body string)) {
 	b.Helper()
+	earlier := releasedSidecar(w)
+	peers = slices.Insert(peers, 1, &peer{name: lastRelease, base: "http://" + earlier.Couch, pids: []int{earlier.Cmd.Process.Pid}})
 	rounds(b, peers, n, "request", func(p *peer, round int) {
 		load(w, b, p.base, n, want, func(i int) (string, string, string) { return request(p.name, round, i) })
 	})

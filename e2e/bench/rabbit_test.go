@@ -108,6 +108,9 @@ func newRabbitBench(b *testing.B, confirms bool, names ...string) *rabbitBench {
 			p.base, p.pids = proxy.base, proxy.pids
 		case "check":
 			k.check = checks(w, b)
+		case lastRelease:
+			earlier := releasedSidecar(w)
+			p.base, p.pids = earlier.AMQP, []int{earlier.Cmd.Process.Pid}
 		case "sidecar":
 			p.base, p.pids = s.AMQP, []int{s.Cmd.Process.Pid}
 		}
@@ -225,19 +228,19 @@ func (r *rabbitBench) publishing() {
 
 // BenchmarkPublishConfirmed publishes persistent messages of a kibibyte to a durable
 // queue, with confirms and a window: directly, through HAProxy, with a check of the
-// lease before each publish (which is no fence), and through the sidecar.
+// lease before each publish (which is no fence), through the last release, and through the sidecar.
 func BenchmarkPublishConfirmed(b *testing.B) {
-	newRabbitBench(b, true, "direct", "haproxy", "check", "sidecar").publishing()
+	newRabbitBench(b, true, "direct", "haproxy", "check", lastRelease, "sidecar").publishing()
 }
 
 // BenchmarkPublishUnconfirmed publishes the same messages without confirms.
 func BenchmarkPublishUnconfirmed(b *testing.B) {
-	newRabbitBench(b, false, "direct", "haproxy", "check", "sidecar").publishing()
+	newRabbitBench(b, false, "direct", "haproxy", "check", lastRelease, "sidecar").publishing()
 }
 
 // BenchmarkConsume takes messages out of a queue and acknowledges each.
 func BenchmarkConsume(b *testing.B) {
-	r := newRabbitBench(b, false, "direct", "haproxy", "sidecar")
+	r := newRabbitBench(b, false, "direct", "haproxy", lastRelease, "sidecar")
 	filler := &publisher{name: "filler", ch: channelOf(b, r.AMQP)}
 	require.NoError(b, filler.ch.Confirm(false))
 	for _, p := range r.peers {
