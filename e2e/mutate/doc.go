@@ -12,9 +12,9 @@
 // is tried, and SEED selects another. RUN=PACKAGE/REGEXP selects mutants by name, also outside the sample.
 //
 // Each test first runs alone, for its coverage and its duration. A mutant then runs with the tests that reach its
-// line, the cheapest first, but not with the long tables and models. Any failure counts if it repeats, and so does a
-// run that takes twice as long as one without it. The output has the line of each survivor: it needs a test, or it does
-// not change what the package does.
+// line, the cheapest first, but not with the long tables and models. A failure counts if it repeats and the test passes
+// without the mutant. So does a run that takes twice as long as one without it. The output has the line of each
+// survivor: it needs a test, or it does not change what the package does. The Lua scripts have only planted bugs.
 //
 // If the servers run already, a new test is tried with some survivors like this:
 //

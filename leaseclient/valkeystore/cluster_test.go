@@ -163,6 +163,12 @@ func TestClusterServesEveryOperationOnEveryNode(t *testing.T) {
 			}
 		}
 	}
+
+	// One node that would lose data at its next start decides the examination.
+	c.nodes[1].do(t, "ACL", "SETUSER", "default", "-xadd")
+	x, err := s.Examine(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, leaseclient.ReplayPartial, x.Replay)
 }
 
 func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {

@@ -72,6 +72,20 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 	})
 }
 
+func TestCallThatFindsAReplicaTriesTheNameAgain(t *testing.T) {
+	t.Parallel()
+	primary, replica, name := named(t)
+	name.Redirect(replica.addr())
+	var clock leasetest.Clock
+	s := openStore(t, "valkey://"+name.Addr(), func(o *Options) { o.Clock = &clock })
+	initStore(t, openStore(t, primary.url(), func(o *Options) { o.Namespace = s.opts.Namespace }), 1)
+	_, err := s.Shards(t.Context())
+	require.ErrorIs(t, err, errNotPrimary)
+	name.Redirect(primary.addr())
+	clock.Leap(minLife)
+	(&fixture{Store: s}).acquire(t, testIdentity("a"), "one")
+}
+
 // TestConnectionsHaveALongestLife: the old server still takes itself for the primary, and
 // only the name says otherwise.
 func TestConnectionsHaveALongestLife(t *testing.T) {

@@ -1,6 +1,7 @@
 package valkeystore
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -69,5 +70,31 @@ func TestForgedAnswerMakesNoUserMighty(t *testing.T) {
 				t.Errorf("%s answered %q: rights %q, %v", command, answer, x.Rights, err)
 			}
 		}
+	}
+}
+
+// Only the keys of StarIntel are strings, so the default user needs SET only if locks are shared.
+func TestReplayIsExaminedForTheCommandsThatTheStoreWrites(t *testing.T) {
+	t.Parallel()
+	n := startServer(t, "--user", "admin", "on", ">"+password, "~*", "&*", "+@all", "--user", "default", "off", "~*", "&*", "+@all", "-set")
+	for prefix, want := range map[string]leaseclient.Replay{"": leaseclient.ReplayWhole, "starintel": leaseclient.ReplayPartial} {
+		s := openStore(t, n.url(), func(o *Options) { o.Username, o.Password, o.StarIntelPrefix = "admin", password, prefix })
+		initStore(t, s, 1)
+		x, err := s.Examine(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, want, x.Replay, "with the prefix %q", prefix)
+	}
+}
+
+func TestOnlyARefusalOfTheUserIsBlamedOnTheUser(t *testing.T) {
+	t.Parallel()
+	forger, through := throughForger(t)
+	f := newFixture(t, through)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	for class, blamed := range map[string]bool{"NOAUTH": true, "WRONGPASS": true, "NOPERM": true, "OOM": false, "BUSY": false} {
+		forger.set(func(replyKind, []string) []byte { return []byte("-" + class + " refused\r\n") })
+		_, err := f.Renew(t.Context(), renewRequest(l))
+		wantCode(t, err, leaseclient.CodeUnavailable)
+		assert.Equal(t, blamed, errors.Is(err, leaseclient.ErrUser), class)
 	}
 }

@@ -4,8 +4,10 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -54,5 +56,26 @@ func TestUserWithoutAdminCommandsRaisesNoAlert(t *testing.T) {
 	assert.NoError(t, s.Ready(t.Context()))
 	if x, err := s.Examine(t.Context()); err != nil || x.Replay != leaseclient.ReplayUnknown {
 		t.Errorf("found %q, %v", x.Replay, err)
+	}
+}
+
+func TestWarningOfAUserListThatLosesDataIsRepeatedEveryHour(t *testing.T) {
+	t.Parallel()
+	n := shippedServer(t, func(acl string) string { return strings.Replace(acl, "+@all", "+@all -hset", 1) })
+	var clock leasetest.Clock
+	warnings := 0
+	s := openStore(t, n.url(), asShipped, func(o *Options) {
+		o.Clock = &clock
+		o.OnAlert = func(a Alert) {
+			if a.Kind == AlertReplay {
+				warnings++
+			}
+		}
+	})
+	initStore(t, s, 1)
+	for _, want := range []int{1, 1, 2, 2} {
+		require.NoError(t, s.Ready(t.Context()))
+		assert.Equal(t, want, warnings)
+		clock.Leap(40 * time.Minute)
 	}
 }

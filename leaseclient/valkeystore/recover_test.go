@@ -5,6 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -45,5 +48,43 @@ func TestRecoveryOfMarkersThatDisagree(t *testing.T) {
 				t.Errorf("token %d", a.Lease.Token)
 			}
 		})
+	}
+}
+
+func TestFirstCallAfterAnotherProcessHasRecoveredSucceeds(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.acquire(t, testIdentity("a"), "one")
+	recovery, err := f.second(t).StartRecovery(t.Context(), 4, 0)
+	require.NoError(t, err)
+	require.NoError(t, recovery.Finish(t.Context(), 1))
+	assert.EqualValues(t, 1, f.acquire(t, testIdentity("b"), "one").Lease.Token>>leaseclient.EpochShift, "the epoch")
+}
+
+// Earlier versions refuse a later format, so a recovery chooses format 3 only if the namespace must have had it.
+func TestRecoveryInfersTheFormatOnlyWithoutAMarker(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		marker, reservation bool
+		format              int
+	}{
+		"a marker of format 2 beside a reservation": {marker: true, reservation: true, format: 2},
+		"only a reservation":                        {reservation: true, format: 3},
+		"nothing":                                   {format: 1},
+	} {
+		r := newReserving(t, 2)
+		if !tc.marker {
+			r.raw(t, "DEL", r.keys.marker(0))
+		}
+		if tc.reservation {
+			require.NoError(t, r.registry.Reserve(t.Context(), leaseclient.Shard{Of: 1}, func(leaseclient.Reservation) (leaseclient.Reservation, error) {
+				return leaseclient.Reservation{History: "later", Ceiling: window}, nil
+			}))
+		}
+		_, err := r.StartRecovery(t.Context(), 1, 0)
+		require.NoError(t, err, name)
+		states, err := r.Survey(t.Context(), 1)
+		require.NoError(t, err, name)
+		assert.Equal(t, tc.format, states[0].Format, name)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // would be sent ends as unavailable.
 func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	t.Parallel()
-	s := openStore(t, "valkey://127.0.0.1:1")
+	s := offline(t)
 	ctx, id, long := t.Context(), testIdentity("a"), strings.Repeat("a", leaseclient.MaxTargetBytes+1)
 	l := leaseclient.Lease{
 		Identity: id, LockKey: id.LockKey(), LeaseID: "lease_000_a", Owner: owner("one"), Token: 1, ExpiresAt: 1, ExecutionID: "execution_1", TraceID: "trace_1",
@@ -44,7 +44,6 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	end := func(endings ...leaseclient.Ending) error { return s.End(ctx, l.LockKey, "", endings) }
 	started := &recovery{s: s, layout: &layout{generation: "1", shards: 4}}
 	raise := func(lockKey string) error { _, err := started.Raise(ctx, lockKey, id, 1); return err }
-	second := func(_ any, err error) error { return err }
 
 	for name, err := range map[string]error{
 		"acquire": acquire(func(*leaseclient.AcquireRequest) {}), "begin": begin(func(*leaseclient.BeginRequest) {}),
@@ -61,12 +60,12 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 		{"request_id", acquire(func(r *leaseclient.AcquireRequest) { r.RequestID = "" })},
 		{"ttl_ms", acquire(func(r *leaseclient.AcquireRequest) { r.TTL = 1000 * time.Hour })},
 		{"metadata", acquire(func(r *leaseclient.AcquireRequest) { r.Metadata = map[string]any{"f": func() {}} })},
-		{"request_id", second(s.Renew(ctx, leaseclient.RenewRequest{}))},
-		{"request_id", second(s.Release(ctx, leaseclient.ReleaseRequest{}))},
-		{"to", second(s.Invalidate(ctx, leaseclient.InvalidateRequest{}))},
-		{"deadline_at", second(s.Inspect(ctx, leaseclient.InspectRequest{LeaseID: l.LeaseID}))},
-		{"deadline_at", second(s.Adopt(ctx, leaseclient.AdoptRequest{}))},
-		{"tenant_id", second(s.InFlight(ctx, leaseclient.Identity{}, soon()))},
+		{"request_id", errorOf(s.Renew(ctx, leaseclient.RenewRequest{}))},
+		{"request_id", errorOf(s.Release(ctx, leaseclient.ReleaseRequest{}))},
+		{"to", errorOf(s.Invalidate(ctx, leaseclient.InvalidateRequest{}))},
+		{"deadline_at", errorOf(s.Inspect(ctx, leaseclient.InspectRequest{LeaseID: l.LeaseID}))},
+		{"deadline_at", errorOf(s.Adopt(ctx, leaseclient.AdoptRequest{}))},
+		{"tenant_id", errorOf(s.InFlight(ctx, leaseclient.Identity{}, soon()))},
 
 		{"commits", begin(func(r *leaseclient.BeginRequest) { r.Commits = nil })},
 		{"commits", begin(func(r *leaseclient.BeginRequest) { r.Commits = slices.Repeat(r.Commits, MaxBatch) })},
@@ -92,13 +91,13 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 		{"outcome", end(leaseclient.Ending{ID: "commit_1", Outcome: leaseclient.OutcomeUnknown})},
 		{"outcome", end(leaseclient.Ending{ID: "commit_1"})},
 
-		{"after", second(s.Aside(ctx, 0, "x", 1))},
-		{"ids", second(s.Quarantined(ctx, l.LockKey, make([]string, leaseclient.MaxQuarantineIDs+1)...))},
-		{"ids", second(s.Unquarantine(ctx, l.LockKey, make([]string, leaseclient.MaxQuarantineIDs+1)...))},
+		{"after", errorOf(s.Aside(ctx, 0, "x", 1))},
+		{"ids", errorOf(s.Quarantined(ctx, l.LockKey, make([]string, leaseclient.MaxQuarantineIDs+1)...))},
+		{"ids", errorOf(s.Unquarantine(ctx, l.LockKey, make([]string, leaseclient.MaxQuarantineIDs+1)...))},
 
-		{"shards", second(s.Init(ctx, InitOptions{Shards: MaxShards + 1}))},
-		{"epoch", second(s.Init(ctx, InitOptions{Epoch: leaseclient.MaxEpoch + 1}))},
-		{"shards", second(s.StartRecovery(ctx, 0, 1))},
+		{"shards", errorOf(s.Init(ctx, InitOptions{Shards: MaxShards + 1}))},
+		{"epoch", errorOf(s.Init(ctx, InitOptions{Epoch: leaseclient.MaxEpoch + 1}))},
+		{"shards", errorOf(s.StartRecovery(ctx, 0, 1))},
 		{"lock_key", raise("x")},
 		{"lock_key", raise(testIdentity("b").LockKey())},
 		{"epoch", started.Finish(ctx, leaseclient.MaxEpoch+1)},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -33,15 +34,18 @@ type server struct {
 	user, password string
 }
 
-// ports counts the ports that were tried.
-var ports atomic.Int64
+// ports counts the ports that were tried. They begin anywhere, since several processes may run these tests at once.
+var (
+	ports     atomic.Int64
+	firstPort = rand.Int64N(3000)
+)
 
 // freePort returns a port that nothing listens on. The port is below those that the kernel gives to
 // connections, so it stays free while its server restarts.
 func freePort(t *testing.T) (port string) {
 	t.Helper()
 	leasetest.Eventually(t, "a port is free", func() bool {
-		port = strconv.FormatInt(7000+(int64(os.Getpid())*300+ports.Add(1))%3000, 10)
+		port = strconv.FormatInt(7000+(firstPort+ports.Add(1))%3000, 10)
 		// A process that another test starts at this moment would inherit the
 		// listener, and answer in place of the server until it has been loaded.
 		syscall.ForkLock.RLock()

@@ -85,6 +85,15 @@ func TestClockThatStandsStillIsNoticedHoweverOftenItIsRead(t *testing.T) {
 	t.Fatal("never noticed")
 }
 
+// The server's clock shows whole milliseconds, and a reply can take far less.
+func TestQuickRepliesAreNoJumpOfTheClock(t *testing.T) {
+	t.Parallel()
+	var k timekeeper
+	for boot := time.Hour; boot < time.Hour+10*time.Second; boot += 300 * time.Microsecond {
+		require.NoError(t, k.observe(leaseclient.StoreTime(boot.Milliseconds()), boot, boot))
+	}
+}
+
 func TestSlowAnswersProveNothing(t *testing.T) {
 	t.Parallel()
 	r := readings{boot: time.Hour, store: 1e6 * time.Hour}

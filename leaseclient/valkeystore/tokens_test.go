@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -113,9 +114,13 @@ func restartable(t *testing.T, format int) (r *reserving, restart func()) {
 	ownServers.Store(t.Name(), n.url())
 	t.Cleanup(func() { ownServers.Delete(t.Name()) })
 	r = newReserving(t, format)
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = silent.Close() })
+	host, port, _ := net.SplitHostPort(silent.Addr().String())
 	return r, func() {
 		// A server that was a replica has a new history, and its clients stay connected.
-		n.do(t, "REPLICAOF", "127.0.0.1", "1")
+		n.do(t, "REPLICAOF", host, port)
 		n.do(t, "REPLICAOF", "NO", "ONE")
 	}
 }
@@ -237,6 +242,10 @@ func TestTokensAreReservedAheadAndNeverGrantedBeyond(t *testing.T) {
 	t.Parallel()
 	r := newReserving(t, 0)
 	r.job(t, "a")
+	r.running.Wait()
+	states, err := r.Survey(t.Context(), 1)
+	require.NoError(t, err)
+	require.EqualValues(t, window, states[0].Ceiling, "the ceiling while most tokens are left")
 	r.raw(t, "HSET", r.keyOf("fence", "a"), "token", strconv.Itoa(window/2))
 	r.job(t, "a")
 	leasetest.Eventually(t, "the next window is reserved", func() bool {
@@ -250,7 +259,7 @@ func TestTokensAreReservedAheadAndNeverGrantedBeyond(t *testing.T) {
 	assert.EqualValues(t, 2*window, cutOff.job(t, "a").Token, "the last reserved token")
 	request := acquireRequest(testIdentity("a"), "one")
 	request.Brief = true
-	_, err := cutOff.Acquire(t.Context(), request)
+	_, err = cutOff.Acquire(t.Context(), request)
 	wantCode(t, err, leaseclient.CodeUnavailable)
 	assert.EqualValues(t, 2*window+1, r.job(t, "a").Token)
 }
@@ -313,6 +322,42 @@ func TestProofRaisesTheCountersThatAreBehind(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(r.told(AlertHealed), "the counters of 2 locks were behind"), r.told(AlertHealed))
 	_, err := r.Renew(t.Context(), renewRequest(stale))
 	wantCode(t, err, leaseclient.CodeLost)
+}
+
+func TestProofReportsOnlyTheLocksThatItHasChanged(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	for _, target := range []string{"sound", "sound-too"} {
+		require.NoError(t, r.write(t, r.acquire(t, testIdentity(target), "one").Lease))
+	}
+	released := r.acquire(t, testIdentity("released"), "one").Lease
+	restore := r.backup(t)
+	r.release(t, released)
+	require.NoError(t, r.write(t, r.acquire(t, testIdentity("behind"), "one").Lease))
+	restore()
+	restart()
+	start := r.opts.Clock.Boot()
+	proof, err := r.Prove(t.Context(), nil)
+	require.NoError(t, err)
+	assert.Equal(t, 4, proof.Proved)
+	assert.LessOrEqual(t, proof.Took, r.opts.Clock.Boot()-start)
+	assert.Contains(t, r.told(AlertHealed), "the counters of 1 locks were behind")
+	assert.Equal(t, 1, strings.Count(r.told(AlertHealed), "a lease has come back"), r.told(AlertHealed))
+}
+
+func TestRestartIsToldToTheHookUnderEitherName(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	var told []string
+	hook := func(name string) func(int) { return func(int) { told = append(told, name) } }
+	for _, option := range []func(*Options){
+		func(o *Options) { o.OnTurned = hook("former") },
+		func(o *Options) { o.OnHistoryChange, o.OnTurned = hook("present"), hook("unused") },
+	} {
+		restart()
+		r.another(t, option).job(t, "a")
+	}
+	assert.Equal(t, []string{"former", "present"}, told)
 }
 
 // TestWhatTheRegistryCannotProveClosesTheNamespace has the losses that need an operator.

@@ -1,0 +1,95 @@
+package valkeystore
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// beginBatch accepts three commits as one entry, and returns their endings.
+func (f *fixture) beginBatch(t *testing.T, l leaseclient.Lease) (r leaseclient.BeginRequest, endings []leaseclient.Ending) {
+	t.Helper()
+	r = beginRequest(l, commit("0"), commit("1"), commit("2"))
+	r.Attempt = "w:1"
+	for i := range r.Commits {
+		r.Commits[i].Once = true
+	}
+	begun, err := f.Begin(t.Context(), r)
+	require.NoError(t, err)
+	require.Equal(t, []string{r.Attempt}, f.logged(t, l.Identity), "the entries of the log")
+	for i, c := range begun.Commits {
+		require.EqualValues(t, i+1, c.Seq, "the position of a commit")
+		endings = append(endings, leaseclient.Ending{ID: r.Commits[i].ID, Outcome: leaseclient.OutcomeConfirmed, Attempt: r.Attempt, Receipt: c.Receipt})
+	}
+	return r, endings
+}
+
+func TestEachCommitOfABatchKeepsItsOwnOutcomeAndPosition(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	request, endings := f.beginBatch(t, l)
+	endings[2].Outcome = leaseclient.OutcomeRefused
+	require.NoError(t, f.End(t.Context(), l.LockKey, "", endings[1:]))
+
+	again, err := f.Begin(t.Context(), request)
+	require.NoError(t, err)
+	for i, want := range []leaseclient.Outcome{"", leaseclient.OutcomeConfirmed, leaseclient.OutcomeRefused} {
+		assert.Equal(t, want, again.Commits[i].Prior, "commit %d in the repeated request", i)
+		assert.EqualValues(t, i+1, again.Commits[i].Seq)
+	}
+	done := f.hash(t, f.key(t, "done", l.Identity))
+	for i, e := range endings[1:] {
+		assert.Regexp(t, "^"+string(e.Outcome)+" "+strconv.Itoa(i+2)+" ", done[e.ID], "the recorded outcome and position")
+	}
+}
+
+func TestOutcomeIsRecordedEvenIfItsEndingCouldRideOnABegin(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	_, endings := f.beginBatch(t, l)
+	next := beginRequest(l, commit("next"))
+	next.Endings = endings
+	begun, err := f.Begin(t.Context(), next)
+	require.NoError(t, err)
+	if !begun.Ended {
+		require.NoError(t, f.End(t.Context(), l.LockKey, "", endings))
+	}
+	outcome, err := f.Outcome(t.Context(), l.LockKey, endings[0].ID)
+	require.NoError(t, err)
+	assert.Equal(t, leaseclient.OutcomeConfirmed, outcome)
+}
+
+func TestWriterEndsABatchWithOneShortScript(t *testing.T) {
+	t.Parallel()
+	forger, through := throughForger(t)
+	f := newFixture(t, through)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	_, endings := f.beginBatch(t, l)
+	var ran []string
+	forger.set(func(to replyKind, _ []string) []byte { ran = append(ran, to.command); return nil })
+	require.NoError(t, f.End(t.Context(), l.LockKey, "", endings))
+	forger.set(nil)
+	assert.Equal(t, []string{"batches"}, ran)
+	assert.Empty(t, f.logged(t, l.Identity))
+}
+
+func TestSettlerGetsAndEndsOnlyTheCommitsOfABatchThatItHasClaimed(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	request, endings := f.beginBatch(t, l)
+	wantCode(t, f.End(t.Context(), l.LockKey, settler, endings), leaseclient.CodeLost)
+	claimed, err := f.Claim(t.Context(), leaseclient.ClaimRequest{
+		LockKey: l.LockKey, Mode: leaseclient.ClaimOwn, Claimer: settler, Deadline: soon(),
+		IDs: []string{endings[1].ID}, Attempts: []string{request.Attempt},
+	})
+	require.NoError(t, err)
+	require.Len(t, claimed.Entries, 1)
+	assert.Equal(t, request.Commits[1].Effect, claimed.Entries[0].Effect)
+}
