@@ -83,7 +83,7 @@ func TestRefusedJobRunsAFewTimesAndThenRarely(t *testing.T) {
 			s.table.WriteFailed(fence.FailedWrite{Identity: identity("a"), Key: "k", Cause: "the cause"})
 			pause := s.reruns(j)
 			assert.True(t, pause > most*time.Second*3/4 && pause <= most*time.Second+2*tick, "pause %d is %v", n, pause)
-			assert.Len(t, s.alerts, max(0, n-2), "the alerts after run %d", n)
+			require.Len(t, s.alerts, max(0, n-2), "the alerts after run %d", n)
 		}
 		assert.Equal(t, jobs.AlertJobRefused, s.alerts[0])
 		assert.Equal(t, "the cause", s.logs.FilterMessageSnippet("runs rarely").All()[0].ContextMap()["why"])

@@ -139,6 +139,12 @@ func TestMessageJustBehindAnAcknowledgementGetsALease(t *testing.T) {
 		s.gets("a").Done()
 		assert.Nil(t, s.table.Follow(t.Context(), old.Ref(), time.Now(), errLost))
 	})
+	runScripted(t, "nor one under the latest lease while a lost run may be its author", byIdentity, func(t *testing.T, s *scripted) {
+		s.gets("a").Abandon()
+		again := s.gets("a")
+		again.Done()
+		assert.Nil(t, s.table.Follow(t.Context(), again.Ref(), time.Now(), errLost))
+	})
 	runScripted(t, "while the release is under way", byIdentity, func(t *testing.T, s *scripted) {
 		j := s.gets("a")
 		require.True(t, j.Finish(t.Context()))
