@@ -176,3 +176,8 @@ func TestChannelCloseDoesNotWaitForUnfencedMessages(t *testing.T) {
 		t.Errorf("ended as %s", o)
 	}
 }
+
+func TestBrokerDecidesAboutTheCloseOfAChannelThatIsNotOpen(t *testing.T) {
+	t.Parallel()
+	require.Equal(t, "broker channel.close 2", newScripted(t, script{}).opened().sends(closeFrame(2)).String())
+}

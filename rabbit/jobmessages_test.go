@@ -308,3 +308,11 @@ func TestRetryOfALostRunIsWithheldEvenIfTheWorkerRequeuesTheJob(t *testing.T) {
 	r.sends(copyOf(d), true)
 	r.arrived()
 }
+
+func TestMessageOfALostJobIsNackedOnAChannelWithConfirms(t *testing.T) {
+	t.Parallel()
+	d := consuming(t, refusing(map[string]leaseclient.Code{"x": leaseclient.CodeLost}), byRoutingKey, "by_rules", nil)
+	d.delivers("jobs", jobOfX, nil)
+	d.delivers("jobs", `{"target": "y"}`, nil)
+	assert.Equal(t, "worker basic.nack 1 1", d.sends(message("x")).String())
+}

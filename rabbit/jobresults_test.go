@@ -356,7 +356,9 @@ func TestAcknowledgementWaitsWhileAnotherConnectionProgressesOrWaitsForTheBroker
 			require.Less(t, w.clock.Sub(start), time.Minute, "%s: the wait has no end", name)
 			c.other(m.in, w.clock.Sub(start) < 2*time.Second)
 		}
-		assert.False(t, w.l.awaitBarrier(m, func() bool { return true }), name)
+		yields := false
+		assert.False(t, w.l.awaitBarrier(m, func() bool { yields = true; return true }), name)
+		assert.False(t, yields, "%s: later commands overtake, although no connection waits for them", name)
 		assert.InDelta(t, c.waits, w.clock.Sub(start), float64(3*resultsCheck), name)
 	}
 }

@@ -272,3 +272,13 @@ func TestPresenceEntryEndsWithItsLastRepeatableMessage(t *testing.T) {
 		assert.Equal(t, last, ended, "the entry has ended after message %d", i)
 	}
 }
+
+func TestLogHasNoWarningAboutAMessageThatIsConfirmedOrWhoseWorkerIsTold(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	d := newScripted(t, script{options: func(o *Options) { o.Logger = zap.New(core) }}).confirming()
+	d.sends(message("q"), openFrame(2), publishFrames(2, "", "q", nil))
+	d.broker.put(wire.AppendNack(nil, 1, 1), wire.AppendAck(nil, 2, 1))
+	assert.Equal(t, "worker basic.nack 1 1", d.sends().String())
+	assert.Empty(t, logs.All())
+}
