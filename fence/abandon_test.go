@@ -137,3 +137,19 @@ func TestOutcomeOfAnEarlierAttemptIsNotTakenForThatOfALaterOne(t *testing.T) {
 		require.Equal(t, []string{"c1"}, r.settled())
 	})
 }
+
+// The store knows neither commit. Only the lease of the second one is current.
+func TestForgottenCommitsAreAcceptedAgainUnderTheirOwnLeases(t *testing.T) {
+	log, r := &tap{}, &recorder{}
+	tapped(t, log, r, func(t *testing.T, c *Coordinator) {
+		var as []*Accepted
+		for i, commit := range publishes("old", "new") {
+			ref := log.under(i + 1)
+			a := NewAccepted(commit, Stamp{LockKey: ref.LockKey}, log.options.Clock, 0, "")
+			a.ref, a.attempt, as = ref, "forgotten", append(as, a)
+		}
+		got := c.Abandon(as...).Wait(t.Context())
+		require.Equal(t, []leaseclient.Outcome{leaseclient.OutcomeUnknown, leaseclient.OutcomeConfirmed}, got)
+		require.Equal(t, []string{"new"}, r.settled())
+	})
+}

@@ -41,3 +41,26 @@ func TestEventsTellHowLongBeginsAndCommitsTook(t *testing.T) {
 		assert.Equal(t, []string{`begun 2 "" 10ms`, "ended publish confirmed 1s", "ended publish refused 1s", `begun 1 "lease_lost" 10ms`}, got)
 	})
 }
+
+func TestSettlementThatSucceedsReportsItsCommitsAndNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := new(tap).attach(t)
+		var settled []string
+		rounds := 0
+		c, stop := runs(t, Options{
+			Log: log, Clock: log.options.Clock, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: &recorder{}},
+			Events: Events{
+				Settled: func(e leaseclient.Entry, _ leaseclient.ClaimMode, _ leaseclient.Outcome) {
+					settled = append(settled, e.ID)
+				},
+				Swept:  func(int) { rounds++ },
+				Failed: func(what string, err error) { t.Errorf("%s: %v", what, err) },
+			},
+		})
+		c.Abandon(begin(t, c, log.lease(1), "c1", "c2")...).Wait(t.Context())
+		advance(11 * time.Second)
+		stop()
+		assert.Equal(t, []string{"c1", "c2"}, settled)
+		assert.Equal(t, 2, rounds, "rounds of the sweeper in 11 s")
+	})
+}

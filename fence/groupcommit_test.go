@@ -389,3 +389,18 @@ func TestBeginOfARefusedGroupTakesNoLaterOneAlong(t *testing.T) {
 		log.want(t, "a b+c b c d")
 	})
 }
+
+func TestBeginBehindASlowCallEndsAtItsDeadline(t *testing.T) {
+	log := newTurnstile()
+	log.run(t, func(t *testing.T, c *Coordinator) {
+		got := queued(t, c, asks(t.Context(), c, log.under(1), "slow"))
+		time.AfterFunc(2*time.Second, func() { close(log.open) })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		start := time.Now()
+		_, err := c.Begin(ctx, log.under(1), publishes("next"))
+		assert.Equal(t, leaseclient.CodeDeadlineExceeded, leaseclient.CodeOf(err))
+		assert.Equal(t, time.Second, time.Since(start))
+		got()
+	})
+}

@@ -1,6 +1,7 @@
 package fence
 
 import (
+	"context"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -74,5 +75,38 @@ func TestForgottenCommitIsOfferedToAFailingStoreOnceASecond(t *testing.T) {
 		c.Abandon(forgotten...)
 		advance(2500 * time.Millisecond)
 		assert.EqualValues(t, 3, begins.Load())
+	})
+}
+
+func TestFailingTakeoverStopsWhenNobodyWaitsForIt(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		claims := log.outage("claim")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.Error(t, c.SettleBefore(ctx, log.under(1)))
+		advance(2 * settleMax)
+		claims.Store(0)
+		advance(time.Minute)
+		assert.Zero(t, claims.Load(), "further claims")
+	})
+}
+
+// Only a call of its own can bring the first ending to the store, because the store must record its outcome.
+func TestBeginCarriesNoEndingPastAnEarlierOne(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		as, err := c.Begin(t.Context(), log.under(1), append(publishes("c1"), publishesOnce("c2")...))
+		require.NoError(t, err)
+		log.outage("end")
+		for _, a := range as {
+			c.End(a, leaseclient.OutcomeConfirmed)
+			synctest.Wait()
+		}
+		log.begin = func(_ context.Context, r leaseclient.BeginRequest) error {
+			assert.Empty(t, r.Endings)
+			return nil
+		}
+		begin(t, c, log.lease(1), "c3")
 	})
 }
