@@ -2,6 +2,7 @@ package fence
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -108,5 +109,22 @@ func TestBeginCarriesNoEndingPastAnEarlierOne(t *testing.T) {
 			return nil
 		}
 		begin(t, c, log.lease(1), "c3")
+	})
+}
+
+// A Begin may learn of further commits of another writer while a takeover is already running.
+func TestTakeoverDoesNotCoverALaterPositionOfItsLease(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
+		ref, end := log.under(1), time.Now().Add(time.Second)
+		log.fault = func(string) (fails, done bool) { return time.Now().Before(end), false }
+		go func() { assert.NoError(t, c.SettleBefore(t.Context(), ref)) }()
+		synctest.Wait()
+		q := c.queue(ref.LockKey)
+		defer c.leave(q)
+		covered, err := c.settleOthers(t.Context(), q, ref, math.MaxUint64)
+		require.NoError(t, err)
+		assert.False(t, covered)
+		synctest.Wait()
 	})
 }

@@ -379,7 +379,7 @@ func TestEffectorStopsAMarginBeforeTheEndOfItsClaim(t *testing.T) {
 		c, _ := b.coordinator(t, effectorFunc(func(ctx context.Context, _ []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 			if first {
 				first = false
-				advance(b.options.ClaimTime - settleMargin + time.Millisecond)
+				advance(b.options.ClaimTime - 499*time.Millisecond)
 				if !claim.Late() || ctx.Err() == nil {
 					t.Errorf("inside the margin the claim is late: %v, and the context has ended: %v", claim.Late(), ctx.Err())
 				}
