@@ -51,18 +51,22 @@ func TestEachCommitOfABatchKeepsItsOwnOutcomeAndPosition(t *testing.T) {
 func TestOutcomeIsRecordedEvenIfItsEndingCouldRideOnABegin(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	l := f.acquire(t, testIdentity("a"), "one").Lease
-	_, endings := f.beginBatch(t, l)
-	next := beginRequest(l, commit("next"))
-	next.Endings = endings
-	begun, err := f.Begin(t.Context(), next)
-	require.NoError(t, err)
-	if !begun.Ended {
-		require.NoError(t, f.End(t.Context(), l.LockKey, "", endings))
+	batched, single := f.acquire(t, testIdentity("batched"), "one").Lease, f.acquire(t, testIdentity("single"), "one").Lease
+	_, ofBatch := f.beginBatch(t, batched)
+	alone := f.beginAlong(t, single, "0")
+	alone.Forget = false
+	for l, endings := range map[*leaseclient.Lease][]leaseclient.Ending{&batched: ofBatch, &single: {alone}} {
+		next := beginRequest(*l, commit("next"))
+		next.Endings = endings
+		begun, err := f.Begin(t.Context(), next)
+		require.NoError(t, err)
+		if !begun.Ended {
+			require.NoError(t, f.End(t.Context(), l.LockKey, "", endings))
+		}
+		outcome, err := f.Outcome(t.Context(), l.LockKey, endings[0].ID)
+		require.NoError(t, err)
+		assert.Equal(t, leaseclient.OutcomeConfirmed, outcome, l.TargetID)
 	}
-	outcome, err := f.Outcome(t.Context(), l.LockKey, endings[0].ID)
-	require.NoError(t, err)
-	assert.Equal(t, leaseclient.OutcomeConfirmed, outcome)
 }
 
 func TestWriterEndsABatchWithOneShortScript(t *testing.T) {
@@ -92,4 +96,50 @@ func TestSettlerGetsAndEndsOnlyTheCommitsOfABatchThatItHasClaimed(t *testing.T) 
 	require.NoError(t, err)
 	require.Len(t, claimed.Entries, 1)
 	assert.Equal(t, request.Commits[1].Effect, claimed.Entries[0].Effect)
+}
+
+func TestTwoCommitsAreOneEntryUnlessTheyAreLargeDocuments(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	for i, tc := range []struct {
+		kind          leaseclient.Kind
+		size, entries int
+	}{
+		{leaseclient.KindPublish, 1<<19 + 1, 1}, {leaseclient.KindDocument, 1 << 19, 1}, {leaseclient.KindDocument, 1<<19 + 1, 2},
+	} {
+		l, effect := f.acquire(t, testIdentity(strconv.Itoa(i)), "one").Lease, make([]byte, tc.size)
+		r := beginRequest(l)
+		for _, id := range []string{"a", "b"} {
+			r.Attempt, r.Commits = "w:1", append(r.Commits, leaseclient.Commit{ID: id, Kind: tc.kind, Effect: effect, Once: true})
+		}
+		_, err := f.Begin(t.Context(), r)
+		require.NoError(t, err)
+		assert.Len(t, f.logged(t, l.Identity), tc.entries, "%+v", tc)
+	}
+}
+
+func TestListingShowsTheLastOpenCommitOfABatch(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	l := f.acquire(t, inShard(t, 0, 4, "a"), "one").Lease
+	_, endings := f.beginBatch(t, l)
+	require.NoError(t, f.End(t.Context(), l.LockKey, "", endings[:2]))
+	logs, _, err := f.Logged(t.Context(), 0)
+	require.NoError(t, err)
+	require.Len(t, logs, 1)
+	assert.Empty(t, logs[0].Damage)
+	require.Len(t, logs[0].Entries, 1)
+	assert.Equal(t, endings[2].ID, logs[0].Entries[0].ID)
+}
+
+// The attempt is the name of a batch.
+func TestCommitsWithoutAnAttemptAreEntriesOfTheirOwn(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	l := f.acquire(t, testIdentity("a"), "one").Lease
+	r := beginRequest(l, commit("0"), commit("1"))
+	r.Commits[0].Once, r.Commits[1].Once = true, true
+	_, err := f.Begin(t.Context(), r)
+	require.NoError(t, err)
+	assert.Equal(t, []string{"commit_0", "commit_1"}, f.logged(t, l.Identity))
 }

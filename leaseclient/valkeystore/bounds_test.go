@@ -130,3 +130,22 @@ func TestIdleLocksAreBoundedForTheWholeNamespace(t *testing.T) {
 	require.NoError(t, err)
 	assert.Len(t, counters, 4)
 }
+
+func TestPageOfAListingEndsAfter64Shards(t *testing.T) {
+	t.Parallel()
+	f := rawFixture(t)
+	initStore(t, f.Store, 65)
+	_, pages := f.collect(t, leaseclient.ListRequest{By: leaseclient.ListByProgram, TenantID: "tenant-main", ProgramID: "program-a"})
+	assert.Equal(t, 2, pages)
+}
+
+func TestLeasesThatExpireWithoutAReleaseLeaveTheClientsMemory(t *testing.T) {
+	t.Parallel()
+	var held heldLeases
+	held.add("lasting", time.Hour, 0)
+	for now := range time.Duration(1000) {
+		held.add(now.String(), now+1, now)
+	}
+	assert.Less(t, len(held.ends), 10)
+	assert.True(t, held.holds("lasting", 1000))
+}

@@ -169,6 +169,15 @@ func TestClusterServesEveryOperationOnEveryNode(t *testing.T) {
 	x, err := s.Examine(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, leaseclient.ReplayPartial, x.Replay)
+
+	for i, limit := range []string{"1gb", "100mb", "1gb"} {
+		c.nodes[i].do(t, "CONFIG", "SET", "maxmemory", limit)
+	}
+	for range 10 { // the nodes are asked in random order
+		memory, err := s.Memory(t.Context())
+		require.NoError(t, err)
+		require.EqualValues(t, 100<<20, memory.Limit, "the limit of the fullest node")
+	}
 }
 
 func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {

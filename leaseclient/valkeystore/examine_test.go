@@ -98,3 +98,19 @@ func TestOnlyARefusalOfTheUserIsBlamedOnTheUser(t *testing.T) {
 		assert.Equal(t, blamed, errors.Is(err, leaseclient.ErrUser), class)
 	}
 }
+
+func TestSettingThatARestartWouldLoseIsFound(t *testing.T) {
+	t.Parallel()
+	n := startServer(t) // without a configuration file
+	s := openStore(t, n.url())
+	for _, changed := range []bool{false, true} {
+		x, err := s.Examine(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, leaseclient.ConfigFile{Missing: true, Unsaved: changed}, x.ConfigFile)
+		memory, err := s.Memory(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, !changed, memory.Unbounded)
+		assert.Positive(t, memory.Used)
+		n.do(t, "CONFIG", "SET", "maxmemory", "1gb")
+	}
+}

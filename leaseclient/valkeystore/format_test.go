@@ -71,3 +71,14 @@ func TestMarkerOfALaterFormatIsRefusedAndLeftAlone(t *testing.T) {
 		t.Errorf("the marker was %v and is %v", before, now)
 	}
 }
+
+func TestUpgradeReportsHowManyEntriesOfTheRegistryItHasRead(t *testing.T) {
+	t.Parallel()
+	r := newReserving(t, 2)
+	r.job(t, "a")
+	r.job(t, "b")
+	read := 0
+	_, err := r.UpgradeWithProgress(t.Context(), false, func(entries int) { read = entries })
+	require.NoError(t, err)
+	assert.Equal(t, 2, read)
+}

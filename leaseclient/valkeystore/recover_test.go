@@ -86,5 +86,17 @@ func TestRecoveryInfersTheFormatOnlyWithoutAMarker(t *testing.T) {
 		states, err := r.Survey(t.Context(), 1)
 		require.NoError(t, err, name)
 		assert.Equal(t, tc.format, states[0].Format, name)
+		assert.Equal(t, !tc.marker, states[0].Lost == leaseclient.LostMarker, "%s: the loss that a repeated recovery finds", name)
 	}
+}
+
+func TestRecoveryWaitsUntilAcceptedEffectsHaveArrived(t *testing.T) {
+	t.Parallel()
+	const bound = 500 * time.Millisecond
+	f := newFixture(t, func(o *Options) { o.Bound = bound })
+	start := f.opts.Clock.Boot()
+	recovery, err := f.StartRecovery(t.Context(), 4, 0)
+	require.NoError(t, err)
+	require.NoError(t, recovery.Quiet(t.Context()))
+	assert.GreaterOrEqual(t, f.opts.Clock.Boot()-start, bound)
 }

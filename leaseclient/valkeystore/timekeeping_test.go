@@ -40,6 +40,7 @@ func TestClockThatRunsSteadilyIsTrusted(t *testing.T) {
 		}
 		// A correction of half a second is normal.
 		assert.NoError(t, r.pass(time.Second, 1500*time.Millisecond), name)
+		assert.NoError(t, r.pass(time.Second, 700*time.Millisecond), "%s: a correction backwards", name)
 	}
 }
 

@@ -402,6 +402,7 @@ func TestWhatTheRegistryCannotProveClosesTheNamespace(t *testing.T) {
 			}
 			wantCode(t, err, leaseclient.CodeUnavailable)
 			assert.Contains(t, r.told(AlertForgotten), why)
+			assert.NotContains(t, r.told(AlertForgotten), "is still open")
 			require.ErrorContains(t, r.Ready(t.Context()), "closed until it is recovered")
 
 			recovery, err := r.StartRecovery(t.Context(), 1, 0)
