@@ -249,9 +249,11 @@ func consuming(t *testing.T, gate *fencetest.Gate, rules, retries string, mod fu
   acks: [{queue: jobs, identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: `+retries+`}]}`)
 	s := newScripted(t, script{policy: p, gate: gate})
 	pool := &testPool{leases: leasesOf("x", "y"), busy: map[string]bool{}, out: map[string]int{}, lost: map[string]chan struct{}{}}
+	s.server.mu.Lock() // the server already accepts connections
 	if pool.serve(t, s.server); mod != nil {
 		mod(&s.server.opts)
 	}
+	s.server.mu.Unlock()
 	d := s.confirming()
 	d.sends(consumeFrame("jobs"))
 	return d
