@@ -31,18 +31,18 @@ type pendingBegin struct {
 	// because the refusal may have been meant for another Begin.
 	alone bool
 
-	// elected tells the Begin that it is the leader. answered tells it that its result
+	// elected tells the Begin that it is the leader. decided tells it that its result
 	// is set. returned tells it that a leader has put it back into the queue. Each
 	// channel buffers one signal.
-	elected, answered, returned chan struct{}
-	accepted                    []*Accepted
-	err                         error
+	elected, decided, returned chan struct{}
+	accepted                   []*Accepted
+	err                        error
 }
 
 func newPendingBegin(ctx context.Context, deadline time.Time, ref leaseclient.Ref, commits []leaseclient.Commit) *pendingBegin {
 	b := &pendingBegin{
 		ctx: ctx, deadline: deadline, ref: ref, commits: commits,
-		elected: make(chan struct{}, 1), answered: make(chan struct{}, 1), returned: make(chan struct{}, 1),
+		elected: make(chan struct{}, 1), decided: make(chan struct{}, 1), returned: make(chan struct{}, 1),
 	}
 	for _, cm := range commits {
 		b.bytes += len(cm.Target) + len(cm.Effect)
@@ -100,7 +100,7 @@ func (c *Coordinator) decide(q *lockQueue, b *pendingBegin) ([]*Accepted, error)
 	q.join(b)
 	for {
 		select {
-		case <-b.answered:
+		case <-b.decided:
 			return b.accepted, b.err
 		case <-b.elected:
 			c.lead(q, b)
@@ -113,7 +113,7 @@ func (c *Coordinator) decide(q *lockQueue, b *pendingBegin) ([]*Accepted, error)
 		// A call for this Begin is in flight. Wait for its reply, or an accepted commit
 		// would have no owner. The group's deadline bounds the wait.
 		select {
-		case <-b.answered:
+		case <-b.decided:
 			return b.accepted, b.err
 		case <-b.elected:
 			c.lead(q, b)
@@ -128,7 +128,7 @@ func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 	defer q.stepDown()
 	group, err := q.take(leader)
 	if err != nil {
-		leader.answer(nil, beginTimeout(err))
+		leader.setResult(nil, beginTimeout(err))
 		return
 	}
 	ctx := leader.ctx
@@ -145,12 +145,12 @@ func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 	case err == nil:
 		as := c.accept(req, begun)
 		for _, b := range group {
-			b.answer(as[:len(b.commits):len(b.commits)], nil)
+			b.setResult(as[:len(b.commits):len(b.commits)], nil)
 			as = as[len(b.commits):]
 		}
 	case len(group) == 1, code == leaseclient.CodeUnavailable, code == leaseclient.CodeOutcomeUnknown && !isInFlight(err):
 		for _, b := range group {
-			b.answer(nil, err)
+			b.setResult(nil, err)
 		}
 	default:
 		// The refusal may concern only one Begin, so retry each alone.
@@ -158,10 +158,10 @@ func (c *Coordinator) lead(q *lockQueue, leader *pendingBegin) {
 	}
 }
 
-// answer sets the result of a Begin and wakes its caller.
-func (b *pendingBegin) answer(as []*Accepted, err error) {
+// setResult sets the result of a Begin and wakes its caller.
+func (b *pendingBegin) setResult(as []*Accepted, err error) {
 	b.accepted, b.err = as, err
-	b.answered <- struct{}{}
+	b.decided <- struct{}{}
 }
 
 // requestFor makes one request for a group, whose commits are in the order of the group.

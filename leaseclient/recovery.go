@@ -58,7 +58,7 @@ type ShardLoss string
 
 // The closed set of losses. The zero value stands for none.
 const (
-	// LostMarker: the marker was absent or damaged.
+	// LostMarker: the marker was absent or corrupt.
 	LostMarker ShardLoss = "marker"
 	// LostCounter: a counter was behind a token that had been accepted.
 	LostCounter ShardLoss = "counter"

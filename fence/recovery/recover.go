@@ -328,7 +328,7 @@ func (r *run) raise(ctx context.Context, key string, id leaseclient.Identity, to
 	r.report.HighestToken = max(r.report.HighestToken, token, was.Token)
 	if err != nil {
 		if errors.Is(err, leaseclient.ErrDamaged) {
-			// A damaged lock stays refused by itself, so the recovery goes on with the others.
+			// A corrupt lock stays refused by itself, so the recovery goes on with the others.
 			r.report.StillDamaged[key] = err.Error()
 			r.lose("a lock is damaged")
 			return nil

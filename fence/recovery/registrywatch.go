@@ -18,17 +18,17 @@ const (
 // RegistryWatch has the reservations written again that the registry has lost. The lease store can only
 // vouch for them until its next restart. Use [NewRegistryWatch].
 type RegistryWatch struct {
-	suspected chan struct{}
+	requested chan struct{}
 	behind    atomic.Bool
 }
 
 // NewRegistryWatch returns a watch that has found nothing yet.
-func NewRegistryWatch() *RegistryWatch { return &RegistryWatch{suspected: make(chan struct{}, 1)} }
+func NewRegistryWatch() *RegistryWatch { return &RegistryWatch{requested: make(chan struct{}, 1)} }
 
-// Suspect asks for a comparison at once. It does not block.
-func (w *RegistryWatch) Suspect() {
+// CompareSoon asks for a comparison at once. It does not block.
+func (w *RegistryWatch) CompareSoon() {
 	select {
-	case w.suspected <- struct{}{}:
+	case w.requested <- struct{}{}:
 	default:
 	}
 }
@@ -57,7 +57,7 @@ func (w *RegistryWatch) Run(ctx context.Context, restore func(context.Context) e
 		}
 		select {
 		case <-time.After(pause):
-		case <-w.suspected:
+		case <-w.requested:
 		case <-ctx.Done():
 			return
 		}

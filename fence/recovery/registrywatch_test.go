@@ -34,7 +34,7 @@ func TestRegistryWatchFailsUntilTheReservationsAreRestored(t *testing.T) {
 		assert.Equal(t, time.Minute, next(errStep))
 		assert.NoError(t, w.Err(), "while a server is unreachable")
 		assert.Equal(t, 5*time.Second, next(nil))
-		w.Suspect()
+		w.CompareSoon()
 		assert.Zero(t, next(leaseclient.ErrRegistryBehind), "the wait after a suspicion")
 		next(leaseclient.ErrRegistryBehind)
 		next(errStep)

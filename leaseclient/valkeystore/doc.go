@@ -230,11 +230,12 @@
 //   - the grant and the release that follow an expired lease;
 //   - a grant for which other jobs wait, and the first grant of a process in a shard or after a restart;
 //   - a Begin beside an open commit, and the ending of a batch;
+//   - a Begin or a release by a process that has neither acquired nor renewed the lease, and so lacks its receipt;
 //   - every call of a lock with kept outcomes, a quarantine or a settler.
 //
-// A job then costs the server 2.4 million instructions instead of 3.9. Of these, 1.1 million are 109 commands, 0.7 million
-// are Lua, 0.25 million are the append-only file, and the rest is arguments and replies. The search for corruption
-// takes a third of the total, since each call reads all fields of the marker, the counter and the lease.
+// A job then costs the server 2.3 million instructions instead of 3.9, in 107 commands. Reading and checking records takes
+// 1.35 million of these, the writes 0.4, the append-only file 0.25, and arguments and replies 0.3. The checks are the price
+// of failing closed: each call reads all fields of the marker, the counter and the lease, at some 1,700 instructions a field.
 //
 // # Decisions
 //

@@ -181,7 +181,7 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 			return nil, err
 		}
 		v := a.values()
-		last, rows, damage := v.text(), v.count(), v.text()
+		last, rows, corruption := v.text(), v.count(), v.text()
 		for v.more() {
 			out.Leases = append(out.Leases, v.record())
 		}
@@ -189,10 +189,10 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 			return nil, unavailable(op, v.err)
 		}
 		out.Now = a.now
-		if damage != "" {
+		if corruption != "" {
 			// Return the page without the corrupt row. The script has listed
 			// its lock as corrupt.
-			s.alert(call{op: op}, fmt.Errorf("%w: %s", ErrCorrupt, damage))
+			s.alert(call{op: op}, fmt.Errorf("%w: %s", ErrCorrupt, corruption))
 		}
 		if rows == want {
 			place.digest = last

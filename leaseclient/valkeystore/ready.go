@@ -44,7 +44,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	return nil
 }
 
-// errShardNotOpen is wrapped by the error for a shard whose marker is gone, damaged or not ready.
+// errShardNotOpen is wrapped by the error for a shard whose marker is gone, corrupt or not ready.
 var errShardNotOpen = errors.New("a shard is not open")
 
 // probeShards asks the next shards whether they take writes: one on a single server, and [readyShards] in a cluster.

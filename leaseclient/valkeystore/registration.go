@@ -31,7 +31,7 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 	err := s.askRegistry(ctx, r)
 	if refused, ok := errors.AsType[*leaseclient.RegistryError](err); ok {
 		why := fmt.Errorf("%w: %w", ErrForgotten, refused)
-		return s.recheck(ctx, op, suspicion{of: "lease", lease: r.ref, highest: refused.Known.Highest(), why: why})
+		return s.recheck(ctx, op, mismatch{of: "lease", lease: r.ref, highest: refused.Known.Highest(), why: why})
 	}
 	if err != nil {
 		return unavailable(op, fmt.Errorf("register the lease: %w", err))
@@ -82,7 +82,7 @@ func (s *Store) checkFormat(ctx context.Context, op string, r registration) erro
 	}
 	if highest := ceilings[r.shard]; highest > 0 {
 		why := fmt.Errorf("%w: it has format %d, and the registry has reservations of format %d", ErrForgotten, r.format, reservedFormat)
-		if err := s.recheck(ctx, op, suspicion{of: "format", lease: r.ref, highest: highest, why: why}); !errors.Is(err, errCleared) {
+		if err := s.recheck(ctx, op, mismatch{of: "format", lease: r.ref, highest: highest, why: why}); !errors.Is(err, errCleared) {
 			return err
 		}
 	}

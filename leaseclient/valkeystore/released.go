@@ -70,7 +70,7 @@ func (s *Store) tellUntold() {
 	pauses := retry.Backoff{First: 100 * time.Millisecond, Max: time.Second}
 	for waiting := s.untoldReleases(); waiting != nil; waiting = s.untoldReleases() {
 		for id, token := range waiting {
-			// The loop goes on with another lock, since the entry of this one may be damaged.
+			// The loop goes on with another lock, since the entry of this one may be corrupt.
 			if err := s.opts.Registry.Revoke(s.life, id, token); err != nil {
 				if !pauses.Wait(s.life) {
 					return

@@ -80,12 +80,12 @@ func (s *Store) shares(ctx context.Context, op string, client valkey.Client) err
 		}
 	}
 	for _, res := range client.DoMulti(ctx, asked...) {
-		switch answer, err := res.ToString(); {
+		switch text, err := res.ToString(); {
 		case denied(err):
 			return nil
 		case err != nil:
 			return unavailable(op, err)
-		case answer != "OK":
+		case text != "OK":
 			return unavailable(op, leaseclient.ErrStarIntelRights)
 		}
 	}

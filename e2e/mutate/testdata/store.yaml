@@ -197,7 +197,7 @@
   package: fence/recovery
   test: TestHistoryOutOfOrderIsRecovered
 - rule: the pause after a failover is longer where replicas count
-  file: leaseclient/valkeystore/witness.go
+  file: leaseclient/valkeystore/verify.go
   from: 's.opts.Bound + replicaLag'
   to: 's.opts.Bound'
   package: leaseclient/valkeystore

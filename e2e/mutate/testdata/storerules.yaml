@@ -407,7 +407,7 @@
   package: leaseclient/valkeystore
   test: TestRegistryIsAskedAgainUnderAnotherHistory
 - rule: a contradiction closes every shard
-  file: leaseclient/valkeystore/suspect.go
+  file: leaseclient/valkeystore/mismatch.go
   from: 'range l.shards'
   to: 'range min(l.shards, 1)'
   package: leaseclient/valkeystore

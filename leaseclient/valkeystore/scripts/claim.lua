@@ -31,7 +31,7 @@ if mode == 'before' and upto == 0 and writer ~= '' then
 end
 -- before reports whether an entry must be finished before the claimer's new commits.
 local function before(e) return e.token < token or (e.token == token and e.seq <= upto) end
-local function answer(wait, settled, entries, ended)
+local function reply(wait, settled, entries, ended)
   local out = { 'claimed', text(NOW), text(wait), settled, text(upto), fence and fence.identity or '', text(#entries), text(tried) }
   for _, e in ipairs(entries) do
     out[#out + 1] = e.id
@@ -63,9 +63,9 @@ if mode == 'own' then
       ended[#ended + 1] = ending.outcome
     end
   end
-  if open == 0 then return answer(0, 'settled', {}, ended) end
+  if open == 0 then return reply(0, 'settled', {}, ended) end
 elseif not head or (mode == 'before' and not before(head)) then
-  return answer(0, 'settled', {}, ended)
+  return reply(0, 'settled', {}, ended)
 end
 
 -- The sweeper skips the entries of an active lease, because their own sidecar finishes
@@ -74,9 +74,9 @@ end
 if mode == 'sweep' and lease and lease.lease_id == head.lease_id and NOW < head.not_after + lease.ttl_ms then
   local look = math.min(lease.expires_at, head.not_after + lease.ttl_ms)
   redis.call('ZADD', PREFIX .. 'unsettled', text(look), DIGEST)
-  return answer(look - NOW, 'open', {}, ended)
+  return reply(look - NOW, 'open', {}, ended)
 end
-if mode ~= 'own' and head.not_after > NOW then return answer(head.not_after - NOW, 'open', {}, ended) end
+if mode ~= 'own' and head.not_after > NOW then return reply(head.not_after - NOW, 'open', {}, ended) end
 
 -- If a claim has more time left than it can have been given, the clock was set back.
 -- Shorten the claim.
@@ -84,7 +84,7 @@ if claim and claim.stands > claim_ms then
   claim.stands = claim_ms
   redis.call('HSET', lock('claim'), 'until', text(NOW + claim.stands))
 end
-if claim and claim.stands > 0 and claim.claimer ~= claimer then return answer(claim.stands, 'open', {}, ended) end
+if claim and claim.stands > 0 and claim.claimer ~= claimer then return reply(claim.stands, 'open', {}, ended) end
 
 local bytes, commits, entries = 0, 0, {}
 local start, step = 0, 100
@@ -120,4 +120,4 @@ if tries > tried then redis.call('HSET', lock('tried'), 'seq', text(tries)) end
 local deadline = NOW + claim_ms
 redis.call('HSET', lock('claim'), 'claimer', (mode == 'own' and 'own:' or '') .. claimer, 'until', text(deadline))
 redis.call('PEXPIREAT', lock('claim'), text(deadline))
-return answer(0, 'open', entries, ended)
+return reply(0, 'open', entries, ended)

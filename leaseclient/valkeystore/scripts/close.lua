@@ -2,8 +2,8 @@
 -- Closes a shard because the store has lost data. The client read the registry
 -- in an earlier step, so the script repeats the check: a lease that has ended
 -- meanwhile shows no loss.
-local of, -- the suspect: lease, counter, format or shard
-  lease_id, token, -- of the lease that is suspected
+local of, -- the subject of the mismatch: lease, counter, format or shard
+  lease_id, token, -- of the lease, if that is the subject
   highest, registry_mode, -- the highest token in the registry, and the client's registry mode
   why = unpack(ARGV, 7) -- for an operator
 highest = tonumber(highest)

@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
 -- Closes a shard for recovery, under a new generation, so that no client of the
--- old one does anything from here on. A shard without a marker, or with a damaged
+-- old one does anything from here on. A shard without a marker, or with a corrupt
 -- one, gets a new one: nothing of it is relied on.
 -- The field "why" keeps the loss that the recovery has found, since its steps remove the traces.
 local epoch, _, _, -- the lowest epoch; it replaces the deadline

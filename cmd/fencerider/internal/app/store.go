@@ -51,7 +51,7 @@ func (p *Parts) newStore() (*Store, error) {
 	if server.URL != nil {
 		s.Registry, err = registry.Open(registry.Options{
 			Couch: server.Through(p.metrics.Transport("registry")), Database: p.RegistryDatabase, Namespace: p.Namespace,
-			OnShrunk: s.registryWatch.Suspect,
+			OnShrunk: s.registryWatch.CompareSoon,
 		})
 		if err != nil {
 			return nil, usage.Wrap(err)

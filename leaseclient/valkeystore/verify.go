@@ -76,7 +76,7 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 			return nil, s.recheckCounter(ctx, c.op, id, known.Highest(), a.first())
 		case "went_back":
 			why := fmt.Errorf("%w: its memory has gone back by %s grants without a restart", ErrForgotten, a.first())
-			return nil, s.recheck(ctx, c.op, suspicion{of: "shard", lease: leaseclient.Ref{Identity: id}, why: why})
+			return nil, s.recheck(ctx, c.op, mismatch{of: "shard", lease: leaseclient.Ref{Identity: id}, why: why})
 		case "forgotten":
 			return nil, &leaseclient.Error{
 				Code: leaseclient.CodeOutcomeUnknown, Op: c.op,

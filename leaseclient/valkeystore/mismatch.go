@@ -9,12 +9,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// suspicion is a mismatch between the registry and the store, which may mean that the store has lost
+// mismatch is a difference between the registry and the store, which may mean that the store has lost
 // data.
-type suspicion struct {
+type mismatch struct {
 	// of is lease, counter, format or shard, as in scripts/close.lua.
 	of string
-	// lease has the identity of the lock, and also the lease id and token if a lease is suspected.
+	// lease has the identity of the lock, and also the lease id and token if the mismatch is about a lease.
 	lease leaseclient.Ref
 	// highest is the highest token that the registry knows.
 	highest uint64
@@ -24,25 +24,25 @@ type suspicion struct {
 // errCleared is wrapped by the error for a mismatch that was gone when the store checked again.
 var errCleared = errors.New("the lease store has caught up with the registry meanwhile")
 
-// suspicionArgs returns the arguments of scripts/close.lua that follow the identity.
-func (s *Store) suspicionArgs(x suspicion) []string {
+// mismatchArgs returns the arguments of scripts/close.lua that follow the identity.
+func (s *Store) mismatchArgs(x mismatch) []string {
 	return []string{x.of, x.lease.LeaseID, strconv.FormatUint(x.lease.Token, 10), strconv.FormatUint(x.highest, 10), s.registryMode(), x.why.Error()}
 }
 
 // recheckCounter is recheck for a counter that is behind the registry.
 func (s *Store) recheckCounter(ctx context.Context, op string, id leaseclient.Identity, highest uint64, counter string) error {
 	why := fmt.Errorf("%w: the registry knows fencing token %d of a lock whose counter is at %s", ErrForgotten, highest, counter)
-	return s.recheck(ctx, op, suspicion{of: "counter", lease: leaseclient.Ref{Identity: id}, highest: highest, why: why})
+	return s.recheck(ctx, op, mismatch{of: "counter", lease: leaseclient.Ref{Identity: id}, highest: highest, why: why})
 }
 
 // recheck has the store confirm a mismatch with the registry. If an earlier history has ended the lease,
 // the lease is voided. Any other confirmed mismatch closes the namespace, and only then does the error
 // wrap [ErrForgotten]. If the store is unreachable, the caller may retry.
-func (s *Store) recheck(ctx context.Context, op string, x suspicion) error {
+func (s *Store) recheck(ctx context.Context, op string, x mismatch) error {
 	id := x.lease.Identity
 	c := call{
 		op: op, script: scripts.shut, lockKey: id.LockKey(), identity: id,
-		args: func(*layout, int) []string { return append(identityArgs(id), s.suspicionArgs(x)...) },
+		args: func(*layout, int) []string { return append(identityArgs(id), s.mismatchArgs(x)...) },
 	}
 	a, err := s.do(ctx, c)
 	switch {
@@ -68,7 +68,7 @@ func (s *Store) closeNamespace(ctx context.Context, c call, l *layout, why error
 			op: "close", script: scripts.shut, shard: shard,
 			args: func(*layout, int) []string {
 				// The arguments for a lock's digest, key and identity are empty.
-				return append(make([]string, 3), s.suspicionArgs(suspicion{of: "shard", why: why})...)
+				return append(make([]string, 3), s.mismatchArgs(mismatch{of: "shard", why: why})...)
 			},
 		}, l)
 		if err == nil && a.code != "closed" && a.code != "unavailable" {
