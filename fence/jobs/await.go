@@ -156,7 +156,7 @@ func (j *job) handFull(from state) bool {
 }
 
 // acquire asks the pool for the job's lease. Afterwards the job is ready, or waits again. The new lease is released at once
-// if its lifetime is too short for the jobs ahead in the worker, or if another job must run first.
+// if it could expire while the worker runs its earlier jobs, or if another job must run first.
 func (j *job) acquire(ctx context.Context) error {
 	t := j.t
 	t.mu.Lock()

@@ -11,7 +11,7 @@ const (
 	// growth is the factor by which a job's time limit grows after a run that has exceeded it. With the default limit, the
 	// second run gets 30 minutes, which is RabbitMQ's default consumer timeout.
 	growth = 3
-	// maxOverruns is how often the time limit of a job can grow.
+	// maxOverruns is how many times a job's time limit is raised after the job has timed out.
 	maxOverruns = 5
 	// noteTime is how long the lease of a timed-out job is kept at most, while the timeout is reported to the store.
 	noteTime = time.Second

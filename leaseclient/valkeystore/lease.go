@@ -68,7 +68,8 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 	return nil, unknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
-// acquired decodes the reply of a grant, and registers a brief lease that is not exempt from registration.
+// acquired decodes the reply of a grant. If the lease is for one job or write, and the store demands it, acquired also
+// records the lease's token in the registry.
 func (s *Store) acquired(ctx context.Context, r leaseclient.AcquireRequest, a *reply) (_ *leaseclient.Acquired, err error) {
 	c, v := call{op: "acquire", lockKey: r.Identity.LockKey(), identity: r.Identity}, a.values()
 	out := &leaseclient.Acquired{Replayed: v.text() == "replayed", Current: v.state(), Now: a.now, Sent: a.sent}

@@ -10,7 +10,7 @@ func shardLost(shard int) error {
 	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover\"", ErrForgotten, noMarker, shard)
 }
 
-// refusalOf returns the cause of a script's reply "unavailable". A missing marker raises an alert.
+// refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard has lost its marker.
 func (s *Store) refusalOf(op string, shard int, a *reply) error {
 	if a.first() != noMarker {
 		return errors.New(a.first())

@@ -189,7 +189,7 @@ func (s *Session) takeLine(ch *Channel, l line) []span {
 	return s.takeOut(ch, inLine)
 }
 
-// Unparked returns when the held deliveries of a cancelled consumer were last requeued, or the zero time.
+// Unparked returns the time at which the deliveries of a cancelled consumer were last requeued, or the zero time.
 func (ch *Channel) Unparked() time.Time { return ch.held.unparked }
 
 // unpark returns the frames that requeue all deliveries of cancelled consumers at once. A worker that consumes again then

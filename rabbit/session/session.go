@@ -293,8 +293,8 @@ func (s *Session) onClose(ch *Channel, f wire.Frame) Decision {
 	for _, m := range over {
 		d.Ended = append(d.Ended, Ending{m, Refused})
 	}
-	// Settlement must not deliver a message that the worker's user may lack the permission to publish. So such a message is
-	// refused. The close of the channel tells the worker so.
+	// An unconfirmed message is published again later, as the sidecar's user. So it is refused instead, unless the worker's
+	// own user is known to have the permission. The close of the channel tells the worker so.
 	all = slices.DeleteFunc(all, func(m *Message) bool {
 		unknown := m.Permission != "" && !s.rules.Allowed(m.Permission)
 		if unknown {

@@ -224,7 +224,8 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 			return []Part{{frames, &Use{Delivery: taken[0].Delivery, Requeue: true, ch: ch, spans: taken}}}
 		}
 	}
-	// below has, for each delivery, the lowest broker tag that stays unacknowledged once that delivery is acknowledged.
+	// below[i] is the lowest broker tag that is still unacknowledged after taken[i] and all before it are acknowledged. A
+	// multiple ack must stay below that tag.
 	below := make([]uint64, len(taken))
 	if a.Multiple {
 		lowest := ch.lowestOpen()

@@ -63,8 +63,8 @@ for i = 1, count do
 end
 if not placed(open) then return corrupt('log: an entry is damaged') end
 
--- A repeated id must name the same commit and, while the commit is open, the same lease.
--- Otherwise a former holder could repeat an id from its successor's log, and send the effect.
+-- A retry with a known commit id must have the same content and, while that write is unfinished, the
+-- same lease. Otherwise a former holder could reuse an id of its successor, and send the write.
 local holds = fence and lease and lease.lease_id == lease_id
   and lease.owner_principal_id == principal and lease.fencing_token == token and token >= fence.hwm
 local earlier, conflict, in_flight = false, false, nil

@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- Returns log entries of one lock to a settler, and gives it the claim that allows it to
--- end them.
+-- Reads the unfinished writes of one lock for a settler, a process that finishes them. The
+-- settler also gets a claim: for a while, it alone may send those writes and record their outcomes.
 local mode, claimer, claim_ms,
   token, -- for the mode "before"
   max_entries, max_bytes,

@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- Reads terminal records of an identity, the latest first.
+-- Reads the records of the ended leases of a lock, the latest first.
 local count, below = unpack(ARGV, 7) -- only tokens below this one
 count, below = tonumber(count), tonumber(below)
 local refusal = open_marker()

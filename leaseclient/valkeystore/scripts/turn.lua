@@ -26,7 +26,8 @@ local function remove(name)
   redis.call('HDEL', key, name)
 end
 
--- oldest returns the field of the earliest job whose value matches a pattern.
+-- oldest searches the hash of waiting jobs for values that match a pattern, which captures a delivery
+-- time. It returns the name of the field with the earliest time.
 local function oldest(pattern)
   local found, earliest
   for name, value in pairs(all) do
