@@ -62,7 +62,7 @@ func BenchmarkJobs(b *testing.B) {
 // knownTargets are the rows of the variants of [BenchmarkJobs].
 var knownTargets = []jobRow{{1, 40, "known"}, {16, 160, "known"}}
 
-// BenchmarkJobsWithRetries is [BenchmarkJobs] under the rule that `policy suggest` writes, which costs a job one more call.
+// BenchmarkJobsWithRetries is [BenchmarkJobs] under the rule that `policy suggest` writes.
 func BenchmarkJobsWithRetries(b *testing.B) {
 	w := harness.NewWorldOf(b, "plain")
 	w.WithJobs("retry_and_reply: with_job")
