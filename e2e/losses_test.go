@@ -42,7 +42,7 @@ func TestLostRegistryIsRestoredBeforeTheNextRestart(t *testing.T) {
 	own, registry := harness.NewStore(t), harness.NewWorld(t)
 	w := own.World("FENCERIDER_REGISTRY_DATABASE=" + registry.DB)
 	lose := func() {
-		registry.Direct(http.MethodDelete, "", "", http.StatusOK)
+		registry.DeleteDatabase()
 		// A sidecar may create the database first.
 		_, _ = registry.Do(registry.Bare(), http.MethodPut, "", "")
 	}

@@ -149,7 +149,7 @@ func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
 	a.Hit("couch.before-send")
 	a.Ended(syscall.SIGKILL)
 	writer.Wait()
-	w.Direct(http.MethodDelete, "", "", http.StatusOK)
+	w.DeleteDatabase()
 	defer w.Direct(http.MethodPut, "", "", http.StatusCreated)
 	// This sidecar replaces the report of the dead one, and knows no tenant.
 	dead := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)

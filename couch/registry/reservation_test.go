@@ -12,6 +12,7 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/couch/registry"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 var first, second = leaseclient.Shard{Number: 0, Of: 2}, leaseclient.Shard{Number: 1, Of: 2}
@@ -91,7 +92,8 @@ func TestReadyTellsOfADatabaseThatHasLostAWrite(t *testing.T) {
 		}
 		require.Equal(t, i, shrunk, "losses that were told before the deletion")
 		c.do(http.MethodDelete, "", nil)
-		require.NoError(t, r.Ready(t.Context()))
+		// For a moment after a deletion, CouchDB can respond with 500.
+		leasetest.Eventually(t, "the registry is ready", func() error { return r.Ready(t.Context()) })
 		require.Equal(t, i+1, shrunk, "losses that were told")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Credentials adds a login to a request: the administrator's where it goes to CouchDB itself, else a worker's.
@@ -71,6 +72,17 @@ func (w *World) Direct(method, path, body string, want int) Answer {
 	require.NoError(w.T, err)
 	require.Equal(w.T, want, a.Code, "%s: %s %s", method, path, a.Body)
 	return a
+}
+
+// DeleteDatabase deletes the world's database, and waits until CouchDB's cache of shards has followed. Until then
+// CouchDB responds with 500 to requests for that database.
+func (w *World) DeleteDatabase() {
+	w.T.Helper()
+	w.Direct(http.MethodDelete, "", "", http.StatusOK)
+	leasetest.Eventually(w.T, "CouchDB has finished the deletion", func() bool {
+		a, err := w.Do(w.Bare(), http.MethodGet, "", "")
+		return err == nil && a.Code != http.StatusInternalServerError
+	})
 }
 
 // Put writes a document through the sidecar.
