@@ -96,10 +96,15 @@ func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithPolicy("documents.yaml")
 	s := w.Holding("guarded", "target")
-	ask := func() string {
+	ask := func() (text string) {
 		t.Helper()
-		n, text := harness.ExitCode(w.Command(nil, "policy", "explain", "--couch", "PUT /"+w.DB+"/target:1", "--body", `{"target_id":"target"}`))
-		assert.Zero(t, n, text)
+		// The command gives the lookup three seconds, which can be too short on a busy machine.
+		leasetest.Eventually(t, "the lease is looked up", func() bool {
+			var n int
+			n, text = harness.ExitCode(w.Command(nil, "policy", "explain", "--couch", "PUT /"+w.DB+"/target:1", "--body", `{"target_id":"target"}`))
+			require.Zero(t, n, text)
+			return !strings.Contains(text, "not looked up")
+		})
 		return text
 	}
 	text := ask()

@@ -396,6 +396,8 @@ func TestRelockFinishesWhatTheOldLockHasAccepted(t *testing.T) {
 	s := w.Holding("guarded", "old", "FENCERIDER_LEASE_TTL=12s")
 	s.Wrote("a", `{"target":"x","n":1}`)
 	s.Wrote("b", `{"target":"x","n":1}`)
+	// A commit ends after its response, and the kill must leave only the next one open.
+	leasetest.Eventually(t, "both commits have ended", func() bool { return !w.Unsettled() })
 	s.Arm("couch.after-begin")
 	rev := revisionOf(w, "a")
 	go func() { _, _ = w.Do("http://"+s.Couch, http.MethodPut, "/a?rev="+rev, `{"target":"x","n":2}`) }()

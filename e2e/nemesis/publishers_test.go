@@ -146,14 +146,25 @@ func (l *load) publishOn(ctx context.Context, conn *amqp091.Connection, name str
 // faults names the faults of a sidecar, which happen in turn.
 var faults = []string{"killed", "stopped", "revoked", "cut off from the broker", "ended in order"}
 
+// holder starts a sidecar and waits until it has had the lease of a target. Under this load it can lose that
+// short lease between two probes, and is then never ready again.
+func (l *load) holder(target, broker string) *harness.Sidecar {
+	l.w.T.Helper()
+	s := l.w.Start(l.build, "FENCERIDER_LEASE_TARGET_ID="+target, "FENCERIDER_LEASE_TTL=1500ms",
+		"FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_AMQP_URL="+broker)
+	leasetest.Eventually(l.w.T, "the sidecar has had its lease", func() bool {
+		ready, state := s.Readiness()
+		return ready || strings.Contains(state, "lost; the worker must be restarted")
+	})
+	return s
+}
+
 // run starts one sidecar after the other for a publisher, each with a fault, until enough messages
 // are confirmed or ctx ends.
 func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) {
 	r := rand.New(rand.NewPCG(uint64(len(name)), uint64(until)))
 	cut, via := harness.Link(t, l.w.AMQP)
-	hold := func() *harness.Sidecar {
-		return l.w.Holding(l.build, name, "FENCERIDER_LEASE_TTL=1500ms", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_AMQP_URL="+via)
-	}
+	hold := func() *harness.Sidecar { return l.holder(name, via) }
 	s := hold()
 	for life := 0; ctx.Err() == nil && (l.total.Load() < until || life < len(faults) || l.restarts.Load() > 0); life++ {
 		stop := l.publishing(s, fmt.Sprint(name, ".", life))
