@@ -107,7 +107,8 @@ func repeatable(r *http.Request, err error) bool {
 	_, notSent := errors.AsType[*NotSentError](err)
 	_, idempotent := r.Header["Idempotency-Key"]
 	reads := idempotent || r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
-	return (notSent || reads) && (r.Body == nil || r.Body == http.NoBody || r.GetBody != nil)
+	rewinds := r.Body == nil || r.Body == http.NoBody || r.GetBody != nil
+	return (notSent || reads) && rewinds
 }
 
 // try calls the HTTP library once. The library may retry by itself.

@@ -41,7 +41,8 @@ func (f *failures) refused() bool { return f.mustRerun || len(f.missing) > 0 }
 // needsRerun reports whether the job must run again. That is never so once Finish releases the lease: the next holder may
 // have started, and another run would overwrite its results.
 func (j *job) needsRerun() bool {
-	return !j.finishing && (j.refused() || j.lapsed || j.acknowledged && j.unhandled != nil)
+	ackedDespiteFailure := j.acknowledged && j.unhandled != nil
+	return !j.finishing && (j.refused() || j.lapsed || ackedDespiteFailure)
 }
 
 // WriteFailed implements [fence.Results].

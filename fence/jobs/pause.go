@@ -39,7 +39,8 @@ func (t *Table) WaitsFor(server string) (end func()) {
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if t.awaited[server]--; t.awaited[server] == 0 {
+		t.awaited[server]--
+		if t.awaited[server] == 0 {
 			delete(t.awaited, server)
 		}
 	}

@@ -34,7 +34,8 @@ func (r *Recorder) patternsOfID(id string) (p idPatterns) {
 		p.whole = id
 	}
 	if prefix := idPrefix.FindString(id); prefix != "" && len(prefix) <= 40 {
-		if p.prefixValue = r.valueOf(prefix + "*"); r.recurs(prefix + "*") {
+		p.prefixValue = r.valueOf(prefix + "*")
+		if r.recurs(prefix + "*") {
 			p.prefix = prefix + "*"
 		}
 	}
@@ -83,7 +84,8 @@ func (s *suggestion) documentRules(writes []*write) []*rule {
 			continue
 		}
 		r := s.ruleFor(true, families[pattern])
-		if r.within = pattern; r.gap == "" {
+		r.within = pattern
+		if r.gap == "" {
 			fenced, rest = append(fenced, r), slices.Concat(rest, families[pattern])
 		} else {
 			unfenced = append(unfenced, r)

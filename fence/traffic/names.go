@@ -98,7 +98,8 @@ func commonPattern(names []string) string {
 	first := nameToken.FindAllString(names[0], -1)
 	pattern := make([]string, len(first))
 	for i, token := range first {
-		if pattern[i] = exactly(token); strings.Trim(token, "0123456789") == "" {
+		pattern[i] = exactly(token)
+		if strings.Trim(token, "0123456789") == "" {
 			pattern[i] = "*"
 		}
 	}

@@ -120,7 +120,8 @@ func (e evidence) documentBonus(source string) (bonus float64) {
 func (e evidence) namesAgree(source string) bool {
 	names := map[string]bool{}
 	for _, l := range e.links[source] {
-		if names[l.to] = true; inID(l.to) {
+		names[l.to] = true
+		if inID(l.to) {
 			names[l.write.id.prefix] = true
 		}
 	}
@@ -165,7 +166,8 @@ func (e evidence) candidates() (all map[string]candidate, scores map[string]floa
 		if !ok || c.bonus == 0 && (c.byName == coarseHint || fewValues) {
 			continue // its lease would serialize the jobs of unrelated targets
 		}
-		if c.perJob = e.namesJob(source, t); c.perJob {
+		c.perJob = e.namesJob(source, t)
+		if c.perJob {
 			c.byName = perJobHint
 		} else if e.namesAgree(source) {
 			c.byName += 1.5

@@ -205,7 +205,8 @@ func (s *Session) endGets(ch *Channel, now time.Time) {
 			return false
 		}
 		holds := ch.holdsOf(from)
-		empty := from.empty && !holds || holds && len(from.gets) > 0 && s.onlyBusy(ch, from, now)
+		allBusy := holds && len(from.gets) > 0 && s.onlyBusy(ch, from, now)
+		empty := from.empty && !holds || allBusy
 		for len(from.gets) > 0 && (empty || !now.Before(from.gets[0])) {
 			next(&from.gets)
 			ch.held.moves.ToWorker = append(ch.held.moves.ToWorker, wire.AppendMethod(nil, ch.id, wire.BasicGetEmpty, []byte{0}))
