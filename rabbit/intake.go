@@ -134,8 +134,8 @@ func (in *intake) drain(p []byte, barriers int) (int, error) {
 		within := -time.Second
 		if unread(in.conn) > 0 {
 			within = restOfMessage
-		} else if !in.between {
-			within = restOfMessage - time.Since(start)
+		} else if left := restOfMessage - time.Since(start); !in.between && left > 0 {
+			within = left
 		}
 		if err := in.arm(within); err != nil {
 			return 0, err
