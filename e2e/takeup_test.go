@@ -16,9 +16,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// killedAt starts a write and kills the sidecar at a fail point of it.
+// killedAt starts a write and kills the sidecar at a fail point of it. A commit ends after its response, so
+// killedAt first waits for the earlier ones, which a successor would repeat.
 func killedAt(s *harness.Sidecar, point string, write func()) {
 	s.World.T.Helper()
+	leasetest.Eventually(s.World.T, "earlier commits have ended", func() bool { return !s.World.Unsettled() })
 	s.Arm(point)
 	done := make(chan struct{})
 	go func() { defer close(done); write() }()
