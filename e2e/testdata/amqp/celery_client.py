@@ -6,6 +6,7 @@ import sys
 
 from amqp.exceptions import AccessRefused
 from celery import Celery
+from kombu.message import Message
 
 
 def make(url, queue, **options):
@@ -21,7 +22,19 @@ def code(text):
     return text.split(' - ')[1].split(':')[0]
 
 
+def report_acks() -> None:
+    """Prints a line after each acknowledgement. Celery sends it after the result, and drops it at a shutdown."""
+    ack = Message.ack
+
+    def ack_and_report(message: Message, multiple: bool = False) -> None:
+        ack(message, multiple)
+        print('acknowledged', file=sys.__stdout__, flush=True)
+
+    Message.ack = ack_and_report
+
+
 if __name__ != '__main__':
+    report_acks()
     app = make(os.environ['CELERY_URL'], os.environ['CELERY_QUEUE'])
 else:
     url, queue = sys.argv[1:]
@@ -38,13 +51,15 @@ def main():
     sure = make(url, queue, confirm_publish=True)
     here = os.path.dirname(os.path.abspath(__file__))
     worker = subprocess.Popen(
-        [sys.executable, '-m', 'celery', '-A', 'celery_client', 'worker', '-P', 'solo', '--without-gossip', '--without-mingle', '--without-heartbeat'],
+        [sys.executable, '-m', 'celery', '--quiet', '-A', 'celery_client', 'worker', '-P', 'solo', '--without-gossip', '--without-mingle', '--without-heartbeat'],
         cwd=here, env=dict(os.environ, CELERY_URL=url, CELERY_QUEUE=queue, PYTHONDONTWRITEBYTECODE='1'),
-        stdout=sys.stderr,
+        stdout=subprocess.PIPE, text=True,
     )
     try:
         print('confirmed=' + sure.send_task('greet', ['sure']).get(timeout=30))
         print('sent=' + app.send_task('greet', ['loose']).get(timeout=30))
+        for _ in range(2):
+            assert worker.stdout.readline() == 'acknowledged\n'
     finally:
         worker.terminate()
         worker.wait()
