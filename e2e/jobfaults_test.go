@@ -144,7 +144,10 @@ func TestSlowBrokerIsAWaitForAJob(t *testing.T) {
 	time.AfterFunc(16*time.Second, release) // the broker is slower than the arrival bound, and than three heartbeats
 	second := l.publishes(results)
 	newConnection := harness.Meanwhile(t, l.Worker)
-	showsJob(l.Sidecar, "waits for RabbitMQ")
+	leasetest.Eventually(t, "the status shows the wait", func() bool {
+		require.False(t, results.IsClosed(), "the worker has lost its channel")
+		return statusHas(l.Sidecar, "waits for RabbitMQ")
+	})
 	require.True(t, second.Wait(), "the second message is confirmed")
 	require.True(t, l.publishes(newConnection().Channel).Wait(), "the message on a new connection is confirmed")
 	require.NoError(t, l.first.Ack(false))

@@ -26,10 +26,12 @@ func beside(s *harness.Sidecar) []string {
 // showsJob waits until `fencerider status` has a text.
 func showsJob(s *harness.Sidecar, text string) {
 	s.World.T.Helper()
-	leasetest.Eventually(s.World.T, "the status says "+text, func() bool {
-		_, out := harness.ExitCode(s.World.Command(beside(s), "status"))
-		return strings.Contains(out, text)
-	})
+	leasetest.Eventually(s.World.T, "the status says "+text, func() bool { return statusHas(s, text) })
+}
+
+func statusHas(s *harness.Sidecar, text string) bool {
+	_, out := harness.ExitCode(s.World.Command(beside(s), "status"))
+	return strings.Contains(out, text)
 }
 
 // awaitJob returns the next delivery.

@@ -37,7 +37,7 @@
 - rule: a job ends with its channel where the policy says so
   file: fence/jobs/job.go
   from: 'j.Decision.LostJob == policy.EndsWithChannel'
-  to: 'false'
+  to: 'false && j.Decision.LostJob == policy.EndsWithChannel'
   package: fence/jobs
   test: TestLostJobThatNeedsNoWait
 - rule: a lost job is over after the longest time of a job

@@ -31,7 +31,7 @@
 - rule: a job that runs again keeps its lease until the store knows its place
   file: fence/jobs/rerun.go
   from: "j.keepPlace()"
-  to: "j.handle.Release(fence.LingerNone)"
+  to: "j.handle.Release(1)" # fence.LingerNone, whose package the file does not import
   package: fence/jobs
   test: TestDisturbedJobRunsBeforeALaterJobAtAnotherReplica
 - rule: after an outage a job waits for the reports of other sidecars
