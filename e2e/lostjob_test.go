@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -271,4 +273,63 @@ func TestFollowEndsWithoutALeaseOrAPolicy(t *testing.T) {
 	n, text := harness.ExitCode(w.Command(beside(s), "follow", "--", "true"))
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, "no lease of its own")
+}
+
+// The acknowledgement of a lost job ends it, and with it the refusal of its writes. The messages that the worker has sent
+// before must be decided first.
+func TestAcknowledgementOfALostJobStaysBehindItsMessages(t *testing.T) {
+	t.Parallel()
+	for _, rule := range []string{"", "acquire: on_write, "} {
+		for _, way := range []string{"its channel", "another connection"} {
+			t.Run(rule+way, func(t *testing.T) {
+				t.Parallel()
+				w := harness.NewWorld(t)
+				w.WithJobs()
+				policy, err := os.ReadFile(w.Policy)
+				require.NoError(t, err)
+				harness.MustWrite(t, w.Policy, strings.Replace(string(policy), "routing_key:", rule+"routing_key:", 1))
+				a, b := w.Start("plain", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_TTL_DEFAULT=2m"), w.Start("plain")
+				a.Ready()
+				b.Ready()
+				result := func(ch *amqp091.Channel, body string) {
+					m := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte(body)}
+					require.NoError(t, ch.Publish("", w.Queue, false, false, m))
+				}
+				publishJobs(w, w.Queue+"-jobs", "x", "x")
+				ch, jobs := taker(a, w.Queue+"-jobs", 1)
+				require.NoError(t, nextJobIs(w, jobs, 0).Ack(false))
+				old := nextJobIs(w, jobs, 1)
+				require.NoError(t, ch.Cancel(old.ConsumerTag, false))
+				results := ch
+				if way == "another connection" {
+					results, err = a.Worker().Conn.Channel()
+					require.NoError(t, err)
+				}
+				closed := results.NotifyClose(make(chan *amqp091.Error, 1))
+
+				w.Take(harness.Target(t, "x"), leaseclient.StateReleased)
+				next, jobs := taker(b, w.Queue+"-jobs", 1)
+				again := nextJobIs(w, jobs, 1)
+				result(next, "fresh")
+				require.NoError(t, again.Ack(false))
+				require.NoError(t, next.Close())
+				<-time.After(1500 * time.Millisecond) // the pause after an operator's release
+
+				// The sidecar finds the message and the acknowledgement at the same moment.
+				a.Signal(syscall.SIGSTOP)
+				result(results, "stale"+strings.Repeat(" ", 32<<10))
+				require.NoError(t, old.Ack(false))
+				a.Signal(syscall.SIGCONT)
+				var arrived []string
+				leasetest.Eventually(t, "the stale message is refused or arrives", func() bool {
+					for _, m := range w.Received() {
+						arrived = append(arrived, strings.TrimSpace(string(m.Body)))
+					}
+					return len(closed) > 0 && len(arrived) > 0 || len(arrived) > 1
+				})
+				assert.Equal(t, []string{"fresh"}, arrived)
+				assert.NotContains(t, a.Logs(), "a result is lost")
+			})
+		}
+	}
 }

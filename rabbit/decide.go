@@ -27,12 +27,15 @@ func (l *loop) decideAll(commands []command) {
 }
 
 // cutAtAck returns how many commands may be decided together. An acknowledgement starts a new batch if the publishes before
-// it can change which of its jobs run again.
+// it can change which of its jobs run again, or may be those of a lost job that it ends.
 func (l *loop) cutAtAck(commands []command) int {
 	published := false
 	for i, cmd := range commands {
-		if published && l.endsJobs(cmd) && (l.opts.Jobs.AnyFailed() || l.session.AcksSeveral(cmd.frame)) {
-			return i
+		if published && l.endsJobs(cmd) {
+			endsLostJob := l.session.Channel(cmd.channel).HasLostJobs()
+			if endsLostJob || l.opts.Jobs.AnyFailed() || l.session.AcksSeveral(cmd.frame) {
+				return i
+			}
 		}
 		published = published || cmd.publish != nil
 	}

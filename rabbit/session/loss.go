@@ -57,6 +57,7 @@ func (d *Delivery) requeuesAlone() bool {
 // queues and targets are requeued with them, to keep the order.
 func (s *Session) requeueLost(ch *Channel, lost []span) (tags []uint64) {
 	keepPlaces(lost)
+	ch.unacked.returned += len(lost)
 	for _, d := range lost {
 		s.leavesHand(ch, d.Delivery)
 		d.returned, tags, ch.held.leaving = true, append(tags, d.tag), append(ch.held.leaving, d)

@@ -42,6 +42,20 @@ func TestLostLeaseClosesTheChannelUnlessTheJobCanGoBackAlone(t *testing.T) {
 	}
 }
 
+func TestEveryReplyMayEndALostJob(t *testing.T) {
+	o := consuming(t, "jobs", each(2))
+	o.rule.KeepChannel = true
+	o.hand("a1", "b1")
+	assert.False(t, o.ch.HasLostJobs(), "before the loss")
+	o.lose("a", false)
+	o.lose("b", false)
+	assert.True(t, o.EndsJobs(ack(1)), "an ack")
+	o.settle(ack(1))
+	assert.True(t, o.EndsJobs(requeue(2)), "a requeue")
+	o.settle(requeue(2))
+	assert.False(t, o.ch.HasLostJobs(), "after both replies")
+}
+
 func TestLostJobGoesBackOnceAndWithItsLine(t *testing.T) {
 	o := consuming(t, "jobs", each(2))
 	o.rule.KeepChannel = true

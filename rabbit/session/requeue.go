@@ -213,4 +213,5 @@ func (s *Session) dropDeliveries(ch *Channel) {
 	}
 	s.takeOut(ch, func(*Arrival) bool { return true })
 	ch.unacked.spans, ch.held.leaving, ch.held.dead, ch.held.parked = nil, nil, nil, nil
+	ch.unacked.returned = 0
 }

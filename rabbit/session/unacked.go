@@ -59,6 +59,8 @@ type unacked struct {
 	spans []span
 	// last is the worker's tag of the latest delivery.
 	last uint64
+	// returned counts the spans of lost jobs, whose messages the sidecar has requeued.
+	returned int
 	// overflow is set once a delivery was not recorded because of MaxUnacked. From then on no delivery of the channel can be
 	// acknowledged under a lease.
 	overflow bool
@@ -169,12 +171,19 @@ type Part struct {
 func removes(m wire.Method, a wire.Ack) bool { return m == wire.BasicAck || !a.Requeue }
 
 // EndsJobs reports whether a frame of the worker may take jobs out of their queue and end their
-// leases.
+// leases, or may end a lost job.
 func (s *Session) EndsJobs(f wire.Frame) bool {
 	ch := s.channels[f.Channel()]
 	a, err := wire.ParseAcknowledgement(f.Method(), f.Payload())
-	return err == nil && ch != nil && ch.held.given > 0 && removes(f.Method(), a)
+	if err != nil || ch == nil {
+		return false
+	}
+	return ch.HasLostJobs() || ch.held.given > 0 && removes(f.Method(), a)
 }
+
+// HasLostJobs reports whether the worker has yet to acknowledge or reject a job that the sidecar has requeued.
+// [Session.SplitAck] ends such a job at once, and its writes are no longer refused from then on.
+func (ch *Channel) HasLostJobs() bool { return ch.unacked.returned > 0 }
 
 // AcksSeveral reports whether a frame of the worker may acknowledge or reject several jobs.
 func (s *Session) AcksSeveral(f wire.Frame) bool {
@@ -204,6 +213,7 @@ func (s *Session) SplitAck(ch *Channel, f wire.Frame) (parts []Part) {
 	}
 	taken = slices.DeleteFunc(taken, func(s span) bool {
 		if s.returned {
+			u.returned--
 			s.Job.Done()
 		}
 		return s.returned

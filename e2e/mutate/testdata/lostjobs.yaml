@@ -148,3 +148,15 @@
   to: ""
   package: fence/jobs
   test: TestNextProcessKnowsEveryChangeOfALostJob
+- rule: the acknowledgement of a lost job stays behind the messages of its connection
+  file: rabbit/decide.go
+  from: 'if endsLostJob || '
+  to: 'if false && endsLostJob || '
+  package: e2e
+  test: TestAcknowledgementOfALostJobStaysBehindItsMessages
+- rule: and behind those of the worker's other connections
+  file: rabbit/session/unacked.go
+  from: 'return ch.HasLostJobs() || '
+  to: 'return '
+  package: rabbit/session
+  test: TestEveryReplyMayEndALostJob
