@@ -51,6 +51,9 @@ func (t *Table) WriteFailed(w fence.FailedWrite) {
 	defer t.mu.Unlock()
 	authors := t.holders(w.LeaseID)
 	if w.Fault == fence.LeaseRefused {
+		if len(authors) == 0 && slices.Contains(t.lostLeases, w.LeaseID) {
+			return // the write is that of a lost job, which runs again
+		}
 		// A write under the lease of a job that the worker still has was refused by the store or because of a stamp. The job
 		// is not to blame, so it gets another run.
 		w.Fault = fence.Permanent

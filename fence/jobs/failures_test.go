@@ -133,6 +133,21 @@ func TestLeaseLostIsChargedToTheJobOfThatLease(t *testing.T) {
 		j.Done()
 		assert.Empty(t, s.alerts)
 	})
+	// A client library can send a job's last message behind its acknowledgement.
+	for name, earlierJobs := range map[string]int{"of another target": 0, "of an earlier job": 1} {
+		runScripted(t, "a lost job that is over loses no result "+name, byIdentity, func(t *testing.T, s *scripted) {
+			for range earlierJobs {
+				s.gets("a").Done()
+			}
+			lost, other := s.gets("a"), s.gets("b")
+			s.Expire(lost.Ref().LeaseID)
+			lost.Done()
+			s.table.WriteFailed(fence.FailedWrite{Fault: fence.LeaseRefused, Identity: identity("a"), LeaseID: lost.Ref().LeaseID})
+			require.False(t, acknowledges(other), "another job runs again")
+			other.Done()
+			assert.Empty(t, s.alerts)
+		})
+	}
 }
 
 func TestLostResultIsReportedOnce(t *testing.T) {

@@ -64,7 +64,19 @@ func (j *job) noticeLoss() {
 func (j *job) lose(why string) {
 	j.until = j.t.now() + j.hold()
 	j.release(lost)
+	j.t.rememberLost(j.ref.LeaseID)
 	j.t.opts.Logger.Warn("a job is lost and may still run", j.fields(why)...)
+}
+
+// maxLostLeases bounds the lease ids of lost jobs that a table remembers.
+const maxLostLeases = 4096
+
+// rememberLost keeps the lease id of a lost job, since the refusal of one of its writes can come after the job is over.
+func (t *Table) rememberLost(leaseID string) {
+	if leaseID != "" {
+		t.lostLeases = append(t.lostLeases, leaseID)
+		t.lostLeases = t.lostLeases[max(0, len(t.lostLeases)-maxLostLeases):]
+	}
 }
 
 // forget removes the record of a lost job that the worker has not acknowledged.
