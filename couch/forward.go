@@ -57,7 +57,8 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
-				return
+				// A return would send an empty 200, which a worker that has only closed its own direction still reads.
+				panic(http.ErrAbortHandler)
 			}
 			req, _ := r.Context().Value(requestKey{}).(*exchange)
 			a, r := h.newLocalResponse(w, r)
