@@ -89,11 +89,14 @@ func TestSettlerGetsAndEndsOnlyTheCommitsOfABatchThatItHasClaimed(t *testing.T) 
 	l := f.acquire(t, testIdentity("a"), "one").Lease
 	request, endings := f.beginBatch(t, l)
 	wantCode(t, f.End(t.Context(), l.LockKey, settler, endings), leaseclient.CodeLost)
+	before := f.opts.Clock.Boot()
 	claimed, err := f.Claim(t.Context(), leaseclient.ClaimRequest{
 		LockKey: l.LockKey, Mode: leaseclient.ClaimOwn, Claimer: settler, Deadline: soon(),
 		IDs: []string{endings[1].ID}, Attempts: []string{request.Attempt},
 	})
 	require.NoError(t, err)
+	assert.GreaterOrEqual(t, claimed.Until, before+f.opts.ClaimTime, "the claim's end")
+	assert.LessOrEqual(t, claimed.Until, f.opts.Clock.Boot()+f.opts.ClaimTime, "the claim's end")
 	require.Len(t, claimed.Entries, 1)
 	assert.Equal(t, request.Commits[1].Effect, claimed.Entries[0].Effect)
 }

@@ -149,3 +149,10 @@ func TestLeasesThatExpireWithoutAReleaseLeaveTheClientsMemory(t *testing.T) {
 	assert.Less(t, len(held.ends), 10)
 	assert.True(t, held.holds("lasting", 1000))
 }
+
+func TestPauseAfterAConflictIsAQuarterToHalfASecond(t *testing.T) {
+	t.Parallel()
+	for range 100 {
+		assert.InDelta(t, 375*time.Millisecond, conflictRetry(), float64(125*time.Millisecond))
+	}
+}

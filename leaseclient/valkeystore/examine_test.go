@@ -114,3 +114,34 @@ func TestSettingThatARestartWouldLoseIsFound(t *testing.T) {
 		n.do(t, "CONFIG", "SET", "maxmemory", "1gb")
 	}
 }
+
+func TestConfigFileIsReadFromInfo(t *testing.T) {
+	t.Parallel()
+	const (
+		file    = "config_file:/etc/valkey.conf\r\n"
+		set     = "cmdstat_config|set:calls=1,failed_calls=0\r\n"
+		refused = "cmdstat_config|rewrite:calls=2,failed_calls=2\r\n"
+	)
+	for info, want := range map[string]leaseclient.ConfigFile{
+		file + "executable:\r\n" + set: {},
+		"config_file:\r\n" + set:       {Missing: true, Unsaved: true},
+		file + refused:                 {RewriteFailed: true},
+		file + set + refused:           {RewriteFailed: true, Unsaved: true},
+
+		file + set + "cmdstat_config|rewrite:calls=2,failed_calls=1\r\n": {},
+	} {
+		assert.Equal(t, want, configFileOf(info), info)
+	}
+}
+
+func TestServerThatRefusesInfoHasNoMemoryFigureAndMayStillWait(t *testing.T) {
+	t.Parallel()
+	n := startServer(t)
+	s := openStore(t, n.url())
+	client, err := s.connect(t.Context())
+	require.NoError(t, err)
+	n.do(t, "ACL", "SETUSER", "default", "-info")
+	_, err = s.Memory(t.Context())
+	wantCode(t, err, leaseclient.CodeUnavailable)
+	assert.NoError(t, confirmsReplication(t.Context(), "check", client), "the failure is left to the next call")
+}

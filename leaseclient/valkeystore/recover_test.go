@@ -1,6 +1,7 @@
 package valkeystore
 
 import (
+	"context"
 	"strconv"
 	"testing"
 	"time"
@@ -99,4 +100,13 @@ func TestRecoveryWaitsUntilAcceptedEffectsHaveArrived(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, recovery.Quiet(t.Context()))
 	assert.GreaterOrEqual(t, f.opts.Clock.Boot()-start, bound)
+}
+
+func TestTimeOfARecoveryCountsTowardsItsWait(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	r := &recovery{s: f.Store, began: f.opts.Clock.Boot() - time.Hour}
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	assert.NoError(t, r.Quiet(ctx))
 }

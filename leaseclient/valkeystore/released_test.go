@@ -83,6 +83,7 @@ func TestReleaseSucceedsWithoutTheRegistryAndIsToldLater(t *testing.T) {
 		return err == nil && known.RevokedThrough == l.Token
 	})
 	wantCode(t, r.write(t, l), leaseclient.CodeLost)
+	leasetest.Eventually(t, "no release waits any longer", func() bool { return holder.untoldReleases() == nil })
 }
 
 // TestReleasedJobOfFormat2StaysOver has a brief lease that is registered, and whose release the registry does not see.
