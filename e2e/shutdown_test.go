@@ -48,6 +48,10 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 		d, err := k.Publish(fmt.Sprint(i))
 		require.NoError(t, err)
 		sent = append(sent, d)
+		if i == 0 {
+			// A sidecar that has accepted nothing before the signal would have nothing to finish.
+			require.True(t, d.Wait(), "the first message is confirmed")
+		}
 	}
 	s.Signal(syscall.SIGTERM)
 	leasetest.Eventually(t, "the end has begun", func() bool { return strings.Contains(s.Logs(), `"phase":"tell workers"`) })
