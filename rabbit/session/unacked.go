@@ -182,7 +182,7 @@ func (s *Session) EndsJobs(f wire.Frame) bool {
 }
 
 // HasLostJobs reports whether the worker has yet to acknowledge or reject a job that the sidecar has requeued.
-// [Session.SplitAck] ends such a job at once, and its writes are no longer refused from then on.
+// [Session.SplitAck] ends such a job at once. From then on one of its messages could acquire a new lease.
 func (ch *Channel) HasLostJobs() bool { return ch.unacked.returned > 0 }
 
 // AcksSeveral reports whether a frame of the worker may acknowledge or reject several jobs.
