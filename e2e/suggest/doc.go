@@ -6,5 +6,5 @@
 // unless the command has named the write's destination on standard error.
 //
 //	make suggestions SEEDS=200
-//	make suggestions SEED=17 SEEDS=1 RELEASE=v0.4.0
+//	make suggestions SEED=17 SEEDS=1 RELEASE=v0.5.0
 package suggest
