@@ -18,6 +18,7 @@ async function count (targetId) {
   const stored = await ask('GET', id)
   const doc = stored.ok ? await stored.json() : { target_id: targetId, count: 0 }
   const written = await ask('PUT', id, { ...doc, count: doc.count + 1 })
+  if (written.headers.get('Fencerider-Code') === 'lease_lost') return console.log(`lost ${targetId}, which will run again`)
   if (!written.ok) throw new Error(`${written.status} ${await written.text()}`)
 }
 

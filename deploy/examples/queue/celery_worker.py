@@ -8,7 +8,7 @@ import os
 
 from celery import Celery
 
-from results import count
+from results import LeaseLost, count
 
 app = Celery('counter', broker=os.environ['AMQP_URL'])
 app.conf.task_default_queue = os.environ.get('WORKER_QUEUE', 'celery')
@@ -17,7 +17,7 @@ app.conf.task_reject_on_worker_lost = True  # Celery otherwise acknowledges a ta
 app.conf.worker_prefetch_multiplier = 4
 
 
-@app.task
+@app.task(throws=(LeaseLost,))  # a task that has lost its lease runs again, so Celery need not log a traceback
 def count_in(target_id: str) -> None:
     """Counts in the document of a target."""
     count(target_id)

@@ -1,6 +1,7 @@
 """The work of a job: reads the document of its target, counts in it and writes it back."""
 import json
 import os
+import time
 import urllib.error
 import urllib.request
 from base64 import b64encode
@@ -10,22 +11,37 @@ COUCH = urlsplit(os.environ['COUCHDB_URL'])
 USER = f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}"
 
 
+class LeaseLost(Exception):
+    """The sidecar has refused a write, because the job has lost its lease."""
+
+
 def ask(method: str, document: str, body: dict[str, object] | None = None) -> dict[str, object]:
-    """Sends one request to the database "results"; a status of 400 or more raises HTTPError."""
+    """Sends one request to the database "results"; a status of 400 or more raises LeaseLost or HTTPError."""
     document = quote('target:' + document if document.startswith('_') else document, safe='')  # CouchDB reserves ids with _
     url = f"{COUCH.scheme}://{COUCH.hostname}:{COUCH.port}/{os.environ.get('WORKER_DATABASE', 'results')}/{document}"
     headers = {'Content-Type': 'application/json', 'Authorization': 'Basic ' + b64encode(USER.encode()).decode()}
     request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return dict(json.load(answer))
-
-
-def count(target_id: str) -> None:
-    """Adds one to the target's count."""
     try:
-        doc = ask('GET', target_id)
+        with urllib.request.urlopen(request, timeout=60) as answer:
+            return dict(json.load(answer))
+    except urllib.error.HTTPError as refusal:
+        if refusal.headers['Fencerider-Code'] == 'lease_lost':
+            raise LeaseLost(json.load(refusal)['reason']) from None
+        raise
+
+
+def read(target_id: str) -> dict[str, object]:
+    """Returns the target's document, or a new one."""
+    try:
+        return ask('GET', target_id)
     except urllib.error.HTTPError as missing:
         if missing.code != 404:
             raise
-        doc = {'target_id': target_id, 'count': 0}
+        return {'target_id': target_id, 'count': 0}
+
+
+def count(target_id: str, seconds: float = 0) -> None:
+    """Adds one to the target's count, and takes some seconds for it. Two calls that overlap would conflict."""
+    doc = read(target_id)
+    time.sleep(seconds)
     ask('PUT', target_id, {**doc, 'count': int(str(doc['count'])) + 1})
