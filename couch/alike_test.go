@@ -28,7 +28,7 @@ func TestPlusSignMeansWhatCouchDBTakesItFor(t *testing.T) {
 		if got := s.must(s.via("GET", "/c+d", ""), 200).member("_id"); got != second {
 			t.Errorf("literal %v: read %q", literal, got)
 		}
-		s.closed()
+		s.requireCommitsEnded()
 	}
 }
 
@@ -63,7 +63,7 @@ func TestRevisionsThatClientsMadeUp(t *testing.T) {
 	// An existing revision of this kind can be replaced.
 	s.must(s.do("POST", s.direct+"/"+s.db+"/_bulk_docs", `{"new_edits":false,"docs":[{"_id":"made","_rev":"1-Some Body"}]}`, nil), 201)
 	s.must(s.via("PUT", "/made", `{"_rev":"1-Some Body"}`), 201)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
@@ -119,7 +119,7 @@ func TestPrecheckAnswersBeforeARequestIsRead(t *testing.T) {
 			t.Errorf("%v: directly %d %s, through the sidecar %d %s", a, direct.code, direct.body, through.code, through.body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestAttachmentsAreRefusedInCouchDBsOrder is about attachments and revisions that are not there.
@@ -139,7 +139,7 @@ func TestAttachmentsAreRefusedInCouchDBsOrder(t *testing.T) {
 			t.Errorf("%s: directly %d %s, through the sidecar %d %s", path, direct.code, direct.body, through.code, through.body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestIllegalIDsGetCouchDBsError covers ids in the path and in the body.
@@ -163,7 +163,7 @@ func TestIllegalIDsGetCouchDBsError(t *testing.T) {
 		}
 	}
 	s.must(s.stored("/good"), 404)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestWriteSucceedsAfterAListThatSendsNothing: CouchDB then closes the connection, or sends a second response.

@@ -95,7 +95,7 @@ func TestAttachmentIsStampedInItsOwnRevision(t *testing.T) {
 	if got := s.stored("/doc"); strings.Contains(got.body, "_attachments") || !strings.Contains(got.body, `"list":[1,2]`) {
 		t.Errorf("stored %s", got.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestAttachmentConditions(t *testing.T) {
@@ -126,7 +126,7 @@ func TestAttachmentConditions(t *testing.T) {
 	if got := s.stubs("/fresh"); len(got) != 1 {
 		t.Errorf("stubs %+v", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
@@ -141,7 +141,7 @@ func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
 	if got := s.stored("/doc"); got.member("_rev") != rev {
 		t.Errorf("stored %s", got.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestCopyIsStampedAsItsOwnWrite(t *testing.T) {
@@ -170,7 +170,7 @@ func TestCopyIsStampedAsItsOwnWrite(t *testing.T) {
 	s.must(s.via("COPY", "/src", "", "Destination", "http://x/y"), 400)
 	s.must(s.via("COPY", "/src", "", "Destination", "y?rev=zz"), 400)
 	s.must(s.via("COPY", "/src", "", "Destination", "_other"), 400)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // multipartBody is a document with bytes behind it.
@@ -240,7 +240,7 @@ func TestMultipartDocuments(t *testing.T) {
 	if s.stored("/bad").code != 404 {
 		t.Error("a malformed body was stored")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
@@ -261,7 +261,7 @@ func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
 	if s.stored("/doc").code != 404 {
 		t.Error("an attachment that was late is there")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestCompressedAndChunkedAttachments(t *testing.T) {
@@ -296,7 +296,7 @@ func TestCompressedAndChunkedAttachments(t *testing.T) {
 			t.Errorf("stubs %+v", got)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // zeroes is an endless body.
@@ -332,7 +332,7 @@ func TestAttachmentIsStreamedWithFlatMemory(t *testing.T) {
 	if grown := int64(highest.Load()) - int64(m.HeapInuse); grown > 24<<20 {
 		t.Errorf("the heap grew by %d bytes", grown)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // readerFunc is a function that reads.
@@ -392,5 +392,5 @@ func TestUnfencedUploadTakesItsTime(t *testing.T) {
 	if strings.Contains(s.stored("/free:1").body, "fence") || s.stampOf("/fenced").Token != 5 {
 		t.Error("stamps")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

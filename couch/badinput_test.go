@@ -142,7 +142,7 @@ func TestSmuggledRequestsDoNotPassTheFence(t *testing.T) {
 					t.Errorf("answered %.300q", out)
 				}
 			}
-			s.closed()
+			s.requireCommitsEnded()
 		})
 	}
 }
@@ -163,7 +163,7 @@ func TestDatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
 	if ch := c.changes(); len(ch) != 1 {
 		t.Errorf("changes %q", ch)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestHeadersThatChooseAnotherPathAreDropped(t *testing.T) {
@@ -242,7 +242,7 @@ func TestStreamThatStallsGivesItsPlaceBack(t *testing.T) {
 	if s.stored("/slow").code != 404 || len(c.changes()) == 0 {
 		t.Errorf("changes %q", c.changes())
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
@@ -271,5 +271,5 @@ func TestWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
 		t.Errorf("abandoned %v", st)
 	}
 	s.refused(s.via("PUT", "/doc", `{}`, "Fencerider-Lease", "lease_unknown"), leaseclient.CodeLost)
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -66,5 +66,5 @@ func TestReadIsSentAgainWhereCouchDBHasClosedTheConnection(t *testing.T) {
 			t.Errorf("read %d: %d %s, cut %v", i, r.code, r.body, link.Failed())
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -61,7 +61,7 @@ func TestBulkThatFailsAsAWholeIsAnsweredAsByCouchDB(t *testing.T) {
 	if got := s.stored("/a"); got.code != 404 {
 		t.Errorf("something was written: %s", got.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestBulkThatTheSidecarRefusesAsAWhole: a client that looks at the status alone must not take a
@@ -80,7 +80,7 @@ func TestBulkThatTheSidecarRefusesAsAWhole(t *testing.T) {
 			t.Errorf("one document %d %v %s\nmany %d %v %s", one.code, one.header, one.body, many.code, many.header, many.body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestRowTellsWhyItsDocumentWasNotWritten is about errors that concern one document.
@@ -94,7 +94,7 @@ func TestRowTellsWhyItsDocumentWasNotWritten(t *testing.T) {
 			t.Errorf("no %s in %s", want, r.body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestConflictsAreResolvedAsTheGuideTeaches: one request writes the merged document over the winner
@@ -125,7 +125,7 @@ func TestConflictsAreResolvedAsTheGuideTeaches(t *testing.T) {
 	for _, rev := range []string{other, "2-" + hashOf("d")} {
 		s.must(s.via("DELETE", "/doc?rev="+rev, ""), 409)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestLoserOfALaterLeaseStays: only the current lease resolves conflicts.
@@ -136,7 +136,7 @@ func TestLoserOfALaterLeaseStays(t *testing.T) {
 	s.leaf("doc", "2-"+hashOf("f"), "1-"+hashOf("a"), false, "")
 	s.leaf("doc", "2-"+hashOf("b"), "1-"+hashOf("a"), false, stampText(7, 1, "later"))
 	s.refused(s.via("DELETE", "/doc?rev=2-"+hashOf("b"), ""), leaseclient.CodeLost)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestLocalDocumentsThatThePolicyOpens(t *testing.T) {
@@ -156,7 +156,7 @@ func TestLocalDocumentsThatThePolicyOpens(t *testing.T) {
 		assert.NotContains(t, got.body, "fence", path)
 	}
 	s.stampOf("/doc")
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestStampsMayTakeABulkOverItsBound: the bound counts the bytes of the worker's request, without

@@ -95,7 +95,7 @@ func TestBulkWaitsForATargetOnlyWithTheLeasesBeforeIt(t *testing.T) {
 	if r := s.must(s.via("POST", "/_bulk_docs", bulkOfTargets(100)), 201); strings.Count(r.body, `"ok":true`) != 100 {
 		t.Errorf("not every document is stored: %s", r.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBulkStoresTheFreeTargetsAfterItsWaitsHaveRunOut(t *testing.T) {
@@ -107,7 +107,7 @@ func TestBulkStoresTheFreeTargetsAfterItsWaitsHaveRunOut(t *testing.T) {
 	if strings.Count(r.body, `"ok":true`) != 8 || strings.Count(r.body, `"reason":"lease_conflict`) != 2 {
 		t.Errorf("want eight stored documents and two busy targets: %s", r.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBulkSendsItsAcceptedRowsWhileAnotherLockIsBlocked(t *testing.T) {
@@ -123,7 +123,7 @@ func TestBulkSendsItsAcceptedRowsWhileAnotherLockIsBlocked(t *testing.T) {
 	if late := s.gate.Abandoned(); strings.Count(r.body, `"ok":true`) != 3 || len(late) > 0 {
 		t.Errorf("%d rows were left to settlement, and the answer is %s", len(late), r.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBulkWithAnIllegalIDAmongManyStoredOnes(t *testing.T) {
@@ -136,5 +136,5 @@ func TestBulkWithAnIllegalIDAmongManyStoredOnes(t *testing.T) {
 	if direct.code != 400 || through.code != 400 || through.body != direct.body {
 		t.Errorf("directly %d %s, through the sidecar %d %.300s", direct.code, direct.body, through.code, through.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

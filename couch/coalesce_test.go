@@ -65,7 +65,7 @@ func TestCreationsThatWaitAreCoalesced(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	s.closed()
+	s.requireCommitsEnded()
 	for i, a := range answers {
 		switch i {
 		case 20:
@@ -132,5 +132,5 @@ func TestCreationWithAMadeUpIDNeedsNoRead(t *testing.T) {
 			}
 		})
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

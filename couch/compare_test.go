@@ -301,7 +301,7 @@ func compare(t *testing.T, l layout, seed uint64) {
 			t.Fatalf("request %d, directly:\n%s\nthrough the sidecar:\n%s", n, direct, through)
 		}
 	}
-	sides[1].closed()
+	sides[1].requireCommitsEnded()
 }
 
 // validates gives the database a validation function.

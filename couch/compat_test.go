@@ -328,7 +328,7 @@ func TestSameRequestsAreAnsweredAlike(t *testing.T) {
 			t.Errorf("%s: %s %s\ndirectly:\n%s\nthrough the sidecar:\n%s", r.Name, r.Request.Method, r.Request.Path, want, got)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestRecordedAnswersAreGivenAgain sends recorded requests through the sidecar to a scripted
@@ -363,5 +363,5 @@ func TestRecordedAnswersAreGivenAgain(t *testing.T) {
 	if asked != len(scriptedAnswers) {
 		t.Errorf("%d requests of %d are in the recording", asked, len(scriptedAnswers))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

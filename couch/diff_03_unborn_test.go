@@ -19,5 +19,5 @@ func TestDiff03ARevisionOfNothingIsAConflict(t *testing.T) {
 			t.Errorf("%s was created", body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -31,5 +31,5 @@ func TestDiff05OnlyTheWinnerIsExtended(t *testing.T) {
 	d := s.must(s.via("DELETE", "/doc?rev="+s.stored("/doc").member("_rev"), ""), 200)
 	s.must(s.via("PUT", "/doc", `{"_rev":"`+d.member("rev")+`"}`), 409)
 	s.must(s.via("PUT", "/doc", `{"again":true}`), 201)
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -13,5 +13,5 @@ func TestDiff11IllegalIDsOfAPartitionedDatabase(t *testing.T) {
 	}
 	s.must(s.via("PUT", "/p:a", `{}`), 201)
 	s.must(s.via("COPY", "/p:a", "", "Destination", ":illegal"), 400)
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -165,7 +165,7 @@ func TestCreationInDoubtHoldsItsDeletionBack(t *testing.T) {
 	d.must(d.via("DELETE", "/other?rev="+d.via("PUT", "/other", `{}`).member("rev"), ""), 200)
 	d.memory.Expire()
 	d.must(d.via("DELETE", "/doc?rev="+rev, ""), 200)
-	d.closed()
+	d.requireCommitsEnded()
 }
 
 func TestLongCreationInDoubtIsNeverCalledFailed(t *testing.T) {

@@ -101,7 +101,7 @@ func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
 	if s.stampOf("/doc").Token != 6 || s.stampOf("/b").Token != 6 {
 		t.Error("stamps")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {

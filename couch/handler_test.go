@@ -51,7 +51,7 @@ func TestPutIsStampedAndConditioned(t *testing.T) {
 	if got := s.stored("/doc").body; !strings.Contains(got, `"b":4`) {
 		t.Errorf("stored %s", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestRevisionOfADocumentThatIsNotThere(t *testing.T) {
@@ -61,7 +61,7 @@ func TestRevisionOfADocumentThatIsNotThere(t *testing.T) {
 	if got := s.stored("/never"); got.code != 404 {
 		t.Errorf("stored %s", got.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestLostLeaseWritesNothing(t *testing.T) {
@@ -120,7 +120,7 @@ func TestZombieWrites(t *testing.T) {
 	}
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 8)}
 	s.must(s.via("PUT", "/doc", `{"v":"next"}`), 201)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestDeleteBecomesAStampedTombstone(t *testing.T) {
@@ -139,7 +139,7 @@ func TestDeleteBecomesAStampedTombstone(t *testing.T) {
 	}
 	got := s.must(s.via("DELETE", "/doc?rev="+rev, ""), 404)
 	assert.Equal(t, "deleted", got.member("reason"), got.body)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
@@ -153,7 +153,7 @@ func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
 	s.must(s.via("POST", "", `{"_id":"named"}`), 409)
 	s.must(s.via("POST", "", `{"_id":""}`), 400)
 	s.must(s.via("POST", "", `{}`, "Content-Type", "text/plain"), 415)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBulkJudgesEveryDocument(t *testing.T) {
@@ -189,7 +189,7 @@ func TestBulkJudgesEveryDocument(t *testing.T) {
 	s.must(s.via("POST", "/_bulk_docs", `{}`), 400)
 	s.refused(s.via("POST", "/_bulk_docs", `{"docs":[],"new_edits":false}`), leaseclient.CodeUnsupported)
 	s.must(s.via("POST", "/_bulk_docs", `{"docs":[]}`), 201)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBulkDeletion(t *testing.T) {
@@ -199,7 +199,7 @@ func TestBulkDeletion(t *testing.T) {
 	r := s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a","_rev":"`+rev+`","_deleted":true}]}`), 201)
 	assert.Contains(t, r.body, `"ok":true`)
 	assert.Equal(t, 404, s.stored("/a").code, r.body)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestUnfenceableRequestIsRefused(t *testing.T) {
@@ -228,7 +228,7 @@ func TestUnfenceableRequestIsRefused(t *testing.T) {
 	if s.do("GET", s.direct+"/"+s.db, "", nil).code != 200 {
 		t.Error("the database is gone")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestReadsPassThrough(t *testing.T) {
@@ -301,7 +301,7 @@ func TestGzipBodiesAndLimits(t *testing.T) {
 	if c := begun[len(begun)-1][0]; len(c.Effect) > 500 || c.Target != s.db+"/big" {
 		t.Errorf("effect of %d bytes for %s", len(c.Effect), c.Target)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestBodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
@@ -318,7 +318,7 @@ func TestBodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
 		assert.Contains(t, string(b), "408")
 	}
 	s.must(s.via("PUT", "/doc", `{}`), 201)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestWinnerReadThatFailsIsNotFinal(t *testing.T) {
@@ -381,7 +381,7 @@ couch:
 	}
 	s.must(s.via("DELETE", "/free:1?rev="+free.member("rev"), ""), 200)
 	s.refused(s.do("PUT", s.url+"/otherdb/doc", `{}`, nil), leaseclient.CodePolicyDenied)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestIdempotencyKey(t *testing.T) {
@@ -411,7 +411,7 @@ func TestLateWriteIsNotSent(t *testing.T) {
 	if s.stored("/doc").code != 404 || len(s.gate.Abandoned()) != 1 {
 		t.Error("a late write was sent")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // cutServer forwards reads to the real server, and cuts the connection in the middle of every PUT.
@@ -493,7 +493,7 @@ func TestCouchDBOutOfReach(t *testing.T) {
 		assert.Equal(t, "upstream_unavailable", r.header.Get("Fencerider-Code"), r.body)
 		assert.NotContains(t, r.body, "127.0.0.1")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestSettle(t *testing.T) {

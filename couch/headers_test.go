@@ -78,7 +78,7 @@ func TestPageCanReadEveryAnswer(t *testing.T) {
 	if r := s.via("PUT", "/doc", `{}`, "Origin", "http://evil.example"); browserHeaders(r) != "" {
 		t.Errorf("another origin: %v", r.header)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestSessionIsRenewedByEveryAnswer: CouchDB renews a cookie with any answer when a tenth of its time is over.
@@ -111,7 +111,7 @@ func TestSessionIsRenewedByEveryAnswer(t *testing.T) {
 	r := s.via("PUT", "/c", `{}`, session...)
 	assert.Equal(t, http.StatusServiceUnavailable, r.code, "%v", r.header)
 	assert.NotEmpty(t, r.header.Get("Set-Cookie"), "%v", r.header)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestLocationNamesTheServerAsTheWorkerKnowsIt(t *testing.T) {

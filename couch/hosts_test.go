@@ -61,5 +61,5 @@ func TestNextNodeIsTakenWhenOneIsAway(t *testing.T) {
 	assert.Equal(t, 503, r.code, r.body)
 	assert.Equal(t, "upstream_unavailable", r.header.Get("Fencerider-Code"), r.body)
 	assert.NotContains(t, r.body, "127.0.0.1")
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -53,7 +53,7 @@ func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
 		repeat()
 		d.must(d.stored("/"+name), 404)
 	}
-	d.closed()
+	d.requireCommitsEnded()
 }
 
 func TestKeyRepeatsARefusal(t *testing.T) {
@@ -85,7 +85,7 @@ func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
 	if d.stored("/doc/a").body != upload {
 		t.Error("the attachment is not stored")
 	}
-	d.closed()
+	d.requireCommitsEnded()
 }
 
 // TestKeyOfAReleasedVersionIsKnown: those versions have kept the outcome and no memo.
@@ -110,7 +110,7 @@ func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
 	if strings.Count(first.body, `"ok":true`) != 2 || again.body != first.body {
 		t.Errorf("first %s, then %s", first.body, again.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
@@ -250,7 +250,7 @@ func TestKeyIsNotUsedUpByARefusalOfTheGate(t *testing.T) {
 		if other := send("lease_lost"); !strings.Contains(other.body, "idempotency_conflict") {
 			t.Errorf("%s: the content that was never stored is told %s", name, other.body)
 		}
-		s.closed()
+		s.requireCommitsEnded()
 	}
 }
 

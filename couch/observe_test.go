@@ -103,7 +103,7 @@ func TestMemberOfTheStampsNameThatIsNoStamp(t *testing.T) {
 	if got := s.stored("/doc").body; got == "" || s.stored("/doc").member("fence") != "wooden" {
 		t.Errorf("stored %s", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestNoReplicationIntoTheSidecarsDatabases: CouchDB itself would write there, so no setting may

@@ -49,7 +49,7 @@ func TestCreationCountsTowardsTheLimitOfItsPartition(t *testing.T) {
 	s.must(s.via("PUT", "/full:1", `{"text":"`+strings.Repeat("x", 4000)+`"}`), 201)
 	s.config("couchdb", "max_partition_size", "2000")
 	s.must(s.via("PUT", "/full:2", `{}`), 403)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {

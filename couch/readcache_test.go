@@ -32,7 +32,7 @@ func TestReadCacheSavesTheReadOfAnUpdate(t *testing.T) {
 	if got := asked(func() { s.via("PUT", "/doc", `{"n":3,"_rev":"`+rev+`"}`, "Cookie", "AuthSession=other") }); len(got) < 2 || !strings.HasPrefix(got[0], "GET ") {
 		t.Errorf("asked %q", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestReadCacheIsCheckedAgainstTheLease(t *testing.T) {
@@ -52,5 +52,5 @@ func TestReadCacheIsCheckedAgainstTheLease(t *testing.T) {
 	if !strings.Contains(s.stored("/doc").body, `"n":9`) {
 		t.Error("a change was written over")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

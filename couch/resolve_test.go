@@ -229,7 +229,7 @@ func TestWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
 				if !strings.Contains(leaves, `"resolves":"`+got.member("_rev")+`"`) {
 					t.Errorf("leaves %s", leaves)
 				}
-				s.closed()
+				s.requireCommitsEnded()
 			})
 		}
 	}
@@ -245,7 +245,7 @@ func TestCreationWithoutQuorumRemovesNoCreationOfItsOwnLease(t *testing.T) {
 	if got := s.stored("/doc?conflicts=true"); !strings.Contains(got.body, "_conflicts") {
 		t.Errorf("stored %s", got.body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
@@ -265,7 +265,7 @@ func TestConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 	s.gate.Settle = func(*fence.Accepted) leaseclient.Outcome { return leaseclient.OutcomeUnknown }
 	r := s.must(s.via("PUT", "/doc", `{"mine":true}`), 503)
 	assert.Equal(t, "lease_outcome_unknown", r.header.Get("Fencerider-Code"), "%v %s", r.header, r.body)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
@@ -282,7 +282,7 @@ func TestAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
 	d := s.must(s.via("DELETE", "/doc?rev="+r.member("rev"), ""), 200)
 	assert.Equal(t, 404, s.stored("/doc").code, d.body)
 	assert.Empty(t, d.header.Get("Location"), d.body)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestRepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
@@ -349,5 +349,5 @@ func TestBulkComplaintsAreCouchDBsOwn(t *testing.T) {
 	if s.stored("/x1").code != 404 || s.stored("/r").code != 404 || s.stored("/_local/x").code != 404 {
 		t.Error("something was written")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -43,7 +43,7 @@ func (s *setup) read(m *Restamper, id string) *Stored {
 	return d
 }
 
-func TestMoveWritesADocumentAnewUnderAnotherLock(t *testing.T) {
+func TestMoveWritesADocumentAgainUnderAnotherLock(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
@@ -82,7 +82,7 @@ func TestMoveWritesADocumentAnewUnderAnotherLock(t *testing.T) {
 	if r.code != 403 {
 		assert.Equal(t, 409, r.code, "%+v", r)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
@@ -107,7 +107,7 @@ func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
 	assert.ErrorIs(t, d.Err, ErrUnreadable, "%+v", d)
 	_, err = m.Read(t.Context(), s.db+"x", "odd")
 	assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err), "%v", err)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestMoveThatIsSettledElsewhere: the commit log has everything that a settler needs to finish the
@@ -152,7 +152,7 @@ func TestMoveThatIsSettledElsewhere(t *testing.T) {
 	assert.ErrorIs(t, m.Restamp(t.Context(), s.db, d, fencetest.Ref("z", 1)), ErrChanged)
 	assert.Equal(t, "[confirmed refused]", fmt.Sprint(outcomes))
 	assert.Contains(t, s.must(s.stored("/doc"), 200).body, `"n":1`, "%v", outcomes)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
@@ -168,7 +168,7 @@ func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
 	_, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence", Shared: true})
 	require.NoError(t, err)
 	assert.NoError(t, m.Restamp(t.Context(), s.db, d, fencetest.Ref("y", 2)))
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestPagesOfLongDocuments: documents that are too long for one answer are read in smaller pages. A

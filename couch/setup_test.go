@@ -179,8 +179,8 @@ func (s *setup) config(section, key, value string) {
 	})
 }
 
-// closed checks that every accepted commit was ended or abandoned exactly once.
-func (s *setup) closed() {
+// requireCommitsEnded checks that every accepted commit was ended or abandoned exactly once.
+func (s *setup) requireCommitsEnded() {
 	s.t.Helper()
 	if missing, twice := s.gate.Open(); len(missing)+len(twice) != 0 {
 		s.t.Errorf("not given back %v, twice %v", missing, twice)

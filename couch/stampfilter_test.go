@@ -115,7 +115,7 @@ func TestPolicyHidesStampsFromReaders(t *testing.T) {
 	if s.stampOf("/doc").Token != 5 {
 		t.Error("stamp")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
@@ -142,7 +142,7 @@ func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
 	if s.stored("/strict:1").member("_rev") != revs["strict:1"] || s.stampOf("/old2").Token != 5 {
 		t.Error("stored")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestSharedDocumentsGoFromLockToLock(t *testing.T) {
@@ -171,7 +171,7 @@ func TestSharedDocumentsGoFromLockToLock(t *testing.T) {
 	// Where documents are not shared, the first lock keeps them.
 	own := s.must(put("x", "own", ""), 201).member("rev")
 	s.refused(put("y", "own", own), leaseclient.CodeLockMismatch)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestDesignDocumentsAndIndexesByPolicy(t *testing.T) {
@@ -191,5 +191,5 @@ func TestDesignDocumentsAndIndexesByPolicy(t *testing.T) {
 	if s.stored("/_design/d").member("_rev") != rev || s.stored("/_design/n").code != 200 {
 		t.Error("stored")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -97,7 +97,7 @@ func TestStampInsideAnotherMember(t *testing.T) {
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 4)}
 	s.refused(s.via("PUT", "/doc", s.stored("/doc").body), leaseclient.CodeLost)
 	s.refused(s.via("POST", "", `{"_id":"post"}`), leaseclient.CodeLost)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestStampHasNoPlaceInADocument(t *testing.T) {
@@ -124,7 +124,7 @@ func TestStampHasNoPlaceInADocument(t *testing.T) {
 		t.Errorf("rows %s", rows)
 	}
 	s.extensionsOf("/good")
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
@@ -239,7 +239,7 @@ func TestDotInTheNameOfTheStampOfVersion1(t *testing.T) {
 	if body := s.stored("/doc").body; !strings.Contains(body, `"extensions.fence":{"lock_key"`) || !strings.Contains(body, `"extensions":5`) {
 		t.Errorf("stored %s", body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestHiddenStampInsideAnotherMember(t *testing.T) {
@@ -253,5 +253,5 @@ func TestHiddenStampInsideAnotherMember(t *testing.T) {
 	}
 	s.must(s.via("PUT", "/doc", read), 201)
 	s.extensionsOf("/doc")
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -255,7 +255,7 @@ func TestOldAndExpectantRequests(t *testing.T) {
 	if s.stampOf("/doc").Token != 5 || s.stampOf("/old").Token != 5 {
 		t.Error("stamps")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestReadIsStreamedWithFlatMemory(t *testing.T) {
@@ -326,7 +326,7 @@ func TestCookiesAndRefreshedSessionsPass(t *testing.T) {
 	r := s.via("PUT", "/doc", `{}`, "Cookie", "AuthSession=bad")
 	assert.Equal(t, 401, r.code, r.body)
 	assert.Equal(t, "unauthorized", r.member("error"), r.body)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestReadsPassWithoutALease(t *testing.T) {
@@ -359,5 +359,5 @@ func TestUpstreamOverIPv6AndUnderAPath(t *testing.T) {
 	r := s.must(s.via("PUT", "/doc/x", "y"), 201)
 	assert.Equal(t, uint64(5), s.stampOf("/doc").Token, r.body)
 	assert.Equal(t, r.member("rev"), s.stored("/doc").member("_rev"), r.body)
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -93,7 +93,7 @@ not_run() {
 
 # These tests try thousands of cases, one after the other. They run without the race detector, which
 # makes them up to ten times slower. The tables need servers, and the models need none.
-tables='TestEveryDamageIsRefusedListedReportedAndLeftAlone|TestForgedAnswerIsNeverTakenForAResult|TestShortWayDoesWhatTheGeneralScriptDoes'
+tables='TestEveryCorruptionIsRefusedListedReportedAndLeftAlone|TestForgedAnswerIsNeverTakenForAResult|TestShortWayDoesWhatTheGeneralScriptDoes'
 models='TestModel|TestModelFindsHoles|TestNothingThatCanWriteIsClassedAsARead'
 # These tests read the results of all others.
 indexes='TestContractIndex|TestEveryTestBelongsToACommand'

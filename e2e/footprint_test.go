@@ -140,10 +140,10 @@ func TestWhatAJobLeavesUnderEveryOption(t *testing.T) {
 			each := (work(jobs) - before) / jobs
 			t.Logf("the first job leaves %d bytes, each further one %d", before, each)
 			assert.LessOrEqual(t, each, rowBytes+tc.extra, "bytes that a job leaves")
-			witness, err := registry.Open(registry.Options{Couch: client.New(w.Couch, client.Options{}), Namespace: w.Namespace})
+			reg, err := registry.Open(registry.Options{Couch: client.New(w.Couch, client.Options{}), Namespace: w.Namespace})
 			require.NoError(t, err)
-			defer func() { _ = witness.Close() }()
-			entries, _, err := witness.Page(t.Context(), "", 1)
+			defer func() { _ = reg.Close() }()
+			entries, _, err := reg.Page(t.Context(), "", 1)
 			require.NoError(t, err)
 			assert.Empty(t, entries, "entries of the registry")
 		})

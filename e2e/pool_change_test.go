@@ -151,9 +151,9 @@ func TestLostAnswerToAnAcquisitionOfThePool(t *testing.T) {
 	s.Stop()
 }
 
-// TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAnew takes a lease away from a sidecar that acquires
+// TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAgain takes a lease away from a sidecar that acquires
 // it by itself. Others must have time to get the lease first.
-func TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAnew(t *testing.T) {
+func TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAgain(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEND_PAUSE=10s")

@@ -140,9 +140,9 @@ func TestSidecarThatRestartsInTimeDisturbsNobody(t *testing.T) {
 	a.Stop()
 }
 
-// TestSidecarWithoutAWorkerStartsAnew restarts a sidecar to which no worker has connected. It
+// TestSidecarWithoutAWorkerStartsAgain restarts a sidecar to which no worker has connected. It
 // acquires its next lease without waiting.
-func TestSidecarWithoutAWorkerStartsAnew(t *testing.T) {
+func TestSidecarWithoutAWorkerStartsAgain(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	a := w.Holding("guarded", "target")
@@ -200,9 +200,9 @@ func TestFollowEndsAWorkerWithItsLease(t *testing.T) {
 	s.Stop()
 }
 
-// TestWorkerThatSaysSoBeginsAnew covers a worker that sends {"begin":"anew"} and continues in the
+// TestWorkerThatSaysSoBeginsAgain covers a worker that sends {"begin":"anew"} and continues in the
 // same process. Requests from before that line must not pass.
-func TestWorkerThatSaysSoBeginsAnew(t *testing.T) {
+func TestWorkerThatSaysSoBeginsAgain(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := w.Holding("guarded", "target")

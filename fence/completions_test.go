@@ -386,7 +386,7 @@ func TestEndingNamesItsAttempt(t *testing.T) {
 	})
 }
 
-func TestDamagedLockDoesNotHoldUpTheEndingsOfOthers(t *testing.T) {
+func TestCorruptLockDoesNotHoldUpTheEndingsOfOthers(t *testing.T) {
 	log := &tap{}
 	var good leaseclient.Lease
 	log.end = func(key string) error {

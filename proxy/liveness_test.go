@@ -192,9 +192,9 @@ func TestLeaseThatIsLostBeforeItsWorkerIsTold(t *testing.T) {
 	}
 }
 
-// TestLeaseIsAcquiredAnewForTheWorkerThatItIsFor: one that has just started knows no
+// TestLeaseIsAcquiredAgainForTheWorkerThatItIsFor: one that has just started knows no
 // lease that it could speak of, and one that works on something else is not meant.
-func TestLeaseIsAcquiredAnewForTheWorkerThatItIsFor(t *testing.T) {
+func TestLeaseIsAcquiredAgainForTheWorkerThatItIsFor(t *testing.T) {
 	// The gate holds the first of four leases back until the reader is connected, so the reader cannot miss the loss.
 	g := &slowGate{asked: make(chan leaseclient.Ref, 4), done: make(chan struct{})}
 	r := start(t, func(o *setup) {

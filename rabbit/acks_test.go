@@ -119,7 +119,7 @@ func TestStaleHolderCannotAcknowledge(t *testing.T) {
 				t.Errorf("the successor gets %+v", again)
 			}
 			require.NoError(t, again.Ack(false))
-			s.closed()
+			s.requireCommitsEnded()
 			leasetest.Eventually(t, "the successor's acknowledgement is accepted", func() bool { return len(s.gate.Begun()) == 1 })
 		})
 	}
@@ -141,14 +141,14 @@ func TestAcknowledgementsWithTheirLease(t *testing.T) {
 		return n
 	}
 	leasetest.Eventually(t, "the acknowledgements are accepted", func() bool { return accepted() == 4 })
-	s.closed()
+	s.requireCommitsEnded()
 	// Giving a message back needs no lease.
 	s.lost.Store(true)
 	require.NoError(t, d[5].Nack(false, true))
 	if got := s.left(conn); !slices.Equal(got, []string{"5"}) {
 		t.Errorf("left in the queue: %v", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	for _, b := range s.gate.Begun() {
 		for _, c := range b {
 			if o, _ := s.gate.Outcome(c.ID); o != leaseclient.OutcomeConfirmed || !settle.IsAck(c.Effect) {
@@ -173,7 +173,7 @@ func TestAcknowledgementOfSeveralLeasesStopsAtTheLostOne(t *testing.T) {
 	if got := s.left(conn); !slices.Equal(got, []string{"2", "3"}) {
 		t.Errorf("left in the queue: %v", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestAcknowledgementThatCannotBeFencedIsRefused(t *testing.T) {
@@ -260,7 +260,7 @@ func TestAcknowledgementsInATransaction(t *testing.T) {
 	if b := s.gate.Begun(); len(b) != 1 || len(b[0]) != 1 {
 		t.Fatalf("begun %v", b)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	// The same holds for a message that the worker wanted to put back.
 	require.NoError(t, d[1].Reject(true))
 	require.NoError(t, ch.TxRollback())

@@ -61,7 +61,7 @@ func TestLateMessagesAreNotSent(t *testing.T) {
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
 	require.NoError(t, s.send(ch, "late"))
 	<-gone
-	s.closed()
+	s.requireCommitsEnded()
 	if got := s.received(); len(got) != 0 || len(s.gate.Abandoned()) != 1 {
 		t.Errorf("%d messages were sent, %d abandoned", len(got), len(s.gate.Abandoned()))
 	}

@@ -48,7 +48,7 @@ rabbit:
 		_, err = w.Expect(wire.ChannelOpenOK)
 		require.NoError(t, err, "the connection does not live on")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestChannelClosedByWorkerAndBroker: both close the channel at the same time. The broker must get
@@ -73,7 +73,7 @@ func TestChannelClosedByWorkerAndBroker(t *testing.T) {
 		_, err = w.Write(closeOKFrame(5))
 		require.NoError(t, err)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestMethodsStayOnTheirChannels(t *testing.T) {

@@ -41,7 +41,7 @@ func TestMessageThatTheBrokerRefusesIsNotSettled(t *testing.T) {
 			if e := <-closed; e == nil || e.Code != c.code {
 				t.Fatalf("closed with %v, want %d", e, c.code)
 			}
-			s.closed()
+			s.requireCommitsEnded()
 			abandoned := s.gate.Abandoned()
 			for _, batch := range s.gate.Begun() {
 				for _, cm := range batch {

@@ -194,7 +194,7 @@ func TestConfirmsAndMessagesKeepTheirOrder(t *testing.T) {
 			t.Fatalf("message %d is %s", i, m.Body)
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if b := len(s.gate.Begun()); b >= n {
 		t.Errorf("%d begins for %d messages: nothing was batched", b, n)
 	}

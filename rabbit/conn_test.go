@@ -65,7 +65,7 @@ func TestShortConnectionsLoseAndRepeatNothing(t *testing.T) {
 			}
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if ids := s.gate.Abandoned(); len(ids) != 0 {
 		t.Errorf("abandoned %d", len(ids))
 	}
@@ -109,7 +109,7 @@ func TestConnectionCarriesManyChannels(t *testing.T) {
 	if len(next) != channels {
 		t.Errorf("messages of %d channels", len(next))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestWorkerThatEndsItsHalfIsServedToTheEnd(t *testing.T) {
@@ -139,7 +139,7 @@ func TestConnectionCloseWaitsForConfirms(t *testing.T) {
 	if got := s.await(20); len(got) != 20 {
 		t.Errorf("%d messages", len(got))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if ids := s.gate.Abandoned(); len(ids) != 0 {
 		t.Errorf("abandoned %d of them", len(ids))
 	}
@@ -165,7 +165,7 @@ func TestHeartbeatsKeepAQuietConnection(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, s.send(ch, "alive"))
 	s.await(1)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestShutdownConfirmsWhatWasAccepted(t *testing.T) {
@@ -181,7 +181,7 @@ func TestShutdownConfirmsWhatWasAccepted(t *testing.T) {
 	if e := <-gone; e == nil || e.Code != 320 || !strings.Contains(e.Reason, "shutting_down") {
 		t.Errorf("worker heard %v", e)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if len(s.gate.Abandoned()) != 0 {
 		t.Error("abandoned at shutdown")
 	}

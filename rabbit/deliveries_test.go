@@ -203,7 +203,7 @@ func TestPrefetchOfDeliveriesWithLeases(t *testing.T) {
 		if got := s.received(); len(got) != 0 {
 			t.Errorf("%d messages are left", len(got))
 		}
-		s.closed()
+		s.requireCommitsEnded()
 	}
 }
 
@@ -235,7 +235,7 @@ func TestHeldMessagesDoNotBelongToTheWorker(t *testing.T) {
 	again := consumes(t, ch, s.queue)
 	comeAgain(t, again, "1", "3")
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // comeAgain expects redelivered messages in their order, and acknowledges them.
@@ -291,7 +291,7 @@ func TestDeliveryWhoseLeaseCannotBeAcquired(t *testing.T) {
 				require.NoError(t, d.Ack(false))
 			}
 			leasetest.Eventually(t, "both are done", func() bool { return l.inUse() == 0 })
-			s.closed()
+			s.requireCommitsEnded()
 			if got := s.left(conn); !slices.Equal(got, []string{"0"}) {
 				t.Errorf("left in the queue: %v", got)
 			}
@@ -357,7 +357,7 @@ func TestTargetIsOnOneChannelAtATime(t *testing.T) {
 	require.NoError(t, a.Ack(false))
 	require.NoError(t, (<-msgs).Ack(false))
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionsExcludeLeasesOnDelivery(t *testing.T) {
@@ -412,7 +412,7 @@ func TestLargeMessagesWithLeases(t *testing.T) {
 	if got := s.left(conn); len(got) != 0 {
 		t.Errorf("%d messages are left", len(got))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestRecoveredMessagesComeAgain: basic.recover also puts held messages back.
@@ -431,7 +431,7 @@ func TestRecoveredMessagesComeAgain(t *testing.T) {
 	l.occupy("y", false)
 	comeAgain(t, msgs, "0", "1")
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestPolicyReloadAppliesToAnExistingConsumer: when a reloaded policy fences the acknowledgements of a
@@ -486,7 +486,7 @@ func TestHeldMessagesDoNotStopOtherConsumers(t *testing.T) {
 	must(t, held.Ack(false))
 	must(t, ch.Cancel("c", false))
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 // TestAcknowledgementSparesWhatGoesBack: a message is on its way back to its queue while the worker

@@ -64,7 +64,7 @@ func TestStampHasRoomInAFullHeader(t *testing.T) {
 			if got := s.await(1)[0]; len(got.Headers["k"].(string)) != fill || string(got.Body) != body {
 				t.Error("the message did not arrive whole")
 			}
-			s.closed()
+			s.requireCommitsEnded()
 		})
 	}
 }

@@ -84,7 +84,7 @@ func TestHandshakeAnswersGarbageWithAnError(t *testing.T) {
 	_, ch := s.worker()
 	require.NoError(t, s.send(ch, "alive"))
 	s.await(1)
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestHandshakeLetsNoMessagePass(t *testing.T) {

@@ -37,7 +37,7 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 			}))
 		}
 		require.NoError(t, ch.TxCommit())
-		s.closed()
+		s.requireCommitsEnded()
 		var all []leaseclient.Commit
 		for _, b := range s.gate.Begun()[before:] {
 			if all = append(all, b...); len(b) > session.MaxTxMessages {
@@ -102,7 +102,7 @@ func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	}
 	s.link.LoseAnswers(false)
 	leasetest.Eventually(t, "the connection is given up", func() bool { return s.server.Connections() == 0 })
-	s.closed()
+	s.requireCommitsEnded()
 	// The messages that were accepted before the connection broke arrive, in order. The others may be
 	// missing.
 	var want []string
@@ -207,7 +207,7 @@ func TestReturnedMessageMayBeSentAgain(t *testing.T) {
 		}) {
 			t.Error("not confirmed")
 		}
-		s.closed()
+		s.requireCommitsEnded()
 		all := s.gate.Begun()
 		last := all[len(all)-1] // the first commit names the connection
 		if o, _ := s.gate.Outcome(last[1].ID); o != tc.want {

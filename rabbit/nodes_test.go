@@ -68,5 +68,5 @@ func TestUpstreamOverIPv6(t *testing.T) {
 	_, ch := s.worker()
 	require.NoError(t, s.send(ch, "hello"))
 	s.await(1)
-	s.closed()
+	s.requireCommitsEnded()
 }

@@ -87,7 +87,7 @@ func TestPresenceQueueGoesWithTheStore(t *testing.T) {
 	if conn.IsClosed() || len(s.received()) != 4 {
 		t.Error("the connection or a message is lost")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestCommitLogNamesThePresenceQueueOnlyWhileItExists(t *testing.T) {

@@ -79,7 +79,7 @@ func TestCCAndBCCNeedTheLeaseToo(t *testing.T) {
 	if got := s.received(); len(got) != 2 {
 		t.Errorf("%d messages in the queue, want the two that were accepted", len(got))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestMandatoryReturnsComeBeforeTheirAcks(t *testing.T) {
@@ -106,7 +106,7 @@ func TestMandatoryReturnsComeBeforeTheirAcks(t *testing.T) {
 	if want := []string{"confirm 1 true", "return 1", "confirm 2 true", "confirm 3 true"}; !slices.Equal(order, want) {
 		t.Errorf("%v, want %v", order, want)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestNackOfTheBrokerIsPassedOn(t *testing.T) {
@@ -124,7 +124,7 @@ func TestNackOfTheBrokerIsPassedOn(t *testing.T) {
 	if !words[0] || words[2] {
 		t.Fatalf("confirmed %v: the broker refuses what a full queue cannot take", words)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	for i, b := range s.gate.Begun() {
 		want := leaseclient.OutcomeConfirmed
 		if !words[i] {
@@ -149,7 +149,7 @@ func TestPublishIsStamped(t *testing.T) {
 	if m.MessageId != h[fence.HeaderCommitID] || m.MessageId != s.gate.Begun()[0][0].ID || m.ContentType != "text/plain" || string(m.Body) != "one" {
 		t.Errorf("message %+v", m)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if o, _ := s.gate.Outcome(m.MessageId); o != leaseclient.OutcomeConfirmed {
 		t.Errorf("outcome %q", o)
 	}
@@ -175,7 +175,7 @@ func TestConsumersAndReturnsPassThrough(t *testing.T) {
 	if r := <-returns; r.ReplyCode != 312 || string(r.Body) != "lost" {
 		t.Errorf("return %+v", r)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestPublishToAMissingExchangeEndsAsRefused(t *testing.T) {
@@ -187,7 +187,7 @@ func TestPublishToAMissingExchangeEndsAsRefused(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != 404 {
 		t.Fatalf("closed with %v", e)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if o, _ := s.gate.Outcome(s.gate.Begun()[0][0].ID); o != leaseclient.OutcomeRefused || len(s.gate.Abandoned()) != 0 {
 		t.Errorf("outcome %q, %d abandoned", o, len(s.gate.Abandoned()))
 	}
@@ -202,7 +202,7 @@ func TestImmediateIsRefusedAsTheBrokerDoes(t *testing.T) {
 	if e := <-gone; e == nil || e.Code != 540 {
 		t.Fatalf("closed with %v", e)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 	if got := s.received(); len(got) != 0 {
 		t.Errorf("%d messages are there", len(got))
 	}
@@ -249,7 +249,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 	if got := s.received(); len(got) != 0 {
 		t.Errorf("%d messages got round the fence", len(got))
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestPolicyFindsTheLease(t *testing.T) {
@@ -302,7 +302,7 @@ rabbit:
 	if !slices.Equal(tokens, []int64{5, 3, 5}) {
 		t.Errorf("tokens %v", tokens)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestPublishTooLargeForTheLogIsRefused(t *testing.T) {
@@ -322,7 +322,7 @@ func TestPublishTooLargeForTheLogIsRefused(t *testing.T) {
 	if e := <-gone; e == nil || e.Code != 501 {
 		t.Errorf("over the limit of any message: %v", e)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func BenchmarkPublish(b *testing.B) {
@@ -399,5 +399,5 @@ func TestLargeMessagesArriveByteForByte(t *testing.T) {
 			t.Errorf("%d bytes came as %d", n, len(m.Body))
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }

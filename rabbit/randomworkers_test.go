@@ -82,7 +82,7 @@ func TestRandomWorkers(t *testing.T) {
 		work.Go(w.work)
 	}
 	work.Wait()
-	s.closed()
+	s.requireCommitsEnded()
 	got := map[string]int{}
 	last := map[string]int{}
 	for _, m := range s.received() {

@@ -71,7 +71,7 @@ func TestRefusalInConfirmModeKeepsTheChannel(t *testing.T) {
 	if !slices.Equal(got, []string{"first", "again"}) {
 		t.Errorf("at the broker: %v", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestRefusalWithoutConfirmsClosesTheChannelOnly(t *testing.T) {
@@ -112,7 +112,7 @@ func TestRefusalWithoutConfirmsClosesTheChannelOnly(t *testing.T) {
 	if got := s.await(1); string(got[0].Body) != "last" {
 		t.Errorf("at the broker: %s", got[0].Body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestRefusalInsideADelivery(t *testing.T) {

@@ -63,7 +63,7 @@ func (c *corked) atOnce(f func()) error {
 	return err
 }
 
-func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
+func TestMessageWithUnverifiedPermissionIsQuarantined(t *testing.T) {
 	t.Parallel()
 	s, _ := withOwnUser(t)
 	s.gate.Bound = time.Second
@@ -103,7 +103,7 @@ func TestUnprovedRightHasOneMessageWhichSettlementSetsAside(t *testing.T) {
 	}
 }
 
-func TestUnprovedRightHasOneTransaction(t *testing.T) {
+func TestUnverifiedPermissionAllowsOneTransaction(t *testing.T) {
 	t.Parallel()
 	s, _ := withOwnUser(t)
 	s.gate.Bound = time.Second
@@ -128,7 +128,7 @@ func TestUnprovedRightHasOneTransaction(t *testing.T) {
 	}
 }
 
-func TestTransactionProvesARight(t *testing.T) {
+func TestTransactionVerifiesAPermission(t *testing.T) {
 	t.Parallel()
 	s, _ := withOwnUser(t)
 	conn, ch := s.worker()
@@ -142,9 +142,9 @@ func TestTransactionProvesARight(t *testing.T) {
 	}
 }
 
-// TestSettlementHasTheRightsOfTheWorker: settlement delivers a message only when RabbitMQ has taken
+// TestSettlementHasThePermissionsOfTheWorker: settlement delivers a message only when RabbitMQ has taken
 // an earlier message of the same user for the same exchange.
-func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
+func TestSettlementHasThePermissionsOfTheWorker(t *testing.T) {
 	t.Parallel()
 	s, e := withOwnUser(t)
 	_, ch := s.worker()
@@ -158,7 +158,7 @@ func TestSettlementHasTheRightsOfTheWorker(t *testing.T) {
 	for range 2 {
 		require.NoError(t, s.send(ch, "x"))
 		s.await(1)
-		s.closed()
+		s.requireCommitsEnded()
 	}
 	first, m := logged(0)
 	if m.Notes.Right == "" {
@@ -208,7 +208,7 @@ func (s *setup) unprovedFor(ch *amqp091.Channel, exchange string) string {
 	return m.Notes.Right
 }
 
-func TestRightIsProvedForOneExchange(t *testing.T) {
+func TestPermissionIsVerifiedForOneExchange(t *testing.T) {
 	t.Parallel()
 	s, _ := withOwnUser(t)
 	_, ch := s.worker()
@@ -219,7 +219,7 @@ func TestRightIsProvedForOneExchange(t *testing.T) {
 	}
 }
 
-func TestNoRightIsUnprovedWhenTheSidecarLogsIn(t *testing.T) {
+func TestNoPermissionIsUnverifiedWhenTheSidecarLogsIn(t *testing.T) {
 	t.Parallel()
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	must(t, err)

@@ -141,8 +141,8 @@ func (s *setup) await(n int) []amqp091.Delivery {
 	return out
 }
 
-// closed checks that every accepted commit was ended or abandoned once.
-func (s *setup) closed() {
+// requireCommitsEnded checks that every accepted commit was ended or abandoned once.
+func (s *setup) requireCommitsEnded() {
 	s.t.Helper()
 	leasetest.Eventually(s.t, "every commit is given back", func() bool {
 		missing, twice := s.gate.Open()

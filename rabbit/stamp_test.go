@@ -77,7 +77,7 @@ func TestLongHeadersCostOneMessage(t *testing.T) {
 			}
 		}
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestShortStamp(t *testing.T) {

@@ -75,7 +75,7 @@ func TestTransactionIsDecidedAtItsCommit(t *testing.T) {
 	if got := s.received(); len(got) != 1 || string(got[0].Body) != "five" {
 		t.Errorf("at the broker: %+v", got)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionOfAStaleHolderIsRolledBack(t *testing.T) {
@@ -108,7 +108,7 @@ func TestTransactionOfAStaleHolderIsRolledBack(t *testing.T) {
 	if got := s.await(1); string(got[0].Body) != "alive" {
 		t.Errorf("at the broker: %s", got[0].Body)
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionHasOneLock(t *testing.T) {
@@ -139,7 +139,7 @@ func TestTransactionHasOneLock(t *testing.T) {
 	if got := s.received(); len(got) != 1 || len(s.gate.Begun()) != 1 || len(s.gate.Begun()[0]) != 1 {
 		t.Errorf("%d messages, begun %v", len(got), s.gate.Begun())
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionThatTheBrokerRefuses(t *testing.T) {
@@ -150,7 +150,7 @@ func TestTransactionThatTheBrokerRefuses(t *testing.T) {
 	require.NoError(t, ch.PublishWithContext(t.Context(), "no-such-exchange", "k", false, false, amqp091.Publishing{}))
 	s.mustSend(ch, "after")
 	refusedWith(t, ch.TxCommit(), 404, "no-such-exchange")
-	s.closed()
+	s.requireCommitsEnded()
 	for _, c := range s.gate.Begun()[0] {
 		if o, _ := s.gate.Outcome(c.ID); o != leaseclient.OutcomeRefused {
 			t.Errorf("ended as %s", o)
@@ -176,7 +176,7 @@ func TestTransactionReturnsWhatCannotBeRouted(t *testing.T) {
 	default:
 		t.Error("the return did not come before the answer to the commit")
 	}
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionLimits(t *testing.T) {
@@ -206,7 +206,7 @@ func TestTransactionLimits(t *testing.T) {
 			if got := s.received(); len(got) != 1 {
 				t.Errorf("%d messages", len(got))
 			}
-			s.closed()
+			s.requireCommitsEnded()
 		})
 	}
 }
@@ -225,7 +225,7 @@ func TestTransactionsAndConfirmsOfOneChannel(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, tx.Tx())
 	refusedWith(t, tx.Confirm(false), 406, "PRECONDITION_FAILED")
-	s.closed()
+	s.requireCommitsEnded()
 }
 
 func TestTransactionWithoutAnAnswerIsSettled(t *testing.T) {

@@ -244,7 +244,7 @@ func TestConflictingRevisionsAreReadAsTheHighestOfEach(t *testing.T) {
 	refused(t, c.Register(t.Context(), id, 10, "lease_d", "request_a"))
 }
 
-func TestDamagedEntryIsRefusedAndLeftAlone(t *testing.T) {
+func TestCorruptEntryIsRefusedAndLeftAlone(t *testing.T) {
 	id, other := identity(t, "a"), identity(t, "b")
 	for name, change := range map[string]map[string]any{
 		"version": {"version": 2}, "another identity": {"identity": json.RawMessage(other.Canonical())}, "another lock": {"lock_key": other.LockKey()},

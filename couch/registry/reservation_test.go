@@ -66,7 +66,7 @@ func TestConflictingReservationsAreReadAsTheHighestOfEach(t *testing.T) {
 	assert.Equal(t, leaseclient.Reservation{Ceiling: 30, Floor: 20, Voided: 10, History: "-"}, seen[0])
 }
 
-func TestDamagedReservationIsRefused(t *testing.T) {
+func TestCorruptReservationIsRefused(t *testing.T) {
 	for _, fields := range []string{
 		`"version":2,"ceiling":10,"history":"a"`, `"version":1,"ceiling":10`, `"version":1,"ceiling":10,"floor":11,"history":"a"`,
 		`"version":1,"shard":1,"ceiling":10,"history":"a"`,

@@ -316,7 +316,7 @@ func TestEveryReason(t *testing.T) {
 	})
 }
 
-func TestADocumentThatChangesIsReadAnew(t *testing.T) {
+func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for _, id := range []string{"a-once", "b-always", "c-gone", "d-other", "e-moved"} {

@@ -39,10 +39,10 @@ func newCrawl(b *testing.B) *crawl {
 	c.job(b, "model")
 	c.model = c.History("model")[0].Lease
 
-	witness, err := registry.Open(registry.Options{Couch: client.New(c.Couch, client.Options{}), Database: c.registry.DB, Namespace: c.Namespace})
+	reg, err := registry.Open(registry.Options{Couch: client.New(c.Couch, client.Options{}), Database: c.registry.DB, Namespace: c.Namespace})
 	require.NoError(b, err)
-	b.Cleanup(func() { _ = witness.Close() })
-	c.store, err = valkeystore.Open(valkeystore.Options{URL: c.Valkey.String(), Namespace: c.Namespace, Registry: witness, AllowVolatile: true})
+	b.Cleanup(func() { _ = reg.Close() })
+	c.store, err = valkeystore.Open(valkeystore.Options{URL: c.Valkey.String(), Namespace: c.Namespace, Registry: reg, AllowVolatile: true})
 	require.NoError(b, err)
 	b.Cleanup(c.store.Close)
 	return c

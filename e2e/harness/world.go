@@ -89,11 +89,11 @@ func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...stri
 	w.Admin, err = valkey.NewClient(co)
 	require.NoError(t, err)
 	t.Cleanup(w.Admin.Close)
-	witness, err := registry.Open(registry.Options{Couch: client.New(w.Couch, client.Options{}), Namespace: w.Namespace})
+	reg, err := registry.Open(registry.Options{Couch: client.New(w.Couch, client.Options{}), Namespace: w.Namespace})
 	require.NoError(t, err)
-	t.Cleanup(func() { _ = witness.Close() })
+	t.Cleanup(func() { _ = reg.Close() })
 	w.Store, err = valkeystore.Open(valkeystore.Options{
-		URL: w.Valkey.String(), Namespace: w.Namespace, Bound: ArrivalBound, Registry: witness,
+		URL: w.Valkey.String(), Namespace: w.Namespace, Bound: ArrivalBound, Registry: reg,
 		AllowVolatile: slices.Contains(settings, "FENCERIDER_ALLOW_VOLATILE_STORE=true"),
 		ReplicasOnly:  slices.Contains(settings, "FENCERIDER_VALKEY_DURABILITY=replicas"),
 	})

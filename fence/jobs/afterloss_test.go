@@ -33,9 +33,9 @@ func TestStoreIsAskedWhoHadTheTargetOfALostJob(t *testing.T) {
 	runScripted(t, "before a lease is acquired in vain", byIdentity, func(t *testing.T, s *scripted) {
 		s.gets("a").Abandon()
 		s.latestOfOthers = func() (string, error) { return "lease of another replica", nil }
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		passes(time.Second)
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		assert.Equal(t, 1, s.grants("a"), "a lease was acquired")
 		assert.Equal(t, []string{"a"}, s.questions, "one answer is enough")
 	})
@@ -68,13 +68,13 @@ func TestStoreIsAskedWhoHadTheTargetOfALostJob(t *testing.T) {
 		old := s.gets("a")
 		old.Resign()
 		old.Abandon()
-		s.updateBarred("b")
+		s.requireBlocked("b")
 		assert.Empty(t, s.questions, "no answer would let the job through")
 		s.gets("a").Done()
 		s.gets("b").Done()
 		passes(time.Second)
 		s.latestOfOthers = func() (string, error) { return "lease of another replica", nil }
-		s.updateBarred("b")
+		s.requireBlocked("b")
 	})
 }
 
@@ -113,7 +113,7 @@ func TestWorkerThatNamesItsLeaseOnlySometimesIsNotTrusted(t *testing.T) {
 				}
 				old.Abandon()
 				s.elsewhere("a")
-				s.updateBarred("a")
+				s.requireBlocked("a")
 
 				s.table.NewWorker()
 				next := s.gets("a")
@@ -132,7 +132,7 @@ func TestWorkerThatNamesItsLeaseOnlySometimesIsNotTrusted(t *testing.T) {
 		s.table.Named(h.Ref().LeaseID)
 		old.Abandon()
 		s.elsewhere("a")
-		s.updateBarred("a")
+		s.requireBlocked("a")
 	})
 	runScripted(t, "nor does a write before the job has begun", byIdentity, func(t *testing.T, s *scripted) {
 		old := s.add("a")
@@ -339,7 +339,7 @@ func TestNextProcessKnowsEveryChangeOfALostJob(t *testing.T) {
 		s.gets("a").Done()
 		passes(tick)
 		s.crash()
-		s.updateBarred("a")
+		s.requireBlocked("a")
 	})
 	runScripted(t, "beside a job that is not saved", byIdentity, func(t *testing.T, s *scripted) {
 		s.takes(s.addWith("a", func(r *fence.JobRequest) { r.Decision.LostJob = policy.EndsWithChannel }))
@@ -392,7 +392,7 @@ func TestRepetitionOpensOnlyWhatItMust(t *testing.T) {
 		require.Len(t, result, 1, "the other target has a lease after the repetition")
 		require.True(t, b.HandOut(), "the worker gets the job")
 		b.Abandon()
-		s.updateBarred("a")
+		s.requireBlocked("a")
 	})
 }
 

@@ -40,29 +40,29 @@ func TestStoreHearsOfTheOldestJobThatWaits(t *testing.T) {
 	runScripted(t, "after each change and once a second", byIdentity, func(t *testing.T, s *scripted) {
 		first := s.delivers("1")
 		passes(time.Second + tick)
-		s.hasHeard("a job that is not awaited at once", "50ms: waits since 0s", "1.05s: waits since 0s")
+		s.requireEvents("a job that is not awaited at once", "50ms: waits since 0s", "1.05s: waits since 0s")
 		second := s.delivers("2")
-		s.hasHeard("a later job changes nothing")
+		s.requireEvents("a later job changes nothing")
 		s.takes(first)
 		assert.Equal(t, &leaseclient.Turn{Waiter: "waiter", Since: s.start}, s.asked.Turn, "the turn of the acquisition")
-		s.hasHeard("the second job is the oldest", "1.05s: waits since 1.05s")
+		s.requireEvents("the second job is the oldest", "1.05s: waits since 1.05s")
 		second.Abandon()
 		passes(time.Second)
-		s.hasHeard("no job waits", "1.05s: no place")
+		s.requireEvents("no job waits", "1.05s: no place")
 	})
 	runScripted(t, "at once behind a job in hand, but not behind a lost one", byIdentity, func(t *testing.T, s *scripted) {
 		s.gets("a").Abandon()
 		s.takes(s.delivers("1"))
-		s.hasHeard("the job gets its lease at once")
+		s.requireEvents("the job gets its lease at once")
 		s.delivers("2")
-		s.hasHeard("the next job waits", "0s: waits since 0s")
+		s.requireEvents("the next job waits", "0s: waits since 0s")
 	})
 	runScripted(t, "not within its first tick", byIdentity, func(t *testing.T, s *scripted) {
 		s.add("b")
 		passes(tick / 2)
 		s.delivers("1")
 		passes(2 * tick)
-		s.hasHeard("the job may still get its lease at once", "100ms: waits since 25ms")
+		s.requireEvents("the job may still get its lease at once", "100ms: waits since 25ms")
 	})
 	runScripted(t, "when its lease is slow to come", byIdentity, func(t *testing.T, s *scripted) {
 		s.acquiring = func() { passes(250 * time.Millisecond) }
@@ -74,10 +74,10 @@ func TestStoreHearsOfTheOldestJobThatWaits(t *testing.T) {
 		s.takes(j)
 		s.Expire(j.Ref().LeaseID)
 		s.table.LeaseLapsed(j.Ref())
-		s.hasHeard("the job runs again", "0s: waits since 0s")
+		s.requireEvents("the job runs again", "0s: waits since 0s")
 		passes(tick)
 		j.Abandon()
-		s.hasHeard("its channel has ended", "50ms: no place")
+		s.requireEvents("its channel has ended", "50ms: no place")
 	})
 	runScripted(t, "not without a digest or a permission", byIdentity, func(t *testing.T, s *scripted) {
 		s.addWith("b", func(r *fence.JobRequest) { r.Digest, r.May = "1", only("c") })
@@ -85,7 +85,7 @@ func TestStoreHearsOfTheOldestJobThatWaits(t *testing.T) {
 		passes(time.Second)
 		s.takes(j)
 		j.Requeuing()
-		s.hasHeard("neither job has a place")
+		s.requireEvents("neither job has a place")
 		assert.Nil(t, s.asked.Turn, "the job takes a turn")
 	})
 	runScripted(t, "not where the store keeps no turns", byIdentity, func(t *testing.T, s *scripted) {
@@ -137,7 +137,7 @@ func TestJobWaitsForASecondAfterAnOutage(t *testing.T) {
 		j := s.delivers("1")
 		passes(tick)
 		assert.ErrorIs(t, s.awaitFor(j, time.Minute), errOutage, "the wait ends with the next failure")
-		s.hasHeard("the report is repeated soon", "50ms: waits since 0s", "250ms: waits since 0s")
+		s.requireEvents("the report is repeated soon", "50ms: waits since 0s", "250ms: waits since 0s")
 		s.set(func() { s.outage = nil })
 		assert.Error(t, s.awaitFor(j, tick), "the wait ends with its context")
 		assert.Zero(t, s.takes(s.add("b")), "the wait of another target")
@@ -180,14 +180,14 @@ func TestJobThatGoesBackLeavesOneNote(t *testing.T) {
 			s.heard()
 			j.Requeuing()
 			j.Requeuing()
-			s.hasHeard("the note", "0s: no place, returns "+c.note)
+			s.requireEvents("the note", "0s: no place, returns "+c.note)
 		})
 	}
 	runScripted(t, "none after its end", byIdentity, func(t *testing.T, s *scripted) {
 		j := s.delivers("1")
 		j.Abandon()
 		j.Requeuing()
-		s.hasHeard("the job has ended")
+		s.requireEvents("the job has ended")
 	})
 	runScripted(t, "the earlier one, when it leaves during the claim", byIdentity, func(t *testing.T, s *scripted) {
 		s.slow = tick
@@ -196,7 +196,7 @@ func TestJobThatGoesBackLeavesOneNote(t *testing.T) {
 		s.heard()
 		j.Requeuing()
 		passes(tick)
-		s.hasHeard("the claimed note goes back", "50ms: no place, returns 1 of -1h0m0s fresh")
+		s.requireEvents("the claimed note goes back", "50ms: no place, returns 1 of -1h0m0s fresh")
 	})
 	runScripted(t, "a report is bounded", byIdentity, func(t *testing.T, s *scripted) {
 		s.slow = tick
@@ -228,11 +228,11 @@ func TestRedeliveredJobClaimsItsNote(t *testing.T) {
 		s.note("2", 2*time.Hour, false, 0)
 		s.note("3", -time.Hour, false, 0)
 		s.redelivers("1")
-		s.hasHeard("the first claim", "0s: no place, claims 1")
+		s.requireEvents("the first claim", "0s: no place, claims 1")
 		s.redelivers("2")
-		s.hasHeard("the claim of an earlier job", "0s: waits since -1h0m0s, claims 2")
+		s.requireEvents("the claim of an earlier job", "0s: waits since -1h0m0s, claims 2")
 		assert.Zero(t, s.placeOf(s.redelivers("3")), "a note makes no job younger")
-		s.hasHeard("the claim of a later job", "0s: waits since -2h0m0s, claims 3")
+		s.requireEvents("the claim of a later job", "0s: waits since -2h0m0s, claims 3")
 	})
 	runScripted(t, "for three seconds, since the note may be on its way", byIdentity, func(t *testing.T, s *scripted) {
 		s.redelivers("1")
@@ -240,7 +240,7 @@ func TestRedeliveredJobClaimsItsNote(t *testing.T) {
 		assert.Equal(t, []string{"0s: no place, claims 1", "50ms: waits since 0s, claims 1", "250ms: waits since 0s, claims 1"},
 			s.heard()[:3], "the first claims")
 		passes(2 * time.Second)
-		s.hasHeard("no claims afterwards", "3.05s: waits since 0s", "4.05s: waits since 0s")
+		s.requireEvents("no claims afterwards", "3.05s: waits since 0s", "4.05s: waits since 0s")
 	})
 	runScripted(t, "and earlier jobs without a note stay ahead of it", byIdentity, func(t *testing.T, s *scripted) {
 		s.note("noted", time.Minute, false, 0)
@@ -282,7 +282,7 @@ func TestLeaseLastsUntilTheStoreHasHeardOfItsJob(t *testing.T) {
 		s.outage = errOutage
 		s.takes(s.delivers("1"))
 		passes(hold)
-		s.hasHeard("the overrun", "1m0s: no place, returns 1 of 0s with 1 overruns")
+		s.requireEvents("the overrun", "1m0s: no place, returns 1 of 0s with 1 overruns")
 		passes(time.Second - tick)
 		assert.Contains(t, s.status("a").Detail, "the job has taken longer than 1m0s", "the status")
 		assert.True(t, s.accepts("a", "", false), "the lease within the second")
@@ -323,7 +323,7 @@ func TestStoreHearsAfterAnOutageOfJobsThatAreGone(t *testing.T) {
 		s.heard()
 		s.set(func() { s.outage = nil })
 		passes(time.Second)
-		s.hasHeard("the first report after the outage", "5.25s: no place")
+		s.requireEvents("the first report after the outage", "5.25s: no place")
 	})
 	runScripted(t, "a job without a lease has gone back", byIdentity, func(t *testing.T, s *scripted) {
 		s.outage = errOutage
@@ -334,7 +334,7 @@ func TestStoreHearsAfterAnOutageOfJobsThatAreGone(t *testing.T) {
 		s.heard()
 		s.set(func() { s.outage = nil })
 		passes(time.Second)
-		s.hasHeard("the first report after the outage", "5.2s: no place, returns 1 of 0s fresh")
+		s.requireEvents("the first report after the outage", "5.2s: no place, returns 1 of 0s fresh")
 	})
 }
 

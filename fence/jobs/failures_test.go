@@ -204,7 +204,7 @@ func TestOnlyTheLostJobItselfMayRunBesideItsOldRun(t *testing.T) {
 		passes(hold + tick)
 		s.gets("a").Done()
 		passes(23 * time.Hour)
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		passes(time.Hour)
 		s.gets("a")
 	})

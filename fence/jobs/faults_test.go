@@ -208,7 +208,7 @@ func (s *scripted) heard() (lines []string) {
 	return lines
 }
 
-func (s *scripted) hasHeard(why string, want ...string) {
+func (s *scripted) requireEvents(why string, want ...string) {
 	s.t.Helper()
 	require.Equal(s.t, want, s.heard(), why)
 }

@@ -216,7 +216,7 @@ func (s *sidecar) gets(target string) fence.Job {
 	return j
 }
 
-func (s *sidecar) updateBarred(target string) {
+func (s *sidecar) requireBlocked(target string) {
 	s.t.Helper()
 	if _, err := s.try(target); !errors.Is(err, fence.ErrElsewhere) {
 		s.t.Fatalf("a job of %s: %v; %+v", target, err, s.table.Status())
@@ -259,8 +259,8 @@ func TestLostJobBarsLeasesUntilItIsOver(t *testing.T) {
 					s.elsewhere("a")
 					s.table.Stopped(old.Ref().LeaseID, func(leaseclient.Identity) bool { return false })
 					time.Sleep(hold - time.Second)
-					if s.updateBarred("a"); writes == inHand {
-						s.updateBarred("b")
+					if s.requireBlocked("a"); writes == inHand {
+						s.requireBlocked("b")
 					} else {
 						s.gets("b")
 					}
@@ -279,7 +279,7 @@ func TestLostJobOutlastsAPauseOfTheMachine(t *testing.T) {
 		s.gets("a").Abandon()
 		s.elsewhere("a")
 		s.clock.Leap(2 * hold)
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		time.Sleep(hold)
 		s.gets("a")
 	})
@@ -291,22 +291,22 @@ func TestLostJobOnAnOpenChannel(t *testing.T) {
 		s.elsewhere("a")
 		s.want(!s.accepts("a", "", true), "no lease is acquired for its write")
 		time.Sleep(3 * hold)
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		old.Done()
 		s.gets("a")
 	})
 	run(t, "bars other targets, also after the time of a job", inHand, func(s *sidecar) {
 		s.gets("a")
 		s.elsewhere("a")
-		s.updateBarred("a")
-		s.updateBarred("b")
+		s.requireBlocked("a")
+		s.requireBlocked("b")
 		time.Sleep(hold)
-		s.updateBarred("b")
-		s.updateBarred("a")
+		s.requireBlocked("b")
+		s.requireBlocked("a")
 	})
 	run(t, "does not stall a single replica", byIdentity, func(s *sidecar) {
 		s.Expire(s.gets("a").Ref().LeaseID)
-		s.updateBarred("a")
+		s.requireBlocked("a")
 		time.Sleep(hold)
 		s.gets("a")
 	})
@@ -321,7 +321,7 @@ func TestLostJobIsRepeatedWhileNobodyElseHadTheTarget(t *testing.T) {
 			again := s.gets("a")
 			s.want(s.accepts("a", "", false), "the job writes")
 			again.Done()
-			s.updateBarred("a")
+			s.requireBlocked("a")
 			s.want(!s.accepts("a", "", true), "the old run writes under no later lease")
 			time.Sleep(hold)
 			s.gets("a")
@@ -333,8 +333,8 @@ func TestLostJobIsRepeatedWhileNobodyElseHadTheTarget(t *testing.T) {
 		s.gets("a").Done()
 		s.want(!s.table.RestartDue(), "no restart while no job waits")
 		other := s.gets("b")
-		s.updateBarred("a")
-		s.updateBarred("c")
+		s.requireBlocked("a")
+		s.requireBlocked("c")
 		s.want(!s.table.RestartDue(), "no restart under a job")
 		other.Done()
 		s.want(s.table.RestartDue(), "a restart")
@@ -352,7 +352,7 @@ func TestLostJobIsNotRepeatedBehindAReplicaThatGotAForgottenToken(t *testing.T) 
 				for range others {
 					s.elsewhere("a")
 				}
-				s.updateBarred("a")
+				s.requireBlocked("a")
 				s.want(!s.accepts("a", "", true), "the late write is refused")
 			})
 		}

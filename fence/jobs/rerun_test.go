@@ -102,7 +102,7 @@ func TestLostJobEndsWithItsProcess(t *testing.T) {
 		s.want(j.Await(s.t.Context()) == nil && j.HandOut(), "a job")
 		j.Abandon()
 		time.Sleep(time.Second)
-		s.updateBarred("b")
+		s.requireBlocked("b")
 		close(p.ended)
 		time.Sleep(time.Second)
 		s.gets("b")

@@ -10,12 +10,12 @@ func TestLostJobBarsOtherTargetsOnceAWriteNamesNone(t *testing.T) {
 		b := s.gets("b")
 		s.want(!s.accepts("", "", false), "a write that may be the lost job's is refused")
 		b.Done()
-		s.updateBarred("b")
+		s.requireBlocked("b")
 	})
 	run(t, "before the loss", lastAlternative, func(s *sidecar) {
 		a := s.gets("a")
 		s.want(s.accepts("", "", false), "the job writes")
 		a.Abandon()
-		s.updateBarred("b")
+		s.requireBlocked("b")
 	})
 }

@@ -97,8 +97,8 @@ func TestAdoptedLeaseDoesNotEndWithThisSidecar(t *testing.T) {
 		k := s.Keep(s.grant("a"), Terms{Origin: Adopted})
 		assert.False(t, s.Bind(k.Lease().LeaseID, x), "the lease is bound to a connection")
 		s.ReleaseAll(t.Context())
-		s.hasHeard("acquired shutting_down")
-		s.after(0, "a", "1 active")
+		s.requireEvents("acquired shutting_down")
+		s.requireLeaseAfter(0, "a", "1 active")
 	})
 }
 
@@ -161,7 +161,7 @@ func TestJobThatRunsOutOfTimeIsWarnedAndHearsOfItsLimit(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		j := s.job(policy.Decision{})
 		s.begin(j.Ref())
-		s.after(hold+time.Second/10, "a", "1 released") // although a commit is open
+		s.requireLeaseAfter(hold+time.Second/10, "a", "1 released") // although a commit is open
 		assert.Contains(t, s.happened(), "ends in 9.5s", "the warning")
 		_, err := s.Gate(s.gate).Begin(t.Context(), j.Ref(), oneCommit())
 		assert.ErrorContains(t, err, "FENCERIDER_LEND_HOLD", "the refusal")
@@ -197,7 +197,7 @@ func TestPoolUsesAWorkersLeaseAndLeavesItAlone(t *testing.T) {
 			assert.False(t, s.Timed(id), "the lease ends with the time of a job")
 			s.Expire(id)
 		}
-		s.after(time.Second, "a", "1 active")
+		s.requireLeaseAfter(time.Second, "a", "1 active")
 	})
 }
 
@@ -220,7 +220,7 @@ func TestPoolAcquiresNothingForACallerThatIsGone(t *testing.T) {
 		s.EndPool()
 		_, err = s.asks(fence.PoolRequest{})
 		assert.ErrorContains(t, err, ShuttingDown, "the pool has ended")
-		s.after(time.Second, "a", "0 ")
+		s.requireLeaseAfter(time.Second, "a", "0 ")
 	})
 }
 
@@ -281,7 +281,7 @@ func TestJobGetsNoLeaseUnderWhichItCannotWrite(t *testing.T) {
 			s.changeStore(changedStore{acquired: change})
 			_, err := s.asks(fence.PoolRequest{})
 			assert.Equal(t, code, leaseclient.CodeOf(err), "the job's error")
-			s.after(0, "a", "1 released")
+			s.requireLeaseAfter(0, "a", "1 released")
 			s.write("a") // the gate gives a write its own answer
 		})
 	}
@@ -338,9 +338,9 @@ func TestSharedLeaseLastsUntilItsLastJobEnds(t *testing.T) {
 		first.Release(fence.LingerNone)
 		third := s.uses(shared)
 		second.Release(fence.LingerNone)
-		s.after(0, "a", "1 active")
+		s.requireLeaseAfter(0, "a", "1 active")
 		third.Release(fence.LingerNone)
-		s.after(0, "a", "1 released")
+		s.requireLeaseAfter(0, "a", "1 released")
 	})
 }
 

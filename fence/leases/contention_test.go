@@ -39,8 +39,8 @@ func TestIdleLeaseForWritesGoesToASidecarThatWaits(t *testing.T) {
 		s.write("a").Release(fence.LingerIdle)
 		s.write("b").Release(fence.LingerIdle)
 		assert.Less(t, timed(func() { other.write("a").Release(fence.LingerIdle) }), minTurn/2, "the wait of a write")
-		s.after(time.Second, "a", "2 active")
-		s.after(0, "b", "1 active")
+		s.requireLeaseAfter(time.Second, "a", "2 active")
+		s.requireLeaseAfter(0, "b", "1 active")
 		assert.Less(t, timed(func() { s.job(policy.Decision{}) }), time.Second, "the wait of a job")
 	})
 }
@@ -79,9 +79,9 @@ func TestLongWriteKeepsItsLeaseOpenToOtherWrites(t *testing.T) {
 		_, longest := s.keepWriting(30*time.Second, 10*time.Millisecond)
 		wg.Wait()
 		assert.LessOrEqual(t, longest, s.opts.Pool.Wait/4)
-		s.after(0, "a", "1 active")
+		s.requireLeaseAfter(0, "a", "1 active")
 		upload.Release(fence.LingerIdle)
-		s.after(2*contendedIdle, "a", "1 released")
+		s.requireLeaseAfter(2*contendedIdle, "a", "1 released")
 	})
 }
 

@@ -26,9 +26,9 @@ func TestReleaseOfAJobsLeaseWaitsForTheCommitLog(t *testing.T) {
 		j := s.job(policy.Decision{})
 		open := s.begin(j.Ref())
 		j.Done()
-		s.after(2*time.Second, "a", "1 active")
+		s.requireLeaseAfter(2*time.Second, "a", "1 active")
 		s.gate.End(open, leaseclient.OutcomeConfirmed)
-		s.after(time.Second, "a", "1 released")
+		s.requireLeaseAfter(time.Second, "a", "1 released")
 		assert.Equal(t, []string{"release of a"}, s.happened(), "the audit has one release")
 		assert.Zero(t, s.logs.FilterLevelExact(zap.WarnLevel).Len(), "warnings")
 	})
@@ -40,8 +40,8 @@ func TestReleaseWaitsForTheCommitLogOnlyUpToItsBound(t *testing.T) {
 		h := s.write("a")
 		s.begin(h.Ref())
 		h.Release(fence.LingerNone)
-		s.after(time.Second-time.Millisecond, "a", "1 active")
-		s.after(time.Millisecond, "a", "1 released")
+		s.requireLeaseAfter(time.Second-time.Millisecond, "a", "1 active")
+		s.requireLeaseAfter(time.Millisecond, "a", "1 released")
 		assert.Equal(t, 1, s.logged(earlyRelease), "warnings")
 	})
 }
@@ -89,7 +89,7 @@ func TestReleaseAllDoesNotWaitForAReleaseBeyondItsContext(t *testing.T) {
 		start := time.Now()
 		s.ReleaseAll(ctx)
 		assert.Equal(t, time.Second/10, time.Since(start), "the time of ReleaseAll")
-		s.after(time.Second, "a", "1 released")
+		s.requireLeaseAfter(time.Second, "a", "1 released")
 	})
 }
 
@@ -210,7 +210,7 @@ func TestWhatBecomesOfALeaseOfTheStateFile(t *testing.T) {
 			assert.Equal(t, 1, s.logged("a lease of before"), "%s: the lines about the lease", name)
 			assert.False(t, s.Recovering(id), "%s: the lease waits for recovery", name)
 			assert.Equal(t, name == "it is held", s.Count() == 1 && len(savedTargets(file)) == 1, "%s: the lease is kept", name)
-			s.after(0, "a", c.atLast)
+			s.requireLeaseAfter(0, "a", c.atLast)
 		})
 	}
 }

@@ -31,8 +31,8 @@ func TestJobWithTwoWritesTakesFourScriptCalls(t *testing.T) {
 		sent := s.store.link.Record()
 		work()
 		assert.Equal(s.t, 4, bytes.Count(bytes.Join(sent(), nil), []byte("EVALSHA")), "script calls")
-		s.after(0, "a", "2 released")
-		s.hasHeard("acquired released acquired released")
+		s.requireLeaseAfter(0, "a", "2 released")
+		s.requireEvents("acquired released acquired released")
 		left, err := s.store.InFlight(s.t.Context(), target("a"), newCall().Deadline)
 		require.NoError(s.t, err)
 		assert.Zero(s.t, left, "commits in the log")
@@ -72,7 +72,7 @@ func TestFinishKeepsALeaseThatIsStillNeeded(t *testing.T) {
 				assert.False(s.t, j.Finish(ctx), "the release admits the acknowledgement")
 				assert.LessOrEqual(s.t, time.Since(start), c.waits, "the acknowledgement waits, in virtual time")
 				s.store.link.Down(false)
-				s.after(2*ttl, "a", "1 active")
+				s.requireLeaseAfter(2*ttl, "a", "1 active")
 			})
 		})
 	}
@@ -83,7 +83,7 @@ func TestFinishAdmitsNothingUnderARevokedLease(t *testing.T) {
 		j := s.job(policy.Decision{Alone: true})
 		s.store.end(target("a"), leaseclient.StateRevoked, "operator", false)
 		assert.False(s.t, j.Finish(s.t.Context()), "the release admits the acknowledgement")
-		s.after(ttl, "a", "1 revoked")
+		s.requireLeaseAfter(ttl, "a", "1 revoked")
 		assert.Equal(s.t, jobs.Lost, s.jobs.Status()[0].State, "the job")
 	})
 }
@@ -151,7 +151,7 @@ func TestRenewalThatMeetsTheReleaseIsNoLoss(t *testing.T) {
 			return err
 		}
 		require.True(s.t, j.Finish(s.t.Context()), "the release admits the acknowledgement")
-		s.hasHeard("acquired released")
+		s.requireEvents("acquired released")
 		assert.Equal(s.t, jobs.InHand, s.jobs.Status()[0].State, "the job")
 		assert.Nil(s.t, j.Lost(), "the job shows a loss")
 	})
@@ -183,6 +183,6 @@ func TestFinishOutlastsARestartDuringItsRelease(t *testing.T) {
 			return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown}
 		}
 		assert.True(s.t, j.Finish(s.t.Context()), "the release admits the acknowledgement")
-		s.after(0, "a", "1 released")
+		s.requireLeaseAfter(0, "a", "1 released")
 	})
 }

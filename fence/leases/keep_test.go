@@ -42,12 +42,12 @@ func TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound(t *testing.T) {
 			core, warnings := observer.New(zap.WarnLevel)
 			s.opts.Settler, s.log = slowSettler{s.gate, c.takes}, zap.New(core)
 			go s.Keep(s.grant("a"), Terms{Origin: c.origin})
-			s.after(min(c.takes, s.opts.Settle)-time.Millisecond, "a", "1 active")
-			s.hasHeard("")
+			s.requireLeaseAfter(min(c.takes, s.opts.Settle)-time.Millisecond, "a", "1 active")
+			s.requireEvents("")
 			_, writes := s.Held(target("a"))
 			is(s, writes, true)
-			s.after(time.Millisecond, "a", "1 active")
-			s.hasHeard("acquired")
+			s.requireLeaseAfter(time.Millisecond, "a", "1 active")
+			s.requireEvents("acquired")
 			is(s, warnings.Len(), c.warnings)
 		})
 	}
@@ -102,7 +102,7 @@ func TestLeavingLeaseEndsWithItsTTLWhileTheStoreIsAway(t *testing.T) {
 		is(s, s.Bind(id, x), true)
 		s.store.link.Down(true)
 		s.Gone(x)
-		s.after(s.opts.Drain+ttl+2*time.Second, "a", "1 expired")
+		s.requireLeaseAfter(s.opts.Drain+ttl+2*time.Second, "a", "1 expired")
 		is(s, s.stepOf(id), ended)
 	})
 }
@@ -113,7 +113,7 @@ func TestLeaseThatExpiresSoonIsToldOfFirst(t *testing.T) {
 		a := s.grant("a")
 		a.Lease.AcquiredAt = a.Lease.AcquiredAt.Add(-45 * time.Minute) // of an hour
 		s.Keep(a, Terms{})
-		s.after(time.Second, "a", "1 active")
-		s.hasHeard("acquired expiring")
+		s.requireLeaseAfter(time.Second, "a", "1 active")
+		s.requireEvents("acquired expiring")
 	})
 }

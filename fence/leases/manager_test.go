@@ -99,8 +99,8 @@ func is[T comparable](s *sidecar, got, want T) {
 	}
 }
 
-// after lets time pass, and checks the token and the state of a target's latest lease at the store.
-func (s *sidecar) after(d time.Duration, name, want string) {
+// requireLeaseAfter lets time pass, and checks the token and the state of a target's latest lease at the store.
+func (s *sidecar) requireLeaseAfter(d time.Duration, name, want string) {
 	s.t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
@@ -108,7 +108,7 @@ func (s *sidecar) after(d time.Duration, name, want string) {
 	is(s, fmt.Sprint(l.Token, " ", l.State), want)
 }
 
-func (s *sidecar) hasHeard(want string) {
+func (s *sidecar) requireEvents(want string) {
 	s.t.Helper()
 	synctest.Wait()
 	is(s, strings.Join(s.heard, " "), want)
@@ -140,10 +140,10 @@ func TestManagerPresentsALostLeaseUntilTheNextOne(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		a := s.grant("a")
 		is(s, s.Keep(a, Terms{}), s.Keep(a, Terms{}))
-		s.after(3*ttl, "a", "1 active")
+		s.requireLeaseAfter(3*ttl, "a", "1 active")
 		is(s, s.Current(a.Lease.Ref()), nil)
 		s.store.end(target("a"), leaseclient.StateRevoked, "operator", true)
-		s.hasHeard("acquired revoked")
+		s.requireEvents("acquired revoked")
 		ref, _ := s.Single(nil)
 		is(s, ref, a.Lease.Ref())
 		is(s, leaseclient.CodeOf(s.Current(ref)), leaseclient.CodeLost)
@@ -174,7 +174,7 @@ func TestSealedLeaseIsNobodysBeforeTheHandOver(t *testing.T) {
 	for newWorker, heard := range map[bool]string{true: "acquired released", false: ""} {
 		virtual(t, func(s *sidecar) {
 			k := s.Keep(s.grant("a"), Terms{HandOver: func(_ <-chan struct{}, admit func()) bool {
-				s.after(2*ttl, "a", "1 active")
+				s.requireLeaseAfter(2*ttl, "a", "1 active")
 				_, held := s.Held(target("a"))
 				if is(s, s.Sealed() && !held, true); newWorker {
 					admit()
@@ -183,8 +183,8 @@ func TestSealedLeaseIsNobodysBeforeTheHandOver(t *testing.T) {
 			}})
 			is(s, s.WasGiven(k.Lease().LeaseID), newWorker)
 			s.ReleaseAll(s.t.Context())
-			s.after(0, "a", "1 released")
-			s.hasHeard(heard)
+			s.requireLeaseAfter(0, "a", "1 released")
+			s.requireEvents(heard)
 		})
 	}
 }
@@ -195,13 +195,13 @@ func TestLeavingLeaseWaitsForItsWritesAndForTheStore(t *testing.T) {
 		is(s, s.Bind(l.LeaseID, x), true)
 		open := s.begin(l.Ref())
 		s.Gone(x)
-		s.hasHeard("acquired worker_gone")
-		s.after(5*time.Second, "a", "1 active")
+		s.requireEvents("acquired worker_gone")
+		s.requireLeaseAfter(5*time.Second, "a", "1 active")
 		s.gate.End(open, leaseclient.OutcomeConfirmed)
 		s.store.link.Down(true)
-		s.after(5*time.Second, "a", "1 active")
+		s.requireLeaseAfter(5*time.Second, "a", "1 active")
 		s.store.link.Down(false)
-		s.after(time.Second, "a", "1 released")
+		s.requireLeaseAfter(time.Second, "a", "1 released")
 	})
 }
 
@@ -227,16 +227,16 @@ func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
 
 		s = s.another(file)
 		go s.Resume(s.t.Context())
-		s.after(time.Second, "pooled", "1 active")
+		s.requireLeaseAfter(time.Second, "pooled", "1 active")
 		is(s, s.Recovering(kept.Lease.LeaseID) && s.Count() == 0, true)
 		s.store.link.Down(false)
-		s.after(time.Second, "pooled", "1 released")
+		s.requireLeaseAfter(time.Second, "pooled", "1 released")
 		v, _ := s.Of(target("kept"))
 		is(s, v.Announced && len(s.All()) == 1 && len(file.Leases()) == 1, true)
-		s.after(ttl, "kept", "1 active")
+		s.requireLeaseAfter(ttl, "kept", "1 active")
 		s.Alive(kept.Lease.LeaseID)
-		s.after(2*time.Second, "kept", "1 released")
-		s.hasHeard("acquired worker_silent")
+		s.requireLeaseAfter(2*time.Second, "kept", "1 released")
+		s.requireEvents("acquired worker_silent")
 	})
 }
 
@@ -255,7 +255,7 @@ func TestStateHasTheEndOfALeasesLongestLife(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		end := s.opts.Clock.Boot() + time.Hour
 		s.Keep(s.grant("a"), Terms{})
-		s.after(10*time.Minute, "a", "1 active")
+		s.requireLeaseAfter(10*time.Minute, "a", "1 active")
 		saved := s.stateOf(s.All()[0].Lease(), false).End
 		is(s, end <= saved && saved <= end+ttl, true)
 	})
@@ -272,7 +272,7 @@ func TestStateFileFollowsJobsAndTheirLeases(t *testing.T) {
 		require.Len(s.t, file.Jobs(), 2, "the lost job and its second run")
 		require.Len(s.t, file.Leases(), 1, "the lease of the second run")
 		again.Done()
-		s.after(time.Second, "a", "2 released")
+		s.requireLeaseAfter(time.Second, "a", "2 released")
 		require.Len(s.t, file.Jobs(), 1, "the lost job")
 		require.True(s.t, file.Jobs()[0].Repeated, "the lost job was done again")
 		require.Equal(s.t, again.Ref().LeaseID, file.Jobs()[0].LastLeaseID, "the last lease of the lost job")

@@ -2,9 +2,10 @@ package leases
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
@@ -40,10 +41,10 @@ func TestPoolKeepsLeaseWhileInUse(t *testing.T) {
 		first, second := s.write("a"), s.write("a")
 		first.Release(fence.LingerIdle)
 		first.Release(fence.LingerIdle)
-		s.after(2*ttl, "a", "1 active")
+		s.requireLeaseAfter(2*ttl, "a", "1 active")
 		second.Release(fence.LingerIdle)
-		s.after(4*time.Second, "a", "1 active")
-		s.after(2*time.Second, "a", "1 released")
+		s.requireLeaseAfter(4*time.Second, "a", "1 active")
+		s.requireLeaseAfter(2*time.Second, "a", "1 released")
 	})
 }
 
@@ -54,7 +55,7 @@ func TestPoolReplacesLeaseBeforeItsEnd(t *testing.T) {
 			time.Sleep(time.Second)
 			h.Release(fence.LingerIdle)
 		}
-		s.hasHeard("acquired expiring released acquired")
+		s.requireEvents("acquired expiring released acquired")
 	})
 }
 
@@ -62,13 +63,13 @@ func TestPoolGivesEachJobALeaseOfItsOwn(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		s.write("a").Release(fence.LingerIdle)
 		j := s.job(policy.Decision{Alone: true})
-		s.after(hold-time.Second, "a", "2 active")
+		s.requireLeaseAfter(hold-time.Second, "a", "2 active")
 		s.write("a").Release(fence.LingerIdle)
 		j.Done()
-		s.after(0, "a", "2 released")
+		s.requireLeaseAfter(0, "a", "2 released")
 		is(s, s.job(policy.Decision{}).Ref(), s.job(policy.Decision{}).Ref())
-		s.after(hold+time.Second, "a", "3 released")
-		s.hasHeard("acquired released acquired expiring released acquired expiring max_lifetime")
+		s.requireLeaseAfter(hold+time.Second, "a", "3 released")
+		s.requireEvents("acquired released acquired expiring released acquired expiring max_lifetime")
 	})
 }
 
@@ -77,7 +78,7 @@ func TestPoolRefusals(t *testing.T) {
 		s.another(nil).write("busy")
 		is(s, s.refusal("busy"), leaseclient.CodeConflict)
 		_, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("busy"), ForWrite: true, NoWait: true})
-		is(s, errors.Is(err, fence.ErrBusy), true)
+		require.ErrorIs(s.t, err, fence.ErrBusy)
 		for _, name := range []string{"a", "b", "c"} {
 			s.write(name)
 		}
@@ -93,7 +94,7 @@ func TestPoolLeavesNoLeaseThatNobodyKeeps(t *testing.T) {
 		defer cancel()
 		_, err := s.Acquire(ctx, fence.PoolRequest{Identity: target("given-up")})
 		is(s, leaseclient.CodeOf(err), leaseclient.CodeUnavailable)
-		s.after(time.Second, "given-up", "1 released")
+		s.requireLeaseAfter(time.Second, "given-up", "1 released")
 		for name, c := range map[string]struct {
 			pause time.Duration
 			token uint64
@@ -134,10 +135,10 @@ func TestPoolAcquiresNothingForABarredJob(t *testing.T) {
 		s.job(policy.Decision{}).Abandon()
 		other := s.another(nil)
 		other.job(policy.Decision{}).Abandon()
-		s.after(0, "a", "2 released")
+		s.requireLeaseAfter(0, "a", "2 released")
 		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
 		defer cancel()
-		is(s, errors.Is(s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx), fence.ErrElsewhere), true)
+		require.ErrorIs(s.t, s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx), fence.ErrElsewhere)
 		is(s, other.job(policy.Decision{}).Ref().Token, 3)
 	})
 }
@@ -163,18 +164,18 @@ func TestPoolReleasesTheLeaseOfAJobAtItsEnd(t *testing.T) {
 		j := s.job(policy.Decision{Alone: true})
 		s.write("a").Release(fence.LingerIdle)
 		j.Done()
-		s.after(0, "a", "1 released")
+		s.requireLeaseAfter(0, "a", "1 released")
 	})
 }
 
 func TestPoolKeepsLeaseThatAJobAndAWriteUse(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		j, h := s.job(policy.Decision{Alone: true}), s.write("a")
-		s.after(time.Second, "a", "1 active")
+		s.requireLeaseAfter(time.Second, "a", "1 active")
 		j.Done()
-		s.after(time.Second, "a", "1 active")
+		s.requireLeaseAfter(time.Second, "a", "1 active")
 		h.Release(fence.LingerNone)
-		s.after(0, "a", "1 released")
+		s.requireLeaseAfter(0, "a", "1 released")
 	})
 }
 
@@ -200,7 +201,7 @@ func TestLostJobIsRepeatedUnderARowOfOwnLeases(t *testing.T) {
 		for range 3 {
 			s.job(policy.Decision{Alone: true}).Abandon()
 		}
-		s.after(0, "a", "3 released")
+		s.requireLeaseAfter(0, "a", "3 released")
 		is(s, len(s.jobs.Status()), 3)
 	})
 }
@@ -211,7 +212,7 @@ func TestLostJobBehindAnotherReplicaAcquiresNothing(t *testing.T) {
 		virtual(t, func(s *sidecar) {
 			forget := s.store.valkey.Backup()
 			s.job(policy.Decision{Alone: true}).Abandon()
-			s.after(0, "a", "1 released")
+			s.requireLeaseAfter(0, "a", "1 released")
 			want := "2 released"
 			if forgets {
 				forget()
@@ -222,8 +223,8 @@ func TestLostJobBehindAnotherReplicaAcquiresNothing(t *testing.T) {
 			ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 			defer cancel()
 			err := s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx)
-			is(s, errors.Is(err, fence.ErrElsewhere), true)
-			s.after(0, "a", want)
+			require.ErrorIs(s.t, err, fence.ErrElsewhere)
+			s.requireLeaseAfter(0, "a", want)
 		})
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 const tokensPerEpoch = 1 << 40
 
-// deployment is a lease store, a registry and documents in memory. The store's counters are those of [witnesses].
+// deployment is a lease store, a registry and documents in memory. The store's counters are those of [fakeStores].
 type deployment struct {
-	witnesses
+	fakeStores
 	markers  []leaseclient.ShardState
 	entries  []leaseclient.Registered
 	ceilings map[leaseclient.Shard]uint64

@@ -21,7 +21,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// namespace is one that has been in use, with the ways to its two witnesses.
+// namespace is one that has been in use, with the ways to its registry and its documents.
 type namespace struct {
 	t             testing.TB
 	name          string

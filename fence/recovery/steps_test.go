@@ -19,9 +19,9 @@ import (
 // errStep is what a call fails with.
 var errStep = errors.New("it fails")
 
-// witnesses are a lease store, a registry, documents and an audit in memory, in states that real
+// fakeStores are a lease store, a registry, documents and an audit in memory, in states that real
 // ones are not easily brought to. One of their calls may fail.
-type witnesses struct {
+type fakeStores struct {
 	leaseclient.Registry
 	// failAt is the call that fails, and stop is called then.
 	failAt int
@@ -32,7 +32,7 @@ type witnesses struct {
 }
 
 // call notes a call and says whether it fails.
-func (w *witnesses) call(what string) error {
+func (w *fakeStores) call(what string) error {
 	if w.calls = append(w.calls, what); len(w.calls) != w.failAt {
 		return nil
 	}
@@ -46,17 +46,17 @@ func lock(target string) leaseclient.Identity {
 }
 
 // Survey implements [leaseclient.Recoverer]. Of two markers one is gone.
-func (w *witnesses) Survey(_ context.Context, shards int) ([]leaseclient.ShardState, error) {
+func (w *fakeStores) Survey(_ context.Context, shards int) ([]leaseclient.ShardState, error) {
 	return []leaseclient.ShardState{{State: "ready", Shards: 2, Epoch: 3}, {State: "absent"}}[:shards], w.call("survey")
 }
 
 // Damaged implements [leaseclient.Recoverer].
-func (w *witnesses) Damaged(context.Context, int) (map[string]string, error) {
+func (w *fakeStores) Damaged(context.Context, int) (map[string]string, error) {
 	return map[string]string{"no lock's": "odd", lock("edited").LockKey(): "edited", lock("broken").LockKey(): "broken"}, w.call("damaged")
 }
 
 // counter is what the store has of a lock.
-func (w *witnesses) counter(call, key string, token uint64) (leaseclient.Raised, error) {
+func (w *fakeStores) counter(call, key string, token uint64) (leaseclient.Raised, error) {
 	if err := w.call(call); err != nil {
 		return leaseclient.Raised{}, err
 	}
@@ -74,12 +74,12 @@ func (w *witnesses) counter(call, key string, token uint64) (leaseclient.Raised,
 }
 
 // Preview implements [leaseclient.Recoverer].
-func (w *witnesses) Preview(_ context.Context, _ int, key string, _ leaseclient.Identity, token uint64) (leaseclient.Raised, error) {
+func (w *fakeStores) Preview(_ context.Context, _ int, key string, _ leaseclient.Identity, token uint64) (leaseclient.Raised, error) {
 	return w.counter("preview", key, token)
 }
 
 // StartRecovery implements [leaseclient.Recoverer].
-func (w *witnesses) StartRecovery(context.Context, int, uint64) (leaseclient.Recovery, error) {
+func (w *fakeStores) StartRecovery(context.Context, int, uint64) (leaseclient.Recovery, error) {
 	if err := w.call("close"); err != nil {
 		return nil, err
 	}
@@ -87,21 +87,21 @@ func (w *witnesses) StartRecovery(context.Context, int, uint64) (leaseclient.Rec
 }
 
 // Epoch implements [leaseclient.Recovery].
-func (w *witnesses) Epoch() uint64 { return 3 }
+func (w *fakeStores) Epoch() uint64 { return 3 }
 
 // Generation implements [leaseclient.Recovery].
-func (w *witnesses) Generation() string { return "g" }
+func (w *fakeStores) Generation() string { return "g" }
 
 // Quiet implements [leaseclient.Recovery].
-func (w *witnesses) Quiet(context.Context) error { return w.call("quiet") }
+func (w *fakeStores) Quiet(context.Context) error { return w.call("quiet") }
 
 // Raise implements [leaseclient.Recovery].
-func (w *witnesses) Raise(_ context.Context, key string, _ leaseclient.Identity, token uint64) (leaseclient.Raised, error) {
+func (w *fakeStores) Raise(_ context.Context, key string, _ leaseclient.Identity, token uint64) (leaseclient.Raised, error) {
 	return w.counter("raise", key, token)
 }
 
 // Finish implements [leaseclient.Recovery].
-func (w *witnesses) Finish(_ context.Context, epoch uint64) error {
+func (w *fakeStores) Finish(_ context.Context, epoch uint64) error {
 	if err := w.call("open"); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (w *witnesses) Finish(_ context.Context, epoch uint64) error {
 }
 
 // Page implements [leaseclient.Registry].
-func (w *witnesses) Page(_ context.Context, after string, _ int) ([]leaseclient.Registered, string, error) {
+func (w *fakeStores) Page(_ context.Context, after string, _ int) ([]leaseclient.Registered, string, error) {
 	next, entry := "more", leaseclient.Registered{Identity: lock("sound"), Token: 7}
 	if after == next {
 		next, entry = "", leaseclient.Registered{Identity: lock("forgotten"), Token: 7, RevokedThrough: 8}
@@ -119,7 +119,7 @@ func (w *witnesses) Page(_ context.Context, after string, _ int) ([]leaseclient.
 }
 
 // recover runs a recovery by all of them.
-func (w *witnesses) recover(ctx context.Context, dry bool) (*recovery.Report, error) {
+func (w *fakeStores) recover(ctx context.Context, dry bool) (*recovery.Report, error) {
 	report, err := recovery.Run(ctx, recovery.Options{
 		Store: w, Registry: w, DryRun: dry, NextEpoch: true,
 		Documents: func(_ context.Context, f func(recovery.Stamp) error) error {
@@ -143,7 +143,7 @@ func TestNothingIsOpenedWhenAStepFails(t *testing.T) {
 	for _, stopped := range []bool{false, true} {
 		for step, reached := 1, true; reached; step++ {
 			ctx, cancel := context.WithCancel(t.Context())
-			w := &witnesses{failAt: step, stop: func() {}}
+			w := &fakeStores{failAt: step, stop: func() {}}
 			if stopped {
 				w.stop = cancel
 			}
@@ -166,7 +166,7 @@ func TestNothingIsOpenedWhenAStepFails(t *testing.T) {
 
 // TestADryRunSaysWhatWouldBeDone and does nothing.
 func TestADryRunSaysWhatWouldBeDone(t *testing.T) {
-	var trial, real witnesses
+	var trial, real fakeStores
 	said, err := trial.recover(t.Context(), true)
 	require.NoError(t, err)
 	for _, call := range trial.calls {

@@ -168,7 +168,7 @@ func TestInvalidationIsDurableOrUnknown(t *testing.T) {
 	}
 }
 
-func TestInvalidationOverDamageDoesNothing(t *testing.T) {
+func TestInvalidationOverCorruptionDoesNothing(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	for name, damage := range map[string]func(l leaseclient.Lease){

@@ -405,9 +405,9 @@ func TestBothFormatsDoTheSame(t *testing.T) {
 	}
 }
 
-// TestDamagedBatchIsNeitherSentNorEnded damages a batch in every part. Whoever needs the part is
+// TestCorruptBatchIsNeitherSentNorEnded damages a batch in every part. Whoever needs the part is
 // refused, and nothing is changed.
-func TestDamagedBatchIsNeitherSentNorEnded(t *testing.T) {
+func TestCorruptBatchIsNeitherSentNorEnded(t *testing.T) {
 	t.Parallel()
 	const logm, loge = "logm", "loge"
 	for name, d := range map[string]struct {

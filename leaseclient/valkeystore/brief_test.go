@@ -172,7 +172,7 @@ func TestBriefHistoryThatContradictsTheCounterStopsGrants(t *testing.T) {
 func TestBriefLeaseCommitsOnlyWhenItIsRegistered(t *testing.T) {
 	t.Parallel()
 	for name, refusal := range map[string]error{"agrees": nil, "is down": errors.New("down"), "objects": &leaseclient.RegistryError{}} {
-		registry, id, asked := &witness{}, testIdentity("a"), 0
+		registry, id, asked := &fixedRegistry{}, testIdentity("a"), 0
 		registry.meanwhile = func() { registry.err, asked = refusal, asked+1 }
 		f := newFixture(t, func(o *Options) { o.Registry = registry })
 		_, err := f.Begin(t.Context(), beginRequest(f.acquireBrief(t, id).Lease, commit("1")))

@@ -103,7 +103,7 @@ func (c *cluster) slotOf(t *testing.T, s *Store, shard int) int64 {
 func (c *cluster) open(t *testing.T, shards int) (s *Store, where []int) {
 	t.Helper()
 	for {
-		s = openStore(t, c.nodes[0].url()+"?cluster=true", asShipped, witnessed(t))
+		s = openStore(t, c.nodes[0].url()+"?cluster=true", asShipped, withRegistry(t))
 		where = nil
 		counts := make([]int, 3)
 		for shard := range shards {

@@ -350,7 +350,7 @@ var (
 	retirements  = []string{"acquire", "acquire again", "renew", "adopt", "inspect", "begin", "claim before", "list by program"}
 	markerFields = []string{"version", "generation", "shards", "epoch", "state", "why", "history", "trusted", "changed_at", "format", "spread", "phase"}
 	// Without "server" the next change counts as a restart, and without "asked" the next restart ends the leases.
-	// "inherited" is for an alert. TestDamagedTokensOfAMarkerStopGrants has the others.
+	// "inherited" is for an alert. TestCorruptTokensOfAMarkerStopGrants has the others.
 	otherMarkerFields = []string{"server", "asked", "inherited", "tokens", "grants"}
 	fenceFields       = []string{"v", "lock_key", "identity", "token", "hwm", "hwm_lease", "seq", "log_bytes", "created_at", "proved"}
 )
@@ -987,7 +987,7 @@ func (w *whole) state(name string) map[string]stored {
 	return map[string]map[string]stored{"held": w.held, "free": w.free, "late": w.late}[name]
 }
 
-func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
+func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 	t.Parallel()
 	w := newWhole(t)
 
@@ -1098,7 +1098,7 @@ func TestEveryDamageIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 	}
 }
 
-func TestDamageIsRefusedWhenItCannotBeListed(t *testing.T) {
+func TestCorruptionIsRefusedWhenItCannotBeListed(t *testing.T) {
 	t.Parallel()
 	w := newWhole(t)
 	list := w.shardKey(t, "corrupt", w.id)
@@ -1123,7 +1123,7 @@ func TestDamageIsRefusedWhenItCannotBeListed(t *testing.T) {
 	}
 }
 
-func TestDamagedMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
+func TestCorruptMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
 	t.Parallel()
 	w := newWhole(t)
 	first := fmt.Sprintf("{%s:s0}:marker", w.ns)

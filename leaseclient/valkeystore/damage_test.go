@@ -12,9 +12,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestDamageOfEachKindIsRefusedAndListed has one quick case for each rule by which a lock is judged.
-// TestEveryDamageIsRefusedListedReportedAndLeftAlone has every field and every operation.
-func TestDamageOfEachKindIsRefusedAndListed(t *testing.T) {
+// TestCorruptionOfEachKindIsRefusedAndListed has one quick case for each rule by which a lock is judged.
+// TestEveryCorruptionIsRefusedListedReportedAndLeftAlone has every field and every operation.
+func TestCorruptionOfEachKindIsRefusedAndListed(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	// The second word of each command names a key of the lock.
@@ -47,7 +47,7 @@ func TestDamageOfEachKindIsRefusedAndListed(t *testing.T) {
 	}
 }
 
-func TestDamageOfAShardListsNoLock(t *testing.T) {
+func TestCorruptionOfAShardListsNoLock(t *testing.T) {
 	t.Parallel()
 	id := inShard(t, 1, 4, "a")
 	for name, meet := range map[string]func(f *fixture, l leaseclient.Lease) error{

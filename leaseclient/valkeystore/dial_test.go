@@ -24,7 +24,7 @@ func TestFullDiskDoesNotEndTheProcess(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, url := start(t, "--save", "3600 1")
-			s := openStore(t, url, witnessed(t))
+			s := openStore(t, url, withRegistry(t))
 			initStore(t, s, 1)
 			f := &fixture{Store: s}
 			l := f.acquire(t, testIdentity("a"), "one").Lease

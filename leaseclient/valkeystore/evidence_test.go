@@ -108,7 +108,7 @@ func TestOnlyFormat3HasShortEvidence(t *testing.T) {
 	assert.Len(t, f.hash(t, evidence), recordFields+1, "the evidence of the released lease")
 }
 
-func TestDamagedShortEvidenceIsRefused(t *testing.T) {
+func TestCorruptShortEvidenceIsRefused(t *testing.T) {
 	t.Parallel()
 	f, id := newFixture(t), testIdentity("a")
 	other, _ := f.releasedJob(t, id)

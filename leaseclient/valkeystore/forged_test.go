@@ -304,7 +304,7 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 			run := func() error {
 				w.restore(t, w.state(state))
 				w.Store = w.second(t, through, func(o *Options) {
-					o.ClaimTime, o.Registry = time.Hour, &witness{known: leaseclient.Registered{Identity: w.id}}
+					o.ClaimTime, o.Registry = time.Hour, &fixedRegistry{known: leaseclient.Registered{Identity: w.id}}
 				})
 				w.client.Store(open)
 				defer func() { open = w.client.Swap(nil); w.Close(); w.Store = sound }()

@@ -71,9 +71,9 @@ func newFixture(t testing.TB, mod ...func(*Options)) *fixture {
 	return f
 }
 
-// witnessed gives a store a registry of its own on the real server. It comes
+// withRegistry gives a store a registry of its own on the real server. It comes
 // behind what changes the namespace.
-func witnessed(t testing.TB) func(*Options) {
+func withRegistry(t testing.TB) func(*Options) {
 	t.Helper()
 	u, err := url.Parse(serverURL(t, "FENCERIDER_TEST_COUCHDB_URL"))
 	require.NoError(t, err)

@@ -222,7 +222,7 @@ func TestRegistryIsAskedAgainUnderAnotherHistory(t *testing.T) {
 	t.Parallel()
 	ownServer(t) // another history makes the server rewrite its files
 	registrations := 0
-	registry := &witness{meanwhile: func() { registrations++ }}
+	registry := &fixedRegistry{meanwhile: func() { registrations++ }}
 	f, id := newFixture(t, func(o *Options) { o.Registry, o.Bound = registry, time.Millisecond }), testIdentity("a")
 	f.anotherHistory(t, nil)
 	l := f.acquire(t, id, "one").Lease

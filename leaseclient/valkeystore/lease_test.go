@@ -427,7 +427,7 @@ func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
 	check("released", idem("release", q.PrincipalID, q.RequestID))
 }
 
-func TestEvidenceThatIsMadeAnewEnds(t *testing.T) {
+func TestEvidenceThatIsCreatedAgainEnds(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")

@@ -655,7 +655,7 @@ func TestRace13TimeoutAfterSubmissionIsUnknownUntilResolved(t *testing.T) {
 	}
 }
 
-func TestRace14DamagedRecordIsNeverAcquiredOver(t *testing.T) {
+func TestRace14CorruptRecordIsNeverAcquiredOver(t *testing.T) {
 	t.Parallel()
 	var alerts []Alert
 	f := newFixture(t, func(o *Options) { o.OnAlert = func(a Alert) { alerts = append(alerts, a) } })

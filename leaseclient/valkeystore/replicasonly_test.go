@@ -26,21 +26,21 @@ func TestReplicasOnlyRefusesWhatWouldNotBeSafe(t *testing.T) {
 	_, err := Open(Options{URL: n.url(), ReplicasOnly: true, TrustHistory: true})
 	require.ErrorContains(t, err, "needs the registry")
 	noReplica := Options{URL: n.url(), Namespace: "fencerider", ReplicasOnly: true, MinReplicas: -1}
-	witnessed(t)(&noReplica)
+	withRegistry(t)(&noReplica)
 	_, err = Open(noReplica)
 	require.ErrorContains(t, err, "needs one replica")
 
-	_, err = openStore(t, n.url(), witnessed(t)).Init(t.Context(), InitOptions{})
+	_, err = openStore(t, n.url(), withRegistry(t)).Init(t.Context(), InitOptions{})
 	require.ErrorIs(t, err, ErrVolatile, "without the choice")
 	for cause, settings := range map[error][]string{
 		ErrVolatile:           {"--maxmemory-policy", "volatile-lru"},
 		leaseclient.ErrNoWait: {"--rename-command", "WAIT", ""},
 	} {
-		s := openStore(t, startServer(t, slices.Concat(managed, settings)...).url(), replicasOnly, witnessed(t))
+		s := openStore(t, startServer(t, slices.Concat(managed, settings)...).url(), replicasOnly, withRegistry(t))
 		require.ErrorIs(t, s.Ready(t.Context()), cause)
 	}
 
-	s := openStore(t, n.url(), replicasOnly, witnessed(t), func(o *Options) { o.CallTimeout = time.Minute })
+	s := openStore(t, n.url(), replicasOnly, withRegistry(t), func(o *Options) { o.CallTimeout = time.Minute })
 	_, err = s.Init(t.Context(), InitOptions{Format: 2})
 	wantCode(t, err, leaseclient.CodeInvalid)
 	old := openStore(t, n.url(), func(o *Options) { o.Namespace, o.AllowVolatile = s.opts.Namespace, true })

@@ -80,7 +80,7 @@ func (n *server) contents(t *testing.T) map[string]string {
 func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	t.Parallel()
 	n := shippedServer(t, nil)
-	s := openStore(t, n.url(), asShipped, patient, witnessed(t))
+	s := openStore(t, n.url(), asShipped, patient, withRegistry(t))
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	everyOperation(t, s, testIdentity("a"), 4)
@@ -189,7 +189,7 @@ func TestUserListThatLosesSomethingWithTheNextRestartIsFound(t *testing.T) {
 func TestServerThatDiedInTheMiddleOfAScriptLosesNothingLater(t *testing.T) {
 	t.Parallel()
 	n := shippedServer(t, nil)
-	s := openStore(t, n.url(), asShipped, witnessed(t))
+	s := openStore(t, n.url(), asShipped, withRegistry(t))
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	f.acquire(t, testIdentity("a"), "one")

@@ -252,7 +252,7 @@ func confirm(t *testing.T, s *Store, r leaseclient.AcquireRequest) *leaseclient.
 func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 	t.Parallel()
 	r := newReplicated(t)
-	s := openStore(t, r.url(), asShipped, func(o *Options) { o.CallTimeout = 4 * time.Second }, witnessed(t))
+	s := openStore(t, r.url(), asShipped, func(o *Options) { o.CallTimeout = 4 * time.Second }, withRegistry(t))
 	initStore(t, s, 4)
 	if s.opts.MinReplicas != 1 {
 		t.Fatalf("through Sentinel %d replicas are needed", s.opts.MinReplicas)
@@ -341,7 +341,7 @@ func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 func TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother(t *testing.T) {
 	t.Parallel()
 	r := newReplicated(t)
-	s := openStore(t, r.url(), func(o *Options) { o.CallTimeout = time.Second }, witnessed(t))
+	s := openStore(t, r.url(), func(o *Options) { o.CallTimeout = time.Second }, withRegistry(t))
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	id := testIdentity("a")

@@ -35,7 +35,7 @@ func (s *shared) adopt(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Le
 // accepted, and renewal and release are seen by both.
 func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
 	s.release(t, s.acquire(t, id, "before").Lease)
 	theirs := s.granted(t, id, 20*time.Second)
 	if in, err := s.Inspect(t.Context(), leaseclient.InspectRequest{Identity: id, Deadline: soon()}); err != nil || in.Lease.LeaseID != theirs.LeaseID || in.Lease.PrincipalID != "prn_star" {
@@ -187,7 +187,7 @@ func replacing(l *leasetest.StarIntelLease) leaseclient.AcquireRequest {
 
 func TestAdoptedLeaseHasOneAdopter(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
 	second, err := Open(s.opts)
 	require.NoError(t, err)
 	t.Cleanup(second.Close)
@@ -235,7 +235,7 @@ func (s *shared) rewrite(t *testing.T, l *leasetest.StarIntelLease) {
 
 func TestAdoptedLeaseKeepsTheTextsAndTimesOfStarIntel(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
 	theirs := s.granted(t, id, time.Hour)
 	theirs.JobID, theirs.PrincipalID, theirs.RequestID = `scan "a" ../b`, "Jürgen M.", "#1"
 	s.rewrite(t, theirs)
@@ -291,7 +291,7 @@ func TestUnadoptableLeaseIsReplaced(t *testing.T) {
 
 func TestAdoptedLeaseOfAJobLeavesOnlyARow(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, witnessed(t)), testIdentity(ownTarget())
+	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
 	theirs := s.granted(t, id, time.Minute)
 	l := s.adopt(t, theirs)
 	request := releaseRequest(l)

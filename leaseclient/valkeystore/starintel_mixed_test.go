@@ -19,9 +19,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestDamageAtStarIntelIsRefused: whatever is not whole there keeps the lock closed, is named,
+// TestCorruptionAtStarIntelIsRefused: whatever is not whole there keeps the lock closed, is named,
 // and stays as it is.
-func TestDamageAtStarIntelIsRefused(t *testing.T) {
+func TestCorruptionAtStarIntelIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newShared(t)
 	for name, tc := range map[string]struct {
@@ -252,7 +252,7 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 		return c
 	}
 	admin := connect()
-	store := openStore(t, n.url(), func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }, witnessed(t))
+	store := openStore(t, n.url(), func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }, withRegistry(t))
 	initStore(t, store, 4)
 	s := &shared{fixture: &fixture{Store: store, admin: admin, ns: store.opts.Namespace}, star: leasetest.StarIntel{Client: admin, Prefix: leasetest.StarIntelPrefix}}
 	id, other := testIdentity(ownTarget()), testIdentity(ownTarget())

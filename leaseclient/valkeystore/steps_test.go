@@ -16,7 +16,7 @@ import (
 func TestEveryStepOfALeaseMayFail(t *testing.T) {
 	t.Parallel()
 	link, through := throughLink(t)
-	f := newFixture(t, through, witnessed(t), func(o *Options) { o.Bound = time.Millisecond })
+	f := newFixture(t, through, withRegistry(t), func(o *Options) { o.Bound = time.Millisecond })
 	id := testIdentity("a")
 	for _, lose := range []bool{false, true} {
 		for step := 1; ; step++ {

@@ -123,7 +123,7 @@ func TestRevokedJobThatComesBackCannotWriteAfterItsSuccessor(t *testing.T) {
 
 func TestInterruptedUpgradeClosesNothing(t *testing.T) {
 	t.Parallel()
-	r := &reserving{fixture: rawFixture(t, witnessed(t))}
+	r := &reserving{fixture: rawFixture(t, withRegistry(t))}
 	_, err := r.Init(t.Context(), InitOptions{Shards: 2, Format: 2})
 	require.NoError(t, err)
 	_, history, err := r.upgradeShard(t.Context(), 1, "", "")

@@ -39,7 +39,7 @@ func newReserving(t *testing.T, format int, mod ...func(*Options)) *reserving {
 			r.alerts = append(r.alerts, a)
 		}
 	}
-	r.fixture = rawFixture(t, append(mod, listen, witnessed(t))...)
+	r.fixture = rawFixture(t, append(mod, listen, withRegistry(t))...)
 	r.registry = r.opts.Registry.(*registry.Registry)
 	_, err := r.Init(t.Context(), InitOptions{Shards: 1, Format: format})
 	require.NoError(t, err)
@@ -177,7 +177,7 @@ func TestIdleLocksAreReclaimedAndTheirTokensGoOnRising(t *testing.T) {
 	assert.Greater(t, r.job(t, "first").Token, first.Token, "the token of a reclaimed lock")
 }
 
-func TestEvidenceOfAReclaimedLockIsNoDamageAfterARecovery(t *testing.T) {
+func TestEvidenceOfAReclaimedLockIsNoCorruptionAfterARecovery(t *testing.T) {
 	t.Parallel()
 	r := newReserving(t, 0, func(o *Options) { o.MaxIdleLocks = 1 })
 	first := r.job(t, "a")
@@ -193,7 +193,7 @@ func TestEvidenceOfAReclaimedLockIsNoDamageAfterARecovery(t *testing.T) {
 func TestHealingRaisesTheCounterOfStarIntel(t *testing.T) {
 	t.Parallel()
 	_, restart := restartable(t, 0)
-	s := newShared(t, witnessed(t), func(o *Options) { o.Bound = time.Millisecond })
+	s := newShared(t, withRegistry(t), func(o *Options) { o.Bound = time.Millisecond })
 	r := &reserving{fixture: s.fixture}
 	r.job(t, "a")
 	restore := r.backup(t)
@@ -460,7 +460,7 @@ func TestFormat3StartsAboveTheRegistry(t *testing.T) {
 	}
 }
 
-func TestDamagedTokensOfAMarkerStopGrants(t *testing.T) {
+func TestCorruptTokensOfAMarkerStopGrants(t *testing.T) {
 	t.Parallel()
 	for _, damage := range [][]string{
 		{"HDEL", "tokens"}, {"HSET", "tokens", "1 2 3 new"}, {"HSET", "tokens", "9007199254740993 0 0 0 new"}, {"HSET", "tokens", "0 -1 0 0 new"},

@@ -139,7 +139,7 @@ func TestReturnedJobIsClaimedOnce(t *testing.T) {
 	}
 }
 
-func TestTurnsAreBoundedAndSurviveDamage(t *testing.T) {
+func TestTurnsAreBoundedAndSurviveCorruption(t *testing.T) {
 	t.Parallel()
 	l := newLine(t)
 	key := l.key(t, "turns", l.id)

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// witness is a registry that knows one thing, whatever is written to it, or fails.
-type witness struct {
+// fixedRegistry is a registry that knows one thing, whatever is written to it, or fails.
+type fixedRegistry struct {
 	known leaseclient.Registered
 	err   error
 	// meanwhile, when set, is done while a lease is being registered.
@@ -20,7 +20,7 @@ type witness struct {
 }
 
 // Register implements leaseclient.Registry.
-func (w *witness) Register(context.Context, leaseclient.Identity, uint64, string, string) error {
+func (w *fixedRegistry) Register(context.Context, leaseclient.Identity, uint64, string, string) error {
 	if w.meanwhile != nil {
 		w.meanwhile()
 	}
@@ -28,15 +28,15 @@ func (w *witness) Register(context.Context, leaseclient.Identity, uint64, string
 }
 
 // Revoke implements leaseclient.Registry.
-func (w *witness) Revoke(context.Context, leaseclient.Identity, uint64) error { return w.err }
+func (w *fixedRegistry) Revoke(context.Context, leaseclient.Identity, uint64) error { return w.err }
 
 // Lookup implements leaseclient.Registry.
-func (w *witness) Lookup(context.Context, leaseclient.Identity) (leaseclient.Registered, error) {
+func (w *fixedRegistry) Lookup(context.Context, leaseclient.Identity) (leaseclient.Registered, error) {
 	return w.known, w.err
 }
 
 // Page implements leaseclient.Registry.
-func (w *witness) Page(context.Context, string, int) ([]leaseclient.Registered, string, error) {
+func (w *fixedRegistry) Page(context.Context, string, int) ([]leaseclient.Registered, string, error) {
 	return []leaseclient.Registered{w.known}, "", w.err
 }
 
@@ -60,24 +60,24 @@ func TestRegistryThatObjectsOrFails(t *testing.T) {
 	}
 	prove := func(f *fixture, _ leaseclient.Lease) error { _, err := f.Prove(t.Context(), nil); return err }
 	for name, tc := range map[string]struct {
-		registry witness
+		registry fixedRegistry
 		run      func(f *fixture, l leaseclient.Lease) error
 		// The lease is released before, or while it is being registered.
 		free, meanwhile bool
 		code            leaseclient.Code
 		closed          bool
 	}{
-		"no answer before a grant":     {registry: witness{err: down}, free: true, run: acquire, code: leaseclient.CodeUnavailable},
-		"a higher token than granted":  {registry: witness{known: higher}, free: true, run: acquire, code: leaseclient.CodeUnavailable, closed: true},
-		"no answer before a commit":    {registry: witness{err: down}, run: begin, code: leaseclient.CodeUnavailable},
-		"another lease of this token":  {registry: witness{err: &leaseclient.RegistryError{Known: higher}}, run: begin, code: leaseclient.CodeUnavailable, closed: true},
-		"a lease that ends meanwhile":  {registry: witness{err: &leaseclient.RegistryError{Known: higher}}, meanwhile: true, run: begin, code: leaseclient.CodeLost},
-		"no answer to a revocation":    {registry: witness{err: down}, run: revoke, code: leaseclient.CodeOutcomeUnknown},
-		"no answer to a proof":         {registry: witness{err: down}, run: prove, code: leaseclient.CodeUnavailable},
-		"a higher token when it is up": {registry: witness{known: higher}, run: prove, code: leaseclient.CodeUnavailable, closed: true},
+		"no answer before a grant":     {registry: fixedRegistry{err: down}, free: true, run: acquire, code: leaseclient.CodeUnavailable},
+		"a higher token than granted":  {registry: fixedRegistry{known: higher}, free: true, run: acquire, code: leaseclient.CodeUnavailable, closed: true},
+		"no answer before a commit":    {registry: fixedRegistry{err: down}, run: begin, code: leaseclient.CodeUnavailable},
+		"another lease of this token":  {registry: fixedRegistry{err: &leaseclient.RegistryError{Known: higher}}, run: begin, code: leaseclient.CodeUnavailable, closed: true},
+		"a lease that ends meanwhile":  {registry: fixedRegistry{err: &leaseclient.RegistryError{Known: higher}}, meanwhile: true, run: begin, code: leaseclient.CodeLost},
+		"no answer to a revocation":    {registry: fixedRegistry{err: down}, run: revoke, code: leaseclient.CodeOutcomeUnknown},
+		"no answer to a proof":         {registry: fixedRegistry{err: down}, run: prove, code: leaseclient.CodeUnavailable},
+		"a higher token when it is up": {registry: fixedRegistry{known: higher}, run: prove, code: leaseclient.CodeUnavailable, closed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			registry, alerts := &witness{}, []Alert(nil)
+			registry, alerts := &fixedRegistry{}, []Alert(nil)
 			f := newFixture(t, func(o *Options) { o.Registry, o.OnAlert = registry, func(a Alert) { alerts = append(alerts, a) } })
 			l := f.acquire(t, id, "one").Lease
 			*registry = tc.registry

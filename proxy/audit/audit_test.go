@@ -157,9 +157,9 @@ func TestFileIsRotatedAndNothingIsLost(t *testing.T) {
 	}
 }
 
-// TestFileThatIsGoneIsMadeAnew: what is written to one that was removed or put aside, by
+// TestFileThatIsGoneIsCreatedAgain: what is written to one that was removed or put aside, by
 // hand or by another process, nobody finds.
-func TestFileThatIsGoneIsMadeAnew(t *testing.T) {
+func TestFileThatIsGoneIsCreatedAgain(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	var logs []*Log
 	for range 2 {

@@ -88,8 +88,8 @@ func (listening) Renewed(bool)                                        {}
 func (listening) JobLeft(leaseclient.Ref) (left, whole time.Duration) { return 0, 0 }
 func (listening) Overrun(leaseclient.Ref) string                      { return "" }
 
-// after lets time pass, and checks what the target says of itself.
-func (s *sidecar) after(d time.Duration, want string) {
+// requireStateAfter lets time pass, and checks what the target says of itself.
+func (s *sidecar) requireStateAfter(d time.Duration, want string) {
 	s.w.t.Helper()
 	time.Sleep(d) // virtual time
 	synctest.Wait()
@@ -115,11 +115,11 @@ const mustRestart = "lost; the worker must be restarted"
 func TestLostLeaseWaitsForANewWorker(t *testing.T) {
 	virtual(t, func(w *world) {
 		s := w.start(Lease{}, "here", nil)
-		s.after(0, "held")
+		s.requireStateAfter(0, "held")
 		s.revoke()
-		s.after(time.Minute, mustRestart)
+		s.requireStateAfter(time.Minute, mustRestart)
 		s.opts.Handover.Begin()
-		s.after(time.Second, "held")
+		s.requireStateAfter(time.Second, "held")
 	})
 }
 
@@ -127,8 +127,8 @@ func TestRevokedLeaseIsAcquiredAgainAfterThePause(t *testing.T) {
 	virtual(t, func(w *world) {
 		s := w.start(Lease{OnLoss: OnLossReacquire, Pause: time.Minute}, "here", nil)
 		s.revoke()
-		s.after(time.Minute-time.Second, "not held")
-		s.after(2*time.Second, "held")
+		s.requireStateAfter(time.Minute-time.Second, "not held")
+		s.requireStateAfter(2*time.Second, "held")
 	})
 }
 
@@ -172,7 +172,7 @@ func TestNextSidecarKnowsWhereAWorkerMayBeLeft(t *testing.T) {
 				time.Sleep(time.Minute) // virtual time: the lease expires
 				reopen()
 				next := w.start(Lease{}, listener, file)
-				next.after(time.Second, want)
+				next.requireStateAfter(time.Second, want)
 				next.crash()
 			})
 		}

@@ -60,8 +60,8 @@ func (f *fixture) hand(cancelled <-chan struct{}) {
 	synctest.Wait()
 }
 
-// after lets time pass, and checks the steps so far.
-func (f *fixture) after(d time.Duration, want string) {
+// requireStepsAfter lets time pass, and checks the steps so far.
+func (f *fixture) requireStepsAfter(d time.Duration, want string) {
 	f.t.Helper()
 	time.Sleep(d) // virtual time
 	synctest.Wait()
@@ -75,13 +75,13 @@ func TestNewWorkerIsAdmittedAfterTheRequestsOfTheOldOne(t *testing.T) {
 		conn, worker := net.Pipe()
 		f.ConnState(conn, http.StateNew)
 		f.hand(nil)
-		f.after(time.Hour, "")
+		f.requireStepsAfter(time.Hour, "")
 		assert.True(f.t, f.Begin(), "the new worker waits for the lease")
-		f.after(time.Second, "disconnect")
+		f.requireStepsAfter(time.Second, "disconnect")
 		_, err := worker.Write([]byte("x"))
 		require.Error(f.t, err, "the old worker's connection is closed")
 		f.ConnState(conn, http.StateClosed)
-		f.after(time.Second, "disconnect new admit")
+		f.requireStepsAfter(time.Second, "disconnect new admit")
 	})
 }
 
@@ -89,14 +89,14 @@ func TestKubeletRestartsTheWorkerOnlyWhileTheLeaseIsHeld(t *testing.T) {
 	virtual(t, func(f *fixture) {
 		early := time.Now()
 		f.hand(nil)
-		f.after(time.Second, "")
+		f.requireStepsAfter(time.Second, "")
 		assert.True(f.t, f.Alive(early), "a probe from before the lease")
 		f.Started(time.Now())
 		assert.False(f.t, f.Alive(time.Now()), "a probe under the lease")
 		f.Started(time.Now())
-		f.after(time.Second, "disconnect")
+		f.requireStepsAfter(time.Second, "disconnect")
 		f.Started(time.Now())
-		f.after(0, "disconnect new admit")
+		f.requireStepsAfter(0, "disconnect new admit")
 		assert.True(f.t, f.Alive(time.Now()), "a probe of the new container")
 	})
 }
@@ -106,8 +106,8 @@ func TestNobodyIsAdmittedWhileOldConnectionsStay(t *testing.T) {
 		f.failures.Store(1)
 		f.hand(nil)
 		f.Begin()
-		f.after(0, "disconnect")
-		f.after(time.Second, "disconnect disconnect new admit")
+		f.requireStepsAfter(0, "disconnect")
+		f.requireStepsAfter(time.Second, "disconnect disconnect new admit")
 	})
 }
 
@@ -116,7 +116,7 @@ func TestHandoverEndsWithItsLease(t *testing.T) {
 		lost := make(chan struct{})
 		f.hand(lost)
 		close(lost)
-		f.after(0, "cancelled")
+		f.requireStepsAfter(0, "cancelled")
 		assert.True(f.t, f.Needed(), "the worker must still be restarted")
 	})
 }
@@ -137,17 +137,17 @@ func TestQueueWorkerIsRestartedWhileItsLostJobIsInTheWay(t *testing.T) {
 			q := NewQueueWorker(f.Handover, job, func() { f.note("restart") })
 			q.Join(job)
 			go q.Run(f.t.Context())
-			f.after(time.Second, "")
+			f.requireStepsAfter(time.Second, "")
 			assert.True(f.t, job.supervised.Load(), "the jobs know of the supervisor")
 			job.due.Store(true)
-			f.after(time.Second, "restart")
+			f.requireStepsAfter(time.Second, "restart")
 			if endsByItself {
 				job.due.Store(false)
-				f.after(time.Second, "restart")
+				f.requireStepsAfter(time.Second, "restart")
 			} else {
 				q.Leave(job)
 				assert.True(f.t, q.Begin(f.t.Context()), "the next worker may start")
-				f.after(0, "restart disconnect new")
+				f.requireStepsAfter(0, "restart disconnect new")
 			}
 			assert.False(f.t, f.Needed(), "a restart is still needed")
 		})

@@ -53,12 +53,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	namespace := "fencerider" + leaseclient.NewID("")[:8]
-	witness, err := registry.Open(registry.Options{Couch: client.New(couch, client.Options{}), Namespace: namespace})
+	reg, err := registry.Open(registry.Options{Couch: client.New(couch, client.Options{}), Namespace: namespace})
 	if err != nil {
 		return err
 	}
 	store, err := valkeystore.Open(valkeystore.Options{
-		URL: *valkeyURL, Namespace: namespace, Registry: witness, MaxIdleLocks: *idleLocks, MinReplicas: *replicas, CallTimeout: patience,
+		URL: *valkeyURL, Namespace: namespace, Registry: reg, MaxIdleLocks: *idleLocks, MinReplicas: *replicas, CallTimeout: patience,
 	})
 	if err != nil {
 		return err

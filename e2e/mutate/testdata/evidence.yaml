@@ -27,4 +27,4 @@
   from: "r.lock_key = lock_key"
   to: ""
   package: leaseclient/valkeystore
-  test: TestDamagedShortEvidenceIsRefused
+  test: TestCorruptShortEvidenceIsRefused

@@ -39,13 +39,13 @@
   from: "l.awaitBroker(l.session.Idle)"
   to: ""
   package: rabbit
-  test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
+  test: TestMessageWithUnverifiedPermissionIsQuarantined
 - rule: settlement respects the right of an idempotent message
   file: rabbit/settle/effector.go
   from: "Notes{Right: right}"
   to: "Notes{Right: right[:0]}"
   package: rabbit
-  test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
+  test: TestMessageWithUnverifiedPermissionIsQuarantined
 - rule: a frozen node of CouchDB is left
   file: couch/client/transport.go
   from: "len(t.opts.Hosts) > 1"
@@ -57,4 +57,4 @@
   from: "l.awaitPermission()"
   to: ""
   package: rabbit
-  test: TestUnprovedRightHasOneTransaction
+  test: TestUnverifiedPermissionAllowsOneTransaction

@@ -213,25 +213,25 @@
   from: 'password, _ := s.Password()'
   to: "password, _ := s.Password()\n\tc.user = c.opts.Effector.Rights.User(s)"
   package: rabbit
-  test: TestNoRightIsUnprovedWhenTheSidecarLogsIn
+  test: TestNoPermissionIsUnverifiedWhenTheSidecarLogsIn
 - rule: a message with an unproved right goes to quarantine
   file: rabbit/settle/effector.go
   from: 'case n.Right != "" && !s.byOperator() &&'
   to: 'case n.Right != "" && s.byOperator() &&'
   package: rabbit
-  test: TestSettlementHasTheRightsOfTheWorker
+  test: TestSettlementHasThePermissionsOfTheWorker
 - rule: an answer of the broker proves a right
   file: rabbit/ledger.go
   from: 'e.Result != session.Refused)'
   to: 'false)'
   package: rabbit
-  test: TestSettlementHasTheRightsOfTheWorker
+  test: TestSettlementHasThePermissionsOfTheWorker
 - rule: a right is proved for one exchange
   file: rabbit/connparams.go
   from: 'r.Name(t.user, t.vhost, exchange)'
   to: 'r.Name(t.user, t.vhost)'
   package: rabbit
-  test: TestRightIsProvedForOneExchange
+  test: TestPermissionIsVerifiedForOneExchange
 - rule: a worker with 10,000 lost jobs gets no further job
   file: fence/jobs/lost.go
   from: '>= maxLost'
@@ -483,7 +483,7 @@
   from: 'b.join(b.resolved); adm.permission != ""'
   to: 'b.join(b.resolved); false'
   package: rabbit
-  test: TestUnprovedRightHasOneMessageWhichSettlementSetsAside
+  test: TestMessageWithUnverifiedPermissionIsQuarantined
 - rule: nobody sees what names the work of another owner
   file: proxy/api/view.go
   from: 'v.InstanceID, v.ExecutionID, v.JobID, v.TraceID = "", "", "", ""'

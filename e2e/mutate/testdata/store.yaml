@@ -105,7 +105,7 @@
   from: "if corruption then return nil, nil, corruption end\n  lease, corruption = over"
   to: "lease, corruption = over"
   package: leaseclient/valkeystore
-  test: TestRace14DamagedRecordIsNeverAcquiredOver
+  test: TestRace14CorruptRecordIsNeverAcquiredOver
 - rule: a listing repeats no lease
   file: leaseclient/valkeystore/scripts/list.lua
   from: "'(' .. after"

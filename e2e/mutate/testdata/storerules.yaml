@@ -213,85 +213,85 @@
   from: 'n ~= #FIELDS'
   to: 'false'
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a record that would not leave is damaged
   file: leaseclient/valkeystore/scripts/lib/lease.lua
   from: "local at = redis.call('PEXPIRETIME', key)"
   to: "local at = redis.call('PEXPIRETIME', key) % MAX_NUMBER"
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: the counter is judged against the record
   file: leaseclient/valkeystore/scripts/lib/lease.lua
   from: 'r.fencing_token ~= fence.token'
   to: 'false'
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: the counter is judged against the log
   file: leaseclient/valkeystore/scripts/lib/log.lua
   from: 'not last or last > fence.seq'
   to: 'not last'
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a counter that would leave is damaged
   file: leaseclient/valkeystore/scripts/lib/record.lua
   from: "if has_ttl(key) then"
   to: 'if false then'
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a log that would leave is damaged
   file: leaseclient/valkeystore/scripts/lib/log.lua
   from: "has_ttl(logq) or "
   to: ''
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: the keys of a log are judged against each other
   file: leaseclient/valkeystore/scripts/lib/log.lua
   from: 'entries ~= metas or '
   to: ''
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: an effect is judged against its digest
   file: leaseclient/valkeystore/commitlog.go
   from: 'digest(e.Commit) != accepted'
   to: 'digest(e.Commit) == "" && accepted != ""'
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a damaged lock is listed
   file: leaseclient/valkeystore/scripts/lib/values.lua
   from: "redis.call('HSET', list, field, text(NOW) .. ' ' .. what)"
   to: ''
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a damaged record is not repaired
   file: leaseclient/valkeystore/scripts/lib/lease.lua
   from: 'if n ~= #FIELDS then return'
   to: "if n ~= #FIELDS then redis.call('DEL', key) return"
   package: leaseclient/valkeystore
-  test: TestDamageOfEachKindIsRefusedAndListed
+  test: TestCorruptionOfEachKindIsRefusedAndListed
 - rule: a marker that would leave is damaged
   file: leaseclient/valkeystore/scripts/lib/marker.lua
   from: "if has_ttl(KEYS[1]) then"
   to: 'if false then'
   package: leaseclient/valkeystore
-  test: TestDamageOfAShardListsNoLock
+  test: TestCorruptionOfAShardListsNoLock
 - rule: damage to a marker lists no lock
   file: leaseclient/valkeystore/scripts/lib/marker.lua
   from: "{ 'corrupt', text(NOW), 'marker: ' .. why }"
   to: "corrupt('marker: ' .. why)"
   package: leaseclient/valkeystore
-  test: TestDamageOfAShardListsNoLock
+  test: TestCorruptionOfAShardListsNoLock
 - rule: a listing over a damaged index lists no lock
   file: leaseclient/valkeystore/scripts/list.lua
   from: "{ 'corrupt', text(NOW), 'index: wrong type' }"
   to: "corrupt('index: wrong type')"
   package: leaseclient/valkeystore
-  test: TestDamageOfAShardListsNoLock
+  test: TestCorruptionOfAShardListsNoLock
 - rule: a damaged list of unsettled locks is refused
   file: leaseclient/valkeystore/scripts/unsettled.lua
   from: "{ 'corrupt', text(NOW), 'unsettled: wrong type' }"
   to: "{ 'listed', text(NOW) }"
   package: leaseclient/valkeystore
-  test: TestDamageOfAShardListsNoLock
+  test: TestCorruptionOfAShardListsNoLock
 - rule: a script whose answer was lost is not repeated
   file: leaseclient/valkeystore/call.go
   from: "notPrimary(err) && attempt == 0 {\n\t\t\tcontinue // nothing"
@@ -579,13 +579,13 @@
   from: "{ r, corruption and \"StarIntel's record: \" .. corruption }"
   to: '{ r }'
   package: leaseclient/valkeystore
-  test: TestDamageAtStarIntelIsRefused
+  test: TestCorruptionAtStarIntelIsRefused
 - rule: a damaged counter of StarIntel is refused
   file: leaseclient/valkeystore/scripts/lib/starintel.lua
   from: "if corruption then return counter, corrupt(corruption) end"
   to: "if corruption then return counter end"
   package: leaseclient/valkeystore
-  test: TestDamageAtStarIntelIsRefused
+  test: TestCorruptionAtStarIntelIsRefused
 - rule: no token has more than 14 digits beside StarIntel
   file: leaseclient/valkeystore/scripts/lib/starintel.lua
   from: '>= MAX_THERE'
