@@ -394,3 +394,23 @@ func TestUnfencedUploadTakesItsTime(t *testing.T) {
 	}
 	s.requireCommitsEnded()
 }
+
+// TestAttachmentsAreRefusedInCouchDBsOrder is about attachments and revisions that are not there.
+func TestAttachmentsAreRefusedInCouchDBsOrder(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	first := s.must(s.via("PUT", "/doc", `{"_attachments":{"a":{"data":"eA=="}}}`), 201).member("rev")
+	s.must(s.via("PUT", "/doc", `{"_rev":"`+first+`","_attachments":{"b":{"data":"eA=="}}}`), 201)
+	alive := s.must(s.via("PUT", "/gone", `{}`), 201).member("rev")
+	s.must(s.via("DELETE", "/gone?rev="+alive, ""), 200)
+	for _, path := range []string{
+		"/never/a", "/never/a?rev=2-" + hashOf("a"), "/doc/a", "/doc/b", "/doc/a?rev=" + first, "/doc/b?rev=" + first, "/doc/a?rev=2-" + hashOf("a"),
+		"/doc/a?rev=x", "/gone/a", "/gone/a?rev=" + alive, "/gone/a?rev=2-" + hashOf("a"),
+	} {
+		direct, through := s.do("DELETE", s.direct+"/"+s.db+path, "", nil), s.via("DELETE", path, "")
+		if direct.code < 400 || direct.code != through.code || direct.body != through.body {
+			t.Errorf("%s: directly %d %s, through the sidecar %d %s", path, direct.code, direct.body, through.code, through.body)
+		}
+	}
+	s.requireCommitsEnded()
+}

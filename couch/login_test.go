@@ -29,3 +29,16 @@ func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
 		d.must(d.via("GET", "/doc", "", "X-Forwarded-User", "boss"), 200)
 	}
 }
+
+func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {
+	t.Parallel()
+	d := newDoubtSetup(t, false)
+	d.before = func(r *http.Request) *http.Response {
+		if r.Header.Get("X-Forwarded-User") != "worker" {
+			t.Errorf("%s %s lacks the login", r.Method, r.URL.Path)
+		}
+		return nil
+	}
+	rev := d.must(d.via("PUT", "/doc", `{}`, "X-Forwarded-User", "worker"), 201).member("rev")
+	d.must(d.inDoubt(leaseclient.OutcomeConfirmed, "DELETE", "/doc", "", "X-Forwarded-User", "worker", "If-Match", rev), 200)
+}

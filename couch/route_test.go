@@ -3,6 +3,7 @@ package couch
 import (
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/couch/request"
@@ -43,5 +44,28 @@ couch:
 		if got := openTo(p, c); got != tc.open {
 			t.Errorf("%s %s: open %v", tc.method, tc.path, got)
 		}
+	}
+}
+
+// TestMethodsThatTheServerDoesNotHave: CouchDB itself answers which methods it has.
+func TestMethodsThatTheServerDoesNotHave(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	for _, path := range []string{"/_uuids", "/_all_dbs", "/_up"} {
+		for _, method := range []string{"POST", "PUT", "DELETE"} {
+			if want, got := s.do(method, s.direct+path, "", nil), s.do(method, s.url+path, "", nil); s.raw(want) != s.raw(got) {
+				t.Errorf("%s %s: directly %s\nthrough the sidecar %s", method, path, s.raw(want), s.raw(got))
+			}
+		}
+	}
+}
+
+func TestListAndShowFunctionsAnswerOptions(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t)
+	const method = `{"f":"function (_, req) { return req.method; }"}`
+	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/d", `{"views":{"v":{"map":"function (d) {}"}},"lists":`+method+`,"shows":`+method+`}`, nil), 201)
+	for _, path := range []string{"/_design/d/_list/f/v", "/_design/d/_show/f"} {
+		assert.Equal(t, "OPTIONS", s.must(s.via("OPTIONS", path, ""), 200).body, path)
 	}
 }

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"net/url"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
@@ -172,4 +174,55 @@ func handoverInAlarm(t *testing.T, w *harness.World, broker *harness.OwnBroker) 
 	is(t, by, "lock of target target", "warning", "for RabbitMQ", "fencerider status")
 	endAlarm()
 	followsInOrder(b)
+}
+
+// publishInAlarm publishes while the broker accepts no messages. Each must arrive once afterwards.
+func publishInAlarm(t *testing.T, w *harness.World, b *harness.OwnBroker) {
+	k := w.Holding("guarded", "target").Worker()
+	b.Services("ctl", "set_vm_memory_high_watermark", "0.00001")
+	leasetest.Eventually(t, "the alarm is on", func() bool {
+		d, err := k.Publish("waits")
+		require.NoError(t, err)
+		select {
+		case <-d.Done():
+			return false
+		case <-time.After(5 * harness.ArrivalBound):
+			return true
+		}
+	})
+	by, _ := doctor(w, nil)
+	is(t, by, "rabbitmq: alarm", "failed", "short of memory", "vm_memory_high_watermark")
+	late, err := k.Publish("waits")
+	require.NoError(t, err)
+	b.Services("ctl", "set_vm_memory_high_watermark", "0.4")
+	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
+	defer cancel()
+	if ok, err := late.WaitContext(ctx); !ok || err != nil {
+		t.Fatalf("confirmed %v, %v", ok, err)
+	}
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	seen := map[any]bool{}
+	for _, m := range w.Received() {
+		if id := m.Headers[fence.HeaderCommitID]; seen[id] {
+			t.Errorf("%v arrived twice", id)
+		} else {
+			seen[id] = true
+		}
+	}
+}
+
+// publishWithoutRight checks that the sidecar does not publish what the broker has refused to a worker.
+func publishWithoutRight(t *testing.T, w *harness.World) {
+	require.NoError(t, w.Channel.ExchangeDeclare("payments", "fanout", true, false, false, false, nil))
+	require.NoError(t, w.Channel.QueueBind(w.Queue, "", "payments", false, nil))
+	ch := workerAs(w.Holding("guarded", "target"), "may-not").Channel
+	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
+	require.NoError(t, ch.PublishWithContext(t.Context(), "payments", "", false, false, amqp091.Publishing{Body: []byte("not allowed")}))
+	if e := <-closed; e == nil || e.Code != 403 || !strings.Contains(e.Reason, "payments") {
+		t.Errorf("closed with %v", e)
+	}
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	if ms := w.Received(); len(ms) > 0 || len(w.Quarantined()) > 0 {
+		t.Errorf("%d messages in the queue, %d in quarantine", len(ms), len(w.Quarantined()))
+	}
 }

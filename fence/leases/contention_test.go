@@ -1,14 +1,21 @@
 package leases
 
 import (
+	"context"
+	"io"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // timed returns how much virtual time a function takes.
@@ -95,4 +102,33 @@ func TestLeaseOfAJobIgnoresContention(t *testing.T) {
 		wg.Wait()
 		assert.Zero(t, longest, "the wait of the job's writes")
 	})
+}
+
+// endingWatcher pushes no notice. It ends with its error, at once or with its context.
+type endingWatcher struct {
+	atOnce bool
+	err    error
+}
+
+func (endingWatcher) ReportContention(context.Context, string, string) error { return nil }
+
+func (w endingWatcher) WatchContention(ctx context.Context, _ func(leaseclient.Notice), _ func(string, string)) error {
+	if !w.atOnce {
+		<-ctx.Done()
+	}
+	return w.err
+}
+
+func TestLogSaysWhenNoticesEndBeforeTheManager(t *testing.T) {
+	for w, warnings := range map[endingWatcher]int{{true, io.EOF}: 1, {false, io.EOF}: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			core, logs := observer.New(zap.WarnLevel)
+			m := NewManager(Options{Watcher: w, Audit: &watched{}, Clock: &leasetest.Clock{}, Logger: zap.New(core)})
+			m.Start(m.ctx, nil)
+			synctest.Wait()
+			m.Close()
+			m.Wait()
+			assert.Equal(t, warnings, logs.Len(), "the warnings after %+v", w)
+		})
+	}
 }

@@ -3,10 +3,13 @@ package leases
 import (
 	"context"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
@@ -115,5 +118,72 @@ func TestLeaseThatExpiresSoonIsToldOfFirst(t *testing.T) {
 		s.Keep(a, Terms{})
 		s.requireLeaseAfter(time.Second, "a", "1 active")
 		s.requireEvents("acquired expiring")
+	})
+}
+
+func TestLeaseThatIsLostWhileSealedWasNobodys(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		a := s.grant("a")
+		s.Keep(a, Terms{HandOver: func(lost <-chan struct{}, admit func()) bool {
+			assert.Nil(t, s.Keeper(a.Lease.LeaseID), "writes may present the sealed lease")
+			s.store.end(target("a"), leaseclient.StateRevoked, "operator", true)
+			<-lost
+			assert.False(t, s.Sealed(), "a lost lease waits for a worker")
+			admit()
+			return true
+		}})
+		s.Held(target("a"))
+		assert.False(t, s.WasGiven(a.Lease.LeaseID), "a worker may have begun under the lease")
+	})
+}
+
+func TestAdoptedLeaseDoesNotEndWithThisSidecar(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		k := s.Keep(s.grant("a"), Terms{Origin: Adopted})
+		assert.False(t, s.Bind(k.Lease().LeaseID, x), "the lease is bound to a connection")
+		s.ReleaseAll(t.Context())
+		s.requireEvents("acquired shutting_down")
+		s.requireLeaseAfter(0, "a", "1 active")
+	})
+}
+
+func TestOnlyAdoptedLeasesOfStarIntelAreRenewed(t *testing.T) {
+	for origin, renews := range map[Origin]bool{Adopted: false, StarIntel: true} {
+		watching(t, func(t *testing.T, s *watched) {
+			renewals := make(chan bool, 100)
+			s.changeStore(changedStore{renewing: func() { renewals <- true }})
+			s.Keep(s.grant("a"), Terms{Origin: origin})
+			passes(ttl - time.Second)
+			assert.Equal(t, renews, len(renewals) > 0, "a lease of origin %d is renewed", origin)
+		})
+	}
+}
+
+func TestWorkersAreToldOnceOfTheEndOfALeasesLongestLife(t *testing.T) {
+	for name, c := range map[string]struct {
+		expiring time.Duration
+		want     []string
+	}{
+		"as configured":            {time.Second, []string{"ends in 1s"}},
+		"at most half of the life": {time.Hour, []string{"ends in 2s"}},
+		"never":                    {0, nil},
+	} {
+		watching(t, func(t *testing.T, s *watched) {
+			s.opts.Expiring, s.opts.Pool.Hold, s.opts.Pool.TTL = c.expiring, 4*time.Second, 4*time.Second
+			s.write("a")
+			passes(5 * time.Second)
+			warnings := slices.DeleteFunc(s.happened(), func(event string) bool { return !strings.HasPrefix(event, "ends in") })
+			assert.ElementsMatch(t, c.want, warnings, name)
+		})
+	}
+}
+
+func TestRepeatedRequestRevivesNoLostLease(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		a := s.grant("a")
+		k := s.Keep(a, Terms{})
+		k.Stop(leaseclient.LossExpired)
+		passes(0)
+		assert.Same(t, k, s.Keep(a, Terms{}), "the keeper of the repeated request")
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
@@ -227,4 +228,109 @@ func TestLostJobBehindAnotherReplicaAcquiresNothing(t *testing.T) {
 			s.requireLeaseAfter(0, "a", want)
 		})
 	}
+}
+
+func TestPoolUsesAWorkersLeaseAndLeavesItAlone(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		own := s.keeps("a")
+		h := s.uses(fence.PoolRequest{})
+		assert.Equal(t, own.Ref(), h.Ref(), "the lease of the job")
+		h.Release(fence.LingerNone)
+		for _, id := range []string{own.LeaseID, "unknown"} {
+			assert.False(t, s.Timed(id), "the lease ends with the time of a job")
+			s.Expire(id)
+		}
+		s.requireLeaseAfter(time.Second, "a", "1 active")
+	})
+}
+
+func TestLifetimeOfALeaseOfThePool(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		s.opts.Pool.Ceiling, s.opts.Pool.TTL = time.Hour, time.Hour
+		for asked, want := range map[time.Duration]time.Duration{0: hold, 2 * hold: 2 * hold, 2 * time.Hour: time.Hour} {
+			h := s.uses(fence.PoolRequest{Lifetime: asked})
+			l := s.store.latest(target("a"))
+			assert.Equal(t, want.Milliseconds(), l.MaxLifetimeMillis, "the lifetime for a request of %v", asked)
+			assert.Equal(t, hold, l.TTL(), "the TTL")
+			h.Release(fence.LingerNone)
+		}
+	})
+}
+
+func TestLeaseGetsNoNewUseShortlyBeforeItsEnd(t *testing.T) {
+	for life, young := range map[time.Duration]time.Duration{8 * time.Second: 6 * time.Second, 24 * time.Second: 19 * time.Second} {
+		watching(t, func(t *testing.T, s *watched) {
+			s.opts.Pool.Hold, s.opts.Pool.TTL = life, life
+			// The store has granted the lease a second before its answer, as to a repeated request.
+			s.changeStore(changedStore{acquired: func(a *leaseclient.Acquired) { a.Now = a.Now.Add(time.Second) }})
+			shared := fence.PoolRequest{Shared: true, NoWait: true, Lifetime: time.Hour}
+			s.uses(shared)
+			passes(young - time.Second - roundTrip - 1)
+			s.uses(shared)
+			passes(1)
+			_, err := s.asks(shared)
+			assert.ErrorIs(t, err, fence.ErrBusy, "a job after %v of %v", young, life)
+			s.uses(fence.PoolRequest{ForWrite: true, NoWait: true}) // the jobs may need their writes
+		})
+	}
+}
+
+func TestSharedLeaseLastsUntilItsLastJobEnds(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		shared := fence.PoolRequest{Shared: true, NoWait: true}
+		first, second := s.uses(shared), s.uses(shared)
+		s.write("a").Release(fence.LingerIdle)
+		first.Release(fence.LingerNone)
+		third := s.uses(shared)
+		second.Release(fence.LingerNone)
+		s.requireLeaseAfter(0, "a", "1 active")
+		third.Release(fence.LingerNone)
+		s.requireLeaseAfter(0, "a", "1 released")
+	})
+}
+
+func TestLeaseThatCameWithAMessage(t *testing.T) {
+	came := func(s *watched) fence.PoolRequest {
+		return fence.PoolRequest{MessageLease: policy.MessageLease{LeaseID: s.grant("a").Lease.LeaseID}}
+	}
+	watching(t, func(t *testing.T, s *watched) {
+		r := came(s)
+		h := s.uses(r)
+		assert.Equal(t, r.MessageLease.LeaseID, h.Ref().LeaseID, "the current lease is adopted")
+		assert.False(t, s.Timed(h.Ref().LeaseID), "the lease ends with the time of its job")
+		assert.Zero(t, s.logged("is not adopted"), "lines about a failed adoption")
+
+		s.Keeper(h.Ref().LeaseID).Stop(leaseclient.LossBackendUnavailable)
+		h.Release(fence.LingerNone)
+		passes(0)
+		assert.Equal(t, h.Ref(), s.uses(r).Ref(), "the store has the last word on a lease that was given up")
+	})
+	watching(t, func(t *testing.T, s *watched) {
+		r := came(s)
+		s.store.end(target("a"), leaseclient.StateReleased, "recovery", false)
+		assert.EqualValues(t, 2, s.uses(r).Ref().Token, "a lease that has ended is replaced")
+		assert.Equal(t, []string{"adoption fails"}, s.happened(), "the audit")
+		assert.Equal(t, 1, s.logged("is not adopted"), "lines about the failed adoption")
+	})
+	for code, replaced := range map[leaseclient.Code]bool{leaseclient.CodeConflict: true, leaseclient.CodeUnavailable: false} {
+		watching(t, func(t *testing.T, s *watched) {
+			s.changeStore(changedStore{adopt: &leaseclient.Error{Code: code}})
+			_, err := s.asks(fence.PoolRequest{MessageLease: policy.MessageLease{LeaseID: "lease_other", Token: 1}})
+			assert.Equal(t, replaced, err == nil, "a lease is acquired after %s: %v", code, err)
+		})
+	}
+	watching(t, func(t *testing.T, s *watched) {
+		s.uses(fence.PoolRequest{}).Release(fence.LingerNone)
+		s.opts.Pool.Adopt = false
+		s.uses(fence.PoolRequest{Shared: true, MessageLease: policy.MessageLease{LeaseID: "lease_one", Token: 1}})
+		s.uses(fence.PoolRequest{Shared: true, NoWait: true, MessageLease: policy.MessageLease{LeaseID: "lease_two", Token: 1}})
+		assert.Equal(t, []string{"release of a"}, s.happened(), "nothing is adopted without a lease, or without the setting")
+	})
+}
+
+func TestJobDoesNotJoinTheLeaseOfWrites(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		s.write("a").Release(fence.LingerIdle)
+		assert.EqualValues(t, 2, s.uses(fence.PoolRequest{Shared: true}).Ref().Token, "the token of the job")
+	})
 }

@@ -82,3 +82,20 @@ func TestUpgradeReportsHowManyEntriesOfTheRegistryItHasRead(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 2, read)
 }
+
+func TestInterruptedUpgradeClosesNothing(t *testing.T) {
+	t.Parallel()
+	r := &reserving{fixture: rawFixture(t, withRegistry(t))}
+	_, err := r.Init(t.Context(), InitOptions{Shards: 2, Format: 2})
+	require.NoError(t, err)
+	_, history, err := r.upgradeShard(t.Context(), 1, "", "")
+	require.NoError(t, err)
+	_, _, err = r.upgradeShard(t.Context(), 1, history, "0")
+	require.NoError(t, err)
+	for _, shard := range []int{1, 0} {
+		r.job(t, inShard(t, shard, 2, "a").TargetID)
+	}
+	moved, err := r.Upgrade(t.Context(), false)
+	require.NoError(t, err)
+	assert.Equal(t, 1, moved)
+}

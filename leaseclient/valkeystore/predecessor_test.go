@@ -4,6 +4,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -60,4 +63,31 @@ func TestLeaseOfStarIntelHasNoPredecessorBehindOneThatWasNotAdopted(t *testing.T
 	adopts(adopts(""))
 	s.end(t, s.granted(t, id, 20*time.Second))
 	adopts("")
+}
+
+// TestPredecessorAcrossARestart decides whether a lost job may be repeated at once, or must wait as if
+// somebody else had had its target.
+func TestPredecessorAcrossARestart(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	inHand, twice := r.acquireBrief(t, testIdentity("in-hand")).Lease, r.acquireBrief(t, testIdentity("twice")).Lease
+	r.job(t, "done")
+	api := r.acquire(t, testIdentity("api"), "one").Lease
+	r.release(t, api)
+	restore := r.backup(t)
+	r.releaseBrief(t, twice, nil)
+	r.job(t, "twice")
+	r.job(t, "done")
+	restore()
+	restart()
+	for _, l := range []leaseclient.Lease{inHand, twice} {
+		request := releaseRequest(l)
+		request.Brief = &leaseclient.BriefRelease{AcquiredBy: l.RequestID}
+		_, err := r.Release(t.Context(), request)
+		require.NoError(t, err)
+	}
+	for target, want := range map[string]string{"in-hand": inHand.LeaseID, "twice": "", "done": ""} {
+		assert.Equal(t, want, r.acquireBrief(t, testIdentity(target)).Predecessor, "the predecessor of %s", target)
+	}
+	assert.Equal(t, api.LeaseID, r.acquire(t, api.Identity, "one").Predecessor, "the predecessor that the registry confirms")
 }

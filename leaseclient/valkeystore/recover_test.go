@@ -110,3 +110,14 @@ func TestTimeOfARecoveryCountsTowardsItsWait(t *testing.T) {
 	defer cancel()
 	assert.NoError(t, r.Quiet(ctx))
 }
+
+func TestLastEpochGrantsLeasesAndIsRecovered(t *testing.T) {
+	t.Parallel()
+	f := rawFixture(t)
+	_, err := f.Init(t.Context(), InitOptions{Shards: 1, Epoch: leaseclient.MaxEpoch})
+	require.NoError(t, err)
+	assert.EqualValues(t, leaseclient.MaxEpoch, f.acquire(t, testIdentity("a"), "one").Lease.Token>>leaseclient.EpochShift)
+	recovery, err := f.StartRecovery(t.Context(), 1, 0)
+	require.NoError(t, err)
+	assert.NoError(t, recovery.Finish(t.Context(), leaseclient.MaxEpoch))
+}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -225,4 +226,88 @@ func TestServerThatDiedInTheMiddleOfAScriptLosesNothingLater(t *testing.T) {
 	if len(after) != len(before) || len(after) == 0 || held.LeaseID == "" {
 		t.Errorf("%d keys, before %d", len(after), len(before))
 	}
+}
+
+func TestReleaseAdmitsNothingUnderALeaseThatHasComeBack(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	l := r.acquireBrief(t, testIdentity("a")).Lease
+	restore := r.backup(t)
+	restart()
+	r.raw(t, "HSET", r.keyOf("lease", "a"), "acquired_at", "1", "renewed_at", "1", "expires_at", "2")
+	r.job(t, "a")
+	restore()
+	restart()
+	r.releaseBrief(t, l, leaseclient.ErrNotIdle)
+	wantCode(t, r.write(t, l), leaseclient.CodeLost)
+}
+
+// TestRegisteredJobThatComesBackStaysOver has the lease of a job that is registered, and a successor that need not be.
+func TestRegisteredJobThatComesBackStaysOver(t *testing.T) {
+	t.Parallel()
+	for name, format := range map[string]int{"across an upgrade": 2, "while its lock ceases to be shared": 3} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r, restart := restartable(t, format)
+			r.release(t, r.acquire(t, testIdentity("a"), "one").Lease)
+			l := r.acquireBrief(t, testIdentity("a")).Lease
+			_, err := r.Upgrade(t.Context(), false)
+			require.NoError(t, err)
+			require.NoError(t, r.write(t, l))
+			r.raw(t, "DEL", r.keyOf("shared", "a"))
+			restore := r.backup(t)
+			r.releaseBrief(t, l, nil)
+			r.job(t, "a")
+			restore()
+			restart()
+			wantCode(t, r.write(t, l), leaseclient.CodeLost)
+		})
+	}
+}
+
+// ageHeld moves the holder's own record of a lease into the past, as if time had passed.
+func (r *reserving) ageHeld(l leaseclient.Lease, by time.Duration) {
+	r.held.mu.Lock()
+	defer r.held.mu.Unlock()
+	r.held.ends[l.LeaseID] -= by
+}
+
+// After a restart a job's lease commits only if its holder knows that the lease has never run out.
+func TestJobThatOutlastsItsTTLKeepsItsLeaseAcrossARestart(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	const ttl = 5 * time.Minute
+	renewed := func(target string, after time.Duration) leaseclient.Lease {
+		request := acquireRequest(testIdentity(target), "one")
+		request.Brief, request.TTL = true, ttl
+		a, err := r.Acquire(t.Context(), request)
+		require.NoError(t, err)
+		r.ageHeld(a.Lease, after)
+		_, err = r.Renew(t.Context(), renewRequest(a.Lease))
+		require.NoError(t, err)
+		r.ageHeld(a.Lease, ttl*2/3)
+		return a.Lease
+	}
+	inTime, late := renewed("in-time", ttl*2/3), renewed("late", ttl)
+	restart()
+	assert.NoError(t, r.write(t, inTime), "a lease that was renewed in time")
+	wantCode(t, r.write(t, late), leaseclient.CodeLost)
+}
+
+// The holder does not know of the revocation, and the registry has missed it. Only the successor's entry in the
+// registry can refuse the lease when it comes back.
+func TestRevokedJobThatComesBackCannotWriteAfterItsSuccessor(t *testing.T) {
+	t.Parallel()
+	r, restart := restartable(t, 0)
+	refusing := &refusingRegistry{Registry: r.registry}
+	refusing.down.Store(true)
+	admin := r.another(t, func(o *Options) { o.Registry = refusing })
+	revoked := r.acquireBrief(t, testIdentity("a")).Lease
+	restore := r.backup(t)
+	_, err := admin.Invalidate(t.Context(), invalidateRequest(revoked, leaseclient.StateRevoked))
+	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
+	r.another(t).job(t, "a")
+	restore()
+	restart()
+	wantCode(t, r.write(t, revoked), leaseclient.CodeLost)
 }

@@ -474,3 +474,32 @@ func TestCorruptTokensOfAMarkerStopGrants(t *testing.T) {
 		assert.ErrorIs(t, err, ErrCorrupt, "%v", damage)
 	}
 }
+
+func TestIdleLocksAreBoundedForTheWholeNamespace(t *testing.T) {
+	t.Parallel()
+	r := &reserving{fixture: rawFixture(t, func(o *Options) { o.MaxIdleLocks = 4 })}
+	_, err := r.Init(t.Context(), InitOptions{Shards: 2})
+	require.NoError(t, err)
+	for i := range 8 {
+		r.job(t, inShard(t, i%2, 2, strconv.Itoa(i)+"-").TargetID)
+	}
+	counters, err := r.raw(t, "KEYS", "{"+r.ns+":*:fence:*").AsStrSlice()
+	require.NoError(t, err)
+	assert.Len(t, counters, 4)
+}
+
+func TestNamespaceThatIsCreatedAgainWithOtherShardsRepeatsNoToken(t *testing.T) {
+	t.Parallel()
+	r, target := newReserving(t, 0), inShard(t, 1, 2, "a").TargetID
+	last := r.job(t, target)
+	for _, shards := range []int{2, 1} {
+		keys, err := r.raw(t, "KEYS", "{"+r.ns+":*").AsStrSlice()
+		require.NoError(t, err)
+		r.raw(t, append([]string{"DEL"}, keys...)...)
+		_, err = r.Init(t.Context(), InitOptions{Shards: shards})
+		require.NoError(t, err)
+		next := r.job(t, target)
+		assert.Greater(t, next.Token, last.Token, "with %d shards", shards)
+		last = next
+	}
+}

@@ -1,0 +1,96 @@
+package leases
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func only(name string) func(leaseclient.Identity) bool {
+	return func(id leaseclient.Identity) bool { return id == target(name) }
+}
+
+func TestViewsShowTheLeasesThatAreHeld(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		a := s.grant("a")
+		require.NoError(t, s.Tie(a.Lease.LeaseID, time.Hour, true, x), "tie the lease to its worker")
+		k, pooled := s.Keep(a, Terms{}), s.write("b")
+		assert.Equal(t, []View{
+			{Keeper: k, Announced: true, Heartbeat: time.Hour, Bound: true},
+			{Keeper: s.Keeper(pooled.Ref().LeaseID), Announced: true, Pooled: true},
+		}, s.All(), "the views")
+
+		for _, down := range []bool{true, false} {
+			s.store.link.Down(down)
+			passes(ttl / 2)
+			v, _ := s.Of(target("a"))
+			assert.Equal(t, down, v.Unconfirmed, "the lease is unconfirmed")
+			assert.Contains(t, s.happened(), map[bool]string{true: "renewed false", false: "renewed true"}[down], "the listener hears")
+		}
+
+		k.Stop(leaseclient.LossExpired)
+		for _, name := range []string{"a", "unknown"} {
+			_, held := s.Of(target(name))
+			assert.False(t, held, "the lease of %s is held", name)
+		}
+		assert.Equal(t, 1, s.Count(), "the leases that are left")
+		assert.Error(t, s.Current(leaseclient.Ref{LeaseID: "unknown"}), "an unknown lease is current")
+		assert.False(t, s.WasGiven("unknown") || s.Bind("unknown", x), "an unknown lease")
+		assert.False(t, s.Bind(a.Lease.LeaseID, x), "a lost lease is bound")
+		assert.False(t, s.Sealed() || s.Recovering(pooled.Ref().LeaseID), "a held lease waits for something")
+	})
+}
+
+func TestWriteWithoutATargetGetsTheOnlyLeaseOfItsWorker(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		single := func(may func(leaseclient.Identity) bool, want leaseclient.Lease, n int, why string) {
+			t.Helper()
+			ref, count := s.Single(may)
+			assert.Equal(t, want.LeaseID, ref.LeaseID, why)
+			assert.Equal(t, n, count, why)
+		}
+		single(nil, leaseclient.Lease{}, 0, "no lease")
+		a, b := s.keeps("a"), s.keeps("b")
+		single(nil, leaseclient.Lease{}, 2, "two leases")
+		single(only("a"), a, 1, "the worker may use one")
+		single(only("c"), leaseclient.Lease{}, 0, "the worker may use none")
+		s.Keeper(b.LeaseID).Stop(leaseclient.LossExpired)
+		passes(0)
+		single(nil, a, 1, "a held lease comes before a later one that is lost")
+		single(only("b"), b, 1, "a lost lease is presented for the store's reason")
+	})
+}
+
+func TestLatestLeaseOfOthers(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		latest := func(why, want string) {
+			t.Helper()
+			passes(0)
+			id, err := s.LatestOfOthers(t.Context(), target("a"))
+			require.NoError(t, err, why)
+			assert.Equal(t, want, id, why)
+		}
+		latest("no lease", "")
+		h := s.write("a")
+		latest("this sidecar's", "")
+		h.Release(fence.LingerNone)
+		h = s.another(nil).write("a")
+		latest("a held lease of another sidecar", h.Ref().LeaseID)
+		h.Release(fence.LingerNone)
+		latest("an ended one", h.Ref().LeaseID)
+
+		broken := errors.New("no history")
+		s.changeStore(changedStore{history: broken})
+		_, err := s.LatestOfOthers(t.Context(), target("a"))
+		assert.ErrorIs(t, err, broken, "the history cannot be read")
+		s.store.link.Down(true)
+		_, err = s.LatestOfOthers(t.Context(), target("a"))
+		assert.True(t, err != nil && !errors.Is(err, broken), "the store is unreachable: %v", err)
+	})
+}
