@@ -95,7 +95,6 @@ rabbit:
 	}
 	released := func() {
 		leasetest.Eventually(t, "no lease is held", func() bool { return s.Metric("fencerider_leases_held") == 0 })
-		w.Released("a", "c") // the metric falls before the store has the release
 	}
 
 	job := take("a")

@@ -202,8 +202,8 @@ func (c *meteredConn) Close() error {
 }
 
 // watchLeases adds the gauges that are computed from the leases at every scrape.
-func (m *Metrics) watchLeases(held func() []leases.View, open func() int) {
-	m.gauge("leases_held", "Leases that this sidecar holds.", func() float64 { return float64(len(held())) })
+func (m *Metrics) watchLeases(held func() []leases.View, unreleased, open func() int) {
+	m.gauge("leases_held", "Leases that this sidecar holds or is still releasing.", func() float64 { return float64(unreleased()) })
 	m.gauge("lease_remaining_seconds", "Shortest remaining time of the held leases, 0 without a lease.", func() float64 {
 		least := time.Duration(-1)
 		for _, k := range held() {

@@ -31,7 +31,7 @@ func metrics(t *testing.T) []described {
 	t.Helper()
 	m := NewMetrics("test")
 	m.watchJobs(func() []jobs.Status { return nil })
-	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 })
+	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 }, func() int { return 0 })
 	m.watchBlocked(nil)
 	m.watchWaits(nil)
 	m.WatchCertificates(certs.NewWatch(certs.Options{}))

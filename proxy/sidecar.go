@@ -76,7 +76,7 @@ func New(o Options) (_ *Sidecar, err error) {
 			Passive: s.leases.Passive, OnRestart: s.askForRestart, Deadline: o.API.Deadline, Logger: o.Logger,
 		})
 	}
-	o.Metrics.watchLeases(s.leases.All, o.Gate.Open)
+	o.Metrics.watchLeases(s.leases.All, s.leases.Unreleased, o.Gate.Open)
 	o.Metrics.watchBlocked(o.Gate)
 	o.Metrics.watchJobs(s.jobs.Status)
 	o.Metrics.watchWaits(o.Waits.All)

@@ -45,6 +45,12 @@ func (m *Manager) All() []View {
 // Count returns how many leases are held.
 func (m *Manager) Count() int { return len(m.all((*lease).held)) }
 
+// Unreleased returns how many leases are held, or are being released by the manager. The store can accept a write
+// under a lease until its release has ended.
+func (m *Manager) Unreleased() int {
+	return len(m.all(func(l *lease) bool { return l.held() || l.step == leaving }))
+}
+
 // Of returns the lease of an identity, if it is held.
 func (m *Manager) Of(id leaseclient.Identity) (View, bool) {
 	m.mu.Lock()

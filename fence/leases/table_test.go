@@ -94,3 +94,21 @@ func TestLatestLeaseOfOthers(t *testing.T) {
 		assert.True(t, err != nil && !errors.Is(err, broken), "the store is unreachable: %v", err)
 	})
 }
+
+func TestLeaseIsCountedUntilItsReleaseHasEnded(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		id := s.Keep(s.grant("a"), Terms{}).Lease().LeaseID
+		require.True(s.t, s.Bind(id, x))
+		assert.Equal(s.t, 1, s.Unreleased(), "while the lease is held")
+
+		s.store.link.Down(true)
+		s.Gone(x)
+		s.requireLeaseAfter(time.Second, "a", "1 active")
+		assert.Zero(s.t, s.Count())
+		assert.Equal(s.t, 1, s.Unreleased(), "while the store is unreachable")
+
+		s.store.link.Down(false)
+		s.requireLeaseAfter(2*time.Second, "a", "1 released")
+		assert.Zero(s.t, s.Unreleased())
+	})
+}
