@@ -6,7 +6,7 @@ SHELL := /bin/bash
 export FENCERIDER_TEST_NO_SKIP := 1
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-down test test-all test-bare test-cluster test-released check cover bench nemesis nemesis-long sim compare suggestions mutate mutants fuzz build record release release-check clean
+.PHONY: help demo demo-down test test-all test-bare test-cluster test-released check vuln cover bench nemesis nemesis-long sim compare suggestions mutate mutants fuzz build record release release-check clean
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -40,6 +40,9 @@ test-released: ## each release's own tests and examples against today's binary; 
 
 check: ## formatting, linters, types, generated files
 	@deploy/check.sh
+
+vuln: ## known vulnerabilities in the code that the binary and the Go packages call; needs Go's vulnerability database
+	@. deploy/go.sh && go tool -modfile=.tools/vuln.mod govulncheck ./cmd/fencerider ./leaseclient ./leaseclient/valkeystore
 
 bench: ## run every benchmark, or those that BENCH=REGEXP selects; compare within a run, never across machines
 	@deploy/test.sh bench

@@ -1,0 +1,47 @@
+# Runs one command on Debian, where the project's scripts install the servers and tools.
+name: run
+
+on:
+  workflow_call:
+    inputs:
+      command:
+        type: string
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    container:
+      image: golang:1.26-bookworm
+      # Tests kill processes whose children must be reaped, and set the clock of a running sidecar.
+      options: --init --cap-add SYS_PTRACE --shm-size 2g
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          # The tests build every release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Give the checkout to the container's user, as git demands
+        run: chown -R "$(id -u)" .
+      - name: Install micromamba, for a real CouchDB
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: ${{ inputs.command }}
+        run: bash -c "$COMMAND"
+        env:
+          COMMAND: ${{ inputs.command }}
+      - name: Keep the output of the tests
+        if: failure()
+        uses: actions/upload-artifact@v7
+        with:
+          name: output-${{ job.check_run_id }}
+          path: |
+            .cache/tests.json
+            .cache/released
+          include-hidden-files: true
+          if-no-files-found: ignore
