@@ -20,33 +20,42 @@ import (
 // correctionsFile lists the tests of releases that may fail with the present version.
 const correctionsFile = "e2e/release/testdata/corrected.yaml"
 
+// knownFailure describes one way in which a test of some releases fails.
+type knownFailure struct {
+	Test     string
+	Releases []string
+	Says     string
+}
+
 // correction is one entry of [correctionsFile], which explains the fields.
 type correction struct {
-	Test        string
-	Releases    []string
-	Says, Wrong string
-	Hangs       bool
+	knownFailure `yaml:",inline"`
+	Wrong        string
+	Hangs        bool
 }
 
 // corrections reads the list.
-func corrections(t *testing.T) []correction {
+func corrections(t *testing.T) []correction { return readList[correction](t, correctionsFile) }
+
+// readList reads a list of known failures.
+func readList[Entry correction | flake](t *testing.T, file string) []Entry {
 	t.Helper()
-	text, err := os.ReadFile(correctionsFile)
+	text, err := os.ReadFile(file)
 	require.NoError(t, err)
-	var list []correction
+	var list []Entry
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
-	require.NoError(t, decoder.Decode(&list), correctionsFile)
+	require.NoError(t, decoder.Decode(&list), file)
 	return list
 }
 
 // names reports whether the entry is about a test or subtest.
-func (c correction) names(release, test string) bool {
+func (c knownFailure) names(release, test string) bool {
 	return (test == c.Test || strings.HasPrefix(test, c.Test+"/")) && slices.Contains(c.Releases, release)
 }
 
 // allows reports whether the entry covers the failure of a test with this output.
-func (c correction) allows(release, test, output string) bool {
+func (c knownFailure) allows(release, test, output string) bool {
 	return c.names(release, test) && strings.Contains(output, c.Says)
 }
 
@@ -124,27 +133,33 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 	}
 }
 
-func TestCorrectionsNameATestOfAReleaseAndAWrongResult(t *testing.T) {
-	t.Parallel()
+// checkReleases checks that each release of the entry has its test.
+func (c knownFailure) checkReleases(t *testing.T) {
+	t.Helper()
 	harness.NeedsMake(t, "the history of the repository")
 	commits, err := harness.Commits()
 	require.NoError(t, err)
+	function, _, _ := strings.Cut(c.Test, "/")
+	for _, release := range c.Releases {
+		if commits[release] == "" || exec.Command("git", "grep", "-qF", "func "+function+"(", commits[release], "--", "e2e").Run() != nil {
+			t.Errorf("%s is no release with the test %s", release, function)
+		}
+	}
+}
+
+func TestCorrectionsNameATestOfAReleaseAndAWrongResult(t *testing.T) {
+	t.Parallel()
 	for _, c := range corrections(t) {
 		if c.Says == "" && !c.Hangs || c.Wrong == "" || len(c.Releases) == 0 {
 			t.Errorf("the entry of %s needs releases, wrong, and says or hangs", c.Test)
 		}
-		function, _, _ := strings.Cut(c.Test, "/")
-		for _, release := range c.Releases {
-			if commits[release] == "" || exec.Command("git", "grep", "-qF", "func "+function+"(", commits[release], "--", "e2e").Run() != nil {
-				t.Errorf("%s is no release with the test %s", release, function)
-			}
-		}
+		c.checkReleases(t)
 	}
 }
 
 func TestCorrectionAllowsOnlyItsOwnFailure(t *testing.T) {
 	t.Parallel()
-	c := correction{Test: "TestA", Releases: []string{"v1"}, Says: "got 503"}
+	c := knownFailure{Test: "TestA", Releases: []string{"v1"}, Says: "got 503"}
 	for failure, want := range map[[3]string]bool{
 		{"v1", "TestA", "a.go:1: got 503"}: true, {"v1", "TestA/part", "got 503"}: true,
 		{"v2", "TestA", "got 503"}: false, {"v1", "TestAB", "got 503"}: false, {"v1", "TestA", "got 500"}: false,

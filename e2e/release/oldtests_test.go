@@ -59,11 +59,14 @@ type oldTest struct {
 	*suite
 	name, dir string
 	verdict   verdict
+	// reruns has the reason for each further run.
+	reruns []string
 }
 
 // runner runs tests and shows the progress.
 type runner struct {
 	corrections []correction
+	flaky       []flake
 	// realGo and test2json are programs, and shim is the folder of the script that stands in for go.
 	realGo, test2json, shim string
 	began                   time.Time
@@ -77,8 +80,11 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	shim, err := filepath.Abs("e2e/release/testdata/path")
 	require.NoError(t, cmp.Or(missing, err, os.RemoveAll(outputDir), os.MkdirAll(outputDir, 0o755)))
 	r := &runner{
-		corrections: corrections(t), realGo: realGo, shim: shim, began: time.Now(), total: len(tests),
+		realGo: realGo, shim: shim, began: time.Now(), total: len(tests),
 		test2json: strings.TrimSpace(harness.Must(t, exec.Command("go", "tool", "-n", "test2json"))),
+	}
+	if tests[0].ownRuns == 0 {
+		r.corrections, r.flaky = corrections(t), flakes(t)
 	}
 	var installing, first, rest []*oldTest
 	loaded := make(map[*suite][]*oldTest)
@@ -131,34 +137,54 @@ func (r *runner) judge(ctx context.Context, test *oldTest) string {
 	if slices.ContainsFunc(r.corrections, func(c correction) bool { return c.Hangs && c.names(test.release, test.name) }) {
 		return ""
 	}
-	events, err := r.run(ctx, test)
-	failures, text := failuresOf(test.name, events, err)
-	if len(failures) > 0 && strings.Contains(text, "address already in use") {
-		// The tests of v0.1.0 and v0.2.0 reserve a port only within their process.
-		fmt.Printf("%s %s has lost a port to another process, and starts again\n", test.release, test.name)
-		events, err = r.run(ctx, test)
-		failures, text = failuresOf(test.name, events, err)
-	}
-	if len(failures) == 0 {
-		test.verdict = passed
-		return ""
-	}
-	file := filepath.Join(outputDir, test.release+"-"+test.name+".txt")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-		file = err.Error()
-	}
-	for _, f := range failures {
-		if !slices.ContainsFunc(r.corrections, func(c correction) bool { return c.allows(test.release, f.test, f.output) }) {
-			test.verdict = failed
-			shown := fmt.Sprintf("    %s, whole in %s\n", f.test, file)
-			lines := slices.Collect(strings.Lines(withoutLogs(f.output)))
-			for _, line := range lines[:min(len(lines), shownLines)] {
-				shown += fmt.Sprintf("    %.*s\n", shownWidth, strings.TrimSpace(line))
-			}
-			return shown
+	for {
+		events, err := r.run(ctx, test)
+		failures, text := failuresOf(test.name, events, err)
+		if len(failures) == 0 {
+			test.verdict = passed
+			return ""
 		}
+		file := test.save(text)
+		failures = slices.DeleteFunc(failures, func(f failure) bool {
+			return slices.ContainsFunc(r.corrections, func(c correction) bool { return c.allows(test.release, f.test, f.output) })
+		})
+		if len(failures) == 0 {
+			return ""
+		}
+		why := rerunReason(r.flaky, test.release, failures, len(test.reruns))
+		if why == "" && len(test.reruns) == 0 && strings.Contains(text, "address already in use") {
+			// The tests of v0.1.0 and v0.2.0 reserve a port only within their process.
+			why = "it lost a port to another process"
+		}
+		if why == "" {
+			test.verdict = failed
+			return excerpt(failures[0], file)
+		}
+		test.reruns = append(test.reruns, why+"; see "+file)
 	}
-	return ""
+}
+
+// save writes the output of one run to a new file. It returns the path, or the text of an error.
+func (test *oldTest) save(output string) string {
+	file, err := os.CreateTemp(outputDir, test.release+"-"+test.name+"-*.txt")
+	if err != nil {
+		return err.Error()
+	}
+	_, err = file.WriteString(output)
+	if err = cmp.Or(err, file.Close()); err != nil {
+		return err.Error()
+	}
+	return file.Name()
+}
+
+// excerpt returns the first lines of a failure, whose whole output is in a file.
+func excerpt(f failure, file string) string {
+	shown := fmt.Sprintf("    %s, whole in %s\n", f.test, file)
+	lines := slices.Collect(strings.Lines(withoutLogs(f.output)))
+	for _, line := range lines[:min(len(lines), shownLines)] {
+		shown += fmt.Sprintf("    %.*s\n", shownWidth, strings.TrimSpace(line))
+	}
+	return shown
 }
 
 // run runs a test with the present binary, and returns the lines of test2json.

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -46,6 +47,9 @@ type suite struct {
 	// builds has the present binary under each set of build tags, and the compiled tests. testdata/path/go adds a file
 	// with the number of the release when a test takes the present binary.
 	builds string
+	// ownRuns is how often each test runs with the release's own binary, to measure how often it fails. It is zero
+	// when the tests judge the present binary.
+	ownRuns int
 }
 
 // TestSuitesOfReleases is `make test-released`.
@@ -54,7 +58,7 @@ func TestSuitesOfReleases(t *testing.T) {
 	defer stop()
 	builds := t.TempDir()
 	suites := selectSuites(t, builds)
-	fmt.Println("building the present version and the tests, and starting servers for each release")
+	fmt.Println("building the sidecar and the tests, and starting servers for each release")
 	var wg sync.WaitGroup
 	for _, s := range suites[1:] {
 		wg.Go(func() { s.startServers(t) })
@@ -64,16 +68,24 @@ func TestSuitesOfReleases(t *testing.T) {
 		wg.Go(func() { s.compile(ctx, t) })
 		tests = append(tests, s.tests...)
 	}
+	source := "."
+	if suites[0].ownRuns > 0 {
+		source = suites[0].source
+	}
 	// The race detector is left out, since `make test-all` has it, and it makes a sidecar several times slower.
 	for _, tags := range []string{"none", "failpoint", "failpoint,gateoff"} {
-		build(ctx, t, ".", "build", "-ldflags=-s -w", "-tags", tags, "-o", filepath.Join(builds, tags), "./cmd/fencerider")
+		build(ctx, t, source, "build", "-ldflags=-s -w", "-tags", tags, "-o", filepath.Join(builds, tags), "./cmd/fencerider")
 	}
 	if wg.Wait(); t.Failed() {
 		return
 	}
 	runAll(ctx, t, tests)
 	for _, s := range suites {
-		s.report(t)
+		if s.ownRuns > 0 {
+			s.reportRates(t)
+		} else {
+			s.report(t)
+		}
 	}
 }
 
@@ -91,6 +103,9 @@ func selectSuites(t *testing.T, builds string) []*suite {
 	only := os.Getenv("FENCERIDER_TEST_RELEASED")
 	wanted, err := regexp.Compile(os.Getenv("FENCERIDER_TEST_RELEASED_RUN"))
 	require.NoError(t, err, "RUN is no regular expression")
+	ownRuns, err := strconv.ParseUint(cmp.Or(os.Getenv("FENCERIDER_TEST_RELEASED_OWN"), "0"), 10, 16)
+	require.NoError(t, err, "OWN is no number of runs")
+	require.False(t, ownRuns > 0 && only == "", "OWN needs a RELEASE")
 	commits, err := harness.Commits()
 	require.NoError(t, err)
 	releases := slices.Sorted(maps.Keys(commits))
@@ -99,7 +114,10 @@ func selectSuites(t *testing.T, builds string) []*suite {
 		if only != "" && only != release && only != commits[release] {
 			continue
 		}
-		s := &suite{release: release, source: harness.ReleasedSource(t, commits[release]), env: os.Environ(), builds: builds}
+		s := &suite{
+			release: release, source: harness.ReleasedSource(t, commits[release]),
+			env: os.Environ(), builds: builds, ownRuns: int(ownRuns),
+		}
 		if s.list(t, wanted); len(s.tests) > 0 {
 			suites = append(suites, s)
 		}
@@ -122,7 +140,10 @@ func (s *suite) list(t *testing.T, wanted *regexp.Regexp) {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
 		for _, m := range testFunction.FindAllStringSubmatch(string(text), -1) {
-			if wanted.MatchString(m[1]) && !aboutSource.MatchString(m[1]) && !unmet.MatchString(m[1]) {
+			if !wanted.MatchString(m[1]) || aboutSource.MatchString(m[1]) || unmet.MatchString(m[1]) {
+				continue
+			}
+			for range max(1, s.ownRuns) {
 				s.tests = append(s.tests, &oldTest{suite: s, name: m[1], dir: filepath.Dir(file)})
 			}
 		}
@@ -140,6 +161,9 @@ func (s *suite) compile(ctx context.Context, t *testing.T) {
 	if err != nil {
 		t.Errorf("give %s the present Go packages: %v", s.release, err)
 		return
+	}
+	if s.ownRuns > 0 {
+		overlay = ""
 	}
 	built := make(map[string]bool)
 	for _, test := range s.tests {
@@ -207,6 +231,11 @@ func (s *suite) report(t *testing.T) {
 	}
 	fmt.Printf("%s: of %d tests %d pass, %d expect a corrected result, and %d fail\n",
 		s.release, len(s.tests), len(names[passed]), len(names[corrected]), len(names[failed]))
+	for _, test := range s.tests {
+		for _, why := range test.reruns {
+			fmt.Printf("%s: %s ran again: %s\n", s.release, test.name, why)
+		}
+	}
 	if n := len(names[notRun]); n > 0 {
 		t.Errorf("%s: %d tests have not run", s.release, n)
 	}
@@ -216,5 +245,20 @@ func (s *suite) report(t *testing.T) {
 	}
 	if _, err := os.Stat(filepath.Join(s.builds, s.release)); err != nil && len(names[passed]) > 0 {
 		t.Errorf("%s: no test has run the present binary", s.release)
+	}
+}
+
+// reportRates fails for each test that has not always passed with the binary of its own release.
+func (s *suite) reportRates(t *testing.T) {
+	for runs := range slices.Chunk(s.tests, s.ownRuns) {
+		count := make(map[verdict]int)
+		for _, run := range runs {
+			count[run.verdict]++
+		}
+		fmt.Printf("%s: %s fails %d of %d runs with its own binary\n",
+			s.release, runs[0].name, count[failed], len(runs)-count[notRun])
+		if count[passed] < len(runs) {
+			t.Fail()
+		}
 	}
 }
