@@ -75,6 +75,7 @@ func TestArrowsPointOneWay(t *testing.T) {
 		if p.ImportPath == harness.Module+"e2e/harness" {
 			continue // test code, which no other room may import
 		}
+
 		// Only programs choose a store: the sidecar, and the one that measures the store alone.
 		opensStore := from == "cmd" || p.ImportPath == harness.Module+"e2e/bench/jobcalls"
 		for _, i := range p.Imports {

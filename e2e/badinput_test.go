@@ -53,8 +53,10 @@ func TestBadInputHurtsNobodyElse(t *testing.T) {
 			t.Errorf("%q was answered %q", in, got)
 		}
 	}
+
 	// A client sends half a frame, and then nothing.
 	talk(t, s.AMQP, []byte(handshake+"\x01\x00\x00\x00"))
+
 	if got := talk(t, s.Couch, []byte("\x00\x01\x02garbage\r\n\r\n")); !strings.Contains(got, "400") {
 		t.Errorf("garbage on the CouchDB port was answered %q", got)
 	}
@@ -63,6 +65,7 @@ func TestBadInputHurtsNobodyElse(t *testing.T) {
 			assert.Equal(t, want, a.Code, "%q: %+v", body, a)
 		}
 	}
+
 	for body, field := range map[string]string{
 		`{`: "body", `[]`: "body", `{"target_id":7}`: "target_id", `{"target_id":"x","nonsense":1}`: "nonsense", `{"target_id":"x","target_id":"y"}`: "twice",
 		`{"target_id":"a b"}`: "target_id", `{"target_id":"x","deadline_at":"soon"}`: "deadline_at", `{"target_id":"x","ttl_ms":1}`: "ttl_ms",
@@ -73,6 +76,7 @@ func TestBadInputHurtsNobodyElse(t *testing.T) {
 	}
 	a := s.Control("/v1/nothing", `{}`)
 	assert.Equal(t, http.StatusNotFound, a.Code, "%+v", a)
+
 	k.Confirmed("after")
 	ms := w.Received()
 	assert.Len(t, ms, 2, harness.Bodies(ms))
@@ -94,20 +98,24 @@ rabbit:
     - {exchange: "", routing_key: `+w.Queue+`, identity: {target_id: "{body.target}"}}
 `), 0o600))
 	s := w.Holding("guarded", "target")
+
 	a, err := s.Put("doc", `{"nothing":1}`)
 	if assert.NoError(t, err) {
 		assert.Equal(t, 403, a.Code, "%+v", a)
 		assert.Equal(t, "policy_denied", a.Header.Get("Fencerider-Code"), "%+v", a)
 		assert.Contains(t, a.Body, "doc.target", "%+v", a)
 	}
+
 	a, err = s.Put("doc", `{"target":"target"}`)
 	if assert.NoError(t, err, "%+v", a) {
 		assert.Equal(t, http.StatusCreated, a.Code, "%+v", a)
 	}
+
 	a, err = s.Put("doc2", `{"target":"another"}`)
 	if assert.NoError(t, err, "%+v", a) {
 		assert.Equal(t, "lease_lost", a.Header.Get("Fencerider-Code"), "%+v", a)
 	}
+
 	k := s.Worker()
 	returns := k.Channel.NotifyReturn(make(chan amqp091.Return, 1))
 	if !k.Refused("not json") {
@@ -136,21 +144,26 @@ func TestServicesOutOfReach(t *testing.T) {
 	vk.Down(true)
 	cd.Down(true)
 	mq.Down(true)
+
 	// The lease must outlast the second outage of the lease store. Writes without an outage must not time out.
 	s := w.Start("guarded", "FENCERIDER_VALKEY_URL="+viaValkey, "FENCERIDER_COUCHDB_URL="+viaCouch, "FENCERIDER_AMQP_URL="+viaAMQP,
 		"FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=30s", "FENCERIDER_WRITE_TIMEOUT=6s")
 	leasetest.Eventually(t, "the sidecar listens", func() bool { _, err := net.Dial("tcp", s.Admin); return err == nil })
+
 	ok, body := s.Readiness()
 	if ok || !strings.Contains(body, `"lease_store","ok":false`) || strings.Contains(body, "127.0.0.1") {
 		t.Errorf("readiness without any service: %v %s", ok, body)
 	}
+
 	a := s.Control("/v1/leases/acquire", `{"target_id":"x"}`)
 	assert.Equal(t, 503, a.Code, "%+v", a)
 	assert.Equal(t, true, a.JSON()["retryable"], "%+v", a)
+
 	if a, err := s.Put("doc", `{}`); assert.NoError(t, err) {
 		assert.NotEmpty(t, a.Header.Get("Fencerider-Code"), "%+v", a)
 		assert.GreaterOrEqual(t, a.Code, 400, "%+v", a)
 	}
+
 	u := *w.AMQP
 	u.Host = s.AMQP
 	if _, err := amqp091.Dial(u.String()); err == nil {
@@ -179,17 +192,20 @@ func TestServicesOutOfReach(t *testing.T) {
 	}
 	vk.Down(false)
 	s.Ready()
+
 	cd.Down(true)
 	if a, err := s.Put("doc3", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, 503, a.Code, "%+v", a)
 	}
 	cd.Down(false)
+
 	mq.Down(true)
 	if !k.Refused("cut") {
 		t.Error("confirmed without a broker")
 	}
 	mq.Down(false)
 	s.Worker().Confirmed("again")
+
 	s.Stop()
 	if !strings.Contains(s.Logs(), "shutdown phase done") {
 		t.Error("no orderly end")
@@ -201,12 +217,15 @@ func TestAddressWhereNobodyListens(t *testing.T) {
 	w := harness.NewWorld(t)
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
 	s.Stop()
+
 	b := w.Start("guarded", "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_COUCHDB_URL="+silent(t, w.Couch), "FENCERIDER_AMQP_URL="+silent(t, w.AMQP), "FENCERIDER_LEASE_TARGET_ID=target")
 	leasetest.Eventually(t, "the lease is held", func() bool { _, body := b.Readiness(); return strings.Contains(body, `"state":"held"`) })
+
 	if a, err := b.Put("doc", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, 503, a.Code, "%+v", a)
 		assert.Equal(t, "upstream_unavailable", a.Header.Get("Fencerider-Code"), "%+v", a)
 	}
+
 	u := *w.AMQP
 	u.Host = b.AMQP
 	_, err := amqp091.Dial(u.String())

@@ -102,6 +102,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 		}
 	}
 	publishJobs(w, w.Queue, all...)
+
 	var done atomic.Int64
 	g := harness.NewGroup(t)
 	finished := make(chan struct{})
@@ -135,6 +136,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 			})
 		}
 	}
+
 	select {
 	case <-finished:
 	case <-g.Ctx.Done():
@@ -142,6 +144,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 		t.Fatalf("%d jobs are done", done.Load())
 	}
 	g.Wait()
+
 	for n := range targets {
 		name := fmt.Sprint("t", n)
 		if doc := w.Direct(http.MethodGet, "/"+name, "", http.StatusOK).JSON(); doc["n"] != float64(each) {
@@ -152,6 +155,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 	if n := w.Waiting(w.Queue); n != 0 {
 		t.Errorf("%d jobs are left", n)
 	}
+
 	byTarget := map[string][]harness.Change{}
 	for _, c := range w.Changes() {
 		byTarget[c.ID] = append(byTarget[c.ID], c)
@@ -173,6 +177,7 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 	other.Ready()
 	a := w.Start("guarded", "FENCERIDER_LEND_WAIT=500ms")
 	a.Ready()
+
 	for _, queue := range []string{w.Queue, w.Queue + "-back"} {
 		busy := other.Acquired(`{"target_id":"busy","ttl_ms":300000}`)
 		publishJobs(w, queue, "busy", "free")
@@ -184,10 +189,12 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 			}
 			require.NoError(t, d.Ack(false))
 		}
+
 		does("free")
 		if queue != w.Queue {
 			leasetest.Eventually(t, "the other job goes back", func() bool { return strings.Contains(a.Logs(), "a message goes back to its queue") })
 		}
+
 		r := other.Control("/v1/leases/release", `{"lease_id":"`+busy+`"}`)
 		require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 		does("busy")
@@ -197,6 +204,7 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 			t.Errorf("%d jobs are left in %s", n, queue)
 		}
 	}
+
 	a.Stop()
 	other.Stop()
 }
@@ -209,10 +217,12 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 	w.WithPolicy("delivery.yaml")
 	a := w.Start("guarded")
 	a.Ready()
+
 	publishJobs(w, w.Queue, "x", "y")
 	ch, jobs := taker(a, w.Queue, 1)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	first := <-jobs
+
 	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
 	if e := <-closed; assert.NotNil(t, e) {
 		assert.Equal(t, amqp091.AccessRefused, e.Code, "%v", e)
@@ -223,6 +233,7 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
 	}
+
 	// After the death of a sidecar, another one gets its job when the lease has expired.
 	b := w.Start("guarded")
 	b.Ready()
@@ -230,11 +241,13 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 	d := <-jobs
 	assert.True(t, d.Redelivered, "d.Redelivered is false: %+v", d)
 	assert.Equal(t, "x", of(t, d).Target, "%+v", d)
+
 	b.Signal(syscall.SIGKILL)
 	<-b.Exited
 	c := w.Start("guarded")
 	c.Ready()
 	_, jobs = taker(c, w.Queue, 0)
+
 	for range 2 {
 		d := <-jobs
 		if r, err := count(c, of(t, d), 0); assert.NoError(t, err, "%s", d.Body) {
@@ -242,6 +255,7 @@ func TestLossTakesDeliveriesBack(t *testing.T) {
 		}
 		require.NoError(t, d.Ack(false))
 	}
+
 	leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
 	if n := w.Stamp("x"); n != 3 {
 		t.Errorf("written under token %d", n)

@@ -63,6 +63,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	w.WithPolicy("documents.yaml")
 	a := w.Holding("guarded", "target")
+
 	revs := map[string]string{}
 	for _, k := range kinds {
 		if k.stands == "" {
@@ -73,11 +74,13 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 		require.Equal(t, http.StatusCreated, r.Code, "%s: %+v", k.name, r)
 		revs[k.id], _ = r.JSON()["rev"].(string)
 	}
+
 	events := a.Events()
 	a.Signal(syscall.SIGSTOP)
 	b := w.Holding("guarded", "target")
 	a.Signal(syscall.SIGCONT)
 	harness.Until(t, events, "lease_lost")
+
 	for _, k := range kinds {
 		t.Run(k.name, func(t *testing.T) {
 			method, path := k.method, k.path
@@ -85,6 +88,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 				method, path = http.MethodPut, "/"+k.id
 			}
 			rev := revs[k.id]
+
 			r := sendThrough(a, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(k.stale, "REV", rev), "Destination", k.id)
 			assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 			assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
@@ -96,6 +100,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 			if got := w.Direct(http.MethodGet, "/"+k.id, "", want); k.stands != "" && got.JSON()["_rev"] != rev {
 				t.Errorf("stored %s", got.Body)
 			}
+
 			// The successor may do the same write.
 			r = sendThrough(b, method, strings.ReplaceAll(path, "REV", rev), strings.ReplaceAll(strings.ReplaceAll(k.stale, "REV", rev), "stale", "successor"), "Destination", k.id)
 			if r.Code != http.StatusCreated && r.Code != http.StatusOK {
@@ -110,6 +115,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 			}
 		})
 	}
+
 	// Reads need no lease.
 	for _, path := range []string{"/target:1", "/result:2/page", "/_all_docs?include_docs=true", "/_changes"} {
 		if r := sendThrough(a, http.MethodGet, path, ""); r.Code != http.StatusOK {
@@ -119,6 +125,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	if r := sendThrough(a, http.MethodPost, "/_all_docs", `{"keys":["job:1"]}`); r.Code != http.StatusOK {
 		t.Errorf("a read after the loss: %+v", r)
 	}
+
 	b.Stop()
 	a.Stop()
 }
@@ -149,6 +156,7 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, http.StatusCreated, first.Code, "%+v", first)
 			rev, _ := first.JSON()["rev"].(string)
+
 			a.Arm(p.name)
 			body := strings.Repeat("upload", uploadSize()/6)
 			uploaded := harness.Meanwhile(t, func() harness.Answer { return sendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
@@ -167,9 +175,11 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			if !p.accepted && landed {
 				t.Errorf("an upload that was not accepted is there: %s", now.Body)
 			}
+
 			next, _ := now.JSON()["_rev"].(string)
 			r = sendThrough(b, http.MethodPut, "/shared/page?rev="+next, "successor")
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
+
 			a.Let(p.name)
 			a.Signal(syscall.SIGCONT)
 			harness.Until(t, events, "lease_lost")
@@ -177,6 +187,7 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			if !p.accepted && (answer.Code != http.StatusForbidden || answer.Header.Get("Fencerider-Code") != "lease_lost") {
 				t.Errorf("a lost lease was answered %+v", answer)
 			}
+
 			if got := w.Direct(http.MethodGet, "/shared", "", http.StatusOK); harness.StampToken(got) != 2 || got.JSON()["_rev"] != r.JSON()["rev"] {
 				t.Errorf("the successor's attachment was overwritten: %s", got.Body)
 			}

@@ -34,6 +34,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	w := primary.World("FENCERIDER_VALKEY_MIN_REPLICAS=1")
 	a := w.Holding("guarded", "target")
 	events := a.Events()
+
 	var mu sync.Mutex
 	accepted, refused := 0, 0
 	writing := harness.NewGroup(t)
@@ -69,10 +70,12 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 			return err == nil && r.Code == http.StatusCreated
 		})
 	}
+
 	_, before := counts()
 	if before == 0 {
 		t.Error("the old primary has refused nothing yet")
 	}
+
 	// The connection is back, and the old primary becomes a replica.
 	h, p, _ := strings.Cut(replica.Addr, ":")
 	primary.Do("REPLICAOF", h, p)
@@ -86,6 +89,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	})
 	close(stop)
 	writing.Wait()
+
 	cs := w.Changes()
 	v := harness.Disorder(cs)
 	assert.Empty(t, v, "%s %v", strings.Join(v, "\n"), cs)
@@ -149,6 +153,7 @@ func TestTroubleAtTheStore(t *testing.T) {
 			end:   func(_ *testing.T, s *harness.OwnStore) { _ = s.Cmd.Process.Signal(syscall.SIGCONT) },
 		},
 	}
+
 	for name, tc := range trouble {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -161,6 +166,7 @@ func TestTroubleAtTheStore(t *testing.T) {
 			k := s.Worker()
 			s.Wrote("one", `{}`)
 			k.Confirmed("m1")
+
 			tc.begin(t, own)
 			a, err := s.Put("two", `{}`)
 			code := a.Header.Get("Fencerider-Code")
@@ -171,6 +177,7 @@ func TestTroubleAtTheStore(t *testing.T) {
 				}
 			}
 			w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
+
 			tc.end(t, own)
 			writesAgain(s, "three")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
@@ -215,6 +222,7 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 			events := s.Events()
 			harness.Until(t, events, "snapshot")
 			s.Wrote("one", `{}`)
+
 			own.Shows(set())
 			// A clock that was set ahead has ended the lease. In the other cases the lease is still
 			// held, and nobody else may write.
@@ -226,6 +234,7 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 				return strings.Contains(s.Logs(), `"alert":"clock"`) || strings.Contains(other.Logs(), `"alert":"clock"`)
 			})
 			other.Signal(syscall.SIGKILL)
+
 			own.Shows("0")
 			writesAgain(s, "two")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
@@ -244,6 +253,7 @@ func TestClockThatWasAheadLeavesNothingBehind(t *testing.T) {
 	own.Settable()
 	own.Start()
 	w := own.World()
+
 	own.Shows("3600")
 	for _, name := range []string{"taken-over", "left-alone"} {
 		s := w.Holding("guarded", name)
@@ -255,6 +265,7 @@ func TestClockThatWasAheadLeavesNothingBehind(t *testing.T) {
 		<-s.Exited
 		<-gone
 	}
+
 	own.Shows("0")
 	s := w.Holding("guarded", "taken-over")
 	w.Direct(http.MethodGet, "/taken-over", "", http.StatusOK)
@@ -262,6 +273,7 @@ func TestClockThatWasAheadLeavesNothingBehind(t *testing.T) {
 	if got := w.Stamp("after"); got != 2 {
 		t.Errorf("token %d", got)
 	}
+
 	// Nobody acquires the other lock, so the sweeper must finish its accepted write.
 	leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
 	w.Direct(http.MethodGet, "/left-alone", "", http.StatusOK)

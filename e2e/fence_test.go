@@ -79,8 +79,10 @@ func TestStoppedPublisherNeverLandsAfterItsSuccessor(t *testing.T) {
 				t.Parallel()
 				w := harness.NewRecommendedWorld(t, harness.AlternateLogin(i+j))
 				ms := stopPublishing(t, w, "guarded", p, sig)
+
 				v := harness.Violations(ms, "b1", p.syscall)
 				assert.Empty(t, v, "%s %s", strings.Join(v, "\n"), harness.Bodies(ms))
+
 				count, ids := 0, map[string]bool{}
 				for _, m := range ms {
 					switch string(m.Body) {
@@ -120,11 +122,13 @@ func TestSweeperFinishesWhatAKilledPublisherLeft(t *testing.T) {
 			w := harness.NewRecommendedWorld(t, harness.SidecarLogin)
 			a := w.Holding("guarded", "target")
 			k := a.Worker()
+
 			a.Arm(p.name)
 			_, err := k.Publish("a1")
 			require.NoError(t, err)
 			a.Hit(p.name)
 			a.Signal(syscall.SIGKILL)
+
 			// A sidecar with another target finishes the write.
 			c := w.Holding("guarded", "other")
 			var ms []amqp091.Delivery
@@ -134,6 +138,7 @@ func TestSweeperFinishesWhatAKilledPublisherLeft(t *testing.T) {
 			})
 			assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
 			assert.Equal(t, "a1", string(ms[0].Body), harness.Bodies(ms))
+
 			// The settled message must leave the log, or the next holder would wait for it.
 			leasetest.Eventually(t, "the commit log is empty", func() bool { return !w.Unsettled() })
 			c.Stop()
@@ -198,9 +203,11 @@ func TestStoppedWriterNeverLandsAfterItsSuccessor(t *testing.T) {
 				t.Parallel()
 				w := harness.NewRecommendedWorld(t, harness.AlternateLogin(i+j))
 				stopWriting(t, w, "guarded", p, sig)
+
 				cs := w.Changes()
 				v := harness.Disorder(cs)
 				assert.Empty(t, v, "%s %v", strings.Join(v, "\n"), cs)
+
 				by := map[string]string{}
 				for _, c := range cs {
 					by[c.ID] = c.By
@@ -229,10 +236,12 @@ func TestSweeperFinishesWhatAKilledWriterLeft(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	a := w.Holding("guarded", "target")
+
 	a.Arm("couch.after-begin")
 	go func() { _, _ = a.Put("x", `{"by":"a1"}`) }()
 	a.Hit("couch.after-begin")
 	a.Signal(syscall.SIGKILL)
+
 	c := w.Holding("guarded", "other")
 	leasetest.Eventually(t, "the document is written", func() bool {
 		for _, ch := range w.Changes() {
@@ -251,10 +260,12 @@ func TestPausedSidecarTellsItsWorkerAtOnce(t *testing.T) {
 	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=stay")
 	events := a.Events()
 	harness.Until(t, events, "snapshot")
+
 	a.Signal(syscall.SIGSTOP)
 	b := w.Holding("guarded", "target")
 	a.Signal(syscall.SIGCONT)
 	woke := time.Now()
+
 	e := harness.Until(t, events, "lease_lost")
 	t.Logf("heard %v after waking: %v", time.Since(woke), e["reason"])
 	leasetest.Eventually(t, "the sidecar says that its worker must be restarted", func() bool {
@@ -278,6 +289,7 @@ func TestWhatASuccessorReadsHasEverythingThatWasAccepted(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, http.StatusCreated, first.Code, "%+v", first)
 			rev, _ := first.JSON()["rev"].(string)
+
 			a.Arm("couch.after-begin")
 			done := make(chan harness.Answer, 1)
 			go func() {
@@ -286,6 +298,7 @@ func TestWhatASuccessorReadsHasEverythingThatWasAccepted(t *testing.T) {
 			}()
 			a.Hit("couch.after-begin")
 			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+
 			switch how {
 			case "by the environment":
 				b := w.Holding("guarded", "target")
@@ -314,9 +327,11 @@ func TestWhatASuccessorReadsHasEverythingThatWasAccepted(t *testing.T) {
 				require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 				defer b.Stop()
 			}
+
 			if members, _ := w.Direct(http.MethodGet, "/shared", "", http.StatusOK).JSON()["members"].([]any); len(members) != 2 {
 				t.Errorf("what was accepted is not there: %v", members)
 			}
+
 			// The predecessor continues, and must refuse its own write as too late.
 			a.Let("couch.after-begin")
 			<-done

@@ -25,6 +25,7 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 	bound := "FENCERIDER_ARRIVAL_BOUND=8s"
 	a := w.Holding("guarded", "target", bound, "FENCERIDER_AMQP_URL="+via)
 	k := a.Worker()
+
 	// From here on the broker gets no message of this sidecar.
 	cut.TakeRequests("m-")
 	for i := range n {
@@ -32,6 +33,7 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 		require.NoError(t, err)
 	}
 	leasetest.Eventually(t, "all are accepted", func() bool { return w.Accepted(harness.Target(t, "target")) == n })
+
 	out, err := w.Command(nil, "log", "list", "--json").Output()
 	var logs []struct {
 		Total   int
@@ -44,15 +46,18 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 		strings.Contains(string(out), "m-0000") {
 		t.Errorf("log list: %v %.500s", err, out)
 	}
+
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	if ms := w.Received(); len(ms) > 0 {
 		t.Fatalf("%d messages have arrived: the test shows nothing", len(ms))
 	}
+
 	b := w.Holding("guarded", "target", bound)
 	start := time.Now()
 	b.Worker().Confirmed("successor")
 	took := time.Since(start)
+
 	ms := w.Received()
 	v := harness.Violations(ms, "successor", false)
 	require.Empty(t, v, strings.Join(v, "\n"))

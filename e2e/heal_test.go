@@ -55,10 +55,12 @@ func TestJobsGoOnAfterTheStoreHasLostGrants(t *testing.T) {
 		require.NoError(t, ch.Close())
 		return w.Stamp("x")
 	}
+
 	work()
 	before := own.Backup()
 	work()
 	lost := work()
+
 	own.BackTo(before)
 	assert.Greater(t, work(), lost, "the token after the loss")
 	hasCounted(w, 4)
@@ -85,6 +87,7 @@ func TestFixedTargetGoesOnAfterABackupIsRestored(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
+
 	var backup string
 	for _, id := range []string{"one", "two"} {
 		s := w.Holding("guarded", "target")
@@ -94,10 +97,12 @@ func TestFixedTargetGoesOnAfterABackupIsRestored(t *testing.T) {
 			backup = own.Yesterday()
 		}
 	}
+
 	own.BackTo(backup)
 	file := filepath.Join(t.TempDir(), "audit")
 	s := w.Holding("guarded", "target", "FENCERIDER_AUDIT_FILE="+file)
 	writesAgain(s, "three")
+
 	rising(w, "two", "three")
 	tellsOfHealing(t, s, file, "the lease store has lost data")
 }

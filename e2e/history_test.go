@@ -84,6 +84,7 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 	t.Parallel()
 	own := harness.NewStore(t, "--appendonly", "no")
 	w := own.World("FENCERIDER_ALLOW_VOLATILE_STORE=true")
+
 	for round := range 3 {
 		s := w.Holding("guarded", "target")
 		s.Wrote(fmt.Sprint("doc-", round), `{}`)
@@ -92,6 +93,7 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 	}
 	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
 	a.Wrote("last", `{}`)
+
 	own.Restart()
 	closed(a, "refused")
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
@@ -103,9 +105,11 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 	if before != 4 {
 		t.Fatalf("the highest token is %d", before)
 	}
+
 	report := recovered(w)
 	assert.Equal(t, 1.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
+
 	// Both sidecars recover without a restart.
 	var s *harness.Sidecar
 	leasetest.Eventually(t, "one of them holds the lease", func() bool {
@@ -117,6 +121,7 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 		return false
 	})
 	s.Worker().Confirmed("after")
+
 	if got := w.Stamp("after"); got <= before {
 		t.Errorf("token %d after %d", got, before)
 	}
@@ -133,12 +138,15 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	w := own.World()
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=21s")
 	s.Wrote("one", `{}`)
+
 	own.Do("FLUSHALL")
 	closed(s, "two")
+
 	dry := recovered(w, "--dry-run")
 	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.Counter(harness.Target(t, "target")) != 0 {
 		t.Errorf("dry run: %v", dry)
 	}
+
 	// The pauses between renewals grow, so the recovery ends well before the next one, and before the lease does.
 	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "a renewal failed") >= 6 })
 	recovered(w)
@@ -155,23 +163,28 @@ func TestCounterThatWasDeletedByHandClosesTheNamespace(t *testing.T) {
 	s := w.Holding("guarded", "target")
 	s.Wrote("one", `{}`)
 	s.Stop()
+
 	// The commit log and the history would also show that the counter is missing. They are deleted
 	// with the counter, so that only the registry knows it.
 	for _, part := range []string{"fence", "done", "doneq", "hist"} {
 		own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
 	}
+
 	other := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
 	leasetest.Eventually(t, "somebody is told why", func() bool {
 		return strings.Contains(other.Logs(), "the registry knows fencing token 1") && strings.Contains(other.Logs(), `"alert":"forgotten"`)
 	})
 	closed(other, "two")
+
 	// Other targets are closed, too, since the store may have lost more.
 	third := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=another")
 	closed(third, "three")
+
 	dry := recovered(w, "--dry-run")
 	why, _ := dry["closed"].(string)
 	assert.Contains(t, why, "fencing token 1", "%v", dry)
 	assert.Equal(t, 1.0, dry["raised"], "%v", dry)
+
 	recovered(w)
 	other.Ready()
 	other.Wrote("two", `{}`)
@@ -185,6 +198,7 @@ func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
 	// The edited lease cannot be renewed, and must last until the recovery finds it.
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
 	s.Wrote("one", `{}`)
+
 	for _, key := range w.KeysOf("lease", harness.Target(t, "target")) {
 		if n, err := w.Admin.Do(t.Context(), w.Admin.B().Exists().Key(key).Build()).AsInt64(); err == nil && n == 1 {
 			own.Do("HSET", key, "fencing_token", "7")
@@ -193,6 +207,7 @@ func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
 	if a, err := s.Put("two", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusServiceUnavailable, a.Code, "%+v", a)
 	}
+
 	report := recovered(w)
 	assert.Equal(t, 1.0, report["damaged"], "%v", report)
 	assert.Equal(t, 1.0, report["removed"], "%v", report)
@@ -211,21 +226,25 @@ func TestSnapshotOfYesterdayOverANewerWorld(t *testing.T) {
 	s.Wrote("one", `{}`)
 	s.Stop()
 	yesterday := own.Yesterday()
+
 	for round := range 3 {
 		s := w.Holding("guarded", "target")
 		s.Wrote(fmt.Sprint("newer-", round), `{}`)
 		s.Stop()
 	}
 	before := highest(w)
+
 	own.BackTo(yesterday)
 	// The old data has an outdated counter of the first target, and nothing of the second one.
 	a := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
 	closed(a, "stale")
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
+
 	report := recovered(w)
 	assert.Equal(t, 1.0, report["raised"], "%v", report)
 	assert.Equal(t, 0.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
+
 	a.Ready()
 	a.Wrote("after", `{}`)
 	if got := w.Stamp("after"); got <= before {
@@ -243,9 +262,11 @@ func TestRestoredStoreIsFoundOutWhereNobodyAcquires(t *testing.T) {
 	s.Wrote("one", `{}`)
 	s.Stop()
 	yesterday := own.Yesterday()
+
 	s = w.Holding("guarded", "elsewhere")
 	s.Wrote("two", `{}`)
 	s.Stop()
+
 	own.BackTo(yesterday)
 	// This sidecar has a new target, which the old data does not affect.
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
@@ -278,14 +299,17 @@ func TestRestartsCostNoLease(t *testing.T) {
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=10s", "FENCERIDER_TTL_MAX=10m")
 	events := s.Events()
 	harness.Until(t, events, "snapshot")
+
 	for range 100 {
 		own.Restart()
 		// A restart takes less than half the TTL. If less than that is left, wait for the next renewal.
 		leasetest.Eventually(t, "more than half of the lease is left", func() bool { return remaining(s, t) > 5*time.Second })
 	}
+
 	// The first write can fail, on a connection that broke with the store.
 	writesAgain(s, "after")
 	s.Worker().Confirmed("m")
+
 	for quiet := false; !quiet; {
 		select {
 		case e, ok := <-events:
@@ -314,6 +338,7 @@ func TestRegistryOutOfReach(t *testing.T) {
 	s := w.Holding("guarded", "running", "FENCERIDER_REGISTRY_URL="+via)
 	fresh := w.Holding("guarded", "fresh", "FENCERIDER_REGISTRY_URL="+via)
 	s.Wrote("one", `{}`)
+
 	cut.Down(true)
 	s.Wrote("two", `{}`)
 	a, err := fresh.Put("three", `{}`)
@@ -322,6 +347,7 @@ func TestRegistryOutOfReach(t *testing.T) {
 		assert.Equal(t, "lease_backend_unavailable", a.Header.Get("Fencerider-Code"), "%+v", a)
 	}
 	w.Direct(http.MethodGet, "/three", "", http.StatusNotFound)
+
 	cut.Down(false)
 	leasetest.Eventually(t, "it goes on by itself", func() bool { a, err := fresh.Put("three", `{}`); return err == nil && a.Code == http.StatusCreated })
 }
@@ -336,8 +362,10 @@ func TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt(t *testing.T) {
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=5m")
 	s.Wrote("one", `{}`)
 	before := own.Yesterday()
+
 	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	own.BackTo(before)
+
 	// The lease is active again in the restored store, and its former holder tries to write.
 	leasetest.Eventually(t, "the namespace is closed", func() bool {
 		if a, err := s.Put("two", `{}`); err == nil && a.Code < 400 {

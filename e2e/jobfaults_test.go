@@ -74,6 +74,7 @@ func TestWorkersOwnHandlingCountsInAnOutageOfCouchDB(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			l := newLinked(t, 1)
+
 			l.couch.Down(true)
 			require.Equal(t, http.StatusServiceUnavailable, l.puts(`"state":"done"`))
 			require.NoError(t, handle(l))
@@ -107,16 +108,20 @@ func TestShortOutageOfTheStoreIsAPauseForAJob(t *testing.T) {
 		showsJob(l.Sidecar, "waits for the lease store")
 		l.store.Down(false)
 	}
+
 	var stored func() int
 	pause(func() { stored = harness.Meanwhile(t, func() int { return l.puts(`"state":"done"`) }) })
 	assert.Equal(t, http.StatusCreated, stored(), "the document")
+
 	var confirm *amqp091.DeferredConfirmation
 	pause(func() { confirm = l.publishes(results) })
 	assert.True(t, confirm.Wait(), "the message is confirmed")
+
 	l.store.Down(true)
 	require.NoError(t, l.first.Ack(false))
 	leasetest.Eventually(t, "the sidecar misses the store", func() bool { ready, _ := l.Readiness(); return !ready })
 	l.store.Down(false)
+
 	nextJobIs(l.World, l.jobs, 1)
 	assert.Len(t, l.World.Received(), 1, "the results")
 }
@@ -139,6 +144,7 @@ func TestSlowBrokerIsAWaitForAJob(t *testing.T) {
 	l := newLinked(t, 1)
 	results := l.Worker().Channel
 	require.True(t, l.publishes(results).Wait(), "the first message is confirmed")
+
 	release := l.broker.HoldAnswers()
 	defer release()
 	time.AfterFunc(16*time.Second, release) // the broker is slower than the arrival bound, and than three heartbeats
@@ -148,9 +154,11 @@ func TestSlowBrokerIsAWaitForAJob(t *testing.T) {
 		require.False(t, results.IsClosed(), "the worker has lost its channel")
 		return statusHas(l.Sidecar, "waits for RabbitMQ")
 	})
+
 	require.True(t, second.Wait(), "the second message is confirmed")
 	require.True(t, l.publishes(newConnection().Channel).Wait(), "the message on a new connection is confirmed")
 	require.NoError(t, l.first.Ack(false))
+
 	nextJobIs(l.World, l.jobs, 1)
 	assert.Len(t, l.World.Received(), 3, "the results")
 }
@@ -188,6 +196,7 @@ func TestMessageJustBehindItsAcknowledgement(t *testing.T) {
 			l := newLinked(t, 1)
 			w, results := l.World, l.Worker().Channel
 			require.NoError(t, l.ch.Cancel(l.first.ConsumerTag, false))
+
 			// The store releases the lease, and the sidecar reads the message before it hears of that.
 			release := l.store.HoldAnswers()
 			defer release()
@@ -196,6 +205,7 @@ func TestMessageJustBehindItsAcknowledgement(t *testing.T) {
 			if overtaken {
 				w.Holding("plain", "x")
 			}
+
 			asked := l.store.Seen("acknowledged just before")
 			confirm, err := results.PublishWithDeferredConfirm("", w.Queue, false, false, amqp091.Publishing{
 				Headers: amqp091.Table{"target": "x"}, Body: []byte("acknowledged just before"),
@@ -203,6 +213,7 @@ func TestMessageJustBehindItsAcknowledgement(t *testing.T) {
 			require.NoError(t, err)
 			harness.Next(t, "the sidecar asks the store", asked)
 			release()
+
 			assert.Equal(t, !overtaken, confirm.Wait(), "the message is confirmed")
 			assert.Equal(t, overtaken, len(w.Received()) == 0, "the message is missing")
 			assert.Equal(t, overtaken, l.Metric(`fencerider_alerts_total{kind="lost_result"}`) == 1, "the loss is counted")

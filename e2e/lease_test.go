@@ -21,6 +21,7 @@ func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
 	w := harness.NewWorld(t)
 	id := harness.Target(t, "raced")
 	var last uint64
+
 	for round := range rounds {
 		var mu sync.Mutex
 		var won []*leaseclient.Acquired
@@ -47,6 +48,7 @@ func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
 		}
 		close(gate)
 		wg.Wait()
+
 		if len(won) != 1 {
 			t.Fatalf("round %d has %d winners", round, len(won))
 		}
@@ -58,6 +60,7 @@ func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
 		if n := w.Counter(id); n != last {
 			t.Fatalf("round %d: counter %d, token %d", round, n, last)
 		}
+
 		_, err := w.Store.Release(t.Context(), leaseclient.ReleaseRequest{
 			Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(5 * time.Second)}, Identity: id,
 			LeaseID: l.LeaseID, PrincipalID: l.PrincipalID, InstanceID: l.InstanceID, Token: l.Token,
@@ -74,6 +77,7 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 	s.Ready()
 	events := s.Events()
 	harness.Until(t, events, "snapshot")
+
 	const body = `{"target_id":"cut","request_id":"request_cut","ttl_ms":30000}`
 	cut.LoseAnswers(true)
 	first := s.Control("/v1/leases/acquire", body)
@@ -83,6 +87,7 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 	if c != "lease_outcome_unknown" {
 		require.Equal(t, "lease_backend_unavailable", c, first.Body)
 	}
+
 	var leases []map[string]any
 	for range 2 {
 		var a harness.Answer
@@ -93,12 +98,14 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 		l, _ := a.JSON()["lease"].(map[string]any)
 		leases = append(leases, l)
 	}
+
 	assert.Equal(t, leases[1]["lease_id"], leases[0]["lease_id"], "%v %v", leases[0], leases[1])
 	assert.Equal(t, leases[1]["fencing_token"], leases[0]["fencing_token"], "%v %v", leases[0], leases[1])
 	assert.Equal(t, 1.0, leases[0]["fencing_token"], "%v %v", leases[0], leases[1])
 	if n := w.Counter(harness.Target(t, "cut")); n != 1 {
 		t.Errorf("the counter moved to %d", n)
 	}
+
 	// Both requests returned the same lease, so there is one event.
 	harness.Until(t, events, "lease_acquired")
 	s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, leases[0]["lease_id"]))
@@ -119,6 +126,7 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 	s.Ready()
 	events := s.Events()
 	harness.Until(t, events, "snapshot")
+
 	ids := map[string]string{}
 	for i := range 20 {
 		name := fmt.Sprint("many-", i)
@@ -128,9 +136,11 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 		l, _ := a.JSON()["lease"].(map[string]any)
 		ids[name], _ = l["lease_id"].(string)
 	}
+
 	a := s.Control("/v1/leases/acquire", `{"target_id":"many-0"}`)
 	assert.Equal(t, http.StatusConflict, a.Code, "%+v", a)
 	assert.Equal(t, true, a.JSON()["retryable"], "%+v", a)
+
 	// The sidecar renews both leases, so they last longer than their TTL.
 	deadline := time.Now().Add(2 * harness.LeaseTTL)
 	leasetest.Eventually(t, "twice the TTL has passed", func() bool { return time.Now().After(deadline) })
@@ -140,6 +150,7 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 		require.Equal(t, http.StatusOK, a.Code, "%+v", a)
 		require.Equal(t, id, l["lease_id"], "%+v", a)
 		require.Equal(t, "active", l["state"], "%+v", a)
+
 		a = s.Control("/v1/leases/renew", fmt.Sprintf(`{"lease_id":%q}`, id))
 		require.Equal(t, http.StatusOK, a.Code, "%+v", a)
 		a = s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q,"fencing_token":1}`, id))
@@ -149,6 +160,7 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 		require.Equal(t, http.StatusConflict, a.Code, "%+v", a)
 		require.Equal(t, "lease_lost", a.JSON()["code"], "%+v", a)
 	}
+
 	s.Stop()
 	if e := harness.Until(t, events, "shutting_down"); e == nil {
 		t.Error("nobody was told")
@@ -198,10 +210,12 @@ func TestSidecarThatEndsWithItsLease(t *testing.T) {
 			w := harness.NewWorld(t)
 			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=exit", "FENCERIDER_LEASE_TTL=60s")
 			s.Wrote("x", `{}`)
+
 			tc.lose(w, s)
 			if code := s.Status(); code != tc.want {
 				t.Errorf("exit code %d\n%s", code, s.Logs())
 			}
+
 			// Another sidecar gets the target at once.
 			w.Holding("guarded", "target").Stop()
 		})

@@ -85,9 +85,11 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 			a, b := w.Start("guarded"), w.Start("guarded")
 			a.Ready()
 			b.Ready()
+
 			publishJobs(w, w.Queue, "x")
 			ch, jobs := taker(a, w.Queue, 1)
 			old := awaitJob(w, jobs)
+
 			if sig != 0 {
 				a.Ended(sig)
 				a = startAgain(a)
@@ -169,12 +171,15 @@ func TestSingleReplicaRepeatsALostJobAndNoLaterOne(t *testing.T) {
 	broker, url := harness.Link(t, w.AMQP)
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+url)
 	s.Ready()
+
 	publishJobs(w, w.Queue, "x", "x", "x")
 	_, jobs := taker(s, w.Queue, 1)
 	old := awaitJob(w, jobs)
+
 	broker.Cut()
 	_, jobs = taker(s, w.Queue, 1)
 	finishes(s, awaitJob(w, jobs))
+
 	showsJob(s, "a lost job may still run")
 	if r, err := count(s, of(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("the late write: %v %+v", err, r)
@@ -182,6 +187,7 @@ func TestSingleReplicaRepeatsALostJobAndNoLaterOne(t *testing.T) {
 	if !strings.Contains(s.Logs(), "nobody restarts this worker") {
 		t.Error("the log does not say why jobs wait")
 	}
+
 	_, conn := s.Talks()
 	fmt.Fprintf(conn, "{\"ack\":%q}\n", old.Headers["x-fencerider-job-lease"])
 	for range 2 {
@@ -229,9 +235,11 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 			a.Ready()
 			b.Ready()
 			a.Says(out, "start")
+
 			publishJobs(w, w.Queue+"-back", "y")
 			_, others := taker(a, w.Queue+"-back", 1)
 			other := awaitJob(w, others)
+
 			publishJobs(w, w.Queue, "x")
 			ch, jobs := taker(a, w.Queue, 1)
 			awaitJob(w, jobs)
@@ -244,6 +252,7 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 			if out.String() != "start\n" {
 				t.Fatal("the worker was restarted under a job")
 			}
+
 			finishes(a, other)
 			a.Says(out, "start\nstart\n")
 			finishesOne(a)
@@ -295,6 +304,7 @@ func TestAcknowledgementOfALostJobStaysBehindItsMessages(t *testing.T) {
 					m := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte(body)}
 					require.NoError(t, ch.Publish("", w.Queue, false, false, m))
 				}
+
 				publishJobs(w, w.Queue+"-jobs", "x", "x")
 				ch, jobs := taker(a, w.Queue+"-jobs", 1)
 				require.NoError(t, nextJobIs(w, jobs, 0).Ack(false))
@@ -320,6 +330,7 @@ func TestAcknowledgementOfALostJobStaysBehindItsMessages(t *testing.T) {
 				result(results, "stale"+strings.Repeat(" ", 32<<10))
 				require.NoError(t, old.Ack(false))
 				a.Signal(syscall.SIGCONT)
+
 				var arrived []string
 				leasetest.Eventually(t, "the stale message is refused or arrives", func() bool {
 					for _, m := range w.Received() {

@@ -49,26 +49,31 @@ func TestWriteOfAWorkerThatKnowsNoLeases(t *testing.T) {
 	w := harness.NewWorld(t)
 	// The test must see the lease before its idle time ends, on a busy machine, too.
 	a := pooling(w, "FENCERIDER_LEND_IDLE=6s", "FENCERIDER_TTL_DEFAULT=5m")
+
 	a.Wrote("one", `{"target":"x"}`)
 	if s := stateOf(w, "x"); w.Stamp("one") != 1 || s != leaseclient.StateActive {
 		t.Errorf("written under token %d, and the lease is %q", w.Stamp("one"), s)
 	}
+
 	a.Worker().Confirmed("message")
 	if ms := w.Received(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
 	}
+
 	// Under a rule without acquire, the worker must acquire the lease.
 	if r, err := a.Put("own:1", `{"target":"y"}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
 		assert.Empty(t, stateOf(w, "y"), "%+v", r)
 	}
+
 	// Idle leases are released long before they expire.
 	leasetest.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
 	a.Wrote("two", `{"target":"x"}`)
 	if w.Stamp("two") != 2 {
 		t.Errorf("written under token %d", w.Stamp("two"))
 	}
+
 	if a.Stop(); stateOf(w, "x") != "" {
 		t.Error("the end of the sidecar did not give it back")
 	}
@@ -82,6 +87,7 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	other := w.Start("guarded")
 	other.Ready()
 	id := other.Acquired(`{"target_id":"x","ttl_ms":300000}`)
+
 	r, err := a.Put("one", `{"target":"x"}`)
 	if assert.NoError(t, err) {
 		assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
@@ -90,12 +96,14 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	}
 	a.Worker()
 	assert.Contains(t, r.Body, `"retryable":true`)
+
 	// The request has three documents, and somebody else holds the lease of one. The other two are
 	// written.
 	bulk := sendThrough(a, http.MethodPost, "/_bulk_docs", `{"docs":[{"_id":"b1","target":"y"},{"_id":"b2","target":"x"},{"_id":"b3","target":"z"}]}`)
 	assert.Equal(t, http.StatusCreated, bulk.Code, "%+v", bulk)
 	assert.Equal(t, 2, strings.Count(bulk.Body, `"ok":true`), "%+v", bulk)
 	assert.Contains(t, bulk.Body, "lease_conflict", "%+v", bulk)
+
 	done := make(chan harness.Answer, 1)
 	go func() {
 		r, _ := b.Put("one", `{"target":"x"}`)
@@ -106,6 +114,7 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	r = <-done
 	assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	assert.Equal(t, uint64(2), w.Stamp("one"), "%+v", r)
+
 	a.Stop()
 	b.Stop()
 	other.Stop()
@@ -117,6 +126,7 @@ func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 	// The late write must arrive within the pause, on a busy machine, too.
 	a := pooling(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=6s", "FENCERIDER_TTL_DEFAULT=30s")
 	a.Wrote("one", `{"target":"x"}`)
+
 	for _, to := range []leaseclient.State{leaseclient.StateRevoked, leaseclient.StateReleased} {
 		events := a.Events()
 		w.Take(harness.Target(t, "x"), to)
@@ -125,6 +135,7 @@ func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 			assert.Equal(t, http.StatusForbidden, r.Code, "%s: %+v", to, r)
 			assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%s: %+v", to, r)
 		}
+
 		n := 0
 		leasetest.Eventually(t, "it is acquired again", func() bool {
 			n++
@@ -132,6 +143,7 @@ func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 			return err == nil && r.Code == http.StatusCreated
 		})
 	}
+
 	// A passive sidecar acquires no leases for its workers, either.
 	r := a.Control("/passive", "")
 	require.Equal(t, http.StatusOK, r.Code, "%+v", r)
@@ -151,6 +163,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	var group sync.WaitGroup
 	var mu sync.Mutex
 	acknowledged := map[string]bool{}
+
 	for _, name := range []string{"a", "b"} {
 		s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_LEND_HOLD=1s", "FENCERIDER_LEND_WAIT=20s")
 		defer s.Stop()
@@ -171,9 +184,11 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 		}
 	}
 	group.Wait()
+
 	if len(acknowledged) < 50 {
 		t.Errorf("only %d of 150 writes got through", len(acknowledged))
 	}
+
 	byTarget := map[string][]harness.Change{}
 	for _, c := range w.Changes() {
 		delete(acknowledged, c.ID)
@@ -187,6 +202,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	if len(byTarget) != 2 {
 		t.Errorf("documents of %d targets are there", len(byTarget))
 	}
+
 	for of, cs := range byTarget {
 		if v := harness.Disorder(cs); len(v) > 0 {
 			t.Errorf("target %s: %s", of, strings.Join(v, "\n"))
@@ -208,6 +224,7 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			for i := range 3 {
 				k.Confirmed(fmt.Sprint("job ", i))
 			}
+
 			taker, err := k.Conn.Channel()
 			require.NoError(t, err)
 			require.NoError(t, taker.Qos(1, 0, false))
@@ -216,9 +233,11 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			closed := taker.NotifyClose(make(chan *amqp091.Error, 1))
 			first := <-jobs
 			require.Equal(t, "job 0", string(first.Body))
+
 			events := s.Events()
 			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 			harness.Until(t, events, "lease_lost")
+
 			if how == "keep" {
 				// Without a policy an acknowledgement needs no lease, so the next job comes.
 				require.NoError(t, first.Ack(false))
@@ -226,6 +245,7 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 				assert.Equal(t, "job 1", string(next.Body))
 				return
 			}
+
 			e := <-closed
 			require.NotNil(t, e)
 			require.Equal(t, amqp091.AccessRefused, e.Code, "%v", e)
@@ -233,6 +253,7 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			if d, more := <-jobs; more {
 				t.Errorf("%s was given out after the loss", d.Body)
 			}
+
 			// The worker's other channel stays open, and all jobs are back in their queue.
 			_, err = k.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil)
 			assert.NoError(t, err)
@@ -256,6 +277,7 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 	// The leases outlive the restart, so the next sidecar finds both of them active.
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=1m"}
 	a := pooling(w, same...)
+
 	kept := a.Acquired(`{"target_id":"kept","ttl_ms":60000}`)
 	a.Wrote("one", `{"target":"x"}`)
 	by, _ := w.Get("one")["fence"].(map[string]any)
@@ -264,9 +286,11 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 		b, err := os.ReadFile(strings.TrimPrefix(same[0], "FENCERIDER_STATE_FILE="))
 		return err == nil && bytes.Contains(b, []byte(`"lent":true`))
 	})
+
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := pooling(w, same...)
+
 	leasetest.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.Shows(t), kept) })
 	// Other sidecars need not wait until the lease expires.
 	leasetest.Eventually(t, "the lease of the pool is released", func() bool { return w.Inspect(pooled).State == leaseclient.StateReleased })

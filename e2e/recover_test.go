@@ -62,6 +62,7 @@ func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
 	events := s.Events()
 	harness.Until(t, events, "snapshot")
 	s.Wrote("one", `{}`)
+
 	cmd := w.Command(nil, "recover", "--reason", "a test", "--next-epoch")
 	out, err := cmd.StderrPipe()
 	require.NoError(t, err)
@@ -73,6 +74,7 @@ func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
 			generation, _, _ = strings.Cut(rest, ";")
 		}
 	}
+
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
 	if generation == "" {
@@ -80,10 +82,12 @@ func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
 	}
 	closed(s, "two")
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
+
 	report := recovered(w)
 	if report["generation"] != generation || report["shards"].(map[string]any)["recovering"] != 2.0 {
 		t.Errorf("it did not go on: %v, want generation %s", report, generation)
 	}
+
 	// The recovery has ended all leases. The holder gets lease_lost and acquires a new one.
 	e := harness.Until(t, events, "lease_lost")
 	assert.Equal(t, "lease_lost", e["code"], "%v", e)
@@ -92,6 +96,7 @@ func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
 	if w.Stamp("two") <= w.Stamp("one") {
 		t.Errorf("token %d after %d", w.Stamp("two"), w.Stamp("one"))
 	}
+
 	page, err := w.Store.History(t.Context(), leaseclient.HistoryRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(10 * time.Second)})
 	if assert.NoError(t, err) && assert.Len(t, page.Entries, 1, "%+v", page) {
 		assert.Equal(t, leaseclient.StateRevoked, page.Entries[0].Lease.State, "%+v", page)
@@ -107,6 +112,7 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 	s.Wrote("known-1", `{}`)
 	s.Stop()
 	yesterday := own.Yesterday()
+
 	s = w.Holding("guarded", "known")
 	s.Wrote("known-2", `{}`)
 	a := s.World.Direct(http.MethodGet, "/known-2", "", http.StatusOK)
@@ -116,6 +122,7 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 	s.Stop()
+
 	own.BackTo(yesterday)
 	forget(w)
 	report := recovered(w, "--from-documents", w.DB)
@@ -127,11 +134,13 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 	if n := w.Counter(harness.Target(t, "known")); n != token {
 		t.Errorf("the counter is at %d", n)
 	}
+
 	// The lease store is empty, so it learns of the locks only from the documents.
 	own.Do("FLUSHALL")
 	report = recovered(w, "--from-documents", w.DB)
 	assert.Equal(t, 1.0, report["unknown"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
+
 	s = w.Holding("guarded", "known")
 	s.Wrote("after", `{}`)
 	if got := w.Stamp("after"); got <= epochTokens {
@@ -146,6 +155,7 @@ func TestWithoutARegistryAnyRestartWantsTheNextEpoch(t *testing.T) {
 	// The lease cannot be renewed after the restart, and must last for the three writes that follow.
 	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
 	s.Wrote("one", `{}`)
+
 	own.Restart()
 	for range 3 {
 		if a, err := s.Put("two", `{}`); assert.NoError(t, err) {
@@ -154,18 +164,21 @@ func TestWithoutARegistryAnyRestartWantsTheNextEpoch(t *testing.T) {
 	}
 	fresh := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
 	closed(fresh, "three")
+
 	report := recovered(w)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 	writesAgain(s, "two")
 	if got := w.Stamp("two"); got <= epochTokens {
 		t.Errorf("token %d", got)
 	}
+
 	// Lease store and registry are both empty, so nobody knows which fencing tokens were used.
 	own.Do("FLUSHALL")
 	cmd := w.Command(nil, "recover", "--reason", "a test", "--shards", "2")
 	n, out := harness.ExitCode(cmd)
 	assert.Equal(t, 2, n, out)
 	assert.Contains(t, out, "higher than ever before")
+
 	report = recovered(w, "--epoch", "7")
 	if report["epoch"] != 7.0 {
 		assert.Equal(t, 8.0, report["epoch"], "%v", report)
@@ -196,9 +209,11 @@ func TestRecoveryIsAuditedAndWantsAReason(t *testing.T) {
 	s := w.Holding("guarded", "target")
 	s.Wrote("one", `{}`)
 	s.Stop()
+
 	if n, out := harness.ExitCode(w.Command(nil, "recover")); n != 2 || !strings.Contains(out, "--reason") {
 		t.Errorf("recover does not refuse as it should: exit code %d, %s", n, out)
 	}
+
 	file := filepath.Join(t.TempDir(), "audit")
 	own.Do("FLUSHALL")
 	out, err := w.Command([]string{"FENCERIDER_AUDIT_FILE=" + file}, "recover", "--incident", "inc-7", "--shards", "2").CombinedOutput()
@@ -206,12 +221,14 @@ func TestRecoveryIsAuditedAndWantsAReason(t *testing.T) {
 		assert.Contains(t, string(out), "the namespace is open")
 		assert.Contains(t, string(out), "counter from 0 to 1")
 	}
+
 	var codes []string
 	for _, e := range audited(t, file, "target_lease_recover") {
 		codes = append(codes, fmt.Sprint(e["code"]))
 		assert.Equal(t, "inc-7", e["incident_id"], "%v", e)
 	}
 	assert.Equal(t, "recovery_started recovery_raised recovery_finished", strings.Join(codes, " "))
+
 	// The recovery does nothing when it cannot write its audit event.
 	if n, out := harness.ExitCode(w.Command([]string{"FENCERIDER_AUDIT_DATABASE=audit", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_REGISTRY_URL=" + w.Couch.String()}, "recover", "--reason", "x")); n == 0 || !strings.Contains(out, "audit") {
 		t.Errorf("recover does not refuse as it should: exit code %d, %s", n, out)
@@ -229,10 +246,12 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	w := own.World()
 	s := w.Start("guarded")
 	s.Ready()
+
 	old := `{"target_id":"target","request_id":"request_old"}`
 	first := s.Control("/v1/leases/acquire", old)
 	require.Equal(t, http.StatusOK, first.Code, "%+v", first)
 	s.Wrote("one", `{}`)
+
 	own.Do("FLUSHALL")
 	recovered(w)
 	unknown := func(when string) {
@@ -243,6 +262,7 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 		assert.Equal(t, "lease_outcome_unknown", a.JSON()["code"], "%s: %+v", when, a)
 	}
 	unknown("after the recovery")
+
 	second := s.Control("/v1/leases/acquire", `{"target_id":"target","request_id":"request_new"}`)
 	lease, _ := second.JSON()["lease"].(map[string]any)
 	require.Equal(t, http.StatusOK, second.Code, "%+v", second)
@@ -262,6 +282,7 @@ func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
 			own := harness.NewStore(t)
 			w := own.World()
 			s := w.Holding("guarded", "target")
+
 			// The store keeps an ending only where somebody may ask for it.
 			r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/one", strings.NewReader(`{}`))
 			require.NoError(t, err)
@@ -270,12 +291,15 @@ func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
 			_, err = w.Send(r)
 			require.NoError(t, err)
 			s.Stop()
+
 			own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
 			b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 			leasetest.Eventually(t, "somebody is told why", func() bool { return strings.Contains(b.Logs(), "log: its keys contradict each other") })
+
 			report := recovered(w)
 			assert.Equal(t, 1.0, report["damaged"], "%v", report)
 			assert.Equal(t, 1.0, report["removed"], "%v", report)
+
 			b.Ready()
 			b.Wrote("two", `{}`)
 			rising(w, "one", "two")

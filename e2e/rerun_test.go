@@ -44,6 +44,7 @@ func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 				require.NoError(t, err, "write")
 				return answer.Code
 			}
+
 			publishJobs(w, w.Queue, "x", "x")
 			_, jobs := taker(s, w.Queue, 1)
 			for _, repeats := range []bool{false, true} {
@@ -58,6 +59,7 @@ func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 				}
 				require.NoError(t, d.Ack(false), "acknowledge")
 			}
+
 			nextJobIs(w, jobs, 1)
 		})
 	}
@@ -91,6 +93,7 @@ func TestNoJobOfFormat2IsHandedOutWhileTheRegistryIsUnreachable(t *testing.T) {
 	t.Parallel()
 	w := harness.NewStore(t).WorldOfFormat(2)
 	s, registry, jobs := cutRegistryBetweenJobs(t, w)
+
 	leasetest.Eventually(t, "the job waits for the registry", func() bool {
 		waits := strings.Contains(s.Shows(t), "the lease cannot be acquired")
 		select {
@@ -100,6 +103,7 @@ func TestNoJobOfFormat2IsHandedOutWhileTheRegistryIsUnreachable(t *testing.T) {
 		}
 		return waits
 	})
+
 	registry.Down(false)
 	awaitJob(w, jobs)
 	s.Wrote("y", `{"target":"x"}`)
@@ -111,10 +115,12 @@ func TestJobThatExceedsItsTimeGetsMore(t *testing.T) {
 	w.WithJobs()
 	s := w.Start("plain", "FENCERIDER_LEND_HOLD=3s")
 	s.Ready()
+
 	w.QueueJobs("x")
 	_, jobs := taker(s, w.Queue+"-jobs", 1)
 	first := awaitJob(w, jobs)
 	w.Released("x")
+
 	const limit = "longer than 3s, the limit from FENCERIDER_LEND_HOLD"
 	if r, err := s.Put("x", `{"target":"x"}`); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" || !strings.Contains(r.Body, limit) {
 		t.Errorf("the refusal does not name the limit: %v %+v", err, r)
@@ -124,6 +130,7 @@ func TestJobThatExceedsItsTimeGetsMore(t *testing.T) {
 		_, why := harness.ExitCode(w.Command(beside(s), "why", "x"))
 		return strings.Contains(why, limit) && strings.Contains(s.Logs(), limit)
 	})
+
 	require.NoError(t, first.Ack(false), "acknowledge")
 	awaitJob(w, jobs)
 	if status := s.Shows(t); !strings.Contains(status, "this run has 9s") {
@@ -139,6 +146,7 @@ func TestJobThatHasOnlyWaitedIsNotRedelivered(t *testing.T) {
 	a, b := w.Start("plain", "FENCERIDER_TTL_DEFAULT=30s"), w.Start("plain")
 	a.Ready()
 	b.Ready()
+
 	publishJobs(w, w.Queue, "x", "x")
 	first, jobs := taker(a, w.Queue, 1)
 	running := nextJobIs(w, jobs, 0)
@@ -147,12 +155,14 @@ func TestJobThatHasOnlyWaitedIsNotRedelivered(t *testing.T) {
 		n, err := w.Admin.Do(t.Context(), w.Admin.B().Exists().Key(w.KeysOf("turns", harness.Target(t, "x"))...).Build()).AsInt64()
 		return err == nil && n > 0
 	})
+
 	if err := second.Close(); err != nil || running.Ack(false) != nil {
 		t.Fatalf("end the second worker, and the first job: %v", err)
 	}
 	if nextJobIs(w, jobs, 1).Redelivered {
 		t.Error("a job that no worker has had is redelivered")
 	}
+
 	_ = first.Close()
 	if _, jobs = taker(b, w.Queue, 1); !nextJobIs(w, jobs, 1).Redelivered {
 		t.Error("a job that a worker has had is not redelivered")
@@ -167,11 +177,13 @@ func TestLostJobEndsWithItsWorkersProcess(t *testing.T) {
 	a, b := w.Start("plain"), w.Start("plain")
 	a.Ready()
 	b.Ready()
+
 	publishJobs(w, w.Queue, "x")
 	address := strings.TrimSuffix(harness.Through(w.AMQP, a.AMQP), "/")
 	// The job kills its worker.
 	_ = exec.CommandContext(t.Context(), "amqp-consume", "-u", address, "-q", w.Queue, "--", "sh", "-c", "kill -9 $PPID").Run()
 	finishesOne(b)
+
 	publishJobs(w, w.Queue, "x")
 	finishesOne(a)
 	hasCounted(w, 2)
@@ -185,9 +197,11 @@ func TestConflictDoesNotMakeARefusedDocumentGood(t *testing.T) {
 	s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=30s")
 	s.Ready()
 	w.Direct(http.MethodPut, "/x", `{"target":"x"}`, http.StatusCreated)
+
 	publishJobs(w, w.Queue, "x", "x")
 	_, jobs := taker(s, w.Queue, 1)
 	d := nextJobIs(w, jobs, 0)
+
 	for _, code := range []int{http.StatusServiceUnavailable, http.StatusConflict} {
 		couch.Down(code == http.StatusServiceUnavailable)
 		leasetest.Eventually(t, fmt.Sprint("the write gets ", code), func() bool {
@@ -195,6 +209,7 @@ func TestConflictDoesNotMakeARefusedDocumentGood(t *testing.T) {
 			return err == nil && answer.Code == code
 		})
 	}
+
 	require.NoError(t, d.Ack(false), "acknowledge")
 	nextJobIs(w, jobs, 0)
 }

@@ -25,6 +25,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	require.NoError(t, w.Channel.ExchangeDeclare(exchange, "topic", true, false, false, false, nil))
 	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(exchange, false, false) })
 	require.NoError(t, w.Channel.QueueBind(w.Queue, "documents.new.#", exchange, false, nil))
+
 	message := func(found string) amqp091.Publishing {
 		return amqp091.Publishing{DeliveryMode: amqp091.Persistent, ContentType: "application/json", Body: []byte(`{"target_id":"target","found":"` + found + `"}`)}
 	}
@@ -37,6 +38,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 		require.NoError(t, err)
 		return ok
 	}
+
 	a := w.Holding("guarded", "target")
 	events, k := a.Events(), a.Worker()
 	if !confirmed(k, "first") {
@@ -44,6 +46,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	}
 	// The next holder would deliver messages that are still in the commit log.
 	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+
 	a.Signal(syscall.SIGSTOP)
 	b := w.Holding("guarded", "target")
 	a.Signal(syscall.SIGCONT)
@@ -56,6 +59,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	if r := <-returned; r.ReplyCode != 403 || !strings.Contains(r.ReplyText, "lease_lost") {
 		t.Errorf("returned with %d %s", r.ReplyCode, r.ReplyText)
 	}
+
 	// Without confirms, the refusal closes this channel and no other one.
 	ch, err := k.Conn.Channel()
 	require.NoError(t, err)
@@ -64,12 +68,14 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != 403 || !strings.Contains(e.Reason, "lease_lost") {
 		t.Errorf("closed with %v", e)
 	}
+
 	if !confirmed(b.Worker(), "successor") {
 		t.Error("the successor's result was refused")
 	}
 	if confirmed(k, "stale") {
 		t.Error("a stale result was confirmed")
 	}
+
 	var found []string
 	for _, m := range w.Received() {
 		found = append(found, string(m.Body))
@@ -80,6 +86,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	if got := strings.Join(found, " "); got != string(message("first").Body)+" "+string(message("successor").Body) {
 		t.Errorf("published: %s", got)
 	}
+
 	b.Stop()
 	a.Stop()
 }

@@ -34,6 +34,7 @@ func TestTakenLeaseIsToldToItsWorkerWithoutARenewal(t *testing.T) {
 			s := w.Holding("guarded", "taken-"+reason, "FENCERIDER_LEASE_TTL=1h", "FENCERIDER_LEASE_MAX_LIFETIME=2h", "FENCERIDER_TTL_MAX=2h")
 			events := s.Events()
 			harness.Until(t, events, "snapshot")
+
 			l := w.Take(harness.Target(t, "taken-"+reason), to)
 			e := harness.Until(t, events, "lease_lost")
 			assert.Equal(t, reason, e["reason"], "%v", e)
@@ -88,6 +89,7 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 	a, err := s.Put("good", `{"x":1}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, a.Code, "%+v", a)
+
 	l := w.Take(harness.Target(t, "refused"), leaseclient.StateRevoked)
 	refused, err := s.Put("stale", `{"x":1}`)
 	require.NoError(t, err)
@@ -96,6 +98,7 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 		t.Fatal("a stale publish was confirmed")
 	}
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
+
 	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
 	adapters := map[any]bool{}
 	for _, e := range audited(t, file, "target_lease_commit_rejected") {
@@ -126,11 +129,13 @@ func TestWorkersWordThatItHasStoppedIsShownAndRecorded(t *testing.T) {
 	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	require.NoError(t, err)
 	defer c.Close()
+
 	l := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 	for _, line := range []string{"garbage", `{"ack":"` + l.LeaseID + `"}`} {
 		_, err := c.Write([]byte(line + "\n"))
 		require.NoError(t, err)
 	}
+
 	leasetest.Eventually(t, "it is recorded", func() bool {
 		es := audited(t, file, "target_lease_acknowledge")
 		return len(es) == 1 && es[0]["lease_id"] == l.LeaseID && es[0]["code"] == "loss_acknowledged" && es[0]["target_id"] == "target"

@@ -39,13 +39,16 @@ func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
 	if fi, err := os.Stat(file); assert.NoError(t, err) {
 		assert.Equal(t, os.FileMode(0o600), fi.Mode().Perm(), "the mode of the state file")
 	}
+
 	// A second sidecar must refuse a state file in use, since both would hold the same lease.
 	n, out := harness.ExitCode(w.Command(append(same, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "run"))
 	assert.Equal(t, 2, n, out)
 	assert.Contains(t, out, "another process has it")
+
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := w.Holding("guarded", "target", same...)
+
 	after := held(b)
 	for _, member := range []string{"lease_id", "fencing_token", "acquired_at"} {
 		if before[member] != after[member] {
@@ -56,6 +59,7 @@ func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
 	if w.Stamp("two") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
 		t.Error("another token was allocated")
 	}
+
 	// A sidecar that ends in order releases its lease, and removes it from the state file.
 	b.Stop()
 	var c struct{ Leases []any }
@@ -66,6 +70,7 @@ func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
 	if assert.NoError(t, err, "%s", raw) {
 		assert.Empty(t, c.Leases, "%s", raw)
 	}
+
 	d := w.Holding("guarded", "target", same...)
 	if held(d)["lease_id"] == before["lease_id"] {
 		t.Error("a lease that was given back is held again")
@@ -83,14 +88,17 @@ func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
 		raw, err := os.ReadFile(file)
 		return err == nil && strings.Contains(string(raw), before["lease_id"].(string))
 	})
+
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := w.Holding("guarded", "target")
+
 	c := w.Start("guarded", append(same, "FENCERIDER_LEASE_TARGET_ID=target")...)
 	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "a lease of before is lost") })
 	if r, err := c.Put("stale", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 	}
+
 	b.Wrote("one", `{}`)
 	if held(b)["lease_id"] == before["lease_id"] {
 		t.Error("the successor has its predecessor's lease")
@@ -108,14 +116,17 @@ func TestAcquisitionWhoseAnswerIsLostInACrashIsFoundAgain(t *testing.T) {
 	cut, via := harness.Link(t, w.Valkey)
 	file := filepath.Join(t.TempDir(), "state")
 	same := []string{"FENCERIDER_STATE_FILE=" + file, "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_LEASE_TARGET_ID=target"}
+
 	// Only the request after the comparison with the registry has this text.
 	cut.LoseAnswersTo("registry\r\n$40\r\n")
 	a := w.Start("guarded", append(same, "FENCERIDER_VALKEY_URL="+via)...)
 	leasetest.Eventually(t, "the lease is granted", func() bool { return w.Counter(harness.Target(t, "target")) == 1 })
+
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := w.Start("guarded", same...)
 	b.Ready()
+
 	b.Wrote("one", `{}`)
 	if w.Stamp("one") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
 		t.Error("another lease was taken")
@@ -128,6 +139,7 @@ func TestStateFileThatDoesNotFitIsLeftAside(t *testing.T) {
 	a := w.Holding("guarded", "target", "FENCERIDER_STATE_FILE="+filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m")
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
+
 	for name, text := range map[string]string{
 		"garbage": "\x00\xff", "another version": `{"version":2}`, "another boot": `{"version":1,"boot_id":"x","namespace":"` + w.Namespace + `","service_instance_id":"i"}`,
 		"empty": "",
@@ -141,6 +153,7 @@ func TestStateFileThatDoesNotFitIsLeftAside(t *testing.T) {
 		}
 		s.Stop()
 	}
+
 	open := filepath.Join(t.TempDir(), "state")
 	harness.MustWrite(t, open, "{}")
 	require.NoError(t, os.Chmod(open, 0o644))

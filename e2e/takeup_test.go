@@ -44,14 +44,17 @@ func TestLeaseTakenUpAgainHasItsOwnWritesFirst(t *testing.T) {
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 	a := w.Holding("guarded", "target", same...)
+
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", `{"v":"old"}`) })
 	b := w.Holding("guarded", "target", same...)
+
 	doc := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 	if doc["v"] != "old" {
 		t.Fatalf("the worker reads %v", doc)
 	}
 	rev, _ := doc["_rev"].(string)
 	b.Wrote("doc", fmt.Sprintf(`{"v":"new","_rev":%q}`, rev))
+
 	b.Stop()
 	w.Holding("guarded", "target").Stop()
 	if v := member(w, "doc", "v", http.StatusOK); v != "new" {
@@ -74,9 +77,11 @@ func TestRepeatedWriteIsToldWhatBecameOfItBeforeTheCrash(t *testing.T) {
 		r.Header.Set("Idempotency-Key", "key")
 		return w.Send(r)
 	}
+
 	a := w.Holding("guarded", "target", same...)
 	killedAt(a, "couch.after-begin", func() { _, _ = write(a) })
 	b := w.Holding("guarded", "target", same...)
+
 	r, err := write(b)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
@@ -110,13 +115,16 @@ func TestWriteThatHadLandedIsNotMadeAgain(t *testing.T) {
 			w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 			same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m"}
 			a := w.Holding("guarded", "target", same...)
+
 			killedAt(a, "couch.after-effect", func() { _, _ = a.Put("doc", `{"v":"old"}`) })
 			b := w.Holding("guarded", "target", same...)
+
 			rev, _ := member(w, "doc", "_rev", http.StatusOK).(string)
 			rev = erase(w, b, rev)
 			r, err := w.Do("http://"+b.Couch, http.MethodDelete, "/doc?rev="+rev, "")
 			require.NoError(t, err)
 			require.Equal(t, http.StatusOK, r.Code, "%+v", r)
+
 			b.Stop()
 			w.Holding("guarded", "target").Stop()
 			w.Direct(http.MethodGet, "/doc", "", http.StatusNotFound)
@@ -135,14 +143,17 @@ func TestAdopterReadsWhatItsDispatcherHadAccepted(t *testing.T) {
 	require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	stamp, _ := member(w, "doc", "fence", http.StatusOK).(map[string]any)
 	expires := held(a)["expires_at"]
+
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", fmt.Sprintf(`{"done":1,"_rev":%q}`, r.JSON()["rev"])) })
 	b := w.Start("guarded")
 	b.Ready()
+
 	envelope := fmt.Sprintf(`{"request_id":%q,"lock_key":%q,"lease_id":%q,"fencing_token":1,"expires_at":%q,"execution_id":%q,"trace_id":%q}`,
 		leaseclient.NewID("request"), stamp["lock_key"], stamp["lease_id"], expires, stamp["execution_id"], stamp["trace_id"])
 	if r := b.Control("/v1/leases/adopt", envelope); r.Code != http.StatusOK {
 		t.Fatalf("the adoption is answered %+v", r)
 	}
+
 	if n := member(w, "doc", "done", http.StatusOK); n != 1.0 {
 		t.Errorf("the adopter reads %v", n)
 	}
@@ -179,13 +190,16 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 	leasetest.Eventually(t, "a0 has left the log", func() bool { return w.Accepted(harness.Target(t, "target")) == 0 })
 	before := store.Backup()
 	k.Confirmed("a1")
+
 	cut.TakeRequests("a2")
 	_, err := a.Worker().Publish("a2")
 	require.NoError(t, err)
 	<-cut.Taken()
+
 	store.BackTo(before)
 	cut.TakeRequests("")
 	cut.Cut()
+
 	seen := ""
 	leasetest.Eventually(t, "the message arrives", func() bool {
 		for _, m := range w.Received() {
@@ -196,6 +210,7 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 	if seen != " a0 a1 a2" {
 		t.Errorf("arrived:%s", seen)
 	}
+
 	// New messages come after it.
 	leasetest.Eventually(t, "the sidecar goes on", func() bool { return !a.Worker().Refused("a3") })
 }
@@ -220,16 +235,20 @@ func TestVersionsFinishWhatEachOtherHasAccepted(t *testing.T) {
 				<-s.Exited
 				cut.TakeRequests("")
 			}
+
 			a := w.Holding(release, "target", same...)
 			k := a.Worker()
 			k.Confirmed("a0")
 			killed(a, k, "a1")
+
 			b := w.Holding("guarded", "target", same...)
 			k = b.Worker()
 			k.Confirmed("b0")
 			killed(b, k, "b1")
+
 			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
 			w.Holding(release, "target").Worker().Confirmed("c0")
+
 			// One that was confirmed just before the kill may come twice: the store had not heard of it.
 			got := strings.Fields(harness.Bodies(w.Received()))
 			if once := slices.Compact(slices.Clone(got)); !slices.Equal(once, []string{"a0/1", "a1/1", "b0/1", "b1/1", "c0/2"}) {
