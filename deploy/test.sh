@@ -297,7 +297,7 @@ case $command in
     GOFLAGS=$ordinary build_gotestsum
     wait $!
     ;;
-  bench | cover | nemesis | released)
+  bench | cover | mutate | nemesis | released)
     deploy/services.sh tools
     deploy/services.sh start "$state/services"
     ;;
