@@ -774,7 +774,7 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	nemesis(ctx)
 	cancel()
 	workers.Wait()
-	if c.slots[0].build == "guarded" {
+	if c.slots[0].build != "open" {
 		leasetest.Eventually(c.t, "everybody is ready and everything accepted is settled", func() bool {
 			c.tend()
 			for _, p := range c.slots {
@@ -875,12 +875,15 @@ func TestNemesis(t *testing.T) {
 	t.Parallel()
 	var duration time.Duration
 	var broker *harness.OwnBroker
+	// Only a build without the race detector has the system calls that leaseclient/socket ships with.
+	// The brief run takes that build, and the long runs take the race detector.
+	build := "quick"
 	faults := slices.DeleteFunc(slices.Clone(allFaults), func(f fault) bool { return !f.brief })
 	if text := os.Getenv("FENCERIDER_TEST_NEMESIS_TIME"); text != "" {
 		var err error
 		duration, err = time.ParseDuration(text)
 		require.NoError(t, err)
-		faults = allFaults
+		build, faults = "guarded", allFaults
 	}
 	// FENCERIDER_TEST_NEMESIS_FAULTS selects the faults whose names contain a text, which helps
 	// to find a cause.
@@ -894,7 +897,7 @@ func TestNemesis(t *testing.T) {
 	}
 	seed := number(t, "FENCERIDER_TEST_NEMESIS_SEED", uint64(time.Now().UnixNano()))
 	t.Logf("seed %d", seed)
-	c := newCampaign(t, "guarded", seed, broker)
+	c := newCampaign(t, build, seed, broker)
 	c.run([]work{changing, publishing, mixing}, func(ctx context.Context) {
 		c.nemesis(ctx, faults, duration)
 		c.probe(ctx)
