@@ -1,1 +1,23 @@
-[]
+# The tests of releases that also fail with the binary of their own release, by a race in the test. After exactly this
+# failure, `make test-released` runs such a test again, twice at most, and says so in its report.
+#
+#   test      the test, or TEST/SUBTEST
+#   releases  the releases whose test has the race
+#   says      a piece of its output, so that another failure of the same test does not run again
+#   rate      how often it failed so with its own binary: make test-released RELEASE=v0.4.0 RUN=TEST OWN=40
+#   race      the cause
+
+- test: TestAMQPClientCelery
+  releases: [v0.1.0, v0.2.0, v0.3.0, v0.4.0]
+  says: what was published is in the queue
+  rate: 1 of 24 runs with v0.4.0
+  race: >
+    The test stops its Celery worker as soon as it has the result. Celery sends a late acknowledgement after the result,
+    and drops it at a shutdown, so the task returns to the queue.
+
+- test: TestWhatHasBegunIsFinishedAtTheEnd
+  releases: [v0.1.0, v0.2.0, v0.3.0, v0.4.0]
+  says: ": 0 confirmed, 0 there"
+  rate: 1 of 64 runs with v0.4.0
+  race: >
+    The test signals the sidecar without waiting for a confirm. A sidecar that has accepted no message by then has none to finish.
