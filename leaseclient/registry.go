@@ -50,6 +50,13 @@ type Registry interface {
 	Page(ctx context.Context, after string, limit int) (entries []Registered, next string, err error)
 }
 
+// BulkRevoker is a [Registry] in which many revocations can share a request.
+type BulkRevoker interface {
+	// RevokeAll is Revoke for one token of each identity. It returns the identities for which it has
+	// succeeded. The caller passes the others to Revoke.
+	RevokeAll(ctx context.Context, tokens map[Identity]uint64) (revoked []Identity, err error)
+}
+
 // RegistryError says that the registry knows more than the lease store does: the
 // lease that asks is not the latest one.
 type RegistryError struct {

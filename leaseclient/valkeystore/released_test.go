@@ -3,6 +3,7 @@ package valkeystore
 import (
 	"context"
 	"errors"
+	"strconv"
 	"sync/atomic"
 	"testing"
 
@@ -83,7 +84,7 @@ func TestReleaseSucceedsWithoutTheRegistryAndIsToldLater(t *testing.T) {
 		return err == nil && known.RevokedThrough == l.Token
 	})
 	wantCode(t, r.write(t, l), leaseclient.CodeLost)
-	leasetest.Eventually(t, "no release waits any longer", func() bool { return holder.untoldReleases() == nil })
+	leasetest.Eventually(t, "no release waits any longer", func() bool { return holder.UntoldReleases() == 0 })
 }
 
 // TestReleasedJobOfFormat2StaysOver has a brief lease that is registered, and whose release the registry does not see.
@@ -99,4 +100,61 @@ func TestReleasedJobOfFormat2StaysOver(t *testing.T) {
 	known, err := r.registry.Lookup(t.Context(), l.Identity)
 	require.NoError(t, err)
 	assert.Zero(t, known.RevokedThrough, "the release of a job in the registry")
+}
+
+// stalledRegistry holds every revocation until resume is closed, and counts the calls.
+type stalledRegistry struct {
+	*registry.Registry
+	resume chan struct{}
+	calls  atomic.Int32
+}
+
+func (r *stalledRegistry) stall(ctx context.Context) {
+	r.calls.Add(1)
+	select {
+	case <-r.resume:
+	case <-ctx.Done():
+	}
+}
+
+func (r *stalledRegistry) Revoke(ctx context.Context, id leaseclient.Identity, token uint64) error {
+	r.stall(ctx)
+	return r.Registry.Revoke(ctx, id, token)
+}
+
+func (r *stalledRegistry) RevokeAll(ctx context.Context, tokens map[leaseclient.Identity]uint64) ([]leaseclient.Identity, error) {
+	r.stall(ctx)
+	return r.Registry.RevokeAll(ctx, tokens)
+}
+
+func TestWaitingReleasesShareARequestAndAreFinished(t *testing.T) {
+	t.Parallel()
+	const releases = 40
+	r := newReserving(t, 0)
+	stalled := &stalledRegistry{Registry: r.registry, resume: make(chan struct{})}
+	holder := r.another(t, func(o *Options) { o.Registry = stalled })
+	want := map[leaseclient.Identity]uint64{}
+	for i := range releases {
+		l := holder.acquire(t, testIdentity(strconv.Itoa(i)), "one").Lease
+		holder.release(t, l)
+		want[l.Identity] = l.Token
+	}
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	assert.Equal(t, releases, holder.UntoldReleases())
+	assert.ErrorContains(t, holder.FinishReleases(ended), "the releases of 40 targets")
+
+	close(stalled.resume)
+	require.NoError(t, holder.FinishReleases(t.Context()))
+	holder.Close()
+
+	entries, _, err := r.registry.Page(t.Context(), "", releases)
+	require.NoError(t, err)
+	got := map[leaseclient.Identity]uint64{}
+	for _, e := range entries {
+		got[e.Identity] = e.RevokedThrough
+	}
+	assert.Equal(t, want, got)
+	assert.LessOrEqual(t, int(stalled.calls.Load()), 2, "calls of the registry")
 }

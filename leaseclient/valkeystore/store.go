@@ -67,8 +67,8 @@ type Store struct {
 	receipts leaseReceipts
 	// released has the leases that this store has released and that could still commit if they came back.
 	released heldLeases
-	// untold has the releases that the registry has not taken yet, as the highest token of each lock.
-	untold map[leaseclient.Identity]uint64
+	// untold has the releases that the registry has not taken yet; nil without any.
+	untold *untoldReleases
 	// shards has this client's state for the tokens of each shard.
 	shards map[int]*shardTokens
 	// replayAsked is the boot time at which warnOfReplay last checked the server, or zero.

@@ -138,8 +138,8 @@
   test: TestRecoveryReportsALockOfJobsWhoseLogHasNoCounter
 - rule: told - the registry knows the release of a lease of the API
   file: leaseclient/valkeystore/released.go
-  from: "if reachable && s.opts.Registry.Revoke(ctx, r.Identity, r.Token) == nil {"
-  to: "if reachable && ctx != nil {"
+  from: "return s.tell(ctx, r.Identity, r.Token)"
+  to: "return nil"
   package: leaseclient/valkeystore
   test: TestReleasedLeaseThatComesBackStaysOver
 - rule: a process refuses the lease that it has released
