@@ -40,6 +40,10 @@ type PoolRequest struct {
 	OnBusy func()
 }
 
+// YieldPause is how long a sidecar leaves a lock to its waiters after a release. Waiters need up to 10 ms after the
+// notice of the release, and one request.
+const YieldPause = 40 * time.Millisecond
+
 // ErrBusy says that another holder has the lease at this moment. It comes with
 // lease_conflict.
 var ErrBusy = errors.New("somebody else has the lease at this moment")

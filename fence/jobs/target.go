@@ -4,14 +4,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 const (
-	// freeTime is how long a target is left free after jobs have held it without a gap for streakTime. Callers that take no
-	// turns can acquire the lease then: clients of the lease API, writes, and sidecars of earlier releases. They need up to
-	// 10 ms after the release notification, plus one request.
-	freeTime   = 40 * time.Millisecond
+	// streakTime is how long jobs may hold a target without a gap, before it is left free for [fence.YieldPause]. Callers that
+	// take no turns can acquire the lease then: clients of the lease API, writes, and sidecars of earlier releases.
 	streakTime = time.Second
 	// targetMemory is how long a target without jobs is remembered.
 	targetMemory = time.Second
@@ -60,13 +59,13 @@ func (g *target) hasEarlier(j *job) bool {
 	})
 }
 
-// pause returns how long the next job must leave the target free before it requests the lease; see freeTime. It may start a
+// pause returns how long the next job must leave the target free before it requests the lease; see streakTime. It may start a
 // new streak.
 func (g *target) pause(now time.Duration) time.Duration {
 	if slices.ContainsFunc(g.jobs, func(o *job) bool { return o.state == ready || o.state == inHand }) {
 		return 0
 	}
-	left := g.freed + freeTime - now
+	left := g.freed + fence.YieldPause - now
 	if left > 0 && now < g.streakEnds {
 		return 0
 	}

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -18,9 +19,6 @@ const (
 	// firstDrain is how long new writes wait at the first attempt to drain a lease. Each further attempt takes twice as
 	// long, up to a quarter of [PoolOptions].Wait.
 	firstDrain = 250 * time.Millisecond
-	// yieldPause is how long a sidecar leaves a lock to the waiters after it has released a contended lease. Waiters
-	// need up to 10 ms after the notice of the release, and one request.
-	yieldPause = 40 * time.Millisecond
 )
 
 // Watcher pushes the store's notices, and carries the reports of sidecars that wait for a lock.
@@ -99,7 +97,7 @@ func (m *Manager) yieldLeft(id leaseclient.Identity) time.Duration {
 	if l == nil || l.use == nil || !l.use.contention.reported {
 		return 0
 	}
-	return max(0, l.use.contention.released+yieldPause-m.opts.Clock.Boot())
+	return max(0, l.use.contention.released+fence.YieldPause-m.opts.Clock.Boot())
 }
 
 // reportingStore is the store of the pool's acquirer. It reports contention after a conflict.
