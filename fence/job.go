@@ -18,6 +18,10 @@ const (
 	HeaderJobLease = "x-fencerider-job-lease"
 )
 
+// HeaderJobToken is set by the sidecar on the delivery of a job. It has the fencing token of the job's lease, so that the
+// worker's own database can refuse a late write. The value is decimal text, because some clients accept only text headers.
+const HeaderJobToken = "x-fencerider-job-token"
+
 // Jobs keeps one record for each message whose lease is acquired on delivery. Package jobs implements it, and documents the
 // protocol. It is safe for concurrent use.
 type Jobs interface {

@@ -22,7 +22,7 @@ func (l *loop) onFrames(frames []wire.Frame) {
 			pass = l.onChannelFrame(f)
 		}
 		if pass {
-			for _, g := range l.cutToSize(f) {
+			for _, g := range l.forWorker(f) {
 				l.toWorker.push(g)
 			}
 		}

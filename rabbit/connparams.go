@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -9,7 +8,6 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/workers"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -79,25 +77,6 @@ func (t *connParams) cutToSize(f wire.Frame) []wire.Frame {
 		rest = rest[n:]
 	}
 	return out
-}
-
-// nameLease adds the id of a job's lease to its content header. The id is left out if the header would exceed the worker's
-// frame size.
-func (t *connParams) nameLease(f wire.Frame, ref leaseclient.Ref) wire.Frame {
-	h, err := wire.ParseHeader(f.Payload())
-	if err != nil {
-		return f
-	}
-	props, err := wire.ParseProperties(h.Properties)
-	if err != nil {
-		return f
-	}
-	earlier := func(key string) bool { return strings.EqualFold(key, fence.HeaderJobLease) }
-	h.Properties = props.Rewrite(earlier, wire.AppendTextField(nil, fence.HeaderJobLease, ref.LeaseID), "")
-	if len(h.Properties)+wire.HeaderSize+wire.Overhead > t.frameMax {
-		h.Properties = props.Rewrite(earlier, nil, "")
-	}
-	return h.Append(nil, f.Channel())
 }
 
 // unverifiedPermission returns the name of the permission that the worker's own user needs to publish to an exchange. It

@@ -26,7 +26,7 @@ func (l *loop) rules() session.Rules {
 		NameLease:     l.nameLease,
 		Now:           l.host.now,
 		Wait:          o.LendWait,
-		CutToSize:     l.cutToSize,
+		CutToSize:     l.forWorker,
 		Prefetch:      uint16(o.LendPrefetch),
 		Returns:       o.LendReturns,
 		Observe:       o.Observe != nil,

@@ -174,6 +174,10 @@ func TestFramesAreChangedOnlyIfTheyExceedTheAgreedSize(t *testing.T) {
 		assert.Equal(t, fits, bytes.Contains(c.cutToSize(header)[0], stamp), "a header of %d bytes keeps its stamp", size)
 		assert.Equal(t, fits, len(c.cutToSize(bodyFrame(1, size-wire.Overhead))) == 1, "a body frame of %d bytes stays whole", size)
 		assert.Equal(t, fits, bytes.Contains(c.nameLease(headerOf(size-len(lease), nil), ref), lease), "%d bytes with the job's lease", size)
+		token := wire.AppendTextField(nil, fence.HeaderJobToken, "1")
+		named := c.nameLease(headerOf(size-len(lease)-len(token), nil), ref)
+		assert.Equal(t, fits, bytes.Contains(named, token), "%d bytes with the job's token", size)
+		assert.True(t, bytes.Contains(named, lease), "the token never displaces the lease")
 
 		props, err := wire.ParseProperties(h.Properties)
 		require.NoError(t, err)

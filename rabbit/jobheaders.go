@@ -1,0 +1,53 @@
+package rabbit
+
+import (
+	"bytes"
+	"strconv"
+	"strings"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// isJobHeader reports whether the sidecar sets a header on the delivery of a job.
+func isJobHeader(key string) bool {
+	return strings.EqualFold(key, fence.HeaderJobLease) || strings.EqualFold(key, fence.HeaderJobToken)
+}
+
+// nameLease adds the id and the fencing token of a job's lease to its content header. If the header would exceed the worker's
+// frame size, the token is left out, and then the id.
+func (t *connParams) nameLease(f wire.Frame, ref leaseclient.Ref) wire.Frame {
+	id := wire.AppendTextField(nil, fence.HeaderJobLease, ref.LeaseID)
+	both := wire.AppendTextField(id, fence.HeaderJobToken, strconv.FormatUint(ref.Token, 10))
+	for _, fields := range [][]byte{both, id} {
+		if named := replaceJobHeaders(f, fields); len(named) <= t.frameMax {
+			return named
+		}
+	}
+	return replaceJobHeaders(f, nil)
+}
+
+// forWorker returns a frame of the broker as the worker gets it. A copy of a job that has bypassed the sidecars still has the
+// token of an earlier run. That token is removed, also from a delivery that gets no lease.
+func (t *connParams) forWorker(f wire.Frame) []wire.Frame {
+	if f.Type() == wire.FrameHeader && bytes.Contains(f, []byte(fence.HeaderJobToken)) {
+		f = replaceJobHeaders(f, nil)
+	}
+	return t.cutToSize(f)
+}
+
+// replaceJobHeaders returns a content header that has the encoded fields in place of its job headers. A frame that cannot be
+// parsed stays as it is.
+func replaceJobHeaders(f wire.Frame, fields []byte) wire.Frame {
+	h, err := wire.ParseHeader(f.Payload())
+	if err != nil {
+		return f
+	}
+	props, err := wire.ParseProperties(h.Properties)
+	if err != nil {
+		return f
+	}
+	h.Properties = props.Rewrite(isJobHeader, fields, "")
+	return h.Append(nil, f.Channel())
+}
