@@ -3,6 +3,8 @@ package policy
 import (
 	"cmp"
 
+	"go.yaml.in/yaml/v3"
+
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -17,4 +19,28 @@ func (p *Policy) Complete(id leaseclient.Identity) leaseclient.Identity {
 		*field = cmp.Or(*field, *componentsOf(&defaults)[i], leaseclient.DefaultComponent)
 	}
 	return id
+}
+
+// omission is a component that neither a rule nor the file's defaults name.
+type omission struct {
+	node     *yaml.Node
+	at, name string
+}
+
+// noteNamed records that the file names a component.
+func (p *parser) noteNamed(name string) {
+	if name != "target_id" {
+		p.named = cmp.Or(p.named, name)
+	}
+}
+
+// checkOmitted accepts omitted components only in a file that names nothing but targets. In any other file an omission is
+// probably a mistake, which would give one target two locks.
+func (p *parser) checkOmitted() {
+	if p.named == "" {
+		return
+	}
+	for _, o := range p.omitted {
+		p.problem(o.node, o.at, "%s is missing, here and in defaults; a policy that names %s needs it, too", o.name, p.named)
+	}
 }

@@ -196,11 +196,15 @@ func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate
 		switch {
 		case m[name] != nil:
 			t[i] = p.component(m[name], at+"."+name, where)
+			p.noteNamed(name)
 		case len(t[i].templates) > 0:
 		case name == "workflow_name" || name == "operation_class":
 			t[i] = literalComponent(leaseclient.DefaultComponent)
-		default:
+		case name == "target_id":
 			p.problem(n, at, "%s is missing, here and in defaults", name)
+		default:
+			t[i] = literalComponent(leaseclient.DefaultComponent)
+			p.omitted = append(p.omitted, omission{n, at, name})
 		}
 	}
 	if err := t.checkLiterals(p.policy.classes); err != nil {

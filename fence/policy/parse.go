@@ -97,6 +97,9 @@ type parser struct {
 	defaults identityTemplate
 	problems []string
 	lenient  bool
+	// named is the first component that the file names besides the target. omitted has the components that its rules lack.
+	named   string
+	omitted []omission
 }
 
 // problem records a fault at a place in the file.
@@ -241,6 +244,7 @@ func (p *parser) root(n *yaml.Node) {
 	if v := m["rabbit"]; v != nil {
 		p.rabbit(v)
 	}
+	p.checkOmitted()
 }
 
 // defaultIdentity reads the components that rules may leave out. They are constants, so that each rule shows all of its
@@ -252,6 +256,7 @@ func (p *parser) defaultIdentity(n *yaml.Node) {
 		if v == nil {
 			continue
 		}
+		p.noteNamed(name)
 		at := "defaults." + name
 		if s, ok := p.text(v, at); ok {
 			if s == "" || strings.ContainsAny(s, "{}") {

@@ -275,7 +275,7 @@ func TestParseRefuses(t *testing.T) {
 		{"both", rule + "couch: {rules: [{database: x, fence: off, identity: {target_id: a}}]}\n", "both identity and fence"},
 		{"neither", rule + "couch: {rules: [{database: x}]}\n", "neither"},
 		{"fence on", rule + "couch: {rules: [{database: x, fence: on}]}\n", "must be off"},
-		{"missing component", "version: 1\ncouch: {rules: [{database: x, identity: {target_id: a}}]}\n", "tenant_id is missing"},
+		{"missing component", "version: 1\ncouch: {rules: [{database: x, identity: {target_id: a, actor_name: a}}]}\n", "tenant_id is missing"},
 		{"source of the other side", rule + "couch: {rules: [{database: x, identity: {target_id: \"{routing_key}\"}}]}\n", "no such source here"},
 		{"unknown source", rule + "couch: {rules: [{database: x, identity: {target_id: \"{nonsense}\"}}]}\n", "no such source here"},
 		{"open brace", rule + "couch: {rules: [{database: x, identity: {target_id: \"{doc._id\"}}]}\n", "never closed"},
