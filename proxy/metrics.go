@@ -29,6 +29,7 @@ type Metrics struct {
 	losses     *prometheus.CounterVec
 	verdicts   *prometheus.CounterVec
 	unfenced   *prometheus.CounterVec
+	unleased   prometheus.Counter
 	begin      prometheus.Observer
 	ended      *prometheus.CounterVec
 	settled    *prometheus.CounterVec
@@ -75,6 +76,8 @@ func NewMetrics(version string) *Metrics {
 		verdicts: counter("verdicts_total", "Writes that the sidecar has accepted or refused, by adapter and code.", "adapter", "code"),
 		unfenced: counter("unfenced_writes_total",
 			"Writes that have passed without a lease because they match no rule or name no target, by adapter.", "adapter"),
+		unleased: counter("unleased_jobs_total",
+			"Jobs that were delivered without a lease because the policy finds no target in them.").WithLabelValues(),
 		begin: times("begin_seconds", "Time until the lease store answers whether a write is accepted.").WithLabelValues(),
 		ended: counter("commits_ended_total", "Accepted writes that this sidecar has finished, by outcome.", "outcome"),
 		settled: counter("commits_settled_total",
@@ -146,6 +149,9 @@ func (t measured) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // Unfenced returns the function that counts a write of an adapter that has passed without a lease.
 func (m *Metrics) Unfenced(adapter string) func() { return m.unfenced.WithLabelValues(adapter).Inc }
+
+// Unleased counts a job that was delivered without a lease.
+func (m *Metrics) Unleased() { m.unleased.Inc() }
 
 // Bytes returns the function that counts the traffic of a listener.
 func (m *Metrics) Bytes(listener string) func(in, out int) {

@@ -20,6 +20,7 @@ type Recent struct {
 	mu       sync.Mutex
 	refusals []control.Refusal
 	losses   []control.Loss
+	unleased []control.UnleasedJobs
 	counts   map[control.ResultCount]uint64
 }
 
@@ -62,6 +63,25 @@ func (r *Recent) lost(l leaseclient.Lease, reason leaseclient.LossReason) {
 	defer r.mu.Unlock()
 	r.losses = append(r.losses, control.Loss{At: moment(), Reason: reason, TargetID: l.Identity.TargetID, LeaseID: l.LeaseID, Token: l.Token})
 	r.losses = r.losses[max(0, len(r.losses)-maxRecent):]
+}
+
+// Unleased notes a job that was delivered without a lease. Each queue has one entry, with the latest cause.
+func (r *Recent) Unleased(queue, cause string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	entry := control.UnleasedJobs{At: moment(), Queue: queue, Cause: cause, Count: 1}
+	if i := slices.IndexFunc(r.unleased, func(u control.UnleasedJobs) bool { return u.Queue == queue }); i >= 0 {
+		entry.Count += r.unleased[i].Count
+		r.unleased = slices.Delete(r.unleased, i, i+1)
+	}
+	r.unleased = slices.Insert(r.unleased[:min(len(r.unleased), maxRecent-1)], 0, entry)
+}
+
+// unleasedJobs returns a copy of the entries of Unleased, the latest first.
+func (r *Recent) unleasedJobs() []control.UnleasedJobs {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return append([]control.UnleasedJobs{}, r.unleased...)
 }
 
 // show returns copies, the latest first.

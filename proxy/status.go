@@ -56,6 +56,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	out.Waiting = longestWait(out)
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.LostResults = s.jobs.LostResults()
+	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out
 }

@@ -64,6 +64,11 @@ func (l *loop) advance(ch *session.Channel) {
 		return
 	}
 	m := l.session.Advance(ch)
+	if l.opts.OnUnleased != nil {
+		for _, n := range m.Unleased {
+			l.opts.OnUnleased(n.Queue, leaseclient.AsError(n.Cause).Detail)
+		}
+	}
 	l.toWorker.hand(ch.ID(), m.ToWorker)
 	for _, a := range m.Ask {
 		ctx, cancel := context.WithTimeout(l.ctx, l.opts.LendWait)

@@ -85,6 +85,9 @@ type Options struct {
 	OnResult func(v fence.WriteResult)
 	// OnUnfenced, when set, is called for a message that passes without a lease, although no rule has "fence: off" for it.
 	OnUnfenced func(rule, exchange, routingKey string)
+	// OnUnleased, when set, is called for a job that is delivered without a lease because it names no target. The cause names
+	// the rule and its source, and shows nothing of the message.
+	OnUnleased func(queue, cause string)
 }
 
 // Server is the fencing proxy. It is safe for concurrent use.

@@ -35,6 +35,8 @@ type Status struct {
 	Losses   []Loss        `json:"losses"`
 	// LostResults are the latest writes of acknowledged jobs that were refused.
 	LostResults []jobs.LostResult `json:"lost_results"`
+	// Unleased has the latest queues whose jobs were delivered without a lease.
+	Unleased []UnleasedJobs `json:"unleased_jobs"`
 	// Unprotected lists the writes that the policy lets through without a lease.
 	Unprotected []string `json:"unprotected"`
 	// Acknowledged are the latest messages of workers that they have stopped.
@@ -83,6 +85,15 @@ type Refusal struct {
 	Observed bool `json:"observed,omitempty"`
 	// Times is how often the same refusal came in a row.
 	Times int `json:"times"`
+}
+
+// UnleasedJobs counts the jobs of a queue that were delivered without a lease, because the policy finds no target in them.
+type UnleasedJobs struct {
+	Queue string `json:"queue"`
+	Count uint64 `json:"count"`
+	// At and Cause are those of the latest job.
+	At    string `json:"latest_at"`
+	Cause string `json:"latest_cause"`
 }
 
 // Loss is a lease that ended.

@@ -81,6 +81,8 @@ type Moves struct {
 	Ask, Stop []*Arrival
 	// Notes are for the log.
 	Notes []Note
+	// Unleased has the messages that the worker gets without a lease because they name no target.
+	Unleased []Note
 }
 
 // Note says why a message does not reach the worker with a lease.
@@ -208,6 +210,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	case !a.unidentified:
 	case a.Decision.Unidentified == policy.Deliver, a.from.stream:
 		ch.note(a, "a message that names no target is delivered without a lease")
+		ch.held.moves.Unleased = append(ch.held.moves.Unleased, Note{Queue: a.Queue, Cause: a.cause})
 		a.Decision = policy.Decision{Verdict: policy.Off, Rule: a.Decision.Rule}
 	case a.Decision.Unidentified == policy.DeadLetter:
 		ch.note(a, "a message that names no target is refused, so that its queue dead-letters it")

@@ -45,7 +45,7 @@ func (s *sidecar) openAdapters() (err error) {
 			LendWait: s.LendWait, LendPrefetch: s.LendPrefetch, LendReturns: s.LendReturns, FindProcess: peer.Find,
 			Budget: o.Budget, MaxConnections: s.AMQPMaxConnections, MaxMessage: sizes.message, MaxEffect: sizes.fencedMessage,
 			Timeout: s.WriteTimeout, Logger: s.lines,
-			OnResult: s.result("rabbit"), OnUnfenced: s.unfenced("rabbit"), OnBytes: s.metrics.Bytes("amqp"),
+			OnResult: s.result("rabbit"), OnUnfenced: s.unfenced("rabbit"), OnUnleased: s.unleased, OnBytes: s.metrics.Bytes("amqp"),
 		})
 	}
 	return err

@@ -34,3 +34,9 @@ func (s *sidecar) unfenced(adapter string) func(rule, destination, routingKey st
 		s.lines.Warn("a write passes without a lease; further ones like it are only counted, in fencerider_unfenced_writes_total", fields...)
 	}
 }
+
+// unleased counts a job that runs without a lease, for the metrics and the status.
+func (s *sidecar) unleased(queue, cause string) {
+	s.metrics.Unleased()
+	s.opts.Recent.Unleased(queue, cause)
+}

@@ -67,8 +67,8 @@ func statusCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// showStatus prints a status as text.
-func showStatus(out io.Writer, v control.Status) {
+// statusSummary returns the state of a sidecar for the first line of its status.
+func statusSummary(v control.Status) string {
 	word := "ready"
 	switch {
 	case v.Passive:
@@ -82,7 +82,19 @@ func showStatus(out io.Writer, v control.Status) {
 	if v.Waiting != "" {
 		word += "; " + v.Waiting
 	}
-	printf(out, "sidecar %s, %s\n", v.Version, word)
+	var unleased uint64
+	for _, u := range v.Unleased {
+		unleased += u.Count
+	}
+	if unleased > 0 {
+		word += fmt.Sprintf("; jobs without a lease: %d", unleased)
+	}
+	return word
+}
+
+// showStatus prints a status as text.
+func showStatus(out io.Writer, v control.Status) {
+	printf(out, "sidecar %s, %s\n", v.Version, statusSummary(v))
 	table := func(title string, n int, row func(w io.Writer, i int)) {
 		if n == 0 {
 			return
@@ -128,6 +140,10 @@ func showStatus(out io.Writer, v control.Status) {
 			left = fmt.Sprintf(", %v left", why.Span(j.RemainingMS))
 		}
 		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, why.Span(j.AgeMS), left, j.Detail)
+	})
+	table("jobs without a lease: the policy finds no target in them, so they can overlap", len(v.Unleased), func(w io.Writer, i int) {
+		u := v.Unleased[i]
+		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, u.Queue, u.Count, u.Cause)
 	})
 	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(v.Verdicts), func(w io.Writer, i int) {
 		c := v.Verdicts[i]

@@ -1,0 +1,36 @@
+package e2e
+
+import (
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	w.QueueJobs("x")
+	s := w.Start("plain")
+	s.Ready()
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+
+	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	assert.False(t, statusHas(s, "jobs without a lease"))
+
+	for range 2 {
+		misspelt := amqp091.Publishing{Headers: amqp091.Table{"tagret": "a-private-value"}}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, misspelt))
+		require.NoError(t, awaitJob(w, jobs).Ack(false))
+	}
+
+	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
+	_, status := harness.ExitCode(w.Command(beside(s), "status"))
+	assert.Contains(t, status, "; jobs without a lease: 2\n")
+	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
+	assert.NotContains(t, status, "a-private-value")
+}
