@@ -2,6 +2,7 @@ package leaseclient
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
@@ -13,6 +14,10 @@ type Turn struct {
 	// Since is when the job was delivered.
 	Since time.Time
 }
+
+// ErrJobMissing comes with the conflict of an acquisition that has a turn. The lock is free, but an earlier job was
+// requeued, and no waiter has claimed it for half a second.
+var ErrJobMissing = errors.New("an earlier job is still in its queue")
 
 // Turns keeps the order of the jobs that wait for a lock. The order is advice: no lease depends on it, and a
 // waiter that stops reporting loses its place.

@@ -119,7 +119,21 @@ type uncancellable struct {
 // Acquire implements [leaseclient.Store].
 func (s uncancellable) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	r.Deadline = time.Now().Add(s.deadline)
-	return s.Store.Acquire(context.WithoutCancel(ctx), r)
+	a, err := s.Store.Acquire(context.WithoutCancel(ctx), r)
+	if errors.Is(err, leaseclient.ErrJobMissing) {
+		if tell, ok := ctx.Value(jobMissingKey{}).(func(error)); ok {
+			tell(err)
+		}
+	}
+	return a, err
+}
+
+type jobMissingKey struct{}
+
+// OnJobMissing returns a context under which an acquisition calls tell for each conflict with [leaseclient.ErrJobMissing].
+// The acquisition goes on waiting.
+func OnJobMissing(ctx context.Context, tell func(conflict error)) context.Context {
+	return context.WithValue(ctx, jobMissingKey{}, tell)
 }
 
 // Acquire returns an active lease, which the caller must keep or release, even when ctx has ended.

@@ -58,6 +58,8 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		return s.acquired(ctx, r, a)
 	case "lease_conflict":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry()}
+	case "job_missing":
+		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry(), Err: leaseclient.ErrJobMissing}
 	case "idempotency_conflict":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeIdempotencyConflict, Op: op}
 	case "exhausted":

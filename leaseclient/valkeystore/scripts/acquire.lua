@@ -79,7 +79,10 @@ local entries, last
 corruption, entries, last = ungrantable(fence)
 if corruption then return corrupt(corruption) end
 if not lacks_evidence(r.lease_id) then return corrupt('evidence: the lease id exists') end
-if turn ~= '' and wait_for_turn(turn) then return { 'lease_conflict', text(NOW) } end
+if turn ~= '' then
+  local waits, missing = wait_for_turn(turn)
+  if waits then return { missing and 'job_missing' or 'lease_conflict', text(NOW) } end
+end
 
 local grants
 if m.tokens then grants, refusal = next_grant(m, seen_in, seen) end

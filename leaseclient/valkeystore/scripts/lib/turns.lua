@@ -6,6 +6,7 @@
 --                                    a requeued job. waited is 1 while later jobs wait for it.
 --                                    The next receiver deletes the field.
 --   patience     "<ends>"            until when later jobs wait for jobs that nobody reports
+--   m:<since>    "<ends>"            the patience during which a job was told that a requeued job is missing
 
 -- TURNS_MS is how long the hash "turns" outlives its last change. No job waits longer than this
 -- in one sidecar.
@@ -14,6 +15,9 @@ local TURNS_MS = 15 * 60 * 1000
 -- PATIENCE_MS is how long a free lock is kept for jobs that nobody reports. That gives a queue
 -- time to redeliver a requeued job, and a sidecar time to reconnect after an outage.
 local PATIENCE_MS = 2000
+
+-- MISSING_MS is the part of PATIENCE_MS after which a requeued job counts as missing.
+local MISSING_MS = 500
 
 -- AHEAD_MS is the longest time that a waiter's place can have left. A later expiry was written by
 -- a clock that was ahead.
@@ -35,6 +39,22 @@ local function earlier_than(all, own, since)
   return false, absent
 end
 
+-- tell_missing reports whether to tell a job that an earlier, requeued job is missing. The job's
+-- sidecar may then requeue it, and its claim starts the patience again. So each job is told during
+-- one patience only, or it would wait for ever for a message that the queue has dropped.
+local function tell_missing(all, absent, turn, ends) -- rare
+  if ends - NOW > PATIENCE_MS - MISSING_MS then return false end
+  local told = 'm:' .. string.match(turn, '^%d+')
+  if all[told] then return all[told] == all.patience end
+  for _, name in ipairs(absent) do
+    if string.sub(name, 1, 2) == 'r:' then
+      redis.call('HSET', lock('turns'), told, all.patience)
+      return true
+    end
+  end
+  return false
+end
+
 -- behind_others is the slow part of wait_for_turn, for a hash "turns" that is not empty.
 local function behind_others(all, turn) -- rare
   local since, waiter = string.match(turn, '^(%d+) (.*)$')
@@ -49,7 +69,7 @@ local function behind_others(all, turn) -- rare
       keep(key, TURNS_MS)
       return true
     end
-    if NOW < ends then return true end
+    if NOW < ends then return true, tell_missing(all, absent, turn, ends) end
   end
   for _, name in ipairs(absent) do
     if string.sub(name, 1, 2) == 'w:' then
@@ -58,13 +78,17 @@ local function behind_others(all, turn) -- rare
       redis.call('HSET', key, name, (string.gsub(all[name], ' 1 ', ' 0 ', 1)))
     end
   end
+  for name in pairs(all) do
+    if string.sub(name, 1, 2) == 'm:' then redis.call('HDEL', key, name) end
+  end
   if all.patience then redis.call('HDEL', key, 'patience') end
   return false
 end
 
 -- wait_for_turn reports whether a job must leave the free lock to an earlier one. turn is
--- "<since> <waiter>".
+-- "<since> <waiter>". The second result is that of tell_missing.
 local function wait_for_turn(turn)
   local all, n = hash(lock('turns'))
-  return all and n > 0 and behind_others(all, turn)
+  if not all or n == 0 then return false end
+  return behind_others(all, turn)
 end
