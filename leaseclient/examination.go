@@ -20,6 +20,10 @@ var (
 	ErrNoWait = errors.New("the lease store does not allow WAIT, or its INFO lacks run_id, master_replid or master_replid2")
 	// ErrNeedsUpgrade means that the namespace has a format that is not safe on a server without an append-only file.
 	ErrNeedsUpgrade = errors.New("FENCERIDER_VALKEY_DURABILITY=replicas needs a namespace of the latest format")
+	// ErrUnproved means that the server may have lost data, and the store has no registry to check that. Nothing is
+	// granted or accepted until a recovery.
+	ErrUnproved = errors.New("the lease store has restarted or failed over, and the registry is off: " +
+		"no job starts and no write is accepted until you run `fencerider recover --reason restart`")
 	// ErrReplicas says that a primary has fewer replicas than acquisitions and writes need.
 	ErrReplicas = errors.New("too few replicas are in sync with the primary")
 	// ErrNoRoom says that the server refuses writes since its memory is full or its disk fails.

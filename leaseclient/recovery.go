@@ -51,6 +51,8 @@ type ShardState struct {
 	Ceiling uint64
 	// Lost is the loss that an unfinished recovery has found in a shard that is recovering.
 	Lost ShardLoss
+	// Unproved is set for a ready shard that refuses this client with [ErrUnproved].
+	Unproved bool
 }
 
 // ShardLoss is the kind of data that a shard had lost when its recovery began.

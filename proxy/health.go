@@ -42,7 +42,7 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 				}
 				for _, cause := range []error{
 					leaseclient.ErrReplicas, leaseclient.ErrNoRoom, leaseclient.ErrNoWaitAOF, leaseclient.ErrNoWait,
-					leaseclient.ErrNeedsUpgrade, leaseclient.ErrForgotten, leaseclient.ErrRegistryBehind,
+					leaseclient.ErrNeedsUpgrade, leaseclient.ErrForgotten, leaseclient.ErrRegistryBehind, leaseclient.ErrUnproved,
 				} {
 					if errors.Is(err, cause) {
 						word += ": " + cause.Error()

@@ -17,6 +17,9 @@ func (r *run) survey(ctx context.Context) error {
 		return err
 	}
 	for _, st := range r.markers {
+		if st.Unproved {
+			st.State, st.Why = "closed", "the lease store has restarted or failed over, and the registry is off"
+		}
 		r.reserved = max(r.reserved, st.Ceiling)
 		r.report.Shards[st.State]++
 		r.report.EpochBefore = max(r.report.EpochBefore, st.Epoch)

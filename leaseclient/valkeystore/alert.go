@@ -20,7 +20,7 @@ const (
 	// AlertClock: the server's clock has jumped or stood still.
 	AlertClock AlertKind = "clock"
 	// AlertForgotten: the server has lost acknowledged writes. The namespace, or the lost
-	// shard, is closed until it is recovered.
+	// shard, is closed until it is recovered. Without a registry, every restart counts as such a loss.
 	AlertForgotten AlertKind = "forgotten"
 	// AlertHealed: the server has lost acknowledged writes, but work continues
 	// safely. The error describes the loss.
@@ -69,7 +69,7 @@ func (s *Store) alert(c call, err error) {
 		a.Kind = AlertExhausted
 	case errors.Is(err, ErrClock):
 		a.Kind = AlertClock
-	case errors.Is(err, ErrForgotten):
+	case errors.Is(err, ErrForgotten), errors.Is(err, leaseclient.ErrUnproved):
 		a.Kind = AlertForgotten
 	case errors.Is(err, errHealed):
 		a.Kind = AlertHealed

@@ -3,30 +3,41 @@ package valkeystore
 import (
 	"errors"
 	"fmt"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
+
+// noProof is the text by which scripts refuse a client without a registry after a restart.
+const noProof = "the lease store may have forgotten, and there is no registry to prove it by"
 
 // shardLost is the error for a shard that has no marker although its namespace was created.
 func shardLost(shard int) error {
 	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover\"", ErrForgotten, noMarker, shard)
 }
 
-// refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard has lost its marker.
+// refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard needs a recovery.
 func (s *Store) refusalOf(op string, shard int, a *reply) error {
-	if a.first() != noMarker {
+	var cause error
+	switch a.first() {
+	case noMarker:
+		cause = shardLost(shard)
+	case noProof:
+		cause = leaseclient.ErrUnproved
+	default:
 		return errors.New(a.first())
 	}
-	s.alertLostShard(op, shard)
-	return shardLost(shard)
+	s.alertLostShard(op, shard, cause)
+	return cause
 }
 
 // alertLostShard raises one alert for each generation that this store has seen open, and has the next
 // readiness check begin with the shard.
-func (s *Store) alertLostShard(op string, shard int) {
+func (s *Store) alertLostShard(op string, shard int, cause error) {
 	s.mu.Lock()
 	first := s.generationLost != s.generationSeen
 	s.generationLost, s.nextProbed = s.generationSeen, shard
 	s.mu.Unlock()
 	if first {
-		s.alert(call{op: op}, unavailable(op, shardLost(shard)))
+		s.alert(call{op: op}, unavailable(op, cause))
 	}
 }

@@ -178,7 +178,7 @@ func (s *Store) open(ctx context.Context, op string) (*layout, error) {
 		return nil, err
 	}
 	if a.first() == noMarker {
-		s.alertLostShard(op, 0)
+		s.alertLostShard(op, 0, shardLost(0))
 		return nil, unavailable(op, notMade(a))
 	}
 	if a.code != "ready" {
@@ -211,6 +211,8 @@ type marker struct {
 	layout
 	state, why string
 	changedAt  leaseclient.StoreTime
+	// trusted is the history in which the shard was created or recovered.
+	history, trusted string
 	// change says whether the marker knows the server, see [changeNone].
 	change string
 	// ceiling is the highest reserved token.
@@ -224,7 +226,7 @@ func (a *reply) marker() (m marker, err error) {
 	v := a.values()
 	m.generation, m.shards, m.epoch = strconv.FormatInt(v.number(), 10), v.count(), v.unsigned()
 	m.state, m.why = v.text(), v.text()
-	_, _ = v.text(), v.text() // the history, and the last one that was trusted
+	m.history, m.trusted = v.text(), v.text()
 	m.changedAt, m.change, m.format = v.time(), v.text(), v.count()
 	m.ceiling, m.reservedNow = v.unsigned(), v.text() == "present"
 	switch err := v.end(); {

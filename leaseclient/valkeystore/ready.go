@@ -76,9 +76,15 @@ func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster b
 
 // writable returns why a shard would not accept a commit.
 func (s *Store) writable(ctx context.Context, op string, l *layout, shard int) error {
-	a, err := s.run(ctx, call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
-		return []string{strconv.Itoa(s.opts.MinReplicas)}
-	}}, l)
+	c := call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
+		return []string{strconv.Itoa(s.opts.MinReplicas), s.registryMode()}
+	}}
+	a, err := s.run(ctx, c, l)
+	if err == nil && a.code == "history_changed" {
+		if err = s.noteChange(ctx, c, l); err == nil {
+			a, err = s.run(ctx, c, l)
+		}
+	}
 	if e, ok := errors.AsType[*valkey.ValkeyError](err); ok {
 		switch class, _, _ := cutWord(e.Error()); class {
 		case "NOREPLICAS":

@@ -60,6 +60,8 @@ func (s *Store) survey(ctx context.Context, client valkey.Client, shard int) (le
 	st.Generation, st.Shards, st.Epoch, st.Format, st.Changed = m.generation, m.shards, m.epoch, m.format, m.changedAt
 	st.State, st.Why, st.HistoryChanged = m.state, m.why, m.change == changeForgetful
 	st.Ceiling = m.ceiling
+	mayHaveLost := st.HistoryChanged || m.history != m.trusted
+	st.Unproved = m.state == "ready" && mayHaveLost && s.registryMode() == "none"
 	if m.state == "recovering" {
 		st.Why, st.Lost = "", lossOf(m.why)
 	}

@@ -59,6 +59,9 @@ func (p *Parts) newStore() (*Store, error) {
 		o.Registry = s.Registry
 	}
 	p.watchStore(&o)
+	if s.Registry == nil && o.OnHistoryChange != nil {
+		o.OnHistoryChange = p.changedWithoutRegistry
+	}
 	if s.Store, err = valkeystore.Open(o); err != nil {
 		return nil, usage.Wrap(err)
 	}
@@ -106,6 +109,17 @@ func (s *Store) countAside(ctx context.Context) (int, error) {
 		n += len(keys)
 	}
 	return n, err
+}
+
+// changedWithoutRegistry logs and counts a restart or failover after which no proof can run.
+func (p *Parts) changedWithoutRegistry(shard int) {
+	p.metrics.HistoryChanged()
+	message := leaseclient.ErrUnproved.Error()
+	if p.Registry == "trust-store" {
+		message = "the lease store has restarted or failed over: " +
+			"writes pause for the arrival bound, and fencing tokens can repeat if it has lost data"
+	}
+	p.Log.Warn(message, zap.Int("shard", shard))
 }
 
 // proverEvents log and measure the check of fencing tokens against the registry.

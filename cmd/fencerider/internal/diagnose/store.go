@@ -17,6 +17,10 @@ var storeProblems = []struct {
 		"for a new deployment run `fencerider init`, once for all sidecars; if the store has lost the namespace, run `fencerider recover`",
 	}},
 	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard of the namespace, and its targets are refused", "run `fencerider recover`"}},
+	{leaseclient.ErrUnproved, Problem{
+		"no job starts and no write is accepted: the lease store has restarted or failed over, and FENCERIDER_REGISTRY is off",
+		"run `fencerider recover --reason restart`; if nothing stores or compares fencing tokens, FENCERIDER_REGISTRY=trust-store needs no recovery",
+	}},
 	{leaseclient.ErrRegistryBehind, Problem{
 		leaseclient.ErrRegistryBehind.Error(),
 		"let the sidecar's user write the registry, so that the sidecar restores it; otherwise run `fencerider recover`",

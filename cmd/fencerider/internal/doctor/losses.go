@@ -21,7 +21,8 @@ func shards(ctx context.Context, o Options) []Finding {
 		return []Finding{bad(check, Warning, "a node does not answer, and the targets of its shards wait",
 			"bring the node back, or promote its replica")}
 	}
-	if err != nil || states[0].State != "ready" {
+	unproved := func(st leaseclient.ShardState) bool { return st.Unproved }
+	if err != nil || states[0].State != "ready" || slices.ContainsFunc(states, unproved) {
 		return nil
 	}
 	all := len(states)
