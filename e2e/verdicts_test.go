@@ -41,3 +41,30 @@ func TestRestartWithoutARegistryNamesRecoverEverywhere(t *testing.T) {
 	countsAgain(t, idle, of(t, awaitJob(w, jobs)))
 	require.Greater(t, w.Stamp("x"), uint64(epochTokens))
 }
+
+func TestInitCanBeRepeatedAfterItsRemedyHasRaisedTheEpoch(t *testing.T) {
+	t.Parallel()
+	own := harness.NewStore(t)
+	w := own.World()
+	w.Namespace += "-new"
+	requireExit := func(want int, says string, args ...string) {
+		t.Helper()
+		code, out := harness.ExitCode(w.Command(nil, args...))
+		require.Equal(t, want, code, out)
+		require.Contains(t, out, says)
+	}
+	requireExit(0, "was created", "init", "--epoch", "1")
+
+	requireExit(2, "pass --shards 16", "init", "--shards", "4")
+	requireExit(2, "`fencerider recover --epoch 3 --reason init`", "init", "--epoch", "3")
+	requireExit(0, "1, now 3", "recover", "--epoch", "3", "--reason", "init")
+
+	requireExit(0, "already exists", "init")
+	requireExit(0, "already exists", "init", "--epoch", "1")
+	requireExit(0, "already exists", "init", "--epoch", "3")
+	w.Holding("guarded", "target").Wrote("one", `{}`)
+	assert.Greater(t, w.Stamp("one"), uint64(3*epochTokens))
+
+	own.Do("DEL", "{"+w.Namespace+":s0}:marker")
+	requireExit(2, "lacks its first shard", "init")
+}

@@ -24,6 +24,7 @@ type InitOptions struct {
 	Shards int
 	// Epoch is the range from which fencing tokens are taken; a higher one
 	// than ever before makes every new token higher than all old ones.
+	// An existing namespace may have a higher epoch, because recoveries raise it.
 	Epoch uint64
 	// Format is the storage format: from 1, which every released version knows, to
 	// [LatestFormat]. Zero means the latest for a new namespace, and accepts any format in an
@@ -78,12 +79,12 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 	if err := s.confirmsDurability(ctx, op, client); err != nil {
 		return false, err
 	}
-	generation, err := s.generation(ctx, client, o.Shards)
+	want, err := s.planInit(ctx, client, o)
 	if err != nil {
 		return false, err
 	}
 	for shard := o.Shards - 1; shard >= 0; shard-- {
-		args := []string{generation, strconv.Itoa(o.Shards), strconv.FormatUint(o.Epoch, 10), "", "", strconv.Itoa(o.Format), others}
+		args := []string{want.generation, strconv.Itoa(o.Shards), strconv.FormatUint(want.epoch, 10), "", "", strconv.Itoa(o.Format), others}
 		sent := s.send()
 		a, err := s.decode(call{op: op}, scripts.init.linked().lua.Exec(ctx, client, []string{s.keys.marker(shard)}, args), sent)
 		if err != nil {
@@ -94,7 +95,7 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 			made = true
 		case "exists":
 		case "conflict":
-			return made, s.initConflict(shard, a.first())
+			return made, s.initConflict(fmt.Sprintf("shard %d: %s; leave out --format, or see `fencerider recover --dry-run`", shard, a.first()))
 		default:
 			return made, unknown(op, fmt.Errorf("script answered %q", a.code))
 		}
@@ -104,43 +105,51 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 }
 
 // initConflict is the error of an Init that has met another namespace.
-func (s *Store) initConflict(shard int, why string) error {
+func (s *Store) initConflict(why string) error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeInvalid, Op: "init",
 		Detail: "namespace " + s.opts.Namespace + " exists with other settings; nothing of it was changed",
-		Err:    fmt.Errorf("%w: shard %d: %s", ErrInitConflict, shard, why),
+		Err:    fmt.Errorf("%w: %s", ErrInitConflict, why),
 	}
 }
 
-// generation returns the generation of a namespace that is half made, or a new one: the store's
-// time, so that a later generation is always higher. It refuses a namespace that Init must not
-// add markers to.
-func (s *Store) generation(ctx context.Context, client valkey.Client, shards int) (string, error) {
-	generation := ""
-	for shard := range shards {
+// planInit returns the generation and the epoch that all markers are to have. A new generation is
+// the store's time, so that a later generation is always higher. It refuses a namespace that Init
+// must not add markers to.
+func (s *Store) planInit(ctx context.Context, client valkey.Client, o InitOptions) (layout, error) {
+	want, halfMade := layout{epoch: o.Epoch}, false
+	for shard := range o.Shards {
 		switch st, err := s.survey(ctx, client, shard); {
 		case errors.Is(err, errSealed):
-			return "", s.initConflict(shard, errors.Unwrap(err).Error())
+			return want, s.initConflict(errors.Unwrap(err).Error())
 		case err != nil:
-			return "", err
-		case st.State == "absent" && generation != "":
+			return want, err
+		case st.State == "absent" && want.generation != "":
 			// Init creates the markers from the last one down, so this one has existed.
-			return "", &leaseclient.Error{
+			return want, &leaseclient.Error{
 				Code: leaseclient.CodeInvalid, Op: "init", Err: fmt.Errorf("%w: %w", ErrInitConflict, shardLost(shard)),
 				Detail: "namespace " + s.opts.Namespace + " has lost some of its shards; run `fencerider recover`",
 			}
 		case st.State == "absent":
+			halfMade = true
 		case st.State != "ready":
-			return "", s.initConflict(shard, "its marker is "+st.State)
-		case st.Shards != shards:
-			return "", s.initConflict(shard, fmt.Sprintf("the namespace has %d shards", st.Shards))
+			return want, s.initConflict(fmt.Sprintf("shard %d: its marker is %s; run `fencerider recover`", shard, st.State))
+		case st.Shards != o.Shards:
+			return want, s.initConflict(fmt.Sprintf("the namespace has %[1]d shards; pass --shards %[1]d, or choose another FENCERIDER_NAMESPACE", st.Shards))
+		case st.Epoch < o.Epoch:
+			return want, s.initConflict(fmt.Sprintf(
+				"its epoch is %d; to raise it, run `fencerider recover --epoch %d --reason init`, which ends all leases", st.Epoch, o.Epoch))
+		case st.Epoch > o.Epoch && halfMade:
+			// This is not the repetition of an interrupted Init, so the missing shards may have granted tokens.
+			return want, s.initConflict(fmt.Sprintf("its epoch is %d, and it lacks its first shard; run `fencerider recover`", st.Epoch))
 		default:
-			generation = st.Generation
+			want.generation, want.epoch = st.Generation, st.Epoch
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return cmp.Or(generation, strconv.FormatInt(int64(s.seenTime), 10)), nil
+	want.generation = cmp.Or(want.generation, strconv.FormatInt(int64(s.seenTime), 10))
+	return want, nil
 }
 
 // readMarker runs the script that reads the marker of a shard.

@@ -19,6 +19,7 @@ func initCommand(environ []string) *cobra.Command {
 		Use: "init", Short: "Create the namespace in the lease store, once per deployment", Args: none,
 		Long: "Creates the namespace that all sidecars of a deployment share. It is safe to repeat: an\n" +
 			"existing namespace with the same settings is left alone, one with others is an error.\n" +
+			"A higher epoch than --epoch is no error, since `fencerider recover` raises the epoch.\n" +
 			"After the lease store has lost its data, run `fencerider recover` instead.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, store, err := loadStore(environ)
@@ -39,7 +40,7 @@ func initCommand(environ []string) *cobra.Command {
 		},
 	}
 	cmd.Flags().IntVar(&o.Shards, "shards", valkeystore.DefaultShards, "how many shards; fixed for the life of the namespace")
-	cmd.Flags().Uint64Var(&o.Epoch, "epoch", 0, "range of the fencing tokens")
+	cmd.Flags().Uint64Var(&o.Epoch, "epoch", 0, "lowest range of the fencing tokens")
 	cmd.Flags().IntVar(&o.Format, "format", 0, "1 or 2, if sidecars of earlier releases use the namespace, too (default: the latest)")
 	return cmd
 }
