@@ -149,7 +149,8 @@ func TestRecoveryIsRefusedOnlyIfNothingTellsOfEarlierTokens(t *testing.T) {
 		"a marker of epoch 0 is left":     {func(d *deployment) { d.markers[1].State = "ready" }, nil},
 		"a corrupt marker has its epoch":  {func(d *deployment) { d.markers[1].State, d.markers[1].Epoch = "damaged", 2 }, nil},
 		"a stamp is left":                 {func(d *deployment) { d.stamp("documents", 1) }, nil},
-		"the registry is there and empty": {func(d *deployment) { d.unreachable = nil }, nil},
+		"the registry is there and empty": {func(d *deployment) { d.unreachable = nil }, recovery.ErrNoProof},
+		"a reservation is left":           {func(d *deployment) { d.unreachable, d.ceilings = nil, map[leaseclient.Shard]uint64{{Of: shards}: 9} }, nil},
 	} {
 		d := &deployment{markers: []leaseclient.ShardState{{State: "absent"}, {State: "absent", Shard: 1}}, unreachable: errStep}
 		tc.change(d)

@@ -364,7 +364,10 @@ func (r *run) open(ctx context.Context) error {
 	if highest := max(r.report.HighestToken, r.reserved); highest > 0 {
 		known = max(known, (highest-1)/epochTokens)
 	}
-	if r.epochIsUnknown() && r.report.HighestToken == 0 && r.report.RegistryError != "" {
+	// A part of the registry is no proof, because the rest may know a later epoch.
+	hasSource := r.report.RegistryError == "" || r.report.Documents > 0
+	tokensAreKnown := hasSource && max(r.report.HighestToken, r.reserved) > 0
+	if r.epochIsUnknown() && !tokensAreKnown {
 		return ErrNoProof
 	}
 	r.report.Epoch = max(known, r.Epoch, r.report.EpochBefore)

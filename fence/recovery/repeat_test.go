@@ -88,7 +88,7 @@ func TestRecoveryWithoutProofChangesNothing(t *testing.T) {
 	n.acquire("a")
 	n.flush()
 	n.couch.Down(true)
-	for _, registry := range []leaseclient.Registry{nil, n.registry} {
+	for _, registry := range []leaseclient.Registry{nil, n.registry, newNamespace(t).registry} {
 		_, err := recovery.Run(t.Context(), recovery.Options{Store: n.store, Registry: registry, Shards: shards})
 		require.ErrorIs(t, err, recovery.ErrNoProof)
 		assert.Empty(t, n.keys())

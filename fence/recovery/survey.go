@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -94,8 +95,22 @@ func (r *run) lacksProof(ctx context.Context) bool {
 	}
 	if r.Registry == nil {
 		r.report.RegistryError = noRegistry
-	} else if _, _, err := r.Registry.Page(ctx, "", 1); err != nil && ctx.Err() == nil {
+	} else if err := r.checkRegistry(ctx); err != nil && ctx.Err() == nil {
 		r.report.RegistryError = err.Error()
 	}
 	return r.report.RegistryError != ""
+}
+
+// checkRegistry returns an error if the registry cannot be read, or knows no token of the namespace.
+func (r *run) checkRegistry(ctx context.Context) error {
+	if reserver, ok := r.Registry.(leaseclient.Reserver); ok {
+		if ceilings, err := reserver.Ceilings(ctx); err != nil || len(ceilings) > 0 {
+			return err
+		}
+	}
+	entries, next, err := r.Registry.Page(ctx, "", 1)
+	if err == nil && len(entries) == 0 && next == "" {
+		return errors.New("it knows nothing of this namespace")
+	}
+	return err
 }

@@ -104,7 +104,8 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 	}
 	if err != nil {
 		if errors.Is(err, recovery.ErrNoProof) {
-			return usage.Errorf("%w, with --epoch", err)
+			return usage.Errorf("%w, with --epoch; the epoch of a token is the token divided by 2^40, and the last epoch is %d",
+				err, leaseclient.MaxEpoch)
 		}
 		return plain("recover the namespace", err)
 	}
