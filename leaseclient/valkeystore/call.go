@@ -221,6 +221,9 @@ func (s *Store) run(ctx context.Context, c call, l *layout) (*reply, error) {
 	if notPrimary(err) && client.Mode() != valkey.ClientModeCluster {
 		s.giveUp(client)
 	}
+	if lacksReplicas(a, err) {
+		s.followName(minLife)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/valkey-io/valkey-go"
@@ -23,6 +24,10 @@ type connection struct {
 	since, until time.Duration
 	// parted is closed when new calls get another client.
 	parted chan struct{}
+	// server is the run id of the first server that the client has reached, or nil.
+	server atomic.Pointer[string]
+	// compared is the boot time at which [Store.followName] last ran for the client, or zero.
+	compared atomic.Int64
 }
 
 // errNotPrimary means that the connected server is a replica.
@@ -117,10 +122,13 @@ func (s *Store) dial() (*connection, error) {
 // and the next call tries again.
 func (s *Store) replace(old *connection) {
 	defer s.replacing.Store(false)
-	next, err := s.dial()
-	if err != nil {
-		return
+	if next, err := s.dial(); err == nil {
+		s.swap(old, next)
 	}
+}
+
+// swap gives new calls the next client, unless the old one has been dropped meanwhile.
+func (s *Store) swap(old, next *connection) {
 	if !s.client.CompareAndSwap(old, next) {
 		next.client.Close()
 		return

@@ -99,7 +99,7 @@ func (s *Store) waitDurable(ctx context.Context, c valkey.DedicatedClient) error
 	case local < 1:
 		return errors.New("wait for durability: the server did not confirm in time that its log is on disk; it never does with appendfsync no")
 	case replicas < int64(need):
-		return fmt.Errorf("wait for durability: %d of the %d replicas that are needed have confirmed in time", replicas, need)
+		return fmt.Errorf("wait for durability: %d of the %d replicas that are needed %w", replicas, need, errUnconfirmed)
 	}
 	return nil
 }
@@ -126,6 +126,7 @@ func (s *Store) preflight(ctx context.Context, client valkey.Client) error {
 			s.giveUp(client)
 			return unavailable(op, fmt.Errorf("%w: its role is %q", errNotPrimary, info["role"]))
 		}
+		s.noteFirstServer(client, info["run_id"])
 		return s.fit(op, "the server", info)
 	}
 	reached := false
@@ -150,7 +151,7 @@ func (s *Store) preflight(ctx context.Context, client valkey.Client) error {
 
 // serverInfo returns the fields of one server's INFO reply.
 func serverInfo(ctx context.Context, client valkey.Client) (map[string]string, error) {
-	text, err := client.Do(ctx, client.B().Info().Section("persistence", "memory", "replication").Build()).ToString()
+	text, err := client.Do(ctx, client.B().Info().Section("server", "persistence", "memory", "replication").Build()).ToString()
 	if err != nil {
 		return nil, err
 	}

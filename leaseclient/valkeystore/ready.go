@@ -28,6 +28,7 @@ func (s *Store) Ready(ctx context.Context) error {
 	if err != nil {
 		return unavailable(op, err)
 	}
+	s.followName(followEvery)
 	if err := s.confirmsDurability(ctx, op, client); err != nil {
 		return err
 	}

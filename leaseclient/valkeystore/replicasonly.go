@@ -45,7 +45,7 @@ func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, l
 	case err != nil:
 		return fmt.Errorf("wait for replicas: %w", err)
 	case replicas < need:
-		return fmt.Errorf("wait for replicas: %d of the %d that are needed have confirmed in time", replicas, need)
+		return fmt.Errorf("wait for replicas: %d of the %d that are needed %w", replicas, need, errUnconfirmed)
 	}
 	return nil
 }
