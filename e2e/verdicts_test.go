@@ -1,12 +1,15 @@
 package e2e
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestRestartWithoutARegistryNamesRecoverEverywhere(t *testing.T) {
@@ -67,4 +70,44 @@ func TestInitCanBeRepeatedAfterItsRemedyHasRaisedTheEpoch(t *testing.T) {
 
 	own.Do("DEL", "{"+w.Namespace+":s0}:marker")
 	requireExit(2, "lacks its first shard", "init")
+}
+
+func TestWhatAProviderHidesIsNotChecked(t *testing.T) {
+	t.Parallel()
+	for _, user := range []string{"default", "customer"} {
+		own := harness.NewStore(t)
+		w := own.World()
+		own.Do("ACL", "SETUSER", user, "on", ">a-password", "~*", "resetchannels", "+@all", "-acl", "-config", "-bgrewriteaof")
+		address := "FENCERIDER_VALKEY_URL=" + with(own.URL(), user, "a-password")
+
+		s := w.Holding("guarded", "target", address)
+		by, _ := doctor(w, []string{address})
+
+		assert.NotContains(t, s.Logs(), `"alert":"replay"`)
+		is(t, by, "lease store: restart", "not checked", "is not known", "")
+		is(t, by, "lease store: notices", "warning", "may not publish", "SUBSCRIBE")
+	}
+}
+
+func TestDoctorWarnsWithoutAReplicaToSpare(t *testing.T) {
+	t.Parallel()
+	primary := newManagedNode(t)
+	primary.addReplica(t)
+	w := primary.World("FENCERIDER_VALKEY_DURABILITY=replicas")
+	awaitVerdict(w, nil, "lease store: replicas", "warning", "1 in sync, 1 needed")
+
+	primary.addReplica(t)
+	awaitVerdict(w, nil, "lease store: replicas", "ok", "2 in sync, 1 needed")
+	awaitVerdict(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "stops all work")
+}
+
+// awaitVerdict repeats doctor until a check has a state and a text.
+func awaitVerdict(w *harness.World, settings []string, check, state, found string) {
+	w.T.Helper()
+	leasetest.Eventually(w.T, check+" is "+state, func() error {
+		if by, _ := doctor(w, settings); by[check].State != state || !strings.Contains(by[check].Found, found) {
+			return fmt.Errorf("found %+v", by[check])
+		}
+		return nil
+	})
 }

@@ -105,6 +105,13 @@ type Examination struct {
 	Replay       Replay
 	DefaultLogin Login
 	ConfigFile   ConfigFile
+	Replicas     Replicas
+}
+
+// Replicas counts the replicas of a primary. In a cluster it describes the primary with the fewest to spare.
+type Replicas struct {
+	// Needed is how many replicas must be in sync for a lease or a write. It is zero if the server does not say.
+	InSync, Needed int
 }
 
 // ConfigFile says whether the settings and users of a server outlive its restart.

@@ -40,6 +40,7 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	}
 	x.Server = serverOf(info)
 	x.Rights = rightsOf(ctx, client)
+	x.Replicas = s.replicas(ctx, client)
 	x.Replay = s.replay(ctx, client)
 	x.ConfigFile = configFile(ctx, client)
 	if s.starIntel != nil {

@@ -44,10 +44,7 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 	}
 	for _, res := range client.DoMulti(ctx, cmds...) {
 		switch text, err := res.ToString(); {
-		case denied(err) && denied(client.Do(ctx, client.B().AclWhoami().Build()).Error()):
-			// Only the user from the first release's ACL file may not even run ACL
-			// WHOAMI. A user that only lacks @admin may run it, and its refusal says
-			// nothing about the ACL file.
+		case denied(err) && s.hasFirstACL(ctx, client):
 			return leaseclient.ReplayHidden
 		case err != nil:
 			return leaseclient.ReplayUnknown
@@ -56,6 +53,17 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 		}
 	}
 	return leaseclient.ReplayWhole
+}
+
+// hasFirstACL reports whether a user that may not run ACL DRYRUN looks like the user of the first
+// release's ACL file. That user has a name, and may run only the commands that the store needs. A
+// provider forbids administration, but no harmless command. Its refusal says nothing about the ACL file.
+func (s *Store) hasFirstACL(ctx context.Context, client valkey.Client) bool {
+	if name := s.clientOption.Username; name == "" || name == "default" {
+		return false
+	}
+	b := client.B()
+	return denied(client.Do(ctx, b.AclWhoami().Build()).Error()) && denied(client.Do(ctx, b.Echo().Message("").Build()).Error())
 }
 
 // replay calls replayOf for every reachable server, and returns the worst result.

@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net/url"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/roster"
 )
 
 // State is the verdict of a check.
@@ -54,6 +56,7 @@ func bad(check string, s State, found, do string) Finding {
 type Store interface {
 	leaseclient.LogReader
 	leaseclient.Quarantine
+	roster.Reader
 	Ready(ctx context.Context) error
 	Examine(ctx context.Context) (leaseclient.Examination, error)
 	Memory(ctx context.Context) (leaseclient.Memory, error)
@@ -201,6 +204,11 @@ func store(ctx context.Context, o Options) []Finding {
 		out = append(out, bad("lease store: rights", NotChecked, "what its user may do is not known", ""))
 	}
 	out = append(out, restart(x, o.StarIntelPrefix != ""), memory(ctx, o.Store))
+	out = append(out, replicas(x.Replicas)...)
+	if _, err := o.Store.Watchers(ctx); errors.Is(err, leaseclient.ErrUser) {
+		out = append(out, bad("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
+			"allow it PUBLISH, SUBSCRIBE and the channels of "+users))
+	}
 	if err := o.Store.Ready(ctx); err != nil {
 		return append(out, failed("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
 	}

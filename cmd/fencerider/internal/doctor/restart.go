@@ -23,13 +23,14 @@ func restart(x leaseclient.Examination, sharesLocks bool) Finding {
 			"may lose leases, counters and accepted writes: the store's user may not ask, and the ACL file of v0.1.0 does lose them", replayRemedy)
 	case file.Unsaved && file.Missing && file.RewriteFailed:
 		return bad(check, Failed, loss+"the server has no configuration file, so CONFIG REWRITE has failed", useFile)
+	case x.Replay != leaseclient.ReplayWhole:
+		// A provider changes settings at run time, too, and restores them in its own way.
+		return bad(check, NotChecked, "what it keeps is not known: the server does not say, or its user may not run ACL DRYRUN",
+			`at a provider, nothing; on your own server, as an administrator, see that ACL GETUSER default shows ~* and +@all`)
 	case file.Unsaved && file.Missing:
 		return bad(check, Warning, loss+"the server has no configuration file", "add the changes to its command line, or "+useFile)
 	case file.Unsaved:
 		return bad(check, Warning, loss+"CONFIG REWRITE has failed", "let Valkey write its configuration file and repeat that command, or edit the file")
-	case x.Replay != leaseclient.ReplayWhole:
-		return bad(check, NotChecked, "what it keeps is not known: the server does not say, or its user may not run ACL DRYRUN",
-			`as an administrator, see that ACL GETUSER default shows ~* and +@all`)
 	case file.Missing:
 		return good(check, "keeps everything if the server gets the same arguments again; it has no configuration file")
 	}

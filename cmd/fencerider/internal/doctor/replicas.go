@@ -1,0 +1,21 @@
+package doctor
+
+import (
+	"fmt"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// replicas warns if the lease store has no replica to spare. The check of the namespace covers too few replicas.
+func replicas(r leaseclient.Replicas) []Finding {
+	const check = "lease store: replicas"
+	found := fmt.Sprintf("%d in sync, %d needed", r.InSync, r.Needed)
+	switch {
+	case r.Needed == 0 || r.InSync < r.Needed:
+		return nil
+	case r.InSync == r.Needed:
+		return []Finding{bad(check, Warning, found+": the loss of one replica, or a failover, stops all work until the node is back",
+			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node: docs/clusters.md")}
+	}
+	return []Finding{good(check, "%s", found)}
+}
