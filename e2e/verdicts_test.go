@@ -111,3 +111,26 @@ func awaitVerdict(w *harness.World, settings []string, check, state, found strin
 		return nil
 	})
 }
+
+func TestDoctorKnowsOfTheRunningSidecar(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	file := w.Policy
+	w.Policy = ""
+	awaitVerdict(w, nil, "policy", "ok", "none")
+
+	link, via := harness.Link(t, w.Valkey)
+	s := w.StartWith("guarded", nil, []string{"run", "--policy", file}, "FENCERIDER_VALKEY_URL="+via)
+	s.Ready()
+	awaitVerdict(w, nil, "policy", "not checked", "a running sidecar has a policy")
+	by, _ := doctor(w, nil, "--policy", file)
+	assert.NotContains(t, by, "policy in force")
+
+	harness.MustWrite(t, file, "version: 1\nrabbit: {unmatched: pass}\n")
+	awaitVerdict(w, []string{"FENCERIDER_POLICY_FILE=" + file}, "policy in force", "not checked", "another policy")
+
+	link.Down(true)
+	link.Cut()
+	awaitVerdict(w, []string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "running sidecar: lease_store", "warning", "not ready")
+}

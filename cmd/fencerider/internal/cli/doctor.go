@@ -2,7 +2,9 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"io"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -14,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/doctor"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 // doctorFlags are the flags of the command doctor.
@@ -43,6 +46,10 @@ func doctorCommand(environ []string) *cobra.Command {
 			o, err := doctorOptions(p, f)
 			if err != nil {
 				return err
+			}
+			o.Status = func(ctx context.Context) (status control.Status, err error) {
+				_, err = askSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
+				return status, err
 			}
 			for _, text := range exposedEnvFiles(cmd) {
 				o.Settings = append(o.Settings, doctor.Finding{Check: "env file", State: doctor.Warning, Found: text})

@@ -16,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/control"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -116,6 +117,8 @@ type Options struct {
 	HasPolicy bool
 	// Certificates has the sidecar's own certificates and those of its servers; nil for none.
 	Certificates *certs.Watch
+	// Status asks the sidecar at the control socket of the settings.
+	Status func(ctx context.Context) (control.Status, error)
 	// Settings are the caller's findings about the settings.
 	Settings []Finding
 }
@@ -125,7 +128,9 @@ const checkTime = 10 * time.Second
 
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
 func Examine(ctx context.Context, o Options) []Finding {
-	groups := []func(ctx context.Context, o Options) []Finding{store, shards, registry, reservations, couchdb, rabbitmq, jobQueues, lostJobs, bypass, rules}
+	groups := []func(ctx context.Context, o Options) []Finding{
+		store, shards, registry, reservations, couchdb, rabbitmq, jobQueues, lostJobs, bypass, rules, localSidecar,
+	}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup
 	for i, f := range groups {
@@ -217,22 +222,6 @@ func store(ctx context.Context, o Options) []Finding {
 	out = append(out, locks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
 		out = append(out, good("lease store: StarIntel", "shares its locks: StarIntel's keys begin with %s", o.StarIntelPrefix))
-	}
-	return out
-}
-
-// rules lists the writes that the policy lets pass without a lease.
-func rules(_ context.Context, o Options) []Finding {
-	if !o.HasPolicy {
-		return []Finding{good("policy", "none: every write needs the sidecar's single lease")}
-	}
-	open := o.Policy.Unprotected()
-	if len(open) == 0 {
-		return []Finding{good("policy", "everything that it names is fenced")}
-	}
-	var out []Finding
-	for _, u := range open {
-		out = append(out, bad("policy: "+u, Warning, "passes without a lease", "if that is meant, leave it"))
 	}
 	return out
 }

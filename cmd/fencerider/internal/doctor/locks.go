@@ -58,7 +58,8 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 		out = append(out, bad("lock of target "+l.Identity.TargetID, Warning,
 			fmt.Sprintf("%s has %d unfinished writes; the first has waited %v for %s (%q)", l.LockKey, l.Total,
 				now.Sub(first.AcceptedAt).Round(time.Second), server, first.Target),
-			"a running sidecar finishes them when "+server+" takes writes; `fencerider status` of the holder's sidecar names the cause"))
+			"a running sidecar finishes them when "+server+" takes writes and the sidecar reaches this lease store; "+
+				"`fencerider status` of the holder's sidecar names the cause"))
 	}
 	return out, nil
 }

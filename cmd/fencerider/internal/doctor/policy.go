@@ -1,0 +1,50 @@
+package doctor
+
+import (
+	"context"
+	"slices"
+
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// rules lists the writes that the policy lets pass without a lease. A sidecar may get its policy by a flag, so
+// the settings alone do not show that there is none.
+func rules(ctx context.Context, o Options) []Finding {
+	const nameIt = "run doctor with the sidecar's --policy FILE, or set FENCERIDER_POLICY_FILE for both"
+	inForce, known := policiesInForce(ctx, o.Store)
+	switch {
+	case o.HasPolicy:
+	case len(inForce) > 0:
+		return []Finding{bad("policy", NotChecked, "a running sidecar has a policy, but doctor was not given its file", nameIt)}
+	case !known:
+		return []Finding{bad("policy", NotChecked, "doctor was given no file, and cannot tell whether the sidecars have one", nameIt)}
+	default:
+		return []Finding{good("policy", "none: every write needs the sidecar's single lease")}
+	}
+	var out []Finding
+	for _, u := range o.Policy.Unprotected() {
+		out = append(out, bad("policy: "+u, Warning, "passes without a lease", "if that is meant, leave it"))
+	}
+	if len(out) == 0 {
+		out = append(out, good("policy", "everything that it names is fenced"))
+	}
+	if len(inForce) > 0 && !slices.Contains(inForce, o.Policy.Digest()) {
+		out = append(out, bad("policy in force", NotChecked, "the running sidecars have another policy than this file",
+			"after a change of the file, run `fencerider reload`"))
+	}
+	return out
+}
+
+// policiesInForce returns the digests of the running sidecars' policies. known is false if a sidecar may be missing.
+func policiesInForce(ctx context.Context, store Store) (digests []string, known bool) {
+	if store == nil {
+		return nil, false
+	}
+	list, err := roster.Read(ctx, store)
+	for _, s := range list.Sidecars {
+		if s.Policy != "" {
+			digests = append(digests, s.Policy)
+		}
+	}
+	return digests, err == nil && !list.Incomplete && list.Silent == 0
+}

@@ -1,0 +1,26 @@
+package doctor
+
+import (
+	"context"
+	"slices"
+)
+
+// localSidecar reports the servers that the running sidecar cannot use. The other checks open new connections,
+// and may reach other servers than the sidecar's connections do.
+func localSidecar(ctx context.Context, o Options) []Finding {
+	if o.Status == nil {
+		return nil
+	}
+	status, err := o.Status(ctx)
+	if err != nil {
+		return nil // no sidecar needs to run
+	}
+	var out []Finding
+	for _, c := range status.Checks {
+		if !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name) {
+			out = append(out, bad("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
+				"if this server passes the checks above, the sidecar has other settings or still uses a replaced server; its log has the cause"))
+		}
+	}
+	return out
+}
