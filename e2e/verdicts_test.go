@@ -134,3 +134,38 @@ func TestDoctorKnowsOfTheRunningSidecar(t *testing.T) {
 	link.Cut()
 	awaitVerdict(w, []string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "running sidecar: lease_store", "warning", "not ready")
 }
+
+func TestOpenPortOfRabbitMQIsNotEnoughForReadiness(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct{ hasUser, frozen bool }{
+		"frozen": {true, true}, "frozen, without a user": {false, true}, "no node behind a proxy": {true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			broker := *w.AMQP
+			if !tc.hasUser {
+				broker.User = nil
+			}
+			link, via := harness.Link(t, &broker)
+			s := w.Start("guarded", "FENCERIDER_AMQP_URL="+via)
+			s.Ready()
+
+			restore := func() { link.Redirect(w.AMQP.Host) }
+			if tc.frozen {
+				restore = link.HoldAnswers()
+			} else {
+				link.Redirect(harness.FreeAddr(t))
+			}
+			for _, each := range []*harness.Sidecar{s, w.Start("guarded", "FENCERIDER_AMQP_URL="+via)} {
+				leasetest.Eventually(t, "the check of RabbitMQ fails", func() bool {
+					_, checks := each.Readiness()
+					return strings.Contains(checks, `"name":"rabbitmq","ok":false`)
+				})
+			}
+
+			restore()
+			s.Ready()
+		})
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"net/url"
 	"strconv"
@@ -71,6 +72,20 @@ func (b *Broker) Dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {
 		return c, err
 	})
 	return c, r, err
+}
+
+// Greet checks that a node begins the handshake of AMQP 0-9-1. It needs no login.
+func (b *Broker) Greet(ctx context.Context) error {
+	c, r, err := b.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	f, err := wire.ReadFrame(r, InitialFrame)
+	if err == nil && f.Method() != wire.ConnectionStart {
+		return errors.New("the server does not begin with connection.start")
+	}
+	return err
 }
 
 // Reset closes a connection with a TCP reset, which discards the data that the kernel has not sent yet.

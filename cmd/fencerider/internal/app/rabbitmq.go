@@ -11,7 +11,6 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/doctor"
 	"github.com/starintel/fencerider/fence/nodes"
-	"github.com/starintel/fencerider/proxy"
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
@@ -42,9 +41,9 @@ func brokerAddress(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), usual[u.Scheme]))
 }
 
-// reachRabbit returns the readiness check of the broker. The check connects to the URL's host or to one of the hosts, and
+// reachRabbit returns a check of the broker's port. The check connects to the URL's host or to one of the hosts, and
 // completes the TLS handshake for amqps.
-func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) proxy.Check {
+func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) func(context.Context) error {
 	all := nodes.New(hosts...)
 	addr := brokerAddress(u)
 	if u.Scheme == "amqps" {
@@ -54,7 +53,7 @@ func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) proxy.Check {
 		tc = tc.Clone()
 		tc.ServerName = u.Hostname()
 	}
-	return proxy.Check{Name: "rabbitmq", Probe: func(ctx context.Context) error {
+	return func(ctx context.Context) error {
 		c, err := all.Dial(ctx, "tcp", addr, func(ctx context.Context, c net.Conn) (net.Conn, error) {
 			if u.Scheme != "amqps" {
 				return c, nil
@@ -68,5 +67,5 @@ func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) proxy.Check {
 			return err
 		}
 		return nil
-	}}
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/why"
 	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
 // Upstreams are the servers that writes go to, with the effectors that finish accepted writes there.
@@ -24,9 +25,10 @@ type Upstreams struct {
 	Documents *docwrite.Effector
 	messages  *settle.Effector
 
-	store *Store
-	couch client.Couch
-	amqp  broker
+	store  *Store
+	couch  client.Couch
+	amqp   broker
+	rabbit *upstream.Broker
 }
 
 // newUpstreams builds an effector for each upstream that is set.
@@ -56,6 +58,9 @@ func (p *Parts) newUpstreams() (*Upstreams, error) {
 		u.Effectors[leaseclient.KindDocument] = u.Documents
 	}
 	if u.amqp.url != nil {
+		if u.rabbit, err = upstream.New(u.amqp.url, p.AMQPHosts, u.amqp.tls); err != nil {
+			return nil, err
+		}
 		u.messages, err = settle.New(settle.Options{
 			Upstream: u.amqp.url, Hosts: p.AMQPHosts, TLS: u.amqp.tls, Logger: p.Log, OnQuarantine: keepCause,
 		})
@@ -104,10 +109,12 @@ func (p *Parts) checks(u *Upstreams) []proxy.Check {
 		out = append(out, check)
 	}
 	if b := u.amqp; b.url != nil {
-		check := reachRabbit(b.url, p.watched(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...)
-		check.Explain = explainerOf(servers.AMQP)
+		rabbit := &brokerCheck{
+			reach: reachRabbit(b.url, p.watched(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.Greet, login: u.messages.TryLogin,
+		}
+		check := proxy.Check{Name: "rabbitmq", Probe: rabbit.probe, Explain: explainerOf(servers.AMQP)}
 		if b.url.User != nil {
-			check.Login = &proxy.Login{Try: u.messages.TryLogin, Needed: p.AMQPLogin == "sidecar"}
+			check.Login = &proxy.Login{Try: rabbit.tryLogin, Needed: p.AMQPLogin == "sidecar"}
 		}
 		out = append(out, check)
 	}
