@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -167,5 +168,42 @@ func TestOpenPortOfRabbitMQIsNotEnoughForReadiness(t *testing.T) {
 			restore()
 			s.Ready()
 		})
+	}
+}
+
+func TestCommandsThatReadTakeTheTargetsOfWhy(t *testing.T) {
+	t.Parallel()
+	const page = "https://example.com/a?b=1"
+	w := harness.NewWorld(t)
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 1
+defaults: {tenant_id: tenant, program_id: program, target_namespace: ns}
+rabbit:
+  acks:
+    - {queue: `+w.Queue+`, identity: {target_id: "{any:body.target}", actor_name: crawler}, acquire: on_delivery}
+    - {queue: other, identity: {target_id: "{any:body.target}", actor_name: indexer}, acquire: on_delivery}
+`)
+	w.Settings = []string{"FENCERIDER_LEASE_ACTOR_NAME=", "FENCERIDER_TTL_DEFAULT=2m"}
+	s := w.Start("guarded")
+	s.Ready()
+	_, jobs := taker(s, w.Queue, 1)
+	shows := func(text, command, target string) {
+		t.Helper()
+		leasetest.Eventually(t, command+" finds "+target, func() error {
+			if code, out := s.Ask("lease", command, "--target", target); code != 0 || !strings.Contains(out, text) {
+				return fmt.Errorf("exit code %d: %s", code, out)
+			}
+			return nil
+		})
+	}
+
+	for _, target := range []string{page, "plain"} {
+		publishJobs(w, w.Queue, target)
+		d := awaitJob(w, jobs)
+		shows("crawler", "inspect", target)
+		shows("crawler", "list", target)
+
+		require.NoError(t, d.Ack(false))
+		shows("released", "history", target)
 	}
 }

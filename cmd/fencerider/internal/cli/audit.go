@@ -50,7 +50,7 @@ func (a *auditFlags) register(cmd *cobra.Command, whole bool) {
 	f.StringVar(&a.filter.PrincipalID, "principal", "", "who asked")
 	f.StringVar(&a.filter.TenantID, "tenant", "", "tenant of the lease's identity")
 	f.StringVar(&a.filter.ProgramID, "program", "", "its program")
-	f.StringVar(&a.filter.TargetID, "target", "", "its target, also as {any:TEXT}")
+	f.StringVar(&a.filter.TargetID, "target", "", "its target, also a URL or any other text")
 	f.BoolVar(&a.filter.Refused, "refused", false, "only refusals")
 	f.StringVar(&a.filter.Text, "text", "", "text that the stored event contains")
 	f.BoolVar(&a.json, "json", false, "print events as they are stored")
@@ -111,7 +111,7 @@ func (a *auditFlags) times(now time.Time) error {
 // reader applies the filter of the flags. It prints every matching event and reports broken
 // ones on standard error.
 func (a *auditFlags) reader(out, errs io.Writer, found, broken *int) *audit.Reader {
-	a.filter.TargetID = leaseclient.ExpandTarget(a.filter.TargetID)
+	a.filter.TargetID = targetOf(a.filter.TargetID)
 	return &audit.Reader{
 		Filter: a.filter,
 		Found: func(raw []byte, e audit.Event) error {

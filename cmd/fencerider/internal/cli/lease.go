@@ -25,6 +25,8 @@ type asker struct {
 	asJSON          bool
 	timeout         time.Duration
 	requestID       string
+	// lookup is the identity of a command that only reads. It is resolved if the API refuses it as typed.
+	lookup *identityFlags
 }
 
 // leaseCommand works on leases through a sidecar.
@@ -105,6 +107,10 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 	ctx, cancel := context.WithTimeout(cmd.Context(), a.timeout)
 	defer cancel()
 	ans, err := cl.Operation(ctx, path, body)
+	if err == nil && a.lookup != nil && refusesIdentity(ans.Failure) {
+		a.lookup.resolve(ctx, cl).into(body)
+		ans, err = cl.Operation(ctx, path, body)
+	}
 	if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
 		return fmt.Errorf("%w; repeat it with --request-id %s to learn its outcome", plain("ask the sidecar", err), a.requestID)
 	}
@@ -234,6 +240,7 @@ func (a *asker) inspectCommand() *cobra.Command {
 			if len(args) == 1 {
 				body["lease_id"] = args[0]
 			}
+			a.lookup = &id
 			return a.ask(cmd, "/v1/leases/inspect", body, showLease)
 		},
 	}
@@ -280,7 +287,8 @@ func (a *asker) listCommand() *cobra.Command {
 			case by == "" && owner != "":
 				by = string(leaseclient.ListByOwner)
 			}
-			give(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace, "target_id", target)
+			give(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace,
+				"target_id", targetOf(target))
 			p.into(body)
 			return a.ask(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
 				if s.Leases != nil {
@@ -296,7 +304,7 @@ func (a *asker) listCommand() *cobra.Command {
 	f.StringVar(&program, "program", "", "program")
 	f.StringVar(&owner, "owner", "", "principal that owns the leases")
 	f.StringVar(&namespace, "namespace", "", "namespace of the target")
-	f.StringVar(&target, "target", "", "target; {any:TEXT} for a URL or any other text")
+	f.StringVar(&target, "target", "", "target, also a URL or any other text")
 	p.register(f)
 	return cmd
 }
@@ -311,6 +319,7 @@ func (a *asker) historyCommand() *cobra.Command {
 			body := map[string]any{}
 			id.into(body)
 			p.into(body)
+			a.lookup = &id
 			return a.ask(cmd, "/v1/leases/history", body, func(w io.Writer, s api.Success) {
 				if s.Entries != nil {
 					showEnded(w, *s.Entries)
