@@ -5,7 +5,7 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -ldflags='-s -w' -o /fencerider ./cmd/fencerider \
- && mkdir -p /out/run/fencerider /out/licenses \
+ && mkdir -p /out/run/fencerider /out/tmp /out/licenses \
  && cp LICENSE /out/licenses/ \
  && deploy/notices.sh >/out/licenses/THIRD-PARTY-NOTICES
 
@@ -19,6 +19,8 @@ COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certifica
 COPY --from=build /fencerider /fencerider
 COPY --from=build /out/licenses /usr/share/doc/fencerider
 COPY --from=build --chown=65532:65532 /out/run/fencerider /run/fencerider
+# Streamed attachments and large messages wait in temporary files.
+COPY --from=build --chown=65532:65532 /out/tmp /tmp
 USER 65532:65532
 HEALTHCHECK --interval=5s --timeout=4s --start-period=10s CMD ["/fencerider", "wait", "--max", "3s"]
 ENTRYPOINT ["/fencerider"]
