@@ -133,6 +133,73 @@
 //
 // Once a second, a sidecar leaves a busy target free for a moment. Callers that take no turns can acquire the lease then.
 //
+// # Durations that are guesses
+//
+// Most durations only pace a loop. These decide a job's fate, and stand in for an event that no protocol reports.
+//
+//	constant, and its test                                assumes                                 if that is wrong, the user sees
+//
+//	jobs.followWindow 250 ms                              a message that begins so soon after an  the message is refused with
+//	jobs.finishedMemory 10 s                              ack is that job's; a series of them     lease_lost, and the job does not run
+//	  TestMessageJustBehindAnAcknowledgementGetsALease    ends within 10 s                        again
+//
+//	rabbit.firstQuiet 5 ms                                amqplib has written every message that  the alert lost_result, if another
+//	rabbit.fullQuiet 100 ms                               its ack has overtaken                   replica takes the target first
+//	  TestQueueWorkerAmqplibKeepsResultsOfASecondChannel
+//
+//	rabbit.restOfMessage 500 ms                           a half-sent message that ends in this   the message counts as sent after the
+//	  TestBarrierWaitsHalfASecondForTheRestOfAMessage     time came before the ack                ack, and can be refused
+//
+//	runs.EndedMemory 10 s                                 a run sends its retry or reply so soon  the policy's rules decide alone: the
+//	runs.abandonedTime 10 min                             after its ack, or after its channel     message is refused, or a lost run's
+//	  TestFateFollowsTheRun                               has closed                              retry doubles its job
+//
+//	rabbit.requeueWait 400 ms                             RabbitMQ has applied a requeue          just after channel.close, the queue
+//	  TestCloseWaitsForTheRequeueOfHeldJobs                                                       shows too few messages
+//
+//	session.creditPause 100 ms                            no delivery is in flight                a later job overtakes the requeued
+//	  TestWhenAWaitingJobGoesBack                                                                 jobs of its target
+//
+//	rabbit.afterBlock 10 s                                RabbitMQ has caught up after an alarm   the worker loses its connection, and
+//	  TestLateConfirmCutsTheConnectionExceptInAnAlarm     or a stall                              its jobs run again
+//
+//	couch.promptly 1 s                                    a CouchDB that responds to a probe so   a job's slow write times out instead
+//	  TestSlowCouchDBIsAWaitForAJob                       soon is not slow                        of waiting
+//
+//	docwrite.doubtFor 1 min                               an older request cannot land            a deleted document comes back
+//	  TestCreationInDoubtHoldsItsDeletionBack
+//
+//	jobs.slowReport 500 ms                                a report that is so much slower than    jobs wait a second for nothing, or
+//	  TestSlowStoreIsNoOutage                             usual means an outage of Valkey         change places in a shorter outage
+//
+//	jobs.catchUp 1 s                                      all sidecars have reported their jobs   a later job runs before an earlier one
+//	  TestJobsOfAnOutageKeepTheirOrder                    after an outage                         of another replica
+//
+//	fence.YieldPause 40 ms                                a waiter's request has reached Valkey   the waiter misses its chance, and gets
+//	  TestTargetIsLeftFreeOnceASecond                                                             lease_conflict if that goes on
+//
+//	leases.contendedIdle 25 ms                            a worker has repeated its write after   another sidecar writes first, and the
+//	  TestLongWriteKeepsItsLeaseOpenToOtherWrites         a conflict                              write conflicts again
+//
+//	jobs.ackGrace 10 s                                    a worker that has not acknowledged a    a worker that is only slow is
+//	  TestSupervisedWorkerHasTimeToAnswerALostJob         lost job hangs                          restarted
+//
+//	jobs.maxOverdue 24 h                                  a lost run on an open channel is over   the old run can write under the lease
+//	  TestOnlyTheLostJobItselfMayRunBesideItsOldRun                                               of a later job
+//
+// These clients and servers are behind the guesses:
+//
+//   - amqplib 0.10.9 writes the buffers of its channels in turn, so an ack can overtake an earlier publish (followWindow,
+//     firstQuiet, fullQuiet): https://github.com/amqp-node/amqplib/blob/v0.10.9/lib/mux.js
+//   - A handler of NestJS 11 acknowledges before the framework publishes its reply (EndedMemory).
+//   - RabbitMQ 3.10 confirms no requeue, and deliveries can be in flight when the prefetch changes (requeueWait,
+//     creditPause): https://www.rabbitmq.com/docs/confirms#channel-qos-prefetch
+//   - RabbitMQ 3.10 reports the end of an alarm, but not when it has read the frames that waited (afterBlock):
+//     https://www.rabbitmq.com/docs/connection-blocked
+//   - CouchDB 3.3 has a request_timeout of 60 s in its default.ini (doubtFor).
+//
+// The other guesses are about the speed of a network or a worker, and depend on no version.
+//
 // # Limits of lost jobs
 //
 //   - The two runs of a repeated job share a lease. If nobody restarts the worker, and it has cancelled its consumer
