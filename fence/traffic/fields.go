@@ -19,12 +19,17 @@ const (
 	maxElements = 8
 	maxPieces   = 4
 	maxValue    = 4096
+	maxSource   = 256
+	// spareFields is the room beyond maxFields for names such as order_id.
+	spareFields = 32
 )
 
 var (
 	// plainName matches a name that a programmer has chosen. Other names may be content, as the keys of a map by address are.
 	plainName = regexp.MustCompile(`^[\pL_@$][\pL\d_-]*$`)
 	integer   = regexp.MustCompile(`^(0|-?[1-9]\d*)$`)
+	// headerName also matches a name with a namespace, such as cloudEvents:subject.
+	headerName = regexp.MustCompile(`^[\pL_@$][\pL\d_:./-]*$`)
 	// serializedObject matches the beginning of a JSON string that holds an object in PHP's serialization.
 	serializedObject = regexp.MustCompile(`"O:\d+:\\"`)
 	// laravelCommand is in each job of Laravel, also if its arguments are encrypted.
@@ -40,26 +45,27 @@ var (
 type texts map[string]string
 
 func (t texts) add(source, text string) {
-	if text != "" && len(text) <= maxValue && len(t) < maxFields {
+	hasRoom := len(t) < maxFields || len(t) < maxFields+spareFields && idName.MatchString(nameOf(source))
+	if text != "" && len(text) <= maxValue && len(source) <= maxSource && hasRoom {
 		t[source] = text
 	}
 }
 
-// addJSON adds the strings and integers of a JSON text, those near the top first.
+// addJSON adds the strings and integers of a valid JSON text, those near the top first.
 func (t texts) addJSON(root string, raw []byte) {
-	level := map[string]json.RawMessage{root: bytes.TrimSpace(raw)}
+	level := map[string][]byte{root: bytes.TrimSpace(raw)}
 	for range 1 + maxDepth {
-		next := map[string]json.RawMessage{}
+		next := map[string][]byte{}
 		for _, source := range slices.Sorted(maps.Keys(level)) {
-			var text string
 			switch value := level[source]; {
-			case bytes.HasPrefix(value, []byte(`"`)) && json.Unmarshal(value, &text) == nil:
+			case bytes.HasPrefix(value, []byte(`"`)):
+				text := unquote(value)
 				// An object that is keyed by the value would put content into the source.
-				keyedByValue := strings.Contains(source[len(root):]+".", "."+text+".")
-				if !keyedByValue && !serializedObject.Match(value) {
+				keyedByValue := strings.Contains(source[len(root):]+".", "."+text+".") && !integer.MatchString(text)
+				if text != "" && !keyedByValue && !serializedObject.Match(value) {
 					t.add(source, text)
 				}
-			case integer.Match(value):
+			case len(value) <= maxValue && integer.Match(value):
 				t.add(source, string(value))
 			case len(next) < maxFields:
 				maps.Copy(next, children(source, value))
@@ -96,25 +102,6 @@ func (t texts) addID(id string) {
 			}
 		}
 	}
-}
-
-// children returns the fields of an object or the first elements of an array, by their sources. A stamp has none.
-func children(source string, raw []byte) map[string]json.RawMessage {
-	out := map[string]json.RawMessage{}
-	var object map[string]json.RawMessage
-	var array []json.RawMessage
-	if json.Unmarshal(raw, &object) == nil && (object["fencing_token"] == nil || object["commit_id"] == nil) {
-		for name, value := range object {
-			if plain(plainName, name, 64) && name != "_rev" && name != "_attachments" {
-				out[source+"."+name] = value
-			}
-		}
-	} else if json.Unmarshal(raw, &array) == nil {
-		for i, value := range array[:min(len(array), maxElements)] {
-			out[source+"."+strconv.Itoa(i)] = value
-		}
-	}
-	return out
 }
 
 // Message is a job or a publish. The recorder keeps only hashes of its content.
@@ -159,7 +146,7 @@ func (m Message) encoding() encoding {
 func (m Message) texts() texts {
 	t := texts{}
 	for name, text := range m.Headers {
-		if plain(plainName, name, 64) && !machineHeader.MatchString(name) && (!m.celeryTask() || !slices.Contains(celeryHeaders, name)) {
+		if plain(headerName, name, 64) && !machineHeader.MatchString(name) && (!m.celeryTask() || !slices.Contains(celeryHeaders, name)) {
 			t.add("header."+name, text)
 		}
 	}
@@ -171,7 +158,7 @@ func (m Message) texts() texts {
 	}
 	if json.Valid(m.Body) {
 		t.addJSON("body", m.Body)
-	} else if utf8.Valid(m.Body) {
+	} else if len(m.Body) <= maxValue && utf8.Valid(m.Body) {
 		t.add("body", string(m.Body))
 	}
 	if m.celeryTask() {

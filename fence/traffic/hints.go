@@ -14,6 +14,9 @@ const (
 	idHint = 2
 )
 
+// idName matches a name such as order_id.
+var idName = regexp.MustCompile(`(url|uri|host|domain|.id|key)$`)
+
 // nameHints rate the name of a field as that of a target. The first match applies.
 var nameHints = []struct {
 	name  *regexp.Regexp
@@ -21,12 +24,12 @@ var nameHints = []struct {
 }{
 	// These differ between two jobs of one target, so a lease of them would exclude nobody.
 	{regexp.MustCompile(`(job|task|request|message|msg|trace|correlation|run|event|lease|execution)[_-]?(uu)?id$|` +
-		`(time|timestamp|date|[_-]at|edat)$|^(ts|uuid)$`), perJobHint},
+		`(time|timestamp|date|[_-]at|edat)$|^(ts|uuid|(ce|cloudevents)[:_-]id)$`), perJobHint},
 	{regexp.MustCompile(`(type|kind|actor|action|status|state|version|priority|attempts?|retries|depth|^count)$|^queue$|` +
 		`(tenant|region|country|locale|language|currency)([_-]?id)?$`), coarseHint},
 	{regexp.MustCompile(`^routing_key|^(n|no|number|seq|sequence|index|position|offset|total|sum)$`), -1},
 	{regexp.MustCompile(`target`), 3},
-	{regexp.MustCompile(`(url|uri|host|domain|.id|key)$`), idHint},
+	{idName, idHint},
 	{regexp.MustCompile(`^(id|0)$|name$`), 1},
 }
 

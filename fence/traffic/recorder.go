@@ -3,6 +3,7 @@ package traffic
 import (
 	"cmp"
 	"container/list"
+	"encoding/json"
 	"hash/maphash"
 	"maps"
 	"regexp"
@@ -85,8 +86,12 @@ type Recorder struct {
 	// channels counts the open channels that take jobs. parallel is set once there were several.
 	channels int
 	parallel bool
-	// unread counts the jobs in hand beyond maxInHand.
+	// unread counts the jobs in hand beyond maxInHand or maxIndexed.
 	unread int
+	// indexed is the bytes of the jobs in the index, and unweighed those of the samples since the last weighing.
+	indexed, unweighed int
+	// thinned is set once samples were dropped for their size.
+	thinned bool
 	// celery is set once a message of Celery was seen, subtasks once a task has sent another, and full once a name was left out.
 	celery, subtasks, full bool
 }
@@ -136,7 +141,7 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	values, shape := r.hash(t)
 	j := &job{
 		Consumer: from, fields: values, messageID: r.valueOf(m.MessageID), correlationID: r.valueOf(m.CorrelationID),
-		celery: m.celeryTask(), encoding: m.encoding(), transacted: m.Transacted,
+		celery: m.celeryTask(), encoding: m.encoding(), transacted: m.Transacted, bytes: values.bytes(),
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -154,8 +159,9 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	r.deliveries++
 	j.number = r.deliveries
 	r.queues[from.Queue].add(shape, r.epoch, j)
+	r.grown(j.bytes)
 	var place *list.Element
-	if r.hand.Len() < maxInHand {
+	if r.hand.Len() < maxInHand && r.indexed < maxIndexed {
 		place = r.hand.PushBack(j)
 		r.count(j, 1, 0)
 	} else {
@@ -186,14 +192,15 @@ func (r *Recorder) finish(place *list.Element) {
 	r.calls.dropThoseOf(j)
 	r.count(j, -1, 1)
 	r.finished = append(r.finished, j)
-	if len(r.finished) > maxFinished {
+	for len(r.finished) > maxFinished || len(r.finished) > handSample && r.indexed > maxIndexed/2 {
 		r.count(r.finished[0], 0, -1)
-		r.finished = r.finished[1:]
+		r.finished = slices.Delete(r.finished, 0, 1)
 	}
 }
 
 // count changes the index for each value of a job.
 func (r *Recorder) count(j *job, inHand, finished int) {
+	r.indexed += (inHand + finished) * j.indexedBytes()
 	for source, v := range j.fields {
 		at := origin{j.Queue, source}
 		if r.index[v] == nil {
@@ -235,7 +242,9 @@ func (r *Recorder) Documents(database string, docs ...Document) {
 		if strings.HasPrefix(doc.ID, "_design/") {
 			to.key = designDocuments
 		}
-		t.addJSON("doc", doc.Body)
+		if json.Valid(doc.Body) {
+			t.addJSON("doc", doc.Body)
+		}
 		delete(t, "doc") // a document is an object
 		t.addID(doc.ID)
 		r.mu.Lock()
@@ -329,7 +338,9 @@ func (r *Recorder) record(to destination, w *write, t texts) {
 	if slices.ContainsFunc(w.links, func(l link) bool { return !l.late && inID(l.to) }) {
 		shape = ^shape
 	}
+	w.bytes = w.fields.bytes() + linkBytes*cap(w.links)
 	r.writes[to].add(shape+value(min(len(w.hand), 2)), r.epoch, w)
+	r.grown(w.bytes)
 }
 
 // Endpoint records a request that cannot be fenced. The database is empty for a request to the server.

@@ -86,6 +86,9 @@ func (s *suggestion) report(t *trial) []string {
 	}
 	first := fmt.Sprintf("%s%d sampled jobs and %d writes: %d writes are fenced, and none is refused.", reportStart, jobs, t.writes, t.fenced)
 	lines := slices.Concat([]string{first}, unfenced.lines("Not fenced"), serialized.lines("Serialized"), unsure.lines("Unsure"))
+	if s.thinned {
+		lines = append(lines, fmt.Sprintf("INCOMPLETE: samples beyond %d MiB were dropped. Rare kinds of jobs may be missing.", maxKept>>20))
+	}
 	if s.full {
 		lines = append(lines, fmt.Sprintf("INCOMPLETE: names beyond %d, or with odd characters, are missing. Cover them with patterns.", maxNames))
 	}

@@ -44,6 +44,8 @@ type job struct {
 	messageID, correlationID value
 	encoding                 encoding
 	celery, transacted       bool
+	// bytes estimates the memory of the sample.
+	bytes int
 }
 
 // write is the sample of a document or a message. It is immutable.
@@ -58,6 +60,8 @@ type write struct {
 	id idPatterns
 	// transacted is set for a message in a transaction.
 	transacted bool
+	// bytes estimates the memory of the sample, without its jobs.
+	bytes int
 }
 
 // link says that the source "to" of a write has the same value as the source "from" of a job.

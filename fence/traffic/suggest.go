@@ -54,7 +54,7 @@ type suggestion struct {
 	// links has the links of all writes by the queue of their job.
 	links map[string][]writeLink
 	// calls is set if a job has waited for a reply.
-	calls, parallel, celery, subtasks, full bool
+	calls, parallel, celery, subtasks, full, thinned bool
 
 	// ruleOf has the rules of acks by the names of their queues.
 	ruleOf map[string]*queueRule
@@ -72,7 +72,7 @@ func (r *Recorder) snapshot() *suggestion {
 	s := &suggestion{
 		opts: r.opts, queues: copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints),
 		usages: maps.Clone(r.usages), nestings: slices.Clone(r.calls.nestings),
-		calls: r.calls.awaited, parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full,
+		calls: r.calls.awaited, parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
 		links: map[string][]writeLink{}, ruleOf: map[string]*queueRule{}, namings: map[*write]map[string]naming{},
 	}
 	r.mu.Unlock()

@@ -1,0 +1,75 @@
+package traffic
+
+import (
+	"bytes"
+	"encoding/json"
+	"iter"
+	"strconv"
+)
+
+const (
+	// maxChildren bounds the fields of one object that are read.
+	maxChildren = 1024
+	// maxQuoted is the length of the longest text that is kept, if JSON escapes each of its bytes.
+	maxQuoted = len(`""`) + maxValue*len(`\u0000`)
+)
+
+// children returns the fields of an object or the first elements of an array, by their sources. A stamp has none.
+// The value must be valid JSON. The results are slices of it, so a large body costs no memory.
+func children(source string, value []byte) map[string][]byte {
+	out := map[string][]byte{}
+	read := 0
+	for quoted, child := range members(value) {
+		if read == maxChildren || quoted == nil && read == maxElements {
+			break
+		}
+		if quoted == nil {
+			out[source+"."+strconv.Itoa(read)] = child
+		} else if name := unquote(quoted); plain(plainName, name, 64) && name != "_rev" && name != "_attachments" {
+			out[source+"."+name] = child
+		}
+		read++
+	}
+	if out[source+".fencing_token"] != nil && out[source+".commit_id"] != nil {
+		return nil
+	}
+	return out
+}
+
+// members yields the quoted names and the values of a valid JSON object, or the elements of an array with nil as their names.
+func members(value []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(name, child []byte) bool) {
+		var name []byte
+		depth, start, inString := 0, 1, false
+		for i := 0; i < len(value); i++ {
+			switch c := value[i]; {
+			case c == '\\':
+				i++
+			case c == '"':
+				inString = !inString
+			case inString:
+			case c == '{' || c == '[':
+				depth++
+			case depth > 1:
+				if c == '}' || c == ']' {
+					depth--
+				}
+			case c == ':':
+				name, start = value[start:i], i+1
+			case c == ',' || c == '}' || c == ']':
+				if child := bytes.TrimSpace(value[start:i]); len(child) == 0 || !yield(name, child) {
+					return
+				}
+				start = i + 1
+			}
+		}
+	}
+}
+
+// unquote returns the text of a JSON string; empty if the string is too long to be kept.
+func unquote(quoted []byte) (text string) {
+	if len(quoted) > maxQuoted || json.Unmarshal(quoted, &text) != nil {
+		return ""
+	}
+	return text
+}

@@ -1,0 +1,90 @@
+package traffic
+
+import "slices"
+
+// Bounds of a recorder's memory, in estimated bytes.
+const (
+	// maxKept bounds the samples, with the jobs that they refer to. The recorder weighs them after each weighEvery new bytes.
+	maxKept, weighEvery = 12 << 20, 2 << 20
+	// maxIndexed bounds the jobs that writes are compared with. Finished jobs give way from half of it on.
+	maxIndexed = 16 << 20
+
+	sampleBytes, fieldBytes, linkBytes, indexBytes = 256, 64, 48, 448
+)
+
+func (f fields) bytes() int {
+	n := sampleBytes
+	for source := range f {
+		n += fieldBytes + len(source)
+	}
+	return n
+}
+
+// indexedBytes is the memory that a job takes while it is in the index.
+func (j *job) indexedBytes() int { return j.bytes + indexBytes*len(j.fields) }
+
+// grown notes the bytes of a new sample. Above maxKept it thins out the queues and destinations that take the most.
+func (r *Recorder) grown(bytes int) {
+	if r.unweighed += bytes; r.unweighed < weighEvery {
+		return
+	}
+	r.unweighed = 0
+	for thinned := true; thinned; {
+		weights, total := r.weigh()
+		if total <= maxKept {
+			return
+		}
+		thinned = false
+		for s, weight := range weights {
+			if weight > maxKept/len(weights) && s.thin() {
+				thinned, r.thinned = true, true
+			}
+		}
+	}
+}
+
+// thinner is the samples of a queue or a destination.
+type thinner interface{ thin() bool }
+
+// weigh returns the bytes of the samples of each queue and destination. A job counts where it is met first.
+func (r *Recorder) weigh() (weights map[thinner]int, total int) {
+	weights = map[thinner]int{}
+	met := map[*job]bool{}
+	meet := func(j *job) {
+		if !met[j] {
+			met[j], total = true, total+j.bytes
+		}
+	}
+	for _, s := range r.queues {
+		before := total
+		for _, kept := range slices.Concat(s.lists...) {
+			meet(kept.item)
+		}
+		weights[s] = total - before
+	}
+	for _, s := range r.writes {
+		before := total
+		for _, kept := range slices.Concat(s.lists...) {
+			total += kept.item.bytes
+			for _, j := range kept.item.hand {
+				meet(j)
+			}
+			for _, l := range kept.item.links {
+				meet(l.job)
+			}
+		}
+		weights[s] = total - before
+	}
+	return weights, total
+}
+
+// thin drops the older half of each list, or else the last shape. It reports false if only one sample is left.
+func (s *samples[T]) thin() (thinned bool) {
+	for i, list := range s.lists {
+		s.lists[i], thinned = slices.Delete(list, 0, len(list)/2), thinned || len(list) > 1
+	}
+	if last := len(s.lists) - 1; !thinned && last > 0 {
+		s.shapes, s.lists, thinned = s.shapes[:last], slices.Delete(s.lists, last, last+1), true
+	}
+	return thinned
+}
