@@ -199,16 +199,16 @@ func (h *Handler) prepare(_ http.ResponseWriter, r *http.Request, req *exchange)
 		doc = o.Bytes()
 		setBody(r, raw)
 	}
-	rev, err := condition(r, req, o)
-	if err != nil {
-		return nil, nil, err
-	}
 	id, err := h.documentID(r, req, o)
 	if err != nil {
 		return nil, nil, err
 	}
 	if req.openLocal(id) {
 		return nil, nil, nil
+	}
+	rev, err := condition(r, req, o)
+	if err != nil {
+		return nil, nil, err
 	}
 	x := newWrite(rev, deletes(req, o))
 	if req.class.Kind == request.Create {
