@@ -13,6 +13,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
+// maxObservedBody bounds the body of a job that is read. The observer sees only the headers of a larger job.
+const maxObservedBody = 16 << 20
+
 // tap reports the deliveries, acknowledgements and publishes of a connection to the observer. It changes none of them.
 // Outside observe mode it has no channels.
 type tap struct {
@@ -107,9 +110,14 @@ func (t *tap) fromBroker(f wire.Frame) {
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Shown, d.Headers = runMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 		}
-		ch.left = h.BodySize
+		if ch.left = h.BodySize; ch.left <= maxObservedBody {
+			d.Body = make([]byte, 0, ch.left)
+		}
 	default:
-		d.Body, ch.left = append(d.Body, f.Payload()...), ch.left-min(ch.left, uint64(len(f.Payload())))
+		if d.Body != nil {
+			d.Body = append(d.Body, f.Payload()...)
+		}
+		ch.left -= min(ch.left, uint64(len(f.Payload())))
 	}
 	if ch.left > 0 {
 		return
