@@ -43,7 +43,7 @@ func newWorker(t testing.TB, text string) *worker {
 		require.NoError(t, err, text)
 	}
 	w.Channel = New(Options{
-		Leases: noLeases{&fencetest.Leases{}}, Policy: func() *policy.Policy { return w.policy }, Traffic: traffic.NewRecorder(traffic.Options{LendPrefetch: 10}),
+		Leases: noLeases{&fencetest.Leases{}}, Policy: func() *policy.Policy { return w.policy }, Traffic: traffic.NewRecorder(traffic.Options{}),
 		Hold: time.Minute, Now: func() time.Time { return w.now }, Logger: zap.NewNop(),
 	}).Channel()
 	return w

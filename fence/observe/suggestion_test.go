@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/runs"
@@ -80,13 +81,20 @@ func (w *worker) play(script, text string) {
 }
 
 // suggested returns the suggestion for some rounds of a script. Further rounds must pass under it, and it must have no content.
-func suggested(t *testing.T, script string, rounds int) string {
+func suggested(t *testing.T, script string, rounds int, keyTexts ...string) string {
 	t.Helper()
+	keys, err := traffic.ParseKeys(keyTexts)
+	require.NoError(t, err)
 	w := newWorker(t, "")
 	for n := range rounds {
 		w.play(script, "secret"+string(rune('a'+n)))
 	}
-	text := w.o.opts.Traffic.Suggest()
+	text := w.o.opts.Traffic.Suggest(keys...)
+	samples, err := w.o.opts.Traffic.Save()
+	require.NoError(t, err)
+	later, err := traffic.SuggestFrom(samples, keys...)
+	require.NoError(t, err)
+	require.Equal(t, text, later, "the suggestion from saved samples")
 	if strings.HasPrefix(text, traffic.NoPolicy) {
 		return text
 	}
@@ -105,7 +113,7 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 		"among decoys": {`job {"job_id":"j%","kind":"k%","tenant_id":"acme","page":{"url":"https://%/"}}
 			write db j% {"job_id":"j%","kind":"k%","tenant_id":"acme","source":"https://%/"}`, `"{any:body.page.url}"}|"{any:doc.source}"}`, "GUESS:"},
 		"with two candidates": {`job {"url":"u%","host":"h%"}
-			write db u% {"host":"h%"}`, "could also be body.host", "WEAK:"},
+			write db u% {"host":"h%"}`, "--key body.host  # 4 distinct values", "WEAK:"},
 		"in a header":      {"header x-order %\njob pickled\npublish e done.% {}", `{any:header.x-order}|"done.#"|{any:routing_key[1]}`, "fence: off"},
 		"in a routing key": {"key jobs.%\njob {}\nwrite db % {}", "{any:routing_key[1]}", "in_hand"},
 		"with a chain of tasks": {`celery
@@ -128,12 +136,12 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 		"that stores the job's id": {`job {"id":"j%","order":"%"}` + "\nwrite db % {\"last\":\"j%\"}",
 			`"{any:body.order}"}|locks: shared`, "{any:body.id}"},
 		"that shares only the job's id": {`job {"job_id":"j%","url":"%"}` + "\nwrite db r% {\"job\":\"j%\"}",
-			`# Unsure: queue "jobs". body.job_id seems to be the id of a job|locks: shared`, "body.url"},
+			"No policy|--key body.url  # 4 distinct values", "on_delivery"},
 		"with the target in some envelopes": {`job {"id":"j%","target_id":"%","data":{"commandName":"A","command":"O:1:\"%"}}
 			write db % {}
 			ack
-			job {"id":"2j%","target_id":null,"data":{"commandName":"B","command":"O:1:\"%"}}`, `"{any:body.target_id}"}|Some jobs name no target`, "body.id"},
-		"that only replies": {"job [\"%\"]\npublish - caller {}", `# Not fenced: queue "jobs". No field`, "on_delivery"},
+			job {"id":"2j%","target_id":null,"data":{"commandName":"B","command":"O:1:\"%"}}`, `"{any:body.target_id}"}|Some jobs name no target`, "any:body.id"},
+		"that only replies": {"job [\"%\"]\npublish - caller {}", "No policy|--key body.0 ", "on_delivery"},
 		"with a rare queue": {"queue jobs\njob {\"url\":\"%\"}\nwrite db % {}\nack\nqueue rare\njob {\"url\":\"one\"}\nwrite db one {}",
 			"\"rare\"\n      identity", "Not fenced"},
 		"with one job at a time": {"consumes jobs 1\njob [\"%\"]\nwrite db % {}\npublish e k {}", "lease: in_hand|one target at a time", "fence: off"},
@@ -143,7 +151,7 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 		"with two consumers":     {"consumes jobs 1\nsecond-channel\njob [\"%\"]\nwrite db % {}\npublish e k {}", "Not fenced: exchange", "in_hand"},
 		"that reports a bad job": {"job [\"%\"]\nwrite db % {}\nack\njob x\npublish e bad {}", "fence: off|Some jobs name no target", "in_hand"},
 		"that acknowledges early": {"job [\"%\"]\nack\nwrite db % {}",
-			`# Not fenced: database "db". Writes came after their job's acknowledgement`, "acquire:"},
+			`# Not fenced: database "db". Writes came after their job's acknowledgement|Can overlap: queue "jobs"`, "on_write"},
 		"that sends tasks": {"celery\njob [[\"%\"]]\nwrite db % {}\nsubtask [[\"2%\"]]", "Not fenced: tasks that a task sends", "routing_key"},
 		"with auto-ack":    {"auto-ack\njob [\"%\"]\nwrite db % {}", "with auto-ack", "acquire:"},
 		"without a queue":  {"index\nwrite db _design/a {}\nwrite db % {\"%\":1}", `{any:doc._id}|["_index"]|"_design/*"|"no-queue"|Not fenced: ["_index"]`, "acks"},
@@ -178,13 +186,13 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 		"that retries after a reject": {"job [\"%\"]\nwrite db % {}\nack\npublish delays k [\"%\"]", "with_job", "delays"},
 		"with transactions": {"transacted\njob [\"%\"]\nwrite db % {}\npublish e k [\"%\",1]",
 			"Turn them off|in transactions", "on_delivery"},
-		"with batches": {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}\nack-batch\njob [\"3%\"]", "per_target: many", "in_hand"},
+		"with batches": {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}\nack-batch\njob [\"3%\"]", `per_target: many|Can overlap: queue "jobs"`, "in_hand"},
 		"with batches in one request": {"job [\"%\"]\njob [\"2%\"]\nbulk db {\"a\":\"%\"} {\"a\":\"2%\"}\nack\njob [\"3%\"]",
 			"per_target: many", "GUESS:"},
 		"with full batches only": {"job [\"%\"]\njob [\"2%\"]\nbulk db {\"a\":\"%\"} {\"a\":\"2%\"}", "wait for a full batch", "on_delivery"},
-		"that may collect jobs":  {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}", "per_target: many|Observe a job that comes alone", "Not fenced"},
+		"that may collect jobs":  {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}", "Serialized|No job came alone", "per_target"},
 		"that may collect many jobs": {"consumes jobs 0\n" + strings.Repeat("job [\"%\"]\n", 11) + "write db % {}",
-			"FENCERIDER_LEND_PREFETCH", "on_delivery"},
+			"on_delivery", "per_target"},
 		"that finishes a job alone": {"job [\"%\"]\njob [\"2%\"]\nwrite db % {}\nack\njob [\"3%\"]", "one at a time", "per_target"},
 		"with a queue for retries": {"consumes jobs 4\nconsumes jobs.retry 4\nconsumes jobs.replies 4\njob [\"%\"]\nwrite db % {}",
 			"that of \"jobs\".\n    - queue: \"jobs.retry\"\n      identity|\"jobs.replies\"\n      fence: off", "WEAK:"},
@@ -309,7 +317,7 @@ func TestSuggestionPassesForRandomWorkers(t *testing.T) {
 			without++
 		}
 	}
-	if without > workers/3 {
+	if without > workers/2 {
 		t.Errorf("%d of %d workers get no policy", without, workers)
 	}
 }

@@ -74,7 +74,9 @@ func (s *suggestion) delayQueues() map[string]bool {
 	delays := map[string]bool{}
 	for name := range s.queues {
 		forwards := s.usages[name].copied && s.usages[name].forwarded
-		onlyWaits := forwards && anyWorks || allDue[name] && anyAtOnce
+		// A worker whose writes are not seen has done a job that it has acknowledged without a copy.
+		done := !anyWorks && s.usages[name].batch > 0 && !s.usages[name].copied
+		onlyWaits := forwards && anyWorks || allDue[name] && anyAtOnce && !done
 		delays[name] = !works[name] && onlyWaits
 	}
 	return delays

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 )
 
 const (
@@ -83,20 +84,25 @@ func (s *suggestion) documentRules(writes []*write) []*rule {
 		if pattern == "" {
 			continue
 		}
-		r := s.ruleFor(true, families[pattern])
+		r := s.ruleWithForeign(families[pattern])
 		r.within = pattern
-		if r.gap == "" {
+		if r.gap == "" || r.gap == gapForeign {
 			fenced, rest = append(fenced, r), slices.Concat(rest, families[pattern])
 		} else {
 			unfenced = append(unfenced, r)
 		}
 	}
 	// A prefix may be part of the observed targets, which other targets lack. So one rule for the rest is preferred.
-	if others := s.ruleFor(true, rest); len(rest) > 0 && others.gap == "" {
+	others := s.ruleWithForeign(rest)
+	weak := others.gap == gapForeign
+	anyStrict := slices.ContainsFunc(fenced, func(r *rule) bool { return r.gap == "" })
+	switch {
+	case len(rest) > 0 && others.gap == "", weak && !anyStrict:
 		return append(unfenced, others)
-	}
-	if len(fenced) == 0 {
+	case len(fenced) == 0:
 		return []*rule{whole}
+	case weak && !strings.HasPrefix(others.sources[0], idPart):
+		whole = others
 	}
 	rules := slices.SortedFunc(slices.Values(append(fenced, unfenced...)), func(a, b *rule) int { return narrowestFirst(a.within, b.within) })
 	whole.besides = true

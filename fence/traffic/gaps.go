@@ -5,20 +5,17 @@ type gap string
 
 // Gaps of queues.
 const (
-	gapNoTarget gap = "No field of these jobs is evidence of a target. Let jobs and their writes carry the target's id, " +
-		"and observe three targets or more."
+	gapNoTarget   gap = "The key of these jobs is not known. Name it with --key."
 	gapAutoAck    gap = "The worker takes these jobs with auto-ack. Let it acknowledge each job after its work."
 	gapTransacted gap = "The worker takes these jobs on a channel with transactions. Turn them off."
 	gapNested     gap = "A job waits for these jobs, which have its target and would wait for its lease. Serve them from another service."
 	gapFullBatch  gap = "The worker seems to wait for a full batch, which leases can keep from filling. " +
 		"Give batches a time limit, and observe a job that comes alone."
-	gapLargeBatch gap = "The worker may wait for more jobs than FENCERIDER_LEND_PREFETCH allows. " +
-		"Set a prefetch, or observe a job that comes alone."
 	gapIdle gap = "No job came. Observe some: until then a write without a job acquires its own lease, " +
 		"so a write after the acknowledgement is not refused."
-	gapFencesNothing gap = "No write can be fenced, so leases would only make these jobs wait."
-	gapDelay         gap = "Jobs only wait here until they are due. A lease would keep the other jobs of their targets waiting."
-	gapInbox         gap = "This queue has no jobs. Its replies or events need no lease."
+	gapDelay gap = "Jobs only wait here until they are due. A lease would keep the other jobs of their targets waiting. " +
+		"If the worker does these jobs, name their key with --key QUEUE=NAME."
+	gapInbox gap = "This queue has no jobs. Its replies or events need no lease."
 )
 
 // Gaps of writes.
@@ -36,8 +33,7 @@ const (
 	gapRefused       gap = "The rule that fitted best has refused sampled writes in the trial. Write one by hand."
 	gapSubtasks      gap = "They may be for any target. Add a rule if they name the target of their sender."
 	gapEndpoint      gap = "These requests cannot be fenced."
-	gapNoOwner       gap = "These belong to no target."
+	gapForeign       gap = "Some writes belong to no job of their target, so each of them acquires its own lease, and waits for a job elsewhere. " +
+		"A write after the acknowledgement is not refused."
+	gapNoOwner gap = "These belong to no target."
 )
-
-// harmless reports whether a gap needs no mention in the report, since it leaves no result of a job unfenced.
-func (g gap) harmless() bool { return g == "" || g == gapDelay || g == gapInbox || g == gapNoOwner }

@@ -24,7 +24,7 @@ var nameHints = []struct {
 }{
 	// These differ between two jobs of one target, so a lease of them would exclude nobody.
 	{regexp.MustCompile(`(job|task|request|message|msg|trace|correlation|run|event|lease|execution)[_-]?(uu)?id$|` +
-		`(time|timestamp|date|[_-]at|edat)$|^(ts|uuid|(ce|cloudevents)[:_-]id)$`), perJobHint},
+		`(time|timestamp|date|[_-]at|edat)$|idempoten|dedup|^(ts|nonce|uuid|(ce|cloudevents)[:_-]id)$`), perJobHint},
 	{regexp.MustCompile(`(type|kind|actor|action|status|state|version|priority|attempts?|retries|depth|^count)$|^queue$|` +
 		`(tenant|region|country|locale|language|currency)([_-]?id)?$`), coarseHint},
 	{regexp.MustCompile(`^routing_key|^(n|no|number|seq|sequence|index|position|offset|total|sum)$`), -1},
@@ -52,6 +52,8 @@ func nameOf(source string) string {
 var (
 	// jobWord matches the name of a field in which a write refers to its job, such as last_job.
 	jobWord = regexp.MustCompile(`job|task|request|message|correlation`)
+	// noteWord matches the name of a database, or the prefix of ids, under which a worker notes the jobs that it has handled.
+	noteWord = regexp.MustCompile(`(?i)handled|processed|seen|done|dedup|idempoten|inbox`)
 	// nameFiller matches the parts in which two spellings of a name differ, as order_id, orderId and x-order do.
 	nameFiller = regexp.MustCompile(`^x-|[_-]?id$|[_:/.*-]`)
 )

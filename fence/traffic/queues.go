@@ -32,12 +32,6 @@ func (q *queueRule) leased() bool { return q != nil && q.gap == "" }
 // waitsOnly reports whether the messages of a queue cause no work.
 func (q *queueRule) waitsOnly() bool { return q.gap == gapDelay || q.gap == gapInbox }
 
-// mayBatch reports whether the worker may wait for more jobs before it finishes one. Celery never does.
-func (q *queueRule) mayBatch() bool {
-	celery := slices.ContainsFunc(q.items, func(j *job) bool { return j.celery })
-	return q.batches || q.usage.mostInHand > 1 && !q.usage.alone && !celery
-}
-
 // targetOf returns the target of a job; zero for none.
 func (s *suggestion) targetOf(j *job) value {
 	_, v := j.fields.first(s.ruleOf[j.Queue].target.sources)
@@ -52,12 +46,13 @@ func (s *suggestion) fromTarget(l link) bool {
 
 // planQueues chooses the rule of each queue.
 func (s *suggestion) planQueues() {
+	s.links, s.ruleOf, s.namings = s.linksByQueue(), map[string]*queueRule{}, map[*write]map[string]naming{}
 	targets, delays := map[string]target{}, s.delayQueues()
 	for name, jobs := range s.queues {
 		switch {
 		case s.usages[name].inbox:
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapInbox}, name)
-		case delays[name]:
+		case delays[name] && !slices.ContainsFunc(s.keys, func(k Key) bool { return k.queue == name }):
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapDelay}, name)
 		default:
 			targets[name] = s.targetFor(name)
@@ -65,14 +60,11 @@ func (s *suggestion) planQueues() {
 	}
 	s.poolEvidence(targets)
 	s.borrowTargets(targets)
-	kinds, members := map[string]string{}, map[string][]string{}
+	kinds := map[string]string{}
 	for name, t := range targets {
 		kinds[name] = fmt.Sprint(s.queues[name].shape, s.usages[name].prefetch, t.sources)
 	}
-	for name, pattern := range patternsOf(kinds, minRelatedQueues) {
-		members[pattern] = append(members[pattern], name)
-	}
-	for pattern, names := range members {
+	for pattern, names := range s.relatedQueues(kinds) {
 		q := &queueRule{pattern: pattern, target: targets[names[0]]}
 		if len(names) > 1 {
 			q.target = s.targetFor(names...)
@@ -92,6 +84,25 @@ func (s *suggestion) planQueues() {
 	s.sortQueues()
 }
 
+// relatedQueues returns the names of queues by their pattern. Queues with different keys share no pattern.
+func (s *suggestion) relatedQueues(kinds map[string]string) map[string][]string {
+	patterns, members := patternsOf(kinds, minRelatedQueues), map[string][]string{}
+	keys, mixed := map[string]string{}, map[string]bool{}
+	for name, pattern := range patterns {
+		own := fmt.Sprint(s.keysOf(name))
+		keys[pattern] = cmp.Or(keys[pattern], own)
+		mixed[pattern] = mixed[pattern] || keys[pattern] != own
+	}
+	for _, name := range slices.Sorted(maps.Keys(patterns)) {
+		pattern := patterns[name]
+		if mixed[pattern] {
+			pattern = exactly(name)
+		}
+		members[pattern] = append(members[pattern], name)
+	}
+	return members
+}
+
 func (s *suggestion) addQueue(q *queueRule, names ...string) {
 	s.acks = append(s.acks, q)
 	for _, name := range names {
@@ -106,14 +117,11 @@ func (s *suggestion) sortQueues() {
 // poolEvidence gives related queues the target that their jobs show together, if it fits each of them. The few jobs of one
 // shard can suggest another field, and writes could then follow only one of the two.
 func (s *suggestion) poolEvidence(targets map[string]target) {
-	kinds, members := map[string]string{}, map[string][]string{}
+	kinds := map[string]string{}
 	for name := range targets {
 		kinds[name] = fmt.Sprint(s.queues[name].shape, s.usages[name].prefetch)
 	}
-	for name, pattern := range patternsOf(kinds, minRelatedQueues) {
-		members[pattern] = append(members[pattern], name)
-	}
-	for _, names := range members {
+	for _, names := range s.relatedQueues(kinds) {
 		if len(names) == 1 {
 			continue
 		}
@@ -135,13 +143,13 @@ func (s *suggestion) poolEvidence(targets map[string]target) {
 func (s *suggestion) borrowTargets(targets map[string]target) {
 	names := slices.Sorted(maps.Keys(targets))
 	for _, name := range names {
-		if targets[name].sources != nil || targets[name].rivals != nil {
+		if targets[name].sources != nil || targets[name].unclear != "" || len(s.keysOf(name)) > 0 {
 			continue
 		}
 		e := s.evidenceFor(false, name)
 		for _, other := range names {
 			if t, _ := e.try(targets[other].sources...); t.shared > 0 {
-				t.perJob, targets[name] = targets[other].perJob, t
+				targets[name] = t
 				break
 			}
 		}
@@ -188,8 +196,6 @@ func (s *suggestion) gapOf(q *queueRule) gap {
 	case q.batches && !q.usage.alone:
 		// Two replicas could each hold a target that the other one needs for its batch.
 		return gapFullBatch
-	case q.mayBatch() && !q.usage.alone && q.usage.prefetch == unlimited && q.usage.mostInHand > s.opts.LendPrefetch:
-		return gapLargeBatch
 	}
 	return ""
 }
@@ -235,7 +241,7 @@ func (s *suggestion) anyQueue(g gap) bool {
 // takesOneJob reports whether "lease: in_hand" costs the worker nothing: it takes one job at a time by itself.
 func (s *suggestion) takesOneJob() bool {
 	return !s.parallel && !s.anyQueue(gapIdle) && !slices.ContainsFunc(s.acks, func(q *queueRule) bool {
-		return q.leased() && (q.usage.prefetch > 1 || q.mayBatch())
+		return q.leased() && (q.usage.prefetch > 1 || q.batches)
 	})
 }
 

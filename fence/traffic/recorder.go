@@ -61,8 +61,6 @@ type Options struct {
 	Policy *policy.Policy
 	// Identity has the components that the user has set. They override the defaults of Policy.
 	Identity leaseclient.Identity
-	// LendPrefetch is the prefetch that a fenced consumer gets if it sets none.
-	LendPrefetch int
 }
 
 // Recorder keeps samples of traffic. It is safe for concurrent use.
@@ -141,7 +139,10 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	values, shape := r.hash(t)
 	j := &job{
 		Consumer: from, fields: values, messageID: r.valueOf(m.MessageID), correlationID: r.valueOf(m.CorrelationID),
-		celery: m.celeryTask(), encoding: m.encoding(), transacted: m.Transacted, bytes: values.bytes(),
+		celery: m.celeryTask(), encoding: m.encoding(), transacted: m.Transacted, bytes: values.bytes(), kind: shape,
+	}
+	if j.celery {
+		j.kind ^= r.valueOf(m.Headers["task"])
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

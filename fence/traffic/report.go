@@ -29,6 +29,8 @@ func Report(suggestion string) string {
 type findings struct {
 	sentences []string
 	subjects  map[string][]string
+	// complete is set if no subject may be left out.
+	complete bool
 }
 
 func (f *findings) add(subject, sentence string) {
@@ -45,35 +47,68 @@ func (f *findings) add(subject, sentence string) {
 func (f *findings) lines(title string) (lines []string) {
 	for _, sentence := range f.sentences {
 		subjects := f.subjects[sentence]
-		if more := len(subjects) - maxSubjects; more > 0 {
-			subjects = append(subjects[:maxSubjects:maxSubjects], fmt.Sprintf("and %d more", more))
+		if !f.complete {
+			subjects = atMost(maxSubjects, subjects)
 		}
 		lines = append(lines, title+": "+strings.Join(subjects, "; ")+". "+sentence)
 	}
 	return lines
 }
 
-func (s *suggestion) report(t *trial) []string {
-	var serialized, unfenced, unsure findings
-	jobs := 0
+// atMost returns the first n names, and says how many are left out.
+func atMost(n int, names []string) []string {
+	if len(names) <= n {
+		return names
+	}
+	return append(names[:n:n], fmt.Sprintf("and %d more", len(names)-n))
+}
+
+// queueReport says of each queue whether the jobs of a key run one at a time, or why not.
+func (s *suggestion) queueReport() []string {
+	var serialized findings
+	unfenced, unleased, overlapping, unsure := findings{complete: true}, findings{complete: true}, findings{complete: true}, findings{complete: true}
+	var offers []string
 	for _, q := range s.acks {
 		subject := fmt.Sprintf("queue %q", q.pattern)
-		if q.like == nil {
-			jobs += len(q.items)
-		}
-		if !q.gap.harmless() {
-			unfenced.add(subject, string(q.gap))
-		}
-		if !q.leased() {
+		offers = append(offers, s.offers(q)...)
+		if q.waitsOnly() {
+			unleased.add(subject, string(q.gap))
 			continue
 		}
-		serialized.add(subject+" by "+strings.Join(q.target.sources, " or "), s.serialization(q))
-		for _, doubt := range q.doubts() {
+		if !q.leased() {
+			unfenced.add(subject, string(q.gap)+" Without leases, jobs of one key can overlap.")
+			continue
+		}
+		by, reasons := subject+" by "+strings.Join(q.target.sources, " or "), s.overlaps(q)
+		for _, reason := range reasons {
+			overlapping.add(by, reason)
+		}
+		if reasons == nil {
+			serialized.add(by, s.serialization(q))
+		}
+		if q.target.missing > 0 {
+			unleased.add("some jobs of "+subject, "Some jobs name no target, and run without a lease.")
+		}
+		for _, doubt := range append(q.doubts(), s.cautions(q)...) {
 			unsure.add(subject, doubt)
 		}
 	}
+	return slices.Concat(serialized.lines("Serialized"), overlapping.lines("Can overlap"), unfenced.lines("Not fenced"),
+		unleased.lines("No lease"), unsure.lines("Unsure"), offers)
+}
+
+func (s *suggestion) report(t *trial) []string {
+	var unfenced, weak findings
+	jobs := 0
+	for _, q := range s.queues {
+		jobs += len(q.items)
+	}
 	for _, r := range slices.Concat(s.couch, s.rabbit) {
-		if !r.gap.harmless() {
+		switch r.gap {
+		case "", gapNoOwner:
+		case gapForeign:
+			weak.add(r.subject(), string(r.gap))
+		default:
 			unfenced.add(r.subject(), string(r.gap))
 		}
 	}
@@ -85,7 +120,7 @@ func (s *suggestion) report(t *trial) []string {
 		unfenced.add(fmt.Sprintf("%s in %q", listOf(open[name]), name), string(gapEndpoint))
 	}
 	first := fmt.Sprintf("%s%d sampled jobs and %d writes: %d writes are fenced, and none is refused.", reportStart, jobs, t.writes, t.fenced)
-	lines := slices.Concat([]string{first}, unfenced.lines("Not fenced"), serialized.lines("Serialized"), unsure.lines("Unsure"))
+	lines := slices.Concat([]string{first}, s.queueReport(), unfenced.lines("Not fenced"), weak.lines("Weakly fenced"))
 	if s.thinned {
 		lines = append(lines, fmt.Sprintf("INCOMPLETE: samples beyond %d MiB were dropped. Rare kinds of jobs may be missing.", maxKept>>20))
 	}
@@ -98,9 +133,9 @@ func (s *suggestion) report(t *trial) []string {
 
 // serialization says which jobs of a leased queue run one after the other.
 func (s *suggestion) serialization(q *queueRule) string {
-	text := "Jobs of one target run one at a time"
-	if q.mayBatch() {
-		text = "Jobs of one target run on one channel at a time"
+	text := "Jobs of one target run one at a time, each until its acknowledgement"
+	if slices.ContainsFunc(q.items, func(j *job) bool { return j.celery }) {
+		text += " (Celery needs task_acks_late)"
 	}
 	if slices.ContainsFunc(slices.Concat(s.couch, s.rabbit), func(r *rule) bool { return r.inHand }) {
 		text += ", and a worker gets one target at a time (keep its prefetch at 1)"
@@ -112,29 +147,29 @@ func (s *suggestion) serialization(q *queueRule) string {
 }
 
 // doubts returns the guesses in the rule of a leased queue.
-func (q *queueRule) doubts() (doubts []string) {
+func (q *queueRule) doubts() []string {
 	if q.like != nil {
 		return []string{fmt.Sprintf("No job came, so the rule is that of %q.", q.like.pattern)}
 	}
-	t := q.target
-	switch {
-	case t.perJob:
-		doubts = append(doubts, t.sources[0]+" seems to be the id of a job, so two jobs of one target can run at once. "+
-			"Put the target into jobs and writes.")
-	case t.sharedValues < fewTargets || hintOf(t.sources[0]) < 0:
-		doubts = append(doubts, fmt.Sprintf("Writes share %s with their jobs, but that may be chance. Observe more targets.", t.sources[0]))
+	if t := q.target; t.keys == nil && (t.sharedValues < fewTargets || hintOf(t.sources[0]) < 0) {
+		return []string{fmt.Sprintf("Writes share %s with their jobs, but that may be chance. Name the key with --key.", t.sources[0])}
 	}
-	if len(t.rivals) > 0 {
-		doubts = append(doubts, "The target could also be "+strings.Join(t.rivals, " or ")+".")
+	return nil
+}
+
+// cautions returns what the user must check about a leased queue, since the traffic does not show it.
+func (s *suggestion) cautions(q *queueRule) (cautions []string) {
+	if timely, late := s.writesFor(q); timely > 0 && late > 0 {
+		cautions = append(cautions, "Some writes for a key came after its job's acknowledgement. If the job made them, acknowledge after the work.")
 	}
-	if t.missing > 0 {
-		doubts = append(doubts, "Some jobs name no target, and run without a lease.")
+	celery := slices.ContainsFunc(q.items, func(j *job) bool { return j.celery })
+	if q.usage.mostInHand > 1 && !q.usage.alone && !celery {
+		cautions = append(cautions, "No job came alone. If the worker waits for several jobs without a time limit, give it one.")
 	}
-	if q.mayBatch() && !q.batches {
-		doubts = append(doubts, "The worker may collect batches, hence per_target: many. With several replicas, batches need a time limit. "+
-			"Observe a job that comes alone.")
+	for _, k := range q.target.passedOver {
+		cautions = append(cautions, fmt.Sprintf("Jobs with the same %s can overlap if they also have an earlier key, since a job gets one lease.", k.name))
 	}
-	return doubts
+	return cautions
 }
 
 // subject names the writes of a rule for people.

@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -82,12 +83,16 @@ func (s *suggestion) sourcesOf(writes []*write) (sources []string) {
 	for rest := slices.Clone(writes); len(sources) < maxSources; {
 		scores, points := map[string]float64{}, map[string]int{}
 		for _, w := range rest {
+			outside := s.outsideJobs(w)
 			for source := range w.fields {
 				switch s.namingOf(w, source) {
 				case namesLeasedJob:
 					points[source] += 3
 				case namesNoJob:
-					points[source] -= 2
+					// A foreign write says nothing against a source, unless the matches may be chance.
+					if !outside || w.fields[source].small() && !inID(source) && s.hintOfWritten(source) <= 0 {
+						points[source] -= 2
+					}
 				default:
 					points[source] += 2
 				}
@@ -119,12 +124,15 @@ func (s *suggestion) hintOfWritten(source string) float64 {
 }
 
 // countersOf returns the fields that can equal the target by chance, as a count does while the targets are 1, 2, 3. They
-// change within one document, or have small numbers under the name of a counter.
+// change within one document, or have small numbers under the name of a counter, or always the same small number.
 func (s *suggestion) countersOf(writes []*write) map[string]bool {
 	changes, small, previous := map[string]bool{}, map[string]bool{}, map[value]*write{}
+	first, varies := fields{}, map[string]bool{}
 	for _, w := range writes {
 		id := w.fields[idSource]
 		for source, v := range w.fields {
+			first[source] = cmp.Or(first[source], v)
+			varies[source] = varies[source] || v != first[source]
 			before := previous[id]
 			changed := id != 0 && before != nil && before.fields[source] != 0 && before.fields[source] != v
 			changes[source], small[source] = changes[source] || changed, small[source] || v.small()
@@ -135,7 +143,8 @@ func (s *suggestion) countersOf(writes []*write) map[string]bool {
 	for source := range changes {
 		if (changes[source] || small[source]) && !strings.HasPrefix(source, "routing_key") {
 			hint := s.hintOfWritten(source)
-			counters[source] = hint < 0 && small[source] || hint <= 0 && changes[source]
+			oneNumber := !varies[source] && !inID(source)
+			counters[source] = hint < 0 && small[source] || hint <= 0 && (changes[source] || oneNumber)
 		}
 	}
 	return counters

@@ -38,6 +38,8 @@ func (f fields) names() []string { return slices.DeleteFunc(slices.Sorted(maps.K
 type job struct {
 	Consumer
 	fields fields
+	// kind is equal for jobs with the same sources and, under Celery, the same task.
+	kind value
 	// number counts the deliveries.
 	number int
 	// messageID and correlationID are the values of these properties.

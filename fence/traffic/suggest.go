@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 const (
@@ -19,8 +20,11 @@ const (
 
 // Suggest returns a commented policy under which the sampled traffic passes; [Report] extracts its summary. The text is
 // empty before the first job or write, and begins with [NoPolicy] if the target of jobs is not known.
-func (r *Recorder) Suggest() string {
-	s := r.snapshot()
+// The target of a queue without keys is guessed.
+func (r *Recorder) Suggest(keys ...Key) string { return r.snapshot().suggest(keys) }
+
+func (s *suggestion) suggest(keys []Key) string {
+	s.keys = keys
 	if len(s.queues)+len(s.writes)+len(s.endpoints) == 0 {
 		return ""
 	}
@@ -35,17 +39,15 @@ func (r *Recorder) Suggest() string {
 	if err != nil {
 		return NoPolicy + "\n" + comment("The names in the traffic give no valid policy: "+err.Error())
 	}
-	for _, q := range s.acks {
-		if q.leased() && result.fenced == 0 {
-			q.gap = gapFencesNothing
-		}
-	}
 	return comment(introduction...) + "\n" + comment(s.report(result)...) + "\n" + s.policyText()
 }
 
 // suggestion is a policy while it is made, with a copy of the samples. Traffic does not wait for it.
 type suggestion struct {
-	opts      Options
+	keys []Key
+	// identity has the defaults, and stamp the place of stamps unless that is the default.
+	identity  leaseclient.Identity
+	stamp     []string
 	queues    map[string]sampled[job]
 	writes    map[destination]sampled[write]
 	endpoints map[string][]policy.Endpoint
@@ -69,21 +71,33 @@ type suggestion struct {
 
 func (r *Recorder) snapshot() *suggestion {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	s := &suggestion{
-		opts: r.opts, queues: copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints),
+		identity: r.opts.Policy.Complete(r.opts.Identity),
+		queues:   copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints),
 		usages: maps.Clone(r.usages), nestings: slices.Clone(r.calls.nestings),
 		calls: r.calls.awaited, parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
-		links: map[string][]writeLink{}, ruleOf: map[string]*queueRule{}, namings: map[*write]map[string]naming{},
 	}
-	r.mu.Unlock()
-	for _, writes := range s.writes {
+	if stamp := r.opts.Policy.StampPath(); stamp != policy.DefaultStampPath {
+		s.stamp = stamp.Names()
+	}
+	return s
+}
+
+// linksByQueue returns the links of all writes by the queue of their job.
+func (s *suggestion) linksByQueue() map[string][]writeLink {
+	links := map[string][]writeLink{}
+	for to, writes := range s.writes {
+		patterns := knownPatterns(writes.items)
 		for _, w := range writes.items {
+			_, prefix := patterns.of(w)
+			note := to.couch && noteWord.MatchString(to.name+" "+prefix)
 			for _, l := range w.links {
-				s.links[l.job.Queue] = append(s.links[l.job.Queue], writeLink{l, w})
+				links[l.job.Queue] = append(links[l.job.Queue], writeLink{l, w, note})
 			}
 		}
 	}
-	return s
+	return links
 }
 
 // grouped returns the patterns of the databases or the exchanges, and their samples by pattern and key.

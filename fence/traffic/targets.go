@@ -21,14 +21,18 @@ func ranked(scores map[string]float64) []string {
 // target says where the jobs of a queue name their target. It has no sources if the traffic shows none.
 type target struct {
 	sources []string
-	// rivals are other sources that writes share as often. Without sources, the traffic cannot tell them apart.
-	rivals []string
+	// keys are the user's keys that jobs have. A target without keys is a guess.
+	keys []Key
+	// passedOver are the keys that jobs have beside an earlier one.
+	passedOver []Key
+	// unclear says why the user must choose among the sources. The target then has none.
+	unclear string
+	// elsewhere is a place of the key that the sources miss.
+	elsewhere string
 	// values counts the different targets, and missing the jobs without one.
 	values, missing int
 	// shared counts the writes that have the target of a job, and sharedValues their different targets.
 	shared, sharedValues int
-	// perJob is set if the target seems to be the id of a job.
-	perJob bool
 }
 
 // evidence has the jobs of a queue, and the links of writes to these jobs by the source in the job.
@@ -40,6 +44,8 @@ type evidence struct {
 type writeLink struct {
 	link
 	write *write
+	// note is set if the write seems to record that a job was handled.
+	note bool
 }
 
 // evidenceFor collects the samples of some queues. Links to finished jobs count only with late: small numbers have many by chance.
@@ -56,12 +62,16 @@ func (s *suggestion) evidenceFor(late bool, queues ...string) evidence {
 	return e
 }
 
-// targetFor returns the target of the jobs of some queues.
+// targetFor returns the target of the jobs of some queues, which have the same keys.
 func (s *suggestion) targetFor(queues ...string) target {
-	if t := s.evidenceFor(false, queues...).target(); t.sources != nil || t.rivals != nil {
+	find := evidence.target
+	if keys := s.keysOf(queues[0]); len(keys) > 0 {
+		find = func(e evidence) target { return e.keyed(keys) }
+	}
+	if t := find(s.evidenceFor(false, queues...)); t.sources != nil || t.unclear != "" {
 		return t
 	}
-	return s.evidenceFor(true, queues...).target()
+	return find(s.evidenceFor(true, queues...))
 }
 
 // try applies some alternatives to the samples. ok is false if one of the alternatives is never used.
@@ -166,10 +176,11 @@ func (e evidence) candidates() (all map[string]candidate, scores map[string]floa
 		if !ok || c.bonus == 0 && (c.byName == coarseHint || fewValues) {
 			continue // its lease would serialize the jobs of unrelated targets
 		}
-		c.perJob = e.namesJob(source, t)
-		if c.perJob {
-			c.byName = perJobHint
-		} else if e.namesAgree(source) {
+		// A few repeated values may be retries.
+		if recurs := 3*t.values <= 2*(len(e.jobs)-t.missing); !recurs && e.namesJob(source, t) {
+			continue // its lease would keep no jobs apart
+		}
+		if e.namesAgree(source) {
 			c.byName += 1.5
 		}
 		all[source], most = c, max(most, t.shared)
@@ -200,32 +211,74 @@ func (e evidence) target() target {
 	order := ranked(scores)
 	for _, first := range order[:min(len(order), maxSources)] {
 		others := slices.DeleteFunc(slices.Clone(order), func(source string) bool {
-			return source == first || hintOf(source) < 0 || all[source].perJob
+			return source == first || hintOf(source) < 0
 		})
 		best := e.withAlternatives(all[first].target, others)
 		if best.sharedValues < 2 {
 			continue
 		}
-		best.perJob = all[first].perJob
 		for _, source := range order {
 			if source != first && e.twins(first, source) && all[source].byName >= all[first].byName && !sameName(first, source) {
-				return target{rivals: []string{first, source}} // the wrong one would refuse every later write
+				return target{unclear: first + " and " + source + " are equal in all jobs"} // the wrong one would refuse every later write
 			}
 		}
-		for _, source := range others {
-			asGood := all[source].shared >= best.shared && all[source].sharedValues >= 2
-			if asGood && !slices.Contains(best.sources, source) && len(best.rivals) < maxSources {
-				best.rivals = append(best.rivals, source)
-			}
+		if why := e.objection(best); why != "" {
+			return target{unclear: why}
 		}
 		return best
 	}
 	return target{}
 }
 
+// objection says why a guess may keep no jobs apart, or nearly all of them, while another source would do better.
+func (e evidence) objection(t target) string {
+	first := t.sources[0]
+	unique := t.values+t.missing == len(e.jobs)
+	onlyNoted := !slices.ContainsFunc(e.links[first], func(l writeLink) bool { return !l.note && inID(l.to) }) &&
+		slices.ContainsFunc(e.links[first], func(l writeLink) bool { return l.note })
+	for _, c := range choicesOf(e.jobs) {
+		if c.values < 2 || c.hint < 0 || slices.Contains(t.sources, c.source) {
+			continue
+		}
+		recurs, hasDocuments := c.values < c.jobs, e.documentBonus(c.source) > 0
+		likely := c.hint >= idHint || hasDocuments
+		mayBeJob := onlyNoted && (recurs || likely && hintOf(first) < idHint) || nameOf(first) == "id" && (recurs && likely || hasDocuments)
+		differs := slices.ContainsFunc(e.jobs, func(j *job) bool {
+			return j.fields[first] != 0 && j.fields[c.source] != 0 && j.fields[first] != j.fields[c.source]
+		})
+		switch {
+		case unique && mayBeJob && differs:
+			return first + " differs in every job, so it may keep no jobs apart"
+		case likely && c.values > t.values && (hintOf(first) == coarseHint || t.values == len(t.sources)):
+			return first + " has so few values that unrelated jobs would wait for each other"
+		}
+	}
+	return ""
+}
+
+// byChance reports whether most links of a source are small numbers, in jobs whose writes have their target anyway.
+func (e evidence) byChance(source string, t target) bool {
+	written := map[value]bool{}
+	for _, from := range t.sources {
+		for _, l := range e.links[from] {
+			written[l.job.fields[from]] = true
+		}
+	}
+	needless := 0
+	for _, l := range e.links[source] {
+		if _, v := l.job.fields.first(t.sources); written[v] && l.job.fields[source].small() {
+			needless++
+		}
+	}
+	return 2*needless >= len(e.links[source])
+}
+
 // withAlternatives adds the sources with which more writes have the target of their job.
 func (e evidence) withAlternatives(best target, others []string) target {
 	for _, source := range others {
+		if e.byChance(source, best) {
+			continue
+		}
 		for _, sources := range [][]string{slices.Concat(best.sources, []string{source}), slices.Concat([]string{source}, best.sources)} {
 			if t, ok := e.try(sources...); ok && len(sources) <= maxSources && t.values >= best.values && t.shared > best.shared {
 				best = t

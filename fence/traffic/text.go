@@ -41,7 +41,7 @@ func comment(lines ...string) string {
 
 // defaults returns the components of identities other than the target.
 func (s *suggestion) defaults() leaseclient.Identity {
-	id := s.opts.Policy.Complete(s.opts.Identity)
+	id := s.identity
 	if workflow := s.workflow(); workflow != "" && id.WorkflowName == leaseclient.DefaultComponent {
 		id.WorkflowName = leaseclient.ComponentOf(workflow)
 	}
@@ -60,8 +60,8 @@ func (s *suggestion) policyText() string {
 	p.lines("", "version: 2", "# Two workers exclude each other if these names and the target are the same.", "defaults: {"+defaults+"}")
 
 	p.lines("", "", "couch:", "  unmatched: pass  # UNPROTECTED: databases that were not seen")
-	if stamp := s.opts.Policy.StampPath(); stamp != policy.DefaultStampPath {
-		p.lines("  ", "stamp: "+listOf(stamp.Names()))
+	if s.stamp != nil {
+		p.lines("  ", "stamp: "+listOf(s.stamp))
 	}
 	p.rules(s.couch)
 	p.endpoints(s.openEndpoints())
@@ -119,7 +119,7 @@ func (p *page) queue(q *queueRule) {
 	}
 	p.lines(firstLine, "queue: "+strconv.Quote(q.pattern))
 	p.lines(ruleLine, identityOf(q.target.sources), "acquire: on_delivery", "retry_and_reply: with_job")
-	if q.mayBatch() {
+	if q.batches {
 		p.lines(ruleLine, "per_target: many  # a batch can have several jobs of one target")
 	}
 }

@@ -14,7 +14,7 @@ func (q *queueRule) hidesTarget() bool {
 	hidden := 0
 	for _, j := range q.items {
 		// If some envelopes name a target, the user has added it to those jobs that have one.
-		unknown := q.target.sources == nil || q.target.perJob
+		unknown := q.target.sources == nil
 		if _, v := j.fields.first(q.target.sources); j.encoding != readable && unknown || j.encoding == serialized && v == 0 {
 			hidden++
 		}
@@ -23,35 +23,75 @@ func (q *queueRule) hidesTarget() bool {
 	return !q.waitsOnly() && hidden > 0 && hidden >= min(2, len(q.items))
 }
 
-// refusal returns the comments that replace a policy; empty if one can be suggested. None can if jobs hide their target, or
-// if the worker writes and no queue has a target.
+// refusal returns the comments that replace a policy; empty if one can be suggested.
 func (s *suggestion) refusal() string {
-	hasTarget := func(q *queueRule) bool { return q.target.sources != nil }
-	useless := len(s.writes) > 0 && !slices.ContainsFunc(s.acks, hasTarget)
-	var lines []string
-	anyHidden := false
-	for _, q := range s.acks {
-		const format = "The target of the jobs in queue %q cannot be read: %s."
-		switch {
-		case q.hidesTarget():
-			anyHidden = true
-			lines = append(lines, fmt.Sprintf(format, q.pattern, "their arguments are not JSON, and no field or header names a target"))
-		case useless && q.gap == gapNoTarget:
-			why := fmt.Sprintf("no field or header differs between targets and also occurs in the writes (jobs seen: %d)", q.seen)
-			if q.target.rivals != nil {
-				why = strings.Join(q.target.rivals, " and ") + " are equal in all jobs; observe jobs in which they differ"
-			}
-			lines = append(lines, fmt.Sprintf(format, q.pattern, why))
-		}
+	lines := s.unknownKeys()
+	if lines == nil {
+		lines = s.unknownTargets()
 	}
 	if lines == nil {
 		return ""
 	}
-	if anyHidden {
+	if slices.ContainsFunc(s.acks, (*queueRule).hidesTarget) {
 		lines = append(lines, "Send the jobs as JSON without compression, or put the target into a header such as x-target-id.",
 			"Celery: task_serializer = 'json'. Symfony Messenger: serializer: messenger.transport.symfony_serializer.",
 			"Laravel: add the target to the payload with Queue::createPayloadUsing.")
 	}
-	return NoPolicy + "\n" + comment(append(lines,
-		"Let the writes carry the target, too, in a document's id or in a field. Then observe jobs of three targets or more.")...)
+	if s.celery {
+		lines = append(lines, "Celery sends no names of positional arguments: body.0.0 is the first one, and body.0.1 the second.")
+	}
+	return NoPolicy + "\n" + comment(lines...)
+}
+
+// unknownKeys names the keys that no job has, and lists the fields that were seen.
+func (s *suggestion) unknownKeys() (lines []string) {
+	var known []Key
+	for _, k := range s.keys {
+		switch {
+		case s.occurs(k):
+			known = append(known, k)
+		case k.queue == "":
+			lines = append(lines, fmt.Sprintf("No job has the key %q.", k.name))
+		default:
+			lines = append(lines, fmt.Sprintf("No job of queue %q has the key %q.", k.queue, k.name))
+		}
+	}
+	if lines == nil {
+		return nil
+	}
+	if len(s.queues) == 0 {
+		return append(lines, "No job came from a queue with a fixed name. Send some while the sidecar observes.")
+	}
+	for _, q := range s.acks {
+		if q.like == nil && q.items != nil {
+			sources := convert(choicesOf(q.items), func(c choice) string { return c.source })
+			lines = append(lines, fmt.Sprintf("The jobs in queue %q have: %s.", q.pattern, strings.Join(atMost(maxFields, sources), ", ")))
+			lines = append(lines, s.commands(q, q.items, known)...)
+		}
+	}
+	return append(lines, fmt.Sprintf("A key is a string or an integer. Of each job, %d values, %d levels and %d elements of an array are read.",
+		maxFields, maxDepth, maxElements))
+}
+
+// unknownTargets names the queues about which the user must decide, with commands to copy. Once the user has named a key, a
+// failed guess for another queue is left to the report.
+func (s *suggestion) unknownTargets() (lines []string) {
+	useless := !slices.ContainsFunc(s.acks, func(q *queueRule) bool { return q.target.sources != nil })
+	for _, q := range s.acks {
+		var why string
+		switch {
+		case len(s.keys) == 0 && q.hidesTarget():
+			why = "their arguments are not JSON, and no field or header names a target"
+		case q.target.unclear != "" && (len(s.keys) == 0 || len(s.keysOf(q.items[0].Queue)) > 0):
+			why = q.target.unclear
+		case useless && q.gap == gapNoTarget:
+			why = fmt.Sprintf("no write shows which field or header it is (jobs seen: %d)", q.seen)
+		default:
+			continue
+		}
+		lines = append(lines, fmt.Sprintf("The target of the jobs in queue %q cannot be read: %s.", q.pattern, why),
+			"Name the key whose jobs must run one at a time with --key.")
+		lines = append(lines, s.commands(q, q.items, nil)...)
+	}
+	return lines
 }

@@ -5,9 +5,9 @@
   package: fence/observe
   test: TestOneTargetIsNoEvidenceAndTwoAreAGuess
 - rule: the id of an envelope is no target
-  file: fence/traffic/unreadable.go
-  from: ' || q.target.perJob'
-  to: ''
+  file: fence/traffic/targets.go
+  from: '!recurs && e.namesJob(source, t)'
+  to: 'recurs && e.namesJob(source, t)'
   package: fence/observe
   test: TestNoPolicyIsSuggestedForUnreadableTargets
 - rule: a job that waits for a reply does not share its lease with the service that it calls

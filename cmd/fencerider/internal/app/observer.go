@@ -17,18 +17,34 @@ import (
 // SuggestionFile is a file in the socket directory. A sidecar in observe mode writes its suggested policy there when it exits.
 const SuggestionFile = "suggested-policy.yaml"
 
+// SamplesFile is written after [SuggestionFile]. It has the samples from which a policy for the user's keys is made.
+const SamplesFile = "observed-traffic.json"
+
 // openObserver returns the observer of a sidecar in observe mode, and nil for any other sidecar.
 func (s *sidecar) openObserver() *observe.Observer {
 	if !s.opts.Observe {
 		return nil
 	}
-	seen := traffic.NewRecorder(traffic.Options{Policy: s.Policy(), Identity: s.identity, LendPrefetch: s.LendPrefetch})
-	s.opts.Control["GET "+control.SuggestionPath] = func(w http.ResponseWriter, _ *http.Request) {
-		api.Respond(w, http.StatusOK, control.Suggestion{Policy: seen.Suggest()})
+	seen := traffic.NewRecorder(traffic.Options{Policy: s.Policy(), Identity: s.identity})
+	s.opts.Control["GET "+control.SuggestionPath] = func(w http.ResponseWriter, r *http.Request) {
+		texts := r.URL.Query()["key"]
+		keys, err := traffic.ParseKeys(texts)
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusBadRequest)
+			return
+		}
+		api.Respond(w, http.StatusOK, control.Suggestion{Policy: seen.Suggest(keys...), Keys: texts})
 	}
 	s.onClose(func() {
 		if err := atomicfile.Write(filepath.Join(s.SocketDir, SuggestionFile), []byte(seen.Suggest())); err != nil {
 			s.lines.Warn("the suggested policy was not saved", zap.Error(err))
+		}
+		samples, err := seen.Save()
+		if err == nil {
+			err = atomicfile.Write(filepath.Join(s.SocketDir, SamplesFile), samples)
+		}
+		if err != nil {
+			s.lines.Warn("the observed traffic was not saved", zap.Error(err))
 		}
 	})
 	return observe.New(observe.Options{

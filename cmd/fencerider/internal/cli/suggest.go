@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/proxy/control"
@@ -20,16 +22,22 @@ import (
 
 // suggestCommand prints a policy for the traffic that observe mode has seen.
 func suggestCommand(environ []string) *cobra.Command {
-	return &cobra.Command{
+	var keys []string
+	cmd := &cobra.Command{
 		Use: "suggest", Short: "Print a policy for the jobs and writes that observe mode has seen", Args: none,
 		Long: "Prints a commented policy for the traffic of the local sidecar in observe mode, or of the last\n" +
 			"one that has exited. The policy names queues, databases, exchanges, fields and common documents, and\n" +
-			"no value of a job. It is first tried on the sampled traffic. Standard error names the parts that it\n" +
-			"serializes or leaves unfenced, and how to fence them. If the target of jobs cannot be read, the\n" +
-			"command says what to change, prints no policy, and exits with 1.",
-		Example: "  fencerider dev --observe -- ./worker\n  fencerider policy suggest > policy.yaml",
+			"no value of a job. It is first tried on the sampled traffic.\n\n" +
+			"--key names what the jobs that must run one at a time have in common: a field, a header, or a source\n" +
+			"such as body.0.0, the first argument of a Celery task. A job takes the first key that it has.\n" +
+			"Without --key, the key is the field that jobs clearly share with their writes.\n\n" +
+			"Exit code 0 means that the jobs of a key run one at a time, or that standard error names the queue\n" +
+			"where they cannot, and why. Standard error also names the writes that stay unfenced. If the key is\n" +
+			"unclear, or no job has it, the command prints commands to copy and no policy, and exits with 1.",
+		Example: "  fencerider dev --observe -- ./worker\n  fencerider policy suggest --key order_id > policy.yaml\n" +
+			"  fencerider policy suggest --key order_id --key mails=body.0.0 > policy.yaml",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			text, err := findSuggestion(cmd, environ)
+			text, err := findSuggestion(cmd, environ, keys)
 			switch {
 			case errors.Is(err, fs.ErrNotExist):
 				return unreachable("suggest a policy",
@@ -48,11 +56,18 @@ func suggestCommand(environ []string) *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().StringArrayVar(&keys, "key", nil, "the `name` of the jobs' key, or QUEUE=NAME for one queue; can be repeated")
+	return cmd
 }
 
 // findSuggestion asks the running sidecars, and then reads the suggestion that the last
 // one has saved.
-func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
+func findSuggestion(cmd *cobra.Command, environ, keyTexts []string) (string, error) {
+	keys, err := traffic.ParseKeys(keyTexts)
+	if err != nil {
+		return "", usage.Wrap(err)
+	}
+	path := url.URL{Path: control.SuggestionPath, RawQuery: url.Values{"key": keyTexts}.Encode()}
 	c, err := config.LoadPart(environ)
 	if err != nil {
 		return "", err
@@ -64,8 +79,10 @@ func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
 	for _, socket := range sockets {
 		var response control.Suggestion
 		settings := []string{config.Prefix + "CONTROL_SOCKET=" + socket}
-		status, err := askSidecar(cmd.Context(), settings, http.MethodGet, control.SuggestionPath, nil, &response)
+		status, err := askSidecar(cmd.Context(), settings, http.MethodGet, path.String(), nil, &response)
 		switch {
+		case status == http.StatusOK && len(response.Keys) != len(keys):
+			return "", fmt.Errorf("the sidecar at %s is too old for --key; observe again with this version", socket)
 		case status == http.StatusOK:
 			return response.Policy, nil
 		case errors.Is(err, context.DeadlineExceeded):
@@ -75,6 +92,30 @@ func findSuggestion(cmd *cobra.Command, environ []string) (string, error) {
 		}
 	}
 	dirs := append(devRuns(environ, app.SuggestionFile), filepath.Dir(sockets[0]))
+	if len(keys) > 0 {
+		return suggestFromSamples(dirs[0], keys)
+	}
 	text, err := os.ReadFile(filepath.Join(dirs[0], app.SuggestionFile))
 	return string(text), err
+}
+
+// suggestFromSamples reads the samples that the last observing sidecar has saved in its socket directory.
+func suggestFromSamples(dir string, keys []traffic.Key) (string, error) {
+	lastRun, err := os.Stat(filepath.Join(dir, app.SuggestionFile))
+	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(dir, app.SamplesFile)
+	if saved, err := os.Stat(file); err != nil || saved.ModTime().Before(lastRun.ModTime()) {
+		return "", fmt.Errorf("--key needs %s, which the last sidecar has not saved; observe again with this version", file)
+	}
+	samples, err := os.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+	text, err := traffic.SuggestFrom(samples, keys...)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w; observe again", file, err)
+	}
+	return text, nil
 }

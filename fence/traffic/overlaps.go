@@ -1,0 +1,56 @@
+package traffic
+
+import (
+	"cmp"
+	"fmt"
+)
+
+// overlaps returns the reasons why two jobs of one key can run at once, although their queue has leases.
+func (s *suggestion) overlaps(q *queueRule) (reasons []string) {
+	if q.batches {
+		reasons = append(reasons, "The worker takes batches: one request or one acknowledgement has covered several jobs. "+
+			"A batch can have several jobs of one key (per_target: many).")
+	}
+	if timely, late := s.writesFor(q); late > 0 && timely == 0 {
+		reasons = append(reasons, string(gapLate))
+	}
+	if place := cmp.Or(q.target.elsewhere, s.otherPosition(q)); place != "" {
+		reasons = append(reasons, fmt.Sprintf("Some jobs have a key in %s, where this rule does not read it. "+
+			"Give the key one name or one position in all kinds of job.", place))
+	}
+	return reasons
+}
+
+// writesFor counts how often writes have the target of a queue's job before its acknowledgement, and how often after it.
+func (s *suggestion) writesFor(q *queueRule) (timely, late int) {
+	for name, links := range s.links {
+		for _, l := range links {
+			switch {
+			case s.ruleOf[name] != q || !s.fromTarget(l.link):
+			case !l.late:
+				timely++
+			case !s.targetOf(l.job).small() || inID(l.to) || sameName(l.from, l.to):
+				late++
+			}
+		}
+	}
+	return timely, late
+}
+
+// otherPosition returns a source that has the target of another kind of job, in a job whose target is taken by position.
+// A policy cannot tell such kinds apart. The result is empty if no job has such a source.
+func (s *suggestion) otherPosition(q *queueRule) (place string) {
+	kinds := map[value]value{}
+	for _, j := range q.items {
+		kinds[s.targetOf(j)] = j.kind
+	}
+	for _, j := range q.items {
+		from, own := j.fields.first(q.target.sources)
+		for source, v := range j.fields {
+			if kind, isTarget := kinds[v]; isTarget && kind != j.kind && v != own && !v.small() && positional(from) {
+				place = max(place, source)
+			}
+		}
+	}
+	return place
+}
