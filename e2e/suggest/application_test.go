@@ -106,6 +106,12 @@ type application struct {
 	// burst is set if the observed jobs are sent together. Otherwise each one is sent after the end of the one before.
 	burst    bool
 	replicas int
+	// periodic adds a task without arguments, and api a write outside of any job. Both change the document of an old target.
+	periodic, api bool
+	// twoKinds gives every second job another form. notes stores the id of each handled job. silent jobs write nothing.
+	twoKinds, notes, silent bool
+	// namesKey is set if the user gives --key without being asked.
+	namesKey bool
 
 	observed, later, revoked []job
 }
@@ -115,6 +121,8 @@ type job struct {
 	Number, Target, Shard, Day int
 	// Follows is set for a follow-up job.
 	Follows bool
+	// Periodic is set for a job whose message has no target.
+	Periodic bool
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -154,6 +162,8 @@ func generate(seed uint64) *application {
 	}
 	if a.batches() {
 		a.call, a.followUp, a.names = noCall, noFollowUp, fixedNames
+		// A batch that shows in no request and no acknowledgement needs a time limit.
+		a.flushes = a.flushes || a.consuming == plainBatches && !a.acksAtOnce
 		if !a.flushes {
 			// Directly, too, two replicas can each be left with half a batch.
 			a.burst, a.replicas = true, 1
@@ -163,7 +173,22 @@ func generate(seed uint64) *application {
 		a.naming = perJob
 	}
 	a.addJobs(r)
+	a.addHabits(r)
 	return a
+}
+
+// addHabits adds the traits that hide the key from a guess. Any five seeds in a row draw each of them.
+func (a *application) addHabits(r *rand.Rand) {
+	has := func(n uint64) bool { return r.IntN(8) == 0 || a.seed%5 == n }
+	a.periodic, a.api, a.twoKinds, a.notes = has(0) && !a.batches(), has(1), has(2), has(3)
+	a.silent, a.namesKey = a.seed%5 == 4 && a.consuming != bulkBatches, r.IntN(2) == 0
+	if a.silent {
+		a.call, a.common, a.event, a.followUp, a.api, a.notes = noCall, noCommon, noEvent, noFollowUp, false, false
+	}
+	if a.periodic {
+		a.observed = append(a.observed, job{Number: 50, Target: 51, Day: 1, Periodic: true})
+		a.later = append(a.later, job{Number: 52, Target: 54, Day: 2, Periodic: true})
+	}
 }
 
 // addJobs adds the jobs of the three phases. The later jobs begin with two of one target, and return to an observed target.
@@ -195,7 +220,7 @@ func (a *application) batches() bool {
 
 // hasEvidence reports whether the observed traffic is enough to fence the document of a job. The suggestion must then do so.
 func (a *application) hasEvidence() bool {
-	readable := a.envelope != serialized && a.naming != anonymous && a.naming != deepInID
+	readable := !a.silent && a.envelope != serialized && a.naming != anonymous && a.naming != deepInID
 	mayNeverFill := a.consuming == bulkBatches || a.batches() && a.acksAtOnce
 	return readable && a.consuming != earlyAck && a.call != secondQueue && !(mayNeverFill && a.burst)
 }

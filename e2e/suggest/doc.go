@@ -1,5 +1,8 @@
 // Package suggest tests `fencerider policy suggest` with generated applications on real servers. A seed decides the ids, the
-// form of jobs, decoy fields, the way of consuming, calls, common documents, names and follow-up jobs.
+// form of jobs, decoy fields, the way of consuming, calls, common documents, names and follow-up jobs. It also adds periodic
+// tasks, writes outside of jobs, a second kind of job, notes of handled ids and bursts, or leaves out all writes.
+//
+// The user names the key at once, or when the command asks for it. Jobs of one key must then never overlap.
 //
 // An application is observed on some targets. It then runs on other targets, once under the unedited suggestion and once
 // directly, and both runs must store the same results. At last a run loses its lease. Each of its writes must be refused,

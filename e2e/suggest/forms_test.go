@@ -61,6 +61,15 @@ func (a *application) message(j job) amqp091.Publishing {
 	}
 	body := object{"id": encode(id), "tenant_id": encode("acme"), "attempt": encode(1), "number": encode(j.Number)}
 	payload := object{"order": target, "customer_id": encode(customer(j))}
+	if j.Periodic {
+		m.Body = encode(object{"id": encode(id), "task": encode("sweep")})
+		return m
+	}
+	if a.twoKinds && j.Number%2 == 0 && a.envelope != serialized {
+		body["refund"] = encode(payload)
+		m.Body = encode(body)
+		return m
+	}
 	switch a.envelope {
 	case flat:
 		body["order"], body["customer_id"] = payload["order"], payload["customer_id"]
@@ -80,6 +89,22 @@ func (a *application) message(j job) amqp091.Publishing {
 	}
 	m.Body = encode(body)
 	return m
+}
+
+// keys returns the flags with which a user names the key of a service.
+func (a *application) keys(service string) []string {
+	if service == prices {
+		return []string{"--key=order_id"}
+	}
+	key, special := map[envelope]string{arguments: "body.args.1", binary: "x-order", serializedToo: "target"}[a.envelope]
+	var flags []string
+	if special {
+		flags = append(flags, "--key="+key)
+	}
+	if !special || a.twoKinds {
+		flags = append(flags, "--key=order")
+	}
+	return flags
 }
 
 // document returns the id and the fields of the document that a job writes.
@@ -159,5 +184,5 @@ func (a *application) next(j job) (job, bool) {
 	if a.followUp == newTarget {
 		next.Target += 100
 	}
-	return next, a.followUp != noFollowUp && !j.Follows
+	return next, a.followUp != noFollowUp && !j.Follows && !j.Periodic
 }

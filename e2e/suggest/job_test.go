@@ -29,6 +29,7 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 		jobs, marks = append(jobs, j), append(marks, k.begin(j, d))
 	}
 	if k.consuming == earlyAck {
+		k.leave(jobs[0])
 		_ = batch[0].Ack(false)
 		// The reply shows that the sidecar has passed the acknowledgement on.
 		_ = batch[0].Acknowledger.(*amqp091.Channel).Qos(1, 0, false)
@@ -41,6 +42,9 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 	for i, j := range jobs {
 		err := k.store(j, marks[i])
 		k.note("job %d writes %s: %v", j.Number, marks[i], err)
+		if k.consuming != earlyAck {
+			k.leave(j)
+		}
 		atOnce := k.batches() && k.acksAtOnce
 		if k.consuming != earlyAck && (!atOnce || i == len(jobs)-1) {
 			_ = batch[i].Ack(atOnce)
@@ -53,6 +57,7 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 
 // begin counts a run, and returns its mark. The first run of the first job of the last phase loses its lease.
 func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
+	k.enter(j, d.Headers["x-fencerider-job-lease"] != nil)
 	k.mu.Lock()
 	k.runs[j.Number]++
 	first := k.runs[j.Number] == 1
@@ -73,6 +78,13 @@ func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
 
 // store makes each write of a job, also after an error.
 func (k *worker) store(j job, mark string) (err error) {
+	if k.silent {
+		return nil
+	}
+	if j.Periodic {
+		id, fields := k.document(j)
+		return k.update(k.database(j), id, fields, mark)
+	}
 	if k.call != noCall && mark != staleMark {
 		err = k.callPrices(j, mark)
 	}
@@ -83,6 +95,9 @@ func (k *worker) store(j job, mark string) (err error) {
 	if k.common != noCommon {
 		id, fields := k.commonDocument(j)
 		err = errors.Join(err, k.update(k.database(j), id, fields, mark))
+	}
+	if k.notes {
+		err = errors.Join(err, k.update(k.database(j), "handled:"+k.uuid("job", j.Number), object{}, mark))
 	}
 	if k.event != noEvent {
 		err = errors.Join(err, k.publishEvent(j, mark))

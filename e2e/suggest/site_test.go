@@ -33,12 +33,20 @@ type site struct {
 	http      *http.Client
 	// changed gets a value when a job has ended.
 	changed chan struct{}
+	// front is the worker that also serves the API.
+	front *worker
+	// overlap is closed by markOverlap, when two jobs of one target first run at once.
+	overlap     chan struct{}
+	markOverlap func()
 
 	mu    sync.Mutex
 	story []string
 	// runs and ended are by the numbers of the jobs.
 	runs  map[int]int
 	ended map[int]bool
+	// running counts the unacknowledged jobs of each target.
+	running              map[int]int
+	overlapped, unleased []job
 	// revokedLease is the target of the lease that was revoked; empty if the job had none.
 	revokedLease string
 	// events has the bodies of the messages that were taken from the world's queue.
@@ -51,6 +59,8 @@ func newSite(t *testing.T, a *application) *site {
 		application: a, t: t, w: harness.NewWorld(t), changed: make(chan struct{}, 1), runs: map[int]int{}, ended: map[int]bool{},
 		http: &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience},
 	}
+	s.running, s.overlap = map[int]int{}, make(chan struct{})
+	s.markOverlap = sync.OnceFunc(func() { close(s.overlap) })
 	t.Cleanup(s.http.CloseIdleConnections)
 	databases := map[string]bool{}
 	for _, j := range slices.Concat(a.observed, a.later) {
@@ -141,6 +151,14 @@ func (s *site) run(jobs ...job) {
 	s.await(s.withFollowUps(jobs))
 }
 
+// callAPI makes a write outside of any job, if the application has an API.
+func (s *site) callAPI(day int) {
+	s.t.Helper()
+	if s.api {
+		require.NoError(s.t, s.front.store(job{Number: 60 + day, Target: 70 + day, Periodic: true}, "api"))
+	}
+}
+
 func (s *site) send(jobs []job) {
 	s.t.Helper()
 	for _, j := range jobs {
@@ -182,13 +200,14 @@ type suggestion struct {
 	stderr string
 }
 
-func (s *site) suggestionOf(observer *harness.Sidecar) suggestion {
+func (s *site) suggestionOf(observer *harness.Sidecar, flags ...string) suggestion {
 	s.t.Helper()
 	var stdout, stderr bytes.Buffer
 	cmd := s.w.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(observer.Dir, "s", "control.sock")}, "policy", "suggest")
 	cmd.Path, cmd.Stdout, cmd.Stderr = harness.Built(s.t, *build), &stdout, &stderr
+	cmd.Args = append(cmd.Args, flags...)
 	err := cmd.Run()
-	s.note("policy suggest: %v\n%s%s", err, &stdout, &stderr)
+	s.note("policy suggest %v: %v\n%s%s", flags, err, &stdout, &stderr)
 	if err != nil {
 		require.Equal(s.t, 1, cmd.ProcessState.ExitCode(), "%s", &stderr)
 		return suggestion{stderr: stderr.String()}

@@ -37,7 +37,7 @@ func TestSuggestionDoesNoHarm(t *testing.T) {
 			suggestions := s.observe()
 			said := suggestions[orders].stderr
 			if suggestions[orders].file == "" {
-				require.False(t, a.hasEvidence(), "no policy is suggested")
+				require.False(t, a.hasEvidence() || takesKeys() && a.envelope != serialized, "no policy is suggested")
 				require.Contains(t, said, s.w.Queue, "the error names no queue")
 				t.Log("no policy")
 				return
@@ -50,6 +50,8 @@ func TestSuggestionDoesNoHarm(t *testing.T) {
 				return s.startSidecar("FENCERIDER_POLICY_FILE=" + suggestions[service].file)
 			})
 			s.run(a.later...)
+			s.callAPI(2)
+			s.checkOneAtATime(suggestions[orders])
 			require.Equal(t, directResults(t, a), s.results(), "the results differ from those without a sidecar")
 
 			s.send(a.revoked)
@@ -57,6 +59,11 @@ func TestSuggestionDoesNoHarm(t *testing.T) {
 			s.checkRevokedRun(said)
 		})
 	}
+}
+
+// takesKeys reports whether the build has --key. A release without it is judged by its guesses.
+func takesKeys() bool {
+	return !slices.Contains([]string{"v0.3.0", "550a4fb", "v0.4.0", "53b8acb", "v0.5.0", "ee8dea9"}, *build)
 }
 
 // observe runs the first jobs behind observing sidecars, and returns the suggestion for each service.
@@ -74,11 +81,25 @@ func (s *site) observe() map[string]suggestion {
 			s.run(j)
 		}
 	}
+	s.callAPI(1)
 	suggestions := map[string]suggestion{}
 	for i, service := range s.services() {
 		stops[i]()
-		suggestions[service] = s.suggestionOf(observers[service])
+		var keys []string
+		if s.namesKey && takesKeys() {
+			keys = s.keys(service)
+		}
+		first := s.suggestionOf(observers[service], keys...)
 		observers[service].Stop()
+		suggestions[service] = first
+
+		if first.file == "" && service == orders {
+			require.False(s.t, s.hasEvidence() && !s.notes && !s.twoKinds, "a clear case gets no policy")
+		}
+		asked := first.file == "" || strings.Contains(first.stderr, "that have none:")
+		if asked && takesKeys() {
+			suggestions[service] = s.suggestionOf(observers[service], s.keys(service)...)
+		}
 	}
 	return suggestions
 }
@@ -96,10 +117,16 @@ func (s *site) startServices(sidecarFor func(service string) *harness.Sidecar) {
 // directResults returns the results of an application without sidecars.
 func directResults(t *testing.T, a *application) []string {
 	t.Helper()
+	if a.silent {
+		return nil
+	}
 	s := newSite(t, a)
+	s.markOverlap() // no job has to take long here
 	s.startServices(func(string) *harness.Sidecar { return nil })
 	s.run(a.observed...)
 	s.run(a.later...)
+	s.callAPI(1)
+	s.callAPI(2)
 	results := s.results()
 	require.GreaterOrEqual(t, len(results), len(a.observed)+len(a.later), "results without a sidecar\n%s", s.log())
 	return results

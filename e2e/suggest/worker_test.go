@@ -62,6 +62,7 @@ func (s *site) startWorker(service string, replica int, sidecar *harness.Sidecar
 	if service == prices {
 		return stop
 	}
+	s.front = k
 	if s.call != noCall {
 		k.receiveReplies(replica)
 	}

@@ -3,13 +3,14 @@
 // This package may change with any version: other programs must not import it.
 //
 // A [Recorder] keeps samples in memory. A sample has the names of fields and a keyed hash of each value. The key ends with the
-// process. A link says that a field of a write has the same value as a field of a job.
+// process. A link says that a field of a write has the same value as a field of a job. [Recorder.Save] keeps the samples
+// for [SuggestFrom], so that the user can name a [Key] after the process has exited.
 //
 // A suggestion must do no harm: if the samples do not show that a rule is safe, the writes stay unfenced and the report
 // says so. [Recorder.Suggest] takes four steps:
 //
-//  1. targets.go chooses the field that names the target of a queue's jobs. Writes must share at least two of its values.
-//     Ids of documents weigh most, then the names of fields.
+//  1. keys.go finds the user's keys in the jobs of a queue. Without keys, targets.go chooses a field of which writes share at
+//     least two values. Ids of documents weigh most, then the names of fields. choices.go offers the other fields.
 //  2. queues.go decides which queues get leases, and rules.go which lease each database and routing key needs.
 //  3. trial.go parses the policy as a sidecar does, and runs the samples through it. A rule that refuses one is switched off.
 //  4. report.go lists the parts that are serialized or unfenced. gaps.go has each reason with its remedy.
@@ -20,6 +21,7 @@
 //	name the target of a leased job in hand          identity
 //	come from a worker of one job at a time          lease: in_hand
 //	are documents of a worker without queues         the document's id, acquire: on_write
+//	are documents of jobs, and some foreign ones     identity, acquire: on_write
 //	are any others                                   fence: off
 //
 // If no rule fences a whole database, documents.go splits it by the ids that recur, such as "progress" and "order:*".
@@ -30,10 +32,9 @@
 //
 //	the recorder sees                                  the suggestion has
 //	a prefetch other than 1, or several channels       no lease: in_hand
-//	batches, or no job that came alone                 per_target: many
+//	a request or ack for several jobs                  per_target: many
 //	batches, and no job that came alone                no lease for these jobs
 //	auto-ack, or a channel with transactions           no lease for these jobs, and none for messages in transactions
-//	no write that can be fenced                        no lease for any job
 //	a queue whose jobs are only forwarded or delayed   no lease for these jobs
 //	a reply for which a job has waited                 a workflow_name of its own, and no lease for the queue of replies
 //	a job that is served while its caller waits        no lease for its queue, if both jobs have the same target
@@ -45,7 +46,7 @@
 //   - Values must be equal to form a link. Only a document's id is also cut, at ":", "/", "_" and "-".
 //   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar.
 //   - The recorder samples 200 queues and 200 databases or routing keys. Of each body it keeps 128 values, 6 levels
-//     and the first 8 elements of an array.
+//     and the first 8 elements of an array. memory.go bounds the bytes of all samples.
 //   - A suggestion contains names of queues, databases, exchanges and fields. It contains a routing key up to the first word
 //     that looks like an id or is a value of a job, and ids or their first words if they were written for many targets.
 package traffic
