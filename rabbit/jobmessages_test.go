@@ -134,7 +134,7 @@ func TestLateRetryOfARunWithoutAChannelIsWithheld(t *testing.T) {
 	r := newRetrying(t, "with_job")
 	retry := copyOf(gets(t, r.jobs, "job"))
 	must(t, r.ch.Close())
-	r.skipped.Store(int64(2 * runs.JustBehind))
+	r.skipped.Store(int64(2 * runs.EndedMemory))
 	_, r.ch = r.worker()
 	must(t, r.ch.Confirm(false))
 	r.sends(retry, true)

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// justBehind is how long after a job's acknowledgement a message of that job may still begin. A client library can send
+	// followWindow is how long after a job's acknowledgement a message of that job may still begin. A client library can send
 	// the two in the wrong order. A longer time would hide a worker that acknowledges before it does the work.
-	justBehind = 250 * time.Millisecond
+	followWindow = 250 * time.Millisecond
 	// finishedMemory is how long a finished job is remembered. maxFinished bounds the number of such records.
 	finishedMemory = 10 * time.Second
 	maxFinished    = 4096
@@ -44,7 +44,7 @@ func (j *job) noteFinished() {
 		p.reported = true
 		t.loseResult(j.Queue, j.target.id, p.cause)
 	}
-	f := &finished{ref: j.ref, queue: j.Queue, at: now, until: now.Add(justBehind), lastLease: j.ref.LeaseID}
+	f := &finished{ref: j.ref, queue: j.Queue, at: now, until: now.Add(followWindow), lastLease: j.ref.LeaseID}
 	t.finished[j.target.id], t.finishes = f, append(t.finishes, f)
 	for len(t.finishes) > maxFinished || now.Sub(t.finishes[0].at) > finishedMemory {
 		if oldest := t.finishes[0]; t.finished[oldest.ref.Identity] == oldest {
@@ -114,7 +114,7 @@ func (t *Table) Follow(ctx context.Context, refused leaseclient.Ref, began time.
 		h.Release(fence.LingerNone)
 		return nil
 	}
-	f.until = time.Now().Add(justBehind)
+	f.until = time.Now().Add(followWindow)
 	return h
 }
 

@@ -86,7 +86,7 @@ func (t *Table) candidates(k *Fingerprints) (all []candidate) {
 			c := candidate{Run: r, inHand: r.ended.IsZero(), named: k.lease != 0 && k.lease == leaseFingerprint(r.Ref.LeaseID)}
 			c.reply = slices.Contains(r.prints.replies, k.asReply)
 			// Somebody may publish the same body again on purpose, so a body alone matches only shortly after the run's end.
-			c.sameBody = k.body != 0 && k.body == r.prints.body && !t.endedBefore(r, JustBehind)
+			c.sameBody = k.body != 0 && k.body == r.prints.body && !t.endedBefore(r, EndedMemory)
 			c.sameID = k.sharesID(r.prints)
 			namedCopy := (c.named || c.sameID) && k.hasFormOf(r.prints)
 			if c.reply || c.sameBody || namedCopy {

@@ -111,7 +111,7 @@ func TestFateFollowsTheRun(t *testing.T) {
 	s.expect("a copy that names the first run", Message{Header: header(fence.HeaderJobLease, "1"), Body: job.Body}, "1 passes")
 	s.End(second, Counted)
 	s.expect("the copy behind an acknowledgement that counts", job, "2 passes")
-	s.clock = s.clock.Add(JustBehind + time.Second)
+	s.clock = s.clock.Add(EndedMemory + time.Second)
 	s.expect("a late reply", reply, "none")
 	s.End(s.start("3", job), Abandoned)
 	s.clock = s.clock.Add(time.Minute)
@@ -183,7 +183,7 @@ func TestEndOfARunOutlastsAPauseOfTheProcess(t *testing.T) {
 	s := newScene(t)
 	r := s.start("L", body(`{"url":"a"}`))
 	s.now = func() time.Time {
-		s.clock = s.clock.Add(2 * JustBehind)
+		s.clock = s.clock.Add(2 * EndedMemory)
 		return s.clock
 	}
 	s.End(r, Counted)

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// JustBehind is how long a run can still match messages after the worker has acknowledged or rejected its job.
-	JustBehind = 10 * time.Second
+	// EndedMemory is how long a run can still match messages after the worker has acknowledged or rejected its job.
+	EndedMemory = 10 * time.Second
 	// abandonedTime is how long a run can still match messages by an id after its channel has closed.
 	abandonedTime = 10 * time.Minute
 	// maxEnded bounds each of the two lists of ended runs: those that ended as Counted, and all others.
@@ -122,7 +122,7 @@ func (t *Table) expired(r *Run) bool {
 	if r.ending == Abandoned {
 		return t.endedBefore(r, abandonedTime)
 	}
-	return t.endedBefore(r, JustBehind)
+	return t.endedBefore(r, EndedMemory)
 }
 
 func (t *Table) endedBefore(r *Run, ago time.Duration) bool {
