@@ -32,7 +32,8 @@ const (
 	// DroppedBehind means that the write was dropped because a permanent refusal had closed its channel. The same job may
 	// have caused that refusal. So it is treated as Refused for a few runs, and then as Permanent.
 	DroppedBehind
-	// Permanent means that the write would be refused in every run. If the worker acknowledges the job, its result is lost.
+	// Permanent means that the write would be refused in every run. If the worker acknowledges or rejects the job, its result
+	// is lost.
 	Permanent
 	// LeaseRefused means that the write got lease_lost. It is treated as Refused if a job was handed out under that lease,
 	// and otherwise as Permanent.

@@ -33,6 +33,8 @@ type failures struct {
 	acknowledged bool
 	// permanent is the latest refusal that would recur in every run.
 	permanent *permanentRefusal
+	// permanentKey is the key of the write that clears permanent. It is empty if different writes were refused.
+	permanentKey string
 }
 
 // refused reports whether the sidecar itself has refused or dropped a write of the run.
@@ -79,14 +81,26 @@ func (t *Table) WriteFailed(w fence.FailedWrite) {
 		switch {
 		case j.state != inHand || w.May != nil && !w.May(j.target.id):
 		case w.Fault == fence.Permanent, w.Fault == fence.DroppedBehind && j.rerun().dropped >= maxRecurring:
-			j.permanent = refusal
+			j.refuseForGood(refusal, w.Key)
 		case j.finishing && !w.Fault.AtServer():
 			// If the release succeeds, the job does not run again.
-			j.permanent = refusal
+			j.refuseForGood(refusal, w.Key)
 			j.fail(w)
 		default:
 			j.fail(w)
 		}
+	}
+}
+
+// refuseForGood records a refusal that causes no rerun. The worker may still repeat the write with success, for example after
+// a reload of the policy. t.mu must be held.
+func (j *job) refuseForGood(refusal *permanentRefusal, key string) {
+	if j.permanent != nil && j.permanentKey != key {
+		key = ""
+	}
+	j.permanent, j.permanentKey = refusal, key
+	if key != "" {
+		j.t.anyFailed.Store(true)
 	}
 }
 
@@ -133,11 +147,14 @@ func (t *Table) WriteAccepted(describe func() fence.AcceptedWrite) {
 	left := false
 	for _, j := range t.in[inHand] {
 		delete(j.missing, w.Key)
+		if w.Key != "" && w.Key == j.permanentKey {
+			j.permanent, j.permanentKey = nil, ""
+		}
 		sameDocument := j.unhandled != nil && j.unhandled.Document == w.Document
 		if !j.acknowledged && (sameDocument || slices.Contains(w.Targets, j.target.id)) {
 			j.unhandled = nil
 		}
-		left = left || len(j.missing) > 0 || j.unhandled != nil
+		left = left || len(j.missing) > 0 || j.unhandled != nil || j.permanentKey != ""
 	}
 	t.anyFailed.Store(left)
 }

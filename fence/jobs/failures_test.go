@@ -153,10 +153,11 @@ func TestLeaseLostIsChargedToTheJobOfThatLease(t *testing.T) {
 func TestLostResultIsReportedOnce(t *testing.T) {
 	refusal := fence.FailedWrite{Fault: fence.Permanent, Cause: "policy_denied"}
 	runScripted(t, "at the acknowledgement", byIdentity, func(t *testing.T, s *scripted) {
-		rejected, b, c := s.gets("a"), s.gets("b"), s.gets("c")
+		requeued, b, c := s.gets("a"), s.gets("b"), s.gets("c")
 		s.table.WriteFailed(refusal)
-		rejected.Done()
-		assert.Empty(t, s.table.LostResults(), "a dead letter is a lost result")
+		requeued.Requeuing()
+		requeued.Done()
+		assert.Empty(t, s.table.LostResults(), "a requeued job is a lost result")
 		for _, j := range []fence.Job{b, c} {
 			require.False(t, acknowledges(j), "the job runs again in vain")
 			j.Done()
@@ -165,6 +166,19 @@ func TestLostResultIsReportedOnce(t *testing.T) {
 		assert.Equal(t, "b policy_denied", s.table.LostResults()[0].TargetID+" "+s.table.LostResults()[0].Cause)
 		assert.Equal(t, []string{jobs.AlertLostResult}, s.alerts)
 		assert.Equal(t, 1, s.logs.FilterMessageSnippet("a result is lost").Len())
+	})
+	runScripted(t, "at a rejection, unless the write has succeeded since", byIdentity, func(t *testing.T, s *scripted) {
+		for target, keys := range map[string][]string{"a": {"repeated", "repeated"}, "b": {"missing", "repeated"}} {
+			j := s.gets(target)
+			for _, key := range keys {
+				s.table.WriteFailed(fence.FailedWrite{Fault: fence.Permanent, Key: key})
+			}
+			s.table.WriteAccepted(func() fence.AcceptedWrite { return fence.AcceptedWrite{Key: "repeated"} })
+			j.Done()
+		}
+
+		require.Len(t, s.table.LostResults(), 1)
+		assert.Equal(t, "b", s.table.LostResults()[0].TargetID)
 	})
 	runScripted(t, "also for a refusal during the release", byIdentity, func(t *testing.T, s *scripted) {
 		j := s.gets("a")

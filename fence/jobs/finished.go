@@ -36,11 +36,11 @@ type finished struct {
 }
 
 // noteFinished records that a job has ended and does not run again. It reports a lost result if the job was acknowledged
-// after a permanent refusal. t.mu must be held.
+// or rejected after a permanent refusal. t.mu must be held.
 func (j *job) noteFinished() {
 	t, now := j.t, time.Now()
 	delete(j.target.reruns, j.Digest)
-	if p := j.permanent; p != nil && j.acknowledged && !p.reported {
+	if p := j.permanent; p != nil && !p.reported {
 		p.reported = true
 		t.loseResult(j.Queue, j.target.id, p.cause)
 	}
