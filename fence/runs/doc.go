@@ -2,11 +2,12 @@
 //
 // This package may change with any version: other programs must not import it.
 //
-// A run is one delivery of a job to a worker. A framework finishes a run with messages of two kinds:
+// A run is one delivery of a job to a worker. A framework finishes a run with messages of three kinds:
 //
 //	reply   goes to the job's reply_to, with the job's correlation id or message id
 //	copy    is the job itself, published again for a retry, a delay or a dead letter. It names no other target than the
 //	        job. It has the job's body, or else all fields of the job's body and one of the job's ids.
+//	child   is a Celery task whose header parent_id names the job: the next link of a chain, a callback or a subtask
 //
 // The ids of a job are its message id, its correlation id, the id of its run's lease, and fields of its body with names such
 // as message_id, task_id and uuid. The package keeps fingerprints (keyed hashes) of these, and no body.
@@ -27,8 +28,10 @@
 //
 // # Limits
 //
-//   - The policy's rules decide about a message that is neither a reply nor a copy, such as a dead letter that wraps
+//   - The policy's rules decide about a message that is of none of these kinds, such as a dead letter that wraps
 //     the job. A lost run can send it wherever the policy lets it pass.
+//   - The child of a lost run passes once the task's next run has started in the same sidecar, because both runs have one id.
+//     So does the child of a task that is part of a chord.
 //   - A copy or a reply in a transaction, or above the size of a fenced message, passes without a stamp unless the
 //     lease is known to be lost.
 //   - A sidecar remembers 1,024 ended runs whose messages pass, and as many whose messages are withheld. It forgets

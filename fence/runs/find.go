@@ -12,16 +12,21 @@ import (
 // Match is the run to which a message belongs.
 type Match struct {
 	*Run
-	// Reply is set for a reply. Otherwise the message is a copy.
-	Reply bool
+	// Reply is set for a reply, and Child for a child task. Otherwise the message is a copy.
+	Reply, Child bool
 	// rivals has the other runs in hand that match the message equally well.
 	rivals []*Run
 }
 
-// Kind returns "reply" or "copy", for log lines.
+func (m *Match) isCopy() bool { return !m.Reply && !m.Child }
+
+// Kind returns "reply", "child task" or "copy", for log lines.
 func (m *Match) Kind() string {
-	if m.Reply {
+	switch {
+	case m.Reply:
 		return "reply"
+	case m.Child:
+		return "child task"
 	}
 	return "copy"
 }
@@ -139,7 +144,7 @@ func (t *Table) Fate(m *Match) Fate {
 		return Fenced
 	case !m.ended.IsZero() && m.ending == Counted:
 		return Passes
-	case !m.Reply && (m.movedOn || m.withheld && !m.ended.IsZero()):
+	case m.isCopy() && (m.movedOn || m.withheld && !m.ended.IsZero()):
 		// The run's copy was seen before, so this message may be a new job. Dropping it could lose that job.
 		return Passes
 	}
@@ -156,7 +161,7 @@ func (t *Table) Withhold(m *Match) bool {
 	if !m.ended.IsZero() && m.ending == Counted {
 		return false
 	}
-	m.withheld = m.withheld || !m.Reply
+	m.withheld = m.withheld || m.isCopy()
 	for _, r := range append([]*Run{m.Run}, m.rivals...) {
 		if r.ended.IsZero() && r.MarkForRerun != nil {
 			r.MarkForRerun()
@@ -219,6 +224,13 @@ func (t *Table) Running(leaseID string) bool {
 	return slices.ContainsFunc(t.index[leaseFingerprint(leaseID)], func(r *Run) bool { return t.running[r] })
 }
 
+// Interrupted reports whether a run under a lease has ended lately, and its ack or reject was not forwarded.
+func (t *Table) Interrupted(leaseID string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.ContainsFunc(t.index[leaseFingerprint(leaseID)], func(r *Run) bool { return r.ending != Counted && !t.expired(r) })
+}
+
 // inHand returns the runs that have not ended.
 func (t *Table) inHand() []*Run {
 	t.mu.Lock()
@@ -236,7 +248,7 @@ func (t *Table) RunningBeside(leaseID string) bool {
 func (t *Table) NoteSent(m *Match) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	m.copied = m.copied || !m.Reply && len(m.rivals) == 0
+	m.copied = m.copied || m.isCopy() && len(m.rivals) == 0
 }
 
 // Copied reports whether a run has sent a copy of its job, such as a retry.

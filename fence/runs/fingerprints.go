@@ -49,6 +49,9 @@ type Fingerprints struct {
 	// part.
 	body, lease fingerprint
 	ids         []fingerprint
+	// task is the hash of the id of a Celery task, or zero. inChord is set if that task may be part of a chord.
+	task    fingerprint
+	inChord bool
 	// first is the first byte of the body, which distinguishes serialization formats.
 	first byte
 	// fields has the hashes of the top-level field names of a JSON body, sorted.
@@ -74,6 +77,8 @@ func FingerprintsOf(m Message) *Fingerprints {
 			k.lease = leaseFingerprint(id)
 		}
 	}
+	k.task = taskIn(m, "id")
+	k.inChord = k.task != 0 && mayEndChord(m)
 	k.addID("message_id", m.MessageID)
 	k.addID("correlation_id", m.CorrelationID)
 	k.readFields(m.Body)

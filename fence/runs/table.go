@@ -43,6 +43,8 @@ type Run struct {
 	withheld, movedOn bool
 	// copied is set once a copy of the job has gone to the broker.
 	copied bool
+	// superseded is set once a later run of the same Celery task has started.
+	superseded bool
 }
 
 // Ending is how a run has ended.
@@ -77,7 +79,7 @@ func NewTable(now func() time.Time) *Table {
 
 // keys returns the fingerprints under which a run is indexed.
 func (r *Run) keys() []fingerprint {
-	keys := slices.Concat(r.prints.ids, r.prints.replies, []fingerprint{r.prints.body})
+	keys := slices.Concat(r.prints.ids, r.prints.replies, []fingerprint{r.prints.body, r.prints.task})
 	if r.Ref.LeaseID != "" {
 		keys = append(keys, leaseFingerprint(r.Ref.LeaseID))
 	}
@@ -91,6 +93,9 @@ func (t *Table) Start(j Job, prints *Fingerprints) *Run {
 	t.started++
 	r := &Run{Job: j, prints: prints, number: t.started}
 	t.running[r] = true
+	for _, earlier := range t.index[prints.task] {
+		earlier.superseded = true
+	}
 	for _, key := range r.keys() {
 		t.index[key] = append(t.index[key], r)
 	}

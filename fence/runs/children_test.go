@@ -1,0 +1,60 @@
+package runs
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// task returns a message of Celery with headers of the form NAME=VALUE.
+func task(body string, headers ...string) Message {
+	return Message{Body: []byte(body), Header: func(name string) policy.Value {
+		for _, h := range append([]string{"task=count", "url=a"}, headers...) {
+			if text, ok := strings.CutPrefix(h, name+"="); ok {
+				return policy.Value{Kind: policy.Text, Text: text}
+			}
+		}
+		return policy.Value{}
+	}}
+}
+
+func (s *scene) withholdsChild(headers ...string) bool {
+	of := s.Parent(task("[]", headers...), nil)
+	return of != nil && s.Fate(of) == Withheld && s.Withhold(of)
+}
+
+func TestChildIsWithheldOnlyIfNoValidRunCanHaveSentIt(t *testing.T) {
+	s := newScene(t)
+	first := s.start("1", task("[]", "id=p"))
+	s.start("other", task("[]", "id=running"))
+	assert.False(t, s.withholdsChild("parent_id=p"), "a valid run")
+
+	s.needsRerun["1"] = true
+	assert.True(t, s.withholdsChild("parent_id=p", "retries=0"), "a lost run")
+	assert.False(t, s.withholdsChild("parent_id=q"), "another task")
+	assert.False(t, s.withholdsChild("parent_id=p", "retries=1"), "the retry of an earlier child")
+	assert.False(t, s.withholdsChild("parent_id=p", "id=running"), "the replacement of an earlier child")
+
+	s.End(first, Abandoned)
+	assert.True(t, s.withholdsChild("parent_id=p"), "a run without a channel")
+
+	second := s.start("2", task("[]", "id=p"))
+	assert.False(t, s.withholdsChild("parent_id=p"), "during the second run")
+
+	s.End(second, Counted)
+	assert.False(t, s.withholdsChild("parent_id=p"), "after the second run")
+	s.clock = s.clock.Add(2 * EndedMemory)
+	assert.False(t, s.withholdsChild("parent_id=p"), "when only the lost run is remembered")
+}
+
+func TestCallbackOfAChordIsNeverWithheld(t *testing.T) {
+	for body, withheld := range map[string]bool{`[[], {}, {"chord": null}]`: true, `[[], {}, {"chord": {"task": "sum"}}]`: false} {
+		s := newScene(t)
+		s.End(s.start("1", task(body, "id=p", "group=g")), Void)
+
+		assert.Equal(t, withheld, s.withholdsChild("parent_id=p"), body)
+	}
+}
