@@ -60,9 +60,7 @@ func (c *conn) readClient() {
 	defer c.intake.setReading(c.worker, false)
 	for !c.intake.stopped.Load() {
 		commands, err := readBatch(c.cr, a, c.upFrameMax+wire.Overhead, before)
-		for i := 0; i < len(commands) && len(a.open) > 0; i++ {
-			commands[i].amid = true
-		}
+		a.notePositions(commands)
 		if len(commands) > 0 {
 			c.intake.count(commands, nil)
 			c.batches <- commands
@@ -101,6 +99,8 @@ type assembler struct {
 	// open has the incomplete messages, by channel. held counts their body bytes that have arrived.
 	open map[uint16]*content
 	held int
+	// published is the channel of the latest command, if that was a publish.
+	published uint16
 }
 
 func newAssembler(maxMessage int, reserve func(size int, mayWait bool) (int64, error)) *assembler {

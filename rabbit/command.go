@@ -20,8 +20,9 @@ type command struct {
 	dropped  error
 	// began is when the first frame of a publish was read.
 	began time.Time
-	// amid is set if the command was read while a message on another channel was incomplete.
-	amid bool
+	// amid is the channel of a message that was incomplete when the command was read. behind is the channel of the previous
+	// command, if that was a publish. Each is zero otherwise.
+	amid, behind uint16
 	// ack is set for an acknowledgement that the session must decide.
 	ack *session.Use
 	// undecided is set for an acknowledgement that has stopped waiting for the publishes on other connections. Its jobs run

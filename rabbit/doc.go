@@ -110,6 +110,10 @@
 //     each other connection of its worker. The reader there fixes the barrier's position when its socket is empty. The
 //     acknowledgement waits until the publishes before all barriers are decided. An acknowledgement that arrives between the
 //     frames of a message sets a barrier on its own connection, too.
+//   - amqplib can write an acknowledgement before whole messages of another channel. Directly behind such a message, its
+//     acknowledgement waits until the connection is idle, for at most 8 MiB of further messages (overtaking.go).
+//   - Without confirms, the refused message of a job that runs again is dropped, and its channel stays open for the next run.
+//     The channel is closed only if the worker has no other job and has cancelled its consumers (pooledchannel.go).
 //   - If no commit of a job is open, the successful release of its lease permits its acknowledgement, and the frame is sent
 //     after the release. The next holder may then start before the broker has the acknowledgement.
 //

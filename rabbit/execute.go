@@ -61,6 +61,7 @@ func (l *loop) execute(cmd command, adm *admission) {
 		l.txRollback(cmd, ch)
 	default:
 		l.request(cmd, ch)
+		l.noteConsumers(cmd.method)
 	}
 }
 
@@ -73,7 +74,7 @@ func (l *loop) publish(cmd command, ch *session.Channel, adm *admission) {
 		l.onViolation(&protocolError{540, "NOT_IMPLEMENTED - immediate=true"})
 		return
 	}
-	if l.withhold(cmd, ch, adm) || l.dropOfLostJob(cmd.publish, ch, adm) {
+	if l.withhold(cmd, ch, adm) || l.dropOfRepeatedRun(cmd.publish, ch, adm) {
 		return
 	}
 	m := &session.Message{Accepted: adm.accepted, Repeatable: adm.repeatable, Permission: adm.permission}

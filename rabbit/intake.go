@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"os"
@@ -28,6 +29,10 @@ type barrier struct {
 	// bytes is an upper bound of the barrier's byte offset in the connection. results is the number of publishes and
 	// tx.commits before the barrier.
 	bytes, results int64
+	// quiet is how long the socket must be empty before the barrier gets its position. idle is how long it has been empty, and
+	// belongs to the client reader. decidedBefore is the intake's count when the barrier was set.
+	quiet, idle   time.Duration
+	decidedBefore int64
 	// passed is closed when all publishes and tx.commits before the barrier are decided.
 	passed chan struct{}
 }
@@ -46,6 +51,8 @@ type intake struct {
 	stopped atomic.Bool
 	// waitsForBroker is set while a blocked or slow broker may keep the connection from deciding further messages.
 	waitsForBroker atomic.Bool
+	// takesJobs is set while the worker may get further jobs on the connection.
+	takesJobs atomic.Bool
 
 	mu sync.Mutex
 	// worker is the worker that has logged in. reading is set from the end of the handshake until the client reader exits.
@@ -83,13 +90,17 @@ func (in *intake) stopAt(deadline time.Time) {
 
 // addBarrier sets a barrier behind the bytes that the worker has sent so far. It returns nil if the connection belongs to
 // another worker.
-func (in *intake) addBarrier(of *workers.Worker) *barrier {
+func (in *intake) addBarrier(of *workers.Worker) *barrier { return in.addQuietBarrier(of, 0) }
+
+// addQuietBarrier is addBarrier for a client that may still have earlier messages in its own buffers.
+func (in *intake) addQuietBarrier(of *workers.Worker, quiet time.Duration) *barrier {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.worker != of {
 		return nil
 	}
 	m := &barrier{in: in, bytes: in.bytes + int64(unread(in.conn)) + sendBuffer, passed: make(chan struct{})}
+	m.quiet, m.decidedBefore = quiet, in.decided
 	in.asked = append(in.asked, m)
 	if in.reading {
 		// Interrupt the read. Only the reader knows whether it has just taken bytes out of the socket.
@@ -125,22 +136,29 @@ func (in *intake) Read(p []byte) (n int, err error) {
 func (in *intake) drain(p []byte, barriers int) (int, error) {
 	in.mu.Lock()
 	beyond := in.bytes >= in.asked[0].bytes
+	patient := slices.MaxFunc(in.asked[:barriers], func(a, b *barrier) int { return cmp.Compare(a.quietLeft(), b.quietLeft()) })
+	quiet := patient.quietLeft()
 	in.mu.Unlock()
 	if beyond {
 		barriers = 1
 	}
 	for start := time.Now(); !beyond; {
 		// A read whose deadline has passed still returns the bytes that the TLS layer has buffered.
-		within := -time.Second
+		within, idles := -time.Second, false
 		if unread(in.conn) > 0 {
 			within = restOfMessage
 		} else if left := restOfMessage - time.Since(start); !in.between && left > 0 {
 			within = left
+		} else if left := quiet - time.Since(start); left > 0 {
+			within, idles = left, true
 		}
 		if err := in.arm(within); err != nil {
 			return 0, err
 		}
 		if n, err := in.conn.Read(p); !timedOut(n, err) {
+			if idles {
+				patient.idle += time.Since(start)
+			}
 			return n, err
 		}
 		beyond = within <= 0

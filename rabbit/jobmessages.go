@@ -19,8 +19,27 @@ func (t *connParams) runOf(p *settle.Message) *runs.Match {
 	return t.server.runs.Find(runMessageOf(p), t.opts.Policy(), fence.MayOf(t.leases()))
 }
 
-// resolveWithJob returns the admission of a job's copy or reply under retry_and_reply: with_job. ok is false for any other
-// message. transacted is set for a message in a transaction.
+// senderOf returns the run that decides about a message, or nil if the policy's rules decide. The child task of a valid run
+// is left to its rule, unless it would pass for lack of one.
+func (r *resolver) senderOf(p *settle.Message) *runs.Match {
+	parent := r.server.runs.Parent(runMessageOf(p), fence.MayOf(r.leases()))
+	if parent == nil || !parent.WithJob {
+		return r.runOf(p)
+	}
+	switch r.server.runs.Fate(parent) {
+	case runs.Withheld:
+		return parent
+	case runs.Fenced:
+		if d, err := r.askPolicy(p); err == nil && d.Verdict == policy.Pass {
+			return parent
+		}
+	case runs.Passes:
+	}
+	return r.runOf(p)
+}
+
+// resolveWithJob returns the admission of a job's copy, reply or child task under retry_and_reply: with_job. ok is false for
+// any other message. transacted is set for a message in a transaction.
 func (r *resolver) resolveWithJob(p *settle.Message, transacted bool) (adm admission, ok bool) {
 	if !r.opts.Policy().AnyWithJob() {
 		return adm, false
@@ -28,7 +47,7 @@ func (r *resolver) resolveWithJob(p *settle.Message, transacted bool) (adm admis
 	if r.opts.Observe != nil {
 		return admission{free: true}, r.opts.Observe.WithJob(runMessageOf(p))
 	}
-	of := r.runOf(p)
+	of := r.senderOf(p)
 	if of == nil || !of.WithJob {
 		return adm, false
 	}
@@ -103,18 +122,6 @@ func (l *loop) withhold(cmd command, ch *session.Channel, adm *admission) bool {
 	if way, _ := l.session.Publish(cmd.channel, m, session.Known); way == session.Acks && m.Tag != 0 {
 		_ = l.toWorker.inject(cmd.channel, wire.AppendAck(nil, cmd.channel, m.Tag))
 	}
-	return true
-}
-
-// dropOfLostJob drops a lost job's message on a channel without confirms, and reports whether it has done so. The job
-// runs again anyway. A refusal would close the channel, and make the worker's other jobs run again, too.
-func (l *loop) dropOfLostJob(p *settle.Message, ch *session.Channel, adm *admission) bool {
-	closes := ch != nil && !ch.Ended() && !ch.Transacted() && !ch.Confirms()
-	if !closes || leaseclient.CodeOf(adm.err) != leaseclient.CodeLost || !l.server.runs.RunningBeside(adm.ref.LeaseID) {
-		return false
-	}
-	l.noteRefused(p, adm.ref, adm.err)
-	l.refusedPublish(p, adm.err)
 	return true
 }
 

@@ -53,8 +53,8 @@ func (l *loop) decideBehindResults(commands []command) {
 		barriers = l.server.addBarriers(l.intake, l.worker)
 	}
 	// A client that interleaves its channels can write an acknowledgement between the frames of an earlier message.
-	amid := first >= 0 && l.opts.Observe == nil && slices.ContainsFunc(commands[first:], func(cmd command) bool { return cmd.amid })
-	if len(barriers) > 0 || amid {
+	quiet, overtakes := l.overtakes(commands, first)
+	if len(barriers) > 0 || overtakes {
 		l.decideAll(commands[:first])
 		commands = commands[first:]
 	}
@@ -67,8 +67,8 @@ func (l *loop) decideBehindResults(commands []command) {
 		}
 		return all && len(l.commands) < session.MaxUnacked
 	}
-	if amid {
-		l.awaitOwnResults(yield)
+	if overtakes {
+		l.awaitOwnResults(quiet, yield)
 	}
 	if slices.ContainsFunc(barriers, func(m *barrier) bool { return !l.awaitBarrier(m, yield) }) && l.opts.Observe == nil {
 		l.markUndecided(commands)
@@ -77,9 +77,9 @@ func (l *loop) decideBehindResults(commands []command) {
 }
 
 // awaitOwnResults reads and decides the messages that the worker has begun to send on this connection. yield decides the
-// commands that were read, and reports whether more may be read.
-func (l *loop) awaitOwnResults(yield func() bool) {
-	m := l.intake.addBarrier(l.worker)
+// commands that were read, and reports whether more may be read. quiet is the wait for further messages.
+func (l *loop) awaitOwnResults(quiet time.Duration, yield func() bool) {
+	m := l.intake.addQuietBarrier(l.worker, quiet)
 	for m != nil && yield() && !l.session.Lost() && !l.workerEnded {
 		select {
 		case <-m.passed:

@@ -130,8 +130,8 @@ func TestAcknowledgedJobGoesBackWhenItsResultsAreNotDecided(t *testing.T) {
 	}
 }
 
-// TestAcknowledgedJobGoesBackWhenItsResultWasDropped: the refusal of x's result closes the channel, and
-// y's result is dropped with it. The result of a lost job closes nothing. z has no result.
+// TestAcknowledgedJobGoesBackWhenItsResultWasDropped: a permanent refusal of x's result closes the channel, and
+// y's result is dropped with it. The result of a job that runs again closes nothing. z has no result.
 func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -139,8 +139,8 @@ func TestAcknowledgedJobGoesBackWhenItsResultWasDropped(t *testing.T) {
 		sameConnection bool
 		left           []string
 	}{
-		"on another connection": {leaseclient.CodeUnavailable, false, []string{"0", "1"}},
-		"on another channel":    {leaseclient.CodeRateLimited, true, []string{"0", "1"}},
+		"on another connection": {leaseclient.CodeUnavailable, false, []string{"0"}},
+		"on another channel":    {leaseclient.CodeRateLimited, true, []string{"0"}},
 		"behind a lost job's":   {leaseclient.CodeLost, false, []string{"0"}},
 		"behind a lasting one":  {leaseclient.CodeTooLarge, false, []string{"1"}},
 	} {
@@ -428,7 +428,7 @@ func TestWaitForTheRestOfAMessageEndsWithTheConnection(t *testing.T) {
 			require.Equal(t, 1, steps, "%s, and the wait goes on", name)
 			end(w.l, &mayRead)
 		}
-		w.l.awaitOwnResults(func() bool { return mayRead })
+		w.l.awaitOwnResults(0, func() bool { return mayRead })
 		assert.Equal(t, 1, steps, name)
 	}
 }

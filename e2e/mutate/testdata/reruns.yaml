@@ -90,8 +90,8 @@
   test: TestRequeuedJobKeepsItsPlace
 - rule: an acknowledgement inside a message waits for that message
   file: rabbit/jobresults.go
-  from: "l.awaitOwnResults(yield)"
-  to: ""
+  from: "l.awaitOwnResults(quiet, yield)"
+  to: "_ = quiet"
   package: rabbit
   test: TestLaterCommandsOvertakeAnAcknowledgementThatWaitsInsideAMessage
 - rule: an acknowledgement waits behind the earlier messages of its job

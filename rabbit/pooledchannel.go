@@ -1,0 +1,49 @@
+package rabbit
+
+import (
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// dropOfRepeatedRun drops a refused message on a channel without confirms if its job runs again anyway, and reports whether
+// it has done so. A refusal would close the channel. A client notices that only at its next publish, which may be that of a
+// valid run.
+func (l *loop) dropOfRepeatedRun(p *settle.Message, ch *session.Channel, adm *admission) bool {
+	closes := adm.err != nil && ch != nil && !ch.Ended() && !ch.Transacted() && !ch.Confirms()
+	if !closes || !mayPass(adm.err, adm.ref) {
+		return false
+	}
+	lease, table := adm.ref.LeaseID, l.server.runs
+	inHand := table.RunningBeside(lease) || table.Running(lease) && l.server.takesJobs()
+	ended := leaseclient.CodeOf(adm.err) == leaseclient.CodeLost && table.Interrupted(lease)
+	if !inHand && !ended {
+		return false
+	}
+	l.noteRefused(p, adm.ref, adm.err)
+	l.refusedPublish(p, adm.err)
+	return true
+}
+
+// noteConsumers tells the other connections whether this one may get jobs after a request of the worker.
+func (l *loop) noteConsumers(m wire.Method) {
+	switch m {
+	case wire.BasicConsume, wire.BasicGet:
+		l.intake.takesJobs.Store(true)
+	case wire.BasicCancel:
+		l.intake.takesJobs.Store(l.session.TakesJobs())
+	}
+}
+
+// takesJobs reports whether a further run may start on any connection.
+func (s *Server) takesJobs() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		if c.intake.takesJobs.Load() {
+			return true
+		}
+	}
+	return false
+}
