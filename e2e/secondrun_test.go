@@ -1,0 +1,111 @@
+package e2e
+
+import (
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// requireOnlyResult waits for the first message in the queue of results, and checks its body.
+func requireOnlyResult(w *harness.World, want string) {
+	w.T.Helper()
+	var bodies []string
+	leasetest.Eventually(w.T, "a result arrives", func() bool {
+		for _, m := range w.Received() {
+			bodies = append(bodies, string(m.Body))
+		}
+		return len(bodies) > 0
+	})
+	require.Equal(w.T, []string{want}, bodies)
+}
+
+func TestRefusalLeavesAPooledChannelToTheNextRun(t *testing.T) {
+	t.Parallel()
+	for cause, fault := range map[string]func(*linked){
+		"lease_lost": func(l *linked) {
+			l.World.Take(harness.Target(l.World.T, "x"), leaseclient.StateRevoked)
+			showsJob(l.Sidecar, "may still run")
+		},
+		"write_refused": func(l *linked) { l.store.Down(true) },
+	} {
+		t.Run(cause, func(t *testing.T) {
+			t.Parallel()
+			l := newLinked(t, 1, "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_WRITE_TIMEOUT=3s")
+			pooled, err := l.Worker().Conn.Channel()
+			require.NoError(t, err)
+			send := func(body string) {
+				m := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte(body)}
+				require.NoError(t, pooled.Publish("", l.World.Queue, false, false, m))
+				require.NoError(t, pooled.Qos(1, 0, false), "the channel is open behind the message")
+			}
+
+			fault(l)
+			send("refused")
+			l.store.Down(false)
+			require.NoError(t, l.first.Ack(false))
+
+			nextJobIs(l.World, l.jobs, 0)
+			send("valid")
+
+			requireOnlyResult(l.World, "valid")
+		})
+	}
+}
+
+func TestOnlyTheValidRunOfATaskSendsChildTasks(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs("retry_and_reply: with_job")
+	policy, err := os.ReadFile(w.Policy)
+	require.NoError(t, err)
+	harness.MustWrite(t, w.Policy, strings.NewReplacer("rabbit:", "rabbit:\n  unmatched: pass", "routing_key: ", "routing_key: not-").Replace(string(policy)))
+	s := w.Start("plain", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_TTL_DEFAULT=2m")
+	s.Ready()
+	parent := amqp091.Publishing{Headers: amqp091.Table{"task": "fetch", "id": "p", "target": "x"}, Body: []byte("[]")}
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, parent))
+	ch, jobs := taker(s, w.Queue+"-jobs", 1)
+	finish := func(d amqp091.Delivery, children ...string) {
+		for _, name := range children {
+			child := amqp091.Publishing{Headers: amqp091.Table{"task": name, "id": name, "parent_id": "p"}, Body: []byte(name)}
+			require.NoError(t, ch.Publish("", w.Queue, false, false, child))
+		}
+		require.NoError(t, d.Ack(false))
+	}
+
+	lost := awaitJob(w, jobs)
+	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+	finish(lost, "stale link", "error callback")
+	finish(awaitJob(w, jobs), "link")
+
+	requireOnlyResult(w, "link")
+}
+
+func TestRejectedJobIsALostResult(t *testing.T) {
+	t.Parallel()
+	l := newLinked(t, 1)
+	const alerts = `fencerider_alerts_total{kind="lost_result"}`
+	fail := func(d amqp091.Delivery, requeue bool) {
+		answer, err := l.Put("x", `{"names":"no target"}`)
+		require.NoError(t, err)
+		require.Equal(t, http.StatusForbidden, answer.Code)
+		require.NoError(t, d.Reject(requeue))
+	}
+
+	fail(l.first, true)
+	require.NoError(t, nextJobIs(l.World, l.jobs, 0).Ack(false))
+	next := nextJobIs(l.World, l.jobs, 1)
+	assert.Zero(t, l.Metric(alerts), "after a requeue and a good run")
+
+	fail(next, false)
+	showsJob(l.Sidecar, "lost results")
+	assert.InDelta(t, 1, l.Metric(alerts), 0)
+}
