@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	// followWindow is how long after a job's acknowledgement a message of that job may still begin. A client library can send
-	// the two in the wrong order. A longer time would hide a worker that acknowledges before it does the work.
+	// followWindow is how long after a job's acknowledgement a message of that job may still begin. amqplib 0.10.9 can send
+	// an ack before an earlier publish; see https://github.com/amqp-node/amqplib/blob/v0.10.9/lib/mux.js and
+	// TestMessageJustBehindAnAcknowledgementGetsALease.
+	// A longer time would hide a worker that acknowledges before it does the work.
 	followWindow = 250 * time.Millisecond
 	// finishedMemory is how long a finished job is remembered. maxFinished bounds the number of such records.
 	finishedMemory = 10 * time.Second
