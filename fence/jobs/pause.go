@@ -3,6 +3,7 @@ package jobs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -16,6 +17,12 @@ const (
 	storeFirst = 50 * time.Millisecond
 	storeMax   = 500 * time.Millisecond
 )
+
+// storeProbe bounds the read that shows whether an outage of the lease store is over.
+const storeProbe = 2 * time.Second
+
+// leaseStore names the lease store in the status.
+const leaseStore = "the lease store"
 
 // Working implements [fence.Results].
 func (t *Table) Working() bool {
@@ -65,7 +72,8 @@ func (t *Table) awaitStore(ctx context.Context, wanted func() bool, call func(co
 	if !storeUnavailable(err) || !wanted() {
 		return err
 	}
-	defer t.WaitsFor("the lease store")()
+	t.noteOutage()
+	defer t.WaitsFor(leaseStore)()
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	pauses := retry.Backoff{First: storeFirst, Max: storeMax}
@@ -88,17 +96,13 @@ type pausingGate struct {
 	t *Table
 }
 
-// Begin implements [fence.Gate].
+// Begin implements [fence.Gate]. After a restart or a failover the store pauses all commits. That pause must not count as
+// a part of the outage, so a job's write gets a second write timeout if the store is back when the first one ends.
 func (g pausingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
-	if _, limited := ctx.Deadline(); !limited && g.t.opts.Timeout > 0 {
-		// A job's write has no deadline while it may wait for a slow CouchDB. The call to the store still needs one.
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, g.t.opts.Timeout)
-		defer cancel()
-	}
 	var accepted []*fence.Accepted
 	var unknown error
-	err := g.t.awaitStore(ctx, func() bool { return g.t.mayBelongToJob(ref) }, func(ctx context.Context) (err error) {
+	wanted := func() bool { return g.t.mayBelongToJob(ref) }
+	begin := func(ctx context.Context) (err error) {
 		accepted, err = g.Gate.Begin(ctx, ref, commits)
 		if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
 			// A settler may finish these commits before they are withdrawn. On the retry, the store recognizes them by their
@@ -106,11 +110,63 @@ func (g pausingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []l
 			unknown, commits = err, fence.AskedAgain(commits)
 		}
 		return err
-	})
+	}
+	first := ctx
+	if _, limited := ctx.Deadline(); !limited && g.t.opts.Timeout > 0 {
+		// A job's write has no deadline while it may wait for a slow CouchDB. The call to the store still needs one.
+		var cancel context.CancelFunc
+		first, cancel = context.WithTimeout(ctx, g.t.opts.Timeout)
+		defer cancel()
+	}
+	err := g.t.awaitStore(first, wanted, begin)
+	timedOut := storeUnavailable(err) || leaseclient.CodeOf(err) == leaseclient.CodeDeadlineExceeded
+	if timedOut && g.t.RecentOutage() && wanted() {
+		defer g.t.WaitsFor(leaseStore)()
+		second, cancel := g.t.secondWait(ctx)
+		defer cancel()
+		if g.t.storeResponds(second, ref.Identity) {
+			err = g.t.awaitStore(second, wanted, begin)
+		}
+	}
 	if leaseclient.CodeOf(err).Info().Retryable {
 		err = cmp.Or(unknown, err)
 	}
 	return accepted, err
+}
+
+// noteOutage records that a call has found the lease store unavailable.
+func (t *Table) noteOutage() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastOutage = time.Now()
+}
+
+// RecentOutage reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
+func (t *Table) RecentOutage() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.lastOutage) < 2*t.opts.Timeout
+}
+
+// secondWait returns a context with a new write timeout in place of the caller's deadline.
+func (t *Table) secondWait(caller context.Context) (context.Context, context.CancelFunc) {
+	if _, limited := caller.Deadline(); limited && !errors.Is(caller.Err(), context.Canceled) {
+		caller = context.WithoutCancel(caller)
+	}
+	ctx, cancel := context.WithTimeout(caller, t.opts.Timeout)
+	stop := context.AfterFunc(t.ctx, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+// storeResponds reports whether the lease store replies to a read of a lock.
+func (t *Table) storeResponds(ctx context.Context, id leaseclient.Identity) bool {
+	ctx, cancel := context.WithTimeout(ctx, storeProbe)
+	defer cancel()
+	_, err := t.opts.Pool.LatestOfOthers(ctx, id)
+	return err == nil && ctx.Err() == nil
 }
 
 // mayBelongToJob reports whether a write under a lease may come from a job that is in hand or has just finished.

@@ -49,6 +49,7 @@ func TestWriteOfAJobWaitsForTheStore(t *testing.T) {
 		assert.Empty(t, s.status("a").Detail, "the status afterwards")
 	})
 	runScripted(t, "for the write timeout", byIdentity, func(t *testing.T, s *scripted) {
+		s.latestOfOthers = func() (string, error) { return "", errOutage }
 		code, took := s.begins(s.gets("a").Ref(), storeIsDown)
 		assert.Equal(t, leaseclient.CodeUnavailable, code)
 		assert.Equal(t, timeout, took)
@@ -73,6 +74,50 @@ func TestWriteOfAJobWaitsForTheStore(t *testing.T) {
 		assert.Equal(t, leaseclient.CodeOutcomeUnknown, code)
 		assert.Equal(t, []bool{true, false}, once[:2], "the store looks the commit up by its id")
 	})
+}
+
+// restartingGate is unavailable until the store is back, and then pauses until commits resume.
+type restartingGate struct {
+	fence.Gate
+	back, resumes time.Time
+}
+
+func (g restartingGate) Begin(ctx context.Context, _ leaseclient.Ref, _ []leaseclient.Commit) ([]*fence.Accepted, error) {
+	if time.Now().Before(g.back) {
+		return nil, errOutage
+	}
+	select {
+	case <-time.After(time.Until(g.resumes)):
+		return nil, nil
+	case <-ctx.Done():
+		return nil, &leaseclient.Error{Code: leaseclient.CodeDeadlineExceeded}
+	}
+}
+
+func TestPauseAfterARestartIsNoPartOfTheOutage(t *testing.T) {
+	const outage, pause = timeout - time.Second, 8 * time.Second
+	for name, c := range map[string]struct {
+		outage, pause, cancelled, took time.Duration
+		want                           leaseclient.Code
+	}{
+		"the write is accepted":      {outage, pause, time.Hour, outage + pause, ""},
+		"the second wait has an end": {outage, time.Hour, time.Hour, 2 * timeout, leaseclient.CodeDeadlineExceeded},
+		"no outage, no second wait":  {0, time.Hour, time.Hour, timeout, leaseclient.CodeDeadlineExceeded},
+		"the caller has gone":        {outage, pause, time.Second, time.Second, leaseclient.CodeUnavailable},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+			ref, start := s.gets("a").Ref(), time.Now()
+			gate := s.table.Gate(restartingGate{back: start.Add(c.outage), resumes: start.Add(c.outage + c.pause)})
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			defer time.AfterFunc(c.cancelled, cancel).Stop()
+
+			_, err := gate.Begin(ctx, ref, []leaseclient.Commit{{ID: "c"}})
+
+			assert.Equal(t, c.want, leaseclient.CodeOf(err))
+			assert.Equal(t, c.took, time.Since(start))
+		})
+	}
 }
 
 func TestSlowStoreIsNoOutage(t *testing.T) {

@@ -113,7 +113,9 @@ type Table struct {
 	lostResults []LostResult
 	// awaited counts the waiting writes for each unavailable server.
 	awaited map[string]int
-	pace    storePace
+	// lastOutage is when a write of a job last began to wait for the lease store.
+	lastOutage time.Time
+	pace       storePace
 	// warned is set once warnUnsupervised has logged its warning.
 	warned bool
 	// closed is written under both saving and mu, so either lock is enough to read it.
