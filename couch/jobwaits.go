@@ -82,6 +82,7 @@ func (h *Handler) awaitLimit(write, worker context.Context, d time.Duration) {
 	ticks := time.NewTicker(promptly)
 	defer ticks.Stop()
 	var shown func()
+	extended := false
 	for end := time.Now().Add(d - promptly); time.Now().Before(end); {
 		if worker.Err() == nil && h.opts.Results.Working() && h.probe(promptly) == slow {
 			end = time.Now().Add(d)
@@ -89,6 +90,10 @@ func (h *Handler) awaitLimit(write, worker context.Context, d time.Duration) {
 				shown = h.opts.Results.WaitsFor("CouchDB, which is slow")
 				defer shown()
 			}
+		}
+		if !extended && h.opts.Results.RecentOutage() {
+			// The gate may take a second write timeout for the pause after the outage.
+			end, extended = end.Add(h.opts.Timeout), true
 		}
 		select {
 		case <-ticks.C:

@@ -18,6 +18,8 @@ type Results interface {
 	// AwaitStore runs a call to the lease store. While the worker has a job in hand, it retries the call until the store
 	// replies, at most for the write timeout.
 	AwaitStore(ctx context.Context, call func(context.Context) error) error
+	// RecentOutage reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
+	RecentOutage() bool
 	// WaitsFor shows in the status that a write waits for a server, until end is called.
 	WaitsFor(server string) (end func())
 }
@@ -103,6 +105,9 @@ func (NoResults) WriteAccepted(func() AcceptedWrite) {}
 func (NoResults) AwaitStore(ctx context.Context, call func(context.Context) error) error {
 	return call(ctx)
 }
+
+// RecentOutage implements [Results].
+func (NoResults) RecentOutage() bool { return false }
 
 // WaitsFor implements [Results].
 func (NoResults) WaitsFor(string) func() { return func() {} }

@@ -185,6 +185,7 @@ type otherJobs struct {
 }
 
 func (j *otherJobs) Working() bool                          { return j.working }
+func (j *otherJobs) RecentOutage() bool                     { return false }
 func (j *otherJobs) HasJob(string) bool                     { return j.working }
 func (*otherJobs) WriteAccepted(func() fence.AcceptedWrite) {}
 

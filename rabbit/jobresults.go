@@ -92,7 +92,7 @@ func (l *loop) awaitOwnResults(quiet time.Duration, yield func() bool) {
 }
 
 // awaitBarrier waits until the publishes before a barrier are decided. It reports false if the broker is lost, or if the
-// barrier's connection has decided nothing for [Options.Timeout] and does not wait for the broker. While another connection
+// barrier's connection has decided nothing for [Options.Timeout] and does not wait for a server. While another connection
 // waits for this one, it calls yield, which reports whether more commands may be read.
 func (l *loop) awaitBarrier(m *barrier, yield func() bool) bool {
 	seen, since := int64(-1), l.host.now()
@@ -112,7 +112,7 @@ func (l *loop) awaitBarrier(m *barrier, yield func() bool) bool {
 		}
 		if n, _ := m.in.progress(); n != seen || m.in.waitsForBroker.Load() {
 			seen, since = n, now
-		} else if now.Sub(since) > l.opts.Timeout {
+		} else if now.Sub(since) > l.opts.Timeout && !l.mayWaitForStore() {
 			return false
 		}
 		checked, wanted = now, -1
@@ -122,6 +122,9 @@ func (l *loop) awaitBarrier(m *barrier, yield func() bool) bool {
 	}
 	return false
 }
+
+// mayWaitForStore reports whether the lease store may keep any connection from deciding its messages.
+func (l *loop) mayWaitForStore() bool { return l.opts.Jobs != nil && l.opts.Jobs.RecentOutage() }
 
 // decideAhead decides the commands that may overtake the acknowledgements of jobs, and returns the others. acked collects
 // the channels of such acknowledgements. all is false if decideAhead has stopped at a command that must not overtake them,

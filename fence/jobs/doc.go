@@ -109,7 +109,8 @@
 // grows with each run that the sidecar has refused.
 //
 // A short outage of the lease store only delays a job (pause.go): its writes and its acknowledgement are retried until the
-// write timeout ends.
+// write timeout ends. If the store responds by then, they get a second write timeout, which covers the pause of commits
+// after a restart or a failover.
 //
 // # Messages behind the acknowledgement
 //

@@ -141,7 +141,7 @@ func (t *Table) noteOutage() {
 	t.lastOutage = time.Now()
 }
 
-// RecentOutage reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
+// RecentOutage implements [fence.Results].
 func (t *Table) RecentOutage() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
