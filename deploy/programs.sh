@@ -182,6 +182,8 @@ install_tools() {
   missing amqp-publish && want+=(amqp-tools)
   # Debian installs these packages for its own Python only.
   /usr/bin/python3 -c 'import aio_pika, pika, kombu, celery' 2>/dev/null || want+=(python3-aio-pika python3-pika python3-kombu python3-celery)
+  compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || want+=(postgresql)
+  /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || want+=(python3-psycopg2)
   ruby -e "require 'bunny'" 2>/dev/null || want+=(ruby ruby-bunny)
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)

@@ -1,0 +1,97 @@
+package manual
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// emptyPostgres starts a private server of Debian's PostgreSQL, and returns its URL.
+func emptyPostgres(t *testing.T) string {
+	t.Helper()
+	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
+	if len(installed) == 0 {
+		leasetest.Lacks(t, "PostgreSQL")
+	}
+	dir, err := os.MkdirTemp("", "pg") //nolint:usetesting // another user must reach the directory
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+
+	// PostgreSQL refuses to run as root.
+	user := &syscall.SysProcAttr{}
+	if os.Getuid() == 0 {
+		const nobody = 65534
+		user.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
+		require.NoError(t, os.Chown(dir, nobody, nobody))
+	}
+	command := func(name string, args ...string) *exec.Cmd {
+		cmd := exec.Command(filepath.Join(filepath.Dir(installed[0]), name), append(args, "-D", dir)...)
+		cmd.Dir, cmd.SysProcAttr = dir, user
+		return cmd
+	}
+	harness.Must(t, command("initdb", "--no-sync", "--no-locale", "--auth=trust", "--username=shop"))
+
+	address := harness.FreeAddr(t)
+	host, port, _ := net.SplitHostPort(address)
+	server, log := command("postgres", "-F", "-h", host, "-p", port, "-k", ""), &harness.Output{}
+	server.Stderr = log
+	require.NoError(t, server.Start())
+	t.Cleanup(func() { _ = server.Process.Signal(syscall.SIGINT); _ = server.Wait() })
+	leasetest.Eventually(t, "PostgreSQL has started", func() bool { return strings.Contains(log.String(), "ready to accept") })
+	return "postgresql://shop@" + address + "/postgres"
+}
+
+// typed returns the commands below some headings of a page, without their indentation.
+func (x *terminal) typed(page string, headings ...string) string {
+	x.T.Helper()
+	var blocks []string
+	for _, heading := range headings {
+		blocks = append(blocks, x.shown(page, heading)...)
+	}
+	return regexp.MustCompile(`(?m)^    `).ReplaceAllString(strings.Join(blocks, ""), "")
+}
+
+func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
+	t.Parallel()
+	const page = "docs/rabbitmq-alone.md"
+	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
+	x, database := newTerminal(t), emptyPostgres(t)
+	files, _ := filepath.Abs(".")
+	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
+	user := x.DB
+	t.Cleanup(func() {
+		_ = exec.Command("sh", "-c", ctl+" delete_user "+user).Run()
+		if log, err := os.ReadFile(x.dir + "/fencerider/workers.log"); err == nil && t.Failed() {
+			t.Logf("%s", log)
+		}
+	})
+	x.names = strings.NewReplacer(
+		"amqp://guest:guest@localhost:5672", strings.TrimSuffix(x.AMQP.String(), "/"), "postgresql://localhost/shop", database,
+		"/usr/share/fencerider", files, "valkey.internal:6379", emptyValkey(t, "secret"), "rabbit.internal:5672", x.AMQP.Host,
+		"=rabbitmqctl", "='"+ctl+"'", "amqp://fencerider@", "amqp://"+user+"@", "jobs", x.Queue,
+		"127.0.0.1:5673", harness.FreeAddr(t), "FENCERIDER_REGISTRY=", "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t)+"\nFENCERIDER_REGISTRY=",
+	)
+	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user)
+	servers := x.typed("docs/production.md", "1. Name your servers", "2. Create the secrets", "3. Prepare the servers")
+	servers = regexp.MustCompile(`.*admin\.netrc.*\n`).ReplaceAllString(servers, "")
+
+	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + servers + x.typed(page, "Production") + "wait")
+	run.says("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
+	run.says("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
+	run.says("user "+user, "user "+user+": may read", " 0 failed")
+	run.ends(0, "c ends order-1, rows changed: 1")
+
+	rows := harness.Must(t, exec.Command("psql", database, "-XAtc", "SELECT id, packed_by FROM orders ORDER BY id"))
+	assert.Equal(t, []string{"order-1|c", "order-2|b"}, strings.Fields(rows))
+}
