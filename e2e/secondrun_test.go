@@ -57,6 +57,7 @@ func TestRefusalLeavesAPooledChannelToTheNextRun(t *testing.T) {
 			send("valid")
 
 			requireOnlyResult(l.World, "valid")
+			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="`+cause+`"}`), 0)
 		})
 	}
 }

@@ -117,8 +117,8 @@ type Job interface {
 	Place() (since time.Time, fresh bool)
 	// NeedsRerun reports whether the job must run again, even if the worker acknowledges it.
 	NeedsRerun() bool
-	// MarkForRerun makes the job run again, even if the worker acknowledges the current run.
-	MarkForRerun()
+	// MarkForRerun makes the job run again, even if the worker acknowledges the current run. An earlier cause stays.
+	MarkForRerun(cause RerunCause)
 	// Acknowledging records that the worker has sent basic.ack, and not a nack or reject. A job whose write has failed at a
 	// server, and which has not handled that error, must then run again.
 	Acknowledging()

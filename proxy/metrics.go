@@ -36,6 +36,7 @@ type Metrics struct {
 	background prometheus.Counter
 	operations *prometheus.CounterVec
 	alerts     *prometheus.CounterVec
+	reruns     *prometheus.CounterVec
 	unrecorded *prometheus.CounterVec
 	reloads    *prometheus.CounterVec
 	restarts   prometheus.Counter
@@ -86,6 +87,7 @@ func NewMetrics(version string) *Metrics {
 		background: counter("background_failures_total", "Failures of background work, which is retried.").WithLabelValues(),
 		operations: counter("operations_total", "Operations of the lease API, by name and code.", "operation", "code"),
 		alerts:     counter("alerts_total", "Problems that need an operator, by kind.", "kind"),
+		reruns:     counter("job_reruns_total", "Runs of jobs that the sidecar repeats, by cause.", "cause"),
 		unrecorded: counter("audit_failures_total", "Audit events that could not be written, by sink.", "sink"),
 		reloads:    counter("reloads_total", "Reloads of policy and certificates, by result.", "result"),
 		restarts:   counter("store_turns_total", "Restarts of the lease store that this sidecar was the first to notice.").WithLabelValues(),
@@ -106,6 +108,9 @@ func NewMetrics(version string) *Metrics {
 	// Prometheus sees an increase only if the counter was there with the value zero before.
 	for _, r := range leaseclient.LossReasons() {
 		m.losses.WithLabelValues(string(r))
+	}
+	for _, c := range fence.RerunCauses() {
+		m.reruns.WithLabelValues(string(c))
 	}
 	for vec, values := range map[*prometheus.CounterVec][]string{
 		m.reloads: {"done", "failed"}, m.renewals: {"renewed", "failed"}, m.unrecorded: {"file", "couchdb"},
@@ -280,6 +285,9 @@ func (m *Metrics) Alerts(kinds ...string) {
 
 // Alert counts an alert: something that needs an operator.
 func (m *Metrics) Alert(kind string) { m.alerts.WithLabelValues(kind).Inc() }
+
+// Rerun counts a run of a job that the sidecar repeats.
+func (m *Metrics) Rerun(cause fence.RerunCause) { m.reruns.WithLabelValues(string(cause)).Inc() }
 
 // AuditFailed counts an audit event that a sink did not keep.
 func (m *Metrics) AuditFailed(sink string, _ error) { m.unrecorded.WithLabelValues(sink).Inc() }

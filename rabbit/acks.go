@@ -31,7 +31,7 @@ func (l *loop) splitAcks(commands []command) []command {
 		}
 		for _, p := range l.session.SplitAck(ch, cmd.frame) {
 			if cmd.undecided && p.Use != nil {
-				p.Use.MarkForRerun()
+				p.Use.MarkForRerun(fence.MessagesUndecided)
 			}
 			out = append(out, command{channel: cmd.channel, method: cmd.method, frame: p.Frames, ack: p.Use})
 		}

@@ -63,7 +63,7 @@ func (j *followedJob) end(how runs.Ending) {
 func (j *followedJob) Done() {
 	if j.run != nil && j.about.WithJob {
 		// The pause before a rerun lets a message that follows the acknowledgement arrive before the next run starts.
-		j.MarkForRerun()
+		j.MarkForRerun(fence.AckRefused)
 	}
 	j.end(runs.Void)
 	j.Job.Done()

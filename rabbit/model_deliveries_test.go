@@ -81,17 +81,17 @@ type job struct {
 	over int
 }
 
-func (j *job) Ref() leaseclient.Ref  { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
-func (j *job) Yield()                { j.leased = false }
-func (j *job) Done()                 { j.over++ }
-func (j *job) Abandon()              { j.over++ }
-func (j *job) Lapsed() bool          { return false }
-func (j *job) NeedsRerun() bool      { return j.needsRerun }
-func (j *job) MarkForRerun()         { j.needsRerun = true }
-func (j *job) Acknowledging()        {}
-func (j *job) Resign()               {}
-func (j *job) Lost() <-chan struct{} { return nil }
-func (j *job) Requeuing()            {}
+func (j *job) Ref() leaseclient.Ref          { return leaseclient.Ref{LeaseID: strconv.Itoa(j.p.n)} }
+func (j *job) Yield()                        { j.leased = false }
+func (j *job) Done()                         { j.over++ }
+func (j *job) Abandon()                      { j.over++ }
+func (j *job) Lapsed() bool                  { return false }
+func (j *job) NeedsRerun() bool              { return j.needsRerun }
+func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
+func (j *job) Acknowledging()                {}
+func (j *job) Resign()                       {}
+func (j *job) Lost() <-chan struct{}         { return nil }
+func (j *job) Requeuing()                    {}
 
 func (j *job) Place() (time.Time, bool) { return j.request.Since, false }
 

@@ -116,8 +116,7 @@ func (l *loop) runAgain(cmd *command, ch *session.Channel, adm *admission) {
 	use, queue := cmd.ack, zap.String("queue", cmd.ack.Queue)
 	switch {
 	case use.NeedsRerun():
-		l.log.Warn("a job runs again, whatever its worker has replied: one of its writes has failed",
-			queue, zap.String("lease_id", use.Job.Ref().LeaseID))
+		// The job logs the cause when its run ends.
 	case leaseclient.CodeOf(adm.err).Info().Retryable && allCopied(use):
 		// The job lives on in its copy. Another run would send a second copy, and each of the two would be retried.
 		adm.free, adm.err = true, nil

@@ -19,7 +19,7 @@ const (
 	whyQueued  reason = "the worker has other jobs first"
 	whyHere    reason = "the worker has another job of this target"
 	whyHolder  reason = "somebody else holds the target, or has an earlier job of it"
-	whyRerun   reason = "a write or the acknowledgement was refused; the job runs again after a pause"
+	whyRerun   reason = "a job of this target runs again after a pause"
 	whyServer  reason = "a write has failed at CouchDB; the job runs once more when CouchDB responds again"
 	whyLostJob reason = "a lost job may still run in the worker"
 	whyPaused  reason = "an operator has taken the lease away; this sidecar waits for FENCERIDER_LEND_PAUSE"

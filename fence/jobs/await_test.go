@@ -206,7 +206,7 @@ func TestStatusOfJobsThatAreNotLost(t *testing.T) {
 			left, whole = s.table.Left(other)
 			assert.Zero(t, left+whole, "the time of a lease without a job in hand")
 		}
-		j.MarkForRerun()
+		j.MarkForRerun(fence.WriteRefused)
 		assert.Contains(t, s.status("a").Detail, "a write was refused", "a disturbed job")
 		j.Again()
 		assert.Contains(t, s.status("a").Detail, "runs again in 1s; the sidecar has refused 1 of its runs", "a job that waits for its next run")
@@ -297,7 +297,7 @@ func TestFinishReleasesOnlyTheLeaseOfAGoodRun(t *testing.T) {
 	}{
 		"a good run":               {false, func(*scripted, fence.Job) {}, true},
 		"the pool keeps the lease": {false, func(s *scripted, _ fence.Job) { s.keepsLease = true }, false},
-		"a disturbed run":          {false, func(_ *scripted, j fence.Job) { j.MarkForRerun() }, false},
+		"a disturbed run":          {false, func(_ *scripted, j fence.Job) { j.MarkForRerun(fence.WriteRefused) }, false},
 		"a lost job":               {false, func(_ *scripted, j fence.Job) { j.Abandon() }, false},
 		"messages may follow":      {true, func(*scripted, fence.Job) {}, true},
 	} {

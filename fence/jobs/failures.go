@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/starintel/fencerider/fence"
@@ -19,12 +20,14 @@ const (
 type failures struct {
 	// missing has the keys of the writes that the sidecar has refused, and that the job has not repeated with success.
 	missing map[string]bool
-	// mustRerun is set if the job runs again, and no later write can change that.
-	mustRerun bool
+	// marked is set if the job runs again, and no later write can change that.
+	marked fence.RerunCause
+	// announced is set once the log and the metrics have the cause of the job's next run.
+	announced fence.RerunCause
 	// dropped is set after a [fence.DroppedBehind].
 	dropped bool
-	// cause describes the latest refusal, for the log and the status.
-	cause string
+	// refusal describes the latest refusal, for the log and the status.
+	refusal string
 	// lapsed is set if the lease has expired because it could not be renewed.
 	lapsed bool
 	// unhandled is the latest write that has failed at its server. Any later write of the job counts as handling it.
@@ -37,14 +40,41 @@ type failures struct {
 	permanentKey string
 }
 
-// refused reports whether the sidecar itself has refused or dropped a write of the run.
-func (f *failures) refused() bool { return f.mustRerun || len(f.missing) > 0 }
+// failure returns the cause for which the worker's ack or reject must be discarded. There is none once Finish releases the
+// lease: the next holder may have started, and another run would overwrite its results.
+func (j *job) failure() fence.RerunCause {
+	switch {
+	case j.finishing:
+		return fence.NoRerun
+	case j.lapsed:
+		return fence.LeaseExpired
+	case j.marked != fence.NoRerun:
+		return j.marked
+	case len(j.missing) > 0:
+		return fence.WriteRefused
+	case j.acknowledged && j.unhandled != nil:
+		return fence.AckedAfterServerError
+	}
+	return fence.NoRerun
+}
 
-// needsRerun reports whether the job must run again. That is never so once Finish releases the lease: the next holder may
-// have started, and another run would overwrite its results.
-func (j *job) needsRerun() bool {
-	ackedDespiteFailure := j.acknowledged && j.unhandled != nil
-	return !j.finishing && (j.refused() || j.lapsed || ackedDespiteFailure)
+// needsRerun reports whether the job must run again, even if the worker acknowledges it.
+func (j *job) needsRerun() bool { return j.failure() != fence.NoRerun }
+
+// rerunCause returns why the sidecar repeats the job's current run. The end of the lease comes before the run's failures,
+// because it makes all later writes fail.
+func (j *job) rerunCause() fence.RerunCause {
+	switch {
+	case j.state != inHand && j.state != lost, j.abandoned, j.finishing:
+		return fence.NoRerun
+	case j.state == inHand && !j.leaseEnded():
+		return j.failure()
+	case j.exceeded:
+		return fence.TimeExceeded
+	case j.lapsed:
+		return fence.LeaseExpired
+	}
+	return fence.LeaseLost
 }
 
 // WriteFailed implements [fence.Results].
@@ -122,12 +152,12 @@ func (j *job) fail(w fence.FailedWrite) {
 	case w.Fault.AtServer():
 		j.unhandled = &w
 	case w.Key == "" || len(j.missing) >= maxFailed:
-		j.mustRerun, j.cause = true, w.Cause
+		j.marked, j.refusal = cmp.Or(j.marked, fence.WriteRefused), w.Cause
 	default:
 		if j.missing == nil {
 			j.missing = map[string]bool{}
 		}
-		j.missing[w.Key], j.cause = true, w.Cause
+		j.missing[w.Key], j.refusal = true, w.Cause
 	}
 	j.dropped = j.dropped || w.Fault == fence.DroppedBehind
 	j.t.anyFailed.Store(true)
@@ -194,8 +224,8 @@ func (j *job) NeedsRerun() bool {
 }
 
 // MarkForRerun implements [fence.Job].
-func (j *job) MarkForRerun() {
+func (j *job) MarkForRerun(cause fence.RerunCause) {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
-	j.mustRerun = true
+	j.marked = cmp.Or(j.failure(), cause)
 }

@@ -92,7 +92,7 @@ func TestRefusedJobRunsAFewTimesAndThenRarely(t *testing.T) {
 		j := s.delivers("1")
 		s.takes(j)
 		for _, least := range []time.Duration{1, 3} {
-			j.MarkForRerun()
+			j.MarkForRerun(fence.WriteRefused)
 			j.Requeuing()
 			j.Done()
 			j = s.redelivers("1")
@@ -101,7 +101,7 @@ func TestRefusedJobRunsAFewTimesAndThenRarely(t *testing.T) {
 		j.Done()
 		j = s.delivers("1")
 		s.takes(j)
-		j.MarkForRerun()
+		j.MarkForRerun(fence.WriteRefused)
 		assert.Less(t, s.reruns(j), 2*time.Second, "the first pause of a new job with the same content")
 	})
 	runScripted(t, "twice, if it may be the cause", byIdentity, func(t *testing.T, s *scripted) {

@@ -192,6 +192,7 @@ func (j *job) Abandon() {
 	if j.state == over || j.abandoned {
 		return
 	}
+	j.announceRerun()
 	j.restartLaterDeadlines()
 	if j.state < inHand || j.stopped || j.Decision.LostJob == policy.EndsWithChannel {
 		j.release(over)

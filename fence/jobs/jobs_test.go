@@ -537,7 +537,7 @@ func TestJobsOfOneTargetComeOldestFirst(t *testing.T) {
 func TestDisturbedJobDelaysOnlyItsOwnTarget(t *testing.T) {
 	run(t, "for a second", byIdentity, func(s *sidecar) {
 		j, start := s.gets("a"), time.Now()
-		j.MarkForRerun()
+		j.MarkForRerun(fence.WriteRefused)
 		j.Done()
 		s.gets("b").Done()
 		s.want(time.Since(start) == 0, "another target at once")

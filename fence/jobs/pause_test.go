@@ -152,7 +152,7 @@ func TestMessageJustBehindAnAcknowledgementGetsALease(t *testing.T) {
 		"the job has ended well":       {func(_ *scripted, j fence.Job) { j.Done() }, true},
 		"the message comes later":      {func(_ *scripted, j fence.Job) { j.Done(); passes(300 * time.Millisecond) }, false},
 		"the job is requeued":          {func(_ *scripted, j fence.Job) { j.Requeuing(); j.Done() }, false},
-		"the job runs again":           {func(_ *scripted, j fence.Job) { j.MarkForRerun(); j.Done() }, false},
+		"the job runs again":           {func(_ *scripted, j fence.Job) { j.MarkForRerun(fence.WriteRefused); j.Done() }, false},
 		"the job is lost":              {func(_ *scripted, j fence.Job) { j.Abandon() }, false},
 		"an old run may be its author": {func(s *scripted, j fence.Job) { j.Abandon(); s.gets("a").Done() }, false},
 		"another sidecar has had it":   {func(s *scripted, j fence.Job) { j.Done(); s.elsewhere("a") }, false},

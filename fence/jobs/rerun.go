@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
@@ -29,9 +30,11 @@ const (
 
 // rerun is the record of a job that runs again.
 type rerun struct {
-	// count is the number of runs in which the sidecar has refused a write. cause describes the last refusal.
-	count int
-	cause string
+	// cause is why the latest run is repeated.
+	cause fence.RerunCause
+	// count is the number of runs in which the sidecar has refused a write. refusal describes the last refusal.
+	count   int
+	refusal string
 	// dropped is the number of those runs that had a [fence.DroppedBehind].
 	dropped int
 	// notBefore is the boot time at which the job's pause ends.
@@ -55,26 +58,43 @@ func (j *job) rerun() rerun {
 // notBefore returns the earliest boot time at which the job may request its lease. t.mu must be held.
 func (j *job) notBefore() time.Duration { return max(j.target.postponed, j.rerun().notBefore) }
 
+// announceRerun returns the cause of the job's next run. It logs and counts a cause once for each run. t.mu must be held.
+func (j *job) announceRerun() fence.RerunCause {
+	cause := j.rerunCause()
+	if cause == fence.NoRerun || j.announced != fence.NoRerun {
+		return cause
+	}
+	j.announced = cause
+	why := cause.Text()
+	if cause == fence.WriteRefused && j.refusal != "" {
+		why += ": " + j.refusal
+	}
+	j.t.opts.OnRerun(cause)
+	j.t.opts.Logger.Warn("a job runs again", append(j.fields(why), zap.String("cause", string(cause)))...)
+	return cause
+}
+
 // postpone sets the pause before the next run of a job, and raises an alert after too many refusals. t.mu must be held.
 func (j *job) postpone() {
 	r, now := j.rerun(), j.t.now()
 	j.target.postponed = now + rerunPause
 	pause := rerunPause
-	switch {
-	case j.state != inHand || j.lapsed:
+	r.cause = j.announceRerun()
+	switch r.cause {
+	case fence.NoRerun, fence.LeaseExpired, fence.LeaseLost, fence.TimeExceeded:
 		// The run has failed because its lease ended, so it does not lengthen the pause.
-	case j.refused():
+	case fence.WriteRefused, fence.AckRefused, fence.MessageWithheld, fence.MessagesUndecided:
 		pause = pauseAfter(r.count)
-		r.count, r.cause = r.count+1, cmp.Or(j.cause, "a message of the job, or its acknowledgement, was refused")
+		r.count, r.refusal = r.count+1, cmp.Or(j.refusal, r.cause.Text())
 		if j.dropped {
 			r.dropped++
 		}
 		if r.count > fewReruns {
 			j.t.opts.OnAlert(AlertJobRefused)
 			j.t.opts.Logger.Error("the sidecar has refused a write in every run of a job; the job stays and runs rarely, and its target's later jobs wait",
-				append(j.fields(r.cause), zap.String("alert", AlertJobRefused), zap.Int("runs", r.count), zap.Duration("pause", pause))...)
+				append(j.fields(r.refusal), zap.String("alert", AlertJobRefused), zap.Int("runs", r.count), zap.Duration("pause", pause))...)
 		}
-	case j.unhandled != nil:
+	case fence.AckedAfterServerError:
 		r.forServer = true
 	}
 	r.notBefore, r.responds = now+pause, nil

@@ -72,22 +72,28 @@ func (t *Table) Status() []Status {
 // awaits returns the status detail of a waiting job.
 func (j *job) awaits(now time.Duration) string {
 	r := j.rerun()
-	if j.why != whyRerun || r.count == 0 {
+	if j.why != whyRerun || r.cause == fence.NoRerun {
 		return string(j.why)
 	}
-	left := max(0, r.notBefore-now).Round(time.Second)
-	return fmt.Sprintf("the job runs again in %s; the sidecar has refused %d of its runs, last with: %s", left, r.count, r.cause)
+	detail := fmt.Sprintf("%s; the job runs again in %s", describe(r.cause), max(0, r.notBefore-now).Round(time.Second))
+	if r.count > 0 {
+		detail += fmt.Sprintf("; the sidecar has refused %d of its runs, last with: %s", r.count, r.refusal)
+	}
+	return detail
 }
+
+// describe returns the text of a cause, and the name that it has in the log and the metrics.
+func describe(cause fence.RerunCause) string { return fmt.Sprintf("%s (%s)", cause.Text(), cause) }
 
 // remark returns the status detail of a job in hand, or "" if the job runs normally.
 func (j *job) remark() string {
-	switch {
+	switch cause := j.rerunCause(); {
 	case len(j.t.awaited) > 0:
 		return "a write of the worker waits for " + strings.Join(slices.Sorted(maps.Keys(j.t.awaited)), " and ")
-	case j.needsRerun() && (j.mustRerun || len(j.missing) == 0):
-		return "a write was refused or dropped, or the lease has expired; the job runs again"
-	case j.needsRerun():
-		return "a write was refused; the job runs again unless it repeats that write"
+	case cause == fence.WriteRefused && j.marked == fence.NoRerun:
+		return describe(cause) + "; the job runs again unless it repeats that write"
+	case cause != fence.NoRerun && cause != fence.TimeExceeded:
+		return describe(cause) + "; the job runs again"
 	case j.unhandled != nil:
 		return "a write has failed at CouchDB; if the worker only acknowledges, the job runs once more"
 	case j.overruns > 0 && !j.exceeded:

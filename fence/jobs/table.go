@@ -60,6 +60,8 @@ type Options struct {
 	Timeout time.Duration
 	// OnAlert, if set, counts a problem that needs an operator. It is called under the table's mutex.
 	OnAlert func(kind string)
+	// OnRerun, if set, counts a run that the sidecar repeats. It is called under the table's mutex.
+	OnRerun func(fence.RerunCause)
 	Clock   leaseclient.Clock
 	Logger  *zap.Logger
 }
@@ -136,6 +138,9 @@ func New(o Options) *Table {
 	}
 	if o.OnAlert == nil {
 		o.OnAlert = func(string) {}
+	}
+	if o.OnRerun == nil {
+		o.OnRerun = func(fence.RerunCause) {}
 	}
 	t := &Table{
 		LeaseTable: o.Pool, opts: o, saveLog: rate.Sometimes{Interval: time.Minute},

@@ -279,6 +279,7 @@ func (j *job) Place() (since time.Time, fresh bool) {
 func (j *job) Requeuing() {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
+	j.announceRerun()
 	j.noteRequeue()
 }
 

@@ -56,7 +56,7 @@ func TestFinishKeepsALeaseThatIsStillNeeded(t *testing.T) {
 		"another writer has a commit": {before: func(s *sidecar, j fence.Job) { s.another(nil).begin(j.Ref()) }},
 		"a write uses the lease":      {before: func(s *sidecar, _ fence.Job) { s.write("a") }},
 		"a job shares the lease":      {before: func(s *sidecar, _ fence.Job) { s.job(policy.Decision{}) }},
-		"the run is disturbed":        {before: func(_ *sidecar, j fence.Job) { j.MarkForRerun() }},
+		"the run is disturbed":        {before: func(_ *sidecar, j fence.Job) { j.MarkForRerun(fence.WriteRefused) }},
 		"the store is unreachable":    {waits: time.Second, before: func(s *sidecar, _ fence.Job) { s.store.link.Down(true) }},
 		"a write was refused": {before: func(s *sidecar, j fence.Job) {
 			_, _ = s.Gate(refusingGate{}).Begin(s.t.Context(), j.Ref(), oneCommit())

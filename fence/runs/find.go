@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -164,7 +165,7 @@ func (t *Table) Withhold(m *Match) bool {
 	m.withheld = m.withheld || m.isCopy()
 	for _, r := range append([]*Run{m.Run}, m.rivals...) {
 		if r.ended.IsZero() && r.MarkForRerun != nil {
-			r.MarkForRerun()
+			r.MarkForRerun(fence.MessageWithheld)
 		}
 	}
 	return true

@@ -48,7 +48,7 @@ func (s *scene) start(lease string, m Message) *Run {
 	s.t.Helper()
 	d, err := s.policy.ResolveAck(policy.Delivery{Queue: "jobs", Header: m.Header, Body: m.Body})
 	require.NoError(s.t, err)
-	j := Job{Queue: "jobs", NeedsRerun: func() bool { return s.needsRerun[lease] }, MarkForRerun: func() { s.needsRerun[lease] = true }}
+	j := Job{Queue: "jobs", NeedsRerun: func() bool { return s.needsRerun[lease] }, MarkForRerun: func(fence.RerunCause) { s.needsRerun[lease] = true }}
 	j.Ref.Identity, j.Ref.LeaseID = d.Identity, lease
 	return s.Start(j, FingerprintsOf(m))
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -27,7 +28,7 @@ type Job struct {
 	// NeedsRerun reports whether the job in hand must run again or has lost its lease. MarkForRerun makes the job run again.
 	// Both may be nil, and must not call the table.
 	NeedsRerun   func() bool
-	MarkForRerun func()
+	MarkForRerun func(fence.RerunCause)
 }
 
 // Run is one delivery of a job to a worker. The table's mutex guards all fields except [Job].

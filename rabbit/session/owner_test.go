@@ -124,20 +124,20 @@ func (o *owner) addJob(_ *Channel, a *Arrival) fence.Job {
 	return j
 }
 
-func (j *job) called(name string)       { j.calls = append(j.calls, name) }
-func (j *job) HandOut() bool            { j.called("HandOut"); return !j.barred }
-func (j *job) Again() bool              { j.called("Again"); j.needsRerun = false; return !j.ended }
-func (j *job) Yield()                   { j.called("Yield") }
-func (j *job) Requeuing()               { j.called("Requeuing") }
-func (j *job) Acknowledging()           {}
-func (j *job) Resign()                  { j.called("Resign") }
-func (j *job) Done()                    { j.called("Done") }
-func (j *job) Abandon()                 { j.called("Abandon") }
-func (j *job) MarkForRerun()            { j.needsRerun = true }
-func (j *job) NeedsRerun() bool         { return j.needsRerun }
-func (j *job) Lapsed() bool             { return j.lapsed }
-func (j *job) Ref() leaseclient.Ref     { return j.ref }
-func (j *job) Place() (time.Time, bool) { return j.place, j.fresh }
+func (j *job) called(name string)            { j.calls = append(j.calls, name) }
+func (j *job) HandOut() bool                 { j.called("HandOut"); return !j.barred }
+func (j *job) Again() bool                   { j.called("Again"); j.needsRerun = false; return !j.ended }
+func (j *job) Yield()                        { j.called("Yield") }
+func (j *job) Requeuing()                    { j.called("Requeuing") }
+func (j *job) Acknowledging()                {}
+func (j *job) Resign()                       { j.called("Resign") }
+func (j *job) Done()                         { j.called("Done") }
+func (j *job) Abandon()                      { j.called("Abandon") }
+func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
+func (j *job) NeedsRerun() bool              { return j.needsRerun }
+func (j *job) Lapsed() bool                  { return j.lapsed }
+func (j *job) Ref() leaseclient.Ref          { return j.ref }
+func (j *job) Place() (time.Time, bool)      { return j.place, j.fresh }
 
 // expect checks the lines since the last check.
 func (o *owner) expect(why string, want ...string) {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -49,10 +50,10 @@ func (u *Use) NeedsRerun() bool {
 }
 
 // MarkForRerun marks all jobs of the acknowledgement for a rerun.
-func (u *Use) MarkForRerun() {
+func (u *Use) MarkForRerun(cause fence.RerunCause) {
 	for _, d := range u.spans {
 		if d.Job != nil {
-			d.Job.MarkForRerun()
+			d.Job.MarkForRerun(cause)
 		}
 	}
 }
@@ -72,7 +73,7 @@ func (u *Use) KeepsChannel() bool {
 // RunAgain holds the jobs of a [Part] for another run, ahead of the later jobs of their targets. The broker is not involved,
 // so it counts no attempt. The result replaces the part's frames, and requeues the jobs whose messages were not kept.
 func (s *Session) RunAgain(u *Use) []byte {
-	u.MarkForRerun()
+	u.MarkForRerun(fence.AckRefused)
 	u.spans = slices.DeleteFunc(slices.Clone(u.spans), func(d span) bool { return s.holdAgain(u.ch, d.Delivery) })
 	if len(u.spans) == 0 {
 		return nil

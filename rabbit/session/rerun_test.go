@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -18,7 +19,7 @@ func TestDisturbedJobRunsAgainWhateverTheWorkerAnswers(t *testing.T) {
 			o.hand("a1")
 			o.deliver("a2")
 			held := o.HeldBytes()
-			o.jobs["a1"].MarkForRerun()
+			o.jobs["a1"].MarkForRerun(fence.WriteRefused)
 			assert.True(t, o.settle(answer)[0].Use.Rerun, "the answer needs no lease")
 			assert.Equal(t, 2*held, o.HeldBytes(), "both jobs are held")
 			assert.Equal(t, 4*held, o.JobBytes(), "nothing is kept beside them")
@@ -35,8 +36,8 @@ func TestDisturbedJobRunsAgainWhateverTheWorkerAnswers(t *testing.T) {
 func TestOnlyTheDisturbedJobsOfARangeRunAgain(t *testing.T) {
 	o := consuming(t, "jobs", each(5))
 	o.hand("a1", "a2", "a3", "a4")
-	o.jobs["a2"].MarkForRerun()
-	o.jobs["a3"].MarkForRerun()
+	o.jobs["a2"].MarkForRerun(fence.WriteRefused)
+	o.jobs["a3"].MarkForRerun(fence.WriteRefused)
 	o.settle(ackUpTo(4))
 	o.expect("no range includes them", "broker: ack up to 1", "broker: ack 4", "await a2")
 	assert.Equal(t, []string{"a2", "a3"}, o.drain(), "the order of the second runs")
@@ -49,14 +50,14 @@ func TestJobThatIsDisturbedAfterItsAnswerStaysOutOfLaterRanges(t *testing.T) {
 	o.settle(ackUpTo(2))
 	o.expect("the gate may still refuse the first answer", "broker: ack 2")
 	assert.False(t, first[0].Use.NeedsRerun(), "the job before the refusal")
-	first[0].Use.MarkForRerun()
+	first[0].Use.MarkForRerun(fence.WriteRefused)
 	o.carryOut(append(first, second...))
 	o.grant("a1")
 	o.settle(ack(6))
 	o.expect("the refused answer has its job run again", "broker: ack 3", "await a1", "worker: a1 as 6 redelivered", "broker: ack 1")
 
 	back := o.SplitAck(o.ch, requeue(4))
-	o.jobs["d1"].MarkForRerun()
+	o.jobs["d1"].MarkForRerun(fence.WriteRefused)
 	o.carryOut(back)
 	o.settle(ackUpTo(5))
 	o.expect("a job that goes back runs again anyway, and no answer is open", "broker: requeue 4", "broker: ack up to 5")
@@ -83,7 +84,7 @@ func TestJobThatCannotBeHeldAgainGoesBackWithItsLine(t *testing.T) {
 			c.after(o)
 		}
 		o.forget()
-		o.jobs["a1"].MarkForRerun()
+		o.jobs["a1"].MarkForRerun(fence.WriteRefused)
 		o.settle(ack(1))
 		o.expect(name, "broker: requeue 1", "broker: requeue 2")
 		assert.Contains(t, o.jobs["a1"].calls, "Requeuing", "%s: the job keeps its place", name)
@@ -114,7 +115,7 @@ func TestJobOfBasicGetRunsAgainWithTheNextRequest(t *testing.T) {
 	o.grant("a1")
 	o.pass(time.Minute)
 	o.forget()
-	o.jobs["a1"].MarkForRerun()
+	o.jobs["a1"].MarkForRerun(fence.WriteRefused)
 	o.settle(ack(1))
 	o.expect("the job stays for the worker")
 	o.get("jobs")
@@ -133,7 +134,7 @@ func TestWhereAJobCannotRunAgain(t *testing.T) {
 
 	o.deliverMessage(message{name: "b1", consumer: "stream", headers: offset()})
 	o.grant("b1")
-	o.jobs["b1"].MarkForRerun()
+	o.jobs["b1"].MarkForRerun(fence.WriteRefused)
 	ofStream := o.SplitAck(o.ch, ack(2))[0].Use
 	assert.True(t, ofStream.NeedsRerun(), "the job of the stream is disturbed")
 	assert.False(t, ofStream.Rerun || ofStream.CanRunAgain(o.ch), "a stream takes nothing back")

@@ -18,7 +18,7 @@
   test: TestCopyAndReplyOfARunThatCountsPass
 - rule: a job runs again when its copy is dropped
   file: fence/runs/find.go
-  from: 'r.MarkForRerun()'
+  from: 'r.MarkForRerun(fence.MessageWithheld)'
   to: ''
   package: rabbit
   test: TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy

@@ -102,8 +102,8 @@
   test: TestFinishRepeatsAReleaseWhoseAnswerIsLost
 - rule: A job whose lease is released does not run again.
   file: fence/jobs/failures.go
-  from: 'return !j.finishing && ('
-  to: 'return ('
+  from: "case j.finishing:"
+  to: "case false:"
   package: fence/leases
   test: TestReleasedJobDoesNotRunAgainForAFailedWriteOfAnother
 - rule: The release of a finished job is repeated after a silence of the store.

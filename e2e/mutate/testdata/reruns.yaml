@@ -1,7 +1,7 @@
 - rule: a rejection after a failure of CouchDB counts
   file: fence/jobs/failures.go
-  from: ":= j.acknowledged && j.unhandled != nil"
-  to: ":= j.unhandled != nil"
+  from: "case j.acknowledged && j.unhandled != nil"
+  to: "case j.unhandled != nil"
   package: fence/jobs
   test: TestFailureOfAServerIsLeftToTheWorker
 - rule: a retry or a report after a failure of CouchDB counts
