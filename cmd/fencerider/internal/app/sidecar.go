@@ -197,7 +197,7 @@ func (s *sidecar) openLeases() error {
 	}
 	o.Jobs = jobs.New(jobs.Options{
 		Pool: pool, Turns: store, Waiter: s.owner.InstanceID, Policy: s.Policy, Hold: s.hold(), Timeout: s.WriteTimeout,
-		OnAlert: s.metrics.Alert, Logger: s.Log,
+		OnAlert: s.metrics.Alert, OnRerun: s.metrics.Rerun, Logger: s.Log,
 	})
 	s.onClose(o.Jobs.Close)
 	s.onClose(o.Leases.Close)
