@@ -149,7 +149,7 @@ func showStatus(out io.Writer, v control.Status) {
 		c := v.Verdicts[i]
 		printf(w, "  %s\t%s\t%d\n", c.Adapter, c.Code, c.Count)
 	})
-	table("lost results: a write was refused, and the worker has acknowledged its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
+	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
 		r := v.LostResults[i]
 		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, r.Queue, r.Cause)
 	})
