@@ -14,7 +14,7 @@ groups:
         expr: sum by (job, kind) (increase(fencerider_alerts_total{kind="forgotten"}[15m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "the lease store has lost data, and the namespace is closed"
+          summary: "the lease store has lost data, or has restarted without a registry, and the namespace is closed"
           description: "Every write is refused until `fencerider recover` has run. Look at the log first."
       - alert: FenceriderStoreHealed
         expr: sum by (job) (increase(fencerider_alerts_total{kind="healed"}[15m])) > 0
