@@ -80,7 +80,7 @@ type Config struct {
 	ValkeyCAFile     string `env:"VALKEY_CA_FILE" doc:"CA certificates for the lease store, PEM"`
 	ValkeyCertFile   string `env:"VALKEY_CERT_FILE" doc:"Client certificate for the lease store, PEM"`
 	ValkeyKeyFile    string `env:"VALKEY_KEY_FILE" doc:"Private key of VALKEY_CERT_FILE, PEM"`
-	ValkeyReplicas   int    `env:"VALKEY_MIN_REPLICAS" default:"0" doc:"Replicas that must have a new lease; with fewer, no write is accepted. Use 1 with two replicas. The default, 0, takes 1 with Sentinel or VALKEY_DURABILITY=replicas, and otherwise none; -1 forces none" min:"-1" max:"10"`
+	ValkeyReplicas   int    `env:"VALKEY_MIN_REPLICAS" default:"0" doc:"How many replicas must be in sync; with fewer, all work stops. Use 1 with two replicas. 0 is automatic: Sentinel and VALKEY_DURABILITY=replicas need one replica, other setups need none. -1 turns the check off" min:"-1" max:"10"`
 	ValkeyDurability string `env:"VALKEY_DURABILITY" default:"disk" doc:"What keeps leases: disk (an append-only file), or replicas (a managed Valkey without one; needs the registry and a replica)" choice:"disk,replicas"`
 	SentinelUsername string `env:"VALKEY_SENTINEL_USERNAME" doc:"User for the sentinels"`
 	SentinelPassword Secret `env:"VALKEY_SENTINEL_PASSWORD" doc:"Password for the sentinels" file:"yes"`
