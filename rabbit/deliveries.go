@@ -44,8 +44,12 @@ func (l *loop) request(cmd command, ch *session.Channel) {
 	if ch.Ended() {
 		return
 	}
+	consumer, cancels := ch.Cancelling(cmd.frame)
 	r := l.session.Requests(ch, cmd.frame)
 	l.advance(ch)
+	if cancels {
+		l.keepPlaces(ch, consumer)
+	}
 	switch {
 	case r.Refusal != "" && l.opts.Observe != nil:
 		l.wouldRefuse("consumer", &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "consume", Detail: r.Refusal},

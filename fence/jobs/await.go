@@ -179,7 +179,7 @@ func (j *job) acquire(ctx context.Context) error {
 	if err != nil {
 		err = errWaits(whyQueued, err)
 	} else {
-		h, err = t.opts.Pool.Acquire(ctx, r)
+		h, err = t.opts.Pool.Acquire(acquire.OnJobMissing(ctx, j.Waits), r)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

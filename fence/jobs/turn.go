@@ -48,6 +48,8 @@ type turn struct {
 	returned []leaseclient.ReturnedJob
 	// guards has the leases of jobs that run again. They are released once the store has recorded the jobs' places.
 	guards []fence.Handle
+	// leaving has the jobs of cancelled consumers. They are always reported.
+	leaving []*job
 	// running is set while a report is in flight. err is the error of the last report, and failures counts the failed ones.
 	running  bool
 	err      error
@@ -113,8 +115,8 @@ func (t *Table) turnOf(j *job) *leaseclient.Turn {
 // oldest returns the delivery time of a target's oldest waiting job, to be reported to the store. It returns zero if no job
 // has had to wait, or if the sidecar is passive.
 func (t *Table) oldest(g *target) time.Time {
-	var since time.Time
-	waited := false
+	since := g.turn.oldestLeaving()
+	leaving, waited := !since.IsZero(), false
 	for _, j := range g.jobs {
 		if !j.holdsPlace() {
 			continue
@@ -123,6 +125,9 @@ func (t *Table) oldest(g *target) time.Time {
 		if since.IsZero() || j.Since.Before(since) {
 			since = j.Since
 		}
+	}
+	if leaving {
+		return since
 	}
 	if !waited || t.opts.Pool.Passive() {
 		return time.Time{}
@@ -137,7 +142,7 @@ func (t *Table) reportDue(g *target) bool {
 		return t.now() >= u.next
 	}
 	since := t.oldest(g)
-	if u.reported.IsZero() && !u.running && t.places >= maxPlaces {
+	if u.reported.IsZero() && !u.running && t.places >= maxPlaces && len(u.leaving) == 0 {
 		since = time.Time{}
 	}
 	changed := !since.Equal(u.reported) || len(u.returned)+len(u.guards) > 0

@@ -56,6 +56,11 @@ type source struct {
 	// is set once that message has arrived.
 	spare string
 	spent bool
+	// spareAt is when the spare consumer was started. sparesServed is set once any spare consumer has got a message.
+	spareAt      time.Time
+	sparesServed bool
+	// activeAt is the time of the latest delivery or acknowledgement.
+	activeAt time.Time
 	// cancelled is set once the worker or the broker has cancelled the consumer. over is set once the broker has stopped it,
 	// by basic.cancel or basic.cancel-ok.
 	cancelled, over bool

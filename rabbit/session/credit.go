@@ -20,6 +20,11 @@ import (
 // messages first would be worse: a queue without a delivery limit puts them at its end.
 const sparePrefix = "~fencerider.spare."
 
+// spareLife is how long a spare consumer stays at least, unless it gets its message. A quorum queue requeues and counts a
+// delivery that crosses the cancel. A spare consumer that has got nothing for this long shows that the queue is empty. It
+// must not stay for ever, or it would fetch a job for a worker that has begun a long one.
+const spareLife = 500 * time.Millisecond
+
 // Frames are frames that the sidecar itself sends to the broker on one channel.
 type Frames struct {
 	Channel *Channel
@@ -101,11 +106,12 @@ func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
 	for _, from := range c.leased {
 		reach = max(reach, ch.held.reach.jobs(from))
 		wanted := !from.cancelled && !from.stream && ch.wants(v, from) && from.needsSpare(v.coming[from])
-		if !wanted || from.spent {
+		lingers := from.spare != "" && v.more && !from.cancelled && s.rules.Now().Sub(from.spareAt) < spareLife
+		if from.spent || !wanted && !lingers {
 			dst = ch.appendCancelSpare(dst, from)
 		}
 		if wanted && from.spare == "" {
-			dst = ch.appendSpare(dst, from)
+			dst, from.spareAt = ch.appendSpare(dst, from), s.rules.Now()
 		}
 	}
 	ch.held.reach.note(s.rules.Now(), v.busy, v.short)

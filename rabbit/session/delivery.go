@@ -165,7 +165,7 @@ func (s *Session) sourceOf(ch *Channel, m wire.Method, consumer string) (from *s
 	}
 	if from = c.Source(consumer); from == nil {
 		if from = c.spareOf(consumer); from != nil && from.spare == consumer {
-			from.spent = true
+			from.spent, from.sparesServed = true, true
 		}
 		return from, true
 	}
@@ -254,7 +254,7 @@ func (s *Session) enqueue(ch *Channel, a *Arrival) {
 	if from.roomAt.IsZero() {
 		from.roomAt = a.since
 	}
-	a.delivered = a.since
+	a.delivered, from.activeAt = a.since, a.since
 	a.describe()
 	s.heldBytes += a.size
 	s.resolve(ch, a)

@@ -85,8 +85,11 @@
 //     not overtaken.
 //   - Jobs that basic.get has fetched for busy targets stay for the next basic.get. They are requeued to a quorum queue only
 //     once, so a worker that polls rarely delays their targets.
-//   - The held jobs of a cancelled consumer are requeued together, after the worker has finished the earlier jobs of their
-//     targets. Those of a stream stay unacknowledged until the channel closes.
+//   - The held jobs of a cancelled consumer keep their places. Each is requeued after the worker has finished the earlier jobs
+//     of its target. Those of a stream stay unacknowledged until the channel closes.
+//   - A consumer without a look-ahead requeues a line that fills its prefetch and waits for a requeued job. A line stays if
+//     its queue has counted two requeues of one of its jobs, and then overtakes after 2 s.
+//   - A message that is published just as an idle spare consumer is cancelled goes back to its quorum queue.
 //   - Two channels never have jobs of one target at the same time, even with per_target: many.
 //   - A connection keeps 32 MiB of jobs in hand for a rerun, and no large job while memory is short. Other jobs are requeued
 //     for their rerun.

@@ -112,7 +112,8 @@ func (s *Session) HasJobs() bool {
 // Holds reports whether a channel has deliveries or basic.get calls with a deadline, so that Advance must be called as time
 // passes.
 func (ch *Channel) Holds() bool {
-	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed
+	spare := slices.ContainsFunc(ch.consumers.leased, func(from *source) bool { return from.spare != "" })
+	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed || spare
 }
 
 // silent reports whether a channel or the broker connection has ended, so that the worker gets no further delivery.
@@ -284,6 +285,8 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 	stopped := a.stopped
 	a.awaited, a.stopped = false, false
 	switch {
+	case a.gone && err == nil && a.from.cancelled:
+		a.Job.Yield() // a parked job keeps its place, but no lease
 	case a.gone:
 	case err == nil:
 		a.status, a.retryAt = acquired, time.Time{}
@@ -384,5 +387,6 @@ func (s *Session) leavesHand(ch *Channel, d *Delivery) {
 		}
 		ch.countInHand(d, -1)
 		d.refund()
+		d.from.activeAt = s.rules.Now()
 	}
 }

@@ -30,33 +30,51 @@ const creditPause = 100 * time.Millisecond
 // discard frees a held delivery that the worker will not get, and abandons its job. The caller removes the delivery from the
 // held queue.
 func (s *Session) discard(ch *Channel, a *Arrival) span {
+	d := s.unhold(ch, a)
+	d.abandon()
+	return d
+}
+
+// unhold frees a held delivery that the worker will not get. Its job goes on waiting, and so keeps its place.
+func (s *Session) unhold(ch *Channel, a *Arrival) span {
 	s.heldBytes -= a.size
 	s.dropSpilled(a)
 	a.gone = true
 	a.dropMessage()
 	a.refund()
-	if ch.stop(a); a.Job != nil {
-		a.Job.Requeuing()
-		a.Job.Abandon()
-	}
+	ch.stop(a)
 	return span{brokerTag: a.tag, n: 1, Delivery: a.Delivery}
+}
+
+// abandon ends the job of a held delivery that is requeued, and leaves its place to the next receiver.
+func (d span) abandon() {
+	if d.Job != nil {
+		d.Job.Requeuing()
+		d.Job.Abandon()
+	}
 }
 
 // takeOut removes and discards the held deliveries that match a predicate, and returns their spans.
 func (s *Session) takeOut(ch *Channel, is func(*Arrival) bool) (out []span) {
+	ch.held.remove(is, func(a *Arrival) { out = append(out, s.discard(ch, a)) })
+	return out
+}
+
+// remove removes the deliveries that match a predicate, and calls free for each.
+func (h *held) remove(is func(*Arrival) bool, free func(*Arrival)) {
 	take := func(a *Arrival) bool {
 		if is(a) {
-			out = append(out, s.discard(ch, a))
+			free(a)
 		}
 		return a.gone
 	}
-	ch.held.queue, ch.held.later = slices.DeleteFunc(ch.held.queue, take), slices.DeleteFunc(ch.held.later, take)
-	return out
+	h.queue, h.later = slices.DeleteFunc(h.queue, take), slices.DeleteFunc(h.later, take)
 }
 
 // expire requeues the held deliveries that have waited too long. All deliveries of one queue and target are requeued
 // together, or the later ones would overtake the first.
 func (s *Session) expire(ch *Channel, now time.Time) {
+	s.makeRoom(ch)
 	seen := make(map[line]bool)
 	paused := cmp.Or(ch.held.paused, now)
 	ch.held.paused = time.Time{}
@@ -128,14 +146,16 @@ func (ch *Channel) mayRequeue(is func(*Arrival) bool, returns int) bool {
 
 // park moves the held deliveries of cancelled consumers to the parked list, from which they are requeued later.
 func (s *Session) park(ch *Channel) {
-	for _, d := range s.takeOut(ch, func(a *Arrival) bool { return a.from.cancelled }) {
-		if d.from.stream {
+	ch.held.remove(func(a *Arrival) bool { return a.from.cancelled }, func(a *Arrival) {
+		if a.from.stream {
 			// A stream keeps its messages, and RabbitMQ closes the connection of a client that rejects one.
 			ch.held.stranded = true
-		} else {
-			ch.held.parked = append(ch.held.parked, d)
+			s.discard(ch, a)
+			return
 		}
-	}
+		ch.withdraw(a)
+		ch.held.parked = append(ch.held.parked, s.unhold(ch, a))
+	})
 }
 
 // appendRejects appends the frames that dead-letter and requeue deliveries. Requeues share one frame if possible: after each
@@ -152,17 +172,25 @@ func (ch *Channel) appendRejects(dst []byte) []byte {
 	return ch.appendAcks(dst, wire.BasicNack, true, requeue, ch.lowestOpen())
 }
 
-// freeParked removes and returns the deliveries of cancelled consumers, once all of them can be requeued. They wait until
-// the broker has stopped their consumers. They also wait while the worker has an earlier job of one of their targets, which
-// may still be requeued. with has the jobs that the worker is requeueing in the same step.
+// freeParked removes and returns the deliveries of cancelled consumers that can be requeued. They wait until the broker has
+// stopped their consumers. Each also waits while the worker has an earlier job of its target, which may still be requeued.
+// with has the jobs that the worker is requeueing in the same step.
 func (h *held) freeParked(with []span) (free []span) {
 	going := make(map[line]int)
 	for _, d := range with {
 		going[d.line]++
 	}
-	if !slices.ContainsFunc(h.parked, func(d span) bool { return !d.from.over || h.inHand[d.line] > going[d.line] }) {
-		free, h.parked = h.parked, nil
+	if slices.ContainsFunc(h.parked, func(d span) bool { return !d.from.over }) {
+		return nil
 	}
+	h.parked = slices.DeleteFunc(h.parked, func(d span) bool {
+		goes := h.inHand[d.line] <= going[d.line]
+		if goes {
+			d.abandon()
+			free = append(free, d)
+		}
+		return goes
+	})
 	return free
 }
 
@@ -195,6 +223,9 @@ func (ch *Channel) Unparked() time.Time { return ch.held.unparked }
 // unpark returns the frames that requeue all deliveries of cancelled consumers at once. A worker that consumes again then
 // gets these messages before later ones.
 func (ch *Channel) unpark() (frames []byte) {
+	for _, d := range ch.held.parked {
+		d.abandon()
+	}
 	frames, ch.held.parked = ch.appendAcks(nil, wire.BasicNack, true, ch.held.parked, 0), nil
 	return frames
 }
@@ -212,6 +243,9 @@ func (s *Session) dropDeliveries(ch *Channel) {
 		}
 	}
 	s.takeOut(ch, func(*Arrival) bool { return true })
+	for _, d := range ch.held.parked {
+		d.abandon()
+	}
 	ch.unacked.spans, ch.held.leaving, ch.held.dead, ch.held.parked = nil, nil, nil, nil
 	ch.unacked.returned = 0
 }

@@ -104,6 +104,7 @@ func TestNoCreditWhereItWouldNotHelp(t *testing.T) {
 		o := consuming(t, "jobs", each(1))
 		o.rule.LookAhead = 10
 		c.play(o)
+		o.pass(spareLife)
 		assert.Equal(t, c.credit, o.hasSpare(), "%s: credit", name)
 	}
 
@@ -233,6 +234,7 @@ func TestSpareConsumerServesWhereTheBrokerDeniesASharedPrefetch(t *testing.T) {
 	o.busy("a2")
 	assert.True(t, o.hasSpare(), "credit with one job beyond the prefetch")
 	o.deliverMessage(message{name: "a3", consumer: "d"})
+	o.pass(spareLife)
 	assert.False(t, o.hasSpare(), "the jobs of all consumers count against the look-ahead")
 }
 
@@ -302,4 +304,41 @@ func TestJobsOfSpareConsumersGoBackOneByOne(t *testing.T) {
 	o.forget()
 	o.settle(requeue(2))
 	o.expect("one frame keeps no order between two consumers", "broker: requeue 2", "broker: requeue 3")
+}
+
+func TestSpareConsumerIsNotCancelledWhileItsMessageMayBeInFlight(t *testing.T) {
+	o := withSpare(t, 10)
+	o.grant("a1")
+	o.pass(spareLife - 1)
+	o.expect("a quorum queue would requeue a delivery that crosses the cancel", "worker: a1 as 1")
+	require.True(t, o.ch.Holds(), "the channel needs ticks")
+
+	o.pass(1)
+	o.expect("a worker with a long job gets no further one", cancelSpare)
+}
+
+func TestLineMakesRoomForAMissingJobOnlyWithoutALookAhead(t *testing.T) {
+	for name, c := range map[string]struct {
+		prefetch       uint16
+		returns        int
+		served, leaves bool
+	}{
+		"a full prefetch":         {1, 1, false, true},
+		"room in the prefetch":    {2, 0, false, false},
+		"two counted returns":     {1, 2, false, false},
+		"a served spare consumer": {1, 0, true, false},
+	} {
+		o := consuming(t, "jobs", each(c.prefetch))
+		o.rule.LookAhead = 10
+		o.deliverMessage(message{name: "a1", headers: deliveryCount(c.returns)})
+		o.busy("a1")
+		if c.served {
+			o.deliverSpare("a2")
+		}
+
+		o.Waits(o.awaited["a1"], leaseclient.ErrJobMissing)
+		o.advance()
+
+		assert.Equal(t, c.leaves, !o.HasJobs(), name)
+	}
 }

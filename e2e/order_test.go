@@ -1,0 +1,154 @@
+package e2e
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// jobQueue is a queue of numbered jobs.
+type jobQueue struct {
+	*harness.World
+	name string
+	sent int
+}
+
+// eachQueueType runs a test with a classic queue, and with a quorum queue that drops a job at its third return.
+func eachQueueType(t *testing.T, singleActive bool, test func(t *testing.T, q *jobQueue)) {
+	t.Helper()
+	for kind, args := range map[string]amqp091.Table{"classic": {}, "quorum": {"x-delivery-limit": 2}} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.WithJobs()
+			q := &jobQueue{World: w, name: w.Queue + "-jobs"}
+			args["x-queue-type"], args["x-single-active-consumer"] = kind, singleActive
+			_, err := w.Channel.QueueDelete(q.name, false, false, false)
+			require.NoError(t, err)
+			_, err = w.Channel.QueueDeclare(q.name, true, false, false, false, args)
+			require.NoError(t, err)
+			test(t, q)
+		})
+	}
+}
+
+// send publishes a job for each letter, which is the job's target.
+func (q *jobQueue) send(targets string) {
+	q.T.Helper()
+	for target := range strings.SplitSeq(targets, "") {
+		body, err := json.Marshal(job{target, q.sent})
+		require.NoError(q.T, err)
+		m := amqp091.Publishing{Body: body, Headers: amqp091.Table{"target": target}}
+		require.NoError(q.T, q.Channel.Publish("", q.name, false, false, m))
+		q.sent++
+	}
+}
+
+// replica starts a sidecar whose leases outlast a busy machine's pauses.
+func (q *jobQueue) replica(settings ...string) *harness.Sidecar {
+	s := q.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=30s")...)
+	s.Ready()
+	return s
+}
+
+// does acknowledges the next jobs, which must have these numbers and be first runs.
+func (q *jobQueue) does(jobs <-chan amqp091.Delivery, numbers ...int) {
+	q.T.Helper()
+	for _, n := range numbers {
+		d := nextJobIs(q.World, jobs, n)
+		require.False(q.T, d.Redelivered, "the first run of job %d is marked as redelivered", n)
+		require.NoError(q.T, d.Ack(false))
+	}
+}
+
+// staysIdle checks that a worker gets no job for a time.
+func (q *jobQueue) staysIdle(jobs <-chan amqp091.Delivery, d time.Duration) {
+	q.T.Helper()
+	select {
+	case early := <-jobs:
+		q.T.Fatalf("a job starts too early: %s", early.Body)
+	case <-time.After(d):
+	}
+}
+
+const behindAnotherReplica = "somebody else holds the target"
+
+// The successor's prefetch is full of later jobs by the time that the earlier ones are back in the queue.
+func TestSingleActiveConsumerKeepsTheOrderThroughAGracefulStop(t *testing.T) {
+	t.Parallel()
+	for _, end := range []string{"ack", "requeue", "close"} {
+		t.Run(end, func(t *testing.T) {
+			t.Parallel()
+			eachQueueType(t, true, func(t *testing.T, q *jobQueue) {
+				a, b := q.replica(), q.replica()
+				q.send("xxxxxxxx")
+				ch, jobs := taker(a, q.name, 3)
+				running := nextJobIs(q.World, jobs, 0)
+				_, jobs = taker(b, q.name, 3)
+
+				require.NoError(t, ch.Cancel(running.ConsumerTag, false))
+				q.staysIdle(jobs, leaseclient.TurnLifetime)
+				switch end {
+				case "ack":
+					require.NoError(t, running.Ack(false))
+				case "requeue":
+					require.NoError(t, running.Nack(false, true))
+				}
+				require.NoError(t, ch.Close())
+
+				if end != "ack" {
+					require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+				}
+				q.does(jobs, 1, 2, 3, 4, 5, 6, 7)
+			})
+		})
+	}
+}
+
+func TestSingleActiveConsumerKeepsTheOrderThroughTwoStopsAtOnce(t *testing.T) {
+	t.Parallel()
+	eachQueueType(t, true, func(t *testing.T, q *jobQueue) {
+		a, b, c := q.replica(), q.replica(), q.replica()
+		q.send("xxxxxxxx")
+		first, jobs := taker(a, q.name, 3)
+		running := nextJobIs(q.World, jobs, 0)
+		second, jobs := taker(b, q.name, 3)
+
+		require.NoError(t, first.Cancel(running.ConsumerTag, false))
+		q.staysIdle(jobs, time.Second)
+		_, jobs = taker(c, q.name, 3)
+		require.NoError(t, second.Close())
+		q.staysIdle(jobs, time.Second)
+		require.NoError(t, running.Ack(false))
+
+		q.does(jobs, 1, 2, 3, 4, 5, 6, 7)
+	})
+}
+
+func TestLongJobOfAStoppingWorkerDelaysOnlyItsOwnTarget(t *testing.T) {
+	t.Parallel()
+	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
+		a, b := q.replica(), q.replica()
+		q.send("xxyyz")
+		ch, jobs := taker(a, q.name, 5)
+		long, short := nextJobIs(q.World, jobs, 0), nextJobIs(q.World, jobs, 2)
+		q.does(jobs, 4)
+		require.NoError(t, ch.Cancel(long.ConsumerTag, false))
+		_, jobs = taker(b, q.name, 5)
+		q.send("xy")
+		showsJob(b, behindAnotherReplica)
+
+		require.NoError(t, short.Ack(false))
+		q.does(jobs, 3, 6)
+
+		require.NoError(t, long.Ack(false))
+		q.does(jobs, 1, 5)
+	})
+}
