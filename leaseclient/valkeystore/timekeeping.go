@@ -44,6 +44,8 @@ type timekeeper struct {
 	// boot time of its last jump.
 	unsteady bool
 	since    time.Duration
+	// turns converts the times of deliveries.
+	turns clockAnchor
 }
 
 // observe takes one reading. It returns an error if the server's clock has

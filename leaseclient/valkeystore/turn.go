@@ -76,8 +76,8 @@ func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
 	if _, err := fmt.Sscanf(value, returnedJobFormat, &since, &waitedFor, &job.Digest, &job.Fresh, &job.Overruns); err != nil {
 		return leaseclient.ReturnedJob{}
 	}
-	now := time.Now()
-	job.Since = now.Add(time.Duration(since-s.storeMicros(now)) * time.Microsecond)
+	anchor := s.turnAnchor()
+	job.Since = anchor.local.Add(time.Duration(since)*time.Microsecond - anchor.store)
 	return job
 }
 
@@ -92,8 +92,30 @@ func (s *Store) turnArgument(t *leaseclient.Turn) string {
 // storeMicros converts a local time to microseconds on the store's clock, which all waiters
 // share.
 func (s *Store) storeMicros(t time.Time) int64 {
-	boot := s.opts.Clock.Boot() + time.Until(t)
+	return max(0, s.turnAnchor().at(t).Microseconds())
+}
+
+// anchorSlack is the error of a clockAnchor above which it is replaced.
+const anchorSlack = 2 * time.Millisecond
+
+// clockAnchor is one moment on the local clock and on the store's.
+type clockAnchor struct {
+	local time.Time
+	store time.Duration
+}
+
+func (a clockAnchor) at(t time.Time) time.Duration { return a.store + t.Sub(a.local) }
+
+// turnAnchor returns the same anchor until replies prove it wrong. The estimated offset of the clocks changes with each
+// reply, and would swap jobs that were delivered microseconds apart.
+func (s *Store) turnAnchor() clockAnchor {
+	before, now, after := s.opts.Clock.Boot(), time.Now(), s.opts.Clock.Boot()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return max(0, (boot + s.time.lo).Microseconds())
+	k := &s.time
+	at := k.turns.at(now)
+	if k.turns.local.IsZero() || at < before+k.lo-anchorSlack || at > after+k.hi+anchorSlack {
+		k.turns = clockAnchor{now, before + k.lo}
+	}
+	return k.turns
 }

@@ -3,6 +3,7 @@ package valkeystore
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -162,4 +163,19 @@ func TestTurnsAreBoundedAndSurviveCorruption(t *testing.T) {
 	}
 	_, err := l.ReportTurn(t.Context(), leaseclient.TurnReport{Identity: l.id, Claims: []string{".*"}})
 	wantCode(t, err, leaseclient.CodeInvalid)
+}
+
+func TestPlaceDoesNotMoveWithTheEstimateOfTheStoresClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Store{opts: Options{Clock: &leasetest.Clock{}}}
+		s.time.lo, s.time.hi = time.Hour, time.Hour+time.Millisecond
+		delivered := time.Now()
+		place := s.storeMicros(delivered)
+
+		s.time.lo -= time.Millisecond
+		require.Equal(t, place, s.storeMicros(delivered))
+
+		s.time.lo, s.time.hi = 2*time.Hour, 2*time.Hour
+		require.Equal(t, place+time.Hour.Microseconds(), s.storeMicros(delivered), "after a jump of the clock")
+	})
 }
