@@ -1,6 +1,17 @@
 package fence
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// These errors come with the cause of a job's wait, if this sidecar may not run the job's target.
+var (
+	// ErrHandOver says that the job should be requeued at once, for another replica.
+	ErrHandOver = errors.New("another replica should run this job")
+	// ErrTargetStopped says that no replica is known to run the target, and that the worker may run other targets.
+	ErrTargetStopped = errors.New("no replica runs this target")
+)
 
 // Places is implemented by [Jobs] that keep the order of a target's jobs across sidecars.
 type Places interface {

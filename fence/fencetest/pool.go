@@ -61,3 +61,6 @@ func (f JobFile) Change(changes map[uint64]*fence.SavedJob) (all []fence.SavedJo
 	}
 	return all
 }
+
+// Taken reports that nobody holds a lease.
+func (PoolDefaults) Taken(context.Context, leaseclient.Identity) bool { return false }

@@ -37,7 +37,7 @@ func TestStoreIsAskedWhoHadTheTargetOfALostJob(t *testing.T) {
 		passes(time.Second)
 		s.requireBlocked("a")
 		assert.Equal(t, 1, s.grants("a"), "a lease was acquired")
-		assert.Equal(t, []string{"a"}, s.questions, "one answer is enough")
+		assert.Equal(t, []string{"a", "a"}, s.questions, "the other replica may have stopped")
 	})
 	runScripted(t, "once a second", byIdentity, func(t *testing.T, s *scripted) {
 		s.Expire(s.gets("a").Ref().LeaseID)

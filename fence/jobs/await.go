@@ -62,7 +62,7 @@ func (j *job) Await(ctx context.Context) error {
 			return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "deliver", Err: context.Canceled, Detail: "the job has ended"}
 		case why != announced && why != whyQueued:
 			announced = why
-			j.Waits(errWaits(why, nil))
+			j.Waits(j.errWaits(why, nil))
 		}
 		if why == whyServer && j.awaitServer(ctx) {
 			continue
@@ -70,7 +70,7 @@ func (j *job) Await(ctx context.Context) error {
 		select {
 		case <-j.wake:
 		case <-ctx.Done():
-			return errWaits(why, ctx.Err())
+			return j.errWaits(why, ctx.Err())
 		}
 	}
 }
@@ -89,7 +89,8 @@ func (j *job) failed(err error) error {
 	defer j.t.mu.Unlock()
 	switch code := leaseclient.CodeOf(err); {
 	case errors.Is(err, acquire.ErrTakenAway):
-		j.why = whyPaused
+		j.why, j.pausedUntil = whyPaused, j.t.now()+askEvery
+		return errors.Join(err, fence.ErrHandOver)
 	case code != leaseclient.CodeConflict && code != leaseclient.CodeDeadlineExceeded:
 		j.why = "the lease cannot be acquired: " + reason(code)
 	}

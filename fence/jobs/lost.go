@@ -47,6 +47,10 @@ type loss struct {
 	repeat    repetition
 	// inTheWay is set once another job has had to wait for this lost job.
 	inTheWay bool
+	// othersLease is the latest known lease of another replica. That replica is assumed to run the target until the boot time
+	// servedUntil. nextAlert is the earliest boot time of the next alert.
+	othersLease            string
+	servedUntil, nextAlert time.Duration
 }
 
 // noticeLoss moves a job in hand to the state lost if its lease has ended.
@@ -188,6 +192,7 @@ func (j *job) updateBarred() bool {
 		together := earlier >= 0 && (l.mayRepeat() || l.sharedLeaseWith(j.target.jobs[earlier]))
 		if j.reachedBy(l) && !together && !l.givenUp() {
 			barred, l.inTheWay = true, true
+			l.alertHung()
 		}
 	}
 	return barred || t.draining()
@@ -200,7 +205,7 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 	rowEnds := map[*job]string{}
 	t.mu.Lock()
 	for _, l := range t.in[lost] {
-		due := !l.overtaken && t.now() >= l.nextAsk
+		due := (!l.overtaken || l.target == j.target && !t.supervised) && t.now() >= l.nextAsk
 		matters := j.reachedBy(l) && (l.target == j.target || l.repeat == repeated)
 		if j.state == waiting && due && matters {
 			rowEnds[l], l.nextAsk = l.lastLease, t.now()+askEvery
@@ -214,6 +219,7 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 			l.nextAsk = 0
 		}
 		l.overtaken = l.overtaken || latest != "" && latest != end && latest != l.lastLease
+		l.noteServed(latest)
 		t.mu.Unlock()
 		if err != nil {
 			return j.failed(err)

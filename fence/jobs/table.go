@@ -39,6 +39,8 @@ type Pool interface {
 	// LatestOfOthers asks the store for the id of an identity's latest lease. It returns "" if there is none, or if that
 	// lease is this sidecar's.
 	LatestOfOthers(ctx context.Context, id leaseclient.Identity) (string, error)
+	// Taken asks the store whether anybody holds the lease of an identity. It reports false after an error.
+	Taken(ctx context.Context, id leaseclient.Identity) bool
 	// SavedJobs returns the jobs in the state file of the previous process. They are numbered from 1, in this order.
 	SavedJobs() []fence.SavedJob
 	// SaveJobs updates the state file by job number, and a nil entry removes a job. After an error, the next call saves
@@ -292,9 +294,11 @@ func (t *Table) checkTargets(now time.Duration) {
 			t.places++
 		}
 	}
+	seen := map[*target]bool{}
 	for _, j := range t.in[waiting] {
 		j.waited = j.waited || now >= j.since+checkEvery
-		if t.places < maxPlaces {
+		if t.places < maxPlaces && !seen[j.target] {
+			seen[j.target] = true
 			t.report(j.target) // the oldest jobs are reported first, up to maxPlaces
 		}
 		if j.why == whyRerun && now >= j.notBefore() {
@@ -310,6 +314,7 @@ func (t *Table) checkTargets(now time.Duration) {
 			t.wakeTarget(g)
 		}
 		g.forgetReruns(now)
+		t.checkHolder(g, now)
 		if g.forgotten(now) {
 			g.turn.release(len(g.turn.guards))
 			delete(t.targets, id)

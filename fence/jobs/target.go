@@ -24,6 +24,8 @@ type target struct {
 	turn turn
 	// streakEnds is the boot time at which the target is next left free. freed is when a job last released the lease.
 	streakEnds, freed time.Duration
+	// holderChecked is the boot time of the latest query of [Table.checkHolder].
+	holderChecked time.Duration
 	// postponed is the earliest boot time at which a job may request the target's lease.
 	postponed time.Duration
 	// reruns has the records of jobs that run again, by message digest. So a record survives a requeue and redelivery.

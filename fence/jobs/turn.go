@@ -36,6 +36,8 @@ type place struct {
 	// there was one.
 	asked   bool
 	earlier leaseclient.ReturnedJob
+	// pausedUntil is the boot time until which a refusal after a revocation is assumed to apply.
+	pausedUntil time.Duration
 	// ran is set once the worker has had the message. requeued is set once the message is being requeued.
 	ran, requeued bool
 }
@@ -129,7 +131,7 @@ func (t *Table) oldest(g *target) time.Time {
 	if leaving {
 		return since
 	}
-	if !waited || t.opts.Pool.Passive() {
+	if !waited || t.opts.Pool.Passive() || slices.ContainsFunc(g.jobs, (*job).barredTooLong) {
 		return time.Time{}
 	}
 	return since

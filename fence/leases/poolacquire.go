@@ -208,3 +208,9 @@ func (m *Manager) LatestOfOthers(ctx context.Context, id leaseclient.Identity) (
 	}
 	return last.LeaseID, nil
 }
+
+// Taken reports whether the store shows a holder of an identity's lease.
+func (m *Manager) Taken(ctx context.Context, id leaseclient.Identity) bool {
+	in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(m.opts.Deadline)})
+	return err == nil && in.Lease.State == leaseclient.StateActive
+}

@@ -50,6 +50,8 @@ type source struct {
 	// a held job.
 	lookAhead int
 	roomAt    time.Time
+	// stopped counts the held jobs of targets that a lost job has stopped.
+	stopped int
 	// noPrefetch is set if the worker has set no prefetch, so that the sidecar's default applies.
 	noPrefetch bool
 	// spare is the tag of the spare consumer, which fetches one message beyond the prefetch; empty if there is none. spent

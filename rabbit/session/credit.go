@@ -236,5 +236,5 @@ func (s *Session) onlyBusy(ch *Channel, from *source, now time.Time) bool {
 			return false
 		}
 	}
-	return from.empty || held-ch.room(from) >= from.lookAhead || !s.survey(ch).more
+	return from.empty || held-ch.room(from) >= from.depth() || !s.survey(ch).more
 }

@@ -56,6 +56,8 @@ type Arrival struct {
 	// since is when the delivery arrived or is due. retryAt is the earliest time of the next attempt to acquire the lease.
 	// requeueAt, if set, is when the delivery is requeued.
 	since, retryAt, requeueAt time.Time
+	// takenAt is when somebody else was last seen to hold the target, while the worker had no room.
+	takenAt time.Time
 }
 
 // NoPrefetch reports whether the delivery is for a consumer whose worker has set no prefetch.

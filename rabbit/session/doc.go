@@ -81,6 +81,8 @@
 //
 //   - The look-ahead begins with 4 jobs beyond the prefetch, and doubles after each half second in which the worker stays
 //     idle. If the worker's prefetch stays full, these jobs are requeued, except those of targets that it has in hand.
+//     A job also stays while somebody else holds its target.
+//   - Up to 1,000 jobs that wait for a lost job do not count against the look-ahead, unless another replica runs their target.
 //   - A job whose queue has counted one requeue stays in the sidecar, even while other replicas are idle. A job with two is
 //     not overtaken.
 //   - Jobs that basic.get has fetched for busy targets stay for the next basic.get. They are requeued to a quorum queue only

@@ -254,6 +254,9 @@ func (s *Session) resolve(ch *Channel, a *Arrival) {
 
 // Waits records that the target of an awaited delivery is busy, so that later deliveries overtake it.
 func (s *Session) Waits(a *Arrival, cause error) {
+	if errors.Is(cause, fence.ErrBusy) {
+		a.takenAt = s.rules.Now()
+	}
 	if a.awaited && !a.stopped {
 		s.noteBlocked(a, busy, cause)
 	}
@@ -286,7 +289,7 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 	a.awaited, a.stopped = false, false
 	switch {
 	case a.gone && err == nil && a.from.cancelled:
-		a.Job.Yield() // a parked job keeps its place, but no lease
+		a.yield() // a parked job keeps its place, but no lease
 	case a.gone:
 	case err == nil:
 		a.status, a.retryAt = acquired, time.Time{}
@@ -315,11 +318,14 @@ func (ch *Channel) yieldUnused() {
 // withdraw releases the lease of a held delivery, or cancels the wait for that lease.
 func (ch *Channel) withdraw(a *Arrival) {
 	if a.status == acquired {
-		a.Job.Yield()
+		a.yield()
 	}
 	ch.stop(a)
 	a.status, a.retryAt = untried, time.Time{}
 }
+
+// yield releases the lease of a delivery that the worker does not get yet.
+func (a *Arrival) yield() { a.Job.Yield() }
 
 // stop tells the caller, through Moves, to cancel the wait for a delivery's lease.
 func (ch *Channel) stop(a *Arrival) {

@@ -34,7 +34,7 @@ type reach struct {
 }
 
 // jobs returns how many jobs of a source may be held beyond the worker's prefetch.
-func (r *reach) jobs(from *source) int { return min(firstReach<<r.doublings, from.lookAhead) }
+func (r *reach) jobs(from *source) int { return min(firstReach<<r.doublings, from.depth()) }
 
 // note adjusts the depth of the look-ahead. busy says that a target is busy, and short that a deeper look-ahead would help.
 func (r *reach) note(now time.Time, busy, short bool) {
@@ -75,6 +75,7 @@ func (s *Session) survey(ch *Channel) *survey {
 	v.more = len(h.later) <= MaxCountdowns && s.heldBytes <= MaxWaitingBytes && len(h.recovering) == 0 && h.paused.IsZero()
 	v.more = v.more && !s.full()
 	stopped := make(map[line]bool)
+	behindLost := make(map[line]bool)
 	barred := 0
 	for _, a := range h.queue {
 		waits := a.status == busy || stopped[a.line]
@@ -85,6 +86,10 @@ func (s *Session) survey(ch *Channel) *survey {
 		if a.status == busy && errors.Is(a.cause, fence.ErrElsewhere) {
 			barred++
 			v.more = v.more && barred <= int(max(a.from.prefetch, ch.consumers.shared))+maxBarred
+		}
+		if behindLost[a.line] || a.targetStopped() {
+			behindLost[a.line] = true
+			continue // a crash of the worker ends the lost job, so these jobs risk one count only
 		}
 		counted := maxCounted
 		if a.Decision.Requeue {
@@ -121,6 +126,6 @@ func (ch *Channel) wants(v *survey, from *source) bool {
 		held = v.consumed
 	}
 	beyond, reach := held+from.fetching-room, ch.held.reach.jobs(from)
-	v.short = v.short || beyond >= reach && reach < from.lookAhead
+	v.short = v.short || beyond >= reach && reach < from.depth()
 	return beyond < reach
 }

@@ -75,13 +75,15 @@ func (h *held) remove(is func(*Arrival) bool, free func(*Arrival)) {
 // together, or the later ones would overtake the first.
 func (s *Session) expire(ch *Channel, now time.Time) {
 	s.makeRoom(ch)
+	s.handOver(ch)
+	ch.held.countStopped()
 	seen := make(map[line]bool)
 	paused := cmp.Or(ch.held.paused, now)
 	ch.held.paused = time.Time{}
 	for i := 0; i < len(ch.held.queue); i++ {
 		a := ch.held.queue[i]
 		returns, why := s.requeueLimit(ch, a, now)
-		if returns == 0 && a.awaitsRerun() {
+		if returns == 0 && (a.awaitsRerun() || a.heldElsewhere(now, s.rules.Wait)) {
 			seen[a.line] = true // requeueing a later job of its target would requeue this one, too
 		}
 		if returns == 0 || seen[a.line] {
@@ -107,7 +109,7 @@ func (s *Session) expire(ch *Channel, now time.Time) {
 // count below which the requeue is allowed. why is for the log, and is empty for a routine requeue.
 func (s *Session) requeueLimit(ch *Channel, a *Arrival, now time.Time) (returns int, why string) {
 	const noLease = "a message goes back to its queue: its lease cannot be acquired"
-	waited := !a.requeueAt.IsZero() && !now.Before(a.requeueAt)
+	waited := !a.requeueAt.IsZero() && !now.Before(a.requeueAt.Add(a.extraStay()))
 	// A job whose target this worker has in hand is not surplus, because no other worker could start it.
 	surplus := now.Sub(a.from.roomAt) >= s.rules.Wait && now.Sub(a.since) >= shortestStay && ch.held.inHand[a.line] == 0
 	switch {
@@ -123,10 +125,15 @@ func (s *Session) requeueLimit(ch *Channel, a *Arrival, now time.Time) (returns 
 		return s.rules.Returns, noLease
 	case waited:
 		return once, noLease
-	case surplus && !ch.hasRoom(a.from):
+	case surplus && !ch.hasRoom(a.from) && !a.heldElsewhere(now, s.rules.Wait):
 		return once, ""
 	}
 	return 0, ""
+}
+
+// heldElsewhere reports whether somebody else has held a delivery's target within the given time.
+func (a *Arrival) heldElsewhere(now time.Time, within time.Duration) bool {
+	return now.Sub(a.takenAt) < within
 }
 
 // awaitsRerun reports whether a held job has run in this worker, and can run here again. Another replica would not know

@@ -342,3 +342,16 @@ func TestLineMakesRoomForAMissingJobOnlyWithoutALookAhead(t *testing.T) {
 		assert.Equal(t, c.leaves, !o.HasJobs(), name)
 	}
 }
+
+func TestJobsOfAStoppedTargetWaitBesideTheLookAheadUpToABound(t *testing.T) {
+	o := withSpare(t, 4)
+	o.Waits(o.awaited["a1"], fence.ErrTargetStopped)
+
+	for range 30 {
+		for o.pass(reachPause); o.hasSpare(); {
+			o.deliverSpare("a2")
+		}
+	}
+
+	assert.Len(t, o.ch.held.queue, 1+4+maxStopped)
+}

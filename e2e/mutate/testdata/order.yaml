@@ -96,8 +96,8 @@
   test: TestWaitingJobGoesBackOnlyWhileThatCannotLoseIt
 - rule: what a full worker holds beyond its prefetch goes back
   file: rabbit/session/requeue.go
-  from: "case surplus && !ch.hasRoom(a.from):"
-  to: "case surplus && false:"
+  from: "case surplus && !ch.hasRoom(a.from)"
+  to: "case surplus && false"
   package: rabbit
   test: TestConversations
 - rule: a consumer that the broker has cancelled gets nothing more

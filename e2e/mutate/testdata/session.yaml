@@ -30,8 +30,8 @@
   test: TestConversations
 - rule: a spare consumer is cancelled when it is needed no more
   file: rabbit/session/credit.go
-  from: "if !wanted || from.spent {"
-  to: "if false {"
+  from: "if from.spent || !wanted && !lingers {"
+  to: "if false && lingers {"
   package: rabbit
   test: TestConversations
 - rule: a shared prefetch is raised by the deliveries that wait
@@ -42,8 +42,8 @@
   test: TestConversations
 - rule: a delivery that the worker does not get ends its job
   file: rabbit/session/requeue.go
-  from: "if ch.stop(a); a.Job != nil {"
-  to: "if ch.stop(a); false {"
+  from: "func (d span) abandon() {"
+  to: "func (d span) abandon() { return;"
   package: rabbit
   test: TestModel
 - rule: the worker hears its own number of a confirm

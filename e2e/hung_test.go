@@ -1,0 +1,81 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestUnansweredJobStopsOnlyItsOwnTargetAndRaisesAnAlert(t *testing.T) {
+	t.Parallel()
+	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
+		s := q.replica("FENCERIDER_LEND_HOLD=4s")
+		q.send("x")
+		_, jobs := taker(s, q.name, 4)
+		forgotten := nextJobIs(q.World, jobs, 0)
+		require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+
+		q.send(strings.Repeat("x", 60) + "yz")
+		q.does(jobs, 61, 62)
+
+		leasetest.EventuallyIn(t, time.Minute, "the alert is raised", func() bool {
+			return s.Metric(`fencerider_alerts_total{kind="job_hung"}`) == 1 && strings.Contains(s.Logs(), "restart the worker")
+		})
+		require.NoError(t, forgotten.Ack(false))
+		nextJobIs(q.World, jobs, 1)
+	})
+}
+
+func TestSidecarThatMayNotRunATargetLeavesItToOthers(t *testing.T) {
+	t.Parallel()
+	for _, cause := range []string{"lost job", "revocation"} {
+		t.Run(cause, func(t *testing.T) {
+			t.Parallel()
+			eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
+				a, b := q.replica("FENCERIDER_LEND_PAUSE=10m"), q.replica()
+				q.send("x")
+				ch, jobs := taker(a, q.name, 4)
+				old := nextJobIs(q.World, jobs, 0)
+				require.NoError(t, ch.Cancel(old.ConsumerTag, false))
+				_, jobs = taker(b, q.name, 4)
+				q.Take(harness.Target(t, "x"), leaseclient.StateReleased)
+				require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+				if cause == "revocation" {
+					require.NoError(t, old.Ack(false))
+				}
+				taker(a, q.name, 4)
+
+				for n := 1; n <= 6; n++ {
+					q.send("x")
+					require.NoError(t, nextJobIs(q.World, jobs, n).Ack(false))
+				}
+			})
+		})
+	}
+}
+
+func TestLongJobsCostAWaitingJobNoAttempt(t *testing.T) {
+	t.Parallel()
+	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
+		a, b := q.replica(), q.replica()
+		q.send("x")
+		_, first := taker(a, q.name, 1)
+		x := nextJobIs(q.World, first, 0)
+		_, second := taker(b, q.name, 1)
+		q.send("xy")
+		y := nextJobIs(q.World, second, 2)
+
+		q.staysIdle(second, 12*time.Second) // longer than FENCERIDER_LEND_WAIT
+		require.NoError(t, y.Ack(false))
+		require.NoError(t, x.Ack(false))
+
+		assert.Empty(t, nextJobIs(q.World, second, 1).Headers["x-delivery-count"])
+	})
+}

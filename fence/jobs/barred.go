@@ -1,0 +1,62 @@
+package jobs
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+)
+
+// AlertJobHung is the kind of alert for a lost job that blocks other jobs in a worker that nobody restarts.
+const AlertJobHung = "job_hung"
+
+const (
+	// hungAlertEvery is how often the alert is repeated while a lost job blocks other jobs.
+	hungAlertEvery = 5 * time.Minute
+	// barredPlace is how long after its first delivery a job keeps its place in a sidecar that may not run its target.
+	barredPlace = 15 * time.Second
+)
+
+// barredTooLong reports whether other replicas should stop waiting for a job that this sidecar may not run.
+func (j *job) barredTooLong() bool {
+	barred := j.why == whyLostJob || j.t.now() < j.pausedUntil
+	return barred && j.state < ready && time.Since(j.Since) >= barredPlace
+}
+
+// errWaits is the package's errWaits, with advice about a job that waits for a lost job of its own target.
+func (j *job) errWaits(why reason, err error) error {
+	t := j.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	served := func(l *job) bool { return l.state == lost && t.now() < l.servedUntil }
+	switch {
+	case why != whyLostJob || t.supervised:
+	case slices.ContainsFunc(j.target.jobs, served):
+		err = errors.Join(err, fence.ErrHandOver)
+	case !t.barsAllTargets() || !t.opts.Policy().UsesInHand():
+		err = errors.Join(err, fence.ErrTargetStopped)
+	}
+	return errWaits(why, err)
+}
+
+// noteServed records another replica's latest lease of a lost job's target. t.mu must be held.
+func (j *job) noteServed(leaseID string) {
+	if j.overtaken && leaseID != "" && leaseID != j.othersLease {
+		j.othersLease, j.servedUntil = leaseID, j.t.now()+j.t.opts.Hold
+	}
+}
+
+// alertHung raises the alert for a lost job that blocks another job, if the alert is due. t.mu must be held.
+func (j *job) alertHung() {
+	t, now := j.t, j.t.now()
+	if t.supervised || now < max(j.since+ackGrace, j.nextAlert) {
+		return
+	}
+	j.nextAlert = now + hungAlertEvery
+	t.opts.OnAlert(AlertJobHung)
+	t.opts.Logger.Error("a lost job blocks later jobs; restart the worker, and run it under `fencerider exec` or `fencerider follow`",
+		append(j.fields("the job may still run, and no supervisor restarts its worker"), zap.String("alert", AlertJobHung))...)
+}
