@@ -147,6 +147,9 @@ func (s *Session) Advance(ch *Channel) (m Moves) {
 func (s *Session) handOut(ch *Channel, now time.Time) {
 	h := &ch.held
 	ahead := make(map[line]bool)
+	for _, d := range h.parked {
+		ahead[d.line] = d.line != line{}
+	}
 	// trying is set once an earlier delivery waits for the first result of acquiring its lease.
 	trying := false
 	h.queue = slices.DeleteFunc(h.queue, func(a *Arrival) bool {
