@@ -128,7 +128,10 @@ func TestSingleActiveConsumerKeepsTheOrderThroughTwoStopsAtOnce(t *testing.T) {
 		q.staysIdle(jobs, time.Second)
 		require.NoError(t, running.Ack(false))
 
-		q.does(jobs, 1, 2, 3, 4, 5, 6, 7)
+		// A delivery can cross the close of the second channel, and is then marked as redelivered.
+		for n := 1; n <= 7; n++ {
+			require.NoError(t, nextJobIs(q.World, jobs, n).Ack(false))
+		}
 	})
 }
 

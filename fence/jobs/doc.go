@@ -207,8 +207,9 @@
 //     and closed the channel itself, the old run can also write under the leases of the jobs that follow.
 //   - A job that the worker never acknowledges on an open channel runs again after its time limit.
 //   - If the store has forgotten a lost job's lease, the table assumes that another replica has had the target.
-//   - Jobs that wait for a lost job are requeued for other replicas: from a classic queue every second, from a quorum
-//     queue once.
+//   - Jobs that wait for a lost job, or for the pause after a revocation, are requeued for other replicas: from a classic
+//     queue again and again, from a quorum queue once. A job that comes back from a quorum queue stays for up to 15 minutes.
+//     Other replicas wait for such a job until 15 s after its first delivery, and then overtake it.
 //   - The worker's process is the one that connected to the sidecar. A relay that starts a process for each
 //     connection would end lost jobs too early.
 //   - A worker with 10,000 lost jobs gets no further job.

@@ -95,7 +95,7 @@ func (s *sidecar) openStore(ctx context.Context) (err error) {
 	if s.opts.Audit, err = s.Audit(); err != nil {
 		return err
 	}
-	s.metrics.Alerts(jobs.AlertLostResult, jobs.AlertJobRefused, alertQuarantined, alertForgotten)
+	s.metrics.Alerts(jobs.AlertLostResult, jobs.AlertJobRefused, jobs.AlertJobHung, alertQuarantined, alertForgotten)
 	for _, kind := range valkeystore.AlertKinds() {
 		s.metrics.Alerts(string(kind))
 	}
