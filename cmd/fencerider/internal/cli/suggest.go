@@ -49,7 +49,10 @@ func suggestCommand(environ []string) *cobra.Command {
 				return errors.New("the sidecar has seen no job and no write; " +
 					"send the worker some jobs, and check that it takes its addresses from COUCHDB_URL and AMQP_URL")
 			case strings.HasPrefix(text, traffic.NoPolicy):
-				return errors.New(strings.TrimSpace(strings.ReplaceAll("\n"+text, "\n# ", "\n")))
+				// The lines of an error get a prefix, which would spoil the commands to copy.
+				reasons := strings.ReplaceAll(strings.TrimPrefix(text, traffic.NoPolicy), "\n# ", "\n")
+				fmt.Fprintln(cmd.ErrOrStderr(), strings.TrimSpace(reasons))
+				return errors.New(strings.TrimPrefix(traffic.NoPolicy, "# "))
 			}
 			fmt.Fprint(cmd.OutOrStdout(), text)
 			fmt.Fprint(cmd.ErrOrStderr(), traffic.Report(text))
