@@ -27,7 +27,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.Admin.PrincipalID, r.RequestID),
-				r.LeaseID, strconv.FormatUint(r.Token, 10), s.retention(s.opts.Policy.MaxLifetimeCeiling),
+				r.LeaseID, strconv.FormatUint(r.Token, 10), millis(s.opts.Policy.RetryWindow),
 				op, string(r.To), r.Admin.PrincipalID, r.Admin.ClientID, r.Admin.CredentialID, r.Admin.InstanceID,
 				r.Reason, r.Incident, r.RequestID, r.CorrelationID, r.DecisionID, strconv.Itoa(maxAuditEvents))
 		},

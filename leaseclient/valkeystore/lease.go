@@ -143,9 +143,9 @@ func (s *Store) Renew(ctx context.Context, r leaseclient.RenewRequest) (*leasecl
 		return nil, err
 	}
 	key := r.Identity.LockKey()
-	retention := s.retention(s.opts.Policy.MaxLifetimeCeiling)
+	window := millis(s.opts.Policy.RetryWindow)
 	if r.Once {
-		retention = "0"
+		window = "0"
 	}
 	a, err := s.do(ctx, call{
 		op: op, script: scripts.renew, lockKey: key, identity: r.Identity, guarded: true, deadline: r.Deadline, repeated: r.Repeated,
@@ -153,7 +153,7 @@ func (s *Store) Renew(ctx context.Context, r leaseclient.RenewRequest) (*leasecl
 			return append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.PrincipalID, r.RequestID),
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
-				retention, millis(reclamation))
+				window, millis(reclamation))
 		},
 	})
 	if err != nil {
@@ -219,7 +219,7 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 			args := append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.PrincipalID, r.RequestID),
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
-				s.retention(s.opts.Policy.MaxLifetimeCeiling), acquisition, millis(briefFor), ifIdle,
+				millis(s.opts.Policy.RetryWindow), acquisition, millis(briefFor), ifIdle,
 				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(endings)/2),
 				s.registryMode(), s.registeredUnder(r.LeaseID), strconv.Itoa(s.opts.MinReplicas), s.receipts.of(r.LeaseID))
 			return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.PrincipalID), endings)

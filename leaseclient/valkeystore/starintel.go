@@ -122,7 +122,7 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
 				r.LeaseID, strconv.FormatUint(r.Token, 10), given(r.ExpiresAt != 0, strconv.FormatInt(int64(r.ExpiresAt), 10)), r.ExecutionID, r.TraceID,
-				s.retention(s.opts.Policy.MaxLifetimeCeiling), millis(reclamation), s.adopter, millis(s.opts.Policy.DefaultTTL))
+				millis(s.opts.Policy.RetryWindow), millis(reclamation), s.adopter, millis(s.opts.Policy.DefaultTTL))
 		},
 	}, r.Identity)
 	if err != nil {

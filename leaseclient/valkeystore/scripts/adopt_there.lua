@@ -5,7 +5,7 @@
 -- client checks that the lock key belongs to that identity.
 local lease_id, token,
   expires, execution, trace, -- each is empty if the envelope omits it
-  retention, reclamation, adopter, longest_ttl = unpack(ARGV, 7, 15) -- times in ms
+  retry_window, reclamation, adopter, longest_ttl = unpack(ARGV, 7, 15) -- times in ms
 local registry_at = 16 -- see prove_counter
 longest_ttl = tonumber(longest_ttl or 0)
 
@@ -71,6 +71,7 @@ if r.fencing_token <= counter then
 end
 if r.acquired_at < m.changed_number then return refused('the lease store may have forgotten its adopter') end
 if not indexes_ok(record) then return corrupt('index: wrong type') end
+local retention = record.maximum_lifetime_ms + retry_window
 forget(known_requests, retention)
 
 grant(fence, record, proof_mark(m, fence, ARGV[registry_at]), retention, reclamation)

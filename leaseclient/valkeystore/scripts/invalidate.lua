@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Takes a lease away from its holder: exactly the one that was observed, and
 -- never a successor. The audit event is written in the same step.
-local request_digest, request, lease_id, token, retention,
+local request_digest, request, lease_id, token, retry_window,
   op, state, -- force_release and released, or revoke and revoked
   principal, client, credential, instance, -- of the administrator
   reason, incident, request_id, correlation, decision, max_events = unpack(ARGV, 7)
@@ -46,6 +46,7 @@ local audit = PREFIX .. 'audit'
 if not is(audit, 'stream') then return corrupt('audit: wrong type') end
 
 local in_flight = text(commits_in(entries))
+local retention = lease.maximum_lifetime_ms + retry_window
 retire(lease, state, NOW, retention, { ended_by = principal, reason = reason, incident_id = incident })
 share_lock(m, lease.expires_at)
 -- The sweeper may settle the holder's open commits as soon as they are past

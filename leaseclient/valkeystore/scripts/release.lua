@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
 -- Releases the lease of exactly this owner, instance and token.
-local request_digest, request, lease_id, principal, instance, token, retention,
+local request_digest, request, lease_id, principal, instance, token, retry_window,
   acquisition, brief_ms, -- for a brief lease, the request that has acquired it or "adopted", and how long that is remembered
   if_idle, -- if not empty, the lease is kept while the log has an entry
   keep_ms, keep_entries, ending, registry_mode, registered, replicas = unpack(ARGV, 7, 22) -- as in begin.lua
@@ -61,7 +61,7 @@ local brief = acquisition ~= '' and (acquisition == 'adopted' or redis.pcall('HG
 -- Inspect reads only the list "hist" to learn whether the last lease has expired. If "hist" ends with an expired
 -- lease, this release must go there too.
 local last = brief and last_ended('hist', fence)
-if brief then retention = brief_ms end
+local retention = brief and brief_ms or lease.maximum_lifetime_ms + retry_window
 local as_row = brief and not (last and last.state == 'expired')
 if as_row and without_evidence and m.tokens then
   retire_job(lease)

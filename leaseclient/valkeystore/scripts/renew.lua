@@ -1,7 +1,7 @@
 #!lua flags=allow-oom
 -- Extends the lease of exactly this owner, instance and token.
 local request_digest, request, lease_id, principal, instance, token,
-  retention, reclamation = unpack(ARGV, 7) -- in ms; a retention of 0 remembers nothing
+  retry_window, reclamation = unpack(ARGV, 7) -- in ms; a window of 0 remembers nothing
 local refusal = open_marker()
 if refusal then return refusal end
 
@@ -37,7 +37,7 @@ if refusal then return refusal end
 
 -- Remembering the result sets the TTL of the evidence. Evidence without a TTL is corrupt, and
 -- setting one would hide that.
-if retention ~= '0' and redis.call('PEXPIRETIME', PREFIX .. 'lid:' .. lease_id) == -1 then
+if retry_window ~= '0' and redis.call('PEXPIRETIME', PREFIX .. 'lid:' .. lease_id) == -1 then
   return corrupt('evidence: it never leaves the store')
 end
 
@@ -45,7 +45,8 @@ local last = lease.acquired_at + lease.maximum_lifetime_ms
 local expires = math.min(NOW + lease.ttl_ms, last)
 redis.call('HSET', lock('lease'), 'renewed_at', text(NOW), 'expires_at', text(expires))
 keep(lock('lease'), expires + tonumber(reclamation) - NOW)
-if retention ~= '0' then
+if retry_window ~= '0' then
+  local retention = lease.maximum_lifetime_ms + retry_window
   redis.call('HSET', results, request, request_digest .. ' ' .. text(NOW) .. ' ' .. text(expires))
   keep(results, retention)
   if EXEMPT[fence.proved] and lacks_evidence(lease_id) then write_evidence(lease) end
