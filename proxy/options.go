@@ -137,6 +137,8 @@ type Health struct {
 	StoreMemory func(ctx context.Context) (leaseclient.Memory, error)
 	// Aside counts the locks of the namespace that have quarantined commits. It may be nil.
 	Aside func(ctx context.Context) (int, error)
+	// Releases are the releases that wait for the registry. It may be nil.
+	Releases Releases
 	// CheckFormat, if set, warns of a namespace that needs an upgrade. It is called until it has succeeded once.
 	CheckFormat func(ctx context.Context) error
 }

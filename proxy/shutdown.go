@@ -70,6 +70,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			stopGate()
 			return stopAll(ctx, by("control", "api", "admin", "events"))
 		}},
+		{"write releases to the registry", min(s.opts.Drain, releasesTime), s.finishReleases},
 	} {
 		if p.limit <= 0 {
 			continue // the sidecar has no worker as its child

@@ -55,6 +55,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
 	out.Waiting = longestWait(out)
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
+	out.ReleasesWaiting = s.untoldReleases()
 	out.LostResults = s.jobs.LostResults()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()

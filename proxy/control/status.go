@@ -29,6 +29,8 @@ type Status struct {
 	Waiting string `json:"waiting,omitempty"`
 	// Blocked are the locks whose new writes wait.
 	Blocked []BlockedLock `json:"blocked_locks"`
+	// ReleasesWaiting counts the targets whose releases the registry has not taken yet.
+	ReleasesWaiting int `json:"releases_waiting,omitempty"`
 	// Verdicts are counted since the start.
 	Verdicts []ResultCount `json:"verdicts"`
 	Refusals []Refusal     `json:"refusals"`

@@ -121,7 +121,7 @@ func (s *sidecar) openGate() (err error) {
 	}
 	s.opts.Store = s.up.store
 	s.opts.Health = proxy.Health{
-		Checks: s.checks(s.up), Probes: probesOf(s.Config), StoreMemory: s.up.store.Memory, Aside: s.up.store.countAside,
+		Checks: s.checks(s.up), Probes: probesOf(s.Config), StoreMemory: s.up.store.Memory, Aside: s.up.store.countAside, Releases: s.up.store,
 		CheckFormat: s.checkFormat,
 	}
 	s.opts.Gate, err = s.Gate(fenceEvents(s.Log, s.metrics))

@@ -118,6 +118,9 @@ func showStatus(out io.Writer, v control.Status) {
 		printf(out, "\nmemory budget %.0f MiB: writes hold %.1f, jobs %.1f; %d writes wait\n",
 			float64(m.Limit)/mib, float64(m.Writes)/mib, float64(m.Jobs)/mib, m.Waiting)
 	}
+	if v.ReleasesWaiting > 0 {
+		printf(out, "\nreleases that wait for the registry: %d; their targets are free\n", v.ReleasesWaiting)
+	}
 	table("blocked locks", len(v.Blocked), func(w io.Writer, i int) {
 		b := v.Blocked[i]
 		printf(w, "  %s\t%s\tfor %v\t%s\n", b.TargetID, b.LockKey, why.Span(b.WaitingMS), b.Cause)

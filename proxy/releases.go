@@ -1,0 +1,31 @@
+package proxy
+
+import (
+	"context"
+	"time"
+)
+
+// releasesTime is how long a shutdown waits for the registry. It is half of the time that Docker gives a container to stop.
+const releasesTime = 5 * time.Second
+
+// Releases are the releases that the lease store has accepted and the registry has not taken yet.
+type Releases interface {
+	// UntoldReleases counts their locks.
+	UntoldReleases() int
+	// FinishReleases waits until none is left.
+	FinishReleases(ctx context.Context) error
+}
+
+func (s *Sidecar) untoldReleases() int {
+	if s.opts.Releases == nil {
+		return 0
+	}
+	return s.opts.Releases.UntoldReleases()
+}
+
+func (s *Sidecar) finishReleases(ctx context.Context) error {
+	if s.untoldReleases() == 0 {
+		return nil
+	}
+	return s.opts.Releases.FinishReleases(ctx)
+}
