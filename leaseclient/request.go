@@ -42,6 +42,10 @@ type AcquireRequest struct {
 	// request is not repeated after its reply. Only the process that has acquired such a lease
 	// releases it.
 	Brief bool
+	// Local means that the process that acquires the lease also renews and releases it. That release need not
+	// reach the [Registry]. After a restart of the store, other processes can use the lease only once its
+	// acquirer has renewed it. Brief overrides Local.
+	Local bool
 	// Turn, when set, lets earlier jobs of the lock go first.
 	Turn *Turn
 }

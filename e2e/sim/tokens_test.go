@@ -31,6 +31,8 @@ const (
 	tokenSteps = 24
 	// longTTL outlasts all steps but the one that lets leases expire.
 	longTTL = 4 * time.Minute
+	// commitTime ends the wait of a commit for the renewal of a local lease.
+	commitTime = time.Second
 )
 
 // grant is a lease that a process was told of. Its holder keeps trying to commit under it, whatever happens.
@@ -64,6 +66,8 @@ type tokenWorld struct {
 	down       bool
 	afterWrite func()
 	history    []string
+	// ofAPI makes most leases those of the lease API, which any process tries to renew.
+	ofAPI bool
 }
 
 func newTokenWorld(t *testing.T, seed uint64) *tokenWorld {
@@ -148,9 +152,10 @@ func (w *tokenWorld) active(id leaseclient.Identity) *grant {
 }
 
 func (w *tokenWorld) acquire(id leaseclient.Identity, job bool) *grant {
-	s := w.anyStore()
+	job = job && (!w.ofAPI || w.random.IntN(5) == 0)
+	s, local := w.anyStore(), !job && w.ofAPI && w.random.IntN(4) > 0
 	a, err := persist(w, s.Acquire, leaseclient.AcquireRequest{
-		Call: newCall(), Identity: id, Brief: job, TTL: longTTL, MaxLifetime: longTTL, ExecutionID: "e", JobID: "j", TraceID: "t",
+		Call: newCall(), Identity: id, Brief: job, Local: local, TTL: longTTL, MaxLifetime: longTTL, ExecutionID: "e", JobID: "j", TraceID: "t",
 		Owner: leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: "instance"},
 	})
 	if err != nil {
@@ -158,7 +163,7 @@ func (w *tokenWorld) acquire(id leaseclient.Identity, job bool) *grant {
 		return nil
 	}
 	g := &grant{Lease: a.Lease, holder: s, job: job}
-	w.note("%v is granted; for a job: %v", g, job)
+	w.note("%v is granted; for a job: %v; local: %v", g, job, local)
 	w.check(g.Token > w.granted[id], "%v is granted after token %d", g, w.granted[id])
 	if before := w.grants[a.Predecessor]; before != nil && !before.taken {
 		for _, other := range w.grants {
@@ -173,7 +178,7 @@ func (w *tokenWorld) acquire(id leaseclient.Identity, job bool) *grant {
 // commit reports whether a process gets a write accepted under a lease.
 func (w *tokenWorld) commit(s *valkeystore.Store, g *grant) bool {
 	c := leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: "results", Effect: []byte("x")}
-	begun, err := persist(w, s.Begin, leaseclient.BeginRequest{Ref: g.Ref(), Commits: []leaseclient.Commit{c}, Deadline: newCall().Deadline})
+	begun, err := persist(w, s.Begin, leaseclient.BeginRequest{Ref: g.Ref(), Commits: []leaseclient.Commit{c}, Deadline: time.Now().Add(commitTime)})
 	w.note("a commit under %v: %v", g, err)
 	if err != nil {
 		return false
@@ -191,6 +196,22 @@ func (w *tokenWorld) commit(s *valkeystore.Store, g *grant) bool {
 	return true
 }
 
+// renew reports whether a process gets a lease renewed.
+func (w *tokenWorld) renew(s *valkeystore.Store, g *grant) bool {
+	_, err := persist(w, s.Renew, leaseclient.RenewRequest{
+		Call: newCall(), Identity: g.Identity, LeaseID: g.LeaseID, PrincipalID: g.PrincipalID, InstanceID: g.InstanceID, Token: g.Token, Once: true,
+	})
+	w.note("%v is renewed, by its holder: %v: %v", g, s == g.holder, err)
+	return err == nil
+}
+
+// maybeRenew has any process try to renew a lease of the API, half of the time.
+func (w *tokenWorld) maybeRenew(g *grant) {
+	if w.ofAPI && g != nil && !g.job && w.random.IntN(2) == 0 {
+		w.renew(w.anyStore(), g)
+	}
+}
+
 // release is by the holder, or by any process that knows the lease.
 func (w *tokenWorld) release(g *grant, byHolder bool) {
 	s := w.anyStore()
@@ -201,6 +222,9 @@ func (w *tokenWorld) release(g *grant, byHolder bool) {
 		s, r.Brief = g.holder, &leaseclient.BriefRelease{AcquiredBy: g.RequestID}
 	} else {
 		g.taken = true
+	}
+	if byHolder && w.ofAPI {
+		s = g.holder
 	}
 	_, err := persist(w, s.Release, r)
 	w.note("%v is released, as a job's: %v: %v", g, r.Brief != nil, err)
@@ -236,6 +260,7 @@ func (w *tokenWorld) goBack() {
 	w.reconnect()
 	for _, id := range w.locks {
 		if g := w.active(id); g != nil && w.random.IntN(5) > 0 {
+			w.maybeRenew(g)
 			_ = w.commit(g.holder, g) || w.commit(w.anyStore(), g)
 		}
 	}
@@ -255,6 +280,9 @@ func (w *tokenWorld) restart(g *grant) {
 		w.reconnect()
 	}
 	w.check(w.commit(g.holder, g) || !worked, "%v does not survive a restart that has lost nothing", g)
+	if w.ofAPI && worked && !g.job {
+		w.check(w.renew(g.holder, g) && w.commit(w.anyStore(), g), "%v does not serve every process after its renewal", g)
+	}
 }
 
 // step does one thing to one lock.
@@ -282,6 +310,9 @@ func (w *tokenWorld) step() {
 			w.release(g, true)
 		}
 	}
+	if w.ofAPI {
+		w.maybeRenew(w.active(id))
+	}
 	w.note("state %d", len(w.states))
 	w.states = append(w.states, w.valkey.Backup())
 }
@@ -301,11 +332,16 @@ func (w *tokenWorld) end(g *grant, n int) {
 	}
 }
 
-func TestTokensOfAStoreThatGoesBack(t *testing.T) {
+func TestTokensOfAStoreThatGoesBack(t *testing.T) { runTokenWorlds(t, false) }
+
+func TestLeasesOfTheAPIInAStoreThatGoesBack(t *testing.T) { runTokenWorlds(t, true) }
+
+func runTokenWorlds(t *testing.T, ofAPI bool) {
 	var all []string
 	for seed := *firstSeed * tokenSeeds; seed < (*firstSeed+*seeds)*tokenSeeds && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			w := newTokenWorld(t, seed)
+			w.ofAPI = ofAPI
 			w.note("seed %d", seed/tokenSeeds)
 			w.states = append(w.states, w.valkey.Backup())
 			for i := 0; i < tokenSteps && !t.Failed(); i++ {

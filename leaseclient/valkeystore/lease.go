@@ -29,17 +29,21 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		return nil, err
 	}
 	key, digest := r.Identity.LockKey(), r.Digest(ttl, life)
+	var leaseID string
+	start := s.opts.Clock.Boot()
 	attempt := func() (*reply, error) {
 		return s.acquire(ctx, call{
 			op: op, script: scripts.acquire, lockKey: key, identity: r.Identity,
 			guarded: true, deadline: r.Deadline, repeated: r.Repeated, durable: true, forgettable: r.Brief,
 			args: func(l *layout, shard int) []string {
+				leaseID = newLeaseID(shard, key)
 				args := append(identityArgs(r.Identity),
 					digest, requestName(op, digestText(key), r.Owner.PrincipalID, r.RequestID), millis(ttl), millis(life),
 					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
-					newLeaseID(shard, key), r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
+					leaseID, r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
 					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata, s.turnArgument(r.Turn))
-				return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.Owner.PrincipalID), s.tokenArgs(r.Brief, l, shard))
+				return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.Owner.PrincipalID), s.tokenArgs(r.Brief, l, shard),
+					[]string{strconv.FormatBool(s.asksLocal(r))})
 			},
 		}, r.Identity)
 	}
@@ -51,6 +55,10 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		}
 	}
 	if err != nil {
+		if s.asksLocal(r) && leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
+			// A repeated request may get this lease, also after a restart of the server.
+			s.held.add(leaseID, start+ttl, s.opts.Clock.Boot())
+		}
 		return nil, err
 	}
 	switch a.code {
@@ -94,6 +102,10 @@ func (s *Store) acquired(ctx context.Context, r leaseclient.AcquireRequest, a *r
 		if out.Current, err = s.stateOf(ctx, c.op, out.Lease.LeaseID); err != nil {
 			return nil, err
 		}
+	}
+	if s.asksLocal(r) && !out.Replayed {
+		s.local.add(out.Lease.LeaseID, a.end(out.Lease), s.opts.Clock.Boot())
+		s.held.add(out.Lease.LeaseID, a.end(out.Lease), s.opts.Clock.Boot())
 	}
 	if !r.Brief || out.Current != leaseclient.StateActive {
 		return out, nil
@@ -147,13 +159,13 @@ func (s *Store) Renew(ctx context.Context, r leaseclient.RenewRequest) (*leasecl
 	if r.Once {
 		window = "0"
 	}
-	a, err := s.do(ctx, call{
+	a, err := s.renew(ctx, r.LeaseID, call{
 		op: op, script: scripts.renew, lockKey: key, identity: r.Identity, guarded: true, deadline: r.Deadline, repeated: r.Repeated,
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
 				r.Digest(), requestName(op, digestText(key), r.PrincipalID, r.RequestID),
 				r.LeaseID, r.PrincipalID, r.InstanceID, strconv.FormatUint(r.Token, 10),
-				window, millis(reclamation))
+				window, millis(reclamation), s.roleOf(r.LeaseID))
 		},
 	})
 	if err != nil {
@@ -171,6 +183,7 @@ func (s *Store) Renew(ctx context.Context, r leaseclient.RenewRequest) (*leasecl
 		}
 	}
 	s.held.extend(lease.LeaseID, a.end(lease), s.opts.Clock.Boot())
+	s.local.extend(lease.LeaseID, a.end(lease), s.opts.Clock.Boot())
 	return &leaseclient.Renewed{Lease: lease, Replayed: replayed, Now: a.now, Sent: a.sent}, nil
 }
 
@@ -205,6 +218,7 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 		}
 	}
 	first, giveBack := s.held.take(r.LeaseID, s.opts.Clock.Boot())
+	unvouched, _ := s.local.take(r.LeaseID, s.opts.Clock.Boot())
 	switch {
 	case r.Brief != nil && s.grantedByStarIntel(r.LeaseID):
 		acquisition = "adopted"
@@ -239,7 +253,8 @@ func (s *Store) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*lea
 	if err != nil {
 		return nil, err
 	}
-	if err := s.noteRelease(ctx, r, a.end(lease)); err != nil {
+	local := first && unvouched && a.first() == "local"
+	if err := s.noteRelease(ctx, r, a.end(lease), local); err != nil {
 		return nil, unknown(op, err)
 	}
 	return &leaseclient.Released{Lease: lease, Replayed: replayed, Now: a.now}, nil

@@ -18,6 +18,8 @@ type registration struct {
 	exempt bool
 	// survivor is set for any brief lease that has survived a restart.
 	survivor bool
+	// unvouched is set for a local lease that has survived a restart, until its holder renews it.
+	unvouched bool
 	// format is the storage format of the shard.
 	format int
 	shard  leaseclient.Shard
@@ -41,6 +43,9 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 	}
 	if s.released.holds(r.ref.LeaseID, s.opts.Clock.Boot()) {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
+	}
+	if r.unvouched && !s.held.holds(r.ref.LeaseID, s.opts.Clock.Boot()) {
+		return errUnvouched
 	}
 	s.noteRegistered(r.ref.LeaseID, r.history)
 	return nil

@@ -10,9 +10,10 @@ import (
 // noteRelease keeps a released lease from committing if the server forgets the release. end is the boot time
 // at which the lease would have expired.
 //
-// Only its holder commits under a brief lease, so the holder's memory is enough. Every process may commit under
-// any other lease, so the registry is told. If that fails, it is repeated in the background.
-func (s *Store) noteRelease(ctx context.Context, r leaseclient.ReleaseRequest, end time.Duration) error {
+// Only its holder commits under a brief lease, so the holder's memory is enough. The same holds after a restart for
+// a lease that has always been local. Every process may commit under any other lease, so the registry is told.
+// If that fails, it is repeated in the background.
+func (s *Store) noteRelease(ctx context.Context, r leaseclient.ReleaseRequest, end time.Duration, local bool) error {
 	registered := s.forgetRegistration(r.LeaseID)
 	if s.opts.Registry == nil {
 		return nil
@@ -20,7 +21,7 @@ func (s *Store) noteRelease(ctx context.Context, r leaseclient.ReleaseRequest, e
 	if r.Brief == nil || registered || s.starIntel != nil {
 		s.released.add(r.LeaseID, end, s.opts.Clock.Boot())
 	}
-	if r.Brief != nil {
+	if r.Brief != nil || local {
 		return nil
 	}
 	return s.tell(ctx, r.Identity, r.Token)

@@ -61,8 +61,10 @@ type Store struct {
 	time     timekeeper
 	// registered maps a lease id to the history under which the registry accepted the lease.
 	registered map[string]string
-	// held has the brief leases that this store has acquired and not released.
+	// held has the brief and the local leases that this store has acquired and not released.
 	held heldLeases
+	// local has the local leases for which this store has not vouched.
+	local heldLeases
 	// receipts has the records of the leases that this store has acquired or renewed.
 	receipts leaseReceipts
 	// released has the leases that this store has released and that could still commit if they came back.

@@ -96,6 +96,7 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 	// Those waits may leave too little time for a reply. Wait for it anyway, or the outcome
 	// would be unknown although the store is healthy.
 	c.patience = min(s.limit(c), lateGrace)
+	awaitsHolder, pauses := false, retry.Backoff{First: 50 * time.Millisecond, Max: time.Second}
 	for asked := 0; ; {
 		a, err := s.do(ctx, c)
 		if err != nil {
@@ -103,15 +104,24 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 		}
 		switch v := a.values(); a.code {
 		case "unregistered":
-			if asked++; asked > maxProofs {
-				return nil, unavailable(c.op, errRestarts)
-			}
 			r := registration{ref: ref, history: v.text(), requestID: v.text(), shard: a.layout.shard(a.layout.shardOf(c))}
-			r.exempt, r.survivor, r.format = v.text() == "exempt", v.text() == "survivor", v.count()
+			exempt, past := v.text(), v.text()
+			r.exempt, r.survivor, r.unvouched, r.format = exempt == "exempt", past == "survivor", past == "unvouched", v.count()
 			if err := v.end(); err != nil {
 				return nil, unavailable(c.op, err)
 			}
-			if err := s.register(ctx, c.op, r); err != nil {
+			if awaitsHolder && r.unvouched {
+				if s.rest(ctx, pauses.Next(), c.deadline) != nil {
+					return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: c.op, Detail: errUnvouched.Error()}
+				}
+				continue
+			}
+			if asked++; asked > maxProofs {
+				return nil, unavailable(c.op, errRestarts)
+			}
+			err := s.register(ctx, c.op, r)
+			awaitsHolder = errors.Is(err, errUnvouched)
+			if err != nil && !awaitsHolder {
 				return nil, err
 			}
 		case "settling":

@@ -72,7 +72,7 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 		return nil, &leaseclient.InvalidError{Field: "service_instance_id", Reason: "is not this sidecar's; leave it out"}
 	}
 	r := leaseclient.AcquireRequest{
-		Call: call, Identity: id, Owner: owner, TTL: ttl, MaxLifetime: life,
+		Call: call, Identity: id, Owner: owner, TTL: ttl, MaxLifetime: life, Local: e.principal.Class == audit.ClassLocal,
 		ExecutionID: or(in.ExecutionID, "execution"), JobID: or(in.JobID, "job"), TraceID: or(in.TraceID, "trace"), Metadata: in.Metadata,
 	}
 	if err := r.Validate(); err != nil {

@@ -11,7 +11,8 @@ local turn = ARGV[24] -- empty, or see wait_for_turn
 local idle_locks, -- how many idle locks the shard keeps; empty unless the lease is for a job
   replicas, -- how many must be in sync, if the client does not wait for them
   seen_in, seen = unpack(ARGV, 28, 31) -- see next_grant
-local registry_at = 32 -- see prove_counter
+local is_local = ARGV[32] == 'true'
+local registry_at = 33 -- see prove_counter
 local registry_mode = ARGV[registry_at]
 
 local refusal, m = open_marker()
@@ -123,6 +124,7 @@ keep(idem, retention)
 local reserved = reserves(m, registry_mode)
 local before = predecessor(r, last)
 if reserved and fence and token == m.tokens.floor + 1 and before == '' then before = predecessor_across(m, fence, last, confirmed) end
+if is_local and reserved then mark_local(m, r.lease_id) end
 local inherited = reserved and seen_in ~= history_name(m) and redis.call('HGET', KEYS[1], 'inherited')
 local out = {
   'lease_acquired', text(NOW), 'first', 'active', entries == 0 and 'settled' or '', before,

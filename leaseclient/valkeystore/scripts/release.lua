@@ -80,4 +80,8 @@ if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIG
 redis.call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', lease_id)
 keep(idem, retention)
 notify('released', lease)
-return { 'lease_released', text(NOW), 'first', packed(lease) }
+-- In the history of its grant, a lease that is still local has been so in every state of the store.
+local since = local_since(fence, lease_id)
+if since then unmark_local(since) end
+local always_local = since == m.history and not history_changed(m)
+return { 'lease_released', text(NOW), always_local and 'local' or 'first', packed(lease) }

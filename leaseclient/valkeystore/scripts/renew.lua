@@ -1,8 +1,9 @@
 #!lua flags=allow-oom
 -- Extends the lease of exactly this owner, instance and token.
 local request_digest, request, lease_id, principal, instance, token,
-  retry_window, reclamation = unpack(ARGV, 7) -- in ms; a window of 0 remembers nothing
-local refusal = open_marker()
+  retry_window, reclamation, -- in ms; a window of 0 remembers nothing
+  role = unpack(ARGV, 7) -- holder, voucher or other; see local.go
+local refusal, m = open_marker()
 if refusal then return refusal end
 
 -- Renewal results are kept in one hash for each lease, with a field for each request, because a
@@ -39,6 +40,16 @@ if refusal then return refusal end
 -- setting one would hide that.
 if retry_window ~= '0' and redis.call('PEXPIRETIME', PREFIX .. 'lid:' .. lease_id) == -1 then
   return corrupt('evidence: it never leaves the store')
+end
+
+-- A local lease of an earlier history may have been released, which only its holder knows.
+local since = local_since(fence, lease_id)
+if since and role == 'holder' then
+  if since ~= m.history or history_changed(m) then return { 'unvouched', text(NOW) } end
+elseif since then
+  refusal = role ~= 'voucher' and (history_changed(m) or since ~= m.history and { 'lease_lost', text(NOW) })
+  if refusal then return refusal end
+  unmark_local(since)
 end
 
 local last = lease.acquired_at + lease.maximum_lifetime_ms

@@ -8,12 +8,14 @@
 --              It may be reclaimed.
 --   'kept'     The latest lease is exempt, but the lock has had others. It is never reclaimed.
 --   'watched'  The latest lease is a job's, and must be registered because the lock is shared.
+--              A local lease has this state too, so that earlier versions refuse it after a restart.
 --
 -- Its transitions, where a job's grant means one in format 3:
 --   job's grant (job_mark)     'watched' while the key "shared" exists. Otherwise a new counter and
 --                              'jobs' get 'jobs', and every other state becomes 'kept'.
 --   other grant (proof_mark)   <history> with a registry. Without one, a job's state becomes '', and
 --                              the other states stay.
+--   mark_local                 'watched'. unmark_local restores the <history> of the grant.
 --   share_lock                 'jobs' becomes 'kept'.
 --   prove.lua                  <history>. A job's state stays, unless the counter had to be raised.
 --   raise.lua                  '' if it recreates the counter.
@@ -75,6 +77,25 @@ local EXEMPT = { jobs = true, kept = true }
 -- of_job reports whether the lock's latest lease was granted to a job, exempt or not.
 local function of_job(fence) return EXEMPT[fence.proved] or fence.proved == 'watched' end
 
+-- local_since returns the history in which a local lease was granted, and nil for any other lease.
+local function local_since(fence, lease_id) -- rare
+  if fence.proved ~= 'watched' then return nil end
+  local mark = redis.pcall('HMGET', lock('shared'), 'local', 'since')
+  if mark[1] == lease_id and digest(mark[2], 40) then return mark[2] end
+end
+
+-- mark_local makes a new lease local. Its lock must be shared.
+local function mark_local(m, lease_id) -- rare
+  redis.call('HSET', lock('shared'), 'local', lease_id, 'since', m.history)
+  redis.call('HSET', lock('fence'), 'proved', 'watched')
+end
+
+-- unmark_local makes a local lease an ordinary one.
+local function unmark_local(since) -- rare
+  redis.call('HDEL', lock('shared'), 'local', 'since')
+  redis.call('HSET', lock('fence'), 'proved', since)
+end
+
 -- check_registration returns a refusal if the lease must be registered before it commits. "registered" is the
 -- history under which the client last registered the lease.
 local function check_registration(m, fence, lease, registry_mode, registered)
@@ -85,8 +106,8 @@ local function check_registration(m, fence, lease, registry_mode, registered)
   local survivor = reserves(m, registry_mode) and lease.fencing_token <= m.tokens.floor and of_job(fence)
   if exempt and not survivor then return nil end
   if registered ~= m.history then
-    return { 'unregistered', text(NOW), m.history, lease.request_id, exempt and 'exempt' or '', survivor and 'survivor' or '',
-      text(m.format) }
+    local past = survivor and (local_since(fence, lease.lease_id) and 'unvouched' or 'survivor')
+    return { 'unregistered', text(NOW), m.history, lease.request_id, exempt and 'exempt' or '', past or '', text(m.format) }
   end
 end
 
@@ -117,5 +138,6 @@ local function predecessor_across(m, fence, last, confirmed) -- rare
   if not last or last.fencing_token ~= fence.token or last.fencing_token <= VOIDED then return '' end
   if last.acquired_at >= math.max(m.changed_number, GENERATED) then return last.lease_id end
   local released_since = last.in_row and number(last.ended_at) >= m.changed_number and of_job(fence)
-  return (released_since or (confirmed == fence.token and not of_job(fence))) and last.lease_id or ''
+  local of_api = not of_job(fence) or local_since(fence, last.lease_id)
+  return (released_since or (confirmed == fence.token and of_api)) and last.lease_id or ''
 end

@@ -1,7 +1,7 @@
 -- The fast path of acquire.lua: grants a job's lease on a lock that is new, or whose last lease was a job's.
 local request_digest, request, ttl, life, retention, reclamation, _, lease_id, principal, client, credential, instance,
   execution, job, trace, request_id, metadata, _, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
-  registry_mode = unpack(ARGV, 7, 32)
+  _, registry_mode = unpack(ARGV, 7, 33)
 assert(idle_locks ~= '' and registry_mode == 'reserving_registry')
 local ended, receipt = nil, nil
 local tenant, program, namespace, target, actor, workflow, class = unpack(cjson.decode(IDENTITY))
