@@ -1,0 +1,67 @@
+package bench
+
+import (
+	"fmt"
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// pairsOf returns a function that acquires and releases a target over a sidecar's control socket.
+func pairsOf(s *harness.Sidecar) func(target string) error {
+	ask := asker(s)
+	return func(target string) error {
+		code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, target))
+		if l, ok := answer["lease"].(map[string]any); ok {
+			code, answer = ask("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, l["lease_id"]))
+		}
+		if code != http.StatusOK {
+			return fmt.Errorf("%s is answered %d %v", target, code, answer)
+		}
+		return nil
+	}
+}
+
+// registryRequests counts the requests of a sidecar to the registry, those of its readiness checks included.
+func registryRequests(s *harness.Sidecar) (n float64) {
+	for _, result := range []string{"2xx", "4xx", "5xx", "failed"} {
+		n += s.Metric(`fencerider_upstream_seconds_count{result="` + result + `",upstream="registry"}`)
+	}
+	return n
+}
+
+// BenchmarkLeaseAPI measures pairs of an acquisition and a release by 16 clients of the control socket. The peers are
+// the last release, and etcd with a lease for each lock.
+func BenchmarkLeaseAPI(b *testing.B) {
+	const n, clients = 800, 16
+	for _, kind := range []string{"known", "new"} {
+		b.Run(kind, func(b *testing.B) {
+			w := harness.NewWorld(b)
+			earlier, s := jobSidecar(w, lastRelease), jobSidecar(w, "plain")
+			pair := map[string]func(string) error{"etcd": startEtcd(b).pair, lastRelease: pairsOf(earlier), "sidecar": pairsOf(s)}
+			peers := []*peer{{name: "etcd"}, {name: lastRelease, pids: []int{earlier.Cmd.Process.Pid}}, {name: "sidecar", pids: []int{s.Cmd.Process.Pid}}}
+			work := func(p *peer, round int) {
+				if kind == "known" {
+					round = 0
+				}
+				var group errgroup.Group
+				group.SetLimit(clients)
+				for _, target := range targets(fmt.Sprint(p.name, "-", round), n) {
+					group.Go(func() error { return pair[p.name](target) })
+				}
+				require.NoError(b, group.Wait())
+			}
+			for _, p := range peers {
+				work(p, 0)
+			}
+			before := registryRequests(s)
+
+			rounds(b, peers, n, "pair", work)
+			b.ReportMetric((registryRequests(s)-before)/float64(n*b.N), "registry_requests/pair")
+		})
+	}
+}
