@@ -187,6 +187,7 @@ install_tools() {
   ruby -e "require 'bunny'" 2>/dev/null || want+=(ruby ruby-bunny)
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
+  missing etcd && want+=(etcd-server)
   missing valgrind && want+=(valgrind)
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)
   [ -e /usr/share/php/Symfony/Component/Messenger/Bridge/Amqp/autoload.php ] ||
