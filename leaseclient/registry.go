@@ -12,7 +12,7 @@ type Registered struct {
 	Token   uint64
 	LeaseID string
 	// RevokedThrough is the highest token whose lease was revoked, or released
-	// without being brief; zero if there is none.
+	// without being brief or local; zero if there is none.
 	RevokedThrough uint64
 	// Requests names the acquisitions of the latest leases that committed, the
 	// newest last, at most [MaxRegisteredRequests]. A store that has lost these

@@ -35,6 +35,9 @@
 // no commit may follow one with a higher token, a revocation or a release, a restart that
 // loses nothing must end no lease, and nobody recovers anything.
 //
+// TestLeasesOfTheAPIInAStoreThatGoesBack does the same with mostly local leases, which any process tries to renew. After
+// a restart that loses nothing, the holder's renewal must also make a lease usable for every process.
+//
 // # Seeds
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a

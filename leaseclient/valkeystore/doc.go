@@ -32,7 +32,7 @@
 //	fence:<d>       hash    identity, counter, high-water mark, log position, and under
 //	                        which history the counter was proved; never expires, and is deleted only
 //	                        when its lock is reclaimed
-//	shared:<d>      hash    exists while the brief leases of the lock must be registered
+//	shared:<d>      hash    exists while the brief leases of the lock must be registered; names a local lease
 //	idem:<h>        hash    first result of an acquisition or release, by request; or
 //	                        that the store has forgotten it
 //	rnw:<l>         hash    first results of the renewals of one lease
@@ -133,7 +133,7 @@
 //	          are registered.
 //	ask       Every lease of an earlier history is compared with the registry before its next commit. If the
 //	          registry knows a successor, a revocation or a release, that lease is void, and nothing else.
-//	told      The release of a lease that is not brief goes into the registry. If the registry is unreachable, the release
+//	told      The release of a lease that is neither brief nor local goes into the registry. If that is unreachable, the release
 //	          succeeds, and its process tells the registry later. Until then only that process refuses the lease.
 //
 // So a forgotten grant of a brief lease does no harm, and the client does not wait for the disk. With
@@ -170,6 +170,25 @@
 //
 // StarIntel's tokens ignore the floor. So a store with [Options].StarIntelPrefix registers every lease and reclaims
 // nothing.
+//
+// # Local leases
+//
+// A lease is local if its acquisition has [leaseclient.AcquireRequest].Local, its tokens are reserved, and its lock is
+// not shared with StarIntel. Its holder is the process that has acquired it. Its release does not go into the registry:
+//
+//   - In the history of its grant, every process may commit under a local lease.
+//   - In any other history the lease may have been released. Only the holder may commit under it or renew it, and only
+//     if it has not released the lease. The commits of others wait for that renewal, up to their deadline.
+//   - With that renewal the holder vouches for the lease, which becomes an ordinary one. So does a lease that another
+//     process renews in the history of its grant, such as a sidecar that resumes it after a crash.
+//   - A release skips the registry only if the holder sends it in the history of the grant, has never vouched, and
+//     finds the lease still local. No state of the store then has the lease as an ordinary one.
+//
+// A local lease has the counter state of a job's lease. So earlier releases refuse its commits in another history as
+// lease_lost, until the holder has vouched. Their own leases are never local.
+//
+// The rule has two costs. A released lease that comes back occupies its lock until it expires, unless the registry knows
+// a successor. A lease is lost if its holder is killed, and the store restarts before another process has renewed it.
 //
 // # A server without a disk
 //

@@ -190,3 +190,21 @@
   to: ") {"
   package: e2e
   test: TestManagedStoreKeepsThePromisesUnderFailovers
+- rule: local - after a restart others commit only once the holder has renewed
+  file: leaseclient/valkeystore/registration.go
+  from: "if r.unvouched && "
+  to: "if false && r.unvouched && "
+  package: e2e/sim
+  test: TestLeasesOfTheAPIInAStoreThatGoesBack
+- rule: local - only the holder vouches
+  file: leaseclient/valkeystore/scripts/renew.lua
+  from: "refusal = role ~= 'voucher' and"
+  to: "refusal = false and"
+  package: e2e/sim
+  test: TestLeasesOfTheAPIInAStoreThatGoesBack
+- rule: local - the release of a lease that has been ordinary is told
+  file: leaseclient/valkeystore/scripts/release.lua
+  from: "always_local and 'local' or 'first'"
+  to: "'local'"
+  package: e2e/sim
+  test: TestLeasesOfTheAPIInAStoreThatGoesBack
