@@ -204,7 +204,7 @@
   test: TestOpenIDIsNotTakenForAnotherEffect
 - rule: a brief release cuts the retention
   file: leaseclient/valkeystore/scripts/release.lua
-  from: 'if brief then retention = brief_ms end'
+  from: 'brief and brief_ms or '
   to: ''
   package: leaseclient/valkeystore
   test: TestBriefReleaseNeedsAllEndingsAndLeavesCounterAndHistory
@@ -390,7 +390,7 @@
   test: TestScriptsThatGrantNoticeAnotherHistory
 - rule: leases are renewed after a restart
   file: leaseclient/valkeystore/scripts/renew.lua
-  from: "local refusal = open_marker()"
+  from: "local refusal, m = open_marker()"
   to: "local refusal, m = open_marker()\nif m and m.changed_number > 0 then return { 'lease_lost', text(NOW) } end"
   package: leaseclient/valkeystore
   test: TestScriptsThatGrantNoticeAnotherHistory
