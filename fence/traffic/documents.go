@@ -94,6 +94,9 @@ func (s *suggestion) documentRules(writes []*write) []*rule {
 	}
 	// A prefix may be part of the observed targets, which other targets lack. So one rule for the rest is preferred.
 	others := s.ruleWithForeign(rest)
+	if alone := s.ruleWithForeign(families[""]); others.off() && alone.gap == gapForeign {
+		whole = alone // a common document with a rule of its own does not count as foreign
+	}
 	weak := others.gap == gapForeign
 	anyStrict := slices.ContainsFunc(fenced, func(r *rule) bool { return r.gap == "" })
 	switch {

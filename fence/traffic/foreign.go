@@ -25,7 +25,7 @@ func (s *suggestion) ruleWithForeign(writes []*write) *rule {
 		switch n := s.namingOf(w, source); {
 		case n == namesLeasedJob:
 			named = append(named, w)
-		case n == namesUnleasedJob && s.anyQueue(gapNested):
+		case n == namesUnleasedJob && len(s.nestings) > 0:
 			return strict // the write would wait for the job that waits for it
 		case !s.outsideJobs(w):
 			duringJobs = append(duringJobs, w)

@@ -50,6 +50,8 @@ func (s *suggestion) namingOf(w *write, source string) naming {
 		for _, l := range w.links {
 			n := namesLeasedJob
 			switch {
+			case !l.late && s.calledWithoutKey(l.job):
+				n = namesUnleasedJob
 			case !s.fromTarget(l):
 				continue
 			case l.late:
@@ -61,6 +63,12 @@ func (s *suggestion) namingOf(w *write, source string) naming {
 		}
 	}
 	return s.namings[w][source]
+}
+
+// calledWithoutKey reports whether a job has no known target, and other jobs wait for those of its queue. Its writes can name
+// the target of its caller, whose lease may be on another replica.
+func (s *suggestion) calledWithoutKey(j *job) bool {
+	return s.targetOf(j) == 0 && slices.ContainsFunc(s.nestings, func(n nesting) bool { return n.inner.Queue == j.Queue })
 }
 
 // handOf returns the different targets of the jobs that the worker had in hand during a write, and whether one job had no lease.

@@ -144,14 +144,15 @@ func (e evidence) namesJob(source string, t target) bool {
 	if hint := hintOf(source); hint == perJobHint || hint >= idHint {
 		return hint == perJobHint
 	}
-	if !slices.ContainsFunc(e.links[source], func(l writeLink) bool { return !jobWord.MatchString(nameOf(l.to)) }) {
+	namesThing := func(l writeLink) bool { return !jobWord.MatchString(nameOf(l.to)) && !(l.note && nameOf(source) == "id" && len(e.links) > 1) }
+	envelopeID := source == "body.id" && slices.ContainsFunc(e.jobs, func(j *job) bool { return j.encoding == enveloped })
+	if envelopeID || !slices.ContainsFunc(e.links[source], namesThing) {
 		return true
 	}
 	for _, j := range e.jobs {
 		v := j.fields[source]
-		envelopeID := j.encoding == enveloped && source == "body.id"
 		ownID := !v.small() && (v == j.messageID || v == j.correlationID)
-		if v != 0 && !ownID && !envelopeID {
+		if v != 0 && !ownID {
 			return false
 		}
 	}
