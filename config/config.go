@@ -154,7 +154,7 @@ type Config struct {
 	LeaseHeartbeatFirst  time.Duration `env:"LEASE_HEARTBEAT_FIRST" default:"1m" doc:"How long the first heartbeat may take, and a worker's reconnect after a restart of the sidecar" min:"1s" max:"1h"`
 	LeaseOnConflict      string        `env:"LEASE_ON_CONFLICT" default:"wait" doc:"If somebody else holds the fixed target: wait, or exit with code 4" choice:"wait,exit"`
 	LeaseOnLoss          string        `env:"LEASE_ON_LOSS" default:"stay" doc:"If the fixed target's lease is lost: stay (refuse writes until the worker restarts), exit (code 5; 0 if the worker released it), or reacquire (safe only for workers that stop at lease_lost and start over at lease_acquired)" choice:"stay,exit,reacquire"`
-	WorkerEnds           bool          `env:"WORKER_ENDS_WITH_SIDECAR" default:"false" doc:"Set this if the supervisor always stops the worker with the sidecar, and starts it afterwards. A restarted sidecar then does not wait for a new worker"`
+	WorkerEnds           bool          `env:"WORKER_ENDS_WITH_SIDECAR" default:"false" doc:"Set this if the supervisor always stops the worker with the sidecar, and starts it afterwards. A restarted sidecar then does not wait for a new worker. With LEASE_ON_LOSS=exit, the sidecar also exits (code 5) to restart a queue worker that was started after fencerider begin"`
 	LeaseOnLossConsumers string        `env:"LEASE_ON_LOSS_CONSUMERS" default:"keep" doc:"If a lease is lost: keep RabbitMQ consumers, or stop them, which closes their channel and requeues their messages" choice:"keep,stop"`
 
 	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write or a job waits for another holder, and how long a full worker keeps jobs beyond its prefetch" min:"100ms" max:"30s"`

@@ -84,6 +84,8 @@ type Options struct {
 	Owner leaseclient.Owner
 	// Fixed is the lease that the configuration names; nil without one.
 	Fixed *fixedtarget.Lease
+	// ExitRestartsWorker lets the sidecar exit when a queue worker must be restarted, because one supervisor restarts both.
+	ExitRestartsWorker bool
 	// State is the state file, or nil.
 	State *state.File
 	// Policy returns the policy in force; nil without one.

@@ -8,10 +8,20 @@ import (
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
 // readyEvery is the pause between two checks whether a queue worker can be served.
 const readyEvery = 100 * time.Millisecond
+
+// lostJobError ends a sidecar so that its supervisor restarts the worker with it. The exit code is that of a lost lease.
+type lostJobError struct{}
+
+func (lostJobError) Error() string {
+	return "a lost job may still run in the worker and other jobs wait, so the sidecar exits to be restarted with its worker"
+}
+
+func (lostJobError) Unwrap() error { return fixedtarget.ErrLost }
 
 // hasQueueWorker reports whether the worker needs no lease to begin, since its leases come with its messages and writes.
 func (s *Sidecar) hasQueueWorker() bool {

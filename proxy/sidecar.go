@@ -158,6 +158,9 @@ func (s *Sidecar) Run(ctx context.Context) error {
 		return err
 	}
 	failed := make(chan error, len(servers)+2)
+	if s.opts.ExitRestartsWorker && s.opts.Workers == nil {
+		s.queue.Exit = func() { failed <- lostJobError{} }
+	}
 	gateCtx, stopGate := context.WithCancel(context.Background())
 	defer stopGate()
 	s.group.Go(func() {

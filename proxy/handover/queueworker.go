@@ -3,6 +3,7 @@ package handover
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient/retry"
@@ -23,6 +24,12 @@ type Jobs interface {
 
 // QueueWorker replaces a worker whose leases come with its jobs. It is safe for concurrent use.
 type QueueWorker struct {
+	// Exit, if set before Run, stops the sidecar, whose supervisor then restarts the worker, too. It is called only if nobody else
+	// can restart the worker.
+	Exit func()
+	// announced is set once a worker's start was reported. Without that report a lost job would outlast each exit.
+	announced atomic.Bool
+
 	h         *Handover
 	jobs      Jobs
 	onRestart func()
@@ -66,6 +73,7 @@ func (q *QueueWorker) state() (running bool, generation int) {
 // Begin handles the message that the caller's processes of the worker have ended, and returns when the next one may start. While another
 // supervisor's process runs, a lost job may be that one's, so the job stays. Begin returns false when ctx or Run ends first.
 func (q *QueueWorker) Begin(ctx context.Context) bool {
+	q.announced.Store(true)
 	_, first := q.state()
 	for {
 		running, generation := q.state()
@@ -100,8 +108,14 @@ func (q *QueueWorker) Run(ctx context.Context) {
 	defer close(q.ended)
 	for retry.Sleep(ctx, queueEvery) {
 		running, _ := q.state()
-		q.jobs.SetSupervised(running || q.h.isProbed())
+		supervised := running || q.h.isProbed()
+		exits := !supervised && q.Exit != nil && q.announced.Load()
+		q.jobs.SetSupervised(supervised || exits)
 		if !q.h.Needed() && q.jobs.RestartDue() {
+			if exits {
+				q.Exit()
+				return
+			}
 			q.h.Need()
 			q.h.opts.Logger.Warn("the worker is restarted, since a lost job may still run in it and other jobs wait")
 			q.onRestart()

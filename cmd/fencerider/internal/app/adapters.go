@@ -47,6 +47,7 @@ func (s *sidecar) openAdapters() (err error) {
 			Timeout: s.WriteTimeout, Logger: s.lines,
 			OnResult: s.result("rabbit"), OnUnfenced: s.unfenced("rabbit"), OnUnleased: s.unleased, OnBytes: s.metrics.Bytes("amqp"),
 		})
+		s.opts.ExitRestartsWorker = s.WorkerEnds && s.LeaseOnLoss == "exit"
 	}
 	return err
 }
