@@ -21,6 +21,15 @@ func credentialOf(environ []string, path string) string {
 	return ""
 }
 
+// isUnusedCredential reports whether a setting of a systemd unit is the password of a server that the sidecar does not use.
+// The unit names a credential for each server, which is empty if its file is missing.
+func isUnusedCredential(environ []string, vars map[string]string, setting string) bool {
+	unused := func(server string) bool {
+		return setting == Prefix+server+"_PASSWORD" && vars[Prefix+server+"_URL"] == ""
+	}
+	return Lookup(environ, "CREDENTIALS_DIRECTORY") != "" && (unused("COUCHDB") || unused("AMQP"))
+}
+
 func canRead(path string) bool {
 	const read = 4
 	return syscall.Access(path, read) == nil

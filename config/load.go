@@ -138,6 +138,9 @@ func load(environ []string, whole bool) (*Config, error) {
 			continue
 		}
 		secret, err := readSecret(cmp.Or(credentialOf(environ, path), path))
+		if err != nil && isUnusedCredential(environ, vars, f.name) {
+			continue
+		}
 		if err != nil {
 			bad(f.name+"_FILE", "%v", err)
 			continue

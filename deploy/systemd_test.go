@@ -130,6 +130,12 @@ func TestSystemdSidecar(t *testing.T) {
 		t.Errorf("it is killed after %v, and may take %v to end", stop, c.ShutdownTimeout)
 	}
 
+	// A missing password file gives an empty credential, which is a mistake only if its server is used.
+	require.NoError(t, os.Remove(filepath.Join(credentials, "couchdb-password")))
+	require.NoError(t, os.WriteFile(filepath.Join(credentials, "couchdb-password"), []byte("\n"), 0o440))
+	_, err = config.Load(slices.Concat(env, open))
+	assert.ErrorContains(t, err, "COUCHDB_PASSWORD_FILE")
+
 	// ExecStartPost runs without the passwords.
 	post := strings.Fields(strings.Join(u["Service"]["ExecStartPost"], " "))
 	want := []string{"/usr/bin/env"}
@@ -137,6 +143,7 @@ func TestSystemdSidecar(t *testing.T) {
 		name, _, _ := strings.Cut(v, "=")
 		want = append(want, "-u", name)
 	}
+	want = append(want, "-u", "FENCERIDER_COUCH_LOGIN", "-u", "FENCERIDER_AMQP_LOGIN", "-u", "FENCERIDER_WORKER_PASSWORD_FILE")
 	if want = append(want, "/usr/local/bin/fencerider", "wait", "--max"); len(post) != len(want)+1 || !slices.Equal(post[:len(want)], want) {
 		t.Errorf("ExecStartPost= %v, want %v", post, want)
 	}

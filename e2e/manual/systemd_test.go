@@ -4,9 +4,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
@@ -26,22 +28,26 @@ func (x *terminal) startUnit() *script {
 	credentials, secrets := x.dir+"/credentials", x.dir+"/etc/fencerider/a"
 	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", "").
 		Replace(x.read("deploy/systemd/fencerider@.service"))
-	commands := "mkdir " + credentials + "\n"
+	commands := "rm -rf " + credentials + "; mkdir " + credentials + "\n"
 	for _, credential := range unitValues(unit, "LoadCredential") {
 		name, file, _ := strings.Cut(credential, ":")
-		commands += "install -m 440 " + file + " " + filepath.Join(credentials, name) + "\n"
+		commands += "install -m 440 " + file + " " + filepath.Join(credentials, name)
+		if slices.Contains(unitValues(unit, "SetCredential"), name+`:\n`) {
+			commands += " || (umask 337; echo >" + filepath.Join(credentials, name) + ")"
+		}
+		commands += "\n"
 	}
 	// Variables of EnvironmentFile= override those of Environment=.
 	commands += "set -a; CREDENTIALS_DIRECTORY=" + credentials + "\n" + strings.Join(unitValues(unit, "Environment"), "\n") +
 		"\n. " + unitValues(unit, "EnvironmentFile")[0] + "\nmv " + secrets + " hidden\n" +
 		unitValues(unit, "ExecStart")[0] + " &\n" + "env -u CREDENTIALS_DIRECTORY " + unitValues(unit, "ExecStartPost")[0] +
-		"\nmv hidden " + secrets + "; echo the unit is active; wait"
+		"\nmv hidden " + secrets + "; echo the unit is active; wait $!"
 	return x.start(commands)
 }
 
-// TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
-func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
-	t.Parallel()
+// terminalForUnits returns a terminal that has the secrets and the files for the manual's section on systemd.
+func terminalForUnits(t *testing.T) *terminal {
+	t.Helper()
 	x := newTerminal(t)
 	for file, password := range harness.Passwords(x.World) {
 		require.NoError(t, os.WriteFile(filepath.Join(x.dir, file), []byte(password), 0o600))
@@ -61,7 +67,19 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 		x.write(file, x.read(file))
 	}
 	harness.CreateOperatorKey(t, x.dir)
+	return x
+}
+
+func (x *terminal) installUnits() {
+	x.T.Helper()
 	x.start(strings.Join(x.shown("docs/install.md", "systemd"), "")).ends(0, "was created")
+}
+
+// TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
+func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
+	t.Parallel()
+	x := terminalForUnits(t)
+	x.installUnits()
 	unit := x.startUnit()
 	unit.says("the unit is active")
 
@@ -74,4 +92,44 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 	x.start(command(release)).ends(7)
 	x.start(withKey(release)).ends(0)
 	unit.says("lease was lost")
+}
+
+// startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.
+func (x *terminal) startQueueWorker() (consume func() (*amqp091.Connection, <-chan amqp091.Delivery)) {
+	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "/usr/local/bin/", "").Replace(x.read("deploy/systemd/worker@.service"))
+	x.start(strings.TrimLeft(unitValues(unit, "ExecStartPre")[0], "-+")).ends(0)
+	return func() (*amqp091.Connection, <-chan amqp091.Delivery) {
+		conn, err := amqp091.Dial(x.names.Replace(unitValues(unit, "Environment=AMQP_URL")[0]))
+		require.NoError(x.T, err)
+		x.T.Cleanup(func() { _ = conn.Close() })
+		jobs, err := x.WorkerOn(conn).Channel.Consume(x.Queue, "", false, false, false, false, nil)
+		require.NoError(x.T, err)
+		return conn, jobs
+	}
+}
+
+func TestUnitsWithoutCouchDBRestartAWorkerWhoseLostRunBlocksJobs(t *testing.T) {
+	t.Parallel()
+	x := terminalForUnits(t)
+	x.start(`rm couchdb-password; sed -i -E '/COUCH/d; /LEASE_(TENANT|PROGRAM|TARGET|ACTOR|MAX)/d; s/^#FENCE/FENCE/' deploy/systemd/a.env.example`).ends(0)
+	require.NoError(t, os.MkdirAll(x.dir+"/etc/fencerider", 0o700))
+	x.write("etc/fencerider/policy.yaml", "version: 2\nrabbit: {acks: [{queue: "+x.Queue+`, identity: {target_id: "{body.id}"}, acquire: on_delivery}]}`)
+	x.installUnits()
+	unit := x.startUnit()
+	unit.says("the unit is active")
+
+	// The worker connects again by itself, so its first run may go on.
+	consume := x.startQueueWorker()
+	conn, jobs := consume()
+	x.send(`{"id": "x", "n": 1}`)
+	harness.Next(t, "the first job", jobs)
+	require.NoError(t, conn.Close())
+	_, jobs = consume()
+	require.NoError(t, harness.Next(t, "the first job again", jobs).Ack(false))
+	x.send(`{"id": "x", "n": 2}`)
+	unit.ends(5, "a lost job may still run")
+
+	x.startUnit().says("the unit is active")
+	_, jobs = x.startQueueWorker()()
+	require.Contains(t, string(harness.Next(t, "the job that was blocked", jobs).Body), `"n": 2`)
 }
