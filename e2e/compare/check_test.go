@@ -33,6 +33,9 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 			problems = append(problems, fmt.Sprintf("%v, %s: %d %s, want %d to %d", j, j.wave.fault, got, name, least, most))
 		}
 	}
+	if undisturbed := j.wave.fault == noFault || j.wave.fault == burst; undisturbed && fenced.redelivered && !direct.redelivered {
+		problems = append(problems, fmt.Sprintf("%v, %s: its first run has the flag redelivered", j, j.wave.fault))
+	}
 	extra := extraRuns(j, direct, fenced)
 	within("runs", fenced.runs, direct.runs, direct.runs+extra)
 	within("dead letters", fenced.deadLetters, direct.deadLetters, direct.deadLetters)
@@ -82,11 +85,36 @@ func (s *scenario) disorder(o outcome) (problems []string) {
 	return problems
 }
 
+// overtaken names the runs at a single active consumer that start behind a job of their target that was published later.
+func (s *scenario) overtaken(o outcome) (problems []string) {
+	if !s.singleActive {
+		return nil
+	}
+	latest := map[string]int{}
+	for _, j := range o.starts {
+		if j.number < latest[j.target] && !o.tallies[j].longOutage {
+			problems = append(problems, fmt.Sprintf("%v, %s: it starts after job %d, which was published later", j, j.wave.fault, latest[j.target]))
+		}
+		latest[j.target] = max(latest[j.target], j.number)
+	}
+	return problems
+}
+
+func TestOvertakenJobIsFound(t *testing.T) {
+	w, sc := &wave{fault: deploy}, &scenario{singleActive: true}
+	first, second, other := &job{number: 0, target: "a", wave: w}, &job{number: 1, target: "a", wave: w}, &job{number: 2, target: "b", wave: w}
+
+	assert.Empty(t, sc.overtaken(outcome{starts: []*job{other, first, first, second}}))
+	assert.Len(t, sc.overtaken(outcome{starts: []*job{second, other, first}}), 1)
+}
+
 func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 	counts := func(runs, mails, deadLetters int, results ...int) tally {
 		return tally{runs: runs, mails: mails, stored: stored{results, deadLetters}}
 	}
 	once, rerun, lost, rejected := counts(1, 2, 0, 1), counts(2, 3, 0, 2), counts(1, 1, 0), counts(1, 1, 1)
+	flagged := once
+	flagged.redelivered = true
 	for name, c := range map[string]struct {
 		fault          faultKind
 		follower       bool
@@ -95,6 +123,8 @@ func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 	}{
 		"equal counts":                        {noFault, false, once, once, ""},
 		"a rerun after a restart":             {storeRestart, false, once, rerun, "2 runs"},
+		"a healthy job that was returned":     {burst, true, once, flagged, "the flag redelivered"},
+		"a job that a deploy has returned":    {deploy, true, once, flagged, ""},
 		"a missing result":                    {noFault, false, once, counts(1, 2, 0), "0 results"},
 		"a result that arrives twice":         {brokerSlow, false, once, counts(1, 2, 0, 1, 1), "2 results"},
 		"a missing mail":                      {couchSlow, false, once, counts(1, 1, 0, 1), "1 mails"},

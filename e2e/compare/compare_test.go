@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -27,7 +28,10 @@ func TestJobsFareNoWorseBehindASidecar(t *testing.T) {
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
 	harness.Built(t, *build) // no job waits behind a compiler
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { compareSeed(t, seed) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { compareSeed(t, seed, generate(seed)) })
+		if seed%orderEvery == 0 {
+			t.Run(fmt.Sprint("seed ", seed, " in order"), func(t *testing.T) { compareSeed(t, seed, generateOrdered(seed)) })
+		}
 	}
 }
 
@@ -36,13 +40,12 @@ func TestJobsFareNoWorseBehindASidecar(t *testing.T) {
 func TestMessageThatHasLeftCostsNoJobItsConnection(t *testing.T) {
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
 	harness.Built(t, *build)
-	compareSeed(t, 186)
+	compareSeed(t, 186, generate(186))
 }
 
 // compareSeed plays the scenario of a seed directly and through sidecars.
-func compareSeed(t *testing.T, seed uint64) {
+func compareSeed(t *testing.T, seed uint64, sc *scenario) {
 	t.Parallel()
-	sc := generate(seed)
 	var direct outcome
 	var beside sync.WaitGroup
 	defer beside.Wait()
@@ -68,7 +71,7 @@ func (s *scenario) problems(direct, fenced outcome) (problems []string) {
 			problems = append(problems, s.differences(j, direct.tallies[j], got)...)
 		}
 	}
-	return append(problems, s.disorder(fenced)...)
+	return slices.Concat(problems, s.disorder(fenced), s.overtaken(fenced))
 }
 
 // table shows the outcome of each job on both sides.

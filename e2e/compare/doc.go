@@ -13,7 +13,11 @@
 //   - an outage of Valkey lasts longer than a write waits; or
 //   - the direct way loses the job to a fault. If its worker merely acknowledges after the error, that run is required.
 //
-// A revoked run stores no result, and the jobs of a target start in the order of their delivery.
+// A revoked run stores no result, and the jobs of a target start in the order of their delivery. In a wave without
+// a fault, a first run has the flag redelivered only if it has that flag directly.
+//
+// Every third seed has a second scenario, with a single active consumer. There the jobs of a target start in the order of
+// their publishing: in bursts, while a worker stops gracefully, and while Valkey restarts or fails over for 12 s.
 //
 // # Waves
 //

@@ -25,6 +25,8 @@ const (
 	brokerSlow  faultKind = "RabbitMQ is slow"
 	brokerAlarm faultKind = "RabbitMQ has an alarm"
 	crash       faultKind = "a job crashes its worker"
+	deploy      faultKind = "a worker stops gracefully"
+	burst       faultKind = "jobs come in a burst"
 )
 
 // These faults strike only the side with sidecars.
@@ -44,13 +46,14 @@ const (
 	brief       = time.Second
 	overBackoff = 3 * time.Second  // the pause before a rerun
 	overBound   = 7 * time.Second  // FENCERIDER_ARRIVAL_BOUND
+	overPause   = 12 * time.Second // FENCERIDER_WRITE_TIMEOUT, less the pause after a restart
 	overWait    = 18 * time.Second // FENCERIDER_WRITE_TIMEOUT
 	overTTL     = 33 * time.Second // FENCERIDER_TTL_DEFAULT
 )
 
-// maxStretch is how much longer than planned a short outage of Valkey may last. Together with the pause after a restart, a
-// longer one can exceed the wait of a write.
-const maxStretch = 5 * time.Second
+// maxOutage is the longest outage of Valkey that must cost no run: FENCERIDER_WRITE_TIMEOUT, less a second to connect.
+// A busy machine can stretch a shorter outage beyond it.
+const maxOutage = 14 * time.Second
 
 // storeLatency delays each request to a slow Valkey, and each reply.
 const storeLatency = 300 * time.Millisecond
@@ -70,7 +73,7 @@ var faults = []fault{
 	{brokerSlow, []time.Duration{overBound, overWait}},
 	{brokerAlarm, []time.Duration{overBound, overWait, overTTL}},
 	{crash, []time.Duration{0}},
-	{storeFailover, []time.Duration{brief}},
+	{storeFailover, []time.Duration{brief, overPause}},
 	{storeSlow, []time.Duration{overBound, overWait}},
 	{storeFrozen, []time.Duration{overBackoff, overBound}},
 	{storeOutage, []time.Duration{overWait, overTTL}},
@@ -79,10 +82,18 @@ var faults = []fault{
 	{storeHangs, []time.Duration{brief}},
 }
 
+// orderFaults are the faults of the scenarios with a single active consumer.
+var orderFaults = []fault{
+	{deploy, []time.Duration{overBackoff}},
+	{storeFailover, []time.Duration{overPause}},
+	{deploy, []time.Duration{overBound}},
+	{storeRestart, []time.Duration{overPause}},
+}
+
 // outlastsWait reports whether the fault of a wave was an outage of Valkey for which a write does not wait.
 func (w *wave) outlastsWait(took time.Duration) bool {
 	short := slices.Contains([]faultKind{storeRestart, storeHangs, storeFailover, storeFrozen}, w.fault)
-	return w.fault == storeOutage || short && took > w.lasts+maxStretch
+	return w.fault == storeOutage || short && took > maxOutage
 }
 
 // begin starts the fault of a wave, and returns the function that ends it. It returns nil if there is nothing to end.
@@ -98,6 +109,9 @@ func (s *side) begin(w *wave) (end func()) {
 		return s.tap.stall(either(w, slowToRead, slowToWrite))
 	case brokerAlarm:
 		return s.tap.stall(alarm)
+	case deploy:
+		s.journal.of(w.struck[0]).stopWorker()
+		return func() {}
 	default:
 	}
 	if s.sidecars == nil {
@@ -169,6 +183,7 @@ func (s *side) failOver() (end func()) {
 		return strings.Contains(ofReplica, "master_link_status:up") && replicationOffset.FindString(ofReplica) == replicationOffset.FindString(ofPrimary)
 	}
 	leasetest.Eventually(s.t, "the replica follows the primary", caughtUp)
+	s.faultBegan = time.Now()
 	s.store.Down(true)
 	leasetest.Eventually(s.t, "the replica has the last writes", caughtUp)
 	s.valkey.Kill()

@@ -14,6 +14,10 @@ type progress struct {
 	waiting bool
 	// dropped is set if the latest run has failed, and its worker has acknowledged the job without a retry.
 	dropped bool
+	// redelivered is the flag of the first run's delivery.
+	redelivered bool
+	// stopWorker cancels the consumer of the first run. The consumer finishes its jobs, and a new one replaces it.
+	stopWorker func()
 }
 
 // journal records the events of one side. It is safe for concurrent use.

@@ -27,6 +27,8 @@ type tally struct {
 	stored
 	// longOutage is set if Valkey was down in the job's wave for longer than a write waits.
 	longOutage bool
+	// redelivered is set if the first run had that flag.
+	redelivered bool
 }
 
 func (t tally) String() string {
@@ -50,7 +52,7 @@ func (s *side) outcome(played []*wave, stuck error) outcome {
 	found := s.read()
 	for _, j := range s.jobs {
 		if p := s.journal.of(j); slices.Contains(played, j.wave) {
-			o.tallies[j] = tally{p.runs, p.mails, found[j.number], s.longOutages[j.wave]}
+			o.tallies[j] = tally{p.runs, p.mails, found[j.number], s.longOutages[j.wave], p.redelivered}
 		}
 	}
 	return o

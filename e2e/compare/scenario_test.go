@@ -16,6 +16,10 @@ const (
 	deliveryLimit = 4
 	// attempts is how often a worker that requeues or retries runs a job before it rejects the job.
 	attempts = 3
+	// Each orderEvery-th seed has a second scenario, with a single active consumer.
+	orderEvery = 3
+	// A burst has burstLength jobs in a row for each of burstTargets targets.
+	burstTargets, burstLength = 6, 3
 )
 
 // The choices of a scenario.
@@ -75,6 +79,8 @@ type wave struct {
 // scenario describes the work of both sides.
 type scenario struct {
 	queue queueKind
+	// singleActive is set if the queue has a single active consumer, as each queue of docs/order.md has.
+	singleActive bool
 	// Each replica has a worker with connections, each connection has consuming channels, and each channel has threads.
 	replicas, connections, channels, threads int
 	prefetch                                 int
@@ -111,7 +117,38 @@ func generate(seed uint64) *scenario {
 	s.addWave(r, noFault, 0)
 	s.addWave(r, first.kind, oneOf(r, first.lasts...))
 	s.addWave(r, second.kind, second.lasts[0])
+	s.addBurst(r, burst, 0)
 	return s
+}
+
+// generateOrdered returns the scenario of a seed with a single active consumer.
+func generateOrdered(seed uint64) *scenario {
+	r := rand.New(rand.NewPCG(seed, 1))
+	s := &scenario{
+		queue: oneOf(r, classic, quorum), singleActive: true, prefetch: oneOf(r, 4, 10, 20),
+		replicas: 2, connections: 1, channels: 1, threads: oneOf(r, 1, 4, 4),
+		afterError: rejects, publishesOn: oneOf(r, jobChannel, otherChannel, otherConnection), confirms: r.IntN(2) == 0,
+	}
+	f := orderFaults[seed/orderEvery%uint64(len(orderFaults))]
+	s.addBurst(r, f.kind, oneOf(r, f.lasts...))
+	s.addBurst(r, burst, 0)
+	return s
+}
+
+// addBurst adds a wave of healthy jobs, several in a row for each target.
+func (s *scenario) addBurst(r *rand.Rand, fault faultKind, lasts time.Duration) {
+	w := &wave{fault: fault, lasts: lasts, at: beforeWrite, output: oneOf(r, document, message)}
+	var jobs []*job
+	// The last row has the first target again, so that its jobs are on both sides of a prefetch.
+	for i := range (burstTargets + 1) * burstLength {
+		jobs = append(jobs, &job{
+			number: len(s.jobs) + i, wave: w, target: fmt.Sprint("t", i/burstLength%burstTargets),
+			takes: time.Duration(r.IntN(50)) * time.Millisecond,
+		})
+	}
+	jobs[0].struck = true
+	w.struck, w.followers = jobs[:1], jobs[1:]
+	s.jobs, s.waves = append(s.jobs, jobs...), append(s.waves, w)
 }
 
 // addWave adds the jobs for one fault.
@@ -168,6 +205,9 @@ func (h handling) repeats() bool { return h == requeues || h == retries }
 func (s *scenario) String() string {
 	lines := []string{fmt.Sprintf("%s queue, prefetch %d; %d replicas x %d connections x %d channels x %d threads; publishes on %s, confirms: %v; after an error the worker %s",
 		s.queue, s.prefetch, s.replicas, s.connections, s.channels, s.threads, s.publishesOn, s.confirms, s.afterError)}
+	if s.singleActive {
+		lines = append(lines, "the queue has a single active consumer")
+	}
 	for _, w := range s.waves {
 		lines = append(lines, fmt.Sprintf("jobs %d to %d, each with a %s: %s for %v, %s of the first %d",
 			w.struck[0].number, w.followers[len(w.followers)-1].number, w.output, w.fault, w.lasts, w.at, len(w.struck)))
@@ -180,6 +220,9 @@ func (j *job) String() string { return fmt.Sprintf("job %d (%s)", j.number, j.ta
 // arguments returns those of the queue of jobs.
 func (s *scenario) arguments(deadLetters string) amqp091.Table {
 	table := amqp091.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": deadLetters}
+	if s.singleActive {
+		table["x-single-active-consumer"] = true
+	}
 	switch s.queue {
 	case quorum:
 		limit := deliveryLimit

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +52,8 @@ type side struct {
 	journal                         *journal
 	signals                         map[*wave]signals
 	clients                         []*connection
+	subscribed                      atomic.Int32
+	faultBegan                      time.Time
 
 	// The ways of workers and sidecars to the servers. The tap is in front of the broker's link.
 	couch, broker *leasetest.Link
@@ -173,7 +176,9 @@ func (s *side) playWave(w *wave) error {
 	}
 	// Chance would decide whether an outage meets a follower, also directly. So the followers come at the end of an outage.
 	outage := w.fault == couchDown || w.fault == brokerDown
-	if !outage {
+	if w.fault == burst {
+		s.send(w.followers)
+	} else if !outage {
 		half := len(w.followers) / 2
 		s.send(w.followers[:half])
 		retry.Sleep(s.t.Context(), orderGap+orderGap/10)
@@ -191,17 +196,17 @@ func (s *side) playWave(w *wave) error {
 // strike begins the fault of a wave, lets the struck jobs go on, and ends the fault.
 func (s *side) strike(w *wave) error {
 	defer close(s.signals[w].over)
+	s.faultBegan = time.Now()
 	end := s.begin(w)
 	s.journal.logf("== %s", w.fault)
 	close(s.signals[w].begun)
 	if end == nil {
 		return nil
 	}
-	began := time.Now()
 	err := s.await("the struck jobs meet the outage", func() bool { return s.felt(w) })
 	retry.Sleep(s.t.Context(), w.lasts)
 	end()
-	s.longOutages[w] = w.outlastsWait(time.Since(began))
+	s.longOutages[w] = w.outlastsWait(time.Since(s.faultBegan))
 	s.journal.logf("== over: %s", w.fault)
 	return err
 }
@@ -224,6 +229,9 @@ func all(jobs []*job, holds func(*job) bool) bool {
 
 // consuming returns the number of consumers that RabbitMQ knows.
 func (s *side) consuming() int {
+	if s.singleActive {
+		return int(s.subscribed.Load()) // a quorum queue counts only the active consumer
+	}
 	q, err := s.w.Channel.QueueDeclarePassive(s.jobQueue, true, false, false, false, nil)
 	require.NoError(s.t, err)
 	return q.Consumers
@@ -231,9 +239,14 @@ func (s *side) consuming() int {
 
 // send publishes jobs, and waits until their queue has them.
 func (s *side) send(jobs []*job) {
-	producer := &publisher{ch: s.w.Channel}
+	var confirms []*amqp091.DeferredConfirmation
 	for _, j := range jobs {
-		require.NoError(s.t, producer.publish(s.t.Context(), s.jobQueue, j.message()), "send %v", j)
+		confirm, err := s.w.Channel.PublishWithDeferredConfirm("", s.jobQueue, false, false, j.message())
+		require.NoError(s.t, err, "send %v", j)
+		confirms = append(confirms, confirm)
+	}
+	for i, confirm := range confirms {
+		require.True(s.t, confirm.Wait(), "RabbitMQ confirms %v", jobs[i])
 	}
 }
 

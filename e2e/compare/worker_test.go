@@ -32,6 +32,8 @@ type consumer struct {
 	connection *connection
 	// results is nil if the worker publishes on the job's channel.
 	results *publisher
+	// cancel sends basic.cancel on the present channel.
+	cancel func()
 }
 
 // startWorker starts the worker of a replica. The worker stops when ctx ends.
@@ -46,7 +48,7 @@ func (s *side) startWorker(ctx context.Context, workers *sync.WaitGroup, replica
 		conn := connect()
 		results := map[route]*publisher{otherChannel: {connection: conn, confirms: s.confirms}, otherConnection: shared}[s.publishesOn]
 		for k := range s.channels {
-			c := &consumer{s, fmt.Sprintf("replica %d, consumer %d", replica, i*s.channels+k), couchHost, conn, results}
+			c := &consumer{s, fmt.Sprintf("replica %d, consumer %d", replica, i*s.channels+k), couchHost, conn, results, nil}
 			workers.Go(func() { c.work(ctx) })
 		}
 	}
@@ -74,10 +76,15 @@ func (c *consumer) consume(ctx context.Context) error {
 	if err := ch.Qos(c.prefetch, 0, false); err != nil {
 		return err
 	}
-	deliveries, err := ch.ConsumeWithContext(ctx, c.jobQueue, "", false, false, false, false, nil)
+	consuming, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.cancel = cancel
+	deliveries, err := ch.ConsumeWithContext(consuming, c.jobQueue, "", false, false, false, false, nil)
 	if err != nil {
 		return err
 	}
+	c.subscribed.Add(1)
+	defer c.subscribed.Add(-1)
 	results := c.results
 	if results == nil {
 		results = &publisher{ch: ch}
@@ -121,6 +128,9 @@ func (c *consumer) run(ctx context.Context, d amqp091.Delivery, out *publisher) 
 	j := c.jobs[number]
 	r := &run{consumer: c, job: j, delivery: d, out: out, number: c.journal.start(j)}
 	defer c.journal.update(j, func(p *progress) { p.running-- })
+	if r.number == 1 {
+		c.journal.update(j, func(p *progress) { p.redelivered, p.stopWorker = d.Redelivered, c.cancel })
+	}
 	if attempt, ok := d.Headers["attempt"].(int32); ok {
 		r.attempt = int(attempt)
 	} else if c.afterError == requeues {
@@ -154,6 +164,10 @@ func (r *run) reach(ctx context.Context, now moment) {
 	if r.job.struck && r.number == 1 && r.job.wave.at == now {
 		r.journal.update(r.job, func(p *progress) { p.waiting = true })
 		wait(ctx, r.signals[r.job.wave].begun)
+		if r.job.wave.fault == deploy {
+			// The run goes on while the next consumer gets jobs.
+			wait(ctx, r.signals[r.job.wave].over)
+		}
 	}
 }
 
