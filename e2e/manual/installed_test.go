@@ -5,7 +5,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -33,8 +32,7 @@ func TestInstalledRelease(t *testing.T) {
 	})
 	t.Run("queue worker", func(t *testing.T) {
 		x := newTerminalOf(t, worldWithoutDatabase(t), binary, files)
-		x.start(x.addresses() + strings.Join(x.shown(files+"/docs/queue-workers.md", "Try it")[:2], ""))
-		x.stamped("target-1", `"count":1`)
+		tryQueueExample(x, files+"/docs/queue-workers.md")
 	})
 }
 

@@ -35,26 +35,26 @@ app = celery.Celery('tasks', broker='amqp://guest:guest@localhost:5672')
 app.conf.update(task_default_queue=os.environ['WORKER_QUEUE'], control_exchange=os.environ['WORKER_QUEUE'], worker_concurrency=2)
 
 @app.task
-def fetch(depth: int, url: str) -> None:
+def ship(parcels: int, order_id: str) -> None:
     time.sleep(0.3)  # an early acknowledgement would come before the write
-    results.count(url)
-    print('finished ' + url)
+    results.count(order_id)
+    print('finished ' + order_id)
 `)
-	task := func(url string) {
+	task := func(order string) {
 		err := x.Channel.Publish("", x.Queue, false, false, amqp091.Publishing{
-			ContentType: "application/json", Headers: amqp091.Table{"task": "tasks.fetch", "id": "id-" + url}, Body: fmt.Appendf(nil, `[[1,%q],{},{}]`, url),
+			ContentType: "application/json", Headers: amqp091.Table{"task": "tasks.ship", "id": "id-" + order}, Body: fmt.Appendf(nil, `[[1],{"order_id":%q},{}]`, order),
 		})
 		require.NoError(t, err)
 	}
 	// Not every package of Celery has its command.
-	lines := strings.Split(strings.ReplaceAll(x.shown("README.md", "Fence a Celery worker")[0], "-- celery", "-- python3 -m celery"), "\n")
+	lines := strings.Split(strings.ReplaceAll(x.shown("README.md", "One job per key")[0], "-- celery", "-- python3 -m celery"), "\n")
 	x.start(lines[1]).ends(3, "no sidecar has observed")
 	task("a")
 	task("b")
 	run := x.start(x.addresses() + lines[0])
 	run.says("finished a", "finished b", "saw      a job")
 	run.stop()
-	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").ends(0, "{any:body.0.1}")
+	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").ends(0, "{any:body.1.order_id}")
 	task("c")
 	run = x.start(x.addresses() + lines[2])
 	run.says("released (target c")
@@ -65,28 +65,16 @@ def fetch(depth: int, url: str) -> None:
 	x.stamped("d", `"count":1`)
 }
 
-func TestProductionRunsAsPrinted(t *testing.T) {
-	t.Parallel()
-	x := newTerminal(t)
-	x.production()
-	x.write("policy.yaml", x.read("deploy/examples/queue/policy.yaml"))
-	x.send(`{"target_id":"page-1"}`)
-	x.start(pikaWorker + x.shown("README.md", "In production")[1])
-	x.stamped("page-1", `"count":1`)
-}
-
-func TestPageOfQueueWorkersRunsAsPrinted(t *testing.T) {
-	t.Parallel()
-	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
-	x.start(x.addresses() + strings.Join(x.shown("docs/queue-workers.md", "Try it")[:2], ""))
-	x.stamped("target-1", `"count":1`)
-}
-
 func TestPageOfOwnLeasesRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.start(x.production() + x.shown("docs/own-leases.md", "Try it")[0] + "wait")
+	blocks := x.shown("docs/own-leases.md", "Try it")
+	x.start(x.addresses() + blocks[0]).ends(0)
 	x.stamped("page-4", `"count":1`)
+
+	x.start(x.production()).ends(0)
+	x.start(blocks[1])
+	x.start("set -a; . ./fencerider.env; fencerider wait\n"+blocks[2]).ends(0, `"fencing_token"`)
 }
 
 func TestPageOfUnchangedWorkersRunsAsPrinted(t *testing.T) {

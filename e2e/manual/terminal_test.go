@@ -53,12 +53,10 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(x.dir) })
 	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy`, "sh", x.dir, binary, files))
-	couch, amqp, listener := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/"), harness.FreeAddr(t)
+	couch, amqp := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/")
 	x.names = strings.NewReplacer(
-		"make build && ", "", "${HOME}/fencerider/run", filepath.Join(x.dir, "s")+"\nFENCERIDER_COUCH_LISTEN="+listener,
+		"make build && ", "",
 		"http://admin:secret@localhost:5984", couch, "amqp://guest:guest@localhost:5672", amqp,
-		"valkey://fencerider:secret@valkey.internal:6379", x.Valkey.String(), "127.0.0.1:5984", listener,
-		"http://fencerider:secret@couchdb.internal:5984", couch, "amqp://fencerider:secret@rabbit.internal:5672", amqp,
 		"URL/results", "URL/"+x.DB, "database: results", "database: "+x.DB, "queue: jobs", "queue: "+x.Queue, "-q jobs", "-q "+x.Queue, "-r jobs", "-r "+x.Queue,
 	)
 	x.write("deploy/examples/queue/policy.yaml", x.read(files+"/deploy/examples/queue/policy.yaml"))
@@ -101,12 +99,20 @@ func (x *terminal) addresses() string {
 	return before
 }
 
-// production writes the README's env file, and returns the command that creates the namespace.
+// production writes an env file for this test's servers, and returns the command that creates the namespace.
 func (x *terminal) production() string {
-	blocks := x.shown("README.md", "In production")
-	x.write("fencerider.env", blocks[0]+"FENCERIDER_AMQP_LISTEN="+harness.FreeAddr(x.T)+"\nFENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(x.T))
-	before, _, _ := strings.Cut(blocks[1], "fencerider doctor")
-	return before
+	x.write("fencerider.env", strings.Join([]string{
+		"FENCERIDER_VALKEY_URL=" + x.Valkey.String(),
+		"FENCERIDER_COUCHDB_URL=" + x.Couch.String(),
+		"FENCERIDER_AMQP_URL=" + x.AMQP.String(),
+		"FENCERIDER_COUCH_LOGIN=sidecar",
+		"FENCERIDER_AMQP_LOGIN=sidecar",
+		"FENCERIDER_SOCKET_DIR=" + filepath.Join(x.dir, "s"),
+		"FENCERIDER_COUCH_LISTEN=" + harness.FreeAddr(x.T),
+		"FENCERIDER_AMQP_LISTEN=" + harness.FreeAddr(x.T),
+		"FENCERIDER_ADMIN_LISTEN=" + harness.FreeAddr(x.T),
+	}, "\n"))
+	return "fencerider init --env-file fencerider.env\n"
 }
 
 // send puts a job into the queue.

@@ -154,3 +154,12 @@ func TestPoliciesOfTheManualAreValid(t *testing.T) {
 		t.Errorf("found %d policies only", found)
 	}
 }
+
+func TestHelpBeginsLikeTheReadme(t *testing.T) {
+	readme := manual(t)[filepath.Join("..", "..", "..", "..", "README.md")]
+	headline := regexp.MustCompile(`\*\*(.*?)\*\*`).FindStringSubmatch(readme)
+	require.NotNil(t, headline)
+
+	firstParagraph, _, _ := strings.Cut(newRoot(nil).Long, "\n\n")
+	assert.Equal(t, strings.Fields(headline[1]), strings.Fields(firstParagraph))
+}

@@ -124,9 +124,11 @@ func execute(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 func newRoot(environ []string) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "fencerider",
-		Short: "Keeps a worker without its lease from writing to CouchDB and RabbitMQ",
-		Long: "Fencerider runs beside a worker, keeps its target lease in Valkey, tells it when the\n" +
-			"lease is lost, and lets a write or a publish through only under the current lease.\n" +
+		Short: "Runs one job per key at a time, and fences writes to CouchDB and RabbitMQ",
+		Long: "One job per key at a time, across workers. A worker that has lost its lease can no\n" +
+			"longer write to CouchDB or publish to RabbitMQ.\n\n" +
+			"Fencerider is a proxy beside the worker. It acquires a lease in Valkey for each job of\n" +
+			"a queue, or for one fixed target. To try it: fencerider dev -- ./worker\n" +
 			"Settings are environment variables; `fencerider config --table` lists them.",
 		SilenceUsage: true, SilenceErrors: true, Version: app.Version(),
 	}

@@ -1,0 +1,49 @@
+"""Counts each job once and announces it once, however often the job runs. The producer gives each job its own message id.
+
+    fencerider dev --policy once.yaml -- python3 once_worker.py
+"""
+import json
+import os
+from typing import cast
+
+import pika
+from pika.adapters.blocking_connection import BlockingChannel
+
+from results import LeaseLost, ask, read
+
+QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
+REMEMBERED = 100  # other jobs of the target can run between two runs of one job
+
+
+def count_once(target_id: str, job_id: str) -> None:
+    """Stores the job's id in the same write as the result. A second run finds the id, and changes nothing."""
+    doc = read(target_id)
+    done = cast(list[str], doc.get('done', []))
+    if job_id not in done:
+        ask('PUT', target_id, {**doc, 'count': int(str(doc['count'])) + 1, 'done': [*done, job_id][-REMEMBERED:]})
+
+
+def announce(channel: BlockingChannel, target_id: str, job_id: str) -> None:
+    """Publishes the same message in every run. The sidecar delivers only the first one."""
+    once = pika.BasicProperties(message_id=f'{job_id}-counted', headers={'x-fencerider-idempotent': True}, delivery_mode=2)
+    channel.basic_publish('', f'{QUEUE}.counted', json.dumps({'counted': target_id}), once)
+
+
+def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, job: pika.BasicProperties, body: bytes) -> None:
+    if not job.message_id:
+        raise ValueError('the job has no message id, so a second run could not be recognized')
+    target_id = json.loads(body)['target_id']
+    try:
+        count_once(target_id, job.message_id)
+        announce(channel, target_id, job.message_id)
+        channel.basic_ack(method.delivery_tag)
+    except (LeaseLost, pika.exceptions.NackError):
+        channel.basic_nack(method.delivery_tag, requeue=True)
+
+
+jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
+jobs.queue_declare(f'{QUEUE}.counted', durable=True)
+jobs.confirm_delivery()
+jobs.basic_qos(prefetch_count=1)
+jobs.basic_consume(QUEUE, work)
+jobs.start_consuming()
