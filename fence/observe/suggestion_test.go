@@ -398,3 +398,51 @@ func FuzzSuggestionIsAValidPolicy(f *testing.F) {
 		}
 	})
 }
+
+func TestRareWriteOfAPeriodicTaskStaysInTheSamples(t *testing.T) {
+	const sweep = "job {}\nwrite db r% {\"order\":\"%\"}\nack"
+	w := newWorker(t, "")
+	w.play(sweep, "old")
+	for n := range 100 {
+		w.play("job {\"order\":\"%\"}\nwrite db r% {\"order\":\"%\"}\nack", fmt.Sprint("order", n))
+	}
+
+	w = newWorker(t, w.o.opts.Traffic.Suggest())
+	w.play(sweep, "older")
+
+	assert.Empty(t, w.refused)
+}
+
+func TestCommonDocumentDoesNotMakeTheRestLookFenced(t *testing.T) {
+	text := suggested(t, `consumes jobs 4
+		job {"order":"%"}
+		write db 2% {}
+		write db progress {"order":"%"}
+		ack`, 4)
+
+	assert.Contains(t, text, `Not fenced: the rest of database "db"`)
+}
+
+func TestKindsOfJobAreNotKeyedByDifferentThings(t *testing.T) {
+	text := suggested(t, `job {"order":"%"}
+		write db r% {"order":"%"}
+		ack
+		job {"refund":{"order":"2%","customer_id":"c%"}}
+		write db r2% {"order":"2%","customer_id":"c%"}
+		ack`, 4)
+
+	assert.Contains(t, text, traffic.NoPolicy)
+	assert.Contains(t, text, "--key body.refund.order ")
+}
+
+func TestFollowUpForAnotherKeyPassesAfterABurstOfFewKeys(t *testing.T) {
+	const followUp = `publish - jobs {"customer":"b","step":"next%"}` + "\nack"
+	w := newWorker(t, suggested(t, `key jobs
+		job {"customer":"a","step":"1%"}
+		job {"customer":"b","step":"2%"}
+		`+followUp, 4, "customer"))
+
+	w.play(`job {"customer":"a","step":"1%"}`+"\n"+followUp, "alone")
+
+	assert.Empty(t, w.refused)
+}

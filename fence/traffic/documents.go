@@ -93,11 +93,13 @@ func (s *suggestion) documentRules(writes []*write) []*rule {
 		}
 	}
 	// A prefix may be part of the observed targets, which other targets lack. So one rule for the rest is preferred.
-	others := s.ruleWithForeign(rest)
-	if alone := s.ruleWithForeign(families[""]); others.off() && alone.gap == gapForeign {
+	others, alone := s.ruleWithForeign(rest), s.ruleWithForeign(families[""])
+	if others.off() && alone.gap == gapForeign {
 		whole = alone // a common document with a rule of its own does not count as foreign
 	}
-	weak := others.gap == gapForeign
+	// A common document that names the target does not show that any other document does.
+	anyPrefix := slices.ContainsFunc(fenced, func(r *rule) bool { return strings.HasSuffix(r.within, "*") })
+	weak := others.gap == gapForeign && (anyPrefix || !alone.off())
 	anyStrict := slices.ContainsFunc(fenced, func(r *rule) bool { return r.gap == "" })
 	switch {
 	case len(rest) > 0 && others.gap == "", weak && !anyStrict:

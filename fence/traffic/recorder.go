@@ -159,7 +159,7 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	}
 	r.deliveries++
 	j.number = r.deliveries
-	r.queues[from.Queue].add(shape, r.epoch, j)
+	r.queues[from.Queue].add(shape, sample[job]{item: j, epoch: r.epoch})
 	r.grown(j.bytes)
 	var place *list.Element
 	if r.hand.Len() < maxInHand && r.indexed < maxIndexed {
@@ -340,8 +340,20 @@ func (r *Recorder) record(to destination, w *write, t texts) {
 		shape = ^shape
 	}
 	w.bytes = w.fields.bytes() + linkBytes*cap(w.links)
-	r.writes[to].add(shape+value(min(len(w.hand), 2)), r.epoch, w)
+	r.writes[to].add(shape+value(min(len(w.hand), 2)), sample[write]{w, r.epoch, r.linkedSources(w)})
 	r.grown(w.bytes)
+}
+
+// linkedSources returns a hash of the sources that a write shares with jobs in hand.
+func (r *Recorder) linkedSources(w *write) (hash value) {
+	seen := map[string]bool{}
+	for _, l := range w.links {
+		if !l.late && !seen[l.to] {
+			seen[l.to] = true
+			hash ^= r.valueOf(l.to)
+		}
+	}
+	return hash
 }
 
 // Endpoint records a request that cannot be fenced. The database is empty for a request to the server.

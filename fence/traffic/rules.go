@@ -158,6 +158,26 @@ func (s *suggestion) countersOf(writes []*write) map[string]bool {
 	return counters
 }
 
+// followUpsMatchByChance reports whether some messages are new jobs that may be for other targets than that of their sender.
+// In a burst of jobs for a few targets, the worker has a job in hand for whichever target such a message names.
+func (s *suggestion) followUpsMatchByChance(messages []*write, sources []string) (chance bool) {
+	for _, w := range messages {
+		source, _ := w.fields.first(sources)
+		toFewTargets := slices.ContainsFunc(w.links, func(l link) bool {
+			q := s.ruleOf[l.job.Queue]
+			return l.from == "routing_key" && l.to == l.from && q.leased() && q.target.values*fewTargets <= len(q.items)
+		})
+		if !toFewTargets || s.namingOf(w, source) != namesLeasedJob {
+			continue
+		}
+		if targets, _ := s.handOf(w); len(targets) == 1 {
+			return false
+		}
+		chance = true
+	}
+	return chance
+}
+
 // ruleFor returns the strictest rule under which some documents or messages pass, and no write has to wait.
 func (s *suggestion) ruleFor(couch bool, writes []*write) *rule {
 	r := &rule{couch: couch, samples: len(writes)}
@@ -185,6 +205,8 @@ func (s *suggestion) ruleFor(couch bool, writes []*write) *rule {
 	switch all := len(writes); {
 	case slices.ContainsFunc(writes, func(w *write) bool { return w.transacted }):
 		r.gap = gapInTransaction
+	case !couch && s.followUpsMatchByChance(writes, sources):
+		r.gap = gapFollowUps
 	case named == all:
 		r.sources = sources
 	case alone == all && 2*late < all && s.oneJob:

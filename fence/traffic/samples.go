@@ -85,9 +85,11 @@ type samples[T job | write] struct {
 type sample[T job | write] struct {
 	item  *T
 	epoch int
+	// linked is equal for writes that share the same of their sources with jobs in hand.
+	linked value
 }
 
-func (s *samples[T]) add(shape value, epoch int, item *T) {
+func (s *samples[T]) add(shape value, next sample[T]) {
 	s.seen++
 	i := slices.Index(s.shapes, shape)
 	if i < 0 {
@@ -96,10 +98,24 @@ func (s *samples[T]) add(shape value, epoch int, item *T) {
 		}
 	}
 	if len(s.lists[i]) == perShape {
-		drop := expendable(s.lists[i])
+		common := withoutRare(s.lists[i])
+		drop := slices.Index(s.lists[i], common[expendable(common)])
 		s.lists[i] = slices.Delete(s.lists[i], drop, drop+1)
 	}
-	s.lists[i] = append(s.lists[i], sample[T]{item, epoch})
+	s.lists[i] = append(s.lists[i], next)
+}
+
+// withoutRare returns the samples that are linked as another one is, or else all. The one write of a periodic task can have
+// the shape of the jobs' writes. A rule that is made without it would refuse the next one.
+func withoutRare[T job | write](list []sample[T]) []sample[T] {
+	times := map[value]int{}
+	for _, kept := range list {
+		times[kept.linked]++
+	}
+	if len(times) == len(list) {
+		return list
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(kept sample[T]) bool { return times[kept.linked] == 1 })
 }
 
 // expendable returns the index of the sample that a full list drops: the oldest one, unless too few epochs would remain.

@@ -144,7 +144,9 @@ func (e evidence) namesJob(source string, t target) bool {
 	if hint := hintOf(source); hint == perJobHint || hint >= idHint {
 		return hint == perJobHint
 	}
-	namesThing := func(l writeLink) bool { return !jobWord.MatchString(nameOf(l.to)) && !(l.note && nameOf(source) == "id" && len(e.links) > 1) }
+	namesThing := func(l writeLink) bool {
+		return !jobWord.MatchString(nameOf(l.to)) && !(l.note && nameOf(source) == "id" && len(e.links) > 1)
+	}
 	envelopeID := source == "body.id" && slices.ContainsFunc(e.jobs, func(j *job) bool { return j.encoding == enveloped })
 	if envelopeID || !slices.ContainsFunc(e.links[source], namesThing) {
 		return true
@@ -223,7 +225,7 @@ func (e evidence) target() target {
 				return target{unclear: first + " and " + source + " are equal in all jobs"} // the wrong one would refuse every later write
 			}
 		}
-		if why := e.objection(best); why != "" {
+		if why := cmp.Or(e.objection(best), e.mismatch(best)); why != "" {
 			return target{unclear: why}
 		}
 		return best
@@ -255,6 +257,49 @@ func (e evidence) objection(t target) string {
 		}
 	}
 	return ""
+}
+
+// mismatch says why the alternatives of a guess seem to name different things, such as a customer and an order, although both
+// kinds of job name the order. Two jobs of one order would then overlap.
+func (e evidence) mismatch(t target) string {
+	for _, rival := range slices.Sorted(maps.Keys(e.links)) {
+		own, _ := e.links[rival][0].job.fields.first(t.sources)
+		if own == "" || hintOf(rival) < 0 || slices.Contains(t.sources, rival) {
+			continue
+		}
+		for _, other := range t.sources {
+			if other != own && e.writtenAlike(rival, other) && !e.writtenAlike(own, other) {
+				return "jobs with " + own + " also have " + rival + ", which seems to be the " + other + " of other jobs"
+			}
+		}
+	}
+	return ""
+}
+
+// writtenAlike reports whether writes have the values of two sources in the same field.
+func (e evidence) writtenAlike(a, b string) bool {
+	ofA := e.writtenTo(a)
+	for to := range e.writtenTo(b) {
+		if ofA[to] {
+			return true
+		}
+	}
+	return false
+}
+
+// writtenTo returns the fields in which writes have the values of a source. A few small numbers may be chance.
+func (e evidence) writtenTo(source string) map[string]bool {
+	written, numbers := map[string]bool{}, map[string][]value{}
+	for _, l := range e.links[source] {
+		v := l.job.fields[source]
+		if !written[l.to] && !slices.Contains(numbers[l.to], v) {
+			numbers[l.to] = append(numbers[l.to], v)
+		}
+		if !v.small() || inID(l.to) || len(numbers[l.to]) >= fewTargets {
+			written[l.to] = true
+		}
+	}
+	return written
 }
 
 // byChance reports whether most links of a source are small numbers, in jobs whose writes have their target anyway.
