@@ -24,7 +24,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: f, kind: forgotten}
             exp_annotations:
-              summary: "the lease store has lost data, and the namespace is closed"
+              summary: "the lease store has lost data, or has restarted without a registry, and the namespace is closed"
               description: "Every write is refused until `fencerider recover` has run. Look at the log first."
   - name: leases that are given back or taken away are no loss
     interval: 1m
