@@ -23,6 +23,7 @@ import (
 // The keys are regular expressions.
 var amqp091Exceptions = map[string]string{
 	"TestConnectionRecovery.*":                       "they cut connections through the broker's management interface, at port 15672 of localhost",
+	"TestChannelRecoveryRestoresQos.*":               "it cuts connections through the management interface, too",
 	"TestConnection_Close_WhenMemoryAlarmIsActive":   "it sets an alarm on the broker, which stops every other test's publishes",
 	"TestIntegrationConnectionNegotiatesMaxChannels": "it wants 2,047 channels, of which the sidecar uses one",
 	"TestChannelCounterShouldNotPanicIssue136":       "it opens and closes 80,000 channels, which takes minutes with the broker alone",
