@@ -463,7 +463,17 @@ func TestHealth(t *testing.T) {
 }
 
 func TestPassiveIsACheckThatPasses(t *testing.T) {
-	r := start(t)
+	// The sidecar's own monitor sets the same gauge, so it is held after its first checks.
+	monitorHeld := make(chan struct{})
+	r := start(t, func(o *setup) {
+		o.CheckFormat = func(ctx context.Context) error {
+			close(monitorHeld)
+			<-ctx.Done()
+			return nil
+		}
+	})
+	<-monitorHeld
+
 	gauge := func() float64 { return testutil.ToFloat64(r.opts.Metrics.checks.WithLabelValues("service")) }
 	for _, step := range []struct {
 		path string

@@ -3,6 +3,7 @@ package jobs_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -292,13 +293,20 @@ func TestLeaseLastsUntilTheStoreHasHeardOfItsJob(t *testing.T) {
 }
 
 func TestTargetWithoutJobsIsForgotten(t *testing.T) {
+	// The note and the release of the lease take one slow report each.
+	requeueSlowly := func(s *scripted, j fence.Job) {
+		s.slow = time.Second + 1
+		j.Requeuing()
+		synctest.Wait()
+		j.Done()
+	}
 	for name, c := range map[string]struct {
 		end  func(*scripted, fence.Job)
 		kept time.Duration
 	}{
 		"after a second":             {func(_ *scripted, j fence.Job) { j.Done() }, time.Second},
 		"after its next run was due": {func(s *scripted, j fence.Job) { j.Again(); j.Abandon() }, time.Second + time.Minute},
-		"after its last note":        {func(s *scripted, j fence.Job) { s.slow = 2*time.Second + 1; j.Requeuing(); j.Done() }, 2 * time.Second},
+		"after its last note":        {requeueSlowly, 2 * time.Second},
 		"after failed reports":       {func(s *scripted, j fence.Job) { s.outage = errOutage; j.Requeuing(); j.Done() }, time.Minute},
 	} {
 		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
