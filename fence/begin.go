@@ -109,7 +109,10 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 			}
 			req.Endings = c.completions.lend(req.Ref.LockKey)
 		}
+		call := &storeCall{identity: req.Ref.Identity, since: c.opts.Clock.Boot()}
+		q.asking.Store(call)
 		begun, err := c.opts.Log.Begin(ctx, req)
+		q.asking.CompareAndSwap(call, nil)
 		c.completions.returned(req.Ref.LockKey, len(req.Endings), err == nil && begun.Ended)
 		req.Endings = nil
 		if err == nil {

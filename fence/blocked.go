@@ -29,7 +29,7 @@ const (
 func (w Wait) Text() string {
 	return map[Wait]string{
 		ForSidecar:    "another sidecar has to finish accepted writes",
-		ForStore:      "the lease store does not hand out or end accepted writes",
+		ForStore:      "the lease store is slow or unreachable, or delays writes after its restart",
 		ForCouchDB:    "CouchDB is unreachable, or refuses accepted writes from the sidecar's user",
 		ForRabbitMQ:   "RabbitMQ is unreachable, or refuses accepted messages from the sidecar's user",
 		ForAlarm:      "RabbitMQ is short of memory or disk and takes no messages",
@@ -143,19 +143,40 @@ func (l *lockWaits) end(lockKey string, over func(*lockWait) bool) {
 	}
 }
 
+// storeCall is a Begin that the store has not decided yet. since is a boot time.
+type storeCall struct {
+	identity leaseclient.Identity
+	since    time.Duration
+}
+
+// slowCalls returns the locks whose Begin waits for the store, by lock key. After a restart, the store delays the Begin
+// of an adopter until the holder has renewed the lease.
+func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	slow := make(map[string]Blocked)
+	for key, q := range c.queues {
+		if call := q.asking.Load(); call != nil && now-call.since >= blockedAfter {
+			slow[key] = Blocked{LockKey: key, Identity: call.identity, For: ForStore, Time: now - call.since}
+		}
+	}
+	return slow
+}
+
 // Blocked returns the locks that are blocked, the longest wait first.
 func (c *Coordinator) Blocked() []Blocked {
 	now := c.opts.Clock.Boot()
+	blocked := c.slowCalls(now)
 	c.waits.mu.Lock()
 	defer c.waits.mu.Unlock()
 	maps.DeleteFunc(c.waits.byLock, func(_ string, w *lockWait) bool { return now-w.seen > blockedStale })
-	var out []Blocked
 	for _, w := range c.waits.byLock {
 		w.Time = now - w.since
 		if w.Time >= blockedAfter {
-			out = append(out, w.Blocked)
+			blocked[w.LockKey] = w.Blocked
 		}
 	}
+	out := slices.Collect(maps.Values(blocked))
 	slices.SortFunc(out, func(a, b Blocked) int { return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(a.LockKey, b.LockKey)) })
 	return out
 }

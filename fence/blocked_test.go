@@ -120,6 +120,26 @@ func TestBlockedLockNamesWhatItWaitsFor(t *testing.T) {
 	})
 }
 
+func TestWriteThatWaitsForTheStoreIsShown(t *testing.T) {
+	log := &tap{}
+	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
+		var early, late []string
+		log.begin = func(context.Context, leaseclient.BeginRequest) error {
+			time.Sleep(blockedAfter - 1) // virtual time
+			early = blockedTimes(c)
+			time.Sleep(1) // virtual time
+			late = blockedTimes(c)
+			return nil
+		}
+
+		c.End(begin(t, c, log.lease(1), "a1")[0], leaseclient.OutcomeConfirmed)
+
+		assert.Empty(t, early)
+		assert.Equal(t, []string{"x lease_store 1s"}, late)
+		assert.Empty(t, c.Blocked())
+	})
+}
+
 // blockedTimes returns, for each blocked lock, its target, the cause and the length of its wait.
 func blockedTimes(c *Coordinator) (all []string) {
 	for _, b := range c.Blocked() {

@@ -2,6 +2,7 @@ package fence
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -12,6 +13,8 @@ type lockQueue struct {
 	lockKey string
 	// users counts the callers that use the queue. The coordinator guards it.
 	users int
+	// asking is the Begin that waits for the store's reply, or nil.
+	asking atomic.Pointer[storeCall]
 
 	mu sync.Mutex
 	// pending holds the Begins that were not sent to the store yet, in the order in
