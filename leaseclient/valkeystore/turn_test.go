@@ -1,6 +1,7 @@
 package valkeystore
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -117,6 +118,40 @@ func TestJobThatNobodyReportsIsWaitedForOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestJobIsToldOfAMissingJobOnlyUntilItHasMadeRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link := leasetest.NewValkey(t).Link(t)
+		s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
+		require.NoError(t, err)
+		defer s.Close()
+		_, err = s.Init(t.Context(), InitOptions{Shards: 1})
+		require.NoError(t, err)
+		l := &line{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+		toldAfter := func(d time.Duration) bool {
+			time.Sleep(d) // virtual time
+			r := acquireRequest(l.id, "a")
+			r.Turn = l.turn("b", 2)
+			_, err := l.Acquire(t.Context(), r)
+			wantCode(t, err, leaseclient.CodeConflict)
+			return errors.Is(err, leaseclient.ErrJobMissing)
+		}
+
+		l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: "ab", Since: l.minute(1)}}})
+		require.False(t, toldAfter(0))
+		require.False(t, toldAfter(400*time.Millisecond), "the queue may still deliver the earlier job")
+		require.True(t, toldAfter(200*time.Millisecond))
+
+		// The later job goes back to its queue, and arrives again before the missing one.
+		l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: "cd", Since: l.minute(2)}}})
+		l.report(leaseclient.TurnReport{Turn: *l.turn("b", 2), Claims: []string{"cd"}})
+		require.False(t, toldAfter(0))
+		require.False(t, toldAfter(time.Second), "it would make room for ever")
+
+		time.Sleep(2 * time.Second) // virtual time
+		require.True(t, l.granted(l.turn("b", 2)))
+	})
 }
 
 func TestReturnedJobIsClaimedOnce(t *testing.T) {

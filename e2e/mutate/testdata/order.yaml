@@ -136,3 +136,15 @@
   to: ""
   package: fence/jobs
   test: TestStoreHearsAfterAnOutageOfJobsThatAreGone
+- rule: missing - a requeued job has half a second to arrive
+  file: leaseclient/valkeystore/scripts/lib/turns.lua
+  from: "local MISSING_MS = 500"
+  to: "local MISSING_MS = 0"
+  package: leaseclient/valkeystore
+  test: TestJobIsToldOfAMissingJobOnlyUntilItHasMadeRoom
+- rule: missing - a job makes room only once
+  file: leaseclient/valkeystore/scripts/lib/turns.lua
+  from: "return all[told] == all.patience"
+  to: "return true"
+  package: leaseclient/valkeystore
+  test: TestJobIsToldOfAMissingJobOnlyUntilItHasMadeRoom
