@@ -80,7 +80,7 @@ func (w *World) Inspect(id string) leaseclient.Lease {
 func (w *World) Quarantined() []map[string]any {
 	w.T.Helper()
 	out, err := w.Command(nil, "quarantine", "list", "--json").Output()
-	require.NoError(w.T, err)
+	require.NoError(w.T, err, Stderr(err))
 	var rows []map[string]any
 	require.NoError(w.T, json.Unmarshal(out, &rows), "%s", out)
 	return rows
