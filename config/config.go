@@ -74,7 +74,7 @@ func (u *URL) UnmarshalText(b []byte) error {
 // Config is the whole configuration. The tags name the variable (without its
 // prefix), the default, the meaning with its unit, and the range.
 type Config struct {
-	ValkeyURL        URL    `env:"VALKEY_URL" doc:"Address of the lease store: valkey://, valkeys:// (TLS) or unix://. Add ?master_set=NAME for Sentinel, ?cluster=true for a cluster, &addr=host:port for more nodes" need:"yes"`
+	ValkeyURL        URL    `env:"VALKEY_URL" doc:"Address of the lease store: valkey://, valkeys:// (TLS), redis://, rediss:// or unix://. Add ?master_set=NAME for Sentinel, ?cluster=true for a cluster, &addr=host:port for more nodes" need:"yes"`
 	ValkeyUsername   string `env:"VALKEY_USERNAME" doc:"Overrides the user in VALKEY_URL"`
 	ValkeyPassword   Secret `env:"VALKEY_PASSWORD" doc:"Overrides the password in VALKEY_URL" file:"yes"`
 	ValkeyCAFile     string `env:"VALKEY_CA_FILE" doc:"CA certificates for the lease store, PEM"`
@@ -174,7 +174,7 @@ type Config struct {
 	DeadlineCeiling    time.Duration `env:"DEADLINE_CEILING" default:"60s" doc:"Longest deadline that a request may ask for" min:"100ms" max:"10m"`
 
 	ArrivalBound  time.Duration `env:"ARRIVAL_BOUND" default:"5s" doc:"How long after its acceptance a write may be sent. Must be equal on all sidecars of a namespace" min:"100ms" max:"60s"`
-	WriteTimeout  time.Duration `env:"WRITE_TIMEOUT" default:"15s" doc:"How long a write may wait to be accepted" min:"100ms" max:"10m"`
+	WriteTimeout  time.Duration `env:"WRITE_TIMEOUT" default:"15s" doc:"How long a write may wait to be accepted; a job's write can wait twice as long" min:"100ms" max:"10m"`
 	SweepInterval time.Duration `env:"SWEEP_INTERVAL" default:"5s" doc:"Pause between two rounds of the sweeper" min:"100ms" max:"1h"`
 	LogMaxEntries int           `env:"LOG_MAX_ENTRIES" default:"10000" doc:"Maximum number of unfinished writes per lock" min:"1" max:"1000000"`
 	LogMaxBytes   int64         `env:"LOG_MAX_BYTES" default:"67108864" doc:"Maximum size of a lock's commit log" min:"1024" max:"1073741824"`

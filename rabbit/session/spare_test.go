@@ -306,7 +306,7 @@ func TestJobsOfSpareConsumersGoBackOneByOne(t *testing.T) {
 	o.expect("one frame keeps no order between two consumers", "broker: requeue 2", "broker: requeue 3")
 }
 
-func TestSpareConsumerIsNotCancelledWhileItsMessageMayBeInFlight(t *testing.T) {
+func TestSpareConsumerOutlivesADeliveryInFlight(t *testing.T) {
 	o := withSpare(t, 10)
 	o.grant("a1")
 	o.pass(spareLife - 1)
