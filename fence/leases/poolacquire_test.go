@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -69,7 +70,9 @@ func TestCallerHearsWhenItsTargetIsBusy(t *testing.T) {
 
 func TestCallersShareOneAcquisition(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
-		go s.write("a")
+		var first sync.WaitGroup
+		defer first.Wait()
+		first.Go(func() { s.write("a") })
 		passes(0)
 		_, err := s.asks(fence.PoolRequest{ForWrite: true, NoWait: true})
 		assert.ErrorIs(t, err, fence.ErrBusy, "a caller that must not wait")
