@@ -20,7 +20,7 @@ const (
 	// causeJobOver is the cause of a job's lease that was released.
 	causeJobOver = "the job of this target is over: the worker has acknowledged or rejected it before this write, or its channel has closed"
 	// causeEndedAtStore is the cause if the store has ended the lease and the keeper has not noticed yet.
-	causeEndedAtStore = "the lease has just ended at the lease store: it has expired, or an operator has taken it away"
+	causeEndedAtStore = "the lease has just ended at the lease store: it has expired, a failover has lost it, or an operator has taken it away"
 )
 
 // explainLost adds to the store's refusal why a lease is not held.
