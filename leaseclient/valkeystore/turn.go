@@ -63,7 +63,7 @@ func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	args := []string{r.Turn.Waiter, since, millis(leaseclient.TurnLifetime), strconv.Itoa(leaseclient.MaxTurns), strconv.Itoa(len(r.Returned))}
 	for _, job := range r.Returned {
 		const waitedFor = 1
-		value := fmt.Sprintf(returnedJobFormat, s.storeMicros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
+		value := fmt.Sprintf(returnedJobFormat, s.pinAnchor().micros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
 		args = append(args, leaseclient.NewID("job"), value)
 	}
 	return append(args, r.Claims...)
@@ -76,7 +76,7 @@ func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
 	if _, err := fmt.Sscanf(value, returnedJobFormat, &since, &waitedFor, &job.Digest, &job.Fresh, &job.Overruns); err != nil {
 		return leaseclient.ReturnedJob{}
 	}
-	anchor := s.turnAnchor()
+	anchor := s.pinAnchor()
 	job.Since = anchor.local.Add(time.Duration(since)*time.Microsecond - anchor.store)
 	return job
 }
@@ -87,35 +87,4 @@ func (s *Store) turnArgument(t *leaseclient.Turn) string {
 		return ""
 	}
 	return strconv.FormatInt(s.storeMicros(t.Since), 10) + " " + t.Waiter
-}
-
-// storeMicros converts a local time to microseconds on the store's clock, which all waiters
-// share.
-func (s *Store) storeMicros(t time.Time) int64 {
-	return max(0, s.turnAnchor().at(t).Microseconds())
-}
-
-// anchorSlack is the error of a clockAnchor above which it is replaced.
-const anchorSlack = 2 * time.Millisecond
-
-// clockAnchor is one moment on the local clock and on the store's.
-type clockAnchor struct {
-	local time.Time
-	store time.Duration
-}
-
-func (a clockAnchor) at(t time.Time) time.Duration { return a.store + t.Sub(a.local) }
-
-// turnAnchor returns the same anchor until replies prove it wrong. The estimated offset of the clocks changes with each
-// reply, and would swap jobs that were delivered microseconds apart.
-func (s *Store) turnAnchor() clockAnchor {
-	before, now, after := s.opts.Clock.Boot(), time.Now(), s.opts.Clock.Boot()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	k := &s.time
-	at := k.turns.at(now)
-	if k.turns.local.IsZero() || at < before+k.lo-anchorSlack || at > after+k.hi+anchorSlack {
-		k.turns = clockAnchor{now, before + k.lo}
-	}
-	return k.turns
 }

@@ -214,3 +214,26 @@ func TestPlaceDoesNotMoveWithTheEstimateOfTheStoresClock(t *testing.T) {
 		require.Equal(t, place+time.Hour.Microseconds(), s.storeMicros(delivered), "after a jump of the clock")
 	})
 }
+
+func TestReturnedJobsKeepTheirOrderWhileTheEstimateOfTheStoresClockImproves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leaver, successor := &Store{opts: Options{Clock: &leasetest.Clock{}}}, &Store{opts: Options{Clock: &leasetest.Clock{}}}
+		for _, s := range []*Store{leaver, successor} {
+			s.time.lo, s.time.hi = time.Hour, time.Hour+time.Second
+		}
+		handOver := func(delivered time.Time) time.Time {
+			args := leaver.reportArguments(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{{Digest: "ab", Since: delivered}}})
+			return successor.parseReturnedJob(args[len(args)-1]).Since
+		}
+		delivered := time.Now()
+		first := handOver(delivered)
+
+		time.Sleep(time.Minute) // virtual time
+		leaver.time.lo += 20 * time.Millisecond
+		successor.time.lo += 50 * time.Millisecond
+		require.Equal(t, time.Microsecond, handOver(delivered.Add(time.Microsecond)).Sub(first))
+
+		time.Sleep(time.Hour) // virtual time
+		require.Equal(t, -30*time.Millisecond, handOver(delivered).Sub(first), "once the first jobs are gone")
+	})
+}
