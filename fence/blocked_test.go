@@ -125,9 +125,9 @@ func TestWriteThatWaitsForTheStoreIsShown(t *testing.T) {
 	tapped(t, log, &recorder{}, func(t *testing.T, c *Coordinator) {
 		var early, late []string
 		log.begin = func(context.Context, leaseclient.BeginRequest) error {
-			time.Sleep(blockedAfter - 1) // virtual time
+			time.Sleep(blockedAfter - time.Nanosecond) // virtual time
 			early = blockedTimes(c)
-			time.Sleep(1) // virtual time
+			time.Sleep(time.Nanosecond) // virtual time
 			late = blockedTimes(c)
 			return nil
 		}
