@@ -37,6 +37,8 @@
 //
 // TestLeasesOfTheAPIInAStoreThatGoesBack does the same with mostly local leases, which any process tries to renew. After
 // a restart that loses nothing, the holder's renewal must also make a lease usable for every process.
+// There a successor usually hides a lost release. So TestReleasedLocalLeaseCommitsInNoEarlierState takes one lease through
+// every pair of events, releases it, and tries it in each state that the store has had.
 //
 // # Seeds
 //

@@ -154,6 +154,10 @@ func (w *tokenWorld) active(id leaseclient.Identity) *grant {
 func (w *tokenWorld) acquire(id leaseclient.Identity, job bool) *grant {
 	job = job && (!w.ofAPI || w.random.IntN(5) == 0)
 	s, local := w.anyStore(), !job && w.ofAPI && w.random.IntN(4) > 0
+	return w.acquireAt(s, id, job, local)
+}
+
+func (w *tokenWorld) acquireAt(s *valkeystore.Store, id leaseclient.Identity, job, local bool) *grant {
 	a, err := persist(w, s.Acquire, leaseclient.AcquireRequest{
 		Call: newCall(), Identity: id, Brief: job, Local: local, TTL: longTTL, MaxLifetime: longTTL, ExecutionID: "e", JobID: "j", TraceID: "t",
 		Owner: leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: "instance"},
@@ -251,13 +255,17 @@ func (w *tokenWorld) reconnect() {
 	}
 }
 
-// goBack restarts the store into an earlier state, mostly a recent one. Whoever finds a lease there commits under it.
-func (w *tokenWorld) goBack() {
-	state := len(w.states) - 1 - min(w.random.IntN(len(w.states)), w.random.IntN(8))
+func (w *tokenWorld) restartInto(state int) {
 	w.note("the store restarts into state %d", state)
 	<-time.After(time.Millisecond) // virtual time: no server restarts at once
 	w.states[state]()
 	w.reconnect()
+}
+
+// goBack restarts the store into an earlier state, mostly a recent one. Whoever finds a lease there commits under it.
+func (w *tokenWorld) goBack() {
+	state := len(w.states) - 1 - min(w.random.IntN(len(w.states)), w.random.IntN(8))
+	w.restartInto(state)
 	for _, id := range w.locks {
 		if g := w.active(id); g != nil && w.random.IntN(5) > 0 {
 			w.maybeRenew(g)

@@ -195,16 +195,16 @@
   from: "if r.unvouched && "
   to: "if false && r.unvouched && "
   package: e2e/sim
-  test: TestLeasesOfTheAPIInAStoreThatGoesBack
+  test: TestReleasedLocalLeaseCommitsInNoEarlierState
 - rule: local - only the holder vouches
   file: leaseclient/valkeystore/scripts/renew.lua
   from: "refusal = role ~= 'voucher' and"
   to: "refusal = false and"
   package: e2e/sim
-  test: TestLeasesOfTheAPIInAStoreThatGoesBack
+  test: TestReleasedLocalLeaseCommitsInNoEarlierState
 - rule: local - the release of a lease that has been ordinary is told
   file: leaseclient/valkeystore/scripts/release.lua
   from: "always_local and 'local' or 'first'"
   to: "'local'"
   package: e2e/sim
-  test: TestLeasesOfTheAPIInAStoreThatGoesBack
+  test: TestReleasedLocalLeaseCommitsInNoEarlierState
