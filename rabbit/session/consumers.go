@@ -11,6 +11,9 @@ import (
 // maxEnded is how many cancelled consumers a channel remembers.
 const maxEnded = 16
 
+// maxCompeting bounds the queues that a channel remembers as having no single active consumer.
+const maxCompeting = 16
+
 // queue is a queue that a worker uses. A server-generated name is filled in by queue.declare-ok, before the first delivery
 // from the queue.
 type queue struct{ Name string }
@@ -85,6 +88,8 @@ type source struct {
 type consumers struct {
 	// declared is the queue that was declared last. In AMQP, an empty queue name refers to it.
 	declared *queue
+	// competing has queues that the worker has declared without a single active consumer. A wrong declaration closes the channel.
+	competing []string
 	// declaring, consuming and getting have the requests that wait for the broker's reply, in order.
 	declaring          []*queue
 	consuming, getting []*source
@@ -122,6 +127,10 @@ func (c *consumers) Open() int {
 // Declares records the worker's queue.declare.
 func (c *consumers) Declares(q wire.QueueDeclareArgs) {
 	c.declared = &queue{q.Queue}
+	c.competing = slices.DeleteFunc(c.competing, func(name string) bool { return name == q.Queue })
+	if q.Competing && len(c.competing) < maxCompeting {
+		c.competing = append(c.competing, q.Queue)
+	}
 	if !q.NoWait {
 		c.declaring = append(c.declaring, c.declared)
 	}

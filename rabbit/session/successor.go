@@ -42,7 +42,8 @@ func (s *Session) makeRoom(ch *Channel) {
 // Cancellation describes a consumer of jobs that the worker is cancelling.
 type Cancellation struct {
 	Queue string
-	// QuietAt is when the deliveries that the latest acknowledgement has made room for are assumed to have arrived.
+	// QuietAt is when the deliveries that the latest acknowledgement has made room for are assumed to have arrived. It is
+	// zero for competing consumers, among which such deliveries have no order.
 	QuietAt time.Time
 	// Complete reports whether all deliveries that the prefetch allows have arrived.
 	Complete func() bool
@@ -63,5 +64,9 @@ func (ch *Channel) Cancelling(f wire.Frame) (Cancellation, bool) {
 		parked := slices.DeleteFunc(slices.Clone(ch.held.parked), func(d span) bool { return d.from != from || d.spare })
 		return from.charged+len(parked) >= int(cmp.Or(from.prefetch, from.shared))
 	}
-	return Cancellation{from.Name, from.activeAt.Add(creditPause), complete}, true
+	c := Cancellation{Queue: from.Name, Complete: complete}
+	if !slices.Contains(ch.consumers.competing, from.Name) {
+		c.QuietAt = from.activeAt.Add(creditPause)
+	}
+	return c, true
 }

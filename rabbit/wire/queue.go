@@ -1,20 +1,28 @@
 package wire
 
-import "encoding/binary"
+import (
+	"bytes"
+	"encoding/binary"
+)
 
 // QueueDeclareArgs are the arguments of queue.declare that say which queue it is.
 type QueueDeclareArgs struct {
 	Queue  string
 	NoWait bool
+	// Competing is set if the broker accepts the declaration only for a queue without a single active consumer.
+	Competing bool
 }
 
-// ParseQueueDeclare reads the payload of queue.declare, up to its table.
+// ParseQueueDeclare reads the payload of queue.declare. Its table is searched, and not parsed.
 func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	r := &reader{b: payload}
 	r.u32()
 	r.u16()
 	q := QueueDeclareArgs{Queue: r.short()}
-	q.NoWait = r.u8()&16 != 0
+	const passive, noWait = 1, 16
+	bits := r.u8()
+	q.NoWait = bits&noWait != 0
+	q.Competing = bits&passive == 0 && !bytes.Contains(payload, []byte("x-single-active-consumer"))
 	return q, r.done("queue.declare")
 }
 
