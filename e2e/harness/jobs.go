@@ -86,6 +86,8 @@ func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
 	})
 	for range consumers {
 		ch := w.WorkerOn(conn).Channel
+		_, err := ch.QueueDeclare(w.jobQueue(), true, false, false, false, nil)
+		require.NoError(w.T, err)
 		require.NoError(w.T, ch.Qos(1, 0, false))
 		k.channels = append(k.channels, ch)
 	}
