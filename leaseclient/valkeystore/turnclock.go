@@ -46,7 +46,8 @@ func (s *Store) turnAnchor() clockAnchor {
 }
 
 // pinAnchor returns the anchor for the note of a requeued job, and keeps it for pinTime. The notes of a target are written
-// and claimed in several calls, so even a better anchor could swap their jobs.
+// and claimed in several calls, so even a better anchor could swap their jobs. In return, this process's places can be
+// off by pinnedSlack against those of other processes.
 func (s *Store) pinAnchor() clockAnchor {
 	s.turnAnchor()
 	s.mu.Lock()
