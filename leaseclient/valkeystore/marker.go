@@ -48,6 +48,7 @@ var ErrInitConflict = errors.New("namespace exists with other settings")
 // Init creates the marker of every shard, and reports whether it created any. It leaves an
 // existing namespace with the same settings unchanged. Shard 0, which clients read first, is
 // created last. So a partly created namespace is not used, and a repeated call finishes it.
+// Several processes may call it at once with the same settings.
 func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) {
 	const op = "init"
 	if o.Shards == 0 {
@@ -62,11 +63,7 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 	if o.Format < 0 || o.Format > LatestFormat {
 		return false, &leaseclient.InvalidError{Field: "format", Reason: fmt.Sprintf("must be from 1 to %d", LatestFormat)}
 	}
-	others := "" // whether an existing namespace may have another format
-	if o.Format == 0 {
-		o.Format, others = LatestFormat, "allowed"
-	}
-	if s.opts.ReplicasOnly && o.Format < reservedFormat {
+	if s.opts.ReplicasOnly && cmp.Or(o.Format, LatestFormat) < reservedFormat {
 		return false, &leaseclient.InvalidError{Field: "format", Reason: fmt.Sprintf("must be %d with %s", LatestFormat, replicasOnlyName)}
 	}
 	client, err := s.connect(ctx)
@@ -78,6 +75,22 @@ func (s *Store) Init(ctx context.Context, o InitOptions) (made bool, err error) 
 	}
 	if err := s.confirmsDurability(ctx, op, client); err != nil {
 		return false, err
+	}
+	made, err = s.createMarkers(ctx, client, o)
+	if !made && errors.Is(err, ErrInitConflict) {
+		// Another Init may have created the first marker after this one had chosen its generation.
+		// A second attempt finds that marker, and takes its generation.
+		return s.createMarkers(ctx, client, o)
+	}
+	return made, err
+}
+
+// createMarkers is one attempt of [Store.Init], with options that are checked.
+func (s *Store) createMarkers(ctx context.Context, client valkey.Client, o InitOptions) (made bool, err error) {
+	const op = "init"
+	others := "" // whether an existing namespace may have another format
+	if o.Format == 0 {
+		o.Format, others = LatestFormat, "allowed"
 	}
 	want, err := s.planInit(ctx, client, o)
 	if err != nil {
