@@ -21,3 +21,11 @@
   rate: 1 of 64 runs with v0.4.0
   race: >
     The test signals the sidecar without waiting for a confirm. A sidecar that has accepted no message by then has none to finish.
+
+- test: TestSuggestionDoesNoHarm
+  releases: [v0.5.0]
+  says: the target of the job's lease
+  rate: 3 of 80 runs with v0.5.0 (seed 6, ten at a time)
+  race: >
+    The first run of a job revokes its own lease, and then notes the target. The test waits for any run of that job, and the
+    second can end at another replica while the revocation still writes to the registry.
