@@ -44,6 +44,8 @@ func logs(t *testing.T, s *harness.Sidecar, texts ...string) {
 func TestAdviceFitsAWrongAddress(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
+	// With the race detector on a busy machine, parsing the system's certificates outlasts the time for a connection.
+	w.Settings = []string{"SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR=" + t.TempDir()}
 	ca := leasetest.NewAuthority(t)
 	withTLS := func(u *url.URL) string {
 		return leasetest.NewTLSLink(t, u.Host, &tls.Config{Certificates: []tls.Certificate{ca.Issue("server").Pair}, MinVersion: tls.VersionTLS12}).Addr()
