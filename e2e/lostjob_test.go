@@ -231,6 +231,8 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 			t.Parallel()
 			w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}
 			w.WithPolicy("delivery.yaml")
+			// No lease is meant to expire here, and the other job keeps its own for most of the test.
+			w.Settings = append(w.Settings, "FENCERIDER_TTL_DEFAULT=30s")
 			a, b := supervise(t, w, out), w.Start("guarded")
 			a.Ready()
 			b.Ready()
