@@ -7,4 +7,19 @@
 //
 // The checks are tested, too: the same scenario runs with a build whose gate accepts every write,
 // and must fail.
+//
+// # Which command runs a test
+//
+// `make test` installs the three servers, compiles once, and runs without the race detector. It runs every package outside
+// e2e, and the files of e2e that deploy/test.sh names. A test that needs a real CouchDB, root, or more than `make test` has,
+// goes on the list deploy/test-needs.txt.
+//
+// `make test-all` fails if a test belongs to no command. It uses the race detector, except for the fuzzing, the simulation,
+// the models, the long tables, and the sidecars of one nemesis, which so run the socket code that ships.
+//
+// # Servers and tools
+//
+// A test gets its server from leasetest.Service, and asks for a tool with leasetest.Needs. If that is missing, a plain
+// `go test` skips the test. Under make, or once the servers are started, the test fails. deploy/services.sh says which CouchDB
+// the tests take. Servers keep their data in /dev/shm if 8 GiB are free, unless TMPDIR is set.
 package e2e

@@ -10,6 +10,31 @@
 // accepted effect carries. It settles the commits that other writers have left open, and sweeps
 // locks that nobody acquires again.
 //
+// # Words
+//
+// docs/glossary.md has the words of the manual. The code of all packages adds these:
+//
+//	gate           the one way to write: Gate, with Begin, then the effect, then End or Abandon
+//	commit         one write that the store has accepted, from Begin on
+//	effect         the document write or the message of a commit, as bytes in the commit log
+//	effector       finishes the effects of others; couch and rabbit have one each
+//	writer         one process that accepts commits under a lease
+//	settler        a process that finishes another writer's commits, under a claim
+//	takeover       the settlement of earlier writers' commits; the Begins of the lock wait for it
+//	keeper         renews one lease and tells when it is lost
+//	lock queue     the Begins of one lock that wait in this process; its leader asks the store for several at once
+//	receipt        the store's record of an accepted commit or of a lease; the client sends it back, so that a
+//	               script can compare instead of validate
+//	pool, handle   the leases that the sidecar acquires by itself, and one use of such a lease
+//	history        the data of one run of the lease store; each restart and failover begins a new one
+//	brief          a lease that the sidecar acquires for one job or write; the store keeps less of it
+//	ending         the outcome of a commit, on its way to remove the commit from the log
+//	prove, proved  to verify a counter against the registry; the field records under which history that was done
+//	aside          in quarantine
+//	evidence       the record of a lease under its own id, which outlives the lease
+//	void           a lease from before a recovery or a loss of data; the store refuses it
+//	turn           the place of a job among those that wait for a lock
+//
 // # Rules
 //
 // The package never decides from local state. No cache, timer or keeper may let a write through:

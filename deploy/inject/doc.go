@@ -12,4 +12,14 @@
 //
 // When a worker uses up the whole grace period, its sidecar has two seconds left. Writes that are unfinished by then
 // are in the commit log, and other sidecars finish them.
+//
+// Aliases are expanded, and fields that the cluster has added are dropped.
+//
+// # Workloads that are refused
+//
+//   - A worker with its own sidecar, or with its own probes and no choice of --probes.
+//   - A pod with hostNetwork, hostPID or shareProcessNamespace, or for Windows.
+//   - A pod that uses the port 5984, 5672 or 9464, or has addresses of two brokers or two CouchDBs.
+//   - Several pods for one fixed target.
+//   - A running Pod or Job, or an object with a controller.
 package inject

@@ -7,4 +7,16 @@
 // BENCH selects benchmarks, as go test -bench does: make bench BENCH='JobCost|ManyTargets/=100000$'. Without it, make
 // bench runs all of them. It then also shows how cost grows with leases, connections, locks, identities and the size of
 // messages.
+//
+// # What a job costs the lease store
+//
+// BenchmarkJobCost gives these figures on the machine of docs/performance.md:
+//
+//	consumers   targets   script calls   bytes in Valkey after 5 minutes   append-only file
+//	1 or 16     new       4.0            1,700                             12 KB
+//	1 or 16     known     4.0 to 4.1     380                               11 KB
+//
+// The bytes stay only until a target has 20 leases in its history, or is reclaimed. No job asks the registry. A job needs a
+// fifth call if its acknowledgement is a commit, as in the row with_job of BenchmarkJobCapacity, and often when its worker
+// does not wait for confirms.
 package bench

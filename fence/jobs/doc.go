@@ -112,11 +112,22 @@
 // write timeout ends. If the store responds by then, they get a second write timeout, which covers the pause of commits
 // after a restart or a failover.
 //
+// A slow CouchDB or RabbitMQ is a wait, too. The worker gets an error only in these cases:
+//
+//   - CouchDB leaves a write unanswered for 25 s while it responds to /_up within a second, or a streamed attachment for 15 s.
+//   - RabbitMQ gets no byte of the sidecar for 15 s and closes the connection, or needs over 5 s to greet each new one for a minute.
+//   - The worker has acknowledged without waiting for a confirm, and RabbitMQ does not read the message for 15 s, or confirm it
+//     for 10 minutes.
+//
 // # Messages behind the acknowledgement
 //
 // A client library can send a message after an acknowledgement, although the program published first. The store refuses that
 // message, because the job's lease is released. finished.go then acquires the next lease for it. The grant names the
 // previous lease, which shows that nobody else has had the target. Jobs without such messages cause no extra call.
+//
+// Each such message must begin within 250 ms of the acknowledgement or of the previous one, for 10 s at most. amqplib sends
+// them if it publishes without confirms on a second channel. There the job keeps its lease until the connection has been quiet
+// for 5 ms. If messages follow, it does so for up to 100 ms of idle time and 8 MiB.
 //
 // # Turns
 //
@@ -211,7 +222,8 @@
 //   - A job that the worker never acknowledges on an open channel runs again after its time limit.
 //   - If the store has forgotten a lost job's lease, the table assumes that another replica has had the target.
 //   - Jobs that wait for a lost job, or for the pause after a revocation, are requeued for other replicas: from a classic
-//     queue again and again, from a quorum queue once. A job that comes back from a quorum queue stays for up to 15 minutes.
+//     queue again and again, from a quorum queue once, because more returns could drop it. A job that comes back from a
+//     quorum queue stays for up to 15 minutes.
 //     Other replicas wait for such a job until 15 s after its first delivery, and then overtake it.
 //   - The worker's process is the one that connected to the sidecar. A relay that starts a process for each
 //     connection would end lost jobs too early.

@@ -18,4 +18,5 @@
 //   - The host of a sidecar that has exited is remembered for 30 days, for up to 1,000 sidecars in each shard.
 //   - The leases of a sidecar without a report show its instance instead of its host, and its waiting jobs are
 //     missing.
+//   - Sidecars with the same FENCERIDER_INSTANCE_ID share one report.
 package roster
