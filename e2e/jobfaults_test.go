@@ -25,6 +25,11 @@ type linked struct {
 
 func newLinked(t *testing.T, prefetch int, settings ...string) *linked {
 	t.Helper()
+	return newLinkedOf(t, "plain", prefetch, settings...)
+}
+
+func newLinkedOf(t *testing.T, build string, prefetch int, settings ...string) *linked {
+	t.Helper()
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	l := &linked{}
@@ -32,7 +37,7 @@ func newLinked(t *testing.T, prefetch int, settings ...string) *linked {
 	l.couch, couch = harness.Link(t, w.Couch)
 	l.store, store = harness.Link(t, w.Valkey)
 	l.broker, broker = harness.Link(t, w.AMQP)
-	l.Sidecar = w.Start("plain", append([]string{
+	l.Sidecar = w.Start(build, append([]string{
 		"FENCERIDER_COUCHDB_URL=" + couch, "FENCERIDER_VALKEY_URL=" + store, "FENCERIDER_AMQP_URL=" + broker,
 		"FENCERIDER_REGISTRY_URL=" + w.Couch.String(), "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_WRITE_TIMEOUT=1m",
 	}, settings...)...)
@@ -193,14 +198,14 @@ func TestMessageJustBehindItsAcknowledgement(t *testing.T) {
 	for name, overtaken := range map[string]bool{"arrives": false, "is counted as lost behind another sidecar": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := newLinked(t, 1)
+			l := newLinkedOf(t, "guarded", 1)
 			w, results := l.World, l.Worker().Channel
 			require.NoError(t, l.ch.Cancel(l.first.ConsumerTag, false))
 
 			// The store releases the lease, and the sidecar reads the message before it hears of that.
-			release := l.store.HoldAnswers()
-			defer release()
+			l.Arm("leases.after-release")
 			require.NoError(t, l.first.Ack(false))
+			l.Hit("leases.after-release")
 			w.Released("x")
 			if overtaken {
 				w.Holding("plain", "x")
@@ -212,7 +217,7 @@ func TestMessageJustBehindItsAcknowledgement(t *testing.T) {
 			})
 			require.NoError(t, err)
 			harness.Next(t, "the sidecar asks the store", asked)
-			release()
+			l.Let("leases.after-release")
 
 			assert.Equal(t, !overtaken, confirm.Wait(), "the message is confirmed")
 			assert.Equal(t, overtaken, len(w.Received()) == 0, "the message is missing")

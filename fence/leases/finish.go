@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/starintel/fencerider/fence/failpoint"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
@@ -64,6 +65,7 @@ func (m *Manager) releaseKept(ctx context.Context, l *lease, endings []leaseclie
 	for replyLost := false; ; {
 		request.Deadline = time.Now().Add(m.opts.Deadline)
 		r, err := m.opts.Store.Release(ctx, request)
+		failpoint.Hit("leases.after-release")
 		if err == nil {
 			m.opts.Audit.Release(held, request.Call, r, nil)
 			return true

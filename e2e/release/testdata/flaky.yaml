@@ -29,3 +29,11 @@
   race: >
     The first run of a job revokes its own lease, and then notes the target. The test waits for any run of that job, and the
     second can end at another replica while the revocation still writes to the registry.
+
+- test: TestMessageJustBehindItsAcknowledgement
+  releases: [v0.5.0]
+  says: "not in time: the sidecar asks the store"
+  rate: 3 of 150 runs with v0.5.0 (ten at a time)
+  race: >
+    The test holds Valkey's replies, and waits for a further request. The client picks one of its connections at random, and
+    sends nothing on one that still needs its handshake, or that waits for a reply and has never had two requests at once.
