@@ -193,7 +193,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 	// The node that goes has the first shard, whose marker is read first.
 	down := where[0]
 	// The client is old enough to be replaced, and the only node of its URL is the one that goes.
-	s.client.Load().since -= minLife
+	ageClient(s)
 	s.clientOption.InitAddress = []string{c.nodes[down].addr()}
 	c.nodes[down].kill()
 	c.nodes[down].cmd = nil

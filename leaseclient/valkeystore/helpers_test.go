@@ -283,3 +283,7 @@ func dead() context.Context {
 	cancel()
 	return ctx
 }
+
+// ageClient makes the client of a store as old as that of a running sidecar. The store then replaces it at the first closed
+// connection. It keeps a younger client, and finds each of its closed connections with a call of its own.
+func ageClient(s *Store) { s.client.Load().since -= minLife }

@@ -91,6 +91,7 @@ func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	if len(before) < 20 {
 		t.Fatalf("the store has only %d keys: %v", len(before), before)
 	}
+	ageClient(s)
 	n.stop(t)
 	n.start(t)
 	leasetest.Eventually(t, "the server has read its files", func() bool { return n.info(t.Context(), "loading") == "0" })

@@ -262,6 +262,7 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 	require.NoError(t, os.CopyFS(before, os.DirFS(files)))
 	s.begin(t, s.adopt(t, s.granted(t, id, time.Minute)), "one")
 
+	ageClient(store)
 	n.kill()
 	require.NoError(t, errors.Join(os.RemoveAll(files), os.CopyFS(files, os.DirFS(before))))
 	n.start(t)
