@@ -84,10 +84,15 @@ linters:
           msg: only main ends the process
         - pattern: ^fmt\.Print
           msg: output goes to a writer
+        - pattern: ^synctest\.Test$
+          msg: it can crash the race detector; use bubble.Test
   exclusions:
     rules:
       - path: (_test\.go|main\.go)
-        linters: [forbidigo, unparam, errcheck, bodyclose]
+        linters: [unparam, errcheck, bodyclose]
+      - path: (_test\.go|main\.go)
+        linters: [forbidigo]
+        text: os\.Exit|fmt\.Print
       - path: (_test\.go|^e2e/|/[a-z]+test/|^deploy/examples/|^config/config\.go)
         linters: [lll]
       - path: _test\.go

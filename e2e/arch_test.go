@@ -91,7 +91,7 @@ func TestArrowsPointOneWay(t *testing.T) {
 			if from == "leaseclient" && strings.Contains(i, "zap") {
 				t.Errorf("%s forces a logger on its users", p.ImportPath)
 			}
-			if strings.HasSuffix(i, "leasetest") || strings.HasSuffix(i, "fencetest") || strings.HasSuffix(i, "couchtest") {
+			if strings.Contains(i, "leasetest") || strings.HasSuffix(i, "fencetest") || strings.HasSuffix(i, "couchtest") {
 				t.Errorf("%s imports a test helper", p.ImportPath)
 			}
 		}

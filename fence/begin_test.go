@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -289,7 +290,7 @@ func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
 		{store: 2 * time.Second, sidecar: 3 * time.Second, want: 1700 * time.Millisecond},
 		{store: 3 * time.Second, sidecar: 2 * time.Second, want: 1800 * time.Millisecond},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			b := virtualBench(t, valkeystore.LatestFormat, c.store)
 			gate, _ := runs(t, Options{Log: b.store, Clock: b.options.Clock, Bound: c.sidecar, SweepInterval: -1})
 			l := b.acquire(t, "one")

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -83,7 +83,7 @@ type bench struct {
 // virtual runs a test in virtual time, with the real scripts on an in-memory server.
 func virtual(t *testing.T, f func(t *testing.T, b *bench)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { f(t, virtualBench(t, valkeystore.LatestFormat, bound)) })
+	bubble.Test(t, func(t *testing.T) { f(t, virtualBench(t, valkeystore.LatestFormat, bound)) })
 }
 
 // virtualBench makes a namespace inside a bubble.

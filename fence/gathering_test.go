@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // callLog accepts everything, and notes each call with its time and the number of its endings.
@@ -55,7 +56,7 @@ func TestGatheringGivesEndingsToTheNextCallOfTheJob(t *testing.T) {
 		{"refused writes", time.Millisecond, leaseclient.OutcomeRefused, true, "begin+0@0 end+1@0 begin+0@1 end+1@4 release+0@4"},
 		{"failed release", time.Millisecond, leaseclient.OutcomeConfirmed, false, "begin+0@0 begin+1@1 release+1@4 end+1@4"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, err := New(Options{Log: log, SweepInterval: -1})
 			require.NoError(t, err)
@@ -94,7 +95,7 @@ func TestEndingOfAFailedWriteDoesNotRest(t *testing.T) {
 		{leaseclient.OutcomeRefused, false, "end+16@0 end+2@0"},
 		{leaseclient.OutcomeCancelled, true, "end+16@0 end+1@0"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, err := New(Options{Log: log, SweepInterval: -1})
 			require.NoError(t, err)
@@ -143,7 +144,7 @@ func TestEndingThatWentWithARefusedBeginIsSentAgain(t *testing.T) {
 // The endings of a busy lock rest after a call. A Begin takes one of them along, and no Begin follows.
 func TestEndingWaitsForTheNextBeginFor20ms(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, err := New(Options{Log: log, SweepInterval: -1})
 		require.NoError(t, err)
@@ -176,7 +177,7 @@ func TestEndingBringsItsReceiptBack(t *testing.T) {
 
 func TestCompletionQueueKeepsNothingOfALockAndABoundedNumberOfOutcomes(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c, _ := runs(t, Options{Log: &callLog{}, SweepInterval: -1})
 		confirmed := slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, completionBusy)
 		for n := range 2 * completionsKept / completionBusy {
@@ -243,7 +244,7 @@ func TestNilGatheringHoldsNoReleaseBack(t *testing.T) {
 // The next job of a lock may begin before the last one has stopped its gathering.
 func TestOnlyTheLatestGatheringStopsTheRestOfEndings(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, _ := runs(t, Options{Log: log, SweepInterval: -1})
 		earlier, latest := c.Gather("lock"), c.Gather("lock")
@@ -270,7 +271,7 @@ func (l slowEnds) End(ctx context.Context, lockKey, claimer string, endings []le
 // The store would refuse a release that overtakes an ending.
 func TestReleaseWaitsForEndingsThatAreInFlight(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, _ := runs(t, Options{Log: slowEnds{log}, SweepInterval: -1})
 		g := c.Gather("lock")
@@ -291,7 +292,7 @@ func TestOnlyALockWithManyEndingsAndNoBacklogRests(t *testing.T) {
 	for first, want := range map[int]string{
 		completionBusy - 1: "end+15@0 end+1@0", completionBatch - 1: "end+255@0 end+1@20", completionBatch: "end+256@0 end+1@0",
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, _ := runs(t, Options{Log: log, SweepInterval: -1})
 			for _, n := range []int{first, 1} {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // scripted is a store whose renewals are scripted. It keeps its own time.
@@ -85,7 +86,7 @@ func advance(d time.Duration) { <-time.After(d) }
 // keep runs a keeper inside a bubble.
 func keep(t *testing.T, ttl, life time.Duration, s *scripted, f func(k *leaseclient.Keeper)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s.clock = &leasetest.Clock{}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{Store: s, Clock: s.clock, Acquired: s.acquired(ttl, life)})
 		f(k)
@@ -120,7 +121,7 @@ func TestKeeperRenewsAtAThird(t *testing.T) {
 
 // TestKeepersOfOneProcessRenewTogether: most of what a renewal costs is to wake up for it.
 func TestKeepersOfOneProcessRenewTogether(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		clock := &leasetest.Clock{}
 		stores := make([]*scripted, 1000)
 		var keepers []*leaseclient.Keeper
@@ -199,7 +200,7 @@ func TestKeeperLosses(t *testing.T) {
 // keepers that sleep through as by one that looks by itself, and that OnLost is called
 // once.
 func TestKeepersShareALookAtTheClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		clock := &leasetest.Clock{}
 		var notices leaseclient.Notices
@@ -307,7 +308,7 @@ func TestLossIsToldAtItsTimeWhateverIsUnderWay(t *testing.T) {
 // the lease included.
 func TestEveryRenewalOfAKeeperIsTold(t *testing.T) {
 	var told []leaseclient.Attempt
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &scripted{clock: &leasetest.Clock{}}
 		s.renew = func(n int) error {
 			advance(20 * time.Millisecond)

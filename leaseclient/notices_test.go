@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // told is a watcher whose notices the test sends.
@@ -32,7 +33,7 @@ func (w told) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
 // watching runs notices inside a bubble until the test function ends.
 func watching(t *testing.T, f func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice))) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		h, w := new(leaseclient.Notices), told{make(chan leaseclient.Notice)}
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -97,7 +98,7 @@ func TestKeeperAsksAfterAGap(t *testing.T) {
 }
 
 func TestAdoptedLeaseIsLookedAtAndNeverRenewed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &scripted{clock: &leasetest.Clock{}}
 		looks := 0
 		s.inspect = func() error { looks++; return nil }
@@ -137,7 +138,7 @@ func TestAdoptedLeaseIsLookedAtAndNeverRenewed(t *testing.T) {
 
 // TestAdoptedLeaseOfStarIntelIsRenewedAndReleased: nobody else does it.
 func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &scripted{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true, Renewable: true,
@@ -158,7 +159,7 @@ func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
 }
 
 func TestAdoptedLeaseEndsWithItsRecord(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &scripted{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true,
@@ -268,7 +269,7 @@ func TestWaitIsBounded(t *testing.T) {
 		}, "", -1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				start := time.Now()
 				w := leaseclient.NewWaiter(&contended{answer: c.answer}, nil, 0, 0)
 				_, err := w.Acquire(t.Context(), waitRequest(c.deadline), c.wait)
@@ -284,7 +285,7 @@ func TestWaitIsBounded(t *testing.T) {
 }
 
 func TestWaitersAreBoundedAndEndWithTheirContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := leaseclient.NewWaiter(&contended{answer: func(int) error { return conflict() }}, nil, time.Minute, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 3)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -14,6 +13,7 @@ import (
 	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -149,7 +149,7 @@ func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
 
 func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		memory := budget.New(budget.Small)
 		memory.Open().Add(budget.Small)
 		s := &Server{opts: Options{Timeout: time.Second}}

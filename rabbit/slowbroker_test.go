@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -13,6 +12,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -144,7 +144,7 @@ func TestSilentBrokerIsAwaitedForAsLongAsAWorkerWithJobsWouldWait(t *testing.T) 
 
 func TestQuietConnectionGetsTwoHeartbeatsInEachInterval(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w, jobs := unconfirmed()
 		jobs.working = true
 		w.l.heartbeat, w.l.upHeartbeat = 8*time.Second, 4*time.Second

@@ -5,7 +5,6 @@ import (
 	"net/url"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +15,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // faultyWay answers writes, or all requests, with one status. Without a status they get no answer.
@@ -41,7 +41,7 @@ func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {
 	require.NoError(t, err)
 	for _, status := range []int{0, 401, 408, 409, 425, 429, 500, 502, 503, 504, 507} {
 		for _, all := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
 				e := &Effector{
 					Client: &Client{Couch: client.Couch{URL: &url.URL{}, Transport: faultyWay{status, all}}}, Login: login("admin"), Memory: &fencetest.Memory{}, Logger: zap.NewNop(),
 				}
@@ -63,7 +63,7 @@ func TestSettlementWaitsWithoutEndOnlyForAnOutage(t *testing.T) {
 func TestSettlementTriesAnErrorTenTimes(t *testing.T) {
 	effect, err := Effect{Version: EffectVersion, Database: "db", ID: "doc", StampPath: "fence", Doc: []byte(`{}`), Plan: Plan{Asked: true}}.Encode()
 	require.NoError(t, err)
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		e := &Effector{
 			Client: &Client{Couch: client.Couch{URL: &url.URL{}, Transport: faultyWay{status: 507}}}, Login: login("admin"), Memory: &fencetest.Memory{}, Logger: zap.NewNop(),
 		}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -20,6 +19,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // scene is a writer and an effector in front of a model of CouchDB, in virtual time. The scene is also
@@ -49,7 +49,7 @@ type memo struct {
 // inScene runs a test in a new scene.
 func inScene(t *testing.T, f func(t *testing.T, s *scene)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &scene{
 			t: t, start: time.Now(), gate: fencetest.Gate{Bound: time.Hour}, memos: map[[2]string]memo{},
 			server: couchtest.Server{Rule: couchtest.Anybody, Docs: map[string]*couchtest.Document{}},

@@ -25,6 +25,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -281,7 +282,7 @@ func (s *setup) run(mod ...func(*Options)) *Report {
 }
 
 func TestEveryReason(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-move", `{"target":"x"}`, "old")
 		s.docs.put("b-current", `{"target":"x"}`, "x")
@@ -317,7 +318,7 @@ func TestEveryReason(t *testing.T) {
 }
 
 func TestADocumentThatChangesIsReadAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for _, id := range []string{"a-once", "b-always", "c-gone", "d-other", "e-moved"} {
 			s.docs.put(id, `{"target":"x"}`, "old")
@@ -357,7 +358,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 }
 
 func TestALockThatIsHeldIsWaitedForOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 9 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -385,7 +386,7 @@ func TestALockThatIsHeldIsWaitedForOnce(t *testing.T) {
 }
 
 func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		const n = 2 * MaxLeases
 		for i := range n {
@@ -407,7 +408,7 @@ func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
 }
 
 func TestALeaseThatIsLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for state, want := range map[leaseclient.State]Reason{leaseclient.StateExpired: "", leaseclient.StateRevoked: ReasonTaken, leaseclient.StateReleased: ReasonTaken} {
 			s := newSetup(t)
 			for i := range 6 {
@@ -439,7 +440,7 @@ func TestALeaseThatIsLost(t *testing.T) {
 }
 
 func TestAnOpenCommitOfTheOldLockIsWaitedFor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 3 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -486,7 +487,7 @@ func (l *busyLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, e
 }
 
 func TestABusyWorkerOfTheOldLockIsNotWaitedForWithoutEnd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
 		log := &busyLog{target: couch.Target("db", "a-1")}
@@ -505,7 +506,7 @@ func (longLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, erro
 }
 
 func TestARunGoesOnWhereItWasStopped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 10 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -538,7 +539,7 @@ func TestARunGoesOnWhereItWasStopped(t *testing.T) {
 }
 
 func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
 		n := 0
@@ -575,7 +576,7 @@ func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
 
 // TestAServerThatHangsHoldsNobodyUp: the end of a run does not wait for the answer of a server.
 func TestAServerThatHangsHoldsNobodyUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		ctx, stop := context.WithCancel(t.Context())
 		s.docs.paged = func(ctx context.Context) error {
@@ -593,7 +594,7 @@ func TestAServerThatHangsHoldsNobodyUp(t *testing.T) {
 }
 
 func TestWhatCouchDBSaysOfAMove(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		for want, err := range map[Reason]error{
 			ReasonRefused:    fmt.Errorf("%w: it answered 413", couch.ErrRefused),
 			ReasonTooLong:    &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "move"},

@@ -22,6 +22,7 @@ import (
 	"github.com/starintel/fencerider/couch/registry"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -347,7 +348,7 @@ func TestLeasesOfTheAPIInAStoreThatGoesBack(t *testing.T) { runTokenWorlds(t, tr
 func runTokenWorlds(t *testing.T, ofAPI bool) {
 	var all []string
 	for seed := *firstSeed * tokenSeeds; seed < (*firstSeed+*seeds)*tokenSeeds && !t.Failed(); seed++ {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			w := newTokenWorld(t, seed)
 			w.ofAPI = ofAPI
 			w.note("seed %d", seed/tokenSeeds)

@@ -3,7 +3,6 @@ package acquire
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -12,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -29,7 +29,7 @@ type fixture struct {
 
 func virtual(t *testing.T, test func(f *fixture)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		f, clock := &fixture{t: t, link: leasetest.NewValkey(t).Link(t)}, &leasetest.Clock{}
 		var err error
 		f.store, err = valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: clock, TrustHistory: true})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const limit = 64 * Small
@@ -23,7 +24,7 @@ func taking(t *testing.T, b *Budget, bytes int64) *Account {
 }
 
 func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		first, second := taking(t, b, limit/2), taking(t, b, limit/2)
 		third, small := taking(t, b, 2*Small), taking(t, b, Small)
@@ -46,7 +47,7 @@ func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
 }
 
 func TestJobsKeepNoWriteOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		jobs := b.Open()
 		if jobs.SetJobs(2 * limit); !b.FullOfJobs() || !b.CrowdedByJobs() {
@@ -62,7 +63,7 @@ func TestJobsKeepNoWriteOut(t *testing.T) {
 }
 
 func TestWaitEndsWithARetryableRefusalAndFreesThoseBehind(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		taking(t, b, limit/2)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -109,7 +110,7 @@ func TestJobsAreSpilledAtAnEighthOfTheBudgetAndStopAtAQuarter(t *testing.T) {
 }
 
 func TestSmallWritesMayUseEveryByteThatJobsLeave(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		b.Open().SetJobs(Small)
 		b.Open().Add(limit - 2*Small)

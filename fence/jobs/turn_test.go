@@ -19,6 +19,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -51,7 +52,7 @@ type replica struct {
 
 func withReplicas(t *testing.T, f func(all *replicas, a, b *replica)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		all := &replicas{t: t, valkey: leasetest.NewValkey(t)}
 		a := all.start("a")
 		_, err := a.Init(t.Context(), valkeystore.InitOptions{Shards: 1})

@@ -16,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // timed returns how much virtual time a function takes.
@@ -121,7 +122,7 @@ func (w endingWatcher) WatchContention(ctx context.Context, _ func(leaseclient.N
 
 func TestLogSaysWhenNoticesEndBeforeTheManager(t *testing.T) {
 	for w, warnings := range map[endingWatcher]int{{true, io.EOF}: 1, {false, io.EOF}: 0} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			m := NewManager(Options{Watcher: w, Audit: &watched{}, Clock: &leasetest.Clock{}, Logger: zap.New(core)})
 			m.Start(m.ctx, nil)

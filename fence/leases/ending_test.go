@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -17,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/state"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const earlyRelease = "released before its accepted writes are finished"
@@ -122,7 +122,7 @@ func TestDrainReturnsTheLastAnswerOfTheStore(t *testing.T) {
 		"the store stops answering": {[]int{2, -1}, 2},
 		"the store never answers":   {[]int{-1}, -1},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			start, log := time.Now(), &commitLog{answers: c.answers}
 			assert.Equal(t, c.left, Drain(t.Context(), log, target("a"), time.Minute, time.Second), name)
 			assert.Less(t, log.asked, 600, "%s: the questions in a minute", name)
@@ -265,7 +265,7 @@ func TestFinishRepeatsAnUnansweredReleaseWhileThatCanHelp(t *testing.T) {
 }
 
 func TestEachOfManyLeasesEndsWithItsOwnWorker(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := newLively()
 		want := map[string]leaseclient.LossReason{}
 		for n := range 20 {
@@ -286,7 +286,7 @@ func TestEachOfManyLeasesEndsWithItsOwnWorker(t *testing.T) {
 
 func TestOnlyAPauseOfTheSidecarGivesAWorkerMoreTime(t *testing.T) {
 	for late, silent := range map[time.Duration]bool{time.Second: true, time.Second + 1: false} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			l := newLively()
 			require.NoError(t, l.tie("a", time.Second, false, nil), "tie a lease")
 			l.start("a", false)

@@ -3,8 +3,9 @@ package retry
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestBackoffDoublesUpToItsLimit(t *testing.T) {
@@ -25,7 +26,7 @@ func TestBackoffDoublesUpToItsLimit(t *testing.T) {
 }
 
 func TestSleepEndsWithItsContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()

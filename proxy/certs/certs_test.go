@@ -6,7 +6,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,6 +16,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // serve answers TLS with a certificate, or anything else with text, and returns the address.
@@ -58,7 +58,7 @@ func TestRefusalOfASlowServerIsHeard(t *testing.T) {
 	ca, now := leasetest.NewAuthority(t), time.Now()
 	pair := ca.Issue("server").Pair
 	clock := func() time.Time { return now }
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		go func() {
 			_ = tls.Server(slow{server}, &tls.Config{

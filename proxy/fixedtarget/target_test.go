@@ -16,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/state"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/handover"
@@ -30,7 +31,7 @@ type world struct {
 
 func virtual(t *testing.T, test func(w *world)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &world{t: t}
 		var err error
 		w.store, err = valkeystore.Open(valkeystore.Options{

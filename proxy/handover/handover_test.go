@@ -15,6 +15,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fixture is a handover without listeners, which notes its steps.
@@ -30,7 +32,7 @@ type fixture struct {
 
 func virtual(t *testing.T, test func(f *fixture)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		f := &fixture{t: t}
 		f.Handover = New(Options{Logger: zap.NewNop(), OnNewWorker: func() { f.note("new") }, Disconnect: func(context.Context) error {
 			f.note("disconnect")

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // board keeps one report in the first of two shards. The second shard has a report that is no sidecar's.
@@ -47,7 +48,7 @@ func (b *board) Reports(_ context.Context, shard int) ([]leaseclient.Report, err
 }
 
 func TestAnnounceWritesChangesAndRepeatsRarely(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		b, start := &board{}, time.Now()
 		var jobs atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
@@ -108,7 +109,7 @@ func TestReadSaysWhatItCannotKnow(t *testing.T) {
 }
 
 func TestWaitsLastFromTheFirstConflictToTheGrantOrTheLastAttempt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w, conflict := Waits{Fixed: leaseclient.Identity{TargetID: "fixed"}}, &leaseclient.Error{Code: leaseclient.CodeConflict}
 		for i, step := range []struct {
 			target string
