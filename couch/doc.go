@@ -77,8 +77,11 @@
 //
 // # Differences from CouchDB
 //
-// docs/errors.md lists them, and each has a test in a file diff_*_test.go. The details:
+// docs/errors.md lists the main ones, and the files diff_*_test.go test them. The details and the rare ones:
 //
+//   - A client that half-closes its connection (nc -N) cancels its request: it gets no response or an error.
+//   - Responses from the sidecar itself lack Server, X-Couch-Request-ID and X-CouchDB-Body-Time.
+//   - COPY writes attachments again, which changes their revpos, and refuses an illegal destination id.
 //   - The winner that a write must extend is the one before the request, for every row of a _bulk_docs, or the one
 //     that the worker has read within 10 s.
 //   - In a partitioned database, a request with an illegal id and a second fault can be refused for either.

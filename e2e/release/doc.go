@@ -5,6 +5,18 @@
 // against the present binary. testdata/corrected.yaml lists the only ones that may fail. testdata/flaky.yaml lists
 // those that may run again, since they also fail with the binary of their own release.
 //
+// # Making a release
+//
+// A release is a commit with a number in the table of docs/compatibility.md, built with the Go of go.mod. Name its
+// section in CHANGELOG.md, commit, and then:
+//
+//	make release-check
+//	make release RELEASE=v1.2.3   # builds HEAD under this number
+//	make record RELEASE=abc1234   # builds that commit from the history, runs it, and writes e2e/testdata/releases/abc1234
+//
+// Commit the new directory, with a row in the table. Only `go install ...@v1.2.3` needs a tag, so push one, too.
+// Never edit a recorded release: if you change something that it lists, keep the old form working, too.
+//
 // # When a test of a release fails
 //
 // .cache/released has the output of each failure. A line in the changelog allows no break.

@@ -84,7 +84,7 @@
 //     lease. Each grant names the previous lease, so the sidecar can verify that this was its own. Later jobs wait, unless
 //     nobody can restart the worker, and the worker has cancelled its consumer and closed the channel itself.
 //   - If a lost job blocks another job, and a supervisor can restart the worker, no further job is handed out. The restart
-//     is due when the last job in hand has ended.
+//     is due when the last job in hand has ended. The worker first has 10 s to acknowledge the lost job.
 //   - If lease: in_hand is only the policy's last alternative, a worker that nobody can restart gets jobs of other targets
 //     until one of its writes names no target.
 //   - If the worker names the lease in its writes, no job waits for a lost one.

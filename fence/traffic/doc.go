@@ -4,7 +4,8 @@
 //
 // A [Recorder] keeps samples in memory. A sample has the names of fields and a keyed hash of each value. The key ends with the
 // process. A link says that a field of a write has the same value as a field of a job. [Recorder.Save] keeps the samples
-// for [SuggestFrom], so that the user can name a [Key] after the process has exited.
+// for [SuggestFrom], so that the user can name a [Key] after the process has exited. An exiting sidecar leaves
+// observed-traffic.json and suggested-policy.yaml in its socket directory.
 //
 // A suggestion must do no harm: if the samples do not show that a rule is safe, the writes stay unfenced and the report
 // says so. [Recorder.Suggest] takes four steps:
@@ -46,7 +47,7 @@
 //   - Values must be equal to form a link. Only a document's id is also cut, at ":", "/", "_" and "-".
 //   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar.
 //   - The recorder samples 200 queues and 200 databases or routing keys. Of each body it keeps 128 values, 6 levels
-//     and the first 8 elements of an array. memory.go bounds the bytes of all samples.
+//     and the first 8 elements of an array. memory.go bounds all samples to about 12 MiB.
 //   - A suggestion contains names of queues, databases, exchanges and fields. It contains a routing key up to the first word
 //     that looks like an id or is a value of a job, and ids or their first words if they were written for many targets.
 package traffic
