@@ -187,9 +187,10 @@ packages() {
   stage "the long tables, and the tests of $# packages"
   GOFLAGS=$ordinary tests 1 2 '' -run "^($tables)\$" ./leaseclient/valkeystore
   tests 3 4 "$tables|$models" "$@"
-  # Most scenarios wait for leases to expire, so many run side by side.
+  # Most scenarios wait for leases to expire, so many run side by side. The packages take turns: two at once can
+  # keep a sidecar off the processors for longer than its timeouts.
   stage "scenarios, clients, the manual and the data of releases"
-  tests 2 7 "$indexes" ./e2e ./e2e/{clients,manual,release}
+  tests 1 7 "$indexes" ./e2e ./e2e/{clients,manual,release}
   stage "jobs with and without a sidecar, and the nemesis"
   tests 1 14 '' ./e2e/compare
   tests 1 6 '' ./e2e/suggest
