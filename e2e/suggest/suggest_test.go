@@ -27,38 +27,43 @@ func TestSuggestionDoesNoHarm(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			a := generate(seed)
-			s := newSite(t, a)
-			t.Cleanup(func() {
-				if t.Failed() {
-					t.Logf("%v\n%s", a, s.log())
-				}
-			})
-			suggestions := s.observe()
-			said := suggestions[orders].stderr
-			if suggestions[orders].file == "" {
-				require.False(t, a.hasEvidence() || takesKeys() && a.envelope != serialized, "no policy is suggested")
-				require.Contains(t, said, s.w.Queue, "the error names no queue")
-				t.Log("no policy")
-				return
-			}
-
-			s.startServices(func(service string) *harness.Sidecar {
-				if suggestions[service].file == "" {
-					return nil
-				}
-				return s.startSidecar("FENCERIDER_POLICY_FILE=" + suggestions[service].file)
-			})
-			s.run(a.later...)
-			s.callAPI(2)
-			s.checkOneAtATime(suggestions[orders])
-			require.Equal(t, directResults(t, a), s.results(), "the results differ from those without a sidecar")
-
-			s.send(a.revoked)
-			s.await(a.revoked[:1])
-			s.checkRevokedRun(said)
+			checkApplication(t, generate(seed))
 		})
 	}
+}
+
+// checkApplication observes an application, and runs it under its suggestion.
+func checkApplication(t *testing.T, a *application) {
+	t.Helper()
+	s := newSite(t, a)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("%v\n%s", a, s.log())
+		}
+	})
+	suggestions := s.observe()
+	said := suggestions[orders].stderr
+	if suggestions[orders].file == "" {
+		require.False(t, a.hasEvidence() || takesKeys() && a.envelope != serialized, "no policy is suggested")
+		require.Contains(t, said, s.w.Queue, "the error names no queue")
+		t.Log("no policy")
+		return
+	}
+
+	s.startServices(func(service string) *harness.Sidecar {
+		if suggestions[service].file == "" {
+			return nil
+		}
+		return s.startSidecar("FENCERIDER_POLICY_FILE=" + suggestions[service].file)
+	})
+	s.run(a.later...)
+	s.callAPI(2)
+	s.checkOneAtATime(suggestions[orders])
+	require.Equal(t, directResults(t, a), s.results(), "the results differ from those without a sidecar")
+
+	s.send(a.revoked)
+	s.await(a.revoked[:1])
+	s.checkRevokedRun(said)
 }
 
 // takesKeys reports whether the build has --key. A release without it is judged by its guesses.
