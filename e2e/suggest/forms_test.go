@@ -104,6 +104,9 @@ func (a *application) keys(service string) []string {
 	if !special || a.twoKinds {
 		flags = append(flags, "--key=order")
 	}
+	if a.call == secondQueue && a.namesKey {
+		flags = append(flags, a.keys(prices)...)
+	}
 	return flags
 }
 

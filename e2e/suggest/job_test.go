@@ -33,6 +33,7 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 		_ = batch[0].Ack(false)
 		// The reply shows that the sidecar has passed the acknowledgement on.
 		_ = batch[0].Acknowledger.(*amqp091.Channel).Qos(1, 0, false)
+		k.linger(jobs[0]) // meanwhile the target's next job gets its lease
 	}
 	if k.consuming == bulkBatches {
 		if err := k.storeInBulk(jobs, marks); err != nil {

@@ -26,14 +26,20 @@ func (s *site) enter(j job, leased bool) {
 	}
 	s.mu.Unlock()
 
-	switch {
-	case beside:
+	if beside {
 		s.markOverlap()
-	case j == s.later[0]:
-		select {
-		case <-s.overlap:
-		case <-time.After(longJob):
-		}
+	}
+	s.linger(j)
+}
+
+// linger lets the first of the later jobs take [longJob].
+func (s *site) linger(j job) {
+	if j != s.later[0] {
+		return
+	}
+	select {
+	case <-s.overlap:
+	case <-time.After(longJob):
 	}
 }
 

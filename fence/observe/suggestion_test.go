@@ -58,12 +58,15 @@ func (w *worker) play(script, text string) {
 		case "call":
 			w.o.Publish(traffic.Message{RoutingKey: step[1], Body: []byte(step[2])},
 				runs.Message{RoutingKey: step[1], ReplyTo: "inbox", CorrelationID: "call" + text, Body: []byte(step[2])})
+		case "request-comes":
+			w.receive(step[1], step[2], runs.Message{ReplyTo: "inbox", CorrelationID: "call" + text})
+			w.o.Publish(traffic.Message{RoutingKey: "inbox"}, runs.Message{RoutingKey: "inbox", CorrelationID: "call" + text})
+			w.Acknowledge(w.next.Tag, false)
+		case "reply-job":
+			w.receive("inbox", step[1], runs.Message{CorrelationID: "call" + text})
 		case "reply-comes":
-			w.next.Tag++
-			reply := Delivery{Consumer: traffic.Consumer{Queue: "inbox"}, Tag: w.next.Tag, Shown: runs.Message{CorrelationID: "call" + text}}
-			reply.Body = []byte(step[1])
-			w.note(w.Deliver(reply))
-			w.Acknowledge(reply.Tag, false)
+			w.receive("inbox", step[1], runs.Message{CorrelationID: "call" + text})
+			w.Acknowledge(w.next.Tag, false)
 		case "transacted":
 			w.next.Transacted = true
 		case "celery":
@@ -78,6 +81,14 @@ func (w *worker) play(script, text string) {
 			w.o.Endpoint("db", policy.EndpointIndex)
 		}
 	}
+}
+
+// receive delivers a message of a call.
+func (w *worker) receive(queue, body string, properties runs.Message) {
+	w.next.Tag++
+	d := Delivery{Consumer: traffic.Consumer{Queue: queue}, Tag: w.next.Tag, Shown: properties}
+	d.Body = []byte(body)
+	w.note(w.Deliver(d))
 }
 
 // suggested returns the suggestion for some rounds of a script. Further rounds must pass under it, and it must have no content.

@@ -4,18 +4,28 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 )
 
-// maxCalls bounds the calls that wait for their replies, and the nested jobs that are kept.
-const maxCalls = 256
+const (
+	// maxCalls bounds the calls that wait for their replies, and the nested jobs that are kept.
+	maxCalls = 256
+	// directReplyTo is the reply address to which RabbitMQ appends the name of the caller's channel.
+	directReplyTo = "amq.rabbitmq.reply-to"
+)
 
-// call is a request that a job has sent with a reply address.
+// call is a request that the worker has sent with a reply address.
 type call struct {
+	// number counts the calls.
+	number int
+	// caller is the job in hand that has sent the request; nil if there is none, or once it has ended.
 	caller *job
 	// deliveries is the number of jobs that the worker had got at the time of the request.
 	deliveries int
-	// served has the later jobs to which the worker has replied during the call.
+	// served has the later jobs to which the worker has replied while the caller was in hand.
 	served []*job
+	// queue has delivered the request to this worker; empty if none has.
+	queue string
 }
 
 // nesting says that the worker has served the job inner while the job outer waited for a reply.
@@ -23,16 +33,43 @@ type nesting struct{ outer, inner *job }
 
 // calls follows requests until their replies come.
 type calls struct {
-	// open is by the correlation id of the request, or else by its reply address.
+	// open is by [Recorder.callKey].
 	open map[value]*call
-	// awaited is set once a reply has come while its caller was in hand.
-	awaited  bool
-	nestings []nesting
+	sent int
+	// answered is set once a reply has come, and awaited once its caller was still in hand.
+	answered, awaited bool
+	nestings          []nesting
 }
 
-// dropThoseOf forgets the calls of a job that has ended. That job has not waited for their replies.
-func (c *calls) dropThoseOf(j *job) {
-	maps.DeleteFunc(c.open, func(_ value, open *call) bool { return open.caller == j })
+// detach separates a job that has ended from its calls. They stay open, since work can go on after the acknowledgement.
+func (c *calls) detach(j *job) {
+	for _, open := range c.open {
+		if open.caller == j {
+			open.caller, open.served = nil, nil
+		}
+	}
+}
+
+// add opens a call. Many requests never get a reply, so a full table drops its older calls that have no caller.
+func (c *calls) add(key value, next call) {
+	c.sent++
+	next.number = c.sent
+	if len(c.open) == maxCalls {
+		maps.DeleteFunc(c.open, func(_ value, open *call) bool {
+			return open.caller == nil && open.number < c.sent-maxCalls/2
+		})
+	}
+	if len(c.open) < maxCalls {
+		c.open[key] = &next
+	}
+}
+
+// callKey is the value of a correlation id, or else of a reply address.
+func (r *Recorder) callKey(correlationID, address string) value {
+	if strings.HasPrefix(address, directReplyTo) {
+		address = directReplyTo
+	}
+	return r.valueOf(cmp.Or(correlationID, address))
 }
 
 // Call looks at any message of the worker, which may be a request or a reply.
@@ -44,9 +81,7 @@ func (r *Recorder) Call(m Message) {
 	request, _ := r.hash(m.texts())
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if caller := r.senderOf(request); caller != nil && len(r.calls.open) < maxCalls {
-		r.calls.open[r.valueOf(cmp.Or(m.CorrelationID, m.ReplyTo))] = &call{caller: caller, deliveries: r.deliveries}
-	}
+	r.calls.add(r.callKey(m.CorrelationID, m.ReplyTo), call{caller: r.senderOf(request), deliveries: r.deliveries})
 }
 
 // senderOf returns the oldest job in hand that has the rarest value of a message, or else the oldest job; nil without a job.
@@ -82,7 +117,7 @@ func (r *Recorder) noteReply(m Message) {
 			continue
 		}
 		for _, c := range r.calls.open {
-			if j.number > c.deliveries && len(c.served) < handSample {
+			if c.caller != nil && j.number > c.deliveries && len(c.served) < handSample {
 				c.served = append(c.served, j)
 			}
 		}
@@ -90,17 +125,31 @@ func (r *Recorder) noteReply(m Message) {
 	}
 }
 
-// endsCall reports whether a delivery is the reply for which a job in hand waits, and ends that call.
-func (r *Recorder) endsCall(m Message) bool {
-	key := r.valueOf(m.CorrelationID)
+// followCall looks at any delivery, which may be a request of this worker or the reply to one. It reports whether a job
+// in hand waits for that reply.
+func (r *Recorder) followCall(queue string, m Message) bool {
+	if m.ReplyTo != "" {
+		if c := r.calls.open[r.callKey(m.CorrelationID, m.ReplyTo)]; c != nil {
+			c.queue = queue
+		}
+		return false
+	}
+	key := r.callKey(m.CorrelationID, "")
 	if r.calls.open[key] == nil {
-		key = r.valueOf(m.RoutingKey)
+		key = r.callKey("", m.RoutingKey)
 	}
 	c := r.calls.open[key]
-	if c == nil || m.ReplyTo != "" {
+	if c == nil {
 		return false
 	}
 	delete(r.calls.open, key)
+	r.calls.answered = true
+	for _, name := range []string{c.queue, queue} {
+		r.change(name, func(u *usage) { u.ownCalls = true })
+	}
+	if c.caller == nil {
+		return false
+	}
 	r.calls.awaited = true
 	for _, inner := range c.served {
 		r.calls.nestings = append(r.calls.nestings, nesting{c.caller, inner})

@@ -24,15 +24,17 @@ type usage struct {
 	// through another queue. replied is set once the worker has replied to a job.
 	copied, forwarded, replied bool
 	// inbox is set once the queue has delivered a reply for which a job waited.
-	inbox   bool
-	autoAck bool
+	inbox bool
+	// ownCalls is set once the queue has delivered the request or the reply of a call that this worker has completed.
+	ownCalls bool
+	autoAck  bool
 }
 
 // merged returns the usage of two queues that get one rule.
 func (u usage) merged(o usage) usage {
 	return usage{
 		prefetch: max(u.prefetch, o.prefetch), mostInHand: max(u.mostInHand, o.mostInHand),
-		batch: max(u.batch, o.batch), alone: u.alone || o.alone,
+		batch: max(u.batch, o.batch), alone: u.alone || o.alone, ownCalls: u.ownCalls || o.ownCalls,
 	}
 }
 

@@ -8,8 +8,11 @@ const (
 	gapNoTarget   gap = "The key of these jobs is not known. Name it with --key."
 	gapAutoAck    gap = "The worker takes these jobs with auto-ack. Let it acknowledge each job after its work."
 	gapTransacted gap = "The worker takes these jobs on a channel with transactions. Turn them off."
-	gapNested     gap = "A job waits for these jobs, which have its target and would wait for its lease. Serve them from another service."
-	gapFullBatch  gap = "The worker seems to wait for a full batch, which leases can keep from filling. " +
+	gapNested     gap = "A job waits for these jobs, which would wait for its lease or for that of a prefetched job. " +
+		"Serve them from another service."
+	gapLateCall gap = "Jobs seem to wait for these messages after their acknowledgement, when the next job has the lease. " +
+		"Acknowledge after the work. If no job waits for them, name their key with --key QUEUE=NAME."
+	gapFullBatch gap = "The worker seems to wait for a full batch, which leases can keep from filling. " +
 		"Give batches a time limit, and observe a job that comes alone."
 	gapIdle gap = "No job came. Observe some: until then a write without a job acquires its own lease, " +
 		"so a write after the acknowledgement is not refused."

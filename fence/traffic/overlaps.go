@@ -11,7 +11,7 @@ func (s *suggestion) overlaps(q *queueRule) (reasons []string) {
 		reasons = append(reasons, "The worker takes batches: one request or one acknowledgement has covered several jobs. "+
 			"A batch can have several jobs of one key (per_target: many).")
 	}
-	if timely, late := s.writesFor(q); late > 0 && timely == 0 {
+	if timely, late := s.writesFor(q); late != nil && timely == nil {
 		reasons = append(reasons, string(gapLate))
 	}
 	if place := cmp.Or(q.target.elsewhere, s.otherPosition(q)); place != "" {
@@ -21,16 +21,16 @@ func (s *suggestion) overlaps(q *queueRule) (reasons []string) {
 	return reasons
 }
 
-// writesFor counts how often writes have the target of a queue's job before its acknowledgement, and how often after it.
-func (s *suggestion) writesFor(q *queueRule) (timely, late int) {
+// writesFor returns the links by which writes have the target of a queue's job before its acknowledgement, and after it.
+func (s *suggestion) writesFor(q *queueRule) (timely, late []writeLink) {
 	for name, links := range s.links {
 		for _, l := range links {
 			switch {
 			case s.ruleOf[name] != q || !s.fromTarget(l.link):
 			case !l.late:
-				timely++
+				timely = append(timely, l)
 			case !s.targetOf(l.job).small() || inID(l.to) || sameName(l.from, l.to):
-				late++
+				late = append(late, l)
 			}
 		}
 	}

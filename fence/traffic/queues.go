@@ -52,7 +52,7 @@ func (s *suggestion) planQueues() {
 		switch {
 		case s.usages[name].inbox:
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapInbox}, name)
-		case delays[name] && !slices.ContainsFunc(s.keys, func(k Key) bool { return k.queue == name }):
+		case delays[name] && !s.hasOwnKey(name):
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapDelay}, name)
 		default:
 			targets[name] = s.targetFor(name)
@@ -62,7 +62,7 @@ func (s *suggestion) planQueues() {
 	s.borrowTargets(targets)
 	kinds := map[string]string{}
 	for name, t := range targets {
-		kinds[name] = fmt.Sprint(s.queues[name].shape, s.usages[name].prefetch, t.sources)
+		kinds[name] = fmt.Sprint(s.queues[name].shape, s.usages[name].prefetch, s.usages[name].ownCalls, t.sources)
 	}
 	for pattern, names := range s.relatedQueues(kinds) {
 		q := &queueRule{pattern: pattern, target: targets[names[0]]}
@@ -82,6 +82,11 @@ func (s *suggestion) planQueues() {
 	s.sortQueues()
 	s.planIdleQueues()
 	s.sortQueues()
+}
+
+// hasOwnKey reports whether the user has named a key for exactly this queue.
+func (s *suggestion) hasOwnKey(queue string) bool {
+	return slices.ContainsFunc(s.keys, func(k Key) bool { return k.queue == queue })
 }
 
 // relatedQueues returns the names of queues by their pattern. Queues with different keys share no pattern.
@@ -181,9 +186,6 @@ func (s *suggestion) findBatches() {
 
 // gapOf says why the jobs of a queue cannot have leases.
 func (s *suggestion) gapOf(q *queueRule) gap {
-	nested := func(n nesting) bool {
-		return s.ruleOf[n.inner.Queue] == q && s.targetOf(n.inner) == s.targetOf(n.outer)
-	}
 	switch {
 	case q.target.sources == nil:
 		return gapNoTarget
@@ -191,8 +193,10 @@ func (s *suggestion) gapOf(q *queueRule) gap {
 		return gapAutoAck
 	case slices.ContainsFunc(q.items, func(j *job) bool { return j.transacted }):
 		return gapTransacted
-	case slices.ContainsFunc(s.nestings, nested):
+	case s.nested(q):
 		return gapNested
+	case q.usage.ownCalls && s.waitsAfterAck() && !s.hasOwnKey(q.pattern):
+		return gapLateCall
 	case q.batches && !q.usage.alone:
 		// Two replicas could each hold a target that the other one needs for its batch.
 		return gapFullBatch
@@ -252,7 +256,7 @@ func (s *suggestion) workflow() string {
 		return "no-queue" // jobs may call this service by HTTP
 	}
 	i := slices.IndexFunc(s.acks, (*queueRule).leased)
-	if !s.calls || i < 0 {
+	if i < 0 || !s.mayWaitForReplies() {
 		return ""
 	}
 	return strings.Trim(strings.ReplaceAll(s.acks[i].pattern, "*", ""), "-_.:/") + "-caller"

@@ -147,7 +147,7 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.celery = r.celery || j.celery
-	if r.endsCall(m) {
+	if r.followCall(from.Queue, m) {
 		r.change(from.Queue, func(u *usage) { u.inbox = true })
 		return func() {}
 	}
@@ -190,7 +190,7 @@ func (r *Recorder) finish(place *list.Element) {
 		return
 	}
 	j := r.hand.Remove(place).(*job)
-	r.calls.dropThoseOf(j)
+	r.calls.detach(j)
 	r.count(j, -1, 1)
 	r.finished = append(r.finished, j)
 	for len(r.finished) > maxFinished || len(r.finished) > handSample && r.indexed > maxIndexed/2 {

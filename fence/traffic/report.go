@@ -159,7 +159,7 @@ func (q *queueRule) doubts() []string {
 
 // cautions returns what the user must check about a leased queue, since the traffic does not show it.
 func (s *suggestion) cautions(q *queueRule) (cautions []string) {
-	if timely, late := s.writesFor(q); timely > 0 && late > 0 {
+	if timely, late := s.writesFor(q); timely != nil && late != nil {
 		cautions = append(cautions, "Some writes for a key came after its job's acknowledgement. If the job made them, acknowledge after the work.")
 	}
 	celery := slices.ContainsFunc(q.items, func(j *job) bool { return j.celery })

@@ -24,7 +24,7 @@ type saved struct {
 	Endpoints map[string][]policy.Endpoint
 	Nestings  [][2]int
 
-	Calls, Parallel, Celery, Subtasks, Full, Thinned bool
+	Calls, Answered, Parallel, Celery, Subtasks, Full, Thinned bool
 }
 
 type (
@@ -41,8 +41,8 @@ type (
 		Shape value
 	}
 	savedUsage struct {
-		Prefetch, MostInHand, Batch                       int
-		Alone, Copied, Forwarded, Replied, Inbox, AutoAck bool
+		Prefetch, MostInHand, Batch                                 int
+		Alone, Copied, Forwarded, Replied, Inbox, OwnCalls, AutoAck bool
 	}
 	savedDestination struct {
 		Couch     bool
@@ -71,7 +71,8 @@ func (r *Recorder) Save() ([]byte, error) {
 	f := saved{
 		Version: savedVersion, Identity: s.identity, Stamp: s.stamp, Endpoints: s.endpoints,
 		Jobs: map[int]savedJob{}, Queues: map[string]savedQueue{}, Usages: map[string]savedUsage{},
-		Calls: s.calls, Parallel: s.parallel, Celery: s.celery, Subtasks: s.subtasks, Full: s.full, Thinned: s.thinned,
+		Calls: s.calls, Answered: s.answered,
+		Parallel: s.parallel, Celery: s.celery, Subtasks: s.subtasks, Full: s.full, Thinned: s.thinned,
 	}
 	number := func(j *job) int {
 		f.Jobs[j.number] = savedJob{j.Queue, j.fields, j.kind, j.messageID, j.correlationID, j.encoding, j.AutoAck, j.celery, j.transacted}
@@ -81,7 +82,7 @@ func (r *Recorder) Save() ([]byte, error) {
 		f.Queues[name] = savedQueue{convert(q.items, number), q.seen, q.shape}
 	}
 	for name, u := range s.usages {
-		f.Usages[name] = savedUsage{u.prefetch, u.mostInHand, u.batch, u.alone, u.copied, u.forwarded, u.replied, u.inbox, u.autoAck}
+		f.Usages[name] = savedUsage{u.prefetch, u.mostInHand, u.batch, u.alone, u.copied, u.forwarded, u.replied, u.inbox, u.ownCalls, u.autoAck}
 	}
 	for to, writes := range s.writes {
 		f.Writes = append(f.Writes, savedDestination{to.couch, to.name, to.key, convert(writes.items, func(w *write) savedWrite {
@@ -105,7 +106,8 @@ func SuggestFrom(samples []byte, keys ...Key) (string, error) {
 	s := &suggestion{
 		identity: f.Identity, stamp: f.Stamp, endpoints: f.Endpoints,
 		queues: map[string]sampled[job]{}, usages: map[string]usage{}, writes: map[destination]sampled[write]{},
-		calls: f.Calls, parallel: f.Parallel, celery: f.Celery, subtasks: f.Subtasks, full: f.Full, thinned: f.Thinned,
+		calls: f.Calls, answered: f.Answered,
+		parallel: f.Parallel, celery: f.Celery, subtasks: f.Subtasks, full: f.Full, thinned: f.Thinned,
 	}
 	jobs, complete := map[int]*job{}, true
 	for n, j := range f.Jobs {
@@ -123,7 +125,7 @@ func SuggestFrom(samples []byte, keys ...Key) (string, error) {
 		s.queues[name] = sampled[job]{convert(q.Jobs, jobOf), q.Seen, q.Shape}
 	}
 	for name, u := range f.Usages {
-		s.usages[name] = usage{u.Prefetch, u.MostInHand, u.Batch, u.Alone, u.Copied, u.Forwarded, u.Replied, u.Inbox, u.AutoAck}
+		s.usages[name] = usage{u.Prefetch, u.MostInHand, u.Batch, u.Alone, u.Copied, u.Forwarded, u.Replied, u.Inbox, u.OwnCalls, u.AutoAck}
 	}
 	for _, to := range f.Writes {
 		complete = complete && len(to.Writes) > 0

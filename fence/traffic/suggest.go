@@ -55,8 +55,8 @@ type suggestion struct {
 	nestings  []nesting
 	// links has the links of all writes by the queue of their job.
 	links map[string][]writeLink
-	// calls is set if a job has waited for a reply.
-	calls, parallel, celery, subtasks, full, thinned bool
+	// calls is set if a job has waited for a reply before its acknowledgement, and answered if any request has got its reply.
+	calls, answered, parallel, celery, subtasks, full, thinned bool
 
 	// ruleOf has the rules of acks by the names of their queues.
 	ruleOf map[string]*queueRule
@@ -76,7 +76,8 @@ func (r *Recorder) snapshot() *suggestion {
 		identity: r.opts.Policy.Complete(r.opts.Identity),
 		queues:   copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints),
 		usages: maps.Clone(r.usages), nestings: slices.Clone(r.calls.nestings),
-		calls: r.calls.awaited, parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
+		calls: r.calls.awaited, answered: r.calls.answered,
+		parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
 	}
 	if stamp := r.opts.Policy.StampPath(); stamp != policy.DefaultStampPath {
 		s.stamp = stamp.Names()
