@@ -1,6 +1,7 @@
 package observe
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -25,33 +26,67 @@ func TestCallNeedsNoLeaseThatItsWorkerHolds(t *testing.T) {
 		// The reply is a job, which writes before its acknowledgement.
 		resume = "reply-job {\"url\":\"%\"}\nwrite db % {}\nwrite db % {}\nack\n"
 	)
-	for name, c := range map[string]struct {
-		script, keys, leased string
-		ownWorkflow          bool
-	}{
-		"after the acknowledgement":  {job + ack + call + reply + write, "", "jobs", true},
-		"around the acknowledgement": {job + call + ack + reply + write, "", "jobs", true},
-		"without documents":          {job + ack + call + reply, "", "jobs", true},
-		"with the body of its job":   {job + ack + "call prices {\"url\":\"%\"}\nreply-comes {}\n", "", "jobs", true},
-		"to itself":                  {job + ack + call + serve + reply + write, "", "jobs", true},
-		"that the user denies":       {job + ack + call + serve + reply + write, "prices=url", "jobs prices", true},
-		"for another job's target":   {another + job + strings.ReplaceAll(call+serve, "%", "2%") + reply + write, "", "jobs", true},
-		"for a target of no job":     {job + strings.ReplaceAll(call+serve, "%", "2%") + reply + write, "", "jobs prices", true},
-		"without a reply":            {job + ack + call + write, "", "jobs", false},
-		"whose reply is a job":       {job + call + ack + resume, "", "jobs inbox", false},
-		"beside a foreign write":     {job + call + write + ack + resume + write, "", "jobs inbox", true},
-		"from an API to its own job": {call + serve + "reply-comes {}\n" + write, "", "prices", false},
+	other := func(script string) string { return strings.ReplaceAll(script, "%", "2%") }
+	sameBody := func(script string) string { return strings.ReplaceAll(script, `,"n":1`, "") }
+	const (
+		caller     = "jobs-caller - -"
+		withInbox  = "jobs-caller - inbox-called"
+		withPrices = "jobs-caller prices-called inbox-called"
+	)
+	// workflows are those of the queues jobs, prices and inbox. A dash stands for no lease.
+	for name, c := range map[string]struct{ script, key, workflows string }{
+		"before the acknowledgement": {job + call + reply + write, "", caller},
+		"after the acknowledgement":  {job + ack + call + reply + write, "", withInbox},
+		"around the acknowledgement": {job + call + ack + reply + write, "", withInbox},
+		"without documents":          {job + ack + call + reply, "", withInbox},
+		"with the body of its job":   {job + ack + sameBody(call+serve) + reply, "", withPrices},
+		"to itself":                  {job + ack + call + serve + reply + write, "", withPrices},
+		"after most of the work":     {job + write + write + ack + call + serve + reply, "", withPrices},
+		"for another job's target":   {another + job + other(call+serve) + reply + write, "", caller},
+		"for a target of no job":     {job + other(call+serve) + reply + write, "", "jobs-caller jobs-caller -"},
+		"without a reply":            {job + ack + call + write, "", "default - -"},
+		"whose reply is a job":       {job + call + ack + resume, "", "default - default"},
+		"whose reply is a quick job": {job + call + resume, "", withInbox},
+		"whose reply has a key":      {job + call + reply, "inbox=url", withInbox},
+		"from the queue of replies":  {"queue inbox\n" + job + call + resume, "", "- - -"},
+		"beside a foreign write":     {job + call + write + ack + resume + write, "", "inbox-caller - inbox-caller"},
+		"from an API to its own job": {call + serve + "reply-comes {}\n" + write, "", "- default -"},
+		"beside another queue's early acknowledgement": {
+			"queue mails\n" + other(job+ack+write) + "queue jobs\n" + job + call + ack + resume, "", "default - default"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			text := suggested(t, c.script+ack, 4, strings.Fields("url "+c.keys)...)
-			p, err := policy.Parse([]byte(text), policy.ParseOptions{})
-			require.NoError(t, err, text)
-			for _, queue := range []string{"jobs", "prices", "inbox"} {
-				assert.Equal(t, strings.Contains(c.leased, queue), p.OnDelivery(queue), "leases for %s in\n%s", queue, text)
-			}
-			assert.Equal(t, c.ownWorkflow, strings.Contains(text, "workflow_name:"), text)
+			text := suggested(t, c.script+ack, 4, strings.Fields("url "+c.key)...)
+			assert.Equal(t, c.workflows, workflows(t, text, "jobs", "prices", "inbox"), text)
 		})
 	}
+}
+
+// workflows returns the workflow of the leases of each queue, or a dash.
+func workflows(t *testing.T, text string, queues ...string) string {
+	t.Helper()
+	var names []string
+	for _, queue := range queues {
+		d, err := newWorker(t, text).policy.ResolveAck(policy.Delivery{Queue: queue, Body: []byte(`{"url":"a"}`)})
+		require.NoError(t, err)
+		names = append(names, cmp.Or(d.Identity.WorkflowName, "-"))
+	}
+	return strings.Join(names, " ")
+}
+
+func TestPatternOfJobsLeavesOutTheInboxOfAnotherReplica(t *testing.T) {
+	const job = "job {\"url\":\"%\"}\nwrite db % {}\nack\n"
+	text := suggested(t, "consumes shop-replies-a 1\nqueue shop-jobs\n"+job+"queue shop-next\n"+job, 4, "url")
+	assert.Equal(t, "default default - -", workflows(t, text, "shop-jobs", "shop-new", "shop-replies-a", "shop-replies-b"), text)
+}
+
+func TestReplicaWithoutTheCallersLeaseCanReply(t *testing.T) {
+	w := newWorker(t, suggested(t, `job {"url":"%"}
+		call app12.prices {"url":"%","n":"%"}
+		request-comes app12.prices {"url":"%","n":"%"}
+		reply-comes {}
+		ack`, 4, "url"))
+	w.publish("", "amq.gen-1", `{"url":"a"}`)
+	assert.Empty(t, w.refused)
 }
 
 func TestDirectReplyIsSeenAfterManyUnansweredRequests(t *testing.T) {

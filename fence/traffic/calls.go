@@ -10,6 +10,8 @@ import (
 const (
 	// maxCalls bounds the calls that wait for their replies, and the nested jobs that are kept.
 	maxCalls = 256
+	// maxTopics bounds the topics of all completed calls.
+	maxTopics = 2048
 	// directReplyTo is the reply address to which RabbitMQ appends the name of the caller's channel.
 	directReplyTo = "amq.rabbitmq.reply-to"
 )
@@ -26,6 +28,17 @@ type call struct {
 	served []*job
 	// queue has delivered the request to this worker; empty if none has.
 	queue string
+	// topics have no queue until the reply comes.
+	topics []topic
+}
+
+// topic says that a request had the value of a source in a job.
+type topic struct {
+	of origin
+	// late is set if no job in hand had that value any more.
+	late bool
+	// through is a queue that has delivered the request or its reply to this worker; empty for a private queue.
+	through string
 }
 
 // nesting says that the worker has served the job inner while the job outer waited for a reply.
@@ -36,9 +49,10 @@ type calls struct {
 	// open is by [Recorder.callKey].
 	open map[value]*call
 	sent int
-	// answered is set once a reply has come, and awaited once its caller was still in hand.
-	answered, awaited bool
-	nestings          []nesting
+	// awaited is set once a reply has come while its caller was in hand.
+	awaited  bool
+	nestings []nesting
+	topics   map[topic]bool
 }
 
 // detach separates a job that has ended from its calls. They stay open, since work can go on after the acknowledgement.
@@ -81,7 +95,24 @@ func (r *Recorder) Call(m Message) {
 	request, _ := r.hash(m.texts())
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.calls.add(r.callKey(m.CorrelationID, m.ReplyTo), call{caller: r.senderOf(request), deliveries: r.deliveries})
+	c := call{caller: r.senderOf(request), deliveries: r.deliveries, topics: r.topicsOf(request)}
+	r.calls.add(r.callKey(m.CorrelationID, m.ReplyTo), c)
+}
+
+// topicsOf links each value of a request to the jobs in hand, or else to the finished ones.
+func (r *Recorder) topicsOf(request fields) (topics []topic) {
+	for _, source := range r.rarestFirst(request) {
+		origins, late := r.index[request[source]], true
+		for _, h := range origins {
+			late = late && h.inHand == 0
+		}
+		for at, h := range origins {
+			if (late || h.inHand > 0) && len(topics) < maxFields {
+				topics = append(topics, topic{of: at, late: late})
+			}
+		}
+	}
+	return topics
 }
 
 // senderOf returns the oldest job in hand that has the rarest value of a message, or else the oldest job; nil without a job.
@@ -125,8 +156,8 @@ func (r *Recorder) noteReply(m Message) {
 	}
 }
 
-// followCall looks at any delivery, which may be a request of this worker or the reply to one. It reports whether a job
-// in hand waits for that reply.
+// followCall looks at any delivery, which may be a request of this worker or the reply to one. It reports whether it is
+// a reply whose caller is in hand.
 func (r *Recorder) followCall(queue string, m Message) bool {
 	if m.ReplyTo != "" {
 		if c := r.calls.open[r.callKey(m.CorrelationID, m.ReplyTo)]; c != nil {
@@ -143,10 +174,7 @@ func (r *Recorder) followCall(queue string, m Message) bool {
 		return false
 	}
 	delete(r.calls.open, key)
-	r.calls.answered = true
-	for _, name := range []string{c.queue, queue} {
-		r.change(name, func(u *usage) { u.ownCalls = true })
-	}
+	r.keepTopics(c, queue)
 	if c.caller == nil {
 		return false
 	}
@@ -156,4 +184,21 @@ func (r *Recorder) followCall(queue string, m Message) bool {
 	}
 	r.calls.nestings = slices.Delete(r.calls.nestings, 0, max(0, len(r.calls.nestings)-maxCalls))
 	return true
+}
+
+// keepTopics records the topics of a completed call, with each queue that it has passed.
+func (r *Recorder) keepTopics(c *call, inbox string) {
+	for _, queue := range []string{c.queue, inbox} {
+		r.change(queue, func(u *usage) { u.ownCalls = true })
+		for _, t := range c.topics {
+			if r.usages[queue].ownCalls {
+				t.through = queue
+			}
+			ofEarlierCall := t.of.queue == c.queue || t.of.queue == inbox
+			waitsInInbox := c.caller != nil && !t.late && t.of.queue == inbox && queue == inbox
+			if (!ofEarlierCall || waitsInInbox) && len(r.calls.topics) < maxTopics {
+				r.calls.topics[t] = true
+			}
+		}
+	}
 }

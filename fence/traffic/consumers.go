@@ -23,7 +23,7 @@ type usage struct {
 	// copied is set once the worker has published one of the jobs again, and forwarded once such a job has come back
 	// through another queue. replied is set once the worker has replied to a job.
 	copied, forwarded, replied bool
-	// inbox is set once the queue has delivered a reply for which a job waited.
+	// inbox is set once the queue has delivered a reply whose caller was in hand.
 	inbox bool
 	// ownCalls is set once the queue has delivered the request or the reply of a call that this worker has completed.
 	ownCalls bool
@@ -34,7 +34,8 @@ type usage struct {
 func (u usage) merged(o usage) usage {
 	return usage{
 		prefetch: max(u.prefetch, o.prefetch), mostInHand: max(u.mostInHand, o.mostInHand),
-		batch: max(u.batch, o.batch), alone: u.alone || o.alone, ownCalls: u.ownCalls || o.ownCalls,
+		batch: max(u.batch, o.batch), alone: u.alone || o.alone,
+		inbox: u.inbox || o.inbox, ownCalls: u.ownCalls || o.ownCalls,
 	}
 }
 

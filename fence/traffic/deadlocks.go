@@ -18,27 +18,43 @@ func (s *suggestion) nested(q *queueRule) bool {
 	})
 }
 
-// mayWaitForReplies is false if no request has got a reply, or if the writes show that each job is over before that.
+// holdsUpReplies reports whether a reply could wait for an earlier message of its own queue: one that has sent the request,
+// or one that the worker never acknowledges.
+func (s *suggestion) holdsUpReplies(q *queueRule) bool {
+	fromItself := func(t topic) bool { return s.callerOf(t) == q && s.ruleOf[t.through] == q }
+	return q.usage.inbox && (q.usage.batch == 0 || slices.ContainsFunc(s.topics, fromItself))
+}
+
+// callerOf returns the rule of the jobs whose target a request has named; nil if the topic is not their target.
+func (s *suggestion) callerOf(t topic) *queueRule {
+	if q := s.ruleOf[t.of.queue]; q != nil && slices.Contains(q.target.sources, t.of.source) {
+		return q
+	}
+	return nil
+}
+
+// mayWaitForReplies reports whether a reply has come to a job in hand, or to jobs that may go on after their acknowledgement.
 func (s *suggestion) mayWaitForReplies() bool {
-	return s.calls || s.answered && slices.ContainsFunc(s.callerQueues(), func(q *queueRule) bool {
-		before, after := s.workOf(q)
-		return before == 0 || after > 0
+	return s.calls || slices.ContainsFunc(s.topics, func(t topic) bool {
+		caller := s.callerOf(t)
+		if caller == nil {
+			return false
+		}
+		_, after := s.workOf(caller)
+		return t.late || after > 0
 	})
 }
 
-// waitsAfterAck reports whether the jobs of a possible caller make at least half of their writes after the acknowledgement.
-// It asks for more evidence than [suggestion.mayWaitForReplies], since it takes the leases from a queue.
-func (s *suggestion) waitsAfterAck() bool {
-	return slices.ContainsFunc(s.callerQueues(), func(q *queueRule) bool {
-		before, after := s.workOf(q)
-		return after > 0 && after >= before
-	})
-}
-
-// callerQueues returns the rules of the jobs that may have sent requests.
-func (s *suggestion) callerQueues() []*queueRule {
-	return slices.DeleteFunc(slices.Clone(s.acks), func(q *queueRule) bool {
-		return q.usage.ownCalls || q.target.sources == nil || q.like != nil
+// awaitedAfterAck reports whether a queue carries the calls of jobs that go on after their acknowledgement. A few foreign
+// writes do not show that.
+func (s *suggestion) awaitedAfterAck(q *queueRule) bool {
+	return slices.ContainsFunc(s.topics, func(t topic) bool {
+		caller := s.callerOf(t)
+		if caller == nil || s.ruleOf[t.through] != q {
+			return false
+		}
+		before, after := s.workOf(caller)
+		return t.late || after > 0 && after >= before
 	})
 }
 

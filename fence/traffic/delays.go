@@ -73,7 +73,9 @@ func (s *suggestion) delayQueues() map[string]bool {
 	anyAtOnce := slices.Contains(slices.Collect(maps.Values(allDue)), false)
 	delays := map[string]bool{}
 	for name := range s.queues {
-		forwards := s.usages[name].copied && s.usages[name].forwarded
+		// A request that repeats the body of its job looks like a copy.
+		calls := slices.ContainsFunc(s.topics, func(t topic) bool { return t.of.queue == name && hintOf(t.of.source) >= 0 })
+		forwards := s.usages[name].copied && s.usages[name].forwarded && !calls
 		// A worker whose writes are not seen has done a job that it has acknowledged without a copy.
 		done := !anyWorks && s.usages[name].batch > 0 && !s.usages[name].copied
 		onlyWaits := forwards && anyWorks || allDue[name] && anyAtOnce && !done

@@ -39,8 +39,8 @@
 //	a queue whose jobs are only forwarded or delayed   no lease for these jobs
 //	a reply for which a job has waited                 a workflow_name of its own, and no lease for the queue of replies
 //	a job that is served while its caller waits        no lease for its queue, if it has a target of the caller's queue
-//	a reply outside of a job                           a workflow_name of its own, unless jobs write only before their ack
-//	the same, and jobs that write after their ack      no lease for the queues of the worker's own requests and replies
+//	a call whose job goes on after its ack             a workflow_name of its own, and another for each queue of the call
+//	writes while a reply and its caller are in hand    another workflow_name for the queue of replies
 //	a consumer that has got no job                     the rule of "jobs" for "jobs.retry"; else acquire: on_write for writes
 //	names that differ in a number or in one word       one rule with a pattern (names.go)
 //

@@ -25,7 +25,7 @@ func (s *suggestion) ruleWithForeign(writes []*write) *rule {
 		switch n := s.namingOf(w, source); {
 		case n == namesLeasedJob:
 			named = append(named, w)
-		case n == namesUnleasedJob && len(s.nestings) > 0:
+		case n == namesUnleasedJob && (len(s.nestings) > 0 || s.anyQueue(gapApart)):
 			return strict // the write would wait for the job that waits for it
 		case !s.outsideJobs(w):
 			duringJobs = append(duringJobs, w)

@@ -10,15 +10,15 @@ const (
 	gapTransacted gap = "The worker takes these jobs on a channel with transactions. Turn them off."
 	gapNested     gap = "A job waits for these jobs, which would wait for its lease or for that of a prefetched job. " +
 		"Serve them from another service."
-	gapLateCall gap = "Jobs seem to wait for these messages after their acknowledgement, when the next job has the lease. " +
-		"Acknowledge after the work. If no job waits for them, name their key with --key QUEUE=NAME."
+	gapApart gap = "These are the worker's own requests or their replies, for which another job may wait. " +
+		"So they have their own workflow_name, and can run beside the jobs of other queues."
 	gapFullBatch gap = "The worker seems to wait for a full batch, which leases can keep from filling. " +
 		"Give batches a time limit, and observe a job that comes alone."
 	gapIdle gap = "No job came. Observe some: until then a write without a job acquires its own lease, " +
 		"so a write after the acknowledgement is not refused."
 	gapDelay gap = "Jobs only wait here until they are due. A lease would keep the other jobs of their targets waiting. " +
 		"If the worker does these jobs, name their key with --key QUEUE=NAME."
-	gapInbox gap = "This queue has no jobs. Its replies or events need no lease."
+	gapInbox gap = "This queue has replies or events, which need no lease. If they are jobs, name their key with --key QUEUE=NAME."
 )
 
 // Gaps of writes.
@@ -28,11 +28,13 @@ const (
 	gapSomeNameless gap = "The messages without a target pass. Put the target into them."
 	gapLate         gap = "Writes came after their job's acknowledgement. Acknowledge after the work (Celery: task_acks_late)."
 	gapUnleased     gap = "The jobs that make these writes get no lease."
+	gapOfCalls      gap = "The jobs that make these writes get no lease, or one with another workflow_name."
 	gapNoJob        gap = "These writes come without a job."
 	gapNoQueue      gap = "No job was seen, so each write acquires its own lease, and a late result is not refused. " +
 		"A worker of one target needs --target and no policy."
 	gapInTransaction gap = "These messages come in transactions, and a fenced one can have only one target."
 	gapDelayed       gap = "The worker may move delayed jobs into this queue, and has no lease then."
+	gapReplies       gap = "The replies to jobs without a lease may have such a routing key."
 	gapRefused       gap = "The rule that fitted best has refused sampled writes in the trial. Write one by hand."
 	gapSubtasks      gap = "They may be for any target. Add a rule if they name the target of their sender."
 	gapFollowUps     gap = "These are new jobs, which may be for other targets than that of their sender. Observe a job that comes alone."

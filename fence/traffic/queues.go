@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -19,7 +18,7 @@ type queueRule struct {
 	sampled[job]
 	usage  usage
 	target target
-	// gap is set if the jobs get no leases.
+	// gap is set if the jobs get no leases under which they can write. Those of gapApart only keep jobs apart.
 	gap gap
 	// batches is set if the worker has handled several jobs at once.
 	batches bool
@@ -28,6 +27,9 @@ type queueRule struct {
 }
 
 func (q *queueRule) leased() bool { return q != nil && q.gap == "" }
+
+// acquires reports whether the jobs of a queue get any leases.
+func (q *queueRule) acquires() bool { return q.leased() || q.gap == gapApart }
 
 // waitsOnly reports whether the messages of a queue cause no work.
 func (q *queueRule) waitsOnly() bool { return q.gap == gapDelay || q.gap == gapInbox }
@@ -50,7 +52,7 @@ func (s *suggestion) planQueues() {
 	targets, delays := map[string]target{}, s.delayQueues()
 	for name, jobs := range s.queues {
 		switch {
-		case s.usages[name].inbox:
+		case s.usages[name].inbox && !s.repliesAreJobs(name):
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapInbox}, name)
 		case delays[name] && !s.hasOwnKey(name):
 			s.addQueue(&queueRule{pattern: exactly(name), sampled: jobs, gap: gapDelay}, name)
@@ -82,6 +84,7 @@ func (s *suggestion) planQueues() {
 	s.sortQueues()
 	s.planIdleQueues()
 	s.sortQueues()
+	s.planOtherInboxes()
 }
 
 // hasOwnKey reports whether the user has named a key for exactly this queue.
@@ -193,19 +196,16 @@ func (s *suggestion) gapOf(q *queueRule) gap {
 		return gapAutoAck
 	case slices.ContainsFunc(q.items, func(j *job) bool { return j.transacted }):
 		return gapTransacted
-	case s.nested(q):
+	case s.nested(q), s.holdsUpReplies(q):
 		return gapNested
-	case q.usage.ownCalls && s.waitsAfterAck() && !s.hasOwnKey(q.pattern):
-		return gapLateCall
 	case q.batches && !q.usage.alone:
 		// Two replicas could each hold a target that the other one needs for its batch.
 		return gapFullBatch
+	case q.usage.inbox, s.awaitedAfterAck(q):
+		return gapApart
 	}
 	return ""
 }
-
-// inboxName matches the name of a queue of replies.
-var inboxName = regexp.MustCompile(`(?i)repl(y|ies)|respon|callback|inbox`)
 
 // planIdleQueues adds the queues that the worker consumes, and from which no job has come.
 func (s *suggestion) planIdleQueues() {
@@ -244,7 +244,7 @@ func (s *suggestion) anyQueue(g gap) bool {
 
 // takesOneJob reports whether "lease: in_hand" costs the worker nothing: it takes one job at a time by itself.
 func (s *suggestion) takesOneJob() bool {
-	return !s.parallel && !s.anyQueue(gapIdle) && !slices.ContainsFunc(s.acks, func(q *queueRule) bool {
+	return !s.parallel && !s.anyQueue(gapIdle) && !s.anyQueue(gapApart) && !slices.ContainsFunc(s.acks, func(q *queueRule) bool {
 		return q.leased() && (q.usage.prefetch > 1 || q.batches)
 	})
 }
@@ -259,5 +259,10 @@ func (s *suggestion) workflow() string {
 	if i < 0 || !s.mayWaitForReplies() {
 		return ""
 	}
-	return strings.Trim(strings.ReplaceAll(s.acks[i].pattern, "*", ""), "-_.:/") + "-caller"
+	return s.acks[i].stem() + "-caller"
+}
+
+// stem returns the pattern of a rule without its wildcards.
+func (q *queueRule) stem() string {
+	return strings.Trim(strings.ReplaceAll(q.pattern, "*", ""), "-_.:/")
 }

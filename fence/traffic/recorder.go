@@ -99,7 +99,7 @@ func NewRecorder(o Options) *Recorder {
 	return &Recorder{
 		opts: o, seed: maphash.MakeSeed(), queues: map[string]*samples[job]{}, usages: map[string]usage{},
 		writes: map[destination]*samples[write]{}, endpoints: map[string][]policy.Endpoint{}, index: map[value]map[origin]*holders{},
-		calls: calls{open: map[value]*call{}}, knownIDs: map[value]bool{},
+		calls: calls{open: map[value]*call{}, topics: map[topic]bool{}}, knownIDs: map[value]bool{},
 	}
 }
 
@@ -149,7 +149,9 @@ func (r *Recorder) Job(from Consumer, m Message) (done func()) {
 	r.celery = r.celery || j.celery
 	if r.followCall(from.Queue, m) {
 		r.change(from.Queue, func(u *usage) { u.inbox = true })
-		return func() {}
+		if from.AutoAck {
+			return func() {}
+		}
 	}
 	if !ofJobs(from.Queue) || r.queues[from.Queue] == nil && !r.admits(from.Queue, len(r.queues)) {
 		return func() {}
@@ -320,11 +322,7 @@ func (r *Recorder) record(to destination, w *write, t texts) {
 	}
 	var shape value
 	w.fields, shape = r.hash(t)
-	// Values that many fields have, such as small numbers, must not crowd out the link of the target.
-	rarestFirst := slices.SortedFunc(maps.Keys(w.fields), func(a, b string) int {
-		return cmp.Compare(len(r.index[w.fields[a]]), len(r.index[w.fields[b]]))
-	})
-	for _, source := range rarestFirst {
+	for _, source := range r.rarestFirst(w.fields) {
 		for at, h := range r.index[w.fields[source]] {
 			if len(w.links) == maxLinks {
 				break
@@ -342,6 +340,14 @@ func (r *Recorder) record(to destination, w *write, t texts) {
 	w.bytes = w.fields.bytes() + linkBytes*cap(w.links)
 	r.writes[to].add(shape+value(min(len(w.hand), 2)), sample[write]{w, r.epoch, r.linkedSources(w)})
 	r.grown(w.bytes)
+}
+
+// rarestFirst returns the sources of a write. Values that many fields have, such as small numbers, come last: they must not
+// crowd out the target.
+func (r *Recorder) rarestFirst(f fields) []string {
+	return slices.SortedFunc(maps.Keys(f), func(a, b string) int {
+		return cmp.Compare(len(r.index[f[a]]), len(r.index[f[b]]))
+	})
 }
 
 // linkedSources returns a hash of the sources that a write shares with jobs in hand.

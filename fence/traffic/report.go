@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,6 +11,8 @@ import (
 const (
 	// reportStart begins the paragraph of a suggestion that summarizes its trial.
 	reportStart = "Tried on "
+	// ownWorkflow explains the workflow of a caller.
+	ownWorkflow = "Jobs call another service, so they have their own workflow_name, and other services do not wait for them."
 	// maxSubjects bounds the names in one line of a report.
 	maxSubjects = 6
 )
@@ -75,7 +78,7 @@ func (s *suggestion) queueReport() []string {
 			unleased.add(subject, string(q.gap))
 			continue
 		}
-		if !q.leased() {
+		if !q.acquires() {
 			unfenced.add(subject, string(q.gap)+" Without leases, jobs of one key can overlap.")
 			continue
 		}
@@ -85,6 +88,8 @@ func (s *suggestion) queueReport() []string {
 		}
 		if reasons == nil {
 			serialized.add(by, s.serialization(q))
+		} else if s.workflow() != "" {
+			overlapping.add(by, cmp.Or(string(q.gap), ownWorkflow))
 		}
 		if q.target.missing > 0 {
 			unleased.add("some jobs of "+subject, "Some jobs name no target, and run without a lease.")
@@ -140,8 +145,11 @@ func (s *suggestion) serialization(q *queueRule) string {
 	if slices.ContainsFunc(slices.Concat(s.couch, s.rabbit), func(r *rule) bool { return r.inHand }) {
 		text += ", and a worker gets one target at a time (keep its prefetch at 1)"
 	}
+	if q.gap == gapApart {
+		return text + ". " + string(gapApart)
+	}
 	if s.workflow() != "" {
-		return text + ". Jobs call another service, so they have their own workflow_name, and other services do not wait for them."
+		return text + ". " + ownWorkflow
 	}
 	return text + ", also in other services with the same defaults."
 }

@@ -215,6 +215,8 @@ func (s *suggestion) ruleFor(couch bool, writes []*write) *rule {
 		r.sources, r.gap = sources, gapSomeNameless
 	case len(s.queues) == 0 && couch:
 		r.sources, r.onWrite, r.gap = []string{idSource}, true, gapNoQueue
+	case unleased > 0 && s.anyQueue(gapApart):
+		r.gap = gapOfCalls
 	case unleased > 0 || len(s.queues) > 0 && !slices.ContainsFunc(s.acks, (*queueRule).leased):
 		r.gap = gapUnleased
 	case late > 0 && (jobless > 0 || named+late == all):

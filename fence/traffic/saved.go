@@ -23,8 +23,9 @@ type saved struct {
 	Writes    []savedDestination
 	Endpoints map[string][]policy.Endpoint
 	Nestings  [][2]int
+	Topics    []savedTopic
 
-	Calls, Answered, Parallel, Celery, Subtasks, Full, Thinned bool
+	Calls, Parallel, Celery, Subtasks, Full, Thinned bool
 }
 
 type (
@@ -58,6 +59,10 @@ type (
 		PrefixValue value
 		Transacted  bool
 	}
+	savedTopic struct {
+		Queue, Source, Through string
+		Late                   bool
+	}
 	savedLink struct {
 		Job      int
 		From, To string
@@ -71,8 +76,7 @@ func (r *Recorder) Save() ([]byte, error) {
 	f := saved{
 		Version: savedVersion, Identity: s.identity, Stamp: s.stamp, Endpoints: s.endpoints,
 		Jobs: map[int]savedJob{}, Queues: map[string]savedQueue{}, Usages: map[string]savedUsage{},
-		Calls: s.calls, Answered: s.answered,
-		Parallel: s.parallel, Celery: s.celery, Subtasks: s.subtasks, Full: s.full, Thinned: s.thinned,
+		Calls: s.calls, Parallel: s.parallel, Celery: s.celery, Subtasks: s.subtasks, Full: s.full, Thinned: s.thinned,
 	}
 	number := func(j *job) int {
 		f.Jobs[j.number] = savedJob{j.Queue, j.fields, j.kind, j.messageID, j.correlationID, j.encoding, j.AutoAck, j.celery, j.transacted}
@@ -91,6 +95,7 @@ func (r *Recorder) Save() ([]byte, error) {
 		})})
 	}
 	f.Nestings = convert(s.nestings, func(n nesting) [2]int { return [2]int{number(n.outer), number(n.inner)} })
+	f.Topics = convert(s.topics, func(t topic) savedTopic { return savedTopic{t.of.queue, t.of.source, t.through, t.late} })
 	return json.Marshal(f)
 }
 
@@ -106,8 +111,7 @@ func SuggestFrom(samples []byte, keys ...Key) (string, error) {
 	s := &suggestion{
 		identity: f.Identity, stamp: f.Stamp, endpoints: f.Endpoints,
 		queues: map[string]sampled[job]{}, usages: map[string]usage{}, writes: map[destination]sampled[write]{},
-		calls: f.Calls, answered: f.Answered,
-		parallel: f.Parallel, celery: f.Celery, subtasks: f.Subtasks, full: f.Full, thinned: f.Thinned,
+		calls: f.Calls, parallel: f.Parallel, celery: f.Celery, subtasks: f.Subtasks, full: f.Full, thinned: f.Thinned,
 	}
 	jobs, complete := map[int]*job{}, true
 	for n, j := range f.Jobs {
@@ -137,6 +141,7 @@ func SuggestFrom(samples []byte, keys ...Key) (string, error) {
 		})}
 	}
 	s.nestings = convert(f.Nestings, func(n [2]int) nesting { return nesting{jobOf(n[0]), jobOf(n[1])} })
+	s.topics = convert(f.Topics, func(t savedTopic) topic { return topic{origin{t.Queue, t.Source}, t.Late, t.Through} })
 	if !complete {
 		return "", errors.New("the samples are incomplete")
 	}

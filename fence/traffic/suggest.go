@@ -53,10 +53,11 @@ type suggestion struct {
 	endpoints map[string][]policy.Endpoint
 	usages    map[string]usage
 	nestings  []nesting
+	topics    []topic
 	// links has the links of all writes by the queue of their job.
 	links map[string][]writeLink
-	// calls is set if a job has waited for a reply before its acknowledgement, and answered if any request has got its reply.
-	calls, answered, parallel, celery, subtasks, full, thinned bool
+	// calls is set if a job has waited for a reply before its acknowledgement.
+	calls, parallel, celery, subtasks, full, thinned bool
 
 	// ruleOf has the rules of acks by the names of their queues.
 	ruleOf map[string]*queueRule
@@ -75,9 +76,8 @@ func (r *Recorder) snapshot() *suggestion {
 	s := &suggestion{
 		identity: r.opts.Policy.Complete(r.opts.Identity),
 		queues:   copies(r.queues), writes: copies(r.writes), endpoints: maps.Clone(r.endpoints),
-		usages: maps.Clone(r.usages), nestings: slices.Clone(r.calls.nestings),
-		calls: r.calls.awaited, answered: r.calls.answered,
-		parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
+		usages: maps.Clone(r.usages), nestings: slices.Clone(r.calls.nestings), topics: slices.Collect(maps.Keys(r.calls.topics)),
+		calls: r.calls.awaited, parallel: r.parallel, celery: r.celery, subtasks: r.subtasks, full: r.full, thinned: r.thinned,
 	}
 	if stamp := r.opts.Policy.StampPath(); stamp != policy.DefaultStampPath {
 		s.stamp = stamp.Names()
@@ -159,6 +159,9 @@ func (s *suggestion) planExchanges() {
 			r := s.ruleFor(false, writes[name][key])
 			if name == "" && s.ruleOf[key] != nil && (s.anyQueue(gapDelay) || s.anyQueue(gapIdle)) {
 				r = &rule{gap: gapDelayed, samples: r.samples}
+			}
+			if name == "" && strings.HasSuffix(key, "#") && !r.off() && s.anyUnleasedReply() {
+				r = &rule{gap: gapReplies, samples: r.samples}
 			}
 			r.name, r.within, r.emptyKey = name, key, key == ""
 			rules = append(rules, r)

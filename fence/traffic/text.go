@@ -107,7 +107,7 @@ func (p *page) queue(q *queueRule) {
 	if q.like == nil {
 		p.lines(noteLine, fmt.Sprintf("Jobs seen: %d.", q.seen))
 	}
-	if !q.leased() {
+	if !q.acquires() {
 		p.lines(noteLine, "UNPROTECTED: "+string(q.gap))
 		p.lines(firstLine, "queue: "+strconv.Quote(q.pattern))
 		p.lines(ruleLine, "fence: off")
@@ -117,8 +117,13 @@ func (p *page) queue(q *queueRule) {
 	if slices.ContainsFunc(q.items, func(j *job) bool { return j.celery }) {
 		p.lines(noteLine, "Celery needs task_acks_late. body.0.0 is a task's first argument, body.1.NAME a keyword argument.")
 	}
+	identity := targetText(q.target.sources)
+	if q.gap == gapApart {
+		p.lines(noteLine, "WEAK: "+string(q.gap))
+		identity += fmt.Sprintf(", workflow_name: %q", leaseclient.ComponentOf(q.stem()+"-called"))
+	}
 	p.lines(firstLine, "queue: "+strconv.Quote(q.pattern))
-	p.lines(ruleLine, identityOf(q.target.sources), "acquire: on_delivery", "retry_and_reply: with_job")
+	p.lines(ruleLine, "identity: {"+identity+"}", "acquire: on_delivery", "retry_and_reply: with_job")
 	if q.batches {
 		p.lines(ruleLine, "per_target: many  # a batch can have several jobs of one target")
 	}
@@ -169,7 +174,7 @@ func (p *page) need(r *rule) {
 	case r.inHand:
 		p.lines(ruleLine, "lease: in_hand")
 	default:
-		p.lines(ruleLine, identityOf(r.sources))
+		p.lines(ruleLine, "identity: {"+targetText(r.sources)+"}")
 	}
 	if r.passesUnidentified() {
 		p.lines(ruleLine, "unidentified: pass  # UNPROTECTED: a message or a new document without a target, such as the report of an error")
@@ -183,15 +188,15 @@ func (p *page) need(r *rule) {
 	}
 }
 
-func identityOf(sources []string) string {
+func targetText(sources []string) string {
 	templates := make([]string, len(sources))
 	for i, source := range sources {
 		templates[i] = "{any:" + source + "}"
 	}
 	if len(templates) == 1 {
-		return "identity: {target_id: " + strconv.Quote(templates[0]) + "}"
+		return "target_id: " + strconv.Quote(templates[0])
 	}
-	return "identity: {target_id: " + listOf(templates) + "}"
+	return "target_id: " + listOf(templates)
 }
 
 // listOf returns a list in YAML.
