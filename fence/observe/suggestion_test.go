@@ -163,6 +163,8 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 		"that reports a bad job": {"job [\"%\"]\nwrite db % {}\nack\njob x\npublish e bad {}", "fence: off|Some jobs name no target", "in_hand"},
 		"that acknowledges early": {"job [\"%\"]\nack\nwrite db % {}",
 			`# Not fenced: database "db". Writes came after their job's acknowledgement|Can overlap: queue "jobs"`, "on_write"},
+		"that acknowledges halfway": {"job [\"%\"]\nwrite db % {}\nack\nwrite db % {}",
+			`# Not fenced: database "db". Writes came after their job's acknowledgement|on_delivery`, "on_write"},
 		"that sends tasks": {"celery\njob [[\"%\"]]\nwrite db % {}\nsubtask [[\"2%\"]]", "Not fenced: tasks that a task sends", "routing_key"},
 		"with auto-ack":    {"auto-ack\njob [\"%\"]\nwrite db % {}", "with auto-ack", "acquire:"},
 		"without a queue":  {"index\nwrite db _design/a {}\nwrite db % {\"%\":1}", `{any:doc._id}|["_index"]|"_design/*"|"no-queue"|Not fenced: ["_index"]`, "acks"},

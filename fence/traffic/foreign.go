@@ -35,11 +35,29 @@ func (s *suggestion) ruleWithForeign(writes []*write) *rule {
 	contended := slices.DeleteFunc(duringJobs, func(w *write) bool {
 		return named != nil && times[w.fields[idSource]] == 1 && !slices.Equal(w.fields.names(), named[0].fields.names())
 	})
-	if named == nil || 2*len(contended) > len(named) {
+	if named == nil || 2*len(contended) > len(named) || s.everyJobWritesLate(writes) {
 		return strict
 	}
 	if nameless {
 		r.sources = append(r.sources, idSource)
 	}
 	return r
+}
+
+// everyJobWritesLate reports whether a write has followed the acknowledgement of each job. Such writes are not foreign.
+// If they acquired leases, two replicas could wait for each other's prefetched jobs.
+func (s *suggestion) everyJobWritesLate(writes []*write) bool {
+	all, late := map[*job]bool{}, map[*job]bool{}
+	for _, w := range writes {
+		for _, l := range w.links {
+			if !s.fromTarget(l) {
+				continue
+			}
+			all[l.job] = true
+			if s.namingOf(w, l.to) == namesFinishedJob {
+				late[l.job] = true
+			}
+		}
+	}
+	return len(late) >= fewTargets && len(late) == len(all)
 }
