@@ -152,6 +152,11 @@ func TestSuggestionFitsTheWorker(t *testing.T) {
 			write db % {}
 			ack
 			job {"id":"2j%","target_id":null,"data":{"commandName":"B","command":"O:1:\"%"}}`, `"{any:body.target_id}"}|Some jobs name no target`, "any:body.id"},
+		"that shares only a serial number": {`job {"number":"1%","args":["%"]}
+			write db progress {"position":"1%"}
+			ack
+			job {"number":"2%","args":["%"]}
+			write db progress {"position":"2%"}`, "No policy|may keep no jobs apart|--key body.args.0 ", "on_delivery"},
 		"that only replies": {"job [\"%\"]\npublish - caller {}", "No policy|--key body.0 ", "on_delivery"},
 		"with a rare queue": {"queue jobs\njob {\"url\":\"%\"}\nwrite db % {}\nack\nqueue rare\njob {\"url\":\"one\"}\nwrite db one {}",
 			"\"rare\"\n      identity", "Not fenced"},

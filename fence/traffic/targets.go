@@ -239,6 +239,8 @@ func (e evidence) objection(t target) string {
 	unique := t.values+t.missing == len(e.jobs)
 	onlyNoted := !slices.ContainsFunc(e.links[first], func(l writeLink) bool { return !l.note && inID(l.to) }) &&
 		slices.ContainsFunc(e.links[first], func(l writeLink) bool { return l.note })
+	namedLikeCounter := hintOf(first) < 0 && !strings.HasPrefix(first, "routing_key")
+	serial := namedLikeCounter && e.documentBonus(first) == 0 && !e.namesAgree(first)
 	for _, c := range choicesOf(e.jobs) {
 		if c.values < 2 || c.hint < 0 || slices.Contains(t.sources, c.source) {
 			continue
@@ -250,7 +252,7 @@ func (e evidence) objection(t target) string {
 			return j.fields[first] != 0 && j.fields[c.source] != 0 && j.fields[first] != j.fields[c.source]
 		})
 		switch {
-		case unique && mayBeJob && differs:
+		case unique && (mayBeJob || serial && recurs) && differs:
 			return first + " differs in every job, so it may keep no jobs apart"
 		case likely && c.values > t.values && (hintOf(first) == coarseHint || t.values == len(t.sources)):
 			return first + " has so few values that unrelated jobs would wait for each other"
