@@ -155,3 +155,39 @@ func TestLongJobOfAStoppingWorkerDelaysOnlyItsOwnTarget(t *testing.T) {
 		q.does(jobs, 1, 5)
 	})
 }
+
+// The job returns to a replica where another channel is already waiting for a job of the first replica.
+func TestRequeuedJobDoesNotWaitForLaterJobs(t *testing.T) {
+	t.Parallel()
+	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
+		// A request that times out starts again, which would hide the wait.
+		const longRequests, beforeTheirTimeout = "FENCERIDER_LEND_WAIT=30s", 25 * time.Second
+		a, b := q.replica(longRequests), q.replica(longRequests)
+		// The queue serves these consumers in turn.
+		_, first := taker(a, q.name, 4)
+		_, second := taker(a, q.name, 4)
+		_, third := taker(b, q.name, 4)
+		_, fourth := taker(b, q.name, 4)
+		q.send("xx")
+		var running amqp091.Delivery
+		next := func() {
+			select {
+			case running = <-first:
+			case running = <-second:
+			case running = <-third:
+			case running = <-fourth:
+			case <-time.After(beforeTheirTimeout):
+				t.Fatal("the replicas wait for each other")
+			}
+		}
+		next()
+		q.send("x")
+		q.staysIdle(third, time.Second)
+
+		require.NoError(t, running.Nack(false, true))
+		for range q.sent {
+			next()
+			require.NoError(t, running.Ack(false))
+		}
+	})
+}

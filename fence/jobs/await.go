@@ -158,9 +158,15 @@ func (j *job) handFull(from state) bool {
 
 // acquire asks the pool for the job's lease. Afterwards the job is ready, or waits again. The new lease is released at once
 // if it could expire while the worker runs its earlier jobs, or if another job must run first.
-func (j *job) acquire(ctx context.Context) error {
+func (j *job) acquire(caller context.Context) error {
 	t := j.t
+	ctx, cancel := context.WithCancel(caller)
+	defer cancel()
 	t.mu.Lock()
+	j.interrupt = cancel
+	if j.Decision.Alone && j.target.hasEarlier(j) {
+		cancel() // a job has moved forward since advance
+	}
 	pause := j.target.pause(t.now())
 	// The lease must outlast every job that the worker may run first. The factor 2 leaves room for jobs that overtake.
 	room := 2 * (len(t.in[acquiring]) + len(t.in[ready]) + len(t.in[inHand]) + 1)
@@ -184,6 +190,7 @@ func (j *job) acquire(ctx context.Context) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	j.interrupt = nil
 	if err == nil {
 		j.why = whyQueued
 		short := !r.Shared && len(t.in[ready])+len(t.in[inHand]) >= room-1
@@ -198,6 +205,9 @@ func (j *job) acquire(ctx context.Context) error {
 	}
 	if j.state == acquiring {
 		t.move(j, waiting)
+	}
+	if interrupted := ctx.Err() != nil && caller.Err() == nil; interrupted {
+		return nil
 	}
 	return err
 }

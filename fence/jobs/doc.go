@@ -141,7 +141,8 @@
 //   - A job that runs again keeps its lease until the store has recorded its place in the order.
 //   - After an outage a job waits for a second, so that the other sidecars can report, too.
 //   - A requeued job leaves a note in the store, under the digest of its message: its place, whether a worker has had it,
-//     and how often it has timed out. The next receiver claims the note before it requests the lease.
+//     and how often it has timed out. The next receiver claims the note before it requests the lease. A request that
+//     is under way with a later place starts again.
 //
 // Once a second, a sidecar leaves a busy target free for a moment. Callers that take no turns can acquire the lease then.
 //

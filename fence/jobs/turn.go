@@ -40,6 +40,8 @@ type place struct {
 	pausedUntil time.Duration
 	// ran is set once the worker has had the message. requeued is set once the message is being requeued.
 	ran, requeued bool
+	// interrupt ends the request for the lease. It is set while the pool is asked.
+	interrupt context.CancelFunc
 }
 
 // turn is the state of the reports that tell the store about a target's waiting jobs.
@@ -111,7 +113,14 @@ func (t *Table) turnOf(j *job) *leaseclient.Turn {
 	if t.opts.Turns == nil || j.Digest == "" {
 		return nil
 	}
-	return &leaseclient.Turn{Waiter: t.opts.Waiter, Since: j.Since}
+	// Jobs that share a lease wait for one request.
+	first := j
+	for _, o := range j.target.jobs {
+		if o.state == acquiring && o.before(first) {
+			first = o
+		}
+	}
+	return &leaseclient.Turn{Waiter: t.opts.Waiter, Since: first.Since}
 }
 
 // oldest returns the delivery time of a target's oldest waiting job, to be reported to the store. It returns zero if no job
@@ -232,6 +241,7 @@ func (j *job) restore(earlier leaseclient.ReturnedJob) {
 	j.earlier, j.overruns, j.waited = earlier, earlier.Overruns, true
 	if earlier.Since.Before(j.Since) {
 		j.Since = earlier.Since
+		j.interruptLater()
 	}
 	// A job can be redelivered without a note, for example if its acknowledgement was lost. If the queue delivered it before
 	// j, it stays ahead of j.
@@ -239,6 +249,16 @@ func (j *job) restore(earlier leaseclient.ReturnedJob) {
 		unnoted := o.Redelivered && o.earlier.Digest == "" && !o.ran
 		if unnoted && o.number < j.number && j.before(o) {
 			o.Since = j.Since.Add(-time.Duration(j.number - o.number))
+		}
+	}
+}
+
+// interruptLater ends the requests of j and of later jobs, after j has moved forward. Such a request would wait for a job at
+// another replica, which waits for j. t.mu must be held.
+func (j *job) interruptLater() {
+	for _, o := range j.target.jobs {
+		if o.interrupt != nil && !o.before(j) {
+			o.interrupt()
 		}
 	}
 }

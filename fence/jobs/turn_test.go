@@ -29,6 +29,8 @@ type replicas struct {
 	valkey *leasetest.Valkey
 	clock  leasetest.Clock
 	work   sync.WaitGroup
+	// wait is how long one request for a lease waits.
+	wait time.Duration
 
 	mu     sync.Mutex
 	starts []string
@@ -53,7 +55,7 @@ type replica struct {
 func withReplicas(t *testing.T, f func(all *replicas, a, b *replica)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		all := &replicas{t: t, valkey: leasetest.NewValkey(t)}
+		all := &replicas{t: t, valkey: leasetest.NewValkey(t), wait: time.Second}
 		a := all.start("a")
 		_, err := a.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
 		require.NoError(t, err, "init")
@@ -106,7 +108,7 @@ func (p pool) Expire(leaseID string) {
 func (p pool) Acquire(ctx context.Context, want fence.PoolRequest) (fence.Handle, error) {
 	r := p.r
 	owner := leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: r.name}
-	a, err := r.acquirer.Acquire(ctx, acquire.Request{Wait: time.Second, OnBusy: want.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
+	a, err := r.acquirer.Acquire(ctx, acquire.Request{Wait: r.wait, OnBusy: want.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
 		Identity: want.Identity, Owner: owner, Turn: want.Turn, ExecutionID: "execution", JobID: "job", TraceID: "trace",
 	}})
 	if err != nil {
@@ -291,6 +293,30 @@ func TestReturnedJobKeepsItsPlace(t *testing.T) {
 		}
 		waited.runs()
 		ran.runs()
+		all.wantOrder("1", "1", "2", "3")
+	})
+}
+
+func TestJobWhoseNoteComesLateAsksAgainWithItsPlace(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		all.wait = time.Minute
+		first := a.gets("1", false).starts()
+		a.gets("2", false).runs()
+		b.gets("1", true).runs()
+		synctest.Wait()
+		first.returns()
+		all.wantOrder("1", "1", "2")
+	})
+}
+
+func TestReturnedJobInterruptsTheRequestOfALaterJob(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		all.wait = time.Minute
+		first := a.gets("1", false).starts()
+		a.gets("2", false).runs()
+		b.gets("3", false).runs()
+		first.returns()
+		b.gets("1", true).runs()
 		all.wantOrder("1", "1", "2", "3")
 	})
 }
