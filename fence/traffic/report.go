@@ -167,7 +167,10 @@ func (q *queueRule) doubts() []string {
 
 // cautions returns what the user must check about a leased queue, since the traffic does not show it.
 func (s *suggestion) cautions(q *queueRule) (cautions []string) {
-	if timely, late := s.writesFor(q); timely != nil && late != nil {
+	timely, late := s.writesFor(q)
+	// A request that is a task, or repeats its job, is not among the writes.
+	lateRequest := slices.ContainsFunc(s.topics, func(t topic) bool { return t.late && s.callerOf(t) == q })
+	if timely != nil && late != nil || lateRequest && late == nil {
 		cautions = append(cautions, "Some writes for a key came after its job's acknowledgement. If the job made them, acknowledge after the work.")
 	}
 	celery := slices.ContainsFunc(q.items, func(j *job) bool { return j.celery })
