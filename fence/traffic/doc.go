@@ -47,7 +47,8 @@
 // # Limits
 //
 //   - Values must be equal to form a link. Only a document's id is also cut, at ":", "/", "_" and "-".
-//   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar.
+//   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar. The recorder follows 256
+//     calls at once. An API's request for the target of a finished job looks like a call of that job.
 //   - The recorder samples 200 queues and 200 databases or routing keys. Of each body it keeps 128 values, 6 levels
 //     and the first 8 elements of an array. memory.go bounds all samples to about 12 MiB.
 //   - A suggestion contains names of queues, databases, exchanges and fields. It contains a routing key up to the first word
