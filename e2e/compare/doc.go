@@ -2,7 +2,7 @@
 // A seed decides the queue, the workers, the jobs and the faults.
 //
 //	make compare SEEDS=200
-//	make compare SEED=17 SEEDS=1 RELEASE=v0.5.0
+//	make compare SEED=17 SEEDS=1 RELEASE=v0.6.0
 //
 // # The rule
 //

@@ -9,5 +9,5 @@
 // unless the command has named the write's destination on standard error.
 //
 //	make suggestions SEEDS=200
-//	make suggestions SEED=17 SEEDS=1 RELEASE=v0.5.0
+//	make suggestions SEED=17 SEEDS=1 RELEASE=v0.6.0
 package suggest
