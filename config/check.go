@@ -89,8 +89,9 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	if c.LeaseMaxLifetime > c.MaxLifetimeCeiling {
 		bad(p+"LEASE_MAX_LIFETIME", "must not be longer than %sMAX_LIFETIME_CEILING", p)
 	}
-	if c.LendHold <= c.TTLMin {
-		bad(p+"LEND_HOLD", "must be longer than %sTTL_MIN", p)
+	resolveJobTimeout(c, bad)
+	if c.JobTimeout <= c.TTLMin {
+		bad(c.JobTimeoutName(), "must be longer than %sTTL_MIN", p)
 	}
 	if c.DrainTimeout > c.ShutdownTimeout {
 		bad(p+"DRAIN_TIMEOUT", "must not be longer than %sSHUTDOWN_TIMEOUT", p)

@@ -78,7 +78,7 @@ func TestLoadRefuses(t *testing.T) {
 		{least(Prefix + "WORKER_PASSWORD="), "WORKER_PASSWORD: is set to nothing"},
 		{least(Prefix + "LEASE_TTL=10m"), "LEASE_TTL: must not be longer than FENCERIDER_TTL_MAX"},
 		{least(Prefix + "LEASE_TTL=500ms"), "LEASE_TTL: must be longer than FENCERIDER_TTL_MIN"},
-		{least(Prefix + "LEND_HOLD=1s"), "LEND_HOLD: must be longer than FENCERIDER_TTL_MIN"},
+		{least(Prefix + "JOB_TIMEOUT=1s"), "JOB_TIMEOUT: must be longer than FENCERIDER_TTL_MIN"},
 		{least(Prefix + "LEASE_MAX_LIFETIME=48h"), "LEASE_MAX_LIFETIME: must not be longer than FENCERIDER_MAX_LIFETIME_CEILING"},
 		{least(Prefix + "LEND_HOLD=1s"), "LEND_HOLD: must be longer than FENCERIDER_TTL_MIN"},
 		{least(Prefix + "DRAIN_TIMEOUT=30s"), "DRAIN_TIMEOUT: must not be longer than FENCERIDER_SHUTDOWN_TIMEOUT"},

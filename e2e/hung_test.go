@@ -16,7 +16,7 @@ import (
 func TestUnansweredJobStopsOnlyItsOwnTargetAndRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
-		s := q.replica("FENCERIDER_LEND_HOLD=4s")
+		s := q.replica("FENCERIDER_JOB_TIMEOUT=4s")
 		q.send("x")
 		_, jobs := taker(s, q.name, 4)
 		forgotten := nextJobIs(q.World, jobs, 0)

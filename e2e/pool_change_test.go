@@ -22,13 +22,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// TestPoolReplacesALeaseWithoutARefusal writes for longer than FENCERIDER_LEND_HOLD. The sidecar
+// TestPoolReplacesALeaseWithoutARefusal writes for longer than FENCERIDER_JOB_TIMEOUT. The sidecar
 // replaces the lease meanwhile, and must refuse no write because of that.
 func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// A write has a quarter of this time to end under the old lease.
-	s := pooling(w, "FENCERIDER_LEND_HOLD=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
+	s := pooling(w, "FENCERIDER_JOB_TIMEOUT=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
 	group := harness.NewGroup(t)
 	writing, stop := context.WithCancel(group.Ctx)
 	defer stop()
@@ -305,14 +305,14 @@ func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 }
 
 // TestJobsGoOnWhenTheirLeaseChanges delivers jobs of one target for longer than
-// FENCERIDER_LEND_HOLD. The sidecar must replace the lease between two jobs, not during one.
+// FENCERIDER_JOB_TIMEOUT. The sidecar must replace the lease between two jobs, not during one.
 func TestJobsGoOnWhenTheirLeaseChanges(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
 	publishJobs(w, w.Queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
 	// Each job must end within this time, on a busy machine, too. All jobs together take at least 9 s.
-	s := w.Start("guarded", "FENCERIDER_LEND_HOLD=8s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
+	s := w.Start("guarded", "FENCERIDER_JOB_TIMEOUT=8s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
 	s.Ready()
 	ch, jobs := taker(s, w.Queue, 2)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))

@@ -165,7 +165,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	acknowledged := map[string]bool{}
 
 	for _, name := range []string{"a", "b"} {
-		s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_LEND_HOLD=1s", "FENCERIDER_LEND_WAIT=20s")
+		s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_JOB_TIMEOUT=1s", "FENCERIDER_LEND_WAIT=20s")
 		defer s.Stop()
 		for worker := range 3 {
 			group.Go(func() {

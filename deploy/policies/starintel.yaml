@@ -1,6 +1,6 @@
 # Policy for external actors of StarIntel, whose code stays as it is. The sidecar acquires the lease of
 # a target before the actor gets its message, and releases it with the acknowledgement. Name the
-# queues of your actors below, and make FENCERIDER_LEND_HOLD longer than the longest job, such as 1h.
+# queues of your actors below, and make FENCERIDER_JOB_TIMEOUT longer than the longest job, such as 1h.
 version: 2
 defaults: {tenant_id: tenant-main, program_id: program-a, target_namespace: starintel-target, actor_name: external}
 

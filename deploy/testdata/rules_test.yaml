@@ -96,7 +96,7 @@ tests:
           - exp_labels: {severity: warning, job: f, instance: holder}
             exp_annotations:
               summary: "holder: a job has held its lease for eight minutes"
-              description: "It loses the lease after FENCERIDER_LEND_HOLD, ten minutes by default. Change this rule with that setting."
+              description: "It loses the lease after FENCERIDER_JOB_TIMEOUT, ten minutes by default. Change this rule with that setting."
   - name: a certificate comes to its end
     interval: 1m
     input_series:

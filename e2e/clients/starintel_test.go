@@ -76,7 +76,7 @@ func replayActors(t *testing.T, policy string) {
 	begin := func(mode string) *actor {
 		a := &actor{out: &harness.Output{}}
 		a.Sidecar = w.Prepare("guarded", a.out, []string{"exec", "--", harness.Python, "e2e/testdata/amqp/starintel_actor.py"},
-			"FENCERIDER_MODE="+mode, "FENCERIDER_LEND_HOLD=1h", "ACTOR_DOCUMENTS="+documents, "ACTOR_EVENTS="+events, "ACTOR_QUEUE="+targets, "PYTHONDONTWRITEBYTECODE=1")
+			"FENCERIDER_MODE="+mode, "FENCERIDER_JOB_TIMEOUT=1h", "ACTOR_DOCUMENTS="+documents, "ACTOR_EVENTS="+events, "ACTOR_QUEUE="+targets, "PYTHONDONTWRITEBYTECODE=1")
 		var err error
 		a.in, err = a.Cmd.StdinPipe()
 		require.NoError(t, err)

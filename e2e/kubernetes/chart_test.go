@@ -16,7 +16,7 @@ import (
 // Values of the chart.
 const (
 	servers = "valkey: {url: 'valkey://f@valkey'}\ncouchdb: {url: 'http://f@couchdb'}\namqp: {url: 'amqp://f@rabbitmq/'}\n"
-	extras  = `config: {FENCERIDER_COUCH_MAX_BODY_BYTES: 16777216, FENCERIDER_REGISTRY: false, FENCERIDER_LOG_LEVEL: Warning, FENCERIDER_LEND_HOLD: 5 min}
+	extras  = `config: {FENCERIDER_COUCH_MAX_BODY_BYTES: 16777216, FENCERIDER_REGISTRY: false, FENCERIDER_LOG_LEVEL: Warning, FENCERIDER_JOB_TIMEOUT: 5 min}
 policy: {version: 2}
 files: {ca.pem: text}
 imagePullSecrets: [{name: registry}]
@@ -82,7 +82,7 @@ func TestChartRefusesWithTheReason(t *testing.T) {
 		"does not match pattern":    servers + "config: {LOG_LEVEL: debug}",
 		"LOG_LEVL is not a setting": servers + "config: {FENCERIDER_LOG_LEVL: debug}",
 		"one of enforce, observe":   servers + "config: {FENCERIDER_MODE: watch}",
-		"must be a time":            servers + "config: {FENCERIDER_LEND_HOLD: 600}",
+		"must be a time":            servers + "config: {FENCERIDER_JOB_TIMEOUT: 600}",
 		"from 1 to 65535":           servers + "config: {FENCERIDER_LEND_PREFETCH: 0}",
 		"nor among its files":       servers + "config: {FENCERIDER_WORKERS_FILE: /etc/fencerider/workers.yaml}",
 		"with its scheme":           strings.Replace(servers, "http://", "", 1),

@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// longestJob is FENCERIDER_LEND_HOLD. The promises hold for shorter runs only, so the nemesis ends
+	// longestJob is FENCERIDER_JOB_TIMEOUT. The promises hold for shorter runs only, so the nemesis ends
 	// every run well before.
 	longestJob = 40 * time.Second
 	// jobTTL leaves a sidecar on a busy machine enough time to renew.
@@ -98,7 +98,7 @@ rabbit:
 	p.broker, broker = harness.Link(c.t, c.w.AMQP)
 	p.settings = append(p.settings,
 		"FENCERIDER_VALKEY_URL="+store, "FENCERIDER_AMQP_URL="+broker, "FENCERIDER_POLICY_FILE="+policy,
-		"FENCERIDER_TTL_DEFAULT="+jobTTL.String(), "FENCERIDER_ARRIVAL_BOUND=2s", "FENCERIDER_LEND_HOLD="+longestJob.String(), "FENCERIDER_LEND_WAIT=1s",
+		"FENCERIDER_TTL_DEFAULT="+jobTTL.String(), "FENCERIDER_ARRIVAL_BOUND=2s", "FENCERIDER_JOB_TIMEOUT="+longestJob.String(), "FENCERIDER_LEND_WAIT=1s",
 		"FENCERIDER_DRAIN_TIMEOUT=2s", "FENCERIDER_LOG_LEVEL=warn",
 		"WORKER_NAME="+p.name, "WORKER_FOLDER="+c.dir, "WORKER_QUEUE="+c.w.Queue, "WORKER_RESULTS="+c.results, "WORKER_DATABASE="+c.w.DB)
 	if p.startSidecar(); !p.child {

@@ -223,7 +223,7 @@ func TestTimeOfAJobGrowsWithItsOverruns(t *testing.T) {
 		assert.Regexp(t, "^may still run.*; the job has taken longer than 1m0s", s.status("a").Detail, "the status")
 		assert.Empty(t, s.table.Overrun(leaseclient.Ref{Identity: identity("a"), LeaseID: "other"}), "the overrun of another lease")
 		s.reruns(j)
-		assert.Equal(t, "an earlier run has exceeded FENCERIDER_LEND_HOLD; this run has 3m0s", s.status("a").Detail, "the second run")
+		assert.Equal(t, "an earlier run has exceeded FENCERIDER_JOB_TIMEOUT; this run has 3m0s", s.status("a").Detail, "the second run")
 		s.gets("b")
 		assert.EqualValues(t, 180_000, s.status("b").RemainingMS, "a job may lie behind it in the client's buffer")
 	})

@@ -66,8 +66,8 @@ func (j *job) overrun() string {
 	if !j.exceeded {
 		return ""
 	}
-	const text = "the job has taken longer than %s, the limit from FENCERIDER_LEND_HOLD; its next run gets %s"
-	return fmt.Sprintf(text, j.hold(), j.t.holdAfter(j.overrunsSoFar()))
+	const text = "the job has taken longer than %s, the limit from %s; its next run gets %s"
+	return fmt.Sprintf(text, j.hold(), j.t.opts.HoldSetting, j.t.holdAfter(j.overrunsSoFar()))
 }
 
 // Overrun describes the time limit that the job of a lease has exceeded, or returns "" if it has not.

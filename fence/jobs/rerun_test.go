@@ -126,7 +126,7 @@ func TestOverrunIsNamed(t *testing.T) {
 		j := s.gets("a")
 		s.want(s.table.Overrun(j.Ref()) == "", "no overrun yet")
 		time.Sleep(hold + time.Second)
-		const limit = "longer than 1m0s, the limit from FENCERIDER_LEND_HOLD; its next run gets 3m0s"
+		const limit = "longer than 1m0s, the limit from FENCERIDER_JOB_TIMEOUT; its next run gets 3m0s"
 		s.want(strings.Contains(s.table.Overrun(j.Ref()), limit) && strings.Contains(s.table.Status()[0].Detail, limit), limit)
 	})
 }

@@ -97,7 +97,7 @@ func (j *job) remark() string {
 	case j.unhandled != nil:
 		return "a write has failed at CouchDB; if the worker only acknowledges, the job runs once more"
 	case j.overruns > 0 && !j.exceeded:
-		return "an earlier run has exceeded FENCERIDER_LEND_HOLD; this run has " + j.hold().String()
+		return "an earlier run has exceeded " + j.t.opts.HoldSetting + "; this run has " + j.hold().String()
 	default:
 		return j.overrun()
 	}

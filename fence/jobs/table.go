@@ -58,6 +58,8 @@ type Options struct {
 	Policy func() *policy.Policy
 	// Hold is the time limit of a job's first run.
 	Hold time.Duration
+	// HoldSetting is the variable that sets Hold, for messages. The default is FENCERIDER_JOB_TIMEOUT.
+	HoldSetting string
 	// Timeout is how long a job's write waits for the lease store.
 	Timeout time.Duration
 	// OnAlert, if set, counts a problem that needs an operator. It is called under the table's mutex.
@@ -135,6 +137,7 @@ var (
 // New returns a table in which the saved jobs of the previous process are lost jobs. Close it when done.
 func New(o Options) *Table {
 	o.Clock, o.Logger = cmp.Or(o.Clock, leaseclient.SystemClock()), cmp.Or(o.Logger, zap.NewNop())
+	o.HoldSetting = cmp.Or(o.HoldSetting, "FENCERIDER_JOB_TIMEOUT")
 	if o.Policy == nil {
 		o.Policy = func() *policy.Policy { return nil }
 	}

@@ -115,7 +115,7 @@ func (t *Table) warnUnsupervised() {
 	}
 	t.warned = true
 	t.opts.Logger.Warn("nobody restarts this worker, so later jobs wait for a lost job until its process has exited, " +
-		"at most for FENCERIDER_LEND_HOLD; " +
+		"at most for " + t.opts.HoldSetting + "; " +
 		"a lost job that runs longer can overwrite their results. Run the worker under `fencerider exec` or `fencerider follow`, " +
 		"or set lost_job in the policy")
 }

@@ -62,7 +62,7 @@ func TestJobThatRunsOutOfTimeIsWarnedAndHearsOfItsLimit(t *testing.T) {
 		s.requireLeaseAfter(hold+time.Second/10, "a", "1 released") // although a commit is open
 		assert.Contains(t, s.happened(), "ends in 9.5s", "the warning")
 		_, err := s.Gate(s.gate).Begin(t.Context(), j.Ref(), oneCommit())
-		assert.ErrorContains(t, err, "FENCERIDER_LEND_HOLD", "the refusal")
+		assert.ErrorContains(t, err, "FENCERIDER_JOB_TIMEOUT", "the refusal")
 	})
 }
 

@@ -249,6 +249,6 @@ func (o *Observer) overdue(j *job) error {
 	}
 	return &leaseclient.Error{
 		Code: leaseclient.CodeLost, Op: "observe",
-		Detail: fmt.Sprintf("the job takes longer than FENCERIDER_LEND_HOLD (%v)", o.opts.Hold),
+		Detail: fmt.Sprintf("the job takes longer than FENCERIDER_JOB_TIMEOUT (%v)", o.opts.Hold),
 	}
 }

@@ -175,7 +175,7 @@ func (s *sidecar) openTracing() error {
 const settleTime = 15 * time.Second
 
 // hold returns how long a pooled lease accepts new uses. A job may run for the same time.
-func (s *sidecar) hold() time.Duration { return min(s.LendHold, s.MaxLifetimeCeiling) }
+func (s *sidecar) hold() time.Duration { return min(s.JobTimeout, s.MaxLifetimeCeiling) }
 
 // openLeases builds the manager of leases, and the table of jobs above it.
 func (s *sidecar) openLeases() error {
@@ -197,7 +197,7 @@ func (s *sidecar) openLeases() error {
 	}
 	o.Jobs = jobs.New(jobs.Options{
 		Pool: pool, Turns: store, Waiter: s.owner.InstanceID, Policy: s.Policy, Hold: s.hold(), Timeout: s.WriteTimeout,
-		OnAlert: s.metrics.Alert, OnRerun: s.metrics.Rerun, Logger: s.Log,
+		HoldSetting: s.JobTimeoutName(), OnAlert: s.metrics.Alert, OnRerun: s.metrics.Rerun, Logger: s.Log,
 	})
 	s.onClose(o.Jobs.Close)
 	s.onClose(o.Leases.Close)

@@ -1,0 +1,32 @@
+package config
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestJobTimeoutHasTwoNames(t *testing.T) {
+	const timeout, hold = Prefix + "JOB_TIMEOUT", Prefix + "LEND_HOLD"
+	for _, tc := range []struct {
+		set  []string
+		name string
+	}{
+		{[]string{timeout + "=1h"}, timeout},
+		{[]string{hold + "=1h"}, hold},
+		{[]string{hold + "=1h", timeout + "="}, hold},
+		{[]string{hold + "=60min", timeout + "=1h"}, timeout},
+	} {
+		c, err := Load(least(tc.set...))
+		require.NoError(t, err, tc.set)
+		assert.Equal(t, time.Hour, c.JobTimeout, tc.set)
+		assert.Equal(t, tc.name, c.JobTimeoutName(), tc.set)
+		assert.Contains(t, c.Effective(), timeout+"=1h0m0s", tc.set)
+		assert.Contains(t, c.Effective(), hold+"=1h0m0s", tc.set)
+	}
+
+	_, err := Load(least(hold+"=1h", timeout+"=2h"))
+	assert.EqualError(t, err, timeout+": differs from "+hold+", which is another name of it; set one")
+}
