@@ -134,7 +134,7 @@ func (d Delivery) lookup() lookup {
 		return d.Recorded.lookup
 	}
 	message := Publish{Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Header, Body: d.Body}
-	rest := message.lookup(d.RoutingKey, &payload{raw: d.Body})
+	rest := message.lookup(d.RoutingKey, &payload{raw: d.Body, message: true})
 	return func(s source) (string, error) {
 		if s.kind == sourceQueue {
 			return d.Queue, nil

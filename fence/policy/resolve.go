@@ -193,7 +193,7 @@ func (p *Policy) ResolvePublish(m Publish) (Decision, error) {
 		!allValid(m.MoreKeys) {
 		return Decision{Reason: "exchange and routing keys must be valid UTF-8"}, nil
 	}
-	body := &payload{raw: m.Body}
+	body := &payload{raw: m.Body, message: true}
 	first, err := p.resolveKey(m, m.RoutingKey, body)
 	if err != nil || first.Verdict == Deny {
 		return first, err

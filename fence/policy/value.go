@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 )
 
@@ -49,9 +48,21 @@ func (v Value) text() (string, error) {
 // payload is the JSON body of one write. It is validated once, however many sources read it. It is not safe for concurrent
 // use.
 type payload struct {
-	raw     []byte
+	raw []byte
+	// message is set for the body of a message, which is read as a worker would read it. CouchDB takes only standard JSON.
+	message bool
 	checked bool
 	valid   bool
+}
+
+// check validates the payload. A message's raw becomes its standard JSON.
+func (p *payload) check() {
+	if p.message {
+		p.raw, p.valid = MessageJSON(p.raw)
+	} else {
+		p.valid = utf8.Valid(p.raw) && json.Valid(p.raw)
+	}
+	p.checked = true
 }
 
 // valueAt finds the value at a path. It reads the text once per level and builds no tree. It checks every field of the objects
@@ -59,7 +70,7 @@ type payload struct {
 // "\u005fid" as "_id".
 func (p *payload) valueAt(path []string) (string, error) {
 	if !p.checked {
-		p.checked, p.valid = true, utf8.Valid(p.raw) && json.Valid(p.raw)
+		p.check()
 	}
 	if !p.valid {
 		if len(path) == 0 && utf8.Valid(p.raw) {
@@ -137,43 +148,4 @@ func field(object json.RawMessage, name string) (json.RawMessage, error) {
 		return nil, problemAbsent
 	}
 	return found, nil
-}
-
-// scalar returns the text of a string or an integer.
-func scalar(value json.RawMessage) (string, error) {
-	value = bytes.TrimSpace(value)
-	if len(value) > 0 && value[0] == '"' {
-		var s string
-		if err := json.Unmarshal(value, &s); err != nil {
-			return "", problemNotJSON
-		}
-		// Go replaces half of a surrogate pair by U+FFFD, so different texts would become one target. A real U+FFFD also
-		// stands for unreadable text.
-		if strings.ContainsRune(s, utf8.RuneError) {
-			return "", problemNotUTF8
-		}
-		return s, nil
-	}
-	if isInteger(value) {
-		return string(value), nil
-	}
-	return "", problemKind
-}
-
-// isInteger reports whether a JSON number is an integer in its only spelling. The digits are never converted, so their
-// number does not matter.
-func isInteger(v []byte) bool {
-	digits := bytes.TrimPrefix(v, []byte("-"))
-	if len(digits) == 0 {
-		return false
-	}
-	if digits[0] == '0' && len(v) > 1 {
-		return false
-	}
-	for _, c := range digits {
-		if c < '0' || c > '9' {
-			return false
-		}
-	}
-	return true
 }

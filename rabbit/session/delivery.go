@@ -320,6 +320,8 @@ func Headers(props *wire.Properties) func(string) policy.Value {
 				v = policy.Value{Kind: policy.Text, Text: s}
 			} else if i, ok := f.Integer(); ok {
 				v = policy.Value{Kind: policy.Integer, Text: strconv.FormatInt(i, 10)}
+			} else if n, ok := f.Float(); ok {
+				v = policy.FloatValue(n)
 			}
 		})
 		if n > 1 {

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"math"
 	"slices"
 )
 
@@ -361,6 +362,17 @@ func (f Field) Integer() (int64, bool) {
 		return int64(binary.BigEndian.Uint32(v)), true
 	case 'l', 'L':
 		return int64(binary.BigEndian.Uint64(v)), true
+	}
+	return 0, false
+}
+
+// Float returns the value of a float or a double.
+func (f Field) Float() (float64, bool) {
+	switch f.Type {
+	case 'f':
+		return float64(math.Float32frombits(binary.BigEndian.Uint32(f.Value))), true
+	case 'd':
+		return math.Float64frombits(binary.BigEndian.Uint64(f.Value)), true
 	}
 	return 0, false
 }
