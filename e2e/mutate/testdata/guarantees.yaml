@@ -36,14 +36,14 @@
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: a worker is told of its lease after settlement
   file: fence/leases/keep.go
-  from: 'u == nil || !a.Settled'
-  to: 'u != nil && !a.Settled'
+  from: 'if !a.Settled {'
+  to: 'if u != nil && !a.Settled {'
   package: fence/leases
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: a job gets its lease after settlement
   file: fence/leases/keep.go
-  from: 'u == nil || !a.Settled'
-  to: 'u == nil'
+  from: 'if !a.Settled {'
+  to: 'if u == nil && !a.Settled {'
   package: fence/leases
   test: TestPoolGivesALeaseAfterSettlement
 - rule: an acknowledgement waits for the messages on other connections
@@ -168,8 +168,8 @@
   test: TestFullQuarantineRefusesNewCommitsAndDropsNone
 - rule: the worker of an adopted lease is told after settlement
   file: fence/leases/keep.go
-  from: 'u == nil || !a.Settled'
-  to: 't.Origin == Own && (u == nil || !a.Settled)'
+  from: 'if !a.Settled {'
+  to: 'if t.Origin == Own && !a.Settled {'
   package: fence/leases
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: the log warns when a worker is told before settlement
