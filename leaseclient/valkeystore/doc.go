@@ -242,12 +242,14 @@
 //
 // # The fast path
 //
-// The usual calls of a job take a fast path through their scripts; see scripts/short/steps/start.lua. The fast path
-// validates the same records as the general script, and then makes the same writes, or hands the call over.
+// The usual calls of a job, and the grant and the release of a local lease, take a fast path through their scripts; see
+// scripts/short/steps/start.lua. The fast path validates the same records as the general script, and then makes the same
+// writes, or hands the call over.
 // It needs format 3, a [leaseclient.Reserver] and no [Options].StarIntelPrefix. These calls are handed over, too:
 //
 //   - the grant and the release that follow an expired lease;
 //   - a grant for which other jobs wait, and the first grant of a process in a shard or after a restart;
+//   - the grant of a local lease after a job's lease or a restart, and its release after a renewal;
 //   - a Begin beside an open commit, and the ending of a batch;
 //   - a Begin or a release by a process that has neither acquired nor renewed the lease, and so lacks its receipt;
 //   - every call of a lock with kept outcomes, a quarantine or a settler.

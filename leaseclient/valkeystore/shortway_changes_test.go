@@ -116,8 +116,8 @@ func (g *changer) otherWords(word string) []string {
 	}
 	cut := word[:max(0, len(word)-1)]
 	out = append(out, cut, cut+"0", cut+"x", word+"..x", strings.Repeat("x", 256), strings.Repeat("x", 257))
-	if word == "jobs" {
-		out = append(out, "kept", "watched", g.history)
+	if states := []string{"jobs", "kept", "watched", g.history}; slices.Contains(states, word) {
+		out = append(out, states...)
 	}
 	return out
 }
@@ -215,6 +215,9 @@ func (g *changer) changeCall() {
 	}
 	for _, pair := range [][2]string{{"replid:", "replid:f"}, {"lag=2", "lag=3"}, {"online", "wait_bgsave"}} {
 		g.add(func(c *scriptCase) { c.Info = strings.Replace(c.Info, pair[0], pair[1], 1) }, "replication", pair[1])
+	}
+	if g.c.script == "acquire" {
+		g.add(func(c *scriptCase) { c.Args = append(c.Args, "known") }, "the registry knows a request")
 	}
 	for i, arg := range g.c.Args {
 		others := []string{arg + "x"}

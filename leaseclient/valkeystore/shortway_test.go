@@ -186,6 +186,28 @@ func (r *recorder) usualJob(t *testing.T, target string, slow bool) map[string]s
 	return calls
 }
 
+// localPair acquires and releases a local lease, and returns both calls.
+func (r *recorder) localPair(t *testing.T, target string) map[string]scriptCase {
+	t.Helper()
+	calls := map[string]scriptCase{}
+	var lease leaseclient.Lease
+	calls["acquire"] = r.record(t, func() {
+		request := acquireRequest(testIdentity(target), "one")
+		request.Local = true
+		granted, err := r.Acquire(t.Context(), request)
+		require.NoError(t, err)
+		lease = granted.Lease
+	})
+	calls["release"] = r.record(t, func() {
+		_, err := r.Release(t.Context(), releaseRequest(lease))
+		require.NoError(t, err)
+	})
+	return calls
+}
+
+// askedUnderArgument is the number of the argument of acquire.lua that says in which history the registry was read.
+const askedUnderArgument = 34
+
 // usualCalls returns the calls that must take the short way, and empties the namespace.
 func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 	t.Helper()
@@ -201,6 +223,10 @@ func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 	r.expire(t, r.acquireBrief(t, testIdentity("fourth")).Lease)
 	r.usualJob(t, "fourth", false)
 	expired := r.usualJob(t, "fourth", false)
+	newLocal := r.localPair(t, "api")
+	local := r.localPair(t, "api")
+	unasked := newLocal["acquire"].clone()
+	unasked.Args[askedUnderArgument-1] = ""
 	r.raw(t, append([]string{"DEL"}, r.keyNames(t)...)...)
 	marker := r.keys.marker(0)
 	return map[string]scriptCase{
@@ -214,6 +240,10 @@ func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 		"release with a full history":          known["release"],
 		"grant after an expiry":                expired["acquire"],
 		"release after an expiry":              expired["release"],
+		"new lock before the registry is read": unasked,
+		"first grant of a local lease":         newLocal["acquire"],
+		"grant of a local lease":               local["acquire"],
+		"release of a local lease":             local["release"],
 	}
 }
 
@@ -265,7 +295,7 @@ func TestUsualCallsOfAJobTakeTheShortWay(t *testing.T) {
 	}
 }
 
-// Each call of a job is changed in every single way of changesOf, and in random combinations of these. The keys and
+// Each usual call is changed in every single way of changesOf, and in random combinations of these. The keys and
 // fields to change are those that the general script asks for, so a new check there is compared, too.
 func TestShortWayDoesWhatTheGeneralScriptDoes(t *testing.T) {
 	t.Parallel()

@@ -40,3 +40,27 @@
   to: " and"
   package: leaseclient/valkeystore
   test: TestShortWayDoesWhatTheGeneralScriptDoes/first_commit.*
+- rule: the short way grants no local lease on a counter that is not verified
+  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  from: "proved == history or not counter"
+  to: "counter or not counter"
+  package: leaseclient/valkeystore
+  test: TestShortWayDoesWhatTheGeneralScriptDoes/grant_of_a_local_lease
+- rule: the short way hands over a new lock that the registry knows
+  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  from: " and registered == '0'"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestShortWayDoesWhatTheGeneralScriptDoes/first_grant_of_a_local_lease
+- rule: the short way hands over the release of a local lease of an earlier history
+  file: leaseclient/valkeystore/scripts/short/release.lua
+  from: " and since == history"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestShortWayDoesWhatTheGeneralScriptDoes/release_of_a_local_lease
+- rule: the short way grants no local lease on a lock that has lost its counter
+  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  from: "assert(not call('ZADD', idle, 'XX', 'INCR', '0', DIGEST))"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestShortWayDoesWhatTheGeneralScriptDoes/first_grant_of_a_local_lease

@@ -1,15 +1,18 @@
--- The fast path of acquire.lua: grants a job's lease on a lock that is new, or whose last lease was a job's.
+-- The fast path of acquire.lua: grants a job's lease on a lock that is new, or whose last lease was a job's. It also
+-- grants a local lease on a lock whose counter is verified, or that neither the store nor the registry knows.
 local request_digest, request, ttl, life, retention, reclamation, _, lease_id, principal, client, credential, instance,
-  execution, job, trace, request_id, metadata, _, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
-  _, registry_mode = unpack(ARGV, 7, 33)
-assert(idle_locks ~= '' and registry_mode == 'reserving_registry')
+  execution, job, trace, request_id, metadata, turn, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
+  is_local, registry_mode, asked_under, registered, known_request = unpack(ARGV, 7, 36)
+local for_job = idle_locks ~= ''
+assert((is_local == 'true') ~= for_job and (for_job or turn == '') and registry_mode == 'reserving_registry')
 local ended, receipt = nil, nil
 local tenant, program, namespace, target, actor, workflow, class = unpack(cjson.decode(IDENTITY))
 
 include 'start'
 local idem, idle = PREFIX .. 'idem:' .. request, PREFIX .. 'idle'
-local hist = PREFIX .. 'hist:' .. DIGEST
-local found = call('EXISTS', lease_key, idem, PREFIX .. 'lid:' .. lease_id, PREFIX .. 'turns:' .. DIGEST, PREFIX .. 'shared:' .. DIGEST, hist)
+local hist, evidence, shared = PREFIX .. 'hist:' .. DIGEST, PREFIX .. 'lid:' .. lease_id, PREFIX .. 'shared:' .. DIGEST
+local unshared = for_job and shared or idem -- only a job needs a lock that is not shared
+local found = call('EXISTS', lease_key, idem, evidence, PREFIX .. 'turns:' .. DIGEST, unshared, hist)
 assert(found == 0 or found == 1 and call('EXISTS', hist) == 1)
 include 'log'
 include 'marker'
@@ -17,7 +20,13 @@ include 'server'
 include 'fence'
 for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
 local grants = number(call('HGET', KEYS[1], 'grants'))
-assert(generated <= NOW and seen_in == reserved and seen + 0 <= grants and (not counter or exempt and identity == IDENTITY))
+assert(generated <= NOW and seen_in == reserved and seen + 0 <= grants and (not counter or identity == IDENTITY))
+if for_job then
+  assert(not counter or exempt)
+else
+  assert(proved == history or not counter and registered == '0' and not known_request)
+  call('HLEN', shared) -- fails for another type
+end
 local highest = math.max(counter or 0, epoch * EPOCH_TOKENS)
 local token = math.max(highest, floor, counter and 0 or top) + 1
 -- After a jump of the tokens, leave the grant to the general script, which looks for the predecessor.
@@ -37,10 +46,17 @@ if row then
   if row_token == token - 1 then before = row_lease end
 end
 
+if not for_job and not counter then
+  -- A lock in the list "idle" has lost its counter, see lost_counter. This ZADD only reads the lock's score.
+  assert(not call('ZADD', idle, 'XX', 'INCR', '0', DIGEST))
+  -- The client must read the registry first, see prove_counter.
+  if asked_under ~= history then return { 'unproved', now, history } end
+end
+
 -- A new lock takes the place of the oldest one in a full list of idle locks, see reclaim.
-local room, oldest, oldest_token = idle_locks - call('ZCARD', idle), nil, nil
+local room, oldest, oldest_token = for_job and idle_locks - call('ZCARD', idle) or 0, nil, nil
 assert(room >= 0)
-if room == 0 and not counter then
+if for_job and room == 0 and not counter then
   local listed_at, its_identity, its_mark
   oldest, listed_at = unpack(call('ZRANGE', idle, '0', '0', 'WITHSCORES'))
   oldest_token, its_identity, its_mark = usual_fence(PREFIX .. 'fence:' .. oldest, LOCK_PREFIX .. oldest)
@@ -49,30 +65,39 @@ if room == 0 and not counter then
 end
 -- Assert that the list "idle" has this lock exactly if the lock has a counter. The store's user has no command to
 -- read that, so use a ZADD that changes nothing if the assertion fails.
-assert(proved == 'kept' or call('ZADD', idle, counter and 'XX' or 'NX', 'CH', now, DIGEST) == 1)
+assert(not for_job or proved == 'kept' or call('ZADD', idle, counter and 'XX' or 'NX', 'CH', now, DIGEST) == 1)
 
 writing = true
 local expires = NOW + math.min(ttl + 0, life + 0)
 local fencing_token, expires_at = format('%d', token), format('%d', expires)
 grants = format('%d', grants + 1)
+proved = for_job and (proved or 'jobs') or 'watched'
 if counter then
-  call('HSET', fence_key, 'token', fencing_token)
+  call('HSET', fence_key, 'token', fencing_token, 'proved', proved)
 else
-  call('HSET', fence_key, 'v', '2', 'proved', 'jobs', 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'token', fencing_token,
+  call('HSET', fence_key, 'v', '2', 'proved', proved, 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'token', fencing_token,
     'hwm', '0', 'hwm_lease', '', 'seq', '0', 'log_bytes', '0', 'created_at', now)
 end
-call('HSET', lease_key, 'record_version', '1', 'lock_key', LOCK_KEY, 'tenant_id', tenant, 'program_id', program,
+local record = { 'record_version', '1', 'lock_key', LOCK_KEY, 'tenant_id', tenant, 'program_id', program,
   'target_namespace', namespace, 'target_id', target, 'actor_name', actor, 'workflow_name', workflow, 'operation_class', class,
   'lease_id', lease_id, 'owner_principal_id', principal, 'owner_client_id', client, 'owner_credential_id', credential,
   'service_instance_id', instance, 'fencing_token', fencing_token, 'acquired_at', now, 'renewed_at', now, 'expires_at', expires_at,
   'ttl_ms', ttl, 'maximum_lifetime_ms', life, 'execution_id', execution, 'job_id', job, 'trace_id', trace, 'request_id', request_id,
-  'metadata', metadata, 'state', 'active')
-call('PEXPIREAT', lease_key, format('%d', math.max(expires + reclamation, NOW + retention)))
+  'metadata', metadata, 'state', 'active' }
+local kept_until = format('%d', NOW + retention)
+call('HSET', lease_key, unpack(record))
+call('PEXPIREAT', lease_key, format('%d', math.max(expires + reclamation, for_job and NOW + retention or 0)))
+if not for_job then
+  call('HSET', evidence, unpack(record))
+  call('PEXPIREAT', evidence, kept_until)
+  call('HSET', shared, 'v', '1', 'local', lease_id, 'since', history)
+  keep(shared, life + CLOCK_MARGIN_MS)
+end
 call('ZADD', by_owner, '0', DIGEST)
 call('ZADD', by_target, '0', DIGEST)
 call('ZADD', by_program, '0', DIGEST)
 call('HSET', idem, 'op', 'acquire', 'digest', request_digest, 'lease_id', lease_id, 'acquired_at', now, 'expires_at', expires_at)
-call('PEXPIREAT', idem, format('%d', NOW + retention))
+call('PEXPIREAT', idem, kept_until)
 if oldest then
   call('DEL', PREFIX .. 'fence:' .. oldest, PREFIX .. 'hist:' .. oldest, PREFIX .. 'brief:' .. oldest)
   call('ZREM', idle, oldest)
@@ -87,6 +112,6 @@ local packed_record = table.concat({
   fencing_token, now, now, expires_at, ttl, life, execution, job, trace, request_id, metadata, 'active',
 }, '\0')
 return {
-  'lease_acquired', now, 'first', 'active', 'settled', before, history, '3', 'exempt', format('%d', highest), reserved, grants, '0',
-  format('%d', ceiling), packed_record,
+  'lease_acquired', now, 'first', 'active', 'settled', before, history, '3', for_job and 'exempt' or '', format('%d', highest), reserved,
+  grants, '0', format('%d', ceiling), packed_record,
 }
