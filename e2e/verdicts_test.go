@@ -2,6 +2,9 @@ package e2e
 
 import (
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -86,6 +89,7 @@ func TestWhatAProviderHidesIsNotChecked(t *testing.T) {
 
 		assert.NotContains(t, s.Logs(), `"alert":"replay"`)
 		is(t, by, "lease store: restart", "not checked", "is not known", "")
+		is(t, by, "lease store: rights", "not checked", "may be able to empty the store", "users.acl")
 		is(t, by, "lease store: notices", "warning", "may not publish", "SUBSCRIBE")
 	}
 }
@@ -100,6 +104,46 @@ func TestDoctorWarnsWithoutAReplicaToSpare(t *testing.T) {
 	primary.addReplica(t)
 	awaitVerdict(w, nil, "lease store: replicas", "ok", "2 in sync, 1 needed")
 	awaitVerdict(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "stops all work")
+}
+
+func TestDoctorDoesNotGuessHowManyReplicasTheServerDemands(t *testing.T) {
+	t.Parallel()
+	const check = "lease store: replicas"
+	primary := harness.NewStore(t, "--repl-diskless-sync-delay", "0")
+	w := primary.World()
+	for range 2 {
+		harness.NewStore(t, "--replicaof", primary.URL().Hostname(), primary.URL().Port())
+	}
+	primary.Do("CONFIG", "SET", "min-replicas-to-write", "2")
+	awaitVerdict(w, nil, check, "warning", "2 in sync, 2 needed")
+
+	primary.Do("CONFIG", "SET", "min-replicas-to-write", "1")
+	awaitVerdict(w, nil, check, "ok", "2 in sync, 1 needed")
+
+	primary.Do("ACL", "SETUSER", "default", "-config")
+	awaitVerdict(w, nil, check, "not checked", "min-replicas-to-write")
+}
+
+func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	harness.Must(t, w.Command(nil, "guard", "install", w.DB))
+	const check = "going round: couchdb"
+
+	withoutDatabase := couchAnswers(t, map[string]string{"/_session": `{"userCtx":{"name":"worker","roles":[]}}`})
+	by, _ := doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutDatabase)
+	is(t, by, check+": "+w.DB, "not checked", "is not there", "look at the address")
+
+	withoutSession := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/_session" {
+			rw.WriteHeader(http.StatusNotFound)
+		}
+		_, _ = io.WriteString(rw, "{}")
+	}))
+	defer withoutSession.Close()
+	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutSession.URL)
+	is(t, by, check, "not checked", "whose the credentials are", "")
+	assert.NotContains(t, by, check+": "+w.DB)
 }
 
 // awaitVerdict repeats doctor until a check has a state and a text.

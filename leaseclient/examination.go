@@ -41,10 +41,9 @@ type Rights string
 
 // The values of [Rights].
 const (
-	// RightsUnknown: the server did not say.
+	// RightsUnknown: the server did not say, or the user is barred from some commands and may still be able to empty the store.
 	RightsUnknown Rights = ""
-	// RightsFew: the user may not run every command, or may not even list its permissions. This
-	// is recommended.
+	// RightsFew: the user may not empty the store, or has only listed commands. This is recommended.
 	RightsFew Rights = "few"
 	// RightsAll: the user may run every command.
 	RightsAll Rights = "all"
@@ -112,6 +111,10 @@ type Examination struct {
 type Replicas struct {
 	// Needed is how many replicas must be in sync for a lease or a write. It is zero if the server does not say.
 	InSync, Needed int
+	// MayNeedMore is set if a primary demands replicas by its min-replicas-to-write, and does not say how many.
+	MayNeedMore bool
+	// Partial is set if a node of a cluster has not answered.
+	Partial bool
 }
 
 // ConfigFile says whether the settings and users of a server outlive its restart.
@@ -122,6 +125,11 @@ type ConfigFile struct {
 	RewriteFailed bool
 	// Unsaved is set if settings or users were changed since the start, and cannot have been saved.
 	Unsaved bool
+	// Unverified is set if the file may lack settings: CONFIG SET has run since the start and CONFIG REWRITE has not, or a
+	// server does not say.
+	Unverified bool
+	// NewUsers is set if ACL SETUSER has run since the start, and nobody has tried to save the users.
+	NewUsers bool
 }
 
 // Memory says how full a server of the lease store is, in bytes.

@@ -10,8 +10,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// configFile asks whether the settings and users of the servers outlive a restart. In a cluster it returns the first node's
-// result that shows a risk.
+// configFile asks whether the settings and users of the servers outlive a restart. In a cluster it returns the risks of
+// all nodes, or the result of the first node that has unsaved changes.
 func configFile(ctx context.Context, client valkey.Client) (found leaseclient.ConfigFile) {
 	nodes := map[string]valkey.Client{"": client}
 	if client.Mode() == valkey.ClientModeCluster {
@@ -21,10 +21,16 @@ func configFile(ctx context.Context, client valkey.Client) (found leaseclient.Co
 		// The store's user may not run CONFIG, but INFO counts the calls of each command.
 		info, err := node.Do(ctx, node.B().Info().Section("server", "commandstats").Build()).ToString()
 		if err != nil {
+			found.Unverified = true
 			continue
 		}
-		if found = configFileOf(info); found.Unsaved {
-			break
+		file := configFileOf(info)
+		if file.Unsaved {
+			return file
+		}
+		found = leaseclient.ConfigFile{
+			Missing: found.Missing || file.Missing, RewriteFailed: found.RewriteFailed || file.RewriteFailed,
+			Unverified: found.Unverified || file.Unverified, NewUsers: found.NewUsers || file.NewUsers,
 		}
 	}
 	return found
@@ -32,19 +38,26 @@ func configFile(ctx context.Context, client valkey.Client) (found leaseclient.Co
 
 // configFileOf reads the sections server and commandstats of INFO.
 func configFileOf(info string) leaseclient.ConfigFile {
-	var missing bool
+	var named, missing bool
 	succeeded, failed := map[string]bool{}, map[string]bool{}
 	for line := range strings.Lines(info) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), ":")
-		missing = missing || name == "config_file" && value == ""
+		if name == "config_file" {
+			named, missing = true, value == ""
+		}
 		if command, ok := strings.CutPrefix(name, "cmdstat_"); ok {
 			failures := statistic(value, "failed_calls")
 			succeeded[command], failed[command] = statistic(value, "calls") > failures, failures > 0
 		}
 	}
-	changed := succeeded["config|set"] || succeeded["acl|setuser"] && !succeeded["acl|save"]
+	newSettings, newUsers := succeeded["config|set"], succeeded["acl|setuser"] && !succeeded["acl|save"]
 	rewriteFailed := failed["config|rewrite"] && !succeeded["config|rewrite"]
-	return leaseclient.ConfigFile{Missing: missing, RewriteFailed: rewriteFailed, Unsaved: changed && (missing || rewriteFailed)}
+	unsaved := (newSettings || newUsers) && (missing || rewriteFailed)
+	untried := !unsaved && !succeeded["config|rewrite"]
+	return leaseclient.ConfigFile{
+		Missing: missing, RewriteFailed: rewriteFailed, Unsaved: unsaved,
+		Unverified: !named || newSettings && untried, NewUsers: newUsers && untried,
+	}
 }
 
 // statistic returns a number of a list such as "calls=2,usec=10", or zero.

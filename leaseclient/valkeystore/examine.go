@@ -1,6 +1,7 @@
 package valkeystore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 		return x, unavailable(op, err)
 	}
 	x.Server = serverOf(info)
-	x.Rights = rightsOf(ctx, client)
+	x.Rights = s.rightsOf(ctx, client)
 	x.Replicas = s.replicas(ctx, client)
 	x.Replay = s.replay(ctx, client)
 	x.ConfigFile = configFile(ctx, client)
@@ -83,28 +84,24 @@ func serverOf(info string) string {
 	return fmt.Sprintf("a server of Redis %s's protocol", about["redis_version"])
 }
 
-// rightsOf reports whether the store's user may run every command.
-func rightsOf(ctx context.Context, client valkey.Client) leaseclient.Rights {
-	name, err := client.Do(ctx, client.B().AclWhoami().Build()).ToString()
-	if denied(err) {
-		return leaseclient.RightsFew
-	}
+// rightsOf reports whether the store's user may run every command, or cannot empty the store.
+func (s *Store) rightsOf(ctx context.Context, client valkey.Client) leaseclient.Rights {
+	b := client.B()
+	name, err := client.Do(ctx, b.AclWhoami().Build()).ToString()
 	if err != nil {
-		return leaseclient.RightsUnknown
+		name = cmp.Or(s.clientOption.Username, "default")
 	}
-	about, err := client.Do(ctx, client.B().AclGetuser().Username(name).Build()).AsMap()
-	if denied(err) {
-		return leaseclient.RightsFew
-	}
-	commands, listed := about["commands"]
-	rules, err2 := commands.ToString()
-	if err != nil || !listed || err2 != nil {
-		return leaseclient.RightsUnknown
-	}
-	if strings.HasPrefix(rules, "+@all") && !strings.Contains(rules, "-") {
+	about, _ := client.Do(ctx, b.AclGetuser().Username(name).Build()).AsMap()
+	commands := about["commands"]
+	if rules, _ := commands.ToString(); strings.HasPrefix(rules, "+@all") && !strings.Contains(rules, "-") {
 		return leaseclient.RightsAll
 	}
-	return leaseclient.RightsFew
+	// ACL DRYRUN runs nothing. It replies OK, or with the reason for a refusal.
+	verdict, err := client.Do(ctx, b.AclDryrun().Username(name).Command("FLUSHALL").Build()).ToString()
+	if err == nil && verdict != "OK" || denied(err) && s.hasFirstACL(ctx, client) {
+		return leaseclient.RightsFew
+	}
+	return leaseclient.RightsUnknown
 }
 
 // refusesUser reports whether the server has refused the user or its password, or has denied a

@@ -52,10 +52,7 @@ func TestForgedAnswerMakesNoUserMighty(t *testing.T) {
 	require.NoError(t, err)
 	defer admin.Close()
 	for _, command := range []string{"TIME", "INFO", "ACL"} {
-		for answer, rights := range map[string]leaseclient.Rights{
-			":1\r\n": leaseclient.RightsUnknown, "*0\r\n": leaseclient.RightsUnknown, "_\r\n": leaseclient.RightsUnknown, "-ERR x\r\n": leaseclient.RightsUnknown,
-			"-NOPERM x\r\n": leaseclient.RightsFew, string(array("commands", "-@all +ping")): leaseclient.RightsFew,
-		} {
+		for _, answer := range []string{":1\r\n", "*0\r\n", "_\r\n", "-ERR x\r\n", "-NOPERM x\r\n", string(array("commands", "-@all +ping"))} {
 			link.set(func(to replyKind, v []string) []byte {
 				// Who it is comes first, in one text; a list is for what that user may do.
 				if to.command != command || command == "ACL" && answer[0] == '*' && len(v) == 1 {
@@ -66,10 +63,29 @@ func TestForgedAnswerMakesNoUserMighty(t *testing.T) {
 			x, err := admin.Examine(t.Context())
 			if command != "ACL" {
 				wantCode(t, err, leaseclient.CodeUnavailable)
-			} else if err != nil || x.Rights != rights {
+			} else if err != nil || x.Rights == leaseclient.RightsAll {
 				t.Errorf("%s answered %q: rights %q, %v", command, answer, x.Rights, err)
 			}
 		}
+	}
+}
+
+func TestRightsAreFewOnlyIfTheUserCannotEmptyTheStore(t *testing.T) {
+	t.Parallel()
+	n := startServer(t)
+	for rules, want := range map[string]leaseclient.Rights{
+		"+@all":           leaseclient.RightsAll,
+		"+@all -flushall": leaseclient.RightsFew,
+		"+@all -keys":     leaseclient.RightsUnknown,
+		"+@all -acl":      leaseclient.RightsUnknown,
+	} {
+		n.do(t, append([]string{"ACL", "SETUSER", "sidecar", "reset", "on", ">" + password, "~*", "&*"}, strings.Fields(rules)...)...)
+		s := openStore(t, n.url(), func(o *Options) { o.Username, o.Password = "sidecar", password })
+
+		x, err := s.Examine(t.Context())
+
+		require.NoError(t, err)
+		assert.Equal(t, want, x.Rights, rules)
 	}
 }
 
@@ -123,7 +139,9 @@ func TestConfigFileIsReadFromInfo(t *testing.T) {
 		refused = "cmdstat_config|rewrite:calls=2,failed_calls=2\r\n"
 	)
 	for info, want := range map[string]leaseclient.ConfigFile{
-		file + "executable:\r\n" + set: {},
+		file + "executable:\r\n" + set: {Unverified: true},
+		"executable:\r\n":              {Unverified: true},
+		file:                           {},
 		"config_file:\r\n" + set:       {Missing: true, Unsaved: true},
 		file + refused:                 {RewriteFailed: true},
 		file + set + refused:           {RewriteFailed: true, Unsaved: true},

@@ -66,14 +66,14 @@ func (s *Store) hasFirstACL(ctx context.Context, client valkey.Client) bool {
 	return denied(client.Do(ctx, b.AclWhoami().Build()).Error()) && denied(client.Do(ctx, b.Echo().Message("").Build()).Error())
 }
 
-// replay calls replayOf for every reachable server, and returns the worst result.
+// replay calls replayOf for every server, and returns the worst result.
 func (s *Store) replay(ctx context.Context, client valkey.Client) leaseclient.Replay {
 	if client.Mode() != valkey.ClientModeCluster {
 		return s.replayOf(ctx, client)
 	}
-	worst := leaseclient.ReplayUnknown
+	worst := leaseclient.ReplayWhole
 	order := []leaseclient.Replay{
-		leaseclient.ReplayUnknown, leaseclient.ReplayWhole, leaseclient.ReplayNone, leaseclient.ReplayHidden, leaseclient.ReplayPartial,
+		leaseclient.ReplayWhole, leaseclient.ReplayUnknown, leaseclient.ReplayNone, leaseclient.ReplayHidden, leaseclient.ReplayPartial,
 	}
 	for _, node := range client.Nodes() {
 		if r := s.replayOf(ctx, node); slices.Index(order, r) > slices.Index(order, worst) {

@@ -2,6 +2,7 @@ package valkeystore
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"time"
 
@@ -16,24 +17,32 @@ func (s *Store) replicas(ctx context.Context, client valkey.Client) (fewest leas
 	if client.Mode() == valkey.ClientModeCluster {
 		nodes = client.Nodes()
 	}
+	var mayNeedMore, partial bool
 	for _, node := range nodes {
 		info, err := serverInfo(ctx, node)
-		if err != nil || info["role"] != "master" {
+		partial = partial || err != nil
+		if info["role"] != "master" {
 			continue
 		}
-		if r := s.replicasOf(info); r.Needed > 0 && (fewest.Needed == 0 || r.InSync < fewest.InSync) {
+		r := s.replicasOf(ctx, node, info)
+		mayNeedMore = mayNeedMore || r.MayNeedMore
+		if r.Needed > 0 && (fewest.Needed == 0 || r.InSync-r.Needed < fewest.InSync-fewest.Needed) {
 			fewest = r
 		}
 	}
+	fewest.MayNeedMore, fewest.Partial = mayNeedMore, partial
 	return fewest
 }
 
 // replicasOf reads the INFO of a primary, as lacks_replicas does in scripts.
-func (s *Store) replicasOf(info map[string]string) leaseclient.Replicas {
+func (s *Store) replicasOf(ctx context.Context, primary valkey.Client, info map[string]string) leaseclient.Replicas {
 	r := leaseclient.Replicas{Needed: s.opts.MinReplicas}
-	// INFO shows that min-replicas-to-write is set, but not its value.
+	// INFO shows that min-replicas-to-write is set, but not its value. The shipped user may not run CONFIG.
 	if _, demanded := info["min_slaves_good_slaves"]; demanded {
-		r.Needed = max(r.Needed, 1)
+		const setting = "min-replicas-to-write"
+		values, _ := primary.Do(ctx, primary.B().ConfigGet().Parameter(setting).Build()).AsStrMap()
+		demand, err := strconv.Atoi(values[setting])
+		r.Needed, r.MayNeedMore = max(r.Needed, demand, 1), err != nil
 	}
 	for name, about := range info {
 		online := strings.HasPrefix(name, "slave") && strings.Contains(about, "state=online")

@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"net/http"
+	"slices"
 
 	"github.com/starintel/fencerider/couch"
 )
@@ -45,8 +46,11 @@ func bypassCouchDB(ctx context.Context, o Options) []Finding {
 		case err != nil:
 			out = append(out, unreached(where))
 			continue
-		case status == http.StatusUnauthorized || status == http.StatusForbidden || status == http.StatusNotFound:
+		case status == http.StatusUnauthorized || status == http.StatusForbidden:
 			out = append(out, good(where, "the credentials do not get in"))
+			continue
+		case status == http.StatusNotFound:
+			out = append(out, bad(where, NotChecked, "the database is not there at that address", "look at the address, or create the database"))
 			continue
 		case status != http.StatusOK:
 			out = append(out, bad(where, NotChecked, orStatus(nil, status), ""))
@@ -58,6 +62,11 @@ func bypassCouchDB(ctx context.Context, o Options) []Finding {
 		}
 		out = append(out, bad(where, Failed, "the credentials get in, and no guard refuses their writes",
 			"fencerider guard install "+db+", or FENCERIDER_COUCH_LOGIN=sidecar and other credentials"))
+	}
+	if status != http.StatusOK {
+		// An administrator can remove the guard, and CouchDB refuses a locked account only for some minutes.
+		out = slices.DeleteFunc(out, func(f Finding) bool { return f.State == OK })
+		return append(out, bad(at, NotChecked, "whose the credentials are is not known; /_session: "+orStatus(nil, status), ""))
 	}
 	if len(o.Databases) == 0 {
 		out = append(out, bad(at, NotChecked, "no database is named", "fencerider doctor --database DB"))

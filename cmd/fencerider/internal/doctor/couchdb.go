@@ -165,7 +165,10 @@ func settlement(ctx context.Context, o Options, db string, s *kivik.Session) Fin
 				": what a dead sidecar has accepted from another user than its own goes to quarantine",
 			"let workers write as the sidecar's user: FENCERIDER_COUCH_LOGIN=sidecar")
 	}
-	if g, err := o.Guard.Status(ctx, db); err == nil && g.Options != nil && g.Options.Late {
+	switch g, err := o.Guard.Status(ctx, db); {
+	case err != nil:
+		return bad(at, NotChecked, "its guard cannot be read", "")
+	case g.Options != nil && g.Options.Late:
 		return good(at, "the guard refuses late writes, so the writes of a dead sidecar go to quarantine")
 	}
 	return good(at, "can finish the writes of a dead sidecar")

@@ -10,6 +10,7 @@
 // # Rules
 //
 // The package never writes anything that stays: a check that would need a write is
-// reported as not checked. It never shows a password, an address with one, or a server's
-// own text. It only checks the setup, and never decides about a write.
+// reported as not checked. So is a check whose facts a server does not give: a check passes
+// only on what it has seen. The package never shows a password, an address with one, or a
+// server's own text. It only checks the setup, and never decides about a write.
 package doctor

@@ -206,7 +206,8 @@ func store(ctx context.Context, o Options) []Finding {
 	case leaseclient.RightsFew:
 		out = append(out, good("lease store: rights", "a user of its own"))
 	default:
-		out = append(out, bad("lease store: rights", NotChecked, "what its user may do is not known", ""))
+		out = append(out, bad("lease store: rights", NotChecked, "its user may be able to empty the store",
+			"unless a provider manages the users, use a user of its own: "+users))
 	}
 	out = append(out, restart(x, o.StarIntelPrefix != ""), memory(ctx, o.Store))
 	out = append(out, replicas(x.Replicas)...)
@@ -217,11 +218,11 @@ func store(ctx context.Context, o Options) []Finding {
 	if err := o.Store.Ready(ctx); err != nil {
 		return append(out, failed("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
 	}
-	out = append(out, good("lease store: namespace "+o.Namespace, "open, durable, does not evict"))
+	out = append(out, good("lease store: namespace "+o.Namespace, "open, accepts writes"))
 	out = append(out, format(ctx, o.Store))
 	out = append(out, locks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
-		out = append(out, good("lease store: StarIntel", "shares its locks: StarIntel's keys begin with %s", o.StarIntelPrefix))
+		out = append(out, good("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
 	}
 	return out
 }

@@ -30,14 +30,14 @@ func locks(ctx context.Context, s Store) []Finding {
 	case err != nil:
 		return append(out, bad("locks", NotChecked, "not all locks could be read: "+string(leaseclient.CodeOf(err)), ""))
 	case len(out) == 0:
-		return []Finding{good("locks", "none is blocked")}
+		return []Finding{good("locks", "none is blocked by an unfinished write or a full quarantine")}
 	}
 	return out
 }
 
 // overdueLocks finds the locks of a shard whose oldest accepted write is past its arrival bound.
 func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
-	logs, _, err := s.Logged(ctx, shard)
+	logs, total, err := s.Logged(ctx, shard)
 	if err != nil || len(logs) == 0 {
 		return nil, err
 	}
@@ -47,7 +47,14 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	}
 	now := leaseclient.StoreTime(time.Now().Add(x.Offset).UnixMilli())
 	var out []Finding
+	if total > len(logs) {
+		out = append(out, bad("locks", NotChecked, fmt.Sprintf("only %d of %d locks with unfinished writes in shard %d were read", len(logs), total, shard), ""))
+	}
 	for _, l := range logs {
+		if l.Damage != "" {
+			out = append(out, bad("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage, "run `fencerider recover`"))
+			continue
+		}
 		if len(l.Entries) == 0 || l.Entries[0].NotAfter > now {
 			continue
 		}
@@ -68,6 +75,10 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 func fullQuarantines(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	keys, err := s.Aside(ctx, shard, "", leaseclient.MaxAside)
 	var out []Finding
+	if len(keys) == leaseclient.MaxAside {
+		out = append(out, bad("locks", NotChecked, fmt.Sprintf("only the first %d quarantines of shard %d were read", len(keys), shard),
+			"`fencerider quarantine list` shows all"))
+	}
 	for i := 0; err == nil && i < len(keys); i++ {
 		var aside []leaseclient.Entry
 		if aside, err = s.Quarantined(ctx, keys[i]); len(aside) >= leaseclient.DefaultMaxQuarantined {

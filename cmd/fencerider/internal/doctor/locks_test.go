@@ -15,6 +15,9 @@ type oneLock struct {
 	Store
 	log   []leaseclient.Entry
 	aside int
+	// damage is that of the log, and unread counts the locks that the listing leaves out.
+	damage string
+	unread int
 }
 
 func (oneLock) Shards(context.Context) (int, error) { return 1, nil }
@@ -24,7 +27,8 @@ func (oneLock) Examine(context.Context) (leaseclient.Examination, error) {
 }
 
 func (s oneLock) Logged(context.Context, int) ([]leaseclient.Logged, int, error) {
-	return []leaseclient.Logged{{LockKey: "key", Identity: leaseclient.Identity{TargetID: "t"}, Total: len(s.log), Entries: s.log}}, 1, nil
+	l := leaseclient.Logged{LockKey: "key", Identity: leaseclient.Identity{TargetID: "t"}, Total: len(s.log), Entries: s.log, Damage: s.damage}
+	return []leaseclient.Logged{l}, 1 + s.unread, nil
 }
 
 func (oneLock) Aside(context.Context, int, string, int) ([]string, error) {
@@ -50,6 +54,8 @@ func TestLocksNamesWhatABlockedLockWaitsFor(t *testing.T) {
 		"a write in time":    {oneLock{log: due(leaseclient.KindDocument, time.Hour)}, []string{"none is blocked"}},
 		"a late document":    {oneLock{log: due(leaseclient.KindDocument, -time.Hour)}, []string{"lock of target t", "key has 1", "for CouchDB"}},
 		"a late message":     {oneLock{log: due(leaseclient.KindPublish, -time.Hour)}, []string{"lock of target t", "key has 1", "for RabbitMQ"}},
+		"a corrupt log":      {oneLock{damage: "log: an entry is damaged"}, []string{"lock key warning is corrupt"}},
+		"too many locks":     {oneLock{unread: 4}, []string{"not checked only 1 of 5"}},
 		"room in quarantine": {oneLock{aside: 999}, []string{"none is blocked"}},
 		"a full quarantine":  {oneLock{aside: 1000}, []string{"quarantine of target t", "key refuses new writes"}},
 	} {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -88,10 +89,16 @@ func jobQueues(ctx context.Context, o Options) []Finding {
 			"check --rabbitmq-management-url; its user needs the tag monitoring")}
 	}
 	var major, minor int
-	_, _ = fmt.Sscanf(about.Version, "%d.%d", &major, &minor)
+	if _, err := fmt.Sscanf(about.Version, "%d.%d", &major, &minor); err != nil {
+		return []Finding{bad(at, NotChecked, "the default delivery limit depends on RabbitMQ's version, which the management API does not name", "")}
+	}
+	queues = slices.DeleteFunc(queues, func(q queue) bool { return !o.Policy.OnDelivery(q.Name) })
+	if len(queues) == 0 {
+		return []Finding{bad(at, NotChecked, "the management API lists none of them", "run doctor again when the workers have declared their queues")}
+	}
 	var out []Finding
 	for _, q := range queues {
-		if q.Type == "quorum" && o.Policy.OnDelivery(q.Name) {
+		if q.Type == "quorum" {
 			out = append(out, jobQueue(at+": "+q.Name, q, major, minor, returnsTo(q, o)))
 		}
 	}

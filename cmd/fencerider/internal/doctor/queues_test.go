@@ -33,6 +33,8 @@ func TestQueuesOfJobs(t *testing.T) {
 			_, _ = io.WriteString(w, `{"rabbitmq_version":"`+version+`"}`)
 		case r.URL.EscapedPath() == "/api/queues/%2F":
 			_, _ = io.WriteString(w, answers)
+		case r.URL.EscapedPath() == "/api/queues/empty":
+			_, _ = io.WriteString(w, "[]")
 		default:
 			w.WriteHeader(http.StatusNotFound)
 		}
@@ -57,6 +59,7 @@ func TestQueuesOfJobs(t *testing.T) {
 	}
 	management.User = url.User("monitor")
 	for v, want := range map[string]string{
+		"":       "=not checked",
 		"3.13.7": ": jobs.few=failed : jobs.dead=ok : jobs.default=ok : jobs.ever=ok",
 		"4.2.5":  ": jobs.few=failed : jobs.dead=ok : jobs.default=warning : jobs.ever=ok",
 		"4.3.1":  ": jobs.few=warning : jobs.dead=ok : jobs.default=warning : jobs.ever=ok",
@@ -69,6 +72,10 @@ func TestQueuesOfJobs(t *testing.T) {
 	version, o.Policy = "4.2.5", jobsWith(t, "")
 	if got := states(); !strings.HasPrefix(got, ": jobs.few=warning") {
 		t.Errorf("with a rule that asks for no returns: %s", got)
+	}
+	o.AMQP.Path = "/empty"
+	if got := states(); got != "="+string(NotChecked) {
+		t.Errorf("before the queues are declared: %s", got)
 	}
 	o.Policy = nil
 	if got := states(); got != "" {

@@ -16,6 +16,12 @@ func replicas(r leaseclient.Replicas) []Finding {
 	case r.InSync == r.Needed:
 		return []Finding{bad(check, Warning, found+": the loss of one replica, or a failover, stops all work until the node is back",
 			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node: docs/clusters.md")}
+	case r.MayNeedMore:
+		return []Finding{bad(check, NotChecked,
+			fmt.Sprintf("%d in sync; how many the server's min-replicas-to-write demands is not known, since the store's user cannot read it", r.InSync),
+			fmt.Sprintf("as an administrator, run CONFIG GET min-replicas-to-write: with %d, the loss of one replica stops all work", r.InSync))}
+	case r.Partial:
+		return []Finding{bad(check, NotChecked, found+" on the nodes that answer; another node does not", "bring the node back, and run doctor again")}
 	}
 	return []Finding{good(check, "%s", found)}
 }

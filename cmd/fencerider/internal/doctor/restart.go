@@ -31,6 +31,11 @@ func restart(x leaseclient.Examination, sharesLocks bool) Finding {
 		return bad(check, Warning, loss+"the server has no configuration file", "add the changes to its command line, or "+useFile)
 	case file.Unsaved:
 		return bad(check, Warning, loss+"CONFIG REWRITE has failed", "let Valkey write its configuration file and repeat that command, or edit the file")
+	case file.Unverified:
+		return bad(check, NotChecked, "whether its configuration file has the present settings is not known",
+			"after CONFIG SET, run CONFIG REWRITE or edit the file")
+	case file.NewUsers:
+		return good(check, "keeps everything in its files; users from ACL SETUSER are there only after ACL SAVE or CONFIG REWRITE")
 	case file.Missing:
 		return good(check, "keeps everything if the server gets the same arguments again; it has no configuration file")
 	}
