@@ -147,21 +147,19 @@ func TestObserveModeReportsDeliveriesAndAcknowledgementsThatTheFenceWouldRefuse(
 	assert.Equal(t, "consumer operation_not_fenced", o.wouldRefuse())
 }
 
-// Each job has a result that names its target, and a log message that does not. Only a worker with one job at a time can
-// have the log message fenced.
-func TestSuggestionKnowsThePrefetchAndTheHeadersOfAWorker(t *testing.T) {
+func TestSamplesHaveThePrefetchAndTheHeadersOfAWorker(t *testing.T) {
 	t.Parallel()
 	qos := func(n uint16, global bool) []byte { return wire.Qos{Messages: n, Global: global}.Append(nil, 1) }
 	for name, c := range map[string]struct {
-		settings       []byte
-		leased, inHand bool
+		settings           []byte
+		oneJob, transacted bool
 	}{
-		"no prefetch":                  {nil, true, false},
-		"polling":                      {nil, true, true},
-		"one job":                      {qos(1, false), true, true},
-		"one job of the channel":       {slices.Concat(qos(5, false), qos(1, true)), true, true},
-		"a prefetch that was replaced": {slices.Concat(qos(1, true), qos(5, false)), true, false},
-		"transactions":                 {slices.Concat(qos(1, false), methodFrame(1, wire.TxSelect)), false, false},
+		"no prefetch":                  {nil, false, false},
+		"polling":                      {nil, true, false},
+		"one job":                      {qos(1, false), true, false},
+		"one job of the channel":       {slices.Concat(qos(5, false), qos(1, true)), true, false},
+		"a prefetch that was replaced": {slices.Concat(qos(1, true), qos(5, false)), false, false},
+		"transactions":                 {slices.Concat(qos(1, false), methodFrame(1, wire.TxSelect)), true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newObserved(t, "")
@@ -173,11 +171,16 @@ func TestSuggestionKnowsThePrefetchAndTheHeadersOfAWorker(t *testing.T) {
 			for n := range uint64(4) {
 				target := wire.AppendIntField(nil, "account_id", int64(70_000+n))
 				receive("jobs", "job", target)
-				o.sends(messageFrames("results", "result", target, ""), message("log"), ackFrame(n+1))
+				o.sends(messageFrames("results", "result", target, ""), ackFrame(n+1))
 			}
-			suggestion := o.traffic.Suggest()
-			assert.Equal(t, c.leased, strings.Contains(suggestion, "acquire: on_delivery"), suggestion)
-			assert.Equal(t, c.inHand, strings.Contains(suggestion, "  lease: in_hand"), suggestion)
+
+			seen := o.traffic.Samples()
+			assert.Equal(t, c.oneJob, seen.Usages["jobs"].Prefetch == 1, "a prefetch of 1")
+			assert.Equal(t, c.transacted, seen.Queues["jobs"].Jobs[0].Transacted, "transactions")
+			assert.Contains(t, seen.Queues["jobs"].Jobs[0].Fields, "header.account_id")
+			if !c.transacted { // the worker has not committed its messages
+				assert.Contains(t, seen.Writes[0].Writes[0].Fields, "header.account_id")
+			}
 		})
 	}
 }

@@ -32,5 +32,5 @@
   file: fence/policy/resolve.go
   from: 'r.orPass && w.Creates && '
   to: 'r.orPass && '
-  package: fence/observe
+  package: cmd/fencerider/internal/suggest
   test: TestSuggestionPassesWhatFailingJobsWrite
