@@ -1,5 +1,5 @@
 - rule: the copy and the reply of a lost run are withheld
-  file: fence/runs/find.go
+  file: fence/runs/fate.go
   from: 'case m.ended.IsZero() && !m.needsRerun() && '
   to: 'case m.ended.IsZero() && '
   package: fence/runs
@@ -17,7 +17,7 @@
   package: rabbit
   test: TestCopyAndReplyOfARunThatCountsPass
 - rule: a job runs again when its copy is dropped
-  file: fence/runs/find.go
+  file: fence/runs/fate.go
   from: 'r.MarkForRerun(fence.MessageWithheld)'
   to: ''
   package: rabbit
