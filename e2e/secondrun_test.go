@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"net/http"
-	"os"
-	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -60,34 +58,6 @@ func TestRefusalLeavesAPooledChannelToTheNextRun(t *testing.T) {
 			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="`+cause+`"}`), 0)
 		})
 	}
-}
-
-func TestOnlyTheValidRunOfATaskSendsChildTasks(t *testing.T) {
-	t.Parallel()
-	w := harness.NewWorld(t)
-	w.WithJobs("retry_and_reply: with_job")
-	policy, err := os.ReadFile(w.Policy)
-	require.NoError(t, err)
-	harness.MustWrite(t, w.Policy, strings.NewReplacer("rabbit:", "rabbit:\n  unmatched: pass", "routing_key: ", "routing_key: not-").Replace(string(policy)))
-	s := w.Start("plain", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_TTL_DEFAULT=2m")
-	s.Ready()
-	parent := amqp091.Publishing{Headers: amqp091.Table{"task": "fetch", "id": "p", "target": "x"}, Body: []byte("[]")}
-	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, parent))
-	ch, jobs := taker(s, w.Queue+"-jobs", 1)
-	finish := func(d amqp091.Delivery, children ...string) {
-		for _, name := range children {
-			child := amqp091.Publishing{Headers: amqp091.Table{"task": name, "id": name, "parent_id": "p"}, Body: []byte(name)}
-			require.NoError(t, ch.Publish("", w.Queue, false, false, child))
-		}
-		require.NoError(t, d.Ack(false))
-	}
-
-	lost := awaitJob(w, jobs)
-	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
-	finish(lost, "stale link", "error callback")
-	finish(awaitJob(w, jobs), "link")
-
-	requireOnlyResult(w, "link")
 }
 
 func TestRejectedJobIsALostResult(t *testing.T) {

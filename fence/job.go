@@ -117,6 +117,9 @@ type Job interface {
 	Place() (since time.Time, fresh bool)
 	// NeedsRerun reports whether the job must run again, even if the worker acknowledges it.
 	NeedsRerun() bool
+	// WriteRefused reports whether the sidecar has refused a write that only the job's current run can have made, and that the
+	// run has not repeated with success.
+	WriteRefused() bool
 	// MarkForRerun makes the job run again, even if the worker acknowledges the current run. An earlier cause stays.
 	MarkForRerun(cause RerunCause)
 	// Acknowledging records that the worker has sent basic.ack, and not a nack or reject. A job whose write has failed at a

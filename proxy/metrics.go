@@ -30,6 +30,7 @@ type Metrics struct {
 	verdicts   *prometheus.CounterVec
 	unfenced   *prometheus.CounterVec
 	unleased   prometheus.Counter
+	withheld   prometheus.Counter
 	begin      prometheus.Observer
 	ended      *prometheus.CounterVec
 	settled    *prometheus.CounterVec
@@ -79,6 +80,8 @@ func NewMetrics(version string) *Metrics {
 			"Writes that have passed without a lease because they match no rule or name no target, by adapter.", "adapter"),
 		unleased: counter("unleased_jobs_total",
 			"Jobs that were delivered without a lease because the policy finds no target in them.").WithLabelValues(),
+		withheld: counter("withheld_messages_total",
+			"Messages that were dropped without an error for the worker, because their job runs again.").WithLabelValues(),
 		begin: times("begin_seconds", "Time until the lease store answers whether a write is accepted.").WithLabelValues(),
 		ended: counter("commits_ended_total", "Accepted writes that this sidecar has finished, by outcome.", "outcome"),
 		settled: counter("commits_settled_total",
@@ -157,6 +160,9 @@ func (m *Metrics) Unfenced(adapter string) func() { return m.unfenced.WithLabelV
 
 // Unleased counts a job that was delivered without a lease.
 func (m *Metrics) Unleased() { m.unleased.Inc() }
+
+// Withheld counts a message that was dropped because its job runs again.
+func (m *Metrics) Withheld() { m.withheld.Inc() }
 
 // Bytes returns the function that counts the traffic of a listener.
 func (m *Metrics) Bytes(listener string) func(in, out int) {

@@ -19,6 +19,23 @@ func (t *connParams) runOf(p *settle.Message) *runs.Match {
 	return t.server.runs.Find(runMessageOf(p), t.opts.Policy(), fence.MayOf(t.leases()))
 }
 
+// rulesPass reports whether the policy's rules let a message pass without a lease.
+func (r *resolver) rulesPass(p *settle.Message) bool {
+	d, err := r.askPolicy(p)
+	return err == nil && (d.Verdict == policy.Pass || d.Verdict == policy.Off)
+}
+
+// withholds reports whether a message of a run that is repeated is dropped. Otherwise the policy's rules decide. A message
+// that the rules deny cannot arrive in any case, and a refusal makes some frameworks exit.
+func (r *resolver) withholds(of *runs.Match, p *settle.Message) bool {
+	if r.server.runs.Superfluous(of) {
+		return true
+	}
+	d, err := r.askPolicy(p)
+	denied := err != nil || d.Verdict == policy.Deny
+	return denied && !of.Other
+}
+
 // senderOf returns the run that decides about a message, or nil if the policy's rules decide. The child task of a valid run
 // is left to its rule, unless it would pass for lack of one.
 func (r *resolver) senderOf(p *settle.Message) *runs.Match {
@@ -52,6 +69,8 @@ func (r *resolver) resolveWithJob(p *settle.Message, transacted bool) (adm admis
 		return adm, false
 	}
 	switch fate := r.server.runs.Fate(of); {
+	case fate == runs.Withheld && !r.withholds(of, p):
+		return adm, false
 	case fate != runs.Fenced:
 		adm = admission{free: true, withheld: fate == runs.Withheld}
 	case transacted || settle.EffectSize(r.vhost, p) > r.opts.MaxEffect:
@@ -108,6 +127,12 @@ func (l *loop) withhold(cmd command, ch *session.Channel, adm *admission) bool {
 		return false
 	case !adm.withheld && adm.err == nil:
 		return false
+	case !adm.withheld && !l.server.runs.Superfluous(adm.of) && l.resolver.rulesPass(p):
+		// The gate has refused the run's lease, which the rules do not ask for.
+		adm.free, adm.err = true, nil
+		return false
+	case adm.of.Other && l.server.runs.Fate(adm.of) != runs.Passes:
+		return false
 	case !l.server.runs.Withhold(adm.of):
 		// The job's acknowledgement was forwarded, and released the lease before the gate was called. So the message must
 		// pass.
@@ -133,12 +158,20 @@ func (l *loop) reportWithheld(p *settle.Message, adm *admission) {
 	result := fence.ResultOf(err)
 	result.Ref = adm.of.Ref
 	l.opts.OnResult(result)
+	l.opts.OnWithheld()
+	why := "the job runs again, and its next run sends its own " + adm.of.Kind()
+	if adm.of.Child {
+		why = "the sidecar has refused a write of this run, and the job runs again"
+	}
 	fields := append(refusalFields(leaseclient.AsError(err), result.Correlation), subjectOf(p, adm.of)...)
-	l.log.Info("withheld the "+adm.of.Kind()+" of a job", fields...)
+	l.log.Info("withheld the "+adm.of.Kind()+" of a job", append(fields, zap.String("why", why))...)
 }
 
 func subjectOf(p *settle.Message, of *runs.Match) []zap.Field {
-	return []zap.Field{zap.String("queue", of.Queue), zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey)}
+	return []zap.Field{
+		zap.String("target_id", of.Ref.Identity.TargetID), zap.String("queue", of.Queue),
+		zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey),
+	}
 }
 
 // keepJobOfDropped marks a job for a rerun if its copy is dropped together with a closed channel.
@@ -158,6 +191,9 @@ func (l *loop) keepJobOfRefused(p *settle.Message, adm *admission) {
 	}
 	missing := "add `retry_and_reply: with_job` to the queue's rule in rabbit.acks"
 	of := l.runOf(p)
+	if of != nil && of.WithJob {
+		return // the message is no copy for certain, so with_job has left it to the rules
+	}
 	if of == nil && code == leaseclient.CodePolicyDenied {
 		of = l.server.runs.Resembled(runMessageOf(p), l.opts.Policy(), fence.MayOf(l.leases()))
 		missing = "add a rule for its exchange and routing key to rabbit.rules"

@@ -38,7 +38,7 @@ func (j *followedJob) HandOut() bool {
 		return false
 	}
 	about, job := j.about, j.Job
-	about.Ref, about.MarkForRerun = job.Ref(), job.MarkForRerun
+	about.Ref, about.MarkForRerun, about.WriteRefused = job.Ref(), job.MarkForRerun, job.WriteRefused
 	about.NeedsRerun = func() bool {
 		select {
 		case <-job.Lost():

@@ -88,10 +88,12 @@ func (j *job) Abandon()                      { j.over++ }
 func (j *job) Lapsed() bool                  { return false }
 func (j *job) NeedsRerun() bool              { return j.needsRerun }
 func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
-func (j *job) Acknowledging()                {}
-func (j *job) Resign()                       {}
-func (j *job) Lost() <-chan struct{}         { return nil }
-func (j *job) Requeuing()                    {}
+
+func (*job) WriteRefused() bool      { return false }
+func (j *job) Acknowledging()        {}
+func (j *job) Resign()               {}
+func (j *job) Lost() <-chan struct{} { return nil }
+func (j *job) Requeuing()            {}
 
 func (j *job) Place() (time.Time, bool) { return j.request.Since, false }
 

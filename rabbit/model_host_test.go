@@ -103,7 +103,7 @@ func (stoppedClock) Boot() time.Duration { return 0 }
 func (w *world) connect(p *policy.Policy, returns int, ownChannel uint16) {
 	s := &Server{runs: runs.NewTable(time.Now), opts: Options{
 		Policy: func() *policy.Policy { return p }, Leases: modelLeases, Gate: w, Pool: w, Jobs: w, OnResult: func(fence.WriteResult) {},
-		LendWait: time.Minute, LendPrefetch: 10, LendReturns: returns, MaxEffect: testMaxEffect, Timeout: time.Hour,
+		LendWait: time.Minute, LendPrefetch: 10, LendReturns: returns, MaxEffect: testMaxEffect, Timeout: time.Hour, OnWithheld: func() {},
 	}}
 	t := &connParams{server: s, opts: &s.opts, log: zap.NewNop(), frameMax: wire.MinFrameMax, upFrameMax: wire.MinFrameMax, ownChannel: ownChannel}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -1,6 +1,8 @@
 package rabbit
 
 import (
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
@@ -22,7 +24,9 @@ func (l *loop) dropOfRepeatedRun(p *settle.Message, ch *session.Channel, adm *ad
 		return false
 	}
 	l.noteRefused(p, adm.ref, adm.err)
-	l.refusedPublish(p, adm.err)
+	l.opts.OnWithheld()
+	l.refused("a publish", "", adm.err,
+		zap.String("target_id", adm.ref.Identity.TargetID), zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
 	return true
 }
 

@@ -13,6 +13,7 @@ func runMessage(exchange, routingKey string, props *wire.Properties, body []byte
 	m.ReplyTo, _ = props.ReplyTo()
 	m.CorrelationID, _ = props.CorrelationID()
 	m.MessageID, _ = props.MessageID()
+	m.Type, _ = props.Type()
 	return m
 }
 

@@ -85,6 +85,8 @@ type Options struct {
 	OnResult func(v fence.WriteResult)
 	// OnUnfenced, when set, is called for a message that passes without a lease, although no rule has "fence: off" for it.
 	OnUnfenced func(rule, exchange, routingKey string)
+	// OnWithheld, when set, is called for a message that is dropped without an error for the worker, because its job runs again.
+	OnWithheld func()
 	// OnUnleased, when set, is called for a job that is delivered without a lease because it names no target. The cause names
 	// the rule and its source, and shows nothing of the message.
 	OnUnleased func(queue, cause string)
@@ -132,6 +134,9 @@ func New(o Options) (*Server, error) {
 	}
 	if o.Observe != nil {
 		o.Leases, o.Pool = o.Observe, o.Observe
+	}
+	if o.OnWithheld == nil {
+		o.OnWithheld = func() {}
 	}
 	if o.OnResult == nil {
 		o.OnResult = func(fence.WriteResult) {}

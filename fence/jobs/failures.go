@@ -20,6 +20,8 @@ const (
 type failures struct {
 	// missing has the keys of the writes that the sidecar has refused, and that the job has not repeated with success.
 	missing map[string]bool
+	// refusedOwn is set after the refusal of a write that no other job can have made.
+	refusedOwn bool
 	// marked is set if the job runs again, and no later write can change that.
 	marked fence.RerunCause
 	// announced is set once the log and the metrics have the cause of the job's next run.
@@ -95,6 +97,9 @@ func (t *Table) WriteFailed(w fence.FailedWrite) {
 	}
 	if len(authors) == 0 {
 		authors = slices.DeleteFunc(slices.Clone(t.jobsOf(w.Identity)), func(j *job) bool { return j.state < inHand })
+	}
+	if len(authors) == 1 && !w.Fault.AtServer() {
+		authors[0].refusedOwn = true
 	}
 	if f := t.finishedLately(w.Identity); len(authors) == 0 && f != nil {
 		// The write has come after the acknowledgement, so its job does not run again.
@@ -176,6 +181,8 @@ func (t *Table) WriteAccepted(describe func() fence.AcceptedWrite) {
 	defer t.mu.Unlock()
 	left := false
 	for _, j := range t.in[inHand] {
+		repeatsLastRefused := len(j.missing) == 1 && j.missing[w.Key]
+		j.refusedOwn = j.refusedOwn && !repeatsLastRefused
 		delete(j.missing, w.Key)
 		if w.Key != "" && w.Key == j.permanentKey {
 			j.permanent, j.permanentKey = nil, ""
@@ -221,6 +228,13 @@ func (j *job) NeedsRerun() bool {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
 	return j.needsRerun()
+}
+
+// WriteRefused implements [fence.Job].
+func (j *job) WriteRefused() bool {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	return j.refusedOwn
 }
 
 // MarkForRerun implements [fence.Job].

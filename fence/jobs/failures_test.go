@@ -237,3 +237,33 @@ func TestRequeuedJobKeepsItsLeaseUntilTheStoreHasItsPlace(t *testing.T) {
 		assert.False(t, s.accepts("a", "", false), "the lease is held after the report")
 	})
 }
+
+func TestRefusalCountsAsAJobsOwnOnlyIfNoOtherJobCanHaveMadeTheWrite(t *testing.T) {
+	runScripted(t, "a lost job", byIdentity, func(t *testing.T, s *scripted) {
+		lost, other := s.gets("a"), s.gets("b")
+		s.Expire(lost.Ref().LeaseID)
+		require.False(t, lost.WriteRefused(), "the loss alone")
+
+		s.table.WriteFailed(fence.FailedWrite{Fault: fence.LeaseRefused, Identity: identity("a"), LeaseID: lost.Ref().LeaseID})
+
+		assert.True(t, lost.WriteRefused())
+		assert.False(t, other.WriteRefused())
+	})
+	runScripted(t, "a write without a target, and a failure of the server", byIdentity, func(t *testing.T, s *scripted) {
+		j := s.gets("a")
+
+		s.table.WriteFailed(fence.FailedWrite{Key: "k"})
+		s.table.WriteFailed(atServer(fence.ServerDown, responds))
+
+		assert.False(t, j.WriteRefused())
+	})
+	runScripted(t, "a write that is repeated with success", byIdentity, func(t *testing.T, s *scripted) {
+		j := s.gets("a")
+		s.table.WriteFailed(fence.FailedWrite{Identity: identity("a"), Key: "k"})
+		require.True(t, j.WriteRefused())
+
+		s.table.WriteAccepted(func() fence.AcceptedWrite { return fence.AcceptedWrite{Key: "k"} })
+
+		assert.False(t, j.WriteRefused())
+	})
+}

@@ -23,7 +23,7 @@ func task(body string, headers ...string) Message {
 
 func (s *scene) withholdsChild(headers ...string) bool {
 	of := s.Parent(task("[]", headers...), nil)
-	return of != nil && s.Fate(of) == Withheld && s.Withhold(of)
+	return of != nil && s.Fate(of) == Withheld && s.Superfluous(of) && s.Withhold(of)
 }
 
 func TestChildIsWithheldOnlyIfNoValidRunCanHaveSentIt(t *testing.T) {
@@ -33,7 +33,10 @@ func TestChildIsWithheldOnlyIfNoValidRunCanHaveSentIt(t *testing.T) {
 	assert.False(t, s.withholdsChild("parent_id=p"), "a valid run")
 
 	s.needsRerun["1"] = true
-	assert.True(t, s.withholdsChild("parent_id=p", "retries=0"), "a lost run")
+	assert.False(t, s.withholdsChild("parent_id=p"), "a lost run that may have done all of its work")
+
+	s.refused["1"] = true
+	assert.True(t, s.withholdsChild("parent_id=p", "retries=0"), "a lost run with a refused write")
 	assert.False(t, s.withholdsChild("parent_id=q"), "another task")
 	assert.False(t, s.withholdsChild("parent_id=p", "retries=1"), "the retry of an earlier child")
 	assert.False(t, s.withholdsChild("parent_id=p", "id=running"), "the replacement of an earlier child")
@@ -53,8 +56,18 @@ func TestChildIsWithheldOnlyIfNoValidRunCanHaveSentIt(t *testing.T) {
 func TestCallbackOfAChordIsNeverWithheld(t *testing.T) {
 	for body, withheld := range map[string]bool{`[[], {}, {"chord": null}]`: true, `[[], {}, {"chord": {"task": "sum"}}]`: false} {
 		s := newScene(t)
+		s.refused["1"] = true
 		s.End(s.start("1", task(body, "id=p", "group=g")), Void)
 
 		assert.Equal(t, withheld, s.withholdsChild("parent_id=p"), body)
 	}
+}
+
+func TestRefusalInTheNextRunSaysNothingAboutAnEndedRun(t *testing.T) {
+	s := newScene(t)
+	s.End(s.start("1", task("[]", "id=p")), Void)
+
+	s.refused["1"] = true
+
+	assert.False(t, s.withholdsChild("parent_id=p"))
 }

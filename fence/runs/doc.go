@@ -15,7 +15,17 @@
 // # Rules
 //
 // A message is never treated as a copy because of its target alone. The copy of a lost run is dropped, so a new job for the
-// same target would be lost.
+// same target would be lost. A message is dropped only if it is known to be superfluous. The policy's rules decide about
+// the others:
+//
+//	message of a run that is repeated                              superfluous
+//	a reply, or a copy                                             always
+//	a child                                                        if the sidecar has refused a write of the run
+//	a copy that also has an id of its own                          the same
+//	an equal body without any id, for another queue                the same
+//	another kind of job, or an equal body with only another id     never
+//
+// The kind of a job is its property type, with the headers task and type.
 //
 // # Decisions
 //
@@ -30,6 +40,7 @@
 //
 //   - The policy's rules decide about a message that is of none of these kinds, such as a dead letter that wraps
 //     the job. A lost run can send it wherever the policy lets it pass.
+//   - A task whose next run does all of its work again sends its children twice, unless a write of the first run was refused.
 //   - The child of a lost run passes once the task's next run has started in the same sidecar, because both runs have one id.
 //     So does the child of a task that is part of a chord.
 //   - A copy or a reply in a transaction, or above the size of a fenced message, passes without a stamp unless the

@@ -15,7 +15,7 @@ const (
 	// Passes means that the message needs no lease: the worker's ack or reject was forwarded, or the message may be another
 	// job.
 	Passes
-	// Withheld means that the job runs again, so the message is dropped.
+	// Withheld means that the job runs again, so the message is dropped if it is [Table.Superfluous].
 	Withheld
 )
 
@@ -36,6 +36,23 @@ func (t *Table) Fate(m *Match) Fate {
 }
 
 func (r *Run) needsRerun() bool { return r.ended.IsZero() && r.NeedsRerun != nil && r.NeedsRerun() }
+
+// Superfluous reports whether the job's next run is known to replace a message. A next run may find its work done outside the
+// fence, and send nothing. So a further job is superfluous only if its sender has failed because of the fence.
+func (t *Table) Superfluous(m *Match) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if m.Child || m.doubtful {
+		return !m.Other && m.hadWriteRefused()
+	}
+	return !m.Other
+}
+
+// hadWriteRefused reports whether the sidecar has refused a write of the run. An abandoned run may still be writing.
+func (r *Run) hadWriteRefused() bool {
+	mayWrite := r.ended.IsZero() || r.ending == Abandoned
+	return r.refused || mayWrite && r.WriteRefused != nil && r.WriteRefused()
+}
 
 // Withhold records that a message is dropped, and marks each job that may have sent it for a rerun. It reports false if the
 // job's ack or reject was forwarded meanwhile, so that the message must pass.

@@ -12,21 +12,26 @@ import (
 // Match is the run to which a message belongs.
 type Match struct {
 	*Run
-	// Reply is set for a reply, and Child for a child task. Otherwise the message is a copy.
-	Reply, Child bool
+	// Reply is set for a reply, and Child for a child task. Other is set for another job that only looks like the run's job.
+	// Otherwise the message is a copy.
+	Reply, Child, Other bool
+	// doubtful is set for a copy that may also be the job of a next step.
+	doubtful bool
 	// rivals has the other runs in hand that match the message equally well.
 	rivals []*Run
 }
 
-func (m *Match) isCopy() bool { return !m.Reply && !m.Child }
+func (m *Match) isCopy() bool { return !m.Reply && !m.Child && !m.Other }
 
-// Kind returns "reply", "child task" or "copy", for log lines.
+// Kind names the kind of the message, for log lines.
 func (m *Match) Kind() string {
 	switch {
 	case m.Reply:
 		return "reply"
 	case m.Child:
 		return "child task"
+	case m.Other:
+		return "message"
 	}
 	return "copy"
 }
@@ -44,7 +49,7 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 			return best
 		case !c.reply && !c.fitsTarget(m, p):
 		case best == nil:
-			best, first = &Match{Run: c.Run, Reply: c.reply}, c
+			best, first = &Match{Run: c.Run, Reply: c.reply, Other: c.other, doubtful: !c.reply && c.inDoubt(m)}, c
 		default:
 			best.rivals = append(best.rivals, c.Run)
 		}
@@ -59,8 +64,22 @@ const maxCandidates = 256
 type candidate struct {
 	*Run
 	reply, sameBody, sameID bool
+	// otherID is set if the message has an id that the job lacks. other is set if the message is another job.
+	otherID, other bool
 	// named is set if the message names the run's lease. inHand is set while the worker has the job.
 	named, inHand bool
+}
+
+// namesJob reports whether the message has the id of the job or of its run's lease.
+func (c candidate) namesJob() bool { return c.named || c.sameID }
+
+// inDoubt reports whether a message that looks like the job's copy may be the job of a next step, too.
+func (c candidate) inDoubt(m Message) bool { return c.otherID || !c.namesJob() && !c.returnsBy(m) }
+
+// returnsBy reports whether a message goes to the job's own queue.
+func (j Job) returnsBy(m Message) bool {
+	sameRoute := m.Exchange == j.Exchange && m.RoutingKey == j.RoutingKey
+	return sameRoute || m.Exchange == "" && m.RoutingKey == j.Queue
 }
 
 // candidates returns the runs whose fingerprints match those of a message, the most likely one first.
@@ -79,8 +98,10 @@ func (t *Table) candidates(k *Fingerprints) (all []candidate) {
 			c.reply = slices.Contains(r.prints.replies, k.asReply)
 			// Somebody may publish the same body again on purpose, so a body alone matches only shortly after the run's end.
 			c.sameBody = k.body != 0 && k.body == r.prints.body && !t.endedBefore(r, EndedMemory)
-			c.sameID = k.sharesID(r.prints)
-			namedCopy := (c.named || c.sameID) && k.hasFormOf(r.prints)
+			c.sameID, c.otherID = k.sharesID(r.prints), k.hasOtherID(r.prints)
+			otherKind := k.kind != 0 && k.kind != r.prints.kind
+			c.other = !c.reply && (otherKind || c.otherID && !c.namesJob())
+			namedCopy := c.namesJob() && k.hasFormOf(r.prints)
 			if c.reply || c.sameBody || namedCopy {
 				all = append(all, c)
 			}
@@ -96,7 +117,7 @@ func (t *Table) candidates(k *Fingerprints) (all []candidate) {
 // lease, and two jobs can have the same body, so neither of these decides alone.
 func compareEvidence(a, b candidate) int {
 	own := func(c candidate) bool { return c.reply || c.sameID }
-	return cmp.Or(trueFirst(a.named, b.named), trueFirst(own(a), own(b)), trueFirst(a.sameBody, b.sameBody))
+	return cmp.Or(trueFirst(!a.other, !b.other), trueFirst(a.named, b.named), trueFirst(own(a), own(b)), trueFirst(a.sameBody, b.sameBody))
 }
 
 func trueFirst(a, b bool) int {
@@ -145,8 +166,7 @@ func (t *Table) Resembled(m Message, p *policy.Policy, may func(leaseclient.Iden
 		if may != nil && !may(r.Ref.Identity) {
 			continue
 		}
-		sameWay := prints.route == r.prints.route || m.Exchange == "" && m.RoutingKey == r.Queue
-		if sameWay && prints.hasFormOf(r.prints) && (candidate{Run: r}).fitsTarget(m, p) {
+		if r.returnsBy(m) && prints.hasFormOf(r.prints) && (candidate{Run: r}).fitsTarget(m, p) {
 			return &Match{Run: r}
 		}
 	}

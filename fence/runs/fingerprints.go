@@ -29,6 +29,8 @@ var seed = maphash.MakeSeed()
 type Message struct {
 	Exchange, RoutingKey              string
 	ReplyTo, CorrelationID, MessageID string
+	// Type is the property type.
+	Type string
 	// Header reads the headers; nil means that there are none.
 	Header func(name string) policy.Value
 	Body   []byte
@@ -52,6 +54,8 @@ type Fingerprints struct {
 	// task is the hash of the id of a Celery task, or zero. inChord is set if that task may be part of a chord.
 	task    fingerprint
 	inChord bool
+	// kind is the hash of the names by which the message says what kind of job it is, or zero.
+	kind fingerprint
 	// first is the first byte of the body, which distinguishes serialization formats.
 	first byte
 	// fields has the hashes of the top-level field names of a JSON body, sorted.
@@ -77,6 +81,7 @@ func FingerprintsOf(m Message) *Fingerprints {
 			k.lease = leaseFingerprint(id)
 		}
 	}
+	k.kind = kindOf(m)
 	k.task = taskIn(m, "id")
 	k.inChord = k.task != 0 && mayEndChord(m)
 	k.addID("message_id", m.MessageID)
@@ -91,6 +96,19 @@ func FingerprintsOf(m Message) *Fingerprints {
 	return k
 }
 
+// kindOf returns the fingerprint of the property type, Celery's header task and Symfony's header type. It is zero if the
+// message has none of them.
+func kindOf(m Message) fingerprint {
+	var task, class string
+	if m.Header != nil {
+		task, class = m.Header("task").Text, m.Header("type").Text
+	}
+	if m.Type == "" && task == "" && class == "" {
+		return 0
+	}
+	return fingerprintOf(m.Type, task, class)
+}
+
 func (k *Fingerprints) addID(name, id string) {
 	if id != "" {
 		k.ids = append(k.ids, fingerprintOf("id", name, id))
@@ -99,9 +117,8 @@ func (k *Fingerprints) addID(name, id string) {
 
 // readFields adds the top-level field names and ids of a JSON body.
 func (k *Fingerprints) readFields(body []byte) {
-	var object map[string]json.RawMessage
-	isObject := len(body) <= maxJSON && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) && json.Unmarshal(body, &object) == nil
-	if !isObject || len(object) > maxFields {
+	object := objectIn(body)
+	if len(object) > maxFields {
 		return
 	}
 	for name, value := range object {
@@ -111,6 +128,18 @@ func (k *Fingerprints) readFields(body []byte) {
 		}
 	}
 	slices.Sort(k.fields)
+}
+
+// objectIn returns the fields of a body, or nil if the body is no JSON object.
+func objectIn(body []byte) (object map[string]json.RawMessage) {
+	if len(body) > maxJSON || !bytes.HasPrefix(bytes.TrimLeft(body, "\ufeff \t\r\n"), []byte("{")) {
+		return nil
+	}
+	if json.Unmarshal(body, &object) != nil {
+		text, _ := policy.MessageJSON(body)
+		_ = json.Unmarshal(text, &object) // object stays nil after a syntax error
+	}
+	return object
 }
 
 // hasFormOf reports whether a message's body has the same first byte as a job's body, and all of its top-level fields.
@@ -129,4 +158,10 @@ func (k *Fingerprints) hasFormOf(job *Fingerprints) bool {
 // sharesID reports whether a message has one of a job's ids.
 func (k *Fingerprints) sharesID(job *Fingerprints) bool {
 	return slices.ContainsFunc(k.ids, func(id fingerprint) bool { return slices.Contains(job.ids, id) })
+}
+
+// hasOtherID reports whether a message has an id that a job lacks.
+func (k *Fingerprints) hasOtherID(job *Fingerprints) bool {
+	otherTask := k.task != 0 && k.task != job.task
+	return otherTask || slices.ContainsFunc(k.ids, func(id fingerprint) bool { return !slices.Contains(job.ids, id) })
 }

@@ -20,6 +20,8 @@ type scene struct {
 	clock  time.Time
 	// spoiled has the leases of the runs that must run again.
 	needsRerun map[string]bool
+	// refused has the leases of the runs of which the sidecar has refused a write.
+	refused map[string]bool
 }
 
 func newScene(t *testing.T) *scene {
@@ -30,7 +32,7 @@ rabbit:
   acks: [{queue: jobs, identity: {target_id: ["{body.url}", "{header.url}"]}, acquire: on_delivery, retry_and_reply: with_job}]
 `), policy.ParseOptions{})
 	require.NoError(t, err)
-	s := &scene{t: t, policy: p, clock: time.Unix(1, 0), needsRerun: map[string]bool{}}
+	s := &scene{t: t, policy: p, clock: time.Unix(1, 0), needsRerun: map[string]bool{}, refused: map[string]bool{}}
 	s.Table = NewTable(func() time.Time { return s.clock })
 	return s
 }
@@ -49,6 +51,7 @@ func (s *scene) start(lease string, m Message) *Run {
 	d, err := s.policy.ResolveAck(policy.Delivery{Queue: "jobs", Header: m.Header, Body: m.Body})
 	require.NoError(s.t, err)
 	j := Job{Queue: "jobs", NeedsRerun: func() bool { return s.needsRerun[lease] }, MarkForRerun: func(fence.RerunCause) { s.needsRerun[lease] = true }}
+	j.WriteRefused = func() bool { return s.refused[lease] }
 	j.Ref.Identity, j.Ref.LeaseID = d.Identity, lease
 	return s.Start(j, FingerprintsOf(m))
 }

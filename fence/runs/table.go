@@ -26,9 +26,10 @@ type Job struct {
 	// Ref is the lease of the run. It is the zero value in observe mode.
 	Ref leaseclient.Ref
 	// NeedsRerun reports whether the job in hand must run again or has lost its lease. MarkForRerun makes the job run again.
-	// Both may be nil, and must not call the table.
+	// WriteRefused is [fence.Job.WriteRefused]. Each may be nil, and must not call the table.
 	NeedsRerun   func() bool
 	MarkForRerun func(fence.RerunCause)
+	WriteRefused func() bool
 }
 
 // Run is one delivery of a job to a worker. The table's mutex guards all fields except [Job].
@@ -44,6 +45,8 @@ type Run struct {
 	withheld, movedOn bool
 	// copied is set once a copy of the job has gone to the broker.
 	copied bool
+	// refused is set if the sidecar had refused a write of the run when the run ended.
+	refused bool
 	// superseded is set once a later run of the same Celery task has started.
 	superseded bool
 }
@@ -110,6 +113,7 @@ func (t *Table) End(r *Run, how Ending) {
 	if !r.ended.IsZero() {
 		return
 	}
+	r.refused = how == Void && r.hadWriteRefused()
 	r.ended, r.ending = t.now(), how
 	delete(t.running, r)
 	list := &t.void

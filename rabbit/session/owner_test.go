@@ -134,10 +134,12 @@ func (j *job) Resign()                       { j.called("Resign") }
 func (j *job) Done()                         { j.called("Done") }
 func (j *job) Abandon()                      { j.called("Abandon") }
 func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
-func (j *job) NeedsRerun() bool              { return j.needsRerun }
-func (j *job) Lapsed() bool                  { return j.lapsed }
-func (j *job) Ref() leaseclient.Ref          { return j.ref }
-func (j *job) Place() (time.Time, bool)      { return j.place, j.fresh }
+
+func (*job) WriteRefused() bool         { return false }
+func (j *job) NeedsRerun() bool         { return j.needsRerun }
+func (j *job) Lapsed() bool             { return j.lapsed }
+func (j *job) Ref() leaseclient.Ref     { return j.ref }
+func (j *job) Place() (time.Time, bool) { return j.place, j.fresh }
 
 // expect checks the lines since the last check.
 func (o *owner) expect(why string, want ...string) {

@@ -62,6 +62,7 @@ const (
 	flagReplyTo         = 1 << 9
 	flagExpiration      = 1 << 8
 	flagMessageID       = 1 << 7
+	flagType            = 1 << 5
 	flagUserID          = 1 << 4
 )
 
@@ -75,7 +76,7 @@ type Properties struct {
 	// id0 and id1 enclose the message id in the same way.
 	id0, id1 int
 	// The offsets of these properties. Zero means that the property is absent.
-	priority, correlationID, replyTo, expiration, userID int
+	priority, correlationID, replyTo, expiration, messageType, userID int
 }
 
 // ParseProperties finds the parts of a property list and validates it. RabbitMQ
@@ -131,6 +132,10 @@ func ParseProperties(raw []byte) (*Properties, error) {
 			if set {
 				p.expiration = start
 			}
+		case flagType:
+			if set {
+				p.messageType = start
+			}
 		case flagUserID:
 			if set {
 				p.userID = start
@@ -171,6 +176,9 @@ func (p *Properties) ReplyTo() (string, bool) { return p.short(p.replyTo) }
 // Expiration returns the message's TTL in milliseconds, as the publisher wrote
 // it.
 func (p *Properties) Expiration() (string, bool) { return p.short(p.expiration) }
+
+// Type returns the property type, which names the kind of a message.
+func (p *Properties) Type() (string, bool) { return p.short(p.messageType) }
 
 // UserID returns the user that the message claims to be from.
 func (p *Properties) UserID() (string, bool) { return p.short(p.userID) }

@@ -161,3 +161,10 @@
   says: has format 3
   wrong: >
     The test expects that the latest format is 2.
+
+- test: TestOnlyTheValidRunOfATaskSendsChildTasks
+  releases: [v0.6.0]
+  says: stale link
+  wrong: >
+    The test expects that the child tasks of a lost run are dropped although none of its writes was refused. A second run that
+    finds its work done does not send them again, so they were lost.

@@ -1,0 +1,49 @@
+package runs
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence"
+)
+
+func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
+	const never, afterRefusal, always = "never", "after a refused write", "always"
+	order := []byte(`{"url":"a"}`)
+	lease := header(fence.HeaderJobLease, "L")
+	for what, c := range map[string]struct {
+		m    Message
+		want string
+	}{
+		"the body in its own queue":       {Message{RoutingKey: "jobs"}, always},
+		"its id in another queue":         {Message{RoutingKey: "delay", MessageID: "m"}, always},
+		"its lease in another queue":      {Message{RoutingKey: "delay", Header: lease}, always},
+		"the body alone in another queue": {Message{RoutingKey: "bills"}, afterRefusal},
+		"its lease and another id":        {Message{RoutingKey: "jobs", MessageID: "n", Header: lease}, afterRefusal},
+		"another message id":              {Message{RoutingKey: "jobs", MessageID: "n"}, never},
+		"another correlation id":          {Message{RoutingKey: "jobs", CorrelationID: "c"}, never},
+		"its id and another type":         {Message{RoutingKey: "jobs", MessageID: "m", Type: "bill"}, never},
+		"another task":                    {Message{RoutingKey: "jobs", Header: header("task", "bill")}, never},
+		"another class":                   {Message{RoutingKey: "jobs", Header: header("type", "Bill")}, never},
+	} {
+		s := newScene(t)
+		s.start("L", Message{Exchange: "work", MessageID: "m", Type: "ship", Body: order})
+		s.needsRerun["L"], c.m.Body = true, order
+		of := s.Find(c.m, s.policy, nil)
+		require.NotNil(t, of, what)
+
+		assert.Equal(t, c.want == always, s.Superfluous(of), "%s: %s", what, c.want)
+		s.refused["L"] = true
+		assert.Equal(t, c.want != never, s.Superfluous(of), "%s: %s", what, c.want)
+	}
+}
+
+func TestTaskWithAnotherIDIsNoCopy(t *testing.T) {
+	s := newScene(t)
+	s.start("L", task("[]", "id=first"))
+	s.needsRerun["L"], s.refused["L"] = true, true
+
+	assert.False(t, s.Superfluous(s.Find(task("[]", "id=second"), s.policy, nil)))
+}
