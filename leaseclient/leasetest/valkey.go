@@ -1,8 +1,6 @@
 package leasetest
 
 import (
-	"crypto/sha1"
-	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -14,29 +12,32 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/alicebob/miniredis/v2/server"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/minivalkey"
 )
 
-// Valkey is an in-memory server that runs the real scripts inside a synctest bubble. It is miniredis,
-// extended by the features of Valkey that the scripts need.
+// Valkey is an in-memory server that runs the real scripts inside a synctest bubble.
 type Valkey struct {
-	redis *miniredis.Miniredis
+	redis   *miniredis.Miniredis
+	adapter minivalkey.Adapter
 
 	mu      sync.Mutex
 	starts  int
 	backups int
 	started time.Time
 	// aged is the time up to which keys have expired.
-	aged time.Time
-	// digests maps the digest of a script to that of its changed text.
-	digests map[string]string
-	conns   []net.Conn
+	aged  time.Time
+	conns []net.Conn
 	// fastCalls counts the calls that the fast path of a script has served.
 	fastCalls int
 }
 
 // newValkey returns a server that has run for an hour, and does not listen.
 func newValkey() *Valkey {
-	return &Valkey{redis: miniredis.NewMiniRedis(), starts: 1, started: time.Now().Add(-time.Hour), aged: time.Now(), digests: map[string]string{}}
+	return &Valkey{
+		redis: miniredis.NewMiniRedis(), adapter: minivalkey.Adapter{Edit: echoFastPath},
+		starts: 1, started: time.Now().Add(-time.Hour), aged: time.Now(),
+	}
 }
 
 // ExampleValkey returns the URL of a server for an example, which cannot skip itself as a test can. The server is the
@@ -92,34 +93,16 @@ func (s *Valkey) Link(t testing.TB) *Link {
 func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch command {
-	case "INFO":
-		c.WriteBulk(fmt.Sprintf("role:master\r\nconnected_slaves:0\r\nrun_id:%040[1]d\r\nmaster_replid:%040[1]d\r\nmaster_replid2:%040d\r\nuptime_in_seconds:%d\r\n"+
-			"aof_enabled:1\r\naof_last_write_status:ok\r\nmaxmemory_policy:noeviction\r\n", s.starts, 0, time.Since(s.started)/time.Second))
-		return true
-	case "WAITAOF":
-		c.WriteLen(2)
-		c.WriteInt(1)
-		c.WriteInt(0)
-		return true
-	case "ECHO":
+	if command == "ECHO" {
 		s.fastCalls++
-	case "EVAL":
-		// miniredis cannot read the first line of a script, which has flags for Valkey.
-		// It has only one JSON decoder, which has no options.
-		changed := "--" + strings.ReplaceAll(args[0], "cjson.new()", "{decode = cjson.decode, decode_invalid_numbers = tostring}")
-		changed = strings.Replace(changed, "if done then", "if done and redis.call('ECHO', 'fast path') then", 1)
-		s.digests[scriptName(args[0])], args[0] = scriptName(changed), changed
-	case "EVALSHA":
-		if changed, ok := s.digests[args[0]]; ok {
-			args[0] = changed
-		}
 	}
-	return false
+	return s.adapter.Intercept(minivalkey.Process{ID: uint64(s.starts), Started: s.started, Durable: true}, c, command, args)
 }
 
-// scriptName returns the SHA-1 by which EVALSHA names a script.
-func scriptName(script string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(script))) }
+// echoFastPath makes a script call ECHO when its fast path has served a call.
+func echoFastPath(script string) string {
+	return strings.Replace(script, "if done then", "if done and redis.call('ECHO', 'fast path') then", 1)
+}
 
 // FastCalls returns how many calls the fast paths of the scripts have served.
 func (s *Valkey) FastCalls() int {

@@ -1,4 +1,4 @@
-package leasetest
+package minivalkey
 
 import lua "github.com/yuin/gopher-lua"
 
