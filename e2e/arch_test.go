@@ -103,9 +103,12 @@ func TestNothingThatShipsImportsALibraryForTests(t *testing.T) {
 	list := exec.Command("go", append([]string{"list", "-deps", "./cmd/fencerider"}, harness.GoPackages...)...)
 	imported := harness.Must(t, list)
 	require.Contains(t, imported, "valkey-go", "the list of imports is incomplete")
-	for _, library := range []string{"testify", "miniredis", "goleak"} {
+	for _, library := range []string{"testify", "goleak"} {
 		assert.NotContains(t, imported, library, "the binary or a promised package imports a library for tests")
 	}
+
+	promised := harness.Must(t, exec.Command("go", append([]string{"list", "-deps"}, harness.GoPackages...)...))
+	assert.NotContains(t, promised, "miniredis", "a promised package imports the embedded store of dev")
 }
 
 func TestEveryPackageSaysWhatItIsFor(t *testing.T) {

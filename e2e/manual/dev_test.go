@@ -100,7 +100,6 @@ func TestDevNamesWhatIsMissing(t *testing.T) {
 	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").ends(2, "AMQP_URL: must be an address")
 	x.start("COUCHDB_URL=http://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach COUCHDB_URL")
 	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach AMQP_URL")
-	x.start(x.addresses()+"PATH=$PWD/bin fencerider dev -- /bin/true").ends(2, "apt install valkey-server")
 	x.start("fencerider dev revoke").ends(3, "no `fencerider dev`")
 	x.start("fencerider --env-file nowhere lease list").ends(2, "env file nowhere: cannot be read")
 }

@@ -58,7 +58,7 @@ func (p Process) info() string {
 	if p.Durable {
 		appendOnly = 1
 	}
-	const text = "role:master\r\nconnected_slaves:0\r\nrun_id:%040[1]d\r\nmaster_replid:%040[1]d\r\nmaster_replid2:%040d\r\n" +
+	const text = "redis_version:7\r\nrole:master\r\nconnected_slaves:0\r\nrun_id:%040[1]d\r\nmaster_replid:%040[1]d\r\nmaster_replid2:%040d\r\n" +
 		"uptime_in_seconds:%d\r\naof_enabled:%d\r\naof_last_write_status:ok\r\nmaxmemory_policy:noeviction\r\n"
 	return fmt.Sprintf(text, p.ID, 0, time.Since(p.Started)/time.Second, appendOnly)
 }

@@ -27,7 +27,7 @@ type linkedScript struct {
 
 // scripts is the closed set of operations.
 var scripts = struct {
-	marker, init                     *script
+	marker, init, floor              *script
 	acquire, renew, release, inspect *script
 	adopt, list, history             *script
 	invalidate, inflight             *script
@@ -43,7 +43,7 @@ var scripts = struct {
 	// adoptThere can be linked only for stores that share their locks with StarIntel.
 	adoptThere *script
 }{
-	marker: mustScript("marker"), init: mustScript("init"),
+	marker: mustScript("marker"), init: mustScript("init"), floor: mustScript("floor"),
 	acquire: mustScript("acquire"), renew: mustScript("renew"), release: mustScript("release"), inspect: mustScript("inspect"),
 	adopt: mustScript("adopt"), list: mustScript("list"), history: mustScript("history"),
 	invalidate: mustScript("invalidate"), inflight: mustScript("inflight"),

@@ -156,6 +156,12 @@
   wrong: >
     The test takes format 3 for an unknown one.
 
+- test: TestDevNamesWhatIsMissing
+  releases: [v0.3.0, v0.4.0, v0.5.0, v0.6.0]
+  says: the exit code is 0, want 2
+  wrong: >
+    `dev` refused to start without valkey-server. The test expects that refusal, and `dev` runs on its embedded store.
+
 - test: TestUpgradeOfANamespace
   releases: [v0.2.0, v0.3.0]
   says: has format 3

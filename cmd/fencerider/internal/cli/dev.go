@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -16,12 +14,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/retry"
-	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
-
-// devStoreTime bounds the wait for the lease store, which may be loading its data.
-const devStoreTime = 10 * time.Second
 
 // devCommand is exec with defaults and a private lease store.
 func devCommand(environ []string) *cobra.Command {
@@ -30,8 +23,10 @@ func devCommand(environ []string) *cobra.Command {
 		Use: "dev [flags] -- COMMAND [ARGUMENT...]", Short: "Try a worker behind a sidecar, without any setting; not for production",
 		Long: "Runs a worker as `fencerider exec` does, and prints a line for each lease, write and refusal.\n" +
 			"It takes the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), either or both, and gives\n" +
-			"the worker addresses of the sidecar in their place. It starts a private valkey-server, unless\n" +
-			"FENCERIDER_VALKEY_URL names one. Without --policy and --target, the worker holds the target \"default\".",
+			"the worker addresses of the sidecar in their place. Without --policy and --target, the worker\n" +
+			"holds the target \"default\".\n\n" +
+			"Leases are in a private valkey-server, or in an embedded store if that is not installed.\n" +
+			"FENCERIDER_VALKEY_URL names another server.",
 		Example: "  fencerider dev -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev --policy policy.yaml -- ./worker",
 		Args:    commandBehindDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -42,7 +37,7 @@ func devCommand(environ []string) *cobra.Command {
 		},
 	}
 	w.register(cmd.Flags())
-	cmd.AddCommand(devRevokeCommand(environ))
+	cmd.AddCommand(devRevokeCommand(environ), devEmbeddedCommand())
 	return cmd
 }
 
@@ -71,22 +66,11 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
 	w.console.OnlyTraffic = c.Mode == "observe" && c.PolicyFile == "" && c.LeaseTargetID == ""
 	finishing()
-	if c.ValkeyURL.String() == home.ValkeyURL() {
-		leave, err := home.UseValkey(ctx)
-		if errors.Is(err, dev.ErrNoValkey) {
-			return usage.Wrap(err)
-		} else if err != nil {
-			return err
-		}
-		defer func() {
-			if err := leave(); err != nil {
-				w.console.Say("warn", "the private valkey-server was not stopped: "+err.Error())
-			}
-		}()
-	}
-	if err := ensureNamespace(ctx, c); err != nil {
+	leave, err := useDevStore(ctx, home, dir, c, w.console)
+	if err != nil {
 		return err
 	}
+	defer leave()
 	if err := saveDevSettings(dir, c); err != nil {
 		return err
 	}
@@ -106,7 +90,7 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 	}
 	if set("VALKEY_URL") == "" {
 		// After each start of a lease store, no write is accepted for the arrival bound.
-		out = append(out, "VALKEY_URL="+home.ValkeyURL(), "ARRIVAL_BOUND=2s")
+		out = append(out, "VALKEY_URL="+home.StoreURL(), "ARRIVAL_BOUND=2s")
 	}
 	if set("REGISTRY_URL") == "" {
 		// A registry needs a CouchDB in which the worker's user may create a database.
@@ -119,28 +103,6 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 		out[i] = config.Prefix + out[i]
 	}
 	return out
-}
-
-// ensureNamespace creates the namespace, unless the store is ready.
-func ensureNamespace(ctx context.Context, c *config.Config) error {
-	p := app.New(c)
-	defer p.Close()
-	store, err := p.Store()
-	if err != nil {
-		return err
-	}
-	for limit := time.Now().Add(devStoreTime); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
-		_, err := store.Init(ctx, valkeystore.InitOptions{})
-		switch {
-		case err == nil:
-			return nil
-		case ctx.Err() != nil:
-			return errInterrupted
-		case !leaseclient.CodeOf(err).Info().Retryable || errors.Is(err, leaseclient.ErrUser) || time.Now().After(limit):
-			return withAdvice(ctx, p.Servers().Store, plain("create the namespace at "+c.ValkeyURL.String(), err))
-		}
-	}
-	return nil
 }
 
 // greet prints the addresses of the run, and the next command to try.

@@ -20,6 +20,8 @@ import (
 type Console struct {
 	// OnlyTraffic hides the refusals of observe mode. Without a policy and a target, every write would get one.
 	OnlyTraffic bool
+	// Tokens, if set, gets the token of each lease that is shown.
+	Tokens *Tokens
 
 	mu  sync.Mutex
 	out io.Writer

@@ -49,11 +49,19 @@ func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	switch ended {
 	case "":
 		g.held[ref.LeaseID] = ref
+		g.noteToken(ref)
 		g.console.Say("lease", "acquired "+nameOf(ref))
 	case leaseclient.LossReleased, leaseclient.LossShuttingDown:
 		g.console.Say("lease", "released "+nameOf(ref))
 	default:
 		g.console.Say("lease", fmt.Sprintf("LOST %s: %s", nameOf(ref), ended))
+	}
+}
+
+// noteToken records the token of a lease before a document can get it.
+func (g *Gate) noteToken(ref leaseclient.Ref) {
+	if err := g.console.Tokens.note(ref.Token); err != nil {
+		g.console.Say("warn", "a later run may repeat the token of the lease "+nameOf(ref)+": "+err.Error())
 	}
 }
 
@@ -63,6 +71,7 @@ func nameOf(ref leaseclient.Ref) string {
 
 // Begin implements [fence.Gate].
 func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+	g.noteToken(ref)
 	if g.armed.Swap(false) {
 		if err := g.revoke(ctx, ref); err != nil {
 			g.console.Say("warn", "the lease "+nameOf(ref)+" was not revoked: "+leaseclient.AsError(err).Public())

@@ -1,0 +1,88 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/dev"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+// devStoreTime bounds the wait for the lease store, which may be loading its data.
+const devStoreTime = 10 * time.Second
+
+// useDevStore makes the lease store of the run in dir ready. It starts the private store, unless the settings name another one.
+func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Config, console *dev.Console) (leave func(), err error) {
+	if c.ValkeyURL.String() != home.StoreURL() {
+		return func() {}, openNamespace(ctx, c, 0)
+	}
+	stop, err := home.UseStore(ctx)
+	if err != nil {
+		return nil, err
+	}
+	leave = func() {
+		if err := stop(); err != nil {
+			console.Say("warn", "the private lease store was not stopped: "+err.Error())
+		}
+	}
+	if home.Embedded() {
+		console.Say("dev", "valkey-server was not found, so leases are in an embedded store, which keeps them in memory")
+	}
+	console.Tokens = dev.NewTokens(dir)
+	if err := openNamespace(ctx, c, home.Floor()); err != nil {
+		leave()
+		return nil, err
+	}
+	return leave, nil
+}
+
+// openNamespace makes the namespace ready to grant tokens above a floor.
+func openNamespace(ctx context.Context, c *config.Config, floor uint64) error {
+	p := app.New(c)
+	defer p.Close()
+	store, err := p.Store()
+	if err != nil {
+		return err
+	}
+	if err := ensureNamespace(ctx, p, store); err != nil || floor == 0 {
+		return err
+	}
+	switch err := store.RaiseFloor(ctx, floor); {
+	case ctx.Err() != nil:
+		return errInterrupted
+	case err != nil:
+		return plain("continue the fencing tokens of earlier runs", err)
+	}
+	return nil
+}
+
+// ensureNamespace creates the namespace, unless the store is ready.
+func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error {
+	for limit := time.Now().Add(devStoreTime); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
+		_, err := store.Init(ctx, valkeystore.InitOptions{})
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() != nil:
+			return errInterrupted
+		case !leaseclient.CodeOf(err).Info().Retryable || errors.Is(err, leaseclient.ErrUser) || time.Now().After(limit):
+			return withAdvice(ctx, p.Servers().Store, plain("create the namespace at "+p.ValkeyURL.String(), err))
+		}
+	}
+	return nil
+}
+
+// devEmbeddedCommand is the process of the embedded store, which only dev starts.
+func devEmbeddedCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: dev.EmbeddedCommand + " FOLDER", Short: "Run the embedded lease store of dev", Hidden: true, Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return dev.Home(args[0]).ServeEmbedded(cmd.Context()) },
+	}
+}
