@@ -77,7 +77,7 @@ fuzz: ## run every fuzz target for FUZZTIME (1m)
 record: ## keep the interface and data of RELEASE, a commit, so that tests hold later versions to them
 	@deploy/test.sh record $(RELEASE)
 
-release: ## archives and packages for amd64 and arm64 and the chart, with sums and SBOM, in dist; RELEASE=v1.2.3 is its number
+release: ## archives for Linux and macOS, packages and the chart, with sums and SBOM, in dist; RELEASE=v1.2.3 is its number
 	@deploy/release.sh
 
 release-check: ## build the release twice and compare every byte; install it in each way and run the manual

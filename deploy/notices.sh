@@ -12,8 +12,8 @@ GOROOT=$(go env GOROOT)
 export GOROOT
 go build -modfile=.tools/notices.mod -o "$work/" tool
 printf %s '{{range .}}{{or .LicensePath "missing"}}{{"\n"}}{{end}}' >"$work/template"
-for arch in amd64 arm64; do
-  CGO_ENABLED=0 GOOS=linux GOARCH=$arch "$work/go-licenses" report ./cmd/fencerider --ignore "$(go list -m)" --template "$work/template" \
+for platform in {linux,darwin}-{amd64,arm64}; do
+  CGO_ENABLED=0 GOOS=${platform%-*} GOARCH=${platform#*-} "$work/go-licenses" report ./cmd/fencerider --ignore "$(go list -m)" --template "$work/template" \
     >>"$work/licences" 2>"$work/log" || { cat "$work/log" >&2; exit 1; }
 done
 

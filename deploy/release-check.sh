@@ -60,10 +60,19 @@ try_package() {
 }
 
 mkdir -p "$work"/{archive,rpm,deb/var/lib/dpkg}
-tar -xzf "$work"/two/*-"$arch".tar.gz --strip-components=1 -C "$work/archive"
+tar -xzf "$work"/two/*-linux-"$arch".tar.gz --strip-components=1 -C "$work/archive"
 [[ $("$work/archive/fencerider" version --json) == *"$commit"* ]] || die "the binary does not name its commit"
 if ldd "$work/archive/fencerider" >/dev/null 2>&1; then die "the binary is not static"; fi
-for linked in Go $(go version -m "$work/archive/fencerider" | awk '$1 == "dep" { print $2 "@" $3 }'); do
+# The binaries for macOS cannot run here.
+for mac in amd64 arm64; do
+  mkdir "$work/darwin-$mac"
+  tar -xzf "$work"/two/*-darwin-"$mac".tar.gz --strip-components=1 -C "$work/darwin-$mac"
+  about=$(go version -m "$work/darwin-$mac/fencerider")
+  for setting in GOOS=darwin "GOARCH=$mac" "vcs.revision=$commit"; do
+    [[ $about == *"$setting"* ]] || die "the binary for darwin-$mac was not built with $setting"
+  done
+done
+for linked in Go $(go version -m "$work"/{archive,darwin-*}/fencerider | awk '$1 == "dep" { print $2 "@" $3 }' | sort -u); do
   grep -qF "======== $linked/" "$work/archive/THIRD-PARTY-NOTICES" || die "the notices lack the licence of $linked"
 done
 try archive "$work/archive/fencerider" "$work/archive"

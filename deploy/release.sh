@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the release of a commit for linux/amd64 and linux/arm64: an archive, a .deb, an .rpm and an SBOM
-# (CycloneDX) each, the Helm chart, and checksums. Everybody who builds the same version gets the same bytes.
+# Builds the release of a commit for amd64 and arm64: an archive and an SBOM (CycloneDX) for Linux and for macOS,
+# a .deb and an .rpm, the Helm chart, and checksums. Everybody who builds the same version gets the same bytes.
 #
 #   release.sh [DIR [COMMIT]]   builds COMMIT (HEAD) into DIR (dist)
 #
@@ -56,9 +56,9 @@ archive() {
   tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --format=ustar -C "$1" -cf - "$2" | gzip -n -9
 }
 
-# packages ARCH NAME: makes the .deb and the .rpm from the folder of the archive.
+# packages ARCH NAME: makes the .deb and the .rpm from the folder of the archive for Linux.
 packages() (
-  cd "$work/$1"
+  cd "$work/linux-$1"
   mv "$2" share
   mv share/{fencerider,man,completions} .
   sed -i 's#/usr/local/bin/fencerider#/usr/bin/fencerider#' share/deploy/systemd/*.service
@@ -69,10 +69,11 @@ packages() (
 )
 
 go build -modfile=.tools/release.mod -o "$work/tools/" tool
-for arch in amd64 arm64; do
-  GOOS=linux GOARCH=$arch go build -buildvcs=true -ldflags='-s -w' -o "$work/$arch/fencerider" ./cmd/fencerider
+platforms=({linux,darwin}-{amd64,arm64})
+for platform in "${platforms[@]}"; do
+  GOOS=${platform%-*} GOARCH=${platform#*-} go build -buildvcs=true -ldflags='-s -w' -o "$work/$platform/fencerider" ./cmd/fencerider
 done
-native=$work/$(go env GOHOSTARCH)/fencerider
+native=$work/linux-$(go env GOHOSTARCH)/fencerider
 version=$(go version -m "$native" | awk '$1 == "mod" { print $3 }')
 case $version in '' | '(devel)' | *+dirty) die "the binary has no version: '$version'" ;; esac
 [ "${number:-$version}" = "$version" ] || die "Go names this commit $version, not $number"
@@ -81,14 +82,14 @@ mkdir "$work/out"
 deploy/release-files.sh "$work/files" "$native" "$version"
 deploy/notices.sh >"$work/files/THIRD-PARTY-NOTICES"
 archive "$work/files/deploy/helm" fencerider >"$work/out/fencerider-$version-chart.tgz"
-for arch in amd64 arm64; do
-  name=fencerider-$version-linux-$arch
-  "$work/tools/cyclonedx-gomod" bin -json -std -noserial -notimestamp -version "$version" -output "$work/out/$name.cdx.json" "$work/$arch/fencerider" 2>"$work/sbom.log" ||
+for platform in "${platforms[@]}"; do
+  name=fencerider-$version-$platform
+  "$work/tools/cyclonedx-gomod" bin -json -std -noserial -notimestamp -version "$version" -output "$work/out/$name.cdx.json" "$work/$platform/fencerider" 2>"$work/sbom.log" ||
     die "the SBOM was not made: $(tail -n 1 "$work/sbom.log")"
-  cp -r "$work/files" "$work/$arch/$name"
-  mv "$work/$arch/fencerider" "$work/$arch/$name/"
-  archive "$work/$arch" "$name" >"$work/out/$name.tar.gz"
-  packages $arch "$name"
+  cp -r "$work/files" "$work/$platform/$name"
+  mv "$work/$platform/fencerider" "$work/$platform/$name/"
+  archive "$work/$platform" "$name" >"$work/out/$name.tar.gz"
+  [[ $platform != linux-* ]] || packages "${platform#*-}" "$name"
   echo "release: $name"
 done
 

@@ -15,13 +15,14 @@ import (
 )
 
 // builds maps the builds that tests run to flags of go build. "guarded" has fail points, "open"
-// also has its gate switched off, and "plain" is the shipped build. Every other name of a build is
-// that of a release.
+// also has its gate switched off, and "plain" is the shipped build. "portable" has the code of macOS in
+// place of that of Linux. Every other name of a build is that of a release.
 var builds = map[string][]string{
-	"guarded": {"-race", "-tags", "failpoint"},
-	"open":    {"-race", "-tags", "failpoint,gateoff"},
-	"plain":   nil,
-	"quick":   {"-tags", "failpoint"},
+	"guarded":  {"-race", "-tags", "failpoint"},
+	"open":     {"-race", "-tags", "failpoint,gateoff"},
+	"plain":    nil,
+	"portable": {"-tags", "portable"},
+	"quick":    {"-tags", "failpoint"},
 }
 
 // oneBuildVariable is set by `make test`, which compiles the project once. The build "quick" then stands in for

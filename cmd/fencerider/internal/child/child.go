@@ -100,6 +100,13 @@ type process struct {
 	signalled map[int]bool
 }
 
+// runBy and eventsSocket are variables in the environment of everything that a worker starts. runBy names the process that runs the
+// worker, and eventsSocket the sidecar of the worker.
+const (
+	runBy        = "FENCERIDER_RUN_BY"
+	eventsSocket = "FENCERIDER_EVENTS_SOCKET"
+)
+
 // start runs the worker in its own process group. That group gets the terminal, if there is one.
 func start(o Options, held api.Lease) (*process, error) {
 	if err := adopt(); err != nil {
@@ -118,7 +125,7 @@ func start(o Options, held api.Lease) (*process, error) {
 		cmd.Env = append(cmd.Env, "FENCERIDER_LEASE_ID="+held.LeaseID, "FENCERIDER_FENCING_TOKEN="+strconv.FormatUint(held.Token, 10))
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = ownGroup()
 	p := &process{ended: make(chan int, 1), stopped: make(chan struct{}, 1), tty: -1, signalled: map[int]bool{}}
 	if tty := int(os.Stdin.Fd()); foreground(tty) {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, tty
@@ -132,6 +139,7 @@ func start(o Options, held api.Lease) (*process, error) {
 		err := cmd.Start()
 		if err == nil {
 			p.pid = cmd.Process.Pid
+			noteGroup(p.pid)
 		}
 		started <- err
 		if err != nil {

@@ -1,3 +1,5 @@
+//go:build linux && !portable
+
 package child
 
 import (
@@ -11,13 +13,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-)
-
-// runBy and eventsSocket are variables in the environment of everything that a worker starts. runBy names the process that runs the
-// worker, and eventsSocket the sidecar of the worker.
-const (
-	runBy        = "FENCERIDER_RUN_BY"
-	eventsSocket = "FENCERIDER_EVENTS_SOCKET"
 )
 
 // self returns a name for this process that is unique until the machine reboots.

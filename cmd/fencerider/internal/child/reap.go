@@ -1,3 +1,5 @@
+//go:build linux && !portable
+
 package child
 
 import (
@@ -42,6 +44,14 @@ func adopt() error {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	return nil
 }
+
+// ownGroup gives a worker its own process group, and has the kernel kill the worker together with this process.
+func ownGroup() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+}
+
+// noteGroup does nothing, since a subreaper finds the worker's processes by itself.
+func noteGroup(int) {}
 
 // processes is the mount point of procfs.
 var processes = "/proc"
@@ -144,47 +154,8 @@ func KillAll() {
 	}
 }
 
-// await reaps children until the worker exits, and returns the worker's status. It reports on the channel when the worker is
-// suspended.
-func await(worker int, stopped chan<- struct{}) int {
-	for {
-		var ws syscall.WaitStatus
-		pid, err := syscall.Wait4(-1, &ws, syscall.WUNTRACED, nil)
-		switch {
-		case errors.Is(err, syscall.EINTR):
-		case err != nil:
-			return 1
-		case pid != worker:
-		case ws.Stopped():
-			select {
-			case stopped <- struct{}{}:
-			default:
-			}
-		case ws.Signaled():
-			return 128 + int(ws.Signal())
-		default:
-			return ws.ExitStatus()
-		}
-	}
-}
-
-// Bounds of the search for processes that a worker has left behind.
-const (
-	killFor   = time.Second
-	reapEvery = 10 * time.Millisecond
-	// sayEvery is the pause between two log lines about processes that do not exit.
-	sayEvery = 10 * time.Second
-)
-
-// reapZombies reaps the children that have exited.
-func reapZombies() {
-	for {
-		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
-		if pid == 0 || err != nil && !errors.Is(err, syscall.EINTR) {
-			return
-		}
-	}
-}
+// sayEvery is the pause between two log lines about processes that do not exit.
+const sayEvery = 10 * time.Second
 
 // sweep kills the processes that the worker has left behind, in whatever group or session, until none is alive. It has no time limit,
 // since a process that is alive could still write.

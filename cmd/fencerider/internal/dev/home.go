@@ -15,8 +15,8 @@ import (
 const (
 	// maxRuns bounds the sidecars that one user runs at a time.
 	maxRuns = 99
-	// maxHome leaves room for a socket's name in the 107 bytes that its path may have.
-	maxHome = 107 - len("/99/control.sock")
+	// maxHome leaves room for a socket's name in the bytes that its path may have: 107 on Linux, and 103 on macOS.
+	maxHome = len(syscall.RawSockaddrUnix{}.Path) - 1 - len("/99/control.sock")
 	// SettingsFile is the env file in a run's directory with which other commands find that run.
 	SettingsFile = "env"
 )

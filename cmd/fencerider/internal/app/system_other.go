@@ -1,0 +1,18 @@
+//go:build !linux || portable
+
+package app
+
+import (
+	"net"
+
+	"github.com/starintel/fencerider/fence"
+)
+
+// OnlyDev is set on a system that lacks what the guarantees need. A sidecar then runs only under `fencerider dev`.
+const OnlyDev = true
+
+// findProcess finds nothing without /proc.
+func findProcess(net.Conn) fence.Process { return nil }
+
+// harden does nothing on this system.
+func harden() {}
