@@ -17,6 +17,8 @@ type WriteResult struct {
 	Correlation string
 	// Observed is set in observe mode, in which the write passes even if it would be refused.
 	Observed bool
+	// Acknowledgement is set for the acknowledgement of a message. It needs a lease, but people do not call it a write.
+	Acknowledgement bool
 }
 
 // ResultOf converts an error of [Choose] or [Gate].Begin to a result. nil means accepted.

@@ -22,10 +22,14 @@ type Recent struct {
 	losses   []control.Loss
 	unleased []control.UnleasedJobs
 	counts   map[control.ResultCount]uint64
+	// acknowledgements is the part of counts that are acknowledgements.
+	acknowledgements map[control.ResultCount]uint64
 }
 
 // NewRecent returns an empty Recent.
-func NewRecent() *Recent { return &Recent{counts: make(map[control.ResultCount]uint64)} }
+func NewRecent() *Recent {
+	return &Recent{counts: map[control.ResultCount]uint64{}, acknowledgements: map[control.ResultCount]uint64{}}
+}
 
 // moment returns the present time as text.
 func moment() string { return time.Now().UTC().Format(leaseclient.TimeFormat) }
@@ -40,6 +44,9 @@ func (r *Recent) Result(adapter string, v fence.WriteResult) {
 		key.Code = codeAccepted
 	}
 	r.counts[key]++
+	if v.Acknowledgement {
+		r.acknowledgements[key]++
+	}
 	if v.Code == "" {
 		return
 	}
@@ -94,7 +101,7 @@ func (r *Recent) show() (refusals []control.Refusal, losses []control.Loss, coun
 	for _, key := range slices.SortedFunc(maps.Keys(r.counts), func(a, b control.ResultCount) int {
 		return slices.Compare([]string{a.Adapter, string(a.Code)}, []string{b.Adapter, string(b.Code)})
 	}) {
-		key.Count = r.counts[key]
+		key.Count, key.Acknowledgements = r.counts[key], r.acknowledgements[key]
 		counts = append(counts, key)
 	}
 	return refusals, losses, counts

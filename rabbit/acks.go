@@ -157,7 +157,7 @@ func (l *loop) acknowledge(cmd command, ch *session.Channel, adm *admission) {
 			out.Message = m
 		}
 		if m.Fenced() || adm.finished {
-			l.opts.OnResult(fence.WriteResult{})
+			l.opts.OnResult(fence.WriteResult{Acknowledgement: true})
 		}
 		l.outbox.add(out)
 		countRuns(cmd.ack)

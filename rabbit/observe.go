@@ -149,7 +149,7 @@ func (t *tap) fromWorker(cmd command) {
 			if job.Err != nil {
 				t.wouldRefuse("acknowledgement", job.Err, zap.String("queue", job.Queue), zap.String("target_id", job.Target))
 			} else {
-				t.opts.OnResult(fence.WriteResult{})
+				t.opts.OnResult(fence.WriteResult{Acknowledgement: true})
 			}
 		}
 	}

@@ -31,11 +31,18 @@ func refusalFields(e *leaseclient.Error, correlation string) []zap.Field {
 	return []zap.Field{zap.String("code", string(e.Code)), zap.String("correlation_id", correlation), zap.NamedError("cause", e)}
 }
 
+// refusalOf returns the result of a refused command. kind describes the command.
+func refusalOf(kind string, err error) fence.WriteResult {
+	v := fence.ResultOf(err)
+	v.Acknowledgement = strings.Contains(kind, "acknowledgement")
+	return v
+}
+
 // refused records a refusal in the metrics, the audit trail and the log, and returns the text for the worker. kind and
 // subject describe the refused command in the log line.
 func (t *connParams) refused(kind, class string, err error, subject ...zap.Field) string {
 	err = fence.Correlate(err)
-	t.opts.OnResult(fence.ResultOf(err))
+	t.opts.OnResult(refusalOf(kind, err))
 	e, id := leaseclient.AsError(err), fence.CorrelationOf(err)
 	t.log.Info("refused "+kind, append(refusalFields(e, id), subject...)...)
 	return refusalText(class, e, id)
@@ -91,7 +98,7 @@ func (t *connParams) refusedTx(err error) string {
 // refuse.
 func (t *connParams) wouldRefuse(kind string, err error, subject ...zap.Field) {
 	err = fence.Correlate(err)
-	v := fence.ResultOf(err)
+	v := refusalOf(kind, err)
 	v.Observed = true
 	t.opts.OnResult(v)
 	if target := v.Ref.Identity.TargetID; target != "" {

@@ -86,7 +86,7 @@ func (r *resolver) observe(cmd command, adm *admission) {
 	case cmd.ack != nil && (r.opts.Policy().OnDelivery(cmd.ack.Queue) || cmd.ack.Overflow):
 	// The tap checks the acknowledgements of jobs. An overflow is ignored, because the fence would have set a prefetch.
 	case adm.err == nil:
-		r.opts.OnResult(fence.WriteResult{})
+		r.opts.OnResult(fence.WriteResult{Acknowledgement: cmd.ack != nil})
 	case cmd.ack != nil:
 		r.wouldRefuse("acknowledgement", adm.err, zap.String("queue", cmd.ack.Queue))
 	default:

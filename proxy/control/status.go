@@ -112,6 +112,27 @@ type ResultCount struct {
 	Adapter string           `json:"adapter"`
 	Code    leaseclient.Code `json:"code"`
 	Count   uint64           `json:"count"`
+	// Acknowledgements is the part of Count that are acknowledgements of messages.
+	Acknowledgements uint64 `json:"acknowledgements,omitempty"`
+}
+
+// WriteCounts returns the verdicts without the acknowledgements.
+func (s Status) WriteCounts() []ResultCount {
+	return s.counts(func(c ResultCount) uint64 { return c.Count - c.Acknowledgements })
+}
+
+// AcknowledgementCounts returns the verdicts of the acknowledgements.
+func (s Status) AcknowledgementCounts() []ResultCount {
+	return s.counts(func(c ResultCount) uint64 { return c.Acknowledgements })
+}
+
+func (s Status) counts(part func(ResultCount) uint64) (out []ResultCount) {
+	for _, c := range s.Verdicts {
+		if n := part(c); n > 0 {
+			out = append(out, ResultCount{Adapter: c.Adapter, Code: c.Code, Count: n})
+		}
+	}
+	return out
 }
 
 // Ack is a worker's message that it has stopped.

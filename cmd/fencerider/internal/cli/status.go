@@ -148,9 +148,15 @@ func showStatus(out io.Writer, v control.Status) {
 		u := v.Unleased[i]
 		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, u.Queue, u.Count, u.Cause)
 	})
-	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(v.Verdicts), func(w io.Writer, i int) {
-		c := v.Verdicts[i]
-		printf(w, "  %s\t%s\t%d\n", c.Adapter, c.Code, c.Count)
+	writes, acknowledgements := v.WriteCounts(), v.AcknowledgementCounts()
+	if len(writes) == 0 && v.CommitsOpen > 0 {
+		printf(out, "\nwrites, %d in flight\n", v.CommitsOpen)
+	}
+	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(writes), func(w io.Writer, i int) {
+		printf(w, "  %s\t%s\t%d\n", writes[i].Adapter, writes[i].Code, writes[i].Count)
+	})
+	table("acknowledgements", len(acknowledgements), func(w io.Writer, i int) {
+		printf(w, "  %s\t%d\n", acknowledgements[i].Code, acknowledgements[i].Count)
 	})
 	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
 		r := v.LostResults[i]
