@@ -12,7 +12,8 @@ import (
 // firstStamp reports that an existing document has got its first stamp.
 func (h *Handler) firstStamp(x *documentWrite) {
 	if x.First {
-		h.opts.Logger.Info("stamped a document that had no stamp", zap.String("adapter", "couch"), zap.String("lease_id", x.Ref.LeaseID),
+		h.opts.Logger.Info("stamped a document that had no stamp", zap.String("adapter", "couch"),
+			zap.String("target_id", x.Ref.Identity.TargetID), zap.String("lease_id", x.Ref.LeaseID),
 			zap.Uint64("fencing_token", x.Ref.Token), zap.String("commit_id", x.Commit.ID), zap.String("rule", x.decision.Rule))
 		h.opts.OnFirstStamp(x.Ref)
 	}

@@ -37,7 +37,7 @@ func (s *Sidecar) monitor(ctx context.Context) {
 		}
 		if s.opts.Observe && time.Since(reminded) > remindEvery {
 			reminded = time.Now()
-			s.log.Warn("something is unprotected", zap.String("what", notProtected))
+			s.log.Warn(notProtected)
 		}
 	}
 }

@@ -72,6 +72,16 @@ func (r *Recent) lost(l leaseclient.Lease, reason leaseclient.LossReason) {
 	r.losses = r.losses[max(0, len(r.losses)-maxRecent):]
 }
 
+// targetOf returns the target of a lease that has ended lately, or an empty text.
+func (r *Recent) targetOf(leaseID string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if i := slices.IndexFunc(r.losses, func(l control.Loss) bool { return l.LeaseID == leaseID }); i >= 0 {
+		return r.losses[i].TargetID
+	}
+	return ""
+}
+
 // Unleased notes a job that was delivered without a lease. Each queue has one entry, with the latest cause.
 func (r *Recent) Unleased(queue, cause string) {
 	r.mu.Lock()

@@ -48,7 +48,7 @@ type Sidecar struct {
 	failing atomic.Pointer[[]string]
 	// blockedCalls is the latest result of watchCalls.
 	blockedCalls atomic.Pointer[map[why.Call]string]
-	// quit is closed when the worker beside the sidecar asks it to end.
+	// quit is closed when a client of the control socket asks the sidecar to stop.
 	quit chan struct{}
 
 	handover *handover.Handover
@@ -191,9 +191,7 @@ func (s *Sidecar) Run(ctx context.Context) error {
 	s.group.Go(func() { s.announce(gateCtx) })
 	s.group.Go(func() { s.watchCalls(envCtx) })
 	s.group.Go(func() { s.monitor(envCtx) })
-	for _, u := range s.unprotected() {
-		s.log.Warn("something is unprotected", zap.String("what", u))
-	}
+	s.warnOfUnprotected()
 	s.log.Info("sidecar runs", zap.String("version", s.opts.Version), zap.Any("listeners", s.bound))
 	close(s.started)
 	if s.opts.Child.Start != nil {
@@ -205,7 +203,7 @@ func (s *Sidecar) Run(ctx context.Context) error {
 	case <-ctx.Done():
 		s.log.Info("asked to end")
 	case <-s.quit:
-		s.log.Info("asked to stop by the worker")
+		s.log.Info("asked to stop by `fencerider quit` or POST /quitquitquit")
 	case cause = <-failed:
 		if errors.Is(cause, fixedtarget.ErrReleased) {
 			s.log.Info("exiting because its lease was released")

@@ -38,6 +38,16 @@ func (s *Sidecar) unprotected() []string {
 	return append(out, s.opts.Policy().Unprotected()...)
 }
 
+// warnOfUnprotected logs one line if any write passes without a lease.
+func (s *Sidecar) warnOfUnprotected() {
+	switch {
+	case s.opts.Observe:
+		s.log.Warn(notProtected)
+	case len(s.unprotected()) > 0:
+		s.log.Warn("the policy lets some writes pass without a lease; `fencerider status` lists them")
+	}
+}
+
 // statusNow collects the status.
 func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	checks, ready := s.check(ctx)

@@ -101,7 +101,6 @@ func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(l
 			h.acks = append(h.acks, control.Ack{LeaseID: w.Ack, At: moment()})
 			h.acks = h.acks[max(0, len(h.acks)-maxAcks):]
 			h.mu.Unlock()
-			h.log.Info("a worker says that it has stopped", zap.String("lease_id", w.Ack))
 		}
 		if e := h.heard(ctx, eventConn(ch), w); e != nil {
 			h.tell(ch, *e)
@@ -161,6 +160,7 @@ func (s *Sidecar) heard(ctx context.Context, conn leases.Conn, w workerMessage) 
 	switch {
 	case !mine:
 	case w.Ack != "":
+		s.log.Info("a worker says that it has stopped", zap.String("target_id", s.opts.Recent.targetOf(id)), zap.String("lease_id", id))
 		s.jobs.Stopped(id, w.may)
 		audit.Leases{Log: s.opts.Audit, Owner: s.opts.Owner}.Stopped(id, k)
 		return nil

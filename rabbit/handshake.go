@@ -79,7 +79,7 @@ func (c *conn) relayHandshake() error {
 		case wire.ConnectionOpenOK:
 			return nil
 		case wire.ConnectionClose:
-			return c.relayRefusal()
+			return c.relayRefusal(f)
 		}
 		want, ok := handshakeReplies[f.Method()]
 		if !ok {
@@ -269,13 +269,20 @@ func (c *conn) tuned(tune, tuneOK wire.Frame) (wire.Frame, error) {
 	return chosen.Append(nil, wire.ConnectionTuneOK), nil
 }
 
-// relayRefusal forwards the worker's close-ok after the broker has refused the connection.
-func (c *conn) relayRefusal() error {
+// relayRefusal forwards the worker's close-ok after the broker has refused the connection, and returns what the broker has refused.
+func (c *conn) relayRefusal(refusal wire.Frame) error {
 	if g, err := wire.ReadFrame(c.cr, upstream.InitialFrame); err == nil && g.Method() == wire.ConnectionCloseOK {
 		_, _ = c.up.Write(g)
 	}
 	c.drainClient()
-	return errors.New("the broker refused the login")
+	switch closing, _ := wire.ParseClose(refusal.Payload()); {
+	case closing.Method == wire.ConnectionOpen:
+		return fmt.Errorf("the broker refused the virtual host %q: it does not exist, is down or full, or the user may not use it", c.vhost)
+	case closing.Code == amqp091.AccessRefused:
+		return errors.New("the broker refused the login")
+	default:
+		return fmt.Errorf("the broker refused the connection with code %d", closing.Code)
+	}
 }
 
 // unreachable tells a worker that the broker cannot be reached. It sends connection.close instead of connection.start,

@@ -44,7 +44,8 @@ func (l *loop) requeueLost(lost leaseLoss) {
 		l.advance(ch)
 		for _, tag := range loss.Requeued {
 			l.log.Info("requeued a message whose lease is lost",
-				zap.Uint16("channel", loss.ID), zap.Uint64("delivery_tag", tag), zap.String("lease_id", lost.ref.LeaseID))
+				zap.Uint16("channel", loss.ID), zap.Uint64("delivery_tag", tag),
+				zap.String("target_id", lost.ref.Identity.TargetID), zap.String("lease_id", lost.ref.LeaseID))
 		}
 		if !loss.Closes {
 			continue
@@ -54,7 +55,8 @@ func (l *loop) requeueLost(lost leaseLoss) {
 			Detail: "the messages that were delivered on this channel are requeued",
 		}
 		correlation := leaseclient.NewID("corr")
-		l.log.Info("closed a channel that takes messages for a lost lease", refusalFields(e, correlation)...)
+		l.log.Info("closed a channel that takes messages for a lost lease",
+			append(refusalFields(e, correlation), zap.String("target_id", lost.ref.Identity.TargetID))...)
 		l.refuseChannel(ch, amqp091.AccessRefused, refusalText("ACCESS_REFUSED", e, correlation), wire.BasicConsume)
 	}
 }

@@ -207,7 +207,7 @@ func TestWhatBecomesOfALeaseOfTheStateFile(t *testing.T) {
 			s.Resume(t.Context())
 			assert.Equal(t, c.events, s.happened(), "%s: the audit", name)
 			assert.Equal(t, 1, s.logged(c.log), "%s: the log", name)
-			assert.Equal(t, 1, s.logged("a lease of before"), "%s: the lines about the lease", name)
+			assert.Equal(t, 1, s.logged("the previous sidecar"), "%s: the lines about the lease", name)
 			assert.False(t, s.Recovering(id), "%s: the lease waits for recovery", name)
 			assert.Equal(t, name == "it is held", s.Count() == 1 && len(savedTargets(file)) == 1, "%s: the lease is kept", name)
 			s.requireLeaseAfter(0, "a", c.atLast)

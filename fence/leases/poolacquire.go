@@ -176,7 +176,8 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	})
 	m.opts.Audit.Adoption(leaseclient.Lease{Identity: r.Identity, LeaseID: r.MessageLease.LeaseID, Token: r.MessageLease.Token}, err)
 	if leaseclient.CodeOf(err) == leaseclient.CodeLost {
-		m.log.Info("the lease that came with a message is not adopted", zap.String("lease_id", r.MessageLease.LeaseID), zap.Error(err))
+		m.log.Info("the lease that came with a message is not adopted",
+			zap.String("target_id", r.Identity.TargetID), zap.String("lease_id", r.MessageLease.LeaseID), zap.Error(err))
 	}
 	if err != nil {
 		return nil, err

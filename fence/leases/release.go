@@ -36,7 +36,7 @@ func (m *Manager) startRelease(l *lease, why leaseclient.LossReason) {
 			}
 			if left := Drain(m.ctx, m.opts.Store, l.ref.Identity, m.opts.Drain, m.opts.Deadline); left > 0 {
 				m.log.Warn("a lease is released before its accepted writes are finished",
-					zap.String("lease_id", l.ref.LeaseID), zap.Int("in_flight", left))
+					zap.String("target_id", l.ref.Identity.TargetID), zap.String("lease_id", l.ref.LeaseID), zap.Int("in_flight", left))
 			}
 		}
 		// Nobody renews the lease, but it may have minutes left. So the release is retried while the store is unreachable.
@@ -170,7 +170,8 @@ func (m *Manager) release(ctx context.Context, k *leaseclient.Keeper, b *leasecl
 	}
 	m.opts.Audit.Release(l, request.Call, r, err)
 	if err != nil {
-		m.log.Warn("a lease was not released; it will expire", zap.String("lease_id", l.LeaseID), zap.Error(err))
+		m.log.Warn("a lease was not released; it will expire",
+			zap.String("target_id", l.Identity.TargetID), zap.String("lease_id", l.LeaseID), zap.Error(err))
 	}
 	return err
 }

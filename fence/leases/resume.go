@@ -24,11 +24,11 @@ func (m *Manager) Resume(ctx context.Context) {
 // resume is Resume for one lease. The lease stays in the state file until the store has decided, since this process may be killed, too.
 func (m *Manager) resume(ctx context.Context, record *lease) {
 	l := record.saved
-	log := m.log.With(zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token))
+	log := m.log.With(zap.String("target_id", l.Identity.TargetID), zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token))
 	for {
 		left := l.End - m.opts.Clock.Boot()
 		if left <= 0 || l.PrincipalID != m.opts.Owner.PrincipalID {
-			log.Info("a lease of before the restart was not resumed: it has expired, or belongs to another principal")
+			log.Info("a lease of the previous sidecar was not resumed: it has expired, or belongs to another principal")
 			break
 		}
 		call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(min(left, m.opts.Deadline))}
@@ -40,7 +40,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 		}
 		switch code := leaseclient.CodeOf(err); {
 		case err == nil && l.Pooled:
-			log.Info("a lease of before the restart that no worker asked for is released")
+			log.Info("a lease that the previous sidecar held for jobs or writes is released")
 		case err == nil:
 		case code.Info().Retryable:
 			if !retry.Sleep(ctx, resumePause) {
@@ -48,7 +48,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 			}
 			continue
 		default:
-			log.Info("a lease of before is lost", zap.String("code", string(code)), zap.NamedError("cause", err))
+			log.Info("a lease of before is lost: the previous sidecar held it, and the lease store refuses it", zap.String("code", string(code)), zap.NamedError("cause", err))
 		}
 		break
 	}
@@ -87,7 +87,7 @@ func (m *Manager) renewResumed(ctx context.Context, l state.Lease, call leasecli
 	if err != nil {
 		return err
 	}
-	log.Info("a lease of before the restart is resumed")
+	log.Info("a lease of the previous sidecar is resumed")
 	_ = m.Tie(l.LeaseID, l.Heartbeat, l.Bound, nil)
 	resumed := &leaseclient.Acquired{Lease: r.Lease, Replayed: true, Current: leaseclient.StateActive, Now: r.Now, Sent: r.Sent}
 	m.Keep(resumed, Terms{Starting: true})

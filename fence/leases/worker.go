@@ -34,7 +34,7 @@ func (m *Manager) releaseOrphans() {
 	for id, why := range m.liveness.take() {
 		if l := m.byID[id]; l != nil && l.held() {
 			m.log.Warn("the worker of a lease is gone, so the lease is released",
-				zap.String("lease_id", id), zap.String("reason", string(why)))
+				zap.String("target_id", l.ref.Identity.TargetID), zap.String("lease_id", id), zap.String("reason", string(why)))
 			m.startRelease(l, why)
 		}
 	}

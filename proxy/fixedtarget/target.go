@@ -42,7 +42,8 @@ func New(o Options) *Target {
 			o.Lease.OnLoss = OnLossStay
 		}
 	}
-	return &Target{opts: o, log: o.Logger, acquirer: o.Leases.NewAcquirer(), signsOfLife: newSignsOfLife()}
+	log := o.Logger.With(zap.String("target_id", o.Lease.Request.Identity.TargetID))
+	return &Target{opts: o, log: log, acquirer: o.Leases.NewAcquirer(), signsOfLife: newSignsOfLife()}
 }
 
 // Identity is that of the configured lease.

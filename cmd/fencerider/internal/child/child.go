@@ -78,7 +78,8 @@ func runOnce(ctx context.Context, o Options) (int, error) {
 		return 0, err
 	}
 	defer p.restore()
-	o.Logger.Info("worker started", zap.Int("pid", p.pid), zap.String("lease_id", held.LeaseID), zap.Uint64("fencing_token", held.Token))
+	o.Logger.Info("worker started", zap.Int("pid", p.pid),
+		zap.String("target_id", held.Identity.TargetID), zap.String("lease_id", held.LeaseID), zap.Uint64("fencing_token", held.Token))
 	status, err := p.watch(ctx, o, events, *held)
 	if errors.Is(err, ErrLost) && held.LeaseID != "" {
 		// The acknowledgement is only for the audit.

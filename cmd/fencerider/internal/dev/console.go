@@ -53,13 +53,22 @@ func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
 type logLines struct {
 	console *Console
 	level   zapcore.LevelEnabler
+	// target has the field that names the target of all entries, or nothing.
+	target []zap.Field
 }
 
 // Enabled is true for all levels, since Write chooses by the message.
 func (logLines) Enabled(zapcore.Level) bool { return true }
 
-func (l logLines) With([]zap.Field) zapcore.Core { return l }
-func (logLines) Sync() error                     { return nil }
+// With keeps only the target. Other fields would repeat in every line.
+func (l logLines) With(fields []zap.Field) zapcore.Core {
+	if i := slices.IndexFunc(fields, func(f zap.Field) bool { return f.Key == "target_id" }); i >= 0 {
+		l.target = []zap.Field{fields[i]}
+	}
+	return l
+}
+
+func (logLines) Sync() error { return nil }
 
 func (l logLines) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	return checked.AddCore(e, l)
@@ -79,7 +88,7 @@ func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
 	var subject []string
 	reason := ""
 	values := zapcore.NewMapObjectEncoder()
-	for _, f := range fields {
+	for _, f := range slices.Concat(l.target, fields) {
 		err, _ := f.Interface.(error)
 		if cause, ok := errors.AsType[*leaseclient.Error](err); ok && f.Key == "cause" {
 			reason = fmt.Sprintf(": %s: %s", cause.Code, cause.Public())

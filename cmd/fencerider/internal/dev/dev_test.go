@@ -24,6 +24,13 @@ func TestConsolePrintsARefusalAsOneLine(t *testing.T) {
 	}
 }
 
+func TestConsoleKeepsTheTargetOfALogger(t *testing.T) {
+	var out strings.Builder
+	log := NewConsole(&out, func() time.Time { return time.Time{} }).Logger(zap.WarnLevel)
+	log.With(zap.String("command", "worker"), zap.String("target_id", "a")).Warn("the lease is late")
+	require.Equal(t, "00:00:00 fencerider warn     the lease is late (target_id=a)\n", out.String())
+}
+
 func TestHomeThatOthersCanWriteIsRefused(t *testing.T) {
 	t.Chdir(t.TempDir())
 	h := Home("home")
