@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
@@ -122,4 +123,36 @@ func TestExecHandsOnThePortThatItHasGot(t *testing.T) {
 		}
 	}
 	x.start(settings+"fencerider follow --env-file fencerider.env -- true").ends(2, "has the port 0")
+}
+
+func TestDevRevokeCostsOneRun(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	command := x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'"
+	first, second := x.start(command), x.start(command)
+	output := func() string { return first.out.String() + second.out.String() }
+	leasetest.Eventually(t, "both workers consume", func() bool {
+		queue, err := x.Channel.QueueDeclarePassive(x.Queue, true, false, false, false, nil)
+		return err == nil && queue.Consumers == 2
+	})
+
+	x.start("fencerider dev revoke").ends(0, "the next write loses its lease")
+	for _, target := range []string{"a", "b"} {
+		x.send(`{"target_id":"` + target + `"}`)
+	}
+	leasetest.Eventually(t, "both jobs are done", func() bool { return strings.Count(output(), "ack      queue") == 2 })
+	assert.Equal(t, 1, strings.Count(output(), "LOST"), output())
+}
+
+func TestDevRevokeSparesTheNextHolder(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	holder := x.counter(1, "sleep 600")
+	holder.says(`"ok":true`)
+	next := x.counter(2, "")
+	next.says("dev revoke")
+
+	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
+	holder.ends(5, "LOST")
+	next.ends(0, `"ok":true`)
 }

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -125,42 +123,6 @@ func greet(console *dev.Console, c *config.Config) {
 		say("let the worker do some jobs, stop it with Ctrl-C, and run: fencerider policy suggest > policy.yaml")
 	default:
 		say("to take the lease away, run in another terminal: fencerider dev revoke")
-	}
-}
-
-// devRevokeCommand takes the leases of dev away.
-func devRevokeCommand(environ []string) *cobra.Command {
-	return &cobra.Command{
-		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: none,
-		Long: "Revokes the leases that your runs of `fencerider dev` hold. A run that holds none loses the lease\n" +
-			"of its next write, directly before that write.",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			var responded bool
-			var failed error
-			dirs := devHome(environ).Runs("control.sock")
-			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
-				dirs = []string{dir}
-			}
-			for _, dir := range dirs {
-				var response dev.Revoked
-				status, err := askSidecar(cmd.Context(), []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, nil, &response)
-				switch {
-				case err != nil, status == http.StatusNotFound:
-					continue // a run that was killed has left its socket, or the sidecar is not one of dev
-				case status != http.StatusOK:
-					failed = unreachable("revoke", "the lease store does not answer")
-				case len(response.Targets) == 0:
-					fmt.Fprintln(cmd.OutOrStdout(), "no lease is held; the next write loses its lease")
-				default:
-					fmt.Fprintln(cmd.OutOrStdout(), "revoked the lease of", strings.Join(response.Targets, ", "))
-				}
-				responded = true
-			}
-			if !responded {
-				return unreachable("revoke", "no `fencerider dev` of this user runs")
-			}
-			return failed
-		},
 	}
 }
 

@@ -3,10 +3,7 @@ package dev
 import (
 	"context"
 	"fmt"
-	"maps"
-	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,30 +12,29 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/proxy/api"
 )
-
-// revokeTime bounds one revocation.
-const revokeTime = 5 * time.Second
-
-// RevokePath is the path of the control socket that serves [Gate.Revoke].
-const RevokePath = "/dev/revoke"
 
 // Gate is a [fence.Gate] that shows leases and accepted writes on a console, and revokes leases on request.
 type Gate struct {
 	fence.Gate
 	console *Console
 	store   leaseclient.Invalidator
-	// armed is set while the lease of the next write is to be revoked.
-	armed atomic.Bool
+	// ticket is the path of a [TicketFile] while the lease of the next write is to be revoked.
+	ticket atomic.Pointer[string]
 
 	mu   sync.Mutex
-	held map[string]leaseclient.Ref
+	held map[string]heldLease
+}
+
+// heldLease is a lease of the sidecar.
+type heldLease struct {
+	ref   leaseclient.Ref
+	since time.Time
 }
 
 // NewGate wraps a gate.
 func NewGate(inner fence.Gate, console *Console, store leaseclient.Invalidator) *Gate {
-	return &Gate{Gate: inner, console: console, store: store, held: map[string]leaseclient.Ref{}}
+	return &Gate{Gate: inner, console: console, store: store, held: map[string]heldLease{}}
 }
 
 // Lease shows a lease that was acquired, or that has ended for a reason.
@@ -48,7 +44,7 @@ func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	delete(g.held, ref.LeaseID)
 	switch ended {
 	case "":
-		g.held[ref.LeaseID] = ref
+		g.held[ref.LeaseID] = heldLease{ref, g.console.now()}
 		g.noteToken(ref)
 		g.console.Say("lease", "acquired "+nameOf(ref))
 	case leaseclient.LossReleased, leaseclient.LossShuttingDown:
@@ -72,7 +68,7 @@ func nameOf(ref leaseclient.Ref) string {
 // Begin implements [fence.Gate].
 func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	g.noteToken(ref)
-	if g.armed.Swap(false) {
+	if g.takeTicket() {
 		if err := g.revoke(ctx, ref); err != nil {
 			g.console.Say("warn", "the lease "+nameOf(ref)+" was not revoked: "+leaseclient.AsError(err).Public())
 		}
@@ -111,40 +107,4 @@ func describe(c leaseclient.Commit) (kind, subject string) {
 		return "ack", "queue " + key
 	}
 	return "publish", fmt.Sprintf("exchange %q, routing key %q", exchange, key)
-}
-
-// Revoked is the response of [Gate.Revoke].
-type Revoked struct {
-	Targets []string `json:"targets"`
-}
-
-// Revoke revokes the leases that the sidecar holds. Most jobs are over before a person can type a command. So if no lease is
-// held, the lease of the next write is revoked just before that write.
-func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
-	g.mu.Lock()
-	held := slices.Collect(maps.Values(g.held))
-	g.mu.Unlock()
-	var response Revoked
-	for _, ref := range held {
-		switch err := g.revoke(r.Context(), ref); {
-		case err == nil:
-			response.Targets = append(response.Targets, ref.Identity.TargetID)
-		case leaseclient.CodeOf(err) != leaseclient.CodeLost:
-			api.Fail(w, leaseclient.NewID("corr"), "", leaseclient.AsError(err))
-			return
-		}
-	}
-	g.armed.Store(len(response.Targets) == 0)
-	api.Respond(w, http.StatusOK, response)
-}
-
-func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
-	_, err := g.store.Invalidate(ctx, leaseclient.InvalidateRequest{
-		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: g.console.now().Add(revokeTime)},
-		To:   leaseclient.StateRevoked, Identity: ref.Identity, LeaseID: ref.LeaseID, Token: ref.Token,
-		// The store lets no credential revoke its own leases.
-		Admin:  leaseclient.Owner{PrincipalID: "developer", ClientID: "dev", CredentialID: "dev-revoke", InstanceID: "dev"},
-		Reason: "fencerider dev revoke", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
-	})
-	return err
 }

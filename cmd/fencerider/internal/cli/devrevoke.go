@@ -1,0 +1,70 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/dev"
+	"github.com/starintel/fencerider/config"
+)
+
+// devRevokeCommand takes the leases of dev away.
+func devRevokeCommand(environ []string) *cobra.Command {
+	return &cobra.Command{
+		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: none,
+		Long: "Revokes the leases that your runs of `fencerider dev` hold. If they hold none, the next write\n" +
+			"loses its lease, directly before it is checked.",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			dirs := devHome(environ).Runs("control.sock")
+			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
+				dirs = []string{dir}
+			}
+			runs, revoked, err := askToRevoke(cmd.Context(), cmd.OutOrStdout(), dirs, dev.Revocation{HeldAt: time.Now()})
+			if err != nil || revoked {
+				return err
+			}
+			ticketDir, err := filepath.Abs(runs[0])
+			if err == nil {
+				err = os.WriteFile(filepath.Join(ticketDir, dev.TicketFile), nil, 0o600)
+			}
+			if err == nil {
+				_, _, err = askToRevoke(cmd.Context(), cmd.OutOrStdout(), runs, dev.Revocation{TicketDir: ticketDir})
+			}
+			if err == nil {
+				fmt.Fprintln(cmd.OutOrStdout(), "no lease is held; the next write loses its lease")
+			}
+			return err
+		},
+	}
+}
+
+// askToRevoke sends a request to the runs in some directories, and prints the revoked targets. It returns the directories of the
+// runs that have responded, and an error if there are none.
+func askToRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revocation) (runs []string, revoked bool, failed error) {
+	for _, dir := range dirs {
+		var response dev.Revoked
+		status, err := askSidecar(ctx, []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, r, &response)
+		switch {
+		case err != nil, status == http.StatusNotFound:
+			continue // a run that was killed has left its socket, or the sidecar is not one of dev
+		case status != http.StatusOK:
+			failed = unreachable("revoke", "the lease store does not answer")
+		case len(response.Targets) > 0:
+			revoked = true
+			fmt.Fprintln(out, "revoked the lease of", strings.Join(response.Targets, ", "))
+		}
+		runs = append(runs, dir)
+	}
+	if len(runs) == 0 {
+		return nil, false, unreachable("revoke", "no `fencerider dev` of this user runs")
+	}
+	return runs, revoked, failed
+}
