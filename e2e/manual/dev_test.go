@@ -156,3 +156,30 @@ func TestDevRevokeSparesTheNextHolder(t *testing.T) {
 	holder.ends(5, "LOST")
 	next.ends(0, `"ok":true`)
 }
+
+func TestDevKeepsTheAddressOfItsStatusPage(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	address := func() string {
+		run := x.start(x.addresses() + "fencerider dev -- true")
+		run.ends(0, "status page: ")
+		return regexp.MustCompile(`status page: \S+`).FindString(run.out.String())
+	}
+	first := address()
+	assert.Equal(t, first, address())
+}
+
+func TestCommandsThatAreAdvisedWorkUnderDev(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	run := x.counter(1, "sleep 600")
+	run.says(`"ok":true`)
+
+	for _, command := range []string{"status", "quarantine list", "log list", "recover --dry-run"} {
+		x.start("fencerider " + command).ends(0)
+	}
+	why := x.start("fencerider why default")
+	why.ends(0, "what helps")
+	x.start(regexp.MustCompile(`(?m)^ +fencerider .*`).FindString(why.out.String())).ends(0, "revoked the lease of default")
+	run.ends(5)
+}

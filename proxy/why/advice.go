@@ -7,7 +7,7 @@ import (
 )
 
 // advise returns the steps that would unblock a lock, the most urgent one first.
-func advise(l Lock) []Advice {
+func (e *Explainer) advise(l Lock) []Advice {
 	var out []Advice
 	switch {
 	case l.Problem == problemCorrupt:
@@ -26,6 +26,9 @@ func advise(l Lock) []Advice {
 	for _, p := range l.Lost {
 		a := Advice{"The worker of " + p.Who.String() +
 			" may still run a lost job. If it hangs, stop it, and run this there before the next one starts:", "fencerider begin"}
+		if e.UnderDev {
+			a = Advice{Text: "The worker of " + p.Who.String() + " may still run a lost job. dev restarts it when another job waits for that."}
+		}
 		if !p.Other && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
@@ -35,7 +38,7 @@ func advise(l Lock) []Advice {
 	}
 	switch {
 	case l.Holder != nil:
-		out = append(out, adviseHolder(*l.Holder)...)
+		out = append(out, e.adviseHolder(*l.Holder)...)
 	case len(l.Waiting) > 0 && len(out) == 0:
 		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
 	}
@@ -55,12 +58,15 @@ func adviseQuarantine(w Writes) Advice {
 	return Advice{"Remove the cause of the quarantine, then deliver the writes:", "fencerider quarantine retry " + strings.Join(ids, " ")}
 }
 
-func adviseHolder(h Holder) []Advice {
+func (e *Explainer) adviseHolder(h Holder) []Advice {
 	if h.Unrenewed {
 		return []Advice{{Text: "The holder is late with its renewal, and may be dead. Unless it renews the lease, the target is free in " +
 			Span(h.ExpiresMS) + "."}}
 	}
 	wait := "The holder may keep the target for " + Span(h.LimitMS) + " more."
+	if e.UnderDev {
+		return []Advice{{wait + " If it hangs, take the leases of dev away:", "fencerider dev revoke"}}
+	}
 	if h.Other {
 		return []Advice{{Text: wait + " With the credentials of the lease store, --all-owners names the holder."}}
 	}

@@ -25,13 +25,21 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		"damage":           {Lock{Problem: problemCorrupt}, "fencerider recover --dry-run;"},
 	} {
 		var got strings.Builder
-		for _, a := range advise(c.lock) {
+		for _, a := range new(Explainer).advise(c.lock) {
 			got.WriteString(a.Command + ";")
 		}
 		if got.String() != c.want {
 			t.Errorf("%s: %q, want %q", name, got.String(), c.want)
 		}
 	}
+}
+
+func TestAdviceUnderDevNeedsNoKeyAndNoSupervisor(t *testing.T) {
+	var commands []string
+	for _, a := range (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{}, Lost: []Party{{}}}) {
+		commands = append(commands, a.Command)
+	}
+	assert.Equal(t, []string{"", "fencerider dev revoke"}, commands)
 }
 
 func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {

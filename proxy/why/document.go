@@ -33,6 +33,9 @@ func (in *inquiry) document(ctx context.Context, name string) error {
 			in.answer.Locks = append(in.answer.Locks, in.lock(ctx, log.Identity))
 		}
 	}
+	if forgotten := d.Token != 0 && d.Writer == nil; forgotten && !in.UnderDev {
+		in.note("`fencerider audit search` finds the writer by the stamp's lease id.")
+	}
 	in.answer.Document = d
 	return nil
 }

@@ -42,6 +42,8 @@ type Explainer struct {
 	Principal string
 	Covers    func(leaseclient.Identity) bool
 	AllOwners bool
+	// UnderDev is set under `fencerider dev`, which has neither API keys nor an audit file, and restarts its worker by itself.
+	UnderDev bool
 }
 
 // Question names a target or a document.

@@ -40,7 +40,7 @@ func (in *inquiry) lock(ctx context.Context, id leaseclient.Identity) Lock {
 		}
 	}
 	slices.SortStableFunc(l.Waiting, func(a, b Party) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
-	l.Advice = advise(l)
+	l.Advice = in.advise(l)
 	return l
 }
 

@@ -104,7 +104,7 @@ func (t table) document(d Document) {
 	case d.Token == 0:
 		t.row(d.Name + " has no stamp: it was " + verb + " without a lease")
 	case d.Writer == nil:
-		t.row(d.Name + " was " + verb + " under a lease that the lease store does not remember; `fencerider audit search` finds it by the stamp's lease id")
+		t.row(d.Name + " was " + verb + " under a lease that the lease store does not remember")
 	default:
 		t.row(d.Name + " was " + verb + " by " + d.Writer.String())
 	}

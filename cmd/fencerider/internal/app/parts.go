@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/dev"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
@@ -21,7 +22,8 @@ type Parts struct {
 	*config.Config
 	// Log is for the parts that are opened after it is set. At first it discards everything.
 	Log *zap.Logger
-	// UnderDev is set under `fencerider dev`, which takes the addresses from the worker's variables.
+	// UnderDev is set under `fencerider dev`, and for a command that has found one of its runs. dev takes the addresses
+	// from the worker's variables.
 	UnderDev bool
 
 	// Each of these functions opens its part at the first call, and returns the same result afterwards.
@@ -49,7 +51,7 @@ type Parts struct {
 func New(c *config.Config) *Parts {
 	p := &Parts{
 		Config: c, Log: zap.NewNop(), metrics: proxy.NewMetrics(Version()), certs: certs.NewWatch(certs.Options{Warn: c.CertificateWarn}),
-		auditLog: zap.NewNop(), watchStore: func(*valkeystore.Options) {},
+		UnderDev: dev.IsRun(c.SocketDir), auditLog: zap.NewNop(), watchStore: func(*valkeystore.Options) {},
 	}
 	p.Audit = sync.OnceValues(p.newAudit)
 	p.Store = sync.OnceValues(p.newStore)

@@ -69,6 +69,9 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return err
 	}
 	defer leave()
+	if config.Lookup(environ, config.Prefix+"ADMIN_LISTEN") == "" {
+		c.AdminListen = dev.StatusAddress(dir)
+	}
 	if err := saveDevSettings(dir, c); err != nil {
 		return err
 	}

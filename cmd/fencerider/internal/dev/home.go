@@ -19,6 +19,8 @@ const (
 	maxHome = len(syscall.RawSockaddrUnix{}.Path) - 1 - len("/99/control.sock")
 	// SettingsFile is the env file in a run's directory with which other commands find that run.
 	SettingsFile = "env"
+	// runLock is locked while a run uses its directory.
+	runLock = "run.lock"
 )
 
 // Home is the directory with the private lease store, and with a numbered directory for each run.
@@ -65,12 +67,18 @@ func (h Home) Claim() (dir string, release func(), err error) {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return "", nil, err
 		}
-		lock := flock.New(filepath.Join(dir, "run.lock"))
+		lock := flock.New(filepath.Join(dir, runLock))
 		if free, err := lock.TryLock(); err != nil || free {
 			return dir, func() { _ = lock.Close() }, err
 		}
 	}
 	return "", nil, fmt.Errorf("%d sidecars run in %s already", maxRuns, h)
+}
+
+// IsRun reports whether a directory of sockets is that of a run of dev.
+func IsRun(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, runLock))
+	return err == nil
 }
 
 // Runs returns the directories of the runs that have a file, the one with the newest file first.
