@@ -183,3 +183,27 @@ func TestCommandsThatAreAdvisedWorkUnderDev(t *testing.T) {
 	x.start(regexp.MustCompile(`(?m)^ +fencerider .*`).FindString(why.out.String())).ends(0, "revoked the lease of default")
 	run.ends(5)
 }
+
+func TestDoctorFindsNothingWrongWithAHealthyRunOfDev(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.hideValkey()
+	x.write("policy.yaml", `
+version: 2
+couch: {rules: [{database: results, identity: {target_id: "{any:doc._id}"}}]}
+rabbit: {acks: [{queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery}]}
+`)
+	x.start(x.addresses() + "fencerider dev --policy policy.yaml -- sh -c 'echo started; sleep 600'").says("started")
+
+	x.start("fencerider doctor --strict").ends(0, "0 not checked, 0 warnings, 0 failed", "checks for production are left out")
+}
+
+func TestPolicyWithSeveralOpenRulesStartsWithOneWarning(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.write("policy.yaml", "{version: 2, couch: {unmatched: pass}, rabbit: {unmatched: pass}}")
+
+	run := x.start(x.addresses() + "fencerider dev --policy policy.yaml -- fencerider status")
+	run.ends(0, "couch.unmatched: pass", "rabbit.unmatched: pass")
+	assert.Equal(t, 1, strings.Count(run.out.String(), "fencerider warn"), run.out.String())
+}

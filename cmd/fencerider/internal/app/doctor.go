@@ -23,7 +23,12 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 		Namespace: p.Namespace, StarIntelPrefix: p.StarIntelPrefix, TrustStore: p.Registry == "trust-store",
 		RegistryDatabase: p.RegistryDatabase, CouchLogin: p.CouchLogin == "sidecar", AMQPLogin: p.AMQPLogin == "sidecar",
 		AMQPHosts: p.AMQPHosts, LendReturns: p.LendReturns, HasPolicy: p.PolicyFile != "", Certificates: p.certs,
-		Servers: p.Servers(), Settings: append(checkSettings(p.Config), checkStart(p.Config)...),
+		Servers: p.Servers(), UnderDev: p.UnderDev,
+	}
+	if p.UnderDev {
+		o.Settings = checkDev(p.Config)
+	} else {
+		o.Settings = append(checkSettings(p.Config), checkStart(p.Config)...)
 	}
 	if o.Registry, err = p.registryServer(); err != nil {
 		return o, err
@@ -54,6 +59,15 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 		_, err = p.apiCertificate()
 	}
 	return o, err
+}
+
+// checkDev takes the place of the checks of the settings, which `fencerider dev` has chosen.
+func checkDev(c *config.Config) []doctor.Finding {
+	found := "this is a run of `fencerider dev`, so the checks for production are left out"
+	if c.Mode == "observe" {
+		found += "; it only observes, and every write passes"
+	}
+	return []doctor.Finding{{Check: "dev", State: doctor.OK, Found: found}}
 }
 
 // checkSettings returns the findings that need no server.

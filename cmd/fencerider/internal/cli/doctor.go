@@ -124,7 +124,7 @@ func printFindings(w io.Writer, found []doctor.Finding) error {
 	var b strings.Builder
 	for _, f := range found {
 		counts[f.State]++
-		printf(&b, "%-11s  %s: %s\n", f.State, f.Check, f.Found)
+		printf(&b, "%-11s  %s: %s\n", f.State, f.Title(), f.Found)
 		if f.Do != "" {
 			printf(&b, "%13s-> %s\n", "", f.Do)
 		}

@@ -11,10 +11,10 @@ import (
 // bypass checks whether a worker's own credentials can bypass the sidecar.
 func bypass(ctx context.Context, o Options) []Finding {
 	var out []Finding
-	if o.CouchDB.URL != nil {
+	if o.CouchDB.URL != nil && (!o.UnderDev || o.WorkerCouchDB.URL != nil) {
 		out = append(out, bypassCouchDB(ctx, o)...)
 	}
-	if o.AMQP != nil {
+	if o.AMQP != nil && (!o.UnderDev || o.WorkerAMQP != nil) {
 		out = append(out, bypassRabbitMQ(ctx, o))
 	}
 	return out
@@ -61,7 +61,7 @@ func bypassCouchDB(ctx context.Context, o Options) []Finding {
 			continue
 		}
 		out = append(out, bad(where, Failed, "the credentials get in, and no guard refuses their writes",
-			"fencerider guard install "+db+", or FENCERIDER_COUCH_LOGIN=sidecar and other credentials"))
+			installGuard(db)+"; or FENCERIDER_COUCH_LOGIN=sidecar and other credentials"))
 	}
 	if status != http.StatusOK {
 		// An administrator can remove the guard, and CouchDB refuses a locked account only for some minutes.

@@ -103,7 +103,7 @@ func couchdb(ctx context.Context, o Options) []Finding {
 		out = append(out, database(ctx, o, db, s)...)
 	}
 	out = append(out, unfencedDatabases(ctx, o)...)
-	if len(o.Databases) == 0 || o.Patterns {
+	if !o.UnderDev && (len(o.Databases) == 0 || o.Patterns) {
 		out = append(out, bad("couchdb: databases", NotChecked, "the policy names databases by pattern, or there is none",
 			"name them: fencerider doctor --database DB"))
 	}
@@ -132,6 +132,10 @@ func database(ctx context.Context, o Options, db string, s *kivik.Session) []Fin
 		return []Finding{bad(at, NotChecked, orStatus(nil, status), "")}
 	}
 	out := []Finding{good(at, "is there"), guard(ctx, o, db), settlement(ctx, o, db, s)}
+	if o.UnderDev {
+		// A test database needs neither members nor a guard, but a wrong guard refuses its writes.
+		return slices.DeleteFunc(out, func(f Finding) bool { return f.Check == at+": guard" && f.State == Warning })
+	}
 	security, err := o.CouchDB.Kivik(client.ShortResponse).DB(db).Security(ctx)
 	switch status, err := statusOf(err); {
 	case err != nil || status != http.StatusOK:
@@ -174,6 +178,11 @@ func settlement(ctx context.Context, o Options, db string, s *kivik.Session) Fin
 	return good(at, "can finish the writes of a dead sidecar")
 }
 
+// installGuard returns the advice to install a guard. The sidecar's own user may not do that.
+func installGuard(db string) string {
+	return "fencerider guard install " + db + ", with an administrator's login in FENCERIDER_COUCHDB_URL and an empty FENCERIDER_COUCHDB_PASSWORD_FILE"
+}
+
 // guard checks whether CouchDB itself refuses writes that bypass the sidecar.
 func guard(ctx context.Context, o Options, db string) Finding {
 	at := "couchdb: database " + db + ": guard"
@@ -184,20 +193,22 @@ func guard(ctx context.Context, o Options, db string) Finding {
 	case s.State == couch.GuardCurrent && s.Options != nil && s.Options.StampPath != o.Policy.StampPath():
 		return bad(at, Failed,
 			fmt.Sprintf("expects stamps in %s, and the policy puts them into %s: CouchDB refuses every write", s.Options.StampPath,
-				o.Policy.StampPath()), "fencerider guard install "+db)
+				o.Policy.StampPath()), installGuard(db))
 	case s.State == couch.GuardCurrent:
 		return good(at, "is installed")
 	case s.State == couch.GuardAbsent:
-		return bad(at, Warning, "is not installed: CouchDB takes writes that bypass the sidecar from anyone who may write", "fencerider guard install "+db)
+		return bad(at, Warning, "is not installed: CouchDB takes writes that bypass the sidecar from anyone who may write", installGuard(db))
 	case s.State == couch.GuardForeign:
 		return bad(at, Failed, "another program has created a document with its name", "look at "+couch.GuardDocument+" in "+db)
 	}
-	return bad(at, Warning, "is another version's", "fencerider guard install "+db)
+	return bad(at, Warning, "is another version's", installGuard(db))
 }
 
 // registry checks the registry of fencing tokens.
 func registry(ctx context.Context, o Options) []Finding {
 	switch {
+	case o.TrustStore && o.UnderDev:
+		return nil
 	case o.TrustStore:
 		return []Finding{bad("registry", Warning, "off, and the lease store is trusted: tokens can repeat if it loses data", "FENCERIDER_REGISTRY=couchdb")}
 	case o.Registry.URL == nil:

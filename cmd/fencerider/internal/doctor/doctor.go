@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -43,6 +44,12 @@ type Finding struct {
 	Found string `json:"found,omitempty"`
 	Do    string `json:"do,omitempty"`
 }
+
+// plainNames has the words that people read in place of some in the names of checks. Programs know checks by their names.
+var plainNames = strings.NewReplacer("going round:", "bypassing the sidecar:", ": settlement", ": unfinished writes")
+
+// Title returns the name of the check for people.
+func (f Finding) Title() string { return plainNames.Replace(f.Check) }
 
 // good and bad build findings.
 func good(check, format string, args ...any) Finding {
@@ -119,6 +126,8 @@ type Options struct {
 	Certificates *certs.Watch
 	// Status asks the sidecar at the control socket of the settings.
 	Status func(ctx context.Context) (control.Status, error)
+	// UnderDev is set beside `fencerider dev`. The checks that only production needs are left out.
+	UnderDev bool
 	// Settings are the caller's findings about the settings.
 	Settings []Finding
 }
@@ -194,9 +203,39 @@ func store(ctx context.Context, o Options) []Finding {
 	} else {
 		out = append(out, good("lease store: clock", "%v from this machine's", off))
 	}
-	users := "deploy/valkey/users.acl"
+	if !o.UnderDev {
+		out = append(out, storeSetup(ctx, o, x)...)
+	}
+	if _, err := o.Store.Watchers(ctx); errors.Is(err, leaseclient.ErrUser) {
+		out = append(out, bad("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
+			"allow it PUBLISH, SUBSCRIBE and the channels of "+usersFile(o)))
+	}
+	if err := o.Store.Ready(ctx); err != nil {
+		return append(out, failed("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
+	}
+	out = append(out, good("lease store: namespace "+o.Namespace, "open, accepts writes"))
+	if !o.UnderDev {
+		out = append(out, format(ctx, o.Store))
+	}
+	out = append(out, locks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
-		users = "deploy/valkey/users-starintel.acl"
+		out = append(out, good("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
+	}
+	return out
+}
+
+// usersFile returns the ACL file that suits the settings.
+func usersFile(o Options) string {
+	if o.StarIntelPrefix != "" {
+		return "deploy/valkey/users-starintel.acl"
+	}
+	return "deploy/valkey/users.acl"
+}
+
+// storeSetup checks whether the lease store is set up for production.
+func storeSetup(ctx context.Context, o Options, x leaseclient.Examination) (out []Finding) {
+	users := usersFile(o)
+	if o.StarIntelPrefix != "" {
 		out = append(out, starIntelLogin(x.DefaultLogin))
 	}
 	switch x.Rights {
@@ -211,18 +250,5 @@ func store(ctx context.Context, o Options) []Finding {
 	}
 	out = append(out, restart(x, o.StarIntelPrefix != ""), memory(ctx, o.Store))
 	out = append(out, replicas(x.Replicas)...)
-	if _, err := o.Store.Watchers(ctx); errors.Is(err, leaseclient.ErrUser) {
-		out = append(out, bad("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
-			"allow it PUBLISH, SUBSCRIBE and the channels of "+users))
-	}
-	if err := o.Store.Ready(ctx); err != nil {
-		return append(out, failed("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
-	}
-	out = append(out, good("lease store: namespace "+o.Namespace, "open, accepts writes"))
-	out = append(out, format(ctx, o.Store))
-	out = append(out, locks(ctx, o.Store)...)
-	if o.StarIntelPrefix != "" {
-		out = append(out, good("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
-	}
 	return out
 }

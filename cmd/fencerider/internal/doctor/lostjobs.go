@@ -4,7 +4,7 @@ import "context"
 
 // lostJobs reports the risk if a job may outlive its channel. Only the running sidecar knows who starts its worker.
 func lostJobs(_ context.Context, o Options) []Finding {
-	if !o.Policy.LostJobsMayRun() {
+	if o.UnderDev || !o.Policy.LostJobsMayRun() {
 		return nil
 	}
 	return []Finding{bad("lost jobs", NotChecked,

@@ -23,7 +23,7 @@ func presence(check string, conn *amqp091.Connection) Finding {
 	}
 	switch e, ok := errors.AsType[*amqp091.Error](err); {
 	case err == nil:
-		return good(check, "can be declared and kept")
+		return good(check, "the empty queue that shows the end of a connection can be declared and kept")
 	case !ok || !e.Server:
 		return bad(check, NotChecked, "RabbitMQ has not answered", "")
 	case declared:

@@ -66,7 +66,7 @@ func (q queue) deliveryLimit(major int) int {
 // requeued several times.
 func jobQueues(ctx context.Context, o Options) []Finding {
 	const at = "rabbitmq: queues of jobs"
-	if o.AMQP == nil || !o.Policy.FencesAcks() {
+	if o.AMQP == nil || !o.Policy.FencesAcks() || o.UnderDev && o.Management == nil {
 		return nil
 	}
 	if o.Management == nil {
