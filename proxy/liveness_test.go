@@ -177,9 +177,23 @@ func (g *slowGate) SettleBefore(ctx context.Context, ref leaseclient.Ref) error 
 	return ctx.Err()
 }
 
+// use gives a sidecar the gate, and a store whose grants need it.
+func (g *slowGate) use(o *setup) { o.Gate, o.Store = g, unsettledStore{o.Store} }
+
+// unsettledStore grants leases whose earlier writes may be unfinished.
+type unsettledStore struct{ leases.Store }
+
+func (s unsettledStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
+	a, err := s.Store.Acquire(ctx, r)
+	if err == nil {
+		a.Settled = false
+	}
+	return a, err
+}
+
 func TestLeaseThatIsLostBeforeItsWorkerIsTold(t *testing.T) {
 	g := &slowGate{asked: make(chan leaseclient.Ref, 1), done: make(chan struct{})}
-	r := start(t, func(o *setup) { o.Gate = g })
+	r := start(t, g.use)
 	code := make(chan string, 1)
 	c := r.connect(t)
 	go func() {
@@ -200,7 +214,8 @@ func TestLeaseIsAcquiredAgainForTheWorkerThatItIsFor(t *testing.T) {
 	r := start(t, func(o *setup) {
 		id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "env", ActorName: "a"}.Normalize()
 		require.NoError(t, err)
-		o.Gate, o.HeartbeatFirst = g, time.Second
+		g.use(o)
+		o.HeartbeatFirst = time.Second
 		o.Fixed = &fixedtarget.Lease{
 			Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: fixedtarget.OnLossReacquire, Heartbeat: time.Second,
 		}
@@ -312,7 +327,7 @@ func TestLeaseOfTheEnvironmentThatRunsOutWhileTheSidecarStarts(t *testing.T) {
 	r := start(t, func(o *setup) {
 		id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "env", ActorName: "a"}.Normalize()
 		require.NoError(t, err)
-		o.Gate = g
+		g.use(o)
 		o.Fixed = &fixedtarget.Lease{Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"}, OnLoss: fixedtarget.OnLossStay}
 	})
 	first := <-g.asked
