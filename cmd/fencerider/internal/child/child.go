@@ -64,10 +64,7 @@ func Run(ctx context.Context, o Options) (int, error) {
 
 // runOnce is [Run] without the restarts.
 func runOnce(ctx context.Context, o Options) (int, error) {
-	events, err := follow(ctx, o)
-	if err != nil {
-		return 0, err
-	}
+	events := follow(ctx, o)
 	defer events.close()
 	held, err := events.awaitLease(ctx, o)
 	if err != nil {

@@ -4,13 +4,19 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
+	"os"
 	"sync"
 	"syscall"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
 )
@@ -20,7 +26,15 @@ const (
 	maxLine = 1 << 20
 	// dialEvery is the pause between two attempts to connect to the event socket.
 	dialEvery = 20 * time.Millisecond
+	// redialEvery is the pause after the sidecar has turned a connection away, since it logs each of them.
+	redialEvery = 500 * time.Millisecond
+	// warnAfter is how long a sidecar may take to start before the wait for it is logged. The line repeats after warnEvery.
+	warnAfter = 3 * time.Second
+	warnEvery = time.Minute
 )
+
+// errTurnedAway means that the sidecar has not sent the snapshot, which every accepted reader gets.
+var errTurnedAway = errors.New("the sidecar closed the connection without an event")
 
 // eventAway is a synthetic event: the connection to a separate sidecar has closed.
 const eventAway = "away"
@@ -91,65 +105,73 @@ type stream struct {
 
 // follow connects to the event socket and reads from it. If the sidecar is a separate process, the stream reconnects until it
 // is closed.
-func follow(ctx context.Context, o Options) (*stream, error) {
+func follow(ctx context.Context, o Options) *stream {
 	reading, stop := context.WithCancel(context.WithoutCancel(ctx))
 	events := make(chan control.Event, 16)
 	s := &stream{events: events, stop: stop}
-	if err := s.connect(ctx, o.Events); err != nil {
-		stop()
-		return nil, err
-	}
 	go func() {
 		defer close(events)
-		for {
-			s.read(reading, events)
-			if !o.Apart {
-				return
-			}
+		for s.connectAndRead(reading, o, events) && o.Apart {
 			s.deliver(reading, events, control.Event{Event: eventAway})
-			if s.connect(reading, o.Events) != nil {
-				return
-			}
 		}
 	}()
-	return s, nil
+	return s
 }
 
-// connect retries until the socket accepts a connection.
-func (s *stream) connect(ctx context.Context, path string) error {
-	tick := time.NewTicker(dialEvery)
-	defer tick.Stop()
+// connectAndRead retries until the sidecar accepts a connection, and reads that connection to its end. It logs why it has to wait
+// for a separate sidecar. It returns false if the stream is closed.
+func (s *stream) connectAndRead(ctx context.Context, o Options, events chan<- control.Event) bool {
+	warnAt := time.Now().Add(warnAfter)
 	for {
-		conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
+		pause := dialEvery
+		conn, err := (&net.Dialer{}).DialContext(ctx, "unix", o.Events)
 		if err == nil {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.conn = conn
-			return nil
+			if heard := s.read(ctx, conn, events); heard || !o.Apart {
+				return true
+			}
+			pause, err = redialEvery, errTurnedAway
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		if o.Apart && ctx.Err() == nil && !time.Now().Before(warnAt) {
+			warnAt = time.Now().Add(warnEvery)
+			o.Logger.Warn("waiting for the sidecar: "+remedyFor(err), zap.String("socket", o.Events), zap.Error(err))
+		}
+		if !retry.Sleep(ctx, pause) {
+			return false
 		}
 	}
 }
 
-// read delivers events until the connection or the stream is closed.
-func (s *stream) read(ctx context.Context, events chan<- control.Event) {
+// remedyFor says why the event socket cannot be used, and what helps.
+func remedyFor(err error) string {
+	admit := fmt.Sprintf("start the sidecar with FENCERIDER_WORKER_UID=%d", os.Getuid())
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		return "this user may not open its event socket; " + admit + ", in a directory that this user may enter"
+	case errors.Is(err, errTurnedAway):
+		return "it turns this process away, and its log says why; if it does not know this user, " + admit
+	case errors.Is(err, fs.ErrNotExist):
+		return "its event socket does not exist; start the sidecar, or check " + eventsSocket + " and the volume with the sockets"
+	}
+	return "its event socket accepts no connection; check that the sidecar runs"
+}
+
+// read delivers events until the connection or the stream is closed. It reports whether the sidecar has sent anything.
+func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.Event) (heard bool) {
 	s.mu.Lock()
-	conn := s.conn
+	s.conn = conn
 	s.mu.Unlock()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer func() { _ = conn.Close() }()
 	lines := bufio.NewScanner(conn)
 	lines.Buffer(make([]byte, 0, 4096), maxLine)
 	for lines.Scan() {
+		heard = true
 		var e control.Event
 		if json.Unmarshal(lines.Bytes(), &e) == nil && !s.deliver(ctx, events, e) {
-			return
+			break
 		}
 	}
+	return heard
 }
 
 // deliver passes one event to the channel. It returns false if the stream is closed.
