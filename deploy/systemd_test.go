@@ -163,7 +163,7 @@ func TestSystemdWorker(t *testing.T) {
 	u.has(t, "Install", map[string]string{"WantedBy": "fencerider@%i.service"})
 	c, err := config.Load(slices.DeleteFunc(envFile(t, "systemd/a.env.example"), func(v string) bool { return strings.Contains(v, "_FILE=") }))
 	require.NoError(t, err)
-	if want := []string{"COUCHDB_URL=http://" + c.CouchListen, "AMQP_URL=amqp://" + c.AMQPListen + "/"}; !slices.Equal(u["Service"]["Environment"], want) {
+	if want := []string{"COUCHDB_URL=http://" + c.CouchListen, "AMQP_URL=amqp://" + c.AMQPListen}; !slices.Equal(u["Service"]["Environment"], want) {
 		t.Errorf("the worker gets %q, want %q", u["Service"]["Environment"], want)
 	}
 }

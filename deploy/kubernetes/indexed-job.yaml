@@ -36,7 +36,7 @@ spec:
             capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
             - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
             - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
           volumeMounts:
@@ -46,7 +46,7 @@ spec:
               path: /worker/startupz
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "230f4c2d85c36a408d8530499a67ec63"}
+                - {name: "Fencerider-Probe", value: "f41b3b6547e4ef83c8a512bf6559dfde"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
@@ -55,7 +55,7 @@ spec:
               path: /worker/livez
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "230f4c2d85c36a408d8530499a67ec63"}
+                - {name: "Fencerider-Probe", value: "f41b3b6547e4ef83c8a512bf6559dfde"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -80,7 +80,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
-            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "230f4c2d85c36a408d8530499a67ec63"}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "f41b3b6547e4ef83c8a512bf6559dfde"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - name: POD_INDEX

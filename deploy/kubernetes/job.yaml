@@ -33,7 +33,7 @@ spec:
             capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
             - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
             - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
           volumeMounts:
@@ -43,7 +43,7 @@ spec:
               path: /worker/startupz
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "bd2f96457fe44c2fad729172ece80556"}
+                - {name: "Fencerider-Probe", value: "f0e61569b111b60ddccd5184cf6999df"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
@@ -52,7 +52,7 @@ spec:
               path: /worker/livez
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "bd2f96457fe44c2fad729172ece80556"}
+                - {name: "Fencerider-Probe", value: "f0e61569b111b60ddccd5184cf6999df"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -77,7 +77,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
-            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "bd2f96457fe44c2fad729172ece80556"}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "f0e61569b111b60ddccd5184cf6999df"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - {name: FENCERIDER_LEASE_TARGET_ID, value: "target-2"}

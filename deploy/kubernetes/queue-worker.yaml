@@ -31,7 +31,7 @@ spec:
             capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
             - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
             - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
           volumeMounts:
@@ -41,7 +41,7 @@ spec:
               path: /worker/startupz
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "d32aff3c312ab5e506b2c84476afe67d"}
+                - {name: "Fencerider-Probe", value: "26e942e12212f246fac522628b725e9a"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
@@ -50,7 +50,7 @@ spec:
               path: /worker/livez
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "d32aff3c312ab5e506b2c84476afe67d"}
+                - {name: "Fencerider-Probe", value: "26e942e12212f246fac522628b725e9a"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -75,7 +75,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
-            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "d32aff3c312ab5e506b2c84476afe67d"}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "26e942e12212f246fac522628b725e9a"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - {name: FENCERIDER_POLICY_FILE, value: "/etc/fencerider/policy.yaml"}

@@ -34,7 +34,7 @@ spec:
             capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
             - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
             - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
           volumeMounts:
@@ -44,7 +44,7 @@ spec:
               path: /worker/startupz
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "2dc508ea28f0c9941368bb4ec099ed76"}
+                - {name: "Fencerider-Probe", value: "be8f5e8966412a5355c78fbf11b3519a"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
@@ -53,7 +53,7 @@ spec:
               path: /worker/livez
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "2dc508ea28f0c9941368bb4ec099ed76"}
+                - {name: "Fencerider-Probe", value: "be8f5e8966412a5355c78fbf11b3519a"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -78,7 +78,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
-            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "2dc508ea28f0c9941368bb4ec099ed76"}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "be8f5e8966412a5355c78fbf11b3519a"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - name: POD_NAME

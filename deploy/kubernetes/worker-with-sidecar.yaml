@@ -32,7 +32,7 @@ spec:
             capabilities: {drop: [ALL]}
           env:
             - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+            - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
             - {name: FENCERIDER_EVENTS_SOCKET, value: "/run/fencerider/events.sock"}
             - {name: FENCERIDER_CONTROL_SOCKET, value: "/run/fencerider/control.sock"}
           volumeMounts:
@@ -42,7 +42,7 @@ spec:
               path: /worker/startupz
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "c45e7dab77b2538764477aa3e9c0692a"}
+                - {name: "Fencerider-Probe", value: "2085da9cd70cc6f8bdad8d8cf36c3ced"}
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 300
@@ -51,7 +51,7 @@ spec:
               path: /worker/livez
               port: 9464
               httpHeaders:
-                - {name: "Fencerider-Probe", value: "c45e7dab77b2538764477aa3e9c0692a"}
+                - {name: "Fencerider-Probe", value: "2085da9cd70cc6f8bdad8d8cf36c3ced"}
             periodSeconds: 3
             timeoutSeconds: 2
             failureThreshold: 4
@@ -76,7 +76,7 @@ spec:
             - {name: FENCERIDER_AMQP_LISTEN, value: "127.0.0.1:5672"}
             - {name: FENCERIDER_ADMIN_LISTEN, value: "0.0.0.0:9464"}
             - {name: FENCERIDER_EXPOSE, value: admin}
-            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "c45e7dab77b2538764477aa3e9c0692a"}
+            - {name: FENCERIDER_SERVICE_PROBE_TOKEN, value: "2085da9cd70cc6f8bdad8d8cf36c3ced"}
             - {name: FENCERIDER_SOCKET_DIR, value: /run/fencerider}
             - {name: FENCERIDER_STATE_FILE, value: /var/lib/fencerider/state.json}
             - {name: FENCERIDER_LEASE_TARGET_ID, value: "target-1"}

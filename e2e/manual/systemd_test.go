@@ -57,7 +57,7 @@ func terminalForUnits(t *testing.T) *terminal {
 		x.dir+"/etc/", x.dir+"/etc/", x.dir+"/run/", x.dir+"/run/", "/etc/", x.dir+"/etc/", "/run/", x.dir+"/run/", "/usr/share/fencerider", x.dir,
 		"valkey://fencerider@valkey.internal:6379", harness.WithoutPassword(x.Valkey),
 		"http://fencerider@couchdb.internal:5984", harness.WithoutPassword(x.Couch),
-		"amqp://fencerider@rabbit.internal:5672/", harness.WithoutPassword(x.AMQP),
+		"amqp://fencerider@rabbit.internal:5672", harness.WithoutPassword(x.AMQP),
 		"127.0.0.1:5984", harness.FreeAddr(t), "127.0.0.1:5672", harness.FreeAddr(t), "127.0.0.1:9464", harness.FreeAddr(t),
 		"systemctl enable", "true",
 	)

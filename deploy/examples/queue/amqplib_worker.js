@@ -1,6 +1,6 @@
 // Takes jobs {"target_id": "..."} from the queue "jobs" with amqplib, and acknowledges each when its result is written.
 //
-//     COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672/ node amqplib_worker.js
+//     COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672 node amqplib_worker.js
 'use strict'
 const amqplib = require('amqplib')
 

@@ -1,7 +1,7 @@
 """Takes jobs {"target_id": "..."} from the queue "jobs" with pika, and acknowledges each when its result is written.
 A job with "seconds": 2 takes that long.
 
-    COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672/ python3 pika_worker.py
+    COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672 python3 pika_worker.py
 """
 import contextlib
 import json

@@ -70,7 +70,7 @@ sidecar:
 worker:
   env:
     - {name: COUCHDB_URL, value: "http://127.0.0.1:5984"}
-    - {name: AMQP_URL, value: "amqp://127.0.0.1:5672/"}
+    - {name: AMQP_URL, value: "amqp://127.0.0.1:5672"}
     - {name: FENCERIDER_EVENTS_SOCKET, value: /run/fencerider/events.sock}
     - {name: FENCERIDER_CONTROL_SOCKET, value: /run/fencerider/control.sock}
   # The sidecar answers these probes. By them the kubelet restarts a worker after a lost lease or a lost job.

@@ -12,7 +12,7 @@ valkey:
 couchdb:
   url: "" # http://fencerider@couchdb:5984
 amqp:
-  url: "" # amqp://fencerider@rabbitmq:5672/
+  url: "" # amqp://fencerider@rabbitmq:5672
 
 auth:
   # Your secret with the keys valkey-password, couchdb-password and amqp-password. Another name needs `fencerider inject --secret`.
