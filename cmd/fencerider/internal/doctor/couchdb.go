@@ -178,9 +178,11 @@ func settlement(ctx context.Context, o Options, db string, s *kivik.Session) Fin
 	return good(at, "can finish the writes of a dead sidecar")
 }
 
-// installGuard returns the advice to install a guard. The sidecar's own user may not do that.
+// installGuard returns the advice to install a guard. The sidecar's own user may not do that, and its password would
+// replace the administrator's.
 func installGuard(db string) string {
-	return "fencerider guard install " + db + ", with an administrator's login in FENCERIDER_COUCHDB_URL and an empty FENCERIDER_COUCHDB_PASSWORD_FILE"
+	return "fencerider guard install " + db +
+		", with no other settings than FENCERIDER_POLICY_FILE and an administrator's login in FENCERIDER_COUCHDB_URL"
 }
 
 // guard checks whether CouchDB itself refuses writes that bypass the sidecar.
