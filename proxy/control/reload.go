@@ -12,6 +12,8 @@ type Reloaded struct {
 	Name   string `json:"name"`
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
+	// Warnings name the consequences of a change that is in force.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Failed reports whether a file could not be read again.

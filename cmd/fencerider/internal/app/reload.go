@@ -28,8 +28,13 @@ func (p *Parts) reload() control.Reload {
 		use, err := f.load()
 		result := control.Reloaded{Name: f.name, OK: err == nil}
 		if result.OK {
+			earlier := p.Policy()
 			use()
 			p.Log.Info("read anew", zap.String("what", f.name))
+			result.Warnings = p.Policy().ChangedLocks(earlier)
+			for _, warning := range result.Warnings {
+				p.Log.Warn(warning)
+			}
 		} else {
 			result.Reason = err.Error()
 			p.Log.Error("cannot be reloaded; the previous version stays in force", zap.String("what", f.name), zap.Error(err))

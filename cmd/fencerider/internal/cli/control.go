@@ -69,6 +69,9 @@ func reloadCommand(environ []string) *cobra.Command {
 				} else {
 					failed = errors.Join(failed, fmt.Errorf("%s stays as it was: %s", r.Name, r.Reason))
 				}
+				for _, warning := range r.Warnings {
+					printf(cmd.ErrOrStderr(), "warning: %s\n", warning)
+				}
 			}
 			if failed != nil {
 				return usage.Wrap(failed)

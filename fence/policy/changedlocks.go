@@ -1,0 +1,41 @@
+package policy
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// ChangedLocks returns a warning for each queue whose jobs get other locks from p than from an earlier policy. Each
+// lock counts its own tokens, so a database that stores a job's token would refuse the writes of the next jobs.
+func (p *Policy) ChangedLocks(earlier *Policy) []string {
+	if p == nil || earlier == nil {
+		return nil
+	}
+	var warnings []string
+	for _, r := range slices.Concat(p.rabbit.acks, earlier.rabbit.acks) {
+		// The text of a pattern stands for the queues that it matches.
+		changed := changedComponents(earlier.ackRuleOf(r.queue.raw), p.ackRuleOf(r.queue.raw))
+		warning := fmt.Sprintf("the jobs of queue %q get other locks, because %s has changed, and their fencing tokens start again; "+
+			"if a database stores these tokens, stop the workers and run `fencerider recover --next-epoch --reason policy`",
+			r.queue.raw, strings.Join(changed, ", "))
+		if len(changed) > 0 && !slices.Contains(warnings, warning) {
+			warnings = append(warnings, warning)
+		}
+	}
+	return warnings
+}
+
+// changedComponents names the components in which the locks of two rules for jobs differ.
+func changedComponents(a, b ackRule) (names []string) {
+	if !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
+		return nil
+	}
+	for i, name := range componentNames {
+		if !reflect.DeepEqual(a.identity[i], b.identity[i]) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
