@@ -194,6 +194,15 @@ func (g *Guard) Status(ctx context.Context, database string) (GuardStatus, error
 	return s, nil
 }
 
+// Check returns the error with which Install and Remove would refuse a database.
+func (g *Guard) Check(ctx context.Context, database string) error {
+	d, err := g.fetch(ctx, database)
+	if d != nil && d.Guard == nil {
+		return errForeignGuard()
+	}
+	return err
+}
+
 // Install installs the guard, or updates it. It reports whether anything changed. A document that
 // somebody else has made is left alone.
 func (g *Guard) Install(ctx context.Context, database string, o GuardOptions) (bool, error) {

@@ -65,6 +65,8 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "retry", "commit_nobody"))
 	assert.Equal(t, 8, c, text)
 	assert.Contains(t, text, "no such quarantined commit")
+	c, text = harness.ExitCode(w.Command(env, "quarantine", "drop", first, "commit_nobody", "--reason", "a slip"))
+	assert.Equal(t, 8, c, text)
 	for _, args := range [][]string{{"retry"}, {"drop", "--all"}, {"retry", "--all", first}, {"drop", second}} {
 		c, text := harness.ExitCode(w.Command(env, append([]string{"quarantine"}, args...)...))
 		assert.Equal(t, 2, c, "%v: %s", args, text)

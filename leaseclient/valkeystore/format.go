@@ -34,6 +34,12 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 			histories[shard] = history
 		}
 	}
+	if dry && len(histories) > 0 && s.opts.Registry != nil {
+		// The upgrade cannot do without the registry, so its dry run fails, too.
+		if _, _, err := s.opts.Registry.Page(ctx, "", 1); err != nil {
+			return 0, unavailable(op, fmt.Errorf("read the registry: %w", err))
+		}
+	}
 	if dry || len(histories) == 0 {
 		return len(histories), nil
 	}

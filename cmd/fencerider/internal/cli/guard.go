@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -41,9 +42,24 @@ func databases(_ *cobra.Command, args []string) error {
 	return nil
 }
 
+// guardStep works on the guard of one database.
+type guardStep func(ctx context.Context, c *config.Config, g *couch.Guard, database string) error
+
+// changeGuards is [eachGuarded] for a change. It changes nothing unless the guard of every database can be changed.
+func changeGuards(cmd *cobra.Command, environ []string, names []string, doing string, change guardStep) error {
+	check := func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
+		return g.Check(ctx, name)
+	}
+	if len(names) > 1 {
+		if err := eachGuarded(cmd, environ, names, doing, check); err != nil {
+			return fmt.Errorf("%w\nnothing was changed", err)
+		}
+	}
+	return eachGuarded(cmd, environ, names, doing, change)
+}
+
 // eachGuarded calls a function for every named database. It continues after a failure.
-func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing string,
-	f func(context.Context, *config.Config, *couch.Guard, string) error) error {
+func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing string, f guardStep) error {
 	c, err := config.LoadPart(environ)
 	if err != nil {
 		return err
@@ -77,7 +93,7 @@ func guardInstall(environ []string) *cobra.Command {
 			"writes, so they then go to quarantine instead of arriving late.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.SkewMS = skew.Milliseconds()
-			return eachGuarded(cmd, environ, args, "install the guard of", func(ctx context.Context, c *config.Config, g *couch.Guard, name string) error {
+			return changeGuards(cmd, environ, args, "install the guard of", func(ctx context.Context, c *config.Config, g *couch.Guard, name string) error {
 				o := o
 				o.StampPath = policy.NewStampPath(field)
 				if field == "" {
@@ -145,7 +161,7 @@ func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: databases,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return eachGuarded(cmd, environ, args, "remove the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
+			return changeGuards(cmd, environ, args, "remove the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
 				removed, err := g.Remove(ctx, name)
 				if err != nil {
 					return err

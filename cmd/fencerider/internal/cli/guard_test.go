@@ -49,6 +49,9 @@ func TestGuardCommand(t *testing.T) {
 		{[]string{"guard", "status", "--json", db}, exitOK, `"member":"stamp","adopt":false,"shared":true,"late":false`},
 		{[]string{"guard", "install", "--skew", "48h", db}, exitUsage, "skew"},
 		{[]string{"guard", "install", "--adopt=false", db, "no-such-database"}, exitNotFound, "the database does not exist"},
+		{[]string{"guard", "remove", db, "no-such-database"}, exitNotFound, "nothing was changed"},
+		{[]string{"guard", "status", "--json", db}, exitOK, `"member":"stamp","adopt":false,"shared":true,"late":false`},
+		{[]string{"guard", "install", db}, exitOK, "is installed"},
 		{[]string{"guard", "install"}, exitUsage, "at least one database"},
 	} {
 		code, out, errs := exec(t, env, step.args...)

@@ -121,17 +121,18 @@ func some(all *bool) cobra.PositionalArgs {
 }
 
 // forSome calls f for each named commit, or for all of them, and continues after a
-// failure. A named commit that does not exist is a failure.
+// failure. It calls f for none if a named commit does not exist.
 func forSome(ctx context.Context, s leaseclient.Quarantine, ids []string, f func(lockKey, id string) error) error {
 	finishing()
+	if err := findAside(ctx, s, ids); err != nil {
+		return err
+	}
 	var failures error
-	missing := slices.Clone(ids)
 	err := eachAside(ctx, s, func(key string, entries []leaseclient.Entry) (bool, error) {
 		for _, e := range entries {
 			if len(ids) > 0 && !slices.Contains(ids, e.ID) {
 				continue
 			}
-			missing = slices.DeleteFunc(missing, func(id string) bool { return id == e.ID })
 			if err := f(key, e.ID); err != nil {
 				failures = errors.Join(failures, fmt.Errorf("%s: %w", e.ID, err))
 			}
@@ -139,14 +140,29 @@ func forSome(ctx context.Context, s leaseclient.Quarantine, ids []string, f func
 				return false, err
 			}
 		}
-		return len(ids) == 0 || len(missing) > 0, nil
+		return true, nil
+	})
+	if err != nil {
+		return plain("read the quarantine", err)
+	}
+	return failures
+}
+
+// findAside returns an error for each named commit that is not in the quarantine.
+func findAside(ctx context.Context, s leaseclient.Quarantine, ids []string) (failures error) {
+	missing := slices.Clone(ids)
+	err := eachAside(ctx, s, func(_ string, entries []leaseclient.Entry) (bool, error) {
+		for _, e := range entries {
+			missing = slices.DeleteFunc(missing, func(id string) bool { return id == e.ID })
+		}
+		return len(missing) > 0, nil
 	})
 	if err != nil {
 		return plain("read the quarantine", err)
 	}
 	for _, id := range missing {
-		failures = errors.Join(failures,
-			fmt.Errorf("%s: %w", id, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "find", Detail: "no such quarantined commit"}))
+		failures = errors.Join(failures, fmt.Errorf("%s: %w", id,
+			&leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "find", Detail: "no such quarantined commit; nothing was changed"}))
 	}
 	return failures
 }
