@@ -88,7 +88,7 @@ type Config struct {
 
 	StarIntelPrefix string `env:"STARINTEL_PREFIX" doc:"Key prefix of StarIntel's leases on the same Valkey, usually starintel:target-lease:v1. With it, both share their locks. Not for a Valkey Cluster"`
 
-	Registry         string `env:"REGISTRY" default:"couchdb" doc:"Second record of fencing tokens: couchdb; off (run recover after each restart of the lease store); or trust-store (tokens can repeat if the store loses data)" choice:"couchdb,off,trust-store"`
+	Registry         string `env:"REGISTRY" default:"couchdb" doc:"Second record of fencing tokens: couchdb; off (run recover after each restart of the lease store); or trust-store (work continues, with tokens from the store's clock)" choice:"couchdb,off,trust-store"`
 	RegistryURL      URL    `env:"REGISTRY_URL" doc:"CouchDB that holds the registry, with credentials. Defaults to COUCHDB_URL"`
 	RegistryPassword Secret `env:"REGISTRY_PASSWORD" doc:"Overrides the password in REGISTRY_URL" file:"yes"`
 	RegistryCAFile   string `env:"REGISTRY_CA_FILE" doc:"CA certificates for the registry, PEM. Defaults to COUCHDB_CA_FILE"`

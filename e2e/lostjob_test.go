@@ -120,12 +120,12 @@ func TestLostJobNeverWritesUnderALaterLease(t *testing.T) {
 	}
 }
 
-// TestLostJobNeverWritesBehindAReplicaThatGotItsToken has no registry, as if the registration of the
-// forgotten lease had not arrived.
+// TestLostJobNeverWritesBehindAReplicaThatGotItsToken has neither a registry nor tokens from the clock, as if the
+// registration of the forgotten lease had not arrived.
 func TestLostJobNeverWritesBehindAReplicaThatGotItsToken(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
-	w := own.World("FENCERIDER_REGISTRY=trust-store")
+	w := own.World("FENCERIDER_REGISTRY=trust-store", "FENCERIDER_ALLOW_VOLATILE_STORE=true")
 	w.WithPolicy("delivery.yaml")
 	empty := own.Yesterday()
 	a := w.Start("guarded")

@@ -306,3 +306,48 @@ func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
 		})
 	}
 }
+
+func TestRecoveryWithoutARegistryContinuesAboveARestoredBackup(t *testing.T) {
+	t.Parallel()
+	own := harness.NewStore(t)
+	w := own.World("FENCERIDER_REGISTRY=off")
+	write := func(document string) {
+		s := w.Holding("guarded", "target")
+		s.Wrote(document, `{}`)
+		s.Stop()
+	}
+	write("first")
+	night := own.Yesterday()
+	recovered(w)
+	write("restarted")
+
+	own.BackTo(night)
+	recovered(w)
+	write("restored")
+
+	// An empty store needs an epoch, but any will do.
+	own.Do("FLUSHALL")
+	code, out := harness.ExitCode(w.Command(nil, "recover", "--dry-run"))
+	assert.Equal(t, 2, code, out)
+	assert.Contains(t, out, "--epoch 1 is enough")
+	recovered(w, "--epoch", "1")
+	write("emptied")
+
+	rising(w, "first", "restarted")
+	rising(w, "restarted", "restored")
+	rising(w, "restored", "emptied")
+}
+
+func TestRecoveryWithBadInputLeavesTheNamespaceOpen(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := w.Holding("guarded", "target")
+
+	for _, flags := range [][]string{{"--epoch", "8192"}, {"--from-documents", w.DB + ",no-such-database"}} {
+		dry, _ := harness.ExitCode(w.Command(nil, append([]string{"recover", "--dry-run"}, flags...)...))
+		code, out := harness.ExitCode(w.Command(nil, append([]string{"recover", "--reason", "a slip"}, flags...)...))
+		assert.NotZero(t, code, out)
+		assert.Equal(t, code, dry, "the exit code of the dry run with %v", flags)
+	}
+	s.Wrote("one", `{}`)
+}

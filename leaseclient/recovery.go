@@ -53,6 +53,12 @@ type ShardState struct {
 	Lost ShardLoss
 	// Unproved is set for a ready shard that refuses this client with [ErrUnproved].
 	Unproved bool
+	// Now is the time on the clock of the shard's server.
+	Now StoreTime
+	// ClockToken is above all tokens that the shard can have granted, if that clock is right.
+	// It is zero where the clock gives no range: with a registry, with StarIntel's locks, and in an earlier format.
+	// ClockLead is the part of it that comes from an epoch above the clock.
+	ClockToken, ClockLead uint64
 }
 
 // ShardLoss is the kind of data that a shard had lost when its recovery began.
@@ -96,6 +102,13 @@ type Recoverer interface {
 	// starts a new generation, which voids all earlier leases. It never lowers an
 	// epoch.
 	StartRecovery(ctx context.Context, shards int, epoch uint64) (Recovery, error)
+}
+
+// ClockRecoverer is a [Recoverer] whose clock can take the place of a registry.
+type ClockRecoverer interface {
+	// StartRecoveryByClock is StartRecovery for a recovery that continues above the ClockToken of each
+	// [ShardState]. If no marker is left, the namespace gets a format that can do so.
+	StartRecoveryByClock(ctx context.Context, shards int, epoch uint64) (Recovery, error)
 }
 
 // Recovery is a namespace that is closed while its counters are raised to the

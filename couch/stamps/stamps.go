@@ -31,6 +31,21 @@ func Read(ctx context.Context, server client.Couch, databases []string, stampPat
 	return nil
 }
 
+// Check returns an error unless the changes of every database can be read.
+func Check(ctx context.Context, server client.Couch, databases []string) error {
+	k := server.Kivik(math.MaxInt64)
+	for _, name := range databases {
+		changes := k.DB(name).Changes(ctx, kivik.Param("limit", 1))
+		changes.Next()
+		err := changes.Err()
+		_ = changes.Close()
+		if err != nil {
+			return fmt.Errorf("database %s: read the feed of changes: %w", name, err)
+		}
+	}
+	return nil
+}
+
 // scan reads one database, page by page.
 func scan(ctx context.Context, db *kivik.DB, stampPath policy.StampPath, f func(s recovery.Stamp) error) error {
 	for since := "0"; ; {

@@ -19,18 +19,46 @@ import (
 )
 
 // emptyValkey starts a Valkey with its defaults and an administrator's password, and returns its address.
-func emptyValkey(t *testing.T, password string) string {
+func emptyValkey(t *testing.T, password string) *valkeyServer {
 	t.Helper()
-	dir, address := t.TempDir(), harness.FreeAddr(t)
-	host, port, _ := net.SplitHostPort(address)
-	conf := filepath.Join(dir, "valkey.conf")
-	harness.MustWrite(t, conf, fmt.Sprintf("bind %s\nport %s\ndir %q\nrequirepass %s\n", host, port, dir, password))
-	server, out := exec.Command(leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER"), conf), &harness.Output{}
-	server.Stdout = out
-	require.NoError(t, server.Start())
-	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
-	leasetest.Eventually(t, "Valkey has started", func() bool { return strings.Contains(out.String(), "Ready to accept") })
-	return address
+	v := &valkeyServer{t: t, dir: t.TempDir(), address: harness.FreeAddr(t)}
+	host, port, _ := net.SplitHostPort(v.address)
+	harness.MustWrite(t, filepath.Join(v.dir, "valkey.conf"), fmt.Sprintf("bind %s\nport %s\ndir %q\nrequirepass %s\n", host, port, v.dir, password))
+	v.start()
+	t.Cleanup(v.kill)
+	return v
+}
+
+// valkeyServer is a server that keeps the settings that a page has written to its file.
+type valkeyServer struct {
+	t            *testing.T
+	dir, address string
+	process      *exec.Cmd
+}
+
+func (v *valkeyServer) start() {
+	v.t.Helper()
+	out := &harness.Output{}
+	v.process = exec.Command(leasetest.Service(v.t, "FENCERIDER_TEST_VALKEY_SERVER"), filepath.Join(v.dir, "valkey.conf"))
+	v.process.Stdout = out
+	require.NoError(v.t, v.process.Start())
+	leasetest.Eventually(v.t, "Valkey has started", func() bool { return strings.Contains(out.String(), "Ready to accept") })
+}
+
+func (v *valkeyServer) kill() { _, _ = v.process.Process.Kill(), v.process.Wait() }
+
+// backup copies the data during a restart. restore restarts the server with that copy.
+func (v *valkeyServer) backup() (restore func()) {
+	data, copied := filepath.Join(v.dir, "appendonlydir"), filepath.Join(v.dir, "backup")
+	v.kill()
+	harness.CopyTree(v.t, data, copied)
+	v.start()
+	return func() {
+		v.kill()
+		require.NoError(v.t, os.RemoveAll(data))
+		require.NoError(v.t, os.Rename(copied, data))
+		v.start()
+	}
 }
 
 // TestPageOfProductionRunsAsPrinted gives the page an empty Valkey. At the other servers, which tests share, the page's user,
@@ -52,7 +80,7 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	})
 	password, _ := x.Couch.User.Password()
 	x.names = strings.NewReplacer(
-		"/usr/share/fencerider", files, "valkey.internal:6379", emptyValkey(t, "secret"), "couchdb.internal:5984", x.Couch.Host,
+		"/usr/share/fencerider", files, "valkey.internal:6379", emptyValkey(t, "secret").address, "couchdb.internal:5984", x.Couch.Host,
 		"couchdb_admin=admin couchdb_admin_password=secret", "couchdb_admin="+x.Couch.User.Username()+" couchdb_admin_password="+password,
 		"rabbit.internal:5672", x.AMQP.Host, "=rabbitmqctl", "='"+strings.Join(ctl, " ")+"'",
 		"127.0.0.1:5985", harness.FreeAddr(t), "127.0.0.1:5673", harness.FreeAddr(t),

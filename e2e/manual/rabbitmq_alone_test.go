@@ -66,7 +66,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	const page = "docs/rabbitmq-alone.md"
 	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
-	x, database := newTerminal(t), emptyPostgres(t)
+	x, database, valkey := newTerminal(t), emptyPostgres(t), emptyValkey(t, "secret")
 	files, _ := filepath.Abs(".")
 	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
 	user := x.DB
@@ -78,7 +78,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	})
 	x.names = strings.NewReplacer(
 		"amqp://guest:guest@localhost:5672", strings.TrimSuffix(x.AMQP.String(), "/"), "postgresql://localhost/shop", database,
-		"/usr/share/fencerider", files, "valkey.internal:6379", emptyValkey(t, "secret"), "rabbit.internal:5672", x.AMQP.Host,
+		"/usr/share/fencerider", files, "valkey.internal:6379", valkey.address, "rabbit.internal:5672", x.AMQP.Host,
 		"=rabbitmqctl", "='"+ctl+"'", "amqp://fencerider@", "amqp://"+user+"@", "jobs", x.Queue,
 		"127.0.0.1:5673", harness.FreeAddr(t), "FENCERIDER_REGISTRY=", "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t)+"\nFENCERIDER_REGISTRY=",
 	)
@@ -86,12 +86,33 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	servers := x.typed("docs/production.md", "1. Name your servers", "2. Create the secrets", "3. Prepare the servers")
 	servers = regexp.MustCompile(`.*admin\.netrc.*\n`).ReplaceAllString(servers, "")
 
-	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + servers + x.typed(page, "Production") + "wait")
+	production := strings.Replace(x.typed(page, "Production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
+	query := func(sql string) string { return harness.Must(t, exec.Command("psql", database, "-XAtc", sql)) }
+	// jobChangesTheRow needs a token above the row's.
+	jobChangesTheRow := func() {
+		const token = "SELECT token FROM orders WHERE id = 'order-1'"
+		before := query(token)
+		x.send(`{"order_id": "order-1"}`)
+		leasetest.Eventually(t, "a job changes the row with token "+before, func() bool { return query(token) != before })
+	}
+
+	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + servers + production + "wait")
 	run.says("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
 	run.says("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
 	run.says("user "+user, "user "+user+": may read", " 0 failed")
-	run.ends(0, "c ends order-1, rows changed: 1")
+	run.says("c ends order-1, rows changed: 1")
 
-	rows := harness.Must(t, exec.Command("psql", database, "-XAtc", "SELECT id, packed_by FROM orders ORDER BY id"))
+	// The backup lacks a restart and some jobs. Nobody runs recover.
+	restore := valkey.backup()
+	for range 3 {
+		jobChangesTheRow()
+	}
+	restore()
+	jobChangesTheRow()
+	x.write("restored", "")
+	run.ends(0)
+
+	assert.NotContains(t, x.read(x.dir+"/fencerider/workers.log"), "c ends order-1, rows changed: 0")
+	rows := query("SELECT id, packed_by FROM orders ORDER BY id")
 	assert.Equal(t, []string{"order-1|c", "order-2|b"}, strings.Fields(rows))
 }

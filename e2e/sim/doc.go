@@ -40,6 +40,12 @@
 // There a successor usually hides a lost release. So TestReleasedLocalLeaseCommitsInNoEarlierState takes one lease through
 // every pair of events, releases it, and tries it in each state that the store has had.
 //
+// # Tokens from the clock
+//
+// TestTokensWithoutARegistry has no registry. The store restarts into any earlier state, with or without its processes, and
+// continues by itself or after a recovery. Tokens must rise, also in an epoch above the clock, and no lease that its
+// holder has released may commit. TestClockThatIsSeenBehindLowersNoToken sets the clock back at such a restart.
+//
 // # Seeds
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a

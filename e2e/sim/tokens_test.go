@@ -71,7 +71,22 @@ type tokenWorld struct {
 	ofAPI bool
 }
 
+// newTokenWorld returns a world whose processes have a registry.
 func newTokenWorld(t *testing.T, seed uint64) *tokenWorld {
+	w := emptyTokenWorld(t, seed)
+	couch := client.Couch{URL: &url.URL{Scheme: "http", Host: registryHost}, Transport: w}
+	for range 2 {
+		w.stores = append(w.stores, w.open(valkeystore.Options{
+			Registry: must(registry.Open(registry.Options{Couch: couch, Database: "db", Namespace: "fencerider"})),
+			OnAlert:  w.needsNoOperator,
+		}))
+	}
+	must(w.stores[0].Init(t.Context(), valkeystore.InitOptions{Shards: 1}))
+	return w
+}
+
+// emptyTokenWorld returns a world without processes and without a namespace.
+func emptyTokenWorld(t *testing.T, seed uint64) *tokenWorld {
 	w := &tokenWorld{
 		t: t, random: rand.New(rand.NewPCG(seed, 1)), valkey: leasetest.NewValkey(t), grants: map[string]*grant{},
 		couch:   couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody},
@@ -81,21 +96,20 @@ func newTokenWorld(t *testing.T, seed uint64) *tokenWorld {
 		id := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: target, ActorName: "actor"}
 		w.locks = append(w.locks, must(id.Normalize()))
 	}
-	couch := client.Couch{URL: &url.URL{Scheme: "http", Host: registryHost}, Transport: w}
-	for range 2 {
-		s := must(valkeystore.Open(valkeystore.Options{
-			URL: "valkey://valkey.invalid:1", Clock: &leasetest.Clock{}, Bound: time.Millisecond, MaxIdleLocks: 1,
-			Dial:     func(context.Context, string) (net.Conn, error) { return w.valkey.Dial() },
-			Registry: must(registry.Open(registry.Options{Couch: couch, Database: "db", Namespace: "fencerider"})),
-			OnAlert: func(a valkeystore.Alert) {
-				w.check(a.Kind == valkeystore.AlertHealed, "an operator is needed: %v", a.Err)
-			},
-		}))
-		t.Cleanup(s.Close)
-		w.stores = append(w.stores, s)
-	}
-	must(w.stores[0].Init(t.Context(), valkeystore.InitOptions{Shards: 1}))
 	return w
+}
+
+// open starts a process.
+func (w *tokenWorld) open(o valkeystore.Options) *valkeystore.Store {
+	o.URL, o.Clock, o.Bound, o.MaxIdleLocks = "valkey://valkey.invalid:1", &leasetest.Clock{}, time.Millisecond, 1
+	o.Dial = func(context.Context, string) (net.Conn, error) { return w.valkey.Dial() }
+	s := must(valkeystore.Open(o))
+	w.t.Cleanup(s.Close)
+	return s
+}
+
+func (w *tokenWorld) needsNoOperator(a valkeystore.Alert) {
+	w.check(a.Kind == valkeystore.AlertHealed, "an operator is needed: %v", a.Err)
 }
 
 // RoundTrip implements [http.RoundTripper]: the way to the registry.

@@ -22,6 +22,10 @@
 //     in the same step. A repeated recovery then chooses the same epoch, or refuses again.
 //   - Where the registry shows that the store had lost anything at all, tokens go
 //     on from the next epoch: the registry may not know every token that was granted.
+//   - Without a registry, tokens continue above the store's clock, because a restored backup does not
+//     know the epochs that came after it. An empty store still needs an epoch from the operator:
+//     only its markers could tell of an epoch above the clock.
+//   - Whatever can be refused by the options and the markers is refused before the namespace closes.
 //   - Stamps in documents name a lock by its key only. A counter that the store
 //     has lost cannot be recreated from them, so they lead to a higher epoch
 //     instead.

@@ -185,3 +185,47 @@ func TestOperatorHearsOfEachChangedLockAndOfALongScan(t *testing.T) {
 	assert.Equal(t, []string{"forgotten", "edited"}, changed, "the locks that were raised or repaired")
 	assert.Equal(t, []int{10_000, 20_000, 25_000}, scanned, "the progress of the scan")
 }
+
+func TestRecoveryWithoutARegistryLeavesTheEpochBelowTheClock(t *testing.T) {
+	t.Parallel()
+	const clock = 100*tokensPerEpoch + 5
+	for name, tc := range map[string]struct {
+		before, ceiling, clock uint64
+		epoch                  uint64
+		warning                string
+	}{
+		"tokens have come from the clock": {3, clock - 1, clock, 4, ""},
+		"the epoch has reached the clock": {100, clock - 1, clock, 100, ""},
+		"the clock is behind":             {3, clock + 1, clock, 4, "is behind its fencing tokens"},
+		"the clock gives no range":        {3, 0, 0, 4, "do not come from the clock"},
+	} {
+		d := newDeployment()
+		for i := range d.markers {
+			d.markers[i].Epoch, d.markers[i].Ceiling, d.markers[i].ClockToken = tc.before, tc.ceiling, tc.clock
+		}
+		report, err := recovery.Run(t.Context(), recovery.Options{Store: d, Shards: shards})
+		require.NoError(t, err, name)
+		assert.Equal(t, tc.epoch, d.opened, name)
+		assert.Equal(t, tc.warning == "", report.Warning == "", "%s: %q", name, report.Warning)
+		assert.Contains(t, report.Warning, tc.warning, name)
+	}
+}
+
+func TestRecoveryThatCannotFinishDoesNotBegin(t *testing.T) {
+	t.Parallel()
+	for refusal, change := range map[string]func(d *deployment, o *recovery.Options){
+		"must be from 0 to 8191": func(_ *deployment, o *recovery.Options) { o.Epoch = leaseclient.MaxEpoch + 1 },
+		"8191 is the last":       func(d *deployment, o *recovery.Options) { d.markers[0].Epoch, o.NextEpoch = leaseclient.MaxEpoch, true },
+		"created as one of 1":    func(d *deployment, _ *recovery.Options) { d.markers[0].Shards = 1 },
+		"is behind the creation": func(d *deployment, _ *recovery.Options) { d.markers[1].Generation, d.markers[1].Now = "90000", 30_000 },
+	} {
+		for _, dry := range []bool{true, false} {
+			d := newDeployment()
+			o := recovery.Options{Store: d, Registry: d, Shards: shards, DryRun: dry}
+			change(d, &o)
+			_, err := recovery.Run(t.Context(), o)
+			assert.ErrorContains(t, err, refusal, "dry run: %v", dry)
+			assert.NotContains(t, d.calls, "close", refusal)
+		}
+	}
+}

@@ -92,6 +92,10 @@ type Report struct {
 	HighestToken uint64 `json:"highest_token"`
 	// RegistryError says why the registry was no proof.
 	RegistryError string `json:"registry_error,omitempty"`
+	// ClockToken is the start of the range that the store's clock gives; zero if the recovery does not use the clock.
+	// Warning says when a recovery without a registry can repeat a token.
+	ClockToken uint64 `json:"clock_token,omitempty"`
+	Warning    string `json:"warning,omitempty"`
 	// EpochBefore and Epoch are the old and the new epoch. Why is the reason for
 	// a higher one.
 	EpochBefore uint64        `json:"epoch_before"`
@@ -104,6 +108,9 @@ type Report struct {
 // ErrNoProof is returned when nothing tells which tokens were used, and no epoch
 // is named.
 var ErrNoProof = errors.New("nothing is left that tells which fencing tokens were used: name an epoch that is higher than ever before")
+
+// ErrClockBehind is returned while the namespace could not open, because its leases would be void at once.
+var ErrClockBehind = errors.New("the clock of the lease store is behind the creation or the last recovery of the namespace")
 
 // run is one recovery under way.
 type run struct {
@@ -136,8 +143,8 @@ func (r *run) run(ctx context.Context) error {
 	if err := r.survey(ctx); err != nil {
 		return err
 	}
-	if r.lacksProof(ctx) {
-		return ErrNoProof
+	if err := r.refusal(ctx); err != nil {
+		return err
 	}
 	damaged, err := r.Store.Damaged(ctx, r.shards)
 	if err != nil {
@@ -201,7 +208,11 @@ func (r *run) close(ctx context.Context) error {
 	if err := r.step(ctx, Step{Name: "closing"}); err != nil {
 		return err
 	}
-	if r.rec, err = r.Store.StartRecovery(ctx, r.shards, r.report.EpochBefore); err != nil {
+	start := r.Store.StartRecovery
+	if store, ok := r.Store.(leaseclient.ClockRecoverer); ok && r.Registry == nil {
+		start = store.StartRecoveryByClock
+	}
+	if r.rec, err = start(ctx, r.shards, r.report.EpochBefore); err != nil {
 		return fmt.Errorf("close the namespace: %w", err)
 	}
 	r.report.Generation = r.rec.Generation()
@@ -217,8 +228,6 @@ func (r *run) close(ctx context.Context) error {
 // registered raises every counter to the registry's token.
 func (r *run) registered(ctx context.Context) error {
 	if r.Registry == nil {
-		r.report.RegistryError = noRegistry
-		r.lose("there is no registry")
 		return nil
 	}
 	for after := ""; ; {
@@ -360,24 +369,20 @@ func (r *run) raise(ctx context.Context, key string, id leaseclient.Identity, to
 
 // open chooses the epoch and opens the namespace.
 func (r *run) open(ctx context.Context) error {
-	known := r.usedEpoch
-	if highest := max(r.report.HighestToken, r.reserved); highest > 0 {
-		known = max(known, (highest-1)/epochTokens)
-	}
 	// A part of the registry is no proof, because the rest may know a later epoch.
 	hasSource := r.report.RegistryError == "" || r.report.Documents > 0
 	tokensAreKnown := hasSource && max(r.report.HighestToken, r.reserved) > 0
 	if r.epochIsUnknown() && !tokensAreKnown {
 		return ErrNoProof
 	}
-	r.report.Epoch = max(known, r.Epoch, r.report.EpochBefore)
 	if r.NextEpoch {
 		r.lose("it was asked for")
 	}
-	if len(r.lost) > 0 {
-		r.report.Epoch = max(known+1, r.report.Epoch)
+	epoch, err := r.chooseEpoch()
+	if err != nil {
+		return err
 	}
-	r.report.Why = r.lost
+	r.report.Epoch, r.report.Why = epoch, r.lost
 	if r.DryRun {
 		return nil
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -37,6 +39,11 @@ func (r *run) survey(ctx context.Context) error {
 			r.lose("an earlier release has begun this recovery, and may have found a loss")
 		}
 	}
+	if r.Registry == nil {
+		r.report.RegistryError = noRegistry
+		r.lose("there is no registry")
+	}
+	r.readClock()
 	r.report.Epoch, r.usedEpoch = r.report.EpochBefore, r.report.EpochBefore
 	if first := r.markers[0]; halfOpen(r.markers) {
 		r.usedEpoch = first.Epoch
@@ -64,7 +71,10 @@ func (r *run) readMarkers(ctx context.Context) error {
 			return fmt.Errorf("read the namespace markers: %w", err)
 		}
 	}
-	r.markers = states[:min(len(states), r.shards)]
+	if len(states) < r.shards {
+		return &leaseclient.InvalidError{Field: "shards", Reason: fmt.Sprintf("must be from 1 to %d", len(states))}
+	}
+	r.markers = states[:r.shards]
 	return nil
 }
 
@@ -88,14 +98,41 @@ func (r *run) epochIsUnknown() bool {
 	return r.Epoch == 0 && !slices.ContainsFunc(r.markers, namesEpoch)
 }
 
-// lacksProof reports whether the recovery must be refused before its first change.
+// clockSkew is how far the clock of a shard may be behind the last generation, which another server may have dated.
+const clockSkew = time.Second
+
+// refusal returns why the recovery could not finish. It runs before the first change, also in a dry run.
+func (r *run) refusal(ctx context.Context) error {
+	if r.Epoch > leaseclient.MaxEpoch {
+		return &leaseclient.InvalidError{Field: "epoch", Reason: fmt.Sprintf("must be from 0 to %d", leaseclient.MaxEpoch)}
+	}
+	for _, st := range r.markers {
+		if st.Shards != 0 && st.Shards != r.shards {
+			return &leaseclient.InvalidError{
+				Field: "shards", Reason: fmt.Sprintf("shard %d was created as one of %d, and another as one of %d", st.Shard, st.Shards, r.shards),
+			}
+		}
+		generation, err := strconv.ParseInt(st.Generation, 10, 64)
+		if behind := leaseclient.StoreTime(generation).Sub(st.Now); err == nil && behind > clockSkew {
+			return fmt.Errorf("%w, by %v", ErrClockBehind, behind.Round(time.Second))
+		}
+	}
+	if r.lacksProof(ctx) {
+		return ErrNoProof
+	}
+	_, err := r.chooseEpoch()
+	return err
+}
+
+// lacksProof reports whether nothing can tell the recovery which tokens were used.
 func (r *run) lacksProof(ctx context.Context) bool {
 	if !r.epochIsUnknown() || r.Documents != nil {
 		return false
 	}
 	if r.Registry == nil {
-		r.report.RegistryError = noRegistry
-	} else if err := r.checkRegistry(ctx); err != nil && ctx.Err() == nil {
+		return true
+	}
+	if err := r.checkRegistry(ctx); err != nil && ctx.Err() == nil {
 		r.report.RegistryError = err.Error()
 	}
 	return r.report.RegistryError != ""

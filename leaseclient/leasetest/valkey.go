@@ -26,8 +26,10 @@ type Valkey struct {
 	backups int
 	started time.Time
 	// aged is the time up to which keys have expired.
-	aged  time.Time
-	conns []net.Conn
+	aged time.Time
+	// clockError is how far the server's clock is ahead. It is nil until a test sets the clock.
+	clockError *time.Duration
+	conns      []net.Conn
 	// fastCalls counts the calls that the fast path of a script has served.
 	fastCalls int
 }
@@ -124,6 +126,13 @@ func (s *Valkey) Restart() {
 	s.starts, s.started, s.conns = s.starts+1, time.Now(), nil
 }
 
+// SetClockError has the server's clock run ahead by d from now on, or behind if d is negative.
+func (s *Valkey) SetClockError(d time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clockError = &d
+}
+
 // Backup copies the data. restore restarts the server with that copy, so that the server has forgotten
 // everything since. It can be called at any later time, and more than once.
 func (s *Valkey) Backup() (restore func()) {
@@ -158,7 +167,11 @@ func (c agingConn) Write(b []byte) (int, error) {
 	c.s.mu.Lock()
 	passed := time.Since(c.s.aged)
 	c.s.aged = time.Now()
+	clockError := c.s.clockError
 	c.s.mu.Unlock()
+	if clockError != nil {
+		c.s.redis.SetTime(time.Now().Add(*clockError))
+	}
 	c.s.redis.FastForward(passed)
 	return c.Conn.Write(b)
 }

@@ -42,6 +42,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		if out.Lease, err = v.lease(key, r.LeaseID); err != nil {
 			return nil, unknown(op, err)
 		}
+		s.noteRevocation(r.LeaseID)
 		if s.opts.Registry != nil {
 			// Revoke the token in the registry too, so that the lease stays refused if the
 			// store loses the invalidation.

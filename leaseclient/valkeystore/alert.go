@@ -17,7 +17,7 @@ const (
 	AlertCorrupt AlertKind = "corrupt"
 	// AlertExhausted: the fencing tokens of a lock are used up.
 	AlertExhausted AlertKind = "exhausted"
-	// AlertClock: the server's clock has jumped or stood still.
+	// AlertClock: the server's clock has jumped or stood still, or is behind the fencing tokens that come from it.
 	AlertClock AlertKind = "clock"
 	// AlertForgotten: the server has lost acknowledged writes. The namespace, or the lost
 	// shard, is closed until it is recovered. Without a registry, every restart counts as such a loss.

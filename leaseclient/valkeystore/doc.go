@@ -21,7 +21,8 @@
 //	marker          hash    version, generation, shards, epoch, state and why, which
 //	                        history of the server it was written under, and which process
 //	                        had it last; in format 3 also its tokens and its count of grants.
-//	                        During a recovery "why" has the loss that was found: none, marker or counter
+//	                        During a recovery "why" has the loss that was found: none, marker or counter.
+//	                        "lead" and "starintel" are optional; see "Tokens from the clock"
 //	idle            zset    digests of locks that have had only brief leases, by their last grant
 //	unsettled       zset    digests of locks with open commits, by the oldest not_after
 //	corrupt         hash    digests of locks that were refused as corrupt, and why;
@@ -105,8 +106,8 @@
 //
 // Every script reads both entries and batches, in every format. A process writes batches only if the format was 2 or
 // later when it first read the marker, because a request whose reply was lost must be repeated in the same form. If a
-// recovery finds no valid marker, it creates one of format 3 if the registry has reservations, and of format 1
-// otherwise.
+// recovery finds no valid marker, it creates one of format 3 if the registry has reservations or the clock
+// takes its place, and of format 1 otherwise.
 //
 // The marker of a later format is sealed against versions that do not know it: its shards are 0, and its state says
 // "kept in format N, which needs a later version of Fencerider". Every released version then refuses every operation
@@ -170,6 +171,29 @@
 //
 // StarIntel's tokens ignore the floor. So a store with [Options].StarIntelPrefix registers every lease and reclaims
 // nothing.
+//
+// # Tokens from the clock
+//
+// Without a registry, the server's clock reserves the tokens of format 3. A shard grants less than one token in a
+// microsecond, so the time in microseconds is above every token that an earlier history has granted. The first history
+// of a namespace starts at 1. Each later one sets the floor to that time before it grants or accepts anything: by itself
+// with [Options].TrustHistory, and otherwise in a recovery. The rules "top", "jump" and "released" apply as above, and so do
+// local leases and the fast path. The other rules need a registry. In their place a process remembers the releases that it
+// has sent, and the revocations that it has heard of.
+//
+//   - The reservation's history begins with "clock:". Its ceiling limits nothing. Earlier releases respect the floor,
+//     and their recovery chooses an epoch above the ceiling. With a registry they close such a namespace, until a recovery.
+//     This version reserves in the registry as for a new namespace.
+//   - The floor is above all that the marker knows, above the latest time that the client has seen, and above the
+//     client's highest token of the shard. If the clock is behind one of these, the client raises [AlertClock]. A floor
+//     that no time supports skips 10^9 tokens. A client whose token shows a loss raises the floor again, also without a restart.
+//   - An epoch above the clock has a range that begins with its generation, and runs as fast as the clock. The
+//     field "lead" keeps that distance when a recovery starts the next generation.
+//   - A time in the last epoch gives no range, so that a clock far ahead cannot use up the tokens.
+//   - StarIntel cannot count that far. A store with its prefix sets the field "starintel" in the first marker, and no
+//     client that has read this field uses the clock.
+//
+// Formats 1 and 2 have no floor. An epoch is too coarse in its place, since the clock needs 12 days for one.
 //
 // # Local leases
 //
@@ -245,7 +269,7 @@
 // The usual calls of a job, and the grant and the release of a local lease, take a fast path through their scripts; see
 // scripts/short/steps/start.lua. The fast path validates the same records as the general script, and then makes the same
 // writes, or hands the call over.
-// It needs format 3, a [leaseclient.Reserver] and no [Options].StarIntelPrefix. These calls are handed over, too:
+// It needs format 3, reserved tokens and no [Options].StarIntelPrefix. These calls are handed over, too:
 //
 //   - the grant and the release that follow an expired lease;
 //   - a grant for which other jobs wait, and the first grant of a process in a shard or after a restart;

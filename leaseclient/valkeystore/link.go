@@ -27,10 +27,10 @@ func library(starIntel bool) []string {
 	if starIntel {
 		return []string{
 			"values", "marker", "record", "starintel_digest", "starintel", "history", "joint",
-			"lease", "log", "batch", "tokens", "grant", "idle", "turns",
+			"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns",
 		}
 	}
-	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "tokens", "grant", "idle", "turns"}
+	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns"}
 }
 
 // definition is one top-level function or variable declaration in scripts/lib.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -78,9 +79,10 @@ func (s *Store) compareReservations(ctx context.Context) (faults reservationFaul
 	faults.layout = l
 	for shard, m := range markers {
 		switch {
+		case strings.HasPrefix(m.reservedIn, byClock): // the registry has never had this ceiling
 		case ceilings[l.shard(shard)] < m.ceiling:
 			faults.lost = append(faults.lost, shard)
-		case m.ceiling > 0 && (!m.reservedNow || m.change == changeForgetful):
+		case m.ceiling > 0 && (m.reservedIn != m.generation+"-"+m.history || m.change == changeForgetful):
 			faults.earlier = append(faults.earlier, shard)
 		}
 	}

@@ -211,6 +211,7 @@ func (s *Store) open(ctx context.Context, op string) (*layout, error) {
 		return nil, unavailable(op, err)
 	}
 	l = &m.layout
+	s.joint.CompareAndSwap(false, m.joint)
 	s.mu.Lock()
 	s.layout, s.generationSeen = l, l.generation
 	if s.format == 0 {
@@ -239,8 +240,12 @@ type marker struct {
 	change string
 	// ceiling is the highest reserved token.
 	ceiling uint64
-	// reservedNow is set if the last reservation is of the marker's history.
-	reservedNow bool
+	// reservedIn names the history of the last reservation.
+	reservedIn string
+	// clockToken and clockLead are those of scripts/lib/clock.lua.
+	clockToken, clockLead uint64
+	// joint is set in the first shard if a store has shared the namespace's locks with StarIntel.
+	joint bool
 }
 
 // marker decodes the reply of scripts/marker.lua.
@@ -250,7 +255,8 @@ func (a *reply) marker() (m marker, err error) {
 	m.state, m.why = v.text(), v.text()
 	m.history, m.trusted = v.text(), v.text()
 	m.changedAt, m.change, m.format = v.time(), v.text(), v.count()
-	m.ceiling, m.reservedNow = v.unsigned(), v.text() == "present"
+	m.ceiling, m.reservedIn = v.unsigned(), v.text()
+	m.clockToken, m.clockLead, m.joint = v.unsigned(), v.unsigned(), v.text() != ""
 	switch err := v.end(); {
 	case err != nil:
 		return m, fmt.Errorf("read the namespace marker: %w", err)

@@ -68,12 +68,13 @@ type Options struct {
 	// Registry is the second record of fencing tokens. With it, every lock is verified before
 	// its first grant after a possible loss of data, and every lease is registered before its
 	// first commit. Without it, nothing is granted or accepted after the server's first
-	// restart, until the namespace is recovered into a higher epoch. A registry that is a
+	// restart, until the namespace is recovered into a higher range. A registry that is a
 	// [leaseclient.Reserver] does not see the brief leases of a namespace of format 3, and lets
 	// that namespace heal by itself.
 	Registry leaseclient.Registry
-	// TrustHistory applies without a registry. It assumes that the server keeps all
-	// acknowledged writes across restarts and failovers.
+	// TrustHistory applies without a registry, and lets work continue after a restart or a failover.
+	// In a namespace of format 3, tokens then continue in the range of the server's clock. With an earlier
+	// format, StarIntelPrefix or AllowVolatile, a token repeats if the server has lost its grant.
 	TrustHistory bool
 	// StarIntelPrefix shares every lock with StarIntel's own lease service, which keeps its
 	// leases in the same server under keys that begin with this prefix and ":{". A lease of

@@ -86,6 +86,11 @@ func (s *Store) writable(ctx context.Context, op string, l *layout, shard int) e
 			a, err = s.run(ctx, c, l)
 		}
 	}
+	if err == nil && a.code == "unreserved" {
+		if err = s.awaitTokens(ctx, l, shard, 0); err == nil {
+			a, err = s.run(ctx, c, l)
+		}
+	}
 	if e, ok := errors.AsType[*valkey.ValkeyError](err); ok {
 		switch class, _, _ := cutWord(e.Error()); class {
 		case "NOREPLICAS":

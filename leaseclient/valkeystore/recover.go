@@ -43,6 +43,10 @@ func (s *Store) survey(ctx context.Context, client valkey.Client, shard int) (le
 	if err != nil {
 		return st, unavailable(op, err)
 	}
+	st.Now = a.now
+	if s.usesClock() {
+		st.ClockToken = uint64(a.now) * tokensPerMilli
+	}
 	switch {
 	case a.code == "absent" || a.code == "unavailable":
 		st.State = "absent"
@@ -59,7 +63,11 @@ func (s *Store) survey(ctx context.Context, client valkey.Client, shard int) (le
 	}
 	st.Generation, st.Shards, st.Epoch, st.Format, st.Changed = m.generation, m.shards, m.epoch, m.format, m.changedAt
 	st.State, st.Why, st.HistoryChanged = m.state, m.why, m.change == changeForgetful
-	st.Ceiling = m.ceiling
+	st.Ceiling, st.ClockToken = m.ceiling, 0
+	s.joint.CompareAndSwap(false, m.joint)
+	if s.usesClock() && m.format >= reservedFormat {
+		st.ClockToken, st.ClockLead = m.clockToken, m.clockLead
+	}
 	mayHaveLost := st.HistoryChanged || m.history != m.trusted
 	st.Unproved = m.state == "ready" && mayHaveLost && s.registryMode() == "none"
 	if m.state == "recovering" {
@@ -86,10 +94,23 @@ type recovery struct {
 	s      *Store
 	layout *layout
 	began  time.Duration
+	// byClock is set if the tokens continue above the server's clock.
+	byClock bool
 }
 
 // StartRecovery implements [leaseclient.Recoverer].
 func (s *Store) StartRecovery(ctx context.Context, shards int, epoch uint64) (leaseclient.Recovery, error) {
+	return s.startRecovery(ctx, shards, epoch, false)
+}
+
+// StartRecoveryByClock implements [leaseclient.ClockRecoverer].
+func (s *Store) StartRecoveryByClock(ctx context.Context, shards int, epoch uint64) (leaseclient.Recovery, error) {
+	return s.startRecovery(ctx, shards, epoch, true)
+}
+
+// startRecovery uses the clock if it is asked to, or if the tokens have come from it before: the next epoch would
+// lie below those.
+func (s *Store) startRecovery(ctx context.Context, shards int, epoch uint64, byClock bool) (leaseclient.Recovery, error) {
 	const op = "recover"
 	if shards < 1 || shards > MaxShards {
 		return nil, &leaseclient.InvalidError{Field: "shards", Reason: fmt.Sprintf("must be from 1 to %d", MaxShards)}
@@ -107,7 +128,9 @@ func (s *Store) StartRecovery(ctx context.Context, shards int, epoch uint64) (le
 	// Use the highest format of any shard. A marker with too low a format is safe,
 	// because scripts read the records of every format.
 	resumed, format := "", 1
+	var lead uint64
 	for _, st := range states {
+		lead, byClock = max(lead, st.ClockLead), byClock || st.Ceiling > 0
 		format = max(format, st.Format)
 		epoch = max(epoch, st.Epoch)
 		if st.State == "recovering" {
@@ -117,7 +140,11 @@ func (s *Store) StartRecovery(ctx context.Context, shards int, epoch uint64) (le
 			generation = g + 1
 		}
 	}
-	if s.reserver != nil && !slices.ContainsFunc(states, func(st leaseclient.ShardState) bool { return st.Format > 0 }) {
+	byClock = byClock && s.usesClock()
+	switch hasMarker := slices.ContainsFunc(states, func(st leaseclient.ShardState) bool { return st.Format > 0 }); {
+	case !hasMarker && byClock:
+		format = reservedFormat
+	case !hasMarker && s.reserver != nil:
 		// No marker is left, so infer the format from the registry's reservations. If
 		// the registry cannot be read, use format 1, which can be upgraded later.
 		if ceilings, err := s.reserver.Ceilings(ctx); err == nil && len(ceilings) > 0 || s.opts.ReplicasOnly {
@@ -125,12 +152,13 @@ func (s *Store) StartRecovery(ctx context.Context, shards int, epoch uint64) (le
 		}
 	}
 	r := &recovery{s: s, layout: &layout{generation: strconv.FormatInt(generation, 10), shards: shards, epoch: epoch}, began: s.opts.Clock.Boot()}
+	r.byClock = byClock
 	if resumed != "" {
 		r.layout.generation = resumed
 	}
 	s.forgetLayout(nil)
 	for shard := range shards {
-		a, err := r.run(ctx, scripts.recovering, shard, strconv.FormatUint(epoch, 10), "", "", strconv.Itoa(format))
+		a, err := r.run(ctx, scripts.recovering, shard, strconv.FormatUint(epoch, 10), "", "", strconv.Itoa(format), strconv.FormatUint(lead, 10))
 		if err != nil {
 			return nil, err
 		}
@@ -249,7 +277,7 @@ func (r *recovery) Finish(ctx context.Context, epoch uint64) error {
 		return &leaseclient.InvalidError{Field: "epoch", Reason: fmt.Sprintf("must be from 0 to %d", leaseclient.MaxEpoch)}
 	}
 	for shard := r.layout.shards - 1; shard >= 0; shard-- {
-		a, err := r.run(ctx, scripts.recovered, shard, strconv.FormatUint(epoch, 10))
+		a, err := r.run(ctx, scripts.recovered, shard, strconv.FormatUint(epoch, 10), strconv.FormatBool(r.byClock))
 		if err != nil {
 			return err
 		}

@@ -25,7 +25,7 @@ type registration struct {
 	shard  leaseclient.Shard
 }
 
-// register validates a lease against the registry, and remembers a success.
+// register validates a lease against the registry and this process's memory, and remembers a success.
 func (s *Store) register(ctx context.Context, op string, r registration) error {
 	if err := s.checkFormat(ctx, op, r); err != nil {
 		return err
@@ -54,6 +54,9 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 // askRegistry writes a lease into the registry. For an exempt lease it only looks for a revocation or a successor.
 func (s *Store) askRegistry(ctx context.Context, r registration) error {
 	ref := r.ref
+	if s.opts.Registry == nil {
+		return nil
+	}
 	if r.exempt {
 		known, err := s.opts.Registry.Lookup(ctx, ref.Identity)
 		if err == nil && known.Highest() >= ref.Token {

@@ -124,6 +124,10 @@ func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err erro
 	v := a.values()
 	view.history, view.asked = v.text(), strings.Fields(v.text())
 	view.has = leaseclient.Reservation{History: v.text(), Ceiling: v.unsigned(), Floor: v.unsigned(), Voided: v.unsigned()}
+	if strings.HasPrefix(view.has.History, byClock) {
+		// The namespace has had no registry so far. Its floor stays.
+		view.has.History, view.has.Ceiling = originNew, 0
+	}
 	return view, v.end()
 }
 

@@ -38,7 +38,7 @@ var scripts = struct {
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
 	upgrade, writable                *script
-	reserving, reserved              *script
+	reserving, reserved, clock       *script
 	memo, outcome, turn              *script
 	// adoptThere can be linked only for stores that share their locks with StarIntel.
 	adoptThere *script
@@ -55,7 +55,7 @@ var scripts = struct {
 	recovering: mustScript("recovering"), raise: mustScript("raise"), recovered: mustScript("recovered"),
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
 	memo: mustScript("memo"), outcome: mustScript("outcome"), turn: mustScript("turn"),
-	reserving: mustScript("reserving"), reserved: mustScript("reserved"),
+	reserving: mustScript("reserving"), reserved: mustScript("reserved"), clock: mustScript("clock"),
 	adoptThere: &script{name: "adopt_there"},
 }
 

@@ -374,7 +374,7 @@ func TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother(t *tes
 	wantCode(t, err, leaseclient.CodeConflict)
 }
 
-func TestWithoutReplicasThatConfirmAFailoverRepeatsAToken(t *testing.T) {
+func TestWithoutReplicasThatConfirmAFailoverLosesALease(t *testing.T) {
 	t.Parallel()
 	// What the setting is for: this is what happens without it.
 	primary := startServer(t, replication...)
@@ -388,8 +388,8 @@ func TestWithoutReplicasThatConfirmAFailoverRepeatsAToken(t *testing.T) {
 	primary.kill()
 	replica.do(t, "REPLICAOF", "NO", "ONE")
 	after := openStore(t, replica.url(), grant)
-	if a := (&fixture{Store: after}).acquire(t, id, "two"); a.Lease.Token != lost.Token {
-		t.Errorf("token %d after %d: nothing was lost, so this proves nothing", a.Lease.Token, lost.Token)
+	if a := (&fixture{Store: after}).acquire(t, id, "two"); a.Lease.Token <= lost.Token {
+		t.Errorf("token %d after %d", a.Lease.Token, lost.Token)
 	}
 }
 

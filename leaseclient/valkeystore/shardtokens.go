@@ -16,6 +16,8 @@ type shardTokens struct {
 	// of grants at that time.
 	history string
 	grants  uint64
+	// highest is the highest token of those grants, in any history.
+	highest uint64
 	// sent is the boot time at which the latest grant was requested.
 	sent time.Duration
 	// formatChecked is the history in which checkFormat last passed for the shard.
@@ -40,7 +42,7 @@ func (s *Store) tokensOf(shard int) *shardTokens {
 
 // forgets reports whether the server may safely lose a grant, so that the acquisition need not wait for the disk.
 func (s *Store) forgets(brief bool, l *layout) bool {
-	return brief && s.reserver != nil && l.format >= reservedFormat
+	return brief && (s.reserver != nil || s.reservesByClock()) && l.format >= reservedFormat
 }
 
 // tokenArgs returns the arguments of an acquisition that are about reserved tokens.
@@ -79,6 +81,7 @@ func (s *Store) noteGrant(c call, a *reply, r grantReport, token uint64) {
 	s.mu.Lock()
 	t := s.tokensOf(shard)
 	before := *t
+	t.highest = max(t.highest, token)
 	switch {
 	case t.history == r.history:
 		t.grants, t.sent = max(t.grants, r.grants), max(t.sent, a.sent)
@@ -91,7 +94,7 @@ func (s *Store) noteGrant(c call, a *reply, r grantReport, token uint64) {
 		s.healed(call{op: c.op}, "shard %d has forgotten its last %d grants or more, and the writes under them that had not arrived",
 			shard, before.grants-r.inherited)
 	}
-	if r.ceiling-token < window/2 && r.ceiling < leaseclient.MaxToken {
+	if s.reserver != nil && r.ceiling-token < window/2 && r.ceiling < leaseclient.MaxToken {
 		s.startReservation(a.layout, shard, r.ceiling+1)
 	}
 }
@@ -131,7 +134,11 @@ func (s *Store) startReservation(l *layout, shard int, token uint64) *pendingRes
 	s.running.Go(func() {
 		ctx, cancel := context.WithTimeout(s.life, s.opts.CallTimeout)
 		defer cancel()
-		p.err = s.reserve(ctx, l, shard, token)
+		if s.reserver != nil {
+			p.err = s.reserve(ctx, l, shard, token)
+		} else {
+			p.err = s.reserveByClock(ctx, l, shard)
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		t.pending = nil

@@ -28,6 +28,10 @@ type Store struct {
 
 	client atomic.Pointer[connection]
 	closed atomic.Bool
+	// joint is set once the marker has shown that a store shares this namespace's locks with StarIntel.
+	joint atomic.Bool
+	// raisingOthers is set while all shards get their floors from the clock.
+	raisingOthers atomic.Bool
 	// replacing is set while an old client is being replaced. running counts the background
 	// goroutines.
 	replacing atomic.Bool
@@ -96,6 +100,8 @@ var (
 	_ leaseclient.Recoverer   = (*Store)(nil)
 	_ leaseclient.Prover      = (*Store)(nil)
 	_ leaseclient.LogReader   = (*Store)(nil)
+
+	_ leaseclient.ClockRecoverer = (*Store)(nil)
 )
 
 // Open validates the options. It does not connect: the first call does. While the server is

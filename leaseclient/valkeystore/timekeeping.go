@@ -44,6 +44,9 @@ type timekeeper struct {
 	// boot time of its last jump.
 	unsteady bool
 	since    time.Duration
+	// latest is the latest time in any reply, and firstOffset the offset of the clocks at the first one.
+	latest      leaseclient.StoreTime
+	firstOffset time.Duration
 	// turns converts the times of deliveries.
 	turns clockAnchor
 }
@@ -54,9 +57,10 @@ func (k *timekeeper) observe(now leaseclient.StoreTime, sent, received time.Dura
 	t := time.Duration(now) * time.Millisecond
 	lo, hi := t-received, t+time.Millisecond-sent
 	if !k.known {
-		*k = timekeeper{known: true, lo: lo, hi: hi, at: received, slack: clockSlack}
+		*k = timekeeper{known: true, lo: lo, hi: hi, at: received, slack: clockSlack, latest: now, firstOffset: lo}
 		return nil
 	}
+	k.latest = max(k.latest, now)
 	elapsed := max(0, received-k.at)
 	drift := time.Duration(float64(elapsed) * clockDrift)
 	k.slack = min(clockSlack, k.slack+drift)
@@ -93,6 +97,15 @@ func (s *Store) observe(now leaseclient.StoreTime, sent, received time.Duration)
 	defer s.mu.Unlock()
 	s.seenTime, s.seenBoot = now, received
 	return s.time.observe(now, sent, received)
+}
+
+// latestTime returns the latest time that the server's clock has shown, without its jumps ahead: a clock
+// that was ahead for a while must not leave its mark on the fencing tokens.
+func (s *Store) latestTime() leaseclient.StoreTime {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	steady := leaseclient.StoreTime((s.time.firstOffset + s.opts.Clock.Boot()).Milliseconds())
+	return max(0, min(s.time.latest, steady))
 }
 
 // unsteady reports whether the server's clock is not to be trusted.

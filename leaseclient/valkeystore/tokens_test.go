@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,19 +30,21 @@ type reserving struct {
 func newReserving(t *testing.T, format int, mod ...func(*Options)) *reserving {
 	t.Helper()
 	r := &reserving{}
-	listen := func(o *Options) {
-		o.Bound = time.Millisecond
-		o.OnAlert = func(a Alert) {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.alerts = append(r.alerts, a)
-		}
-	}
-	r.fixture = rawFixture(t, append(mod, listen, withRegistry(t))...)
+	r.fixture = rawFixture(t, append(mod, r.listen, withRegistry(t))...)
 	r.registry = r.opts.Registry.(*registry.Registry)
 	_, err := r.Init(t.Context(), InitOptions{Shards: 1, Format: format})
 	require.NoError(t, err)
 	return r
+}
+
+// listen collects the alerts of a store, and shortens its pause after a restart.
+func (r *reserving) listen(o *Options) {
+	o.Bound = time.Millisecond
+	o.OnAlert = func(a Alert) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.alerts = append(r.alerts, a)
+	}
 }
 
 // told returns the texts of the alerts of a kind.
@@ -113,16 +114,7 @@ func restartable(t *testing.T, format int) (r *reserving, restart func()) {
 	n := startServer(t)
 	ownServers.Store(t.Name(), n.url())
 	t.Cleanup(func() { ownServers.Delete(t.Name()) })
-	r = newReserving(t, format)
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = silent.Close() })
-	host, port, _ := net.SplitHostPort(silent.Addr().String())
-	return r, func() {
-		// A server that was a replica has a new history, and its clients stay connected.
-		n.do(t, "REPLICAOF", host, port)
-		n.do(t, "REPLICAOF", "NO", "ONE")
-	}
+	return newReserving(t, format), func() { newHistory(t, n) }
 }
 
 func TestIdleLocksAreReclaimedAndTheirTokensGoOnRising(t *testing.T) {

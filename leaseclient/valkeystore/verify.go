@@ -37,6 +37,8 @@ func (s *Store) registryMode() string {
 		return "reserving_registry"
 	case s.opts.Registry != nil:
 		return "registry"
+	case s.reservesByClock():
+		return "clock"
 	case s.opts.TrustHistory:
 		return "trust"
 	}
@@ -58,7 +60,11 @@ func (s *Store) quiet() time.Duration {
 func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*reply, error) {
 	args, history, known := c.args, "", leaseclient.Registered{}
 	c.args = func(l *layout, shard int) []string {
-		return append(append(args(l, shard), s.registryMode(), history, strconv.FormatUint(known.Highest(), 10)), known.Requests...)
+		highest := known.Highest()
+		if s.reservesByClock() {
+			highest = s.highestGranted(shard) // before args, which names a history that is no older than this token
+		}
+		return append(append(args(l, shard), s.registryMode(), history, strconv.FormatUint(highest, 10)), known.Requests...)
 	}
 	for range maxProofs {
 		a, err := s.do(ctx, c)

@@ -42,7 +42,7 @@
   test: TestTokensOfAStoreThatGoesBack
 - rule: no token is granted above the ceiling
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
-  from: " or token > m.tokens.ceiling"
+  from: " and token <= t.ceiling"
   to: ""
   package: leaseclient/valkeystore
   test: TestTokensAreReservedAheadAndNeverGrantedBeyond

@@ -109,6 +109,12 @@
   wrong: >
     Every job wrote to the registry, which grew without bound. The test expects that request.
 
+- test: TestLostJobNeverWritesBehindAReplicaThatGotItsToken
+  releases: [v0.3.0, v0.4.0, v0.5.0, v0.6.0]
+  says: the other replica has written with token
+  wrong: >
+    Under trust-store, a restored lease store granted token 1 of a target for the second time. The test expects that token.
+
 # The following tests rest on something that is no part of the promise: the form of the lease store's keys, or the server.
 
 - test: TestSidecarLogsInForItsWorkers

@@ -13,7 +13,7 @@ local idle_locks, -- how many idle locks the shard keeps; empty unless the lease
   seen_in, seen = unpack(ARGV, 28, 31) -- see next_grant
 local is_local = ARGV[32] == 'true'
 local registry_at = 33 -- see prove_counter
-local registry_mode = ARGV[registry_at]
+local registry_mode, _, seen_token = unpack(ARGV, registry_at, registry_at + 2) -- with the clock, the client's highest token
 
 local refusal, m = open_marker()
 if refusal then return refusal end
@@ -86,7 +86,7 @@ if turn ~= '' then
 end
 
 local grants
-if m.tokens then grants, refusal = next_grant(m, seen_in, seen) end
+if m.tokens then grants, refusal = next_grant(m, seen_in, seen, registry_mode, seen_token) end
 if refusal then return refusal end
 lost_counter(m, fence)
 local counter, known_requests, confirmed = safe_counter(m, fence), {}, nil
@@ -122,6 +122,7 @@ redis.call('HSET', idem, 'op', 'acquire', 'digest', request_digest, 'lease_id', 
   'expires_at', text(r.expires_at))
 keep(idem, retention)
 local reserved = reserves(m, registry_mode)
+if not ASKS_REGISTRY[registry_mode] then confirmed = nil end
 local before = predecessor(r, last)
 if reserved and fence and token == m.tokens.floor + 1 and before == '' then before = predecessor_across(m, fence, last, confirmed) end
 if is_local and reserved then mark_local(m, r.lease_id) end

@@ -11,4 +11,4 @@ local server = this_server()
 local change = not went_on(m, server) and 'forgetful' or m.server ~= server and 'unknown' or 'none'
 return { 'ready', text(NOW), m.generation, m.shards, m.epoch, m.state, m.why, m.history, m.trusted, m.changed_at, change,
   text(m.format), text(m.tokens and m.tokens.ceiling or 0),
-  m.tokens and m.tokens.history == history_name(m) and 'present' or 'earlier' }
+  m.tokens and m.tokens.history or '', text(clock_token(m, NOW)), text(clock_lead(m)), redis.call('HGET', KEYS[1], 'starintel') or '' }

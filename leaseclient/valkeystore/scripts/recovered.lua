@@ -1,6 +1,7 @@
 #!lua flags=allow-oom
 -- Opens a shard after its recovery.
-local epoch = unpack(ARGV, 3) -- the epoch replaces the deadline
+local epoch, -- it replaces the deadline
+  by_clock = unpack(ARGV, 3) -- true if the clock takes the place of a registry
 local m, refusal = whole_marker()
 if not m then return refusal end
 if m.generation ~= GENERATION or m.shards ~= SHARDS then return { 'moved', text(NOW), 'this recovery is not the current one' } end
@@ -15,4 +16,6 @@ set_state(m.format, 'ready', '')
 -- The registry may have lost the reservations. The recovery has then chosen an epoch above them.
 if m.tokens then start_tokens('recovered', math.max(m.tokens.floor, m.tokens.top)) end
 redis.call('HSET', KEYS[1], 'epoch', epoch)
+m.epoch_number = tonumber(epoch)
+if m.tokens and by_clock == 'true' then raise_floor(m, NOW, 0) end
 return { 'ready', text(NOW), 'first' }

@@ -9,6 +9,8 @@ refusal = history_changed(m)
 if refusal then return refusal end
 if not m.tokens then return { 'moved', text(NOW), 'the shard has an earlier format' } end
 local name, t, asked = history_name(m), m.tokens, {}
+-- A registry that takes over from the clock knows none of the tokens that an earlier history has granted.
+if clocked(t) and t.history ~= BY_CLOCK .. name then raise_floor(m, NOW, 0) end
 for word in string.gmatch(redis.call('HGET', KEYS[1], 'asked') or '', '%S+') do
   if word ~= name then asked[#asked + 1] = word end
 end

@@ -6,5 +6,6 @@ local replicas, -- how many must be in sync
 local refusal, m = open_marker()
 if refusal then return refusal end
 refusal = unproved(m, registry_mode) or registry_mode == 'none' and history_changed(m)
+if registry_mode == 'clock' then refusal = history_changed(m) or unreserved(m, registry_mode, 0) end
 if refusal then return refusal end
 return { lacks_replicas(replication(), tonumber(replicas)) and 'lacks_replicas' or 'writable', text(NOW) }

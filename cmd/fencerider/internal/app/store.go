@@ -117,7 +117,11 @@ func (p *Parts) changedWithoutRegistry(shard int) {
 	message := leaseclient.ErrUnproved.Error()
 	if p.Registry == "trust-store" {
 		message = "the lease store has restarted or failed over: " +
-			"writes pause for the arrival bound, and fencing tokens can repeat if it has lost data"
+			"writes pause for the arrival bound, and in format 3 fencing tokens continue above its clock"
+		if p.AllowVolatile || p.StarIntelPrefix != "" {
+			message = "the lease store has restarted or failed over: " +
+				"writes pause for the arrival bound, and fencing tokens can repeat if it has lost data"
+		}
 	}
 	p.Log.Warn(message, zap.Int("shard", shard))
 }

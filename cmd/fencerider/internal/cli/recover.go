@@ -23,6 +23,9 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
+// checkTime bounds the check of the databases of --from-documents.
+const checkTime = 30 * time.Second
+
 // recoverFlags are the flags of recover.
 type recoverFlags struct {
 	dryRun, nextEpoch, asJSON bool
@@ -38,10 +41,10 @@ func recoverCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Repair the lease store after it has lost data", Args: none,
 		Long: "Closes the namespace to every sidecar, raises every counter to what the registry knows, ends\n" +
-			"every lease, and opens the namespace again. Where the lease store has lost anything, or there is\n" +
-			"no registry to compare it with, fencing tokens continue in the next epoch, above all that were\n" +
-			"ever given out. You can stop and repeat the command at any time; the namespace stays closed\n" +
-			"until it has finished.",
+			"every lease, and opens the namespace again. Where the lease store has lost anything, fencing\n" +
+			"tokens continue in the next epoch, above all that were ever given out. Without a registry they\n" +
+			"also continue above the clock of the lease store. You can stop and repeat the command at any\n" +
+			"time; the namespace stays closed until it has finished.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !f.dryRun && f.reason == "" && f.incident == "" {
 				return usage.Errorf("give a --reason or an --incident for the audit, or --dry-run")
@@ -90,7 +93,7 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 		o.Registry = store.Registry
 	}
 	if len(f.databases) > 0 {
-		if o.Documents, err = stampsOf(p, f.databases); err != nil {
+		if o.Documents, err = stampsOf(ctx, p, f.databases); err != nil {
 			return err
 		}
 	}
@@ -103,24 +106,44 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 		showReport(out, r, err)
 	}
 	if err != nil {
-		if errors.Is(err, recovery.ErrNoProof) {
-			return usage.Errorf("%w, with --epoch; the epoch of a token is the token divided by 2^40, and the last epoch is %d",
-				err, leaseclient.MaxEpoch)
-		}
-		return plain("recover the namespace", err)
+		return explainRecovery(r, err)
 	}
 	return nil
 }
 
-// stampsOf reads the stamps of databases.
-func stampsOf(p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
+// explainRecovery adds the remedy to the error of a recovery.
+func explainRecovery(r *recovery.Report, err error) error {
+	switch {
+	case errors.Is(err, recovery.ErrNoProof) && r.ClockToken > 0:
+		return usage.Errorf("%w, with --epoch; tokens continue above the clock of the lease store, "+
+			"so --epoch 1 is enough unless you have ever chosen an epoch above %d", err, r.ClockToken>>leaseclient.EpochShift)
+	case errors.Is(err, recovery.ErrNoProof):
+		return usage.Errorf("%w, with --epoch; the epoch of a token is the token divided by 2^40, and the last epoch is %d",
+			err, leaseclient.MaxEpoch)
+	case errors.Is(err, recovery.ErrClockBehind):
+		return fmt.Errorf("nothing was changed: %w; correct that clock, or wait", err)
+	}
+	return plain("recover the namespace", err)
+}
+
+// stampsOf returns a function that reads the stamps of databases. It refuses a database that cannot be read, which the
+// recovery would find only after it has closed the namespace.
+func stampsOf(ctx context.Context, p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
 	if p.CouchDBURL.Get() == nil {
 		return nil, usage.Errorf("--from-documents needs %sCOUCHDB_URL", config.Prefix)
 	}
 	server, err := p.CouchDB()
+	if err := cmp.Or(err, p.ReadPolicy()); err != nil {
+		return nil, err
+	}
+	check, cancel := context.WithTimeout(ctx, checkTime)
+	defer cancel()
+	if err := stamps.Check(check, server, databases); err != nil {
+		return nil, plain("read the stamps of --from-documents, so nothing was changed", err)
+	}
 	return func(ctx context.Context, f func(recovery.Stamp) error) error {
 		return stamps.Read(ctx, server, databases, p.Policy().StampPath(), f)
-	}, cmp.Or(err, p.ReadPolicy())
+	}, nil
 }
 
 // showStep prints the progress of a recovery.
@@ -200,6 +223,12 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 	printf(w, "epoch:         %d, now %d\n", r.EpochBefore, r.Epoch)
 	for _, why := range r.Why {
 		printf(w, "               %s\n", why)
+	}
+	if r.ClockToken > 0 {
+		printf(w, "clock:         tokens continue above %d\n", r.ClockToken)
+	}
+	if r.Warning != "" {
+		printf(w, "warning:       %s\n", r.Warning)
 	}
 	switch {
 	case errors.Is(failure, recovery.ErrNoProof):

@@ -19,7 +19,7 @@ var storeProblems = []struct {
 	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard of the namespace, and its targets are refused", "run `fencerider recover`"}},
 	{leaseclient.ErrUnproved, Problem{
 		"no job starts and no write is accepted: the lease store has restarted or failed over, and FENCERIDER_REGISTRY is off",
-		"run `fencerider recover --reason restart`; if nothing stores or compares fencing tokens, FENCERIDER_REGISTRY=trust-store needs no recovery",
+		"run `fencerider recover --reason restart`; FENCERIDER_REGISTRY=trust-store needs no recovery",
 	}},
 	{leaseclient.ErrRegistryBehind, Problem{
 		leaseclient.ErrRegistryBehind.Error(),

@@ -212,9 +212,11 @@ func registry(ctx context.Context, o Options) []Finding {
 	case o.TrustStore && o.UnderDev:
 		return nil
 	case o.TrustStore:
-		return []Finding{bad("registry", Warning, "off, and the lease store is trusted: tokens can repeat if it loses data", "FENCERIDER_REGISTRY=couchdb")}
+		return []Finding{bad("registry", Warning, "off, and the lease store is trusted: tokens can repeat if it loses data while its clock is behind, "+
+			"or with a format before 3 or StarIntel's prefix", "keep that clock synchronized; if you have a CouchDB, FENCERIDER_REGISTRY=couchdb")}
 	case o.Registry.URL == nil:
-		return []Finding{bad("registry", Warning, "off: after every restart of the lease store the namespace must be recovered", "FENCERIDER_REGISTRY=couchdb")}
+		return []Finding{bad("registry", Warning, "off: after every restart of the lease store the namespace must be recovered",
+			"FENCERIDER_REGISTRY=couchdb, or trust-store if you have no CouchDB")}
 	}
 	_, err := o.Registry.Kivik(client.ShortResponse).DB(o.RegistryDatabase).Stats(ctx)
 	switch status, _ := statusOf(err); {

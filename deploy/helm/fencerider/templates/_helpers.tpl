@@ -12,7 +12,7 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- if not .Values.valkey.url }}{{ fail "set valkey.url, such as valkey://fencerider@valkey:6379" }}{{ end }}
 {{- if not (or .Values.couchdb.url .Values.amqp.url) }}{{ fail "set couchdb.url or amqp.url, or both" }}{{ end }}
 {{- if not (or .Values.couchdb.url .Values.config.FENCERIDER_REGISTRY_URL (hasKey .Values.config "FENCERIDER_REGISTRY")) }}
-  {{- fail "without couchdb.url there is no registry of fencing tokens: set config.FENCERIDER_REGISTRY_URL, or config.FENCERIDER_REGISTRY=off (each restart of Valkey stops all jobs until `fencerider recover`), or config.FENCERIDER_REGISTRY=trust-store (jobs continue, but a token can repeat if Valkey loses data)" }}
+  {{- fail "without couchdb.url there is no registry of fencing tokens: set config.FENCERIDER_REGISTRY_URL, or config.FENCERIDER_REGISTRY=off (each restart of Valkey stops all jobs until `fencerider recover`), or config.FENCERIDER_REGISTRY=trust-store (jobs continue, with tokens from Valkey's clock)" }}
 {{- end }}
 {{- $all := dict "FENCERIDER_VALKEY_URL" .Values.valkey.url }}
 {{- with .Values.couchdb.url }}{{ $_ := set (set $all "FENCERIDER_COUCHDB_URL" .) "FENCERIDER_COUCH_LOGIN" "sidecar" }}{{ end }}

@@ -20,7 +20,7 @@ end
 -- registry mode, the history under which the client read the registry, the registry's highest
 -- token, and the requests that the registry knows.
 --
--- It returns a refusal, or else nil, those requests, and the verified counter.
+-- It returns a refusal, or else nil, those requests, and the counter. Only a registry verifies that.
 local function prove_counter(m, fence, from)
   local registry_mode, asked_under, highest = unpack(ARGV, from, from + 2)
   local counter = own_counter(m, fence)

@@ -10,7 +10,7 @@ local RECLAIM_STEP = 2
 -- tokens.
 local function lost_counter(m, fence)
   if fence or not m.tokens or redis.pcall('ZREM', PREFIX .. 'idle', DIGEST) ~= 1 then return false end
-  m.tokens.top = math.max(m.tokens.top, m.tokens.ceiling)
+  m.tokens.top = math.max(m.tokens.top, above_grants(m))
   save_tokens(m.tokens)
   return true
 end
@@ -28,7 +28,7 @@ local function reclaim_lock(m) -- rare
   if fence and fence.proved ~= 'jobs' then return 0 end
   -- A lease that has expired stays in the store until a script reads it.
   if needed() and (select(3, current()) or needed()) then return nil end
-  if not fence then return m.tokens.ceiling end -- as in lost_counter
+  if not fence then return above_grants(m) end -- as in lost_counter
   redis.call('DEL', lock('fence'), lock('hist'), lock('brief'))
   return fence.token
 end

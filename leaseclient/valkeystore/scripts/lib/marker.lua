@@ -27,7 +27,7 @@ end
 
 -- parse_tokens decodes the marker's field "tokens", which exists from format 3 on: ceiling,
 -- floor, top, the highest void token, and the history of the last reservation. Before the first
--- reservation, that history is the shard's origin: new, upgraded or recovered.
+-- reservation, that history is the shard's origin: new, upgraded or recovered. See BY_CLOCK, too.
 local function parse_tokens(v)
   local ceiling, floor, top, voided, history = string.match(v or '', '^(%d+) (%d+) (%d+) (%d+) (%S+)$')
   if not ceiling then return nil end

@@ -87,6 +87,10 @@ end
 local function note_there(lease_id, expires)
   redis.call('HSET', joint_key(), 'lease_id', lease_id, 'until', text(expires))
   redis.call('PEXPIREAT', joint_key(), text(expires + DAY_MS))
+  -- The field "starintel" of the first marker keeps stores without the prefix from taking tokens from the clock.
+  local first = string.gsub(KEYS[1], ':s%d+}:marker$', ':s0}:marker')
+  local marker = redis.pcall('HMGET', first, 'version', 'starintel')
+  if marker[1] and not marker[2] then redis.call('HSET', first, 'starintel', '1') end
 end
 
 -- same_there reports whether StarIntel's record is of exactly this lease.

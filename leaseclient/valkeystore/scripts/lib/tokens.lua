@@ -36,18 +36,31 @@ end
 -- history_name names a history of a shard in the registry. A recovery begins a new one.
 local function history_name(m) return m.generation .. '-' .. m.history end
 
--- A client's registry mode is one of: reserving_registry, registry, trust, none.
+-- A client's registry mode is one of: reserving_registry, registry, clock, trust, none.
 local ASKS_REGISTRY = { reserving_registry = true, registry = true }
 
 -- reserves reports whether a client's tokens of a shard must be reserved.
-local function reserves(m, registry_mode) return m.tokens ~= nil and registry_mode == 'reserving_registry' end
+local function reserves(m, registry_mode) return m.tokens ~= nil and (registry_mode == 'reserving_registry' or registry_mode == 'clock') end
+
+-- BY_CLOCK precedes the name of a history whose tokens the clock has reserved. They have no ceiling.
+local BY_CLOCK = 'clock:'
 
 -- unreserved returns a refusal unless a reservation of the present history covers the token. The client then
 -- reserves tokens and retries.
 local function unreserved(m, registry_mode, token)
-  if reserves(m, registry_mode) and (m.tokens.history ~= history_name(m) or token > m.tokens.ceiling) then
-    return { 'unreserved', text(NOW), text(token) }
-  end
+  if not reserves(m, registry_mode) then return nil end
+  local t, name = m.tokens, history_name(m)
+  local covered = t.history == name and token <= t.ceiling
+  -- The clock leaves a registry's reservation alone, so that two kinds of clients do not replace each other's.
+  if registry_mode == 'clock' then covered = t.history == BY_CLOCK .. name or t.history == name end
+  if not covered then return { 'unreserved', text(NOW), text(token) } end
+end
+
+-- behind_client reports whether the shard may have lost the highest token that a client has received, and the
+-- floor does not cover that token. See next_grant for "seen_in" and "seen".
+local function behind_client(m, seen_in, seen, seen_token) -- rare
+  if tonumber(seen_token) <= m.tokens.floor then return false end
+  return seen_in ~= history_name(m) or tonumber(seen) > (number(redis.call('HGET', KEYS[1], 'grants')) or 0)
 end
 
 -- forgotten_earlier reports whether the store may safely have lost a token: it was granted in an earlier
@@ -63,10 +76,14 @@ end
 
 -- next_grant returns the shard's count of grants, including the next one. The client sends the highest
 -- count that it has seen, with the name of that history. If the store has counted fewer, it has lost data
--- without a restart, and the second result is a refusal.
-local function next_grant(m, seen_in, seen)
+-- without a restart, and the second result is a refusal. With the clock, a higher floor heals that.
+local function next_grant(m, seen_in, seen, registry_mode, seen_token)
   local grants = number(redis.call('HGET', KEYS[1], 'grants'))
   if not grants then return nil, { 'corrupt', text(NOW), 'marker: its count of grants is malformed' } end
+  if registry_mode == 'clock' then
+    if behind_client(m, seen_in, seen, seen_token) then return nil, { 'unreserved', text(NOW), seen_token } end
+    return math.max(grants, seen_in == history_name(m) and tonumber(seen) or 0) + 1
+  end
   if seen_in == history_name(m) and tonumber(seen) > grants then return nil, { 'went_back', text(NOW), text(seen - grants) } end
   return grants + 1
 end
@@ -99,9 +116,12 @@ end
 -- check_registration returns a refusal if the lease must be registered before it commits. "registered" is the
 -- history under which the client last registered the lease.
 local function check_registration(m, fence, lease, registry_mode, registered)
-  if not ASKS_REGISTRY[registry_mode] then return unproved(m, registry_mode) end
+  local asks = ASKS_REGISTRY[registry_mode]
+  if not asks and not reserves(m, registry_mode) then return unproved(m, registry_mode) end
   local refusal = unreserved(m, registry_mode, lease.fencing_token)
   if refusal then return refusal end
+  -- Without a registry the client checks only the leases of earlier histories, by its own memory.
+  if not asks and lease.fencing_token > m.tokens.floor then return nil end
   local exempt = reserves(m, registry_mode) and EXEMPT[fence.proved]
   local survivor = reserves(m, registry_mode) and lease.fencing_token <= m.tokens.floor and of_job(fence)
   if exempt and not survivor then return nil end

@@ -4,7 +4,7 @@ local request_digest, request, ttl, life, retention, reclamation, _, lease_id, p
   execution, job, trace, request_id, metadata, turn, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
   is_local, registry_mode, asked_under, registered, known_request = unpack(ARGV, 7, 36)
 local for_job = idle_locks ~= ''
-assert((is_local == 'true') ~= for_job and (for_job or turn == '') and registry_mode == 'reserving_registry')
+assert((is_local == 'true') ~= for_job and (for_job or turn == ''))
 local ended, receipt = nil, nil
 local tenant, program, namespace, target, actor, workflow, class = unpack(cjson.decode(IDENTITY))
 
@@ -20,17 +20,17 @@ include 'server'
 include 'fence'
 for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
 local grants = number(call('HGET', KEYS[1], 'grants'))
-assert(generated <= NOW and seen_in == reserved and seen + 0 <= grants and (not counter or identity == IDENTITY))
+assert(generated <= NOW and seen_in == name and seen + 0 <= grants and (not counter or identity == IDENTITY))
 if for_job then
   assert(not counter or exempt)
 else
-  assert(proved == history or not counter and registered == '0' and not known_request)
+  assert(proved == history or not counter and registered == '0' and not known_request or not counter and by_clock)
   call('HLEN', shared) -- fails for another type
 end
 local highest = math.max(counter or 0, epoch * EPOCH_TOKENS)
 local token = math.max(highest, floor, counter and 0 or top) + 1
 -- After a jump of the tokens, leave the grant to the general script, which looks for the predecessor.
-assert(token <= ceiling and not (counter and token == floor + 1))
+assert((by_clock or token <= ceiling) and not (counter and token == floor + 1))
 
 -- Assert that the latest entries of the history are valid; see latest_ended.
 local brief, last = PREFIX .. 'brief:' .. DIGEST, found == 1 and last_in_hist(identity, counter)
@@ -50,7 +50,7 @@ if not for_job and not counter then
   -- A lock in the list "idle" has lost its counter, see lost_counter. This ZADD only reads the lock's score.
   assert(not call('ZADD', idle, 'XX', 'INCR', '0', DIGEST))
   -- The client must read the registry first, see prove_counter.
-  if asked_under ~= history then return { 'unproved', now, history } end
+  if not by_clock and asked_under ~= history then return { 'unproved', now, history } end
 end
 
 -- A new lock takes the place of the oldest one in a full list of idle locks, see reclaim.
@@ -112,6 +112,6 @@ local packed_record = table.concat({
   fencing_token, now, now, expires_at, ttl, life, execution, job, trace, request_id, metadata, 'active',
 }, '\0')
 return {
-  'lease_acquired', now, 'first', 'active', 'settled', before, history, '3', for_job and 'exempt' or '', format('%d', highest), reserved,
+  'lease_acquired', now, 'first', 'active', 'settled', before, history, '3', for_job and 'exempt' or '', format('%d', highest), name,
   grants, '0', format('%d', ceiling), packed_record,
 }

@@ -2,7 +2,7 @@
 -- only entry ends with this call.
 local lease_id, principal, token, bound, max_entries, max_bytes, _, _, count, registry_mode, registered, replicas, quiet, writer, _,
   size, after, width, _, _, endings, lease_receipt, id, effect, entry_text, ended, receipt = unpack(ARGV, 7, 33)
-assert(count == '1' and endings == (ended and '1' or '0') and after == '' and registry_mode == 'reserving_registry')
+assert(count == '1' and endings == (ended and '1' or '0') and after == '')
 
 include 'start'
 include 'log'

@@ -3,7 +3,7 @@
 local request_digest, request, lease_id, principal, own_instance, token, retry_window, acquisition, brief_ms, if_idle, _, _, endings,
   registry_mode, registered, replicas, lease_receipt, by_owner, by_target, by_program, ended, receipt = unpack(ARGV, 7, 28)
 local for_job = acquisition ~= ''
-assert((for_job or not ended and if_idle == '') and endings == (ended and '1' or '0') and registry_mode == 'reserving_registry')
+assert((for_job or not ended and if_idle == '') and endings == (ended and '1' or '0'))
 
 include 'start'
 local idem, granted, evidence = PREFIX .. 'idem:' .. request, PREFIX .. 'idem:' .. acquisition, PREFIX .. 'lid:' .. lease_id

@@ -8,4 +8,4 @@ assert(holder == lease_id and owner == principal and fencing_token == token and 
   and lock_key == LOCK_KEY and identity == IDENTITY and (hwm < counter or hwm_lease == holder))
 local expires = expires_at + 0
 assert(generated <= acquired_at + 0 and renewed_at + 0 <= NOW and NOW < expires and call('PEXPIRETIME', lease_key) >= expires)
-assert(voided < counter and counter <= ceiling and (exempt and floor < counter or registered == history))
+assert(voided < counter and (by_clock or counter <= ceiling) and (exempt and floor < counter or registered == history))

@@ -1,0 +1,209 @@
+package valkeystore
+
+import (
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// clocked is a namespace without a registry, on a server of the test's own.
+type clocked struct {
+	*reserving
+	// restart begins a new history with the same data.
+	restart func()
+}
+
+func newClocked(t *testing.T, init InitOptions, mod ...func(*Options)) clocked {
+	t.Helper()
+	n := startServer(t)
+	ownServers.Store(t.Name(), n.url())
+	t.Cleanup(func() { ownServers.Delete(t.Name()) })
+	r := &reserving{}
+	r.fixture = rawFixture(t, append(mod, r.listen, func(o *Options) { o.TrustHistory = true })...)
+	_, err := r.Init(t.Context(), init)
+	require.NoError(t, err)
+	return clocked{r, func() { newHistory(t, n) }}
+}
+
+// newHistory makes a server a replica for a moment. Its clients stay connected.
+func newHistory(t *testing.T, n *server) {
+	t.Helper()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer func() { _ = silent.Close() }()
+	host, port, _ := net.SplitHostPort(silent.Addr().String())
+	n.do(t, "REPLICAOF", host, port)
+	n.do(t, "REPLICAOF", "NO", "ONE")
+}
+
+// beside opens another client of the namespace.
+func (c clocked) beside(t *testing.T, mod ...func(*Options)) *reserving {
+	t.Helper()
+	r := &reserving{}
+	same := func(o *Options) { o.Namespace, o.TrustHistory = c.ns, true }
+	r.fixture = rawFixture(t, append([]func(*Options){same, r.listen}, mod...)...)
+	return r
+}
+
+func microseconds() uint64 { return uint64(time.Now().UnixMilli()) * tokensPerMilli }
+
+func TestAllShardsContinueAboveTheClockAfterARestart(t *testing.T) {
+	t.Parallel()
+	const shards = 4
+	c := newClocked(t, InitOptions{Shards: shards})
+	require.EqualValues(t, 1, c.job(t, "x").Token)
+
+	clock := microseconds()
+	c.restart()
+	assert.Greater(t, c.job(t, "x").Token, clock)
+
+	// Earlier releases take their next token from the floor.
+	leasetest.Eventually(t, "the idle shards have a floor, too", func() bool {
+		for shard := range shards {
+			v := values{left: strings.Fields(c.hash(t, c.keys.marker(shard))["tokens"])}
+			if ceiling, floor := v.unsigned(), v.unsigned(); floor < clock || ceiling < clock {
+				return false
+			}
+		}
+		return true
+	})
+	assert.Empty(t, c.told(AlertClock))
+}
+
+func TestTokensStayLowWhereTheClockGivesNoRange(t *testing.T) {
+	t.Parallel()
+	for name, open := range map[string]func(t *testing.T) clocked{
+		"format 2": func(t *testing.T) clocked { return newClocked(t, InitOptions{Shards: 1, Format: 2}) },
+		"a volatile server": func(t *testing.T) clocked {
+			return newClocked(t, InitOptions{Shards: 1}, func(o *Options) { o.AllowVolatile = true })
+		},
+		"beside a store with StarIntel's prefix": func(t *testing.T) clocked {
+			c := newClocked(t, InitOptions{Shards: 4})
+			c.beside(t, func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }).job(t, "shared")
+			return c
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := open(t)
+			before := c.job(t, "x").Token
+			c.restart()
+			assert.Equal(t, before+1, c.job(t, "x").Token)
+		})
+	}
+}
+
+func TestClockHealsAStoreThatGoesBackWithoutARestart(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1})
+	c.job(t, "x")
+	restore := c.backup(t)
+	lost := c.job(t, "x")
+
+	restore()
+	healed := c.job(t, "x")
+	assert.Greater(t, healed.Token, lost.Token)
+	assert.Contains(t, c.told(AlertHealed), "behind the fencing tokens")
+	assert.Equal(t, healed.Token+1, c.job(t, "x").Token, "the floor rises once")
+}
+
+func TestClockReplacesTheDeletedCounterOfAJob(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1})
+	before := c.job(t, "x")
+
+	c.raw(t, "DEL", c.keyOf("fence", "x"), c.keyOf("brief", "x"))
+	assert.Greater(t, c.job(t, "x").Token, before.Token)
+}
+
+func TestRevokedLeaseStaysOverForEveryProcessThatHasHeardOfIt(t *testing.T) {
+	t.Parallel()
+	holder := newClocked(t, InitOptions{Shards: 1})
+	operator, notices := holder.beside(t), watch(t, holder.Store)
+	lease := holder.acquireLong(t, testIdentity("x"), "a")
+	restore := holder.backup(t)
+	_, err := operator.Invalidate(t.Context(), invalidateRequest(lease, leaseclient.StateRevoked))
+	require.NoError(t, err)
+	require.True(t, next(t, notices).Forced)
+
+	restore()
+	holder.restart()
+	wantCode(t, holder.write(t, lease), leaseclient.CodeLost)
+	wantCode(t, operator.write(t, lease), leaseclient.CodeLost)
+}
+
+func TestRegistryTakesOverFromTheClock(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1})
+	c.restart()
+	c.job(t, "x")
+	restore := c.backup(t)
+	before := c.job(t, "x")
+
+	restore()
+	c.restart()
+	registered := c.beside(t, withRegistry(t))
+	require.NoError(t, registered.CheckReservations(t.Context()))
+	after := registered.job(t, "x")
+	assert.Greater(t, after.Token, before.Token)
+	assert.Empty(t, registered.told(AlertRegistryLost))
+	assert.Equal(t, after.Token+1, c.job(t, "x").Token, "a client that has no registry yet")
+}
+
+func TestLastEpochGoesOnWithoutTheClock(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1, Epoch: leaseclient.MaxEpoch})
+	before := c.job(t, "x")
+
+	c.restart()
+	assert.Greater(t, c.job(t, "x").Token, before.Token)
+	assert.Contains(t, c.told(AlertClock), "behind the fencing tokens")
+}
+
+func TestRecoveryIntoTheNextEpochStaysAboveTokensFromTheClock(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1})
+	c.restart()
+	c.job(t, "x")
+	restore := c.backup(t)
+	lost := c.job(t, "x")
+
+	restore()
+	waits := c.beside(t, func(o *Options) { o.TrustHistory = false })
+	r, err := waits.StartRecovery(t.Context(), 1, 0)
+	require.NoError(t, err)
+	require.NoError(t, r.Finish(t.Context(), 1))
+	assert.Greater(t, waits.job(t, "x").Token, lost.Token)
+}
+
+func TestShortWayServesTokensFromTheClock(t *testing.T) {
+	t.Parallel()
+	r := newRecorder(t)
+	options := r.opts
+	options.Registry, options.TrustHistory = nil, true
+	store, err := Open(options)
+	require.NoError(t, err)
+	t.Cleanup(store.Close)
+	r.Store = store
+	r.usualJob(t, "known", false)
+	r.localPair(t, "known-local")
+
+	recorded := map[string]map[string]scriptCase{
+		"a job of a known target": r.usualJob(t, "known", true), "a job of a new target": r.usualJob(t, "new", false),
+		"a known local lease": r.localPair(t, "known-local"), "a new local lease": r.localPair(t, "new-local"),
+	}
+	r.raw(t, append([]string{"DEL"}, r.keyNames(t)...)...) // each call brings its own state
+	for name, calls := range recorded {
+		for call, c := range calls {
+			out := r.run(t, c)
+			assert.True(t, out.Served, "%s: %s", name, call)
+			assert.False(t, out.Differ, "%s: %s: %+v", name, call, out)
+		}
+	}
+}
