@@ -166,6 +166,16 @@ func TestLastEpochGoesOnWithoutTheClock(t *testing.T) {
 	assert.Contains(t, c.told(AlertClock), "behind the fencing tokens")
 }
 
+func TestRestartOfAShardReachesASubscriptionThatGoesOn(t *testing.T) {
+	t.Parallel()
+	c := newClocked(t, InitOptions{Shards: 1})
+	notices := watch(t, c.Store)
+
+	c.restart()
+	require.NoError(t, c.beside(t).Ready(t.Context()))
+	assert.Equal(t, []leaseclient.Notice{{Gap: true}}, c.heard(t, notices))
+}
+
 func TestRecoveryIntoTheNextEpochStaysAboveTokensFromTheClock(t *testing.T) {
 	t.Parallel()
 	c := newClocked(t, InitOptions{Shards: 1})

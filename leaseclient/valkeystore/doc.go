@@ -60,7 +60,8 @@
 //	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
 //	                        it is valid there, and its adopter; only with [Options].StarIntelPrefix
 //
-// Releases and revocations are published on the channel "{<namespace>}:notices".
+// Releases and revocations are published on the channel "{<namespace>}:notices". So is the restart of a shard,
+// upon which holders renew: in a cluster their subscriptions may be at other nodes, and go on.
 //
 // A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So the id alone finds the
 // lease: first in its evidence, and later in the history of the lock.

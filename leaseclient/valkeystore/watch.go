@@ -109,8 +109,14 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	return true
 }
 
-// parseNotice parses a message from notify() in scripts/lib/history.lua.
+// restartNotice is the message of scripts/note.lua. Earlier releases ignore it.
+const restartNotice = "restarted"
+
+// parseNotice parses a message from notify() in scripts/lib/history.lua. A restart of one shard counts as a gap.
 func parseNotice(text string) (leaseclient.Notice, bool) {
+	if text == restartNotice {
+		return leaseclient.Notice{Gap: true}, true
+	}
 	p := strings.Split(text, " ")
 	if len(p) != 5 || p[0] != "1" {
 		return leaseclient.Notice{}, false

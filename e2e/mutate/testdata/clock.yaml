@@ -52,3 +52,9 @@
   to: "if false then"
   package: leaseclient/valkeystore
   test: TestTokensStayLowWhereTheClockGivesNoRange
+- rule: holders hear of the restart of a shard
+  file: leaseclient/valkeystore/scripts/note.lua
+  from: "if first then redis.pcall"
+  to: "if false then redis.pcall"
+  package: leaseclient/valkeystore
+  test: TestRestartOfAShardReachesASubscriptionThatGoesOn

@@ -11,4 +11,6 @@ if not first and m.changed_number <= NOW and m.server == server then return { 'n
 local history, changed = m.history, math.min(m.changed_number, NOW)
 if first then history, changed = string.sub(server, 42, 81), since end
 redis.call('HSET', KEYS[1], 'history', history, 'changed_at', text(changed), 'server', server)
+-- In a cluster the subscriptions of other nodes go on. The holders of local leases must renew all the same.
+if first then redis.pcall('PUBLISH', string.match(PREFIX, '^({.*):s%d+}:$') .. '}:notices', 'restarted') end
 return { 'noted', text(NOW), first and 'first' or 'before', history }
