@@ -64,6 +64,9 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 	if c.WorkersFile != "" && c.WorkerPassword.Reveal() != "" {
 		bad(p+"WORKERS_FILE", "is set, and %sWORKER_PASSWORD is, too: each worker has a token of its own", p)
 	}
+	if c.WorkersFile != "" && c.WorkerUID != 0 {
+		bad(p+"WORKERS_FILE", "is set, and %sWORKER_UID is, too: name each worker's uid in the file", p)
+	}
 	checkRegistry(c, whole, bad)
 	checkAPI(c, whole, bad)
 	if _, err := strconv.ParseUint(c.SocketMode, 8, 9); err != nil {

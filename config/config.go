@@ -111,6 +111,7 @@ type Config struct {
 	WorkerPassword Secret `env:"WORKER_PASSWORD" doc:"Password that workers must send when the sidecar logs in for them. Without it, anyone who reaches the listener can use it" file:"yes"`
 
 	WorkersFile string `env:"WORKERS_FILE" doc:"YAML file that lists the workers that may connect, and the leases of each"`
+	WorkerUID   int    `env:"WORKER_UID" default:"0" doc:"User id of a worker that may use both sockets, besides root and the sidecar's own user" min:"0" max:"2147483647"`
 
 	CouchListen     string   `env:"COUCH_LISTEN" default:"127.0.0.1:5984" doc:"Where workers reach CouchDB"`
 	CouchListenCert string   `env:"COUCH_LISTEN_CERT_FILE" doc:"TLS certificate of COUCH_LISTEN, PEM"`
@@ -120,9 +121,9 @@ type Config struct {
 	AMQPListenKey   string   `env:"AMQP_LISTEN_KEY_FILE" doc:"Private key of AMQP_LISTEN_CERT_FILE, PEM; must not be world-readable"`
 	AdminListen     string   `env:"ADMIN_LISTEN" default:"127.0.0.1:9464" doc:"Address for health, metrics and the status page; \"off\" for none"`
 	Expose          []string `env:"EXPOSE" doc:"Listeners that may use a non-loopback address: any of couch,amqp,admin. Anyone who reaches couch or amqp can write under this sidecar's leases" choice:"couch,amqp,admin"`
-	SocketDir       string   `env:"SOCKET_DIR" default:"/run/fencerider" doc:"Directory of control.sock and events.sock; created with mode 0700"`
+	SocketDir       string   `env:"SOCKET_DIR" default:"/run/fencerider" doc:"Directory of control.sock and events.sock; created with mode 0700, or 0711 with WORKER_UID"`
 	StateFile       string   `env:"STATE_FILE" doc:"File in which leases and running jobs survive a restart of the sidecar. Defaults to state.json in SOCKET_DIR; \"off\" for none"`
-	SocketMode      string   `env:"SOCKET_MODE" default:"0600" doc:"File mode of both sockets. Users other than root and the sidecar's must also be in WORKERS_FILE"`
+	SocketMode      string   `env:"SOCKET_MODE" default:"0600" doc:"File mode of both sockets; WORKER_UID makes the default 0666. Whatever the mode, other users must be in WORKER_UID or WORKERS_FILE"`
 
 	// Released versions ignore variables that begin with SERVICE_, so a new manifest also starts an older image.
 	ProbeToken Secret `env:"SERVICE_PROBE_TOKEN" doc:"Token in the header Fencerider-Probe of the kubelet's probes. The chart and fencerider inject set it"`

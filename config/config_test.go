@@ -87,6 +87,7 @@ func TestLoadRefuses(t *testing.T) {
 		{least(Prefix + "LEASE_ON_CONFLICT=stay"), "LEASE_ON_CONFLICT: must be wait or exit"},
 		{least(Prefix + "ALLOW_VOLATILE_STORE=perhaps"), "ALLOW_VOLATILE_STORE: must be true or false"},
 		{least(Prefix + "COUCHDB_URL=ftp://x"), `scheme "ftp"`},
+		{least(Prefix+"WORKER_UID=1000", Prefix+"WORKERS_FILE=workers.yaml"), "name each worker's uid in the file"},
 		{least(Prefix + "SOCKET_MODE=rw"), "SOCKET_MODE: must be an octal mode"},
 		{least(Prefix + "LOG_LEVEL=loud"), "LOG_LEVEL"},
 		{least(Prefix + "AMQP_LOGIN=root"), "AMQP_LOGIN: must be worker or sidecar"},

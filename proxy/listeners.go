@@ -83,7 +83,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		s.mu.Lock()
 		s.bound[name] = path
 		s.mu.Unlock()
-		g := guarded{Listener: ln, log: s.log}
+		g := guarded{Listener: ln, log: s.log, workers: []int{s.opts.WorkerUID}}
 		if s.opts.Workers != nil {
 			g.workers = s.opts.Workers.UIDs()
 		}

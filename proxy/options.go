@@ -126,6 +126,8 @@ type Listeners struct {
 
 	SocketDir  string
 	SocketMode os.FileMode
+	// WorkerUID is a further user who may do everything on the sockets. Root always may.
+	WorkerUID int
 	// Workers, if set, may also use the sockets. Each is identified by its user, and limited to its own leases.
 	Workers *workers.Workers
 }

@@ -63,7 +63,7 @@ func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 // own reports whether a user is the sidecar's own or root, who may do everything on its sockets.
 func own(uid int) bool { return uid == 0 || uid == os.Getuid() }
 
-// guarded accepts only processes of this user, of root, and of the users that the workers file names. The file mode of the socket alone
+// guarded accepts only processes of this user, of root, and of the workers' users. The file mode of the socket alone
 // could admit others by mistake.
 type guarded struct {
 	net.Listener

@@ -16,12 +16,19 @@ import (
 )
 
 // folder is the directory of a sidecar's sockets or of its state file. Its owner can replace these files.
-type folder struct{ setting, path string }
+type folder struct {
+	setting, path string
+	mode          os.FileMode
+}
 
 func foldersOf(c *config.Config) []folder {
-	folders := []folder{{config.Prefix + "SOCKET_DIR", c.SocketDir}}
+	sockets := folder{config.Prefix + "SOCKET_DIR", c.SocketDir, 0o700}
+	if c.WorkerUID != 0 {
+		sockets.mode = 0o711
+	}
+	folders := []folder{sockets}
 	if c.StateFile != "" && c.StateFile != "off" {
-		folders = append(folders, folder{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile)})
+		folders = append(folders, folder{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile), 0o700})
 	}
 	return folders
 }
@@ -30,7 +37,7 @@ func foldersOf(c *config.Config) []folder {
 func claimFolders(c *config.Config, log *zap.Logger) error {
 	for _, f := range foldersOf(c) {
 		// The folder is created first, or another user could create it after the check.
-		failure := os.MkdirAll(f.path, 0o700)
+		failure := os.MkdirAll(f.path, f.mode)
 		if err := f.planted(); err != nil {
 			return usage.Wrap(err)
 		}

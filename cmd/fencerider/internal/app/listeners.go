@@ -18,10 +18,9 @@ import (
 // openListeners sets the addresses of the listeners, and who may connect to them.
 func (s *sidecar) openListeners() (err error) {
 	o := &s.opts
-	mode, _ := strconv.ParseUint(s.SocketMode, 8, 9) // package config has checked the text
 	o.Listeners = proxy.Listeners{
 		CouchListen: s.CouchListen, AMQPListen: s.AMQPListen, SocketDir: s.SocketDir,
-		SocketMode: os.FileMode(cmp.Or(mode, 0o600)), // the mode 0 would lock out the sidecar's own user
+		SocketMode: socketMode(s.Config), WorkerUID: s.WorkerUID,
 	}
 	if s.AdminListen != "off" {
 		o.AdminListen = s.AdminListen
@@ -34,6 +33,18 @@ func (s *sidecar) openListeners() (err error) {
 	}
 	o.Workers, err = readWorkers(s.Config, s.Log)
 	return err
+}
+
+// socketMode returns the file mode of the sockets. No mode admits exactly one more user. So for a worker of another user the
+// files are open to all, and the sidecar checks the user of each connection.
+func socketMode(c *config.Config) os.FileMode {
+	const private, open = 0o600, 0o666
+	mode, _ := strconv.ParseUint(c.SocketMode, 8, 9) // package config has checked the text
+	mode = cmp.Or(mode, private)                     // the mode 0 would lock out the sidecar's own user
+	if mode == private && c.WorkerUID != 0 {
+		return open
+	}
+	return os.FileMode(mode)
 }
 
 // openAPI sets who may use the lease API, and its rate limits.
