@@ -1,11 +1,119 @@
-# The three servers, a sidecar and a worker: docker compose -f deploy/compose.yaml up --build
+# The three servers, and two replicas of a queue worker with its sidecar:
 #
-# The sidecar and its worker share the network of a third container, as in a pod. So the worker
-# reaches the sidecar at localhost, also after a restart of either. Set the three passwords in
-# the environment.
+#   docker compose -f deploy/compose.yaml up --build
+#
+# docs/containers.md explains this file. Set the three passwords and PROBE_TOKEN in the environment.
 name: fencerider
 
+x-servers: &servers
+  FENCERIDER_VALKEY_URL: valkey://valkey:6379
+  FENCERIDER_VALKEY_PASSWORD: ${VALKEY_PASSWORD:-change-me}
+  FENCERIDER_COUCHDB_URL: http://admin@couchdb:5984
+  FENCERIDER_COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}
+  FENCERIDER_AMQP_URL: amqp://worker@rabbitmq:5672
+  FENCERIDER_AMQP_PASSWORD: ${RABBITMQ_PASSWORD:-change-me}
+
+# A sidecar and its worker share the network of a third container, as in a pod. So the worker reaches
+# the sidecar at localhost. The network of the sidecar's own container would end with each restart.
+x-pod: &pod
+  image: busybox:1.37
+  command: [sleep, infinity]
+  init: true
+  restart: unless-stopped
+  networks: [backend]
+
+x-sidecar: &sidecar
+  build: {context: ..}
+  restart: unless-stopped
+  stop_grace_period: 25s
+  environment:
+    <<: *servers
+    FENCERIDER_POLICY_FILE: /etc/fencerider/policy.yaml
+    # The sidecar logs in for its worker, which so has no password for the servers.
+    FENCERIDER_COUCH_LOGIN: sidecar
+    FENCERIDER_AMQP_LOGIN: sidecar
+    # The sockets admit the worker's user, and no other besides root and the sidecar's own.
+    FENCERIDER_WORKER_UID: "1000"
+    # A published port does not reach the loopback address of a container. Other containers then reach
+    # the status page, too. The token keeps them from posing as a kubelet that has restarted the worker.
+    FENCERIDER_ADMIN_LISTEN: 0.0.0.0:9464
+    FENCERIDER_EXPOSE: admin
+    FENCERIDER_SERVICE_PROBE_TOKEN: ${PROBE_TOKEN:-change-me}
+  depends_on:
+    init: {condition: service_completed_successfully}
+    setup: {condition: service_completed_successfully}
+
+# `fencerider follow` starts the worker when the sidecar is ready, and restarts it when a lost job hangs.
+x-worker: &worker
+  build: {context: .., target: worker}
+  restart: unless-stopped
+  user: "1000:1000"
+  environment:
+    COUCHDB_URL: http://127.0.0.1:5984
+    AMQP_URL: amqp://127.0.0.1:5672
+    FENCERIDER_EVENTS_SOCKET: /run/fencerider/events.sock
+  entrypoint: [fencerider, follow, --restart, --]
+  command: [sh, -c, "python3 listen.py & exec python3 pika_worker.py"]
+
 services:
+  # A replica's volume has the sockets, and the state file with which a restarted sidecar resumes its work.
+  pod-a:
+    <<: *pod
+    hostname: replica-a
+    ports: ["127.0.0.1:9464:9464"]
+  sidecar-a:
+    <<: *sidecar
+    network_mode: service:pod-a
+    volumes: ["sockets-a:/run/fencerider", "./examples/queue/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+  worker-a:
+    <<: *worker
+    network_mode: service:pod-a
+    volumes: ["sockets-a:/run/fencerider:ro"]
+    depends_on: [sidecar-a]
+
+  pod-b:
+    <<: *pod
+    hostname: replica-b
+    ports: ["127.0.0.1:9465:9464"]
+  sidecar-b:
+    <<: *sidecar
+    network_mode: service:pod-b
+    volumes: ["sockets-b:/run/fencerider", "./examples/queue/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+  worker-b:
+    <<: *worker
+    network_mode: service:pod-b
+    volumes: ["sockets-b:/run/fencerider:ro"]
+    depends_on: [sidecar-b]
+
+  # Creates the namespace in the lease store. It is safe to repeat.
+  init:
+    build: {context: ..}
+    command: [init]
+    environment: *servers
+    networks: [backend]
+    depends_on:
+      valkey: {condition: service_healthy}
+      couchdb: {condition: service_healthy}
+
+  # Creates the database and the queue directly at the servers. It is safe to repeat.
+  setup:
+    build: {context: .., target: worker}
+    environment:
+      COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}
+      RABBITMQ_PASSWORD: ${RABBITMQ_PASSWORD:-change-me}
+    command:
+      - sh
+      - -ec
+      - |
+        couchdb() { curl -sS -u "admin:$$COUCHDB_PASSWORD" "$$@" http://couchdb:5984/results; }
+        couchdb -X PUT
+        couchdb --fail -o /dev/null
+        amqp-declare-queue -s rabbitmq --username worker --password "$$RABBITMQ_PASSWORD" -d -q jobs
+    networks: [backend]
+    depends_on:
+      rabbitmq: {condition: service_healthy}
+      couchdb: {condition: service_healthy}
+
   valkey:
     image: valkey/valkey:8
     command:
@@ -35,6 +143,8 @@ services:
     # RabbitMQ stores its data under its host name. Without a fixed name, it would start empty
     # after `down` and `up`.
     hostname: rabbitmq
+    # A health check as root could create the Erlang cookie first, which the server then cannot read.
+    user: rabbitmq
     environment:
       RABBITMQ_DEFAULT_USER: worker
       RABBITMQ_DEFAULT_PASS: ${RABBITMQ_PASSWORD:-change-me}
@@ -60,93 +170,12 @@ services:
       interval: 2s
       retries: 30
 
-  # Creates the namespace in the lease store. It is safe to repeat.
-  init:
-    build: {context: .., dockerfile: Dockerfile}
-    command: [init]
-    environment: &fencerider
-      FENCERIDER_VALKEY_URL: valkey://valkey:6379
-      FENCERIDER_VALKEY_PASSWORD: ${VALKEY_PASSWORD:-change-me}
-      FENCERIDER_COUCHDB_URL: http://admin@couchdb:5984
-      FENCERIDER_COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}
-      FENCERIDER_AMQP_URL: amqp://worker@rabbitmq:5672/
-      FENCERIDER_AMQP_PASSWORD: ${RABBITMQ_PASSWORD:-change-me}
-    networks: [backend]
-    depends_on:
-      valkey: {condition: service_healthy}
-
-  # This container only holds the network. The network of the sidecar's own container would end
-  # with each restart of the sidecar.
-  pod:
-    image: busybox:1.37
-    command: [sleep, infinity]
-    init: true
-    restart: unless-stopped
-    networks: [backend]
-
-  sidecar:
-    build: {context: .., dockerfile: Dockerfile}
-    network_mode: service:pod
-    restart: unless-stopped
-    environment:
-      <<: *fencerider
-      FENCERIDER_LEASE_TENANT_ID: tenant-main
-      FENCERIDER_LEASE_PROGRAM_ID: sample
-      FENCERIDER_LEASE_TARGET_NAMESPACE: sample
-      FENCERIDER_LEASE_TARGET_ID: target-1
-      FENCERIDER_LEASE_ACTOR_NAME: worker
-    # The volume has the event socket, which the worker reads, and the state file, with which a
-    # restarted sidecar takes up its lease again.
-    volumes:
-      - sockets:/run/fencerider
-    stop_grace_period: 25s
-    depends_on:
-      pod: {condition: service_started}
-      init: {condition: service_completed_successfully}
-      rabbitmq: {condition: service_healthy}
-      couchdb: {condition: service_healthy}
-
-  # The administrator creates databases. The sidecar refuses that to workers, since it cannot be
-  # fenced.
-  database:
-    image: curlimages/curl:8.10.1
-    environment:
-      COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}
-    entrypoint: [/bin/sh, -c]
-    command: ["curl -s -X PUT http://admin:$${COUCHDB_PASSWORD}@couchdb:5984/sample"]
-    networks: [backend]
-    depends_on:
-      couchdb: {condition: service_healthy}
-
-  # A worker that writes the time and knows nothing of leases. `fencerider follow` runs it while
-  # the sidecar holds the lease, and starts it again after a lost lease.
-  worker:
-    build: {context: .., dockerfile: Dockerfile, target: worker}
-    network_mode: service:pod
-    restart: unless-stopped
-    # Only the sidecar's user can use the sidecar's sockets.
-    user: "65532:65532"
-    volumes:
-      - sockets:/run/fencerider
-    environment:
-      COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}
-      FENCERIDER_EVENTS_SOCKET: /run/fencerider/events.sock
-    entrypoint: [fencerider, follow, --restart, --, /bin/sh, -c]
-    command:
-      - |
-        while sleep 5; do
-          curl -s -X POST "http://admin:$${COUCHDB_PASSWORD}@127.0.0.1:5984/sample" \
-            -H 'Content-Type: application/json' -d "{\"at\":\"$$(date -u)\"}"
-        done
-    depends_on:
-      sidecar: {condition: service_started}
-      database: {condition: service_completed_successfully}
-
 networks:
   backend:
 
 volumes:
-  sockets:
+  sockets-a:
+  sockets-b:
   valkey:
   rabbitmq:
   couchdb:

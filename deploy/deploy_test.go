@@ -29,7 +29,6 @@ func TestComposeIsSound(t *testing.T) {
 			Image       string            `yaml:"image"`
 			Build       map[string]string `yaml:"build"`
 			Environment map[string]string `yaml:"environment"`
-			DependsOn   any               `yaml:"depends_on"`
 			Volumes     []string          `yaml:"volumes"`
 			Hostname    string            `yaml:"hostname"`
 			Network     string            `yaml:"network_mode"`
@@ -38,7 +37,7 @@ func TestComposeIsSound(t *testing.T) {
 		} `yaml:"services"`
 	}
 	require.NoError(t, yaml.Unmarshal([]byte(read(t, "compose.yaml")), &file))
-	for _, name := range []string{"valkey", "rabbitmq", "couchdb", "init", "sidecar", "worker"} {
+	for _, name := range []string{"valkey", "rabbitmq", "couchdb", "init", "sidecar-a", "worker-a", "sidecar-b", "worker-b"} {
 		if _, ok := file.Services[name]; !ok {
 			t.Errorf("no service %s", name)
 		}
@@ -64,16 +63,17 @@ func TestComposeIsSound(t *testing.T) {
 		t.Error("the broker forgets everything with its container")
 	}
 	// A worker restarts after a lost lease, and must also reach a sidecar that has restarted.
-	sidecar, worker := file.Services["sidecar"], file.Services["worker"]
-	if sidecar.Network == "" || sidecar.Network == "service:sidecar" || worker.Network != sidecar.Network {
-		t.Errorf("the sidecar is in %q, its worker in %q", sidecar.Network, worker.Network)
-	}
-	if sidecar.Restart == "" || worker.Restart == "" || !slices.Equal(worker.Entrypoint[:3], []string{"fencerider", "follow", "--restart"}) {
-		t.Errorf("nobody restarts the worker: %+v", worker)
+	for _, replica := range []string{"a", "b"} {
+		sidecar, worker := file.Services["sidecar-"+replica], file.Services["worker-"+replica]
+		assert.Equal(t, "service:pod-"+replica, sidecar.Network)
+		assert.Equal(t, sidecar.Network, worker.Network)
+		if sidecar.Restart == "" || worker.Restart == "" || !slices.Equal(worker.Entrypoint[:3], []string{"fencerider", "follow", "--restart"}) {
+			t.Errorf("nobody restarts the worker: %+v", worker)
+		}
 	}
 	// The sidecar must start with these settings.
 	var env []string
-	for k, v := range file.Services["sidecar"].Environment {
+	for k, v := range file.Services["sidecar-a"].Environment {
 		env = append(env, k+"="+regexp.MustCompile(`\$\{[A-Z_]+:-([^}]*)\}`).ReplaceAllString(v, "$1"))
 	}
 	_, err := config.Load(env)

@@ -152,10 +152,11 @@ install_linters() {
   fi
 }
 
-# install_demo installs the clients that the demo's workers use.
+# install_demo installs the clients that the demo's workers and the README's "Try it" use.
 install_demo() {
   local want=()
   missing nc.openbsd && want+=(netcat-openbsd)
+  missing amqp-publish && want+=(amqp-tools)
   /usr/bin/python3 -c 'import pika' 2>/dev/null || want+=(python3-pika)
   install "${want[@]}"
 }
@@ -188,6 +189,7 @@ install_tools() {
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
   missing etcd && want+=(etcd-server)
+  missing buildah crun busybox && want+=(buildah crun busybox-static)
   missing valgrind && want+=(valgrind)
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)
   [ -e /usr/share/php/Symfony/Component/Messenger/Bridge/Amqp/autoload.php ] ||

@@ -145,7 +145,7 @@ searches() {
 everything() {
   aside searches
   local searches=$! rooms
-  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|manual|release|clients|nemesis|compare|suggest))?$')
+  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|containers|manual|release|clients|nemesis|compare|suggest))?$')
   packages "${rooms[@]}"
   wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
@@ -191,6 +191,10 @@ packages() {
   # keep a sidecar off the processors for longer than its timeouts.
   stage "scenarios, clients, the manual and the data of releases"
   tests 1 7 "$indexes" ./e2e ./e2e/{clients,manual,release}
+  if [ -z "${FENCERIDER_TEST_SERVICES:-}" ]; then
+    stage "the image, and the compose file's containers"
+    tests 1 3 '' ./e2e/containers
+  fi
   stage "jobs with and without a sidecar, and the nemesis"
   tests 1 14 '' ./e2e/compare
   tests 1 6 '' ./e2e/suggest

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -8,9 +9,12 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 )
 
+// givenVersion is set by the linker in the Dockerfile, where Go has no repository to take the version from.
+var givenVersion string
+
 // Version returns the version of this build.
 func Version() string {
-	v := "devel"
+	v := cmp.Or(givenVersion, "devel")
 	if info, ok := debug.ReadBuildInfo(); ok {
 		if info.Main.Version != "" && info.Main.Version != "(devel)" {
 			v = info.Main.Version
