@@ -4,6 +4,7 @@ checked by what the stores hold. The exit status is 1 when a claim does not hold
 
 import json
 import os
+import shlex
 import sys
 import time
 
@@ -98,6 +99,14 @@ def queue_workers(channel: BlockingChannel) -> None:
     d.stop()
 
 
+def export_line() -> str:
+    """Returns the command that gives a shell the binary and the servers, with logins that may create databases and queues."""
+    binaries = str(HERE.parent.parent / "bin")
+    # amqp-tools take a final slash for the name of another virtual host.
+    couch, amqp = (shlex.quote(url.rstrip("/")) for url in (os.environ["FENCERIDER_TEST_COUCHDB_URL"], AMQP))
+    return f'export PATH={shlex.quote(binaries)}:"$PATH" COUCHDB_URL={couch} AMQP_URL={amqp}'
+
+
 def main() -> None:
     with pika.BlockingConnection(pika.URLParameters(AMQP + "?heartbeat=0")) as broker:
         channel = broker.channel()
@@ -105,19 +114,20 @@ def main() -> None:
             channel.queue_declare(queue, durable=True)
         b = fixed_target(channel)
         queue_workers(channel)
+        channel.queue_purge("jobs")  # the workers of "Try it" use this queue next
     if failures:
         raise Failure(f"claims that do not hold: {len(failures)}; the first one: {failures[0]}")
     step("Still running, for you to try (the lease of target-1 is held by B):")
     say(f"  CouchDB  through the sidecar  {b.couch_url}/demo")
-    say(f"           directly             {COUCH}/demo")
     say(f"  RabbitMQ through the sidecar  {b.amqp_url}")
-    say(f"           directly             {AMQP}")
     say(f"  Valkey                        {os.environ['FENCERIDER_VALKEY_URL']}")
     say(f"  health and metrics            http://{b.admin}/readyz  /metrics")
     say(f"  events                        nc -U {b.dir}/events.sock")
     say(f"  leases                        curl --unix-socket {b.dir}/control.sock http://x/v1/status")
     say("  stop everything               make demo-down")
     say("\nall claims hold")
+    say('\nFor your first own job, paste this line and go on with "Try it" in README.md:\n')
+    say(export_line())
 
 
 if __name__ == "__main__":

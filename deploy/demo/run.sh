@@ -40,6 +40,7 @@ down() {
 # stay as they are. There the administrator's login serves.
 make_users() {
   local sidecar worker couch=${FENCERIDER_TEST_COUCHDB_URL%/} amqp=${FENCERIDER_TEST_AMQP_URL#*@}
+  amqp=${amqp%/}
   local -x SIDECAR_PASSWORD_FILE=$state/sidecar.password WORKER_PASSWORD_FILE=$state/worker.password
   sidecar=fencerider:$(openssl rand -hex 16 | tee "$SIDECAR_PASSWORD_FILE")
   worker=worker:$(openssl rand -hex 16 | tee "$WORKER_PASSWORD_FILE")
