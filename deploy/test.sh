@@ -174,9 +174,15 @@ latest() {
 # bare runs the demo, and the tests that depend on the kind of CouchDB most.
 bare() {
   tests 2 4 "$models" ./couch/...
-  GOFLAGS=$ordinary deploy/demo/run.sh up || failures+=(demo)
+  GOFLAGS=$ordinary deploy/demo/run.sh up | tee "$state/demo.log" || failures+=(demo)
+  # The demo's last line must lead into "Try it", on the servers that the demo has left running.
+  (
+    # shellcheck disable=SC1091
+    . .cache/demo/services/env
+    FENCERIDER_TEST_DEMO_LINE=$(tail -n 1 "$state/demo.log") GOFLAGS=$ordinary go test -vet=off -count=1 -run '^TestTryItRunsAsPrinted$' ./e2e/manual
+  ) || failures+=('"Try it" after the demo')
   deploy/demo/run.sh down
-  verdict "the demo and the tests of couch, with PouchDB Server"
+  verdict "the demo, the quick start and the tests of couch, with PouchDB Server"
 }
 
 # packages PACKAGE...: runs the tests of the packages, and then those that start sidecars.

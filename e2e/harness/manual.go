@@ -42,7 +42,7 @@ func fromPage(t testing.TB, page, pattern string) []string {
 func CreateOperatorKey(t testing.TB, dir string) {
 	t.Helper()
 	const page = "docs/production.md"
-	commands := "umask 077; touch fencerider.env\n" + fromPage(t, page, `(?m)^    (for name in .*)`)[0] + "\n" +
+	commands := "umask 077; touch fencerider.env\n" + fromPage(t, page, `(?m)^    (.* >pepper)`)[0] + "\n" +
 		fromPage(t, page, `(?m)^    (.*fencerider key create .*)`)[0]
 	bin := t.TempDir()
 	require.NoError(t, os.Symlink(Built(t, "plain"), filepath.Join(bin, "fencerider")))

@@ -69,7 +69,7 @@ func TestEmbeddedStoreRunsTryItAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
 	x.hideValkey()
-	tryQueueExample(x, "docs/queue-workers.md")
+	tryQueueExample(x, "README.md", x.addresses())
 	assert.NoDirExists(t, filepath.Join(x.dir, "fencerider", "appendonlydir"), "valkey-server has run")
 }
 

@@ -15,11 +15,11 @@ import (
 // pikaWorker makes the example the "./worker" of the README.
 const pikaWorker = `printf '#!/bin/sh\nexec python3 deploy/examples/queue/pika_worker.py' >worker; chmod +x worker` + "\n"
 
-func TestQuickStartRunsAsPrinted(t *testing.T) {
+func TestOwnWorkerRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.send(`{"target_id":"page-1"}`)
-	x.start(pikaWorker + x.shown("README.md", "Quick start")[0])
+	x.start(pikaWorker + x.addresses() + x.shown("README.md", "Your own worker")[0])
 	x.stamped("page-1", `"count":1`)
 }
 

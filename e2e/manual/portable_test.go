@@ -23,7 +23,8 @@ func portableTerminal(t *testing.T, w *harness.World) *terminal {
 
 func TestPortableBuildRunsTryItAsPrinted(t *testing.T) {
 	t.Parallel()
-	tryQueueExample(portableTerminal(t, worldWithoutDatabase(t)), "docs/queue-workers.md")
+	x := portableTerminal(t, worldWithoutDatabase(t))
+	tryQueueExample(x, "README.md", x.addresses())
 }
 
 func TestPortableBuildStopsTheWholeGroupOfAWorker(t *testing.T) {

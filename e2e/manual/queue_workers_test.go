@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"os"
 	"strings"
 	"testing"
 
@@ -12,20 +13,29 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestPageOfQueueWorkersRunsAsPrinted(t *testing.T) {
+// TestTryItRunsAsPrinted starts from the first lines of the quick start. `make test-bare` runs it again after the demo, with the
+// demo's last line in their place, and with the names that are printed.
+func TestTryItRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
-	tryQueueExample(x, "docs/queue-workers.md")
+	w := worldWithoutDatabase(t)
+	if line := os.Getenv("FENCERIDER_TEST_DEMO_LINE"); line != "" {
+		w.DB, w.Queue = "results", "jobs"
+		x := newTerminalOf(t, w, os.DevNull, ".") // the line must bring the binary, too
+		tryQueueExample(x, "README.md", line+"\n")
+		return
+	}
+	x := newTerminalOf(t, w, harness.Built(t, "guarded"), ".")
+	tryQueueExample(x, "README.md", x.addresses())
 }
 
-// tryQueueExample types the steps of the page into one shell. Like a reader, it waits for the result of each step.
-func tryQueueExample(x *terminal, page string) {
+// tryQueueExample types the first lines and the steps of "Try it" into one shell. Like a reader, it waits for the result of each step.
+func tryQueueExample(x *terminal, readme, firstLines string) {
 	t := x.T
-	steps := x.shown(page, "Try it")
+	steps := x.shown(readme, "Try it")
 	require.Len(t, steps, 4)
 	const pause = "until rm next 2>/dev/null; do sleep 0.1; done\n"
 
-	run := x.start(x.addresses() + strings.Join(steps, pause) + "wait")
+	run := x.start(firstLines + strings.Join(steps, pause) + "wait")
 	leasetest.Eventually(t, "both workers consume", func() bool {
 		queue, err := x.Channel.QueueDeclarePassive(x.Queue, true, false, false, false, nil)
 		return err == nil && queue.Consumers == 2
@@ -54,7 +64,7 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	command := x.addresses() + x.shown("docs/queue-workers.md", "Results once")[0]
+	command := x.addresses() + x.shown("docs/second-runs.md", "Results once")[0]
 	send := func(id string) {
 		job := amqp091.Publishing{MessageId: id, Body: []byte(`{"target_id":"order-1"}`)}
 		require.NoError(t, x.Channel.PublishWithContext(t.Context(), "", x.Queue, false, false, job))

@@ -84,8 +84,8 @@ func (x *terminal) write(name, text string) {
 // shown returns the indented blocks below a heading of a page, up to the next heading.
 func (x *terminal) shown(page, heading string) []string {
 	x.T.Helper()
-	_, text, _ := strings.Cut(x.read(page), "\n## "+heading+"\n")
-	text, _, _ = strings.Cut(text, "\n## ")
+	_, text, _ := strings.Cut(x.read(page), "## "+heading+"\n")
+	text, _, _ = strings.Cut(text, "\n##")
 	blocks := regexp.MustCompile(`(?m)(^    .*\n)+`).FindAllString(text, -1)
 	if len(blocks) == 0 {
 		x.T.Fatalf("%s shows no commands below %q", page, heading)
@@ -93,11 +93,8 @@ func (x *terminal) shown(page, heading string) []string {
 	return blocks
 }
 
-// addresses returns the quick start without its last line, which runs a worker.
-func (x *terminal) addresses() string {
-	before, _, _ := strings.Cut(x.shown("README.md", "Quick start")[0], "fencerider dev")
-	return before
-}
+// addresses returns the first lines of the quick start, which name the binary and the servers.
+func (x *terminal) addresses() string { return x.shown("README.md", "Quick start")[0] }
 
 // production writes an env file for this test's servers, and returns the command that creates the namespace.
 func (x *terminal) production() string {

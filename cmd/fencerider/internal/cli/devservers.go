@@ -43,7 +43,7 @@ func findServers(ctx context.Context, environ []string) (*devServers, error) {
 	switch {
 	case s.couch == nil && s.amqp == nil:
 		return nil, usage.Errorf("dev needs the worker's servers: " +
-			"set COUCHDB_URL=http://user:password@host:5984/ or AMQP_URL=amqp://user:password@host:5672/, or both")
+			"set COUCHDB_URL=http://user:password@host:5984 or AMQP_URL=amqp://user:password@host:5672, or both")
 	case s.couch == nil:
 		return s, nil
 	}
