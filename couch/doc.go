@@ -79,7 +79,8 @@
 //
 // docs/errors.md lists the main ones, and the files diff_*_test.go test them. The details and the rare ones:
 //
-//   - A client that half-closes its connection (nc -N) cancels its request: it gets no response or an error.
+//   - A client that leaves before the response cancels its request. So does one that half-closes its connection (nc -N),
+//     unless it runs on the sidecar's machine, under Linux.
 //   - Responses from the sidecar itself lack Server, X-Couch-Request-ID and X-CouchDB-Body-Time.
 //   - COPY writes attachments again, which changes their revpos, and refuses an illegal destination id.
 //   - The winner that a write must extend is the one before the request, for every row of a _bulk_docs, or the one

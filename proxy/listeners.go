@@ -25,6 +25,8 @@ const (
 	maxHeaders = 64 << 10
 	// maxCouchHeaders is above the limit of the CouchDB adapter, whose refusal names that limit.
 	maxCouchHeaders = 1 << 20
+	// couchIdleTime is how long CouchDB itself waits for a connection's first or next request.
+	couchIdleTime = 5 * time.Minute
 )
 
 // server is one listener with the functions that run and stop it.
@@ -170,7 +172,8 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 		},
 	}
 	if name == "couch" {
-		srv.MaxHeaderBytes = maxCouchHeaders
+		srv.Handler, srv.MaxHeaderBytes = serveHalfClosed(h), maxCouchHeaders
+		srv.ReadHeaderTimeout, srv.IdleTimeout = couchIdleTime, couchIdleTime
 	}
 	return server{
 		name: name, ln: ln,

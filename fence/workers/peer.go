@@ -29,6 +29,13 @@ func PeerOf(c net.Conn) *Peer {
 	})}
 }
 
+// HalfClosed reports whether the other end of a connection is on this machine, and has closed only its sending side.
+func HalfClosed(c net.Conn) bool {
+	remote, _ := c.RemoteAddr().(*net.TCPAddr)
+	local, _ := c.LocalAddr().(*net.TCPAddr)
+	return remote != nil && local != nil && tcpHalfClosed(remote, local)
+}
+
 // PeerWithUID returns a peer whose user is already known.
 func PeerWithUID(uid int, err error) *Peer {
 	return &Peer{UID: func() (int, error) { return uid, err }}

@@ -24,9 +24,9 @@ func TestWhoCannotBeLookedUpIsNobody(t *testing.T) {
 	table := filepath.Join(t.TempDir(), "tcp")
 	row := " 0: " + address(remote, false) + " " + address(local, false) + " 01 0:0 0:0 0 "
 	for _, tc := range []struct{ name, text, want string }{
-		{table, row + "7\n", ""},
-		{table, row + "8\n", ErrUnknown.Error()},
-		{table, row + "me\n", "read " + table},
+		{table, row + "7 0 1\n", ""},
+		{table, row + "8 0 1\n", ErrUnknown.Error()},
+		{table, row + "me 0 1\n", "read " + table},
 		{table, strings.Repeat("x", bufio.MaxScanTokenSize+1), "read " + table},
 		{table + "/below", "", "open " + table},
 		{table + "-absent", "", errNoUser.Error()},
@@ -39,4 +39,22 @@ func TestWhoCannotBeLookedUpIsNobody(t *testing.T) {
 			t.Errorf("%.80q: %+v, %v, want %q", tc.text, w, err, tc.want)
 		}
 	}
+}
+
+func TestPeerIsHalfClosedUntilItClosesItsSocket(t *testing.T) {
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer func() { _ = ln.Close() }()
+	client, err := net.DialTCP("tcp", nil, ln.Addr().(*net.TCPAddr))
+	require.NoError(t, err)
+	served, err := ln.Accept()
+	require.NoError(t, err)
+	defer func() { _ = served.Close() }()
+	require.False(t, HalfClosed(served), "an open connection")
+
+	require.NoError(t, client.CloseWrite())
+	require.True(t, HalfClosed(served), "a closed sending side")
+
+	require.NoError(t, client.Close())
+	require.False(t, HalfClosed(served), "a closed socket")
 }
