@@ -229,7 +229,7 @@ func (p *process) watch(ctx context.Context, o Options, s *stream, held api.Leas
 		select {
 		case status := <-p.ended:
 			// A wrapper can exit at the signal while its children still need the grace period.
-			if inGrace := w.grace != nil && w.lost == nil; inGrace && p.forwardToLeftovers() {
+			if inGrace := w.grace != nil && w.letsJobsFinish(); inGrace && p.forwardToLeftovers() {
 				time.AfterFunc(leftEvery, func() { p.ended <- status })
 				continue
 			}
@@ -290,12 +290,16 @@ func (w *watcher) stop(why string, s syscall.Signal) {
 		w.o.Logger.Info("worker is asked to end", zap.Int("pid", w.p.pid), zap.String("why", why), zap.Duration("grace", w.o.Grace))
 		w.grace = time.After(w.o.Grace)
 	}
-	if w.lost != nil {
-		w.p.signal(s)
-	} else {
+	if w.letsJobsFinish() {
 		w.p.forward(s)
+	} else {
+		w.p.signal(s)
 	}
 }
+
+// letsJobsFinish reports whether the worker stops as at a deploy. A worker that is restarted for a lost job may have jobs
+// that need no lease.
+func (w *watcher) letsJobsFinish() bool { return w.lost == nil || errors.Is(w.lost, errRestart) }
 
 // handle acts on an event of the sidecar.
 func (w *watcher) handle(e control.Event, s *stream) {
