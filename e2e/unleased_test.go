@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"net/http"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -33,4 +34,23 @@ func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
 	assert.Contains(t, status, "; jobs without a lease: 2\n")
 	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
 	assert.NotContains(t, status, "a-private-value")
+}
+
+func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	s := w.Start("plain")
+	s.Ready()
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Body: []byte("names no target")}))
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	job := awaitJob(w, jobs)
+
+	answer, err := s.Put("x", `{"target":"x"}`)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusForbidden, answer.Code)
+	require.NoError(t, job.Ack(false))
+
+	showsJob(s, "lost results")
+	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }

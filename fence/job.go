@@ -28,6 +28,9 @@ type Jobs interface {
 	Results
 	// Add records a waiting job. The caller must end it with [Job.Done] or [Job.Abandon].
 	Add(r JobRequest) Job
+	// AddUnleased records a job that the worker gets without a lease. The caller must call end, with true if the worker has
+	// acknowledged or rejected the job. Only the first call has an effect.
+	AddUnleased(queue string) (end func(finished bool))
 	// AnyFailed reports whether a job in hand may have a failed write that a later write can clear.
 	AnyFailed() bool
 	// HasJob reports whether the worker has a job in hand under a lease.
@@ -109,6 +112,8 @@ type Job interface {
 	Ref() leaseclient.Ref
 	// Lost returns a channel that is closed when the job's lease is lost.
 	Lost() <-chan struct{}
+	// Timed reports whether the worker has the job, and whether a time limit ends its lease.
+	Timed() bool
 	// Lapsed reports whether the job's lease has expired because it could not be renewed, while the worker's
 	// acknowledgement is still expected.
 	Lapsed() bool

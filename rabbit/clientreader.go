@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"time"
+
+	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -51,7 +54,7 @@ func (c *conn) readClient() {
 	a := newAssembler(c.opts.MaxMessage, c.reserve)
 	before := func() error {
 		if c.heartbeat > 0 {
-			c.intake.silence = time.Now().Add(c.heartbeat*5/2 + time.Second)
+			c.intake.silence = time.Now().Add(maxSilence(c.heartbeat))
 		}
 		c.intake.between = len(a.open) == 0 && c.cr.Buffered() == 0
 		return c.intake.arm(0)
@@ -71,6 +74,9 @@ func (c *conn) readClient() {
 		if pe := protocolOf(err); pe != nil {
 			c.violated.Store(true)
 			c.post(func(l *loop) { l.onViolation(pe) })
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) && !c.intake.stopped.Load() {
+			c.log.Warn("closed the connection of a worker that has missed its heartbeats", zap.Duration("heartbeat", c.heartbeat))
 		}
 		return
 	}

@@ -23,6 +23,7 @@ func (l *loop) rules() session.Rules {
 		OnDelivery:    func(queue string) bool { return o.Jobs != nil && o.Observe == nil && o.Policy().OnDelivery(queue) },
 		ResolveAck:    func(v policy.Delivery) (policy.Decision, error) { return o.Policy().ResolveAck(v) },
 		AddJob:        l.addJob,
+		AddUnleased:   func(queue string) func(bool) { return o.Jobs.AddUnleased(queue) },
 		NameLease:     l.nameLease,
 		Now:           l.host.now,
 		Wait:          o.LendWait,

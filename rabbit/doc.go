@@ -94,6 +94,8 @@
 //     message is accepted then, and no connection is cut as long as the lease lasts.
 //   - In a sidecar with jobs, cutting the connection would make jobs run again. So such a sidecar waits longer for a slow
 //     broker, as long as the presence queue keeps settlers from publishing (slowbroker.go).
+//   - A local worker may miss heartbeats while it has a job with a time limit (heartbeat.go). A connection that takes no jobs
+//     may do so while any job is in hand.
 //   - If one message misses its deadline, the connection ends. If the message were skipped, the ones behind it would
 //     overtake it. While the worker has jobs, a message that the store has accepted too late is withdrawn and gets another
 //     Begin instead.

@@ -53,6 +53,8 @@ type intake struct {
 	waitsForBroker atomic.Bool
 	// takesJobs is set while the worker may get further jobs on the connection.
 	takesJobs atomic.Bool
+	// busy is set while a job explains the worker's silence.
+	busy atomic.Bool
 
 	mu sync.Mutex
 	// worker is the worker that has logged in. reading is set from the end of the handshake until the client reader exits.
@@ -116,7 +118,7 @@ func (in *intake) addQuietBarrier(of *workers.Worker, quiet time.Duration) *barr
 func (in *intake) Read(p []byte) (n int, err error) {
 	for {
 		if asked := in.unplaced(); asked == 0 {
-			if n, err = in.conn.Read(p); !timedOut(n, err) || in.unplaced() == 0 {
+			if n, err = in.conn.Read(p); !timedOut(n, err) || in.unplaced() == 0 && !in.extendSilence() {
 				break
 			}
 		} else if n, err = in.drain(p, asked); n > 0 || err != nil {
@@ -200,6 +202,13 @@ func (in *intake) setReading(worker *workers.Worker, reading bool) {
 	defer in.mu.Unlock()
 	in.worker, in.reading = worker, reading
 	in.place(len(in.asked))
+}
+
+// loggedIn returns the worker that has logged in, or nil.
+func (in *intake) loggedIn() *workers.Worker {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.worker
 }
 
 // count adds the publishes and tx.commits among the given commands to the counts of those read and decided.

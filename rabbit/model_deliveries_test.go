@@ -89,6 +89,7 @@ func (j *job) Lapsed() bool                  { return false }
 func (j *job) NeedsRerun() bool              { return j.needsRerun }
 func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
 
+func (*job) Timed() bool             { return true }
 func (*job) WriteRefused() bool      { return false }
 func (j *job) Acknowledging()        {}
 func (j *job) Resign()               {}
@@ -478,6 +479,8 @@ type noResults struct{ fence.NoResults }
 
 func (noResults) AnyFailed() bool    { return false }
 func (noResults) HasJob(string) bool { return false }
+
+func (noResults) AddUnleased(string) func(bool) { return func(bool) {} }
 
 func (noResults) JustFinished(func(leaseclient.Identity) bool, time.Time) (leaseclient.Ref, bool) {
 	return leaseclient.Ref{}, false

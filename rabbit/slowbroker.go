@@ -62,7 +62,7 @@ func (t *connParams) silenceLimit(closing bool) time.Duration {
 	if t.servesJobs() && !closing {
 		heartbeat = max(heartbeat, cmp.Or(t.heartbeat, usualHeartbeat))
 	}
-	return heartbeat*5/2 + time.Second
+	return maxSilence(heartbeat)
 }
 
 // silence detects from the gaps between its frames that the broker has stalled. The broker reader writes it, and the loop

@@ -108,10 +108,11 @@ func (t *Table) WriteFailed(w fence.FailedWrite) {
 		}
 		return
 	}
+	refusal := &permanentRefusal{cause: w.Cause}
 	if len(authors) == 0 {
 		authors = t.in[inHand] // a write for a target without a job may be that of any job
+		t.chargeUnleased(w, refusal)
 	}
-	refusal := &permanentRefusal{cause: w.Cause}
 	for _, j := range authors {
 		switch {
 		case j.state != inHand || w.May != nil && !w.May(j.target.id):
@@ -179,7 +180,7 @@ func (t *Table) WriteAccepted(describe func() fence.AcceptedWrite) {
 	w := describe()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	left := false
+	left := t.unleased.accepted(w.Key)
 	for _, j := range t.in[inHand] {
 		repeatsLastRefused := len(j.missing) == 1 && j.missing[w.Key]
 		j.refusedOwn = j.refusedOwn && !repeatsLastRefused

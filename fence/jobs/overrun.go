@@ -61,6 +61,13 @@ func (j *job) expire(now time.Duration) {
 	}
 }
 
+// Timed implements [fence.Job].
+func (j *job) Timed() bool {
+	j.t.mu.Lock()
+	defer j.t.mu.Unlock()
+	return j.state == inHand && j.t.opts.Pool.Timed(j.ref.LeaseID)
+}
+
 // overrun describes the time limit that the job has exceeded, or returns "" if it has not.
 func (j *job) overrun() string {
 	if !j.exceeded {

@@ -113,6 +113,7 @@ type Table struct {
 	// finished has the latest finished job of each target. finishes has all recently finished jobs, the oldest first.
 	finished map[leaseclient.Identity]*finished
 	finishes []*finished
+	unleased unleasedJobs
 	// lostLeases has the lease ids of the latest lost jobs, the oldest first.
 	lostLeases []string
 	// lostResults are the latest results that are lost, the oldest first.

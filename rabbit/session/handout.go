@@ -224,6 +224,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 		s.noteBlocked(a, busy, a.cause)
 		return false
 	}
+	a.endUnleased = s.rules.AddUnleased(a.Queue)
 	s.give(ch, a)
 	return true
 }
@@ -393,6 +394,9 @@ func (s *Session) leavesHand(ch *Channel, d *Delivery) {
 	if d.from != nil {
 		if a := s.unkeep(d); a != nil {
 			a.dropMessage()
+		}
+		if d.endUnleased != nil {
+			d.endUnleased(false)
 		}
 		ch.countInHand(d, -1)
 		d.refund()

@@ -64,6 +64,7 @@ func newOwner(t *testing.T) *owner {
 		OnDelivery:    func(queue string) bool { return queue == "jobs" || queue == "more" },
 		ResolveAck:    o.resolveAck,
 		AddJob:        o.addJob,
+		AddUnleased:   func(string) func(bool) { return func(bool) {} },
 		NameLease: func(_ wire.Frame, ref leaseclient.Ref) wire.Frame {
 			return message{headers: text("lease", ref.LeaseID)}.header()
 		},
@@ -135,6 +136,7 @@ func (j *job) Done()                         { j.called("Done") }
 func (j *job) Abandon()                      { j.called("Abandon") }
 func (j *job) MarkForRerun(fence.RerunCause) { j.needsRerun = true }
 
+func (*job) Timed() bool                { return true }
 func (*job) WriteRefused() bool         { return false }
 func (j *job) NeedsRerun() bool         { return j.needsRerun }
 func (j *job) Lapsed() bool             { return j.lapsed }

@@ -30,6 +30,8 @@ type Delivery struct {
 	returned bool
 	// lapsed is set if the lease has expired in an outage, and the message was not requeued.
 	lapsed bool
+	// endUnleased is set for a job without a lease; see [fence.Jobs.AddUnleased].
+	endUnleased func(finished bool)
 	// kept has the message while the job is in hand, for a possible rerun.
 	kept *Arrival
 }
@@ -281,6 +283,9 @@ func (s *Session) Done(u *Use) {
 		u.ch.held.deciding--
 	}
 	for _, d := range u.spans {
+		if d.endUnleased != nil {
+			d.endUnleased(!u.Requeue)
+		}
 		if !d.returned {
 			s.leavesHand(u.ch, d.Delivery)
 		}

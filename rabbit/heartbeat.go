@@ -1,0 +1,38 @@
+package rabbit
+
+import (
+	"net"
+	"time"
+)
+
+// maxSilence returns how long a peer may be silent before it counts as gone, as RabbitMQ itself would decide.
+func maxSilence(heartbeat time.Duration) time.Duration { return heartbeat*5/2 + time.Second }
+
+// isLocal reports whether a connection comes from this machine. If a local worker dies, the kernel closes its socket.
+func isLocal(c net.Conn) bool {
+	remote, isTCP := c.RemoteAddr().(*net.TCPAddr)
+	local, _ := c.LocalAddr().(*net.TCPAddr)
+	return isTCP && local != nil && (remote.IP.IsLoopback() || remote.IP.Equal(local.IP))
+}
+
+// workerIsBusy reports whether a job explains the worker's silence. Clients with one thread, such as pika, send no heartbeat
+// on any connection during a job. The job's time limit ends the wait for a worker that hangs.
+func (l *loop) workerIsBusy() bool {
+	switch {
+	case l.heartbeat == 0 || l.opts.Jobs == nil:
+		return false
+	case l.intake.takesJobs.Load() || l.session.HasJobs():
+		return l.session.RunsTimedJob()
+	}
+	return l.opts.Jobs.Working()
+}
+
+// extendSilence moves the heartbeat deadline while a local worker is busy, and reports whether it has done so. Only the
+// client reader calls it, after a read has timed out.
+func (in *intake) extendSilence() bool {
+	if !in.busy.Load() || !isLocal(in.conn) {
+		return false
+	}
+	in.silence = time.Now().Add(tickEvery)
+	return in.arm(0) == nil
+}
