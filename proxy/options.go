@@ -53,6 +53,8 @@ type Rabbit interface {
 	// StoreLost is called when the lease store is unreachable, so that successors need not wait for endings that
 	// this sidecar cannot deliver.
 	StoreLost()
+	// Flush returns when the messages that workers have written so far are decided.
+	Flush(ctx context.Context) error
 	// Disconnect closes all connections, and returns when none of their commands is still being processed.
 	Disconnect(ctx context.Context) error
 }

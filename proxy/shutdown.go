@@ -52,6 +52,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 				return ctx.Err()
 			}
 		}},
+		{"forward what the worker has sent", min(s.opts.Child.Time, s.opts.Drain), s.flush},
 		{"stop accepting", s.opts.Drain, func(ctx context.Context) error {
 			// A write that waits for another holder would use up the time of all.
 			s.leases.EndPool()
@@ -85,6 +86,14 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		}
 		s.log.Info("shutdown phase done", zap.String("phase", p.name), zap.Duration("took", time.Since(start)))
 	}
+}
+
+// flush forwards the messages that a worker has written to its sockets before its exit.
+func (s *Sidecar) flush(ctx context.Context) error {
+	if s.opts.Rabbit == nil {
+		return nil
+	}
+	return s.opts.Rabbit.Flush(ctx)
 }
 
 // errOutlived is the reason why leases are not released at shutdown: the worker has not exited in time.

@@ -99,6 +99,14 @@ func (s *Sidecar) disconnect(ctx context.Context) error {
 	if s.opts.Rabbit == nil {
 		return nil
 	}
+	if s.fixed == nil {
+		// The last messages of a queue worker may belong to jobs that have not lost their leases.
+		flushing, cancel := context.WithTimeout(ctx, s.opts.Drain)
+		defer cancel()
+		if err := s.flush(flushing); err != nil {
+			s.log.Warn("the last messages of the old worker could not be forwarded in time", zap.Error(err))
+		}
+	}
 	return s.opts.Rabbit.Disconnect(ctx)
 }
 
