@@ -35,6 +35,16 @@ func TestJobsFareNoWorseBehindASidecar(t *testing.T) {
 	}
 }
 
+func TestEachMessageOfAPipelineArrivesBehindASidecar(t *testing.T) {
+	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
+	harness.Built(t, *build)
+	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+		if seed%pipelineEvery == 0 {
+			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { comparePipeline(t, seed) })
+		}
+	}
+}
+
 // In the scenario of this seed, workers publish without confirms and acknowledge at once, while RabbitMQ sends only
 // heartbeats for 18 s.
 func TestMessageThatHasLeftCostsNoJobItsConnection(t *testing.T) {

@@ -19,6 +19,10 @@
 // Every third seed has a second scenario, with a single active consumer. There the jobs of a target start in the order of
 // their publishing: in bursts, while a worker stops gracefully, and while Valkey restarts or fails over for 12 s.
 //
+// Every second seed also has a pipeline. Its workers keep their state outside the fence, and skip a job that a run has begun.
+// They consume, block their connection, poll, or cancel after each job. Each job sends a result, and a job of another kind with
+// the same body. The first job runs long, or is revoked. Each message that arrives directly must arrive through the sidecars.
+//
 // # Waves
 //
 // The counts do not depend on the speed of the machine. Jobs come in waves, each with one fault. The first jobs of a wave

@@ -90,9 +90,9 @@ func newSide(t *testing.T, sc *scenario, build string) *side {
 	}
 	s.couch, s.broker = leasetest.NewLink(t, s.w.Couch.Host), leasetest.NewLink(t, s.w.AMQP.Host)
 	s.tap = newTap(t, s.broker.Addr(), s.journal)
-	s.deadQueue = s.declare("-dead", nil)
-	s.jobQueue = s.declare("-jobs", sc.arguments(s.deadQueue))
-	s.delayQueue = s.declare("-delay", amqp091.Table{"x-message-ttl": retryDelay, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": s.jobQueue})
+	s.deadQueue = declare(s.w, "-dead", nil)
+	s.jobQueue = declare(s.w, "-jobs", sc.arguments(s.deadQueue))
+	s.delayQueue = declare(s.w, "-delay", amqp091.Table{"x-message-ttl": retryDelay, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": s.jobQueue})
 	require.NoError(t, s.w.Channel.Confirm(false), "select confirms")
 	if build != "" {
 		s.startSidecars(build)
@@ -101,11 +101,11 @@ func newSide(t *testing.T, sc *scenario, build string) *side {
 }
 
 // declare creates a queue, and returns its name.
-func (s *side) declare(suffix string, arguments amqp091.Table) string {
-	name := s.w.Queue + suffix
-	_, err := s.w.Channel.QueueDeclare(name, true, false, false, false, arguments)
-	require.NoError(s.t, err, "declare %s", name)
-	s.t.Cleanup(func() { _, _ = s.w.Channel.QueueDelete(name, false, false, false) })
+func declare(w *harness.World, suffix string, arguments amqp091.Table) string {
+	name := w.Queue + suffix
+	_, err := w.Channel.QueueDeclare(name, true, false, false, false, arguments)
+	require.NoError(w.T, err, "declare %s", name)
+	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(name, false, false, false) })
 	return name
 }
 
