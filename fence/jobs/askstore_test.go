@@ -209,7 +209,7 @@ func TestJobThatGoesBackLeavesOneNote(t *testing.T) {
 		}
 		passes(tick)
 		next := s.reported()[0]
-		assert.Len(t, next.Returned, leaseclient.MaxTurns-1, "the notes beside the one that was under way")
+		assert.Len(t, next.Returned, leaseclient.MaxTurns, "the notes")
 		assert.Len(t, next.Claims, leaseclient.MaxTurns, "the claims")
 	})
 }

@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -22,6 +23,8 @@ const (
 	slowGrant = 250 * time.Millisecond
 	// maxPlaces bounds the targets whose waiting jobs a sidecar reports, because each target costs one report a second.
 	maxPlaces = 256
+	// maxNotes bounds the notes of a target that wait for a report. It is the largest prefetch.
+	maxNotes = math.MaxUint16
 	// reportFor is how long failed reports are retried for a target that has no jobs left.
 	reportFor = time.Minute
 	// lastReports is how long Close waits for the reports that are in flight.
@@ -189,13 +192,12 @@ func (t *Table) report(g *target) {
 func (t *Table) reportOnce(g *target) {
 	u := &g.turn
 	r := leaseclient.TurnReport{
-		Identity: g.id, Turn: leaseclient.Turn{Waiter: t.opts.Waiter, Since: t.oldest(g)}, Returned: slices.Clone(u.returned),
+		Identity: g.id, Turn: leaseclient.Turn{Waiter: t.opts.Waiter, Since: t.oldest(g)},
+		Returned: slices.Clone(u.returned[:min(len(u.returned), leaseclient.MaxTurns)]),
 	}
-	var claimants []*job
-	for _, j := range g.jobs {
-		if j.claims() && (!j.asked || t.now() < j.since+leaseclient.TurnLifetime) && len(claimants) < leaseclient.MaxTurns {
-			claimants, r.Claims = append(claimants, j), append(r.Claims, j.Digest)
-		}
+	claimants := g.claimants(t.now())
+	for _, j := range claimants {
+		r.Claims = append(r.Claims, j.Digest)
 	}
 	guards := len(u.guards)
 	u.sent = t.now()
@@ -231,6 +233,18 @@ func (t *Table) reportOnce(g *target) {
 	}
 }
 
+// claimants returns the jobs whose notes the next report claims, in the order of their arrival. A job repeats its claim only
+// if the report has room beside all first claims.
+func (g *target) claimants(now time.Duration) []*job {
+	all := slices.DeleteFunc(slices.Clone(g.jobs), func(j *job) bool {
+		return !j.claims() || j.asked && now >= j.since+leaseclient.TurnLifetime
+	})
+	if len(all) > leaseclient.MaxTurns && slices.ContainsFunc(all, (*job).placeUnknown) {
+		all = slices.DeleteFunc(all, func(j *job) bool { return j.asked })
+	}
+	return all[:min(len(all), leaseclient.MaxTurns)]
+}
+
 // restore applies the note from an earlier delivery to a redelivered job: its place in the order, and its count of timeouts.
 // t.mu must be held.
 func (j *job) restore(earlier leaseclient.ReturnedJob) {
@@ -263,9 +277,10 @@ func (j *job) interruptLater() {
 	}
 }
 
-// noteReturned adds the note of a requeued job to the next report.
+// noteReturned adds the note of a requeued job to the next reports. The store keeps the notes of the latest jobs, and
+// [job.restore] puts the earlier ones ahead of them.
 func (g *target) noteReturned(job leaseclient.ReturnedJob) {
-	if len(g.turn.returned) < leaseclient.MaxTurns {
+	if len(g.turn.returned) < maxNotes {
 		g.turn.returned = append(g.turn.returned, job)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -143,6 +144,10 @@ type delivery struct {
 // gets delivers a message, a moment after the last one.
 func (r *replica) gets(digest string, redelivered bool) delivery {
 	time.Sleep(10 * time.Millisecond)
+	return r.getsAtOnce(digest, redelivered)
+}
+
+func (r *replica) getsAtOnce(digest string, redelivered bool) delivery {
 	decision := policy.Decision{Identity: fencetest.Ref("target", 0).Identity, Alone: true}
 	return delivery{r.table.Add(fence.JobRequest{Decision: decision, Digest: digest, Redelivered: redelivered}), r, digest}
 }
@@ -330,6 +335,33 @@ func TestRedeliveredJobWithoutANoteStaysAheadOfTheNextOne(t *testing.T) {
 		time.Sleep(time.Second)
 		unnoted.runs()
 		all.wantOrder("1", "1", "2")
+	})
+}
+
+func TestBurstBeyondTheNotesOfTheStoreKeepsItsPlaces(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		const burst = 2*leaseclient.MaxTurns + 30
+		var jobs []delivery
+		for n := range burst {
+			jobs = append(jobs, a.gets(strconv.Itoa(n), false))
+		}
+		later := b.gets("later", false)
+
+		for _, d := range jobs {
+			d.returns()
+		}
+		time.Sleep(time.Second)
+		for i, d := range jobs {
+			jobs[i] = b.getsAtOnce(d.digest, true)
+		}
+		time.Sleep(time.Second)
+
+		byPlace := func(x, y delivery) int {
+			first, _ := x.Place()
+			second, _ := y.Place()
+			return first.Compare(second)
+		}
+		require.True(all.t, slices.IsSortedFunc(append(jobs, later), byPlace), "the burst is in order, and ahead of the later job")
 	})
 }
 
