@@ -64,6 +64,8 @@ type source struct {
 	// spareAt is when the spare consumer was started. sparesServed is set once any spare consumer has got a message.
 	spareAt      time.Time
 	sparesServed bool
+	// spareUnneeded is set while the worker has no room for what a spare consumer fetches.
+	spareUnneeded bool
 	// activeAt is the time of the latest delivery or acknowledgement.
 	activeAt time.Time
 	// cancelled is set once the worker or the broker has cancelled the consumer. over is set once the broker has stopped it,

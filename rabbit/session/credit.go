@@ -22,7 +22,7 @@ const sparePrefix = "~fencerider.spare."
 
 // spareLife is how long a spare consumer stays at least, unless it gets its message. A quorum queue requeues and counts a
 // delivery that crosses the cancel. A spare consumer that has got nothing for this long shows that the queue is empty. It
-// must not stay for ever, or it would fetch a job for a worker that has begun a long one.
+// must not stay for ever, because a job that it fetches for a full worker costs a requeue.
 const spareLife = 500 * time.Millisecond
 
 // Frames are frames that the sidecar itself sends to the broker on one channel.
@@ -106,6 +106,7 @@ func (s *Session) appendCredit(dst []byte, ch *Channel) []byte {
 	for _, from := range c.leased {
 		reach = max(reach, ch.held.reach.jobs(from))
 		wanted := !from.cancelled && !from.stream && ch.wants(v, from) && from.needsSpare(v.coming[from])
+		from.spareUnneeded = !wanted
 		lingers := from.spare != "" && v.more && !from.cancelled && s.rules.Now().Sub(from.spareAt) < spareLife
 		if from.spent || !wanted && !lingers {
 			dst = ch.appendCancelSpare(dst, from)
@@ -197,6 +198,11 @@ func (c *consumers) spareOf(tag string) *source {
 // holdsOf reports whether the held queue has a delivery of a source.
 func (ch *Channel) holdsOf(from *source) bool {
 	return slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool { return a.from == from })
+}
+
+// holdsLine reports whether the held queue has a delivery of a queue and target.
+func (ch *Channel) holdsLine(l line) bool {
+	return slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool { return a.line == l })
 }
 
 // getPatience is how long basic.get waits for a new job whose target is busy. Most jobs are short, and a worker that gets

@@ -45,6 +45,8 @@ type Arrival struct {
 	priority  uint8
 	// fresh is set if the message was requeued before any worker had it. ran is set if this worker has had it.
 	fresh, ran bool
+	// unneeded is set if a spare consumer has fetched the job after the worker's room was filled.
+	unneeded bool
 
 	status leaseStatus
 	// cause is why the delivery has no lease. unidentified is set when it names no target.
@@ -245,7 +247,10 @@ func bodyOf(frames []wire.Frame) []byte {
 func (s *Session) enqueue(ch *Channel, a *Arrival) {
 	from := a.from
 	a.since = s.rules.Now()
-	a.deliveryCount, _ = a.intHeader(headerDeliveryCount)
+	if a.redelivered {
+		// A first delivery has this header only if its producer has copied it. The queue counts from zero.
+		a.deliveryCount, _ = a.intHeader(headerDeliveryCount)
+	}
 	// A message that was copied from a stream into a queue may have x-stream-offset, too.
 	_, offset := a.intHeader(headerStreamOffset)
 	from.noStream = from.noStream || !offset || a.redelivered || from.get
@@ -264,6 +269,7 @@ func (s *Session) enqueue(ch *Channel, a *Arrival) {
 		ch.held.postpone(a)
 		return
 	}
+	a.unneeded = a.spare && from.spareUnneeded && !ch.holdsLine(a.line)
 	ch.add(a)
 	if from.cancelled {
 		s.park(ch)

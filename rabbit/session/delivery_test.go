@@ -204,7 +204,7 @@ func TestMessageThatNamesNoTarget(t *testing.T) {
 	o.expect("a stream takes nothing back", "worker: ?1 as 1", delivered)
 
 	o = consuming(t, "jobs", each(5))
-	o.deliverMessage(message{name: "?1", headers: deliveryCount(100)})
+	o.deliverMessage(message{name: "?1", headers: deliveryCount(100), redelivered: true})
 	o.pass(time.Second)
 	o.deliver("?2", "a1")
 	o.grant("a1")

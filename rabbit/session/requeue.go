@@ -110,8 +110,10 @@ func (s *Session) expire(ch *Channel, now time.Time) {
 func (s *Session) requeueLimit(ch *Channel, a *Arrival, now time.Time) (returns int, why string) {
 	const noLease = "a message goes back to its queue: its lease cannot be acquired"
 	waited := !a.requeueAt.IsZero() && !now.Before(a.requeueAt.Add(a.extraStay()))
+	// Without the sidecar, a job of an unneeded spare consumer would have gone to an idle replica.
+	full := now.Sub(a.from.roomAt) >= s.rules.Wait || a.unneeded && !a.tried
 	// A job whose target this worker has in hand is not surplus, because no other worker could start it.
-	surplus := now.Sub(a.from.roomAt) >= s.rules.Wait && now.Sub(a.since) >= shortestStay && ch.held.inHand[a.line] == 0
+	surplus := full && now.Sub(a.since) >= shortestStay && ch.held.inHand[a.line] == 0
 	switch {
 	case a.from.stream, len(a.from.gets) > 0:
 		return 0, ""

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"testing"
 	"time"
 
@@ -63,7 +64,7 @@ func TestWhenAWaitingJobGoesBack(t *testing.T) {
 	} {
 		o := consuming(t, "jobs", each(1))
 		o.rule.Requeue = c.requeue
-		o.deliverMessage(message{name: "a1", headers: deliveryCount(c.deliveryCount)})
+		o.deliverMessage(message{name: "a1", headers: deliveryCount(c.deliveryCount), redelivered: c.deliveryCount > 0})
 		o.answer("a1", c.cause)
 		o.pass(c.stays - 1)
 		o.pass(1)
@@ -202,7 +203,7 @@ func TestJobThatTheWorkerPutsBackTakesItsLineAlongOnlyWithAPrefetchOfOne(t *test
 	} {
 		o := consuming(t, "jobs", c.prefetch)
 		for _, job := range []string{"a1", "a2", "b1"} {
-			o.deliverMessage(message{name: job, headers: c.headers})
+			o.deliverMessage(message{name: job, headers: c.headers, redelivered: bytes.Equal(c.headers, deliveryCount(1))})
 		}
 		o.grant("a1")
 		o.settle(requeue(1))
@@ -215,4 +216,19 @@ func TestJobThatTheWorkerPutsBackTakesItsLineAlongOnlyWithAPrefetchOfOne(t *test
 	o.deliver("-1", "-2")
 	o.settle(requeue(1))
 	o.expect("messages without a target are no line", "worker: -1 as 1", "broker: requeue 1", "worker: -2 as 2")
+}
+
+func TestLongLineIsRequeuedInFramesWhoseOrderTheQueueKeeps(t *testing.T) {
+	const jobs = 70
+	o := consuming(t, "jobs", each(jobs))
+	for range jobs {
+		o.deliver("a1")
+	}
+	o.request(cancel("c"))
+	o.forget()
+
+	o.broker(named(wire.BasicCancelOK, "c"))
+
+	o.expect("a quorum queue sorts 32 messages of one frame",
+		"worker: cancel-ok", "broker: requeue up to 32", "broker: requeue up to 64", "broker: requeue up to 70")
 }

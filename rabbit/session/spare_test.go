@@ -120,7 +120,7 @@ func TestNoCreditWhereItWouldNotHelp(t *testing.T) {
 // requeued delivers a job of a busy target whose rule asks for returns.
 func (o *owner) requeued(returns int) {
 	o.rule.Requeue = true
-	o.deliverMessage(message{name: "a1", headers: deliveryCount(returns)})
+	o.deliverMessage(message{name: "a1", headers: deliveryCount(returns), redelivered: true})
 	o.busy("a1")
 }
 
@@ -330,7 +330,7 @@ func TestLineMakesRoomForAMissingJobOnlyWithoutALookAhead(t *testing.T) {
 	} {
 		o := consuming(t, "jobs", each(c.prefetch))
 		o.rule.LookAhead = 10
-		o.deliverMessage(message{name: "a1", headers: deliveryCount(c.returns)})
+		o.deliverMessage(message{name: "a1", headers: deliveryCount(c.returns), redelivered: true})
 		o.busy("a1")
 		if c.served {
 			o.deliverSpare("a2")
@@ -354,4 +354,28 @@ func TestJobsOfAStoppedTargetWaitBesideTheLookAheadUpToABound(t *testing.T) {
 	}
 
 	assert.Len(t, o.ch.held.queue, 1+4+maxStopped)
+}
+
+func TestCopiedDeliveryCountDoesNotStopTheLookAhead(t *testing.T) {
+	o := consuming(t, "jobs", each(1))
+	o.rule.LookAhead = 10
+
+	o.deliverMessage(message{name: "a1", headers: deliveryCount(maxCounted)})
+	o.busy("a1")
+
+	assert.True(t, o.hasSpare(), "the queue has not counted a return of a first delivery")
+}
+
+func TestJobOfAnUnneededSpareConsumerSoonGoesToOtherReplicas(t *testing.T) {
+	o := withSpare(t, 10)
+	o.grant("a1")
+	o.deliverSpare("b1")
+	o.forget()
+
+	o.pass(shortestStay - 1)
+	o.pass(1)
+	o.expect("a short job would have made room by now")
+
+	o.pass(creditPause)
+	o.expect("the worker is still full", "broker: requeue 2")
 }

@@ -318,8 +318,12 @@ func (ch *Channel) lowestOpen() uint64 {
 	return lowest
 }
 
+// maxOrdered is how many messages of one frame a quorum queue of RabbitMQ 3.10 requeues in their order. It collects them in
+// an Erlang map, which is sorted only up to this size.
+const maxOrdered = 32
+
 // appendAcks appends the frames that acknowledge or reject exactly the given deliveries, in the broker's order. Deliveries
-// whose broker tag is less than below share one frame with the multiple flag. So no other unacknowledged delivery may have
+// whose broker tag is less than below share frames with the multiple flag. So no other unacknowledged delivery may have
 // such a tag.
 func (ch *Channel) appendAcks(dst []byte, m wire.Method, requeue bool, spans []span, below uint64) []byte {
 	sort.Slice(spans, func(i, j int) bool { return spans[i].brokerTag < spans[j].brokerTag })
@@ -327,9 +331,10 @@ func (ch *Channel) appendAcks(dst []byte, m wire.Method, requeue bool, spans []s
 	if i := slices.IndexFunc(spans[:n], func(s span) bool { return s.spare }); requeue && i >= 0 {
 		n = i // RabbitMQ does not keep the order between the messages of several consumers in one frame
 	}
-	if n > 0 {
-		s := spans[n-1]
-		dst = wire.Ack{Tag: s.brokerTag + s.n - 1, Multiple: true, Requeue: requeue}.Append(dst, ch.id, m)
+	for i, s := range spans[:n] {
+		if i == n-1 || requeue && (i+1)%maxOrdered == 0 {
+			dst = wire.Ack{Tag: s.brokerTag + s.n - 1, Multiple: true, Requeue: requeue}.Append(dst, ch.id, m)
+		}
 	}
 	for _, s := range spans[n:] {
 		for i := range s.n {
