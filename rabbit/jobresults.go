@@ -68,7 +68,7 @@ func (l *loop) decideBehindResults(commands []command) {
 		return all && len(l.commands) < session.MaxUnacked
 	}
 	if overtakes {
-		l.awaitOwnResults(quiet, yield)
+		l.awaitOvertaken(quiet, yield)
 	}
 	if slices.ContainsFunc(barriers, func(m *barrier) bool { return !l.awaitBarrier(m, yield) }) && l.opts.Observe == nil {
 		l.markUndecided(commands)

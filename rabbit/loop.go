@@ -56,19 +56,20 @@ type wakeup struct {
 // the loop handles all other events. The event handlers' names begin with "on", and they never wait.
 type loop struct {
 	*connParams
-	host      host
-	ctx       context.Context
-	session   *session.Session
-	intake    *intake
-	toWorker  *clientWriter
-	outbox    outbox
-	resolver  resolver
-	ledger    ledger
-	presence  presence
-	alarm     alarm
-	silence   silence
-	tap       tap
-	memoryUse memoryUse
+	host       host
+	ctx        context.Context
+	session    *session.Session
+	intake     *intake
+	toWorker   *clientWriter
+	outbox     outbox
+	resolver   resolver
+	ledger     ledger
+	presence   presence
+	alarm      alarm
+	silence    silence
+	tap        tap
+	memoryUse  memoryUse
+	overtaking overtaking
 
 	// commands has the worker's commands that are not decided yet, and losses the lost leases that are not handled yet.
 	commands []command

@@ -12,11 +12,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// twoChannels publishes as many results as its argument says, each of the size in the job's body, and then acknowledges.
+// twoChannels publishes as many results as its argument says, each of the size in the job's body, and then acknowledges. It
+// waits for no confirm. The second argument is the function that creates the channel of the results.
 const twoChannels = `(async () => {
   const queue = process.env.WORKER_QUEUE
   const broker = await require('amqplib').connect(process.env.AMQP_URL)
-  const input = await broker.createChannel(), output = await broker.createChannel()
+  const input = await broker.createChannel(), output = await broker[process.argv[2]]()
   await input.prefetch(1)
   await input.consume(queue + '-jobs', (job) => {
     for (let left = Number(process.argv[1]); left > 0; left--) {
@@ -28,6 +29,15 @@ const twoChannels = `(async () => {
 
 func TestQueueWorkerAmqplibKeepsResultsOfASecondChannel(t *testing.T) {
 	t.Parallel()
+	for _, create := range []string{"createChannel", "createConfirmChannel"} {
+		t.Run(create, func(t *testing.T) {
+			t.Parallel()
+			keepsResultsOfASecondChannel(t, create)
+		})
+	}
+}
+
+func keepsResultsOfASecondChannel(t *testing.T, create string) {
 	const replicas, jobs, each = 3, 60, 20
 	w := harness.NewWorld(t)
 	w.WithJobs()
@@ -37,7 +47,7 @@ func TestQueueWorkerAmqplibKeepsResultsOfASecondChannel(t *testing.T) {
 		s.Ready()
 		sidecars = append(sidecars, s)
 		beginWorker(w, s, queueWorker{
-			command: []string{"node", "-e", twoChannels, strconv.Itoa(each)},
+			command: []string{"node", "-e", twoChannels, strconv.Itoa(each), create},
 			env:     []string{"NODE_PATH=" + filepath.Join(npmModules(t), "node_modules")},
 		})
 	}

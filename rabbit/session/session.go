@@ -212,6 +212,20 @@ func (s *Session) Idle() bool {
 // Unconfirmed counts the fenced messages that were sent and that the broker has not confirmed.
 func (s *Session) Unconfirmed() int { return s.unconfirmed }
 
+// EachUnconfirmed calls f for each message that is queued as a fenced one, or that the broker has yet to confirm.
+func (s *Session) EachUnconfirmed(f func(*Message)) {
+	for _, m := range s.waiting {
+		f(m)
+	}
+	for _, ch := range s.channels {
+		for _, m := range ch.list.messages {
+			if m != nil {
+				f(m)
+			}
+		}
+	}
+}
+
 // Oldest calls f for the oldest queued fenced message, and for the oldest unconfirmed one of each channel. It reports
 // whether f returned true for any of them. All other messages were accepted later than these.
 func (s *Session) Oldest(f func(*Message) bool) bool {

@@ -183,6 +183,31 @@ func (s *Session) EndsJobs(f wire.Frame) bool {
 	return ch.HasLostJobs() || ch.held.given > 0 && removes(f.Method(), a)
 }
 
+// EndingLeases returns the ids of the leases that end with some acks or rejects of the worker. A shared lease ends with the
+// last of its jobs.
+func (s *Session) EndingLeases(acks []wire.Frame) (ids []string) {
+	covered := make(map[*Delivery]bool)
+	ended := make(map[line]int)
+	for _, f := range acks {
+		ch := s.channels[f.Channel()]
+		a, err := wire.ParseAcknowledgement(f.Method(), f.Payload())
+		if err != nil || ch == nil {
+			continue
+		}
+		for _, d := range ch.unacked.spans {
+			covers := d.tag == a.Tag || a.Multiple && (d.tag < a.Tag || a.Tag == 0)
+			if !covers || d.Job == nil || covered[d.Delivery] {
+				continue
+			}
+			covered[d.Delivery] = true
+			if ended[d.line]++; ended[d.line] >= ch.held.inHand[d.line] {
+				ids = append(ids, d.Job.Ref().LeaseID)
+			}
+		}
+	}
+	return ids
+}
+
 // HasLostJobs reports whether the worker has yet to acknowledge or reject a job that the sidecar has requeued.
 // [Session.SplitAck] ends such a job at once. From then on one of its messages could acquire a new lease.
 func (ch *Channel) HasLostJobs() bool { return ch.unacked.returned > 0 }

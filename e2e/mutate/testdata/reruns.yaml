@@ -90,7 +90,7 @@
   test: TestRequeuedJobKeepsItsPlace
 - rule: an acknowledgement inside a message waits for that message
   file: rabbit/jobresults.go
-  from: "l.awaitOwnResults(quiet, yield)"
+  from: "l.awaitOvertaken(quiet, yield)"
   to: "_ = quiet"
   package: rabbit
   test: TestLaterCommandsOvertakeAnAcknowledgementThatWaitsInsideAMessage
