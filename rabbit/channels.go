@@ -20,6 +20,12 @@ func (l *loop) open(cmd command) {
 		l.onViolation(&protocolError{530, "NOT_ALLOWED - channel number is larger than the negotiated channel_max"})
 	case l.session.Reopen(cmd.channel) == session.Violates:
 		l.onViolation(&protocolError{504, "CHANNEL_ERROR - second 'channel.open' seen"})
+	case l.session.Reopen(cmd.channel) == session.Resumes:
+		ch := l.session.Channel(cmd.channel)
+		ch.Resume()
+		ch.Number = l.server.channels.Add(1)
+		const noChannelID = "\x00\x00\x00\x00"
+		_ = l.toWorker.inject(cmd.channel, wire.AppendMethod(nil, cmd.channel, wire.ChannelOpenOK, []byte(noChannelID)))
 	case !l.awaitWithin(closeWait, func() bool { return l.session.Reopen(cmd.channel) == session.Opens }):
 		l.cut(errChannelOpen)
 	default:
@@ -34,13 +40,19 @@ func (l *loop) workerCloses(cmd command, ch *session.Channel) {
 	if ch != nil && l.requeueWait > 0 {
 		l.awaitWithin(ch.Unparked().Add(l.requeueWait).Sub(l.host.now()), func() bool { return false })
 	}
-	pass := l.session.WorkerCloses(cmd.channel)
-	if l.advance(ch); pass {
-		l.closeAtBroker(ch, cmd.frame)
+	if ch != nil && l.session.MayVacate(ch) {
+		ch.Resign()
+		l.vacate(ch)
+		l.awaitSettled(ch)
 	} else {
-		// The channel was closed before, and the worker did not know that yet.
-		_ = l.toWorker.inject(cmd.channel, wire.AppendMethod(nil, cmd.channel, wire.ChannelCloseOK, nil))
+		pass := l.session.WorkerCloses(cmd.channel)
+		if l.advance(ch); pass {
+			l.closeAtBroker(ch, cmd.frame)
+			return
+		}
 	}
+	// The broker sends no close-ok: jobs stay on the channel, or it was closed before the worker knew that.
+	_ = l.toWorker.inject(cmd.channel, wire.AppendMethod(nil, cmd.channel, wire.ChannelCloseOK, nil))
 }
 
 // closeAtBroker queues a channel.close. The broker gets it after it has confirmed the messages that
@@ -58,8 +70,13 @@ func (l *loop) refuseChannel(ch *session.Channel, code uint16, text string, m wi
 
 // closeRefused sends channel.close to the worker and to the broker, after the session has refused the channel.
 func (l *loop) closeRefused(ch *session.Channel, code uint16, text string, m wire.Method) {
-	l.advance(ch)
+	l.closeUnused(ch)
 	l.refuse(ch.ID(), wire.Close{Code: code, Text: text, Method: m}.Append(nil, ch.ID(), wire.ChannelClose))
+}
+
+// closeUnused sends the sidecar's own channel.close to the broker, after the session has refused or evicted the channel.
+func (l *loop) closeUnused(ch *session.Channel) {
+	l.advance(ch)
 	l.closeAtBroker(ch, wire.Close{Code: 200, Text: "fenced"}.Append(nil, ch.ID(), wire.ChannelClose))
 }
 

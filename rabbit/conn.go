@@ -64,6 +64,8 @@ type conn struct {
 	// stopping is set when the server ends the connection. done is closed when it has ended.
 	stopping atomic.Bool
 	done     chan struct{}
+	// hungUp is closed when the worker is disconnected, while the connection to the broker stays open.
+	hungUp chan struct{}
 }
 
 func newConn(s *Server, client net.Conn) *conn {
@@ -72,7 +74,9 @@ func newConn(s *Server, client net.Conn) *conn {
 		client:     client, intake: &intake{conn: client, onBytes: s.opts.OnBytes}, toWorker: newClientWriter(client, s.opts.OnBytes),
 		batches: make(chan []command, readAhead), events: make(chan func(*loop)), notices: make(chan func(*loop), maxLosses),
 		writes: make(chan brokerWrite, 1), written: make(chan error, 1), calls: make(chan func()), done: make(chan struct{}),
+		hungUp: make(chan struct{}),
 	}
+	c.hangUp = c.disconnectWorker
 	if find := s.opts.FindProcess; find != nil {
 		c.process = sync.OnceValue(func() fence.Process { return find(client) })
 	}
@@ -103,7 +107,7 @@ func (c *conn) run() {
 	unwatch := context.AfterFunc(c.ctx, func() { c.post(func(l *loop) { l.cut(context.Cause(c.ctx)) }) })
 	c.group.Go(c.readClient)
 	c.group.Go(c.readBroker)
-	c.group.Go(c.toWorker.write)
+	c.group.Go(c.writeClient)
 	c.group.Go(c.writeBroker)
 
 	c.loop.serve()
@@ -118,6 +122,26 @@ func (c *conn) run() {
 	c.toWorker.close(linger)
 	c.group.Wait()
 	c.drainClient()
+}
+
+// disconnectWorker ends the worker's side of a connection that outlives its worker. The client reader must have exited.
+func (c *conn) disconnectWorker() {
+	if c.stopping.Load() && !c.loop.awaitsCloseOK {
+		c.sendCloseReason()
+	}
+	close(c.hungUp)
+	c.toWorker.close(linger)
+}
+
+// writeClient is the goroutine that writes to the worker. It closes the socket after [conn.disconnectWorker].
+func (c *conn) writeClient() {
+	c.toWorker.write()
+	select {
+	case <-c.hungUp:
+		c.drainClient()
+		_ = c.client.Close()
+	default:
+	}
 }
 
 // leaveBroker closes the connection to the broker, and waits for the end of its reader.

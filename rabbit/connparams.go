@@ -30,6 +30,8 @@ type connParams struct {
 	requeueWait time.Duration
 	// allSent reports whether the broker's machine has every byte that was written to it. It is nil in tests without a socket.
 	allSent func() bool
+	// hangUp disconnects the worker, while the connection to the broker stays open.
+	hangUp func()
 	// product is the name of the worker's client library, from connection.start-ok.
 	product string
 	// hearsBlocked is set if the worker's client supports connection.blocked and connection.unblocked.

@@ -74,6 +74,9 @@ func (l *loop) advance(ch *session.Channel) {
 			l.opts.OnUnleased(n.Queue, leaseclient.AsError(n.Cause).Detail)
 		}
 	}
+	for _, r := range m.AtRisk {
+		l.alertRisk(r)
+	}
 	l.toWorker.hand(ch.ID(), m.ToWorker)
 	for _, a := range m.Ask {
 		ctx, cancel := context.WithTimeout(l.ctx, l.opts.LendWait)

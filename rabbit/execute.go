@@ -20,6 +20,11 @@ func (l *loop) execute(cmd command, adm *admission) {
 				return
 			}
 		case wire.ConnectionClose:
+			if l.outliveWorker() {
+				l.awaitsCloseOK = true
+				l.intake.stop()
+				return
+			}
 			l.dismiss()
 			out.drains, out.last = true, true
 		case wire.ConnectionCloseOK:

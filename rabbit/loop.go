@@ -86,6 +86,9 @@ type loop struct {
 	endBrokerWait func()
 	// workerEnded and brokerEnded are set when the reader of that side has ended.
 	workerEnded, brokerEnded bool
+	// outlives is set if the connection to the broker stays open after the worker has left. awaitsCloseOK is set if that
+	// worker has sent connection.close.
+	outlives, awaitsCloseOK bool
 	// leaving is set once either side has sent connection.close. The broker reader reads it.
 	leaving atomic.Bool
 }
@@ -116,6 +119,9 @@ func (l *loop) serve() {
 	}
 	l.session.DropTransactions()
 	l.forgetDropped()
+	if l.outliveWorker() {
+		l.awaitStaying()
+	}
 	l.await(func() bool { return l.outbox.empty() && l.drained(nil) })
 	l.outbox.closed = true
 	l.dismiss()
@@ -144,6 +150,9 @@ func (l *loop) betweenBatches() {
 	}
 	for _, f := range l.session.ToBroker() {
 		l.outbox.add(framesFor(f.Channel, f.Bytes))
+		if f.Closes {
+			l.closeUnused(f.Channel)
+		}
 	}
 }
 

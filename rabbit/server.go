@@ -90,6 +90,8 @@ type Options struct {
 	// OnUnleased, when set, is called for a job that is delivered without a lease because it names no target. The cause names
 	// the rule and its source, and shows nothing of the message.
 	OnUnleased func(queue, cause string)
+	// OnAlert, when set, counts a problem that needs an operator.
+	OnAlert func(kind string)
 }
 
 // Server is the fencing proxy. It is safe for concurrent use.
@@ -108,10 +110,13 @@ type Server struct {
 	// spilled counts the job bodies that are in temporary files. spillWarning logs the first failure to write one.
 	spilled      atomic.Int64
 	spillWarning sync.Once
+	// outliving counts the connections that stay open at the broker after their workers have left.
+	outliving atomic.Int64
+	// shutdown is closed, under mu, when the server shuts down.
+	shutdown chan struct{}
 
-	mu       sync.Mutex
-	conns    map[*conn]struct{}
-	stopping bool
+	mu    sync.Mutex
+	conns map[*conn]struct{}
 }
 
 // New returns a server.
@@ -141,7 +146,7 @@ func New(o Options) (*Server, error) {
 	if o.OnResult == nil {
 		o.OnResult = func(fence.WriteResult) {}
 	}
-	return &Server{opts: o, runs: runs.NewTable(time.Now), up: up, conns: make(map[*conn]struct{})}, nil
+	return &Server{opts: o, runs: runs.NewTable(time.Now), up: up, conns: make(map[*conn]struct{}), shutdown: make(chan struct{})}, nil
 }
 
 // Serve accepts workers until ctx ends or the listener fails; it closes the
@@ -174,7 +179,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 func (s *Server) start(nc net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopping {
+	if s.shutsDown() {
 		_ = nc.Close()
 		return true
 	}
@@ -200,13 +205,25 @@ func (s *Server) start(nc net.Conn) bool {
 // are cut, and the messages without a confirm stay in the commit log.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
-	s.stopping = true
+	if !s.shutsDown() {
+		close(s.shutdown)
+	}
 	s.mu.Unlock()
 	return s.Disconnect(ctx)
 }
 
+// shutsDown reports whether [Server.Shutdown] was called.
+func (s *Server) shutsDown() bool {
+	select {
+	case <-s.shutdown:
+		return true
+	default:
+		return false
+	}
+}
+
 // Disconnect ends the current connections as [Server.Shutdown] does, and returns when all of them have ended. New
-// connections are served in the meantime.
+// connections are served in the meantime. Before a shutdown, a connection on which jobs must stay ends only for its worker.
 func (s *Server) Disconnect(ctx context.Context) error {
 	s.mu.Lock()
 	all := maps.Clone(s.conns)
@@ -220,7 +237,14 @@ func (s *Server) Disconnect(ctx context.Context) error {
 		}
 	})
 	for c := range all {
-		<-c.done
+		hungUp := c.hungUp
+		if s.shutsDown() {
+			hungUp = nil
+		}
+		select {
+		case <-c.done:
+		case <-hungUp:
+		}
 	}
 	if inTime() {
 		return nil

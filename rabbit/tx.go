@@ -38,6 +38,10 @@ func cutAtCommit(commands []command) int {
 func (l *loop) txSelect(cmd command, ch *session.Channel) {
 	way, refusal := session.Sends, ""
 	if ch != nil {
+		if frames := l.session.ReturnStaying(ch); len(frames) > 0 {
+			l.outbox.add(framesFor(ch, frames)) // a transaction would delay their requeue
+			l.advance(ch)
+		}
 		way, refusal = l.session.SelectTransactions(ch)
 	}
 	switch way {

@@ -194,6 +194,9 @@ func (j *job) Abandon() {
 	}
 	j.announceRerun()
 	j.restartLaterDeadlines()
+	if j.state == ready && j.requeued {
+		j.keepPlace()
+	}
 	if j.state < inHand || j.stopped || j.Decision.LostJob == policy.EndsWithChannel {
 		j.release(over)
 		return

@@ -302,6 +302,23 @@ func TestReturnedJobKeepsItsPlace(t *testing.T) {
 	})
 }
 
+func TestJobThatGoesBackWithItsLeaseKeepsThatLeaseUntilItsPlaceIsStored(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, b *replica) {
+		first := a.gets("1", false)
+		require.NoError(all.t, first.Await(all.t.Context()))
+		b.gets("2", false).runs()
+
+		a.failsReports.Store(true)
+		first.returns()
+		time.Sleep(time.Second)
+		a.failsReports.Store(false)
+		time.Sleep(time.Second / 2)
+		b.gets("1", true).runs()
+
+		all.wantOrder("1", "2")
+	})
+}
+
 func TestJobWhoseNoteComesLateAsksAgainWithItsPlace(t *testing.T) {
 	withReplicas(t, func(all *replicas, a, b *replica) {
 		all.wait = time.Minute

@@ -36,6 +36,8 @@ const (
 	// Gone means that the sidecar has closed the channel, and the broker has released it. No further frame may be sent on
 	// the channel.
 	Gone
+	// Vacant means that the worker has closed the channel, and that it stays open at the broker for jobs that must stay.
+	Vacant
 	// Closed means that neither worker nor broker uses the channel.
 	Closed
 )
@@ -99,10 +101,10 @@ func (ch *Channel) ID() uint16 { return ch.id }
 // Ended reports whether worker, broker or sidecar has closed a channel. No new command passes then.
 func (ch *Channel) Ended() bool { return ch.life != Open || ch.dismissed }
 
-// Refused reports whether the sidecar has closed a channel. The worker gets no more frames of it.
+// Refused reports whether the sidecar has closed or vacated a channel. The worker gets no more frames of it.
 func (ch *Channel) Refused() bool {
 	switch ch.life {
-	case Refusing, RefusalSent, RefusalCrossed, Gone:
+	case Refusing, RefusalSent, RefusalCrossed, Gone, Vacant:
 		return true
 	default:
 		return false
@@ -127,6 +129,8 @@ const (
 	// Waits means that the broker has not yet closed an earlier channel with this number. The sidecar delays the
 	// channel.open, because clients need not wait for that.
 	Waits
+	// Resumes means that the worker gets a vacant channel, which the broker has open.
+	Resumes
 	// Violates means that the channel number is in use, which is a protocol error.
 	Violates
 )
@@ -140,6 +144,8 @@ func (s *Session) Reopen(id uint16) Reopening {
 		return Violates
 	case s.left:
 		return Opens
+	case ch.life == Vacant:
+		return Resumes
 	}
 	return Waits
 }
@@ -165,17 +171,22 @@ func (s *Session) WorkerCloses(id uint16) bool {
 		return true
 	}
 	s.dropTransaction(ch)
-	for _, d := range ch.unacked.spans {
-		if d.Job != nil && d.from != nil && d.from.cancelledByWorker {
-			d.Job.Resign()
-		}
-	}
+	ch.Resign()
 	s.dropDeliveries(ch)
 	if ch.life != Open {
 		return false
 	}
 	ch.life = WorkerCloses
 	return true
+}
+
+// Resign records that the worker closes a channel itself, for the jobs whose consumers it has cancelled before.
+func (ch *Channel) Resign() {
+	for _, d := range ch.unacked.spans {
+		if d.Job != nil && d.from != nil && d.from.cancelledByWorker {
+			d.Job.Resign()
+		}
+	}
 }
 
 // WorkerConfirmsClose handles the worker's channel.close-ok, and reports whether to forward it to the broker at once.
@@ -226,7 +237,7 @@ func (ch *Channel) applyBrokerClose(f wire.Frame) (toWorker, toBroker []byte) {
 	case CloseSent:
 		ch.life = BothClose
 		return f, nil
-	case Refusing:
+	case Refusing, Vacant:
 		ch.life = Gone
 		return nil, closeOK
 	case RefusalSent:

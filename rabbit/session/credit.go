@@ -29,6 +29,8 @@ const spareLife = 500 * time.Millisecond
 type Frames struct {
 	Channel *Channel
 	Bytes   []byte
+	// Closes is set if the last staying job has left a vacant channel. The caller then closes the channel at the broker.
+	Closes bool
 }
 
 // Due reports whether a call of ToBroker may return frames.
@@ -54,8 +56,9 @@ func (s *Session) ToBroker() (all []Frames) {
 		if b = ch.appendRejects(b); len(ch.held.parked) < parked {
 			ch.held.unparked = s.rules.Now()
 		}
-		if b = s.appendCredit(b, ch); len(b) > 0 {
-			all = append(all, Frames{ch, b})
+		b = s.appendCredit(b, ch)
+		if closes := len(ch.held.queue) == 0 && s.Evict(ch); closes || len(b) > 0 {
+			all = append(all, Frames{ch, b, closes})
 		}
 	}
 	s.due = nil
@@ -213,7 +216,7 @@ const getPatience = 500 * time.Millisecond
 // lease before the deadline of the basic.get.
 func (s *Session) endGets(ch *Channel, now time.Time) {
 	ch.consumers.getters = slices.DeleteFunc(ch.consumers.getters, func(from *source) bool {
-		if from.fetching > 0 {
+		if from.fetching > 0 || s.getMustWait(ch, from, now) {
 			return false
 		}
 		holds := ch.holdsOf(from)
@@ -229,16 +232,18 @@ func (s *Session) endGets(ch *Channel, now time.Time) {
 
 // onlyBusy reports whether all held jobs of a basic.get wait for their targets, and no further job can be fetched.
 func (s *Session) onlyBusy(ch *Channel, from *source, now time.Time) bool {
-	seen, held := make(map[line]bool), 0
+	seen, staying, held := make(map[line]bool), make(map[line]bool), 0
 	for _, a := range ch.held.queue {
+		staying[a.line] = staying[a.line] || a.stays
 		if a.from != from {
 			continue
 		}
 		held++
 		first := !seen[a.line] || a.line == line{}
 		seen[a.line] = true
-		isNew := !a.redelivered && now.Sub(a.since) < getPatience
-		if first && (isNew || a.status != busy && !ch.behindOwn(a)) {
+		// A job that has stayed comes back just as its target is free.
+		isNew := (!a.redelivered || a.deliveryCount > maxCounted) && now.Sub(a.since) < getPatience
+		if first && (isNew || a.status != busy && !ch.behindOwn(a) && !staying[a.line]) {
 			return false
 		}
 	}

@@ -43,10 +43,13 @@ type Arrival struct {
 	delivered time.Time
 	digest    string
 	priority  uint8
+	messageID string
 	// fresh is set if the message was requeued before any worker had it. ran is set if this worker has had it.
 	fresh, ran bool
 	// unneeded is set if a spare consumer has fetched the job after the worker's room was filled.
 	unneeded bool
+	// stays is set for a job whose consumer has ended. It waits for its lease without its message, and is then requeued.
+	stays bool
 
 	status leaseStatus
 	// cause is why the delivery has no lease. unidentified is set when it names no target.

@@ -1,6 +1,5 @@
 // Package session is the state machine of one worker's AMQP connection. It decides in which order messages go to the broker,
 // how each frame of the broker is handled, and which frames the worker gets.
-// gets.
 //
 // This package may change with any version: other programs must not import it.
 //
@@ -58,6 +57,20 @@
 //	                         consumer is used if the broker denies global QoS
 //	basic.get                the sidecar sends another one
 //
+// # Jobs that stay
+//
+// A quorum queue counts a return for each held job when its consumer, channel or connection ends, and drops the job at its
+// delivery limit. So a worker that comes and goes must not return a waiting job each time.
+//
+//	counted returns   when the worker leaves
+//	0 or 1            the job is requeued
+//	2 or more         the job stays on its channel and awaits its lease; it is requeued when it gets that lease
+//	4 or more         in addition, basic.get waits for the job, and each return without a run is a [Risk]
+//
+// With on_conflict: requeue, the numbers are [Rules.Returns] and twice that. If the worker closes the channel of a staying
+// job, the channel is Vacant: it stays open at the broker, and serves as the worker's next channel with that number. If the
+// worker disconnects, package rabbit keeps the connection to the broker until no channel is vacant.
+//
 // # The states of a channel
 //
 //	Open            both sides use the channel
@@ -71,6 +84,7 @@
 //	RefusalSent     the broker has the sidecar's close  the broker's close-ok is pending
 //	RefusalCrossed  the broker has sent close, too      the broker gets a close-ok after sending its own
 //	Gone            the sidecar has closed the channel, and the broker has released it
+//	Vacant          the worker has closed the channel, and jobs stay on it at the broker
 //	Closed          neither side uses the channel
 //
 // Each side must get a close-ok for its own close. RabbitMQ reserves the channel number until then, and closes the
@@ -91,7 +105,15 @@
 //     of its target. Those of a stream stay unacknowledged until the channel closes.
 //   - A consumer without a look-ahead requeues a line that fills its prefetch and waits for a requeued job. A line stays if
 //     its queue has counted two requeues of one of its jobs, and then overtakes after 2 s.
-//   - A message that is published just as an idle spare consumer is cancelled goes back to its quorum queue.
+//   - A message that is published just as an idle spare consumer is cancelled goes back to its quorum queue. A job that such a
+//     consumer fetches for a full worker is requeued after a second.
+//   - A job stays for up to 15 minutes after its delivery, also in a passive sidecar, and a channel keeps 1,000 such jobs.
+//     No job stays on a closed channel that had other deliveries than jobs, or on a closed connection with an exclusive queue.
+//     A quarter of the permitted connections may outlive their workers.
+//   - A transaction on the channel of a staying job requeues that job. It is refused if an earlier channel with that number had
+//     confirms or fenced messages.
+//   - basic.get waits for a job at risk for up to 15 minutes, and only while the worker has no job in hand on that connection.
+//   - On a classic queue, a copied x-delivery-count counts once the message is redelivered.
 //   - Two channels never have jobs of one target at the same time, even with per_target: many.
 //   - A connection keeps 32 MiB of jobs in hand for a rerun, and no large job while memory is short. Other jobs are requeued
 //     for their rerun.

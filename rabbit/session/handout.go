@@ -83,6 +83,8 @@ type Moves struct {
 	Notes []Note
 	// Unleased has the messages that the worker gets without a lease because they name no target.
 	Unleased []Note
+	// AtRisk has the jobs that need an alert.
+	AtRisk []Risk
 }
 
 // Note says why a message does not reach the worker with a lease.
@@ -116,8 +118,10 @@ func (ch *Channel) Holds() bool {
 	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed || spare
 }
 
-// silent reports whether a channel or the broker connection has ended, so that the worker gets no further delivery.
-func (s *Session) silent(ch *Channel) bool { return s.lost || ch.Ended() }
+// silent reports whether a channel or the broker connection has ended, so that the broker requeues all deliveries.
+func (s *Session) silent(ch *Channel) bool {
+	return s.lost || ch.dismissed || ch.life != Open && ch.life != Vacant
+}
 
 // Advance hands out the held deliveries that can go to the worker, and decides which leases are awaited. Call it after every
 // event on the channel, and as time passes.
@@ -165,7 +169,7 @@ func (s *Session) handOut(ch *Channel, now time.Time) {
 			ch.withdraw(a)
 		case trying && a.status == untried:
 			// This delivery's lease is already awaited. The delivery stays behind the earlier one.
-		case ch.hasRoom(a.from):
+		case ch.mayAcquire(a):
 			if s.try(ch, a, now) {
 				return true
 			}
@@ -193,6 +197,11 @@ func (ch *Channel) behindOwn(a *Arrival) bool { return a.Decision.Alone && ch.he
 // try hands a held delivery to the worker, or starts to acquire its lease, or applies the policy for a message without a
 // target. The worker must have room. try reports whether the delivery is not held any longer.
 func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
+	if a.status == acquired && a.stays {
+		// The job's turn has come, so the next worker can start it.
+		ch.held.leaving = append(ch.held.leaving, s.discard(ch, a))
+		return true
+	}
 	if a.status == acquired {
 		if a.Job.HandOut() {
 			s.give(ch, a)
@@ -203,7 +212,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	if a.awaited || now.Before(a.retryAt) {
 		return false
 	}
-	if a.tried {
+	if a.tried && !a.stays {
 		s.resolve(ch, a) // the policy may be reloaded while a delivery waits
 	}
 	a.tried, a.retryAt = true, now.Add(retryPause)
@@ -313,7 +322,7 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 // keep other replicas from the targets. When there is room again, the oldest delivery is tried first.
 func (ch *Channel) yieldUnused() {
 	for _, a := range ch.held.queue {
-		if a.status == acquired || !ch.hasRoom(a.from) {
+		if a.status == acquired || !ch.mayAcquire(a) {
 			ch.withdraw(a)
 		}
 	}

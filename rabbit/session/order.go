@@ -17,11 +17,10 @@ var sums = crc64.MakeTable(crc64.ECMA)
 // describe reads the priority of a complete delivery, and computes its digest. A queue can change the headers that begin
 // with "x-" and the order of all headers between two deliveries, so the digest ignores both.
 func (a *Arrival) describe() {
-	var id string
 	var headers uint64
 	if props := propertiesOf(a.frames[1]); props != nil {
 		a.priority = props.Priority()
-		id, _ = props.MessageID()
+		a.messageID, _ = props.MessageID()
 		props.Headers(func(f wire.Field) {
 			if !strings.HasPrefix(f.Key, "x-") {
 				headers += crc64.Checksum(f.Raw, sums)
@@ -32,7 +31,7 @@ func (a *Arrival) describe() {
 		return // each reader gets every message of a stream, so readers have no common order
 	}
 	head := binary.BigEndian.AppendUint64(nil, headers)
-	for _, text := range []string{a.Queue, a.message.Exchange, a.message.RoutingKey, id} {
+	for _, text := range []string{a.Queue, a.message.Exchange, a.message.RoutingKey, a.messageID} {
 		head = wire.AppendShort(head, text)
 	}
 	a.digest = strconv.FormatUint(crc64.Update(crc64.Checksum(head, sums), sums, a.message.Body), 16)

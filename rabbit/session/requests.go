@@ -33,6 +33,7 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 	case wire.QueueDeclare:
 		if q, err := wire.ParseQueueDeclare(p); err == nil {
 			ch.consumers.Declares(q)
+			s.exclusive = s.exclusive || q.Exclusive
 		}
 	case wire.BasicQos:
 		if q, err := wire.ParseQos(p); err == nil {

@@ -39,6 +39,10 @@ func (s *Session) discard(ch *Channel, a *Arrival) span {
 func (s *Session) unhold(ch *Channel, a *Arrival) span {
 	s.heldBytes -= a.size
 	s.dropSpilled(a)
+	if s.atRisk(a) {
+		risk := Risk{Queue: a.Queue, TargetID: a.Decision.Identity.TargetID, MessageID: a.messageID, Returns: a.deliveryCount}
+		ch.held.moves.AtRisk = append(ch.held.moves.AtRisk, risk)
+	}
 	a.gone = true
 	a.dropMessage()
 	a.refund()
@@ -117,8 +121,10 @@ func (s *Session) requeueLimit(ch *Channel, a *Arrival, now time.Time) (returns 
 	switch {
 	case a.from.stream, len(a.from.gets) > 0:
 		return 0, ""
-	case waited && a.unidentified:
+	case waited && a.unidentified, a.stays && (a.refusedForGood() || now.Sub(a.since) >= maxWait):
 		return math.MaxInt, noLease
+	case a.stays:
+		return 0, ""
 	case now.Sub(a.since) >= maxWait:
 		return s.maxRequeues(), noLease
 	case a.awaitsRerun():
@@ -153,9 +159,11 @@ func (ch *Channel) mayRequeue(is func(*Arrival) bool, returns int) bool {
 	return !slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool { return is(a) && a.deliveryCount >= returns })
 }
 
-// park moves the held deliveries of cancelled consumers to the parked list, from which they are requeued later.
+// park moves the held deliveries of cancelled consumers to the parked list, from which they are requeued later. Jobs that
+// must stay remain in the held queue.
 func (s *Session) park(ch *Channel) {
-	ch.held.remove(func(a *Arrival) bool { return a.from.cancelled }, func(a *Arrival) {
+	s.letStay(ch)
+	ch.held.remove(func(a *Arrival) bool { return a.from.cancelled && !a.stays }, func(a *Arrival) {
 		if a.from.stream {
 			// A stream keeps its messages, and RabbitMQ closes the connection of a client that rejects one.
 			ch.held.stranded = true
@@ -242,6 +250,16 @@ func (ch *Channel) unpark() (frames []byte) {
 // dropDeliveries forgets all deliveries of a channel and abandons their jobs. It is called when the broker requeues them:
 // after basic.recover, or when the channel closes.
 func (s *Session) dropDeliveries(ch *Channel) {
+	s.dropUnacked(ch)
+	s.takeOut(ch, func(*Arrival) bool { return true })
+	for _, d := range ch.held.parked {
+		d.abandon()
+	}
+	ch.held.leaving, ch.held.dead, ch.held.parked = nil, nil, nil
+}
+
+// dropUnacked forgets the deliveries that the worker has, and abandons their jobs.
+func (s *Session) dropUnacked(ch *Channel) {
 	keepPlaces(ch.unacked.spans)
 	for _, d := range ch.unacked.spans {
 		if !d.returned {
@@ -251,10 +269,5 @@ func (s *Session) dropDeliveries(ch *Channel) {
 			d.Job.Abandon()
 		}
 	}
-	s.takeOut(ch, func(*Arrival) bool { return true })
-	for _, d := range ch.held.parked {
-		d.abandon()
-	}
-	ch.unacked.spans, ch.held.leaving, ch.held.dead, ch.held.parked = nil, nil, nil, nil
-	ch.unacked.returned = 0
+	ch.unacked.spans, ch.unacked.returned = nil, 0
 }

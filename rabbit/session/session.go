@@ -81,6 +81,8 @@ type Session struct {
 	lost bool
 	// left is set when the broker has sent connection.close. The broker discards all later messages.
 	left bool
+	// exclusive is set once the worker has declared an exclusive queue.
+	exclusive bool
 }
 
 // New returns the session of a connection that is open.

@@ -7,8 +7,8 @@ import (
 
 // QueueDeclareArgs are the arguments of queue.declare that say which queue it is.
 type QueueDeclareArgs struct {
-	Queue  string
-	NoWait bool
+	Queue             string
+	Exclusive, NoWait bool
 	// Competing is set if the broker accepts the declaration only for a queue without a single active consumer.
 	Competing bool
 }
@@ -19,9 +19,9 @@ func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	r.u32()
 	r.u16()
 	q := QueueDeclareArgs{Queue: r.short()}
-	const passive, noWait = 1, 16
+	const passive, exclusive, noWait = 1, 4, 16
 	bits := r.u8()
-	q.NoWait = bits&noWait != 0
+	q.Exclusive, q.NoWait = bits&exclusive != 0, bits&noWait != 0
 	q.Competing = bits&passive == 0 && !bytes.Contains(payload, []byte("x-single-active-consumer"))
 	return q, r.done("queue.declare")
 }

@@ -58,3 +58,9 @@
   to: "false"
   package: rabbit
   test: TestAcknowledgedJobGoesBackWhenItsResultWasDropped
+- rule: a waiting job stays after its usual returns
+  file: rabbit/session/staying.go
+  from: "stays[a.line] = true"
+  to: "delete(stays, a.line)"
+  package: rabbit
+  test: TestWaitingJobStaysWhenItsWorkerLeaves

@@ -23,6 +23,7 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/tracing"
+	"github.com/starintel/fencerider/rabbit"
 )
 
 // Surroundings are the log, the console and the worker that a command gives to a sidecar.
@@ -95,7 +96,7 @@ func (s *sidecar) openStore(ctx context.Context) (err error) {
 	if s.opts.Audit, err = s.Audit(); err != nil {
 		return err
 	}
-	s.metrics.Alerts(jobs.AlertLostResult, jobs.AlertJobRefused, jobs.AlertJobHung, alertQuarantined, alertForgotten)
+	s.metrics.Alerts(jobs.AlertLostResult, jobs.AlertJobRefused, jobs.AlertJobHung, rabbit.AlertJobAtRisk, alertQuarantined, alertForgotten)
 	for _, kind := range valkeystore.AlertKinds() {
 		s.metrics.Alerts(string(kind))
 	}
