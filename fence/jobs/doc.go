@@ -127,7 +127,8 @@
 //
 // Each such message must begin within 250 ms of the acknowledgement or of the previous one, for 10 s at most. amqplib sends
 // them if it publishes without confirms on a second channel. There the job keeps its lease until the connection has been quiet
-// for 5 ms. If messages follow, it does so for up to 100 ms of idle time and 8 MiB.
+// for 5 ms. If messages follow, it does so for up to 100 ms of idle time and 8 MiB. On a channel with confirms, these waits
+// begin once the worker has acknowledged a job before the confirm of that job's own message.
 //
 // # Turns
 //
@@ -242,6 +243,8 @@
 //     Later jobs of its target may have run at another replica by then.
 //   - A sidecar keeps places for its 256 oldest waiting targets. A sidecar that is passive, or that alone cannot
 //     reach the store, takes no turns.
+//   - The store keeps 256 notes of a target. The earlier jobs of a longer burst keep their order, but have the flag redelivered.
+//   - A job that crosses its consumer's cancel inside RabbitMQ is redelivered without a note, and can overtake earlier jobs.
 //   - Later jobs wait for a requeued job for 2 s while the target is free. A sidecar that is killed leaves no note. A
 //     requeued job that no worker has had is delivered without the flag redelivered.
 package jobs
