@@ -48,7 +48,8 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 			}
 			continue
 		default:
-			log.Info("a lease of before is lost: the previous sidecar held it, and the lease store refuses it", zap.String("code", string(code)), zap.NamedError("cause", err))
+			log.Info("a lease of before is lost: the previous sidecar held it, and the lease store refuses it",
+				zap.String("code", string(code)), zap.NamedError("cause", err))
 		}
 		break
 	}

@@ -48,7 +48,8 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	now := leaseclient.StoreTime(time.Now().Add(x.Offset).UnixMilli())
 	var out []Finding
 	if total > len(logs) {
-		out = append(out, bad("locks", NotChecked, fmt.Sprintf("only %d of %d locks with unfinished writes in shard %d were read", len(logs), total, shard), ""))
+		out = append(out, bad("locks", NotChecked,
+			fmt.Sprintf("only %d of %d locks with unfinished writes in shard %d were read", len(logs), total, shard), ""))
 	}
 	for _, l := range logs {
 		if l.Damage != "" {
