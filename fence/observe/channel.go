@@ -89,7 +89,7 @@ func (c *Channel) Deliver(d Delivery) error {
 	}
 	p := o.opts.Policy()
 	decision, err := p.ResolveAck(policy.Delivery{
-		Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Shown.Header, Body: d.Body,
+		Queue: d.Queue, Exchange: d.Exchange, RoutingKey: d.RoutingKey, Type: d.Shown.Type, Header: d.Shown.Header, Body: d.Body,
 	})
 	endSample, endRun := o.opts.Traffic.Job(d.Consumer, withProperties(d.Message, d.Shown)), o.follow(d, decision)
 	j := &job{tag: d.Tag, queue: d.Queue, recorded: func() { endSample(); endRun() }}
@@ -104,7 +104,7 @@ func (c *Channel) Deliver(d Delivery) error {
 		j.accompanied, c.jobs[0].accompanied = true, true
 	}
 	c.jobs = append(c.jobs, j)
-	if !p.OnDelivery(d.Queue) {
+	if !p.OnDelivery(d.Queue) || decision.Verdict == policy.Off && !d.Transacted {
 		return nil
 	}
 	switch {

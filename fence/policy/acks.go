@@ -11,10 +11,11 @@ import (
 // acquireOnDelivery is the word for a lease that the sidecar acquires with a message.
 const acquireOnDelivery = "on_delivery"
 
-// ackRule selects acknowledgements by the queue that a message came from.
+// ackRule selects acknowledgements by the queue that a message came from, and by its kind.
 type ackRule struct {
 	at    string
 	queue Glob
+	kind  kindOfJob
 	// identity is nil if the rule switches the fence off.
 	identity *identityTemplate
 	// onDelivery makes the sidecar acquire the lease before the worker gets the message. requeue makes it requeue the message
@@ -63,6 +64,8 @@ type Delivery struct {
 	Queue      string
 	Exchange   string
 	RoutingKey string
+	// Type is the property type; empty for none.
+	Type string
 	// Header looks up a header of the message; nil means there are none.
 	Header func(name string) Value
 	// Body is the text that {body.<path>} reads under acquire: on_delivery. Other rules ignore it. It is not kept.
@@ -91,41 +94,81 @@ func (p *Policy) AnyOnDelivery() bool {
 	return p != nil && slices.ContainsFunc(p.rabbit.acks, func(r ackRule) bool { return r.onDelivery })
 }
 
-// AcksFenced reports whether acknowledgements of a queue need a lease.
-func (p *Policy) AcksFenced(queue string) bool { return p.ackRuleOf(queue).identity != nil }
-
-// OnDelivery reports whether the lease of a queue's messages is acquired before a worker
-// gets them.
-func (p *Policy) OnDelivery(queue string) bool { return p.ackRuleOf(queue).onDelivery }
-
-// ackRuleOf returns the rule for a queue, or a rule that fences nothing.
-func (p *Policy) ackRuleOf(queue string) ackRule {
-	if p != nil {
-		for _, r := range p.rabbit.acks {
-			if r.queue.Match(queue) {
-				return r
-			}
-		}
-	}
-	return ackRule{}
+// AcksFenced reports whether the acknowledgements of any kind of job in a queue need a lease.
+func (p *Policy) AcksFenced(queue string) bool {
+	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.identity != nil }) != nil
 }
 
-// ResolveAck says which lease the acknowledgement of a message needs. It needs none if no rule matches the queue. The error is
+// OnDelivery reports whether the leases of a queue's messages are acquired before a worker gets them.
+func (p *Policy) OnDelivery(queue string) bool { return p.leasingRuleOf(queue) != nil }
+
+// Requeues reports whether any kind of job in a queue has "on_conflict: requeue".
+func (p *Policy) Requeues(queue string) bool {
+	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.requeue }) != nil
+}
+
+func (p *Policy) leasingRuleOf(queue string) *ackRule {
+	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.onDelivery })
+}
+
+// ackRuleOf returns the first rule that satisfies q among those that the jobs of a queue can reach; nil for none.
+func (p *Policy) ackRuleOf(queue string, q func(*ackRule) bool) *ackRule {
+	if p == nil {
+		return nil
+	}
+	for i := range p.rabbit.acks {
+		switch r := &p.rabbit.acks[i]; {
+		case !r.queue.Match(queue):
+		case q(r):
+			return r
+		case r.kind == nil:
+			return nil
+		}
+	}
+	return nil
+}
+
+// ResolveAck says which lease the acknowledgement of a message needs. It needs none if no rule matches the message. The error is
 // always a [*ResolveError], and the decision is then a denial.
 func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
-	r := p.ackRuleOf(d.Queue)
-	if r.identity == nil {
-		return Decision{Verdict: Off, Rule: r.at}, nil
+	get := d.lookup()
+	kindOf := get.rememberingLast()
+	var unclear *ResolveError
+	r := p.ackRuleOf(d.Queue, func(r *ackRule) (matches bool) {
+		matches, unclear = r.kind.matches(kindOf)
+		return matches || unclear != nil
+	})
+	var built Decision
+	var err error
+	switch {
+	case unclear != nil:
+		unclear.Rule, err = r.at, unclear
+	case r == nil || r.identity == nil:
+		return p.unleased(d.Queue, r), nil
+	default:
+		built, err = p.decide(r.at, r.identity, get)
 	}
-	built, err := p.decide(r.at, r.identity, d.lookup())
 	if err != nil {
 		return Decision{Rule: r.at, Reason: err.Error(), Requeue: r.requeue, Unidentified: r.unidentified, LookAhead: r.lookAhead}, err
 	}
 	return Decision{
 		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
-		MessageLease: r.messageLease.read(d.lookup()), NotBefore: d.notBefore(), LostJob: r.lostJob, LookAhead: r.lookAhead,
+		MessageLease: r.messageLease.read(get), NotBefore: d.notBefore(), LostJob: r.lostJob, LookAhead: r.lookAhead,
 		WithJob: r.withJob,
 	}, nil
+}
+
+// unleased returns the decision about a job without a lease. r is nil if no rule matches the job.
+func (p *Policy) unleased(queue string, r *ackRule) Decision {
+	d := Decision{Verdict: Off}
+	if r != nil {
+		d.Rule = r.at
+	}
+	// The look-ahead is that of the consumer, which also has the other kinds of job.
+	if leasing := p.leasingRuleOf(queue); leasing != nil {
+		d.LookAhead = leasing.lookAhead
+	}
+	return d
 }
 
 // lookup reads the sources of an acknowledgement.
@@ -136,8 +179,11 @@ func (d Delivery) lookup() lookup {
 	message := Publish{Exchange: d.Exchange, RoutingKey: d.RoutingKey, Header: d.Header, Body: d.Body}
 	rest := message.lookup(d.RoutingKey, &payload{raw: d.Body, message: true})
 	return func(s source) (string, error) {
-		if s.kind == sourceQueue {
+		switch {
+		case s.kind == sourceQueue:
 			return d.Queue, nil
+		case s.kind == sourceType && d.Type != "":
+			return d.Type, nil
 		}
 		return rest(s)
 	}
@@ -145,12 +191,12 @@ func (d Delivery) lookup() lookup {
 
 // ackRule reads one rule about acknowledgements.
 func (p *parser) ackRule(n *yaml.Node, at string) {
-	m := p.object(n, at, "queue", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job",
+	m := p.object(n, at, "queue", "when", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job",
 		"retry_and_reply", "adopt", "look_ahead")
 	if m == nil {
 		return
 	}
-	r := ackRule{at: at}
+	r := ackRule{at: at, kind: p.kindOfJob(m["when"], at+".when")}
 	var ok bool
 	if v := m["queue"]; v == nil {
 		p.problem(n, at, "queue is missing")
@@ -195,11 +241,7 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 	if !ok {
 		return
 	}
-	for _, earlier := range p.policy.rabbit.acks {
-		if earlier.queue.covers(r.queue) {
-			p.problem(n, at, "is never reached, %s matches everything it does", earlier.at)
-		}
-	}
+	p.checkEarlierAcks(n, r)
 	p.policy.rabbit.acks = append(p.policy.rabbit.acks, r)
 }
 
@@ -228,7 +270,9 @@ func (p *parser) deliveryChoice(m map[string]*yaml.Node, at, key string, onDeliv
 func (p rabbitPolicy) unprotectedAcks() []string {
 	var list []string
 	for _, r := range p.acks {
-		if r.identity == nil {
+		if r.identity == nil && r.kind != nil {
+			list = append(list, fmt.Sprintf("%s: acknowledgements of some jobs of queue %q: off", r.at, r.queue))
+		} else if r.identity == nil {
 			list = append(list, fmt.Sprintf("%s: acknowledgements of queue %q: off", r.at, r.queue))
 		}
 	}

@@ -16,7 +16,8 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	var warnings []string
 	for _, r := range slices.Concat(p.rabbit.acks, earlier.rabbit.acks) {
 		// The text of a pattern stands for the queues that it matches.
-		changed := changedComponents(earlier.ackRuleOf(r.queue.raw), p.ackRuleOf(r.queue.raw))
+		forItsKind := func(other *ackRule) bool { return other.kind.covers(r.kind) }
+		changed := changedComponents(earlier.ackRuleOf(r.queue.raw, forItsKind), p.ackRuleOf(r.queue.raw, forItsKind))
 		warning := fmt.Sprintf("the jobs of queue %q get other locks, because %s has changed, and their fencing tokens start again; "+
 			"if a database stores these tokens, stop the workers and run `fencerider recover --next-epoch --reason policy`",
 			r.queue.raw, strings.Join(changed, ", "))
@@ -28,8 +29,8 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 }
 
 // changedComponents names the components in which the locks of two rules for jobs differ.
-func changedComponents(a, b ackRule) (names []string) {
-	if !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
+func changedComponents(a, b *ackRule) (names []string) {
+	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil
 	}
 	for i, name := range componentNames {

@@ -12,6 +12,7 @@ func TestChangeOfAJobsLockGetsAWarning(t *testing.T) {
 		defaults = `defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}`
 		byOrder  = `{queue: "jobs*", identity: {target_id: "{body.order}"}, acquire: on_delivery}`
 		urgent   = `{queue: jobs.urgent, identity: {target_id: "{body.customer}"}, acquire: on_delivery}`
+		refunds  = `{queue: "jobs*", when: {type: refund}, identity: {target_id: "{body.payment}"}, acquire: on_delivery}`
 	)
 	withRules := func(rules string) *Policy {
 		p, err := Parse([]byte("version: 2\n"+defaults+"\nrabbit: {acks: ["+rules+"]}"), ParseOptions{})
@@ -27,6 +28,8 @@ func TestChangeOfAJobsLockGetsAWarning(t *testing.T) {
 			`queue "jobs*" get other locks, because workflow_name has changed`,
 		},
 		"a queue gets its own rule":  {byOrder, urgent + ", " + byOrder, `queue "jobs.urgent" get other locks, because target_id`},
+		"a kind gets its own rule":   {byOrder, refunds + ", " + byOrder, `queue "jobs*" get other locks, because target_id`},
+		"a kind keeps its own rule":  {refunds + ", " + byOrder, refunds + ", " + byOrder, ""},
 		"a queue loses its own rule": {urgent + ", " + byOrder, byOrder, `queue "jobs.urgent" get other locks, because target_id`},
 	} {
 		warnings := withRules(tc.after).ChangedLocks(withRules(tc.before))

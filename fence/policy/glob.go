@@ -135,3 +135,25 @@ func (g Glob) reserved() bool {
 func (g Glob) covers(other Glob) bool {
 	return g.everything() || g.raw == other.raw
 }
+
+// overlaps reports whether some name matches both patterns.
+func (g Glob) overlaps(other Glob) bool {
+	a, b := g.tokens, other.tokens
+	tried := map[[2]int]bool{}
+	var from func(i, j int) bool
+	from = func(i, j int) bool {
+		if i > len(a) || j > len(b) || tried[[2]int{i, j}] {
+			return false
+		}
+		tried[[2]int{i, j}] = true
+		switch {
+		case i < len(a) && a[i].kind == globRun, j < len(b) && b[j].kind == globRun:
+			// The star ends here, or it matches the other pattern's next element.
+			return from(i+1, j) || from(i, j+1)
+		case i == len(a) || j == len(b):
+			return i == len(a) && j == len(b)
+		}
+		return (a[i].kind == globOne || b[j].kind == globOne || a[i].r == b[j].r) && from(i+1, j+1)
+	}
+	return from(0, 0)
+}

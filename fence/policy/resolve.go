@@ -274,7 +274,7 @@ func (w DocumentWrite) lookup() lookup {
 			return doc.valueAt(s.path)
 		case sourceHeader:
 			return header(w.Header, s.name)
-		case sourceExchange, sourceRoutingKey, sourceRoutingWord, sourceBody, sourceQueue:
+		case sourceExchange, sourceRoutingKey, sourceRoutingWord, sourceBody, sourceQueue, sourceType:
 		}
 		return "", problemAbsent
 	}
@@ -304,7 +304,7 @@ func (m Publish) lookup(key string, body *payload) lookup {
 			return body.valueAt(s.path)
 		case sourceHeader:
 			return header(m.Header, s.name)
-		case sourceDatabase, sourceDocID, sourceDoc, sourceQueue:
+		case sourceDatabase, sourceDocID, sourceDoc, sourceQueue, sourceType:
 		}
 		return "", problemAbsent
 	}

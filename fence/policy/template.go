@@ -45,6 +45,7 @@ const (
 	sourceRoutingWord
 	sourceBody
 	sourceQueue
+	sourceType
 )
 
 // source is one place of a write that a template reads.
@@ -172,9 +173,9 @@ func cutSource(s string) (inside, after string, ok bool) {
 var sourceForms = map[side]string{
 	couchSide:  "{doc.<path>}, {doc._id}, {database}, {header.<name>}",
 	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
-	ackSide:    "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
+	ackSide:    "{queue}, {type}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
 
-	deliverySide: "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
+	deliverySide: "{queue}, {type}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 }
 
 // parseSource parses the text between two braces.
@@ -209,6 +210,8 @@ func readSource(text string) (source, side, error) {
 		return source{kind: sourceExchange}, messageSides, nil
 	case text == "queue":
 		return source{kind: sourceQueue}, ackSide | deliverySide, nil
+	case text == "type":
+		return source{kind: sourceType}, ackSide | deliverySide, nil
 	case text == "routing_key":
 		return source{kind: sourceRoutingKey}, messageSides, nil
 	case strings.HasPrefix(text, "routing_key[") && strings.HasSuffix(text, "]"):

@@ -20,7 +20,7 @@ func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	p.policy.warnings = append(p.policy.warnings, fmt.Sprintf(format, n.Line, at, text, text))
 }
 
-// spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue and body
+// spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue, type and body
 // are ordinary names, too, so they do not count.
 func spelledLikeSource(text string) bool {
 	_, err := parseSource(text, couchSide|messageSides)

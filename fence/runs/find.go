@@ -136,8 +136,10 @@ func (c candidate) fitsTarget(m Message, p *policy.Policy) bool {
 	if !p.AcksFenced(c.Queue) {
 		return true
 	}
-	d, err := p.ResolveAck(policy.Delivery{Queue: c.Queue, Exchange: c.Exchange, RoutingKey: c.RoutingKey, Header: m.Header, Body: m.Body})
-	if err != nil {
+	d, err := p.ResolveAck(policy.Delivery{
+		Queue: c.Queue, Exchange: c.Exchange, RoutingKey: c.RoutingKey, Type: m.Type, Header: m.Header, Body: m.Body,
+	})
+	if err != nil || d.Verdict == policy.Off {
 		return c.sameBody
 	}
 	return d.Identity == c.Ref.Identity

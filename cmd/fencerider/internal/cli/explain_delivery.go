@@ -20,10 +20,12 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		line(name, yes)
 	}
 	d, err := p.ResolveAck(m)
-	if d.Rule == "" {
+	if d.Rule == "" && p.AcksFenced(m.Queue) {
+		line("rule", fmt.Sprintf("none in rabbit.acks matches this kind of job in the queue %q", m.Queue))
+	} else if d.Rule == "" {
 		line("rule", fmt.Sprintf("none in rabbit.acks matches the queue %q", m.Queue))
 	}
-	switch onDelivery := p.OnDelivery(m.Queue); {
+	switch onDelivery := p.OnDelivery(m.Queue) && d.Verdict != policy.Off; {
 	case err != nil && onDelivery:
 		line("rule", d.Rule)
 		line("verdict", "names no target; "+[...]string{

@@ -30,6 +30,7 @@ rabbit:
     - {queue: jobs, identity: {target_id: "{body.url}"}, acquire: on_delivery, on_conflict: requeue}
     - {queue: celery, identity: {target_id: "{body.0.0}"}, acquire: on_delivery, unidentified: deliver}
     - {queue: own, identity: {target_id: "{routing_key[1]}"}}
+    - {queue: kinds, when: {type: ship}, identity: {target_id: "order:{body.id}"}, acquire: on_delivery}
 `
 
 func TestPolicyExplain(t *testing.T) {
@@ -66,6 +67,8 @@ func TestPolicyExplain(t *testing.T) {
 		{"a countdown", []string{"--delivery", "celery", "--body", "[[7]]", "--header", "task=t", "--header", "eta=2030-01-01T00:00:00Z"}, exitOK, []string{`"7"`, "due:      2030"}},
 		{"a job under an own lease", []string{"--delivery", "own", "--routing-key", "a.one"}, exitOK, []string{`"one"`, "by the worker"}},
 		{"a queue without a rule", []string{"--delivery", "job"}, exitOK, []string{`matches the queue "job"`, "passes as it is"}},
+		{"a kind of job", []string{"--delivery", "kinds", "--type", "ship", "--body", `{"id":7}`}, exitOK, []string{`"order:7"`}},
+		{"a kind without a rule", []string{"--delivery", "kinds", "--type", "ping"}, exitOK, []string{"this kind of job", "passes as it is"}},
 		{"no queue", []string{"--delivery", ""}, exitUsage, []string{"name of a queue"}},
 		{"nothing asked", nil, exitUsage, []string{"one of --couch and --publish"}},
 		{"no routing key", []string{"--publish", "documents"}, exitUsage, []string{"one routing key"}},

@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/starintel/fencerider/couch/client"
-	"github.com/starintel/fencerider/fence/policy"
 )
 
 // queue is a queue in RabbitMQ's management API.
@@ -113,8 +112,7 @@ const unaskedReturns = 2
 
 // returnsTo returns how often the sidecars may return a job to a queue.
 func returnsTo(q queue, o Options) int {
-	// The decision has the rule's choice also for a message that names no target.
-	if d, _ := o.Policy.ResolveAck(policy.Delivery{Queue: q.Name}); d.Requeue {
+	if o.Policy.Requeues(q.Name) {
 		return max(o.LendReturns, unaskedReturns)
 	}
 	return unaskedReturns

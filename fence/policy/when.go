@@ -1,0 +1,136 @@
+package policy
+
+import (
+	"errors"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// maxConditions bounds the sources in the key "when" of a rule.
+const maxConditions = 8
+
+// condition limits a rule of rabbit.acks to the jobs in which a source matches one of some patterns.
+type condition struct {
+	source   source
+	patterns []Glob
+}
+
+// kindOfJob has the conditions of a rule, which must all hold. Without conditions the rule is for every job of its queue.
+type kindOfJob []condition
+
+// matches reports whether a job is of this kind. A job that lacks a source is not. The error is for a value that readers may
+// disagree about: such a job must not get the lease of a later rule.
+func (k kindOfJob) matches(get lookup) (bool, *ResolveError) {
+	for _, c := range k {
+		text, err := get(c.source)
+		if problem, _ := errors.AsType[sourceProblem](err); err != nil && !problem.missing() {
+			return false, &ResolveError{Component: "when", Source: c.source.raw, Problem: err.Error()}
+		}
+		if err != nil || !slices.ContainsFunc(c.patterns, func(g Glob) bool { return g.Match(text) }) {
+			return false, nil
+		}
+	}
+	return true, nil
+}
+
+// covers reports whether every job of another kind is surely of this kind, too.
+func (k kindOfJob) covers(other kindOfJob) bool {
+	for _, c := range k {
+		i := slices.IndexFunc(other, func(o condition) bool { return o.source.raw == c.source.raw })
+		uncovered := func(pattern Glob) bool {
+			return !slices.ContainsFunc(c.patterns, func(g Glob) bool { return g.covers(pattern) })
+		}
+		if i < 0 || slices.ContainsFunc(other[i].patterns, uncovered) {
+			return false
+		}
+	}
+	return true
+}
+
+func (k kindOfJob) readsBody() bool {
+	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody })
+}
+
+// rememberingLast reads a source once for all consecutive rules that ask for it.
+func (get lookup) rememberingLast() lookup {
+	var last, text string
+	var err error
+	return func(s source) (string, error) {
+		if s.raw != last {
+			last = s.raw
+			text, err = get(s)
+		}
+		return text, err
+	}
+}
+
+// kindOfJob reads the key "when" of a rule. n is nil if the rule has none.
+func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
+	if n == nil {
+		return nil
+	}
+	if n.Kind != yaml.MappingNode || len(n.Content) == 0 || len(n.Content) > 2*maxConditions {
+		p.problem(n, at, "must map 1 to %d sources to patterns, as in {header.task: tasks.ship}", maxConditions)
+		return nil
+	}
+	for pair := range slices.Chunk(n.Content, 2) {
+		name, ok := p.text(pair[0], at)
+		s, sides, err := readSource(name)
+		switch s.raw = name; {
+		case !ok:
+		case err != nil:
+			p.problem(pair[0], at, "%s: %v", name, err)
+		case sides&deliverySide == 0:
+			p.problem(pair[0], at, "%q is no source of a job; write one without braces, such as header.task, type or body.kind", name)
+		case slices.ContainsFunc(kind, func(c condition) bool { return c.source.raw == name }):
+			p.problem(pair[0], at, "key %q occurs twice; give it a list of patterns", name)
+		default:
+			kind = append(kind, condition{s, p.patterns(pair[1], join(at, name))})
+		}
+	}
+	return kind
+}
+
+// patterns reads one pattern, or a list of them.
+func (p *parser) patterns(n *yaml.Node, at string) (patterns []Glob) {
+	items := []*yaml.Node{n}
+	if n.Kind == yaml.SequenceNode {
+		if items = p.list(n, at); len(n.Content) == 0 {
+			p.problem(n, at, "is empty")
+		}
+	}
+	for _, item := range items {
+		if g, ok := p.glob(item, at, func(Glob) error { return nil }); ok {
+			patterns = append(patterns, g)
+		}
+	}
+	return patterns
+}
+
+// checkEarlierAcks compares a rule with those before it. A consumer is set up before its first job comes, so all rules of
+// one queue must agree on who acquires the leases.
+func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
+	byWorker := r.identity != nil && !r.onDelivery
+	if byWorker && r.kind.readsBody() {
+		p.problem(n, r.at+".when", "reads the body, which needs acquire: %s", acquireOnDelivery)
+	}
+	for i, earlier := range p.policy.rabbit.acks {
+		if earlier.queue.covers(r.queue) && earlier.kind.covers(r.kind) {
+			p.problem(n, r.at, "is never reached, %s matches everything it does", earlier.at)
+		}
+		takesRest := func(between ackRule) bool {
+			return between.kind == nil && (between.queue.covers(earlier.queue) || between.queue.covers(r.queue))
+		}
+		if earlier.kind == nil || !earlier.queue.overlaps(r.queue) || slices.ContainsFunc(p.policy.rabbit.acks[i:], takesRest) {
+			continue
+		}
+		earlierByWorker := earlier.identity != nil && !earlier.onDelivery
+		if byWorker && earlier.needsWholeJob() || earlierByWorker && r.needsWholeJob() {
+			p.problem(n, r.at, "can have the same queue as %s, so both need acquire: %s", earlier.at, acquireOnDelivery)
+		}
+	}
+}
+
+// needsWholeJob reports whether the sidecar must hold a job back until it has read the body.
+func (r ackRule) needsWholeJob() bool { return r.onDelivery || r.kind.readsBody() }
