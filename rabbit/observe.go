@@ -8,6 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/observe"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/traffic"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -175,6 +176,8 @@ func headerTexts(props *wire.Properties) map[string]string {
 			texts[f.Key] = text
 		} else if n, ok := f.Integer(); ok {
 			texts[f.Key] = strconv.FormatInt(n, 10)
+		} else if n, ok := f.Float(); ok {
+			texts[f.Key] = policy.FloatValue(n).Text
 		}
 	})
 	return texts

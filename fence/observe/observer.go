@@ -176,9 +176,9 @@ func (o *Observer) WithJob(m runs.Message) bool {
 	return of != nil && of.WithJob
 }
 
-// withProperties adds the properties by which the recorder follows calls.
+// withProperties adds the properties by which the recorder follows calls and names kinds of job.
 func withProperties(m traffic.Message, whole runs.Message) traffic.Message {
-	m.ReplyTo, m.CorrelationID, m.MessageID = whole.ReplyTo, whole.CorrelationID, whole.MessageID
+	m.ReplyTo, m.CorrelationID, m.MessageID, m.Type = whole.ReplyTo, whole.CorrelationID, whole.MessageID, whole.Type
 	return m
 }
 

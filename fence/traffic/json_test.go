@@ -28,7 +28,7 @@ func requireSameMembers(t *testing.T, value []byte) {
 		if name == nil {
 			got[strconv.Itoa(len(got))] = child
 		} else {
-			got[unquote(name)] = child
+			got[keyIn(name)] = child
 		}
 	}
 	require.Equal(t, want, got, "%s", value)

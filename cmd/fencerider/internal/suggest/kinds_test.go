@@ -1,0 +1,128 @@
+package suggest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/fence/traffic"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// lines turns the steps of a script that semicolons separate into lines.
+func lines(script string) string { return strings.ReplaceAll(script, ";", "\n") }
+
+// targetOfTask returns the target of a Celery task under a policy; empty for no lease.
+func targetOfTask(t *testing.T, text, task, arguments string) string {
+	t.Helper()
+	header := func(name string) policy.Value {
+		return map[string]policy.Value{"task": {Kind: policy.Text, Text: task}}[name]
+	}
+	d, _ := newWorker(t, text).policy.ResolveAck(policy.Delivery{Queue: "jobs", Header: header, Body: []byte("[" + arguments + ",{}]")})
+	return d.Identity.TargetID
+}
+
+const fourTasks = `task shop.ship;job [["%"],{}];ack;task shop.invoice;job [["c%","%"],{}];ack;` +
+	`task shop.welcome;job [["%"],{}];ack;task shop.nightly;job [[],{}];ack`
+
+func TestEachKindOfJobHasItsKey(t *testing.T) {
+	text := suggested(t, lines(fourTasks), 4, "ship=order:body.0.0", "invoice=order:{body.0.1}", "shop.welcome=user:body.0.0", "nightly")
+
+	assert.Equal(t, "order:7", targetOfTask(t, text, "shop.ship", "[7]"))
+	assert.Equal(t, "order:7", targetOfTask(t, text, "shop.invoice", "[3,7]"))
+	assert.Equal(t, "user:7", targetOfTask(t, text, "shop.welcome", "[7]"))
+	assert.Equal(t, "shop.nightly", targetOfTask(t, text, "shop.nightly", "[]"))
+	assert.Empty(t, targetOfTask(t, text, "shop.unseen", "[7]"))
+	assert.Contains(t, Report(text), `# Kind: "shop.invoice" in queue "jobs": key order:body.0.1, 4 distinct values.
+# Kind: "shop.nightly" in queue "jobs": key header.task, 1 distinct value.
+# Kind: "shop.ship" in queue "jobs": key order:body.0.0, 4 distinct values.
+# Kind: "shop.welcome" in queue "jobs": key user:body.0.0, 4 distinct values.
+# Serialized: `)
+}
+
+func TestKeyOfAKindComesBeforeThatOfAllJobs(t *testing.T) {
+	text := suggested(t, lines(fourTasks), 4, "body.0.0", "header.task", "*.inv*=body.0.1")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "shop.invoice", "[3,7]"))
+	assert.Equal(t, "7", targetOfTask(t, text, "unseen.invitation", "[3,7]"), "the pattern is kept")
+	assert.Equal(t, "3", targetOfTask(t, text, "shop.unseen", "[3,7]"))
+	assert.Equal(t, "shop.hourly", targetOfTask(t, text, "shop.hourly", "[]"))
+	assert.Contains(t, text, "Equal values share a lease")
+}
+
+func TestKindsGetTheirOwnRulesWhereOneRuleWouldMisreadThem(t *testing.T) {
+	text := suggested(t, lines(`task ship;job [["%","c%"],{}];write db r% {"order":"%"};ack;`+
+		`task invoice;job [["c%","%"],{}];write db r% {"order":"%"};ack`), 4, "order")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "ship", "[7,3]"))
+	assert.Equal(t, "7", targetOfTask(t, text, "invoice", "[3,7]"))
+	assert.NotContains(t, text, "Can overlap")
+}
+
+func TestKeysByKindAndThing(t *testing.T) {
+	const (
+		order = `type order.placed;job {"id":"%"};`
+		user  = `type user.joined;job {"id":"%"};`
+		both  = "placed=order:id joined=user:id"
+	)
+	for name, c := range map[string]struct{ keys, script, has, lacks string }{
+		"the property type": {both, order + "ack;" + user, `when: {"type": "order.placed"}|"user:{any:body.id}"`, "No lease"},
+		"a field":           {"ship=id", `job {"kind":"ship","id":"%"};`, `when: {"body.kind": "ship"}`, "No lease"},
+		"a header":          {"Ship=id", `header type App\Ship;job {"id":"%"};`, `when: {"header.type": "App\\\\Ship"}`, "No lease"},
+		"things alone": {"order:order_id user:user_id", `job {"order_id":"%"};ack;job {"user_id":"%"};`,
+			`["order:{any:body.order_id}", "user:{any:body.user_id}"]|jobs with body.user_id in queue "jobs": key user:body.user_id, 4`, "when"},
+		"a kind without a key": {"placed=id", order + "ack;" + user,
+			`"user.joined" in queue "jobs": no lease|--key placed=id --key user.joined=body.id |--key user.joined=type `, "Can overlap"},
+		"an unknown kind":          {"plcaed=id", order, `No job has the key "plcaed=id"|Kind: "order.placed"`, "version"},
+		"a keyword named task":     {"task", `celery;job [[],{"task":"%"}];`, "{any:body.1.task}", "any:header.task"},
+		"a field named type":       {"type", `type placed;job {"type":"12%"};`, "{any:body.type}", "any:type"},
+		"writes of each thing":     {both, order + "write orders % {};ack;" + user + "write users % {};", `"order:{any:doc._id}"|"user:{any:doc._id}"`, "in_hand"},
+		"one field for two things": {both, "consumes jobs 4;" + order + "write db % {};ack;" + user + "write db % {};", `Not fenced: database "db"`, "any:doc"},
+		"both things in hand":      {both, order + user + "write db % {};", `Not fenced: database "db"`, "any:doc"},
+		"one thing alone, too": {both, order + user + `write db % {};ack;type order.placed;job {"id":"2%"};write db 2% {};`,
+			`"order:{any:doc._id}"`, "Not fenced"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			text := suggested(t, lines(c.script)+"ack", 4, strings.Fields(c.keys)...)
+
+			for has := range strings.SplitSeq(c.has, "|") {
+				assert.Contains(t, text, has)
+			}
+			assert.NotContains(t, text, c.lacks)
+		})
+	}
+}
+
+func TestRareKindIsNotDisplacedByOthersOfItsForm(t *testing.T) {
+	w := newWorker(t, "")
+	w.play(lines(`task rare;job [["%"]];ack`), "once")
+	for n := range 20 * traffic.MaxKinds {
+		w.play(lines(fmt.Sprintf(`task t%d;job [["%%"]];ack`, n%(traffic.MaxKinds-1))), fmt.Sprint("order", n))
+	}
+	report := Report(Policy(w.seen.Samples(), "body.0.0"))
+	require.Equal(t, traffic.MaxKinds, strings.Count(report, "# Kind: "))
+	assert.NotContains(t, report, "INCOMPLETE")
+
+	w.play(lines(`task further;job [["%"]];ack`), "once")
+
+	assert.Contains(t, Policy(w.seen.Samples(), "body.0.0"), "INCOMPLETE")
+}
+
+func TestIdIsNotKeptAsTheNameOfAKind(t *testing.T) {
+	text := suggested(t, lines(`job {"job":"17%","order":"%"};ack`), 4, "order")
+
+	assert.Contains(t, text, "Kind: jobs with body.order")
+}
+
+func TestLeaseOfAnotherThingDoesNotAdmitAWrite(t *testing.T) {
+	const script = `consumes jobs 4;type placed;job {"id":"%"};write orders % {};ack;type joined;job {"id":"%"};ack`
+	w := newWorker(t, suggested(t, lines(script), 4, "placed=order:id", "joined=user:id"))
+
+	w.play(lines(`type joined;job {"id":"%"}`), "7")
+
+	assert.Equal(t, leaseclient.CodeLost, w.write("orders", "7", "{}"))
+}

@@ -1,0 +1,198 @@
+package suggest
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/fence/traffic"
+)
+
+// maxKeySources is the number of alternatives that a policy allows for one target.
+const maxKeySources = 8
+
+// reading is how one rule reads its target.
+type reading struct {
+	// when limits a rule of acks to a kind of job, in the words of a policy.
+	when    string
+	sources []string
+	// things has the [key.thing] of each source.
+	things map[string]string
+}
+
+// place is where a job has a key of the user.
+type place struct{ source, thing string }
+
+// misreads reports whether a rule would give a job another target than its key.
+func (r *reading) misreads(j *traffic.Job, own place) bool {
+	source, v := j.Fields.First(r.sources)
+	return own.source != "" && (v != j.Fields[own.source] || r.things[source] != own.thing)
+}
+
+// readingOf returns the rule that reads the target of a job.
+func (t *target) readingOf(j *traffic.Job) *reading {
+	if r := t.byName[j.Name]; r != nil {
+		return r
+	}
+	return &t.common
+}
+
+// of returns the source of a job's target, and its value; zero for none.
+func (t *target) of(j *traffic.Job) (string, traffic.Value) {
+	return j.Fields.First(t.readingOf(j).sources)
+}
+
+// separate gives the kind of a job a rule of its own, unless the kind has one or has no name. Kinds that match the same
+// pattern share their rule.
+func (t *target) separate(j *traffic.Job, pattern string) {
+	if j.Name == "" || t.byName[j.Name] != nil {
+		return
+	}
+	if !matches(pattern, j.Name) {
+		pattern = exactly(j.Name)
+	}
+	when := fmt.Sprintf("when: {%q: %q}", j.NameSource, pattern)
+	i := slices.IndexFunc(t.kinds, func(r *reading) bool { return r.when == when })
+	if i < 0 {
+		i, t.kinds = len(t.kinds), append(t.kinds, &reading{when: when})
+	}
+	t.byName[j.Name] = t.kinds[i]
+}
+
+// keyed returns the target that the user's keys give some jobs. A job has the first key that it names. The writes and the
+// other jobs show where the key is in a job that names none.
+func (e evidence) keyed(keys []key) target {
+	places, order := map[*traffic.Job]place{}, []string(nil)
+	var used []key
+	for _, locate := range []func(key) map[*traffic.Job]string{e.byName, e.byValue} {
+		for _, k := range keys {
+			found := locate(k)
+			for _, j := range e.jobs {
+				if places[j].source != "" || found[j] == "" || !k.isFor(j) {
+					continue
+				}
+				if source, rival := k.in(j); rival != "" {
+					return target{unclear: fmt.Sprintf("the key %q can be %s or %s", k.name, source, rival)}
+				}
+				places[j], used = place{found[j], k.thing}, append(used, k)
+				if !slices.Contains(order, found[j]) {
+					order = append(order, found[j])
+				}
+			}
+		}
+	}
+	t, _ := e.try(order...)
+	t.keys, t.byName = used, map[string]*reading{}
+	for _, k := range keys {
+		for _, j := range e.jobs {
+			if k.isForKindOf(j) {
+				t.separate(j, k.scope)
+			}
+		}
+	}
+	t.read(places)
+	for _, j := range e.jobs {
+		if t.common.misreads(j, places[j]) {
+			t.separate(j, "")
+		}
+	}
+	t.read(places)
+	for j, own := range places {
+		if t.readingOf(j).misreads(j, own) {
+			t.elsewhere = max(t.elsewhere, own.source)
+		}
+	}
+	return t
+}
+
+// read orders the sources of each rule so that a policy, which takes the first one with a value, reads the key of each job.
+func (t *target) read(places map[*traffic.Job]place) {
+	for _, r := range append(t.kinds, &t.common) {
+		r.sources, r.things = nil, map[string]string{}
+		rest := maps.Clone(places)
+		maps.DeleteFunc(rest, func(j *traffic.Job, _ place) bool { return t.readingOf(j) != r })
+		for _, own := range rest {
+			r.things[own.source] = max(r.things[own.source], own.thing)
+		}
+		misread := func(source string) (jobs int) {
+			if _, isOwn := r.things[source]; !isOwn || slices.Contains(r.sources, source) {
+				return len(places) + 1
+			}
+			for j, own := range rest {
+				if v := j.Fields[source]; v != 0 && (v != j.Fields[own.source] || r.things[source] != own.thing) {
+					jobs++
+				}
+			}
+			return jobs
+		}
+		for len(rest) > 0 && len(r.sources) < maxKeySources {
+			next := slices.MinFunc(t.sources, func(a, b string) int { return misread(a) - misread(b) })
+			r.sources = append(r.sources, next)
+			maps.DeleteFunc(rest, func(j *traffic.Job, _ place) bool { return j.Fields[next] != 0 })
+		}
+	}
+}
+
+// byName returns the source of a key in each job that names it.
+func (e evidence) byName(k key) map[*traffic.Job]string {
+	places := map[*traffic.Job]string{}
+	for _, j := range e.jobs {
+		places[j], _ = k.in(j)
+	}
+	return places
+}
+
+// byValue returns the source of a key in each job that has it under no name or another name. For each kind of job, that is the
+// source with the most values that writes or other jobs have as the key.
+func (e evidence) byValue(k key) map[*traffic.Job]string {
+	if wholeSource.MatchString(k.name) && !strings.HasPrefix(k.name, "doc.") {
+		return nil
+	}
+	type column struct {
+		kind   traffic.Value
+		source string
+	}
+	seen := map[column][]traffic.Value{}
+	see := func(j *traffic.Job, source string) {
+		if at := (column{j.Kind, source}); !slices.Contains(seen[at], j.Fields[source]) {
+			seen[at] = append(seen[at], j.Fields[source])
+		}
+	}
+	known, written := map[traffic.Value]bool{}, map[string]bool{}
+	for j, source := range e.byName(k) {
+		known[j.Fields[source]] = !j.Fields[source].Small()
+		for _, l := range e.links[source] {
+			written[l.To] = written[l.To] || traffic.InID(l.To)
+		}
+	}
+	for source, links := range e.links {
+		argument := positional(source)
+		for _, l := range links {
+			if k.names(l.To) || argument && written[l.To] {
+				see(l.Job, source)
+			}
+		}
+	}
+	for _, j := range e.jobs {
+		for source, v := range j.Fields {
+			if known[v] {
+				see(j, source)
+			}
+		}
+	}
+	places := map[*traffic.Job]string{}
+	for _, j := range e.jobs {
+		var most []traffic.Value
+		for _, source := range j.Fields.Names() {
+			switch values := seen[column{j.Kind, source}]; {
+			case len(values) == 0, len(values) == 1 && values[0].Small():
+			case len(values) > len(most):
+				places[j], most = source, values
+			case len(values) == len(most) && (values[0].Small() || j.Fields[source] != j.Fields[places[j]]):
+				delete(places, j)
+			}
+		}
+	}
+	return places
+}
