@@ -3,6 +3,7 @@ package suggest
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 )
 
 // The choices of an application.
@@ -16,6 +17,7 @@ type (
 	nameKind   string
 	followUp   string
 	eventKind  string
+	kindPlace  string
 )
 
 const (
@@ -72,6 +74,11 @@ const (
 	nextStep   followUp = "the same target, in another queue"
 	newTarget  followUp = "another target, in the same queue"
 
+	noKinds  kindPlace = ""
+	inHeader kindPlace = "the header task"
+	inType   kindPlace = "the property type"
+	inBody   kindPlace = "a field"
+
 	noEvent       eventKind = "none"
 	namedEvent    eventKind = "names the target"
 	keyedEvent    eventKind = "has the target in its routing key"
@@ -112,6 +119,8 @@ type application struct {
 	twoKinds, notes, silent bool
 	// namesKey is set if the user gives --key without being asked.
 	namesKey bool
+	// kinds is where each job names its kind. Two kinds then have an order in different places, and a third has a user.
+	kinds kindPlace
 
 	observed, later, revoked []job
 }
@@ -123,6 +132,8 @@ type job struct {
 	Follows bool
 	// Periodic is set for a job whose message has no target.
 	Periodic bool
+	// OfUser is set for a job that writes nothing. Its user has the same id as the order Target.
+	OfUser bool
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -174,6 +185,7 @@ func generate(seed uint64) *application {
 	}
 	a.addJobs(r)
 	a.addHabits(r)
+	a.addKinds(r)
 	return a
 }
 
@@ -188,6 +200,19 @@ func (a *application) addHabits(r *rand.Rand) {
 	if a.periodic {
 		a.observed = append(a.observed, job{Number: 50, Target: 51, Day: 1, Periodic: true})
 		a.later = append(a.later, job{Number: 52, Target: 54, Day: 2, Periodic: true})
+	}
+}
+
+// addKinds lets jobs name their kinds. Any seven seeds in a row have each place of the name.
+func (a *application) addKinds(r *rand.Rand) {
+	places := []kindPlace{inHeader, inType, inBody}
+	if a.seed%7 >= uint64(len(places)) || a.envelope == serialized || !takesKinds() {
+		return
+	}
+	a.kinds, a.envelope, a.twoKinds, a.namesKey = places[a.seed%7], arguments, false, true
+	if !a.batches() {
+		a.observed = append(a.observed, job{Number: 55, Target: 1 + r.IntN(6), Day: 1, OfUser: true})
+		a.later = slices.Insert(a.later, 2, job{Number: 56, Target: a.later[0].Target, Day: 2, OfUser: true})
 	}
 }
 

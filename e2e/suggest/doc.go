@@ -1,6 +1,7 @@
 // Package suggest tests `fencerider policy suggest` with generated applications on real servers. A seed decides the ids, the
 // form of jobs, decoy fields, the way of consuming, calls, common documents, names and follow-up jobs. It also adds periodic
-// tasks, writes outside of jobs, a second kind of job, notes of handled ids and bursts, or leaves out all writes.
+// tasks, writes outside of jobs, a second kind of job, notes of handled ids and bursts, or leaves out all writes. Jobs can
+// name their kinds, which have an order or a user in different places.
 //
 // The user names the key at once, or when the command asks for it. Jobs of one key must then never overlap.
 //

@@ -50,17 +50,20 @@ func (a *application) target(j job) (string, json.RawMessage) {
 
 func customer(j job) string { return fmt.Sprint("c", j.Target%3) }
 
-// message returns a job as the application's producer sends it. The property Type tells the test's worker which job it is.
+// message returns a job as the application's producer sends it. The property AppId tells the test's worker which job it is.
 // The sidecar cannot read that property.
 func (a *application) message(j job) amqp091.Publishing {
 	text, target := a.target(j)
 	id := a.uuid("job", j.Number)
-	m := amqp091.Publishing{Type: string(encode(j)), DeliveryMode: amqp091.Persistent}
+	m := amqp091.Publishing{AppId: string(encode(j)), DeliveryMode: amqp091.Persistent}
 	if a.seed%4 < 2 {
 		m.MessageId = id
 	}
 	body := object{"id": encode(id), "tenant_id": encode("acme"), "attempt": encode(1), "number": encode(j.Number)}
 	payload := object{"order": target, "customer_id": encode(customer(j))}
+	if a.kinds != noKinds {
+		return a.withKind(j, m, body)
+	}
 	if j.Periodic {
 		m.Body = encode(object{"id": encode(id), "task": encode("sweep")})
 		return m
@@ -98,7 +101,9 @@ func (a *application) keys(service string) []string {
 	}
 	key, special := map[envelope]string{arguments: "body.args.1", binary: "x-order", serializedToo: "target"}[a.envelope]
 	var flags []string
-	if special {
+	if a.kinds != noKinds {
+		flags = a.keysOfKinds()
+	} else if special {
 		flags = append(flags, "--key="+key)
 	}
 	if !special || a.twoKinds {
@@ -187,5 +192,5 @@ func (a *application) next(j job) (job, bool) {
 	if a.followUp == newTarget {
 		next.Target += 100
 	}
-	return next, a.followUp != noFollowUp && !j.Follows && !j.Periodic
+	return next, a.followUp != noFollowUp && !j.Follows && !j.Periodic && !j.OfUser
 }

@@ -62,6 +62,7 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 // begin counts a run, and returns its mark. The first run of the first job of the last phase loses its lease.
 func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
 	k.enter(j, d.Headers["x-fencerider-job-lease"] != nil)
+	k.checkLeaseOfKind(j, d)
 	k.mu.Lock()
 	k.runs[j.Number]++
 	first := k.runs[j.Number] == 1
@@ -82,7 +83,7 @@ func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
 
 // store makes each write of a job, also after an error.
 func (k *worker) store(j job, mark string) (err error) {
-	if k.silent {
+	if k.silent || j.OfUser {
 		return nil
 	}
 	if j.Periodic {

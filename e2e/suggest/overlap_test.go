@@ -12,12 +12,12 @@ const longJob = 150 * time.Millisecond
 
 // enter notes that a job begins, and whether another job of its target is unacknowledged.
 func (s *site) enter(j job, leased bool) {
-	if j.Day == 1 || j.Periodic {
+	if j.Day == 1 || j.Periodic && s.kinds == noKinds {
 		return
 	}
 	s.mu.Lock()
-	s.running[j.Target]++
-	beside := s.running[j.Target] > 1
+	s.running[s.leaseTarget(j)]++
+	beside := s.running[s.leaseTarget(j)] > 1
 	if beside {
 		s.overlapped = append(s.overlapped, j)
 	}
@@ -47,7 +47,7 @@ func (s *site) linger(j job) {
 func (s *site) leave(j job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.running[j.Target] = max(0, s.running[j.Target]-1)
+	s.running[s.leaseTarget(j)] = max(0, s.running[s.leaseTarget(j)]-1)
 }
 
 var warnsOfQueue = regexp.MustCompile(`(?m)^# (Not fenced|Can overlap): queue "`)

@@ -45,7 +45,7 @@ type site struct {
 	runs  map[int]int
 	ended map[int]bool
 	// running counts the unacknowledged jobs of each target.
-	running              map[int]int
+	running              map[string]int
 	overlapped, unleased []job
 	// revokedLease is the target of the lease that was revoked; empty if the job had none.
 	revokedLease string
@@ -59,7 +59,7 @@ func newSite(t *testing.T, a *application) *site {
 		application: a, t: t, w: harness.NewWorld(t), changed: make(chan struct{}, 1), runs: map[int]int{}, ended: map[int]bool{},
 		http: &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience},
 	}
-	s.running, s.overlap = map[int]int{}, make(chan struct{})
+	s.running, s.overlap = map[string]int{}, make(chan struct{})
 	s.markOverlap = sync.OnceFunc(func() { close(s.overlap) })
 	t.Cleanup(s.http.CloseIdleConnections)
 	databases := map[string]bool{}

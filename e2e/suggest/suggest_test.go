@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient"
 )
 
 var (
@@ -71,6 +70,9 @@ func takesKeys() bool {
 	return !slices.Contains([]string{"v0.3.0", "550a4fb", "v0.4.0", "53b8acb", "v0.5.0", "ee8dea9"}, *build)
 }
 
+// takesKinds reports whether --key of the build can name a kind of job.
+func takesKinds() bool { return takesKeys() && *build != "v0.6.0" && *build != "58b5c597" }
+
 // observe runs the first jobs behind observing sidecars, and returns the suggestion for each service.
 func (s *site) observe() map[string]suggestion {
 	observers := map[string]*harness.Sidecar{}
@@ -119,6 +121,9 @@ func (s *site) startServices(sidecarFor func(service string) *harness.Sidecar) {
 	}
 }
 
+// jobsOfUsers is the largest number of jobs that write nothing in an application that writes.
+const jobsOfUsers = 2
+
 // directResults returns the results of an application without sidecars.
 func directResults(t *testing.T, a *application) []string {
 	t.Helper()
@@ -133,7 +138,7 @@ func directResults(t *testing.T, a *application) []string {
 	s.callAPI(1)
 	s.callAPI(2)
 	results := s.results()
-	require.GreaterOrEqual(t, len(results), len(a.observed)+len(a.later), "results without a sidecar\n%s", s.log())
+	require.GreaterOrEqual(t, len(results), len(a.observed)+len(a.later)-jobsOfUsers, "results without a sidecar\n%s", s.log())
 	return results
 }
 
@@ -156,10 +161,9 @@ func (s *site) checkRevokedRun(said string) {
 		assert.False(s.t, mustFence && document == id, "the document of the job is not fenced")
 	}
 	if mustFence {
-		target, _ := s.target(j)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		assert.Equal(s.t, leaseclient.ComponentOf(target), s.revokedLease, "the target of the job's lease")
+		assert.Equal(s.t, s.leaseTarget(j), s.revokedLease, "the target of the job's lease")
 	}
 	s.t.Logf("%d writes of the revoked run are stored", len(stale))
 }

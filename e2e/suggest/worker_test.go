@@ -159,7 +159,7 @@ func (k *worker) collect(deliveries <-chan amqp091.Delivery) {
 }
 
 func (k *worker) jobOf(d amqp091.Delivery) (j job) {
-	assert.NoError(k.t, json.Unmarshal([]byte(d.Type), &j))
+	assert.NoError(k.t, json.Unmarshal([]byte(d.AppId), &j))
 	return j
 }
 
@@ -187,7 +187,7 @@ func (k *worker) callPrices(j job, mark string) error {
 	_, target := k.target(j)
 	id, replied := k.uuid(mark, 0), make(chan struct{})
 	k.replies.Store(id, replied)
-	request := amqp091.Publishing{Type: string(encode(j)), ReplyTo: k.inbox, CorrelationId: id, Body: encode(object{"order_id": target})}
+	request := amqp091.Publishing{AppId: string(encode(j)), ReplyTo: k.inbox, CorrelationId: id, Body: encode(object{"order_id": target})}
 	if err := k.publish("", k.named(prices), request); err != nil {
 		return err
 	}
