@@ -123,7 +123,8 @@ func greet(console *dev.Console, c *config.Config) {
 	case c.Mode == "observe" && c.PolicyFile != "":
 		say("let the worker do some jobs; if no line reports a refusal, run it again without --observe")
 	case c.Mode == "observe":
-		say("let the worker do some jobs, stop it with Ctrl-C, and run: fencerider policy suggest > policy.yaml")
+		say("let the worker do some jobs, stop it with Ctrl-C, and run: fencerider policy suggest --key NAME > policy.yaml")
+		say("NAME is a field of your jobs, such as order_id; jobs with the same value will run one at a time")
 	default:
 		say("to take the lease away, run in another terminal: fencerider dev revoke")
 	}
