@@ -173,7 +173,7 @@ func cutSource(s string) (inside, after string, ok bool) {
 var sourceForms = map[side]string{
 	couchSide:  "{doc.<path>}, {doc._id}, {database}, {header.<name>}",
 	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
-	ackSide:    "{queue}, {type}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
+	ackSide:    "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
 
 	deliverySide: "{queue}, {type}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 }
@@ -211,7 +211,7 @@ func readSource(text string) (source, side, error) {
 	case text == "queue":
 		return source{kind: sourceQueue}, ackSide | deliverySide, nil
 	case text == "type":
-		return source{kind: sourceType}, ackSide | deliverySide, nil
+		return source{kind: sourceType}, deliverySide, nil
 	case text == "routing_key":
 		return source{kind: sourceRoutingKey}, messageSides, nil
 	case strings.HasPrefix(text, "routing_key[") && strings.HasSuffix(text, "]"):

@@ -48,8 +48,9 @@ func (k kindOfJob) covers(other kindOfJob) bool {
 	return true
 }
 
-func (k kindOfJob) readsBody() bool {
-	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody })
+// readsContent reports whether a condition reads a part of the job that only acquire: on_delivery provides.
+func (k kindOfJob) readsContent() bool {
+	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceType })
 }
 
 // rememberingLast reads a source once for all consecutive rules that ask for it.
@@ -112,8 +113,8 @@ func (p *parser) patterns(n *yaml.Node, at string) (patterns []Glob) {
 // one queue must agree on who acquires the leases.
 func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	byWorker := r.identity != nil && !r.onDelivery
-	if byWorker && r.kind.readsBody() {
-		p.problem(n, r.at+".when", "reads the body, which needs acquire: %s", acquireOnDelivery)
+	if byWorker && r.kind.readsContent() {
+		p.problem(n, r.at+".when", "reads the body or the type, which needs acquire: %s", acquireOnDelivery)
 	}
 	for i, earlier := range p.policy.rabbit.acks {
 		if earlier.queue.covers(r.queue) && earlier.kind.covers(r.kind) {
@@ -133,4 +134,4 @@ func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 }
 
 // needsWholeJob reports whether the sidecar must hold a job back until it has read the body.
-func (r ackRule) needsWholeJob() bool { return r.onDelivery || r.kind.readsBody() }
+func (r ackRule) needsWholeJob() bool { return r.onDelivery || r.kind.readsContent() }

@@ -20,7 +20,7 @@ rabbit:
     - {queue: mails, when: {type: welcome}, identity: {target_id: "user:{any:body.0}"}, acquire: on_delivery}
     - {queue: jobs, identity: {target_id: "{any:body.0}"}, acquire: on_delivery}
     - {queue: mails, fence: off}
-    - {queue: "*", when: {type: own}, identity: {target_id: "{queue}"}}
+    - {queue: "*", when: {header.task: own}, identity: {target_id: "{queue}"}}
 `
 
 func withTask(v Value) func(string) Value { return func(string) Value { return v } }
@@ -39,7 +39,7 @@ func TestFirstRuleForTheKindOfAJobDecides(t *testing.T) {
 		"another kind":            {queue: "jobs", task: "tasks.shipment", body: `[7]`, target: "7"},
 		"a kind without a lease":  {queue: "jobs", task: "tasks.ping", body: `[7]`},
 		"another queue":           {queue: "mails", kind: "welcome", body: `[7]`, target: "user:7"},
-		"the rest of that queue":  {queue: "mails", kind: "own", body: `[7]`},
+		"the rest of that queue":  {queue: "mails", task: "own", body: `[7]`},
 		"a kind that has no rule": {queue: "other", kind: "welcome", body: `[7]`},
 	} {
 		job := Delivery{Queue: c.queue, Type: c.kind, Body: []byte(c.body), Header: withTask(Value{Kind: Text, Text: c.task})}
@@ -77,16 +77,16 @@ func TestJobOfAnUnclearKindGetsNoOtherKindsLease(t *testing.T) {
 func TestWrongRulesForKindsAreRefused(t *testing.T) {
 	const byWorker, onDelivery = "identity: {target_id: a}", "identity: {target_id: a}, acquire: on_delivery"
 	for rules, problem := range map[string]string{
-		`{queue: q, when: ship, fence: off}`:                                                       "must map 1 to 8 sources",
-		`{queue: q, when: {task: ship}, fence: off}`:                                               `"task" is no source of a job`,
-		`{queue: q, when: {type: a, type: b}, fence: off}`:                                         "occurs twice",
-		`{queue: q, when: {body..a: b}, fence: off}`:                                               "empty segment",
-		`{queue: q, when: {body.a: b}, ` + byWorker + `}`:                                          "reads the body",
-		`{queue: q, fence: off}, {queue: q, when: {type: a}, fence: off}`:                          "is never reached",
-		`{queue: q, when: {type: [a, b]}, fence: off}, {queue: q, when: {type: a}, fence: off}`:    "is never reached",
-		`{queue: "a*", when: {type: a}, ` + onDelivery + `}, {queue: "*b", ` + byWorker + `}`:      "both need acquire: on_delivery",
-		`{queue: q, when: {type: a}, ` + byWorker + `}, {queue: q, ` + onDelivery + `}`:            "both need acquire: on_delivery",
-		`{queue: q, when: {body.a: b}, fence: off}, {queue: q, when: {type: a}, ` + byWorker + `}`: "both need acquire: on_delivery",
+		`{queue: q, when: ship, fence: off}`:                                                           "must map 1 to 8 sources",
+		`{queue: q, when: {task: ship}, fence: off}`:                                                   `"task" is no source of a job`,
+		`{queue: q, when: {type: a, type: b}, fence: off}`:                                             "occurs twice",
+		`{queue: q, when: {body..a: b}, fence: off}`:                                                   "empty segment",
+		`{queue: q, when: {body.a: b}, ` + byWorker + `}`:                                              "reads the body",
+		`{queue: q, fence: off}, {queue: q, when: {type: a}, fence: off}`:                              "is never reached",
+		`{queue: q, when: {type: [a, b]}, fence: off}, {queue: q, when: {type: a}, fence: off}`:        "is never reached",
+		`{queue: "a*", when: {type: a}, ` + onDelivery + `}, {queue: "*b", ` + byWorker + `}`:          "both need acquire: on_delivery",
+		`{queue: q, when: {header.a: a}, ` + byWorker + `}, {queue: q, ` + onDelivery + `}`:            "both need acquire: on_delivery",
+		`{queue: q, when: {body.a: b}, fence: off}, {queue: q, when: {header.a: a}, ` + byWorker + `}`: "both need acquire: on_delivery",
 	} {
 		_, err := Parse([]byte("version: 2\nrabbit: {acks: ["+rules+"]}"), ParseOptions{})
 
