@@ -8,7 +8,9 @@ import (
 // releasesTime is how long a shutdown waits for the registry. It is half of the time that Docker gives a container to stop.
 const releasesTime = 5 * time.Second
 
-// Releases are the releases that the lease store has accepted and the registry has not taken yet.
+// Releases are the releases that the lease store has accepted and the registry has not taken yet. A release waits up to one
+// second for the registry, and then continues in the background. Releases of up to 100,000 locks can wait. A shutdown logs a
+// warning if any are left.
 type Releases interface {
 	// UntoldReleases counts their locks.
 	UntoldReleases() int

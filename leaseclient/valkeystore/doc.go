@@ -29,7 +29,8 @@
 //	                        a lease id or an index row where no lock can be named
 //	audit           stream  force-releases and revokes, written in their own step
 //	ix:<h>          zset    digests of active leases by owner, target or program
-//	lease:<d>       hash    the active record, 26 fields, numbers in milliseconds
+//	lease:<d>       hash    the active record, 26 fields, numbers in milliseconds; a lease of the control
+//	                        socket also has "local" and "since"
 //	fence:<d>       hash    identity, counter, high-water mark, log position, and under
 //	                        which history the counter was proved; never expires, and is deleted only
 //	                        when its lock is reclaimed
