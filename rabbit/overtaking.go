@@ -78,7 +78,7 @@ func (l *loop) quietFor(commands []command, counts func(*session.Channel) bool) 
 		if !cmd.acknowledges() || other == nil || !beside(cmd.behind, cmd.channel) {
 			return false
 		}
-		return !other.Confirms() || l.session.Unconfirmed() > 0 || l.intake.undecided()
+		return !other.Confirms() || l.overtaking.proven || l.session.Unconfirmed() > 0 || l.intake.undecided()
 	}
 	switch {
 	case slices.ContainsFunc(commands, goesOn):
