@@ -8,21 +8,16 @@ package peer
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
-	"net"
-	"os"
 	"slices"
 
 	"github.com/prometheus/procfs"
-
-	"github.com/starintel/fencerider/fence"
 )
 
 // initPID adopts the processes whose parent has ended, unless a supervisor has asked for them.
 const initPID = 1
 
-// process implements [fence.Process]. One goroutine at a time may call Ended.
+// process implements fence.Process. One goroutine at a time may call Ended.
 type process struct {
 	proc procfs.FS
 	// found is the process as it was found. Its start tells it from a later process with the same number.
@@ -32,42 +27,6 @@ type process struct {
 	// latest is the latest start of any process when this one was first seen gone; zero before. A process that starts
 	// later is a new worker's.
 	latest uint64
-}
-
-// Find returns the process at the other end of a connection; nil where it cannot be seen.
-func Find(c net.Conn) fence.Process {
-	proc, err := procfs.NewDefaultFS()
-	if err != nil {
-		return nil
-	}
-	socket, ok := socketOf(proc, c)
-	if !ok {
-		return nil
-	}
-	all, err := proc.AllProcs()
-	if err != nil {
-		return nil
-	}
-	// Children inherit the socket of their parent, and may end earlier.
-	var oldest *process
-	for _, p := range all {
-		if p.PID == os.Getpid() {
-			continue
-		}
-		files, _ := p.FileDescriptorTargets() // those of other users cannot be read
-		if !slices.Contains(files, socket) {
-			continue
-		}
-		stat, err := p.Stat()
-		if err == nil && (oldest == nil || stat.Starttime < oldest.found.Starttime) {
-			oldest = &process{proc: proc, found: stat}
-		}
-	}
-	if oldest == nil {
-		return nil
-	}
-	oldest.ancestors = ancestorsOf(proc, oldest.found)
-	return oldest
 }
 
 // ancestorsOf returns the parent of a process, that one's parent, and so on.
@@ -85,27 +44,7 @@ func ancestorsOf(proc procfs.FS, stat procfs.ProcStat) (all []int) {
 	return all
 }
 
-// socketOf returns the name that the other end of a connection has among the files of its process.
-func socketOf(proc procfs.FS, c net.Conn) (string, bool) {
-	own, isTCP := c.LocalAddr().(*net.TCPAddr)
-	other, bothTCP := c.RemoteAddr().(*net.TCPAddr)
-	if !isTCP || !bothTCP {
-		return "", false
-	}
-	is := func(a *net.TCPAddr, ip net.IP, port uint64) bool { return port == uint64(a.Port) && a.IP.Equal(ip) }
-	//nolint:staticcheck // netlink would be faster, but the unit for systemd forbids that address family
-	for _, list := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
-		sockets, _ := list() // a machine may lack IPv6
-		for _, s := range sockets {
-			if s.Inode != 0 && is(other, s.LocalAddr, s.LocalPort) && is(own, s.RemAddr, s.RemPort) {
-				return fmt.Sprintf("socket:[%d]", s.Inode), true
-			}
-		}
-	}
-	return "", false
-}
-
-// Ended implements [fence.Process]. The children of a pool may go on with their jobs when their parent has ended.
+// Ended implements fence.Process. The children of a pool may go on with their jobs when their parent has ended.
 func (p *process) Ended() bool {
 	if p.runs() {
 		return false

@@ -2,21 +2,23 @@ package peer
 
 import (
 	"bufio"
+	"fmt"
 	"net"
 	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/prometheus/procfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// worker runs a script in which CONNECT opens a connection as file 3. It returns the process that Find has found, once the script has
-// written a line to the connection.
-func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
+// connected runs a script in which CONNECT opens a connection as file 3. It returns the connection once the script has written
+// a line to it.
+func connected(t *testing.T, script string) (*exec.Cmd, net.Conn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err, "listen")
@@ -33,7 +35,14 @@ func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
 	t.Cleanup(func() { _ = c.Close() })
 	_, err = bufio.NewReader(c).ReadString('\n')
 	require.NoError(t, err, "the worker says nothing")
-	found := Find(c)
+	return cmd, c
+}
+
+// worker is [connected], and returns the process that was found.
+func worker(t *testing.T, script string) (*exec.Cmd, fence.Process) {
+	t.Helper()
+	cmd, c := connected(t, script)
+	found := new(Finder).Find(c)
 	if found == nil {
 		t.Fatal("the worker's process is not found")
 	}
@@ -77,11 +86,63 @@ func TestOldestOwnerOfAConnectionIsItsProcess(t *testing.T) {
 	}
 }
 
+func TestOldestOrphanIsTheProcessOfAnInheritedConnection(t *testing.T) {
+	cmd, c := connected(t, "CONNECT; sleep 300 & first=$!; sleep 300 & echo >&3; read <&3; echo $first >&3")
+	_, err := fmt.Fprintln(c)
+	require.NoError(t, err)
+	var first int
+	_, err = fmt.Fscan(c, &first)
+	require.NoError(t, err)
+	require.NoError(t, cmd.Wait())
+
+	found, ok := new(Finder).Find(c).(*process)
+
+	require.True(t, ok, "no process is found")
+	require.Equal(t, first, found.found.PID)
+}
+
+func TestKnownWorkerIsAskedBeforeAnyOtherProcess(t *testing.T) {
+	var finder Finder
+	cmd, c := connected(t, "CONNECT; echo >&3; exec sleep 300")
+	require.NotNil(t, finder.Find(c))
+	proc, err := procfs.NewDefaultFS()
+	require.NoError(t, err)
+	socket, _ := socketOf(proc, c)
+
+	var asked []int
+	_, found := finder.amongKnown(func(pid int) (procfs.ProcStat, bool) {
+		asked = append(asked, pid)
+		return holderOf(proc, pid, socket)
+	})
+
+	require.True(t, found)
+	require.Equal(t, []int{cmd.Process.Pid}, asked)
+}
+
+func TestKnownWorkerIsNotTakenForAnother(t *testing.T) {
+	var finder Finder
+	for range 2 {
+		cmd, c := connected(t, "CONNECT; echo >&3; exec sleep 300")
+		found, ok := finder.Find(c).(*process)
+		require.True(t, ok, "no process is found")
+		require.Equal(t, cmd.Process.Pid, found.found.PID)
+	}
+}
+
+func TestFinderForgetsTheOldestWorkerAtItsLimit(t *testing.T) {
+	var finder Finder
+	for pid := range maxKnown + 1 {
+		finder.remember(owner{stat: procfs.ProcStat{PID: pid}})
+	}
+	require.Len(t, finder.known, maxKnown)
+	require.Equal(t, 1, finder.known[maxKnown-1].stat.PID)
+}
+
 func TestNoProcessIsFoundWithoutTCP(t *testing.T) {
 	near, far := net.Pipe()
 	defer near.Close()
 	defer far.Close()
-	if found := Find(near); found != nil {
+	if found := new(Finder).Find(near); found != nil {
 		t.Errorf("found %+v", found)
 	}
 }

@@ -12,7 +12,7 @@ import (
 const OnlyDev = false
 
 // findProcess returns the process behind a worker's connection.
-var findProcess = peer.Find
+var findProcess = new(peer.Finder).Find
 
 // harden protects this process's secrets from other processes of its user, such as its worker. Only root can then read its
 // memory and environment or trace it, and the kernel writes no core dump. If the kernel refuses, the sidecar runs without this
