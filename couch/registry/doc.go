@@ -22,6 +22,7 @@
 //   - A cluster may serve a read from one replica that has missed a write. So before an entry is used to validate a
 //     token, it is written again unchanged, which fails if most replicas have a later revision. If there is no entry, a
 //     probe document is written to the same nodes, and the entry is read again. A server with one replica is only read.
+//   - On a server with one replica, concurrent lookups share a request that begins after all of their calls.
 //   - Two writers of a cluster can both be told that they have succeeded. So the entry is read again after each write
 //     to a cluster.
 //   - The status 202, which says that a write has missed its quorum, is a failure.

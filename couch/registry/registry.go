@@ -55,6 +55,7 @@ type Registry struct {
 	copies atomic.Int32
 	// updates and documents are the counts of the database at its last check. updates includes the own writes since.
 	updates, documents atomic.Int64
+	reads              sharedReads
 }
 
 var (
@@ -122,8 +123,7 @@ func (r *Registry) Lookup(ctx context.Context, id leaseclient.Identity) (leasecl
 		return leaseclient.Registered{Identity: id}, err
 	}
 	if !replicated {
-		_, known, err := r.entryOf(id).read(ctx)
-		return known, err
+		return r.lookup(ctx, r.entryOf(id))
 	}
 	known := leaseclient.Registered{Identity: id}
 	err = r.entryOf(id).change(ctx, func(k leaseclient.Registered) (leaseclient.Registered, error) {

@@ -135,6 +135,27 @@ func TestEntryIsOnlyEverRaised(t *testing.T) {
 	}
 }
 
+func TestConcurrentLookupsEachFindTheirOwnEntry(t *testing.T) {
+	const targets, everyRegistered = 60, 3
+	c := open(t)
+	tokens := make([]uint64, targets)
+	for i := 0; i < targets; i += everyRegistered {
+		tokens[i] = uint64(i + 1)
+		require.NoError(t, c.Register(t.Context(), identity(t, fmt.Sprint(i)), tokens[i], "lease_a", ""))
+	}
+
+	var group sync.WaitGroup
+	for i, token := range tokens {
+		id := identity(t, fmt.Sprint(i))
+		group.Go(func() {
+			known, err := c.Lookup(t.Context(), id)
+			assert.NoError(t, err)
+			assert.Equal(t, token, known.Token)
+		})
+	}
+	group.Wait()
+}
+
 func TestRevokedTokensAreRefusedFromThenOn(t *testing.T) {
 	c := open(t)
 	id, fresh := identity(t, "a"), identity(t, "never-committed")

@@ -30,8 +30,8 @@
   test: TestWriteOnTooFewNodesIsNoSuccess
 - rule: an entry that is read from a cluster is written again
   file: couch/registry/registry.go
-  from: "if !replicated {\n\t\t_, known"
-  to: "if _ = replicated; true {\n\t\t_, known"
+  from: "if !replicated {\n\t\treturn r.lookup"
+  to: "if _ = replicated; true {\n\t\treturn r.lookup"
   package: couch/registry
   test: TestCopyThatHasMissedAWriteProvesNothing
 - rule: a page that is read from a cluster is written again
@@ -70,3 +70,9 @@
   to: "left"
   package: fence
   test: TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound
+- rule: a lookup joins no read that was sent before its call
+  file: couch/registry/shared.go
+  from: "\t\ts.gathering = nil"
+  to: "\t\ts.gathering = read"
+  package: couch/registry
+  test: TestLookupSeesAnEntryThatWasWrittenDuringAnEarlierRead
