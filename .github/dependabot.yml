@@ -8,9 +8,9 @@ updates:
       modules:
         update-types: [minor, patch]
     ignore:
-      # This version prints every switch in the help as --name[=true|false].
+      # This version prints every switch in the help as --name[=true|false]. Without "=", a version means a range.
       - dependency-name: github.com/spf13/pflag
-        versions: ["1.1.0"]
+        versions: ["= 1.1.0"]
 
   - package-ecosystem: github-actions
     directory: /

@@ -28,7 +28,7 @@ jobs:
       - name: Give the checkout to the container's user, as git demands
         run: chown -R "$(id -u)" .
       - name: Install micromamba, for a real CouchDB
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: ${{ inputs.command }}
