@@ -98,3 +98,44 @@ func (e *etcd) pair(name string) error {
 	}
 	return err
 }
+
+// etcdSession takes mutexes as etcd's Go client does. A session has one lease. Each candidate creates a key of that lease
+// below the mutex's prefix, and the oldest key holds the mutex.
+type etcdSession struct {
+	*etcd
+	lease uint64
+}
+
+// etcdMutexes starts etcd, for the mutexes of its sessions.
+func etcdMutexes(b *testing.B) lockService {
+	b.Helper()
+	e := startEtcd(b)
+	return lockService{"etcd", func() lockSession {
+		const seconds = 3600 // longer than a benchmark, so a session needs no keep-alive
+		s := etcdSession{e, e.leases.Add(1)}
+		_, err := e.call("Lease/LeaseGrant", protoNumber(1, seconds), protoNumber(2, s.lease))
+		require.NoError(b, err)
+		return s
+	}}
+}
+
+func (s etcdSession) key(target string) []byte { return fmt.Appendf(nil, "%s/%x/", target, s.lease) }
+
+func (s etcdSession) lock(target string) error {
+	const ascending, byCreation = 1, 2
+	key := s.key(target)
+	neverCreated := protoBytes(1, protoNumber(2, 1), protoBytes(3, key), protoNumber(5, 0))
+	put := protoBytes(2, protoBytes(2, protoBytes(1, key), protoNumber(3, s.lease)))
+	prefix, afterPrefix := protoBytes(1, []byte(target+"/")), protoBytes(2, []byte(target+"0"))
+	oldest := protoBytes(2, protoBytes(1, prefix, afterPrefix, protoNumber(3, 1), protoNumber(5, ascending), protoNumber(6, byCreation)))
+	result, err := s.call("KV/Txn", neverCreated, put, oldest)
+	if err == nil && !bytes.Contains(result, key) {
+		return errors.Join(errEtcdLockHeld, s.unlock(target))
+	}
+	return err
+}
+
+func (s etcdSession) unlock(target string) error {
+	_, err := s.call("KV/DeleteRange", protoBytes(1, s.key(target)))
+	return err
+}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -52,21 +53,27 @@ func storeMicros(b *testing.B, store *harness.OwnStore) float64 {
 }
 
 // BenchmarkJobs compares whole jobs through a sidecar with the same worker that takes a bare lock for each job,
-// with the floor of the protocol, and with a sidecar of the last release.
+// with the floor of the protocol, with a mutex of etcd, with an advisory lock of PostgreSQL, and with a sidecar of the last release.
 func BenchmarkJobs(b *testing.B) {
 	w := harness.NewWorldOf(b, "plain")
 	w.WithJobs()
-	compareJobs(b, w, []jobRow{{1, 40, "new"}, {1, 40, "known"}, {1, 40, "same"}, {16, 160, "new"}, {16, 160, "known"}})
+	compareJobs(b, w, otherLocks(b), []jobRow{
+		{1, 40, "new", 0}, {1, 40, "known", 0}, {1, 40, "same", 0}, {16, 160, "new", 0}, {16, 160, "known", 0},
+		{1, 4, "known", longWork}, {16, 48, "known", longWork},
+	})
 }
 
+// longWork is the work of a job that is not short.
+const longWork = 200 * time.Millisecond
+
 // knownTargets are the rows of the variants of [BenchmarkJobs].
-var knownTargets = []jobRow{{1, 40, "known"}, {16, 160, "known"}}
+var knownTargets = []jobRow{{1, 40, "known", 0}, {16, 160, "known", 0}}
 
 // BenchmarkJobsWithRetries is [BenchmarkJobs] under the rule that `policy suggest` writes.
 func BenchmarkJobsWithRetries(b *testing.B) {
 	w := harness.NewWorldOf(b, "plain")
 	w.WithJobs("retry_and_reply: with_job")
-	compareJobs(b, w, knownTargets)
+	compareJobs(b, w, nil, knownTargets)
 }
 
 // BenchmarkJobsWithReplica is [BenchmarkJobs] on a Valkey whose replica must be in sync.
@@ -75,17 +82,41 @@ func BenchmarkJobsWithReplica(b *testing.B) {
 	addReplica(b, store)
 	w := store.WorldOf("plain")
 	w.WithJobs()
-	compareJobs(b, w, knownTargets, "FENCERIDER_VALKEY_MIN_REPLICAS=1")
+	compareJobs(b, w, nil, knownTargets, "FENCERIDER_VALKEY_MIN_REPLICAS=1")
 }
 
 // jobRow is one row of a comparison. kind says which targets the jobs have.
 type jobRow struct {
 	consumers, jobs int
 	kind            string
+	// work is how long a job waits between its read and its write.
+	work time.Duration
+}
+
+func (r jobRow) String() string {
+	name := fmt.Sprintf("consumers=%d/targets=%s", r.consumers, r.kind)
+	if r.work > 0 {
+		name += fmt.Sprint("/work=", r.work)
+	}
+	return name
+}
+
+// working returns a job that waits before its first effect, as it would for another service.
+func working(job harness.Job, work time.Duration) harness.Job {
+	return func(before func(effect []byte) error) error {
+		wait := sync.OnceFunc(func() { <-time.After(work) })
+		return job(func(effect []byte) error {
+			wait()
+			if before == nil {
+				return nil
+			}
+			return before(effect)
+		})
+	}
 }
 
 // compareJobs runs the rows of a comparison. The sidecars get the settings.
-func compareJobs(b *testing.B, w *harness.World, rows []jobRow, settings ...string) {
+func compareJobs(b *testing.B, w *harness.World, locks []lockService, rows []jobRow, settings ...string) {
 	earlier, s := jobSidecar(w, lastRelease, settings...), jobSidecar(w, w.Build, settings...)
 	couch, broker := haproxy(b, w.Couch.Host), haproxy(b, w.AMQP.Host)
 	for _, row := range rows {
@@ -99,9 +130,18 @@ func compareJobs(b *testing.B, w *harness.World, rows []jobRow, settings ...stri
 		least := w.JobWorker(couch.base, broker.base, row.consumers)
 		least.Around = floor(w)
 		released, mine := &peer{name: lastRelease, pids: []int{earlier.Cmd.Process.Pid}}, &peer{name: "sidecar", pids: []int{s.Cmd.Process.Pid}}
-		peers := []*peer{{name: "bare-lock"}, {name: "floor"}, released, mine}
-		workers := []*harness.JobWorker{bare, least, w.JobWorker(earlier.Couch, earlier.AMQP, row.consumers), w.JobWorker(s.Couch, s.AMQP, row.consumers)}
+		peers, workers := []*peer{{name: "bare-lock"}, {name: "floor"}}, []*harness.JobWorker{bare, least}
+		for _, l := range locks {
+			k := w.JobWorker(w.Couch.Host, w.AMQP.Host, row.consumers)
+			k.Around = l.around(row.consumers)
+			peers, workers = append(peers, &peer{name: l.name}), append(workers, k)
+		}
+		peers = append(peers, released, mine)
+		workers = append(workers, w.JobWorker(earlier.Couch, earlier.AMQP, row.consumers), w.JobWorker(s.Couch, s.AMQP, row.consumers))
 		for i, k := range workers {
+			if around := k.Around; row.work > 0 {
+				k.Around = func(target string, job harness.Job) error { return around(target, working(job, row.work)) }
+			}
 			var names []string
 			peers[i].work = func() { k.Work(row.jobs) }
 			peers[i].before = func() {
@@ -115,7 +155,7 @@ func compareJobs(b *testing.B, w *harness.World, rows []jobRow, settings ...stri
 				w.QueueJobs(names...)
 			}
 		}
-		b.Run(fmt.Sprintf("consumers=%d/targets=%s", row.consumers, row.kind), func(b *testing.B) {
+		b.Run(row.String(), func(b *testing.B) {
 			for _, p := range peers {
 				p.before()
 				p.work()

@@ -61,6 +61,7 @@ func BenchmarkLeaseAPI(b *testing.B) {
 			before := registryRequests(s)
 
 			rounds(b, peers, n, "pair", work)
+			b.ReportMetric(speeds(peers[1], peers[0])[b.N/2], lastRelease+"_of_etcd")
 			b.ReportMetric((registryRequests(s)-before)/float64(n*b.N), "registry_requests/pair")
 		})
 	}
