@@ -120,7 +120,7 @@ spec:
             - {name: fencerider-secrets, mountPath: /run/secrets/fencerider, readOnly: true}
       volumes:
         - name: fencerider-sockets
-          emptyDir: {medium: Memory, sizeLimit: 1Mi}
+          emptyDir: {medium: Memory, sizeLimit: 64Mi}
         - name: fencerider-state
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
         - name: fencerider-tmp

@@ -97,8 +97,9 @@ worker:
     - {name: fencerider-sockets, mountPath: /run/fencerider, readOnly: true}
 
 volumes:
+  # An observing sidecar also saves its samples here, which can take several MiB. Only what is written takes memory.
   - name: fencerider-sockets
-    emptyDir: {medium: Memory, sizeLimit: 1Mi}
+    emptyDir: {medium: Memory, sizeLimit: 64Mi}
   # With the state file, a restarted container takes up its leases again.
   - name: fencerider-state
     emptyDir: {medium: Memory, sizeLimit: 64Mi}
