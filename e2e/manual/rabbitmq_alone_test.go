@@ -1,56 +1,18 @@
 package manual
 
 import (
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
-
-// emptyPostgres starts a private server of Debian's PostgreSQL, and returns its URL.
-func emptyPostgres(t *testing.T) string {
-	t.Helper()
-	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
-	if len(installed) == 0 {
-		leasetest.Lacks(t, "PostgreSQL")
-	}
-	dir, err := os.MkdirTemp("", "pg") //nolint:usetesting // another user must reach the directory
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-
-	// PostgreSQL refuses to run as root.
-	user := &syscall.SysProcAttr{}
-	if os.Getuid() == 0 {
-		const nobody = 65534
-		user.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
-		require.NoError(t, os.Chown(dir, nobody, nobody))
-	}
-	command := func(name string, args ...string) *exec.Cmd {
-		cmd := exec.Command(filepath.Join(filepath.Dir(installed[0]), name), append(args, "-D", dir)...)
-		cmd.Dir, cmd.SysProcAttr = dir, user
-		return cmd
-	}
-	harness.Must(t, command("initdb", "--no-sync", "--no-locale", "--auth=trust", "--username=shop"))
-
-	address := harness.FreeAddr(t)
-	host, port, _ := net.SplitHostPort(address)
-	server, log := command("postgres", "-F", "-h", host, "-p", port, "-k", ""), &harness.Output{}
-	server.Stderr = log
-	require.NoError(t, server.Start())
-	t.Cleanup(func() { _ = server.Process.Signal(syscall.SIGINT); _ = server.Wait() })
-	leasetest.Eventually(t, "PostgreSQL has started", func() bool { return strings.Contains(log.String(), "ready to accept") })
-	return "postgresql://shop@" + address + "/postgres"
-}
 
 // typed returns the commands below some headings of a page, without their indentation.
 func (x *terminal) typed(page string, headings ...string) string {
@@ -66,7 +28,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	const page = "docs/rabbitmq-alone.md"
 	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
-	x, database, valkey := newTerminal(t), emptyPostgres(t), emptyValkey(t, "secret")
+	x, database, valkey := newTerminal(t), harness.Postgres(t), emptyValkey(t, "secret")
 	files, _ := filepath.Abs(".")
 	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
 	user := x.DB
