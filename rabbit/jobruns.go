@@ -28,7 +28,7 @@ func (l *loop) follow(job fence.Job, a *session.Arrival) fence.Job {
 	}
 	return &followedJob{
 		Job: job, table: l.server.runs, prints: runs.FingerprintsOf(runMessage(m.Exchange, m.RoutingKey, props, m.Body)),
-		about: runs.Job{Queue: a.Queue, Exchange: m.Exchange, RoutingKey: m.RoutingKey, WithJob: a.Decision.WithJob},
+		about: runs.Job{Queue: a.Queue, Exchange: m.Exchange, RoutingKey: m.RoutingKey, Rule: a.Decision.Rule, WithJob: a.Decision.WithJob},
 	}
 }
 

@@ -25,7 +25,8 @@
 //	an equal body without any id, for another queue                the same
 //	another kind of job, or an equal body with only another id     never
 //
-// The kind of a job is its property type, with the headers task and type.
+// The kind of a job is its property type, with the headers task and type. A changed body that matches another rule of the
+// policy is another kind, too.
 //
 // # Decisions
 //

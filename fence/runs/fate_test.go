@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
@@ -46,4 +47,24 @@ func TestTaskWithAnotherIDIsNoCopy(t *testing.T) {
 	s.needsRerun["L"], s.refused["L"] = true, true
 
 	assert.False(t, s.Superfluous(s.Find(task("[]", "id=second"), s.policy, nil)))
+}
+
+func TestKindInTheBodyTellsANextStepFromARetry(t *testing.T) {
+	s := newScene(t)
+	var err error
+	s.policy, err = policy.Parse([]byte(`version: 2
+defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}
+rabbit:
+  acks:
+    - {queue: jobs, when: {body.step: ship}, identity: {target_id: "{body.url}"}, acquire: on_delivery}
+    - {queue: jobs, when: {body.step: bill}, identity: {target_id: "{body.url}"}, acquire: on_delivery}
+`), policy.ParseOptions{})
+	require.NoError(t, err)
+	superfluous := func(text string) bool {
+		return s.Superfluous(s.Find(Message{CorrelationID: "c", Body: []byte(text)}, s.policy, nil))
+	}
+	s.start("L", Message{CorrelationID: "c", Body: []byte(`{"step":"ship","url":"a"}`)})
+
+	assert.True(t, superfluous(`{"step":"ship","url":"a","tries":1}`), "a retry")
+	assert.False(t, superfluous(`{"step":"bill","url":"a"}`), "the next step")
 }

@@ -49,7 +49,8 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 			return best
 		case !c.reply && !c.fitsTarget(m, p):
 		case best == nil:
-			best, first = &Match{Run: c.Run, Reply: c.reply, Other: c.other, doubtful: !c.reply && c.inDoubt(m)}, c
+			best, first = &Match{Run: c.Run, Reply: c.reply, doubtful: !c.reply && c.inDoubt(m)}, c
+			best.Other = c.other || c.hasOtherRule(m, p)
 		default:
 			best.rivals = append(best.rivals, c.Run)
 		}
@@ -136,13 +137,27 @@ func (c candidate) fitsTarget(m Message, p *policy.Policy) bool {
 	if !p.AcksFenced(c.Queue) {
 		return true
 	}
-	d, err := p.ResolveAck(policy.Delivery{
-		Queue: c.Queue, Exchange: c.Exchange, RoutingKey: c.RoutingKey, Type: m.Type, Header: m.Header, Body: m.Body,
-	})
+	d, err := c.resolve(m, p)
 	if err != nil || d.Verdict == policy.Off {
 		return c.sameBody
 	}
 	return d.Identity == c.Ref.Identity
+}
+
+// hasOtherRule reports whether the policy takes a message for another kind of job than the run's.
+func (c candidate) hasOtherRule(m Message, p *policy.Policy) bool {
+	if c.reply || c.sameBody || c.Rule == "" {
+		return false
+	}
+	d, err := c.resolve(m, p)
+	return err == nil && d.Rule != c.Rule
+}
+
+// resolve returns the policy's decision about a message, if it were delivered on the job's queue and route.
+func (j Job) resolve(m Message, p *policy.Policy) (policy.Decision, error) {
+	return p.ResolveAck(policy.Delivery{
+		Queue: j.Queue, Exchange: j.Exchange, RoutingKey: j.RoutingKey, Type: m.Type, Header: m.Header, Body: m.Body,
+	})
 }
 
 // Arrived records a delivery of the broker. If it is the copy of a job and has come by another route than that job, Arrived

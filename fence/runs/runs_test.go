@@ -52,7 +52,7 @@ func (s *scene) start(lease string, m Message) *Run {
 	require.NoError(s.t, err)
 	j := Job{Queue: "jobs", NeedsRerun: func() bool { return s.needsRerun[lease] }, MarkForRerun: func(fence.RerunCause) { s.needsRerun[lease] = true }}
 	j.WriteRefused = func() bool { return s.refused[lease] }
-	j.Ref.Identity, j.Ref.LeaseID = d.Identity, lease
+	j.Ref.Identity, j.Ref.LeaseID, j.Rule = d.Identity, lease, d.Rule
 	return s.Start(j, FingerprintsOf(m))
 }
 

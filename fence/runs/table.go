@@ -21,7 +21,8 @@ const (
 // Job has the queue, route and lease of a job's run.
 type Job struct {
 	Queue, Exchange, RoutingKey string
-	// WithJob is set if the queue's rule has retry_and_reply: with_job.
+	// Rule names the job's rule in the policy. WithJob is set if that rule has retry_and_reply: with_job.
+	Rule    string
 	WithJob bool
 	// Ref is the lease of the run. It is the zero value in observe mode.
 	Ref leaseclient.Ref
