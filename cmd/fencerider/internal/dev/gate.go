@@ -30,6 +30,8 @@ type Gate struct {
 type heldLease struct {
 	ref   leaseclient.Ref
 	since time.Time
+	// ended is closed when the sidecar knows that the lease has ended.
+	ended chan struct{}
 }
 
 // NewGate wraps a gate.
@@ -41,10 +43,13 @@ func NewGate(inner fence.Gate, console *Console, store leaseclient.Invalidator) 
 func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.held, ref.LeaseID)
+	if l, known := g.held[ref.LeaseID]; known {
+		close(l.ended)
+		delete(g.held, ref.LeaseID)
+	}
 	switch ended {
 	case "":
-		g.held[ref.LeaseID] = heldLease{ref, g.console.now()}
+		g.held[ref.LeaseID] = heldLease{ref, g.console.now(), make(chan struct{})}
 		g.noteToken(ref)
 		g.console.Say("lease", "acquired "+nameOf(ref))
 	case leaseclient.LossReleased, leaseclient.LossShuttingDown:
@@ -71,6 +76,8 @@ func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 	if g.takeTicket() {
 		if err := g.revoke(ctx, ref); err != nil {
 			g.console.Say("warn", "the lease "+nameOf(ref)+" was not revoked: "+leaseclient.AsError(err).Public())
+		} else {
+			g.awaitEnd(ctx, ref)
 		}
 	}
 	accepted, err := g.Gate.Begin(ctx, ref, commits)

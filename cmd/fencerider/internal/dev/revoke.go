@@ -88,3 +88,22 @@ func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
 	})
 	return err
 }
+
+// noticeTime bounds the wait for the store's notice of a revocation.
+const noticeTime = 2 * time.Second
+
+// awaitEnd waits until the sidecar has heard that a lease has ended, so that the refusal of a write can name the cause.
+func (g *Gate) awaitEnd(ctx context.Context, ref leaseclient.Ref) {
+	g.mu.Lock()
+	l, held := g.held[ref.LeaseID]
+	g.mu.Unlock()
+	if !held {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, noticeTime)
+	defer cancel()
+	select {
+	case <-l.ended:
+	case <-ctx.Done():
+	}
+}
