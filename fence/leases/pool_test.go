@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -214,13 +215,13 @@ func TestLostJobBehindAnotherReplicaAcquiresNothing(t *testing.T) {
 			forget := s.store.valkey.Backup()
 			s.job(policy.Decision{Alone: true}).Abandon()
 			s.requireLeaseAfter(0, "a", "1 released")
-			want := "2 released"
 			if forgets {
 				forget()
 				time.Sleep(ttl) // virtual time: the sidecars connect again
-				want = "1 released"
 			}
-			s.another(nil).job(policy.Decision{Alone: true}).Done()
+			other := s.another(nil).job(policy.Decision{Alone: true})
+			want := fmt.Sprint(other.Ref().Token, " released")
+			other.Done()
 			ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
 			defer cancel()
 			err := s.jobs.Add(fence.JobRequest{Decision: policy.Decision{Identity: target("a")}}).Await(ctx)
