@@ -28,7 +28,9 @@ func requireSameMembers(t *testing.T, value []byte) {
 		if name == nil {
 			got[strconv.Itoa(len(got))] = child
 		} else {
-			got[keyIn(name)] = child
+			var text string
+			require.NoError(t, json.Unmarshal(name, &text))
+			got[text] = child
 		}
 	}
 	require.Equal(t, want, got, "%s", value)
@@ -58,6 +60,7 @@ func TestMembersOfRandomJSON(t *testing.T) {
 
 func FuzzMembers(f *testing.F) {
 	f.Add([]byte(`{"a\"":[1,{"b":"]"}], "":{}}`))
+	f.Add([]byte("{\"\xbc\":1}"))
 	f.Fuzz(func(t *testing.T, value []byte) {
 		if json.Valid(value) && len(value) <= maxQuoted {
 			requireSameMembers(t, bytes.TrimSpace(value))
