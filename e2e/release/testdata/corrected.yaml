@@ -180,3 +180,10 @@
   wrong: >
     The test expects that the child tasks of a lost run are dropped although none of its writes was refused. A second run that
     finds its work done does not send them again, so they were lost.
+
+- test: TestJobRunsWithOnlyTheFilesOfTheImage
+  releases: [v0.6.0]
+  says: "fork/exec /fencerider"
+  wrong: >
+    The test imitates the image from the text of the Dockerfile's COPY lines, and knows only their earlier form. The image has the
+    same files, and e2e/containers builds and runs it.
