@@ -23,7 +23,7 @@ func (s *setup) guard() *Guard {
 	return g
 }
 
-// guarded installs the guard in the test's database.
+// guarded installs the guard in the test's database, and waits until CouchDB uses it.
 func (s *setup) guarded(o GuardOptions) *Guard {
 	s.t.Helper()
 	g := s.guard()
@@ -33,7 +33,21 @@ func (s *setup) guarded(o GuardOptions) *Guard {
 	if changed, err := g.Install(s.t.Context(), s.db, o); err != nil || !changed {
 		s.t.Fatalf("install: %v %v", changed, err)
 	}
+	s.awaitGuard(o.Adopt)
 	return g
+}
+
+// awaitGuard waits until CouchDB refuses a write without a stamp, since it reloads validation functions in the background.
+// A guard that adopts documents refuses such a write only over a stamp.
+func (s *setup) awaitGuard(adopts bool) {
+	s.t.Helper()
+	leasetest.Eventually(s.t, "CouchDB uses the installed validation function", func() bool {
+		id, rev := leaseclient.NewID("probe"), ""
+		if adopts {
+			rev = s.must(s.via("PUT", "/"+id, `{}`), 201).member("rev")
+		}
+		return s.round(id, rev, nil).code == 403
+	})
 }
 
 // round writes a document directly to CouchDB, without the sidecar. With a nil stamp the document
@@ -117,8 +131,9 @@ func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
 	changed, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence"})
 	require.NoError(t, err)
 	require.True(t, changed, "changed is false")
+	s.awaitGuard(false)
 	next := s.stored("/new").member("_rev")
-	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() bool { return s.round("new", next, nil).code == 403 })
+	s.must(s.round("new", next, nil), 403)
 	s.must(s.via("PUT", "/new", `{"v":1,"_rev":"`+next+`"}`), 201)
 	if s.stampOf("/new").Token != 5 {
 		t.Error("stamp")

@@ -21,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // restamper returns a restamper for the database of a setup.
@@ -167,7 +168,9 @@ func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
 	}
 	_, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence", Shared: true})
 	require.NoError(t, err)
-	assert.NoError(t, m.Restamp(t.Context(), s.db, d, fencetest.Ref("y", 2)))
+	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() error {
+		return m.Restamp(t.Context(), s.db, d, fencetest.Ref("y", 2))
+	})
 	s.requireCommitsEnded()
 }
 
