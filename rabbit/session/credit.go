@@ -48,9 +48,7 @@ func (s *Session) ToBroker() (all []Frames) {
 		ch.held.cancels = nil
 		if len(ch.held.leaving) > 0 {
 			// A quorum queue keeps no order between two consumers that have room at the same time.
-			for _, from := range ch.consumers.leased {
-				b = ch.appendCancelSpare(b, from)
-			}
+			b = ch.appendCancelSpares(b)
 		}
 		parked := len(ch.held.parked)
 		if b = ch.appendRejects(b); len(ch.held.parked) < parked {
@@ -173,6 +171,14 @@ func (ch *Channel) appendCancelSpare(dst []byte, from *source) []byte {
 		dst = wire.AppendCancel(dst, ch.id, from.spare)
 	}
 	from.spare, from.spent = "", false
+	return dst
+}
+
+// appendCancelSpares cancels all spare consumers of a channel.
+func (ch *Channel) appendCancelSpares(dst []byte) []byte {
+	for _, from := range ch.consumers.leased {
+		dst = ch.appendCancelSpare(dst, from)
+	}
 	return dst
 }
 

@@ -68,7 +68,8 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 	case wire.BasicRecover, wire.BasicRecoverAsync:
 		// The sidecar always needs a recover-ok, because only that frame shows which deliveries the broker has requeued.
 		if async := f.Method() == wire.BasicRecoverAsync; !async || !s.rules.Observe {
-			r.Frames = wire.AppendMethod(nil, ch.id, wire.BasicRecover, p[4:])
+			// A spare consumer would get a requeued job just before its cancel, and a quorum queue would count that delivery, too.
+			r.Frames = wire.AppendMethod(ch.appendCancelSpares(nil), ch.id, wire.BasicRecover, p[4:])
 			ch.held.recovering = append(ch.held.recovering, async)
 		}
 		s.dropDeliveries(ch)

@@ -65,6 +65,12 @@ func TestSpareConsumerTakesOneMessageForTheWorkersConsumer(t *testing.T) {
 	o.expect("a job of the busy line does", append([]string{cancelSpare}, startSpare...)...)
 }
 
+func TestSpareConsumerEndsBeforeRecover(t *testing.T) {
+	o := withSpare(t, 10)
+	o.request(method(wire.BasicRecover, 1))
+	o.expect("the requeued job goes to the worker's consumer alone", cancelSpare, "broker: recover", "stop a1")
+}
+
 func TestSpareConsumerIsStartedOnlyWhenTheBrokerSendsNothingMore(t *testing.T) {
 	o := consuming(t, "jobs", each(2))
 	o.rule.LookAhead = 10
