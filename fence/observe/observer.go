@@ -162,10 +162,13 @@ func (o *Observer) Publish(m traffic.Message, whole runs.Message) {
 		return
 	}
 	o.opts.Traffic.Call(withProperties(m, whole))
-	if of := o.runs.Find(whole, nil, nil); of != nil {
-		o.opts.Traffic.Finishes(of.Queue, of.Reply)
-	} else {
+	switch of := o.runs.Find(whole, nil, nil); {
+	case of == nil:
 		o.opts.Traffic.Publish(m)
+	case of.Reply:
+		o.opts.Traffic.Replied(of.Queue)
+	default:
+		o.opts.Traffic.Copied(of.Queue, m)
 	}
 	o.opts.Logger.Debug("saw a publish", zap.String("exchange", m.Exchange), zap.String("routing_key", m.RoutingKey))
 }

@@ -6,6 +6,8 @@ type turns struct {
 	// jobs counts the jobs, and overlapped is set if one has come before the end of another.
 	jobs       int
 	overlapped bool
+	// retried is set once a job has sent its copy. That job has stopped early, so its writes are no measure.
+	retried bool
 	// epoch has begun with the latest end of a job.
 	epoch  int
 	writes map[*samples[Write]]writeCount
@@ -33,5 +35,5 @@ func (h *holders) surplus(to *samples[Write]) bool {
 	}
 	h.writes[to] = c
 	// A job that has come after the end of another is often the next step, which writes to other places.
-	return h.inHand > 0 && c.all > h.jobs*c.first && (c.first > 0 || h.overlapped)
+	return h.inHand > 0 && !h.retried && c.all > h.jobs*c.first && (c.first > 0 || h.overlapped)
 }

@@ -62,14 +62,3 @@ func (s *suggestion) awaitedAfterAck(q *queueRule) bool {
 		return t.Late || after > 0 && after >= before
 	})
 }
-
-// workOf counts the writes for a queue's jobs before and after their acknowledgement. It leaves out those of follow-up jobs.
-func (s *suggestion) workOf(q *queueRule) (before, after int) {
-	timely, late := s.writesFor(q)
-	ofJobInHand := func(l writeLink) bool {
-		return slices.ContainsFunc(l.write.Links, func(other traffic.Link) bool {
-			return !other.Late && other.To == l.To && s.fromTarget(other)
-		})
-	}
-	return len(timely), len(slices.DeleteFunc(late, ofJobInHand))
-}
