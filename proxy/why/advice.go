@@ -65,7 +65,9 @@ func (e *Explainer) adviseHolder(h Holder) []Advice {
 	}
 	wait := "The holder may keep the target for " + Span(h.LimitMS) + " more."
 	if e.UnderDev {
-		return []Advice{{wait + " If it hangs, take the leases of dev away:", "fencerider dev revoke"}}
+		// Only a run that is alive revokes its leases, and the report of a killed run lasts for a while.
+		killed := " If its run was killed, the target is free in " + Span(h.ExpiresMS) + "."
+		return []Advice{{wait + killed + " If it hangs, take the leases of dev away:", "fencerider dev revoke"}}
 	}
 	if h.Other {
 		return []Advice{{Text: wait + " With the credentials of the lease store, --all-owners names the holder."}}

@@ -42,6 +42,14 @@ func TestAdviceUnderDevNeedsNoKeyAndNoSupervisor(t *testing.T) {
 	assert.Equal(t, []string{"", "fencerider dev revoke"}, commands)
 }
 
+func TestAdviceUnderDevSaysWhenAKilledRunsTargetIsFree(t *testing.T) {
+	const expiresMS = 12_000
+
+	advice := (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{ExpiresMS: expiresMS}})
+
+	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+Span(expiresMS))
+}
+
 func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {
 	var out strings.Builder
 	err := Answer{Locks: []Lock{{Waiting: []Party{{Queue: "a\x1b[2J\nb", Jobs: 2}}}}}.Print(&out, "target")
