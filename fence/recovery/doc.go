@@ -25,7 +25,7 @@
 //   - Without a registry, tokens continue above the store's clock, because a restored backup does not
 //     know the epochs that came after it. An empty store still needs an epoch from the operator:
 //     only its markers could tell of an epoch above the clock.
-//   - Whatever can be refused by the options and the markers is refused before the namespace closes.
+//   - A recovery that lacks a proof or an epoch is refused before the namespace closes.
 //   - Stamps in documents name a lock by its key only. A counter that the store
 //     has lost cannot be recreated from them, so they lead to a higher epoch
 //     instead.

@@ -216,6 +216,10 @@ func TestRecoveryThatCannotFinishDoesNotBegin(t *testing.T) {
 	for refusal, change := range map[string]func(d *deployment, o *recovery.Options){
 		"must be from 0 to 8191": func(_ *deployment, o *recovery.Options) { o.Epoch = leaseclient.MaxEpoch + 1 },
 		"8191 is the last":       func(d *deployment, o *recovery.Options) { d.markers[0].Epoch, o.NextEpoch = leaseclient.MaxEpoch, true },
+		"needs a higher one":     func(d *deployment, _ *recovery.Options) { d.markers[0].Epoch, d.entries = leaseclient.MaxEpoch, nil },
+		"nothing is left": func(d *deployment, o *recovery.Options) {
+			d.markers, d.entries, o.Documents = []leaseclient.ShardState{{State: "absent"}, {State: "absent", Shard: 1}}, nil, noStamps
+		},
 		"created as one of 1":    func(d *deployment, _ *recovery.Options) { d.markers[0].Shards = 1 },
 		"is behind the creation": func(d *deployment, _ *recovery.Options) { d.markers[1].Generation, d.markers[1].Now = "90000", 30_000 },
 	} {

@@ -27,13 +27,19 @@ type Stamp struct {
 	Token   uint64
 }
 
+// valid reports whether a lease store can have granted the stamp.
+func (s Stamp) valid() bool {
+	_, err := leaseclient.ParseLockKey(s.LockKey)
+	return err == nil && s.Token <= leaseclient.MaxToken
+}
+
 // Options name the store to recover, and the sources of its tokens.
 type Options struct {
 	Store leaseclient.Recoverer
 	// Registry is the proof; nil where there is none.
 	Registry leaseclient.Registry
 	// Documents, when set, calls f for the stamp of every document of the fenced
-	// databases: the proof where the registry is gone.
+	// databases: the proof where the registry is gone. It can be called more than once, and returns the error of f.
 	Documents func(ctx context.Context, f func(s Stamp) error) error
 	// Shards is how many shards the namespace has. It is needed only where no
 	// marker is left to tell.
@@ -300,7 +306,7 @@ func (r *run) documents(ctx context.Context) error {
 	}
 	highest := make(map[string]uint64)
 	err := r.Documents(ctx, func(s Stamp) error {
-		if _, err := leaseclient.ParseLockKey(s.LockKey); err != nil || s.Token > leaseclient.MaxToken {
+		if !s.valid() {
 			return nil
 		}
 		r.report.Documents++

@@ -117,25 +117,51 @@ func (r *run) refusal(ctx context.Context) error {
 			return fmt.Errorf("%w, by %v", ErrClockBehind, behind.Round(time.Second))
 		}
 	}
-	if r.lacksProof(ctx) {
-		return ErrNoProof
+	if err := r.checkProof(ctx); err != nil {
+		return err
 	}
-	_, err := r.chooseEpoch()
+	epoch, err := r.chooseEpoch()
+	if epoch == leaseclient.MaxEpoch && !r.DryRun {
+		// A loss that only the registry or the documents show would need a higher epoch. A dry run finds that loss.
+		dry := r.Options
+		dry.DryRun, dry.Progress = true, nil
+		_, err = Run(ctx, dry)
+	}
 	return err
 }
 
-// lacksProof reports whether nothing can tell the recovery which tokens were used.
-func (r *run) lacksProof(ctx context.Context) bool {
-	if !r.epochIsUnknown() || r.Documents != nil {
-		return false
+// errStampFound stops the search for a stamp.
+var errStampFound = errors.New("a stamp was found")
+
+// checkProof returns [ErrNoProof] if nothing can tell the recovery which tokens were used.
+func (r *run) checkProof(ctx context.Context) error {
+	if !r.epochIsUnknown() {
+		return nil
 	}
-	if r.Registry == nil {
-		return true
+	registryError := noRegistry
+	if r.Registry != nil {
+		err := r.checkRegistry(ctx)
+		if err == nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		registryError = err.Error()
 	}
-	if err := r.checkRegistry(ctx); err != nil && ctx.Err() == nil {
-		r.report.RegistryError = err.Error()
+	if r.Documents != nil {
+		err := r.Documents(ctx, func(s Stamp) error {
+			if s.valid() && s.Token > 0 {
+				return errStampFound
+			}
+			return nil
+		})
+		if errors.Is(err, errStampFound) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("read the stamps of documents: %w", err)
+		}
 	}
-	return r.report.RegistryError != ""
+	r.report.RegistryError = registryError
+	return ErrNoProof
 }
 
 // checkRegistry returns an error if the registry cannot be read, or knows no token of the namespace.
