@@ -17,7 +17,8 @@ func (s *Store) Upgrade(ctx context.Context, dry bool) (moved int, err error) {
 	return s.UpgradeWithProgress(ctx, dry, nil)
 }
 
-// UpgradeWithProgress is [Store.Upgrade], and tells progress how many entries of the registry it has read.
+// UpgradeWithProgress is [Store.Upgrade], and tells progress how many entries of the registry it has read. With
+// progress, a dry run reads the registry too, and so fails where the upgrade would fail.
 func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func(entries int)) (moved int, err error) {
 	const op = "upgrade"
 	l, err := s.open(ctx, op)
@@ -34,13 +35,7 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 			histories[shard] = history
 		}
 	}
-	if dry && len(histories) > 0 && s.opts.Registry != nil {
-		// The upgrade cannot do without the registry, so its dry run fails, too.
-		if _, _, err := s.opts.Registry.Page(ctx, "", 1); err != nil {
-			return 0, unavailable(op, fmt.Errorf("read the registry: %w", err))
-		}
-	}
-	if dry || len(histories) == 0 {
+	if len(histories) == 0 || dry && progress == nil {
 		return len(histories), nil
 	}
 	var scan registryScan
@@ -48,6 +43,9 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 		if err := s.scanRegistry(ctx, l, &scan, progress); err != nil {
 			return 0, err
 		}
+	}
+	if dry {
+		return len(histories), nil
 	}
 	defer s.forgetLayout(nil)
 	for shard := l.shards - 1; shard >= 0; shard-- {

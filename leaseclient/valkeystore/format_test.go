@@ -1,12 +1,15 @@
 package valkeystore
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 func TestMarkerOfTheLatestFormatIsSealed(t *testing.T) {
@@ -81,6 +84,25 @@ func TestUpgradeReportsHowManyEntriesOfTheRegistryItHasRead(t *testing.T) {
 	_, err := r.UpgradeWithProgress(t.Context(), false, func(entries int) { read = entries })
 	require.NoError(t, err)
 	assert.Equal(t, 2, read)
+}
+
+// Sidecars and doctor learn the format from a dry run of Upgrade.
+func TestDryRunOfUpgradeNeedsNoRegistry(t *testing.T) {
+	t.Parallel()
+	r := newReserving(t, 2)
+	s := openStore(t, r.opts.URL, func(o *Options) { o.Namespace, o.Registry = r.ns, unreadableRegistry{r.registry} })
+
+	moved, err := s.Upgrade(t.Context(), true)
+	require.NoError(t, err)
+	assert.Equal(t, 1, moved)
+}
+
+// unreadableRegistry cannot list its entries.
+type unreadableRegistry struct{ leaseclient.Registry }
+
+// Page implements [leaseclient.Registry].
+func (unreadableRegistry) Page(context.Context, string, int) ([]leaseclient.Registered, string, error) {
+	return nil, "", errors.New("the registry is unreachable")
 }
 
 func TestInterruptedUpgradeClosesNothing(t *testing.T) {
