@@ -81,6 +81,20 @@ func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing str
 	return all
 }
 
+// refuseOwnDatabases refuses the databases of the registry and the audit. Their documents have no stamps.
+func refuseOwnDatabases(environ, names []string) error {
+	c, err := config.LoadPart(environ)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if name != "" && (name == c.RegistryDatabase || name == c.AuditDatabase) {
+			return usage.Errorf("database %s is the sidecar's own, and a guard would refuse the sidecar's writes; nothing was changed", name)
+		}
+	}
+	return nil
+}
+
 // guardInstall installs or updates the guard.
 func guardInstall(environ []string) *cobra.Command {
 	var o couch.GuardOptions
@@ -92,6 +106,9 @@ func guardInstall(environ []string) *cobra.Command {
 			"--late the guard also refuses writes that arrive after their time. Settlement repeats such\n" +
 			"writes, so they then go to quarantine instead of arriving late.",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := refuseOwnDatabases(environ, args); err != nil && !o.Adopt {
+				return err
+			}
 			o.SkewMS = skew.Milliseconds()
 			return changeGuards(cmd, environ, args, "install the guard of", func(ctx context.Context, c *config.Config, g *couch.Guard, name string) error {
 				o := o

@@ -72,3 +72,13 @@ func TestGuardCommand(t *testing.T) {
 	assert.Equal(t, exitUsage, code, errs)
 	assert.Contains(t, errs, "FENCERIDER_COUCHDB_URL is not set")
 }
+
+func TestGuardIsNotInstalledInTheSidecarsOwnDatabases(t *testing.T) {
+	u := leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL")
+	db := "g" + strings.TrimPrefix(leaseclient.NewID(""), "_")
+	for _, setting := range []string{"FENCERIDER_REGISTRY_DATABASE=", "FENCERIDER_AUDIT_DATABASE="} {
+		code, _, errs := exec(t, []string{"FENCERIDER_COUCHDB_URL=" + u.String(), setting + db}, "guard", "install", db+"-results", db)
+		assert.Equal(t, exitUsage, code, errs)
+		assert.Contains(t, errs, "database "+db+" is the sidecar's own", setting)
+	}
+}
