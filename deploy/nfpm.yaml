@@ -19,6 +19,8 @@ contents:
   - {src: fencerider, dst: /usr/bin/fencerider}
   # Not in /usr/share/doc, which small images leave out.
   - {src: share, dst: /usr/share/fencerider, type: tree}
+  # rpm removes only the folders that a package names.
+  - {dst: /usr/share/doc/fencerider, type: dir}
   - {src: share/LICENSE, dst: /usr/share/doc/fencerider/copyright, packager: deb}
   - {src: share/THIRD-PARTY-NOTICES, dst: /usr/share/doc/fencerider/THIRD-PARTY-NOTICES}
   - {src: share/deploy/systemd/fencerider@.service, dst: /usr/lib/systemd/system/fencerider@.service}
