@@ -688,3 +688,23 @@ func TestRelockRemembersWhatWasSkippedBefore(t *testing.T) {
 	assert.Equal(t, 1, r.code, "%v", r.left)
 	assert.Equal(t, "unresolved", r.reason("a"), "%v", r.left)
 }
+
+func TestDryRunOfRelockRefusesWhatRelockRefuses(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	policyOf(w, "old")
+	under(w, "old", func(s *harness.Sidecar) { s.Wrote("a", `{}`) })
+	policyOf(w, "new")
+
+	for refusal, setting := range map[string]string{
+		"the lease store refuses": "FENCERIDER_NAMESPACE=other-" + w.DB,
+		"open audit file":         "FENCERIDER_AUDIT_FILE=" + filepath.Join(t.TempDir(), "missing", "audit"),
+	} {
+		dry := relockWith(w, []string{setting}, "--dry-run")
+		actual := relockWith(w, []string{setting})
+
+		require.Contains(t, actual.stderr, refusal)
+		assert.Contains(t, dry.stderr, refusal, "the dry run")
+		assert.Equal(t, actual.code, dry.code, refusal)
+	}
+}
