@@ -94,6 +94,15 @@ func TestChildOfALostRunArrivesIfTheSecondRunHasNothingToDo(t *testing.T) {
 	}
 }
 
+func TestLostJobThatIsForwardedWithItsPropertiesArrives(t *testing.T) {
+	t.Parallel()
+	x := newLostTask(t)
+
+	x.sends(amqp091.Publishing{Headers: x.lost.Headers, Body: x.lost.Body})
+
+	requireOnlyResult(x.World, string(x.lost.Body))
+}
+
 func TestOtherTaskWithTheBodyOfALostTaskArrives(t *testing.T) {
 	t.Parallel()
 	x := newLostTask(t)

@@ -19,10 +19,9 @@
 // the others:
 //
 //	message of a run that is repeated                              superfluous
-//	a reply, or a copy                                             always
+//	a reply, or the job's unchanged body for its own queue         always
 //	a child                                                        if the sidecar has refused a write of the run
-//	a copy that also has an id of its own                          the same
-//	an equal body without any id, for another queue                the same
+//	a copy with another body, another queue or an id of its own    the same
 //	another kind of job, or an equal body with only another id     never
 //
 // The kind of a job is its property type, with the headers task and type. A changed body that matches another rule of the
@@ -41,7 +40,8 @@
 //
 //   - The policy's rules decide about a message that is of none of these kinds, such as a dead letter that wraps
 //     the job. A lost run can send it wherever the policy lets it pass.
-//   - A task whose next run does all of its work again sends its children twice, unless a write of the first run was refused.
+//   - A task whose next run does all of its work again sends its children and delayed retries twice, unless a write of the
+//     first run was refused.
 //   - The child of a lost run passes once the task's next run has started in the same sidecar, because both runs have one id.
 //     So does the child of a task that is part of a chord.
 //   - A copy or a reply in a transaction, or above the size of a fenced message, passes without a stamp unless the

@@ -19,8 +19,10 @@ func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
 		want string
 	}{
 		"the body in its own queue":       {Message{RoutingKey: "jobs"}, always},
-		"its id in another queue":         {Message{RoutingKey: "delay", MessageID: "m"}, always},
-		"its lease in another queue":      {Message{RoutingKey: "delay", Header: lease}, always},
+		"its id in its own queue":         {Message{RoutingKey: "jobs", MessageID: "m"}, always},
+		"its id and a further field":      {Message{RoutingKey: "jobs", MessageID: "m", Body: []byte(`{"url":"a","page":2}`)}, afterRefusal},
+		"its id in another queue":         {Message{RoutingKey: "delay", MessageID: "m"}, afterRefusal},
+		"its lease in another queue":      {Message{RoutingKey: "delay", Header: lease}, afterRefusal},
 		"the body alone in another queue": {Message{RoutingKey: "bills"}, afterRefusal},
 		"its lease and another id":        {Message{RoutingKey: "jobs", MessageID: "n", Header: lease}, afterRefusal},
 		"another message id":              {Message{RoutingKey: "jobs", MessageID: "n"}, never},
@@ -31,7 +33,10 @@ func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
 	} {
 		s := newScene(t)
 		s.start("L", Message{Exchange: "work", MessageID: "m", Type: "ship", Body: order})
-		s.needsRerun["L"], c.m.Body = true, order
+		s.needsRerun["L"] = true
+		if c.m.Body == nil {
+			c.m.Body = order
+		}
 		of := s.Find(c.m, s.policy, nil)
 		require.NotNil(t, of, what)
 
@@ -64,6 +69,7 @@ rabbit:
 		return s.Superfluous(s.Find(Message{CorrelationID: "c", Body: []byte(text)}, s.policy, nil))
 	}
 	s.start("L", Message{CorrelationID: "c", Body: []byte(`{"step":"ship","url":"a"}`)})
+	s.refused["L"] = true
 
 	assert.True(t, superfluous(`{"step":"ship","url":"a","tries":1}`), "a retry")
 	assert.False(t, superfluous(`{"step":"bill","url":"a"}`), "the next step")

@@ -74,8 +74,9 @@ type candidate struct {
 // namesJob reports whether the message has the id of the job or of its run's lease.
 func (c candidate) namesJob() bool { return c.named || c.sameID }
 
-// inDoubt reports whether a message that looks like the job's copy may be the job of a next step, too.
-func (c candidate) inDoubt(m Message) bool { return c.otherID || !c.namesJob() && !c.returnsBy(m) }
+// inDoubt reports whether a message that looks like the job's copy may be the job of a next step, too. An id
+// proves nothing, because workers pass a job's properties on to its next step.
+func (c candidate) inDoubt(m Message) bool { return c.otherID || !c.sameBody || !c.returnsBy(m) }
 
 // returnsBy reports whether a message goes to the job's own queue.
 func (j Job) returnsBy(m Message) bool {
