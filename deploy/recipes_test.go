@@ -168,9 +168,10 @@ func TestCouchDBSetup(t *testing.T) {
 			t.Errorf("%s: no error", name)
 		}
 	}
-	if err := runs(t, append(env, "WORKER_PASSWORD_FILE="+secretFile(t, `hunter2"`)), "couchdb/setup.sh", db); err == nil || !strings.Contains(err.Error(), "quote") {
-		t.Errorf("a password with a quote: %v", err)
-	}
+	withQuote := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+secretFile(t, `hunter2"`))
+	refusal := runs(t, withQuote, "couchdb/setup.sh", db)
+	require.ErrorContains(t, refusal, "quote")
+	assert.NotContains(t, refusal.Error(), "replaced the password")
 }
 
 // checkSetupAdds runs the script on a user and databases that are in use.
@@ -338,6 +339,10 @@ func TestRabbitMQSetup(t *testing.T) {
 			t.Errorf("%s: %d, want %d", tc.name, got, tc.want)
 		}
 	}
+	// A refused run leaves the sidecar its password.
+	withoutFile := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+filepath.Join(dir, "missing"))
+	require.Error(t, runs(t, withoutFile, "rabbitmq/setup.sh", exchanges, queues))
+	assert.Zero(t, as(sidecar, publish("documents", "")), "the sidecar after a refused run")
 	// This run names another exchange. The users keep the first one, and their tags.
 	require.NoError(t, services("ctl", "set_user_tags", "fencerider", "monitoring", "other"))
 	require.NoError(t, runs(t, append(env, "IMPERSONATE=true"), "rabbitmq/setup.sh", "documents-2", queues))

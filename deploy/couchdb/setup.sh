@@ -88,12 +88,18 @@ lacking() { printf '"%s"\n' "${@:2}" | grep -vxFf <(items "$1") || true; }
 # adding ARRAY TEXT...: prints an array with the texts that it lacks.
 adding() { printf '[%s]' "$({ items "$1"; lacking "$@"; } | paste -sd,)"; }
 
-# user NAME ROLE PASSWORD_FILE: creates a user, or gives it the role and the password.
+# password_in FILE: prints the password of a file.
+password_in() {
+  local password
+  password=$(cat "$1") || exit
+  [ -n "$password" ] || die "$1 is empty"
+  case $password in *[\"\\]*) die "$1: a password with a quote or a backslash is not for this script" ;; esac
+  printf %s "$password"
+}
+
+# user NAME ROLE PASSWORD: creates a user, or gives it the role and the password.
 user() {
-  local path=_users/org.couchdb.user:$1 password stored roles login changes=
-  password=$(cat "$3")
-  [ -n "$password" ] || die "$3 is empty"
-  case $password in *[\"\\]*) die "$3: a password with a quote or a backslash is not for this script" ;; esac
+  local path=_users/org.couchdb.user:$1 password=$3 stored roles login changes=
   stored=$(get "$path")
   if [ -z "$stored" ]; then
     printf '{"name":"%s","password":"%s","roles":["%s"],"type":"user"}' "$1" "$password" "$2" | put "$path"
@@ -165,11 +171,15 @@ keep_readers_out() {
   say "database $1: wrote _design/fencerider-writers, so that only the roles fencerider and fencerider-worker can write"
 }
 
+# Both files are checked before the first change.
+sidecar_password=$(password_in "${SIDECAR_PASSWORD_FILE:?}")
+worker_password=
+[ -z "${WORKER_PASSWORD_FILE:-}" ] || worker_password=$(password_in "$WORKER_PASSWORD_FILE")
 # A new server may lack the database of its users.
 users=$(get _users)
 [ -n "$users" ] || { put _users </dev/null; say "database _users: created"; }
-user "$sidecar" fencerider "${SIDECAR_PASSWORD_FILE:?}"
-[ -z "${WORKER_PASSWORD_FILE:-}" ] || user "$worker" fencerider-worker "$WORKER_PASSWORD_FILE"
+user "$sidecar" fencerider "$sidecar_password"
+[ -z "$worker_password" ] || user "$worker" fencerider-worker "$worker_password"
 # The sidecar's user is no administrator, so it cannot create the registry's database itself.
 create "$registry"
 security=$(get "$registry/_security")

@@ -65,9 +65,17 @@ user() {
 # column TABLE USER NUMBER: prints a column of a user's row.
 column() { user=$2 awk -F '\t' -v n="$3" '$1 == ENVIRON["user"] { print $n }' <<<"$1"; }
 
+# Both files are checked before the first change. A pipe has no size, and can be read only once.
+for file in "${SIDECAR_PASSWORD_FILE:?}" ${WORKER_PASSWORD_FILE:+"$WORKER_PASSWORD_FILE"}; do
+  if [ ! -r "$file" ] || [ -d "$file" ] || { [ -f "$file" ] && [ ! -s "$file" ]; }; then
+    echo "setup.sh: $file is empty, or cannot be read; nothing was changed" >&2
+    exit 1
+  fi
+done
+
 users=$("${ctl[@]}" -q list_users --no-table-headers </dev/null)
 permissions=$("${ctl[@]}" -q list_permissions -p "$vhost" --no-table-headers </dev/null)
-user "$sidecar" "${SIDECAR_PASSWORD_FILE:?}"
+user "$sidecar" "$SIDECAR_PASSWORD_FILE"
 read -ra tags <<<"$(column "$users" "$sidecar" 2 | tr '[],' '   ')"
 if [ "${IMPERSONATE:-false}" = true ] && [[ " ${tags[*]:-} " != *' impersonator '* ]]; then
   "${ctl[@]}" -q set_user_tags "$sidecar" ${tags[@]+"${tags[@]}"} impersonator </dev/null
