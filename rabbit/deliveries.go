@@ -42,10 +42,13 @@ func (l *loop) request(cmd command, ch *session.Channel) {
 		l.outbox.add(framesFor(ch, cmd.frame))
 		return
 	}
+	consumer, cancels := l.session.Cancelling(ch, cmd.frame)
+	if cancels {
+		l.startReturned(consumer)
+	}
 	if ch.Ended() {
 		return
 	}
-	consumer, cancels := ch.Cancelling(cmd.frame)
 	r := l.session.Requests(ch, cmd.frame)
 	l.advance(ch)
 	if cancels {

@@ -34,7 +34,9 @@ type testPool struct {
 	out  map[string]int
 	// asked counts the requests.
 	asked int
-	lost  map[string]chan struct{}
+	// latency is how long each request takes.
+	latency time.Duration
+	lost    map[string]chan struct{}
 }
 
 // use is one handle of a [testPool].
@@ -50,8 +52,9 @@ func (l *testPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Hand
 	id := r.Identity
 	l.mu.Lock()
 	l.asked++
-	busy := l.busy[id.TargetID]
+	busy, latency := l.busy[id.TargetID], l.latency
 	l.mu.Unlock()
+	time.Sleep(latency)
 	if busy && r.OnBusy != nil {
 		r.OnBusy()
 	}

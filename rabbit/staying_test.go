@@ -132,6 +132,26 @@ func TestWaitingJobStaysWhenItsWorkerLeaves(t *testing.T) {
 	}
 }
 
+func TestConsumerThatLivesShorterThanAnAcquisitionGetsItsJob(t *testing.T) {
+	t.Parallel()
+	for _, returns := range []int{usualReturns, usualReturns + 1} {
+		s, l := newStayingSetup(t, returns)
+		l.occupy("y", false)
+		l.mu.Lock()
+		l.latency = cancelWait / 4
+		l.mu.Unlock()
+		worker := s.visits()
+		deliveries := consumes(t, worker.ch, s.queue)
+		leasetest.Eventually(t, "the sidecar asks for the lease", func() bool { return l.requests() > 0 })
+
+		must(t, worker.ch.Cancel("c", false))
+
+		job, arrived := <-deliveries
+		require.True(t, arrived, "the job with %d returns", returns)
+		assert.EqualValues(t, returns, job.Headers["x-delivery-count"])
+	}
+}
+
 func TestChannelOfAStayingJobServesAsANewOne(t *testing.T) {
 	t.Parallel()
 	s, l := newStayingSetup(t, usualReturns)

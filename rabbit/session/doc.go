@@ -114,6 +114,8 @@
 //     confirms or fenced messages.
 //   - basic.get waits for a job at risk for up to 15 minutes, and only while the worker has no job in hand on that connection.
 //   - On a classic queue, a copied x-delivery-count counts once the message is redelivered.
+//   - basic.cancel waits up to 1 s for a job that has used up its usual returns and may soon start. A job that arrives after
+//     that wait and before the broker's cancel-ok costs a return.
 //   - To keep the order, basic.cancel waits up to 1 s for the lease store, and up to 0.1 s for jobs in flight. The second wait
 //     is left out if the channel has declared its queue without a single active consumer.
 //   - Two channels never have jobs of one target at the same time, even with per_target: many.

@@ -32,19 +32,19 @@ func (s *Session) atRisk(a *Arrival) bool {
 	return a.Job != nil && a.deliveryCount >= 2*s.usualReturns(a)
 }
 
-// stayingLines returns the lines that must not be requeued when their consumer or channel ends. They wait for their leases,
+// stayingLines returns the lines that must not be requeued when their consumer or channel ends. They can get their leases,
 // and a job of each has used up its usual returns. A worker that comes and goes would requeue them until the queue drops them.
 func (s *Session) stayingLines(ch *Channel) map[line]bool {
 	if len(ch.held.queue) == 0 {
 		return nil
 	}
-	waits, stays := make(map[line]bool), make(map[line]bool)
+	stays, refused := make(map[line]bool), make(map[line]bool)
 	for _, a := range ch.held.queue {
 		if a.Job == nil || a.from.stream {
 			continue
 		}
-		waits[a.line] = waits[a.line] || a.stays || a.tried && !a.refusedForGood()
-		if waits[a.line] && (a.stays || a.deliveryCount >= s.usualReturns(a)) {
+		refused[a.line] = refused[a.line] || a.refusedForGood()
+		if a.stays || !refused[a.line] && a.deliveryCount >= s.usualReturns(a) {
 			stays[a.line] = true
 		}
 	}
@@ -73,6 +73,16 @@ func (ch *Channel) mayAcquire(a *Arrival) bool { return a.stays || ch.hasRoom(a.
 // ReturnStaying returns the frames that requeue the staying jobs of a channel at once.
 func (s *Session) ReturnStaying(ch *Channel) []byte {
 	return ch.appendAcks(nil, wire.BasicNack, true, s.takeOut(ch, func(a *Arrival) bool { return a.stays }), 0)
+}
+
+// startsSoon reports whether a consumer may soon get a held job that has used up its usual returns. Either the store has not
+// answered yet, or the job has stayed before, so its turn has come.
+func (s *Session) startsSoon(ch *Channel, from *source) bool {
+	return ch.hasRoom(from) && slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool {
+		usual := s.usualReturns(a)
+		unanswered, hasStayed := a.status == untried && a.deliveryCount == usual, a.deliveryCount > usual
+		return a.from == from && a.Job != nil && (unanswered || hasStayed) && !a.refusedForGood()
+	})
 }
 
 // getMustWait reports whether basic.get waits for a job at risk. The job's returns show that it cannot stay, for example

@@ -39,6 +39,17 @@ func TestStayingJobGoesBackWhenItsTurnHasCome(t *testing.T) {
 	o.expectCalls("a1", "Requeuing", "Abandon")
 }
 
+func TestJobStaysThatArrivesAfterTheCancel(t *testing.T) {
+	o := consuming(t, "jobs", each(1))
+	o.request(cancel("c"))
+	o.deliverMessage(returned("a1", maxCounted))
+	o.forget()
+
+	o.broker(named(wire.BasicCancelOK, "c"))
+
+	o.expect("the job does not go back before its turn", "worker: cancel-ok")
+}
+
 func TestStayOfAJobHasAnEnd(t *testing.T) {
 	o := withStayingJob(t)
 	o.pass(maxWait - 1)

@@ -47,11 +47,13 @@ type Cancellation struct {
 	QuietAt time.Time
 	// Complete reports whether all deliveries that the prefetch allows have arrived.
 	Complete func() bool
+	// StartsSoon reports whether the consumer may soon get a job that its quorum queue must not count again.
+	StartsSoon func() bool
 }
 
 // Cancelling returns the consumer that a frame of the worker cancels, if that consumer gets jobs. Call it before
 // [Session.Requests].
-func (ch *Channel) Cancelling(f wire.Frame) (Cancellation, bool) {
+func (s *Session) Cancelling(ch *Channel, f wire.Frame) (Cancellation, bool) {
 	if f.Method() != wire.BasicCancel {
 		return Cancellation{}, false
 	}
@@ -64,7 +66,7 @@ func (ch *Channel) Cancelling(f wire.Frame) (Cancellation, bool) {
 		parked := slices.DeleteFunc(slices.Clone(ch.held.parked), func(d span) bool { return d.from != from || d.spare })
 		return from.charged+len(parked) >= int(cmp.Or(from.prefetch, from.shared))
 	}
-	c := Cancellation{Queue: from.Name, Complete: complete}
+	c := Cancellation{Queue: from.Name, Complete: complete, StartsSoon: func() bool { return s.startsSoon(ch, from) }}
 	if !slices.Contains(ch.consumers.competing, from.Name) {
 		c.QuietAt = from.activeAt.Add(creditPause)
 	}

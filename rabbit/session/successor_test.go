@@ -30,7 +30,7 @@ func TestCancelWaitsForDeliveriesOnlyIfTheConsumerMayBeSingleActive(t *testing.T
 			o.request(method(wire.QueueDeclare, append(args, c.table...)...))
 			o.deliver("a1")
 
-			got, cancels := o.ch.Cancelling(cancel(o.ch.consumers.leased[0].tag))
+			got, cancels := o.Cancelling(o.ch, cancel(o.ch.consumers.leased[0].tag))
 
 			require.True(t, cancels)
 			require.Equal(t, c.waits, got.QuietAt.After(o.rules.Now()))
