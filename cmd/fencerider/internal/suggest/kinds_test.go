@@ -71,8 +71,10 @@ func TestKeysByKindAndThing(t *testing.T) {
 	)
 	for name, c := range map[string]struct{ keys, script, has, lacks string }{
 		"the property type": {both, order + "ack;" + user, `when: {"type": "order.placed"}|"user:{any:body.id}"`, "No lease"},
-		"a field":           {"ship=id", `job {"kind":"ship","id":"%"};`, `when: {"body.kind": "ship"}`, "No lease"},
-		"a header":          {"Ship=id", `header type App\Ship;job {"id":"%"};`, `when: {"header.type": "App\\\\Ship"}`, "No lease"},
+		"a kind that only one of like queues has shown": {both, "queue jobs-1;" + order + "ack;queue jobs-2;" + user,
+			`queue: "jobs-*"|when: {"type": "order.placed"}|when: {"type": "user.joined"}`, `queue: "jobs-1"`},
+		"a field":  {"ship=id", `job {"kind":"ship","id":"%"};`, `when: {"body.kind": "ship"}`, "No lease"},
+		"a header": {"Ship=id", `header type App\Ship;job {"id":"%"};`, `when: {"header.type": "App\\\\Ship"}`, "No lease"},
 		"things alone": {"order:order_id user:user_id", `job {"order_id":"%"};ack;job {"user_id":"%"};`,
 			`["order:{any:body.order_id}", "user:{any:body.user_id}"]|jobs with body.user_id in queue "jobs": key user:body.user_id, 4`, "when"},
 		"a kind without a key": {"placed=id", order + "ack;" + user,
