@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"strconv"
@@ -71,7 +72,9 @@ func (w *World) Counter(id leaseclient.Identity) uint64 {
 // Inspect reads a lease from the lease store.
 func (w *World) Inspect(id string) leaseclient.Lease {
 	w.T.Helper()
-	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{LeaseID: id, Deadline: time.Now().Add(5 * time.Second)})
+	// A worker of the test may still ask while the test ends.
+	ctx := context.WithoutCancel(w.T.Context())
+	in, err := w.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: id, Deadline: time.Now().Add(5 * time.Second)})
 	require.NoError(w.T, err)
 	return in.Lease
 }
