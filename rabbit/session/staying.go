@@ -32,19 +32,21 @@ func (s *Session) atRisk(a *Arrival) bool {
 	return a.Job != nil && a.deliveryCount >= 2*s.usualReturns(a)
 }
 
-// stayingLines returns the lines that must not be requeued when their consumer or channel ends. They can get their leases,
+// stayingLines returns the lines that must not be requeued when their consumer or channel ends. They wait for their leases,
 // and a job of each has used up its usual returns. A worker that comes and goes would requeue them until the queue drops them.
 func (s *Session) stayingLines(ch *Channel) map[line]bool {
 	if len(ch.held.queue) == 0 {
 		return nil
 	}
-	stays, refused := make(map[line]bool), make(map[line]bool)
+	waits, stays := make(map[line]bool), make(map[line]bool)
 	for _, a := range ch.held.queue {
 		if a.Job == nil || a.from.stream {
 			continue
 		}
-		refused[a.line] = refused[a.line] || a.refusedForGood()
-		if a.stays || !refused[a.line] && a.deliveryCount >= s.usualReturns(a) {
+		// A consumer may be cancelled before the first attempt, again and again. After a crash, such jobs go back at once.
+		wantsLease := a.tried || a.from.cancelledByWorker
+		waits[a.line] = waits[a.line] || a.stays || wantsLease && !a.refusedForGood()
+		if waits[a.line] && (a.stays || a.deliveryCount >= s.usualReturns(a)) {
 			stays[a.line] = true
 		}
 	}

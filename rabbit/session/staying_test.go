@@ -50,6 +50,16 @@ func TestJobStaysThatArrivesAfterTheCancel(t *testing.T) {
 	o.expect("the job does not go back before its turn", "worker: cancel-ok")
 }
 
+func TestJobsBehindTheJobOfACrashedWorkerDoNotStay(t *testing.T) {
+	o := consuming(t, "jobs", each(1))
+	o.deliver("a1")
+	o.grant("a1")
+
+	o.deliverMessage(returned("a2", maxCounted))
+
+	assert.False(t, o.MustOutliveWorker())
+}
+
 func TestStayOfAJobHasAnEnd(t *testing.T) {
 	o := withStayingJob(t)
 	o.pass(maxWait - 1)
