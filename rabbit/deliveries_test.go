@@ -54,7 +54,7 @@ func (l *testPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Hand
 	l.asked++
 	busy, latency := l.busy[id.TargetID], l.latency
 	l.mu.Unlock()
-	time.Sleep(latency)
+	time.Sleep(latency) // stands for a slow store; no test waits for a result by it
 	if busy && r.OnBusy != nil {
 		r.OnBusy()
 	}

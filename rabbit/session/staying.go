@@ -78,7 +78,7 @@ func (s *Session) ReturnStaying(ch *Channel) []byte {
 }
 
 // startsSoon reports whether a consumer may soon get a held job that has used up its usual returns. Either the store has not
-// answered yet, or the job has stayed before, so its turn has come.
+// answered yet, or the job has further returns, as after a stay that has ended with its turn.
 func (s *Session) startsSoon(ch *Channel, from *source) bool {
 	return ch.hasRoom(from) && slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool {
 		usual := s.usualReturns(a)
