@@ -5,7 +5,7 @@ import "time"
 // notBefore returns the time at which Celery starts a task that has a countdown, and the zero time for every other message.
 // Celery keeps such a task unacknowledged until then. A lease would block its target meanwhile, and grow old unused.
 func (d Delivery) notBefore() time.Time {
-	eta, err := header(d.Header, "eta")
+	eta, err := header(d.Header, source{name: "eta"})
 	if err != nil || d.Header("task").Kind != Text {
 		return time.Time{}
 	}

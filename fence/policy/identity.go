@@ -38,9 +38,36 @@ func (t *identityTemplate) fromBody() bool {
 	return slices.ContainsFunc(t[:], func(c component) bool { return slices.ContainsFunc(c.templates, Template.fromBody) })
 }
 
-// render returns the text of a component, or an empty text if the job in hand supplies it. Only a missing value leads to the
-// next template: a write with a malformed target must not get the lease of another target.
+// render returns the text of a component, or an empty text if the job in hand supplies it. A minor key comes after the keys
+// of all other places, and before a constant or the job in hand.
 func (c component) render(get lookup) (string, *ResolveError) {
+	if places := c.places(); len(places) > 1 {
+		text, err := component{templates: places}.first(get.withoutMinor)
+		if err == nil || !err.missing {
+			return text, err
+		}
+	}
+	return c.first(get)
+}
+
+// places returns the templates that have sources. Only the last template can be a constant.
+func (c component) places() []Template {
+	last := len(c.templates) - 1
+	if last >= 0 && !c.templates[last].uses(func(source) bool { return true }) {
+		return c.templates[:last]
+	}
+	return c.templates
+}
+
+// withoutMinor takes a minor key and an empty text for absent ones.
+func (get lookup) withoutMinor(s source) (string, error) {
+	s.skipsMinor = true
+	return get.notEmpty(s)
+}
+
+// first renders the first template that finds a value. Only a missing value leads to the next template: a write with a
+// malformed target must not get the lease of another target.
+func (c component) first(get lookup) (string, *ResolveError) {
 	var missing []ResolveError
 	for i, t := range c.templates {
 		read := get

@@ -91,7 +91,7 @@ func TestDocumentIsReadAsCouchDBReadsIt(t *testing.T) {
 }
 
 func TestOnlyAnExactWholeFloatIsAnInteger(t *testing.T) {
-	assert.Equal(t, Value{Kind: Integer, Text: "-9007199254740991"}, FloatValue(-maxExactFloat))
+	assert.Equal(t, Value{Kind: Integer, Text: "-9007199254740991", float: true}, FloatValue(-maxExactFloat))
 	for _, f := range []float64{maxExactFloat + 1, 0.5, math.NaN(), math.Inf(1)} {
 		assert.Equal(t, Unusable, FloatValue(f).Kind, f)
 	}

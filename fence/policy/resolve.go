@@ -271,9 +271,9 @@ func (w DocumentWrite) lookup() lookup {
 			if len(w.Doc) == 0 {
 				return "", problemAbsent
 			}
-			return doc.valueAt(s.path)
+			return doc.valueAt(s)
 		case sourceHeader:
-			return header(w.Header, s.name)
+			return header(w.Header, s)
 		case sourceExchange, sourceRoutingKey, sourceRoutingWord, sourceBody, sourceQueue, sourceType:
 		}
 		return "", problemAbsent
@@ -301,9 +301,9 @@ func (m Publish) lookup(key string, body *payload) lookup {
 			if len(m.Body) == 0 {
 				return "", problemAbsent
 			}
-			return body.valueAt(s.path)
+			return body.valueAt(s)
 		case sourceHeader:
-			return header(m.Header, s.name)
+			return header(m.Header, s)
 		case sourceDatabase, sourceDocID, sourceDoc, sourceQueue, sourceType:
 		}
 		return "", problemAbsent
@@ -311,9 +311,13 @@ func (m Publish) lookup(key string, body *payload) lookup {
 }
 
 // header reads a header. get may be nil.
-func header(get func(string) Value, name string) (string, error) {
+func header(get func(string) Value, s source) (string, error) {
 	if get == nil {
 		return "", problemAbsent
 	}
-	return get(name).text()
+	v := get(s.name)
+	if s.skipsMinor && v.float {
+		return "", problemKind
+	}
+	return v.text()
 }

@@ -19,12 +19,23 @@ func KeyIn(value []byte) (string, bool) {
 	return key, err == nil
 }
 
+// IsMinor reports whether a valid JSON value is a key only if no other alternative has one. Floats, and kombu's objects
+// other than a UUID, are mostly amounts and dates: 20.0 must not get another lock than 19.99.
+func IsMinor(value []byte) bool {
+	value = bytes.TrimSpace(value)
+	if value[0] == '{' {
+		kind, _ := field(value, "__type__")
+		return string(kind) != `"uuid"`
+	}
+	return value[0] != '"' && !isInteger(value)
+}
+
 // FloatValue returns the value of a float, which is an [Integer] if the float is a whole number.
 func FloatValue(f float64) Value {
 	if f != math.Trunc(f) || math.Abs(f) > maxExactFloat {
 		return Value{Kind: Unusable}
 	}
-	return Value{Kind: Integer, Text: strconv.FormatInt(int64(f), 10)}
+	return Value{Kind: Integer, Text: strconv.FormatInt(int64(f), 10), float: true}
 }
 
 // scalar returns the text of a string, a whole number, or a plain value that kombu has wrapped in an object.

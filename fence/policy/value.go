@@ -29,6 +29,8 @@ type Value struct {
 	Kind Kind
 	// Text is set for [Text] and [Integer] only.
 	Text string
+	// float is set for an [Integer] that was sent as a float.
+	float bool
 }
 
 // text returns the value as the text of a component, or the reason why it cannot be one.
@@ -65,10 +67,11 @@ func (p *payload) check() {
 	p.checked = true
 }
 
-// valueAt finds the value at a path. It reads the text once per level and builds no tree. It checks every field of the objects
+// valueAt finds the value of a source. It reads the text once per level and builds no tree. It checks every field of the objects
 // on the path, because a repeated name may come last. Names are compared without their escapes, since CouchDB, too, reads
 // "\u005fid" as "_id".
-func (p *payload) valueAt(path []string) (string, error) {
+func (p *payload) valueAt(s source) (string, error) {
+	path := s.path
 	if !p.checked {
 		p.check()
 	}
@@ -95,6 +98,9 @@ func (p *payload) valueAt(path []string) (string, error) {
 		if err != nil {
 			return "", err
 		}
+	}
+	if s.skipsMinor && IsMinor(value) {
+		return "", problemKind
 	}
 	return scalar(value)
 }
