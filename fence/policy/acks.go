@@ -132,7 +132,7 @@ func (p *Policy) ackRuleOf(queue string, q func(*ackRule) bool) *ackRule {
 // always a [*ResolveError], and the decision is then a denial.
 func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	get := d.lookup()
-	kindOf := get.rememberingLast()
+	kindOf := get.remembering()
 	var unclear *ResolveError
 	r := p.ackRuleOf(d.Queue, func(r *ackRule) (matches bool) {
 		matches, unclear = r.kind.matches(kindOf)

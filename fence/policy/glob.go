@@ -138,6 +138,9 @@ func (g Glob) covers(other Glob) bool {
 
 // overlaps reports whether some name matches both patterns.
 func (g Glob) overlaps(other Glob) bool {
+	if !strings.ContainsAny(g.raw, `*?\`) {
+		return other.Match(g.raw)
+	}
 	a, b := g.tokens, other.tokens
 	tried := map[[2]int]bool{}
 	var from func(i, j int) bool

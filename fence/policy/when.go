@@ -53,16 +53,20 @@ func (k kindOfJob) readsContent() bool {
 	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceType })
 }
 
-// rememberingLast reads a source once for all consecutive rules that ask for it.
-func (get lookup) rememberingLast() lookup {
-	var last, text string
-	var err error
+// remembering reads a source once for all rules that ask for it.
+func (get lookup) remembering() lookup {
+	type result struct {
+		text string
+		err  error
+	}
+	results := map[string]result{}
 	return func(s source) (string, error) {
-		if s.raw != last {
-			last = s.raw
-			text, err = get(s)
+		r, known := results[s.raw]
+		if !known {
+			r.text, r.err = get(s)
+			results[s.raw] = r
 		}
-		return text, err
+		return r.text, r.err
 	}
 }
 
@@ -116,18 +120,21 @@ func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	if byWorker && r.kind.readsContent() {
 		p.problem(n, r.at+".when", "reads the body or the type, which needs acquire: %s", acquireOnDelivery)
 	}
-	for i, earlier := range p.policy.rabbit.acks {
+	needsWholeJob := r.needsWholeJob()
+	for i := range p.policy.rabbit.acks {
+		earlier := &p.policy.rabbit.acks[i]
 		if earlier.queue.covers(r.queue) && earlier.kind.covers(r.kind) {
 			p.problem(n, r.at, "is never reached, %s matches everything it does", earlier.at)
+		}
+		earlierByWorker := earlier.identity != nil && !earlier.onDelivery
+		disagree := byWorker && earlier.needsWholeJob() || earlierByWorker && needsWholeJob
+		if !disagree || earlier.kind == nil || !earlier.queue.overlaps(r.queue) {
+			continue
 		}
 		takesRest := func(between ackRule) bool {
 			return between.kind == nil && (between.queue.covers(earlier.queue) || between.queue.covers(r.queue))
 		}
-		if earlier.kind == nil || !earlier.queue.overlaps(r.queue) || slices.ContainsFunc(p.policy.rabbit.acks[i:], takesRest) {
-			continue
-		}
-		earlierByWorker := earlier.identity != nil && !earlier.onDelivery
-		if byWorker && earlier.needsWholeJob() || earlierByWorker && r.needsWholeJob() {
+		if !slices.ContainsFunc(p.policy.rabbit.acks[i:], takesRest) {
 			p.problem(n, r.at, "can have the same queue as %s, so both need acquire: %s", earlier.at, acquireOnDelivery)
 		}
 	}

@@ -117,3 +117,22 @@ func TestPatternsOverlapIfANameMatchesBoth(t *testing.T) {
 		assert.Equal(t, common, a.overlaps(b), "%q and %q", a, b)
 	}
 }
+
+func TestRulesReadEachSourceOfAJobOnce(t *testing.T) {
+	p, err := Parse([]byte(`version: 2
+rabbit:
+  acks:
+    - {queue: jobs, when: {header.version: 2, header.kind: a}, fence: off}
+    - {queue: jobs, when: {header.version: 2, header.kind: b}, fence: off}
+`), ParseOptions{})
+	require.NoError(t, err)
+	var read []string
+
+	_, err = p.ResolveAck(Delivery{Queue: "jobs", Header: func(name string) Value {
+		read = append(read, name)
+		return Value{Kind: Integer, Text: "2"}
+	}})
+
+	require.NoError(t, err)
+	assert.Equal(t, []string{"version", "kind"}, read)
+}
