@@ -2,6 +2,8 @@ package policy
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -10,14 +12,19 @@ import (
 // Warnings names the places in a valid file that are probably mistakes.
 func (p *Policy) Warnings() []string { return p.warnings }
 
+// warn adds a warning about a place in the file.
+func (p *parser) warn(n *yaml.Node, at, format string, args ...any) {
+	if len(p.policy.warnings) < maxProblems {
+		p.policy.warnings = append(p.policy.warnings, fmt.Sprintf("line %d: %s: ", n.Line, at)+fmt.Sprintf(format, args...))
+	}
+}
+
 // warnOfMissingBraces adds a warning if a constant component is spelled like a source. All writes would share one lease.
 func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	text := strings.TrimSpace(constant)
-	if !spelledLikeSource(text) || len(p.policy.warnings) >= maxProblems {
-		return
+	if spelledLikeSource(text) {
+		p.warn(n, at, `%q is a constant, the same for every job and write; a source needs braces in a rule: "{%s}"`, text, text)
 	}
-	const format = `line %d: %s: %q is a constant, the same for every job and write; a source needs braces in a rule: "{%s}"`
-	p.policy.warnings = append(p.policy.warnings, fmt.Sprintf(format, n.Line, at, text, text))
 }
 
 // spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue, type and body
@@ -25,4 +32,28 @@ func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 func spelledLikeSource(text string) bool {
 	_, err := parseSource(text, couchSide|messageSides)
 	return "{"+text+"}" == fromHand || err == nil && strings.ContainsAny(text, ".:_")
+}
+
+// otherSyntax matches a pattern that is meant as a regular expression, a comparison or a list.
+var otherSyntax = regexp.MustCompile(`^[!^<>]|\$$|\||\.\+|, |\[.+\]|\{.+\}`)
+
+// whyUnmatched says why a pattern of "when" does not match the jobs that its author means; empty if it can.
+func whyUnmatched(of source, pattern *yaml.Node) string {
+	typed := of.kind == sourceBody || of.kind == sourceHeader
+	number := pattern.Tag == "!!int" || pattern.Tag == "!!float"
+	switch text := pattern.Value; {
+	case typed && pattern.Tag == "!!bool":
+		return "booleans are not read; if the job has a string, put the pattern in quotes"
+	case typed && number && !isInteger([]byte(text)):
+		return "only whole numbers are read, spelled like 2; if the job has a string, put the pattern in quotes"
+	case slices.Contains(strings.Split(text, "."), "#"):
+		return "# is no wildcard here; * is any text"
+	case otherSyntax.MatchString(text):
+		return "only * and ? are special; several patterns are a list, as in [a, b]"
+	case of.kind == sourceRoutingWord && strings.Contains(text, "."):
+		return "a word of a routing key has no dot"
+	case of.kind == sourceBody && indexHint(of.raw) != "":
+		return "brackets are part of a field's name" + indexHint(of.raw)
+	}
+	return ""
 }

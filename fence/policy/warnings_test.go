@@ -31,3 +31,25 @@ func TestSourceWithoutBracesGetsAWarning(t *testing.T) {
 	require.NoError(t, err)
 	assert.Len(t, p.Warnings(), 1, "in defaults")
 }
+
+func TestWhenThatCannotMatchGetsAWarning(t *testing.T) {
+	for _, c := range []struct{ wrong, warning, right string }{
+		{`routing_key: "orders.#"`, "# is no wildcard", `routing_key: "orders.*"`},
+		{`body.urgent: true`, "booleans", `body.urgent: "true"`},
+		{`header.version: [1, 2.0]`, "whole numbers", `header.version: [1, 2]`},
+		{`type: "ship|pack"`, "a list", `type: [ship, pack]`},
+		{`"routing_key[0]": a.b`, "no dot", `"routing_key[0]": a`},
+		{`"body.args[0]": a`, "with dots", `body.args.0: a`},
+		{`queue: mails`, `for the queue "jobs*"`, `queue: jobs.eu`},
+	} {
+		warnings := func(when string) []string {
+			p, err := Parse([]byte(`{version: 2, rabbit: {acks: [{queue: "jobs*", fence: off, when: {`+when+`}}]}}`), ParseOptions{})
+			require.NoError(t, err, when)
+			return p.Warnings()
+		}
+
+		require.Len(t, warnings(c.wrong), 1, c.wrong)
+		assert.Contains(t, warnings(c.wrong)[0], c.warning)
+		assert.Empty(t, warnings(c.right), c.right)
+	}
+}

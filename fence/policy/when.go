@@ -91,14 +91,14 @@ func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
 		case slices.ContainsFunc(kind, func(c condition) bool { return c.source.raw == name }):
 			p.problem(pair[0], at, "key %q occurs twice; give it a list of patterns", name)
 		default:
-			kind = append(kind, condition{s, p.patterns(pair[1], join(at, name))})
+			kind = append(kind, condition{s, p.patterns(pair[1], join(at, name), s)})
 		}
 	}
 	return kind
 }
 
 // patterns reads one pattern, or a list of them.
-func (p *parser) patterns(n *yaml.Node, at string) (patterns []Glob) {
+func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) {
 	items := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
 		if items = p.list(n, at); len(n.Content) == 0 {
@@ -108,6 +108,9 @@ func (p *parser) patterns(n *yaml.Node, at string) (patterns []Glob) {
 	for _, item := range items {
 		if g, ok := p.glob(item, at, func(Glob) error { return nil }); ok {
 			patterns = append(patterns, g)
+			if why := whyUnmatched(of, item); why != "" {
+				p.warn(item, at, "%q will not match: %s", item.Value, why)
+			}
 		}
 	}
 	return patterns
@@ -119,6 +122,11 @@ func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	byWorker := r.identity != nil && !r.onDelivery
 	if byWorker && r.kind.readsContent() {
 		p.problem(n, r.at+".when", "reads the body or the type, which needs acquire: %s", acquireOnDelivery)
+	}
+	for _, c := range r.kind {
+		if c.source.kind == sourceQueue && !slices.ContainsFunc(c.patterns, r.queue.overlaps) {
+			p.warn(n, r.at+".when.queue", "will not match: the rule is for the queue %q", r.queue)
+		}
 	}
 	needsWholeJob := r.needsWholeJob()
 	for i := range p.policy.rabbit.acks {
