@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// idPart selects the text before or after the first separator in a document's id. The zero value selects the whole id.
+// idPart selects the text before or after the first separator in a document's id or a plain text. The zero value selects all.
 type idPart struct {
 	separator string
 	before    bool
@@ -16,9 +16,15 @@ var idPartForm = regexp.MustCompile(`^(before|after)\((.+)\)$`)
 // parseIDPart recognizes a path such as _id.after(:). An id is a string, so no real field has this path.
 func parseIDPart(path []string) (idPart, bool) {
 	if len(path) == 2 && path[0] == "_id" {
-		if m := idPartForm.FindStringSubmatch(path[1]); m != nil {
-			return idPart{separator: m[2], before: m[1] == "before"}, true
-		}
+		return parsePart(path[1])
+	}
+	return idPart{}, false
+}
+
+// parsePart recognizes a segment such as after(:).
+func parsePart(segment string) (idPart, bool) {
+	if m := idPartForm.FindStringSubmatch(segment); m != nil {
+		return idPart{separator: m[2], before: m[1] == "before"}, true
 	}
 	return idPart{}, false
 }

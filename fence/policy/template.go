@@ -298,13 +298,14 @@ const (
 	problemRepeated  sourceProblem = "occurs more than once"
 	problemNotJSON   sourceProblem = "cannot be read because the body is not a JSON object or array in UTF-8"
 	problemNotObject sourceProblem = "is inside something that is not an object"
+	problemInString  sourceProblem = "is inside a string; json() leads into one, as in body.message.json().id"
 	problemNotUTF8   sourceProblem = "is not valid UTF-8"
 	problemTooLong   sourceProblem = "is longer than a component may be; {any:<source>} takes any length"
 )
 
 // missing reports whether there is no value at a source, as opposed to a value that cannot be trusted.
 func (p sourceProblem) missing() bool {
-	return p == problemAbsent || p == problemKind || p == problemNotObject || p == problemNotJSON
+	return p == problemAbsent || p == problemKind || p == problemNotObject || p == problemNotJSON || p == problemInString
 }
 
 // maxRawValue bounds a value that is used unchanged, since a longer one cannot be a component. Only the size of the write

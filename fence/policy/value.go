@@ -75,10 +75,10 @@ func (p *payload) valueAt(s source) (string, error) {
 	if !p.checked {
 		p.check()
 	}
+	if !p.valid && p.message {
+		return partOfText(p.raw, path)
+	}
 	if !p.valid {
-		if len(path) == 0 && utf8.Valid(p.raw) {
-			return string(p.raw), nil // {body} of a message in plain text
-		}
 		return "", problemNotJSON
 	}
 	value := json.RawMessage(p.raw)
@@ -90,6 +90,15 @@ func (p *payload) valueAt(s source) (string, error) {
 			value, err = field(trimmed, name)
 		case trimmed[0] == '[':
 			value, err = element(trimmed, name)
+		case name == IntoJSON:
+			if value = JSONIn(trimmed); value == nil {
+				err = problemNotObject
+			}
+		case depth == 0 && p.message && idPartForm.MatchString(name):
+			text, _ := scalar(trimmed) // a value that is no text has no parts
+			return partOfText([]byte(text), path)
+		case quotedJSON.Match(trimmed):
+			err = problemInString
 		case depth == 0:
 			err = problemNotJSON
 		default:
