@@ -111,9 +111,9 @@ compile() {
 # build_gotestsum builds the program that shows the progress of tests.
 build_gotestsum() { go build -modfile=.tools/test.mod -o .cache/gotestsum gotest.tools/gotestsum; }
 
-# quick_packages prints the packages outside e2e, and the check of the planted bugs. In reverse order the slow
-# packages come early, so that the run does not end with one of them alone.
-quick_packages() { folders '^func (Test|Fuzz|Example)' | awk '!/^\.\/e2e/ || /^\.\/e2e\/mutate$/' | sort -r; }
+# quick_packages prints the packages outside e2e, the check of the planted bugs, and the simulation of queues. In reverse
+# order the slow packages come early, so that the run does not end with one of them alone.
+quick_packages() { folders '^func (Test|Fuzz|Example)' | awk '!/^\.\/e2e/ || /^\.\/e2e\/(mutate|queuesim)$/' | sort -r; }
 
 # quick is `make test`.
 quick() {
@@ -137,6 +137,7 @@ searches() {
   # shellcheck disable=SC2046 # names have no spaces
   tests 1 2 '' -run "^($models)\$" $(folders "^func ($models)\(")
   tests 1 2 '' ./e2e/sim
+  tests 1 2 '' ./e2e/queuesim
   fuzz 10000x -test.parallel 1 >"$state/fuzz.log" 2>&1 || { cat "$state/fuzz.log"; return 1; }
   [ ${#failures[@]} = 0 ]
 } >"$state/searches.log" 2>&1
@@ -145,7 +146,7 @@ searches() {
 everything() {
   aside searches
   local searches=$! rooms
-  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|harness|containers|manual|release|clients|nemesis|compare|suggest))?$')
+  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|queuesim|harness|containers|manual|release|clients|nemesis|compare|suggest))?$')
   packages "${rooms[@]}"
   wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
@@ -160,6 +161,7 @@ latest() {
   local rooms transient
   mapfile -t rooms < <(folders 'FENCERIDER_TEST_(VALKEY|AMQP)|services\.sh' | grep -v '^./e2e')
   packages "${rooms[@]}"
+  tests 1 4 '' -run LikeRabbitMQ ./e2e/queuesim
   # These clients do not start with the defaults of RabbitMQ 4.3, so they get a broker without them.
   transient=$(unmet transient | paste -sd'|')
   broker_conf=

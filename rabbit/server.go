@@ -39,6 +39,8 @@ type Options struct {
 	// TLS, for amqps://, has the trusted certificate authorities and the client certificate. nil means the system's
 	// authorities and no client certificate.
 	TLS *tls.Config
+	// Connect, if set, replaces the network to the broker.
+	Connect upstream.Connect
 	// Policy returns the policy that is in force at the moment; nil means that there is none.
 	Policy func() *policy.Policy
 	// Leases and Gate decide about publishes.
@@ -125,6 +127,7 @@ func New(o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	up.ConnectWith(o.Connect)
 	if o.Leases == nil || o.Gate == nil {
 		return nil, errors.New("rabbit: options name no leases or no gate")
 	}

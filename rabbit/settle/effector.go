@@ -24,6 +24,8 @@ type Options struct {
 	Hosts  []string
 	TLS    *tls.Config
 	Logger *zap.Logger
+	// Connect, if set, replaces the network to the broker.
+	Connect upstream.Connect
 	// OnQuarantine, if set, gets the cause when a message is quarantined. The cause contains no data
 	// of the message.
 	OnQuarantine func(ctx context.Context, entry leaseclient.Entry, cause string)
@@ -58,6 +60,7 @@ func New(o Options) (*Effector, error) {
 	if err != nil {
 		return nil, err
 	}
+	up.ConnectWith(o.Connect)
 	if o.Logger == nil {
 		o.Logger = zap.NewNop()
 	}

@@ -47,6 +47,16 @@ func New(u *url.URL, hosts []string, base *tls.Config) (*Broker, error) {
 	return b, nil
 }
 
+// Connect opens a connection, like [net.Dialer.DialContext].
+type Connect func(ctx context.Context, network, addr string) (net.Conn, error)
+
+// ConnectWith replaces the network for a simulation, unless connect is nil.
+func (b *Broker) ConnectWith(connect Connect) {
+	if connect != nil {
+		b.nodes.Connect = connect
+	}
+}
+
 // Dial connects to a node that replies to the protocol header. The reader holds the start of that reply.
 // The caller sets the connection's deadline.
 func (b *Broker) Dial(ctx context.Context) (net.Conn, *bufio.Reader, error) {

@@ -1,0 +1,34 @@
+// Package queuesim judges the rules for waiting jobs. It runs queue workers in virtual time against a model of RabbitMQ that
+// counts returns: once directly, and once through sidecars. A sidecar has the real AMQP server, job table, lease manager, gate
+// and scripts.
+//
+//	make sim SIM=queuesim SEED=1 SEEDS=2000
+//	go test ./e2e/queuesim -v -run Drawn -sim.plan 'backlog=30 takes=get'   # prints the history of one plan
+//
+// A seed draws a plan (plan_test.go): the queue, its jobs, an outage, and the habit of a worker. The worker repeats its habit,
+// because a queue drops a job only at the twentieth return. A failing plan is reduced to the choices that it needs. A seed does
+// not fix the order of goroutines, so a rare fault may need several runs.
+//
+// # Faults
+//
+//	stale write   a message arrives after a run with a higher token of its target has begun
+//	overlap       two runs of a target have a lease at the same time
+//	lost job      the queue drops a job, or an acknowledged job has no result or has not sent its child
+//	second run    a job runs again, although its worker has finished it
+//	order         a job of a single active consumer starts before an earlier one of its target
+//	idle worker   the workers of a queue get nothing for 15 s, although one of its jobs has a free target
+//	prefetch      a consumer has more jobs than its prefetch
+//	method        a method fails or gets no reply, a channel closes, or a job outlives a purge while no worker is there
+//	leak          a connection, a job or a lease is left at the end; a goroutine that is left ends the test binary
+//
+// A fault needs an excuse of excuses_test.go, and the history must show that excuse's cause. Each excuse quotes a sentence of
+// the manual. The last lines of a run give the share of the seeds that each excuse has. A lost job or a broken order also
+// passes if the plan has that fault without a sidecar.
+//
+// # The broker
+//
+// The model has classic and quorum queues, a single active consumer, a delivery limit, heartbeats and confirms.
+// TestModelDeliversLikeRabbitMQ holds drawn conversations with the model and with a real RabbitMQ. That is 3.10, or 4 under
+// `make test-all SERVICES=latest`. The counting of 4.3 follows that version's guide to quorum queues, and no server has
+// confirmed it here. The model has no exchanges, priorities, streams, global prefetch or alarms, and the workers have no CouchDB.
+package queuesim

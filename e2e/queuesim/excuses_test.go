@@ -1,0 +1,187 @@
+package queuesim
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// excuse is a difference to the plain broker that a page of the manual admits.
+type excuse struct{ name, page, sentence string }
+
+var excuses []*excuse
+
+func admit(name, page, sentence string) *excuse {
+	e := &excuse{name, page, sentence}
+	excuses = append(excuses, e)
+	return e
+}
+
+var (
+	workerReturns = admit("lost job: the worker returns it", "jobs.md", "A quorum queue drops or dead-letters a message that comes back too often")
+	sidecarStops  = admit("lost job: the sidecar stops with its worker", "jobs.md", "a sidecar that stops")
+	cannotStay    = admit("lost job: it cannot stay", "jobs.md", "No job can stay")
+	tooHasty = admit("lost job, idle worker: a hasty consumer", "jobs.md", "A consumer must wait at least as long as a lease takes")
+
+	leaseTaken   = admit("second run: lease lost", "second-runs.md", "An operator took the lease away, or Valkey lost it.")
+	timeExceeded = admit("second run: time limit", "second-runs.md", "The run [took too long]")
+	storeOutage  = admit("second run: long outage of Valkey", "second-runs.md", "The lease was not renewed in time: Valkey was unreachable")
+	channelLost  = admit("second run, method: connection lost", "second-runs.md", "a job runs again when its worker requeues it, crashes, or loses its channel")
+
+	returnedTwice = admit("order: two returns", "order.md", "A job has come back to a quorum queue twice")
+
+	serverDown  = admit("idle worker, method: outage", "../README.md", "While Valkey is down, no job starts")
+	noLookAhead = admit("idle worker: single active consumer", "jobs.md", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
+	behindBusy  = admit("idle worker: the look-ahead ends", "jobs.md", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
+	behindLost  = admit("idle worker: a lost job may run", "lost-jobs.md", "worker gets no later job of the target until the old run is over")
+
+	lostFreesPlace = admit("prefetch: a lost job", "jobs.md", "A [lost job](lost-jobs.md) does not count")
+
+	heldOutlivesPurge = admit("method: purge", "jobs.md", "A purge misses the jobs that wait in a sidecar.")
+	pollWaits         = admit("method: basic.get waits", "jobs.md", "After four returns, `basic.get` waits")
+	transactionFails  = admit("method: tx.select", "jobs.md", "`tx.select` can be refused")
+	refusalCloses     = admit("method: a refusal closes the channel", "second-runs.md", "The channel stays open, unless the worker has no consumer and no other job left.")
+)
+
+func TestManualHasEachExcuse(t *testing.T) {
+	for _, e := range excuses {
+		text, err := os.ReadFile(filepath.Join("../../docs", e.page))
+		require.NoError(t, err)
+
+		unwrapped := strings.Join(strings.Fields(string(text)), " ")
+
+		assert.True(t, strings.Contains(unwrapped, e.sentence), "%s lacks the sentence of the excuse %q: %s", e.page, e.name, e.sentence)
+	}
+}
+
+// when returns the excuse if its cause is there, and otherwise nil.
+func (e *excuse) when(cause bool) *excuse {
+	if !cause {
+		return nil
+	}
+	return e
+}
+
+// outageExcuse applies during an outage, and until the leases of that time have expired.
+func (w *world) outageExcuse() *excuse {
+	return serverDown.when(time.Since(w.outageEnds) < leaseTTL)
+}
+
+// returnExcuse returns the cause that the manual names for a counted return from a channel.
+func (w *world) returnExcuse(j *job, ch *channel) *excuse {
+	habit := w.workers[slices.IndexFunc(w.workers, func(k *worker) bool { return k.name == ch.conn.client })].habit
+	closesChannel := habit["ends"] != "nothing"
+	closesConnection := closesChannel && habit["ends"] != "channel"
+	switch {
+	case j.handedOut:
+		return workerReturns
+	case habit["ends"] == "sidecar":
+		return sidecarStops
+	case hasty(habit) && habit["cancels"] == "no" && closesChannel && !w.targetInHand(j):
+		return tooHasty
+	}
+	return cannotStay.when(ch.recovered ||
+		habit["beside"] == "exclusive-queue" && closesConnection ||
+		habit["beside"] == "plain-consumer" && closesChannel ||
+		habit["beside"] == "transaction" && habit["ends"] == "channel")
+}
+
+// hasty reports whether a worker gives up within a few round trips to the lease store.
+func hasty(habit plan) bool { return habit.duration("patience") <= 10*time.Millisecond }
+
+func (w *world) targetInHand(j *job) bool {
+	return slices.ContainsFunc(w.runs, func(r *run) bool { return r.running() && r.job.target == j.target })
+}
+
+// dropExcuse applies if most returns of a job have had a cause.
+func (w *world) dropExcuse(j *job) *excuse { return j.returnExcuse.when(j.returns <= deliveryLimit/2) }
+
+// rerunExcuse returns the reason why a run may not count.
+func (w *world) rerunExcuse(r *run) *excuse {
+	// An acknowledgement is on its way for a moment after the run.
+	metOutage := r.received.Before(w.outageEnds) && (r.ended.IsZero() || r.ended.Add(time.Second).After(w.outageBegan))
+	switch {
+	case r.mishap == "loses-lease":
+		return leaseTaken
+	case r.mishap == "overruns":
+		return timeExceeded
+	case metOutage && w.plan["incident"] == "long-store-outage":
+		return storeOutage
+	}
+	return channelLost.when(r.client.closeExcuse != nil || metOutage && w.plan["incident"] == "broker-restart")
+}
+
+func (w *world) orderExcuse(earlier, later *job) *excuse {
+	return returnedTwice.when(slices.ContainsFunc(w.jobs, func(j *job) bool {
+		return j.target == later.target && j.number >= earlier.number && j.counted >= 2
+	}))
+}
+
+func (w *world) prefetchExcuse(c *client, limit int) *excuse {
+	leased := slices.DeleteFunc(slices.Clone(c.hand), func(r *run) bool { return !w.leased(r) })
+	return lostFreesPlace.when(len(leased) <= limit)
+}
+
+func (w *world) closeExcuse(c *client, cause wire.Close) *excuse {
+	lostRun := func(r *run) bool { return r.client == c && w.rerunExcuse(r) != nil }
+	switch {
+	case w.plan["incident"] == "broker-restart" && time.Since(w.outageEnds) < time.Second:
+		return channelLost
+	case c.silent() && slices.ContainsFunc(c.hand, func(r *run) bool { return r.running() && time.Since(r.began) > heartbeat }):
+		return channelLost
+	case cause.Method == wire.TxSelect:
+		return transactionFails.when(slices.ContainsFunc(w.jobs, func(j *job) bool { return j.counted >= 2 }))
+	}
+	return refusalCloses.when(cause.Method == wire.BasicPublish && slices.ContainsFunc(w.runs, lostRun))
+}
+
+func (w *world) slowReplyExcuse(c *client, replies []wire.Method) *excuse {
+	if slices.Contains(replies, wire.BasicGetEmpty) && w.holds(c.k.queue, func(d *delivery) bool { return d.message.count >= 4 }) {
+		return pollWaits
+	}
+	return w.outageExcuse()
+}
+
+// holds reports whether a queue has a matching unacknowledged message.
+func (w *world) holds(queue string, is func(*delivery) bool) bool {
+	return slices.ContainsFunc(w.jobs, func(j *job) bool {
+		return j.queue == queue && j.queued() && j.messages[0].out != nil && is(j.messages[0].out)
+	})
+}
+
+// idleExcuse returns the reason why a job of a free target may wait beside idle workers.
+func (w *world) idleExcuse(j *job) *excuse {
+	if e := w.outageExcuse(); e != nil {
+		return e
+	}
+	// The worker has left a delivery behind on a closed or recovered channel, and its process lives on.
+	mayRun := func(r *run) bool { return !r.answered && !isClosed(r.client.closed) }
+	if slices.ContainsFunc(w.runs, mayRun) {
+		return behindLost
+	}
+	stillFetches := time.Since(w.fetchedAt[j.queue]) <= idleTime
+	if stillFetches && hasty(w.plan) {
+		return tooHasty
+	}
+	busyAhead := func(o *job) bool {
+		return o.queue == j.queue && o.queued() && time.Since(w.busyAt[o.target]) <= idleTime
+	}
+	if j.messages[0].out != nil || !slices.ContainsFunc(w.jobs, busyAhead) {
+		return nil
+	}
+	// The messages of a cancelled consumer must not keep the next one from fetching, even if it has the same tag.
+	inTheWay := func(d *delivery) bool { return d.consumer.tag == "" || !d.consumer.cancelled && !d.consumer.merged }
+	if w.queues[j.queue].single && w.holds(j.queue, inTheWay) {
+		return noLookAhead
+	}
+	countedTwice := w.holds(j.queue, func(d *delivery) bool { return d.message.count >= 2 })
+	return behindBusy.when(stillFetches || countedTwice && w.holds(j.queue, inTheWay))
+}

@@ -1,0 +1,215 @@
+package queuesim
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// fault is a kind of fault. The package documentation describes each.
+type fault string
+
+const (
+	staleWrite   fault = "stale write"
+	overlap      fault = "overlap"
+	lostJob      fault = "lost job"
+	secondRun    fault = "second run"
+	brokenOrder  fault = "order"
+	idleWorker   fault = "idle worker"
+	overPrefetch fault = "prefetch"
+	failedMethod fault = "method"
+	leak         fault = "leak"
+)
+
+// idleTime is how long the workers of a queue may get nothing beside a job that could run.
+const idleTime = 15 * time.Second
+
+// onMessage follows a message through the broker.
+func (w *world) onMessage(e event, m *message) {
+	b := parseBody(m.body)
+	if e == arrived && b.Sender != "" {
+		w.onWrite(w.runs[b.Run], m.queue.name)
+	}
+	if b.Target == "" {
+		return
+	}
+	j := w.jobs[b.Job]
+	w.note("broker: %s %s (count %d)", j, e, m.count)
+	switch e {
+	case arrived:
+		j.messages, j.arrivals, j.arrived = append(j.messages, m), j.arrivals+1, time.Now()
+		return
+	case delivered:
+		j.handedOut, w.fetchedAt[j.queue] = false, time.Now()
+		return
+	case returned:
+		w.onReturn(j, m)
+		return
+	case acknowledged:
+		j.acknowledged = true
+	case dropped:
+		w.blame(lostJob, w.dropExcuse(j), "%s is dropped after %d runs", j, len(j.runs))
+	case purged:
+	}
+	j.messages = slices.DeleteFunc(j.messages, func(o *message) bool { return o == m })
+}
+
+func (w *world) onReturn(j *job, m *message) {
+	if m.count == j.counted {
+		return
+	}
+	j.counted = m.count
+	if e := w.returnExcuse(j, m.out.consumer.ch); e != nil {
+		j.returnExcuse = e
+	} else {
+		j.returns++
+	}
+}
+
+func (w *world) onWrite(r *run, queue string) {
+	w.note("broker: a message of %s arrives in %s", r.job, queue)
+	r.job.reached[queue] = true
+	if r.token < w.highestToken[r.job.target] {
+		w.blame(staleWrite, nil, "a message of %s arrives after a later run has begun", r.job)
+	}
+}
+
+// onHandOut records a delivery that has reached its worker.
+func (w *world) onHandOut(r *run, b body) {
+	c := r.client
+	r.number, r.job, r.received = len(w.runs), w.jobs[b.Job], time.Now()
+	w.runs, c.hand = append(w.runs, r), append(c.hand, r)
+	r.job.handedOut = true
+	w.noteBusy(r.job)
+	w.note("%s gets %s", c.k.name, r.job)
+
+	c.lastTag++
+	polled := r.consumer == ""
+	if !c.channelOpen || r.tag != c.lastTag || !polled && r.consumer != c.consumer {
+		w.blame(failedMethod, nil, "%s gets the delivery %d of %q", c.k.name, r.tag, r.consumer)
+	}
+	limit := cmp.Or(c.prefetch, defaultPrefetch)
+	if !polled && !w.direct && len(c.hand) > limit {
+		w.blame(overPrefetch, w.prefetchExcuse(c, limit), "%s has %d jobs", c.k.name, len(c.hand))
+	}
+}
+
+// leased reports whether a run may believe that it has its lease.
+func (w *world) leased(r *run) bool {
+	return !w.direct && !w.lostLeases[r.lease] && !isClosed(r.client.closed)
+}
+
+func (w *world) onBegin(r *run) {
+	j := r.job
+	w.note("%s runs %s, mishap %s", r.client.k.name, j, r.mishap)
+	for _, o := range w.runs {
+		if o.running() && o.job.target == j.target && w.leased(o) && w.leased(r) {
+			w.blame(overlap, nil, "%s runs beside %s", j, o.job)
+		}
+	}
+	if n := len(j.runs); n >= j.arrivals {
+		last := j.runs[n-1]
+		ownFailure := last.mishap == "crashes" || last.mishap == "requeues"
+		if !ownFailure {
+			w.blame(secondRun, cmp.Or(w.rerunExcuse(last), w.rerunExcuse(r)), "%s runs again", j)
+		}
+	}
+	if w.queues[j.queue].single && len(j.runs) == 0 {
+		w.checkOrder(j)
+	}
+	r.began, j.runs = time.Now(), append(j.runs, r)
+	w.highestToken[j.target] = max(w.highestToken[j.target], r.token)
+}
+
+func (w *world) checkOrder(j *job) {
+	for _, o := range w.jobs[:j.number] {
+		waits := o.queued() && len(o.runs) == 0 && !o.arrived.After(j.arrived)
+		if waits && o.queue == j.queue && o.target == j.target {
+			w.blame(brokenOrder, w.orderExcuse(o, j), "%s overtakes job %d", j, o.number)
+		}
+	}
+}
+
+// onClosed judges the end of a worker's channel or connection.
+func (w *world) onClosed(c *client, cause wire.Close) {
+	if !c.leaving {
+		w.note("%s is disconnected: %s", c.k.name, cause.Text)
+		c.closeExcuse = w.closeExcuse(c, cause)
+		w.blame(failedMethod, c.closeExcuse, "%s is disconnected: %d %s", c.k.name, cause.Code, cause.Text)
+	}
+	c.hand = nil
+}
+
+// onPurge looks for jobs that have outlived a purge, although no worker takes jobs.
+func (w *world) onPurge() {
+	if slices.ContainsFunc(w.workers, func(k *worker) bool { return k.queue == "jobs" && !k.resting }) {
+		return
+	}
+	for _, j := range w.jobs {
+		if j.queue == "jobs" && j.queued() && !j.handedOut && !w.direct {
+			w.blame(failedMethod, heldOutlivesPurge, "%s outlives the purge", j)
+		}
+	}
+}
+
+func (w *world) noteBusy(j *job) { w.busyAt[j.queue], w.busyAt[j.target] = time.Now(), time.Now() }
+
+// checkIdle looks for a job whose target is free, while the workers of its queue have nothing to do.
+func (w *world) checkIdle() {
+	for _, r := range w.runs {
+		if r.running() || slices.Contains(r.client.hand, r) {
+			w.noteBusy(r.job)
+		}
+	}
+	for _, j := range w.jobs {
+		couldRunFor := min(time.Since(j.arrived), time.Since(w.busyAt[j.queue]), time.Since(w.busyAt[j.target]))
+		if j.queued() && couldRunFor > idleTime {
+			w.blame(idleWorker, w.idleExcuse(j), "%s could run", j)
+		}
+	}
+}
+
+// checkEnd looks for leaks and lost results, after the workers have left.
+func (w *world) checkEnd() {
+	left := w.leftover()
+	for end := time.Now().Add(2 * leaseTTL); left != "" && time.Now().Before(end); left = w.leftover() {
+		sleep(time.Second, nil)
+	}
+	w.Lock()
+	defer w.Unlock()
+	if len(w.faults) > 0 {
+		return
+	}
+	if left != "" {
+		w.blame(leak, nil, "%s is left", left)
+	}
+	for _, j := range w.jobs {
+		complete := func(r *run) bool {
+			return r.finished && !slices.ContainsFunc(r.sent, func(queue string) bool { return !j.reached[queue] })
+		}
+		if j.acknowledged && !slices.ContainsFunc(j.runs, complete) {
+			w.blame(lostJob, nil, "%s is acknowledged without its result or its child", j)
+		}
+	}
+}
+
+// leftover names something that the sidecars still have, or returns "".
+func (w *world) leftover() (what string) {
+	for _, s := range w.sidecars {
+		switch {
+		case isClosed(s.listener.closed):
+		case len(s.jobs.Status()) > 0:
+			return "the record of a job"
+		case s.leases.Count() > 0:
+			return "a lease"
+		}
+	}
+	w.locked(func() {
+		if len(w.connections) > 0 {
+			what = "a connection to the broker"
+		}
+	})
+	return what
+}

@@ -1,0 +1,116 @@
+package queuesim
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+)
+
+// body is the body of a job or a result. A message of a run has that run's number, and its target as the sender.
+type body struct {
+	Job    int    `json:"job"`
+	Target string `json:"target,omitempty"`
+	Sender string `json:"sender,omitempty"`
+	Run    int    `json:"run"`
+}
+
+func (b body) bytes() []byte { return must(json.Marshal(b)) }
+
+func parseBody(text []byte) (b body) {
+	must(0, json.Unmarshal(text, &b))
+	return b
+}
+
+// job has all that has happened to one job.
+type job struct {
+	number        int
+	queue, target string
+	takes         time.Duration
+	isChild       bool
+	// messages are the job's messages at the broker, and arrivals counts all that it has had. Settlement can add a duplicate.
+	messages []*message
+	arrivals int
+	arrived  time.Time
+	runs     []*run
+	// handedOut is set if a worker has got the job's latest delivery.
+	handedOut, acknowledged bool
+	// returns counts the job's returns without a worker's having it. Those for which the manual has a cause are not in it, and
+	// returnExcuse is the latest such cause.
+	returns      int
+	returnExcuse *excuse
+	// counted is the job's delivery count.
+	counted int
+	// reached has the queues at which messages of the job's runs have arrived.
+	reached map[string]bool
+}
+
+func (j *job) queued() bool { return len(j.messages) > 0 }
+
+func (j *job) String() string { return fmt.Sprintf("job %d of %s", j.number, j.target) }
+
+// run is a delivery that a worker has got.
+type run struct {
+	number          int
+	job             *job
+	client          *client
+	tag             uint64
+	consumer, lease string
+	token           int
+	mishap          string
+	// sent has the queues to which the run has published.
+	sent                   []string
+	received, began, ended time.Time
+	// finished is set if the run has done its work, and answered once the worker has sent an ack or reject.
+	finished, answered bool
+}
+
+func (r *run) running() bool { return !r.began.IsZero() && r.ended.IsZero() }
+
+// record is what the judge knows of a world.
+type record struct {
+	jobs       []*job
+	runs       []*run
+	lostLeases map[string]bool
+	// highestToken has the highest token with which a run of each target has begun.
+	highestToken map[string]int
+	// busyAt has the last time at which a worker had a job of each queue and of each target. fetchedAt has that of a queue's
+	// latest delivery.
+	busyAt, fetchedAt       map[string]time.Time
+	outageBegan, outageEnds time.Time
+
+	history []string
+	// faults has the first fault of each kind that has no excuse.
+	faults  map[fault]string
+	excuses map[*excuse]bool
+}
+
+func newRecord() record {
+	return record{
+		lostLeases: map[string]bool{}, highestToken: map[string]int{},
+		busyAt: map[string]time.Time{}, fetchedAt: map[string]time.Time{},
+		faults: map[fault]string{}, excuses: map[*excuse]bool{},
+	}
+}
+
+func (w *world) newJob(queue, target string, takes time.Duration) *job {
+	j := &job{number: len(w.jobs), queue: queue, target: target, takes: takes, reached: map[string]bool{}}
+	w.jobs = append(w.jobs, j)
+	return j
+}
+
+func (w *world) note(format string, args ...any) {
+	w.history = append(w.history, fmt.Sprintf("%8.3f ", time.Since(w.start).Seconds())+fmt.Sprintf(format, args...))
+}
+
+// blame records a fault, or its excuse.
+func (w *world) blame(f fault, e *excuse, format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	switch {
+	case e != nil && !w.excuses[e]:
+		w.excuses[e] = true
+		w.note("EXCUSED, %s: %s", e.name, text)
+	case e == nil && w.faults[f] == "":
+		w.faults[f] = text
+		w.note("FAULT, %s: %s", f, text)
+	}
+}

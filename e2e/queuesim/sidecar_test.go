@@ -1,0 +1,196 @@
+package queuesim
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/leases"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/rabbit"
+	"github.com/starintel/fencerider/rabbit/settle"
+)
+
+// The sidecar's default settings.
+const (
+	arrivalBound    = 5 * time.Second
+	lendWait        = 10 * time.Second
+	writeTimeout    = 15 * time.Second
+	drainTime       = 10 * time.Second
+	leaseTTL        = 30 * time.Second
+	jobTimeout      = 10 * time.Minute
+	defaultPrefetch = 10
+)
+
+const policyText = `version: 2
+defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
+rabbit:
+  rules:
+    - {exchange: "", identity: {target_id: "{body.sender}"}}
+  acks:
+    - {queue: "jobs*", identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: with_job, on_conflict: %s}
+`
+
+// sidecar has the parts of a sidecar that handle jobs. It listens to its leases as package proxy does.
+type sidecar struct {
+	w        *world
+	listener listener
+	leases   *leases.Manager
+	jobs     *jobs.Table
+	server   *rabbit.Server
+	stop     func()
+}
+
+func (w *world) openStore() *valkeystore.Store {
+	return must(valkeystore.Open(valkeystore.Options{
+		URL: "valkey://valkey.invalid:1", Dial: w.dialStore, Clock: &w.clock, Bound: arrivalBound, ClaimTime: arrivalBound,
+	}))
+}
+
+func (w *world) dialStore(context.Context, string) (net.Conn, error) {
+	w.Lock()
+	defer w.Unlock()
+	if w.storeDown {
+		return nil, errDown
+	}
+	server := must(w.store.Dial())
+	near, far := link(time.Millisecond)
+	relay := func(to, from net.Conn) {
+		defer to.Close()
+		io.Copy(to, from)
+	}
+	w.background.Go(func() { relay(server, far) })
+	w.background.Go(func() { relay(far, server) })
+	w.storeLinks = append(w.storeLinks, far)
+	return near, nil
+}
+
+func (w *world) startSidecar(k *worker) *sidecar {
+	ctx, end := context.WithCancel(context.Background())
+	s := &sidecar{w: w, listener: listener{make(chan net.Conn), ctx.Done()}}
+	owner := leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential"}
+	w.locked(func() {
+		w.sidecars = append(w.sidecars, s)
+		owner.InstanceID = fmt.Sprint(k.name, len(w.sidecars))
+	})
+	rules := must(policy.Parse(fmt.Appendf(nil, policyText, w.plan["onConflict"]), policy.ParseOptions{}))
+	currentPolicy := func() *policy.Policy { return rules }
+	address := &url.URL{Scheme: "amqp", Host: "rabbit.invalid"}
+	connect := func(context.Context, string, string) (net.Conn, error) { return w.dial(k.name) }
+
+	store := w.openStore()
+	events := audit.New(audit.Options{Logger: zap.NewNop()})
+	effector := must(settle.New(settle.Options{Upstream: address, Connect: connect}))
+	gate := must(fence.New(fence.Options{
+		Log: store, Clock: &w.clock, Bound: arrivalBound,
+		Effectors: map[leaseclient.Kind]fence.Effector{leaseclient.KindPublish: effector},
+	}))
+	s.leases = leases.NewManager(leases.Options{
+		Store: store, Watcher: store, Settler: gate, Owner: owner, Clock: &w.clock,
+		Audit: audit.Leases{Log: events, Owner: owner}, Logger: zap.NewNop(),
+		Deadline: 2 * time.Second, Settle: 30 * time.Second, Drain: drainTime, MaxLeases: 1000,
+		Pool: leases.PoolOptions{
+			Hold: k.timeLimit, TTL: leaseTTL, Wait: lendWait, Idle: 5 * time.Second, Ceiling: 24 * time.Hour, Pause: time.Minute,
+		},
+	})
+	s.jobs = jobs.New(jobs.Options{
+		Pool: s.leases, Turns: store, Waiter: owner.InstanceID, Policy: currentPolicy,
+		Hold: k.timeLimit, Timeout: writeTimeout, Clock: &w.clock,
+	})
+	s.server = must(rabbit.New(rabbit.Options{
+		Upstream: address, Connect: connect, Effector: effector, Policy: currentPolicy,
+		Leases: s.jobs, Pool: s.jobs, Jobs: s.jobs, Gate: s.leases.Gate(s.jobs.Gate(gate)),
+		LendWait: lendWait, LendPrefetch: defaultPrefetch, LendReturns: 5, Timeout: writeTimeout,
+		MaxConnections: 1000, MaxMessage: 1 << 20, MaxEffect: 1 << 20,
+		FindProcess: func(c net.Conn) fence.Process { return process{c.(*socket).peer} },
+	}))
+
+	var running sync.WaitGroup
+	s.leases.Start(ctx, s)
+	running.Go(func() { gate.Run(ctx) })
+	running.Go(func() { s.server.Serve(ctx, s.listener) })
+	s.stop = sync.OnceFunc(func() {
+		drain, cancel := context.WithTimeout(ctx, drainTime)
+		defer cancel()
+		s.leases.EndPool()
+		if err := s.server.Shutdown(drain); err != nil {
+			w.locked(func() { w.blame(leak, w.outageExcuse(), "the shutdown of %s takes too long", owner.InstanceID) })
+		}
+		s.jobs.Close()
+		s.leases.ReleaseAll(ctx)
+		end()
+		running.Wait()
+		s.leases.Close()
+		s.leases.Wait()
+		store.Close()
+		events.Close()
+	})
+	return s
+}
+
+func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.Granted(l.Ref(), before) }
+func (s *sidecar) Acquired(leaseclient.Lease)                  {}
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   {}
+func (s *sidecar) Renewed(bool)                                {}
+func (s *sidecar) Overrun(ref leaseclient.Ref) string          { return s.jobs.Overrun(ref) }
+
+func (s *sidecar) JobLeft(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) }
+
+func (s *sidecar) Lost(l leaseclient.Lease, loss leaseclient.Loss) {
+	if loss.Reason != leaseclient.LossReleased {
+		s.w.locked(func() { s.w.lostLeases[l.Ref().LeaseID] = true })
+	}
+	unreachable := loss.Reason == leaseclient.LossBackendUnavailable
+	if unreachable || loss.Reason == leaseclient.LossExpired {
+		s.jobs.LeaseLapsed(l.Ref())
+	}
+	if loss.Reason != leaseclient.LossShuttingDown {
+		s.server.LeaseLost(l.Ref(), false)
+	}
+	if unreachable {
+		s.server.StoreLost()
+	}
+}
+
+// process is the process of a worker. It has one connection, and exits when it closes that one.
+type process struct{ *socket }
+
+func (p process) Ended() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.closed
+}
+
+type listener struct {
+	incoming chan net.Conn
+	closed   <-chan struct{}
+}
+
+func (l listener) dial() net.Conn {
+	near, far := link(0)
+	l.incoming <- far
+	return near
+}
+
+func (l listener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.incoming:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (listener) Close() error   { return nil }
+func (listener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv6loopback} }

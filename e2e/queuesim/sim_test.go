@@ -1,0 +1,65 @@
+package queuesim
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+var (
+	firstSeed     = flag.Uint64("sim.seed", 1, "the first seed")
+	seeds         = flag.Uint64("sim.seeds", 8, "how many seeds are run")
+	conversations = flag.Uint64("sim.conversations", 6, "how many conversations the model and RabbitMQ have")
+	shrinks       = flag.Bool("sim.shrink", true, "reduce a failing plan to the choices that it needs")
+	shownPlan     = flag.String("sim.plan", "", "run this plan instead of drawn ones, and print its history")
+)
+
+// judge runs a plan with sidecars. The result lacks the faults that the worker's habit also causes without them.
+func judge(t *testing.T, p plan) *world {
+	direct, w := simulate(t, p, true), simulate(t, p, false)
+	for f, text := range direct.faults {
+		if f != lostJob && f != brokenOrder {
+			t.Errorf("the judge or the model is wrong, since %q fails without a sidecar: %s", p, text)
+		}
+		delete(w.faults, f)
+	}
+	return w
+}
+
+func TestDrawnWorkersFareNoWorseThanDirectly(t *testing.T) {
+	if *shownPlan != "" {
+		w := judge(t, parsePlan(*shownPlan))
+		t.Log("\n" + strings.Join(w.history, "\n"))
+		assert.Empty(t, w.faults)
+		return
+	}
+	excused := map[*excuse]int{}
+	t.Cleanup(func() {
+		for _, e := range excuses {
+			t.Logf("%5.1f %% of the seeds: %s", 100*float64(excused[e])/float64(*seeds), e.name)
+		}
+	})
+	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := judge(t, draw(seed))
+			report(t, w)
+			for e := range w.excuses {
+				excused[e]++
+			}
+		})
+	}
+}
+
+// report fails the test for each fault of a world, with the plainest plan that shows the fault.
+func report(t *testing.T, w *world) {
+	for f, text := range w.faults {
+		p := w.plan
+		if *shrinks {
+			p = p.shrink(func(plainer plan) bool { return judge(t, plainer).faults[f] != "" })
+		}
+		t.Errorf("%s: %s; -sim.plan '%s'", f, text, p)
+	}
+}

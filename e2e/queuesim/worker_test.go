@@ -1,0 +1,317 @@
+package queuesim
+
+import (
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+const (
+	// firstLives is the number of lives after which the knob "later" applies.
+	firstLives = 3
+	// A worker whose job overruns has shortLimit as its time limit, and that job takes overrunTime.
+	shortLimit  = 8 * time.Second
+	overrunTime = 14 * time.Second
+)
+
+// worker has one thread, and its own sidecar.
+type worker struct {
+	w           *world
+	name, queue string
+	timeLimit   time.Duration
+	sidecar     *sidecar
+
+	// The worker changes the following fields under the world's lock.
+	habit  plan
+	client *client
+	// lives counts the lives that have ended. blocked is set while a job computes, and resting between two lives.
+	lives            int
+	blocked, resting bool
+}
+
+// run repeats the worker's life until the world ends.
+func (k *worker) run() {
+	w, later := k.w, k.habit["later"]
+	defer k.exit()
+	for {
+		k.live()
+		pause := k.habit.duration("pause")
+		w.locked(func() { k.lives, k.resting = k.lives+1, true })
+		hasSuccessor := k.name == "worker" && w.plan["replica"] != "none"
+		if later == "leaves" && k.lives == firstLives && hasSuccessor || !sleep(pause, w.over) {
+			return
+		}
+		w.locked(func() {
+			k.resting = false
+			switch {
+			case later == "settles" && k.lives == firstLives, k.lives >= wildLives, time.Since(w.start) > wildTime:
+				k.change(parsePlan(""))
+			case later == "varies":
+				k.change(draw(uint64(k.lives + 1000*w.plan.number("backlog") + 100*w.plan.number("prefetch"))))
+			}
+		})
+	}
+}
+
+// change gives the worker another habit. Its jobs stay as they are.
+func (k *worker) change(habit plan) {
+	for _, kept := range []string{"result", "child", "mishap"} {
+		habit[kept] = k.habit[kept]
+	}
+	k.habit = habit
+}
+
+// live is one life of the worker.
+func (k *worker) live() {
+	k.w.locked(func() { k.w.note("%s begins life %d", k.name, k.lives) })
+	if !k.connect() {
+		return
+	}
+	h, c := k.habit, k.client
+	// A queue with a single active consumer refuses basic.get.
+	polls := h["takes"] == "get" && k.w.plan["queue"] != "single"
+	cancelled := polls
+	cancel := func() {
+		if !cancelled {
+			cancelled = true
+			k.w.locked(func() { k.w.note("%s cancels", k.name) })
+			c.ask(method(wire.BasicCancel, append(wire.AppendShort(nil, c.consumer), 0)...))
+		}
+	}
+	if !polls {
+		k.consume()
+	}
+	for left := h.number("jobsPerLife"); left > 0 && k.awaitJob(polls); left-- {
+		if left == 1 && h["cancels"] == "before-work" {
+			cancel()
+		}
+		k.work()
+	}
+	if h["cancels"] != "no" || h["ends"] == "nothing" {
+		cancel()
+	}
+	if cancelled {
+		k.clearLeftovers()
+	}
+	k.endLife()
+}
+
+// connect opens the connection and the channel unless they are open, and reports whether the server was there.
+func (k *worker) connect() bool {
+	if k.client != nil && !k.client.usable() {
+		k.exit()
+	}
+	if k.client == nil {
+		conn, err := k.dial()
+		if err != nil {
+			return false
+		}
+		c := newClient(k, conn)
+		k.w.locked(func() { k.client = c })
+	}
+	var open bool
+	k.w.locked(func() { open = k.client.channelOpen })
+	if !open {
+		k.openChannel()
+	}
+	return true
+}
+
+func (k *worker) dial() (net.Conn, error) {
+	if k.w.direct {
+		return k.w.dial(k.name)
+	}
+	if k.sidecar == nil {
+		k.sidecar = k.w.startSidecar(k)
+	}
+	return k.sidecar.listener.dial(), nil
+}
+
+func (k *worker) openChannel() {
+	c := k.client
+	c.ask(method(wire.ChannelOpen, 0))
+	switch k.habit["beside"] {
+	case "transaction":
+		c.ask(method(wire.TxSelect))
+		c.ask(method(wire.TxCommit))
+		c.ask(wire.Close{Code: 200}.Append(nil, 1, wire.ChannelClose))
+		c.ask(method(wire.ChannelOpen, 0))
+	case "exclusive-queue":
+		c.ask(wire.AppendExclusiveQueue(nil, 1, fmt.Sprint("replies-", k.name, k.lives)))
+	case "plain-consumer":
+		c.send(wire.AppendConsume(nil, 1, "events", "events", "\x00\x00\x00\x00"))
+	case "declare":
+		c.ask(wire.AppendPassiveQueue(nil, 1, k.queue))
+	}
+	if k.habit["result"] == "confirmed" {
+		c.ask(method(wire.ConfirmSelect, 0))
+	}
+}
+
+func (k *worker) consume() {
+	c, tag := k.client, "consumer"
+	if k.habit["tag"] == "new" {
+		tag = fmt.Sprintf("consumer-%05d", k.lives)
+	}
+	k.w.locked(func() { c.consumer, c.prefetch = tag, k.habit.number("prefetch") })
+	c.ask(wire.Qos{Messages: uint16(c.prefetch)}.Append(nil, 1))
+	if k.habit["takes"] == "consume-nowait" {
+		c.send(wire.AppendConsume(nil, 1, k.queue, tag, "\x00\x00\x00\x00"))
+		return
+	}
+	args := wire.AppendShort(wire.AppendShort([]byte{0, 0}, k.queue), tag)
+	c.ask(method(wire.BasicConsume, append(args, 0, 0, 0, 0, 0)...))
+}
+
+// awaitJob reports whether the worker gets a job within its patience.
+func (k *worker) awaitJob(polls bool) bool {
+	c, end := k.client, time.Now().Add(k.habit.duration("patience"))
+	for c.first() == nil && c.usable() && time.Now().Before(end) {
+		if !polls {
+			c.receive(time.Until(end))
+			continue
+		}
+		for len(c.methods) > 0 {
+			<-c.methods // the deliveries of an earlier consumer are no reply to this basic.get
+		}
+		c.call(wire.AppendGet(nil, 1, k.queue), wire.BasicGetEmpty, wire.BasicDeliver)
+		if c.first() == nil {
+			sleep(min(time.Second, time.Until(end)), k.w.over)
+		}
+	}
+	return c.first() != nil
+}
+
+// work runs the oldest job that the worker has.
+func (k *worker) work() {
+	w, c, r := k.w, k.client, k.client.first()
+	if r == nil {
+		return
+	}
+	w.locked(func() {
+		r.mishap, k.blocked = k.mishapOf(r.job), true
+		w.onBegin(r)
+	})
+	takes := r.job.takes
+	switch {
+	case r.mishap == "overruns":
+		takes = overrunTime
+	case r.mishap == "loses-lease" && !w.direct:
+		k.sidecar.leases.Expire(r.lease)
+	}
+	sleep(takes, w.over)
+	w.locked(func() { k.blocked = false })
+
+	fails := r.mishap == "crashes" || r.mishap == "requeues"
+	if !fails {
+		k.publishResults(r)
+	}
+	w.locked(func() { r.ended, r.finished = time.Now(), !fails })
+	switch r.mishap {
+	case "crashes":
+		k.hangUp()
+	case "requeues":
+		c.settle(wire.BasicReject, wire.Ack{Tag: r.tag, Requeue: true})
+	default:
+		c.settle(wire.BasicAck, wire.Ack{Tag: r.tag, Multiple: k.habit["acks"] == "multiple"})
+	}
+}
+
+func (k *worker) mishapOf(j *job) string {
+	mishap := k.habit["mishap"]
+	if j.number%5 != 0 || len(j.runs) > 0 || mishap == "overruns" && j.number > 0 {
+		return "none"
+	}
+	return mishap
+}
+
+// publishResults sends a run's result and its child. The worker ignores a refusal, as many do.
+func (k *worker) publishResults(r *run) {
+	j := r.job
+	if k.habit["result"] != "none" {
+		k.publish(r, "results", body{Job: j.number})
+	}
+	if k.habit["child"] == "none" || j.number%4 != 0 || j.isChild {
+		return
+	}
+	target := j.target
+	if k.habit["child"] == "other-target" {
+		target = "child"
+	}
+	var child *job
+	k.w.locked(func() {
+		child = k.w.newJob(k.queue, target, j.takes)
+		child.isChild = true
+	})
+	k.publish(r, k.queue, body{Job: child.number, Target: target})
+}
+
+func (k *worker) publish(r *run, queue string, b body) {
+	b.Sender, b.Run = r.job.target, r.number
+	k.w.locked(func() { r.sent = append(r.sent, queue) })
+	frames := appendContent(wire.Publish{RoutingKey: queue}.Append(nil, 1), 1, nil, b.bytes())
+	if k.habit["result"] == "confirmed" {
+		k.client.call(frames, wire.BasicAck, wire.BasicNack)
+	} else {
+		k.client.send(frames)
+	}
+}
+
+func (k *worker) clearLeftovers() {
+	c := k.client
+	switch k.habit["leftovers"] {
+	case "work":
+		for c.first() != nil {
+			k.work()
+		}
+	case "nack":
+		if c.first() != nil {
+			var last uint64
+			k.w.locked(func() { last = c.lastTag })
+			c.settle(wire.BasicNack, wire.Ack{Tag: last, Multiple: true, Requeue: true})
+		}
+	case "recover":
+		c.ask(method(wire.BasicRecover, 1))
+		k.w.locked(func() { c.hand = nil })
+	}
+}
+
+func (k *worker) endLife() {
+	c, ends := k.client, k.habit["ends"]
+	k.w.locked(func() { k.w.note("%s ends: %s", k.name, ends) })
+	if ends == "channel" {
+		c.ask(wire.Close{Code: 200}.Append(nil, 1, wire.ChannelClose))
+	}
+	if keepsConnection := ends == "nothing" || ends == "channel"; keepsConnection && c.usable() {
+		return
+	}
+	if ends == "passive" && k.lives == firstLives-1 && !k.w.direct {
+		k.sidecar.leases.SetPassive(true)
+		k.sidecar = nil
+	}
+	if ends != "socket" {
+		k.w.locked(func() { c.leaving = true })
+		c.ask(wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose))
+	}
+	k.exit()
+	if ends == "sidecar" && !k.w.direct {
+		k.sidecar.stop()
+		k.sidecar = nil
+	}
+}
+
+// hangUp closes the worker's socket, as the end of its process does.
+func (k *worker) hangUp() {
+	k.w.locked(func() { k.client.leaving = true })
+	k.client.conn.Close()
+	<-k.client.closed
+}
+
+func (k *worker) exit() {
+	if k.client != nil {
+		k.hangUp()
+		k.w.locked(func() { k.client = nil })
+	}
+}

@@ -1,0 +1,212 @@
+package queuesim
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+const (
+	deliveryLimit = 20
+	// After wildLives or wildTime, a worker becomes a long-lived consumer. All jobs must be done after wholeTime.
+	wildLives = 60
+	wildTime  = 150 * time.Second
+	wholeTime = 30 * time.Minute
+	// A short outage ends within the write timeout, and a long one outlasts every lease.
+	shortOutage = 3 * time.Second
+	longOutage  = 45 * time.Second
+)
+
+// world is one run of a plan. The broker's lock guards the fields that change.
+type world struct {
+	*broker
+	record
+	plan plan
+	// direct is set if the workers have no sidecars.
+	direct bool
+	start  time.Time
+	over   chan struct{}
+
+	clock      leasetest.Clock
+	store      *leasetest.Valkey
+	storeLinks []net.Conn
+	storeDown  bool
+
+	workers             []*worker
+	sidecars            []*sidecar
+	working, background sync.WaitGroup
+}
+
+func simulate(t *testing.T, p plan, direct bool) (w *world) {
+	bubble.Test(t, func(t *testing.T) {
+		w = &world{record: newRecord(), plan: p, direct: direct, start: time.Now(), over: make(chan struct{})}
+		w.startServers(t)
+		w.sendJobs()
+		w.background.Go(w.causeIncident)
+		w.startWorkers()
+		w.watch()
+		w.end()
+	})
+	return w
+}
+
+func (w *world) startServers(t *testing.T) {
+	jobs := &queue{name: "jobs", quorum: w.plan["queue"] != "classic", single: w.plan["queue"] == "single", limit: deliveryLimit}
+	w.broker = newBroker(w.plan["rabbitmq"], w.onMessage, jobs, &queue{name: "jobs-of-holder"}, &queue{name: "events"}, &queue{name: "results"})
+	if !w.direct {
+		w.store = leasetest.NewValkey(t)
+		store := w.openStore()
+		defer store.Close()
+		must(store.Init(t.Context(), valkeystore.InitOptions{Shards: 1, Format: valkeystore.LatestFormat}))
+	}
+}
+
+func (w *world) sendJobs() {
+	send := func(jobs int, queue, target string, takes time.Duration) {
+		for range jobs {
+			w.publish(queue, body{Job: w.newJob(queue, target, takes).number, Target: target}.bytes())
+		}
+	}
+	send(w.plan.number("backlog"), "jobs", "hot", w.plan.duration("jobTime"))
+	for pair := range w.plan.number("freeJobs") / 2 {
+		send(2, "jobs", fmt.Sprint("free-", pair), w.plan.duration("jobTime"))
+	}
+	switch w.plan["holder"] {
+	case "long":
+		send(1, "jobs-of-holder", "hot", time.Minute)
+	case "often":
+		send(6, "jobs-of-holder", "hot", 10*time.Second)
+	}
+}
+
+func (w *world) startWorkers() {
+	plain := parsePlan("")
+	if w.plan["holder"] != "none" {
+		w.startWorker("holder", "jobs-of-holder", plain)
+	}
+	first := w.startWorker("worker", "jobs", w.plan)
+	switch w.plan["replica"] {
+	case "plain":
+		w.startWorker("replica", "jobs", plain)
+	case "twin":
+		w.startWorker("replica", "jobs", w.plan)
+	case "standby":
+		w.working.Go(func() {
+			for due := false; !due; {
+				if !sleep(50*time.Millisecond, w.over) {
+					return
+				}
+				w.locked(func() { due = first.lives >= firstLives || first.lives == firstLives-1 && first.blocked })
+			}
+			w.startWorker("replica", "jobs", parsePlan("prefetch="+w.plan["prefetch"]))
+		})
+	}
+}
+
+// startWorker starts a worker, and gives it time to connect before the next one.
+func (w *world) startWorker(name, queue string, habit plan) *worker {
+	k := &worker{w: w, name: name, queue: queue, habit: habit, timeLimit: jobTimeout}
+	if habit["mishap"] == "overruns" {
+		k.timeLimit = shortLimit
+	}
+	w.locked(func() { w.workers = append(w.workers, k) })
+	w.working.Go(k.run)
+	sleep(130*time.Millisecond, w.over)
+	return k
+}
+
+func (w *world) causeIncident() {
+	if !sleep(w.plan.duration("incidentAt"), w.over) {
+		return
+	}
+	switch w.plan["incident"] {
+	case "purge":
+		w.locked(func() {
+			w.purge(w.queues["jobs"])
+			w.onPurge()
+		})
+	case "short-store-outage":
+		w.outage(shortOutage, &w.storeDown, w.cutStore)
+	case "long-store-outage":
+		w.outage(longOutage, &w.storeDown, w.cutStore)
+	case "broker-restart":
+		w.outage(shortOutage, &w.down, w.cutBroker)
+	}
+}
+
+func (w *world) outage(lasts time.Duration, down *bool, cut func()) {
+	w.locked(func() {
+		w.note("%s begins", w.plan["incident"])
+		w.outageBegan, w.outageEnds = time.Now(), time.Now().Add(lasts)
+		*down = true
+		cut()
+	})
+	sleep(lasts, w.over)
+	w.locked(func() {
+		w.note("%s ends", w.plan["incident"])
+		*down = false
+	})
+}
+
+func (w *world) cutStore() {
+	for _, c := range w.storeLinks {
+		c.Close()
+	}
+}
+
+func (w *world) cutBroker() {
+	for c := range w.connections {
+		w.disconnect(c)
+	}
+}
+
+// watch returns when all jobs are done, or at the first fault.
+func (w *world) watch() {
+	for done := false; !done && sleep(time.Second, w.over); {
+		w.locked(func() {
+			w.checkIdle()
+			if time.Since(w.start) > wholeTime {
+				w.blame(idleWorker, nil, "jobs are left after %s", wholeTime)
+			}
+			working := slices.ContainsFunc(w.runs, (*run).running)
+			done = !working && !slices.ContainsFunc(w.jobs, (*job).queued) || len(w.faults) > 0 && !w.direct
+		})
+	}
+}
+
+func (w *world) end() {
+	close(w.over)
+	w.working.Wait()
+	w.checkEnd()
+	for _, s := range w.sidecars {
+		s.stop()
+	}
+	w.background.Wait()
+	w.serving.Wait()
+}
+
+// sleep lets time pass, and reports false if a channel is closed first.
+func sleep(d time.Duration, unless <-chan struct{}) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-unless:
+		return false
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
