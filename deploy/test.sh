@@ -103,6 +103,8 @@ guarantees=(e2e/{arch,badinput,delivery,documents,failover,fence,handover,heal,h
 
 # compile fills Go's cache with everything that quick runs, so that no test with a lease waits behind a compiler.
 compile() {
+  # With fewer garbage collections, the compiler takes less CPU time for large packages. The tests keep the defaults.
+  local -x GOGC=400 GOMEMLIMIT=1GiB
   # shellcheck disable=SC2046 # names have no spaces
   go list -export -test -deps $(quick_packages) ./e2e >/dev/null
   build_gotestsum
