@@ -17,6 +17,23 @@
 // waits for every goroutine that it starts. At exit that wait is short, because a call to an unresponsive store may outlast the
 // shutdown timeout.
 //
+// # The event socket
+//
+//   - A client may send its lines and close the connection without reading. The last line needs no newline.
+//   - The stream of a client ends when 256 events wait for it, or when a write takes 2 s. Its lines are still read, and its
+//     bound leases last until it closes the connection.
+//   - A supervisor of queue workers sends {"restarts":"worker"} after {"begin":"anew"}, as `fencerider follow` does. It gets
+//     restart_worker when a lost job is in the way.
+//   - With FENCERIDER_LEASE_ON_LOSS=reacquire, the fixed target of a worker that was gone or silent is acquired again when a
+//     worker connects.
+//
+// # Resumed leases
+//
+// After a restart of the sidecar, writes get a retryable 503 until the store confirms the leases of the state file. That file
+// serves one process at a time, and is valid until the machine reboots. The file ".next" beside it is safe to delete.
+//
+// If Valkey restarts while the sidecar is down, leases of the control socket are not resumed. Acquire them again after their TTL.
+//
 // # Decisions
 //
 //   - A lost lease stays in the table until another lease of its identity replaces it, or

@@ -3,7 +3,9 @@ package proxy
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -24,6 +26,8 @@ const (
 	eventWrite    = 2 * time.Second
 	heartbeatTime = 5 * time.Second
 	maxSaidLine   = 1024
+	// lastLinesTime is how long the lines of a worker that has closed its connection may take.
+	lastLinesTime = 2 * time.Second
 	// idleRate and idleBurst limit the rate of a reader's messages that are logged and
 	// audited: all but "alive" and "bind". A faster reader is throttled.
 	idleRate  = 20
@@ -57,13 +61,14 @@ type hub struct {
 	heard  func(ctx context.Context, conn leases.Conn, w workerMessage) *control.Event
 	onGone func(conn leases.Conn)
 	onDrop func()
+	// closed is closed under mu.
+	closed chan struct{}
 
 	mu sync.Mutex
 	// readers maps each reader to the leases that it may hear of; nil means all.
 	readers map[chan []byte]func(leaseclient.Identity) bool
 	// onSocket counts the readers of the event socket by user.
 	onSocket map[int]int
-	closed   bool
 	// ending is set once readers were told of the shutdown. Later readers are told when
 	// they join.
 	ending bool
@@ -80,7 +85,7 @@ const maxAcks = 100
 func newHub(log *zap.Logger, snapshot func() control.Event,
 	heard func(ctx context.Context, conn leases.Conn, w workerMessage) *control.Event, onGone func(conn leases.Conn), onDrop func()) *hub {
 	return &hub{
-		log: log, snapshot: snapshot, heard: heard, onGone: onGone, onDrop: onDrop,
+		log: log, snapshot: snapshot, heard: heard, onGone: onGone, onDrop: onDrop, closed: make(chan struct{}),
 		readers: make(map[chan []byte]func(leaseclient.Identity) bool), onSocket: make(map[int]int),
 	}
 }
@@ -111,12 +116,29 @@ func (h *hub) publish(e control.Event) {
 		select {
 		case ch <- line:
 		default:
-			delete(h.readers, ch)
-			close(ch)
-			h.dropped++
-			h.onDrop()
-			h.log.Warn("dropped a slow reader of events", zap.Int("backlog", eventBacklog))
+			h.drop(ch)
 		}
+	}
+}
+
+// drop ends the stream of a slow reader. h.mu must be held.
+func (h *hub) drop(ch chan []byte) {
+	if _, there := h.readers[ch]; !there {
+		return
+	}
+	h.log.Warn("dropped a slow reader of events", zap.Int("backlog", eventBacklog), zap.Duration("timeout", eventWrite))
+	delete(h.readers, ch)
+	close(ch)
+	h.dropped++
+	h.onDrop()
+}
+
+func (h *hub) isClosed() bool {
+	select {
+	case <-h.closed:
+		return true
+	default:
+		return false
 	}
 }
 
@@ -124,7 +146,7 @@ func (h *hub) publish(e control.Event) {
 func (h *hub) join(may func(leaseclient.Identity) bool) (chan []byte, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closed {
+	if h.isClosed() {
 		return nil, false
 	}
 	ch := make(chan []byte, eventBacklog)
@@ -194,14 +216,17 @@ func (h *hub) leave(ch chan []byte) {
 func (h *hub) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.closed = true
+	if !h.isClosed() {
+		close(h.closed)
+	}
 	for ch := range h.readers {
 		delete(h.readers, ch)
 		close(ch)
 	}
 }
 
-// serve sends events to one reader until its stream ends.
+// serve sends events to one worker, and reads its lines. The lines outlast the events: a worker that does not read is still
+// alive, and one that has closed the connection may have sent lines before.
 func (h *hub) serve(c net.Conn, uid int, may func(leaseclient.Identity) bool) {
 	defer func() { _ = c.Close() }()
 	ch, ok := h.take(uid, may)
@@ -210,19 +235,45 @@ func (h *hub) serve(c net.Conn, uid int, may func(leaseclient.Identity) bool) {
 		return
 	}
 	defer h.done(uid)
-	var wg sync.WaitGroup
 	ctx, cancel := context.WithCancel(context.Background())
-	wg.Go(func() { h.listen(ctx, c, ch, may) })
-	for line := range ch {
-		_ = c.SetWriteDeadline(time.Now().Add(eventWrite))
-		if _, err := c.Write(line); err != nil {
-			h.leave(ch)
-			break
-		}
+	listened := make(chan struct{})
+	go func() {
+		defer close(listened)
+		h.listen(ctx, c, ch, may)
+	}()
+
+	var timeout <-chan time.Time
+	if connected := h.stream(c, ch); !connected {
+		timeout = time.After(lastLinesTime)
+	}
+	select {
+	case <-listened:
+	case <-timeout:
+	case <-h.closed:
 	}
 	_ = c.Close()
 	cancel()
-	wg.Wait()
+	<-listened
+}
+
+// stream writes a reader's events, and then closes the sending side. It reports whether the worker may still be connected.
+func (h *hub) stream(c net.Conn, ch chan []byte) (connected bool) {
+	for line := range ch {
+		_ = c.SetWriteDeadline(time.Now().Add(eventWrite))
+		_, err := c.Write(line)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			h.mu.Lock()
+			h.drop(ch)
+			h.mu.Unlock()
+			break
+		}
+		if err != nil {
+			h.leave(ch)
+			return false
+		}
+	}
+	socket, ok := c.(*net.UnixConn)
+	return ok && socket.CloseWrite() == nil
 }
 
 // acknowledged returns the latest acknowledgements.

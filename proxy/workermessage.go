@@ -9,6 +9,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"syscall"
 
 	"go.uber.org/zap"
 	"golang.org/x/time/rate"
@@ -51,29 +52,33 @@ type eventConn chan []byte
 // Ended implements [leases.Conn]. The hub reports the end of a reader with onGone.
 func (eventConn) Ended() bool { return false }
 
-// tell sends an event to one reader.
-func (h *hub) tell(ch chan []byte, e control.Event) {
+// tell sends a line to one reader.
+func (h *hub) tell(ch chan []byte, line []byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if _, there := h.readers[ch]; !there {
 		return
 	}
 	select {
-	case ch <- encode(e):
+	case ch <- line:
 	default: // the reader is slow, and is dropped at the next event
 	}
 }
 
 // listen reads the lines that a worker sends. A worker that closes its sending side may still read events ("nc -U" does so when its input
-// is empty). The next write shows whether the worker is gone. Leases that were bound to the connection are released.
+// is empty). An empty write shows whether the worker is gone. Leases that were bound to the connection are released.
 func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(leaseclient.Identity) bool) {
 	defer h.onGone(eventConn(ch))
 	r := bufio.NewReaderSize(c, maxSaidLine)
 	idle := rate.NewLimiter(idleRate, idleBurst)
 	for {
 		line, err := r.ReadSlice('\n')
+		// A worker that closes with unread events resets the connection.
+		ended := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 		switch {
-		case errors.Is(err, io.EOF):
+		case ended && len(bytes.TrimSpace(line)) > 0: // the last line needs no newline
+		case ended:
+			h.tell(ch, nil)
 			return
 		case errors.Is(err, bufio.ErrBufferFull):
 			h.log.Info("a worker sent a line that is too long", zap.Int("limit", maxSaidLine))
@@ -92,7 +97,7 @@ func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(l
 			e := newEvent(control.EventRefused)
 			e.Code, e.Detail = leaseclient.CodeInvalid,
 				`a line must be {"ack":ID}, {"alive":ID} or {"bind":ID} with a lease id, {"restarts":"worker"} or {"begin":"anew"}`
-			h.tell(ch, e)
+			h.tell(ch, encode(e))
 			continue
 		}
 		w.may = may
@@ -103,7 +108,7 @@ func (h *hub) listen(ctx context.Context, c net.Conn, ch chan []byte, may func(l
 			h.mu.Unlock()
 		}
 		if e := h.heard(ctx, eventConn(ch), w); e != nil {
-			h.tell(ch, *e)
+			h.tell(ch, encode(*e))
 		}
 	}
 }

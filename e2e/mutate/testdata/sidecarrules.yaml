@@ -510,7 +510,7 @@
   test: TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields
 - rule: a slow reader of events is dropped
   file: proxy/events.go
-  from: "case ch <- line:\n\t\tdefault:\n\t\t\tdelete(h.readers, ch)"
+  from: "case ch <- line:\n\t\tdefault:\n\t\t\th.drop(ch)"
   to: "case ch <- line:\n\t\tdefault:\n\t\t\tcontinue"
   package: proxy
   test: TestEventsTellInOrderAndDropSlowReaders
