@@ -18,26 +18,22 @@ import (
 // folder is the directory of a sidecar's sockets or of its state file. Its owner can replace these files.
 type folder struct {
 	setting, path string
-	mode          os.FileMode
 }
 
 func foldersOf(c *config.Config) []folder {
-	sockets := folder{config.Prefix + "SOCKET_DIR", c.SocketDir, 0o700}
-	if c.WorkerUID != 0 {
-		sockets.mode = 0o711
-	}
-	folders := []folder{sockets}
+	folders := []folder{{config.Prefix + "SOCKET_DIR", c.SocketDir}}
 	if c.StateFile != "" && c.StateFile != "off" {
-		folders = append(folders, folder{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile), 0o700})
+		folders = append(folders, folder{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile)})
 	}
 	return folders
 }
 
 // claimFolders creates the folders. It refuses a folder that another user may have created in advance.
 func claimFolders(c *config.Config, log *zap.Logger) error {
+	created := missingSteps(c.SocketDir)
 	for _, f := range foldersOf(c) {
 		// The folder is created first, or another user could create it after the check.
-		failure := os.MkdirAll(f.path, f.mode)
+		failure := os.MkdirAll(f.path, 0o700)
 		if err := f.planted(); err != nil {
 			return usage.Wrap(err)
 		}
@@ -49,6 +45,7 @@ func claimFolders(c *config.Config, log *zap.Logger) error {
 				zap.String("setting", f.setting), zap.String("folder", f.path), zap.Uint32("uid", statOf(info).Uid))
 		}
 	}
+	admitWorker(c, created, log)
 	return nil
 }
 
