@@ -58,3 +58,21 @@ func TestRestartForALostJobLetsOtherJobsFinish(t *testing.T) {
 	require.ErrorIs(t, err, errRestart)
 	assert.Equal(t, jobFinished, status)
 }
+
+func TestWorkerSurvivesAPause(t *testing.T) {
+	signals, held := make(chan os.Signal, 1), api.Lease{LeaseID: "l", Token: 1}
+	p, o := startPool(t, signals, held)
+
+	p.signal(syscall.SIGSTOP)
+	select {
+	case <-p.stopped:
+	case status := <-p.ended:
+		t.Fatalf("the pause counts as an exit with %d", status)
+	}
+	p.signal(syscall.SIGCONT)
+
+	signals <- syscall.SIGTERM
+	status, err := p.watch(t.Context(), o, &stream{}, held)
+	require.NoError(t, err)
+	assert.Equal(t, jobFinished, status)
+}
