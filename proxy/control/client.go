@@ -2,6 +2,7 @@ package control
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -78,9 +79,10 @@ func (c Client) Operation(ctx context.Context, path string, body map[string]any)
 	e := &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "read the answer", Err: err}
 	switch {
 	case status == 0 && unsent(err):
-		e.Code, e.Op, e.Detail = leaseclient.CodeUnavailable, "ask the sidecar", "The sidecar cannot be reached, nothing was sent"
+		e.Code, e.Op = leaseclient.CodeUnavailable, "ask the sidecar"
+		e.Detail = cmp.Or(c.NotAdmitted(err), "The sidecar cannot be reached, nothing was sent")
 	case status == 0:
-		e.Op, e.Detail = "ask the sidecar", "The request was sent and no answer came"
+		e.Op, e.Detail = "ask the sidecar", cmp.Or(c.NotAdmitted(err), "The request was sent and no answer came")
 	case err != nil:
 	case json.Unmarshal(raw, &f) != nil || f.Code == "":
 		e.Detail = fmt.Sprintf("HTTP %d, and not from a sidecar", status)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -31,11 +32,13 @@ func askSidecar(ctx context.Context, environ []string, method, path string, body
 	socket := controlSocket(c)
 	ctx, cancel := context.WithTimeout(ctx, controlTime)
 	defer cancel()
-	status, raw, err := control.Client{Socket: socket}.Do(ctx, method, path, body)
+	client := control.Client{Socket: socket}
+	status, raw, err := client.Do(ctx, method, path, body)
 	if status == 0 {
+		nobody := "Nobody answers at " + socket + "; start the sidecar, or set FENCERIDER_SOCKET_DIR as the sidecar has it"
 		return 0, plain("reach the sidecar", &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: "ask the sidecar", Err: err,
-			Detail: "Nobody answers at " + socket + "; start the sidecar, or set FENCERIDER_SOCKET_DIR as the sidecar has it",
+			Detail: cmp.Or(client.NotAdmitted(err), nobody),
 		})
 	}
 	if err == nil && out != nil {

@@ -44,6 +44,8 @@ func TestUsage(t *testing.T) {
 		{[]string{"policy", "check"}, exitUsage, "needs one file"},
 		{[]string{"statsu"}, exitUsage, `has no command "statsu", did you mean status`},
 		{[]string{"key", "revoek", "key_1"}, exitUsage, `has no command "revoek", did you mean revoke`},
+		{[]string{"suggest"}, exitUsage, `has no command "suggest", did you mean "policy suggest"?`},
+		{[]string{"suggest", "--key", "order_id"}, exitUsage, `did you mean "policy suggest"?`},
 		{[]string{"key"}, exitOK, "revoke "},
 		{[]string{"worker-token", "extra"}, exitUsage, "extra"},
 		{[]string{"policy", "check", "/nowhere"}, exitUsage, "no such file"},
