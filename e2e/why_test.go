@@ -157,3 +157,18 @@ func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
 	b.Ready()
 	prints(b, "why TARGET", "target is free", "in quarantine", "its database does not exist", "revoked after")
 }
+
+func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
+	t.Parallel()
+	w := queueWorld(t)
+	s, stranger := w.Start("guarded"), w.Start("guarded", "FENCERIDER_PRINCIPAL_ID=stranger")
+	s.Ready()
+	require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(`{"target_id":"tasks.nightly"}`)}))
+
+	_, jobs := taker(s, w.Queue, 1)
+	harness.Next(t, "the job", jobs)
+
+	prints(s, "why nightly", "tasks.nightly is held by "+process(s))
+	prints(s, "why ightly", "no holder")
+	prints(stranger, "why nightly", "no holder")
+}

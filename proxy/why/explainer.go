@@ -110,14 +110,9 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		return in.answer, err
 	}
 	ids, guessed := in.search(ctx, q)
-	if len(ids) > maxLocks {
-		in.note(fmt.Sprintf("Only %d of %d locks were read. Choose with --namespace, --actor or --workflow.", maxLocks, len(ids)))
-		ids = ids[:maxLocks]
-	}
-	for _, id := range ids {
-		if l := in.lock(ctx, id); !l.quiet() || len(l.Last) > 0 {
-			in.answer.Locks = append(in.answer.Locks, l)
-		}
+	in.addLocks(ctx, ids)
+	if len(in.answer.Locks) == 0 {
+		in.addLocks(ctx, in.searchLastWords(q))
 	}
 	if len(in.answer.Locks) > 0 {
 		return in.answer, nil
@@ -129,4 +124,17 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		in.note("The policy and the settings do not name the whole identity. Name the rest with --tenant, --program, --namespace and --actor.")
 	}
 	return in.answer, nil
+}
+
+// addLocks reads locks, and adds those to the answer of which anything is known.
+func (in *inquiry) addLocks(ctx context.Context, ids []leaseclient.Identity) {
+	if len(ids) > maxLocks {
+		in.note(fmt.Sprintf("Only %d of %d locks were read. Choose with --namespace, --actor or --workflow.", maxLocks, len(ids)))
+		ids = ids[:maxLocks]
+	}
+	for _, id := range ids {
+		if l := in.lock(ctx, id); !l.quiet() || len(l.Last) > 0 {
+			in.answer.Locks = append(in.answer.Locks, l)
+		}
+	}
 }

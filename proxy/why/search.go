@@ -1,8 +1,10 @@
 package why
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
@@ -59,6 +61,24 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		in.note("The search has not covered the whole lease store. The target may have further locks.")
 	}
 	return ids, guessed
+}
+
+// searchLastWords returns the busy targets of the asker whose names end with the words of the question. So "nightly" stands for
+// "tasks.nightly", as in `policy suggest`. The targets of other owners are left out, since the asker may not learn their names.
+func (in *inquiry) searchLastWords(q Question) (ids []leaseclient.Identity) {
+	within := q.Within.Canonical()
+	within.TargetID = ""
+	ending := "." + leaseclient.ComponentOf(q.Text)
+	for _, s := range in.sidecars {
+		for _, item := range s.Items {
+			id := item.Identity
+			visible := in.inScope(id) && in.owns(cmp.Or(item.Principal, s.Principal))
+			if visible && strings.HasSuffix(id.TargetID, ending) && within.Fits(id) && !slices.Contains(ids, id) {
+				ids = append(ids, id)
+			}
+		}
+	}
+	return ids
 }
 
 // searchTime returns a context with half of the remaining time. The other half is for reading the locks that the search
