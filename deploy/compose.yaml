@@ -116,6 +116,7 @@ services:
 
   valkey:
     image: valkey/valkey:8
+    restart: unless-stopped
     command:
       - valkey-server
       - /etc/valkey/valkey.conf
@@ -139,7 +140,8 @@ services:
       VALKEY_PASSWORD: ${VALKEY_PASSWORD:-change-me}
 
   rabbitmq:
-    image: rabbitmq:4
+    image: rabbitmq:4.2.5
+    restart: unless-stopped
     # RabbitMQ stores its data under its host name. Without a fixed name, it would start empty
     # after `down` and `up`.
     hostname: rabbitmq
@@ -159,6 +161,7 @@ services:
 
   couchdb:
     image: couchdb:3.5
+    restart: unless-stopped
     environment:
       COUCHDB_USER: admin
       COUCHDB_PASSWORD: ${COUCHDB_PASSWORD:-change-me}

@@ -47,6 +47,9 @@ func TestComposeIsSound(t *testing.T) {
 		if (s.Image == "") == (s.Build == nil) {
 			t.Errorf("%s has neither an image nor a build, or both", name)
 		}
+		if runsOnce := name == "init" || name == "setup"; !runsOnce {
+			assert.Equal(t, "unless-stopped", s.Restart, "%s must come back after a reboot", name)
+		}
 		for v := range s.Environment {
 			if strings.HasPrefix(v, config.Prefix) && v != config.Prefix+"EVENTS_SOCKET" && !slices.Contains(known, v) {
 				t.Errorf("%s sets %s, which is not a setting", name, v)
@@ -59,6 +62,7 @@ func TestComposeIsSound(t *testing.T) {
 			}
 		}
 	}
+	assert.Regexp(t, `^rabbitmq:\d+\.\d+\.\d+$`, file.Services["rabbitmq"].Image, "a shorter tag moves to untested versions")
 	if file.Services["rabbitmq"].Hostname == "" {
 		t.Error("the broker forgets everything with its container")
 	}
