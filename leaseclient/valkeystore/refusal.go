@@ -10,6 +10,9 @@ import (
 // errDiskFails is wrapped by the error for a server whose last write to its append-only file has failed.
 var errDiskFails = errors.New("failed to write its log the last time")
 
+// besideStarIntel follows the advice of users.acl, which turns off the user that StarIntel logs in with.
+const besideStarIntel = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
+
 // explanation explains an error reply of the server.
 type explanation struct{ cause, remedy string }
 
@@ -17,7 +20,7 @@ var (
 	refusedLogin = explanation{
 		"the lease store refuses the user or its password",
 		"check the user and password of FENCERIDER_VALKEY_URL, or FENCERIDER_VALKEY_USERNAME and _PASSWORD; " +
-			"a user that was never saved is gone after a restart: deploy/valkey/users.acl",
+			"a user that was never saved is gone after a restart: deploy/valkey/users.acl" + besideStarIntel,
 	}
 	failingDisk = explanation{
 		"the lease store refuses writes, because it cannot write to its disk",
@@ -36,7 +39,7 @@ var explanations = map[string]explanation{
 	"READONLY": notThePrimary, "MASTERDOWN": notThePrimary, "MOVED": clusterNode, "CROSSSLOT": clusterNode,
 	"NOPERM": {
 		"the lease store's user lacks a permission",
-		"give it those of deploy/valkey/users.acl, which cover namespaces that begin with fencerider",
+		"give it those of deploy/valkey/users.acl, which cover namespaces that begin with fencerider" + besideStarIntel,
 	},
 	"OOM": {
 		"the lease store refuses writes, because its memory is full",

@@ -106,7 +106,7 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	default:
 		return
 	}
-	remedy := leaseclient.ReplayRemedy
+	remedy := leaseclient.ReplayRemedy + besideStarIntel
 	if s.starIntel != nil {
 		remedy = leaseclient.StarIntelReplayRemedy
 	}

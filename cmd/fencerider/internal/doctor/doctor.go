@@ -224,12 +224,15 @@ func store(ctx context.Context, o Options) []Finding {
 	return out
 }
 
+// besideStarIntel follows the advice of users.acl, which would lock StarIntel out.
+const besideStarIntel = " (on StarIntel's server, use users-starintel.acl instead)"
+
 // usersFile returns the ACL file that suits the settings.
 func usersFile(o Options) string {
 	if o.StarIntelPrefix != "" {
 		return "deploy/valkey/users-starintel.acl"
 	}
-	return "deploy/valkey/users.acl"
+	return "deploy/valkey/users.acl" + besideStarIntel
 }
 
 // storeSetup checks whether the lease store is set up for production.

@@ -8,7 +8,7 @@ func restart(x leaseclient.Examination, sharesLocks bool) Finding {
 	const useFile = "start Valkey with a configuration file that it may write, and repeat its setup; " +
 		"in a container: valkey-server /data/valkey.conf"
 	const loss = "undoes what CONFIG SET and ACL SETUSER have changed, such as appendonly and the sidecar's user: "
-	replayRemedy := "before the server restarts, " + leaseclient.ReplayRemedy
+	replayRemedy := "before the server restarts, " + leaseclient.ReplayRemedy + besideStarIntel
 	if sharesLocks {
 		replayRemedy = "before the server restarts, " + leaseclient.StarIntelReplayRemedy
 	}
