@@ -75,7 +75,7 @@ func TestSystemdSidecar(t *testing.T) {
 		// The sidecar notifies systemd when it runs. ExecStartPost waits for the lease.
 		"Type": "notify", "NotifyAccess": "main", "WatchdogSec": "30s", "ExecReload": "/bin/kill -HUP $MAINPID", "ExecStart": "/usr/local/bin/fencerider run", "TimeoutStartSec": "infinity",
 		"KillSignal": "SIGTERM", "Restart": "on-failure", "RestartPreventExitStatus": "2",
-		"EnvironmentFile": "/etc/fencerider/%i.env", "RuntimeDirectory": "fencerider/%i", "RuntimeDirectoryMode": "0700",
+		"EnvironmentFile": "/etc/fencerider/%i.env", "RuntimeDirectory": "fencerider/%i", "RuntimeDirectoryMode": "0711",
 		"StateDirectory": "fencerider/%i", "StateDirectoryMode": "0700", "MemoryDenyWriteExecute": "yes", "UMask": "0077", "User": "fencerider-%i",
 	})
 	if f := u["Service"]["SystemCallFilter"]; len(f) == 0 || f[0] != "@system-service" {
@@ -157,7 +157,7 @@ func TestSystemdWorker(t *testing.T) {
 	u.has(t, "Service", confined)
 	u.has(t, "Service", map[string]string{
 		"IPAddressDeny": "any", "IPAddressAllow": "localhost", "User": "worker-%i", "SystemCallFilter": "@system-service",
-		"InaccessiblePaths": "-/etc/fencerider -/run/fencerider",
+		"InaccessiblePaths": "-/etc/fencerider",
 		"ExecStartPre":      "-+/usr/bin/env FENCERIDER_SOCKET_DIR=%t/fencerider/%i /usr/local/bin/fencerider begin",
 	})
 	u.has(t, "Install", map[string]string{"WantedBy": "fencerider@%i.service"})

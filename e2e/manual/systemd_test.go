@@ -37,11 +37,14 @@ func (x *terminal) startUnit() *script {
 		}
 		commands += "\n"
 	}
+	// systemd sets the mode of this directory before each command of the unit.
+	prepare := "install -d -m " + unitValues(unit, "RuntimeDirectoryMode")[0] + " " + x.dir + "/run/" + unitValues(unit, "RuntimeDirectory")[0] + "\n"
+	commands += prepare + "umask " + unitValues(unit, "UMask")[0] + "\n"
 	// Variables of EnvironmentFile= override those of Environment=.
 	commands += "set -a; CREDENTIALS_DIRECTORY=" + credentials + "\n" + strings.Join(unitValues(unit, "Environment"), "\n") +
 		"\n. " + unitValues(unit, "EnvironmentFile")[0] + "\nmv " + secrets + " hidden\n" +
 		unitValues(unit, "ExecStart")[0] + " &\n" + "env -u CREDENTIALS_DIRECTORY " + unitValues(unit, "ExecStartPost")[0] +
-		"\nmv hidden " + secrets + "; echo the unit is active; wait $!"
+		"\n" + prepare + "mv hidden " + secrets + "; echo the unit is active; wait $!"
 	return x.start(commands)
 }
 
@@ -92,6 +95,30 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 	x.start(command(release)).ends(7)
 	x.start(withKey(release)).ends(0)
 	unit.says("lease was lost")
+}
+
+func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
+	t.Parallel()
+	const worker, stranger = "4002", "4003"
+	x := terminalForUnits(t)
+	x.installUnits()
+	x.start("chmod 711 .; install -m 755 bin/fencerider shared").ends(0)
+	as := func(user, command string) *script {
+		return x.start("set -a; . /etc/fencerider/a.worker.env; setpriv --clear-groups --reuid " + user + " --regid " + user + " ./shared " + command)
+	}
+
+	// The test creates no user on this machine.
+	users := strings.NewReplacer("useradd --system worker-a", "", "$(id -u worker-a)", worker)
+	x.start(users.Replace(x.typed("docs/install.md", "A worker that uses the sockets"))).ends(0)
+	x.startUnit().says("the unit is active")
+
+	as(worker, "status").ends(0, "target-1")
+	as(worker, "follow -- echo it has the lease").ends(0, "it has the lease")
+	as(stranger, "status").ends(3, "this user may not use the socket", "FENCERIDER_WORKER_UID")
+
+	x.start("chmod 700 /run/fencerider/a").ends(0)
+	as(worker, "status").ends(3, "This user may not use the socket")
+	as(worker, "lease list").ends(3, "This user may not use the socket")
 }
 
 // startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.
