@@ -179,6 +179,21 @@ func TestExecThatCannotStart(t *testing.T) {
 	holder.Stop()
 }
 
+func TestStandbyOfExecStopsWithZeroAndAScheduledJobNeedNotWait(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	holder := w.Holding("guarded", "nightly")
+	command := []string{"exec", "--target", "nightly", "--", "false"}
+
+	standby := w.StartWith("guarded", nil, command)
+	pageThatSays(t, standby, process(holder))
+	standby.Signal(syscall.SIGTERM)
+	assert.Zero(t, standby.Status())
+
+	scheduled := w.StartWith("guarded", nil, command, "FENCERIDER_LEASE_ON_CONFLICT=exit")
+	assert.Equal(t, 4, scheduled.Status())
+}
+
 // TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker starts a second `fencerider exec` with the socket directory of the first. Its
 // worker would otherwise begin under the lease of the first.
 func TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker(t *testing.T) {

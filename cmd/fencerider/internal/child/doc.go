@@ -6,6 +6,13 @@
 // that is up to the sidecar whose events it reads. The kernel kills a worker whose sidecar is killed; children of that worker are
 // found by their tag and killed before the next worker starts.
 //
+// # Signals
+//
+//   - Signals, SIGHUP included, go to the command's first process and, if that is a shell, to the programs that it runs. Their
+//     children are spared, so a pool can finish its jobs. Other wrappers must forward SIGTERM or exit.
+//   - Messages that the worker has sent before its exit are still forwarded.
+//   - Ctrl-Z stops the sidecar too, so the lease can expire.
+//
 // # Limits
 //
 //   - The tag is the soft limit of file locks (ulimit -x), which Linux hands down and does not enforce. A process is
