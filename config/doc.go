@@ -8,5 +8,16 @@
 // type [Secret] hides itself in every form, and URLs are shown without their password.
 //
 // An unknown name is an error that suggests the nearest known one, because somebody
-// may rely on a setting that is silently ignored. All problems are reported at once.
+// may rely on a setting that is silently ignored.
+// The exceptions are FENCERIDER_TEST_*, the variables that exec gives its worker, and those that Kubernetes adds for a Service.
+// All problems are reported at once.
+//
+// # Env files
+//
+//	line                        value
+//	A=b c                       b c
+//	export A = b c  # comment   b c
+//	A='b # ${C}'                exactly what is between the quotes
+//	A="${HOME}/b", A=${C:-b}    expanded; a missing variable without a default is an error
+//	A=pa$word                   pa$word; an error if a variable "word" is set
 package config

@@ -79,6 +79,10 @@
 //
 // docs/errors.md lists the main ones, and the files diff_*_test.go test them. The details and the rare ones:
 //
+//   - A write with a revision to a missing document is a conflict. A PUT ignores the body's _id.
+//   - Unknown methods and paths get 403, not 404 or 405. Virtual hosts are ignored.
+//   - Under acquire: on_write, the rows of a busy target in a _bulk_docs get lease_conflict, and the other rows are written.
+//   - stamp_on_reads: hide does not apply to multipart responses and HEAD.
 //   - A client that leaves before the response cancels its request. So does one that half-closes its connection (nc -N),
 //     unless it runs on the sidecar's machine, under Linux.
 //   - Responses from the sidecar itself lack Server, X-Couch-Request-ID and X-CouchDB-Body-Time.

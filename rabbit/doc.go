@@ -84,6 +84,26 @@
 // the worker's own user is known to have the permission to publish it. Until the broker's first confirm has shown that
 // permission, the gate accepts one message of the connection at a time.
 //
+// # What clients see
+//
+//	client                 lease_lost with confirms                             without confirms
+//	pika                   NackError, with the reason in messages[0].method     ChannelClosedByBroker
+//	kombu, Celery          AccessRefused                                        AccessRefused
+//	amqplib                "message nacked"; the event return has the reason    the channel's event error
+//	bunny                  a nack; the returned message has the reason          AccessRefused
+//	aio-pika               DeliveryError
+//	AMQPStorm, rabbitpy    publish returns False
+//	PHP's amqp extension   the nack callback                                    AMQPException
+//
+// aio-pika, AMQPStorm, rabbitpy and PHP (unless the message is mandatory) mishandle a returned message. They get only
+// basic.nack, and the log has the reason.
+//
+// While RabbitMQ is unreachable, new connections are closed before the login. pika raises IncompatibleProtocolError; bunny and
+// aio-pika raise an internal error or see a reset.
+//
+// A connection has one channel fewer than at the broker (2,046 by default), and each publish is confirmed separately. In a
+// transaction, a missing or forbidden exchange shows only at the commit.
+//
 // # Decisions
 //
 //   - A channel with fenced messages is in confirm mode at the broker, even when the worker has not

@@ -14,6 +14,17 @@
 //
 // Beyond the budget, one job of each connection is in memory while it passes through, and jobs stay in memory once
 // 10,000 are in files. Settlement holds 8 MiB or one write for each lock.
+//
+// # Figures
+//
+// The budget is half of the sidecar's memory. That memory is the lowest limit of the cgroups above the process, or GOMEMLIMIT
+// unless a cgroup has less. Without a limit it is 512 MiB, plus 0.5 MiB for each of FENCERIDER_AMQP_MAX_CONNECTIONS beyond 1,000.
+//
+//   - A document write needs three times its size, and a message four times. During a RabbitMQ alarm, a message waits for
+//     memory until the alarm ends.
+//   - Small writes do not wait behind large ones. A write that is larger than the budget runs alone.
+//   - A waiting job needs twice its size. From an eighth of the budget, jobs of 16 KiB or more move to temporary files. From a
+//     quarter, the look-ahead stops.
 package budget
 
 import (

@@ -6,4 +6,16 @@
 // The package never acquires or ends a lease, and never shows the content of a job or a write. It shows no lock outside
 // the asker's scope. Of another owner it shows tokens, times and counts, and no name, host, queue, lease id, reason or
 // destination. A missing report does not prove that a sidecar is gone, so the result has a note for each gap.
+//
+// # Blocked locks
+//
+//	waits_for             cause                                              the wait ends
+//	other_sidecar         another sidecar may still send accepted writes     within 5 s, or 10 s after that sidecar died
+//	rabbitmq_connection   an earlier connection may still deliver messages   with that connection, or after 15 s
+//	rabbitmq_alarm        RabbitMQ is short of memory or disk                with the alarm
+//	rabbitmq, couchdb,    the server is unreachable, or refuses the          when the server responds
+//	lease_store           sidecar's login; the log has the error
+//	lease_store           after a restart of Valkey, writes pause, and an    within seconds
+//	                      adopter waits for its holder's renewal
+//	quarantine            the lock's quarantine is full                      when an operator retries or drops writes
 package why

@@ -6,4 +6,15 @@
 // The package never decides about a write. All runs of one user share one lease store, because two workers must
 // exclude each other. That store is valkey-server, or an embedded one where that is not installed. Its fencing tokens
 // rise from one run to the next, because a document refuses a token below that of its stamp.
+//
+// The last run to exit stops the store; after kill -9, the next run does. The embedded store runs the same scripts in memory.
+// When it stops, it forgets everything but its highest token, even unfinished writes.
+//
+// The namespace is fencerider-dev, and is created at the start. The pause after a revocation is 3 s instead of a minute.
+//
+// # macOS
+//
+//   - A signal reaches the worker's whole process group, so a pool may not finish its jobs.
+//   - A process that leaves this group is not stopped, and the worker outlives kill -9 of dev.
+//   - An acknowledgement can overtake a message that the worker has just published on another connection.
 package dev

@@ -1,6 +1,9 @@
 // Package inject adds the sidecar to the workloads in Kubernetes manifests, and takes it out again. It edits YAML as
 // a tree of nodes, so comments and unknown fields stay. It never talks to a cluster.
 //
+// The input is YAML or JSON from files of up to 32 MiB, directories or standard input. The workloads are Deployment, StatefulSet,
+// DaemonSet, ReplicaSet, Job, CronJob, ScaledJob and Pod. Taking the sidecar out keeps the annotations with the user's flags.
+//
 // The chart's sidecar.yaml defines the additions to a pod. The annotations of a workload hold its [Options], and one
 // more annotation records the values that were replaced. So a second run needs no flags and changes nothing.
 //
@@ -8,7 +11,8 @@
 // comes from a cluster, a field that has to go is therefore written as null.
 //
 // A new token for the probes is a hash of the workload's name, its containers and, in a cluster, its uid. The chart's
-// token is a hash of the release, its settings and the secret's uid.
+// token is a hash of the release, its settings and the secret's uid. Without a token, a sidecar in a pod or with "admin" in
+// FENCERIDER_EXPOSE trusts the User-Agent of a probe, with a warning.
 //
 // When a worker uses up the whole grace period, its sidecar has two seconds left. Writes that are unfinished by then
 // are in the commit log, and other sidecars finish them.
