@@ -74,7 +74,7 @@ func TestPageOfOwnLeasesRunsAsPrinted(t *testing.T) {
 
 	x.start(x.production()).ends(0)
 	x.start(blocks[1])
-	x.start("set -a; . ./fencerider.env; fencerider wait\n"+blocks[2]).ends(0, `"fencing_token"`)
+	x.start("fencerider wait --env-file fencerider.env\n"+blocks[2]).ends(0, `"fencing_token"`)
 }
 
 func TestPageOfUnchangedWorkersRunsAsPrinted(t *testing.T) {

@@ -33,6 +33,7 @@ func emptyValkey(t *testing.T, password string) *valkeyServer {
 type valkeyServer struct {
 	t            *testing.T
 	dir, address string
+	args         []string
 	process      *exec.Cmd
 }
 
@@ -40,12 +41,22 @@ func (v *valkeyServer) start() {
 	v.t.Helper()
 	out := &harness.Output{}
 	v.process = exec.Command(leasetest.Service(v.t, "FENCERIDER_TEST_VALKEY_SERVER"), filepath.Join(v.dir, "valkey.conf"))
+	v.process.Args = append(v.process.Args, v.args...)
 	v.process.Stdout = out
 	require.NoError(v.t, v.process.Start())
 	leasetest.Eventually(v.t, "Valkey has started", func() bool { return strings.Contains(out.String(), "Ready to accept") })
 }
 
 func (v *valkeyServer) kill() { _, _ = v.process.Process.Kill(), v.process.Wait() }
+
+// restartWith shuts the server down, and starts it with further arguments.
+func (v *valkeyServer) restartWith(args ...string) {
+	v.t.Helper()
+	require.NoError(v.t, v.process.Process.Signal(os.Interrupt))
+	require.NoError(v.t, v.process.Wait())
+	v.args = append(v.args, args...)
+	v.start()
+}
 
 // backup copies the data during a restart. restore restarts the server with that copy.
 func (v *valkeyServer) backup() (restore func()) {

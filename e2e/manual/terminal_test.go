@@ -104,7 +104,7 @@ func (x *terminal) production() string {
 		"FENCERIDER_AMQP_URL=" + x.AMQP.String(),
 		"FENCERIDER_COUCH_LOGIN=sidecar",
 		"FENCERIDER_AMQP_LOGIN=sidecar",
-		"FENCERIDER_SOCKET_DIR=" + filepath.Join(x.dir, "s"),
+		"FENCERIDER_SOCKET_DIR=" + filepath.Join(x.dir, "run"),
 		"FENCERIDER_COUCH_LISTEN=" + harness.FreeAddr(x.T),
 		"FENCERIDER_AMQP_LISTEN=" + harness.FreeAddr(x.T),
 		"FENCERIDER_ADMIN_LISTEN=" + harness.FreeAddr(x.T),

@@ -1,0 +1,129 @@
+package manual
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const starIntelPage = "docs/starintel.md"
+
+// starIntelUser is the only user of StarIntel's Valkey.
+const starIntelUser = "user default on >theirs ~starintel:target-lease:v1:* +auth +del +eval +get +incr +ping +pttl +scan +set +time\n"
+
+// prepareActor creates "./actor" with its policy and a target. The actor's results go to the world's queue.
+func (x *terminal) prepareActor() (exchange string) {
+	t := x.T
+	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	exchange, targets := x.Queue+"-documents", "bbp."+x.Queue
+	require.NoError(t, x.Channel.ExchangeDeclare(exchange, "topic", true, false, false, false, nil))
+	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(exchange, false, false) })
+	require.NoError(t, x.Channel.QueueBind(x.Queue, "documents.ingest.#", exchange, false, nil))
+	_, err := x.Channel.QueueDeclare(targets, true, false, false, false, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(targets, false, false, false) })
+	require.NoError(t, x.Channel.Publish("", targets, false, false, amqp091.Publishing{Body: []byte(`{"_id":"scan-1","dtype":"target"}`)}))
+
+	x.write("policy.yaml", strings.ReplaceAll(x.read("deploy/policies/starintel.yaml"), "exchange: documents", "exchange: "+exchange))
+	x.write("actor.py", x.read(harness.AMQPFile(t, "starintel_actor.py")))
+	x.start(`printf '#!/bin/sh\nexec python3 actor.py' >actor; chmod +x actor`).ends(0)
+	x.env = append(x.env, "FENCERIDER_POLICY_FILE=policy.yaml", "ACTOR_DOCUMENTS="+exchange, "ACTOR_EVENTS=events", "ACTOR_QUEUE="+targets)
+	return exchange
+}
+
+// awaitActorsResult waits for a message with a stamp.
+func (x *terminal) awaitActorsResult() {
+	x.T.Helper()
+	leasetest.Eventually(x.T, "a fenced result arrives", func() bool {
+		message, _, err := x.Channel.Get(x.Queue, true)
+		return err == nil && message.Headers["x-fence-fencing-token"] != nil
+	})
+}
+
+func TestPageOfStarIntelRunsAsPrinted(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.afterProduction()
+	exchange := x.prepareActor()
+
+	run := x.start(strings.Replace(x.typed(starIntelPage, "Set it up"), "documents", exchange, 1))
+
+	run.says("user "+x.DB, "may read", "done scan-1")
+	x.awaitActorsResult()
+}
+
+func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.prepareActor()
+	files, err := filepath.Abs(".")
+	require.NoError(t, err)
+	require.NoError(t, os.MkdirAll(x.dir+"/starintel-server/secrets", 0o700))
+	x.write("starintel-server/secrets/valkey_password", "theirs\n")
+	x.write("valkey-password", "ours")
+	x.write("theirs.acl", starIntelUser)
+	valkey := emptyValkey(t, "theirs")
+	valkey.restartWith("--aclfile", x.dir+"/theirs.acl", "--appendonly", "yes", "--appendfsync", "everysec")
+	create := x.production()
+	x.env = append(x.env, "HOME="+x.dir, "files="+files)
+	x.env = append(x.env, x.serversOfStarIntel(valkey.address)...)
+
+	// Whoever skips the first step gets advice that keeps StarIntel's login.
+	x.start(create).ends(3, "users-starintel.acl")
+	asStarIntel := "FENCERIDER_VALKEY_URL=valkey://" + valkey.address + " FENCERIDER_VALKEY_PASSWORD=theirs "
+	x.start(asStarIntel+create).ends(3, "users-starintel.acl")
+
+	// StarIntel's entrypoint appends the container's command to its own arguments.
+	steps := x.shown(starIntelPage, "Share StarIntel's Valkey")
+	x.start(steps[0]).ends(0)
+	var override struct {
+		Services map[string]struct{ Command, Volumes []string }
+	}
+	require.NoError(t, yaml.Unmarshal([]byte(steps[1]), &override))
+	service := override.Services["valkey"]
+	mount := strings.Split(service.Volumes[0], ":")
+	command := strings.ReplaceAll(strings.Join(service.Command, " "), mount[1], filepath.Join(x.dir, "starintel-server", mount[0]))
+	valkey.restartWith(strings.Fields(command)...)
+
+	x.start(create).ends(0, "was created")
+	valkey.restartWith()
+	x.start("fencerider exec --env-file fencerider.env -- ./actor").says("done scan-1")
+	x.awaitActorsResult()
+
+	theirs := x.start("valkey-cli -e --no-auth-warning -u redis://default:theirs@" + valkey.address + " incr starintel:target-lease:v1:counter")
+	theirs.ends(0)
+	assert.Equal(t, "1\n", theirs.out.String(), "StarIntel is locked out")
+}
+
+// serversOfStarIntel returns the variables of the page on containers. StarIntel's users at CouchDB and RabbitMQ are
+// administrators, like those of the test, which take their place.
+func (x *terminal) serversOfStarIntel(valkey string) (env []string) {
+	var compose struct {
+		Servers map[string]string `yaml:"x-servers"`
+	}
+	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed("docs/containers.md", "Join StarIntel's network")), &compose))
+	passwords := harness.Passwords(x.World)
+	known := map[string]string{
+		"valkey://fencerider@valkey:6379": "valkey://fencerider@" + valkey,
+		"http://admin@couchdb:5984":       harness.WithoutPassword(x.Couch),
+		"amqp://starintel@rabbitmq:5672":  harness.WithoutPassword(x.AMQP),
+		"${VALKEY_PASSWORD}":              "ours",
+		"${COUCHDB_PASSWORD}":             passwords["couchdb-password"],
+		"${RABBITMQ_PASSWORD}":            passwords["amqp-password"],
+	}
+	require.Len(x.T, compose.Servers, len(known))
+	for name, value := range compose.Servers {
+		require.NotEmpty(x.T, known[value], "StarIntel's network has no %s", value)
+		env = append(env, name+"="+known[value])
+	}
+	return env
+}
