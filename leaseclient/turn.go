@@ -56,3 +56,9 @@ type ReturnedJob struct {
 	// Overruns counts the runs that have exceeded the time of a job.
 	Overruns int
 }
+
+// Waiters is what a store knows of those who wait for a lock.
+type Waiters struct {
+	// Any is set if a job has a place in the order, or if refused acquisitions follow each other within a minute.
+	Any bool
+}

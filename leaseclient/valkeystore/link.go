@@ -27,10 +27,13 @@ func library(starIntel bool) []string {
 	if starIntel {
 		return []string{
 			"values", "marker", "record", "starintel_digest", "starintel", "history", "joint",
-			"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns",
+			"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters",
 		}
 	}
-	return []string{"values", "marker", "record", "hooks", "history", "lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns"}
+	return []string{
+		"values", "marker", "record", "hooks", "history",
+		"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters",
+	}
 }
 
 // definition is one top-level function or variable declaration in scripts/lib.

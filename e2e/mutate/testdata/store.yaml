@@ -6,8 +6,8 @@
   test: TestTokensGrowAndSurviveEveryEnd
 - rule: a lock has one lease at a time
   file: leaseclient/valkeystore/scripts/acquire.lua
-  from: "if lease then\n  return { 'lease_conflict', text(NOW) }"
-  to: "if lease then"
+  from: "if lease then\n  note_refusal"
+  to: "if false then\n  note_refusal"
   package: leaseclient/valkeystore
   test: TestAcquireConflictChangesNothing
 - rule: an expired lease is not renewed

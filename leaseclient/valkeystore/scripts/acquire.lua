@@ -67,6 +67,7 @@ refusal = check_deadline()
 if refusal then return refusal end
 
 if lease then
+  note_refusal(fence, turn)
   return { 'lease_conflict', text(NOW) }
 end
 refusal = hook_acquire(replaces)

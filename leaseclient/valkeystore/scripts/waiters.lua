@@ -1,0 +1,15 @@
+#!lua flags=allow-oom
+-- Tells the holder of a lock whether anybody waits for it, and has acquire.lua record refusals from here on.
+-- See lib/waiters.lua.
+local refusal = open_marker()
+if refusal then return refusal end
+local key = lock('asked')
+local asked, known = hash(key)
+if known == 0 then
+  redis.call('HSET', key, 'ends', '0')
+  keep(key, 2 * ASKED_GAP_MS)
+end
+local left = (asked and number(asked.ends) or 0) - NOW
+local caller_waits = left > 0 and left <= 2 * ASKED_GAP_MS
+local job_waits = first_waiter(hash(lock('turns')) or {}) ~= nil
+return { 'read', text(NOW), tostring(caller_waits or job_waits) }

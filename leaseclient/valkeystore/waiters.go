@@ -1,0 +1,20 @@
+package valkeystore
+
+import (
+	"context"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Waiters reports whether anybody waits for a lock. The lock's holder calls it every few seconds, since the store may
+// record no refusal before the first call.
+func (s *Store) Waiters(ctx context.Context, id leaseclient.Identity) (leaseclient.Waiters, error) {
+	a, err := s.read(ctx, call{
+		op: "read waiters", script: scripts.waiters, lockKey: id.LockKey(), identity: id, success: "read",
+	})
+	if err != nil {
+		return leaseclient.Waiters{}, err
+	}
+	v := a.values()
+	return leaseclient.Waiters{Any: v.text() == "true"}, nil
+}

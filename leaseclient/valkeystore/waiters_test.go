@@ -1,0 +1,80 @@
+package valkeystore
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+// heldLine returns a lock that a job holds, in a store that runs in virtual time.
+func heldLine(t *testing.T, format int) *line {
+	t.Helper()
+	s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: leasetest.NewValkey(t).Link(t).Dial, Clock: &leasetest.Clock{}})
+	require.NoError(t, err)
+	t.Cleanup(s.Close)
+	_, err = s.Init(t.Context(), InitOptions{Shards: 1, Format: format})
+	require.NoError(t, err)
+	l := &line{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+	r := acquireRequest(l.id, "holder")
+	r.Brief, r.TTL, r.MaxLifetime = true, 5*time.Minute, time.Hour
+	_, err = s.Acquire(t.Context(), r)
+	require.NoError(t, err)
+	return l
+}
+
+func (l *line) waiters() leaseclient.Waiters {
+	l.t.Helper()
+	found, err := l.Waiters(l.t.Context(), l.id)
+	require.NoError(l.t, err)
+	return found
+}
+
+func TestCallerWaitsWhileItRepeatsItsRequest(t *testing.T) {
+	for format := 1; format <= LatestFormat; format++ {
+		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				l := heldLine(t, format)
+				require.False(t, l.waiters().Any, "before a request")
+
+				require.False(t, l.granted(nil))
+				assert.False(t, l.waiters().Any, "after one request")
+
+				time.Sleep(5 * time.Second)
+				require.False(t, l.granted(nil))
+				time.Sleep(9 * time.Second)
+				assert.True(t, l.waiters().Any, "within two pauses after the second request")
+
+				time.Sleep(time.Second)
+				assert.False(t, l.waiters().Any, "after two pauses")
+
+				time.Sleep(time.Minute)
+				require.False(t, l.granted(nil))
+				assert.False(t, l.waiters().Any, "after a request that comes over a minute later")
+			})
+		})
+	}
+}
+
+func TestJobWaitsWhileItIsReportedOrAsks(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := heldLine(t, LatestFormat)
+
+		l.report(leaseclient.TurnReport{Turn: *l.turn("a", 1)})
+		assert.True(t, l.waiters().Any, "a reported job")
+
+		time.Sleep(leaseclient.TurnLifetime)
+		assert.False(t, l.waiters().Any, "a job whose sidecar has fallen silent")
+
+		require.False(t, l.granted(l.turn("b", 2)))
+		time.Sleep(time.Second)
+		require.False(t, l.granted(l.turn("b", 2)))
+		assert.True(t, l.waiters().Any, "a job that asks without a place")
+	})
+}
