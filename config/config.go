@@ -158,7 +158,7 @@ type Config struct {
 	WorkerEnds           bool          `env:"WORKER_ENDS_WITH_SIDECAR" default:"false" doc:"Set this if the supervisor always stops the worker with the sidecar, and starts it afterwards. A restarted sidecar then does not wait for a new worker. With LEASE_ON_LOSS=exit, the sidecar also exits (code 5) to restart a queue worker that was started after fencerider begin"`
 	LeaseOnLossConsumers string        `env:"LEASE_ON_LOSS_CONSUMERS" default:"keep" doc:"If a lease is lost: keep RabbitMQ consumers, or stop them, which closes their channel and requeues their messages" choice:"keep,stop"`
 
-	JobTimeout   time.Duration `env:"JOB_TIMEOUT" default:"10m" doc:"How long a job's first run may take. Also the longest wait for a lost job, and the longest lease for writes" min:"1s" max:"24h"`
+	JobTimeout   time.Duration `env:"JOB_TIMEOUT" default:"10m" doc:"How long a job's first run may take; under yield_after, only if this is set. Also the longest wait for a lost job, and the longest lease for writes" min:"1s" max:"24h"`
 	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write or a job waits for another holder, and how long a full worker keeps jobs beyond its prefetch" min:"100ms" max:"30s"`
 	LendPrefetch int           `env:"LEND_PREFETCH" default:"10" doc:"Prefetch for a consumer of fenced jobs that sets none" min:"1" max:"65535"`
 	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often on_conflict: requeue returns a job to a quorum queue before the sidecar keeps it" min:"1" max:"1000"`

@@ -8,6 +8,9 @@ func (c *Config) JobTimeoutName() string {
 	return Prefix + "JOB_TIMEOUT"
 }
 
+// IsJobTimeoutSet reports whether [Config.JobTimeout] is set under one of its names.
+func (c *Config) IsJobTimeoutSet() bool { return c.IsSet("JOB_TIMEOUT") || c.IsSet("LEND_HOLD") }
+
 // resolveJobTimeout gives both names of the setting the value in force.
 func resolveJobTimeout(c *Config, bad func(name, format string, args ...any)) {
 	switch {

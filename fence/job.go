@@ -112,7 +112,7 @@ type Job interface {
 	Ref() leaseclient.Ref
 	// Lost returns a channel that is closed when the job's lease is lost.
 	Lost() <-chan struct{}
-	// Timed reports whether the worker has the job, and whether a time limit ends its lease.
+	// Timed reports whether the worker has the job, and whether the job is within a time limit.
 	Timed() bool
 	// Lapsed reports whether the job's lease has expired because it could not be renewed, while the worker's
 	// acknowledgement is still expected.

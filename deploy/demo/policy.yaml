@@ -6,4 +6,4 @@ couch:
     - {database: demo, identity: {target_id: "{doc.target_id}"}}
 rabbit:
   acks:
-    - {queue: jobs, identity: {target_id: "{body.target_id}"}, acquire: on_delivery}
+    - {queue: jobs, identity: {target_id: "{body.target_id}"}, acquire: on_delivery, yield_after: 10m}

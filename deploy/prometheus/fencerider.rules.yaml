@@ -102,7 +102,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a job has held its lease for eight minutes"
-          description: "It loses the lease after FENCERIDER_JOB_TIMEOUT, ten minutes by default. Change this rule with that setting."
+          description: "It may hang. `fencerider status` shows whether others wait, and the time that is left. Set this rule above your longest job."
       - alert: FenceriderCommitsStay
         expr: max by (job) (fencerider_locks_unfinished) > 0 and min_over_time(max by (job) (fencerider_locks_unfinished)[15m:1m]) > 0
         for: 15m

@@ -96,7 +96,7 @@ tests:
           - exp_labels: {severity: warning, job: f, instance: holder}
             exp_annotations:
               summary: "holder: a job has held its lease for eight minutes"
-              description: "It loses the lease after FENCERIDER_JOB_TIMEOUT, ten minutes by default. Change this rule with that setting."
+              description: "It may hang. `fencerider status` shows whether others wait, and the time that is left. Set this rule above your longest job."
   - name: a certificate comes to its end
     interval: 1m
     input_series:

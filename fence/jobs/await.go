@@ -175,8 +175,8 @@ func (j *job) acquire(caller context.Context) error {
 		Shared: !j.Decision.Alone, Turn: t.turnOf(j), OnBusy: j.busy,
 	}
 	t.mu.Unlock()
-	if r.Shared {
-		r.Lifetime = math.MaxInt64 // any number of jobs may join
+	if r.Shared || !j.hasHardLimit() {
+		r.Lifetime = math.MaxInt64 // any number of jobs may join, or nobody may ever wait
 	}
 	if pause > 0 {
 		retry.Sleep(ctx, pause)

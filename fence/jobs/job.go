@@ -55,6 +55,7 @@ type job struct {
 	overruns int
 	exceeded bool
 
+	demand
 	place
 	failures
 	loss
@@ -108,6 +109,7 @@ func (j *job) HandOut() bool {
 		return false
 	}
 	j.beginRepetition()
+	j.demand = demand{}
 	j.until, j.ran = t.now()+j.longestHold(), true
 	t.move(j, inHand)
 	return true
@@ -193,6 +195,7 @@ func (j *job) Abandon() {
 		return
 	}
 	j.announceRerun()
+	j.noteLongRun()
 	j.restartLaterDeadlines()
 	if j.state == ready && j.requeued {
 		j.keepPlace()
@@ -220,6 +223,9 @@ func (j *job) restartLaterDeadlines() {
 	// A lost job is not in the list. Its index is -1, so all jobs in hand count as later.
 	hands, until := j.t.in[inHand], j.t.now()+j.longestHold()
 	for _, o := range hands[slices.Index(hands, j)+1:] {
-		o.until = until
+		if !o.yielded {
+			o.until = until
+			o.wantedFor = 0
+		}
 	}
 }

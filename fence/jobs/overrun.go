@@ -17,16 +17,33 @@ const (
 	noteTime = time.Second
 )
 
-// hold returns the time limit of the job's current run.
-func (j *job) hold() time.Duration { return j.t.holdAfter(j.overruns) }
+// hold returns the time limit of the job's current run. Without a hard limit, it only bounds the silence of the worker and
+// the wait for a lost run.
+func (j *job) hold() time.Duration {
+	hold := grown(j.t.opts.Hold, j.overruns)
+	if j.hasHardLimit() {
+		return hold
+	}
+	return max(hold, j.yieldAfter())
+}
 
-// holdAfter returns the time limit of a run after a number of runs that timed out.
-func (t *Table) holdAfter(overruns int) time.Duration {
-	hold := t.opts.Hold
+// grown returns a time limit after a number of runs that timed out.
+func grown(hold time.Duration, overruns int) time.Duration {
 	for range min(overruns, maxOverruns) {
 		hold *= growth
 	}
 	return hold
+}
+
+// timeLeft returns the remaining time and the limit that ends a job in hand first. Both are zero while no time counts.
+func (j *job) timeLeft(now time.Duration) (left, whole time.Duration) {
+	if j.hasHardLimit() {
+		left, whole = j.until-now, j.hold()
+	}
+	if toYield := j.yieldAfter() - j.wantedFor; j.wanted && (whole == 0 || toYield < left) {
+		return toYield, j.yieldAfter()
+	}
+	return left, whole
 }
 
 // overrunsSoFar counts the job's runs that have timed out, including the current one.
@@ -65,7 +82,21 @@ func (j *job) expire(now time.Duration) {
 func (j *job) Timed() bool {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
-	return j.state == inHand && j.t.opts.Pool.Timed(j.ref.LeaseID)
+	return j.state == inHand && !j.runsLong() && j.t.opts.Pool.Timed(j.ref.LeaseID)
+}
+
+// runsLong reports whether a job in hand goes on beyond its deadline, since it has no hard limit.
+func (j *job) runsLong() bool {
+	return j.state == inHand && !j.hasHardLimit() && !j.yielded && j.t.now() >= j.until
+}
+
+// noteLongRun gives the next run more time if the channel of a long run ends. A worker that sends no heartbeats during a job
+// would otherwise lose its connection in every run. t.mu must be held.
+func (j *job) noteLongRun() {
+	if j.runsLong() {
+		j.overruns++
+		j.noteRequeue()
+	}
 }
 
 // overrun describes the time limit that the job has exceeded, or returns "" if it has not.
@@ -73,8 +104,12 @@ func (j *job) overrun() string {
 	if !j.exceeded {
 		return ""
 	}
+	if j.yielded {
+		const text = "others have waited for the job's target for %s, the limit from yield_after; its next run gets %s"
+		return fmt.Sprintf(text, j.yieldAfter(), grown(j.Decision.YieldAfter, j.overrunsSoFar()))
+	}
 	const text = "the job has taken longer than %s, the limit from %s; its next run gets %s"
-	return fmt.Sprintf(text, j.hold(), j.t.opts.HoldSetting, j.t.holdAfter(j.overrunsSoFar()))
+	return fmt.Sprintf(text, j.hold(), j.t.opts.HoldSetting, grown(j.t.opts.Hold, j.overrunsSoFar()))
 }
 
 // Overrun describes the time limit that the job of a lease has exceeded, or returns "" if it has not.

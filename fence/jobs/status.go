@@ -25,7 +25,7 @@ type Status struct {
 	Queue    string               `json:"queue"`
 	LeaseID  string               `json:"lease_id,omitempty"`
 	// AgeMS is the time in this state. RemainingMS is the time until a job in hand times out, or until a lost job whose
-	// channel has closed counts as over.
+	// channel has closed counts as over. It is zero while no time counts.
 	AgeMS       int64 `json:"age_ms"`
 	RemainingMS int64 `json:"remaining_ms,omitempty"`
 	// Detail says why the job waits, or describes its condition.
@@ -42,7 +42,10 @@ func (t *Table) Status() []Status {
 	for _, all := range slices.Backward(t.in[:]) {
 		for _, j := range all {
 			s := Status{State: Lost, Identity: j.target.id, Queue: j.Queue, LeaseID: j.ref.LeaseID, AgeMS: (now - j.since).Milliseconds()}
-			if j.state == inHand || j.abandoned {
+			if j.state == inHand {
+				left, _ := j.timeLeft(now)
+				s.RemainingMS = max(0, left).Milliseconds()
+			} else if j.abandoned {
 				s.RemainingMS = max(0, j.until-now).Milliseconds()
 			}
 			switch {
@@ -96,6 +99,10 @@ func (j *job) remark() string {
 		return describe(cause) + "; the job runs again"
 	case j.unhandled != nil:
 		return "a write has failed at CouchDB; if the worker only acknowledges, the job runs once more"
+	case j.wanted && !j.exceeded:
+		return j.describeDemand()
+	case j.overruns > 0 && !j.exceeded && j.Decision.YieldAfter > 0:
+		return "an earlier run has taken too long; others may wait for this run for " + j.yieldAfter().String()
 	case j.overruns > 0 && !j.exceeded:
 		return "an earlier run has exceeded " + j.t.opts.HoldSetting + "; this run has " + j.hold().String()
 	default:
@@ -104,13 +111,13 @@ func (j *job) remark() string {
 }
 
 // Left returns the remaining time and the time limit of the job in hand that a lease was acquired for. Both are zero if
-// there is no such job.
+// there is no such job, or while no time counts.
 func (t *Table) Left(ref leaseclient.Ref) (left, whole time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, j := range t.jobsOf(ref.Identity) {
 		if j.state == inHand && j.ref.LeaseID == ref.LeaseID {
-			return j.until - t.now(), j.hold()
+			return j.timeLeft(t.now())
 		}
 	}
 	return 0, 0

@@ -58,6 +58,10 @@ type Options struct {
 	Policy func() *policy.Policy
 	// Hold is the time limit of a job's first run.
 	Hold time.Duration
+	// HardLimit makes Hold also end the jobs whose rule has yield_after.
+	HardLimit bool
+	// Wanted returns those of the locks for which anybody waits. If it is nil, only the jobs of this table count as waiters.
+	Wanted func(ctx context.Context, locks []leaseclient.Identity) map[leaseclient.Identity]bool
 	// HoldSetting is the variable that sets Hold, for messages. The default is FENCERIDER_JOB_TIMEOUT.
 	HoldSetting string
 	// Timeout is how long a job's write waits for the lease store.
@@ -123,6 +127,7 @@ type Table struct {
 	// lastOutage is when a write of a job last began to wait for the lease store.
 	lastOutage time.Time
 	pace       storePace
+	query      waiterQuery
 	// warned is set once warnUnsupervised has logged its warning.
 	warned bool
 	// closed is written under both saving and mu, so either lock is enough to read it.
@@ -251,7 +256,8 @@ func (t *Table) check() {
 		return
 	}
 	now := t.now()
-	if late := now - t.checked; late > ownPause {
+	late := now - t.checked
+	if late > ownPause {
 		for _, j := range t.in[lost] {
 			j.until = min(j.until+late, now+j.hold())
 			j.changed()
@@ -259,11 +265,13 @@ func (t *Table) check() {
 	}
 	t.checked = now
 	for _, j := range slices.Clone(t.in[inHand]) {
-		if now >= j.until {
+		j.countDemand(now, late)
+		if j.yielded || j.hasHardLimit() && now >= j.until {
 			j.expire(now)
 		}
 		j.noticeLoss()
 	}
+	t.queryWaiters(now)
 	for _, j := range slices.Clone(t.in[lost]) {
 		switch {
 		case now < j.until:

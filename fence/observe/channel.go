@@ -43,6 +43,8 @@ type job struct {
 	id    leaseclient.Identity
 	// since is the start of the job's time limit. It may be in the future.
 	since time.Time
+	// unlimited is set if only waiters could end the job. Nobody waits in observe mode.
+	unlimited bool
 	// alone is set if an enforcing sidecar would deliver the job only while the worker has no other target.
 	alone bool
 }
@@ -129,6 +131,7 @@ func (c *Channel) Deliver(d Delivery) error {
 		}
 	}
 	j.id, j.since, j.alone = decision.Identity, decision.NotBefore, d.NoPrefetch && p.NeedsOneInHand()
+	j.unlimited = decision.YieldAfter > 0 && !o.opts.HardLimit
 	j.beginAt(o.opts.Now())
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -244,7 +247,7 @@ func (o *Observer) end(j *job) error {
 
 // overdue returns the refusal of the oldest job if its time limit has passed.
 func (o *Observer) overdue(j *job) error {
-	if o.opts.Now().Sub(j.since) <= o.opts.Hold {
+	if j.unlimited || o.opts.Now().Sub(j.since) <= o.opts.Hold {
 		return nil
 	}
 	return &leaseclient.Error{

@@ -32,9 +32,11 @@ type Options struct {
 	Policy  func() *policy.Policy
 	Traffic *traffic.Recorder
 	// Hold is the longest time of a job.
-	Hold   time.Duration
-	Now    func() time.Time
-	Logger *zap.Logger
+	Hold time.Duration
+	// HardLimit makes Hold also end the jobs whose rule has yield_after.
+	HardLimit bool
+	Now       func() time.Time
+	Logger    *zap.Logger
 }
 
 // Observer implements [fence.Leases] and [fence.LeasePool]. It is safe for concurrent use.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -27,6 +28,7 @@ type ackRule struct {
 	lostJob            LostJob
 	lookAhead          int
 	withJob            bool
+	yieldAfter         time.Duration
 	// messageLease is nil if messages come without a lease.
 	messageLease *messageLeaseTemplate
 }
@@ -154,7 +156,7 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	return Decision{
 		Verdict: Fenced, Identity: built.Identity, Rule: r.at, Requeue: r.requeue, Alone: r.alone, KeepChannel: r.keepChannel,
 		MessageLease: r.messageLease.read(get), NotBefore: d.notBefore(), LostJob: r.lostJob, LookAhead: r.lookAhead,
-		WithJob: r.withJob,
+		WithJob: r.withJob, YieldAfter: r.yieldAfter,
 	}, nil
 }
 
@@ -192,7 +194,7 @@ func (d Delivery) lookup() lookup {
 // ackRule reads one rule about acknowledgements.
 func (p *parser) ackRule(n *yaml.Node, at string) {
 	m := p.object(n, at, "queue", "when", "identity", "fence", "acquire", "on_conflict", "on_loss", "per_target", "unidentified", "lost_job",
-		"retry_and_reply", "adopt", "look_ahead")
+		"retry_and_reply", "adopt", "look_ahead", "yield_after")
 	if m == nil {
 		return
 	}
@@ -222,6 +224,7 @@ func (p *parser) ackRule(n *yaml.Node, at string) {
 	}
 	r.messageLease = p.messageLease(m["adopt"], at+".adopt", r.onDelivery)
 	r.lookAhead = p.lookAhead(m["look_ahead"], at+".look_ahead", r.onDelivery)
+	r.yieldAfter = p.yieldAfter(m["yield_after"], at+".yield_after", r.onDelivery)
 	latest := p.policy.version >= 2
 	r.keepChannel = p.deliveryChoice(m, at, "on_loss", r.onDelivery, latest, "close", "requeue") == "requeue"
 	r.alone = p.deliveryChoice(m, at, "per_target", r.onDelivery, latest, "many", "one") == "one"

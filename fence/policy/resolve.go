@@ -70,6 +70,9 @@ type Decision struct {
 	LostJob LostJob
 	// LookAhead bounds the jobs that wait for busy targets beyond the prefetch of an idle worker.
 	LookAhead int
+	// YieldAfter is how long others may wait for the target before the job loses its lease. If it is zero, the job has only
+	// the sidecar's time limit.
+	YieldAfter time.Duration
 	// MessageLease is the lease that the message has come with.
 	MessageLease MessageLease
 	// NotBefore is when the job of the message is due. Until then it needs no lease. Zero means at once.

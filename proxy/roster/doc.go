@@ -9,7 +9,8 @@
 //
 // # Rules
 //
-// No lease, write or job waits for a report or depends on one. A report holds no content of a job or a write.
+// No lease, write or job waits for a report. Only [Wanted] lets one count towards the time limit of a job.
+// A report holds no content of a job or a write.
 //
 // # Limits
 //

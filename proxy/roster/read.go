@@ -41,6 +41,19 @@ type List struct {
 
 // Read lists the running sidecars. It fails only if no shard replies.
 func Read(ctx context.Context, store Reader) (List, error) {
+	list, err := readShards(ctx, store)
+	if err != nil || list.Incomplete {
+		return list, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	watchers, err := store.Watchers(ctx)
+	list.Silent, list.Incomplete = max(0, watchers-len(list.Sidecars)), err != nil
+	return list, nil
+}
+
+// readShards is [Read] without the count of silent processes, which costs a message to every sidecar.
+func readShards(ctx context.Context, store Reader) (List, error) {
 	shards, err := store.Shards(ctx)
 	if err != nil {
 		return List{}, err
@@ -68,11 +81,7 @@ func Read(ctx context.Context, store Reader) (List, error) {
 	if err = group.Wait(); !anyReplied {
 		return List{}, err
 	}
-	watchers := 0
-	if err == nil {
-		watchers, err = store.Watchers(ctx)
-	}
-	list.Silent, list.Incomplete = max(0, watchers-len(list.Sidecars)), err != nil
+	list.Incomplete = err != nil
 	slices.SortFunc(list.Sidecars, func(a, b Sidecar) int { return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID)) })
 	return list, nil
 }

@@ -6,6 +6,6 @@ couch:
     - {database: results, identity: {target_id: "{any:doc.target_id}"}}
 rabbit:
   acks:
-    - {queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery}
+    - {queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery, yield_after: 10m}
   rules:
     - {exchange: "", routing_key: "#.counted", identity: {target_id: "{any:body.counted}"}}

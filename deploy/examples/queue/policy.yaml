@@ -9,10 +9,12 @@ rabbit:
   # Celery's chains, events and answers to control messages need no lease.
   unmatched: pass
   acks:
-    - {queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery, retry_and_reply: with_job}
+    - {queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery, retry_and_reply: with_job, yield_after: 10m}
     # The target of a task is its header or keyword argument target_id, or else its first argument.
     - queue: celery
       identity: {target_id: ["{any:header.target_id}", "{any:body.1.target_id}", "{any:body.0.0}"]}
       acquire: on_delivery
       # A task that has lost its lease sends neither a retry nor a result.
       retry_and_reply: with_job
+      # A task that hangs loses its lease when others have waited for its target this long.
+      yield_after: 10m

@@ -142,3 +142,15 @@
   to: 'jobs.HasJob'
   package: rabbit
   test: TestOnlyALoneAcknowledgementTriesTheRelease
+- rule: yield_after counts only while somebody waits
+  file: fence/jobs/yieldafter.go
+  from: " && (j.wantedElsewhere || j.target.hasWaitingJob())"
+  to: ""
+  package: fence/jobs
+  test: TestYieldAfterCountsOnlyWhileOthersWait
+- rule: one refused request is no wait
+  file: leaseclient/valkeystore/scripts/lib/waiters.lua
+  from: "then gap = 0 end"
+  to: "then gap = ASKED_GAP_MS end"
+  package: leaseclient/valkeystore
+  test: TestCallerWaitsWhileItRepeatsItsRequest

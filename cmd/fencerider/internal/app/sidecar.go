@@ -199,6 +199,10 @@ func (s *sidecar) openLeases() error {
 	o.Jobs = jobs.New(jobs.Options{
 		Pool: pool, Turns: store, Waiter: s.owner.InstanceID, Policy: s.Policy, Hold: s.hold(), Timeout: s.WriteTimeout,
 		HoldSetting: s.JobTimeoutName(), OnAlert: s.metrics.Alert, OnRerun: s.metrics.Rerun, Logger: s.Log,
+		HardLimit: s.IsJobTimeoutSet(),
+		Wanted: func(ctx context.Context, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
+			return roster.Wanted(ctx, store, locks)
+		},
 	})
 	s.onClose(o.Jobs.Close)
 	s.onClose(o.Leases.Close)

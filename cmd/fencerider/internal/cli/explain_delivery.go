@@ -46,6 +46,9 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			line("adopts", d.MessageLease.LeaseID+", if that is the current lease of the target")
 		}
 		either("if busy", d.Requeue, "the job goes back to its queue after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
+		if d.YieldAfter > 0 {
+			line("yields", "when others have waited for the target for "+d.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
+		}
 		if d.WithJob {
 			line("retry", "the job's copy and its reply pass, unless the run is lost or must be repeated; then they are withheld")
 		}

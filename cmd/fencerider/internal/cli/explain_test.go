@@ -27,7 +27,7 @@ rabbit:
     - {exchange: documents, routing_key: "documents.new.#", identity: {target_id: "{header.x-target-id}"}}
     - {exchange: "", routing_key: "amq.rabbitmq.reply-to.#", fence: off}
   acks:
-    - {queue: jobs, identity: {target_id: "{body.url}"}, acquire: on_delivery, on_conflict: requeue}
+    - {queue: jobs, identity: {target_id: "{body.url}"}, acquire: on_delivery, on_conflict: requeue, yield_after: 90s}
     - {queue: celery, identity: {target_id: "{body.0.0}"}, acquire: on_delivery, unidentified: deliver}
     - {queue: own, identity: {target_id: "{routing_key[1]}"}}
     - {queue: kinds, when: {type: ship}, identity: {target_id: "order:{body.id}"}, acquire: on_delivery}
@@ -62,6 +62,7 @@ func TestPolicyExplain(t *testing.T) {
 		{"a message without its header", []string{"--publish", "documents", "documents.new.page"}, exitDenied, []string{"verdict:  refused", "header.x-target-id"}},
 		{"a message that is free", []string{"--publish", "", "amq.rabbitmq.reply-to.abc"}, exitOK, []string{"rabbit.rules[1]", "passes as it is"}},
 		{"a job", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"rabbit.acks[0]", `"one"`, "by the sidecar", "if busy:  the job goes back", "channel is closed"}},
+		{"a job that yields", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"have waited for the target for 1m30s"}},
 		{"a job without its target", []string{"--delivery", "jobs", "--body", "{}"}, exitDenied, []string{"goes back to its queue each time", "{body.url} is absent"}},
 		{"a task without arguments", []string{"--delivery", "celery", "--body", "[[]]"}, exitOK, []string{"without a lease"}},
 		{"a countdown", []string{"--delivery", "celery", "--body", "[[7]]", "--header", "task=t", "--header", "eta=2030-01-01T00:00:00Z"}, exitOK, []string{`"7"`, "due:      2030"}},

@@ -1,0 +1,96 @@
+package jobs
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+const (
+	// queriesPerLimit is how often the store is asked for waiters during the time of yield_after.
+	queriesPerLimit = 20
+	// minQueryPause and maxQueryPause bound the pause between two such queries. A shorter job causes none.
+	minQueryPause = 500 * time.Millisecond
+	maxQueryPause = 10 * time.Second
+)
+
+// demand is what a run with yield_after knows of those who wait for its target.
+type demand struct {
+	// wantedElsewhere is the result of the latest query. wanted also covers the jobs of this table.
+	wantedElsewhere, wanted bool
+	// wantedFor is the sum of the times during which anybody has waited. yielded is set once it has reached the limit.
+	wantedFor time.Duration
+	yielded   bool
+}
+
+// waiterQuery is the state of a table's queries for waiters.
+type waiterQuery struct {
+	running bool
+	// began is the boot time of the latest query.
+	began time.Duration
+}
+
+// hasHardLimit reports whether the job's run ends at its deadline, even if nobody waits.
+func (j *job) hasHardLimit() bool { return j.Decision.YieldAfter == 0 || j.t.opts.HardLimit }
+
+// yieldAfter returns how long others may wait for the job's current run.
+func (j *job) yieldAfter() time.Duration { return grown(j.Decision.YieldAfter, j.overruns) }
+
+// mayYield reports whether waiters can end the run of a job in hand.
+func (j *job) mayYield() bool {
+	return j.Decision.YieldAfter > 0 && !j.exceeded && j.t.opts.Pool.Timed(j.ref.LeaseID)
+}
+
+// hasWaitingJob reports whether a job of this table needs the target's lease.
+func (g *target) hasWaitingJob() bool {
+	return slices.ContainsFunc(g.jobs, func(j *job) bool { return j.state < ready && !j.requeued })
+}
+
+// countDemand adds the time since the last check to a job in hand, if anybody waits for its target. t.mu must be held.
+func (j *job) countDemand(now, passed time.Duration) {
+	j.wanted = j.mayYield() && (j.wantedElsewhere || j.target.hasWaitingJob())
+	if !j.wanted {
+		return
+	}
+	// Nothing is known about waiters during a pause of this process.
+	j.wantedFor += min(passed, ownPause, now-j.since)
+	if j.wantedFor >= j.yieldAfter() {
+		j.yielded, j.until = true, now
+	}
+}
+
+// queryWaiters starts a query for the targets of the longer jobs in hand, if one is due. t.mu must be held.
+func (t *Table) queryWaiters(now time.Duration) {
+	if t.opts.Wanted == nil || t.query.running {
+		return
+	}
+	leases, due := map[leaseclient.Identity]string{}, false
+	for _, j := range t.in[inHand] {
+		pause := min(max(j.yieldAfter()/queriesPerLimit, minQueryPause), maxQueryPause)
+		if now >= j.since+pause && j.mayYield() {
+			leases[j.target.id] = j.ref.LeaseID
+			due = due || now >= t.query.began+pause
+		}
+	}
+	if !due {
+		return
+	}
+	t.query = waiterQuery{running: true, began: now}
+	t.reports.Go(func() {
+		wanted := t.opts.Wanted(t.ctx, slices.Collect(maps.Keys(leases)))
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.query.running = false
+		for _, j := range t.in[inHand] {
+			j.wantedElsewhere = wanted[j.target.id] && leases[j.target.id] == j.ref.LeaseID
+		}
+	})
+}
+
+// describeDemand returns the status detail of a job in hand whose target is wanted.
+func (j *job) describeDemand() string {
+	return fmt.Sprintf("others wait for the target; the job loses its lease when they have waited for %s (yield_after)", j.yieldAfter())
+}

@@ -1,0 +1,28 @@
+package policy
+
+import (
+	"time"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// The range of a rule's yield_after.
+const (
+	minYieldAfter = time.Second
+	maxYieldAfter = 24 * time.Hour
+)
+
+// yieldAfter reads yield_after of a rule. n is nil if the rule has none.
+func (p *parser) yieldAfter(n *yaml.Node, at string, onDelivery bool) time.Duration {
+	if n == nil {
+		return 0
+	}
+	after, err := time.ParseDuration(n.Value)
+	switch {
+	case err != nil || after < minYieldAfter || after > maxYieldAfter:
+		p.problem(n, at, "must be a time from 1s to 24h, such as 90s or 10m")
+	case !onDelivery:
+		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
+	}
+	return after
+}
