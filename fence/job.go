@@ -31,6 +31,9 @@ type Jobs interface {
 	// AddUnleased records a job that the worker gets without a lease. The caller must call end, with true if the worker has
 	// acknowledged or rejected the job. Only the first call has an effect.
 	AddUnleased(queue string) (end func(finished bool))
+	// KeepPlaces makes other sidecars wait for the jobs of a consumer that is being cancelled, including those in hand. It
+	// returns when the store has recorded their places, when the store has failed, or when ctx ends.
+	KeepPlaces(ctx context.Context, channel uint64, queue string)
 	// AnyFailed reports whether a job in hand may have a failed write that a later write can clear.
 	AnyFailed() bool
 	// HasJob reports whether the worker has a job in hand under a lease.

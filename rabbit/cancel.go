@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
@@ -20,13 +19,9 @@ func (l *loop) startReturned(c session.Cancellation) {
 // keepPlaces delays a basic.cancel until the store has the places of the consumer's jobs. After the cancel, the broker
 // sends later jobs of the same targets to the next single active consumer.
 func (l *loop) keepPlaces(ch *session.Channel, c session.Cancellation) {
-	places, ok := l.opts.Jobs.(fence.Places)
-	if !ok {
-		return
-	}
 	l.awaitWithin(c.QuietAt.Sub(l.host.now()), c.Complete)
 	ctx, cancel := context.WithTimeout(l.ctx, cancelWait)
 	defer cancel()
 	channel := ch.Number
-	l.call(func() { places.KeepPlaces(ctx, channel, c.Queue) })
+	l.call(func() { l.opts.Jobs.KeepPlaces(ctx, channel, c.Queue) })
 }

@@ -43,6 +43,8 @@ func converse(t *testing.T, text string) {
 	w.script = func(wk wakeup) {
 		switch {
 		case w.sidecarReads() || w.writes(wk) || w.returns() || w.endsCancelledWait():
+		case wk.after > 0:
+			w.passes(wk.after)
 		case !wk.commands:
 			w.fail("the loop takes no command")
 		case len(in) == 0:

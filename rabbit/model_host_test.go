@@ -69,6 +69,8 @@ type surroundings struct {
 	handles int
 	// blocked is set while the loop knows of an alarm, and lostLease when it was told of any loss.
 	blocked, lostLease bool
+	// hungUp is when the loop has disconnected a worker whose connection stays open at the broker.
+	hungUp time.Time
 }
 
 // spawned is a call of the loop. It is a coroutine, so that a seed decides every order.
@@ -101,11 +103,13 @@ func (stoppedClock) Boot() time.Duration { return 0 }
 
 // connect makes the loop.
 func (w *world) connect(p *policy.Policy, returns int, ownChannel uint16) {
-	s := &Server{runs: runs.NewTable(time.Now), opts: Options{
+	s := &Server{runs: runs.NewTable(time.Now), shutdown: make(chan struct{}), opts: Options{
 		Policy: func() *policy.Policy { return p }, Leases: modelLeases, Gate: w, Pool: w, Jobs: w, OnResult: func(fence.WriteResult) {},
 		LendWait: time.Minute, LendPrefetch: 10, LendReturns: returns, MaxEffect: testMaxEffect, Timeout: time.Hour, OnWithheld: func() {},
+		MaxConnections: outlivingShare,
 	}}
 	t := &connParams{server: s, opts: &s.opts, log: zap.NewNop(), frameMax: wire.MinFrameMax, upFrameMax: wire.MinFrameMax, ownChannel: ownChannel}
+	t.hangUp = func() { w.hungUp = w.clock }
 	ctx, cancel := context.WithCancel(context.Background())
 	w.l, w.cancel, w.clock = newLoop(ctx, t, w, &intake{conn: noSocket{}}, newClientWriter(noSocket{}, nil)), cancel, time.Unix(1, 0)
 }

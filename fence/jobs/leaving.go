@@ -5,16 +5,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // placesPoll is the interval at which [Table.KeepPlaces] checks whether its reports have ended.
 const placesPoll = 2 * time.Millisecond
 
-var _ fence.Places = (*Table)(nil)
-
-// KeepPlaces implements [fence.Places].
+// KeepPlaces implements [fence.Jobs].
 func (t *Table) KeepPlaces(ctx context.Context, channel uint64, queue string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
