@@ -161,7 +161,7 @@ type Config struct {
 	JobTimeout   time.Duration `env:"JOB_TIMEOUT" default:"10m" doc:"How long a job's first run may take; under yield_after, only if this is set. Also the longest wait for a lost job, and the longest lease for writes" min:"1s" max:"24h"`
 	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write or a job waits for another holder, and how long a full worker keeps jobs beyond its prefetch" min:"100ms" max:"30s"`
 	LendPrefetch int           `env:"LEND_PREFETCH" default:"10" doc:"Prefetch for a consumer of fenced jobs that sets none" min:"1" max:"65535"`
-	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often on_conflict: requeue returns a job to a quorum queue before the sidecar keeps it" min:"1" max:"1000"`
+	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often on_conflict: requeue returns a job to a quorum queue; any job returns twice as often after waits of 15 minutes" min:"1" max:"1000"`
 	LendIdle     time.Duration `env:"LEND_IDLE" default:"5s" doc:"How long an unused lease that was acquired for writes is kept" min:"100ms" max:"1h"`
 	LendHold     time.Duration `env:"LEND_HOLD" default:"10m" doc:"Another name of JOB_TIMEOUT" min:"1s" max:"24h"`
 	LendPause    time.Duration `env:"LEND_PAUSE" default:"1m" doc:"How long the sidecar leaves a target alone after an operator took its lease away" min:"1s" max:"24h"`
