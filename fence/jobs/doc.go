@@ -186,7 +186,7 @@
 //	  TestWhenAWaitingJobGoesBack                                                                 jobs of its target
 //
 //	session.spareLife 500 ms                              the queue of a spare consumer that got  a first run has the flag redelivered,
-//	  TestSpareConsumerOutlivesADeliveryInFlight          nothing in this time is empty           and a quorum queue counts a return
+//	  TestTranscripts                                     nothing in this time is empty           and a quorum queue counts a return
 //
 //	rabbit.afterBlock 10 s                                RabbitMQ has caught up after an alarm   the worker loses its connection, and
 //	  TestLateConfirmCutsTheConnectionExceptInAnAlarm     or a stall                              its jobs run again

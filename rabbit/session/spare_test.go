@@ -1,7 +1,6 @@
 package session
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -12,8 +11,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
-
-const cancelSpare = "broker: cancel spare no-wait"
 
 // startSpare are the lines of a spare consumer for a worker with a prefetch of one.
 var startSpare = []string{"broker: qos 1", "broker: consume jobs as spare", "broker: qos 1"}
@@ -41,50 +38,6 @@ func (o *owner) fill() (n int) {
 		o.deliverSpare("a2")
 	}
 	return n
-}
-
-func TestSpareConsumerTakesOneMessageForTheWorkersConsumer(t *testing.T) {
-	o := withSpare(t, 10)
-	o.advance()
-	o.expect("one spare consumer is enough")
-	o.deliverSpare("b1")
-	o.grant("b1")
-	o.expect("the worker gets the job under its own consumer's tag", "await b1", cancelSpare, "worker: b1 as 1", "stop a1")
-	o.answer("a1", errBusy)
-	o.settle(ack(1))
-	o.expect("the waiting job is tried first", "broker: ack 2", "await a1")
-
-	first := o.spare
-	o.busy("a1")
-	o.expect("the waiting job still fills the prefetch", startSpare...)
-	assert.Equal(t, []string{sparePrefix + "1.000000000002", sparePrefix + "1.000000000003"}, []string{first, o.spare},
-		"the tags sort by age")
-	o.deliverMessage(message{name: "a2", consumer: first})
-	o.expect("a late delivery to the first spare consumer does not use up the second one")
-	o.deliverSpare("a3")
-	o.expect("a job of the busy line does", append([]string{cancelSpare}, startSpare...)...)
-}
-
-func TestSpareConsumerEndsBeforeRecover(t *testing.T) {
-	o := withSpare(t, 10)
-	o.request(method(wire.BasicRecover, 1))
-	o.expect("the requeued job goes to the worker's consumer alone", cancelSpare, "broker: recover", "stop a1")
-}
-
-func TestSpareConsumerIsStartedOnlyWhenTheBrokerSendsNothingMore(t *testing.T) {
-	o := consuming(t, "jobs", each(2))
-	o.rule.LookAhead = 10
-	o.hand("b1")
-	o.settle(ack(1))
-	o.deliver("a1")
-	o.busy("a1")
-	assert.False(t, o.hasSpare(), "the consumer itself has room at the broker")
-	o.hand("c1")
-	assert.True(t, o.hasSpare(), "the worker has one job, and room for another")
-	o.deliverSpare("d1")
-	assert.False(t, o.hasSpare(), "a job is coming for that room")
-	o.settle(ack(2))
-	assert.False(t, o.hasSpare(), "the acknowledgement has made room at the broker")
 }
 
 func TestNoCreditWhereItWouldNotHelp(t *testing.T) {
@@ -173,121 +126,6 @@ func TestLookAheadEndsAtTheBoundOfTheRule(t *testing.T) {
 	assert.Zero(t, o.ch.held.reach.doublings, "the reach grows in vain")
 }
 
-func TestSpareConsumerEndsBeforeItsConsumerAndBeforeJobsGoBack(t *testing.T) {
-	o := withSpare(t, 10)
-	o.request(cancel("c"))
-	o.expect("the spare consumer could become the single active one", cancelSpare, "broker: cancel c", "stop a1")
-	o.broker(named(wire.BasicCancelOK, "c"))
-	o.deliverSpare("b1")
-	o.expect("its late delivery goes back, too", "worker: cancel-ok", "broker: requeue 1", "broker: requeue 2")
-
-	o = withSpare(t, 10)
-	o.deliverSpare("a2")
-	o.forget()
-	o.pass(maxWait)
-	o.expect("no credit in the pause", cancelSpare)
-	o.pass(creditPause)
-	o.expect("one frame keeps no order between two consumers", "stop a1", noLeaseLine, "broker: requeue up to 1", "broker: requeue 2")
-
-	o = consuming(t, "jobs", each(2))
-	o.rule.LookAhead, o.rule.KeepChannel = 10, true
-	o.hand("b1")
-	o.deliver("a1")
-	o.busy("a1")
-	o.forget()
-	o.lose("b1", false)
-	o.expect("a job that goes back must not come to the spare consumer", cancelSpare, "broker: requeue 1")
-}
-
-func TestSharedPrefetchIsRaisedByTheJobsThatWait(t *testing.T) {
-	o := newOwner(t)
-	o.rule.LookAhead = 2
-	o.consume("plain", "first")
-	o.request(each(100).Append(nil, 1))
-	o.request(shared(1).Append(nil, 1))
-	o.consume("jobs", "c")
-	o.deliver("a1")
-	o.forget()
-	o.busy("a1")
-	o.expect("one job waits", "broker: qos 2 shared")
-	o.deliver("a2", "a3")
-	o.expect("the look-ahead bounds the credit", "broker: qos 3 shared")
-	o.due["b1"] = o.now.Add(time.Hour)
-	o.deliver("b1")
-	o.expect("a countdown has credit beside the look-ahead", "broker: qos 4 shared")
-	o.consume("plain", "p")
-	o.expect("a new consumer starts with the worker's own prefetch",
-		"broker: qos 1 shared", "broker: consume plain as p", "broker: qos 4 shared")
-
-	o.rules.Memory = &memory{full: true}
-	o.due["b2"] = o.due["b1"]
-	o.deliver("b2")
-	o.expect("full memory allows no more credit")
-	o.grant("a1")
-	o.expect("but the credit shrinks", "worker: a1 as 1", "broker: qos 3 shared")
-}
-
-func TestSpareConsumerServesWhereTheBrokerDeniesASharedPrefetch(t *testing.T) {
-	o := consuming(t, "jobs", shared(1))
-	o.rule.LookAhead = 2
-	o.consume("more", "d")
-	o.forget()
-	o.deliver("a1")
-	o.busy("a1")
-	o.expect("the shared prefetch is not lifted",
-		"await a1", "broker: qos 1 shared", "broker: consume jobs as spare", "broker: qos 2 shared")
-	o.deliverMessage(message{name: "a2", consumer: "d"})
-	o.busy("a2")
-	assert.True(t, o.hasSpare(), "credit with one job beyond the prefetch")
-	o.deliverMessage(message{name: "a3", consumer: "d"})
-	o.pass(spareLife)
-	assert.False(t, o.hasSpare(), "the jobs of all consumers count against the look-ahead")
-}
-
-func TestSidecarSendsFurtherGetsWithinTheLookAhead(t *testing.T) {
-	o := newOwner(t)
-	o.rule.LookAhead = 2
-	o.request(shared(1).Append(nil, 1))
-	o.get("jobs")
-	o.deliverMessage(message{name: "a1", get: true})
-	o.forget()
-	o.busy("a1")
-	for n := range 2 {
-		o.advance()
-		o.expect("one request at a time, and the shared prefetch stays", "broker: get")
-		o.deliverMessage(message{name: fmt.Sprint("a", n+2), get: true})
-	}
-	o.expect("the look-ahead is used up")
-	o.get("jobs")
-	o.advance()
-	o.expect("a second request of the worker has room for one more", "broker: get")
-}
-
-func TestSpareConsumerFollowsTheKindOfPrefetch(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
-	o.request(shared(5).Append(nil, 1))
-	o.rule.LookAhead = 2
-	o.deliver("a1")
-	o.forget()
-	o.busy("a1")
-	o.expect("both kinds: the shared prefetch is set again", append(startSpare, "broker: qos 6 shared")...)
-
-	o = consuming(t, "jobs", shared(1))
-	o.request(each(1).Append(nil, 1))
-	o.rule.LookAhead = 2
-	o.deliver("a1")
-	o.expect("a broker without global QoS has given the consumer a prefetch of one", "broker: qos 1", "await a1")
-	o.busy("a1")
-	o.expect("the worker has dropped the shared prefetch", startSpare...)
-}
-
-func TestEachConsumerHasItsOwnLookAhead(t *testing.T) {
-	o := withSpare(t, 1)
-	o.consume("more", "d")
-	o.deliverMessage(message{name: "a2", consumer: "d"})
-	assert.True(t, o.hasSpare(), "the job of another consumer has ended the credit")
-}
-
 func TestEndedChannelKeepsNoOtherFromItsFrames(t *testing.T) {
 	o := newOwner(t)
 	other := o.Open(2)
@@ -299,28 +137,6 @@ func TestEndedChannelKeepsNoOtherFromItsFrames(t *testing.T) {
 	o.forget()
 	o.broker(cancel("c"))
 	o.expect("the job of the cancelled consumer goes back", "worker: cancel c", "stop a1", "broker: cancel c no-wait", "broker: requeue 1")
-}
-
-func TestJobsOfSpareConsumersGoBackOneByOne(t *testing.T) {
-	o := withSpare(t, 2)
-	require.Equal(t, 2, o.fill(), "the jobs of spare consumers")
-	o.grant("a1")
-	o.settle(ack(1))
-	o.grant("a2")
-	o.forget()
-	o.settle(requeue(2))
-	o.expect("one frame keeps no order between two consumers", "broker: requeue 2", "broker: requeue 3")
-}
-
-func TestSpareConsumerOutlivesADeliveryInFlight(t *testing.T) {
-	o := withSpare(t, 10)
-	o.grant("a1")
-	o.pass(spareLife - 1)
-	o.expect("a quorum queue would requeue a delivery that crosses the cancel", "worker: a1 as 1")
-	require.True(t, o.ch.Holds(), "the channel needs ticks")
-
-	o.pass(1)
-	o.expect("a worker with a long job gets no further one", cancelSpare)
 }
 
 func TestLineMakesRoomForAMissingJobOnlyWithoutALookAhead(t *testing.T) {
@@ -360,28 +176,4 @@ func TestJobsOfAStoppedTargetWaitBesideTheLookAheadUpToABound(t *testing.T) {
 	}
 
 	assert.Len(t, o.ch.held.queue, 1+4+maxStopped)
-}
-
-func TestCopiedDeliveryCountDoesNotStopTheLookAhead(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
-	o.rule.LookAhead = 10
-
-	o.deliverMessage(message{name: "a1", headers: deliveryCount(maxCounted)})
-	o.busy("a1")
-
-	assert.True(t, o.hasSpare(), "the queue has not counted a return of a first delivery")
-}
-
-func TestJobOfAnUnneededSpareConsumerSoonGoesToOtherReplicas(t *testing.T) {
-	o := withSpare(t, 10)
-	o.grant("a1")
-	o.deliverSpare("b1")
-	o.forget()
-
-	o.pass(shortestStay - 1)
-	o.pass(1)
-	o.expect("a short job would have made room by now")
-
-	o.pass(creditPause)
-	o.expect("the worker is still full", "broker: requeue 2")
 }
