@@ -138,6 +138,9 @@ type Job interface {
 	Again() bool
 	// Requeuing records that the message is being requeued. The job keeps its place in the order for the next receiver.
 	Requeuing()
+	// Stay records that the job's consumer has ended, and that the caller delays the requeue. From then on Await returns nil
+	// when the job is the next one to run, or [ErrLineReturns].
+	Stay(p Patience)
 	// Resign records that the worker has cancelled the job's consumer, and is closing the channel itself. Abandon follows.
 	Resign()
 	// Finish releases the lease of a job that the worker has acknowledged, and reports whether the store has

@@ -45,6 +45,14 @@ type TurnReport struct {
 	Claims []string
 }
 
+// Places are the jobs that have a place in the order of a lock.
+type Places struct {
+	// Waiting has the oldest job of each waiter.
+	Waiting []Turn
+	// Returned has the requeued jobs for which later ones wait, and Overtaken those that a later job has passed.
+	Returned, Overtaken []ReturnedJob
+}
+
 // ReturnedJob tells the next receiver of a requeued message about its earlier delivery.
 type ReturnedJob struct {
 	// Digest identifies the message, in hexadecimal digits.

@@ -178,6 +178,22 @@ func TestChannelOfAStayingJobServesAsANewOne(t *testing.T) {
 	s.queueHas(0, some)
 }
 
+func TestConsumerWithTheTagOfAStayingJobHasItsWholePrefetch(t *testing.T) {
+	t.Parallel()
+	s, l := newStayingSetup(t, usualReturns)
+	v := s.visits()
+	s.consumesInVain(v, l)
+
+	for range 3 {
+		must(t, v.ch.Cancel("c", false))
+		s.jobs("x")
+		must(t, gets(t, consumes(t, v.ch, s.queue), "0").Ack(false))
+	}
+
+	must(t, v.ch.Cancel("c", false))
+	s.comesBack(l, usualReturns+1)
+}
+
 func TestJobInHandGoesBackFromAChannelThatStaysOpen(t *testing.T) {
 	t.Parallel()
 	s, l := newStayingSetup(t, usualReturns)

@@ -121,7 +121,7 @@ func (w *world) rerunExcuse(r *run) *excuse {
 
 func (w *world) orderExcuse(earlier, later *job) *excuse {
 	return returnedTwice.when(slices.ContainsFunc(w.jobs, func(j *job) bool {
-		return j.target == later.target && j.number >= earlier.number && j.counted >= 2
+		return j.target == later.target && j.number >= earlier.number && j.cameBack >= 2
 	}))
 }
 

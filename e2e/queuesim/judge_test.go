@@ -23,7 +23,7 @@ const (
 	leak         fault = "leak"
 )
 
-// idleTime is how long the workers of a queue may get nothing beside a job that could run.
+// idleTime is how long the workers of a queue may get nothing beside a job that could run, apart from their own pause.
 const idleTime = 15 * time.Second
 
 // onMessage follows a message through the broker.
@@ -57,6 +57,7 @@ func (w *world) onMessage(e event, m *message) {
 }
 
 func (w *world) onReturn(j *job, m *message) {
+	j.cameBack++
 	if m.count == j.counted {
 		return
 	}
@@ -165,7 +166,7 @@ func (w *world) checkIdle() {
 	}
 	for _, j := range w.jobs {
 		couldRunFor := min(time.Since(j.arrived), time.Since(w.busyAt[j.queue]), time.Since(w.busyAt[j.target]))
-		if j.queued() && couldRunFor > idleTime {
+		if j.queued() && couldRunFor > idleTime+w.plan.duration("pause") {
 			w.blame(idleWorker, w.idleExcuse(j), "%s could run", j)
 		}
 	}

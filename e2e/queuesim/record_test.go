@@ -38,8 +38,8 @@ type job struct {
 	// returnExcuse is the latest such cause.
 	returns      int
 	returnExcuse *excuse
-	// counted is the job's delivery count.
-	counted int
+	// counted is the job's delivery count, and cameBack the number of all its returns.
+	counted, cameBack int
 	// reached has the queues at which messages of the job's runs have arrived.
 	reached map[string]bool
 }

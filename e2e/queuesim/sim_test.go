@@ -3,6 +3,7 @@ package queuesim
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -16,6 +17,9 @@ var (
 	shrinks       = flag.Bool("sim.shrink", true, "reduce a failing plan to the choices that it needs")
 	shownPlan     = flag.String("sim.plan", "", "run this plan instead of drawn ones, and print its history")
 )
+
+// shownLines is how much of the history comes with a fault.
+const shownLines = 100
 
 // judge runs a plan with sidecars. The result lacks the faults that the worker's habit also causes without them.
 func judge(t *testing.T, p plan) *world {
@@ -60,6 +64,8 @@ func report(t *testing.T, w *world) {
 		if *shrinks {
 			p = p.shrink(func(plainer plan) bool { return judge(t, plainer).faults[f] != "" })
 		}
+		end := 1 + slices.IndexFunc(w.history, func(line string) bool { return strings.Contains(line, "FAULT, "+string(f)) })
+		t.Log("\n" + strings.Join(w.history[max(0, end-shownLines):end], "\n"))
 		t.Errorf("%s: %s; -sim.plan '%s'", f, text, p)
 	}
 }

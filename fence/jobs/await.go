@@ -22,12 +22,12 @@ const (
 	whyRerun   reason = "a job of this target runs again after a pause"
 	whyServer  reason = "a write has failed at CouchDB; the job runs once more when CouchDB responds again"
 	whyLostJob reason = "a lost job may still run in the worker"
+	whyStays   reason = "its consumer has ended; the job goes back to its queue when the earlier jobs of its target are done"
 	whyPaused  reason = "an operator has taken the lease away; this sidecar waits for FENCERIDER_LEND_PAUSE"
 )
 
 // Await implements [fence.Job].
 func (j *job) Await(ctx context.Context) error {
-	t := j.t
 	if !j.May(j.target.id) {
 		return &leaseclient.Error{
 			Code: leaseclient.CodeAccessDenied, Op: "deliver",
@@ -36,7 +36,19 @@ func (j *job) Await(ctx context.Context) error {
 	}
 	j.setAwaited(true)
 	defer j.setAwaited(false)
+	j.t.mu.Lock()
+	stay := j.stay
+	j.t.mu.Unlock()
+	if stay != nil {
+		return j.awaitReturn(ctx, stay)
+	}
 	j.findProcess()
+	return j.awaitLease(ctx)
+}
+
+// awaitLease waits until no other job blocks this one, and acquires the lease.
+func (j *job) awaitLease(ctx context.Context) error {
+	t := j.t
 	var announced reason
 	for {
 		if err := j.awaitPlace(ctx); err != nil {
@@ -186,7 +198,7 @@ func (j *job) acquire(caller context.Context) error {
 	if err != nil {
 		err = errWaits(whyQueued, err)
 	} else {
-		h, err = t.opts.Pool.Acquire(acquire.OnJobMissing(ctx, j.Waits), r)
+		h, err = t.opts.Pool.Acquire(acquire.OnJobMissing(ctx, j.earlierMissing), r)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -158,6 +158,21 @@
 //
 // Once a second, a sidecar leaves a busy target free for a moment. Callers that take no turns can acquire the lease then.
 //
+// # Jobs that stay
+//
+// Package session delays the requeue of a job that a quorum queue has counted too often (stay.go). For other jobs, a staying
+// job is a requeued one: the oldest of its target leaves its note, and none reports a place. So it never stops another job for
+// more than 2 s. The oldest one reads the places in the store:
+//
+//	it finds                                           the job
+//	no earlier job that is requeued                    awaits the lease, and goes back alone when it gets that lease
+//	an earlier one, while the target is in use         waits
+//	an earlier one that nobody takes                   waits for [fence.Patience], and goes back with its whole line
+//	that the sidecar has become passive                goes back with its line at once
+//	that this sidecar may not run the target anyway    goes back with its line after the longer patience
+//
+// A job that is purged, or that a consumer without a sidecar takes, looks like one that nobody takes.
+//
 // # Durations that are guesses
 //
 // Most durations only pace a loop. These decide a job's fate, and stand in for an event that no protocol reports.
@@ -187,6 +202,9 @@
 //
 //	session.spareLife 500 ms                              the queue of a spare consumer that got  a first run has the flag redelivered,
 //	  TestTranscripts                                     nothing in this time is empty           and a quorum queue counts a return
+//
+//	session.patiences 300 ms to 15 min                    no consumer takes the job that has gone the staying jobs of its target cost
+//	  TestKnownHabitsNeedNoExcuse                         back last                               one more return each
 //
 //	rabbit.afterBlock 10 s                                RabbitMQ has caught up after an alarm   the worker loses its connection, and
 //	  TestLateConfirmCutsTheConnectionExceptInAnAlarm     or a stall                              its jobs run again

@@ -212,3 +212,8 @@ func (s *scripted) requireEvents(why string, want ...string) {
 	s.t.Helper()
 	require.Equal(s.t, want, s.heard(), why)
 }
+
+// Places knows of no other sidecar's jobs.
+func (*scripted) Places(context.Context, leaseclient.Identity) (leaseclient.Places, error) {
+	return leaseclient.Places{}, nil
+}

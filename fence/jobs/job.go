@@ -49,6 +49,9 @@ type job struct {
 	// finishing is set while Finish releases the lease, and stays set after a successful release. The end of the lease then
 	// does not make the job a lost job, and a failed write causes no rerun.
 	finishing bool
+	// stay is set once the job stays without a consumer. cameWhilePassive is set if a passive sidecar got the message.
+	stay             *stay
+	cameWhilePassive bool
 	// process is the worker's process, or nil if it is unknown.
 	process fence.Process
 	// overruns counts the earlier runs that exceeded their time limit. exceeded is set if the current run has exceeded it.

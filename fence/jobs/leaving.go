@@ -34,7 +34,7 @@ func (t *Table) KeepPlaces(ctx context.Context, channel uint64, queue string) {
 // oldestLeaving returns the delivery time of the oldest job that a cancelled consumer still has, or zero. A job in hand
 // counts, because the worker may close its channel without finishing that job.
 func (u *turn) oldestLeaving() (since time.Time) {
-	u.leaving = slices.DeleteFunc(u.leaving, func(j *job) bool { return j.requeued || j.state >= lost })
+	u.leaving = slices.DeleteFunc(u.leaving, func(j *job) bool { return j.requeued || j.state >= lost || j.standsAside() })
 	for _, j := range u.leaving {
 		if since.IsZero() || j.Since.Before(since) {
 			since = j.Since

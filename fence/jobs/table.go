@@ -48,11 +48,17 @@ type Pool interface {
 	SaveJobs(changes map[uint64]*fence.SavedJob) error
 }
 
+// Turns is the part of the lease store that keeps the order of jobs.
+type Turns interface {
+	leaseclient.Turns
+	Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error)
+}
+
 // Options configure a [Table]. Pool and Hold must be set. The pool's listener must call [Table.Granted] for each lease.
 type Options struct {
 	Pool Pool
 	// Turns keeps the order of jobs across sidecars. Waiter is this sidecar's name there.
-	Turns  leaseclient.Turns
+	Turns  Turns
 	Waiter string
 	// Policy returns the current policy.
 	Policy func() *policy.Policy
@@ -180,7 +186,9 @@ func (t *Table) Close() {
 func (t *Table) Add(r fence.JobRequest) fence.Job {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.add(r)
+	j := t.add(r)
+	j.cameWhilePassive = t.opts.Pool.Passive()
+	return j
 }
 
 // add records a waiting job. t.mu must be held.

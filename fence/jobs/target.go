@@ -20,8 +20,9 @@ const (
 type target struct {
 	id leaseclient.Identity
 	// jobs are in the order of their arrival.
-	jobs []*job
-	turn turn
+	jobs    []*job
+	turn    turn
+	stayers stayers
 	// streakEnds is the boot time at which the target is next left free. freed is when a job last released the lease.
 	streakEnds, freed time.Duration
 	// holderChecked is the boot time of the latest query of [Table.checkHolder].
@@ -50,7 +51,7 @@ func (g *target) inUse(j *job) bool {
 // hasEarlier reports whether a job that was delivered before j is still to start.
 func (g *target) hasEarlier(j *job) bool {
 	return slices.ContainsFunc(g.jobs, func(o *job) bool {
-		if o == j || o.why == whyLostJob || o.why == whyPaused {
+		if o == j || o.why == whyLostJob || o.why == whyPaused || o.standsAside() {
 			return false
 		}
 		// The jobs of a stream have no digest, and so no place in the order.

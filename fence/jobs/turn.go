@@ -132,7 +132,7 @@ func (t *Table) oldest(g *target) time.Time {
 	since := g.turn.oldestLeaving()
 	leaving, waited := !since.IsZero(), false
 	for _, j := range g.jobs {
-		if !j.holdsPlace() {
+		if !j.holdsPlace() || j.standsAside() {
 			continue
 		}
 		waited = waited || j.waited

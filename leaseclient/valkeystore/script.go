@@ -37,7 +37,7 @@ var scripts = struct {
 	note, prove, shut                *script
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
-	upgrade, writable                *script
+	upgrade, writable, places        *script
 	reserving, reserved, clock       *script
 	memo, outcome, turn, waiters     *script
 	// adoptThere can be linked only for stores that share their locks with StarIntel.
@@ -48,7 +48,7 @@ var scripts = struct {
 	adopt: mustScript("adopt"), list: mustScript("list"), history: mustScript("history"),
 	invalidate: mustScript("invalidate"), inflight: mustScript("inflight"),
 	begin: mustScript("begin"), end: mustScript("end"), receipts: mustScript("receipts"),
-	batches: mustScript("batches"), upgrade: mustScript("upgrade"), writable: mustScript("writable"),
+	batches: mustScript("batches"), upgrade: mustScript("upgrade"), writable: mustScript("writable"), places: mustScript("places"),
 	claim: mustScript("claim"), unclaim: mustScript("unclaim"), unsettled: mustScript("unsettled"),
 	aside: mustScript("aside"), quarantined: mustScript("quarantined"), unquarantine: mustScript("unquarantine"),
 	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),

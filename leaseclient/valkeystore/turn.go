@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -76,8 +75,7 @@ func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
 	if _, err := fmt.Sscanf(value, returnedJobFormat, &since, &waitedFor, &job.Digest, &job.Fresh, &job.Overruns); err != nil {
 		return leaseclient.ReturnedJob{}
 	}
-	anchor := s.pinAnchor()
-	job.Since = anchor.local.Add(time.Duration(since)*time.Microsecond - anchor.store)
+	job.Since = s.deliveryTime(since)
 	return job
 }
 

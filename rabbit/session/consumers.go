@@ -37,7 +37,7 @@ type source struct {
 	leased bool
 	given  int
 
-	// request is the worker's basic.consume, and tag the consumer tag. number distinguishes the consumer from a later one
+	// request is the worker's basic.consume, and tag the broker's consumer tag. number distinguishes the consumer from a later one
 	// with the same tag.
 	request wire.Consume
 	tag     string
@@ -156,12 +156,12 @@ func (c *consumers) sendsQos(q wire.Qos, own bool) {
 	}
 }
 
-// Consumes records the worker's basic.consume.
-func (c *consumers) Consumes(q wire.Consume) *source {
+// Consumes records the worker's basic.consume, which the broker gets with the given consumer tag.
+func (c *consumers) Consumes(q wire.Consume, tag string) *source {
 	c.number++
-	from := &source{queue: c.Queue(q.Queue), NoAck: q.NoAck, request: q, number: c.number, prefetch: c.each, shared: c.shared}
+	from := &source{queue: c.Queue(q.Queue), NoAck: q.NoAck, request: q, tag: tag, number: c.number, prefetch: c.each, shared: c.shared}
 	if q.NoWait {
-		c.add(q.Tag, from)
+		c.add(tag, from)
 	} else {
 		c.consuming = append(c.consuming, from)
 	}

@@ -17,8 +17,8 @@ func TestConsumersKnowTheirQueues(t *testing.T) {
 	var c consumers
 	c.Declares(wire.QueueDeclareArgs{Queue: "jobs", NoWait: true})
 	c.Declares(wire.QueueDeclareArgs{})
-	c.Consumes(wire.Consume{Tag: "mine", NoWait: true})
-	c.Consumes(wire.Consume{Queue: "jobs"})
+	c.Consumes(wire.Consume{Tag: "mine", NoWait: true}, "mine")
+	c.Consumes(wire.Consume{Queue: "jobs"}, "")
 	c.Gets(wire.Get{NoAck: true})
 	if name := c.sources["mine"].PolicyName(); name != "amq.gen-" {
 		t.Errorf("before the broker has named the queue it is %q to the policy", name)
@@ -48,9 +48,9 @@ func TestAnswersToTheSidecarsRequestsDoNotReachTheWorker(t *testing.T) {
 		}
 	}
 
-	c.Consumes(wire.Consume{Queue: "q", Tag: "twice", NoWait: true})
+	c.Consumes(wire.Consume{Queue: "q", Tag: "twice", NoWait: true}, "twice")
 	c.Cancels("twice", true)
-	c.Consumes(wire.Consume{Queue: "q", Tag: "twice", NoWait: true})
+	c.Consumes(wire.Consume{Queue: "q", Tag: "twice", NoWait: true}, "twice")
 	c.Cancels("twice", true)
 	for range 2 {
 		if own := c.onReply(named(wire.BasicCancelOK, "twice")); !own {
@@ -58,7 +58,7 @@ func TestAnswersToTheSidecarsRequestsDoNotReachTheWorker(t *testing.T) {
 		}
 	}
 
-	c.Consumes(wire.Consume{Queue: "q", Tag: "c", NoWait: true})
+	c.Consumes(wire.Consume{Queue: "q", Tag: "c", NoWait: true}, "c")
 	if c.Cancels("c", false) || !c.Cancels("c", true) || c.Cancels("other", true) {
 		t.Error("only a worker that does not wait needs the sidecar to do so")
 	}
@@ -66,10 +66,10 @@ func TestAnswersToTheSidecarsRequestsDoNotReachTheWorker(t *testing.T) {
 	// one.
 	c.Declares(wire.QueueDeclareArgs{Queue: "jobs", NoWait: true})
 	for range 2 {
-		c.Consumes(wire.Consume{Tag: "again", NoWait: true})
+		c.Consumes(wire.Consume{Tag: "again", NoWait: true}, "again")
 		c.Cancels("again", true)
 	}
-	c.Consumes(wire.Consume{Tag: "again", NoWait: true})
+	c.Consumes(wire.Consume{Tag: "again", NoWait: true}, "again")
 	for range 2 {
 		if own := c.onReply(named(wire.BasicCancelOK, "again")); !own || c.sources["again"] == nil {
 			t.Errorf("the end of an earlier consumer ends the new one: own %v", own)
@@ -77,7 +77,7 @@ func TestAnswersToTheSidecarsRequestsDoNotReachTheWorker(t *testing.T) {
 	}
 	c.Cancels("again", false)
 	c.onReply(named(wire.BasicCancelOK, "again"))
-	c.Consumes(wire.Consume{Queue: "q2", Tag: "c", NoWait: true})
+	c.Consumes(wire.Consume{Queue: "q2", Tag: "c", NoWait: true}, "c")
 	if own := c.onReply(named(wire.BasicCancelOK, "c")); !own || c.sources["c"].Name != "q2" {
 		t.Errorf("own %v, %+v", own, c.sources)
 	}

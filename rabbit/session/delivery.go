@@ -86,6 +86,9 @@ func (s *Session) onDeliveryFrame(ch *Channel, f wire.Frame) (d Decision) {
 		d.Held = s.onMethod(ch, f)
 	}
 	d.Pass = !ch.Refused() && !d.Held
+	if renamed := ch.consumers.unalias(f); renamed != nil && d.Pass {
+		d.Pass, d.ToWorker = false, renamed
+	}
 	return d
 }
 
@@ -149,7 +152,7 @@ func (s *Session) beginDelivery(ch *Channel, f wire.Frame) bool {
 	}
 	a := &Arrival{Delivery: &Delivery{spare: spare}, tag: v.Tag, consumer: v.Consumer, redelivered: v.Redelivered, origin: from, left: -1}
 	if from != nil {
-		a.Queue, a.consumer = from.Name, from.tag
+		a.Queue, a.consumer = from.Name, from.workerTag()
 	}
 	a.message = policy.Delivery{Queue: a.Queue, Exchange: v.Exchange, RoutingKey: v.RoutingKey}
 	if !ch.renumbered {

@@ -64,8 +64,11 @@
 //
 //	counted returns   when the worker leaves
 //	0 or 1            the job is requeued
-//	2 or more         the job stays on its channel and awaits its lease; it is requeued when it gets that lease
+//	2 or more         the job stays on its channel, and is requeued when it is the next one of its target to run
 //	4 or more         in addition, basic.get waits for the job, and each return without a run is a [Risk]
+//
+// So a line goes back one by one, as fast as consumers take its jobs. It goes back as a whole if that makes no progress;
+// package jobs decides that, and returns.go has all limits. A new consumer with the tag of a staying job has an alias at the broker.
 //
 // With on_conflict: requeue, the numbers are [Rules.Returns] and twice that. If the worker closes the channel of a staying
 // job, the channel is Vacant: it stays open at the broker, and serves as the worker's next channel with that number. If the
@@ -107,7 +110,7 @@
 //     its queue has counted two requeues of one of its jobs, and then overtakes after 2 s.
 //   - A message that is published just as an idle spare consumer is cancelled goes back to its quorum queue. A job that such a
 //     consumer fetches for a full worker is requeued after a second.
-//   - A job stays for up to 15 minutes after its delivery, also in a passive sidecar, and a channel keeps 1,000 such jobs.
+//   - A job stays for up to 15 minutes after its delivery, and a channel keeps 1,000 such jobs.
 //     No job stays on a closed channel that had other deliveries than jobs, or on a closed connection with an exclusive queue.
 //     A quarter of the permitted connections may outlive their workers.
 //   - A transaction on the channel of a staying job requeues that job. It is refused if an earlier channel with that number had

@@ -20,8 +20,8 @@ type held struct {
 	// broker's order.
 	arriving *Arrival
 	queue    []*Arrival
-	// later has the deliveries that are not due yet, the earliest first.
-	later []*Arrival
+	// later has the deliveries that are not due yet, the earliest first. staying has the jobs that stay.
+	later, staying []*Arrival
 	// The next ToBroker requeues the deliveries in leaving, and rejects those in dead without a requeue. parked has the
 	// deliveries of cancelled consumers, which are requeued later.
 	leaving, dead, parked []span
@@ -104,7 +104,7 @@ func (s *Session) HeldBytes() int { return s.heldBytes }
 // HasJobs reports whether closing the connection would requeue any job.
 func (s *Session) HasJobs() bool {
 	for _, ch := range s.channels {
-		if ch.held.given+len(ch.held.queue)+len(ch.held.later) > 0 {
+		if ch.held.given+len(ch.held.queue)+len(ch.held.later)+len(ch.held.staying) > 0 {
 			return true
 		}
 	}
@@ -115,7 +115,7 @@ func (s *Session) HasJobs() bool {
 // passes.
 func (ch *Channel) Holds() bool {
 	spare := slices.ContainsFunc(ch.consumers.leased, func(from *source) bool { return from.spare != "" })
-	return len(ch.held.queue)+len(ch.held.later)+len(ch.consumers.getters) > 0 || ch.held.lapsed || spare
+	return len(ch.held.queue)+len(ch.held.later)+len(ch.held.staying)+len(ch.consumers.getters) > 0 || ch.held.lapsed || spare
 }
 
 // silent reports whether a channel or the broker connection has ended, so that the broker requeues all deliveries.
@@ -134,6 +134,7 @@ func (s *Session) Advance(ch *Channel) (m Moves) {
 		s.admitDue(ch, now)
 		s.requeueLapsed(ch)
 		ch.held.restorePlaces()
+		s.awaitStays(ch, now)
 		s.handOut(ch, now)
 		s.endGets(ch, now)
 		s.expire(ch, now)
@@ -169,7 +170,7 @@ func (s *Session) handOut(ch *Channel, now time.Time) {
 			ch.withdraw(a)
 		case trying && a.status == untried:
 			// This delivery's lease is already awaited. The delivery stays behind the earlier one.
-		case ch.mayAcquire(a):
+		case ch.hasRoom(a.from):
 			if s.try(ch, a, now) {
 				return true
 			}
@@ -197,11 +198,6 @@ func (ch *Channel) behindOwn(a *Arrival) bool { return a.Decision.Alone && ch.he
 // try hands a held delivery to the worker, or starts to acquire its lease, or applies the policy for a message without a
 // target. The worker must have room. try reports whether the delivery is not held any longer.
 func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
-	if a.status == acquired && a.stays {
-		// The job's turn has come, so the next worker can start it.
-		ch.held.leaving = append(ch.held.leaving, s.discard(ch, a))
-		return true
-	}
 	if a.status == acquired {
 		if a.Job.HandOut() {
 			s.give(ch, a)
@@ -209,16 +205,16 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 		}
 		a.status = untried
 	}
-	if a.awaited || now.Before(a.retryAt) {
+	if !a.mayAsk(now) {
 		return false
 	}
-	if a.tried && !a.stays {
+	if a.tried {
 		s.resolve(ch, a) // the policy may be reloaded while a delivery waits
 	}
 	a.tried, a.retryAt = true, now.Add(retryPause)
 	switch {
 	case a.Job != nil:
-		a.awaited, ch.held.moves.Ask = true, append(ch.held.moves.Ask, a)
+		ch.ask(a, now)
 		return false
 	case !a.unidentified:
 	case a.Decision.Unidentified == policy.Deliver, a.from.stream:
@@ -236,6 +232,15 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	a.endUnleased = s.rules.AddUnleased(a.Queue)
 	s.give(ch, a)
 	return true
+}
+
+// mayAsk reports whether the next wait for a delivery's lease may begin.
+func (a *Arrival) mayAsk(now time.Time) bool { return !a.awaited && !now.Before(a.retryAt) }
+
+// ask tells the caller, through Moves, to await a delivery's job.
+func (ch *Channel) ask(a *Arrival, now time.Time) {
+	a.awaited, a.retryAt = true, now.Add(retryPause)
+	ch.held.moves.Ask = append(ch.held.moves.Ask, a)
 }
 
 // resolve looks up the target of a held delivery in the policy, and records its job.
@@ -322,7 +327,7 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 // keep other replicas from the targets. When there is room again, the oldest delivery is tried first.
 func (ch *Channel) yieldUnused() {
 	for _, a := range ch.held.queue {
-		if a.status == acquired || !ch.mayAcquire(a) {
+		if a.status == acquired || !ch.hasRoom(a.from) {
 			ch.withdraw(a)
 		}
 	}

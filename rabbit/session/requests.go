@@ -48,17 +48,7 @@ func (s *Session) Requests(ch *Channel, f wire.Frame) (r Request) {
 	case wire.BasicCancel:
 		ch.started = max(0, ch.started-1)
 		if tag, err := wire.ParseName(p); err == nil && !s.rules.Observe {
-			const noWait = 1
-			if bits := &p[len(p)-1]; ch.consumers.Cancels(tag, *bits&noWait != 0) {
-				*bits &^= noWait
-			}
-			if from := ch.consumers.sources[tag]; from != nil {
-				// The spare consumer is cancelled first, or it could become the single active consumer.
-				r.Frames = append(ch.appendCancelSpare(nil, from), f...)
-			}
-			// The cancel-ok may come behind deliveries for which the sidecar has no memory yet. So the bodies of the held
-			// deliveries are freed at once.
-			s.park(ch)
+			r.Frames = s.onCancel(ch, ch.consumers.brokerTag(tag), f)
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(p); err == nil {
@@ -94,7 +84,8 @@ func (s *Session) onConsume(ch *Channel, q wire.Consume, f wire.Frame) (frames [
 	if s.rules.FencesAcks(queue.PolicyName()) && q.NoWait && q.Tag == "" {
 		return f, "name the consumer, or wait for basic.consume-ok"
 	}
-	from := ch.consumers.Consumes(q)
+	from := ch.consumers.Consumes(q, ch.aliasFor(q.Tag))
+	f = wire.WithConsumerTag(f, from.tag)
 	frames = ch.withdrawCredit()
 	if !s.rules.OnDelivery(queue.PolicyName()) {
 		return append(frames, f...), ""
@@ -106,6 +97,24 @@ func (s *Session) onConsume(ch *Channel, q wire.Consume, f wire.Frame) (frames [
 	from.prefetch, from.noPrefetch = s.rules.Prefetch, true
 	frames = append(ch.appendQos(frames, wire.Qos{Messages: from.prefetch}), f...)
 	return ch.appendQos(frames, wire.Qos{}), ""
+}
+
+// onCancel handles basic.cancel for a consumer tag of the broker, and returns the frames for the broker.
+func (s *Session) onCancel(ch *Channel, tag string, f wire.Frame) (frames []byte) {
+	const noWait = 1
+	f = wire.WithConsumerTag(f, tag)
+	p := f.Payload()
+	if bits := &p[len(p)-1]; ch.consumers.Cancels(tag, *bits&noWait != 0) {
+		*bits &^= noWait
+	}
+	if from := ch.consumers.sources[tag]; from != nil {
+		// The spare consumer is cancelled first, or it could become the single active consumer.
+		frames = ch.appendCancelSpare(nil, from)
+	}
+	// The cancel-ok may come behind deliveries for which the sidecar has no memory yet. So the bodies of the held
+	// deliveries are freed at once.
+	s.park(ch)
+	return append(frames, f...)
 }
 
 // onGet handles basic.get, and returns the frames for the broker or the reason for a refusal. Messages that are held from an

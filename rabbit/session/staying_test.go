@@ -22,7 +22,7 @@ func TestStayingJobsOfAChannelAreBounded(t *testing.T) {
 
 	o.request(cancel("c"))
 
-	assert.Len(t, o.ch.held.queue, maxStaying)
+	assert.Len(t, o.ch.held.staying, maxStaying)
 	assert.Len(t, o.ch.held.parked, 1)
 	assert.Zero(t, o.HeldBytes(), "the memory of staying jobs")
 }

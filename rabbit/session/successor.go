@@ -58,7 +58,7 @@ func (s *Session) Cancelling(ch *Channel, f wire.Frame) (Cancellation, bool) {
 		return Cancellation{}, false
 	}
 	tag, err := wire.ParseName(f.Payload())
-	from := ch.consumers.sources[tag]
+	from := ch.consumers.sources[ch.consumers.brokerTag(tag)]
 	if err != nil || from == nil || !from.leased || from.cancelled || from.stream {
 		return Cancellation{}, false
 	}

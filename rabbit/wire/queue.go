@@ -229,3 +229,13 @@ func (a Ack) Append(dst []byte, channel uint16, m Method) []byte {
 	}
 	return AppendMethod(dst, channel, m, append(binary.BigEndian.AppendUint64(nil, a.Tag), bits))
 }
+
+// WithConsumerTag returns a basic.consume, consume-ok, cancel or cancel-ok with another consumer tag. The frame must be valid.
+func WithConsumerTag(f Frame, tag string) Frame {
+	p, at := f.Payload(), 4
+	if f.Method() == BasicConsume {
+		const queueAt = 6
+		at = queueAt + 1 + int(p[queueAt])
+	}
+	return AppendFrame(nil, FrameMethod, f.Channel(), p[:at], AppendShort(nil, tag), p[at+1+int(p[at]):])
+}

@@ -60,7 +60,7 @@
   test: TestAcknowledgedJobGoesBackWhenItsResultWasDropped
 - rule: a waiting job stays after its usual returns
   file: rabbit/session/staying.go
-  from: "stays[a.line] = true"
+  from: "waits[a.line] && a.deliveryCount >= s.limits(a).stay"
   to: "delete(stays, a.line)"
   package: rabbit
   test: TestWaitingJobStaysWhenItsWorkerLeaves

@@ -1,0 +1,39 @@
+package queuesim
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// TestKnownHabitsNeedNoExcuse runs plans that few seeds draw. They must have no fault at all, and few returns.
+func TestKnownHabitsNeedNoExcuse(t *testing.T) {
+	const batches = "backlog=30 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work "
+	for name, c := range map[string]struct {
+		plan    string
+		returns int
+	}{
+		"a poller beside a long job":    {"holder=long takes=get patience=10ms pause=1s", 3},
+		"batches without a pause":       {batches, 3},
+		"batches on one channel":        {batches + "ends=nothing tag=reused rabbitmq=3.10", 3},
+		"batches of two replicas":       {batches + "replica=twin", 4},
+		"batches every 15 s":            {batches + "pause=15s", 4},
+		"a standby after three deploys": {batches + "queue=single prefetch=12 replica=standby later=leaves", 3},
+		"a sidecar that is drained":     {"holder=long patience=2s ends=passive later=settles", 3},
+		"a consumer with a fixed tag":   {"holder=long freeJobs=6 patience=2s ends=nothing tag=reused", 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := judge(t, parsePlan(c.plan))
+
+			assert.Empty(t, w.faults)
+			for e := range w.excuses {
+				t.Errorf("the plan needs the excuse %q", e.name)
+			}
+			most := 0
+			for _, j := range w.jobs {
+				most = max(most, j.counted)
+			}
+			assert.LessOrEqual(t, most, c.returns, "the most returns of a job")
+		})
+	}
+}
