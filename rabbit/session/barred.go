@@ -54,7 +54,7 @@ func (a *Arrival) extraStay() time.Duration {
 func (s *Session) handOver(ch *Channel) {
 	var lines []line
 	for _, a := range ch.held.queue {
-		if a.status == busy && errors.Is(a.cause, fence.ErrHandOver) && !a.from.get && !a.from.stream {
+		if a.state == busy && errors.Is(a.cause, fence.ErrHandOver) && !a.from.get && !a.from.stream {
 			lines = append(lines, a.line)
 		}
 	}

@@ -16,7 +16,7 @@ const maxDue = 128
 // early reports whether a delivery is not due yet. Celery keeps such a task unacknowledged in the worker. A lease would
 // block the target until the task is due, and might expire before the task begins.
 func (a *Arrival) early() bool {
-	return a.Decision.NotBefore.After(a.since) && !a.tried && !a.from.get && !a.from.stream && !a.from.cancelled
+	return a.Decision.NotBefore.After(a.since) && !a.state.tried() && !a.from.get && !a.from.stream && !a.from.cancelled
 }
 
 // postpone adds a delivery to the list of those that are not due yet.

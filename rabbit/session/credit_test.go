@@ -24,7 +24,7 @@ func TestCreditEndsWhereFurtherJobsWouldBeHeldInVain(t *testing.T) {
 		ch, from := &Channel{}, &source{prefetch: 1}
 		for n := range c.targets {
 			d := &Delivery{from: from, line: line{lockKey: strconv.Itoa(n)}}
-			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: d, status: busy, cause: c.cause, deliveryCount: c.deliveryCount})
+			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: d, state: busy, cause: c.cause, deliveryCount: c.deliveryCount})
 		}
 		s := New(Rules{Returns: 5})
 		s.heldBytes = c.bytes
@@ -39,7 +39,7 @@ func TestLookAheadGrowsWhileTheWorkerStaysIdle(t *testing.T) {
 	s := New(Rules{})
 	for _, want := range []int{4, 8, 16, 20, 20} {
 		for len(ch.held.queue) <= 2*from.lookAhead && ch.wants(s.survey(ch), from) {
-			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: &Delivery{from: from, line: line{lockKey: "busy"}}, status: busy})
+			ch.held.queue = append(ch.held.queue, &Arrival{Delivery: &Delivery{from: from, line: line{lockKey: "busy"}}, state: busy})
 		}
 		if beyond := len(ch.held.queue) - 1; beyond != want {
 			t.Fatalf("%d jobs are held beyond the prefetch, want %d", beyond, want)

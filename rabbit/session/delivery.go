@@ -44,26 +44,21 @@ type Arrival struct {
 	digest    string
 	priority  uint8
 	messageID string
-	// fresh is set if the message was requeued before any worker had it. ran is set if this worker has had it.
-	fresh, ran bool
-	// unneeded is set if a spare consumer has fetched the job after the worker's room was filled.
-	unneeded bool
-	// stays is set for a job whose consumer has ended. It waits for its lease without its message, and is then requeued.
-	stays bool
+	past      past
 
-	status leaseStatus
-	// cause is why the delivery has no lease. unidentified is set when it names no target.
-	cause        error
-	unidentified bool
-	// tried is set from the first attempt to acquire the lease. awaited is set while the caller waits for the lease, and
-	// stopped once the caller was told to cancel that wait. gone is set if the worker will not get the delivery.
-	tried, awaited, stopped, gone bool
+	state state
+	wait  wait
+	// cause is why the delivery has no lease.
+	cause error
 	// since is when the delivery arrived or is due. retryAt is the earliest time of the next attempt to acquire the lease.
 	// requeueAt, if set, is when the delivery is requeued.
 	since, retryAt, requeueAt time.Time
 	// takenAt is when somebody else was last seen to hold the target, while the worker had no room.
 	takenAt time.Time
 }
+
+// unidentified reports whether the delivery needs a lease, and names no target.
+func (a *Arrival) unidentified() bool { return a.Job == nil && a.cause != nil }
 
 // NoPrefetch reports whether the delivery is for a consumer whose worker has set no prefetch.
 func (a *Arrival) NoPrefetch() bool { return a.from.noPrefetch }
@@ -275,7 +270,9 @@ func (s *Session) enqueue(ch *Channel, a *Arrival) {
 		ch.held.postpone(a)
 		return
 	}
-	a.unneeded = a.spare && from.spareUnneeded && !ch.holdsLine(a.line)
+	if a.spare && from.spareUnneeded && !ch.holdsLine(a.line) {
+		a.state = unneeded
+	}
 	ch.add(a)
 	if from.cancelled {
 		s.park(ch)

@@ -109,7 +109,7 @@ func TestLeasesAreAwaitedOnlyWhileTheWorkerHasRoom(t *testing.T) {
 		o.expect("a full worker keeps no other target from other replicas", "worker: b1 as 1", "stop a1")
 		o.expectCalls("c1", "Yield")
 		o.Waits(o.awaited["a1"], fence.ErrElsewhere)
-		assert.Equal(t, untried, o.awaited["a1"].status, "a cancelled wait says something about the target")
+		assert.Equal(t, trying, o.awaited["a1"].state, "a cancelled wait says something about the target")
 		o.answer("a1", errBusy)
 		o.expect("the end of a cancelled wait says nothing")
 		o.settle(ack(1))

@@ -57,6 +57,25 @@
 //	                         consumer is used if the broker denies global QoS
 //	basic.get                the sidecar sends another one
 //
+// # The states of a held delivery
+//
+//	state                  event                                          next state
+//	(the broker delivers)  for a worker that may have room                fetched
+//	                       to a spare consumer of a full worker           unneeded
+//	fetched, unneeded      it is the first of its line, and has room      trying
+//	trying, busy, stalled  the target is taken, or barred here            busy
+//	                       the lease store fails                          stalled
+//	                       the lease is granted                           acquired
+//	busy to acquired       the room is gone, or an earlier job is back    trying
+//	acquired               no earlier delivery is undecided               inHand, or trying if the lease has ended
+//	trying                 the message needs no lease                     inHand
+//	inHand                 the job must run again                         trying
+//	fetched to acquired    its consumer ends, and it must stay            staying
+//	staying                its turn has come                              returning
+//	any but inHand         it is requeued or rejected, its channel ends   gone
+//
+// The lists of a channel only keep orders: queue that of the broker, later that of due times, and staying that of the places.
+//
 // # Jobs that stay
 //
 // A quorum queue counts a return for each held job when its consumer, channel or connection ends, and drops the job at its

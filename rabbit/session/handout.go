@@ -58,20 +58,6 @@ type line struct {
 	get            bool
 }
 
-// leaseStatus is the result so far of acquiring the lease of a held delivery.
-type leaseStatus uint8
-
-const (
-	// untried means that no attempt to acquire the lease has a result yet. Later deliveries wait for that result, so that
-	// jobs of free targets keep the broker's order.
-	untried leaseStatus = iota
-	// busy means that the worker cannot have the target. The sidecar may fetch another message in place of this one.
-	busy
-	// stalled means that the sidecar cannot acquire leases, so fetching further messages would not help.
-	stalled
-	acquired
-)
-
 // Moves are the actions that the caller must take for the held deliveries of a channel.
 type Moves struct {
 	// ToWorker has complete deliveries and basic.get-empty frames, in the order in which to send them.
@@ -155,26 +141,26 @@ func (s *Session) handOut(ch *Channel, now time.Time) {
 	for _, d := range h.parked {
 		ahead[d.line] = d.line != line{}
 	}
-	// trying is set once an earlier delivery waits for the first result of acquiring its lease.
-	trying := false
+	// asking is set once an earlier delivery waits for the first result of acquiring its lease.
+	asking := false
 	h.queue = slices.DeleteFunc(h.queue, func(a *Arrival) bool {
 		if ch.hasRoom(a.from) {
 			a.from.roomAt = now
 		}
-		if trying && a.status == untried && !a.awaited {
+		if asking && a.state.undecided() && a.wait == noCall {
 			return false
 		}
 		switch {
 		case ahead[a.order()] || ch.behindOwn(a):
 			// An earlier job of the same target may have been redelivered, or may wait for a rerun.
 			ch.withdraw(a)
-		case trying && a.status == untried:
+		case asking && a.state.undecided():
 			// This delivery's lease is already awaited. The delivery stays behind the earlier one.
 		case ch.hasRoom(a.from):
 			if s.try(ch, a, now) {
 				return true
 			}
-			trying = trying || a.status == untried
+			asking = asking || a.state.undecided()
 		}
 		if l := a.order(); l != (line{}) {
 			ahead[l] = true
@@ -198,25 +184,25 @@ func (ch *Channel) behindOwn(a *Arrival) bool { return a.Decision.Alone && ch.he
 // try hands a held delivery to the worker, or starts to acquire its lease, or applies the policy for a message without a
 // target. The worker must have room. try reports whether the delivery is not held any longer.
 func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
-	if a.status == acquired {
+	if a.state == acquired {
 		if a.Job.HandOut() {
 			s.give(ch, a)
 			return true
 		}
-		a.status = untried
+		a.state = trying
 	}
 	if !a.mayAsk(now) {
 		return false
 	}
-	if a.tried {
+	if a.state.tried() {
 		s.resolve(ch, a) // the policy may be reloaded while a delivery waits
 	}
-	a.tried, a.retryAt = true, now.Add(retryPause)
+	a.state, a.retryAt = max(a.state, trying), now.Add(retryPause)
 	switch {
 	case a.Job != nil:
 		ch.ask(a, now)
 		return false
-	case !a.unidentified:
+	case !a.unidentified():
 	case a.Decision.Unidentified == policy.Deliver, a.from.stream:
 		ch.note(a, "a message that names no target is delivered without a lease")
 		ch.held.moves.Unleased = append(ch.held.moves.Unleased, Note{Queue: a.Queue, Cause: a.cause})
@@ -235,11 +221,11 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 }
 
 // mayAsk reports whether the next wait for a delivery's lease may begin.
-func (a *Arrival) mayAsk(now time.Time) bool { return !a.awaited && !now.Before(a.retryAt) }
+func (a *Arrival) mayAsk(now time.Time) bool { return a.wait == noCall && !now.Before(a.retryAt) }
 
 // ask tells the caller, through Moves, to await a delivery's job.
 func (ch *Channel) ask(a *Arrival, now time.Time) {
-	a.awaited, a.retryAt = true, now.Add(retryPause)
+	a.wait, a.retryAt = running, now.Add(retryPause)
 	ch.held.moves.Ask = append(ch.held.moves.Ask, a)
 }
 
@@ -258,12 +244,12 @@ func (s *Session) resolve(ch *Channel, a *Arrival) {
 		}
 		a.Job.Abandon()
 	}
-	a.Decision, a.Job, a.unidentified = d, nil, leased && err != nil
+	a.Decision, a.Job, a.cause = d, nil, nil
 	switch {
-	case a.unidentified:
+	case leased && err != nil:
 		a.cause = &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: d.Reason, Err: err}
 	case leased && d.Verdict == policy.Fenced && !a.early():
-		if !a.tried {
+		if !a.state.tried() {
 			a.line = line{a.Queue, d.Identity.LockKey(), a.from.get}
 		}
 		a.Job = s.rules.AddJob(ch, a)
@@ -275,15 +261,18 @@ func (s *Session) Waits(a *Arrival, cause error) {
 	if errors.Is(cause, fence.ErrBusy) {
 		a.takenAt = s.rules.Now()
 	}
-	if a.awaited && !a.stopped {
+	if a.wait == running {
 		s.noteBlocked(a, busy, cause)
 	}
 }
 
 // noteBlocked records why a delivery has no lease, and sets the time of its requeue if the cause or the policy calls for
 // one.
-func (s *Session) noteBlocked(a *Arrival, st leaseStatus, cause error) {
-	a.status, a.cause = st, cause
+func (s *Session) noteBlocked(a *Arrival, st state, cause error) {
+	if a.cause = cause; a.state == staying {
+		return
+	}
+	a.state = st
 	elsewhere, wait := errors.Is(cause, fence.ErrElsewhere), s.rules.Wait
 	if elsewhere && a.redelivered && a.deliveryCount == 0 {
 		// The broker may redeliver to this replica many times before it picks another one. This queue has no delivery count,
@@ -303,17 +292,19 @@ func (a *Arrival) refusedForGood() bool {
 
 // AwaitEnded records the result of the wait for a job's lease.
 func (s *Session) AwaitEnded(a *Arrival, err error) {
-	stopped := a.stopped
-	a.awaited, a.stopped = false, false
+	stopped := a.wait == stopping
+	a.wait = noCall
 	switch {
-	case a.gone && err == nil && a.from.cancelled:
+	case a.state == gone && err == nil && a.from.cancelled:
 		a.yield() // a parked job keeps its place, but no lease
-	case a.gone:
+	case a.state == gone:
+	case err == nil && a.state == staying:
+		a.state = returning
 	case err == nil:
-		a.status, a.retryAt = acquired, time.Time{}
+		a.state, a.retryAt = acquired, time.Time{}
 	case stopped:
 	case errors.Is(err, fence.ErrElsewhere), !leaseclient.CodeOf(err).Info().Retryable,
-		a.status == busy && leaseclient.CodeOf(err) == leaseclient.CodeConflict:
+		a.state == busy && leaseclient.CodeOf(err) == leaseclient.CodeConflict:
 		s.noteBlocked(a, busy, err)
 	default:
 		s.noteBlocked(a, stalled, err)
@@ -327,7 +318,7 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 // keep other replicas from the targets. When there is room again, the oldest delivery is tried first.
 func (ch *Channel) yieldUnused() {
 	for _, a := range ch.held.queue {
-		if a.status == acquired || !ch.hasRoom(a.from) {
+		if a.state == acquired || !ch.hasRoom(a.from) {
 			ch.withdraw(a)
 		}
 	}
@@ -335,11 +326,11 @@ func (ch *Channel) yieldUnused() {
 
 // withdraw releases the lease of a held delivery, or cancels the wait for that lease.
 func (ch *Channel) withdraw(a *Arrival) {
-	if a.status == acquired {
+	if a.state == acquired {
 		a.yield()
 	}
 	ch.stop(a)
-	a.status, a.retryAt = untried, time.Time{}
+	a.state, a.retryAt = min(a.state, trying), time.Time{}
 }
 
 // yield releases the lease of a delivery that the worker does not get yet.
@@ -347,13 +338,14 @@ func (a *Arrival) yield() { a.Job.Yield() }
 
 // stop tells the caller, through Moves, to cancel the wait for a delivery's lease.
 func (ch *Channel) stop(a *Arrival) {
-	if a.awaited && !a.stopped {
-		a.stopped, ch.held.moves.Stop = true, append(ch.held.moves.Stop, a)
+	if a.wait == running {
+		a.wait, ch.held.moves.Stop = stopping, append(ch.held.moves.Stop, a)
 	}
 }
 
 // give hands a held delivery to the worker.
 func (s *Session) give(ch *Channel, a *Arrival) {
+	a.state = inHand
 	s.heldBytes -= a.size
 	if a.from.get {
 		next(&a.from.gets)

@@ -23,7 +23,7 @@ func TestJobForAnotherReplicaGoesBackSoonWhereReturnsAreFree(t *testing.T) {
 	} {
 		asked := time.Unix(1, 0)
 		d := &Delivery{Decision: policy.Decision{Requeue: true}}
-		a := &Arrival{Delivery: d, awaited: true, retryAt: asked.Add(retryPause), redelivered: c.redelivered, deliveryCount: c.deliveryCount}
+		a := &Arrival{Delivery: d, wait: running, retryAt: asked.Add(retryPause), redelivered: c.redelivered, deliveryCount: c.deliveryCount}
 		New(Rules{Wait: time.Minute}).Waits(a, c.cause)
 		if stays := a.requeueAt.Sub(asked); stays != c.stays {
 			t.Errorf("%s: the job stays for %v, want %v", name, stays, c.stays)
@@ -46,13 +46,13 @@ func TestJobOvertakesOnlyABusyTargetAndNeverInAStream(t *testing.T) {
 		}
 		s, first := New(Rules{}), ch.held.queue[0]
 		s.handOut(ch, time.Unix(1, 0))
-		if ch.held.queue[1].awaited {
+		if ch.held.queue[1].wait == running {
 			t.Errorf("stream %v: the second job is awaited before the first target is known to be busy", stream)
 		}
 		s.Waits(first, errBusy)
 		s.handOut(ch, time.Unix(1, 0))
-		if overtakes := ch.held.queue[1].awaited; !first.awaited || overtakes == stream {
-			t.Errorf("stream %v: the first job is awaited: %v, the second one: %v", stream, first.awaited, overtakes)
+		if overtakes := ch.held.queue[1].wait == running; first.wait != running || overtakes == stream {
+			t.Errorf("stream %v: the first job is awaited: %v, the second one: %v", stream, first.wait == running, overtakes)
 		}
 	}
 }

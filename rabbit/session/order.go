@@ -86,7 +86,9 @@ func (h *held) restorePlaces() {
 			return false
 		}
 		since, fresh := a.Job.Place()
-		a.fresh = a.fresh || fresh
+		if fresh && a.past == unknownPast {
+			a.past = neverRan
+		}
 		if !since.Before(a.delivered) {
 			return false
 		}
@@ -100,4 +102,4 @@ func (h *held) restorePlaces() {
 
 // seenBefore returns the redelivered flag for the worker: whether any worker may have had the message. Frameworks count a
 // redelivery as a failed attempt.
-func (a *Arrival) seenBefore() bool { return a.ran || a.redelivered && !a.fresh }
+func (a *Arrival) seenBefore() bool { return a.past == ranHere || a.redelivered && a.past != neverRan }

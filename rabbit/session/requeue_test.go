@@ -38,8 +38,8 @@ func TestWaitingJobGoesBackOnlyWhileThatCannotLoseIt(t *testing.T) {
 		s := New(Rules{Wait: wait, Returns: returns})
 		s.expire(ch, start.Add(c.waited))
 		s.expire(ch, start.Add(c.waited+creditPause))
-		if a.gone != c.goesBack {
-			t.Errorf("%s: goes back is %v", name, a.gone)
+		if (a.state == gone) != c.goesBack {
+			t.Errorf("%s: goes back is %v", name, a.state == gone)
 		}
 	}
 }

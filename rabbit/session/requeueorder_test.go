@@ -64,7 +64,7 @@ func TestJobThatTheWorkerPutsBackTakesItsLineAlongOnlyWithAPrefetchOfOne(t *test
 		}
 		o.grant("a1")
 		o.settle(requeue(1))
-		assert.Equal(t, c.along, o.jobs["a2"].arrival.gone, "%s: the later job goes back", name)
+		assert.Equal(t, c.along, o.jobs["a2"].arrival.state == gone, "%s: the later job goes back", name)
 		assert.Equal(t, c.along, o.lines[len(o.lines)-2] == "broker: requeue up to 2", "%s: both share a frame in %q", name, o.lines)
 		o.expectCalls("b1")
 	}

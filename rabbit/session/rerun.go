@@ -15,7 +15,7 @@ const MaxKeptBytes = 32 << 20
 
 // keep retains the message of a job that the worker gets, for a possible rerun. It frees the message if there is no room.
 func (s *Session) keep(a *Arrival) {
-	a.ran, a.message.Body = true, nil
+	a.past, a.message.Body = ranHere, nil
 	noRoom := s.keptBytes+a.size > MaxKeptBytes || a.size >= smallJob && s.crowded()
 	if a.Job == nil || a.from.stream || noRoom {
 		a.dropMessage()
@@ -95,7 +95,7 @@ func (s *Session) holdAgain(ch *Channel, d *Delivery) bool {
 		a.from.roomAt = s.rules.Now()
 	}
 	a.message.Body, a.lapsed = bodyOf(a.frames), false
-	a.status, a.cause, a.retryAt, a.requeueAt = untried, nil, time.Time{}, time.Time{}
+	a.state, a.cause, a.retryAt, a.requeueAt = trying, nil, time.Time{}, time.Time{}
 	s.heldBytes += a.size
 	ch.held.insert(a)
 	return true

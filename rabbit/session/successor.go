@@ -22,7 +22,7 @@ func (from *source) saturated() bool {
 func (s *Session) makeRoom(ch *Channel) {
 	var lines []line
 	for _, a := range ch.held.queue {
-		if a.status != busy || !errors.Is(a.cause, leaseclient.ErrJobMissing) {
+		if a.state != busy || !errors.Is(a.cause, leaseclient.ErrJobMissing) {
 			continue
 		}
 		// The store repeats its report while the job is missing, so each report is used once.

@@ -12,8 +12,8 @@
   test: TestModel
 - rule: later lines overtake a busy target
   file: rabbit/session/handout.go
-  from: "trying = trying || a.status == untried"
-  to: "trying = true"
+  from: "asking = asking || a.state.undecided()"
+  to: "asking = true"
   package: rabbit
   test: TestConversations
 - rule: a line goes back as a whole
