@@ -79,6 +79,19 @@ func TestReleaseAllTriesEachLeaseOnce(t *testing.T) {
 	})
 }
 
+func TestReleaseAllReleasesALeaseThatIsBeingGranted(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		ctx, cancel := context.WithTimeout(t.Context(), roundTrip/2)
+		defer cancel()
+		_, err := s.Acquire(ctx, fence.PoolRequest{Identity: target("a")})
+		require.Error(t, err, "the caller gives up before the grant")
+
+		s.ReleaseAll(t.Context())
+
+		assert.Contains(t, s.happened(), "release of a")
+	})
+}
+
 func TestReleaseAllDoesNotWaitForAReleaseBeyondItsContext(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		s.store.onRelease = func(ask func() error) error { time.Sleep(time.Second / 2); return ask() } // virtual time

@@ -3,6 +3,8 @@ package leases
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -114,8 +116,27 @@ func (m *Manager) endReleased(l *lease) {
 	m.end(l)
 }
 
-// ReleaseAll releases every lease at shutdown.
+// ReleaseAll releases every lease at shutdown, also those that the store is just granting to the pool.
 func (m *Manager) ReleaseAll(ctx context.Context) {
+	m.mu.Lock()
+	acquiring := slices.Collect(maps.Values(m.pending))
+	m.mu.Unlock()
+	m.releaseCurrent(ctx)
+	if len(acquiring) == 0 {
+		return
+	}
+	for _, w := range acquiring {
+		select {
+		case <-w.done:
+		case <-ctx.Done():
+			return
+		}
+	}
+	m.releaseCurrent(ctx)
+}
+
+// releaseCurrent tries once to release each lease that the sidecar has.
+func (m *Manager) releaseCurrent(ctx context.Context) {
 	var all []*lease
 	m.mu.Lock()
 	for _, l := range m.current {
