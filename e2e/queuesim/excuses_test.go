@@ -168,7 +168,7 @@ func (w *world) idleExcuse(j *job) *excuse {
 		return behindLost
 	}
 	stillFetches := time.Since(w.fetchedAt[j.queue]) <= idleTime
-	if stillFetches && hasty(w.plan) {
+	if hasty(w.plan) && time.Since(w.fetchedAt["jobs"]) <= idleTime {
 		return tooHasty
 	}
 	busyAhead := func(o *job) bool {

@@ -43,8 +43,9 @@
 //	RunAgain            holds a job for a rerun, and discards the worker's ack or reject
 //
 // The held deliveries of one target and queue form a line. Only the lease of a line's first delivery is awaited, and only
-// while the worker has room in its prefetch. Later lines overtake a line once its target is known to be busy. A line is
-// requeued as a whole, and only if necessary: queues and frameworks count a requeue as a failed attempt.
+// while the worker has room in its prefetch. Up to 64 lines ask at once, and are handed out in the broker's order. Later lines
+// overtake a line once its target is known to be busy. So a lease waits for a reply of the store, and never for a holder.
+// A line is requeued as a whole, and only if necessary: queues and frameworks count a requeue as a failed attempt.
 //
 // The worker's delivery tags follow the order in which the worker gets the deliveries. So a multiple ack never includes a
 // held delivery.

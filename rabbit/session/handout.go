@@ -14,6 +14,9 @@ import (
 // retryPause is the shortest time between two attempts to acquire the lease of one delivery.
 const retryPause = 100 * time.Millisecond
 
+// maxAsking bounds the leases that a channel asks for at once.
+const maxAsking = 64
+
 // held has the deliveries of a channel that wait in the sidecar.
 type held struct {
 	// arriving is the delivery whose frames are still coming in. queue has the complete ones, in the
@@ -133,40 +136,59 @@ func (s *Session) Advance(ch *Channel) (m Moves) {
 	return m
 }
 
-// handOut tries the first held delivery of each target, the oldest first, and removes those that the worker gets. It tries
-// one new lease at a time: other targets overtake only if that target is known to be busy.
+// handOut tries the first held delivery of each target, the oldest first, and removes those that the worker gets. It asks
+// for as many leases at once as the worker has room for, but a target is overtaken only if it is known to be busy.
 func (s *Session) handOut(ch *Channel, now time.Time) {
 	h := &ch.held
 	ahead := make(map[line]bool)
 	for _, d := range h.parked {
 		ahead[d.line] = d.line != line{}
 	}
-	// asking is set once an earlier delivery waits for the first result of acquiring its lease.
-	asking := false
+	// asking counts the earlier deliveries that are undecided, or that have their leases behind an undecided one.
+	asking := 0
 	h.queue = slices.DeleteFunc(h.queue, func(a *Arrival) bool {
 		if ch.hasRoom(a.from) {
 			a.from.roomAt = now
 		}
-		if asking && a.state.undecided() && a.wait == noCall {
+		if asking == maxAsking && a.state.undecided() && a.wait == noCall {
 			return false
 		}
+		inTurn := a.state.undecided() || a.state == acquired
 		switch {
 		case ahead[a.order()] || ch.behindOwn(a):
 			// An earlier job of the same target may have been redelivered, or may wait for a rerun.
 			ch.withdraw(a)
-		case asking && a.state.undecided():
-			// This delivery's lease is already awaited. The delivery stays behind the earlier one.
+		case asking > 0 && inTurn && ch.mayAskBeside(a, asking):
+			if a.state != acquired && a.mayAsk(now) {
+				s.attempt(ch, a, now)
+			}
+			asking++
+		case asking > 0 && a.state.undecided():
+			asking = maxAsking // no later delivery asks before this one
 		case ch.hasRoom(a.from):
 			if s.try(ch, a, now) {
 				return true
 			}
-			asking = asking || a.state.undecided()
+			if a.state.undecided() {
+				asking++
+				if !ch.mayAskBeside(a, asking) {
+					asking = maxAsking
+				}
+			}
 		}
 		if l := a.order(); l != (line{}) {
 			ahead[l] = true
 		}
 		return false
 	})
+}
+
+// mayAskBeside reports whether a job may have its lease while so many earlier deliveries ask for theirs. If the worker takes
+// one target at a time, a later lease would block the earlier one.
+func (ch *Channel) mayAskBeside(a *Arrival, earlier int) bool {
+	hasOwnLease := a.Job != nil && a.Decision.Alone
+	oneAtATime := a.NoPrefetch() || a.PrefetchOne() || a.from.get
+	return hasOwnLease && !oneAtATime && earlier < min(ch.room(a.from), maxAsking)
 }
 
 // order returns the group of deliveries within which this one must keep its position. A whole stream is one group, because
@@ -194,13 +216,9 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	if !a.mayAsk(now) {
 		return false
 	}
-	if a.state.tried() {
-		s.resolve(ch, a) // the policy may be reloaded while a delivery waits
-	}
-	a.state, a.retryAt = max(a.state, trying), now.Add(retryPause)
+	s.attempt(ch, a, now)
 	switch {
 	case a.Job != nil:
-		ch.ask(a, now)
 		return false
 	case !a.unidentified():
 	case a.Decision.Unidentified == policy.Deliver, a.from.stream:
@@ -218,6 +236,17 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	a.endUnleased = s.rules.AddUnleased(a.Queue)
 	s.give(ch, a)
 	return true
+}
+
+// attempt begins an attempt to acquire the lease of a delivery, if it is a job.
+func (s *Session) attempt(ch *Channel, a *Arrival, now time.Time) {
+	if a.state.tried() {
+		s.resolve(ch, a) // the policy may be reloaded while a delivery waits
+	}
+	a.state, a.retryAt = max(a.state, trying), now.Add(retryPause)
+	if a.Job != nil {
+		ch.ask(a, now)
+	}
 }
 
 // mayAsk reports whether the next wait for a delivery's lease may begin.
@@ -318,7 +347,7 @@ func (s *Session) AwaitEnded(a *Arrival, err error) {
 // keep other replicas from the targets. When there is room again, the oldest delivery is tried first.
 func (ch *Channel) yieldUnused() {
 	for _, a := range ch.held.queue {
-		if a.state == acquired || !ch.hasRoom(a.from) {
+		if !ch.hasRoom(a.from) {
 			ch.withdraw(a)
 		}
 	}

@@ -12,8 +12,8 @@
   test: TestModel
 - rule: later lines overtake a busy target
   file: rabbit/session/handout.go
-  from: "asking = asking || a.state.undecided()"
-  to: "asking = true"
+  from: "\tif a.state.undecided() {"
+  to: "\tif true {"
   package: rabbit
   test: TestConversations
 - rule: a line goes back as a whole
@@ -61,6 +61,6 @@
 - rule: a waiting job stays after its usual returns
   file: rabbit/session/staying.go
   from: "waits[a.line] && a.deliveryCount >= s.limits(a).stay"
-  to: "delete(stays, a.line)"
+  to: "false"
   package: rabbit
   test: TestWaitingJobStaysWhenItsWorkerLeaves

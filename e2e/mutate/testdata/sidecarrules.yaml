@@ -138,8 +138,8 @@
   test: TestConversations
 - rule: later lines wait until a target is known to be busy
   file: rabbit/session/handout.go
-  from: 'asking = asking || a.state.undecided()'
-  to: 'asking = false'
+  from: "\tif a.state.undecided() {"
+  to: "\tif false {"
   package: rabbit/session
   test: TestJobOvertakesOnlyABusyTargetAndNeverInAStream
 - rule: a spare consumer takes one message
