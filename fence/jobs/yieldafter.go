@@ -46,7 +46,7 @@ func (j *job) mayYield() bool {
 
 // hasWaitingJob reports whether a job of this table needs the target's lease.
 func (g *target) hasWaitingJob() bool {
-	return slices.ContainsFunc(g.jobs, func(j *job) bool { return j.state < ready && !j.requeued })
+	return slices.ContainsFunc(g.jobs, func(j *job) bool { return j.state < ready && (!j.requeued || j.stay != nil) })
 }
 
 // countDemand adds the time since the last check to a job in hand, if anybody waits for its target. t.mu must be held.
