@@ -28,8 +28,12 @@ func (l *loop) alertRisk(r session.Risk) {
 
 // vacate ends a channel for the worker, and keeps it open at the broker for the jobs that must stay.
 func (l *loop) vacate(ch *session.Channel) {
-	l.outbox.add(framesFor(ch, l.session.Vacate(ch)))
+	frames, cancelled := l.session.Vacate(ch)
 	l.advance(ch)
+	for _, consumer := range cancelled {
+		l.keepPlaces(ch, consumer)
+	}
+	l.outbox.add(framesFor(ch, frames))
 }
 
 // awaitSettled waits until the broker has done all that the worker has sent on channels that it has left. A vacant channel

@@ -58,8 +58,15 @@ func (s *Session) Cancelling(ch *Channel, f wire.Frame) (Cancellation, bool) {
 		return Cancellation{}, false
 	}
 	tag, err := wire.ParseName(f.Payload())
-	from := ch.consumers.sources[ch.consumers.brokerTag(tag)]
-	if err != nil || from == nil || !from.leased || from.cancelled || from.stream {
+	if err != nil {
+		return Cancellation{}, false
+	}
+	return s.cancellation(ch, ch.consumers.sources[ch.consumers.brokerTag(tag)])
+}
+
+// cancellation describes a consumer, if it gets jobs. from may be nil.
+func (s *Session) cancellation(ch *Channel, from *source) (Cancellation, bool) {
+	if from == nil || !from.leased || from.cancelled || from.stream {
 		return Cancellation{}, false
 	}
 	complete := func() bool {
