@@ -29,7 +29,7 @@ var (
 	workerReturns = admit("lost job: the worker returns it", "jobs.md", "A quorum queue drops or dead-letters a message that comes back too often")
 	sidecarStops  = admit("lost job: the sidecar stops with its worker", "jobs.md", "a sidecar that stops")
 	cannotStay    = admit("lost job: it cannot stay", "jobs.md", "No job can stay")
-	tooHasty = admit("lost job, idle worker: a hasty consumer", "jobs.md", "A consumer must wait at least as long as a lease takes")
+	tooHasty      = admit("lost job, idle worker: a hasty consumer", "jobs.md", "A consumer must wait at least as long as a lease takes")
 
 	leaseTaken   = admit("second run: lease lost", "second-runs.md", "An operator took the lease away, or Valkey lost it.")
 	timeExceeded = admit("second run: time limit", "second-runs.md", "The run [took too long]")
@@ -37,6 +37,7 @@ var (
 	channelLost  = admit("second run, method: connection lost", "second-runs.md", "a job runs again when its worker requeues it, crashes, or loses its channel")
 
 	returnedTwice = admit("order: two returns", "order.md", "A job has come back to a quorum queue twice")
+	otherQueue    = admit("order: another queue", "order.md", "Another queue has jobs of the same target.")
 
 	serverDown  = admit("idle worker, method: outage", "../README.md", "While Valkey is down, no job starts")
 	noLookAhead = admit("idle worker: single active consumer", "jobs.md", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
@@ -120,6 +121,12 @@ func (w *world) rerunExcuse(r *run) *excuse {
 }
 
 func (w *world) orderExcuse(earlier, later *job) *excuse {
+	passedIt := func(r *run) bool {
+		return r.job.queue != earlier.queue && r.job.target == earlier.target && earlier.cameBack > 0 && r.received.After(earlier.returned)
+	}
+	if slices.ContainsFunc(w.runs, passedIt) {
+		return otherQueue
+	}
 	return returnedTwice.when(slices.ContainsFunc(w.jobs, func(j *job) bool {
 		return j.target == later.target && j.number >= earlier.number && j.cameBack >= 2
 	}))
@@ -157,6 +164,13 @@ func (w *world) holds(queue string, is func(*delivery) bool) bool {
 	})
 }
 
+// hasEarlierReady reports whether an earlier job of the same target is ready in the queue.
+func (w *world) hasEarlierReady(j *job) bool {
+	return slices.ContainsFunc(w.jobs[:j.number], func(o *job) bool {
+		return o.queue == j.queue && o.target == j.target && o.queued() && o.messages[0].out == nil
+	})
+}
+
 // idleExcuse returns the reason why a job of a free target may wait beside idle workers.
 func (w *world) idleExcuse(j *job) *excuse {
 	if e := w.outageExcuse(); e != nil {
@@ -172,9 +186,14 @@ func (w *world) idleExcuse(j *job) *excuse {
 		return tooHasty
 	}
 	busyAhead := func(o *job) bool {
-		return o.queue == j.queue && o.queued() && time.Since(w.busyAt[o.target]) <= idleTime
+		if o.queue != j.queue || !o.queued() {
+			return false
+		}
+		// A quorum queue can deliver a later job first, which then waits for the earlier one.
+		outOfTurn := o.counted >= 2 && time.Since(o.delivered) <= idleTime && w.hasEarlierReady(o)
+		return outOfTurn || time.Since(w.busyAt[o.target]) <= idleTime
 	}
-	if j.messages[0].out != nil || !slices.ContainsFunc(w.jobs, busyAhead) {
+	if j.messages[0].out != nil && !w.hasEarlierReady(j) || !slices.ContainsFunc(w.jobs, busyAhead) {
 		return nil
 	}
 	// The messages of a cancelled consumer must not keep the next one from fetching, even if it has the same tag.

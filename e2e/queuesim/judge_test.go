@@ -42,7 +42,7 @@ func (w *world) onMessage(e event, m *message) {
 		j.messages, j.arrivals, j.arrived = append(j.messages, m), j.arrivals+1, time.Now()
 		return
 	case delivered:
-		j.handedOut, w.fetchedAt[j.queue] = false, time.Now()
+		j.handedOut, j.delivered, w.fetchedAt[j.queue] = false, time.Now(), time.Now()
 		return
 	case returned:
 		w.onReturn(j, m)
@@ -57,7 +57,7 @@ func (w *world) onMessage(e event, m *message) {
 }
 
 func (w *world) onReturn(j *job, m *message) {
-	j.cameBack++
+	j.cameBack, j.returned = j.cameBack+1, time.Now()
 	if m.count == j.counted {
 		return
 	}

@@ -30,8 +30,9 @@ type job struct {
 	// messages are the job's messages at the broker, and arrivals counts all that it has had. Settlement can add a duplicate.
 	messages []*message
 	arrivals int
-	arrived  time.Time
-	runs     []*run
+	// These are the times of the latest such events.
+	arrived, delivered, returned time.Time
+	runs                         []*run
 	// handedOut is set if a worker has got the job's latest delivery.
 	handedOut, acknowledged bool
 	// returns counts the job's returns without a worker's having it. Those for which the manual has a cause are not in it, and
