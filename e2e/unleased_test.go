@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
@@ -34,6 +36,28 @@ func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
 	assert.Contains(t, status, "; jobs without a lease: 2\n")
 	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
 	assert.NotContains(t, status, "a-private-value")
+}
+
+func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs("when: {header.task: tasks.ship}")
+	s := w.Start("plain")
+	s.Ready()
+	_, jobs := taker(s, w.Queue+"-jobs", 3)
+
+	for _, task := range []string{"tasks.ship", "tasks.refund", "tasks.refund"} {
+		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+		awaitJob(w, jobs)
+	}
+
+	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
+	assert.Equal(t, 2.0, s.Metric(`fencerider_unleased_jobs_by_kind_total{kind="tasks.refund"}`))
+	_, status := s.Ask("status")
+	assert.Contains(t, status, "(tasks.ship)")
+	assert.Regexp(t, `\(tasks.refund\) +2 times +no "when"`, status)
+	leasetest.Eventually(t, "the log names the kind", func() bool { return strings.Contains(s.Logs(), `"kind":"tasks.refund"`) })
 }
 
 func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -30,7 +32,7 @@ type Jobs interface {
 	Add(r JobRequest) Job
 	// AddUnleased records a job that the worker gets without a lease. The caller must call end, with true if the worker has
 	// acknowledged or rejected the job. Only the first call has an effect.
-	AddUnleased(queue string) (end func(finished bool))
+	AddUnleased(j UnleasedJob) (end func(finished bool))
 	// KeepPlaces makes other sidecars wait for the jobs of a consumer that is being cancelled, including those in hand. It
 	// returns when the store has recorded their places, when the store has failed, or when ctx ends.
 	KeepPlaces(ctx context.Context, channel uint64, queue string)
@@ -53,6 +55,8 @@ type JobRequest struct {
 	Decision policy.Decision
 	// Queue is the queue that delivered the message.
 	Queue string
+	// Kind is [policy.Policy.KindOf] the message.
+	Kind string
 	// Sender is shown in the job's status.
 	Sender Sender
 	// Channel identifies an AMQP channel within the sidecar. No number is used twice.
@@ -74,6 +78,22 @@ type JobRequest struct {
 	// Waits, if set, is called by Await as soon as the job must wait for its target. The cause is the error
 	// that Await would return if it gave up.
 	Waits func(cause error)
+}
+
+// UnleasedJob describes a job that a worker gets without a lease.
+type UnleasedJob struct {
+	// Queue and Kind are as in [JobRequest].
+	Queue, Kind string
+	// Reason is that of the policy's decision. It shows nothing of the message, and is empty if a rule exempts the job's kind.
+	Reason string
+}
+
+// KindField returns the field that names the kind of a job in the log, if the job has one.
+func KindField(kind string) zap.Field {
+	if kind == "" {
+		return zap.Skip()
+	}
+	return zap.String("kind", kind)
 }
 
 // SavedJob is the state file's entry for a job that may still be running when the sidecar restarts.

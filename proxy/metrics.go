@@ -21,7 +21,7 @@ import (
 )
 
 // Metrics are all metrics of a sidecar, in a registry of their own. The values
-// of their labels are closed sets, except the keys of a few blocked locks.
+// of their labels are closed sets, except the keys of a few blocked locks and some kinds of job.
 type Metrics struct {
 	Registry *prometheus.Registry
 
@@ -30,6 +30,7 @@ type Metrics struct {
 	verdicts   *prometheus.CounterVec
 	unfenced   *prometheus.CounterVec
 	unleased   prometheus.Counter
+	kinds      *kindCounter
 	withheld   prometheus.Counter
 	begin      prometheus.Observer
 	ended      *prometheus.CounterVec
@@ -79,7 +80,9 @@ func NewMetrics(version string) *Metrics {
 		unfenced: counter("unfenced_writes_total",
 			"Writes that have passed without a lease because they match no rule or name no target, by adapter.", "adapter"),
 		unleased: counter("unleased_jobs_total",
-			"Jobs that were delivered without a lease because the policy finds no target in them.").WithLabelValues(),
+			"Jobs that were delivered without a lease because the policy has no rule for their kind, or finds no target in them.").WithLabelValues(),
+		kinds: &kindCounter{seen: map[string]bool{}, vec: counter("unleased_jobs_by_kind_total",
+			"Jobs that were delivered without a lease, by kind of job. Kinds after the first 100 count as (other).", "kind")},
 		withheld: counter("withheld_messages_total",
 			"Messages that were dropped without an error for the worker, because their job runs again.").WithLabelValues(),
 		begin: times("begin_seconds", "Time until the lease store answers whether a write is accepted.").WithLabelValues(),
@@ -158,8 +161,11 @@ func (t measured) RoundTrip(r *http.Request) (*http.Response, error) {
 // Unfenced returns the function that counts a write of an adapter that has passed without a lease.
 func (m *Metrics) Unfenced(adapter string) func() { return m.unfenced.WithLabelValues(adapter).Inc }
 
-// Unleased counts a job that was delivered without a lease.
-func (m *Metrics) Unleased() { m.unleased.Inc() }
+// Unleased counts a job that was delivered without a lease, and reports whether it is the first under its label.
+func (m *Metrics) Unleased(kind string) (first bool) {
+	m.unleased.Inc()
+	return m.kinds.count(kind)
+}
 
 // Withheld counts a message that was dropped because its job runs again.
 func (m *Metrics) Withheld() { m.withheld.Inc() }

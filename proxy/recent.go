@@ -82,12 +82,13 @@ func (r *Recent) targetOf(leaseID string) string {
 	return ""
 }
 
-// Unleased notes a job that was delivered without a lease. Each queue has one entry, with the latest cause.
-func (r *Recent) Unleased(queue, cause string) {
+// Unleased notes a job that was delivered without a lease. Each kind in a queue has one entry, with the latest cause.
+func (r *Recent) Unleased(j fence.UnleasedJob) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	entry := control.UnleasedJobs{At: moment(), Queue: queue, Cause: cause, Count: 1}
-	if i := slices.IndexFunc(r.unleased, func(u control.UnleasedJobs) bool { return u.Queue == queue }); i >= 0 {
+	entry := control.UnleasedJobs{At: moment(), Queue: j.Queue, Kind: j.Kind, Cause: j.Reason, Count: 1}
+	same := func(u control.UnleasedJobs) bool { return u.Queue == j.Queue && u.Kind == j.Kind }
+	if i := slices.IndexFunc(r.unleased, same); i >= 0 {
 		entry.Count += r.unleased[i].Count
 		r.unleased = slices.Delete(r.unleased, i, i+1)
 	}

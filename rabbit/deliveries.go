@@ -23,7 +23,7 @@ func (l *loop) rules() session.Rules {
 		OnDelivery:    func(queue string) bool { return o.Jobs != nil && o.Observe == nil && o.Policy().OnDelivery(queue) },
 		ResolveAck:    func(v policy.Delivery) (policy.Decision, error) { return o.Policy().ResolveAck(v) },
 		AddJob:        l.addJob,
-		AddUnleased:   func(queue string) func(bool) { return o.Jobs.AddUnleased(queue) },
+		AddUnleased:   l.addUnleased,
 		NameLease:     l.nameLease,
 		Now:           l.host.now,
 		Wait:          o.LendWait,
@@ -72,11 +72,6 @@ func (l *loop) advance(ch *session.Channel) {
 		return
 	}
 	m := l.session.Advance(ch)
-	if l.opts.OnUnleased != nil {
-		for _, n := range m.Unleased {
-			l.opts.OnUnleased(n.Queue, leaseclient.AsError(n.Cause).Detail)
-		}
-	}
 	for _, r := range m.AtRisk {
 		l.alertRisk(r)
 	}
@@ -134,5 +129,15 @@ func (l *loop) addJob(ch *session.Channel, a *session.Arrival) fence.Job {
 	if l.worker != nil {
 		r.May = l.worker.May
 	}
-	return l.follow(l.opts.Jobs.Add(r), a)
+	return l.addFollowed(r, a)
+}
+
+// addUnleased records a job that the worker gets without a lease.
+func (l *loop) addUnleased(a *session.Arrival) (end func(finished bool)) {
+	m, _ := a.Content()
+	j := fence.UnleasedJob{Queue: a.Queue, Kind: l.opts.Policy().KindOf(m), Reason: a.Decision.Reason}
+	if j.Reason != "" && l.opts.OnUnleased != nil {
+		l.opts.OnUnleased(j)
+	}
+	return l.opts.Jobs.AddUnleased(j)
 }

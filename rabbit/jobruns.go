@@ -20,9 +20,11 @@ type followedJob struct {
 	run *runs.Run
 }
 
-// follow wraps a job so that its runs are recorded. It returns the job unchanged if its message cannot be read.
-func (l *loop) follow(job fence.Job, a *session.Arrival) fence.Job {
+// addFollowed adds a job whose runs are recorded, unless its message cannot be read.
+func (l *loop) addFollowed(r fence.JobRequest, a *session.Arrival) fence.Job {
 	m, props := a.Content()
+	r.Kind = l.opts.Policy().KindOf(m)
+	job := l.opts.Jobs.Add(r)
 	if props == nil {
 		return job
 	}

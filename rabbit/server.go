@@ -89,9 +89,8 @@ type Options struct {
 	OnUnfenced func(rule, exchange, routingKey string)
 	// OnWithheld, when set, is called for a message that is dropped without an error for the worker, because its job runs again.
 	OnWithheld func()
-	// OnUnleased, when set, is called for a job that is delivered without a lease because it names no target. The cause names
-	// the rule and its source, and shows nothing of the message.
-	OnUnleased func(queue, cause string)
+	// OnUnleased, when set, is called for a job that is delivered without a lease, although no rule exempts its kind.
+	OnUnleased func(fence.UnleasedJob)
 	// OnAlert, when set, counts a problem that needs an operator.
 	OnAlert func(kind string)
 }

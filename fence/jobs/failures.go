@@ -104,14 +104,17 @@ func (t *Table) WriteFailed(w fence.FailedWrite) {
 	if f := t.finishedLately(w.Identity); len(authors) == 0 && f != nil {
 		// The write has come after the acknowledgement, so its job does not run again.
 		if !w.Fault.AtServer() {
-			t.loseResult(f.queue, w.Identity, w.Cause)
+			t.loseResult(t.refusalAfter(f, w))
 		}
 		return
 	}
-	refusal := &permanentRefusal{cause: w.Cause}
+	var refusal *permanentRefusal
 	if len(authors) == 0 {
 		authors = t.in[inHand] // a write for a target without a job may be that of any job
-		t.chargeUnleased(w, refusal)
+		refusal = t.chargeUnleased(w)
+	}
+	if refusal == nil {
+		refusal = refusalAmong(w, authors)
 	}
 	for _, j := range authors {
 		switch {

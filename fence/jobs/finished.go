@@ -26,9 +26,9 @@ const (
 
 // finished is the record of a job that the worker has acknowledged or rejected, and that does not run again.
 type finished struct {
-	ref   leaseclient.Ref
-	queue string
-	at    time.Time
+	ref         leaseclient.Ref
+	queue, kind string
+	at          time.Time
 	// until is the latest time at which a further message of the job may begin. Each such message extends it.
 	until time.Time
 	// lastLease is the latest of the consecutive leases that this sidecar has held since the job's lease. overtaken is
@@ -42,11 +42,8 @@ type finished struct {
 func (j *job) noteFinished() {
 	t, now := j.t, time.Now()
 	delete(j.target.reruns, j.Digest)
-	if p := j.permanent; p != nil && !p.reported {
-		p.reported = true
-		t.loseResult(j.Queue, j.target.id, p.cause)
-	}
-	f := &finished{ref: j.ref, queue: j.Queue, at: now, until: now.Add(followWindow), lastLease: j.ref.LeaseID}
+	j.loseResult()
+	f := &finished{ref: j.ref, queue: j.Queue, kind: j.Kind, at: now, until: now.Add(followWindow), lastLease: j.ref.LeaseID}
 	t.finished[j.target.id], t.finishes = f, append(t.finishes, f)
 	for len(t.finishes) > maxFinished || now.Sub(t.finishes[0].at) > finishedMemory {
 		if oldest := t.finishes[0]; t.finished[oldest.ref.Identity] == oldest {

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -92,7 +93,7 @@ func (t *Table) forget(j *job, why string) {
 func (j *job) fields(why string) []zap.Field {
 	return []zap.Field{
 		zap.String("target_id", j.target.id.TargetID), zap.String("queue", j.Queue), zap.String("lease_id", j.ref.LeaseID),
-		zap.String("why", why),
+		fence.KindField(j.Kind), zap.String("why", why),
 	}
 }
 

@@ -1,12 +1,14 @@
 package jobs
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/fence"
 )
 
 // The kinds of alert that a [Table] raises.
@@ -22,24 +24,87 @@ const maxLostResults = 20
 
 // permanentRefusal is one refused write. All jobs that may have made the write share it, so that it is reported once.
 type permanentRefusal struct {
-	cause    string
+	// result is the report, without its time. summary says in a few words what has happened.
+	result   LostResult
+	summary  string
 	reported bool
 }
 
 // LostResult is a write of an acknowledged or rejected job that did not arrive.
 type LostResult struct {
-	At       time.Time `json:"at"`
-	TargetID string    `json:"target_id"`
-	Queue    string    `json:"queue"`
-	Cause    string    `json:"cause"`
+	At time.Time `json:"at"`
+	// TargetID is the target of the write. If the write names none, it is that of a job that may have made the write.
+	TargetID string `json:"target_id"`
+	Queue    string `json:"queue"`
+	// Kind has the kinds of the jobs that may have made the write, as in "tasks.bill or tasks.ship".
+	Kind  string `json:"kind,omitempty"`
+	Cause string `json:"cause"`
+}
+
+// maxSuspects bounds the kinds of job that one lost result names.
+const maxSuspects = 5
+
+// refusalOf describes the refused write of a job of one of some kinds.
+func refusalOf(w fence.FailedWrite, queue string, kinds ...string) *permanentRefusal {
+	slices.Sort(kinds)
+	kinds = slices.Compact(kinds)
+	if len(kinds) > maxSuspects {
+		kinds = append(kinds[:maxSuspects], "others")
+	}
+	if len(kinds) > 1 && kinds[0] == "" {
+		kinds[0] = "a job without a kind"
+	}
+	write := "a write"
+	if database, _, isDocument := strings.Cut(w.Document, "/"); isDocument {
+		write += " to " + database
+	}
+	if w.Identity.TargetID != "" {
+		write += " for " + w.Identity.TargetID
+	}
+	return &permanentRefusal{
+		result:  LostResult{TargetID: w.Identity.TargetID, Queue: queue, Kind: strings.Join(kinds, " or "), Cause: w.Cause},
+		summary: write + " was refused",
+	}
+}
+
+// refusalAmong describes a refused write of one of some jobs with leases. The job that reports it adds its queue.
+func refusalAmong(w fence.FailedWrite, authors []*job) *permanentRefusal {
+	kinds := make([]string, len(authors))
+	for i, j := range authors {
+		kinds[i] = j.Kind
+	}
+	return refusalOf(w, "", kinds...)
+}
+
+// refusalAfter describes a refused write for the target of a finished job. A job without a lease is its likelier author.
+// t.mu must be held.
+func (t *Table) refusalAfter(f *finished, w fence.FailedWrite) *permanentRefusal {
+	if len(t.unleased.inHand) > 0 {
+		return unleasedRefusal(w, t.unleased.inHand...)
+	}
+	return refusalOf(w, f.queue, f.kind)
+}
+
+// loseResult reports the permanent refusal of a finished job, if there is one. t.mu must be held.
+func (j *job) loseResult() {
+	p := j.permanent
+	if p == nil || p.reported {
+		return
+	}
+	if ofLeasedJob := p.result.Queue == ""; ofLeasedJob {
+		p.result.Queue, p.result.TargetID = j.Queue, cmp.Or(p.result.TargetID, j.target.id.TargetID)
+	}
+	j.t.loseResult(p)
 }
 
 // loseResult reports a lost result to the log, the metrics and the status. t.mu must be held.
-func (t *Table) loseResult(queue string, id leaseclient.Identity, cause string) {
+func (t *Table) loseResult(p *permanentRefusal) {
+	r := p.result
+	p.reported, r.At = true, time.Now().UTC().Truncate(time.Second)
 	t.opts.OnAlert(AlertLostResult)
-	t.opts.Logger.Error("a result is lost: the worker has acknowledged or rejected a job, and the sidecar has refused one of its writes",
-		zap.String("alert", AlertLostResult), zap.String("target_id", id.TargetID), zap.String("queue", queue), zap.String("why", cause))
-	t.lostResults = append(t.lostResults, LostResult{At: time.Now().UTC().Truncate(time.Second), TargetID: id.TargetID, Queue: queue, Cause: cause})
+	t.opts.Logger.Error("a result is lost: "+p.summary+", and the job does not run again", zap.String("alert", AlertLostResult),
+		zap.String("target_id", r.TargetID), zap.String("queue", r.Queue), fence.KindField(r.Kind), zap.String("why", r.Cause))
+	t.lostResults = append(t.lostResults, r)
 	t.lostResults = t.lostResults[max(0, len(t.lostResults)-maxLostResults):]
 }
 

@@ -23,6 +23,7 @@ type Status struct {
 	State    string               `json:"state"`
 	Identity leaseclient.Identity `json:"lock_identity"`
 	Queue    string               `json:"queue"`
+	Kind     string               `json:"kind,omitempty"`
 	LeaseID  string               `json:"lease_id,omitempty"`
 	// AgeMS is the time in this state. RemainingMS is the time until a job in hand times out, or until a lost job whose
 	// channel has closed counts as over. It is zero while no time counts.
@@ -65,7 +66,7 @@ func (t *Table) Status() []Status {
 			if j.state == lost && j.exceeded {
 				s.Detail += "; " + j.overrun()
 			}
-			s.Sender = j.Sender
+			s.Kind, s.Sender = j.Kind, j.Sender
 			out = append(out, s)
 		}
 	}

@@ -1,11 +1,12 @@
 package jobs
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 // maxUnleasedRefusals bounds the refusals of one job that a repeated write can make up for.
@@ -13,7 +14,7 @@ const maxUnleasedRefusals = 16
 
 // unleasedJob is a job that the worker has without a lease. It never runs again, so each refusal of its writes is permanent.
 type unleasedJob struct {
-	queue string
+	fence.UnleasedJob
 	// refused has the refusals that the worker has not made up for, by the key of the write.
 	refused map[string]*permanentRefusal
 }
@@ -21,16 +22,16 @@ type unleasedJob struct {
 // unleasedJobs has the jobs without a lease. The table's lock guards it.
 type unleasedJobs struct {
 	inHand []*unleasedJob
-	// lastQueue is the queue of the latest one that the worker has acknowledged or rejected, at the time lastFinish.
-	lastQueue  string
+	// last is the latest one that the worker has acknowledged or rejected, at the time lastFinish.
+	last       *unleasedJob
 	lastFinish time.Time
 }
 
 // AddUnleased implements [fence.Jobs].
-func (t *Table) AddUnleased(queue string) (end func(finished bool)) {
+func (t *Table) AddUnleased(j fence.UnleasedJob) (end func(finished bool)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	u := &unleasedJob{queue: queue}
+	u := &unleasedJob{UnleasedJob: j}
 	t.unleased.inHand = append(t.unleased.inHand, u)
 	return func(finished bool) { t.endUnleased(u, finished) }
 }
@@ -47,7 +48,7 @@ func (t *Table) endUnleased(u *unleasedJob, finished bool) {
 	if !finished {
 		return
 	}
-	t.unleased.lastQueue, t.unleased.lastFinish = u.queue, time.Now()
+	t.unleased.last, t.unleased.lastFinish = u, time.Now()
 	var lost *permanentRefusal
 	for _, refusal := range u.refused {
 		if !refusal.reported {
@@ -55,24 +56,39 @@ func (t *Table) endUnleased(u *unleasedJob, finished bool) {
 		}
 	}
 	if lost != nil {
-		t.loseUnleasedResult(u.queue, lost.cause)
+		t.loseResult(lost)
 	}
 }
 
-func (t *Table) loseUnleasedResult(queue, cause string) {
-	t.loseResult(queue, leaseclient.Identity{}, "a job has no lease because the policy finds no target in it; "+cause)
+// unleasedRefusal describes a refused write of one of some jobs without a lease.
+func unleasedRefusal(w fence.FailedWrite, authors ...*unleasedJob) *permanentRefusal {
+	kinds, lacks := make([]string, len(authors)), " has no rule"
+	for i, u := range authors {
+		kinds[i] = u.Kind
+		if u.Reason != policy.NoWhenMatches {
+			lacks = " has no lease"
+		}
+	}
+	p := refusalOf(w, authors[0].Queue, kinds...)
+	why := cmp.Or(p.result.Kind, "a job") + lacks
+	p.summary, p.result.Cause = why+", so "+p.summary, why+"; "+w.Cause
+	return p
 }
 
-// chargeUnleased charges a refused write that belongs to no leased job to the jobs without a lease. t.mu must be held.
-func (t *Table) chargeUnleased(w fence.FailedWrite, refusal *permanentRefusal) {
+// chargeUnleased charges a refused write that belongs to no leased job to the jobs without a lease. It returns their
+// refusal, or nil if the worker has no such job. t.mu must be held.
+func (t *Table) chargeUnleased(w fence.FailedWrite) *permanentRefusal {
 	if w.Fault.AtServer() {
-		return
+		return nil
 	}
-	idle := len(t.unleased.inHand)+len(t.in[inHand]) == 0
-	if idle && time.Since(t.unleased.lastFinish) <= finishedMemory {
-		// The write has come after the acknowledgement.
-		t.loseUnleasedResult(t.unleased.lastQueue, w.Cause)
+	if len(t.unleased.inHand) == 0 {
+		if len(t.in[inHand]) == 0 && time.Since(t.unleased.lastFinish) <= finishedMemory {
+			// The write has come after the acknowledgement.
+			t.loseResult(unleasedRefusal(w, t.unleased.last))
+		}
+		return nil
 	}
+	refusal := unleasedRefusal(w, t.unleased.inHand...)
 	for _, u := range t.unleased.inHand {
 		if u.refused == nil {
 			u.refused = map[string]*permanentRefusal{}
@@ -84,6 +100,7 @@ func (t *Table) chargeUnleased(w fence.FailedWrite, refusal *permanentRefusal) {
 		}
 		t.anyFailed.Store(true)
 	}
+	return refusal
 }
 
 // accepted clears the refusals that a write repeats, and reports whether any job has refusals left.

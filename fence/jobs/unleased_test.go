@@ -9,10 +9,12 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 	const acknowledged, requeued = true, false
+	nightly := fence.UnleasedJob{Queue: "nightly"}
 	lostResult := []string{jobs.AlertLostResult}
 	refusal := fence.FailedWrite{Fault: fence.LeaseRefused, Identity: identity("a"), Key: "k", Cause: "no lease"}
 	repeat := func(s *scripted, key string) {
@@ -20,7 +22,7 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 	}
 
 	runScripted(t, "once for all jobs that may have made it", byIdentity, func(t *testing.T, s *scripted) {
-		first, second := s.table.AddUnleased("nightly"), s.table.AddUnleased("nightly")
+		first, second := s.table.AddUnleased(nightly), s.table.AddUnleased(nightly)
 		s.table.WriteFailed(refusal)
 		require.Empty(t, s.alerts, "while the jobs run")
 
@@ -31,7 +33,7 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 		assert.Equal(t, "nightly", s.table.LostResults()[0].Queue)
 	})
 	runScripted(t, "after the acknowledgement", byIdentity, func(t *testing.T, s *scripted) {
-		s.table.AddUnleased("nightly")(acknowledged)
+		s.table.AddUnleased(nightly)(acknowledged)
 
 		s.table.WriteFailed(refusal)
 
@@ -39,7 +41,7 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 	})
 	runScripted(t, "after more refusals than are kept", byIdentity, func(t *testing.T, s *scripted) {
 		const refusals = 100
-		end := s.table.AddUnleased("nightly")
+		end := s.table.AddUnleased(nightly)
 		for n := range refusals {
 			s.table.WriteFailed(fence.FailedWrite{Key: fmt.Sprint(n)})
 		}
@@ -52,7 +54,7 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 		assert.Equal(t, lostResult, s.alerts)
 	})
 	runScripted(t, "not if the job comes back", byIdentity, func(t *testing.T, s *scripted) {
-		end := s.table.AddUnleased("nightly")
+		end := s.table.AddUnleased(nightly)
 		s.table.WriteFailed(refusal)
 
 		end(requeued)
@@ -61,7 +63,7 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 		assert.Empty(t, s.alerts)
 	})
 	runScripted(t, "not if it is repeated, or is a leased job's or a server's failure", byIdentity, func(t *testing.T, s *scripted) {
-		end := s.table.AddUnleased("nightly")
+		end := s.table.AddUnleased(nightly)
 		s.table.WriteFailed(refusal)
 		repeat(s, refusal.Key)
 		s.table.WriteFailed(fence.FailedWrite{Fault: fence.ServerDown, Key: "other"})
@@ -71,5 +73,44 @@ func TestRefusedWriteOfAJobWithoutALeaseIsALostResult(t *testing.T) {
 		end(acknowledged)
 
 		assert.Empty(t, s.alerts)
+	})
+}
+
+func TestLostResultNamesItsOwnTargetAndKind(t *testing.T) {
+	refund := fence.UnleasedJob{Queue: "celery", Kind: "tasks.refund", Reason: policy.NoWhenMatches}
+	refusal := fence.FailedWrite{Fault: fence.LeaseRefused, Identity: identity("order-3"), Document: "shop/private/"}
+	reported := func(t *testing.T, s *scripted) []string {
+		t.Helper()
+		require.Len(t, s.table.LostResults(), 1)
+		r := s.table.LostResults()[0]
+		return []string{r.TargetID, r.Kind, r.Queue}
+	}
+
+	runScripted(t, "beside a job that ends first", byIdentity, func(t *testing.T, s *scripted) {
+		bystander, end := s.gets("user-7"), s.table.AddUnleased(refund)
+
+		s.table.WriteFailed(refusal)
+		bystander.Done()
+		end(true)
+
+		assert.Equal(t, []string{"order-3", "tasks.refund", "celery"}, reported(t, s))
+		assert.Equal(t, 1, s.logs.FilterMessageSnippet("tasks.refund has no rule, so a write to shop for order-3 was refused").Len())
+	})
+	runScripted(t, "after a job of the same target", byIdentity, func(t *testing.T, s *scripted) {
+		s.gets("order-3").Done()
+		s.table.AddUnleased(refund)
+		s.table.AddUnleased(fence.UnleasedJob{Queue: "celery", Kind: "tasks.ping"})
+
+		s.table.WriteFailed(refusal)
+
+		assert.Equal(t, []string{"order-3", "tasks.ping or tasks.refund", "celery"}, reported(t, s))
+	})
+	runScripted(t, "among jobs of other targets", byIdentity, func(t *testing.T, s *scripted) {
+		bystander := s.gets("user-7")
+
+		s.table.WriteFailed(refusal)
+		bystander.Done()
+
+		assert.Equal(t, "order-3", reported(t, s)[0])
 	})
 }

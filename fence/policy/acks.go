@@ -160,6 +160,9 @@ func (p *Policy) ResolveAck(d Delivery) (Decision, error) {
 	}, nil
 }
 
+// NoWhenMatches is the [Decision.Reason] of a job without a lease whose queue has rules for other kinds of job.
+const NoWhenMatches = `no "when" of the queue's rules matches the job`
+
 // unleased returns the decision about a job without a lease. r is nil if no rule matches the job.
 func (p *Policy) unleased(queue string, r *ackRule) Decision {
 	d := Decision{Verdict: Off}
@@ -169,6 +172,9 @@ func (p *Policy) unleased(queue string, r *ackRule) Decision {
 	// The look-ahead is that of the consumer, which also has the other kinds of job.
 	if leasing := p.leasingRuleOf(queue); leasing != nil {
 		d.LookAhead = leasing.lookAhead
+		if r == nil || r.kind == nil {
+			d.Reason = NoWhenMatches
+		}
 	}
 	return d
 }
@@ -272,12 +278,18 @@ func (p *parser) deliveryChoice(m map[string]*yaml.Node, at, key string, onDeliv
 // unprotectedAcks lists the queues whose acknowledgements a rule lets through.
 func (p rabbitPolicy) unprotectedAcks() []string {
 	var list []string
-	for _, r := range p.acks {
-		if r.identity == nil && r.kind != nil {
-			list = append(list, fmt.Sprintf("%s: acknowledgements of some jobs of queue %q: off", r.at, r.queue))
-		} else if r.identity == nil {
-			list = append(list, fmt.Sprintf("%s: acknowledgements of queue %q: off", r.at, r.queue))
+	for i, r := range p.acks {
+		takesSome := func(earlier ackRule) bool { return earlier.kind != nil && earlier.queue.overlaps(r.queue) }
+		which := "the"
+		switch {
+		case r.identity != nil:
+			continue
+		case r.kind != nil:
+			which = "some"
+		case slices.ContainsFunc(p.acks[:i], takesSome):
+			which = "other"
 		}
+		list = append(list, fmt.Sprintf("%s: %s jobs of queue %q get no lease", r.at, which, r.queue))
 	}
 	return list
 }

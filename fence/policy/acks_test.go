@@ -44,7 +44,7 @@ rabbit:
 	if !p.FencesAcks() || !p.AcksFenced("jobs.x") || p.AcksFenced("jobs.free.x") || p.AcksFenced("y") {
 		t.Error("which queues are fenced is told wrong")
 	}
-	assert.Equal(t, []string{`rabbit.acks[0]: acknowledgements of queue "jobs.free.*": off`}, p.Unprotected())
+	assert.Equal(t, []string{`rabbit.acks[0]: the jobs of queue "jobs.free.*" get no lease`}, p.Unprotected())
 	var none *Policy
 	if d, err := none.ResolveAck(Delivery{Queue: "q"}); err != nil || d.Verdict != Off || none.FencesAcks() || none.AcksFenced("q") {
 		t.Error("without a policy an acknowledgement needs nothing")

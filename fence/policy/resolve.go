@@ -39,7 +39,7 @@ type Decision struct {
 	// Rule is the place in the file that decided, "couch.rules[0]"; empty
 	// without a policy.
 	Rule string
-	// Reason is set for [Deny] only, in words for the worker.
+	// Reason explains a [Deny] to the worker. It also says why a job gets no lease, unless a rule exempts its kind.
 	Reason string
 	// Shared: documents under this rule may carry stamps of several locks.
 	Shared bool

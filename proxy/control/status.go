@@ -37,7 +37,7 @@ type Status struct {
 	Losses   []Loss        `json:"losses"`
 	// LostResults are the latest writes of acknowledged jobs that were refused.
 	LostResults []jobs.LostResult `json:"lost_results"`
-	// Unleased has the latest queues whose jobs were delivered without a lease.
+	// Unleased has the latest kinds of job that were delivered without a lease.
 	Unleased []UnleasedJobs `json:"unleased_jobs"`
 	// Unprotected lists the writes that the policy lets through without a lease.
 	Unprotected []string `json:"unprotected"`
@@ -89,9 +89,10 @@ type Refusal struct {
 	Times int `json:"times"`
 }
 
-// UnleasedJobs counts the jobs of a queue that were delivered without a lease, because the policy finds no target in them.
+// UnleasedJobs counts the jobs of one kind and queue that were delivered without a lease, although no rule exempts them.
 type UnleasedJobs struct {
 	Queue string `json:"queue"`
+	Kind  string `json:"kind,omitempty"`
 	Count uint64 `json:"count"`
 	// At and Cause are those of the latest job.
 	At    string `json:"latest_at"`

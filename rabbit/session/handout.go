@@ -70,8 +70,6 @@ type Moves struct {
 	Ask, Stop []*Arrival
 	// Notes are for the log.
 	Notes []Note
-	// Unleased has the messages that the worker gets without a lease because they name no target.
-	Unleased []Note
 	// AtRisk has the jobs that need an alert.
 	AtRisk []Risk
 }
@@ -223,8 +221,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 	case !a.unidentified():
 	case a.Decision.Unidentified == policy.Deliver, a.from.stream:
 		ch.note(a, "a message that names no target is delivered without a lease")
-		ch.held.moves.Unleased = append(ch.held.moves.Unleased, Note{Queue: a.Queue, Cause: a.cause})
-		a.Decision = policy.Decision{Verdict: policy.Off, Rule: a.Decision.Rule}
+		a.Decision = policy.Decision{Verdict: policy.Off, Rule: a.Decision.Rule, Reason: a.Decision.Reason}
 	case a.Decision.Unidentified == policy.DeadLetter:
 		ch.note(a, "a message that names no target is refused, so that its queue dead-letters it")
 		ch.held.dead = append(ch.held.dead, s.discard(ch, a))
@@ -233,7 +230,7 @@ func (s *Session) try(ch *Channel, a *Arrival, now time.Time) bool {
 		s.noteBlocked(a, busy, a.cause)
 		return false
 	}
-	a.endUnleased = s.rules.AddUnleased(a.Queue)
+	a.endUnleased = s.rules.AddUnleased(a)
 	s.give(ch, a)
 	return true
 }

@@ -32,7 +32,7 @@ type Rules struct {
 	// AddJob records the job of a held delivery.
 	AddJob func(*Channel, *Arrival) fence.Job
 	// AddUnleased is [fence.Jobs.AddUnleased].
-	AddUnleased func(queue string) (end func(finished bool))
+	AddUnleased func(*Arrival) (end func(finished bool))
 	// NameLease adds the id of a job's lease to the job's content header.
 	NameLease func(wire.Frame, leaseclient.Ref) wire.Frame
 	// Now returns the time. Wait is how long a blocked delivery is held before it is requeued, if it is requeued at all.

@@ -92,6 +92,14 @@ func statusSummary(v control.Status) string {
 	return word
 }
 
+// queueAndKind names a queue, and the kind of its job if the job has one.
+func queueAndKind(queue, kind string) string {
+	if kind == "" {
+		return queue
+	}
+	return queue + " (" + kind + ")"
+}
+
 // showStatus prints a status as text.
 func showStatus(out io.Writer, v control.Status) {
 	printf(out, "sidecar %s, %s\n", v.Version, statusSummary(v))
@@ -142,11 +150,11 @@ func showStatus(out io.Writer, v control.Status) {
 		if j.RemainingMS > 0 {
 			left = fmt.Sprintf(", %v left", why.Span(j.RemainingMS))
 		}
-		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, j.Queue, j.State, why.Span(j.AgeMS), left, j.Detail)
+		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, queueAndKind(j.Queue, j.Kind), j.State, why.Span(j.AgeMS), left, j.Detail)
 	})
-	table("jobs without a lease: the policy finds no target in them, so they can overlap", len(v.Unleased), func(w io.Writer, i int) {
+	table("jobs without a lease: the policy finds no rule or no target for them, so they can overlap", len(v.Unleased), func(w io.Writer, i int) {
 		u := v.Unleased[i]
-		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, u.Queue, u.Count, u.Cause)
+		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, queueAndKind(u.Queue, u.Kind), u.Count, u.Cause)
 	})
 	writes, acknowledgements := v.WriteCounts(), v.AcknowledgementCounts()
 	if len(writes) == 0 && v.CommitsOpen > 0 {
@@ -160,7 +168,7 @@ func showStatus(out io.Writer, v control.Status) {
 	})
 	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
 		r := v.LostResults[i]
-		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, r.Queue, r.Cause)
+		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, queueAndKind(r.Queue, r.Kind), r.Cause)
 	})
 	table("latest refusals", min(len(v.Refusals), 10), func(w io.Writer, i int) {
 		r := v.Refusals[i]

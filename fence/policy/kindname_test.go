@@ -1,0 +1,45 @@
+package policy
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestKindOfAJobIsNamedAndAMissingRuleIsTold(t *testing.T) {
+	p, err := Parse([]byte(`version: 2
+rabbit:
+  acks:
+    - {queue: "shop*", when: {body.step: ship}, identity: {target_id: "{body.order}"}, acquire: on_delivery}
+    - {queue: "shop*", when: {body.step: ping}, fence: off}
+    - {queue: shop-eu, fence: off}
+    - {queue: logs, fence: off}
+`), ParseOptions{})
+	require.NoError(t, err)
+
+	for _, c := range []struct {
+		queue, property, body, kind string
+		unmatched                   bool
+	}{
+		{"shop", "job", `{"step": "ship", "order": 7}`, "ship", false},
+		{"shop", "job", `{"step": "ping"}`, "ping", false},
+		{"shop", "job", `{"step": "refund"}`, "refund", true},
+		{"shop-eu", "job", `{}`, "job", true},
+		{"logs", "", `{"step": "ship"}`, "", false},
+		{"logs", "a\n\xff", "", "a??", false},
+		{"logs", strings.Repeat("x", 99) + "\u00e9", "", strings.Repeat("x", 99) + "?", false},
+	} {
+		job := Delivery{Queue: c.queue, Type: c.property, Body: []byte(c.body)}
+		d, err := p.ResolveAck(job)
+		require.NoError(t, err)
+		assert.Equal(t, c.kind, p.KindOf(job), "%+v", c)
+		assert.Equal(t, c.unmatched, d.Reason == NoWhenMatches, "%+v", c)
+	}
+	assert.Equal(t, []string{
+		`rabbit.acks[1]: some jobs of queue "shop*" get no lease`,
+		`rabbit.acks[2]: other jobs of queue "shop-eu" get no lease`,
+		`rabbit.acks[3]: the jobs of queue "logs" get no lease`,
+	}, p.Unprotected())
+}
