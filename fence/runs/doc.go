@@ -20,12 +20,13 @@
 //
 //	message of a run that is repeated                              superfluous
 //	a reply, or the job's unchanged body for its own queue         always
+//	a copy with a changed body, which may have the run's result    always
 //	a child                                                        if the sidecar has refused a write of the run
-//	a copy with another body, another queue or an id of its own    the same
+//	the unchanged body for another queue, or with its own id too   the same
 //	another kind of job, or an equal body with only another id     never
 //
 // The kind of a job is its property type, with the headers task and type. A changed body that matches another rule of the
-// policy is another kind, too.
+// policy is another kind, too. But a message with the job's id that adds fields to the job is a changed copy, whatever its kind.
 //
 // # Decisions
 //

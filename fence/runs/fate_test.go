@@ -12,7 +12,7 @@ import (
 
 func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
 	const never, afterRefusal, always = "never", "after a refused write", "always"
-	order := []byte(`{"url":"a"}`)
+	order, result := []byte(`{"url":"a"}`), []byte(`{"url":"a","price":5}`)
 	lease := header(fence.HeaderJobLease, "L")
 	for what, c := range map[string]struct {
 		m    Message
@@ -20,7 +20,10 @@ func TestOnlyTheSameJobIsASuperfluousCopy(t *testing.T) {
 	}{
 		"the body in its own queue":       {Message{RoutingKey: "jobs"}, always},
 		"its id in its own queue":         {Message{RoutingKey: "jobs", MessageID: "m"}, always},
-		"its id and a further field":      {Message{RoutingKey: "jobs", MessageID: "m", Body: []byte(`{"url":"a","page":2}`)}, afterRefusal},
+		"its id and a further field":      {Message{RoutingKey: "jobs", MessageID: "m", Body: []byte(`{"url":"a","page":2}`)}, always},
+		"its result in another queue":     {Message{RoutingKey: "bills", MessageID: "m", Body: result}, always},
+		"its result with another type":    {Message{RoutingKey: "bills", MessageID: "m", Type: "bill", Body: result}, always},
+		"its body, encoded again":         {Message{RoutingKey: "bills", MessageID: "m", Body: []byte(`{"url": "a"}`)}, afterRefusal},
 		"its id in another queue":         {Message{RoutingKey: "delay", MessageID: "m"}, afterRefusal},
 		"its lease in another queue":      {Message{RoutingKey: "delay", Header: lease}, afterRefusal},
 		"the body alone in another queue": {Message{RoutingKey: "bills"}, afterRefusal},

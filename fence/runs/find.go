@@ -50,7 +50,7 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 		case !c.reply && !c.fitsTarget(m, p):
 		case best == nil:
 			best, first = &Match{Run: c.Run, Reply: c.reply, doubtful: !c.reply && c.inDoubt(m)}, c
-			best.Other = c.other || c.hasOtherRule(m, p)
+			best.Other = !c.extended && (c.other || c.hasOtherRule(m, p))
 		default:
 			best.rivals = append(best.rivals, c.Run)
 		}
@@ -67,6 +67,9 @@ type candidate struct {
 	reply, sameBody, sameID bool
 	// otherID is set if the message has an id that the job lacks. other is set if the message is another job.
 	otherID, other bool
+	// changed is set if the message has another content than the job, and extended if it also has further fields. Such a
+	// message may have the run's result, which must not arrive late.
+	changed, extended bool
 	// named is set if the message names the run's lease. inHand is set while the worker has the job.
 	named, inHand bool
 }
@@ -74,9 +77,11 @@ type candidate struct {
 // namesJob reports whether the message has the id of the job or of its run's lease.
 func (c candidate) namesJob() bool { return c.named || c.sameID }
 
-// inDoubt reports whether a message that looks like the job's copy may be the job of a next step, too. An id
+// inDoubt reports whether a message that has the job's content may be the job of a next step, too. An id
 // proves nothing, because workers pass a job's properties on to its next step.
-func (c candidate) inDoubt(m Message) bool { return c.otherID || !c.sameBody || !c.returnsBy(m) }
+func (c candidate) inDoubt(m Message) bool {
+	return !c.changed && (c.otherID || !c.sameBody || !c.returnsBy(m))
+}
 
 // returnsBy reports whether a message goes to the job's own queue.
 func (j Job) returnsBy(m Message) bool {
@@ -103,6 +108,7 @@ func (t *Table) candidates(k *Fingerprints) (all []candidate) {
 			c.sameID, c.otherID = k.sharesID(r.prints), k.hasOtherID(r.prints)
 			otherKind := k.kind != 0 && k.kind != r.prints.kind
 			c.other = !c.reply && (otherKind || c.otherID && !c.namesJob())
+			c.changed, c.extended = k.content != r.prints.content, len(k.fields) > len(r.prints.fields)
 			namedCopy := c.namesJob() && k.hasFormOf(r.prints)
 			if c.reply || c.sameBody || namedCopy {
 				all = append(all, c)

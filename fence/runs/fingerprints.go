@@ -51,6 +51,8 @@ type Fingerprints struct {
 	// part.
 	body, lease fingerprint
 	ids         []fingerprint
+	// content is like body, but ignores the spaces of a JSON object and the order of its fields.
+	content fingerprint
 	// task is the hash of the id of a Celery task, or zero. inChord is set if that task may be part of a chord.
 	task    fingerprint
 	inChord bool
@@ -118,16 +120,29 @@ func (k *Fingerprints) addID(name, id string) {
 // readFields adds the top-level field names and ids of a JSON body.
 func (k *Fingerprints) readFields(body []byte) {
 	object := objectIn(body)
-	if len(object) > maxFields {
+	if object == nil || len(object) > maxFields {
+		k.content = k.body
 		return
 	}
 	for name, value := range object {
 		k.fields = append(k.fields, fingerprintOf("field", name, ""))
+		k.content += fieldFingerprint(name, value)
 		if text := string(bytes.Trim(value, `"`)); idField.MatchString(name) && text != "null" {
 			k.addID("body."+name, text)
 		}
 	}
 	slices.Sort(k.fields)
+}
+
+// fieldFingerprint hashes a field without its spaces, which change when a worker encodes its job again.
+func fieldFingerprint(name string, value []byte) fingerprint {
+	var h maphash.Hash
+	h.SetSeed(seed)
+	maphash.WriteComparable(&h, name)
+	for word := range bytes.FieldsSeq(value) {
+		_, _ = h.Write(word)
+	}
+	return fingerprint(h.Sum64())
 }
 
 // objectIn returns the fields of a body, or nil if the body is no JSON object.
