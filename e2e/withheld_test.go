@@ -112,3 +112,44 @@ func TestOtherTaskWithTheBodyOfALostTaskArrives(t *testing.T) {
 
 	requireOnlyResult(x.World, string(x.lost.Body))
 }
+
+func TestTaskThatBothRunsSendArrivesOnce(t *testing.T) {
+	t.Parallel()
+	for name, headers := range map[string]amqp091.Table{
+		"link of a chain": {"task": "parse", "id": "q", "parent_id": "p"},
+		"delayed retry":   {"task": "fetch", "id": "p", "retries": 1, "target": "x"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newLostTask(t)
+			task := amqp091.Publishing{Headers: headers, Body: x.lost.Body}
+
+			x.sends(task)
+			requireOnlyResult(x.World, string(task.Body))
+			require.NoError(t, x.lost.Ack(false))
+
+			second := awaitJob(x.World, x.jobs)
+			x.sends(task)
+			x.sendsChild("last")
+			require.NoError(t, second.Ack(false))
+
+			requireOnlyResult(x.World, "last")
+			assert.InDelta(t, 1, x.Metric(withheldMessages), 0)
+		})
+	}
+}
+
+func TestTaskThatTheBrokerHasRejectedIsSentAgain(t *testing.T) {
+	t.Parallel()
+	x := newLostTask(t)
+	full, err := x.World.Channel.QueueDeclare("", false, false, true, false, amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
+	require.NoError(t, err)
+	link := amqp091.Publishing{Headers: amqp091.Table{"task": "parse", "id": "q", "parent_id": "p"}, Body: []byte("link")}
+
+	require.NoError(t, x.ch.Publish("", full.Name, false, false, link))
+	require.NoError(t, x.lost.Ack(false))
+	awaitJob(x.World, x.jobs)
+	x.sends(link)
+
+	requireOnlyResult(x.World, "link")
+}

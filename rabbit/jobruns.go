@@ -30,7 +30,10 @@ func (l *loop) addFollowed(r fence.JobRequest, a *session.Arrival) fence.Job {
 	}
 	return &followedJob{
 		Job: job, table: l.server.runs, prints: runs.FingerprintsOf(runMessage(m.Exchange, m.RoutingKey, props, m.Body)),
-		about: runs.Job{Queue: a.Queue, Exchange: m.Exchange, RoutingKey: m.RoutingKey, Rule: a.Decision.Rule, WithJob: a.Decision.WithJob},
+		about: runs.Job{
+			Queue: a.Queue, Exchange: m.Exchange, RoutingKey: m.RoutingKey, Rule: a.Decision.Rule, WithJob: a.Decision.WithJob,
+			Redelivered: r.Redelivered,
+		},
 	}
 }
 
@@ -50,6 +53,7 @@ func (j *followedJob) HandOut() bool {
 		}
 	}
 	j.run = j.table.Start(about, j.prints)
+	j.about.Redelivered = true
 	return true
 }
 

@@ -22,6 +22,8 @@ type scene struct {
 	needsRerun map[string]bool
 	// refused has the leases of the runs of which the sidecar has refused a write.
 	refused map[string]bool
+	// redelivered is the flag of the jobs that start.
+	redelivered bool
 }
 
 func newScene(t *testing.T) *scene {
@@ -53,6 +55,7 @@ func (s *scene) start(lease string, m Message) *Run {
 	j := Job{Queue: "jobs", NeedsRerun: func() bool { return s.needsRerun[lease] }, MarkForRerun: func(fence.RerunCause) { s.needsRerun[lease] = true }}
 	j.WriteRefused = func() bool { return s.refused[lease] }
 	j.Ref.Identity, j.Ref.LeaseID, j.Rule = d.Identity, lease, d.Rule
+	j.WithJob, j.Redelivered = true, s.redelivered
 	return s.Start(j, FingerprintsOf(m))
 }
 

@@ -24,6 +24,8 @@ type Job struct {
 	// Rule names the job's rule in the policy. WithJob is set if that rule has retry_and_reply: with_job.
 	Rule    string
 	WithJob bool
+	// Redelivered is set if the job may have run before.
+	Redelivered bool
 	// Ref is the lease of the run. It is the zero value in observe mode.
 	Ref leaseclient.Ref
 	// NeedsRerun reports whether the job in hand must run again or has lost its lease. MarkForRerun makes the job run again.
@@ -50,6 +52,8 @@ type Run struct {
 	refused bool
 	// superseded is set once a later run of the same Celery task has started.
 	superseded bool
+	// history is shared by the runs of a Celery task. It is nil for other jobs.
+	history *history
 }
 
 // Ending is how a run has ended.
@@ -75,11 +79,16 @@ type Table struct {
 	running map[*Run]bool
 	// counted has the runs that ended as Counted, and void the other ended runs, the oldest first.
 	counted, void []*Run
+	// histories has the Celery tasks that run or must run again, by their attempts.
+	histories map[fingerprint]*history
 }
 
 // NewTable returns an empty table that reads the time from now.
 func NewTable(now func() time.Time) *Table {
-	return &Table{now: now, index: map[fingerprint][]*Run{}, running: map[*Run]bool{}}
+	return &Table{
+		now: now, index: map[fingerprint][]*Run{}, running: map[*Run]bool{},
+		histories: map[fingerprint]*history{},
+	}
 }
 
 // keys returns the fingerprints under which a run is indexed.
@@ -98,6 +107,7 @@ func (t *Table) Start(j Job, prints *Fingerprints) *Run {
 	t.started++
 	r := &Run{Job: j, prints: prints, number: t.started}
 	t.running[r] = true
+	t.joinHistory(r)
 	for _, earlier := range t.index[prints.task] {
 		earlier.superseded = true
 	}
@@ -117,6 +127,7 @@ func (t *Table) End(r *Run, how Ending) {
 	r.refused = how == Void && r.hadWriteRefused()
 	r.ended, r.ending = t.now(), how
 	delete(t.running, r)
+	t.leaveHistory(r)
 	list := &t.void
 	if how == Counted {
 		list = &t.counted

@@ -138,6 +138,6 @@ func (s *Session) Add(ch *Channel, m *Message) {
 	m.seq = s.seq
 	if m.Fenced() {
 		s.waiting = append(s.waiting, m)
-		ch.fenced = ch.fenced || !m.Ack
 	}
+	ch.fenced = ch.fenced || m.needsConfirm()
 }
