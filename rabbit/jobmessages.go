@@ -39,7 +39,11 @@ func (r *resolver) withholds(of *runs.Match, p *settle.Message) bool {
 // senderOf returns the run that decides about a message, or nil if the policy's rules decide. The child task of a valid run
 // is left to its rule, unless it would pass for lack of one.
 func (r *resolver) senderOf(p *settle.Message) *runs.Match {
-	parent := r.server.runs.Parent(runMessageOf(p), fence.MayOf(r.leases()))
+	m, may := runMessageOf(p), fence.MayOf(r.leases())
+	if failed := r.server.runs.FailedChain(m, may); failed != nil {
+		return failed
+	}
+	parent := r.server.runs.Parent(m, may)
 	if parent == nil || !parent.WithJob {
 		return r.runOf(p)
 	}

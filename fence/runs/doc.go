@@ -4,7 +4,8 @@
 //
 // A run is one delivery of a job to a worker. A framework finishes a run with messages of three kinds:
 //
-//	reply   goes to the job's reply_to, with the job's correlation id or message id
+//	reply   goes to the job's reply_to, with the job's correlation id or message id. Celery also reports a failure
+//	        under the ids of a chain's later links.
 //	copy    is the job itself, published again for a retry, a delay or a dead letter. It names no other target than the
 //	        job. It has the job's body, or else all fields of the job's body and one of the job's ids.
 //	child   is a Celery task whose header parent_id names the job: the next link of a chain, a callback or a subtask

@@ -174,6 +174,9 @@ func (t *Table) Arrived(m Message) (queues []string) {
 	all := t.candidates(prints)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	for _, r := range t.index[linkFingerprint(m.CorrelationID)] {
+		r.continued = true
+	}
 	for _, c := range all {
 		if !c.reply && c.prints.route != prints.route {
 			c.movedOn, queues = true, append(queues, c.Queue)

@@ -56,6 +56,8 @@ type Fingerprints struct {
 	// task is the hash of the id of a Celery task, or zero. inChord is set if that task may be part of a chord.
 	task    fingerprint
 	inChord bool
+	// links are the [laterLinks] of that task.
+	links []fingerprint
 	// attempt is [attemptOf] the message.
 	attempt fingerprint
 	// kind is the hash of the names by which the message says what kind of job it is, or zero.
@@ -87,7 +89,9 @@ func FingerprintsOf(m Message) *Fingerprints {
 	}
 	k.kind = kindOf(m)
 	k.task, k.attempt = taskIn(m, "id"), attemptOf(m, 0)
-	k.inChord = k.task != 0 && mayEndChord(m)
+	if k.task != 0 {
+		k.inChord, k.links = mayEndChord(m), laterLinks(m.Body)
+	}
 	k.addID("message_id", m.MessageID)
 	k.addID("correlation_id", m.CorrelationID)
 	k.readFields(m.Body)

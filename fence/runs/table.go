@@ -52,6 +52,8 @@ type Run struct {
 	refused bool
 	// superseded is set once a later run of the same Celery task has started.
 	superseded bool
+	// continued is set once a later link of the task's chain was delivered.
+	continued bool
 	// history is shared by the runs of a Celery task. It is nil for other jobs.
 	history *history
 }
@@ -93,7 +95,7 @@ func NewTable(now func() time.Time) *Table {
 
 // keys returns the fingerprints under which a run is indexed.
 func (r *Run) keys() []fingerprint {
-	keys := slices.Concat(r.prints.ids, r.prints.replies, []fingerprint{r.prints.body, r.prints.task})
+	keys := slices.Concat(r.prints.ids, r.prints.replies, r.prints.links, []fingerprint{r.prints.body, r.prints.task})
 	if r.Ref.LeaseID != "" {
 		keys = append(keys, leaseFingerprint(r.Ref.LeaseID))
 	}
