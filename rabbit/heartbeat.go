@@ -5,8 +5,12 @@ import (
 	"time"
 )
 
-// maxSilence returns how long a peer may be silent before it counts as gone, as RabbitMQ itself would decide.
+// maxSilence returns how long the broker may be silent before it counts as gone.
 func maxSilence(heartbeat time.Duration) time.Duration { return heartbeat*5/2 + time.Second }
+
+// maxWorkerSilence returns the longest silence that RabbitMQ allows a client. RabbitMQ checks once in each interval, and gives
+// up at the third check after the last frame.
+func maxWorkerSilence(heartbeat time.Duration) time.Duration { return 3*heartbeat + time.Second }
 
 // isLocal reports whether a connection comes from this machine. If a local worker dies, the kernel closes its socket.
 func isLocal(c net.Conn) bool {
