@@ -63,16 +63,22 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		return
 	}
 	if err := h.prepareRows(r, req, rows); err != nil {
-		h.fail(w, r, err)
+		h.reject(w, r, err)
 		return
 	}
 	if res := h.writeParts(r, req, body, rows); res != nil {
+		for _, row := range rows {
+			if row.write.accepted() {
+				h.reportWrite(row.write, row.err)
+			}
+		}
 		h.relay(w, r, res.Status, res.Header, res.Body)
 		return
 	}
 	h.noteRows(req, rows)
 	for _, row := range rows {
-		h.reportResult(row.err)
+		row.err = fence.Correlate(row.err)
+		h.reportWrite(row.write, row.err)
 		if e, own := errors.AsType[*leaseclient.Error](row.err); own && h.opts.LogIDs {
 			h.opts.Logger.Info("refused a document", h.fields(r, row.id, e, fence.CorrelationOf(row.err))...)
 		}

@@ -87,7 +87,7 @@ func (h *Handler) acceptRows(r *http.Request, group []*bulkRow) []*bulkRow {
 		if row.write.Accepted == nil {
 			row.err = err
 		} else if _, ended := row.write.Accepted.Prior(); ended {
-			row.take(h.writer.Ended(r.Context(), &row.write.Write))
+			h.take(row, h.writer.Ended(r.Context(), &row.write.Write))
 		}
 	}
 	return slices.DeleteFunc(group, (*bulkRow).done)

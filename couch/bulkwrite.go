@@ -176,7 +176,7 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 	_ = eachRow(remembered, func(row *bulkRow) error {
 		x := &row.write.Write
 		if a, err := h.writer.Recall(r.Context(), x); a != nil || err != nil {
-			row.take(docwrite.Result{Response: a, Err: err})
+			h.take(row, docwrite.Result{Response: a, Err: err})
 		} else if err := h.writer.CheckWinner(r.Context(), x); err != nil {
 			row.err = err
 		} else {
@@ -186,9 +186,11 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 	})
 }
 
-// take sets the result of a row.
-func (row *bulkRow) take(res docwrite.Result) {
-	row.err = res.Err
+// take sets the result of a row. For a row that needs no lease, that is always a response.
+func (h *Handler) take(row *bulkRow, res docwrite.Result) {
+	if row.write != nil {
+		row.err = h.conclude(row.write, res)
+	}
 	if row.err != nil {
 		return
 	}
@@ -207,7 +209,7 @@ func (row *bulkRow) take(res docwrite.Result) {
 	}
 }
 
-// result is the reverse of [bulkRow.take].
+// result is the reverse of [Handler.take].
 func (row *bulkRow) result() docwrite.Result {
 	if row.err != nil {
 		return docwrite.Result{Err: row.err}
@@ -285,14 +287,10 @@ func (h *Handler) setResults(r *http.Request, sent []*bulkRow, responses []*docw
 		case responses[i] == nil:
 			row.err = unfencedUnknown(nil)
 		default:
-			row.take(docwrite.Result{Response: responses[i]})
+			h.take(row, docwrite.Result{Response: responses[i]})
 		}
 	}
 	for i, result := range h.writer.FinishMany(r.Context(), writesOf(fencedRows), theirs) {
-		row := fencedRows[i]
-		row.take(result)
-		if result.Err == nil && result.Response.Status < http.StatusMultipleChoices {
-			h.firstStamp(row.write)
-		}
+		h.take(fencedRows[i], result)
 	}
 }

@@ -7,7 +7,35 @@ import (
 
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
+
+// conclude interprets the result of a fenced write, whichever request has brought the write. It returns the error for the
+// worker, or nil if the worker gets CouchDB's response.
+func (h *Handler) conclude(x *documentWrite, res docwrite.Result) error {
+	if res.Err != nil {
+		return fence.Correlate(res.Err)
+	}
+	if res.Response.Status < http.StatusMultipleChoices {
+		h.firstStamp(x)
+	}
+	return fence.Correlate(guardRefusal(res.Response.Status, res.Response.Body))
+}
+
+// reportWrite counts a write once. A write that the gate has accepted counts as accepted, unless the guard or a stored stamp
+// has refused it. x is nil for a row that needs no lease.
+func (h *Handler) reportWrite(x *documentWrite, err error) {
+	code := leaseclient.CodeOf(err)
+	fencedOff := code == leaseclient.CodeLost || code == leaseclient.CodeLockMismatch
+	if x.accepted() && !fencedOff {
+		err = nil
+	}
+	h.reportResult(err)
+}
+
+// accepted reports whether there is a write, and the gate has accepted it.
+func (x *documentWrite) accepted() bool { return x != nil && x.Accepted != nil }
 
 // firstStamp reports that an existing document has got its first stamp.
 func (h *Handler) firstStamp(x *documentWrite) {

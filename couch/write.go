@@ -141,22 +141,14 @@ func (h *Handler) single(w http.ResponseWriter, r *http.Request, req *exchange, 
 
 // respond sends the result of a write to the worker, and reports it to metrics and audit.
 func (h *Handler) respond(w http.ResponseWriter, r *http.Request, req *exchange, x *documentWrite, a *docwrite.Response, err error) {
-	if err != nil && x.Accepted == nil {
-		h.reject(w, r, err)
-		return
-	}
-	h.reportResult(nil)
+	err = h.conclude(x, docwrite.Result{Response: a, Err: err})
+	h.reportWrite(x, err)
 	if err != nil {
 		h.fail(w, r, err)
 		return
 	}
-	if err := guardRefusal(a.Status, a.Body); err != nil {
-		h.reject(w, r, err)
-		return
-	}
 	if a.Status < http.StatusMultipleChoices {
 		req.stored = true
-		h.firstStamp(x)
 		req.asWorkerResponse(a)
 	}
 	h.relay(w, r, a.Status, a.Header, a.Body)
