@@ -66,6 +66,7 @@ func (h *Handler) bulk(w http.ResponseWriter, r *http.Request, req *exchange) {
 		h.reject(w, r, err)
 		return
 	}
+	h.protectMerges(r, req, rows)
 	if res := h.writeParts(r, req, body, rows); res != nil {
 		for _, row := range rows {
 			if row.write.accepted() {

@@ -177,7 +177,7 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 		x := &row.write.Write
 		if a, err := h.writer.Recall(r.Context(), x); a != nil || err != nil {
 			h.take(row, docwrite.Result{Response: a, Err: err})
-		} else if err := h.writer.CheckWinner(r.Context(), x); err != nil {
+		} else if err := h.writer.Ask(r.Context(), x); err != nil {
 			row.err = err
 		} else {
 			row.err = h.writer.Admit(r.Context(), x)

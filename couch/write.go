@@ -230,12 +230,7 @@ func (h *Handler) prepare(_ http.ResponseWriter, r *http.Request, req *exchange)
 		return nil, nil, nil
 	}
 	if req.class.Kind == request.Delete {
-		switch {
-		case !x.Winner.Exists:
-			x.Refusal = &docwrite.CouchError{Status: http.StatusNotFound, Name: "not_found", Reason: "missing"}
-		case x.Winner.Deleted:
-			x.Refusal = &docwrite.CouchError{Status: http.StatusNotFound, Name: "not_found", Reason: "deleted"}
-		case rev.None():
+		if x.Refusal = x.nothingToDelete(request.Delete); x.Refusal == nil && rev.None() {
 			return nil, nil, docwrite.ErrConflict
 		}
 		doc = []byte(`{"_deleted":true}`)
@@ -300,6 +295,9 @@ func (h *Handler) ask(r *http.Request, req *exchange, x *documentWrite, database
 		Database: database, ID: id, Doc: doc, Creates: x.Rev == "" && !x.Deletes, Header: headerSource(r.Header),
 	})
 	if err != nil {
+		if gone := x.nothingToDelete(req.class.Kind); gone != nil {
+			return gone
+		}
 		return &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "resolve identity", Detail: x.decision.Reason, Err: err}
 	}
 	if x.decision.Verdict == policy.Pass {
