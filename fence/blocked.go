@@ -143,20 +143,20 @@ func (l *lockWaits) end(lockKey string, over func(*lockWait) bool) {
 	}
 }
 
-// storeCall is a Begin that the store has not decided yet. since is a boot time.
+// storeCall is a Begin or an ending that the store has not decided yet. since is a boot time.
 type storeCall struct {
 	identity leaseclient.Identity
 	since    time.Duration
 }
 
-// slowCalls returns the locks whose Begin waits for the store, by lock key. After a restart, the store delays the Begin
-// of an adopter until the holder has renewed the lease.
+// slowCalls returns the locks whose Begin or refusal waits for the store, by lock key. After a restart, the store delays
+// the Begin of an adopter until the holder has renewed the lease.
 func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	slow := make(map[string]Blocked)
 	for key, q := range c.queues {
-		if call := q.asking.Load(); call != nil && now-call.since >= blockedAfter {
+		if call := cmp.Or(q.ending.Load(), q.asking.Load()); call != nil && now-call.since >= blockedAfter {
 			slow[key] = Blocked{LockKey: key, Identity: call.identity, For: ForStore, Time: now - call.since}
 		}
 	}

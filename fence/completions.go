@@ -34,7 +34,7 @@ type ending struct {
 	stays chan<- struct{}
 }
 
-// withdrawal receives the progress of the endings that withdraw a Begin.
+// withdrawal receives the progress of the endings that withdraw a Begin, or that refuse a commit.
 type withdrawal struct {
 	// through is called when the store has all of the endings.
 	through func()
@@ -75,7 +75,7 @@ func newCompletionQueue(c *Coordinator) *completionQueue {
 	return e
 }
 
-// add puts endings of one lock into the queue. w is empty unless they are a withdrawal.
+// add puts endings of one lock into the queue. w is empty if nobody waits for them.
 func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, w withdrawal) {
 	items := make([]ending, len(endings))
 	for i, v := range endings {

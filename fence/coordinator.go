@@ -202,8 +202,17 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 	v := []leaseclient.Ending{{
 		ID: a.Commit.ID, Outcome: outcome, Attempt: a.attempt, Receipt: a.receipt, Forget: a.Commit.Once && a.receipt != "",
 	}}
-	c.completions.add(a.lockKey, v, withdrawal{})
-	if outcome != leaseclient.OutcomeCancelled || a.receipt != "" || !c.spawn(func() { c.cancelAgain(a, v) }) {
+	var last withdrawal
+	if outcome != leaseclient.OutcomeConfirmed {
+		last = c.followRefusal(a)
+	}
+	if outcome == leaseclient.OutcomeCancelled && a.receipt == "" {
+		c.completions.add(a.lockKey, v, withdrawal{})
+		if !c.spawn(func() { c.cancelAgain(a, v, last) }) {
+			c.addOpen(-1)
+		}
+	} else {
+		c.completions.add(a.lockKey, v, last)
 		c.addOpen(-1)
 	}
 	if c.opts.Events.Ended != nil {
@@ -214,9 +223,9 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 // cancelAgain repeats the ending of a cancelled commit once no copy of its Begin can
 // be accepted. Cancelling frees the commit id. So a delayed copy could create an
 // entry that its writer does not know of, and a settler would send the effect.
-func (c *Coordinator) cancelAgain(a *Accepted, v []leaseclient.Ending) {
+func (c *Coordinator) cancelAgain(a *Accepted, v []leaseclient.Ending, w withdrawal) {
 	defer c.addOpen(-1)
 	if retry.Sleep(c.work, a.begun+c.opts.Bound-c.opts.Clock.Boot()) {
-		c.completions.add(a.lockKey, v, withdrawal{})
+		c.completions.add(a.lockKey, v, w)
 	}
 }

@@ -36,6 +36,7 @@ type Gate interface {
 	// End removes a commit from the log with its outcome. Call it when the
 	// effect has arrived, or can never arrive. End returns at once, and the
 	// gate retries in the background until the store has the ending.
+	// [Accepted.AwaitEnding] waits for that.
 	End(a *Accepted, outcome leaseclient.Outcome)
 
 	// Abandon hands accepted commits over to settlement: the caller does not
@@ -66,6 +67,8 @@ type Accepted struct {
 	ref                       leaseclient.Ref
 	// returned is set by the first End or Abandon.
 	returned atomic.Bool
+	// refusal is set by an End whose outcome says that the effect has not arrived.
+	refusal *refusal
 }
 
 // NewAccepted builds an accepted commit. It exists for implementations of

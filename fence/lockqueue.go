@@ -13,8 +13,9 @@ type lockQueue struct {
 	lockKey string
 	// users counts the callers that use the queue. The coordinator guards it.
 	users int
-	// asking is the Begin that waits for the store's reply, or nil.
-	asking atomic.Pointer[storeCall]
+	// asking is the Begin that waits for the store's reply, or nil. ending is a refusal that
+	// waits until the store has its ending.
+	asking, ending atomic.Pointer[storeCall]
 
 	mu sync.Mutex
 	// pending holds the Begins that were not sent to the store yet, in the order in

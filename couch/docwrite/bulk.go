@@ -116,6 +116,13 @@ func (w *Writer) FinishMany(ctx context.Context, xs []*Write, responses []*Respo
 			out[places[n]] = r
 		}
 	}
+	waiting, cancel := forEndings(ctx)
+	defer cancel()
+	for i, x := range xs {
+		if x.revivable {
+			out[i] = w.provenRefusal(waiting, x, out[i])
+		}
+	}
 	return out
 }
 

@@ -38,6 +38,9 @@
 // be neither found nor barred is quarantined, and its worker is told that the outcome is unknown. A refusal that comes
 // after the time limit is compared with the document, since a settler may have repeated the write.
 //
+// A settler repeats every write that it finds in the log. So the worker gets a refusal only when the lease store has the
+// ending, and after 10 s lease_outcome_unknown instead. A conflict does not wait, since a settler would get it too.
+//
 // # Why a late arrival does no harm
 //
 //   - An update names the revision that it replaces, and CouchDB takes it only while that revision is a

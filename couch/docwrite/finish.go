@@ -20,6 +20,10 @@ func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, 
 		r = w.Ended(ctx, x)
 	} else if r, ended = w.end(ctx, x, a); !ended {
 		r = w.abandon(ctx, x)[0]
+	} else if x.revivable {
+		waiting, cancel := forEndings(ctx)
+		defer cancel()
+		r = w.provenRefusal(waiting, x, r)
 	}
 	w.KeepResult(ctx, x, r)
 	return r.Response, r.Err
@@ -30,6 +34,7 @@ func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, 
 func (w *Writer) end(ctx context.Context, x *Write, a *Response) (Result, bool) {
 	as := func(o leaseclient.Outcome, r Result) (Result, bool) {
 		w.Gate.End(x.Accepted, o)
+		x.revivable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
 		return r, true
 	}
 	// After the time limit of the write, a settler may have repeated it.

@@ -50,6 +50,8 @@ type Write struct {
 	streamed bool
 	// notSent is set when no connection to CouchDB could be opened for the accepted write.
 	notSent bool
+	// revivable is set for a refused write that a settler could store until the lease store has its ending.
+	revivable bool
 	// key is set if the request has an Idempotency-Key.
 	key keyMemo
 }

@@ -48,8 +48,8 @@
   test: TestCancelledCommitStaysCancelled
 - rule: a cancellation with a receipt is not repeated
   file: fence/coordinator.go
-  from: "OutcomeCancelled ||"
-  to: "OutcomeCancelled &&"
+  from: "OutcomeCancelled &&"
+  to: "OutcomeCancelled ||"
   package: fence
   test: TestEndingNamesItsAttempt
 - rule: a forgotten commit is given up only when its lease is over
