@@ -115,6 +115,10 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 		q.asking.CompareAndSwap(call, nil)
 		c.completions.returned(req.Ref.LockKey, len(req.Endings), err == nil && begun.Ended)
 		req.Endings = nil
+		if !lost && interrupted(ctx, err) {
+			lost = true
+			begun, err = c.askWithoutCaller(req, call.since)
+		}
 		if err == nil {
 			if lost {
 				// The first request may still arrive. Without receipts the endings
@@ -162,6 +166,21 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 		}
 		return nil, withdrawn(err)
 	}
+}
+
+// interrupted reports whether a Begin has no reply because its caller has left.
+func interrupted(ctx context.Context, err error) bool {
+	noReply := leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown && !isInFlight(err)
+	return noReply && errors.Is(ctx.Err(), context.Canceled)
+}
+
+// askWithoutCaller repeats an interrupted Begin, so that the adapter gets the commits that a healthy store has accepted,
+// and finishes or abandons them. A withdrawal is worse: if a failover loses it, the effects arrive out of order.
+// The store has half of the arrival bound since the boot time sent, because the caller may have other commits to send.
+func (c *Coordinator) askWithoutCaller(req leaseclient.BeginRequest, sent time.Duration) (*leaseclient.Begun, error) {
+	ctx, cancel := context.WithTimeout(c.work, sent+c.opts.Bound/2-c.opts.Clock.Boot())
+	defer cancel()
+	return c.opts.Log.Begin(ctx, req)
 }
 
 // withdrawn returns the error for commits that the store may have accepted, and that
@@ -215,6 +234,9 @@ func (c *Coordinator) withdraw(q *lockQueue, req leaseclient.BeginRequest, limit
 // check and the arrival of the effect. For a short bound the margin is a tenth of it.
 const sendMargin = 500 * time.Millisecond
 
+// margin returns the [sendMargin] for this arrival bound.
+func (c *Coordinator) margin() time.Duration { return min(sendMargin, c.opts.Bound/10) }
+
 // accept converts the store's reply into the [Accepted] commits for the adapter.
 func (c *Coordinator) accept(req leaseclient.BeginRequest, begun *leaseclient.Begun) []*Accepted {
 	ref, out := req.Ref, make([]*Accepted, len(req.Commits))
@@ -222,7 +244,7 @@ func (c *Coordinator) accept(req leaseclient.BeginRequest, begun *leaseclient.Be
 	for i, b := range begun.Commits {
 		// Count from when the request was sent. The store accepted later than that, so
 		// this cutoff is before not_after.
-		bound := min(c.opts.Bound, b.NotAfter.Sub(begun.Now)) - min(sendMargin, c.opts.Bound/10)
+		bound := min(c.opts.Bound, b.NotAfter.Sub(begun.Now)) - c.margin()
 		out[i] = NewAccepted(req.Commits[i], Stamp{
 			LockKey: ref.LockKey, LeaseID: ref.LeaseID, Token: ref.Token,
 			ExecutionID: ref.ExecutionID, TraceID: cmp.Or(req.Commits[i].TraceID, ref.TraceID), CommitID: req.Commits[i].ID,

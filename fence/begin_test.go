@@ -305,3 +305,45 @@ func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
 		})
 	}
 }
+
+func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
+	for _, tc := range []struct {
+		repliesAfter, returnsAfter time.Duration
+		code                       leaseclient.Code
+	}{
+		{repliesAfter: bound / 3, returnsAfter: bound / 3},
+		{repliesAfter: bound, returnsAfter: bound / 2, code: leaseclient.CodeOutcomeUnknown},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			b := virtualBench(t, valkeystore.LatestFormat, bound)
+			l, start := b.acquire(t, "one"), time.Now()
+			log := repliesFrom{b.store, start.Add(tc.repliesAfter)}
+			c, _ := runs(t, Options{Log: log, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
+			ctx, leave := context.WithCancel(t.Context())
+			time.AfterFunc(time.Millisecond, leave)
+
+			as, err := c.Begin(ctx, l.Ref(), publishes("c1"))
+			assert.Equal(t, tc.code, leaseclient.CodeOf(err))
+			assert.Equal(t, tc.returnsAfter, time.Since(start))
+
+			advance(2 * bound)
+			assert.Equal(t, len(as), b.open(t, l, "c1"))
+		})
+	}
+}
+
+// repliesFrom holds the replies to all Begins until a time.
+type repliesFrom struct {
+	leaseclient.CommitLog
+	at time.Time
+}
+
+func (s repliesFrom) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	begun, err := s.CommitLog.Begin(ctx, r)
+	select {
+	case <-time.After(time.Until(s.at)):
+		return begun, err
+	case <-ctx.Done():
+		return nil, &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "begin"}
+	}
+}
