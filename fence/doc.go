@@ -73,7 +73,8 @@
 //	       silence       accepted, or not, or accepted later, up to the deadline of the
 //	                     request: the same attempt is repeated. Without a reply by then
 //	                     it is withdrawn, and the caller is told lease_outcome_unknown,
-//	                     whatever refusal comes later
+//	                     whatever refusal comes later. A caller that leaves is no silence:
+//	                     the attempt is repeated without it, within half of F
 //	End    taken out     the commit has its outcome
 //	       settling      a settler may be sending the effect: repeated until it has finished
 //	       silence       repeated
@@ -96,6 +97,9 @@
 // once no copy can be accepted. If a commit has a receipt and a generated id
 // ([leaseclient.Commit].Once), nobody can ask for its outcome, and the store keeps no record.
 //
+// A settler sends whatever it finds in the log. So a refusal is true only once the store has its
+// ending ([Accepted.AwaitEnding]).
+//
 // Endings without an outcome record are sent with the next Begin of their lock, or with the
 // release of a job's lease. The endings of a lock are in one of these states:
 //
@@ -116,6 +120,7 @@
 //
 //	who        waits for                            until, at the latest
 //	Begin      the settlement of earlier commits    its deadline
+//	refusal    its End                              a bound that its adapter states
 //	settler    the writer                           not_after
 //	settler    the claim of another settler         that settler fails once, or its claim runs out
 //	End        the claim of a settler               the same
@@ -134,6 +139,9 @@
 // the lost commits again. Entries that have reappeared in the log it ends again, without sending
 // them. If the lease has ended, the outcome is reported as unknown ([Events].Forgotten). Commits
 // are lost if their writer dies before that.
+//
+// A claim can last longer than that pause. So a settler sends only within F of a request to which the
+// store has replied with the entry, and otherwise asks again first.
 //
 // # Why the effects of a predecessor come first
 //
@@ -159,7 +167,7 @@
 //
 // # Limits
 //
-// docs/guarantees.md has the promises and the main limits. These are the corner cases:
+// docs/guarantees.md has the promises and the main limits, and e2e/model checks them. These are the corner cases:
 //
 //   - A worker is told of its lease after 15 s at the latest, with a warning, even if earlier writes are unfinished.
 //     Its own writes then wait. A program that acquires over TCP gets its response at once, and the sidecar that adopts the
@@ -168,9 +176,7 @@
 //     lock is full at 1,000 writes. New writes are refused then, and accepted ones always find room.
 //   - The pause after a change of the store's history counts from the start of the server, or from the first
 //     connection to a promoted replica. A backup causes no pause, and neither does a replica that comes or goes.
-//   - A write that the store has forgotten can arrive after the next holder was told of its lease. That holder may
-//     not have read it.
-//   - A write that was withdrawn with lease_outcome_unknown comes back if the store forgets the withdrawal. It can
-//     then arrive after writes of later leases, with its old fencing token.
+//   - A message that the sidecar cancels after its acceptance, for example because its channel has closed, fares like
+//     one that RabbitMQ rejects.
 //   - A wait that another sidecar has ended can be shown for 30 s more.
 package fence

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -75,7 +76,7 @@ func (s *settlement) run(ctx context.Context, done func(*leaseclient.Claimed, []
 // another settler may reach a server that this one cannot.
 func (s *settlement) step(ctx context.Context) (claimed *leaseclient.Claimed, outcomes []leaseclient.Outcome, err error) {
 	start := s.c.opts.Clock.Boot()
-	claimed, err = s.claim(ctx)
+	claimed, err = s.c.claim(ctx, s.request)
 	switch {
 	case err != nil:
 		claimed, s.claims = &leaseclient.Claimed{}, true
@@ -90,7 +91,7 @@ func (s *settlement) step(ctx context.Context) (claimed *leaseclient.Claimed, ou
 		return claimed, nil, nil
 	default:
 		s.claims, s.identity = true, claimed.Entries[0].Identity
-		outcomes, err = s.finish(ctx, claimed)
+		outcomes, err = s.finish(ctx, claimed, start)
 	}
 	if err == nil {
 		s.pause = 0
@@ -109,11 +110,25 @@ func (s *settlement) waits(cause Wait) {
 }
 
 // claim asks for entries.
-func (s *settlement) claim(ctx context.Context) (*leaseclient.Claimed, error) {
+func (c *Coordinator) claim(ctx context.Context, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
 	ctx, cancel := context.WithTimeout(ctx, settleCall)
 	defer cancel()
-	s.request.Deadline = time.Now().Add(settleCall)
-	return s.c.opts.Log.Claim(ctx, s.request)
+	r.Deadline = time.Now().Add(settleCall)
+	return c.opts.Log.Claim(ctx, r)
+}
+
+// proof returns the proof of entries whose claim was requested at the boot time asked.
+func (s *settlement) proof(ctx context.Context, entries []leaseclient.Entry, asked time.Duration) *claimProof {
+	request := s.request
+	request.MaxEntries = len(entries)
+	same := func(a, b leaseclient.Entry) bool { return a.ID == b.ID && a.Attempt == b.Attempt }
+	return &claimProof{
+		clock: s.c.opts.Clock, lasts: s.c.opts.Bound - s.c.margin(), asked: asked,
+		ask: func() bool {
+			again, err := s.c.claim(ctx, request)
+			return err == nil && slices.EqualFunc(again.Entries, entries, same)
+		},
+	}
 }
 
 // unclaim releases the claim early. If that fails, others only have to wait until the claim expires.
@@ -135,11 +150,12 @@ func (s *settlement) unclaim() {
 // An entry that this process has already ended is back because the store has lost the ending. It gets
 // the same outcome, and nothing is sent. The exception is an unconfirmed document that a settler has
 // tried, because that settler's request may still arrive.
-func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) ([]leaseclient.Outcome, error) {
+func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed, asked time.Duration) ([]leaseclient.Outcome, error) {
 	claim := NewClaim(s.c.opts.Clock, claimed.Until-settleMargin)
 	claim.At = claimed.Now
 	ctx, cancel := context.WithTimeout(ctx, claim.until-claim.clock.Boot())
 	defer cancel()
+	claim.proof = s.proof(ctx, claimed.Entries, asked)
 	var outcomes []leaseclient.Outcome
 	var failure error
 	known := s.c.completions.outcomes(claimed.Entries)
@@ -175,7 +191,7 @@ func (s *settlement) finish(ctx context.Context, claimed *leaseclient.Claimed) (
 	}
 	// While the claim lasts, nobody else can have sent these effects. So remember the outcomes: they
 	// stay true even if the store misses or loses them.
-	if !claim.Late() {
+	if !claim.expired() {
 		s.c.completions.settled(endings)
 	}
 	end, cancelEnd := context.WithTimeout(context.WithoutCancel(ctx), settleCall)
