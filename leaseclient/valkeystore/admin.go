@@ -22,7 +22,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		return nil, err
 	}
 	key := r.Identity.LockKey()
-	a, err := s.do(ctx, call{
+	c := call{
 		op: op, script: scripts.invalidate, lockKey: key, identity: r.Identity, deadline: r.Deadline, repeated: r.Repeated, durable: true,
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
@@ -31,7 +31,8 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 				op, string(r.To), r.Admin.PrincipalID, r.Admin.ClientID, r.Admin.CredentialID, r.Admin.InstanceID,
 				r.Reason, r.Incident, r.RequestID, r.CorrelationID, r.DecisionID, strconv.Itoa(maxAuditEvents))
 		},
-	})
+	}
+	a, err := s.do(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -42,12 +43,15 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		if out.Lease, err = v.lease(key, r.LeaseID); err != nil {
 			return nil, unknown(op, err)
 		}
-		s.noteRevocation(r.LeaseID)
+		s.noteEnd(r.LeaseID)
 		if s.opts.Registry != nil {
 			// Revoke the token in the registry too, so that the lease stays refused if the
 			// store loses the invalidation.
 			if err := s.opts.Registry.Revoke(ctx, r.Identity, r.Token); err != nil {
 				return nil, unknown(op, fmt.Errorf("tell the registry: %w", err))
+			}
+			if err := s.invalidateAgain(ctx, c); err != nil {
+				return nil, unknown(op, err)
 			}
 		}
 		return out, nil
@@ -62,4 +66,16 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		}
 	}
 	return nil, unknown(op, fmt.Errorf("script answered %q", a.code))
+}
+
+// invalidateAgain repeats an invalidation that the registry has taken. The store may have lost the first one meanwhile,
+// and the holder may have asked the registry too early. In every later history the holder asks again, so this call does
+// not wait for the disk.
+func (s *Store) invalidateAgain(ctx context.Context, c call) error {
+	c.durable = false
+	a, err := s.do(ctx, c)
+	if err == nil && a.code != "lease_invalidated" && a.code != "lease_lost" {
+		return fmt.Errorf("script answered %q", a.code)
+	}
+	return err
 }

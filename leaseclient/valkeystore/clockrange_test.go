@@ -138,6 +138,68 @@ func TestRevokedLeaseStaysOverForEveryProcessThatHasHeardOfIt(t *testing.T) {
 	wantCode(t, operator.write(t, lease), leaseclient.CodeLost)
 }
 
+func TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt(t *testing.T) {
+	t.Parallel()
+	holder := newClocked(t, InitOptions{Shards: 1})
+	notified, inspecting, refused := holder.beside(t), holder.beside(t), holder.beside(t)
+	adopters, notices := []*reserving{notified, inspecting, refused}, watch(t, notified.Store)
+	released, active := holder.acquireLong(t, testIdentity("x"), "a"), holder.acquireLong(t, testIdentity("y"), "a")
+	for _, adopter := range adopters {
+		for _, l := range []leaseclient.Lease{released, active} {
+			_, err := adopter.Adopt(t.Context(), adoptRequest(l))
+			require.NoError(t, err)
+		}
+	}
+	restore := holder.backup(t)
+
+	holder.release(t, released)
+	require.Equal(t, released.LeaseID, next(t, notices).LeaseID)
+	_, err := inspecting.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: released.LeaseID, Deadline: soon()})
+	require.NoError(t, err)
+	wantCode(t, refused.write(t, released), leaseclient.CodeLost)
+
+	restore()
+	holder.restart()
+	for _, adopter := range adopters {
+		wantCode(t, adopter.write(t, released), leaseclient.CodeLost)
+		assert.NoError(t, adopter.write(t, active), "a write under a lease that nobody has ended or renewed")
+	}
+}
+
+func TestRevokedLeaseStaysOverForAHolderWhoseRenewalWasRejected(t *testing.T) {
+	t.Parallel()
+	holder := newClocked(t, InitOptions{Shards: 1})
+	revoked, active := holder.acquireLong(t, testIdentity("x"), "a"), holder.acquireLong(t, testIdentity("y"), "a")
+	mistyped := active
+	mistyped.InstanceID = "another"
+	restore := holder.backup(t)
+
+	_, err := holder.beside(t).Invalidate(t.Context(), invalidateRequest(revoked, leaseclient.StateRevoked))
+	require.NoError(t, err)
+	wantCode(t, holder.renewal(t, revoked), leaseclient.CodeLost)
+	wantCode(t, holder.renewal(t, mistyped), leaseclient.CodeLost)
+
+	restore()
+	holder.restart()
+	wantCode(t, holder.write(t, revoked), leaseclient.CodeLost)
+	assert.NoError(t, holder.write(t, active))
+}
+
+// This is an exception of docs/guarantees.md.
+func TestTrustedStoreRevivesALeaseForAHolderThatHasMissedItsEnd(t *testing.T) {
+	t.Parallel()
+	holder := newClocked(t, InitOptions{Shards: 1})
+	l := holder.acquireLong(t, testIdentity("x"), "a")
+	restore := holder.backup(t)
+	_, err := holder.beside(t).Invalidate(t.Context(), invalidateRequest(l, leaseclient.StateRevoked))
+	require.NoError(t, err)
+
+	restore()
+	holder.restart()
+	assert.NoError(t, holder.renewal(t, l))
+	assert.NoError(t, holder.write(t, l))
+}
+
 func TestRegistryTakesOverFromTheClock(t *testing.T) {
 	t.Parallel()
 	c := newClocked(t, InitOptions{Shards: 1})

@@ -80,6 +80,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		s.oneByOne(in)
 		return s.Begin(ctx, r)
 	case "lease_lost":
+		s.noteEnd(r.Ref.LeaseID)
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case "idempotency_conflict":
 		return nil, &leaseclient.Error{

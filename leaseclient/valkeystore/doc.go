@@ -194,7 +194,7 @@
 // of a namespace starts at 1. Each later one sets the floor to that time before it grants or accepts anything: by itself
 // with [Options].TrustHistory, and otherwise in a recovery. The rules "top", "jump" and "released" apply as above, and so do
 // local leases and the fast path. The other rules need a registry. In their place a process remembers the releases that it
-// has sent, and the revocations that it has heard of.
+// has sent, and the ends that it has heard of: from a notice, an inspection, or a refused renewal or commit.
 //
 //   - The reservation's history begins with "clock:". Its ceiling limits nothing. Earlier releases respect the floor,
 //     and their recovery chooses an epoch above the ceiling. With a registry they close such a namespace, until a recovery.

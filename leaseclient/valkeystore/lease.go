@@ -171,6 +171,9 @@ func (s *Store) Renew(ctx context.Context, r leaseclient.RenewRequest) (*leasecl
 	if err != nil {
 		return nil, err
 	}
+	if a.code == "lease_lost" {
+		s.noteRejected(r)
+	}
 	lease, replayed, err := s.mutated(op, "lease_renewed", a, key, r.LeaseID)
 	if err != nil {
 		return nil, err

@@ -53,6 +53,7 @@ func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*lea
 		if err != nil {
 			return nil, unavailable(op, err)
 		}
+		s.noteInspected(lease, a.end(lease))
 		return &leaseclient.Inspected{Lease: lease, Now: a.now, Sent: a.sent}, nil
 	case "lease_not_found":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: op}
@@ -96,6 +97,7 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 		if err != nil {
 			return nil, unavailable(op, err)
 		}
+		s.adopted.add(lease.LeaseID, a.end(lease), s.opts.Clock.Boot())
 		return &leaseclient.Adopted{Lease: lease, Now: a.now, Sent: a.sent, Predecessor: predecessor}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}

@@ -2,6 +2,7 @@ package valkeystore
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -24,10 +25,50 @@ func (s *Store) noteRelease(ctx context.Context, r leaseclient.ReleaseRequest, e
 	return s.tell(ctx, r.Identity, r.Token)
 }
 
-// noteRevocation keeps a lease that an operator has ended from committing through this process, if the server forgets
-// that end and no registry knows it.
-func (s *Store) noteRevocation(leaseID string) {
+// noteEnd keeps a lease that somebody else has ended from committing through this process, if the server forgets
+// that end and no registry knows it. A holder that has missed the end can renew the lease for its whole lifetime.
+func (s *Store) noteEnd(leaseID string) { s.refuseFor(leaseID, s.opts.Policy.MaxLifetimeCeiling) }
+
+// refuseFor remembers the end of a lease for a time, where no registry does.
+func (s *Store) refuseFor(leaseID string, d time.Duration) {
 	if now := s.opts.Clock.Boot(); s.reservesByClock() {
-		s.released.add(leaseID, now+s.opts.Policy.MaxLifetimeCeiling, now)
+		s.released.add(leaseID, now+d, now)
+	}
+}
+
+// uses reports whether this process holds or has adopted a lease that may still be active. The ends of other
+// leases are too many to remember.
+func (s *Store) uses(leaseID string) bool {
+	now := s.opts.Clock.Boot()
+	return s.held.holds(leaseID, now) || s.adopted.holds(leaseID, now)
+}
+
+// noteNotice remembers the end that a notice tells of. A lease that its owner has released is not renewed.
+func (s *Store) noteNotice(n leaseclient.Notice) {
+	switch {
+	case n.Forced:
+		s.noteEnd(n.LeaseID)
+	case s.reservesByClock() && s.uses(n.LeaseID):
+		s.refuseFor(n.LeaseID, s.opts.Policy.MaxTTL)
+	}
+}
+
+// noteInspected remembers the end of a lease in use, or its new expiry at the boot time end.
+func (s *Store) noteInspected(l leaseclient.Lease, end time.Duration) {
+	switch {
+	case l.State == leaseclient.StateActive:
+		s.adopted.extend(l.LeaseID, end, s.opts.Clock.Boot())
+	case s.uses(l.LeaseID):
+		s.noteEnd(l.LeaseID)
+	}
+}
+
+// noteRejected remembers the end of a lease whose renewal has got lease_lost. A request with a wrong owner or token
+// gets that code too, and proves nothing.
+func (s *Store) noteRejected(r leaseclient.RenewRequest) {
+	receipt := values{left: strings.Split(s.receipts.of(r.LeaseID), "\x00")}
+	l, err := receipt.lease(r.Identity.LockKey(), r.LeaseID)
+	if err == nil && l.PrincipalID == r.PrincipalID && l.InstanceID == r.InstanceID && l.Token == r.Token {
+		s.noteEnd(r.LeaseID)
 	}
 }

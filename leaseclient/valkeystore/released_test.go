@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -157,4 +158,46 @@ func TestWaitingReleasesShareARequestAndAreFinished(t *testing.T) {
 	}
 	assert.Equal(t, want, got)
 	assert.LessOrEqual(t, int(stalled.calls.Load()), 2, "calls of the registry")
+}
+
+func TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt(t *testing.T) {
+	t.Parallel()
+	holder, restart := restartable(t, 0)
+	stalled := &stalledRegistry{Registry: holder.registry, resume: make(chan struct{})}
+	operator := holder.another(t, func(o *Options) { o.Registry = stalled })
+	l := holder.acquireLong(t, testIdentity("a"), "one")
+	restore := holder.backup(t)
+
+	revoked := make(chan error, 1)
+	go func() {
+		request := invalidateRequest(l, leaseclient.StateRevoked)
+		request.Deadline = time.Now().Add(time.Minute)
+		_, err := operator.Invalidate(t.Context(), request)
+		revoked <- err
+	}()
+	leasetest.Eventually(t, "the revocation is on its way to the registry", func() bool { return stalled.calls.Load() > 0 })
+	restore()
+	restart()
+	require.NoError(t, holder.write(t, l), "the holder asks the registry first")
+
+	close(stalled.resume)
+	require.NoError(t, <-revoked)
+	wantCode(t, holder.write(t, l), leaseclient.CodeLost)
+}
+
+// This is an exception of docs/guarantees.md.
+func TestReleaseThatNeitherServerHasLeavesItsLeaseToOtherProcesses(t *testing.T) {
+	t.Parallel()
+	other, restart := restartable(t, 0)
+	refusing := &refusingRegistry{Registry: other.registry}
+	holder := other.another(t, func(o *Options) { o.Registry = refusing })
+	l := holder.acquireLong(t, testIdentity("a"), "one")
+	restore := other.backup(t)
+
+	refusing.down.Store(true)
+	holder.release(t, l)
+	restore()
+	restart()
+
+	assert.NoError(t, other.write(t, l))
 }

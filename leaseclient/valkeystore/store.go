@@ -69,9 +69,11 @@ type Store struct {
 	held heldLeases
 	// local has the local leases for which this store has not vouched.
 	local heldLeases
+	// adopted has the leases that this store has adopted.
+	adopted heldLeases
 	// receipts has the records of the leases that this store has acquired or renewed.
 	receipts leaseReceipts
-	// released has the leases that this store has released and that could still commit if they came back.
+	// released has the leases whose end this store knows, and that could still commit if they came back.
 	released heldLeases
 	// untold has the releases that the registry has not taken yet; nil without any.
 	untold *untoldReleases

@@ -78,9 +78,7 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	broken := dedicated.SetPubSubHooks(valkey.PubSubHooks{
 		OnMessage: func(m valkey.PubSubMessage) {
 			if n, ok := parseNotice(m.Message); ok {
-				if n.Forced {
-					s.noteRevocation(n.LeaseID)
-				}
+				s.noteNotice(n)
 				pass(func() { f.notice(n) })
 			} else if lockKey, waiter, ok := parseContention(m.Message); ok {
 				pass(func() { f.contention(lockKey, waiter) })
