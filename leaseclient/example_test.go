@@ -143,7 +143,7 @@ func Example_lose() {
 // openStore opens a new namespace of a lease store.
 func openStore(ctx context.Context) (store *valkeystore.Store, closeStore func()) {
 	url, stopServer := leasetest.ExampleValkey()
-	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: leaseclient.NewID("fencerider")})
+	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: leaseclient.NewID("fencerider"), TrustHistory: true})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -19,7 +19,9 @@ func Example() {
 	ctx := context.Background()
 	url, stopServer := leasetest.ExampleValkey() // A program has the URL of its own Valkey here.
 	defer stopServer()
-	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: "fencerider-example"})
+	// Without TrustHistory or a Registry, a restart of Valkey stops all grants until `fencerider recover`.
+	// Sidecars in the same namespace need FENCERIDER_REGISTRY=trust-store.
+	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: "fencerider-example", TrustHistory: true})
 	if err != nil {
 		fmt.Println(err)
 		return
