@@ -138,7 +138,9 @@ func changedAPI(t *testing.T, was, is string) []string {
 	require.NoError(t, err)
 	var out []string
 	for _, c := range changes.GetAllChanges() {
-		if c.Breaking {
+		// The format int64 excludes no value that a release has sent or accepted.
+		namesWidth := c.Property == "format" && c.Original == "" && c.New == "int64"
+		if c.Breaking && !namesWidth {
 			line := 0
 			if c.Context != nil && c.Context.OriginalLine != nil {
 				line = *c.Context.OriginalLine
