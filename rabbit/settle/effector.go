@@ -167,10 +167,8 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 		return "", err
 	case n.Right != "" && !s.byOperator() && !s.e.Rights.Has(n.Right):
 		return quarantine("RabbitMQ has not said yet whether its worker's user may publish to that exchange")
-	case s.claim.Late():
-		return "", fence.ErrClaimLate
 	}
-	o, err := s.p.deliver(ctx, m, m.Stamped(fence.StampOf(entry)))
+	o, err := s.p.deliver(ctx, s.claim, m, m.Stamped(fence.StampOf(entry)))
 	if o == leaseclient.OutcomeQuarantined {
 		return quarantine("it cannot be delivered: " + s.p.cause)
 	}

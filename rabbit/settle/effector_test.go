@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -108,6 +109,21 @@ func TestRejectedMessageIsSetAside(t *testing.T) {
 	if n := len(s.received()); n != rejections+1 {
 		t.Errorf("%d messages in the other queue, want %d copies and the next one", n, rejections)
 	}
+
+	_, err = e.Settle(t.Context(), []leaseclient.Entry{entry(exchange, "")}, fence.NewClaim(&countingClock{}, 2))
+	assert.ErrorIs(t, err, fence.ErrClaimLate)
+	assert.Len(t, s.received(), 1, "copies under a claim that ends after the first nack")
+}
+
+// countingClock advances by a nanosecond with each reading.
+type countingClock struct {
+	leaseclient.Clock
+	readings time.Duration
+}
+
+func (c *countingClock) Boot() time.Duration {
+	c.readings++
+	return c.readings
 }
 
 func TestEffectorPublishesNothingAfterItsClaim(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/rabbit/upstream"
@@ -157,8 +158,11 @@ var errRejected = errors.New("a queue has rejected the message")
 
 // deliver publishes a message, retries after a nack, and returns the outcome of its commit. No worker can
 // be told of a failure here, so an undeliverable message is quarantined.
-func (p *publisher) deliver(ctx context.Context, m *Message, props []byte) (leaseclient.Outcome, error) {
+func (p *publisher) deliver(ctx context.Context, claim fence.Claim, m *Message, props []byte) (leaseclient.Outcome, error) {
 	for n := 1; ; n++ {
+		if claim.Late() {
+			return "", fence.ErrClaimLate
+		}
 		if o, err := p.publish(ctx, m, props); !errors.Is(err, errRejected) {
 			return o, err
 		}

@@ -95,9 +95,9 @@
   package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
 - rule: a settler publishes nothing after its claim
-  file: rabbit/settle/effector.go
-  from: 'case s.claim.Late():'
-  to: 'case false:'
+  file: rabbit/settle/publisher.go
+  from: 'if claim.Late() {'
+  to: 'if n > 1 && claim.Late() {'
   package: rabbit/settle
   test: TestEffectorPublishesNothingAfterItsClaim
 - rule: a transaction is committed only when all of it was accepted
