@@ -190,6 +190,7 @@ install_tools() {
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
   missing etcd && want+=(etcd-server)
   missing buildah crun busybox && want+=(buildah crun busybox-static)
+  missing spin && want+=(spin)
   missing valgrind && want+=(valgrind)
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)
   [ -e /usr/share/php/Symfony/Component/Messenger/Bridge/Amqp/autoload.php ] ||

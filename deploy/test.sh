@@ -99,7 +99,7 @@ models='TestModel|TestModelFindsHoles|TestNothingThatCanWriteIsClassedAsARead'
 indexes='TestContractIndex|TestEveryTestBelongsToACommand'
 
 # guarantees names the files of e2e whose scenarios `make test` runs. `make test-all` runs every file.
-guarantees=(e2e/{arch,badinput,delivery,documents,failover,fence,handover,heal,history,jobfaults,lease,lostjob,pool,recover,rerun,results,revoke,state,takeup}_test.go)
+guarantees=(e2e/{arch,badinput,delivery,documents,failover,fence,handover,heal,history,jobfaults,lease,lostjob,pool,recover,refusal,rerun,results,revoke,state,takeup}_test.go)
 
 # compile fills Go's cache with everything that quick runs, so that no test with a lease waits behind a compiler.
 compile() {
@@ -148,10 +148,12 @@ searches() {
 everything() {
   aside searches
   local searches=$! rooms
-  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|queuesim|harness|containers|manual|release|clients|nemesis|compare|suggest))?$')
+  mapfile -t rooms < <(go list ./... | grep -vE '/e2e(/(sim|queuesim|model|harness|containers|manual|release|clients|nemesis|compare|suggest))?$')
   packages "${rooms[@]}"
   wait "$searches" || failures+=("fuzz targets, models or simulation")
   cat "$state/searches.log"
+  stage "every interleaving of the protocol's model"
+  tests 1 2 '' ./e2e/model
   stage "each rule of the contract has a test that has passed, and each test belongs to a command"
   FENCERIDER_TEST_RESULTS=$results FENCERIDER_TEST_UNMET=$(unmet couchdb; unmet root) \
     go test -vet=off -count=1 -v -run "^($indexes)\$" ./e2e || failures+=("index of the contract or of the tests")
