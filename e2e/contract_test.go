@@ -83,6 +83,7 @@ var contractIndex = map[string][]string{
 	},
 	"CM-6": {"fence.TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure"},
 	"CM-7": {"fence.TestCommitThatTheLogHasForgotten", "e2e.TestMessageThatTheStoreHasForgottenArrives"},
+	"CM-8": {"fence.TestRefusalWaitsUntilTheStoreHasItsEnding", "e2e.TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt"},
 
 	"FL-1": {"leaseclient/valkeystore.TestStoreOutOfReach", "e2e.TestServicesOutOfReach"},
 	"FL-2": {"leaseclient/valkeystore.TestLostAnswerIsUnknownAndTheRequestIDResolvesIt", "proxy/api.TestOutcomeOfALostAnswerIsUnknownAndResolvedByItsRequestID", "e2e.TestAcquireWhoseAnswerIsCutOff"},
@@ -96,9 +97,9 @@ var contractIndex = map[string][]string{
 
 	"ME-1": {"couch/registry.TestEntryIsOnlyEverRaised", "couch/registry.TestRevokedTokensAreRefusedFromThenOn", "couch/registry.TestTwoLeasesOfOneTokenHaveOneWinner", "couch/registry.TestConflictingRevisionsAreReadAsTheHighestOfEach", "couch/registry.TestWriteOnTooFewNodesIsNoSuccess", "couch/registry.TestCorruptEntryIsRefusedAndLeftAlone"},
 	"ME-2": {"e2e.TestRegistryOutOfReach"},
-	"ME-3": {"e2e.TestSnapshotOfYesterdayOverANewerWorld", "e2e.TestRestartsCostNoLease", "e2e.TestRestoredStoreIsFoundOutWhereNobodyAcquires", "leaseclient/valkeystore.TestBackupOfTheLeaseStoreIsNoRestart", "leaseclient/valkeystore.TestPauseAfterARestartIsCountedFromTheRestart", "leaseclient/valkeystore.TestPauseAfterAFailoverIsOneForAllShards", "couch/registry.TestCopyThatHasMissedAWriteProvesNothing"},
+	"ME-3": {"fence.TestSettlerSendsNoForgottenCommitAfterThePause", "e2e.TestSnapshotOfYesterdayOverANewerWorld", "e2e.TestRestartsCostNoLease", "e2e.TestRestoredStoreIsFoundOutWhereNobodyAcquires", "leaseclient/valkeystore.TestBackupOfTheLeaseStoreIsNoRestart", "leaseclient/valkeystore.TestPauseAfterARestartIsCountedFromTheRestart", "leaseclient/valkeystore.TestPauseAfterAFailoverIsOneForAllShards", "couch/registry.TestCopyThatHasMissedAWriteProvesNothing"},
 	"ME-4": {"e2e.TestCounterThatWasDeletedByHandClosesTheNamespace", "e2e.TestSnapshotOfYesterdayOverANewerWorld", "e2e.TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered"},
-	"ME-5": {"e2e.TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt"},
+	"ME-5": {"leaseclient/valkeystore.TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt", "e2e.TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt"},
 	"ME-6": {"e2e.TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered", "e2e.TestFlushedStoreIsClosedExplainedAndRecovered", "e2e.TestRecoveryFromDocumentsWhereTheRegistryIsGone", "e2e.TestRecoveryIsAuditedAndWantsAReason"},
 	"ME-7": {"e2e.TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn"},
 	"ME-8": {"e2e.TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary"},
