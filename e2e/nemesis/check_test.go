@@ -91,6 +91,9 @@ type (
 	loss struct {
 		At   time.Duration
 		Real int64
+		// Restart is set if another run of the server has the data afterwards. Revived has the commits whose endings it lacks.
+		Restart bool
+		Revived []string
 	}
 )
 
@@ -163,10 +166,10 @@ func (h *history) may(a, b leaseclient.StoreTime) bool {
 }
 
 // void returns the leases that the store may have forgotten before it accepted a write under
-// them. The store may grant the tokens of such leases again.
-func (h *history) void() map[string]bool {
+// them, in one of the given losses.
+func (h *history) void(losses []loss) map[string]bool {
 	out := map[string]bool{}
-	for _, loss := range h.Losses {
+	for _, loss := range losses {
 		for _, g := range h.Grants {
 			out[g.Lease] = out[g.Lease] || g.Call < loss.At
 		}
@@ -191,9 +194,11 @@ func (h *history) void() map[string]bool {
 	return out
 }
 
-// tokensRise compares the tokens that workers were granted, in the order of their requests.
+// tokensRise compares the tokens that workers were granted, in the order of their requests. After a restart
+// tokens continue above the reservation. So only a running store that loses keys may grant an unused token again.
 func tokensRise(h *history) (out []string) {
-	leases, void := map[string]string{}, h.void()
+	whileRunning := slices.DeleteFunc(slices.Clone(h.Losses), func(l loss) bool { return l.Restart })
+	leases, void := map[string]string{}, h.void(whileRunning)
 	byTarget := map[string][]grant{}
 	for _, g := range h.Grants {
 		if void[g.Lease] {
@@ -254,7 +259,7 @@ func (h *history) replaced(before, l ended, void map[string]bool) bool {
 }
 
 func oneHolder(h *history) (out []string) {
-	void := h.void()
+	void := h.void(h.Losses)
 	for target, ls := range leasesByTarget(h) {
 		for i := 1; i < len(ls); i++ {
 			before, l := ls[i-1], ls[i]
@@ -295,7 +300,9 @@ func insideLease(h *history) (out []string) {
 }
 
 func documentsInOrder(h *history) (out []string) {
-	for _, rs := range [][]revisionSeen{h.Revisions, h.Chain} {
+	// Nothing excuses a late revision of the shared document, since it would be a conflict.
+	feed := slices.DeleteFunc(slices.Clone(h.Revisions), func(r revisionSeen) bool { return h.lostItsRefusal(r.Stamp.CommitID, r.Doc) })
+	for _, rs := range [][]revisionSeen{feed, h.Chain} {
 		high := map[string]uint64{}
 		for _, r := range rs {
 			if r.Stamp.Token < high[r.Stamp.LockKey] {
@@ -327,7 +334,10 @@ func noWayRound(h *history) (out []string) {
 	return out
 }
 
-func messagesInOrder(h *history) []string { return audit(h.Messages, nil) }
+func messagesInOrder(h *history) []string {
+	excused := func(m amqp091.Delivery) bool { return h.lostItsRefusal(harness.CommitOf(m), string(m.Body)) }
+	return audit(slices.DeleteFunc(slices.Clone(h.Messages), excused), nil)
+}
 
 func nothingLost(h *history) (out []string) {
 	there := map[string]bool{}
@@ -389,7 +399,7 @@ func linearizable(h *history) (out []string) {
 	add := func(target string, worker int, s step, call, ret time.Duration) {
 		ops[target] = append(ops[target], porcupine.Operation{ClientId: worker, Input: s, Call: int64(call), Return: int64(ret)})
 	}
-	void := h.void()
+	void := h.void(h.Losses)
 	for _, g := range h.Grants {
 		if !void[g.Lease] {
 			add(g.Target, g.Worker, step{true, g.Token}, g.Call, g.Return)
@@ -527,7 +537,7 @@ func TestCheckersAllowWhatTheStoreCannotHelp(t *testing.T) {
 	// Lease l0 had token 2 before the store forgot the lease.
 	lost := func() *history {
 		h := sound()
-		h.Losses, h.Leases[1].Acquired = []loss{{9 * time.Millisecond, 201}}, 205
+		h.Losses, h.Leases[1].Acquired = []loss{{At: 9 * time.Millisecond, Real: 201}}, 205
 		h.Grants = append(h.Grants, grant{"t", "l0", 2, 8 * time.Millisecond, 8 * time.Millisecond, 3})
 		h.Leases = append(h.Leases, ended{"t", "l0", 2, 200, 200, false, false})
 		return h

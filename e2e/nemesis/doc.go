@@ -25,6 +25,10 @@
 //   - After the last fault every lock takes a write within 40 s, and the quarantine holds only writes with a
 //     documented cause.
 //
+// The checks excuse three exceptions of docs/guarantees.md. A late copy of a message needs an earlier one with its commit id.
+// A late first copy needs a loss that has put this very commit back into the log, and a worker that got no confirmation.
+// A repeated token must be unused, and needs a running store that has lost keys.
+//
 // Four unchanged queue workers, of pika and Celery, lose their servers or are paused, restarted and killed in the
 // middle of a job. Their checkers look for a stale result, a lost job, and a job that waits for another target.
 // FENCERIDER_TEST_NEMESIS_RELEASE runs them against a release.

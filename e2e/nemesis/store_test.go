@@ -321,10 +321,15 @@ func (c *campaign) forgets(want aftermath, how func(s *harness.OwnStore) string,
 	}
 	c.reading.Lock()
 	c.forgotten()
+	run, logs := storeStat(c.own(), "run_id"), c.commitLogs()
 	shown := how(c.own())
+	lost := loss{At: c.since(), Real: time.Now().UnixMilli(), Restart: storeStat(c.own(), "run_id") != run}
+	if lost.Restart {
+		lost.Revived = logs.revivedIn(c.commitLogs())
+	}
 	c.reading.Unlock()
 	c.mu.Lock()
-	c.h.Losses = append(c.h.Losses, loss{c.since(), time.Now().UnixMilli()})
+	c.h.Losses = append(c.h.Losses, lost)
 	c.mu.Unlock()
 	release()
 	for _, f := range then {
