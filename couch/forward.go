@@ -41,6 +41,9 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 			req, _ := res.Request.Context().Value(requestKey{}).(*exchange)
 			h.relocate(res.Header, req.address)
 			h.cacheRead(res, req)
+			if req.observeResponse != nil {
+				req.observeResponse(res)
+			}
 			_, feed := req.target.First("feed")
 			list := !feed && slices.Equal(res.TransferEncoding, []string{"chunked"})
 			if list {

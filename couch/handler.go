@@ -172,6 +172,8 @@ type exchange struct {
 	// observer is set in observe mode. asked then has the documents that the policy was asked about.
 	observer *observe.Observer
 	asked    []*bulkRow
+	// observeResponse, when set, sees the response to an observed write before the worker does.
+	observeResponse func(*http.Response)
 	// results are the documents that the policy was asked about. rowsNoted is set once the documents of a bulk were
 	// reported to [Options].Results.
 	results   []result

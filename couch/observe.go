@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -60,7 +61,7 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange,
 	// The checks change the exchange, and the request itself is still to be forwarded.
 	trial := *req
 	rows := h.rowsIfFenced(w, dryRun, &trial)
-	h.record(dryRun, &trial, rows)
+	req.observeResponse = h.record(dryRun, &trial, rows)
 	for _, row := range rows {
 		if !fenced || row.err == nil && row.write == nil {
 			continue // it needs no lease
@@ -75,10 +76,7 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange,
 		}
 	}
 	trial.done()
-	r.Body = struct {
-		io.Reader
-		io.Closer
-	}{io.MultiReader(bytes.NewReader(rec.read.Bytes()), r.Body), r.Body}
+	r.Body = rewound(rec.read.Bytes(), r.Body)
 	h.passOn(w, r, req)
 }
 
@@ -99,8 +97,9 @@ func (req *exchange) opened(e policy.Endpoint) bool {
 	return req.policy.Opened(req.class.Database, e)
 }
 
-// record reads the stored documents that a request replaces, and shows its writes to the observer.
-func (h *Handler) record(r *http.Request, req *exchange, rows []*bulkRow) {
+// record reads the stored documents that a request replaces, and shows its writes to the observer. The returned
+// function tells the observer which of them CouchDB has refused.
+func (h *Handler) record(r *http.Request, req *exchange, rows []*bulkRow) func(*http.Response) {
 	unread := slices.DeleteFunc(slices.Clone(req.asked), func(row *bulkRow) bool { return row.write.Winner != nil || row.write.Fresh })
 	if err := h.fetchWinners(r, req, unread); err != nil {
 		h.opts.Logger.Debug("stored documents were not compared with a write", zap.Error(err))
@@ -115,7 +114,38 @@ func (h *Handler) record(r *http.Request, req *exchange, rows []*bulkRow) {
 			docs = append(docs, traffic.Document{ID: row.id})
 		}
 	}
-	req.observer.Documents(req.class.Database, docs...)
+	refused := req.observer.Documents(req.class.Database, docs...)
+	return func(res *http.Response) {
+		if res.StatusCode >= http.StatusMultipleChoices {
+			for _, doc := range docs {
+				refused(doc.ID)
+			}
+		} else if req.class.Kind == request.Bulk {
+			h.eachRefusedRow(res, refused)
+		}
+	}
+}
+
+// eachRefusedRow visits the ids with an error in a response to _bulk_docs. The body can be read again afterwards.
+func (h *Handler) eachRefusedRow(res *http.Response, visit func(id string)) {
+	var read bytes.Buffer
+	var rows []struct{ ID, Error string }
+	// A response that is too long or broken shows no refusal, and reaches the worker as it is.
+	_ = json.NewDecoder(io.TeeReader(io.LimitReader(res.Body, h.opts.MaxBody), &read)).Decode(&rows)
+	res.Body = rewound(read.Bytes(), res.Body)
+	for _, row := range rows {
+		if row.Error != "" {
+			visit(row.ID)
+		}
+	}
+}
+
+// rewound returns a body that begins with the bytes that were read from it.
+func rewound(read []byte, rest io.ReadCloser) io.ReadCloser {
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(bytes.NewReader(read), rest), rest}
 }
 
 // predictRefusal returns the error that the policy, the gate or the stored document would give a write.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -26,10 +27,12 @@ type knows struct {
 }
 
 // observing switches observe mode on.
-func observing(o *Options, lost bool) {
+func observing(o *Options, lost bool) *traffic.Recorder {
+	seen := traffic.NewRecorder(traffic.Options{})
 	o.Observe = observe.New(observe.Options{
-		Leases: knows{o.Leases, lost}, Policy: o.Policy, Traffic: traffic.NewRecorder(traffic.Options{}), Hold: time.Hour, Now: time.Now, Logger: zap.NewNop(),
+		Leases: knows{o.Leases, lost}, Policy: o.Policy, Traffic: seen, Hold: time.Hour, Now: time.Now, Logger: zap.NewNop(),
 	})
+	return seen
 }
 
 func (k knows) Current(leaseclient.Ref) error {
@@ -63,6 +66,29 @@ func TestMultipartPassesWhileItIsObserved(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestObservedConflictIsNoWrite(t *testing.T) {
+	t.Parallel()
+	var seen *traffic.Recorder
+	s := newSetup(t, func(o *Options) { seen = observing(o, false) })
+	takeJob := func() (done func()) {
+		return seen.Job(traffic.Consumer{Queue: "jobs"}, traffic.Message{Body: []byte(`["order"]`)})
+	}
+	anySurplus := func() bool {
+		return slices.ContainsFunc(seen.Samples().Writes[0].Writes, func(w *traffic.Write) bool { return w.Links[0].Surplus })
+	}
+	endFirst, _ := takeJob(), takeJob()
+	rev := s.must(s.via("PUT", "/order", `{}`), 201).member("rev")
+	endFirst()
+
+	s.must(s.via("PUT", "/order", `{}`), 409)
+	require.Contains(t, s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"order"}]}`), 201).body, "conflict")
+	rev = s.must(s.via("PUT", "/order?rev="+rev, `{}`), 201).member("rev")
+	require.False(t, anySurplus(), "each job has stored one write")
+
+	s.must(s.via("PUT", "/order?rev="+rev, `{}`), 201)
+	require.True(t, anySurplus(), "two jobs have stored three writes")
 }
 
 // TestObservedWriteDoesNotWaitForOthers allows one write at a time, and keeps a slow one under way.

@@ -143,12 +143,12 @@ func (o *Observer) Stamp(database, id, lockKey string) error {
 	return nil
 }
 
-// Documents records the writes of one request.
-func (o *Observer) Documents(database string, docs ...traffic.Document) {
-	o.opts.Traffic.Documents(database, docs...)
+// Documents records the writes of one request; see [traffic.Recorder.Documents].
+func (o *Observer) Documents(database string, docs ...traffic.Document) (refused func(id string)) {
 	for _, doc := range docs {
 		o.opts.Logger.Debug("saw a write", zap.String("database", database), zap.String("document", doc.ID))
 	}
+	return o.opts.Traffic.Documents(database, docs...)
 }
 
 // Endpoint records a request to CouchDB that cannot be fenced.

@@ -1,5 +1,7 @@
 package traffic
 
+import "cmp"
+
 // turns counts the writes with one value while jobs that have the value follow each other without a pause. A write after one
 // job's acknowledgement then looks like a write of the next job. It shows only in the number of writes.
 type turns struct {
@@ -10,7 +12,7 @@ type turns struct {
 	retried bool
 	// epoch has begun with the latest end of a job.
 	epoch  int
-	writes map[*samples[Write]]writeCount
+	writes map[*samples[Write]]*writeCount
 }
 
 // writeCount counts the writes to one destination: all of them, and those before the first job's end.
@@ -24,9 +26,9 @@ type writeCount struct {
 // times their number.
 func (h *holders) surplus(to *samples[Write]) bool {
 	if h.writes == nil {
-		h.writes = map[*samples[Write]]writeCount{}
+		h.writes = map[*samples[Write]]*writeCount{}
 	}
-	c := h.writes[to]
+	c := cmp.Or(h.writes[to], &writeCount{})
 	if c.latest != to.seen+1 {
 		c.all, c.latest = c.all+1, to.seen+1
 	}
@@ -36,4 +38,16 @@ func (h *holders) surplus(to *samples[Write]) bool {
 	h.writes[to] = c
 	// A job that has come after the end of another is often the next step, which writes to other places.
 	return h.inHand > 0 && !h.retried && c.all > h.jobs*c.first && (c.first > 0 || h.overlapped)
+}
+
+// tally has the counts that include one write.
+type tally map[*writeCount]bool
+
+// retract takes back a write that has changed nothing, so that its repetition is no surplus.
+func (t tally) retract() {
+	for c := range t {
+		c.all--
+		c.first = min(c.first, c.all)
+	}
+	clear(t)
 }
