@@ -26,7 +26,7 @@ type place struct{ source, thing string }
 
 // misreads reports whether a rule would give a job another target than its key.
 func (r *reading) misreads(j *traffic.Job, own place) bool {
-	source, v := j.Fields.First(r.sources)
+	source, v := j.Key(r.sources)
 	return own.source != "" && (v != j.Fields[own.source] || r.things[source] != own.thing)
 }
 
@@ -40,7 +40,7 @@ func (t *target) readingOf(j *traffic.Job) *reading {
 
 // of returns the source of a job's target, and its value; zero for none.
 func (t *target) of(j *traffic.Job) (string, traffic.Value) {
-	return j.Fields.First(t.readingOf(j).sources)
+	return j.Key(t.readingOf(j).sources)
 }
 
 // separate gives the kind of a job a rule of its own, unless the kind has one or has no name. Kinds that match the same
