@@ -79,7 +79,9 @@ func TestKeysByKindAndThing(t *testing.T) {
 			`["order:{any:body.order_id}", "user:{any:body.user_id}"]|jobs with body.user_id in queue "jobs": key user:body.user_id, 4`, "when"},
 		"a kind without a key": {"placed=id", order + "ack;" + user,
 			`"user.joined" in queue "jobs": no lease|--key placed=id --key user.joined=body.id |--key user.joined=type `, "Can overlap"},
-		"an unknown kind":          {"plcaed=id", order, `No job has the key "plcaed=id"|Kind: "order.placed"`, "version"},
+		"an unknown kind":          {"refund=id", order, `No job has the key "refund=id"|Kind: "order.placed"`, "version"},
+		"a misspelt kind":          {"plcaed=id", order, `is called "plcaed"; did you mean order.placed?`, "--key"},
+		"a kind named as a field":  {"backup", `task backup;job [[],{}];write db r% {"backup":"done"};`, "{any:header.task}", "No lease"},
 		"a keyword named task":     {"task", `celery;job [[],{"task":"%"}];`, "{any:body.1.task}", "any:header.task"},
 		"a field named type":       {"type", `type placed;job {"type":"12%"};`, "{any:body.type}", "any:type"},
 		"writes of each thing":     {both, order + "write orders % {};ack;" + user + "write users % {};", `"order:{any:doc._id}"|"user:{any:doc._id}"`, "in_hand"},
@@ -127,4 +129,16 @@ func TestLeaseOfAnotherThingDoesNotAdmitAWrite(t *testing.T) {
 	w.play(lines(`type joined;job {"id":"%"}`), "7")
 
 	assert.Equal(t, leaseclient.CodeLost, w.write("orders", "7", "{}"))
+}
+
+func TestNamedKeyAlsoCountsAsAKeywordArgument(t *testing.T) {
+	const byPosition = `task ship;job [["%"],{}];write db r% {"order_id":"%"};ack`
+	for _, keys := range []string{"order_id", "ship=order_id", "body.0.0 order_id", "ship=body.0.0 ship=body.1.order_id"} {
+		text := suggested(t, lines(byPosition), 4, strings.Fields(keys)...)
+
+		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7]`), keys)
+		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[],{"order_id":7}`), keys)
+		assert.Equal(t, "7", targetOfTask(t, text, "ship", `["result"],{"order_id":7}`), keys)
+	}
+	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No job has the key "ordr_id"`)
 }

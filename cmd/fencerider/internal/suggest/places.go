@@ -3,6 +3,7 @@ package suggest
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -65,6 +66,7 @@ func (t *target) separate(j *traffic.Job, pattern string) {
 func (e evidence) keyed(keys []key) target {
 	places, order := map[*traffic.Job]place{}, []string(nil)
 	var used []key
+	keyOf := map[*traffic.Job]key{}
 	for _, locate := range []func(key) map[*traffic.Job]string{e.byName, e.byValue} {
 		for _, k := range keys {
 			found := locate(k)
@@ -75,7 +77,7 @@ func (e evidence) keyed(keys []key) target {
 				if source, rival := k.in(j); rival != "" {
 					return target{unclear: fmt.Sprintf("the key %q can be %s or %s", k.name, source, rival)}
 				}
-				places[j], used = place{found[j], k.thing}, append(used, k)
+				places[j], keyOf[j], used = place{found[j], k.thing}, k, append(used, k)
 				if !slices.Contains(order, found[j]) {
 					order = append(order, found[j])
 				}
@@ -103,7 +105,40 @@ func (e evidence) keyed(keys []key) target {
 			t.elsewhere = max(t.elsewhere, own.source)
 		}
 	}
+	for _, k := range keys {
+		unused := !slices.Contains(used, k)
+		for _, j := range e.jobs {
+			if k == keyOf[j] || unused && k.isFor(j) && k.thing == keyOf[j].thing {
+				e.addKeyword(&t, j, k)
+			}
+		}
+	}
 	return t
+}
+
+// Beginnings of the sources of a Celery task's arguments.
+const (
+	positionalArguments = "body.0."
+	keywordArguments    = "body.1."
+)
+
+// keywordName matches a name that a keyword argument can have.
+var keywordName = regexp.MustCompile(`^[\pL_][\pL\w]*$`)
+
+// addKeyword lets a task that has its key by position also have it by keyword. The keyword comes first, since a chain puts
+// the previous result into the first position. A place that the samples have is left as they have decided.
+func (e evidence) addKeyword(t *target, j *traffic.Job, k key) {
+	r, name := t.readingOf(j), strings.TrimPrefix(k.name, keywordArguments)
+	own, _ := t.of(j)
+	byPosition := j.Celery && traffic.Integer.MatchString(strings.TrimPrefix(own, positionalArguments))
+	source := keywordArguments + name
+	if !byPosition || !keywordName.MatchString(name) || slices.Contains(r.sources, source) || len(r.sources) == maxKeySources {
+		return
+	}
+	if !slices.ContainsFunc(e.jobs, func(other *traffic.Job) bool { return other.Fields[source] != 0 && t.readingOf(other) == r }) {
+		r.sources = slices.Insert(r.sources, slices.Index(r.sources, own), source)
+		r.things[source], t.keys = k.thing, append(t.keys, k)
+	}
 }
 
 // read orders the sources of each rule so that a policy, which takes the first one with a value, reads the key of each job.
