@@ -2,6 +2,7 @@ package suggest
 
 import (
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -10,6 +11,9 @@ import (
 
 	"github.com/starintel/fencerider/fence/traffic"
 )
+
+// laterKeys matches the keys that suggestions have whatever their samples are, and that version 0.6.0 has not written.
+var laterKeys = regexp.MustCompile(`(?m)^ *(stamp_on_reads):.*\n`)
 
 // Version 0.6.0 has written both files for one worker, which calls itself and writes a common document.
 func TestSamplesOfAReleaseGiveItsRules(t *testing.T) {
@@ -21,7 +25,7 @@ func TestSamplesOfAReleaseGiveItsRules(t *testing.T) {
 	seen, err := traffic.Load(saved)
 
 	require.NoError(t, err)
-	assert.YAMLEq(t, string(released), Policy(seen))
+	assert.YAMLEq(t, withoutDesignRules(string(released)), laterKeys.ReplaceAllString(withoutDesignRules(Policy(seen)), ""))
 	assert.NotEmpty(t, seen.Topics[0].Source)
 
 	_, err = traffic.Load([]byte(strings.Replace(string(saved), `"Jobs":{"1"`, `"Jobs":{"99"`, 1)))
