@@ -36,3 +36,25 @@ func TestSuggestPrintsItsReportOnceIntoEachPlace(t *testing.T) {
 	cmd.SetOut(&bytes.Buffer{})
 	assert.Equal(t, 2, reports(), "with a redirection the report comes once more")
 }
+
+func TestSuggestNamesTheObserverThatItHasRead(t *testing.T) {
+	home := t.TempDir()
+	observeAndSuggest := func(run string) (stdout, stderr string) {
+		dir := filepath.Join(home, "fencerider", run)
+		require.NoError(t, os.MkdirAll(dir, 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, app.SuggestionFile), []byte(dir), 0o600))
+		var out, said bytes.Buffer
+		cmd := suggestCommand([]string{"XDG_STATE_HOME=" + home})
+		cmd.SetArgs([]string{})
+		cmd.SetOut(&out)
+		cmd.SetErr(&said)
+		require.NoError(t, cmd.Execute())
+		return out.String(), said.String()
+	}
+
+	_, said := observeAndSuggest("1")
+	assert.Empty(t, said, "with one observer")
+
+	read, said := observeAndSuggest("2")
+	assert.Contains(t, said, "the observer in "+read)
+}
