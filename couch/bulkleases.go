@@ -89,9 +89,12 @@ func (h *Handler) chooseLeases(r *http.Request, req *exchange, rows []*bulkRow) 
 	req.targets = len(targets)
 	if len(targets) == 1 {
 		targets[0].choose(r.Context(), req.leases, false)
-		return
+	} else {
+		acquireInOrder(r.Context(), req, targets, h.timeFor(len(targets)))
 	}
-	acquireInOrder(r.Context(), req, targets, h.timeFor(len(targets)))
+	for _, row := range rows {
+		row.err = h.unlessOptional(req, row.write, row.err)
+	}
 }
 
 // acquireInOrder acquires the leases of targets whose order is the same in every sidecar. It waits for another holder

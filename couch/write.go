@@ -294,6 +294,7 @@ func (h *Handler) ask(r *http.Request, req *exchange, x *documentWrite, database
 	x.decision, err = req.policy.ResolveDocument(policy.DocumentWrite{
 		Database: database, ID: id, Doc: doc, Creates: x.Rev == "" && !x.Deletes, Header: headerSource(r.Header),
 	})
+	x.decision, err = fence.ForUnleased(req.leases, req.policy, x.decision, err, named(r))
 	if err != nil {
 		if gone := x.nothingToDelete(req.class.Kind); gone != nil {
 			return gone
@@ -315,7 +316,18 @@ func (h *Handler) choose(r *http.Request, req *exchange, x *documentWrite) error
 	var over func()
 	x.Ref, over, err = fence.ChooseOrAcquire(r.Context(), req.leases, h.opts.Pool, x.decision, named(r), false)
 	req.handles = append(req.handles, over)
-	return err
+	return h.unlessOptional(req, x, err)
+}
+
+// unlessOptional returns the error of acquiring a write's lease. If that lease is optional, the write passes unfenced
+// instead: a job without a lease does not run again, so its result would be lost.
+func (h *Handler) unlessOptional(req *exchange, x *documentWrite, err error) error {
+	if err == nil || !x.decision.Optional {
+		return err
+	}
+	x.decision = policy.PassUnleased()
+	h.noteUnfenced(x.decision.Rule, req)
+	return nil
 }
 
 // complete fills in everything that [docwrite.Writer] needs for a write that the policy allows. It returns an error if

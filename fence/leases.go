@@ -30,6 +30,8 @@ type Leases interface {
 	// their identity fits. If named is set, it returns only that lease. Call it only for a real write:
 	// it records how the worker writes, and may mark a job for a rerun.
 	NoteWriteInHand(named string, fits func(leaseclient.Identity) bool) []leaseclient.Ref
+	// Hand says which jobs the workers have during a write for an identity, which may be zero.
+	Hand(id leaseclient.Identity) policy.Hand
 }
 
 // only is the part of a table that one worker may use.

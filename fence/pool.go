@@ -96,3 +96,12 @@ func ChooseOrAcquire(
 	}
 	return h.Ref(), func() { h.Release(LingerIdle) }, nil
 }
+
+// ForUnleased is [policy.Policy.ForUnleased] for the jobs of a table. A write that names its lease keeps its decision. So does
+// that of a worker with limited leases, since an unfenced write could change another worker's documents.
+func ForUnleased(l Leases, p *policy.Policy, d policy.Decision, err error, named string) (policy.Decision, error) {
+	if !p.PassesUnleased() || named != "" || MayOf(l) != nil {
+		return d, err
+	}
+	return p.ForUnleased(d, err, l.Hand)
+}

@@ -24,6 +24,7 @@ func (l *loop) rules() session.Rules {
 		ResolveAck:    func(v policy.Delivery) (policy.Decision, error) { return o.Policy().ResolveAck(v) },
 		AddJob:        l.addJob,
 		AddUnleased:   l.addUnleased,
+		Unfenced:      l.noteUnruled,
 		NameLease:     l.nameLease,
 		Now:           l.host.now,
 		Wait:          o.LendWait,
@@ -33,6 +34,13 @@ func (l *loop) rules() session.Rules {
 		Observe:       o.Observe != nil,
 		Observed:      l.tap.begins,
 		Memory:        jobMemory{o.Budget, l},
+	}
+}
+
+// noteUnruled tells the jobs of a delivery from a queue that no rule names.
+func (l *loop) noteUnruled(queue string) {
+	if l.opts.Jobs != nil && l.opts.Policy().Unruled(queue) {
+		l.opts.Jobs.NoteUnruled(queue)
 	}
 }
 

@@ -55,7 +55,7 @@ func (r *resolver) resolve(ctx context.Context, b *batch, mayWait bool) bool {
 					*adm = own
 					break
 				}
-				b.decision, adm.err = r.askPolicy(cmd.publish)
+				b.decision, adm.err = r.decide(cmd.publish)
 			}
 			if adm.err != nil {
 				break
@@ -166,6 +166,17 @@ func (r *resolver) permissionFor(exchange string) string {
 	}
 	r.permitted[exchange] = true
 	return ""
+}
+
+// decide is askPolicy with regard to jobs without a lease. A message does not wait for an optional lease, since that would
+// stop its whole connection.
+func (r *resolver) decide(p *settle.Message) (policy.Decision, error) {
+	d, err := r.askPolicy(p)
+	d, err = fence.ForUnleased(r.leases(), r.opts.Policy(), d, err, directivesOf(p).lease)
+	if d.Optional {
+		return policy.PassUnleased(), nil
+	}
+	return d, err
 }
 
 // askPolicy returns the policy's decision about a publish.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -30,6 +31,9 @@ func (l *Leases) Named(leaseID string) (leaseclient.Ref, bool) {
 
 // NoteWriteInHand implements [fence.Leases], for a worker without jobs.
 func (*Leases) NoteWriteInHand(string, func(leaseclient.Identity) bool) []leaseclient.Ref { return nil }
+
+// Hand implements [fence.Leases], for a worker without jobs.
+func (*Leases) Hand(leaseclient.Identity) policy.Hand { return policy.Hand{} }
 
 // find returns the first lease that fits.
 func (l *Leases) find(fits func(leaseclient.Ref) bool) (leaseclient.Ref, bool) {

@@ -183,6 +183,9 @@
 //	jobs.finishedMemory 10 s                              ack is that job's; a series of them     lease_lost, and the job does not run
 //	  TestMessageJustBehindAnAcknowledgementGetsALease    ends within 10 s                        again
 //
+//	jobs.finishedMemory 10 s                              a job without a lease has written all   the write is refused, in spite of
+//	  TestJobWithoutALeaseCountsBeyondItsEnd              so soon after its ack                   unleased_writes: pass
+//
 //	rabbit.firstQuiet 5 ms                                amqplib has written every message that  the alert lost_result, if another
 //	rabbit.fullQuiet 100 ms                               its ack has overtaken                   replica takes the target first
 //	  TestQueueWorkerAmqplibKeepsResultsOfASecondChannel

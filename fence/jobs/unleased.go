@@ -22,6 +22,8 @@ type unleasedJob struct {
 // unleasedJobs has the jobs without a lease. The table's lock guards it.
 type unleasedJobs struct {
 	inHand []*unleasedJob
+	// unruled is a queue without a rule from which the worker has had a job; empty for none.
+	unruled string
 	// last is the latest one that the worker has acknowledged or rejected, at the time lastFinish.
 	last       *unleasedJob
 	lastFinish time.Time

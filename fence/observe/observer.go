@@ -50,6 +50,8 @@ type Observer struct {
 	// hand has the jobs that would have a lease, the oldest first. targets counts them by identity.
 	hand    list.List
 	targets map[leaseclient.Identity]int
+	// unleased counts the jobs in hand that would have no lease, and could write all the same.
+	unleased int
 	// crowded counts the channels with jobs that are not followed.
 	crowded int
 	// stamps has the hash of a lock key by the hash of a document's name.
@@ -109,6 +111,19 @@ func (o *Observer) NoteWriteInHand(_ string, fits func(leaseclient.Identity) boo
 		return []leaseclient.Ref{{}}
 	}
 	return refs
+}
+
+// Hand implements [fence.Leases].
+func (o *Observer) Hand(id leaseclient.Identity) policy.Hand {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return policy.Hand{Unleased: o.unleased > 0, Leased: o.hand.Len() > 0, OfTarget: o.targets[id] > 0}
+}
+
+func (o *Observer) countUnleased(n int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.unleased += n
 }
 
 // Current returns the error with which the gate would refuse a lease, as far as this process knows.

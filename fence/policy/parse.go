@@ -216,7 +216,7 @@ func (p *parser) list(n *yaml.Node, at string) []*yaml.Node {
 
 // root reads the whole file.
 func (p *parser) root(n *yaml.Node) {
-	m := p.object(n, "", "version", "defaults", "couch", "rabbit")
+	m := p.object(n, "", "version", "defaults", "couch", "rabbit", unleasedKey)
 	if m == nil {
 		return
 	}
@@ -244,6 +244,7 @@ func (p *parser) root(n *yaml.Node) {
 	if v := m["rabbit"]; v != nil {
 		p.rabbit(v)
 	}
+	p.policy.unleasedWrites = p.unmatched(m[unleasedKey], unleasedKey)
 	p.checkOmitted()
 }
 

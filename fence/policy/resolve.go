@@ -50,9 +50,11 @@ type Decision struct {
 	FromBody bool
 	// OnWrite: if the sidecar does not hold the lease, it acquires the lease for this write.
 	OnWrite bool
+	// Optional: the write belongs to no leased or lost job, and passes unfenced rather than fail for want of its lease.
+	Optional bool
 	// ShortStamp: the message carries only its fencing token, lease id and commit id.
 	ShortStamp bool
-	// OrPass: a message with the verdict [InHand] needs no lease while its worker has no job.
+	// OrPass: a write with the verdict [InHand] needs no lease while its worker has no job.
 	OrPass bool
 	// WithJob: the job's copy and its reply pass if the run holds or has finished under its lease. Otherwise they are
 	// withheld.
@@ -167,7 +169,8 @@ func (p *Policy) ResolveDocument(w DocumentWrite) (Decision, error) {
 			return Decision{Verdict: Off, Rule: r.at}, nil
 		}
 		if r.inHand {
-			return Decision{Verdict: InHand, Rule: r.at, Shared: r.shared, StampedOnly: r.stampedOnly}, nil
+			orPass := r.orPass && p.PassesUnleased()
+			return Decision{Verdict: InHand, Rule: r.at, Shared: r.shared, StampedOnly: r.stampedOnly, OrPass: orPass}, nil
 		}
 		d, err := p.decide(r.at, r.identity, w.lookup())
 		if r.orPass && w.Creates && namesNothing(err) {

@@ -20,6 +20,8 @@ type Policy struct {
 	couch   couchPolicy
 	rabbit  rabbitPolicy
 	classes []string
+	// unleasedWrites is the handling of the writes of jobs without a lease.
+	unleasedWrites unmatched
 	// futile and warnings are the results of [Policy.Futile] and [Policy.Warnings].
 	futile, warnings []string
 	// sum is the SHA-256 of the file.
@@ -275,6 +277,9 @@ func (p *Policy) Unprotected() []string {
 	}
 	if p.rabbit.unmatched == unmatchedPass {
 		list = append(list, "rabbit.unmatched: pass")
+	}
+	if p.PassesUnleased() {
+		list = append(list, unleasedKey+": pass")
 	}
 	return append(list, p.rabbit.unprotectedAcks()...)
 }

@@ -139,7 +139,11 @@ func (s *Session) beginDelivery(ch *Channel, f wire.Frame) bool {
 		unlimited := f.Method() == wire.BasicDeliver && from.prefetch == 0 && ch.consumers.shared == 0
 		s.rules.Observed(ch, v, traffic.Consumer{Queue: from.PolicyName(), AutoAck: from.NoAck, NoPrefetch: unlimited})
 	}
-	fenced := from != nil && !from.NoAck && s.rules.FencesAcks(from.PolicyName())
+	needsAck := from != nil && !from.NoAck
+	fenced := needsAck && s.rules.FencesAcks(from.PolicyName())
+	if needsAck && !fenced && s.rules.Unfenced != nil {
+		s.rules.Unfenced(from.PolicyName())
+	}
 	ch.fencesAcks = ch.fencesAcks || fenced || ch.renumbered
 	if !fenced && !ch.renumbered {
 		ch.unacked.add(v.Tag, unfencedOf(from))

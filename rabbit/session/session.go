@@ -31,6 +31,8 @@ type Rules struct {
 	ResolveAck func(policy.Delivery) (policy.Decision, error)
 	// AddJob records the job of a held delivery.
 	AddJob func(*Channel, *Arrival) fence.Job
+	// Unfenced, when set, is called for each delivery whose acknowledgement needs no lease.
+	Unfenced func(queue string)
 	// AddUnleased is [fence.Jobs.AddUnleased].
 	AddUnleased func(*Arrival) (end func(finished bool))
 	// NameLease adds the id of a job's lease to the job's content header.

@@ -1,0 +1,108 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// startWithUnleasedWrites starts a sidecar whose jobs, messages and documents name their target in the field t.
+func startWithUnleasedWrites(t *testing.T, w *harness.World) *harness.Sidecar {
+	t.Helper()
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 2
+unleased_writes: pass
+couch: {rules: [{database: "*", documents: "hand-*", lease: in_hand}, {database: "*", identity: {target_id: "{doc.t}"}}]}
+rabbit:
+  rules: [{exchange: "", identity: {target_id: "{body.t}"}}]
+  acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]`)
+	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_LEND_WAIT=2s", "FENCERIDER_ARRIVAL_BOUND=20s")
+	s.Ready()
+	return s
+}
+
+// takeFromNewQueue gives the worker of a sidecar one job, from a queue whose name ends as given.
+func takeFromNewQueue(t *testing.T, s *harness.Sidecar, ending, body string) amqp091.Delivery {
+	t.Helper()
+	direct, queue := s.World.Channel, s.World.Queue+ending
+	_, err := direct.QueueDeclare(queue, true, false, false, false, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { _, _ = direct.QueueDelete(queue, false, false, false) })
+	require.NoError(t, direct.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body)}))
+	jobs, err := s.Worker().Channel.Consume(queue, "", false, false, false, false, nil)
+	require.NoError(t, err)
+	return harness.Next(t, "a job", jobs)
+}
+
+// arrivingWrites makes a write of each kind for a target, and returns the kinds that the servers hold afterwards.
+func arrivingWrites(t *testing.T, s *harness.Sidecar, target string) (arrived []string) {
+	t.Helper()
+	w, body := s.World, fmt.Sprintf(`{"t":%q}`, target)
+	for kind, doc := range map[string]string{"put": body, "keyless": `{}`, "hand": `{}`} {
+		_, err := s.Put(kind+"-"+target, doc)
+		require.NoError(t, err)
+	}
+	_, err := w.Do("http://"+s.Couch, http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"bulk-%s","t":%[1]q}]}`, target))
+	require.NoError(t, err)
+	confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, amqp091.Publishing{Body: []byte(body)})
+	require.NoError(t, err)
+	confirm.Wait()
+
+	for _, kind := range []string{"put", "keyless", "hand", "bulk"} {
+		stored, err := w.Do(w.Bare(), http.MethodGet, "/"+kind+"-"+target, "")
+		require.NoError(t, err)
+		if stored.Code == http.StatusOK {
+			arrived = append(arrived, kind)
+		}
+	}
+	if len(w.Received()) > 0 {
+		arrived = append(arrived, "message")
+	}
+	return arrived
+}
+
+func TestWritesOfAJobWithoutALeaseArrive(t *testing.T) {
+	t.Parallel()
+	all := []string{"put", "keyless", "hand", "bulk", "message"}
+	for name, queue := range map[string]string{"a job without a key": "-jobs", "a queue without a rule": "-mails"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			s, other := startWithUnleasedWrites(t, w), startWithUnleasedWrites(t, w)
+			require.Empty(t, arrivingWrites(t, s, "early"), "without any job")
+
+			takeFromNewQueue(t, s, queue, `{}`)
+			assert.Equal(t, all, arrivingWrites(t, s, "free"))
+			assert.Contains(t, w.Get("put-free"), "fence", "a document of a free target gets a lease")
+
+			takeFromNewQueue(t, other, "-long-jobs", `{"t":"busy"}`)
+			assert.Equal(t, all, arrivingWrites(t, s, "busy"), "while another replica keeps the target")
+		})
+	}
+}
+
+func TestRevokedRunIsFencedBesideAJobWithoutALease(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := startWithUnleasedWrites(t, w)
+	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
+	job := takeFromNewQueue(t, s, "-jobs", `{"t":"revoked"}`)
+	require.NoError(t, job.Acknowledger.(*amqp091.Channel).Cancel(job.ConsumerTag, false))
+
+	w.Take(w.Inspect(job.Headers["x-fencerider-job-lease"].(string)).Identity, leaseclient.StateRevoked)
+	first, err := s.Put("first", `{"t":"revoked"}`)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusForbidden, first.Code)
+	leasetest.Eventually(t, "the lost job is requeued", func() bool { return w.Waiting(w.Queue+"-jobs") == 1 })
+
+	assert.Empty(t, arrivingWrites(t, s, "revoked"))
+}

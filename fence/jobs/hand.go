@@ -1,0 +1,42 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Hand implements [fence.Leases]. A job without a lease counts for finishedMemory after its end, since its acknowledgement can
+// overtake its messages.
+func (t *Table) Hand(id leaseclient.Identity) policy.Hand {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	justFinished := time.Since(t.unleased.lastFinish) <= finishedMemory
+	return policy.Hand{
+		Unleased: len(t.unleased.inHand) > 0 || justFinished || t.takesUnruled(),
+		Leased:   len(t.in[inHand]) > 0,
+		Lost:     len(t.in[lost]) > 0,
+		OfTarget: slices.ContainsFunc(t.jobsOf(id), func(j *job) bool { return j.state >= inHand }),
+	}
+}
+
+// NoteUnruled implements [fence.Jobs].
+func (t *Table) NoteUnruled(queue string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.takesUnruled() {
+		t.unleased.unruled = queue
+		t.opts.Logger.Warn("no rule names a queue of the worker, so its jobs run without a lease, and writes without a job pass",
+			zap.String("queue", queue))
+	}
+}
+
+// takesUnruled reports whether the worker has had a job of a queue that still has no rule. The ends of such jobs are not
+// followed. t.mu must be held.
+func (t *Table) takesUnruled() bool {
+	return t.unleased.unruled != "" && t.opts.Policy().Unruled(t.unleased.unruled)
+}

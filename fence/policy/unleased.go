@@ -1,0 +1,51 @@
+package policy
+
+import "github.com/starintel/fencerider/leaseclient"
+
+// unleasedKey is the key of the file that lets jobs without a lease write.
+const unleasedKey = "unleased_writes"
+
+// Hand says which jobs a worker has during a write. The sidecar cannot tell which of them has made the write.
+type Hand struct {
+	// Unleased is set if a job without a lease may be running.
+	Unleased bool
+	// Leased is set for any job with a lease, and Lost for any that has lost its lease and may still run.
+	Leased, Lost bool
+	// OfTarget is set if a leased or lost job has the write's target.
+	OfTarget bool
+}
+
+// PassesUnleased reports whether the file has "unleased_writes: pass".
+func (p *Policy) PassesUnleased() bool { return p != nil && p.unleasedWrites == unmatchedPass }
+
+// Unruled reports whether the jobs of a queue may write without a lease because no rule names the queue.
+func (p *Policy) Unruled(queue string) bool {
+	return p.PassesUnleased() && p.ackRuleOf(queue, func(*ackRule) bool { return true }) == nil
+}
+
+// ForUnleased applies "unleased_writes: pass" to the result of resolving a write. It changes the result only beside a job
+// without a lease, or under a rule that expects writes without a job. A write that may be a lost job's is never let through.
+//
+//	the write                                    needs
+//	names the target of a leased or lost job     that job's lease
+//	names another target                         no lease; a document tries to acquire one ([Decision.Optional])
+//	names no target                              no lease, unless the worker has a lost job
+//	belongs to the job in hand                   no lease, unless the worker has a leased or lost job
+func (p *Policy) ForUnleased(d Decision, err error, hand func(leaseclient.Identity) Hand) (Decision, error) {
+	keyless := namesNothing(err)
+	needsLease := keyless || d.Verdict == Fenced || d.Verdict == InHand
+	if !p.PassesUnleased() || !needsLease {
+		return d, err
+	}
+	switch h := hand(d.Identity); {
+	case !h.Unleased && !d.OnWrite && !d.OrPass:
+	case d.Verdict == Fenced:
+		d.OnWrite, d.Optional = true, !h.OfTarget
+	case !h.Lost && (keyless || !h.Leased):
+		return PassUnleased(), nil
+	}
+	return d, err
+}
+
+// PassUnleased returns the decision about a write that passes unfenced because of "unleased_writes: pass".
+func PassUnleased() Decision { return Decision{Verdict: Pass, Rule: unleasedKey} }
