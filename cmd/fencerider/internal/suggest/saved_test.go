@@ -13,7 +13,7 @@ import (
 )
 
 // laterKeys matches the keys that suggestions have whatever their samples are, and that version 0.6.0 has not written.
-var laterKeys = regexp.MustCompile(`(?m)^ *(stamp_on_reads|unleased_writes):.*\n`)
+var laterKeys = regexp.MustCompile(`(?m)^ *(stamp_on_reads|unleased_writes|yield_after):.*\n`)
 
 // Version 0.6.0 has written both files for one worker, which calls itself and writes a common document.
 func TestSamplesOfAReleaseGiveItsRules(t *testing.T) {
