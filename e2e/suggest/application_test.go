@@ -122,7 +122,12 @@ type application struct {
 	// kinds is where each job names its kind. Two kinds then have an order in different places, and a third has a user.
 	kinds kindPlace
 
+	// celery gives jobs the form of Celery's tasks. typed makes the worker give up at a field that it has not written.
+	celery, typed bool
+
 	observed, later, revoked []job
+	// unseen and long have the jobs with a [novelty].
+	unseen, long []job
 }
 
 // job is one message. Target and Shard are numbers, of which the application makes an id and a name.
@@ -134,6 +139,8 @@ type job struct {
 	Periodic bool
 	// OfUser is set for a job that writes nothing. Its user has the same id as the order Target.
 	OfUser bool
+	// Unseen is set for a job that is unlike the observed ones. It makes no call, and sends no job.
+	Unseen novelty
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -186,6 +193,11 @@ func generate(seed uint64) *application {
 	a.addJobs(r)
 	a.addHabits(r)
 	a.addKinds(r)
+	// A worker sees the stamps of another service, unless its own policy fences documents.
+	a.typed = often() && a.call != sameDoc
+	if r.IntN(4) == 0 {
+		a.unseen = nil // the revoked run then meets a fence that no job without a lease has weakened
+	}
 	return a
 }
 
@@ -210,6 +222,7 @@ func (a *application) addKinds(r *rand.Rand) {
 		return
 	}
 	a.kinds, a.envelope, a.twoKinds, a.namesKey = places[a.seed%7], arguments, false, true
+	a.celery = a.kinds == inHeader && !a.batches() && a.seed%2 == 1
 	if !a.batches() {
 		a.observed = append(a.observed, job{Number: 55, Target: 1 + r.IntN(6), Day: 1, OfUser: true})
 		a.later = slices.Insert(a.later, 2, job{Number: 56, Target: a.later[0].Target, Day: 2, OfUser: true})
@@ -233,6 +246,7 @@ func (a *application) addJobs(r *rand.Rand) {
 	add(&a.observed, 1, oneOf(r, []int{7, 8}, []int{2, 5})...)
 	add(&a.later, 2, 11, 11, 20, 1, 12, 20, 11, 13)
 	add(&a.later, 2, 11+r.IntN(4), 11+r.IntN(4), 20+r.IntN(2), 1+r.IntN(6))
+	a.addUnseen()
 	add(&a.revoked, 2, 30)
 	if a.batches() {
 		add(&a.revoked, 2, 31, 32, 33)
@@ -253,5 +267,6 @@ func (a *application) hasEvidence() bool {
 func (a *application) String() string {
 	traits := *a
 	traits.observed, traits.later, traits.revoked = nil, nil, nil
+	traits.unseen, traits.long = nil, nil
 	return fmt.Sprintf("%+v", traits)
 }

@@ -5,6 +5,9 @@
 //
 // The user names the key at once, or when the command asks for it. Jobs of one key must then never overlap.
 //
+// Workers repeat a write after a conflict, which those with threads meet while they are observed. Some take no unknown field.
+// After the observation come a new kind of job, a known kind with its key in another place, and a job that outlasts the time limit.
+//
 // An application is observed on some targets. It then runs on other targets, once under the unedited suggestion and once
 // directly, and both runs must store the same results. At last a run loses its lease. Each of its writes must be refused,
 // unless the command has named the write's destination on standard error.

@@ -64,6 +64,9 @@ func (a *application) message(j job) amqp091.Publishing {
 	if a.kinds != noKinds {
 		return a.withKind(j, m, body)
 	}
+	if a.lacksKey(j) {
+		return a.withoutKey(j, m)
+	}
 	if j.Periodic {
 		m.Body = encode(object{"id": encode(id), "task": encode("sweep")})
 		return m
@@ -192,5 +195,5 @@ func (a *application) next(j job) (job, bool) {
 	if a.followUp == newTarget {
 		next.Target += 100
 	}
-	return next, a.followUp != noFollowUp && !j.Follows && !j.Periodic && !j.OfUser
+	return next, a.followUp != noFollowUp && !j.Follows && !j.Periodic && !j.OfUser && j.Unseen == ""
 }

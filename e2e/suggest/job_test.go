@@ -90,7 +90,7 @@ func (k *worker) store(j job, mark string) (err error) {
 		id, fields := k.document(j)
 		return k.update(k.database(j), id, fields, mark)
 	}
-	if k.call != noCall && mark != staleMark {
+	if k.call != noCall && mark != staleMark && j.Unseen == "" {
 		err = k.callPrices(j, mark)
 	}
 	if k.consuming != bulkBatches {
@@ -147,11 +147,12 @@ func (k *worker) update(database, id string, fields object, mark string) error {
 		status, body, err := k.request(http.MethodGet, path, nil)
 		doc, marks := object{}, ""
 		if status == http.StatusOK {
-			err = errors.Join(json.Unmarshal(body, &doc), json.Unmarshal(doc["marks"], &marks))
+			err = errors.Join(json.Unmarshal(body, &doc), json.Unmarshal(doc["marks"], &marks), k.checkFields(doc))
 		}
 		if err != nil {
 			return err
 		}
+		k.awaitOvertaking(mark)
 		maps.Copy(doc, fields)
 		doc["marks"] = encode(marks + " " + mark)
 		switch status, body, err := k.request(http.MethodPut, path, encode(doc)); {
@@ -161,6 +162,19 @@ func (k *worker) update(database, id string, fields object, mark string) error {
 			return fmt.Errorf("%s: %d %s", path, status, body)
 		}
 	}
+}
+
+// knownFields are the fields that applications write.
+var knownFields = []string{"_id", "_rev", "marks", "tenant_id", "version", "last_job", "customer_id", "order", "position"}
+
+// checkFields returns the error of a typed reader for an unknown field.
+func (a *application) checkFields(doc object) error {
+	for name := range doc {
+		if a.typed && !slices.Contains(knownFields, name) {
+			return fmt.Errorf("unknown field %q", name)
+		}
+	}
+	return nil
 }
 
 // storeInBulk creates the documents of a batch with one request.

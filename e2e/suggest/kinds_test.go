@@ -13,6 +13,10 @@ import (
 func (a *application) kindOf(j job) (name string, arguments []json.RawMessage, target string) {
 	text, id := a.target(j)
 	switch {
+	case j.Unseen == newKind:
+		return "shop.refund", nil, ""
+	case j.Unseen == byKeyword:
+		return "shop.ship", nil, "order:" + text
 	case j.Periodic:
 		return "shop.sweep", nil, "shop.sweep"
 	case j.OfUser:
@@ -26,7 +30,12 @@ func (a *application) kindOf(j job) (name string, arguments []json.RawMessage, t
 // withKind completes the message of a job that names its kind.
 func (a *application) withKind(j job, m amqp091.Publishing, body object) amqp091.Publishing {
 	name, arguments, _ := a.kindOf(j)
-	body["args"] = encode(arguments)
+	if a.celery {
+		m.Headers = amqp091.Table{"task": name, "id": a.uuid("job", j.Number)}
+		m.Body = encode([]json.RawMessage{encode(arguments), encode(a.keywordsOf(j))})
+		return m
+	}
+	body["args"], body["kwargs"] = encode(arguments), encode(a.keywordsOf(j))
 	switch a.kinds {
 	case inHeader:
 		m.Headers = amqp091.Table{"task": name}
@@ -41,9 +50,14 @@ func (a *application) withKind(j job, m amqp091.Publishing, body object) amqp091
 
 // keysOfKinds returns the flags with which a user names the key of each kind.
 func (a *application) keysOfKinds() []string {
-	flags := []string{"--key=ship=order:body.args.0", "--key=invoice=order:body.args.1"}
+	var flags []string
+	arguments := "body.args"
+	if a.celery {
+		flags, arguments = []string{"--key=ship=order:body.1.order"}, "body.0"
+	}
+	flags = append(flags, "--key=ship=order:"+arguments+".0", "--key=invoice=order:"+arguments+".1")
 	if !a.batches() {
-		flags = append(flags, "--key=welcome=user:body.args.0")
+		flags = append(flags, "--key=welcome=user:"+arguments+".0")
 	}
 	if a.periodic {
 		flags = append(flags, "--key=sweep")

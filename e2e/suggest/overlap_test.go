@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 // longJob is the time that the first of the later jobs takes, unless the second one, which has the same target, begins beside it.
@@ -12,7 +14,7 @@ const longJob = 150 * time.Millisecond
 
 // enter notes that a job begins, and whether another job of its target is unacknowledged.
 func (s *site) enter(j job, leased bool) {
-	if j.Day == 1 || j.Periodic && s.kinds == noKinds {
+	if j.Day == 1 || s.lacksKey(j) || j.Periodic && s.kinds == noKinds {
 		return
 	}
 	s.mu.Lock()
@@ -30,6 +32,9 @@ func (s *site) enter(j job, leased bool) {
 		s.markOverlap()
 	}
 	s.linger(j)
+	if j.Unseen == overlong && leased {
+		retry.Sleep(s.t.Context(), overlongJob)
+	}
 }
 
 // linger lets the first of the later jobs take [longJob].

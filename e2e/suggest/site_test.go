@@ -38,6 +38,8 @@ type site struct {
 	// overlap is closed by markOverlap, when two jobs of one target first run at once.
 	overlap     chan struct{}
 	markOverlap func()
+	// hasRead and mayWrite are the steps of the overtaken job.
+	hasRead, mayWrite chan struct{}
 
 	mu    sync.Mutex
 	story []string
@@ -60,6 +62,7 @@ func newSite(t *testing.T, a *application) *site {
 		http: &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience},
 	}
 	s.running, s.overlap = map[string]int{}, make(chan struct{})
+	s.hasRead, s.mayWrite = make(chan struct{}, 1), make(chan struct{})
 	s.markOverlap = sync.OnceFunc(func() { close(s.overlap) })
 	t.Cleanup(s.http.CloseIdleConnections)
 	databases := map[string]bool{}

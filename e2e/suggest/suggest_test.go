@@ -49,6 +49,7 @@ func checkApplication(t *testing.T, a *application) {
 		return
 	}
 
+	s.runLongJob(suggestions[orders])
 	s.startServices(func(service string) *harness.Sidecar {
 		if suggestions[service].file == "" {
 			return nil
@@ -57,6 +58,7 @@ func checkApplication(t *testing.T, a *application) {
 	})
 	s.run(a.later...)
 	s.callAPI(2)
+	s.run(a.unseen...)
 	s.checkOneAtATime(suggestions[orders])
 	require.Equal(t, directResults(t, a), s.results(), "the results differ from those without a sidecar")
 
@@ -88,6 +90,7 @@ func (s *site) observe() map[string]suggestion {
 			s.run(j)
 		}
 	}
+	s.runConflict()
 	s.callAPI(1)
 	suggestions := map[string]suggestion{}
 	for i, service := range s.services() {
@@ -134,7 +137,8 @@ func directResults(t *testing.T, a *application) []string {
 	s.markOverlap() // no job has to take long here
 	s.startServices(func(string) *harness.Sidecar { return nil })
 	s.run(a.observed...)
-	s.run(a.later...)
+	s.runConflict()
+	s.run(slices.Concat(a.long, a.later, a.unseen)...)
 	s.callAPI(1)
 	s.callAPI(2)
 	results := s.results()
