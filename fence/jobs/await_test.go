@@ -188,6 +188,11 @@ func TestWorkerWithOneJobAtATime(t *testing.T) {
 }
 
 func TestStatusOfJobsThatAreNotLost(t *testing.T) {
+	runScripted(t, "a job behind one of its target", byIdentity, func(t *testing.T, s *scripted) {
+		s.gets("order:7")
+		s.add("order:7")
+		assert.Equal(t, "an earlier job of order:7 is running", s.table.Status()[1].Detail)
+	})
 	runScripted(t, "state, age and time left", byIdentity, func(t *testing.T, s *scripted) {
 		queue := func(r *fence.JobRequest) { r.Queue = "q" }
 		ready, j := s.addWith("b", queue), s.addWith("a", queue)

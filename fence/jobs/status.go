@@ -75,6 +75,10 @@ func (t *Table) Status() []Status {
 
 // awaits returns the status detail of a waiting job.
 func (j *job) awaits(now time.Duration) string {
+	behindOwnJobs := j.state == waiting && (j.why == whyQueued || j.why == whyHere)
+	if behindOwnJobs && slices.ContainsFunc(j.target.jobs, func(o *job) bool { return o.state == inHand }) {
+		return "an earlier job of " + j.target.id.TargetID + " is running"
+	}
 	r := j.rerun()
 	if j.why != whyRerun || r.cause == fence.NoRerun {
 		return string(j.why)
