@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -45,4 +46,32 @@ func TestStatusPageNamesItsHostAndTheHolder(t *testing.T) {
 	assert.Contains(t, page, "host <strong>"+host+"</strong>", "the page must name its own host")
 	page = pageThatSays(t, stranger, "another owner")
 	assert.NotContains(t, page, process(holder), "the page must not name another owner's process")
+}
+
+func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
+	t.Parallel()
+	const kind = `<td data-name="kind">`
+	w := harness.NewWorld(t)
+	w.WithJobs("when: {header.task: tasks.ship}")
+	s := w.Start("plain")
+	s.Ready()
+	_, jobs := taker(s, w.Queue+"-jobs", 2)
+	run := func(task string) amqp091.Delivery {
+		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+		return awaitJob(w, jobs)
+	}
+
+	withoutRule := run("tasks.refund")
+	assert.Contains(t, pageThatSays(t, s, kind+"tasks.refund"), ">ready</span></h1>")
+
+	refusal, err := w.Do(harness.Through(w.Couch, s.Couch), http.MethodPut, "/y", `{"target":"y"}`)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusForbidden, refusal.Code)
+	require.NoError(t, withoutRule.Ack(false))
+	page := pageThatSays(t, s, `bad">ready, 1 result lost</span></h1>`)
+	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
+
+	run("tasks.ship")
+	pageThatSays(t, s, kind+"tasks.ship")
 }

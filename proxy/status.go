@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	_ "embed"
+	"fmt"
 	"html/template"
 	"net/http"
 	"slices"
@@ -116,6 +117,17 @@ type pageView struct {
 	Holders map[leaseclient.Identity]string
 }
 
+// resultsLost counts the lost results of a status, which keeps only the latest ones.
+func resultsLost(n int) string {
+	switch n {
+	case 1:
+		return "1 result lost"
+	case jobs.MaxLostResults:
+		return fmt.Sprintf("at least %d results lost", n)
+	}
+	return fmt.Sprintf("%d results lost", n)
+}
+
 // servePage serves the status page. Everybody who reaches the admin listener may read the page. It has targets and leases of this
 // sidecar, hosts of the same owner, and no secret.
 func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
@@ -131,6 +143,9 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Word, v.Tone = "not ready", "bad"
 	case v.Waiting != "" || len(v.Blocked) > 0:
 		v.Word, v.Tone = "ready, waiting", "warn"
+	}
+	if n := len(v.LostResults); n > 0 {
+		v.Word, v.Tone = v.Word+", "+resultsLost(n), "bad"
 	}
 	if n := len(v.Leases); n > maxPageLeases {
 		v.Leases, v.More = v.Leases[:maxPageLeases], n-maxPageLeases

@@ -19,8 +19,8 @@ const (
 	AlertJobRefused = "job_refused"
 )
 
-// maxLostResults bounds the lost results that the status shows.
-const maxLostResults = 20
+// MaxLostResults bounds the lost results that the status shows.
+const MaxLostResults = 20
 
 // permanentRefusal is one refused write. All jobs that may have made the write share it, so that it is reported once.
 type permanentRefusal struct {
@@ -105,7 +105,7 @@ func (t *Table) loseResult(p *permanentRefusal) {
 	t.opts.Logger.Error("a result is lost: "+p.summary+", and the job does not run again", zap.String("alert", AlertLostResult),
 		zap.String("target_id", r.TargetID), zap.String("queue", r.Queue), fence.KindField(r.Kind), zap.String("why", r.Cause))
 	t.lostResults = append(t.lostResults, r)
-	t.lostResults = t.lostResults[max(0, len(t.lostResults)-maxLostResults):]
+	t.lostResults = t.lostResults[max(0, len(t.lostResults)-MaxLostResults):]
 }
 
 // LostResults returns the latest lost results, the newest first.
