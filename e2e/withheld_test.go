@@ -35,6 +35,7 @@ func newLostTask(t *testing.T) *lostTask {
 	x := &lostTask{Sidecar: w.Start("plain", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_TTL_DEFAULT=2m")}
 	x.Ready()
 	task := amqp091.Publishing{Headers: amqp091.Table{"task": "fetch", "id": "p", "target": "x"}, Body: []byte("[]")}
+	task.ReplyTo = "amq.direct/" + w.Queue
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, task))
 	x.ch, x.jobs = taker(x.Sidecar, w.Queue+"-jobs", 1)
 	x.lost = awaitJob(w, x.jobs)
@@ -152,4 +153,32 @@ func TestTaskThatTheBrokerHasRejectedIsSentAgain(t *testing.T) {
 	x.sends(link)
 
 	requireOnlyResult(x.World, "link")
+}
+
+func TestLostRunTakesNoReplyOfAJobWithoutALease(t *testing.T) {
+	t.Parallel()
+	for name, suffix := range map[string]string{"without a key": "-jobs", "of a queue without a rule": ""} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newLostTask(t)
+			w := x.World
+			require.NoError(t, x.ch.Cancel(x.lost.ConsumerTag, false))
+			require.NoError(t, w.Channel.QueueBind(w.Queue, w.Queue, "amq.direct", false, nil))
+			reply := func(text string) {
+				confirm, err := x.Worker().Channel.PublishWithDeferredConfirm("amq.direct", w.Queue, false, false, amqp091.Publishing{Body: []byte(text)})
+				require.NoError(t, err)
+				require.True(t, confirm.Wait())
+			}
+
+			reply("stale reply")
+			require.Empty(t, w.Received())
+
+			require.NoError(t, w.Channel.Publish("", w.Queue+suffix, false, false, amqp091.Publishing{ReplyTo: x.lost.ReplyTo}))
+			ch, jobs := taker(x.Sidecar, w.Queue+suffix, 2)
+			require.NoError(t, ch.Cancel(awaitJob(w, jobs).ConsumerTag, false))
+			reply("reply")
+
+			requireOnlyResult(w, "reply")
+		})
+	}
 }

@@ -24,6 +24,10 @@ const (
 // worker's own database can refuse a late write. The value is decimal text, because some clients accept only text headers.
 const HeaderJobToken = "x-fencerider-job-token"
 
+// UnseenJobTime is how long a job without a lease counts as running if the sidecar does not see its end. It is RabbitMQ's
+// default consumer timeout.
+const UnseenJobTime = 30 * time.Minute
+
 // Jobs keeps one record for each message whose lease is acquired on delivery. Package jobs implements it, and documents the
 // protocol. It is safe for concurrent use.
 type Jobs interface {

@@ -32,6 +32,7 @@ func (l *loop) rules() session.Rules {
 		Prefetch:      uint16(o.LendPrefetch),
 		Returns:       o.LendReturns,
 		Observe:       o.Observe != nil,
+		Plain:         l.notePlain,
 		Observed:      l.tap.begins,
 		Memory:        jobMemory{o.Budget, l},
 	}
@@ -142,10 +143,25 @@ func (l *loop) addJob(ch *session.Channel, a *session.Arrival) fence.Job {
 
 // addUnleased records a job that the worker gets without a lease.
 func (l *loop) addUnleased(a *session.Arrival) (end func(finished bool)) {
-	m, _ := a.Content()
+	m, props := a.Content()
 	j := fence.UnleasedJob{Queue: a.Queue, Kind: l.opts.Policy().KindOf(m), Reason: a.Decision.Reason}
 	if j.Reason != "" && l.opts.OnUnleased != nil {
 		l.opts.OnUnleased(j)
 	}
-	return l.opts.Jobs.AddUnleased(j)
+	endJob := l.opts.Jobs.AddUnleased(j)
+	if props == nil {
+		return endJob
+	}
+	endRun := l.server.runs.StartUnleased(runMessage(m.Exchange, m.RoutingKey, props, nil))
+	return func(finished bool) {
+		endJob(finished)
+		endRun(finished)
+	}
+}
+
+// notePlain records a delivery from a queue whose messages get no leases. Its end is not followed.
+func (l *loop) notePlain(ch *session.Channel, _ bool) {
+	if a := l.arrivals[ch.ID()]; a != nil {
+		a.plain = true
+	}
 }

@@ -117,6 +117,8 @@ type arrival struct {
 	runs.Message
 	// left is the number of bytes of the body that are still to come.
 	left uint64
+	// plain is set if the queue's deliveries get no leases.
+	plain bool
 }
 
 // noteArrival collects the deliveries of all queues and reports them to the table of runs, because a job can return through
@@ -140,6 +142,10 @@ func (l *loop) noteArrival(f wire.Frame) {
 	case f.Type() == wire.FrameHeader:
 		h, _ := wire.ParseHeader(f.Payload()) // a header that cannot be read has no properties
 		props, err := wire.ParseProperties(h.Properties)
+		if err == nil && a.plain {
+			end := l.server.runs.StartUnleased(runMessage(a.Exchange, a.RoutingKey, props, nil))
+			end(false)
+		}
 		if err != nil || h.BodySize > maxArrival {
 			delete(l.arrivals, id)
 			return

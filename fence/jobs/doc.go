@@ -197,6 +197,9 @@
 //	runs.abandonedTime 10 min                             after its ack, or after its channel     message is refused, or a lost run's
 //	  TestFateFollowsTheRun                               has closed                              retry doubles its job
 //
+//	fence.UnseenJobTime 30 min                            a job without a lease, whose end the    its reply without an id is dropped, or
+//	  TestReplyWithoutAnIDMayBeThatOfAnUnleasedJob        sidecar does not see, is over           a restart cuts it off
+//
 //	rabbit.requeueWait 400 ms                             RabbitMQ has applied a requeue          just after channel.close, the queue
 //	  TestCloseWaitsForTheRequeueOfHeldJobs                                                       shows too few messages
 //

@@ -38,6 +38,8 @@
 //   - If several runs match a message, the one whose lease the message names comes first. A matching reply address or id
 //     ranks next, and then an equal body. Among equal matches, runs that the worker still has come first, and then the
 //     latest one.
+//   - A reply without an id fits all jobs with its address, unless it names the target or the lease of one. It is not dropped if
+//     a job without a lease, or an acknowledged one, may have sent it. So a lost run's reply can then arrive.
 //   - A worker may move delayed jobs from another queue back into their own queue. Such a message looks like the copy of an
 //     earlier run. So no copy of a run is dropped once its job has arrived by another route.
 //

@@ -46,7 +46,7 @@ func (t *Table) Superfluous(m *Match) bool {
 	if m.Child || m.doubtful {
 		return !m.Other && m.hadWriteRefused()
 	}
-	return !m.Other
+	return !m.Other && !m.contested
 }
 
 // hadWriteRefused reports whether the sidecar has refused a write of the run. An abandoned run may still be writing.

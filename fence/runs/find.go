@@ -17,6 +17,8 @@ type Match struct {
 	Reply, Child, Other bool
 	// doubtful is set for a copy that may also be the job of a next step.
 	doubtful bool
+	// contested is set for a reply that may be that of a job which cannot run again.
+	contested bool
 	// rivals has the other runs in hand that match the message equally well.
 	rivals []*Run
 }
@@ -42,7 +44,8 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 	prints := FingerprintsOf(m)
 	var best *Match
 	var first candidate
-	for _, c := range t.candidates(prints) {
+	all := narrowByTarget(t.candidates(prints), m, p)
+	for _, c := range all {
 		switch {
 		case may != nil && !may(c.Ref.Identity):
 		case best != nil && (!first.inHand || !c.inHand || compareEvidence(first, c) != 0):
@@ -51,6 +54,8 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 		case best == nil:
 			best, first = &Match{Run: c.Run, Reply: c.reply, doubtful: !c.reply && c.inDoubt(m)}, c
 			best.Other = !c.extended && (c.other || c.hasOtherRule(m, p))
+			anonymous := c.reply && m.CorrelationID == "" && !c.named
+			best.contested = anonymous && t.owedByOthers(prints.asReply, all)
 		default:
 			best.rivals = append(best.rivals, c.Run)
 		}
@@ -248,6 +253,9 @@ func (t *Table) NoteSent(m *Match) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m.copied = m.copied || m.isCopy() && len(m.rivals) == 0
+	for _, r := range append([]*Run{m.Run}, m.rivals...) {
+		r.replied = r.replied || m.Reply
+	}
 }
 
 // Copied reports whether a run has sent a copy of its job, such as a retry.

@@ -46,8 +46,8 @@ type Run struct {
 	ending Ending
 	// withheld is set once a copy of the job was dropped. movedOn is set once a copy was delivered by another route.
 	withheld, movedOn bool
-	// copied is set once a copy of the job has gone to the broker.
-	copied bool
+	// copied is set once a copy of the job has gone to the broker, and replied once a reply that may be its own has.
+	copied, replied bool
 	// refused is set if the sidecar had refused a write of the run when the run ended.
 	refused bool
 	// superseded is set once a later run of the same Celery task has started.
@@ -83,13 +83,15 @@ type Table struct {
 	counted, void []*Run
 	// histories has the Celery tasks that run or must run again, by their attempts.
 	histories map[fingerprint]*history
+	// outsiders has the jobs without a lease, by their reply addresses.
+	outsiders map[fingerprint]outsiders
 }
 
 // NewTable returns an empty table that reads the time from now.
 func NewTable(now func() time.Time) *Table {
 	return &Table{
 		now: now, index: map[fingerprint][]*Run{}, running: map[*Run]bool{},
-		histories: map[fingerprint]*history{},
+		histories: map[fingerprint]*history{}, outsiders: map[fingerprint]outsiders{},
 	}
 }
 

@@ -135,6 +135,9 @@ func (s *Session) beginDelivery(ch *Channel, f wire.Frame) bool {
 		return false
 	}
 	from, spare := s.sourceOf(ch, f.Method(), v.Consumer)
+	if from != nil && !from.leased && s.rules.Plain != nil {
+		s.rules.Plain(ch, from.NoAck)
+	}
 	if s.rules.Observe && from != nil {
 		unlimited := f.Method() == wire.BasicDeliver && from.prefetch == 0 && ch.consumers.shared == 0
 		s.rules.Observed(ch, v, traffic.Consumer{Queue: from.PolicyName(), AutoAck: from.NoAck, NoPrefetch: unlimited})

@@ -51,6 +51,8 @@ type Rules struct {
 	Memory Memory
 	// Observe is set when nothing is refused and everything passes unchanged.
 	Observe bool
+	// Plain, if set, is called with the first frame of each delivery from a queue whose messages get no leases.
+	Plain func(ch *Channel, autoAck bool)
 	// Observed is called in observe mode with the first frame of each delivery.
 	Observed func(ch *Channel, v wire.Delivery, from traffic.Consumer)
 }
