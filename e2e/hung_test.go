@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -78,4 +79,51 @@ func TestLongJobsCostAWaitingJobNoAttempt(t *testing.T) {
 
 		assert.Empty(t, nextJobIs(q.World, second, 1).Headers["x-delivery-count"])
 	})
+}
+
+func TestRestartEndsTheProcessesOfAPoolUnlessAnotherJobMayRun(t *testing.T) {
+	t.Parallel()
+	// At SIGTERM the pool lets its process finish, unless that process has got the signal, too.
+	const pool = `mkfifo "$1/$$"; (read -r line <"$1/$$"; echo spared) & exec 3>"$1/$$"
+trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
+	for name, c := range map[string]struct {
+		// queue is the end of the name of the other job's queue.
+		queue         string
+		acks, hangsUp bool
+		want          string
+	}{
+		"a finished job":            {queue: "-jobs", acks: true, want: "end"},
+		"a job without a key":       {queue: "-jobs", want: "spared"},
+		"a job without its channel": {queue: "-jobs", hangsUp: true, want: "spared"},
+		"a queue without a rule":    {want: "spared"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w, out := harness.NewWorld(t), &harness.Output{}
+			w.WithJobs()
+			s := w.StartWith("guarded", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", pool, "sh", t.TempDir()})
+			s.Says(out, "start")
+
+			require.NoError(t, w.Channel.Publish("", w.Queue+c.queue, false, false, amqp091.Publishing{}))
+			ch, jobs := taker(s, w.Queue+c.queue, 1)
+			other := awaitJob(w, jobs)
+			require.NoError(t, ch.Cancel(other.ConsumerTag, false))
+			if c.hangsUp {
+				require.NoError(t, ch.Close())
+				leasetest.Eventually(t, "another worker takes the job", func() bool {
+					_, got, _ := w.Channel.Get(w.Queue+c.queue, true)
+					return got
+				})
+			} else if c.acks {
+				require.NoError(t, other.Ack(false))
+			}
+
+			w.QueueJobs("x", "x")
+			_, jobs = taker(s, w.Queue+"-jobs", 2)
+			awaitJob(w, jobs)
+			w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+
+			s.Says(out, "start\n"+c.want)
+		})
+	}
 }

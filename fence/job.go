@@ -44,6 +44,8 @@ type Jobs interface {
 	NoteUnruled(queue string)
 	// AnyFailed reports whether a job in hand may have a failed write that a later write can clear.
 	AnyFailed() bool
+	// NotePlain records that the worker gets a job from a queue whose messages get no leases.
+	NotePlain()
 	// HasJob reports whether the worker has a job in hand under a lease.
 	HasJob(leaseID string) bool
 	// JustFinished returns the lease of the latest finished job whose identity fits. The bool reports whether a message that

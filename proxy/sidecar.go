@@ -111,7 +111,11 @@ func (s *Sidecar) disconnect(ctx context.Context) error {
 }
 
 // askForRestart tells readers of events that the worker must be restarted.
-func (s *Sidecar) askForRestart() { s.hub.publish(newEvent(control.EventRestart)) }
+func (s *Sidecar) askForRestart() {
+	e := newEvent(control.EventRestart)
+	e.OnlyLostJobs = s.jobs.OnlyLostJobs()
+	s.hub.publish(e)
+}
 
 // snapshot is the first line of every reader of events.
 func (s *Sidecar) snapshot() control.Event {

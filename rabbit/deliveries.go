@@ -160,8 +160,12 @@ func (l *loop) addUnleased(a *session.Arrival) (end func(finished bool)) {
 }
 
 // notePlain records a delivery from a queue whose messages get no leases. Its end is not followed.
-func (l *loop) notePlain(ch *session.Channel, _ bool) {
+func (l *loop) notePlain(ch *session.Channel, autoAck bool) {
 	if a := l.arrivals[ch.ID()]; a != nil {
 		a.plain = true
+	}
+	// Frameworks read their control messages with auto-ack.
+	if !autoAck && l.opts.Jobs != nil {
+		l.opts.Jobs.NotePlain()
 	}
 }

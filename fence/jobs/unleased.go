@@ -27,6 +27,8 @@ type unleasedJobs struct {
 	// last is the latest one that the worker has acknowledged or rejected, at the time lastFinish.
 	last       *unleasedJob
 	lastFinish time.Time
+	// unseenUntil is the boot time until which a job may run whose end the sidecar does not see.
+	unseenUntil time.Duration
 }
 
 // AddUnleased implements [fence.Jobs].
@@ -48,6 +50,7 @@ func (t *Table) endUnleased(u *unleasedJob, finished bool) {
 	}
 	t.unleased.inHand = slices.Delete(t.unleased.inHand, i, i+1)
 	if !finished {
+		t.unleased.unseenUntil = t.now() + fence.UnseenJobTime // the job may outlive its channel
 		return
 	}
 	t.unleased.last, t.unleased.lastFinish = u, time.Now()
@@ -114,4 +117,11 @@ func (all *unleasedJobs) accepted(key string) (left bool) {
 		left = left || len(u.refused) > 0
 	}
 	return left
+}
+
+// NotePlain implements [fence.Jobs].
+func (t *Table) NotePlain() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.unleased.unseenUntil = t.now() + fence.UnseenJobTime
 }

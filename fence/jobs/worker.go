@@ -43,6 +43,7 @@ func (t *Table) NewWorker() {
 		t.forget(j, "the worker is a new one")
 	}
 	t.named, t.unnamed = false, false
+	t.unleased.unseenUntil = 0
 }
 
 // SetSupervised records whether a supervisor can restart the worker.
@@ -67,6 +68,14 @@ func (t *Table) RestartDue() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.draining() && len(t.in[inHand]) == 0
+}
+
+// OnlyLostJobs reports whether the worker has lost jobs, and no other job that may still run.
+func (t *Table) OnlyLostJobs() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	others := len(t.in[inHand])+len(t.unleased.inHand) > 0 || t.now() < t.unleased.unseenUntil
+	return len(t.in[lost]) > 0 && !others
 }
 
 // findProcess looks up the worker's process. That must happen before the job is lost, while the process still runs.

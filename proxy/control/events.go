@@ -41,6 +41,8 @@ type Event struct {
 	Configured bool `json:"configured,omitempty"`
 	// Restart is set in a snapshot where the worker must be restarted.
 	Restart bool `json:"restart_worker,omitempty"`
+	// OnlyLostJobs is set in [EventRestart] if the worker has no job that needs time to finish.
+	OnlyLostJobs bool `json:"only_lost_jobs,omitempty"`
 	// LeaseID and Detail are set in replies to a reader's message.
 	LeaseID string `json:"lease_id,omitempty"`
 	Detail  string `json:"detail,omitempty"`

@@ -213,6 +213,8 @@ type watcher struct {
 	held api.Lease
 	// lost is why the worker must stop, or nil.
 	lost error
+	// onlyLostJobs is set if a worker that is restarted has no other job. A pool would wait for its hung job in vain.
+	onlyLostJobs bool
 	// expired fires when the lease has expired, so that a restarted sidecar can no longer resume it.
 	expired <-chan time.Time
 	// grace fires when the grace period is over, and the worker must be killed.
@@ -299,7 +301,9 @@ func (w *watcher) stop(why string, s syscall.Signal) {
 
 // letsJobsFinish reports whether the worker stops as at a deploy. A worker that is restarted for a lost job may have jobs
 // that need no lease.
-func (w *watcher) letsJobsFinish() bool { return w.lost == nil || errors.Is(w.lost, errRestart) }
+func (w *watcher) letsJobsFinish() bool {
+	return w.lost == nil || errors.Is(w.lost, errRestart) && !w.onlyLostJobs
+}
 
 // handle acts on an event of the sidecar.
 func (w *watcher) handle(e control.Event, s *stream) {
@@ -313,7 +317,7 @@ func (w *watcher) handle(e control.Event, s *stream) {
 		switch {
 		case w.lost != nil:
 		case w.held.LeaseID == "":
-			w.lost = errRestart
+			w.lost, w.onlyLostJobs = errRestart, e.OnlyLostJobs
 			w.stop("a lost job may still run", syscall.SIGTERM)
 		default:
 			w.lost = ErrLost
