@@ -185,6 +185,9 @@ type Notice struct {
 	// Gap means that notices may have been missed, as after a reconnect. All
 	// other fields are empty then.
 	Gap bool
+	// Turn means that the lock is free for a job of this process. Only LockKey is
+	// set then. A process gets such notices only if it watches under its name.
+	Turn bool
 }
 
 // Watcher pushes notices. They only save time: safety does not depend on them,

@@ -19,6 +19,10 @@ type Turn struct {
 // requeued, and no waiter has claimed it for half a second.
 var ErrJobMissing = errors.New("an earlier job is still in its queue")
 
+// ErrWaitKnown comes with a conflict whose caller need not report that it waits: the store has told the holder, or no
+// holder would hear of it.
+var ErrWaitKnown = errors.New("the lock is held, or kept for an earlier job")
+
 // Turns keeps the order of the jobs that wait for a lock. The order is advice: no lease depends on it, and a
 // waiter that stops reporting loses its place.
 type Turns interface {
@@ -69,4 +73,6 @@ type ReturnedJob struct {
 type Waiters struct {
 	// Any is set if a job has a place in the order, or if refused acquisitions follow each other within a minute.
 	Any bool
+	// Complete is set if no process is connected whose refusals the store may have missed.
+	Complete bool
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient/retry"
@@ -94,8 +95,10 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 		select {
 		case <-time.After(next):
 		case <-sub.ready:
-			sub.take()
-			retry.Sleep(ctx, rand.N(wakeSpread))
+			// Only one process is told of its turn, so it need not spread its request.
+			if called := slices.ContainsFunc(sub.take(), func(n Notice) bool { return n.Turn }); !called {
+				retry.Sleep(ctx, rand.N(wakeSpread))
+			}
 			pauses.Reset()
 		case <-ctx.Done():
 		}

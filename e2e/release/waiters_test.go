@@ -1,6 +1,7 @@
 package release
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -21,14 +22,13 @@ func startReplica(w *harness.World, build string) *harness.Sidecar {
 }
 
 // takeOneJob waits for a job, and leaves it unacknowledged.
-func takeOneJob(s *harness.Sidecar) amqp091.Delivery {
+func takeOneJob(s *harness.Sidecar) {
 	t, ch := s.World.T, s.Worker().Channel
 	require.NoError(t, ch.Qos(1, 0, false))
 	jobs, err := ch.Consume(s.World.Queue+"-jobs", "taker", false, false, false, false, nil)
 	require.NoError(t, err)
-	job := harness.Next(t, "a job", jobs)
+	harness.Next(t, "a job", jobs)
 	require.NoError(t, ch.Cancel("taker", false))
-	return job
 }
 
 func TestHungJobYieldsToTheWaitersOfAReleasedSidecar(t *testing.T) {
@@ -55,4 +55,47 @@ func TestHungJobYieldsToTheWaitersOfAReleasedSidecar(t *testing.T) {
 			assert.Contains(t, holder.Shows(t), "the limit from yield_after")
 		})
 	}
+}
+
+func TestJobsOfOneKeyRunThroughTwoVersionsSideBySide(t *testing.T) {
+	t.Parallel()
+	const jobs = 40
+	w := harness.NewWorldOf(t, broadcasting)
+	w.WithJobs()
+	builds := []string{broadcasting, "plain", broadcasting, "plain"}
+	type run struct {
+		amqp091.Delivery
+		at *harness.Sidecar
+	}
+	started := make(chan run, 2*jobs)
+	for _, build := range builds {
+		s := startReplica(w, build)
+		ch := s.Worker().Channel
+		require.NoError(t, ch.Qos(1, 0, false))
+		deliveries, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+		require.NoError(t, err)
+		go func() {
+			for d := range deliveries {
+				started <- run{d, s}
+			}
+		}()
+	}
+
+	for range jobs {
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "a"}}))
+	}
+
+	served, lastToken := map[*harness.Sidecar]bool{}, uint64(0)
+	for n := range jobs {
+		r, id := harness.Next(t, "the next job", started), fmt.Sprint("job-", n)
+		r.at.Wrote(id, `{"target":"a"}`)
+		require.Greater(t, w.Stamp(id), lastToken)
+		require.Empty(t, started, "the jobs that run beside job %d", n)
+		require.False(t, r.Redelivered, "job %d runs again", n)
+		require.NoError(t, r.Ack(false))
+		served[r.at], lastToken = true, w.Stamp(id)
+	}
+	w.Released("a")
+	assert.Len(t, served, len(builds), "the sidecars that have had a job")
+	assert.Zero(t, w.Waiting(w.Queue+"-jobs"))
 }

@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"go.uber.org/zap"
@@ -23,7 +24,7 @@ const (
 
 // Watcher pushes the store's notices, and carries the reports of sidecars that wait for a lock.
 type Watcher interface {
-	WatchContention(ctx context.Context, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string)) error
+	WatchAs(ctx context.Context, instance string, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string)) error
 	ReportContention(ctx context.Context, lockKey, waiter string) error
 }
 
@@ -49,7 +50,7 @@ type noticeWatcher struct{ m *Manager }
 
 // Watch implements [leaseclient.Watcher].
 func (w noticeWatcher) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
-	return w.m.opts.Watcher.WatchContention(ctx, f, w.m.onContention)
+	return w.m.opts.Watcher.WatchAs(ctx, w.m.opts.Owner.InstanceID, f, w.m.onContention)
 }
 
 // onContention starts to give up the lease of a lock, if the pool has acquired that lease for writes.
@@ -100,7 +101,7 @@ func (m *Manager) yieldLeft(id leaseclient.Identity) time.Duration {
 	return max(0, l.use.contention.released+fence.YieldPause-m.opts.Clock.Boot())
 }
 
-// reportingStore is the store of the pool's acquirer. It reports contention after a conflict.
+// reportingStore is the store of the pool's acquirer. It reports contention after a conflict, unless the store has done so.
 type reportingStore struct {
 	Store
 	m *Manager
@@ -109,7 +110,8 @@ type reportingStore struct {
 // Acquire implements [leaseclient.Store].
 func (s reportingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	a, err := s.Store.Acquire(ctx, r)
-	if leaseclient.CodeOf(err) == leaseclient.CodeConflict && s.m.reportsContention(r.Identity) {
+	untold := leaseclient.CodeOf(err) == leaseclient.CodeConflict && !errors.Is(err, leaseclient.ErrWaitKnown)
+	if untold && s.m.reportsContention(r.Identity) {
 		ctx, cancel := context.WithTimeout(ctx, s.m.opts.Deadline)
 		defer cancel()
 		if err := s.m.opts.Watcher.ReportContention(ctx, r.Identity.LockKey(), s.m.opts.Owner.InstanceID); err != nil {

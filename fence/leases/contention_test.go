@@ -113,7 +113,7 @@ type endingWatcher struct {
 
 func (endingWatcher) ReportContention(context.Context, string, string) error { return nil }
 
-func (w endingWatcher) WatchContention(ctx context.Context, _ func(leaseclient.Notice), _ func(string, string)) error {
+func (w endingWatcher) WatchAs(ctx context.Context, _ string, _ func(leaseclient.Notice), _ func(string, string)) error {
 	if !w.atOnce {
 		<-ctx.Done()
 	}

@@ -29,7 +29,8 @@
 // A lease for writes is kept while it is used, and for the idle time after that. Each job gets a new lease: an earlier lease of
 // the pool is released first, and the lease is released when the job ends. Writes may join the lease of a job.
 //
-// A sidecar that waits for a lease reports that to all sidecars after each conflict (contention.go). The holder of a lease for
+// After each conflict the store tells the holder that a sidecar waits. If it cannot, the waiter reports that to all sidecars
+// (contention.go). The holder of a lease for
 // writes then releases it as soon as it is idle, and holds new writes back until the running ones have ended. It leaves the lock
 // to the waiters for a moment. Waiting writes have no order: a write that had to wait for earlier jobs of its target could wait
 // for the job that makes it. A report can get lost, and earlier releases ignore it; the lease then ends with its idle time.

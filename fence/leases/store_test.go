@@ -88,8 +88,8 @@ func (s *store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 	})
 }
 
-func (s *store) WatchContention(ctx context.Context, tell func(leaseclient.Notice), onContention func(string, string)) error {
-	return s.Store.WatchContention(ctx, func(n leaseclient.Notice) {
+func (s *store) WatchAs(ctx context.Context, instance string, tell func(leaseclient.Notice), onContention func(string, string)) error {
+	return s.Store.WatchAs(ctx, instance, func(n leaseclient.Notice) {
 		entry, _ := s.notices.Load(n.LeaseID)
 		if change, ok := entry.(func(*leaseclient.Notice) bool); !ok || change(&n) {
 			tell(n)

@@ -64,9 +64,10 @@ func (p Process) info() string {
 }
 
 // translate returns a script in the form that miniredis runs. miniredis cannot read the first line, which has flags for Valkey.
-// It has only one JSON decoder, which has no options.
+// It has only one JSON decoder, which has no options, and it permits every command.
 func (a *Adapter) translate(script string) string {
 	changed := "--" + strings.ReplaceAll(script, "cjson.new()", "{decode = cjson.decode, decode_invalid_numbers = tostring}")
+	changed = strings.ReplaceAll(changed, "redis.acl_check_cmd", "function() return true end")
 	if a.Edit != nil {
 		changed = a.Edit(changed)
 	}

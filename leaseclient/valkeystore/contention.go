@@ -29,7 +29,7 @@ func (s *Store) ReportContention(ctx context.Context, lockKey, waiter string) er
 
 // WatchContention is [Store.Watch], and also calls onContention for each call of [Store.ReportContention] in any process.
 func (s *Store) WatchContention(ctx context.Context, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string)) error {
-	return s.watch(ctx, watchHandlers{onNotice, onContention})
+	return s.watch(ctx, watchHandlers{notice: onNotice, contention: onContention})
 }
 
 // parseContention reads a message of [Store.ReportContention].

@@ -63,11 +63,23 @@
 //	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
 //	                        it is valid there, and its adopter; only with [Options].StarIntelPrefix
 //
+// A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So the id alone finds the
+// lease: first in its evidence, and later in the history of the lock.
+//
+// # Notices
+//
 // Releases and revocations are published on the channel "{<namespace>}:notices". So is the restart of a shard,
 // upon which holders renew: in a cluster their subscriptions may be at other nodes, and go on.
 //
-// A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So the id alone finds the
-// lease: first in its evidence, and later in the history of the lock.
+// Every subscriber costs the server a write for each notice. So a sidecar ([Store.WatchAs]) also subscribes to
+// "{<namespace>}:sidecar:<instance>", and to "{<namespace>}:sidecars", which only serves to count such subscribers. While
+// nobody else listens, the release of a job's lease goes to the first waiting job alone, and a conflict to the holder
+// alone (scripts/lib/notices.lua). Waiters still poll, so a lost message costs only time. Everybody hears a release
+//
+//   - while a sidecar up to v0.7.0 or a caller of [Store.Watch] is connected;
+//   - in a cluster, and if the user may not run PUBSUB NUMSUB, since the script cannot count the subscribers;
+//   - after a caller without a place in the order was refused;
+//   - if the lease must be registered; see "Reserved tokens".
 //
 // # StarIntel
 //
@@ -349,7 +361,7 @@
 //   - A commit id is bound to one kind, target and effect, also after the commit has ended. The id
 //     is free again if the commit was withdrawn before its effect was sent, or if its writer says
 //     that nobody will ask for it ([leaseclient.Ending].Forget).
-//   - A refusal is not remembered. Only mutations are, so that a request that
+//   - A refusal is not remembered as a result. Only mutations are, so that a request that
 //     met a conflict may be repeated under its id until it succeeds.
 //   - A request that was cancelled while its script was in flight is lease_outcome_unknown, even
 //     if the chance that it ran is small. It is lease_backend_unavailable only if the connection

@@ -67,6 +67,12 @@ func (k keyspace) indexes(shard int, id leaseclient.Identity, principal string) 
 // revocations.
 func (k keyspace) notices() string { return "{" + k.namespace + "}:notices" }
 
+// sidecar returns the channel of one caller of [Store.WatchAs].
+func (k keyspace) sidecar(instance string) string { return "{" + k.namespace + "}:sidecar:" + instance }
+
+// sidecars returns a channel without messages, by which scripts count the callers of [Store.WatchAs].
+func (k keyspace) sidecars() string { return "{" + k.namespace + "}:sidecars" }
+
 // shardOf returns the shard of a lock.
 func shardOf(digest [sha256.Size]byte, shards int) int {
 	return int(binary.BigEndian.Uint64(digest[:8]) % uint64(shards))

@@ -65,7 +65,11 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 	case "lease_acquired":
 		return s.acquired(ctx, r, a)
 	case "lease_conflict":
-		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry()}
+		conflict := &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry()}
+		if a.first() == "known" {
+			conflict.Err = leaseclient.ErrWaitKnown
+		}
+		return nil, conflict
 	case "job_missing":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry(), Err: leaseclient.ErrJobMissing}
 	case "idempotency_conflict":

@@ -16,5 +16,5 @@ func (s *Store) Waiters(ctx context.Context, id leaseclient.Identity) (leaseclie
 		return leaseclient.Waiters{}, err
 	}
 	v := a.values()
-	return leaseclient.Waiters{Any: v.text() == "true"}, nil
+	return leaseclient.Waiters{Any: v.text() == "true", Complete: v.text() == "true"}, nil
 }

@@ -3,6 +3,7 @@ package valkeystore
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -76,5 +77,18 @@ func TestJobWaitsWhileItIsReportedOrAsks(t *testing.T) {
 		time.Sleep(time.Second)
 		require.False(t, l.granted(l.turn("b", 2)))
 		assert.True(t, l.waiters().Any, "a job that asks without a place")
+	})
+}
+
+func TestWaitersAreCompleteWhileOnlySidecarsOfThisVersionListen(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := heldLine(t, LatestFormat)
+
+		go func() { _ = l.WatchAs(t.Context(), "a", func(leaseclient.Notice) {}, func(string, string) {}) }()
+		synctest.Wait()
+		assert.True(t, l.waiters().Complete)
+
+		watch(t, l.Store)
+		assert.False(t, l.waiters().Complete)
 	})
 }

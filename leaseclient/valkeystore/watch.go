@@ -22,13 +22,15 @@ const (
 
 // Watch implements [leaseclient.Watcher].
 func (s *Store) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
-	return s.watch(ctx, watchHandlers{f, func(string, string) {}})
+	return s.watch(ctx, watchHandlers{notice: f, contention: func(string, string) {}})
 }
 
 // watchHandlers receive the messages of a subscription.
 type watchHandlers struct {
 	notice     func(leaseclient.Notice)
 	contention func(lockKey, waiter string)
+	// instance is set for [Store.WatchAs].
+	instance string
 }
 
 // watch keeps a subscription until ctx ends.
@@ -82,6 +84,8 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 				pass(func() { f.notice(n) })
 			} else if lockKey, waiter, ok := parseContention(m.Message); ok {
 				pass(func() { f.contention(lockKey, waiter) })
+			} else if n, ok := parseCall(m.Message); ok {
+				pass(func() { f.notice(n) })
 			}
 		},
 	})
@@ -92,6 +96,10 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	}()
 	subscribe, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
 	err = dedicated.Do(subscribe, dedicated.B().Subscribe().Channel(s.keys.notices()).Build()).Error()
+	// A node of a cluster counts only its own subscribers, so it cannot know who needs a notice.
+	if err == nil && f.instance != "" && client.Mode() != valkey.ClientModeCluster {
+		err = s.subscribeAs(subscribe, dedicated, f.instance)
+	}
 	cancel()
 	if err != nil {
 		return false

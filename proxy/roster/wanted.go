@@ -24,7 +24,7 @@ func Wanted(ctx context.Context, store WaiterReader, locks []leaseclient.Identit
 			return wanted
 		case waiters.Any:
 			wanted[id] = true
-		default:
+		case !waiters.Complete:
 			uncertain[id] = true
 		}
 	}

@@ -68,7 +68,8 @@ if refusal then return refusal end
 
 if lease then
   note_refusal(fence, turn)
-  return { 'lease_conflict', text(NOW) }
+  local told = for_job and tell_holder(lease, r.service_instance_id, turn)
+  return { 'lease_conflict', text(NOW), told and 'known' or nil }
 end
 refusal = hook_acquire(replaces)
 if refusal then return refusal end
@@ -83,7 +84,7 @@ if corruption then return corrupt(corruption) end
 if not lacks_evidence(r.lease_id) then return corrupt('evidence: the lease id exists') end
 if turn ~= '' then
   local waits, missing = wait_for_turn(turn)
-  if waits then return { missing and 'job_missing' or 'lease_conflict', text(NOW) } end
+  if waits then return { missing and 'job_missing' or 'lease_conflict', text(NOW), 'known' } end
 end
 
 local grants

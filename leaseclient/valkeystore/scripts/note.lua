@@ -12,5 +12,5 @@ local history, changed = m.history, math.min(m.changed_number, NOW)
 if first then history, changed = string.sub(server, 42, 81), since end
 redis.call('HSET', KEYS[1], 'history', history, 'changed_at', text(changed), 'server', server)
 -- In a cluster the subscriptions of other nodes go on. The holders of local leases must renew all the same.
-if first then redis.pcall('PUBLISH', string.match(PREFIX, '^({.*):s%d+}:$') .. '}:notices', 'restarted') end
+if first then redis.pcall('PUBLISH', channel('notices'), 'restarted') end
 return { 'noted', text(NOW), first and 'first' or 'before', history }

@@ -79,7 +79,9 @@ end
 if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST) end
 redis.call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', lease_id)
 keep(idem, retention)
-notify('released', lease)
+-- Only under these leases is every refusal recorded, see note_refusal.
+local waiters_known = brief and acquisition ~= 'adopted' and EXEMPT[fence.proved]
+if not (waiters_known and tell_waiters()) then notify('released', lease) end
 -- In the history of its grant, a lease that is still local has been so in every state of the store.
 local since = local_since(fence, lease_id)
 if since then unmark_local(since) end

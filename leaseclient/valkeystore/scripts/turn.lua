@@ -13,6 +13,8 @@ if not all then
   redis.call('DEL', key)
   all, count = {}, 0
 end
+local free = redis.call('EXISTS', lock('lease')) == 0
+local was_first = free and first_waiter(all)
 
 local function put(name, value)
   if not all[name] then count = count + 1 end
@@ -60,4 +62,7 @@ while count > tonumber(most) do
   remove(oldest('^(%d+) 0 ') or oldest('^(%d+) 1 ') or oldest('^(%d+) ') or (next(all)))
 end
 if count > 0 then keep(key, TURNS_MS) end
+-- The release may have come before this report, or have called a waiter that leaves.
+local first = free and first_waiter(all)
+if first and first ~= was_first then call_waiter(first) end
 return out

@@ -12,4 +12,4 @@ end
 local left = (asked and number(asked.ends) or 0) - NOW
 local caller_waits = left > 0 and left <= 2 * ASKED_GAP_MS
 local job_waits = first_waiter(hash(lock('turns')) or {}) ~= nil
-return { 'read', text(NOW), tostring(caller_waits or job_waits) }
+return { 'read', text(NOW), tostring(caller_waits or job_waits), tostring(all_addressable()) }

@@ -12,6 +12,8 @@ local READS = {
 local function run(call, command, key, ...)
   if command == 'TIME' then return { string.sub(case.now, 1, -4), string.sub(case.now, -3) .. '999' } end
   if command == 'INFO' then return case.info end
+  -- In half of the cases, one subscriber needs every notice.
+  if command == 'PUBSUB' then return { 'notices', 1 + case.now % 2, 'sidecars', 1 } end
   effects.wrote = effects.wrote or not READS[command]
   if command == 'PUBLISH' then
     effects.notice = (effects.notice or '') .. key .. ' ' .. ...
@@ -27,6 +29,7 @@ local redis = {
   call = function(...) return run(server.call, ...) end,
   pcall = function(...) return run(server.pcall, ...) end,
   sha1hex = server.sha1hex,
+  acl_check_cmd = server.acl_check_cmd,
 }
 
 local function short(KEYS, ARGV)

@@ -130,8 +130,7 @@ end
 -- notify publishes that a lease was released or revoked. A failure to publish is ignored, because
 -- safety does not depend on notices.
 local function notify(what, r)
-  local channel = string.match(PREFIX, '^({.*):s%d+}:$') .. '}:notices'
-  redis.pcall('PUBLISH', channel, '1 ' .. what .. ' ' .. LOCK_KEY .. ' ' .. r.lease_id .. ' ' .. text(r.fencing_token))
+  redis.pcall('PUBLISH', channel('notices'), '1 ' .. what .. ' ' .. LOCK_KEY .. ' ' .. r.lease_id .. ' ' .. text(r.fencing_token))
 end
 
 -- The history of a lock is in two lists, each with the latest entry first. "hist" has JSON objects.

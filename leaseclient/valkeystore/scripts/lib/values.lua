@@ -97,6 +97,9 @@ local function lock(name)
   return key
 end
 
+-- channel returns the full name of one of the namespace's channels.
+local function channel(name) return string.match(PREFIX, '^({.*):s%d+}:$') .. '}:' .. name end
+
 local MAX_CORRUPT = 1000
 
 -- corrupt lists the lock as corrupt for an operator, and returns the refusal. If the corruption

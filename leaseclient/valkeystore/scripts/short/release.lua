@@ -65,5 +65,7 @@ call('ZREM', by_target, DIGEST)
 call('ZREM', by_program, DIGEST)
 call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', lease_id)
 call('PEXPIREAT', idem, leaves_at)
-redis.pcall('PUBLISH', match(PREFIX, '^({.*):s%d+}:$') .. '}:notices', '1 released ' .. LOCK_KEY .. ' ' .. lease_id .. ' ' .. token)
+if not (for_job and tell_waiters()) then
+  redis.pcall('PUBLISH', channel('notices'), '1 released ' .. LOCK_KEY .. ' ' .. lease_id .. ' ' .. token)
+end
 return { 'lease_released', now, for_job and 'first' or 'local', string.sub(lease_receipt, 1, -1 - #'active') .. 'released' }
