@@ -8,6 +8,9 @@
 // bench runs all of them. It then also shows how cost grows with leases, connections, locks, identities and the size of
 // messages.
 //
+// BENCH=Contention adds what those lack: a delay to the servers, a fleet of sidecars, and busy keys. The command chart draws
+// the figures of the busy keys.
+//
 // # What a job costs the lease store
 //
 // BenchmarkJobCost gives these figures on the machine of docs/performance.md:

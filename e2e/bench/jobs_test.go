@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -39,9 +41,16 @@ func targets(prefix string, n int) []string {
 func figure(b *testing.B, store *harness.OwnStore, name string) float64 {
 	b.Helper()
 	info, err := store.Text("INFO", "everything")
+	require.NoError(b, err)
+	return figureIn(b, info, name)
+}
+
+// figureIn is [figure] for a reply to INFO.
+func figureIn(b *testing.B, info, name string) float64 {
+	b.Helper()
 	found := regexp.MustCompile(`(?m)^` + name + `[:=]([0-9.]+)`).FindStringSubmatch(info)
 	if found == nil {
-		b.Fatalf("INFO has no %s: %v", name, err)
+		b.Fatalf("INFO has no %s", name)
 	}
 	n, _ := strconv.ParseFloat(found[1], 64) // the pattern admits only numbers
 	return n

@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// lockSession holds the locks of one consumer. The jobs of a benchmark never compete, so a lock that is held is an error.
+// lockSession holds the locks of one consumer. Where jobs never compete, a lock that is held is an error.
 type lockSession interface {
 	lock(target string) error
 	unlock(target string) error
