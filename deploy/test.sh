@@ -25,7 +25,7 @@
 #   test.sh released
 #                   the tests of each release, from the history, against the present binary
 #   test.sh record RELEASE
-#                   records the interface and the stored data of a release (a tag or a commit)
+#                   records the interface, the stored data and the meaning of policies of a release (a tag or a commit)
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command=${1:-quick}

@@ -17,7 +17,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// correctionsFile lists the tests of releases that may fail with the present version.
+// correctionsFile lists the tests of releases that may fail with the present version, and the meanings that may differ.
 const correctionsFile = "e2e/release/testdata/corrected.yaml"
 
 // knownFailure describes one way in which a test of some releases fails.
@@ -32,21 +32,22 @@ type correction struct {
 	knownFailure `yaml:",inline"`
 	Wrong        string
 	Hangs        bool
+	Meaning      string
 }
 
 // corrections reads the list.
-func corrections(t *testing.T) []correction { return readList[correction](t, correctionsFile) }
+func corrections(t *testing.T) []correction { return readYAML[[]correction](t, correctionsFile) }
 
-// readList reads a list of known failures.
-func readList[Entry correction | flake](t *testing.T, file string) []Entry {
+// readYAML reads a file of testdata, which must have no unknown field.
+func readYAML[Content []correction | []flake | lockTable | messageTable | sampleTable](t *testing.T, file string) Content {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
-	var list []Entry
+	var content Content
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
-	require.NoError(t, decoder.Decode(&list), file)
-	return list
+	require.NoError(t, decoder.Decode(&content), file)
+	return content
 }
 
 // names reports whether the entry is about a test or subtest.
@@ -151,9 +152,11 @@ func TestCorrectionsNameATestOfAReleaseAndAWrongResult(t *testing.T) {
 	t.Parallel()
 	for _, c := range corrections(t) {
 		if c.Says == "" && !c.Hangs || c.Wrong == "" || len(c.Releases) == 0 {
-			t.Errorf("the entry of %s needs releases, wrong, and says or hangs", c.Test)
+			t.Errorf("the entry of %s needs releases, wrong, and says or hangs", c.Test+c.Meaning)
 		}
-		c.checkReleases(t)
+		if c.Meaning == "" {
+			c.checkReleases(t)
+		}
 	}
 }
 

@@ -5,6 +5,13 @@
 // against the present binary. testdata/corrected.yaml lists the only ones that may fail. testdata/flaky.yaml lists
 // those that may run again, since they also fail with the binary of their own release.
 //
+// # The meaning of a saved policy
+//
+// testdata/meaning has tables of policies, messages and observed traffic. From v0.6.0 on, a release's meaning.txt says what its
+// binary does with them on real servers: the lock of each job, the fate of each message of a run, and what suggest fences.
+// A difference to the present binary needs its reason in corrected.yaml. Where two releases disagree, the order of promises in
+// package fence/jobs decides. A new row of a table is recorded with the next release.
+//
 // # Making a release
 //
 // A release is a commit with a number in the table of docs/compatibility.md, built with the Go of go.mod. Name its

@@ -21,7 +21,7 @@ type flake struct {
 	Rate, Race   string
 }
 
-func flakes(t *testing.T) []flake { return readList[flake](t, flakesFile) }
+func flakes(t *testing.T) []flake { return readYAML[[]flake](t, flakesFile) }
 
 // rerunReason returns why a test may run again after so many reruns. It is empty unless the list has every failure.
 func rerunReason(list []flake, release string, failures []failure, reruns int) (why string) {

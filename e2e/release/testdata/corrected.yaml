@@ -1,10 +1,11 @@
-# The only tests of releases that may fail in `make test-released`.
+# The only tests of releases that may fail in `make test-released`, and the only meanings of policies that may differ.
 #
 #   test      the test, or TEST/SUBTEST
 #   releases  the releases in which it fails
 #   says      a piece of its output, so that another failure of the same test does not pass
 #   hangs     true in place of says, where the test would wait for minutes; it is not run then
 #   wrong     the wrong result that was corrected
+#   meaning   in place of test: a regular expression for situations of meaning.txt; says is then one for "OLD -> NEW"
 
 - test: TestDeliveryWaitsForAnotherHolder
   releases: [v0.1.0, v0.2.0]
@@ -187,3 +188,55 @@
   wrong: >
     The test imitates the image from the text of the Dockerfile's COPY lines, and knows only their earlier form. The image has the
     same files, and e2e/containers builds and runs it.
+
+# The meaning of saved policies.
+
+- meaning: locks / (two places / (whole float|decimal|date) first|header or field / whole float in a header)
+  releases: [v0.7.0]
+  says: .* -> (o|8) .*
+  wrong: >
+    An amount or a date in an earlier place became the key, so the job's write for its order was refused. The lock is that of v0.6.0.
+
+- meaning: locks / (first argument|two places) / ((whole float|decimal|date|UUID) first|whole float alone|NaN beside the key)
+  releases: [v0.6.0]
+  says: no lease -> .+
+  wrong: >
+    The job's only key was not read, so the job ran without a lease and its writes were refused.
+
+- meaning: locks / two places / UUID first
+  releases: [v0.6.0]
+  says: o .* -> 00112233-4455-6677-8899-aabbccddeeff .*
+  wrong: >
+    A UUID was a key as a text, but not as kombu's object. So two jobs of one UUID could have different locks.
+
+- meaning: locks / whole body / NaN beside the key
+  releases: [v0.6.0]
+  says: .* -> no lease
+  wrong: >
+    Python's JSON with NaN was taken for plain text. {body} gives no lease to any other array or object.
+
+- meaning: messages / others (pass|are fenced|are denied) / (counted retry|job with its result|other kind with the result) / (lost|write refused)
+  releases: [v0.7.0]
+  says: (passed|refused) -> withheld
+  wrong: >
+    A lost run's changed copy of its job was left to the rules. Where they let it pass, a stale result arrived behind newer ones.
+    It is withheld, as by v0.6.0.
+
+- meaning: messages / others (pass|are fenced) / (child task|delayed retry of a task|forwarded job) / lost
+  releases: [v0.6.0]
+  says: withheld -> (passed|refused)
+  wrong: >
+    A further job was confirmed and dropped, although a second run that finds its work done does not send it again. The rules
+    decide about it, so it is fenced only if one of them says so.
+
+- meaning: messages / others (pass|are fenced|are denied) / other (id|kind) with the same body / (lost|write refused)
+  releases: [v0.6.0]
+  says: withheld -> (passed|refused)
+  wrong: >
+    Another job with an equal body was taken for the lost run's retry, and dropped. It has no result of that run.
+
+- meaning: suggestions / retry after a conflict / document
+  releases: [v0.7.0]
+  says: not fenced -> fenced
+  wrong: >
+    The repetition of a write after a conflict was taken for a late write, and the whole database got fence: off.

@@ -1,0 +1,53 @@
+package release
+
+import (
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+)
+
+// lockTable is the content of locks.yaml.
+type lockTable struct {
+	Policies map[string]string
+	Jobs     map[string]message
+}
+
+// noteLocks notes the lock under which a worker gets each job. A policy that the build does not accept has no meaning.
+func (m meaning) noteLocks(t *testing.T, build string) {
+	t.Helper()
+	table := readYAML[lockTable](t, meaningTables+"locks.yaml")
+	for policy, rules := range table.Policies {
+		w := harness.NewWorldOf(t, build)
+		usePolicy(w, rules)
+		if code, out := harness.ExitCode(w.Command(nil, "policy", "check", w.Policy)); code != 0 {
+			require.NotEqual(t, harness.Present().Build, build, out)
+			continue
+		}
+		s := startPatient(w)
+		jobs := consume(s.Worker(), w.Queue)
+
+		for name, job := range table.Jobs {
+			require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job.publishing()))
+			delivery := harness.Next(t, "the job "+name, jobs)
+			lease, _ := delivery.Headers[fence.HeaderJobLease].(string)
+			m.note(lockOf(w, lease), "locks", policy, name)
+			require.NoError(t, delivery.Ack(false))
+		}
+		s.Ended(syscall.SIGKILL)
+	}
+}
+
+// lockOf returns the target of a lease in the store, and the end of its lock key, which covers the whole identity.
+func lockOf(w *harness.World, lease string) string {
+	if lease == "" {
+		return "no lease"
+	}
+	const digits = 8
+	id := w.Inspect(lease).Identity
+	key := id.LockKey()
+	return id.TargetID + " #" + key[len(key)-digits:]
+}
