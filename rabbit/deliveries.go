@@ -24,7 +24,6 @@ func (l *loop) rules() session.Rules {
 		ResolveAck:    func(v policy.Delivery) (policy.Decision, error) { return o.Policy().ResolveAck(v) },
 		AddJob:        l.addJob,
 		AddUnleased:   l.addUnleased,
-		Unfenced:      l.noteUnruled,
 		NameLease:     l.nameLease,
 		Now:           l.host.now,
 		Wait:          o.LendWait,
@@ -35,13 +34,6 @@ func (l *loop) rules() session.Rules {
 		Plain:         l.notePlain,
 		Observed:      l.tap.begins,
 		Memory:        jobMemory{o.Budget, l},
-	}
-}
-
-// noteUnruled tells the jobs of a delivery from a queue that no rule names.
-func (l *loop) noteUnruled(queue string) {
-	if l.opts.Jobs != nil && l.opts.Policy().Unruled(queue) {
-		l.opts.Jobs.NoteUnruled(queue)
 	}
 }
 
@@ -160,12 +152,18 @@ func (l *loop) addUnleased(a *session.Arrival) (end func(finished bool)) {
 }
 
 // notePlain records a delivery from a queue whose messages get no leases. Its end is not followed.
-func (l *loop) notePlain(ch *session.Channel, autoAck bool) {
+func (l *loop) notePlain(ch *session.Channel, queue string, autoAck bool) {
 	if a := l.arrivals[ch.ID()]; a != nil {
 		a.plain = true
 	}
 	// Frameworks read their control messages with auto-ack.
-	if !autoAck && l.opts.Jobs != nil {
+	if autoAck || l.opts.Jobs == nil {
+		return
+	}
+	if l.opts.Policy().Unruled(queue) {
+		l.opts.Jobs.NoteUnruled(queue)
+	}
+	if l.opts.Observe == nil {
 		l.opts.Jobs.NotePlain()
 	}
 }

@@ -136,17 +136,13 @@ func (s *Session) beginDelivery(ch *Channel, f wire.Frame) bool {
 	}
 	from, spare := s.sourceOf(ch, f.Method(), v.Consumer)
 	if from != nil && !from.leased && s.rules.Plain != nil {
-		s.rules.Plain(ch, from.NoAck)
+		s.rules.Plain(ch, from.PolicyName(), from.NoAck)
 	}
 	if s.rules.Observe && from != nil {
 		unlimited := f.Method() == wire.BasicDeliver && from.prefetch == 0 && ch.consumers.shared == 0
 		s.rules.Observed(ch, v, traffic.Consumer{Queue: from.PolicyName(), AutoAck: from.NoAck, NoPrefetch: unlimited})
 	}
-	needsAck := from != nil && !from.NoAck
-	fenced := needsAck && s.rules.FencesAcks(from.PolicyName())
-	if needsAck && !fenced && s.rules.Unfenced != nil {
-		s.rules.Unfenced(from.PolicyName())
-	}
+	fenced := from != nil && !from.NoAck && s.rules.FencesAcks(from.PolicyName())
 	ch.fencesAcks = ch.fencesAcks || fenced || ch.renumbered
 	if !fenced && !ch.renumbered {
 		ch.unacked.add(v.Tag, unfencedOf(from))

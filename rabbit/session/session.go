@@ -31,8 +31,6 @@ type Rules struct {
 	ResolveAck func(policy.Delivery) (policy.Decision, error)
 	// AddJob records the job of a held delivery.
 	AddJob func(*Channel, *Arrival) fence.Job
-	// Unfenced, when set, is called for each delivery whose acknowledgement needs no lease.
-	Unfenced func(queue string)
 	// AddUnleased is [fence.Jobs.AddUnleased].
 	AddUnleased func(*Arrival) (end func(finished bool))
 	// NameLease adds the id of a job's lease to the job's content header.
@@ -52,7 +50,7 @@ type Rules struct {
 	// Observe is set when nothing is refused and everything passes unchanged.
 	Observe bool
 	// Plain, if set, is called with the first frame of each delivery from a queue whose messages get no leases.
-	Plain func(ch *Channel, autoAck bool)
+	Plain func(ch *Channel, queue string, autoAck bool)
 	// Observed is called in observe mode with the first frame of each delivery.
 	Observed func(ch *Channel, v wire.Delivery, from traffic.Consumer)
 }
