@@ -46,8 +46,9 @@ def ship(parcels: int, order_id: str) -> None:
 		})
 		require.NoError(t, err)
 	}
+	blocks := x.shown("README.md", "One job per key")
 	// Not every package of Celery has its command.
-	lines := strings.Split(strings.ReplaceAll(x.shown("README.md", "One job per key")[0], "-- celery", "-- python3 -m celery"), "\n")
+	lines := strings.Split(strings.ReplaceAll(blocks[len(blocks)-1], "-- celery", "-- python3 -m celery"), "\n")
 	x.start(lines[1]).ends(3, "no sidecar has observed")
 	task("a")
 	task("b")
