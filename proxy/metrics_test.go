@@ -138,10 +138,11 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 
 func TestManualListsEveryMetric(t *testing.T) {
 	var table strings.Builder
-	table.WriteString("| metric | labels | meaning |\n|---|---|---|\n")
+	table.WriteString("| metric and labels | meaning |\n|---|---|\n")
 	for _, d := range metrics(t) {
 		if strings.HasPrefix(d.name, "fencerider_") {
-			fmt.Fprintf(&table, "| `%s` | %s | %s |\n", d.name, d.labels, d.help)
+			series := strings.TrimSuffix(d.name+"{"+d.labels+"}", "{}")
+			fmt.Fprintf(&table, "| `%s` | %s |\n", series, d.help)
 		}
 	}
 	raw, err := os.ReadFile("../docs/metrics.md")

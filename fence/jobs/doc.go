@@ -282,4 +282,20 @@
 //   - A job that crosses its consumer's cancel inside RabbitMQ is redelivered without a note, and can overtake earlier jobs.
 //   - Later jobs wait for a requeued job for 2 s while the target is free. A sidecar that is killed leaves no note. A
 //     requeued job that no worker has had is delivered without the flag redelivered.
+//
+// # Rare refusals
+//
+//   - If the stored document has a higher fencing token than the job, the write is refused, and the job runs again.
+//   - If several jobs share the lease of a refused write (per_target: many), all of them run again.
+//   - If the acknowledgement is refused, the job runs again. With on_loss: close, and in a transaction, the channel closes
+//     instead.
+//   - If a message without a confirm is refused and no job runs again for it, its channel closes. The jobs of the messages
+//     behind it run again.
+//
+// # Jobs that wait for a lost one
+//
+//   - Up to 1,000 jobs (32 MiB) can wait while other targets go on. Without a look-ahead, the queue stops once they fill the
+//     prefetch.
+//   - New jobs of the target are requeued for other replicas. A quorum queue's job may stay for 15 minutes, and be overtaken.
+//   - A worker cannot redo its own lost job at once if Valkey has lost the lease, or was down when it expired.
 package jobs

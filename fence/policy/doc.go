@@ -20,4 +20,9 @@
 //     existing files may have them in names.
 //   - Only whole numbers can be components. 1, 1.0 and 1e0 are one identity, but the last two are minor keys ([IsMinor]).
 //   - YAML's anchors, aliases and merge keys are refused, so that a reviewer can read each rule by itself.
+//
+// # The place of the stamp
+//
+//   - couch.stamp names a path of up to 8 levels, such as extensions.fence, or [a.b] for a name with a dot.
+//   - Missing objects on the path are created. A document with any other value there ("extensions": null) gets policy_denied.
 package policy

@@ -18,4 +18,12 @@
 //     the same network namespace. Any other peer needs a token.
 //   - A token is random and has at least 16 bytes, so it cannot be guessed and one
 //     SHA-256 is enough.
+//
+// # What a setup needs
+//
+//   - A token needs FENCERIDER_COUCH_LOGIN=sidecar or FENCERIDER_AMQP_LOGIN=sidecar.
+//   - The unix sockets recognize workers by uid only, and FENCERIDER_SOCKET_MODE and the directory must let them in. Root and
+//     the sidecar's user may do everything.
+//   - Without a policy, each worker can hold one lease at a time.
+//   - The file is read at the start. It is refused if others can write it, or if none of its leases can match.
 package workers

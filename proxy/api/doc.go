@@ -34,4 +34,10 @@
 //   - An operation that takes a lease away is refused while an audit sink is broken. If it
 //     was done but could not be audited everywhere, it returns lease_outcome_unknown, and
 //     a repetition audits it again. A request has one event, which says what was done.
+//
+// # Deadlines and releases
+//
+//   - deadline_at includes the time to finish the writes of earlier leases.
+//   - A release with an API key is also written to the registry, so that the lease stays ended if Valkey loses data.
+//     `fencerider status` counts the releases that wait for that.
 package api

@@ -1,6 +1,11 @@
 // Package fixedtarget keeps the lease that the configuration names. When that lease is lost, the next one is for a new worker, unless
 // the configuration says otherwise. That holds across restarts of the sidecar: the state file and the lease's metadata record where a
 // worker may still run.
+//
+// # Consumers after a loss
+//
+//   - If the policy fences acknowledgements, FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop closes only the channels with messages of
+//     the lost target.
 package fixedtarget
 
 import (

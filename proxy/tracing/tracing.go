@@ -6,6 +6,10 @@
 // with the outcome. They belong to the trace in the worker's traceparent, or to a new
 // one. Tracing never delays a write or decides about one: spans that the exporter
 // cannot take are dropped.
+//
+// # Limits
+//
+//   - An acknowledgement that is part of its job's release has no span.
 package tracing
 
 import (

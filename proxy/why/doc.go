@@ -18,4 +18,10 @@
 //	lease_store           after a restart of Valkey, writes pause, and an    within seconds
 //	                      adopter waits for its holder's renewal
 //	quarantine            the lock's quarantine is full                      when an operator retries or drops writes
+//
+// # Questions
+//
+//   - If the policy reads more than the target from a job, an idle lock is found only with flags such as --tenant. The answer
+//     says so.
+//   - A deleted document names its writer, too. A slash in the name of a database is written as %2F.
 package why

@@ -148,4 +148,13 @@
 //     The time in which that connection waits for the broker does not count.
 //   - Without confirms, a refusal drops the messages behind it, and their jobs run again. The job that has caused a
 //     permanent refusal does not. If that job is not known, each job runs again at most twice.
+//
+// # Details of the look-ahead
+//
+//   - The look-ahead does not pass jobs that wait for the worker's own job. That job may crash the worker, and a quorum queue
+//     would count the crash against every fetched job.
+//   - A stream is recognized by the header x-stream-offset.
+//   - A job of the look-ahead is requeued when the worker has been full, and the job's target free, for FENCERIDER_LEND_WAIT. A
+//     job that finds the worker already full goes back after a second.
+//   - basic.get waits 0.5 s for a new job of a busy target, and FENCERIDER_LEND_WAIT for the lease store.
 package session
