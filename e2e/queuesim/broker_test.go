@@ -303,7 +303,7 @@ func (b *broker) onAck(ch *channel, m wire.Method, a wire.Ack) {
 		b.refuse(ch, 406, m)
 		return
 	}
-	for _, d := range ch.take(a) {
+	for _, d := range b.take(ch, a) {
 		switch {
 		case m == wire.BasicAck:
 			b.observe(acknowledged, d.message)

@@ -152,8 +152,9 @@ func (c *conversation) defined(s step) bool {
 	case "purge":
 		return s.number%2 == 0
 	case "consume":
-		// RabbitMQ 3.10 ends the connection of a consumer that inherits messages.
-		mayInherit := c.broker.version != rabbit310 && !c.polled[s.taker]
+		// RabbitMQ 3.10 ends the connection of a consumer that inherits messages. A classic queue and a standby give such a
+		// consumer more credit than the model does.
+		mayInherit := c.broker.version != rabbit310 && c.queue.quorum && !c.queue.single && !c.polled[s.taker]
 		return !k.consumes && (c.queue.single || !other.consumes) && (len(k.unacked) == 0 || mayInherit)
 	case "cancel":
 		return k.consumes

@@ -112,7 +112,7 @@ func (w *world) rerunExcuse(r *run) *excuse {
 	switch {
 	case r.mishap == "loses-lease":
 		return leaseTaken
-	case r.mishap == "overruns":
+	case r.mishap == "overruns" && (w.plan["limit"] == "hard" || r.wanted):
 		return timeExceeded
 	case metOutage && w.plan["incident"] == "long-store-outage":
 		return storeOutage
@@ -177,7 +177,9 @@ func (w *world) idleExcuse(j *job) *excuse {
 		return e
 	}
 	// The worker has left a delivery behind on a closed or recovered channel, and its process lives on.
-	mayRun := func(r *run) bool { return !r.answered && !isClosed(r.client.closed) }
+	mayRun := func(r *run) bool {
+		return !r.answered && !slices.Contains(r.client.hand, r) && !isClosed(r.client.closed)
+	}
 	if slices.ContainsFunc(w.runs, mayRun) {
 		return behindLost
 	}

@@ -157,6 +157,16 @@ func (w *world) onPurge() {
 
 func (w *world) noteBusy(j *job) { w.busyAt[j.queue], w.busyAt[j.target] = time.Now(), time.Now() }
 
+// noteWaiters marks the runs for whose target a sidecar holds another job.
+func (w *world) noteWaiters() {
+	for _, r := range w.runs {
+		waits := func(j *job) bool {
+			return j != r.job && j.target == r.job.target && j.queued() && j.messages[0].out != nil
+		}
+		r.wanted = r.wanted || r.running() && slices.ContainsFunc(w.jobs, waits)
+	}
+}
+
 // checkIdle looks for a job whose target is free, while the workers of its queue have nothing to do.
 func (w *world) checkIdle() {
 	for _, r := range w.runs {

@@ -19,8 +19,9 @@ func TestKnownHabitsNeedNoExcuse(t *testing.T) {
 		"batches of two replicas":       {batches + "replica=twin", 4},
 		"batches every 15 s":            {batches + "pause=15s", 4},
 		"a standby after three deploys": {batches + "queue=single prefetch=12 replica=standby later=leaves", 3},
+		"a long job that nobody awaits": {"mishap=overruns limit=yield_after result=confirmed child=same-target", 0},
 		"a sidecar that is drained":     {"holder=long patience=2s ends=passive later=settles", 3},
-		"a consumer with a fixed tag":   {"holder=long freeJobs=6 patience=2s ends=nothing tag=reused", 3},
+		"a consumer with a fixed tag":   {"holder=long backlog=8 freeJobs=6 patience=300ms ends=nothing tag=reused", 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := judge(t, parsePlan(c.plan))

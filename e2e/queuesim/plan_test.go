@@ -57,6 +57,8 @@ var habits = []knob{
 	{"mishap", "none requeues crashes loses-lease overruns"},
 	// After three lives the worker may settle down as a long-lived consumer, or leave the queue to its replica.
 	{"later", "same same settles leaves varies"},
+	// The time limit is FENCERIDER_JOB_TIMEOUT, or yield_after in the policy of the worker's sidecar.
+	{"limit", "hard yield_after"},
 }
 
 var knobs = slices.Concat(surroundings, habits)

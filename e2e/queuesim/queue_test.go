@@ -81,7 +81,7 @@ func (b *broker) consume(ch *channel, q *queue, tag string) {
 		if q.quorum && d.consumer.queue == q && d.consumer.tag == tag {
 			c.number, c.merged = d.consumer.number, true
 			d.consumer = c
-			c.unacked++
+			c.unacked = min(c.unacked+1, c.prefetch)
 		}
 	}
 	q.consumers = append(q.consumers, c)
@@ -155,21 +155,28 @@ func appendContent(dst []byte, channel uint16, headers, body []byte) []byte {
 }
 
 // take removes and returns the deliveries that an ack or reject covers.
-func (ch *channel) take(a wire.Ack) (taken []*delivery) {
+func (b *broker) take(ch *channel, a wire.Ack) (taken []*delivery) {
 	ch.unacked = slices.DeleteFunc(ch.unacked, func(d *delivery) bool {
 		covered := d.tag == a.Tag || a.Multiple && d.tag < a.Tag
 		if covered {
 			taken = append(taken, d)
-			d.consumer.unacked--
+			b.refund(d.consumer)
 		}
 		return covered
 	})
 	return taken
 }
 
+// refund gives a consumer room for one more message. From version 4 on, that room never exceeds the prefetch.
+func (b *broker) refund(c *consumer) {
+	if c.unacked > 0 || b.version == rabbit310 {
+		c.unacked--
+	}
+}
+
 // requeueAll requeues the deliveries of a channel, consumer by consumer.
 func (b *broker) requeueAll(ch *channel, cause wire.Method) {
-	all := ch.take(wire.Ack{Tag: ch.lastTag, Multiple: true})
+	all := b.take(ch, wire.Ack{Tag: ch.lastTag, Multiple: true})
 	slices.SortStableFunc(all, func(x, y *delivery) int {
 		if b.version == rabbit310 {
 			return cmp.Compare(x.consumer.tag, y.consumer.tag)
@@ -193,7 +200,7 @@ func (b *broker) requeue(m *message, cause wire.Method) {
 	m.out, m.redelivered = nil, true
 	if q.quorum && m.count > q.limit {
 		if b.version == rabbit310 {
-			from.unacked-- // this version gives the consumer its credit back twice
+			b.refund(from) // this version gives the credit of a dropped message back twice
 		}
 		b.observe(dropped, m)
 		return

@@ -63,6 +63,8 @@ type run struct {
 	received, began, ended time.Time
 	// finished is set if the run has done its work, and answered once the worker has sent an ack or reject.
 	finished, answered bool
+	// wanted is set if another job of the target has left its queue during the run.
+	wanted bool
 }
 
 func (r *run) running() bool { return !r.began.IsZero() && r.ended.IsZero() }

@@ -18,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/rabbit"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
@@ -39,7 +40,7 @@ rabbit:
   rules:
     - {exchange: "", identity: {target_id: "{body.sender}"}}
   acks:
-    - {queue: "jobs*", identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: with_job, on_conflict: %s}
+    - {queue: "jobs*", identity: {target_id: "{body.target}"}, acquire: on_delivery, retry_and_reply: with_job, %s}
 `
 
 // sidecar has the parts of a sidecar that handle jobs. It listens to its leases as package proxy does.
@@ -84,7 +85,11 @@ func (w *world) startSidecar(k *worker) *sidecar {
 		w.sidecars = append(w.sidecars, s)
 		owner.InstanceID = fmt.Sprint(k.name, len(w.sidecars))
 	})
-	rules := must(policy.Parse(fmt.Appendf(nil, policyText, w.plan["onConflict"]), policy.ParseOptions{}))
+	options, hold := "on_conflict: "+w.plan["onConflict"], k.timeLimit
+	if k.habit["limit"] == "yield_after" {
+		options, hold = fmt.Sprint(options, ", yield_after: ", k.timeLimit), jobTimeout
+	}
+	rules := must(policy.Parse(fmt.Appendf(nil, policyText, options), policy.ParseOptions{}))
 	currentPolicy := func() *policy.Policy { return rules }
 	address := &url.URL{Scheme: "amqp", Host: "rabbit.invalid"}
 	connect := func(context.Context, string, string) (net.Conn, error) { return w.dial(k.name) }
@@ -101,12 +106,15 @@ func (w *world) startSidecar(k *worker) *sidecar {
 		Audit: audit.Leases{Log: events, Owner: owner}, Logger: zap.NewNop(),
 		Deadline: 2 * time.Second, Settle: 30 * time.Second, Drain: drainTime, MaxLeases: 1000,
 		Pool: leases.PoolOptions{
-			Hold: k.timeLimit, TTL: leaseTTL, Wait: lendWait, Idle: 5 * time.Second, Ceiling: 24 * time.Hour, Pause: time.Minute,
+			Hold: hold, TTL: leaseTTL, Wait: lendWait, Idle: 5 * time.Second, Ceiling: 24 * time.Hour, Pause: time.Minute,
 		},
 	})
 	s.jobs = jobs.New(jobs.Options{
 		Pool: s.leases, Turns: store, Waiter: owner.InstanceID, Policy: currentPolicy,
-		Hold: k.timeLimit, Timeout: writeTimeout, Clock: &w.clock,
+		Hold: hold, Timeout: writeTimeout, Clock: &w.clock,
+		Wanted: func(ctx context.Context, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
+			return roster.Wanted(ctx, store, locks)
+		},
 	})
 	s.server = must(rabbit.New(rabbit.Options{
 		Upstream: address, Connect: connect, Effector: effector, Policy: currentPolicy,

@@ -57,7 +57,7 @@ func (k *worker) run() {
 
 // change gives the worker another habit. Its jobs stay as they are.
 func (k *worker) change(habit plan) {
-	for _, kept := range []string{"result", "child", "mishap"} {
+	for _, kept := range []string{"result", "child", "mishap", "limit"} {
 		habit[kept] = k.habit[kept]
 	}
 	k.habit = habit

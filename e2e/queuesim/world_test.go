@@ -171,6 +171,7 @@ func (w *world) cutBroker() {
 func (w *world) watch() {
 	for done := false; !done && sleep(time.Second, w.over); {
 		w.locked(func() {
+			w.noteWaiters()
 			w.checkIdle()
 			if time.Since(w.start) > wholeTime {
 				w.blame(idleWorker, nil, "jobs are left after %s", wholeTime)
