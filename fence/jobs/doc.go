@@ -171,7 +171,8 @@
 //	that the sidecar has become passive                goes back with its line at once
 //	that this sidecar may not run the target anyway    goes back with its line after the longer patience
 //
-// A job that is purged, or that a consumer without a sidecar takes, looks like one that nobody takes.
+// A job that is purged, or that a consumer without a sidecar takes, looks like one that nobody takes. So the staying job
+// overtakes it in the store before the line goes back.
 //
 // # Durations that are guesses
 //

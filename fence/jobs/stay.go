@@ -24,6 +24,9 @@ type stay struct {
 	began time.Duration
 	// ask cancels the wait for the lease. It is nil while the job waits for earlier jobs instead.
 	ask context.CancelFunc
+	// overtakes is set once nobody has taken an earlier job for the whole patience. That job may be gone, and only a grant makes
+	// the store stop waiting for it.
+	overtakes bool
 }
 
 // stayers is what the staying jobs of a target have in common.
@@ -65,7 +68,7 @@ func (j *job) awaitReturn(ctx context.Context, s *stay) error {
 		missing, err := j.awaitTurn(ctx, s)
 		cannotRunHere := passive || errors.Is(err, fence.ErrElsewhere) || errors.Is(err, fence.ErrHandOver)
 		switch {
-		case cannotRunHere && t.now() >= s.began+s.Unwanted:
+		case s.overtakes && err == nil, cannotRunHere && t.now() >= s.began+s.Unwanted:
 			return fence.ErrLineReturns
 		case !missing:
 			return err
@@ -97,7 +100,7 @@ func (j *job) awaitTurn(ctx context.Context, s *stay) (missing bool, err error) 
 // earlierMissing is called while the target is free, and kept for an earlier job that no sidecar has.
 func (j *job) earlierMissing(cause error) {
 	j.t.mu.Lock()
-	if j.stay != nil && j.stay.ask != nil {
+	if j.stay != nil && j.stay.ask != nil && !j.stay.overtakes {
 		j.stay.ask()
 	}
 	j.t.mu.Unlock()
@@ -167,8 +170,12 @@ func (j *job) checkEarlier(ctx context.Context, s *stay) (time.Duration, error) 
 	if inUse || len(places.Waiting) == 0 {
 		all.unwanted = now + pause // a job that begins to wait during the pause counts from its end
 	}
-	if now >= all.used+s.Unwanted || now >= all.unwanted+s.Wanted {
+	switch {
+	case now >= all.unwanted+s.Wanted:
 		return 0, fence.ErrLineReturns
+	case now >= all.used+s.Unwanted:
+		s.overtakes = true
+		return 0, nil
 	}
 	return pause, nil
 }
