@@ -35,6 +35,8 @@ type client struct {
 	lastTag                           uint64
 	// hand has the deliveries that the worker has not acknowledged.
 	hand []*run
+	// missedHeartbeats is set once a job has kept the worker silent for so long that RabbitMQ may drop it.
+	missedHeartbeats bool
 	// closeExcuse says why the server may have closed the connection.
 	closeExcuse *excuse
 }
@@ -58,17 +60,16 @@ func newClient(k *worker, conn net.Conn) *client {
 }
 
 func (c *client) beat() {
-	for sleep(heartbeat/2, c.closed) {
+	for last := time.Now(); sleep(heartbeat/2, c.closed); {
 		c.k.w.locked(func() {
-			if !c.silent() {
+			c.missedHeartbeats = c.missedHeartbeats || time.Since(last) >= 2*heartbeat
+			if c.beatsInJobs || !c.k.blocked {
 				c.send(wire.Heartbeat)
+				last = time.Now()
 			}
 		})
 	}
 }
-
-// silent reports whether a job keeps the worker from sending heartbeats.
-func (c *client) silent() bool { return !c.beatsInJobs && c.k.blocked }
 
 func (c *client) read(expectsHeartbeats bool) {
 	defer close(c.closed)

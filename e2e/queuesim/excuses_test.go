@@ -42,6 +42,7 @@ var (
 	serverDown  = admit("idle worker, method: outage", "../README.md", "While Valkey is down, no job starts")
 	noLookAhead = admit("idle worker: single active consumer", "jobs.md", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
 	behindBusy  = admit("idle worker: the look-ahead ends", "jobs.md", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
+	behindGone  = admit("idle worker: an earlier job is gone", "jobs.md", "A returned job that is purged or dropped delays its target")
 	behindLost  = admit("idle worker: a lost job may run", "lost-jobs.md", "worker gets no later job of the target until the old run is over")
 
 	lostFreesPlace = admit("prefetch: a lost job", "jobs.md", "A [lost job](lost-jobs.md) does not count")
@@ -109,15 +110,18 @@ func (w *world) dropExcuse(j *job) *excuse { return j.returnExcuse.when(j.return
 func (w *world) rerunExcuse(r *run) *excuse {
 	// An acknowledgement is on its way for a moment after the run.
 	metOutage := r.received.Before(w.outageEnds) && (r.ended.IsZero() || r.ended.Add(time.Second).After(w.outageBegan))
+	// The time of a job in the buffer runs out behind one that overruns.
+	delaysIt := func(o *run) bool { return o.client == r.client && o.mishap == "overruns" && o.ended.After(r.received) }
+	late := r.mishap == "overruns" || w.plan["limit"] != "hard" && slices.ContainsFunc(w.runs, delaysIt)
 	switch {
 	case r.mishap == "loses-lease":
 		return leaseTaken
-	case r.mishap == "overruns" && (w.plan["limit"] == "hard" || r.wanted):
+	case late && (w.plan["limit"] == "hard" || r.wanted):
 		return timeExceeded
 	case metOutage && w.plan["incident"] == "long-store-outage":
 		return storeOutage
 	}
-	return channelLost.when(r.client.closeExcuse != nil || metOutage && w.plan["incident"] == "broker-restart")
+	return channelLost.when(r.client.closeExcuse != nil || r.client.missedHeartbeats || metOutage && w.plan["incident"] == "broker-restart")
 }
 
 func (w *world) orderExcuse(earlier, later *job) *excuse {
@@ -142,7 +146,7 @@ func (w *world) closeExcuse(c *client, cause wire.Close) *excuse {
 	switch {
 	case w.plan["incident"] == "broker-restart" && time.Since(w.outageEnds) < time.Second:
 		return channelLost
-	case c.silent() && slices.ContainsFunc(c.hand, func(r *run) bool { return r.running() && time.Since(r.began) > heartbeat }):
+	case c.missedHeartbeats:
 		return channelLost
 	case cause.Method == wire.TxSelect:
 		return transactionFails.when(slices.ContainsFunc(w.jobs, func(j *job) bool { return j.counted >= 2 }))
@@ -186,6 +190,12 @@ func (w *world) idleExcuse(j *job) *excuse {
 	stillFetches := time.Since(w.fetchedAt[j.queue]) <= idleTime
 	if hasty(w.plan) && time.Since(w.fetchedAt["jobs"]) <= idleTime {
 		return tooHasty
+	}
+	gone := func(o *job) bool { return o.cameBack > 0 && !o.queued() && !o.acknowledged }
+	if shortLived := w.plan.duration("patience") < time.Hour || w.plan["later"] == "varies"; shortLived || j.counted >= 2 {
+		if slices.ContainsFunc(w.jobs, gone) {
+			return behindGone
+		}
 	}
 	busyAhead := func(o *job) bool {
 		if o.queue != j.queue || !o.queued() {

@@ -163,7 +163,7 @@ func (w *world) noteWaiters() {
 		waits := func(j *job) bool {
 			return j != r.job && j.target == r.job.target && j.queued() && j.messages[0].out != nil
 		}
-		r.wanted = r.wanted || r.running() && slices.ContainsFunc(w.jobs, waits)
+		r.wanted = r.wanted || slices.Contains(r.client.hand, r) && slices.ContainsFunc(w.jobs, waits)
 	}
 }
 

@@ -20,6 +20,7 @@ func TestKnownHabitsNeedNoExcuse(t *testing.T) {
 		"batches every 15 s":            {batches + "pause=15s", 4},
 		"a standby after three deploys": {batches + "queue=single prefetch=12 replica=standby later=leaves", 3},
 		"a long job that nobody awaits": {"mishap=overruns limit=yield_after result=confirmed child=same-target", 0},
+		"a long job after a cancel":     {"mishap=overruns limit=yield_after jobsPerLife=1 cancels=before-work", 0},
 		"a sidecar that is drained":     {"holder=long patience=2s ends=passive later=settles", 3},
 		"a consumer with a fixed tag":   {"holder=long backlog=8 freeJobs=6 patience=300ms ends=nothing tag=reused", 3},
 	} {
@@ -37,4 +38,14 @@ func TestKnownHabitsNeedNoExcuse(t *testing.T) {
 			assert.LessOrEqual(t, most, c.returns, "the most returns of a job")
 		})
 	}
+}
+
+func TestBacklogGoesOnBehindAPurgedJob(t *testing.T) {
+	const plan = "backlog=12 prefetch=30 jobsPerLife=1 patience=300ms cancels=before-work pause=3s incident=purge incidentAt=12s"
+
+	w := judge(t, parsePlan(plan))
+
+	assert.Empty(t, w.faults)
+	assert.True(t, w.excuses[heldOutlivesPurge], "jobs stay during the purge")
+	assert.False(t, w.excuses[behindGone], "the worker is idle")
 }

@@ -63,7 +63,7 @@ type run struct {
 	received, began, ended time.Time
 	// finished is set if the run has done its work, and answered once the worker has sent an ack or reject.
 	finished, answered bool
-	// wanted is set if another job of the target has left its queue during the run.
+	// wanted is set if another job of the target has left its queue while the worker had this one.
 	wanted bool
 }
 

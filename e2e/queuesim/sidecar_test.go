@@ -113,7 +113,7 @@ func (w *world) startSidecar(k *worker) *sidecar {
 		Pool: s.leases, Turns: store, Waiter: owner.InstanceID, Policy: currentPolicy,
 		Hold: hold, Timeout: writeTimeout, Clock: &w.clock,
 		Wanted: func(ctx context.Context, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
-			return roster.Wanted(ctx, store, locks)
+			return roster.Wanted(ctx, store, owner.InstanceID, locks)
 		},
 	})
 	s.server = must(rabbit.New(rabbit.Options{

@@ -32,7 +32,7 @@ func heldLine(t *testing.T, format int) *line {
 
 func (l *line) waiters() leaseclient.Waiters {
 	l.t.Helper()
-	found, err := l.Waiters(l.t.Context(), l.id)
+	found, err := l.Waiters(l.t.Context(), l.id, "holder")
 	require.NoError(l.t, err)
 	return found
 }

@@ -9,16 +9,16 @@ import (
 // WaiterReader reads the waiters that the lease store has recorded, and the reports.
 type WaiterReader interface {
 	Reader
-	Waiters(ctx context.Context, id leaseclient.Identity) (leaseclient.Waiters, error)
+	Waiters(ctx context.Context, id leaseclient.Identity, holder string) (leaseclient.Waiters, error)
 }
 
-// Wanted returns those of the locks for which anybody waits. If the store fails, the result has only the locks that were
+// Wanted returns those of a holder's locks for which anybody waits. If the store fails, the result has only the locks that were
 // found until then.
-func Wanted(ctx context.Context, store WaiterReader, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
+func Wanted(ctx context.Context, store WaiterReader, holder string, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
 	wanted := map[leaseclient.Identity]bool{}
 	uncertain := map[leaseclient.Identity]bool{}
 	for _, id := range locks {
-		waiters, err := store.Waiters(ctx, id)
+		waiters, err := store.Waiters(ctx, id, holder)
 		switch {
 		case err != nil:
 			return wanted

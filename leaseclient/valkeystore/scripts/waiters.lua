@@ -1,6 +1,7 @@
 #!lua flags=allow-oom
 -- Tells the holder of a lock whether anybody waits for it, and has acquire.lua record refusals from here on.
 -- See lib/waiters.lua.
+local holder = unpack(ARGV, 6)
 local refusal = open_marker()
 if refusal then return refusal end
 local key = lock('asked')
@@ -11,5 +12,7 @@ if known == 0 then
 end
 local left = (asked and number(asked.ends) or 0) - NOW
 local caller_waits = left > 0 and left <= 2 * ASKED_GAP_MS
-local job_waits = first_waiter(hash(lock('turns')) or {}) ~= nil
+local places = hash(lock('turns')) or {}
+places['w:' .. holder] = nil
+local job_waits = first_waiter(places) ~= nil
 return { 'read', text(NOW), tostring(caller_waits or job_waits), tostring(all_addressable()) }

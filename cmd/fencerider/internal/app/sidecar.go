@@ -201,7 +201,7 @@ func (s *sidecar) openLeases() error {
 		HoldSetting: s.JobTimeoutName(), OnAlert: s.metrics.Alert, OnRerun: s.metrics.Rerun, Logger: s.Log,
 		HardLimit: s.IsJobTimeoutSet(),
 		Wanted: func(ctx context.Context, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
-			return roster.Wanted(ctx, store, locks)
+			return roster.Wanted(ctx, store, s.owner.InstanceID, locks)
 		},
 	})
 	s.onClose(o.Jobs.Close)
