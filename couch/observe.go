@@ -61,7 +61,7 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange,
 	// The checks change the exchange, and the request itself is still to be forwarded.
 	trial := *req
 	rows := h.rowsIfFenced(w, dryRun, &trial)
-	req.observeResponse = h.record(dryRun, &trial, rows)
+	req.observeResponse = h.record(dryRun, &trial, rows) //nolint:bodyclose // the result is a function, and no response
 	for _, row := range rows {
 		if !fenced || row.err == nil && row.write == nil {
 			continue // it needs no lease

@@ -60,7 +60,7 @@ func TestManualHasEachExcuse(t *testing.T) {
 
 		unwrapped := strings.Join(strings.Fields(string(text)), " ")
 
-		assert.True(t, strings.Contains(unwrapped, e.sentence), "%s lacks the sentence of the excuse %q: %s", e.page, e.name, e.sentence)
+		assert.Contains(t, unwrapped, e.sentence, "%s, for the excuse %q", e.page, e.name)
 	}
 }
 

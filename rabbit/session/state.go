@@ -25,7 +25,7 @@ const (
 )
 
 // tried reports whether the lease was ever asked for.
-func (s state) tried() bool { return s >= trying }
+func (s state) tried() bool { return s != fetched && s != unneeded }
 
 // undecided reports whether the target may be free. Later deliveries then wait, so that free targets keep the broker's order.
 func (s state) undecided() bool { return s <= trying }
