@@ -73,7 +73,7 @@ func TestSuitesOfReleases(t *testing.T) {
 		source = suites[0].source
 	}
 	// The race detector is left out, since `make test-all` has it, and it makes a sidecar several times slower.
-	for _, tags := range []string{"none", "failpoint", "failpoint,gateoff"} {
+	for _, tags := range []string{"none", "failpoint", "failpoint,gateoff", "portable"} {
 		build(ctx, t, source, "build", "-ldflags=-s -w", "-tags", tags, "-o", filepath.Join(builds, tags), "./cmd/fencerider")
 	}
 	if wg.Wait(); t.Failed() {
