@@ -111,14 +111,10 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 		}
 		call := &storeCall{identity: req.Ref.Identity, since: c.opts.Clock.Boot()}
 		q.asking.Store(call)
-		begun, err := c.opts.Log.Begin(ctx, req)
+		begun, err := c.send(ctx, req, call.since)
 		q.asking.CompareAndSwap(call, nil)
 		c.completions.returned(req.Ref.LockKey, len(req.Endings), err == nil && begun.Ended)
 		req.Endings = nil
-		if !lost && interrupted(ctx, err) {
-			lost = true
-			begun, err = c.askWithoutCaller(req, call.since)
-		}
 		if err == nil {
 			if lost {
 				// The first request may still arrive. Without receipts the endings
@@ -168,18 +164,25 @@ func (c *Coordinator) ask(ctx context.Context, q *lockQueue, req leaseclient.Beg
 	}
 }
 
-// interrupted reports whether a Begin has no reply because its caller has left.
-func interrupted(ctx context.Context, err error) bool {
-	noReply := leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown && !isInFlight(err)
-	return noReply && errors.Is(ctx.Err(), context.Canceled)
-}
-
-// askWithoutCaller repeats an interrupted Begin, so that the adapter gets the commits that a healthy store has accepted,
-// and finishes or abandons them. A withdrawal is worse: if a failover loses it, the effects arrive out of order.
-// The store has half of the arrival bound since the boot time sent, because the caller may have other commits to send.
-func (c *Coordinator) askWithoutCaller(req leaseclient.BeginRequest, sent time.Duration) (*leaseclient.Begun, error) {
-	ctx, cancel := context.WithTimeout(c.work, sent+c.opts.Bound/2-c.opts.Clock.Boot())
+// send sends one Begin at the boot time sent. The request outlasts a caller that leaves, so that the adapter gets the commits
+// that a healthy store has accepted, and finishes or abandons them. A withdrawal is worse: if a failover loses it, the effects
+// arrive out of order. The store has only half of the arrival bound, because the caller may have other commits to send.
+func (c *Coordinator) send(caller context.Context, req leaseclient.BeginRequest, sent time.Duration) (*leaseclient.Begun, error) {
+	deadline, bounded := caller.Deadline()
+	if !bounded || caller.Err() != nil {
+		return c.opts.Log.Begin(caller, req)
+	}
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(caller), deadline)
 	defer cancel()
+	stop := context.AfterFunc(caller, func() {
+		select {
+		case <-time.After(sent + c.opts.Bound/2 - c.opts.Clock.Boot()):
+		case <-c.work.Done():
+		case <-ctx.Done():
+		}
+		cancel()
+	})
+	defer stop()
 	return c.opts.Log.Begin(ctx, req)
 }
 

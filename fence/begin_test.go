@@ -317,7 +317,7 @@ func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			b := virtualBench(t, valkeystore.LatestFormat, bound)
 			l, start := b.acquire(t, "one"), time.Now()
-			log := repliesFrom{b.store, start.Add(tc.repliesAfter)}
+			log := &repliesFrom{CommitLog: b.store, at: start.Add(tc.repliesAfter)}
 			c, _ := runs(t, Options{Log: log, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
 			ctx, leave := context.WithCancel(t.Context())
 			time.AfterFunc(time.Millisecond, leave)
@@ -325,6 +325,7 @@ func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
 			as, err := c.Begin(ctx, l.Ref(), publishes("c1"))
 			assert.Equal(t, tc.code, leaseclient.CodeOf(err))
 			assert.Equal(t, tc.returnsAfter, time.Since(start))
+			assert.Equal(t, 1, log.begins, "a second request could take a slower connection")
 
 			advance(2 * bound)
 			assert.Equal(t, len(as), b.open(t, l, "c1"))
@@ -335,10 +336,12 @@ func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
 // repliesFrom holds the replies to all Begins until a time.
 type repliesFrom struct {
 	leaseclient.CommitLog
-	at time.Time
+	at     time.Time
+	begins int
 }
 
-func (s repliesFrom) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+func (s *repliesFrom) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	s.begins++
 	begun, err := s.CommitLog.Begin(ctx, r)
 	select {
 	case <-time.After(time.Until(s.at)):

@@ -74,7 +74,7 @@
 //	                     request: the same attempt is repeated. Without a reply by then
 //	                     it is withdrawn, and the caller is told lease_outcome_unknown,
 //	                     whatever refusal comes later. A caller that leaves is no silence:
-//	                     the attempt is repeated without it, within half of F
+//	                     the reply is awaited without it, for half of F
 //	End    taken out     the commit has its outcome
 //	       settling      a settler may be sending the effect: repeated until it has finished
 //	       silence       repeated

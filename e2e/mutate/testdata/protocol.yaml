@@ -28,10 +28,10 @@
   to: "func() {}"
   package: fence
   test: TestRefusalWaitsUntilTheStoreHasItsEnding
-- rule: a Begin whose caller has left is repeated
+- rule: a Begin outlasts a caller that leaves
   file: fence/begin.go
-  from: "!lost && interrupted(ctx, err)"
-  to: "false"
+  from: "return c.opts.Log.Begin(ctx, req)"
+  to: "_ = ctx; return c.opts.Log.Begin(caller, req)"
   package: fence
   test: TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent
 - rule: a settler sends within the arrival bound of its latest claim
