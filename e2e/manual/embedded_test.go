@@ -127,7 +127,8 @@ func TestEmbeddedStoreLetsLaterRunsWriteTheSameDocument(t *testing.T) {
 
 func TestEmbeddedStoreTakesLargeWrites(t *testing.T) {
 	t.Parallel()
-	x := newTerminal(t)
+	// The race detector makes the embedded store's Lua ten times slower, so that this bulk would exceed the store's timeouts.
+	x := newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "plain"), ".")
 	x.hideValkey()
 	const documents, largeBytes = 2000, 900_000
 	var docs []string
