@@ -76,6 +76,9 @@ func (s *scenario) disorder(o outcome) (problems []string) {
 			if late == early || late.target != early.target || !keepsPlace(late) {
 				continue
 			}
+			if o.crossedCancel(late) || o.crossedCancel(early) {
+				continue
+			}
 			a, b := deliveries[late.number][0], deliveries[early.number][0]
 			if a.to == b.to && a.tag < b.tag || b.at.Sub(a.at) >= orderGap {
 				problems = append(problems, fmt.Sprintf("%v, %s: it starts after job %d, which was delivered later", late, late.wave.fault, early.number))
@@ -91,7 +94,7 @@ func (s *scenario) overtaken(o outcome) (problems []string) {
 		return nil
 	}
 	latest := map[string]int{}
-	for _, j := range o.starts {
+	for _, j := range slices.DeleteFunc(slices.Clone(o.starts), o.crossedCancel) {
 		if j.number < latest[j.target] && !o.tallies[j].longOutage {
 			problems = append(problems, fmt.Sprintf("%v, %s: it starts after job %d, which was published later", j, j.wave.fault, latest[j.target]))
 		}
@@ -101,7 +104,7 @@ func (s *scenario) overtaken(o outcome) (problems []string) {
 }
 
 func TestOvertakenJobIsFound(t *testing.T) {
-	w, sc := &wave{fault: deploy}, &scenario{singleActive: true}
+	w, sc := &wave{fault: burst}, &scenario{singleActive: true}
 	first, second, other := &job{number: 0, target: "a", wave: w}, &job{number: 1, target: "a", wave: w}, &job{number: 2, target: "b", wave: w}
 
 	assert.Empty(t, sc.overtaken(outcome{starts: []*job{other, first, first, second}}))
@@ -155,7 +158,7 @@ func TestDisorderIsFound(t *testing.T) {
 	w := &wave{fault: noFault}
 	first, second := &job{number: 0, target: "a", wave: w}, &job{number: 1, target: "a", wave: w}
 	deliver := func(j *job, connection int, tag uint64, after time.Duration) delivery {
-		return delivery{j.number, consumerID{connection, 1}, tag, time.Time{}.Add(after)}
+		return delivery{job: j.number, to: consumerID{connection, 1}, tag: tag, at: time.Time{}.Add(after)}
 	}
 	oneChannel := []delivery{deliver(first, 1, 1, 0), deliver(second, 1, 2, 0)}
 	again := slices.Concat(oneChannel, []delivery{deliver(first, 1, 3, 0)})

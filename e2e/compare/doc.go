@@ -18,6 +18,7 @@
 //
 // Every third seed has a second scenario, with a single active consumer. There the jobs of a target start in the order of
 // their publishing: in bursts, while a worker stops gracefully, and while Valkey restarts or fails over for 12 s.
+// A job whose delivery crosses the worker's basic.cancel has no place in that order.
 //
 // Every second seed also has a pipeline. Its workers keep their state outside the fence, and skip a job that a run has begun.
 // They consume, block their connection, poll, or cancel after each job. Each job sends a result, and a job of another kind with

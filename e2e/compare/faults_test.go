@@ -110,6 +110,7 @@ func (s *side) begin(w *wave) (end func()) {
 	case brokerAlarm:
 		return s.tap.stall(alarm)
 	case deploy:
+		s.stop = workerStop{at: time.Now(), lastAck: s.journal.lastSuccess()}
 		s.journal.of(w.struck[0]).stopWorker()
 		return func() {}
 	default:

@@ -26,6 +26,8 @@ type journal struct {
 	lines  []string
 	jobs   map[*job]progress
 	starts []*job
+	// succeeded is when the latest run has succeeded, just before its acknowledgement.
+	succeeded time.Time
 }
 
 func newJournal() *journal { return &journal{jobs: map[*job]progress{}} }
@@ -68,3 +70,16 @@ func (l *journal) start(j *job) int {
 
 // mail records an effect outside the fence.
 func (l *journal) mail(j *job) { l.update(j, func(p *progress) { p.mails++ }) }
+
+// succeed records that a run is about to acknowledge its job.
+func (l *journal) succeed() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.succeeded = time.Now()
+}
+
+func (l *journal) lastSuccess() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.succeeded
+}

@@ -41,6 +41,7 @@ type outcome struct {
 	tallies    map[*job]tally
 	starts     []*job
 	deliveries []delivery
+	stop       workerStop
 	// stuck is the wait that has timed out.
 	stuck   error
 	journal string
@@ -48,7 +49,10 @@ type outcome struct {
 
 // outcome collects the outcome after the workers have stopped.
 func (s *side) outcome(played []*wave, stuck error) outcome {
-	o := outcome{tallies: map[*job]tally{}, starts: s.journal.starts, deliveries: s.tap.history(), stuck: stuck, journal: s.journal.String()}
+	o := outcome{
+		tallies: map[*job]tally{}, starts: s.journal.starts, deliveries: s.tap.history(), stop: s.stop,
+		stuck: stuck, journal: s.journal.String(),
+	}
 	found := s.read()
 	for _, j := range s.jobs {
 		if p := s.journal.of(j); slices.Contains(played, j.wave) {

@@ -54,6 +54,7 @@ type side struct {
 	clients                         []*connection
 	subscribed                      atomic.Int32
 	faultBegan                      time.Time
+	stop                            workerStop
 
 	// The ways of workers and sidecars to the servers. The tap is in front of the broker's link.
 	couch, broker *leasetest.Link

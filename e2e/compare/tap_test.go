@@ -25,6 +25,7 @@ const (
 	bodyFrame          = 3
 
 	channelCloseOK = 20<<16 | 41
+	basicCancel    = 60<<16 | 30
 	basicPublish   = 60<<16 | 40
 	basicDeliver   = 60<<16 | 60
 	basicAck       = 60<<16 | 80
@@ -76,6 +77,8 @@ type delivery struct {
 	to  consumerID
 	tag uint64
 	at  time.Time
+	// redelivered is RabbitMQ's flag.
+	redelivered bool
 }
 
 // tap is a relay in front of RabbitMQ that reads the frames. It knows which jobs are unacknowledged, also those that a
@@ -147,6 +150,8 @@ func (p *tap) toBroker(ctx context.Context, id int, client, server net.Conn) {
 			p.block(ctx, client, server)
 		case basicAck, basicReject, basicNack:
 			p.acknowledged(from, f)
+		case basicCancel:
+			p.journal.logf("    RabbitMQ gets basic.cancel on channel %v", from)
 		case channelCloseOK:
 			p.closed(from)
 		}
@@ -156,8 +161,8 @@ func (p *tap) toBroker(ctx context.Context, id int, client, server net.Conn) {
 
 func (p *tap) toClient(ctx context.Context, id int, client, server net.Conn) {
 	r := bufio.NewReader(server)
-	// tags has the tag of each delivery whose body is still to come.
-	tags := map[consumerID]uint64{}
+	// begun has each delivery whose body is still to come.
+	begun := map[consumerID]*delivery{}
 	for {
 		f, err := readFrame(r)
 		if err != nil {
@@ -168,13 +173,16 @@ func (p *tap) toClient(ctx context.Context, id int, client, server net.Conn) {
 		switch {
 		case f.method() == basicDeliver:
 			consumerTagSize := int(f.arguments()[0])
-			tags[to] = binary.BigEndian.Uint64(f.arguments()[1+consumerTagSize:])
+			rest := f.arguments()[1+consumerTagSize:]
+			begun[to] = &delivery{to: to, tag: binary.BigEndian.Uint64(rest), redelivered: rest[8]&1 != 0}
 		case f.method() == channelCloseOK:
 			p.closed(to)
-		case f[0] == bodyFrame && tags[to] != 0:
-			number, _ := strconv.Atoi(string(f.payload())) // the worker reports a wrong body
-			p.delivered(delivery{number, to, tags[to], time.Now()})
-			delete(tags, to)
+		case f[0] == bodyFrame && begun[to] != nil:
+			d := *begun[to]
+			d.job, _ = strconv.Atoi(string(f.payload())) // the worker reports a wrong body
+			d.at = time.Now()
+			p.delivered(d)
+			delete(begun, to)
 		}
 		if _, err := client.Write(f); err != nil {
 			return
@@ -183,7 +191,7 @@ func (p *tap) toClient(ctx context.Context, id int, client, server net.Conn) {
 }
 
 func (p *tap) delivered(d delivery) {
-	p.journal.logf("    RabbitMQ delivers job %d to channel %v", d.job, d.to)
+	p.journal.logf("    RabbitMQ delivers job %d to channel %v, redelivered: %v", d.job, d.to, d.redelivered)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.deliveries, p.open = append(p.deliveries, d), append(p.open, d)

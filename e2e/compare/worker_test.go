@@ -152,6 +152,7 @@ func (c *consumer) run(ctx context.Context, d amqp091.Delivery, out *publisher) 
 	}
 	c.journal.mail(j)
 	r.reach(ctx, beforeAck)
+	c.journal.succeed()
 	r.logf("succeeds, and acknowledges: %v", d.Ack(false))
 }
 
