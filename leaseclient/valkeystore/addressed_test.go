@@ -153,3 +153,28 @@ func TestOnlyTheHolderHearsOfAConflict(t *testing.T) {
 	require.ErrorIs(t, err, leaseclient.ErrWaitKnown)
 	assert.Equal(t, map[string]string{a.held.InstanceID: "contended"}, a.hearing())
 }
+
+func TestOnlyTheFirstWaitingJobPollsOftenAndTellsTheHolder(t *testing.T) {
+	t.Parallel()
+	a := newAudience(t)
+	a.join(a.held.InstanceID)
+	a.waits("first", 1)
+	a.waits("second", 2)
+	ask := func(turn *leaseclient.Turn) (pause time.Duration, holderHears string) {
+		job := acquireRequest(a.id, "waiter")
+		job.Brief, job.Turn = true, turn
+		_, err := a.Acquire(t.Context(), job)
+		require.ErrorIs(t, err, leaseclient.ErrWaitKnown)
+		return leaseclient.AsError(err).RetryAfter, a.hearing()[a.held.InstanceID]
+	}
+
+	pause, heard := ask(a.turn("second", 2))
+	assert.Equal(t, time.Second, pause)
+	assert.Empty(t, heard)
+
+	for _, turn := range []*leaseclient.Turn{a.turn("first", 1), a.turn("without a place", 3)} {
+		pause, heard = ask(turn)
+		assert.LessOrEqual(t, pause, 500*time.Millisecond, turn.Waiter)
+		assert.Equal(t, "contended", heard, turn.Waiter)
+	}
+}

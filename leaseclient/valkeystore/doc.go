@@ -74,7 +74,8 @@
 // Every subscriber costs the server a write for each notice. So a sidecar ([Store.WatchAs]) also subscribes to
 // "{<namespace>}:sidecar:<instance>", and to "{<namespace>}:sidecars", which only serves to count such subscribers. While
 // nobody else listens, the release of a job's lease goes to the first waiting job alone, and a conflict to the holder
-// alone (scripts/lib/notices.lua). Waiters still poll, so a lost message costs only time. Everybody hears a release
+// alone (scripts/lib/notices.lua). Waiters still poll, so a lost message costs only time: up to 0.5 s for the first job,
+// and 1 s for those behind it. Everybody hears a release
 //
 //   - while a sidecar up to v0.7.0 or a caller of [Store.Watch] is connected;
 //   - in a cluster, and if the user may not run PUBSUB NUMSUB, since the script cannot count the subscribers;

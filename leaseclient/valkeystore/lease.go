@@ -66,8 +66,11 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 		return s.acquired(ctx, r, a)
 	case "lease_conflict":
 		conflict := &leaseclient.Error{Code: leaseclient.CodeConflict, Op: op, RetryAfter: conflictRetry()}
-		if a.first() == "known" {
+		switch a.first() {
+		case "known":
 			conflict.Err = leaseclient.ErrWaitKnown
+		case "behind":
+			conflict.Err, conflict.RetryAfter = leaseclient.ErrWaitKnown, inLineRetry
 		}
 		return nil, conflict
 	case "job_missing":
@@ -145,6 +148,9 @@ func firstDigest(r leaseclient.AcquireRequest, ttl, life time.Duration, first *v
 	}
 	return digest
 }
+
+// inLineRetry is the pause of a job that waits behind another one. A notice tells that job of its turn.
+const inLineRetry = time.Second
 
 // conflictRetry returns the pause before a refused acquisition retries. It does not reveal when the other
 // owner's lease ends. The jitter keeps many callers from retrying at once.

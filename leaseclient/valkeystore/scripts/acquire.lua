@@ -68,6 +68,7 @@ if refusal then return refusal end
 
 if lease then
   note_refusal(fence, turn)
+  if for_job and waits_in_line(turn) then return { 'lease_conflict', text(NOW), 'behind' } end
   local told = for_job and tell_holder(lease, r.service_instance_id, turn)
   return { 'lease_conflict', text(NOW), told and 'known' or nil }
 end

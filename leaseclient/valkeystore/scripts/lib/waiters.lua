@@ -36,6 +36,14 @@ local function has_place(turn)
   return turn ~= '' and redis.pcall('HEXISTS', lock('turns'), 'w:' .. string.match(turn, ' (.*)$')) == 1
 end
 
+-- waits_in_line reports whether a caller is a job with a place, behind the job of another sidecar. That sidecar tells
+-- the holder, and notices an expiry.
+local function waits_in_line(turn) -- rare
+  if not has_place(turn) then return false end
+  local first = first_waiter(hash(lock('turns')) or {})
+  return first ~= nil and first ~= string.match(turn, ' (.*)$')
+end
+
 -- note_refusal records that a lease is in the way of a caller. One attempt is no wait. After a further one, the
 -- caller waits for twice the pause between them.
 local function note_refusal(fence, turn) -- rare
