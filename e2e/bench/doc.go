@@ -22,4 +22,10 @@
 // The bytes stay only until a target has 20 leases in its history, or is reclaimed. No job asks the registry. A job needs a
 // fifth call if its acknowledgement is a commit, as in the row with_job of BenchmarkJobCapacity, and often when its worker
 // does not wait for confirms.
+//
+// A server that is not saturated shares fewer syncs: a job then takes 1.5 to 3.2 ms of its CPU time.
+//
+// # The lease API
+//
+// Concurrent acquisitions of new targets share a read of the registry, unless CouchDB is a cluster.
 package bench
