@@ -310,12 +310,19 @@ func TestPublishersUnderLoadAndFaults(t *testing.T) {
 	t.Logf("%d messages in the queue, %d confirmed, %d refused or unknown, faults %v", len(ms), len(l.confirmed), l.refused, l.faults)
 }
 
+// A stale message needs two sidecars that publish within one second of a fault. A busy machine can keep one of them from
+// that, so the load has several rounds.
 func TestWithoutTheGateTheSameLoadIsFoundOut(t *testing.T) {
 	t.Parallel()
-	l, ms := suffer(t, "open", 2, 500, 0)
-	if v := audit(ms, l.confirmed); len(v) == 0 {
-		t.Errorf("the audit finds nothing wrong with sidecars that guard nothing: %d messages, faults %v", len(ms), l.faults)
+	const rounds = 4
+	for range rounds {
+		l, ms := suffer(t, "open", 2, 500, 0)
+		if len(audit(ms, l.confirmed)) > 0 {
+			return
+		}
+		t.Logf("no violation among %d messages, faults %v", len(ms), l.faults)
 	}
+	t.Errorf("in %d rounds, the audit finds nothing wrong with sidecars that guard nothing", rounds)
 }
 
 func TestAuditFindsWhatIsPlanted(t *testing.T) {
