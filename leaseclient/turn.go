@@ -19,8 +19,8 @@ type Turn struct {
 // requeued, and no waiter has claimed it for half a second.
 var ErrJobMissing = errors.New("an earlier job is still in its queue")
 
-// ErrWaitKnown comes with a conflict whose caller need not report that it waits: the store has told the holder, or no
-// holder would hear of it.
+// ErrWaitKnown comes with a conflict whose caller need not report that it waits: the store has told the holder, no
+// holder would hear of it, or the sidecar of an earlier job reports it.
 var ErrWaitKnown = errors.New("the lock is held, or kept for an earlier job")
 
 // Turns keeps the order of the jobs that wait for a lock. The order is advice: no lease depends on it, and a

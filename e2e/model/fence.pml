@@ -128,7 +128,7 @@ active [SIDECARS] proctype writer() provided (!dead[_pid]) {
           :: arrive(); ADD(abandoned)                                     /* the server's reply is lost */
           :: refuse()
           fi
-       :: printf("commit %d is abandoned\n", c); ADD(abandoned)           /* also after an interrupted Begin */
+       :: printf("commit %d is abandoned\n", c); ADD(abandoned)           /* also if its caller has left */
        :: until_not_after[c] == 0 -> printf("commit %d is withdrawn\n", c); /* the store was silent */
           DROP(owed); ADD(endings); !HAS(endings) || WITHOUT_HOLD
        fi;
