@@ -102,13 +102,23 @@ func (n *server) start(t *testing.T) {
 	// still writes a file into its folder.
 	n.cmd.Stdout = io.Discard
 	require.NoError(t, n.cmd.Start())
-	leasetest.Eventually(t, "the server on port "+n.port+" answers", func() error {
-		c, err := net.Dial("tcp", n.addr())
-		if err == nil {
-			_ = c.Close()
-		}
+	leasetest.Eventually(t, "the server on port "+n.port+" answers", n.answers)
+}
+
+// answers returns nil once the server replies to a command, even with an error. An open port is not
+// enough, since the server opens its ports for TLS and for the cluster after that one.
+func (n *server) answers() error {
+	c, err := net.Dial("tcp", n.addr())
+	if err != nil {
 		return err
-	})
+	}
+	defer func() { _ = c.Close() }()
+	_ = c.SetDeadline(time.Now().Add(time.Second))
+	if _, err := io.WriteString(c, "PING\r\n"); err != nil {
+		return err
+	}
+	_, err = c.Read(make([]byte, 1))
+	return err
 }
 
 // kill ends the process at once.
