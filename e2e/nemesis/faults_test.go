@@ -491,6 +491,8 @@ const aloneFrom = 8 * time.Minute
 // sidecars and links run beside faults of the lease store. Every five seconds nemesis also pauses
 // a worker in the middle of its change.
 func (c *campaign) nemesis(ctx context.Context, faults []fault, d time.Duration) {
+	// Until the first lease the registry is empty, and recover refuses a flushed store without --epoch.
+	leasetest.Eventually(c.t, "a worker has written before the first fault", func() bool { return c.grantedAfter(0, "") })
 	until := c.since() + d
 	lanes := harness.NewGroup(c.t)
 	var alone sync.Mutex
