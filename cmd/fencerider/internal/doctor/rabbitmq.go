@@ -168,7 +168,9 @@ func mayPublish(ctx context.Context, conn *amqp091.Connection) (bool, error) {
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	blocked := conn.NotifyBlocked(make(chan amqp091.Blocking, 4))
 	returned := ch.NotifyReturn(make(chan amqp091.Return, 1))
-	if err := ch.PublishWithContext(ctx, "", leaseclient.NewID("fencerider-doctor"), true, false, amqp091.Publishing{Expiration: "1"}); err != nil {
+	// A broker in an alarm stops reading behind the header. Without a body, it would also return the message.
+	probe := amqp091.Publishing{Expiration: "1", Body: []byte("?")}
+	if err := ch.PublishWithContext(ctx, "", leaseclient.NewID("fencerider-doctor"), true, false, probe); err != nil {
 		return false, err
 	}
 	select {
