@@ -191,8 +191,10 @@ func TestMessageThatTheStoreHasForgottenArrives(t *testing.T) {
 	before := store.Backup()
 	k.Confirmed("a1")
 
+	// The worker connects first, since a random name in its handshake can contain "a2", too.
+	second := a.Worker()
 	cut.TakeRequests("a2")
-	_, err := a.Worker().Publish("a2")
+	_, err := second.Publish("a2")
 	require.NoError(t, err)
 	<-cut.Taken()
 
