@@ -110,6 +110,9 @@ func jobQueues(ctx context.Context, o Options) []Finding {
 // unaskedReturns is how many attempts a wait can cost a job whose rule does not ask for returns.
 const unaskedReturns = 2
 
+// stayingReturns is how many further attempts a backlog can cost a job while its workers restart. Package session has the rule.
+const stayingReturns = 6
+
 // returnsTo returns how often the sidecars may return a job to a queue.
 func returnsTo(q queue, o Options) int {
 	if o.Policy.Requeues(q.Name) {
@@ -131,6 +134,11 @@ func jobQueue(at string, q queue, major, minor, returns int) Finding {
 		return bad(at, Failed,
 			"it gives a job up that comes back more than "+strconv.Itoa(limit)+" times, and sidecars return one up to "+strconv.Itoa(returns)+" times",
 			unlimit+"above that number; FENCERIDER_LEND_RETURNS sets the number for on_conflict: requeue")
+	case counted && limit < returns+stayingReturns:
+		enough := strconv.Itoa(returns + stayingReturns)
+		return bad(at, Warning,
+			"it gives a job up that comes back more than "+strconv.Itoa(limit)+" times, and one in a backlog can come back "+enough+" times while workers restart",
+			unlimit+"to at least "+enough+" with a dead-letter exchange")
 	case deadLetter == "":
 		return bad(at, Warning, "a job that comes back more than "+strconv.Itoa(limit)+" times is dropped", unlimit+"give it a dead-letter exchange")
 	default:

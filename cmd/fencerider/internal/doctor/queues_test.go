@@ -60,8 +60,8 @@ func TestQueuesOfJobs(t *testing.T) {
 	management.User = url.User("monitor")
 	for v, want := range map[string]string{
 		"":       "=not checked",
-		"3.13.7": ": jobs.few=failed : jobs.dead=ok : jobs.default=ok : jobs.ever=ok",
-		"4.2.5":  ": jobs.few=failed : jobs.dead=ok : jobs.default=warning : jobs.ever=ok",
+		"3.13.7": ": jobs.few=failed : jobs.dead=warning : jobs.default=ok : jobs.ever=ok",
+		"4.2.5":  ": jobs.few=failed : jobs.dead=warning : jobs.default=warning : jobs.ever=ok",
 		"4.3.1":  ": jobs.few=warning : jobs.dead=ok : jobs.default=warning : jobs.ever=ok",
 	} {
 		version = v
@@ -70,7 +70,7 @@ func TestQueuesOfJobs(t *testing.T) {
 		}
 	}
 	version, o.Policy = "4.2.5", jobsWith(t, "")
-	if got := states(); !strings.HasPrefix(got, ": jobs.few=warning") {
+	if got := states(); !strings.HasPrefix(got, ": jobs.few=warning : jobs.dead=ok") {
 		t.Errorf("with a rule that asks for no returns: %s", got)
 	}
 	o.AMQP.Path = "/empty"
@@ -80,6 +80,20 @@ func TestQueuesOfJobs(t *testing.T) {
 	o.Policy = nil
 	if got := states(); got != "" {
 		t.Errorf("without queues of jobs: %s", got)
+	}
+}
+
+func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
+	for limit, want := range map[int]State{2: Failed, 3: Warning, 7: Warning, 8: OK} {
+		var q queue
+		q.Policy.Limit, q.Policy.DeadLetter = &limit, "dlx"
+
+		found := jobQueue("jobs", q, 4, 2, unaskedReturns)
+
+		require.Equal(t, want, found.State, "a limit of %d", limit)
+		if want == Warning {
+			require.Contains(t, found.Do, "at least 8")
+		}
 	}
 }
 
