@@ -1,10 +1,10 @@
-# The tests of releases that also fail with the binary of their own release, by a race in the test. After exactly this
+# The tests of releases that also fail with a released binary, by a race in the test. After exactly this
 # failure, `make test-released` runs such a test again, twice at most, and says so in its report.
 #
 #   test      the test, or TEST/SUBTEST
 #   releases  the releases whose test has the race
 #   says      a piece of its output, so that another failure of the same test does not run again
-#   rate      how often it failed so with its own binary: make test-released RELEASE=v0.4.0 RUN=TEST OWN=40
+#   rate      how often it failed so, usually with its own binary: make test-released RELEASE=v0.4.0 RUN=TEST OWN=40
 #   race      the cause
 
 - test: TestAMQPClientCelery
@@ -37,3 +37,17 @@
   race: >
     The test holds Valkey's replies, and waits for a further request. The client picks one of its connections at random, and
     sends nothing on one that still needs its handshake, or that waits for a reply and has never had two requests at once.
+
+- test: TestMessageThatTheStoreHasForgottenArrives
+  releases: [v0.2.0, v0.3.0, v0.4.0, v0.5.0, v0.6.0, v0.7.0]
+  says: the connection to the broker was lost
+  rate: 5 of 150 runs with v0.6.0
+  race: >
+    The link drops the request that contains "a2". The random name of the worker's presence queue can contain that text, too.
+
+- test: TestMessagesOfBeforeARestartComeFirst
+  releases: [v0.2.0, v0.3.0, v0.4.0]
+  says: "arrived: a0/1 a0/1 a1/1 a2/1"
+  rate: 1 of 60 runs with v0.7.0, under the test of v0.2.0; none of 100 with v0.2.0
+  race: >
+    The test kills the sidecar just after a confirm. If the store has not recorded that confirm yet, the successor repeats the message.
