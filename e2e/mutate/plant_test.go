@@ -17,11 +17,27 @@ import (
 // notAnAssertion matches the output of a test that has crashed or waited in vain.
 var notAnAssertion = regexp.MustCompile(`(?m)^(panic|fatal error): |not in time: |not within \S+: `)
 
-// run runs the bug's test. The flags are in the environment, so they also reach the builds of a test.
-func (b bug) run(flags string) (output string, passed bool) {
-	cmd := exec.Command("go", "test", "-vet=off", "-ldflags=-s -w", "-count=1", "-failfast", "-timeout=3m", "-run=^"+b.Test+"$", "./"+b.Package)
-	cmd.Dir, cmd.Env = top, append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flags)
-	out, err := cmd.CombinedOutput()
+// command prepares a program in a folder of the checkout. The flags are in the environment, so they also reach the builds
+// of a test.
+func command(dir, flags, program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(program, args...)
+	cmd.Dir = filepath.Join(top, dir)
+	cmd.Env = append(cmd.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flags)
+	return cmd
+}
+
+// build compiles the tests of the bug's package into a folder. The optimizer would take longer than most tests.
+func (b bug) build(t *testing.T, dir, flags string) (binary string) {
+	t.Helper()
+	binary = filepath.Join(dir, "tests")
+	out, err := command(".", flags, "go", "test", "-c", "-o", binary, "-vet=off", "-gcflags=-N -l", "-ldflags=-s -w", "./"+b.Package).CombinedOutput()
+	require.NoError(t, err, "the tests do not compile:\n%s", out)
+	return binary
+}
+
+// run runs the bug's test.
+func (b bug) run(binary, flags string) (output string, passed bool) {
+	out, err := command(b.Package, flags, binary, "-test.failfast", "-test.timeout=3m", "-test.run=^"+b.Test+"$").CombinedOutput()
 	return string(out), err == nil
 }
 
@@ -39,16 +55,22 @@ func (b bug) overlay(t *testing.T) string {
 }
 
 func TestBugsAreNoticed(t *testing.T) {
+	// unchanged has the tests of each package without a bug. They outlive the subtest that builds them.
+	unchanged, lastingDir := map[string]string{}, t.TempDir
 	sound := map[string]bool{}
 	eachBug(t, func(t *testing.T, b bug) {
+		if unchanged[b.Package] == "" {
+			unchanged[b.Package] = b.build(t, lastingDir(), "")
+		}
 		name := b.Package + "." + b.Test
 		if !sound[name] {
-			if out, passed := b.run(""); !passed {
+			if out, passed := b.run(unchanged[b.Package], ""); !passed {
 				t.Fatalf("%s fails without the bug:\n%s", name, out)
 			}
 			sound[name] = true
 		}
-		switch out, passed := b.run(b.overlay(t)); {
+		planted := b.overlay(t)
+		switch out, passed := b.run(b.build(t, t.TempDir(), planted), planted); {
 		case passed:
 			t.Errorf("the bug survives %s:\n%s", name, out)
 		case !strings.Contains(out, "--- FAIL: Test") || notAnAssertion.MatchString(out):
