@@ -37,7 +37,7 @@
 - rule: a missing answer never means that a write did not happen
   file: couch/docwrite/meaning.go
   from: "case a == nil:\n\t\treturn Doubt"
-  to: "case a == nil:\n\t\treturn Refused"
+  to: "case a == nil:\n\t\treturn Gone"
   package: couch/docwrite
   test: TestWriteWithoutAnAnswerIsRepeatedWithTheLoginOfItsWorker
 - rule: a write that is found is confirmed

@@ -19,7 +19,7 @@
 - rule: a job runs again when its copy is dropped
   file: fence/runs/fate.go
   from: 'r.MarkForRerun(fence.MessageWithheld)'
-  to: ''
+  to: '_ = fence.MessageWithheld'
   package: rabbit
   test: TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy
 - rule: a message for another target is no copy

@@ -153,7 +153,7 @@
   from: 'if endsLostJob || '
   to: 'if false && endsLostJob || '
   package: e2e
-  test: TestAcknowledgementOfALostJobStaysBehindItsMessages
+  test: TestAcknowledgementOfALostJobStaysBehindItsMessages/acquire:_on_write,_its_channel
 - rule: and behind those of the worker's other connections
   file: rabbit/session/unacked.go
   from: 'return ch.HasLostJobs() || '
