@@ -33,20 +33,16 @@ func (s *setup) guarded(o GuardOptions) *Guard {
 	if changed, err := g.Install(s.t.Context(), s.db, o); err != nil || !changed {
 		s.t.Fatalf("install: %v %v", changed, err)
 	}
-	s.awaitGuard(o.Adopt)
+	s.awaitRefusal(&fence.Stamp{}) // every guard refuses a stamp without a lease
 	return g
 }
 
-// awaitGuard waits until CouchDB refuses a write without a stamp, since it reloads validation functions in the background.
-// A guard that adopts documents refuses such a write only over a stamp.
-func (s *setup) awaitGuard(adopts bool) {
+// awaitRefusal waits until CouchDB refuses a new document with the stamp, since it reloads validation functions in the
+// background.
+func (s *setup) awaitRefusal(st *fence.Stamp) {
 	s.t.Helper()
 	leasetest.Eventually(s.t, "CouchDB uses the installed validation function", func() bool {
-		id, rev := leaseclient.NewID("probe"), ""
-		if adopts {
-			rev = s.must(s.via("PUT", "/"+id, `{}`), 201).member("rev")
-		}
-		return s.round(id, rev, nil).code == 403
+		return s.round(leaseclient.NewID("probe"), "", st).code == 403
 	})
 }
 
@@ -131,7 +127,7 @@ func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
 	changed, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence"})
 	require.NoError(t, err)
 	require.True(t, changed, "changed is false")
-	s.awaitGuard(false)
+	s.awaitRefusal(nil)
 	next := s.stored("/new").member("_rev")
 	s.must(s.round("new", next, nil), 403)
 	s.must(s.via("PUT", "/new", `{"v":1,"_rev":"`+next+`"}`), 201)
