@@ -72,7 +72,7 @@
   test: TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound
 - rule: a lookup joins no read that was sent before its call
   file: couch/registry/shared.go
-  from: "\t\ts.gathering = nil"
-  to: "\t\ts.gathering = read"
+  from: 'if s.gathering == read {'
+  to: 'if s.gathering == read && len(read.ids) == 1 {'
   package: couch/registry
   test: TestLookupSeesAnEntryThatWasWrittenDuringAnEarlierRead
