@@ -62,5 +62,5 @@
   file: rabbit/session/staying.go
   from: "waits[a.line] && a.deliveryCount >= s.limits(a).stay"
   to: "false"
-  package: rabbit
-  test: TestWaitingJobStaysWhenItsWorkerLeaves
+  package: rabbit/session
+  test: TestTranscripts
