@@ -261,6 +261,8 @@ func TestRegisteredJobThatComesBackStaysOver(t *testing.T) {
 			r.job(t, "a")
 			restore()
 			restart()
+			// The process that has released the lease refuses it in any case.
+			wantCode(t, r.another(t).write(t, l), leaseclient.CodeLost)
 			wantCode(t, r.write(t, l), leaseclient.CodeLost)
 		})
 	}
