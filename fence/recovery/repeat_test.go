@@ -52,9 +52,9 @@ func TestRepeatedRecoveryReachesTheSameVerdict(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for step, reached := 1, true; reached; step++ {
+				reached = false // also if the step is not run, as after a failure under -failfast
 				// The server runs a request whose reply is lost, so this covers an interruption before the next request.
 				t.Run(fmt.Sprint("step ", step), func(t *testing.T) {
-					reached = false
 					n, o := newNamespace(t), tc.options
 					n.acquire("a")
 					tc.lose(n)
