@@ -137,7 +137,8 @@ func jobQueue(at string, q queue, major, minor, returns int) Finding {
 	case counted && limit < returns+stayingReturns:
 		enough := strconv.Itoa(returns + stayingReturns)
 		return bad(at, Warning,
-			"it gives a job up that comes back more than "+strconv.Itoa(limit)+" times, and one in a backlog can come back "+enough+" times while workers restart",
+			"it gives a job up that comes back more than "+strconv.Itoa(limit)+" times, "+
+				"and one in a backlog can come back "+enough+" times while workers restart",
 			unlimit+"to at least "+enough+" with a dead-letter exchange")
 	case deadLetter == "":
 		return bad(at, Warning, "a job that comes back more than "+strconv.Itoa(limit)+" times is dropped", unlimit+"give it a dead-letter exchange")
