@@ -53,10 +53,12 @@ func TestReplicasOnlyRefusesWhatWouldNotBeSafe(t *testing.T) {
 	require.NoError(t, err)
 
 	require.ErrorIs(t, s.Ready(t.Context()), leaseclient.ErrReplicas)
+	// A grant waits for the replicas several times, each for most of a call's time. All of that fits into the request's.
+	hasty := openStore(t, n.url(), func(o *Options) { *o = s.opts; o.CallTimeout = 500 * time.Millisecond })
 	leasetest.Eventually(t, "an acquisition fails for want of a replica", func() bool {
-		request := acquireRequest(testIdentity("a"), "one")
-		request.Deadline = time.Now().Add(2 * time.Second)
-		_, err := s.Acquire(t.Context(), request)
+		request := acquireRequest(testIdentity(leaseclient.NewID("a")), "one")
+		request.Deadline = time.Now().Add(10 * time.Second)
+		_, err := hasty.Acquire(t.Context(), request)
 		require.Error(t, err, "a grant that no replica has")
 		return strings.Contains(privateText(err), "wait for replicas: 0 of the 1")
 	})
