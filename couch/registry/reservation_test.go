@@ -92,8 +92,8 @@ func TestReadyTellsOfADatabaseThatHasLostAWrite(t *testing.T) {
 		}
 		require.Equal(t, i, shrunk, "losses that were told before the deletion")
 		c.do(http.MethodDelete, "", nil)
-		// For a moment after a deletion, CouchDB can respond with 500.
-		leasetest.Eventually(t, "the registry is ready", func() error { return r.Ready(t.Context()) })
+		// For a moment after a deletion, CouchDB can respond with 500, or describe the deleted database.
+		leasetest.Eventually(t, "the registry is ready, and tells of a loss", func() bool { return r.Ready(t.Context()) == nil && shrunk > i })
 		require.Equal(t, i+1, shrunk, "losses that were told")
 	}
 }
