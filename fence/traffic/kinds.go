@@ -1,9 +1,13 @@
 package traffic
 
-import "regexp"
+import (
+	"regexp"
+
+	"github.com/starintel/fencerider/fence/celery"
+)
 
 // TaskHeader is the source that has the name of a Celery task.
-const TaskHeader = "header.task"
+const TaskHeader = "header." + celery.NameHeader
 
 var (
 	// kindSource matches the sources in which producers name the kind of a job. Only their values are kept as text.
@@ -14,10 +18,10 @@ var (
 )
 
 // kind returns the name of a job's kind, and its source. The property type comes before a header, and a header before a field.
-func (t texts) kind(celery bool) (name, source string) {
+func (t texts) kind(isTask bool) (name, source string) {
 	for candidate, text := range t {
-		named := !celery && kindSource.MatchString(candidate) && kindName.MatchString(text)
-		ofTask := celery && candidate == TaskHeader && !unwritable.MatchString(text)
+		named := !isTask && kindSource.MatchString(candidate) && kindName.MatchString(text)
+		ofTask := isTask && candidate == TaskHeader && !unwritable.MatchString(text)
 		if (named || ofTask) && candidate > source && len(text) <= maxSource {
 			name, source = text, candidate
 		}

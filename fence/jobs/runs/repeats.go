@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/starintel/fencerider/fence/celery"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -26,12 +27,11 @@ type history struct {
 
 // attemptOf returns the fingerprint of a Celery task's name, id and retry count, with an offset added to that count. It is
 // zero for any other message.
-func attemptOf(m Message, offset int) fingerprint {
-	if taskIn(m, "id") == 0 {
+func attemptOf(task celery.Task, offset int) fingerprint {
+	if task.ID == "" {
 		return 0
 	}
-	retries, _ := strconv.Atoi(m.Header("retries").Text) // a task without the header has had no retry
-	return fingerprintOf(m.Header("task").Text, m.Header("id").Text, strconv.Itoa(retries+offset))
+	return fingerprintOf(task.Name, task.ID, strconv.Itoa(task.Retries+offset))
 }
 
 // joinHistory gives a starting run the history of its job. A first delivery is a new job, even with the id of an earlier
@@ -77,7 +77,7 @@ type SentTask struct {
 // SentTask returns nil unless a message is a child or the retry of a known task. may says which leases the worker may use;
 // nil allows all.
 func (t *Table) SentTask(m Message, may func(leaseclient.Identity) bool) *SentTask {
-	attempt := attemptOf(m, 0)
+	attempt := attemptOf(m.task(), 0)
 	if attempt == 0 {
 		return nil
 	}
@@ -97,7 +97,8 @@ func (t *Table) SentTask(m Message, may func(leaseclient.Identity) bool) *SentTa
 
 // retried returns the latest run of the attempt before a message's own, or nil.
 func (t *Table) retried(m Message, may func(leaseclient.Identity) bool) *Match {
-	own, previous := taskIn(m, "id"), attemptOf(m, -1)
+	task := m.task()
+	own, previous := taskFingerprint(task.ID), attemptOf(task, -1)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, r := range slices.Backward(t.index[own]) {
