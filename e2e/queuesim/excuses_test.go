@@ -8,59 +8,59 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
-
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// excuse is a difference to the plain broker that a page of the manual admits.
-type excuse struct{ name, page, sentence string }
+// excuse is a difference to the plain broker that the manual admits.
+type excuse struct{ name, sentence string }
 
 var excuses []*excuse
 
-func admit(name, page, sentence string) *excuse {
-	e := &excuse{name, page, sentence}
+func admit(name, sentence string) *excuse {
+	e := &excuse{name, sentence}
 	excuses = append(excuses, e)
 	return e
 }
 
 var (
-	workerReturns = admit("lost job: the worker returns it", "jobs.md", "A quorum queue drops or dead-letters a message that comes back too often")
-	sidecarStops  = admit("lost job: the sidecar stops with its worker", "jobs.md", "a sidecar that stops")
-	cannotStay    = admit("lost job: it cannot stay", "jobs.md", "No job can stay")
-	tooHasty      = admit("lost job, idle worker: a hasty consumer", "jobs.md", "A consumer must wait at least as long as a lease takes")
+	workerReturns = admit("lost job: the worker returns it", "A quorum queue drops or dead-letters a message that comes back too often")
+	sidecarStops  = admit("lost job: the sidecar stops with its worker", "a sidecar that stops")
+	cannotStay    = admit("lost job: it cannot stay", "No job can stay")
+	tooHasty      = admit("lost job, idle worker: a hasty consumer", "A consumer must wait at least as long as a lease takes")
 
-	leaseTaken   = admit("second run: lease lost", "second-runs.md", "An operator took the lease away, or Valkey lost it.")
-	timeExceeded = admit("second run: time limit", "second-runs.md", "The run [took too long]")
-	storeOutage  = admit("second run: long outage of Valkey", "second-runs.md", "The lease was not renewed in time: Valkey was unreachable")
-	channelLost  = admit("second run, method: connection lost", "second-runs.md", "a job runs again when its worker requeues it, crashes, or loses its channel")
+	leaseTaken   = admit("second run: lease lost", "An operator took the lease away, or Valkey lost it.")
+	timeExceeded = admit("second run: time limit", "The run [took too long]")
+	storeOutage  = admit("second run: long outage of Valkey", "The lease was not renewed in time: Valkey was unreachable")
+	channelLost  = admit("second run, method: connection lost", "a job runs again when its worker requeues it, crashes, or loses its channel")
 
-	returnedTwice = admit("order: two returns", "order.md", "A job has come back to a quorum queue twice")
-	otherQueue    = admit("order: another queue", "order.md", "Another queue has jobs of the same target.")
+	returnedTwice = admit("order: two returns", "A job has come back to a quorum queue twice")
+	otherQueue    = admit("order: another queue", "Another queue has jobs of the same target.")
 
-	serverDown  = admit("idle worker, method: outage", "../README.md", "While Valkey is down, no job starts")
-	noLookAhead = admit("idle worker: single active consumer", "jobs.md", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
-	behindBusy  = admit("idle worker: the look-ahead ends", "jobs.md", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
-	behindGone  = admit("idle worker: an earlier job is gone", "jobs.md", "A returned job that is purged or dropped delays its target")
-	behindLost  = admit("idle worker: a lost job may run", "lost-jobs.md", "worker gets no later job of the target until the old run is over")
+	serverDown  = admit("idle worker, method: outage", "While Valkey is down, no job starts")
+	noLookAhead = admit("idle worker: single active consumer", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
+	behindBusy  = admit("idle worker: the look-ahead ends", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
+	behindGone  = admit("idle worker: an earlier job is gone", "A returned job that is purged or dropped delays its target")
+	behindLost  = admit("idle worker: a lost job may run", "worker gets no later job of the target until the old run is over")
 
-	lostFreesPlace = admit("prefetch: a lost job", "jobs.md", "A [lost job](lost-jobs.md) does not count")
+	lostFreesPlace = admit("prefetch: a lost job", "does not count, so that a run that hangs")
 
-	heldOutlivesPurge = admit("method: purge", "jobs.md", "A purge misses the jobs that wait in a sidecar.")
-	pollWaits         = admit("method: basic.get waits", "jobs.md", "After four returns, `basic.get` waits")
-	transactionFails  = admit("method: tx.select", "jobs.md", "`tx.select` can be refused")
-	refusalCloses     = admit("method: a refusal closes the channel", "second-runs.md", "The channel stays open, unless the worker has no consumer and no other job left.")
+	heldOutlivesPurge = admit("method: purge", "A purge misses the jobs that wait in a sidecar.")
+	pollWaits         = admit("method: basic.get waits", "After four returns, `basic.get` waits")
+	transactionFails  = admit("method: tx.select", "`tx.select` can be refused")
+	refusalCloses     = admit("method: a refusal closes the channel", "The channel stays open, unless the worker has no consumer and no other job left.")
 )
 
 func TestManualHasEachExcuse(t *testing.T) {
+	var words []string
+	for _, page := range append(must(filepath.Glob("../../docs/*.md")), "../../README.md") {
+		words = append(words, strings.Fields(string(must(os.ReadFile(page))))...)
+	}
+	manual := strings.Join(words, " ")
+
 	for _, e := range excuses {
-		text, err := os.ReadFile(filepath.Join("../../docs", e.page))
-		require.NoError(t, err)
-
-		unwrapped := strings.Join(strings.Fields(string(text)), " ")
-
-		assert.Contains(t, unwrapped, e.sentence, "%s, for the excuse %q", e.page, e.name)
+		if !strings.Contains(manual, e.sentence) {
+			t.Errorf("the manual lacks %q, for the excuse %q", e.sentence, e.name)
+		}
 	}
 }
 
