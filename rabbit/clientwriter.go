@@ -101,7 +101,7 @@ func (w *clientWriter) push(f wire.Frame) {
 
 // crowded reports whether the broker reader must wait for the worker. w.mu must be held.
 func (w *clientWriter) crowded() bool {
-	// The session's held deliveries do not count, and the prefetch bounds them. They wait for leases, and the worker that
+	// The dispatcher's held deliveries do not count, and the prefetch bounds them. They wait for leases, and the worker that
 	// has such a lease may need a reply of the broker before it can release it.
 	return w.size+w.held > clientQueueHard || w.overSoftLimit() && !w.eager.Load()
 }

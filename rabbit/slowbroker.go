@@ -13,6 +13,12 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
+// For a job, a slow RabbitMQ is a wait. The worker gets an error only in these cases:
+//
+//   - RabbitMQ gets no byte of the sidecar for 15 s and closes the connection, or needs over 5 s to greet each new one for a minute.
+//   - The worker has acknowledged without waiting for a confirm, and RabbitMQ does not read the message for 15 s, or confirm it
+//     for 10 minutes.
+
 const (
 	// lateGrace is how long after its arrival bound a message may still be in flight in a sidecar with jobs. While the
 	// presence queue exists, no settler publishes the message before [settle.DrainTime] has passed.

@@ -35,6 +35,7 @@ type target struct {
 
 // inUse reports whether another job of the target blocks j: one that has or is acquiring a lease that j cannot share, or an
 // earlier one that is still to start.
+// Only jobs of one channel share a lease. So two channels never have jobs of one target at once, even with per_target: many.
 func (g *target) inUse(j *job) bool {
 	joins := false
 	for _, o := range g.jobs {
