@@ -71,3 +71,18 @@ func TestRefusalInTheNextRunSaysNothingAboutAnEndedRun(t *testing.T) {
 
 	assert.False(t, s.withholdsChild("parent_id=p"))
 }
+
+func TestNextLinkOfALostRunIsWithheld(t *testing.T) {
+	const link = `[[], {}, {"chain": [{"options": {"task_id": "next"}}], "chord": null}]`
+	s := newScene(t)
+	first := s.start("1", task(link, "id=p"))
+	assert.False(t, s.withholdsChild("parent_id=p", "id=next"), "the link of a valid run")
+
+	s.needsRerun["1"] = true
+	assert.True(t, s.withholdsChild("parent_id=p", "id=next"), "the link of a lost run")
+	assert.False(t, s.withholdsChild("parent_id=p", "id=subtask"), "a task that the lost run has sent itself")
+
+	s.End(first, Void)
+	s.start("2", task(link, "id=p"))
+	assert.False(t, s.withholdsChild("parent_id=p", "id=next"), "the link of the second run")
+}

@@ -22,15 +22,13 @@
 //	message of a run that is repeated                              superfluous
 //	a reply, or the job's unchanged body for its own queue         always
 //	a copy with a changed body, which may have the run's result    always
-//	a child                                                        if the sidecar has refused a write of the run
+//	the next link of a chain                                       always
+//	any other child                                                if the sidecar has refused a write of the run
 //	the unchanged body for another queue, or with its own id too   the same
 //	another kind of job, or an equal body with only another id     never
 //
 // The kind of a job is its property type, with the headers task and type. A changed body that matches another rule of the
 // policy is another kind, too. But a message with the job's id that adds fields to the job is a changed copy, whatever its kind.
-//
-// A child or a retry of a Celery task is also superfluous, even from a valid run, if another run of the job has sent one with the
-// same name, id and retry count, and the broker has confirmed it. The first one counts, with its arguments.
 //
 // # Decisions
 //
@@ -47,8 +45,8 @@
 //
 //   - The policy's rules decide about a message that is of none of these kinds, such as a dead letter that wraps
 //     the job. A lost run can send it wherever the policy lets it pass.
-//   - A sidecar knows only what its own runs have sent: 256 tasks for each of 1,024 repeated jobs, and none of a transaction.
-//     If the next run is at another replica, or gives its children new ids, children and delayed retries arrive twice.
+//   - A task whose next run does all of its work again sends its subtasks and delayed retries twice, unless a write of the
+//     first run was refused. A chain ends if the next run of one of its links fails, or raises Ignore.
 //   - The child of a lost run passes once the task's next run has started in the same sidecar, because both runs have one id.
 //     So does the child of a task that is part of a chord.
 //   - A copy or a reply in a transaction, or above the size of a fenced message, passes without a stamp unless the
