@@ -21,6 +21,8 @@ type Match struct {
 	doubtful bool
 	// contested is set for a reply that may be that of a job which cannot run again.
 	contested bool
+	// resembles is set for a changed copy that shows only the job's ids. Other messages of a workflow can have these, too.
+	resembles bool
 	// rivals has the other runs in hand that match the message equally well.
 	rivals []*Run
 }
@@ -56,6 +58,7 @@ func (t *Table) Find(m Message, p *policy.Policy, may func(leaseclient.Identity)
 		case best == nil:
 			best, first = &Match{Run: c.Run, Reply: c.reply, doubtful: !c.reply && c.inDoubt(m)}, c
 			best.Other = !c.extended && (c.other || c.hasOtherRule(m, p))
+			best.resembles = !c.reply && c.changed && !c.named
 			anonymous := c.reply && m.CorrelationID == "" && !c.named
 			best.contested = anonymous && t.owedByOthers(prints.asReply, all)
 		default:
