@@ -106,3 +106,31 @@ func TestRevokedRunIsFencedBesideAJobWithoutALease(t *testing.T) {
 
 	assert.Empty(t, arrivingWrites(t, s, "revoked"))
 }
+
+func TestFailedWriteRepeatsOnlyItsOwnJobBesideAJobWithoutALease(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 2
+unleased_writes: pass
+couch: {rules: [{database: "*", identity: {target_id: "{doc.t}"}}]}
+rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]}`)
+	couch, url := harness.Link(t, w.Couch)
+	s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=1m")
+	s.Ready()
+	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
+	saves := takeFromNewQueue(t, s, "-first-jobs", `{"t":"saves-a-result"}`)
+	mails := takeFromNewQueue(t, s, "-second-jobs", `{"t":"sends-a-mail"}`)
+	showsJob(s, "sends-a-mail")
+
+	couch.Down(true)
+	answer, err := s.Put("result", `{"t":"saves-a-result"}`)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusServiceUnavailable, answer.Code)
+	require.NoError(t, saves.Ack(false))
+	require.NoError(t, mails.Ack(false))
+
+	leasetest.Eventually(t, "only the job that has written is left", func() bool {
+		return !statusHas(s, "sends-a-mail") && statusHas(s, "saves-a-result")
+	})
+}

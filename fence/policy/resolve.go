@@ -52,6 +52,8 @@ type Decision struct {
 	OnWrite bool
 	// Optional: the write belongs to no leased or lost job, and passes unfenced rather than fail for want of its lease.
 	Optional bool
+	// OfJob: OnWrite is set only because a job without a lease may have made the write, whose target is that of a leased job.
+	OfJob bool
 	// ShortStamp: the message carries only its fencing token, lease id and commit id.
 	ShortStamp bool
 	// OrPass: a write with the verdict [InHand] needs no lease while its worker has no job.
