@@ -79,7 +79,14 @@ func TestWhoHearsTheReleaseOfAJob(t *testing.T) {
 		},
 		"a caller waits beside a job": {func(a *audience) { a.waits("a", 1); a.granted(nil) }, everybody},
 		"a job waits without a place": {func(a *audience) { a.granted(a.turn("a", 1)) }, everybody},
-		"a program watches":           {func(a *audience) { watch(a.t, a.Store) }, everybody},
+		"a sidecar has adopted the lease": {
+			func(a *audience) {
+				_, err := a.Adopt(a.t.Context(), adoptRequest(a.held))
+				require.NoError(a.t, err)
+			},
+			everybody,
+		},
+		"a program watches": {func(a *audience) { watch(a.t, a.Store) }, everybody},
 		"the user may not count": {
 			func(a *audience) { a.server.do(a.t, "ACL", "SETUSER", "fencerider", "-pubsub|numsub") },
 			everybody,

@@ -51,8 +51,8 @@
 //	                        them by it; bounded
 //	turns:<d>       hash    places of the jobs that wait for the lock, see scripts/lib/turns.lua;
 //	                        bounded, and gone 15 minutes after its last change
-//	asked:<d>       hash    when a job's lease was last in the way of a caller without a place, see
-//	                        scripts/lib/waiters.lua; gone after 2 minutes; earlier releases pass over it
+//	asked:<d>       hash    when a job's lease was last in the way of a caller without a place, see scripts/lib/waiters.lua;
+//	                        gone after 2 minutes, or after the lifetime of an adopted lease; earlier releases pass over it
 //	claim:<d>       hash    who may settle the log, and until when
 //	tried:<d>       hash    position of the last document that a settler has had, until the
 //	                        log is empty; earlier releases pass over it
@@ -79,7 +79,7 @@
 //
 //   - while a sidecar up to v0.7.0 or a caller of [Store.Watch] is connected;
 //   - in a cluster, and if the user may not run PUBSUB NUMSUB, since the script cannot count the subscribers;
-//   - after a caller without a place in the order was refused;
+//   - after a caller without a place in the order was refused, and after an adoption;
 //   - if the lease must be registered; see "Reserved tokens".
 //
 // # StarIntel
