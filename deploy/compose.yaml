@@ -26,6 +26,8 @@ x-sidecar: &sidecar
   build: {context: ..}
   restart: unless-stopped
   stop_grace_period: 25s
+  # The log has an audit event for each request to the lease API. Docker rotates no log by default.
+  logging: {driver: json-file, options: {max-size: 64m, max-file: "10"}}
   environment:
     <<: *servers
     FENCERIDER_POLICY_FILE: /etc/fencerider/policy.yaml

@@ -11,7 +11,7 @@ type WriteResult struct {
 	// Code is empty for a write that was accepted.
 	Code leaseclient.Code
 	// Ref is the lease that a refused write presented. Without a lease, it may still have the
-	// identity that the policy asked for.
+	// identity that the policy asked for, and the lease id that the worker named.
 	Ref leaseclient.Ref
 	// Correlation is the id that the worker got with the refusal, if any.
 	Correlation string

@@ -35,8 +35,8 @@ type Options struct {
 	Logger *zap.Logger
 	// Sinks get every event.
 	Sinks []Sink
-	// FloodAfter is how many events of one kind the process log shows a minute;
-	// the rest is counted. Zero means 10.
+	// FloodAfter is how many events of one kind the process log shows a minute, of those
+	// that it may count instead. Zero means 10.
 	FloodAfter int
 	// OnFailed, when set, is told of every event that a sink did not keep.
 	OnFailed func(sink string, err error)
@@ -52,9 +52,10 @@ type Log struct {
 	writers []*writer
 	group   sync.WaitGroup
 
-	mu     sync.Mutex
-	window time.Time
-	shown  map[floodKey]int
+	mu      sync.Mutex
+	window  time.Time
+	shown   map[floodKey]int
+	refused refusals
 }
 
 // floodKey tells kinds of events apart.
@@ -229,7 +230,7 @@ func (l *Log) make(e Event) ([]byte, error) {
 	}
 	// An event that is only counted is not encoded: most events are renewals, of thousands
 	// of leases.
-	shown := l.shows(e)
+	shown := l.shows(&e)
 	var line []byte
 	if shown || len(l.writers) > 0 {
 		var err error
@@ -247,24 +248,28 @@ func (l *Log) make(e Event) ([]byte, error) {
 }
 
 // shows reports whether an event goes to the process log. Otherwise it is counted.
-func (l *Log) shows(e Event) bool {
+func (l *Log) shows(e *Event) bool {
 	k := floodKey{e.EventType, e.Code}
 	now := l.opts.Now()
 	l.mu.Lock()
+	defer l.mu.Unlock()
 	if now.Sub(l.window) >= time.Minute {
 		l.summarize()
 		l.window = now
 	}
-	l.shown[k]++
-	n := l.shown[k]
-	l.mu.Unlock()
-	return (n <= l.opts.FloodAfter || e.EventType.Privileged()) && l.opts.Logger.Core().Enabled(zap.InfoLevel)
+	if !l.neverCounted(e) {
+		l.shown[k]++
+		if l.shown[k] > l.opts.FloodAfter {
+			return false
+		}
+	}
+	return l.opts.Logger.Core().Enabled(zap.InfoLevel)
 }
 
 // summarize logs how many events were counted instead of shown. The caller holds l.mu.
 func (l *Log) summarize() {
 	for k, n := range l.shown {
-		if more := n - l.opts.FloodAfter; more > 0 && !k.t.Privileged() {
+		if more := n - l.opts.FloodAfter; more > 0 {
 			l.opts.Logger.Info("repeated audit events were counted and left out of the log",
 				zap.String("event_type", string(k.t)), zap.String("code", string(k.c)), zap.Int("count", more))
 		}
