@@ -148,11 +148,11 @@ var contractIndex = map[string][]string{
 	"HT-10": {"proxy/api.TestEveryRowOfTheStatusTableIsReached", "proxy/api.TestAcquisitionsAtOneTimeDoNotPassTheQuota", "proxy/api.TestFailedCredentialsOfOneAddressAreLimited"},
 	"HT-11": {"proxy/api.TestHistoryIsForTheAuditAndTellsWhoEndedALease"},
 
-	"AU-1": {"proxy/api.TestEventOfEveryOperationHasTheFieldsOfTheContract", "proxy/api.TestEventOfEveryRefusalHasItsClass", "proxy/api.TestEventOfARefusalNamesWhatWasAskedFor", "leaseclient.TestEveryRenewalOfAKeeperIsTold"},
+	"AU-1": {"proxy/api.TestEventOfEveryOperationHasTheFieldsOfTheContract", "proxy/api.TestEventOfEveryRefusalHasItsClass", "proxy/api.TestEventOfARefusalNamesWhatWasAskedFor", "leaseclient.TestEveryRenewalOfAKeeperIsTold", "proxy/audit.TestLogWithoutASinkCountsOnlyRoutineEvents"},
 	"AU-2": {"proxy/api.TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields"},
 	"AU-3": {"proxy/api.TestLeaseIsNotTakenAwayWhileASinkIsBroken", "proxy/api.TestTakenAwayLeaseThatWasNotRecordedIsUnknownAndRecordedByItsRepetition", "proxy/api.TestSuccessOfTakingALeaseAwayIsRecordedBeforeItIsReported"},
 	"AU-4": {"proxy/audit.TestFloodsAreCountedInTheLogAndWholeInTheFile", "proxy/api.TestFloodsAreCountedInTheLogAndKeptInTheSink"},
-	"AU-5": {"e2e.TestRefusedCommitsAreAudited"},
+	"AU-5": {"e2e.TestRefusedCommitsAreAudited", "e2e.TestDefaultAuditHasEveryRequestAndTheFirstRefusalOfEachLease"},
 	"AU-6": {"e2e.TestWorkersWordThatItHasStoppedIsShownAndRecorded"},
 
 	"EN-1": {"e2e.TestStaleHolderOfEveryKindOfDocument", "couch.TestLostLeaseWritesNothing"},
