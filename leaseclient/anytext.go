@@ -14,7 +14,8 @@ const (
 	hashBytes     = 16
 )
 
-// ComponentOf maps any text to a canonical component of an identity. A text that is a valid component is only normalized.
+// ComponentOf maps any text to a canonical component of an identity. A text that is a valid component is only normalized:
+// it is trimmed, put into Unicode's form NFC and lower-cased, so "aBc" and "abc" are one component.
 // Any other text becomes its words, joined by '-', and 128 bits of the SHA-256 of its exact bytes. The empty text stays
 // empty.
 func ComponentOf(text string) string {
