@@ -191,6 +191,9 @@ func parseSource(inside string, where side) (part, error) {
 	if err != nil {
 		return part{}, fmt.Errorf("{%s}: %w", inside, err)
 	}
+	if where == ackSide && sides&(ackSide|deliverySide) == deliverySide {
+		return part{}, fmt.Errorf("{%s}: add `acquire: %s`; only such a rule reads the body and the type of a job", inside, acquireOnDelivery)
+	}
 	if sides&where == 0 {
 		return part{}, fmt.Errorf("{%s}: no such source here%s; there are %s, each also as {any:...} and {sha256:...}",
 			inside, indexHint(text), sourceForms[where])
