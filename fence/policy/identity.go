@@ -206,6 +206,7 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 			if err := t.satisfiable(); err != nil && !final {
 				p.futile(item, at, err)
 			}
+			p.checkHeaders(item, at, t)
 			c.templates = append(c.templates, t)
 		}
 	}

@@ -64,6 +64,7 @@ func (p *parser) messageLease(n *yaml.Node, at string, onDelivery bool) *message
 			p.problem(v, at+"."+name, "%v", err)
 			continue
 		}
+		p.checkHeaders(v, at+"."+name, parsed)
 		*into = parsed
 	}
 	return &t

@@ -112,6 +112,25 @@ func (t Template) satisfiable() error {
 	return nil
 }
 
+// pathInHeader matches the name of a header that goes on like a path into the header's text.
+var pathInHeader = regexp.MustCompile(`\.(json\(\)|(before|after)\(.+\))(\.|$)`)
+
+// checkHeader notes a source that is meant to read a part of a header. The path is taken for a part of the header's name. It cannot
+// be given a meaning, since a job would get another lock where the source is one of several alternatives.
+func (p *parser) checkHeader(n *yaml.Node, at string, s *source) {
+	if s != nil && s.kind == sourceHeader && pathInHeader.MatchString(s.name) {
+		p.futile(n, at, fmt.Errorf("{%s} never finds a value: a header is read as a whole, so this is the header named %q; "+
+			"send the value in a header of its own, or in the body", s.raw, s.name))
+	}
+}
+
+// checkHeaders is checkHeader for each source of a template.
+func (p *parser) checkHeaders(n *yaml.Node, at string, t Template) {
+	for _, part := range t.parts {
+		p.checkHeader(n, at, part.source)
+	}
+}
+
 // ParseComponentGlob compiles a pattern over a component of an identity. The pattern is case-insensitive, as identities are,
 // and {any:TEXT} is the target of that text. A pattern that matches no component is refused.
 func ParseComponentGlob(pattern string) (Glob, error) {

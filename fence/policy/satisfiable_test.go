@@ -88,3 +88,31 @@ rabbit: {acks: [{queue: "${QUEUE}", fence: off}]}`), ParseOptions{Lenient: true}
 		t.Errorf("%d rules, futile: %q", len(p.couch.rules), got)
 	}
 }
+
+func TestPathIntoAHeaderIsRefusedAndKeepsItsMeaningInASavedFile(t *testing.T) {
+	job := func(rest string) []byte {
+		return []byte(withDefaults + `rabbit: {acks: [{queue: q, acquire: on_delivery, ` + rest + `}]}`)
+	}
+	header := func(name string) Value {
+		return map[string]Value{"m": {Kind: Text, Text: `{"k":"inner:1"}`}}[name]
+	}
+	for _, rest := range []string{
+		`identity: {target_id: ["{header.m.json().k}", "{body.id}"]}`,
+		`identity: {target_id: ["{any:header.m.after(:)}", "{body.id}"]}`,
+		`identity: {target_id: "{body.id}"}, adopt: {lease_id: "{header.m.json().k}", fencing_token: 1}`,
+		`when: {header.m.json().k: "*"}, identity: {target_id: x}}, {queue: q, acquire: on_delivery, identity: {target_id: "{body.id}"}`,
+	} {
+		_, err := Parse(job(rest), ParseOptions{})
+		require.ErrorContains(t, err, "never finds a value", rest)
+
+		saved, err := Parse(job(rest), ParseOptions{Lenient: true})
+		require.NoError(t, err, rest)
+		d, err := saved.ResolveAck(Delivery{Queue: "q", Header: header, Body: []byte(`{"id":"outer"}`)})
+		require.NoError(t, err, rest)
+		assert.Equal(t, "outer", d.Identity.TargetID, rest)
+		assert.Len(t, saved.Futile(), 1, rest)
+	}
+
+	_, err := Parse(job(`identity: {target_id: ["{header.order.json}", "{body.m.json().k}"]}`), ParseOptions{})
+	assert.NoError(t, err, "a dot may be part of a header's name")
+}

@@ -91,6 +91,7 @@ func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
 		case slices.ContainsFunc(kind, func(c condition) bool { return c.source.raw == name }):
 			p.problem(pair[0], at, "key %q occurs twice; give it a list of patterns", name)
 		default:
+			p.checkHeader(pair[0], at, &s)
 			kind = append(kind, condition{s, p.patterns(pair[1], join(at, name), s)})
 		}
 	}
