@@ -16,7 +16,7 @@ func policyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "Suggest, check and explain policy files"}
 	var classes []string
 	check := &cobra.Command{
-		Use: "check FILE", Short: "Say whether a policy file is valid, and what it leaves unprotected",
+		Use: "check FILE", Short: "Say whether a policy file is valid, and what it refuses or leaves unprotected",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return usage.Errorf("policy check needs one file")
@@ -31,6 +31,9 @@ func policyCommand(environ []string) *cobra.Command {
 			printf(cmd.OutOrStdout(), "%s is valid\n", args[0])
 			for _, w := range p.Warnings() {
 				printf(cmd.OutOrStdout(), "warning: %s\n", w)
+			}
+			for _, r := range p.RefusesAll() {
+				printf(cmd.OutOrStdout(), "refuses: %s\n", r)
 			}
 			for _, u := range p.Unprotected() {
 				printf(cmd.OutOrStdout(), "unprotected: %s\n", u)

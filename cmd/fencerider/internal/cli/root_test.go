@@ -167,3 +167,23 @@ func TestClassOfTheEnvironmentIsInTheClosedList(t *testing.T) {
 		}
 	}
 }
+
+func TestPolicyCheckSaysWhenAllWritesOfAKindAreRefused(t *testing.T) {
+	const jobs = `acks: [{queue: q, identity: {target_id: "{body.id}"}, acquire: on_delivery, retry_and_reply: with_job}]`
+	for text, want := range map[string][]string{
+		"rabbit: {unmatched: pass, " + jobs + "}":                                    {"all documents"},
+		"couch: {rules: [{database: d, lease: in_hand}]}":                            {"all messages"},
+		"rabbit: {" + jobs + "}":                                                     {"all documents", "all messages except the retries and replies of jobs"},
+		"couch: {unmatched: pass}\nrabbit: {rules: [{exchange: e, lease: in_hand}]}": nil,
+	} {
+		file := filepath.Join(t.TempDir(), "policy.yaml")
+		require.NoError(t, os.WriteFile(file, []byte("version: 2\n"+text), 0o600))
+		code, out, errs := exec(t, nil, "policy", "check", file)
+		require.Equal(t, exitOK, code, errs)
+
+		assert.Equal(t, len(want), strings.Count(out, "refuses: "), out)
+		for _, which := range want {
+			assert.Contains(t, out, "refuses: "+which+";")
+		}
+	}
+}
