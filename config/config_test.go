@@ -69,6 +69,8 @@ func TestLoadRefuses(t *testing.T) {
 	}{
 		{nil, "VALKEY_URL: is not set"},
 		{[]string{Prefix + "VALKEY_URL=valkey://x"}, "no server to proxy"},
+		{[]string{"AMQP_URL=amqp://x"}, "FENCERIDER_AMQP_URL: is not set; give it the address in AMQP_URL"},
+		{[]string{Prefix + "VALKEY_URL=valkey://x", "COUCHDB_URL=http://x"}, "FENCERIDER_COUCHDB_URL: is not set; give it the address in COUCHDB_URL"},
 		{least(Prefix + "VALKEY_ULR=x"), "did you mean FENCERIDER_VALKEY_URL?"},
 		{least(Prefix + "SOMETHING_ELSE_ENTIRELY=x"), "is not a setting"},
 		{least(Prefix + "ARRIVAL_BOUND=soon"), "ARRIVAL_BOUND: must be a time"},

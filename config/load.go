@@ -176,6 +176,9 @@ func load(environ []string, whole bool) (*Config, error) {
 	if len(problems) == 0 {
 		check(c, whole, bad)
 	}
+	if whole && vars[Prefix+"COUCHDB_URL"]+vars[Prefix+"AMQP_URL"] == "" {
+		problems = append(problems, Unprefixed(environ)...)
+	}
 	if len(problems) > 0 {
 		slices.Sort(problems)
 		return nil, &Error{Problems: problems}

@@ -163,6 +163,10 @@ func execCommand(environ []string) *cobra.Command {
 					"or --policy (%[1]sPOLICY_FILE) where leases come with messages and writes; "+
 					"a worker that acquires its leases itself can run beside `fencerider run`", config.Prefix)
 			}
+			log, _ := w.logger(cmd, c)
+			for _, line := range config.Unprefixed(environ) {
+				log.Warn("the worker gets no address of one of its servers", zap.String("why", line))
+			}
 			return w.run(cmd, c, args)
 		},
 	}
