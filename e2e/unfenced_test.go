@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
@@ -46,5 +48,57 @@ rabbit: {rules: [{exchange: "", lease: in_hand, unidentified: pass}]}
 	s.Stop()
 	if n := strings.Count(s.Logs(), "a write passes without a lease"); n != 2 {
 		t.Errorf("the log has %d lines about unfenced writes, want one for each adapter", n)
+	}
+}
+
+// warnings returns the lines of a sidecar's log that are warnings or errors.
+func warnings(s *harness.Sidecar) (lines []string) {
+	for line := range strings.Lines(s.Logs()) {
+		if strings.Contains(line, `"level":"warn"`) || strings.Contains(line, `"level":"error"`) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
+	t.Parallel()
+	shipped, err := filepath.Glob("deploy/policies/*.yaml")
+	require.NoError(t, err)
+	require.NotEmpty(t, shipped)
+	start := func(t *testing.T, policy string) (*harness.World, *harness.Sidecar) {
+		t.Helper()
+		w := harness.NewWorld(t)
+		w.Policy = policy
+		s := w.Start("plain")
+		s.Ready()
+		return w, s
+	}
+
+	for _, policy := range shipped {
+		_, s := start(t, policy)
+		s.Stop()
+		assert.Empty(t, warnings(s), policy)
+	}
+
+	w, s := start(t, "deploy/examples/queue/policy.yaml")
+	control := w.Queue + ".pidbox"
+	require.NoError(t, w.Channel.ExchangeDeclare(control, "fanout", false, false, false, false, nil))
+	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(control, false, false) })
+	worker := s.Worker()
+	require.NoError(t, worker.Channel.Publish(control, "", false, false, amqp091.Publishing{Body: []byte("hello")}))
+	worker.Confirmed("a result without a rule")
+	s.Stop()
+	assert.Equal(t, 2, strings.Count(s.Logs(), "a write passes without a lease"))
+	if lines := warnings(s); assert.Len(t, lines, 1) {
+		assert.Contains(t, lines[0], `"routing_key":"`+w.Queue+`"`)
+	}
+
+	open := filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, open, "version: 2\ncouch: {rules: [{database: '*', fence: off}]}\n")
+	_, s = start(t, open)
+	s.Stop()
+	if lines := warnings(s); assert.Len(t, lines, 1) {
+		assert.Contains(t, lines[0], "nothing is fenced")
 	}
 }

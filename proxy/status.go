@@ -39,13 +39,17 @@ func (s *Sidecar) unprotected() []string {
 	return append(out, s.opts.Policy().Unprotected()...)
 }
 
-// warnOfUnprotected logs one line if any write passes without a lease.
+// warnOfUnprotected logs one line if any write passes without a lease. It is a warning only if nothing needs a lease. Most
+// policies let some writes pass on purpose, and the adapters warn of a write that passes for want of a rule when it comes.
 func (s *Sidecar) warnOfUnprotected() {
 	switch {
 	case s.opts.Observe:
 		s.log.Warn(notProtected)
-	case len(s.unprotected()) > 0:
-		s.log.Warn("the policy lets some writes pass without a lease; `fencerider status` lists them")
+	case len(s.unprotected()) == 0:
+	case s.opts.Policy().NeedsNoLease():
+		s.log.Warn("no rule of the policy asks for a lease, so nothing is fenced")
+	default:
+		s.log.Info("the policy lets some writes pass without a lease; `fencerider status` lists them")
 	}
 }
 
