@@ -1,0 +1,32 @@
+package proxy
+
+// columns says which optional columns of the status page have a value in any row. The page leaves out the others.
+type columns struct {
+	LostTarget, LostQueue, LostKind           bool
+	JobKind, JobLeft, JobWhy                  bool
+	UnleasedKind                              bool
+	RefusedTarget, RefusedLease, RefusedToken bool
+}
+
+// Columns returns the optional columns that the page shows.
+func (v pageView) Columns() (c columns) {
+	for _, r := range v.LostResults {
+		c.LostTarget = c.LostTarget || r.TargetID != ""
+		c.LostQueue = c.LostQueue || r.Queue != ""
+		c.LostKind = c.LostKind || r.Kind != ""
+	}
+	for _, j := range v.Jobs {
+		c.JobKind = c.JobKind || j.Kind != ""
+		c.JobLeft = c.JobLeft || j.RemainingMS != 0
+		c.JobWhy = c.JobWhy || j.Detail != ""
+	}
+	for _, u := range v.Unleased {
+		c.UnleasedKind = c.UnleasedKind || u.Kind != ""
+	}
+	for _, r := range v.Refusals {
+		c.RefusedTarget = c.RefusedTarget || r.TargetID != ""
+		c.RefusedLease = c.RefusedLease || r.LeaseID != ""
+		c.RefusedToken = c.RefusedToken || r.Token != 0
+	}
+	return c
+}

@@ -1,0 +1,41 @@
+package proxy
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/control"
+)
+
+func TestStatusPageHidesEmptyColumns(t *testing.T) {
+	for want, status := range map[string]control.Status{
+		"target queue state for":           {Jobs: []jobs.Status{{}}},
+		"target queue state for why":       {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
+		"target queue kind state for left": {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
+		"when refusal":                     {LostResults: []jobs.LostResult{{}}},
+		"when target queue kind refusal":   {LostResults: []jobs.LostResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
+		"latest queue cause jobs":          {Unleased: []control.UnleasedJobs{{}}},
+		"latest queue kind cause jobs":     {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
+		"when by code times":               {Refusals: []control.Refusal{{}}},
+		"when by code target times":        {Refusals: []control.Refusal{{TargetID: "x"}, {}}},
+		"when by code lease token times":   {Refusals: []control.Refusal{{LeaseID: "lease_1", Token: 1}, {}}},
+	} {
+		var html strings.Builder
+		require.NoError(t, page.Execute(&html, pageView{Status: status}))
+		names := func(pattern string) (list string) {
+			for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(html.String(), -1) {
+				list += m[1] + " "
+			}
+			return list
+		}
+
+		rows := len(status.Jobs) + len(status.LostResults) + len(status.Unleased) + len(status.Refusals)
+		assert.Equal(t, want+" ", names(`<th[^>]*>(\w+)</th>`))
+		assert.Equal(t, strings.Repeat(want+" ", rows), names(`<td data-name="(\w+)"`), "each row has the cells of the heading")
+	}
+}
