@@ -20,13 +20,13 @@ demo: ## show the main job on real services: two sidecars, two workers, one targ
 demo-down: ## stop what `make demo` started
 	@deploy/demo/run.sh down
 
-test: ## the tests of every package and the scenarios of the guarantees, on real servers, in a few minutes
-	@FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh quick
+test: ## the tests of every package and the scenarios of the guarantees, on real servers, in a few minutes; SEED (1) is that of their order and of random tests
+	@FENCERIDER_TEST_SEED=$(SEED) FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh quick
 
 # Nobody can mend a test of a release that depends on timing. So test-all takes only their manuals and examples,
 # which are the programs that users have copied. test-released runs all of their tests.
-test-all: ## every test with the race detector, clients, simulation, fuzzing, releases; SERVICES=latest takes conda-forge's Valkey and RabbitMQ, with the defaults of 4.3 (needs conda)
-	@FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh all
+test-all: ## every test with the race detector, clients, simulation, fuzzing, releases; SEED (1) as for test; SERVICES=latest takes conda-forge's Valkey and RabbitMQ, with the defaults of 4.3 (needs conda)
+	@FENCERIDER_TEST_SEED=$(SEED) FENCERIDER_TEST_SERVICES=$(SERVICES) deploy/test.sh all
 	@$(if $(SERVICES),,FENCERIDER_TEST_RELEASED_RUN='AsPrinted|TestExample|TestInstalledRelease' deploy/test.sh released)
 
 test-bare: ## the demo and the tests of couch, as on a machine without conda and Docker
@@ -50,7 +50,7 @@ bench: ## run every benchmark, or those that BENCH=REGEXP selects; compare withi
 cover: ## statement coverage by every test, that of the real binary under e2e included
 	@deploy/test.sh cover
 
-nemesis: ## faults under load for three minutes, as root; writes nemesis-report.md and .json; SEED repeats a run, FENCERIDER_TEST_NEMESIS_FAULTS=clock selects faults
+nemesis: ## faults under load for three minutes, as root; writes nemesis-report.md and .json; draws and prints a seed, SEED repeats a run, FENCERIDER_TEST_NEMESIS_FAULTS=clock selects faults
 	@deploy/test.sh nemesis 3m $(SEED)
 
 nemesis-long: ## the same for DURATION (10m) with SEED

@@ -308,9 +308,9 @@ func (zeroes) Read(p []byte) (int, error) { return len(p), nil }
 func TestAttachmentIsStreamedWithFlatMemory(t *testing.T) {
 	s := setupAt(t, newScriptedCouch(t))
 	const size = 64 << 20
-	var highest atomic.Uint64
+	var highest, reads atomic.Uint64
 	body := io.LimitReader(readerFunc(func(p []byte) (int, error) {
-		if rand.IntN(64) == 0 {
+		if reads.Add(1)%64 == 0 {
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			highest.Store(max(highest.Load(), m.HeapInuse))

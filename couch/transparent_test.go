@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -276,10 +275,10 @@ func TestReadIsStreamedWithFlatMemory(t *testing.T) {
 	var n int64
 	var highest uint64
 	chunk := make([]byte, piece)
-	for {
+	for reads := 1; ; reads++ {
 		k, err := res.Body.Read(chunk)
 		n += int64(k)
-		if rand.IntN(64) == 0 {
+		if reads%64 == 0 {
 			runtime.ReadMemStats(&m)
 			highest = max(highest, m.HeapInuse)
 		}

@@ -10,8 +10,8 @@
 #                   conda and Docker
 #   test.sh bench   every benchmark, or those that the pattern BENCH selects; those with peers in
 #                   ROUNDS (7) rounds; a table, and .cache/bench.json
-#   test.sh nemesis TIME SEED
-#                   faults under load, with a report in nemesis-report.md and .json
+#   test.sh nemesis TIME [SEED]
+#                   faults under load, with a report in nemesis-report.md and .json; draws a seed if none is given
 #   test.sh compare SEED SEEDS [RELEASE]
 #                   the same jobs directly and through sidecars
 #   test.sh suggestions SEED SEEDS [RELEASE]
@@ -30,6 +30,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command=${1:-quick}
 export FENCERIDER_TEST_NO_SKIP=1
+# seed decides the order of the tests, the choices of random tests, and the fuzzing of `test.sh all`.
+seed=${FENCERIDER_TEST_SEED:-1}
 
 # stage WHAT: says what the run does next.
 stage() { printf '== %d:%02d %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1" >&2; }
@@ -40,10 +42,11 @@ folders() { grep -rlE "$1" --include='*_test.go' --exclude-dir={testdata,node_mo
 # fuzz TIME [FLAG...] runs every fuzz target for a time or a number of inputs. FLAG is one of the test
 # binary. The targets of a package share one build. Only the project's own code is instrumented for
 # coverage, since instrumented dependencies would have to be compiled again. The time for making a
-# new input smaller is limited, since go test spends up to a minute on each.
+# new input smaller is limited, since go test spends up to a minute on each. corpus, if set, replaces the folder in
+# which Go keeps the inputs of earlier runs.
 fuzz() {
   local pkg binary target found failed=0
-  found=$(go env GOCACHE)/fuzz/$(go list -m)
+  found=${corpus:-$(go env GOCACHE)/fuzz/$(go list -m)}
   for pkg in $(folders '^func Fuzz'); do
     binary=$PWD/.cache/fuzz/$pkg/test
     go test -c -vet=off '-gcflags=github.com/starintel/fencerider/...=-d=libfuzzer' -ldflags='-s -w' -o "$binary" "$pkg" || return 1
@@ -132,7 +135,9 @@ quick() {
 }
 
 # searches runs the models, the simulation and every fuzz target at the lowest priority, beside the
-# other tests. It tries a fixed number of inputs, so that a busy machine tries as many.
+# other tests. It tries a fixed number of inputs, so that a busy machine tries as many. The fuzzer starts
+# from the seed and without the inputs of earlier runs. It changes to another input after 100 ms, so two
+# runs can still differ. Go reads fuzzseed in internal/fuzz, and does not document it.
 searches() {
   GOFLAGS=$ordinary
   renice -n 19 "$BASHPID" >/dev/null
@@ -140,7 +145,7 @@ searches() {
   tests 1 2 '' -run "^($models)\$" $(folders "^func ($models)\(")
   tests 1 2 '' ./e2e/sim
   tests 1 2 '' ./e2e/queuesim
-  fuzz 10000x -test.parallel 1 >"$state/fuzz.log" 2>&1 || { cat "$state/fuzz.log"; return 1; }
+  corpus=$state/corpus GODEBUG=fuzzseed=$seed fuzz 10000x -test.parallel 1 >"$state/fuzz.log" 2>&1 || { cat "$state/fuzz.log"; return 1; }
   [ ${#failures[@]} = 0 ]
 } >"$state/searches.log" 2>&1
 
@@ -218,7 +223,7 @@ packages() {
 # the named ones.
 tests() {
   local part=$state/part.$BASHPID
-  .cache/gotestsum --format "${format:-pkgname}" --hide-summary=skipped --jsonfile "$part" -- -vet=off -count=1 -shuffle=on -timeout 40m \
+  .cache/gotestsum --format "${format:-pkgname}" --hide-summary=skipped --jsonfile "$part" -- -vet=off -count=1 -shuffle="$seed" -timeout 40m \
     -skip "$(skipped "$3")" -p "$1" -parallel "$2" "${@:4}" || failures+=(tests)
   flock "$state" cat "$part" >>"$results"
 }
@@ -341,7 +346,8 @@ case $command in
     echo "every figure: .cache/bench.json; what was printed: .cache/bench.txt"
     ;;
   nemesis)
-    export FENCERIDER_TEST_NEMESIS_TIME=${2:-3m} FENCERIDER_TEST_NEMESIS_SEED=${3:-}
+    export FENCERIDER_TEST_NEMESIS_TIME=${2:-3m} FENCERIDER_TEST_SEED=${3:-$((RANDOM << 15 | RANDOM))}
+    stage "the nemesis for $FENCERIDER_TEST_NEMESIS_TIME, with SEED=$FENCERIDER_TEST_SEED"
     export FENCERIDER_TEST_NEMESIS_REPORT=$PWD/nemesis-report.md
     go test -race -count=1 -v -timeout 24h -run 'TestNemesis|TestCheckers|TestField' ./e2e/nemesis
     ;;

@@ -32,10 +32,11 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	group := harness.NewGroup(t)
 	writing, stop := context.WithCancel(group.Ctx)
 	defer stop()
+	seed := leasetest.Seed(t)
 	for i := range 6 {
-		k := s.Worker()
+		k, random := s.Worker(), rand.New(rand.NewPCG(seed, uint64(i)))
 		group.Go(func() {
-			for n := 0; retry.Sleep(writing, rand.N(200*time.Millisecond)); n++ {
+			for n := 0; retry.Sleep(writing, time.Duration(random.IntN(200))*time.Millisecond); n++ {
 				if r, err := s.Put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.Code != http.StatusCreated {
 					t.Errorf("document %d: %v %+v", n, err, r)
 				}

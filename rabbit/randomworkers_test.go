@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -54,8 +55,7 @@ func TestRandomWorkers(t *testing.T) {
 		}
 		return nil
 	}
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := leasetest.Seed(t)
 	var group sync.WaitGroup
 	workers := make([]*randomWorker, 8)
 	for i := range workers {

@@ -43,5 +43,7 @@ jobs:
           path: |
             .cache/tests.json
             .cache/released
+            nemesis-report.*
+            **/testdata/fuzz
           include-hidden-files: true
           if-no-files-found: ignore

@@ -1,4 +1,5 @@
 # The checks that take too long for every change, or whose result changes without a commit.
+# The searches take their seed from the id of the run, so each week tries other cases. `make nemesis` draws its own.
 name: weekly
 
 on:
@@ -14,7 +15,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-released, mutate, vuln]
+        target:
+          - test-released
+          - mutate
+          - vuln
+          - nemesis
+          - fuzz
+          - test-all SEED=${{ github.run_id }}
+          - sim SEED=${{ github.run_id }}
+          - compare SEED=${{ github.run_id }}
+          - suggestions SEED=${{ github.run_id }}
     uses: ./.github/workflows/run.yml
     with:
       command: make ${{ matrix.target }}

@@ -854,23 +854,11 @@ func (c *campaign) judge() *result {
 	return r
 }
 
-// number reads a number from an environment variable.
-func number(t *testing.T, name string, def uint64) uint64 {
-	t.Helper()
-	text := os.Getenv(name)
-	if text == "" {
-		return def
-	}
-	n, err := strconv.ParseUint(text, 10, 64)
-	require.NoError(t, err, name)
-	return n
-}
-
 // TestNemesis proves the fence under faults. Workers that never check their leases write through
 // sidecars, while faults happen to the workers, the sidecars and the servers. Then the checkers
 // judge what the stores hold. By default the test does the brief faults once.
-// FENCERIDER_TEST_NEMESIS_TIME makes it do all faults for that long, FENCERIDER_TEST_NEMESIS_SEED
-// repeats a run, and FENCERIDER_TEST_NEMESIS_REPORT names the file for the report.
+// FENCERIDER_TEST_NEMESIS_TIME makes it do all faults for that long, FENCERIDER_TEST_SEED
+// selects another run, and FENCERIDER_TEST_NEMESIS_REPORT names the file for the report.
 func TestNemesis(t *testing.T) {
 	t.Parallel()
 	var duration time.Duration
@@ -895,9 +883,7 @@ func TestNemesis(t *testing.T) {
 		broker.Services("ctl", "add_vhost", otherHost)
 		broker.Services("ctl", "set_permissions", "-p", otherHost, "guest", ".*", ".*", ".*")
 	}
-	seed := number(t, "FENCERIDER_TEST_NEMESIS_SEED", uint64(time.Now().UnixNano()))
-	t.Logf("seed %d", seed)
-	c := newCampaign(t, build, seed, broker)
+	c := newCampaign(t, build, leasetest.Seed(t), broker)
 	c.run([]work{changing, publishing, mixing}, func(ctx context.Context) {
 		c.nemesis(ctx, faults, duration)
 		c.probe(ctx)

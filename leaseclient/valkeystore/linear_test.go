@@ -77,7 +77,7 @@ return 1`
 
 // history makes operations on one lock from several clients at once, while their
 // link is cut again and again, and returns what they saw.
-func (f *fixture) history(t *testing.T, lock string, clients []*Store, ops int) []porcupine.Operation {
+func (f *fixture) history(t *testing.T, lock string, clients []*Store, ops int, seed uint64) []porcupine.Operation {
 	t.Helper()
 	id := testIdentity(lock)
 	clock := leaseclient.SystemClock()
@@ -88,17 +88,18 @@ func (f *fixture) history(t *testing.T, lock string, clients []*Store, ops int) 
 	var wg sync.WaitGroup
 	for n, s := range clients {
 		wg.Go(func() {
+			random := rand.New(rand.NewPCG(seed, uint64(n)))
 			for range ops {
 				mu.Lock()
 				l := known[len(known)-1]
-				if rand.IntN(4) == 0 {
-					l = known[rand.IntN(len(known))]
+				if random.IntN(4) == 0 {
+					l = known[random.IntN(len(known))]
 				}
 				mu.Unlock()
 				in := linearOp{lease: l}
 				var run func() (leaseclient.Lease, error)
 				call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(time.Minute)}
-				switch p := rand.IntN(20); {
+				switch p := random.IntN(20); {
 				case p < 7:
 					in.op = "acquire"
 					r := acquireRequest(id, fmt.Sprint("client", n))
@@ -200,6 +201,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 		total = 100_000
 	}
 	const perLock, clientCount = 200, 4
+	seed := leasetest.Seed(t)
 	links := make([]*leasetest.Link, clientCount)
 	f := newFixture(t)
 	clients := make([]*Store, clientCount)
@@ -212,6 +214,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() {
+		random := rand.New(rand.NewPCG(seed, clientCount))
 		tick := time.NewTicker(5 * time.Millisecond)
 		defer tick.Stop()
 		for {
@@ -220,8 +223,8 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 				return
 			case <-tick.C:
 			}
-			l := links[rand.IntN(len(links))]
-			switch rand.IntN(6) {
+			l := links[random.IntN(len(links))]
+			switch random.IntN(6) {
 			case 0:
 				l.Cut()
 			case 1:
@@ -233,7 +236,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	})
 	ops, seen := 0, map[string]int{}
 	for n := 0; ops < total && !t.Failed(); n++ {
-		h := f.history(t, "lock"+strconv.Itoa(n), clients, perLock/clientCount)
+		h := f.history(t, "lock"+strconv.Itoa(n), clients, perLock/clientCount, seed+uint64(n))
 		if got := porcupine.CheckOperationsTimeout(lockModel, h, time.Minute); got != porcupine.Ok {
 			for _, o := range h {
 				t.Logf("%d [%d %d] %s", o.ClientId, o.Call, o.Return, lockModel.DescribeOperation(o.Input, o.Output))

@@ -3,7 +3,6 @@ package valkeystore
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"strconv"
@@ -176,12 +175,18 @@ func shortPolicy(o *Options) {
 
 // edge keeps a call close to the end of its lease, however slow the machine is: the TTL grows when the
 // call was late, and shrinks when it was in time.
-type edge struct{ extra time.Duration }
+type edge struct {
+	extra time.Duration
+	waits int
+}
 
 func (e *edge) ttl() time.Duration { return 5*time.Millisecond + e.extra }
 
-// wait pauses between the grant and the call.
-func (*edge) wait() { <-time.After(5*time.Millisecond + rand.N(time.Millisecond)) }
+// wait pauses between the grant and the call. Ten pauses in a row cover one millisecond.
+func (e *edge) wait() {
+	e.waits++
+	<-time.After(5*time.Millisecond + time.Duration(e.waits%10)*time.Millisecond/10)
+}
 
 // adjust takes the result of the call.
 func (e *edge) adjust(err error) {
