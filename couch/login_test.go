@@ -2,7 +2,10 @@ package couch
 
 import (
 	"net/http"
+	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/leaseclient"
@@ -41,4 +44,36 @@ func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {
 	}
 	rev := d.must(d.via("PUT", "/doc", `{}`, "X-Forwarded-User", "worker"), 201).member("rev")
 	d.must(d.inDoubt(leaseclient.OutcomeConfirmed, "DELETE", "/doc", "", "X-Forwarded-User", "worker", "If-Match", rev), 200)
+}
+
+func TestRefusalOfTheSidecarsOwnLoginIsAnOutage(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		login        *login.Login
+		status, want int
+		reason       string
+	}{
+		"a wrong password":          {login.New(""), 401, 503, "Name or password is incorrect."},
+		"a lockout":                 {login.New(""), 403, 503, "Account is temporarily locked due to multiple authentication failures"},
+		"a missing permission":      {login.New(""), 401, 401, "You are not a server admin. " + strings.Repeat("More text. ", 20)},
+		"the worker's own password": {nil, 401, 401, "Name or password is incorrect."},
+	} {
+		d := newDoubtSetup(t, false, func(o *Options) { o.Login = c.login })
+		body := `{"error":"unauthorized","reason":"` + c.reason + `"}`
+		d.before = func(r *http.Request) *http.Response {
+			res := gatewayAnswer(c.status, body)
+			res.Request = r
+			return res
+		}
+
+		for _, r := range [][3]string{
+			{"GET", "/doc"}, {"PUT", "/doc", `{}`}, {"POST", "", `{}`}, {"DELETE", "/doc?rev=1-a"}, {"POST", "/_bulk_docs", `{"docs":[{"_id":"a"}]}`},
+		} {
+			a := d.via(r[0], r[1], r[2], "Content-Type", "application/json")
+			assert.Equal(t, c.want, a.code, "%s: %v", name, r)
+			if c.want == c.status {
+				assert.JSONEq(t, body, string(a.body), "%s: %v", name, r)
+			}
+		}
+	}
 }

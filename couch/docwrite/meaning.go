@@ -59,7 +59,7 @@ func MeaningOf(a *Response) Meaning {
 		return Busy
 	case a.Status == http.StatusRequestTimeout:
 		return Doubt
-	case a.Status == http.StatusUnauthorized, a.Status == http.StatusForbidden && bytes.Contains(a.Body, []byte(lockedOut)):
+	case a.Status == http.StatusUnauthorized, a.Status == http.StatusForbidden && bytes.Contains(a.Body, []byte(LockedOut)):
 		return LoginRefused
 	case a.Status < http.StatusInternalServerError:
 		return Refused
@@ -85,8 +85,8 @@ func refusedFor(a *Response, prefix string) bool {
 	return strings.HasPrefix(reason, prefix)
 }
 
-// lockedOut begins the reason with which CouchDB 3.4 refuses a user after too many wrong passwords.
-const lockedOut = "Account is temporarily locked"
+// LockedOut begins the reason with which CouchDB 3.4 refuses a user after too many wrong passwords.
+const LockedOut = "Account is temporarily locked"
 
 // meaningOfError classifies a response with the status 500. A validation function that throws a string gives
 // unknown_error. One that throws a value for which CouchDB has no clause crashes the request, and the response to a
