@@ -10,6 +10,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/upstream"
@@ -72,6 +73,9 @@ func (c *conn) relayHandshake() error {
 				return fmt.Errorf("read the broker's handshake: %w", err)
 			}
 		}
+		if f.Method() == wire.ConnectionClose && c.opts.Login != nil {
+			relayed = c.ownLoginRefused(f)
+		}
 		if _, err := c.client.Write(relayed); err != nil {
 			return fmt.Errorf("write the broker's handshake to the worker: %w", err)
 		}
@@ -98,6 +102,23 @@ func (c *conn) relayHandshake() error {
 			}
 		}
 	}
+}
+
+// ownLoginRefused turns the broker's refusal of the sidecar's login into an outage, and returns any other refusal unchanged.
+// A real outage would also end the consumer's connection, which outlives a password. So the jobs in hand run again: one of
+// them may have opened this connection for its result.
+func (c *conn) ownLoginRefused(refusal wire.Frame) wire.Frame {
+	if closing, _ := wire.ParseClose(refusal.Payload()); closing.Code != amqp091.AccessRefused {
+		return refusal
+	}
+	failed := jobs.FailedWrite{Fault: jobs.Refused, Cause: string(leaseclient.CodeUpstreamUnavailable) + ": the broker refuses the sidecar's login"}
+	if c.worker != nil {
+		failed.May = c.worker.May
+	}
+	if c.opts.Jobs != nil && c.opts.Jobs.Working() {
+		c.opts.Jobs.WriteFailed(failed)
+	}
+	return wire.Close{Code: amqp091.ConnectionForced, Text: "CONNECTION_FORCED - " + failed.Cause}.Append(nil, 0, wire.ConnectionClose)
 }
 
 // note records the worker's choices from one handshake reply, and returns the frame to send to the broker.
@@ -145,7 +166,9 @@ func (c *conn) loggedIn(startOK wire.Frame) (wire.Frame, error) {
 		return nil, pe
 	}
 	s.Mechanism, s.Response = "PLAIN", wire.Plain(c.server.up.URI.Username, c.server.up.URI.Password)
-	return s.Append(nil), nil
+	// Without this capability the broker refuses a login by dropping the connection.
+	s.Properties, _, err = wire.WithCapability(s.Properties, "authentication_failure_close")
+	return s.Append(nil), err
 }
 
 // admit finds out which of the configured workers has connected, and refuses any other client. Without configured workers it
