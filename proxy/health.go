@@ -42,7 +42,7 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 				}
 				for _, cause := range []error{
 					leaseclient.ErrReplicas, leaseclient.ErrNoRoom, leaseclient.ErrNoWaitAOF, leaseclient.ErrNoWait,
-					leaseclient.ErrNeedsUpgrade, leaseclient.ErrForgotten, leaseclient.ErrRegistryBehind, leaseclient.ErrUnproved,
+					leaseclient.ErrNeedsUpgrade, leaseclient.ErrForgotten, leaseclient.ErrRegistryBehind, leaseclient.ErrUnproved, leaseclient.ErrUser,
 				} {
 					if errors.Is(err, cause) {
 						word += ": " + cause.Error()
@@ -50,8 +50,7 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 				}
 				out[i] = control.Check{Name: c.Name, State: word, Err: err}
 			} else if c.Login.refused(ctx) {
-				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: "login refused: the sidecar's user or password is wrong"}
-				out[i].Err = ErrLoginRefused
+				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: control.LoginRefused, Err: ErrLoginRefused}
 			} else {
 				out[i].Err = c.Login.neverReached()
 			}

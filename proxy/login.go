@@ -48,6 +48,18 @@ func (l *Login) neverReached() error {
 	return l.failure
 }
 
+// refresh makes the next check repeat a login that the server has accepted more than loginFirst ago.
+func (l *Login) refresh() {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.pause == 0 && l.failure == nil && time.Until(l.next) < loginEvery-loginFirst {
+		l.next = time.Time{}
+	}
+}
+
 // refused reports whether the server has refused the last login. A nil Login is never refused.
 func (l *Login) refused(ctx context.Context) bool {
 	if l == nil {

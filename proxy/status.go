@@ -102,6 +102,9 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeMethodNotAllowed, Op: "status"})
 		return
 	}
+	for _, c := range s.opts.Checks {
+		c.Login.refresh() // an operator may just have changed a password
+	}
 	api.Respond(w, http.StatusOK, s.statusNow(r.Context()))
 }
 

@@ -55,6 +55,9 @@ type HeldLease struct {
 	Bound       bool  `json:"bound,omitempty"`
 }
 
+// LoginRefused is the state of a check whose server refuses the sidecar's own credentials.
+const LoginRefused = "login refused: the sidecar's user or password is wrong"
+
 // Check is one part of readiness as it is shown: a name and a word, never
 // an address.
 type Check struct {

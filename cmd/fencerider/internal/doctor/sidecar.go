@@ -3,6 +3,10 @@ package doctor
 import (
 	"context"
 	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 // localSidecar reports the servers that the running sidecar cannot use. The other checks open new connections,
@@ -17,7 +21,13 @@ func localSidecar(ctx context.Context, o Options) []Finding {
 	}
 	var out []Finding
 	for _, c := range status.Checks {
-		if !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name) {
+		const restart = "a sidecar reads its passwords only at its start: restart it with a login that the server accepts"
+		switch refused := c.State == control.LoginRefused || strings.HasSuffix(c.State, leaseclient.ErrUser.Error()); {
+		case refused && c.OK:
+			out = append(out, bad("running sidecar: "+c.Name, Warning, c.State, restart))
+		case refused:
+			out = append(out, bad("running sidecar: "+c.Name, Failed, "not ready: "+c.State, restart))
+		case !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name):
 			out = append(out, bad("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
 				"if this server passes the checks above, the sidecar has other settings or still uses a replaced server; its log has the cause"))
 		}
