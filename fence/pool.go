@@ -105,3 +105,13 @@ func ForUnleased(l Leases, p *policy.Policy, d policy.Decision, err error, named
 	}
 	return p.ForUnleased(d, err, l.Hand)
 }
+
+// Hint is [policy.Policy.Hint] for the jobs of a table, with the exceptions of [ForUnleased].
+func Hint(l Leases, p *policy.Policy, d policy.Decision, refusal error, named string, creates bool) string {
+	if named != "" {
+		return ""
+	}
+	h := l.Hand(d.Identity)
+	h.Unleased = h.Unleased && MayOf(l) == nil
+	return p.Hint(d, refusal, h, creates)
+}

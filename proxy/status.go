@@ -71,7 +71,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	out.Waiting = longestWait(out)
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.untoldReleases()
-	out.LostResults = s.jobs.LostResults()
+	out.LostResults, out.Hints = s.jobs.LostResults(), s.jobs.Hints()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out

@@ -37,6 +37,8 @@ type Status struct {
 	Losses   []Loss        `json:"losses"`
 	// LostResults are the latest writes of acknowledged jobs that were refused.
 	LostResults []jobs.LostResult `json:"lost_results"`
+	// Hints are the lines of the policy that would let the refused writes of jobs pass.
+	Hints []string `json:"hints,omitempty"`
 	// Unleased has the latest kinds of job that were delivered without a lease.
 	Unleased []UnleasedJobs `json:"unleased_jobs"`
 	// Unprotected lists the writes that the policy lets through without a lease.
