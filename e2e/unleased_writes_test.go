@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -121,7 +122,6 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
 	saves := takeFromNewQueue(t, s, "-first-jobs", `{"t":"saves-a-result"}`)
 	mails := takeFromNewQueue(t, s, "-second-jobs", `{"t":"sends-a-mail"}`)
-	showsJob(s, "sends-a-mail")
 
 	couch.Down(true)
 	answer, err := s.Put("result", `{"t":"saves-a-result"}`)
@@ -130,7 +130,8 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 	require.NoError(t, saves.Ack(false))
 	require.NoError(t, mails.Ack(false))
 
-	leasetest.Eventually(t, "only the job that has written is left", func() bool {
-		return !statusHas(s, "sends-a-mail") && statusHas(s, "saves-a-result")
-	})
+	logs := func(message, target string) bool { return strings.Contains(s.Logs(), message+`","target_id":"`+target) }
+	leasetest.Eventually(t, "both runs have ended", func() bool { return logs("lease ended", "saves-a-result") && logs("lease ended", "sends-a-mail") })
+	assert.True(t, logs("a job runs again", "saves-a-result"), "the job that has written runs again")
+	assert.False(t, logs("a job runs again", "sends-a-mail"), "the other job runs again")
 }
