@@ -1,14 +1,11 @@
 package docwrite
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 
 	"github.com/starintel/fencerider/couch/jsonedit"
 	"github.com/starintel/fencerider/couch/request"
@@ -54,121 +51,6 @@ func (c *Client) read(ctx context.Context, t request.Target, header http.Header)
 		return nil, nil
 	}
 	return nil, (*ResponseError)(res)
-}
-
-// FetchWinners reads the winners of several documents with one request for all. The result omits a document that must
-// be read by itself: a tombstone, which comes without its stamp, or any document of a response over the limit.
-func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string, ids []string, stampPath policy.StampPath,
-	login http.Header) (map[string]*Document, error) {
-	leaves, err := c.leafRevisions(ctx, database, ids, login)
-	if err != nil {
-		return nil, err
-	}
-	if len(leaves) > 0 {
-		cache.admit(database, login)
-	}
-	out := make(map[string]*Document, len(ids))
-	var existing []string
-	for _, id := range ids {
-		if revs, known := leaves[id]; known && len(revs) == 0 {
-			out[id] = &Document{}
-		} else {
-			existing = append(existing, id)
-		}
-	}
-	if len(existing) == 0 {
-		return out, nil
-	}
-	ids = existing
-	body, err := json.Marshal(map[string][]string{"keys": ids})
-	if err != nil {
-		return nil, fmt.Errorf("read winners: %w", err)
-	}
-	t := request.Target{Segments: []string{database, "_all_docs"}, Query: []request.Param{request.With("include_docs", "true")}}
-	res, err := c.Query(ctx, t, login, body)
-	switch {
-	case err != nil:
-		return nil, err
-	case res.Status != http.StatusOK:
-		return nil, &ResponseError{res.Status, res.Header, res.Body}
-	}
-	response, err := jsonedit.Parse(res.Body, jsonedit.Limits{MaxBytes: MaxResponse})
-	if err != nil {
-		return out, nil
-	}
-	rows, _ := response.Field("rows")
-	for row := range rows.Elements() {
-		o, ok := row.Object()
-		if !ok {
-			continue
-		}
-		key, _ := o.Field("key")
-		id, _ := key.Text()
-		if name, failed := o.Field("error"); failed {
-			if text, _ := name.Text(); text == "not_found" {
-				out[id] = &Document{}
-			}
-			continue
-		}
-		doc, _ := o.Field("doc")
-		if doc.Kind() != jsonedit.Container {
-			continue
-		}
-		d, err := ReadDocument(doc.Bytes(), stampPath)
-		if err != nil {
-			// Reading this document alone shows the reason.
-			continue
-		}
-		out[id] = d
-	}
-	return out, nil
-}
-
-// HighRev is higher than every revision that a document can have.
-const HighRev = "999999999-00000000000000000000000000000000"
-
-// leafRevisions lists the leaves of documents, living and deleted ones. A document that has never been written has
-// none. One request costs CouchDB little more for many documents than for one, while reading a single document costs as
-// much as writing it. Only Apache CouchDB lists the leaves in this response. For another server, or an unusable
-// response, the result is empty.
-func (c *Client) leafRevisions(ctx context.Context, database string, ids []string, login http.Header) (map[string][]string, error) {
-	// Each document is asked for once.
-	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-	body := []byte{'{'}
-	for i, id := range ids {
-		if i > 0 {
-			body = append(body, ',')
-		}
-		body = append(append(body, jsonedit.Quote(id)...), `:["`+HighRev+`"]`...)
-	}
-	body = append(body, '}')
-	t := request.Target{Segments: []string{database, "_revs_diff"}}
-	res, err := c.Query(ctx, t, login, body)
-	if err != nil {
-		return nil, err
-	}
-	if res.Status == http.StatusBadRequest && bytes.Contains(res.Body, []byte(`"error":"illegal_`)) {
-		// A partitioned database refuses an id. _all_docs would say so in the middle of its list.
-		return nil, (*ResponseError)(res)
-	}
-	if res.Status != http.StatusOK || !strings.HasPrefix(res.Header.Get("Server"), "CouchDB/") {
-		return nil, nil
-	}
-	response, err := jsonedit.ParseObject(res.Body, jsonedit.Limits{MaxBytes: MaxResponse})
-	if err != nil {
-		return nil, nil
-	}
-	out := make(map[string][]string, len(ids))
-	for id, row := range response.All() {
-		// A document that is missing in the response has exactly the revision HighRev.
-		missing, _ := row.Field("missing")
-		if _, asked := slices.BinarySearch(ids, id); !asked || len(texts(missing)) != 1 {
-			continue
-		}
-		ancestors, _ := row.Field("possible_ancestors")
-		out[id] = texts(ancestors)
-	}
-	return out, nil
 }
 
 // texts returns the strings of an array.
