@@ -80,6 +80,17 @@
 //     time limit has passed is left out.
 //   - Updates are sent one by one.
 //
+// # The read before a _bulk_docs
+//
+// _revs_diff lists the leaves of all documents, and so finds those that have never been written. If ten or more have a
+// single leaf, _bulk_get reads these. _all_docs reads the others, at four times the cost. A tombstone is read by itself.
+//
+// _bulk_get is used only if each shard of the database is on one node. In a cluster, _all_docs repairs a replica that
+// lags before the write reaches it. Without that repair the write could miss its quorum.
+//
+// A worker's own write never replaces the read before its next one. Replication may have brought another winner in
+// between, and CouchDB would extend the losing leaf.
+//
 // # Whose permissions apply
 //
 // CouchDB is asked with the worker's own login before a write is accepted. The write is sent and settled with that

@@ -14,8 +14,11 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// FetchWinners reads the winners of several documents with one request for all. The result omits a document that must
-// be read by itself: a tombstone, which comes without its stamp, or any document of a response over the limit.
+// minBulkGet is the least number of documents for which _bulk_get saves more than the request for the shards costs.
+const minBulkGet = 10
+
+// FetchWinners reads the winners of several documents with a few requests for all. The result omits a document that must
+// be read by itself: a tombstone, one with an unreadable stamp, or any document of a response over the limit.
 func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string, ids []string, stampPath policy.StampPath,
 	login http.Header) (map[string]*Document, error) {
 	leaves, err := c.leafRevisions(ctx, database, ids, login)
@@ -26,18 +29,87 @@ func (c *Client) FetchWinners(ctx context.Context, cache *Cache, database string
 		cache.admit(database, login)
 	}
 	out := make(map[string]*Document, len(ids))
-	var existing []string
-	for _, id := range ids {
-		if revs, known := leaves[id]; known && len(revs) == 0 {
+	var withOneLeaf []string
+	for id, revs := range leaves {
+		switch len(revs) {
+		case 0:
 			out[id] = &Document{}
-		} else {
-			existing = append(existing, id)
+		case 1:
+			withOneLeaf = append(withOneLeaf, id)
 		}
 	}
-	if len(existing) == 0 {
+	// CouchDB keeps _all_docs of _users and _replicator for administrators, but not _bulk_get.
+	system := strings.HasPrefix(database, "_")
+	gotten := len(withOneLeaf) >= minBulkGet && !system && c.hasOneReplica(ctx, database, login) &&
+		c.bulkGet(ctx, database, withOneLeaf, stampPath, login, out)
+	rest := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return out[id] != nil || gotten && len(leaves[id]) == 1 })
+	if len(rest) == 0 {
 		return out, nil
 	}
-	ids = existing
+	return c.allDocs(ctx, database, rest, stampPath, login, out)
+}
+
+// hasOneReplica reports whether CouchDB says that each shard of a database is on one node only.
+func (c *Client) hasOneReplica(ctx context.Context, database string, login http.Header) bool {
+	res, err := c.Get(ctx, http.MethodGet, request.Target{Segments: []string{database, "_shards"}}, jsonOnly(login))
+	var about struct {
+		Shards map[string][]string `json:"shards"`
+	}
+	if err != nil || res.Status != http.StatusOK || json.Unmarshal(res.Body, &about) != nil {
+		return false
+	}
+	for _, nodes := range about.Shards {
+		if len(nodes) != 1 {
+			return false
+		}
+	}
+	return len(about.Shards) > 0
+}
+
+// bulkGet adds the documents whose only leaf lives to out, and reports whether CouchDB has served the request. It costs
+// CouchDB a quarter of [Client.allDocs], but repairs no replica that lags. The request names no revisions, so the response
+// has the leaves of this moment.
+func (c *Client) bulkGet(ctx context.Context, database string, ids []string, stampPath policy.StampPath, login http.Header,
+	out map[string]*Document) bool {
+	docs := make([][]byte, len(ids))
+	for i, id := range ids {
+		docs[i] = slices.Concat([]byte(`{"id":`), jsonedit.Quote(id), []byte(`}`))
+	}
+	body := fmt.Appendf(nil, `{"docs":[%s]}`, bytes.Join(docs, []byte(",")))
+	res, err := c.Query(ctx, request.Target{Segments: []string{database, "_bulk_get"}}, login, body)
+	if err != nil || res.Status != http.StatusOK {
+		return false
+	}
+	response, err := jsonedit.Parse(res.Body, jsonedit.Limits{MaxBytes: MaxResponse})
+	if err != nil {
+		// The response is over the limit, and that of _all_docs would be, too.
+		return true
+	}
+	results, _ := response.Field("results")
+	for result := range results.Elements() {
+		o, ok := result.Object()
+		if !ok {
+			continue
+		}
+		name, _ := o.Field("id")
+		id, _ := name.Text()
+		list, _ := o.Field("docs")
+		leaves := slices.Collect(list.Elements())
+		if len(leaves) != 1 {
+			continue
+		}
+		doc, _ := leaves[0].Field("ok")
+		if d, err := ReadDocument(doc.Bytes(), stampPath); err == nil && !d.Deleted {
+			out[id] = d
+		}
+	}
+	return true
+}
+
+// allDocs adds the living winners and the documents that have never been written to out, and returns out. CouchDB reads
+// each from a quorum of replicas, and repairs those that lag.
+func (c *Client) allDocs(ctx context.Context, database string, ids []string, stampPath policy.StampPath, login http.Header,
+	out map[string]*Document) (map[string]*Document, error) {
 	body, err := json.Marshal(map[string][]string{"keys": ids})
 	if err != nil {
 		return nil, fmt.Errorf("read winners: %w", err)

@@ -70,3 +70,21 @@
   to: 'digestOf(nil)'
   package: couch/docwrite
   test: TestWinnerQueriesAreSharedWithinALogin
+- rule: a bulk in a cluster is read with the repair of replicas
+  file: couch/docwrite/readmany.go
+  from: 'len(nodes) != 1'
+  to: 'len(nodes) == 0'
+  package: couch
+  test: TestBulkGetsTheSameVerdictsFromEitherRead
+- rule: a bulk is not checked against one of several leaves
+  file: couch/docwrite/readmany.go
+  from: 'len(leaves) != 1'
+  to: 'len(leaves) == 0'
+  package: couch
+  test: TestBulkIsCheckedAgainstALeafThatArrivesAfterTheListOfLeaves
+- rule: a bulk in a system database is read with the permission that _all_docs needs
+  file: couch/docwrite/readmany.go
+  from: 'strings.HasPrefix(database, "_")'
+  to: 'database == ""'
+  package: couch
+  test: TestBulkInASystemDatabaseIsReadWithAllDocs
