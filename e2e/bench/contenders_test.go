@@ -20,6 +20,8 @@ type contender struct {
 	// broker is RabbitMQ itself. The workers connect to the entries in turn.
 	broker  *url.URL
 	entries []string
+	// pids are the sidecars.
+	pids []int
 	// open returns the locks of one thread.
 	open func(b *testing.B) lockSession
 	// hashed gives each thread a queue of its own, behind a consistent-hash exchange.
@@ -131,7 +133,8 @@ func (a arena) sidecars(name, build string, n int) (contender, *harness.OwnStore
 	harness.Must(a.b, w.Command(nil, "init"))
 	c := contender{name: name, broker: a.broker, open: openNoLocks}
 	for range n {
-		c.entries = append(c.entries, harness.Through(a.broker, jobSidecar(w, build).AMQP))
+		s := jobSidecar(w, build)
+		c.entries, c.pids = append(c.entries, harness.Through(a.broker, s.AMQP)), append(c.pids, s.Cmd.Process.Pid)
 	}
 	return c, store
 }

@@ -21,13 +21,14 @@ func BenchmarkContentionThreads(b *testing.B) {
 	var peers []*peer
 	for _, c := range []contender{a.blockingLock(), released, present} {
 		k := c.hire(b, crewShape{workers: 1, threads: threads, prefetch: threads})
-		peers = append(peers, &peer{name: c.name, work: func() {
+		peers = append(peers, &peer{name: c.name, pids: c.pids, work: func() {
 			for range backlogs {
 				k.run(b, jobs)
 			}
 		}})
 	}
 	rounds(b, peers, backlogs*len(jobs), "job", func(p *peer, _ int) { p.work() })
+	b.ReportMetric(speeds(peers[1], peers[0])[b.N/2], lastRelease+"_of_lock")
 }
 
 // keyLoad is a kind of traffic, and the time by which it is judged.

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,13 +14,13 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -73,7 +74,8 @@ func plainSidecar(b *testing.B, w *harness.World) *harness.Sidecar {
 func releasedSidecar(w *harness.World) *harness.Sidecar { return holding(w, lastRelease, "earlier") }
 
 func holding(w *harness.World, build, target string) *harness.Sidecar {
-	return w.Holding(build, target, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s")
+	// On a small machine, the last of 16 concurrent _bulk_docs can wait for longer than the default write timeout.
+	return w.Holding(build, target, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_WRITE_TIMEOUT=2m")
 }
 
 // activeKey returns the key of an active lease of the world in the lease store.
@@ -176,62 +178,61 @@ http {
 	return p
 }
 
-// load sends n requests over benchConns connections, and expects the status want of each.
-func load(w *harness.World, b *testing.B, base string, n, want int, request func(i int) (method, path, body string)) {
+// sender sends a request about the world's database, and returns the body of a response with the status want.
+type sender func(method, path, body string, want int) ([]byte, error)
+
+// load does n units of work over some connections.
+func load(w *harness.World, b *testing.B, base string, connections, n int, unit func(i int, send sender) error) {
 	b.Helper()
-	tr := &http.Transport{MaxIdleConnsPerHost: benchConns, MaxConnsPerHost: benchConns, DisableCompression: true}
+	tr := &http.Transport{MaxIdleConnsPerHost: connections, MaxConnsPerHost: connections, DisableCompression: true}
 	defer tr.CloseIdleConnections()
+	send := func(method, path, body string, want int) ([]byte, error) {
+		r, err := http.NewRequest(method, base+"/"+w.DB+path, strings.NewReader(body))
+		if err != nil {
+			return nil, err
+		}
+		w.Credentials(r)
+		r.Header.Set("Content-Type", "application/json")
+		res, err := tr.RoundTrip(r)
+		if err != nil {
+			return nil, err
+		}
+		defer res.Body.Close()
+		text, err := io.ReadAll(res.Body)
+		if res.StatusCode != want {
+			return nil, fmt.Errorf("%d %.300s", res.StatusCode, text)
+		}
+		return text, err
+	}
 	var wg sync.WaitGroup
-	work := make(chan int)
-	failed := make(chan string, benchConns)
-	for range benchConns {
+	var taken atomic.Int64
+	failures := make([]error, connections)
+	for c := range connections {
 		wg.Go(func() {
-			for i := range work {
-				method, path, body := request(i)
-				r, err := http.NewRequest(method, base+"/"+w.DB+path, strings.NewReader(body))
-				if err != nil {
-					failed <- err.Error()
-					return
-				}
-				w.Credentials(r)
-				r.Header.Set("Content-Type", "application/json")
-				res, err := tr.RoundTrip(r)
-				if err != nil {
-					failed <- err.Error()
-					return
-				}
-				text, _ := io.ReadAll(res.Body)
-				_ = res.Body.Close()
-				if res.StatusCode != want {
-					failed <- fmt.Sprintf("%d %.300s", res.StatusCode, text)
-					return
-				}
+			for i := int(taken.Add(1)); i <= n && failures[c] == nil; i = int(taken.Add(1)) {
+				failures[c] = unit(i-1, send)
 			}
 		})
 	}
-feed:
-	for i := range n {
-		select {
-		case work <- i:
-		case text := <-failed:
-			b.Error(text)
-			break feed
-		}
-	}
-	close(work)
 	wg.Wait()
-	if b.Failed() {
-		b.FailNow()
-	}
+	require.NoError(b, errors.Join(failures...))
+}
+
+// releasedPeer returns a sidecar of the last release.
+func releasedPeer(w *harness.World) *peer {
+	earlier := releasedSidecar(w)
+	return &peer{name: lastRelease, base: "http://" + earlier.Couch, pids: []int{earlier.Cmd.Process.Pid}}
 }
 
 // compare sends the same requests through every peer and through the last release, and reports the results.
 func compare(w *harness.World, b *testing.B, peers []*peer, n, want int, request func(name string, round, i int) (method, path, body string)) {
 	b.Helper()
-	earlier := releasedSidecar(w)
-	peers = slices.Insert(peers, 1, &peer{name: lastRelease, base: "http://" + earlier.Couch, pids: []int{earlier.Cmd.Process.Pid}})
-	rounds(b, peers, n, "request", func(p *peer, round int) {
-		load(w, b, p.base, n, want, func(i int) (string, string, string) { return request(p.name, round, i) })
+	rounds(b, slices.Insert(peers, 1, releasedPeer(w)), n, "request", func(p *peer, round int) {
+		load(w, b, p.base, benchConns, n, func(i int, send sender) error {
+			method, path, body := request(p.name, round, i)
+			_, err := send(method, path, body, want)
+			return err
+		})
 	})
 }
 
@@ -309,24 +310,6 @@ func BenchmarkCouchGet(b *testing.B) {
 	w.Direct(http.MethodPut, "/doc", kilobyte, http.StatusCreated)
 	compare(w, b, []*peer{direct, &plain, mine}, 1000, http.StatusOK, func(string, int, int) (string, string, string) {
 		return http.MethodGet, "/doc", ""
-	})
-}
-
-// BenchmarkCouchBulk writes five hundred documents at once, directly and through
-// the sidecar.
-func BenchmarkCouchBulk(b *testing.B) {
-	w, direct, mine := benchWorld(b)
-	compare(w, b, []*peer{direct, mine}, 8, http.StatusCreated, func(string, int, int) (string, string, string) {
-		var docs strings.Builder
-		docs.WriteString(`{"docs":[`)
-		for k := range 500 {
-			if k > 0 {
-				docs.WriteByte(',')
-			}
-			docs.WriteString(`{"_id":"` + leaseclient.NewID("d") + `",` + kilobyte[1:])
-		}
-		docs.WriteString("]}")
-		return http.MethodPost, "/_bulk_docs", docs.String()
 	})
 }
 
