@@ -11,6 +11,8 @@ type QueueDeclareArgs struct {
 	Exclusive, NoWait bool
 	// Competing is set if the broker accepts the declaration only for a queue without a single active consumer.
 	Competing bool
+	// Temporary is set if the broker deletes the queue once it is not in use.
+	Temporary bool
 }
 
 // ParseQueueDeclare reads the payload of queue.declare. Its table is searched, and not parsed.
@@ -19,10 +21,11 @@ func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	r.u32()
 	r.u16()
 	q := QueueDeclareArgs{Queue: r.short()}
-	const passive, exclusive, noWait = 1, 4, 16
+	const passive, exclusive, autoDelete, noWait = 1, 4, 8, 16
 	bits := r.u8()
 	q.Exclusive, q.NoWait = bits&exclusive != 0, bits&noWait != 0
 	q.Competing = bits&passive == 0 && !bytes.Contains(payload, []byte("x-single-active-consumer"))
+	q.Temporary = bits&(exclusive|autoDelete) != 0 || bytes.Contains(payload, []byte("x-expires"))
 	return q, r.done("queue.declare")
 }
 
