@@ -78,3 +78,75 @@ func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
 	showsJob(s, "lost results")
 	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
+
+func TestMisspeltQueueGetsItsWarningAndItsLostResult(t *testing.T) {
+	t.Parallel()
+	const lostResults = `fencerider_alerts_total{kind="lost_result"}`
+	for _, top := range []string{"", "unleased_writes: pass\n"} {
+		s := startWithPolicy(t, top+hintedPolicy)
+		refusedJob := func(ending string) amqp091.Delivery {
+			job := takeFromNewQueue(t, s, ending, `{"t":"x"}`)
+			answer, err := s.Put("without-a-rule", `{"t":"x"}`)
+			require.NoError(t, err)
+			require.Equal(t, http.StatusForbidden, answer.Code)
+			return job
+		}
+
+		require.NoError(t, refusedJob("-jbos").Acknowledger.(*amqp091.Channel).Close())
+		leasetest.Eventually(t, "a warning names the queue", func() bool { return strings.Contains(s.Logs(), `"queue":"`+s.World.Queue+`-jbos"`) })
+		assert.Zero(t, s.Metric(lostResults), "for a job that comes back")
+
+		require.NoError(t, refusedJob("-josb").Ack(false))
+		prints(s, "status", "lost results", "-josb a job has no rule")
+		assert.InDelta(t, 1, s.Metric(lostResults), 0)
+	}
+}
+
+func TestQueuesOfRepliesAndControlMessagesGetNoWarning(t *testing.T) {
+	t.Parallel()
+	s := startWithPolicy(t, hintedPolicy)
+	ch, prefix := s.Worker().Channel, s.World.Queue
+	for _, c := range []struct {
+		name               string
+		exclusive, autoAck bool
+		arguments          amqp091.Table
+	}{
+		{name: "", exclusive: true},
+		{name: prefix + "-exclusive", exclusive: true},
+		{name: prefix + "-expiring", arguments: amqp091.Table{"x-expires": 60_000}},
+		{name: prefix, autoAck: true},
+	} {
+		q, err := ch.QueueDeclare(c.name, !c.exclusive, false, c.exclusive, false, c.arguments)
+		require.NoError(t, err)
+		messages, err := ch.Consume(q.Name, "", c.autoAck, false, false, false, nil)
+		require.NoError(t, err)
+		require.NoError(t, s.World.Channel.Publish("", q.Name, false, false, amqp091.Publishing{}))
+		harness.Next(t, "a message", messages)
+	}
+
+	assert.False(t, statusHas(s, "without a lease"))
+	assert.NotContains(t, s.Logs(), "without a lease")
+}
+
+func TestWorkerThatDeclaresNamesLeaseAndNamesNoneIsTold(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs("lost_job: names_lease")
+	s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
+	s.Ready()
+	publishJobs(w, w.Queue+"-jobs", "x")
+	ch, jobs := taker(s, w.Queue+"-jobs", 1)
+	nextJobIs(w, jobs, 0)
+
+	s.Wrote("first", `{"target":"x"}`)
+	leasetest.Eventually(t, "the log warns", func() bool { return strings.Contains(s.Logs(), "a write names no lease") })
+
+	require.NoError(t, ch.Close())
+	_, jobs = taker(s, w.Queue+"-jobs", 1)
+	again := nextJobIs(w, jobs, 0)
+	answer, err := s.Put("second", `{"target":"x"}`)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusForbidden, answer.Code, "beside the lost job")
+	require.NoError(t, again.Ack(false))
+	prints(s, "status", "lost results", "does not name its leases")
+}
