@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -94,6 +95,30 @@ func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
 		if want == Warning {
 			require.Contains(t, found.Do, "at least 8")
 		}
+	}
+}
+
+func TestAdviceOnDeliveryLimitsKeepsTheOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		arguments      string
+		major, minor   int
+		want           State
+		advisesNoLimit bool
+	}{
+		"competing consumers":          {`{}`, 4, 2, Warning, true},
+		"a single active consumer":     {`{"x-single-active-consumer":true}`, 4, 2, Warning, false},
+		"the same without a limit":     {`{"x-single-active-consumer":true,"x-delivery-limit":-1}`, 4, 2, Warning, false},
+		"the same by default":          {`{"x-single-active-consumer":true}`, 3, 13, Warning, false},
+		"4.3 needs no limit for order": {`{"x-single-active-consumer":true,"x-delivery-limit":-1}`, 4, 3, OK, false},
+		"4.3 counts a channel's end":   {`{"x-single-active-consumer":true,"x-delivery-limit":1,"x-dead-letter-exchange":"d"}`, 4, 3, Warning, true},
+	} {
+		var q queue
+		require.NoError(t, json.Unmarshal([]byte(c.arguments), &q.Arguments))
+
+		found := jobQueue("jobs", q, c.major, c.minor, unaskedReturns)
+
+		require.Equal(t, c.want, found.State, name)
+		require.Equal(t, c.advisesNoLimit, strings.Contains(found.Do, "-1"), "%s: %s", name, found.Do)
 	}
 }
 
