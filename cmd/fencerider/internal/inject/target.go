@@ -15,6 +15,10 @@ var placeholder = regexp.MustCompile(`\{\w*\}`)
 func (w *workload) addTarget(env node) error {
 	target := literal(w.option("target"))
 	if target == "" {
+		if strings.HasSuffix(w.kind, "Job") {
+			w.warn("its sidecar stops with each run, so a quorum queue can drop waiting jobs at its delivery limit; use a classic queue, " +
+				"or a delivery-limit of -1 (before RabbitMQ 4.3, not with a single active consumer)")
+		}
 		w.restore(w.controller, "strategy")
 		return nil
 	}
