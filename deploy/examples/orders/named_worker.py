@@ -1,0 +1,35 @@
+"""This is worker.py, but it names the job's lease in each write.
+
+    fencerider dev --policy named.yaml -- python3 named_worker.py
+"""
+import contextlib
+import json
+import os
+
+import pika
+from pika.adapters.blocking_connection import BlockingChannel
+
+from shop import DONE, QUEUE, LeaseLost, count
+
+
+def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: pika.BasicProperties, body: bytes) -> None:
+    job = json.loads(body)
+    print(f"worker {os.getpid()} starts {job['order_id']}", flush=True)
+    try:
+        lease = properties.headers['x-fencerider-job-lease']
+        count(job['order_id'], job.get('seconds', 0), headers={'Fencerider-Lease': lease})
+        named = pika.BasicProperties(headers={'x-fencerider-lease': lease})
+        channel.basic_publish('amq.topic', DONE, json.dumps({'order_id': job['order_id']}), named)
+        print(f"worker {os.getpid()} has finished {job['order_id']}", flush=True)
+        channel.basic_ack(method.delivery_tag)
+    except (LeaseLost, pika.exceptions.NackError):
+        print(f"worker {os.getpid()} has lost {job['order_id']}, which will run again", flush=True)
+        channel.basic_nack(method.delivery_tag, requeue=True)
+
+
+jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
+jobs.confirm_delivery()
+jobs.basic_qos(prefetch_count=1)
+jobs.basic_consume(QUEUE, work)
+with contextlib.suppress(KeyboardInterrupt):
+    jobs.start_consuming()
