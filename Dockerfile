@@ -25,7 +25,7 @@ FROM debian:12-slim AS worker
 RUN apt-get update && apt-get install -y --no-install-recommends python3-pika amqp-tools curl
 COPY --from=build /out/fencerider /usr/local/bin/fencerider
 COPY --from=build /out/usr/share/doc/fencerider /usr/share/doc/fencerider
-COPY deploy/examples/queue /worker
+COPY deploy/examples/orders /worker
 WORKDIR /worker
 USER 1000:1000
 

@@ -2,7 +2,7 @@
 #
 #   docker compose -f deploy/compose.yaml up --build
 #
-# docs/containers.md explains this file. Set the three passwords and PROBE_TOKEN in the environment.
+# docs/containers.md explains this file. Set the three passwords, PROBE_TOKEN and API_PEPPER in the environment.
 name: fencerider
 
 x-servers: &servers
@@ -41,6 +41,9 @@ x-sidecar: &sidecar
     FENCERIDER_ADMIN_LISTEN: 0.0.0.0:9464
     FENCERIDER_EXPOSE: admin
     FENCERIDER_SERVICE_PROBE_TOKEN: ${PROBE_TOKEN:-change-me}
+    # An operator needs an API key to take a lease away. `fencerider key create` writes this file.
+    FENCERIDER_API_KEYS_FILE: /run/fencerider/keys.json
+    FENCERIDER_API_PEPPER: ${API_PEPPER:-change-me-to-32-or-more-random-bytes}
   depends_on:
     init: {condition: service_completed_successfully}
     setup: {condition: service_completed_successfully}
@@ -55,7 +58,7 @@ x-worker: &worker
     AMQP_URL: amqp://127.0.0.1:5672
     FENCERIDER_EVENTS_SOCKET: /run/fencerider/events.sock
   entrypoint: [fencerider, follow, --restart, --]
-  command: [sh, -c, "python3 listen.py & exec python3 pika_worker.py"]
+  command: [python3, listening_worker.py]
 
 services:
   # A replica's volume has the sockets, and the state file with which a restarted sidecar resumes its work.
@@ -66,7 +69,7 @@ services:
   sidecar-a:
     <<: *sidecar
     network_mode: service:pod-a
-    volumes: ["sockets-a:/run/fencerider", "./examples/queue/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-a:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
   worker-a:
     <<: *worker
     network_mode: service:pod-a
@@ -80,7 +83,7 @@ services:
   sidecar-b:
     <<: *sidecar
     network_mode: service:pod-b
-    volumes: ["sockets-b:/run/fencerider", "./examples/queue/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-b:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
   worker-b:
     <<: *worker
     network_mode: service:pod-b

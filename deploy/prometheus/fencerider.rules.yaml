@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the lease store will lose leases and counters when it restarts"
-          description: "Its ACL file must be changed before that: docs/install.md. Nothing is lost yet."
+          description: "Its ACL file must be changed before that: docs/production.md#valkey. Nothing is lost yet."
       - alert: FenceriderQuarantine
         expr: max by (job) (fencerider_locks_quarantined) > 0
         for: 1m

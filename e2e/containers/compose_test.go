@@ -2,6 +2,7 @@ package containers
 
 import (
 	"cmp"
+	"io"
 	"net/url"
 	"os"
 	"os/exec"
@@ -148,10 +149,11 @@ func (p *project) volume(name, volume string) string {
 // process is a command that runs in a container.
 type process struct {
 	harness.Output
-	t     testing.TB
-	name  string
-	cmd   *exec.Cmd
-	ended chan struct{}
+	stdout harness.Output
+	t      testing.TB
+	name   string
+	cmd    *exec.Cmd
+	ended  chan struct{}
 }
 
 // up starts the command of a service.
@@ -194,7 +196,7 @@ func (p *project) exec(name, user string, command ...string) *process {
 	}
 
 	run := &process{t: p.T, name: name, cmd: p.release.command(args...), ended: make(chan struct{})}
-	run.cmd.Stdout, run.cmd.Stderr = run, run
+	run.cmd.Stdout, run.cmd.Stderr = io.MultiWriter(run, &run.stdout), run
 	run.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	require.NoError(p.T, network.inside(run.cmd.Start))
 	go func() {

@@ -20,8 +20,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const page = "docs/containers.md"
-
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 func TestComposeFile(t *testing.T) {
@@ -37,8 +35,8 @@ func TestComposeFile(t *testing.T) {
 
 		revoked := revokeRunningJob(p)
 
-		assert.EqualValues(t, 1, p.Get("order-1")["count"], "the late write has arrived")
-		assert.Contains(t, revoked, "has lost order-1")
+		assert.EqualValues(t, 1, p.Get("order-7")["count"], "the late write has arrived")
+		assert.Contains(t, revoked, "has lost order-7")
 	})
 
 	t.Run("without the gate its late write arrives", func(t *testing.T) {
@@ -48,7 +46,22 @@ func TestComposeFile(t *testing.T) {
 
 		revokeRunningJob(p)
 
-		assert.EqualValues(t, 2, p.Get("order-1")["count"])
+		assert.EqualValues(t, 2, p.Get("order-7")["count"])
+	})
+
+	t.Run("the worker stops a job whose lease is taken away as printed", func(t *testing.T) {
+		t.Parallel()
+		p := newProject(t, r)
+		p.startSidecar("sidecar-a")
+		worker := p.up("worker-a")
+
+		p.typeCommands(printed(t, "Run the example")[2:])
+		worker.says("starts order-7")
+		p.typeCommands(printed(t, "Take a lease away")[:3])
+
+		worker.says("stops order-7")
+		worker.says("has lost order-7, which will run again")
+		p.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
 	})
 
 	t.Run("the sockets admit the worker's user and no third one", func(t *testing.T) {
@@ -72,13 +85,13 @@ func TestComposeFile(t *testing.T) {
 		s.User = "1234:1234"
 		delete(s.Environment, "FENCERIDER_WORKER_UID")
 		delete(s.Environment, "FENCERIDER_POLICY_FILE")
-		s.Command = []string{"run", "--tenant=t", "--program=p", "--namespace=n", "--actor=a", "--target=order-1"}
+		s.Command = []string{"run", "--tenant=t", "--program=p", "--namespace=n", "--actor=a", "--target=order-7"}
 		p.startSidecar("sidecar-a")
 
 		// An attachment of unknown length needs a temporary file.
 		picture := strings.Repeat("p", 3<<20)
-		p.request("sidecar-a", http.MethodPut, "127.0.0.1:5984/"+p.DB+"/order-1/picture", io.MultiReader(strings.NewReader(picture)))
-		assert.Len(t, p.Direct(http.MethodGet, "/order-1/picture", "", http.StatusOK).Body, len(picture))
+		p.request("sidecar-a", http.MethodPut, "127.0.0.1:5984/"+p.DB+"/order-7/picture", io.MultiReader(strings.NewReader(picture)))
+		assert.Len(t, p.Direct(http.MethodGet, "/order-7/picture", "", http.StatusOK).Body, len(picture))
 
 		p.exec("worker-a", s.User, "fencerider", "follow", "--", "true").succeeds()
 		p.up("worker-a").says("may not open its event socket; start the sidecar with FENCERIDER_WORKER_UID=1000")
@@ -99,38 +112,34 @@ func TestComposeFile(t *testing.T) {
 	})
 }
 
-// revokeRunningJob sends the job of the manual, and revokes its lease while worker a reads the job's document. That worker hears
-// of the loss, goes on, and writes late. Then worker b runs the job. The result is the output of worker a.
+// revokeRunningJob sends a short job, and revokes its lease while worker a reads the job's document. That worker is past
+// its last check of the lease, so it writes late. Then worker b runs the job. The result is the output of worker a.
 func revokeRunningJob(p *project) string {
 	t := p.T
-	reading, resume := p.stallFirstRead("order-1")
+	reading, resume := p.stallFirstRead("order-7")
 	p.startSidecar("sidecar-a")
 	a := p.up("worker-a")
-	a.says("listening")
 
-	send := regexp.MustCompile(`docker compose exec (\S+) (amqp-publish .*)`).FindStringSubmatch(read(t, page))
-	require.NotNil(t, send, "%s sends no job", page)
-	p.exec(send[1], p.services[send[1]].User, "sh", "-c", send[2]).succeeds()
+	p.exec("worker-a", p.services["worker-a"].User, "amqp-publish", "-u", "amqp://localhost", "-p", "-r", p.Queue, "-b", `{"order_id": "order-7"}`).succeeds()
 	require.True(t, harness.Soon(reading), "worker a does not begin the job")
-	assert.Contains(t, p.statusPage("pod-a"), "order-1")
+	assert.Contains(t, p.statusPage("pod-a"), "order-7")
 
 	order, err := leaseclient.Identity{
-		TenantID: "tenant-main", ProgramID: "program-a", TargetNamespace: "counters", TargetID: "order-1", ActorName: "counter",
+		TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: "order-7", ActorName: "default",
 	}.Normalize()
 	require.NoError(t, err)
 	revoked := p.Take(order, leaseclient.StateRevoked)
-	a.says("stop working on order-1: revoked")
 
 	resume()
-	hasEnded := regexp.MustCompile(`has (lost|finished) order-1`)
+	hasEnded := regexp.MustCompile(`has (lost|finished) order-7`)
 	leasetest.Eventually(t, "worker a ends its run", func() bool { return hasEnded.MatchString(a.String()) })
 
 	p.up("setup").succeeds() // as at each `docker compose up`
 	p.up("init").succeeds()
 	p.up("sidecar-b")
-	p.up("worker-b").says("has finished order-1")
-	assert.Greater(t, p.Stamp("order-1"), revoked.Token)
-	assert.Contains(t, p.statusPage("pod-b"), "order-1")
+	p.up("worker-b").says("has finished order-7")
+	assert.Greater(t, p.Stamp("order-7"), revoked.Token)
+	assert.Contains(t, p.statusPage("pod-b"), "order-7")
 	return a.String()
 }
 
@@ -202,11 +211,4 @@ func (p *project) mountInSidecars(volume string) {
 func hasTag(tag string) bool {
 	info, _ := debug.ReadBuildInfo()
 	return slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool { return s.Key == "-tags" && strings.Contains(s.Value, tag) })
-}
-
-func TestPageShowsTheListenerOfTheComposeFile(t *testing.T) {
-	_, listener, found := strings.Cut(read(t, harness.ExampleFile(t, "queue/listen.py")), "\n\n")
-	require.True(t, found)
-
-	assert.Contains(t, read(t, page), regexp.MustCompile(`(?m)^(.)`).ReplaceAllString(listener, "    $1"))
 }

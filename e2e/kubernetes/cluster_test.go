@@ -33,7 +33,7 @@ func TestCluster(t *testing.T) {
 	})
 }
 
-// followPage runs the commands of docs/kubernetes.md with the test's servers. In between it does the work of a node.
+// followPage runs the commands of docs/containers.md#kubernetes with the test's servers. In between it does the work of a node.
 func (c cluster) followPage() {
 	t, n := c.t, newNode(c.t)
 	var passwords strings.Builder
@@ -45,10 +45,10 @@ func (c cluster) followPage() {
 	harness.CreateOperatorKey(t, c.dir)
 	n.createKeySecret(c.dir)
 	page := strings.NewReplacer("\\\n", "", "valkey://fencerider@valkey:6379", harness.WithoutPassword(n.Valkey), "http://fencerider@couchdb:5984", harness.WithoutPassword(n.Couch),
-		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/kubernetes.md"))
+		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/containers.md"))
 	follow := func(heading, image string) {
-		_, section, _ := strings.Cut(page, "\n## "+heading+"\n")
-		section, _, _ = strings.Cut(section, "\n## ")
+		_, section, _ := strings.Cut(page, "\n### "+heading+"\n")
+		section, _, _ = strings.Cut(section, "\n##")
 		for _, line := range regexp.MustCompile(`(?m)^    .*`).FindAllString(section, -1) {
 			c.run(line)
 			if strings.Contains(line, chartDir) {
@@ -68,7 +68,7 @@ func (c cluster) followPage() {
 	const show = "kubectl get deploy crawler -o jsonpath={.spec.template.spec}"
 	before := c.run(show)
 
-	follow("Install", firstImage)
+	follow("Install the chart", firstImage)
 	n.work(c.pod("app=crawler", firstImage).Spec, "installed")
 	once := c.run(show)
 	c.run("kubectl get deploy crawler -o json | fencerider inject - | kubectl apply -f -")
@@ -76,12 +76,12 @@ func (c cluster) followPage() {
 		t.Errorf("a second injection makes\n%s\nof\n%s", twice, once)
 	}
 
-	follow("Upgrade", secondImage)
+	follow("Upgrade the chart", secondImage)
 	n.work(c.pod("app=crawler", secondImage).Spec, "upgraded")
 	c.run("kubectl get deploy crawler -o yaml | fencerider inject --target fixed --image fixed - | kubectl apply -f -")
 	n.work(c.pod("app=crawler", "fixed").Spec, "fixed")
 
-	follow("Remove", "")
+	follow("Remove the sidecar", "")
 	if after := c.run(show); after != before {
 		t.Errorf("without its sidecar the workload is\n%s\nand was\n%s", after, before)
 	}

@@ -69,7 +69,7 @@ def ship(parcels: int, order_id: str) -> None:
 func TestPageOfOwnLeasesRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	blocks := x.shown("docs/own-leases.md", "Try it")
+	blocks := x.shown("docs/without-a-queue.md", "Try it")
 	x.start(x.addresses() + blocks[0]).ends(0)
 	x.stamped("page-4", `"count":1`)
 
@@ -81,7 +81,7 @@ func TestPageOfOwnLeasesRunsAsPrinted(t *testing.T) {
 func TestPageOfUnchangedWorkersRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	blocks := x.shown("docs/unchanged-workers.md", "Leases that come with a write")
+	blocks := x.shown("docs/without-a-queue.md", "Leases that come with a write")
 	x.write("policy.yaml", blocks[0])
 	x.start(x.addresses() + blocks[1]).ends(0)
 	x.stamped("page-2", `"target_id":"target-1"`)

@@ -21,12 +21,12 @@ import (
 const orderWorker = `#!/usr/bin/env python3
 import json, os, threading, pika, results
 
-def work(tag: int, target_id: str, n: int) -> None:
+def work(tag: int, order_id: str, n: int) -> None:
     if n == 2 and os.environ['VERSION'] == 'old':
         print('is busy', flush=True)
         return
-    doc = results.read(target_id)
-    results.ask('PUT', target_id, {**doc, 'jobs': doc.get('jobs', []) + [n]})
+    doc = results.read(order_id)
+    results.ask('PUT', order_id, {**doc, 'order_id': order_id, 'jobs': doc.get('jobs', []) + [n]})
     print('has finished a job', flush=True)
     channel.connection.add_callback_threadsafe(lambda: channel.basic_ack(tag))
 
@@ -46,7 +46,7 @@ func TestRecipeForOrderRunsAsPrinted(t *testing.T) {
 	create, replicas := x.shown(page, "Create the queues"), x.shown(page, "Give each replica its queue")
 	x.On(harness.NewOwnBroker(t, "", strings.TrimPrefix(strings.TrimSpace(create[0]), "rabbitmq-plugins enable ")))
 	x.env = append(x.env, "AMQP_URL="+x.AMQP.String())
-	x.write("producer.py", regexp.MustCompile(`(?m)^    `).ReplaceAllString(create[1]+x.shown(page, "Publish by target")[0], ""))
+	x.write("producer.py", regexp.MustCompile(`(?m)^    `).ReplaceAllString(create[1]+x.shown(page, "Publish by key")[0], ""))
 	x.write("policy.yaml", replicas[0])
 	x.write("worker", orderWorker)
 	x.write("results.py", x.read("deploy/examples/queue/results.py"))
@@ -64,7 +64,7 @@ func TestRecipeForOrderRunsAsPrinted(t *testing.T) {
 
 	before := []*script{startReplica("old", 0), startReplica("old", 1)}
 	x.start(fmt.Sprintf(`python3 -c "import producer
-for i in range(%d * 5): producer.send({'target_id': f't{i // 5}', 'n': i %% 5})"`, targets)).ends(0)
+for i in range(%d * 5): producer.send({'order_id': f't{i // 5}', 'n': i %% 5})"`, targets)).ends(0)
 
 	for n, old := range before {
 		leasetest.Eventually(t, "two targets run beside each other", func() bool { return strings.Count(old.out.String(), "is busy") >= 2 })

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
@@ -99,14 +100,17 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	)
 	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
 		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
+	_, steps, _ := strings.Cut(x.read(files+"/docs/production.md"), "\n## 1. ")
+	steps, _, _ = strings.Cut(steps, "\n## systemd\n")
 	var commands strings.Builder
-	for _, line := range regexp.MustCompile(`(?m)^    (.*\n)`).FindAllStringSubmatch(x.read(files+"/docs/production.md"), -1) {
+	for _, line := range regexp.MustCompile(`(?m)^    (.*\n)`).FindAllStringSubmatch(steps, -1) {
 		commands.WriteString(line[1])
 	}
 	run := x.start(commands.String() + "wait")
 	// Each step has its own time, since a busy machine takes long for all of them.
-	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", `"fencing_token":1`, "principal=operator")
+	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", "would be refused and passes", `"fencing_token":1`, "principal=operator")
 	run.ends(0, "lease_lost")
-	x.stamped("result-1", "page-1")
+	assert.NotContains(t, x.Direct(http.MethodGet, "/result-0", "", http.StatusOK).Body, "fence", "observe mode has stamped a document")
+	x.stamped("result-1", "order-1")
 	x.Direct(http.MethodGet, "/result-2", "", http.StatusNotFound)
 }

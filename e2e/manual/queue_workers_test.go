@@ -42,14 +42,14 @@ func tryQueueExample(x *terminal, readme, firstLines string) {
 	})
 
 	x.write("next", "")
-	run.says("released (target order-1, token 2)", "released (target order-2, token 2)")
-	x.stamped("order-1", `"count":2`)
-	x.stamped("order-2", `"count":2`)
+	run.says("released (target order-7, token 2)", "released (target order-8, token 2)")
+	x.stamped("order-7", `"count":2`)
+	x.stamped("order-8", `"count":2`)
 
 	x.write("next", "")
 	run.says("REFUSED", "lease_lost: an operator has revoked the lease", "which will run again")
-	x.stamped("order-1", `"count":3`)
-	x.stamped("order-2", `"count":3`)
+	x.stamped("order-7", `"count":3`)
+	x.stamped("order-8", `"count":3`)
 
 	x.write("next", "")
 	run.ends(0, `"count":3`)
@@ -64,7 +64,7 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	command := x.addresses() + x.shown("docs/second-runs.md", "Results once")[0]
+	command := x.addresses() + x.shown("docs/lost-jobs.md", "Results once")[0]
 	send := func(id string) {
 		job := amqp091.Publishing{MessageId: id, Body: []byte(`{"target_id":"order-1"}`)}
 		require.NoError(t, x.Channel.PublishWithContext(t.Context(), "", x.Queue, false, false, job))

@@ -104,13 +104,13 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	assert.Equal(t, "1\n", theirs.out.String(), "StarIntel is locked out")
 }
 
-// serversOfStarIntel returns the variables of the page on containers. StarIntel's users at CouchDB and RabbitMQ are
+// serversOfStarIntel returns the variables with which the page joins StarIntel's network. StarIntel's users at CouchDB and RabbitMQ are
 // administrators, like those of the test, which take their place.
 func (x *terminal) serversOfStarIntel(valkey string) (env []string) {
 	var compose struct {
 		Servers map[string]string `yaml:"x-servers"`
 	}
-	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed("docs/containers.md", "Join StarIntel's network")), &compose))
+	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed(starIntelPage, "Join StarIntel's network")), &compose))
 	passwords := harness.Passwords(x.World)
 	known := map[string]string{
 		"valkey://fencerider@valkey:6379": "valkey://fencerider@" + valkey,

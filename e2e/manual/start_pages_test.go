@@ -40,30 +40,19 @@ func (x *terminal) afterProduction() {
 func TestPageOfInstallBuildsTheBinary(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	commands := strings.ReplaceAll(x.firstExample("docs/install.md"), "~", x.dir)
+	commands := strings.ReplaceAll(x.firstExample("docs/production.md"), "~", x.dir)
 
 	assert.Contains(t, harness.Must(t, exec.Command("bash", "-ec", commands)), "fencerider ")
 }
 
-func TestFirstExamplesOfWorkersRunAsPrinted(t *testing.T) {
+func TestPageOfAFixedKeyRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	for page, c := range map[string]struct {
-		before func(x *terminal) string
-		target string
-	}{
-		"docs/dev.md":           {(*terminal).addresses, "target default"},
-		"docs/queue-workers.md": {(*terminal).addresses, "target order-1"},
-		"docs/fixed-target.md":  {(*terminal).production, `"target_id":"target-1"`},
-	} {
-		t.Run(page, func(t *testing.T) {
-			x := newTerminal(t)
-			x.send(`{"target_id":"order-1"}`)
+	x := newTerminal(t)
+	x.send(`{"target_id":"order-1"}`)
 
-			x.start(pikaWorker + c.before(x) + x.firstExample(page)).says(c.target)
+	x.start(pikaWorker + x.production() + x.firstExample("docs/without-a-queue.md")).says(`"target_id":"target-1"`)
 
-			x.stamped("order-1", `"count":1`)
-		})
-	}
+	x.stamped("order-1", `"count":1`)
 }
 
 // storingWorker creates a "./worker" that stores each job as a document, and stalls while the file "hold" exists.
@@ -79,10 +68,10 @@ func (x *terminal) sendOrder(n int) {
 	x.send(fmt.Sprintf(`{"_id":"invoice-%d","order_id":"order-%[1]d"}`, n))
 }
 
-func TestPageOfFrameworksRunsAsPrinted(t *testing.T) {
+func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	steps := strings.Split(x.firstExample("docs/frameworks.md"), "\n")
+	steps := strings.Split(x.firstExample("docs/queue-workers.md"), "\n")
 	for n := 1; n <= 3; n++ {
 		x.sendOrder(n)
 	}

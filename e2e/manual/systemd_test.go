@@ -75,7 +75,7 @@ func terminalForUnits(t *testing.T) *terminal {
 
 func (x *terminal) installUnits() {
 	x.T.Helper()
-	x.start(strings.Join(x.shown("docs/install.md", "systemd"), "")).ends(0, "was created")
+	x.start(strings.Join(x.shown("docs/production.md", "systemd"), "")).ends(0, "was created")
 }
 
 // TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
@@ -109,7 +109,7 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 
 	// The test creates no user on this machine.
 	users := strings.NewReplacer("useradd --system worker-a", "", "$(id -u worker-a)", worker)
-	x.start(users.Replace(x.typed("docs/install.md", "A worker that uses the sockets"))).ends(0)
+	x.start(users.Replace(x.typed("docs/production.md", "A worker that uses the sockets"))).ends(0)
 	x.startUnit().says("the unit is active")
 
 	as(worker, "status").ends(0, "target-1")

@@ -59,7 +59,9 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 		"http://admin:secret@localhost:5984", couch, "amqp://guest:guest@localhost:5672", amqp,
 		"URL/results", "URL/"+x.DB, "database: results", "database: "+x.DB, "queue: jobs", "queue: "+x.Queue, "-q jobs", "-q "+x.Queue, "-r jobs", "-r "+x.Queue,
 	)
-	x.write("deploy/examples/queue/policy.yaml", x.read(files+"/deploy/examples/queue/policy.yaml"))
+	for _, policy := range []string{"deploy/examples/queue/policy.yaml", "deploy/examples/orders/policy.yaml"} {
+		x.write(policy, x.read(files+"/"+policy))
+	}
 	x.env = append(os.Environ(),
 		"PATH="+x.dir+"/bin:/usr/bin:"+os.Getenv("PATH"), "XDG_STATE_HOME="+x.dir, "FENCERIDER_NAMESPACE="+x.Namespace+"-manual",
 		"COUCHDB_URL=", "AMQP_URL=", "CELERY_BROKER_URL=", "WORKER_DATABASE="+x.DB, "WORKER_QUEUE="+x.Queue, "PYTHONDONTWRITEBYTECODE=1",

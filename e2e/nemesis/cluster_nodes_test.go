@@ -176,7 +176,7 @@ func (c *clusters) addCouchDB(t *testing.T, i int) *clusterNode {
 	return n
 }
 
-// addValkey prepares a server and its sentinel, as docs/clusters.md describes them.
+// addValkey prepares a server and its sentinel, as docs/recovery.md#clusters describes them.
 func (c *clusters) addValkey(t *testing.T, i int) *clusterNode {
 	shipped := func(name string) string {
 		b, err := os.ReadFile("deploy/valkey/" + name)

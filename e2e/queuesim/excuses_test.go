@@ -34,13 +34,13 @@ var (
 	channelLost  = admit("second run, method: connection lost", "a job runs again when its worker requeues it, crashes, or loses its channel")
 
 	returnedTwice = admit("order: two returns", "A job has come back to a quorum queue twice")
-	otherQueue    = admit("order: another queue", "Another queue has jobs of the same target.")
+	otherQueue    = admit("order: another queue", "Another queue has jobs of the same key.")
 
 	serverDown  = admit("idle worker, method: outage", "While Valkey is down, no job starts")
 	noLookAhead = admit("idle worker: single active consumer", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
 	behindBusy  = admit("idle worker: the look-ahead ends", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
-	behindGone  = admit("idle worker: an earlier job is gone", "A returned job that is purged or dropped delays its target")
-	behindLost  = admit("idle worker: a lost job may run", "worker gets no later job of the target until the old run is over")
+	behindGone  = admit("idle worker: an earlier job is gone", "A returned job that is purged or dropped delays its key")
+	behindLost  = admit("idle worker: a lost job may run", "worker gets no later job of the key until the old run is over")
 
 	lostFreesPlace = admit("prefetch: a lost job", "does not count, so that a run that hangs")
 

@@ -16,7 +16,7 @@ amqp:
 
 auth:
   # Your secret with the keys valkey-password, couchdb-password and amqp-password. Another name needs `fencerider inject --secret`.
-  # The secret of this name plus -api-keys can hold the API keys: docs/kubernetes.md.
+  # The secret of this name plus -api-keys can hold the API keys: docs/containers.md#kubernetes.
   existingSecret: fencerider
 
 # Further settings of all sidecars. `fencerider config --table` lists them.

@@ -35,44 +35,6 @@ func manual(t *testing.T) map[string]string {
 	return pages
 }
 
-// anchors returns the names by which links reach the headings of a page.
-func anchors(page string) []string {
-	var names []string
-	odd := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
-	for _, h := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {
-		names = append(names, strings.ReplaceAll(odd.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
-	}
-	return names
-}
-
-func TestLinksOfTheManualLeadSomewhere(t *testing.T) {
-	pages, links := manual(t), 0
-	for path, text := range pages {
-		for _, m := range regexp.MustCompile(`\]\(([^)\s]+)\)`).FindAllStringSubmatch(text, -1) {
-			link := m[1]
-			if strings.Contains(link, "://") {
-				continue
-			}
-			links++
-			file, anchor, _ := strings.Cut(link, "#")
-			to := path
-			if file != "" {
-				to = filepath.Join(filepath.Dir(path), file)
-			}
-			if _, err := os.Stat(to); err != nil {
-				t.Errorf("%s links to %s, which is not there", path, link)
-				continue
-			}
-			if anchor != "" && !slices.Contains(anchors(pages[to]), anchor) {
-				t.Errorf("%s links to %s, which has no such heading", path, link)
-			}
-		}
-	}
-	if links < 30 {
-		t.Errorf("found %d links only", links)
-	}
-}
-
 // shownCommands returns the command lines of the program in a page's examples and tables.
 func shownCommands(text string) []string {
 	var lines []string

@@ -37,11 +37,11 @@ var storeProblems = []struct {
 		"no lease can be acquired: the server has no command WAITAOF, or its user may not run it",
 		"use Valkey 8.0 or later, and the user of deploy/valkey/users.acl",
 	}},
-	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(), "allow its user WAIT and INFO, or choose another service: docs/clusters.md"}},
+	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(), "allow its user WAIT and INFO, or choose another service: docs/recovery.md#clusters"}},
 	{leaseclient.ErrNeedsUpgrade, Problem{leaseclient.ErrNeedsUpgrade.Error(), "run `fencerider upgrade`"}},
 	{leaseclient.ErrReplicas, Problem{
 		"no write is accepted: a primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or its min-replicas-to-write demands",
-		"bring a replica back; a primary with two replicas and the value 1 survives the loss of a node: docs/clusters.md",
+		"bring a replica back; a primary with two replicas and the value 1 survives the loss of a node: docs/recovery.md#clusters",
 	}},
 	{leaseclient.ErrVolatile, Problem{
 		"the lease store may forget or evict what it acknowledged",

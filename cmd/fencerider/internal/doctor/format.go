@@ -9,7 +9,7 @@ import (
 // The finding about a namespace of an earlier format. The sidecar logs the same words.
 const (
 	OldFormat       = "the namespace has an older format: jobs are slower, idle targets stay for ever, and a lossy failover needs `fencerider recover`"
-	OldFormatRemedy = "when every sidecar has this version, run `fencerider upgrade --strict`: docs/upgrading.md"
+	OldFormatRemedy = "when every sidecar has this version, run `fencerider upgrade --strict`: docs/operations.md#upgrading"
 )
 
 // format checks whether the namespace has the latest format.

@@ -15,7 +15,7 @@ func replicas(r leaseclient.Replicas) []Finding {
 		return nil
 	case r.InSync == r.Needed:
 		return []Finding{bad(check, Warning, found+": the loss of one replica, or a failover, stops all work until the node is back",
-			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node: docs/clusters.md")}
+			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node: docs/recovery.md#clusters")}
 	case r.MayNeedMore:
 		return []Finding{bad(check, NotChecked,
 			fmt.Sprintf("%d in sync; how many the server's min-replicas-to-write demands is not known, since the store's user cannot read it", r.InSync),

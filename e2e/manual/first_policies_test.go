@@ -1,0 +1,96 @@
+package manual
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// steppingWorker writes a document and a message for each job, and prints what has happened to each. A run first waits for
+// the file with its fencing token.
+const steppingWorker = `import json, os, time, pika, shop
+channel = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
+channel.confirm_delivery()
+for method, properties, body in channel.consume(shop.QUEUE):
+    order, token = json.loads(body)['order_id'], properties.headers['x-fencerider-job-token']
+    print(f'run {token} starts', flush=True)
+    while not os.path.exists(f'go-{token}'):
+        time.sleep(0.05)
+    for write, refusal, attempt in (
+        ('document', shop.LeaseLost, lambda: shop.count(order)),
+        ('message', pika.exceptions.NackError, lambda: channel.basic_publish('amq.topic', shop.DONE, json.dumps({'order_id': order, 'run': token}))),
+    ):
+        try:
+            attempt()
+        except refusal:
+            print(f'run {token}: the {write} is refused', flush=True)
+    channel.basic_ack(method.delivery_tag)
+`
+
+// announcements returns a queue that gets the messages of the workers in deploy/examples/orders.
+func (x *terminal) announcements() <-chan amqp091.Delivery {
+	x.T.Helper()
+	queue, err := x.Channel.QueueDeclare("", false, true, true, false, nil)
+	require.NoError(x.T, err)
+	require.NoError(x.T, x.Channel.QueueBind(queue.Name, x.Queue+".done", "amq.topic", false, nil))
+	messages, err := x.Channel.Consume(queue.Name, "", true, false, false, false, nil)
+	require.NoError(x.T, err)
+	return messages
+}
+
+// printedPolicies returns each policy of a page, whether it is indented or between fences.
+func printedPolicies(page string) []string {
+	return regexp.MustCompile(`(?m)^ *version: \d\n(?:[ a-z].*\n)+`).FindAllString(page, -1)
+}
+
+func TestFirstPoliciesFenceADocumentAndAMessageAsPrinted(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	for _, page := range []string{"README.md", "docs/how-it-works.md"} {
+		policies := printedPolicies(sourceFiles(t)[page])
+		require.NotEmpty(t, policies, page)
+		for i, policy := range policies {
+			t.Run(fmt.Sprint(page, i), func(t *testing.T) {
+				t.Parallel()
+				checkFence(newTerminal(t), policy)
+			})
+		}
+	}
+}
+
+// checkFence revokes the lease of a job's first run. Only the document and the message of its second run may arrive.
+func checkFence(x *terminal, policy string) {
+	t, messages := x.T, x.announcements()
+	x.write("policy.yaml", policy)
+	x.write("worker.py", steppingWorker)
+	run := x.start(x.addresses() + "PYTHONPATH=deploy/examples/orders:$PYTHONPATH fencerider dev --policy policy.yaml -- python3 worker.py")
+	x.send(`{"order_id":"order-7"}`)
+	run.says("run 1 starts")
+
+	x.start("fencerider dev revoke").ends(0)
+	x.write("go-1", "")
+	run.says("run 1: the document is refused", "run 1: the message is refused", "run 2 starts")
+	x.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
+
+	x.write("go-2", "")
+	message := harness.Next(t, "a message arrives", messages)
+	assert.JSONEq(t, `{"order_id":"order-7","run":"2"}`, string(message.Body))
+	assert.EqualValues(t, 2, harness.Token(message))
+	x.stamped("order-7", `"count":1`)
+	assert.EqualValues(t, 2, x.Stamp("order-7"))
+}
+
+func TestReadmePrintsThePolicyOfItsExample(t *testing.T) {
+	t.Parallel()
+	files := sourceFiles(t)
+
+	assert.Equal(t, []string{files["deploy/examples/orders/policy.yaml"]}, printedPolicies(files["README.md"]))
+}

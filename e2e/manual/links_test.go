@@ -1,0 +1,111 @@
+package manual
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	// markdownLink is a link whose path is relative to its file.
+	markdownLink = regexp.MustCompile(`\]\(([^)\s:]+)\)`)
+	// pagePath is how code, comments, alerts and units name a page.
+	pagePath = regexp.MustCompile(`\bdocs/[\w-]+\.md(?:#[\w-]+)?`)
+)
+
+// sourceFiles returns the text of each file of the checkout. Recorded releases keep the names of their own pages.
+func sourceFiles(t *testing.T) map[string]string {
+	t.Helper()
+	skipped := []string{".git", ".cache", "bin", "dist", "e2e/testdata/releases"}
+	files := map[string]string{}
+	require.NoError(t, filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && (slices.Contains(skipped, path) || d.Name() == "node_modules"):
+			return fs.SkipDir
+		case !d.Type().IsRegular():
+			return nil
+		}
+		text, err := os.ReadFile(path)
+		files[path] = string(text)
+		return err
+	}))
+	return files
+}
+
+// anchors returns the names by which links reach the headings of a page.
+func anchors(page string) (names []string) {
+	odd := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+	for _, h := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {
+		names = append(names, strings.ReplaceAll(odd.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
+	}
+	return names
+}
+
+// linksOf returns the files and headings that a file names, by their paths from the checkout.
+func linksOf(path, text string) []string {
+	links := pagePath.FindAllString(text, -1)
+	if filepath.Ext(path) != ".md" {
+		return links
+	}
+	for _, m := range markdownLink.FindAllStringSubmatch(text, -1) {
+		if strings.HasPrefix(m[1], "#") {
+			links = append(links, path+m[1])
+		} else {
+			links = append(links, filepath.Join(filepath.Dir(path), m[1]))
+		}
+	}
+	return links
+}
+
+func TestEveryLinkInTheTreeLeadsSomewhere(t *testing.T) {
+	t.Parallel()
+	files, found := sourceFiles(t), 0
+
+	for path, text := range files {
+		for _, link := range linksOf(path, text) {
+			found++
+			file, anchor, _ := strings.Cut(link, "#")
+			if _, err := os.Stat(file); err != nil {
+				t.Errorf("%s names %s, which is not there", path, link)
+			} else if anchor != "" && !slices.Contains(anchors(files[file]), anchor) {
+				t.Errorf("%s names %s, which has no such heading", path, link)
+			}
+		}
+	}
+
+	assert.Greater(t, found, 300)
+}
+
+func TestReadmeListsEachOfFewPages(t *testing.T) {
+	t.Parallel()
+	files := sourceFiles(t)
+	pages, err := filepath.Glob("docs/*.md")
+	require.NoError(t, err)
+	_, contents, _ := strings.Cut(files["README.md"], "\n## Manual\n")
+
+	assert.LessOrEqual(t, len(pages), 24)
+	for _, page := range pages {
+		assert.Contains(t, contents, "("+page+")")
+		assert.NotRegexp(t, `go doc \./`, files[page], "%s sends its reader to a tool that needs Go", page)
+	}
+}
+
+func TestTroubleshootingExplainsEveryAlert(t *testing.T) {
+	t.Parallel()
+	files := sourceFiles(t)
+	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(files["deploy/prometheus/fencerider.rules.yaml"], -1)
+	require.NotEmpty(t, alerts)
+
+	for _, alert := range alerts {
+		assert.Contains(t, files["docs/troubleshooting.md"], "`"+alert[1]+"`")
+	}
+}
