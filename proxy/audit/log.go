@@ -228,18 +228,16 @@ func (l *Log) make(e Event) ([]byte, error) {
 		l.opts.Logger.DPanic("audit", zap.Error(err))
 		return nil, err
 	}
-	// An event that is only counted is not encoded: most events are renewals, of thousands
-	// of leases.
-	shown := l.shows(&e)
+	// Only sinks need the line. The logger would parse it again, which costs more than to encode the event.
 	var line []byte
-	if shown || len(l.writers) > 0 {
+	if len(l.writers) > 0 {
 		var err error
 		if line, err = json.Marshal(e); err != nil {
 			return nil, fmt.Errorf("encode audit event: %w", err)
 		}
 	}
-	if shown {
-		l.opts.Logger.Info("audit", zap.Any("event", json.RawMessage(line)))
+	if l.shows(&e) {
+		l.opts.Logger.Info("audit", zap.Reflect("event", e))
 	}
 	if l.opts.OnEvent != nil {
 		l.opts.OnEvent(e)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"slices"
 	"unicode"
 
 	"github.com/starintel/fencerider/proxy/why"
@@ -36,7 +37,9 @@ type jsonText struct{ io.Writer }
 // Write implements [io.Writer].
 func (w jsonText) Write(line []byte) (int, error) {
 	unescaped := func(r rune) bool { return r >= unicode.MaxASCII && why.IsControl(r) }
-	if !bytes.ContainsFunc(line, unescaped) {
+	// Nearly every line is ASCII, which is much cheaper to check by bytes.
+	ascii := !slices.ContainsFunc(line, func(b byte) bool { return b >= unicode.MaxASCII })
+	if ascii || !bytes.ContainsFunc(line, unescaped) {
 		return w.Writer.Write(line)
 	}
 	var escaped bytes.Buffer
