@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"cmp"
+	"slices"
 	"strconv"
 
 	"go.uber.org/zap"
@@ -24,6 +25,8 @@ type tap struct {
 	channels map[uint16]*tapped
 	// settings has the prefetch and transaction mode of each channel.
 	settings map[uint16]channelSettings
+	// temporary has the latest temporary queues that the connection has declared.
+	temporary []string
 }
 
 // channelSettings has a channel's prefetch for each new consumer, its global prefetch, and whether it uses transactions.
@@ -32,7 +35,7 @@ type channelSettings struct {
 	transacted   bool
 }
 
-// configures records a command that changes the settings of its channel, or starts a consumer.
+// configures records a command that changes the settings of its channel, declares a queue, or starts a consumer.
 func (t *tap) configures(cmd command) {
 	s := t.settings[cmd.channel]
 	switch cmd.method {
@@ -46,13 +49,18 @@ func (t *tap) configures(cmd command) {
 		} else {
 			s.each, s.shared = int(q.Messages), 0
 		}
+	case wire.QueueDeclare:
+		if q, _ := wire.ParseQueueDeclare(cmd.frame.Payload()); q.Temporary {
+			t.temporary = append(t.temporary[max(0, len(t.temporary)-traffic.MaxNames):], q.Queue)
+		}
 	case wire.BasicConsume:
 		if q, err := wire.ParseConsume(cmd.frame.Payload()); err == nil {
-			t.channel(cmd.channel).Consumes(q.Queue, min(cmp.Or(s.each, s.shared), cmp.Or(s.shared, s.each)), q.NoAck)
+			from := traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck, Temporary: slices.Contains(t.temporary, q.Queue)}
+			t.channel(cmd.channel).Consumes(from, min(cmp.Or(s.each, s.shared), cmp.Or(s.shared, s.each)))
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(cmd.frame.Payload()); err == nil {
-			t.channel(cmd.channel).Polls(q.Queue, q.NoAck)
+			t.channel(cmd.channel).Polls(traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck})
 		}
 	default:
 		return
