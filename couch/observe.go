@@ -106,7 +106,7 @@ func (h *Handler) record(r *http.Request, req *exchange, rows []*bulkRow) func(*
 	}
 	var docs []traffic.Document
 	for _, row := range req.asked {
-		docs = append(docs, traffic.Document{ID: row.id, Body: row.doc})
+		docs = append(docs, traffic.Document{ID: row.id, Body: row.doc, Void: row.write.nothingToDelete(req.class.Kind) != nil})
 	}
 	for _, row := range rows {
 		// Without a policy a design document is refused before anything is asked.

@@ -91,6 +91,24 @@ func TestObservedConflictIsNoWrite(t *testing.T) {
 	require.True(t, anySurplus(), "two jobs have stored three writes")
 }
 
+func TestObservedDeletionOfAMissingDocumentIsVoid(t *testing.T) {
+	t.Parallel()
+	var seen *traffic.Recorder
+	s := newSetup(t, func(o *Options) { seen = observing(o, false) })
+	void := func() int {
+		return len(slices.DeleteFunc(seen.Samples().Writes[0].Writes, func(w *traffic.Write) bool { return !w.Void }))
+	}
+	rev := s.must(s.via("PUT", "/draft", `{}`), 201).member("rev")
+	s.must(s.via("DELETE", "/draft?rev="+rev, ""), 200)
+	require.Zero(t, void())
+
+	s.must(s.via("DELETE", "/draft?rev="+rev, ""), 404)
+	s.must(s.via("DELETE", "/never", ""), 404)
+	s.must(s.via("POST", "/_bulk_docs", `{"docs":[{"_id":"draft","_rev":"`+rev+`","_deleted":true}]}`), 201)
+
+	require.Equal(t, 3, void())
+}
+
 // TestObservedWriteDoesNotWaitForOthers allows one write at a time, and keeps a slow one under way.
 func TestObservedWriteDoesNotWaitForOthers(t *testing.T) {
 	t.Parallel()
