@@ -125,6 +125,11 @@ type application struct {
 	// celery gives jobs the form of Celery's tasks. typed makes the worker give up at a field that it has not written.
 	celery, typed bool
 
+	// neighbour runs beside the jobs in beside. brokerNames is set if the broker names a private queue, and not the worker.
+	neighbour   neighbour
+	brokerNames bool
+	beside      []job
+
 	observed, later, revoked []job
 	// unseen and long have the jobs with a [novelty].
 	unseen, long []job
@@ -141,6 +146,8 @@ type job struct {
 	OfUser bool
 	// Unseen is set for a job that is unlike the observed ones. It makes no call, and sends no job.
 	Unseen novelty
+	// Quiet is set for a job of a neighbour that stores no result.
+	Quiet bool
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -198,6 +205,7 @@ func generate(seed uint64) *application {
 	if r.IntN(4) == 0 {
 		a.unseen = nil // the revoked run then meets a fence that no job without a lease has weakened
 	}
+	a.addNeighbour(r)
 	return a
 }
 
@@ -267,6 +275,6 @@ func (a *application) hasEvidence() bool {
 func (a *application) String() string {
 	traits := *a
 	traits.observed, traits.later, traits.revoked = nil, nil, nil
-	traits.unseen, traits.long = nil, nil
+	traits.unseen, traits.long, traits.beside = nil, nil, nil
 	return fmt.Sprintf("%+v", traits)
 }

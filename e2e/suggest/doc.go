@@ -12,6 +12,10 @@
 // directly, and both runs must store the same results. At last a run loses its lease. Each of its writes must be refused,
 // unless the command has named the write's destination on standard error.
 //
+// Each application also draws a neighbour, which runs beside healthy jobs under `exec`: a job without a key, a private queue
+// with acknowledgements, a task that acknowledges early, a hung run, a restart of the worker, or an outage of CouchDB. Each
+// healthy job must run once and store what it stores directly. A late write may arrive only where the report says so.
+//
 //	make suggestions SEEDS=200
 //	make suggestions SEED=17 SEEDS=1 RELEASE=v0.6.0
 package suggest

@@ -22,6 +22,11 @@ const staleMark = "stale"
 
 // work does a job or a batch.
 func (k *worker) work(batch ...amqp091.Delivery) {
+	k.busy.RLock()
+	defer k.busy.RUnlock()
+	if k.ctx.Err() != nil {
+		return
+	}
 	var jobs []job
 	var marks []string
 	for _, d := range batch {
@@ -83,7 +88,7 @@ func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
 
 // store makes each write of a job, also after an error.
 func (k *worker) store(j job, mark string) (err error) {
-	if k.silent || j.OfUser {
+	if k.silent || j.OfUser || j.Quiet {
 		return nil
 	}
 	if j.Periodic {
@@ -181,6 +186,9 @@ func (a *application) checkFields(doc object) error {
 func (k *worker) storeInBulk(jobs []job, marks []string) error {
 	var docs []object
 	for i, j := range jobs {
+		if j.Quiet {
+			continue
+		}
 		id, doc := k.document(j)
 		doc["_id"], doc["marks"] = encode(id), encode(marks[i])
 		docs = append(docs, doc)

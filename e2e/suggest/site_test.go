@@ -53,6 +53,8 @@ type site struct {
 	revokedLease string
 	// events has the bodies of the messages that were taken from the world's queue.
 	events []string
+	// generated has the names that workers have made up for their private queues.
+	generated []string
 }
 
 func newSite(t *testing.T, a *application) *site {
@@ -187,20 +189,21 @@ func (s *site) hasEnded(j job) bool {
 	return s.ended[j.Number]
 }
 
-// startSidecar starts a sidecar. No lease may expire and no message may be late on a busy machine, since the test counts runs.
+// patient has the settings of every sidecar. No lease may expire and no message may be late on a busy machine, since the test counts runs.
+var patient = []string{"FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=20s", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LOG_LEVEL=warn"}
+
 func (s *site) startSidecar(settings ...string) *harness.Sidecar {
 	s.t.Helper()
-	sidecar := s.w.Start(*build, append(settings,
-		"FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=20s", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LOG_LEVEL=warn")...)
+	sidecar := s.w.Start(*build, slices.Concat(settings, patient)...)
 	sidecar.Ready()
 	return sidecar
 }
 
 // suggestion is the result of `fencerider policy suggest`.
 type suggestion struct {
-	// file has the policy. It is empty if the command has failed.
-	file   string
-	stderr string
+	// file has the policy, which is text. Both are empty if the command has failed.
+	file, text string
+	stderr     string
 }
 
 func (s *site) suggestionOf(observer *harness.Sidecar, flags ...string) suggestion {
@@ -217,7 +220,7 @@ func (s *site) suggestionOf(observer *harness.Sidecar, flags ...string) suggesti
 	}
 	file := filepath.Join(s.t.TempDir(), "policy.yaml")
 	harness.MustWrite(s.t, file, stdout.String())
-	return suggestion{file, stderr.String()}
+	return suggestion{file, stdout.String(), stderr.String()}
 }
 
 // results returns the marks that the stores hold, each with its place, such as "shop/order-1: 7". They are sorted.
@@ -234,7 +237,9 @@ func (s *site) results() (all []string) {
 		require.NoError(s.t, json.Unmarshal([]byte(response.Body), &page))
 		for _, row := range page.Rows {
 			for mark := range strings.FieldsSeq(row.Doc.Marks) {
-				all = append(all, database+"/"+row.ID+": "+mark)
+				if mark != neighbourMark {
+					all = append(all, database+"/"+row.ID+": "+mark)
+				}
 			}
 		}
 	}

@@ -50,6 +50,7 @@ func checkApplication(t *testing.T, a *application) {
 	}
 
 	s.runLongJob(suggestions[orders])
+	s.runBesideNeighbour(suggestions[orders])
 	s.startServices(func(service string) *harness.Sidecar {
 		if suggestions[service].file == "" {
 			return nil
@@ -138,7 +139,9 @@ func directResults(t *testing.T, a *application) []string {
 	s.startServices(func(string) *harness.Sidecar { return nil })
 	s.run(a.observed...)
 	s.runConflict()
-	s.run(slices.Concat(a.long, a.later, a.unseen)...)
+	s.run(a.long...)
+	s.run(a.beside...)
+	s.run(slices.Concat(a.later, a.unseen)...)
 	s.callAPI(1)
 	s.callAPI(2)
 	results := s.results()
@@ -160,7 +163,7 @@ func (s *site) checkRevokedRun(said string) {
 		if database == "events" {
 			place = s.named(database)
 		}
-		assert.True(s.t, admits(said, place, document) || admits(said, s.named(s.queue(j)), ""),
+		assert.True(s.t, admits(said, notFenced, place, document) || admits(said, notFenced, s.named(s.queue(j)), ""),
 			"the revoked run has written %s, and the command has not said so", result)
 		assert.False(s.t, mustFence && document == id, "the document of the job is not fenced")
 	}
@@ -172,11 +175,17 @@ func (s *site) checkRevokedRun(said string) {
 	s.t.Logf("%d writes of the revoked run are stored", len(stale))
 }
 
-// admits reports whether the command has said that a place is not fenced. If it names only some documents of a database,
+// The beginnings of the lines in which a report names a gap.
+const (
+	notFenced    = "# Not fenced: "
+	weaklyFenced = "# Weakly fenced: "
+)
+
+// admits reports whether the command has named a place in a line of some gap. If it names only some documents of a database,
 // they must begin like the given one.
-func admits(said, place, document string) bool {
+func admits(said, gap, place, document string) bool {
 	for line := range strings.Lines(said) {
-		subjects, ok := strings.CutPrefix(line, "# Not fenced: ")
+		subjects, ok := strings.CutPrefix(line, gap)
 		if !ok {
 			continue
 		}
@@ -195,8 +204,8 @@ func TestOnlyANamedPlaceCountsAsAdmitted(t *testing.T) {
 	const said = `# Serialized: queue "jobs".
 # Not fenced: database "shop", documents "stats:*"; exchange "events". They name no target.
 `
-	assert.True(t, admits(said, "shop", "stats:1"))
-	assert.True(t, admits(said, "events", ""))
-	assert.False(t, admits(said, "shop", "order:1"))
-	assert.False(t, admits(said, "jobs", ""))
+	assert.True(t, admits(said, notFenced, "shop", "stats:1"))
+	assert.True(t, admits(said, notFenced, "events", ""))
+	assert.False(t, admits(said, notFenced, "shop", "order:1"))
+	assert.False(t, admits(said, notFenced, "jobs", ""))
 }

@@ -1,14 +1,12 @@
 package suggest
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 )
@@ -20,6 +18,7 @@ const (
 	newKind   novelty = "a new kind of job"
 	byKeyword novelty = "a known kind, with its key in another place"
 	overlong  novelty = "a job that outlasts the time limit"
+	atRisk    novelty = "a job beside a neighbour"
 )
 
 const (
@@ -66,19 +65,22 @@ func (a *application) withoutKey(j job, m amqp091.Publishing) amqp091.Publishing
 	return m
 }
 
-// runLongJob runs a job for which nobody waits, under a policy whose time limit is cut to [shortLimit].
-func (s *site) runLongJob(of suggestion) {
-	text, err := os.ReadFile(of.file)
-	require.NoError(s.t, err)
+// withShortLimit returns the settings for a suggestion whose time limit is cut to [shortLimit].
+func (s *site) withShortLimit(of suggestion) []string {
 	file := filepath.Join(s.t.TempDir(), "short.yaml")
-	shortened := strings.ReplaceAll(string(text), "yield_after: 10m", "yield_after: "+shortLimit.String())
+	shortened := strings.ReplaceAll(of.text, "yield_after: 10m", "yield_after: "+shortLimit.String())
 	harness.MustWrite(s.t, file, shortened)
 	settings := []string{"FENCERIDER_POLICY_FILE=" + file}
-	if shortened == string(text) {
+	if shortened == of.text {
 		// Without that key, the default of this setting is the limit.
 		settings = append(settings, "FENCERIDER_LEND_HOLD="+shortLimit.String())
 	}
-	sidecar := s.startSidecar(settings...)
+	return settings
+}
+
+// runLongJob runs a job for which nobody waits, and which outlasts the time limit.
+func (s *site) runLongJob(of suggestion) {
+	sidecar := s.startSidecar(s.withShortLimit(of)...)
 	stop := s.startWorker(orders, 0, sidecar, s.queuesOf(nil))
 
 	s.run(s.long...)

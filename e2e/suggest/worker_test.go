@@ -32,13 +32,15 @@ type worker struct {
 	// out is the channel for publishes, with confirms.
 	out   *amqp091.Channel
 	tasks sync.WaitGroup
+	// busy is read-locked by each job that runs.
+	busy sync.RWMutex
 	// inbox is the queue for replies. replies has a channel for each call, by its correlation id.
 	inbox   string
 	replies sync.Map
 }
 
-// startWorker starts a replica of a service, behind a sidecar unless that is nil. It returns the function that stops the worker.
-func (s *site) startWorker(service string, replica int, sidecar *harness.Sidecar, queues []string) (stop func()) {
+// connect returns a worker that takes no jobs, behind a sidecar unless that is nil. stop lets its running jobs end first.
+func (s *site) connect(sidecar *harness.Sidecar) (k *worker, stop func()) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
 	k, broker := &worker{site: s, ctx: ctx, couch: s.w.Couch.Host}, s.w.AMQP.Host
@@ -49,11 +51,20 @@ func (s *site) startWorker(service string, replica int, sidecar *harness.Sidecar
 	k.conn, err = amqp091.Dial(harness.Through(s.w.AMQP, broker))
 	require.NoError(s.t, err)
 	stop = sync.OnceFunc(func() {
+		k.busy.Lock()
 		cancel()
+		k.busy.Unlock()
 		_ = k.conn.Close()
 		k.tasks.Wait()
 	})
 	s.t.Cleanup(stop)
+	return k, stop
+}
+
+// startWorker starts a replica of a service, behind a sidecar unless that is nil. It returns the function that stops the worker.
+func (s *site) startWorker(service string, replica int, sidecar *harness.Sidecar, queues []string) (stop func()) {
+	s.t.Helper()
+	k, stop := s.connect(sidecar)
 	k.out = k.channel(0)
 	require.NoError(s.t, k.out.Confirm(false))
 	if service == prices || s.call == secondQueue {
@@ -63,6 +74,9 @@ func (s *site) startWorker(service string, replica int, sidecar *harness.Sidecar
 		return stop
 	}
 	s.front = k
+	if s.neighbour == privateQueue {
+		k.listen()
+	}
 	if s.call != noCall {
 		k.receiveReplies(replica)
 	}
@@ -145,7 +159,7 @@ func (k *worker) collect(deliveries <-chan amqp091.Delivery) {
 			if !ok {
 				return
 			}
-			if batch = append(batch, d); len(batch) == 1 && k.flushes {
+			if batch = append(batch, d); len(batch) == 1 && (k.flushes || k.jobOf(d).Number >= interrupted.Number) {
 				due = time.After(flushAfter)
 			}
 			if len(batch) < batchSize {

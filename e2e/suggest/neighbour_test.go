@@ -1,0 +1,224 @@
+package suggest
+
+import (
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// neighbour is what happens in a worker beside its healthy jobs.
+type neighbour string
+
+const (
+	keylessJob    neighbour = "a job without a key"
+	privateQueue  neighbour = "a private queue with acknowledgements"
+	earlyTask     neighbour = "a task that acknowledges early"
+	hungRun       neighbour = "a hung run"
+	workerRestart neighbour = "a restart of the worker"
+	couchOutage   neighbour = "an outage of CouchDB"
+)
+
+// neighbourMark is written by a neighbour. The comparison with a direct run leaves it out.
+const neighbourMark = "neighbour"
+
+// The jobs of a neighbour. They have the highest numbers of all jobs, and the three keys have three customers.
+var (
+	// interrupted has a first run in the neighbour, and is then done by the application's worker.
+	interrupted = job{Number: 200, Target: 210, Day: 1, Unseen: atRisk}
+	healthy     = []job{{Number: 201, Target: 211, Day: 2, Unseen: atRisk}, {Number: 202, Target: 212, Day: 2, Unseen: atRisk}}
+	successor   = job{Number: 203, Target: 210, Day: 2, Unseen: atRisk}
+	// The neighbour finishes these jobs by itself.
+	quiet      = job{Number: 204, Target: 211, Day: 1, Unseen: atRisk, Quiet: true}
+	withoutKey = job{Number: 205, Target: 213, Day: 1, Unseen: newKind, Quiet: true}
+)
+
+// addNeighbour draws a neighbour. Any eleven seeds in a row have each one, and it meets each trait that the seed decides.
+func (a *application) addNeighbour(r *rand.Rand) {
+	all := []neighbour{keylessJob, privateQueue, earlyTask, hungRun, workerRestart, couchOutage}
+	a.neighbour, a.brokerNames = all[(a.seed+a.seed/6)%6], r.IntN(2) == 0
+	a.beside = slices.Clone(healthy)
+	if a.neighbour != privateQueue {
+		a.beside = append(a.beside, interrupted)
+	}
+	if a.neighbour == workerRestart || a.neighbour == earlyTask {
+		a.beside = append(a.beside, successor)
+	}
+}
+
+// runBesideNeighbour runs healthy jobs beside the neighbour, under `exec`. Each of them must run once.
+func (s *site) runBesideNeighbour(of suggestion) {
+	if s.neighbour == "" {
+		return
+	}
+	link, throughLink := harness.Link(s.t, s.w.Couch)
+	settings := []string{"FENCERIDER_POLICY_FILE=" + of.file}
+	if s.neighbour == hungRun {
+		settings = s.withShortLimit(of)
+	}
+	p := s.startSupervised(append(settings, "FENCERIDER_COUCHDB_URL="+throughLink)...)
+	unharmed := slices.DeleteFunc(slices.Clone(s.beside), func(j job) bool { return j == interrupted })
+
+	map[neighbour]func(){
+		keylessJob:    func() { p.besideKeylessJob(of, unharmed) },
+		privateQueue:  func() { p.besidePrivateQueue(of, unharmed) },
+		earlyTask:     func() { p.besideEarlyTask(unharmed) },
+		hungRun:       func() { p.besideHungRun(unharmed) },
+		workerRestart: func() { p.besideRestart(unharmed) },
+		couchOutage:   func() { p.besideOutage(of, link, unharmed) },
+	}[s.neighbour]()
+
+	p.stop()
+	s.t.Logf("beside %s, exec has restarted the worker %d times", s.neighbour, p.restarts)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, j := range unharmed {
+		assert.Equal(s.t, 1, s.runs[j.Number], "runs of the healthy job %d beside %s", j.Number, s.neighbour)
+	}
+	assert.Zero(s.t, s.runs[quiet.Number], "further runs of a job that was finished beside %s", s.neighbour)
+}
+
+// finishWith lets the application's worker do some further jobs, and the interrupted one.
+func (p *supervised) finishWith(jobs []job) {
+	p.send(jobs)
+	p.startApplication()
+	p.awaitJobs(p.beside)
+}
+
+// besideKeylessJob keeps a job without a key in hand. Meanwhile a run loses its lease, is given up, and goes on to write.
+func (p *supervised) besideKeylessJob(of suggestion, unharmed []job) {
+	k := p.byHand()
+	keyless := k.take(withoutKey)
+	assert.NoError(p.t, k.write(withoutKey), "the report says that the writes of a job without a key pass")
+
+	lost := k.take(interrupted)
+	if p.revoke(lost) {
+		lost.finish()
+		if k.write(interrupted) == nil && !p.leavesOpen(of, interrupted) {
+			assert.Contains(p.t, sentencesOf(of), "So do those of a run that has lost its lease, once the worker has acknowledged",
+				"the write of a lost run has passed beside a job without a key")
+		}
+	}
+	require.NoError(p.t, lost.channel.Close())
+
+	p.send(unharmed)
+	p.startApplication()
+	p.awaitJobs(unharmed)
+	if p.restarts == 0 {
+		keyless.finish()
+	} else {
+		p.awaitJobs([]job{withoutKey})
+	}
+	p.awaitJobs(p.beside)
+}
+
+// besidePrivateQueue writes after an acknowledgement, before and after the first event in the private queue.
+func (p *supervised) besidePrivateQueue(of suggestion, unharmed []job) {
+	for _, name := range p.generated {
+		assert.NotContains(p.t, of.stderr, `queue "`+name, "the report names a queue that the worker no longer has")
+	}
+	k := p.byHand()
+	queue, heard := k.listen()
+	done := k.take(quiet)
+	done.finish()
+	leasetest.Eventually(p.t, "the job's lease ends", func() bool {
+		return done.lease == "" || p.w.Inspect(done.lease).State != leaseclient.StateActive
+	})
+	id, _ := p.document(quiet)
+	admitted := p.leavesOpen(of, quiet) || admits(of.stderr, weaklyFenced, p.w.DB+"-shop", id)
+
+	assert.False(p.t, k.write(quiet) == nil && !admitted, "a write after the acknowledgement has passed, and the report has not said so")
+
+	require.NoError(p.t, p.w.Channel.Publish("", queue, false, false, amqp091.Publishing{}))
+	require.True(p.t, harness.Soon(heard), "the event arrives")
+	if k.write(quiet) == nil && !admitted {
+		assert.Contains(p.t, of.stderr, weaklyFenced+"all fenced writes, once a private queue", "a write after the acknowledgement has passed")
+	}
+	p.finishWith(unharmed)
+}
+
+// besideEarlyTask lets a task go on after its acknowledgement, while `exec` restarts the worker: a job waits for a lost run.
+func (p *supervised) besideEarlyTask(unharmed []job) {
+	k := p.byHand()
+	k.take(withoutKey).finish()
+	lost := k.take(interrupted)
+	require.NoError(p.t, lost.channel.Close())
+
+	p.finishWith(unharmed)
+
+	// The jobs of a batch share their lease, so the successor may run together with the repetition of the lost job.
+	if p.restarts > 0 || lost.lease != "" && !p.batches() {
+		assert.Contains(p.t, p.out.String(), "start\nspared", "the restart must leave the task to its pool")
+	}
+}
+
+// besideHungRun leaves the healthy jobs in the buffer of a thread that hangs. Nobody waits for their keys.
+func (p *supervised) besideHungRun(unharmed []job) {
+	k := p.byHand()
+	ch := k.channel(10)
+	buffer := k.consume(ch, p.named(p.queue(interrupted)), false)
+	p.send([]job{interrupted})
+	hung := k.held(ch, harness.Next(p.t, "the job that hangs", buffer))
+	p.send(unharmed)
+
+	if !p.revoke(hung) {
+		// Without leases an operator must restart the worker, as without a sidecar.
+		p.stopWorkers()
+		p.startApplication()
+	}
+	p.awaitJobs(p.beside)
+}
+
+// besideRestart ends the worker in the middle of a job, as a supervisor inside the command does. The sidecar runs on.
+func (p *supervised) besideRestart(unharmed []job) {
+	p.byHand().take(interrupted)
+	p.stopWorkers()
+
+	p.finishWith(unharmed)
+}
+
+// besideOutage fails the write of one job, just after a job without a key. Another job in hand writes nothing.
+func (p *supervised) besideOutage(of suggestion, link *leasetest.Link, unharmed []job) {
+	k := p.byHand()
+	k.take(withoutKey).finish()
+	failing := k.take(interrupted)
+	// Only a write that needs the lease of its own key shows which of several jobs has failed.
+	var other *held
+	if !p.leavesOpen(of, interrupted) && !strings.Contains(of.text, "acquire: on_write") && !strings.Contains(of.text, "lease: in_hand") {
+		other = k.take(quiet)
+	}
+
+	link.Down(true)
+	require.Error(p.t, k.write(interrupted))
+	link.Down(false)
+
+	require.NoError(p.t, failing.delivery.Reject(true))
+	failing.sync()
+	if other != nil {
+		other.finish()
+	}
+	leasetest.Eventually(p.t, "CouchDB is back", func() bool {
+		status, _, _ := k.request(http.MethodGet, p.database(interrupted), nil)
+		return status == http.StatusOK
+	})
+	p.stopWorkers()
+	p.finishWith(unharmed)
+}
+
+// leavesOpen reports whether the report says that the document of a job is not fenced.
+func (s *site) leavesOpen(of suggestion, j job) bool {
+	id, _ := s.document(j)
+	unseen := s.silent && strings.Contains(of.stderr, "# Not seen: other queues, databases and routing keys stay unfenced.")
+	return unseen || admits(of.stderr, notFenced, s.w.DB+"-shop", id) || admits(of.stderr, notFenced, s.named(s.queue(j)), "")
+}
+
+// sentencesOf returns a report without the line breaks in its sentences.
+func sentencesOf(of suggestion) string { return strings.ReplaceAll(of.stderr, "\n#   ", " ") }
