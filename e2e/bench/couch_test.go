@@ -178,16 +178,16 @@ http {
 	return p
 }
 
-// sender sends a request about the world's database, and returns the body of a response with the status want.
+// sender sends a request about a database, and returns the body of a response with the status want.
 type sender func(method, path, body string, want int) ([]byte, error)
 
-// load does n units of work over some connections.
-func load(w *harness.World, b *testing.B, base string, connections, n int, unit func(i int, send sender) error) {
+// load does n units of work over some connections to the URL of a database.
+func load(w *harness.World, b *testing.B, database string, connections, n int, unit func(i int, send sender) error) {
 	b.Helper()
 	tr := &http.Transport{MaxIdleConnsPerHost: connections, MaxConnsPerHost: connections, DisableCompression: true}
 	defer tr.CloseIdleConnections()
 	send := func(method, path, body string, want int) ([]byte, error) {
-		r, err := http.NewRequest(method, base+"/"+w.DB+path, strings.NewReader(body))
+		r, err := http.NewRequest(method, database+path, strings.NewReader(body))
 		if err != nil {
 			return nil, err
 		}
@@ -228,7 +228,7 @@ func releasedPeer(w *harness.World) *peer {
 func compare(w *harness.World, b *testing.B, peers []*peer, n, want int, request func(name string, round, i int) (method, path, body string)) {
 	b.Helper()
 	rounds(b, slices.Insert(peers, 1, releasedPeer(w)), n, "request", func(p *peer, round int) {
-		load(w, b, p.base, benchConns, n, func(i int, send sender) error {
+		load(w, b, p.base+"/"+w.DB, benchConns, n, func(i int, send sender) error {
 			method, path, body := request(p.name, round, i)
 			_, err := send(method, path, body, want)
 			return err

@@ -106,7 +106,7 @@ func BenchmarkCouchWrites(b *testing.B) {
 	}
 }
 
-// compareWrites measures one row. Each row has a database of its own, since CouchDB compacts a database in the background.
+// compareWrites measures one row.
 func compareWrites(b *testing.B, kind writeKind, connections int) {
 	w, direct, mine := benchWorld(b)
 	released := releasedPeer(w)
@@ -117,12 +117,25 @@ func compareWrites(b *testing.B, kind writeKind, connections int) {
 	servers := serverPids(b)
 	peers := []*peer{direct, released, mine}
 	spent := make(map[*peer]time.Duration)
+	// Each turn of a peer has a new database. Otherwise later turns would pay for its size, and for its compaction.
+	var suffix string
+	dropDatabase := func() {
+		if suffix != "" {
+			w.Direct(http.MethodDelete, suffix, "", http.StatusOK)
+		}
+	}
+	defer dropDatabase()
 	for _, p := range peers {
 		docs := make([]revision, n*kind.size)
 		run := func(write writer) {
-			load(w, b, p.base, connections, n, func(i int, send sender) error { return write(send, docs[i*kind.size:(i+1)*kind.size]) })
+			load(w, b, p.base+"/"+w.DB+suffix, connections, n, func(i int, send sender) error {
+				return write(send, docs[i*kind.size:(i+1)*kind.size])
+			})
 		}
 		p.before = func() {
+			dropDatabase()
+			suffix = leaseclient.NewID("")
+			w.Direct(http.MethodPut, suffix, "", http.StatusCreated)
 			for i := range docs {
 				docs[i] = revision{ID: leaseclient.NewID("d")}
 			}
