@@ -76,6 +76,14 @@ func TestChangedPasswordOfCouchDBLosesNoJob(t *testing.T) {
 	nextJobIs(w, l.jobs, 1)
 }
 
+func TestDoctorSeesAChangedPasswordOfTheRegistry(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := w.Start("plain", "FENCERIDER_REGISTRY_URL="+withLogin(*w.Couch, w.DB, "wrong"))
+
+	awaitVerdict(w, []string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "running sidecar: registry", "failed", "invalid_credential")
+}
+
 func TestWorkerGetsTheRefusalOfItsOwnPassword(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -39,11 +40,7 @@ func handshake(ctx context.Context, o Options) error {
 	if o.AMQP.Scheme != "amqps" {
 		return nil
 	}
-	port := o.AMQP.Port()
-	if port == "" {
-		port = "5671"
-	}
-	c, err := nodes.New(o.AMQPHosts...).DialContext(ctx, "tcp", net.JoinHostPort(o.AMQP.Hostname(), port))
+	c, err := nodes.New(o.AMQPHosts...).DialContext(ctx, "tcp", net.JoinHostPort(o.AMQP.Hostname(), cmp.Or(o.AMQP.Port(), "5671")))
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,8 @@ func localSidecar(ctx context.Context, o Options) []Finding {
 	var out []Finding
 	for _, c := range status.Checks {
 		const restart = "a sidecar reads its passwords only at its start: restart it with a login that the server accepts"
-		switch refused := c.State == control.LoginRefused || strings.HasSuffix(c.State, leaseclient.ErrUser.Error()); {
+		byRegistry, byStore := c.State == string(leaseclient.CodeInvalidCredential), strings.HasSuffix(c.State, leaseclient.ErrUser.Error())
+		switch refused := c.State == control.LoginRefused || byRegistry || byStore; {
 		case refused && c.OK:
 			out = append(out, bad("running sidecar: "+c.Name, Warning, c.State, restart))
 		case refused:
