@@ -58,7 +58,9 @@ func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091
 	s.Ready()
 	first := delayFirstWrite(t, s.Couch)
 	beginWorker(w, &harness.Sidecar{Couch: first.address, AMQP: s.AMQP}, k)
-	order, err := leaseclient.Identity{TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: "order-7", ActorName: "default"}.Normalize()
+	order, err := leaseclient.Identity{
+		TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: "order-7", ActorName: "default",
+	}.Normalize()
 	require.NoError(t, err)
 
 	require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, job))
