@@ -2,7 +2,7 @@
 #
 #   docker compose -f deploy/compose.yaml up --build
 #
-# docs/containers.md explains this file. Set the three passwords, PROBE_TOKEN and API_PEPPER in the environment.
+# docs/containers.md explains this file. Set the three passwords and PROBE_TOKEN in the environment.
 name: fencerider
 
 x-servers: &servers
@@ -41,9 +41,9 @@ x-sidecar: &sidecar
     FENCERIDER_ADMIN_LISTEN: 0.0.0.0:9464
     FENCERIDER_EXPOSE: admin
     FENCERIDER_SERVICE_PROBE_TOKEN: ${PROBE_TOKEN:-change-me}
-    # An operator needs an API key to take a lease away. `fencerider key create` writes this file.
-    FENCERIDER_API_KEYS_FILE: /run/fencerider/keys.json
-    FENCERIDER_API_PEPPER: ${API_PEPPER:-change-me-to-32-or-more-random-bytes}
+    # An operator needs an API key to take a lease away. The file must exist when the sidecar starts.
+    FENCERIDER_API_KEYS_FILE: ${API_KEYS_FILE:-}
+    FENCERIDER_API_PEPPER: ${API_PEPPER:-}
   depends_on:
     init: {condition: service_completed_successfully}
     setup: {condition: service_completed_successfully}

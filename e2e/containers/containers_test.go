@@ -52,16 +52,21 @@ func TestComposeFile(t *testing.T) {
 	t.Run("the worker stops a job whose lease is taken away as printed", func(t *testing.T) {
 		t.Parallel()
 		p := newProject(t, r)
-		p.startSidecar("sidecar-a")
+		steps, variables := printed(t, "Take a lease away"), map[string]string{}
+		require.Len(t, steps, 7)
+		variables["pepper"] = strings.TrimSpace(harness.Must(t, exec.Command("sh", "-ec", steps[0]+"; echo $pepper")))
+		sidecar := p.startSidecar("sidecar-a")
+		p.typeCommands(variables, steps[1])
+		p.recreate(sidecar, variables, steps[2])
 		worker := p.up("worker-a")
 
-		p.typeCommands(printed(t, "Run the example")[2:])
-		worker.says("starts order-7")
-		p.typeCommands(printed(t, "Take a lease away")[:3])
+		p.typeCommands(variables, steps[3])
+		worker.says("starts order-8")
+		p.typeCommands(variables, steps[4], steps[5])
 
-		worker.says("stops order-7")
-		worker.says("has lost order-7, which will run again")
-		p.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
+		worker.says("stops order-8")
+		worker.says("has lost order-8, which will run again")
+		p.Direct(http.MethodGet, "/order-8", "", http.StatusNotFound)
 	})
 
 	t.Run("the sockets admit the worker's user and no third one", func(t *testing.T) {
@@ -112,15 +117,15 @@ func TestComposeFile(t *testing.T) {
 	})
 }
 
-// revokeRunningJob sends a short job, and revokes its lease while worker a reads the job's document. That worker is past
-// its last check of the lease, so it writes late. Then worker b runs the job. The result is the output of worker a.
+// revokeRunningJob sends the job of the manual, and revokes its lease while worker a reads the job's document. That worker
+// has made its last check of the lease, so it writes late. Then worker b runs the job. The result is the output of worker a.
 func revokeRunningJob(p *project) string {
 	t := p.T
 	reading, resume := p.stallFirstRead("order-7")
 	p.startSidecar("sidecar-a")
 	a := p.up("worker-a")
 
-	p.exec("worker-a", p.services["worker-a"].User, "amqp-publish", "-u", "amqp://localhost", "-p", "-r", p.Queue, "-b", `{"order_id": "order-7"}`).succeeds()
+	p.typeCommands(map[string]string{}, printed(p.T, "Run the example")[2])
 	require.True(t, harness.Soon(reading), "worker a does not begin the job")
 	assert.Contains(t, p.statusPage("pod-a"), "order-7")
 
