@@ -169,14 +169,18 @@ func newConversation(t *testing.T, q *queue) *conversation {
 	require.NoError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	c := &conversation{queue: q, real: newPeer(t, conn, q.name)}
+	version := modelOf(conn.Properties["version"].(string))
 	arguments := amqp091.Table{"x-queue-type": "classic"}
 	if q.quorum {
 		arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": q.limit, "x-single-active-consumer": q.single}
 	}
+	if q.limit == noLimit && version == rabbit310 {
+		delete(arguments, "x-delivery-limit") // this version has no default limit, and takes -1 literally
+	}
 	must(c.real.control.QueueDeclare(q.name, true, false, false, false, arguments))
 	t.Cleanup(func() { c.real.control.QueueDelete(q.name, false, false, false) })
 
-	c.broker = newBroker(modelOf(conn.Properties["version"].(string)), c.count, q)
+	c.broker = newBroker(version, c.count, q)
 	dial := func(string, string) (net.Conn, error) { return c.broker.dial("") }
 	c.model = newPeer(t, must(amqp091.DialConfig("amqp://rabbit.invalid", amqp091.Config{Dial: dial})), q.name)
 	t.Cleanup(func() {
@@ -231,6 +235,9 @@ func (c *conversation) play(t *testing.T, s step) {
 func TestModelDeliversLikeRabbitMQ(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*conversations; seed++ {
 		q := &queue{name: leaseclient.NewID("model"), quorum: seed%3 > 0, single: seed%3 == 2, limit: conversationLimit}
+		if seed%9 > 6 {
+			q.limit = noLimit
+		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			c, random := newConversation(t, q), rand.New(rand.NewPCG(seed, 11))

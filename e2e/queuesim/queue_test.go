@@ -8,6 +8,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
+// noLimit is the delivery limit of a quorum queue that drops no message.
+const noLimit = -1
+
 // message is a message of the model.
 type message struct {
 	queue *queue
@@ -19,12 +22,14 @@ type message struct {
 	redelivered bool
 	// out is set while the message is unacknowledged.
 	out *delivery
+	// returnedBy is the method that has requeued the message last. The end of a connection is a channel.close.
+	returnedBy wire.Method
 }
 
 type queue struct {
 	name           string
 	quorum, single bool
-	// limit is the delivery limit of a quorum queue.
+	// limit is the delivery limit of a quorum queue, or noLimit.
 	limit int
 	// owner is the connection of an exclusive queue.
 	owner *connection
@@ -51,6 +56,10 @@ type delivery struct {
 	tag      uint64
 	message  *message
 	consumer *consumer
+}
+
+func (m *message) exceedsLimit() bool {
+	return m.queue.quorum && m.queue.limit != noLimit && m.count > m.queue.limit
 }
 
 func (q *queue) ready() int { return len(q.returned) + len(q.fresh) }
@@ -188,6 +197,11 @@ func (b *broker) requeueAll(ch *channel, cause wire.Method) {
 	}
 }
 
+// requeuesLast reports whether a queue puts a message that a client requeues behind all others.
+func (b *broker) requeuesLast(q *queue) bool {
+	return q.quorum && q.limit == noLimit && b.version != rabbit43
+}
+
 // requeue returns a message. A classic queue restores its position, and a quorum queue keeps the order of the returns.
 func (b *broker) requeue(m *message, cause wire.Method) {
 	q := m.queue
@@ -195,14 +209,19 @@ func (b *broker) requeue(m *message, cause wire.Method) {
 	if q.quorum && (b.version != rabbit43 || failedAttempt) {
 		m.count++
 	}
+	m.returnedBy = cause
 	b.observe(returned, m)
 	from := m.out.consumer
 	m.out, m.redelivered = nil, true
-	if q.quorum && m.count > q.limit {
+	if m.exceedsLimit() {
 		if b.version == rabbit310 {
 			b.refund(from) // this version gives the credit of a dropped message back twice
 		}
 		b.observe(dropped, m)
+		return
+	}
+	if b.requeuesLast(q) && cause != wire.ChannelClose {
+		q.fresh = append(q.fresh, m)
 		return
 	}
 	q.returned = append(q.returned, m)

@@ -13,7 +13,7 @@ import (
 var (
 	firstSeed     = flag.Uint64("sim.seed", 1, "the first seed")
 	seeds         = flag.Uint64("sim.seeds", 8, "how many seeds are run")
-	conversations = flag.Uint64("sim.conversations", 6, "how many conversations the model and RabbitMQ have")
+	conversations = flag.Uint64("sim.conversations", 8, "how many conversations the model and RabbitMQ have")
 	shrinks       = flag.Bool("sim.shrink", true, "reduce a failing plan to the choices that it needs")
 	shownPlan     = flag.String("sim.plan", "", "run this plan instead of drawn ones, and print its history")
 )
