@@ -55,8 +55,9 @@ type connection struct {
 	client   string
 	channels map[uint16]*channel
 	// silentChecks counts the checks of the heartbeat since the last frame.
-	silentChecks int
-	closed       chan struct{}
+	silentChecks      int
+	closed            chan struct{}
+	hasExclusiveQueue bool
 }
 
 type channel struct {
@@ -67,8 +68,8 @@ type channel struct {
 	lastTag, published uint64
 	unacked            []*delivery
 	routingKey         string
-	// recovered is set while basic.recover requeues the messages.
-	recovered bool
+	// hasPlainConsumer is set once the channel has consumed a queue without jobs.
+	hasPlainConsumer bool
 }
 
 func newBroker(version string, observe func(event, *message), queues ...*queue) *broker {
@@ -239,6 +240,7 @@ func (b *broker) onMethod(ch *channel, m wire.Method, payload []byte) {
 	case wire.BasicConsume:
 		c := must(wire.ParseConsume(payload))
 		b.consume(ch, b.queues[c.Queue], c.Tag)
+		ch.hasPlainConsumer = ch.hasPlainConsumer || c.Queue == "events"
 		if !c.NoWait {
 			ch.reply(m, wire.AppendShort(nil, c.Tag)...)
 		}
@@ -251,9 +253,7 @@ func (b *broker) onMethod(ch *channel, m wire.Method, payload []byte) {
 	case wire.BasicGet:
 		b.onGet(ch, b.queues[must(wire.ParseGet(payload)).Queue])
 	case wire.BasicRecover:
-		ch.recovered = true
 		b.requeueAll(ch, m)
-		ch.recovered = false
 		ch.reply(m)
 	case wire.BasicAck, wire.BasicNack, wire.BasicReject:
 		b.onAck(ch, m, must(wire.ParseAcknowledgement(m, payload)))
@@ -277,6 +277,7 @@ func (b *broker) onMethod(ch *channel, m wire.Method, payload []byte) {
 func (b *broker) onDeclare(ch *channel, d wire.QueueDeclareArgs) {
 	if b.queues[d.Queue] == nil && d.Exclusive {
 		b.queues[d.Queue] = &queue{name: d.Queue, owner: ch.conn}
+		ch.conn.hasExclusiveQueue = true
 	}
 	switch q := b.queues[d.Queue]; {
 	case q == nil:

@@ -6,7 +6,7 @@
 //	go test ./e2e/queuesim -v -run Drawn -sim.plan 'backlog=30 takes=get'   # prints the history of one plan
 //
 // A seed draws a plan (plan_test.go): the queue, its jobs, an outage, and the habit of a worker. The worker repeats its habit,
-// because a queue drops a job only at the twentieth return. A failing plan is reduced to the choices that it needs. A seed does
+// because a queue drops a job only after many returns. A failing plan is reduced to the choices that it needs. A seed does
 // not fix the order of goroutines, so a rare fault may need several runs.
 //
 // # Faults
@@ -14,6 +14,8 @@
 //	stale write   a message arrives after a run with a higher token of its target has begun
 //	overlap       two runs of a target have a lease at the same time
 //	lost job      the queue drops a job, or an acknowledged job has no result or has not sent its child
+//	return        a queue counts a return that the manual's table of returns does not allow (returns_test.go)
+//	no restart    a supervised worker goes on hanging, although a job waits for its lost run
 //	second run    a job runs again, although its worker has finished it
 //	order         a job of a single active consumer starts before an earlier one of its target
 //	idle worker   the workers of a queue get nothing for 15 s, although one of its jobs has a free target
@@ -22,12 +24,13 @@
 //	leak          a connection, a job or a lease is left at the end; a goroutine that is left ends the test binary
 //
 // A fault needs an excuse of excuses_test.go, and the history must show that excuse's cause. Each excuse quotes a sentence of
-// the manual. The last lines of a run give the share of the seeds that each excuse has. A lost job or a broken order also
-// passes if the plan has that fault without a sidecar.
+// the manual. The last lines of a run give the share of the seeds that each excuse has. The share of the disorder that
+// the sidecar's own returns cause is bounded. A lost job also passes if the same job is lost in the same way without a sidecar,
+// and a broken order if the plan has one without a sidecar.
 //
 // # The broker
 //
-// The model has classic and quorum queues, a single active consumer, a delivery limit, heartbeats and confirms.
+// The model has classic and quorum queues, a single active consumer, a delivery limit or none, heartbeats and confirms.
 // TestModelDeliversLikeRabbitMQ holds drawn conversations with the model and with a real RabbitMQ. That is 3.10, or 4 under
 // `make test-all SERVICES=latest`. The counting of 4.3 follows that version's guide to quorum queues, and no server has
 // confirmed it here. The model has no exchanges, priorities, streams, global prefetch or alarms, and the workers have no CouchDB.

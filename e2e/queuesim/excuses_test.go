@@ -1,6 +1,7 @@
 package queuesim
 
 import (
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,34 +13,59 @@ import (
 )
 
 // excuse is a difference to the plain broker that the manual admits.
-type excuse struct{ name, sentence string }
+type excuse struct {
+	name, sentence string
+	// share is the highest share of the seeds that may need the excuse.
+	share float64
+}
 
 var excuses []*excuse
 
 func admit(name, sentence string) *excuse {
-	e := &excuse{name, sentence}
+	e := &excuse{name, sentence, 1}
 	excuses = append(excuses, e)
 	return e
 }
 
+// inAtMost bounds the share of an excuse whose cause the sidecar itself can bring about.
+func (e *excuse) inAtMost(share float64) *excuse {
+	e.share = share
+	return e
+}
+
+// mostSeeds returns how many of some seeds may need the excuse. It allows for four standard deviations.
+func (e *excuse) mostSeeds(seeds uint64) int {
+	mean := e.share * float64(seeds)
+	return int(mean+4*math.Sqrt(mean)) + 1
+}
+
 var (
 	workerReturns = admit("lost job: the worker returns it", "A quorum queue drops or dead-letters a message that comes back too often")
+	channelEnds   = admit("lost job: the broker ends its channel", "end of a channel")
 	sidecarStops  = admit("lost job: the sidecar stops with its worker", "a sidecar that stops")
+	crossesCancel = admit("lost job: it crosses a cancel", "a delivery during a cancel")
+	waitsTooLong  = admit("lost job: it waits for 15 minutes", "15 minutes of waiting")
+	behindOwnJob  = admit("lost job: the worker leaves with an earlier job", "also returns the jobs that wait behind that job")
 	cannotStay    = admit("lost job: it cannot stay", "No job can stay")
 	tooHasty      = admit("lost job, idle worker: a hasty consumer", "A consumer must wait at least as long as a lease takes")
+	usualReturn   = admit("lost job: the limit is below the usual returns", "2 in total; then the job stays with its sidecar")
+	endOfStay     = admit("lost job: the limit is below the returns of a backlog", "a backlog that stays, while no worker takes its first job")
 
 	leaseTaken   = admit("second run: lease lost", "An operator took the lease away, or Valkey lost it.")
 	timeExceeded = admit("second run: time limit", "The run [took too long]")
 	storeOutage  = admit("second run: long outage of Valkey", "The lease was not renewed in time: Valkey was unreachable")
 	channelLost  = admit("second run, method: connection lost", "a job runs again when its worker requeues it, crashes, or loses its channel")
 
-	returnedTwice = admit("order: two returns", "A job has come back to a quorum queue twice")
-	otherQueue    = admit("order: another queue", "Another queue has jobs of the same key.")
+	returnedTwice   = admit("order: two returns", "A job has come back to a quorum queue twice")
+	sidecarReturned = admit("order: two returns by the sidecar", "A job has come back to a quorum queue twice").inAtMost(0.015)
+	requeuedLast    = admit("order: no delivery limit", "puts a returned job last")
+	otherQueue      = admit("order: another queue", "Another queue has jobs of the same key.")
 
 	serverDown  = admit("idle worker, method: outage", "While Valkey is down, no job starts")
 	noLookAhead = admit("idle worker: single active consumer", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
 	behindBusy  = admit("idle worker: the look-ahead ends", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
 	behindGone  = admit("idle worker: an earlier job is gone", "A returned job that is purged or dropped delays its key")
+	placeLost   = admit("idle worker: a return during an outage", "A job that goes back while Valkey is down")
 	behindLost  = admit("idle worker: a lost job may run", "worker gets no later job of the key until the old run is over")
 
 	lostFreesPlace = admit("prefetch: a lost job", "does not count, so that a run that hangs")
@@ -72,28 +98,14 @@ func (e *excuse) when(cause bool) *excuse {
 	return e
 }
 
-// outageExcuse applies during an outage, and until the leases of that time have expired.
-func (w *world) outageExcuse() *excuse {
-	return serverDown.when(time.Since(w.outageEnds) < leaseTTL)
-}
-
-// returnExcuse returns the cause that the manual names for a counted return from a channel.
-func (w *world) returnExcuse(j *job, ch *channel) *excuse {
-	habit := w.workers[slices.IndexFunc(w.workers, func(k *worker) bool { return k.name == ch.conn.client })].habit
-	closesChannel := habit["ends"] != "nothing"
-	closesConnection := closesChannel && habit["ends"] != "channel"
-	switch {
-	case j.handedOut:
-		return workerReturns
-	case habit["ends"] == "sidecar":
-		return sidecarStops
-	case hasty(habit) && habit["cancels"] == "no" && closesChannel && !w.targetInHand(j):
-		return tooHasty
+// outageExcuse applies to a wait that would not be too long without the time of an outage.
+func (w *world) outageExcuse(waited, permitted time.Duration) *excuse {
+	ends := w.outageEnds
+	if expiry := w.outageBegan.Add(leaseTTL); w.strandedLeases && expiry.After(ends) {
+		ends = expiry
 	}
-	return cannotStay.when(ch.recovered ||
-		habit["beside"] == "exclusive-queue" && closesConnection ||
-		habit["beside"] == "plain-consumer" && closesChannel ||
-		habit["beside"] == "transaction" && habit["ends"] == "channel")
+	down := min(waited, time.Since(w.outageBegan)) - max(0, time.Since(ends))
+	return serverDown.when(!ends.IsZero() && down > 0 && waited-down <= permitted)
 }
 
 // hasty reports whether a worker gives up within a few round trips to the lease store.
@@ -102,9 +114,6 @@ func hasty(habit plan) bool { return habit.duration("patience") <= 10*time.Milli
 func (w *world) targetInHand(j *job) bool {
 	return slices.ContainsFunc(w.runs, func(r *run) bool { return r.running() && r.job.target == j.target })
 }
-
-// dropExcuse applies if most returns of a job have had a cause.
-func (w *world) dropExcuse(j *job) *excuse { return j.returnExcuse.when(j.returns <= deliveryLimit/2) }
 
 // rerunExcuse returns the reason why a run may not count.
 func (w *world) rerunExcuse(r *run) *excuse {
@@ -131,9 +140,16 @@ func (w *world) orderExcuse(earlier, later *job) *excuse {
 	if slices.ContainsFunc(w.runs, passedIt) {
 		return otherQueue
 	}
-	return returnedTwice.when(slices.ContainsFunc(w.jobs, func(j *job) bool {
-		return j.target == later.target && j.number >= earlier.number && j.cameBack >= 2
-	}))
+	anyFromEarlier := func(is func(*job) bool) bool {
+		return slices.ContainsFunc(w.jobs[earlier.number:], func(j *job) bool { return j.target == later.target && is(j) })
+	}
+	switch {
+	case w.requeuesLast(w.queues[earlier.queue]) && earlier.cameBack > 0:
+		return requeuedLast
+	case anyFromEarlier(func(j *job) bool { return j.fromWorker >= 2 }):
+		return returnedTwice
+	}
+	return sidecarReturned.when(anyFromEarlier(func(j *job) bool { return j.cameBack >= 2 }))
 }
 
 func (w *world) prefetchExcuse(c *client, limit int) *excuse {
@@ -158,7 +174,7 @@ func (w *world) slowReplyExcuse(c *client, replies []wire.Method) *excuse {
 	if slices.Contains(replies, wire.BasicGetEmpty) && w.holds(c.k.queue, func(d *delivery) bool { return d.message.count >= 4 }) {
 		return pollWaits
 	}
-	return w.outageExcuse()
+	return w.outageExcuse(replyTime, idleTime)
 }
 
 // holds reports whether a queue has a matching unacknowledged message.
@@ -176,20 +192,28 @@ func (w *world) hasEarlierReady(j *job) bool {
 }
 
 // idleExcuse returns the reason why a job of a free target may wait beside idle workers.
-func (w *world) idleExcuse(j *job) *excuse {
-	if e := w.outageExcuse(); e != nil {
+func (w *world) idleExcuse(j *job, idleFor time.Duration) *excuse {
+	if e := w.outageExcuse(idleFor, idleTime); e != nil {
 		return e
 	}
 	// The worker has left a delivery behind on a closed or recovered channel, and its process lives on.
-	mayRun := func(r *run) bool {
-		return !r.answered && !slices.Contains(r.client.hand, r) && !isClosed(r.client.closed)
+	barred := func(o *job) bool {
+		return slices.ContainsFunc(w.runs, func(r *run) bool {
+			return r.job.target == o.target && !r.answered && !slices.Contains(r.client.hand, r) && !isClosed(r.client.closed)
+		})
 	}
-	if slices.ContainsFunc(w.runs, mayRun) {
+	if barred(j) {
 		return behindLost
 	}
 	stillFetches := time.Since(w.fetchedAt[j.queue]) <= idleTime
 	if hasty(w.plan) && time.Since(w.fetchedAt["jobs"]) <= idleTime {
 		return tooHasty
+	}
+	lostPlace := func(o *job) bool {
+		return o.lostPlace && o.target == j.target && o.queued() && time.Since(o.returned) <= idleTime
+	}
+	if w.plan.duration("patience") <= 2*time.Second && slices.ContainsFunc(w.jobs, lostPlace) {
+		return placeLost
 	}
 	gone := func(o *job) bool { return o.cameBack > 0 && !o.queued() && !o.acknowledged }
 	if shortLived := w.plan.duration("patience") < time.Hour || w.plan["later"] == "varies"; shortLived || j.counted >= 2 {
@@ -202,8 +226,9 @@ func (w *world) idleExcuse(j *job) *excuse {
 			return false
 		}
 		// A quorum queue can deliver a later job first, which then waits for the earlier one.
-		outOfTurn := o.counted >= 2 && time.Since(o.delivered) <= idleTime && w.hasEarlierReady(o)
-		return outOfTurn || time.Since(w.busyAt[o.target]) <= idleTime
+		reordered := o.counted >= 2 || w.queues[o.queue].single && o.cameBack > 0
+		outOfTurn := reordered && time.Since(o.delivered) <= idleTime && w.hasEarlierReady(o)
+		return outOfTurn || barred(o) || time.Since(w.busyAt[o.target]) <= idleTime
 	}
 	if j.messages[0].out != nil && !w.hasEarlierReady(j) || !slices.ContainsFunc(w.jobs, busyAhead) {
 		return nil

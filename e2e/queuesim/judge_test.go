@@ -15,6 +15,8 @@ const (
 	staleWrite   fault = "stale write"
 	overlap      fault = "overlap"
 	lostJob      fault = "lost job"
+	extraReturn  fault = "return"
+	noRestart    fault = "no restart"
 	secondRun    fault = "second run"
 	brokenOrder  fault = "order"
 	idleWorker   fault = "idle worker"
@@ -23,8 +25,13 @@ const (
 	leak         fault = "leak"
 )
 
-// idleTime is how long the workers of a queue may get nothing beside a job that could run, apart from their own pause.
-const idleTime = 15 * time.Second
+const (
+	// idleTime is how long the workers of a queue may get nothing beside a job that could run, apart from their own pause.
+	idleTime = 15 * time.Second
+	// restartTime is how long a job may wait for a hung run that has lost its lease. The worker has 10 s to answer, and the jobs
+	// in its buffer have their own time limit, which is three times as long after a timeout.
+	restartTime = 15*time.Second + 3*shortLimit
+)
 
 // onMessage follows a message through the broker.
 func (w *world) onMessage(e event, m *message) {
@@ -50,23 +57,41 @@ func (w *world) onMessage(e event, m *message) {
 	case acknowledged:
 		j.acknowledged = true
 	case dropped:
-		w.blame(lostJob, w.dropExcuse(j), "%s is dropped after %d runs", j, len(j.runs))
+		w.onDrop(j, m)
 	case purged:
 	}
 	j.messages = slices.DeleteFunc(j.messages, func(o *message) bool { return o == m })
 }
 
+func (w *world) onDrop(j *job, m *message) {
+	if m.exceedsLimit() {
+		w.lose(j, w.dropExcuse(j, m), "is dropped at the delivery limit")
+	} else {
+		w.lose(j, nil, "is discarded")
+	}
+}
+
+// lose judges a lost job. It is no fault if the same job is lost in the same way without sidecars.
+func (w *world) lose(j *job, e *excuse, how string) {
+	loss := j.origin() + " " + how
+	w.losses[loss] = true
+	w.totals[lostJobs]++
+	if !w.control.losses[loss] {
+		w.blame(lostJob, e, "%s", loss)
+	}
+}
+
 func (w *world) onReturn(j *job, m *message) {
 	j.cameBack, j.returned = j.cameBack+1, time.Now()
-	if m.count == j.counted {
-		return
+	j.lostPlace = j.lostPlace || w.storeDown
+	w.totals[returns]++
+	if j.handedOut {
+		j.fromWorker++
+	}
+	if m.count > j.counted && !w.direct {
+		w.checkReturn(j, m)
 	}
 	j.counted = m.count
-	if e := w.returnExcuse(j, m.out.consumer.ch); e != nil {
-		j.returnExcuse = e
-	} else {
-		j.returns++
-	}
 }
 
 func (w *world) onWrite(r *run, queue string) {
@@ -112,24 +137,32 @@ func (w *world) onBegin(r *run) {
 	}
 	if n := len(j.runs); n >= j.arrivals {
 		last := j.runs[n-1]
-		ownFailure := last.mishap == "crashes" || last.mishap == "requeues"
-		if !ownFailure {
+		if !last.failsByItself() {
 			w.blame(secondRun, cmp.Or(w.rerunExcuse(last), w.rerunExcuse(r)), "%s runs again", j)
 		}
 	}
-	if w.queues[j.queue].single && len(j.runs) == 0 {
+	if len(j.runs) == 0 {
 		w.checkOrder(j)
 	}
 	r.began, j.runs = time.Now(), append(j.runs, r)
 	w.highestToken[j.target] = max(w.highestToken[j.target], r.token)
 }
 
+// checkOrder looks for the jobs that the first run of a job overtakes. Only a single active consumer is promised an order.
 func (w *world) checkOrder(j *job) {
+	promised, overtakesAny := w.queues[j.queue].single && w.control.faults[brokenOrder] == "", false
 	for _, o := range w.jobs[:j.number] {
 		waits := o.queued() && len(o.runs) == 0 && !o.arrived.After(j.arrived)
-		if waits && o.queue == j.queue && o.target == j.target {
+		if !waits || o.queue != j.queue || o.target != j.target {
+			continue
+		}
+		overtakesAny = true
+		if promised {
 			w.blame(brokenOrder, w.orderExcuse(o, j), "%s overtakes job %d", j, o.number)
 		}
+	}
+	if overtakesAny {
+		w.totals[overtakes]++
 	}
 }
 
@@ -140,6 +173,7 @@ func (w *world) onClosed(c *client, cause wire.Close) {
 		c.closeExcuse = w.closeExcuse(c, cause)
 		w.blame(failedMethod, c.closeExcuse, "%s is disconnected: %d %s", c.k.name, cause.Code, cause.Text)
 	}
+	c.k.noteLeaving()
 	c.hand = nil
 }
 
@@ -174,12 +208,45 @@ func (w *world) checkIdle() {
 			w.noteBusy(r.job)
 		}
 	}
+	idle := slices.ContainsFunc(w.runs, (*run).hangs)
 	for _, j := range w.jobs {
 		couldRunFor := min(time.Since(j.arrived), time.Since(w.busyAt[j.queue]), time.Since(w.busyAt[j.target]))
-		if j.queued() && couldRunFor > idleTime+w.plan.duration("pause") {
-			w.blame(idleWorker, w.idleExcuse(j), "%s could run", j)
+		idleFor := couldRunFor - w.plan.duration("pause")
+		idle = idle || j.queued() && idleFor > time.Second
+		if j.queued() && idleFor > idleTime {
+			w.blame(idleWorker, w.idleExcuse(j, idleFor), "%s could run", j)
 		}
 	}
+	if idle {
+		w.totals[idleSeconds]++
+	}
+}
+
+// checkRestarts looks for a supervised worker that goes on hanging, although its consumer has a job that waits for the lost run.
+func (w *world) checkRestarts() {
+	for _, r := range w.runs {
+		k := r.client.k
+		if !r.hangs() || !w.lostLeases[r.lease] || k.habit["supervisor"] == "none" || w.storeDown {
+			continue
+		}
+		waits := func(j *job) bool {
+			if j.target != r.job.target || !j.queued() || j.messages[0].out == nil || j.handedOut {
+				return false
+			}
+			c := j.messages[0].out.consumer
+			return !c.cancelled && w.sidecarOf(c.ch).worker == k
+		}
+		if slices.ContainsFunc(w.jobs, waits) {
+			r.inTheWay += time.Second
+		}
+		if r.inTheWay > restartTime {
+			w.blame(noRestart, nil, "%s hangs in %s, for which another job waits", k.name, r.job)
+		}
+	}
+}
+
+func (w *world) sidecarOf(ch *channel) *sidecar {
+	return w.sidecars[slices.IndexFunc(w.sidecars, func(s *sidecar) bool { return s.name == ch.conn.client })]
 }
 
 // checkEnd looks for leaks and lost results, after the workers have left.
@@ -190,7 +257,8 @@ func (w *world) checkEnd() {
 	}
 	w.Lock()
 	defer w.Unlock()
-	if len(w.faults) > 0 {
+	cutShort := len(w.faults) > 0 && !w.toTheEnd
+	if cutShort {
 		return
 	}
 	if left != "" {
@@ -201,7 +269,7 @@ func (w *world) checkEnd() {
 			return r.finished && !slices.ContainsFunc(r.sent, func(queue string) bool { return !j.reached[queue] })
 		}
 		if j.acknowledged && !slices.ContainsFunc(j.runs, complete) {
-			w.blame(lostJob, nil, "%s is acknowledged without its result or its child", j)
+			w.lose(j, nil, "is acknowledged without its result or its child")
 		}
 	}
 }

@@ -6,24 +6,31 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestKnownHabitsNeedNoExcuse runs plans that few seeds draw. They must have no fault at all, and few returns.
+const (
+	batches = "backlog=30 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work "
+	// hungPlan has a run that hangs before a job of another target, for which nobody waits.
+	hungPlan = "mishap=hangs supervisor=follow limit=yield_after prefetch=3 freeJobs=1"
+)
+
+// knownHabits are plans that few seeds draw, with the most returns that a job may have.
+var knownHabits = map[string]struct {
+	plan    string
+	returns int
+}{
+	"a poller beside a long job":    {"holder=long takes=get patience=10ms pause=1s", 3},
+	"batches without a pause":       {batches, 3},
+	"batches on one channel":        {batches + "ends=nothing tag=reused rabbitmq=3.10", 3},
+	"batches of two replicas":       {batches + "replica=twin", 4},
+	"batches every 15 s":            {batches + "pause=15s", 4},
+	"a standby after three deploys": {batches + "queue=single prefetch=12 replica=standby later=leaves", 3},
+	"a long job that nobody awaits": {"mishap=overruns limit=yield_after result=confirmed child=same-target", 0},
+	"a long job after a cancel":     {"mishap=overruns limit=yield_after jobsPerLife=1 cancels=before-work", 0},
+	"a sidecar that is drained":     {"holder=long patience=2s ends=passive later=settles", 3},
+	"a consumer with a fixed tag":   {"holder=long backlog=8 freeJobs=6 patience=300ms ends=nothing tag=reused", 3},
+}
+
 func TestKnownHabitsNeedNoExcuse(t *testing.T) {
-	const batches = "backlog=30 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work "
-	for name, c := range map[string]struct {
-		plan    string
-		returns int
-	}{
-		"a poller beside a long job":    {"holder=long takes=get patience=10ms pause=1s", 3},
-		"batches without a pause":       {batches, 3},
-		"batches on one channel":        {batches + "ends=nothing tag=reused rabbitmq=3.10", 3},
-		"batches of two replicas":       {batches + "replica=twin", 4},
-		"batches every 15 s":            {batches + "pause=15s", 4},
-		"a standby after three deploys": {batches + "queue=single prefetch=12 replica=standby later=leaves", 3},
-		"a long job that nobody awaits": {"mishap=overruns limit=yield_after result=confirmed child=same-target", 0},
-		"a long job after a cancel":     {"mishap=overruns limit=yield_after jobsPerLife=1 cancels=before-work", 0},
-		"a sidecar that is drained":     {"holder=long patience=2s ends=passive later=settles", 3},
-		"a consumer with a fixed tag":   {"holder=long backlog=8 freeJobs=6 patience=300ms ends=nothing tag=reused", 3},
-	} {
+	for name, c := range knownHabits {
 		t.Run(name, func(t *testing.T) {
 			w := judge(t, parsePlan(c.plan))
 
@@ -48,4 +55,34 @@ func TestBacklogGoesOnBehindAPurgedJob(t *testing.T) {
 	assert.Empty(t, w.faults)
 	assert.True(t, w.excuses[heldOutlivesPurge], "jobs stay during the purge")
 	assert.False(t, w.excuses[behindGone], "the worker is idle")
+}
+
+func TestSupervisorRestartsAHungWorker(t *testing.T) {
+	for _, limit := range []string{"hard", "yield_after"} {
+		t.Run(limit, func(t *testing.T) {
+			w := judge(t, parsePlan(hungPlan+" limit="+limit))
+
+			assert.Empty(t, w.faults)
+			assert.Less(t, w.runs[0].ended.Sub(w.runs[0].began), hangTime, "the supervisor ends the hung run")
+		})
+	}
+}
+
+// TestKnownTroublesLoseNoJob runs plans in which a wide excuse would cover a bug.
+func TestKnownTroublesLoseNoJob(t *testing.T) {
+	for name, text := range map[string]string{
+		"transaction": "holder=long backlog=8 prefetch=30 patience=2s pause=5s ends=channel beside=transaction",
+		"outage":      "backlog=8 jobsPerLife=1 pause=1s incident=short-store-outage",
+		"conflict":    "holder=longer onConflict=requeue",
+		"backlog":     "holder=long backlog=8 freeJobs=1",
+		"requeue":     "queue=single backlog=8 prefetch=3 mishap=requeues",
+		"poller":      "holder=long takes=get patience=10ms pause=1s ends=sidecar deliveryLimit=8",
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := judge(t, parsePlan(text))
+
+			assert.Empty(t, w.faults)
+			assert.Empty(t, w.losses)
+		})
+	}
 }

@@ -20,13 +20,14 @@ var surroundings = []knob{
 	{"rabbitmq", "4.2 3.10 4.3"},
 	// A single queue follows docs/order.md: it is a quorum queue with a single active consumer.
 	{"queue", "quorum classic single"},
+	{"deliveryLimit", "20 20 8 5 none"},
 	{"onConflict", "hold hold hold requeue"},
 	// The queue begins with a backlog of one target. The free jobs follow, and come in pairs of other targets.
 	{"backlog", "2 8 30"},
-	{"freeJobs", "0 6"},
+	{"freeJobs", "0 6 0 6 1"},
 	{"jobTime", "200ms 2s"},
-	// The holder is the worker of another queue. It has the backlog's target for a minute, or for six jobs of ten seconds.
-	{"holder", "none long often"},
+	// The holder is the worker of another queue. It has the backlog's target for one or five minutes, or for six jobs of ten seconds.
+	{"holder", "none none none none long long long often often often longer"},
 	// The replica shares the worker's queue. A twin has the same habit, and a standby starts after the worker's second life.
 	{"replica", "none plain twin standby"},
 	{"incident", "none none none none purge short-store-outage long-store-outage broker-restart"},
@@ -53,12 +54,14 @@ var habits = []knob{
 	// Every fourth job of the plan sends a child.
 	{"child", "none none same-target other-target"},
 	{"acks", "single multiple"},
-	// The first run of every fifth job has the mishap. Only the first job overruns its time limit.
-	{"mishap", "none requeues crashes loses-lease overruns"},
+	// The first run of every fifth job has the mishap. Only the first job overruns its time limit, or hangs for good.
+	{"mishap", "none requeues crashes loses-lease overruns hangs"},
 	// After three lives the worker may settle down as a long-lived consumer, or leave the queue to its replica.
 	{"later", "same same settles leaves varies"},
 	// The time limit is FENCERIDER_JOB_TIMEOUT, or yield_after in the policy of the worker's sidecar.
 	{"limit", "hard yield_after"},
+	// A supervisor restarts the worker when its sidecar asks for that.
+	{"supervisor", "none follow follow"},
 }
 
 var knobs = slices.Concat(surroundings, habits)

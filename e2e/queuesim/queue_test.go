@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"slices"
+	"time"
 
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -47,6 +48,7 @@ type consumer struct {
 	number            int
 	prefetch, unacked int
 	cancelled         bool
+	cancelledAt       time.Time
 	// merged is set if a quorum queue takes this consumer for a cancelled one with the same tag.
 	merged bool
 }
@@ -99,7 +101,9 @@ func (b *broker) consume(ch *channel, q *queue, tag string) {
 func (b *broker) cancel(is func(*consumer) bool) {
 	for _, q := range b.queues {
 		q.consumers = slices.DeleteFunc(q.consumers, func(c *consumer) bool {
-			c.cancelled = is(c)
+			if is(c) {
+				c.cancelled, c.cancelledAt = true, time.Now()
+			}
 			return c.cancelled
 		})
 	}

@@ -26,7 +26,8 @@ type job struct {
 	number        int
 	queue, target string
 	takes         time.Duration
-	isChild       bool
+	// parent is the job whose run has sent this one, or nil.
+	parent *job
 	// messages are the job's messages at the broker, and arrivals counts all that it has had. Settlement can add a duplicate.
 	messages []*message
 	arrivals int
@@ -35,12 +36,15 @@ type job struct {
 	runs                         []*run
 	// handedOut is set if a worker has got the job's latest delivery.
 	handedOut, acknowledged bool
-	// returns counts the job's returns without a worker's having it. Those for which the manual has a cause are not in it, and
-	// returnExcuse is the latest such cause.
-	returns      int
-	returnExcuse *excuse
+	// returns counts the job's counted returns by their causes, and lastCause is the latest one.
+	returns   map[*excuse]int
+	lastCause *excuse
 	// counted is the job's delivery count, and cameBack the number of all its returns.
 	counted, cameBack int
+	// fromWorker counts those of all returns that followed a hand-out.
+	fromWorker int
+	// lostPlace is set if the job has come back while the lease store was down.
+	lostPlace bool
 	// reached has the queues at which messages of the job's runs have arrived.
 	reached map[string]bool
 }
@@ -48,6 +52,14 @@ type job struct {
 func (j *job) queued() bool { return len(j.messages) > 0 }
 
 func (j *job) String() string { return fmt.Sprintf("job %d of %s", j.number, j.target) }
+
+// origin names a job in all worlds of a plan. The number of a child depends on the order of the runs.
+func (j *job) origin() string {
+	if j.parent != nil {
+		return "a child of " + j.parent.String()
+	}
+	return j.String()
+}
 
 // run is a delivery that a worker has got.
 type run struct {
@@ -65,9 +77,29 @@ type run struct {
 	finished, answered bool
 	// wanted is set if another job of the target has left its queue while the worker had this one.
 	wanted bool
+	// inTheWay is how long a job has waited for this run in the sidecar, while the run hangs without its lease.
+	inTheWay time.Duration
 }
 
 func (r *run) running() bool { return !r.began.IsZero() && r.ended.IsZero() }
+
+func (r *run) hangs() bool { return r.mishap == "hangs" && r.running() }
+
+func (r *run) failsByItself() bool {
+	return r.mishap == "crashes" || r.mishap == "requeues" || r.mishap == "hangs"
+}
+
+// total is a sum over a world, in which no excuse applies.
+type total string
+
+const (
+	lostJobs total = "lost"
+	returns  total = "returns"
+	// overtakes counts the jobs that start before an earlier one of their target and queue.
+	overtakes total = "overtakes"
+	// idleSeconds counts the seconds in which a run hangs, or workers have nothing to do beside a job of a free target.
+	idleSeconds total = "idle"
+)
 
 // record is what the judge knows of a world.
 type record struct {
@@ -80,6 +112,12 @@ type record struct {
 	// latest delivery.
 	busyAt, fetchedAt       map[string]time.Time
 	outageBegan, outageEnds time.Time
+	// strandedLeases is set if a sidecar has stopped while it could not release its leases.
+	strandedLeases bool
+
+	// losses describes each lost job, and totals has the sums. Both ignore all excuses.
+	losses map[string]bool
+	totals map[total]int
 
 	history []string
 	// faults has the first fault of each kind that has no excuse.
@@ -91,12 +129,13 @@ func newRecord() record {
 	return record{
 		lostLeases: map[string]bool{}, highestToken: map[string]int{},
 		busyAt: map[string]time.Time{}, fetchedAt: map[string]time.Time{},
+		losses: map[string]bool{}, totals: map[total]int{},
 		faults: map[fault]string{}, excuses: map[*excuse]bool{},
 	}
 }
 
 func (w *world) newJob(queue, target string, takes time.Duration) *job {
-	j := &job{number: len(w.jobs), queue: queue, target: target, takes: takes, reached: map[string]bool{}}
+	j := &job{number: len(w.jobs), queue: queue, target: target, takes: takes, reached: map[string]bool{}, returns: map[*excuse]int{}}
 	w.jobs = append(w.jobs, j)
 	return j
 }

@@ -23,14 +23,13 @@ const shownLines = 100
 
 // judge runs a plan with sidecars. The result lacks the faults that the worker's habit also causes without them.
 func judge(t *testing.T, p plan) *world {
-	direct, w := simulate(t, p, true), simulate(t, p, false)
-	for f, text := range direct.faults {
+	control := simulate(t, p, setup{direct: true, toTheEnd: true}).record
+	for f, text := range control.faults {
 		if f != lostJob && f != brokenOrder {
 			t.Errorf("the judge or the model is wrong, since %q fails without a sidecar: %s", p, text)
 		}
-		delete(w.faults, f)
 	}
-	return w
+	return simulate(t, p, setup{control: control, toTheEnd: *shownPlan != ""})
 }
 
 func TestDrawnWorkersFareNoWorseThanDirectly(t *testing.T) {
@@ -44,6 +43,7 @@ func TestDrawnWorkersFareNoWorseThanDirectly(t *testing.T) {
 	t.Cleanup(func() {
 		for _, e := range excuses {
 			t.Logf("%5.1f %% of the seeds: %s", 100*float64(excused[e])/float64(*seeds), e.name)
+			assert.LessOrEqual(t, excused[e], e.mostSeeds(*seeds), "the seeds with the excuse %q", e.name)
 		}
 	})
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {

@@ -14,6 +14,8 @@ const (
 	// A worker whose job overruns has shortLimit as its time limit, and that job takes overrunTime.
 	shortLimit  = 8 * time.Second
 	overrunTime = 14 * time.Second
+	// hangTime is how long a run hangs before an operator kills its worker.
+	hangTime = 90 * time.Second
 )
 
 // worker has one thread, and its own sidecar.
@@ -22,6 +24,8 @@ type worker struct {
 	name, queue string
 	timeLimit   time.Duration
 	sidecar     *sidecar
+	// supervisor runs the worker's current process, or is nil.
+	supervisor *supervisor
 
 	// The worker changes the following fields under the world's lock.
 	habit  plan
@@ -29,6 +33,8 @@ type worker struct {
 	// lives counts the lives that have ended. blocked is set while a job computes, and resting between two lives.
 	lives            int
 	blocked, resting bool
+	// These are the latest times at which the worker has left its channel, has done so with jobs in hand, and has sent tx.select.
+	leftAt, leftJobsAt, transactionAt time.Time
 }
 
 // run repeats the worker's life until the world ends.
@@ -46,7 +52,7 @@ func (k *worker) run() {
 		w.locked(func() {
 			k.resting = false
 			switch {
-			case later == "settles" && k.lives == firstLives, k.lives >= wildLives, time.Since(w.start) > wildTime:
+			case later == "settles" && k.lives == firstLives, k.lives >= wildLives, w.tame():
 				k.change(parsePlan(""))
 			case later == "varies":
 				k.change(draw(uint64(k.lives + 1000*w.plan.number("backlog") + 100*w.plan.number("prefetch"))))
@@ -57,7 +63,7 @@ func (k *worker) run() {
 
 // change gives the worker another habit. Its jobs stay as they are.
 func (k *worker) change(habit plan) {
-	for _, kept := range []string{"result", "child", "mishap", "limit"} {
+	for _, kept := range []string{"result", "child", "mishap", "limit", "supervisor"} {
 		habit[kept] = k.habit[kept]
 	}
 	k.habit = habit
@@ -126,6 +132,8 @@ func (k *worker) dial() (net.Conn, error) {
 	if k.sidecar == nil {
 		k.sidecar = k.w.startSidecar(k)
 	}
+	k.supervisor = k.sidecar.supervisor
+	k.supervisor.begin()
 	return k.sidecar.listener.dial(), nil
 }
 
@@ -134,6 +142,7 @@ func (k *worker) openChannel() {
 	c.ask(method(wire.ChannelOpen, 0))
 	switch k.habit["beside"] {
 	case "transaction":
+		k.w.locked(func() { k.transactionAt = time.Now() })
 		c.ask(method(wire.TxSelect))
 		c.ask(method(wire.TxCommit))
 		c.ask(wire.Close{Code: 200}.Append(nil, 1, wire.ChannelClose))
@@ -198,19 +207,25 @@ func (k *worker) work() {
 	switch {
 	case r.mishap == "overruns":
 		takes = overrunTime
+	case r.mishap == "hangs":
+		takes = hangTime
 	case r.mishap == "loses-lease" && !w.direct:
 		k.sidecar.leases.Expire(r.lease)
 	}
-	sleep(takes, w.over)
+	select {
+	case <-time.After(takes):
+	case <-c.killed:
+	case <-w.over:
+	}
 	w.locked(func() { k.blocked = false })
 
-	fails := r.mishap == "crashes" || r.mishap == "requeues"
+	fails := r.failsByItself() || isClosed(c.killed)
 	if !fails {
 		k.publishResults(r)
 	}
 	w.locked(func() { r.ended, r.finished = time.Now(), !fails })
 	switch r.mishap {
-	case "crashes":
+	case "crashes", "hangs":
 		k.hangUp()
 	case "requeues":
 		c.settle(wire.BasicReject, wire.Ack{Tag: r.tag, Requeue: true})
@@ -221,7 +236,8 @@ func (k *worker) work() {
 
 func (k *worker) mishapOf(j *job) string {
 	mishap := k.habit["mishap"]
-	if j.number%5 != 0 || len(j.runs) > 0 || mishap == "overruns" && j.number > 0 {
+	firstJobOnly := mishap == "overruns" || mishap == "hangs"
+	if j.number%5 != 0 || len(j.runs) > 0 || firstJobOnly && j.number > 0 {
 		return "none"
 	}
 	return mishap
@@ -233,7 +249,7 @@ func (k *worker) publishResults(r *run) {
 	if k.habit["result"] != "none" {
 		k.publish(r, "results", body{Job: j.number})
 	}
-	if k.habit["child"] == "none" || j.number%4 != 0 || j.isChild {
+	if k.habit["child"] == "none" || j.number%4 != 0 || j.parent != nil {
 		return
 	}
 	target := j.target
@@ -243,7 +259,7 @@ func (k *worker) publishResults(r *run) {
 	var child *job
 	k.w.locked(func() {
 		child = k.w.newJob(k.queue, target, j.takes)
-		child.isChild = true
+		child.parent = j
 	})
 	k.publish(r, k.queue, body{Job: child.number, Target: target})
 }
@@ -281,6 +297,9 @@ func (k *worker) clearLeftovers() {
 func (k *worker) endLife() {
 	c, ends := k.client, k.habit["ends"]
 	k.w.locked(func() { k.w.note("%s ends: %s", k.name, ends) })
+	if ends != "nothing" {
+		k.w.locked(k.noteLeaving)
+	}
 	if ends == "channel" {
 		c.ask(wire.Close{Code: 200}.Append(nil, 1, wire.ChannelClose))
 	}
@@ -288,6 +307,7 @@ func (k *worker) endLife() {
 		return
 	}
 	if ends == "passive" && k.lives == firstLives-1 && !k.w.direct {
+		k.w.locked(func() { k.sidecar.stopping = true })
 		k.sidecar.leases.SetPassive(true)
 		k.sidecar = nil
 	}
@@ -313,5 +333,6 @@ func (k *worker) exit() {
 	if k.client != nil {
 		k.hangUp()
 		k.w.locked(func() { k.client = nil })
+		k.supervisor.end()
 	}
 }

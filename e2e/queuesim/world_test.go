@@ -14,25 +14,35 @@ import (
 )
 
 const (
-	deliveryLimit = 20
 	// After wildLives or wildTime, a worker becomes a long-lived consumer. All jobs must be done after wholeTime.
 	wildLives = 60
 	wildTime  = 150 * time.Second
 	wholeTime = 30 * time.Minute
+	// longerHold is the time of the longer holder's job. The wild time begins after it.
+	longerHold = 5 * time.Minute
 	// A short outage ends within the write timeout, and a long one outlasts every lease.
 	shortOutage = 3 * time.Second
 	longOutage  = 45 * time.Second
 )
+
+// setup says how a plan is run.
+type setup struct {
+	// direct is set if the workers have no sidecars.
+	direct bool
+	// toTheEnd lets the world go on after a fault.
+	toTheEnd bool
+	// control is what the same plan has done without sidecars.
+	control record
+}
 
 // world is one run of a plan. The broker's lock guards the fields that change.
 type world struct {
 	*broker
 	record
 	plan plan
-	// direct is set if the workers have no sidecars.
-	direct bool
-	start  time.Time
-	over   chan struct{}
+	setup
+	start time.Time
+	over  chan struct{}
 
 	clock      leasetest.Clock
 	store      *leasetest.Valkey
@@ -44,9 +54,9 @@ type world struct {
 	working, background sync.WaitGroup
 }
 
-func simulate(t *testing.T, p plan, direct bool) (w *world) {
+func simulate(t *testing.T, p plan, s setup) (w *world) {
 	bubble.Test(t, func(t *testing.T) {
-		w = &world{record: newRecord(), plan: p, direct: direct, start: time.Now(), over: make(chan struct{})}
+		w = &world{record: newRecord(), plan: p, setup: s, start: time.Now(), over: make(chan struct{})}
 		w.startServers(t)
 		w.sendJobs()
 		w.background.Go(w.causeIncident)
@@ -58,7 +68,10 @@ func simulate(t *testing.T, p plan, direct bool) (w *world) {
 }
 
 func (w *world) startServers(t *testing.T) {
-	jobs := &queue{name: "jobs", quorum: w.plan["queue"] != "classic", single: w.plan["queue"] == "single", limit: deliveryLimit}
+	jobs := &queue{name: "jobs", quorum: w.plan["queue"] != "classic", single: w.plan["queue"] == "single", limit: noLimit}
+	if w.plan["deliveryLimit"] != "none" {
+		jobs.limit = w.plan.number("deliveryLimit")
+	}
 	w.broker = newBroker(w.plan["rabbitmq"], w.onMessage, jobs, &queue{name: "jobs-of-holder"}, &queue{name: "events"}, &queue{name: "results"})
 	if !w.direct {
 		w.store = leasetest.NewValkey(t)
@@ -75,12 +88,14 @@ func (w *world) sendJobs() {
 		}
 	}
 	send(w.plan.number("backlog"), "jobs", "hot", w.plan.duration("jobTime"))
-	for pair := range w.plan.number("freeJobs") / 2 {
-		send(2, "jobs", fmt.Sprint("free-", pair), w.plan.duration("jobTime"))
+	for i := range w.plan.number("freeJobs") {
+		send(1, "jobs", fmt.Sprint("free-", i/2), w.plan.duration("jobTime"))
 	}
 	switch w.plan["holder"] {
 	case "long":
 		send(1, "jobs-of-holder", "hot", time.Minute)
+	case "longer":
+		send(1, "jobs-of-holder", "hot", longerHold)
 	case "often":
 		send(6, "jobs-of-holder", "hot", 10*time.Second)
 	}
@@ -113,7 +128,7 @@ func (w *world) startWorkers() {
 // startWorker starts a worker, and gives it time to connect before the next one.
 func (w *world) startWorker(name, queue string, habit plan) *worker {
 	k := &worker{w: w, name: name, queue: queue, habit: habit, timeLimit: jobTimeout}
-	if habit["mishap"] == "overruns" {
+	if habit["mishap"] == "overruns" || habit["mishap"] == "hangs" {
 		k.timeLimit = shortLimit
 	}
 	w.locked(func() { w.workers = append(w.workers, k) })
@@ -167,17 +182,28 @@ func (w *world) cutBroker() {
 	}
 }
 
+// tame reports whether the time for wild habits is over.
+func (w *world) tame() bool {
+	if w.plan["holder"] == "longer" {
+		return time.Since(w.start) > longerHold+wildTime
+	}
+	return time.Since(w.start) > wildTime
+}
+
 // watch returns when all jobs are done, or at the first fault.
 func (w *world) watch() {
 	for done := false; !done && sleep(time.Second, w.over); {
 		w.locked(func() {
 			w.noteWaiters()
 			w.checkIdle()
+			w.checkRestarts()
 			if time.Since(w.start) > wholeTime {
 				w.blame(idleWorker, nil, "jobs are left after %s", wholeTime)
+				done = true
+				return
 			}
 			working := slices.ContainsFunc(w.runs, (*run).running)
-			done = !working && !slices.ContainsFunc(w.jobs, (*job).queued) || len(w.faults) > 0 && !w.direct
+			done = !working && !slices.ContainsFunc(w.jobs, (*job).queued) || len(w.faults) > 0 && !w.toTheEnd
 		})
 	}
 }

@@ -1,0 +1,102 @@
+package queuesim
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// These are the numbers in the manual's table of counted returns.
+const (
+	usualReturns = 2
+	// lendReturns takes the place of usualReturns under on_conflict: requeue.
+	lendReturns = 5
+	// stayReturns are those of a backlog that stays, and the one at the job's turn.
+	stayReturns = 5 + 1
+	longestWait = 15 * time.Minute
+)
+
+const (
+	// inFlight is the time in which the broker and a sidecar may not know of each other's latest step.
+	inFlight = 10 * time.Millisecond
+	// closeTime is how long a sidecar may take to pass on the end of a channel.
+	closeTime = 2 * time.Second
+)
+
+// checkReturn judges a counted return by the manual's table.
+func (w *world) checkReturn(j *job, m *message) {
+	cause := cmp.Or(w.repeatedCause(j, m), w.boundedCause(j, m))
+	j.returns[cause]++
+	j.lastCause = cause
+	if cause == nil {
+		w.blame(extraReturn, nil, "%s goes back with the count %d", j, m.count)
+	}
+}
+
+// repeatedCause returns the cause of a return, if that cause costs one each time.
+func (w *world) repeatedCause(j *job, m *message) *excuse {
+	c := m.out.consumer
+	s := w.sidecarOf(c.ch)
+	k := s.worker
+	switch {
+	case j.handedOut:
+		return workerReturns
+	case w.down, m.returnedBy == wire.ChannelClose && k.client != nil && k.client.missedHeartbeats:
+		return channelEnds
+	case s.stopping:
+		return sidecarStops
+	case c.tag != "" && c.cancelled && j.delivered.Add(inFlight).After(c.cancelledAt):
+		return crossesCancel
+	case time.Since(j.delivered) >= longestWait:
+		return waitsTooLong
+	case time.Since(k.leftJobsAt) < closeTime && j.delivered.Before(k.leftJobsAt.Add(inFlight)):
+		return behindOwnJob
+	case hasty(k.habit) && k.habit["cancels"] == "no" && k.habit["ends"] != "nothing" && !w.targetInHand(j):
+		return tooHasty
+	}
+	mustClose := c.ch.hasPlainConsumer || c.ch.conn.hasExclusiveQueue
+	return cannotStay.when(m.returnedBy == wire.BasicRecover || mustClose && k.leaves() || time.Since(k.transactionAt) < inFlight)
+}
+
+// leaves reports whether a worker is closing its channel or connection, or has just done so.
+func (k *worker) leaves() bool { return time.Since(k.leftAt) < closeTime }
+
+// noteLeaving records that a worker's channel ends, with the jobs that it has.
+func (k *worker) noteLeaving() {
+	k.leftAt = time.Now()
+	if k.client != nil && len(k.client.hand) > 0 {
+		k.leftJobsAt = k.leftAt
+	}
+}
+
+// boundedCause returns the cause of a return that waiting may cost, unless the job has used these up.
+func (w *world) boundedCause(j *job, m *message) *excuse {
+	usual := usualReturns
+	if w.plan["onConflict"] == "requeue" {
+		usual = lendReturns
+	}
+	if j.counted < usual {
+		return usualReturn
+	}
+	// A stay ends with a requeue, and not while a valid run has the target.
+	stayed := m.out.consumer.cancelled && m.returnedBy == wire.BasicNack
+	hasTarget := func(r *run) bool {
+		return r.job.target == j.target && slices.Contains(r.client.hand, r) && w.leased(r) && time.Since(r.received) > inFlight
+	}
+	// A backlog goes back at any time if a lost job keeps its sidecar from the target.
+	k := w.sidecarOf(m.out.consumer.ch).worker
+	lostHere := func(r *run) bool {
+		return r.client.k == k && r.job.target == j.target && !r.answered && (w.lostLeases[r.lease] || !slices.Contains(r.client.hand, r))
+	}
+	inTurn := !slices.ContainsFunc(w.runs, hasTarget) || slices.ContainsFunc(w.runs, lostHere)
+	return endOfStay.when(stayed && inTurn && j.returns[endOfStay] < stayReturns)
+}
+
+// dropExcuse returns the excuse for a job that has exceeded the delivery limit. Each of its returns has been judged.
+func (w *world) dropExcuse(j *job, m *message) *excuse {
+	comesAndGoes := func(k *worker) bool { return k.queue == j.queue && k.lives > 0 }
+	safe := m.queue.limit >= usualReturns+stayReturns && !slices.ContainsFunc(w.workers, comesAndGoes)
+	return j.lastCause.when(!safe)
+}
