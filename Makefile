@@ -76,7 +76,7 @@ mutants: ## change operators, and demand that a package's own tests notice 90 %;
 fuzz: ## run every fuzz target for FUZZTIME (1m)
 	@deploy/test.sh fuzz
 
-record: ## keep the interface, the data and the meaning of policies of RELEASE, a commit, so that tests hold later versions to them
+record: ## keep the interface, the data, the meaning of policies and the totals of waiting jobs of RELEASE, a commit, so that tests hold later versions to them
 	@deploy/test.sh record $(RELEASE)
 
 release: ## archives for Linux and macOS, packages and the chart, with sums and SBOM, in dist; RELEASE=v1.2.3 is its number

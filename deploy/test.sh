@@ -26,6 +26,8 @@
 #                   the tests of each release, from the history, against the present binary
 #   test.sh record RELEASE
 #                   records the interface, the stored data and the meaning of policies of a release (a tag or a commit)
+#   test.sh record-waiting RELEASE
+#                   records the totals of its waiting jobs; record does that, too
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 command=${1:-quick}
@@ -97,7 +99,7 @@ not_run() {
 # These tests try thousands of cases, one after the other. They run without the race detector, which
 # makes them up to ten times slower. The tables need servers, and the models need none.
 tables='TestEveryCorruptionIsRefusedListedReportedAndLeftAlone|TestForgedAnswerIsNeverTakenForAResult|TestShortWayDoesWhatTheGeneralScriptDoes'
-models='TestModel|TestModelFindsHoles|TestNothingThatCanWriteIsClassedAsARead'
+models='TestModel|TestModelFindsHoles|TestNothingThatCanWriteIsClassedAsARead|TestTotalsAreNoWorseThanInTheLastRelease'
 # These tests read the results of all others.
 indexes='TestContractIndex|TestEveryTestBelongsToACommand'
 
@@ -144,10 +146,26 @@ searches() {
   # shellcheck disable=SC2046 # names have no spaces
   tests 1 2 '' -run "^($models)\$" $(folders "^func ($models)\(")
   tests 1 2 '' ./e2e/sim
-  tests 1 2 '' ./e2e/queuesim
+  tests 1 2 "$models" ./e2e/queuesim
   corpus=$state/corpus GODEBUG=fuzzseed=$seed fuzz 10000x -test.parallel 1 >"$state/fuzz.log" 2>&1 || { cat "$state/fuzz.log"; return 1; }
   [ ${#failures[@]} = 0 ]
 } >"$state/searches.log" 2>&1
+
+# record_waiting COMMIT: runs the present simulation of queue workers on the source of a release, and keeps its totals.
+record_waiting() {
+  local source=.cache/waiting/$1 file=$PWD/e2e/testdata/releases/$1/waiting.yaml
+  rm -rf "$source"
+  mkdir -p "$source"
+  git archive "$1" | tar -x -C "$source" --exclude=e2e/queuesim
+  cp -R e2e/queuesim "$source/e2e"
+  # In v0.8.0, package fence has these names.
+  if [ ! -e "$source/fence/jobs/scheduler.go" ]; then
+    sed -i -E 's/jobs\.(HeaderJob|Process)/fence.\1/' "$source"/e2e/queuesim/*.go
+    sed -i 's#fence/jobs"#fence"#' "$source/e2e/queuesim/client_test.go"
+  fi
+  GOGC=400 go test -C "$source" -count=1 -timeout 1h -run '^TestTotals' ./e2e/queuesim -sim.record "$file"
+  rm -rf "$source"
+}
 
 # everything runs every test and every fuzz target.
 everything() {
@@ -378,7 +396,9 @@ case $command in
     ;;
   record)
     FENCERIDER_TEST_RECORD=${2:?names no release} go test -count=1 -v -run '^TestReleased' ./e2e/release
+    record_waiting "$2"
     ;;
+  record-waiting) record_waiting "${2:?names no release}" ;;
   compare)
     go test -count=1 -v -parallel 14 -timeout 24h ./e2e/compare -compare.seed "$2" -compare.seeds "$3" -compare.build "${4:-plain}"
     ;;

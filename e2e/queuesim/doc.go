@@ -28,6 +28,17 @@
 // the sidecar's own returns cause is bounded. A lost job also passes if the same job is lost in the same way without a sidecar,
 // and a broken order if the plan has one without a sidecar.
 //
+// # The last release
+//
+// An excuse can hide a change for the worse. So `make record` runs this simulation on the source of a release, five times for each
+// of some fixed plans, and keeps four totals in waiting.yaml: lost jobs, returns, overtakes and idle seconds. No excuse applies there.
+// TestTotalsAreNoWorseThanInTheLastRelease runs the recorded plans. It fails if a total exceeds the release's by more than the spread
+// of these runs, and then prints the plans that fare worse. If that is intended, e2e/release/testdata/corrected.yaml gets the reason.
+//
+// The record also has each plan's totals without sidecars. If these differ, the workers, the broker or the counting have changed,
+// and the test compares nothing. `deploy/test.sh record-waiting COMMIT` then records the release with the changed simulation. Run it,
+// too, after a change to the sidecar's settings in sidecar_test.go, which the test cannot detect.
+//
 // # The broker
 //
 // The model has classic and quorum queues, a single active consumer, a delivery limit or none, heartbeats and confirms.

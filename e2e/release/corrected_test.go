@@ -17,7 +17,8 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// correctionsFile lists the tests of releases that may fail with the present version, and the meanings that may differ.
+// correctionsFile lists the tests of releases that may fail with the present version, the meanings that may differ, and the
+// totals of waiting jobs that may be worse.
 const correctionsFile = "e2e/release/testdata/corrected.yaml"
 
 // knownFailure describes one way in which a test of some releases fails.
@@ -33,6 +34,9 @@ type correction struct {
 	Wrong        string
 	Hangs        bool
 	Meaning      string
+	// Package queuesim reads the entries with a total.
+	Total string
+	UpTo  int `yaml:"up_to"`
 }
 
 // corrections reads the list.
@@ -151,10 +155,10 @@ func (c knownFailure) checkReleases(t *testing.T) {
 func TestCorrectionsNameATestOfAReleaseAndAWrongResult(t *testing.T) {
 	t.Parallel()
 	for _, c := range corrections(t) {
-		if c.Says == "" && !c.Hangs || c.Wrong == "" || len(c.Releases) == 0 {
-			t.Errorf("the entry of %s needs releases, wrong, and says or hangs", c.Test+c.Meaning)
+		if c.Says == "" && !c.Hangs && c.UpTo == 0 || c.Wrong == "" || len(c.Releases) == 0 {
+			t.Errorf("the entry of %s needs releases, wrong, and says, hangs or up_to", c.Test+c.Meaning+c.Total)
 		}
-		if c.Meaning == "" {
+		if c.Meaning == "" && c.Total == "" {
 			c.checkReleases(t)
 		}
 	}

@@ -12,6 +12,11 @@
 // A difference to the present binary needs its reason in corrected.yaml. Where two releases disagree, the order of promises in
 // package fence/jobs decides. A new row of a table is recorded with the next release.
 //
+// # Waiting jobs
+//
+// From v0.8.0 on, a release's waiting.yaml has its lost jobs, returns, overtakes and idle time in the simulation of queue workers.
+// Package queuesim compares the present version with the latest release. A worse total needs its reason in corrected.yaml.
+//
 // # Making a release
 //
 // A release is a commit with a number in the table of docs/compatibility.md, built with the Go of go.mod. Name its
@@ -22,7 +27,8 @@
 //	make record RELEASE=abc1234   # builds that commit from the history, runs it, and writes e2e/testdata/releases/abc1234
 //
 // Commit the new directory, with a row in the table. Only `go install ...@v1.2.3` needs a tag, so push one, too.
-// Never edit a recorded release: if you change something that it lists, keep the old form working, too.
+// Never edit a recorded release: if you change something that it lists, keep the old form working, too. Only waiting.yaml
+// is recorded again, when the simulation itself has changed.
 //
 // # When a test of a release fails
 //

@@ -1,4 +1,5 @@
-# The only tests of releases that may fail in `make test-released`, and the only meanings of policies that may differ.
+# The only tests of releases that may fail in `make test-released`, the only meanings of policies that may differ,
+# and the only totals of waiting jobs that may be worse.
 #
 #   test      the test, or TEST/SUBTEST
 #   releases  the releases in which it fails
@@ -6,6 +7,7 @@
 #   hangs     true in place of says, where the test would wait for minutes; it is not run then
 #   wrong     the wrong result that was corrected
 #   meaning   in place of test: a regular expression for situations of meaning.txt; says is then one for "OLD -> NEW"
+#   total     in place of test: lost, returns, overtakes or idle of waiting.yaml; up_to, in place of says, is its highest value
 
 - test: TestDeliveryWaitsForAnotherHolder
   releases: [v0.1.0, v0.2.0]
