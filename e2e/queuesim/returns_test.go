@@ -28,11 +28,12 @@ const (
 // checkReturn judges a counted return by the manual's table.
 func (w *world) checkReturn(j *job, m *message) {
 	cause := cmp.Or(w.repeatedCause(j, m), w.boundedCause(j, m))
+	if cause == nil {
+		cause = strayReturn.when(j.returns[strayReturn] == 0)
+		w.blame(extraReturn, cause, "%s goes back with the count %d", j, m.count)
+	}
 	j.returns[cause]++
 	j.lastCause = cause
-	if cause == nil {
-		w.blame(extraReturn, nil, "%s goes back with the count %d", j, m.count)
-	}
 }
 
 // repeatedCause returns the cause of a return, if that cause costs one each time.
