@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/config"
@@ -34,4 +35,18 @@ func TestWorkersAddressesLeadToTheSidecar(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestExecWarnsOfAnAddressThatTheWorkerLoses(t *testing.T) {
+	env := []string{
+		"FENCERIDER_VALKEY_URL=valkey://127.0.0.1:1", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_SOCKET_DIR=" + t.TempDir(),
+		"COUCHDB_URL=http://127.0.0.1:1", "AMQP_URL=amqp://worker:hunter2@127.0.0.1:1",
+	}
+
+	// The missing policy stops the sidecar before it connects.
+	_, _, errs := exec(t, env, "exec", "--policy", "/nowhere", "--", "true")
+
+	assert.Contains(t, errs, "FENCERIDER_AMQP_URL: is not set")
+	assert.NotContains(t, errs, "FENCERIDER_COUCHDB_URL")
+	assert.NotContains(t, errs, "hunter2")
 }
