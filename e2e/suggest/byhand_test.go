@@ -61,7 +61,7 @@ func (k *worker) write(j job) error {
 	j.Number += 100
 	id, fields := k.document(j)
 	err := k.update(k.database(j), id, fields, neighbourMark)
-	k.note("the neighbour writes %s: %v", id, err)
+	k.t.Logf("%s writes %s: %v", k.neighbour, id, err)
 	return err
 }
 

@@ -41,10 +41,11 @@ var (
 	withoutKey = job{Number: 205, Target: 213, Day: 1, Unseen: newKind, Quiet: true}
 )
 
-// addNeighbour draws a neighbour. Any eleven seeds in a row have each one, and it meets each trait that the seed decides.
+// addNeighbour draws a neighbour. Any eleven seeds in a row have each one, in an order that no other trait follows.
 func (a *application) addNeighbour(r *rand.Rand) {
 	all := []neighbour{keylessJob, privateQueue, earlyTask, hungRun, workerRestart, couchOutage}
-	a.neighbour, a.brokerNames = all[(a.seed+a.seed/6)%6], r.IntN(2) == 0
+	order := rand.New(rand.NewPCG(a.seed/6, 2)).Perm(len(all))
+	a.neighbour, a.brokerNames = all[order[a.seed%6]], r.IntN(2) == 0
 	a.beside = slices.Clone(healthy)
 	if a.neighbour != privateQueue {
 		a.beside = append(a.beside, interrupted)
@@ -101,6 +102,7 @@ func (p *supervised) besideKeylessJob(of suggestion, unharmed []job) {
 
 	lost := k.take(interrupted)
 	if p.revoke(lost) {
+		assert.True(p.t, k.write(interrupted) != nil || p.leavesOpen(of, interrupted), "a lost run that the worker still has is refused")
 		lost.finish()
 		if k.write(interrupted) == nil && !p.leavesOpen(of, interrupted) {
 			assert.Contains(p.t, sentencesOf(of), "So do those of a run that has lost its lease, once the worker has acknowledged",
@@ -194,6 +196,7 @@ func (p *supervised) besideOutage(of suggestion, link *leasetest.Link, unharmed 
 	var other *held
 	if !p.leavesOpen(of, interrupted) && !strings.Contains(of.text, "acquire: on_write") && !strings.Contains(of.text, "lease: in_hand") {
 		other = k.take(quiet)
+		p.t.Log("a second job is in hand during the outage")
 	}
 
 	link.Down(true)
