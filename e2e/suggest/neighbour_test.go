@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -45,13 +46,33 @@ var (
 func (a *application) addNeighbour(r *rand.Rand) {
 	all := []neighbour{keylessJob, privateQueue, earlyTask, hungRun, workerRestart, couchOutage}
 	order := rand.New(rand.NewPCG(a.seed/6, 2)).Perm(len(all))
-	a.neighbour, a.brokerNames = all[order[a.seed%6]], r.IntN(2) == 0
-	a.beside = slices.Clone(healthy)
+	a.brokerNames = r.IntN(2) == 0
+	a.setNeighbour(all[order[a.seed%6]])
+}
+
+func (a *application) setNeighbour(n neighbour) {
+	a.neighbour, a.beside = n, slices.Clone(healthy)
 	if a.neighbour != privateQueue {
 		a.beside = append(a.beside, interrupted)
 	}
 	if a.neighbour == workerRestart || a.neighbour == earlyTask {
 		a.beside = append(a.beside, successor)
+	}
+}
+
+// Most generated applications have a habit that weakens a rule, and a weak rule excuses what these neighbours look for.
+func TestNeighbourOfAStrictSuggestion(t *testing.T) {
+	for _, n := range []neighbour{privateQueue, couchOutage} {
+		t.Run(string(n), func(t *testing.T) {
+			t.Parallel()
+			a := &application{
+				consuming: prefetching, ids: wordIDs, envelope: flat, naming: byTarget, names: fixedNames,
+				call: noCall, common: noCommon, followUp: noFollowUp, event: noEvent, replicas: 1, namesKey: true, brokerNames: true,
+			}
+			a.addJobs(rand.New(rand.NewPCG(1, 1)))
+			a.setNeighbour(n)
+			checkApplication(t, a)
+		})
 	}
 }
 
