@@ -47,7 +47,7 @@ func (t *Table) Parent(m Message, may func(leaseclient.Identity) bool) *Match {
 	}
 	var latest *Match
 	for _, r := range t.index[parent] {
-		match := &Match{Run: r, Child: true, Link: slices.Contains(r.prints.links, link)}
+		match := &Match{Run: r, Child: true, Link: !r.prints.expires && slices.Contains(r.prints.links, link)}
 		switch {
 		case t.expired(r), r.prints.inChord, may != nil && !may(r.Ref.Identity):
 		case t.running[r] && !r.needsRerun():

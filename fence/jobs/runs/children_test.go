@@ -85,4 +85,7 @@ func TestNextLinkOfALostRunIsWithheld(t *testing.T) {
 	s.End(first, Void)
 	s.start("2", task(link, "id=p"))
 	assert.False(t, s.withholdsChild("parent_id=p", "id=next"), "the link of the second run")
+
+	s.End(s.start("3", task(link, "id=q", "expires=2030-01-02T03:04:05Z")), Void)
+	assert.False(t, s.withholdsChild("parent_id=q", "id=next"), "the link of a task whose next run may be too late")
 }
