@@ -115,11 +115,14 @@ func TestChangedPasswordOfRabbitMQLosesNoJob(t *testing.T) {
 	ctl("change_password", w.DB, "new")
 	doctorSeesTheRefusal(l.Sidecar, "rabbitmq")
 	_, err := amqp091.Dial("amqp://" + l.AMQP)
-	require.Error(t, err)
+	require.ErrorContains(t, err, "upstream_unavailable: the broker refuses the sidecar's login")
 
 	require.NoError(t, l.first.Ack(false))
+	leasetest.Eventually(t, "the job is kept", func() bool { return strings.Contains(l.Logs(), "a job runs again") })
+	assert.Empty(t, l.jobs, "the job runs again while the login is refused")
+
+	ctl("change_password", w.DB, "old")
 	nextJobIs(w, l.jobs, 0)
-	assert.Contains(t, l.Logs(), "upstream_unavailable: the broker refuses the sidecar's login")
 }
 
 func TestChangedPasswordOfValkeyLosesNoJob(t *testing.T) {

@@ -105,13 +105,19 @@ func (c *conn) relayHandshake() error {
 }
 
 // ownLoginRefused turns the broker's refusal of the sidecar's login into an outage, and returns any other refusal unchanged.
-// A real outage would also end the consumer's connection, which outlives a password. So the jobs in hand run again: one of
-// them may have opened this connection for its result.
+// The consumer's connection outlives a password, and any job in hand may have opened this connection for its result. So the
+// refusal is charged to all of them, like a write that has failed at its server.
 func (c *conn) ownLoginRefused(refusal wire.Frame) wire.Frame {
 	if closing, _ := wire.ParseClose(refusal.Payload()); closing.Code != amqp091.AccessRefused {
 		return refusal
 	}
-	failed := jobs.FailedWrite{Fault: jobs.Refused, Cause: string(leaseclient.CodeUpstreamUnavailable) + ": the broker refuses the sidecar's login"}
+	failed := jobs.FailedWrite{Fault: jobs.ServerDown, Cause: string(leaseclient.CodeUpstreamUnavailable) + ": the broker refuses the sidecar's login"}
+	if effector := c.opts.Effector; effector != nil {
+		failed.Responds = func(ctx context.Context) bool {
+			refused, err := effector.TryLogin(ctx)
+			return err == nil && !refused
+		}
+	}
 	if c.worker != nil {
 		failed.May = c.worker.May
 	}
