@@ -20,7 +20,7 @@ func (p *Policy) Hint(d Decision, refusal error, h Hand, creates bool) string {
 	switch {
 	case code == leaseclient.CodeLockMismatch && !d.Shared:
 		return "`locks: shared` in " + d.Rule
-	case h.Unleased && !p.PassesUnleased() && (foreign || keyless || denied && d.Verdict == InHand && !h.Leased):
+	case h.Unleased && !p.PassesUnleased() && (keyless || !h.Leased && (foreign || denied && d.Verdict == InHand)):
 		return "`" + unleasedKey + ": pass` at the top of the file"
 	case foreign:
 		return "`acquire: on_write` in " + d.Rule
