@@ -16,7 +16,7 @@ func (w *workload) addTarget(env node) error {
 	target := literal(w.option("target"))
 	if target == "" {
 		if strings.HasSuffix(w.kind, "Job") {
-			w.warn("its sidecar stops with each run, so a quorum queue can drop waiting jobs at its delivery limit; use a classic queue, " +
+			w.warn("its sidecar stops with each run, so if it takes jobs from a quorum queue, the delivery limit can drop them; use a classic queue, " +
 				"or a delivery-limit of -1 (before RabbitMQ 4.3, not with a single active consumer)")
 		}
 		w.restore(w.controller, "strategy")
