@@ -60,7 +60,7 @@ func (t *tap) configures(cmd command) {
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(cmd.frame.Payload()); err == nil {
-			t.channel(cmd.channel).Polls(traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck})
+			t.channel(cmd.channel).Polls(traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck, Temporary: slices.Contains(t.temporary, q.Queue)})
 		}
 	default:
 		return

@@ -30,13 +30,19 @@ func beside(t *testing.T, other traffic.Consumer, messages uint64) string {
 }
 
 func TestIdleQueueOfRepliesUnfencesNothing(t *testing.T) {
-	for _, other := range []traffic.Consumer{{Queue: "amq.gen-x"}, {Queue: "c0ffee", Temporary: true}, {Queue: "replies"}} {
+	for _, other := range []traffic.Consumer{{Queue: "amq.gen-x"}, {Queue: "c0ffee", Temporary: true}, {Queue: "replies", Temporary: true}} {
 		text := beside(t, other, 0)
 
 		assert.Contains(t, text, "lease: in_hand", other.Queue)
 		assert.NotContains(t, text, "on_write", other.Queue)
 		assert.NotContains(t, text, "c0ffee")
 	}
+}
+
+func TestIdleDurableQueueMayHaveJobsWhateverItsName(t *testing.T) {
+	text := beside(t, traffic.Consumer{Queue: "callbacks"}, 0)
+
+	assert.NotContains(t, text, "lease: in_hand", "the writes of its jobs would be refused")
 }
 
 func TestTemporaryQueueWithJobsIsOneLikeOthers(t *testing.T) {
