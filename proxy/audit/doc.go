@@ -5,7 +5,8 @@
 // The package owns [Event], [Log], which completes and checks every event, and the sinks: the process log, a file that is synced and
 // rotated, and a CouchDB database. The file and the database get every event, and the process log then counts a flood of one kind.
 // Without them the process log is the only record. It then has every request to the lease API, and the first refused write of each lease
-// with each code. It still counts floods of further refusals, and of the events that the sidecar causes by itself.
+// with each code. It still counts floods of further refusals, of requests without a valid credential,
+// and of the events that the sidecar causes by itself.
 //
 // # Rules
 //

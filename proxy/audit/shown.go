@@ -41,5 +41,6 @@ func (l *Log) neverCounted(e *Event) bool {
 	}
 	// A worker can cause these events with every job or write, and none of them is a request to the lease API.
 	routine := e.PrincipalClass == ClassSystem || e.EventType == TypeFirstStamp || e.EventType == TypeAcknowledge
-	return !routine
+	// Whoever reaches the port of the API could otherwise fill the log.
+	return !routine && e.PrincipalClass != ClassAnonymous
 }

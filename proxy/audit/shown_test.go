@@ -25,7 +25,7 @@ func TestLogWithoutASinkCountsOnlyRoutineEvents(t *testing.T) {
 	}{
 		"the control socket": {request(ClassLocal, leaseclient.CodeAcquired), n},
 		"an API key":         {request(ClassAPIKey, leaseclient.CodeRateLimited), n},
-		"no credential":      {request(ClassAnonymous, leaseclient.CodeInvalidCredential), n},
+		"no credential":      {request(ClassAnonymous, leaseclient.CodeInvalidCredential), 10},
 		"leases of jobs":     {request(ClassSystem, leaseclient.CodeAcquired), 10},
 		"many leases":        {func(id string) Event { return refused(id, leaseclient.CodeLost) }, n},
 		"one lease":          {func(string) Event { return refused("lease_1", leaseclient.CodeLost) }, 1 + 10},
