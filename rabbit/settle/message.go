@@ -71,12 +71,8 @@ func (p *Message) Stamped(s fence.Stamp) []byte {
 // WithoutStamp returns the header frame of a message as its worker sent it. A message id that
 // equals the commit id was set by the sidecar, and is removed too.
 func WithoutStamp(f wire.Frame) wire.Frame {
-	h, err := wire.ParseHeader(f.Payload())
-	if err != nil {
-		return f
-	}
-	props, err := wire.ParseProperties(h.Properties)
-	if err != nil {
+	h, props := wire.ParseContent(f)
+	if props == nil {
 		return f
 	}
 	commit := ""

@@ -32,6 +32,13 @@ func ParseHeader(payload []byte) (Header, error) {
 	return h, nil
 }
 
+// ParseContent reads a header frame with its properties. The properties are nil if the frame cannot be read.
+func ParseContent(f Frame) (Header, *Properties) {
+	h, _ := ParseHeader(f.Payload()) // a header that cannot be read has no properties
+	props, _ := ParseProperties(h.Properties)
+	return h, props
+}
+
 // Append writes a header frame.
 func (h Header) Append(dst []byte, channel uint16) []byte {
 	head := make([]byte, 0, 12)
