@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,7 +27,9 @@ func refusedBy(cl wire.Close) func(m *settle.Message) bool {
 		text = after
 		if strings.HasPrefix(text, "topic '") {
 			return func(m *settle.Message) bool {
-				return routes(m, func(key string) bool { return strings.HasPrefix(text, "topic '"+key+"' in "+exchangeText(m)) })
+				keys, _ := moreKeys(m)
+				refused := func(key string) bool { return strings.HasPrefix(text, "topic '"+key+"' in "+exchangeText(m)) }
+				return slices.ContainsFunc(append(keys, m.RoutingKey), refused)
 			}
 		}
 		return names("")
@@ -60,17 +63,6 @@ func exchangeText(m *settle.Message) string {
 		return "exchange 'amq.default'"
 	}
 	return "exchange '" + m.Exchange + "'"
-}
-
-// routes reports whether f is true for any routing key of a message, including those in CC and BCC.
-func routes(p *settle.Message, f func(key string) bool) bool {
-	keys, _ := moreKeys(p)
-	for _, k := range append(keys, p.RoutingKey) {
-		if f(k) {
-			return true
-		}
-	}
-	return false
 }
 
 // refusedMessages is refusedBy for fenced messages. It decodes their exchange and properties from the commit's effect.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
@@ -118,9 +119,7 @@ func (c *conn) ownLoginRefused(refusal wire.Frame) wire.Frame {
 			return err == nil && !refused
 		}
 	}
-	if c.worker != nil {
-		failed.May = c.worker.May
-	}
+	failed.May = fence.MayOf(c.leases())
 	if c.opts.Jobs != nil && c.opts.Jobs.Working() {
 		c.opts.Jobs.WriteFailed(failed)
 	}
