@@ -141,9 +141,6 @@ func (c *Client) allDocs(ctx context.Context, database string, ids []string, sta
 			continue
 		}
 		doc, _ := o.Field("doc")
-		if doc.Kind() != jsonedit.Container {
-			continue
-		}
 		d, err := ReadDocument(doc.Bytes(), stampPath)
 		if err != nil {
 			// Reading this document alone shows the reason.

@@ -100,8 +100,9 @@ func ParseProperties(raw []byte) (*Properties, error) {
 	at := func() int { return len(raw) - len(r.b) }
 	for bit := 15; bit >= 2; bit-- {
 		start := at()
-		set := p.flags&(1<<bit) != 0
-		if set {
+		offset := 0 // it stays zero for a property that is not set
+		if p.flags&(1<<bit) != 0 {
+			offset = start
 			switch bit {
 			case 13:
 				table := r.long()
@@ -122,31 +123,19 @@ func ParseProperties(raw []byte) (*Properties, error) {
 		case flagHeaders:
 			p.headers0, p.headers1 = start, at()
 		case flagPriority:
-			if set {
-				p.priority = start
-			}
+			p.priority = offset
 		case flagMessageID:
 			p.id0, p.id1 = start, at()
 		case flagCorrelationID:
-			if set {
-				p.correlationID = start
-			}
+			p.correlationID = offset
 		case flagReplyTo:
-			if set {
-				p.replyTo = start
-			}
+			p.replyTo = offset
 		case flagExpiration:
-			if set {
-				p.expiration = start
-			}
+			p.expiration = offset
 		case flagType:
-			if set {
-				p.messageType = start
-			}
+			p.messageType = offset
 		case flagUserID:
-			if set {
-				p.userID = start
-			}
+			p.userID = offset
 		}
 	}
 	if err := r.done("property list"); err != nil {
