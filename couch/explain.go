@@ -22,7 +22,6 @@ type Explained struct {
 // Explanation predicts how the proxy handles a request, from the request and the policy alone. It does not consider the
 // leases or the stored documents.
 type Explanation struct {
-	Database string
 	// Refused is why the request would be refused, in words for the worker.
 	Refused string
 	// Fenced is set for a write that needs a lease for its documents. A request that is neither
@@ -40,7 +39,7 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 		return Explanation{}, fmt.Errorf("read the target: %w", err)
 	}
 	c := request.Classify(method, t)
-	out := Explanation{Database: c.Database}
+	var out Explanation
 	if out.Fenced, err = route(c, p, reserved); err != nil {
 		out.Refused = leaseclient.AsError(err).Public()
 		return out, nil

@@ -73,8 +73,7 @@ type hub struct {
 	// they join.
 	ending bool
 	// acks are the latest acknowledgements, the newest last.
-	acks    []control.Ack
-	dropped int
+	acks []control.Ack
 }
 
 // maxAcks bounds the acknowledgements that are remembered.
@@ -129,7 +128,6 @@ func (h *hub) drop(ch chan []byte) {
 	h.log.Warn("dropped a slow reader of events", zap.Int("backlog", eventBacklog), zap.Duration("timeout", eventWrite))
 	delete(h.readers, ch)
 	close(ch)
-	h.dropped++
 	h.onDrop()
 }
 

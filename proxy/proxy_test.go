@@ -377,10 +377,7 @@ func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
 	for range 20 * eventBacklog {
 		r.hub.publish(pad)
 	}
-	r.hub.mu.Lock()
-	dropped := r.hub.dropped
-	r.hub.mu.Unlock()
-	if dropped == 0 {
+	if testutil.ToFloat64(r.opts.Metrics.dropped) == 0 {
 		t.Error("a reader that never reads was waited for")
 	}
 	assert.NoError(t, r.stop())

@@ -61,16 +61,15 @@ func AppendBody(dst []byte, channel uint16, body []byte, frameMax int) []byte {
 
 // Flags of the properties, in the order of their values.
 const (
-	flagContentType     = 1 << 15
-	flagContentEncoding = 1 << 14
-	flagHeaders         = 1 << 13
-	flagPriority        = 1 << 11
-	flagCorrelationID   = 1 << 10
-	flagReplyTo         = 1 << 9
-	flagExpiration      = 1 << 8
-	flagMessageID       = 1 << 7
-	flagType            = 1 << 5
-	flagUserID          = 1 << 4
+	flagContentType   = 1 << 15
+	flagHeaders       = 1 << 13
+	flagPriority      = 1 << 11
+	flagCorrelationID = 1 << 10
+	flagReplyTo       = 1 << 9
+	flagExpiration    = 1 << 8
+	flagMessageID     = 1 << 7
+	flagType          = 1 << 5
+	flagUserID        = 1 << 4
 )
 
 // Properties is an encoded property list with the offsets of its parts.

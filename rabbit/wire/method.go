@@ -49,11 +49,9 @@ const (
 	ConfirmSelect       Method = 85<<16 | 10
 	ConfirmSelectOK     Method = 85<<16 | 11
 	TxSelect            Method = 90<<16 | 10
-	TxSelectOK          Method = 90<<16 | 11
 	TxCommit            Method = 90<<16 | 20
 	TxCommitOK          Method = 90<<16 | 21
 	TxRollback          Method = 90<<16 | 30
-	TxRollbackOK        Method = 90<<16 | 31
 )
 
 // OfConnection reports whether a method belongs to the class connection, and so
