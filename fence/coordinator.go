@@ -1,6 +1,7 @@
 package fence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -98,18 +99,12 @@ func New(o Options) (*Coordinator, error) {
 	if o.Log == nil {
 		return nil, errors.New("fence: options name no commit log")
 	}
-	if o.Clock == nil {
-		o.Clock = leaseclient.SystemClock()
-	}
-	if o.Bound == 0 {
-		o.Bound = DefaultBound
-	}
+	o.Clock = cmp.Or(o.Clock, leaseclient.SystemClock())
+	o.Bound = cmp.Or(o.Bound, DefaultBound)
 	if o.Bound < 0 {
 		return nil, &leaseclient.InvalidError{Field: "arrival_bound", Reason: "negative"}
 	}
-	if o.SweepInterval == 0 {
-		o.SweepInterval = DefaultSweepInterval
-	}
+	o.SweepInterval = cmp.Or(o.SweepInterval, DefaultSweepInterval)
 	if o.Name == "" {
 		o.Name = leaseclient.NewID("writer")
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
+	"slices"
 )
 
 // span has the offsets of one field in the text of its object: of the name with its quotes, and of the value. Offsets
@@ -172,12 +173,7 @@ func (o *Object) strip(names []string, room int) (kept []byte, end int) {
 
 // named reports whether the field has one of the names.
 func (o *Object) named(m span, names []string) bool {
-	for _, name := range names {
-		if m.is(o.src, name) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(names, func(name string) bool { return m.is(o.src, name) })
 }
 
 // quote encodes a name as a JSON string. Names are constants, or ids that were validated as UTF-8, so the encoder

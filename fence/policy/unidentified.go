@@ -2,6 +2,7 @@ package policy
 
 import (
 	"errors"
+	"slices"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -34,10 +35,5 @@ func (p *Policy) Unlisted(database string) bool {
 	if p == nil || p.couch.unmatched != unmatchedPass {
 		return false
 	}
-	for _, r := range p.couch.rules {
-		if r.database.Match(database) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(p.couch.rules, func(r couchRule) bool { return r.database.Match(database) })
 }

@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -61,9 +62,7 @@ func New(o Options) (*Effector, error) {
 		return nil, err
 	}
 	up.ConnectWith(o.Connect)
-	if o.Logger == nil {
-		o.Logger = zap.NewNop()
-	}
+	o.Logger = cmp.Or(o.Logger, zap.NewNop())
 	return &Effector{opts: o, up: up, Rights: newRights(), handed: make(map[string]Notes)}, nil
 }
 
