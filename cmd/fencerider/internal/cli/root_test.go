@@ -47,7 +47,7 @@ func TestUsage(t *testing.T) {
 		{[]string{"suggest"}, exitUsage, `has no command "suggest", did you mean "policy suggest"?`},
 		{[]string{"suggest", "--key", "order_id"}, exitUsage, `did you mean "policy suggest"?`},
 		{[]string{"dev", "celery", "-A", "tasks"}, exitUsage, "flag: 'A' in -A; put -- before the worker's command: fencerider dev [flags] -- celery [arguments]"},
-		{[]string{"exec", "--policy", "p", "./worker", "--fast"}, exitUsage, "fencerider exec [flags] -- ./worker ..."},
+		{[]string{"exec", "--policy", "p", "./worker", "--fast"}, exitUsage, "fencerider exec [flags] -- ./worker [arguments]"},
 		{[]string{"follow", "node", "-e", "1"}, exitUsage, "fencerider follow [flags] -- node [arguments]"},
 		{[]string{"dev", "--nonsense", "--", "./worker"}, exitUsage, "unknown flag: --nonsense\n"},
 		{[]string{"dev", "--key", "order_id", "--", "./worker"}, exitUsage, "`fencerider policy suggest --key NAME`"},
