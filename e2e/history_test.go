@@ -371,7 +371,9 @@ func TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt(t *testing.T) {
 		if a, err := s.Put("two", `{}`); err == nil && a.Code < 400 {
 			t.Fatalf("a revoked lease has written: %+v", a)
 		}
-		return strings.Contains(s.Logs(), "the registry refuses everything up to fencing token 1")
+		// If the sidecar has reserved tokens since the backup, the lost reservation shows the loss before the lock does.
+		return strings.Contains(s.Logs(), "the registry refuses everything up to fencing token 1") ||
+			strings.Contains(s.Logs(), "has come back in a state from before its last reservation")
 	})
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 }
