@@ -89,13 +89,15 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 	for name, c := range map[string]struct {
 		// queue is the end of the name of the other job's queue.
 		queue         string
+		headers       amqp091.Table
 		acks, hangsUp bool
 		want          string
 	}{
-		"a finished job":            {queue: "-jobs", acks: true, want: "end"},
-		"a job without a key":       {queue: "-jobs", want: "spared"},
-		"a job without its channel": {queue: "-jobs", hangsUp: true, want: "spared"},
-		"a queue without a rule":    {want: "spared"},
+		"a finished job":                    {queue: "-jobs", headers: amqp091.Table{"target": "y"}, acks: true, want: "end"},
+		"an acknowledged job without a key": {queue: "-jobs", acks: true, want: "spared"},
+		"a job without a key":               {queue: "-jobs", want: "spared"},
+		"a job without its channel":         {queue: "-jobs", hangsUp: true, want: "spared"},
+		"a queue without a rule":            {want: "spared"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -104,7 +106,7 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 			s := w.StartWith("guarded", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", pool, "sh", t.TempDir()})
 			s.Says(out, "start")
 
-			require.NoError(t, w.Channel.Publish("", w.Queue+c.queue, false, false, amqp091.Publishing{}))
+			require.NoError(t, w.Channel.Publish("", w.Queue+c.queue, false, false, amqp091.Publishing{Headers: c.headers}))
 			ch, jobs := taker(s, w.Queue+c.queue, 1)
 			other := awaitJob(w, jobs)
 			require.NoError(t, ch.Cancel(other.ConsumerTag, false))

@@ -191,6 +191,20 @@
     The test imitates the image from the text of the Dockerfile's COPY lines, and knows only their earlier form. The image has the
     same files, and e2e/containers builds and runs it.
 
+- test: TestRestartEndsTheProcessesOfAPoolUnlessAnotherJobMayRun/a_finished_job
+  releases: [v0.8.0]
+  says: spared
+  wrong: >
+    The test expects that a restart signals the whole pool after a job without a key was acknowledged. Celery acknowledges a task
+    at its start by default, so that task was killed and never came back.
+
+- test: TestTaskThatBothRunsSendArrivesOnce
+  releases: [v0.8.0]
+  says: withheld_test.go
+  wrong: >
+    The test expects that a valid run's task is dropped if an earlier run has sent it. The earlier task may have run before the
+    valid run changed the data again, so the rest of a chain was lost.
+
 # The meaning of saved policies.
 
 - meaning: locks / (two places / (whole float|decimal|date) first|header or field / whole float in a header)
