@@ -193,7 +193,7 @@
 
 - test: TestRestartEndsTheProcessesOfAPoolUnlessAnotherJobMayRun/a_finished_job
   releases: [v0.8.0]
-  says: spared
+  says: the worker says start
   wrong: >
     The test expects that a restart signals the whole pool after a job without a key was acknowledged. Celery acknowledges a task
     at its start by default, so that task was killed and never came back.
