@@ -60,6 +60,7 @@ var (
 
 	returnedTwice   = admit("order: two returns", "A job has come back to a quorum queue twice")
 	sidecarReturned = admit("order: two returns by the sidecar", "A job has come back to a quorum queue twice").inAtMost(0.015)
+	crossedClose    = admit("order: a delivery crosses a close", "is on its way to the sidecar when the worker closes its channel").inAtMost(0.005)
 	requeuedLast    = admit("order: no delivery limit", "puts a returned job last")
 	otherQueue      = admit("order: another queue", "Another queue has jobs of the same key.")
 
@@ -150,8 +151,10 @@ func (w *world) orderExcuse(earlier, later *job) *excuse {
 		return requeuedLast
 	case anyFromEarlier(func(j *job) bool { return j.fromWorker >= 2 }):
 		return returnedTwice
+	case anyFromEarlier(func(j *job) bool { return j.cameBack >= 2 }):
+		return sidecarReturned
 	}
-	return sidecarReturned.when(anyFromEarlier(func(j *job) bool { return j.cameBack >= 2 }))
+	return crossedClose.when(later.crossedClose)
 }
 
 func (w *world) prefetchExcuse(c *client, limit int) *excuse {

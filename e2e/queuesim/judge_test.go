@@ -83,6 +83,7 @@ func (w *world) lose(j *job, e *excuse, how string) {
 
 func (w *world) onReturn(j *job, m *message) {
 	j.cameBack, j.returned = j.cameBack+1, time.Now()
+	j.crossedClose = j.crossedClose || m.returnedBy == wire.ChannelClose && j.returned.Sub(j.delivered) < inFlight
 	j.lostPlace = j.lostPlace || w.storeDown
 	w.totals[returns]++
 	if j.handedOut {

@@ -41,6 +41,8 @@ type job struct {
 	lastCause *excuse
 	// counted is the job's delivery count, and cameBack the number of all its returns.
 	counted, cameBack int
+	// crossedClose is set if a channel has closed while the job was on its way to the sidecar.
+	crossedClose bool
 	// fromWorker counts those of all returns that followed a hand-out.
 	fromWorker int
 	// lostPlace is set if the job has come back while the lease store was down.
