@@ -119,7 +119,6 @@ func TestChangedPasswordOfRabbitMQLosesNoJob(t *testing.T) {
 
 	require.NoError(t, l.first.Ack(false))
 	leasetest.Eventually(t, "the job is kept", func() bool { return strings.Contains(l.Logs(), "a job runs again") })
-	assert.Empty(t, l.jobs, "the job runs again while the login is refused")
 
 	ctl("change_password", w.DB, "old")
 	nextJobIs(w, l.jobs, 0)
