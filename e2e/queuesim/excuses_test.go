@@ -51,8 +51,6 @@ var (
 	usualReturn   = admit("lost job: the limit is below the usual returns", "2 in total; then the job stays with its sidecar")
 	endOfStay     = admit("lost job: the limit is below the returns of a backlog", "a backlog that stays, while no worker takes its first job")
 
-	strayReturn = admit("return: one beyond the table", "Rarely, a job that should stay goes back once more").inAtMost(0.005)
-
 	leaseTaken   = admit("second run: lease lost", "An operator took the lease away, or Valkey lost it.")
 	timeExceeded = admit("second run: time limit", "The run [took too long]")
 	storeOutage  = admit("second run: long outage of Valkey", "The lease was not renewed in time: Valkey was unreachable")

@@ -83,7 +83,6 @@ func TestKnownTroublesLoseNoJob(t *testing.T) {
 
 			assert.Empty(t, w.faults)
 			assert.Empty(t, w.losses)
-			assert.False(t, w.excuses[strayReturn], "a job has a return beyond the table")
 		})
 	}
 }

@@ -29,8 +29,7 @@ const (
 func (w *world) checkReturn(j *job, m *message) {
 	cause := cmp.Or(w.repeatedCause(j, m), w.boundedCause(j, m))
 	if cause == nil {
-		cause = strayReturn.when(j.returns[strayReturn] == 0)
-		w.blame(extraReturn, cause, "%s goes back with the count %d", j, m.count)
+		w.blame(extraReturn, nil, "%s goes back with the count %d", j, m.count)
 	}
 	j.returns[cause]++
 	j.lastCause = cause

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -51,4 +52,15 @@ func TestPollDoesNotWaitForAJobAtRiskWhereThatCouldBlockIt(t *testing.T) {
 
 		assert.Equal(t, c.waits, !slices.Contains(o.lines, "worker: get-empty"), name)
 	}
+}
+
+func TestJobStaysAfterItHasPassedTheJobThatWasTried(t *testing.T) {
+	o := consuming(t, "jobs", each(2))
+	o.deliver("a2")
+	o.busy("a2")
+	o.deliverMessage(returned("a1", maxCounted))
+	o.jobs["a1"].place = o.now.Add(-time.Second)
+	Of(o.ch).held.restorePlaces()
+
+	assert.True(t, Of(o.ch).MayVacate(), "the channel stays open for the jobs")
 }
