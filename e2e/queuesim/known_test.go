@@ -76,6 +76,7 @@ func TestKnownTroublesLoseNoJob(t *testing.T) {
 		"conflict":    "holder=longer onConflict=requeue",
 		"backlog":     "holder=long backlog=8 freeJobs=1",
 		"requeue":     "queue=single backlog=8 prefetch=3 mishap=requeues",
+		"buffer":      "queue=classic freeJobs=6 prefetch=30 jobsPerLife=1 patience=2s ends=nothing mishap=overruns",
 		"poller":      "holder=long takes=get patience=10ms pause=1s ends=sidecar deliveryLimit=8",
 	} {
 		t.Run(name, func(t *testing.T) {
