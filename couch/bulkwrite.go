@@ -173,6 +173,7 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 			remembered = append(remembered, row)
 		}
 	}
+	admit := h.writer.Admission(r.Context(), req.class.Database)
 	_ = eachRow(remembered, func(row *bulkRow) error {
 		x := &row.write.Write
 		if a, err := h.writer.Recall(r.Context(), x); a != nil || err != nil {
@@ -180,7 +181,7 @@ func (h *Handler) checkRows(r *http.Request, req *exchange, rows []*bulkRow) {
 		} else if err := h.writer.Ask(r.Context(), x); err != nil {
 			row.err = err
 		} else {
-			row.err = h.writer.Admit(r.Context(), x)
+			row.err = admit(x)
 		}
 		return nil
 	})

@@ -163,6 +163,8 @@ func TestCreationInDoubtHoldsItsDeletionBack(t *testing.T) {
 	d.arrives(409)
 	d.holds("/doc", "second")
 	d.must(d.via("DELETE", "/other?rev="+d.via("PUT", "/other", `{}`).member("rev"), ""), 200)
+	other := `{"_id":"row","_rev":"` + d.via("PUT", "/row", `{}`).member("rev") + `","_deleted":true}`
+	assert.Empty(t, firstRow(t, d.via("POST", "/_bulk_docs", `{"docs":[`+other+`]}`)).member("error"), "another document of the database")
 	d.memory.Expire()
 	d.must(d.via("DELETE", "/doc?rev="+rev, ""), 200)
 	d.requireCommitsEnded()

@@ -3,6 +3,7 @@ package docwrite
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -13,6 +14,8 @@ import (
 type Memory interface {
 	// Memo returns the text that is kept under a name, or an empty one.
 	Memo(ctx context.Context, scope, name string) (string, error)
+	// HasMemos reports whether a scope has a text under any name.
+	HasMemos(ctx context.Context, scope string) (bool, error)
 	// KeepMemo keeps a text for a time. An earlier text of the name stays and is returned.
 	KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error)
 	// ReplaceMemo is KeepMemo, except that the new text also replaces the given old one.
@@ -36,7 +39,11 @@ func doubtScope(database string) string { return "creations in doubt " + databas
 // Admit is the last check of a write before it is accepted. It refuses the deletion of a document whose
 // creation may still arrive, and ties an Idempotency-Key to its request.
 func (w *Writer) Admit(ctx context.Context, x *Write) error {
-	if x.Deletes && x.Loser == nil {
+	return w.admit(ctx, x, x.deletesWinner())
+}
+
+func (w *Writer) admit(ctx context.Context, x *Write, checksDoubt bool) error {
+	if checksDoubt {
 		switch doubt, err := w.Memory.Memo(ctx, doubtScope(x.Database), hashOf(x.ID)); {
 		case err != nil:
 			return err
@@ -50,3 +57,22 @@ func (w *Writer) Admit(ctx context.Context, x *Write) error {
 	}
 	return w.bindKey(ctx, x)
 }
+
+// Admission returns [Writer.Admit] for the rows of a _bulk_docs. While no creation in the database is in doubt, one call to
+// the store serves all deletions. The result is safe for concurrent use.
+func (w *Writer) Admission(ctx context.Context, database string) func(*Write) error {
+	anyInDoubt := sync.OnceValues(func() (bool, error) { return w.Memory.HasMemos(ctx, doubtScope(database)) })
+	return func(x *Write) error {
+		if !x.deletesWinner() {
+			return w.Admit(ctx, x)
+		}
+		inDoubt, err := anyInDoubt()
+		if err != nil {
+			return err
+		}
+		return w.admit(ctx, x, inDoubt)
+	}
+}
+
+// deletesWinner reports whether a late creation could undo the write.
+func (x *Write) deletesWinner() bool { return x.Deletes && x.Loser == nil }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -23,6 +25,39 @@ func TestCreationInDoubtHoldsDeletionsBackForAMinute(t *testing.T) {
 		s.expect(deletion(), string(leaseclient.CodeUpstreamUnavailable))
 		time.Sleep(time.Nanosecond) // virtual time
 		s.expect(deletion(), "Created")
+	})
+}
+
+// countingMemory counts the calls that read memos.
+type countingMemory struct {
+	Memory
+	reads int
+}
+
+// Memo implements [Memory].
+func (m *countingMemory) Memo(ctx context.Context, scope, name string) (string, error) {
+	m.reads++
+	return m.Memory.Memo(ctx, scope, name)
+}
+
+// HasMemos implements [Memory].
+func (m *countingMemory) HasMemos(ctx context.Context, scope string) (bool, error) {
+	m.reads++
+	return m.Memory.HasMemos(ctx, scope)
+}
+
+func TestDeletionsOfABulkAskTheStoreOnceWhileNothingIsInDoubt(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		memory := &countingMemory{Memory: s}
+		s.writer.Memory = memory
+		deletion := func(id string) *Write { return bobs(id, "", `{"_deleted":true}`) }
+		admit := s.writer.Admission(t.Context(), deletion("a").Database)
+
+		for _, id := range []string{"a", "b", "c"} {
+			assert.NoError(t, admit(deletion(id)))
+		}
+
+		assert.Equal(t, 1, memory.reads)
 	})
 }
 

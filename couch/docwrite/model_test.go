@@ -238,6 +238,11 @@ func (w *world) Memo(ctx context.Context, scope, name string) (string, error) {
 	return text, err
 }
 
+// HasMemos implements [Memory].
+func (w *world) HasMemos(ctx context.Context, scope string) (bool, error) {
+	return w.memory.HasMemos(ctx, scope)
+}
+
 // KeepMemo implements [Memory].
 func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep time.Duration) (string, error) {
 	x := w.wrote[commitID]

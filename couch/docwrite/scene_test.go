@@ -94,6 +94,18 @@ func (s *scene) Memo(ctx context.Context, scope, name string) (string, error) {
 	return s.KeepMemo(ctx, scope, name, "", 0)
 }
 
+// HasMemos implements [Memory].
+func (s *scene) HasMemos(_ context.Context, scope string) (bool, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key, m := range s.memos {
+		if key[0] == scope && m.text != "" && time.Now().Before(m.until) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 // KeepMemo implements [Memory].
 func (s *scene) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
 	return s.ReplaceMemo(ctx, scope, name, "", text, keep)

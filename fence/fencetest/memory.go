@@ -22,6 +22,18 @@ func (m *Memory) Memo(ctx context.Context, scope, name string) (string, error) {
 	return m.KeepMemo(ctx, scope, name, "", 0)
 }
 
+// HasMemos reports whether a scope has a text under any name.
+func (m *Memory) HasMemos(_ context.Context, scope string) (bool, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for key, text := range m.memos {
+		if key[0] == scope && text != "" {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 // KeepMemo keeps a text, unless the name has one. It returns the earlier text.
 func (m *Memory) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
 	return m.ReplaceMemo(ctx, scope, name, "", text, keep)

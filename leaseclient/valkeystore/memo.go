@@ -35,16 +35,32 @@ func (s *Store) ReplaceMemo(ctx context.Context, scope, name, old, text string, 
 	if len(name)+len(text) > maxMemoBytes || keep < time.Millisecond {
 		return "", &leaseclient.InvalidError{Field: "memo", Reason: fmt.Sprintf("must have at most %d bytes, and be kept for 1 ms or more", maxMemoBytes)}
 	}
-	// Hash the scope into a lock key, which selects the shard and names the keys.
-	digest := sha256.Sum256([]byte(scope))
 	a, err := s.read(ctx, call{
-		op: "use memo", script: scripts.memo, lockKey: leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(digest[:]), success: "memo",
+		op: "use memo", script: scripts.memo, lockKey: scopeKey(scope), success: "memo",
 		args: func(*layout, int) []string { return []string{name, text, millis(keep), strconv.Itoa(maxMemos), old} },
 	})
 	if err != nil {
 		return "", err
 	}
 	return a.first(), nil
+}
+
+// HasMemos reports whether a scope has a memo under any name.
+func (s *Store) HasMemos(ctx context.Context, scope string) (bool, error) {
+	a, err := s.read(ctx, call{
+		op: "use memo", script: scripts.memos, lockKey: scopeKey(scope), success: "memo",
+		args: func(*layout, int) []string { return nil },
+	})
+	if err != nil {
+		return false, err
+	}
+	return a.first() != "", nil
+}
+
+// scopeKey hashes a scope into a lock key, which selects the shard and names the keys.
+func scopeKey(scope string) string {
+	digest := sha256.Sum256([]byte(scope))
+	return leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(digest[:])
 }
 
 // Outcome returns the outcome of a commit. It is [leaseclient.OutcomeUnknown] while the commit is

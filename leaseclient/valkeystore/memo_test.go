@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestMemoKeepsItsFirstTextForItsTime(t *testing.T) {
@@ -50,6 +52,28 @@ func TestMemoIsReplacedOnlyWhereItHasTheOldText(t *testing.T) {
 			t.Fatalf("before %q the memo has %q, want %q: %v", step.text, got, step.was, err)
 		}
 	}
+}
+
+func TestScopeHasMemosUntilItsLastOneEnds(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	has := func(scope string) bool {
+		some, err := f.HasMemos(t.Context(), scope)
+		require.NoError(t, err)
+		return some
+	}
+	keep := func(scope, name string, d time.Duration) {
+		_, err := f.KeepMemo(t.Context(), scope, name, "text", d)
+		require.NoError(t, err)
+	}
+	assert.False(t, has("long"), "before the first memo")
+
+	keep("long", "stays", time.Hour)
+	keep("long", "ends", time.Millisecond)
+	keep("short", "ends", time.Millisecond)
+
+	leasetest.Eventually(t, "the scope is empty", func() bool { return !has("short") })
+	assert.True(t, has("long"), "after the end of its latest memo")
 }
 
 func TestOutcomeOfCommitsThatAreOpenEndedOrAbsent(t *testing.T) {

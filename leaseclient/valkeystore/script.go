@@ -39,7 +39,8 @@ var scripts = struct {
 	damaged, logged, open            *script
 	upgrade, writable, places        *script
 	reserving, reserved, clock       *script
-	memo, outcome, turn, waiters     *script
+	memo, memos, outcome             *script
+	turn, waiters                    *script
 	// adoptThere can be linked only for stores that share their locks with StarIntel.
 	adoptThere *script
 }{
@@ -54,7 +55,8 @@ var scripts = struct {
 	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),
 	recovering: mustScript("recovering"), raise: mustScript("raise"), recovered: mustScript("recovered"),
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
-	memo: mustScript("memo"), outcome: mustScript("outcome"), turn: mustScript("turn"), waiters: mustScript("waiters"),
+	memo: mustScript("memo"), memos: mustScript("memos"), outcome: mustScript("outcome"),
+	turn: mustScript("turn"), waiters: mustScript("waiters"),
 	reserving: mustScript("reserving"), reserved: mustScript("reserved"), clock: mustScript("clock"),
 	adoptThere: &script{name: "adopt_there"},
 }

@@ -202,6 +202,12 @@
   to: 'x.Loser == nil'
   package: couch/docwrite
   test: TestCreationInDoubtHoldsDeletionsBackForAMinute
+- rule: a creation in doubt holds a deletion of a bulk back
+  file: couch/docwrite/memory.go
+  from: 'w.admit(ctx, x, inDoubt)'
+  to: 'w.admit(ctx, x, inDoubt && false)'
+  package: couch
+  test: TestCreationInDoubtHoldsItsDeletionBack
 - rule: the sidecar compares a creation with the tombstone
   file: couch/docwrite/check.go
   from: 'CheckStamp(d.Stamp, t); err != nil'
