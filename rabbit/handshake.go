@@ -113,6 +113,7 @@ func (c *conn) ownLoginRefused(refusal wire.Frame) wire.Frame {
 		return refusal
 	}
 	failed := jobs.FailedWrite{Fault: jobs.ServerDown, Cause: string(leaseclient.CodeUpstreamUnavailable) + ": the broker refuses the sidecar's login"}
+	failed.Document = "login" // no later message repeats it, unless that is the job's own
 	if effector := c.opts.Effector; effector != nil {
 		failed.Responds = func(ctx context.Context) bool {
 			refused, err := effector.TryLogin(ctx)
