@@ -22,7 +22,7 @@
 //	message of a run that is repeated                              superfluous
 //	a reply, or the job's unchanged body for its own queue         always
 //	a copy with a changed body, which may have the run's result    unless the run has stopped, or a later job of its target runs
-//	the next link of a chain                                       unless the task expires
+//	the next link of a chain                                       always; like any other child if the task expires
 //	any other child                                                if the sidecar has refused a write of the run
 //	the unchanged body for another queue, or with its own id too   the same
 //	another kind of job, or an equal body with only another id     never
