@@ -1,0 +1,52 @@
+package jobs
+
+import (
+	"cmp"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Write is what an adapter knows of a worker's document or message. The adapter states these facts, and this package decides
+// which jobs may have made the write.
+type Write struct {
+	// Decision is the one under which the write was tried. The jobs in hand may have changed since.
+	Decision policy.Decision
+	// Lease is the lease that the write has used, and Leases are those that its worker may use.
+	Lease  leaseclient.Ref
+	Leases fence.Leases
+	// Named, Key and Document are those of [FailedWrite].
+	Named, Key, Document string
+	// Creates is set for a message, and for a new document.
+	Creates bool
+}
+
+// Target returns the target of the job that has made the write, or the zero value if that may be any job.
+func (w Write) Target() leaseclient.Identity {
+	if w.Decision.OfAnyJob() {
+		return leaseclient.Identity{}
+	}
+	return cmp.Or(w.Lease.Identity, w.Decision.Identity)
+}
+
+// Failed describes the failure of the write.
+func (w Write) Failed(fault Fault, cause string) FailedWrite {
+	f := FailedWrite{
+		Fault: fault, Cause: cause, Key: w.Key, Document: w.Document, Named: w.Named, Identity: w.Target(),
+		May: fence.MayOf(w.Leases), MayBeUnleased: w.Decision.OfJob && fault != LeaseRefused,
+	}
+	// A lease that comes with the write may be another job's, unless it is a lost one.
+	if !w.Decision.OfAnyJob() || fault == LeaseRefused {
+		f.LeaseID = w.Lease.LeaseID
+	}
+	return f
+}
+
+// Refused is [Write.Failed] for an error that the worker gets.
+func (w Write) Refused(p *policy.Policy, err error) FailedWrite {
+	e := leaseclient.AsError(err)
+	f := w.Failed(FaultOf(e.Code), string(e.Code)+": "+e.Public())
+	f.Hint = fence.Hint(w.Leases, p, w.Decision, err, w.Named, w.Creates)
+	return f
+}
