@@ -31,22 +31,35 @@ func (w Write) Target() leaseclient.Identity {
 }
 
 // Failed describes the failure of the write.
+//
+// Beside a job without a lease, any job may write for the target of another. The sidecar's own refusal of such a write must not
+// miss its job, so it is charged to all. A server's failure is charged to the job of the target alone, since the worker would
+// have that failure without a sidecar, too.
 func (w Write) Failed(fault Fault, cause string) FailedWrite {
+	target := cmp.Or(w.Lease.Identity, w.Decision.Identity)
 	f := FailedWrite{
-		Fault: fault, Cause: cause, Key: w.Key, Document: w.Document, Named: w.Named, Identity: w.Target(),
-		May: fence.MayOf(w.Leases), MayBeUnleased: w.Decision.OfJob && fault != LeaseRefused,
+		Fault: fault, Cause: cause, Key: w.Key, Document: w.Document, Named: w.Named,
+		TargetID: target.TargetID, May: fence.MayOf(w.Leases),
+	}
+	ofAnyJob := w.Decision.OnWrite
+	if fault.AtServer() {
+		ofAnyJob = w.Decision.OfAnyJob()
+	}
+	if !ofAnyJob {
+		f.Identity = target
 	}
 	// A lease that comes with the write may be another job's, unless it is a lost one.
-	if !w.Decision.OfAnyJob() || fault == LeaseRefused {
+	if !ofAnyJob || fault == LeaseRefused {
 		f.LeaseID = w.Lease.LeaseID
 	}
+	f.MayBeUnleased = w.Decision.Verdict == policy.InHand && w.Named == ""
 	return f
 }
 
 // Refused is [Write.Failed] for an error that the worker gets.
-func (w Write) Refused(p *policy.Policy, err error) FailedWrite {
+func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	e := leaseclient.AsError(err)
-	f := w.Failed(FaultOf(e.Code), string(e.Code)+": "+e.Public())
+	f := w.Failed(fault, string(e.Code)+": "+e.Public())
 	f.Hint = fence.Hint(w.Leases, p, w.Decision, err, w.Named, w.Creates)
 	return f
 }

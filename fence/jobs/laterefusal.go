@@ -1,0 +1,106 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// A job that is acknowledged before its work does not run again, and the sidecar does not see its end. So a permanent refusal
+// of its write is reported at once, and a temporary one when the worker has ceased to retry. Only a write with equal
+// content is a retry, since another job may write the same document.
+
+const (
+	// retryGrace is how long a worker may pause between two attempts of a write. An attempt also has the write timeout.
+	retryGrace = 10 * time.Second
+	// maxLateRefusals bounds the refusals that wait for a retry. Further ones are reported at once.
+	maxLateRefusals = 10_000
+)
+
+// lateRefusal is the refused write of a job that may be acknowledged. Its timer reports the lost result.
+type lateRefusal struct {
+	*permanentRefusal
+	timer *time.Timer
+}
+
+// chargeLastFinished charges a failed write to the job that was acknowledged last, while the worker has no job in hand. t.mu
+// must be held.
+func (t *Table) chargeLastFinished(w FailedWrite) {
+	var refusal *permanentRefusal
+	at := t.unleased.lastFinish
+	if t.unleased.last != nil {
+		refusal = unleasedRefusal(w, t.unleased.last)
+	}
+	if time.Since(at) <= finishedMemory {
+		t.chargeFinished(w, refusal)
+		return
+	}
+	if n := len(t.finishes); n > 0 && t.finishes[n-1].at.After(at) {
+		last := t.finishes[n-1]
+		refusal, at = refusalOf(w, last.queue, last.kind), last.at
+	}
+	ofTarget := func(l leaseclient.Ref) bool { return w.TargetID == "" || l.Identity.TargetID == w.TargetID }
+	mayBeStale := len(t.in[lost]) > 0 || slices.ContainsFunc(t.lostLeases, ofTarget)
+	if time.Since(at) <= UnseenJobTime && w.Key != "" && !mayBeStale {
+		t.chargeFinished(w, refusal)
+	}
+}
+
+// chargeFinished handles the failed write of a job that does not run again. t.mu must be held.
+func (t *Table) chargeFinished(w FailedWrite, refusal *permanentRefusal) {
+	if w.Fault.AtServer() {
+		return
+	}
+	if refusal = t.awaitRetry(w.Key, refusal); w.Fault != Refused {
+		t.loseResult(refusal)
+	}
+}
+
+// awaitRetry reports a refusal later, unless the worker repeats the write with success. It returns the refusal that stands for
+// all attempts. t.mu must be held.
+func (t *Table) awaitRetry(key string, refusal *permanentRefusal) *permanentRefusal {
+	if earlier := t.lateRefusals[key]; earlier != nil {
+		return earlier.permanentRefusal
+	}
+	if key == "" || t.closed || len(t.lateRefusals) >= maxLateRefusals {
+		t.loseResult(refusal)
+		return refusal
+	}
+	late := &lateRefusal{permanentRefusal: refusal}
+	late.timer = time.AfterFunc(t.opts.Timeout+retryGrace, func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if t.lateRefusals[key] == late {
+			delete(t.lateRefusals, key)
+			t.loseResult(refusal)
+		}
+	})
+	t.lateRefusals[key] = late
+	t.anyFailed.Store(true)
+	return refusal
+}
+
+// noteFailedRetry gives a worker more time while it repeats a write. t.mu must be held.
+func (t *Table) noteFailedRetry(w FailedWrite) {
+	if late := t.lateRefusals[w.Key]; late != nil && !late.reported {
+		late.timer.Reset(t.opts.Timeout + retryGrace)
+	}
+}
+
+// noteRetry forgets the refusal that a successful write makes up for. t.mu must be held.
+func (t *Table) noteRetry(w AcceptedWrite) {
+	if late := t.lateRefusals[w.Key]; late != nil {
+		late.timer.Stop()
+		delete(t.lateRefusals, w.Key)
+	}
+}
+
+// reportLateRefusals ends the wait for all retries, when the table closes. t.mu must be held.
+func (t *Table) reportLateRefusals() {
+	for _, late := range t.lateRefusals {
+		late.timer.Stop()
+		t.loseResult(late.permanentRefusal)
+	}
+	clear(t.lateRefusals)
+}
