@@ -106,14 +106,3 @@ func (s *Sidecar) apiReload(w http.ResponseWriter, _ *http.Request) {
 	}
 	api.Respond(w, code, out)
 }
-
-// views returns the held leases that workers know of, as the API shows them.
-func (s *Sidecar) views() []api.Lease {
-	out := []api.Lease{}
-	for _, k := range s.leases.All() {
-		if k.Announced {
-			out = append(out, api.ViewOf(k.Lease()))
-		}
-	}
-	return out
-}

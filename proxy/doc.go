@@ -22,6 +22,11 @@
 //   - A client may send its lines and close the connection without reading. The last line needs no newline.
 //   - The stream of a client ends when 256 events wait for it, or when a write takes 2 s. Its lines are still read, and its
 //     bound leases last until it closes the connection.
+//   - A lost job gets lease_lost before its lease is released; [leases.Manager.LoseJob] has the exceptions. Jobs that share a
+//     lease get one event. If that lease is revoked or expires before its release, a second lease_lost has that reason.
+//   - A lease id is in at most one list of a snapshot, and is in "leases" before its job is delivered. "lost_jobs" lacks the
+//     jobs that end with their channel, and those from before a restart without a state file. A lease that cannot be resumed
+//     leaves "resuming" without an event.
 //   - A supervisor of queue workers sends {"restarts":"worker"} after {"begin":"anew"}, as `fencerider follow` does. It gets
 //     restart_worker when a lost job is in the way.
 //   - With FENCERIDER_LEASE_ON_LOSS=reacquire, the fixed target of a worker that was gone or silent is acquired again when a

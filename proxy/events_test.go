@@ -5,13 +5,14 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
 // TestReadersOfOneUserLeavePlacesToOthers: a worker that opens one connection after the other
 // does not keep the next one from hearing of its lease.
 func TestReadersOfOneUserLeavePlacesToOthers(t *testing.T) {
-	h := newHub(zap.NewNop(), func() control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
+	h := newHub(zap.NewNop(), func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
 	const greedy, modest = 1001, 1002
 	for n := range maxReaders {
 		if _, ok := h.take(greedy, nil); !ok {

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/fence/leases"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/proxy/control"
 )
@@ -46,7 +47,7 @@ func newConnectedHub(t *testing.T) *connectedHub {
 
 	core, logs := observer.New(zap.WarnLevel)
 	h := &connectedHub{t: t, worker: open(pair[0]), sidecar: open(pair[1]), logs: logs, calls: make(chan string, 10)}
-	snapshot := func() control.Event { return newEvent(control.EventSnapshot) }
+	snapshot := func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }
 	heard := func(_ context.Context, _ leases.Conn, w workerMessage) *control.Event {
 		h.calls <- w.Alive
 		return nil

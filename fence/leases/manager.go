@@ -37,6 +37,8 @@ type Listener interface {
 	Acquired(l leaseclient.Lease)
 	// Expiring is called once when a lease is near its maximum lifetime.
 	Expiring(l leaseclient.Lease, left time.Duration)
+	// JobLost is called once when a lease that the pool has acquired is given up under a running job. Lost follows.
+	JobLost(l leaseclient.Lease)
 	// Lost is called when an announced lease has ended. The lease's state says how.
 	Lost(l leaseclient.Lease, loss leaseclient.Loss)
 	// Renewed is called after each attempt at a renewal.

@@ -2,6 +2,7 @@ package leases
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -83,11 +84,18 @@ func (s *sidecar) note(what string) {
 	s.heard = append(s.heard, what)
 }
 
-func (s *sidecar) Admitted(l leaseclient.Lease, before string)  { s.jobs.Granted(l.Ref(), before) }
-func (s *sidecar) Acquired(leaseclient.Lease)                   { s.note("acquired") }
-func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)    { s.note("expiring") }
-func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss) { s.note(string(l.Reason)) }
-func (*sidecar) Renewed(bool)                                   {}
+func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.Granted(l.Ref(), before) }
+func (s *sidecar) Acquired(leaseclient.Lease)                  { s.note("acquired") }
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   { s.note("expiring") }
+func (s *sidecar) JobLost(leaseclient.Lease)                   { s.note("job_lost") }
+func (*sidecar) Renewed(bool)                                  {}
+
+func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss) {
+	if errors.Is(l.Err, ErrJobLost) {
+		l.Reason += "_under_job"
+	}
+	s.note(string(l.Reason))
+}
 
 func (s *sidecar) Overrun(ref leaseclient.Ref) string { return s.jobs.Overrun(ref) }
 

@@ -21,6 +21,20 @@ func (m *Manager) Resume(ctx context.Context) {
 	each(m.all(func(l *lease) bool { return l.step == recovering }), func(l *lease) { m.resume(ctx, l) })
 }
 
+// Resuming returns the leases of the state file that may still be announced to workers.
+func (m *Manager) Resuming() []leaseclient.Ref {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var refs []leaseclient.Ref
+	for _, l := range m.current {
+		resumable := l.saved.LeaseID != "" && !l.saved.Pooled
+		if resumable && l.step < announced && !l.lost() {
+			refs = append(refs, l.ref)
+		}
+	}
+	return refs
+}
+
 // resume is Resume for one lease. The lease stays in the state file until the store has decided, since this process may be killed, too.
 func (m *Manager) resume(ctx context.Context, record *lease) {
 	l := record.saved

@@ -20,12 +20,15 @@ type View struct {
 	Bound     bool
 	// Unconfirmed is set while the latest renewal has failed.
 	Unconfirmed bool
+	// JobLost is set when the lease's job is lost, and the lease only waits for its release.
+	JobLost bool
 }
 
 // view returns the view of a held lease. The lock is held.
 func (m *Manager) view(l *lease) View {
 	v := View{Keeper: l.keeper, Announced: l.step == announced, Pooled: l.use != nil, Unconfirmed: l.unconfirmed.Load()}
 	v.Heartbeat, v.Bound = m.liveness.of(l.ref.LeaseID)
+	v.JobLost = l.use != nil && l.use.jobLost
 	return v
 }
 

@@ -86,6 +86,7 @@ func (l listening) Lost(leaseclient.Lease, leaseclient.Loss)          { l.s.opts
 func (listening) Acquired(leaseclient.Lease)                          {}
 func (listening) Expiring(leaseclient.Lease, time.Duration)           {}
 func (listening) Renewed(bool)                                        {}
+func (listening) JobLost(leaseclient.Lease)                           {}
 func (listening) JobLeft(leaseclient.Ref) (left, whole time.Duration) { return 0, 0 }
 func (listening) Overrun(leaseclient.Ref) string                      { return "" }
 
