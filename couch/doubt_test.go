@@ -138,14 +138,20 @@ func (s *setup) holds(path, v string) {
 	}
 }
 
-// member makes a user with a role, lets such users into the database, and returns the header of the login.
-func (s *setup) member(role string) []string {
+// newUser creates a user with the password "x".
+func (s *setup) newUser(name, role string) {
 	s.t.Helper()
-	name := s.db + role
 	at := s.direct + "/_users/org.couchdb.user:" + name
 	s.do("PUT", s.direct+"/_users", "", nil)
 	rev := s.must(s.do("PUT", at, fmt.Sprintf(`{"name":%q,"password":"x","roles":["member",%q],"type":"user"}`, name, role), nil), 201).member("rev")
 	s.t.Cleanup(func() { s.do("DELETE", at+"?rev="+rev, "", nil) })
+}
+
+// member makes a user with a role, lets such users into the database, and returns the header of the login.
+func (s *setup) member(role string) []string {
+	s.t.Helper()
+	name := s.db + role
+	s.newUser(name, role)
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_security", `{"members":{"roles":["member"]}}`, nil), 200)
 	return []string{"Authorization", as(name, "x")["Authorization"]}
 }

@@ -10,13 +10,12 @@ func TestPrecheckAnswersBeforeARequestIsRead(t *testing.T) {
 	s := newSetup(t)
 	type ask struct{ method, path, body string }
 	bad := []ask{{"PUT", "/doc?rev=x", `{}`}, {"PUT", "/doc", `{`}, {"DELETE", "/doc?rev=x", ""}, {"POST", "/_bulk_docs", `{}`}, {"PUT", "/doc/_a", "x"}}
-	wrong := as(s.user.Username(), "wrong")
 	for _, a := range bad {
 		for name, tc := range map[string]struct {
 			database string
 			header   map[string]string
 			code     int
-		}{"a wrong password": {s.db, wrong, 401}, "a database that is not there": {"nosuch" + s.db, nil, 404}} {
+		}{"a wrong password": {s.db, s.wrongPassword(), 401}, "a database that is not there": {"nosuch" + s.db, nil, 404}} {
 			direct, through := s.do(a.method, s.direct+"/"+tc.database+a.path, a.body, tc.header), s.do(a.method, s.url+"/"+tc.database+a.path, a.body, tc.header)
 			if through.code != tc.code || through.code != direct.code || through.body != direct.body {
 				t.Errorf("%s, %v: directly %d %s, through the sidecar %d %s", name, a, direct.code, direct.body, through.code, through.body)
