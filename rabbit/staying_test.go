@@ -81,11 +81,19 @@ func (s *setup) consumesInVain(v *visitor, l *testPool) {
 	leasetest.Eventually(s.t, "the job waits", func() bool { return l.requests() > 0 })
 }
 
+// returnsOf says how often a job has come back to its quorum queue. RabbitMQ 4.3 leaves a basic.nack out of x-delivery-count, and
+// has a further header for all returns.
+func returnsOf(d amqp091.Delivery) int64 {
+	counted, _ := d.Headers["x-delivery-count"].(int64)
+	all, _ := d.Headers["x-acquired-count"].(int64)
+	return max(counted, all)
+}
+
 // comesBack frees the target, and checks how often the job has come back when it is in its queue again.
 func (s *setup) comesBack(l *testPool, returns int) {
 	s.t.Helper()
 	l.occupy("y", false)
-	assert.EqualValues(s.t, returns, s.polls(s.direct).Headers["x-delivery-count"], "the job's returns")
+	assert.EqualValues(s.t, returns, returnsOf(s.polls(s.direct)), "the job's returns")
 }
 
 func TestWaitingJobStaysWhenItsWorkerLeaves(t *testing.T) {
@@ -205,7 +213,8 @@ func TestJobInHandGoesBackFromAChannelThatStaysOpen(t *testing.T) {
 	must(t, v.conn.Close())
 
 	inHand := s.polls(s.direct)
-	assert.Equal(t, amqp091.Table{"target": "x", "x-delivery-count": int64(1)}, inHand.Headers)
+	assert.Equal(t, "x", inHand.Headers["target"])
+	assert.EqualValues(t, 1, inHand.Headers["x-delivery-count"])
 	s.comesBack(l, usualReturns+1)
 }
 
@@ -272,7 +281,7 @@ func TestPollWaitsForAJobAtRisk(t *testing.T) {
 	t.Parallel()
 	const beyondTheUsualWait = 5
 	s, l := newStayingSetup(t, riskyReturns, impatient)
-	c := s.byHand(wire.MinFrameMax)
+	c := s.byHand(leastFrame(t))
 
 	_, err := c.Write(wire.AppendGet(nil, 1, s.queue))
 	must(t, err)
