@@ -131,7 +131,7 @@ func TestLockFileNamesNoOtherRegistry(t *testing.T) {
 }
 
 func TestListOfNeedsNamesTestsThatExist(t *testing.T) {
-	declared, err := exec.Command("git", "grep", "--untracked", "-hoE", `^func Test\w+`, "..").Output()
+	declared, err := exec.Command("grep", "-rhoE", "--include=*_test.go", "--exclude-dir=.cache", "--exclude-dir=node_modules", `^func Test\w+`, "..").Output()
 	require.NoError(t, err)
 	for line := range strings.Lines(read(t, "test-needs.txt")) {
 		if strings.HasPrefix(line, "#") {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // TestInstalledRelease uses a binary and files outside the checkout: those that `make release-check` has installed, or
@@ -18,6 +19,7 @@ func TestInstalledRelease(t *testing.T) {
 	t.Parallel()
 	binary, files := os.Getenv("FENCERIDER_TEST_BINARY"), os.Getenv("FENCERIDER_TEST_FILES")
 	if binary == "" {
+		leasetest.Needs(t, "git", "rev-parse", "HEAD") // a release is made from a clone
 		binary, files = harness.Built(t, "plain"), t.TempDir()
 		harness.Must(t, exec.Command("deploy/release-files.sh", files, binary, "v1.2.3"))
 		harness.Must(t, exec.Command("zgrep", "-qw", "FENCERIDER_LEASE_", files+"/man/man1/fencerider-exec.1.gz"))
