@@ -86,6 +86,9 @@ func TestLineThatARefusalNamesLetsTheWritePass(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := startWithPolicy(t, hintedPolicy)
+			first := takeFromNewQueue(t, s, "-first-jobs", `{"t":"first"}`)
+			require.True(t, put("fenced-first", "", `{"t":"first"}`)(s) && publish("", `{"t":"first"}`)(s), "each rule is spelt right")
+			require.NoError(t, first.Ack(false))
 			takeFromNewQueue(t, s, "-jobs", c.job)
 
 			require.False(t, c.write(s), "the write passes at once")

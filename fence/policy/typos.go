@@ -1,0 +1,94 @@
+package policy
+
+import (
+	"slices"
+	"strings"
+	"sync"
+)
+
+// provenRules has the places of the rules that have matched a job or a write, and have found its key. Any other rule may be
+// misspelt. Only hints depend on it.
+type provenRules struct{ places sync.Map }
+
+func (r *provenRules) add(rule string) {
+	if !r.has(rule) {
+		r.places.Store(rule, struct{}{})
+	}
+}
+
+func (r *provenRules) has(rule string) bool {
+	_, found := r.places.Load(rule)
+	return found
+}
+
+// placedNeed is what a rule of any list requires, with the rule's place in the file.
+type placedNeed struct {
+	at string
+	need
+}
+
+// fencingRules returns the rules that require a lease, and whose place begins with a prefix.
+func (p *Policy) fencingRules(prefix string) []placedNeed {
+	var all []placedNeed
+	for _, r := range p.rabbit.acks {
+		all = append(all, placedNeed{r.at, need{identity: r.identity}})
+	}
+	for _, r := range p.rabbit.rules {
+		all = append(all, placedNeed{r.at, r.need})
+	}
+	for _, r := range p.couch.rules {
+		all = append(all, placedNeed{r.at, r.need})
+	}
+	return slices.DeleteFunc(all, func(r placedNeed) bool { return r.off() || !strings.HasPrefix(r.at, prefix) })
+}
+
+// maxSuspects bounds the rules that one hint names.
+const maxSuspects = 3
+
+// unproven names those of [Policy.fencingRules] that may be misspelt; empty for none.
+func (p *Policy) unproven(prefix string) string {
+	var places []string
+	for _, r := range p.fencingRules(prefix) {
+		if !p.proven.has(r.at) {
+			places = append(places, r.at)
+		}
+	}
+	if len(places) > maxSuspects {
+		places = append(places[:maxSuspects], "a later rule")
+	}
+	return strings.Join(places, " or ")
+}
+
+// fitsNoJob reports whether the identity of a rule about writes has other constants than that of each rule about jobs.
+func (p *Policy) fitsNoJob(rule string) bool {
+	for _, write := range p.fencingRules(rule) {
+		for _, job := range p.fencingRules(jobRules) {
+			if write.identity == nil || slices.EqualFunc(write.identity[:], job.identity[:], component.mayEqual) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// mayEqual reports whether two components have templates whose constant texts do not contradict each other.
+func (c component) mayEqual(other component) bool {
+	for _, mine := range c.templates {
+		for _, theirs := range other.templates {
+			a, b := mine.constantText(), theirs.constantText()
+			if a == "" || b == "" || strings.EqualFold(a, b) {
+				return true
+			}
+		}
+	}
+	return c.inHand
+}
+
+// constantText returns a template without its sources.
+func (t Template) constantText() string {
+	var text strings.Builder
+	for _, p := range t.parts {
+		text.WriteString(p.literal)
+	}
+	return text.String()
+}
