@@ -7,8 +7,10 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/fence/login"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
@@ -76,4 +78,24 @@ func TestRefusalOfTheSidecarsOwnLoginIsAnOutage(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestValidationInTheWordsOfARefusedLoginReachesTheWorker(t *testing.T) {
+	t.Parallel()
+	s := newSetup(t, func(o *Options) { o.Login = login.New("") })
+	const rules = `{"validate_doc_update":"function (doc) { if (doc.thrown) throw(doc.thrown) }"}`
+	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/rules", rules, nil), 201)
+	leasetest.Eventually(t, "CouchDB uses the function", func() bool {
+		return s.do("POST", s.direct+"/"+s.db, `{"thrown":{"forbidden":"no"}}`, nil).code == 403
+	})
+
+	for thrown, status := range map[string]int{
+		`{"forbidden":"Account is temporarily locked"}`:   403,
+		`{"forbidden":"` + client.LockedOut + `"}`:        403,
+		`{"forbidden":"` + client.WrongPassword + `"}`:    403,
+		`{"unauthorized":"` + client.WrongPassword + `"}`: 401,
+	} {
+		assert.Equal(t, status, s.via("PUT", "/doc", `{"thrown":`+thrown+`}`).code, thrown)
+	}
+	s.requireCommitsEnded()
 }

@@ -47,7 +47,8 @@
 //   - The sidecar keeps running while a server is unreachable. It reports that it is not
 //     ready, refuses every write with the reason, and recovers by itself.
 //   - To check RabbitMQ, the sidecar opens a short connection, at most every 10 s. A refused login shows as
-//     "login refused", and is tried again at least once a minute. The sidecar needs its RabbitMQ login only if it logs in
+//     "login refused", and is tried again at least once a minute; CouchDB gets fewer tries, because of its lockout
+//     (Logins in couch/client). The sidecar needs its RabbitMQ login only if it logs in
 //     for its workers. It needs its CouchDB login, unless it only observes and workers log in by themselves.
 //   - A worker learns of a loss before the sidecar does anything about it.
 //   - A worker learns of a lease only when the commits of earlier leases are finished. The

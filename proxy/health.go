@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	couchclient "github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/certs"
@@ -49,10 +50,13 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 					}
 				}
 				out[i] = control.Check{Name: c.Name, State: word, Err: err}
-			} else if c.Login.refused(ctx) {
-				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: control.LoginRefused, Err: ErrLoginRefused}
+			} else if err := c.Login.refusal(ctx); err != nil {
+				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: control.LoginRefused, Err: err}
 			} else {
 				out[i].Err = c.Login.neverReached()
+			}
+			if couchclient.IsLockout(out[i].Err) {
+				out[i].State = control.LockedOut
 			}
 		})
 	}

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -20,7 +21,7 @@ var ErrLoginRefused = errors.New("the server refuses the sidecar's login")
 
 // Login checks the sidecar's own credentials at a server, far less often than readiness is asked for. It is safe for concurrent use.
 type Login struct {
-	// Try logs in once. After an error the previous result still applies.
+	// Try logs in once. A refusal may come with its cause. After any other error the previous result still applies.
 	Try func(ctx context.Context) (refused bool, err error)
 	// Needed says that workers cannot work while the login is refused.
 	Needed bool
@@ -32,6 +33,8 @@ type Login struct {
 	// reached is set once the server has accepted or refused a login. failure is the error of the last try.
 	reached bool
 	failure error
+	// cause is the error that came with the last refusal.
+	cause error
 }
 
 // neverReached returns the error of the last try, as long as the server has never accepted or refused a login. Its port
@@ -60,16 +63,19 @@ func (l *Login) refresh() {
 	}
 }
 
-// refused reports whether the server has refused the last login. A nil Login is never refused.
-func (l *Login) refused(ctx context.Context) bool {
+// refusal returns an error if the server has refused the last login. A nil Login is never refused.
+func (l *Login) refusal(ctx context.Context) error {
 	if l == nil {
-		return false
+		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !time.Now().Before(l.next) {
 		wait := loginEvery
 		refused, err := l.Try(ctx)
+		if refused {
+			l.cause, err = err, nil
+		}
 		l.reached, l.failure = l.reached || err == nil, err
 		switch {
 		case err != nil:
@@ -82,5 +88,8 @@ func (l *Login) refused(ctx context.Context) bool {
 		}
 		l.next = time.Now().Add(wait)
 	}
-	return l.pause > 0
+	if l.pause == 0 {
+		return nil
+	}
+	return cmp.Or(l.cause, ErrLoginRefused)
 }

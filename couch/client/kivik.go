@@ -68,17 +68,6 @@ func (c Couch) Ping(ctx context.Context) error {
 	return err
 }
 
-// TryLogin reports whether CouchDB refuses the credentials of the URL. CouchDB responds with 403 to a user that it has
-// locked out.
-func (c Couch) TryLogin(ctx context.Context) (refused bool, err error) {
-	_, err = c.Kivik(ShortResponse).Session(ctx)
-	status, reason := Refusal(err)
-	if status == 0 {
-		return false, err
-	}
-	return status == http.StatusUnauthorized || status == http.StatusForbidden && strings.Contains(reason, "locked"), nil
-}
-
 // kivikTransport adds the server's path and the login to the requests of kivik, and limits the size of the responses.
 type kivikTransport struct {
 	Couch

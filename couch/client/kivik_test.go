@@ -117,8 +117,8 @@ func TestPingAndLoginJudgeTheAnswer(t *testing.T) {
 		{http.StatusOK, "", true, false},
 		{http.StatusNotFound, "", true, false},
 		{http.StatusUnauthorized, "Name or password is incorrect.", true, true},
-		{http.StatusForbidden, "Account is temporarily locked", true, true},
-		{http.StatusForbidden, "a proxy says no", true, false},
+		{http.StatusForbidden, LockedOut, true, true},
+		{http.StatusForbidden, "a proxy has blocked this", true, false},
 		{http.StatusBadGateway, "", false, false},
 	} {
 		c := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -130,7 +130,7 @@ func TestPingAndLoginJudgeTheAnswer(t *testing.T) {
 		})
 		assert.Equal(t, tc.up, c.Ping(t.Context()) == nil, "whether a server is up that answers %d", tc.status)
 		refused, err := c.TryLogin(t.Context())
-		require.NoError(t, err)
+		assert.Equal(t, tc.reason == LockedOut, err != nil, "the error for %q: %v", tc.reason, err)
 		assert.Equal(t, tc.refused, refused, "whether %d %q refuses the login", tc.status, tc.reason)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
@@ -26,7 +27,8 @@ func TestWriterEndsACommitByTheAnswer(t *testing.T) {
 		{404, "not_found", "Database does not exist.", leaseclient.OutcomeRefused},
 		{409, "conflict", "", leaseclient.OutcomeRefused},
 		{500, "TypeError", "", leaseclient.OutcomeRefused},
-		{403, "forbidden", "Account is temporarily locked", leaseclient.OutcomeCancelled},
+		{403, "forbidden", client.LockedOut, leaseclient.OutcomeCancelled},
+		{403, "forbidden", "Account is temporarily locked", leaseclient.OutcomeRefused},
 		{408, "timeout", "", leaseclient.OutcomeConfirmed},
 		{500, "badarg", "", leaseclient.OutcomeConfirmed},
 		{507, "full", "", leaseclient.OutcomeConfirmed},
@@ -53,7 +55,7 @@ func TestSettlerEndsAnUpdateByTheAnswer(t *testing.T) {
 	}{
 		{403, "no", leaseclient.OutcomeRefused, 0},
 		{403, "lease_lost: the guard refuses a late write", leaseclient.OutcomeQuarantined, 0},
-		{403, "Account is temporarily locked", leaseclient.OutcomeQuarantined, 10 * time.Second},
+		{403, client.LockedOut, leaseclient.OutcomeQuarantined, 10 * time.Second},
 		{507, "", leaseclient.OutcomeQuarantined, 10 * time.Second},
 		{408, "", leaseclient.OutcomeQuarantined, 61 * time.Second},
 		{425, "", leaseclient.OutcomeQuarantined, 61 * time.Second},

@@ -30,8 +30,8 @@
   test: TestLongCreationInDoubtIsNeverCalledFailed
 - rule: a login lockout is no verdict on the document
   file: couch/docwrite/meaning.go
-  from: 'Account is temporarily locked'
-  to: 'never'
+  from: refusedFor(a, client.LockedOut)
+  to: refusedFor(a, client.WrongPassword)
   package: couch
   test: TestSettlementOutlivesTheLoginOfItsWorker
 - rule: a validation function that throws refuses the write

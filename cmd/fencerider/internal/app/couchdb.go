@@ -74,7 +74,7 @@ func (p *Parts) registryServer() (client.Couch, error) {
 func (p *Parts) newCouch(name string, holder certs.Holder, u *url.URL, caFile string, o client.Options) (client.Couch, error) {
 	t, err := p.clientTLS(name, "", "", "", caFile)
 	o.TLS, o.Lifetime = p.watched(holder, u, t), p.CouchDBLifetime
-	server := client.New(u, o)
+	server := p.couchLogins.Paced(client.New(u, o))
 	p.onClose(server.Close)
 	return server, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/dev"
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy"
@@ -36,6 +37,8 @@ type Parts struct {
 	metrics  *proxy.Metrics
 	// certs watches the certificates in use.
 	certs *certs.Watch
+	// couchLogins is shared by all clients of CouchDB, which counts their wrong passwords together.
+	couchLogins client.Logins
 	// watchStore adds a sidecar's callbacks to the options of the lease store.
 	watchStore func(o *valkeystore.Options)
 	closers    []func()

@@ -13,10 +13,10 @@ func (s Server) explainStatus(err error) (Problem, bool) {
 	status, reason := client.Refusal(err)
 	responds := fmt.Sprintf("it answers %d", status)
 	switch {
-	case status == http.StatusForbidden && strings.Contains(reason, "locked"):
+	case client.IsLockout(err):
 		return Problem{
-			responds + ": it has locked the user out after several wrong passwords",
-			s.WrongLogin().Remedy + "; the lockout ends by itself, by default after five minutes",
+			"it answers 403: it has locked the user out after several wrong passwords",
+			s.WrongLogin().Remedy + ", also of other sidecars at this address; the lockout ends by itself, by default after five minutes",
 		}, true
 	case status == http.StatusForbidden, status == http.StatusUnauthorized && strings.HasPrefix(reason, "You are not"):
 		return Problem{

@@ -24,6 +24,9 @@ func localSidecar(ctx context.Context, o Options) []Finding {
 		const restart = "a sidecar reads its passwords only at its start: restart it with a login that the server accepts"
 		byRegistry, byStore := c.State == string(leaseclient.CodeInvalidCredential), strings.HasSuffix(c.State, leaseclient.ErrUser.Error())
 		switch refused := c.State == control.LoginRefused || byRegistry || byStore; {
+		case c.State == control.LockedOut && !c.OK:
+			out = append(out, bad("running sidecar: "+c.Name, Failed, "not ready: "+c.State,
+				"stop the process that sends a wrong password; the lockout ends by itself, by default after five minutes"))
 		case refused && c.OK:
 			out = append(out, bad("running sidecar: "+c.Name, Warning, c.State, restart))
 		case refused:

@@ -1,0 +1,128 @@
+package client
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/couch/request"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+const lockoutTime = 5 * time.Minute
+
+// lockingServer has one user, whom it locks out while five wrong passwords are younger than lockoutTime.
+type lockingServer struct {
+	mu       sync.Mutex
+	password string
+	failures []time.Time
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (s *lockingServer) RoundTrip(r *http.Request) (*http.Response, error) {
+	time.Sleep(time.Millisecond) // in virtual time, so that requests overlap
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, password, _ := r.BasicAuth()
+	status, reason := http.StatusOK, ""
+	switch n := len(s.failures); {
+	case n >= 5 && time.Since(s.failures[n-5]) < lockoutTime:
+		status, reason = http.StatusForbidden, LockedOut
+	case password != s.password:
+		s.failures = append(s.failures, time.Now())
+		status, reason = http.StatusUnauthorized, WrongPassword
+	case r.URL.Path == "/validated":
+		status, reason = http.StatusUnauthorized, WrongPassword
+	}
+	body := fmt.Sprintf(`{"reason":%q}`, reason)
+	if r.Method == http.MethodHead {
+		body = ""
+	}
+	return &http.Response{
+		StatusCode: status, Header: http.Header{"Content-Type": {"application/json"}},
+		Body: io.NopCloser(strings.NewReader(body)), ContentLength: -1, Request: r,
+	}, nil
+}
+
+func (s *lockingServer) client(password string) Couch {
+	return Couch{URL: &url.URL{Scheme: "http", Host: "couch", User: url.UserPassword("user", password)}, Transport: s}
+}
+
+// statusFor sends a request with the client's login.
+func statusFor(t *testing.T, c Couch, method, database string) int {
+	t.Helper()
+	res, err := c.Transport.RoundTrip(c.Request(t.Context(), method, request.Target{Segments: []string{database}}, c.Login(), nil, 0))
+	require.NoError(t, err)
+	return res.StatusCode
+}
+
+func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
+	for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodPut} {
+		for _, wasRight := range []bool{false, true} {
+			bubble.Test(t, func(t *testing.T) {
+				var logins Logins
+				server := &lockingServer{password: "new"}
+				ask := func() int { return statusFor(t, logins.Paced(server.client("old")), method, "db") }
+				if wasRight {
+					server.password = "old"
+					require.Equal(t, http.StatusOK, ask())
+					server.password = "new"
+					require.Equal(t, http.StatusUnauthorized, ask())
+				}
+
+				for start := time.Now(); time.Since(start) < 2*lockoutTime; time.Sleep(time.Second) {
+					var requests sync.WaitGroup
+					for range 6 {
+						requests.Go(func() { assert.Equal(t, http.StatusUnauthorized, ask()) })
+					}
+					requests.Wait()
+					require.Equal(t, http.StatusOK, statusFor(t, server.client("new"), method, "db"), "a neighbour, after %s", time.Since(start))
+				}
+
+				server.password = "old"
+				time.Sleep(longPause)
+				assert.Equal(t, http.StatusOK, ask())
+			})
+		}
+	}
+}
+
+func TestLockoutIsNamedAndItsEndIsNoticedSoon(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		server := &lockingServer{password: "right"}
+		healthy := new(Logins).Paced(server.client("right"))
+		start := time.Now()
+		for range 5 {
+			statusFor(t, server.client("wrong"), http.MethodGet, "db")
+		}
+
+		for ; time.Since(start) < lockoutTime; time.Sleep(time.Second) {
+			_, err := healthy.TryLogin(t.Context())
+			require.ErrorIs(t, err, ErrLockedOut)
+		}
+
+		time.Sleep(firstPause)
+		assert.Equal(t, http.StatusOK, statusFor(t, healthy, http.MethodPut, "db"))
+	})
+}
+
+func TestOnlyTheOwnLoginStartsAPause(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		server := &lockingServer{password: "right"}
+		own, worker := new(Logins).Paced(server.client("right")), server.client("wrong")
+		worker.Transport = own.Transport
+
+		require.Equal(t, http.StatusUnauthorized, statusFor(t, worker, http.MethodGet, "db"))
+		require.Equal(t, http.StatusUnauthorized, statusFor(t, own, http.MethodPut, "validated"))
+
+		assert.Equal(t, http.StatusOK, statusFor(t, own, http.MethodPut, "db"))
+	})
+}
