@@ -7,6 +7,10 @@ on:
       command:
         type: string
         required: true
+      keep:
+        description: A folder that later jobs get as an artifact of the same name.
+        type: string
+        default: ""
 
 permissions:
   contents: read
@@ -18,7 +22,8 @@ jobs:
     container:
       image: golang:1.26-bookworm
       # Tests kill processes whose children must be reaped, and set the clock of a running sidecar.
-      options: --init --cap-add SYS_PTRACE --shm-size 2g
+      # Those of the compose file create network and mount namespaces, which Docker's capabilities, seccomp and AppArmor forbid.
+      options: --init --privileged --shm-size 2g
     steps:
       - uses: actions/checkout@v7
         with:
@@ -35,6 +40,13 @@ jobs:
         run: bash -c "$COMMAND"
         env:
           COMMAND: ${{ inputs.command }}
+      - name: Keep the result
+        if: inputs.keep != ''
+        uses: actions/upload-artifact@v7
+        with:
+          name: ${{ inputs.keep }}
+          path: ${{ inputs.keep }}
+          if-no-files-found: error
       - name: Keep the output of the tests
         if: failure()
         uses: actions/upload-artifact@v7
