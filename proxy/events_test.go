@@ -12,7 +12,7 @@ import (
 // TestReadersOfOneUserLeavePlacesToOthers: a worker that opens one connection after the other
 // does not keep the next one from hearing of its lease.
 func TestReadersOfOneUserLeavePlacesToOthers(t *testing.T) {
-	h := newHub(zap.NewNop(), func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
+	h := newHub(zap.NewNop(), 0, func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
 	const greedy, modest = 1001, 1002
 	for n := range maxReaders {
 		if _, ok := h.take(greedy, nil); !ok {

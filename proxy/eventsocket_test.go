@@ -8,6 +8,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -17,8 +18,12 @@ import (
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/control"
 )
+
+// hubLeases is how many leases the sidecar of a connectedHub can hold.
+const hubLeases = 1000
 
 // connectedHub is a hub with one connection, which it has not accepted yet.
 type connectedHub struct {
@@ -52,7 +57,7 @@ func newConnectedHub(t *testing.T) *connectedHub {
 		h.calls <- w.Alive
 		return nil
 	}
-	h.hub = newHub(zap.New(core), snapshot, heard, func(leases.Conn) { h.calls <- "gone" }, func() { h.calls <- "dropped" })
+	h.hub = newHub(zap.New(core), hubLeases, snapshot, heard, func(leases.Conn) { h.calls <- "gone" }, func() { h.calls <- "dropped" })
 	t.Cleanup(h.close)
 	return h
 }
@@ -123,10 +128,11 @@ func TestWorkerThatDoesNotReadIsNotGone(t *testing.T) {
 		end    func(h *connectedHub)
 	}{
 		"a full socket, until the worker closes":  {eventBacklog / 2, func(h *connectedHub) { _ = h.worker.Close() }},
-		"a full backlog, until the sidecar stops": {eventBacklog * 2, func(h *connectedHub) { h.close() }},
+		"a full backlog, until the sidecar stops": {eventBacklog*2 + eventsPerLease*hubLeases, func(h *connectedHub) { h.close() }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newConnectedHub(t)
+			h.stall = time.Second
 			require.NoError(t, h.sidecar.(*net.UnixConn).SetWriteBuffer(1))
 			h.accept()
 			h.workerSends(`{"alive":"before"}` + "\n")
@@ -147,4 +153,36 @@ func TestWorkerThatDoesNotReadIsNotGone(t *testing.T) {
 			h.expect("gone", "served")
 		})
 	}
+}
+
+func TestReaderThatKeepsReadingSurvivesABurst(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		snapshot := func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }
+		h := newHub(zap.NewNop(), hubLeases, snapshot, nil, nil, func() { t.Error("a reader was dropped") })
+		worker, sidecar := net.Pipe()
+		r, _ := h.join(nil)
+		go func() {
+			defer sidecar.Close()
+			h.stream(sidecar, r)
+		}()
+		remote, leave := h.follow(nil)
+		defer leave()
+
+		const burst = 4 * hubLeases
+		for range burst {
+			h.publish(newEvent(control.EventReleased))
+		}
+		h.close()
+
+		for range 3 {
+			time.Sleep(eventStall - time.Second)
+			_, err := worker.Read(make([]byte, 1))
+			require.NoError(t, err)
+		}
+		lines := bufio.NewScanner(worker)
+		for range 1 + burst {
+			require.True(t, lines.Scan(), "the socket's stream has ended")
+			require.NotNil(t, <-remote, "the API's stream has ended")
+		}
+	})
 }

@@ -374,7 +374,7 @@ func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
 	defer slow.Close()
 	pad := newEvent(control.EventHeartbeat)
 	pad.Reason = leaseclient.LossReason(strings.Repeat("x", 4096))
-	for range 20 * eventBacklog {
+	for range r.hub.backlog + 20*eventBacklog {
 		r.hub.publish(pad)
 	}
 	if testutil.ToFloat64(r.opts.Metrics.dropped) == 0 {

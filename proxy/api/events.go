@@ -18,7 +18,9 @@ const (
 	// recheckEvery is how often the key of an open stream is verified again.
 	recheckEvery = 5 * time.Second
 	// streamWrite bounds the writing of one event.
-	streamWrite = 2 * time.Second
+	streamWrite = 10 * time.Second
+	// recheckTime bounds one verification of the key.
+	recheckTime = 2 * time.Second
 )
 
 // eventsPath is where events are streamed.
@@ -89,7 +91,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []b
 			if p.Class != audit.ClassAPIKey {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(r.Context(), streamWrite)
+			ctx, cancel := context.WithTimeout(r.Context(), recheckTime)
 			now, err := s.authenticate(ctx, r, false)
 			cancel()
 			switch {

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// maxLine bounds one event.
-	maxLine = 1 << 20
+	// maxLine bounds one event. A snapshot has up to a million leases.
+	maxLine = 1 << 30
 	// dialEvery is the pause between two attempts to connect to the event socket.
 	dialEvery = 20 * time.Millisecond
 	// redialEvery is the pause after the sidecar has turned a connection away, since it logs each of them.
