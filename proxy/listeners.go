@@ -178,7 +178,7 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 	return server{
 		name: name, ln: ln,
 		serve: func() error {
-			if err := srv.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
+			if err := srv.Serve(s.patient(name, ln)); !errors.Is(err, http.ErrServerClosed) {
 				return err
 			}
 			return nil
@@ -197,7 +197,7 @@ func (s *Sidecar) rabbitServer(ln net.Listener) server {
 	ctx, cancel := context.WithCancel(context.Background())
 	return server{
 		name: "amqp", ln: ln,
-		serve: func() error { return s.opts.Rabbit.Serve(ctx, ln) },
+		serve: func() error { return s.opts.Rabbit.Serve(ctx, s.patient("amqp", ln)) },
 		stop: func(end context.Context) error {
 			cancel()
 			return s.opts.Rabbit.Shutdown(end)
@@ -208,6 +208,7 @@ func (s *Sidecar) rabbitServer(ln net.Listener) server {
 // eventServer serves readers of events. It is stopped by closing the hub.
 func (s *Sidecar) eventServer(ln net.Listener) server {
 	var readers sync.WaitGroup
+	ln = s.patient("events", ln)
 	return server{
 		name: "events", ln: ln,
 		serve: func() error {
