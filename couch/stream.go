@@ -197,16 +197,23 @@ type progressBody struct {
 	r       io.Reader
 	control *http.ResponseController
 	timeout time.Duration
+	// ended is set at the end of the body. No deadline may be set after that; see [Handler.write].
+	ended bool
 }
 
 // Read implements [io.Reader].
 func (b *progressBody) Read(p []byte) (int, error) {
+	if b.ended {
+		return 0, io.EOF
+	}
 	// If the connection supports no deadlines, the server's own timeouts apply.
 	_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
-	return b.r.Read(p)
+	n, err := b.r.Read(p)
+	b.ended = errors.Is(err, io.EOF)
+	return n, err
 }
 
 // timedBody returns the worker's body with a time limit for each read.
 func (h *Handler) timedBody(w http.ResponseWriter, r *http.Request) io.Reader {
-	return &progressBody{r.Body, http.NewResponseController(w), h.opts.Timeout}
+	return &progressBody{r: r.Body, control: http.NewResponseController(w), timeout: h.opts.Timeout, ended: r.ContentLength == 0}
 }

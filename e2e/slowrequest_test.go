@@ -1,0 +1,79 @@
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// keptConn is one connection to a sidecar's listener for CouchDB.
+type keptConn struct {
+	*harness.Sidecar
+	conn net.Conn
+}
+
+func keepConn(s *harness.Sidecar) keptConn {
+	s.World.T.Helper()
+	conn, err := net.Dial("tcp", s.Couch)
+	require.NoError(s.World.T, err)
+	s.World.T.Cleanup(func() { _ = conn.Close() })
+	require.NoError(s.World.T, conn.SetDeadline(time.Now().Add(2*time.Minute)))
+	return keptConn{s, conn}
+}
+
+// send sends a request for a path in the test's database.
+func (c keptConn) send(method, path, body string) {
+	c.World.T.Helper()
+	r, err := http.NewRequest(method, "http://"+c.Couch+"/"+c.World.DB+path, strings.NewReader(body))
+	require.NoError(c.World.T, err)
+	c.World.Credentials(r)
+	r.Header.Set("Content-Type", "application/json")
+	require.NoError(c.World.T, r.Write(c.conn))
+}
+
+// status reads a whole response.
+func (c keptConn) status() int {
+	c.World.T.Helper()
+	response, err := http.ReadResponse(bufio.NewReader(c.conn), nil)
+	require.NoError(c.World.T, err)
+	_, err = io.Copy(io.Discard, response.Body)
+	require.NoError(c.World.T, err)
+	return response.StatusCode
+}
+
+func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
+	t.Parallel()
+	for _, slow := range []struct{ name, method, path string }{
+		{"deletion", http.MethodDelete, "/x"},
+		{"empty attachment", http.MethodPut, "/x/empty"},
+	} {
+		t.Run(slow.name, func(t *testing.T) {
+			t.Parallel()
+			const timeout = 3 * time.Second
+			j := startWatchedJob(t, "", "FENCERIDER_WRITE_TIMEOUT="+timeout.String())
+			j.Wrote("x", `{"target":"x"}`)
+			path := fmt.Sprint(slow.path, "?rev=", j.World.Get("x")["_rev"])
+			c := keepConn(j.Sidecar)
+
+			// A job's write waits for the store for twice its time limit.
+			j.store.Down(true)
+			c.send(slow.method, path, "")
+			require.Equal(t, http.StatusServiceUnavailable, c.status())
+			j.store.Down(false)
+			j.Ready()
+
+			c.send(http.MethodGet, "/_changes?feed=longpoll&since=now&timeout=1500", "") // a quick request can outrun its cancellation
+			assert.Equal(t, http.StatusOK, c.status())
+		})
+	}
+}
