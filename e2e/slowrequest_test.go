@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -65,7 +66,7 @@ func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
 			path := fmt.Sprint(slow.path, "?rev=", j.World.Get("x")["_rev"])
 			c := keepConn(j.Sidecar)
 
-			// A job's write waits for the store for twice its time limit.
+			// A job's write waits for the store beyond its time limit.
 			j.store.Down(true)
 			c.send(slow.method, path, "")
 			require.Equal(t, http.StatusServiceUnavailable, c.status())
@@ -76,4 +77,33 @@ func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
 			assert.Equal(t, http.StatusOK, c.status())
 		})
 	}
+}
+
+func TestShutdownReleasesLeasesBesideOpenReads(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	couch, url := harness.Link(t, w.Couch)
+	s := w.Holding("guarded", "x", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_TTL_DEFAULT=30s",
+		"FENCERIDER_DRAIN_TIMEOUT=10m", "FENCERIDER_SHUTDOWN_TIMEOUT=10m")
+	s.Ready()
+	events := s.Events()
+	open := func(path string) keptConn {
+		c, seen := keepConn(s), couch.Seen(path)
+		c.send(http.MethodGet, path, "")
+		require.True(t, harness.Soon(seen), path)
+		return c
+	}
+	open("/_changes?feed=continuous&heartbeat=1000")
+	open("/_changes?feed=longpoll&heartbeat=1000&since=now")
+	release := couch.HoldAnswers()
+	defer release()
+	slow := open("/_all_docs")
+
+	s.Signal(syscall.SIGTERM)
+
+	harness.Until(t, events, "lease_released")
+	release()
+	w.Released("x")
+	assert.Equal(t, http.StatusOK, slow.status(), "the slow read")
+	assert.Zero(t, s.Status())
 }

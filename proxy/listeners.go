@@ -37,6 +37,8 @@ type server struct {
 	serve func() error
 	// stop refuses new work and waits for the running work.
 	stop func(ctx context.Context) error
+	// finish, if set, waits for the work that stop has left running because that work needs no lease.
+	finish func(ctx context.Context) error
 }
 
 // listen opens every listener, or none.
@@ -175,7 +177,7 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 		srv.Handler, srv.MaxHeaderBytes = serveHalfClosed(h), maxCouchHeaders
 		srv.ReadHeaderTimeout, srv.IdleTimeout = couchIdleTime, couchIdleTime
 	}
-	return server{
+	v := server{
 		name: name, ln: ln,
 		serve: func() error {
 			if err := srv.Serve(s.patient(name, ln)); !errors.Is(err, http.ErrServerClosed) {
@@ -190,6 +192,22 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 			return nil
 		},
 	}
+	if name == "couch" {
+		v.finish = v.stop
+		v.stop = func(ctx context.Context) error { return s.stopWrites(ctx, srv) }
+	}
+	return v
+}
+
+// stopWrites makes a server for CouchDB refuse new requests, and waits for its writes.
+func (s *Sidecar) stopWrites(ctx context.Context, srv *http.Server) error {
+	noWait, cancel := context.WithCancel(ctx)
+	cancel()
+	_ = srv.Shutdown(noWait) // fails while a request is open
+	if err := s.opts.Couch.Shutdown(ctx); err != nil {
+		return errors.Join(err, srv.Close())
+	}
+	return nil
 }
 
 // rabbitServer serves AMQP.

@@ -78,7 +78,7 @@ type Options struct {
 	Waits  *roster.Waits
 	Jobs   *jobs.Table
 	// Couch and Rabbit are the adapters that workers connect to. A nil adapter is off.
-	Couch  http.Handler
+	Couch  CouchAdapter
 	Rabbit Rabbit
 	// API says who may use the lease API, and how much. The sidecar adds the parts.
 	API api.Options
@@ -177,4 +177,11 @@ type Child struct {
 	// longer than Time, its lease is left to expire.
 	Ended <-chan struct{}
 	Time  time.Duration
+}
+
+// CouchAdapter serves the workers' requests for CouchDB.
+type CouchAdapter interface {
+	http.Handler
+	// Shutdown ends the feeds, and waits for the requests that may write.
+	Shutdown(ctx context.Context) error
 }

@@ -123,7 +123,7 @@ func start(t *testing.T, mod ...func(*setup)) *running {
 	owner := leaseclient.Owner{PrincipalID: "prn", ClientID: "c", CredentialID: "k", InstanceID: "i"}
 	o := setup{HeartbeatFirst: time.Minute, Settle: 15 * time.Second, Options: Options{
 		Store: r.store, Gate: &gate{}, Waits: &roster.Waits{}, Owner: owner, Policy: func() *policy.Policy { return nil },
-		Couch: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, r.TLS != nil) }),
+		Couch: tlsEcho{},
 		API: api.Options{
 			Local: api.Principal{Class: audit.ClassLocal, Owner: owner, Grant: api.LocalGrant(identity)}, Identity: identity,
 			Classes: []string{"default"}, Deadline: 5 * time.Second, DeadlineCeiling: time.Minute,
@@ -502,3 +502,9 @@ func TestHandlersSeeTLS(t *testing.T) {
 		t.Errorf("%v bytes were counted", in)
 	}
 }
+
+// tlsEcho is a [CouchAdapter] that responds whether a request has come with TLS.
+type tlsEcho struct{}
+
+func (tlsEcho) ServeHTTP(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.TLS != nil) }
+func (tlsEcho) Shutdown(context.Context) error                   { return nil }

@@ -72,6 +72,12 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			return stopAll(ctx, by("control", "api", "admin", "events"))
 		}},
 		{"write releases to the registry", min(s.opts.Drain, releasesTime), s.finishReleases},
+		{"finish reads", s.opts.Drain, func(ctx context.Context) (err error) {
+			for _, v := range by("couch") {
+				err = errors.Join(err, v.finish(ctx))
+			}
+			return err
+		}},
 	} {
 		if p.limit <= 0 {
 			continue // the sidecar has no worker as its child
