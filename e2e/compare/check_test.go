@@ -44,6 +44,9 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 		// message whose confirm was cut off may arrive twice.
 		within("mails", fenced.mails, direct.runs+1, direct.runs*mailsPerRun)
 		within("runs with a result", len(slices.Compact(slices.Sorted(slices.Values(fenced.results)))), 1, direct.runs)
+		if s.namesLease && !slices.IsSorted(firstArrivals(fenced.results)) {
+			problems = append(problems, fmt.Sprintf("%v: a lost run names its lease, and stores its result behind a later run's", j))
+		}
 		return problems
 	}
 	// Only a run that took place adds mails and a result.
@@ -58,6 +61,16 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 		problems = append(problems, fmt.Sprintf("%v: the revoked run has stored its result", j))
 	}
 	return problems
+}
+
+// firstArrivals returns the runs in the order of their results, without late duplicates.
+func firstArrivals(results []int) (runs []int) {
+	for _, run := range results {
+		if !slices.Contains(runs, run) {
+			runs = append(runs, run)
+		}
+	}
+	return runs
 }
 
 // disorder names the runs that start behind a job of their target that was delivered later.
@@ -141,11 +154,12 @@ func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 		"a lost job that is not saved":        {couchDown, false, lost, lost, "0 results"},
 		"a lost job that runs in the outage":  {couchDown, false, lost, counts(3, 4, 0, 3), "3 runs"},
 		"a refused write of a redelivery":     {brokerDown, false, counts(2, 4, 0, 1, 2), rerun, ""},
+		"a lost run's late result":            {brokerDown, false, rerun, counts(2, 4, 0, 2, 1), "names its lease"},
 		"a redelivery that stores no results": {brokerDown, false, rerun, counts(2, 3, 0), "0 runs with a result"},
 	} {
 		j := &job{wave: &wave{fault: c.fault, at: beforeWrite}, struck: !c.follower}
 		c.fenced.longOutage = j.wave.outlastsWait(0)
-		problems := (&scenario{afterError: acknowledges}).differences(j, c.direct, c.fenced)
+		problems := (&scenario{afterError: acknowledges, namesLease: true}).differences(j, c.direct, c.fenced)
 		if c.want == "" {
 			assert.Empty(t, problems, name)
 		} else {

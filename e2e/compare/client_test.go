@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -106,7 +107,7 @@ type statusError struct{ harness.Answer }
 func (e statusError) Error() string { return fmt.Sprintf("status %d, %.200q", e.Code, e.Body) }
 
 // save changes the document of a job. It tries to create the document first, so that an outage meets a write, not a read.
-func save(w *harness.World, couch string, j *job, change func(*record)) error {
+func save(w *harness.World, couch string, j *job, lease string, change func(*record)) error {
 	doc := record{ID: fmt.Sprint(j.number), Target: j.target}
 	for {
 		change(&doc)
@@ -114,7 +115,7 @@ func save(w *harness.World, couch string, j *job, change func(*record)) error {
 		if err != nil {
 			return err
 		}
-		response, err := w.Do("http://"+couch, http.MethodPut, "/"+doc.ID, string(body))
+		response, err := put(w, "http://"+couch+"/"+w.DB+"/"+doc.ID, lease, body)
 		if err == nil && response.Code == http.StatusConflict {
 			response, err = w.Do("http://"+couch, http.MethodGet, "/"+doc.ID, "")
 		}
@@ -129,4 +130,18 @@ func save(w *harness.World, couch string, j *job, change func(*record)) error {
 			return err
 		}
 	}
+}
+
+// put stores a document, and names its lease unless that is empty.
+func put(w *harness.World, url, lease string, body []byte) (harness.Answer, error) {
+	r, err := http.NewRequest(http.MethodPut, url, bytes.NewReader(body))
+	if err != nil {
+		return harness.Answer{}, err
+	}
+	w.Credentials(r)
+	r.Header.Set("Content-Type", "application/json")
+	if lease != "" {
+		r.Header.Set("Fencerider-Lease", lease)
+	}
+	return w.Send(r)
 }

@@ -16,6 +16,8 @@
 // A revoked run stores no result, and the jobs of a target start in the order of their delivery. In a wave without
 // a fault, a first run has the flag redelivered only if it has that flag directly.
 //
+// In half of the seeds, the worker names its lease. The result of a run that has lost its connection then never follows a later run's.
+//
 // Every third seed has a second scenario, with a single active consumer. There the jobs of a target start in the order of
 // their publishing: in bursts, while a worker stops gracefully, and while Valkey restarts or fails over for 12 s.
 // A job whose delivery crosses the worker's basic.cancel has no place in that order.

@@ -88,8 +88,10 @@ type scenario struct {
 	afterError  handling
 	publishesOn route
 	confirms    bool
-	waves       []*wave
-	jobs        []*job
+	// namesLease is set if the worker names its job's lease in each write.
+	namesLease bool
+	waves      []*wave
+	jobs       []*job
 }
 
 func oneOf[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }
@@ -118,6 +120,7 @@ func generate(seed uint64) *scenario {
 	s.addWave(r, first.kind, oneOf(r, first.lasts...))
 	s.addWave(r, second.kind, second.lasts[0])
 	s.addBurst(r, burst, 0)
+	s.namesLease = r.IntN(2) == 0
 	return s
 }
 
@@ -205,6 +208,9 @@ func (h handling) repeats() bool { return h == requeues || h == retries }
 func (s *scenario) String() string {
 	lines := []string{fmt.Sprintf("%s queue, prefetch %d; %d replicas x %d connections x %d channels x %d threads; publishes on %s, confirms: %v; after an error the worker %s",
 		s.queue, s.prefetch, s.replicas, s.connections, s.channels, s.threads, s.publishesOn, s.confirms, s.afterError)}
+	if s.namesLease {
+		lines = append(lines, "the worker names its leases")
+	}
 	if s.singleActive {
 		lines = append(lines, "the queue has a single active consumer")
 	}

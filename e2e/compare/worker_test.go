@@ -24,7 +24,7 @@ const (
 
 var errJobFails = errors.New("the job fails by itself")
 
-// consumer is one consuming channel of a worker. It knows nothing of leases.
+// consumer is one consuming channel of a worker.
 type consumer struct {
 	*side
 	name       string
@@ -185,12 +185,27 @@ func (r *run) store(ctx context.Context) error {
 	case r.attempt < r.job.failures:
 		return errJobFails
 	case r.job.wave.output == document:
-		return save(r.w, r.couchHost, r.job, func(doc *record) { doc.Results, doc.Note = append(doc.Results, r.number), "" })
+		return save(r.w, r.couchHost, r.job, r.lease(), func(doc *record) { doc.Results, doc.Note = append(doc.Results, r.number), "" })
 	default:
-		return r.out.publish(ctx, r.w.Queue, amqp091.Publishing{
+		return r.publish(ctx, r.w.Queue, amqp091.Publishing{
 			Headers: amqp091.Table{"target": r.job.target}, Body: fmt.Appendf(nil, resultFormat, r.job.number, r.number),
 		})
 	}
+}
+
+// lease returns the lease that the run names in its writes; empty for none.
+func (r *run) lease() string {
+	if id, ok := r.delivery.Headers["x-fencerider-job-lease"].(string); ok && r.namesLease {
+		return id
+	}
+	return ""
+}
+
+func (r *run) publish(ctx context.Context, queue string, m amqp091.Publishing) error {
+	if lease := r.lease(); lease != "" {
+		m.Headers["x-fencerider-lease"] = lease
+	}
+	return r.out.publish(ctx, queue, m)
 }
 
 // handle is the worker's handling of an error.
@@ -207,7 +222,7 @@ func (r *run) handle(ctx context.Context) error {
 	case r.afterError == retries:
 		again := r.job.message()
 		again.Headers["attempt"] = int32(r.attempt + 1)
-		if err := r.out.publish(ctx, r.delayQueue, again); err != nil {
+		if err := r.publish(ctx, r.delayQueue, again); err != nil {
 			return errors.Join(err, r.delivery.Nack(false, true))
 		}
 		return r.delivery.Ack(false)
@@ -221,7 +236,7 @@ func (r *run) handle(ctx context.Context) error {
 // storeNote marks the job's document as failed. It tries until the note is stored or forbidden.
 func (r *run) storeNote(ctx context.Context) {
 	for {
-		err := save(r.w, r.couchHost, r.job, func(doc *record) { doc.Results, doc.Note = nil, "failed" })
+		err := save(r.w, r.couchHost, r.job, r.lease(), func(doc *record) { doc.Results, doc.Note = nil, "failed" })
 		status, _ := errors.AsType[statusError](err)
 		if err == nil || status.Code == http.StatusForbidden || !retry.Sleep(ctx, retryPause) {
 			r.logf("stores a note: %v", err)

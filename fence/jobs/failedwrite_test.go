@@ -130,6 +130,13 @@ func TestRefusedWriteEndsInASecondRunARetryOrOneAlert(t *testing.T) {
 		{ofHand, "start a, lose a, start keyless, fail as stale, ack keyless, ack a", "a runs again, lost_result"},
 		{ofHand, "start a, start keyless, fail briefly, ack keyless, ack a", "a runs again, lost_result"},
 
+		// Writes that name a lease.
+		{onWrite, "start a, start b, start keyless, name b, fail briefly, ack a, ack b, ack keyless", "b runs again"},
+		{byKey, "start a, start b, name b, fail for good, ack b", "lost_result"},
+		{byKey, "start a, start b, name b, lose b, ack b, fail for good, ack a", "b runs again"},
+		{byKey, "start a, name a, lose a, start a2, fail as stale, ack a, fail briefly, ack a2", "a runs again"},
+		{ofHand, "start a, name a, lose a, start keyless, fail as stale, ack keyless, ack a", "a runs again"},
+
 		// Jobs that are acknowledged before their work.
 		{byKey, "start a, ack a, fail as stale, fail as stale", "lost_result"},
 		{byKey, "start a, ack a, wait 5m, fail as stale", "lost_result"},
