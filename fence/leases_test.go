@@ -217,9 +217,9 @@ func TestWriteUsesTheOnlyJobThatItsWorkerHasInHand(t *testing.T) {
 
 func TestOnlyAWriteWithATargetAndWithoutANamedLeaseAcquiresOne(t *testing.T) {
 	onWrite := policy.Decision{Verdict: policy.Fenced, OnWrite: true}
-	assert.True(t, fence.Acquires(&pool{}, onWrite, ""))
-	assert.False(t, fence.Acquires(nil, onWrite, ""), "without a pool")
-	assert.False(t, fence.Acquires(&pool{}, onWrite, "lease"), "with a named lease")
-	assert.False(t, fence.Acquires(&pool{}, policy.Decision{Verdict: policy.Fenced}, ""), "without acquire: on_write")
-	assert.False(t, fence.Acquires(&pool{}, policy.Decision{Verdict: policy.Deny, OnWrite: true}, ""), "denied")
+	assert.True(t, fence.Acquires(&fencetest.Leases{}, &pool{}, onWrite, ""))
+	assert.False(t, fence.Acquires(&fencetest.Leases{}, nil, onWrite, ""), "without a pool")
+	assert.False(t, fence.Acquires(&fencetest.Leases{}, &pool{}, onWrite, "lease"), "with a named lease")
+	assert.False(t, fence.Acquires(&fencetest.Leases{}, &pool{}, policy.Decision{Verdict: policy.Fenced}, ""), "without acquire: on_write")
+	assert.False(t, fence.Acquires(&fencetest.Leases{}, &pool{}, policy.Decision{Verdict: policy.Deny, OnWrite: true}, ""), "denied")
 }

@@ -1,0 +1,88 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// startAcquiringOnWrite starts a sidecar whose jobs may write for any target, which they name in the field t.
+func startAcquiringOnWrite(t *testing.T, w *harness.World) *harness.Sidecar {
+	t.Helper()
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 2
+couch: {rules: [{database: "*", identity: {target_id: "{doc.t}"}, acquire: on_write}]}
+rabbit:
+  rules: [{exchange: "", identity: {target_id: "{body.t}"}, acquire: on_write}]
+  acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery, retry_and_reply: with_job, lost_job: names_lease}]`)
+	s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=1m")
+	s.Ready()
+	return s
+}
+
+// arrivingNamedWrites makes writes of each kind for a target under a job's lease, and returns the kinds that the servers
+// hold afterwards. The messages have all fields of the job, as a retry does.
+func arrivingNamedWrites(t *testing.T, s *harness.Sidecar, job amqp091.Delivery, target string) (arrived []string) {
+	t.Helper()
+	w, lease := s.World, job.Headers["x-fencerider-job-lease"].(string)
+	id := leaseclient.NewID("doc")
+	document := func(kind string) string { return fmt.Sprintf(`{"_id":"%s-%s","t":%q}`, kind, id, target) }
+	for path, body := range map[string]string{"": document("post"), "/_bulk_docs": `{"docs":[` + document("bulk") + `,{"t":"third"}]}`} {
+		r, err := http.NewRequest(http.MethodPost, "http://"+s.Couch+"/"+w.DB+path, strings.NewReader(body))
+		require.NoError(t, err)
+		r.Header = http.Header{"Content-Type": {"application/json"}, "Fencerider-Lease": {lease}}
+		w.Credentials(r)
+		_, err = w.Send(r)
+		require.NoError(t, err)
+	}
+	for _, kind := range []string{"first", "second"} {
+		m := amqp091.Publishing{Headers: amqp091.Table{"x-fencerider-lease": lease}, Body: []byte(document(kind))}
+		confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, m)
+		require.NoError(t, err)
+		confirm.Wait()
+	}
+
+	for _, kind := range []string{"post", "bulk"} {
+		stored, err := w.Do(w.Bare(), http.MethodGet, "/"+kind+"-"+id, "")
+		require.NoError(t, err)
+		if stored.Code == http.StatusOK {
+			arrived = append(arrived, kind)
+		}
+	}
+	for range w.Received() {
+		arrived = append(arrived, "message")
+	}
+	return arrived
+}
+
+func TestWriteThatNamesALeaseIsDecidedByThatLease(t *testing.T) {
+	t.Parallel()
+	all := []string{"post", "bulk", "message", "message"}
+	w := harness.NewWorld(t)
+	s := startAcquiringOnWrite(t, w)
+	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+
+	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
+	again, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+	require.NoError(t, err)
+	second := harness.Next(t, "the second run", again)
+
+	for _, target := range []string{"own", "other"} {
+		assert.Empty(t, arrivingNamedWrites(t, s, lost, target), "the lost run writes for the target %s", target)
+		assert.Equal(t, all, arrivingNamedWrites(t, s, second, target), "the second run writes for the target %s", target)
+	}
+
+	require.NoError(t, second.Ack(false))
+	takeFromNewQueue(t, startAcquiringOnWrite(t, w), "-later-jobs", `{"t":"own"}`)
+	assert.NotContains(t, s.Logs(), "lost_result")
+	assert.Empty(t, arrivingNamedWrites(t, s, second, "own"), "the acknowledged run writes beside the next job")
+}
