@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // startAcquiringOnWrite starts a sidecar whose jobs may write for any target, which they name in the field t.
@@ -85,4 +86,28 @@ func TestWriteThatNamesALeaseIsDecidedByThatLease(t *testing.T) {
 	takeFromNewQueue(t, startAcquiringOnWrite(t, w), "-later-jobs", `{"t":"own"}`)
 	assert.NotContains(t, s.Logs(), "lost_result")
 	assert.Empty(t, arrivingNamedWrites(t, s, second, "own"), "the acknowledged run writes beside the next job")
+}
+
+func TestLogNamesALeaseInTheWrongHeader(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := startAcquiringOnWrite(t, w)
+	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	lease := job.Headers["x-fencerider-job-lease"].(string)
+
+	// The first message has all headers of its job, which is no mistake.
+	for _, headers := range []amqp091.Table{job.Headers, {"Fencerider-Lease": lease}} {
+		confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, amqp091.Publishing{Headers: headers, Body: job.Body})
+		require.NoError(t, err)
+		require.True(t, confirm.Wait())
+	}
+	r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/result", strings.NewReader(`{"t":"own"}`))
+	require.NoError(t, err)
+	r.Header.Set("X-Fencerider-Lease", lease)
+	w.Credentials(r)
+	_, err = w.Send(r)
+	require.NoError(t, err)
+
+	leasetest.Eventually(t, "the log names the header of requests", func() bool { return strings.Contains(s.Logs(), "use Fencerider-Lease") })
+	assert.Regexp(t, `use x-fencerider-lease.*"header":"Fencerider-Lease"`, s.Logs())
 }

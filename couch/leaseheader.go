@@ -1,0 +1,27 @@
+package couch
+
+import (
+	"net/http"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+// named returns the lease that a request names.
+func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get(fence.HTTPHeaderLease)) }
+
+// warnOfWrongHeader logs a write whose lease is in a header that is meant for messages.
+func (h *Handler) warnOfWrongHeader(r *http.Request) {
+	for header := range r.Header {
+		forMessages := strings.EqualFold(header, fence.HeaderLease) || strings.EqualFold(header, jobs.HeaderJobLease)
+		if forMessages && named(r) == "" {
+			h.wrongHeader.Do(func() {
+				h.opts.Logger.Warn("a request has its lease in the wrong header, and so names none; use Fencerider-Lease",
+					zap.String("header", header))
+			})
+		}
+	}
+}
