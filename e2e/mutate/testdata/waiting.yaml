@@ -30,14 +30,14 @@
   test: TestKnownTroublesLoseNoJob/backlog
 - rule: a requeued job gets its place back
   file: rabbit/dispatch/order.go
-  from: "if !since.Before(a.delivered) {"
-  to: "if true {"
+  from: "if since.Before(a.delivered) {"
+  to: "if false {"
   package: e2e/queuesim
   test: TestKnownTroublesLoseNoJob/requeue
 - rule: a poller waits for a job at risk
   file: rabbit/dispatch/staying.go
-  from: "if !slices.ContainsFunc(ch.held.queue, awaitable) {"
-  to: "if true || !slices.ContainsFunc(ch.held.queue, awaitable) {"
+  from: "if !slices.ContainsFunc(from.held.all, awaitable) {"
+  to: "if true || !slices.ContainsFunc(from.held.all, awaitable) {"
   package: e2e/queuesim
   test: TestKnownTroublesLoseNoJob/poller
 - rule: a requeue leaves a note
