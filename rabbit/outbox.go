@@ -2,7 +2,6 @@ package rabbit
 
 import (
 	"slices"
-	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
@@ -51,11 +50,9 @@ type outbox struct {
 	size  int
 	// urgent has small frames that are written before the queue. Queued frames may depend on them.
 	urgent []byte
-	// current is the latest write, whose buffer the next one reuses. The broker writer owns it while writing is set. wrote
-	// is when it began.
+	// current is the latest write, whose buffer the next one reuses. The broker writer owns it while writing is set.
 	current brokerWrite
 	writing bool
-	wrote   time.Time
 	// closed is set once the loop has finished, and writes no further frame to the broker.
 	closed bool
 }
@@ -118,8 +115,8 @@ func (l *loop) forward() bool {
 	case l.session.Lost():
 		l.onWritten(errBrokerLost)
 	default:
-		o.writing, o.wrote = true, l.host.now()
-		w.excused, w.present, w.grace = l.excused(o.wrote), l.presence.exists, l.grace()
+		o.writing = true
+		w.excused, w.present, w.grace = l.excused(l.host.now()), l.presence.exists, l.grace()
 		l.host.write(*w)
 	}
 	return true
