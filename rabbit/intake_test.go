@@ -61,7 +61,7 @@ func reading(t *testing.T, between bool, test func(t *testing.T, in *intake, wor
 	bubble.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		defer func() { _ = far.Close() }()
-		in := &intake{conn: lateSocket{near}, onBytes: func(int, int) {}}
+		in := &intake{conn: lateSocket{near}, onBytes: func(int, int) {}, received: received}
 		in.setReading(nil, true)
 		go func() {
 			defer in.setReading(nil, false)

@@ -28,6 +28,11 @@ func TestKernelTellsWhichBytesAreUnreadAndUnsent(t *testing.T) {
 	_, err = io.WriteString(sender, "12345")
 	must(t, err)
 	leasetest.Eventually(t, "five bytes are unread", func() bool { return unread(receiver) == 5 })
+	assert.EqualValues(t, 5, received(receiver), "unread bytes count as received")
+	_, err = io.ReadFull(receiver, make([]byte, 5))
+	must(t, err)
+	assert.EqualValues(t, 5, received(receiver), "so do bytes that were read")
+
 	go func() { _, _ = sender.Write(filler) }() // more than the sockets can take
 	leasetest.Eventually(t, "bytes wait in the sender's socket", func() bool { return !allSent(sender) })
 }
