@@ -23,7 +23,8 @@ type Address struct {
 
 // Parse reads an address. From a list of addresses, as Celery allows, it takes the first.
 func Parse(text string) (Address, bool) {
-	m := parts.FindStringSubmatch(strings.TrimSpace(text))
+	first := Split(strings.TrimSpace(text))[0]
+	m := parts.FindStringSubmatch(strings.TrimRight(first, ",; \t\r\n"))
 	if m == nil {
 		return Address{}, false
 	}
