@@ -15,6 +15,9 @@ type server struct {
 	title, option string
 	// address matches the server's addresses, without their logins.
 	address *regexp.Regexp
+	// stem matches the names of variables with its host, and port is its usual port, on which the sidecar listens.
+	stem *regexp.Regexp
+	port string
 }
 
 var (
@@ -23,16 +26,20 @@ var (
 		"COUCHDB_URL": {
 			"CouchDB", "couchdb-env",
 			regexp.MustCompile(`(?i)\bhttps?://(?:[^/\s]*:[56]984\b|[\w-]*couch(?:db)?(?:\.[\w.-]+)?(?::443|:80)?(?:[/\s]|$))`),
+			redirect.CouchDBStem, "5984",
 		},
-		"AMQP_URL": {"RabbitMQ", "amqp-env", regexp.MustCompile(`(?i)\b(?:py)?amqps?://[^/\s]*`)},
+		"AMQP_URL": {"RabbitMQ", "amqp-env", regexp.MustCompile(`(?i)\b(?:py)?amqps?://[^/\s]*`), redirect.RabbitMQStem, "5672"},
 	}
 	login = regexp.MustCompile(`://\S*@`)
-	// accessName matches names of variables that lead to a server.
-	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER).*(HOST|ADDR|UR[LI]|DSN|PASS)`)
+	// urlName matches names of variables with a URL.
+	urlName = regexp.MustCompile(`(?i)(ur[li]|dsn)$`)
 )
 
-// sidecarHost begins the address of each listener of the sidecar.
-const sidecarHost = "127.0.0.1:"
+const (
+	sidecarIP = "127.0.0.1"
+	// sidecarHost begins the address of each listener of the sidecar.
+	sidecarHost = sidecarIP + ":"
+)
 
 // leadsToSidecar reports whether a value is an address of the sidecar.
 func leadsToSidecar(value string) bool {
@@ -47,15 +54,17 @@ func (s server) namedIn(value string) bool {
 }
 
 // findVariables returns the usual variable of a server, and those whose values are addresses of such a server.
-func (s server) findVariables(env node, usual string) ([]string, error) {
-	var names, hosts []string
+func (s server) findVariables(env variables, usual string) ([]string, error) {
+	var names, hosts, expandedHosts []string
 	for _, v := range env.items() {
 		a, ok := redirect.Parse(v.str("value"))
 		if ok && (v.str("name") == usual || s.namedIn(a.Scheme+"://"+a.Host)) {
+			expanded, _ := redirect.Parse(env.values[v.str("name")])
 			names, hosts = append(names, v.str("name")), append(hosts, a.Host)
+			expandedHosts = append(expandedHosts, cmp.Or(strings.TrimSuffix(expanded.Host, ":"+s.port), a.Host))
 		}
 	}
-	if len(slices.Compact(hosts)) > 1 {
+	if len(slices.Compact(hosts)) > 1 && len(slices.Compact(expandedHosts)) > 1 {
 		return nil, fmt.Errorf("%s name different hosts of %s, and a sidecar serves only one; choose its variables with --%s",
 			strings.Join(names, " and "), s.title, s.option)
 	}
@@ -70,9 +79,14 @@ func (w *workload) addressVariables(worker node, s server, usual string) ([]stri
 	case chosen != "":
 		return strings.Split(chosen, ","), nil
 	}
-	names, err := s.findVariables(worker.get("env"), usual)
-	if err != nil || usual != "AMQP_URL" {
-		return names, err
+	env := variablesOf(worker)
+	names, err := s.findVariables(env, usual)
+	if err != nil {
+		return nil, err
+	}
+	names = append(names, w.furtherVariables(env, s, names)...)
+	if usual != "AMQP_URL" {
+		return names, nil
 	}
 	brokers, err := w.celeryBrokers(worker)
 	for _, name := range brokers {
@@ -93,12 +107,19 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	listener := redirect.Listener{Address: redirect.Address{Scheme: standard.Scheme, Host: standard.Host}, LogsIn: true}
 	// Celery is most likely to use the virtual host of an address that the manifest shows.
 	var firstShown *redirect.Address
+	env := variablesOf(worker)
 	for _, name := range names {
 		name, path, hasPath := strings.Cut(strings.TrimSpace(name), "=")
 		old := worker.get("env").named(name)
-		own, shown := redirect.Parse(old.str("value"))
+		own, shown := env.urlIn(name)
 		ofCelery := slices.Contains(redirect.CeleryBrokers, name)
 		switch {
+		case !hasPath && portName.MatchString(name) && !strings.Contains(env.values[name], ":"):
+			w.setVariable(worker, name, s.port)
+			continue
+		case !hasPath && !ofCelery && name != usual.str("name") && env.hasHost(name):
+			w.redirectHost(worker, env, s, name)
+			continue
 		case hasPath:
 			own.Path, own.Options = path, ""
 		case shown:
@@ -107,6 +128,9 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 			own = *firstShown
 		default:
 			own = standard
+			if base, rest := cutBase(env.values[name]); base != "" && strings.HasPrefix(rest, "/") {
+				own.Path = rest
+			}
 			if old.exists() || ofCelery {
 				w.warn("the manifest does not show the address in %s; if it has a database or a virtual host, say so with --%s %s=/NAME",
 					name, s.option, name)
@@ -120,33 +144,10 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	return nil
 }
 
-// warnOfBypasses names the ways to the servers that do not lead through the sidecar.
-func (w *workload) warnOfBypasses(worker node) {
-	direct := func(value string) bool {
-		backend := redirect.CouchDBBackend(value) && !leadsToSidecar(value)
-		return backend || servers["COUCHDB_URL"].namedIn(value) || servers["AMQP_URL"].namedIn(value)
+// urlIn returns the URL of a variable. References stay in it, unless they hide its parts.
+func (env variables) urlIn(name string) (redirect.Address, bool) {
+	if a, ok := redirect.Parse(env.named(name).str("value")); ok {
+		return a, true
 	}
-	for _, c := range w.containers() {
-		var places []string
-		for _, v := range c.get("env").items() {
-			name, value := v.str("name"), v.str("value")
-			hiddenBackend := name == redirect.CeleryBackend && v.get("valueFrom").exists()
-			if direct(value) || hiddenBackend || accessName.MatchString(name) && !strings.Contains(value+":", sidecarHost) {
-				places = append(places, name)
-			}
-		}
-		if direct(commandLine(c)) {
-			places = append(places, "its command")
-		}
-		if len(places) > 0 && c != w.sidecar() {
-			w.warn("container %s keeps an address or a password of a server in %s; what it writes there directly is not fenced. "+
-				"--couchdb-env and --amqp-env lead the worker's URLs to the sidecar", c.str("name"), strings.Join(places, ", "))
-		}
-	}
-	for _, from := range worker.get("envFrom").items() {
-		if w.option("couchdb-env") == "" || w.option("amqp-env") == "" {
-			w.warn("container %s takes variables from %s; name those with addresses, and their paths, with --couchdb-env and --amqp-env",
-				worker.str("name"), cmp.Or(from.str("secretRef", "name"), from.str("configMapRef", "name")))
-		}
-	}
+	return redirect.Parse(env.values[name])
 }

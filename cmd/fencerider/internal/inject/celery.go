@@ -32,8 +32,9 @@ func (w *workload) celeryBrokers(worker node) ([]string, error) {
 				"move the address to the variable %s", worker.str("name"), redirect.CeleryBroker)
 		}
 	}
+	values := expandedValues(env)
 	return slices.DeleteFunc(names, func(name string) bool {
-		value := env.named(name).str("value")
+		value := values[name]
 		if m := reference.FindStringSubmatch(value); m != nil {
 			value = env.named(m[1]).str("value")
 		}

@@ -45,12 +45,12 @@ var Options = []Option{
 	{Name: "container", Usage: "`NAME` of the worker's container, where the pod has several"},
 	{
 		Name:  "couchdb-env",
-		Usage: "`VARIABLES` with the worker's address of CouchDB, each NAME or NAME=/path, or none (default: found by their values)",
+		Usage: "`VARIABLES` with the worker's address of CouchDB, each NAME or NAME=/path, or none (default: found by their values and names)",
 		form:  variableNames, formText: "NAME or NAME=/path, with commas between",
 	},
 	{
 		Name:  "amqp-env",
-		Usage: "`VARIABLES` with the worker's address of RabbitMQ, each NAME or NAME=/vhost, or none (default: found by their values)",
+		Usage: "`VARIABLES` with the worker's address of RabbitMQ, each NAME or NAME=/vhost, or none (default: found by their values and names)",
 		form:  variableNames, formText: "NAME or NAME=/vhost, with commas between",
 	},
 	{Name: "probes", Usage: "`replace|keep` the worker's own startup and liveness probes", form: "replace|keep", formText: "replace or keep"},

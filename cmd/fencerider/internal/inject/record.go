@@ -3,15 +3,46 @@ package inject
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/starintel/fencerider/config/redirect"
 	"github.com/starintel/fencerider/deploy/helm"
 )
 
-// hidden stands for a password in the record. Annotations end up in logs and metrics.
-const hidden = ":PASSWORD@"
+// These texts stand for a password in the record: in a URL, and in a list of settings. Annotations end up in logs and metrics.
+const hidden, hiddenSetting = ":PASSWORD@", "=PASSWORD"
+
+var (
+	// passwordSetting finds the password in a text such as "host=mq;password=secret", unless the password is a reference.
+	passwordSetting = regexp.MustCompile(`(?i)(password|pwd)=(?:[^$;]|\$[^(])[^;]*`)
+	// barePassword is like [password] for an address without a scheme.
+	barePassword = regexp.MustCompile(`^([^/:@\s]*):(?:[^$/]|\$[^(]).*@`)
+	// nextLogin finds the end of a node that is followed by one with its own login.
+	nextLogin = regexp.MustCompile(`(@[\w.:-]+,)[\w.-]+:[^/$@][^@]*@`)
+)
+
+// withoutURLPassword hides the password of a URL in any text.
+func withoutURLPassword(text string) string { return password.ReplaceAllString(text, "${1}"+hidden) }
+
+// withoutPasswords hides the passwords in the value of a variable, and keeps each node of a list.
+func withoutPasswords(value string) string {
+	var out strings.Builder
+	for _, rest := range redirect.Split(value) {
+		for rest != "" {
+			end := len(rest)
+			if at := nextLogin.FindStringSubmatchIndex(rest); at != nil {
+				end = at[3]
+			}
+			out.WriteString(barePassword.ReplaceAllString(withoutURLPassword(rest[:end]), "${1}"+hidden))
+			rest = rest[end:]
+		}
+	}
+	return passwordSetting.ReplaceAllString(out.String(), "${1}"+hiddenSetting)
+}
 
 func (w *workload) injected() bool {
 	return w.template.get("metadata", "annotations", recordAnnotation).exists()
@@ -40,21 +71,21 @@ func (w *workload) writeRecord() error {
 	return err
 }
 
-// remember records the first value of a key.
-func remember(record node, key string, old node) {
+// remember records the first value of a key. hide takes the passwords out of its texts.
+func remember(record node, key string, old node, hide func(string) string) {
 	if !old.exists() {
 		old = plain("null")
 	}
 	if record.index(key) < 0 {
 		old = old.clone()
-		old.walk(func(n node) { n.Value = password.ReplaceAllString(n.Value, "${1}"+hidden) })
+		old.walk(func(n node) { n.Value = hide(n.Value) })
 		record.Content = append(record.Content, text(key).Node, old.Node)
 	}
 }
 
 // replace sets a field, and records its old value.
 func (w *workload) replace(parent node, key string, value node) {
-	remember(w.replaced, key, parent.get(key))
+	remember(w.replaced, key, parent.get(key), withoutURLPassword)
 	if w.live {
 		nullMissing(parent.get(key), value)
 	}
@@ -74,8 +105,12 @@ func nullMissing(old, value node) {
 // setVariable sets a variable of the worker, and records its old value.
 func (w *workload) setVariable(worker node, name, value string) {
 	old := worker.get("env").named(name)
-	remember(w.replaced.mapping("env"), name, old)
-	switch {
+	remember(w.replaced.mapping("env"), name, old, withoutPasswords)
+	switch env := worker.get("env"); {
+	case !old.exists() && firstUse(env, name) >= 0:
+		// A reference sees only earlier variables. It would otherwise take the server's address from envFrom.
+		env.Content = slices.Insert(env.Content, firstUse(env, name), variable(name, value).Node)
+		return
 	case !old.exists():
 		worker.list("env").put(variable(name, value))
 		return
@@ -98,7 +133,7 @@ func (w *workload) restore(parent node, key string) {
 // recalled returns a value of the record, with a warning if it lacks its password.
 func (w *workload) recalled(name string, value node) node {
 	value.walk(func(n node) {
-		if strings.Contains(n.Value, hidden) {
+		if strings.Contains(n.Value, hidden) || strings.Contains(n.Value, hiddenSetting) {
 			w.warn("the password in %s was not kept: write it in place of PASSWORD", name)
 		}
 	})

@@ -1,0 +1,115 @@
+package inject
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// noAddress is in the warning about a worker without a redirected address.
+const noAddress = "no address of it was redirected"
+
+// withVariables returns a deployment whose worker has some NAME=VALUE. A name alone has its value in a secret.
+func withVariables(list string) string {
+	var items []string
+	for v := range strings.FieldsSeq(list) {
+		if name, value, shown := strings.Cut(v, "="); shown {
+			items = append(items, fmt.Sprintf("{name: %s, value: %q}", name, value))
+		} else {
+			items = append(items, "{name: "+name+", valueFrom: {secretKeyRef: {name: s}}}")
+		}
+	}
+	return deployment("", "env: ["+strings.Join(items, ", ")+"]")
+}
+
+func valuesIn(manifest string) map[string]string {
+	return variablesOf(mustParse(manifest).get("spec", "template", "spec", "containers").named("worker")).values
+}
+
+func TestAddressesKeepTheirShape(t *testing.T) {
+	// In want, ~ is the sidecar's host. Without want, the given variables stay.
+	for _, c := range []struct{ given, flag, want, warning string }{
+		{given: "RABBITMQ_HOST=mq RABBITMQ_VHOST=shop", want: "RABBITMQ_HOST=~ RABBITMQ_VHOST=shop"},
+		{given: "SPRING_RABBITMQ_HOST=mq SPRING_RABBITMQ_PORT=30672", want: "SPRING_RABBITMQ_HOST=~ SPRING_RABBITMQ_PORT=5672"},
+		{given: "RabbitMq__HostName RabbitMq__Port RabbitMq__Ssl=false", want: "RabbitMq__HostName=~ RabbitMq__Port=5672"},
+		{given: "DB_HOST=db DB_PORT=5984 PG_HOST=db PG_PORT=5432", want: "DB_HOST=~ PG_HOST=db PG_PORT=5432"},
+		{given: "RABBITMQ_HOST=localhost", want: "RABBITMQ_HOST=~"},
+		{given: "SPRING_RABBITMQ_ADDRESSES=a:5672,b:5672", want: "SPRING_RABBITMQ_ADDRESSES=~:5672"},
+		{given: "COUCHDB_NODES=a,b", want: "COUCHDB_NODES=~"},
+		{given: "B=amqp://a/v,amqp://b/v", want: "B=amqp://~:5672/v"},
+		{given: "B=amqp://a:5672,b:5672/v", want: "B=amqp://~:5672/v"},
+		{given: "RABBITMQ_HOST=mq A=amqp://$(RABBITMQ_HOST)/v B=amqp://mq:5672", want: "RABBITMQ_HOST=~ A=amqp://~:5672/v B=amqp://~:5672"},
+		{given: "H=db P=5984 DB=http://$(H):$(P)/orders", want: "DB=http://~:5984/orders"},
+		{given: "COUCH_HOST COUCH_PORT DB=http://$(COUCH_HOST):$(COUCH_PORT)/orders", want: "DB=http://~:5984/orders"},
+		{given: "BASE=http://db:5984 COUCHDB_URL=$(BASE)/a COUCH_URL=$(BASE)/b", want: "COUCHDB_URL=http://~:5984/a COUCH_URL=http://~:5984/b"},
+		{given: "DB=$(COUCHDB_URL)/orders", want: "DB=http://~:5984/orders"},
+		{given: "BASE COUCHDB_URL=$(BASE)/orders", want: "COUCHDB_URL=http://~:5984/orders", warning: "does not show"},
+		{given: "R=redis://r CELERY_BROKER_URL=$(R)/0", want: "CELERY_BROKER_URL=redis://r/0", warning: noAddress},
+
+		{given: "MQ=mq MQ_PORT=1", flag: "MQ", want: "MQ=~ MQ_PORT=5672"},
+		{given: "MQ_HOST_PORT=mq:1", flag: "MQ_HOST_PORT", want: "MQ_HOST_PORT=~:5672"},
+		{given: "A=b", flag: "MQ_HOST,MQ_PORT", want: "MQ_HOST=~ MQ_PORT=5672", warning: "becomes a host name"},
+		{given: "MQ_HOST", flag: "MQ_HOST=/v", want: "MQ_HOST=amqp://~:5672/v"},
+		{given: "MQ_URL=changeme", flag: "MQ_URL", want: "MQ_URL=amqp://~:5672", warning: "does not show"},
+		{given: "MQ_HOST=mq MQ_TLS=true", flag: "MQ_HOST", want: "MQ_HOST=~", warning: "without TLS"},
+		{given: "A=b", flag: "AMQP_URL"},
+
+		{given: "A=b", warning: noAddress},
+		{given: "MESSENGER_TRANSPORT_DSN REDIS_HOST=localhost", warning: noAddress},
+		{given: "KAFKA_BROKERS=k:9092 WAIT_HOSTS=mq:5672", warning: noAddress},
+		{given: "MQ_HOST=rabbitmq", warning: "in MQ_HOST;"},
+		{given: "RABBITMQ_HOST", warning: "in RABBITMQ_HOST;"},
+		{given: "RABBITMQ_HOST=mq RABBITMQ_PORT=5671", warning: "in RABBITMQ_HOST;"},
+		{given: "RABBITMQ_HOST=mq RABBITMQ_SSL_ENABLED=true", warning: "in RABBITMQ_HOST;"},
+		{given: "RABBITMQ_HOST=mq API=http://$(RABBITMQ_HOST):15672", want: "API=http://mq:15672", warning: "in RABBITMQ_HOST;"},
+		{given: "B=amqp://a RABBITMQ_HOST=b", want: "B=amqp://~:5672 RABBITMQ_HOST=b", warning: "in RABBITMQ_HOST;"},
+	} {
+		t.Run(c.given, func(t *testing.T) {
+			source := withVariables(c.given)
+
+			out, warnings, err := run(Injector{Flags: flags{"image": "f:1", "amqp-env": c.flag}}, source)
+
+			require.NoError(t, err)
+			assert.Subset(t, valuesIn(out), valuesIn(withVariables(strings.ReplaceAll(cmp.Or(c.want, c.given), "~", "127.0.0.1"))))
+			assert.Contains(t, warnings, c.warning)
+			assert.Equal(t, c.warning == "", warnings == "", warnings)
+
+			again, later, err := run(Injector{}, out)
+			require.NoError(t, err)
+			assert.Equal(t, out, again)
+			assert.Equal(t, strings.Contains(warnings, noAddress), strings.Contains(later, noAddress))
+
+			assert.Equal(t, valuesIn(source), valuesIn(must(t, Injector{Undo: true}, out)))
+		})
+	}
+}
+
+func TestUpgradeLeavesAHostThatWasDirect(t *testing.T) {
+	earlier := strings.Replace(must(t, Injector{}, withVariables("OTHER=mq")), "OTHER", "RABBITMQ_HOST", 1)
+
+	out, warnings, err := run(Injector{}, earlier)
+
+	require.NoError(t, err)
+	assert.Equal(t, "mq", valuesIn(out)["RABBITMQ_HOST"])
+	assert.Contains(t, warnings, noAddress)
+}
+
+func TestUndoRestoresAllButThePasswords(t *testing.T) {
+	for _, value := range []string{
+		"amqp://u:hunter2@a/v;amqp://u:hunter2@b/v", "amqp://a:5672,amqp://u:hunter2@b", "host=a;password=hunter2;port=1",
+		"u:hunter2@a:5672,u:hunter2@b:5672", "amqp://u:hunter2@a:5672,u:hunter2@b:5672",
+	} {
+		out := must(t, Injector{Flags: flags{"amqp-env": "B"}}, withVariables("B="+value))
+		assert.NotContains(t, out, "hunter2")
+
+		back, warnings, err := run(Injector{Undo: true}, out)
+
+		require.NoError(t, err)
+		assert.Equal(t, strings.ReplaceAll(value, "hunter2", "PASSWORD"), valuesIn(back)["B"])
+		assert.Contains(t, warnings, "the password in B was not kept")
+	}
+}

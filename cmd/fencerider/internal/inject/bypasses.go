@@ -1,0 +1,86 @@
+package inject
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/config/redirect"
+)
+
+var (
+	// accessName matches names of variables that lead to a server.
+	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER).*(HOST|ADDR|UR[LI]|DSN|PASS)`)
+	// serverHost matches a host that is named after a server.
+	serverHost = regexp.MustCompile(`(?i)^[\w.-]*(rabbitmq|couchdb)`)
+	// ownPod matches a host or a URL that stays in the pod, and sidecarPort one with a port of the sidecar.
+	ownPod      = regexp.MustCompile(`(?i)(^|//|@)(127\.0\.0\.1|localhost)([:/]|$)`)
+	sidecarPort = regexp.MustCompile(`(?i)\b(127\.0\.0\.1|localhost):(5672|5984)\b`)
+)
+
+// direct reports whether a text has the URL of a server.
+func direct(value string) bool {
+	backend := redirect.CouchDBBackend(value) && !leadsToSidecar(value)
+	return backend || servers["COUCHDB_URL"].namedIn(value) || servers["AMQP_URL"].namedIn(value)
+}
+
+// hasServerHost reports whether a variable has a host of either server.
+func (env variables) hasServerHost(name string) bool {
+	return servers["COUCHDB_URL"].hostIn(env, name) || servers["AMQP_URL"].hostIn(env, name)
+}
+
+// bypasses reports whether a variable may give direct access to a server.
+func (env variables) bypasses(name string) bool {
+	value := env.values[name]
+	hiddenBackend := name == redirect.CeleryBackend && env.named(name).get("valueFrom").exists()
+	byName := accessName.MatchString(name) && !redirect.NamesVirtualHost(name) && !portName.MatchString(name)
+	byHost := env.hasServerHost(name) || redirect.NamesHost(name) && serverHost.MatchString(value)
+	return direct(value) || hiddenBackend || (byName || byHost) && !ownPod.MatchString(value)
+}
+
+// warnOfBypasses names the ways to the servers that do not lead through the sidecar.
+func (w *workload) warnOfBypasses(worker node) {
+	for _, c := range w.containers() {
+		var places []string
+		env := variablesOf(c)
+		for _, v := range env.items() {
+			if env.bypasses(v.str("name")) {
+				places = append(places, v.str("name"))
+			}
+		}
+		if direct(commandLine(c)) {
+			places = append(places, "its command")
+		}
+		if len(places) > 0 && c != w.sidecar() {
+			w.warn("container %s keeps an address or a password of a server in %s; what it writes there directly is not fenced. "+
+				"--couchdb-env and --amqp-env lead the worker's URLs and hosts to the sidecar", c.str("name"), strings.Join(places, ", "))
+		}
+	}
+	for _, from := range worker.get("envFrom").items() {
+		if w.option("couchdb-env") == "" || w.option("amqp-env") == "" {
+			w.warn("container %s takes variables from %s; name those with addresses, and their paths, with --couchdb-env and --amqp-env",
+				worker.str("name"), cmp.Or(from.str("secretRef", "name"), from.str("configMapRef", "name")))
+		}
+	}
+	if !w.reachesSidecar(worker) {
+		w.warn("container %s is not fenced unless it connects to the sidecar by itself, since no address of it was redirected; "+
+			"name the variables that it reads with --couchdb-env or --amqp-env, also if they are COUCHDB_URL and AMQP_URL", worker.str("name"))
+	}
+}
+
+// reachesSidecar reports whether the worker has an address of the sidecar that it is known to read. The usual variables do not
+// count if inject has only added them.
+func (w *workload) reachesSidecar(worker node) bool {
+	env, command := variablesOf(worker), commandLine(worker)
+	return sidecarPort.MatchString(command) || slices.ContainsFunc(env.items(), func(v node) bool {
+		name := v.str("name")
+		recorded := w.replaced.get("env").index(name) >= 0
+		added := recorded && !w.replaced.get("env", name).exists()
+		if s, usual := servers[name]; usual && added && w.option(s.option) == "" {
+			return strings.Contains(command, name)
+		}
+		value := env.values[name]
+		return sidecarPort.MatchString(value) || ownPod.MatchString(value) && (recorded || env.hasServerHost(name))
+	})
+}

@@ -1,0 +1,155 @@
+package inject
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/config/redirect"
+)
+
+var (
+	// endpointName matches names under which host:port is an address, and portName those of ports.
+	endpointName = regexp.MustCompile(`(?i)(ur[li]s?|endpoints?|brokers?)$`)
+	portName     = regexp.MustCompile(`(?i)(^|[_.-])port(_number|_?\d+)?$`)
+	// onlyHostName matches names under which a hidden value is a host alone. An "address" or a "server" is often a URL.
+	onlyHostName = regexp.MustCompile(`(?i)host_?(name)?s?(_?\d+)?$`)
+	// otherUseName matches the settings of TLS and of the management API, which the sidecar does not serve.
+	otherUseName = regexp.MustCompile(`(?i)ssl|tls|secure|scheme|protocol|management|mgmt|(api|http)_?port`)
+	// unusedValue matches the values that turn such a setting off.
+	unusedValue = regexp.MustCompile(`(?i)^(|0|false|no|off|none|disabled?|(http|amqp)(://)?)$`)
+	// otherPorts are those of TLS, and of the servers' other protocols.
+	otherPorts = []string{"443", "5671", "6984", "15671", "15672", "15692", "1883", "8883", "5551", "5552", "61613", "61614"}
+)
+
+// variables are those of a container, with the result of [expandedValues].
+type variables struct {
+	node
+	values map[string]string
+}
+
+func variablesOf(container node) variables {
+	return variables{container.get("env"), expandedValues(container.get("env"))}
+}
+
+// hidden reports whether the manifest shows no part of a variable's value.
+func (env variables) hidden(name string) bool {
+	_, rest := cutBase(env.values[name])
+	return rest == ""
+}
+
+// portOf returns the variable with the port of a host's variable; empty for none.
+func (env variables) portOf(host string) string {
+	for _, v := range env.items() {
+		if redirect.IsPortOf(host, v.str("name")) {
+			return v.str("name")
+		}
+	}
+	return ""
+}
+
+// hasHost reports whether a variable has hosts instead of a URL.
+func (env variables) hasHost(name string) bool {
+	if env.hidden(name) {
+		return redirect.NamesHost(name) && (onlyHostName.MatchString(name) || env.portOf(name) != "")
+	}
+	nodes := redirect.ParseNodes(env.values[name])
+	// A single word in a variable for a URL is a placeholder.
+	return nodes != nil && (nodes[0].Port != "" || !urlName.MatchString(name))
+}
+
+// hostsIn returns the hosts of a variable in any shape, other than the pod itself.
+func (env variables) hostsIn(name string) (hosts []string) {
+	for _, piece := range redirect.Split(env.values[name]) {
+		if a, isURL := redirect.Parse(piece); isURL {
+			piece = a.Host
+		}
+		for _, n := range redirect.ParseNodes(piece) {
+			if !config.Loopback(n.Host) {
+				hosts = append(hosts, n.Host)
+			}
+		}
+	}
+	return hosts
+}
+
+// hostIn reports whether the name of a variable or its port shows that it has a host of the server.
+func (s server) hostIn(env variables, name string) bool {
+	isAddress := redirect.NamesHost(name) || endpointName.MatchString(name)
+	onlyAwaited := strings.Contains(strings.ToUpper(name), "WAIT")
+	// A secret may have a whole URL under the name of a host.
+	mayBeURL := env.hidden(name) && env.portOf(name) == ""
+	if !isAddress || onlyAwaited || mayBeURL || env.values[name] == "" || !env.hasHost(name) {
+		return false
+	}
+	named := s.stem.MatchString(redirect.Stem(name))
+	return !slices.ContainsFunc(redirect.ParseNodes(env.values[name]), func(n redirect.Node) bool {
+		port := cmp.Or(n.Port, env.values[env.portOf(name)])
+		return port != s.port && (!named || slices.Contains(otherPorts, port))
+	})
+}
+
+// hasOtherUse reports whether the worker needs a host for something that the sidecar does not serve.
+func (s server) hasOtherUse(env variables, host string) bool {
+	return slices.ContainsFunc(env.items(), func(v node) bool {
+		name, value := v.str("name"), v.str("value")
+		setting, related := strings.CutPrefix(name, redirect.Stem(host))
+		if related && otherUseName.MatchString(setting) && !unusedValue.MatchString(env.values[name]) {
+			return true
+		}
+		withItsPort := strings.Contains(value, referenceTo(host)+":"+referenceTo(env.portOf(host))) && !strings.Contains(value, "s://")
+		isAddress := withItsPort || s.namedIn(env.values[name]) || s.hostIn(env, name)
+		return strings.Contains(value, referenceTo(host)) && !isAddress
+	})
+}
+
+// furtherVariables returns the variables with hosts of the server, and those whose URLs show only after their references are
+// expanded. It returns none if they may name another server than each other, or than the known variables.
+func (w *workload) furtherVariables(env variables, s server, known []string) (names []string) {
+	for _, v := range env.items() {
+		name := v.str("name")
+		a, isURL := redirect.Parse(env.values[name])
+		base, _ := cutBase(v.str("value"))
+		followsBase := slices.Contains(known, base) || slices.Contains(names, base)
+		// An upgrade of the sidecar must not put a fence before a connection that works without one.
+		leftBefore := w.injected() && w.replaced.get("env").index(name) < 0
+		switch {
+		case slices.Contains(known, name), leftBefore:
+		case isURL && !followsBase && s.namedIn(a.Scheme+"://"+a.Host), s.hostIn(env, name) && !s.hasOtherUse(env, name):
+			names = append(names, name)
+		}
+	}
+	var cluster []string
+	for _, name := range slices.Concat(known, names) {
+		hosts := env.hostsIn(name)
+		if env.hidden(name) && !env.hasHost(name) || hosts == nil {
+			continue
+		}
+		if cluster != nil && !slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(cluster, host) }) {
+			return nil
+		}
+		cluster = append(cluster, hosts...)
+	}
+	return names
+}
+
+// redirectHost points a variable with hosts, and that with their port, at the sidecar.
+func (w *workload) redirectHost(worker node, env variables, s server, name string) {
+	value := sidecarIP
+	if slices.ContainsFunc(redirect.ParseNodes(env.values[name]), func(n redirect.Node) bool { return n.Port != "" }) {
+		value = sidecarHost + s.port
+	}
+	w.setVariable(worker, name, value)
+	if port := env.portOf(name); port != "" {
+		w.setVariable(worker, port, s.port)
+	} else if env.hidden(name) {
+		w.warn("the manifest does not show the value of %s, so it becomes a host name; if it is a URL, say so with --%s %[1]s=/NAME",
+			name, s.option)
+	}
+	if s.hasOtherUse(env, name) {
+		w.warn("other variables use %s with TLS or with another port, and the sidecar serves only port %s without TLS; change them",
+			name, s.port)
+	}
+}
