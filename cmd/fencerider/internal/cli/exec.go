@@ -245,7 +245,7 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 		bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))
 		bound.AdminListen = cmp.Or(addr("admin"), c.AdminListen)
 		o.Env = w.environ(&bound)
-		warnOfDirectBackend(log, o.Env)
+		warnOfBypasses(log, c, o.Env, o.Args)
 		close(started)
 	}
 	go func() {

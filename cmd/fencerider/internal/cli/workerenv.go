@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"go.uber.org/zap"
-
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/config/redirect"
 )
@@ -92,12 +90,4 @@ func onHost(server *url.URL, address string) string {
 		return address
 	}
 	return ""
-}
-
-// warnOfDirectBackend logs a result backend of Celery in CouchDB. Results name no target, so the fence would refuse them.
-func warnOfDirectBackend(log *zap.Logger, env []string) {
-	if redirect.CouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
-		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
-			zap.String("variable", redirect.CeleryBackend))
-	}
 }

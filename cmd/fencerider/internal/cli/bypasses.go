@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"cmp"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/config/redirect"
+)
+
+// defaultPorts has the port of each scheme by which a worker can reach a server.
+var defaultPorts = map[string]string{
+	"http": "80", "https": "443", redirect.CeleryCouchDB: "5984", "amqp": "5672", "pyamqp": "5672", "amqps": "5671",
+}
+
+// optionName matches the beginning of an argument such as --broker=URL.
+var optionName = regexp.MustCompile(`^[\w.-]+=`)
+
+// realServer is CouchDB or RabbitMQ behind the sidecar.
+type realServer struct {
+	nodes []redirect.Node
+	// prefix is the path of a server that shares its host with other services.
+	prefix string
+	// stem matches the names of its variables, and port is the one that its clients assume.
+	stem *regexp.Regexp
+	port string
+}
+
+// realServers returns the servers by the variables that lead to them through the sidecar.
+func realServers(c *config.Config) map[string]realServer {
+	nodes := func(u *url.URL, cluster []string) []redirect.Node {
+		return nodesAt(strings.Join(append([]string{u.Host}, cluster...), ","), defaultPorts[u.Scheme])
+	}
+	all := map[string]realServer{}
+	if u := c.CouchDBURL.Get(); u != nil {
+		prefix := strings.TrimSuffix(u.EscapedPath(), "/")
+		all["COUCHDB_URL"] = realServer{nodes: nodes(u, c.CouchDBHosts), prefix: prefix, stem: redirect.CouchDBStem, port: "5984"}
+	}
+	if u := c.AMQPURL.Get(); u != nil {
+		all["AMQP_URL"] = realServer{nodes: nodes(u, c.AMQPHosts), stem: redirect.RabbitMQStem, port: defaultPorts[u.Scheme]}
+	}
+	return all
+}
+
+// nodesAt reads a list of hosts so that its nodes can be compared. port is for hosts without one.
+func nodesAt(hosts, port string) []redirect.Node {
+	nodes := redirect.ParseNodes(hosts)
+	for i, n := range nodes {
+		nodes[i].Port = cmp.Or(n.Port, port)
+		if n.Host == "localhost" || n.Host == "::1" {
+			nodes[i].Host = "127.0.0.1"
+		}
+	}
+	return nodes
+}
+
+// namedIn reports whether a value has an address of the server. port is for a host without a scheme and a port.
+func (s realServer) namedIn(value, port string) bool {
+	isNode := func(n redirect.Node) bool { return slices.Contains(s.nodes, n) }
+	return slices.ContainsFunc(redirect.Split(value), func(piece string) bool {
+		a, isURL := redirect.Parse(piece)
+		if !isURL {
+			return slices.ContainsFunc(nodesAt(piece, port), isNode)
+		}
+		ofScheme, known := defaultPorts[strings.ToLower(a.Scheme)]
+		return known && strings.HasPrefix(a.Path+"/", s.prefix+"/") && slices.ContainsFunc(nodesAt(a.Host, ofScheme), isNode)
+	})
+}
+
+// portFor returns the port that a worker uses with the host in a variable; empty if nothing shows it.
+func (s realServer) portFor(env []string, host string) string {
+	if !redirect.NamesHost(host) {
+		return ""
+	}
+	for _, v := range env {
+		if name, value, _ := strings.Cut(v, "="); redirect.IsPortOf(host, name) && value != "" {
+			return value
+		}
+	}
+	if s.stem.MatchString(redirect.Stem(host)) {
+		return s.port
+	}
+	return ""
+}
+
+// placesIn returns the names of the variables that have an address of the server, and says if the command has one.
+func (s realServer) placesIn(env, args []string) (places []string) {
+	for _, v := range env {
+		name, value, _ := strings.Cut(v, "=")
+		hasOwnWarning := name == redirect.CeleryBackend && redirect.CouchDBBackend(value)
+		if !hasOwnWarning && !strings.EqualFold(name, "NO_PROXY") && s.namedIn(value, s.portFor(env, name)) {
+			places = append(places, name)
+		}
+	}
+	if slices.ContainsFunc(args, func(arg string) bool { return s.namedIn(optionName.ReplaceAllString(arg, ""), "") }) {
+		places = append(places, "its command")
+	}
+	return places
+}
+
+// warnOfBypasses logs where a worker still finds the address of a real server. It logs no value, since that may have a password.
+func warnOfBypasses(log *zap.Logger, c *config.Config, env, args []string) {
+	// Results name no target, so the fence would refuse them.
+	if redirect.CouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
+		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
+			zap.String("variable", redirect.CeleryBackend))
+	}
+	for usual, s := range realServers(c) {
+		if places := s.placesIn(env, args); places != nil {
+			log.Warn("the worker still has an address of the real server, and what it writes there is not fenced",
+				zap.String("in", strings.Join(places, ", ")), zap.String("use_instead", usual))
+		}
+	}
+}

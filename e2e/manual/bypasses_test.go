@@ -1,0 +1,10 @@
+package manual
+
+import "testing"
+
+func TestDevNamesAVariableThatIsBuiltFromTheRealAddress(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+
+	x.start(x.addresses()+"ORDERS=$COUCHDB_URL/orders fencerider dev -- true").ends(0, "address of the real server", "ORDERS")
+}
