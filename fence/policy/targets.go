@@ -81,7 +81,7 @@ func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourc
 	}
 	// The operator may also have copied the finished component from a status or a log.
 	targets := []string{leaseclient.ComponentOf(leaseclient.ExpandTarget(target))}
-	for _, template := range t[slices.Index(componentNames[:], "target_id")].templates {
+	for _, template := range t[targetIndex].templates {
 		if render(template, "") == "" {
 			targets = append(targets, render(template, target))
 		}

@@ -32,6 +32,9 @@ func policyCommand(environ []string) *cobra.Command {
 			for _, w := range p.Warnings() {
 				printf(cmd.OutOrStdout(), "warning: %s\n", w)
 			}
+			for _, k := range p.ConstantKeys() {
+				printf(cmd.OutOrStdout(), "one key: %s\n", k)
+			}
 			for _, r := range p.RefusesAll() {
 				printf(cmd.OutOrStdout(), "refuses: %s\n", r)
 			}
