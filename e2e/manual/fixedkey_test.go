@@ -1,0 +1,22 @@
+package manual
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestStartNamesAPolicyThatMissesTheFixedKey(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.write("policy.yaml", `version: 2
+defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a, workflow_name: billing}
+couch: {rules: [{database: "*", identity: {target_id: feed}}]}`)
+	const flags = " --target feed --policy policy.yaml -- true"
+
+	x.start(x.production()+"fencerider exec --env-file fencerider.env"+flags).ends(0, "another lease", "couch.rules[0]: workflow_name is")
+
+	agreed := x.start(x.addresses() + "fencerider dev --workflow billing" + flags)
+	agreed.ends(0)
+	assert.NotContains(t, agreed.out.String(), "another lease")
+}

@@ -1,0 +1,108 @@
+package policy
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Mismatch says why rules do not ask for the lease of a fixed target.
+type Mismatch struct {
+	// Reason names a rule and its components that differ. It is empty if the policy fits.
+	Reason string
+	// Total is set if every rule names the fixed target, but asks for another lease that the sidecar never acquires.
+	Total bool
+}
+
+// identityRule is a rule of any list that has an identity.
+type identityRule struct {
+	at       string
+	identity *identityTemplate
+	acquires bool
+}
+
+func (p *Policy) identityRules() (rules []identityRule) {
+	for _, r := range p.couch.rules {
+		rules = append(rules, identityRule{r.at, r.identity, r.onWrite})
+	}
+	for _, r := range p.rabbit.rules {
+		rules = append(rules, identityRule{r.at, r.identity, r.onWrite})
+	}
+	for _, r := range p.rabbit.acks {
+		rules = append(rules, identityRule{r.at, r.identity, r.onDelivery})
+	}
+	return slices.DeleteFunc(rules, func(r identityRule) bool { return r.identity == nil })
+}
+
+// MismatchWith compares the rules with the canonical identity of a fixed target. They do not fit if none of them can give that
+// identity, or if one names the target and differs in another component. A policy without identities fits.
+func (p *Policy) MismatchWith(fixed leaseclient.Identity) Mismatch {
+	if p == nil {
+		return Mismatch{}
+	}
+	rules := p.identityRules()
+	var others, nearMisses []string
+	for _, r := range rules {
+		differences := r.identity.differences(fixed)
+		if differences == nil {
+			continue
+		}
+		reason := r.at + ": " + strings.Join(differences, "; ")
+		target, _ := r.identity[targetIndex].constant()
+		if leaseclient.ComponentOf(target) == fixed.TargetID && !r.acquires {
+			nearMisses = append(nearMisses, reason)
+		} else {
+			others = append(others, reason)
+		}
+	}
+	switch {
+	case nearMisses != nil:
+		return Mismatch{Reason: nearMisses[0], Total: len(nearMisses) == len(rules)}
+	case others != nil && len(others) == len(rules):
+		return Mismatch{Reason: others[0]}
+	}
+	return Mismatch{}
+}
+
+// differences describes the components that can never be those of a fixed target.
+func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []string) {
+	for i, want := range componentsOf(&fixed) {
+		if t[i].inHand || slices.ContainsFunc(t[i].templates, func(t Template) bool { return t.mayGive(*want) }) {
+			continue
+		}
+		if text, ok := t[i].constant(); ok {
+			list = append(list, fmt.Sprintf("%s is %q, but the fixed target has %q", componentNames[i], text, *want))
+		} else {
+			list = append(list, fmt.Sprintf("%s can never be the fixed target's %q", componentNames[i], *want))
+		}
+	}
+	return list
+}
+
+// hashedText matches the end of the component that [leaseclient.ComponentOf] makes of a text that is not valid.
+var hashedText = regexp.MustCompile(`[0-9a-f]{32}$`)
+
+// mayGive reports whether some values of the sources may make a template give a canonical component.
+func (t Template) mayGive(want string) bool {
+	if text, ok := t.Literal(); ok {
+		return leaseclient.ComponentOf(text) == want
+	}
+	var pattern strings.Builder
+	for _, p := range t.parts {
+		switch {
+		case p.source == nil:
+			pattern.WriteString(regexp.QuoteMeta(strings.TrimSpace(p.literal)))
+		case p.hashed:
+			pattern.WriteString("[0-9a-f]{64}")
+		case p.anyText && hashedText.MatchString(want):
+			return true
+		default:
+			pattern.WriteString(".*")
+		}
+	}
+	matches, err := regexp.MatchString("(?i)^"+pattern.String()+"$", want)
+	return matches || err != nil
+}
