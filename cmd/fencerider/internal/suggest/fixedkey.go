@@ -1,0 +1,59 @@
+package suggest
+
+import (
+	"fmt"
+	"strconv"
+
+	"github.com/starintel/fencerider/fence/traffic"
+)
+
+// keepsFixedKey reports whether the traffic was observed under a fixed key, and the user has not asked for the keys of jobs.
+func (s *suggestion) keepsFixedKey() bool {
+	return s.FixedKey != "" && (s.keys == nil || len(s.Queues) == 0)
+}
+
+// fixedKeyPolicy returns the policy under which every document and message needs the lease of the fixed key, as without a
+// policy. It opens the endpoints that the worker has used.
+func (s *suggestion) fixedKeyPolicy() string {
+	s.databases, _ = s.grouped(true)
+	identity := "identity: {target_id: " + strconv.Quote(s.FixedKey) + "}"
+	var p page
+	p.head(s.Identity)
+	p.lines("", "", "couch:")
+	p.stamps(true, s.Stamp)
+	p.lines("  ", "rules:")
+	for _, documents := range []string{traffic.DesignDocuments, "*"} {
+		p.lines(firstLine, `database: "*"`)
+		p.lines(ruleLine, "documents: "+strconv.Quote(documents), identity, sharedLocks)
+	}
+	p.endpoints(s.openEndpoints())
+	p.lines("", "", "rabbit:")
+	p.lines("  ", textStamps, "rules:")
+	p.lines(firstLine, `exchange: "*"`)
+	p.lines(ruleLine, identity)
+	return p.String()
+}
+
+// forFixedKey returns the commented policy of a fixed key.
+func (s *suggestion) forFixedKey() string {
+	rules := s.fixedKeyPolicy()
+	p, err := s.parse(rules)
+	if err != nil {
+		return invalid(err)
+	}
+	t := s.try(p)
+	f := &findings{subjects: map[finding][]string{}}
+	f.add("Fixed key", fmt.Sprintf("every document and message needs the lease of %q", s.FixedKey),
+		"Run the worker with the same --target and the same flags of its identity. A worker of another key needs its own policy.")
+	if len(s.Queues) > 0 {
+		f.add("No lease", "jobs get no lease of their own", "One worker runs at a time. For one job per key, name the key with --key.")
+	}
+	if s.keys != nil {
+		f.add("Check", "--key is not used", "No job was seen.")
+	}
+	s.reportStamps(f)
+	s.reportEndpoints(f)
+	f.add("Not seen", "other requests that cannot be fenced are refused", "Add them to couch.open.")
+	first := fmt.Sprintf("%s%d sampled writes: %d are fenced.", reportStart, t.writes, t.fenced)
+	return comment(introduction(rules)...) + "\n" + comment(first) + comment(f.lines()...) + "\n" + rules
+}
