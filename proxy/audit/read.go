@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"time"
 
@@ -34,7 +35,8 @@ type Filter struct {
 	PrincipalID  string
 	TenantID     string
 	ProgramID    string
-	TargetID     string
+	// TargetIDs are alternatives.
+	TargetIDs []string
 	// Refused selects only refused requests.
 	Refused bool
 	// Text is a piece of the event as it is stored.
@@ -46,9 +48,10 @@ func (f Filter) Wants(e Event, raw []byte) bool {
 	at := time.UnixMilli(int64(e.At))
 	same := func(want, have string) bool { return want == "" || want == have }
 	inTime := (f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || at.Before(f.Until))
+	ofTarget := len(f.TargetIDs) == 0 || slices.Contains(f.TargetIDs, e.TargetID)
 	return inTime &&
 		same(string(f.Type), string(e.EventType)) && same(string(f.Code), string(e.Code)) && same(f.LeaseID, e.LeaseID) &&
-		same(f.PrincipalID, e.PrincipalID) && same(f.TenantID, e.TenantID) && same(f.ProgramID, e.ProgramID) && same(f.TargetID, e.TargetID) &&
+		same(f.PrincipalID, e.PrincipalID) && same(f.TenantID, e.TenantID) && same(f.ProgramID, e.ProgramID) && ofTarget &&
 		(!f.Refused || e.Class != leaseclient.AuditAccepted) && (f.Text == "" || bytes.Contains(raw, []byte(f.Text)))
 }
 

@@ -115,9 +115,9 @@ func TestFilter(t *testing.T) {
 	})
 	var e Event
 	require.NoError(t, json.Unmarshal(raw, &e))
-	for f, want := range map[Filter]bool{
+	for f, want := range map[*Filter]bool{
 		{}: true, {LeaseID: "lease_1"}: true, {LeaseID: "lease"}: false, {Type: TypeRevoke}: true, {Type: TypeRenew}: false, {Code: leaseclient.CodeLost}: true, {Code: leaseclient.CodeRenewed}: false,
-		{PrincipalID: "prn", TenantID: "ten", ProgramID: "pro", TargetID: "tar"}: true, {TenantID: "other"}: false, {ProgramID: "other"}: false, {TargetID: "other"}: false, {PrincipalID: "other"}: false,
+		{PrincipalID: "prn", TenantID: "ten", ProgramID: "pro", TargetIDs: []string{"other", "tar"}}: true, {TenantID: "other"}: false, {ProgramID: "other"}: false, {TargetIDs: []string{"other"}}: false, {PrincipalID: "other"}: false,
 		{Since: at}: true, {Since: at.Add(time.Millisecond)}: false, {Until: at}: false, {Until: at.Add(time.Millisecond)}: true,
 		{Refused: true}: true, {Text: `"prn"`}: true, {Text: "nowhere"}: false,
 	} {

@@ -27,6 +27,8 @@ type asker struct {
 	requestID       string
 	// lookup is the identity of a command that only reads. It is resolved if the API refuses it as typed.
 	lookup *identityFlags
+	// sought has the target of such a command. If nothing is found, the targets that the policy makes of it are tried.
+	sought identityFlags
 }
 
 // leaseCommand works on leases through a sidecar.
@@ -110,6 +112,14 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 	if err == nil && a.lookup != nil && refusesIdentity(ans.Failure) {
 		a.lookup.resolve(ctx, cl).into(body)
 		ans, err = cl.Operation(ctx, path, body)
+	}
+	if err == nil && a.sought.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
+		for _, target := range a.sought.otherTargets(ctx, c, cl, cmd.ErrOrStderr()) {
+			body["target_id"] = target
+			if ans, err = cl.Operation(ctx, path, body); err != nil || !foundNothing(ans.Success, ans.Failure) {
+				break
+			}
+		}
 	}
 	if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
 		return fmt.Errorf("%w; repeat it with --request-id %s to learn its outcome", plain("ask the sidecar", err), a.requestID)
@@ -240,7 +250,7 @@ func (a *asker) inspectCommand() *cobra.Command {
 			if len(args) == 1 {
 				body["lease_id"] = args[0]
 			}
-			a.lookup = &id
+			a.lookup, a.sought = &id, id
 			return a.ask(cmd, "/v1/leases/inspect", body, showLease)
 		},
 	}
@@ -290,6 +300,7 @@ func (a *asker) listCommand() *cobra.Command {
 			give(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace,
 				"target_id", targetOf(target))
 			p.into(body)
+			a.sought = identityFlags{TenantID: tenant, ProgramID: program, TargetNamespace: namespace, TargetID: target}
 			return a.ask(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
 				if s.Leases != nil {
 					showLeases(w, *s.Leases)
@@ -319,7 +330,7 @@ func (a *asker) historyCommand() *cobra.Command {
 			body := map[string]any{}
 			id.into(body)
 			p.into(body)
-			a.lookup = &id
+			a.lookup, a.sought = &id, id
 			return a.ask(cmd, "/v1/leases/history", body, func(w io.Writer, s api.Success) {
 				if s.Entries != nil {
 					showEnded(w, *s.Entries)

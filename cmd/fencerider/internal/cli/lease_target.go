@@ -2,11 +2,19 @@ package cli
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
+	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
@@ -31,13 +39,79 @@ func refusesIdentity(f *api.Failure) bool {
 func (i *identityFlags) resolve(ctx context.Context, cl *control.Client) *identityFlags {
 	found := *i
 	found.TargetID = targetOf(i.TargetID)
-	if cl.Socket == "" || i.TargetID == "" {
-		return &found
-	}
-	var answer why.Answer
-	status, raw, err := cl.Do(ctx, http.MethodPost, "/why", why.Question{Text: i.TargetID, Within: policy.Pattern(*i)})
-	if err == nil && status == http.StatusOK && json.Unmarshal(raw, &answer) == nil && len(answer.Locks) == 1 {
+	if answer, _ := i.askWhy(ctx, cl); len(answer.Locks) == 1 {
 		found = identityFlags(answer.Locks[0].Identity)
 	}
 	return &found
+}
+
+// whyTimeout bounds the wait for a sidecar's search, which ends after 8 s.
+const whyTimeout = 10 * time.Second
+
+// askWhy returns what the local sidecar knows of the target, and whether it has answered.
+func (i *identityFlags) askWhy(ctx context.Context, cl *control.Client) (answer why.Answer, ok bool) {
+	if cl.Socket == "" || i.TargetID == "" {
+		return answer, false
+	}
+	ctx, cancel := context.WithTimeout(ctx, whyTimeout)
+	defer cancel()
+	status, raw, err := cl.Do(ctx, http.MethodPost, "/why", why.Question{Text: i.TargetID, Within: policy.Pattern(*i)})
+	ok = err == nil && status == http.StatusOK && json.Unmarshal(raw, &answer) == nil
+	return answer, ok
+}
+
+// foundNothing reports whether a lookup may succeed with another spelling of its target. A cursor is valid for one spelling.
+func foundNothing(s api.Success, f *api.Failure) bool {
+	if f != nil {
+		return f.Code == leaseclient.CodeNotFound || f.Code == leaseclient.CodeInvalid && strings.HasPrefix(f.Msg, "cursor:")
+	}
+	empty := s.Entries != nil && len(*s.Entries) == 0 || s.Leases != nil && len(*s.Leases) == 0
+	return empty && s.NextCursor == ""
+}
+
+// otherTargets returns the targets that rules make of a job's key, such as its hash. The local sidecar knows those that have
+// had a lease. Without a sidecar, the policy file of the settings is read.
+func (i *identityFlags) otherTargets(ctx context.Context, c *config.Config, cl *control.Client, errs io.Writer) (targets []string) {
+	answer, ok := i.askWhy(ctx, cl)
+	if !ok {
+		targets = targetsInPolicy(c, i.TargetID, errs)
+	}
+	typed := targetOf(i.TargetID)
+	for _, l := range answer.Locks {
+		// why also offers the lock of a document, and targets that end with the text. Those are other keys.
+		if answer.Document == nil && !strings.HasSuffix(l.Identity.TargetID, "."+typed) {
+			targets = append(targets, l.Identity.TargetID)
+		}
+	}
+	slices.Sort(targets)
+	return slices.DeleteFunc(slices.Compact(targets), func(target string) bool { return target == typed })
+}
+
+// targetsInPolicy returns the targets that the policy file of the settings makes of a key.
+func targetsInPolicy(c *config.Config, key string, errs io.Writer) (targets []string) {
+	if c.PolicyFile == "" {
+		return nil
+	}
+	p, err := app.ReadPolicy(c.PolicyFile, c.OperationClasses)
+	if err != nil {
+		printf(errs, "fencerider: warning: the target is sought without the policy: %v\n", err)
+	}
+	for _, lock := range p.Locks(key) {
+		targets = append(targets, lock.TargetID)
+	}
+	return targets
+}
+
+// auditedTargets returns the targets under which audit events can have a key. Events outlive sidecars and policies, so the
+// key's hash is always among them.
+func auditedTargets(cmd *cobra.Command, c *config.Config, key string) []string {
+	if key == "" {
+		return nil
+	}
+	targets := []string{targetOf(key), fmt.Sprintf("%x", sha256.Sum256([]byte(key)))}
+	if c.PolicyFile != "" {
+		return append(targets, targetsInPolicy(c, key, cmd.ErrOrStderr())...)
+	}
+	sought, sidecar := identityFlags{TargetID: key}, &control.Client{Socket: controlSocket(c)}
+	return append(targets, sought.otherTargets(cmd.Context(), c, sidecar, cmd.ErrOrStderr())...)
 }
