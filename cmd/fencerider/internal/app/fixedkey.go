@@ -2,6 +2,8 @@ package app
 
 import (
 	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 )
 
 const (
@@ -19,4 +21,20 @@ func (s *sidecar) warnOfOtherLease() {
 		s.Log.Warn(otherLease+", so writes are refused, or are not fenced by that target",
 			zap.String("why", m.Reason), zap.String("remedy", sameIdentity))
 	}
+}
+
+// TryPolicy reads the policy file for dev, and refuses one under which no fenced write of the fixed target can pass. Other
+// commands only warn, since a deployment that runs must start again.
+func (p *Parts) TryPolicy() error {
+	if err := p.ReadPolicy(); err != nil {
+		return err
+	}
+	h, err := holderOf(p.Config, p.Policy(), "")
+	if err != nil || h.fixed == nil || p.Mode == "observe" {
+		return err
+	}
+	if m := p.Policy().MismatchWith(h.fixed.Request.Identity); m.Total {
+		return usage.Errorf("%s, so every fenced write would be refused: %s\n-> %s", otherLease, m.Reason, sameIdentity)
+	}
+	return nil
 }
