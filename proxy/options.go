@@ -50,6 +50,8 @@ type Rabbit interface {
 	// LeaseLost closes the channels with messages that this lease was acquired for. With consumers set it also closes the channels that
 	// consume messages for the lease.
 	LeaseLost(ref leaseclient.Ref, consumers bool)
+	// JobFinished replaces LeaseLost for a lease that the acknowledgement of its only job has released.
+	JobFinished(ref leaseclient.Ref)
 	// StoreLost is called when the lease store is unreachable, so that successors need not wait for endings that
 	// this sidecar cannot deliver.
 	StoreLost()

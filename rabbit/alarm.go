@@ -22,6 +22,7 @@ func (a *alarm) excuses(now time.Time) bool { return a.blocked || now.Sub(a.free
 func (l *loop) onBlocked(blocked bool) {
 	l.alarm.blocked = blocked
 	if blocked {
+		l.server.alarmSeen.Store(l.host.now().UnixNano())
 		l.log.Warn("RabbitMQ is short of memory or disk and has blocked a connection; its publishes wait")
 		return
 	}
