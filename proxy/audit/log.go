@@ -33,6 +33,8 @@ const (
 // Options configure a [Log].
 type Options struct {
 	Logger *zap.Logger
+	// LogQueue is nil if Logger writes each line before it returns.
+	LogQueue LogQueue
 	// Sinks get every event.
 	Sinks []Sink
 	// FloodAfter is how many events of one kind the process log shows a minute, of those
@@ -111,7 +113,11 @@ func (l *Log) Record(e Event) {
 }
 
 // RecordDurably stores an event in every sink and waits for that. An error says that at least one sink has not stored it in time.
+// Without a sink it waits for the process log.
 func (l *Log) RecordDurably(ctx context.Context, e Event) error {
+	if l.onlyQueuedLog() {
+		return l.logDurably(ctx, e)
+	}
 	line, err := l.make(e)
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 
 // newAudit opens the sinks of audit events that are configured.
 func (p *Parts) newAudit() (*audit.Log, error) {
-	o := audit.Options{Logger: p.auditLog, OnFailed: p.metrics.AuditFailed}
+	o := audit.Options{Logger: p.auditLog, LogQueue: p.auditQueue, OnFailed: p.metrics.AuditFailed}
 	if p.AuditFile != "" {
 		f, err := audit.OpenFile(audit.FileOptions{Path: p.AuditFile, MaxBytes: p.AuditFileMaxBytes, Keep: p.AuditFileKeep})
 		if err != nil {

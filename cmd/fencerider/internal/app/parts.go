@@ -33,8 +33,9 @@ type Parts struct {
 	Upstreams func() (*Upstreams, error)
 
 	// auditLog shows audit events. Only a sidecar has them in its log.
-	auditLog *zap.Logger
-	metrics  *proxy.Metrics
+	auditLog   *zap.Logger
+	auditQueue audit.LogQueue
+	metrics    *proxy.Metrics
 	// certs watches the certificates in use.
 	certs *certs.Watch
 	// couchLogins is shared by all clients of CouchDB, which counts their wrong passwords together.

@@ -240,6 +240,7 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 	worker, started := make(chan struct{}), make(chan struct{})
 	around := app.Surroundings{Console: w.console, Child: proxy.Child{Ended: worker, Time: o.Grace + afterGrace}}
 	around.Logger, around.Level = w.logger(cmd, c)
+	around.LogQueue = queueOf(cmd.ErrOrStderr())
 	around.Child.Start = func(addr func(name string) string) {
 		bound := *c
 		bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))

@@ -1,0 +1,38 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+)
+
+// LogQueue has the lines of the process log that its reader has not taken yet.
+type LogQueue interface {
+	// Flush waits until the lines that are in the queue have been written.
+	Flush(ctx context.Context) error
+	// Dropped counts the lines that have found the queue full.
+	Dropped() uint64
+}
+
+// onlyQueuedLog reports whether the process log is the only record, and is written in the background.
+func (l *Log) onlyQueuedLog() bool {
+	return len(l.writers) == 0 && l.opts.LogQueue != nil && l.opts.Logger.Core().Enabled(zap.InfoLevel)
+}
+
+// logDurably returns nil when the line of an event has left this process.
+func (l *Log) logDurably(ctx context.Context, e Event) error {
+	queue := l.opts.LogQueue
+	dropped := queue.Dropped()
+	if _, err := l.make(e); err != nil {
+		return err
+	}
+	if queue.Dropped() != dropped {
+		return errors.New("the log is the only audit, and its queue is full")
+	}
+	if err := queue.Flush(ctx); err != nil {
+		return fmt.Errorf("the log is the only audit, and is not read: %w", err)
+	}
+	return nil
+}
