@@ -20,8 +20,9 @@
 // # The event socket
 //
 //   - A client may send its lines and close the connection without reading. The last line needs no newline.
-//   - The stream of a client ends when 256 events wait for it, or when a write takes 2 s. Its lines are still read, and its
-//     bound leases last until it closes the connection.
+//   - The stream of a client ends when its socket stays full for 10 s, or when its backlog is full. The backlog holds 256
+//     events, and four for each lease that the sidecar may hold. The last line may then be cut. The client's lines are still
+//     read, and its bound leases last until it closes the connection.
 //   - A lost job gets lease_lost before its lease is released; [leases.Manager.LoseJob] has the exceptions. Jobs that share a
 //     lease get one event. If that lease is revoked or expires before its release, a second lease_lost has that reason.
 //   - A lease id is in at most one list of a snapshot, and is in "leases" before its job is delivered. "lost_jobs" lacks the
@@ -31,6 +32,34 @@
 //     restart_worker when a lost job is in the way.
 //   - With FENCERIDER_LEASE_ON_LOSS=reacquire, the fixed target of a worker that was gone or silent is acquired again when a
 //     worker connects.
+//
+// # When a reader, a disk or a client stalls
+//
+// Renewals wait for none of these.
+//
+//	what stalls                    what happens
+//	standard error                 8 MiB of lines wait, and further ones are dropped and counted. A worker under exec or
+//	                               follow shares the descriptor, so its own writes block as without a sidecar.
+//	a reader of events             Its stream ends, see above. On the lease API, one write may take 10 s.
+//	the audit file or database     4,096 events wait, and further ones are dropped and counted. A revocation takes effect,
+//	                               and answers lease_outcome_unknown. So it does if a stalled log is the only audit.
+//	the state file                 Jobs in hand go on, within their time limits. A new job keeps its lease and is not handed
+//	                               out, since the next sidecar would not know of it. A fixed target's acquisition waits,
+//	                               and so does the first connection of its worker.
+//	the temporary directory        An attachment's request waits. So does an AMQP connection that keeps a held message
+//	                               there; after two missed heartbeats RabbitMQ requeues its jobs.
+//	the policy or a certificate    The reload waits, and the old ones stay in force.
+//	the key file                   Requests with an API key wait.
+//	the collector of traces        Spans are dropped.
+//	a worker that reads no frames  Its deliveries wait from 8 MiB on, and its connection is closed at 64 MiB.
+//	a client's request             A head may take 10 s, or 5 minutes for CouchDB. The bodies of the lease API and of
+//	                               fenced writes have time limits. Other bodies hold up only their own connection.
+//	a client's read of a response  Its request stays open. A fenced write with a response larger than the socket's buffer
+//	                               keeps its place among the concurrent writes, and a lease that came with it.
+//	accept, without descriptors    New connections wait in the kernel. Each listener retries at least once a second.
+//
+// A shutdown waits for writes before it releases the leases. It cuts feeds at once, and waits for other reads only after
+// the release. The process then waits at most 20 s for its files and the audit database, and 5 s for standard error.
 //
 // # Resumed leases
 //

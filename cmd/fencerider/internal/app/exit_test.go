@@ -1,0 +1,25 @@
+package app
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+func TestExitWaitsForASlowPartButNotForAStalledOne(t *testing.T) {
+	for _, takes := range []time.Duration{time.Second, time.Hour} {
+		bubble.Test(t, func(t *testing.T) {
+			p, began := &Parts{Log: zap.NewNop()}, time.Now()
+			p.onClose(func() { time.Sleep(takes) })
+
+			p.closeInTime()
+
+			assert.Equal(t, min(takes, exitTime), time.Since(began))
+			time.Sleep(takes)
+		})
+	}
+}

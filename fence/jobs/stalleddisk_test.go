@@ -1,0 +1,46 @@
+package jobs_test
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/state"
+)
+
+// stallingDisk is a pool whose state file can stall.
+type stallingDisk struct {
+	*sidecar
+	stalls  atomic.Bool
+	resumed chan struct{}
+}
+
+func (d *stallingDisk) SaveJobs(changes map[uint64]*state.Job) error {
+	if d.stalls.Load() {
+		<-d.resumed
+	}
+	return d.sidecar.SaveJobs(changes)
+}
+
+func TestStalledStateFileStopsNoTimeLimit(t *testing.T) {
+	run(t, "and catches up", byIdentity, func(s *sidecar) {
+		disk := &stallingDisk{sidecar: s, resumed: make(chan struct{})}
+		s.opts.Pool = disk
+		s.crash()
+		all := s.getsMany(2)
+		disk.stalls.Store(true)
+		all[0].Done()
+
+		passes(hold + 2*time.Second)
+		assert.True(s.t, hasEnded(all[1]))
+
+		all[1].Done()
+		passes(time.Hour)
+		close(disk.resumed)
+		passes(time.Second)
+		s.crash()
+		assert.Empty(s.t, s.table.Status())
+	})
+}
