@@ -1,0 +1,141 @@
+package job
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+)
+
+const (
+	// snapshotWait is how long the first jobs of a process wait for the snapshot.
+	snapshotWait = time.Second
+	// shortestPause and longestPause bound the time between two attempts to connect.
+	shortestPause = 100 * time.Millisecond
+	longestPause  = 5 * time.Second
+	maxLine       = 64 << 20
+)
+
+// event is a line from the sidecar.
+type event struct {
+	Event    string      `json:"event"`
+	Lease    leaseView   `json:"lease"`
+	Leases   []leaseView `json:"leases"`
+	LostJobs []string    `json:"lost_jobs"`
+	JobLost  bool        `json:"job_lost"`
+	LeaseID  string      `json:"lease_id"`
+	Code     string      `json:"code"`
+}
+
+type leaseView struct {
+	ID string `json:"lease_id"`
+}
+
+// line is a line to the sidecar.
+type line struct {
+	Ack   string `json:"ack,omitempty"`
+	Alive string `json:"alive,omitempty"`
+}
+
+// processListener returns the one listener of the process. It waits for the first attempt to connect, so that a job that is
+// already lost does not begin.
+var processListener = sync.OnceValue(func() *listener {
+	l := newListener()
+	path := os.Getenv("FENCERIDER_EVENTS_SOCKET")
+	if path == "" {
+		l.warn(errors.New("FENCERIDER_EVENTS_SOCKET is not set"))
+		return l
+	}
+	go l.listen(context.Background(), func() (net.Conn, error) { return net.Dial("unix", path) })
+	select {
+	case <-l.ready:
+	case <-time.After(snapshotWait):
+		l.warn(errors.New("the sidecar does not answer"))
+	}
+	return l
+})
+
+// listen connects again whenever a connection fails or ends, unless ctx has ended.
+func (l *listener) listen(ctx context.Context, dial func() (net.Conn, error)) {
+	pause, lastHeard := shortestPause, time.Now()
+	for ctx.Err() == nil {
+		conn, err := dial()
+		if err == nil {
+			err = l.read(conn)
+		}
+		switch {
+		case err == nil:
+			pause, lastHeard = shortestPause, time.Now()
+		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
+			pause = shortestPause
+			l.sidecarGone(time.Since(lastHeard))
+			l.warn(err)
+		default:
+			pause = min(2*pause, longestPause)
+			l.warn(err)
+		}
+		time.Sleep(pause)
+	}
+}
+
+// read handles the events of one connection. It fails if there are none.
+func (l *listener) read(conn net.Conn) error {
+	var writer sync.WaitGroup
+	ended := make(chan struct{})
+	defer writer.Wait()
+	defer close(ended)
+	defer conn.Close()
+
+	lines := bufio.NewScanner(conn)
+	lines.Buffer(nil, maxLine)
+	// The last line of a connection that breaks may be incomplete, so it is left out.
+	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
+	heard := false
+	for lines.Scan() {
+		var e event
+		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
+			return fmt.Errorf("read an event: %w", err)
+		}
+		if !heard {
+			heard = true
+			writer.Go(func() { l.write(conn, ended) })
+		}
+		l.handle(e)
+	}
+	switch {
+	case errors.Is(lines.Err(), bufio.ErrTooLong):
+		return fmt.Errorf("an event has more than %d bytes", maxLine)
+	case !heard:
+		return errors.New("the sidecar has refused this reader; its log says why")
+	}
+	return nil
+}
+
+// write sends lines until the connection ends. The remaining lines wait for the next connection.
+func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
+	for {
+		select {
+		case <-ended:
+			return
+		case said := <-l.unsent:
+			if json.NewEncoder(conn).Encode(said) != nil {
+				l.send(said)
+				return
+			}
+		}
+	}
+}
+
+func (l *listener) warn(why error) {
+	if !l.warned.Swap(true) {
+		slog.Warn("fencerider cannot listen for lost leases", "error", why)
+	}
+	l.setReady()
+}
