@@ -1,15 +1,12 @@
 package clients
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -26,44 +23,11 @@ func clientFile(t testing.TB, name string) string {
 	return path
 }
 
-// installing is locked while a test installs packages.
-var installing sync.Mutex
-
 // npmModules installs the clients for Node, and returns a folder with their modules and the
 // scripts. The folder stays for later runs with the same versions.
 func npmModules(t testing.TB) string {
 	t.Helper()
-	return npmInstall(t, clientFile(t, "."), "nano.js", "pouchdb.js")
-}
-
-// npmInstall installs the packages of a folder's lock file in the user's cache, and returns the place. The named files are
-// copied there, too.
-func npmInstall(t testing.TB, from string, files ...string) string {
-	t.Helper()
-	harness.NeedsMake(t, "packages of npm")
-	installing.Lock()
-	defer installing.Unlock()
-	cache, err := os.UserCacheDir()
-	require.NoError(t, err)
-	lock, err := os.ReadFile(filepath.Join(from, "package-lock.json"))
-	require.NoError(t, err)
-	sum := sha256.Sum256(lock)
-	dir := filepath.Join(cache, "fencerider-clients", hex.EncodeToString(sum[:8]))
-	require.NoError(t, os.MkdirAll(dir, 0o755))
-	for _, name := range append(files, "package.json", "package-lock.json") {
-		b, err := os.ReadFile(filepath.Join(from, name))
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), b, 0o644))
-	}
-	done := filepath.Join(dir, "installed")
-	if _, err := os.Stat(done); err == nil {
-		return dir
-	}
-	cmd := exec.Command("npm", "ci", "--no-audit", "--no-fund", "--omit=optional")
-	cmd.Dir = dir
-	harness.Must(t, cmd)
-	require.NoError(t, os.WriteFile(done, nil, 0o644))
-	return dir
+	return harness.NpmInstall(t, clientFile(t, "."), "nano.js", "pouchdb.js")
 }
 
 // clientRun holds the servers and the output of a client.

@@ -39,7 +39,7 @@ func orderJob(order string) amqp091.Publishing {
 // nodeWorker returns the command and the environment of a script for Node.
 func nodeWorker(t *testing.T, script string) (command, env []string) {
 	t.Helper()
-	dir := npmInstall(t, frameworkFile(t, "."), ".npmrc")
+	dir := harness.NpmInstall(t, frameworkFile(t, "."), ".npmrc")
 	return []string{"node", frameworkFile(t, script)}, []string{"NODE_PATH=" + filepath.Join(dir, "node_modules")}
 }
 
