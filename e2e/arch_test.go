@@ -109,6 +109,9 @@ func TestNothingThatShipsImportsALibraryForTests(t *testing.T) {
 
 	promised := harness.Must(t, exec.Command("go", append([]string{"list", "-deps"}, harness.GoPackages...)...))
 	assert.NotContains(t, promised, "miniredis", "a promised package imports the embedded store of dev")
+
+	foreign := harness.Must(t, exec.Command("go", "list", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "./leaseclient/job"))
+	assert.Equal(t, harness.Module+"leaseclient/job", strings.TrimSpace(foreign), "the library for workers has a dependency")
 }
 
 func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
@@ -121,10 +124,10 @@ func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
 }
 
 // TestPackagesSayWhetherOthersMayImportThem checks the package documentation: docs/compatibility.md
-// promises two packages to other programs, and all others must say that they are internal.
+// promises three packages to other programs, and all others must say that they are internal.
 func TestPackagesSayWhetherOthersMayImportThem(t *testing.T) {
 	t.Parallel()
-	for _, dir := range []string{"config", "couch", "fence", "proxy", "rabbit", "leaseclient/leasetest", "leaseclient", "leaseclient/valkeystore"} {
+	for _, dir := range []string{"config", "couch", "fence", "proxy", "rabbit", "leaseclient/leasetest", "leaseclient", "leaseclient/valkeystore", "leaseclient/job"} {
 		doc, err := exec.Command("go", "doc", harness.Module+dir).Output()
 		require.NoError(t, err)
 		own := strings.Contains(strings.Join(strings.Fields(string(doc)), " "), "other programs must not import")

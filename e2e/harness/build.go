@@ -132,4 +132,4 @@ func makeBinary(name, path string) error {
 const Module = "github.com/starintel/fencerider/"
 
 // GoPackages lists the packages that other programs may import.
-var GoPackages = []string{Module + "leaseclient", Module + "leaseclient/valkeystore"}
+var GoPackages = []string{Module + "leaseclient", Module + "leaseclient/valkeystore", Module + "leaseclient/job"}

@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -23,7 +24,12 @@ import (
 // goInterfaceOf lists the exported identifiers of [harness.GoPackages] with their types.
 func goInterfaceOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
-	cmd := exec.Command("go", append([]string{"list", "-race=false", "-deps", "-export", "-json=ImportPath,Export"}, harness.GoPackages...)...)
+	// An earlier release lacks the packages that came after it.
+	packages := slices.DeleteFunc(slices.Clone(harness.GoPackages), func(path string) bool {
+		_, err := os.Stat(filepath.Join(p.Source, strings.TrimPrefix(path, harness.Module)))
+		return err != nil
+	})
+	cmd := exec.Command("go", append([]string{"list", "-race=false", "-deps", "-export", "-json=ImportPath,Export"}, packages...)...)
 	cmd.Dir, cmd.Stderr = p.Source, os.Stderr
 	list, err := cmd.Output()
 	require.NoError(t, err, "go list in %s", p.Source)
@@ -39,7 +45,7 @@ func goInterfaceOf(t *testing.T, p harness.Program) []string {
 	}
 	imports := importer.ForCompiler(gotoken.NewFileSet(), "gc", func(path string) (io.ReadCloser, error) { return os.Open(compiled[path]) })
 	var out []string
-	for _, path := range harness.GoPackages {
+	for _, path := range packages {
 		pkg, err := imports.Import(path)
 		require.NoError(t, err)
 		scope := pkg.Scope()

@@ -1,0 +1,100 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+func TestWritesNameOnlyTheLeaseOfTheirJob(t *testing.T) {
+	t.Setenv("FENCERIDER_EVENTS_SOCKET", "")
+	leased, done := Context(t.Context(), map[string]any{jobHeader: "a"})
+	defer done()
+	keyless, done := Context(leased, nil)
+	defer done()
+
+	copied := map[string]any{messageHeader: "other", "kept": 1}
+	assert.Equal(t, map[string]any{messageHeader: "a", "kept": 1}, Headers(leased, copied))
+	assert.Equal(t, map[string]any{"kept": 1}, Headers(keyless, copied))
+	assert.Equal(t, "other", copied[messageHeader])
+
+	echo := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Named", r.Header.Get(requestHeader)) }))
+	defer echo.Close()
+	for want, ctx := range map[string]context.Context{"a": leased, "": keyless} {
+		request, err := http.NewRequestWithContext(ctx, http.MethodPut, echo.URL, nil)
+		require.NoError(t, err)
+		response, err := Transport{}.RoundTrip(request)
+		require.NoError(t, err)
+		assert.Equal(t, want, response.Header.Get("Named"))
+		assert.Empty(t, request.Header, "the caller's request has changed")
+	}
+}
+
+func watched(l *listener, lease string, k kind) (context.Context, *run) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	r := &run{lease: lease, kind: k, cancel: cancel}
+	l.watch(r)
+	return ctx, r
+}
+
+func TestSidecarThatStaysAwayEndsOnlyTheLeasesThatItHeld(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := newListener()
+		l.handle(event{Event: "snapshot", Leases: []leaseView{{"message"}, {"own"}}})
+		message, _ := watched(l, "message", delivered)
+		fixed, _ := watched(l, "own", own)
+		unknown, _ := watched(l, "unknown", delivered)
+		listenFor := func(d time.Duration) {
+			ctx, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			l.listen(ctx, func() (net.Conn, error) { return nil, syscall.ECONNREFUSED })
+		}
+
+		listenFor(restartWait - time.Second)
+		assert.ErrorIs(t, context.Cause(message), ErrLeaseLost)
+		assert.NoError(t, fixed.Err())
+
+		listenFor(restartWait + time.Second)
+		assert.ErrorIs(t, context.Cause(fixed), ErrLeaseLost)
+		assert.NoError(t, unknown.Err())
+	})
+}
+
+func TestLastRunOfASharedLeaseSaysThatItHasStopped(t *testing.T) {
+	l := newListener()
+	_, first := watched(l, "a", delivered)
+	_, last := watched(l, "a", delivered)
+	l.handle(event{Event: "lease_lost", Lease: leaseView{"a"}})
+
+	l.forget(first)
+	assert.Empty(t, l.unsent)
+
+	l.forget(last)
+	require.Len(t, l.unsent, 1)
+	assert.Equal(t, line{Ack: "a"}, <-l.unsent)
+}
+
+func TestListenerDoesNotGrow(t *testing.T) {
+	l := newListener()
+	for n := range 2 * maxRemembered {
+		lease := leaseView{fmt.Sprint(n)}
+		l.handle(event{Event: "lease_acquired", Lease: lease})
+		_, r := watched(l, lease.ID, delivered)
+		l.handle(event{Event: "lease_lost", Lease: lease})
+		l.forget(r)
+	}
+
+	assert.Empty(t, l.runs)
+	assert.Empty(t, l.held)
+	assert.Len(t, l.lost, maxRemembered)
+}
