@@ -141,7 +141,12 @@ install_linters() {
   local want=()
   missing shellcheck && want+=(shellcheck)
   /usr/bin/python3 -c 'import mypy, pyflakes' 2>/dev/null || want+=(mypy pyflakes3)
+  missing node npm && want+=(nodejs npm)
   install "${want[@]}"
+  if ! cmp -s "$here"/../.tools/{package-lock.json,node_modules/.complete}; then
+    say "installing TypeScript from npm"
+    (cd "$here/../.tools" && npm ci --loglevel=error >&2 && cp package-lock.json node_modules/.complete)
+  fi
   export GOLANGCI_LINT_CACHE=$cache/golangci-lint-results
   local version
   version=$(awk '$1 == "github.com/golangci/golangci-lint/v2" { print substr($2, 2) }' "$here/../.tools/go.mod")
@@ -183,6 +188,7 @@ install_tools() {
   missing amqp-publish && want+=(amqp-tools)
   # Debian installs these packages for its own Python only.
   /usr/bin/python3 -c 'import aio_pika, pika, kombu, celery' 2>/dev/null || want+=(python3-aio-pika python3-pika python3-kombu python3-celery)
+  /usr/bin/python3 -c 'import pip' 2>/dev/null || want+=(python3-pip)
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || want+=(postgresql)
   /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || want+=(python3-psycopg2)
   ruby -e "require 'bunny'" 2>/dev/null || want+=(ruby ruby-bunny)

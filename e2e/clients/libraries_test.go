@@ -1,0 +1,186 @@
+package clients
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// cannotListen is the warning of every library.
+const cannotListen = "fencerider cannot listen"
+
+func TestLibraries(t *testing.T) {
+	t.Parallel()
+	for _, name := range harness.Libraries {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			library := harness.InstallLibrary(t, name)
+			for _, s := range slices.Concat(libraryScenarios, specialScenarios[name]) {
+				t.Run(s.name, func(t *testing.T) {
+					t.Parallel()
+					x := newStage(t, library, s)
+					s.play(x)
+					x.checkStores()
+				})
+			}
+			// Celery and aio-pika have the listener of pika.
+			if name != "Celery" && name != "aio-pika" {
+				t.Run("orders of events", func(t *testing.T) {
+					t.Parallel()
+					followsEvents(t, library)
+				})
+			}
+		})
+	}
+}
+
+func TestLibraryForPythonNamesOnlyItsOwnJob(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-V")
+	cmd := exec.Command(harness.Python, "e2e/testdata/libraries/naming_test.py")
+	cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
+	harness.Must(t, cmd)
+}
+
+// libraryScenario is a story of one worker and its sidecar.
+type libraryScenario struct {
+	name   string
+	policy harness.LibraryPolicy
+	queue  amqp091.Table
+	// reconnects is set if the worker loses its channel.
+	reconnects bool
+	// settings are the sidecar's; env and flags are the worker's.
+	settings, env, flags []string
+	play                 func(x *stage)
+}
+
+// stage has the parts of a scenario.
+type stage struct {
+	*harness.World
+	library                       string
+	sidecar                       *harness.Sidecar
+	worker                        *harness.LibraryWorker
+	toValkey, toBroker, toSidecar *leasetest.Link
+	// inTurn is set if a second run can begin only when the lost one has ended.
+	inTurn bool
+	// wanted has the fencing token of the run behind each write that must arrive.
+	wanted []string
+}
+
+func newStage(t *testing.T, library harness.Library, s libraryScenario) *stage {
+	t.Helper()
+	x := &stage{World: harness.NewWorld(t), library: library.Name}
+	// After a new connection, Celery's default pool gives tasks to processes that are still busy.
+	x.inTurn = s.reconnects && library.Name == "Celery"
+	x.WithLibraryJobs(s.policy, s.queue)
+	var valkey, broker string
+	x.toValkey, valkey = harness.Link(t, x.Valkey)
+	x.toBroker, broker = harness.Link(t, x.AMQP)
+	x.sidecar = x.Start("guarded", append([]string{
+		"FENCERIDER_VALKEY_URL=" + valkey, "FENCERIDER_AMQP_URL=" + broker, "FENCERIDER_LOG_LEVEL=info",
+		"FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LEND_WAIT=1s",
+	}, s.settings...)...)
+	x.sidecar.Ready()
+
+	x.toSidecar = leasetest.NewLink(t, x.sidecar.AMQP)
+	library.Command = slices.Concat(library.Command, s.flags)
+	x.worker = library.Start(x.World, slices.Concat(x.sidecar.WorkerEnv(), s.env, []string{"AMQP_URL=" + harness.Through(x.AMQP, x.toSidecar.Addr())})...)
+	return x
+}
+
+// job queues a job of a target, and returns its first run and a function that waits for the next one.
+func (x *stage) job(target string) (first *harness.Run, next func() *harness.Run) {
+	x.T.Helper()
+	next = x.worker.Direct(harness.LibraryJob{Target: target})
+	return next(), next
+}
+
+// revoke takes the lease of target a away.
+func (x *stage) revoke() { x.Take(harness.Target(x.T, "a"), leaseclient.StateRevoked) }
+
+func (x *stage) kill() { x.sidecar.Ended(syscall.SIGKILL) }
+
+// startAgain replaces a sidecar that has ended.
+func (x *stage) startAgain() {
+	x.T.Helper()
+	old := x.sidecar
+	x.sidecar = &harness.Sidecar{World: x.World, Dir: old.Dir, Couch: old.Couch, AMQP: old.AMQP, Admin: old.Admin, Exited: make(chan struct{})}
+	x.sidecar.Cmd = exec.Command(old.Cmd.Path, "run")
+	x.sidecar.Cmd.Env, x.sidecar.Cmd.Stderr = old.Cmd.Env, x.sidecar
+	x.sidecar.Begin()
+	x.sidecar.Ready()
+}
+
+// writes makes a run send a document and a message, which must both arrive.
+func (x *stage) writes(r *harness.Run, target string) {
+	x.T.Helper()
+	r.Do("write "+target, "201")
+	x.wanted = append(x.wanted, fmt.Sprint(r.Token))
+}
+
+// isRefused makes a run send a document and a message, of which none may arrive.
+func (x *stage) isRefused(r *harness.Run, target string) {
+	x.T.Helper()
+	r.Do("write "+target, "403")
+}
+
+// redone checks that a fault cancels a job, and that only its second run can write from then on.
+func (x *stage) redone(fault, repair func()) (second *harness.Run) {
+	x.T.Helper()
+	first, next := x.job("a")
+	x.writes(first, "a")
+
+	first.CancelledBy(fault)
+	repair()
+
+	return x.replaced(first, next)
+}
+
+// replaced makes a lost run write, if possible while the next run has its lease in the same worker.
+func (x *stage) replaced(lost *harness.Run, next func() *harness.Run) (second *harness.Run) {
+	x.T.Helper()
+	if x.inTurn {
+		x.isRefused(lost, "a")
+		lost.End()
+		second = next()
+	} else {
+		second = next()
+		x.isRefused(lost, "a")
+	}
+	x.writes(second, "a")
+	return second
+}
+
+// checkStores checks that CouchDB and RabbitMQ have the wanted writes, and no other.
+func (x *stage) checkStores() {
+	x.T.Helper()
+	var documents, messages []string
+	for _, c := range x.Changes() {
+		documents = append(documents, c.By)
+	}
+	seen := map[string]bool{}
+	for _, d := range x.Received() {
+		// Settlement repeats the last messages of a sidecar that was killed.
+		commit := harness.CommitOf(d)
+		if harness.Token(d) > 0 && seen[commit] {
+			continue
+		}
+		seen[commit] = true
+		var body struct{ By string }
+		require.NoError(x.T, json.Unmarshal(d.Body, &body))
+		messages = append(messages, body.By)
+	}
+	assert.ElementsMatch(x.T, x.wanted, documents, "documents")
+	assert.ElementsMatch(x.T, x.wanted, messages, "messages")
+}

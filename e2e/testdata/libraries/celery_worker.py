@@ -1,0 +1,73 @@
+"""Runs jobs as tasks, which name no lease by themselves. WORKER_INSTALL has the arguments of install."""
+import contextlib
+import json
+import os
+import socket
+import threading
+
+import fencerider
+from amqp.exceptions import AccessRefused, MessageNacked
+from celery import Celery, current_task
+from kombu import Connection, Exchange, Queue
+
+from steps import PLAIN, QUEUE, Body, Director, put, result
+
+app = Celery(broker=os.environ['AMQP_URL'])
+app.conf.update(
+    task_queues=[Queue(QUEUE + '-jobs', Exchange(''), QUEUE + '-jobs', no_declare=True)],
+    task_default_queue=QUEUE + '-jobs',
+    task_acks_late=not os.environ.get('WORKER_ACKS_EARLY'),
+    task_reject_on_worker_lost=True,
+    worker_enable_remote_control=False,
+    worker_prefetch_multiplier=int(os.environ.get('WORKER_MULTIPLIER', 4)),
+)
+if not PLAIN:
+    fencerider.install(app, **json.loads(os.environ.get('WORKER_INSTALL', '{"grace": 3600}')))
+
+
+@app.task(name='work')
+def work(body: Body) -> None:
+    headers = vars(current_task.request)
+    if 'own' in body:
+        with contextlib.suppress(fencerider.LeaseLost), fencerider.Job(body['own']) as job:
+            job.call(obey, Director(body, headers), headers)
+    elif 'director' in body:
+        obey(Director(body, headers), headers)
+    else:
+        document = result(body['target'], headers)
+        put(document, {})
+        with app.producer_or_acquire() as producer:
+            producer.publish(document, routing_key=QUEUE, content_type='application/json')
+
+
+def obey(director: Director, headers: dict[str, object]) -> None:
+    job = fencerider.current()
+    while command := director.next():
+        answer = 'ok'
+        try:
+            match command:
+                case ['wait']:
+                    director.say('waiting')
+                    job.sleep(3600)
+                case ['block']:
+                    pair = socket.socketpair()
+                    director.say('waiting')
+                    pair[0].recv(1)
+                case ['check']:
+                    job.check()
+                case ['write', target]:
+                    answer = write(result(target, headers))
+                case ['ack']:  # a task is acknowledged at its end, so a thread goes on
+                    director.say('ok')
+                    threading.Thread(target=job.call, args=(obey, director, headers)).start()
+                    return
+        except fencerider.LeaseLost:
+            answer = 'cancelled'
+        director.say(answer)
+
+
+def write(document: str) -> str:
+    with Connection(os.environ['AMQP_URL'], transport_options={'confirm_publish': True}) as connection:
+        with contextlib.suppress(fencerider.LeaseLost, AccessRefused, MessageNacked):
+            connection.Producer().publish(document, routing_key=QUEUE, content_type='application/json')
+    return str(put(document, {}))
