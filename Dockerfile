@@ -26,6 +26,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends python3-pika am
 COPY --from=build /out/fencerider /usr/local/bin/fencerider
 COPY --from=build /out/usr/share/doc/fencerider /usr/share/doc/fencerider
 COPY deploy/examples/orders /worker
+COPY leaseclient/python/fencerider /worker/fencerider
 WORKDIR /worker
 USER 1000:1000
 

@@ -58,7 +58,7 @@ x-worker: &worker
     AMQP_URL: amqp://127.0.0.1:5672
     FENCERIDER_EVENTS_SOCKET: /run/fencerider/events.sock
   entrypoint: [fencerider, follow, --restart, --]
-  command: [python3, listening_worker.py]
+  command: [python3, named_worker.py]
 
 services:
   # A replica's volume has the sockets, and the state file with which a restarted sidecar resumes its work.

@@ -1,8 +1,8 @@
 """Counts once in the document of each target that it is given, each time under a lease that it acquires itself.
 
-    python3 own_leases.py page-3 page-4
+    PYTHONPATH=../../leaseclient/python python3 own_leases.py page-3 page-4
 
-Runs beside `fencerider run`. COUCHDB_URL names the sidecar's listener, FENCERIDER_CONTROL_SOCKET its control socket.
+Runs beside `fencerider run`. COUCHDB_URL names the sidecar's listener, FENCERIDER_CONTROL_SOCKET and FENCERIDER_EVENTS_SOCKET its sockets.
 """
 import http.client
 import json
@@ -12,6 +12,7 @@ import sys
 from base64 import b64encode
 from typing import TypedDict
 from urllib.parse import unquote, urlsplit
+import fencerider
 
 COUCH = urlsplit(os.environ['COUCHDB_URL'])
 LOGIN = b64encode(f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}".encode()).decode()
@@ -35,24 +36,24 @@ def ask(server: http.client.HTTPConnection, method: str, path: str, body: object
     return answer.status, json.load(answer)
 
 
-def count(control: Control, target: str) -> None:
-    """Adds one to the count of a target. Reading and writing happen under one lease."""
-    status, answer = ask(control, 'POST', '/v1/leases/acquire', {'target_id': target, 'bind': 'connection', 'wait_ms': 10_000})
-    if status != 200:
-        sys.exit(f"{target}: {answer['code']}: {answer['msg']}")  # lease_conflict: another worker has the target
-    lease = answer['lease']['lease_id']
+def count(target: str, job: fencerider.Job) -> None:
     couch = http.client.HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)
-    path, login = f"/{os.environ.get('WORKER_DATABASE', 'results')}/{target}", {'Authorization': f'Basic {LOGIN}'}
-    status, doc = ask(couch, 'GET', path, **login)
+    path, headers = f"/{os.environ.get('WORKER_DATABASE', 'results')}/{target}", {'Authorization': f'Basic {LOGIN}', **job.http}
+    status, doc = ask(couch, 'GET', path, **headers)
     if status not in (200, 404):
         sys.exit(f"{target}: {doc['reason']}")
     doc = doc if status == 200 else {'count': 0}
     doc['count'] += 1
-    status, answer = ask(couch, 'PUT', path, doc, **login, **{'Fencerider-Lease': lease})
+    status, answer = ask(couch, 'PUT', path, doc, **headers)
     if status not in (201, 202):
-        sys.exit(f"{target}: {answer['reason']}")  # lease_lost: others may have changed the document, so begin anew
-    ask(control, 'POST', '/v1/leases/release', {'lease_id': lease})
+        sys.exit(f"{target}: {answer['reason']}")  # lease_lost: others may have changed the document, so start over
 
 
 for name in sys.argv[1:]:
-    count(Control('control', timeout=60), name)
+    control = Control('control', timeout=60)
+    status, answer = ask(control, 'POST', '/v1/leases/acquire', {'target_id': name, 'bind': 'connection', 'wait_ms': 10_000})
+    if status != 200:
+        sys.exit(f"{name}: {answer['code']}: {answer['msg']}")  # lease_conflict: another worker has the target
+    with fencerider.Job(answer['lease']['lease_id']) as job:
+        count(name, job)
+    ask(control, 'POST', '/v1/leases/release', {'lease_id': job.lease})

@@ -2,10 +2,10 @@
 
     fencerider exec -- python3 deploy/examples/worker.py
 
-Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker needs pika. It exits
-with 5 when the lease is lost, and with 0 after a SIGTERM.
+Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker needs pika, and no
+library of Fencerider: both commands send SIGTERM when the lease is lost. It exits with 0 then, or with 5 after a refusal.
 """
-import base64, http.client, json, os, signal, socket, sys, threading, typing
+import base64, http.client, json, os, signal, sys, time
 from urllib.parse import quote, unquote, urlsplit
 import pika
 
@@ -14,14 +14,6 @@ couch, queue = urlsplit(env['COUCHDB_URL']), env.get('WORKER_QUEUE', 'starintel'
 path = f"/{env.get('WORKER_DATABASE', 'starintel')}/{quote(env.get('WORKER_DOCUMENT', 'target:1'), safe='')}"
 user = [unquote(couch.username or env.get('COUCHDB_USER') or ''), unquote(couch.password or env.get('COUCHDB_PASSWORD') or '')]
 headers = {'Content-Type': 'application/json', 'Authorization': 'Basic ' + base64.b64encode(':'.join(user).encode()).decode()}
-
-def listen(lines: typing.TextIO) -> None:
-    for event in map(json.loads, lines):
-        if event['event'] == 'lease_lost' or (event['event'] == 'snapshot' and not event.get('leases')):
-            reasons.append((5, f"no lease: {event.get('reason', 'none is held')}"))
-        elif event['event'] == 'shutting_down':
-            reasons.append((0, 'the sidecar is shutting down'))
-    reasons.append((5, 'the sidecar is gone'))
 
 def ask(method: str, doc: object = None) -> tuple[int, http.client.HTTPMessage, dict[str, object]]:
     connection = http.client.HTTPConnection(couch.hostname or '', couch.port, timeout=60)
@@ -43,8 +35,6 @@ def work(channel: pika.adapters.blocking_connection.BlockingChannel) -> float:  
     return float(head.get('Retry-After', 0.2))
 
 signal.signal(signal.SIGTERM, lambda *_: reasons.append((0, 'SIGTERM')))
-(events := socket.socket(socket.AF_UNIX)).connect(env['FENCERIDER_EVENTS_SOCKET'])
-(listener := threading.Thread(target=listen, args=[events.makefile()], daemon=True)).start()
 (channel := pika.BlockingConnection(pika.URLParameters(env['AMQP_URL'])).channel()).confirm_delivery()
 while not reasons:
     try:
@@ -52,7 +42,7 @@ while not reasons:
     except pika.exceptions.NackError:
         channel.connection.sleep(1)  # the answer to the next write says why
     except (OSError, ValueError, http.client.HTTPException, pika.exceptions.AMQPError) as err:
-        listener.join(2)  # when the sidecar ends, connections break first, and the events say why it ended
+        time.sleep(2)  # when the sidecar ends, connections break before SIGTERM comes
         reasons.append((1, repr(err)))
 print(reasons[0][1])
 sys.exit(reasons[0][0])

@@ -26,13 +26,13 @@ func TestExamplesThatNameTheirLease(t *testing.T) {
 
 	t.Run("pika", func(t *testing.T) {
 		t.Parallel()
-		lostRunIsRefusedBesideTheNextLease(t, queueWorker{command: []string{harness.Python, "../orders/named_worker.py"}}, order, true)
+		lostRunIsRefusedBesideTheNextLease(t, queueWorker{command: []string{harness.Python, "../orders/named_worker.py"}, env: harness.LibraryPaths(t)}, order, true)
 	})
 
 	t.Run("amqplib", func(t *testing.T) {
 		t.Parallel()
-		modules := "NODE_PATH=" + filepath.Join(npmModules(t), "node_modules")
-		lostRunIsRefusedBesideTheNextLease(t, queueWorker{command: []string{"node", "../orders/named_worker.js"}, env: []string{modules}}, order, true)
+		paths := harness.LibraryPaths(t, filepath.Join(npmModules(t), "node_modules"))
+		lostRunIsRefusedBesideTheNextLease(t, queueWorker{command: []string{"node", "../orders/named_worker.js"}, env: paths}, order, true)
 	})
 
 	t.Run("Celery", func(t *testing.T) {
@@ -41,14 +41,14 @@ func TestExamplesThatNameTheirLease(t *testing.T) {
 		task := celeryJob("")
 		task.DeliveryMode, task.Headers["task"], task.Body = amqp091.Persistent, "named_tasks.ship", []byte(`[[],{"order_id":"order-7"},{}]`)
 		lostRunIsRefusedBesideTheNextLease(t, queueWorker{
-			command: strings.Fields(harness.Python + " -m celery -A named_tasks worker -c 2 --without-mingle --without-gossip"),
-			env:     []string{"PYTHONPATH=../orders:" + os.Getenv("PYTHONPATH")},
+			command: strings.Fields(harness.Python + " -m celery --workdir ../orders -A named_tasks worker -c 2 --without-mingle --without-gossip"),
+			env:     harness.LibraryPaths(t),
 		}, task, false)
 	})
 }
 
 // lostRunIsRefusedBesideTheNextLease delays the write of a job's first run until the same sidecar holds the lease of its second
-// run. If that write did not name its lease, it would pass under the new one.
+// run. If that write did not name its lease, it would pass under the new one. The worker has no event socket, so nothing cancels that run.
 func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091.Publishing, publishes bool) {
 	t.Helper()
 	w := harness.NewWorld(t)

@@ -64,7 +64,6 @@ func TestComposeFile(t *testing.T) {
 		worker.says("starts order-8")
 		p.typeCommands(variables, steps[4], steps[5])
 
-		worker.says("stops order-8")
 		worker.says("has lost order-8, which will run again")
 		p.Direct(http.MethodGet, "/order-8", "", http.StatusNotFound)
 	})

@@ -47,17 +47,17 @@ func TestExamplesAreShort(t *testing.T) {
 
 func TestExampleInPython(t *testing.T) {
 	t.Parallel()
-	runExample(t, true, harness.Python, harness.ExampleFile(t, "worker.py"))
+	runExample(t, doesNotListen, true, harness.Python, harness.ExampleFile(t, "worker.py"))
 }
 
 func TestExampleInNode(t *testing.T) {
 	t.Parallel()
-	runExample(t, false, "node", harness.ExampleFile(t, "worker.js"))
+	runExample(t, usesLibrary, false, "node", harness.ExampleFile(t, "worker.js"))
 }
 
 func TestExampleInBash(t *testing.T) {
 	t.Parallel()
-	runExample(t, false, harness.ExampleFile(t, "worker.sh"))
+	runExample(t, readsSocket, false, harness.ExampleFile(t, "worker.sh"))
 }
 
 func TestExampleInGo(t *testing.T) {
@@ -65,13 +65,22 @@ func TestExampleInGo(t *testing.T) {
 	harness.NeedsMake(t, "a worker that it compiles")
 	exe := filepath.Join(t.TempDir(), "worker")
 	harness.Must(t, exec.Command("go", "build", "-race", "-ldflags=-s -w", "-o", exe, harness.ExampleFile(t, "go")))
-	runExample(t, true, exe)
+	runExample(t, usesLibrary, true, exe)
 }
 
 func TestExampleInLisp(t *testing.T) {
 	t.Parallel()
-	runExample(t, false, "sbcl", "--script", harness.ExampleFile(t, "worker.lisp"))
+	runExample(t, readsSocket, false, "sbcl", "--script", harness.ExampleFile(t, "worker.lisp"))
 }
+
+// listening is how an example hears of its lease.
+type listening int
+
+const (
+	doesNotListen listening = iota
+	usesLibrary
+	readsSocket
+)
 
 // example is an example worker with a world of its own.
 type example struct {
@@ -85,24 +94,23 @@ const longLease = "FENCERIDER_LEASE_TTL=60s"
 
 // runExample checks an example: its counts, its messages, and its exit status for each way in which
 // the work can end.
-func runExample(t *testing.T, publishes bool, command ...string) {
+func runExample(t *testing.T, how listening, publishes bool, command ...string) {
 	t.Helper()
 	x := &example{harness.NewWorld(t), command, publishes}
 	x.asChild()
-	for _, c := range []struct {
-		name string
-		end  func(s *harness.Sidecar, worker *os.Process)
-		want int
-	}{
-		{"revoked", func(*harness.Sidecar, *os.Process) { x.Take(harness.Target(t, "revoked"), leaseclient.StateRevoked) }, 5},
-		{"shutting-down", func(s *harness.Sidecar, _ *os.Process) { s.Stop() }, 0},
-		{"gone", func(s *harness.Sidecar, _ *os.Process) { s.Signal(syscall.SIGKILL) }, 5},
-		{"asked", func(_ *harness.Sidecar, worker *os.Process) { _ = worker.Signal(syscall.SIGTERM) }, 0},
-	} {
-		x.beside(c.name, c.want, c.end)
+	x.beside("revoked", 5, func(*harness.Sidecar, *os.Process) { x.Take(harness.Target(t, "revoked"), leaseclient.StateRevoked) })
+	x.beside("asked", 0, func(_ *harness.Sidecar, worker *os.Process) { _ = worker.Signal(syscall.SIGTERM) })
+	kill := func(s *harness.Sidecar, _ *os.Process) { s.Signal(syscall.SIGKILL) }
+	if how == readsSocket {
+		x.beside("shutting-down", 0, func(s *harness.Sidecar, _ *os.Process) { s.Stop() })
+		x.beside("gone", 5, kill)
+	} else {
+		x.beside("gone", 1, kill) // the lease may be resumed, but the connections fail
 	}
 	x.byAnswersAlone()
-	x.byEventsAlone()
+	if how != doesNotListen {
+		x.byEventsAlone(how)
+	}
 }
 
 // counted is the document in which an example counts.
@@ -237,9 +245,9 @@ func (x *example) ends(document string, cmd *exec.Cmd, out *harness.Output, want
 	}
 }
 
-// ways returns the variables that name the sidecar's listeners, and the given event socket.
-func (x *example) ways(s *harness.Sidecar, couch, events string) []string {
-	return []string{"COUCHDB_URL=" + harness.Through(x.Couch, couch), "AMQP_URL=" + harness.Through(x.AMQP, s.AMQP), "FENCERIDER_EVENTS_SOCKET=" + events}
+// ways returns the variables that name the sidecar's listeners, the lease of a target, and the given event socket.
+func (x *example) ways(s *harness.Sidecar, target, couch, events string) []string {
+	return []string{"FENCERIDER_LEASE_ID=" + x.lease(target), "COUCHDB_URL=" + harness.Through(x.Couch, couch), "AMQP_URL=" + harness.Through(x.AMQP, s.AMQP), "FENCERIDER_EVENTS_SOCKET=" + events}
 }
 
 // beside runs the worker beside a sidecar that holds the lease of the target with the document's
@@ -247,7 +255,7 @@ func (x *example) ways(s *harness.Sidecar, couch, events string) []string {
 func (x *example) beside(document string, want int, end func(s *harness.Sidecar, worker *os.Process)) {
 	x.T.Helper()
 	s := x.Holding("guarded", document, longLease)
-	cmd, out := x.begin(document, x.ways(s, s.Couch, filepath.Join(s.Dir, "s", "events.sock"))...)
+	cmd, out := x.begin(document, x.ways(s, document, s.Couch, filepath.Join(s.Dir, "s", "events.sock"))...)
 	end(s, cmd.Process)
 	x.ends(document, cmd, out, want)
 }
@@ -274,8 +282,18 @@ func (x *example) events(s *harness.Sidecar) (string, chan<- string) {
 	return path, lines
 }
 
-// held is the snapshot event of a sidecar that holds a lease.
-const held = `{"event":"snapshot","leases":[{"state":"active"}]}`
+// lease returns the id of a target's lease.
+func (x *example) lease(target string) string {
+	x.T.Helper()
+	seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(x.T, target), Deadline: time.Now().Add(time.Minute)})
+	require.NoError(x.T, err)
+	return seen.Lease.LeaseID
+}
+
+// held returns the snapshot event of a sidecar that holds the lease of a target.
+func (x *example) held(target string) string {
+	return fmt.Sprintf(`{"event":"snapshot","leases":[{"state":"active","lease_id":%q}]}`, x.lease(target))
+}
 
 // byAnswersAlone runs the worker without events about its lease. After a 503 it must wait for the
 // time in Retry-After, and it must stop when a write is refused with lease_lost.
@@ -284,7 +302,7 @@ func (x *example) byAnswersAlone() {
 	const document = "deaf"
 	s := x.Holding("guarded", document, longLease)
 	events, lines := x.events(s)
-	lines <- held
+	lines <- x.held(document)
 	var asked, waited atomic.Int64 // in nanoseconds
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Couch})
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -302,7 +320,7 @@ func (x *example) byAnswersAlone() {
 		proxy.ServeHTTP(w, r)
 	}))
 	x.T.Cleanup(front.Close)
-	cmd, out := x.begin(document, x.ways(s, front.Listener.Addr().String(), events)...)
+	cmd, out := x.begin(document, x.ways(s, document, front.Listener.Addr().String(), events)...)
 	if d := time.Duration(waited.Load()); d < 900*time.Millisecond {
 		x.T.Errorf("asked again after %v", d)
 	}
@@ -312,17 +330,21 @@ func (x *example) byAnswersAlone() {
 
 // byEventsAlone runs the worker where every write is accepted. It must stop when an event says that
 // the lease is lost.
-func (x *example) byEventsAlone() {
+func (x *example) byEventsAlone(how listening) {
 	x.T.Helper()
 	const document = "told"
 	s := x.Holding("guarded", document, longLease)
 	events, lines := x.events(s)
 	lines <- `{"event":"snapshot"}`
-	cmd, out := x.start(document, x.ways(s, s.Couch, events)...)
+	lost := fmt.Sprintf(`{"event":"lease_lost","reason":"revoked","lease":{"lease_id":%q}}`, x.lease(document))
+	if how == usesLibrary {
+		lines <- lost // a library takes no snapshot for proof, since the lease may be resumed
+	}
+	cmd, out := x.start(document, x.ways(s, document, s.Couch, events)...)
 	x.ends(document, cmd, out, 5)
 	events, lines = x.events(s)
-	lines <- held
-	cmd, out = x.begin(document, x.ways(s, s.Couch, events)...)
-	lines <- `{"event":"lease_lost","reason":"revoked"}`
+	lines <- x.held(document)
+	cmd, out = x.begin(document, x.ways(s, document, s.Couch, events)...)
+	lines <- lost
 	x.ends(document, cmd, out, 5)
 }

@@ -24,9 +24,11 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		page, heading string
 		excerpts      int
 	}{
-		{"README.md", "Name the lease in each write", 1},
-		{"README.md", "Cancel a job that has lost its lease", 3},
-		{"docs/queue-workers.md", "Name the lease", 3},
+		{"README.md", "Cancel a job that has lost its lease", 2},
+		{"docs/queue-workers.md", "Name the lease", 1},
+		{"docs/cancel.md", "Celery", 1},
+		{"docs/cancel.md", "Python", 1},
+		{"docs/cancel.md", "Node", 1},
 	} {
 		_, section, _ := strings.Cut(files[c.page], "## "+c.heading+"\n")
 		section, _, _ = strings.Cut(section, "\n##")
@@ -43,18 +45,17 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 	}
 }
 
-func TestExampleThatListensCancelsItsJob(t *testing.T) {
+func TestJobIsCancelledAsPrinted(t *testing.T) {
 	t.Parallel()
 	leasetest.Needs(t, harness.Python, "-c", "import pika")
 	x := newTerminal(t)
-	run := x.start(x.addresses() + "cd deploy/examples/orders; fencerider dev --policy policy.yaml -- python3 listening_worker.py")
-	x.send(`{"order_id":"order-8","seconds":1}`)
-	x.send(`{"order_id":"order-7","seconds":3600}`)
-	run.says("has finished order-8", "starts order-7")
+	commands := x.shown("docs/cancel.md", "Try it")
+	run := x.start(x.addresses() + commands[0] + "wait")
+	run.says("starts order-7")
 
-	x.start("fencerider dev revoke").ends(0)
+	x.start(commands[1]).ends(0)
 
-	run.says("stops order-7")
+	run.says("has lost order-7, which will run again")
 	leasetest.Eventually(t, "the job runs again", func() bool { return strings.Count(run.out.String(), "starts order-7") == 2 })
 	x.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
 }

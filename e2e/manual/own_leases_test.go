@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -28,7 +29,8 @@ func TestExampleOfOwnLeases(t *testing.T) {
 		for range each {
 			out := &harness.Output{}
 			cmd := exec.Command(harness.Python, harness.ExampleFile(t, "own_leases.py"), "t0", "t1")
-			cmd.Env = append(os.Environ(), "COUCHDB_URL="+harness.Through(w.Couch, s.Couch), "FENCERIDER_CONTROL_SOCKET="+filepath.Join(s.Dir, "s", "control.sock"), "WORKER_DATABASE="+w.DB)
+			cmd.Env = append(os.Environ(), "FENCERIDER_CONTROL_SOCKET="+filepath.Join(s.Dir, "s", "control.sock"), "WORKER_DATABASE="+w.DB)
+			cmd.Env = slices.Concat(cmd.Env, s.WorkerEnv(), harness.LibraryPaths(t))
 			cmd.Stdout, cmd.Stderr = out, out
 			workers, outputs = append(workers, cmd), append(outputs, out)
 		}

@@ -52,7 +52,8 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(x.dir) })
-	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy`, "sh", x.dir, binary, files))
+	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy
+		ln -s "$(realpath "$3/leaseclient")" $1/leaseclient`, "sh", x.dir, binary, files))
 	couch, amqp := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/")
 	x.names = strings.NewReplacer(
 		"make build && ", "",

@@ -12,33 +12,34 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/go-kivik/kivik/v4/couchdb/chttp"
+
+	"github.com/starintel/fencerider/leaseclient/job"
 )
 
 func main() {
-	ctx, stop := context.WithCancelCause(context.Background()) // the first cause counts
-	listen(stop)
+	leased, done := job.LeaseContext(context.Background(), os.Getenv("FENCERIDER_LEASE_ID"))
+	running, stop := signal.NotifyContext(leased, syscall.SIGTERM)
 	w, err := connect()
-	for err == nil && ctx.Err() == nil {
+	for err == nil && running.Err() == nil {
 		var pause time.Duration
-		pause, err = judge(w.work())
+		pause, err = judge(w.work(leased)) // a SIGTERM lets the item finish
 		select {
-		case <-ctx.Done():
+		case <-running.Done():
 		case <-time.After(pause):
 		}
 	}
-	if ctx.Err() == nil {
-		// When the sidecar ends, connections break first. The events say why it ended.
-		time.AfterFunc(2*time.Second, func() { stop(err) })
-		<-ctx.Done()
-	}
-	log.Print(context.Cause(ctx))
-	if errors.Is(context.Cause(ctx), errLost) {
+	stop()
+	done()
+	if errors.Is(errors.Join(err, context.Cause(leased)), job.ErrLeaseLost) {
+		log.Print(job.ErrLeaseLost)
 		os.Exit(5)
-	} else if !errors.Is(context.Cause(ctx), errEnd) {
-		os.Exit(1)
+	} else if err != nil {
+		log.Fatal(err)
 	}
 }
 
@@ -50,7 +51,7 @@ func judge(err error) (time.Duration, error) {
 	}
 	pause, _ := time.ParseDuration(refusal.Response.Header.Get("Retry-After") + "s")
 	if refusal.Response.Header.Get("Fencerider-Code") == "lease_lost" {
-		return 0, errLost
+		return 0, job.ErrLeaseLost
 	} else if code := refusal.HTTPStatus(); code == http.StatusServiceUnavailable || code == http.StatusConflict {
 		return pause, nil
 	}

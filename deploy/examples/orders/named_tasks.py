@@ -1,18 +1,19 @@
-"""A Celery task that names its lease in its write. Call it as ship.delay(order_id='order-7').
+"""A Celery task that names its lease in its write, and is stopped when it loses that lease. Call it as ship.delay(order_id='order-7').
 
-    fencerider dev --policy named.yaml -- celery -A named_tasks worker
+    PYTHONPATH=../../../leaseclient/python fencerider dev --policy named.yaml -- celery -A named_tasks worker
 """
 import os
 
-from celery import Celery, current_task
+import fencerider
+from celery import Celery
 
-from shop import QUEUE, LeaseLost, count
+from shop import QUEUE, count
 
 app = Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=QUEUE, task_acks_late=True, task_reject_on_worker_lost=True)
+fencerider.install(app)
 
 
-@app.task(throws=(LeaseLost,))
-def ship(order_id: str) -> None:
-    lease = current_task.request.get('x-fencerider-job-lease')
-    count(order_id, headers={'Fencerider-Lease': lease})
+@app.task
+def ship(order_id: str, seconds: float = 0) -> None:
+    count(order_id, seconds)
