@@ -35,8 +35,8 @@ python_lints() { git ls-files '*.py' | xargs /usr/bin/python3 -m pyflakes; }
 # Celery declare no types.
 python_types() {
   local folder failed=0
-  for folder in $(git ls-files 'deploy/*.py' | xargs -n1 dirname | sort -u); do
-    /usr/bin/python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --no-error-summary --cache-dir "$cache/mypy" "$folder"/*.py || failed=1
+  for folder in $(git ls-files 'deploy/*.py' 'leaseclient/*.py' 'e2e/testdata/libraries/*.py' | xargs -n1 dirname | sort -u); do
+    MYPYPATH=leaseclient/python /usr/bin/python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --no-error-summary --cache-dir "$cache/mypy" "$folder"/*.py || failed=1
   done
   return $failed
 }
@@ -47,6 +47,7 @@ check "table of settings" settings
 check "shell scripts" shellcheck -x deploy/*.sh deploy/*/*.sh .ci/run
 check "Python" python_lints
 check "types of Python" python_types
+check "JavaScript and its types" .tools/node_modules/.bin/tsc -p .tools
 check "go vet" go vet ./...
 check "go vet without the gate" go vet -tags failpoint,gateoff ./...
 check "the build for macOS" env CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/fencerider

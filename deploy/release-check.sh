@@ -96,4 +96,13 @@ go=(env -C "$work" GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$work/origin.
   GOMODCACHE="$work/modules" GOBIN="$work/bin" GOFLAGS='-modcacherw -trimpath' go)
 "${go[@]}" install "$module/cmd/fencerider@latest"
 try "go install" "$work/bin/fencerider" "$("${go[@]}" list -m -f '{{.Dir}}' "$module@latest")"
+
+# The libraries for workers run a job from the wheel, from the tarball, and after `go get`.
+mkdir "$work/worker"
+cp e2e/testdata/libraries/main.go go.mod go.sum "$work/worker"
+"${go[@]}" -C worker mod edit -module worker
+"${go[@]}" -C worker get "$module/leaseclient/job@latest"
+"${go[@]}" -C worker build -o "$work/two/worker" .
+FENCERIDER_TEST_LIBRARIES=$work/two go test -vet=off -count=1 -v -run '^TestLibraries$/./^revocation$' ./e2e/clients | tee "$work/test.log"
+grep -q -- '--- PASS: .*/revocation' "$work/test.log" || die "no library has run"
 say "passed"

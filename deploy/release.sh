@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release of a commit for amd64 and arm64: an archive and an SBOM (CycloneDX) for Linux and for macOS,
-# a .deb and an .rpm, the Helm chart, and checksums. Everybody who builds the same version gets the same bytes.
+# a .deb and an .rpm, the Helm chart, the libraries for Python and Node, and checksums.
+# Everybody who builds the same version gets the same bytes.
 #
 #   release.sh [DIR [COMMIT]]   builds COMMIT (HEAD) into DIR (dist)
 #
@@ -13,6 +14,7 @@ cd "$root"
 . deploy/go.sh
 
 die() { echo "release: $*" >&2; exit 1; }
+command -v python3 >/dev/null || die "python3 is needed for the wheel"
 
 # The release must not depend on the caller's settings, such as build tags, another processor or
 # another Go than that of go.mod.
@@ -82,6 +84,9 @@ mkdir "$work/out"
 deploy/release-files.sh "$work/files" "$native" "$version"
 deploy/notices.sh >"$work/files/THIRD-PARTY-NOTICES"
 archive "$work/files/deploy/helm" fencerider >"$work/out/fencerider-$version-chart.tgz"
+python3 "$work/files/leaseclient/python/build_backend.py" "$work/out"
+cp -r "$work/files/leaseclient/node" "$work/package"
+archive "$work" package >"$work/out/fencerider-$version-node.tgz"
 for platform in "${platforms[@]}"; do
   name=fencerider-$version-$platform
   "$work/tools/cyclonedx-gomod" bin -json -std -noserial -notimestamp -version "$version" -output "$work/out/$name.cdx.json" "$work/$platform/fencerider" 2>"$work/sbom.log" ||
@@ -96,6 +101,6 @@ done
 # The files move only when all are complete.
 (cd "$work/out" && sha256sum fencerider-* >SHA256SUMS)
 mkdir -p "$to"
-rm -f "$to"/fencerider-v*.{tar.gz,tgz,deb,rpm,cdx.json}
+rm -f "$to"/fencerider-v*.{tar.gz,tgz,deb,rpm,cdx.json} "$to"/fencerider-*.whl
 mv "$work"/out/* "$to/"
 echo "release: in $to"
