@@ -135,3 +135,28 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 	assert.True(t, logs("a job runs again", "saves-a-result"), "the job that has written runs again")
 	assert.False(t, logs("a job runs again", "sends-a-mail"), "the other job runs again")
 }
+
+func TestJobOfAnExpiringQueueLosesNoResultInSilence(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := startWithUnleasedWrites(t, w)
+	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"lost"}`)
+	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
+	showsJob(s, "may still run")
+
+	ch, queue := s.Worker().Channel, w.Queue+"-nightly"
+	_, err := ch.QueueDeclare(queue, true, false, false, false, amqp091.Table{"x-expires": int32(120_000)})
+	require.NoError(t, err)
+	jobs, err := ch.Consume(queue, "", false, false, false, false, nil)
+	require.NoError(t, err)
+	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{}))
+	job := harness.Next(t, "the nightly job", jobs)
+
+	leasetest.Eventually(t, "a write is refused as the lost job's", func() bool {
+		answer, err := s.Put(leaseclient.NewID("hand-report"), `{}`)
+		return err == nil && answer.Code == http.StatusForbidden
+	})
+	require.NoError(t, job.Ack(false))
+
+	leasetest.Eventually(t, "the alert", func() bool { return strings.Contains(s.Logs(), `"alert":"lost_result"`) })
+}
