@@ -46,8 +46,7 @@ func arrivingNamedWrites(t *testing.T, s *harness.Sidecar, job amqp091.Delivery,
 		require.NoError(t, err)
 	}
 	for _, kind := range []string{"first", "second"} {
-		m := amqp091.Publishing{Headers: amqp091.Table{"x-fencerider-lease": lease}, Body: []byte(document(kind))}
-		confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, m)
+		confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, naming(job, document(kind)))
 		require.NoError(t, err)
 		confirm.Wait()
 	}
@@ -110,4 +109,22 @@ func TestLogNamesALeaseInTheWrongHeader(t *testing.T) {
 
 	leasetest.Eventually(t, "the log names the header of requests", func() bool { return strings.Contains(s.Logs(), "use Fencerider-Lease") })
 	assert.Regexp(t, `use x-fencerider-lease.*"header":"Fencerider-Lease"`, s.Logs())
+}
+
+func TestNamedRetryPassesBehindItsAcknowledgement(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s, other := startAcquiringOnWrite(t, w), startAcquiringOnWrite(t, w)
+	job := takeFromNewQueue(t, s, "-jobs", `{"t":"own"}`)
+	require.NoError(t, job.Ack(false))
+	takeFromNewQueue(t, other, "-later-jobs", `{"t":"own"}`)
+
+	require.NoError(t, s.Worker().Channel.Publish("", w.Queue, false, false, naming(job, string(job.Body))))
+
+	requireOnlyResult(w, string(job.Body))
+}
+
+// naming returns a message that names the lease of a job.
+func naming(job amqp091.Delivery, body string) amqp091.Publishing {
+	return amqp091.Publishing{Headers: amqp091.Table{"x-fencerider-lease": job.Headers["x-fencerider-job-lease"]}, Body: []byte(body)}
 }

@@ -21,3 +21,15 @@ func TestReplyThatNamesAForgottenLeaseGetsNoOtherRunsLease(t *testing.T) {
 
 	r.arrived("valid+")
 }
+
+func TestRetryWithANameThatItsJobHasBroughtPasses(t *testing.T) {
+	t.Parallel()
+	r := newRetrying(t, "with_job")
+	must(t, gets(t, r.jobs, "job").Ack(false))
+	job := amqp091.Publishing{Headers: amqp091.Table{"target": "x", fence.HeaderLease: "lease_of_the_producer"}, Body: []byte("next")}
+	must(t, r.direct.PublishWithContext(t.Context(), "", r.queue, false, false, job))
+
+	r.sends(copyOf(gets(t, r.jobs, "next")), true)
+
+	r.arrived("next+")
+}
