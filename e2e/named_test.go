@@ -128,3 +128,22 @@ func TestNamedRetryPassesBehindItsAcknowledgement(t *testing.T) {
 func naming(job amqp091.Delivery, body string) amqp091.Publishing {
 	return amqp091.Publishing{Headers: amqp091.Table{"x-fencerider-lease": job.Headers["x-fencerider-job-lease"]}, Body: []byte(body)}
 }
+
+func TestOpenTransactionLetsNoLostRunWrite(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := startAcquiringOnWrite(t, w)
+	a, b := takeFromNewQueue(t, s, "-a-jobs", `{"t":"a"}`), takeFromNewQueue(t, s, "-b-jobs", `{"t":"b"}`)
+	tx, err := s.Worker().Conn.Channel()
+	require.NoError(t, err)
+	require.NoError(t, tx.Tx())
+	require.NoError(t, tx.Publish("", w.Queue, false, false, naming(a, `{"t":"b","from":"a"}`)))
+	require.NoError(t, tx.Qos(1, 0, false), "the sidecar has the message")
+
+	require.NoError(t, b.Acknowledger.(*amqp091.Channel).Close())
+	assert.Empty(t, arrivingNamedWrites(t, s, b, "b"), "the transaction keeps the lease of a lost run")
+
+	require.NoError(t, a.Acknowledger.(*amqp091.Channel).Close())
+	require.ErrorContains(t, tx.TxCommit(), "lease_lost")
+	assert.Empty(t, w.Received(), "the transaction's own run is lost")
+}

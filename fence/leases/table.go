@@ -114,11 +114,16 @@ func (m *Manager) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	return m.latest[id].handOut()
 }
 
-// Named implements [fence.LeaseTable].
+// Named implements [fence.LeaseTable]. It hides the lease of a lost job while the store would still accept it, as it does until
+// the last write under that lease has ended.
 func (m *Manager) Named(leaseID string) (leaseclient.Ref, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.byID[leaseID].handOut()
+	l := m.byID[leaseID]
+	if l != nil && l.ownedByPool() && l.use.jobLost && !l.lost() {
+		return leaseclient.Ref{}, false
+	}
+	return l.handOut()
 }
 
 // Current returns lease_lost, as a Begin would, if the keeper knows that the lease is lost.
