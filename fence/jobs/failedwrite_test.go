@@ -42,6 +42,12 @@ func (s *story) play(step string) {
 		s.table.Named(s.write.Named)
 	case "omit":
 		s.write.Named = ""
+	case "requeue":
+		s.leased[what].Requeuing()
+		s.leased[what].Done()
+		s.ends = append(s.ends, what+" runs again")
+	case "edit":
+		s.write.Key += s.write.Document // only a document is known again with other content
 	case "wait":
 		pause, err := time.ParseDuration(what)
 		require.NoError(s.t, err)
@@ -112,6 +118,7 @@ func TestRefusedWriteEndsInASecondRunARetryOrOneAlert(t *testing.T) {
 		{ofHand, "start a, fail briefly, ack a", "a runs again"},
 
 		// Lost jobs.
+		{byKey, "start b, ack b, start a, name a, requeue a, fail as stale", "a runs again"},
 		{byKey, "start a, start b, lose a, fail as stale, ack a, ack b", "a runs again"},
 		{byKey, "start a, start keyless, lose a, fail as stale, ack a, ack keyless", "a runs again"},
 		{byKey, "start b, ack b, start a, lose a, ack a, wait 1m, fail as stale", "a runs again"},
@@ -139,6 +146,10 @@ func TestRefusedWriteEndsInASecondRunARetryOrOneAlert(t *testing.T) {
 		{ofHand, "start a, name a, lose a, start keyless, fail as stale, ack keyless, ack a", "a runs again"},
 
 		// Jobs that are acknowledged before their work.
+		{onWrite, "start b, ack b, fail briefly, edit, fail briefly, edit, retry", "stored"},
+		{onWrite, "start b, ack b, fail briefly, edit, fail briefly", "lost_result"},
+		{byKey, "start a, lose a, ack a, start a2, name a2, ack a2, wait 1m, fail as stale", "a runs again, lost_result"},
+		{byKey, "start a, lose a, ack a, wait 31m, start a2, ack a2, wait 1m, fail as stale", "a runs again, lost_result"},
 		{byKey, "start a, ack a, fail as stale, fail as stale", "lost_result"},
 		{byKey, "start a, ack a, wait 5m, fail as stale", "lost_result"},
 		{byKey, "start a, ack a, fail briefly, retry", "stored"},

@@ -1,15 +1,13 @@
 package jobs
 
 import (
-	"slices"
+	"strings"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient"
 )
 
 // A job that is acknowledged before its work does not run again, and the sidecar does not see its end. So a permanent refusal
-// of its write is reported at once, and a temporary one when the worker has ceased to retry. Only a write with equal
-// content is a retry, since another job may write the same document.
+// of its write is reported at once, and a temporary one when the worker has ceased to retry. A retry has equal
+// content. Until the worker gets another job, any write of the same document counts, too, since it may have a new timestamp.
 
 const (
 	// retryGrace is how long a worker may pause between two attempts of a write. An attempt also has the write timeout.
@@ -40,9 +38,7 @@ func (t *Table) chargeLastFinished(w FailedWrite) {
 		last := t.finishes[n-1]
 		refusal, at = refusalOf(w, last.queue, last.kind), last.at
 	}
-	ofTarget := func(l leaseclient.Ref) bool { return w.TargetID == "" || l.Identity.TargetID == w.TargetID }
-	mayBeStale := len(t.in[lost]) > 0 || slices.ContainsFunc(t.lostLeases, ofTarget)
-	if time.Since(at) <= UnseenJobTime && w.Key != "" && !mayBeStale {
+	if time.Since(at) <= UnseenJobTime && w.Key != "" && !t.mayBeStale(w) {
 		t.chargeFinished(w, refusal)
 	}
 }
@@ -52,9 +48,18 @@ func (t *Table) chargeFinished(w FailedWrite, refusal *permanentRefusal) {
 	if w.Fault.AtServer() {
 		return
 	}
-	if refusal = t.awaitRetry(w.Key, refusal); w.Fault != Refused {
-		t.loseResult(refusal)
+	if w.Fault != Refused {
+		t.loseResult(t.awaitRetry(w.Key, refusal))
+		return
 	}
+	if hasID := strings.Count(w.Document, "/") > 1; hasID && len(t.attempts) < maxLateRefusals {
+		t.forgetLate(t.attempts[w.Document])
+		if t.attempts == nil {
+			t.attempts = map[string]string{}
+		}
+		t.attempts[w.Document] = w.Key
+	}
+	t.awaitRetry(w.Key, refusal)
 }
 
 // awaitRetry reports a refusal later, unless the worker repeats the write with success. It returns the refusal that stands for
@@ -90,9 +95,15 @@ func (t *Table) noteFailedRetry(w FailedWrite) {
 
 // noteRetry forgets the refusal that a successful write makes up for. t.mu must be held.
 func (t *Table) noteRetry(w AcceptedWrite) {
-	if late := t.lateRefusals[w.Key]; late != nil {
+	t.forgetLate(w.Key)
+	t.forgetLate(t.attempts[w.Document])
+	delete(t.attempts, w.Document)
+}
+
+func (t *Table) forgetLate(key string) {
+	if late := t.lateRefusals[key]; late != nil {
 		late.timer.Stop()
-		delete(t.lateRefusals, w.Key)
+		delete(t.lateRefusals, key)
 	}
 }
 
