@@ -100,7 +100,8 @@ services:
       valkey: {condition: service_healthy}
       couchdb: {condition: service_healthy}
 
-  # Creates the database and the queue directly at the servers. It is safe to repeat.
+  # Creates the databases and the queue directly at the servers. It is safe to repeat.
+  # Without _users, CouchDB logs an error every few seconds.
   setup:
     build: {context: .., target: worker}
     environment:
@@ -110,9 +111,11 @@ services:
       - sh
       - -ec
       - |
-        couchdb() { curl -sS -u "admin:$$COUCHDB_PASSWORD" "$$@" http://couchdb:5984/results; }
-        couchdb -X PUT
-        couchdb --fail -o /dev/null
+        couchdb() { curl -sS -u "admin:$$COUCHDB_PASSWORD" "$$@"; }
+        for database in http://couchdb:5984/_users http://couchdb:5984/results; do
+          couchdb -X PUT $$database
+          couchdb --fail -o /dev/null $$database
+        done
         amqp-declare-queue -s rabbitmq --username worker --password "$$RABBITMQ_PASSWORD" -d -q jobs
     networks: [backend]
     depends_on:

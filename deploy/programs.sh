@@ -196,6 +196,7 @@ install_tools() {
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
   missing etcd && want+=(etcd-server)
   missing buildah crun busybox && want+=(buildah crun busybox-static)
+  missing zsh && want+=(zsh)
   missing spin && want+=(spin)
   missing valgrind && want+=(valgrind)
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)

@@ -29,7 +29,11 @@ func printed(t testing.TB, heading string) (lines []string) {
 var composeExec = regexp.MustCompile(
 	`^(?:(?P<variable>\w+)=\$\()?docker compose exec (?:-T )?(?P<settings>(?:-e \S+ )*)(?P<service>\S+) (?P<command>.*?)(?: \| grep -o '(?P<pattern>.*)')?\)?$`)
 
+// splitVariable matches $(echo $NAME), which every shell splits into words.
+var splitVariable = regexp.MustCompile(`\$\(echo (\$\w+)\)`)
+
 func expand(line string, variables map[string]string) string {
+	line = splitVariable.ReplaceAllString(line, "$1")
 	return os.Expand(line, func(name string) string { return variables[name] })
 }
 
