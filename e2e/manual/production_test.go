@@ -96,6 +96,8 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 		"couchdb_admin=admin couchdb_admin_password=secret", "couchdb_admin="+x.Couch.User.Username()+" couchdb_admin_password="+password,
 		"rabbit.internal:5672", x.AMQP.Host, "=rabbitmqctl", "='"+strings.Join(ctl, " ")+"'",
 		"127.0.0.1:5985", harness.FreeAddr(t), "127.0.0.1:5673", harness.FreeAddr(t),
+		"127.0.0.1:5986", harness.FreeAddr(t), "127.0.0.1:5674", harness.FreeAddr(t), "127.0.0.1:9465", harness.FreeAddr(t),
+		"new_user=fencerider", "new_user="+user,
 		"http://fencerider@", "http://"+user+"@", "amqp://fencerider@", "amqp://"+user+"@", "results", x.DB, "jobs", x.Queue,
 	)
 	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
@@ -113,4 +115,61 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	assert.NotContains(t, x.Direct(http.MethodGet, "/result-0", "", http.StatusOK).Body, "fence", "observe mode has stamped a document")
 	x.stamped("result-1", "order-1")
 	x.Direct(http.MethodGet, "/result-2", "", http.StatusNotFound)
+
+	// Further recipes continue the page's shell.
+	functions := regexp.MustCompile(`(?m)^\w+\(\) \{.*\n`).FindAllString(commands.String(), -1)
+	shell := x.typed(files+"/docs/production.md", "1. Name your servers") + strings.Join(functions, "") + "umask 077; cd ~/fencerider\n"
+	_, err := x.Channel.QueuePurge(x.Queue, false)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = exec.Command(ctl[0], append(ctl[1:], "delete_user", x.sidecarUser())...).Run() })
+	for round := range 2 {
+		changePasswords(x, files, shell, round)
+	}
+	runSecondSidecar(x, files, shell)
+}
+
+// The lines with which the page starts and stops its worker.
+const (
+	startWorker = "start; until [ -e started ]; do sleep 1; done\n"
+	stopWorker  = "kill $!; wait\n"
+)
+
+// sidecarUser returns the RabbitMQ user in the page's env file.
+func (x *terminal) sidecarUser() string {
+	return regexp.MustCompile(`amqp://(.*)@`).FindStringSubmatch(x.read(x.dir + "/fencerider/fencerider.env"))[1]
+}
+
+// changePasswords follows docs/operations.md. One job runs before the sidecar's restart, and one when the old logins are gone.
+func changePasswords(x *terminal, files, shell string, round int) {
+	steps := x.shown(files+"/docs/operations.md", "Changing a password")
+	require.Len(x.T, steps, 4)
+	job := func(id string) string {
+		return fmt.Sprintf(`send '{"_id": "%[1]s", "order_id": "%[1]s"}'
+until curl -sf http://127.0.0.1:5985/results/%[1]s; do sleep 1; done
+`, id)
+	}
+	oldUser, before, after := x.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
+
+	run := x.start(shell + startWorker + steps[0] + steps[1] + steps[2] + job(before) + stopWorker + startWorker + steps[3] + job(after) + stopWorker)
+	run.says(": may read", " 0 failed", before, after)
+	run.ends(0)
+
+	x.stamped(before, before)
+	x.stamped(after, after)
+	assert.NotEqual(x.T, oldUser, x.sidecarUser())
+	accounts := harness.World{T: x.T, Couch: x.Couch, DB: "_users"}
+	accounts.Direct(http.MethodGet, "/org.couchdb.user:"+oldUser, "", http.StatusNotFound)
+	assert.NoFileExists(x.T, x.dir+"/fencerider/admin.netrc")
+}
+
+// runSecondSidecar runs the worker of a fixed key beside the page's worker.
+func runSecondSidecar(x *terminal, files, shell string) {
+	const fixedWorker = `sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
+rm worker; printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
+`
+	addresses := x.typed(files+"/docs/production.md", "Several sidecars on one machine")
+
+	x.start(shell + startWorker + addresses + fixedWorker + x.firstExample(files+"/docs/without-a-queue.md") + stopWorker).ends(0)
+
+	x.stamped("fixed", "fixed")
 }
