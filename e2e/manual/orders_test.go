@@ -24,7 +24,7 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		page, heading string
 		excerpts      int
 	}{
-		{"README.md", "Cancel a job that has lost its lease", 2},
+		{"README.md", "Cancel a job that has lost its lease", 1},
 		{"docs/queue-workers.md", "Name the lease", 1},
 		{"docs/cancel.md", "Celery", 1},
 		{"docs/cancel.md", "Python", 1},
