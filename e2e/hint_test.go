@@ -89,6 +89,7 @@ func TestLineThatARefusalNamesLetsTheWritePass(t *testing.T) {
 			first := takeFromNewQueue(t, s, "-first-jobs", `{"t":"first"}`)
 			require.True(t, put("fenced-first", "", `{"t":"first"}`)(s) && publish("", `{"t":"first"}`)(s), "each rule is spelt right")
 			require.NoError(t, first.Ack(false))
+			prints(s, "status", "no lease is held")
 			takeFromNewQueue(t, s, "-jobs", c.job)
 
 			require.False(t, c.write(s), "the write passes at once")
