@@ -1,0 +1,48 @@
+"""Follows the changes feed of a database, writes an invoice for each order, and keeps its position in a local document.
+
+    fencerider dev --target invoices --policy policy.yaml -- python3 follower.py
+"""
+import http.client
+import json
+import os
+import sys
+from base64 import b64encode
+from contextlib import closing
+from typing import TypedDict
+from urllib.parse import quote, unquote, urlsplit
+
+COUCH = urlsplit(os.environ['COUCHDB_URL'])
+DATABASE = os.environ.get('WORKER_DATABASE', 'results')
+LOGIN = b64encode(f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}".encode()).decode()
+HEADERS = {'Content-Type': 'application/json', 'Authorization': f'Basic {LOGIN}'}
+CHECKPOINT = '_local/invoices'
+
+Change = TypedDict('Change', {'id': str, 'seq': str | int, 'deleted': bool}, total=False)
+# Answer has the fields that this worker reads in CouchDB's answers.
+Answer = TypedDict('Answer', {'results': list[Change], 'seq': str | int, '_rev': str, 'rev': str, 'error': str}, total=False)
+
+
+def ask(method: str, path: str, body: object = None, allow: str = '') -> Answer:
+    """Sends a request. Any error but the allowed one stops the follower, so the checkpoint never passes a refused write."""
+    with closing(http.client.HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)) as couch:
+        couch.request(method, f'/{DATABASE}/{path}', json.dumps(body) if body else None, HEADERS)
+        answer: Answer = json.load(couch.getresponse())
+    if answer.get('error', allow) != allow:
+        sys.exit(f'{method} {path}: {answer}')
+    return answer
+
+
+checkpoint = ask('GET', CHECKPOINT, allow='not_found')
+if 'error' in checkpoint:
+    checkpoint = {'seq': 0}
+while True:
+    for change in ask('GET', f"_changes?feed=longpoll&timeout=20000&since={quote(str(checkpoint['seq']))}")['results']:
+        order = change['id']
+        is_order = order.startswith('order-') and not change.get('deleted')
+        if is_order:
+            # A change can come again after a takeover. The id of the invoice makes that a conflict.
+            ask('PUT', 'invoice-' + quote(order, safe=''), {'order_id': order}, allow='conflict')
+        checkpoint['seq'] = change['seq']
+        checkpoint['_rev'] = ask('PUT', CHECKPOINT, checkpoint)['rev']
+        if is_order:
+            print(f'follower {os.getpid()} has billed {order}', flush=True)

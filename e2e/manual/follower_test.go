@@ -1,0 +1,49 @@
+package manual
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
+	t.Parallel()
+	const page = "docs/without-a-queue.md"
+	x := newTerminal(t)
+	require.Contains(t, x.read(page), x.read("deploy/examples/follower/policy.yaml"))
+	steps := x.shown(page, "Try a takeover")
+
+	followers := x.start(x.addresses() + steps[0] + "wait")
+	followers.says("has billed order-1")
+
+	x.start(x.addresses() + steps[1]).ends(0)
+	followers.says("LOST (target invoices, token 1)", "has billed order-2")
+
+	x.stamped("invoice-order-1", `"fencing_token":1`)
+	x.stamped("invoice-order-2", `"fencing_token":2`)
+	assert.Equal(t, 1, strings.Count(followers.out.String(), "has billed order-1"), "the standby starts at the checkpoint")
+}
+
+func TestPolicySuggestedUnderAFixedKeyRefusesTheLateWrite(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	const put = "curl -s -X PUT -d {} $COUCHDB_URL/results/"
+	dev := x.addresses() + "fencerider dev --target '{any:a feed}' --grace 5m "
+	x.start(dev + "--observe -- sh -c '" + put + "_local/a; " + put + "a'; fencerider policy suggest >policy.yaml").ends(0)
+
+	// The worker makes its last write when it hears that its lease is lost.
+	x.write("worker", "trap '"+put+"late; exit' TERM\n"+put+"_local/b\n"+put+"b\necho waits\nwhile :; do sleep 0.1; done")
+	run := x.start(dev + "--policy policy.yaml -- sh worker")
+	run.says("waits\n")
+	x.start("fencerider dev revoke").ends(0)
+	run.ends(5)
+
+	x.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
+	x.Direct(http.MethodGet, "/_local/b", "", http.StatusOK)
+	x.stamped("b", `"fencing_token":2`)
+	run.says("lease_lost")
+	assert.NotContains(t, run.out.String(), "another lease")
+}
