@@ -116,7 +116,11 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 	if err == nil && a.sought.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
 		for _, target := range a.sought.otherTargets(ctx, c, cl, cmd.ErrOrStderr()) {
 			body["target_id"] = target
-			if ans, err = cl.Operation(ctx, path, body); err != nil || !foundNothing(ans.Success, ans.Failure) {
+			// The first response stays unless this one has a result. An API key may not cover the other target.
+			other, failed := cl.Operation(ctx, path, body)
+			denied := failed == nil && other.Failure != nil && other.Failure.Code == leaseclient.CodeAccessDenied
+			if failed != nil || !denied && !foundNothing(other.Success, other.Failure) {
+				ans, err = other, failed
 				break
 			}
 		}
