@@ -1,5 +1,5 @@
-// Package sorted keeps slices in order. The queues of the scheduler grow at their end and shrink at their start, so neither
-// change moves an element. Any other change copies a part of the slice.
+// Package sorted keeps the lists of the job scheduler in order, as plain slices. These lists mostly grow at their end and shrink
+// at their start, which moves no element. Any other change copies a part of the slice.
 //
 // This package may change with any version: other programs must not import it.
 package sorted
