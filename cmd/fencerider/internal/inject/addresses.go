@@ -107,16 +107,15 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	listener := redirect.Listener{Address: redirect.Address{Scheme: standard.Scheme, Host: standard.Host}, LogsIn: true}
 	// Celery is most likely to use the virtual host of an address that the manifest shows.
 	var firstShown *redirect.Address
+	// The ports come first, since a port shows that a hidden value is a host.
+	names = w.redirectPorts(worker, s, names)
 	env := variablesOf(worker)
 	for _, name := range names {
-		name, path, hasPath := strings.Cut(strings.TrimSpace(name), "=")
+		name, path, hasPath := strings.Cut(name, "=")
 		old := worker.get("env").named(name)
 		own, shown := env.urlIn(name)
 		ofCelery := slices.Contains(redirect.CeleryBrokers, name)
 		switch {
-		case !hasPath && portName.MatchString(name) && !strings.Contains(env.values[name], ":"):
-			w.setVariable(worker, name, s.port)
-			continue
 		case !hasPath && !ofCelery && name != usual.str("name") && env.hasHost(name):
 			w.redirectHost(worker, env, s, name)
 			continue
@@ -134,6 +133,10 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 			if old.exists() || ofCelery {
 				w.warn("the manifest does not show the address in %s; if it has a database or a virtual host, say so with --%s %s=/NAME",
 					name, s.option, name)
+			}
+			if env.hidden(name) && redirect.NamesHost(name) {
+				w.warn("%s gets a URL; if the worker needs a host there, inject the original manifest with --%s %[1]s,%[3]sPORT",
+					name, s.option, redirect.Stem(name))
 			}
 		}
 		if name == redirect.CeleryBackend && !shown && usual.str("name") == "COUCHDB_URL" {

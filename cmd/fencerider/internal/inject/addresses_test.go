@@ -52,7 +52,10 @@ func TestAddressesKeepTheirShape(t *testing.T) {
 
 		{given: "MQ=mq MQ_PORT=1", flag: "MQ", want: "MQ=~ MQ_PORT=5672"},
 		{given: "MQ_HOST_PORT=mq:1", flag: "MQ_HOST_PORT", want: "MQ_HOST_PORT=~:5672"},
-		{given: "A=b", flag: "MQ_HOST,MQ_PORT", want: "MQ_HOST=~ MQ_PORT=5672", warning: "becomes a host name"},
+		{given: "A=b", flag: "MQ_HOST,MQ_PORT", want: "MQ_HOST=~ MQ_PORT=5672"},
+		{given: "MQ_HOST", flag: "MQ_HOST", want: "MQ_HOST=amqp://~:5672", warning: "--amqp-env MQ_HOST,MQ_PORT"},
+		{given: "A=b", flag: "MQ_HOST", want: "MQ_HOST=amqp://~:5672", warning: "--amqp-env MQ_HOST,MQ_PORT"},
+		{given: "MQ_HOST", flag: "MQ_HOST,MQ_PORT", want: "MQ_HOST=~ MQ_PORT=5672"},
 		{given: "MQ_HOST", flag: "MQ_HOST=/v", want: "MQ_HOST=amqp://~:5672/v"},
 		{given: "MQ_URL=changeme", flag: "MQ_URL", want: "MQ_URL=amqp://~:5672", warning: "does not show"},
 		{given: "MQ_HOST=mq MQ_TLS=true", flag: "MQ_HOST", want: "MQ_HOST=~", warning: "without TLS"},
@@ -67,6 +70,13 @@ func TestAddressesKeepTheirShape(t *testing.T) {
 		{given: "RABBITMQ_HOST=mq RABBITMQ_SSL_ENABLED=true", warning: "in RABBITMQ_HOST;"},
 		{given: "RABBITMQ_HOST=mq API=http://$(RABBITMQ_HOST):15672", want: "API=http://mq:15672", warning: "in RABBITMQ_HOST;"},
 		{given: "B=amqp://a RABBITMQ_HOST=b", want: "B=amqp://~:5672 RABBITMQ_HOST=b", warning: "in RABBITMQ_HOST;"},
+		{given: "AMQP_URL RABBITMQ_HOST=b", want: "RABBITMQ_HOST=b", warning: "in RABBITMQ_HOST;"},
+		{given: "RABBITMQ_HOST=mq RABBITMQ_NODE_PORT=5673", warning: "in RABBITMQ_HOST;"},
+		{given: "RABBITMQ_NODES=3", warning: noAddress},
+		{given: "USE_RABBITMQ_SERVER=true", warning: noAddress},
+		{given: "QUEUE=mq:5672 DB=db:5984/orders", warning: "in QUEUE, DB;"},
+		{given: "RABBITMQ_SERVER RMQ_HOST MQ_URL", warning: "in RABBITMQ_SERVER, RMQ_HOST, MQ_URL;"},
+		{given: "ConnectionStrings__RabbitMQ=host=mq;username=u", warning: "in ConnectionStrings__RabbitMQ;"},
 	} {
 		t.Run(c.given, func(t *testing.T) {
 			source := withVariables(c.given)
@@ -85,6 +95,26 @@ func TestAddressesKeepTheirShape(t *testing.T) {
 
 			assert.Equal(t, valuesIn(source), valuesIn(must(t, Injector{Undo: true}, out)))
 		})
+	}
+}
+
+func TestHostsInTheCommandAreRead(t *testing.T) {
+	for _, c := range []struct{ argument, host, warning string }{
+		{"--broker=$(RABBITMQ_HOST):5672", "127.0.0.1", ""},
+		{"--broker=$RABBITMQ_HOST:5672", "127.0.0.1", ""},
+		{"wait-for mq:5672", "127.0.0.1", ""},
+		{"--database=db:5984", "127.0.0.1", "in its command;"},
+		{"--api=http://$(RABBITMQ_HOST):15672", "mq", "in RABBITMQ_HOST;"},
+		{"--broker=${RABBITMQ_HOST}:5673", "mq", "in RABBITMQ_HOST;"},
+	} {
+		source := deployment("", fmt.Sprintf("args: [%q]\n        env: [{name: RABBITMQ_HOST, value: mq}]", c.argument))
+
+		out, warnings, err := run(Injector{Flags: flags{"image": "f:1"}}, source)
+
+		require.NoError(t, err)
+		assert.Equal(t, c.host, valuesIn(out)["RABBITMQ_HOST"], c.argument)
+		assert.Contains(t, warnings, c.warning)
+		assert.Equal(t, c.warning == "", warnings == "", warnings)
 	}
 }
 

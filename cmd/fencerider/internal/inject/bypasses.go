@@ -11,7 +11,10 @@ import (
 
 var (
 	// accessName matches names of variables that lead to a server.
-	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER).*(HOST|ADDR|UR[LI]|DSN|PASS)`)
+	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER|(^|_)R?MQ_).*(HOST|ADDR|UR[LI]|DSN|PASS)|` +
+		`(COUCH|AMQP|RABBIT).*(SERVERS?|ENDPOINTS?|CONNECTION_?STRING)$|CONNECTION_?STRINGS?_+(COUCH|AMQP|RABBIT)`)
+	// serverNode finds a host with the usual port of a server. It skips the name of a shell's variable.
+	serverNode = regexp.MustCompile(`(?:^|[\s=,;@"'])([\w.-]+):(?:5672|5984)\b`)
 	// serverHost matches a host that is named after a server.
 	serverHost = regexp.MustCompile(`(?i)^[\w.-]*(rabbitmq|couchdb)`)
 	// ownPod matches a host or a URL that stays in the pod, and sidecarPort one with a port of the sidecar.
@@ -25,6 +28,15 @@ func direct(value string) bool {
 	return backend || servers["COUCHDB_URL"].namedIn(value) || servers["AMQP_URL"].namedIn(value)
 }
 
+// onlyAwaited reports whether a text is about waiting for a server, as WAIT_HOSTS is.
+func onlyAwaited(text string) bool { return strings.Contains(strings.ToUpper(text), "WAIT") }
+
+// hasServerNode reports whether a text has the host and port of a server, such as mq:5672.
+func hasServerNode(text string) bool {
+	outsidePod := func(m []string) bool { return !ownPod.MatchString(m[1]) }
+	return !onlyAwaited(text) && slices.ContainsFunc(serverNode.FindAllStringSubmatch(text, -1), outsidePod)
+}
+
 // hasServerHost reports whether a variable has a host of either server.
 func (env variables) hasServerHost(name string) bool {
 	return servers["COUCHDB_URL"].hostIn(env, name) || servers["AMQP_URL"].hostIn(env, name)
@@ -36,7 +48,7 @@ func (env variables) bypasses(name string) bool {
 	hiddenBackend := name == redirect.CeleryBackend && env.named(name).get("valueFrom").exists()
 	byName := accessName.MatchString(name) && !redirect.NamesVirtualHost(name) && !portName.MatchString(name)
 	byHost := env.hasServerHost(name) || redirect.NamesHost(name) && serverHost.MatchString(value)
-	return direct(value) || hiddenBackend || (byName || byHost) && !ownPod.MatchString(value)
+	return direct(value) || hasServerNode(name+"="+value) || hiddenBackend || (byName || byHost) && !ownPod.MatchString(value)
 }
 
 // warnOfBypasses names the ways to the servers that do not lead through the sidecar.
@@ -49,7 +61,7 @@ func (w *workload) warnOfBypasses(worker node) {
 				places = append(places, v.str("name"))
 			}
 		}
-		if direct(commandLine(c)) {
+		if direct(env.command) || hasServerNode(env.command) {
 			places = append(places, "its command")
 		}
 		if len(places) > 0 && c != w.sidecar() {
@@ -72,13 +84,13 @@ func (w *workload) warnOfBypasses(worker node) {
 // reachesSidecar reports whether the worker has an address of the sidecar that it is known to read. The usual variables do not
 // count if inject has only added them.
 func (w *workload) reachesSidecar(worker node) bool {
-	env, command := variablesOf(worker), commandLine(worker)
-	return sidecarPort.MatchString(command) || slices.ContainsFunc(env.items(), func(v node) bool {
+	env := variablesOf(worker)
+	return sidecarPort.MatchString(env.command) || slices.ContainsFunc(env.items(), func(v node) bool {
 		name := v.str("name")
 		recorded := w.replaced.get("env").index(name) >= 0
 		added := recorded && !w.replaced.get("env", name).exists()
 		if s, usual := servers[name]; usual && added && w.option(s.option) == "" {
-			return strings.Contains(command, name)
+			return strings.Contains(env.command, name)
 		}
 		value := env.values[name]
 		return sidecarPort.MatchString(value) || ownPod.MatchString(value) && (recorded || env.hasServerHost(name))

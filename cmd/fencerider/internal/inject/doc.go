@@ -24,8 +24,8 @@
 // A URL is found by its value, also after references to other variables are expanded. A host is found by the name of its
 // variable, or by its port. Unless a flag names it, a host stays as it is, with a warning:
 //
-//   - if other variables use it with TLS or with another port, such as that of the management API;
-//   - if another variable names a different host of the same kind of server;
+//   - if the command or other variables use it with TLS or with another port, such as that of the management API;
+//   - if another variable names a different host of the same kind of server, or has its URL in a secret;
 //   - if it comes from a secret and has no variable for its port, since it may be a URL;
 //   - if the workload has a sidecar already, and the host was not redirected then.
 //

@@ -14,8 +14,10 @@ var (
 	// endpointName matches names under which host:port is an address, and portName those of ports.
 	endpointName = regexp.MustCompile(`(?i)(ur[li]s?|endpoints?|brokers?)$`)
 	portName     = regexp.MustCompile(`(?i)(^|[_.-])port(_number|_?\d+)?$`)
-	// onlyHostName matches names under which a hidden value is a host alone. An "address" or a "server" is often a URL.
-	onlyHostName = regexp.MustCompile(`(?i)host_?(name)?s?(_?\d+)?$`)
+	// countOrSwitch matches values that are no hosts, as in RABBITMQ_NODES=3.
+	countOrSwitch = regexp.MustCompile(`(?i)^(\d+|true|false|yes|no|on|off|none)$`)
+	// variableWithPort finds a variable in a command, and the port that follows it.
+	variableWithPort = regexp.MustCompile(`\$[({]?(\w+)[)}]?:(\d+)`)
 	// otherUseName matches the settings of TLS and of the management API, which the sidecar does not serve.
 	otherUseName = regexp.MustCompile(`(?i)ssl|tls|secure|scheme|protocol|management|mgmt|(api|http)_?port`)
 	// unusedValue matches the values that turn such a setting off.
@@ -28,10 +30,12 @@ var (
 type variables struct {
 	node
 	values map[string]string
+	// command is the container's command line, which can use them.
+	command string
 }
 
 func variablesOf(container node) variables {
-	return variables{container.get("env"), expandedValues(container.get("env"))}
+	return variables{container.get("env"), expandedValues(container.get("env")), commandLine(container)}
 }
 
 // hidden reports whether the manifest shows no part of a variable's value.
@@ -53,7 +57,11 @@ func (env variables) portOf(host string) string {
 // hasHost reports whether a variable has hosts instead of a URL.
 func (env variables) hasHost(name string) bool {
 	if env.hidden(name) {
-		return redirect.NamesHost(name) && (onlyHostName.MatchString(name) || env.portOf(name) != "")
+		// A secret may have a whole URL under the name of a host.
+		return redirect.NamesHost(name) && env.portOf(name) != ""
+	}
+	if countOrSwitch.MatchString(env.values[name]) {
+		return false
 	}
 	nodes := redirect.ParseNodes(env.values[name])
 	// A single word in a variable for a URL is a placeholder.
@@ -78,10 +86,7 @@ func (env variables) hostsIn(name string) (hosts []string) {
 // hostIn reports whether the name of a variable or its port shows that it has a host of the server.
 func (s server) hostIn(env variables, name string) bool {
 	isAddress := redirect.NamesHost(name) || endpointName.MatchString(name)
-	onlyAwaited := strings.Contains(strings.ToUpper(name), "WAIT")
-	// A secret may have a whole URL under the name of a host.
-	mayBeURL := env.hidden(name) && env.portOf(name) == ""
-	if !isAddress || onlyAwaited || mayBeURL || env.values[name] == "" || !env.hasHost(name) {
+	if !isAddress || onlyAwaited(name) || env.values[name] == "" || !env.hasHost(name) {
 		return false
 	}
 	named := s.stem.MatchString(redirect.Stem(name))
@@ -93,10 +98,16 @@ func (s server) hostIn(env variables, name string) bool {
 
 // hasOtherUse reports whether the worker needs a host for something that the sidecar does not serve.
 func (s server) hasOtherUse(env variables, host string) bool {
+	for _, m := range variableWithPort.FindAllStringSubmatch(env.command, -1) {
+		if m[1] == host && m[2] != s.port {
+			return true
+		}
+	}
 	return slices.ContainsFunc(env.items(), func(v node) bool {
 		name, value := v.str("name"), v.str("value")
 		setting, related := strings.CutPrefix(name, redirect.Stem(host))
-		if related && otherUseName.MatchString(setting) && !unusedValue.MatchString(env.values[name]) {
+		otherPort := portName.MatchString(setting) && name != env.portOf(host) && env.values[name] != s.port
+		if related && (otherPort || otherUseName.MatchString(setting)) && !unusedValue.MatchString(env.values[name]) {
 			return true
 		}
 		withItsPort := strings.Contains(value, referenceTo(host)+":"+referenceTo(env.portOf(host))) && !strings.Contains(value, "s://")
@@ -124,7 +135,7 @@ func (w *workload) furtherVariables(env variables, s server, known []string) (na
 	var cluster []string
 	for _, name := range slices.Concat(known, names) {
 		hosts := env.hostsIn(name)
-		if env.hidden(name) && !env.hasHost(name) || hosts == nil {
+		if hosts == nil {
 			continue
 		}
 		if cluster != nil && !slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(cluster, host) }) {
@@ -133,6 +144,20 @@ func (w *workload) furtherVariables(env variables, s server, known []string) (na
 		cluster = append(cluster, hosts...)
 	}
 	return names
+}
+
+// redirectPorts gives the sidecar's port to those of the variables that have ports, and returns the others.
+func (w *workload) redirectPorts(worker node, s server, names []string) (others []string) {
+	env := variablesOf(worker)
+	for _, name := range names {
+		name = strings.TrimSpace(name)
+		if portName.MatchString(name) && !strings.Contains(name, "=") && !strings.Contains(env.values[name], ":") {
+			w.setVariable(worker, name, s.port)
+		} else {
+			others = append(others, name)
+		}
+	}
+	return others
 }
 
 // redirectHost points a variable with hosts, and that with their port, at the sidecar.
@@ -144,12 +169,9 @@ func (w *workload) redirectHost(worker node, env variables, s server, name strin
 	w.setVariable(worker, name, value)
 	if port := env.portOf(name); port != "" {
 		w.setVariable(worker, port, s.port)
-	} else if env.hidden(name) {
-		w.warn("the manifest does not show the value of %s, so it becomes a host name; if it is a URL, say so with --%s %[1]s=/NAME",
-			name, s.option)
 	}
 	if s.hasOtherUse(env, name) {
-		w.warn("other variables use %s with TLS or with another port, and the sidecar serves only port %s without TLS; change them",
+		w.warn("the command or other variables use %s with TLS or with another port, and the sidecar serves only port %s without TLS; change them",
 			name, s.port)
 	}
 }
