@@ -13,7 +13,8 @@ import (
 type Mismatch struct {
 	// Reason names a rule and its components that differ. It is empty if the policy fits.
 	Reason string
-	// Total is set if every rule names the fixed target, but asks for another lease that the sidecar never acquires.
+	// Total is set if every rule names the fixed target, but asks for another lease that the sidecar never acquires,
+	// and no write passes without that lease.
 	Total bool
 }
 
@@ -60,7 +61,9 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) Mismatch {
 	}
 	switch {
 	case nearMisses != nil:
-		return Mismatch{Reason: nearMisses[0], Total: len(nearMisses) == len(rules)}
+		passesUnmatched := p.couch.unmatched == unmatchedPass || p.rabbit.unmatched == unmatchedPass
+		someMayPass := passesUnmatched || p.anyNeed(func(n need) bool { return n.identity == nil })
+		return Mismatch{Reason: nearMisses[0], Total: len(nearMisses) == len(rules) && !someMayPass}
 	case others != nil && len(others) == len(rules):
 		return Mismatch{Reason: others[0]}
 	}

@@ -23,6 +23,9 @@ func TestRulesThatMissTheFixedKeyAreNamed(t *testing.T) {
 		{rule: `identity: {target_id: feed, workflow_name: w}`, reason: `workflow_name is "w", but the fixed target has "default"`, total: true},
 		{rule: `identity: {target_id: feed, actor_name: b}` + fitting, reason: "couch.rules[0]: actor_name"},
 		{rule: `identity: {target_id: feed, workflow_name: w}, acquire: on_write`, reason: "workflow_name"},
+		{rule: `identity: {target_id: feed, workflow_name: w}}, {database: b, fence: off`, reason: "workflow_name"},
+		{rule: `identity: {target_id: feed, workflow_name: w}}]}` + "\nrabbit: {unmatched: pass, rules: [" +
+			`{exchange: e, identity: {target_id: feed, workflow_name: w}`, reason: "workflow_name"},
 		{rule: `identity: {target_id: other}`, reason: `target_id is "other"`},
 		{rule: `identity: {target_id: "order:{any:doc.k}"}`, reason: "target_id can never be"},
 		{rule: `identity: {target_id: "{sha256:doc.k}"}`, reason: "target_id can never be"},

@@ -23,7 +23,7 @@ func (s *sidecar) warnOfOtherLease() {
 	}
 }
 
-// TryPolicy reads the policy file for dev, and refuses one under which no fenced write of the fixed target can pass. Other
+// TryPolicy reads the policy file for dev, and refuses one under which no write of the fixed target can pass. Other
 // commands only warn, since a deployment that runs must start again.
 func (p *Parts) TryPolicy() error {
 	if err := p.ReadPolicy(); err != nil {
