@@ -197,6 +197,15 @@ var specialScenarios = map[string][]libraryScenario{
 		{name: "task that does not stop", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"grace": 3}`}, play: func(x *stage) {
 			replacesProcess(x, func(*harness.Run) {})
 		}},
+		{name: "loss between a task and its link", play: func(x *stage) {
+			lost, next := x.job("a")
+			lost.Do("return", "ok")
+
+			lost.CancelledBy(x.revoke)
+
+			lost.Do("write a", "") // the process exits
+			x.writes(next(), "a")
+		}},
 		{name: "stop is off", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"stop": false, "grace": 0}`}, play: keepsProcess},
 		{name: "pool of threads", flags: []string{"-P", "threads"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},
 		{name: "threads after a new connection", flags: []string{"-P", "threads"}, play: func(x *stage) { x.redone(x.toBroker.Cut, nothing) }},

@@ -7,7 +7,7 @@ import threading
 
 import fencerider
 from amqp.exceptions import AccessRefused, MessageNacked
-from celery import Celery, current_task
+from celery import Celery, current_task, signals
 from kombu import Connection, Exchange, Queue
 
 from steps import PLAIN, QUEUE, Body, Director, put, result
@@ -57,6 +57,10 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     job.check()
                 case ['write', target]:
                     answer = write(result(target, headers))
+                case ['return']:  # goes on where Celery sends a task's links
+                    director.say('ok')
+                    signals.task_success.connect(lambda **_: obey(director, headers), weak=False)
+                    return
                 case ['ack']:  # a task is acknowledged at its end, so a thread goes on
                     director.say('ok')
                     threading.Thread(target=job.call, args=(obey, director, headers)).start()
