@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -44,11 +43,6 @@ var libraryScenarios = []libraryScenario{
 	{name: "long outage of Valkey", settings: []string{"FENCERIDER_TTL_DEFAULT=6s"}, play: func(x *stage) {
 		x.inTurn = true // the sidecar keeps the message until the lost run is over
 		x.redone(func() { x.toValkey.Down(true) }, func() {
-			// The sidecar reports the loss shortly before the lease expires.
-			leasetest.Eventually(x.T, "the lease expires", func() bool {
-				seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(x.T, "a"), Deadline: time.Now().Add(time.Minute)})
-				return err == nil && seen.Lease.State == leaseclient.StateExpired
-			})
 			x.toValkey.Down(false)
 			x.sidecar.Ready()
 		})

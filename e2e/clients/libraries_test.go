@@ -7,6 +7,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -132,7 +133,13 @@ func (x *stage) writes(r *harness.Run, target string) {
 // isRefused makes a run send a document and a message, of which none may arrive.
 func (x *stage) isRefused(r *harness.Run, target string) {
 	x.T.Helper()
-	r.Do("write "+target, "403")
+	var status string
+	leasetest.Eventually(x.T, "the write gets a final answer", func() bool {
+		r.Tell("write " + target)
+		status = r.Hear()
+		return status != "503"
+	})
+	require.Equal(x.T, "403", status)
 }
 
 // redone checks that a fault cancels a job, and that only its second run can write from then on.
@@ -151,6 +158,14 @@ func (x *stage) redone(fault, repair func()) (second *harness.Run) {
 func (x *stage) replaced(lost *harness.Run, next func() *harness.Run) (second *harness.Run) {
 	x.T.Helper()
 	if x.inTurn {
+		// The sidecar can report a loss shortly before the lease is released or expires.
+		leasetest.Eventually(x.T, "the lease ends", func() bool {
+			seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(x.T, "a"), Deadline: time.Now().Add(time.Minute)})
+			if err != nil {
+				return leaseclient.CodeOf(err) == leaseclient.CodeNotFound
+			}
+			return seen.Lease.State != leaseclient.StateActive || seen.Lease.Token > uint64(lost.Token)
+		})
 		x.isRefused(lost, "a")
 		lost.End()
 		second = next()
