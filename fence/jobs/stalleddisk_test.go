@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/state"
 )
 
@@ -29,7 +30,7 @@ func TestStalledStateFileStopsNoTimeLimit(t *testing.T) {
 		disk := &stallingDisk{sidecar: s, resumed: make(chan struct{})}
 		s.opts.Pool = disk
 		s.crash()
-		all := s.getsMany(2)
+		all := []jobs.Job{s.gets("a"), s.gets("b")}
 		disk.stalls.Store(true)
 		all[0].Done()
 
@@ -43,4 +44,13 @@ func TestStalledStateFileStopsNoTimeLimit(t *testing.T) {
 		s.crash()
 		assert.Empty(s.t, s.table.Status())
 	})
+}
+
+func hasEnded(j jobs.Job) bool {
+	select {
+	case <-j.Lost():
+		return true
+	default:
+		return false
+	}
 }
