@@ -10,8 +10,8 @@ import (
 
 // LogQueue has the lines of the process log that its reader has not taken yet.
 type LogQueue interface {
-	// Flush waits until the lines that are in the queue have been written.
-	Flush(ctx context.Context) error
+	// Urgently calls log, and waits until its lines have been written.
+	Urgently(ctx context.Context, log func()) error
 	// Dropped counts the lines that have found the queue full.
 	Dropped() uint64
 }
@@ -24,15 +24,15 @@ func (l *Log) onlyQueuedLog() bool {
 // logDurably returns nil when the line of an event has left this process.
 func (l *Log) logDurably(ctx context.Context, e Event) error {
 	queue := l.opts.LogQueue
-	dropped := queue.Dropped()
-	if _, err := l.make(e); err != nil {
-		return err
-	}
-	if queue.Dropped() != dropped {
-		return errors.New("the log is the only audit, and its queue is full")
-	}
-	if err := queue.Flush(ctx); err != nil {
+	var failure error
+	err := queue.Urgently(ctx, func() {
+		dropped := queue.Dropped()
+		if _, failure = l.make(e); failure == nil && queue.Dropped() != dropped {
+			failure = errors.New("the log is the only audit, and its queue is full")
+		}
+	})
+	if err != nil {
 		return fmt.Errorf("the log is the only audit, and is not read: %w", err)
 	}
-	return nil
+	return failure
 }

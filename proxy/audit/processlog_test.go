@@ -13,8 +13,12 @@ import (
 // fullQueue drops every line.
 type fullQueue struct{ lines *observer.ObservedLogs }
 
-func (fullQueue) Flush(context.Context) error { return nil }
-func (q fullQueue) Dropped() uint64           { return uint64(q.lines.Len()) }
+func (fullQueue) Urgently(_ context.Context, log func()) error {
+	log()
+	return nil
+}
+
+func (q fullQueue) Dropped() uint64 { return uint64(q.lines.Len()) }
 
 func TestDroppedLineIsNoDurableRecord(t *testing.T) {
 	record := func(sinks ...Sink) error {

@@ -1,6 +1,7 @@
 // Package logqueue stands between a sidecar and its standard error, so that a stalled reader of the log stalls no lease.
 //
-// Lines keep their order, and are written as soon as the reader takes them. A line that finds the queue full is dropped
+// Lines are written in order, as soon as the reader takes them. Only [Queue.Urgently] changes that order.
+// A line that finds the queue full is dropped
 // and counted. A process that crashes or is killed loses the lines that wait.
 package logqueue
 
@@ -18,8 +19,10 @@ const (
 	// syncTime bounds the wait of [Queue.Sync].
 	syncTime = 250 * time.Millisecond
 	// [Queue.Close] gives up after closeRounds times closeStall, or when the reader takes no line in one of these rounds.
-	closeStall  = time.Second
-	closeRounds = 5
+	closeStall  = 5 * time.Second
+	closeRounds = 6
+	// Urgent lines overtake a backlog of more than urgentBytes, and may exceed maxBytes by as much.
+	urgentBytes = 16 << 10
 )
 
 // Queue is a writer of lines that never blocks. It is safe for concurrent use. Close it when done.
@@ -32,6 +35,9 @@ type Queue struct {
 	lines  [][]byte
 	size   int
 	closed bool
+	// urgent counts the running calls of Urgently. lastUrgent is the value of written at which their lines have left.
+	urgent     int
+	lastUrgent uint64
 	// written and dropped count lines. reported is the part of dropped that report has got.
 	written, dropped, reported uint64
 	report                     func(dropped uint64)
@@ -59,14 +65,45 @@ func (q *Queue) OnDropped(report func(dropped uint64)) {
 func (q *Queue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.size >= maxBytes || q.closed {
+	limit := maxBytes
+	if q.urgent > 0 {
+		limit += urgentBytes
+	}
+	if q.size >= limit || q.closed {
 		q.dropped++
 		return len(line), nil
 	}
-	q.lines = append(q.lines, slices.Clone(line))
+	q.lines = slices.Insert(q.lines, q.takePlace(), slices.Clone(line))
 	q.size += len(line)
 	q.changed.Broadcast()
 	return len(line), nil
+}
+
+// takePlace returns the index of the next line. q.mu must be held.
+func (q *Queue) takePlace() int {
+	at := len(q.lines)
+	if q.urgent == 0 {
+		return at
+	}
+	if q.size > urgentBytes {
+		// The first line is being written, and earlier urgent lines stay ahead.
+		at = int(max(q.lastUrgent, q.written+1) - q.written)
+	}
+	q.lastUrgent = q.written + uint64(at) + 1
+	return at
+}
+
+// Urgently calls log, and waits until its lines have been written. They do not wait behind the backlog of a slow reader.
+func (q *Queue) Urgently(ctx context.Context, log func()) error {
+	q.mu.Lock()
+	q.urgent++
+	q.mu.Unlock()
+	log()
+	q.mu.Lock()
+	q.urgent--
+	last := q.lastUrgent
+	q.mu.Unlock()
+	return q.awaitWritten(ctx, last)
 }
 
 // run writes lines until the queue is closed. Each line gets its own write, so that the output of a worker that shares the
@@ -121,8 +158,8 @@ func (q *Queue) Dropped() uint64 {
 	return q.dropped
 }
 
-// Flush waits until the lines that are in the queue have been written.
-func (q *Queue) Flush(ctx context.Context) error {
+// awaitWritten waits until so many lines have been written in all.
+func (q *Queue) awaitWritten(ctx context.Context, last uint64) error {
 	defer context.AfterFunc(ctx, func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -130,7 +167,7 @@ func (q *Queue) Flush(ctx context.Context) error {
 	})()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for last := q.written + uint64(len(q.lines)); q.written < last; q.changed.Wait() {
+	for ; q.written < last; q.changed.Wait() {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -141,10 +178,11 @@ func (q *Queue) Flush(ctx context.Context) error {
 func (q *Queue) flushWithin(limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	return q.Flush(ctx)
+	written, waiting := q.progress()
+	return q.awaitWritten(ctx, written+uint64(waiting))
 }
 
-// Sync is a short [Queue.Flush], for a logger.
+// Sync waits briefly until the lines in the queue have been written.
 func (q *Queue) Sync() error { return q.flushWithin(syncTime) }
 
 // progress counts the lines that were written, and those that wait.

@@ -51,7 +51,7 @@ func TestFullQueueDropsLinesAndSaysSo(t *testing.T) {
 func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 	for perLine, want := range map[time.Duration]time.Duration{
 		30 * time.Millisecond:  3 * time.Second,
-		300 * time.Millisecond: closeRounds * closeStall,
+		700 * time.Millisecond: closeRounds * closeStall,
 		time.Hour:              closeStall,
 	} {
 		bubble.Test(t, func(t *testing.T) {
@@ -80,5 +80,24 @@ func TestInStepWaitsOnceForAStalledReader(t *testing.T) {
 		}
 
 		assert.Equal(t, syncTime, time.Since(began))
+	})
+}
+
+func TestUrgentLineOvertakesTheBacklogOfASlowReader(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := &slowReader{wait: func() { time.Sleep(time.Millisecond) }}
+		q, began := New(r), time.Now()
+		for q.Dropped() == 0 {
+			fmt.Fprintf(q, "%1023s\n", "old")
+		}
+
+		require.NoError(t, q.Urgently(t.Context(), func() {
+			fmt.Fprintln(q, "first")
+			fmt.Fprintln(q, "second")
+		}))
+
+		assert.Equal(t, 3*time.Millisecond, time.Since(began))
+		q.Close()
+		assert.Equal(t, []string{"old", "first", "second", "old"}, strings.Fields(r.got.String())[:4])
 	})
 }
