@@ -2,8 +2,10 @@ package couch
 
 import (
 	"context"
+	"strconv"
 	"time"
 
+	"github.com/starintel/fencerider/couch/request"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
@@ -22,10 +24,24 @@ func (h *Handler) Shutdown(ctx context.Context) error {
 	return nil
 }
 
+// shortFeed is the longest timeout of a feed that a shutdown treats like any other read.
+const shortFeed = 10 * time.Second
+
+// isLongFeed reports whether a request is for a feed that does not end soon by itself. A heartbeat overrides the timeout.
+func isLongFeed(t request.Target) bool {
+	if feed, _ := t.First("feed"); feed == "" || feed == "normal" {
+		return false
+	}
+	heartbeat, _ := t.First("heartbeat")
+	timeout, _ := t.First("timeout")
+	milliseconds, err := strconv.ParseInt(timeout, 10, 64)
+	return heartbeat != "" || err != nil || milliseconds > shortFeed.Milliseconds()
+}
+
 // beginRead tells [Handler.Shutdown] that a request only reads, and returns the context for that read.
 func (h *Handler) beginRead(ctx context.Context, req *exchange) (_ context.Context, end func()) {
 	h.mayWrite.Add(-1)
-	if feed, _ := req.target.First("feed"); feed == "" || feed == "normal" {
+	if !isLongFeed(req.target) {
 		return ctx, func() { h.mayWrite.Add(1) }
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -97,7 +97,7 @@ func TestShutdownReleasesLeasesBesideOpenReads(t *testing.T) {
 	open("/_changes?feed=longpoll&heartbeat=1000&since=now")
 	release := couch.HoldAnswers()
 	defer release()
-	slow := open("/_all_docs")
+	slow, poll := open("/_all_docs"), open("/_changes?feed=longpoll&timeout=100")
 
 	s.Signal(syscall.SIGTERM)
 
@@ -105,5 +105,6 @@ func TestShutdownReleasesLeasesBesideOpenReads(t *testing.T) {
 	release()
 	w.Released("x")
 	assert.Equal(t, http.StatusOK, slow.status(), "the slow read")
+	assert.Equal(t, http.StatusOK, poll.status(), "the feed with a short timeout")
 	assert.Zero(t, s.Status())
 }
