@@ -63,7 +63,12 @@ func followsEvents(t *testing.T, library harness.Library) {
 	// A lease that ends between two connections is lost.
 	missed := x.run(harness.LibraryJob{Lease: "missed"})
 	x.says("lease_acquired", "missed")
+	x.says("lease_acquired", "prefetched")
 	missed.CancelledBy(func() { x.connects(`{"event":"snapshot"}` + "\n") })
+
+	// So is that of a job in the prefetch buffer.
+	x.worker.Direct(harness.LibraryJob{Lease: "prefetched"})
+	x.hears("ack", "prefetched")
 
 	// The second run of an adopted lease has the same id.
 	x.run(harness.LibraryJob{Lease: "adopted"}).CancelledBy(func() {

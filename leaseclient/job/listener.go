@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -121,8 +122,11 @@ func (l *listener) takeSnapshot(e event) {
 	}
 	// A sidecar that has restarted without its state file does not know what was lost.
 	for id := range before {
-		if !l.held[id] {
+		switch {
+		case slices.Contains(e.Resuming, id):
 			l.cancel(id, delivered)
+		case !l.held[id]:
+			l.lose(id)
 		}
 	}
 	for _, id := range e.LostJobs {

@@ -29,6 +29,7 @@ type event struct {
 	Lease    leaseView   `json:"lease"`
 	Leases   []leaseView `json:"leases"`
 	LostJobs []string    `json:"lost_jobs"`
+	Resuming []string    `json:"resuming"`
 	JobLost  bool        `json:"job_lost"`
 	LeaseID  string      `json:"lease_id"`
 	Code     string      `json:"code"`

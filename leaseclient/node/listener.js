@@ -13,7 +13,7 @@ const MAX_LINE = 64 << 20
  * A run is work under a lease. An own lease is one that has not come with a message.
  * @typedef {{lease: string, own: boolean, signal: AbortSignal, lose: () => void}} Run
  * @typedef {{lease_id: string}} Lease
- * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[]}} Snapshot
+ * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[]}} Snapshot
  * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, job_lost?: boolean}} Change
  * @typedef {{event: 'refused', code: string, lease_id: string}} Refusal
  */
@@ -142,7 +142,8 @@ class Listener {
     for (const lease of snapshot.leases ?? []) this.#hold(lease.lease_id)
     // A sidecar that has restarted without its state file does not know what was lost.
     for (const lease of before) {
-      if (!this.#held.has(lease)) this.#cancel(lease, { own: false })
+      if (snapshot.resuming?.includes(lease)) this.#cancel(lease, { own: false })
+      else if (!this.#held.has(lease)) this.#lose(lease)
     }
     for (const lease of snapshot.lost_jobs ?? []) this.#lose(lease)
     this.#catchUp()
