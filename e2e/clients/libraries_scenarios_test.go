@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"time"
 
@@ -199,6 +200,22 @@ var specialScenarios = map[string][]libraryScenario{
 
 			lost.Do("write a", "") // the process exits
 			x.writes(next(), "a")
+		}},
+		{name: "subprocess", play: func(x *stage) {
+			lost, next := x.job("a")
+			lost.Tell("shell")
+			commandLine := "/proc/" + lost.Hear() + "/cmdline"
+			require.FileExists(x.T, commandLine)
+
+			x.revoke()
+			require.Equal(x.T, "cancelled", lost.Hear())
+			lost.End()
+
+			x.writes(next(), "a")
+			leasetest.Eventually(x.T, "the child of the task's shell exits", func() bool {
+				running, _ := os.ReadFile(commandLine)
+				return len(running) == 0
+			})
 		}},
 		{name: "stop is off", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"stop": false, "grace": 0}`}, play: keepsProcess},
 		{name: "pool of threads", flags: []string{"-P", "threads"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},

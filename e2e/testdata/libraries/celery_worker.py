@@ -3,6 +3,7 @@ import contextlib
 import json
 import os
 import socket
+import subprocess
 import threading
 
 import fencerider
@@ -53,6 +54,8 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     pair = socket.socketpair()
                     director.say('waiting')
                     pair[0].recv(1)
+                case ['shell']:
+                    subprocess.run('sleep 600 & echo $!; wait', shell=True, stdout=director.socket.fileno())
                 case ['check']:
                     job.check()
                 case ['write', target]:
