@@ -44,7 +44,8 @@ func (s *suggestion) forFixedKey() string {
 	t := s.try(p)
 	f := &findings{subjects: map[finding][]string{}}
 	f.add("Fixed key", fmt.Sprintf("every document and message needs the lease of %q", s.FixedKey),
-		"Run the worker with the same --target and the same flags of its identity. A worker of another key needs its own policy.")
+		"Run the worker with the same --target and the same flags of its identity. A worker of another key needs its own policy. "+
+			"Writes under a further lease that the worker acquires itself are refused, and need a rule with their own identity.")
 	if len(s.Queues) > 0 {
 		f.add("No lease", "jobs get no lease of their own", "One worker runs at a time. For one job per key, name the key with --key.")
 	}
