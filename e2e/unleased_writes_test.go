@@ -158,5 +158,6 @@ func TestJobOfAnExpiringQueueLosesNoResultInSilence(t *testing.T) {
 	})
 	require.NoError(t, job.Ack(false))
 
-	leasetest.Eventually(t, "the alert", func() bool { return strings.Contains(s.Logs(), `"alert":"lost_result"`) })
+	require.NoError(t, ch.Qos(1, 0, false), "the sidecar has the acknowledgement")
+	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
