@@ -119,8 +119,10 @@ func TestNamedRetryPassesBehindItsAcknowledgement(t *testing.T) {
 	require.NoError(t, job.Ack(false))
 	takeFromNewQueue(t, other, "-later-jobs", `{"t":"own"}`)
 
-	require.NoError(t, s.Worker().Channel.Publish("", w.Queue, false, false, naming(job, string(job.Body))))
+	confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, naming(job, string(job.Body)))
 
+	require.NoError(t, err)
+	require.True(t, confirm.Wait(), "the retry is confirmed")
 	requireOnlyResult(w, string(job.Body))
 }
 
