@@ -8,13 +8,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// These are the numbers in the manual's table of counted returns.
+// These are the numbers under "Counted returns" in the documentation of package dispatch.
 const (
 	usualReturns = 2
 	// lendReturns takes the place of usualReturns under on_conflict: requeue.
 	lendReturns = 5
-	// stayReturns are those of a backlog that stays, and the one at the job's turn.
-	stayReturns = 5 + 1
+	// stayReturns are those of a backlog that stays, and those at the job's turn.
+	stayReturns = 5 + 2
+	// safeLimit is the lowest delivery limit that loses no job beside long-lived consumers.
+	safeLimit   = 8
 	longestWait = 15 * time.Minute
 )
 
@@ -25,7 +27,7 @@ const (
 	closeTime = 2 * time.Second
 )
 
-// checkReturn judges a counted return by the manual's table.
+// checkReturn judges a counted return by the table of package dispatch.
 func (w *world) checkReturn(j *job, m *message) {
 	cause := cmp.Or(w.repeatedCause(j, m), w.boundedCause(j, m))
 	if cause == nil {
@@ -97,6 +99,6 @@ func (w *world) boundedCause(j *job, m *message) *excuse {
 // dropExcuse returns the excuse for a job that has exceeded the delivery limit. Each of its returns has been judged.
 func (w *world) dropExcuse(j *job, m *message) *excuse {
 	comesAndGoes := func(k *worker) bool { return k.queue == j.queue && k.lives > 0 }
-	safe := m.queue.limit >= usualReturns+stayReturns && !slices.ContainsFunc(w.workers, comesAndGoes)
+	safe := m.queue.limit >= safeLimit && !slices.ContainsFunc(w.workers, comesAndGoes)
 	return j.lastCause.when(!safe)
 }
