@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -71,6 +72,21 @@ func checkCounts(ch *Channel) error {
 		return fmt.Errorf("%d lines stop the look-ahead, want %d", ch.held.wornLines, len(wornLines))
 	}
 	return nil
+}
+
+func TestEachJobThatIsHandedOutLeadsItsGroup(t *testing.T) {
+	// In these seeds a job has its lease while an earlier one of its group is idle, behind a delivery that asks.
+	for _, seed := range []uint64{1293, 4264, 4716, 4759, 5400, 5747} {
+		o := newRandomOwner(t, seed)
+
+		for range 200 {
+			o.step()
+		}
+
+		for name, j := range o.jobs {
+			assert.False(t, j.overtook, "seed %d: job %s overtakes", seed, name)
+		}
+	}
 }
 
 func TestRoundVisitsNoJobThatCanOnlyWait(t *testing.T) {

@@ -57,7 +57,7 @@ func (ch *Channel) filingOf(a *Arrival) filing {
 		deadline: ch.s.requeueDeadline(a),
 	}
 	switch {
-	case !a.leadsGroup() || ch.behindOwn(a) || ch.behindParked(a):
+	case ch.behindEarlier(a):
 		f.active = f.engaged || !a.idle()
 	case a.idle():
 		f.ready = true
@@ -71,6 +71,11 @@ func (ch *Channel) filingOf(a *Arrival) filing {
 
 func advises(cause error) bool {
 	return errors.Is(cause, jobs.ErrElsewhere) || errors.Is(cause, jobs.ErrHandOver) || errors.Is(cause, leaseclient.ErrJobMissing)
+}
+
+// behindEarlier reports whether a delivery must give way to an earlier one that is held, in hand or parked.
+func (ch *Channel) behindEarlier(a *Arrival) bool {
+	return !a.leadsGroup() || ch.behindOwn(a) || ch.behindParked(a)
 }
 
 // leadsGroup reports whether no held delivery must reach the worker before this one.

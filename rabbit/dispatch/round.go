@@ -11,16 +11,12 @@ type round struct {
 	now time.Time
 	// asking counts the earlier deliveries that are undecided, or that have their leases behind an undecided one.
 	asking int
-	// reached is the rank of the last delivery that was visited before asking was at maxAsking. passed has the groups in which
-	// a delivery was visited since, and is still held.
-	reached int64
-	passed  map[*ranked]bool
 }
 
 // handOut tries the first held delivery of each target, the oldest first, and removes those that the worker gets. It asks
 // for as many leases at once as the worker has room for, but a target is overtaken only if it is known to be busy.
 func (s *Dispatcher) handOut(ch *Channel, now time.Time) {
-	r := round{ch: ch, now: now, passed: make(map[*ranked]bool)}
+	r := round{ch: ch, now: now}
 	for a := r.next(math.MinInt64); a != nil; {
 		rank := a.rank
 		r.visit(a)
@@ -50,14 +46,12 @@ func (r *round) next(rank int64) *Arrival {
 // visit takes the next step for a delivery.
 func (r *round) visit(a *Arrival) {
 	ch, s := r.ch, r.ch.s
-	if r.asking < maxAsking {
-		r.reached = a.rank
-	} else if a.idle() {
+	if r.asking == maxAsking && a.idle() {
 		return
 	}
 	inTurn := a.state.undecided() || a.state == acquired
 	switch {
-	case r.behindHeld(a) || ch.behindParked(a) || ch.behindOwn(a):
+	case ch.behindEarlier(a):
 		// An earlier job of the same target may have been redelivered, or may wait for a rerun.
 		ch.withdraw(a)
 	case r.asking > 0 && inTurn && ch.mayAskBeside(a, r.asking):
@@ -81,19 +75,6 @@ func (r *round) visit(a *Arrival) {
 		}
 	}
 	a.refile()
-	if a.rank > r.reached {
-		r.passed[a.group] = true
-	}
-}
-
-// behindHeld reports whether a delivery must give way to an earlier one of its group. An idle delivery that the round has not
-// reached does not count.
-func (r *round) behindHeld(a *Arrival) bool {
-	if a.leadsGroup() {
-		return false
-	}
-	first := a.group.first()
-	return first.rank <= r.reached || !first.idle() || r.passed[a.group]
 }
 
 // noteRoom records for which sources the worker has room, among those that have a delivery up to the given rank.
