@@ -2,12 +2,20 @@ package jobs
 
 import "time"
 
-// A busy target keeps the longer time limit that one of its jobs has needed. Otherwise each long task of a chain would run
-// twice, and each run would send the rest of the chain. A job that hangs inherits that limit, too, so the rule has bounds:
+// A busy target keeps the longer time limit that one of its jobs has needed. Otherwise each long task of a chain of that
+// target would run twice, and each run would send the rest. A job that hangs inherits that limit, too, so the rule has bounds:
 //
 //   - Only a job that has finished passes a limit on, and only the shortest limit that was enough for it.
 //   - The target keeps a limit for as long as that limit lasts, counted from the end of the last job that has needed it.
 //   - Once the ordinary limit has passed since then, the table forgets a target without jobs, and so its longer limit.
+//   - Jobs of other targets get an inherited limit only while they may wait behind its job in the client's buffer.
+//
+// A job's time counts from its handout. The sidecar sees the same acknowledgements from one thread with short jobs in its
+// buffer, and from many threads with long jobs. So short jobs that lie in the buffer for longer than the ordinary limit keep
+// their target's longer limit, too.
+//
+// A chain over several targets, or with countdowns that outlast the record, gets no help from this rule. It can multiply
+// unless the worker cancels its lost runs.
 //
 // The record stays in one sidecar, so a chain can still time out once at each replica.
 
@@ -45,7 +53,16 @@ func (j *job) passOnLimit() {
 func (j *job) inheritLimit() {
 	for n, until := range j.target.limits.until {
 		if until != 0 && j.t.now() < until {
+			j.inherited = j.inherited || j.overruns == 0
 			j.overruns = max(j.overruns, n+1)
 		}
 	}
+}
+
+// ownHold is [job.hold], or zero if the job has only inherited that limit.
+func (j *job) ownHold() time.Duration {
+	if j.inherited {
+		return 0
+	}
+	return j.hold()
 }

@@ -65,3 +65,46 @@ func TestBusyTargetKeepsTheLongerLimitThatAJobHasNeeded(t *testing.T) {
 		})
 	}
 }
+
+func TestInheritedLimitDelaysOtherTargetsOnlyBehindItsJob(t *testing.T) {
+	timeLeft := func(s *scripted, j jobs.Job) time.Duration {
+		left, _ := s.table.Left(j.Ref())
+		return left
+	}
+
+	runScripted(t, "a job with that limit is ahead", byIdentity, func(t *testing.T, s *scripted) {
+		s.runsAfterTimeouts(1, 2*hold).Done()
+		first, inherits, other := s.gets("b"), s.gets("a"), s.gets("c")
+
+		first.Done()
+		assert.Equal(t, 3*hold, timeLeft(s, other), "while that job may run first")
+
+		inherits.Done()
+		assert.Equal(t, hold, timeLeft(s, other), "after its end")
+	})
+	runScripted(t, "it comes later", byIdentity, func(t *testing.T, s *scripted) {
+		s.runsAfterTimeouts(1, 2*hold).Done()
+		first, other, inherits := s.gets("b"), s.gets("c"), s.gets("a")
+
+		first.Done()
+
+		assert.Equal(t, hold, timeLeft(s, other))
+		assert.Equal(t, 3*hold, timeLeft(s, inherits))
+	})
+	runScripted(t, "it is lost, and may go on", byIdentity, func(t *testing.T, s *scripted) {
+		s.runsAfterTimeouts(1, 2*hold).Done()
+		inherits, other := s.gets("a"), s.gets("c")
+
+		inherits.Abandon()
+
+		assert.Equal(t, 3*hold, timeLeft(s, other))
+	})
+	runScripted(t, "a second run passes its limit on to the jobs that it has delayed", byIdentity, func(t *testing.T, s *scripted) {
+		second := s.runsAfterTimeouts(1, 2*hold)
+		nextLink := s.gets("b")
+
+		second.Done()
+
+		assert.Equal(t, 3*hold, timeLeft(s, nextLink))
+	})
+}
