@@ -66,3 +66,39 @@ func TestCallerHearsOfEachJobThatMoves(t *testing.T) {
 		assert.ElementsMatch(t, []string{"ahead", "noted"}, moved)
 	})
 }
+
+func TestStoreHearsAtOnceOfAJobWhoseTargetIsBusy(t *testing.T) {
+	runScripted(t, "before the next check", byIdentity, func(t *testing.T, s *scripted) {
+		s.awaits(s.addWith("busy", func(r *jobs.Request) { r.Digest = "1" }))
+
+		s.requireEvents("the job has a place", "0s: waits since 0s")
+	})
+}
+
+func TestPeriodicWorkForAWaitingJobEnds(t *testing.T) {
+	runScripted(t, "when it has not got its lease at once", byIdentity, func(t *testing.T, s *scripted) {
+		s.delivers("1")
+		assert.Equal(t, 1, s.table.Fresh())
+
+		passes(tick)
+
+		assert.Zero(t, s.table.Fresh())
+	})
+	runScripted(t, "when it has its note", byIdentity, func(t *testing.T, s *scripted) {
+		s.note("1", -time.Minute, true, 0)
+
+		s.redelivers("1")
+		passes(0)
+
+		assert.Zero(t, s.table.Unnoted(identity("a")))
+	})
+	runScripted(t, "when no note can come any longer", byIdentity, func(t *testing.T, s *scripted) {
+		s.redelivers("1")
+		passes(leaseclient.TurnLifetime - tick)
+		assert.Equal(t, 1, s.table.Unnoted(identity("a")))
+
+		passes(time.Second)
+
+		assert.Zero(t, s.table.Unnoted(identity("a")))
+	})
+}
