@@ -156,6 +156,7 @@ type Config struct {
 	LeaseOnConflict      string        `env:"LEASE_ON_CONFLICT" default:"wait" doc:"If somebody else holds the fixed target: wait, or exit with code 4" choice:"wait,exit"`
 	LeaseOnLoss          string        `env:"LEASE_ON_LOSS" default:"stay" doc:"If the fixed target's lease is lost: stay (refuse writes until the worker restarts), exit (code 5; 0 if the worker released it), or reacquire (safe only for workers that stop at lease_lost and start over at lease_acquired)" choice:"stay,exit,reacquire"`
 	WorkerEnds           bool          `env:"WORKER_ENDS_WITH_SIDECAR" default:"false" doc:"Set this if the supervisor always stops the worker with the sidecar, and starts it afterwards. A restarted sidecar then does not wait for a new worker. With LEASE_ON_LOSS=exit, the sidecar also exits (code 5) to restart a queue worker that was started after fencerider begin"`
+	NoConsumerTimeout    time.Duration `env:"NO_CONSUMER_TIMEOUT" default:"0s" doc:"A worker is restarted after this long without a consumer, a job or a basic.get, while RabbitMQ is reachable; 0 means never" min:"0s" max:"24h"`
 	LeaseOnLossConsumers string        `env:"LEASE_ON_LOSS_CONSUMERS" default:"keep" doc:"If a lease is lost: keep RabbitMQ consumers, or stop them, which closes their channel and requeues their messages" choice:"keep,stop"`
 
 	JobTimeout   time.Duration `env:"JOB_TIMEOUT" default:"10m" doc:"How long a job's first run may take; under yield_after, only if this is set. Also the longest wait for a lost job, and the longest lease for writes" min:"1s" max:"24h"`

@@ -196,11 +196,10 @@ func TestSingleReplicaRepeatsALostJobAndNoLaterOne(t *testing.T) {
 	hasCounted(w, 3)
 }
 
-// TestLostJobRestartsItsWorker plays the worker's part itself. The supervised command only tells of its starts.
-func TestLostJobRestartsItsWorker(t *testing.T) {
-	t.Parallel()
+// queueSupervisors returns the ways to run a worker so that its sidecar can restart it. That worker only prints "start".
+func queueSupervisors() map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
 	const script = "echo start; exec sleep 300"
-	for name, supervise := range map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar{
+	return map[string]func(t *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar{
 		"exec": func(_ *testing.T, w *harness.World, out *harness.Output) *harness.Sidecar {
 			return w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", script})
 		},
@@ -226,7 +225,13 @@ func TestLostJobRestartsItsWorker(t *testing.T) {
 			t.Cleanup(func() { <-ended })
 			return s
 		},
-	} {
+	}
+}
+
+// TestLostJobRestartsItsWorker plays the worker's part itself. The supervised command only tells of its starts.
+func TestLostJobRestartsItsWorker(t *testing.T) {
+	t.Parallel()
+	for name, supervise := range queueSupervisors() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w, out := harness.NewRecommendedWorld(t, harness.WorkerLogin), &harness.Output{}

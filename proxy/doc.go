@@ -85,4 +85,15 @@
 //     write has arrived, and then overwrite it.
 //   - The control socket trusts the local user: file mode and peer credentials
 //     decide who may connect. It offers nothing that needs more than that.
+//
+// # A worker without a consumer
+//
+// Many clients live on after a broken connection, and never consume again. So the sidecar counts the time in which its worker has
+// neither a consumer nor a job, and sends no basic.get (noconsumer.go). A lost job is no job here. Time does not count while RabbitMQ
+// is unreachable, while the sidecar is passive or lacks its fixed lease, and before a worker is known to consume: from a rule for
+// jobs, from [Options].NoConsumerTimeout, or from its first consumer.
+//
+// After NoConsumerTimeout a queue worker is restarted as for a lost job. A fixed lease is released with the reason worker_silent.
+// The limit must be above the worker's start, its longest pause between two polls, and its longest work after an acknowledgement.
+// Any one consumer satisfies it, also one of a reply queue or of another process behind the same sidecar.
 package proxy

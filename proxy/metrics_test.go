@@ -34,6 +34,7 @@ func metrics(t *testing.T) []described {
 	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 }, func() int { return 0 })
 	m.watchBlocked(nil)
 	m.watchWaits(nil)
+	m.watchNoConsumer(nil)
 	m.WatchLog(nil)
 	m.WatchCertificates(certs.NewWatch(certs.Options{}))
 	m.watchConnections("amqp", func() int { return 0 })

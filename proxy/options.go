@@ -47,6 +47,8 @@ type Rabbit interface {
 	Shutdown(ctx context.Context) error
 	// Connections is how many workers are connected.
 	Connections() int
+	// Consuming reports whether a worker has a consumer or a job, or has asked for one since the last call.
+	Consuming() bool
 	// LeaseLost closes the channels with messages that this lease was acquired for. With consumers set it also closes the channels that
 	// consume messages for the lease.
 	LeaseLost(ref leaseclient.Ref, consumers bool)
@@ -65,6 +67,8 @@ type Rabbit interface {
 type Check struct {
 	Name  string
 	Probe func(ctx context.Context) error
+	// Handshake is set for RabbitMQ alone. It waits for a reply, where Probe may rely on one that is some seconds old.
+	Handshake func(ctx context.Context) error
 	// Login, when set, is checked after a probe that has passed.
 	Login *Login
 	// Explain, if set, returns the cause of a failure and its remedy for the log. It may contact the server.
@@ -90,6 +94,8 @@ type Options struct {
 	Fixed *fixedtarget.Lease
 	// ExitRestartsWorker lets the sidecar exit when a queue worker must be restarted, because one supervisor restarts both.
 	ExitRestartsWorker bool
+	// NoConsumerTimeout is how long the worker may have neither a consumer nor a job before it is restarted. Zero means for ever.
+	NoConsumerTimeout time.Duration
 	// State is the state file, or nil.
 	State *state.File
 	// Policy returns the policy in force; nil without one.

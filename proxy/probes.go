@@ -51,7 +51,7 @@ func (s *Sidecar) kubelet(r *http.Request) (sent time.Time, ok bool) {
 // be restarted and the lease for the next one is held.
 func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubelet(r); ok && !s.handover.Alive(sent) {
-		api.Respond(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: its lease was lost"})
+		api.Respond(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: it has lost its lease or its consumer"})
 		return
 	}
 	api.Respond(w, http.StatusOK, map[string]string{"status": "alive"})
@@ -60,6 +60,9 @@ func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
 // workerStarted is the startup probe of the worker's container. It never fails.
 func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubelet(r); ok {
+		if !s.handover.Needed() {
+			s.noConsumer.reset() // otherwise the handover does that
+		}
 		s.handover.Started(sent)
 	}
 	api.Respond(w, http.StatusOK, map[string]string{"status": "started"})

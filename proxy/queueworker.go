@@ -14,14 +14,15 @@ import (
 // readyEvery is the pause between two checks whether a queue worker can be served.
 const readyEvery = 100 * time.Millisecond
 
-// lostJobError ends a sidecar so that its supervisor restarts the worker with it. The exit code is that of a lost lease.
-type lostJobError struct{}
+// restartError ends a sidecar so that its supervisor restarts the worker with it. Its value is the cause. The exit code is
+// that of a lost lease.
+type restartError string
 
-func (lostJobError) Error() string {
-	return "a lost job may still run in the worker and other jobs wait, so the sidecar exits to be restarted with its worker"
+func (cause restartError) Error() string {
+	return string(cause) + ", so the sidecar exits to be restarted with its worker"
 }
 
-func (lostJobError) Unwrap() error { return fixedtarget.ErrLost }
+func (restartError) Unwrap() error { return fixedtarget.ErrLost }
 
 // hasQueueWorker reports whether the worker needs no lease to begin, since its leases come with its messages and writes.
 func (s *Sidecar) hasQueueWorker() bool {
@@ -41,6 +42,7 @@ func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *contr
 	for !s.ending() {
 		if _, ready := s.check(ctx); ready {
 			s.knowsJobs.Store(true)
+			s.noConsumer.reset()
 			e := newEvent(control.EventStart)
 			return &e
 		}

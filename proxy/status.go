@@ -69,6 +69,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	}
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
 	out.Waiting = longestWait(out)
+	out.NoConsumerMS = s.noConsumer.shown().Milliseconds()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.untoldReleases()
 	out.LostResults, out.Hints = s.jobs.LostResults(), s.jobs.Hints()

@@ -96,6 +96,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: jobs wait while the worker has none"
           description: "A lost job or a revocation may be in the way. `fencerider status` says what each job waits for."
+      - alert: FenceriderNoConsumer
+        expr: max by (job, instance) (fencerider_no_consumer_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the worker has had no consumer and no job for six minutes"
+          description: "Restart it, or set FENCERIDER_NO_CONSUMER_TIMEOUT. Exempt workers that only publish, or that poll less often."
       - alert: FenceriderJobSlow
         expr: max by (job, instance) (fencerider_job_oldest_seconds{state="in_hand"}) > 420
         for: 1m

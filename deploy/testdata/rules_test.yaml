@@ -97,6 +97,20 @@ tests:
             exp_annotations:
               summary: "holder: a job has held its lease for eight minutes"
               description: "It may hang. `fencerider status` shows whether others wait, and the time that is left. Set this rule above your longest job."
+  - name: one worker has lost its consumer, and another one polls every two minutes
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_no_consumer_seconds{job="f",instance="deaf"}', values: '5+60x9'}
+      - {series: 'fencerider_no_consumer_seconds{job="f",instance="poller"}', values: '55 115 55 115 55 115 55 115 55 115'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: FenceriderNoConsumer}
+      - eval_time: 7m
+        alertname: FenceriderNoConsumer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: deaf}
+            exp_annotations:
+              summary: "deaf: the worker has had no consumer and no job for six minutes"
+              description: "Restart it, or set FENCERIDER_NO_CONSUMER_TIMEOUT. Exempt workers that only publish, or that poll less often."
   - name: a certificate comes to its end
     interval: 1m
     input_series:

@@ -12,7 +12,7 @@ var causes = map[leaseclient.LossReason]string{
 	leaseclient.LossRevoked:            "an operator has revoked the lease",
 	leaseclient.LossMaxLifetime:        "the lease has reached its maximum lifetime",
 	leaseclient.LossWorkerGone:         "the lease was released when the worker's connection to the event socket closed",
-	leaseclient.LossWorkerSilent:       "the lease was released when the worker missed its heartbeat",
+	leaseclient.LossWorkerSilent:       "the lease was released when the worker missed its heartbeat, or had no consumer",
 	leaseclient.LossShuttingDown:       "the lease was released because the sidecar shuts down",
 }
 

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // Tie makes a lease end when its worker misses a heartbeat and, if bound is set, when the worker's last connection
@@ -23,6 +25,15 @@ func (m *Manager) Bind(leaseID string, conn Conn) bool {
 
 // Alive records a worker's heartbeat.
 func (m *Manager) Alive(leaseID string) { m.liveness.alive(leaseID) }
+
+// WorkerSilent releases a lease as if its worker had missed a heartbeat.
+func (m *Manager) WorkerSilent(leaseID string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l := m.byID[leaseID]; l != nil {
+		m.startRelease(l, leaseclient.LossWorkerSilent)
+	}
+}
 
 // Gone notes that a connection has ended. Leases that were bound to this connection alone are released.
 func (m *Manager) Gone(conn Conn) { m.liveness.gone(conn) }

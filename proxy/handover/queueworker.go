@@ -12,6 +12,12 @@ import (
 // queueEvery is the pause between two checks whether a queue worker must be restarted.
 const queueEvery = 50 * time.Millisecond
 
+// The causes of a restart, for messages.
+const (
+	blockingJob = "a lost job may still run in the worker and other jobs wait"
+	NoConsumer  = "the worker has had no consumer and no job for FENCERIDER_NO_CONSUMER_TIMEOUT"
+)
+
 // Jobs tells a [QueueWorker] about the worker's jobs.
 type Jobs interface {
 	// MayRun reports whether the worker has a job in hand or a lost one.
@@ -26,7 +32,9 @@ type Jobs interface {
 type QueueWorker struct {
 	// Exit, if set before Run, stops the sidecar, whose supervisor then restarts the worker, too. It is called only if nobody else
 	// can restart the worker.
-	Exit func()
+	Exit func(cause string)
+	// LacksConsumer, if set before Run, reports whether the worker has had no consumer for too long.
+	LacksConsumer func() bool
 	// announced is set once a worker's start was reported. Without that report a lost job would outlast each exit.
 	announced atomic.Bool
 
@@ -111,13 +119,13 @@ func (q *QueueWorker) Run(ctx context.Context) {
 		supervised := running || q.h.isProbed()
 		exits := !supervised && q.Exit != nil && q.announced.Load()
 		q.jobs.SetSupervised(supervised || exits)
-		if !q.h.Needed() && q.jobs.RestartDue() {
+		if cause := q.restartCause(); !q.h.Needed() && cause != "" && (supervised || exits) {
 			if exits {
-				q.Exit()
+				q.Exit(cause)
 				return
 			}
 			q.h.Need()
-			q.h.opts.Logger.Warn("the worker is restarted, since a lost job may still run in it and other jobs wait")
+			q.h.opts.Logger.Warn("the worker is restarted, since " + cause)
 			q.onRestart()
 		}
 		if q.h.Needed() {
@@ -126,12 +134,23 @@ func (q *QueueWorker) Run(ctx context.Context) {
 	}
 }
 
-// replace waits for the new worker for as long as one is needed. The lost job may end before a supervisor has reacted.
+// restartCause returns why the worker must be restarted, or "".
+func (q *QueueWorker) restartCause() string {
+	switch {
+	case q.jobs.RestartDue():
+		return blockingJob
+	case q.LacksConsumer != nil && q.LacksConsumer():
+		return NoConsumer
+	}
+	return ""
+}
+
+// replace waits for the new worker for as long as one is needed. The cause may end before a supervisor has reacted.
 func (q *QueueWorker) replace(ctx context.Context) {
 	needless, done := make(chan struct{}), make(chan struct{})
 	var watch sync.WaitGroup
 	watch.Go(func() {
-		for q.jobs.RestartDue() || q.h.hasBegun() {
+		for q.restartCause() != "" || q.h.hasBegun() {
 			select {
 			case <-time.After(queueEvery):
 			case <-done:

@@ -77,6 +77,7 @@ FENCERIDER_LEASE_HEARTBEAT_FIRST: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time
 FENCERIDER_LEASE_ON_CONFLICT: {pattern: '^(wait|exit)$', want: 'one of wait, exit'}
 FENCERIDER_LEASE_ON_LOSS: {pattern: '^(stay|exit|reacquire)$', want: 'one of stay, exit, reacquire'}
 FENCERIDER_WORKER_ENDS_WITH_SIDECAR: {pattern: '^(true|false|yes|no|on|off|[tfyn01])$', want: 'true or false'}
+FENCERIDER_NO_CONSUMER_TIMEOUT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}
 FENCERIDER_LEASE_ON_LOSS_CONSUMERS: {pattern: '^(keep|stop)$', want: 'one of keep, stop'}
 FENCERIDER_JOB_TIMEOUT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}
 FENCERIDER_LEND_WAIT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}

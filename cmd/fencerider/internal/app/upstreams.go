@@ -112,7 +112,7 @@ func (p *Parts) checks(u *Upstreams) []proxy.Check {
 		rabbit := &brokerCheck{
 			reach: reachRabbit(b.url, p.watched(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.Greet, login: u.messages.TryLogin,
 		}
-		check := proxy.Check{Name: "rabbitmq", Probe: rabbit.probe, Explain: explainerOf(servers.AMQP)}
+		check := proxy.Check{Name: "rabbitmq", Probe: rabbit.probe, Handshake: rabbit.handshake, Explain: explainerOf(servers.AMQP)}
 		if b.url.User != nil {
 			check.Login = &proxy.Login{Try: rabbit.tryLogin, Needed: p.AMQPLogin == "sidecar"}
 		}

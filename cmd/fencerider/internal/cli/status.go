@@ -82,6 +82,9 @@ func statusSummary(v control.Status) string {
 	if v.Waiting != "" {
 		word += "; " + v.Waiting
 	}
+	if v.NoConsumerMS > 0 {
+		word += "; the worker has had no consumer and no job for " + why.Span(v.NoConsumerMS)
+	}
 	var unleased uint64
 	for _, u := range v.Unleased {
 		unleased += u.Count

@@ -1,0 +1,147 @@
+package e2e
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const (
+	noConsumerMetric = "fencerider_no_consumer_seconds"
+	idleWorker       = "echo start; exec sleep 300"
+)
+
+// lacksConsumerFor waits until a sidecar has counted so many seconds without a consumer.
+func lacksConsumerFor(s *harness.Sidecar, seconds float64) {
+	s.World.T.Helper()
+	leasetest.EventuallyIn(s.World.T, time.Minute, "the time without a consumer is counted", func() bool {
+		return s.Metric(noConsumerMetric) >= seconds
+	})
+}
+
+func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
+	t.Parallel()
+	w, out := harness.NewWorld(t), &harness.Output{}
+	w.WithJobs()
+	link, through := harness.Link(t, w.AMQP)
+	s := w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", idleWorker}, "FENCERIDER_AMQP_URL="+through)
+	s.Says(out, "start")
+	w.QueueJobs("x")
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	awaitJob(w, jobs)
+
+	link.Cut()
+	lacksConsumerFor(s, 3)
+
+	_, status := s.Ask("status")
+	assert.Contains(t, status, "ready; the worker has had no consumer and no job for ")
+	assert.Equal(t, http.StatusOK, s.Probe("/readyz"))
+	assert.Equal(t, "start\n", out.String())
+
+	taker(s, w.Queue+"-jobs", 1)
+	leasetest.Eventually(t, "a consumer ends the count", func() bool { return s.Metric(noConsumerMetric) == 0 })
+}
+
+func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
+	t.Parallel()
+	for name, supervise := range queueSupervisors() {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w, out := harness.NewWorld(t), &harness.Output{}
+			w.WithJobs()
+			w.Settings = append(w.Settings, "FENCERIDER_NO_CONSUMER_TIMEOUT=6s", "FENCERIDER_TTL_DEFAULT=30s")
+			s := supervise(t, w, out)
+			s.Ready()
+			s.Says(out, "start")
+			w.QueueJobs("x")
+			ch, jobs := taker(s, w.Queue+"-jobs", 1)
+			awaitJob(w, jobs)
+
+			before := out.String()
+			require.NoError(t, ch.Close())
+
+			s.Says(out, before+"start\n")
+			assert.Contains(t, s.Logs(), "the worker is restarted, since the worker has had no consumer")
+			leasetest.Eventually(t, "the lost job ends with its worker", func() bool { return s.Metric(`fencerider_jobs{state="lost"}`) == 0 })
+			assert.Less(t, s.Metric(noConsumerMetric), 6.0, "the new worker gets the whole time")
+		})
+	}
+}
+
+func TestFixedKeyOfAWorkerWithoutAConsumerGoesToItsStandby(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	const limit = "FENCERIDER_NO_CONSUMER_TIMEOUT=3s"
+	first, out := w.Execs("target", idleWorker, nil, limit)
+	first.Says(out, "start")
+	standby, standbyOut := w.Execs("target", idleWorker, nil, limit)
+
+	assert.Equal(t, 5, first.Status())
+	assert.Contains(t, first.Logs(), "the lease is released, since the worker has had no consumer")
+	standby.Says(standbyOut, "start")
+}
+
+// A second sidecar, which has no worker, shows when the limit has long passed.
+func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
+	t.Parallel()
+	// Each case returns what the worker does again and again.
+	for name, begin := range map[string]func(t *testing.T, s *harness.Sidecar, broker *leasetest.Link) (again func()){
+		"with a consumer of an empty queue": func(_ *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
+			taker(s, s.World.Queue+"-jobs", 1)
+			return func() {}
+		},
+		"with a job in hand": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
+			s.World.QueueJobs("x")
+			ch, jobs := taker(s, s.World.Queue+"-jobs", 1)
+			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
+			return func() {}
+		},
+		"with a job that needs no lease": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
+			publishJobs(s.World, s.World.Queue, "x")
+			ch, jobs := taker(s, s.World.Queue, 1)
+			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
+			return func() {}
+		},
+		"while it polls on short connections": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
+			return func() {
+				k := s.Worker()
+				_, _, err := k.Channel.Get(s.World.Queue+"-jobs", false)
+				require.NoError(t, err)
+				require.NoError(t, k.Conn.Close())
+				time.Sleep(time.Second)
+			}
+		},
+		"while the broker is unreachable": func(_ *testing.T, _ *harness.Sidecar, broker *leasetest.Link) func() {
+			broker.Down(true)
+			return func() {}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w, out := harness.NewWorld(t), &harness.Output{}
+			w.WithJobs()
+			link, through := harness.Link(t, w.AMQP)
+			s := w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", idleWorker},
+				"FENCERIDER_AMQP_URL="+through, "FENCERIDER_NO_CONSUMER_TIMEOUT=6s", "FENCERIDER_TTL_DEFAULT=30s")
+			s.Says(out, "start")
+			again := begin(t, s, link)
+
+			witness := w.Start("guarded")
+			witness.Ready()
+			leasetest.EventuallyIn(t, 2*time.Minute, "the limit has passed", func() bool {
+				again()
+				return witness.Metric(noConsumerMetric) >= 8
+			})
+
+			assert.Equal(t, 1, strings.Count(out.String(), "start"))
+			assert.NotContains(t, s.Logs(), "the worker is restarted")
+		})
+	}
+}

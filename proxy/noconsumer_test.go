@@ -1,0 +1,81 @@
+package proxy
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+// watchedWorker is a [noConsumer] whose worker and broker obey the test.
+type watchedWorker struct {
+	noConsumer
+	consumes, brokerDown atomic.Bool
+	probes               atomic.Int64
+}
+
+// measuring runs a test in virtual time. The worker is expected to consume once it has done so, and has just stopped.
+func measuring(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
+	bubble.Test(t, func(t *testing.T) {
+		m := &watchedWorker{}
+		m.consuming, m.expected = m.consumes.Load, func(seen bool) bool { return seen }
+		m.reachable = func(context.Context) bool { m.probes.Add(1); return !m.brokerDown.Load() }
+		ctx, stop := context.WithCancel(t.Context())
+		var group sync.WaitGroup
+		defer group.Wait()
+		defer stop()
+		group.Go(func() { m.run(ctx, func() {}) })
+		time.Sleep(time.Hour)
+		assert.Zero(t, m.time(), "a worker that only publishes")
+		m.consumes.Store(true)
+		time.Sleep(time.Hour + time.Millisecond)
+		assert.Zero(t, m.probes.Load(), "the broker is probed only while time is counted")
+		m.consumes.Store(false)
+		test(t, m)
+	})
+}
+
+func TestTimeWithoutAConsumerIsNeverCountedTooHigh(t *testing.T) {
+	measuring(t, func(t *testing.T, m *watchedWorker) {
+		for passed := time.Second; passed < time.Hour; passed += time.Second {
+			time.Sleep(time.Second)
+			assert.LessOrEqual(t, m.time(), passed)
+			assert.GreaterOrEqual(t, m.time(), passed-min(passed/probeShare, monitorEvery)-2*time.Second)
+		}
+		assert.Less(t, m.probes.Load(), int64(300))
+	})
+}
+
+func TestOutageOfTheBrokerDoesNotCountAsTimeWithoutAConsumer(t *testing.T) {
+	measuring(t, func(t *testing.T, m *watchedWorker) {
+		time.Sleep(10 * time.Second)
+		before := m.time()
+
+		m.brokerDown.Store(true)
+		time.Sleep(time.Hour)
+		assert.Equal(t, before, m.time())
+
+		m.brokerDown.Store(false)
+		time.Sleep(5 * time.Second)
+		assert.InDelta(t, 3.5, (m.time() - before).Seconds(), 0.5)
+	})
+}
+
+func TestConsumerOrNewWorkerStartsTheCountAgain(t *testing.T) {
+	measuring(t, func(t *testing.T, m *watchedWorker) {
+		time.Sleep(time.Minute)
+		m.reset()
+		assert.Zero(t, m.time())
+		time.Sleep(10 * time.Second)
+		assert.InDelta(t, 9, m.shown().Seconds(), 1)
+
+		m.consumes.Store(true)
+		time.Sleep(consumerEvery)
+		assert.Zero(t, m.time())
+	})
+}
