@@ -16,7 +16,7 @@ couch: {rules: [{database: "*", identity: {target_id: feed}}]}`)
 
 	x.start(x.production()+"fencerider exec --env-file fencerider.env"+flags).ends(0, "another lease", "couch.rules[0]: workflow_name is")
 	x.start(x.addresses()+"fencerider dev --observe"+flags).ends(0, "another lease")
-	x.start(x.addresses()+"fencerider dev"+flags).ends(2, `workflow_name is "billing"`, "--workflow")
+	x.start(x.addresses()+"fencerider dev"+flags).ends(0, "another lease", `workflow_name is "billing"`, "--workflow")
 
 	agreed := x.start(x.addresses() + "fencerider dev --workflow billing" + flags)
 	agreed.ends(0)

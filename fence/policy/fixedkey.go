@@ -9,15 +9,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Mismatch says why rules do not ask for the lease of a fixed target.
-type Mismatch struct {
-	// Reason names a rule and its components that differ. It is empty if the policy fits.
-	Reason string
-	// Total is set if every rule names the fixed target, but asks for another lease that the sidecar never acquires,
-	// and no write passes without that lease.
-	Total bool
-}
-
 // identityRule is a rule of any list that has an identity.
 type identityRule struct {
 	at       string
@@ -40,9 +31,10 @@ func (p *Policy) identityRules() (rules []identityRule) {
 
 // MismatchWith compares the rules with the canonical identity of a fixed target. They do not fit if none of them can give that
 // identity, or if one names the target and differs in another component. A policy without identities fits.
-func (p *Policy) MismatchWith(fixed leaseclient.Identity) Mismatch {
+// The result names a rule and its components that differ. It is empty if the policy fits.
+func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 	if p == nil {
-		return Mismatch{}
+		return ""
 	}
 	rules := p.identityRules()
 	var others, nearMisses []string
@@ -61,13 +53,11 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) Mismatch {
 	}
 	switch {
 	case nearMisses != nil:
-		passesUnmatched := p.couch.unmatched == unmatchedPass || p.rabbit.unmatched == unmatchedPass
-		someMayPass := passesUnmatched || p.anyNeed(func(n need) bool { return n.identity == nil })
-		return Mismatch{Reason: nearMisses[0], Total: len(nearMisses) == len(rules) && !someMayPass}
+		return nearMisses[0]
 	case others != nil && len(others) == len(rules):
-		return Mismatch{Reason: others[0]}
+		return others[0]
 	}
-	return Mismatch{}
+	return ""
 }
 
 // differences describes the components that can never be those of a fixed target.

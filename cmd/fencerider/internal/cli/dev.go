@@ -55,7 +55,7 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	if err != nil {
 		return err
 	}
-	if err := app.New(c).TryPolicy(); err != nil {
+	if err := app.New(c).ReadPolicy(); err != nil {
 		return err
 	}
 	if err := servers.reachBroker(ctx, c); err != nil {
