@@ -12,7 +12,8 @@ import (
 
 // The pauses after the first, the second and each further wrong password. By default, CouchDB locks a user out after five wrong
 // passwords from one address within five minutes. These pauses allow four in the first five minutes, and two in any later five.
-// The first pause is short, since the user may be created a moment after the sidecar has started.
+// The first pause is short, since the user may be created a moment after the sidecar has started. At a CouchDB that cannot lock
+// users out, every pause is the first one.
 const (
 	firstPause  = 3 * time.Second
 	secondPause = 30 * time.Second
@@ -147,6 +148,9 @@ func (a *account) try(server Couch) error {
 	}
 	switch {
 	case refused != nil:
+		if refused.version == "" {
+			refused.version = server.askVersion(ctx)
+		}
 		a.noteRefusal(refused, 1)
 	case err == nil && status < http.StatusInternalServerError:
 		a.noteAccepted()
@@ -173,7 +177,7 @@ func (a *account) noteRefusal(refused *refusedLogin, requests int) {
 	}
 	pause := longPause
 	switch {
-	case a.refused == nil, !counted, a.failures == 1:
+	case a.refused == nil, !counted, a.failures == 1, !mayLockOut(refused.version):
 		pause = firstPause
 	case a.failures == 2:
 		pause = secondPause

@@ -24,6 +24,9 @@ type lockingServer struct {
 	mu       sync.Mutex
 	password string
 	failures []time.Time
+	// header is the header Server, and welcome is the response to a request without a login. A harmless server locks nobody out.
+	header, welcome string
+	harmless        bool
 }
 
 // RoundTrip implements [http.RoundTripper].
@@ -31,10 +34,11 @@ func (s *lockingServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	time.Sleep(time.Millisecond) // in virtual time, so that requests overlap
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, password, _ := r.BasicAuth()
+	_, password, logsIn := r.BasicAuth()
 	status, reason := http.StatusOK, ""
 	switch n := len(s.failures); {
-	case n >= 5 && time.Since(s.failures[n-5]) < lockoutTime:
+	case !logsIn:
+	case !s.harmless && n >= 5 && time.Since(s.failures[n-5]) < lockoutTime:
 		status, reason = http.StatusForbidden, LockedOut
 	case password != s.password:
 		s.failures = append(s.failures, time.Now())
@@ -43,11 +47,14 @@ func (s *lockingServer) RoundTrip(r *http.Request) (*http.Response, error) {
 		status, reason = http.StatusUnauthorized, WrongPassword
 	}
 	body := fmt.Sprintf(`{"reason":%q}`, reason)
+	if !logsIn {
+		body = s.welcome
+	}
 	if r.Method == http.MethodHead {
 		body = ""
 	}
 	return &http.Response{
-		StatusCode: status, Header: http.Header{"Content-Type": {"application/json"}},
+		StatusCode: status, Header: http.Header{"Content-Type": {"application/json"}, "Server": {s.header}},
 		Body: io.NopCloser(strings.NewReader(body)), ContentLength: -1, Request: r,
 	}, nil
 }
@@ -125,4 +132,30 @@ func TestOnlyTheOwnLoginStartsAPause(t *testing.T) {
 
 		assert.Equal(t, http.StatusOK, statusFor(t, own, http.MethodPut, "db"))
 	})
+}
+
+func TestLongPauseIsOnlyForAServerThatMayLockOut(t *testing.T) {
+	const oldWelcome, newWelcome = `{"couchdb":"Welcome","version":"3.3.3"}`, `{"couchdb":"Welcome","version":"3.4.0"}`
+	for name, server := range map[string]*lockingServer{
+		"3.3":                {header: "CouchDB/3.3.1 (Erlang OTP/24)", harmless: true},
+		"2.3":                {header: "CouchDB/2.3.1 (Erlang OTP/19)", harmless: true},
+		"3.3 behind a proxy": {header: "nginx/1.26.3", welcome: oldWelcome, harmless: true},
+		"3.4 behind a proxy": {header: "nginx/1.26.3", welcome: newWelcome},
+		"3.10":               {header: "CouchDB/3.10.0 (Erlang OTP/27)"},
+		"4.0":                {header: "CouchDB/4.0.0 (Erlang OTP/27)"},
+		"a proxy's version":  {header: "nginx/1.26.3", welcome: `{"version":"1.26.3"}`},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			server.password = "other"
+			sidecar := new(Logins).Paced(server.client("own"))
+			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) {
+				require.Equal(t, http.StatusUnauthorized, statusFor(t, sidecar, http.MethodGet, "db"), name)
+			}
+
+			server.password = "own"
+			time.Sleep(firstPause)
+
+			assert.Equal(t, server.harmless, statusFor(t, sidecar, http.MethodGet, "db") == http.StatusOK, name)
+		})
+	}
 }

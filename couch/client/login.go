@@ -93,6 +93,8 @@ type refusedLogin struct {
 	status int
 	header http.Header
 	body   []byte
+	// version is the server's; empty if unknown.
+	version string
 }
 
 func deniesAccess(res *http.Response) bool {
@@ -118,7 +120,7 @@ func readRefusal(res *http.Response) *refusedLogin {
 	if json.Unmarshal(start, &body) != nil || body.Reason != want {
 		return nil
 	}
-	return &refusedLogin{res.StatusCode, res.Header.Clone(), start}
+	return &refusedLogin{res.StatusCode, res.Header.Clone(), start, versionIn(res.Header)}
 }
 
 // repeatedBody marks a response that is known to refuse the login.

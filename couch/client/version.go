@@ -1,0 +1,41 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/starintel/fencerider/couch/request"
+)
+
+// mayLockOut reports whether a version of CouchDB may lock users out, as 3.4 and later do. An unknown version may.
+func mayLockOut(version string) bool {
+	var major, minor int
+	_, err := fmt.Sscanf(version, "%d.%d", &major, &minor)
+	return err != nil || major > 3 || major == 3 && minor >= 4
+}
+
+// versionIn returns the version that CouchDB names in each response. It is empty if a proxy has replaced that header.
+func versionIn(header http.Header) string {
+	if version, found := strings.CutPrefix(header.Get("Server"), "CouchDB/"); found {
+		return version
+	}
+	return ""
+}
+
+// askVersion returns the version in the welcome message, or an empty text. The request has no login, so it counts as no try.
+func (c Couch) askVersion(ctx context.Context) string {
+	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, request.Target{}, http.Header{}, nil, 0))
+	if err != nil {
+		return ""
+	}
+	defer func() { _ = res.Body.Close() }()
+	var welcome struct{ CouchDB, Version string }
+	if json.NewDecoder(io.LimitReader(res.Body, ShortResponse)).Decode(&welcome) != nil || welcome.CouchDB == "" {
+		return ""
+	}
+	return welcome.Version
+}
