@@ -4,6 +4,7 @@ import (
 	"sync"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 // eventQueue has the lines that wait for one reader of events. All readers share the bytes of a line. Leases can be bound to a
@@ -14,8 +15,22 @@ type eventQueue struct {
 
 	mu      sync.Mutex
 	changed sync.Cond
-	lines   [][]byte
+	lines   []queuedLine
 	closed  bool
+	// beats counts the heartbeats. losses has, for each waiting line that reports a loss, that count at its arrival.
+	beats  int
+	losses []int
+}
+
+// queuedLine is an encoded event. loss is set if the event tells a worker to stop.
+type queuedLine struct {
+	text []byte
+	loss bool
+}
+
+// lineOf encodes an event for the queues.
+func lineOf(e control.Event) queuedLine {
+	return queuedLine{encode(e), e.Event == control.EventLost || e.Event == control.EventRestart || e.JobLost}
 }
 
 func newEventQueue(may func(leaseclient.Identity) bool) *eventQueue {
@@ -28,15 +43,26 @@ func newEventQueue(may func(leaseclient.Identity) bool) *eventQueue {
 func (*eventQueue) Ended() bool { return false }
 
 // push queues a line, unless limit lines wait already or the queue is closed.
-func (q *eventQueue) push(line []byte, limit int) bool {
+func (q *eventQueue) push(line queuedLine, limit int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed || len(q.lines) >= limit {
 		return false
 	}
 	q.lines = append(q.lines, line)
+	if line.loss {
+		q.losses = append(q.losses, q.beats)
+	}
 	q.changed.Signal()
 	return true
+}
+
+// beat counts a heartbeat, and reports whether a loss has waited for [lossBeats] of them.
+func (q *eventQueue) beat() (overdue bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.beats++
+	return len(q.losses) > 0 && q.beats-q.losses[0] >= lossBeats
 }
 
 // next waits for a line. It reports false when the queue is closed and empty.
@@ -50,8 +76,11 @@ func (q *eventQueue) next() ([]byte, bool) {
 		q.changed.Wait()
 	}
 	line := q.lines[0]
-	q.lines[0], q.lines = nil, q.lines[1:]
-	return line, true
+	q.lines[0], q.lines = queuedLine{}, q.lines[1:]
+	if line.loss {
+		q.losses = q.losses[1:]
+	}
+	return line.text, true
 }
 
 // close ends the queue after the lines that wait.
@@ -66,5 +95,5 @@ func (q *eventQueue) close() {
 func (q *eventQueue) discard() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.lines = nil
+	q.lines, q.losses = nil, nil
 }

@@ -1,0 +1,87 @@
+package proxy
+
+import (
+	"bufio"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/proxy/control"
+)
+
+// readBehindBurst publishes a burst and then a last event, beside a sidecar's heartbeats. A reader takes ten lines a second, until
+// it has the last event or its stream ends. Call it in a bubble.
+func readBehindBurst(t *testing.T, burst int, last control.Event) (heard bool, after time.Duration) {
+	t.Helper()
+	snapshot := func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }
+	s := &Sidecar{hub: newHub(zap.NewNop(), hubLeases, snapshot, nil, nil, func() {})}
+	go s.heartbeat(t.Context())
+	worker, sidecar := net.Pipe()
+	defer worker.Close()
+	q, _ := s.hub.join(nil)
+	defer s.hub.close()
+	go func() {
+		defer sidecar.Close()
+		s.hub.stream(sidecar, q)
+	}()
+
+	for range burst {
+		s.hub.publish(newEvent(control.EventReleased))
+	}
+	last.Detail = "the last one"
+	s.hub.publish(last)
+
+	start := time.Now()
+	for lines := bufio.NewScanner(worker); !heard && lines.Scan(); time.Sleep(100 * time.Millisecond) {
+		heard = strings.Contains(lines.Text(), last.Detail)
+	}
+	return heard, time.Since(start)
+}
+
+func TestSlowReaderHearsOfALossOrOfTheEndInTime(t *testing.T) {
+	const stated = 15*time.Second + time.Second/2 // with the time for the lines in the socket
+	for name, c := range map[string]struct {
+		burst int
+		loss  control.Event
+		heard bool
+	}{
+		"a lost lease behind few lines": {90, control.Event{Event: control.EventLost}, true},
+		"a lost lease":                  {hubLeases, control.Event{Event: control.EventLost}, false},
+		"a lost job":                    {hubLeases, control.Event{Event: control.EventReleased, JobLost: true}, false},
+		"a restart":                     {hubLeases, control.Event{Event: control.EventRestart}, false},
+		"a loss beyond the backlog":     {2 * eventsPerLease * hubLeases, control.Event{Event: control.EventLost}, false},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			heard, after := readBehindBurst(t, c.burst, c.loss)
+
+			assert.Equal(t, c.heard, heard, name)
+			assert.LessOrEqual(t, after, stated, name)
+		})
+	}
+}
+
+func TestSlowReaderKeepsItsStreamWhileNoLossWaits(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		heard, _ := readBehindBurst(t, hubLeases, control.Event{Event: control.EventAcquired})
+
+		assert.True(t, heard)
+	})
+}
+
+func TestLossThatWasSentIsNeverOverdue(t *testing.T) {
+	q := newEventQueue(nil)
+	q.push(lineOf(newEvent(control.EventLost)), eventBacklog)
+	q.push(lineOf(newEvent(control.EventReleased)), eventBacklog)
+
+	q.next()
+
+	for range lossBeats {
+		assert.False(t, q.beat())
+	}
+}
