@@ -14,8 +14,6 @@ import (
 	"time"
 
 	"github.com/caarlos0/env/v11"
-
-	"github.com/starintel/fencerider/fence/policy"
 )
 
 // maxSecretFile bounds a file with a secret.
@@ -108,7 +106,7 @@ func load(environ []string, whole bool) (*Config, error) {
 			if ignored(name) || isLink(name, value) {
 				continue
 			}
-			if near := policy.Nearest(name[:min(len(name), 128)], known); near != "" {
+			if near := meantSetting(name[:min(len(name), 128)], known); near != "" {
 				bad(name, "is not a setting; did you mean %s?", near)
 			} else {
 				bad(name, "is not a setting; `fencerider config --table` lists them")
