@@ -1,6 +1,9 @@
 package redirect
 
-import "strings"
+import (
+	"regexp"
+	"strings"
+)
 
 const (
 	// CeleryBroker is the variable that Celery prefers to the broker in its code.
@@ -11,7 +14,16 @@ const (
 	CeleryCouchDB = "couchdb"
 )
 
-// CeleryBrokers are all variables from which Celery takes a broker.
+// CeleryCommandBrokers are the variables that the command `celery` takes for its option --broker. The first one that is set
+// replaces [CeleryBroker]. Other programs use these names, too.
+var CeleryCommandBrokers = []string{"BROKER_URL", "CELERY_BROKER"}
+
+var celeryCommand = regexp.MustCompile(`(^|[\s/])celery\s`)
+
+// RunsCelery reports whether a command line has the command `celery`.
+func RunsCelery(commandLine string) bool { return celeryCommand.MatchString(commandLine) }
+
+// CeleryBrokers are the variables from which every application of Celery takes a broker.
 var CeleryBrokers = []string{CeleryBroker, "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"}
 
 // OtherBroker reports whether a value names a broker that does not speak AMQP, such as Redis.

@@ -110,6 +110,15 @@ func warnOfBypasses(log *zap.Logger, c *config.Config, env, args []string) {
 		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
 			zap.String("variable", redirect.CeleryBackend))
 	}
+	if name := commandBroker(env, args); name != "" && c.AMQPURL.Get() != nil {
+		value := config.Lookup(env, name)
+		own, _ := redirect.Parse(value)
+		sidecar, _ := redirect.Parse(config.Lookup(env, "AMQP_URL"))
+		if own.Host != sidecar.Host && !redirect.OtherBroker(value) {
+			log.Warn("Celery takes its broker from a variable that names another host than the sidecar's RabbitMQ, so its tasks get no lease",
+				zap.String("variable", name), zap.String("use_instead", redirect.CeleryBroker))
+		}
+	}
 	for usual, s := range realServers(c) {
 		if places := s.placesIn(env, args); places != nil {
 			log.Warn("the worker still has an address of the real server, and what it writes there is not fenced",

@@ -42,7 +42,7 @@ func devCommand(environ []string) *cobra.Command {
 // runDev prepares the settings and the lease store, and runs the worker.
 func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) error {
 	ctx, home := cmd.Context(), devHome(environ)
-	servers, err := findServers(ctx, environ)
+	servers, err := findServers(ctx, environ, args)
 	if err != nil {
 		return err
 	}

@@ -26,15 +26,19 @@ type devServers struct {
 }
 
 // findServers reads the worker's addresses. A missing address is taken from the sidecar's settings.
-func findServers(ctx context.Context, environ []string) (*devServers, error) {
+func findServers(ctx context.Context, environ, args []string) (*devServers, error) {
 	c, err := config.LoadPart(environ)
 	if err != nil {
 		return nil, err
 	}
 	couch, couchErr := workerAddress(environ, "COUCHDB_URL", "http", "https")
 	amqp, amqpErr := workerAddress(environ, "AMQP_URL", "amqp", "amqps", "pyamqp")
-	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, redirect.CeleryBroker)) {
-		amqp, amqpErr = workerAddress(environ, redirect.CeleryBroker, "amqp", "amqps", "pyamqp")
+	ofCelery := redirect.CeleryBroker
+	if name := commandBroker(environ, args); isAMQPURL(config.Lookup(environ, name)) {
+		ofCelery = name
+	}
+	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, ofCelery)) {
+		amqp, amqpErr = workerAddress(environ, ofCelery, "amqp", "amqps", "pyamqp")
 	}
 	if err := errors.Join(couchErr, amqpErr); err != nil {
 		return nil, usage.Wrap(err)

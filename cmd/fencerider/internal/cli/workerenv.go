@@ -75,6 +75,12 @@ func redirected(environ []string, c *config.Config, couch, amqp redirect.Listene
 				set(name, amqp, cmp.Or(old, usual))
 			}
 		}
+		for _, name := range redirect.CeleryCommandBrokers {
+			// Under these names a worker may have the address of a second broker.
+			if old := config.Lookup(environ, name); isAMQPURL(old) && realServers(c)["AMQP_URL"].namedIn(old, "") {
+				set(name, amqp, old)
+			}
+		}
 	}
 	return append(env,
 		config.Prefix+"EVENTS_SOCKET="+filepath.Join(c.SocketDir, "events.sock"),
@@ -88,6 +94,22 @@ func onHost(server *url.URL, address string) string {
 	host := (&url.URL{Host: own.Host}).Hostname()
 	if strings.EqualFold(host, server.Hostname()) || config.Loopback(host) && config.Loopback(server.Hostname()) {
 		return address
+	}
+	return ""
+}
+
+// isAMQPURL reports whether a value is a URL of a broker that speaks AMQP.
+func isAMQPURL(value string) bool {
+	_, isURL := redirect.Parse(value)
+	return isURL && !redirect.OtherBroker(value)
+}
+
+// commandBroker returns the variable from which a worker's command `celery` takes its broker; empty for none.
+func commandBroker(environ, args []string) string {
+	for _, name := range redirect.CeleryCommandBrokers {
+		if config.Lookup(environ, name) != "" && redirect.RunsCelery(strings.Join(args, " ")) {
+			return name
+		}
 	}
 	return ""
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/config"
 )
@@ -20,6 +22,8 @@ func TestWorkersAddressesLeadToTheSidecar(t *testing.T) {
 		"login of sidecar":  {"COUCHDB_URL=http://u:p@db FENCERIDER_COUCH_LOGIN=sidecar", "COUCHDB_URL=http://127.0.0.1:5984/"},
 		"Celery's broker":   {"CELERY_BROKER_URL=pyamqp://u:p@mq/v?a=b", "CELERY_BROKER_URL=amqp://u:p@127.0.0.1:5672/v?a=b"},
 		"broker to read":    {"CELERY_BROKER_READ_URL=amqp://mq/v", "CELERY_BROKER_READ_URL=amqp://127.0.0.1:5672/v"},
+		"Celery's command":  {"BROKER_URL=amqp://u:p@mq:5672/v CELERY_BROKER=pyamqp://mq/w", "BROKER_URL=amqp://u:p@127.0.0.1:5672/v CELERY_BROKER=amqp://127.0.0.1:5672/w"},
+		"a second broker":   {"BROKER_URL=amqp://other/v CELERY_BROKER=mq:5672", "BROKER_URL=amqp://other/v CELERY_BROKER=mq:5672"},
 		"Celery with Redis": {"CELERY_BROKER_URL=redis://r/1", "CELERY_BROKER_URL=redis://r/1 AMQP_URL=amqp://127.0.0.1:5672/set"},
 	} {
 		environ := strings.Fields("FENCERIDER_COUCHDB_URL=http://s:secret@db FENCERIDER_AMQP_URL=amqp://s:secret@mq/set " + c.given)
@@ -49,4 +53,38 @@ func TestExecWarnsOfAnAddressThatTheWorkerLoses(t *testing.T) {
 	assert.Contains(t, errs, "FENCERIDER_AMQP_URL: is not set")
 	assert.NotContains(t, errs, "FENCERIDER_COUCHDB_URL")
 	assert.NotContains(t, errs, "hunter2")
+}
+
+func TestBrokerOfCelerysCommandThatStaysDirectIsNamed(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		given, command string
+		warnings       int
+	}{
+		{"BROKER_URL=amqp://alias", "python3 -m celery worker", 1},
+		{"CELERY_BROKER=alias", "/usr/bin/celery worker", 1},
+		{"BROKER_URL=amqp://mq CELERY_BROKER=amqp://alias", "celery worker", 0},
+		{"BROKER_URL=redis://r", "celery worker", 0},
+		{"BROKER_URL=amqp://other", "./worker", 0},
+	} {
+		environ := strings.Fields("FENCERIDER_AMQP_URL=amqp://mq " + c.given)
+		settings, err := config.LoadPart(environ)
+		require.NoError(t, err)
+		core, logs := observer.New(zap.WarnLevel)
+
+		warnOfBypasses(zap.New(core), settings, childEnv(environ, settings), strings.Fields(c.command))
+
+		assert.Equal(t, c.warnings, logs.Len(), "%+v", c)
+	}
+}
+
+func TestDevTakesTheBrokerOfCelerysCommand(t *testing.T) {
+	t.Parallel()
+	environ := []string{"CELERY_BROKER_URL=amqp://last", "CELERY_BROKER=amqp://second", "BROKER_URL=amqp://first"}
+	for command, want := range map[string]string{"celery worker": "first", "./worker": "last"} {
+		servers, err := findServers(t.Context(), environ, strings.Fields(command))
+
+		require.NoError(t, err)
+		assert.Equal(t, want, servers.amqp.Host)
+	}
 }

@@ -9,7 +9,6 @@ import (
 )
 
 var (
-	celeryCommand = regexp.MustCompile(`(^|[\s/])celery\s`)
 	// brokerOption finds the value of Celery's option for its broker, and reference the variable that such a value consists of.
 	brokerOption = regexp.MustCompile(`\s(?:-b|--broker)[\s=]+["']?([^\s"']+)`)
 	reference    = regexp.MustCompile(`^\$[({]?(\w+)[)}]?$`)
@@ -19,7 +18,7 @@ var (
 func (w *workload) celeryBrokers(worker node) ([]string, error) {
 	env, command := worker.get("env"), commandLine(worker)
 	names := slices.DeleteFunc(slices.Clone(redirect.CeleryBrokers), func(name string) bool { return !env.named(name).exists() })
-	if celeryCommand.MatchString(command) {
+	if redirect.RunsCelery(command) {
 		switch option := brokerOption.FindStringSubmatch(command); {
 		case option == nil && w.option("target") == "":
 			// The jobs come from a broker that Celery has in its code, or in a variable of envFrom.
