@@ -32,7 +32,10 @@ var (
 	}
 	login = regexp.MustCompile(`://\S*@`)
 	// urlName matches names of variables with a URL.
-	urlName = regexp.MustCompile(`(?i)(ur[li]|dsn)$`)
+	urlName = regexp.MustCompile(`(?i)(ur[li]|dsn|connection_?string)$`)
+	// credentialName matches names of variables with a user or a password, also in camel case.
+	credentialName = regexp.MustCompile(`(?i:(^|[_.-]|mq|db|couch|rabbit|amqp)(user|login|pass|pwd?)|user_?name|passw(or)?d)(?i:_?file)?$|` +
+		`[a-z](User|Login|Pass|Pwd)$`)
 )
 
 const (
@@ -73,13 +76,14 @@ func (s server) findVariables(env variables, usual string) ([]string, error) {
 
 // addressVariables returns the variables of a worker that lead to a server, each as NAME or NAME=/path.
 func (w *workload) addressVariables(worker node, s server, usual string) ([]string, error) {
+	env := variablesOf(worker)
 	switch chosen := w.option(s.option); {
 	case chosen == "none":
 		return nil, nil
 	case chosen != "":
-		return strings.Split(chosen, ","), nil
+		names := strings.Split(chosen, ",")
+		return names, s.refuseCredentials(env, names)
 	}
-	env := variablesOf(worker)
 	names, err := s.findVariables(env, usual)
 	if err != nil {
 		return nil, err
@@ -97,6 +101,18 @@ func (w *workload) addressVariables(worker node, s server, usual string) ([]stri
 	return names, err
 }
 
+// refuseCredentials fails if a variable that the user has chosen holds a user or a password instead of an address.
+func (s server) refuseCredentials(env variables, chosen []string) error {
+	for _, name := range chosen {
+		name = strings.TrimSpace(name)
+		if _, isURL := env.urlIn(name); credentialName.MatchString(name) && !strings.Contains(name, "=") && !isURL {
+			return fmt.Errorf("--%s names %s, which is a user or a password; name only variables with a URL, a host or a port, "+
+				"and write %[2]s=/ if this one is a URL", s.option, name)
+		}
+	}
+	return nil
+}
+
 // redirect points the worker's addresses of a server at the sidecar. Databases and virtual hosts stay, logins go.
 func (w *workload) redirect(worker node, s server, usual node) error {
 	names, err := w.addressVariables(worker, s, usual.str("name"))
@@ -108,15 +124,17 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	// Celery is most likely to use the virtual host of an address that the manifest shows.
 	var firstShown *redirect.Address
 	// The ports come first, since a port shows that a hidden value is a host.
-	names = w.redirectPorts(worker, s, names)
+	addresses := w.redirectPorts(worker, s, names)
 	env := variablesOf(worker)
-	for _, name := range names {
+	for _, name := range addresses {
 		name, path, hasPath := strings.Cut(name, "=")
 		old := worker.get("env").named(name)
 		own, shown := env.urlIn(name)
 		ofCelery := slices.Contains(redirect.CeleryBrokers, name)
+		mayBeHost := !hasPath && !ofCelery && name != usual.str("name")
+		foundAsHost := w.option(s.option) == "" && s.hostIn(env, name)
 		switch {
-		case !hasPath && !ofCelery && name != usual.str("name") && env.hasHost(name):
+		case mayBeHost && (foundAsHost || env.showsHost(name)):
 			w.redirectHost(worker, env, s, name)
 			continue
 		case hasPath:
@@ -134,9 +152,9 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 				w.warn("the manifest does not show the address in %s; if it has a database or a virtual host, say so with --%s %s=/NAME",
 					name, s.option, name)
 			}
-			if env.hidden(name) && redirect.NamesHost(name) {
-				w.warn("%s gets a URL; if the worker needs a host there, inject the original manifest with --%s %[1]s,%[3]sPORT",
-					name, s.option, redirect.Stem(name))
+			if mayBeHost && env.hasHost(name) || env.hidden(name) && redirect.NamesHost(name) {
+				w.warn("%s gets a URL; if the worker needs a host there, inject the original manifest with --%s %[1]s,%[3]s",
+					name, s.option, portNameFor(name))
 			}
 		}
 		if name == redirect.CeleryBackend && !shown && usual.str("name") == "COUCHDB_URL" {
@@ -144,6 +162,7 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 		}
 		w.setVariable(worker, name, listener.For(own))
 	}
+	w.tell(worker, s, addresses)
 	return nil
 }
 

@@ -60,6 +60,15 @@ func TestAddressesKeepTheirShape(t *testing.T) {
 		{given: "MQ_URL=changeme", flag: "MQ_URL", want: "MQ_URL=amqp://~:5672", warning: "does not show"},
 		{given: "MQ_HOST=mq MQ_TLS=true", flag: "MQ_HOST", want: "MQ_HOST=~", warning: "without TLS"},
 		{given: "A=b", flag: "AMQP_URL"},
+		{given: "AMQP_CONNECTION_STRING=PLACEHOLDER", flag: "AMQP_CONNECTION_STRING", want: "AMQP_CONNECTION_STRING=amqp://~:5672", warning: "does not show"},
+		{given: "AMQP_BROKER=changeme", flag: "AMQP_BROKER", want: "AMQP_BROKER=amqp://~:5672", warning: "--amqp-env AMQP_BROKER,AMQP_BROKER_PORT"},
+		{given: "MQ=mq", flag: "MQ,MQ_PORT", want: "MQ=~ MQ_PORT=5672"},
+		{given: "MQ=mq.shop.svc", flag: "MQ", want: "MQ=~"},
+		{given: "AMQP_BROKER=mq", want: "AMQP_BROKER=~"},
+		{given: "MQ_USER=amqp://mq/v", flag: "MQ_USER", want: "MQ_USER=amqp://~:5672/v"},
+		{given: "MQ_USER", flag: "MQ_USER=/", want: "MQ_USER=amqp://~:5672/"},
+		{given: "RABBITMQ_HOST=mq RABBITMQ_PASSWORD RABBITMQ_PASS=x AMQP_HOST_USER=u COUCH_URL_PASSWORD", want: "RABBITMQ_HOST=~ RABBITMQ_PASS=x"},
+		{given: "CELERY_BROKER", warning: "in CELERY_BROKER;"},
 
 		{given: "A=b", warning: noAddress},
 		{given: "MESSENGER_TRANSPORT_DSN REDIS_HOST=localhost", warning: noAddress},
@@ -141,5 +150,33 @@ func TestUndoRestoresAllButThePasswords(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, strings.ReplaceAll(value, "hunter2", "PASSWORD"), valuesIn(back)["B"])
 		assert.Contains(t, warnings, "the password in B was not kept")
+	}
+}
+
+func TestFlagThatNamesACredentialIsRefused(t *testing.T) {
+	for _, name := range []string{"RABBITMQ_PASSWORD", "RABBITMQ_DEFAULT_PASS", "MQ_USER", "RabbitMq__UserName", "brokerUser", "MQ_PASSWORD_FILE"} {
+		for _, value := range []string{"", "=guest"} {
+			_, _, err := run(Injector{Flags: flags{"amqp-env": "MQ_HOST, " + name}}, withVariables("MQ_HOST=mq "+name+value))
+
+			assert.ErrorContains(t, err, "--amqp-env names "+name+", which is a user or a password")
+		}
+	}
+}
+
+func TestReportNamesTheVariablesOfEachServer(t *testing.T) {
+	const noCouchDB = "CouchDB: found no variable to redirect; added COUCHDB_URL (URL)"
+	for _, c := range []struct{ given, flag, couchDB, rabbitMQ string }{
+		{"A=b", "", noCouchDB, "RabbitMQ: found no variable to redirect; added AMQP_URL (URL)"},
+		{"RABBITMQ_HOST=mq RABBITMQ_PORT=5672 RABBITMQ_PASSWORD=x", "", noCouchDB, "RabbitMQ: redirected RABBITMQ_HOST (host); added AMQP_URL (URL)"},
+		{"COUCHDB_URL=http://u:p@db B", "B=/v", "CouchDB: redirected COUCHDB_URL (URL)", "RabbitMQ: redirected B (URL)"},
+		{"B=amqp://mq", "none", noCouchDB, "RabbitMQ: redirected no variable, since --amqp-env is none"},
+	} {
+		in := Injector{Flags: flags{"image": "f:1", "amqp-env": c.flag}}
+		require.NoError(t, in.Read(strings.NewReader(withVariables(c.given))))
+		var again Injector
+		require.NoError(t, again.Read(strings.NewReader(in.documents[0])))
+
+		assert.Equal(t, []string{"Deployment crawler: " + c.couchDB, "Deployment crawler: " + c.rabbitMQ}, in.Report())
+		assert.Equal(t, in.Report(), again.Report(), "a second run")
 	}
 }

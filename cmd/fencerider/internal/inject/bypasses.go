@@ -11,7 +11,7 @@ import (
 
 var (
 	// accessName matches names of variables that lead to a server.
-	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER|(^|_)R?MQ_).*(HOST|ADDR|UR[LI]|DSN|PASS)|` +
+	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER|(^|_)R?MQ_).*(HOST|ADDR|UR[LI]|DSN)|^CELERY_BROKER$|` +
 		`(COUCH|AMQP|RABBIT).*(SERVERS?|ENDPOINTS?|CONNECTION_?STRING)$|CONNECTION_?STRINGS?_+(COUCH|AMQP|RABBIT)`)
 	// serverNode finds a host with the usual port of a server. It skips the name of a shell's variable.
 	serverNode = regexp.MustCompile(`(?:^|[\s=,;@"'])([\w.-]+):(?:5672|5984)\b`)
@@ -46,7 +46,8 @@ func (env variables) hasServerHost(name string) bool {
 func (env variables) bypasses(name string) bool {
 	value := env.values[name]
 	hiddenBackend := name == redirect.CeleryBackend && env.named(name).get("valueFrom").exists()
-	byName := accessName.MatchString(name) && !redirect.NamesVirtualHost(name) && !portName.MatchString(name)
+	isNoAddress := redirect.NamesVirtualHost(name) || portName.MatchString(name) || credentialName.MatchString(name)
+	byName := accessName.MatchString(name) && !isNoAddress
 	byHost := env.hasServerHost(name) || redirect.NamesHost(name) && serverHost.MatchString(value)
 	return direct(value) || hasServerNode(name+"="+value) || hiddenBackend || (byName || byHost) && !ownPod.MatchString(value)
 }
@@ -65,7 +66,7 @@ func (w *workload) warnOfBypasses(worker node) {
 			places = append(places, "its command")
 		}
 		if len(places) > 0 && c != w.sidecar() {
-			w.warn("container %s keeps an address or a password of a server in %s; what it writes there directly is not fenced. "+
+			w.warn("container %s keeps an address of a server in %s; what it writes there directly is not fenced. "+
 				"--couchdb-env and --amqp-env lead the worker's URLs and hosts to the sidecar", c.str("name"), strings.Join(places, ", "))
 		}
 	}
@@ -88,8 +89,7 @@ func (w *workload) reachesSidecar(worker node) bool {
 	return sidecarPort.MatchString(env.command) || slices.ContainsFunc(env.items(), func(v node) bool {
 		name := v.str("name")
 		recorded := w.replaced.get("env").index(name) >= 0
-		added := recorded && !w.replaced.get("env", name).exists()
-		if s, usual := servers[name]; usual && added && w.option(s.option) == "" {
+		if s, usual := servers[name]; usual && w.added(name) && w.option(s.option) == "" {
 			return strings.Contains(env.command, name)
 		}
 		value := env.values[name]

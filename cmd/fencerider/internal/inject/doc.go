@@ -29,6 +29,9 @@
 //   - if it comes from a secret and has no variable for its port, since it may be a URL;
 //   - if the workload has a sidecar already, and the host was not redirected then.
 //
+// A variable that a flag names gets a URL, unless its name, a port or a dotted value shows that it holds a host. A flag that
+// names a user or a password is refused. [Injector.Report] says what was redirected, so that the user can check each guess.
+//
 // # Workloads that are refused
 //
 //   - A worker with its own sidecar, or with its own probes and no choice of --probes.

@@ -68,6 +68,22 @@ func (env variables) hasHost(name string) bool {
 	return nodes != nil && (nodes[0].Port != "" || !urlName.MatchString(name))
 }
 
+// showsHost reports whether a variable is known to have hosts: by its name, by a port, or by a value such as mq.shop.svc. Any
+// other word may be a placeholder for a URL.
+func (env variables) showsHost(name string) bool {
+	value := env.values[name]
+	hostShape := strings.ContainsAny(value, ".:,") || config.Loopback(value)
+	return env.hasHost(name) && (redirect.NamesHost(name) || env.portOf(name) != "" || hostShape)
+}
+
+// portNameFor returns the usual name of the variable with the port of a host's variable.
+func portNameFor(host string) string {
+	if redirect.NamesHost(host) {
+		return redirect.Stem(host) + "PORT"
+	}
+	return host + "_PORT"
+}
+
 // hostsIn returns the hosts of a variable in any shape, other than the pod itself.
 func (env variables) hostsIn(name string) (hosts []string) {
 	for _, piece := range redirect.Split(env.values[name]) {

@@ -18,9 +18,9 @@ type Injector struct {
 	// Undo takes the sidecar out.
 	Undo bool
 
-	documents, warnings []string
-	workloads           int
-	scaling             scaling
+	documents, warnings, report []string
+	workloads                   int
+	scaling                     scaling
 }
 
 // Read adds the manifests of one file: YAML or JSON, with any number of objects and Lists.
@@ -89,6 +89,7 @@ func (in *Injector) editObject(object node) error {
 		return fmt.Errorf("%s: %w", w.title(), err)
 	}
 	in.warnings = append(in.warnings, w.warnings...)
+	in.report = append(in.report, w.report...)
 	in.scaling.note(w)
 	return nil
 }

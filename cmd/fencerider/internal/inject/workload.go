@@ -27,7 +27,8 @@ type workload struct {
 	uid  string
 	// replaced maps fields, and under "env" variables, to their values before the first injection. null stands for none.
 	replaced node
-	warnings []string
+	// report has the lines for [Injector.Report].
+	warnings, report []string
 }
 
 func newWorkload(object node) (_ *workload, known bool) {
