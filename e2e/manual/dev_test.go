@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -103,6 +104,23 @@ func TestDevNamesWhatIsMissing(t *testing.T) {
 	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach AMQP_URL")
 	x.start("fencerider dev revoke").ends(3, "no `fencerider dev`")
 	x.start("fencerider --env-file nowhere lease list").ends(2, "env file nowhere: cannot be read")
+}
+
+func TestDevSaysWhyNoJobCanCome(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer silent.Close()
+
+	x.start("AMQP_URL=amqp://" + silent.Addr().String() + " fencerider dev -- true").says("waiting for a reply of RabbitMQ")
+	x.start("COUCHDB_URL=http://" + silent.Addr().String() + " fencerider dev -- true").says("waiting for a reply of CouchDB")
+
+	const withQueues = "fencerider dev --policy deploy/examples/queue/policy.yaml -- true"
+	x.start("COUCHDB_URL="+x.Couch.String()+" "+withQueues).ends(0, "AMQP_URL is not set")
+	complete := x.start(x.addresses() + withQueues)
+	complete.ends(0)
+	assert.NotContains(t, complete.out.String(), "AMQP_URL is not set")
 }
 
 func TestExecHandsOnThePortThatItHasGot(t *testing.T) {

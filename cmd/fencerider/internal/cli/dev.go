@@ -42,7 +42,10 @@ func devCommand(environ []string) *cobra.Command {
 // runDev prepares the settings and the lease store, and runs the worker.
 func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) error {
 	ctx, home := cmd.Context(), devHome(environ)
+	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
+	replied := w.console.Await("a reply of CouchDB; check the host and the port in COUCHDB_URL")
 	servers, err := findServers(ctx, environ, args)
+	replied()
 	if err != nil {
 		return err
 	}
@@ -55,13 +58,19 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	if err != nil {
 		return err
 	}
-	if err := app.New(c).ReadPolicy(); err != nil {
+	parts := app.New(c)
+	if err := parts.ReadPolicy(); err != nil {
 		return err
 	}
-	if err := servers.reachBroker(ctx, c); err != nil {
+	if servers.amqp == nil && parts.Policy().FencesAcks() {
+		w.console.Say("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job gets a lease")
+	}
+	replied = w.console.Await("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
+	err = servers.reachBroker(ctx, c)
+	replied()
+	if err != nil {
 		return err
 	}
-	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
 	w.console.OnlyTraffic = c.Mode == "observe" && c.PolicyFile == "" && c.LeaseTargetID == ""
 	finishing()
 	leave, err := useDevStore(ctx, home, dir, c, w.console)

@@ -44,6 +44,15 @@ func (c *Console) Say(kind, text string) {
 	fmt.Fprintf(c.out, "%s fencerider %-8s %s\n", c.now().Format(time.TimeOnly), kind, text)
 }
 
+// quietWait is how long dev waits for a server without saying so.
+const quietWait = time.Second
+
+// Await says what dev waits for, unless the returned function is called within a second.
+func (c *Console) Await(what string) (done func()) {
+	timer := time.AfterFunc(quietWait, func() { c.Say("dev", "waiting for "+what) })
+	return func() { timer.Stop() }
+}
+
 // Logger returns a logger that prints refusals, observed traffic, and every other entry from a level on.
 func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
 	return zap.New(logLines{console: c, level: level})
