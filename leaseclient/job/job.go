@@ -9,7 +9,10 @@
 // key) names nothing, and is never cancelled.
 //
 // The first lease starts a listener on the socket FENCERIDER_EVENTS_SOCKET, which runs until the process exits. If it cannot
-// listen, it warns once through [log/slog]. Jobs then go on, and still name their leases.
+// listen, it warns once through [log/slog]. Jobs then go on, and still name their leases. A sidecar that stalls tells nobody, so
+// the listener cancels a job when the socket has been silent for the lease's TTL and six seconds more.
+//
+// [Lease], [Token], [Lost], [Reason] and [OnLost] tell about the job of a context. A unit test loses its job with a [TestLease].
 package job
 
 import (
@@ -17,12 +20,16 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"reflect"
+	"strconv"
 	"sync"
 )
 
-// Names of the lease in a delivery, a published message and a request.
+// Headers of a delivery, a published message and a request.
 const (
 	jobHeader     = "x-fencerider-job-lease"
+	tokenHeader   = "x-fencerider-job-token"
+	dropHeader    = "x-fencerider-drop-if-lost"
 	messageHeader = "x-fencerider-lease"
 	requestHeader = "Fencerider-Lease"
 )
@@ -30,47 +37,69 @@ const (
 // ErrLeaseLost is the [context.Cause] of a job that has lost its lease.
 var ErrLeaseLost = errors.New("the job has lost its lease")
 
-type leaseKey struct{}
+// headersMu orders this package's use of its callers' headers, since several runs can share one delivery.
+var headersMu sync.RWMutex
 
 // Context returns the context of a delivery with these headers. It is already cancelled if the lease is known to be lost.
 // Call done when the work has stopped, and then acknowledge or reject the delivery.
+//
+// If the job is lost, done adds two entries to headers, so no other goroutine may use that map meanwhile. They make the sidecar
+// withhold a retry that copies the headers, since the job comes back by itself.
 func Context(parent context.Context, headers map[string]any) (ctx context.Context, done func()) {
+	headersMu.RLock()
 	lease, _ := headers[jobHeader].(string)
-	return begin(parent, &run{lease: lease, kind: delivered})
+	digits, _ := headers[tokenHeader].(string)
+	headersMu.RUnlock()
+	ctx, r := newRun(parent, lease, delivered)
+	r.headers = headers
+	if token, err := strconv.ParseUint(digits, 10, 64); err == nil && lease != "" {
+		r.setToken(token)
+	}
+	return ctx, begin(r)
 }
 
 // LeaseContext is [Context] for a lease that has not come with a message: FENCERIDER_LEASE_ID, or one from the control socket.
 // It also ends when that lease is released. An empty id means no lease.
 func LeaseContext(parent context.Context, leaseID string) (ctx context.Context, done func()) {
-	return begin(parent, &run{lease: leaseID, kind: own})
+	ctx, r := newRun(parent, leaseID, own)
+	return ctx, begin(r)
 }
 
-func begin(parent context.Context, r *run) (context.Context, func()) {
-	// An empty lease is stored too, so that a job never inherits the lease of another one.
-	ctx, cancel := context.WithCancelCause(context.WithValue(parent, leaseKey{}, r.lease))
+func begin(r *run) (done func()) {
 	if r.lease == "" {
-		return ctx, func() { cancel(nil) }
+		return r.end
 	}
-	r.cancel = cancel
-	l := processListener()
+	l := listenerOf(r.lease)
 	l.watch(r)
-	return ctx, sync.OnceFunc(func() {
-		cancel(nil)
+	return sync.OnceFunc(func() {
+		r.end()
 		l.forget(r)
 	})
 }
 
-func leaseOf(ctx context.Context) string {
-	lease, _ := ctx.Value(leaseKey{}).(string)
-	return lease
+// markRetry marks the delivered headers of a lost run that has ended, unless another run still uses them.
+func markRetry(r *run, others map[*run]bool) {
+	if r.headers == nil {
+		return
+	}
+	for other := range others {
+		if reflect.ValueOf(other.headers).UnsafePointer() == reflect.ValueOf(r.headers).UnsafePointer() {
+			return
+		}
+	}
+	headersMu.Lock()
+	defer headersMu.Unlock()
+	r.headers[messageHeader], r.headers[dropHeader] = r.lease, true
 }
 
 // Headers returns a copy of a message's headers that names the lease of ctx, and no other. headers may be nil.
 func Headers(ctx context.Context, headers map[string]any) map[string]any {
+	headersMu.RLock()
+	defer headersMu.RUnlock()
 	named := make(map[string]any, len(headers)+1)
 	maps.Copy(named, headers)
 	delete(named, messageHeader)
-	if lease := leaseOf(ctx); lease != "" {
+	if lease := Lease(ctx); lease != "" {
 		named[messageHeader] = lease
 	}
 	return named
@@ -84,7 +113,7 @@ type Transport struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if lease := leaseOf(r.Context()); lease != "" {
+	if lease := Lease(r.Context()); lease != "" {
 		r = r.Clone(r.Context())
 		r.Header.Set(requestHeader, lease)
 	}

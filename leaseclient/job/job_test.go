@@ -41,8 +41,7 @@ func TestWritesNameOnlyTheLeaseOfTheirJob(t *testing.T) {
 }
 
 func watched(l *listener, lease string, k kind) (context.Context, *run) {
-	ctx, cancel := context.WithCancelCause(context.Background())
-	r := &run{lease: lease, kind: k, cancel: cancel}
+	ctx, r := newRun(context.Background(), lease, k)
 	l.watch(r)
 	return ctx, r
 }
@@ -50,7 +49,7 @@ func watched(l *listener, lease string, k kind) (context.Context, *run) {
 func TestSidecarThatStaysAwayEndsOnlyTheLeasesThatItHeld(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newListener()
-		l.handle(event{Event: "snapshot", Leases: []leaseView{{"message"}, {"own"}}})
+		l.handle(event{Event: "snapshot", Leases: []leaseView{{ID: "message"}, {ID: "own"}}})
 		message, _ := watched(l, "message", delivered)
 		fixed, _ := watched(l, "own", own)
 		unknown, _ := watched(l, "unknown", delivered)
@@ -62,6 +61,7 @@ func TestSidecarThatStaysAwayEndsOnlyTheLeasesThatItHeld(t *testing.T) {
 
 		listenFor(restartWait - time.Second)
 		assert.ErrorIs(t, context.Cause(message), ErrLeaseLost)
+		assert.Equal(t, "sidecar_gone", Reason(message))
 		assert.NoError(t, fixed.Err())
 
 		listenFor(restartWait + time.Second)
@@ -74,7 +74,7 @@ func TestLastRunOfASharedLeaseSaysThatItHasStopped(t *testing.T) {
 	l := newListener()
 	_, first := watched(l, "a", delivered)
 	_, last := watched(l, "a", delivered)
-	l.handle(event{Event: "lease_lost", Lease: leaseView{"a"}})
+	l.handle(event{Event: "lease_lost", Lease: leaseView{ID: "a"}})
 
 	l.forget(first)
 	assert.Empty(t, l.unsent)
@@ -87,7 +87,7 @@ func TestLastRunOfASharedLeaseSaysThatItHasStopped(t *testing.T) {
 func TestListenerDoesNotGrow(t *testing.T) {
 	l := newListener()
 	for n := range 2 * maxRemembered {
-		lease := leaseView{fmt.Sprint(n)}
+		lease := leaseView{ID: fmt.Sprint(n)}
 		l.handle(event{Event: "lease_acquired", Lease: lease})
 		_, r := watched(l, lease.ID, delivered)
 		l.handle(event{Event: "lease_lost", Lease: lease})

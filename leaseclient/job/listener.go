@@ -1,7 +1,7 @@
 package job
 
 import (
-	"context"
+	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,27 +15,6 @@ const (
 	maxRemembered = 10_000
 )
 
-// kind says whether a lease has come with a message.
-type kind int
-
-const (
-	delivered kind = iota
-	own
-)
-
-// run is work under a lease.
-type run struct {
-	lease  string
-	kind   kind
-	cancel context.CancelCauseFunc
-	lost   bool
-}
-
-func (r *run) lose() {
-	r.lost = true
-	r.cancel(ErrLeaseLost)
-}
-
 // listener decides from the sidecar's events which runs are lost. The libraries for Python and Node follow the same rules.
 //
 // A message's lease is not lost just because it is not held: the message can overtake its event, and an acknowledgement
@@ -47,18 +26,22 @@ type listener struct {
 	warned   atomic.Bool
 	unsent   chan line
 
-	mu         sync.Mutex
-	runs       map[string]map[*run]bool
-	held, lost map[string]bool
+	mu   sync.Mutex
+	runs map[string]map[*run]bool
+	held map[string]leaseView
+	// lost has the reason of each lost lease.
+	lost map[string]string
 	// losses has the keys of lost, the oldest first.
 	losses []string
+	// silence is how long the connection has brought nothing.
+	silence time.Duration
 }
 
 func newListener() *listener {
 	ready := make(chan struct{})
 	return &listener{
 		ready: ready, setReady: sync.OnceFunc(func() { close(ready) }), unsent: make(chan line, maxRemembered),
-		runs: map[string]map[*run]bool{}, held: map[string]bool{}, lost: map[string]bool{},
+		runs: map[string]map[*run]bool{}, held: map[string]leaseView{}, lost: map[string]string{},
 	}
 }
 
@@ -69,8 +52,13 @@ func (l *listener) watch(r *run) {
 		l.runs[r.lease] = map[*run]bool{}
 	}
 	l.runs[r.lease][r] = true
-	if l.lost[r.lease] {
-		r.lose()
+	if r.kind == own && l.holds(r.lease) {
+		r.setToken(l.held[r.lease].Token)
+	}
+	if reason, lost := l.lost[r.lease]; lost {
+		r.lose(reason)
+	} else if l.outlasted(r.lease) {
+		r.lose(reasonSilent)
 	}
 	l.askAbout(r)
 }
@@ -80,11 +68,15 @@ func (l *listener) forget(r *run) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.runs[r.lease], r)
+	lost := r.whyLost() != ""
+	if lost {
+		markRetry(r, l.runs[r.lease])
+	}
 	if len(l.runs[r.lease]) > 0 {
 		return
 	}
 	delete(l.runs, r.lease)
-	if r.lost {
+	if lost {
 		l.send(line{Ack: r.lease})
 	}
 }
@@ -94,18 +86,18 @@ func (l *listener) handle(e event) {
 	defer l.mu.Unlock()
 	switch e.Event {
 	case "lease_acquired":
-		l.hold(e.Lease.ID)
+		l.hold(e.Lease)
 	case "lease_released":
 		delete(l.held, e.Lease.ID)
-		l.cancel(e.Lease.ID, own)
+		l.cancel(e.Lease.ID, own, reasonReleased)
 		if e.JobLost { // not remembered: the next run can adopt the same lease
-			l.cancel(e.Lease.ID, delivered)
+			l.cancel(e.Lease.ID, delivered, reasonReleased)
 		}
 	case "lease_lost":
-		l.lose(e.Lease.ID)
+		l.lose(e.Lease.ID, cmp.Or(e.Reason, reasonUnknown))
 	case "refused":
-		if e.Code == "lease_lost" && !l.held[e.LeaseID] {
-			l.cancel(e.LeaseID, own)
+		if e.Code == "lease_lost" && !l.holds(e.LeaseID) {
+			l.cancel(e.LeaseID, own, reasonUnknown)
 		}
 	case "snapshot":
 		l.takeSnapshot(e)
@@ -116,21 +108,21 @@ func (l *listener) handle(e event) {
 
 func (l *listener) takeSnapshot(e event) {
 	before := l.held
-	l.held = map[string]bool{}
+	l.held = map[string]leaseView{}
 	for _, held := range e.Leases {
-		l.hold(held.ID)
+		l.hold(held)
 	}
 	// A sidecar that has restarted without its state file does not know what was lost.
 	for id := range before {
 		switch {
 		case slices.Contains(e.Resuming, id):
-			l.cancel(id, delivered)
-		case !l.held[id]:
-			l.lose(id)
+			l.cancel(id, delivered, reasonGone)
+		case !l.holds(id):
+			l.lose(id, reasonUnknown)
 		}
 	}
 	for _, id := range e.LostJobs {
-		l.lose(id)
+		l.lose(id, reasonUnknown)
 	}
 	l.askAboutAll()
 	l.warned.Store(false)
@@ -142,22 +134,32 @@ func (l *listener) sidecarGone(since time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id := range l.held {
-		l.cancel(id, delivered)
+		l.cancel(id, delivered, reasonGone)
 		if since > restartWait {
-			l.cancel(id, own)
+			l.cancel(id, own, reasonGone)
 		}
 	}
 }
 
-func (l *listener) hold(id string) {
-	l.held[id] = true
-	delete(l.lost, id)
+func (l *listener) holds(id string) bool {
+	_, held := l.held[id]
+	return held
 }
 
-func (l *listener) lose(id string) {
+func (l *listener) hold(lease leaseView) {
+	l.held[lease.ID] = lease
+	delete(l.lost, lease.ID)
+	for r := range l.runs[lease.ID] {
+		if r.kind == own {
+			r.setToken(lease.Token)
+		}
+	}
+}
+
+func (l *listener) lose(id, reason string) {
 	delete(l.held, id)
-	if !l.lost[id] {
-		l.lost[id] = true
+	if _, known := l.lost[id]; !known {
+		l.lost[id] = reason
 		l.losses = append(l.losses, id)
 	}
 	if len(l.losses) > maxRemembered {
@@ -165,14 +167,14 @@ func (l *listener) lose(id string) {
 		l.losses = l.losses[1:]
 	}
 	for r := range l.runs[id] {
-		r.lose()
+		r.lose(reason)
 	}
 }
 
-func (l *listener) cancel(id string, k kind) {
+func (l *listener) cancel(id string, k kind, reason string) {
 	for r := range l.runs[id] {
 		if r.kind == k {
-			r.lose()
+			r.lose(reason)
 		}
 	}
 }
@@ -187,7 +189,7 @@ func (l *listener) askAboutAll() {
 
 // askAbout asks about an own lease that is not held. The sidecar's refusal says whether it has ended, or is being resumed.
 func (l *listener) askAbout(r *run) {
-	if r.kind == own && !r.lost && !l.held[r.lease] {
+	if r.kind == own && r.whyLost() == "" && !l.holds(r.lease) {
 		l.send(line{Alive: r.lease})
 	}
 }

@@ -33,10 +33,13 @@ type event struct {
 	JobLost  bool        `json:"job_lost"`
 	LeaseID  string      `json:"lease_id"`
 	Code     string      `json:"code"`
+	Reason   string      `json:"reason"`
 }
 
 type leaseView struct {
-	ID string `json:"lease_id"`
+	ID        string `json:"lease_id"`
+	Token     uint64 `json:"fencing_token"`
+	TTLMillis int64  `json:"ttl_ms"`
 }
 
 // line is a line to the sidecar.
@@ -94,7 +97,7 @@ func (l *listener) read(conn net.Conn) error {
 	defer close(ended)
 	defer conn.Close()
 
-	lines := bufio.NewScanner(conn)
+	lines := bufio.NewScanner(timedReader{conn, l})
 	lines.Buffer(nil, maxLine)
 	// The last line of a connection that breaks may be incomplete, so it is left out.
 	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
