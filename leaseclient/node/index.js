@@ -1,71 +1,121 @@
 // Names a job's lease in its writes, and aborts the job when that lease is lost. fencerider.d.ts has the interface.
 // The job is only passed as an argument, so a limiter or a queue cannot mix up two jobs.
 'use strict'
+const { randomUUID } = require('node:crypto')
 const { setMaxListeners } = require('node:events')
 const { Listener } = require('./listener')
+const { read, JOB_HEADER, TOKEN_HEADER } = require('./source')
 
-const listener = new Listener()
+const MESSAGE_HEADER = 'x-fencerider-lease'
+const DROP_HEADER = 'x-fencerider-drop-if-lost'
+const TEST_PREFIX = 'fencerider-test-' // begins the id of each lease for tests, and of no lease of a sidecar
+
+const processListener = new Listener()
+const testListener = new Listener({ connects: false })
 
 class LeaseLost extends Error {
   name = 'LeaseLost'
+  /** @type {string | undefined} */ reason
+}
+
+/** The functions that wait for the loss of one run. */
+class Callbacks {
+  /** @type {Promise<unknown>[]} */ #calls = []
+  #ended = false
+  #signal
+
+  /** @param {AbortSignal} signal */
+  constructor (signal) {
+    this.#signal = signal
+  }
+
+  /** @param {() => unknown} callback */
+  add (callback) {
+    if (typeof callback !== 'function') throw new TypeError('job.onLost takes a function')
+    const warn = (/** @type {unknown} */ error) => process.emitWarning(`the callback of a lost job has failed: ${error}`)
+    const call = () => {
+      if (!this.#ended) this.#calls.push(new Promise((resolve) => resolve(callback())).catch(warn))
+    }
+    if (this.#signal.aborted) call()
+    else this.#signal.addEventListener('abort', call)
+    return () => this.#signal.removeEventListener('abort', call)
+  }
+
+  /** Starts no further callback, so that none can hit the worker's next job. The result has those that have started. */
+  end () {
+    this.#ended = true
+    return this.#calls
+  }
 }
 
 /** @type {typeof import('./fencerider').run} */
 async function run (source, work) {
-  const lease = leaseOf(source)
+  const { lease, token, headers } = read(source)
   const controller = new AbortController()
   const { signal } = controller
   setMaxListeners(Infinity, signal)
-  if (!lease) return work(jobOf(undefined, signal))
+  const callbacks = new Callbacks(signal)
+  if (!lease) return work(jobOf({ signal }, callbacks))
 
+  const listener = lease.startsWith(TEST_PREFIX) ? testListener : processListener
+  /** @type {import('./listener').Run} */
   const watched = {
     lease,
+    token,
     own: typeof source === 'string',
     signal,
-    lose: () => controller.abort(new LeaseLost(`the job has lost ${lease}`))
+    lose: (reason) => controller.abort(Object.assign(new LeaseLost(`the job has lost ${lease}`), { reason }))
   }
   await listener.watch(watched)
   try {
     signal.throwIfAborted()
-    return await work(jobOf(lease, signal))
+    return await work(jobOf(watched, callbacks))
   } catch (error) {
+    if (!signal.aborted) throw error
+    if (headers) markRetry(headers, lease)
+    if (error === signal.reason) throw error
     // Each client reports an abort with an error of its own.
-    if (signal.aborted && error !== signal.reason) throw new LeaseLost(signal.reason.message, { cause: error })
-    throw error
+    throw Object.assign(new LeaseLost(signal.reason.message, { cause: error }), { reason: signal.reason.reason })
   } finally {
+    for (const call of callbacks.end()) await call
     listener.forget(watched)
   }
 }
 
 /**
- * @param {import('./fencerider').Message | string | null | undefined} source
- * @returns {string | undefined}
+ * Frameworks retry a failed job with a copy of its headers. Frozen headers stay as they are.
+ * @param {object} headers
+ * @param {string} lease
  */
-function leaseOf (source) {
-  if (source === null || source === undefined) return undefined
-  if (typeof source === 'string') return source
-  if (!source.properties) throw new TypeError('fencerider.run takes a message with its properties, or the id of a lease')
-  const lease = source.properties.headers?.['x-fencerider-job-lease']
-  return typeof lease === 'string' || Buffer.isBuffer(lease) ? lease.toString() : undefined
+function markRetry (headers, lease) {
+  Reflect.set(headers, MESSAGE_HEADER, lease)
+  Reflect.set(headers, DROP_HEADER, true)
 }
 
 /**
- * @param {string | undefined} lease
- * @param {AbortSignal} signal
+ * @param {{lease?: string, token?: number, signal: AbortSignal}} watched
+ * @param {Callbacks} callbacks
  * @returns {import('./fencerider').Job}
  */
-function jobOf (lease, signal) {
+function jobOf (watched, callbacks) {
+  const { lease, signal } = watched
   return {
     lease,
+    get token () { return watched.token },
+    get lost () { return signal.aborted },
+    get reason () { return signal.reason?.reason },
+    onLost: (callback) => callbacks.add(callback),
     signal,
     http: lease ? { 'Fencerider-Lease': lease } : {},
-    amqp: lease ? { 'x-fencerider-lease': lease } : {},
+    amqp: lease ? { [MESSAGE_HEADER]: lease } : {},
     async fetch (input, options) {
       const request = input instanceof Request ? input : undefined
       const headers = new Headers(options?.headers ?? request?.headers)
       if (lease) headers.set('Fencerider-Lease', lease)
       const given = options?.signal ?? request?.signal
-      return fetch(input, { ...options, headers, signal: given ? either(signal, given) : signal })
+      const response = await fetch(input, { ...options, headers, signal: given ? either(signal, given) : signal })
+      // In Node, PouchDB reads an attachment with this method of node-fetch. Without it, PouchDB returns a Blob or no data.
+      return Object.assign(response, { buffer: async () => Buffer.from(await response.arrayBuffer()) })
     }
   }
 }
@@ -80,4 +130,17 @@ function either (signal, given) {
   return Object.assign(AbortSignal.any([signal, given]), { given })
 }
 
-module.exports = { run, LeaseLost }
+/** @type {typeof import('./fencerider').testing} */
+const testing = {
+  lease ({ token = 1 } = {}) {
+    const lease = { lease_id: TEST_PREFIX + randomUUID(), fencing_token: token }
+    testListener.handle({ event: 'lease_acquired', lease })
+    return {
+      id: lease.lease_id,
+      headers: { [JOB_HEADER]: lease.lease_id, [TOKEN_HEADER]: String(token) },
+      lose: (reason = 'revoked') => testListener.handle({ event: 'lease_lost', lease, reason })
+    }
+  }
+}
+
+module.exports = { run, LeaseLost, testing }

@@ -1,20 +1,24 @@
 // Reads the sidecar's event socket. The libraries for Go and Python follow the same rules.
 'use strict'
 const net = require('node:net')
+const { tokenOf } = require('./source')
 
-const SNAPSHOT_WAIT_MS = 1000 // how long the first jobs of a process wait for the snapshot
+const SNAPSHOT_WAIT_MS = 1000 // how long the first jobs of a process wait for the snapshot, and an own lease for its event
 const SHORTEST_PAUSE_MS = 100 // between two attempts to connect
 const LONGEST_PAUSE_MS = 5000
 const RESTART_WAIT_MS = 30_000 // how long an own lease outlives its sidecar: the default TTL
+const SILENCE_STEP_MS = 1000 // the unit in which silence is counted; a pause of the worker adds one step, however long it takes
+const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases after its last line
+const UNKNOWN_TTL_MS = 300_000 // for a lease whose TTL the listener has not heard: the default of the longest TTL
 const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
 const MAX_LINE = 64 << 20
 
 /**
  * A run is work under a lease. An own lease is one that has not come with a message.
- * @typedef {{lease: string, own: boolean, signal: AbortSignal, lose: () => void}} Run
- * @typedef {{lease_id: string}} Lease
+ * @typedef {{lease: string, own: boolean, token?: number, signal: AbortSignal, lose: (reason: string) => void, told?: () => void}} Run
+ * @typedef {{lease_id: string, fencing_token?: number, ttl_ms?: number}} Lease
  * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[]}} Snapshot
- * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, job_lost?: boolean}} Change
+ * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, reason?: string, job_lost?: boolean}} Change
  * @typedef {{event: 'refused', code: string, lease_id: string}} Refusal
  */
 
@@ -26,8 +30,8 @@ const MAX_LINE = 64 << 20
  */
 class Listener {
   /** @type {Map<string, Set<Run>>} */ #runs = new Map()
-  /** @type {Set<string>} */ #held = new Set()
-  /** @type {Set<string>} */ #lost = new Set()
+  /** @type {Map<string, Lease>} */ #held = new Map()
+  /** @type {Map<string, string>} */ #lost = new Map() // with their reasons
   /** @type {string[]} */ #unsent = []
   /** @type {net.Socket | undefined} */ #stream
   /** @type {Promise<void> | undefined} */ #ready
@@ -35,14 +39,36 @@ class Listener {
   #warned = false
   #pause = SHORTEST_PAUSE_MS
   #lastHeard = 0
+  #silence = 0
+
+  constructor ({ connects = true } = {}) {
+    if (!connects) this.#ready = Promise.resolve()
+  }
 
   /** @param {Run} run */
   async watch (run) {
     this.#ready ??= this.#start()
     await this.#ready
     this.#runs.set(run.lease, this.#runsOf(run.lease).add(run))
-    if (this.#lost.has(run.lease)) run.lose()
-    else this.#askAbout(run)
+    const held = this.#held.get(run.lease)
+    const reason = this.#lost.get(run.lease)
+    if (run.own) run.token = tokenOf(held?.fencing_token)
+    if (reason) run.lose(reason)
+    else if (this.#outlasted(run.lease)) run.lose('sidecar_silent')
+    else if (run.own && !held && this.#stream) await this.#awaitEvent(run)
+  }
+
+  /**
+   * The token of an own lease comes with its event, which may be on its way.
+   * @param {Run} run
+   */
+  #awaitEvent (run) {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, SNAPSHOT_WAIT_MS)
+      run.told = () => resolve(clearTimeout(timer))
+      run.signal.addEventListener('abort', run.told)
+      this.#askAbout(run)
+    })
   }
 
   /**
@@ -74,7 +100,10 @@ class Listener {
     const stream = net.connect({ path }).setEncoding('utf8').unref()
     let failure = new Error('the sidecar has refused this reader; its log says why')
     let rest = ''
+    const step = setInterval(() => this.#countSilence(), SILENCE_STEP_MS).unref()
     stream.on('data', (data) => {
+      this.#silence = 0
+      step.refresh()
       const lines = (rest + data).split('\n')
       rest = lines.pop() ?? ''
       try {
@@ -82,7 +111,7 @@ class Listener {
         for (const line of lines) {
           const event = JSON.parse(line)
           this.#stream = stream
-          this.#handle(event)
+          this.handle(event)
         }
       } catch (error) {
         this.#stream = undefined
@@ -91,7 +120,25 @@ class Listener {
     })
     stream.on('error', (error) => { failure = error })
     stream.on('end', () => stream.destroy())
-    stream.on('close', () => this.#reconnect(path, failure))
+    stream.on('close', () => {
+      this.#silence = 0
+      clearInterval(step)
+      this.#reconnect(path, failure)
+    })
+  }
+
+  /** Cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost. */
+  #countSilence () {
+    this.#silence += SILENCE_STEP_MS
+    for (const [lease, runs] of this.#runs) {
+      if (this.#outlasted(lease)) runs.forEach((run) => run.lose('sidecar_silent'))
+    }
+  }
+
+  /** @param {string} lease */
+  #outlasted (lease) {
+    const ttl = this.#held.get(lease)?.ttl_ms || UNKNOWN_TTL_MS
+    return this.#silence >= ttl + HEARTBEAT_MS + SILENCE_STEP_MS
   }
 
   /**
@@ -110,22 +157,22 @@ class Listener {
   }
 
   /** @param {Snapshot | Change | Refusal | {event: 'heartbeat'}} event */
-  #handle (event) {
+  handle (event) {
     switch (event.event) {
       case 'lease_acquired':
-        this.#hold(event.lease.lease_id)
+        this.#hold(event.lease)
         break
       case 'lease_released':
         this.#held.delete(event.lease.lease_id)
-        this.#cancel(event.lease.lease_id, { own: true })
+        this.#cancel(event.lease.lease_id, 'released', { own: true })
         // This loss is not remembered: the next run can adopt the same lease.
-        if (event.job_lost) this.#cancel(event.lease.lease_id, { own: false })
+        if (event.job_lost) this.#cancel(event.lease.lease_id, 'released', { own: false })
         break
       case 'lease_lost':
-        this.#lose(event.lease.lease_id)
+        this.#lose(event.lease.lease_id, event.reason || 'unknown')
         break
       case 'refused':
-        if (event.code === 'lease_lost' && !this.#held.has(event.lease_id)) this.#cancel(event.lease_id, { own: true })
+        if (event.code === 'lease_lost' && !this.#held.has(event.lease_id)) this.#cancel(event.lease_id, 'unknown', { own: true })
         break
       case 'snapshot':
         this.#takeSnapshot(event)
@@ -138,14 +185,14 @@ class Listener {
   /** @param {Snapshot} snapshot */
   #takeSnapshot (snapshot) {
     const before = this.#held
-    this.#held = new Set()
-    for (const lease of snapshot.leases ?? []) this.#hold(lease.lease_id)
+    this.#held = new Map()
+    for (const lease of snapshot.leases ?? []) this.#hold(lease)
     // A sidecar that has restarted without its state file does not know what was lost.
-    for (const lease of before) {
-      if (snapshot.resuming?.includes(lease)) this.#cancel(lease, { own: false })
-      else if (!this.#held.has(lease)) this.#lose(lease)
+    for (const lease of before.keys()) {
+      if (snapshot.resuming?.includes(lease)) this.#cancel(lease, 'sidecar_gone', { own: false })
+      else if (!this.#held.has(lease)) this.#lose(lease, 'unknown')
     }
-    for (const lease of snapshot.lost_jobs ?? []) this.#lose(lease)
+    for (const lease of snapshot.lost_jobs ?? []) this.#lose(lease, 'unknown')
     this.#catchUp()
     this.#warned = false
     this.#setReady()
@@ -154,36 +201,44 @@ class Listener {
   /** Messages have gone back to their queues. The next sidecar may resume an own lease. */
   #sidecarGone () {
     const expired = performance.now() - this.#lastHeard > RESTART_WAIT_MS
-    for (const lease of this.#held) {
-      this.#cancel(lease, { own: false })
-      if (expired) this.#cancel(lease, { own: true })
+    for (const lease of this.#held.keys()) {
+      this.#cancel(lease, 'sidecar_gone', { own: false })
+      if (expired) this.#cancel(lease, 'sidecar_gone', { own: true })
     }
   }
 
-  /** @param {string} lease */
+  /** @param {Lease} lease */
   #hold (lease) {
-    this.#held.add(lease)
-    this.#lost.delete(lease)
-  }
-
-  /** @param {string} lease */
-  #lose (lease) {
-    this.#held.delete(lease)
-    this.#lost.add(lease)
-    if (this.#lost.size > MAX_REMEMBERED) {
-      const [oldest] = this.#lost
-      this.#lost.delete(oldest)
+    this.#held.set(lease.lease_id, lease)
+    this.#lost.delete(lease.lease_id)
+    for (const run of this.#runsOf(lease.lease_id)) {
+      if (run.own) run.token = tokenOf(lease.fencing_token)
+      run.told?.()
     }
-    for (const run of this.#runsOf(lease)) run.lose()
   }
 
   /**
    * @param {string} lease
+   * @param {string} reason
+   */
+  #lose (lease, reason) {
+    this.#held.delete(lease)
+    if (!this.#lost.has(lease)) this.#lost.set(lease, reason)
+    if (this.#lost.size > MAX_REMEMBERED) {
+      const [oldest] = this.#lost.keys()
+      this.#lost.delete(oldest)
+    }
+    for (const run of this.#runsOf(lease)) run.lose(reason)
+  }
+
+  /**
+   * @param {string} lease
+   * @param {string} reason
    * @param {{own: boolean}} kind
    */
-  #cancel (lease, { own }) {
+  #cancel (lease, reason, { own }) {
     for (const run of this.#runsOf(lease)) {
-      if (run.own === own) run.lose()
+      if (run.own === own) run.lose(reason)
     }
   }
 

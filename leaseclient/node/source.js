@@ -1,0 +1,98 @@
+// Finds the lease in whatever a client for RabbitMQ gives to its consumer.
+'use strict'
+
+const JOB_HEADER = 'x-fencerider-job-lease'
+const TOKEN_HEADER = 'x-fencerider-job-token'
+const SEARCH_DEPTH = 3 // reaches the headers of a message inside another object
+
+/** @typedef {Record<string, unknown>} Table */
+
+/**
+ * @param {unknown} source
+ * @returns {{lease: string | undefined, token?: number, headers?: Table}}
+ */
+function read (source) {
+  if (typeof source === 'string') return { lease: source }
+  const headers = headersOf(source)
+  const lease = textOf(headers?.[JOB_HEADER])
+  if (!lease) return { lease: undefined }
+  return { lease, token: tokenOf(Number(String(headers?.[TOKEN_HEADER]))), headers }
+}
+
+/**
+ * @param {unknown} source
+ * @returns {Table | undefined}
+ */
+function headersOf (source) {
+  if (source === null || source === undefined) return undefined
+  if (!isObject(source)) throw unreadable()
+  if (JOB_HEADER in source) return source
+  if (typeof source.getMessage === 'function') return headersOf(source.getMessage()) // NestJS
+  if (isObject(source.properties)) return tableOf(source.properties.headers) // amqplib, rascal, @cloudamqp/amqp-client
+  if (isObject(source.headers)) return tableOf(source.headers) // rabbitmq-client, or a message's properties
+  if ('deliveryTag' in source) {
+    if ('body' in source) return tableOf(source.headers)
+    throw unreadable() // only the fields of a message
+  }
+  if (hidesLease(source, SEARCH_DEPTH)) throw unreadable()
+  return tableOf(source)
+}
+
+/**
+ * @param {unknown} headers
+ * @returns {Table | undefined}
+ */
+function tableOf (headers) {
+  if (headers === null || headers === undefined) return undefined
+  if (isObject(headers) && (JOB_HEADER in headers || isPlain(headers))) return headers
+  throw unreadable()
+}
+
+/**
+ * @param {Table} outer
+ * @param {number} depth
+ * @returns {boolean}
+ */
+function hidesLease (outer, depth) {
+  return depth > 0 && !ArrayBuffer.isView(outer) &&
+    Object.values(outer).some((inner) => isObject(inner) && (JOB_HEADER in inner || hidesLease(inner, depth - 1)))
+}
+
+/**
+ * @param {unknown} value
+ * @returns {value is Table}
+ */
+function isObject (value) {
+  return typeof value === 'object' && value !== null
+}
+
+/**
+ * A test runner can have an Object.prototype of its own, so the prototypes are only counted.
+ * @param {Table} value
+ */
+function isPlain (value) {
+  const prototype = Object.getPrototypeOf(value)
+  return prototype === null || Object.getPrototypeOf(prototype) === null
+}
+
+/** @param {unknown} value */
+function textOf (value) {
+  if (value === null || value === undefined) return undefined
+  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString()
+  if (typeof value === 'string') return value
+  throw new TypeError(`fencerider.run needs a text in the header ${JOB_HEADER}`)
+}
+
+/**
+ * A number that JavaScript has rounded is no token.
+ * @param {number | undefined} number
+ */
+function tokenOf (number) {
+  return Number.isSafeInteger(number) && Number(number) > 0 ? number : undefined
+}
+
+function unreadable () {
+  return new TypeError('fencerider.run takes a message with its properties, the headers of a message, or the id of a lease')
+}
+
+module.exports = { read, tokenOf, JOB_HEADER, TOKEN_HEADER }
