@@ -89,6 +89,9 @@ func (l *listener) handle(e event) {
 		l.hold(e.Lease)
 	case "lease_released":
 		delete(l.held, e.Lease.ID)
+		for r := range l.runs[e.Lease.ID] {
+			r.released = true
+		}
 		l.cancel(e.Lease.ID, own, reasonReleased)
 		if e.JobLost { // not remembered: the next run can adopt the same lease
 			l.cancel(e.Lease.ID, delivered, reasonReleased)

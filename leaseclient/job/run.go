@@ -25,6 +25,8 @@ type run struct {
 	told    chan struct{}
 	setTold func()
 	calling sync.WaitGroup
+	// released is set if the lease was released during the run, and so cannot expire. The listener's mutex guards it.
+	released bool
 
 	mu    sync.Mutex
 	token uint64

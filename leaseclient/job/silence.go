@@ -43,10 +43,11 @@ func (l *listener) silentFor(silence time.Duration) {
 	if l.silence = silence; silence == 0 {
 		return
 	}
-	for id := range l.runs {
-		if l.outlasted(id) {
-			l.cancel(id, delivered, reasonSilent)
-			l.cancel(id, own, reasonSilent)
+	for id, runs := range l.runs {
+		for r := range runs {
+			if !r.released && l.outlasted(id) {
+				r.lose(reasonSilent)
+			}
 		}
 	}
 }

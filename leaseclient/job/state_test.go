@@ -159,6 +159,8 @@ func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
 		short, _ := watched(l, "short", delivered)
 		long, _ := watched(l, "long", own)
 		unheard, _ := watched(l, "unheard", delivered)
+		acknowledged, _ := watched(l, "acknowledged", delivered)
+		says(`{"event":"lease_released","lease":{"lease_id":"acknowledged"}}`)
 
 		for range 10 {
 			passes(15 * time.Second)
@@ -178,6 +180,7 @@ func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
 
 		passes(240 * time.Second)
 		assert.ErrorIs(t, context.Cause(unheard), ErrLeaseLost)
+		assert.NoError(t, acknowledged.Err())
 
 		says(`{"event":"heartbeat"}`)
 		survivor, _ := watched(l, "short", delivered)

@@ -14,8 +14,17 @@ const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
 const MAX_LINE = 64 << 20
 
 /**
- * A run is work under a lease. An own lease is one that has not come with a message.
- * @typedef {{lease: string, own: boolean, token?: number, signal: AbortSignal, lose: (reason: string) => void, told?: () => void}} Run
+ * @typedef {object} Run A run is work under a lease.
+ * @property {string} lease
+ * @property {boolean} own The lease has not come with a message.
+ * @property {number} [token]
+ * @property {boolean} [released] The lease was released during the run, and so cannot expire.
+ * @property {AbortSignal} signal
+ * @property {(reason: string) => void} lose
+ * @property {() => void} [told] Ends the wait for the lease's event.
+ */
+
+/**
  * @typedef {{lease_id: string, fencing_token?: number, ttl_ms?: number}} Lease
  * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[]}} Snapshot
  * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, reason?: string, job_lost?: boolean}} Change
@@ -131,7 +140,9 @@ class Listener {
   #countSilence () {
     this.#silence += SILENCE_STEP_MS
     for (const [lease, runs] of this.#runs) {
-      if (this.#outlasted(lease)) runs.forEach((run) => run.lose('sidecar_silent'))
+      for (const run of runs) {
+        if (!run.released && this.#outlasted(lease)) run.lose('sidecar_silent')
+      }
     }
   }
 
@@ -164,6 +175,7 @@ class Listener {
         break
       case 'lease_released':
         this.#held.delete(event.lease.lease_id)
+        for (const run of this.#runsOf(event.lease.lease_id)) run.released = true
         this.#cancel(event.lease.lease_id, 'released', { own: true })
         // This loss is not remembered: the next run can adopt the same lease.
         if (event.job_lost) this.#cancel(event.lease.lease_id, 'released', { own: false })
