@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	osexec "os/exec"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/child"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/job"
+	"github.com/starintel/fencerider/proxy/control"
+)
+
+// withLeaseFlag lets follow run one tool of a job, in place of a worker.
+func withLeaseFlag(follow *cobra.Command, environ []string) *cobra.Command {
+	lease := follow.Flags().String("lease", "", "run one command of the job with this lease `id`; an empty id only runs the command")
+	follow.Long += "\n\nWith --lease, the command is one tool of a job. It is stopped when that job is lost, and does not\n" +
+		"start if the lease has ended. The caller still has to acknowledge or reject the job."
+	runWorker := follow.RunE
+	follow.RunE = func(cmd *cobra.Command, args []string) error {
+		if !cmd.Flags().Changed("lease") {
+			return runWorker(cmd, args)
+		}
+		return followLease(cmd, *lease, args, environ)
+	}
+	return follow
+}
+
+// followLease runs a tool until it exits or its job is lost.
+func followLease(cmd *cobra.Command, lease string, args, environ []string) error {
+	grace, _ := cmd.Flags().GetDuration("grace")
+	restart, _ := cmd.Flags().GetBool("restart")
+	switch {
+	case restart:
+		return usage.Errorf("--lease runs its command once, so it takes no --restart")
+	case grace <= 0:
+		return usage.Errorf("--grace must be positive")
+	}
+	if err := canRun(cmd, args[0]); err != nil {
+		return err
+	}
+	if lease == "" {
+		path, _ := osexec.LookPath(args[0]) // canRun has found it
+		return fmt.Errorf("run %s: %w", args[0], syscall.Exec(path, args, environ))
+	}
+	if err := leaseclient.ValidateIdentifier("--lease", lease); err != nil {
+		return err
+	}
+	c, err := config.LoadPart(environ)
+	if err != nil {
+		return err
+	}
+	events := eventsPath(environ, c)
+	// The library reads this variable, and warns through the standard log.
+	if err := os.Setenv(eventsSocket, events); err != nil {
+		return fmt.Errorf("set %s: %w", eventsSocket, err)
+	}
+	app.LogLibraries(cmd.ErrOrStderr())
+	finishing()
+	signals, stop := forwardedSignals()
+	defer stop()
+	ctx := jobOf(cmd.Context(), lease, events, environ)
+	if cmd.Context().Err() != nil {
+		return errInterrupted
+	}
+	// Standard error belongs to the tool, so only warnings are logged.
+	log, level := newLogger(c, cmd.ErrOrStderr())
+	level.SetLevel(max(level.Level(), zap.WarnLevel))
+	status, err := child.RunTool(ctx, child.Options{Args: args, Env: environ, Events: events, Grace: grace, Signals: signals, Logger: log})
+	switch {
+	case errors.Is(err, child.ErrLost):
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "follow " + lease, Detail: "the job is lost: " + job.Reason(ctx)}
+	case err == nil && status != 0:
+		return &statusError{status}
+	}
+	return err
+}
+
+// jobOf returns a context that ends when the library cancels the job of a lease. The job never counts as done, since the
+// library would report to the sidecar that all its work has stopped.
+func jobOf(ctx context.Context, lease, events string, environ []string) context.Context {
+	own, _ := job.LeaseContext(context.WithoutCancel(ctx), lease)
+	delivered, _ := job.Context(context.WithoutCancel(ctx), map[string]any{jobs.HeaderJobLease: lease})
+	isOwn := isOwnLease(ctx, lease, events, environ)
+	// This process may start after the loss. Only for an own lease does the library ask whether it has ended, and Token waits for that.
+	if _, held := job.Token(own); held && !isOwn && !job.Lost(own) {
+		return delivered
+	}
+	return own
+}
+
+// isOwnLease reports whether a lease is known to have come without a message. Such a lease survives a restart of the sidecar,
+// and its release ends its job.
+func isOwnLease(ctx context.Context, lease, events string, environ []string) bool {
+	if slices.Contains(environ, config.Prefix+"LEASE_ID="+lease) {
+		return true
+	}
+	if !namesSocket(environ) {
+		environ = append(slices.Clone(environ), config.Prefix+"SOCKET_DIR="+filepath.Dir(events))
+	}
+	var status control.Status
+	code, err := askSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
+	return err == nil && code == http.StatusOK && !slices.ContainsFunc(status.Jobs, func(j jobs.Status) bool { return j.LeaseID == lease })
+}
