@@ -34,7 +34,8 @@ func changedComponents(a, b *ackRule) (names []string) {
 		return nil
 	}
 	for i, name := range componentNames {
-		if !reflect.DeepEqual(a.identity[i], b.identity[i]) {
+		before, after := a.identity[i], b.identity[i]
+		if !reflect.DeepEqual(before, after) && !after.respells(before) {
 			names = append(names, name)
 		}
 	}

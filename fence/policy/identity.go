@@ -23,6 +23,8 @@ type component struct {
 	templates []Template
 	// inHand takes the component from the job in hand if no template finds a value.
 	inHand bool
+	// key is the field that the templates read, if the rule spells them as a key.
+	key string
 }
 
 // literalComponent is a component that reads nothing.
@@ -42,7 +44,7 @@ func (t *identityTemplate) fromBody() bool {
 // of all other places, and before a constant or the job in hand.
 func (c component) render(get lookup) (string, *ResolveError) {
 	if places := c.places(); len(places) > 1 {
-		text, err := component{templates: places}.first(get.withoutMinor)
+		text, err := component{templates: places, key: c.key}.first(get.withoutMinor)
 		if err == nil || !err.missing {
 			return text, err
 		}
@@ -79,6 +81,8 @@ func (c component) first(get lookup) (string, *ResolveError) {
 		switch {
 		case problem.missing():
 			missing = append(missing, ResolveError{Source: src, Problem: err.Error() + indexHint(src)})
+		case err != nil && c.key != "":
+			return "", &ResolveError{Problem: c.key + " " + err.Error()}
 		case err != nil:
 			return "", &ResolveError{Source: src, Problem: err.Error()}
 		case text == "":
@@ -89,6 +93,9 @@ func (c component) first(get lookup) (string, *ResolveError) {
 	}
 	if c.inHand {
 		return "", nil
+	}
+	if c.key != "" {
+		return "", keyError(c.key, missing)
 	}
 	all := missing[0]
 	all.missing = true
@@ -126,7 +133,7 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 	for i, field := range componentsOf(&id) {
 		text, e := t[i].render(get)
 		if e != nil {
-			e.Component = componentNames[i]
+			e.Component = wordOf(t[i].key != "", keyField, componentNames[i])
 			return deny(e)
 		}
 		if text == "" {
@@ -219,7 +226,11 @@ func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate
 	if m == nil {
 		return nil
 	}
-	t := p.defaults
+	return p.completeIdentity(p.defaults, m, n, at, where)
+}
+
+// completeIdentity adds the components that a rule names to an identity, and "default" for those that it still lacks.
+func (p *parser) completeIdentity(t identityTemplate, m map[string]*yaml.Node, n *yaml.Node, at string, where side) *identityTemplate {
 	for i, name := range componentNames {
 		switch {
 		case m[name] != nil:

@@ -12,15 +12,18 @@ const (
 	maxYieldAfter = 24 * time.Hour
 )
 
-// yieldAfter reads yield_after of a rule. n is nil if the rule has none.
+// yieldAfter reads yield_after of a rule. n is nil if the rule has none. "off" takes back the time that a key implies.
 func (p *parser) yieldAfter(n *yaml.Node, at string, onDelivery bool) time.Duration {
 	if n == nil {
+		return 0
+	}
+	if keyword(n.Value) == "off" {
 		return 0
 	}
 	after, err := time.ParseDuration(n.Value)
 	switch {
 	case err != nil || after < minYieldAfter || after > maxYieldAfter:
-		p.problem(n, at, "must be a time from 1s to 24h, such as 90s or 10m")
+		p.problem(n, at, "must be a time from 1s to 24h, such as 90s or 10m, or off")
 	case !onDelivery:
 		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
 	}

@@ -120,7 +120,7 @@ func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
 	}
 	if len(args) == 1 {
 		d, _ := p.ResolvePublish(policy.Publish{Exchange: x.exchange, RoutingKey: args[0], Header: messageHeaders(header), Body: body})
-		explain(out, d, leaseState)
+		explain(out, p, d, leaseState)
 		if d.Verdict == policy.Deny {
 			return errExplained
 		}
@@ -154,7 +154,7 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 		if len(e.Documents) > 1 {
 			printf(out, "\ndocument: %s\n", doc.ID)
 		}
-		explain(out, doc.Decision, leaseState)
+		explain(out, p, doc.Decision, leaseState)
 		if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
 			printf(out, "stamp:    %s\n", p.StampPath())
 		}
@@ -170,10 +170,8 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 var errExplained = &statusError{exitDenied}
 
 // explain prints a policy decision.
-func explain(w io.Writer, d policy.Decision, leaseState func(leaseclient.Identity) string) {
-	if d.Rule != "" {
-		printf(w, "rule:     %s\n", d.Rule)
-	}
+func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(leaseclient.Identity) string) {
+	explainRule(w, p, d.Rule)
 	switch d.Verdict {
 	case policy.Fenced:
 		printf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(),
@@ -189,6 +187,16 @@ func explain(w io.Writer, d policy.Decision, leaseState func(leaseclient.Identit
 		fmt.Fprintln(w, "verdict:  passes as it is, no lease is needed")
 	case policy.Deny:
 		printf(w, "verdict:  refused\nreason:   %s\n", d.Reason)
+	}
+}
+
+// explainRule prints the place of the rule that has decided, and what its key stands for.
+func explainRule(w io.Writer, p *policy.Policy, rule string) {
+	if rule != "" {
+		printf(w, "rule:     %s\n", rule)
+	}
+	if longForm := p.KeyOf(rule); longForm != "" {
+		printf(w, "key:      stands for %s\n", longForm)
 	}
 }
 

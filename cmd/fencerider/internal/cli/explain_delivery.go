@@ -27,7 +27,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 	}
 	switch onDelivery := p.OnDelivery(m.Queue) && d.Verdict != policy.Off; {
 	case err != nil && onDelivery:
-		line("rule", d.Rule)
+		explainRule(w, p, d.Rule)
 		line("verdict", "names no target; "+[...]string{
 			policy.Return:     "it goes back to its queue each time",
 			policy.Deliver:    "the worker gets it without a lease",
@@ -37,7 +37,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			return nil
 		}
 	case onDelivery:
-		explain(w, d, leaseState)
+		explain(w, p, d, leaseState)
 		line("acquired", "by the sidecar before the worker gets the job, until the acknowledgement")
 		if !d.NotBefore.IsZero() {
 			line("due", d.NotBefore.Format(time.RFC3339)+"; the job waits without a lease until then")
@@ -54,7 +54,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		}
 		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
 	default:
-		if explain(w, d, leaseState); d.Verdict != policy.Off {
+		if explain(w, p, d, leaseState); d.Verdict != policy.Off {
 			line("acquired", "by the worker; it gets the message at once, and the verdict is that of its acknowledgement")
 		}
 	}

@@ -1,0 +1,26 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestPolicyExplainShowsWhatAKeyStandsFor(t *testing.T) {
+	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: order_id, yield_after: 1h}]}"), policy.ParseOptions{})
+	require.NoError(t, err)
+	const want = `key:      stands for acquire: on_delivery, identity: {target_id: ["{any:body.order_id}", "{any:body.1.order_id}"]}, retry_and_reply: with_job` + "\n"
+
+	for _, body := range []string{`{"order_id": 7}`, `{}`} {
+		var out strings.Builder
+
+		require.NoError(t, explainDelivery(&out, p, policy.Delivery{Queue: "jobs", Body: []byte(body)}, func(leaseclient.Identity) string { return "" }))
+
+		assert.Contains(t, out.String(), want)
+	}
+}

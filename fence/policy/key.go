@@ -1,0 +1,121 @@
+package policy
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// keyField is the short spelling of an identity whose target is one field of the document or the message.
+const keyField = "key"
+
+// jobDefaults are the fields that a key implies in a rule for jobs, unless the rule has them.
+var jobDefaults = []struct{ name, value string }{
+	{"acquire", acquireOnDelivery},
+	{"retry_and_reply", "with_job"},
+	{"yield_after", "10m"},
+}
+
+// KeyOf returns the fields that the key of a rule stands for; empty if the rule has no key.
+func (p *Policy) KeyOf(rule string) string {
+	if p == nil {
+		return ""
+	}
+	return strings.Join(slices.Sorted(slices.Values(p.keys[rule])), ", ")
+}
+
+// spell records one field of the long form of a rule's key.
+func (p *parser) spell(rule, name, value string) {
+	if p.policy.keys == nil {
+		p.policy.keys = map[string][]string{}
+	}
+	p.policy.keys[rule] = append(p.policy.keys[rule], name+": "+value)
+}
+
+// implyJobDefaults adds [jobDefaults] to the fields of a rule for jobs that has a key.
+func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
+	key, acquire := m[keyField], m["acquire"]
+	if key == nil {
+		return
+	}
+	if acquire != nil && keyword(acquire.Value) == "worker" {
+		p.problem(acquire, rule+".acquire", "must be %s beside key, since only such a rule reads the body of a job", acquireOnDelivery)
+		delete(m, "acquire")
+	}
+	for _, d := range jobDefaults {
+		if m[d.name] == nil {
+			m[d.name] = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: d.value, Line: key.Line}
+			p.spell(rule, d.name, d.value)
+		}
+	}
+}
+
+// keyIdentity reads the key of a rule, and returns the identity that it stands for.
+func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTemplate {
+	at := join(rule, keyField)
+	t := p.defaults
+	t[targetIndex] = literalComponent("invalid") // keeps the rule's other fields from reporting a missing identity
+	field, ok := p.text(n, at)
+	if !ok {
+		return &t
+	}
+	field = strings.TrimSpace(field)
+	// Celery sends the keyword arguments as the second element of the body.
+	roots := []string{"body", "body.1"}
+	if where == couchSide {
+		roots = []string{"doc"}
+	}
+	target := component{key: field}
+	var sources []string
+	for _, root := range roots {
+		source := "{any:" + root + "." + field + "}"
+		template, err := parseTemplate(source, couchSide|messageSides)
+		if err != nil || strings.ContainsAny(field, "{}") {
+			p.problem(n, at, "must be the name or the path of a field, such as order_id or order.id; other sources need identity")
+			return &t
+		}
+		target.templates, sources = append(target.templates, template), append(sources, fmt.Sprintf("%q", source))
+	}
+	p.warnOfSourceAsKey(n, at, field, roots[0])
+	p.noteKey(n, at, target, where)
+	p.spell(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
+	t[targetIndex] = target
+	return p.completeIdentity(t, nil, n, at, where)
+}
+
+// warnOfSourceAsKey adds a warning if a key is written like a source of an identity. It is no error, since a field can have
+// such a name.
+func (p *parser) warnOfSourceAsKey(n *yaml.Node, at, field, root string) {
+	switch head, tail, _ := strings.Cut(field, "."); {
+	case tail != "" && (head == "body" || head == "doc"):
+		p.warn(n, at, "%q reads a field inside the field %q; a key needs no prefix, so you may mean %q", field, head, tail)
+	case head == "header" && tail != "" || strings.HasPrefix(field, "routing_key["):
+		p.warn(n, at, "%q is read as %s.%s; a header or the routing key needs identity", field, root, field)
+	case strings.Contains(field, "["):
+		p.warn(n, at, "brackets are part of a field's name; elements of arrays are written with dots, as in urls.0")
+	}
+}
+
+// keyError says why a key has no value. missing has the fault of each place in which the key was looked for.
+func keyError(key string, missing []ResolveError) *ResolveError {
+	var telling string
+	for _, e := range missing {
+		inOtherPlace := strings.HasPrefix(e.Problem, string(problemAbsent)) || strings.HasPrefix(e.Problem, string(problemNotObject))
+		if !inOtherPlace && e.Source != "" {
+			telling = cmp.Or(telling, e.Problem)
+		}
+	}
+	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
+}
+
+// respells reports whether a component is a key that reads every source of another component. Jobs then keep their locks.
+func (c component) respells(other component) bool {
+	unread := func(t Template) bool {
+		return !slices.ContainsFunc(c.templates, func(own Template) bool { return reflect.DeepEqual(own, t) })
+	}
+	return c.key != "" && !slices.ContainsFunc(other.templates, unread)
+}
