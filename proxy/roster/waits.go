@@ -35,6 +35,10 @@ type Wait struct {
 type Waits struct {
 	// Fixed is the identity of the configured lease.
 	Fixed leaseclient.Identity
+	// Own is the principal of the sidecar's jobs. JobWait, if set, returns how long the oldest job of a lock has waited. A job
+	// asks for its lease only while its worker has room, so the conflicts alone do not show its whole wait.
+	Own     string
+	JobWait func(leaseclient.Identity) time.Duration
 
 	mu sync.Mutex
 	// refused has the conflicts of each wait. AgeMS is zero in the keys.
@@ -73,8 +77,28 @@ func (w *Waits) Note(r leaseclient.AcquireRequest, err error) {
 	w.refused[key] = c
 }
 
+// NoteTaken records that somebody else holds the lock of a job that waits for a full worker.
+func (w *Waits) NoteTaken(id leaseclient.Identity) {
+	r := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: w.Own}}
+	w.Note(r, &leaseclient.Error{Code: leaseclient.CodeConflict})
+}
+
 // All returns the waits, the longest first, and forgets those that were given up.
 func (w *Waits) All() []Wait {
+	out := w.current()
+	for i, wait := range out {
+		if w.JobWait != nil && wait.Principal == w.Own {
+			out[i].AgeMS = max(wait.AgeMS, w.JobWait(wait.Identity).Milliseconds())
+		}
+	}
+	slices.SortFunc(out, func(a, b Wait) int {
+		return cmp.Or(cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.Identity.TargetID, b.Identity.TargetID))
+	})
+	return out
+}
+
+// current returns the waits, each with the time since its first conflict.
+func (w *Waits) current() []Wait {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out, now := []Wait{}, time.Now()
@@ -85,9 +109,6 @@ func (w *Waits) All() []Wait {
 			out = append(out, wait)
 		}
 	}
-	slices.SortFunc(out, func(a, b Wait) int {
-		return cmp.Or(cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.Identity.TargetID, b.Identity.TargetID))
-	})
 	return out
 }
 
