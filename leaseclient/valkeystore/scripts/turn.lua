@@ -28,20 +28,48 @@ local function remove(name)
   redis.call('HDEL', key, name)
 end
 
--- oldest searches the hash of waiting jobs for values that match a pattern, which captures a delivery
--- time. It returns the name of the field with the earliest time.
-local function oldest(pattern)
-  local found, earliest
+-- A report has up to 256 claims and requeued jobs, and the hash as many fields. So each of these functions reads the hash once.
+
+-- by_digest returns the fields of the requeued jobs with their times of delivery, under the digests of their messages.
+local function by_digest()
+  local index = {}
   for name, value in pairs(all) do
-    local began = tonumber(string.match(value, pattern) or '')
-    if began and (not earliest or began < earliest) then found, earliest = name, began end
+    local began, digest = string.match(value, '^(%d+) %d (%x+) ')
+    if began then
+      index[digest] = index[digest] or {}
+      index[digest][name] = tonumber(began)
+    end
   end
+  return index
+end
+
+-- evict removes n fields: first the requeued jobs that nobody waits for, then the other requeued jobs, then the waiters, then
+-- any other field. Within each kind, the oldest goes first.
+local function evict(n)
+  local fields = {}
+  for name, value in pairs(all) do
+    local began = string.match(value, '^(%d+) ')
+    local kind = tonumber(string.match(value, '^%d+ ([01]) ') or began and 2 or 3)
+    fields[#fields + 1] = { name = name, kind = kind, began = tonumber(began or 0) }
+  end
+  table.sort(fields, function(a, b) return a.kind < b.kind or a.kind == b.kind and a.began < b.began end)
+  for i = 1, n do remove(fields[i].name) end
+end
+
+-- take_oldest removes the earliest field from an entry of by_digest, and returns its name.
+local function take_oldest(copies)
+  local found
+  for name, began in pairs(copies) do
+    if not found or began < copies[found] then found = name end
+  end
+  if found then copies[found] = nil end
   return found
 end
 
 for i = returned_at, claims_at - 1, 2 do put('r:' .. ARGV[i], ARGV[i + 1]) end
+local notes = claims_at <= #ARGV and by_digest()
 for i = claims_at, #ARGV do
-  local name = oldest('^(%d+) %d ' .. ARGV[i] .. ' ')
+  local name = notes[ARGV[i]] and take_oldest(notes[ARGV[i]])
   out[#out + 1] = name and all[name] or ''
   if name then
     -- The waiter takes over the job's place in the same step, so that no later job can
@@ -57,10 +85,7 @@ if since == '' then
 else
   put('w:' .. waiter, since .. ' ' .. text(NOW + tonumber(lifetime_ms)))
 end
-while count > tonumber(most) do
-  -- Evict first a requeued job that nobody waits for, then any requeued job, then a waiter.
-  remove(oldest('^(%d+) 0 ') or oldest('^(%d+) 1 ') or oldest('^(%d+) ') or (next(all)))
-end
+if count > tonumber(most) then evict(count - tonumber(most)) end
 if count > 0 then keep(key, TURNS_MS) end
 -- The release may have come before this report, or have called a waiter that leaves.
 local first = free and first_waiter(all)
