@@ -3,6 +3,7 @@ package bench
 import (
 	"errors"
 	"fmt"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -18,6 +19,8 @@ import (
 const (
 	// pressureJobs is how many small jobs are measured. They take long enough to include the sidecar's periodic work.
 	pressureJobs = 1_000
+	// restartJobs is the backlog of a worker that restarts.
+	restartJobs = 10_000
 	// releasePatience is how long the last release may take for one figure, and pressurePatience how long this version may.
 	releasePatience  = 30 * time.Second
 	pressurePatience = 2 * time.Minute
@@ -59,6 +62,18 @@ func BenchmarkPressure(b *testing.B) {
 			}
 		}
 	}
+	b.Run(fmt.Sprint("restart=", restartJobs), benchmarkRestart)
+}
+
+// benchmarkRestart measures how long a restarted worker waits for its first job, beside a backlog of one key.
+func benchmarkRestart(b *testing.B) {
+	oneRound(b)
+	b.ReportMetric(0, "ns/op")
+	direct, p := newPressure(b, "plain"), newPressure(b, "plain")
+	directly, behind := direct.restart(direct.w.AMQP), p.restart(via(p.sidecar))
+	b.ReportMetric(float64(directly.Milliseconds()), "direct_ms")
+	b.ReportMetric(float64(behind.Milliseconds()), "sidecar_ms")
+	b.ReportMetric(float64((behind - directly).Milliseconds()), "more_ms")
 }
 
 // pressure is a new sidecar, with a worker that has one channel.
@@ -144,6 +159,32 @@ func (p *pressure) backlog(prefetch int) (time.Duration, error) {
 		return 0, err
 	}
 	return p.take(pressureJobs, p.cpu(), true)
+}
+
+// restart has a worker fetch the whole backlog, and close its connection. It returns how long the next worker waits for its
+// first job, once the backlog is in its queue again.
+func (p *pressure) restart(broker *url.URL) time.Duration {
+	queued := func(n int) func() bool { return func() bool { return p.w.Waiting(p.w.Queue) == n } }
+	start := func() *amqp091.Connection {
+		conn, err := amqp091.Dial(broker.String())
+		require.NoError(p.b, err)
+		p.b.Cleanup(func() { _ = conn.Close() })
+		p.channel, err = conn.Channel()
+		require.NoError(p.b, err)
+		_, err = p.work(1, restartJobs, false)
+		require.NoError(p.b, err)
+		return conn
+	}
+	p.send(restartJobs, 1, 0)
+	first := start()
+	leasetest.EventuallyIn(p.b, time.Minute, "the worker has fetched the backlog", queued(0))
+	require.NoError(p.b, p.channel.Ack(1, false))
+	require.NoError(p.b, first.Close())
+	leasetest.EventuallyIn(p.b, time.Minute, "the backlog is in its queue", queued(restartJobs-1))
+
+	began := time.Now()
+	start()
+	return time.Since(began)
 }
 
 // handout fills the worker's prefetch with jobs of distinct keys.
