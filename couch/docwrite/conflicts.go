@@ -104,6 +104,8 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			if d == best || d.Deleted || !n.rival(d) {
 				continue
 			}
+			// The tombstone can become the winner when the document is deleted.
+			n.Stamp.Origins = best.origins()
 			status, err := c.remove(ctx, n, d.Rev, best.Rev)
 			switch {
 			case err != nil:

@@ -25,6 +25,8 @@ const noRegistry = "there is none"
 type Stamp struct {
 	LockKey string
 	Token   uint64
+	// Origin is set for an origin that the stamp lists. New tokens must exceed it, or the document would refuse new results.
+	Origin bool
 }
 
 // valid reports whether a lease store can have granted the stamp.
@@ -309,8 +311,11 @@ func (r *run) documents(ctx context.Context) error {
 		if !s.valid() {
 			return nil
 		}
-		r.report.Documents++
 		highest[s.LockKey] = max(highest[s.LockKey], s.Token)
+		if s.Origin {
+			return nil
+		}
+		r.report.Documents++
 		if r.report.Documents%10_000 == 0 {
 			return r.step(ctx, Step{Name: "scanning", Done: r.report.Documents})
 		}

@@ -1,0 +1,33 @@
+package couch
+
+import (
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// originOf returns the origin of the job that makes a write under "origin: ordered". It warns once of each gap.
+func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
+	o := h.opts.Results.OriginOf(x.Ref, req.named)
+	if o.Gap == "" {
+		return o.Origin
+	}
+	if _, warned := h.originGaps.LoadOrStore(o.Gap, true); !warned {
+		h.opts.Logger.Warn("a job has no origin, so its write can replace a later result", zap.String("why", string(o.Gap)),
+			zap.String("database", req.class.Database), zap.String("target_id", x.Ref.Identity.TargetID))
+	}
+	return fence.Origin{}
+}
+
+// noteSuperseded lets each superseded write count as stored: no result is lost, and another run would be refused, too.
+//
+// A write under the lease of a lost job stays a failure. A later job may have made it, whose own origin is not superseded.
+func (h *Handler) noteSuperseded(req *exchange, all []result) {
+	for i, x := range all {
+		superseded := x.write != nil && leaseclient.CodeOf(x.err) == leaseclient.CodeSuperseded
+		if superseded && req.leases.RunUnder(x.write.Ref.LeaseID) != fence.LostRun {
+			all[i].stored, all[i].err = true, nil
+		}
+	}
+}

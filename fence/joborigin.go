@@ -1,0 +1,70 @@
+package fence
+
+import (
+	"encoding/json"
+	"strconv"
+
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// HeaderOrigin has the origin of a job in the copy that its worker publishes, since the copy gets a stamp of its own.
+const HeaderOrigin = HeaderPrefix + "origin"
+
+// OriginGap says why a stamped message gives its job no origin, and what to change.
+type OriginGap string
+
+// The gaps.
+const (
+	GapRule       OriginGap = "the rule of its queue needs retry_and_reply: with_job and per_target: one"
+	GapShortStamp OriginGap = "its stamp names no lock; the sender's rule needs stamp: full"
+	GapOwnLock    OriginGap = "its stamp is of the job's own lock; the storing worker needs another actor_name than the sender"
+)
+
+// JobOrigin is what the headers of a job say about its origin.
+type JobOrigin struct {
+	Origin
+	// CommitID identifies the message that was first published, in all its copies and deliveries.
+	CommitID string `json:"commit_id,omitempty"`
+	// Gap is set if the message has a stamp, and the job has no origin.
+	Gap OriginGap `json:"-"`
+}
+
+// OriginOfJob reads the origin of a job from the headers of its message. It returns nil if no rule has "origin: ordered".
+//
+// A stamp of the job's own lock is no origin. It may be that of a copy which the sidecar has not recognized. The tokens of such
+// copies give the order of their failures, by which a newer result could be refused.
+func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) policy.Value) *JobOrigin {
+	if header == nil || !p.OrdersOrigins() {
+		return nil
+	}
+	text := func(name string) string { return header(name).Text }
+	var o JobOrigin
+	switch carried := text(HeaderOrigin); {
+	case !d.Alone || !d.WithJob:
+		// The lease of a write names no single job, or a copy loses the origin.
+		o.Gap = GapRule
+	case carried != "":
+		_ = json.Unmarshal([]byte(carried), &o) // a value that cannot be read is no origin
+	case text(HeaderToken) == "":
+	case text(HeaderLockKey) == "":
+		o.Gap = GapShortStamp
+	case text(HeaderLockKey) == d.Identity.LockKey():
+		o.Gap = GapOwnLock
+	default:
+		token, _ := strconv.ParseUint(text(HeaderToken), 10, 64) // checked refuses the value that comes with an error
+		o.Origin = Origin{text(HeaderLockKey), token, text(HeaderLeaseID), text(HeaderExecution), text(HeaderTrace)}
+		o.CommitID = text(HeaderCommitID)
+	}
+	o.Origin, o.CommitID = o.checked(), validID(o.CommitID)
+	return &o
+}
+
+// ForCopy returns the value of [HeaderOrigin] for a copy of the job; empty for no header. The copy of a job without an origin
+// gets "{}", so that its own stamp is not taken for one. o may be nil.
+func (o *JobOrigin) ForCopy() string {
+	if o == nil || o.Gap == GapRule {
+		return ""
+	}
+	b, _ := json.Marshal(o) // strings and numbers always encode
+	return string(b)
+}
