@@ -1,32 +1,44 @@
-"""Builds the package for pip (PEP 517). `python3 build_backend.py DIR` writes the wheel into DIR.
+"""Builds the package for pip (PEP 517 and 660). `python3 build_backend.py DIR` writes the wheel into DIR.
 
 With setuptools, an installation would need a package index, and a release's bytes would depend on its version.
 """
 import base64
 import email
 import hashlib
+import io
+import re
+import subprocess
 import sys
 import tarfile
 import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).parent
-METADATA = (ROOT / 'PKG-INFO').read_bytes()
-NAME = f"fencerider-{email.message_from_bytes(METADATA)['Version']}"
+CHECKOUT = ROOT.resolve().parent.parent
+IN_CHECKOUT = ROOT.resolve() == CHECKOUT / 'leaseclient/python'  # and not copied into another project
+UNRELEASED = '0.0.0'  # a release has its version in PKG-INFO
 SOURCES = [*sorted(ROOT.glob('fencerider/*.py')), ROOT / 'fencerider/py.typed']
 LICENSES = list(ROOT.glob('LICENSE'))  # a release has a copy here
 WHEEL = b'Wheel-Version: 1.0\nGenerator: fencerider\nRoot-Is-Purelib: true\nTag: py3-none-any\n'
 
 
 def build_wheel(wheel_directory: str, config_settings: object = None, metadata_directory: object = None) -> str:
-    info = f'{NAME}.dist-info'
-    files = {f'fencerider/{path.name}': path.read_bytes() for path in SOURCES}
+    return _write_wheel(wheel_directory, {f'fencerider/{path.name}': path.read_bytes() for path in SOURCES})
+
+
+def build_editable(wheel_directory: str, config_settings: object = None, metadata_directory: object = None) -> str:
+    return _write_wheel(wheel_directory, {'fencerider.pth': bytes(ROOT.resolve()) + b'\n'})
+
+
+def _write_wheel(wheel_directory: str, files: dict[str, bytes]) -> str:
+    package, metadata = _describe()
+    info = f'{package}.dist-info'
     files |= {f'{info}/{path.name}': path.read_bytes() for path in LICENSES}
-    files |= {f'{info}/METADATA': METADATA, f'{info}/WHEEL': WHEEL}
+    files |= {f'{info}/METADATA': metadata, f'{info}/WHEEL': WHEEL}
     record = ''.join(f'{path},sha256={_digest(data)},{len(data)}\n' for path, data in files.items())
     files[f'{info}/RECORD'] = f'{record}{info}/RECORD,,\n'.encode()
 
-    name = f'{NAME}-py3-none-any.whl'
+    name = f'{package}-py3-none-any.whl'
     with zipfile.ZipFile(Path(wheel_directory, name), 'w') as wheel:
         for path, data in files.items():
             entry = zipfile.ZipInfo(path)  # uncompressed, and with a fixed date
@@ -36,11 +48,59 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
 
 
 def build_sdist(sdist_directory: str, config_settings: object = None) -> str:
-    name = f'{NAME}.tar.gz'
+    package, metadata = _describe()
+    name = f'{package}.tar.gz'
     with tarfile.open(Path(sdist_directory, name), 'w:gz') as archive:
-        for path in *SOURCES, *LICENSES, ROOT / 'PKG-INFO', ROOT / 'pyproject.toml', Path(__file__):
-            archive.add(path, f'{NAME}/{path.relative_to(ROOT)}')
+        for path in *SOURCES, *LICENSES, ROOT / 'pyproject.toml', Path(__file__):
+            archive.add(path, f'{package}/{path.relative_to(ROOT)}')
+        entry = tarfile.TarInfo(f'{package}/PKG-INFO')
+        entry.size = len(metadata)
+        archive.addfile(entry, io.BytesIO(metadata))
     return name
+
+
+def _describe() -> tuple[str, bytes]:
+    """Returns the package's name with its version, and its metadata."""
+    metadata = (ROOT / 'PKG-INFO').read_bytes()
+    version = email.message_from_bytes(metadata)['Version']
+    if version == UNRELEASED:
+        version = _version_of_checkout()
+    return f'fencerider-{version}', re.sub(rb'(?m)^Version: .*', f'Version: {version}'.encode(), metadata)
+
+
+def _version_of_checkout() -> str:
+    """Each commit has its own version, since pip keeps a package whose version is installed.
+
+    v1.2.3 gives 1.2.3, and v1.2.3-rc.1 gives 1.2.3.dev0+rc.1, as in a release. Four commits after v1.2.3 give
+    1.2.3+4.gHASH. Without a tag, the latest release of the changelog takes the tag's place.
+    """
+    described = _git('describe', '--tags', '--long', '--match', 'v[0-9]*.[0-9]*.[0-9]*')
+    tag = re.fullmatch(r'v(\d+\.\d+\.\d+)(-.+)?-(\d+)-(g\w+)', described)
+    if tag:
+        release, prerelease, distance, commit = tag.groups('')
+        release += '.dev0' if prerelease else ''
+        local = prerelease if distance == '0' else f'{prerelease}.{distance}.{commit}'
+    else:
+        release, local = _latest_release(), _git('log', '-1', '--format=g%h', '--no-show-signature')
+    local = '.'.join(re.findall('[a-z0-9]+', local.lower()))
+    return f'{release}+{local}' if local else release
+
+
+def _latest_release() -> str:
+    changelog = CHECKOUT / 'CHANGELOG.md'
+    text = changelog.read_bytes() if IN_CHECKOUT and changelog.is_file() else b''
+    heading = re.search(rb'(?m)^## v(\d+\.\d+\.\d+)', text)
+    return heading[1].decode() if heading else UNRELEASED
+
+
+def _git(*words: str) -> str:
+    """Returns no text if git is missing, or knows no answer."""
+    if not IN_CHECKOUT or not (CHECKOUT / '.git').exists():
+        return ''
+    try:
+        return subprocess.run(['git', *words], cwd=CHECKOUT, capture_output=True, text=True).stdout.strip()
+    except OSError:
+        return ''
 
 
 def _digest(data: bytes) -> str:
