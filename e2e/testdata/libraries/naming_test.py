@@ -60,14 +60,14 @@ class Naming(unittest.TestCase):
 class Cancelling(unittest.IsolatedAsyncioTestCase):
     async def test_a_loss_at_the_end_does_not_hit_later_code(self) -> None:
         async with fencerider.Job('a') as job:
-            job._run.lose()
+            job._run.lose('revoked')
         await asyncio.sleep(0)
         self.assertRaises(fencerider.LeaseLost, job.check)
 
     async def test_another_cancellation_is_kept(self) -> None:
         async def work() -> None:
             async with fencerider.Job('a') as job:
-                job._run.lose()
+                job._run.lose('revoked')
                 asyncio.get_running_loop().call_soon(task.cancel)
                 await asyncio.sleep(3600)
 

@@ -9,7 +9,8 @@
 
 A job without a lease (no sidecar, observe mode, no key) names nothing, and is never cancelled.
 """
+from . import testing
 from ._celery import install
 from ._job import Job, LeaseLost, current
 
-__all__ = ['Job', 'LeaseLost', 'current', 'install']
+__all__ = ['Job', 'LeaseLost', 'current', 'install', 'testing']

@@ -1,8 +1,9 @@
-"""Names the lease in the requests of code that is not given the job."""
+"""Finds the job of code that is not given one, and names its lease in requests."""
 from __future__ import annotations
 
 import contextlib
 import contextvars
+import dataclasses
 import functools
 import os
 import threading
@@ -23,6 +24,15 @@ class _Thread(threading.local):
     pid = 0
 
 
+@dataclasses.dataclass
+class Block:
+    """A job's `with` block. It names no request, since the block can also write under other leases."""
+
+    job: Job | None  # None after the block, whose context can live on in a task
+    pid: int
+
+
+_blocks: contextvars.ContextVar[tuple[Block, ...]] = contextvars.ContextVar('fencerider_blocks', default=())
 _thread = _Thread()
 _context: contextvars.ContextVar[Job | None] = contextvars.ContextVar('fencerider', default=None)
 
@@ -37,18 +47,36 @@ def running() -> Job | None:
     return job if job is _thread.job and _thread.pid == os.getpid() else None
 
 
+def innermost() -> Job | None:
+    """Returns the job of the caller's latest open block, or else the running one."""
+    blocks = _open_blocks()
+    return blocks[-1].job if blocks else running()
+
+
+def open_block(job: Job) -> Block:
+    """A block needs no reset of the context, so it can end in another thread or out of order."""
+    block = Block(job, os.getpid())
+    _blocks.set((*_open_blocks(), block))
+    return block
+
+
+def _open_blocks() -> list[Block]:
+    return [block for block in _blocks.get() if block.job and block.pid == os.getpid()]
+
+
 @contextlib.contextmanager
 def naming(job: Job) -> Iterator[None]:
     if job.lease:
         _patch_http()
     before = _thread.job, _thread.pid
-    token = _context.set(job)
+    token, outer_blocks = _context.set(job), _blocks.set(())
     _thread.job, _thread.pid = job, os.getpid()
     try:
         yield
     finally:
         _thread.job, _thread.pid = before
         _context.reset(token)
+        _blocks.reset(outer_blocks)
 
 
 @functools.cache

@@ -1,0 +1,85 @@
+"""Calls the user's functions at the loss of a job."""
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+
+CALLBACK_WAIT = 5.0  # how long the end of a block waits for its callbacks
+
+log = logging.getLogger('fencerider')
+
+
+class Callback:
+    """A function that waits for a loss. A `with` block limits it to that block."""
+
+    def __init__(self, owner: Callbacks, function: Callable[[], object]) -> None:
+        self._owner, self._function = owner, function
+        self._thread: threading.Thread | None = None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        self._owner.remove([self])
+
+    def _start(self) -> None:
+        """The job's thread may be blocked, and the listener must not be."""
+        if not self._thread:
+            thread = threading.Thread(target=self._call, name='fencerider-callback', daemon=True)
+            try:
+                thread.start()
+                self._thread = thread
+            except RuntimeError:
+                log.exception('a callback of a lost job cannot start')
+
+    def _call(self) -> None:
+        try:
+            self._function()
+        except BaseException:
+            log.exception('a callback of a lost job has failed')
+
+
+class Callbacks:
+    """The callbacks of one job."""
+
+    def __init__(self, is_lost: Callable[[], bool]) -> None:
+        self._is_lost = is_lost
+        self._lock = threading.Lock()
+        self._all: list[Callback] = []
+        self._closed = False
+
+    def add(self, function: Callable[[], object]) -> Callback:
+        callback = Callback(self, function)
+        with self._lock:
+            if not self._closed:
+                self._all.append(callback)
+        self.start_if_lost()
+        return callback
+
+    def start_if_lost(self) -> None:
+        with self._lock:
+            if self._is_lost():
+                for callback in self._all:
+                    callback._start()
+
+    def remove(self, callbacks: list[Callback]) -> None:
+        """Waits for the callbacks that run, so that they do not hit later work."""
+        self.start_if_lost()  # the job can see its loss before the listener has come here
+        with self._lock:
+            self._all = [callback for callback in self._all if callback not in callbacks]
+        end = time.monotonic() + CALLBACK_WAIT
+        for thread in [callback._thread for callback in callbacks]:
+            if thread and thread is not threading.current_thread():
+                thread.join(max(0, end - time.monotonic()))
+                if thread.is_alive():
+                    log.warning('a callback of a lost job still runs after %g s', CALLBACK_WAIT)
+
+    def open(self) -> None:
+        self._closed = False
+
+    def close(self) -> None:
+        with self._lock:
+            self._closed, callbacks = True, list(self._all)
+        self.remove(callbacks)
