@@ -191,6 +191,7 @@ install_tools() {
   /usr/bin/python3 -c 'import pip' 2>/dev/null || want+=(python3-pip)
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || want+=(postgresql)
   /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || want+=(python3-psycopg2)
+  /usr/bin/python3 -c 'import django, gevent' 2>/dev/null || want+=(python3-django python3-gevent)
   ruby -e "require 'bunny'" 2>/dev/null || want+=(ruby ruby-bunny)
   [ -e /usr/lib/nginx/modules/ngx_http_lua_module.so ] || want+=(nginx-light libnginx-mod-http-lua)
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)

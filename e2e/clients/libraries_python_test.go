@@ -1,0 +1,148 @@
+package clients
+
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestLibraryForPythonWithoutServers(t *testing.T) {
+	t.Parallel()
+	harness.NeedsMake(t, "libraries that it installs")
+	leasetest.Needs(t, harness.Python, "-c", "import celery, pip")
+	for _, subject := range []string{"job", "silence", "task", "package"} {
+		t.Run(subject, func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.Command(harness.Python, "e2e/testdata/libraries/"+subject+"_test.py")
+			cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
+			harness.Must(t, cmd)
+		})
+	}
+}
+
+func TestLibraryForPythonTellsAStalledSidecarFromItsOwnPause(t *testing.T) {
+	t.Parallel()
+	x := newStage(t, harness.InstallLibrary(t, "pika"), libraryScenario{settings: []string{"FENCERIDER_TTL_DEFAULT=8s"}})
+	run, next := x.job("a")
+	events, _ := x.sidecar.Talks()
+
+	// Four heartbeats take longer than the 14 s of silence that end this lease.
+	require.NoError(t, syscall.Kill(run.Pid, syscall.SIGSTOP))
+	for range 4 {
+		harness.Until(t, events, "heartbeat")
+	}
+	require.NoError(t, syscall.Kill(run.Pid, syscall.SIGCONT))
+	x.writes(run, "a")
+	run.Do("check", "ok")
+
+	t.Cleanup(func() { _ = x.sidecar.Cmd.Process.Signal(syscall.SIGCONT) })
+	run.CancelledBy(func() { require.NoError(t, x.sidecar.Cmd.Process.Signal(syscall.SIGSTOP)) })
+	require.NoError(t, x.sidecar.Cmd.Process.Signal(syscall.SIGCONT))
+
+	x.isRefused(run, "a")
+	run.End()
+	x.writes(next(), "a")
+	x.checkStores()
+}
+
+func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
+	t.Parallel()
+	library, oneProcess := harness.InstallLibrary(t, "Celery"), []string{"-c", "1", "-l", "info"}
+
+	t.Run("dropped beside a running one", func(t *testing.T) {
+		t.Parallel()
+		x := newStage(t, library, libraryScenario{flags: oneProcess, env: []string{`WORKER_INSTALL={"stop": false}`}})
+		running, again := x.job("a")
+		lease := x.snapshot("leases")[0].(map[string]any)["lease_id"]
+		dropped := x.worker.Direct(harness.LibraryJob{Target: "b"})
+		x.workerSays(2, "] received")
+
+		running.CancelledBy(x.toBroker.Cut)
+
+		// Celery receives the two tasks again only after its first report.
+		x.workerSays(4, "] received")
+		leasetest.Eventually(t, "the dropped task is reported", func() bool { return len(x.snapshot("lost_jobs")) < 2 })
+		assert.Equal(t, []any{lease}, x.snapshot("lost_jobs"))
+		running.End()
+		for _, next := range []func() *harness.Run{again, dropped} {
+			next().End()
+		}
+		later, _ := x.job("b")
+		x.writes(later, "b")
+		x.checkStores()
+	})
+
+	t.Run("stopped while the sidecar is down", func(t *testing.T) {
+		t.Parallel()
+		x := newStage(t, library, libraryScenario{flags: oneProcess})
+		lost, again := x.job("a")
+
+		lost.CancelledBy(x.kill)
+		lost.End()
+		x.workerSays(1, "so its process exits")
+		x.startAgain()
+
+		again().End()
+		later, _ := x.job("a")
+		x.writes(later, "a")
+		x.checkStores()
+	})
+}
+
+func TestCeleryLineWorksOrWarnsWhereverItStands(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import gevent")
+	library := harness.InstallLibrary(t, "Celery")
+	library.Command[slices.Index(library.Command, "celery_worker")] = "celery_ways"
+	stops := func(x *stage) { replacesProcess(x, (*harness.Run).End) }
+	for name, c := range map[string]struct {
+		way, spawns, warning string
+		play                 func(x *stage)
+	}{
+		"behind gevent's patch":      {way: "gevent", play: keepsProcess},
+		"at the start of the worker": {way: "worker_init", play: stops},
+		"at the start of a process":  {way: "worker_process_init", play: stops, warning: "not called in the main process"},
+		"after the start":            {way: "worker_ready", warning: "after the pool has started"},
+		"in spawned processes":       {way: "import", spawns: "1", play: stops},
+		"before processes spawn":     {way: "worker_init", spawns: "1", warning: "no effect in a spawned process"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newStage(t, library, libraryScenario{
+				flags: []string{"-c", "1"}, env: []string{"WORKER_PLAIN=1", "WORKER_WAY=" + c.way, "FORKED_BY_MULTIPROCESSING=" + c.spawns},
+			})
+			if c.play != nil {
+				c.play(x)
+				x.checkStores()
+			}
+			if c.warning == "" {
+				assert.NotContains(t, x.worker.String(), "fencerider.install")
+			} else {
+				x.workerSays(1, c.warning)
+			}
+		})
+	}
+}
+
+// snapshot returns a list of the sidecar's current snapshot.
+func (x *stage) snapshot(field string) []any {
+	x.T.Helper()
+	events, conn := x.sidecar.Talks()
+	defer conn.Close()
+	list, _ := harness.Until(x.T, events, "snapshot")[field].([]any)
+	return list
+}
+
+// workerSays waits until the worker has logged a text at least that often.
+func (x *stage) workerSays(times int, text string) {
+	x.T.Helper()
+	leasetest.Eventually(x.T, "the worker says "+text, func() bool { return strings.Count(x.worker.String(), text) >= times })
+}

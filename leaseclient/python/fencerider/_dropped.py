@@ -1,0 +1,118 @@
+"""Tells the sidecar, from Celery's main process, which lost tasks do not run.
+
+When its connection ends, Celery drops the tasks that it has prefetched. A task can also end without being able
+to say so: its process dies, or the sidecar is down. The sidecar would keep the later jobs of such a key waiting.
+
+A task that may run is never reported here, since its own process reports it. The main process forks, so this
+module starts no thread and keeps no socket.
+"""
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import os
+import socket
+import threading
+import weakref
+from typing import TYPE_CHECKING
+
+from ._job import Job
+from ._listener import MAX_REMEMBERED, lines
+
+if TYPE_CHECKING:
+    from billiard.pool import ApplyResult
+    from celery.worker.consumer import Consumer
+    from celery.worker.request import Request
+
+DROPPED = 'fencerider_dropped'  # marks the request of a task that must not begin
+ROUND_PAUSE = 1.0  # between two looks at the sidecar's lost jobs
+ROUND_WAIT = 1.0  # for the sidecar's snapshot
+LAST_ROUNDS = 60  # without a lost job of this worker, since the sidecar can notice a loss late
+MAX_REPORTS = 100  # in one round; the sidecar reads further lines slowly
+
+
+class Reporter:
+    """Knows the leases of the tasks that one consumer has received."""
+
+    def __init__(self, consumer: Consumer) -> None:
+        self._consumer = consumer
+        self._lock = threading.Lock()  # some pools run the timer in a thread
+        self._requests: weakref.WeakKeyDictionary[Request, str] = weakref.WeakKeyDictionary()
+        # A lease is False if one of its tasks may be on its way to a process of the pool.
+        self._leases: collections.OrderedDict[str, bool] = collections.OrderedDict()
+        self._connection = self._rounds_left = 0
+        self._close_of_celery = consumer.on_close
+        consumer.on_close = self._close
+
+    def receive(self, request: Request) -> None:
+        lease = Job(request.request_dict).lease
+        if not lease:
+            return
+        with self._lock:
+            self._requests[request] = lease
+            self._leases.setdefault(lease, True)
+            self._leases.move_to_end(lease)
+            if len(self._leases) > MAX_REMEMBERED:
+                self._leases.popitem(last=False)
+
+    def _close(self) -> None:
+        with self._lock:
+            # The pool forgets the tasks that no process has accepted.
+            results = {request: _result_of(request) for request in self._requests} if self._has_processes() else {}
+        self._close_of_celery()
+        with self._lock:
+            for request, result in results.items():
+                self._sort(request, result)
+            self._connection, self._rounds_left = self._connection + 1, LAST_ROUNDS
+        self._round(self._connection)
+
+    def _sort(self, request: Request, result: ApplyResult | None) -> None:
+        """Finds out what the end of the connection has done to a task."""
+        if request._apply_result is None:
+            request.request_dict[DROPPED] = True  # in case that Celery still gives it to the pool
+            del self._requests[request]
+        elif result and not result.accepted() and not result.ready():
+            buffered = getattr(self._consumer.pool._pool, 'outbound_buffer', True)
+            lease = self._requests.pop(request)
+            if buffered or result._scheduled_for is not None:
+                self._leases[lease] = False
+
+    def _has_processes(self) -> bool:
+        from celery.concurrency.prefork import TaskPool
+
+        return isinstance(self._consumer.pool, TaskPool)
+
+    def _may_run(self, request: Request) -> bool:
+        if not self._has_processes():
+            return not (request.task.acks_late and request.acknowledged)
+        result = _result_of(request)
+        return request._apply_result is None or bool(result and not result.ready())
+
+    def _round(self, connection: int) -> None:
+        if connection != self._connection or not self._rounds_left or not self._leases:
+            return
+        with contextlib.suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as stream:
+            stream.settimeout(ROUND_WAIT)
+            stream.connect(os.environ.get('FENCERIDER_EVENTS_SOCKET', ''))
+            snapshot = json.loads(next(lines(stream, _give_up), b''))
+            stopped = self._stopped(snapshot.get('lost_jobs') or [])
+            stream.sendall(''.join(json.dumps({'ack': lease}) + '\n' for lease in stopped[:MAX_REPORTS]).encode())
+        self._consumer.timer.call_after(ROUND_PAUSE, self._round, (connection,))
+
+    def _stopped(self, lost: list[str]) -> list[str]:
+        """Several tasks can share a lease, and one report covers them all."""
+        with self._lock:
+            own = [lease for lease in lost if self._leases.get(lease)]
+            busy = {lease for request, lease in self._requests.items() if self._may_run(request)}
+            self._rounds_left = LAST_ROUNDS if own else self._rounds_left - 1
+        return [lease for lease in own if lease not in busy]
+
+
+def _result_of(request: Request) -> ApplyResult | None:
+    return request._apply_result and request._apply_result()
+
+
+def _give_up(timed_out: bool) -> None:
+    if timed_out:
+        raise TimeoutError

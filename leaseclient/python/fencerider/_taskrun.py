@@ -1,0 +1,121 @@
+"""One run of a Celery task, and the ways to stop it."""
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import functools
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NoReturn
+
+from . import _ambient, _children
+from ._job import Job
+
+if TYPE_CHECKING:
+    from celery import Task
+
+EXIT_CODE = 75  # EX_TEMPFAIL
+REPEAT_PAUSE = 0.1  # between two interruptions, while the task has not noticed one
+REJECTION = 'the task has lost its lease'
+
+running: contextvars.ContextVar[TaskRun | None] = contextvars.ContextVar('fencerider_task', default=None)
+
+
+class TaskRun:
+    """A task's body, and the result and links that Celery sends after it. Without a grace, it is not stopped.
+
+    The body is all that Celery calls: the task's function inside the `__call__` of its classes.
+    """
+
+    def __init__(self, job: Job, task: Task, grace: float | None) -> None:
+        self.job, self.task, self.request, self.grace = job, task, task.request, grace
+        self.in_body = False
+        self.ended = False
+        self._ending = threading.Lock()
+        self._thread = threading.get_ident()
+        self._scope = contextlib.ExitStack()
+        self._began = _children.ticks()
+        self._started: list[_children.Process] = []
+
+    def begin(self) -> None:
+        self._scope.callback(running.reset, running.set(self))
+        self._scope.enter_context(_ambient.naming(self.job))
+        self._scope.callback(self.job._end)
+        if self.grace is not None:
+            _handle_signal()
+        self.job._watch(self._start_stopping)
+
+    def end(self) -> None:
+        with self._ending:
+            self.ended = True
+        self._scope.close()
+
+    def run_body(self, body: Callable[[], object]) -> object:
+        from celery.exceptions import Reject
+
+        started = False
+        try:
+            try:
+                self.in_body = True
+                self.job.check()
+                started = True
+                result = body()
+            finally:
+                self.in_body = False
+            self.job.check()
+            return result
+        except BaseException as error:
+            if isinstance(error, (SystemExit, KeyboardInterrupt)) or not self.job.lost:
+                raise
+        if started:
+            self.exit_if_lost()
+        raise Reject(REJECTION, requeue=True)
+
+    def exit_if_lost(self) -> None:
+        if self.grace is not None and self.job.lost:
+            self.job._callbacks.close()
+            self._exit()
+
+    def _start_stopping(self) -> None:
+        if self.grace is not None:
+            threading.Thread(target=self._stop, args=(self.grace,), name='fencerider-stop', daemon=True).start()
+
+    def _stop(self, grace: float) -> None:
+        # An interrupted subprocess.run kills only its shell, whose children then have another parent.
+        self._started = _children.started_since(self._began)
+        end = time.monotonic() + grace
+        while not self.ended:
+            # Python misses a signal that arrives just before a call blocks.
+            if self._thread not in self.job._told:
+                signal.pthread_kill(self._thread, signal.SIGURG)
+            left = end - time.monotonic()
+            if left <= 0:
+                break
+            time.sleep(min(left, REPEAT_PAUSE))
+        with self._ending:  # keeps the process from taking its next task
+            if not self.ended:
+                self._exit()
+
+    def _exit(self) -> NoReturn:
+        """An interrupted task can leave threads, coroutines and half-read connections to the next one."""
+        try:
+            _children.kill(self._started + _children.started_since(self._began))
+            self.job._listener.forget(self.job._run)
+            os.write(2, f'fencerider: a task has lost {self.job.lease} and will run again, so its process exits\n'.encode())
+        finally:
+            os._exit(EXIT_CODE)
+
+
+@functools.cache
+def _handle_signal() -> None:
+    """SIGURG interrupts a blocked call. Neither Celery nor Python uses that signal."""
+    def interrupt(*_: object) -> None:
+        run = running.get()
+        # A second LeaseLost would cut the task's finally blocks short.
+        if run and run.in_body and run.grace is not None and threading.get_ident() not in run.job._told:
+            run.job.check()
+
+    signal.signal(signal.SIGURG, interrupt)

@@ -1,0 +1,103 @@
+"""Puts the library around Celery's tracer, the function that a worker calls for each task.
+
+Celery builds its tracers in each process, and again for each connection. A property of its base class sees
+them all, also those that were built before install.
+"""
+from __future__ import annotations
+
+import functools
+import threading
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from . import _ambient
+from ._taskrun import REJECTION, running
+
+if TYPE_CHECKING:
+    from celery import Task
+
+Request = dict[str, object]
+Tracer = Callable[[str, object, object, Request], object]  # takes the task's id, its arguments, and the request
+
+_lock = threading.Lock()
+_guarded_classes: weakref.WeakSet[type] = weakref.WeakSet()
+
+
+def intercept(replace: Callable[[Task, Tracer], Tracer]) -> None:
+    from celery.app.task import Task
+
+    class Intercepted:
+        def __get__(self, task: Task | None, _: object = None) -> Tracer | None:
+            tracer = None if task is None else vars(task).get('__trace__')
+            return replace(task, tracer) if tracer else None
+
+        def __set__(self, task: Task, tracer: Tracer | None) -> None:
+            vars(task).update(__trace__=tracer, _fencerider_trace=None)
+
+    Task.__trace__ = Intercepted()
+
+
+def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
+    """Returns a tracer that calls the task through TaskRun.run_body. The task's `run` stays as it is."""
+    from celery.app import trace
+
+    with _lock:
+        if trace.task_has_custom(task, '__call__'):
+            _guard_class(type(task))
+            return tracer
+        if not vars(task).get('_fencerider_trace'):
+            # A tracer keeps the `run` that it finds when it is built.
+            own = {'run': vars(task)['run']} if 'run' in vars(task) else {}
+            task.run = _guarded_run(task, task.run)
+            try:
+                task._fencerider_trace = trace.build_tracer(task.name, task, task.app.loader, hostname, app=task.app)
+            finally:
+                del task.run
+                vars(task).update(own)
+        built: Tracer = task._fencerider_trace
+        return built
+
+
+def rejection(task: Task) -> object:
+    """Returns what a tracer returns for a rejected task. No signal is sent, and no state is stored."""
+    from billiard.einfo import ExceptionInfo
+    from celery import states
+    from celery.app import trace
+    from celery.exceptions import Reject
+
+    try:
+        raise Reject(REJECTION, requeue=True)
+    except Reject as error:
+        trace.logger.warning('Task %s does not begin: %s', task.name, REJECTION)
+        return trace.trace_ok_t(ExceptionInfo(internal=True), trace.TraceInfo(states.REJECTED, error), None, None)
+
+
+def _guarded_run(task: Task, run: Callable[..., object]) -> Callable[..., object]:
+    @functools.wraps(run)
+    def call(*args: object, **kwargs: object) -> object:
+        return _call(task, functools.partial(run, *args, **kwargs))
+
+    return call
+
+
+def _guard_class(cls: type[Task]) -> None:
+    if cls in _guarded_classes:
+        return
+    own = vars(cls).get('__call__')
+
+    @functools.wraps(cls.__call__)
+    def call(task: Task, /, *args: object, **kwargs: object) -> object:
+        inner = own.__get__(task, type(task)) if own else super(cls, task).__call__
+        return _call(task, functools.partial(inner, *args, **kwargs))
+
+    cls.__call__ = call
+    _guarded_classes.add(cls)
+
+
+def _call(task: Task, body: Callable[[], object]) -> object:
+    run = running.get()
+    # A task can also be called as a function, by another task or by a hook.
+    if not run or run.task is not task or run.in_body or run.job is not _ambient.running():
+        return body()
+    return run.run_body(body)
