@@ -33,3 +33,13 @@ func TestReadersOfOneUserLeavePlacesToOthers(t *testing.T) {
 		t.Errorf("places that nobody has: %v", h.onSocket)
 	}
 }
+
+func TestEachProcessOfALargePoolHasAPlace(t *testing.T) {
+	h := newHub(zap.NewNop(), 0, func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
+	const processes, mainProcess, supervisor = 1024, 1, 1
+	for n := range processes + mainProcess + supervisor {
+		if _, ok := h.take(1001, nil); !ok {
+			t.Fatalf("only %d readers", n)
+		}
+	}
+}
