@@ -1,0 +1,58 @@
+package manual
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestRecipeForDjangoCancelsItsStatementAndChecksItsToken(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import celery, django, psycopg2")
+	x, database := newTerminal(t), harness.Postgres(t)
+	query := func(sql string) string {
+		return strings.TrimSpace(harness.Must(t, exec.Command("psql", database, "-XAtc", sql)))
+	}
+	becomes := func(sql, want string) {
+		leasetest.Eventually(t, sql+" gives "+want, func() bool { return query(sql) == want })
+	}
+	pack := func(order string) {
+		require.NoError(t, x.Channel.Publish("", x.Queue, false, false, amqp091.Publishing{
+			ContentType: "application/json", ContentEncoding: "utf-8", Body: []byte(`[[],{"order_id":"` + order + `"},{}]`),
+			Headers: amqp091.Table{"task": "shop.pack", "id": "task-" + order},
+		}))
+	}
+	query(`CREATE TABLE orders (id text, token bigint, packed int DEFAULT 0);
+		INSERT INTO orders VALUES ('slow', 0), ('overtaken', 9000000000000000000)`)
+	_, recipe, _ := strings.Cut(x.read("docs/rabbitmq-alone.md"), "```python\n")
+	recipe, _, _ = strings.Cut(recipe, "```")
+	x.write("recipe.py", recipe)
+	x.write("shop.py", x.read("e2e/testdata/libraries/django_worker.py"))
+	x.write("policy.yaml", `version: 2
+rabbit: {unmatched: pass, acks: [{queue: jobs, key: order_id}]}`)
+	x.write("slow", "")
+	x.env = append(x.env, "AMQP_URL="+x.AMQP.String(), "DATABASE_URL="+database, "PYTHONPATH=leaseclient/python",
+		"FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LEND_WAIT=1s")
+	worker := x.start("exec fencerider dev --policy policy.yaml -- " + harness.Python +
+		" -m celery -A shop worker -c 1 -l info --without-mingle --without-gossip --without-heartbeat")
+
+	pack("slow")
+	const sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+	becomes(sleepers, "1")
+	x.start("fencerider dev revoke").ends(0)
+
+	becomes(sleepers, "0")
+	worker.says("the statement of 3600 s has ended", "shop.pack[task-slow] succeeded")
+	assert.Equal(t, "1", query("SELECT packed FROM orders WHERE id = 'slow'"))
+
+	pack("overtaken")
+	worker.says("shop.pack[task-overtaken] succeeded")
+	assert.Equal(t, "0", query("SELECT packed FROM orders WHERE id = 'overtaken'"))
+}
