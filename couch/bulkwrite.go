@@ -65,7 +65,9 @@ func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) e
 			row.err = h.ask(r, req, row.write, req.class.Database, row.id, doc)
 		}
 	}
-	h.chooseLeases(r, req, fenced(rows))
+	if err := h.chooseLeases(r, req, fenced(rows)); err != nil {
+		return err
+	}
 	for _, row := range fenced(rows) {
 		if v := row.write.decision.Verdict; v == policy.Off || v == policy.Pass {
 			row.err = row.unfence()

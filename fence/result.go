@@ -30,6 +30,11 @@ func ResultOf(err error) WriteResult {
 	return v
 }
 
+// LostLease returns the refusal of a write under a lease that the sidecar knows to be lost.
+func LostLease(ref leaseclient.Ref) error {
+	return withRef(&leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}, ref)
+}
+
 // presented is an error with the lease that the refused write presented. Its text
 // is the error's alone.
 type presented struct {

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
@@ -68,7 +69,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 		})
 	}
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
-	out.Waiting = longestWait(out)
+	out.Waiting = cmp.Or(longestWait(out), s.jobs.Awaited())
 	out.NoConsumerMS = s.noConsumer.shown().Milliseconds()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.untoldReleases()

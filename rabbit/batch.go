@@ -25,7 +25,8 @@ type batch struct {
 	groups   []*group
 	// completed counts the groups whose Begin has returned.
 	completed int
-	// forJobs is set when a refusal or the end of the connection could make a job run again.
+	// forJobs is set when a refusal or the end of the connection could make a job run again, or lose a message without a
+	// confirm.
 	forJobs bool
 	// deadline is when the batch stops retrying Begins that the store accepts too late.
 	deadline time.Time

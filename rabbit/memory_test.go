@@ -153,7 +153,7 @@ func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 		memory := budget.New(budget.Small)
 		memory.Open().Add(budget.Small)
 		s := &Server{opts: Options{Timeout: time.Second}}
-		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context()}
+		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context(), intake: &intake{}}
 		start := time.Now()
 		s.alarmSeen.Store(start.Add(time.Minute).UnixNano())
 		_, err := c.reserve(1, true)
@@ -170,4 +170,19 @@ func TestLargeUnfencedMessageReturnsItsMemoryOnceItIsWritten(t *testing.T) {
 	d.worker.put(publishFrames(1, "", "q", filler[:2*keptWriteBytes]))
 	d.broker.until(wire.BasicPublish)
 	leasetest.Eventually(t, "the budget is empty", func() bool { return memory.Status().Writes == 0 })
+}
+
+func TestMessageIsNotDroppedForMemoryThatAWaitingDocumentHolds(t *testing.T) {
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		memory := budget.New(budget.Small)
+		memory.Open().Add(budget.Small)
+		s := &Server{opts: Options{Timeout: time.Second}}
+		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context()}
+		c.intake = &intake{asked: []*barrier{{forMark: true}}}
+
+		_, err := c.reserve(1, true)
+
+		assert.NoError(t, err)
+	})
 }

@@ -20,6 +20,7 @@
 //   - A writer sends before not_after, and another settler after it.
 //   - A job begins when the writes of earlier leases have arrived.
 //   - No run of a job writes after another worker has had its target.
+//   - Half of the runs publish without confirms. If such a message is given up, no later document passes under its lease.
 //   - After the last fault, a job of every target is completed within 30 s, and no write of
 //     a job is refused from then on.
 //

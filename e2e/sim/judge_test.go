@@ -144,11 +144,14 @@ func (j *judge) arrives(s fence.Stamp, runID string) {
 }
 
 // toldStored checks an answer 201.
-func (j *judge) toldStored(r *run, id, rev string) {
+func (j *judge) toldStored(r *run, by *sidecar, id, rev string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	d := j.couch.Docs[id]
 	j.check(d != nil && d.Nodes[rev] != nil && string(d.Nodes[rev].Body["run"]) == `"`+r.id+`"`, "%s is told of revision %s of %s, which it has not written", r.id, rev, id)
+	if d != nil && d.Nodes[rev] != nil && r.gaveUpAt == by {
+		j.check(d.Nodes[rev].Stamp.LeaseID != r.gaveUpLease, "the mark of %s outlives its message", r.id)
+	}
 }
 
 func (j *judge) settled(by string, e leaseclient.Entry, o leaseclient.Outcome) {

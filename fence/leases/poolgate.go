@@ -21,7 +21,7 @@ type pooledGate struct {
 
 // Begin implements [fence.Gate].
 func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
-	as, err := g.Gate.Begin(ctx, ref, commits)
+	as, err := g.beginUnlessGivenUp(ctx, ref, commits)
 	if leaseclient.CodeOf(err) != leaseclient.CodeLost {
 		return as, err
 	}
@@ -36,6 +36,32 @@ func (g pooledGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []le
 		Code: leaseclient.CodeConflict, Op: "begin", RetryAfter: time.Second,
 		Detail: "the lease that was acquired for this write has ended; nothing was written", Err: err,
 	}
+}
+
+// beginUnlessGivenUp refuses a lease that was given up, without a call to the store.
+func (g pooledGate) beginUnlessGivenUp(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+	g.m.mu.Lock()
+	l := g.m.byID[ref.LeaseID]
+	givenUp := l != nil && l.givenUp
+	g.m.mu.Unlock()
+	if givenUp {
+		return nil, fence.LostLease(ref)
+	}
+	return g.Gate.Begin(ctx, ref, commits)
+}
+
+// GiveUp reports whether a lease is lost. If so, the gate refuses every further write under it. The store may not: a keeper
+// stops a margin before the expiry, and a renewal without a reply may have succeeded. Only the store decides about a lease
+// that the manager does not keep.
+func (m *Manager) GiveUp(ref leaseclient.Ref) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[ref.LeaseID]
+	if l == nil || !l.lost() {
+		return false
+	}
+	l.givenUp = true
+	return true
 }
 
 // noteRefused records that the store has refused a write with lease_lost. It reports whether the pool has handed the

@@ -1,0 +1,31 @@
+package leases
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestGateRefusesALeaseThatIsGivenUpAlthoughTheStoreAcceptsIt(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		keeper := s.keeps("own")
+		ref := keeper.Ref()
+		begin := func() error {
+			_, err := s.Gate(failingGate{}).Begin(t.Context(), ref, nil)
+			return err
+		}
+		assert.False(t, s.GiveUp(leaseclient.Ref{LeaseID: "unknown"}), "a lease of another process")
+		assert.False(t, s.GiveUp(ref), "a lease that is held")
+		assert.NoError(t, begin())
+
+		s.Keeper(ref.LeaseID).Stop(leaseclient.LossBackendUnavailable)
+
+		assert.True(t, s.GiveUp(ref), "a lease that is lost")
+		refusal := fence.ResultOf(begin())
+		assert.Equal(t, leaseclient.CodeLost, refusal.Code)
+		assert.Equal(t, ref, refusal.Ref)
+	})
+}

@@ -1,0 +1,184 @@
+package rabbit
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/settle"
+)
+
+// markCheck is the interval at which a waiting document checks whether it must still wait.
+const markCheck = 50 * time.Millisecond
+
+// unconfirmedMessage is a publish without a confirm that the client reader has read.
+type unconfirmedMessage struct {
+	publish *settle.Message
+	// decided is closed when the message is accepted or refused.
+	decided chan struct{}
+	// needs is the result of [connParams.leaseNeededBy]. The first document that finds the message sets it.
+	once  sync.Once
+	needs func(leaseclient.Ref) bool
+}
+
+// leaseNeededBy returns a function that reports whether a message may need a lease. The loop may not have reached the
+// message yet, so the function has no effect on the jobs.
+func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool {
+	d, err := (&resolver{connParams: t}).askPolicy(p)
+	fenced := err == nil && (d.Verdict == policy.Fenced || d.Verdict == policy.InHand || d.Verdict == policy.SingleLease)
+	var ofJob leaseclient.Identity
+	if t.opts.Policy().AnyWithJob() {
+		if of := t.runOf(p); of != nil && of.WithJob {
+			ofJob = of.Ref.Identity
+		}
+	}
+	named := directivesOf(p).lease
+	return func(ref leaseclient.Ref) bool {
+		switch {
+		case !fenced:
+			return ref.Identity == ofJob
+		case named != "" && ref.LeaseID != "":
+			return named == ref.LeaseID || d.OnWrite && d.Fits(ref.Identity)
+		}
+		return ref.Identity == ofJob || d.Fits(ref.Identity)
+	}
+}
+
+// markWait is the wait of one request to CouchDB.
+type markWait struct {
+	opts *Options
+	// leases are those of the request's documents, without the leases that were lost during the wait.
+	leases []leaseclient.Ref
+	// ticks is nil until the first wait. waited is set by the first tick, and hide ends the entry in the status.
+	ticks  *time.Ticker
+	waited bool
+	hide   func()
+}
+
+// AwaitUnconfirmed returns when the messages that were sent without confirms, and that may need one of the leases, are
+// decided. A lease without an id is one that the caller acquires afterwards. The wait for a lease ends when that lease is
+// lost, since the gate then refuses it. waited reports whether the wait took noticeable time. The error is that of ctx.
+func (s *Server) AwaitUnconfirmed(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
+	w := &markWait{opts: &s.opts, leases: slices.Clone(leases)}
+	defer w.end()
+	barriers := make(map[*conn]*barrier)
+	s.mu.Lock()
+	for c := range s.conns {
+		if m := c.intake.addMarkBarrier(); m != nil {
+			barriers[c] = m
+		}
+	}
+	s.mu.Unlock()
+	for c, m := range barriers {
+		if err := w.awaitConnection(ctx, c, m); err != nil {
+			return true, err
+		}
+	}
+	return w.waited, nil
+}
+
+// awaitConnection waits until a connection is read up to a barrier, and then for its messages of the leases.
+func (w *markWait) awaitConnection(ctx context.Context, c *conn, m *barrier) error {
+	if err := w.await(ctx, c, m.passed, c.mayHideMessageOf); err != nil {
+		return err
+	}
+	for _, m := range c.intake.undecidedMessages() {
+		m.once.Do(func() { m.needs = c.leaseNeededBy(m.publish) })
+		needs := func(ref leaseclient.Ref) bool { return m.needs(ref) && c.mayUse(ref) }
+		if err := w.await(ctx, c, m.decided, needs); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// await waits for an event of a connection, as long as the event concerns one of the leases.
+func (w *markWait) await(ctx context.Context, c *conn, event <-chan struct{}, concerns func(leaseclient.Ref) bool) error {
+	for slices.ContainsFunc(w.leases, concerns) {
+		if w.ticks == nil {
+			w.ticks = time.NewTicker(markCheck)
+		}
+		select {
+		case <-event:
+			return nil
+		case <-c.done:
+			return nil
+		case <-w.ticks.C:
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if !w.waited && w.opts.Jobs != nil {
+			w.hide = w.opts.Jobs.WaitsFor("an earlier message without a confirm")
+		}
+		w.waited = true
+		if w.opts.GiveUp != nil {
+			w.leases = slices.DeleteFunc(w.leases, w.opts.GiveUp)
+		}
+	}
+	return nil
+}
+
+// end releases the ticker, and takes the wait out of the status.
+func (w *markWait) end() {
+	if w.ticks != nil {
+		w.ticks.Stop()
+	}
+	if w.hide != nil {
+		w.hide()
+	}
+}
+
+// mayUse reports whether the connection's worker may use a lease.
+func (c *conn) mayUse(ref leaseclient.Ref) bool {
+	worker := c.intake.loggedIn()
+	return worker == nil || worker.May(ref.Identity)
+}
+
+// mayHideMessageOf reports whether a document waits for the unread bytes of the connection. If the reader waits for the loop,
+// that is so only after a publish without a confirm. So a worker with confirms is not held up by the channel of its consumer.
+func (c *conn) mayHideMessageOf(ref leaseclient.Ref) bool {
+	readsOn := len(c.batches) < cap(c.batches)
+	return c.mayUse(ref) && (readsOn || c.intake.hasOmittedConfirms())
+}
+
+// addMarkBarrier sets a barrier that is passed when the bytes before it are read. It returns nil if the connection can have no
+// publish without a confirm.
+func (in *intake) addMarkBarrier() *barrier {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.plain) == 0 && len(in.unconfirmed) == 0 {
+		return nil
+	}
+	// A reader that stands still would collect a barrier for each request. The latest barrier can move, unless the reader
+	// is placing it.
+	if n := len(in.asked); n > in.placing && in.asked[n-1].forMark {
+		in.asked[n-1].bytes = in.boundOfSent()
+		return in.asked[n-1]
+	}
+	return in.ask(&barrier{forMark: true})
+}
+
+// undecidedMessages returns the publishes without a confirm that were read, and are not decided.
+func (in *intake) undecidedMessages() []*unconfirmedMessage {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return slices.Clone(in.unconfirmed)
+}
+
+// hasOmittedConfirms reports whether the connection has had a publish without a confirm.
+func (in *intake) hasOmittedConfirms() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.omitsConfirms
+}
+
+// holdsUpMark reports whether a document may wait for the connection's unread bytes.
+func (in *intake) holdsUpMark() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return slices.ContainsFunc(in.asked, func(m *barrier) bool { return m.forMark })
+}

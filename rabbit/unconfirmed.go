@@ -1,0 +1,99 @@
+package rabbit
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// A worker takes a message without a confirm as sent, and may record that in a document, the mark. A later run that finds
+// the mark sends nothing. So such a message is given up only together with its lease, and the mark waits for the message
+// (marks.go).
+
+// retryPause is the pause before the next Begin of a message without a confirm.
+const retryPause = 250 * time.Millisecond
+
+// isPlain reports whether a channel is open, and has neither confirms nor transactions.
+func isPlain(ch *session.Channel) bool {
+	return ch != nil && !ch.Ended() && !ch.Transacted() && !ch.Confirms()
+}
+
+// lacksConfirm reports whether a command is a publish that must not be refused for a temporary reason.
+func (l *loop) lacksConfirm(cmd command) bool {
+	return l.opts.GiveUp != nil && cmd.unconfirmed != nil
+}
+
+// waitsWithLease reports whether the next command of a group gets another Begin in place of its refusal.
+func (l *loop) waitsWithLease(b *batch, g *group) bool {
+	i := g.pending()[0]
+	cmd, adm := b.commands[i], &b.admissions[i]
+	code := leaseclient.CodeOf(adm.err)
+	// At a Begin, lease_conflict means that the lease has ended.
+	temporary := code.Info().Retryable && code != leaseclient.CodeConflict
+	if !temporary || !l.lacksConfirm(cmd) {
+		return false
+	}
+	canBeSent := isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
+	return canBeSent && !l.opts.GiveUp(adm.ref)
+}
+
+// awaitAdmission is [loop.awaitBegin], which it repeats for a message without a confirm until that message is accepted, is
+// refused for good, or has lost its lease.
+func (l *loop) awaitAdmission(b *batch, g *group) {
+	if g.withdrawn && slices.ContainsFunc(b.commands, l.lacksConfirm) {
+		l.awaitUnblocked() // an alarm may have begun while an earlier message of the batch was waiting
+	}
+	if l.awaitBegin(b, g); !l.waitsWithLease(b, g) {
+		return
+	}
+	if l.opts.Jobs != nil {
+		defer l.opts.Jobs.WaitsFor("the lease store")()
+	}
+	for again := true; again; again = l.waitsWithLease(b, g) {
+		l.makeRoom(b, g)
+		g.reset(b)
+		for _, i := range g.pending() {
+			b.admissions[i].commit.Once = false // the store may have seen the commit
+		}
+		l.awaitWithin(retryPause, func() bool { return false })
+		l.awaitUnblocked()
+		b.deadline = l.host.now().Add(l.opts.Timeout)
+		l.awaitBegin(b, g)
+	}
+}
+
+// noteUnconfirmed follows the modes of the channels, and lists the publishes without a confirm. in.mu must be held.
+func (in *intake) noteUnconfirmed(read []command) {
+	for i, cmd := range read {
+		switch cmd.method {
+		case wire.ChannelOpen:
+			if in.plain == nil {
+				in.plain = make(map[uint16]bool)
+			}
+			in.plain[cmd.channel] = true
+		case wire.ConfirmSelect, wire.TxSelect, wire.ChannelClose, wire.ChannelCloseOK:
+			delete(in.plain, cmd.channel)
+		case wire.BasicPublish:
+			if in.plain[cmd.channel] {
+				read[i].unconfirmed = &unconfirmedMessage{publish: cmd.publish, decided: make(chan struct{})}
+				in.unconfirmed, in.omitsConfirms = append(in.unconfirmed, read[i].unconfirmed), true
+			}
+		}
+	}
+}
+
+// noteDecided ends the wait for a publish without a confirm. m may be nil.
+func (in *intake) noteDecided(m *unconfirmedMessage) {
+	if m == nil {
+		return
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	close(m.decided)
+	i := slices.Index(in.unconfirmed, m) // usually zero
+	in.unconfirmed[i] = in.unconfirmed[0]
+	in.unconfirmed[0], in.unconfirmed = nil, in.unconfirmed[1:]
+}

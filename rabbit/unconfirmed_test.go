@@ -1,0 +1,202 @@
+package rabbit
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// outage is a connection without confirms whose worker holds the leases of x, y and z. The lease store refuses the commits of x
+// with a code, until the outage is over.
+type outage struct {
+	*dialogue
+	jobs *otherJobs
+	// refusals counts the refused Begins.
+	refusals        atomic.Int64
+	over, leaseLost atomic.Bool
+}
+
+func newOutage(t *testing.T, code leaseclient.Code) *outage {
+	o := &outage{jobs: &otherJobs{}}
+	gate := &fencetest.Gate{Refuse: func(ref leaseclient.Ref, _ []leaseclient.Commit) error {
+		if ref.Identity.TargetID != "x" || o.over.Load() {
+			return nil
+		}
+		o.refusals.Add(1)
+		return &leaseclient.Error{Code: code, Op: "begin"}
+	}}
+	giveUp := func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
+	o.dialogue = newScripted(t, script{
+		policy: rabbitPolicy(t, `{rules: [{exchange: "", routing_key: free, fence: off}, `+byRoutingKey+"]}"),
+		leases: leasesOf("x", "y", "z"), gate: gate,
+		options: func(options *Options) { options.Jobs, options.GiveUp = o.jobs, giveUp },
+	}).opened()
+	return o
+}
+
+// holdsMessages sends messages of which the first is for x, and returns when the store has refused that one twice.
+func (o *outage) holdsMessages(frames ...[]byte) {
+	o.worker.put(frames...)
+	leasetest.Eventually(o.t, "the Begin is repeated", func() bool { return o.refusals.Load() > 1 })
+}
+
+// holdsDocument reports whether a document of a target waits. Its request has ended, which only a document that waits notices.
+func (o *outage) holdsDocument(target string) bool {
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	_, err := o.server.AwaitUnconfirmed(ended, []leaseclient.Ref{fencetest.Ref(target, 1)})
+	return err != nil
+}
+
+// passesDocument returns when a document of a target has passed.
+func (o *outage) passesDocument(target string) {
+	o.t.Helper()
+	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
+	defer cancel()
+	_, err := o.server.AwaitUnconfirmed(ctx, []leaseclient.Ref{fencetest.Ref(target, 1)})
+	require.NoError(o.t, err, "the document of %s", target)
+}
+
+func TestMessageWithoutAConfirmOutlastsEachTemporaryRefusal(t *testing.T) {
+	t.Parallel()
+	for _, code := range []leaseclient.Code{
+		leaseclient.CodeUnavailable, leaseclient.CodeOutcomeUnknown, leaseclient.CodeDeadlineExceeded, leaseclient.CodeRateLimited,
+	} {
+		t.Run(string(code), func(t *testing.T) {
+			t.Parallel()
+			o := newOutage(t, code)
+			o.holdsMessages(message("x"), message("y"))
+
+			o.over.Store(true)
+
+			for _, want := range []string{"x", "y"} {
+				p, err := wire.ParsePublish(o.broker.until(wire.BasicPublish).Payload())
+				require.NoError(t, err)
+				assert.Equal(t, want, p.RoutingKey)
+			}
+			assert.Empty(t, o.jobs.failures())
+		})
+	}
+}
+
+func TestMessageWithoutAConfirmIsGivenUpWithItsLease(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.holdsMessages(message("x"))
+
+	o.leaseLost.Store(true)
+
+	o.worker.until(wire.ChannelClose)
+	o.passesDocument("x")
+}
+
+func TestMessageWithoutAConfirmGetsAFinalRefusalAtOnce(t *testing.T) {
+	t.Parallel()
+	for _, code := range []leaseclient.Code{leaseclient.CodeLost, leaseclient.CodeConflict, leaseclient.CodeTooLarge} {
+		o := newOutage(t, code)
+
+		assert.Contains(t, o.sends(message("x")).String(), "worker channel.close 1", code)
+		assert.EqualValues(t, 1, o.refusals.Load(), code)
+	}
+}
+
+func TestMessageWithAConfirmGetsItsTemporaryRefusal(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+
+	assert.Contains(t, o.sends(selectFrame(1), message("x")).String(), "worker basic.nack 1 1")
+}
+
+func TestDocumentWaitsOnlyForTheMessagesOfItsLease(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.holdsMessages(message("x"), message("free"))
+
+	o.worker.put(message("y")) // the loop does not reach this message
+
+	assert.True(t, o.holdsDocument("x"), "the document of x")
+	assert.True(t, o.holdsDocument("y"), "the document of y")
+	o.passesDocument("z")
+
+	o.over.Store(true)
+
+	o.passesDocument("y")
+	assert.Len(t, o.gate.Begun(), 2, "the accepted Begins")
+}
+
+// fillsReadAhead sends commands one by one, until the client reader waits for the loop.
+func (o *outage) fillsReadAhead(frames []byte) {
+	var c *conn
+	o.server.mu.Lock()
+	for c = range o.server.conns {
+		break
+	}
+	o.server.mu.Unlock()
+	for range readAhead + 1 {
+		before := readBy(c.intake)
+		o.worker.put(frames)
+		leasetest.Eventually(o.t, "the command is read", func() bool { return readBy(c.intake) > before })
+	}
+}
+
+func readBy(in *intake) int64 {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.read
+}
+
+func TestDocumentWaitsForMessagesThatAreNotRead(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.holdsMessages(message("x"))
+	o.fillsReadAhead(message("x"))
+
+	o.worker.put(message("z"))
+
+	assert.True(t, o.holdsDocument("z"))
+
+	o.over.Store(true)
+
+	o.passesDocument("z")
+	ofZ := func(cm leaseclient.Commit) bool { return cm.Target == " z" }
+	assert.True(t, slices.ContainsFunc(slices.Concat(o.gate.Begun()...), ofZ), "the message for z is accepted")
+}
+
+func TestDocumentOfAWorkerWithConfirmsWaitsForNoMessage(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.sends(selectFrame(1), openFrame(2))
+	stalled := make(chan struct{})
+	o.gate.Delay = func(context.Context, leaseclient.Ref) { o.refusals.Store(2); <-stalled }
+	defer close(stalled)
+	o.holdsMessages(message("x"))
+
+	o.passesDocument("x")
+
+	o.fillsReadAhead(message("x"))
+
+	o.passesDocument("x")
+}
+
+func TestDocumentStopsWaitingWhenItsLeaseIsLost(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.broker.put(wire.AppendMethod(nil, 0, wire.ConnectionBlocked, []byte{0}))
+	o.sends()
+	o.worker.put(message("x"))
+	require.True(t, o.holdsDocument("x"))
+
+	o.leaseLost.Store(true)
+
+	o.passesDocument("x")
+	assert.Zero(t, o.refusals.Load(), "the message still waits for the broker")
+}
