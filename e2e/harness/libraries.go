@@ -20,6 +20,7 @@ import (
 //	wait          says "waiting", and "cancelled" when the library cancels the job
 //	check         says "ok" or "cancelled"
 //	write TARGET  sends a document and a message, even if the job is cancelled, and says the document's status
+//	send TARGET Q sends only a message, to the queue Q; only Celery knows this command
 //	ack           acknowledges the job, and goes on
 //	close         closes the job's channel, and says "cancelled" when the library cancels the job
 //
@@ -38,11 +39,17 @@ var Libraries = []string{"pika", "aio-pika", "Celery", "Node", "Go"}
 // FENCERIDER_TEST_LIBRARIES, which then take the place of the checkout.
 func InstallLibrary(t testing.TB, name string) Library {
 	t.Helper()
+	return InstallLibraryFor(t, name, ".")
+}
+
+// InstallLibraryFor installs the present library for the worker of another checkout, such as that of a release.
+func InstallLibraryFor(t testing.TB, name, source string) Library {
+	t.Helper()
 	NeedsMake(t, "libraries that it installs")
 	root, err := os.Getwd()
 	require.NoError(t, err)
 	l := Library{Name: name, dir: t.TempDir()}
-	require.NoError(t, os.CopyFS(l.dir, os.DirFS("e2e/testdata/libraries")))
+	require.NoError(t, os.CopyFS(l.dir, os.DirFS(filepath.Join(source, "e2e/testdata/libraries"))))
 
 	const pip = Python + " -m pip install --no-index --no-cache-dir --target . "
 	const npm = "echo {} >package.json; npm install --offline --no-audit --no-fund "
