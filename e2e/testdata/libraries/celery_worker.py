@@ -60,6 +60,9 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     job.check()
                 case ['write', target]:
                     answer = write(result(target, headers))
+                case ['send', target, queue]:
+                    with app.producer_or_acquire() as producer:  # its connection is open, so the message can overtake the loss
+                        producer.publish(result(target, headers), routing_key=queue, content_type='application/json', retry=True)
                 case ['return']:  # goes on where Celery sends a task's links
                     director.say('ok')
                     signals.task_success.connect(lambda **_: obey(director, headers), weak=False)
@@ -70,6 +73,9 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     return
         except fencerider.LeaseLost:
             answer = 'cancelled'
+        except Exception:
+            director.socket.shutdown(socket.SHUT_RDWR)  # Celery keeps the traceback, and so the socket
+            raise
         director.say(answer)
 
 

@@ -21,13 +21,15 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
         later(lambda: tags and channel.basic_ack(tags.pop()))
 
     source = None if PLAIN else body.get('own', properties.headers)
-    with contextlib.suppress(fencerider.LeaseLost), fencerider.Job(source) as job:
+    with contextlib.suppress(fencerider.LeaseLost), fencerider.Job(source) as job, contextlib.ExitStack() as closing:
         if 'director' not in body:
             document = result(body['target'], headers)
             put(document, job.http)
             later(lambda: channel.basic_publish('', QUEUE, document, pika.BasicProperties(headers=job.amqp)))
         else:
             director = Director(body, headers)
+            closing.callback(director.socket.close)
+            closing.callback(director.lines.close)
             while command := director.next():
                 answer = 'ok'
                 try:

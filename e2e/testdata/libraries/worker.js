@@ -24,9 +24,10 @@ async function work (channel, message) {
   const body = JSON.parse(message.content.toString())
   const by = message.properties.headers?.['x-fencerider-job-token'] ?? '0'
   let acknowledged = false
+  const director = new net.Socket()
   await fencerider.run(WORKER_PLAIN ? null : body.own ?? message, async (job) => {
     if (!body.director) return write(channel, job, { target: body.target, by })
-    const director = net.connect(Number(body.director), '127.0.0.1')
+    director.connect(Number(body.director), '127.0.0.1')
     const wait = () => sleep(3600_000, 'ok', { signal: job.signal }).catch(() => 'cancelled')
     director.write(`${process.pid} ${by}\n`)
     for await (const line of readline.createInterface({ input: director })) {
@@ -52,6 +53,7 @@ async function work (channel, message) {
       director.write(answer + '\n')
     }
   }).catch(console.log)
+  director.destroy()
   if (!acknowledged) channel.ack(message)
 }
 
