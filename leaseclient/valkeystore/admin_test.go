@@ -211,7 +211,7 @@ func TestRevokeRacesRenewAndRelease(t *testing.T) {
 		if (released == nil) == (revoked == nil) {
 			t.Fatalf("round %d: released %v, revoked %v", i, released, revoked)
 		}
-		state := f.hash(t, f.shardKey(t, "lid:"+l.LeaseID, id))["state"]
+		state := f.evidenceState(t, l)
 		if want := map[bool]string{true: "revoked", false: "released"}[revoked == nil]; state != want || f.exists(t, f.key(t, "lease", id)) {
 			t.Fatalf("round %d: the store holds %s, want %s", i, state, want)
 		}

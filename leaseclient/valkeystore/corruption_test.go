@@ -81,8 +81,16 @@ func newWhole(t *testing.T) *whole {
 	w.end(t, w.released, "", leaseclient.OutcomeConfirmed, "done")
 	w.end(t, w.released, "", leaseclient.OutcomeQuarantined, "aside")
 	w.releasing = releaseRequest(w.released)
-	_, err := w.Release(t.Context(), w.releasing)
+	// The released lease gets whole evidence, as releases up to v0.10.0 leave it. Short evidence has a test of its own.
+	evidence := w.shardKey(t, "lid:"+w.released.LeaseID, w.id)
+	fields := w.hash(t, evidence)
+	released, err := w.Release(t.Context(), w.releasing)
 	require.NoError(t, err)
+	fields["state"], fields["ended_at"] = "released", strconv.FormatInt(int64(released.Now), 10)
+	for name, value := range fields {
+		w.raw(t, "HSET", evidence, name, value)
+	}
+	w.raw(t, "HDEL", evidence, "identity", "row")
 	w.forced = w.acquire(t, w.id, "one").Lease
 	w.forcing = invalidateRequest(w.forced, leaseclient.StateReleased)
 	_, err = w.Invalidate(t.Context(), w.forcing)

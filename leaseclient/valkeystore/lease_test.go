@@ -364,10 +364,9 @@ func TestReleaseKeepsEvidence(t *testing.T) {
 	if f.exists(t, f.key(t, "lease", id)) {
 		t.Error("the record is still there")
 	}
-	ev := f.hash(t, f.shardKey(t, "lid:"+a.Lease.LeaseID, id))
-	if ev["state"] != "released" || ev["ended_at"] != strconv.FormatInt(int64(first.Now), 10) {
-		t.Errorf("evidence %v", ev)
-	}
+	row := strings.Fields(f.hash(t, f.shardKey(t, "lid:"+a.Lease.LeaseID, id))["row"])
+	require.Contains(t, row, a.Lease.LeaseID, "the evidence")
+	assert.Equal(t, strconv.FormatInt(int64(first.Now), 10), row[4], "the end in the evidence")
 	if n, _ := f.raw(t, "LLEN", f.key(t, "hist", id)).AsInt64(); n != 1 {
 		t.Errorf("history has %d entries", n)
 	}
@@ -439,7 +438,7 @@ func TestEvidenceThatIsCreatedAgainEnds(t *testing.T) {
 		evidence := f.shardKey(t, "lid:"+a.Lease.LeaseID, id)
 		f.raw(t, "DEL", evidence)
 		end(a.Lease)
-		if got := f.hash(t, evidence)["state"]; got != name {
+		if got := f.evidenceState(t, a.Lease); got != name {
 			t.Errorf("%s: evidence of state %q", name, got)
 		}
 		f.ends(t, evidence)

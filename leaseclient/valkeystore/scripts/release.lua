@@ -67,6 +67,7 @@ if as_row and without_evidence and m.tokens then
   retire_job(lease)
 else
   retire(lease, 'released', NOW, retention, { ended_by = principal }, as_row)
+  if m.tokens and not brief then shorten_evidence(PREFIX .. 'lid:' .. lease_id, row_of(lease, NOW), retention) end
 end
 -- Share the lock unless it is known that only the holder releases this lease. For a job's lease from before the
 -- upgrade to format 3, the counter does not record that.

@@ -42,7 +42,7 @@ local function indexes_ok(r)
   return is(owner, 'zset') and is(target, 'zset') and is(program, 'zset')
 end
 
--- row_of encodes a released brief lease as a row, with one space between fields. Only the last field
+-- row_of encodes a released lease as a row, with one space between fields. Only the last field
 -- may contain spaces.
 local function row_of(r, at)
   return text(r.fencing_token) .. ' ' .. text(r.acquired_at) .. ' ' .. text(r.renewed_at) .. ' ' .. text(r.expires_at) .. ' ' .. text(at)
@@ -67,7 +67,7 @@ local function parse_row(row, identity)
 end
 
 -- read_evidence reads the evidence key of a lease, with the same results as read_lease. From format
--- 3 on, a job's evidence may have a short form: the lock key, the identity and a row. That form is
+-- 3 on, a released lease may have a short form: the lock key, the identity and a row. That form is
 -- returned like a full record with ended_at.
 local function read_evidence(key)
   local v, n = fields(key, 'lock_key', 'identity', 'row', 'ended_at')
@@ -265,6 +265,15 @@ local function retire(r, state, at, retention, more, brief) -- rare
   if brief then return take_out(r, 'brief', row_of(r, at), entry.ended_by) end
   for i, v in ipairs(with_record({}, r)) do entry[FIELDS[i]] = v end
   take_out(r, 'hist', cjson.encode(entry), entry.ended_by)
+end
+
+-- shorten_evidence replaces the evidence of a released lease by the short form, which needs a third of the memory.
+-- It keeps the evidence for at least "retention" milliseconds.
+local function shorten_evidence(key, row, retention) -- rare
+  local leaves_at = math.max(redis.call('PEXPIRETIME', key), NOW + retention)
+  redis.call('DEL', key)
+  redis.call('HSET', key, 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'row', row)
+  redis.call('PEXPIREAT', key, text(leaves_at))
 end
 
 -- retire_job is a cheaper retire for a job's lease that its holder releases, and that has no

@@ -38,12 +38,12 @@ if ended then
   call('HSET', fence_key, 'log_bytes', format('%d', math.max(0, log_bytes - ended_bytes)))
 end
 local leaves_at = format('%d', NOW + (for_job and brief_ms or life + retry_window))
-local list, most, entry = brief, MAX_HISTORY.brief, nil
+local row = token .. ' ' .. acquired_at .. ' ' .. renewed_at .. ' ' .. expires_at .. ' ' .. now .. ' ' .. ttl .. ' ' .. life
+  .. ' ' .. lease_id .. ' ' .. principal .. ' ' .. client .. ' ' .. credential .. ' ' .. instance .. ' ' .. execution
+  .. ' ' .. job .. ' ' .. trace .. ' ' .. request_id .. ' ' .. metadata
+local list, most, entry = brief, MAX_HISTORY.brief, row
 if for_job then
-  entry = token .. ' ' .. acquired_at .. ' ' .. renewed_at .. ' ' .. expires_at .. ' ' .. now .. ' ' .. ttl .. ' ' .. life
-    .. ' ' .. lease_id .. ' ' .. principal .. ' ' .. client .. ' ' .. credential .. ' ' .. instance .. ' ' .. execution
-    .. ' ' .. job .. ' ' .. trace .. ' ' .. request_id .. ' ' .. metadata
-  call('HSET', evidence, 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'row', entry)
+  call('HSET', evidence, 'lock_key', LOCK_KEY, 'identity', IDENTITY, 'row', row)
   call('PEXPIREAT', granted, leaves_at)
   call('PEXPIREAT', evidence, leaves_at)
 else
@@ -52,8 +52,7 @@ else
   for i = 1, #FIELDS do object[FIELDS[i]] = record[i] end
   object.state = 'released'
   list, most, entry = hist, MAX_HISTORY.hist, cjson.encode(object)
-  call('HSET', evidence, 'ended_at', now, 'state', 'released')
-  keep(evidence, life + retry_window)
+  shorten_evidence(evidence, row, life + retry_window)
   keep(shared, expires + CLOCK_MARGIN_MS - NOW)
   call('HDEL', shared, 'local', 'since')
   call('HSET', fence_key, 'proved', history)
