@@ -39,6 +39,9 @@ type AdoptRequest struct {
 	// Identity replaces LockKey in StarIntel's envelopes. ExpiresAt,
 	// ExecutionID and TraceID are optional then.
 	Identity Identity
+	// Borrow asks for a lease of StarIntel without becoming its adopter. The caller
+	// may commit under the lease, and must neither renew nor release it.
+	Borrow bool
 }
 
 // ErrUnadoptable is wrapped by the [CodeLost] error for a lease that is active

@@ -2,6 +2,7 @@ package leasetest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -33,6 +34,8 @@ type StarIntel struct {
 	Client valkey.Client
 	// Prefix is that of the keys.
 	Prefix string
+	// Metadata is the JSON object in each new lease. The default is an empty one, which [Valkey] encodes as a list.
+	Metadata string
 }
 
 // StarIntelLease is the record that StarIntel keeps of an active lease. Every field must be there,
@@ -174,7 +177,7 @@ func (s StarIntel) Acquire(ctx context.Context, id leaseclient.Identity, who str
 	b, err := json.Marshal(StarIntelLease{
 		RecordVersion: &one, LockKey: starIntelLockKey(id), Identity: &id, LeaseID: "01K" + rand.Text()[:23], PrincipalID: who, ClientID: "starintel", CredentialID: "key_" + who,
 		InstanceID: "server_1", TTLMillis: ttl.Milliseconds(), MaxLifetimeMillis: time.Hour.Milliseconds(), ExecutionID: "target-execution:" + rand.Text(), JobID: "job_1",
-		TraceID: "01K" + rand.Text()[:23], RequestID: rand.Text(), Metadata: json.RawMessage("{}"), State: "active",
+		TraceID: "01K" + rand.Text()[:23], RequestID: rand.Text(), Metadata: json.RawMessage(cmp.Or(s.Metadata, "{}")), State: "active",
 	})
 	if err != nil {
 		return nil, err

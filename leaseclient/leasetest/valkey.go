@@ -98,6 +98,10 @@ func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool 
 	if command == "ECHO" {
 		s.fastCalls++
 	}
+	if command == "ACL" && len(args) > 0 && args[0] == "DRYRUN" {
+		c.WriteOK() // miniredis permits every command
+		return true
+	}
 	return s.adapter.Intercept(minivalkey.Process{ID: uint64(s.starts), Started: s.started, Durable: true}, c, command, args)
 }
 

@@ -39,7 +39,7 @@
 //	                        that the store has forgotten it
 //	rnw:<l>         hash    first results of the renewals of one lease
 //	lid:<l>         hash    evidence of a lease and its terminal state. In format 3 a job's
-//	                        lease gets it only when it ends, and as one row where it is released
+//	                        lease gets it only when it ends, and its holder's release leaves one row
 //	hist:<d>        list    terminal records, the latest first, bounded
 //	brief:<d>       list    the same for brief leases, one short row each
 //	logq:<d>        zset    ids of open commits and batches by their position in the log
@@ -61,7 +61,7 @@
 //	about:<h>       hash    description of a process; activity:<h> has its current work, and the
 //	                        zset processes orders both; bounded
 //	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
-//	                        it is valid there, and its adopter; only with [Options].StarIntelPrefix
+//	                        it is valid there, and its adopter, if any; only with [Options].StarIntelPrefix
 //
 // A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So the id alone finds the
 // lease: first in its evidence, and later in the history of the lock.
@@ -99,6 +99,7 @@
 //     lifetime. Here it has at most the default TTL. A release by the adopter ends it in both
 //     services. If it expires here, or a recovery voids it, StarIntel's record stays. If StarIntel's
 //     record is deleted, the lease counts as released, because a release and a loss look the same.
+//   - With [leaseclient.AdoptRequest].Borrow the caller only commits under such a lease; see "Borrowed leases".
 //   - A lease that has ended here is not adopted again. Neither is a lease whose token is not above
 //     all tokens issued here. That refusal raises StarIntel's counter, so its next lease can be adopted.
 //     An acquisition that names such a lease replaces it, with a token above both counters.
@@ -121,6 +122,22 @@
 //     Delete it when the target is idle.
 //
 // The scripts do all this in hooks, which are empty for all other stores: scripts/lib/hooks.lua.
+//
+// # Borrowed leases
+//
+// A borrower gets the record of StarIntel's lease whoever has adopted it, and never becomes its adopter. If there is no record
+// here, the borrower creates it under the same checks of the token, with an empty adopter. Each commit is an ordinary one,
+// which checks StarIntel's record in the same step. Package e2e/sim tries these rules in a store that goes back:
+//
+//   - Nobody renews a record without an adopter. So every script that reads the lock extends it, never beyond StarIntel's expiry.
+//   - The first adopter takes that record as it is. From then on only renewals extend it, and the adopter's release or silence
+//     ends the lease for the borrowers, too.
+//   - After a restart or a failover, borrowers go on. An adopter may have a forgotten rival, so it voids the record and
+//     replaces the lease. The registry refuses a lease that has come back after a revocation or a successor's commit, and
+//     one whose record was lost after its first commit. A release that the store has lost revives the lease, as in StarIntel.
+//   - Releases up to v0.10.0 take the empty adopter for a rival. They wait until the record has not been extended for its TTL,
+//     end it, and replace the lease. Any other call that such a release, or a store without the prefix, makes on the lock after
+//     that time ends the record, too. Borrowers are then refused until StarIntel grants the next lease.
 //
 // # Formats
 //

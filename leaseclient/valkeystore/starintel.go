@@ -101,7 +101,7 @@ func (s *Store) grantedByStarIntel(leaseID string) bool {
 	return !own
 }
 
-// adoptThere adopts a lease that StarIntel has granted.
+// adoptThere adopts or borrows a lease that StarIntel has granted.
 func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*leaseclient.Adopted, error) {
 	const op = "adopt"
 	given := func(set bool, v string) string {
@@ -119,10 +119,11 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 	key := r.Identity.LockKey()
 	a, err := s.acquire(ctx, call{
 		op: op, script: scripts.adoptThere, lockKey: key, identity: r.Identity, deadline: r.Deadline, guarded: true, durable: true,
+		forgettable: r.Borrow, // the registry has the lease before its first commit, and there is no adopter to remember
 		args: func(*layout, int) []string {
 			return append(identityArgs(r.Identity),
 				r.LeaseID, strconv.FormatUint(r.Token, 10), given(r.ExpiresAt != 0, strconv.FormatInt(int64(r.ExpiresAt), 10)), r.ExecutionID, r.TraceID,
-				millis(s.opts.Policy.RetryWindow), millis(reclamation), s.adopter, millis(s.opts.Policy.DefaultTTL))
+				millis(s.opts.Policy.RetryWindow), millis(reclamation), given(!r.Borrow, s.adopter), millis(s.opts.Policy.DefaultTTL))
 		},
 	}, r.Identity)
 	if err != nil {
@@ -136,7 +137,7 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 		if err != nil {
 			return nil, unknown(op, err)
 		}
-		return &leaseclient.Adopted{Lease: lease, Renewable: true, Now: a.now, Sent: a.sent, Predecessor: predecessor}, nil
+		return &leaseclient.Adopted{Lease: lease, Renewable: !r.Borrow, Now: a.now, Sent: a.sent, Predecessor: predecessor}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case "lease_conflict":

@@ -2,12 +2,14 @@
 -- Adopts a lease that StarIntel has granted, and stores a record with the same id and token. Only one adopter
 -- ever gets that id and token, so commits, renewals and releases can tell the lease from its successor as
 -- usual. If the caller sends no identity, the script only returns the identity in StarIntel's record. The
--- client checks that the lock key belongs to that identity.
+-- client checks that the lock key belongs to that identity. A caller without an adopter's name borrows the
+-- lease: it gets the record whoever has adopted it, and leaves a new record open to its first adopter.
 local lease_id, token,
   expires, execution, trace, -- each is empty if the envelope omits it
   retry_window, reclamation, adopter, longest_ttl = unpack(ARGV, 7, 15) -- times in ms
 local registry_at = 16 -- see prove_counter
 longest_ttl = tonumber(longest_ttl or 0)
+local borrows = adopter == ''
 
 local refusal, m = open_marker()
 if refusal then return refusal end
@@ -32,13 +34,26 @@ local r
 r, corruption = record_there()
 if corruption then return corrupt(corruption) end
 if not r or not named(r) or (lease and not same_there(r, lease)) then return { 'lease_lost', text(NOW) } end
-if lease then
-  if redis.pcall('HGET', joint_key(), 'adopter') ~= adopter then return { 'lease_conflict', text(NOW) } end
-  return with_record({ 'lease_adopted', text(NOW), predecessor(lease, latest_ended(fence)) }, lease)
-end
+refusal = history_changed(m)
+if refusal then return refusal end
 
 -- refused returns the refusal for a lease that is valid in StarIntel but cannot be adopted.
 local function refused(why) return { 'refused', text(NOW), why } end
+local FORGOTTEN = 'the lease store may have forgotten its adopter'
+local may_have_rival = not borrows and r.acquired_at < m.changed_number
+if lease then
+  if not borrows and only_borrowed(lease) then
+    if may_have_rival then
+      -- The record must end, or it would keep the caller from replacing the lease.
+      corruption = lapse(lease, fence, true)
+      return corruption and corrupt(corruption) or refused(FORGOTTEN)
+    end
+    redis.call('HSET', joint_key(), 'adopter', adopter)
+  end
+  if not borrows and redis.pcall('HGET', joint_key(), 'adopter') ~= adopter then return { 'lease_conflict', text(NOW) } end
+  return with_record({ 'lease_adopted', text(NOW), predecessor(lease, latest_ended(fence)) }, lease)
+end
+
 -- Shorten the TTL in this store, so that a dead adopter does not block the lock for long.
 local stands_there = r.expires_at
 if r.ttl_ms > longest_ttl then
@@ -52,8 +67,6 @@ if not granted_there(r.lease_id) then return refused('it is the lease of another
 if redis.call('EXISTS', PREFIX .. 'lid:' .. r.lease_id) ~= 0 then return refused('it has ended here') end
 if r.acquired_at < GENERATED then return refused('it was granted before the lease store was recovered') end
 
-refusal = history_changed(m)
-if refusal then return refusal end
 local _, last
 corruption, _, last = ungrantable(fence)
 if corruption then return corrupt(corruption) end
@@ -69,7 +82,7 @@ if r.fencing_token <= counter then
   hook_raise(counter)
   return refused('its fencing token is not above those that were given out here; the next one that StarIntel grants is')
 end
-if r.acquired_at < m.changed_number then return refused('the lease store may have forgotten its adopter') end
+if may_have_rival then return refused(FORGOTTEN) end
 if not indexes_ok(record) then return corrupt('index: wrong type') end
 local retention = record.maximum_lifetime_ms + retry_window
 forget(known_requests, retention)

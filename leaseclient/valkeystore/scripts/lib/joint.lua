@@ -10,9 +10,27 @@ local function end_for(r, fence, state, reason)
   return nil
 end
 
+-- only_borrowed reports whether a lease of StarIntel has a record here, but no adopter.
+local function only_borrowed(r) return granted_there(r.lease_id) and redis.pcall('HGET', joint_key(), 'adopter') == '' end
+
+-- follow_there extends a lease that is only borrowed towards StarIntel's expiry, because nobody renews it
+-- here. It waits for half of the TTL, so that most calls write nothing.
+local function follow_there(r)
+  if r.expires_at - NOW > r.ttl_ms / 2 or not only_borrowed(r) then return end
+  local f = record_there()
+  if not same_there(f, r) then return end
+  local expires = math.min(NOW + r.ttl_ms, f.expires_at, r.acquired_at + r.maximum_lifetime_ms)
+  if expires <= math.max(NOW, r.expires_at) then return end
+  r.renewed_at, r.expires_at = NOW, expires
+  redis.call('HSET', lock('lease'), 'renewed_at', text(NOW), 'expires_at', text(expires))
+  keep(lock('lease'), expires + DAY_MS - NOW)
+  note_there(r.lease_id, f.expires_at)
+end
+
 -- hook_ended ends a lease here if StarIntel has ended it. It returns whether StarIntel has, and a
 -- reason if a key is corrupt.
 local function hook_ended(r, fence)
+  if r then follow_there(r) end
   local state, corruption = ended_there(r)
   if not state then return false, corruption end
   return true, end_for(r, fence, state, 'it has ended at StarIntel')

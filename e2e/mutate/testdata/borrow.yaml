@@ -1,0 +1,72 @@
+- rule: a borrower does not become the adopter
+  file: leaseclient/valkeystore/starintel.go
+  from: "given(!r.Borrow, s.adopter)"
+  to: "s.adopter"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a borrower writes beside the adopter
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "if not borrows and redis.pcall"
+  to: "if redis.pcall"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a borrowed lease has one adopter
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "if not borrows and only_borrowed(lease) then"
+  to: "if not borrows then"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a borrowed lease is not adopted after a restart
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "    if may_have_rival then\n"
+  to: "    if false then\n"
+  package: e2e/sim
+  test: TestBorrowedLeaseInAStoreThatForgetsItsAdopter
+- rule: a borrowed lease that cannot be adopted makes room for its replacement
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "corruption = lapse(lease, fence, true)"
+  to: ""
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a restart costs no borrower its lease
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "not borrows and r.acquired_at"
+  to: "r.acquired_at"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a borrowed lease follows the renewals of StarIntel
+  file: leaseclient/valkeystore/scripts/lib/joint.lua
+  from: "if r then follow_there(r) end"
+  to: ""
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a lease with a silent adopter is not extended
+  file: leaseclient/valkeystore/scripts/lib/joint.lua
+  from: " or not only_borrowed(r) then"
+  to: " then"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: a borrowed lease is not extended beyond the expiry of StarIntel
+  file: leaseclient/valkeystore/scripts/lib/joint.lua
+  from: "r.ttl_ms, f.expires_at, "
+  to: "r.ttl_ms, "
+  package: leaseclient/valkeystore
+  test: TestBorrowedLeaseLastsNoLongerThanStarIntels
+- rule: the commit under a borrowed lease checks the record of StarIntel
+  file: leaseclient/valkeystore/scripts/lib/joint.lua
+  from: "if not state then return false, corruption end"
+  to: "if not state or only_borrowed(r) then return false, corruption end"
+  package: e2e/sim
+  test: TestWritesUnderBorrowedLeases
+- rule: an extended lease ends with the record of StarIntel
+  file: leaseclient/valkeystore/scripts/lib/joint.lua
+  from: "  note_there(r.lease_id, f.expires_at)\n"
+  to: ""
+  package: e2e/sim
+  test: TestBorrowedLeaseEndsWithStarIntelsAfterRenewals
+- rule: a borrower gets no token that another lease has written with
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "if r.fencing_token <= counter then"
+  to: "if r.fencing_token <= counter and not borrows then"
+  package: e2e/sim
+  test: TestTokenThatStarIntelRepeatsIsNotBorrowed
