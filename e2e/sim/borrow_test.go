@@ -53,6 +53,8 @@ type borrowWorld struct {
 	leases []*starLease
 	// writers has the lease that has written with each token.
 	writers map[uint64]string
+	// losesData lets the store restart in earlier states. Without it, more writes are due.
+	losesData bool
 	// tokensInDoubt is set from a loss of data until the store has taken a new lease of StarIntel.
 	tokensInDoubt bool
 	// seen counts the situations that the run has reached.
@@ -285,7 +287,7 @@ func (w *borrowWorld) step() {
 		w.actorFinishes(l)
 	case n < 20 && l.here != nil:
 		w.revoke(l.here)
-	case n < 22:
+	case n < 22 || !w.losesData:
 		w.storeRestarts(len(w.states) - 1)
 	default:
 		w.storeRestarts(max(0, len(w.states)-2-w.random.IntN(4)))
@@ -311,6 +313,7 @@ func TestWritesUnderBorrowedLeases(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds && !t.Failed(); seed++ {
 		bubble.Test(t, func(t *testing.T) {
 			w := newBorrowWorld(t, seed, seen)
+			w.losesData = seed%2 == 0
 			for i := 0; i < borrowSteps && !t.Failed(); i++ {
 				w.step()
 				w.keepState()
@@ -343,6 +346,18 @@ func TestBorrowedLeaseInAStoreThatForgetsItsAdopter(t *testing.T) {
 	})
 }
 
+func TestBorrowedLeaseLastsFromARestartUntilAnActorComes(t *testing.T) {
+	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
+		l := w.starIntelGrants(longTTL)
+		w.storeRestarts(w.keepState())
+		require.True(t, w.serverWrites(l, false), "the write after the restart")
+
+		w.actorComes(w.actors[0], l)
+
+		require.False(t, w.serverWrites(l, false), "the write under the replaced lease")
+	})
+}
+
 func TestBorrowedLeaseEndsWithStarIntelsAfterRenewals(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		l := w.starIntelGrants(shortTTL)
@@ -351,6 +366,23 @@ func TestBorrowedLeaseEndsWithStarIntelsAfterRenewals(t *testing.T) {
 
 		require.True(t, w.serverWrites(l, false), "the write after the renewals")
 		require.False(t, w.serverWrites(l, true), "the write after the end")
+	})
+}
+
+func TestBorrowedLeaseEndsWithItsSilentAdopter(t *testing.T) {
+	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
+		l := w.starIntelGrants(longTTL)
+		w.serverWrites(l, false)
+		w.actorComes(w.actors[0], l)
+		for range 2 {
+			w.pass(l, 1, false)
+			require.True(t, w.serverWrites(l, false), "a write within the adopter's TTL")
+		}
+
+		w.pass(l, 1, false)
+
+		require.False(t, w.serverWrites(l, false), "a write after the adopter's TTL")
+		w.actorComes(w.actors[1], l)
 	})
 }
 

@@ -47,6 +47,13 @@
 // continues by itself or after a recovery. Tokens must rise, also in an epoch above the clock, and no lease that its
 // holder has released may commit. TestClockThatIsSeenBehindLowersNoToken sets the clock back at such a restart.
 //
+// # Borrowed leases
+//
+// TestWritesUnderBorrowedLeases has StarIntel's lease service, a server that borrows its leases, and two actors that adopt or
+// replace them. Leases are renewed, released, revoked and abandoned, and the store restarts with or without its last states.
+// The server writes only under StarIntel's current lease, and always under that one, unless the store has lost data or the
+// adopter is silent. A lease has one adopter, no actor waits for a borrower, and no two leases write with one token.
+//
 // # Seeds
 //
 // A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
