@@ -57,6 +57,7 @@ func (h *Handler) prepareRows(r *http.Request, req *exchange, rows []*bulkRow) e
 	}
 	for _, row := range fenced(rows) {
 		doc := row.doc
+		row.write.sent = doc
 		if row.write.deleted != nil {
 			doc = row.write.deleted
 		}

@@ -56,9 +56,13 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 		return out, nil
 	}
 	add := func(id string, doc []byte) {
+		var sent []byte
+		if c.Kind == request.Put || c.Kind == request.Create || c.Kind == request.Bulk {
+			sent = doc
+		}
 		// If the identity cannot be built, the decision is a refusal with its reason, so the error can be ignored.
 		d, _ := p.ResolveDocument(policy.DocumentWrite{
-			Database: c.Database, ID: id, Doc: doc, Creates: creates(c, t, header, doc), Header: headerSource(header),
+			Database: c.Database, ID: id, Doc: doc, Sent: sent, Creates: creates(c, t, header, doc), Header: headerSource(header),
 		})
 		switch d.Verdict {
 		case policy.Fenced, policy.SingleLease, policy.InHand:

@@ -81,7 +81,8 @@ func (h *Handler) multipart(w http.ResponseWriter, r *http.Request, req *exchang
 		return nil, nil, err
 	}
 	x := newWrite(rev, deletes(req, o))
-	if err := h.decide(r, req, x, req.class.Database, id, o.Bytes()); err != nil {
+	x.sent = o.Bytes()
+	if err := h.decide(r, req, x, req.class.Database, id, x.sent); err != nil {
 		return nil, nil, err
 	}
 	if x.decision.Verdict == policy.Off || x.decision.Verdict == policy.Pass {

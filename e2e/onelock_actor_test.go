@@ -23,7 +23,13 @@ import (
 // jobs from a queue and publishes results to an exchange of its own.
 func (w *oneLock) actorOf(jobs, documents string) (*harness.Sidecar, *harness.Worker, <-chan amqp091.Delivery) {
 	w.T.Helper()
-	shipped, err := os.ReadFile("deploy/policies/starintel-one-lock.yaml")
+	return w.actorUnder("deploy/policies/starintel-one-lock.yaml", jobs, documents)
+}
+
+// actorUnder is actorOf with any shipped policy.
+func (w *oneLock) actorUnder(policy, jobs, documents string) (*harness.Sidecar, *harness.Worker, <-chan amqp091.Delivery) {
+	w.T.Helper()
+	shipped, err := os.ReadFile(policy)
 	require.NoError(w.T, err)
 	w.Policy = filepath.Join(w.T.TempDir(), "policy.yaml")
 	harness.MustWrite(w.T, w.Policy, strings.ReplaceAll(string(shipped), "exchange: documents", "exchange: "+documents))

@@ -17,6 +17,8 @@ rabbit:
       acquire: on_delivery
       on_conflict: hold
       adopt: {lease_id: "{body.extensions.target_lease_id}", fencing_token: "{body.extensions.target_fencing_token}"}
+      execution_id: "{body.extensions.target_execution_id}"
+      trace_id: "{body.extensions.target_trace_id}"
   rules:
     # The manifest that an actor publishes at its start belongs to no target.
     - {exchange: documents, routing_key: documents.ingest.actor-manifest, fence: off}

@@ -8,8 +8,13 @@ rabbit:
   unmatched: deny
   acks:
     # The message is the document of the target: with _id in schema 0.9, with id in schema 0.10. The id
-    # may have any characters, so the policy uses the hash.
-    - {queue: "bbp.*", identity: {target_id: ["{sha256:body._id}", "{sha256:body.id}"]}, acquire: on_delivery, on_conflict: hold}
+    # may have any characters, so the policy uses the hash. Stamps carry the ids of the dispatch.
+    - queue: "bbp.*"
+      identity: {target_id: ["{sha256:body._id}", "{sha256:body.id}"]}
+      acquire: on_delivery
+      on_conflict: hold
+      execution_id: "{body.extensions.target_execution_id}"
+      trace_id: "{body.extensions.target_trace_id}"
   rules:
     # An actor publishes its manifest at its start, which belongs to no target.
     - {exchange: documents, routing_key: documents.ingest.actor-manifest, fence: off}

@@ -1,6 +1,7 @@
 package leases
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -158,7 +159,8 @@ func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
 		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, Turn: r.Turn,
 		TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
-		ExecutionID: leaseclient.NewID("execution"), JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
+		ExecutionID: cmp.Or(r.Dispatch.Execution, leaseclient.NewID("execution")), JobID: leaseclient.NewID("job"),
+		TraceID: cmp.Or(r.Dispatch.Trace, leaseclient.NewID("trace")),
 	}}
 	if !r.NoWait {
 		req.Wait = o.Wait

@@ -14,17 +14,18 @@ type identityRule struct {
 	at       string
 	identity *identityTemplate
 	acquires bool
+	adopts   bool
 }
 
 func (p *Policy) identityRules() (rules []identityRule) {
 	for _, r := range p.couch.rules {
-		rules = append(rules, identityRule{r.at, r.identity, r.onWrite})
+		rules = append(rules, identityRule{r.at, r.identity, r.onWrite, r.borrowed != nil})
 	}
 	for _, r := range p.rabbit.rules {
-		rules = append(rules, identityRule{r.at, r.identity, r.onWrite})
+		rules = append(rules, identityRule{r.at, r.identity, r.onWrite, r.borrowed != nil})
 	}
 	for _, r := range p.rabbit.acks {
-		rules = append(rules, identityRule{r.at, r.identity, r.onDelivery})
+		rules = append(rules, identityRule{r.at, r.identity, r.onDelivery, r.messageLease != nil})
 	}
 	return slices.DeleteFunc(rules, func(r identityRule) bool { return r.identity == nil })
 }
@@ -45,7 +46,7 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 		}
 		reason := r.at + ": " + strings.Join(differences, "; ")
 		target, _ := r.identity[targetIndex].constant()
-		if leaseclient.ComponentOf(target) == fixed.TargetID && !r.acquires {
+		if leaseclient.ComponentOf(target) == fixed.TargetID && !r.acquires && !r.adopts {
 			nearMisses = append(nearMisses, reason)
 		} else {
 			others = append(others, reason)

@@ -15,8 +15,8 @@ type MessageLease = leaseclient.StarIntelLease
 // messageLeaseTemplate reads a [MessageLease] from a message.
 type messageLeaseTemplate struct{ leaseID, token Template }
 
-// read returns the lease that a message names, or the zero value if a part is missing or malformed. The sidecar then acquires
-// its own lease, as for any other message.
+// read returns the lease that a message names, or the zero value if a part is missing or malformed. The rule then applies
+// as without adopt.
 func (t *messageLeaseTemplate) read(get lookup) MessageLease {
 	if t == nil {
 		return MessageLease{}
@@ -37,12 +37,9 @@ func (t *messageLeaseTemplate) read(get lookup) MessageLease {
 }
 
 // messageLease parses the key adopt, which has the sources of a message's lease.
-func (p *parser) messageLease(n *yaml.Node, at string, onDelivery bool) *messageLeaseTemplate {
+func (p *parser) messageLease(n *yaml.Node, at string, where side) *messageLeaseTemplate {
 	if n == nil {
 		return nil
-	}
-	if !onDelivery {
-		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
 	}
 	m := p.object(n, at, "lease_id", "fencing_token")
 	if m == nil {
@@ -55,17 +52,22 @@ func (p *parser) messageLease(n *yaml.Node, at string, onDelivery bool) *message
 			p.problem(n, at, "%s is missing", name)
 			continue
 		}
-		s, ok := p.text(v, at+"."+name)
-		if !ok {
-			continue
-		}
-		parsed, err := parseTemplate(s, deliverySide)
-		if err != nil {
-			p.problem(v, at+"."+name, "%v", err)
-			continue
-		}
-		p.checkHeaders(v, at+"."+name, parsed)
-		*into = parsed
+		*into = p.plainTemplate(v, at+"."+name, where)
 	}
 	return &t
+}
+
+// plainTemplate parses a template that is no component of an identity.
+func (p *parser) plainTemplate(n *yaml.Node, at string, where side) Template {
+	s, ok := p.text(n, at)
+	if !ok {
+		return Template{}
+	}
+	t, err := parseTemplate(s, where)
+	if err != nil {
+		p.problem(n, at, "%v", err)
+		return Template{}
+	}
+	p.checkHeaders(n, at, t)
+	return t
 }

@@ -250,6 +250,8 @@ func TestSchemaKeysAreTheParsers(t *testing.T) {
 		"couchRule": "couch: {rules: [{'?': x}]}", "rabbitRule": "rabbit: {rules: [{'?': x}]}", "ackRule": "rabbit: {acks: [{'?': x}]}",
 		"opening": "couch: {open: [{'?': x}]}", "couchIdentity": "couch: {rules: [{identity: {'?': x}}]}",
 		"came":           "rabbit: {acks: [{adopt: {'?': x}}]}",
+		"couchBorrowed":  "couch: {rules: [{adopt: {'?': x}}]}",
+		"rabbitBorrowed": "rabbit: {rules: [{adopt: {'?': x}}]}",
 		"rabbitIdentity": "rabbit: {rules: [{identity: {'?': x}}]}", "ackIdentity": "rabbit: {acks: [{identity: {'?': x}}]}",
 	} {
 		_, err := Parse([]byte(file), ParseOptions{})

@@ -27,25 +27,25 @@
   from: "corruption = lapse(lease, fence, true)"
   to: ""
   package: e2e/sim
-  test: TestWritesUnderBorrowedLeases
+  test: TestBorrowedLeaseLastsFromARestartUntilAnActorComes
 - rule: a restart costs no borrower its lease
   file: leaseclient/valkeystore/scripts/adopt_there.lua
   from: "not borrows and r.acquired_at"
   to: "r.acquired_at"
   package: e2e/sim
-  test: TestWritesUnderBorrowedLeases
+  test: TestBorrowedLeaseLastsFromARestartUntilAnActorComes
 - rule: a borrowed lease follows the renewals of StarIntel
   file: leaseclient/valkeystore/scripts/lib/joint.lua
   from: "if r then follow_there(r) end"
   to: ""
   package: e2e/sim
-  test: TestWritesUnderBorrowedLeases
+  test: TestBorrowedLeaseEndsWithStarIntelsAfterRenewals
 - rule: a lease with a silent adopter is not extended
   file: leaseclient/valkeystore/scripts/lib/joint.lua
   from: " or not only_borrowed(r) then"
   to: " then"
   package: e2e/sim
-  test: TestWritesUnderBorrowedLeases
+  test: TestBorrowedLeaseEndsWithItsSilentAdopter
 - rule: a borrowed lease is not extended beyond the expiry of StarIntel
   file: leaseclient/valkeystore/scripts/lib/joint.lua
   from: "r.ttl_ms, f.expires_at, "
@@ -70,3 +70,15 @@
   to: "if r.fencing_token <= counter and not borrows then"
   package: e2e/sim
   test: TestTokenThatStarIntelRepeatsIsNotBorrowed
+- rule: a stored document lends its lease to no write
+  file: fence/policy/borrow.go
+  from: "w.Doc = w.Sent"
+  to: ""
+  package: fence/policy
+  test: TestStoredDocumentNamesNoLease
+- rule: rows of one target borrow their own leases
+  file: couch/bulkleases.go
+  from: ", row.write.decision.MessageLease)"
+  to: ")"
+  package: e2e
+  test: TestWritePassesExactlyWhileTheLeaseThatItNamesIsCurrent

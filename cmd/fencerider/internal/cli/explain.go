@@ -176,7 +176,10 @@ func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(l
 	case policy.Fenced:
 		printf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(),
 			d.Identity.LockKey(), leaseState(d.Identity))
-		if d.OnWrite {
+		if d.Borrows() {
+			printf(w, "borrows:  %s with fencing token %d, and is refused unless that is StarIntel's current lease of the target\n",
+				d.MessageLease.LeaseID, d.MessageLease.Token)
+		} else if d.OnWrite {
 			fmt.Fprintln(w, "acquired: by the sidecar for this write, where it does not hold it")
 		}
 	case policy.SingleLease:

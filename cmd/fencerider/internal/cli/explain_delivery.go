@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"time"
@@ -44,6 +45,9 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		}
 		if d.MessageLease.LeaseID != "" {
 			line("adopts", d.MessageLease.LeaseID+", if that is the current lease of the target")
+		}
+		if d.Dispatch != (policy.DispatchIDs{}) {
+			line("ids", "execution "+cmp.Or(d.Dispatch.Execution, "generated")+", trace "+cmp.Or(d.Dispatch.Trace, "generated"))
 		}
 		either("if busy", d.Requeue, "the job goes back to its queue after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
 		if d.YieldAfter > 0 {

@@ -3,9 +3,14 @@ package doctor
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/starintel/fencerider/proxy/roster"
 )
+
+// NoStarIntelPrefix says what becomes of a policy with adopt if the setting is missing.
+const NoStarIntelPrefix = "FENCERIDER_STARINTEL_PREFIX is not set: a job gets a second lease beside StarIntel's, " +
+	"and a write that names StarIntel's lease is refused"
 
 // rules lists the writes that the policy lets pass without a lease. A sidecar may get its policy by a flag, so
 // the settings alone do not show that there is none.
@@ -27,6 +32,10 @@ func rules(ctx context.Context, o Options) []Finding {
 	}
 	if len(out) == 0 {
 		out = append(out, good("policy", "everything that it names is fenced"))
+	}
+	if adopting := o.Policy.Adopting(); adopting != nil && o.StarIntelPrefix == "" {
+		out = append(out, bad("policy: adopt in "+strings.Join(adopting, ", "), Warning, NoStarIntelPrefix,
+			"set it to StarIntel's key prefix for every sidecar and command, or remove adopt"))
 	}
 	if len(inForce) > 0 && !slices.Contains(inForce, o.Policy.Digest()) {
 		out = append(out, bad("policy in force", NotChecked, "the running sidecars have another policy than this file",
