@@ -28,14 +28,14 @@ func requireOnlyResult(w *harness.World, want string) {
 
 func TestRefusalLeavesAPooledChannelToTheNextRun(t *testing.T) {
 	t.Parallel()
-	for name, fault := range map[string]func(*linked){
-		"the lease is revoked": func(l *linked) {
+	for cause, fault := range map[string]func(*linked){
+		"lease_lost": func(l *linked) {
 			l.World.Take(harness.Target(l.World.T, "x"), leaseclient.StateRevoked)
 			showsJob(l.Sidecar, "may still run")
 		},
-		"the lease expires in an outage": func(l *linked) { l.store.Down(true) },
+		"lease_expired": func(l *linked) { l.store.Down(true) },
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(cause, func(t *testing.T) {
 			t.Parallel()
 			l := newLinked(t, 1, "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=15s")
 			pooled, err := l.Worker().Conn.Channel()
@@ -55,7 +55,7 @@ func TestRefusalLeavesAPooledChannelToTheNextRun(t *testing.T) {
 			send("valid")
 
 			requireOnlyResult(l.World, "valid")
-			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="lease_lost"}`), 0)
+			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="`+cause+`"}`), 0)
 		})
 	}
 }
