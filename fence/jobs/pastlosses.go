@@ -14,12 +14,14 @@ const maxLostLeases = 4096
 type lostLease struct {
 	id, targetID string
 	at           time.Duration
+	// forfeited is the lease, if a message that names it can be withheld; see forfeit.go.
+	forfeited *leaseclient.Ref
 }
 
 // rememberLost keeps the lease of such a run, since the refusal of one of its writes can come after the job is over.
 func (t *Table) rememberLost(ref leaseclient.Ref) {
 	if ref.LeaseID != "" {
-		t.lostLeases = append(t.lostLeases, lostLease{ref.LeaseID, ref.Identity.TargetID, t.now()})
+		t.lostLeases = append(t.lostLeases, lostLease{id: ref.LeaseID, targetID: ref.Identity.TargetID, at: t.now()})
 		t.lostLeases = t.lostLeases[max(0, len(t.lostLeases)-maxLostLeases):]
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -27,5 +28,17 @@ func TestGateRefusesALeaseThatIsGivenUpAlthoughTheStoreAcceptsIt(t *testing.T) {
 		refusal := fence.ResultOf(begin())
 		assert.Equal(t, leaseclient.CodeLost, refusal.Code)
 		assert.Equal(t, ref, refusal.Ref)
+	})
+}
+
+func TestLeaseHasEndedOnceTheStoreRefusesIt(t *testing.T) {
+	watching(t, func(t *testing.T, s *watched) {
+		ref := s.job(policy.Decision{}).Ref()
+		assert.False(t, s.Ended(ref.LeaseID))
+
+		_, _ = s.Gate(failingGate{err: fence.LostLease(ref)}).Begin(t.Context(), ref, nil)
+
+		assert.True(t, s.Ended(ref.LeaseID))
+		assert.NoError(t, s.Current(ref), "the keeper has not noticed")
 	})
 }

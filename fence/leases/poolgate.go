@@ -64,6 +64,15 @@ func (m *Manager) GiveUp(ref leaseclient.Ref) bool {
 	return true
 }
 
+// Ended reports whether the store has refused a lease, or the lease's time is over. After a pause of the process, that is known
+// before the keeper has stopped.
+func (m *Manager) Ended(leaseID string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.byID[leaseID]
+	return l != nil && l.keeper != nil && (l.refused || l.keeper.Remaining() == 0)
+}
+
 // noteRefused records that the store has refused a write with lease_lost. It reports whether the pool has handed the
 // lease to a running write.
 func (m *Manager) noteRefused(leaseID string) bool {

@@ -28,3 +28,15 @@
   to: ""
   package: fence/leases
   test: TestGateRefusesALeaseThatIsGivenUpAlthoughTheStoreAcceptsIt
+- rule: a message that asks for it is withheld only if its run was alone under its lease
+  file: fence/jobs/job.go
+  from: "j.soleRun = j.Decision.Alone && "
+  to: "j.soleRun = "
+  package: fence/jobs
+  test: TestOnlyTheNameOfALostRunWithholdsAMessage
+- rule: the job of a withheld message runs again
+  file: fence/jobs/forfeit.go
+  from: "j.marked = cmp.Or(j.failure(), MessageWithheld)"
+  to: "_ = cmp.Or(j.failure())"
+  package: fence/jobs
+  test: TestAcknowledgementDoesNotCountAfterAWithheldMessage

@@ -1,0 +1,88 @@
+package e2e
+
+import (
+	"regexp"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// namedBy returns a message that names the lease of a job.
+func namedBy(job amqp091.Delivery, body string, dropIfLost bool) amqp091.Publishing {
+	headers := amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease], "target": "x", "x-fencerider-drop-if-lost": dropIfLost}
+	return amqp091.Publishing{Headers: headers, Body: []byte(body)}
+}
+
+func TestUnfencedMessageOfALostRunIsWithheldIfItAsks(t *testing.T) {
+	t.Parallel()
+	for mode, send := range map[string]func(*testing.T, *amqp091.Channel, string, amqp091.Publishing){
+		"without confirms": func(t *testing.T, ch *amqp091.Channel, queue string, m amqp091.Publishing) {
+			require.NoError(t, ch.Publish("", queue, false, false, m))
+		},
+		"with confirms": func(t *testing.T, ch *amqp091.Channel, queue string, m amqp091.Publishing) {
+			require.NoError(t, ch.Confirm(false))
+			confirm, err := ch.PublishWithDeferredConfirm("", queue, false, false, m)
+			require.NoError(t, err)
+			require.True(t, confirm.Wait())
+		},
+		"in a transaction": func(t *testing.T, ch *amqp091.Channel, queue string, m amqp091.Publishing) {
+			require.NoError(t, ch.Tx())
+			require.NoError(t, ch.Publish("", queue, false, false, m))
+			require.NoError(t, ch.TxCommit())
+		},
+	} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			x := newLostTask(t)
+			w, ch := x.World, plainChannel(x.Sidecar)
+			showsJob(x.Sidecar, "may still run")
+			require.NoError(t, x.lost.Ack(false))
+			second := awaitJob(w, x.jobs)
+
+			send(t, ch, w.Queue, namedBy(x.lost, "stale", true))
+			send(t, ch, w.Queue, namedBy(x.lost, "only named", false))
+			send(t, ch, w.Queue, namedBy(second, "healthy", true))
+
+			leasetest.Eventually(t, "two messages arrive", func() bool { return w.Waiting(w.Queue) >= 2 })
+			arrived := w.Received()
+			require.Len(t, arrived, 2)
+			assert.Equal(t, []string{"only named", "healthy"}, []string{string(arrived[0].Body), string(arrived[1].Body)})
+			assert.NotContains(t, arrived[1].Headers, "x-fencerider-drop-if-lost")
+			assert.InDelta(t, 1, x.Metric(withheldMessages), 0)
+			assert.InDelta(t, 2, x.Metric(`fencerider_unfenced_writes_total{adapter="rabbit"}`), 0)
+			x.logs(t, `withheld a message of a lost run.*"target_id":"x"`)
+			x.logs(t, `target_lease_commit_rejected.*"adapter":"rabbit"`)
+		})
+	}
+}
+
+// logs waits for a line of the log.
+func (x *lostTask) logs(t *testing.T, pattern string) {
+	t.Helper()
+	leasetest.Eventually(t, "the log has "+pattern, func() bool { return regexp.MustCompile(pattern).MatchString(x.Logs()) })
+}
+
+func TestMessageIsWithheldIfItsRunIsLostBeforeTheCommit(t *testing.T) {
+	t.Parallel()
+	x := newLostTask(t)
+	w, ch := x.World, plainChannel(x.Sidecar)
+	showsJob(x.Sidecar, "may still run")
+	require.NoError(t, x.lost.Ack(false))
+	second := awaitJob(w, x.jobs)
+	require.NoError(t, ch.Tx())
+	require.NoError(t, ch.Publish("", w.Queue, false, false, namedBy(second, "stale", true)))
+	require.NoError(t, ch.Publish("", w.Queue, false, false, namedBy(second, "only named", false)))
+	require.NoError(t, ch.Qos(1, 0, false), "the sidecar has both messages")
+
+	require.NoError(t, x.ch.Close())
+	require.NoError(t, ch.TxCommit())
+
+	requireOnlyResult(w, "only named")
+	assert.InDelta(t, 1, x.Metric(`fencerider_unfenced_writes_total{adapter="rabbit"}`), 0)
+}
