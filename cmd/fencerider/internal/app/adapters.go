@@ -21,7 +21,7 @@ func (s *sidecar) openAdapters() (err error) {
 	o.Budget, restore = openBudget(s.Config, s.Child.Ended != nil)
 	s.onClose(restore)
 	sizes := sizesOf(s.Config, o.Budget.Status().Limit)
-	observer := s.openObserver()
+	observer, names := s.openObserver(), &fence.NameWatch{Logger: s.Log}
 	if s.up.Documents != nil {
 		unfenced := s.unfenced("couch")
 		o.Couch, err = couch.New(couch.Options{
@@ -30,7 +30,7 @@ func (s *sidecar) openAdapters() (err error) {
 			Policy: s.Policy, Leases: o.Jobs, Pool: o.Jobs, Results: o.Jobs, Observe: observer, Workers: o.Workers, Gate: s.writes,
 			Budget: o.Budget, MaxBody: sizes.body, MaxBulkDocs: s.CouchMaxBulkDocs, MaxEffect: s.EffectMax,
 			MaxWrites: s.CouchMaxWrites, MaxAttachment: s.CouchMaxAttachment, Timeout: s.WriteTimeout,
-			Logger: s.lines, LogIDs: s.Console != nil, FormerLock: s.quickStartLock(), AwaitMessages: s.awaitMessages,
+			Logger: s.lines, LogIDs: s.Console != nil, FormerLock: s.quickStartLock(), AwaitMessages: s.awaitMessages, Names: names,
 			Held:         func(ref leaseclient.Ref) bool { return o.Leases.Current(ref) == nil },
 			OnFirstStamp: func(ref leaseclient.Ref) { o.Audit.Record(audit.FirstStamp(s.owner, ref)) },
 			OnResult:     s.result("couch"),
@@ -42,7 +42,7 @@ func (s *sidecar) openAdapters() (err error) {
 			Upstream: s.up.amqp.url, Hosts: s.AMQPHosts, TLS: s.up.amqp.tls, Login: s.login(s.AMQPLogin), Effector: s.up.messages,
 			Policy: s.Policy, Leases: o.Jobs, Pool: o.Jobs, Jobs: o.Jobs, Observe: observer, Workers: o.Workers, Gate: s.writes,
 			LendWait: s.LendWait, LendPrefetch: s.LendPrefetch, LendReturns: s.LendReturns, FindProcess: findProcess,
-			GiveUp: o.Leases.GiveUp, Ended: o.Leases.Ended,
+			GiveUp: o.Leases.GiveUp, Ended: o.Leases.Ended, Names: names,
 			Budget: o.Budget, MaxConnections: s.AMQPMaxConnections, MaxMessage: sizes.message, MaxEffect: sizes.fencedMessage,
 			Timeout: s.WriteTimeout, Logger: s.lines, OnWithheld: s.metrics.Withheld, OnAlert: s.metrics.Alert,
 			OnResult: s.result("rabbit"), OnUnfenced: s.unfenced("rabbit"), OnUnleased: s.unleased, OnBytes: s.metrics.Bytes("amqp"),
