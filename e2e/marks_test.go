@@ -1,0 +1,100 @@
+package e2e
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// plainChannel opens a channel without confirms, on a connection of its own.
+func plainChannel(s *harness.Sidecar) *amqp091.Channel {
+	ch, err := s.Worker().Conn.Channel()
+	require.NoError(s.World.T, err)
+	return ch
+}
+
+// sendsEvent publishes a message of the target x.
+func sendsEvent(w *harness.World, ch *amqp091.Channel) {
+	require.NoError(w.T, ch.Publish("", w.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("event")}))
+}
+
+func TestMarkedEventArrivesAfterAnOutageOfTheStore(t *testing.T) {
+	t.Parallel()
+	l := newLinked(t, 1, "FENCERIDER_WRITE_TIMEOUT=4s")
+	events := plainChannel(l.Sidecar)
+
+	l.store.Down(true)
+	sendsEvent(l.World, events)
+	marked := harness.Meanwhile(t, func() int { return l.puts(`"event":"published"`) })
+	showsJob(l.Sidecar, "waits for an earlier message without a confirm and the lease store")
+	<-time.After(12 * time.Second) // the outage is longer than a write waits
+	l.store.Down(false)
+
+	assert.Equal(t, http.StatusCreated, marked())
+	requireOnlyResult(l.World, "event")
+}
+
+func TestMarkWaitsUnderAFixedKey(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	store, address := harness.Link(t, w.Valkey)
+	s := w.Holding("plain", "x", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
+	events := plainChannel(s)
+
+	store.Down(true)
+	sendsEvent(w, events)
+	marked := harness.Meanwhile(t, func() error { _, err := s.Put("mark", `{}`); return err })
+	showsJob(s, "a write waits for an earlier message without a confirm and the lease store")
+	store.Down(false)
+
+	require.NoError(t, marked())
+	requireOnlyResult(w, "event")
+}
+
+func TestMarkIsRefusedWithTheLeaseOfItsEvent(t *testing.T) {
+	t.Parallel()
+	l := newLinked(t, 1, "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=10s")
+	events := plainChannel(l.Sidecar)
+
+	l.store.Down(true)
+	sendsEvent(l.World, events)
+
+	assert.Equal(t, http.StatusForbidden, l.puts(`"event":"published"`))
+	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
+	assert.Empty(t, l.World.Received())
+}
+
+func TestCloseDirectlyBehindADroppedMessageFails(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		between func(*amqp091.Channel) error
+		fails   bool
+	}{
+		"directly":               {func(*amqp091.Channel) error { return nil }, true},
+		"behind another request": {func(ch *amqp091.Channel) error { return ch.Qos(1, 0, false) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			l := newLinked(t, 1)
+			events := plainChannel(l.Sidecar)
+			closed := events.NotifyClose(make(chan *amqp091.Error, 1))
+			l.World.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+
+			sendsEvent(l.World, events)
+			require.NoError(t, c.between(events))
+			_ = events.Close() // the listener has the error
+
+			if reason := <-closed; assert.Equal(t, c.fails, reason != nil, reason) && c.fails {
+				assert.Regexp(t, `403.*ACCESS_REFUSED - lease_lost`, reason.Error())
+			}
+			assert.Empty(t, l.World.Received())
+		})
+	}
+}
