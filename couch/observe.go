@@ -165,10 +165,12 @@ func (h *Handler) predictRefusal(ctx context.Context, row *bulkRow) error {
 			return err
 		}
 	}
-	if x.Shared || x.Fresh {
-		return nil
+	if !x.Shared && !x.Fresh {
+		if err := h.opts.Observe.Stamp(x.Database, x.ID, x.Ref.LockKey); err != nil {
+			return err
+		}
 	}
-	return h.opts.Observe.Stamp(x.Database, x.ID, x.Ref.LockKey)
+	return h.opts.Observe.Order(x.Database, x.ID, x.Ref, x.Origin)
 }
 
 // rowsIfFenced prepares each document of a request as the fence does. It reads as much of the body as that takes.

@@ -9,7 +9,12 @@ import (
 
 // originOf returns the origin of the job that makes a write under "origin: ordered". It warns once of each gap.
 func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
-	o := h.opts.Results.OriginOf(x.Ref, req.named)
+	var o fence.JobOrigin
+	if h.opts.Observe != nil {
+		o = h.opts.Observe.OriginOf(x.Ref.Identity)
+	} else {
+		o = h.opts.Results.OriginOf(x.Ref, req.named)
+	}
 	if o.Gap == "" {
 		return o.Origin
 	}

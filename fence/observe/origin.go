@@ -1,0 +1,49 @@
+package observe
+
+import (
+	"hash/maphash"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs/runs"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// OriginOf returns the origin of the job in hand of a target. There is none beside a second job of that target, since either
+// may have made a write.
+func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.targets[id] != 1 || o.crowded > 0 {
+		return fence.JobOrigin{}
+	}
+	for e := o.hand.Front(); e != nil; e = e.Next() {
+		if j := e.Value.(*job); j.id == id && j.origin != nil {
+			return *j.origin
+		}
+	}
+	return fence.JobOrigin{}
+}
+
+// OriginOfCopy is [runs.Match.OriginOfCopy] for a worker's message.
+func (o *Observer) OriginOfCopy(m runs.Message) string {
+	return o.runs.Find(m, o.opts.Policy(), nil).OriginOfCopy()
+}
+
+// Order records that a document would get an origin. It returns a refusal if an earlier write would have given the document a
+// higher token of the origin's lock.
+func (o *Observer) Order(database, id string, used leaseclient.Ref, origin fence.Origin) error {
+	if origin.Token == 0 {
+		return nil
+	}
+	key := maphash.Comparable(o.seed, [3]string{database, id, origin.LockKey})
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.origins[key] > origin.Token {
+		return fence.Superseded(used)
+	}
+	if len(o.origins) >= maxStamps {
+		clear(o.origins)
+	}
+	o.origins[key] = origin.Token
+	return nil
+}
