@@ -158,6 +158,9 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 		if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
 			printf(out, "stamp:    %s\n", p.StampPath())
 		}
+		if doc.Decision.Ordered {
+			printf(out, "origin:   ordered; gets superseded if the document has a higher token of the lock in the stamp of the job's message\n")
+		}
 		denied = denied || doc.Decision.Verdict == policy.Deny
 	}
 	if denied {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -56,6 +57,9 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		if d.WithJob {
 			line("retry", "the job's copy and its reply pass, unless the run is lost or must be repeated; then they are withheld")
 		}
+		if origin := fence.OriginOfJob(p, d, m.Header); origin != nil {
+			line("origin", describeOrigin(origin))
+		}
 		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
 	default:
 		if explain(w, p, d, leaseState); d.Verdict != policy.Off {
@@ -66,4 +70,15 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		return errExplained
 	}
 	return nil
+}
+
+// describeOrigin names the origin of a job, or says why it has none.
+func describeOrigin(o *fence.JobOrigin) string {
+	switch {
+	case o.Gap != "":
+		return "none: " + string(o.Gap)
+	case o.Token == 0:
+		return "none: the message has no valid stamp in " + fence.HeaderLockKey + " and " + fence.HeaderToken
+	}
+	return fmt.Sprintf("token %d of %s", o.Token, o.LockKey)
 }
