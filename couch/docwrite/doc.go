@@ -67,6 +67,20 @@
 // request. So if the log has no attempt, the key is unbound, and the first request that the log accepts binds it. An
 // accepted write that is refused with lease_lost unbinds its key, too.
 //
+// # Origins
+//
+// Under "origin: ordered", a write has the origin of its job, and the stored stamp lists the latest origin of each lock. A
+// lower token of a listed lock gets superseded before the gate is asked. An update names the revision whose list was
+// compared, so the check is atomic. A creation names none, and relies on its lease: under "locks: shared", it can replace a
+// tombstone that another lock has left since its read.
+//
+// The new list is part of the plan, so a settler writes the same bytes. Every write without an origin keeps the stored list:
+// one under another rule, a barrier, a move by relock. The guard and [Client.Resolve] compare only the writers' own tokens.
+// So if a cluster stores two results on different nodes, the one that was written later stays, whatever its origin is.
+//
+// Up to v0.10.0, a sidecar ignores the list. Its write, or its settlement of another sidecar's write, erases it. A list has no
+// expiry: after a message with too high a token, only a write that bypasses the sidecar removes that token.
+//
 // # Shared requests
 //
 // Writes of one worker to one database that wait at the same time share requests. Each write keeps its own state, time
