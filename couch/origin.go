@@ -33,6 +33,7 @@ func (h *Handler) noteSuperseded(req *exchange, all []result) {
 		superseded := x.write != nil && leaseclient.CodeOf(x.err) == leaseclient.CodeSuperseded
 		if superseded && req.leases.RunUnder(x.write.Ref.LeaseID) != fence.LostRun {
 			all[i].stored, all[i].err = true, nil
+			h.opts.Results.WriteSuperseded(x.write.Ref, req.named)
 		}
 	}
 }

@@ -74,6 +74,7 @@ func (s *Sidecar) statusNow(ctx context.Context) control.Status {
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.untoldReleases()
 	out.LostResults, out.Hints = s.jobs.LostResults(), s.jobs.Hints()
+	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
 	return out

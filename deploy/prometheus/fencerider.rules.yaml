@@ -47,8 +47,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the sidecar refuses a write in every run of a job"
           description: "The job stays, and its target's later jobs wait. `fencerider status` names the cause."
+      - alert: FenceriderJobSuperseded
+        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_superseded"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a job comes back again and again after superseded"
+          description: "Let the worker acknowledge a job after that refusal. `fencerider status` names the queue."
+      - alert: FenceriderResultsUnordered
+        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="origin_shared_lock"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the storing worker shares the lock of its results, so they are not ordered"
+          description: "Give it another actor_name than the sender. `fencerider status` names the queue."
       - alert: FenceriderOtherTrouble
-        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|forgotten|healed|quarantined|replay"}[15m])) > 0
+        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "a problem needs an operator: {{ $labels.kind }}"

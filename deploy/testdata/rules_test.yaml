@@ -111,6 +111,28 @@ tests:
             exp_annotations:
               summary: "deaf: the worker has had no consumer and no job for six minutes"
               description: "Restart it, or set FENCERIDER_NO_CONSUMER_TIMEOUT. Exempt workers that only publish, or that poll less often."
+  - name: one storing worker requeues a superseded job, and another one shares the lock of its results
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="looping",kind="job_superseded"}', values: '0 0 1 2 3'}
+      - {series: 'fencerider_alerts_total{job="f",instance="sharing",kind="origin_shared_lock"}', values: '0 0 1 1 1'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FenceriderJobSuperseded}
+      - {eval_time: 4m, alertname: FenceriderOtherTrouble}
+      - eval_time: 4m
+        alertname: FenceriderJobSuperseded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: looping}
+            exp_annotations:
+              summary: "looping: a job comes back again and again after superseded"
+              description: "Let the worker acknowledge a job after that refusal. `fencerider status` names the queue."
+      - eval_time: 4m
+        alertname: FenceriderResultsUnordered
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: sharing}
+            exp_annotations:
+              summary: "sharing: the storing worker shares the lock of its results, so they are not ordered"
+              description: "Give it another actor_name than the sender. `fencerider status` names the queue."
   - name: a certificate comes to its end
     interval: 1m
     input_series:

@@ -173,6 +173,10 @@ func showStatus(out io.Writer, v control.Status) {
 		r := v.LostResults[i]
 		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, queueAndKind(r.Queue, r.Kind), r.Cause)
 	})
+	table("alerts about the order of results", len(v.OriginAlerts), func(w io.Writer, i int) {
+		a := v.OriginAlerts[i]
+		printf(w, "  %s\t%s\t%s\t%s\t%s\n", a.At.Format(time.RFC3339), a.Kind, a.TargetID, a.Queue, a.Detail)
+	})
 	table("latest refusals", min(len(v.Refusals), 10), func(w io.Writer, i int) {
 		r := v.Refusals[i]
 		printf(w, "  %s\t%s\t%s\t%s\t%s\t%d times\n", r.At, r.Adapter, r.Code, r.TargetID, r.LeaseID, r.Times)
