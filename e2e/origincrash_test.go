@@ -1,0 +1,123 @@
+package e2e
+
+import (
+	"net/http"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// releaseWithoutOrigins is v0.10.0.
+const releaseWithoutOrigins = "223bc272"
+
+// nextMessage waits for a message in the world's queue.
+func (p *pipeline) nextMessage() amqp091.Publishing {
+	p.T.Helper()
+	var arrived []amqp091.Delivery
+	leasetest.Eventually(p.T, "a message arrives", func() bool { arrived = p.Received(); return len(arrived) > 0 })
+	return unchanged(arrived[0])
+}
+
+// dieWriting lets a new storing worker write one result and retry another. Its sidecar is killed when the lease store has accepted
+// both, and neither is sent.
+func (p *pipeline) dieWriting(written, retried amqp091.Publishing, settings ...string) {
+	p.T.Helper()
+	c := p.storer(append(settings, "FENCERIDER_TTL_DEFAULT=8s")...)
+	doc := c.revised(written.Body)
+	c.sidecar.Arm("couch.after-begin")
+	c.sidecar.Arm("rabbit.after-begin")
+	c.take(written)
+	job := c.take(retried)
+
+	request := harness.NewGroup(p.T)
+	request.Go(func() { _, _ = c.request(http.MethodPost, "", doc) })
+	c.sidecar.Hit("couch.after-begin")
+	require.NoError(p.T, c.Channel.Publish("", p.Queue, false, false, unchanged(job)))
+	c.sidecar.Hit("rabbit.after-begin")
+	c.sidecar.Ended(syscall.SIGKILL)
+	request.Wait()
+}
+
+func TestSettlementKeepsTheOrderOfResults(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t)
+	c := p.storer()
+	old, later := p.twoScans("written", "retried")
+
+	p.dieWriting(later["written"], old["retried"])
+
+	assert.Equal(t, "superseded", c.store(old["written"]))
+	assert.Equal(t, "stored, superseded", c.store(later["retried"], p.nextMessage()))
+	assert.Equal(t, "new new", p.value("written")+" "+p.value("retried"))
+}
+
+func TestBarredResultSupersedesNothing(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t)
+	c := p.storer()
+	oldest := p.scan("a", "oldest", "page", "other")
+	old, later := p.twoScans("page")
+	tooLongForTheLog := p.scan("a", strings.Repeat("x", 5000), "page")["page"]
+	c.store(old["page"])
+
+	p.dieWriting(tooLongForTheLog, oldest["other"], "FENCERIDER_EFFECT_MAX_BYTES=4096")
+	leasetest.Eventually(t, "the write is barred", func() bool { return strings.HasPrefix(p.stampOf("page").CommitID, "barrier_") })
+
+	assert.Equal(t, "superseded, stored", c.store(oldest["page"], later["page"]))
+}
+
+// An older sidecar delivers the writes, but without their origins.
+func TestSettlementByAnOlderSidecarLosesNoResult(t *testing.T) {
+	t.Parallel()
+	harness.Released(t, releaseWithoutOrigins)
+	p := newPipeline(t)
+	old, later := p.twoScans("written", "retried")
+	p.scanner.Stop()
+
+	p.dieWriting(later["written"], later["retried"])
+	older := p.Start(releaseWithoutOrigins)
+	retried := p.nextMessage()
+	leasetest.Eventually(t, "the document is settled", func() bool { return p.value("written") == "new" })
+	older.Stop()
+
+	assert.Empty(t, p.stampOf("written").Origins.All())
+	assert.ElementsMatch(t, stampHeaders(later["retried"]), stampHeaders(retried), "no header of the commit log reaches the broker")
+	c := p.storer()
+	assert.Equal(t, "stored, stored", c.store(old["retried"], retried))
+	assert.Equal(t, "stored, superseded", c.store(later["written"], old["written"]))
+}
+
+// stampHeaders returns the names of a message's headers that the sidecar writes.
+func stampHeaders(m amqp091.Publishing) (names []string) {
+	for name := range m.Headers {
+		if strings.HasPrefix(name, fence.HeaderPrefix) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func TestRecoveryFromDocumentsContinuesAboveTheirOrigins(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t)
+	c := p.storer()
+	ofLostStore, ofThisStore := p.twoScans("page")
+	ofLostStore["page"].Headers[fence.HeaderToken] = int64(3*epochTokens + 7)
+	require.Equal(t, "stored, superseded", c.store(ofLostStore["page"], ofThisStore["page"]))
+	c.sidecar.Stop()
+	p.scanner.Stop()
+
+	report := recovered(p.World, "--from-documents", p.DB)
+
+	assert.Equal(t, 1.0, report["documents"], "%v", report)
+	p.scanner = p.startWith(scannerPolicy)
+	assert.Equal(t, "stored, superseded", p.storer().store(p.scan("a", "newest", "page")["page"], ofLostStore["page"]))
+}
