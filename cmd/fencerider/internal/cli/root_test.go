@@ -43,6 +43,7 @@ func TestUsage(t *testing.T) {
 		{[]string{"run"}, exitUsage, "FENCERIDER_VALKEY_URL: is not set"},
 		{[]string{"policy", "check"}, exitUsage, "needs one file"},
 		{[]string{"statsu"}, exitUsage, `has no command "statsu", did you mean status`},
+		{[]string{"cancel", "order-7"}, exitUsage, "has no command \"cancel\"; `fencerider why TARGET` shows"},
 		{[]string{"key", "revoek", "key_1"}, exitUsage, `has no command "revoek", did you mean revoke`},
 		{[]string{"suggest"}, exitUsage, `has no command "suggest", did you mean "policy suggest"?`},
 		{[]string{"suggest", "--key", "order_id"}, exitUsage, `did you mean "policy suggest"?`},
