@@ -38,6 +38,24 @@ func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
 	assert.NotContains(t, status, "a-private-value")
 }
 
+func TestRefusalNamesTheKeyThatTheJobLacks(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	s := w.Start("plain")
+	s.Ready()
+	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	misspelt := amqp091.Publishing{Headers: amqp091.Table{"tagret": "a-private-value"}}
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, misspelt))
+	awaitJob(w, jobs)
+
+	refusal, err := s.Put("result", `{"target":"x"}`)
+
+	require.NoError(t, err)
+	assert.Regexp(t, `lease_lost.*a job in hand has got no lease.*header\.target`, refusal.Body)
+	assert.NotContains(t, refusal.Body, "a-private-value")
+}
+
 func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
