@@ -24,11 +24,16 @@ const notProtected = "observe mode: every write passes, nothing is protected"
 // probeTime bounds one check of readiness.
 const probeTime = 3 * time.Second
 
-// check runs all readiness checks concurrently.
+// check runs all readiness checks.
 func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
+	return s.addOwnChecks(s.checkServers(ctx))
+}
+
+// checkServers runs the checks of the servers concurrently.
+func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
 	defer cancel()
-	out := make([]control.Check, len(s.opts.Checks), len(s.opts.Checks)+2)
+	out := make([]control.Check, len(s.opts.Checks))
 	var wg sync.WaitGroup
 	for i, c := range s.opts.Checks {
 		wg.Go(func() {
@@ -70,11 +75,18 @@ func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		s.failing.Store(&failing)
 	}
+	return out
+}
+
+// addOwnChecks returns the checks of the servers with those of the sidecar itself, and whether all of them pass.
+func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) {
+	out := slices.Clone(servers)
+	serversWork := !slices.ContainsFunc(servers, func(c control.Check) bool { return !c.OK })
 	if s.fixed != nil {
 		state, ok := s.fixed.State()
 		// A store that is reachable again may have ended the lease, as a recovery does. Only the next renewal
 		// shows that.
-		if ok && len(failing) == 0 && s.fixed.Unconfirmed() {
+		if ok && serversWork && s.fixed.Unconfirmed() {
 			state, ok = "waits for the lease store to confirm it", false
 		}
 		out = append(out, control.Check{Name: "lease", OK: ok, State: state})

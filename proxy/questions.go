@@ -16,9 +16,12 @@ import (
 // maxQuestion bounds the body of a question.
 const maxQuestion = 256 << 10
 
+// inspection is the audit event of a question about a target.
+var inspection = audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}
+
 // apiWhy serves `fencerider why`.
 func (s *Sidecar) apiWhy(w http.ResponseWriter, r *http.Request) {
-	respondAudited(s, w, audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}, func(e *audit.Event) (why.Answer, error) {
+	respondAudited(s, w, inspection, func(e *audit.Event) (why.Answer, error) {
 		var q why.Question
 		if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxQuestion)).Decode(&q) != nil {
 			return why.Answer{}, &leaseclient.InvalidError{Field: "question", Reason: "must be a JSON object of at most 256 KiB"}
@@ -38,13 +41,19 @@ func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// respondAudited responds with the result of ask, and records the request as the lease API records its reads.
-func respondAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+// audited returns the result of ask, and records the request as the lease API records its reads.
+func audited[T why.Answer | roster.List](s *Sidecar, e *audit.Event, ask func(*audit.Event) (T, error)) (T, error) {
 	start := time.Now()
-	result, err := ask(&e)
+	result, err := ask(e)
 	e.PrincipalClass, e.PrincipalID, e.CorrelationID = audit.ClassLocal, s.opts.Owner.PrincipalID, leaseclient.NewID("corr")
 	e.Code, e.LatencyMS = cmp.Or(leaseclient.CodeOf(err), e.Code), time.Since(start).Milliseconds()
-	s.opts.Audit.Record(e)
+	s.opts.Audit.Record(*e)
+	return result, err
+}
+
+// respondAudited responds with the result of [audited].
+func respondAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+	result, err := audited(s, &e, ask)
 	if err != nil {
 		api.Fail(w, e.CorrelationID, "", err)
 		return
