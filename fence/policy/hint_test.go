@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -42,7 +43,7 @@ couch:
 		// A job of another queue may have a lease meanwhile.
 		for _, leased := range []bool{job.Verdict == Fenced, true} {
 			hint := p.Hint(write, refusal, Hand{Leased: leased, Unleased: job.Verdict != Fenced}, true)
-			assert.Contains(t, hint, "a correction of "+c.rule, c.typo)
+			assert.Regexp(t, "^"+regexp.QuoteMeta(c.rule)+" has .*; check .*spelling", hint, c.typo)
 			assert.NotContains(t, hint, "`", "the hint for %q has a line of the policy", c.typo)
 		}
 	}
