@@ -20,9 +20,10 @@
 // # The event socket
 //
 //   - A client may send its lines and close the connection without reading. The last line needs no newline.
-//   - The stream of a client ends when its socket stays full for 10 s, or when its backlog is full. The backlog holds 256
-//     events, and four for each lease that the sidecar may hold. The last line may then be cut. The client's lines are still
-//     read, and its bound leases last until it closes the connection.
+//   - The stream of a client ends when its socket stays full for 10 s, when its backlog is full, or when a loss has
+//     waited in that backlog for 10 to 15 s. The backlog holds 256 events, and four for each lease that the sidecar may hold.
+//     It is dropped, so the client reads only what its socket holds, and the last line may be cut. The client's lines are
+//     still read, and its bound leases last until it closes the connection.
 //   - A lost job gets lease_lost before its lease is released; [leases.Manager.LoseJob] has the exceptions. Jobs that share a
 //     lease get one event. If that lease is revoked or expires before its release, a second lease_lost has that reason.
 //   - A lease id is in at most one list of a snapshot, and is in "leases" before its job is delivered. "lost_jobs" lacks the
@@ -32,6 +33,13 @@
 //     restart_worker when a lost job is in the way.
 //   - With FENCERIDER_LEASE_ON_LOSS=reacquire, the fixed target of a worker that was gone or silent is acquired again when a
 //     worker connects.
+//
+// # The status page
+//
+// Every caller of the admin listener sees this sidecar's part. The other sidecars and the answers of package why need a caller
+// on loopback with a loopback Host, and a sidecar that no workers share. A local proxy that sets such a Host and no forwarding
+// header passes for a local caller. All callers share one reading of the servers in 5 s, so checks and fleet can be that old.
+// Apart from that reading, the page answers one question in 5 s and audits it. A second question reloads itself until its turn.
 //
 // # When a reader, a disk or a client stalls
 //

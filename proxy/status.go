@@ -3,11 +3,13 @@ package proxy
 import (
 	"cmp"
 	"context"
-	_ "embed"
+	"embed"
 	"fmt"
 	"html/template"
+	"math"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -22,6 +24,9 @@ import (
 
 // maxPageLeases bounds the leases, the jobs and the waits on the status page.
 const maxPageLeases = 200
+
+// maxPageReleases bounds the healthy ends of leases on the status page.
+const maxPageReleases = 10
 
 // mode returns "observe" or "enforce".
 func (s *Sidecar) mode() string {
@@ -56,7 +61,12 @@ func (s *Sidecar) warnOfUnprotected() {
 
 // statusNow collects the status.
 func (s *Sidecar) statusNow(ctx context.Context) control.Status {
-	checks, ready := s.check(ctx)
+	return s.statusWith(s.checkServers(ctx))
+}
+
+// statusWith collects the status without a call to any server.
+func (s *Sidecar) statusWith(servers []control.Check) control.Status {
+	checks, ready := s.addOwnChecks(servers)
 	out := control.Status{
 		Status: "success", Version: s.opts.Version, Instance: s.opts.Owner.InstanceID, Ready: ready, Passive: s.leases.Passive(),
 		Mode: s.mode(), Checks: checks,
@@ -111,11 +121,11 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 	api.Respond(w, http.StatusOK, s.statusNow(r.Context()))
 }
 
-//go:embed status.html
-var statusPage string
+//go:embed status.html statusfleet.html
+var pageFiles embed.FS
 
 // page is the status page. It has no script, loads nothing, and reloads itself.
-var page = template.Must(template.New("status").Funcs(template.FuncMap{"seconds": why.Span}).Parse(statusPage))
+var page = template.Must(template.New("status.html").Funcs(template.FuncMap{"seconds": why.Span, "join": strings.Join}).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
 type pageView struct {
@@ -125,6 +135,14 @@ type pageView struct {
 	Host            string
 	// Holders names who holds the targets of the longest waits.
 	Holders map[leaseclient.Identity]string
+	// Refresh is the time in seconds after which the page reloads itself; zero for never.
+	Refresh        int
+	Lost, Released []control.Loss
+	// Fleet is nil for a caller who may not see it.
+	Fleet *why.Fleet
+	// Key and Answer are a question to `why`, and its answer.
+	Key    string
+	Answer pageAnswer
 }
 
 // resultsLost counts the lost results of a status, which keeps only the latest ones.
@@ -139,9 +157,18 @@ func resultsLost(n int) string {
 }
 
 // servePage serves the status page. Everybody who reaches the admin listener may read the page. It has targets and leases of this
-// sidecar, hosts of the same owner, and no secret.
+// sidecar, hosts of the same owner, and no secret. [Sidecar.maySeeFleet] says who gets more.
 func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
-	v := pageView{Status: s.statusNow(r.Context()), Word: "ready", Tone: "good", Now: moment()}
+	query := r.URL.Query()
+	if key := strings.TrimSpace(query.Get("key")); key != "" {
+		s.serveAnswer(w, r, key)
+		return
+	}
+	read := s.readOverview(r.Context())
+	v := pageView{Status: s.statusWith(read.servers), Word: "ready", Tone: "good", Holders: read.holders}
+	othersWait := slices.ContainsFunc(read.fleet.Members, func(m why.Member) bool {
+		return m.Instance == v.Instance && m.AwaitedMS >= time.Second.Milliseconds()
+	})
 	switch {
 	case s.ending():
 		v.Word, v.Tone = "shutting down", "warn"
@@ -153,6 +180,8 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Word, v.Tone = "not ready", "bad"
 	case v.Waiting != "" || len(v.Blocked) > 0:
 		v.Word, v.Tone = "ready, waiting", "warn"
+	case othersWait:
+		v.Word, v.Tone = "ready, others wait", "warn"
 	}
 	if n := len(v.LostResults); n > 0 {
 		v.Word, v.Tone = v.Word+", "+resultsLost(n), "bad"
@@ -164,16 +193,45 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Jobs, v.MoreJobs = v.Jobs[:maxPageLeases], n-maxPageLeases
 	}
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
-	if s.opts.Why != nil {
-		v.Host, v.Holders = s.opts.About().Host, s.opts.Why.Holders(r.Context(), v.Waits)
+	v.Lost, v.Released = s.opts.Recent.ends()
+	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
+	if s.maySeeFleet(r) {
+		v.Fleet = &read.fleet
+	}
+	if !query.Has("paused") {
+		v.Refresh = int(pageReadPause.Seconds())
+	}
+	s.render(w, http.StatusOK, page.Name(), v)
+}
+
+// serveAnswer serves the page that shows `fencerider why` for a key.
+func (s *Sidecar) serveAnswer(w http.ResponseWriter, r *http.Request, key string) {
+	if !s.maySeeFleet(r) {
+		http.Error(w, "This page answers only a caller on loopback, and not where workers share a sidecar. Use `fencerider why`.", http.StatusForbidden)
+		return
+	}
+	answer, wait := s.readAnswer(r.Context(), key)
+	code := http.StatusOK
+	if wait > 0 {
+		code = http.StatusTooManyRequests
+	}
+	s.render(w, code, "why", pageView{Word: "why", Key: key, Answer: answer, Refresh: int(math.Ceil(wait.Seconds()))})
+}
+
+// render responds with one of the page's templates.
+func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageView) {
+	v.Now = moment()
+	if s.opts.About != nil {
+		v.Host = s.opts.About().Host
 	}
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
 	h.Set("Cache-Control", "no-store")
-	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'")
+	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
-	if err := page.Execute(w, v); err != nil {
+	w.WriteHeader(code)
+	if err := page.ExecuteTemplate(w, name, v); err != nil {
 		s.log.Debug("the status page was not read to its end", zap.Error(err))
 	}
 }

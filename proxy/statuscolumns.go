@@ -1,8 +1,11 @@
 package proxy
 
-// columns says which optional columns of the status page have a value in any row. The page leaves out the others.
+import "github.com/starintel/fencerider/leaseclient"
+
+// columns says which optional columns of the status page have a value in any row, other than "default". The page leaves out the others.
 type columns struct {
 	LostTarget, LostQueue, LostKind           bool
+	Namespace, Program, Tenant, Actor         bool
 	JobKind, JobLeft, JobWhy                  bool
 	UnleasedKind                              bool
 	RefusedTarget, RefusedLease, RefusedToken bool
@@ -14,6 +17,13 @@ func (v pageView) Columns() (c columns) {
 		c.LostTarget = c.LostTarget || r.TargetID != ""
 		c.LostQueue = c.LostQueue || r.Queue != ""
 		c.LostKind = c.LostKind || r.Kind != ""
+	}
+	for _, l := range v.Leases {
+		const usual = leaseclient.DefaultComponent
+		c.Namespace = c.Namespace || l.Identity.TargetNamespace != usual
+		c.Program = c.Program || l.Identity.ProgramID != usual
+		c.Tenant = c.Tenant || l.Identity.TenantID != usual
+		c.Actor = c.Actor || l.Identity.ActorName != usual
 	}
 	for _, j := range v.Jobs {
 		c.JobKind = c.JobKind || j.Kind != ""

@@ -103,7 +103,7 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 	}
 	in.sidecars, in.answer.Notes = list.Sidecars, gaps(list)
 	if slices.ContainsFunc(list.Sidecars, func(s roster.Sidecar) bool { return s.Omitted > 0 }) {
-		in.note("A sidecar has more jobs and leases than its report holds. The youngest are missing.")
+		in.note(noteOmitted)
 	}
 	if q.Document {
 		err = in.document(ctx, q.Text)

@@ -187,7 +187,15 @@ func (t table) writes(title string, w Writes) {
 	}
 }
 
-const noteIncomplete = "A part of the lease store does not answer. Sidecars may be missing."
+const (
+	noteIncomplete = "A part of the lease store does not answer. Sidecars may be missing."
+	noteOmitted    = "A sidecar has more jobs and leases than its report holds. The youngest are missing."
+)
+
+// othersLeftOut says how many sidecars of other owners a list lacks.
+func othersLeftOut(l roster.List) string {
+	return count(l.Others, "sidecar of another owner is", "sidecars of other owners are") + " left out"
+}
 
 // gaps returns notes about the sidecars that a list may lack.
 func gaps(l roster.List) []string {
@@ -214,7 +222,7 @@ func PrintSidecars(w io.Writer, l roster.List) error {
 			strconv.Itoa(s.Leases), strconv.Itoa(s.Waiting), s.State)
 	}
 	if l.Others > 0 {
-		notes = append(notes, count(l.Others, "sidecar of another owner is", "sidecars of other owners are")+" left out; see --all-owners.")
+		notes = append(notes, othersLeftOut(l)+"; see --all-owners.")
 	}
 	return t.end(notes)
 }

@@ -1,0 +1,162 @@
+package e2e
+
+import (
+	"fmt"
+	"html"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// inBrowser returns the document that a browser builds from an address.
+func inBrowser(t *testing.T, address string, flags ...string) string {
+	t.Helper()
+	flags = append(flags, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", address)
+	dom, err := exec.Command("chromium", flags...).Output()
+	require.NoError(t, err, "chromium")
+	return string(dom)
+}
+
+// rowWith returns the text of the first row of a page's tables that has a piece of HTML.
+func rowWith(page, piece string) string {
+	for line := range strings.Lines(page) {
+		if strings.HasPrefix(line, "<tr>") && strings.Contains(line, piece) {
+			return strings.Join(strings.Fields(regexp.MustCompile(`<[^>]*>`).ReplaceAllString(line, " ")), " ")
+		}
+	}
+	return ""
+}
+
+// pageFor loads a sidecar's status page once, with a query and the header Host.
+func pageFor(t *testing.T, s *harness.Sidecar, host, query string) harness.Answer {
+	t.Helper()
+	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/"+query, nil)
+	require.NoError(t, err)
+	r.Host = host
+	a, err := s.World.Send(r)
+	require.NoError(t, err)
+	return a
+}
+
+// TestStatusPageShowsTenSidecarsAndTheirHungKey saves a screenshot, as for docs/status.png, if FENCERIDER_TEST_SCREENSHOT names a file.
+func TestStatusPageShowsTenSidecarsAndTheirHungKey(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	const rules = `version: 2
+rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: on_delivery}]}
+`
+	otherPolicy := filepath.Join(t.TempDir(), "other.yaml")
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, rules)
+	harness.MustWrite(t, otherPolicy, rules+"unleased_writes: pass\n")
+	// The leases must outlast the start of a browser on a busy machine.
+	settings := []string{"FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s", "FENCERIDER_LOCAL_SCOPE=any"}
+	var fleet []*harness.Sidecar
+	for range 9 {
+		fleet = append(fleet, w.Start("plain", settings...))
+	}
+	fleet = append(fleet, w.Start("plain", append(settings, "FENCERIDER_POLICY_FILE="+otherPolicy)...))
+	holder, bystander, odd := fleet[0], fleet[8], fleet[9]
+	// Each sidecar has a queue of its own, since one whose job waits would take the next job, too.
+	give := func(s *harness.Sidecar, order string) {
+		s.Ready()
+		queue := fmt.Sprint(w.Queue, "-", s.Cmd.Process.Pid)
+		_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
+		require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(`{"id":` + order + `}`)}))
+		taker(s, queue, 1)
+	}
+
+	give(holder, "7")
+	showsJob(holder, " in_hand ")
+	for i, order := range []string{"7", "7", "12", "31"} {
+		give(fleet[1+i], order)
+	}
+
+	pageThatSays(t, holder, `warn">ready, others wait</span></h1>`)
+	for _, s := range []*harness.Sidecar{bystander, holder} {
+		leasetest.Eventually(t, "all sidecars have reported", func() bool {
+			page := pageFor(t, s, "localhost", "").Body
+			return strings.Count(page, `class="good">ready<`) == len(fleet) && strings.Contains(page, `"number warn">2<`) &&
+				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
+		})
+	}
+	flags := []string{"--window-size=1100,915"}
+	if file := os.Getenv("FENCERIDER_TEST_SCREENSHOT"); file != "" {
+		inBrowser(t, "http://"+holder.Admin+"/", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
+	}
+	page := inBrowser(t, "http://"+bystander.Admin+"/", flags...)
+	rowOf := func(s *harness.Sidecar) string { return rowWith(page, fmt.Sprint(">pid ", s.Cmd.Process.Pid)) }
+	assert.Equal(t, 10, strings.Count(page, `<td data-name="host">`))
+	assert.Regexp(t, ` ready \S+ \w+ 1 0$`, rowOf(holder))
+	assert.Regexp(t, ` ready \S+ \w+ 0 1$`, rowOf(fleet[1]))
+	assert.Contains(t, rowOf(bystander), "this one")
+	assert.Contains(t, rowOf(odd), "differs")
+	assert.Equal(t, 1, strings.Count(page, "differs"))
+	hung := rowWith(page, `data-name="key"`)
+	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(process(holder))+`\) \S+ 2 `, hung)
+	assert.Contains(t, hung, process(fleet[1]))
+	assert.Contains(t, hung, process(fleet[2]))
+	assert.Contains(t, page, `<input id="key" name="key"`)
+
+	link := regexp.MustCompile(`href="(\?key=.*?)"`).FindStringSubmatch(page)[1]
+	answer := inBrowser(t, "http://"+bystander.Admin+"/"+link)
+	assert.Contains(t, answer, "order-7 is held by "+process(holder))
+	assert.Contains(t, answer, "what helps")
+}
+
+func TestStatusPageKeepsTheFleetFromOtherCallers(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.Holding("plain", "of-a-colleague")
+	stranger := w.Holding("plain", "of-a-stranger", "FENCERIDER_PRINCIPAL_ID=stranger")
+	s := w.Holding("plain", "own")
+	s.Wrote("document", `{}`)
+
+	pageThatSays(t, s, "of-a-colleague")
+	page := pageThatSays(t, s, "1 sidecar of another owner is left out")
+	assert.NotContains(t, page, "of-a-stranger")
+	assert.NotContains(t, page, fmt.Sprint("pid ", stranger.Cmd.Process.Pid))
+
+	foreign := pageFor(t, s, "status.example.com", "")
+	assert.Contains(t, foreign.Body, "<strong>own</strong>")
+	assert.NotContains(t, foreign.Body, "of-a-colleague")
+	assert.Equal(t, http.StatusForbidden, pageFor(t, s, "status.example.com", "?key=own").Code)
+
+	assert.Contains(t, pageFor(t, s, "localhost", "?key="+w.DB+"/document").Body, "no earlier lease was found", "the page reads no document")
+	const markup = `"><b>x</b>`
+	answer := pageFor(t, stranger, "localhost", "?key="+url.QueryEscape(markup))
+	assert.NotContains(t, answer.Body, "<b>")
+	assert.Contains(t, html.UnescapeString(answer.Body), markup+": no holder")
+}
+
+func TestStatusPageShowsItsOwnPartWithoutValkey(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	link, address := harness.Link(t, w.Valkey)
+	s := w.Holding("plain", "own", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
+	s.Control("/v1/leases/release", `{"lease_id":"`+s.Acquired(`{"target_id":"finished"}`)+`"}`)
+	s.Acquired(`{"target_id":"taken"}`)
+	w.Take(harness.Target(t, "taken"), leaseclient.StateRevoked)
+	pageThatSays(t, s, "revoked")
+
+	link.Down(true)
+
+	page := pageThatSays(t, s, "The lease store does not answer")
+	assert.Contains(t, page, "<strong>own</strong>")
+	assert.Regexp(t, `(?s)<h2>Lost leases</h2>.*>taken<.*<h2>Released leases</h2>.*>finished<`, page)
+}

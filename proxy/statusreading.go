@@ -1,0 +1,120 @@
+package proxy
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// pageReadPause is the time between two readings of the status page, and between two of its questions. The page needs no login,
+// so its callers must not be able to load the lease store.
+const pageReadPause = 5 * time.Second
+
+// pageReadings has what the status page has read last.
+type pageReadings struct {
+	overview paced[overview]
+	answer   paced[pageAnswer]
+}
+
+// paced shares one reading among all callers for [pageReadPause]. The zero value is ready, and safe for concurrent use.
+type paced[T overview | pageAnswer] struct {
+	mu      sync.Mutex
+	subject string
+	value   T
+	due     time.Time
+}
+
+// get returns the reading of a subject. If the last reading has another subject and the next is not due, it returns the wait instead.
+func (p *paced[T]) get(subject string, read func() T) (value T, wait time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch wait = time.Until(p.due); {
+	case wait <= 0:
+		p.subject, p.value = subject, read()
+		p.due = time.Now().Add(pageReadPause)
+	case subject != p.subject:
+		return value, wait
+	}
+	return p.value, 0
+}
+
+// overview is what the status page needs from the servers.
+type overview struct {
+	servers []control.Check
+	// holders names who holds the targets of this sidecar's longest waits.
+	holders map[leaseclient.Identity]string
+	fleet   why.Fleet
+}
+
+// readOverview returns the latest overview. Callers share it, so the end of one request does not cancel the reading.
+func (s *Sidecar) readOverview(ctx context.Context) overview {
+	latest, _ := s.readings.overview.get("", func() (o overview) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTime)
+		defer cancel()
+		var readers sync.WaitGroup
+		if e := s.opts.Why; e != nil {
+			readers.Go(func() { o.holders = e.Holders(ctx, s.opts.Waits.All()) })
+			readers.Go(func() {
+				var err error
+				if o.fleet, err = e.Fleet(ctx); err != nil {
+					o.fleet.Notes = []string{"The lease store does not answer, so the other sidecars are unknown."}
+				}
+			})
+		}
+		o.servers = s.checkServers(ctx)
+		readers.Wait()
+		return o
+	})
+	return latest
+}
+
+// pageAnswer is the text of `fencerider why`, or of its error.
+type pageAnswer string
+
+// readAnswer explains a target, or returns how long the question must wait. It reads no document, since that would lend the
+// sidecar's login at CouchDB to the caller.
+func (s *Sidecar) readAnswer(ctx context.Context, target string) (pageAnswer, time.Duration) {
+	return s.readings.answer.get(target, func() pageAnswer {
+		explainer, event := *s.opts.Why, inspection
+		explainer.Winner = nil
+		answer, err := audited(s, &event, func(e *audit.Event) (why.Answer, error) {
+			a, err := explainer.Explain(context.WithoutCancel(ctx), why.Question{Text: target})
+			if len(a.Locks) > 0 {
+				e.Identity = a.Locks[0].Identity
+			}
+			return a, err
+		})
+		if err != nil {
+			return pageAnswer("There is no answer: " + leaseclient.AsError(err).Public())
+		}
+		var text strings.Builder
+		_ = answer.Print(&text, target) // a builder never fails
+		return pageAnswer(text.String())
+	})
+}
+
+// maySeeFleet reports whether a request may see other sidecars, and ask about any target. The workers that share a sidecar may
+// not do so on its control socket, and the page cannot tell them from an operator.
+func (s *Sidecar) maySeeFleet(r *http.Request) bool {
+	return s.opts.Why != nil && s.opts.Workers == nil && isLocal(r)
+}
+
+// isLocal reports whether a request comes from this machine, and is meant for it. Another Host shows a browser that a foreign
+// name has led here, and the headers of a proxy show a remote caller.
+func isLocal(r *http.Request) bool {
+	peer, _, _ := net.SplitHostPort(r.RemoteAddr)
+	host := (&url.URL{Host: r.Host}).Hostname()
+	isLoopbackHost := strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
+	proxied := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Real-Ip"}, func(name string) bool { return r.Header.Get(name) != "" })
+	return net.ParseIP(peer).IsLoopback() && isLoopbackHost && !proxied
+}
