@@ -65,6 +65,24 @@ func (l *loop) awaitAdmission(b *batch, g *group) {
 	}
 }
 
+// mayBorrowLater reports whether a message has failed to borrow its lease for a temporary reason.
+func (a *admission) mayBorrowLater() bool {
+	return a.err != nil && a.decision.Borrows() && leaseclient.CodeOf(a.err).Info().Retryable
+}
+
+// borrowsAgain reports, after a pause, whether a message without a confirm asks for its lease of StarIntel again. That
+// lease outlasts an outage of the store, so the mark would pass. The message is the last one of its batch.
+func (l *loop) borrowsAgain(cmd command, adm *admission) bool {
+	if !l.lacksConfirm(cmd) || !adm.mayBorrowLater() {
+		return false
+	}
+	if l.opts.Jobs != nil {
+		defer l.opts.Jobs.WaitsFor("the lease store")()
+	}
+	l.awaitWithin(retryPause, func() bool { return false })
+	return isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
+}
+
 // noteUnconfirmed follows the modes of the channels, and lists the publishes without a confirm. in.mu must be held.
 func (in *intake) noteUnconfirmed(read []command) {
 	for i, cmd := range read {

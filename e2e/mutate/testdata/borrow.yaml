@@ -82,3 +82,9 @@
   to: ")"
   package: e2e
   test: TestWritePassesExactlyWhileTheLeaseThatItNamesIsCurrent
+- rule: a message without a confirm waits for the lease that it borrows
+  file: rabbit/decide.go
+  from: "l.borrowsAgain(commands[i], adm)"
+  to: "false"
+  package: e2e
+  test: TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow

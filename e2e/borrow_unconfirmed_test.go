@@ -1,0 +1,37 @@
+package e2e
+
+import (
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// The lease outlasts the outage, so a mark would pass. The messages must not be lost meanwhile.
+func TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow(t *testing.T) {
+	t.Parallel()
+	w := newOneLock(t, "guarded")
+	store, url := harness.Link(t, w.Valkey)
+	server, l := w.server(w.setting, "FENCERIDER_VALKEY_URL="+url), w.grant(w.identity("one"), time.Hour)
+	plain, err := server.Worker().Conn.Channel()
+	require.NoError(t, err)
+	bodies := []string{namingLease(l, `"n":1`), namingLease(l, `"n":2`)}
+
+	store.Down(true)
+	for _, body := range bodies {
+		require.NoError(t, plain.PublishWithContext(t.Context(), "", w.Queue, true, false, amqp091.Publishing{Body: []byte(body)}))
+	}
+	require.True(t, server.Worker().Refused(namingLease(l)), "a message with a confirm in the outage")
+	store.Down(false)
+
+	leasetest.Eventually(t, "both messages arrive", func() bool { return w.Waiting(w.Queue) == len(bodies) })
+	for i, m := range w.Received() {
+		assert.Equal(t, bodies[i], string(m.Body))
+		assert.Equal(t, l.Token, harness.Token(m))
+	}
+}
