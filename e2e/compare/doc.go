@@ -26,6 +26,9 @@
 // They consume, block their connection, poll, or cancel after each job. Each job sends a result, and a job of another kind with
 // the same body. The first job runs long, or is revoked. Each message that arrives directly must arrive through the sidecars.
 //
+// Every fourth seed also has an outbox. Its worker publishes an event without a confirm during an outage of Valkey, and marks the
+// event as published in CouchDB. The marked event must arrive.
+//
 // # Waves
 //
 // The counts do not depend on the speed of the machine. Jobs come in waves, each with one fault. The first jobs of a wave
