@@ -44,3 +44,6 @@ func (w *world) checkUndecided(l *letter) {
 		w.fail("a document may have overtaken %s", l)
 	}
 }
+
+// Withholds implements [jobs.Scheduler]. No letter names a lease.
+func (noResults) Withholds(string, bool) (leaseclient.Ref, bool) { return leaseclient.Ref{}, false }
