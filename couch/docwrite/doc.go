@@ -76,7 +76,8 @@
 //
 // The new list is part of the plan, so a settler writes the same bytes. Every write without an origin keeps the stored list:
 // one under another rule, a barrier, a move by relock. The guard and [Client.Resolve] compare only the writers' own tokens.
-// So if a cluster stores two results on different nodes, the one that was written later stays, whatever its origin is.
+// A node without a quorum compares a write with its own replica alone. So it can store a late result, which can win the
+// conflict when the other nodes return.
 //
 // Up to v0.10.0, a sidecar ignores the list. Its write, or its settlement of another sidecar's write, erases it. A list has no
 // expiry: after a message with too high a token, only a write that bypasses the sidecar removes that token.
