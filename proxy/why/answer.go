@@ -119,6 +119,8 @@ type Document struct {
 	AcceptedAt leaseclient.StoreTime `json:"accepted_at,omitempty"`
 	// Writer is nil if the store has no record of the lease.
 	Writer *Lease `json:"writer,omitempty"`
+	// Origins are those of the stamp, the last stored one first.
+	Origins []Origin `json:"origins,omitempty"`
 }
 
 func whoOf(s roster.Sidecar) Who {

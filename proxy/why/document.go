@@ -33,6 +33,11 @@ func (in *inquiry) document(ctx context.Context, name string) error {
 			in.answer.Locks = append(in.answer.Locks, in.lock(ctx, log.Identity))
 		}
 	}
+	if stored.Stamp != nil {
+		if d.Origins, err = in.origins(ctx, stored.Stamp.Origins); err != nil {
+			return err
+		}
+	}
 	if forgotten := d.Token != 0 && d.Writer == nil; forgotten && !in.UnderDev {
 		in.note("`fencerider audit search` finds the writer by the stamp's lease id.")
 	}

@@ -115,6 +115,9 @@ func (t table) document(d Document) {
 	if d.Token != 0 {
 		t.row("  lease", cmp.Or(d.Writer, &Lease{Token: d.Token}).name())
 	}
+	for _, o := range d.Origins {
+		t.row("  origin", o.String())
+	}
 }
 
 // name writes the token and the id of a lease.
