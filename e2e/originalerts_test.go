@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -58,5 +59,9 @@ func TestStoringWorkerThatSharesTheSendersLockRaisesAnAlert(t *testing.T) {
 	assert.Equal(t, "stored, stored", c.store(later["a"], old["a"]))
 	assert.Equal(t, 1.0, alertsOfKind(c.sidecar, "origin_shared_lock"))
 	prints(c.sidecar, "status", "origin_shared_lock a "+c.queue, "another actor_name")
-	assert.Contains(t, c.sidecar.Shows(t), "another actor_name")
+	r, err := http.NewRequest(http.MethodGet, "http://"+c.sidecar.Admin+"/", nil)
+	require.NoError(t, err)
+	page, err := p.Send(r)
+	require.NoError(t, err)
+	assert.Contains(t, page.Body, "another actor_name")
 }
