@@ -3,6 +3,7 @@ package e2e
 import (
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -76,7 +77,13 @@ func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
 	}
 
 	for _, policy := range shipped {
-		_, s := start(t, policy)
+		w := newOneLock(t, "guarded")
+		w.Policy = policy
+		if text, _ := os.ReadFile(policy); strings.Contains(string(text), "adopt:") {
+			w.Settings = append(w.Settings, w.setting)
+		}
+		s := w.Start("plain")
+		s.Ready()
 		s.Stop()
 		assert.Empty(t, warnings(s), policy)
 	}
