@@ -214,8 +214,9 @@
 // [leaseclient.Reserver] does not know the floor. After a loss of data, its client can repeat a token that another
 // client has granted to a job.
 //
-// StarIntel's tokens ignore the floor. So a store with [Options].StarIntelPrefix registers every lease and reclaims
-// nothing.
+// StarIntel's tokens ignore the floor. So a store with [Options].StarIntelPrefix registers every lease of a shared
+// lock, and reclaims none. The locks of the target namespace "sidecars-only" are not shared: the store treats them as one
+// without the prefix does, and adopts no lease of StarIntel for them. Only a recovery may write StarIntel's counter for such a lock.
 //
 // # Tokens from the clock
 //

@@ -22,7 +22,7 @@ import (
 // grant a lease twice. On a dedicated connection a redirection is an error, and
 // nothing has run.
 func (s *Store) exec(ctx context.Context, c call, client valkey.Client, keys, args []string) (*reply, error) {
-	c.script = s.form(c.script)
+	c.script = s.form(c)
 	durable := c.durable && !s.opts.AllowVolatile
 	if !durable && client.Mode() != valkey.ClientModeCluster {
 		sent := s.send()

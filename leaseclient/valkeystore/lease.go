@@ -42,7 +42,7 @@ func (s *Store) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*lea
 					s.retention(life), millis(reclamation), r.Replaces.LeaseID+" "+strconv.FormatUint(r.Replaces.Token, 10),
 					leaseID, r.Owner.PrincipalID, r.Owner.ClientID, r.Owner.CredentialID, r.Owner.InstanceID,
 					r.ExecutionID, r.JobID, r.TraceID, r.RequestID, metadata, s.turnArgument(r.Turn))
-				return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.Owner.PrincipalID), s.tokenArgs(r.Brief, l, shard),
+				return slices.Concat(args, s.keys.indexes(shard, r.Identity, r.Owner.PrincipalID), s.tokenArgs(r, l, shard),
 					[]string{strconv.FormatBool(s.asksLocal(r))})
 			},
 		}, r.Identity)

@@ -12,7 +12,7 @@ var errUnvouched = errors.New("the lease store has restarted, and the sidecar th
 
 // asksLocal reports whether an acquisition asks for a local lease. The script grants one only with reserved tokens.
 func (s *Store) asksLocal(r leaseclient.AcquireRequest) bool {
-	return r.Local && !r.Brief && s.starIntel == nil
+	return r.Local && !r.Brief && !s.sharesLock(r.Identity)
 }
 
 // roleOf tells renew.lua what this process knows of a lease. A holder may still release the lease without the registry.

@@ -16,7 +16,7 @@ import (
 // If that fails, it is repeated in the background.
 func (s *Store) noteRelease(ctx context.Context, r leaseclient.ReleaseRequest, end time.Duration, local bool) error {
 	registered := s.forgetRegistration(r.LeaseID)
-	if r.Brief == nil || registered || s.starIntel != nil {
+	if r.Brief == nil || registered || s.sharesLock(r.Identity) {
 		s.released.add(r.LeaseID, end, s.opts.Clock.Boot())
 	}
 	if r.Brief != nil || local || s.opts.Registry == nil {

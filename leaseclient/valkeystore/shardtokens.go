@@ -46,14 +46,14 @@ func (s *Store) forgets(brief bool, l *layout) bool {
 }
 
 // tokenArgs returns the arguments of an acquisition that are about reserved tokens.
-func (s *Store) tokenArgs(brief bool, l *layout, shard int) []string {
+func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []string {
 	idleLocks, replicas := "", 0
 	// A brief lease is exempt from registration only with reserved tokens. That excludes a registry without
 	// reservations, and locks that are shared with StarIntel, whose tokens ignore the floor.
-	if unreserved := s.opts.Registry != nil && s.reserver == nil; brief && s.starIntel == nil && !unreserved {
+	if unreserved := s.opts.Registry != nil && s.reserver == nil; r.Brief && !s.sharesLock(r.Identity) && !unreserved {
 		idleLocks = strconv.Itoa(max(1, s.opts.MaxIdleLocks/l.shards))
 	}
-	if s.forgets(brief, l) && !s.opts.AllowVolatile {
+	if s.forgets(r.Brief, l) && !s.opts.AllowVolatile {
 		replicas = s.opts.MinReplicas
 	}
 	s.mu.Lock()

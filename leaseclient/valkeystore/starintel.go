@@ -46,12 +46,12 @@ func starIntelScripts(o Options, cluster bool) (map[string]*script, error) {
 	return out, nil
 }
 
-// form returns the variant of a script that this store runs: with the StarIntel hooks, or without.
-func (s *Store) form(sc *script) *script {
-	if s.starIntel == nil {
-		return sc
+// form returns the variant of a script that a call runs: with the StarIntel hooks, or without.
+func (s *Store) form(c call) *script {
+	if !s.sharesLock(c.identity) {
+		return c.script
 	}
-	return s.starIntel[sc.name]
+	return s.starIntel[c.script.name]
 }
 
 // sharedWith are the commands that scripts run on a key of StarIntel's.
@@ -114,6 +114,12 @@ func (s *Store) adoptThere(ctx context.Context, r leaseclient.AdoptRequest) (*le
 		var err error
 		if r.Identity, err = s.identityThere(ctx, r); err != nil {
 			return nil, err
+		}
+	}
+	if !s.sharesLock(r.Identity) {
+		// No commit under this lock would notice the end of StarIntel's lease.
+		return nil, &leaseclient.Error{
+			Code: leaseclient.CodeLost, Op: op, Detail: "the target namespace " + unsharedNamespace + " is not shared with StarIntel",
 		}
 	}
 	key := r.Identity.LockKey()

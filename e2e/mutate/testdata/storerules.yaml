@@ -616,6 +616,12 @@
   to: 'library(true)'
   package: leaseclient/valkeystore
   test: TestScriptsWithoutStarIntelHaveNothingOfIt
+- rule: a lock of the namespace sidecars-only is not shared with StarIntel
+  file: leaseclient/valkeystore/unshared.go
+  from: ' && id.TargetNamespace != unsharedNamespace'
+  to: ''
+  package: leaseclient/valkeystore
+  test: TestUnsharedLocksAreReclaimedAndLeaveNothingAtStarIntel
 - rule: a grant waits for the disk
   file: leaseclient/valkeystore/exec.go
   from: 'case local < 1:'
