@@ -1,0 +1,171 @@
+package bench
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/e2e/starintel"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const (
+	ingestQueue = "documents.ingest"
+	// ingestConsumers have four threads each, which makes the twelve of StarIntel's production.
+	ingestConsumers = 3
+)
+
+// ingestion is the model of StarIntel's server under the shipped policy, on a lease store of its own.
+type ingestion struct {
+	*harness.World
+	names   starintel.Names
+	store   *harness.OwnStore
+	sidecar *harness.Sidecar
+}
+
+func newIngestion(b *testing.B) *ingestion {
+	store := harness.NewStore(b)
+	w := store.WorldOf("plain")
+	names := starintel.Names{Database: w.DB, Unique: w.Queue}
+	remove, err := names.Declare(w.Channel, map[string]string{ingestQueue: "documents.ingest.#"})
+	b.Cleanup(remove)
+	require.NoError(b, err)
+	require.NoError(b, w.Channel.QueueBind(w.Queue, "documents.new.#", names.Exchange(), false, nil))
+	shipped, err := os.ReadFile("deploy/policies/starintel-server.yaml")
+	require.NoError(b, err)
+	w.Policy = filepath.Join(b.TempDir(), "policy.yaml")
+	harness.MustWrite(b, w.Policy, names.Policy(string(shipped)))
+	s := w.Prepare(w.Build, nil, []string{"run"}, "FENCERIDER_STARINTEL_PREFIX="+leasetest.StarIntelPrefix,
+		"FENCERIDER_LOG_LEVEL=info", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_SWEEP_INTERVAL=5s")
+	s.Cmd.Stderr = nil // the log of 200,000 jobs is too long to keep
+	s.Begin()
+	s.Ready()
+	return &ingestion{World: w, names: names, store: store, sidecar: s}
+}
+
+// server returns a replica that uses these addresses of CouchDB and RabbitMQ.
+func (in *ingestion) server(couch, amqp string) *starintel.Server {
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 32}}
+	in.T.Cleanup(client.CloseIdleConnections)
+	return &starintel.Server{
+		Names: in.names, CouchDB: strings.TrimSuffix(harness.Through(in.Couch, couch), "/"), AMQP: harness.Through(in.AMQP, amqp), HTTP: client,
+		Before: func(starintel.Step, string) error { return nil },
+	}
+}
+
+// queue publishes results of 1 KiB for n new documents, with an actor's stamp.
+func (in *ingestion) queue(b *testing.B, n int) {
+	empties(in.World, b)
+	stamp := amqp091.Table{fence.HeaderLockKey: harness.Target(b, "scanned").LockKey(), fence.HeaderToken: "1"}
+	for _, id := range targets(leaseclient.NewID("host"), n) {
+		body, err := json.Marshal(starintel.Result{ID: id, Event: id, Text: strings.Repeat("x", 900)})
+		require.NoError(b, err)
+		message := amqp091.Publishing{Headers: stamp, MessageId: id, DeliveryMode: amqp091.Persistent, Body: body}
+		require.NoError(b, in.Channel.Publish(in.names.Exchange(), "documents.ingest.host", false, false, message))
+	}
+	leasetest.EventuallyIn(b, time.Minute, "the results are in their queue", func() bool { return in.Waiting(in.names.Queue(ingestQueue)) == n })
+}
+
+// ingest lets a server handle the n messages in the queue. It fails if one of them needs a retry.
+func ingest(b *testing.B, s *starintel.Server, n int, handle func(context.Context, []byte) error) {
+	ctx, finish := context.WithTimeout(b.Context(), 10*time.Minute)
+	defer finish()
+	var done atomic.Int64
+	var group errgroup.Group
+	for range ingestConsumers {
+		group.Go(func() error {
+			err := s.Consume(ctx, ingestQueue, func(ctx context.Context, message []byte) error {
+				err := handle(ctx, message)
+				if err != nil {
+					b.Error(err)
+				} else if done.Add(1) == int64(n) {
+					finish()
+				}
+				return err
+			})
+			if errors.Is(err, context.Canceled) {
+				return nil // the other consumers have handled all messages
+			}
+			return err
+		})
+	}
+	require.NoError(b, group.Wait())
+	require.EqualValues(b, n, done.Load())
+}
+
+// BenchmarkIngestion compares the ingestion of StarIntel's server through a sidecar with the same server that takes a bare
+// lock for each document. A message costs two reads, two writes, and an event on a connection of its own.
+func BenchmarkIngestion(b *testing.B) {
+	const messages = 1200
+	in := newIngestion(b)
+	direct, fenced := in.server(in.Couch.Host, in.AMQP.Host), in.server(in.sidecar.Couch, in.sidecar.AMQP)
+	underLock := func(ctx context.Context, message []byte) error {
+		var r starintel.Result
+		if err := json.Unmarshal(message, &r); err != nil {
+			return err
+		}
+		if err := bareLock(in.World, r.ID); err != nil {
+			return err
+		}
+		return errors.Join(direct.Ingest(ctx, message), bareUnlock(in.World, r.ID))
+	}
+	bare := &peer{name: "bare-lock", work: func() { ingest(b, direct, messages, underLock) }}
+	var storeTime float64
+	mine := &peer{name: "sidecar", pids: []int{in.sidecar.Cmd.Process.Pid}, work: func() {
+		before := storeMicros(b, in.store)
+		ingest(b, fenced, messages, fenced.Ingest)
+		storeTime += storeMicros(b, in.store) - before
+	}}
+	peers := []*peer{bare, mine}
+	for _, p := range peers {
+		p.before = func() { in.queue(b, messages) }
+	}
+
+	rounds(b, peers, messages, "message", func(p *peer, _ int) { p.work() })
+
+	b.ReportMetric(storeTime/float64(b.N*messages), "store_cpu_µs/message")
+}
+
+// BenchmarkIngestionMemory shows what Valkey still has five minutes after 20,000 and after 200,000 documents. Each document gets its
+// lease. Only one in ten is also stored and announced, since all of them would take half an hour.
+func BenchmarkIngestionMemory(b *testing.B) {
+	const batch, storedShare = 5000, 10
+	in := newIngestion(b)
+	server := in.server(in.sidecar.Couch, in.sidecar.AMQP)
+	var seen atomic.Int64
+	handle := func(ctx context.Context, message []byte) error {
+		if seen.Add(1)%storedShare != 0 {
+			return nil
+		}
+		return server.Ingest(ctx, message)
+	}
+	for _, documents := range []int64{20_000, 200_000} {
+		b.Run(fmt.Sprint("documents=", documents), func(b *testing.B) {
+			for seen.Load() < documents {
+				in.queue(b, batch)
+				ingest(b, server, batch, handle)
+			}
+			theirs, err := in.Admin.Do(b.Context(), in.Admin.B().Keys().Pattern(leasetest.StarIntelPrefix+":*").Build()).AsStrSlice()
+			require.NoError(b, err)
+			b.ReportMetric(float64(len(theirs)), "keys_of_starintel")
+			b.ReportMetric(float64(in.LastingBytes())/(1<<20), "lasting_MiB")
+			b.ReportMetric(figure(b, in.store, "used_memory")/(1<<20), "used_MiB")
+			b.ReportMetric(0, "ns/op")
+		})
+	}
+}
