@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"fmt"
 	"os/exec"
 	"slices"
 	"strings"
@@ -53,6 +54,23 @@ func TestLibraryForPythonTellsAStalledSidecarFromItsOwnPause(t *testing.T) {
 	x.checkStores()
 }
 
+func TestCeleryTaskSendsNoSubtaskBeforeItHearsOfItsLoss(t *testing.T) {
+	t.Parallel()
+	x := newStage(t, harness.InstallLibrary(t, "Celery"), libraryScenario{
+		policy: harness.LibraryPolicy{Queue: "lost_job: names_lease", Writes: "unidentified: pass"}, env: []string{"FENCERIDER_EVENTS_SOCKET="},
+	})
+	lost, next := x.job("a")
+	x.revoke()
+	second := next()
+
+	lost.Do("subtask", "ok")
+	second.Do("subtask", "ok")
+
+	subtasks := x.Received()
+	require.Len(t, subtasks, 1)
+	assert.Contains(t, string(subtasks[0].Body), fmt.Sprintf("[[%d]", second.Token))
+}
+
 func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
 	t.Parallel()
 	library, oneProcess := harness.InstallLibrary(t, "Celery"), []string{"-c", "1", "-l", "info"}
@@ -71,12 +89,20 @@ func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
 		x.workerSays(4, "] received")
 		leasetest.Eventually(t, "the dropped task is reported", func() bool { return len(x.snapshot("lost_jobs")) < 2 })
 		assert.Equal(t, []any{lease}, x.snapshot("lost_jobs"))
+
+		// Celery has sent one of the two to the busy process, which reports it later.
+		x.toBroker.Cut()
+		x.workerSays(6, "] received")
+		assert.Contains(t, x.snapshot("lost_jobs"), lease)
 		running.End()
 		for _, next := range []func() *harness.Run{again, dropped} {
 			next().End()
 		}
-		later, _ := x.job("b")
-		x.writes(later, "b")
+		for _, target := range []string{"a", "b"} {
+			later, _ := x.job(target)
+			x.writes(later, target)
+			later.End()
+		}
 		x.checkStores()
 	})
 

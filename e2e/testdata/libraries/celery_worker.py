@@ -63,6 +63,9 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                 case ['send', target, queue]:
                     with app.producer_or_acquire() as producer:  # its connection is open, so the message can overtake the loss
                         producer.publish(result(target, headers), routing_key=queue, content_type='application/json', retry=True)
+                case ['subtask']:
+                    with Connection(os.environ['AMQP_URL'], transport_options={'confirm_publish': True}) as connection:
+                        app.send_task('child', [job.token], connection=connection, queue=Queue(QUEUE, Exchange(''), QUEUE, no_declare=True))
                 case ['return']:  # goes on where Celery sends a task's links
                     director.say('ok')
                     signals.task_success.connect(lambda **_: obey(director, headers), weak=False)
