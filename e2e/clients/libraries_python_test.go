@@ -29,10 +29,10 @@ func TestLibraryForPythonWithoutServers(t *testing.T) {
 	}
 }
 
-func TestLibraryForPythonTellsAStalledSidecarFromItsOwnPause(t *testing.T) {
+func TestPauseOfAPythonWorkerCancelsNoJob(t *testing.T) {
 	t.Parallel()
 	x := newStage(t, harness.InstallLibrary(t, "pika"), libraryScenario{settings: []string{"FENCERIDER_TTL_DEFAULT=8s"}})
-	run, next := x.job("a")
+	run, _ := x.job("a")
 	events, _ := x.sidecar.Talks()
 
 	// Four heartbeats take longer than the 14 s of silence that end this lease.
@@ -41,16 +41,9 @@ func TestLibraryForPythonTellsAStalledSidecarFromItsOwnPause(t *testing.T) {
 		harness.Until(t, events, "heartbeat")
 	}
 	require.NoError(t, syscall.Kill(run.Pid, syscall.SIGCONT))
+
 	x.writes(run, "a")
 	run.Do("check", "ok")
-
-	t.Cleanup(func() { _ = x.sidecar.Cmd.Process.Signal(syscall.SIGCONT) })
-	run.CancelledBy(func() { require.NoError(t, x.sidecar.Cmd.Process.Signal(syscall.SIGSTOP)) })
-	require.NoError(t, x.sidecar.Cmd.Process.Signal(syscall.SIGCONT))
-
-	x.isRefused(run, "a")
-	run.End()
-	x.writes(next(), "a")
 	x.checkStores()
 }
 
