@@ -88,3 +88,15 @@
   to: "false"
   package: e2e
   test: TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow
+- rule: a header gives a write no other lease than its body names
+  file: fence/pool.go
+  from: "\tif d.Borrows() {\n"
+  to: "\tif false {\n"
+  package: fence
+  test: TestHeaderGivesAWriteNoOtherLeaseThanItsBodyNames
+- rule: a borrowed lease is never optional
+  file: fence/pool.go
+  from: " || d.Borrows() || MayOf"
+  to: " || MayOf"
+  package: fence
+  test: TestBorrowedLeaseIsNeverOptional
