@@ -11,6 +11,7 @@
 // When it stops, it forgets everything but its highest token, even unfinished writes.
 //
 // The namespace is fencerider-dev, and is created at the start. The pause after a revocation is 3 s instead of a minute.
+// A run with a policy takes over the documents that a run without one has written under the key "default".
 //
 // # macOS
 //
