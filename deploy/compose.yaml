@@ -69,7 +69,7 @@ services:
   sidecar-a:
     <<: *sidecar
     network_mode: service:pod-a
-    volumes: ["sockets-a:/run/fencerider", "./examples/orders/containers.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-a:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
   worker-a:
     <<: *worker
     network_mode: service:pod-a
@@ -83,7 +83,7 @@ services:
   sidecar-b:
     <<: *sidecar
     network_mode: service:pod-b
-    volumes: ["sockets-b:/run/fencerider", "./examples/orders/containers.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-b:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
   worker-b:
     <<: *worker
     network_mode: service:pod-b

@@ -75,27 +75,27 @@ def fixed_target(channel: BlockingChannel) -> Replica:
 
 def queue_workers(channel: BlockingChannel) -> None:
     """Shows two unchanged queue workers that get jobs of one target."""
-    policy = str(HERE / "policy.yaml")
-    step("Queue worker C, which knows nothing of leases, takes job 1 of page-1")
-    channel.basic_publish("", "jobs", json.dumps({"name": "job 1", "target_id": "page-1"}))
+    policy = str(HERE.parent / "examples/orders/policy.yaml")
+    step("Queue worker C, which knows nothing of leases, takes job 1 of order-1")
+    channel.basic_publish("", "jobs", json.dumps({"name": "job 1", "order_id": "order-1"}))
     c = Replica("C", "queue_worker.py", POLICY_FILE=policy)
     claim("C begins job 1", c.next_job() == "job 1")
 
-    step("C and its sidecar are paused in the middle of the job. Queue worker D takes job 2 of page-1")
+    step("C and its sidecar are paused in the middle of the job. Queue worker D takes job 2 of order-1")
     c.pause()
     d = Replica("D", "queue_worker.py", POLICY_FILE=policy)
-    channel.basic_publish("", "jobs", json.dumps({"name": "job 2", "target_id": "page-1"}))
+    channel.basic_publish("", "jobs", json.dumps({"name": "job 2", "order_id": "order-1"}))
     claim("D begins job 2 when C's lease has run out", d.next_job() == "job 2")
-    claim("D's result goes through", *d.do("fresh page by D"))
+    claim("D's result goes through", *d.do("fresh result by D"))
 
     step("C wakes up, stores its old result and acknowledges job 1")
     c.wake()
-    late = c.do("stale page by C")
+    late = c.do("stale result by C")
     claim("C's late result is refused with lease_lost", late.reason.startswith("403 lease_lost"), late.reason)
-    claim("the document is D's", stored("page-1") == ("fresh page by D", 2))
+    claim("the document is D's", stored("order-1") == ("fresh result by D", 2))
     c.stop()
     claim("job 1 is not lost: D gets it", d.next_job() == "job 1")
-    claim("its new result goes through", *d.do("page of job 1 by D"))
+    claim("its new result goes through", *d.do("result of job 1 by D"))
     d.stop()
 
 

@@ -14,6 +14,6 @@ channel.basic_qos(prefetch_count=1)
 for delivery, _, body in channel.consume("jobs"):
     job = json.loads(body)
     print(job["name"], flush=True)
-    result = write(job["target_id"], input())
+    result = write(job["order_id"], input())
     channel.basic_ack(delivery.delivery_tag)
     print(json.dumps(result), flush=True)

@@ -38,7 +38,7 @@ def write(doc_id: str, text: str) -> Result:
     """Writes a document the way every CouchDB client does: read, change, put."""
     url = f"{os.environ['COUCHDB_URL']}/demo/{doc_id}"
     status, doc = curl("GET", url)
-    status, answer = curl("PUT", url, {**(doc if status == 200 else {}), "target_id": doc_id, "text": text})
+    status, answer = curl("PUT", url, {**(doc if status == 200 else {}), "order_id": doc_id, "text": text})
     return Result(True) if status == 201 else Result(False, f"{status} {answer.get('reason')}")
 
 

@@ -86,10 +86,10 @@ func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091
 func useNamedPolicy(w *harness.World) {
 	t := w.T
 	t.Helper()
-	policy, err := os.ReadFile(harness.ExampleFile(t, "orders/named.yaml"))
+	policy, err := os.ReadFile(harness.ExampleFile(t, "orders/policy.yaml"))
 	require.NoError(t, err)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	harness.MustWrite(t, w.Policy, strings.NewReplacer("database: results", "database: "+w.DB, "queue: jobs", "queue: "+w.Queue).Replace(string(policy)))
+	harness.MustWrite(t, w.Policy, strings.ReplaceAll(string(policy), "queue: jobs", "queue: "+w.Queue))
 	_, err = w.Channel.QueueDeclare(w.Queue+".done", false, false, true, false, nil)
 	require.NoError(t, err)
 	// Celery creates an exchange with the name of its queue.

@@ -1,9 +1,10 @@
 package manual
 
 import (
-	"fmt"
 	"net/http"
+	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -51,19 +52,15 @@ func printedPolicies(page string) []string {
 	return regexp.MustCompile(`(?m)^ *version: \d\n(?:[ a-z].*\n)+`).FindAllString(page, -1)
 }
 
-func TestFirstPoliciesFenceADocumentAndAMessageAsPrinted(t *testing.T) {
+// examplePolicy is the one policy of the README, the demo, the compose file and the manual.
+const examplePolicy = "deploy/examples/orders/policy.yaml"
+
+func TestFirstPolicyFencesADocumentAndAMessageAsPrinted(t *testing.T) {
 	t.Parallel()
 	leasetest.Needs(t, harness.Python, "-c", "import pika")
-	for _, page := range []string{"README.md", "docs/how-it-works.md"} {
-		policies := printedPolicies(sourceFiles(t)[page])
-		require.NotEmpty(t, policies, page)
-		for i, policy := range policies {
-			t.Run(fmt.Sprint(page, i), func(t *testing.T) {
-				t.Parallel()
-				checkFence(newTerminal(t), policy)
-			})
-		}
-	}
+	x := newTerminal(t)
+
+	checkFence(x, printedPolicies(x.read("README.md"))[0])
 }
 
 // checkFence revokes the lease of a job's first run. Only the document and the message of its second run may arrive.
@@ -88,9 +85,26 @@ func checkFence(x *terminal, policy string) {
 	assert.EqualValues(t, 2, x.Stamp("order-7"))
 }
 
-func TestReadmePrintsThePolicyOfItsExample(t *testing.T) {
+func TestEveryPartQuotesOneExamplePolicy(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)
+	example := files[examplePolicy]
+	lines := func(policy string) []string {
+		return strings.Split(regexp.MustCompile(`(?m)^ +| *#.*|EOF\n`).ReplaceAllString(policy, ""), "\n")
+	}
 
-	assert.Equal(t, []string{files["deploy/examples/orders/policy.yaml"]}, printedPolicies(files["README.md"]))
+	assert.Equal(t, []string{example}, printedPolicies(files["README.md"]))
+	for path, text := range files {
+		for _, policy := range printedPolicies(text) {
+			if isOfTheExample := strings.HasPrefix(path, "docs/") && strings.Contains(policy, "queue: jobs"); isOfTheExample {
+				assert.Subset(t, lines(example), lines(policy), "%s may only leave lines out", path)
+			}
+		}
+	}
+	for _, user := range []string{"deploy/compose.yaml", "deploy/demo/demo.py", "docs/production.md", "docs/queue-workers.md"} {
+		assert.Contains(t, files[user], strings.TrimPrefix(examplePolicy, "deploy/"), user)
+	}
+	others, err := filepath.Glob(filepath.Join(filepath.Dir(examplePolicy), "*.yaml"))
+	require.NoError(t, err)
+	assert.Equal(t, []string{examplePolicy}, others)
 }

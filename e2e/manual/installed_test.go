@@ -29,7 +29,7 @@ func TestInstalledRelease(t *testing.T) {
 	t.Run("quick start", func(t *testing.T) {
 		x := newTerminalOf(t, harness.NewWorld(t), binary, files)
 		x.send(`{"target_id":"page-1"}`)
-		x.start(pikaWorker + x.addresses() + x.shown(files+"/README.md", "Your own worker")[0])
+		x.start(pikaWorker + x.addresses() + x.shown(files+"/docs/commands.md", "More about dev")[0])
 		x.stamped("page-1", `"count":1`)
 	})
 	t.Run("queue worker", func(t *testing.T) {

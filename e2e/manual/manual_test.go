@@ -12,14 +12,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// pikaWorker makes the example the "./worker" of the README.
+// pikaWorker makes the example the "./worker" of the manual.
 const pikaWorker = `printf '#!/bin/sh\nexec python3 deploy/examples/queue/pika_worker.py' >worker; chmod +x worker` + "\n"
 
 func TestOwnWorkerRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.send(`{"target_id":"page-1"}`)
-	x.start(pikaWorker + x.addresses() + x.shown("README.md", "Your own worker")[0])
+	x.start(pikaWorker + x.addresses() + x.shown("docs/commands.md", "More about dev")[0])
 	x.stamped("page-1", `"count":1`)
 }
 
@@ -46,9 +46,8 @@ def ship(parcels: int, order_id: str) -> None:
 		})
 		require.NoError(t, err)
 	}
-	blocks := x.shown("README.md", "One job per key")
-	// Not every package of Celery has its command.
-	lines := strings.Split(strings.ReplaceAll(blocks[len(blocks)-1], "-- celery", "-- python3 -m celery"), "\n")
+	const worker = "python3 -m celery -A tasks worker task.acks_late=true task.reject_on_worker_lost=true"
+	lines := strings.Split(strings.ReplaceAll(x.shown("docs/policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
 	x.start(lines[1]).ends(3, "no sidecar has observed")
 	task("a")
 	task("b")

@@ -47,7 +47,7 @@ func TestRecipeForOrderRunsAsPrinted(t *testing.T) {
 	x.On(harness.NewOwnBroker(t, "", strings.TrimPrefix(strings.TrimSpace(create[0]), "rabbitmq-plugins enable ")))
 	x.env = append(x.env, "AMQP_URL="+x.AMQP.String())
 	x.write("producer.py", regexp.MustCompile(`(?m)^    `).ReplaceAllString(create[1]+x.shown(page, "Publish by key")[0], ""))
-	x.write("policy.yaml", replicas[0])
+	x.write("policy.yaml", regexp.MustCompile(`acks: .*\n`).ReplaceAllLiteralString(x.read(examplePolicy), strings.TrimLeft(replicas[0], " ")))
 	x.write("worker", orderWorker)
 	x.write("results.py", x.read("deploy/examples/queue/results.py"))
 	x.write("fencerider.env", fmt.Sprintf("FENCERIDER_VALKEY_URL=%s\nFENCERIDER_COUCHDB_URL=%s\nFENCERIDER_AMQP_URL=%s\n"+

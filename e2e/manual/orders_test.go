@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -24,9 +23,8 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		page, heading string
 		excerpts      int
 	}{
-		{"README.md", "Cancel a job that has lost its lease", 1},
-		{"docs/queue-workers.md", "Name the lease", 1},
-		{"docs/cancel.md", "Celery", 1},
+		{"README.md", "Stop a lost run", 1},
+		{"docs/queue-workers.md", "Celery", 1},
 		{"docs/cancel.md", "Python", 1},
 		{"docs/cancel.md", "Node", 1},
 	} {
@@ -45,48 +43,22 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 	}
 }
 
-func TestJobIsCancelledAsPrinted(t *testing.T) {
+// celeryCommand replaces the command celery, which not every package of Celery has.
+var celeryCommand = strings.NewReplacer("celery -A", "python3 -m celery -A")
+
+func TestTaskIsStoppedAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
-	commands := x.shown("docs/cancel.md", "Try it")
-	run := x.start(x.addresses() + commands[0] + "wait")
-	run.says("starts order-7")
+	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+	x.env = append(x.env, "PYTHONUNBUFFERED=1")
+	commands := x.shown("docs/queue-workers.md", "Try it")
+	run := x.start(x.addresses() + celeryCommand.Replace(commands[0]) + "wait")
+	run.says("ships order-9")
 
 	x.start(commands[1]).ends(0)
 
-	run.says("has lost order-7, which will run again")
-	leasetest.Eventually(t, "the job runs again", func() bool { return strings.Count(run.out.String(), "starts order-7") == 2 })
-	x.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
-}
-
-func TestTutorialRunsAsPrinted(t *testing.T) {
-	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
-	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
-	headings := regexp.MustCompile(`(?m)^## (\d\. .*)`).FindAllStringSubmatch(x.read("docs/tutorial.md"), -1)
-	require.Len(t, headings, 6)
-	// Not every package of Celery has its command, and the workers of other tests must not hear this one's control messages.
-	names := strings.NewReplacer("-- celery", "-- python3 -m celery", "conf.update(", "conf.update(control_exchange='"+x.Queue+"', ")
-	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
-	commands := x.addresses()
-	for i, heading := range headings {
-		if step := i + 1; step == 3 || step >= 5 {
-			commands += "until rm next 2>/dev/null; do sleep 0.1; done\n"
-		}
-		commands += names.Replace(x.typed("docs/tutorial.md", heading[1]))
-	}
-
-	run := x.start(commands + "wait")
-	run.says("order-1 {'ok': True", "order-2 {'ok': True", "order-3 {'ok': True")
-
-	x.write("next", "")
-	run.says("Serialized", "released (target order-4, token 2)")
-	x.stamped("order-4", `"parcels":2`)
-
-	x.write("next", "")
-	run.says("REFUSED", "lease_lost", "released (target order-4, token 4)")
-
-	x.write("next", "")
-	run.ends(0, `"parcels":3`)
+	run.says("exitcode 75")
+	leasetest.Eventually(t, "the task runs again", func() bool { return strings.Count(run.out.String(), "ships order-9") == 2 })
+	x.Direct(http.MethodGet, "/order-9", "", http.StatusNotFound)
 }

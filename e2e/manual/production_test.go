@@ -77,6 +77,7 @@ func (v *valkeyServer) backup() (restore func()) {
 // databases and queue get names of this test. `make release-check` names an installed binary and its files.
 func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
 	binary := os.Getenv("FENCERIDER_TEST_BINARY")
 	if binary == "" {
 		binary = harness.Built(t, "plain")
@@ -89,6 +90,10 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	t.Cleanup(func() {
 		_, _ = registry.Do(registry.Bare(), http.MethodDelete, "", "")
 		_ = exec.Command(ctl[0], append(ctl[1:], "delete_user", user)...).Run()
+		_ = x.Channel.ExchangeDelete(x.Queue, false, false)
+		if log, err := os.ReadFile(x.dir + "/fencerider/worker.log"); err == nil && t.Failed() {
+			t.Logf("%s", log)
+		}
 	})
 	password, _ := x.Couch.User.Password()
 	x.names = strings.NewReplacer(
@@ -97,30 +102,30 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 		"rabbit.internal:5672", x.AMQP.Host, "=rabbitmqctl", "='"+strings.Join(ctl, " ")+"'",
 		"127.0.0.1:5985", harness.FreeAddr(t), "127.0.0.1:5673", harness.FreeAddr(t),
 		"127.0.0.1:5986", harness.FreeAddr(t), "127.0.0.1:5674", harness.FreeAddr(t), "127.0.0.1:9465", harness.FreeAddr(t),
-		"new_user=fencerider", "new_user="+user,
+		"new_user=fencerider", "new_user="+user, "celery -A", "python3 -m celery -A",
+		"$files/"+examplePolicy, x.dir+"/"+examplePolicy,
 		"http://fencerider@", "http://"+user+"@", "amqp://fencerider@", "amqp://"+user+"@", "results", x.DB, "jobs", x.Queue,
 	)
 	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
 		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
 	_, steps, _ := strings.Cut(x.read(files+"/docs/production.md"), "\n## 1. ")
-	steps, _, _ = strings.Cut(steps, "\n## systemd\n")
+	steps, _, _ = strings.Cut(steps, "\n## Observe before you enforce\n")
 	var commands strings.Builder
 	for _, line := range regexp.MustCompile(`(?m)^    (.*\n)`).FindAllStringSubmatch(steps, -1) {
 		commands.WriteString(line[1])
 	}
 	run := x.start(commands.String() + "wait")
 	// Each step has its own time, since a busy machine takes long for all of them.
-	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", "would be refused and passes", `"fencing_token":1`, "principal=operator")
-	run.ends(0, "lease_lost")
-	assert.NotContains(t, x.Direct(http.MethodGet, "/result-0", "", http.StatusOK).Body, "fence", "observe mode has stamped a document")
-	x.stamped("result-1", "order-1")
-	x.Direct(http.MethodGet, "/result-2", "", http.StatusNotFound)
+	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", `"order_id":"order-1"`, `"order_id":"order-2"`)
+	run.ends(0, "exitcode 75")
+	x.stamped("order-1", `"count":1`)
+	x.stamped("order-2", `"count":1`)
+	assert.Greater(t, x.Stamp("order-2"), x.Stamp("order-1"), "the first run of order-2 has written")
 
 	// Further recipes continue the page's shell.
-	functions := regexp.MustCompile(`(?m)^\w+\(\) \{.*\n`).FindAllString(commands.String(), -1)
-	shell := x.typed(files+"/docs/production.md", "1. Name your servers") + strings.Join(functions, "") + "umask 077; cd ~/fencerider\n"
-	_, err := x.Channel.QueuePurge(x.Queue, false)
-	require.NoError(t, err)
+	definitions := regexp.MustCompile(`(?m)^(\w+\(\) \{|export ).*\n`).FindAllString(commands.String(), -1)
+	shell := x.typed(files+"/docs/production.md", "1. Name your servers") + strings.Join(definitions, "") + "umask 077; cd ~/fencerider\n"
+	takeLeaseAway(x, files, shell)
 	t.Cleanup(func() { _ = exec.Command(ctl[0], append(ctl[1:], "delete_user", x.sidecarUser())...).Run() })
 	for round := range 2 {
 		changePasswords(x, files, shell, round)
@@ -130,7 +135,7 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 
 // The lines with which the page starts and stops its worker.
 const (
-	startWorker = "start; until [ -e started ]; do sleep 1; done\n"
+	startWorker = "start\n"
 	stopWorker  = "kill $!; wait\n"
 )
 
@@ -139,12 +144,27 @@ func (x *terminal) sidecarUser() string {
 	return regexp.MustCompile(`amqp://(.*)@`).FindStringSubmatch(x.read(x.dir + "/fencerider/fencerider.env"))[1]
 }
 
+// takeLeaseAway follows docs/operations.md, and removes the job that has lost its lease.
+func takeLeaseAway(x *terminal, files, shell string) {
+	steps := x.typed(files+"/docs/operations.md", "Taking a lease away")
+
+	run := x.start(shell + steps)
+	run.says("was created", "default/order-3")
+	run.ends(0, "released")
+
+	x.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)
+	leasetest.Eventually(x.T, "the job is back in its queue", func() bool {
+		purged, err := x.Channel.QueuePurge(x.Queue, false)
+		return err == nil && purged == 1
+	})
+}
+
 // changePasswords follows docs/operations.md. One job runs before the sidecar's restart, and one when the old logins are gone.
 func changePasswords(x *terminal, files, shell string, round int) {
 	steps := x.shown(files+"/docs/operations.md", "Changing a password")
 	require.Len(x.T, steps, 4)
 	job := func(id string) string {
-		return fmt.Sprintf(`send '{"_id": "%[1]s", "order_id": "%[1]s"}'
+		return fmt.Sprintf(`ship %[1]s
 until curl -sf http://127.0.0.1:5985/results/%[1]s; do sleep 1; done
 `, id)
 	}
@@ -165,7 +185,7 @@ until curl -sf http://127.0.0.1:5985/results/%[1]s; do sleep 1; done
 // runSecondSidecar runs the worker of a fixed key beside the page's worker.
 func runSecondSidecar(x *terminal, files, shell string) {
 	const fixedWorker = `sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
-rm worker; printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
+printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
 `
 	addresses := x.typed(files+"/docs/production.md", "Several sidecars on one machine")
 

@@ -71,7 +71,7 @@ func (x *terminal) sendOrder(n int) {
 func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	steps := strings.Split(x.firstExample("docs/queue-workers.md"), "\n")
+	steps := strings.Split(x.shown("docs/policy.md", "Let the sidecar suggest a policy")[0], "\n")
 	for n := 1; n <= 3; n++ {
 		x.sendOrder(n)
 	}
@@ -88,9 +88,8 @@ func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 
 func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	const page, dev = "docs/how-it-works.md", "fencerider dev --policy policy.yaml -- ./worker"
+	const page, dev = "docs/how-it-works.md", "fencerider dev --policy " + examplePolicy + " -- ./worker"
 	x := newTerminal(t)
-	x.write("policy.yaml", x.firstExample(page))
 	run := x.start(storingWorker + x.addresses() + dev)
 
 	x.sendOrder(7)
@@ -110,30 +109,12 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	x.stamped("receipt-7", `"fencing_token":3`)
 }
 
-func TestPageOfCeleryRunsAsPrinted(t *testing.T) {
+func TestRuleForAPositionalArgumentWorksAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
-	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
-	x.afterProduction()
-	steps := x.shown("docs/celery.md", "Set it up")
-	require.Len(t, steps, 4)
-	names := strings.NewReplacer("queue: celery", "queue: "+x.Queue, "celery celery", x.Queue+" "+x.Queue, "-- celery", "-- python3 -m celery")
-	x.write("results.py", x.read("deploy/examples/queue/results.py"))
-	x.write("tasks.py", `import os, celery, results
-app = celery.Celery('tasks')
-app.conf.update(task_default_queue=os.environ['WORKER_QUEUE'], worker_concurrency=1)
+	x.write("policy.yaml", "version: 2\nrabbit:\n"+x.shown("docs/celery.md", "Keys")[0])
 
-@app.task
-def fetch(url: str) -> None:
-    results.ask('PUT', 'page', {'url': url})
-
-`+strings.ReplaceAll(steps[0], "       ", ""))
-	x.write("policy.yaml", names.Replace(steps[1]))
-
-	run := x.start(names.Replace(steps[2] + steps[3]))
-	run.says("user "+x.DB, "may read", "worker started")
-	x.start(x.addresses() + `CELERY_BROKER_URL=$AMQP_URL python3 -c "import tasks; tasks.fetch.delay(url='https://example.com/a')"`).ends(0)
-
-	x.stamped("page", "example.com")
+	for _, body := range []string{`[["order-7"], {}, {}]`, `[[], {"order_id": "order-7"}, {}]`} {
+		x.start("fencerider policy explain --policy policy.yaml --delivery celery --body '"+body+"'").ends(0, `"order-7"`, "yields")
+	}
 }

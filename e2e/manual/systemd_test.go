@@ -75,6 +75,7 @@ func terminalForUnits(t *testing.T) *terminal {
 
 func (x *terminal) installUnits() {
 	x.T.Helper()
+	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").ends(0)
 	x.start(strings.Join(x.shown("docs/production.md", "systemd"), "")).ends(0, "was created")
 }
 

@@ -1,6 +1,6 @@
 """A Celery task that names its lease in its write, and is stopped when it loses that lease. Call it as ship.delay(order_id='order-7').
 
-    PYTHONPATH=../../../leaseclient/python fencerider dev --policy named.yaml -- celery -A named_tasks worker
+    PYTHONPATH=../../../leaseclient/python fencerider dev --policy policy.yaml -- celery -A named_tasks worker
 """
 import os
 
@@ -10,10 +10,12 @@ from celery import Celery
 from shop import QUEUE, count
 
 app = Celery('shop', broker=os.environ['AMQP_URL'])
-app.conf.update(task_default_queue=QUEUE, control_exchange=QUEUE, task_acks_late=True, task_reject_on_worker_lost=True)
+app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')
+app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
 fencerider.install(app)
 
 
 @app.task
 def ship(order_id: str, seconds: float = 0) -> None:
+    print(f'worker {os.getpid()} ships {order_id}')
     count(order_id, seconds)

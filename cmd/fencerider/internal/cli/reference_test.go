@@ -17,13 +17,20 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// entries returns the text below each heading of a reference that is a name in backquotes, by that name.
-func entries(t *testing.T, page string) map[string]string {
+// rows returns the tables of a page below a heading, or all of them. Each name in backquotes in the first column leads to the
+// other columns of its row.
+func rows(t *testing.T, page, heading string) map[string]string {
 	t.Helper()
+	text := manual(t)[filepath.Join("..", "..", "..", "..", "docs", page)]
+	if heading != "" {
+		_, text, _ = strings.Cut(text, "\n## "+heading+"\n")
+		text, _, _ = strings.Cut(text, "\n## ")
+	}
 	found := map[string]string{}
-	for _, section := range strings.Split(manual(t)[filepath.Join("..", "..", "..", "..", "docs", page)], "\n### `")[1:] {
-		name, text, _ := strings.Cut(section, "`\n")
-		found[name], _, _ = strings.Cut(text, "\n##")
+	for _, row := range regexp.MustCompile(`(?m)^\| (.*?) \| (.*) \|$`).FindAllStringSubmatch(text, -1) {
+		for _, name := range regexp.MustCompile("`([a-z].*?)`").FindAllStringSubmatch(row[1], -1) {
+			found[name[1]] = row[2]
+		}
 	}
 	return found
 }
@@ -39,27 +46,30 @@ func subcommands(parent *cobra.Command) (all []*cobra.Command) {
 }
 
 func TestReferenceHasEveryCommandAndFlag(t *testing.T) {
-	reference := entries(t, "commands.md")
-	documentedFlag := regexp.MustCompile("`--([a-z-]+)")
+	reference := rows(t, "commands.md", "")
+	const identityFlags = "`--target` `--namespace` `--tenant` `--program` `--actor` `--workflow` `--class`"
 
-	var commands []string
+	commands := []string{"completion"} // Cobra adds that command when it runs.
 	for _, cmd := range subcommands(newRoot(nil)) {
-		commands = append(commands, cmd.CommandPath())
+		name := strings.TrimPrefix(cmd.CommandPath(), "fencerider ")
 		var flags, documented []string
 		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
 			if !flag.Hidden {
 				flags = append(flags, flag.Name)
 			}
 		})
-		for _, cell := range regexp.MustCompile(`(?m)^\| [^|]*`).FindAllString(reference[cmd.CommandPath()], -1) {
-			for _, flag := range documentedFlag.FindAllStringSubmatch(cell, -1) {
-				documented = append(documented, flag[1])
-			}
+		if onlyGroups := cmd.HasSubCommands() && len(flags) == 0; onlyGroups {
+			continue
 		}
-		assert.ElementsMatch(t, flags, documented, "the flags of `%s` in docs/commands.md", cmd.CommandPath())
+		commands = append(commands, name)
+		text := strings.ReplaceAll(reference[name], "the identity flags", identityFlags)
+		for _, flag := range regexp.MustCompile("`--([a-z-]+)").FindAllStringSubmatch(text, -1) {
+			documented = append(documented, flag[1])
+		}
+		assert.ElementsMatch(t, flags, documented, "the flags of `%s` in docs/commands.md", name)
 	}
 
-	assert.ElementsMatch(t, commands, slices.Collect(maps.Keys(reference)), "the headings of docs/commands.md")
+	assert.ElementsMatch(t, commands, slices.Collect(maps.Keys(reference)), "the rows of docs/commands.md")
 }
 
 // schemaNode has the parts of a JSON Schema that say which fields and keywords a policy has.
@@ -95,25 +105,45 @@ func (root *schemaNode) addFields(node *schemaNode, path string, fields map[stri
 	}
 }
 
+// placeOfField returns the heading of docs/policy.md that describes a field, and the field's name there.
+func placeOfField(path string) (heading, name string) {
+	for prefix, heading := range map[string]string{"rabbit.acks.": "Rules for jobs", "rabbit.rules.": "Rules for writes", "couch.rules.": "Rules for writes"} {
+		if name, found := strings.CutPrefix(path, prefix); found {
+			return heading, name
+		}
+	}
+	if isComponent := regexp.MustCompile(`_(id|namespace|name|class)$`).MatchString(path); isComponent {
+		return "Identities", path
+	}
+	return "The file", path
+}
+
 func TestReferenceHasEveryFieldOfAPolicy(t *testing.T) {
-	reference := entries(t, "policy.md")
 	var schema schemaNode
 	require.NoError(t, json.Unmarshal(policy.Schema(), &schema))
 	fields := map[string][]string{}
 	schema.addFields(&schema, "", fields)
+	delete(fields, "rabbit")
+	delete(fields, "couch")
 
-	require.ElementsMatch(t, slices.Collect(maps.Keys(fields)), slices.Collect(maps.Keys(reference)), "the headings of docs/policy.md")
-
-	for name, keywords := range fields {
-		text := reference[name]
-		assert.Regexp(t, `^\nDefault: .+\n\n\S`, text, "%s needs its default and its meaning", name)
-		for _, keyword := range keywords {
-			assert.Contains(t, text, "`"+keyword+"`", "%s lacks a value", name)
+	described := map[string]bool{}
+	for path, keywords := range fields {
+		heading, name := placeOfField(path)
+		table := rows(t, "policy.md", heading)
+		if dot := strings.LastIndex(name, "."); table[name] == "" && dot > 0 {
+			// The row of a mapping describes its fields.
+			name, keywords = name[:dot], append(keywords, name[dot+1:])
 		}
+		described[heading+name] = true
+		assert.Regexp(t, `^\S.* \| \S`, table[name], "%s needs its default and its meaning", path)
+		for _, keyword := range keywords {
+			assert.Contains(t, table[name], "`"+keyword+"`", "the row of %s", path)
+		}
+	}
 
-		example := regexp.MustCompile(`(?m)^    `).ReplaceAllString(regexp.MustCompile(`(?m)(^    .*\n)+`).FindString(text), "")
-		assert.Contains(t, example, name[strings.LastIndex(name, ".")+1:]+":", "%s needs an example", name)
-		_, err := policy.Parse([]byte("version: 2\n"+strings.TrimPrefix(example, "version: 2\n")), policy.ParseOptions{})
-		assert.NoError(t, err, "the example of %s", name)
+	for _, heading := range []string{"The file", "Rules for jobs", "Rules for writes", "Identities"} {
+		for name := range rows(t, "policy.md", heading) {
+			assert.True(t, described[heading+name], "%s: a policy has no field %s", heading, name)
+		}
 	}
 }
