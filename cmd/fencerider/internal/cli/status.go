@@ -106,17 +106,7 @@ func queueAndKind(queue, kind string) string {
 // showStatus prints a status as text.
 func showStatus(out io.Writer, v control.Status) {
 	printf(out, "sidecar %s, %s\n", v.Version, statusSummary(v))
-	table := func(title string, n int, row func(w io.Writer, i int)) {
-		if n == 0 {
-			return
-		}
-		printf(out, "\n%s\n", title)
-		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-		for i := range n {
-			row(w, i)
-		}
-		_ = w.Flush()
-	}
+	table := tablesTo(out)
 	table("checks", len(v.Checks), func(w io.Writer, i int) {
 		c := v.Checks[i]
 		mark := "+"
@@ -169,6 +159,27 @@ func showStatus(out io.Writer, v control.Status) {
 	table("acknowledgements", len(acknowledgements), func(w io.Writer, i int) {
 		printf(w, "  %s\t%d\n", acknowledgements[i].Code, acknowledgements[i].Count)
 	})
+	showTrouble(out, v)
+}
+
+// tablesTo returns a function that prints a table of n rows with its title, unless it is empty.
+func tablesTo(out io.Writer) func(title string, n int, row func(w io.Writer, i int)) {
+	return func(title string, n int, row func(w io.Writer, i int)) {
+		if n == 0 {
+			return
+		}
+		printf(out, "\n%s\n", title)
+		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+		for i := range n {
+			row(w, i)
+		}
+		_ = w.Flush()
+	}
+}
+
+// showTrouble prints the parts of a status about refused writes, ended leases and missing protection.
+func showTrouble(out io.Writer, v control.Status) {
+	table := tablesTo(out)
 	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
 		r := v.LostResults[i]
 		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, queueAndKind(r.Queue, r.Kind), r.Cause)
