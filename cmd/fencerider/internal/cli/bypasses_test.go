@@ -33,7 +33,7 @@ func TestAddressOfARealServerIsNamed(t *testing.T) {
 		require.NoError(t, err)
 		core, logs := observer.New(zap.WarnLevel)
 
-		warnOfBypasses(zap.New(core), loaded, childEnv(environ, loaded), []string{"worker", c.argument})
+		warnOfBypasses(zap.New(core), loaded, childEnv(environ, nil, loaded), []string{"worker", c.argument})
 
 		named := ""
 		for _, line := range logs.All() {

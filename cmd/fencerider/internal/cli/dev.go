@@ -84,9 +84,9 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	if err := saveDevSettings(dir, c); err != nil {
 		return err
 	}
-	w.environ = func(bound *config.Config) []string {
+	w.environ = func(bound *config.Config, command []string) []string {
 		greet(w.console, bound)
-		return servers.workerEnv(environ, bound)
+		return servers.workerEnv(environ, command, bound)
 	}
 	return w.run(cmd, c, args)
 }

@@ -130,7 +130,7 @@ func cannotReach(ctx context.Context, variable string, u *url.URL, p diagnose.Pr
 
 // workerEnv is [childEnv], except that the worker's addresses keep the end of their paths as they are. A worker that has no
 // address of a server gets the login of the sidecar's setting.
-func (s *devServers) workerEnv(environ []string, c *config.Config) []string {
+func (s *devServers) workerEnv(environ, command []string, c *config.Config) []string {
 	env := slices.Clone(environ)
 	for name, own := range map[string]*url.URL{"COUCHDB_URL": s.couch, "AMQP_URL": s.amqp} {
 		if own != nil {
@@ -139,5 +139,5 @@ func (s *devServers) workerEnv(environ []string, c *config.Config) []string {
 	}
 	couch, amqp := listeners(c)
 	couch.Path, amqp.Path = "", ""
-	return redirected(env, c, couch, amqp)
+	return redirected(env, command, c, couch, amqp)
 }

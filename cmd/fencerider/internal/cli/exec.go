@@ -98,7 +98,7 @@ type supervised struct {
 	// console is set under dev.
 	console *dev.Console
 	// environ returns the worker's environment, from settings with the addresses that the listeners have got.
-	environ func(bound *config.Config) []string
+	environ func(bound *config.Config, command []string) []string
 }
 
 func (w *supervised) register(f *pflag.FlagSet) {
@@ -136,7 +136,7 @@ func (w *supervised) run(cmd *cobra.Command, c *config.Config, args []string) er
 
 // execCommand is a sidecar with its worker as a child.
 func execCommand(environ []string) *cobra.Command {
-	w := supervised{environ: func(bound *config.Config) []string { return childEnv(environ, bound) }}
+	w := supervised{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run the sidecar and, while the lease is held, a worker",
 		Long: "Runs the sidecar, and starts the command when the lease of FENCERIDER_LEASE_... or of the flags\n" +
@@ -245,7 +245,7 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 		bound := *c
 		bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))
 		bound.AdminListen = cmp.Or(addr("admin"), c.AdminListen)
-		o.Env = w.environ(&bound)
+		o.Env = w.environ(&bound, o.Args)
 		warnOfBypasses(log, c, o.Env, o.Args)
 		close(started)
 	}

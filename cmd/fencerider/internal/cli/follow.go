@@ -55,7 +55,7 @@ func followCommand(environ []string) *cobra.Command {
 			signals, stop := forwardedSignals()
 			defer stop()
 			o := child.Options{
-				Args: args, Env: followEnv(environ, c), Events: eventsPath(environ, c), Apart: true, Grace: grace, Signals: signals,
+				Args: args, Env: followEnv(environ, args, c), Events: eventsPath(environ, c), Apart: true, Grace: grace, Signals: signals,
 				Logger: log.With(zap.Strings("command", args[:1])),
 			}
 			return runWithRestarts(cmd, restart, func() error {
@@ -95,9 +95,9 @@ func eventsPath(environ []string, c *config.Config) string {
 
 // followEnv returns the worker's environment. If it has the sidecar's settings, they are replaced by the addresses of the
 // sidecar's listeners.
-func followEnv(environ []string, c *config.Config) []string {
+func followEnv(environ, command []string, c *config.Config) []string {
 	if c.CouchDBURL.Get() != nil || c.AMQPURL.Get() != nil {
-		return childEnv(environ, c)
+		return childEnv(environ, command, c)
 	}
 	return environ
 }

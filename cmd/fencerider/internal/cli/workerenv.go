@@ -14,9 +14,9 @@ import (
 
 // childEnv returns the worker's environment. It is the sidecar's environment without the sidecar's settings, which hold the
 // real passwords. The worker's addresses point at the sidecar.
-func childEnv(environ []string, c *config.Config) []string {
+func childEnv(environ, command []string, c *config.Config) []string {
 	couch, amqp := listeners(c)
-	return redirected(environ, c, couch, amqp)
+	return redirected(environ, command, c, couch, amqp)
 }
 
 // listeners returns the listeners of a sidecar for CouchDB and RabbitMQ. The host is empty for a server that is not set.
@@ -52,7 +52,7 @@ func listenerAt(c *config.Config, scheme, listen, cert, login string) redirect.L
 }
 
 // redirected is [childEnv] with given listeners.
-func redirected(environ []string, c *config.Config, couch, amqp redirect.Listener) []string {
+func redirected(environ, command []string, c *config.Config, couch, amqp redirect.Listener) []string {
 	env := slices.DeleteFunc(slices.Clone(environ), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		ofSystemd := name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_")
@@ -76,8 +76,10 @@ func redirected(environ []string, c *config.Config, couch, amqp redirect.Listene
 			}
 		}
 		for _, name := range redirect.CeleryCommandBrokers {
-			// Under these names a worker may have the address of a second broker.
-			if old := config.Lookup(environ, name); isAMQPURL(old) && realServers(c)["AMQP_URL"].namedIn(old, "") {
+			// Another program may mean to bypass the sidecar under these names, or may have a second broker there.
+			old := config.Lookup(environ, name)
+			ofOwnBroker := isAMQPURL(old) && realServers(c)["AMQP_URL"].namedIn(old, "")
+			if ofOwnBroker && redirect.RunsCelery(strings.Join(command, " ")) {
 				set(name, amqp, old)
 			}
 		}

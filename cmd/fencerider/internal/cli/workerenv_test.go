@@ -29,7 +29,7 @@ func TestWorkersAddressesLeadToTheSidecar(t *testing.T) {
 		environ := strings.Fields("FENCERIDER_COUCHDB_URL=http://s:secret@db FENCERIDER_AMQP_URL=amqp://s:secret@mq/set " + c.given)
 		settings, err := config.LoadPart(environ)
 		require.NoError(t, err)
-		env := childEnv(environ, settings)
+		env := childEnv(environ, []string{"celery", "worker"}, settings)
 		if all := strings.Join(env, " "); strings.Contains(all, "secret") || strings.Contains(all, "mq/") {
 			t.Errorf("%s: the worker gets a password of the sidecar, or a direct address: %s", name, all)
 		}
@@ -66,13 +66,14 @@ func TestBrokerOfCelerysCommandThatStaysDirectIsNamed(t *testing.T) {
 		{"BROKER_URL=amqp://mq CELERY_BROKER=amqp://alias", "celery worker", 0},
 		{"BROKER_URL=redis://r", "celery worker", 0},
 		{"BROKER_URL=amqp://other", "./worker", 0},
+		{"BROKER_URL=amqp://mq", "./worker", 1},
 	} {
 		environ := strings.Fields("FENCERIDER_AMQP_URL=amqp://mq " + c.given)
 		settings, err := config.LoadPart(environ)
 		require.NoError(t, err)
 		core, logs := observer.New(zap.WarnLevel)
 
-		warnOfBypasses(zap.New(core), settings, childEnv(environ, settings), strings.Fields(c.command))
+		warnOfBypasses(zap.New(core), settings, childEnv(environ, strings.Fields(c.command), settings), strings.Fields(c.command))
 
 		assert.Equal(t, c.warnings, logs.Len(), "%+v", c)
 	}
