@@ -39,7 +39,7 @@ async function work (channel, message) {
       } else if (command === 'write') {
         const connection = (await amqplib.connect(AMQP_URL)).on('error', console.log)
         answer = String(await write(await connection.createConfirmChannel(), job, { target, by }))
-        await connection.close()
+        connection.close().catch(console.log) // may never settle if the sidecar dies
       } else if (command === 'fetch') {
         answer = await job.fetch(target, { headers: { Kept: 'yes' } }).then(() => 'ok', (error) => error.name)
       } else if (command === 'ack') {
