@@ -70,5 +70,5 @@ func TestLossesWithoutADeliveryAreBounded(t *testing.T) {
 		w.l.onLeaseLost(leaseLoss{ref: fencetest.Ref("other", n)})
 	}
 
-	assert.Equal(t, maxLosses, len(w.l.losses))
+	assert.Len(t, w.l.losses, maxLosses)
 }
