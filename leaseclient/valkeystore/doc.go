@@ -22,7 +22,8 @@
 //	                        history of the server it was written under, and which process
 //	                        had it last; in format 3 also its tokens and its count of grants.
 //	                        During a recovery "why" has the loss that was found: none, marker or counter.
-//	                        "lead" and "starintel" are optional; see "Tokens from the clock"
+//	                        "lead" and "starintel" are optional; see "Tokens from the clock".
+//	                        So is "sharable", which bounds the tokens of reclaimed locks that StarIntel could share
 //	idle            zset    digests of locks that have had only brief leases, by their last grant
 //	unsettled       zset    digests of locks with open commits, by the oldest not_after
 //	corrupt         hash    digests of locks that were refused as corrupt, and why;
@@ -217,6 +218,10 @@
 // StarIntel's tokens ignore the floor. So a store with [Options].StarIntelPrefix registers every lease of a shared
 // lock, and reclaims none. The locks of the target namespace "sidecars-only" are not shared: the store treats them as one
 // without the prefix does, and adopts no lease of StarIntel for them. Only a recovery may write StarIntel's counter for such a lock.
+//
+// StarIntel's first lease of a lock is adopted only with a token above those of all reclaimed locks, since a store without the
+// prefix may have leased that lock. Unshared locks do not count here, or they would refuse the first lease of every new target.
+// Up to v0.10.0, a store without the prefix can reclaim a lock unnoticed by this rule, so none may run beside unshared locks.
 //
 // # Tokens from the clock
 //

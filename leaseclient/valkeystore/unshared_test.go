@@ -2,6 +2,7 @@ package valkeystore
 
 import (
 	"fmt"
+	"runtime"
 	"testing"
 	"time"
 
@@ -60,4 +61,69 @@ func TestLeaseOfStarIntelForAnUnsharedLockIsNotAdopted(t *testing.T) {
 
 	assert.Equal(t, leaseclient.CodeLost, leaseclient.CodeOf(err))
 	assert.ErrorContains(t, err, "not shared with StarIntel")
+}
+
+// keepingTwoIdleLocks is for each of a fixture's four shards.
+func keepingTwoIdleLocks(o *Options) { o.MaxIdleLocks = 2 * 4 }
+
+// newInFirstShard returns a new identity of a target namespace.
+func newInFirstShard(namespace string) leaseclient.Identity {
+	for {
+		id := testIdentity(ownTarget())
+		id.TargetNamespace = namespace
+		if digest, _ := leaseclient.ParseLockKey(id.LockKey()); shardOf(digest, 4) == 0 {
+			return id
+		}
+	}
+}
+
+// runJob acquires and releases a job's lease.
+func (f *fixture) runJob(t *testing.T, id leaseclient.Identity) {
+	t.Helper()
+	f.releaseBrief(t, f.acquireBrief(t, id).Lease, nil)
+}
+
+func TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed(t *testing.T) {
+	t.Parallel()
+	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	for range 10 {
+		s.runJob(t, newInFirstShard(unsharedNamespace))
+	}
+	first := s.granted(t, newInFirstShard("targets"), time.Minute)
+
+	s.borrow(t, first)
+	_, err := s.Adopt(t.Context(), envelope(first))
+
+	assert.NoError(t, err)
+}
+
+func TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks(t *testing.T) {
+	t.Parallel()
+	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	document, target := newInFirstShard(unsharedNamespace), newInFirstShard("targets")
+	for range 3 {
+		s.runJob(t, document) // the highest reclaimed token will be above the target's
+	}
+	for _, id := range []leaseclient.Identity{target, newInFirstShard(unsharedNamespace), newInFirstShard(unsharedNamespace)} {
+		s.nextMillisecond(t)
+		s.alone.runJob(t, id)
+	}
+	s.runJob(t, newInFirstShard(unsharedNamespace))
+
+	_, err := s.Adopt(t.Context(), borrowing(s.granted(t, target, time.Minute)))
+
+	assert.ErrorContains(t, err, "its fencing token is not above")
+}
+
+// nextMillisecond waits for the store's clock, so that the list of idle locks is in the order of the jobs.
+func (f *fixture) nextMillisecond(t *testing.T) {
+	t.Helper()
+	now := func() string {
+		parts, err := f.raw(t, "TIME").AsIntSlice()
+		require.NoError(t, err)
+		return fmt.Sprint(parts[0], parts[1]/1000)
+	}
+	for first := now(); now() == first; {
+		runtime.Gosched()
+	}
 }

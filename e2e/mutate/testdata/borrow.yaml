@@ -100,3 +100,21 @@
   to: " || MayOf"
   package: fence
   test: TestBorrowedLeaseIsNeverOptional
+- rule: reclaimed unshared locks refuse no lease of StarIntel
+  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  from: "sharable_top(m)"
+  to: "RECLAIMED"
+  package: leaseclient/valkeystore
+  test: TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed
+- rule: a reclaimed lock that StarIntel could share refuses its old tokens
+  file: leaseclient/valkeystore/scripts/lib/idle.lua
+  from: "if not unshared then"
+  to: "if false then"
+  package: leaseclient/valkeystore
+  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks
+- rule: the short way hides no reclaimed lock from StarIntel's adopters
+  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  from: "assert(not sharable)"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks

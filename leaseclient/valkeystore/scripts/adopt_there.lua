@@ -77,7 +77,7 @@ refusal, known_requests, counter = prove_counter(m, fence, registry_at)
 if refusal then return refusal end
 -- StarIntel has its own counter, so the floor does not apply. The registry knows the tokens that have
 -- committed.
-counter = math.max(counter, VOIDED, fence and 0 or RECLAIMED)
+counter = math.max(counter, VOIDED, fence and 0 or sharable_top(m))
 if r.fencing_token <= counter then
   hook_raise(counter)
   return refused('its fencing token is not above those that were given out here; the next one that StarIntel grants is')

@@ -5,13 +5,33 @@
 -- shrinks.
 local RECLAIM_STEP = 2
 
+-- is_unshared reports whether StarIntel never shares the lock of an identity; see unshared.go.
+local function is_unshared(identity) return string.find(identity, '^%["[^"]+","[^"]+","sidecars%-only",') ~= nil end
+
+-- sharable_top returns a token that no reclaimed lock has exceeded, apart from unshared ones. The marker's field
+-- "sharable" has a top of the shard and that token. It counts only while the top is the same, because earlier
+-- versions raise the top alone.
+local function sharable_top(m) -- rare
+  if not m.tokens then return 0 end
+  local top, token = string.match(redis.call('HGET', KEYS[1], 'sharable') or '', '^(%d+) (%d+)$')
+  return top == text(m.tokens.top) and tonumber(token) or m.tokens.top
+end
+
+-- raise_top records the last token of a lock whose counter is gone.
+local function raise_top(m, token, unshared) -- rare
+  if not unshared then redis.call('HDEL', KEYS[1], 'sharable') end
+  if token <= m.tokens.top then return end
+  if unshared then redis.call('HSET', KEYS[1], 'sharable', text(token) .. ' ' .. text(sharable_top(m))) end
+  m.tokens.top = token
+  save_tokens(m.tokens)
+end
+
 -- lost_counter reports whether the lock's counter is missing although the lock was not reclaimed.
 -- It then raises the shard's top, so that the next token of any new lock is above all reserved
 -- tokens.
 local function lost_counter(m, fence)
   if fence or not m.tokens or redis.pcall('ZREM', PREFIX .. 'idle', DIGEST) ~= 1 then return false end
-  m.tokens.top = math.max(m.tokens.top, above_grants(m))
-  save_tokens(m.tokens)
+  raise_top(m, above_grants(m))
   return true
 end
 
@@ -20,8 +40,9 @@ local function needed()
   return redis.call('EXISTS', lock('lease'), lock('logq'), lock('done'), lock('qtn')) > 0
 end
 
--- reclaim_lock deletes the counter and the history of the lock, and returns its last token. It
--- returns nil if the lock is still in use or corrupt, and 0 if the lock can never be reclaimed.
+-- reclaim_lock deletes the counter and the history of the lock, and returns its last token and
+-- whether it is unshared. It returns nil if the lock is still in use or corrupt, and 0 if the lock can
+-- never be reclaimed.
 local function reclaim_lock(m) -- rare
   local fence, corruption = load_fence(nil)
   if corruption then return nil end
@@ -30,7 +51,7 @@ local function reclaim_lock(m) -- rare
   if needed() and (select(3, current()) or needed()) then return nil end
   if not fence then return above_grants(m) end -- as in lost_counter
   redis.call('DEL', lock('fence'), lock('hist'), lock('brief'))
-  return fence.token
+  return fence.token, is_unshared(fence.identity)
 end
 
 -- reclaim records that the lock was just used. If the shard then has more than "most" idle locks,
@@ -43,15 +64,12 @@ local function reclaim(m, most)
   if excess <= 0 then return end
   for _, digest in ipairs(redis.call('ZRANGE', idle, 0, math.min(excess, RECLAIM_STEP) - 1)) do
     DIGEST, LOCK_KEY = digest, LOCK_PREFIX .. digest
-    local token = reclaim_lock(m)
+    local token, unshared = reclaim_lock(m)
     if token then
       redis.call('ZREM', idle, digest)
     else
       redis.call('ZADD', idle, text(NOW), digest)
     end
-    if token and token > m.tokens.top then
-      m.tokens.top = token
-      save_tokens(m.tokens)
-    end
+    if token and token > 0 then raise_top(m, token, unshared) end
   end
 end

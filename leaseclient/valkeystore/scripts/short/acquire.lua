@@ -19,7 +19,8 @@ include 'marker'
 include 'server'
 include 'fence'
 for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
-local grants = number(call('HGET', KEYS[1], 'grants'))
+local grants, sharable = unpack(call('HMGET', KEYS[1], 'grants', 'sharable'))
+grants = number(grants)
 assert(generated <= NOW and seen_in == name and seen + 0 <= grants and (not counter or identity == IDENTITY))
 if for_job then
   assert(not counter or exempt)
@@ -62,6 +63,8 @@ if for_job and room == 0 and not counter then
   oldest_token, its_identity, its_mark = usual_fence(PREFIX .. 'fence:' .. oldest, LOCK_PREFIX .. oldest)
   assert(listed_at + 0 < NOW and its_mark == 'jobs' and find(its_identity, CANONICAL) and call('EXISTS', PREFIX .. 'lease:' .. oldest,
     PREFIX .. 'logq:' .. oldest, PREFIX .. 'done:' .. oldest, PREFIX .. 'qtn:' .. oldest) == 0)
+  -- Leave each change of the field "sharable" to the general script, see raise_top.
+  if is_unshared(its_identity) then assert(oldest_token <= top) else assert(not sharable) end
 end
 -- Assert that the list "idle" has this lock exactly if the lock has a counter. The store's user has no command to
 -- read that, so use a ZADD that changes nothing if the assertion fails.
