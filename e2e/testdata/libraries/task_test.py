@@ -110,6 +110,35 @@ class Tasks(unittest.TestCase):
         deliver(define(work, bind=True), lease)
         self.assertEqual(sent(), [(lease.id, None), ('other', None)])
 
+    def test_nothing_asks_to_be_dropped_if_celery_skips_the_second_run(self) -> None:
+        app.conf.worker_deduplicate_successful_tasks = True
+        self.addCleanup(app.conf.update, worker_deduplicate_successful_tasks=False)
+        first, task = Lease(), define(lambda: BUILT_EARLIER.delay().id)
+        task_id = uuid.uuid4().hex
+        for lease in first, Lease():
+            deliver(task, lease, id=task_id, chain=[BUILT_EARLIER.si()], delivery_info={'redelivered': lease is not first})
+        self.assertEqual(sent(), [(first.id, None)] * 2)
+
+    def test_the_callback_of_a_chord_does_not_since_only_one_run_sends_it(self) -> None:
+        first, second, task = Lease(), Lease(), define(lambda: BUILT_EARLIER.delay().id)
+        part, group, callback = uuid.uuid4().hex, uuid.uuid4().hex, BUILT_EARLIER.si()
+        callback.freeze()
+        app.backend.apply_chord((group, [app.AsyncResult(part)]), callback)
+        deliver(task, first, id=part, group=group, chord=callback)
+        with self.assertLogs('celery.backends.base'):  # the chord is over
+            deliver(task, second, id=part, group=group, chord=callback)
+        self.assertEqual(sent(), [(first.id, True), (first.id, None), (second.id, True)])
+
+    def test_a_block_does_not_hide_the_job_of_its_task(self) -> None:
+        def work() -> list[str | None]:
+            with fencerider.Job(Lease().id):
+                beside_another_lease = fencerider.current().lease
+            with fencerider.Job(None):
+                return [beside_another_lease, fencerider.current().lease]
+
+        lease = Lease()
+        self.assertEqual(deliver(define(work), lease)[0], [lease.id] * 2)
+
     def test_a_retry_does_not_copy_the_wish_of_its_sender(self) -> None:
         task = define(lambda task: task.retry(countdown=0), bind=True, acks_late=False)
         deliver(task, None, headers={'x-fencerider-lease': 'sender', DROP: True})

@@ -47,10 +47,10 @@ def running() -> Job | None:
     return job if job is _thread.job and _thread.pid == os.getpid() else None
 
 
-def innermost() -> Job | None:
-    """Returns the job of the caller's latest open block, or else the running one."""
-    blocks = _open_blocks()
-    return blocks[-1].job if blocks else running()
+def current() -> Job | None:
+    """Returns the job whose lease the caller's requests name by themselves, or else that of its latest open block."""
+    job, blocks = running(), _open_blocks()
+    return blocks[-1].job if blocks and not (job and job.lease) else job
 
 
 def open_block(job: Job) -> Block:
