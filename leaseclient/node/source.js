@@ -27,8 +27,8 @@ function headersOf (source) {
   if (source === null || source === undefined) return undefined
   if (!isObject(source)) throw unreadable()
   if (JOB_HEADER in source) return source
-  if (typeof source.getMessage === 'function') return headersOf(source.getMessage()) // NestJS
   if (isObject(source.properties)) return tableOf(source.properties.headers) // amqplib, rascal, @cloudamqp/amqp-client
+  if (typeof source.getMessage === 'function') return headersOf(source.getMessage()) // NestJS
   if (isObject(source.headers)) return tableOf(source.headers) // rabbitmq-client, or a message's properties
   if ('deliveryTag' in source) {
     if ('body' in source) return tableOf(source.headers)

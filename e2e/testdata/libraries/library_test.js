@@ -28,7 +28,8 @@ function sourcesWith (headers) {
   const message = { fields: { deliveryTag: 1 }, properties: { headers }, content: Buffer.from('{}') }
   const flat = { deliveryTag: 1, body: {}, ...(headers && { headers }) }
   const context = new RmqContext(message)
-  return { amqplib: message, 'rabbitmq-client': flat, context, NestJS: context.getMessage(), properties: message.properties, headers }
+  const wrapped = { ...message, getMessage: () => ({ order_id: 7 }) }
+  return { amqplib: message, wrapped, 'rabbitmq-client': flat, context, NestJS: context.getMessage(), properties: message.properties, headers }
 }
 
 /** @param {fencerider.Job} job @returns {Promise<never>} */
