@@ -21,6 +21,13 @@
 //   - Only whole numbers can be components. 1, 1.0 and 1e0 are one identity, but the last two are minor keys ([IsMinor]).
 //   - YAML's anchors, aliases and merge keys are refused, so that a reviewer can read each rule by itself.
 //
+// # Corner cases
+//
+//   - A source reads a header as a whole: json(), after() and before() do not lead into it.
+//   - "when" can read the body and the property type only under acquire: on_delivery.
+//   - Rules that match different kinds of job keep order 7 and user 7 apart by a text before the source, as in
+//     "order:{any:body.id}". The rules for their writes need the same text.
+//
 // # The place of the stamp
 //
 //   - couch.stamp names a path of up to 8 levels, such as extensions.fence, or [a.b] for a name with a dot.

@@ -44,7 +44,8 @@ var headersMu sync.RWMutex
 // Call done when the work has stopped, and then acknowledge or reject the delivery.
 //
 // If the job is lost, done adds two entries to headers, so no other goroutine may use that map meanwhile. They make the sidecar
-// withhold a retry that copies the headers, since the job comes back by itself.
+// withhold a retry that copies the headers, since the job comes back by itself. That also holds if the work has succeeded, so
+// publish a next step before done.
 func Context(parent context.Context, headers map[string]any) (ctx context.Context, done func()) {
 	headersMu.RLock()
 	lease, _ := headers[jobHeader].(string)

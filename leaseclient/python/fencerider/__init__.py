@@ -8,6 +8,9 @@
     fencerider.install(app)    # Celery
 
 A job without a lease (no sidecar, observe mode, no key) names nothing, and is never cancelled.
+
+Threads and child processes inherit no job. A process that outlives its job must name the lease itself, or it can write
+under a later one. Requests name a lease by themselves only at the host and port of COUCHDB_URL, by default localhost:5984.
 """
 from . import testing
 from ._celery import install

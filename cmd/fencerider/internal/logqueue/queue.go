@@ -2,7 +2,11 @@
 //
 // Lines are written in order, as soon as the reader takes them. Only [Queue.Urgently] changes that order.
 // A line that finds the queue full is dropped
-// and counted. A process that crashes or is killed loses the lines that wait.
+// and counted. A process that crashes or is killed loses the lines that wait. At its exit, a sidecar waits 5 s for a stalled
+// reader, and up to 30 s for a slow one.
+//
+// Without an audit file or database, a dropped line can be an audit event. A revocation through the API then takes effect, but
+// answers lease_outcome_unknown.
 package logqueue
 
 import (
