@@ -134,6 +134,7 @@ func (s *Sidecar) releaseWithoutConsumer() {
 	if ref, held := s.leases.Held(s.fixed.Identity()); held {
 		s.log.Warn("the lease is released, since "+handover.NoConsumer, zap.String("target_id", ref.Identity.TargetID))
 		s.leases.WorkerSilent(ref.LeaseID)
+		s.noConsumer.reset() // the next lease can come before the next check
 	}
 }
 

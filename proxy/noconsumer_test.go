@@ -8,8 +8,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
 // watchedWorker is a [noConsumer] whose worker and broker obey the test.
@@ -78,4 +82,24 @@ func TestConsumerOrNewWorkerStartsTheCountAgain(t *testing.T) {
 		time.Sleep(consumerEvery)
 		assert.Zero(t, m.time())
 	})
+}
+
+func TestReacquiredLeaseGetsTheWholeTimeWithoutAConsumer(t *testing.T) {
+	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "fixed", ActorName: "a"}.Normalize()
+	require.NoError(t, err)
+	r := start(t, func(o *setup) {
+		o.NoConsumerTimeout = time.Minute
+		o.Fixed = &fixedtarget.Lease{
+			Request: leaseclient.AcquireRequest{Identity: id, Owner: o.Owner, ExecutionID: "e", JobID: "j", TraceID: "t"},
+			OnLoss:  fixedtarget.OnLossReacquire,
+		}
+	})
+	held := func() bool { _, ok := r.fixed.State(); return ok }
+	leasetest.Eventually(t, "the lease is held", held)
+	r.noConsumer.counted.Store(int64(time.Minute))
+
+	r.releaseWithoutConsumer()
+
+	leasetest.Eventually(t, "the lease is released", func() bool { return !held() })
+	assert.Zero(t, r.noConsumer.time())
 }
