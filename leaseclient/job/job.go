@@ -20,7 +20,6 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"reflect"
 	"strconv"
 	"sync"
 )
@@ -29,7 +28,6 @@ import (
 const (
 	jobHeader     = "x-fencerider-job-lease"
 	tokenHeader   = "x-fencerider-job-token"
-	dropHeader    = "x-fencerider-drop-if-lost"
 	messageHeader = "x-fencerider-lease"
 	requestHeader = "Fencerider-Lease"
 )
@@ -37,22 +35,14 @@ const (
 // ErrLeaseLost is the [context.Cause] of a job that has lost its lease.
 var ErrLeaseLost = errors.New("the job has lost its lease")
 
-// headersMu orders this package's use of its callers' headers, since several runs can share one delivery.
-var headersMu sync.RWMutex
-
 // Context returns the context of a delivery with these headers. It is already cancelled if the lease is known to be lost.
 // Call done when the work has stopped, and then acknowledge or reject the delivery.
 //
-// If the job is lost, done adds two entries to headers, so no other goroutine may use that map meanwhile. They make the sidecar
-// withhold a retry that copies the headers, since the job comes back by itself. That also holds if the work has succeeded, so
-// publish a next step before done.
+// The package never writes to headers, since other goroutines may read that map.
 func Context(parent context.Context, headers map[string]any) (ctx context.Context, done func()) {
-	headersMu.RLock()
 	lease, _ := headers[jobHeader].(string)
 	digits, _ := headers[tokenHeader].(string)
-	headersMu.RUnlock()
 	ctx, r := newRun(parent, lease, delivered)
-	r.headers = headers
 	if token, err := strconv.ParseUint(digits, 10, 64); err == nil && lease != "" {
 		r.setToken(token)
 	}
@@ -78,25 +68,8 @@ func begin(r *run) (done func()) {
 	})
 }
 
-// markRetry marks the delivered headers of a lost run that has ended, unless another run still uses them.
-func markRetry(r *run, others map[*run]bool) {
-	if r.headers == nil {
-		return
-	}
-	for other := range others {
-		if reflect.ValueOf(other.headers).UnsafePointer() == reflect.ValueOf(r.headers).UnsafePointer() {
-			return
-		}
-	}
-	headersMu.Lock()
-	defer headersMu.Unlock()
-	r.headers[messageHeader], r.headers[dropHeader] = r.lease, true
-}
-
 // Headers returns a copy of a message's headers that names the lease of ctx, and no other. headers may be nil.
 func Headers(ctx context.Context, headers map[string]any) map[string]any {
-	headersMu.RLock()
-	defer headersMu.RUnlock()
 	named := make(map[string]any, len(headers)+1)
 	maps.Copy(named, headers)
 	delete(named, messageHeader)

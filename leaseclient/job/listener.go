@@ -68,15 +68,11 @@ func (l *listener) forget(r *run) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.runs[r.lease], r)
-	lost := r.whyLost() != ""
-	if lost {
-		markRetry(r, l.runs[r.lease])
-	}
 	if len(l.runs[r.lease]) > 0 {
 		return
 	}
 	delete(l.runs, r.lease)
-	if lost {
+	if r.whyLost() != "" {
 		l.send(line{Ack: r.lease})
 	}
 }

@@ -19,8 +19,6 @@ type run struct {
 	lease  string
 	kind   kind
 	cancel context.CancelCauseFunc
-	// headers are those of the run's delivery.
-	headers map[string]any
 	// told is closed when the run has its token, or is lost.
 	told    chan struct{}
 	setTold func()

@@ -113,38 +113,15 @@ func TestNoCallbackRunsAfterTheJob(t *testing.T) {
 	})
 }
 
-func TestOnlyTheLastLostRunOfADeliveryMarksItsHeaders(t *testing.T) {
+func TestLostRunLeavesItsHeadersAsDelivered(t *testing.T) {
 	lease := NewTestLease(1)
 	asDelivered := maps.Clone(lease.Headers)
-	_, healthy := Context(t.Context(), lease.Headers)
-	healthy()
-	_, first := Context(t.Context(), lease.Headers)
-	_, last := Context(t.Context(), lease.Headers)
-	_, otherDelivery := Context(t.Context(), maps.Clone(lease.Headers))
-	defer otherDelivery()
+	_, done := Context(t.Context(), lease.Headers)
 
 	lease.Lose("revoked")
-	first()
+	done()
+
 	assert.Equal(t, asDelivered, lease.Headers)
-
-	last()
-	assert.Equal(t, lease.ID, lease.Headers["x-fencerider-lease"])
-	assert.Equal(t, true, lease.Headers["x-fencerider-drop-if-lost"])
-}
-
-func TestLostRunsCanShareTheirHeadersBetweenGoroutines(t *testing.T) {
-	lease := NewTestLease(1)
-	lease.Lose("revoked")
-
-	var runs sync.WaitGroup
-	for range 100 {
-		runs.Go(func() {
-			ctx, done := Context(t.Context(), lease.Headers)
-			done()
-			assert.Equal(t, lease.ID, Headers(ctx, lease.Headers)[messageHeader])
-		})
-	}
-	runs.Wait()
 }
 
 func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
