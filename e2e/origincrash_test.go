@@ -30,7 +30,7 @@ func (p *pipeline) nextMessage() amqp091.Publishing {
 // both, and neither is sent.
 func (p *pipeline) dieWriting(written, retried amqp091.Publishing, settings ...string) {
 	p.T.Helper()
-	c := p.storer(append(settings, "FENCERIDER_TTL_DEFAULT=8s")...)
+	c := p.storer(append(settings, "FENCERIDER_TTL_DEFAULT=8s", "FENCERIDER_SWEEP_INTERVAL=1m")...)
 	doc := c.revised(written.Body)
 	c.sidecar.Arm("couch.after-begin")
 	c.sidecar.Arm("rabbit.after-begin")
@@ -53,6 +53,7 @@ func TestSettlementKeepsTheOrderOfResults(t *testing.T) {
 	old, later := p.twoScans("written", "retried")
 
 	p.dieWriting(later["written"], old["retried"])
+	leasetest.Eventually(t, "the document is settled", func() bool { return p.value("written") == "new" })
 
 	assert.Equal(t, "superseded", c.store(old["written"]))
 	assert.Equal(t, "stored, superseded", c.store(later["retried"], p.nextMessage()))

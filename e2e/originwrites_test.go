@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 func TestBulkRefusesOnlyItsSupersededRows(t *testing.T) {
@@ -115,7 +116,8 @@ func TestUnnamedWriteBesideALostStaleJobRaisesAnAlert(t *testing.T) {
 	// The write gets the lease of the lost job, and with it that job's origin.
 	assert.NotEqual(t, "stored", next.store(p.scan("a", "newest", "page")["page"]))
 
-	prints(c.sidecar, "status", "lost results")
+	leasetest.Eventually(t, "the job is over", func() bool { return c.sidecar.Metric(`fencerider_jobs{state="in_hand"}`) == 0 })
+	assert.Equal(t, 1.0, alertsOfKind(c.sidecar, "lost_result"))
 }
 
 func TestCopyInATransactionKeepsItsOrigin(t *testing.T) {
