@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -26,14 +27,20 @@ func (l *loop) lacksConfirm(cmd command) bool {
 	return l.opts.GiveUp != nil && cmd.unconfirmed != nil
 }
 
+// endsByItself reports whether the refusal of a Begin is temporary. A full quarantine needs an operator, and so do commits that
+// are too many for an empty log. lease_conflict means that the lease has ended.
+func endsByItself(err error) bool {
+	code := leaseclient.CodeOf(err)
+	full, isFull := errors.AsType[*leaseclient.LogFullError](err)
+	needsOperator := errors.Is(err, leaseclient.ErrQuarantineFull) || isFull && full.Entries == 0
+	return code.Info().Retryable && code != leaseclient.CodeConflict && !needsOperator
+}
+
 // waitsWithLease reports whether the next command of a group gets another Begin in place of its refusal.
 func (l *loop) waitsWithLease(b *batch, g *group) bool {
 	i := g.pending()[0]
 	cmd, adm := b.commands[i], &b.admissions[i]
-	code := leaseclient.CodeOf(adm.err)
-	// At a Begin, lease_conflict means that the lease has ended.
-	temporary := code.Info().Retryable && code != leaseclient.CodeConflict
-	if !temporary || !l.lacksConfirm(cmd) {
+	if !l.lacksConfirm(cmd) || !endsByItself(adm.err) {
 		return false
 	}
 	canBeSent := isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()

@@ -20,25 +20,32 @@ import (
 type outage struct {
 	*dialogue
 	jobs *otherJobs
+	// cause is wrapped by the refusals.
+	cause error
 	// refusals counts the refused Begins.
 	refusals        atomic.Int64
 	over, leaseLost atomic.Bool
 }
 
-func newOutage(t *testing.T, code leaseclient.Code) *outage {
+func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *outage {
 	o := &outage{jobs: &otherJobs{}}
 	gate := &fencetest.Gate{Refuse: func(ref leaseclient.Ref, _ []leaseclient.Commit) error {
 		if ref.Identity.TargetID != "x" || o.over.Load() {
 			return nil
 		}
 		o.refusals.Add(1)
-		return &leaseclient.Error{Code: code, Op: "begin"}
+		return &leaseclient.Error{Code: code, Op: "begin", Err: o.cause}
 	}}
 	giveUp := func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
 	o.dialogue = newScripted(t, script{
 		policy: rabbitPolicy(t, `{rules: [{exchange: "", routing_key: free, fence: off}, `+byRoutingKey+"]}"),
 		leases: leasesOf("x", "y", "z"), gate: gate,
-		options: func(options *Options) { options.Jobs, options.GiveUp = o.jobs, giveUp },
+		options: func(options *Options) {
+			options.Jobs, options.GiveUp = o.jobs, giveUp
+			for _, set := range more {
+				set(options)
+			}
+		},
 	}).opened()
 	return o
 }
@@ -199,4 +206,34 @@ func TestDocumentStopsWaitingWhenItsLeaseIsLost(t *testing.T) {
 
 	o.passesDocument("x")
 	assert.Zero(t, o.refusals.Load(), "the message still waits for the broker")
+}
+
+func TestMessageWithoutAConfirmDoesNotWaitForAnOperator(t *testing.T) {
+	t.Parallel()
+	for name, cause := range map[string]error{
+		"a full quarantine":          leaseclient.ErrQuarantineFull,
+		"more than a log ever takes": &leaseclient.LogFullError{},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutage(t, leaseclient.CodeRateLimited)
+			o.cause = cause
+
+			o.worker.put(message("x"))
+
+			o.worker.until(wire.ChannelClose)
+			assert.EqualValues(t, 1, o.refusals.Load())
+		})
+	}
+}
+
+func TestMessageWithoutAConfirmWaitsForRoomInTheLog(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeRateLimited)
+	o.cause = &leaseclient.LogFullError{Entries: 1}
+	o.holdsMessages(message("x"))
+
+	o.over.Store(true)
+
+	o.broker.until(wire.BasicPublish)
 }
