@@ -82,8 +82,17 @@ func (s *Server) AwaitUnconfirmed(ctx context.Context, leases []leaseclient.Ref)
 
 // awaitConnection waits until a connection is read up to a barrier, and then for its messages of the leases.
 func (w *markWait) awaitConnection(ctx context.Context, c *conn, m *barrier) error {
-	if err := w.await(ctx, c, m.passed, c.mayHideMessageOf); err != nil {
-		return err
+	hides := func(ref leaseclient.Ref) bool {
+		waits := c.mayHideMessageOf(ref)
+		if waits && w.waited {
+			c.account.Overdraw() // the document may hold the memory that the reader waits for
+		}
+		return waits
+	}
+	if !m.isPassed() {
+		if err := w.await(ctx, c, m.passed, hides); err != nil {
+			return err
+		}
 	}
 	for _, m := range c.intake.undecidedMessages() {
 		m.once.Do(func() { m.needs = c.leaseNeededBy(m.publish) })
@@ -138,10 +147,11 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 	return worker == nil || worker.May(ref.Identity)
 }
 
-// mayHideMessageOf reports whether a document waits for the unread bytes of the connection. If the reader waits for the loop,
-// that is so only after a publish without a confirm. So a worker with confirms is not held up by the channel of its consumer.
+// mayHideMessageOf reports whether a document waits for the unread bytes of the connection. If the reader waits for the loop
+// or for memory, that is so only after a publish without a confirm. So a worker with confirms is not held up by the channel of
+// its consumer.
 func (c *conn) mayHideMessageOf(ref leaseclient.Ref) bool {
-	readsOn := len(c.batches) < cap(c.batches)
+	readsOn := len(c.batches) < cap(c.batches) && !c.account.Waits()
 	return c.mayUse(ref) && (readsOn || c.intake.hasOmittedConfirms())
 }
 

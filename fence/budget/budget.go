@@ -176,6 +176,30 @@ func (a *Account) Take(ctx context.Context, bytes int64) error {
 	return err
 }
 
+// waiter returns the index of the account's first waiting write, or -1. The caller holds the budget's mutex.
+func (a *Account) waiter() int {
+	return slices.IndexFunc(a.budget.waiters, func(w *waiter) bool { return w.account == a })
+}
+
+// Waits reports whether a write of the account waits for its bytes.
+func (a *Account) Waits() (waits bool) {
+	a.change(func() { waits = a.waiter() >= 0 })
+	return waits
+}
+
+// Overdraw gives a waiting write of the account its bytes, although they do not fit. It does nothing while the writes exceed
+// the budget, so all accounts together overdraw it by one write.
+func (a *Account) Overdraw() {
+	a.change(func() {
+		b := a.budget
+		if i := a.waiter(); i >= 0 && b.writes <= b.limit {
+			a.add(b.waiters[i].bytes)
+			close(b.waiters[i].admitted)
+			b.waiters = slices.Delete(b.waiters, i, i+1)
+		}
+	})
+}
+
 // Add counts bytes of writes without waiting. A negative number releases bytes.
 func (a *Account) Add(bytes int64) { a.change(func() { a.add(bytes) }) }
 

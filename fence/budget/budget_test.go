@@ -127,3 +127,18 @@ func TestNilBudgetHasNoLimit(t *testing.T) {
 	assert.NoError(t, a.Take(t.Context(), limit))
 	assert.False(t, b.CrowdedByJobs() || b.FullOfJobs(), "jobs are limited")
 }
+
+func TestBudgetIsOverdrawnByOneWrite(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		b := New(limit)
+		b.Open().Add(limit)
+		first, second := taking(t, b, Small), taking(t, b, Small)
+
+		second.Overdraw()
+		first.Overdraw()
+
+		assert.False(t, second.Waits())
+		assert.True(t, first.Waits())
+		assert.EqualValues(t, limit+Small, b.Status().Writes)
+	})
+}

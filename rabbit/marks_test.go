@@ -1,0 +1,56 @@
+package rabbit
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/budget"
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// shortOfMemory is a connection whose messages would wait an hour for the memory that documents hold.
+type shortOfMemory struct {
+	*outage
+	memory *budget.Budget
+}
+
+func newShortOfMemory(t *testing.T) shortOfMemory {
+	memory := fencetest.Budget(t, budget.Small)
+	return shortOfMemory{newOutage(t, leaseclient.CodeUnavailable, withBudget(memory, time.Hour)), memory}
+}
+
+// waitsBehindDocuments gives documents so many bytes, and sends a message of y that finds no room.
+func (s shortOfMemory) waitsBehindDocuments(bytes int64) {
+	documents := s.memory.Open()
+	s.t.Cleanup(documents.Close)
+	documents.Add(bytes)
+	s.worker.put(publishFrames(1, "", "y", make([]byte, 32<<10)))
+	leasetest.Eventually(s.t, "the message waits", func() bool { return s.memory.Status().Waiting == 1 })
+}
+
+func TestDocumentOfAWorkerWithConfirmsWaitsForNoMemoryOfAMessage(t *testing.T) {
+	t.Parallel()
+	s := newShortOfMemory(t)
+	s.sends(selectFrame(1), openFrame(2))
+	s.waitsBehindDocuments(budget.Small)
+
+	s.passesDocument("y")
+
+	assert.Equal(t, 1, s.memory.Status().Waiting)
+}
+
+func TestMessageGetsTheMemoryThatAWaitingDocumentHolds(t *testing.T) {
+	t.Parallel()
+	s := newShortOfMemory(t)
+	s.sends(message("z"))
+	s.waitsBehindDocuments(budget.Small - s.memory.Status().Writes)
+
+	s.passesDocument("y")
+
+	assert.True(t, slices.ContainsFunc(slices.Concat(s.gate.Begun()...), func(cm leaseclient.Commit) bool { return cm.Target == " y" }))
+}
