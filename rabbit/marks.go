@@ -35,11 +35,12 @@ func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool
 			ofJob = of.Ref.Identity
 		}
 	}
-	named := directivesOf(p).lease
+	asked := directivesOf(p)
+	named, droppable := asked.lease, asked.dropIfLost && asked.lease != "" && d.Verdict != policy.Off
 	return func(ref leaseclient.Ref) bool {
 		switch {
 		case !fenced:
-			return ref.Identity == ofJob
+			return ref.Identity == ofJob || droppable && named == ref.LeaseID
 		case named != "" && ref.LeaseID != "":
 			return named == ref.LeaseID || d.OnWrite && d.Fits(ref.Identity)
 		}

@@ -7,10 +7,13 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // shortOfMemory is a connection whose messages would wait an hour for the memory that documents hold.
@@ -53,4 +56,18 @@ func TestMessageGetsTheMemoryThatAWaitingDocumentHolds(t *testing.T) {
 	s.passesDocument("y")
 
 	assert.True(t, slices.ContainsFunc(slices.Concat(s.gate.Begun()...), func(cm leaseclient.Commit) bool { return cm.Target == " y" }))
+}
+
+func TestDocumentWaitsForAMessageThatTheLossOfItsLeaseWouldWithhold(t *testing.T) {
+	t.Parallel()
+	named := wire.AppendTextField(nil, fence.HeaderLease, fencetest.Ref("y", 1).LeaseID)
+	onlyX := rabbitPolicy(t, `{unmatched: pass, rules: [{exchange: "", routing_key: x, identity: {target_id: x}}]}`)
+	o := newOutage(t, leaseclient.CodeUnavailable, func(o *Options) { o.Policy = func() *policy.Policy { return onlyX } })
+	o.holdsMessages(message("x"), messageFrames("unmatched", "event", named, ""))
+	o.passesDocument("y")
+
+	o.worker.put(messageFrames("unmatched", "subtask", wire.AppendTextField(named, headerDropIfLost, "true"), ""))
+
+	assert.True(t, o.holdsDocument("y"))
+	o.passesDocument("z")
 }
