@@ -149,11 +149,11 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 }
 
 // mayHideMessageOf reports whether a document waits for the unread bytes of the connection. If the reader waits for the loop
-// or for memory, that is so only after a publish without a confirm. So a worker with confirms is not held up by the channel of
-// its consumer.
+// or for memory, that is so only after a fenced publish without a confirm. So a worker is held up neither by the channel of its
+// consumer nor by a backlog of its logs.
 func (c *conn) mayHideMessageOf(ref leaseclient.Ref) bool {
 	readsOn := len(c.batches) < cap(c.batches) && !c.account.Waits()
-	return c.mayUse(ref) && (readsOn || c.intake.hasOmittedConfirms())
+	return c.mayUse(ref) && (readsOn || c.intake.omitsConfirms.Load())
 }
 
 // addMarkBarrier sets a barrier that is passed when the bytes before it are read. It returns nil if the connection can have no
@@ -178,13 +178,6 @@ func (in *intake) undecidedMessages() []*unconfirmedMessage {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return slices.Clone(in.unconfirmed)
-}
-
-// hasOmittedConfirms reports whether the connection has had a publish without a confirm.
-func (in *intake) hasOmittedConfirms() bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return in.omitsConfirms
 }
 
 // holdsUpMark reports whether a document may wait for the connection's unread bytes.

@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"time"
@@ -70,4 +71,18 @@ func TestDocumentWaitsForAMessageThatTheLossOfItsLeaseWouldWithhold(t *testing.T
 
 	assert.True(t, o.holdsDocument("y"))
 	o.passesDocument("z")
+}
+
+func TestDocumentWaitsForNoBacklogOfUnfencedMessages(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.sends(message("free"), openFrame(2), selectFrame(2))
+	stalled := make(chan struct{})
+	o.gate.Delay = func(context.Context, leaseclient.Ref) { o.refusals.Store(2); <-stalled }
+	defer close(stalled)
+	o.holdsMessages(publishFrames(2, "", "x", []byte("with a confirm")))
+
+	o.fillsReadAhead(message("free"))
+
+	o.passesDocument("y")
 }

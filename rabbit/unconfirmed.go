@@ -104,8 +104,18 @@ func (in *intake) noteUnconfirmed(read []command) {
 		case wire.BasicPublish:
 			if in.plain[cmd.channel] {
 				read[i].unconfirmed = &unconfirmedMessage{publish: cmd.publish, decided: make(chan struct{})}
-				in.unconfirmed, in.omitsConfirms = append(in.unconfirmed, read[i].unconfirmed), true
+				in.unconfirmed = append(in.unconfirmed, read[i].unconfirmed)
 			}
+		}
+	}
+}
+
+// noteOmittedConfirms records whether a batch has a publish without a confirm that is not known to pass without a lease.
+func (in *intake) noteOmittedConfirms(b *batch) {
+	for i := range b.admissions {
+		if adm := &b.admissions[i]; b.commands[i].unconfirmed != nil && (!adm.free || adm.uncounted != "") {
+			in.omitsConfirms.Store(true)
+			return
 		}
 	}
 }

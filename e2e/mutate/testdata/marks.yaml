@@ -12,13 +12,13 @@
   test: TestDocumentWaitsOnlyForTheMessagesOfItsLease
 - rule: a document waits for messages that are not read
   file: rabbit/marks.go
-  from: "(readsOn || c.intake.hasOmittedConfirms())"
+  from: "(readsOn || c.intake.omitsConfirms.Load())"
   to: "readsOn"
   package: rabbit
   test: TestDocumentWaitsForMessagesThatAreNotRead
 - rule: a worker with confirms waits for no message
   file: rabbit/marks.go
-  from: "(readsOn || c.intake.hasOmittedConfirms())"
+  from: "(readsOn || c.intake.omitsConfirms.Load())"
   to: "(readsOn || !readsOn)"
   package: rabbit
   test: TestDocumentOfAWorkerWithConfirmsWaitsForNoMessage
