@@ -21,14 +21,17 @@ import (
 // program, or names from the operator's own settings and files. Nothing here may come from a worker, a job or a server.
 var ownTexts = map[string][]string{
 	"cmd/fencerider/internal/app/alerts.go":   {"message"},
-	"cmd/fencerider/internal/app/policy.go":   {"where"},
+	"cmd/fencerider/internal/app/policy.go":   {"where", "doctor.NoStarIntelPrefix"},
 	"cmd/fencerider/internal/app/reload.go":   {"warning"},
 	"cmd/fencerider/internal/app/servers.go":  {"doctor.OldFormat"},
 	"cmd/fencerider/internal/app/store.go":    {"message"},
 	"cmd/fencerider/internal/app/workers.go":  {"at", "where"},
 	"cmd/fencerider/internal/child/events.go": {"remedyFor(err)"},
 	"cmd/fencerider/internal/cli/envfile.go":  {"text"},
+	"fence/jobs/originalerts.go":              {"detail"},
 	"fence/jobs/worker.go":                    {"t.opts.HoldSetting"},
+	"proxy/handover/queueworker.go":           {"cause"},
+	"proxy/noconsumer.go":                     {"handover.NoConsumer"},
 	"proxy/probes.go":                         {"text"},
 	"proxy/readiness.go":                      {"message"},
 	"rabbit/deliveries.go":                    {"n.Text"},
