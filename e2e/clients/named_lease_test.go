@@ -83,13 +83,14 @@ func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091
 }
 
 // useNamedPolicy gives sidecars the examples' policy with the world's names, and declares a queue for the workers' messages.
+// With names_lease, a second run starts although the sidecar has seen no write of the first.
 func useNamedPolicy(w *harness.World) {
 	t := w.T
 	t.Helper()
 	policy, err := os.ReadFile(harness.ExampleFile(t, "orders/policy.yaml"))
 	require.NoError(t, err)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	harness.MustWrite(t, w.Policy, strings.ReplaceAll(string(policy), "queue: jobs", "queue: "+w.Queue))
+	harness.MustWrite(t, w.Policy, strings.ReplaceAll(string(policy), "queue: jobs", "queue: "+w.Queue+", lost_job: names_lease"))
 	_, err = w.Channel.QueueDeclare(w.Queue+".done", false, false, true, false, nil)
 	require.NoError(t, err)
 	// Celery creates an exchange with the name of its queue.
