@@ -115,7 +115,7 @@ func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
 				_, _, err := k.Channel.Get(s.World.Queue+"-jobs", false)
 				require.NoError(t, err)
 				require.NoError(t, k.Conn.Close())
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // the worker's own pause between two polls
 			}
 		},
 		"while the broker is unreachable": func(_ *testing.T, _ *harness.Sidecar, broker *leasetest.Link) func() {

@@ -38,6 +38,7 @@ func readBehindBurst(t *testing.T, burst int, last control.Event) (heard bool, a
 	s.hub.publish(last)
 
 	start := time.Now()
+	// The reader takes ten lines a second, in virtual time.
 	for lines := bufio.NewScanner(worker); !heard && lines.Scan(); time.Sleep(100 * time.Millisecond) {
 		heard = strings.Contains(lines.Text(), last.Detail)
 	}

@@ -79,6 +79,7 @@ func (a *admission) mayBorrowLater() bool {
 
 // borrowsAgain reports, after a pause, whether a message without a confirm asks for its lease of StarIntel again. That
 // lease outlasts an outage of the store, so the mark would pass. The message is the last one of its batch.
+// The attempts have no time limit: they end when the store answers, or with the channel.
 func (l *loop) borrowsAgain(cmd command, adm *admission) bool {
 	if !l.lacksConfirm(cmd) || !adm.mayBorrowLater() {
 		return false

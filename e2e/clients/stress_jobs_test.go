@@ -188,7 +188,7 @@ func (r *stressRun) writesLate(ctx context.Context) {
 	r.tellWrites()
 	r.hear(ctx.Done())
 	for limit := time.Now().Add(successorWait); !r.isReplaced(r.lease) && time.Now().Before(limit); {
-		time.Sleep(50 * time.Millisecond)
+		time.Sleep(50 * time.Millisecond) // paces the polling
 	}
 	r.tellWrites()
 	r.hear(ctx.Done())
@@ -200,7 +200,7 @@ func (r *stressRun) awaitsStop(ctx context.Context) {
 	defer cancel()
 	inWrite := r.owed > 0
 	for r.tell("check"); r.hear(patience.Done()) == "ok"; r.tell("check") {
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(10 * time.Millisecond) // paces the polling
 	}
 	took, announced := r.noteStop(r.lease)
 	if took > time.Second {

@@ -141,6 +141,7 @@ var faults = []fault{
 	func(_ *stress, r *replica, _ grant, length time.Duration) { r.stall(func() { time.Sleep(length) }) },
 }
 
+// pause stops a process. Here and in the other faults, the sleep is the length of the fault, and no verdict waits for it.
 func pause(process int, length time.Duration) {
 	_ = syscall.Kill(process, syscall.SIGSTOP)
 	time.Sleep(length)
@@ -211,9 +212,9 @@ func (x *stress) play() {
 	g.Go(func() {
 		rng := x.random(1)
 		for range *stressRounds {
-			time.Sleep(upTo(rng, 10*time.Second))
+			time.Sleep(upTo(rng, 10*time.Second)) // spreads the faults
 			pause(x.store.Cmd.Process.Pid, upTo(rng, 2*time.Second))
-			time.Sleep(upTo(rng, 10*time.Second))
+			time.Sleep(upTo(rng, 10*time.Second)) // spreads the faults
 			x.store.Restart()
 		}
 	})

@@ -95,7 +95,7 @@ func play(text string) error {
 	log.SetPrefix(r.Name + " ")
 	if strings.HasPrefix(r.Name, "actor") {
 		log.Print("the consumer is lost: ", r.act())
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // the actor lives on without a consumer until it is restarted
 		return errors.New("nobody has restarted the actor")
 	}
 	return r.serve(context.Background())
@@ -246,7 +246,7 @@ func (r role) scan(ch *amqp091.Channel, message []byte) error {
 	if err := json.Unmarshal(message, &t); err != nil {
 		return err
 	}
-	time.Sleep(scanTime)
+	time.Sleep(scanTime) // the actor's work
 	for _, id := range []string{documentOf(t.ID), findingPrefix + rand.Text()} {
 		if err := r.report(ch, t.ID, id); err != nil {
 			return err

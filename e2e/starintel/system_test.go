@@ -213,7 +213,7 @@ func (s *system) awaitProgress() {
 	before := len(s.tapped(resultsTap))
 	for _, id := range targets {
 		leasetest.EventuallyIn(s.t, patience, "a new result of "+id+" is stored and announced", func() bool {
-			time.Sleep(pollEvery)
+			time.Sleep(pollEvery) // paces the polling
 			outbox := load[Document](s, documentOf(id)).Outbox
 			return slices.ContainsFunc(s.tapped(resultsTap)[before:], func(d amqp091.Delivery) bool {
 				return slices.Contains(outbox, Entry{Event: d.MessageId, Published: true})
@@ -234,7 +234,7 @@ func (s *system) rest() {
 	s.resting.Store(true)
 	quiet := 0
 	leasetest.EventuallyIn(s.t, patience, "all queues are empty, and no sidecar has a job", func() bool {
-		time.Sleep(pollEvery)
+		time.Sleep(pollEvery) // paces the polling
 		if quiet++; s.busy() {
 			quiet = 0
 		}
