@@ -121,6 +121,39 @@ func TestBarrierWaitsHalfASecondForTheRestOfAMessage(t *testing.T) {
 	})
 }
 
+func TestQuietBarrierWaitsLongerOnceAMessageFollows(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	for name, c := range map[string]struct {
+		// pauses has the worker's pause before each message.
+		pauses []time.Duration
+		passes time.Duration
+	}{
+		"no message":             {nil, 5 * ms},
+		"a message in time":      {[]time.Duration{4 * ms}, 100 * ms},
+		"pauses that add up":     {[]time.Duration{4 * ms, 45 * ms, 45 * ms}, 100 * ms},
+		"a message that is late": {[]time.Duration{6 * ms}, 5 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			reading(t, true, func(t *testing.T, in *intake, worker net.Conn) {
+				waited := make(chan time.Duration)
+				m := in.addQuietBarrier(nil, firstQuiet)
+				go func() { waited <- passesAfter(m) }()
+
+				publish := []command{{publish: &settle.Message{}}}
+				for _, pause := range c.pauses {
+					time.Sleep(pause)
+					in.count(publish, publish)
+					_, err := worker.Write([]byte{0})
+					must(t, err)
+				}
+
+				assert.Equal(t, c.passes, <-waited)
+			})
+		})
+	}
+}
+
 func TestWorkerThatNeverPausesDoesNotHoldABarrierUp(t *testing.T) {
 	t.Parallel()
 	reading(t, false, func(t *testing.T, in *intake, worker net.Conn) {

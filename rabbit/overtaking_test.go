@@ -12,9 +12,57 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
+// The channels of [setup.amqplibWorker].
+const jobsChannel, resultsChannel = 1, 2
+
+// amqplibWorker connects a worker that says it is amqplib, and opens two channels.
+func (s *setup) amqplibWorker() (way *corked, jobs, results *amqp091.Channel) {
+	s.t.Helper()
+	way = &corked{}
+	conn, err := amqp091.DialConfig(brokerURL(s.t).String(), amqp091.Config{
+		Properties: amqp091.Table{"product": interleavingClient},
+		Dial: func(network, _ string) (_ net.Conn, err error) {
+			way.Conn, err = (&net.Dialer{}).DialContext(s.t.Context(), network, s.addr)
+			return way, err
+		},
+	})
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close() })
+	jobs, err = conn.Channel()
+	must(s.t, err)
+	results, err = conn.Channel()
+	must(s.t, err)
+	return way, jobs, results
+}
+
+func secondAck() command {
+	return command{channel: jobsChannel, method: wire.BasicAck, frame: wire.AppendAck(nil, jobsChannel, 2)}
+}
+
+// quietBefore returns how long the only connection would wait for further messages before an acknowledgement, commands[0].
+func (s *setup) quietBefore(commands ...command) time.Duration {
+	result := make(chan time.Duration, 1)
+	s.server.notify(func(l *loop) {
+		quiet, _ := l.overtakes(commands, 0)
+		result <- quiet
+	})
+	return <-result
+}
+
+func TestAmqplibWaitsForQuietDirectlyBehindAMessageWithoutAConfirm(t *testing.T) {
+	t.Parallel()
+	s, _ := newResultSetup(t, slowly)
+	s.amqplibWorker()
+
+	behind := secondAck()
+	behind.behind = resultsChannel
+
+	assert.Equal(t, firstQuiet, s.quietBefore(behind), "behind a message of another channel")
+	assert.Zero(t, s.quietBefore(secondAck()), "behind no message")
+}
+
 func TestAmqplibWaitsForQuietOnlyAfterItHasNotWaitedForAConfirm(t *testing.T) {
 	t.Parallel()
-	const jobsChannel, resultsChannel = 1, 2
 	for name, c := range map[string]struct {
 		// behind is the target of the result that follows the acknowledgement of x's job.
 		behind string
@@ -25,20 +73,7 @@ func TestAmqplibWaitsForQuietOnlyAfterItHasNotWaitedForAConfirm(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, out := newResultSetup(t, slowly)
-			way := &corked{}
-			conn, err := amqp091.DialConfig(brokerURL(t).String(), amqp091.Config{
-				Properties: amqp091.Table{"product": interleavingClient},
-				Dial: func(network, _ string) (_ net.Conn, err error) {
-					way.Conn, err = (&net.Dialer{}).DialContext(t.Context(), network, s.addr)
-					return way, err
-				},
-			})
-			must(t, err)
-			defer func() { _ = conn.Close() }()
-			jobs, err := conn.Channel()
-			must(t, err)
-			results, err := conn.Channel()
-			must(t, err)
+			way, jobs, results := s.amqplibWorker()
 			must(t, results.Confirm(false))
 			s.jobs("x", "y")
 			msgs := consumes(t, jobs, s.queue)
@@ -50,13 +85,8 @@ func TestAmqplibWaitsForQuietOnlyAfterItHasNotWaitedForAConfirm(t *testing.T) {
 			}))
 			s.arrive(out, 1)
 
-			next := make(chan time.Duration, 1)
-			s.server.notify(func(l *loop) {
-				ack := command{channel: jobsChannel, method: wire.BasicAck, frame: wire.AppendAck(nil, jobsChannel, 2)}
-				quiet, _ := l.overtakes([]command{ack, {channel: resultsChannel, publish: &settle.Message{}}}, 0)
-				next <- quiet
-			})
-			assert.Equal(t, c.quiet, <-next, "the wait of the next acknowledgement with a result behind it")
+			next := s.quietBefore(secondAck(), command{channel: resultsChannel, publish: &settle.Message{}})
+			assert.Equal(t, c.quiet, next, "the wait of the next acknowledgement with a result behind it")
 		})
 	}
 }
