@@ -14,16 +14,22 @@ import (
 
 // twoChannels publishes as many results as its argument says, each of the size in the job's body, and then acknowledges. It
 // waits for no confirm. The second argument is the function that creates the channel of the results.
+//
+// The frames of a job leave in amqplib's order, but in one write. Between two writes, a busy machine can pause the worker for
+// longer than the sidecar waits. The tests of package rabbit check that wait in virtual time.
 const twoChannels = `(async () => {
   const queue = process.env.WORKER_QUEUE
-  const broker = await require('amqplib').connect(process.env.AMQP_URL)
+  const broker = await require('amqplib').connect(process.env.AMQP_URL, { writableHighWaterMark: 1 << 24 })
+  const socket = broker.connection.stream
   const input = await broker.createChannel(), output = await broker[process.argv[2]]()
   await input.prefetch(1)
   await input.consume(queue + '-jobs', (job) => {
+    socket.cork()
     for (let left = Number(process.argv[1]); left > 0; left--) {
       output.publish('', queue, Buffer.alloc(Number(job.content)), { headers: { target: 'x' } })
     }
     input.ack(job)
+    setImmediate(() => setImmediate(() => socket.uncork())) // amqplib writes in the first turn
   })
 })()`
 
