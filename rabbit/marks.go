@@ -53,10 +53,10 @@ type markWait struct {
 	opts *Options
 	// leases are those of the request's documents, without the leases that were lost during the wait.
 	leases []leaseclient.Ref
-	// ticks is nil until the first wait. waited is set by the first tick, and hide ends the entry in the status.
+	// ticks is nil until the first wait. waited is set by the first tick, from which on the status shows the wait.
 	ticks  *time.Ticker
 	waited bool
-	hide   func()
+	status shownWait
 }
 
 // AwaitUnconfirmed returns when the messages that were sent without confirms, and that may need one of the leases, are
@@ -121,9 +121,7 @@ func (w *markWait) await(ctx context.Context, c *conn, event <-chan struct{}, co
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if !w.waited && w.opts.Jobs != nil {
-			w.hide = w.opts.Jobs.WaitsFor("an earlier message without a confirm")
-		}
+		w.status.show(w.opts.Jobs, "an earlier message without a confirm")
 		w.waited = true
 		if w.opts.GiveUp != nil {
 			w.leases = slices.DeleteFunc(w.leases, w.opts.GiveUp)
@@ -137,9 +135,7 @@ func (w *markWait) end() {
 	if w.ticks != nil {
 		w.ticks.Stop()
 	}
-	if w.hide != nil {
-		w.hide()
-	}
+	w.status.hide()
 }
 
 // mayUse reports whether the connection's worker may use a lease.

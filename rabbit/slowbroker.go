@@ -52,12 +52,10 @@ func (c *conn) dialBroker() (net.Conn, *bufio.Reader, error) {
 
 // showBrokerWait shows in the status of the worker's jobs whether this connection waits for the broker.
 func (l *loop) showBrokerWait(waits bool) {
-	switch {
-	case waits && l.endBrokerWait == nil && l.opts.Jobs != nil:
-		l.endBrokerWait = l.opts.Jobs.WaitsFor("RabbitMQ, which is slow or has blocked its publishers")
-	case !waits && l.endBrokerWait != nil:
-		l.endBrokerWait()
-		l.endBrokerWait = nil
+	if waits {
+		l.brokerWait.show(l.opts.Jobs, "RabbitMQ, which is slow or has blocked its publishers")
+	} else {
+		l.brokerWait.hide()
 	}
 }
 
