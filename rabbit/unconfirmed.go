@@ -17,6 +17,9 @@ import (
 // retryPause is the pause before the next Begin of a message without a confirm.
 const retryPause = 250 * time.Millisecond
 
+// awaitedStore names the lease store in the status.
+const awaitedStore = "the lease store"
+
 // isPlain reports whether a channel is open, and has neither confirms nor transactions.
 func isPlain(ch *session.Channel) bool {
 	return ch != nil && !ch.Ended() && !ch.Transacted() && !ch.Confirms()
@@ -57,7 +60,7 @@ func (l *loop) awaitAdmission(b *batch, g *group) {
 		return
 	}
 	if l.opts.Jobs != nil {
-		defer l.opts.Jobs.WaitsFor("the lease store")()
+		defer l.opts.Jobs.WaitsFor(awaitedStore)()
 	}
 	for again := true; again; again = l.waitsWithLease(b, g) {
 		l.makeRoom(b, g)
@@ -84,9 +87,7 @@ func (l *loop) borrowsAgain(cmd command, adm *admission) bool {
 	if !l.lacksConfirm(cmd) || !adm.mayBorrowLater() {
 		return false
 	}
-	if l.opts.Jobs != nil {
-		defer l.opts.Jobs.WaitsFor("the lease store")()
-	}
+	l.borrowWait.show(l.opts.Jobs, awaitedStore)
 	l.awaitWithin(retryPause, func() bool { return false })
 	return isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -236,4 +238,51 @@ func TestMessageWithoutAConfirmWaitsForRoomInTheLog(t *testing.T) {
 	o.over.Store(true)
 
 	o.broker.until(wire.BasicPublish)
+}
+
+// hesitantPool answers each request for a lease with the next error that the test sends. nil grants the lease.
+type hesitantPool struct {
+	asked   chan struct{}
+	answers chan error
+}
+
+func (p hesitantPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+	p.asked <- struct{}{}
+	if err := <-p.answers; err != nil {
+		return nil, err
+	}
+	return freePool{}.Acquire(ctx, r)
+}
+
+func TestStatusShowsTheWholeWaitForABorrowedLease(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		answer error
+		end    func(*outage)
+	}{
+		"the lease is current": {nil, func(o *outage) { o.broker.until(wire.BasicPublish) }},
+		"the lease has ended":  {&leaseclient.Error{Code: leaseclient.CodeLost}, func(o *outage) { o.worker.until(wire.ChannelClose) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pool := hesitantPool{make(chan struct{}), make(chan error)}
+			borrowing := rabbitPolicy(t, `{rules: [{exchange: "", identity: {target_id: y},`+
+				` adopt: {lease_id: "lease-{routing_key}", fencing_token: "{routing_key}"}}]}`)
+			o := newOutage(t, leaseclient.CodeUnavailable, func(o *Options) {
+				o.Pool, o.Policy = pool, func() *policy.Policy { return borrowing }
+			})
+			o.worker.put(message("1"))
+			<-pool.asked
+			pool.answers <- &leaseclient.Error{Code: leaseclient.CodeUnavailable}
+
+			<-pool.asked
+
+			assert.Equal(t, 1, o.jobs.shownWaits(), "during the second attempt")
+
+			pool.answers <- c.answer
+
+			c.end(o)
+			assert.Zero(t, o.jobs.shownWaits(), "after the answer")
+		})
+	}
 }
