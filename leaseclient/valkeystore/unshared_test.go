@@ -97,6 +97,25 @@ func TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed(t *testin
 	assert.NoError(t, err)
 }
 
+func TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix(t *testing.T) {
+	t.Parallel()
+	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	for range 2 {
+		s.alone.runJob(t, newInFirstShard("targets"))
+	}
+	for range 30 {
+		s.nextMillisecond(t)
+		s.runJob(t, newInFirstShard(unsharedNamespace))
+	}
+
+	_, err := s.Adopt(t.Context(), borrowing(s.granted(t, newInFirstShard("targets"), time.Minute)))
+
+	assert.NoError(t, err)
+	counters, err := s.raw(t, "KEYS", "{"+s.ns+":s0}:fence:*").AsStrSlice()
+	require.NoError(t, err)
+	assert.LessOrEqual(t, len(counters), 2*2+1+1, "twice the idle locks, the latest one, and the borrowed one")
+}
+
 func TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks(t *testing.T) {
 	t.Parallel()
 	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
@@ -104,7 +123,7 @@ func TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks(t *testing.T)
 	for range 3 {
 		s.runJob(t, document) // the highest reclaimed token will be above the target's
 	}
-	for _, id := range []leaseclient.Identity{target, newInFirstShard(unsharedNamespace), newInFirstShard(unsharedNamespace)} {
+	for _, id := range []leaseclient.Identity{target, newInFirstShard("targets"), newInFirstShard("targets")} {
 		s.nextMillisecond(t)
 		s.alone.runJob(t, id)
 	}

@@ -112,6 +112,18 @@
   to: "if false then"
   package: leaseclient/valkeystore
   test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks
+- rule: the grant of an unshared lock spares a lock that StarIntel could share
+  file: leaseclient/valkeystore/scripts/lib/idle.lua
+  from: "fence and is_unshared(IDENTITY) and"
+  to: "false and"
+  package: leaseclient/valkeystore
+  test: TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix
+- rule: the short way spares such a lock, too
+  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  from: "assert(is_unshared(its_identity) or not is_unshared(IDENTITY))"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix
 - rule: the short way hides no reclaimed lock from StarIntel's adopters
   file: leaseclient/valkeystore/scripts/short/acquire.lua
   from: "assert(not sharable)"

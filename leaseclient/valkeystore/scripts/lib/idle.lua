@@ -41,12 +41,14 @@ local function needed()
 end
 
 -- reclaim_lock deletes the counter and the history of the lock, and returns its last token and
--- whether it is unshared. It returns nil if the lock is still in use or corrupt, and 0 if the lock can
--- never be reclaimed.
+-- whether it is unshared. It returns nil if the lock is still in use, corrupt or spared, and 0 if the
+-- lock can never be reclaimed.
 local function reclaim_lock(m) -- rare
   local fence, corruption = load_fence(nil)
   if corruption then return nil end
   if fence and fence.proved ~= 'jobs' then return 0 end
+  -- An unshared grant spares a lock that StarIntel could share; see sharable_top.
+  if fence and is_unshared(IDENTITY) and not is_unshared(fence.identity) then return nil end
   -- A lease that has expired stays in the store until a script reads it.
   if needed() and (select(3, current()) or needed()) then return nil end
   if not fence then return above_grants(m) end -- as in lost_counter
