@@ -119,6 +119,11 @@ class Tasks(unittest.TestCase):
             deliver(task, lease, id=task_id, chain=[BUILT_EARLIER.si()], delivery_info={'redelivered': lease is not first})
         self.assertEqual(sent(), [(first.id, None)] * 2)
 
+    def test_nothing_asks_to_be_dropped_if_the_second_run_can_expire(self) -> None:
+        lease, task = Lease(), define(lambda: BUILT_EARLIER.delay().id)
+        deliver(task, lease, chain=[BUILT_EARLIER.si()], expires='2999-01-01T00:00:00+00:00')
+        self.assertEqual(sent(), [(lease.id, None)] * 2)
+
     def test_the_callback_of_a_chord_does_not_since_only_one_run_sends_it(self) -> None:
         first, second, task = Lease(), Lease(), define(lambda: BUILT_EARLIER.delay().id)
         part, group, callback = uuid.uuid4().hex, uuid.uuid4().hex, BUILT_EARLIER.si()
