@@ -19,8 +19,6 @@ import (
 const (
 	batchCommands = 128
 	batchBytes    = 1 << 20
-	// readAhead is how many batches may wait while the loop is at work on an earlier one.
-	readAhead = 3
 	// maxHeld bounds the bytes of incomplete messages on all channels together. If the maximum message size is larger, that
 	// size is the limit.
 	maxHeld = 64 << 20
@@ -50,7 +48,7 @@ func protocolOf(err error) *protocolError {
 
 // readClient is the goroutine that reads the worker's commands, and sends them to the loop in batches.
 func (c *conn) readClient() {
-	defer close(c.batches)
+	defer close(c.batches.waiting)
 	a := newAssembler(c.opts.MaxMessage, c.reserve)
 	before := func() error {
 		if c.heartbeat > 0 {
@@ -66,7 +64,7 @@ func (c *conn) readClient() {
 		a.notePositions(commands)
 		if len(commands) > 0 {
 			c.intake.count(commands, nil)
-			c.batches <- commands
+			c.batches.put(commands)
 		}
 		if err == nil {
 			continue
@@ -256,28 +254,4 @@ func announcesLarge(r *bufio.Reader) bool {
 // isEOF reports whether a read has failed because the peer closed the connection.
 func isEOF(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-}
-
-// appendQueued adds the commands that were read while the last batch was decided. One Begin for many messages costs the
-// store little more than one for a few.
-func appendQueued(commands []command, batches <-chan []command) []command {
-	size := 0
-	for _, cmd := range commands {
-		size += cmd.size()
-	}
-	for len(commands) <= batchCommands && size < batchBytes {
-		select {
-		case next, ok := <-batches:
-			if !ok {
-				return commands
-			}
-			for _, cmd := range next {
-				size += cmd.size()
-			}
-			commands = append(commands, next...)
-		default:
-			return commands
-		}
-	}
-	return commands
 }

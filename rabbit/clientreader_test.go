@@ -112,18 +112,3 @@ func TestCommandsOfOneReadAreABatchWithinBounds(t *testing.T) {
 		assert.Equal(t, c.mayWait, mayWait, "%s: the messages that may wait for memory", name)
 	}
 }
-
-func TestBatchesThatWaitAreJoinedWithinBounds(t *testing.T) {
-	t.Parallel()
-	joined := func(commands, size int) int {
-		batch := slices.Repeat([]command{{frame: make([]byte, size)}}, commands)
-		waiting := make(chan []command, 10)
-		for range cap(waiting) {
-			waiting <- batch
-		}
-		return len(appendQueued(slices.Clone(batch), waiting)) / commands
-	}
-	assert.Equal(t, 11, joined(1, 1), "small batches")
-	assert.Equal(t, 3, joined(batchCommands/2, 1), "batches of many commands")
-	assert.Equal(t, 4, joined(2, batchBytes/8), "batches of many bytes")
-}

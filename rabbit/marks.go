@@ -148,7 +148,7 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 // or for memory, that is so only after a fenced publish without a confirm. So a worker is held up neither by the channel of its
 // consumer nor by a backlog of its logs.
 func (c *conn) mayHideMessageOf(ref leaseclient.Ref) bool {
-	readsOn := len(c.batches) < cap(c.batches) && !c.account.Waits()
+	readsOn := !c.batches.isFull() && !c.account.Waits()
 	return c.mayUse(ref) && (readsOn || c.intake.omitsConfirms.Load())
 }
 

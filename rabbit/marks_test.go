@@ -82,7 +82,7 @@ func TestDocumentWaitsForNoBacklogOfUnfencedMessages(t *testing.T) {
 	defer close(stalled)
 	o.holdsMessages(publishFrames(2, "", "x", []byte("with a confirm")))
 
-	o.fillsReadAhead(message("free"))
+	o.fillsReadAhead("free")
 
 	o.passesDocument("y")
 }

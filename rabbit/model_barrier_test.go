@@ -78,7 +78,7 @@ type modelBarrier struct {
 func newBarrierWorld(seed uint64) *barrierWorld {
 	w := &barrierWorld{Rand: rand.New(rand.NewPCG(seed, 3)), turn: make(chan struct{})}
 	in := &intake{conn: w, onBytes: func(int, int) {}, received: func(net.Conn) uint64 { return w.arrived.Load() }}
-	w.c = &conn{intake: in, cr: bufio.NewReader(in), batches: make(chan []command, barrierSteps)}
+	w.c = &conn{intake: in, cr: bufio.NewReader(in), batches: newBatchQueue()}
 	w.c.opts, w.c.upFrameMax = &Options{MaxMessage: 1 << 10}, 4096
 	w.c.server, w.c.reading = &Server{}, context.Background()
 	go w.c.readClient()
@@ -130,8 +130,8 @@ func (w *barrierWorld) send() {
 }
 
 func (w *barrierWorld) decide() {
-	if len(w.c.batches) > 0 {
-		commands := <-w.c.batches
+	if len(w.c.batches.waiting) > 0 {
+		commands := <-w.c.batches.waiting
 		w.decided += results(commands)
 		w.c.intake.count(nil, commands)
 	}

@@ -142,18 +142,28 @@ func TestDocumentWaitsOnlyForTheMessagesOfItsLease(t *testing.T) {
 	assert.Len(t, o.gate.Begun(), 2, "the accepted Begins")
 }
 
-// fillsReadAhead sends commands one by one, until the client reader waits for the loop.
-func (o *outage) fillsReadAhead(frames []byte) {
-	var c *conn
+// conn returns the only connection.
+func (o *outage) conn() (c *conn) {
 	o.server.mu.Lock()
+	defer o.server.mu.Unlock()
 	for c = range o.server.conns {
 		break
 	}
-	o.server.mu.Unlock()
+	return c
+}
+
+// sendsAlone returns when a message is read, so that it is a batch of its own.
+func (o *outage) sendsAlone(frames []byte) {
+	in := o.conn().intake
+	before := readBy(in)
+	o.worker.put(frames)
+	leasetest.Eventually(o.t, "the message is read", func() bool { return readBy(in) > before })
+}
+
+// fillsReadAhead sends large messages with a routing key, until the client reader waits for the loop.
+func (o *outage) fillsReadAhead(key string) {
 	for range readAhead + 1 {
-		before := readBy(c.intake)
-		o.worker.put(frames)
-		leasetest.Eventually(o.t, "the command is read", func() bool { return readBy(c.intake) > before })
+		o.sendsAlone(publishFrames(1, "", key, filler[:100<<10]))
 	}
 }
 
@@ -163,11 +173,23 @@ func readBy(in *intake) int64 {
 	return in.read
 }
 
+func TestDocumentOfAnotherLeasePassesManySingleMessages(t *testing.T) {
+	t.Parallel()
+	o := newOutage(t, leaseclient.CodeUnavailable)
+	o.holdsMessages(message("x"))
+
+	for range 200 {
+		o.sendsAlone(message("x"))
+	}
+
+	o.passesDocument("z")
+}
+
 func TestDocumentWaitsForMessagesThatAreNotRead(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, leaseclient.CodeUnavailable)
 	o.holdsMessages(message("x"))
-	o.fillsReadAhead(message("x"))
+	o.fillsReadAhead("x")
 
 	o.worker.put(message("z"))
 
@@ -191,7 +213,7 @@ func TestDocumentOfAWorkerWithConfirmsWaitsForNoMessage(t *testing.T) {
 
 	o.passesDocument("x")
 
-	o.fillsReadAhead(message("x"))
+	o.fillsReadAhead("x")
 
 	o.passesDocument("x")
 }

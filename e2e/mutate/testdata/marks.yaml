@@ -16,6 +16,12 @@
   to: "readsOn"
   package: rabbit
   test: TestDocumentWaitsForMessagesThatAreNotRead
+- rule: a document of another lease passes messages that were sent one by one
+  file: rabbit/batchqueue.go
+  from: " && beyondLimits"
+  to: " && (beyondLimits || true)"
+  package: rabbit
+  test: TestReaderWaitsOnceItsBatchesReachALimit
 - rule: a worker with confirms waits for no message
   file: rabbit/marks.go
   from: "(readsOn || c.intake.omitsConfirms.Load())"
