@@ -29,6 +29,8 @@ func TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow(t *testing.T) {
 	require.True(t, server.Worker().Refused(namingLease(l)), "a message with a confirm in the outage")
 	store.Down(false)
 
+	_, err = plain.QueueDeclarePassive(w.Queue, true, false, false, false, nil) // answered behind the messages
+	require.NoError(t, err, "the channel of the messages stays open")
 	leasetest.Eventually(t, "both messages arrive", func() bool { return w.Waiting(w.Queue) == len(bodies) })
 	for i, m := range w.Received() {
 		assert.Equal(t, bodies[i], string(m.Body))
