@@ -32,6 +32,9 @@ func (q *batchQueue) isFull() bool {
 	return len(q.waiting) >= readAhead && beyondLimits
 }
 
+// isLong reports whether more batches wait than a burst can queue.
+func (q *batchQueue) isLong() bool { return len(q.waiting) > readAhead }
+
 // put waits for room, and adds a batch. The batch must not be empty.
 func (q *batchQueue) put(batch []command) {
 	for q.isFull() {
