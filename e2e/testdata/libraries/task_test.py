@@ -4,6 +4,7 @@ import inspect
 import unittest
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import celery
@@ -120,9 +121,14 @@ class Tasks(unittest.TestCase):
         self.assertEqual(sent(), [(first.id, None)] * 2)
 
     def test_nothing_asks_to_be_dropped_if_the_second_run_can_expire(self) -> None:
-        lease, task = Lease(), define(lambda: BUILT_EARLIER.delay().id)
-        deliver(task, lease, chain=[BUILT_EARLIER.si()], expires='2999-01-01T00:00:00+00:00')
-        self.assertEqual(sent(), [(lease.id, None)] * 2)
+        def work() -> None:
+            BUILT_EARLIER.delay()
+            with ThreadPoolExecutor() as pool:
+                pool.submit(fencerider.current().call, BUILT_EARLIER.delay).result()
+
+        lease = Lease()
+        deliver(define(work), lease, chain=[BUILT_EARLIER.si()], expires='2999-01-01T00:00:00+00:00')
+        self.assertEqual(sent(), [(lease.id, None)] * 3)
 
     def test_the_callback_of_a_chord_does_not_since_only_one_run_sends_it(self) -> None:
         first, second, task = Lease(), Lease(), define(lambda: BUILT_EARLIER.delay().id)
