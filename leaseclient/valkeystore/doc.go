@@ -221,7 +221,7 @@
 //
 // StarIntel's first lease of a lock is adopted only with a token above those of all reclaimed locks, since a store without the
 // prefix may have leased that lock. Unshared locks do not count here, or they would refuse the first lease of every new target.
-// For the same reason, the grant of an unshared lock reclaims only unshared ones. So a shard can have twice its share of idle locks.
+// For the same reason, the grant of an unshared lock reclaims only unshared ones, until the shard has twice its share of idle locks.
 // Up to v0.10.0, a store without the prefix can reclaim a lock unnoticed by this rule, so none may run beside unshared locks.
 //
 // # Tokens from the clock

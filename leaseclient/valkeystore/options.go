@@ -40,7 +40,8 @@ type Options struct {
 	// refuses new ones; 1,000. Commits that were accepted before are still quarantined.
 	MaxQuarantined int
 	// MaxIdleLocks is how many locks a namespace of format 3 keeps that have had only brief leases;
-	// 20,000. Beyond that, those that have been idle longest are reclaimed, with their history.
+	// 20,000. Beyond that, those that have been idle longest are reclaimed, with their history. Locks of the
+	// target namespace "sidecars-only" beside others can double that number.
 	MaxIdleLocks int
 	// CallTimeout bounds a call whose context has no earlier end; 5 s.
 	CallTimeout time.Duration

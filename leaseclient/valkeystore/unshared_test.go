@@ -100,20 +100,37 @@ func TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed(t *testin
 func TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix(t *testing.T) {
 	t.Parallel()
 	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
-	for range 2 {
-		s.alone.runJob(t, newInFirstShard("targets"))
-	}
-	for range 30 {
-		s.nextMillisecond(t)
-		s.runJob(t, newInFirstShard(unsharedNamespace))
-	}
+	s.alone.runJob(t, newInFirstShard("targets"))
+	s.runDocumentJobs(t, 30)
 
 	_, err := s.Adopt(t.Context(), borrowing(s.granted(t, newInFirstShard("targets"), time.Minute)))
 
 	assert.NoError(t, err)
+}
+
+func TestSparedLocksTakeAtMostAnotherShare(t *testing.T) {
+	t.Parallel()
+	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	s.alone.opts.MaxIdleLocks *= 10
+	for range 10 {
+		s.alone.runJob(t, newInFirstShard("targets"))
+	}
+
+	s.runDocumentJobs(t, 30)
+
 	counters, err := s.raw(t, "KEYS", "{"+s.ns+":s0}:fence:*").AsStrSlice()
 	require.NoError(t, err)
-	assert.LessOrEqual(t, len(counters), 2*2+1+1, "twice the idle locks, the latest one, and the borrowed one")
+	assert.NotEmpty(t, counters)
+	assert.LessOrEqual(t, len(counters), 2*2)
+}
+
+// runDocumentJobs runs jobs of new unshared locks in the first shard, one after the other.
+func (f *fixture) runDocumentJobs(t *testing.T, count int) {
+	t.Helper()
+	for range count {
+		f.nextMillisecond(t)
+		f.runJob(t, newInFirstShard(unsharedNamespace))
+	}
 }
 
 func TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks(t *testing.T) {

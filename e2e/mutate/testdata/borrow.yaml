@@ -114,10 +114,16 @@
   test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks
 - rule: the grant of an unshared lock spares a lock that StarIntel could share
   file: leaseclient/valkeystore/scripts/lib/idle.lua
-  from: "fence and is_unshared(IDENTITY) and"
+  from: "fence and spares_sharable and"
   to: "false and"
   package: leaseclient/valkeystore
   test: TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix
+- rule: spared locks have a bound
+  file: leaseclient/valkeystore/scripts/lib/idle.lua
+  from: " and excess <= tonumber(most)"
+  to: ""
+  package: leaseclient/valkeystore
+  test: TestSparedLocksTakeAtMostAnotherShare
 - rule: the short way spares such a lock, too
   file: leaseclient/valkeystore/scripts/short/acquire.lua
   from: "assert(is_unshared(its_identity) or not is_unshared(IDENTITY))"

@@ -43,12 +43,11 @@ end
 -- reclaim_lock deletes the counter and the history of the lock, and returns its last token and
 -- whether it is unshared. It returns nil if the lock is still in use, corrupt or spared, and 0 if the
 -- lock can never be reclaimed.
-local function reclaim_lock(m) -- rare
+local function reclaim_lock(m, spares_sharable) -- rare
   local fence, corruption = load_fence(nil)
   if corruption then return nil end
   if fence and fence.proved ~= 'jobs' then return 0 end
-  -- An unshared grant spares a lock that StarIntel could share; see sharable_top.
-  if fence and is_unshared(IDENTITY) and not is_unshared(fence.identity) then return nil end
+  if fence and spares_sharable and not is_unshared(fence.identity) then return nil end
   -- A lease that has expired stays in the store until a script reads it.
   if needed() and (select(3, current()) or needed()) then return nil end
   if not fence then return above_grants(m) end -- as in lost_counter
@@ -64,9 +63,11 @@ local function reclaim(m, most)
   redis.call('ZADD', idle, text(NOW), DIGEST)
   local excess = redis.call('ZCARD', idle) - tonumber(most)
   if excess <= 0 then return end
+  -- An unshared grant spares the locks that StarIntel could share, see sharable_top, until the list has twice its length.
+  local spares_sharable = is_unshared(IDENTITY) and excess <= tonumber(most)
   for _, digest in ipairs(redis.call('ZRANGE', idle, 0, math.min(excess, RECLAIM_STEP) - 1)) do
     DIGEST, LOCK_KEY = digest, LOCK_PREFIX .. digest
-    local token, unshared = reclaim_lock(m)
+    local token, unshared = reclaim_lock(m, spares_sharable)
     if token then
       redis.call('ZREM', idle, digest)
     else
