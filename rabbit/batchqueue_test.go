@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
@@ -35,7 +36,7 @@ func TestReaderWaitsOnceItsBatchesReachALimit(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			q, batch := newBatchQueue(), slices.Repeat([]command{{frame: make([]byte, c.size)}}, c.commands)
 			for range c.batches {
-				assert.False(t, q.isFull(), name)
+				require.False(t, q.isFull(), name)
 				q.put(slices.Clone(batch))
 			}
 
