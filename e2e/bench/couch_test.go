@@ -81,20 +81,10 @@ func holding(w *harness.World, build, target string) *harness.Sidecar {
 // activeKey returns the key of an active lease of the world in the lease store.
 func activeKey(w *harness.World) string {
 	w.T.Helper()
-	keys, err := w.Admin.Do(w.T.Context(), w.Admin.B().Keys().Pattern("*"+w.Namespace+"*").Build()).AsStrSlice()
+	keys, err := w.Admin.Do(w.T.Context(), w.Admin.B().Keys().Pattern("{"+w.Namespace+":*}:lease:*").Build()).AsStrSlice()
 	require.NoError(w.T, err)
-	for _, k := range keys {
-		kind, err := w.Admin.Do(w.T.Context(), w.Admin.B().Type().Key(k).Build()).ToString()
-		require.NoError(w.T, err)
-		if kind != "hash" {
-			continue
-		}
-		if id, err := w.Admin.Do(w.T.Context(), w.Admin.B().Hget().Key(k).Field("lease_id").Build()).ToString(); err == nil && strings.HasPrefix(id, "lease_") {
-			return k
-		}
-	}
-	w.T.Fatalf("no record of a lease among %q", keys)
-	return ""
+	require.NotEmpty(w.T, keys, "the record of a lease")
+	return keys[0]
 }
 
 // nginx starts nginx as a proxy in front of CouchDB. With the key of a lease, it asks the lease

@@ -195,8 +195,8 @@ func (r *rabbitBench) run(k *publisher, n int) {
 	}
 	close(open)
 	group.Wait()
-	// Without confirms, messages may still be on their way to the queue.
-	for r.b.Context().Err() == nil {
+	// Without confirms, messages may still be on their way to the queue. A refused message never comes.
+	for !r.b.Failed() && r.b.Context().Err() == nil {
 		q, err := k.ch.QueueDeclarePassive(r.Queue, true, false, false, false, nil)
 		if err != nil {
 			r.b.Fatalf("%s: count the messages of the queue: %v", k.name, err)
