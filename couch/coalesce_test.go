@@ -31,7 +31,7 @@ func (s *slowWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	s.asked[kind]++
 	s.mu.Unlock()
 	// Without the delay CouchDB would answer too fast for requests to wait for each other.
-	time.Sleep(10 * time.Millisecond)
+	time.Sleep(10 * time.Millisecond) // stands for a slow CouchDB; no verdict waits for it
 	return s.RoundTripper.RoundTrip(r)
 }
 

@@ -142,7 +142,7 @@ func TestQuietBarrierWaitsLongerOnceAMessageFollows(t *testing.T) {
 
 				publish := []command{{publish: &settle.Message{}}}
 				for _, pause := range c.pauses {
-					time.Sleep(pause)
+					time.Sleep(pause) // virtual time: the worker's pause
 					in.count(publish, publish)
 					_, err := worker.Write([]byte{0})
 					must(t, err)

@@ -85,7 +85,7 @@ func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 					require.Equal(t, http.StatusUnauthorized, ask())
 				}
 
-				for start := time.Now(); time.Since(start) < 2*lockoutTime; time.Sleep(time.Second) {
+				for start := time.Now(); time.Since(start) < 2*lockoutTime; time.Sleep(time.Second) { // virtual time: one request a second
 					var requests sync.WaitGroup
 					for range 6 {
 						requests.Go(func() { assert.Equal(t, http.StatusUnauthorized, ask()) })
@@ -95,7 +95,7 @@ func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 				}
 
 				server.password = "old"
-				time.Sleep(longPause)
+				time.Sleep(longPause) // virtual time: the pause of the logins ends
 				assert.Equal(t, http.StatusOK, ask())
 			})
 		}
@@ -111,12 +111,12 @@ func TestLockoutIsNamedAndItsEndIsNoticedSoon(t *testing.T) {
 			statusFor(t, server.client("wrong"), http.MethodGet, "db")
 		}
 
-		for ; time.Since(start) < lockoutTime; time.Sleep(time.Second) {
+		for ; time.Since(start) < lockoutTime; time.Sleep(time.Second) { // virtual time: one request a second
 			_, err := healthy.TryLogin(t.Context())
 			require.ErrorIs(t, err, ErrLockedOut)
 		}
 
-		time.Sleep(firstPause)
+		time.Sleep(firstPause) // virtual time: the pause of the logins ends
 		assert.Equal(t, http.StatusOK, statusFor(t, healthy, http.MethodPut, "db"))
 	})
 }
@@ -148,12 +148,12 @@ func TestLongPauseIsOnlyForAServerThatMayLockOut(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			server.password = "other"
 			sidecar := new(Logins).Paced(server.client("own"))
-			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) {
+			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) { // virtual time: one request a second
 				require.Equal(t, http.StatusUnauthorized, statusFor(t, sidecar, http.MethodGet, "db"), name)
 			}
 
 			server.password = "own"
-			time.Sleep(firstPause)
+			time.Sleep(firstPause) // virtual time: the pause of the logins ends
 
 			assert.Equal(t, server.harmless, statusFor(t, sidecar, http.MethodGet, "db") == http.StatusOK, name)
 		})

@@ -14,12 +14,12 @@ func TestExitWaitsForASlowPartButNotForAStalledOne(t *testing.T) {
 	for _, takes := range []time.Duration{time.Second, time.Hour} {
 		bubble.Test(t, func(t *testing.T) {
 			p, began := &Parts{Log: zap.NewNop()}, time.Now()
-			p.onClose(func() { time.Sleep(takes) })
+			p.onClose(func() { time.Sleep(takes) }) // virtual time: the part is slow to close
 
 			p.closeInTime()
 
 			assert.Equal(t, min(takes, exitTime), time.Since(began))
-			time.Sleep(takes)
+			time.Sleep(takes) // virtual time: the stalled part ends before the bubble does
 		})
 	}
 }

@@ -55,7 +55,7 @@ func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 		time.Hour:              closeStall,
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			q, began := New(&slowReader{wait: func() { time.Sleep(perLine) }}), time.Now()
+			q, began := New(&slowReader{wait: func() { time.Sleep(perLine) }}), time.Now() // virtual time: a slow reader
 			for range 100 {
 				fmt.Fprintln(q, "line")
 			}
@@ -63,7 +63,7 @@ func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 			q.Close()
 
 			assert.Equal(t, want, time.Since(began))
-			time.Sleep(perLine) // ends the last write
+			time.Sleep(perLine) // virtual time: the last write ends
 		})
 	}
 }
@@ -85,7 +85,7 @@ func TestInStepWaitsOnceForAStalledReader(t *testing.T) {
 
 func TestUrgentLineOvertakesTheBacklogOfASlowReader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		r := &slowReader{wait: func() { time.Sleep(time.Millisecond) }}
+		r := &slowReader{wait: func() { time.Sleep(time.Millisecond) }} // virtual time: a slow reader
 		q, began := New(r), time.Now()
 		for q.Dropped() == 0 {
 			fmt.Fprintf(q, "%1023s\n", "old")
