@@ -59,9 +59,9 @@ func (l *loop) awaitAdmission(b *batch, g *group) {
 	if l.awaitBegin(b, g); !l.waitsWithLease(b, g) {
 		return
 	}
-	if l.opts.Jobs != nil {
-		defer l.opts.Jobs.WaitsFor(awaitedStore)()
-	}
+	var status shownWait
+	status.show(l.opts.Jobs, awaitedStore)
+	defer status.hide()
 	for again := true; again; again = l.waitsWithLease(b, g) {
 		l.makeRoom(b, g)
 		g.reset(b)
