@@ -63,7 +63,8 @@ local function reclaim(m, most)
   redis.call('ZADD', idle, text(NOW), DIGEST)
   local excess = redis.call('ZCARD', idle) - tonumber(most)
   if excess <= 0 then return end
-  -- An unshared grant spares the locks that StarIntel could share, see sharable_top, until the list has twice its length.
+  -- An unshared grant spares the locks that StarIntel could share, see sharable_top. It does so only
+  -- while the list has at most twice "most" locks.
   local spares_sharable = is_unshared(IDENTITY) and excess <= tonumber(most)
   for _, digest in ipairs(redis.call('ZRANGE', idle, 0, math.min(excess, RECLAIM_STEP) - 1)) do
     DIGEST, LOCK_KEY = digest, LOCK_PREFIX .. digest

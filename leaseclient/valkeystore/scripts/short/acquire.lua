@@ -63,8 +63,9 @@ if for_job and room == 0 and not counter then
   oldest_token, its_identity, its_mark = usual_fence(PREFIX .. 'fence:' .. oldest, LOCK_PREFIX .. oldest)
   assert(listed_at + 0 < NOW and its_mark == 'jobs' and find(its_identity, CANONICAL) and call('EXISTS', PREFIX .. 'lease:' .. oldest,
     PREFIX .. 'logq:' .. oldest, PREFIX .. 'done:' .. oldest, PREFIX .. 'qtn:' .. oldest) == 0)
-  -- Leave each change of the field "sharable" to the general script, see raise_top. It also spares a lock.
+  -- Leave each change of the field "sharable" to the general script, see raise_top.
   if is_unshared(its_identity) then assert(oldest_token <= top) else assert(not sharable) end
+  -- An unshared grant may have to spare the oldest lock. Only the general script does that, see reclaim.
   assert(is_unshared(its_identity) or not is_unshared(IDENTITY))
 end
 -- Assert that the list "idle" has this lock exactly if the lock has a counter. The store's user has no command to
