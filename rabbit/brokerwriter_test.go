@@ -59,8 +59,9 @@ func TestLateMessagesAreNotSent(t *testing.T) {
 	s.gate.Bound = -time.Second
 	conn, ch := s.worker()
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
+	require.NoError(t, ch.Confirm(false)) // a message without a confirm would get another Begin
 	require.NoError(t, s.send(ch, "late"))
-	<-gone
+	soon(t, "the end of the connection", func() { <-gone })
 	s.requireCommitsEnded()
 	if got := s.received(); len(got) != 0 || len(s.gate.Abandoned()) != 1 {
 		t.Errorf("%d messages were sent, %d abandoned", len(got), len(s.gate.Abandoned()))

@@ -92,13 +92,19 @@ func (u *use) Release(fence.Linger) {
 	})
 }
 
-// serve has a server take its leases from the pool.
-func (l *testPool) serve(t testing.TB, s *Server) {
-	l.jobs = jobs.New(jobs.Options{Pool: struct {
+// table returns a table of jobs that takes its leases from the pool.
+func (l *testPool) table(t testing.TB) *jobs.Table {
+	table := jobs.New(jobs.Options{Pool: struct {
 		fence.LeaseTable
 		*testPool
 	}{l.leases, l}, Hold: 10 * time.Minute})
-	t.Cleanup(l.jobs.Close)
+	t.Cleanup(table.Close)
+	return table
+}
+
+// serve has a server take its leases from the pool.
+func (l *testPool) serve(t testing.TB, s *Server) {
+	l.jobs = l.table(t)
 	s.opts.Jobs, s.opts.Leases, s.opts.Pool = l.jobs, l.jobs, l.jobs
 }
 

@@ -18,13 +18,13 @@ const headerDropIfLost = "x-fencerider-drop-if-lost"
 // the metrics, the audit trail and the log. The message is charged to no job, since its run is lost already.
 func (l *loop) withholdsUnfenced(p *settle.Message) bool {
 	asked := directivesOf(p)
-	if !asked.dropIfLost || asked.lease == "" || l.opts.Jobs == nil || l.opts.Observe != nil {
+	if !asked.dropIfLost || asked.lease == "" || l.opts.Observe != nil {
 		return false
 	}
 	if d, err := l.resolver.askPolicy(p); err == nil && d.Verdict == policy.Off {
 		return false
 	}
-	ref, lost := l.opts.Jobs.Withholds(asked.lease, l.opts.Ended != nil && l.opts.Ended(asked.lease))
+	ref, lost := l.opts.Jobs.Withholds(asked.lease)
 	if !lost {
 		return false
 	}

@@ -35,7 +35,8 @@ func TestJobsAreChargedWithRefusedAndDroppedMessages(t *testing.T) {
 		"an acquired lease lost": {lost, message("acquired"), "any: lease refused lease_x_1, x: refused, y: refused, any: refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			jobs := &otherJobs{}
+			// A temporary refusal reaches the worker only once the lease is lost.
+			jobs := &otherJobs{giveUp: func(leaseclient.Ref) bool { return true }}
 			d := newScripted(t, script{
 				policy: p, leases: leasesOf("x", "y"), gate: refusing(map[string]leaseclient.Code{"x": c.code}),
 				options: func(o *Options) { o.Jobs, o.Pool = jobs, freePool{} },

@@ -123,9 +123,7 @@ func (w *markWait) await(ctx context.Context, c *conn, event <-chan struct{}, co
 		}
 		w.status.show(w.opts.Jobs, "an earlier message without a confirm")
 		w.waited = true
-		if w.opts.GiveUp != nil {
-			w.leases = slices.DeleteFunc(w.leases, w.opts.GiveUp)
-		}
+		w.leases = slices.DeleteFunc(w.leases, w.opts.Jobs.GiveUp)
 	}
 	return nil
 }

@@ -24,8 +24,8 @@ func (w *world) storeFails(commits []leaseclient.Commit) bool {
 	return fails
 }
 
-// giveUp is [Options.GiveUp]. Some leases end during an outage.
-func (w *world) giveUp(leaseclient.Ref) bool {
+// GiveUp implements [jobs.Scheduler]. Some leases end during an outage.
+func (w *world) GiveUp(leaseclient.Ref) bool {
 	w.gaveUp = w.r.IntN(5) == 0
 	return w.gaveUp
 }
@@ -46,4 +46,4 @@ func (w *world) checkUndecided(l *letter) {
 }
 
 // Withholds implements [jobs.Scheduler]. No letter names a lease.
-func (noResults) Withholds(string, bool) (leaseclient.Ref, bool) { return leaseclient.Ref{}, false }
+func (noResults) Withholds(string) (leaseclient.Ref, bool) { return leaseclient.Ref{}, false }

@@ -203,7 +203,7 @@ const testMaxEffect = 1 << 20
 // withLimits returns options with the limits that a sidecar has by default, and with a memory budget that must be empty
 // at the end of the test.
 func withLimits(t testing.TB, o Options) Options {
-	o.Budget = fencetest.Budget(t, 1<<30)
+	o.Budget, o.Jobs = fencetest.Budget(t, 1<<30), (&testPool{leases: &fencetest.Leases{}}).table(t)
 	o.MaxConnections, o.MaxMessage, o.MaxEffect, o.Timeout = 1000, 16<<20, testMaxEffect, 15*time.Second
 	o.LendWait, o.LendPrefetch, o.LendReturns = 10*time.Second, 10, 5
 	return o

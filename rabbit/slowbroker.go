@@ -32,7 +32,7 @@ const (
 // servesJobs reports whether closing the connection could make a job run again. A worker may publish its results on a
 // connection without jobs, so only the policy can tell.
 func (t *connParams) servesJobs() bool {
-	return t.opts.Jobs != nil && t.opts.Observe == nil && t.opts.Policy().AnyOnDelivery()
+	return t.opts.Observe == nil && t.opts.Policy().AnyOnDelivery()
 }
 
 // dialBroker connects to the broker. A job may open a connection for its result, so while the worker has a job in hand,

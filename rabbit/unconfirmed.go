@@ -26,9 +26,7 @@ func isPlain(ch *session.Channel) bool {
 }
 
 // lacksConfirm reports whether a command is a publish that must not be refused for a temporary reason.
-func (l *loop) lacksConfirm(cmd command) bool {
-	return l.opts.GiveUp != nil && cmd.unconfirmed != nil
-}
+func (cmd command) lacksConfirm() bool { return cmd.unconfirmed != nil }
 
 // endsByItself reports whether the refusal of a Begin is temporary. A full quarantine needs an operator, and so do commits that
 // are too many for an empty log. lease_conflict means that the lease has ended.
@@ -43,17 +41,17 @@ func endsByItself(err error) bool {
 func (l *loop) waitsWithLease(b *batch, g *group) bool {
 	i := g.pending()[0]
 	cmd, adm := b.commands[i], &b.admissions[i]
-	if !l.lacksConfirm(cmd) || !endsByItself(adm.err) {
+	if !cmd.lacksConfirm() || !endsByItself(adm.err) {
 		return false
 	}
 	canBeSent := isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
-	return canBeSent && !l.opts.GiveUp(adm.ref)
+	return canBeSent && !l.opts.Jobs.GiveUp(adm.ref)
 }
 
 // awaitAdmission is [loop.awaitBegin], which it repeats for a message without a confirm until that message is accepted, is
 // refused for good, or has lost its lease.
 func (l *loop) awaitAdmission(b *batch, g *group) {
-	if g.withdrawn && slices.ContainsFunc(b.commands, l.lacksConfirm) {
+	if g.withdrawn && slices.ContainsFunc(b.commands, command.lacksConfirm) {
 		l.awaitUnblocked() // an alarm may have begun while an earlier message of the batch was waiting
 	}
 	if l.awaitBegin(b, g); !l.waitsWithLease(b, g) {
@@ -84,7 +82,7 @@ func (a *admission) mayBorrowLater() bool {
 // lease outlasts an outage of the store, so the mark would pass. The message is the last one of its batch.
 // The attempts have no time limit: they end when the store answers, or with the channel.
 func (l *loop) borrowsAgain(cmd command, adm *admission) bool {
-	if !l.lacksConfirm(cmd) || !adm.mayBorrowLater() {
+	if !cmd.lacksConfirm() || !adm.mayBorrowLater() {
 		return false
 	}
 	l.borrowWait.show(l.opts.Jobs, awaitedStore)

@@ -38,12 +38,12 @@ func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *out
 		o.refusals.Add(1)
 		return &leaseclient.Error{Code: code, Op: "begin", Err: o.cause}
 	}}
-	giveUp := func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
+	o.jobs.giveUp = func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
 	o.dialogue = newScripted(t, script{
 		policy: rabbitPolicy(t, `{rules: [{exchange: "", routing_key: free, fence: off}, `+byRoutingKey+"]}"),
 		leases: leasesOf("x", "y", "z"), gate: gate,
 		options: func(options *Options) {
-			options.Jobs, options.GiveUp = o.jobs, giveUp
+			options.Jobs = o.jobs
 			for _, set := range more {
 				set(options)
 			}

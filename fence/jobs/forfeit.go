@@ -40,7 +40,8 @@ func (t *Table) forfeitOf(leaseID string) *lostLease {
 }
 
 // Withholds implements [Scheduler].
-func (t *Table) Withholds(leaseID string, ended bool) (leaseclient.Ref, bool) {
+func (t *Table) Withholds(leaseID string) (leaseclient.Ref, bool) {
+	ended := t.opts.Pool.Ended(leaseID)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	holders := t.holders(leaseID)

@@ -8,8 +8,11 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
+func (s *scripted) Ended(string) bool { return s.hasEnded }
+
 func (s *scripted) withholds(leaseID string, ended bool) bool {
-	ref, withheld := s.table.Withholds(leaseID, ended)
+	s.hasEnded = ended
+	ref, withheld := s.table.Withholds(leaseID)
 	if withheld {
 		assert.Equal(s.t, leaseID, ref.LeaseID)
 	}

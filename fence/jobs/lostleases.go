@@ -10,6 +10,9 @@ func (j *job) reportLoss() {
 	}
 }
 
+// GiveUp implements [Scheduler].
+func (t *Table) GiveUp(ref leaseclient.Ref) bool { return t.opts.Pool.GiveUp(ref) }
+
 // LostLeases returns the lease of each lost job that may still run.
 func (t *Table) LostLeases() []leaseclient.Ref {
 	t.mu.Lock()

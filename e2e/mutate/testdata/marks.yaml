@@ -1,6 +1,6 @@
 - rule: a message without a confirm is given up only together with its lease
   file: rabbit/unconfirmed.go
-  from: "canBeSent && !l.opts.GiveUp(adm.ref)"
+  from: "canBeSent && !l.opts.Jobs.GiveUp(adm.ref)"
   to: "canBeSent && adm.ref.LeaseID == \"\""
   package: rabbit
   test: TestModel
