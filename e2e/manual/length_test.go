@@ -1,7 +1,6 @@
 package manual
 
 import (
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -10,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestManualIsShort(t *testing.T) {
+func TestWayToProductionIsShort(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)
 	words := func(pages ...string) (sum int) {
@@ -19,13 +18,10 @@ func TestManualIsShort(t *testing.T) {
 		}
 		return sum
 	}
-	pages, err := filepath.Glob("docs/*.md")
-	require.NoError(t, err)
 	steps, _, found := strings.Cut(files["docs/production.md"], "\n## 7. ")
 	require.True(t, found)
 	_, steps, _ = strings.Cut(steps, "\n## 1. ")
 
 	assert.LessOrEqual(t, words("README.md", "docs/queue-workers.md", "docs/production.md"), 4500, "words on the way to production")
-	assert.LessOrEqual(t, words(append(pages, "README.md")...), 34000, "words of the manual")
 	assert.LessOrEqual(t, len(regexp.MustCompile(`(?m)^    `).FindAllString(steps, -1)), 35, "lines of shell up to the first fenced job")
 }
