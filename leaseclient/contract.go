@@ -2,4 +2,4 @@ package leaseclient
 
 // ContractVersion is the version of CONTRACT.md that this code implements. It
 // changes whenever a promise changes.
-const ContractVersion = "1.6"
+const ContractVersion = "1.7"
