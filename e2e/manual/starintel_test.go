@@ -1,8 +1,12 @@
 package manual
 
 import (
+	"net"
+	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -49,15 +53,59 @@ func (x *terminal) awaitActorsResult() {
 	})
 }
 
+// serviceCommand returns the command of a service in a compose file of the directory dir, with the host's paths for those of its mounts.
+func (x *terminal) serviceCommand(file, service, dir string) []string {
+	var compose struct {
+		Services map[string]struct{ Command, Volumes []string }
+	}
+	require.NoError(x.T, yaml.Unmarshal([]byte(file), &compose))
+	command := compose.Services[service].Command
+	for _, volume := range compose.Services[service].Volumes {
+		mount := strings.Split(volume, ":")
+		i := slices.Index(command, mount[1])
+		require.NotEqual(x.T, -1, i, "the command does not use %s", volume)
+		command[i] = filepath.Join(dir, mount[0])
+	}
+	return command
+}
+
+// TestPageOfStarIntelRunsAsPrinted follows the page up to the fenced actors. The package e2e/starintel runs the server's settings.
 func TestPageOfStarIntelRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.afterProduction()
 	exchange := x.prepareActor()
+	files, err := filepath.Abs(".")
+	require.NoError(t, err)
+	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
+	user, registry := x.DB, &harness.World{T: t, Couch: x.Couch, DB: x.DB + "-registry"}
+	t.Cleanup(func() {
+		_, _ = registry.Do(registry.Bare(), http.MethodDelete, "", "")
+		_ = exec.Command("sh", "-c", ctl+" delete_user "+user).Run()
+	})
+	valkey := harness.FreeAddr(t)
+	x.names = strings.NewReplacer(
+		"/usr/share/fencerider", files, "docker compose exec -T rabbitmq rabbitmqctl", ctl,
+		"127.0.0.1:6380", valkey, "127.0.0.1:5984", x.Couch.Host, "127.0.0.1:5672", x.AMQP.Host, "127.0.0.1:5673", harness.FreeAddr(t),
+		"couchdb_admin=admin", "couchdb_admin="+x.Couch.User.Username(), "'documents|", "'"+exchange+"|",
+		"http://fencerider@", "http://"+user+"@", "amqp://fencerider@", "amqp://"+user+"@",
+	)
+	x.env = append(x.env, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
+		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
+	x.start("mkdir secrets leases_data").ends(0)
+	x.write("secrets/couchdb_password", harness.Passwords(x.World)["couchdb-password"]+"\n")
+	steps := x.shown(starIntelPage, "Set it up")
+	prepare, override, create := steps[0]+steps[1], steps[2], strings.Join(steps[3:], "")
 
-	run := x.start(strings.Replace(x.typed(starIntelPage, "Set it up"), "documents", exchange, 1))
+	x.start(prepare).ends(0)
+	server := x.serviceCommand(override, "leases", x.dir)
+	server[0] = leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
+	host, port, _ := net.SplitHostPort(valkey)
+	x.start(strings.Join(append(server, "--bind", host, "--port", port), " ")).says("Ready to accept")
 
-	run.says("user "+x.DB, "may read", "done scan-1")
+	// A new shell needs the variables and the function of the first steps, which are safe to repeat.
+	run := x.start(prepare + create + x.typed(starIntelPage, "Fence the actors"))
+
+	run.says("database "+registry.DB+": created", "may read", "was created", "done scan-1")
 	x.awaitActorsResult()
 }
 
@@ -85,14 +133,7 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	// StarIntel's entrypoint appends the container's command to its own arguments.
 	steps := x.shown(starIntelPage, "Share StarIntel's Valkey")
 	x.start(steps[0]).ends(0)
-	var override struct {
-		Services map[string]struct{ Command, Volumes []string }
-	}
-	require.NoError(t, yaml.Unmarshal([]byte(steps[1]), &override))
-	service := override.Services["valkey"]
-	mount := strings.Split(service.Volumes[0], ":")
-	command := strings.ReplaceAll(strings.Join(service.Command, " "), mount[1], filepath.Join(x.dir, "starintel-server", mount[0]))
-	valkey.restartWith(strings.Fields(command)...)
+	valkey.restartWith(x.serviceCommand(steps[1], "valkey", x.dir+"/starintel-server")...)
 
 	x.start(create).ends(0, "was created")
 	valkey.restartWith()
