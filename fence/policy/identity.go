@@ -25,6 +25,8 @@ type component struct {
 	inHand bool
 	// key is the field that the templates read, if the rule spells them as a key.
 	key string
+	// byPosition lets the key of a job be a positional argument; see [lookup.orByPosition].
+	byPosition bool
 }
 
 // literalComponent is a component that reads nothing.
@@ -43,6 +45,9 @@ func (t *identityTemplate) fromBody() bool {
 // render returns the text of a component, or an empty text if the job in hand supplies it. A minor key comes after the keys
 // of all other places, and before a constant or the job in hand.
 func (c component) render(get lookup) (string, *ResolveError) {
+	if c.byPosition {
+		get = get.orByPosition
+	}
 	if places := c.places(); len(places) > 1 {
 		text, err := component{templates: places, key: c.key}.first(get.withoutMinor)
 		if err == nil || !err.missing {

@@ -2,12 +2,16 @@ package policy
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/starintel/fencerider/fence/celery"
 )
 
 // keyField is the short spelling of an identity whose target is one field of the document or the message.
@@ -69,7 +73,7 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	if where == couchSide {
 		roots = []string{"doc"}
 	}
-	target := component{key: field}
+	target := component{key: field, byPosition: where == deliverySide}
 	var sources []string
 	for _, root := range roots {
 		source := "{any:" + root + "." + field + "}"
@@ -85,6 +89,22 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	p.spell(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
 	t[targetIndex] = target
 	return p.completeIdentity(t, nil, n, at, where)
+}
+
+// orByPosition reads an absent keyword argument of a Celery task from the position that the producer has named. The keyword
+// comes first, since a retry can copy the names and have other arguments.
+func (get lookup) orByPosition(s source) (string, error) {
+	text, err := get(s)
+	if isKeyword := len(s.path) > 1 && s.path[0] == "1"; !isKeyword || !errors.Is(err, problemAbsent) {
+		return text, err
+	}
+	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
+	position, named := celery.Position(names, s.path[1])
+	if !named {
+		return text, err
+	}
+	s.path = append([]string{"0", strconv.Itoa(position)}, s.path[2:]...)
+	return get(s)
 }
 
 // warnOfSourceAsKey adds a warning if a key is written like a source of an identity. It is no error, since a field can have

@@ -156,3 +156,46 @@ func TestChangeToAKeyWarnsOnlyOfAnotherField(t *testing.T) {
 	assert.Len(t, short.ChangedLocks(withSource("{any:body.user.id}")), 1)
 	assert.Len(t, short.ChangedLocks(withSource("order:{any:body.order.id}")), 1)
 }
+
+// taskWith returns a Celery task whose producer has sent the names of its positional arguments.
+func taskWith(names, body string) Delivery {
+	headers := map[string]Value{"task": {Kind: Text, Text: "tasks.ship"}}
+	if names != "" {
+		headers["fencerider-parameters"] = Value{Kind: Text, Text: names}
+	}
+	return Delivery{Queue: "jobs", Body: []byte(body), Header: func(name string) Value { return headers[name] }}
+}
+
+func TestKeyByPositionDecidesAsByKeyword(t *testing.T) {
+	p := policyOfText(t, policyWithKeys)
+
+	for _, order := range []string{`{"id": 7}`, `{"id": 7.0}`, `{"id": "A b"}`, `{"id": ""}`, `{"id": null}`, `{"id": 1, "id": 2}`, `7`} {
+		want, _ := p.ResolveAck(taskWith("", `[[], {"order": `+order+`}, {}]`))
+
+		got, _ := p.ResolveAck(taskWith("user,order", `[[{"id": 1}, `+order+`], {}, {}]`))
+
+		assert.Equal(t, want, got, order)
+	}
+}
+
+func TestPositionOfAKeyIsNeverGuessed(t *testing.T) {
+	p := policyOfText(t, policyWithKeys)
+
+	for _, names := range []string{"", "user", "orders", "order,order", "a,b,order", ",", "order.id"} {
+		_, err := p.ResolveAck(taskWith(names, `[[{"id": 1}, {"id": 2}], {}, {}]`))
+		assert.Error(t, err, names)
+	}
+
+	retry, _ := p.ResolveAck(taskWith("order", `[[{"id": 1}], {"order": {"id": 7}}, {}]`))
+	assert.Equal(t, "7", retry.Identity.TargetID, "the keyword comes before a copied header")
+}
+
+func TestOnlyTheKeyOfAJobIsReadByPosition(t *testing.T) {
+	task := taskWith("order", `[[{"id": 7}], {}, {}]`)
+
+	_, underIdentity := policyOfText(t, policyWithIdentities).ResolveAck(task)
+	_, asWrite := policyOfText(t, policyWithKeys).ResolvePublish(Publish{Exchange: "events", Header: task.Header, Body: task.Body})
+
+	assert.Error(t, underIdentity)
+	assert.Error(t, asWrite)
+}
