@@ -168,3 +168,34 @@ func TestWorkerThatDeclaresNamesLeaseAndNamesNoneIsTold(t *testing.T) {
 	require.NoError(t, again.Ack(false))
 	prints(s, "status", "lost results", "does not name its leases")
 }
+
+func TestLostResultNamesTheJobsThatMayHaveWritten(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	s, queue := w.Start("plain"), w.Queue+"-jobs"
+	s.Ready()
+	_, jobs := taker(s, queue, 10)
+	run := func(id, target string) amqp091.Delivery {
+		job := amqp091.Publishing{Headers: amqp091.Table{"task": "ship", "id": id, "target": target}}
+		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
+		return awaitJob(w, jobs)
+	}
+	lose := func(job amqp091.Delivery) {
+		answer, err := s.Put("other", `{"target":"other"}`)
+		require.NoError(t, err)
+		require.Equal(t, http.StatusForbidden, answer.Code)
+		require.NoError(t, job.Ack(false))
+	}
+
+	lose(run("\x1b"+strings.Repeat("x", 1000), "a"))
+	bounded := queue + " (ship, id ?" + strings.Repeat("x", 254) + ")"
+	prints(s, "status", "other "+bounded+" lease_lost")
+	leasetest.Eventually(t, "the alert names the job", func() bool { return strings.Contains(s.Logs(), `"job":"`+bounded+`"`) })
+
+	for _, id := range strings.Fields("b c d e f g") {
+		run(id, id)
+	}
+	lose(run("keyless", ""))
+	prints(s, "status", "one of 7 jobs: "+queue+" (ship, id keyless) or "+queue+" (ship, id b) or", "(ship, id e) or others")
+}

@@ -60,25 +60,26 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	t.Parallel()
 	const target, job = "https://example.com/A?b", `{"target_id":"https://example.com/A?b"}`
 	w := queueWorld(t)
-	consume := func() (*harness.Sidecar, <-chan amqp091.Delivery) {
+	consume := func(message amqp091.Publishing) (*harness.Sidecar, <-chan amqp091.Delivery) {
 		s := w.Start("guarded")
 		s.Ready()
 		ch := s.Worker().Channel
-		require.NoError(t, errors.Join(ch.Qos(1, 0, false), w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(job)})))
+		message.Body = []byte(job)
+		require.NoError(t, errors.Join(ch.Qos(1, 0, false), w.Channel.Publish("", w.Queue, false, false, message)))
 		jobs, err := ch.Consume(w.Queue, "", false, false, false, false, nil)
 		require.NoError(t, err)
 		return s, jobs
 	}
-	a, jobsOfA := consume()
+	a, jobsOfA := consume(amqp091.Publishing{MessageId: "unused", Headers: amqp091.Table{"task": "tasks.ship", "id": "t-1"}})
 	first := harness.Next(t, "the first job", jobsOfA)
 	a.Wrote("page", job)
-	b, jobsOfB := consume()
+	b, jobsOfB := consume(amqp091.Publishing{MessageId: "m-2"})
 	leasetest.Eventually(t, "the wait is measured", func() bool { return b.Metric("fencerider_target_wait_seconds") > 1.5 })
 	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
-	prints(b, "status", "ready; has waited", "waiting for other holders")
-	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue, "waiting "+process(b), "1 job from "+w.Queue,
+	prints(b, "status", "ready; has waited", "waiting for other holders", "(id m-2)")
+	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+process(b), "1 job from "+w.Queue+" (id m-2)",
 		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
 	file, _ := os.ReadFile(w.Policy)
 	prints(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")

@@ -42,7 +42,7 @@ func (s *Sidecar) activity() roster.Activity {
 		kind := roster.Kind(j.State)
 		a.Items = append(a.Items, roster.Item{
 			Kind: kind, Identity: j.Identity, LeaseID: j.LeaseID, Token: tokens[j.LeaseID], Queue: j.Queue, Jobs: 1, AgeMS: j.AgeMS,
-			LeftMS: j.RemainingMS, Detail: j.Detail,
+			LeftMS: j.RemainingMS, Detail: j.Detail, Job: roster.Job{Kind: j.Kind, MessageID: j.MessageID},
 		})
 		inHand[j.LeaseID] = kind == roster.InHand
 		if kind == roster.Waiting {

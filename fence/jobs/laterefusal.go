@@ -36,7 +36,7 @@ func (t *Table) chargeLastFinished(w FailedWrite) {
 	}
 	if n := len(t.finishes); n > 0 && t.finishes[n-1].at.After(at) {
 		last := t.finishes[n-1]
-		refusal, at = refusalOf(w, last.queue, last.kind), last.at
+		refusal, at = refusalOf(w, last.label), last.at
 	}
 	if time.Since(at) <= UnseenJobTime && w.Key != "" && !t.mayBeStale(w) {
 		t.chargeFinished(w, refusal)

@@ -70,16 +70,18 @@ func Announce(ctx context.Context, store Writer, current func() (About, Activity
 	}
 }
 
-// merged returns the items oldest first, with one item for all jobs that differ only in their times.
+// merged returns the items oldest first, with one item for all jobs that differ only in their times, kinds and ids.
 func merged(items []Item) []Item {
 	var out []Item
 	places := map[Item]int{}
 	for _, item := range slices.SortedStableFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(b.AgeMS, a.AgeMS) }) {
-		if i, found := places[item.withoutTimes()]; found {
+		alike := item.withoutTimes()
+		alike.Job = Job{}
+		if i, found := places[alike]; found {
 			out[i].Jobs += item.Jobs
 			continue
 		}
-		places[item.withoutTimes()], out = len(out), append(out, item)
+		places[alike], out = len(out), append(out, item)
 	}
 	return out
 }

@@ -55,7 +55,8 @@ func TestAnnounceWritesChangesAndRepeatsRarely(t *testing.T) {
 		go Announce(ctx, b, func() (About, Activity) {
 			var a Activity
 			for i := range int64(jobs.Load()) + 1 {
-				a.Items = append(a.Items, Item{Kind: Waiting, Jobs: 1, AgeMS: time.Since(start).Milliseconds() - i})
+				job := Job{MessageID: strconv.FormatInt(i, 10)}
+				a.Items = append(a.Items, Item{Kind: Waiting, Jobs: 1, Job: job, AgeMS: time.Since(start).Milliseconds() - i})
 			}
 			return About{Instance: "a"}, a
 		}, zap.NewNop())
@@ -65,7 +66,7 @@ func TestAnnounceWritesChangesAndRepeatsRarely(t *testing.T) {
 			synctest.Wait()
 			puts -= b.puts
 			l, err := Read(ctx, b)
-			if err != nil || puts != 0 || len(l.Sidecars) != 1 || l.Sidecars[0].Items[0] != (Item{Kind: Waiting, Jobs: jobs, AgeMS: time.Since(start).Milliseconds()}) {
+			if err != nil || puts != 0 || len(l.Sidecars) != 1 || l.Sidecars[0].Items[0] != (Item{Kind: Waiting, Jobs: jobs, Job: Job{MessageID: "0"}, AgeMS: time.Since(start).Milliseconds()}) {
 				t.Fatalf("after %v and %d reports: %+v, %v", time.Since(start), b.puts, l, err)
 			}
 		}

@@ -60,6 +60,13 @@ type Item struct {
 	AgeMS  int64  `json:"age_ms"`
 	LeftMS int64  `json:"remaining_ms,omitempty"`
 	Detail string `json:"detail,omitempty"`
+	Job    Job    `json:"job,omitzero"`
+}
+
+// Job has the kind of the oldest job of an [Item], and the id of its task or message.
+type Job struct {
+	Kind      string `json:"kind,omitempty"`
+	MessageID string `json:"message_id,omitempty"`
 }
 
 func (i Item) withoutTimes() Item {

@@ -61,7 +61,8 @@ type Lease struct {
 type Holder struct {
 	Lease
 	// Queue is where the job in hand came from.
-	Queue string `json:"queue,omitempty"`
+	Queue string     `json:"queue,omitempty"`
+	Job   roster.Job `json:"job,omitzero"`
 	// ExpiresMS is the time until the lease expires without a renewal. LimitMS is the time until the job or the lease has used up its time.
 	ExpiresMS int64 `json:"expires_in_ms"`
 	LimitMS   int64 `json:"limit_in_ms"`
@@ -85,6 +86,8 @@ type Party struct {
 	Jobs   int    `json:"jobs,omitempty"`
 	AgeMS  int64  `json:"age_ms"`
 	Detail string `json:"detail,omitempty"`
+	// Job is the oldest of the jobs.
+	Job roster.Job `json:"job,omitzero"`
 }
 
 // Writes counts accepted writes, and lists the oldest ones.

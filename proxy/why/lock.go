@@ -46,7 +46,7 @@ func (in *inquiry) lock(ctx context.Context, id leaseclient.Identity) Lock {
 
 // addItem adds an item of a sidecar's report to the lock.
 func (in *inquiry) addItem(l *Lock, s roster.Sidecar, item roster.Item) {
-	p := Party{Who: whoOf(s), Queue: item.Queue, Jobs: item.Jobs, AgeMS: item.AgeMS, Detail: item.Detail}
+	p := Party{Who: whoOf(s), Queue: item.Queue, Jobs: item.Jobs, AgeMS: item.AgeMS, Detail: item.Detail, Job: item.Job}
 	p.Principal = cmp.Or(item.Principal, s.Principal)
 	if !in.owns(s.Principal) || !in.owns(p.Principal) {
 		p = Party{Who: Who{Other: true}, AgeMS: item.AgeMS}
@@ -62,6 +62,7 @@ func (in *inquiry) addItem(l *Lock, s roster.Sidecar, item roster.Item) {
 		// A sidecar that has adopted the lease is its holder, whoever has acquired it.
 		if h := l.Holder; h != nil && !p.Other && h.Token == item.Token {
 			h.Who, h.LeaseID, h.Queue, h.LimitMS = p.Who, item.LeaseID, item.Queue, min(h.LimitMS, cmp.Or(item.LeftMS, h.LimitMS))
+			h.Job = item.Job
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -140,7 +141,7 @@ func (t table) lock(l Lock) {
 	if h != nil {
 		t.row("  lease", h.name()+", since "+h.AcquiredAt.String())
 		if h.Queue != "" {
-			t.row("  in hand", "a job from the queue "+h.Queue)
+			t.row("  in hand", "a job from the queue "+label(h.Queue, h.Job))
 		}
 	}
 	t.parties("waiting", l.Waiting)
@@ -161,6 +162,10 @@ func (t table) lock(l Lock) {
 	}
 }
 
+func label(queue string, j roster.Job) string {
+	return jobs.Label{Queue: queue, Kind: j.Kind, MessageID: j.MessageID}.String()
+}
+
 // heading begins a section that has rows.
 func (t table) heading(title string, rows int) {
 	if rows > 0 {
@@ -174,7 +179,11 @@ func (t table) parties(title string, parties []Party) {
 	for _, p := range parties {
 		detail := p.Detail
 		if p.Jobs > 0 {
-			detail = count(p.Jobs, "job", "jobs") + " from " + p.Queue + ": " + detail
+			from := " from "
+			if p.Jobs > 1 && p.Job != (roster.Job{}) {
+				from = ", the oldest from "
+			}
+			detail = count(p.Jobs, "job", "jobs") + from + label(p.Queue, p.Job) + ": " + detail
 		}
 		t.row("  "+p.String(), "for "+Span(p.AgeMS), detail)
 	}

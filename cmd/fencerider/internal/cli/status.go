@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/proxy/control"
@@ -95,14 +96,6 @@ func statusSummary(v control.Status) string {
 	return word
 }
 
-// queueAndKind names a queue, and the kind of its job if the job has one.
-func queueAndKind(queue, kind string) string {
-	if kind == "" {
-		return queue
-	}
-	return queue + " (" + kind + ")"
-}
-
 // showStatus prints a status as text.
 func showStatus(out io.Writer, v control.Status) {
 	printf(out, "sidecar %s, %s\n", v.Version, statusSummary(v))
@@ -143,11 +136,12 @@ func showStatus(out io.Writer, v control.Status) {
 		if j.RemainingMS > 0 {
 			left = fmt.Sprintf(", %v left", why.Span(j.RemainingMS))
 		}
-		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, queueAndKind(j.Queue, j.Kind), j.State, why.Span(j.AgeMS), left, j.Detail)
+		job := jobs.Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID}.String()
+		printf(w, "  %s\t%s\t%s for %v%s\t%s\n", j.Identity.TargetID, job, j.State, why.Span(j.AgeMS), left, j.Detail)
 	})
 	table("jobs without a lease: the policy finds no rule or no target for them, so they can overlap", len(v.Unleased), func(w io.Writer, i int) {
 		u := v.Unleased[i]
-		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, queueAndKind(u.Queue, u.Kind), u.Count, u.Cause)
+		printf(w, "  %s\t%s\t%d times\t%s\n", u.At, jobs.Label{Queue: u.Queue, Kind: u.Kind}.String(), u.Count, u.Cause)
 	})
 	writes, acknowledgements := v.WriteCounts(), v.AcknowledgementCounts()
 	if len(writes) == 0 && v.CommitsOpen > 0 {
@@ -182,7 +176,7 @@ func showTrouble(out io.Writer, v control.Status) {
 	table := tablesTo(out)
 	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
 		r := v.LostResults[i]
-		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, queueAndKind(r.Queue, r.Kind), r.Cause)
+		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, r.Authors(), r.Cause)
 	})
 	table("alerts about the order of results", len(v.OriginAlerts), func(w io.Writer, i int) {
 		a := v.OriginAlerts[i]
