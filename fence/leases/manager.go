@@ -161,12 +161,13 @@ func (m *Manager) Passive() bool { return m.passive.Load() }
 // SetPassive sets whether the sidecar is passive, and returns the previous value.
 func (m *Manager) SetPassive(passive bool) bool { return m.passive.Swap(passive) }
 
-// Start begins the background work, and is called before any lease is acquired or kept. The checks that end leases stop
-// with ctx. Renewals and the state file go on until [Manager.Close].
+// Start begins the background work, and is called before any lease is acquired or kept. When ctx ends, a silent worker
+// keeps its leases, since it may be shutting down. All other work goes on until [Manager.Close].
 func (m *Manager) Start(ctx context.Context, l Listener) {
 	m.listener = l
 	m.group.Go(m.writeState)
-	m.group.Go(func() { m.watch(ctx) })
+	m.group.Go(m.watchLeases)
+	m.group.Go(func() { m.watchWorkers(ctx) })
 	m.group.Go(func() { m.notices.WatchClock(m.ctx, m.opts.Clock) })
 	if m.opts.Watcher != nil {
 		m.group.Go(func() {
@@ -177,9 +178,9 @@ func (m *Manager) Start(ctx context.Context, l Listener) {
 	}
 }
 
-// watch runs the periodic checks until ctx ends.
-func (m *Manager) watch(ctx context.Context) {
-	idle, workers, lifetimes := time.Tick(idleEvery), time.Tick(livenessEvery), time.Tick(lifetimesEvery)
+// watchLeases releases idle leases, and warns of time limits.
+func (m *Manager) watchLeases() {
+	idle, lifetimes := time.Tick(idleEvery), time.Tick(lifetimesEvery)
 	for {
 		select {
 		case <-idle:
@@ -187,6 +188,16 @@ func (m *Manager) watch(ctx context.Context) {
 			m.saveIfStale()
 		case <-lifetimes:
 			m.checkLifetimes()
+		case <-m.ctx.Done():
+			return
+		}
+	}
+}
+
+// watchWorkers releases the leases of workers that are gone or silent, until ctx ends.
+func (m *Manager) watchWorkers(ctx context.Context) {
+	for workers := time.Tick(livenessEvery); ; {
+		select {
 		case <-workers:
 			m.liveness.check()
 		case <-m.liveness.wake:
