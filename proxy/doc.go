@@ -66,6 +66,7 @@
 //	                               keeps its place among the concurrent writes, and a lease that came with it.
 //	accept, without descriptors    New connections wait in the kernel. Each listener retries at least once a second.
 //
+// Under exec and dev, a shutdown first waits for the worker, which still gets leases, renewals and events.
 // A shutdown waits for writes before it releases the leases. It cuts endless feeds, and waits for other reads only after
 // the release. The process then waits at most 20 s for its files and the audit database, and 30 s for standard error.
 //

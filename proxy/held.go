@@ -26,7 +26,7 @@ func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liveness)
 	if err := h.s.leases.Tie(a.Lease.LeaseID, b.Heartbeat, b.Connection, conn); err != nil {
 		return err
 	}
-	if h.s.ending() {
+	if h.s.refusesLeases() {
 		return nil // the lease runs out by itself, since nobody would renew it
 	}
 	kept := make(chan *leaseclient.Keeper, 1)
@@ -51,7 +51,7 @@ func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liveness)
 // Closed implements [api.Held].
 func (h held) Closed() string {
 	switch {
-	case h.s.ending():
+	case h.s.refusesLeases():
 		return leases.ShuttingDown
 	case h.s.leases.Passive():
 		return leases.Passive

@@ -44,6 +44,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			return nil
 		}},
 		{"wait for the worker", s.opts.Child.Time, func(ctx context.Context) error {
+			defer s.graceOver.Store(true)
 			select {
 			case <-s.opts.Child.Ended:
 				return nil

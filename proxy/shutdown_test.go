@@ -1,0 +1,65 @@
+package proxy
+
+import (
+	"context"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/control"
+)
+
+// undrainedGate holds a shutdown up until the test ends.
+type undrainedGate struct {
+	gate
+	drained <-chan struct{}
+}
+
+func (g *undrainedGate) Drain(context.Context) error {
+	<-g.drained
+	return nil
+}
+
+// askToQuit returns a reader that has heard of the shutdown.
+func (r *running) askToQuit(t *testing.T) *reader {
+	t.Helper()
+	events := r.reader(t)
+	code, _ := r.post(t, "/quitquitquit", "")
+	require.Equal(t, http.StatusAccepted, code)
+	events.next(control.EventShuttingDown)
+	return events
+}
+
+func TestHeartbeatsGoOnDuringASlowShutdown(t *testing.T) {
+	t.Parallel()
+	slowWorker := start(t, func(o *setup) { o.Child = Child{Ended: t.Context().Done(), Time: time.Hour} })
+	slowWrites := start(t, func(o *setup) { o.Gate = &undrainedGate{drained: t.Context().Done()} })
+
+	for _, events := range []*reader{slowWorker.askToQuit(t), slowWrites.askToQuit(t)} {
+		events.next(control.EventHeartbeat)
+	}
+}
+
+func TestWorkerGetsLeasesUntilItsGraceIsOver(t *testing.T) {
+	worker, exit := context.WithCancel(t.Context())
+	defer exit()
+	r := start(t, func(o *setup) {
+		o.Child = Child{Ended: worker.Done(), Time: time.Hour}
+		o.Gate = &undrainedGate{drained: t.Context().Done()}
+	})
+	r.askToQuit(t)
+
+	leaseID, code := r.connect(t).acquire(`{"target_id":"last"}`)
+	require.NotEmpty(t, leaseID, code)
+	assert.NotNil(t, r.leases.Keeper(leaseID), "the sidecar renews the lease")
+
+	exit()
+	leasetest.Eventually(t, "the shutdown goes on", r.graceOver.Load)
+	_, code = r.connect(t).acquire(`{"target_id":"late"}`)
+	assert.EqualValues(t, leaseclient.CodeUnavailable, code)
+}
