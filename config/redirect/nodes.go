@@ -12,7 +12,7 @@ var (
 	// hostAndPort matches a node. Each part can be a reference of Kubernetes.
 	hostAndPort = regexp.MustCompile(`^(?:((?:[\w.-]|\$\([\w.-]+\))+)|\[([\da-fA-F:.]+)\])(?::(\d+|\$\([\w.-]+\)))?$`)
 	// nextURL finds the separator and the scheme of a further URL in a list.
-	nextURL = regexp.MustCompile(`(?i)([,;\s]+)(?:(?:py)?amqps?|https?)://`)
+	nextURL = regexp.MustCompile(`(?i)([,;\s]+)(?:(?:py)?amqps?|librabbitmq|https?)://`)
 	// hostName finds the part of a variable's name that comes before a word for a host.
 	hostName    = regexp.MustCompile(`(?i)^(.*?)(?:host_?(?:name)?s?|addr(?:ess(?:es)?)?|nodes?|servers?)(_?\d+)?$`)
 	virtualHost = regexp.MustCompile(`(?i)(?:^|[_.-])(?:v|virtual)[_.-]?host`)

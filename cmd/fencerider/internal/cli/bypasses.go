@@ -15,7 +15,8 @@ import (
 
 // defaultPorts has the port of each scheme by which a worker can reach a server.
 var defaultPorts = map[string]string{
-	"http": "80", "https": "443", redirect.CeleryCouchDB: "5984", "amqp": "5672", "pyamqp": "5672", "amqps": "5671",
+	"http": "80", "https": "443", redirect.CeleryCouchDB: "5984",
+	"amqp": "5672", "pyamqp": "5672", "librabbitmq": "5672", "amqps": "5671",
 }
 
 // optionName matches the beginning of an argument such as --broker=URL.

@@ -1,6 +1,9 @@
 package cli
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -43,9 +46,7 @@ func devCommand(environ []string) *cobra.Command {
 func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) error {
 	ctx, home := cmd.Context(), devHome(environ)
 	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
-	replied := w.console.Await("a reply of CouchDB; check the host and the port in COUCHDB_URL")
-	servers, err := findServers(ctx, environ, args)
-	replied()
+	servers, err := chooseServers(ctx, w.console, environ, args)
 	if err != nil {
 		return err
 	}
@@ -65,8 +66,8 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 	if servers.amqp == nil && parts.Policy().FencesAcks() {
 		w.console.Say("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job gets a lease")
 	}
-	replied = w.console.Await("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
-	err = servers.reachBroker(ctx, c)
+	replied := w.console.Await("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
+	err = servers.reachBroker(ctx, c, "AMQP_URL")
 	replied()
 	if err != nil {
 		return err
@@ -89,6 +90,24 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return servers.workerEnv(environ, command, bound)
 	}
 	return w.run(cmd, c, args)
+}
+
+// chooseServers finds the worker's servers. If the broker of the command `celery` is unusable, the other servers are enough.
+func chooseServers(ctx context.Context, console *dev.Console, environ, args []string) (*devServers, error) {
+	replied := console.Await("a reply of Celery's broker; check that its address has the port for AMQP, usually 5672")
+	broker, unusable := reachCommandBroker(ctx, environ, args)
+	replied()
+	replied = console.Await("a reply of CouchDB; check the host and the port in COUCHDB_URL")
+	servers, err := findServers(ctx, environ, broker)
+	replied()
+	if errors.Is(err, errNoServers) {
+		return nil, cmp.Or(unusable, err)
+	}
+	if unusable != nil && err == nil {
+		cause, _, _ := strings.Cut(unusable.Error(), "\n")
+		console.Say("warn", "the sidecar cannot use Celery's broker, so its tasks may get no lease: "+cause)
+	}
+	return servers, err
 }
 
 // devDefaults returns the settings that dev uses unless the environment sets them.

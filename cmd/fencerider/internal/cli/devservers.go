@@ -17,6 +17,12 @@ import (
 	"github.com/starintel/fencerider/config/redirect"
 )
 
+// amqpSchemes are the schemes of a worker's address of RabbitMQ. The last two choose a client library in Celery.
+var amqpSchemes = []string{"amqp", "amqps", "pyamqp", "librabbitmq"}
+
+var errNoServers = errors.New("dev needs the worker's servers: " +
+	"set COUCHDB_URL=http://user:password@host:5984 or AMQP_URL=amqp://user:password@host:5672, or both")
+
 // devServers are the servers of a worker under dev. An address is nil if the worker has none.
 type devServers struct {
 	// couch and amqp are as the worker has them, with their database and options.
@@ -25,20 +31,18 @@ type devServers struct {
 	couchRoot *url.URL
 }
 
-// findServers reads the worker's addresses. A missing address is taken from the sidecar's settings.
-func findServers(ctx context.Context, environ, args []string) (*devServers, error) {
+// findServers reads the worker's addresses. A missing address is taken from the sidecar's settings. broker may be
+// nil, or else takes the place of the worker's AMQP_URL.
+func findServers(ctx context.Context, environ []string, broker *url.URL) (*devServers, error) {
 	c, err := config.LoadPart(environ)
 	if err != nil {
 		return nil, err
 	}
 	couch, couchErr := workerAddress(environ, "COUCHDB_URL", "http", "https")
-	amqp, amqpErr := workerAddress(environ, "AMQP_URL", "amqp", "amqps", "pyamqp")
-	ofCelery := redirect.CeleryBroker
-	if name := commandBroker(environ, args); isAMQPURL(config.Lookup(environ, name)) {
-		ofCelery = name
-	}
-	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, ofCelery)) {
-		amqp, amqpErr = workerAddress(environ, ofCelery, "amqp", "amqps", "pyamqp")
+	amqp, amqpErr := workerAddress(environ, "AMQP_URL", amqpSchemes...)
+	amqp = cmp.Or(broker, amqp)
+	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, redirect.CeleryBroker)) {
+		amqp, amqpErr = workerAddress(environ, redirect.CeleryBroker, amqpSchemes...)
 	}
 	if err := errors.Join(couchErr, amqpErr); err != nil {
 		return nil, usage.Wrap(err)
@@ -46,8 +50,7 @@ func findServers(ctx context.Context, environ, args []string) (*devServers, erro
 	s := &devServers{couch: cmp.Or(couch, c.CouchDBURL.Get()), amqp: cmp.Or(amqp, c.AMQPURL.Get())}
 	switch {
 	case s.couch == nil && s.amqp == nil:
-		return nil, usage.Errorf("dev needs the worker's servers: " +
-			"set COUCHDB_URL=http://user:password@host:5984 or AMQP_URL=amqp://user:password@host:5672, or both")
+		return nil, usage.Wrap(errNoServers)
 	case s.couch == nil:
 		return s, nil
 	}
@@ -66,6 +69,28 @@ func findServers(ctx context.Context, environ, args []string) (*devServers, erro
 		return nil, cannotReach(ctx, "COUCHDB_URL", s.couch, server.Explain(ctx, err))
 	}
 	return s, nil
+}
+
+// reachCommandBroker returns the broker of a worker's command `celery`, or nil if it has none or AMQP_URL is set. An error need not
+// stop the worker: Celery accepts more than a sidecar, such as an address without a host, or a list whose first node is down.
+func reachCommandBroker(ctx context.Context, environ, args []string) (*url.URL, error) {
+	name := commandBroker(environ, args)
+	if config.Lookup(environ, "AMQP_URL") != "" || !isAMQPURL(config.Lookup(environ, name)) {
+		return nil, nil
+	}
+	broker, err := workerAddress(environ, name, amqpSchemes...)
+	if err != nil {
+		return nil, usage.Wrap(err)
+	}
+	s := &devServers{amqp: broker}
+	c, err := config.LoadPart(slices.Concat(environ, s.settings()))
+	if err != nil {
+		return nil, err
+	}
+	if err := s.reachBroker(ctx, c, name); err != nil {
+		return nil, err
+	}
+	return broker, nil
 }
 
 // workerAddress reads the address in a variable of the worker.
@@ -94,14 +119,17 @@ func (s *devServers) settings() (out []string) {
 	}
 	if s.amqp != nil {
 		u := *s.amqp
-		u.Scheme, u.RawQuery = strings.TrimPrefix(u.Scheme, "py"), ""
+		u.RawQuery = ""
+		if u.Scheme != "amqps" {
+			u.Scheme = "amqp"
+		}
 		out = append(out, config.Prefix+"AMQP_URL="+u.String())
 	}
 	return out
 }
 
 // reachBroker fails if no login can be tried at RabbitMQ. A sidecar would wait for the broker.
-func (s *devServers) reachBroker(ctx context.Context, c *config.Config) error {
+func (s *devServers) reachBroker(ctx context.Context, c *config.Config, variable string) error {
 	if s.amqp == nil {
 		return nil
 	}
@@ -109,7 +137,7 @@ func (s *devServers) reachBroker(ctx context.Context, c *config.Config) error {
 	defer p.Close()
 	problem, err := p.BrokerProblem(ctx)
 	if problem != nil {
-		return cannotReach(ctx, "AMQP_URL", s.amqp, *problem)
+		return cannotReach(ctx, variable, s.amqp, *problem)
 	}
 	return err
 }

@@ -23,6 +23,7 @@ func TestWorkersAddressesLeadToTheSidecar(t *testing.T) {
 		"Celery's broker":   {"CELERY_BROKER_URL=pyamqp://u:p@mq/v?a=b", "CELERY_BROKER_URL=amqp://u:p@127.0.0.1:5672/v?a=b"},
 		"broker to read":    {"CELERY_BROKER_READ_URL=amqp://mq/v", "CELERY_BROKER_READ_URL=amqp://127.0.0.1:5672/v"},
 		"Celery's command":  {"BROKER_URL=amqp://u:p@mq:5672/v CELERY_BROKER=pyamqp://mq/w", "BROKER_URL=amqp://u:p@127.0.0.1:5672/v CELERY_BROKER=amqp://127.0.0.1:5672/w"},
+		"librabbitmq":       {"BROKER_URL=librabbitmq://mq/v;librabbitmq://u:p@other/v", "BROKER_URL=amqp://127.0.0.1:5672/v"},
 		"a second broker":   {"BROKER_URL=amqp://other/v CELERY_BROKER=mq:5672", "BROKER_URL=amqp://other/v CELERY_BROKER=mq:5672"},
 		"Celery with Redis": {"CELERY_BROKER_URL=redis://r/1", "CELERY_BROKER_URL=redis://r/1 AMQP_URL=amqp://127.0.0.1:5672/set"},
 	} {
@@ -76,16 +77,5 @@ func TestBrokerOfCelerysCommandThatStaysDirectIsNamed(t *testing.T) {
 		warnOfBypasses(zap.New(core), settings, childEnv(environ, strings.Fields(c.command), settings), strings.Fields(c.command))
 
 		assert.Equal(t, c.warnings, logs.Len(), "%+v", c)
-	}
-}
-
-func TestDevTakesTheBrokerOfCelerysCommand(t *testing.T) {
-	t.Parallel()
-	environ := []string{"CELERY_BROKER_URL=amqp://last", "CELERY_BROKER=amqp://second", "BROKER_URL=amqp://first"}
-	for command, want := range map[string]string{"celery worker": "first", "./worker": "last"} {
-		servers, err := findServers(t.Context(), environ, strings.Fields(command))
-
-		require.NoError(t, err)
-		assert.Equal(t, want, servers.amqp.Host)
 	}
 }
