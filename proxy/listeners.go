@@ -212,6 +212,7 @@ func (s *Sidecar) stopWrites(ctx context.Context, srv *http.Server) error {
 
 // rabbitServer serves AMQP.
 func (s *Sidecar) rabbitServer(ln net.Listener) server {
+	ln = notingListener{Listener: ln, used: &s.amqpUsed}
 	ctx, cancel := context.WithCancel(context.Background())
 	return server{
 		name: "amqp", ln: ln,

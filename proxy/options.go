@@ -181,6 +181,8 @@ type Hooks struct {
 type Child struct {
 	// Start is called once, when every listener accepts. addr is [Sidecar.Addr].
 	Start func(addr func(name string) string)
+	// Started is closed at the worker's first start, which waits for the servers and for a fixed lease.
+	Started <-chan struct{}
 	// Ended is closed when the worker has exited. Its lease is not released before that. If the worker runs for
 	// longer than Time, its lease is left to expire.
 	Ended <-chan struct{}

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -238,7 +239,9 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 	watching, gone := context.WithCancelCause(serving)
 	ended := make(chan error, 1)
 	worker, started := make(chan struct{}), make(chan struct{})
-	around := app.Surroundings{Console: w.console, Child: proxy.Child{Ended: worker, Time: o.Grace + afterGrace}}
+	workerStarted := make(chan struct{})
+	o.OnStart = sync.OnceFunc(func() { close(workerStarted) })
+	around := app.Surroundings{Console: w.console, Child: proxy.Child{Started: workerStarted, Ended: worker, Time: o.Grace + afterGrace}}
 	around.Logger, around.Level = w.logger(cmd, c)
 	around.LogQueue = queueOf(cmd.ErrOrStderr())
 	around.Child.Start = func(addr func(name string) string) {
