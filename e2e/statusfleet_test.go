@@ -95,7 +95,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
 		})
 	}
-	flags := []string{"--window-size=1100,915"}
+	flags := []string{"--window-size=1100,985"}
 	if file := os.Getenv("FENCERIDER_TEST_SCREENSHOT"); file != "" {
 		inBrowser(t, "http://"+holder.Admin+"/", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
 	}
@@ -111,7 +111,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(process(holder))+`\) \S+ 2 `, hung)
 	assert.Contains(t, hung, process(fleet[1]))
 	assert.Contains(t, hung, process(fleet[2]))
-	assert.Contains(t, page, `<input id="key" name="key"`)
+	assert.Contains(t, page, `<a href="?why">`)
 
 	link := regexp.MustCompile(`href="(\?key=.*?)"`).FindStringSubmatch(page)[1]
 	answer := inBrowser(t, "http://"+bystander.Admin+"/"+link)

@@ -71,6 +71,9 @@ func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
 	require.NoError(t, withoutRule.Ack(false))
 	page := pageThatSays(t, s, `bad">ready, 1 result lost</span></h1>`)
 	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
+	neighbour := w.Start("plain")
+	neighbour.Ready()
+	assert.Contains(t, pageThatSays(t, neighbour, `bad">ready, 1 result lost</td>`), ">ready</span></h1>")
 
 	run("tasks.ship")
 	pageThatSays(t, s, kind+"tasks.ship")

@@ -124,8 +124,11 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 //go:embed status.html statusfleet.html
 var pageFiles embed.FS
 
-// page is the status page. It has no script, loads nothing, and reloads itself.
-var page = template.Must(template.New("status.html").Funcs(template.FuncMap{"seconds": why.Span, "join": strings.Join}).ParseFS(pageFiles, "*.html"))
+// page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
+// question has a page of its own.
+var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
+	"seconds": why.Span, "join": strings.Join, "resultsLost": resultsLost,
+}).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
 type pageView struct {
@@ -143,6 +146,8 @@ type pageView struct {
 	// Key and Answer are a question to `why`, and its answer.
 	Key    string
 	Answer pageAnswer
+	// Forbidden is set if the caller may not ask.
+	Forbidden bool
 }
 
 // resultsLost counts the lost results of a status, which keeps only the latest ones.
@@ -160,7 +165,7 @@ func resultsLost(n int) string {
 // sidecar, hosts of the same owner, and no secret. [Sidecar.maySeeFleet] says who gets more.
 func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	if key := strings.TrimSpace(query.Get("key")); key != "" {
+	if key := strings.TrimSpace(query.Get("key")); key != "" || query.Has("why") {
 		s.serveAnswer(w, r, key)
 		return
 	}
@@ -204,10 +209,14 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	s.render(w, http.StatusOK, page.Name(), v)
 }
 
-// serveAnswer serves the page that shows `fencerider why` for a key.
+// serveAnswer serves the page that shows `fencerider why` for a key. Without a key, it only asks for one.
 func (s *Sidecar) serveAnswer(w http.ResponseWriter, r *http.Request, key string) {
 	if !s.maySeeFleet(r) {
-		http.Error(w, "This page answers only a caller on loopback, and not where workers share a sidecar. Use `fencerider why`.", http.StatusForbidden)
+		s.render(w, http.StatusForbidden, "why", pageView{Word: "why", Forbidden: true})
+		return
+	}
+	if key == "" {
+		s.render(w, http.StatusOK, "why", pageView{Word: "why"})
 		return
 	}
 	answer, wait := s.readAnswer(r.Context(), key)

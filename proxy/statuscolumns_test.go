@@ -14,16 +14,16 @@ import (
 
 func TestStatusPageHidesEmptyColumns(t *testing.T) {
 	for want, status := range map[string]control.Status{
-		"target queue state for":           {Jobs: []jobs.Status{{}}},
-		"target queue state for why":       {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
-		"target queue kind state for left": {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
-		"when refusal":                     {LostResults: []jobs.LostResult{{}}},
-		"when target queue kind refusal":   {LostResults: []jobs.LostResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
-		"latest queue cause jobs":          {Unleased: []control.UnleasedJobs{{}}},
-		"latest queue kind cause jobs":     {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
-		"when by code times":               {Refusals: []control.Refusal{{}}},
-		"when by code target times":        {Refusals: []control.Refusal{{TargetID: "x"}, {}}},
-		"when by code lease token times":   {Refusals: []control.Refusal{{LeaseID: "lease_1", Token: 1}, {}}},
+		"key queue state for":            {Jobs: []jobs.Status{{}}},
+		"key queue state for why":        {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
+		"key queue kind state for left":  {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
+		"when refusal":                   {LostResults: []jobs.LostResult{{}}},
+		"when key queue kind refusal":    {LostResults: []jobs.LostResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
+		"latest queue cause jobs":        {Unleased: []control.UnleasedJobs{{}}},
+		"latest queue kind cause jobs":   {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
+		"when by code times":             {Refusals: []control.Refusal{{}}},
+		"when by code key times":         {Refusals: []control.Refusal{{TargetID: "x"}, {}}},
+		"when by code lease token times": {Refusals: []control.Refusal{{LeaseID: "lease_1", Token: 1}, {}}},
 	} {
 		var html strings.Builder
 		require.NoError(t, page.Execute(&html, pageView{Status: status}))

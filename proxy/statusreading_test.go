@@ -96,6 +96,11 @@ func TestPageReadsOnceInFiveSecondsHoweverManyLook(t *testing.T) {
 		early := look("?key=other")
 		assert.Equal(t, http.StatusTooManyRequests, early.Code)
 		assert.Contains(t, early.Body.String(), `http-equiv="refresh" content="3"`)
+		assert.NotContains(t, early.Body.String()+look("").Body.String(), "<input", "a reload would empty the field")
+		question := look("?why").Body.String()
+		assert.Contains(t, question, "<input")
+		assert.NotContains(t, question, "refresh")
+
 		time.Sleep(3 * time.Second)
 		assert.Contains(t, look("?key=other").Body.String(), "There is no answer")
 	})

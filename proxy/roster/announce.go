@@ -88,7 +88,7 @@ func merged(items []Item) []Item {
 
 // same reports whether two reports differ only in their times.
 func (s Sidecar) same(o Sidecar) bool {
-	return s.About == o.About && s.State == o.State && s.Leases == o.Leases &&
+	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
 		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.withoutTimes() == b.withoutTimes() })
 }
 

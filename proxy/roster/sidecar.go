@@ -30,6 +30,8 @@ type Activity struct {
 	Items   []Item `json:"items,omitempty"`
 	// Omitted counts the youngest items, for which the report has no room.
 	Omitted int `json:"omitted,omitempty"`
+	// LostResults counts the lost results in the sidecar's status. Sidecars up to v0.11.0 report none.
+	LostResults int `json:"lost_results,omitempty"`
 }
 
 // Kind is the relation between a sidecar and a lock.
