@@ -25,10 +25,10 @@ func devCommand(environ []string) *cobra.Command {
 		Long: "Runs a worker as `fencerider exec` does, and prints a line for each lease, write and refusal.\n" +
 			"It takes the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), either or both, and gives\n" +
 			"the worker addresses of the sidecar in their place. Without --policy and --target, the worker\n" +
-			"holds the target \"default\".\n\n" +
+			"holds the one key \"default\".\n\n" +
 			"Leases are in a private valkey-server, or in an embedded store if that is not installed.\n" +
 			"FENCERIDER_VALKEY_URL names another server.",
-		Example: "  fencerider dev -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev --policy policy.yaml -- ./worker",
+		Example: "  fencerider dev --policy policy.yaml -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev -- ./worker",
 		Args:    commandBehindDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := w.check(cmd, args); err != nil {

@@ -32,6 +32,7 @@ func doctorCommand(environ []string) *cobra.Command {
 	var f doctorFlags
 	cmd := &cobra.Command{
 		Use: "doctor", Short: "Check the whole setup and suggest fixes", Args: none,
+		Example: "  fencerider doctor --env-file fencerider.env --policy policy.yaml",
 		Long: "Checks the lease store, the registry, CouchDB with its databases and guards, RabbitMQ, the\n" +
 			"policy and the settings, with the settings of a sidecar. With a worker's credentials it also\n" +
 			"checks whether the worker can write without the sidecar. It leaves nothing behind. Exit code 0\n" +

@@ -74,9 +74,11 @@ type sidecarFlags struct {
 }
 
 func (s *sidecarFlags) register(f *pflag.FlagSet) {
-	s.id.register(f)
+	f.SortFlags = false // a queue worker needs none of the identity flags, so they come last
 	f.StringVar(&s.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
 	f.BoolVar(&s.observe, "observe", false, "let every write pass, and say what would be refused")
+	s.id.register(f)
+	f.Lookup("target").Usage = "one fixed key for the whole worker, {any:TEXT} for any text; the next six flags complete its identity"
 }
 
 // settings returns the given flags as the settings that they override.
@@ -103,9 +105,9 @@ type supervised struct {
 }
 
 func (w *supervised) register(f *pflag.FlagSet) {
-	w.sidecarFlags.register(f)
 	f.DurationVar(&w.grace, "grace", 10*time.Second, "how long the command may take to exit after SIGTERM")
-	f.BoolVar(&w.restart, "restart", false, "after a lost lease, acquire it again and restart the command")
+	f.BoolVar(&w.restart, "restart", false, "if the fixed key is lost, acquire it again and restart the command")
+	w.sidecarFlags.register(f)
 }
 
 // commandBehindDash requires a worker's command after "--".
@@ -139,17 +141,17 @@ func (w *supervised) run(cmd *cobra.Command, c *config.Config, args []string) er
 func execCommand(environ []string) *cobra.Command {
 	w := supervised{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
 	cmd := &cobra.Command{
-		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run the sidecar and, while the lease is held, a worker",
-		Long: "Runs the sidecar, and starts the command when the lease of FENCERIDER_LEASE_... or of the flags\n" +
-			"is held. When the lease is lost, the command's whole process group gets SIGTERM, and SIGKILL\n" +
-			"after --grace. When the command has exited, the lease is released.\n\n" +
-			"The command finds COUCHDB_URL, AMQP_URL, CELERY_BROKER_URL, FENCERIDER_LEASE_ID,\n" +
-			"FENCERIDER_FENCING_TOKEN, FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET in its\n" +
-			"environment, and none of the sidecar's settings. Its own addresses keep their database and\n" +
-			"virtual host. The exit status is that of the command; 5 says that the lease was lost.\n\n" +
-			"With a policy file and without a target, the command starts when the sidecar is ready. Its\n" +
-			"leases then come with its messages and writes. It is restarted when a lost job may still run in\n" +
-			"it and other jobs wait for that.",
+		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker and its sidecar as one service",
+		Long: "Runs the sidecar, and starts a queue worker when the sidecar is ready. The policy gives each job\n" +
+			"the lease of its key. The worker is restarted if other jobs wait for a lost job that may still run.\n\n" +
+			"With --target, the whole worker holds one fixed key instead, until it exits. It starts when that\n" +
+			"lease is held, and gets FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN. When the lease is lost,\n" +
+			"its process group gets SIGTERM, and SIGKILL after --grace.\n\n" +
+			"The worker finds COUCHDB_URL, AMQP_URL, CELERY_BROKER_URL, FENCERIDER_EVENTS_SOCKET and\n" +
+			"FENCERIDER_CONTROL_SOCKET in its environment, and none of the sidecar's settings. Its addresses keep\n" +
+			"their database and virtual host. The exit status is the worker's, or 5 if the fixed key was lost.",
+		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
+			"  fencerider exec --env-file fencerider.env --target nightly-report -- ./report",
 		Args: commandBehindDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := config.Load(slices.Concat(environ, w.settings()))

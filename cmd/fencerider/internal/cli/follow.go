@@ -25,15 +25,16 @@ func followCommand(environ []string) *cobra.Command {
 	var grace time.Duration
 	var restart bool
 	cmd := &cobra.Command{
-		Use: "follow [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker for as long as the sidecar beside it holds its lease",
-		Long: "Starts the command when the sidecar beside it holds the lease of its settings. When the lease is\n" +
+		Use: "follow [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker whose sidecar is a separate container or service",
+		Long: "Starts a queue worker when the sidecar of `fencerider run` is ready. The worker is restarted if\n" +
+			"other jobs wait for a lost job that may still run.\n\n" +
+			"If the sidecar has one fixed key, the worker starts when that lease is held. When the lease is\n" +
 			"lost, the command's whole process group gets SIGTERM, and SIGKILL after --grace. When the\n" +
 			"sidecar restarts in time for the same lease, the command keeps running.\n\n" +
-			"Beside a sidecar with a policy file and without a target, the command starts when the sidecar is\n" +
-			"ready. It is restarted when a lost job may still run in it and other jobs wait for that.\n\n" +
 			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR says where the sidecar is. The exit status is\n" +
 			"that of the command; 5 says that the lease was lost.",
-		Args: commandBehindDash,
+		Example: "  fencerider follow --restart -- celery -A shop worker",
+		Args:    commandBehindDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := config.LoadPart(environ)
 			if err != nil {

@@ -67,7 +67,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 	var may, allow, deny []string
 	var valid time.Duration
 	cmd := &cobra.Command{
-		Use: "create", Short: "Create a key and show it once", Args: none,
+		Use: "create", Short: "Create an API key and show it once", Args: none,
 		Long: "Creates a key and shows it once: only its hash is stored. A key may do nothing that\n" +
 			"it is not given. A scope is tenant:program:actor:namespace/target; each part may end in *,\n" +
 			"and a part that is only * matches everything.",
@@ -161,7 +161,7 @@ func rules(flag string, texts []string) ([]apikey.Rule, error) {
 
 func keyListCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List keys, without their secrets", Args: none,
+		Use: "list", Short: "List API keys, without their secrets", Args: none,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, file, err := openKeys(environ)
 			if err != nil {
@@ -195,7 +195,7 @@ func keyListCommand(environ []string) *cobra.Command {
 func keyRotateCommand(environ []string) *cobra.Command {
 	var overlap time.Duration
 	cmd := &cobra.Command{
-		Use: "rotate KEY_ID", Short: "Replace a key with a new one for the same principal",
+		Use: "rotate KEY_ID", Short: "Replace an API key with a new one for the same principal",
 		Long: "Creates a key with the permissions of KEY_ID and shows it once. KEY_ID stays valid for --overlap\n" +
 			"longer, so that clients can switch without a gap. The principal keeps its leases.",
 		Args: oneKey,
@@ -242,7 +242,7 @@ func oneKey(_ *cobra.Command, args []string) error {
 func keyRevokeCommand(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
-		Use: "revoke KEY_ID", Short: "Revoke a key at once; its leases stay until they end",
+		Use: "revoke KEY_ID", Short: "Revoke an API key at once; its leases stay until they end",
 		Args: oneKey,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := leaseclient.ValidateText("reason", reason); err != nil {

@@ -17,6 +17,7 @@ func initCommand(environ []string) *cobra.Command {
 	var o valkeystore.InitOptions
 	cmd := &cobra.Command{
 		Use: "init", Short: "Create the namespace in the lease store, once per deployment", Args: none,
+		Example: "  fencerider init --env-file fencerider.env",
 		Long: "Creates the namespace that all sidecars of a deployment share. It is safe to repeat: an\n" +
 			"existing namespace with the same settings is left alone, one with others is an error.\n" +
 			"A higher epoch than --epoch is no error, since `fencerider recover` raises the epoch.\n" +
