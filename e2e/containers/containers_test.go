@@ -62,6 +62,7 @@ func TestComposeFile(t *testing.T) {
 
 		p.typeCommands(variables, steps[3])
 		worker.says("starts order-8")
+		p.typeCommands(variables, printed(t, "See all sidecars")[:2]...)
 		p.typeCommands(variables, steps[4], steps[5])
 
 		worker.says("has lost order-8, which will run again")

@@ -45,8 +45,28 @@ func subcommands(parent *cobra.Command) (all []*cobra.Command) {
 	return all
 }
 
+// commandSections returns the text of docs/commands.md for each command.
+func commandSections(t *testing.T) map[string]string {
+	t.Helper()
+	text := manual(t)[filepath.Join("..", "..", "..", "..", "docs", "commands.md")]
+	found := map[string]string{}
+	for _, section := range strings.Split(text, "\n### `")[1:] {
+		name, rest, _ := strings.Cut(section, "`\n")
+		found[name], _, _ = strings.Cut(rest, "\n##")
+	}
+	return found
+}
+
+func TestReferenceHasAnExampleOfEveryCommand(t *testing.T) {
+	sections := commandSections(t)
+	require.NotEmpty(t, sections)
+	for name, text := range sections {
+		assert.Regexp(t, `^\n    fencerider `+name+`\s`, text)
+	}
+}
+
 func TestReferenceHasEveryCommandAndFlag(t *testing.T) {
-	reference := rows(t, "commands.md", "")
+	reference := commandSections(t)
 	const identityFlags = "`--target` `--namespace` `--tenant` `--program` `--actor` `--workflow` `--class`"
 
 	commands := []string{"completion"} // Cobra adds that command when it runs.
@@ -69,7 +89,7 @@ func TestReferenceHasEveryCommandAndFlag(t *testing.T) {
 		assert.ElementsMatch(t, flags, documented, "the flags of `%s` in docs/commands.md", name)
 	}
 
-	assert.ElementsMatch(t, commands, slices.Collect(maps.Keys(reference)), "the rows of docs/commands.md")
+	assert.ElementsMatch(t, commands, slices.Collect(maps.Keys(reference)), "the headings of docs/commands.md")
 }
 
 // schemaNode has the parts of a JSON Schema that say which fields and keywords a policy has.
