@@ -153,6 +153,9 @@ func (r *stressRun) hear(until <-chan struct{}) (answer string) {
 	for ; r.owed > 0; r.owed-- {
 		select {
 		case answer = <-r.answers:
+			if answer == "cancelled" {
+				r.noteHeard(r.lease)
+			}
 		case <-until:
 			return ""
 		}

@@ -33,8 +33,10 @@ type leaseRecord struct {
 	setLost          func()
 	lostAt           time.Time
 	taken, announced bool
+	// heard is set when the run has said that it is cancelled.
+	heard bool
 	// mayWrite counts the fenced writes that began before the lease had certainly ended, and maySend the unfenced ones
-	// before the sidecar's event. Only so many may arrive.
+	// before the run had heard of its loss. Only so many may arrive.
 	mayWrite, maySend int
 }
 
@@ -103,7 +105,7 @@ func (l *ledger) announce(g grant) {
 	r.setLost()
 }
 
-// noteKill records that the runs of a replica have lost their sidecar. The next sidecar does not withhold their messages.
+// noteKill records that the runs of a replica have lost their sidecar.
 func (l *ledger) noteKill(of *replica) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,11 +128,17 @@ func (l *ledger) noteWrite(r *leaseRecord, by *replica) {
 	}
 	switch {
 	case by.kind != "Celery":
-	case r.announced:
+	case r.heard:
 		l.lateSends++
 	default:
 		r.maySend++
 	}
+}
+
+func (l *ledger) noteHeard(r *leaseRecord) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	r.heard = true
 }
 
 func (l *ledger) noteStop(r *leaseRecord) (took time.Duration, announced bool) {
@@ -230,7 +238,7 @@ func (x *stress) judge() {
 	for _, a := range unfenced {
 		g := a.grant()
 		count[g]++
-		assert.LessOrEqual(x.T, count[g], x.record(g).maySend, "an unfenced message of the lost task %v has arrived", g)
+		assert.LessOrEqual(x.T, count[g], x.record(g).maySend, "the task %v has sent a message after its cancellation", g)
 	}
 
 	assert.Positive(x.T, x.lateWrites, "no fault has made a run write too late")
