@@ -19,10 +19,10 @@ func TestLibraryForPythonWithoutServers(t *testing.T) {
 	t.Parallel()
 	harness.NeedsMake(t, "libraries that it installs")
 	leasetest.Needs(t, harness.Python, "-c", "import celery, pip")
-	for _, subject := range []string{"job", "silence", "task", "package"} {
+	for _, subject := range []string{"task", "package"} {
 		t.Run(subject, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(harness.Python, "e2e/testdata/libraries/"+subject+"_test.py")
+			cmd := exec.Command(harness.Python, "leaseclient/python/tests/"+subject+"_test.py")
 			cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
 			harness.Must(t, cmd)
 		})

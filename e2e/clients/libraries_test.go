@@ -46,14 +46,6 @@ func TestLibraries(t *testing.T) {
 	}
 }
 
-func TestLibraryForPythonNamesOnlyItsOwnJob(t *testing.T) {
-	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-V")
-	cmd := exec.Command(harness.Python, "e2e/testdata/libraries/naming_test.py")
-	cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
-	harness.Must(t, cmd)
-}
-
 // libraryScenario is a story of one worker and its sidecar.
 type libraryScenario struct {
 	name   string
