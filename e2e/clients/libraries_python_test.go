@@ -18,8 +18,8 @@ import (
 func TestLibraryForPythonWithoutServers(t *testing.T) {
 	t.Parallel()
 	harness.NeedsMake(t, "libraries that it installs")
-	leasetest.Needs(t, harness.Python, "-c", "import celery, pip")
-	for _, subject := range []string{"task", "package"} {
+	leasetest.Needs(t, harness.Python, "-c", "import celery, django, pip")
+	for _, subject := range []string{"task", "ways", "package"} {
 		t.Run(subject, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(harness.Python, "leaseclient/python/tests/"+subject+"_test.py")
@@ -129,6 +129,7 @@ func TestCeleryLineWorksOrWarnsWhereverItStands(t *testing.T) {
 		"behind gevent's patch":      {way: "gevent", play: keepsProcess},
 		"at the start of the worker": {way: "worker_init", play: stops},
 		"at the start of a process":  {way: "worker_process_init", play: stops, warning: "not called in the main process"},
+		"with a registered proxy":    {way: "register_task", play: stops},
 		"after the start":            {way: "worker_ready", warning: "after the pool has started"},
 		"in spawned processes":       {way: "import", spawns: "1", play: stops},
 		"before processes spawn":     {way: "worker_init", spawns: "1", warning: "no effect in a spawned process"},

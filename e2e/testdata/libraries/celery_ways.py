@@ -10,7 +10,7 @@ import billiard
 import fencerider
 from celery import signals
 
-from celery_worker import app
+from celery_worker import app, work
 
 
 def install(**_: object) -> None:
@@ -20,6 +20,8 @@ def install(**_: object) -> None:
 if os.environ.get('FORKED_BY_MULTIPROCESSING'):
     billiard.set_start_method('spawn', force=True)
     app.conf.imports = [__name__]
+if WAY == 'register_task':
+    app.register_task(work)
 if WAY.startswith('worker_'):
     getattr(signals, WAY).connect(install)
 else:

@@ -31,7 +31,7 @@ class TaskRun:
     """
 
     def __init__(self, job: Job, task: Task, grace: float | None) -> None:
-        self.job, self.task, self.request, self.grace = job, task, task.request, grace
+        self.job, self.task, self.request, self.grace = job, unproxied(task), task.request, grace
         self.in_body = False
         self.ended = False
         self._ending = threading.Lock()
@@ -107,6 +107,15 @@ class TaskRun:
             os.write(2, f'fencerider: a task has lost {self.job.lease} and will run again, so its process exits\n'.encode())
         finally:
             os._exit(EXIT_CODE)
+
+
+def unproxied(task: Task) -> Task:
+    """Celery's decorators return proxies. If an application registers one, signals get the proxy, and methods get the task."""
+    from celery.local import Proxy
+
+    while isinstance(task, Proxy):
+        task = task._get_current_object()
+    return task
 
 
 @functools.cache
