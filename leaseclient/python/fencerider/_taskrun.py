@@ -22,6 +22,7 @@ REPEAT_PAUSE = 0.1  # between two interruptions, while the task has not noticed 
 REJECTION = 'the task has lost its lease'
 
 running: contextvars.ContextVar[TaskRun | None] = contextvars.ContextVar('fencerider_task', default=None)
+_by_thread: dict[int, TaskRun] = {}
 
 
 class TaskRun:
@@ -33,6 +34,8 @@ class TaskRun:
     def __init__(self, job: Job, task: Task, grace: float | None) -> None:
         self.job, self.task, self.request, self.grace = job, unproxied(task), task.request, grace
         self.in_body = False
+        self.in_function = False  # in `run`, below a base class
+        self.rejected = False  # that class has been told of the loss
         self.ended = False
         self._ending = threading.Lock()
         self._thread = threading.get_ident()
@@ -42,6 +45,8 @@ class TaskRun:
 
     def begin(self) -> None:
         self._scope.callback(running.reset, running.set(self))
+        _by_thread[self._thread] = self
+        self._scope.callback(_by_thread.pop, self._thread, None)
         self._scope.enter_context(_ambient.naming(self.job))
         self._scope.callback(self.job._end)
         if self.grace is not None:
@@ -107,6 +112,12 @@ class TaskRun:
             os.write(2, f'fencerider: a task has lost {self.job.lease} and will run again, so its process exits\n'.encode())
         finally:
             os._exit(EXIT_CODE)
+
+
+def run_of(task: Task) -> TaskRun | None:
+    """Returns the caller's run of a task, while its body runs. The thread comes first: an event loop can keep an earlier task's context."""
+    run = _by_thread.get(threading.get_ident()) or running.get()
+    return run if run and run.task is task and run.in_body else None
 
 
 def unproxied(task: Task) -> Task:

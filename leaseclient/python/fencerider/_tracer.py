@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from . import _ambient
+from . import _ambient, _rollback, _wrappers
 from ._taskrun import REJECTION, running
 
 if TYPE_CHECKING:
@@ -39,11 +39,13 @@ def intercept(replace: Callable[[Task, Tracer], Tracer]) -> None:
 
 
 def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
-    """Returns a tracer that calls the task through TaskRun.run_body. The task's `run` stays as it is."""
+    """Returns a tracer that calls the task through TaskRun.run_body. Only below a base class's `__call__` is `run` replaced."""
     from celery.app import trace
 
     with _lock:
         if trace.task_has_custom(task, '__call__'):
+            if _wrappers.own_calls(task):
+                _rollback.guard(task)
             _guard_class(type(task))
             return tracer
         if not vars(task).get('_fencerider_trace'):

@@ -1,9 +1,10 @@
 """What does install change in a task? The test calls Celery's tracer as a worker does, once with its optimizations and once without."""
 import asyncio
+import contextvars
 import inspect
 import unittest
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from unittest import mock
 
 import celery
@@ -29,6 +30,20 @@ def around(task: celery.Task, *args: object, **kwargs: object) -> object:
         raise
 
 
+def atomic(task: celery.Task) -> None:
+    """The __call__ of a base class with a transaction. Its event loop does not have the task's context."""
+    try:
+        result = celery.Task.__call__(task)
+        if inspect.iscoroutine(result):
+            contextvars.Context().run(asyncio.run, result)
+        elif inspect.isgeneratorfunction(task.run):
+            list(result)
+        steps.append('commit')
+    except Exception:
+        steps.append('rollback')
+        raise
+
+
 def define(function: Callable[..., object], **options: object) -> celery.Task:
     function.__name__ = 'work'
     task = app.task(name=uuid.uuid4().hex, lazy=False, **options)(function)
@@ -49,6 +64,7 @@ def sent() -> list[tuple[object, object]]:
 
 
 Based = type('Based', (celery.Task,), {'__call__': around})
+Atomic = type('Atomic', (celery.Task,), {'__call__': atomic})
 BUILT_EARLIER = define(lambda: fencerider.current().lease)
 fencerider.install(app)
 
@@ -83,6 +99,58 @@ class Tasks(unittest.TestCase):
         lease = Lease()
         self.assertEqual(deliver(define(work, base=Based), lease)[0], 'REJECTED')
         self.assertEqual(steps, ['the base class sees the loss'])
+
+    def test_a_base_class_commits_only_for_a_healthy_task(self) -> None:
+        def returns(*_: object) -> None:
+            if outcome == 'rollback':
+                lease.lose()
+
+        def checks() -> None:
+            returns()
+            fencerider.current().check()
+
+        async def coroutine(*_: object) -> None:
+            returns()
+
+        def generator() -> Iterator[None]:
+            yield
+            returns()
+
+        first = define(returns, base=Atomic, bind=True)
+        second = type(first)()
+        second.name = uuid.uuid4().hex
+        second.__trace__ = trace.build_tracer(second.name, app.register_task(second), app=app)
+        for name, task in {
+            'returns': first,
+            'second instance of a class': second,
+            'checks': define(checks, base=Atomic),
+            'autoretry_for': define(returns, base=Atomic, autoretry_for=(Exception,)),
+            'coroutine': define(coroutine, base=Atomic),
+            'bound coroutine': define(coroutine, base=Atomic, bind=True),
+            'wrapped coroutine': define(coroutine, base=Atomic, autoretry_for=(Exception,)),
+            'generator': define(generator, base=Atomic),
+        }.items():
+            for outcome, result in ('commit', None), ('rollback', 'REJECTED'):
+                with self.subTest(name, outcome=outcome):
+                    lease = Lease()
+                    self.assertEqual((deliver(task, lease)[0], steps.pop(), sent()), (result, outcome, []))
+
+    def test_a_base_class_does_not_retry_a_lost_task_for_ever(self) -> None:
+        def stubborn(task: celery.Task) -> None:
+            for _ in range(3):
+                try:
+                    task.run()
+                except Exception:
+                    steps.append('again')
+
+        lease = Lease()
+        self.assertEqual(deliver(define(lambda: lease.lose(), __call__=stubborn), lease)[0], 'REJECTED')
+        self.assertEqual(steps, ['again'])
+
+    def test_a_base_class_still_finds_the_parameters(self) -> None:
+        task = define(lambda task, order_id=0: None, base=Based, bind=True)
+        deliver(task, Lease())
+        self.assertEqual(inspect.getcallargs(task.run, 7), {'task': task, 'order_id': 7})
 
     def test_a_lost_task_that_returns_has_no_result(self) -> None:
         lease = Lease()

@@ -54,6 +54,11 @@ def after(prepare: Way) -> Way:
     return lambda app: (prepare(app), app.task(name=NAME)(work))
 
 
+def with_proxy(name: str, register: Callable[[Celery, Task], object]) -> Way:
+    """The decorator returns a proxy only before the first use of app.tasks."""
+    return lambda app: register(app, app.task(name=name)(work))
+
+
 Based = task_class(__call__=call)
 WAYS: dict[str, Way] = {
     'decorator': lambda app: app.task(name=NAME)(work),
@@ -73,9 +78,9 @@ WAYS: dict[str, Way] = {
     'register_task, decorated': lambda app: app.register_task(app.task(name=NAME)(work)),
     'register_task, decorated with a base': lambda app: app.register_task(app.task(name=NAME, base=Based)(work)),
     'tasks.register, class': lambda app: app.tasks.register(task_class(app.Task)),
-    'tasks.register, decorated': lambda app: app.tasks.register(app.task(name=NAME)(work)),
+    'tasks.register, decorated': with_proxy(NAME, lambda app, task: app.tasks.register(task)),
     'only __call__': lambda app: app.register_task(task_class(run=Task.run, __call__=work)),
-    'second name': lambda app: app.tasks.update({NAME: app.task(name='first')(work)}),
+    'second name': with_proxy('first', lambda app, task: app.tasks.update({NAME: task})),
     'second name of a shared_task': lambda app: app.tasks.update({NAME: celery.shared_task(name='first')(work)}),
     'only under another name': lambda app: app.tasks.update({NAME: task_class(app.Task, name='first')()}),
     'of another application': lambda app: app.tasks.register(
