@@ -19,7 +19,7 @@ func TestLibraryForPythonWithoutServers(t *testing.T) {
 	t.Parallel()
 	harness.NeedsMake(t, "libraries that it installs")
 	leasetest.Needs(t, harness.Python, "-c", "import celery, django, pip")
-	for _, subject := range []string{"task", "ways", "package"} {
+	for _, subject := range []string{"task", "ways", "parameters", "package"} {
 		t.Run(subject, func(t *testing.T) {
 			t.Parallel()
 			cmd := exec.Command(harness.Python, "leaseclient/python/tests/"+subject+"_test.py")

@@ -44,7 +44,7 @@ def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
 
     with _lock:
         if trace.task_has_custom(task, '__call__'):
-            if _wrappers.own_calls(task):
+            if _wrappers.own_calls(type(task)):
                 _rollback.guard(task)
             _guard_class(type(task))
             return tracer

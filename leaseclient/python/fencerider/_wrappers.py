@@ -1,12 +1,15 @@
 """Looks through the functions that lie around a Celery task's own function."""
 from __future__ import annotations
 
+import ast
+import inspect
+import re
 import types
 
 
-def own_calls(task: object) -> list[object]:
+def own_calls(task_class: type) -> list[object]:
     """Returns each `__call__` that the application has put into the classes of a task."""
-    calls = [unwrapped(vars(cls)['__call__']) for cls in type(task).__mro__ if '__call__' in vars(cls)]
+    calls = [unwrapped(vars(cls)['__call__']) for cls in task_class.__mro__ if '__call__' in vars(cls)]
     return [call for call in calls if not _is_known(call)]
 
 
@@ -23,3 +26,68 @@ def _is_known(function: object) -> bool:
         return False
     module: str = function.__globals__.get('__name__', '')
     return module.startswith(('celery.app.', f'{__package__}.'))
+
+
+def decorator_keeps_positions(wrapper: types.FunctionType) -> bool:
+    """Reports whether a wrapper calls the wrapped function with its own positional arguments."""
+    inner = vars(wrapper).get('__wrapped__')
+    if inner is None:
+        return False
+    cells = zip(wrapper.__code__.co_freevars, wrapper.__closure__ or ())
+    names = [name for name, cell in cells if cell.cell_contents is inner]
+    return _only_forwards(wrapper, plain='|'.join(names), bound='')
+
+
+def call_keeps_positions(call: object) -> bool:
+    """Reports whether a `__call__` gives its own positional arguments to `run`, or to the next `__call__`."""
+    if type(call) is not types.FunctionType:
+        return False
+    if hasattr(call, '__wrapped__'):
+        inner = unwrapped(call.__wrapped__)
+        return decorator_keeps_positions(call) and (_is_known(inner) or call_keeps_positions(inner))
+    task = call.__code__.co_varnames[0]
+    return _only_forwards(call, plain=r'[\w.]+\.__call__', bound=rf'{task}\.run|super\(.*\)\.__call__')
+
+
+def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool:
+    """Reads a function's source. The two patterns match its callees: a plain one gets all arguments, a bound one all but `self`."""
+    definition = _definition_of(function)
+    if not definition:
+        return False
+    declared = definition.args
+    rest = [f'*{declared.vararg.arg}'] if declared.vararg else []
+    own = [each.arg for each in declared.posonlyargs + declared.args] + rest
+    nodes = [node for statement in definition.body for node in ast.walk(statement)]
+    if {name.lstrip('*') for name in own} & set(map(_name_bound_by, nodes)):
+        return False
+
+    verdicts = []
+    for node in nodes:
+        if not isinstance(node, ast.Call):
+            continue
+        callee, given = ast.unparse(node.func), list(map(ast.unparse, node.args))
+        if re.fullmatch(plain, callee):
+            verdicts.append(given == own)
+        elif re.fullmatch(bound, callee):
+            verdicts.append(given == own[1:])
+        elif set(rest) & set(given):
+            return False  # that callee may call the task in another way
+    return bool(verdicts) and all(verdicts)
+
+
+def _definition_of(function: types.FunctionType) -> ast.FunctionDef | ast.AsyncFunctionDef | None:
+    try:
+        source = inspect.getsource(function.__code__)
+        tree = ast.parse('if True:\n' + source if source[:1].isspace() else source)
+    except (OSError, SyntaxError):
+        return None
+    for node in ast.walk(tree):
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
+            return node if node.name == function.__code__.co_name else None
+    return None
+
+
+def _name_bound_by(node: ast.AST) -> str:
+    if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+        return node.id
+    return node.arg if isinstance(node, ast.arg) else ''
