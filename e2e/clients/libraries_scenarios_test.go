@@ -224,6 +224,7 @@ var specialScenarios = map[string][]libraryScenario{
 		{name: "early acknowledgement", policy: onWrite, env: []string{"WORKER_ACKS_EARLY=1"}, play: func(x *stage) {
 			run, _ := x.job("a")
 			x.Released("a")
+			x.workerSays(1, "fencerider does not protect the task work")
 
 			x.writes(run, "free")
 			run.Do("check", "ok")

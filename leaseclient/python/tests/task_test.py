@@ -188,6 +188,18 @@ class Tasks(unittest.TestCase):
         lease = Lease()
         self.assertEqual(deliver(define(work), lease)[0], [lease.id] * 2)
 
+    def test_an_early_acknowledgement_of_a_leased_task_gets_one_warning(self) -> None:
+        by_option = define(lambda: None, acks_late=False)
+        by_class = define(lambda: None, base=type('Early', (celery.Task,), {'acks_late': False}))
+        deliveries = [
+            (by_option, Lease().headers), (by_class, {'headers': Lease().headers}),
+            (define(lambda: None, acks_late=False), {}), (define(lambda: None), Lease().headers),
+        ]
+        with self.assertLogs('fencerider') as logs:
+            for task, request in deliveries * 2:
+                signals.task_received.send(mock.Mock(), request=mock.Mock(task=task, request_dict=request))
+        self.assertEqual([record.args for record in logs.records], [(by_option.name,), (by_class.name,)])
+
     def test_a_retry_does_not_copy_the_wish_of_its_sender(self) -> None:
         task = define(lambda task: task.retry(countdown=0), bind=True, acks_late=False)
         deliver(task, None, headers={'x-fencerider-lease': 'sender', DROP: True})
