@@ -2,6 +2,7 @@
 import asyncio
 import contextlib
 import os
+import sys
 import threading
 import types
 import unittest
@@ -120,6 +121,7 @@ async def fail_in_a_group() -> None:
             group.create_task(fail())
 
 
+@unittest.skipIf(sys.version_info < (3, 11), 'this Python has no TaskGroup')
 class TaskGroups(unittest.IsolatedAsyncioTestCase):
     async def test_a_group_has_failed_before_the_job(self) -> None:
         lease = Lease()
@@ -148,6 +150,25 @@ class TaskGroups(unittest.IsolatedAsyncioTestCase):
                 group.create_task(compute())
         self.assertIsInstance(raised.exception.__cause__, BaseExceptionGroup)
         await asyncio.sleep(0)
+
+
+class Coroutines(unittest.IsolatedAsyncioTestCase):
+    async def test_a_loss_passes_through_awaited_tasks(self) -> None:
+        async def work() -> None:
+            lease.lose()
+            await asyncio.sleep(PATIENCE)
+
+        async def gather() -> None:
+            await asyncio.gather(work(), asyncio.sleep(PATIENCE))
+
+        async def wait_for() -> None:
+            await asyncio.wait_for(work(), PATIENCE)
+
+        for function in work, gather, wait_for:
+            lease = Lease()
+            with self.assertRaises(fencerider.LeaseLost):
+                async with fencerider.Job(lease.headers):
+                    await asyncio.create_task(function())
 
     async def test_a_loss_does_not_hide_a_shutdown(self) -> None:
         async def work() -> None:

@@ -2,6 +2,7 @@
 import asyncio
 import contextvars
 import os
+import sys
 import threading
 import unittest
 import urllib.request
@@ -64,6 +65,7 @@ class Cancelling(unittest.IsolatedAsyncioTestCase):
         await asyncio.sleep(0)
         self.assertRaises(fencerider.LeaseLost, job.check)
 
+    @unittest.skipIf(sys.version_info < (3, 11), 'this Python merges two cancellations of one turn')
     async def test_another_cancellation_is_kept(self) -> None:
         async def work() -> None:
             async with fencerider.Job('a') as job:

@@ -14,7 +14,8 @@ GIT = 'git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=fa
 
 class Package(unittest.TestCase):
     def setUp(self) -> None:
-        self.checkout = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.checkout = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.checkout)
         self.library = self.checkout / 'leaseclient/python'
         shutil.copytree(Path(fencerider.__file__).parent.parent, self.library)
         (self.checkout / 'CHANGELOG.md').write_text('## Unreleased\n\n## v1.1.0\n\n## v1.0.0\n')
