@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"fmt"
 	"os/exec"
 	"strings"
 	"testing"
@@ -23,14 +24,16 @@ func TestRecipeForDjangoCancelsItsStatementAndChecksItsToken(t *testing.T) {
 	becomes := func(sql, want string) {
 		leasetest.Eventually(t, sql+" gives "+want, func() bool { return query(sql) == want })
 	}
-	pack := func(order string) {
+	// No header names the parameters, so a call by position gets no lease.
+	const byKeyword, byPosition = `[[],{"order_id":%q},{}]`, `[[%q],{},{}]`
+	pack := func(order, arguments string) {
 		require.NoError(t, x.Channel.Publish("", x.Queue, false, false, amqp091.Publishing{
-			ContentType: "application/json", ContentEncoding: "utf-8", Body: []byte(`[[],{"order_id":"` + order + `"},{}]`),
+			ContentType: "application/json", ContentEncoding: "utf-8", Body: fmt.Appendf(nil, arguments, order),
 			Headers: amqp091.Table{"task": "shop.pack", "id": "task-" + order},
 		}))
 	}
 	query(`CREATE TABLE orders (id text, token bigint, packed int DEFAULT 0);
-		INSERT INTO orders VALUES ('slow', 0), ('overtaken', 9000000000000000000)`)
+		INSERT INTO orders VALUES ('slow', 0), ('unleased', 0), ('overtaken', 9000000000000000000)`)
 	_, recipe, _ := strings.Cut(x.read("docs/rabbitmq-alone.md"), "```python\n")
 	recipe, _, _ = strings.Cut(recipe, "```")
 	x.write("recipe.py", recipe)
@@ -43,7 +46,7 @@ rabbit: {unmatched: pass, acks: [{queue: jobs, key: order_id}]}`)
 	worker := x.start("exec fencerider dev --policy policy.yaml -- " + harness.Python +
 		" -m celery -A shop worker -c 1 -l info --without-mingle --without-gossip --without-heartbeat")
 
-	pack("slow")
+	pack("slow", byKeyword)
 	const sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	becomes(sleepers, "1")
 	x.start("fencerider dev revoke").ends(0)
@@ -52,7 +55,10 @@ rabbit: {unmatched: pass, acks: [{queue: jobs, key: order_id}]}`)
 	worker.says("the statement of 3600 s has ended", "shop.pack[task-slow] succeeded")
 	assert.Equal(t, "1", query("SELECT packed FROM orders WHERE id = 'slow'"))
 
-	pack("overtaken")
+	pack("overtaken", byKeyword)
 	worker.says("shop.pack[task-overtaken] succeeded")
 	assert.Equal(t, "0", query("SELECT packed FROM orders WHERE id = 'overtaken'"))
+
+	pack("unleased", byPosition)
+	becomes("SELECT packed FROM orders WHERE id = 'unleased'", "1")
 }
