@@ -31,6 +31,8 @@ x-sidecar: &sidecar
   environment:
     <<: *servers
     FENCERIDER_POLICY_FILE: /etc/fencerider/policy.yaml
+    # The hard limit of a job. Set it above your longest job.
+    FENCERIDER_JOB_TIMEOUT: 15m
     # The sidecar logs in for its worker, which so has no password for the servers.
     FENCERIDER_COUCH_LOGIN: sidecar
     FENCERIDER_AMQP_LOGIN: sidecar

@@ -24,6 +24,7 @@ contents:
   - {src: share/LICENSE, dst: /usr/share/doc/fencerider/copyright, packager: deb}
   - {src: share/THIRD-PARTY-NOTICES, dst: /usr/share/doc/fencerider/THIRD-PARTY-NOTICES}
   - {src: share/deploy/systemd/fencerider@.service, dst: /usr/lib/systemd/system/fencerider@.service}
+  - {src: share/deploy/systemd/queue-worker@.service, dst: /usr/lib/systemd/system/queue-worker@.service}
   - {dst: /etc/fencerider, type: dir}
   - {src: man/man1/*, dst: /usr/share/man/man1/}
   - {src: completions/fencerider.bash, dst: /usr/share/bash-completion/completions/fencerider}

@@ -168,6 +168,20 @@ func TestSystemdWorker(t *testing.T) {
 	}
 }
 
+func TestSystemdQueueWorker(t *testing.T) {
+	u := readUnit(t, "systemd/queue-worker@.service")
+	u.has(t, "Unit", map[string]string{"BindsTo": "fencerider@%i.service", "After": "fencerider@%i.service"})
+	u.has(t, "Service", confined)
+	u.has(t, "Service", map[string]string{
+		"IPAddressDeny": "any", "IPAddressAllow": "localhost", "User": "worker-%i", "InaccessiblePaths": "-/etc/fencerider",
+		"ExecStart": "/usr/local/bin/fencerider follow --restart --grace 5m -- $WORKER_COMMAND", "KillMode": "mixed",
+	})
+	u.has(t, "Install", map[string]string{"WantedBy": "fencerider@%i.service"})
+
+	assert.Greater(t, u.seconds(t, "TimeoutStopSec"), 5*time.Minute, "systemd must wait for longer than --grace")
+	assert.Contains(t, read(t, "nfpm.yaml"), "dst: /usr/lib/systemd/system/queue-worker@.service")
+}
+
 // envFile returns the lines NAME=value of a file.
 func envFile(t *testing.T, path string) []string {
 	t.Helper()
