@@ -38,10 +38,10 @@ func fromPage(t testing.TB, page, pattern string) []string {
 	return m[1:]
 }
 
-// CreateOperatorKey runs the commands of docs/operations.md that create the pepper and the operator's key, in a directory.
+// CreateOperatorKey runs the commands of docs/api-keys.md that create the pepper and the operator's key, in a directory.
 func CreateOperatorKey(t testing.TB, dir string) {
 	t.Helper()
-	const page = "docs/operations.md"
+	const page = "docs/api-keys.md"
 	commands := "umask 077; touch fencerider.env\n" + fromPage(t, page, `(?m)^    (.* >pepper)`)[0] + "\n" +
 		fromPage(t, page, `(?m)^    (.*fencerider key create .*)`)[0]
 	bin := t.TempDir()

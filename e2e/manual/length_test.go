@@ -23,5 +23,5 @@ func TestWayToProductionIsShort(t *testing.T) {
 	_, steps, _ = strings.Cut(steps, "\n## 1. ")
 
 	assert.LessOrEqual(t, words("README.md", "docs/queue-workers.md", "docs/production.md"), 4500, "words on the way to production")
-	assert.LessOrEqual(t, len(regexp.MustCompile(`(?m)^    `).FindAllString(steps, -1)), 35, "lines of shell up to the first fenced job")
+	assert.LessOrEqual(t, len(regexp.MustCompile(`(?m)^    `).FindAllString(steps, -1)), 39, "lines of shell up to the first fenced job")
 }

@@ -109,16 +109,18 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
 		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
 	_, steps, _ := strings.Cut(x.read(files+"/docs/production.md"), "\n## 1. ")
-	steps, _, _ = strings.Cut(steps, "\n## Observe before you enforce\n")
+	steps, _, _ = strings.Cut(steps, "\n## systemd\n")
 	var commands strings.Builder
 	for _, line := range regexp.MustCompile(`(?m)^    (.*\n)`).FindAllStringSubmatch(steps, -1) {
 		commands.WriteString(line[1])
 	}
 	run := x.start(commands.String() + "wait")
 	// Each step has its own time, since a busy machine takes long for all of them.
-	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", `"order_id":"order-1"`, `"order_id":"order-2"`)
+	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", "the policy fits", `"order_id":"order-1"`, `"order_id":"order-2"`)
 	run.ends(0, "exitcode 75")
+	assert.NotContains(t, x.Direct(http.MethodGet, "/order-0", "", http.StatusOK).Body, "fencing_token", "the first job is only observed")
 	x.stamped("order-1", `"count":1`)
+	assert.Positive(t, x.Stamp("order-1")>>40, "the epoch is above that of dev")
 	x.stamped("order-2", `"count":1`)
 	assert.Greater(t, x.Stamp("order-2"), x.Stamp("order-1"), "the first run of order-2 has written")
 
@@ -146,7 +148,7 @@ func (x *terminal) sidecarUser() string {
 
 // takeLeaseAway follows docs/operations.md, and removes the job that has lost its lease.
 func takeLeaseAway(x *terminal, files, shell string) {
-	steps := x.typed(files+"/docs/operations.md", "Taking a lease away")
+	steps := x.typed(files+"/docs/api-keys.md", "The operator's API key") + x.typed(files+"/docs/operations.md", "Taking a lease away")
 
 	run := x.start(shell + steps)
 	run.says("was created", "default/order-3")
@@ -163,11 +165,7 @@ func takeLeaseAway(x *terminal, files, shell string) {
 func changePasswords(x *terminal, files, shell string, round int) {
 	steps := x.shown(files+"/docs/operations.md", "Changing a password")
 	require.Len(x.T, steps, 4)
-	job := func(id string) string {
-		return fmt.Sprintf(`ship %[1]s
-until curl -sf http://127.0.0.1:5985/results/%[1]s; do sleep 1; done
-`, id)
-	}
+	job := func(id string) string { return fmt.Sprintf("ship %[1]s; await %[1]s\n", id) }
 	oldUser, before, after := x.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
 
 	run := x.start(shell + startWorker + steps[0] + steps[1] + steps[2] + job(before) + stopWorker + startWorker + steps[3] + job(after) + stopWorker)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // unitValues returns the values of a setting in a unit file.
@@ -62,12 +63,13 @@ func terminalForUnits(t *testing.T) *terminal {
 		"http://fencerider@couchdb.internal:5984", harness.WithoutPassword(x.Couch),
 		"amqp://fencerider@rabbit.internal:5672", harness.WithoutPassword(x.AMQP),
 		"127.0.0.1:5984", harness.FreeAddr(t), "127.0.0.1:5672", harness.FreeAddr(t), "127.0.0.1:9464", harness.FreeAddr(t),
+		"127.0.0.1:5985", harness.FreeAddr(t), "127.0.0.1:5673", harness.FreeAddr(t), "sudo ", "",
 		"systemctl enable", "true",
 	)
 	require.NoError(t, os.MkdirAll(x.dir+"/deploy/systemd", 0o700))
 	require.NoError(t, os.MkdirAll(x.dir+"/etc/systemd/system", 0o700))
-	for _, file := range []string{"deploy/systemd/a.env.example", "deploy/systemd/worker@.service"} {
-		x.write(file, x.read(file))
+	for _, file := range []string{"a.env.example", "worker@.service", "queue-worker.env.example"} {
+		x.write("deploy/systemd/"+file, x.read("deploy/systemd/"+file))
 	}
 	harness.CreateOperatorKey(t, x.dir)
 	return x
@@ -76,7 +78,7 @@ func terminalForUnits(t *testing.T) *terminal {
 func (x *terminal) installUnits() {
 	x.T.Helper()
 	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").ends(0)
-	x.start(strings.Join(x.shown("docs/production.md", "systemd"), "")).ends(0, "was created")
+	x.start(strings.Join(x.shown("docs/production.md", "A worker of a fixed key"), "")).ends(0, "was created")
 }
 
 // TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
@@ -120,6 +122,42 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 	x.start("chmod 700 /run/fencerider/a").ends(0)
 	as(worker, "status").ends(3, "This user may not use the socket")
 	as(worker, "lease list").ends(3, "This user may not use the socket")
+}
+
+// startWorkerUnit does what systemd does for queue-worker@a.service.
+func (x *terminal) startWorkerUnit(user string) *script {
+	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "/usr/local/bin/fencerider", "./shared").
+		Replace(x.read("deploy/systemd/queue-worker@.service"))
+	return x.start("set -a\n" + strings.Join(unitValues(unit, "Environment"), "\n") +
+		"\n. " + unitValues(unit, "EnvironmentFile")[0] +
+		"\nexec setpriv --clear-groups --reuid " + user + " --regid " + user + " " + unitValues(unit, "ExecStart")[0])
+}
+
+func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	const page, user = "docs/production.md", "4002"
+	x := terminalForUnits(t)
+	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+	// The worker's user may be unable to read the checkout.
+	x.start(`chmod 755 .; install -m 755 bin/fencerider shared
+		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).ends(0)
+	typed := strings.NewReplacer(
+		"@$valkey", "@valkey.internal:6379", "@$couchdb", "@couchdb.internal:5984", "@$rabbitmq", "@rabbit.internal:5672",
+		"=15m", "=2s", "celery -A", "python3 -m celery -A", "sudo useradd --system worker-a", "", "$(id -u worker-a)", user,
+	)
+	shell := x.typed(page, "1. Name your servers", "6. Run a job")
+	steps := x.typed(page, "4. Write the settings and the policy", "systemd")
+	x.start(typed.Replace(shell+steps) + "fencerider init --env-file fencerider.env").ends(0)
+
+	x.startUnit().says("the unit is active")
+	worker := x.startWorkerUnit(user)
+	x.start(typed.Replace(shell) + "ship order-2 3").ends(0)
+
+	worker.says("exitcode 75")
+	x.stamped("order-2", `"count":1`)
+	command, _ := harness.TroubleshootingCommands(t, "systemd")
+	x.start(command("doctor")).ends(0, " 0 failed")
 }
 
 // startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.
