@@ -188,6 +188,7 @@ install_tools() {
   missing amqp-publish && want+=(amqp-tools)
   # Debian installs these packages for its own Python only.
   /usr/bin/python3 -c 'import aio_pika, pika, kombu, celery' 2>/dev/null || want+=(python3-aio-pika python3-pika python3-kombu python3-celery)
+  /usr/bin/python3 -c 'import requests' 2>/dev/null || want+=(python3-requests)
   /usr/bin/python3 -c 'import pip' 2>/dev/null || want+=(python3-pip)
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || want+=(postgresql)
   /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || want+=(python3-psycopg2)

@@ -1,12 +1,15 @@
 package manual
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
@@ -25,6 +28,27 @@ func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
 	x.stamped("invoice-order-1", `"fencing_token":1`)
 	x.stamped("invoice-order-2", `"fencing_token":2`)
 	assert.Equal(t, 1, strings.Count(followers.out.String(), "has billed order-1"), "the standby starts at the checkpoint")
+}
+
+func TestRelayOfAnOutboxRunsAsPrinted(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	events, blocks := x.announcements(), x.shown("docs/without-a-queue.md", "A relay of an outbox")
+	x.write("relay.yaml", blocks[0])
+	x.write("policy.yaml", x.examplePolicyWith(blocks[1]))
+	x.write("relay", `amqp-publish -u "$AMQP_URL" -e amq.topic -r $WORKER_QUEUE.done -b shipped
+		curl -sf $COUCHDB_URL/results/order-7 | sed 's/"sent":false/"sent":true/' | curl -sf -X PUT $COUCHDB_URL/results/order-7 -d @-`)
+	x.start(storingWorker + x.addresses() + "fencerider dev --policy policy.yaml -- ./worker")
+	x.send(`{"_id":"order-7","order_id":"order-7","sent":false}`)
+	x.stamped("order-7", `"sent":false`)
+
+	x.start(x.addresses() + "fencerider dev --target relay --policy relay.yaml -- sh -e relay").ends(0)
+	assert.Positive(t, harness.Token(harness.Next(t, "the event", events)))
+	x.stamped("order-7", `"sent":true`)
+
+	revision := x.Direct(http.MethodGet, "/order-7", "", http.StatusOK).JSON()["_rev"]
+	x.send(fmt.Sprintf(`{"_id":"order-7","_rev":%q,"order_id":"order-7","paid":true}`, revision))
+	x.stamped("order-7", `"paid":true`)
 }
 
 func TestPolicySuggestedUnderAFixedKeyRefusesTheLateWrite(t *testing.T) {

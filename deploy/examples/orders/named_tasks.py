@@ -1,4 +1,4 @@
-"""A Celery task that names its lease in its write, and is stopped when it loses that lease. Call it as ship.delay(order_id='order-7').
+"""A Celery task that names its lease in its write, and is stopped when it loses that lease. Call it as ship.delay('order-7').
 
     PYTHONPATH=../../../leaseclient/python fencerider dev --policy policy.yaml -- celery -A named_tasks worker
 """

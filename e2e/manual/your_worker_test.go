@@ -1,0 +1,117 @@
+package manual
+
+import (
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const pageOfYourWorker = "docs/queue-workers.md"
+
+// celeryCommand replaces the command celery, which not every package of Celery has.
+var celeryCommand = strings.NewReplacer("celery -A", "python3 -m celery -A")
+
+// saveApplication saves the page's application and its policy, with the queue and the database of this test.
+func (x *terminal) saveApplication() {
+	_, application, _ := strings.Cut(x.read(pageOfYourWorker), "```python\n")
+	application, _, _ = strings.Cut(application, "```")
+	application += "app.conf.update(task_default_queue='" + x.Queue + "', control_exchange='" + x.Queue + ".celery', worker_concurrency=2)\n"
+	names := strings.NewReplacer("'/results'", "'/"+x.DB+"'", "queue: celery", "queue: "+x.Queue)
+	x.write("tasks.py", names.Replace(application))
+	x.write("policy.yaml", names.Replace(x.typed(pageOfYourWorker, "A task without a key")))
+	x.T.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+}
+
+func TestTaskIsStoppedAsPrinted(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery, requests")
+	x := newTerminal(t)
+	x.saveApplication()
+	x.env = append(x.env, "PYTHONUNBUFFERED=1")
+	commands := x.shown(pageOfYourWorker, "Try it")
+
+	run := x.start(x.addresses() + celeryCommand.Replace(commands[0]) + "wait")
+	run.says("ships order-9")
+	leasetest.Eventually(t, "the task without a key has written", func() bool {
+		return strings.Contains(x.Direct(http.MethodGet, "/_all_docs", "", http.StatusOK).Body, `"report:`)
+	})
+
+	x.start(commands[1]).ends(0)
+	run.says("exitcode 75")
+	leasetest.Eventually(t, "the task runs again", func() bool { return strings.Count(run.out.String(), "ships order-9") == 2 })
+	x.Direct(http.MethodGet, "/order-9", "", http.StatusNotFound)
+
+	x.write("producer.py", "from tasks import ship; ship.delay('order-7'); ship.delay(order_id='order-7')")
+	x.start(x.addresses() + "PYTHONPATH=leaseclient/python python3 producer.py").ends(0)
+	x.stamped("order-7", `"_rev":"2-`)
+	assert.NotContains(t, run.out.String(), "REFUSED")
+}
+
+// examplePolicyWith returns the example's policy with another part for CouchDB.
+func (x *terminal) examplePolicyWith(couch string) string {
+	jobs, _, _ := strings.Cut(x.read(examplePolicy), "couch:")
+	return jobs + strings.TrimSpace(couch)
+}
+
+// codeOfRow returns the first code in the second column of the row that begins with a text.
+func (x *terminal) codeOfRow(page, start string) string {
+	x.T.Helper()
+	row := regexp.MustCompile(`(?m)^\| ` + start + ".*? \\| `(.*?)`").FindStringSubmatch(x.read(page))
+	require.NotNil(x.T, row, "%s has no row %q", page, start)
+	return row[1]
+}
+
+// runOneJob runs a worker that executes a script for one job. Every request of the script must succeed.
+func (x *terminal) runOneJob(policy, job, script string) {
+	x.T.Helper()
+	x.write("policy.yaml", policy)
+	x.write("job", "cat\n"+script+"\necho the job is done")
+	x.write("worker", `exec amqp-consume -u "$AMQP_URL" -q jobs -c 1 -- sh -e job`)
+	x.send(job)
+	x.start(x.addresses()+"fencerider dev --policy policy.yaml -- sh worker").ends(0, "the job is done")
+}
+
+func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
+	t.Parallel()
+	const job, storeOrder = `{"order_id":7}`, `curl -sf -X PUT $COUCHDB_URL/results/a -d '{"order_id":7}'`
+
+	for row, id := range map[string]string{"the key is the document": "7", "the id of order 7": "order:7"} {
+		t.Run(row, func(t *testing.T) {
+			t.Parallel()
+			x := newTerminal(t)
+			policy := x.examplePolicyWith(x.codeOfRow(pageOfYourWorker, row))
+
+			x.runOneJob(policy, job, "curl -sf -X PUT -d {} $COUCHDB_URL/results/"+id)
+
+			x.stamped(id, id)
+		})
+	}
+
+	t.Run("result backend", func(t *testing.T) {
+		t.Parallel()
+		x, backend := newTerminal(t), harness.NewWorld(t)
+		policy := x.examplePolicyWith(x.codeOfRow(pageOfYourWorker, "another database"))
+
+		x.runOneJob(policy, job, storeOrder+"; curl -sf -X PUT -d {} $COUCHDB_URL/"+backend.DB+"/celery-task-meta-1")
+
+		x.stamped("a", "order_id")
+		backend.Direct(http.MethodGet, "/celery-task-meta-1", "", http.StatusOK)
+	})
+
+	t.Run("NestJS", func(t *testing.T) {
+		t.Parallel()
+		x := newTerminal(t)
+		policy := strings.Replace(x.read(examplePolicy), "key: order_id", x.codeOfRow(pageOfYourWorker, "NestJS"), 1)
+
+		x.runOneJob(policy, `{"pattern":"ship","data":`+job+`,"id":"1"}`, storeOrder)
+
+		x.stamped("a", "order_id")
+	})
+}
