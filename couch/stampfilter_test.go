@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"reflect"
 	"strings"
 	"testing"
@@ -50,12 +51,38 @@ func TestStampsAreTakenOutOfARunningText(t *testing.T) {
 	}
 }
 
+// requireFilteredAsByteByByte checks that the copying of whole strings changes no result.
+func requireFilteredAsByteByByte(t *testing.T, text string) {
+	t.Helper()
+	slow := &stampFilter{key: []byte(`"fence"`)}
+	for _, c := range []byte(text) {
+		slow.take(c)
+	}
+	slow.release()
+	inHalves := io.MultiReader(strings.NewReader(text[:len(text)/2]), strings.NewReader(text[len(text)/2:]))
+	require.Equal(t, slow.out.String(), hidden(t, inHalves), "%q", text)
+}
+
+func TestStringsAreFilteredAsByteByByte(t *testing.T) {
+	t.Parallel()
+	r := rand.New(rand.NewPCG(1, 2))
+	pieces := []string{`{`, `}`, `[`, `]`, `,`, `:`, ` `, `"`, `\`, `text`, `"a":"\"\\\n"`, `"fence":`, `{"fence":` + stampText(5, 1, "c")}
+	for range 2_000 {
+		text := "{"
+		for range r.IntN(20) {
+			text += pieces[r.IntN(len(pieces))]
+		}
+		requireFilteredAsByteByByte(t, text)
+	}
+}
+
 // FuzzHideStamps checks that the filter removes only stamps.
 func FuzzHideStamps(f *testing.F) {
 	for _, s := range []string{`{"a":[1,{"b":"\\"}],"fence":1}`, `{"fence":{"x":{}},"":[]}`, `[{"fence":[]},"fence",{"fence":"{"}]`, "{ \"fence\" :\n{ } ,\"c\":1}"} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
+		requireFilteredAsByteByByte(t, string(in))
 		var want any
 		if json.Unmarshal(in, &want) != nil {
 			return
