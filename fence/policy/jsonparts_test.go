@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 )
@@ -59,4 +60,34 @@ func FuzzPartsOfJSON(f *testing.F) {
 	}
 	f.Add([]byte(`{"a\`))
 	f.Fuzz(requirePartsOfDecoder)
+}
+
+// requireValidityOfDecoder compares the validation of a message and of a document with that of encoding/json.
+func requireValidityOfDecoder(t *testing.T, text []byte) {
+	require.Equal(t, json.Valid(text), validJSON(text), "%.200q", text)
+	document := payload{raw: text}
+	document.check()
+	require.Equal(t, json.Valid(text) && utf8.Valid(text), document.valid, "%.200q", text)
+}
+
+func TestValidityIsThatOfADecoder(t *testing.T) {
+	for _, depth := range []int{4096, 4097, 10_000, 10_001} {
+		requireValidityOfDecoder(t, []byte(strings.Repeat("[", depth)+strings.Repeat("]", depth)))
+	}
+	requireValidityOfDecoder(t, []byte(strings.Repeat("1", 5000)))
+
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 2_000 {
+		text := []byte(trickyJSON(r, 3))
+		requireValidityOfDecoder(t, text)
+		text[r.IntN(len(text))] = byte(r.Uint32())
+		requireValidityOfDecoder(t, text)
+	}
+}
+
+func FuzzValidityOfJSON(f *testing.F) {
+	for _, text := range []string{``, `{"a":[1e999,-0.1,true]}`, `"\ud800"`, `"\ud83d\ude00"`, "\"\xff\"", "\u00a0{}", "{}\x00"} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(requireValidityOfDecoder)
 }
