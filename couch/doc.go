@@ -89,7 +89,7 @@
 //   - Responses from the sidecar itself lack Server, X-Couch-Request-ID and X-CouchDB-Body-Time.
 //   - COPY writes attachments again, which changes their revpos, and refuses an illegal destination id.
 //   - The winner that a write must extend is the one before the request, for every row of a _bulk_docs, or the one
-//     that the worker has read within 10 s.
+//     that the worker has read within 10 s, if the database has one replica.
 //   - In a partitioned database, a request with an illegal id and a second fault can be refused for either.
 //   - Under acquire: on_write, a _bulk_docs waits for other holders for one write timeout in total. Acquiring the
 //     free leases and writing each have that time again, and once more for every 1,000 targets.

@@ -21,7 +21,8 @@ func TestReadCacheSavesTheReadOfAnUpdate(t *testing.T) {
 		f()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return slices.Clone(c.requests[before:])
+		// The shards are asked for by time, not for each write.
+		return slices.DeleteFunc(slices.Clone(c.requests[before:]), func(r string) bool { return strings.HasSuffix(r, "/_shards") })
 	}
 	s.must(s.via("GET", "/doc", ""), 200)
 	if got := asked(func() { rev = s.must(s.via("PUT", "/doc", `{"n":2,"_rev":"`+rev+`"}`), 201).member("rev") }); len(got) != 1 {

@@ -187,7 +187,7 @@ func TestBulkOfPlainDocumentsNeedsNoOtherRead(t *testing.T) {
 func TestBulkIsCheckedAgainstALeafThatArrivesAfterTheListOfLeaves(t *testing.T) {
 	t.Parallel()
 	r := newBulkReader(t, false, func(s *setup, endpoint string, _ *http.Response) {
-		if endpoint == "_shards" {
+		if endpoint == "_revs_diff" {
 			// CouchDB would let the worker extend each of the losing leaves, in whichever order it lists them.
 			s.leaf("p:plain0", "1-"+hashOf("f"), "", false, stampText(6, 1, "later"))
 			s.leaf("p:plain1", "2-"+hashOf("1"), "1-"+hashOf("0"), false, stampText(6, 1, "later"))
@@ -200,7 +200,7 @@ func TestBulkIsCheckedAgainstALeafThatArrivesAfterTheListOfLeaves(t *testing.T) 
 func TestBulkOfAUserWhoMayNotReadIsNotAccepted(t *testing.T) {
 	t.Parallel()
 	// The user loses the permission before each of the reads in turn.
-	for _, after := range []string{"", "_revs_diff", "_shards"} {
+	for _, after := range []string{"", "_shards", "_revs_diff"} {
 		expel := func(s *setup) {
 			s.must(s.do("PUT", s.direct+"/"+s.db+"/_security", `{"members":{"roles":["other"]}}`, nil), 200)
 		}

@@ -27,6 +27,8 @@ func (d *differ) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Server", d.server)
 	w.Header().Set("Content-Type", "application/json")
 	switch {
+	case strings.HasSuffix(r.URL.Path, "/_shards"):
+		_, _ = w.Write([]byte(`{"shards":{"0-f":["a"]}}`))
 	case strings.HasSuffix(r.URL.Path, "/_revs_diff"):
 		w.WriteHeader(d.code)
 		_, _ = w.Write([]byte(d.diff))

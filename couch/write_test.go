@@ -55,7 +55,12 @@ func TestCreationCostsAtMostTwoRequests(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	var requests atomic.Int32
-	d.before = func(*http.Request) *http.Response { requests.Add(1); return nil }
+	d.before = func(r *http.Request) *http.Response {
+		if !strings.HasSuffix(r.URL.Path, "/_shards") { // asked by time, not for each write
+			requests.Add(1)
+		}
+		return nil
+	}
 	costs := func(want int32, method, path, body string, header ...string) string {
 		t.Helper()
 		requests.Store(0)

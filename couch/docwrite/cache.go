@@ -15,7 +15,8 @@ import (
 const (
 	// maxCached bounds the entries of the cache.
 	maxCached = 4096
-	// freshFor is how long the cache assumes that a revision which CouchDB has returned is still the winner.
+	// freshFor is how long the cache assumes that a revision which CouchDB has returned is still the winner, and
+	// that a database keeps its number of replicas.
 	freshFor = 10 * time.Second
 	// missingFor is how long the cache trusts that a document has never been written.
 	missingFor = 2 * time.Second
@@ -32,8 +33,9 @@ type Cache struct {
 	entries map[cacheKey]cacheEntry
 }
 
-// cacheKey has three forms. With user and database, the entry says that the user may use the database. With only the
-// user, the entry has the user's role. With all fields, the entry has the winner of a document.
+// cacheKey has four forms. With user and database, the entry says that the user may use the database. With only the
+// user, the entry has the user's role. With all fields, the entry has the winner of a document. With only the
+// database, the entry says whether the database has one replica.
 type cacheKey struct {
 	user         [sha256.Size]byte
 	database, id string
@@ -42,9 +44,10 @@ type cacheKey struct {
 
 // cacheEntry is one result of CouchDB, with the boot time at which it expires.
 type cacheEntry struct {
-	writer bool
-	winner *Document
-	until  time.Duration
+	writer     bool
+	oneReplica bool
+	winner     *Document
+	until      time.Duration
 }
 
 // NewCache returns an empty cache.
@@ -109,8 +112,8 @@ func (c *Cache) Admitted(database string, login http.Header) bool {
 }
 
 // Shown caches the winner that a worker has just read, or the fact that the document has never been written. The
-// worker's next write of the document then needs no read: CouchDB has checked the worker's access, and refuses the
-// write if the winner has changed.
+// worker's next write of the document then needs no read: CouchDB has checked the worker's access, and a single replica
+// refuses the write if the winner has changed.
 func (c *Cache) Shown(database, id string, stampPath policy.StampPath, login http.Header, winner Document) {
 	keep := freshFor
 	if !winner.Exists {

@@ -91,6 +91,13 @@ func (w *Writer) queryCoalesced(group []*winnerQuery) {
 	for i, q := range group {
 		ids[i] = q.ID
 	}
+	if !w.Client.HasOneReplica(ctx, w.Cache, first.Database, first.Login) {
+		neverWritten, _ := w.Client.readByQuorum(ctx, w.Cache, first.Database, ids, "", first.Login)
+		for _, q := range group {
+			q.winner = neverWritten[q.ID]
+		}
+		return
+	}
 	found, _ := w.Client.leafRevisions(ctx, first.Database, ids, first.Login)
 	for _, q := range group {
 		if revs, known := found[q.ID]; known && len(revs) == 0 {

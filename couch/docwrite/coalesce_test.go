@@ -32,6 +32,9 @@ type revsDiffServer struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (l *revsDiffServer) RoundTrip(r *http.Request) (*http.Response, error) {
+	if strings.HasSuffix(r.URL.Path, "/_shards") {
+		return shardsOn("a"), nil
+	}
 	if r.Method == http.MethodGet {
 		time.Sleep(time.Millisecond) // virtual time
 		return couchtest.Reply(http.StatusOK, json.RawMessage(`[{"ok":{"_rev":"1-`+r.URL.Path[strings.LastIndex(r.URL.Path, "/")+1:]+`"}}]`)), nil
@@ -148,8 +151,8 @@ func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, ca
 
 func TestQuestionsWaitForTheOneBeforeThemFor50ms(t *testing.T) {
 	for pause, want := range map[time.Duration][2]string{
-		50*time.Millisecond - 1: {"GET a", "POST _revs_diff, GET old"},
-		50 * time.Millisecond:   {"GET a, POST _revs_diff, GET old", ""},
+		50*time.Millisecond - 1: {"GET a", "GET _shards, POST _revs_diff, GET old"},
+		50 * time.Millisecond:   {"GET a, GET _shards, POST _revs_diff, GET old", ""},
 	} {
 		inScene(t, func(t *testing.T, s *scene) {
 			s.stored("old")

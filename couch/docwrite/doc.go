@@ -100,16 +100,38 @@
 // _revs_diff lists the leaves of all documents, and so finds those that have never been written. If ten or more have a
 // single leaf, _bulk_get reads these. _all_docs reads the others, at four times the cost. A tombstone is read by itself.
 //
-// _bulk_get is used only if each shard of the database is on one node. In a cluster, _all_docs repairs a replica that
-// lags before the write reaches it. Without that repair the write could miss its quorum.
+// In a cluster, _all_docs reads all documents. Those of a system database are read one by one there.
 //
 // A worker's own write never replaces the read before its next one. Replication may have brought another winner in
 // between, and CouchDB would extend the losing leaf.
 //
+// # Which answers of a cluster count
+//
+// A replica that is catching up takes a write whose revision the others have replaced, and that write can win. So each
+// write follows a read from a quorum. That read shows every write that has got 201, while a quorum is reachable.
+//
+//	request                     answered by       why it can be trusted
+//	GET of a document, also     a quorum          CouchDB merges the replies. Settlement, COPY and the
+//	with rev or open_revs                         installation of the guard read this way, too.
+//	_all_docs with keys         a quorum          CouchDB reads each key as for a GET.
+//	PUT, _bulk_docs             a quorum, or 202  After 202 or 409 the leaves are read.
+//	_revs_diff                  one replica       Its list counts only if there is no other replica.
+//	_bulk_get                   a quorum          It repairs no replica, and is not sent to a cluster.
+//	the worker's earlier read   a quorum, then    In a cluster it never replaces the read before a write.
+//	_all_docs with a range      one replica       relock and settlement read a listed document again.
+//	_shards                     one node          Each node has the whole map, and routes requests by it.
+//	_session, _up, GET /db      one node          They decide nothing about a stored document.
+//
+// _shards is asked once in 10 s for a database. Without an answer, the database counts as a cluster's. Limits:
+//
+//   - A database that gets further replicas, or is created again with more, counts as a single one for up to 10 s.
+//   - CouchDB has no listing by quorum. relock can miss a document, and settlement a new validation function.
+//   - A node that does not know a new database yet makes a settler quarantine its write.
+//
 // # Whose permissions apply
 //
 // CouchDB is asked with the worker's own login before a write is accepted. The write is sent and settled with that
-// login as long as this process lives and CouchDB accepts it. The log never sees a login. The worker's own read
+// login as long as this process lives and CouchDB accepts it. The log never sees a login. With one replica, the worker's own read
 // replaces that check: for 10 s if it has returned the winner, and for 2 s if the document was missing. A document
 // whose id the sidecar has chosen needs no check if CouchDB has let the worker use the database within 10 s.
 //

@@ -22,6 +22,10 @@
 //   - A cluster may serve a read from one replica that has missed a write. So before an entry is used to validate a
 //     token, it is written again unchanged, which fails if most replicas have a later revision. If there is no entry, a
 //     probe document is written to the same nodes, and the entry is read again. A server with one replica is only read.
+//   - A listing comes from one replica. Listed entries are written again, and the reservations of all shards are read from
+//     a quorum if one is listed. An entry that the listing lacks still refuses an old token at its registration, but does not
+//     raise a first reservation. So recover, upgrade and a new namespace of an old name need replicas that have caught up.
+//   - The counts of the database come from one replica, too. They only start a comparison with the lease store.
 //   - On a server with one replica, concurrent lookups share a request that begins after all of their calls.
 //   - Two writers of a cluster can both be told that they have succeeded. So the entry is read again after each write
 //     to a cluster.

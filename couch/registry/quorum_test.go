@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/couch/registry"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // lagging is a cluster whose reads come from a copy that has missed the latest writes. The
@@ -181,4 +182,21 @@ func TestWriteInAClusterIsReadAgain(t *testing.T) {
 	c = open(t)
 	l.written = func() { c.do(http.MethodPost, "/_bulk_docs", rival) }
 	refused(t, l.cluster(c).Register(t.Context(), id, 5, "lease_a", "request_a"))
+}
+
+func TestCeilingsOfAClusterComeFromAQuorum(t *testing.T) {
+	c, l := open(t), &lagging{}
+	shard := func(n int) leaseclient.Shard { return leaseclient.Shard{Number: n, Of: 4} }
+	require.NoError(t, c.Reserve(t.Context(), shard(0), raise))
+	_, listing := c.do(http.MethodGet, "/_all_docs?include_docs=true", nil)
+	l.old, l.misses = map[string][]byte{"/_all_docs": listing}, 1
+	require.NoError(t, c.Reserve(t.Context(), shard(0), raise))
+	require.NoError(t, c.Reserve(t.Context(), shard(3), raise))
+	code, _ := c.do(http.MethodPost, "/_bulk_docs", []byte(`{"docs":[{"_id":"ns~reserved:1-of-4","_deleted":true}]}`))
+	require.Equal(t, http.StatusCreated, code)
+
+	ceilings, err := l.cluster(c).Ceilings(t.Context())
+
+	require.NoError(t, err)
+	assert.Equal(t, map[leaseclient.Shard]uint64{shard(0): 20, shard(3): 10}, ceilings)
 }

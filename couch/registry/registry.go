@@ -25,6 +25,8 @@ const (
 	// attempts bounds how often an entry is read again because somebody else has
 	// changed it.
 	attempts = 16
+	// maxShards is the most shards that a namespace has, and reservationsPerRead how many of them one request reads.
+	maxShards, reservationsPerRead = 4096, 256
 )
 
 // Options configure a [Registry].

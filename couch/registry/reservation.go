@@ -3,7 +3,9 @@ package registry
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 
 	"github.com/go-kivik/kivik/v4"
 
@@ -75,16 +77,43 @@ func (r *Registry) Reserve(
 	return r.reservationOf(shard).change(ctx, next)
 }
 
-// Ceilings implements [leaseclient.Reserver].
+// Ceilings implements [leaseclient.Reserver]. The listing of a cluster may lag, so it only tells the number of shards.
+// The reservations of all those shards are then read by their ids, from a quorum.
 func (r *Registry) Ceilings(ctx context.Context) (map[leaseclient.Shard]uint64, error) {
+	ceilings, err := r.readCeilings(ctx, kivik.Param("startkey", r.reservedPrefix()), kivik.Param("endkey", r.reservedPrefix()+"\ufff0"))
+	if err != nil || r.copies.Load() == 1 {
+		return ceilings, err
+	}
+	var ids []string
+	seen := make(map[int]bool)
+	for listed := range ceilings {
+		for n := 0; n < min(listed.Of, maxShards) && !seen[listed.Of]; n++ {
+			ids = append(ids, r.reservedID(leaseclient.Shard{Number: n, Of: listed.Of}))
+		}
+		seen[listed.Of] = true
+	}
+	for keys := range slices.Chunk(ids, reservationsPerRead) {
+		current, err := r.readCeilings(ctx, kivik.Param("keys", keys))
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(ceilings, current)
+	}
+	return ceilings, nil
+}
+
+// readCeilings returns the ceilings of the reservations that some options of _all_docs select.
+func (r *Registry) readCeilings(ctx context.Context, which ...kivik.Option) (map[leaseclient.Shard]uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
-	rows := r.client.DB(r.opts.Database).AllDocs(ctx, kivik.Params(map[string]any{
-		"include_docs": true, "conflicts": true, "startkey": r.reservedPrefix(), "endkey": r.reservedPrefix() + "\ufff0",
-	}))
+	rows := r.client.DB(r.opts.Database).AllDocs(ctx, append(which, kivik.IncludeDocs(), kivik.Param("conflicts", true))...)
 	defer func() { _ = rows.Close() }()
 	ceilings := make(map[leaseclient.Shard]uint64)
 	for rows.Next() {
+		var value struct{ Deleted bool }
+		if id, _ := rows.ID(); id == "" || rows.ScanValue(&value) == nil && value.Deleted {
+			continue // the shard has no reservation
+		}
 		var d reservation
 		if err := rows.ScanDoc(&d); err != nil {
 			return nil, fmt.Errorf("read the registry: %w", err)

@@ -72,8 +72,8 @@
   test: TestWinnerQueriesAreSharedWithinALogin
 - rule: a bulk in a cluster is read with the repair of replicas
   file: couch/docwrite/readmany.go
-  from: 'len(nodes) != 1'
-  to: 'len(nodes) == 0'
+  from: 'return replicas == 1'
+  to: 'return replicas >= 1'
   package: couch
   test: TestBulkGetsTheSameVerdictsFromEitherRead
 - rule: a bulk is not checked against one of several leaves
@@ -88,3 +88,33 @@
   to: 'database == ""'
   package: couch
   test: TestBulkInASystemDatabaseIsReadWithAllDocs
+- rule: a worker's read does not count in a cluster
+  file: couch/docwrite/write.go
+  from: 'justRead && w.Client.HasOneReplica(ctx, w.Cache, x.Database, x.Login)'
+  to: 'justRead'
+  package: couch
+  test: TestLaggingReplicaGetsNoWriteOfAnOldRevision
+- rule: relock does not trust the listing of a cluster
+  file: couch/restamp.go
+  from: 'm.up.HasOneReplica(ctx, m.writer.Cache, database, m.header)'
+  to: 'true'
+  package: couch
+  test: TestLaggingReplicaGetsNoWriteOfAnOldRevision
+- rule: a shared lookup in a cluster asks a quorum
+  file: couch/docwrite/coalesce.go
+  from: '!w.Client.HasOneReplica(ctx, w.Cache, first.Database, first.Login)'
+  to: 'false'
+  package: couch/docwrite
+  test: TestSharedLookupInAClusterAsksAQuorum
+- rule: the validation functions of a cluster are read from a quorum
+  file: couch/docwrite/permissions.go
+  from: 'if mayLag {'
+  to: 'if mayLag && false {'
+  package: couch/docwrite
+  test: TestValidationFunctionsOfAClusterAreReadFromAQuorum
+- rule: the reservations of a cluster are read from a quorum
+  file: couch/registry/reservation.go
+  from: 'r.copies.Load() == 1'
+  to: 'true'
+  package: couch/registry
+  test: TestCeilingsOfAClusterComeFromAQuorum

@@ -1,0 +1,94 @@
+package docwrite
+
+import (
+	"encoding/json"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/couch/couchtest"
+)
+
+// shardsOn is the response to _shards for a database on some nodes.
+func shardsOn(nodes ...string) *http.Response {
+	return couchtest.Reply(http.StatusOK, map[string]map[string][]string{"shards": {"0-f": nodes}})
+}
+
+// asCluster gives the scene's database three replicas, and fixed responses to some calls.
+func (s *scene) asCluster(responses map[string]string) {
+	s.before = func(call string, _ []byte) *http.Response {
+		if call == "GET _shards" {
+			return shardsOn("a", "b", "c")
+		}
+		if body, found := responses[call]; found {
+			return couchtest.Reply(http.StatusOK, json.RawMessage(body))
+		}
+		return nil
+	}
+}
+
+func TestReplicasAreCountedOnceIn10s(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		hasOne := func(database string, response *http.Response) bool {
+			s.before = func(string, []byte) *http.Response { return response }
+			return s.writer.Client.HasOneReplica(t.Context(), s.writer.Cache, database, login("bob"))
+		}
+		assert.False(t, hasOne("db", couchtest.Error(404, "not_found", "Database does not exist.")))
+		assert.False(t, hasOne("db", couchtest.Error(403, "forbidden", "no")))
+		assert.True(t, hasOne("db", shardsOn("a")), "a failure is not remembered")
+		assert.False(t, hasOne("other", shardsOn("a", "b")))
+
+		s.asked()
+		time.Sleep(10 * time.Second) // virtual time
+		assert.True(t, hasOne("db", nil))
+		assert.False(t, hasOne("other", nil))
+		assert.Empty(t, s.asked())
+
+		time.Sleep(time.Millisecond) // virtual time
+		assert.False(t, hasOne("db", shardsOn("a", "b", "c")), "the database has grown, or was created again")
+	})
+}
+
+func TestSharedLookupInAClusterAsksAQuorum(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		s.asCluster(map[string]string{
+			"POST _all_docs": `{"rows":[{"key":"new","error":"not_found"},{"key":"missed","id":"missed","value":{"rev":"1-a"}}]}`,
+		})
+		group := []*winnerQuery{{Write: bobs("new", "", `{}`), ctx: t.Context()}, {Write: bobs("missed", "", `{}`), ctx: t.Context()}}
+
+		s.writer.queryCoalesced(group)
+
+		assert.Equal(t, &Document{}, group[0].winner)
+		assert.Nil(t, group[1].winner)
+		assert.Equal(t, "GET _shards, POST _all_docs", s.asked())
+	})
+}
+
+func TestSystemDatabaseOfAClusterIsReadOneByOne(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		s.asCluster(nil)
+
+		found, err := s.writer.Client.FetchWinners(t.Context(), s.writer.Cache, "_users", []string{"a"}, "fence", login("bob"))
+
+		require.NoError(t, err)
+		assert.Empty(t, found)
+		assert.Equal(t, "GET _shards", s.asked())
+	})
+}
+
+func TestValidationFunctionsOfAClusterAreReadFromAQuorum(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		s.asCluster(map[string]string{
+			"GET _all_docs": `{"rows":[{"id":"_design/changed","doc":{}},{"id":"_design/deleted","doc":{"validate_doc_update":"?"}}]}`,
+			"GET changed":   `{"validate_doc_update":"function (doc, stored, user) { user.name }"}`,
+		})
+
+		v, err := s.writer.Client.Validation(t.Context(), "db", login("bob"))
+
+		require.NoError(t, err)
+		assert.Equal(t, []string{"_design/changed", "_design/deleted"}, v.ByUser)
+	})
+}
