@@ -11,6 +11,7 @@
 //
 //  1. handler.go: ServeHTTP parses the request with couch/request and calls write.
 //  2. write.go: single has prepare read the document. decide asks fence/policy which lease the write needs, and finds that lease.
+//     marks.go: the write waits for the earlier messages of its lease that were published without a confirm.
 //  3. docwrite/write.go: Do has Ask read the stored document with the worker's login, unless the cache has it, and check that
 //     the stored document allows the write. Accept creates the commit and calls the gate.
 //  4. fence/begin.go: Begin puts the write into the queue of its lock. fence/groupcommit.go: lead asks the lease store for all

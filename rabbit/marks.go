@@ -14,8 +14,8 @@ import (
 // markCheck is the interval at which a waiting document checks whether it must still wait.
 const markCheck = 50 * time.Millisecond
 
-// unconfirmedMessage is a publish without a confirm that the client reader has read.
-type unconfirmedMessage struct {
+// fireAndForget is a publish without a confirm that the client reader has read.
+type fireAndForget struct {
 	publish *settle.Message
 	// decided is closed when the message is accepted or refused.
 	decided chan struct{}
@@ -59,10 +59,10 @@ type markWait struct {
 	status shownWait
 }
 
-// AwaitUnconfirmed returns when the messages that were sent without confirms, and that may need one of the leases, are
+// AwaitFireAndForget returns when the messages that were sent without confirms, and that may need one of the leases, are
 // decided. A lease without an id is one that the caller acquires afterwards. The wait for a lease ends when that lease is
 // lost, since the gate then refuses it. waited reports whether the wait took noticeable time. The error is that of ctx.
-func (s *Server) AwaitUnconfirmed(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
+func (s *Server) AwaitFireAndForget(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
 	w := &markWait{opts: &s.opts, leases: slices.Clone(leases)}
 	defer w.end()
 	barriers := make(map[*conn]*barrier)
@@ -148,35 +148,4 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 func (c *conn) mayHideMessageOf(ref leaseclient.Ref) bool {
 	readsOn := !c.batches.isFull() && !c.account.Waits()
 	return c.mayUse(ref) && (readsOn || c.intake.omitsConfirms.Load())
-}
-
-// addMarkBarrier sets a barrier that is passed when the bytes before it are read. It returns nil if the connection can have no
-// publish without a confirm.
-func (in *intake) addMarkBarrier() *barrier {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if len(in.plain) == 0 && len(in.unconfirmed) == 0 {
-		return nil
-	}
-	// A reader that stands still would collect a barrier for each request. The latest barrier can move, unless the reader
-	// is placing it.
-	if n := len(in.asked); n > in.placing && in.asked[n-1].forMark {
-		in.asked[n-1].bytes = in.boundOfSent()
-		return in.asked[n-1]
-	}
-	return in.ask(&barrier{forMark: true})
-}
-
-// undecidedMessages returns the publishes without a confirm that were read, and are not decided.
-func (in *intake) undecidedMessages() []*unconfirmedMessage {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return slices.Clone(in.unconfirmed)
-}
-
-// holdsUpMark reports whether a document may wait for the connection's unread bytes.
-func (in *intake) holdsUpMark() bool {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	return slices.ContainsFunc(in.asked, func(m *barrier) bool { return m.forMark })
 }

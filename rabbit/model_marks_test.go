@@ -15,7 +15,7 @@ const outageCode = leaseclient.CodeRateLimited
 func (w *world) storeFails(commits []leaseclient.Commit) bool {
 	other := func(cm leaseclient.Commit) bool {
 		if _, m, err := settle.DecodeEffect(cm.Effect); err == nil {
-			return w.letterBy(m.RoutingKey).unconfirmed == nil
+			return w.letterBy(m.RoutingKey).fireAndForget == nil
 		}
 		return cm.Target != "connection "+w.l.presence.name()
 	}
@@ -40,7 +40,7 @@ func (w *world) checkRefusal(v fence.WriteResult) {
 
 // checkUndecided fails if a document could have passed a message that is in a Begin.
 func (w *world) checkUndecided(l *letter) {
-	if l.unconfirmed != nil && !slices.Contains(w.l.intake.undecidedMessages(), l.unconfirmed) {
+	if l.fireAndForget != nil && !slices.Contains(w.l.intake.undecidedMessages(), l.fireAndForget) {
 		w.fail("a document may have overtaken %s", l)
 	}
 }

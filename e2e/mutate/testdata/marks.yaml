@@ -1,5 +1,5 @@
 - rule: a message without a confirm is given up only together with its lease
-  file: rabbit/unconfirmed.go
+  file: rabbit/fireandforget.go
   from: "canBeSent && !l.opts.Jobs.GiveUp(adm.ref)"
   to: "canBeSent && adm.ref.LeaseID == \"\""
   package: rabbit

@@ -2,12 +2,10 @@ package rabbit
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/rabbit/session"
-	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // A worker takes a message without a confirm as sent, and may record that in a document, the mark. A later run that finds
@@ -26,7 +24,7 @@ func isPlain(ch *session.Channel) bool {
 }
 
 // lacksConfirm reports whether a command is a publish that must not be refused for a temporary reason.
-func (cmd command) lacksConfirm() bool { return cmd.unconfirmed != nil }
+func (cmd command) lacksConfirm() bool { return cmd.fireAndForget != nil }
 
 // endsByItself reports whether the refusal of a Begin is temporary. A full quarantine needs an operator, and so do commits that
 // are too many for an empty log. lease_conflict means that the lease has ended.
@@ -48,31 +46,6 @@ func (l *loop) waitsWithLease(b *batch, g *group) bool {
 	return canBeSent && !l.opts.Jobs.GiveUp(adm.ref)
 }
 
-// awaitAdmission is [loop.awaitBegin], which it repeats for a message without a confirm until that message is accepted, is
-// refused for good, or has lost its lease.
-func (l *loop) awaitAdmission(b *batch, g *group) {
-	if g.withdrawn && slices.ContainsFunc(b.commands, command.lacksConfirm) {
-		l.awaitUnblocked() // an alarm may have begun while an earlier message of the batch was waiting
-	}
-	if l.awaitBegin(b, g); !l.waitsWithLease(b, g) {
-		return
-	}
-	var status shownWait
-	status.show(l.opts.Jobs, awaitedStore)
-	defer status.hide()
-	for again := true; again; again = l.waitsWithLease(b, g) {
-		l.makeRoom(b, g)
-		g.reset(b)
-		for _, i := range g.pending() {
-			b.admissions[i].commit.Once = false // the store may have seen the commit
-		}
-		l.awaitWithin(retryPause, func() bool { return false })
-		l.awaitUnblocked()
-		b.deadline = l.host.now().Add(l.opts.Timeout)
-		l.awaitBegin(b, g)
-	}
-}
-
 // mayBorrowLater reports whether a message has failed to borrow its lease for a temporary reason.
 func (a *admission) mayBorrowLater() bool {
 	return a.err != nil && a.decision.Borrows() && leaseclient.CodeOf(a.err).Info().Retryable
@@ -88,47 +61,4 @@ func (l *loop) borrowsAgain(cmd command, adm *admission) bool {
 	l.borrowWait.show(l.opts.Jobs, awaitedStore)
 	l.awaitWithin(retryPause, func() bool { return false })
 	return isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
-}
-
-// noteUnconfirmed follows the modes of the channels, and lists the publishes without a confirm. in.mu must be held.
-func (in *intake) noteUnconfirmed(read []command) {
-	for i, cmd := range read {
-		switch cmd.method {
-		case wire.ChannelOpen:
-			if in.plain == nil {
-				in.plain = make(map[uint16]bool)
-			}
-			in.plain[cmd.channel] = true
-		case wire.ConfirmSelect, wire.TxSelect, wire.ChannelClose, wire.ChannelCloseOK:
-			delete(in.plain, cmd.channel)
-		case wire.BasicPublish:
-			if in.plain[cmd.channel] {
-				read[i].unconfirmed = &unconfirmedMessage{publish: cmd.publish, decided: make(chan struct{})}
-				in.unconfirmed = append(in.unconfirmed, read[i].unconfirmed)
-			}
-		}
-	}
-}
-
-// noteOmittedConfirms records whether a batch has a publish without a confirm that is not known to pass without a lease.
-func (in *intake) noteOmittedConfirms(b *batch) {
-	for i := range b.admissions {
-		if adm := &b.admissions[i]; b.commands[i].unconfirmed != nil && (!adm.free || adm.uncounted != "") {
-			in.omitsConfirms.Store(true)
-			return
-		}
-	}
-}
-
-// noteDecided ends the wait for a publish without a confirm. m may be nil.
-func (in *intake) noteDecided(m *unconfirmedMessage) {
-	if m == nil {
-		return
-	}
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	close(m.decided)
-	i := slices.Index(in.unconfirmed, m) // usually zero
-	in.unconfirmed[i] = in.unconfirmed[0]
-	in.unconfirmed[0], in.unconfirmed = nil, in.unconfirmed[1:]
 }

@@ -62,7 +62,7 @@ func (o *outage) holdsMessages(frames ...[]byte) {
 func (o *outage) holdsDocument(target string) bool {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
-	_, err := o.server.AwaitUnconfirmed(ended, []leaseclient.Ref{fencetest.Ref(target, 1)})
+	_, err := o.server.AwaitFireAndForget(ended, []leaseclient.Ref{fencetest.Ref(target, 1)})
 	return err != nil
 }
 
@@ -71,7 +71,7 @@ func (o *outage) passesDocument(target string) {
 	o.t.Helper()
 	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
 	defer cancel()
-	_, err := o.server.AwaitUnconfirmed(ctx, []leaseclient.Ref{fencetest.Ref(target, 1)})
+	_, err := o.server.AwaitFireAndForget(ctx, []leaseclient.Ref{fencetest.Ref(target, 1)})
 	require.NoError(o.t, err, "the document of %s", target)
 }
 
