@@ -39,7 +39,7 @@ func (h *Handler) awaitMessages(r *http.Request, req *exchange, leases ...leasec
 	if err != nil {
 		return &leaseclient.Error{
 			Code: leaseclient.CodeDeadlineExceeded, Op: "write", RetryAfter: time.Second, Err: err,
-			Detail: "the request has ended while it waited for an earlier message without a confirm; nothing was written",
+			Detail: "the write has waited for an earlier message without a confirm, which was not sent; nothing was written",
 		}
 	}
 	if waited {

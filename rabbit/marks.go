@@ -2,8 +2,11 @@ package rabbit
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
@@ -14,12 +17,15 @@ import (
 // markCheck is the interval at which a waiting document checks whether it must still wait.
 const markCheck = 50 * time.Millisecond
 
+// errMessageFailed refuses a document that could mark a failed message as sent.
+var errMessageFailed = errors.New("the awaited message was not sent")
+
 // fireAndForget is a publish without a confirm that the client reader has read.
 type fireAndForget struct {
 	publish *settle.Message
 	// decided is closed when the message is accepted or refused.
 	decided chan struct{}
-	// needs is the result of [connParams.leaseNeededBy]. The first document that finds the message sets it.
+	// needs is the result of [connParams.leaseNeededBy]. [connParams.leasesOf] sets it.
 	once  sync.Once
 	needs func(leaseclient.Ref) bool
 }
@@ -48,11 +54,39 @@ func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool
 	}
 }
 
+// leasesOf returns a function that reports whether a message of the connection may need a lease.
+func (t *connParams) leasesOf(m *fireAndForget) func(leaseclient.Ref) bool {
+	m.once.Do(func() { m.needs = t.leaseNeededBy(m.publish) })
+	return func(ref leaseclient.Ref) bool { return m.needs(ref) && (t.worker == nil || t.worker.May(ref.Identity)) }
+}
+
+// failMarks tells the waiting documents that a message is refused or dropped. m may be nil. A document that has its lease
+// is not told of a lost one: the gate refuses that lease, and a later lease belongs to another run.
+func (t *connParams) failMarks(m *fireAndForget, refusal error) {
+	if m == nil {
+		return
+	}
+	t.server.mu.Lock()
+	waits := slices.Collect(maps.Keys(t.server.markWaits))
+	t.server.mu.Unlock()
+	leaseLost := leaseclient.CodeOf(refusal) == leaseclient.CodeLost
+	for _, w := range waits {
+		needs := t.leasesOf(m)
+		for i, ref := range w.asked {
+			if needs(ref) && (ref.LeaseID == "" || !leaseLost) {
+				w.failed[i].Store(true)
+			}
+		}
+	}
+}
+
 // markWait is the wait of one request to CouchDB.
 type markWait struct {
 	opts *Options
-	// leases are those of the request's documents, without the leases that were lost during the wait.
-	leases []leaseclient.Ref
+	// asked has the leases of the request's documents, and leases those of them that were not lost during the wait.
+	asked, leases []leaseclient.Ref
+	// failed is set for each asked lease of which a message has failed during the wait.
+	failed []atomic.Bool
 	// ticks is nil until the first wait. waited is set by the first tick, from which on the status shows the wait.
 	ticks  *time.Ticker
 	waited bool
@@ -61,12 +95,14 @@ type markWait struct {
 
 // AwaitFireAndForget returns when the messages that were sent without confirms, and that may need one of the leases, are
 // decided. A lease without an id is one that the caller acquires afterwards. The wait for a lease ends when that lease is
-// lost, since the gate then refuses it. waited reports whether the wait took noticeable time. The error is that of ctx.
+// lost, since the gate then refuses it. waited reports whether the wait took noticeable time. The error is that of ctx,
+// or says that a message has failed during such a wait.
 func (s *Server) AwaitFireAndForget(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
-	w := &markWait{opts: &s.opts, leases: slices.Clone(leases)}
-	defer w.end()
+	w := &markWait{opts: &s.opts, asked: leases, leases: slices.Clone(leases), failed: make([]atomic.Bool, len(leases))}
+	defer s.endWait(w)
 	barriers := make(map[*conn]*barrier)
 	s.mu.Lock()
+	s.markWaits[w] = struct{}{}
 	for c := range s.conns {
 		if m := c.intake.addMarkBarrier(); m != nil {
 			barriers[c] = m
@@ -76,6 +112,11 @@ func (s *Server) AwaitFireAndForget(ctx context.Context, leases []leaseclient.Re
 	for c, m := range barriers {
 		if err := w.awaitConnection(ctx, c, m); err != nil {
 			return true, err
+		}
+	}
+	for i, ref := range leases {
+		if w.waited && w.failed[i].Load() && !s.opts.Jobs.GiveUp(ref) {
+			return true, errMessageFailed
 		}
 	}
 	return w.waited, nil
@@ -96,9 +137,7 @@ func (w *markWait) awaitConnection(ctx context.Context, c *conn, m *barrier) err
 		}
 	}
 	for _, m := range c.intake.undecidedMessages() {
-		m.once.Do(func() { m.needs = c.leaseNeededBy(m.publish) })
-		needs := func(ref leaseclient.Ref) bool { return m.needs(ref) && c.mayUse(ref) }
-		if err := w.await(ctx, c, m.decided, needs); err != nil {
+		if err := w.await(ctx, c, m.decided, c.leasesOf(m)); err != nil {
 			return err
 		}
 	}
@@ -128,8 +167,11 @@ func (w *markWait) await(ctx context.Context, c *conn, event <-chan struct{}, co
 	return nil
 }
 
-// end releases the ticker, and takes the wait out of the status.
-func (w *markWait) end() {
+// endWait releases the ticker, and takes the wait out of the status.
+func (s *Server) endWait(w *markWait) {
+	s.mu.Lock()
+	delete(s.markWaits, w)
+	s.mu.Unlock()
 	if w.ticks != nil {
 		w.ticks.Stop()
 	}

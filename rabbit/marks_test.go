@@ -86,3 +86,42 @@ func TestDocumentWaitsForNoBacklogOfUnfencedMessages(t *testing.T) {
 
 	o.passesDocument("y")
 }
+
+func TestDocumentFailsWithTheMessageThatItHasWaitedFor(t *testing.T) {
+	t.Parallel()
+	held := fencetest.Ref("x", 1)
+	toAcquire := leaseclient.Ref{Identity: held.Identity}
+	for name, c := range map[string]struct {
+		refusal  leaseclient.Code
+		document leaseclient.Ref
+		want     error
+	}{
+		"the message gets no lease":               {leaseclient.CodeConflict, toAcquire, errMessageFailed},
+		"the message is refused for good":         {leaseclient.CodeTooLarge, held, errMessageFailed},
+		"the message is dropped with its channel": {leaseclient.CodeTooLarge, fencetest.Ref("y", 1), errMessageFailed},
+		"the document would get a later lease":    {leaseclient.CodeLost, toAcquire, errMessageFailed},
+		"a lost lease is left to the gate":        {leaseclient.CodeLost, held, nil},
+		"only a message of another lease fails":   {leaseclient.CodeTooLarge, fencetest.Ref("z", 1), nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutage(t, c.refusal)
+			o.sends(openFrame(2))
+			stall, endStall := context.WithCancel(t.Context())
+			o.gate.Delay = func(context.Context, leaseclient.Ref) { <-stall.Done() }
+			o.sendsAlone(message("x"))
+			o.sendsAlone(message("y"))
+			o.sendsAlone(publishFrames(2, "", "z", []byte("on another channel")))
+			result := make(chan error, 1)
+			o.group.Go(func() {
+				_, err := o.server.AwaitFireAndForget(t.Context(), []leaseclient.Ref{c.document})
+				result <- err
+			})
+			leasetest.Eventually(t, "the document waits", func() bool { return o.jobs.shownWaits() > 0 })
+
+			endStall()
+
+			assert.Equal(t, c.want, <-result)
+		})
+	}
+}

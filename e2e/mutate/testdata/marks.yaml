@@ -6,8 +6,8 @@
   test: TestModel
 - rule: a document waits for the messages of its lease
   file: rabbit/marks.go
-  from: "return m.needs(ref) && c.mayUse(ref)"
-  to: "return false"
+  from: "return m.needs(ref) && "
+  to: "return false && "
   package: rabbit
   test: TestDocumentWaitsOnlyForTheMessagesOfItsLease
 - rule: a document waits for messages that are not read
@@ -46,3 +46,9 @@
   to: "_ = cmp.Or(j.failure())"
   package: fence/jobs
   test: TestAcknowledgementDoesNotCountAfterAWithheldMessage
+- rule: a document fails with the message that it has waited for
+  file: rabbit/marks.go
+  from: "w.failed[i].Store(true)"
+  to: "w.failed[i].Store(false)"
+  package: rabbit
+  test: TestDocumentFailsWithTheMessageThatItHasWaitedFor
