@@ -32,9 +32,6 @@ func (q *batchQueue) isFull() bool {
 	return len(q.waiting) >= readAhead && beyondLimits
 }
 
-// isLong reports whether more than readAhead batches wait.
-func (q *batchQueue) isLong() bool { return len(q.waiting) > readAhead }
-
 // put waits for room, and adds a batch. The batch must not be empty.
 func (q *batchQueue) put(batch []command) {
 	for q.isFull() {

@@ -52,7 +52,9 @@ func (c *conn) readClient() {
 	a := newAssembler(c.opts.MaxMessage, c.reserve)
 	before := func() error {
 		if c.heartbeat > 0 {
-			c.intake.silence = time.Now().Add(maxWorkerSilence(c.heartbeat))
+			now := time.Now()
+			c.intake.heard.Store(now.UnixNano())
+			c.intake.silence = now.Add(maxWorkerSilence(c.heartbeat))
 		}
 		c.intake.between = len(a.open) == 0 && c.cr.Buffered() == 0
 		return c.intake.arm(0)

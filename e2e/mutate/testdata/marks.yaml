@@ -52,3 +52,15 @@
   to: "w.failed[i].Store(false)"
   package: rabbit
   test: TestDocumentFailsWithTheMessageThatItHasWaitedFor
+- rule: a worker may be silent while the sidecar holds its document
+  file: rabbit/heartbeat.go
+  from: "waitsHere || silent && "
+  to: "waitsHere || silent && false && "
+  package: e2e
+  test: TestWorkerKeepsItsConnectionWhileItsDocumentWaitsForALease
+- rule: a worker may be silent during an alarm
+  file: rabbit/heartbeat.go
+  from: "c.loop.alarm.blocked || "
+  to: ""
+  package: rabbit
+  test: TestSilenceIsExcusedWhileTheWorkerMayWaitForUs

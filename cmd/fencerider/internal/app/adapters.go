@@ -23,14 +23,14 @@ func (s *sidecar) openAdapters() (err error) {
 	sizes := sizesOf(s.Config, o.Budget.Status().Limit)
 	observer, names := s.openObserver(), &fence.NameWatch{Logger: s.Log}
 	if s.up.Documents != nil {
-		unfenced := s.unfenced("couch")
+		unfenced, waits := s.unfenced("couch"), documentWaits{s.writes, s}
 		o.Couch, err = couch.New(couch.Options{
 			Upstream: s.up.couch.Through(s.metrics.Transport("couchdb")), Login: s.login(s.CouchLogin),
 			Memory: s.up.store, Pending: s.up.Documents.Pending, Reserved: []string{s.AuditDatabase, s.RegistryDatabase},
-			Policy: s.Policy, Leases: o.Jobs, Pool: o.Jobs, Results: o.Jobs, Observe: observer, Workers: o.Workers, Gate: s.writes,
+			Policy: s.Policy, Leases: o.Jobs, Pool: waits, Results: o.Jobs, Observe: observer, Workers: o.Workers, Gate: waits,
 			Budget: o.Budget, MaxBody: sizes.body, MaxBulkDocs: s.CouchMaxBulkDocs, MaxEffect: s.EffectMax,
 			MaxWrites: s.CouchMaxWrites, MaxAttachment: s.CouchMaxAttachment, Timeout: s.WriteTimeout,
-			Logger: s.lines, LogIDs: s.Console != nil, FormerLock: s.quickStartLock(), AwaitMessages: s.awaitMessages, Names: names,
+			Logger: s.lines, LogIDs: s.Console != nil, FormerLock: s.quickStartLock(), AwaitMessages: waits.awaitMessages, Names: names,
 			Held:         func(ref leaseclient.Ref) bool { return o.Leases.Current(ref) == nil },
 			OnFirstStamp: func(ref leaseclient.Ref) { o.Audit.Record(audit.FirstStamp(s.owner, ref)) },
 			OnResult:     s.result("couch"),
