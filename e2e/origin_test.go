@@ -52,6 +52,9 @@ func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	copies := map[string]func(amqp091.Delivery) amqp091.Publishing{
 		"whole": unchanged,
 		"bare":  func(job amqp091.Delivery) amqp091.Publishing { return amqp091.Publishing{Body: job.Body} },
+		"new-id": func(job amqp091.Delivery) amqp091.Publishing {
+			return amqp091.Publishing{MessageId: job.MessageId + "-retry", Body: job.Body}
+		},
 		"named": func(job amqp091.Delivery) amqp091.Publishing { return naming(job, string(job.Body)) },
 	}
 

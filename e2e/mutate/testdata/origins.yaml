@@ -118,3 +118,9 @@
   to: ''
   package: e2e
   test: TestObserveModeForetellsSupersededResults
+- rule: a retry with a new message id keeps its origin
+  file: fence/jobs/runs/find.go
+  from: "m.isCopy() || m.doubtful"
+  to: "m.isCopy()"
+  package: e2e
+  test: TestCopyOfAResultKeepsItsOrigin
