@@ -64,3 +64,9 @@
   to: ""
   package: rabbit
   test: TestSilenceIsExcusedWhileTheWorkerMayWaitForUs
+- rule: beyond a limit, a connection's first message gets no presence queue
+  file: rabbit/presence.go
+  from: "if firstMessage && "
+  to: "if false && firstMessage && "
+  package: rabbit
+  test: TestOnlyTheSecondMessageDeclaresAQueueBeyondTheLimit
