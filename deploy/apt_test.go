@@ -96,3 +96,25 @@ func TestInstallationOfCouchDBThatFailsIsAnError(t *testing.T) {
 	assert.Error(t, err, out)
 	assert.Contains(t, out, "error: CouchDB could not be installed", "%v", err)
 }
+
+func TestNextCouchDBIsTakenIfTheImageFails(t *testing.T) {
+	const next = "could not be pulled or started; taking conda-forge instead\ninstalls conda-forge\nruns conda-forge"
+	for name, c := range map[string]struct{ docker, curl, chosen, says string }{
+		"it runs":             {`case "$*" in *library/couchdb:*) echo id ;; *) exit 1 ;; esac`, "exit 0", "", "runs container"},
+		"it cannot be pulled": {"exit 125", "exit 7", "", next},
+		"it exits at once":    {`[ "$1" = run ] && echo id`, "exit 7", "", next},
+		"the user demands it": {"exit 125", "exit 7", "container", "started; without FENCERIDER_TEST_COUCHDB"},
+	} {
+		m := newMachine(t)
+		m.program("docker", c.docker)
+		m.program("curl", c.curl)
+		m.program("micromamba", "exit 0")
+
+		out, err := m.run(`set -eu; . ./programs.sh; couchdb_kind=container FENCERIDER_TEST_COUCHDB=` + c.chosen + `
+			install_couchdb() { echo "installs $couchdb_kind"; }
+			try_couchdb_image "$DPKG_ROOT/container" 1 secret; echo "runs $couchdb_kind"`)
+
+		assert.Contains(t, out, c.says, name)
+		assert.Equal(t, c.chosen != "", err != nil, name)
+	}
+}

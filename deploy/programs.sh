@@ -81,8 +81,40 @@ choose_couchdb() {
   if [ -n "${FENCERIDER_TEST_COUCHDB_URL:-}" ]; then couchdb_kind=url
   elif [ -x /opt/couchdb/bin/couchdb ]; then couchdb_kind=installed
   elif command -v docker >/dev/null 2>&1 && timeout 5 docker info >/dev/null 2>&1; then couchdb_kind=container
-  elif conda >/dev/null; then couchdb_kind=conda-forge
-  else couchdb_kind=pouchdb; fi
+  else choose_couchdb_package; fi
+}
+
+# choose_couchdb_package sets couchdb_kind to a CouchDB that can be installed.
+choose_couchdb_package() {
+  if conda >/dev/null; then couchdb_kind=conda-forge; else couchdb_kind=pouchdb; fi
+}
+
+# Podman resolves no short name of an image.
+couchdb_image=docker.io/library/couchdb:3.5
+
+# run_couchdb_image FILE PORT PASSWORD: starts CouchDB in a container, and writes the container's id to FILE. It fails
+# if the image is not there in ten minutes, or the server does not answer in one more.
+run_couchdb_image() {
+  say "starting $couchdb_image; the first run also pulls it"
+  timeout --foreground 600 docker run -d --rm -p "127.0.0.1:$2:5984" -e COUCHDB_USER=admin -e COUCHDB_PASSWORD="$3" \
+    "$couchdb_image" >"$1" || return 1
+  local end=$((SECONDS + 60))
+  until curl -sf -m 5 -o /dev/null "http://admin:$3@127.0.0.1:$2/_up"; do
+    ((SECONDS < end)) && docker inspect "$(cat "$1")" >/dev/null 2>&1 || return 1
+    sleep 0.5
+  done
+}
+
+# try_couchdb_image FILE PORT PASSWORD: is run_couchdb_image. If that fails, it chooses and installs the next CouchDB.
+try_couchdb_image() {
+  ! run_couchdb_image "$@" || return 0
+  [ ! -s "$1" ] || docker rm -f "$(cat "$1")" >/dev/null 2>&1 || true
+  rm -f "$1"
+  local failure="$couchdb_image could not be pulled or started"
+  [ -z "${FENCERIDER_TEST_COUCHDB:-}" ] || die "$failure; without FENCERIDER_TEST_COUCHDB, another CouchDB takes its place"
+  choose_couchdb_package
+  say "$failure; taking $couchdb_kind instead"
+  install_couchdb
 }
 
 # install_couchdb installs the chosen CouchDB, if it comes from conda-forge or npm.
@@ -91,6 +123,7 @@ install_couchdb() {
     die "CouchDB could not be installed from conda-forge; FENCERIDER_TEST_COUCHDB=pouchdb takes PouchDB Server in its place"
   fi
   [ "$couchdb_kind" = pouchdb ] || return 0
+  if missing node npm; then install nodejs npm; fi
   if [ ! -e "$here/pouchdb/node_modules/.complete" ]; then
     say "installing PouchDB Server from npm"
     (cd "$here/pouchdb" && npm ci --omit=optional --no-audit --no-fund --loglevel=error >&2 && touch node_modules/.complete)
@@ -118,7 +151,6 @@ install_services() {
   choose_couchdb
   missing curl && want+=(curl)
   missing openssl && want+=(openssl)
-  [ "$couchdb_kind" = pouchdb ] && missing node npm && want+=(nodejs npm)
   if [ "${FENCERIDER_TEST_SERVICES:-}" = latest ]; then
     conda_install latest 'rabbitmq-server>=4.2' 'valkey-server>=9.1' || die "the latest RabbitMQ and Valkey come from conda-forge"
   else

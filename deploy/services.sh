@@ -16,7 +16,7 @@
 #   services.sh ctl DIR COMMAND...
 #                            rabbitmqctl of the RabbitMQ in DIR
 #
-# The CouchDB is the first that is found: FENCERIDER_TEST_COUCHDB_URL, /opt/couchdb, a container couchdb:3.5, conda-forge's,
+# The CouchDB is the first that is found: FENCERIDER_TEST_COUCHDB_URL, /opt/couchdb, a container that starts, conda-forge's,
 # or PouchDB Server. FENCERIDER_TEST_COUCHDB chooses another one: installed, container, conda-forge or pouchdb.
 # With FENCERIDER_TEST_SERVICES=latest, Valkey and RabbitMQ come from conda-forge.
 # Every start takes free ports and keeps everything in DIR, so several can run
@@ -201,6 +201,7 @@ start_couchdb() {
   password=$(openssl rand -hex 16)
   port=$(free_port)
   url=http://admin:$password@127.0.0.1:$port
+  [ "$couchdb_kind" != container ] || try_couchdb_image "$dir/couchdb/container" "$port" "$password"
   case $couchdb_kind in
     url)
       url=$FENCERIDER_TEST_COUCHDB_URL
@@ -210,10 +211,7 @@ start_couchdb() {
       run_couchdb /opt/couchdb "$port" "$password"
       where="of /opt/couchdb on port $port"
       ;;
-    container)
-      docker run -d --rm -p "127.0.0.1:$port:5984" -e COUCHDB_USER=admin -e COUCHDB_PASSWORD="$password" couchdb:3.5 >"$dir/couchdb/container"
-      where="in a container on port $port"
-      ;;
+    container) where="in a container on port $port" ;;
     conda-forge)
       run_couchdb "$cache/couchdb/lib/couchdb" "$port" "$password"
       where="from conda-forge on port $port"

@@ -46,7 +46,7 @@ make_users() {
   worker=worker:$(openssl rand -hex 16 | tee "$WORKER_PASSWORD_FILE")
   RABBITMQCTL="deploy/services.sh ctl ${state#"$PWD"/}/services" deploy/rabbitmq/setup.sh 'amq\.default' jobs
   export FENCERIDER_VALKEY_URL=$FENCERIDER_TEST_VALKEY_URL FENCERIDER_AMQP_URL=amqp://$sidecar@$amqp WORKER_AMQP_URL=amqp://$worker@$amqp
-  if [ "$couchdb_kind" = pouchdb ] || [ "$couchdb_kind" = url ]; then
+  if [ "$FENCERIDER_TEST_COUCHDB_KIND" = pouchdb ] || [ "$couchdb_kind" = url ]; then
     curl -sS -o /dev/null -X PUT "$couch/demo"
     export FENCERIDER_COUCHDB_URL=$couch WORKER_COUCHDB_URL=$couch
     return
