@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -147,4 +148,13 @@ func TestARequestDoesNotOvertakeTheOneBeforeIt(t *testing.T) {
 		t.Errorf("log %v", got)
 	}
 	require.NoError(t, begin("4", "", "e"))
+}
+
+func TestEndingByReceiptNeedsNoHookOfStarIntel(t *testing.T) {
+	t.Parallel()
+	s := newShared(t)
+
+	assert.Same(t, scripts.receipts, s.form(call{script: scripts.receipts}), "the variant with the fast path")
+	assert.NotContains(t, s.starIntel["receipts"].linked().source, "hook_")
+	assert.Contains(t, s.starIntel["acquire"].linked().source, "hook_")
 }

@@ -264,8 +264,8 @@ local function keep_endings(endings, ms, most)
   -- Bound the work of one call, but allow it to delete at least as many records as it writes.
   local step = 200 + #endings / 2
   local old = redis.call('ZRANGEBYSCORE', doneq, '-inf', text(NOW - tonumber(ms)), 'LIMIT', 0, step)
-  local over = redis.call('ZCARD', doneq) - tonumber(most)
-  if over > #old then old = redis.call('ZRANGE', doneq, 0, math.min(over, step) - 1) end
+  local excess = redis.call('ZCARD', doneq) - tonumber(most)
+  if excess > #old then old = redis.call('ZRANGE', doneq, 0, math.min(excess, step) - 1) end
   if #old > 0 then
     redis.call('ZREM', doneq, unpack(old))
     redis.call('HDEL', done, unpack(old))
