@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -84,7 +85,7 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 		}
 		target.templates, sources = append(target.templates, template), append(sources, fmt.Sprintf("%q", source))
 	}
-	p.warnOfSourceAsKey(n, at, field, roots[0])
+	p.warnOfSpelling(n, at, field, roots[0])
 	p.noteKey(n, at, target, where)
 	p.spell(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
 	t[targetIndex] = target
@@ -107,15 +108,28 @@ func (get lookup) orByPosition(s source) (string, error) {
 	return get(s)
 }
 
-// warnOfSourceAsKey adds a warning if a key is written like a source of an identity. It is no error, since a field can have
-// such a name.
-func (p *parser) warnOfSourceAsKey(n *yaml.Node, at, field, root string) {
+// textOfStep matches the argument of a step such as after(:), which can be any text.
+var textOfStep = regexp.MustCompile(`\([^)]*\)`)
+
+// warnOfSpelling adds a warning if a key is written in another syntax. It is no error, since a field can have such a name.
+func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
+	path := textOfStep.ReplaceAllString(field, "")
+	first := strings.ToLower(path[:strings.IndexAny(path+".", ".[:")])
+	under := func(names ...string) bool { return len(first) < len(path) && slices.Contains(names, first) }
 	switch head, tail, _ := strings.Cut(field, "."); {
+	case strings.ContainsAny(path, ",;|+& "):
+		p.warn(n, at, "%q is read as the name of one field; several fields need identity", field)
 	case tail != "" && (head == "body" || head == "doc"):
 		p.warn(n, at, "%q reads a field inside the field %q; a key needs no prefix, so you may mean %q", field, head, tail)
-	case head == "header" && tail != "" || strings.HasPrefix(field, "routing_key["):
+	case under("header", "headers", "properties"), first == "routing_key", strings.HasPrefix(first, "x-"):
 		p.warn(n, at, "%q is read as %s.%s; a header or the routing key needs identity", field, root, field)
-	case strings.Contains(field, "["):
+	case under("args", "kwargs"):
+		p.warn(n, at, "%q reads inside the field %q; for a Celery task, write only the parameter's name, such as order_id", field, first)
+	case under("$", "@"), strings.ContainsAny(path, "/*"):
+		p.warn(n, at, "%q is not read as JSONPath or a JSON pointer; write names with dots, as in order.id", field)
+	case strings.ContainsAny(path, "=:"):
+		p.warn(n, at, "%q is not split as by policy suggest --key; write only the field, and select a kind of job with when", field)
+	case strings.Contains(path, "["):
 		p.warn(n, at, "brackets are part of a field's name; elements of arrays are written with dots, as in urls.0")
 	}
 }

@@ -131,9 +131,20 @@ func TestWrongKeyGetsOneErrorThatSaysKey(t *testing.T) {
 
 func TestKeyThatIsWrittenLikeASourceGetsAWarning(t *testing.T) {
 	for key, want := range map[string]string{
-		"body.order_id": `you may mean "order_id"`,
-		"header.order":  "a header or the routing key needs identity",
-		"urls[0]":       "written with dots",
+		"body.order_id":   `you may mean "order_id"`,
+		"header.order":    "a header or the routing key needs identity",
+		"urls[0]":         "written with dots",
+		"kwargs.order_id": "for a Celery task",
+		"args[0]":         "for a Celery task",
+		"$.order_id":      "JSONPath",
+		"/order/id":       "JSONPath",
+		"headers.order":   "a header or",
+		"X-Order-Id":      "a header or",
+		"routing_key":     "the routing key needs identity",
+		"ship=order_id":   "suggest --key",
+		"order:order_id":  "suggest --key",
+		"shop,order":      "several fields",
+		"shop or order":   "several fields",
 	} {
 		p := policyOfText(t, "version: 2\nrabbit: {acks: [{queue: jobs, key: '"+key+"'}]}")
 
@@ -141,7 +152,9 @@ func TestKeyThatIsWrittenLikeASourceGetsAWarning(t *testing.T) {
 		assert.Contains(t, p.Warnings()[0], want)
 	}
 
-	assert.Empty(t, policyOfText(t, policyWithKeys).Warnings())
+	for _, key := range []string{"order.id", "0.0", "_id.after(:)", "before( )", "_id.$oid", "@id", "args", "order-id", "data.json().id"} {
+		assert.Empty(t, policyOfText(t, "version: 2\nrabbit: {acks: [{queue: jobs, key: '"+key+"'}]}").Warnings(), key)
+	}
 }
 
 func TestChangeToAKeyWarnsOnlyOfAnotherField(t *testing.T) {
