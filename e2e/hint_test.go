@@ -1,9 +1,12 @@
 package e2e
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -15,6 +18,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 // hintedPolicy has a comment at each place to which a hint can point.
@@ -36,71 +40,184 @@ rabbit:
   acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]
 `
 
-// followHint edits hintedPolicy as a hint says. selector is the part of a new rule that selects the refused write.
-func followHint(t *testing.T, hint, selector string) string {
+// keyedPolicy is hintedPolicy with a key in its rule for jobs.
+var keyedPolicy = hintedPolicy[:strings.Index(hintedPolicy, "  acks:")] + `  acks:
+    # before rabbit.acks[0]
+    - {queue: "*-jobs", key: t}
+`
+
+var (
+	advisedLine = regexp.MustCompile("; or else add `(.+)` (?:in|at) (.+?)( that matches only such writes)?, at this price: .+$")
+	advisedCopy = regexp.MustCompile("put a copy of (\\S+) before it, remove the copy's key, and set `(.+)`$")
+)
+
+// followAdvice edits keyedPolicy as some advice says. selector is the part of a new rule that selects the refused write.
+func followAdvice(t *testing.T, advice, selector string) string {
 	t.Helper()
-	line, place, _ := strings.Cut(strings.TrimPrefix(hint, "`"), "` ")
-	place, isRule := strings.CutSuffix(place[len("in "):], " that matches only such writes")
+	if m := advisedCopy.FindStringSubmatch(advice); m != nil {
+		return strings.Replace(keyedPolicy, "# before "+m[1], `- {queue: "*-jobs", `+m[2]+"}", 1)
+	}
+	m := advisedLine.FindStringSubmatch(advice)
+	require.NotNil(t, m, advice)
+	line, place, isRule := m[1], m[2], m[3] != ""
 	if isRule {
 		line = "- {" + selector + ", " + line + "}"
 	}
-	require.Contains(t, hintedPolicy, "# "+place)
-	return strings.Replace(hintedPolicy, "# "+place, line, 1)
+	return strings.Replace(keyedPolicy, "# "+place, line, 1)
 }
 
-func TestLineThatARefusalNamesLetsTheWritePass(t *testing.T) {
+// advisedWrite makes a write, and reports whether its server has it. The write names a lease unless that is empty.
+type advisedWrite func(s *harness.Sidecar, lease string) bool
+
+// advisedDocument creates a document, or changes one that has some stored fields.
+func advisedDocument(id, stored, fields string) advisedWrite {
+	return func(s *harness.Sidecar, lease string) bool {
+		w, rev := s.World, ""
+		if stored != "" {
+			_, _ = w.Do(w.Bare(), http.MethodPut, "/"+id, stored) // the second call meets a conflict
+			rev = fmt.Sprint("?rev=", w.Get(id)["_rev"])
+		}
+		r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/"+id+rev, strings.NewReader(fields))
+		require.NoError(w.T, err)
+		w.Credentials(r)
+		r.Header.Set("Content-Type", "application/json")
+		if lease != "" {
+			r.Header.Set("Fencerider-Lease", lease)
+		}
+		a, err := w.Send(r)
+		require.NoError(w.T, err)
+		return a.Code == http.StatusCreated && w.Get(id)["_rev"] == a.JSON()["rev"]
+	}
+}
+
+func advisedMessage(exchange, body string) advisedWrite {
+	return func(s *harness.Sidecar, lease string) bool {
+		message := amqp091.Publishing{Body: []byte(body + "\n")} // a message with its job's body would pass as a retry
+		if lease != "" {
+			message.Headers = amqp091.Table{"x-fencerider-lease": lease}
+		}
+		confirm, err := s.Worker().Channel.PublishWithDeferredConfirm(exchange, s.World.Queue, false, false, message)
+		return err == nil && confirm.Wait()
+	}
+}
+
+// adviceOf returns the advice in a sidecar's status.
+func adviceOf(s *harness.Sidecar) []string {
+	var status control.Status
+	_, out := askSocket(s, "status --json")
+	require.NoError(s.World.T, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
+	return status.Hints
+}
+
+func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 	t.Parallel()
-	put := func(id, stored, fields string) func(*harness.Sidecar) bool {
-		return func(s *harness.Sidecar) bool {
-			w, rev := s.World, ""
-			if stored != "" {
-				_, _ = w.Do(w.Bare(), http.MethodPut, "/"+id, stored) // the second call meets a conflict
-				rev = fmt.Sprint("?rev=", w.Get(id)["_rev"])
-			}
-			a, err := s.Put(id+rev, fields)
-			return err == nil && a.Code == http.StatusCreated
-		}
-	}
-	publish := func(exchange, body string) func(*harness.Sidecar) bool {
-		return func(s *harness.Sidecar) bool {
-			confirm, err := s.Worker().Channel.PublishWithDeferredConfirm(exchange, s.World.Queue, false, false, amqp091.Publishing{Body: []byte(body)})
-			return err == nil && confirm.Wait()
-		}
-	}
-	const keyed, keyless, newRule = `{"t":"x"}`, `{}`, "`fence: off` in a new first rule of %s.rules that matches only such writes"
+	const x, y, keyless, byPosition = `{"t":"x"}`, `{"t":"y"}`, `{}`, `[[100,"X"],{},{}]`
+	put, publish := advisedDocument, advisedMessage
+	ofX, ofY, ofNone := put("fenced-a", "", x), put("fenced-a", "", y), put("fenced-a", "", keyless)
+	task := amqp091.Table{"task": "tasks.ship", "id": "1"}
 	for name, c := range map[string]struct {
-		job            string
-		write          func(*harness.Sidecar) bool
-		hint, selector string
+		// job is x if it is empty. So is rival, which is a job of the key that the write touches.
+		job, rival string
+		headers    amqp091.Table
+		named      bool
+		write      advisedWrite
+		says       string
+		// The user corrects a typo, which replaces one text by another, or changes the job or the write. Otherwise the user
+		// changes the policy as the advice says.
+		typo     []string
+		newJob   string
+		newWrite advisedWrite
+		selector string
 	}{
-		"a document of another target": {keyed, put("fenced-a", "", `{"t":"y"}`), "`acquire: on_write` in couch.rules[0]", ""},
-		"a message of another target":  {keyed, publish("", `{"t":"y"}`), "`acquire: on_write` in rabbit.rules[0]", ""},
-		"a new document without a key": {keyed, put("fenced-a", "", keyless), "`unidentified: pass` in couch.rules[0]", ""},
-		"a message without a key":      {keyed, publish("", keyless), "`unidentified: pass` in rabbit.rules[0]", ""},
-		"a change without a key":       {keyed, put("fenced-a", keyless, keyless), fmt.Sprintf(newRule, "couch"), `database: "*", documents: fenced-a`},
-		"a document without a rule":    {keyed, put("other", "", keyed), fmt.Sprintf(newRule, "couch"), `database: "*", documents: other`},
-		"a message without a rule":     {keyed, publish("amq.direct", keyed), fmt.Sprintf(newRule, "rabbit"), `exchange: amq.direct`},
-		"a change of another's":        {keyed, put("fenced-a", `{"t":"y"}`, keyed), "`locks: shared` in couch.rules[0]", ""},
-		"a job without a key":          {keyless, put("fenced-a", "", keyed), "`unleased_writes: pass` at the top of the file", ""},
+		"a document of another key":    {write: ofY, rival: y, says: "`acquire: on_write` in couch.rules[0]"},
+		"a message of another key":     {write: publish("", y), rival: y, says: "`acquire: on_write` in rabbit.rules[0]"},
+		"a new document without a key": {write: ofNone, says: "`unidentified: pass` in couch.rules[0]"},
+		"a message without a key":      {write: publish("", keyless), says: "`unidentified: pass` in rabbit.rules[0]"},
+		"a change without a key":       {write: put("fenced-a", keyless, keyless), says: "`fence: off`", selector: `database: "*", documents: fenced-a`},
+		"a document without a rule":    {write: put("other", "", x), says: "`fence: off`", selector: `database: "*", documents: other`},
+		"a message without a rule":     {write: publish("amq.direct", x), says: "`fence: off`", selector: `exchange: amq.direct`},
+		"a change of another's":        {write: put("fenced-a", y, x), rival: y, says: "`locks: shared`"},
+		"a job without a key":          {job: keyless, write: ofX, says: "`unleased_writes: pass`"},
+
+		"named, a document of another key": {named: true, write: ofY, rival: y, says: "`acquire: on_write`"},
+		"named, a message of another key":  {named: true, write: publish("", y), rival: y, says: "`acquire: on_write`"},
+		"named, without a key":             {named: true, write: ofNone, says: "`unidentified: pass`"},
+		"named, without a rule":            {named: true, write: put("other", "", x), says: "`fence: off`", selector: `database: "*", documents: other`},
+		"named, a change of another's":     {named: true, write: put("fenced-a", y, x), rival: y, says: "`locks: shared`"},
+
+		"a key by position":    {job: byPosition, headers: task, write: ofX, says: "fencerider.install(app)"},
+		"a key in an envelope": {job: `{"a":"x","data":{"t":"x"}}`, write: publish("", x), says: `key: "data.t"`},
+		"a key in a header":    {job: keyless, headers: amqp091.Table{"order": "x"}, write: ofX, says: "at header.order"},
+
+		"the call gets a keyword":   {job: byPosition, headers: task, write: ofX, says: "by keyword", newJob: `[[100],{"t":"x"},{}]`},
+		"the job gets a key":        {job: keyless, write: ofX, says: "t is absent; give the job and its writes one key", newJob: x},
+		"another job writes":        {write: ofY, rival: y, says: "a job of its own key", newJob: y},
+		"the new write gets a key":  {write: ofNone, says: "put the job's key into the write", newWrite: ofX},
+		"the change gets a key":     {write: put("fenced-a", keyless, keyless), says: "give the write its job's key", newWrite: put("fenced-a", keyless, x)},
+		"the key gets its document": {write: put("fenced-b", y, x), says: "its own documents", newWrite: ofX},
+
+		"a misspelt queue":    {typo: []string{"*-jobs", "*-job"}, write: ofX, says: "rabbit.acks[0] has given no job a lease"},
+		"a misspelt field":    {typo: []string{"doc.t", "doc.u"}, write: ofX, says: "couch.rules[0] has found no valid key"},
+		"a misspelt document": {typo: []string{"fenced-", "fence-"}, write: ofX, says: "couch.rules[0] has matched nothing"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := startWithPolicy(t, hintedPolicy)
-			first := takeFromNewQueue(t, s, "-first-jobs", `{"t":"first"}`)
-			require.True(t, put("fenced-first", "", `{"t":"first"}`)(s) && publish("", `{"t":"first"}`)(s), "each rule is spelt right")
-			require.NoError(t, first.Ack(false))
-			prints(s, "status", "no lease is held")
-			takeFromNewQueue(t, s, "-jobs", c.job)
+			s := startWithPolicy(t, strings.NewReplacer(c.typo...).Replace(keyedPolicy))
+			w, queue := s.World, s.World.Queue+"-jobs"
+			_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
+			require.NoError(t, err)
+			t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
+			_, jobs := taker(s, queue, 4)
+			send := func(body string, headers amqp091.Table) {
+				require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body), Headers: headers}))
+			}
+			run := func(body string, write advisedWrite) (amqp091.Delivery, bool) {
+				send(body, c.headers)
+				job, lease := awaitJob(w, jobs), ""
+				if c.named {
+					lease = fmt.Sprint(job.Headers["x-fencerider-job-lease"])
+				}
+				return job, write(s, lease)
+			}
+			if c.typo == nil {
+				const first = `{"t":"first"}`
+				job, passed := run(first, put("fenced-first", "", first))
+				require.True(t, passed && publish("", first)(s, ""), "each rule is spelt right")
+				require.NoError(t, job.Ack(false))
+				prints(s, "status", "no lease is held")
+			}
 
-			require.False(t, c.write(s), "the write passes at once")
-			prints(s, "status", c.hint)
-			leasetest.Eventually(t, "the log has the line", func() bool { return strings.Contains(s.Logs(), `"line":"`+c.hint+`"`) })
+			job, passed := run(cmp.Or(c.job, x), c.write)
+			require.False(t, passed, "the write passes at once")
+			prints(s, "status", "advice for", c.says)
+			advice := adviceOf(s)[0]
+			require.NoError(t, job.Ack(false))
+			leasetest.Eventually(t, "the log has the advice", func() bool { return strings.Contains(s.Logs(), "follow this advice") })
 
-			harness.MustWrite(t, s.World.Policy, followHint(t, c.hint, c.selector))
+			changed, paysPrice := keyedPolicy, false
+			if c.newWrite != nil {
+				c.write = c.newWrite
+			} else if c.typo == nil && c.newJob == "" {
+				changed, paysPrice = followAdvice(t, advice, c.selector), true
+			}
+			harness.MustWrite(t, w.Policy, changed)
 			code, out := askSocket(s, "reload")
 			require.Zero(t, code, out)
-			assert.True(t, c.write(s), "the write passes with the line")
-			assert.False(t, statusHas(s, c.hint), "the status keeps the hint")
+			_, passed = run(cmp.Or(c.newJob, c.job, x), c.write)
+			require.True(t, passed, "the write passes after this advice: %s", advice)
+			assert.Empty(t, adviceOf(s))
+
+			send(cmp.Or(c.rival, x), nil)
+			overlaps := false
+			leasetest.Eventually(t, "the rival runs or waits", func() bool {
+				select {
+				case _, overlaps = <-jobs:
+					return true
+				default:
+					return statusHas(s, "an earlier job of")
+				}
+			})
+			assert.Equal(t, paysPrice && strings.Contains(advice, "can overlap"), overlaps, advice)
 		})
 	}
 }
@@ -125,10 +242,11 @@ func TestRefusalThatTheFenceIsForNamesNoLine(t *testing.T) {
 	}
 	require.True(t, refused(`{"t":"x"}`), "without a job")
 
-	takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
+	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
 	s.World.Take((*policy.Policy)(nil).Complete(leaseclient.Identity{TargetID: "x"}), leaseclient.StateRevoked)
 	showsJob(s, " lost for ")
 	require.True(t, refused(`{"t":"x"}`) && refused(`{"t":"y"}`) && refused(`{}`), "by a lost job")
+	require.False(t, advisedDocument("fenced-a", "", `{}`)(s, fmt.Sprint(lost.Headers["x-fencerider-job-lease"])), "under its name")
 
-	assert.False(t, statusHas(s, "lines of the policy"))
+	assert.Empty(t, adviceOf(s))
 }

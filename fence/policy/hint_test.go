@@ -42,9 +42,31 @@ couch:
 
 		// A job of another queue may have a lease meanwhile.
 		for _, leased := range []bool{job.Verdict == Fenced, true} {
-			hint := p.Hint(write, refusal, Hand{Leased: leased, Unleased: job.Verdict != Fenced}, true)
+			hint := p.Hint(write, refusal, Hand{Leased: leased, Unleased: job.Verdict != Fenced}, true).String()
 			assert.Regexp(t, "^"+regexp.QuoteMeta(c.rule)+" has .*; check .*spelling", hint, c.typo)
 			assert.NotContains(t, hint, "`", "the hint for %q has a line of the policy", c.typo)
 		}
 	}
+}
+
+func TestAdvisedRuleKeepsTheConditionsOfItsOriginal(t *testing.T) {
+	p := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, when: {header.task: "tasks.*", queue: [a, jobs]}, key: id}]}}`)
+	job := p.KeylessOf(taskWith("", `[["secret"], {}, {}]`), func() map[string]string { return map[string]string{"body.0.0": "secret"} })
+
+	advice := job.hint("secret").String()
+
+	assert.Contains(t, advice, `when: {"body.0.0":["*"],"header.task":["tasks.ship"],"queue":["a","jobs"]}, key: "0.0"`)
+	assert.NotContains(t, advice, "secret")
+}
+
+func TestProducerIsBlamedOnlyForUnnamedArguments(t *testing.T) {
+	p := policyOfText(t, policyWithKeys)
+	reason := func(names, body string) string {
+		d, _ := p.ResolveAck(taskWith(names, body))
+		return d.Reason
+	}
+
+	assert.Contains(t, reason("", `[[{"id": 7}], {}, {}]`), problemUnnamed)
+	assert.NotContains(t, reason("user", `[[{"id": 7}], {}, {}]`), problemUnnamed)
+	assert.NotContains(t, reason("", `[[], {}, {}]`), problemUnnamed)
 }

@@ -108,6 +108,20 @@ func (get lookup) orByPosition(s source) (string, error) {
 	return get(s)
 }
 
+// problemUnnamed is why a key is not found in a task that [lookup.hasUnnamedArguments].
+const problemUnnamed = "is no keyword argument, and the producer has not named the positional ones"
+
+// hasUnnamedArguments reports whether a job is a Celery task with positional arguments, and lacks their names.
+func (get lookup) hasUnnamedArguments() bool {
+	task, _ := get(source{kind: sourceHeader, name: celery.NameHeader})
+	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
+	if task == "" || names != "" {
+		return false
+	}
+	_, err := get(source{kind: sourceBody, path: []string{"0", "0"}})
+	return err == nil || errors.Is(err, problemKind)
+}
+
 // textOfStep matches the argument of a step such as after(:), which can be any text.
 var textOfStep = regexp.MustCompile(`\([^)]*\)`)
 
@@ -135,13 +149,16 @@ func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 }
 
 // keyError says why a key has no value. missing has the fault of each place in which the key was looked for.
-func keyError(key string, missing []ResolveError) *ResolveError {
+func keyError(key string, missing []ResolveError, mayBePositional bool) *ResolveError {
 	var telling string
 	for _, e := range missing {
 		inOtherPlace := strings.HasPrefix(e.Problem, string(problemAbsent)) || strings.HasPrefix(e.Problem, string(problemNotObject))
 		if !inOtherPlace && e.Source != "" {
 			telling = cmp.Or(telling, e.Problem)
 		}
+	}
+	if mayBePositional {
+		telling = cmp.Or(telling, problemUnnamed)
 	}
 	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
 }

@@ -1,4 +1,5 @@
-// Package traffic samples the jobs and writes that a sidecar sees in observe mode.
+// Package traffic samples the jobs and writes that a sidecar sees in observe mode. [Message.Texts] also serves the
+// advice for a job without a key.
 //
 // This package may change with any version: other programs must not import it.
 //

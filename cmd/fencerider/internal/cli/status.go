@@ -186,7 +186,7 @@ func showTrouble(out io.Writer, v control.Status) {
 		r := v.Refusals[i]
 		printf(w, "  %s\t%s\t%s\t%s\t%s\t%d times\n", r.At, r.Adapter, r.Code, r.TargetID, r.LeaseID, r.Times)
 	})
-	table("lines of the policy that would let the refused writes of jobs pass", len(v.Hints), func(w io.Writer, i int) { printf(w, "  %s\n", v.Hints[i]) })
+	table("advice for the refused writes of jobs", len(v.Hints), func(w io.Writer, i int) { printf(w, "  %s\n", v.Hints[i]) })
 	table("leases that ended", min(len(v.Losses), 10), func(w io.Writer, i int) {
 		l := v.Losses[i]
 		printf(w, "  %s\t%s\t%s\t%s\ttoken %d\n", l.At, l.Reason, l.TargetID, l.LeaseID, l.Token)
