@@ -39,7 +39,7 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	target := cmp.Or(w.Lease.Identity, w.Decision.Identity)
 	f := FailedWrite{
 		Fault: fault, Cause: cause, Key: w.Key, Document: w.Document, Named: w.Named,
-		TargetID: target.TargetID, May: fence.MayOf(w.Leases),
+		TargetID: target.TargetID, May: fence.MayOf(w.Leases), Borrows: w.Decision.Borrows(),
 	}
 	ofAnyJob := w.Decision.OnWrite
 	if fault.AtServer() {
@@ -62,4 +62,12 @@ func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	f := w.Failed(fault, string(e.Code)+": "+e.Public())
 	f.Hint = fence.Hint(w.Leases, p, w.Decision, err, w.Named, w.Creates)
 	return f
+}
+
+// bringsLease reports whether a write names a lease. An alert then blames only a job that the write [FailedWrite.isFor].
+func (w FailedWrite) bringsLease() bool { return w.Borrows || w.Named != "" }
+
+// isFor reports whether a write has the target or the lease of a job.
+func (w FailedWrite) isFor(job leaseclient.Ref) bool {
+	return w.TargetID == job.Identity.TargetID || w.Named == job.LeaseID
 }

@@ -1,6 +1,8 @@
 package jobs
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -22,25 +24,37 @@ type lateRefusal struct {
 	timer *time.Timer
 }
 
-// chargeLastFinished charges a failed write to the job that was acknowledged last, while the worker has no job in hand. t.mu
+// chargeLastFinished handles a failed write while the worker has no job in hand, if an acknowledged job may still run. t.mu
 // must be held.
 func (t *Table) chargeLastFinished(w FailedWrite) {
-	var refusal *permanentRefusal
-	at := t.unleased.lastFinish
-	if t.unleased.last != nil {
-		refusal = unleasedRefusal(w, t.unleased.last)
+	since := time.Since(t.unleased.lastFinish)
+	behindUnleased := since <= finishedMemory
+	if n := len(t.finishes); n > 0 {
+		since = min(since, time.Since(t.finishes[n-1].at))
 	}
-	if time.Since(at) <= finishedMemory {
-		t.chargeFinished(w, refusal)
-		return
+	if behindUnleased || since <= UnseenJobTime && w.Key != "" && !t.mayBeStale(w) {
+		t.chargeFinished(w, t.refusalOutside(w))
 	}
-	if n := len(t.finishes); n > 0 && t.finishes[n-1].at.After(at) {
-		last := t.finishes[n-1]
-		refusal, at = refusalOf(w, last.label), last.at
+}
+
+// refusalOutside describes a refused write while no job is in hand. The write may be a timer's, so a finished job is named only
+// if it has the write's key or lease. t.mu must be held.
+func (t *Table) refusalOutside(w FailedWrite) *permanentRefusal {
+	last := t.unleased.last
+	if last != nil && last.Keyless.Has(w.TargetID) {
+		return unleasedRefusal(w, last)
 	}
-	if time.Since(at) <= UnseenJobTime && w.Key != "" && !t.mayBeStale(w) {
-		t.chargeFinished(w, refusal)
+	for _, f := range slices.Backward(t.finishes) {
+		if w.isFor(f.ref) {
+			return refusalOf(w, f.label)
+		}
 	}
+	if time.Since(t.unleased.lastFinish) <= finishedMemory && !w.bringsLease() {
+		w.Cause = cmp.Or(last.Kind, "a job") + " had no lease, and may have written after its acknowledgement; " + w.Cause
+	}
+	refusal := refusalOf(w)
+	refusal.summary += " outside any job"
+	return refusal
 }
 
 // chargeFinished handles the failed write of a job that does not run again. t.mu must be held.
