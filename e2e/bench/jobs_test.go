@@ -3,11 +3,9 @@ package bench
 import (
 	"errors"
 	"fmt"
-	"net"
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,7 +15,6 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // jobSidecar starts a sidecar of a build with the default times.
@@ -245,26 +242,9 @@ func BenchmarkJobCost(b *testing.B) {
 
 // BenchmarkJobCluster measures the processor time of each node of a Valkey Cluster for whole jobs.
 func BenchmarkJobCluster(b *testing.B) {
-	const size, slots = 3, 16384
-	var nodes []*harness.OwnStore
-	for i := range size {
-		_, bus, _ := net.SplitHostPort(harness.FreeAddr(b))
-		n := harness.NewStore(b, "--cluster-enabled", "yes", "--cluster-port", bus)
-		n.Do("CLUSTER", "ADDSLOTSRANGE", strconv.Itoa(i*slots/size), strconv.Itoa((i+1)*slots/size-1))
-		for _, other := range nodes {
-			other.Do("CLUSTER", "MEET", n.URL().Hostname(), n.URL().Port(), bus)
-		}
-		nodes = append(nodes, n)
-	}
-	for _, n := range nodes {
-		leasetest.EventuallyIn(b, time.Minute, "the cluster is whole", func() bool {
-			info, _ := n.Text("CLUSTER", "INFO")
-			return strings.Contains(info, "cluster_state:ok")
-		})
-	}
+	nodes := harness.NewCluster(b)
 	w := harness.NewWorldOf(b, "plain")
-	w.Valkey = nodes[0].URL()
-	w.Valkey.RawQuery = "cluster=true"
+	w.Valkey = nodes.URL()
 	harness.Must(b, w.Command(nil, "init"))
 	w.WithJobs()
 	s := jobSidecar(w, w.Build)

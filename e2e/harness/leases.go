@@ -17,7 +17,7 @@ import (
 // Unsettled reports whether any lock of the namespace has open commits.
 func (w *World) Unsettled() bool {
 	w.T.Helper()
-	for shard := range 2 {
+	for shard := range w.shards() {
 		key := fmt.Sprintf("{%s:s%d}:unsettled", w.Namespace, shard)
 		n, err := w.Admin.Do(w.T.Context(), w.Admin.B().Zcard().Key(key).Build()).AsInt64()
 		require.NoError(w.T, err)

@@ -85,7 +85,7 @@ func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...stri
 	require.NoError(t, err)
 	// With retries, valkey-go returns a command to its pool while the writer of the broken
 	// connection may still read it, which the race detector reports.
-	co.DisableCache, co.ForceSingleClient, co.DisableRetry = true, true, true
+	co.DisableCache, co.ForceSingleClient, co.DisableRetry = true, !isCluster(admin), true
 	w.Admin, err = valkey.NewClient(co)
 	require.NoError(t, err)
 	t.Cleanup(w.Admin.Close)
@@ -120,7 +120,7 @@ func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...stri
 // the rest of a new world.
 func (w *World) init() {
 	w.T.Helper()
-	const shards = 2
+	shards := w.shards()
 	if w.Build == "guarded" && len(w.Settings) == 0 {
 		_, err := w.Store.Init(w.T.Context(), valkeystore.InitOptions{Shards: shards})
 		require.NoError(w.T, err, "init")
