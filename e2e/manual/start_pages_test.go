@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -22,19 +21,6 @@ func (x *terminal) firstExample(page string) string {
 	block := regexp.MustCompile(`(?m)(^    .*\n)+`).FindString(x.read(page))
 	require.NotEmpty(x.T, block, "%s has no example", page)
 	return block
-}
-
-// afterProduction leaves the variables, passwords and settings of docs/production.md, with a RabbitMQ user that does not exist yet.
-func (x *terminal) afterProduction() {
-	x.T.Helper()
-	files, err := filepath.Abs(".")
-	require.NoError(x.T, err)
-	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(x.T, "FENCERIDER_TEST_SERVICES_DIR")
-	user := x.DB
-	x.T.Cleanup(func() { _ = exec.Command("sh", "-c", ctl+" delete_user "+user).Run() })
-	x.start(x.production()).ends(0)
-	x.write("amqp-password", "secret")
-	x.env = append(x.env, "files="+files, "rabbitmqctl="+ctl, "SIDECAR_USER="+user, "FENCERIDER_AMQP_URL=amqp://"+user+":secret@"+x.AMQP.Host)
 }
 
 func TestPageOfInstallBuildsTheBinary(t *testing.T) {
