@@ -2,7 +2,6 @@ package bench
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -25,9 +24,9 @@ import (
 )
 
 const (
-	ingestQueue = "documents.ingest"
-	// ingestConsumers have four threads each, which makes the twelve of StarIntel's production.
-	ingestConsumers = 3
+	// ingestConsumers is the number in StarIntel's production, and ingestPrefetch is that of the manual.
+	ingestConsumers = 12
+	ingestPrefetch  = 4
 )
 
 // ingestion is the model of StarIntel's server under the shipped policy, on a lease store of its own.
@@ -42,10 +41,9 @@ func newIngestion(b *testing.B) *ingestion {
 	store := harness.NewStore(b)
 	w := store.WorldOf("plain")
 	names := starintel.Names{Database: w.DB, Unique: w.Queue}
-	remove, err := names.Declare(w.Channel, map[string]string{ingestQueue: "documents.ingest.#"})
-	b.Cleanup(remove)
-	require.NoError(b, err)
-	require.NoError(b, w.Channel.QueueBind(w.Queue, "documents.new.#", names.Exchange(), false, nil))
+	b.Cleanup(func() { names.Remove(w.Channel, starintel.IngestQueue) })
+	require.NoError(b, names.Declare(w.Channel, starintel.IngestQueue))
+	require.NoError(b, w.Channel.QueueBind(w.Queue, "documents.new.#", names.Of(starintel.DocumentsExchange), false, nil))
 	shipped, err := os.ReadFile("deploy/policies/starintel-server.yaml")
 	require.NoError(b, err)
 	w.Policy = filepath.Join(b.TempDir(), "policy.yaml")
@@ -63,7 +61,8 @@ func (in *ingestion) server(couch, amqp string) *starintel.Server {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	in.T.Cleanup(client.CloseIdleConnections)
 	return &starintel.Server{
-		Names: in.names, CouchDB: strings.TrimSuffix(harness.Through(in.Couch, couch), "/"), AMQP: harness.Through(in.AMQP, amqp), HTTP: client,
+		Names: in.names, AMQP: harness.Through(in.AMQP, amqp), Prefetch: ingestPrefetch,
+		DB:     starintel.Database{URL: harness.Through(in.Couch.JoinPath(in.DB), couch), HTTP: client},
 		Before: func(starintel.Step, string) error { return nil },
 	}
 }
@@ -73,23 +72,22 @@ func (in *ingestion) queue(b *testing.B, n int) {
 	empties(in.World, b)
 	stamp := amqp091.Table{fence.HeaderLockKey: harness.Target(b, "scanned").LockKey(), fence.HeaderToken: "1"}
 	for _, id := range targets(leaseclient.NewID("host"), n) {
-		body, err := json.Marshal(starintel.Result{ID: id, Event: id, Text: strings.Repeat("x", 900)})
-		require.NoError(b, err)
-		message := amqp091.Publishing{Headers: stamp, MessageId: id, DeliveryMode: amqp091.Persistent, Body: body}
-		require.NoError(b, in.Channel.Publish(in.names.Exchange(), "documents.ingest.host", false, false, message))
+		message := starintel.Message{ID: id, Type: "host", Event: id, Text: strings.Repeat("x", 900)}.Publishing()
+		message.Headers = stamp
+		require.NoError(b, in.Channel.Publish(in.names.Of(starintel.DocumentsExchange), "documents.ingest.host", false, false, message))
 	}
-	leasetest.EventuallyIn(b, time.Minute, "the results are in their queue", func() bool { return in.Waiting(in.names.Queue(ingestQueue)) == n })
+	leasetest.EventuallyIn(b, time.Minute, "the results are in their queue", func() bool { return in.Waiting(in.names.Of(starintel.IngestQueue.Name)) == n })
 }
 
 // ingest lets a server handle the n messages in the queue. It fails if one of them needs a retry.
-func ingest(b *testing.B, s *starintel.Server, n int, handle func(context.Context, []byte) error) {
+func ingest(b *testing.B, s *starintel.Server, n int, handle starintel.Handler) {
 	ctx, finish := context.WithTimeout(b.Context(), 10*time.Minute)
 	defer finish()
 	var done atomic.Int64
 	var group errgroup.Group
 	for range ingestConsumers {
 		group.Go(func() error {
-			err := s.Consume(ctx, ingestQueue, func(ctx context.Context, message []byte) error {
+			return s.Consume(ctx, starintel.IngestQueue, func(ctx context.Context, message starintel.Message) error {
 				err := handle(ctx, message)
 				if err != nil {
 					b.Error(err)
@@ -98,10 +96,6 @@ func ingest(b *testing.B, s *starintel.Server, n int, handle func(context.Contex
 				}
 				return err
 			})
-			if errors.Is(err, context.Canceled) {
-				return nil // the other consumers have handled all messages
-			}
-			return err
 		})
 	}
 	require.NoError(b, group.Wait())
@@ -114,15 +108,11 @@ func BenchmarkIngestion(b *testing.B) {
 	const messages = 1200
 	in := newIngestion(b)
 	direct, fenced := in.server(in.Couch.Host, in.AMQP.Host), in.server(in.sidecar.Couch, in.sidecar.AMQP)
-	underLock := func(ctx context.Context, message []byte) error {
-		var r starintel.Result
-		if err := json.Unmarshal(message, &r); err != nil {
+	underLock := func(ctx context.Context, message starintel.Message) error {
+		if err := bareLock(in.World, message.ID); err != nil {
 			return err
 		}
-		if err := bareLock(in.World, r.ID); err != nil {
-			return err
-		}
-		return errors.Join(direct.Ingest(ctx, message), bareUnlock(in.World, r.ID))
+		return errors.Join(direct.Ingest(ctx, message), bareUnlock(in.World, message.ID))
 	}
 	bare := &peer{name: "bare-lock", work: func() { ingest(b, direct, messages, underLock) }}
 	var storeTime float64
@@ -148,7 +138,7 @@ func BenchmarkIngestionMemory(b *testing.B) {
 	in := newIngestion(b)
 	server := in.server(in.sidecar.Couch, in.sidecar.AMQP)
 	var seen atomic.Int64
-	handle := func(ctx context.Context, message []byte) error {
+	handle := func(ctx context.Context, message starintel.Message) error {
 		if seen.Add(1)%storedShare != 0 {
 			return nil
 		}

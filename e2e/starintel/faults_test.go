@@ -1,15 +1,11 @@
 package starintel
 
 import (
-	"crypto/sha256"
-	"encoding/json"
-	"fmt"
+	"crypto/rand"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
-
-	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
@@ -20,8 +16,8 @@ import (
 type moment struct {
 	who  *member
 	step Step
-	// subject is the id of a document or of a target. leaseID is set for the steps of a scheduler.
-	subject, leaseID string
+	// subject is the id of a document or of a target. write is the id of a write to an acceptance.
+	subject, write string
 }
 
 // fault is something that goes wrong at one of some steps.
@@ -50,56 +46,70 @@ type trap struct {
 }
 
 var (
-	ingestion  = []Step{Store, Publish, Mark}
-	scheduling = []Step{accept, dispatch, record}
-	scanning   = []Step{report, complete}
+	ingestion = []Step{Store, Publish, Mark}
+	accepting = []Step{accept, record}
+	scanning  = []Step{report, complete}
 )
 
 const (
-	// shortOutage is longer than a sidecar waits before it refuses a write, and shorter than its lease.
-	shortOutage = writeTimeout + 5*time.Second
-	// longOutage is longer than a lease, and than all retries of the server.
+	shortWriteTimeout = 2 * time.Second
+	// shortOutage is longer than an impatient sidecar waits before it refuses a write, and shorter than its lease.
+	shortOutage = shortWriteTimeout + 5*time.Second
+	// longOutage is longer than a lease, and than all retries of a server behind an impatient sidecar.
 	longOutage = 20 * time.Second
 )
 
 var (
 	lateRetry         = fault{"a result is retried behind a later one", []Step{Store}, retryLate}
-	endBeforeAccept   = fault{"StarIntel ends a lease before the acceptance", []Step{accept}, endTargetLease}
-	outageBeforeEvent = fault{"a server cannot reach Valkey while it publishes an event", []Step{Publish}, cutOffUntilMark}
-	outageBeforeStore = fault{"a server cannot reach Valkey while it stores a result", []Step{Store}, cutOffValkey}
+	revokedAcceptance = fault{"an operator revokes the lease of an acceptance", accepting, revokeAcceptanceLease}
+	outageBeforeEvent = fault{"a server cannot reach Valkey while it publishes an event", []Step{Publish}, cutOffUntil(Mark, shortOutage)}
+	outageBeforeStore = fault{"a server cannot reach Valkey while it stores a result", []Step{Store}, cutOffUntil(Quarantine, longOutage)}
 )
 
 var faults = []fault{
-	lateRetry, endBeforeAccept, outageBeforeEvent, outageBeforeStore,
-	{"StarIntel ends a lease after the acceptance", scheduling[1:], endTargetLease},
-	{"StarIntel ends the lease of a scan", scanning, endTargetLease},
+	lateRetry, revokedAcceptance, outageBeforeEvent, outageBeforeStore,
 	{"an operator revokes the lease of a document", ingestion, revokeDocumentLease},
-	{"CouchDB fails a step", ingestion, func(*system, moment) *effect { return &effect{fails: true} }},
-	{"a server is killed", slices.Concat(ingestion, scheduling), kill},
+	{"a server cannot reach Valkey while it dispatches", []Step{dispatch}, cutOffUntil(dispatch, shortOutage)},
+	{"a server is killed in an ingestion", ingestion, kill},
+	{"a server is killed in an acceptance", accepting, kill},
+	{"an operator revokes the lease of a scan", scanning, revokeScanLease},
+	{"CouchDB fails a step", slices.Concat(ingestion, accepting), func(*system, moment) *effect { return &effect{fails: true} }},
 	{"an actor is killed", scanning, kill},
-	{"a server's sidecar stalls until its leases have expired", ingestion, stall},
+	{"a server's sidecar stalls until its leases have expired", slices.Concat(ingestion, []Step{dispatch}), stall},
 	{"a server loses its connections to RabbitMQ", ingestion, cutBroker},
 	{"an actor loses its connection to RabbitMQ", scanning, cutBroker},
-	{"Valkey restarts", slices.Concat(ingestion, scheduling, scanning), restartValkey},
+	{"Valkey restarts", slices.Concat(ingestion, accepting, scanning), restartValkey},
 }
 
 // suffer causes a fault at the next such step that suits it, and returns when the fault is over.
 func (s *system) suffer(f fault, step Step) {
 	t := &trap{fault: f, step: step, sprung: make(chan *effect, 1)}
 	s.arm(t)
-	select {
-	case e := <-t.sprung:
-		s.t.Logf("%s at the step %s: %s", time.Now().Format(time.TimeOnly), step, f.name)
-		if e.heal != nil {
-			select {
-			case <-time.After(e.lasts):
-			case <-e.until:
-			}
-			e.heal()
+	for end := time.Now().Add(patience); time.Now().Before(end); {
+		// A target is accepted only once, so these steps need new targets.
+		if slices.Contains(accepting, step) {
+			s.sendTarget("once-" + rand.Text())
 		}
-	case <-time.After(patience):
-		s.t.Errorf("the fault has not happened at the step %s: %s", step, f.name)
+		select {
+		case e := <-t.sprung:
+			e.sitOut()
+			return
+		case <-time.After(2 * timerEvery):
+		}
 	}
+	s.t.Fatalf("the fault has not happened at the step %s: %s", step, f.name)
+}
+
+// sitOut returns when the fault is healed.
+func (e *effect) sitOut() {
+	if e.heal == nil {
+		return
+	}
+	select {
+	case <-time.After(e.lasts):
+	case <-e.until:
+	}
+	e.heal()
 }
 
 func (s *system) arm(t *trap) {
@@ -116,7 +126,8 @@ func (s *system) spring(at moment) bool {
 		delete(s.awaited, at)
 	}
 	i := slices.IndexFunc(s.traps, func(t *trap) bool { return t.step == at.step })
-	if i < 0 {
+	// No fault aims at a server that starts, since that start would fail without a sidecar, too.
+	if i < 0 || at.who.process.starting {
 		s.mu.Unlock()
 		return true
 	}
@@ -128,69 +139,65 @@ func (s *system) spring(at moment) bool {
 		s.arm(t)
 		return true
 	}
+	s.t.Logf("%s %s at the step %s: %s", time.Now().Format(time.TimeOnly), at.who.name, at.step, t.name)
 	t.sprung <- e
 	return !e.fails
 }
 
 // retryLate fails a write when a later result of the same document is in the queue.
 func retryLate(s *system, at moment) *effect {
-	if strings.HasPrefix(at.subject, findingPrefix) {
+	if !strings.HasPrefix(at.subject, hostPrefix) {
 		return nil
 	}
-	before := len(s.tapped(resultsTap))
-	later := func(d amqp091.Delivery) bool {
-		var r Result
-		return json.Unmarshal(d.Body, &r) == nil && r.ID == at.subject && d.Headers[retriesHeader] == nil
-	}
-	for end := time.Now().Add(2 * targetTTL); time.Now().Before(end) && retry.Sleep(s.t.Context(), pollEvery); {
-		if slices.ContainsFunc(s.tapped(resultsTap)[before:], later) {
+	before := len(s.tapped(inputs))
+	later := func(m tapped) bool { return m.ID == at.subject }
+	for end := time.Now().Add(5 * timerEvery); time.Now().Before(end) && retry.Sleep(s.t.Context(), pollEvery); {
+		if slices.ContainsFunc(s.tapped(inputs)[before:], later) {
 			return &effect{fails: true}
 		}
 	}
 	return nil
 }
 
-// endTargetLease ends the lease of a target at StarIntel. No further step of a scheduler under that lease may take effect.
-func endTargetLease(s *system, at moment) *effect {
-	lease, err := s.leases.Lease(s.t.Context(), identityOf(at.subject))
-	if err != nil || lease == nil || at.leaseID != "" && lease.LeaseID != at.leaseID {
+// revoke takes away the lease that a shipped policy gives to an id, if somebody holds it.
+func revoke(w *harness.World, namespace, actor, id string) *effect {
+	_, err := w.TryTake(leaseclient.Identity{
+		TenantID: "tenant-main", ProgramID: "program-a", TargetNamespace: namespace, TargetID: hashOf(id), ActorName: actor,
+		WorkflowName: leaseclient.DefaultComponent, OperationClass: leaseclient.DefaultComponent,
+	}, leaseclient.StateRevoked)
+	if err != nil {
 		return nil
-	}
-	if ended, _ := s.leases.End(s.t.Context(), lease); !ended {
-		return nil
-	}
-	if i := slices.Index(scheduling, at.step); i >= 0 {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		for _, step := range scheduling[i:] {
-			s.forbidden[Act{step, lease.LeaseID}] = true
-		}
 	}
 	return &effect{}
+}
+
+func revokeScanLease(s *system, at moment) *effect {
+	return revoke(s.ofActors, "starintel-target", "external", at.subject)
 }
 
 func revokeDocumentLease(s *system, at moment) *effect {
-	id := identityOf(fmt.Sprintf("%x", sha256.Sum256([]byte(at.subject))))
-	id.TargetNamespace, id.ActorName = "sidecars-only", "server"
-	if _, err := s.TryTake(id, leaseclient.StateRevoked); err != nil {
-		return nil
-	}
-	return &effect{}
+	return revoke(s.ofServers, "sidecars-only", "server", at.subject)
 }
 
-func cutOffValkey(_ *system, at moment) *effect {
-	at.who.valkey.Down(true)
-	return &effect{lasts: longOutage, heal: func() { at.who.valkey.Down(false) }}
-}
-
-// cutOffUntilMark ends the outage in time for the mark, if the server takes its event for published.
-func cutOffUntilMark(s *system, at moment) *effect {
-	e, marks := cutOffValkey(s, at), make(chan struct{})
-	e.lasts, e.until, at.step = shortOutage, marks, Mark
+// revokeAcceptanceLease revokes the lease of a target's document. The write that waits must not arrive.
+func revokeAcceptanceLease(s *system, at moment) *effect {
+	e := revokeDocumentLease(s, at)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.awaited[at] = marks
+	s.forbidden[at.write] = e != nil
 	return e
+}
+
+// cutOffUntil keeps a member from Valkey for a time, or until it comes to a step with the same subject.
+func cutOffUntil(step Step, lasts time.Duration) func(*system, moment) *effect {
+	return func(s *system, at moment) *effect {
+		at.who.cutOff(true)
+		reached := make(chan struct{})
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.awaited[moment{who: at.who, step: step, subject: at.subject}] = reached
+		return &effect{lasts: lasts, until: reached, heal: func() { at.who.cutOff(false) }}
+	}
 }
 
 func kill(_ *system, at moment) *effect {
@@ -210,6 +217,21 @@ func cutBroker(_ *system, at moment) *effect {
 }
 
 func restartValkey(s *system, _ moment) *effect {
-	s.store.Kill()
-	return &effect{lasts: time.Second, heal: s.store.Start}
+	node := s.nodes[0]
+	s.noteValkey(true)
+	node.Kill()
+	return &effect{lasts: time.Second, heal: func() {
+		node.Start()
+		s.noteValkey(false)
+	}}
+}
+
+// noteValkey keeps the beginning or the end of a restart, for the verdict about starts.
+func (s *system) noteValkey(down bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.valkeyDown = down
+	for _, m := range s.servers {
+		m.process.metRestart = true
+	}
 }

@@ -2,73 +2,77 @@ package starintel
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
 	"slices"
 )
 
-// The steps of an ingestion, in their order.
+// The steps of an ingestion or an update, in their order.
 const (
 	Store   Step = "store"
 	Publish Step = "publish"
 	Mark    Step = "mark"
 )
 
-// Ingest stores a result with a pending event, publishes that event, and marks it. A repeated message does only what is left.
-func (s *Server) Ingest(ctx context.Context, message []byte) error {
-	var result Result
-	if err := json.Unmarshal(message, &result); err != nil {
-		return err
-	}
-	doc, err := Load[Document](ctx, s, result.ID)
+// operation is what a message does to its document, and the second word of its event's routing key.
+type operation string
+
+const (
+	create  operation = "new"
+	replace operation = "updated"
+)
+
+var errWrongOperation = errors.New("a new document exists with other content, or an updated one is missing")
+
+// Ingest creates a document, and announces it.
+func (s *Server) Ingest(ctx context.Context, m Message) error { return s.mutate(ctx, create, m) }
+
+// Update replaces a whole document, and announces that.
+func (s *Server) Update(ctx context.Context, m Message) error { return s.mutate(ctx, replace, m) }
+
+// mutate stores a message with a pending event, and sends that event. A repeated message does only what is left.
+func (s *Server) mutate(ctx context.Context, op operation, m Message) error {
+	doc, err := change(ctx, s.DB, m.ID, func(doc *Document) (bool, error) {
+		if doc.entryOf(m.Event) >= 0 {
+			return false, nil
+		}
+		if exists := doc.Rev != ""; exists != (op == replace) {
+			return false, errWrongOperation
+		}
+		doc.Message = m
+		doc.Outbox = append(doc.Outbox, Entry{Event: m.Event, RoutingKey: "documents." + string(op) + "." + m.Type})
+		return true, s.Before(Store, m.ID)
+	})
 	if err != nil {
 		return err
 	}
-	switch i := doc.entryOf(result); {
-	case i < 0:
-		doc.Result, doc.Outbox = result, append(doc.Outbox, Entry{Event: result.Event})
-		if err := s.save(ctx, Store, doc); err != nil {
-			return err
-		}
-	case doc.Outbox[i].Published:
+	return s.sendEvent(ctx, m, doc.Outbox[doc.entryOf(m.Event)])
+}
+
+// entryOf returns the index of an event in the outbox, or -1.
+func (d Document) entryOf(event string) int {
+	return slices.IndexFunc(d.Outbox, func(e Entry) bool { return e.Event == event })
+}
+
+// sendEvent publishes an event of a document if it is pending, and marks it as published.
+func (s *Server) sendEvent(ctx context.Context, m Message, e Entry) error {
+	if e.Published {
 		return nil
 	}
-	if err := s.publish(result); err != nil {
+	if err := s.Before(Publish, m.ID); err != nil {
 		return err
 	}
-	return s.mark(ctx, result)
-}
-
-// entryOf returns the index of a result's event in the outbox, or -1.
-func (d Document) entryOf(r Result) int {
-	return slices.IndexFunc(d.Outbox, func(e Entry) bool { return e.Event == r.Event })
-}
-
-func (s *Server) save(ctx context.Context, step Step, doc Document) error {
-	if err := s.Before(step, doc.ID); err != nil {
+	m.Extensions.EventID = e.Event
+	if err := s.announce(e.RoutingKey, m); err != nil {
 		return err
 	}
-	return Save(ctx, s, doc.ID, doc)
-}
-
-func (s *Server) publish(result Result) error {
-	event, err := json.Marshal(Document{Result: result})
-	if err == nil {
-		err = s.Before(Publish, result.ID)
-	}
-	if err != nil {
-		return err
-	}
-	return s.Announce("documents.new.host", event)
-}
-
-func (s *Server) mark(ctx context.Context, result Result) error {
-	doc, err := Load[Document](ctx, s, result.ID)
-	if err != nil {
-		return err
-	}
-	// The outbox lacks the event only if another write has wrongly replaced the document. The verdicts find that.
-	if i := doc.entryOf(result); i >= 0 {
+	_, err := change(ctx, s.DB, m.ID, func(doc *Document) (bool, error) {
+		// The outbox lacks the event only if another write has wrongly replaced the document. The verdicts find that.
+		i := doc.entryOf(e.Event)
+		if i < 0 || doc.Outbox[i].Published {
+			return false, nil
+		}
 		doc.Outbox[i].Published = true
-	}
-	return s.save(ctx, Mark, doc)
+		return true, s.Before(Mark, m.ID)
+	})
+	return err
 }

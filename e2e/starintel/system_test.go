@@ -1,13 +1,13 @@
 package starintel
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -16,225 +16,306 @@ import (
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
 const (
-	// sidecarTTL outlasts the refusal of a write in an outage, which takes writeTimeout and a probe of two seconds.
-	sidecarTTL   = 12 * time.Second
-	writeTimeout = 2 * time.Second
 	// patience bounds each wait of a test.
 	patience = 3 * time.Minute
+	// pollEvery is the pause between two looks at the stores. quietPolls of them in a row must find no work before the verdicts.
+	pollEvery  = 200 * time.Millisecond
+	quietPolls = 5
 )
 
-// The queues in which the test keeps a copy of the messages that it judges.
-const (
-	resultsTap    = "tap.results"
-	eventsTap     = "tap.events"
-	dispatchesTap = "tap.dispatches"
-)
+// tapQueue gets a copy of the messages that the test judges.
+var tapQueue = Queue{"tap", DocumentsExchange, "#"}
 
-// setup says how a system differs from the shipped one.
+var queues = []Queue{actorQueue, IngestQueue, updateQueue, targetsQueue, eventsQueue, tapQueue}
+
+// recurring are the targets that keep the system at work. The first is stored before a server starts, and the others come by queue.
+var recurring = []string{"alpha", "beta", "gamma"}
+
+// setup says how a system differs from that of the manual.
 type setup struct {
-	// replicas is the number of servers, and that of actors.
+	// replicas is the number of servers, and that of actors; 0 means 1.
 	replicas int
-	// serverBuild is the build of the servers' sidecars. edit, if set, changes their policy.
-	serverBuild string
-	edit        func(policy string) string
+	cluster  bool
+	// impatient makes the servers' sidecars refuse a write early in an outage. On a busy machine, starts can then fail.
+	impatient bool
+	// The other fields change the build, the policy and the settings of the servers' sidecars.
+	build    string
+	edit     func(policy string) string
+	settings []string
 }
 
 // system is StarIntel with its servers and actors, on a Valkey of its own.
 type system struct {
-	*harness.World
 	Names
-	t        *testing.T
-	store    *harness.OwnStore
-	leases   leasetest.StarIntel
-	director string
-	members  map[string]*member
-	// resting stops the timers.
-	resting atomic.Bool
+	t     *testing.T
+	setup setup
+	nodes []*harness.OwnStore
+	// ofServers and ofActors have the two namespaces.
+	ofServers, ofActors *harness.World
+	director            string
+	members             map[string]*member
+	servers             []*member
+	// resting stops the timers. Each step but a tick sets active.
+	resting, active atomic.Bool
+	// asking guards the test's channel, which takes one request at a time.
+	asking sync.Mutex
 
 	mu sync.Mutex
 	// traps are the faults that wait for their step.
 	traps []*trap
 	// awaited has a channel for each moment that ends a fault.
 	awaited map[moment]chan struct{}
-	// messages has what the taps have received, by queue.
-	messages map[string][]amqp091.Delivery
-	// forbidden has the steps that begin after the end of their lease.
-	forbidden map[Act]bool
+	// messages are those of the tap, without retries.
+	messages []tapped
+	// forbidden has the writes of acceptances that begin after the end of their lease.
+	forbidden    map[string]bool
+	failedStarts []string
+	valkeyDown   bool
 }
 
-// member is a server or an actor, with its sidecar and that sidecar's links.
-type member struct {
-	begin          func()
-	sidecar        atomic.Pointer[harness.Sidecar]
-	valkey, broker *leasetest.Link
+// tapped is a message with the token of its stamp. Its kind is the second word of its routing key.
+type tapped struct {
+	Message
+	kind  string
+	token int64
 }
 
-// start runs a system until the test ends, and sends it the targets.
+// The kinds of tapped messages.
+var (
+	inputs     = []string{"ingest", "update"}
+	events     = []string{string(create), string(replace)}
+	dispatches = []string{"target"}
+)
+
+// start runs a system until the test ends. It returns when each server has started, or one has failed to.
 func start(t *testing.T, o setup) *system {
-	store := harness.NewStore(t)
-	w := store.World()
-	s := &system{
-		World: w, Names: Names{Database: w.DB, Unique: w.Queue}, t: t, store: store,
-		leases:  leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix},
-		members: map[string]*member{}, awaited: map[moment]chan struct{}{},
-		messages: map[string][]amqp091.Delivery{}, forbidden: map[Act]bool{},
-	}
-	remove, err := s.Declare(w.Channel, map[string]string{
-		ingestQueue: "documents.ingest.#", targetsQueue: "documents.target.new", actorQueue: "documents.target.dispatch.#",
-		resultsTap: "documents.ingest.#", eventsTap: "documents.new.#", dispatchesTap: "documents.target.dispatch.#",
-	})
-	t.Cleanup(remove)
-	require.NoError(t, err)
+	s := &system{t: t, setup: o, members: map[string]*member{}, awaited: map[moment]chan struct{}{}, forbidden: map[string]bool{}}
+	s.createNamespaces(o.cluster)
+	s.Names = Names{Database: "starintel" + s.ofServers.DB, Unique: s.ofServers.Queue}
+	s.createDatabase()
+	deliveries := s.createQueues()
 	director := httptest.NewUnstartedServer(http.HandlerFunc(s.direct))
 	t.Cleanup(director.Close)
 	s.director = "http://" + director.Listener.Addr().String()
 
-	servers, actors := s.policy("starintel-server.yaml", o.edit), s.policy("starintel-one-lock.yaml", nil)
-	for n := range o.replicas {
-		s.add(fmt.Sprint("server-", n), o.serverBuild, servers)
-		s.add(fmt.Sprint("actor-", n), "guarded", actors)
+	server, actor := printedUnder(t, "Fence the server"), printedUnder(t, "Set it up")
+	server.environment = append(server.environment, o.settings...)
+	if o.impatient {
+		server.environment = append(server.environment,
+			"FENCERIDER_WRITE_TIMEOUT="+shortWriteTimeout.String(), "FENCERIDER_LEND_WAIT=1s", "FENCERIDER_LEND_IDLE=200ms")
 	}
+	actor.environment = append(actor.environment, "FENCERIDER_NO_CONSUMER_TIMEOUT=4s")
+	if shipped := server.policy; o.edit != nil {
+		server.policy = o.edit(shipped)
+		require.NotEqual(t, shipped, server.policy, "the edit does not fit the policy")
+	}
+	for n := range max(o.replicas, 1) {
+		m := s.add(fmt.Sprint("server-", n), s.ofServers, cmp.Or(o.build, "guarded"), server)
+		m.process.starting = true
+		s.servers = append(s.servers, m)
+		s.add(fmt.Sprint("actor-", n), s.ofActors, "guarded", actor)
+	}
+
 	director.Start()
 	var group sync.WaitGroup
 	t.Cleanup(group.Wait)
+	group.Go(func() { s.tap(deliveries) })
+	// The servers take turns, since only one can create the databases.
 	for _, m := range s.members {
-		m.begin()
+		m.launch()
 		group.Go(func() { m.supervise(t.Context()) })
+		s.awaitServer(m, "starts", func(p process) bool { return !p.starting })
 	}
-	for _, queue := range []string{resultsTap, eventsTap, dispatchesTap} {
-		deliveries, err := w.Channel.ConsumeWithContext(t.Context(), s.Names.Queue(queue), "", true, false, false, false, nil)
-		require.NoError(t, err)
-		group.Go(func() { s.tap(queue, deliveries) })
-	}
-	for _, id := range targets {
-		message := amqp091.Publishing{Body: fmt.Appendf(nil, `{"_id": %q}`, id)}
-		require.NoError(t, w.Channel.Publish(s.Exchange(), "documents.target.new", false, false, message))
-	}
-	s.awaitProgress()
 	return s
 }
 
-// policy returns the path of a shipped policy with the system's names.
-func (s *system) policy(name string, edit func(string) string) string {
-	shipped, err := os.ReadFile(filepath.Join("deploy", "policies", name))
-	require.NoError(s.t, err)
-	text, path := string(shipped), filepath.Join(s.t.TempDir(), name)
-	if edit != nil {
-		text = edit(text)
-		require.NotEqual(s.t, string(shipped), text, "the edit does not fit the policy")
+func (s *system) createNamespaces(cluster bool) {
+	if cluster {
+		// With this setting, a client looks for all nodes at the address of the first, and so stays on its links.
+		nodes := harness.NewCluster(s.t, "--cluster-preferred-endpoint-type", "unknown-endpoint")
+		s.nodes, s.ofServers, s.ofActors = nodes, nodes.World(), nodes.World()
+		return
 	}
-	harness.MustWrite(s.t, path, s.Names.Policy(text))
-	return path
+	store := harness.NewStore(s.t)
+	s.nodes, s.ofServers, s.ofActors = []*harness.OwnStore{store}, store.World(), store.World()
 }
 
-// add prepares a member.
-func (s *system) add(name, build, policy string) {
-	valkey, valkeyURL := harness.Link(s.t, s.Valkey)
-	broker, brokerURL := harness.Link(s.t, s.AMQP)
-	m := &member{valkey: valkey, broker: broker}
-	s.members[name] = m
-	program, err := os.Executable()
-	require.NoError(s.t, err)
-	part, err := json.Marshal(role{
-		Names: s.Names, Name: name, Director: s.director, Valkey: s.store.Addr, CouchLogin: s.Couch.User.String(), AMQPLogin: s.AMQP.User.String(),
+// database returns a database past the sidecars.
+func (s *system) database(name string) Database {
+	return Database{URL: s.ofServers.Couch.JoinPath(name).String(), HTTP: http.DefaultClient}
+}
+
+// createDatabase stores what StarIntel has before it is fenced: documents without stamps, and a target without an acceptance.
+func (s *system) createDatabase() {
+	ctx, db := s.t.Context(), s.database(s.Database)
+	s.t.Cleanup(func() {
+		for _, name := range []string{s.Database, s.eventsDatabase(), s.authDatabase()} {
+			_, _ = s.database(name).request(context.WithoutCancel(ctx), http.MethodDelete, "", nil)
+		}
 	})
+	_, err := db.request(ctx, http.MethodPut, "?q=1", nil)
 	require.NoError(s.t, err)
-	settings := []string{
-		roleVariable + "=" + string(part), "FENCERIDER_POLICY_FILE=" + policy, "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix,
-		"FENCERIDER_VALKEY_URL=" + valkeyURL, "FENCERIDER_AMQP_URL=" + brokerURL, "FENCERIDER_LOG_LEVEL=warn",
-		"FENCERIDER_AUDIT_FILE=" + filepath.Join(s.t.TempDir(), "audit"),
-		"FENCERIDER_TTL_DEFAULT=" + sidecarTTL.String(), "FENCERIDER_WRITE_TIMEOUT=" + writeTimeout.String(), "FENCERIDER_LEND_PAUSE=1s",
-		"FENCERIDER_LEND_IDLE=200ms", "FENCERIDER_LEND_WAIT=1s",
-	}
-	if strings.HasPrefix(name, "actor") {
-		settings = append(settings, "FENCERIDER_NO_CONSUMER_TIMEOUT=4s")
-	}
-	m.begin = func() { m.sidecar.Store(s.StartWith(build, nil, []string{"exec", "--", program}, settings...)) }
-}
-
-// supervise starts a member again whenever its sidecar exits, as systemd would, until ctx ends.
-func (m *member) supervise(ctx context.Context) {
-	for {
-		select {
-		case <-m.sidecar.Load().Exited:
-		case <-ctx.Done():
-		}
-		if !retry.Sleep(ctx, time.Second) {
-			return
-		}
-		m.begin()
+	require.NoError(s.t, write(ctx, db, Document{Message: newTarget(recurring[0])}))
+	for _, id := range recurring {
+		require.NoError(s.t, write(ctx, db, Document{Message: Message{ID: hostPrefix + id}}))
 	}
 }
 
-// tap keeps the messages of a queue.
-func (s *system) tap(queue string, deliveries <-chan amqp091.Delivery) {
+// createQueues returns the deliveries of the tap.
+func (s *system) createQueues() <-chan amqp091.Delivery {
+	ch := s.ofServers.Channel
+	s.t.Cleanup(func() { s.Remove(ch, queues...) })
+	for _, q := range queues {
+		require.NoError(s.t, s.Declare(ch, q))
+	}
+	deliveries, err := s.ofActors.Channel.ConsumeWithContext(s.t.Context(), s.Of(tapQueue.Name), "", true, false, false, false, nil)
+	require.NoError(s.t, err)
+	return deliveries
+}
+
+func newTarget(id string) Message {
+	target := Message{ID: id, Type: "target", Event: rand.Text()}
+	target.Data.Actor, target.Data.Recurring = "nmap", slices.Contains(recurring, id)
+	return target
+}
+
+func (s *system) send(exchange, routingKey string, m Message) {
+	require.NoError(s.t, s.ofServers.Channel.Publish(s.Of(exchange), routingKey, false, false, m.Publishing()))
+}
+
+func (s *system) sendTarget(id string) {
+	s.send(DocumentsExchange, "documents.ingest.target", newTarget(id))
+}
+
+// warmUp sends the recurring targets and a line of an actor's log, and waits for their results.
+func (s *system) warmUp() {
+	s.t.Helper()
+	require.Empty(s.t, s.judgeStarts())
+	for _, id := range recurring[1:] {
+		s.sendTarget(id)
+	}
+	s.send(eventsExchange, "event.scan", Message{ID: "line"})
+	s.await("the line of the log is stored", func() bool {
+		line, err := read[Document](s.t.Context(), s.database(s.eventsDatabase()), "line")
+		return err == nil && line.Rev != ""
+	})
+	s.awaitProgress()
+}
+
+func (s *system) tap(deliveries <-chan amqp091.Delivery) {
 	for d := range deliveries {
+		if d.Headers[retriesHeader] != nil {
+			continue
+		}
+		m := tapped{kind: strings.Split(d.RoutingKey, ".")[1], token: harness.Token(d)}
+		assert.NoError(s.t, json.Unmarshal(d.Body, &m.Message))
 		s.mu.Lock()
-		s.messages[queue] = append(s.messages[queue], d)
+		s.messages = append(s.messages, m)
 		s.mu.Unlock()
 	}
 }
 
-// tapped returns what a tap has received so far.
-func (s *system) tapped(queue string) []amqp091.Delivery {
+// tapped returns the messages of some kinds that the tap has received so far.
+func (s *system) tapped(kinds []string) []tapped {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Clone(s.messages[queue])
+	return slices.DeleteFunc(slices.Clone(s.messages), func(m tapped) bool { return !slices.Contains(kinds, m.kind) })
 }
 
 // direct answers a member that is about to take a step. The step fails if the answer is not 200.
 func (s *system) direct(w http.ResponseWriter, r *http.Request) {
-	at := moment{who: s.members[r.FormValue("who")], step: Step(r.FormValue("step"))}
-	at.subject, at.leaseID, _ = strings.Cut(r.FormValue("subject"), " ")
-	if at.step == schedule && s.resting.Load() || !s.spring(at) {
+	at := moment{who: s.members[r.FormValue("who")], step: Step(r.FormValue("step")), subject: r.FormValue("subject")}
+	if slices.Contains(accepting, at.step) {
+		at.subject, at.write, _ = strings.Cut(at.subject, " ")
+	}
+	// A timer skips its round behind a backlog, which would grow without end on a slow machine.
+	roundWanted := at.step == tick && !s.resting.Load() && !s.backlog()
+	if !s.note(at, roundWanted) || !s.spring(at) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 }
 
+// note keeps what a step says about its process. It reports whether the step goes on.
+func (s *system) note(at moment, roundWanted bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch p := &at.who.process; at.step {
+	case begin:
+		s.t.Logf("%s %s starts", time.Now().Format(time.TimeOnly), at.who.name)
+		*p = process{starting: true, metRestart: s.valkeyDown}
+	case serving:
+		p.starting = false
+	case giveUp:
+		s.t.Logf("%s gives up its start: %s", at.who.name, at.subject)
+		if !s.setup.impatient && !p.mayGiveUp(at.subject) {
+			s.failedStarts = append(s.failedStarts, at.who.name+": "+at.subject)
+		}
+	case recur:
+		p.schedules = append(p.schedules, at.subject)
+	case tick:
+		return p.tick(at.subject, roundWanted)
+	default:
+		s.active.Store(true)
+	}
+	return true
+}
+
 // load reads a document past the sidecars.
-func load[Doc Document | Acceptance](s *system, id string) Doc {
+func load[Doc stored](s *system, id string) Doc {
 	s.t.Helper()
-	doc, err := Load[Doc](s.t.Context(), &Server{Names: s.Names, CouchDB: strings.TrimSuffix(s.Couch.String(), "/"), HTTP: http.DefaultClient}, id)
+	doc, err := read[Doc](s.t.Context(), s.database(s.Database), id)
 	require.NoError(s.t, err)
 	return doc
 }
 
-// awaitProgress waits until each target has gone through the whole system once more.
+func (s *system) await(what string, holds func() bool) {
+	s.t.Helper()
+	leasetest.EventuallyIn(s.t, patience, what, func() bool {
+		time.Sleep(pollEvery) // paces the polling
+		return holds()
+	})
+}
+
+// awaitServer waits for a state of a member's process, and returns that state. A failed start ends the wait.
+func (s *system) awaitServer(m *member, what string, holds func(process) bool) (p process) {
+	s.t.Helper()
+	s.await(m.name+" "+what, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		p = m.process
+		return holds(p) || s.failedStarts != nil
+	})
+	return p
+}
+
+// awaitProgress waits until each recurring target has gone through the whole system once more.
 func (s *system) awaitProgress() {
 	s.t.Helper()
-	before := len(s.tapped(resultsTap))
-	for _, id := range targets {
-		leasetest.EventuallyIn(s.t, patience, "a new result of "+id+" is stored and announced", func() bool {
-			time.Sleep(pollEvery) // paces the polling
-			outbox := load[Document](s, documentOf(id)).Outbox
-			return slices.ContainsFunc(s.tapped(resultsTap)[before:], func(d amqp091.Delivery) bool {
-				return slices.Contains(outbox, Entry{Event: d.MessageId, Published: true})
+	before := len(s.tapped(inputs))
+	for _, id := range recurring {
+		s.await("a new result of "+id+" is stored and announced", func() bool {
+			doc := load[Document](s, hostPrefix+id)
+			return slices.ContainsFunc(s.tapped(inputs)[before:], func(m tapped) bool {
+				i := doc.entryOf(m.Event)
+				return i >= 0 && doc.Outbox[i].Published
 			})
 		})
 	}
 }
 
-// pollEvery is the pause between two looks at the stores. quietPolls of them in a row must find no work before the verdicts.
-const (
-	pollEvery  = 200 * time.Millisecond
-	quietPolls = 5
-)
-
-// rest stops the timers, and waits until no message and no write is on its way.
-func (s *system) rest() {
+// awaitRest waits until no message and no write is on its way.
+func (s *system) awaitRest() {
 	s.t.Helper()
-	s.resting.Store(true)
 	quiet := 0
-	leasetest.EventuallyIn(s.t, patience, "all queues are empty, and no sidecar has a job", func() bool {
-		time.Sleep(pollEvery) // paces the polling
+	s.await("all queues are empty, and no sidecar has a job", func() bool {
 		if quiet++; s.busy() {
 			quiet = 0
 		}
@@ -243,16 +324,23 @@ func (s *system) rest() {
 }
 
 func (s *system) busy() bool {
+	s.mu.Lock()
+	working := slices.ContainsFunc(s.servers, func(m *member) bool { return m.process.starting || m.process.running != nil })
+	s.mu.Unlock()
+	if s.active.Swap(false) || working {
+		return true
+	}
 	for _, m := range s.members {
-		sidecar := m.sidecar.Load()
-		if ready, _ := sidecar.Readiness(); !ready {
-			return true
-		}
-		if sidecar.Metric(`fencerider_jobs{state="waiting"}`)+sidecar.Metric(`fencerider_jobs{state="in_hand"}`) > 0 {
+		if m.busy() {
 			return true
 		}
 	}
-	return s.Unsettled() || slices.ContainsFunc([]string{ingestQueue, targetsQueue, actorQueue, resultsTap, eventsTap, dispatchesTap}, func(queue string) bool {
-		return s.Waiting(s.Names.Queue(queue)) > 0
-	})
+	return s.backlog() || s.ofServers.Unsettled() || s.ofActors.Unsettled()
+}
+
+// backlog reports whether a message waits in a queue.
+func (s *system) backlog() bool {
+	s.asking.Lock()
+	defer s.asking.Unlock()
+	return slices.ContainsFunc(queues, func(q Queue) bool { return s.ofServers.Waiting(s.Of(q.Name)) > 0 })
 }

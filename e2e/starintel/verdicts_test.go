@@ -1,7 +1,7 @@
 package starintel
 
 import (
-	"encoding/json"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
@@ -16,14 +16,19 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
+var onCluster = flag.Bool("starintel.cluster", false, "run the whole system on a Valkey Cluster of three primaries")
+
 // verdict is a kind of violation. The package documentation explains each.
 type verdict string
 
 const (
-	staleResult  verdict = "stale result"
-	endedLease   verdict = "ended lease"
-	missingEvent verdict = "missing event"
-	lostResult   verdict = "lost result"
+	staleResult   verdict = "stale result"
+	endedLease    verdict = "ended lease"
+	missingEvent  verdict = "missing event"
+	pendingEvent  verdict = "pending event"
+	lostResult    verdict = "lost result"
+	failedStart   verdict = "failed start"
+	endedSchedule verdict = "ended schedule"
 )
 
 // violations has the findings of each verdict.
@@ -31,46 +36,93 @@ type violations map[verdict][]string
 
 func (v violations) add(kind verdict, finding string) { v[kind] = append(v[kind], finding) }
 
-// judge lets the system come to rest, and compares CouchDB with the queues.
+// judge lets each timer run once more and the system come to rest. It then compares CouchDB with the queues.
 func (s *system) judge() violations {
-	s.rest()
-	found := violations{}
+	s.resting.Store(true)
+	defer s.resting.Store(false)
+	rounds := s.nextRounds()
+	if found := s.judgeStarts(); len(found) > 0 {
+		return found
+	}
+	s.awaitRest()
+	found := s.judgeStarts()
 	announced := map[string]bool{}
-	for _, d := range s.tapped(eventsTap) {
-		var event Result
-		require.NoError(s.t, json.Unmarshal(d.Body, &event))
-		announced[event.Event] = true
+	for _, m := range s.tapped(events) {
+		announced[m.Extensions.EventID] = true
 	}
 	for id, tokens := range s.published() {
 		doc := load[Document](s, id)
+		judgeEvents(found, doc, tokens, announced)
 		s.judgeResults(found, id, doc.Outbox, tokens)
-		for _, e := range doc.Outbox {
-			if e.Published && !announced[e.Event] {
-				found.add(missingEvent, e.Event+" of "+doc.ID)
-			}
+		if doc.Type == "target" {
+			s.judgeAcceptance(found, id)
 		}
 	}
-	s.judgeLeases(found)
-	s.t.Logf("%d results, %d events, %d dispatches", len(s.tapped(resultsTap)), len(announced), len(s.tapped(dispatchesTap)))
+	s.judgeSchedules(found, rounds)
+	s.t.Logf("%d results and targets, %d events, %d dispatches", len(s.tapped(inputs)), len(announced), len(s.tapped(dispatches)))
 	return found
 }
 
-// published returns the tokens in the stamps of the actors' results, by document and event.
+func (s *system) judgeStarts() violations {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	found := violations{}
+	for _, finding := range s.failedStarts {
+		found.add(failedStart, finding)
+	}
+	return found
+}
+
+// nextRounds waits until each server has started, and has finished a new round of its timer. It returns these rounds by server.
+func (s *system) nextRounds() map[string]*round {
+	s.mu.Lock()
+	for _, m := range s.servers {
+		m.process.running, m.process.finished = nil, nil
+	}
+	s.mu.Unlock()
+	rounds := map[string]*round{}
+	for _, m := range s.servers {
+		rounds[m.name] = s.awaitServer(m, "runs its timer", func(p process) bool { return p.finished != nil }).finished
+	}
+	return rounds
+}
+
+func (s *system) judgeSchedules(found violations, rounds map[string]*round) {
+	sent := s.tapped(dispatches)
+	for server, r := range rounds {
+		for _, id := range r.targets {
+			if !slices.ContainsFunc(sent, func(m tapped) bool { return m.ID == id && m.Extensions.Execution == r.id }) {
+				found.add(endedSchedule, server+" does not dispatch "+id)
+			}
+		}
+	}
+}
+
+// published returns the tokens in the stamps of the actors' results, by document and event. Targets have no stamp.
 func (s *system) published() map[string]map[string]int64 {
 	tokens := map[string]map[string]int64{}
-	for _, d := range s.tapped(resultsTap) {
-		if d.Headers[retriesHeader] != nil {
-			continue
+	for _, m := range s.tapped(inputs) {
+		require.True(s.t, m.token > 0 || m.Type == "target", "a result has no stamp")
+		if tokens[m.ID] == nil {
+			tokens[m.ID] = map[string]int64{}
 		}
-		var r Result
-		require.NoError(s.t, json.Unmarshal(d.Body, &r))
-		require.Positive(s.t, harness.Token(d), "a result has no stamp")
-		if tokens[r.ID] == nil {
-			tokens[r.ID] = map[string]int64{}
-		}
-		tokens[r.ID][r.Event] = harness.Token(d)
+		tokens[m.ID][m.Event] = m.token
 	}
 	return tokens
+}
+
+// judgeEvents compares a document's outbox with the events in the queue.
+func judgeEvents(found violations, doc Document, tokens map[string]int64, announced map[string]bool) {
+	for _, e := range doc.Outbox {
+		// The manual names this limit: the retry of a superseded result sends its event, and its mark is refused.
+		onlyMarkIsRefused := announced[e.Event] && tokens[e.Event] < tokens[doc.Event]
+		switch {
+		case e.Published && !announced[e.Event]:
+			found.add(missingEvent, e.Event+" of "+doc.ID)
+		case !e.Published && !onlyMarkIsRefused:
+			found.add(pendingEvent, e.Event+" of "+doc.ID)
+		}
+	}
 }
 
 // judgeResults compares the results that a document has stored with those that the actors have published.
@@ -92,22 +144,17 @@ func (s *system) judgeResults(found violations, id string, stored []Entry, token
 	}
 }
 
-// judgeLeases looks for acceptances, dispatches and states that were sent after the end of their lease.
-func (s *system) judgeLeases(found violations) {
-	var acts []Act
-	for _, id := range targets {
-		acts = append(acts, load[Acceptance](s, acceptanceOf(id)).Writes...)
-	}
-	for _, d := range s.tapped(dispatchesTap) {
-		var t target
-		require.NoError(s.t, json.Unmarshal(d.Body, &t))
-		acts = append(acts, Act{dispatch, t.Extensions.LeaseID})
+// judgeAcceptance demands that a target is scheduled, and by no write that was sent after the end of its lease.
+func (s *system) judgeAcceptance(found violations, target string) {
+	a := load[acceptance](s, acceptanceOf(target))
+	if !a.Scheduled {
+		found.add(endedSchedule, target+" was never scheduled")
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, act := range acts {
-		if s.forbidden[act] {
-			found.add(endedLease, fmt.Sprintf("the step %s under %s", act.Step, act.LeaseID))
+	for _, id := range a.Writes {
+		if s.forbidden[id] {
+			found.add(endedLease, "the write "+id+" to the acceptance of "+target)
 		}
 	}
 }
@@ -117,7 +164,8 @@ func TestWholeSystemKeepsItsPromisesUnderFaults(t *testing.T) {
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	deck := slices.Clone(faults)
 	random.Shuffle(len(deck), func(i, j int) { deck[i], deck[j] = deck[j], deck[i] })
-	s := start(t, setup{replicas: 2, serverBuild: "guarded"})
+	s := start(t, setup{replicas: 2, cluster: *onCluster})
+	s.warmUp()
 
 	// The faults come in pairs, so that each meets another one.
 	for pair := range slices.Chunk(deck, 2) {
@@ -128,21 +176,47 @@ func TestWholeSystemKeepsItsPromisesUnderFaults(t *testing.T) {
 		}
 		group.Wait()
 	}
-	s.awaitProgress()
 
-	assert.Empty(t, s.judge())
-	assert.Empty(t, s.Quarantined())
+	require.Empty(t, s.judge())
+	s.awaitProgress()
+	assert.Empty(t, s.ofServers.Quarantined())
+	assert.Empty(t, s.ofActors.Quarantined())
 }
 
-// beforeTheOutboxRule is v0.10.0, which drops a message without a confirm in an outage, and lets its mark pass.
-const beforeTheOutboxRule = "223bc272"
+const (
+	// beforeTheOutboxRule is v0.10.0, which drops a message without a confirm in an outage, and lets its mark pass.
+	beforeTheOutboxRule = "223bc272"
+	// withBorrowingPolicy is v0.11.0, whose policy demands the lease that an acceptance names.
+	withBorrowingPolicy = "c3c2eb02"
+)
+
+// refusing returns an edit under which the messages with a routing key need a lease that nobody holds.
+func refusing(routingKey string) func(string) string {
+	const rules = "  rules:\n"
+	rule := fmt.Sprintf("    - {exchange: documents, routing_key: %s, identity: {target_id: nobody}}\n", routingKey)
+	return func(policy string) string { return strings.Replace(policy, rules, rules+rule, 1) }
+}
+
+func TestVerdictsOfProgressFailUnderAPolicyThatRefuses(t *testing.T) {
+	t.Parallel()
+	borrowing := textOf(t, harness.ReleasedSource(t, withBorrowingPolicy)+"/deploy/policies/starintel-server.yaml")
+	prefix := "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix
+	for want, o := range map[verdict]setup{
+		failedStart:   {edit: func(string) string { return borrowing }, settings: []string{prefix}},
+		endedSchedule: {edit: refusing(actorQueue.RoutingKey)},
+		pendingEvent:  {edit: refusing("documents.updated.host")},
+	} {
+		t.Run(string(want), func(t *testing.T) {
+			t.Parallel()
+			assert.Contains(t, start(t, o).judge(), want)
+		})
+	}
+}
 
 func withoutOrigins(policy string) string { return strings.ReplaceAll(policy, ", origin: ordered", "") }
 
-// withoutBorrowing gives acceptances and dispatches leases of the server's own.
-func withoutBorrowing(policy string) string {
-	policy = regexp.MustCompile(`(?m)^ +adopt: .*\n`).ReplaceAllString(policy, "")
-	return strings.ReplaceAll(policy, "target_namespace: starintel-target, ", "")
+func withUnfencedAcceptances(policy string) string {
+	return regexp.MustCompile(`("target-acceptance:\*").*`).ReplaceAllString(policy, "$1, fence: off}")
 }
 
 // withoutJobs leaves the server's deliveries alone, so that only its writes take leases.
@@ -156,20 +230,20 @@ func TestEachVerdictFailsWithoutItsProtection(t *testing.T) {
 		setup
 		fault
 	}{
-		staleResult:  {setup{1, "guarded", withoutOrigins}, lateRetry},
-		endedLease:   {setup{1, "guarded", withoutBorrowing}, endBeforeAccept},
-		missingEvent: {setup{1, beforeTheOutboxRule, func(policy string) string { return withoutOrigins(withoutBorrowing(policy)) }}, outageBeforeEvent},
-		lostResult:   {setup{1, "guarded", withoutJobs}, outageBeforeStore},
+		staleResult:  {setup{edit: withoutOrigins}, lateRetry},
+		endedLease:   {setup{edit: withUnfencedAcceptances}, revokedAcceptance},
+		missingEvent: {setup{edit: withoutOrigins, impatient: true, build: beforeTheOutboxRule}, outageBeforeEvent},
+		lostResult:   {setup{edit: withoutJobs, impatient: true}, outageBeforeStore},
 	} {
 		t.Run(string(want), func(t *testing.T) {
 			t.Parallel()
 			s := start(t, c.setup)
+			s.warmUp()
 
 			// A busy machine can turn a fault into a harmless one.
 			const attempts = 5
 			var found violations
 			for range attempts {
-				s.resting.Store(false)
 				s.suffer(c.fault, c.steps[0])
 				if found = s.judge(); found[want] != nil {
 					break
