@@ -72,8 +72,8 @@
   test: TestModel
 - rule: no message is accepted during an alarm
   file: rabbit/begin.go
-  from: "l.awaitUnblocked()"
-  to: ""
+  from: "l.awaitUnblocked()\n\tb.forJobs"
+  to: "b.forJobs"
   package: rabbit
   test: TestModel
 - rule: the writer checks the clock once more

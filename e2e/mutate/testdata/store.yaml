@@ -90,7 +90,7 @@
   test: TestWriterDoesNotTrustItsOwnEntriesFromBeforeARestart
 - rule: kept outcomes are bounded
   file: leaseclient/valkeystore/scripts/lib/log.lua
-  from: 'over > #old'
+  from: 'excess > #old'
   to: 'false'
   package: leaseclient/valkeystore
   test: TestEndingsThatAreToldAreBounded

@@ -156,8 +156,8 @@
   test: TestLockKeepsItsLatest10000Outcomes
 - rule: the oldest outcome makes room
   file: leaseclient/valkeystore/scripts/lib/log.lua
-  from: 'doneq, 0, math.min(over, step) - 1)'
-  to: 'doneq, -math.min(over, step), -1)'
+  from: 'doneq, 0, math.min(excess, step) - 1)'
+  to: 'doneq, -math.min(excess, step), -1)'
   package: leaseclient/valkeystore
   test: TestLockKeepsItsLatest10000Outcomes
 - rule: a quarantine is full with 1,000 writes
