@@ -29,7 +29,7 @@ def header(name: str, count: int, keywords: Mapping[str, object]) -> str:
 
     # Celery does not say which application sends the message, so all that know the task must agree.
     tasks = [unproxied(app._tasks[name]) for app in _state._get_active_apps() if name in app._tasks]
-    answers = {_of_task(type(task), task.run)[:count] for task in tasks}
+    answers = {_of_task(task.__class__, task.run)[:count] for task in tasks}
     if len(answers) != 1:
         return ''
     names = answers.pop()

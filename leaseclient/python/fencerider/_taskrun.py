@@ -46,7 +46,7 @@ class TaskRun:
     def begin(self) -> None:
         self._scope.callback(running.reset, running.set(self))
         _by_thread[self._thread] = self
-        self._scope.callback(_by_thread.pop, self._thread, None)
+        self._scope.callback(lambda: _by_thread.pop(self._thread, None))
         self._scope.enter_context(_ambient.naming(self.job))
         self._scope.callback(self.job._end)
         if self.grace is not None:

@@ -141,7 +141,7 @@ class Parameters(unittest.TestCase):
 
         task, headers = define(work, bind=True, base=InContext), {HEADER: 'user'}
         task.__trace__ = trace.build_tracer(task.name, task, app=APP)
-        task.__trace__('id', ['ann'], {}, {'id': 'id', 'delivery_info': {}, 'headers': headers, **Lease().headers})
+        task.__trace__('id', ['ann'], {}, dict(Lease().headers, id='id', delivery_info={}, headers=headers))
         self.assertEqual((names(), headers), (BOTH, {}))
 
     def test_a_call_by_name_does_not_finalize_the_application(self) -> None:

@@ -112,7 +112,7 @@ def serve(way: Way, order: str) -> None:
     task.bind(task.app)
     task.__trace__ = trace.build_tracer(NAME, task, app=app)
     os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # the exit is announced there
-    task.__trace__('id', (), {}, {'id': 'id', 'delivery_info': {}, **lease.headers})
+    task.__trace__('id', (), {}, dict(lease.headers, id='id', delivery_info={}))
 
 
 class Ways(unittest.TestCase):
