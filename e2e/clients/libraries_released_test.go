@@ -1,6 +1,8 @@
 package clients
 
 import (
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -9,29 +11,46 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// firstLibraries is the commit of v0.10.0, the first release with libraries for workers.
-const firstLibraries = "223bc272"
+// releasesWithLibraries has the commit of each release with libraries for workers.
+var releasesWithLibraries = map[string]string{"v0.10.0": "223bc272", "v0.11.0": "c3c2eb02"}
 
 // The suites of the releases run with their own libraries. Here, a release's workers get the present ones.
 func TestWorkersOfAReleaseRunWithThePresentLibraries(t *testing.T) {
 	t.Parallel()
-	source := harness.ReleasedSource(t, firstLibraries)
 	scenarios := slices.DeleteFunc(slices.Clone(libraryScenarios), func(s libraryScenario) bool {
 		return s.name != "revocation" && s.name != "own lease"
 	})
 	require.Len(t, scenarios, 2)
 
-	for _, name := range harness.Libraries {
-		t.Run(name, func(t *testing.T) {
+	for release, commit := range releasesWithLibraries {
+		source := harness.ReleasedSource(t, commit)
+		for _, name := range harness.Libraries {
+			t.Run(release+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				playScenarios(t, harness.InstallLibraryFor(t, name, source), scenarios)
+			})
+		}
+	}
+}
+
+// A release's unit tests use the parts of its interface that its workers leave out.
+func TestUnitTestsOfAReleasePassWithThePresentLibraries(t *testing.T) {
+	t.Parallel()
+	harness.NeedsMake(t, "libraries that it installs")
+	source := harness.ReleasedSource(t, releasesWithLibraries["v0.11.0"])
+	for _, command := range [][]string{
+		{"node", "library_test.js"},
+		{harness.Python, "job_test.py"},
+		{harness.Python, "naming_test.py"},
+		// Two other tests of this file expect x-fencerider-drop-if-lost on subtasks, which loses work.
+		{harness.Python, "task_test.py", "-k", "test_a_", "-k", "test_events_", "-k", "test_nothing_"},
+	} {
+		t.Run(command[1], func(t *testing.T) {
 			t.Parallel()
-			library := harness.InstallLibraryFor(t, name, source)
-			for _, s := range scenarios {
-				t.Run(s.name, func(t *testing.T) {
-					x := newStage(t, library, s)
-					s.play(x)
-					x.checkStores()
-				})
-			}
+			cmd := exec.Command(command[0], command[1:]...)
+			cmd.Dir = filepath.Join(source, "e2e/testdata/libraries")
+			cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
+			harness.Must(t, cmd)
 		})
 	}
 }

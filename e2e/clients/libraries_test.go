@@ -27,14 +27,7 @@ func TestLibraries(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			library := harness.InstallLibrary(t, name)
-			for _, s := range slices.Concat(libraryScenarios, specialScenarios[name]) {
-				t.Run(s.name, func(t *testing.T) {
-					t.Parallel()
-					x := newStage(t, library, s)
-					s.play(x)
-					x.checkStores()
-				})
-			}
+			playScenarios(t, library, slices.Concat(libraryScenarios, specialScenarios[name]))
 			// Celery and aio-pika have the listener of pika.
 			if name != "Celery" && name != "aio-pika" {
 				t.Run("orders of events", func(t *testing.T) {
@@ -42,6 +35,18 @@ func TestLibraries(t *testing.T) {
 					followsEvents(t, library)
 				})
 			}
+		})
+	}
+}
+
+func playScenarios(t *testing.T, library harness.Library, scenarios []libraryScenario) {
+	t.Helper()
+	for _, s := range scenarios {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			x := newStage(t, library, s)
+			s.play(x)
+			x.checkStores()
 		})
 	}
 }
