@@ -3,6 +3,7 @@ package clients
 import (
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,15 +17,20 @@ import (
 )
 
 func TestLibraryForPythonWithoutServers(t *testing.T) {
+	versions := pythons(t)
 	t.Parallel()
-	harness.NeedsMake(t, "libraries that it installs")
-	leasetest.Needs(t, harness.Python, "-c", "import celery, django, pip")
-	for _, subject := range []string{"task", "ways", "parameters", "package"} {
-		t.Run(subject, func(t *testing.T) {
+	files, err := filepath.Glob("leaseclient/python/tests/*_test.py")
+	require.NoError(t, err)
+	require.NotEmpty(t, files)
+	for name, python := range versions {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(harness.Python, "leaseclient/python/tests/"+subject+"_test.py")
-			cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
-			harness.Must(t, cmd)
+			leasetest.Needs(t, python, "-c", "import celery, django, pip")
+			for _, file := range files {
+				cmd := exec.Command(python, file)
+				cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
+				harness.Must(t, cmd)
+			}
 		})
 	}
 }
@@ -65,8 +71,11 @@ func TestCeleryTaskKeepsTheSubtaskThatItSendsBeforeItHearsOfItsLoss(t *testing.T
 }
 
 func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
-	t.Parallel()
-	library, oneProcess := harness.InstallLibrary(t, "Celery"), []string{"-c", "1", "-l", "info"}
+	withEachCelery(t, reportsLostTasks)
+}
+
+func reportsLostTasks(t *testing.T, library harness.Library) {
+	oneProcess := []string{"-c", "1", "-l", "info"}
 
 	t.Run("dropped beside a running one", func(t *testing.T) {
 		t.Parallel()
@@ -88,9 +97,10 @@ func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
 		x.workerSays(6, "] received")
 		assert.Contains(t, x.snapshot("lost_jobs"), lease)
 		running.End()
-		for _, next := range []func() *harness.Run{again, dropped} {
-			next().End()
-		}
+		inAnyOrder := harness.NewGroup(t)
+		inAnyOrder.Go(func() { again().End() })
+		inAnyOrder.Go(func() { dropped().End() })
+		inAnyOrder.Wait()
 		for _, target := range []string{"a", "b"} {
 			later, _ := x.job(target)
 			x.writes(later, target)
@@ -117,9 +127,11 @@ func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
 }
 
 func TestCeleryLineWorksOrWarnsWhereverItStands(t *testing.T) {
-	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import gevent")
-	library := harness.InstallLibrary(t, "Celery")
+	withEachCelery(t, worksOrWarns)
+}
+
+func worksOrWarns(t *testing.T, library harness.Library) {
+	leasetest.Needs(t, library.Command[0], "-c", "import gevent")
 	library.Command[slices.Index(library.Command, "celery_worker")] = "celery_ways"
 	stops := func(x *stage) { replacesProcess(x, (*harness.Run).End) }
 	for name, c := range map[string]struct {

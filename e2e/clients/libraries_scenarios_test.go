@@ -187,49 +187,51 @@ var specialScenarios = map[string][]libraryScenario{
 		x.revoke()
 		assert.Equal(x.T, "LeaseLost", run.Hear())
 	}}},
-	"Celery": {
-		{name: "blocked call", flags: []string{"-c", "1"}, play: func(x *stage) { replacesProcess(x, (*harness.Run).End) }},
-		{name: "task that does not stop", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"grace": 3}`}, play: func(x *stage) {
-			replacesProcess(x, func(*harness.Run) {})
-		}},
-		{name: "loss between a task and its link", play: func(x *stage) {
-			lost, next := x.job("a")
-			lost.Do("return", "ok")
+}
 
-			lost.CancelledBy(x.revoke)
+// celeryScenarios apply to each version of Celery.
+var celeryScenarios = []libraryScenario{
+	{name: "blocked call", flags: []string{"-c", "1"}, play: func(x *stage) { replacesProcess(x, (*harness.Run).End) }},
+	{name: "task that does not stop", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"grace": 3}`}, play: func(x *stage) {
+		replacesProcess(x, func(*harness.Run) {})
+	}},
+	{name: "loss between a task and its link", play: func(x *stage) {
+		lost, next := x.job("a")
+		lost.Do("return", "ok")
 
-			lost.Do("write a", "") // the process exits
-			x.writes(next(), "a")
-		}},
-		{name: "subprocess", play: func(x *stage) {
-			lost, next := x.job("a")
-			lost.Tell("shell")
-			commandLine := "/proc/" + lost.Hear() + "/cmdline"
-			require.FileExists(x.T, commandLine)
+		lost.CancelledBy(x.revoke)
 
-			x.revoke()
-			require.Equal(x.T, "cancelled", lost.Hear())
-			lost.End()
+		lost.Do("write a", "") // the process exits
+		x.writes(next(), "a")
+	}},
+	{name: "subprocess", play: func(x *stage) {
+		lost, next := x.job("a")
+		lost.Tell("shell")
+		commandLine := "/proc/" + lost.Hear() + "/cmdline"
+		require.FileExists(x.T, commandLine)
 
-			x.writes(next(), "a")
-			leasetest.Eventually(x.T, "the child of the task's shell exits", func() bool {
-				running, _ := os.ReadFile(commandLine)
-				return len(running) == 0
-			})
-		}},
-		{name: "stop is off", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"stop": false, "grace": 0}`}, play: keepsProcess},
-		{name: "pool of threads", flags: []string{"-P", "threads"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},
-		{name: "threads after a new connection", flags: []string{"-P", "threads"}, play: func(x *stage) { x.redone(x.toBroker.Cut, nothing) }},
-		{name: "solo pool", flags: []string{"-P", "solo"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},
-		{name: "early acknowledgement", policy: onWrite, env: []string{"WORKER_ACKS_EARLY=1"}, play: func(x *stage) {
-			run, _ := x.job("a")
-			x.Released("a")
-			x.workerSays(1, "fencerider does not protect the task work")
+		x.revoke()
+		require.Equal(x.T, "cancelled", lost.Hear())
+		lost.End()
 
-			x.writes(run, "free")
-			run.Do("check", "ok")
-		}},
-	},
+		x.writes(next(), "a")
+		leasetest.Eventually(x.T, "the child of the task's shell exits", func() bool {
+			running, _ := os.ReadFile(commandLine)
+			return len(running) == 0
+		})
+	}},
+	{name: "stop is off", flags: []string{"-c", "1"}, env: []string{`WORKER_INSTALL={"stop": false, "grace": 0}`}, play: keepsProcess},
+	{name: "pool of threads", flags: []string{"-P", "threads"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},
+	{name: "threads after a new connection", flags: []string{"-P", "threads"}, play: func(x *stage) { x.redone(x.toBroker.Cut, nothing) }},
+	{name: "solo pool", flags: []string{"-P", "solo"}, env: []string{`WORKER_INSTALL={"grace": 0}`}, play: keepsProcess},
+	{name: "early acknowledgement", policy: onWrite, env: []string{"WORKER_ACKS_EARLY=1"}, play: func(x *stage) {
+		run, _ := x.job("a")
+		x.Released("a")
+		x.workerSays(1, "fencerider does not protect the task work")
+
+		x.writes(run, "free")
+		run.Do("check", "ok")
+	}},
 }
 
 // replacesProcess checks that a lost task is interrupted, and that the pool's one process is a new one for the second run.

@@ -20,6 +20,7 @@ app.conf.update(
     task_acks_late=not os.environ.get('WORKER_ACKS_EARLY'),
     task_reject_on_worker_lost=True,
     worker_enable_remote_control=False,
+    worker_proc_alive_timeout=120,  # on a busy machine, a spawned process needs more than Celery's 4 s to start
     worker_prefetch_multiplier=int(os.environ.get('WORKER_MULTIPLIER', 4)),
 )
 if not PLAIN:
