@@ -94,7 +94,8 @@ func TestPageOfStarIntelRunsAsPrinted(t *testing.T) {
 	x.start("mkdir secrets leases_data").ends(0)
 	x.write("secrets/couchdb_password", harness.Passwords(x.World)["couchdb-password"]+"\n")
 	steps := x.shown(starIntelPage, "Set it up")
-	prepare, override, create := steps[0]+steps[1], steps[2], strings.Join(steps[3:], "")
+	prepare, override := steps[0]+steps[1], steps[2]
+	create := strings.ReplaceAll(strings.Join(steps[3:], ""), "\n    ", "\n")
 
 	x.start(prepare).ends(0)
 	server := x.serviceCommand(override, "leases", x.dir)
