@@ -81,7 +81,12 @@ func (r *Registry) Reserve(
 // The reservations of all those shards are then read by their ids, from a quorum.
 func (r *Registry) Ceilings(ctx context.Context) (map[leaseclient.Shard]uint64, error) {
 	ceilings, err := r.readCeilings(ctx, kivik.Param("startkey", r.reservedPrefix()), kivik.Param("endkey", r.reservedPrefix()+"\ufff0"))
-	if err != nil || r.copies.Load() == 1 {
+	if err != nil || len(ceilings) == 0 {
+		return ceilings, err
+	}
+	timed, cancel := context.WithTimeout(ctx, r.opts.Timeout)
+	defer cancel()
+	if replicated, err := r.replicated(timed); !replicated {
 		return ceilings, err
 	}
 	var ids []string

@@ -114,7 +114,7 @@
   test: TestValidationFunctionsOfAClusterAreReadFromAQuorum
 - rule: the reservations of a cluster are read from a quorum
   file: couch/registry/reservation.go
-  from: 'r.copies.Load() == 1'
+  from: 'len(ceilings) == 0'
   to: 'true'
   package: couch/registry
   test: TestCeilingsOfAClusterComeFromAQuorum
