@@ -48,6 +48,7 @@ func TestCluster(t *testing.T) {
 		t.Run("handover/"+server, func(t *testing.T) { c.newWorld(t).handover(server) })
 	}
 	for _, seed := range seeds {
+		t.Run("nemesis/lagging-"+strconv.FormatUint(seed, 10), func(t *testing.T) { c.newWorld(t).lagging(seed) })
 		t.Run("nemesis/"+strconv.FormatUint(seed, 10), func(t *testing.T) { c.newWorld(t).nemesis(seed) })
 	}
 }

@@ -33,5 +33,8 @@
 // middle of a job. Their checkers look for a stale result, a lost job, and a job that waits for another target.
 // FENCERIDER_TEST_NEMESIS_RELEASE runs them against a release.
 //
+// In the cluster, a node of CouchDB also misses writes behind a load balancer. Creations, bulk writes and ordered origins
+// must then end as on a single node. The same variable runs this against a release.
+//
 // The report, nemesis-report.md, has the seed, how often each fault happened, and what a run cannot test.
 package nemesis
