@@ -24,3 +24,18 @@ func TestPolicyExplainShowsWhatAKeyStandsFor(t *testing.T) {
 		assert.Contains(t, out.String(), want)
 	}
 }
+
+func TestPolicyExplainFindsAKeyByPosition(t *testing.T) {
+	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: order_id}]}"), policy.ParseOptions{})
+	require.NoError(t, err)
+	explained := func(body string, flags ...string) string {
+		header, err := headersOf(flags)
+		require.NoError(t, err)
+		job := policy.Delivery{Queue: "jobs", Body: []byte(body), Header: messageHeaders(header)}
+		var out strings.Builder
+		require.NoError(t, explainDelivery(&out, p, job, func(leaseclient.Identity) string { return "" }))
+		return out.String()
+	}
+
+	assert.Equal(t, explained(`[[1], {"order_id": 7}, {}]`), explained(`[[1, 7], {}, {}]`, "fencerider-parameters=amount,order_id"))
+}
