@@ -230,6 +230,9 @@ func PrintSidecars(w io.Writer, l roster.List) error {
 		t.row("HOST", "PID", "OWNER", "VERSION", "POLICY", "UP", "REPORTED", "LEASES", "WAITING", "STATE")
 	}
 	for _, s := range l.Sidecars {
+		if s.LostResults > 0 {
+			s.State += ", has lost results"
+		}
 		t.row(s.Host, strconv.Itoa(s.PID), s.Principal, s.Version, cmp.Or(s.Policy, "-"), Span(s.UpMS), Span(s.SeenMS)+" ago",
 			strconv.Itoa(s.Leases), strconv.Itoa(s.Waiting), s.State)
 	}

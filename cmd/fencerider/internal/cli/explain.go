@@ -42,7 +42,8 @@ func explainCommand(environ []string) *cobra.Command {
 		Short: "Say which rule decides about a write or a job, which lease it needs, and what would happen",
 		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
 			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
-			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'`,
+			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'` + "\n" +
+			"  fencerider policy explain --delivery celery --header fencerider-parameters=order_id --body '[[7], {}, {}]'",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if left := slices.DeleteFunc([]string{"couch", "publish", "delivery"}, cmd.Flags().Changed); len(left) != 2 {
 				return usage.Errorf("policy explain needs one of --couch and --publish, or --delivery")

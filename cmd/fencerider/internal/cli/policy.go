@@ -17,6 +17,7 @@ func policyCommand(environ []string) *cobra.Command {
 	var classes []string
 	check := &cobra.Command{
 		Use: "check FILE", Short: "Say whether a policy file is valid, and what it refuses or leaves unprotected",
+		Example: "  fencerider policy check policy.yaml",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return usage.Errorf("policy check needs one file")
@@ -58,6 +59,7 @@ func policyCommand(environ []string) *cobra.Command {
 	check.Flags().StringSliceVar(&classes, "operation-classes", []string{leaseclient.DefaultComponent}, "allowed operation classes")
 	schema := &cobra.Command{
 		Use: "schema", Short: "Print the JSON Schema of policy files, for editors", Args: none,
+		Example: "  fencerider policy schema >policy.schema.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(policy.Schema())
 			return err

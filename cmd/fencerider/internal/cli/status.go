@@ -28,6 +28,7 @@ func statusCommand(environ []string) *cobra.Command {
 		Long: "Shows the checks, the waits, the leases with their age, the jobs, the number of accepted and refused\n" +
 			"writes, and the last refusals and lost leases. Exit code 0 when the sidecar is ready, 3 when it\n" +
 			"is not.",
+		Example: "  fencerider status --env-file fencerider.env --watch",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			for {
 				var raw json.RawMessage

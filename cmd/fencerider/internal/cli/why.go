@@ -35,11 +35,11 @@ func whyCommand(environ []string) *cobra.Command {
 	var q why.Question
 	var id identityFlags
 	cmd := &cobra.Command{
-		Use: "why TARGET", Short: "Say why a target is stuck, or who has written a document",
-		Long: "Shows who holds a target and since when, who waits, which writes are unfinished or in quarantine,\n" +
-			"the last leases, and the command that would help. Spell the target as the job does. The command\n" +
+		Use: "why TARGET", Short: "Say why a key is stuck, or who has written a document",
+		Long: "Shows who holds a key and since when, who waits, which writes are unfinished or in quarantine,\n" +
+			"the last leases, and the command that would help. TARGET is the key, as the job spells it. The command\n" +
 			"works beside any sidecar of the namespace, and wherever a sidecar's settings are set.",
-		Example: "  fencerider why https://example.com/a\n  fencerider why --document results/page-1",
+		Example: "  fencerider why order-7\n  fencerider why --document results/page-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if id.TargetID != "" {
 				args = append(args, id.TargetID)
@@ -72,6 +72,7 @@ func sidecarsCommand(environ []string) *cobra.Command {
 		Use: "sidecars", Short: "List the running sidecars of the namespace", Args: none,
 		Long: "Lists the sidecars that have reported to the lease store in the last 30 s, with host, version, the\n" +
 			"digest of their policy, and their leases and waits. Sidecars of earlier versions are counted.",
+		Example: "  fencerider sidecars --env-file fencerider.env",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list, err := inquire(cmd.Context(), in, "/sidecars", why.Question{},
 				func(e *why.Explainer) (roster.List, error) { return e.Sidecars(cmd.Context()) })
