@@ -61,10 +61,10 @@ func leaseCommand(environ []string) *cobra.Command {
 type identityFlags leaseclient.Identity
 
 func (i *identityFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&i.TargetID, "target", "", "key that the lease is for, such as order-7; {any:TEXT} for a URL or any other text")
 	f.StringVar(&i.TenantID, "tenant", "", "customer that the key belongs to")
 	f.StringVar(&i.ProgramID, "program", "", "project that the key belongs to")
 	f.StringVar(&i.TargetNamespace, "namespace", "", "kind of key, such as orders; not the same as "+config.Prefix+"NAMESPACE")
-	f.StringVar(&i.TargetID, "target", "", "key that the lease is for, such as order-7; {any:TEXT} for a URL or any other text")
 	f.StringVar(&i.ActorName, "actor", "", "kind of worker; different kinds can hold one key at the same time")
 	f.StringVar(&i.WorkflowName, "workflow", "", "part of an actor's work; different parts can hold one key at the same time")
 	f.StringVar(&i.OperationClass, "class", "", "kind of operation, one of "+config.Prefix+"OPERATION_CLASSES")
