@@ -63,3 +63,16 @@ func TestWorkerGetsLeasesUntilItsGraceIsOver(t *testing.T) {
 	_, code = r.connect(t).acquire(`{"target_id":"late"}`)
 	assert.EqualValues(t, leaseclient.CodeUnavailable, code)
 }
+
+func TestWorkerHearsOfItsTimeLimitDuringItsGrace(t *testing.T) {
+	t.Parallel()
+	r := start(t, func(o *setup) {
+		o.Child, o.Expiring = Child{Ended: t.Context().Done(), Time: time.Hour}, time.Minute
+	})
+	events := r.askToQuit(t)
+
+	leaseID, code := r.connect(t).acquire(`{"target_id":"short","ttl_ms":10000,"maximum_lifetime_ms":10000}`)
+
+	require.NotEmpty(t, leaseID, code)
+	assert.Equal(t, leaseID, events.next(control.EventExpiring).Lease.LeaseID)
+}
