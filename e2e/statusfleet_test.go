@@ -77,7 +77,8 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 		_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
-		require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(`{"id":` + order + `}`)}))
+		job := amqp091.Publishing{Headers: amqp091.Table{"task": "shop.ship"}, MessageId: "job-" + order, Body: []byte(`{"id":` + order + `}`)}
+		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
 		taker(s, queue, 1)
 	}
 
@@ -95,7 +96,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
 		})
 	}
-	flags := []string{"--window-size=1100,985"}
+	flags := []string{"--window-size=1100,1130"}
 	if file := os.Getenv("FENCERIDER_TEST_SCREENSHOT"); file != "" {
 		inBrowser(t, "http://"+holder.Admin+"/", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
 	}

@@ -4,9 +4,9 @@ import "github.com/starintel/fencerider/leaseclient"
 
 // columns says which optional columns of the status page have a value in any row, other than "default". The page leaves out the others.
 type columns struct {
-	LostTarget, LostQueue, LostKind           bool
+	LostTarget, LostQueue, LostKind, LostID   bool
 	Namespace, Program, Tenant, Actor         bool
-	JobKind, JobLeft, JobWhy                  bool
+	JobKind, JobID, JobLeft, JobWhy           bool
 	UnleasedKind                              bool
 	RefusedTarget, RefusedLease, RefusedToken bool
 }
@@ -17,6 +17,7 @@ func (v pageView) Columns() (c columns) {
 		c.LostTarget = c.LostTarget || r.TargetID != ""
 		c.LostQueue = c.LostQueue || r.Queue != ""
 		c.LostKind = c.LostKind || r.Kind != ""
+		c.LostID = c.LostID || len(r.Jobs) > 1 || len(r.Jobs) == 1 && r.Jobs[0].MessageID != ""
 	}
 	for _, l := range v.Leases {
 		const usual = leaseclient.DefaultComponent
@@ -27,6 +28,7 @@ func (v pageView) Columns() (c columns) {
 	}
 	for _, j := range v.Jobs {
 		c.JobKind = c.JobKind || j.Kind != ""
+		c.JobID = c.JobID || j.MessageID != ""
 		c.JobLeft = c.JobLeft || j.RemainingMS != 0
 		c.JobWhy = c.JobWhy || j.Detail != ""
 	}

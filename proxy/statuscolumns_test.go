@@ -39,3 +39,18 @@ func TestStatusPageHidesEmptyColumns(t *testing.T) {
 		assert.Equal(t, strings.Repeat(want+" ", rows), names(`<td data-name="(\w+)"`), "each row has the cells of the heading")
 	}
 }
+
+func TestStatusPageShowsTheIDsOfJobsAsText(t *testing.T) {
+	one, other := jobs.Label{Queue: "q", MessageID: "<b>1"}, jobs.Label{Queue: "q", MessageID: "2"}
+	for want, status := range map[string]control.Status{
+		`<code>&lt;b&gt;0</code>`:                    {Jobs: []jobs.Status{{MessageID: "<b>0"}}},
+		`<code>&lt;b&gt;1</code>`:                    {LostResults: []jobs.LostResult{{Jobs: []jobs.Label{one}}, {}}},
+		`one of 2 jobs: .*id &lt;b&gt;1.* or .*id 2`: {LostResults: []jobs.LostResult{{Jobs: []jobs.Label{one, other}}}},
+	} {
+		var html strings.Builder
+
+		require.NoError(t, page.Execute(&html, pageView{Status: status}))
+
+		assert.Regexp(t, want, html.String())
+	}
+}
