@@ -96,11 +96,12 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
 		})
 	}
+	// A slow browser may never finish a page that reloads itself.
 	flags := []string{"--window-size=1100,1130"}
 	if file := os.Getenv("FENCERIDER_TEST_SCREENSHOT"); file != "" {
-		inBrowser(t, "http://"+holder.Admin+"/", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
+		inBrowser(t, "http://"+holder.Admin+"/?paused", append(flags, "--hide-scrollbars", "--screenshot="+file)...)
 	}
-	page := inBrowser(t, "http://"+bystander.Admin+"/", flags...)
+	page := inBrowser(t, "http://"+bystander.Admin+"/?paused", flags...)
 	rowOf := func(s *harness.Sidecar) string { return rowWith(page, fmt.Sprint(">pid ", s.Cmd.Process.Pid)) }
 	assert.Equal(t, 10, strings.Count(page, `<td data-name="host">`))
 	assert.Regexp(t, ` ready \S+ \w+ 1 0$`, rowOf(holder))
