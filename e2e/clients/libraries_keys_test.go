@@ -39,7 +39,7 @@ func TestCeleryTaskGetsTheLeaseOfAPositionalKey(t *testing.T) {
 			"beat", "by-name", "head", "link", "part-1", "part-2", "callback",
 			"first-try", "retry-by-keyword", "retry-by-position", "replacement", "no-lease",
 		}
-		leasetest.Eventually(t, "each task stores its document", func() bool { return len(w.Changes()) >= len(want) })
+		leasetest.EventuallyIn(t, harness.Patience, "each task stores its document", func() bool { return len(w.Changes()) >= len(want) })
 		var stored []string
 		for _, c := range w.Changes() {
 			stored = append(stored, c.By)
