@@ -39,7 +39,7 @@
     sends nothing on one that still needs its handshake, or that waits for a reply and has never had two requests at once.
 
 - test: TestMessageThatTheStoreHasForgottenArrives
-  releases: [v0.2.0, v0.3.0, v0.4.0, v0.5.0, v0.6.0, v0.7.0, v0.8.0, v0.9.0, v0.10.0]
+  releases: [v0.2.0, v0.3.0, v0.4.0, v0.5.0, v0.6.0, v0.7.0, v0.8.0, v0.9.0, v0.10.0, v0.11.0]
   says: the connection to the broker was lost
   rate: 5 of 150 runs with v0.6.0
   race: >
