@@ -203,6 +203,7 @@ install_basics() {
   local want=()
   missing git && want+=(git)
   missing python3 && want+=(python3)
+  missing node && want+=(nodejs)
   install "${want[@]}"
 }
 
