@@ -146,7 +146,8 @@ func execCommand(environ []string) *cobra.Command {
 			"the lease of its key. The worker is restarted if other jobs wait for a lost job that may still run.\n\n" +
 			"With --target, the whole worker holds one fixed key instead, until it exits. It starts when that\n" +
 			"lease is held, and gets FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN. When the lease is lost,\n" +
-			"its process group gets SIGTERM, and SIGKILL after --grace.\n\n" +
+			"its process group gets SIGTERM, and SIGKILL after --grace. The flags of an identity replace the\n" +
+			"settings FENCERIDER_LEASE_... of the same names.\n\n" +
 			"The worker finds COUCHDB_URL, AMQP_URL, CELERY_BROKER_URL, FENCERIDER_EVENTS_SOCKET and\n" +
 			"FENCERIDER_CONTROL_SOCKET in its environment, and none of the sidecar's settings. Its addresses keep\n" +
 			"their database and virtual host. The exit status is the worker's, or 5 if the fixed key was lost.",
