@@ -32,7 +32,7 @@ func (h *Handler) chooseBehindMessages(r *http.Request, req *exchange, x *docume
 // awaitMessages waits for the earlier messages of some leases that have no confirm. The wait does not count for the request's
 // time limit, so the request gets a new context after it.
 func (h *Handler) awaitMessages(r *http.Request, req *exchange, leases ...leaseclient.Ref) error {
-	if h.opts.AwaitMessages == nil || req.observer != nil || len(leases) == 0 {
+	if req.observer != nil || len(leases) == 0 {
 		return nil
 	}
 	waited, err := h.opts.AwaitMessages(req.base, leases)
