@@ -8,7 +8,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 func TestLateResultDoesNotReplaceANewerOne(t *testing.T) {
@@ -77,6 +79,36 @@ func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	job.Headers[fence.HeaderOrigin] = "copied from the job"
 	event := c.send(amqp091.Publishing{Headers: job.Headers, Body: []byte(`{"key":"event"}`)})
 	assert.NotContains(t, event.Headers, fence.HeaderOrigin, "an event is a new result")
+}
+
+func TestNewResultWithTheBodyOfAJobIsNoRetry(t *testing.T) {
+	t.Parallel()
+	p := &pipeline{World: harness.NewWorld(t)}
+	both := p.startWith(`version: 2
+rabbit:
+  acks: [{queue: "*-scans", key: host}, {queue: "*-results", key: _id}]
+  rules: [{exchange: "", key: host}]
+couch: {rules: [{database: "*", key: _id, origin: ordered}]}`)
+	scanner, storer := p.consume(both, "-scans"), p.consume(both, "-results")
+	run := func(body, result string) amqp091.Publishing {
+		job := scanner.take(amqp091.Publishing{Body: []byte(body)})
+		m := scanner.send(amqp091.Publishing{MessageId: leaseclient.NewID("result"), Body: []byte(result)})
+		require.NoError(t, job.Ack(false))
+		return m
+	}
+
+	for _, value := range []string{"up", "down", "up"} {
+		result := run(`{"host":"a"}`, `{"_id":"state","host":"a","value":"`+value+`"}`)
+		assert.Equal(t, "stored", storer.store(result))
+	}
+	assert.Equal(t, "up", p.value("state"), "a later run repeats an earlier result")
+
+	forward := func(value string) amqp091.Publishing {
+		body := `{"_id":"forwarded","host":"a","value":"` + value + `"}`
+		return run(body, body)
+	}
+	old, later := forward("old"), forward("new")
+	assert.Equal(t, "stored, superseded", storer.store(later, old), "a job without an origin is forwarded")
 }
 
 func TestDeletionKeepsTheOrderOfResults(t *testing.T) {

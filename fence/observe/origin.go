@@ -24,9 +24,9 @@ func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
 	return fence.JobOrigin{}
 }
 
-// OriginOfCopy is [runs.Match.OriginOfCopy] for a worker's message.
+// OriginOfCopy is [runs.Table.OriginOfCopy] for a worker's message.
 func (o *Observer) OriginOfCopy(m runs.Message) string {
-	return o.runs.Find(m, o.opts.Policy(), nil).OriginOfCopy()
+	return o.runs.OriginOfCopy(m, o.opts.Policy(), nil)
 }
 
 // Order records that a document would get an origin. It returns a refusal if an earlier write would have given the document a

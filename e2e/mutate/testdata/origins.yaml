@@ -120,7 +120,13 @@
   test: TestObserveModeForetellsSupersededResults
 - rule: a retry with a new message id keeps its origin
   file: fence/jobs/runs/find.go
-  from: "m.isCopy() || m.doubtful"
-  to: "m.isCopy()"
+  from: " || of.doubtful && !t.mayBeNewResult(m, of.Job)"
+  to: ''
   package: e2e
   test: TestCopyOfAResultKeepsItsOrigin
+- rule: a new result with the body of a job does not get that job's origin
+  file: fence/jobs/runs/find.go
+  from: " && !t.mayBeNewResult(m, of.Job)"
+  to: ''
+  package: e2e
+  test: TestNewResultWithTheBodyOfAJobIsNoRetry
