@@ -79,7 +79,8 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
 	prints(b, "status", "ready; has waited", "waiting for other holders", "(id m-2)")
-	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+process(b), "1 job from "+w.Queue+" (id m-2)",
+	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+process(b),
+		"1 job from "+w.Queue+":", "; oldest job (id m-2)",
 		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
 	file, _ := os.ReadFile(w.Policy)
 	prints(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")

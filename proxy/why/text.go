@@ -162,8 +162,9 @@ func (t table) lock(l Lock) {
 	}
 }
 
-func label(queue string, j roster.Job) string {
-	return jobs.Label{Queue: queue, Kind: j.Kind, MessageID: j.MessageID}.String()
+// label appends the kind and the id of a job to a text.
+func label(text string, j roster.Job) string {
+	return jobs.Label{Queue: text, Kind: j.Kind, MessageID: j.MessageID}.String()
 }
 
 // heading begins a section that has rows.
@@ -179,11 +180,10 @@ func (t table) parties(title string, parties []Party) {
 	for _, p := range parties {
 		detail := p.Detail
 		if p.Jobs > 0 {
-			from := " from "
-			if p.Jobs > 1 && p.Job != (roster.Job{}) {
-				from = ", the oldest from "
+			if p.Job != (roster.Job{}) {
+				detail += label("; oldest job", p.Job)
 			}
-			detail = count(p.Jobs, "job", "jobs") + from + label(p.Queue, p.Job) + ": " + detail
+			detail = count(p.Jobs, "job", "jobs") + " from " + p.Queue + ": " + detail
 		}
 		t.row("  "+p.String(), "for "+Span(p.AgeMS), detail)
 	}
