@@ -21,6 +21,7 @@
 // The model lacks the two faults of the manual's section "Restarting the server": it starts beside accepted targets, and each
 // start sets a timer for every recurring one. It also retries a design document after a conflict with another replica.
 // It has no HTTP API, no messages without an id, four design documents, and only the fields that policies and verdicts read.
+// Its HTTP client has no timeout, where the real one gives up after 10 s.
 // Its AMQP library announces other capabilities, and takes the broker's heartbeat where the real server has none.
 //
 // # Verdicts
