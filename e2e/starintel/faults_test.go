@@ -218,20 +218,6 @@ func cutBroker(_ *system, at moment) *effect {
 
 func restartValkey(s *system, _ moment) *effect {
 	node := s.nodes[0]
-	s.noteValkey(true)
 	node.Kill()
-	return &effect{lasts: time.Second, heal: func() {
-		node.Start()
-		s.noteValkey(false)
-	}}
-}
-
-// noteValkey keeps the beginning or the end of a restart, for the verdict about starts.
-func (s *system) noteValkey(down bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.valkeyDown = down
-	for _, m := range s.servers {
-		m.process.metRestart = true
-	}
+	return &effect{lasts: time.Second, heal: node.Start}
 }

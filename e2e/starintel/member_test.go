@@ -37,8 +37,6 @@ type member struct {
 // process is what the test has heard from the latest process of a server.
 type process struct {
 	starting bool
-	// metRestart is set if Valkey has restarted since the process began.
-	metRestart bool
 	// schedules are its recurring targets.
 	schedules []string
 	// running and finished are the latest rounds of its timer, or nil.
@@ -61,12 +59,6 @@ func (p *process) tick(id string, wanted bool) (begins bool) {
 		p.running = &round{id, slices.Clone(p.schedules)}
 	}
 	return p.running != nil
-}
-
-// mayGiveUp reports whether the manual names an error as a reason for a failed start.
-func (p *process) mayGiveUp(failure string) bool {
-	outage := strings.Contains(failure, "lease_backend_unavailable") || strings.Contains(failure, "lease_outcome_unknown")
-	return outage && p.metRestart || strings.Contains(failure, "superseded")
 }
 
 // add prepares a member in the namespace of a world.

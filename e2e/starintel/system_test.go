@@ -78,7 +78,6 @@ type system struct {
 	// forbidden has the writes of acceptances that begin after the end of their lease.
 	forbidden    map[string]bool
 	failedStarts []string
-	valkeyDown   bool
 }
 
 // tapped is a message with the token of its stamp. Its kind is the second word of its routing key.
@@ -250,12 +249,12 @@ func (s *system) note(at moment, roundWanted bool) bool {
 	switch p := &at.who.process; at.step {
 	case begin:
 		s.t.Logf("%s %s starts", time.Now().Format(time.TimeOnly), at.who.name)
-		*p = process{starting: true, metRestart: s.valkeyDown}
+		*p = process{starting: true}
 	case serving:
 		p.starting = false
 	case giveUp:
 		s.t.Logf("%s gives up its start: %s", at.who.name, at.subject)
-		if !s.setup.impatient && !p.mayGiveUp(at.subject) {
+		if !s.setup.impatient && !passingFailure.MatchString(at.subject) {
 			s.failedStarts = append(s.failedStarts, at.who.name+": "+at.subject)
 		}
 	case recur:
