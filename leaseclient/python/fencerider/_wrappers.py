@@ -6,6 +6,9 @@ import inspect
 import re
 import types
 
+# Sentry wraps each task in a worker, in a way that _only_forwards cannot follow.
+KNOWN_PACKAGES = ('celery.app.', 'sentry_sdk.', f'{__package__}.')
+
 
 def own_calls(task_class: type) -> list[object]:
     """Returns each `__call__` that the application has put into the classes of a task."""
@@ -14,7 +17,7 @@ def own_calls(task_class: type) -> list[object]:
 
 
 def unwrapped(function: object) -> object:
-    """Removes the wrappers of Celery and of this library. They move no argument, and open no transaction."""
+    """Removes the wrappers of Celery, Sentry and this library. They move no argument, and open no transaction."""
     while _is_known(function) and hasattr(function, '__wrapped__'):
         function = function.__wrapped__
     return function
@@ -25,7 +28,7 @@ def _is_known(function: object) -> bool:
     if type(function) is not types.FunctionType:
         return False
     module: str = function.__globals__.get('__name__', '')
-    return module.startswith(('celery.app.', f'{__package__}.'))
+    return module.startswith(KNOWN_PACKAGES)
 
 
 def decorator_keeps_positions(wrapper: types.FunctionType) -> bool:

@@ -1,6 +1,7 @@
 """Which names does a producer send for a task's positional arguments?"""
 import contextlib
 import functools
+import types
 import unittest
 import uuid
 from collections.abc import Callable, Iterator
@@ -75,6 +76,17 @@ def decorators(function: Function) -> dict[str, Function]:
     return {each.__name__: functools.wraps(function)(each) for each in found}
 
 
+def as_sentry_does(function: Function) -> Function:
+    """In a worker, Sentry puts a wrapper with two callees around each task's `run` or `__call__`."""
+    traced = scope()(function)
+
+    def runner(*args: object) -> object:
+        return traced(*args) if args else function(*args)
+
+    wrapper = types.FunctionType(runner.__code__, {'__name__': 'sentry_sdk.utils'}, closure=runner.__closure__)
+    return functools.wraps(function)(wrapper)
+
+
 @contextlib.contextmanager
 def scope() -> Iterator[None]:
     yield
@@ -113,6 +125,9 @@ class Parameters(unittest.TestCase):
             'base class': (define(ship, base=InContext), BOTH),
             'derived class': (define(ship, base=Derived), BOTH),
             'base class that adds': (define(ship, base=WithSession), None),
+            'Sentry': (define(as_sentry_does(ship)), BOTH),
+            'Sentry and a base class': (define(ship, __call__=as_sentry_does(InContext.__call__)), BOTH),
+            'Sentry and one that adds': (define(as_sentry_does(decorated['adds'])), None),
             'passes': (define(decorated.pop('passes')), BOTH),
             'passes_first': (define(decorated.pop('passes_first')), BOTH),
             'spells_out': (define(decorated.pop('spells_out')), 'order_id,note'),
