@@ -61,7 +61,8 @@ def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool
     rest = [f'*{declared.vararg.arg}'] if declared.vararg else []
     own = [each.arg for each in declared.posonlyargs + declared.args] + rest
     nodes = [node for statement in definition.body for node in ast.walk(statement)]
-    if {name.lstrip('*') for name in own} & set(map(_name_bound_by, nodes)):
+    parameters = {name.lstrip('*') for name in own}
+    if parameters & set(map(_name_bound_by, nodes)):
         return False
 
     verdicts = []
@@ -73,9 +74,17 @@ def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool
             verdicts.append(given == own)
         elif re.fullmatch(bound, callee):
             verdicts.append(given == own[1:])
-        elif set(rest) & set(given):
+        elif set(rest) & set(given) or _hands_over(node, f'{plain}|{bound}', parameters):
             return False  # that callee may call the task in another way
     return bool(verdicts) and all(verdicts)
+
+
+def _hands_over(call: ast.Call, callee: str, parameters: set[str]) -> bool:
+    """Reports whether a call gets both the function that matches `callee` and one of the parameters, as in helper(function, args)."""
+    given = [*call.args, *(keyword.value for keyword in call.keywords)]
+    others = [each for each in given if not re.fullmatch(callee, ast.unparse(each))]
+    names = {node.id for each in others for node in ast.walk(each) if isinstance(node, ast.Name)}
+    return len(others) < len(given) and bool(names & parameters)
 
 
 def _definition_of(function: types.FunctionType) -> ast.FunctionDef | ast.AsyncFunctionDef | None:

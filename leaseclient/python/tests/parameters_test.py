@@ -43,6 +43,10 @@ def bound(self: object, user: object, order_id: object = None) -> None:
     pass
 
 
+def with_session(function: Function, arguments: tuple[object, ...]) -> object:
+    return function('session', *arguments)
+
+
 def decorators(function: Function) -> dict[str, Function]:
     def passes(*args: object, **kwargs: object) -> object:
         return function(*args, **kwargs)
@@ -72,7 +76,20 @@ def decorators(function: Function) -> dict[str, Function]:
     def adds_sometimes(*args: object) -> object:
         return function(*args) if args[0] else functools.partial(function, 'session')(*args)
 
-    found: list[Function] = [passes, passes_first, spells_out, adds, removes, takes_first, assigns, hides, adds_sometimes]
+    def adds_to_a_tuple(*args: object) -> object:
+        return function(*args) if args[0] else functools.partial(function, *('session',) + args)()
+
+    def hands_over(*args: object) -> object:
+        return function(*args) if args[0] else with_session(function, arguments=args)
+
+    def logs(*args: object) -> object:
+        print(function.__name__, args, repr(function), *map(repr, args))
+        return function(*args)
+
+    found: list[Function] = [
+        passes, passes_first, logs, spells_out, adds, removes, takes_first, assigns, hides,
+        adds_sometimes, adds_to_a_tuple, hands_over,
+    ]
     return {each.__name__: functools.wraps(function)(each) for each in found}
 
 
@@ -130,6 +147,7 @@ class Parameters(unittest.TestCase):
             'Sentry and one that adds': (define(as_sentry_does(decorated['adds'])), None),
             'passes': (define(decorated.pop('passes')), BOTH),
             'passes_first': (define(decorated.pop('passes_first')), BOTH),
+            'logs': (define(decorated.pop('logs')), BOTH),
             'spells_out': (define(decorated.pop('spells_out')), 'order_id,note'),
             'takes_first': (define(decorated.pop('takes_first')), 'tenant'),
             **{name: (define(moves), None) for name, moves in decorated.items()},
