@@ -24,12 +24,11 @@ class Cancellation:
         task, self._task = self._task, None
         if not task or self._before_own is None:
             return False
+        others = 0
         if sys.version_info >= (3, 11):
             others = task.uncancel()
-            later = others > self._before_own
-            earlier = others > self._at_start and _shows_another(error)
-        else:
-            later, earlier = False, _interrupts_another(error)
+        later = others > self._before_own
+        earlier = others > self._at_start and _shows_another(error)
         return isinstance(error, asyncio.CancelledError) and not later and not earlier
 
     def _cancel(self) -> None:
@@ -50,15 +49,3 @@ def _shows_another(error: BaseException | None) -> bool:
             return True
         error = error.__context__
     return False
-
-
-def _interrupts_another(error: BaseException | None) -> bool:
-    """Reports whether the loss has interrupted the cleanup after another cancellation.
-
-    Only the first error of the chain tells, since Python 3.10 drops the message at each awaited task.
-    """
-    is_own = []
-    while isinstance(error, asyncio.CancelledError):
-        is_own.append(error.args == (MESSAGE,))
-        error = error.__context__
-    return any(is_own) and not is_own[-1]

@@ -170,6 +170,18 @@ class Coroutines(unittest.IsolatedAsyncioTestCase):
                 async with fencerider.Job(lease.headers):
                     await asyncio.create_task(function())
 
+    async def test_a_cancelled_child_is_no_shutdown(self) -> None:
+        lease, child = Lease(), asyncio.create_task(asyncio.sleep(PATIENCE))
+        with self.assertRaises(fencerider.LeaseLost):
+            async with fencerider.Job(lease.headers):
+                child.cancel()
+                try:
+                    await child
+                except asyncio.CancelledError:
+                    lease.lose()
+                    await asyncio.sleep(PATIENCE)
+
+    @unittest.skipIf(sys.version_info < (3, 11), 'this Python cannot tell a shutdown from a cancelled child')
     async def test_a_loss_does_not_hide_a_shutdown(self) -> None:
         async def work() -> None:
             async with fencerider.Job(lease.headers):
