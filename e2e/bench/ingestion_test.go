@@ -37,7 +37,7 @@ type ingestion struct {
 	sidecar *harness.Sidecar
 }
 
-func newIngestion(b *testing.B) *ingestion {
+func newIngestion(b *testing.B, settings ...string) *ingestion {
 	store := harness.NewStore(b)
 	w := store.WorldOf("plain")
 	names := starintel.Names{Database: w.DB, Unique: w.Queue}
@@ -48,8 +48,9 @@ func newIngestion(b *testing.B) *ingestion {
 	require.NoError(b, err)
 	w.Policy = filepath.Join(b.TempDir(), "policy.yaml")
 	harness.MustWrite(b, w.Policy, names.Policy(string(shipped)))
-	s := w.Prepare(w.Build, nil, []string{"run"}, "FENCERIDER_STARINTEL_PREFIX="+leasetest.StarIntelPrefix,
+	settings = append(settings,
 		"FENCERIDER_LOG_LEVEL=info", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_SWEEP_INTERVAL=5s")
+	s := w.Prepare(w.Build, nil, []string{"run"}, settings...)
 	s.Cmd.Stderr = nil // the log of 200,000 jobs is too long to keep
 	s.Begin()
 	s.Ready()
@@ -135,7 +136,7 @@ func BenchmarkIngestion(b *testing.B) {
 // lease. Only one in ten is also stored and announced, since all of them would take half an hour.
 func BenchmarkIngestionMemory(b *testing.B) {
 	const batch, storedShare = 5000, 10
-	in := newIngestion(b)
+	in := newIngestion(b, "FENCERIDER_STARINTEL_PREFIX="+leasetest.StarIntelPrefix)
 	server := in.server(in.sidecar.Couch, in.sidecar.AMQP)
 	var seen atomic.Int64
 	handle := func(ctx context.Context, message starintel.Message) error {
