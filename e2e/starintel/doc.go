@@ -37,7 +37,8 @@
 //	failed start     a server has exited during its start
 //
 // The verdicts allow what the manual names as limits. The event of a superseded result may lack its mark, but must be in the queue.
-// A start may fail while Valkey is down or slow, or beside a superseded result, but a later start must succeed.
+// A start may fail while Valkey is down or slow, beside a superseded result, or beside the start of another replica. A later
+// start must succeed.
 //
 // Each verdict has a test that demands it under a changed policy; for a failed start, that is the policy of v0.11.0. The test
 // for a missing event runs v0.10.0, which has none of the rules for messages without confirms, so it cannot tell those rules apart.

@@ -36,6 +36,8 @@ type member struct {
 
 // process is what the test has heard from the latest process of a server.
 type process struct {
+	// begun is set from the first step of a start on. overlaps is set if another replica has started at the same time.
+	begun, overlaps bool
 	starting bool
 	// schedules are its recurring targets.
 	schedules []string

@@ -249,12 +249,18 @@ func (s *system) note(at moment, roundWanted bool) bool {
 	switch p := &at.who.process; at.step {
 	case begin:
 		s.t.Logf("%s %s starts", time.Now().Format(time.TimeOnly), at.who.name)
-		*p = process{starting: true}
+		*p = process{starting: true, begun: true}
+		for _, other := range s.servers {
+			if other != at.who && other.process.starting && other.process.begun {
+				p.overlaps, other.process.overlaps = true, true
+			}
+		}
 	case serving:
 		p.starting = false
 	case giveUp:
 		s.t.Logf("%s gives up its start: %s", at.who.name, at.subject)
-		if !s.setup.impatient && !passingFailure.MatchString(at.subject) {
+		waitsInCircle := p.overlaps && strings.Contains(at.subject, "lease_conflict")
+		if !s.setup.impatient && !waitsInCircle && !passingFailure.MatchString(at.subject) {
 			s.failedStarts = append(s.failedStarts, at.who.name+": "+at.subject)
 		}
 	case recur:

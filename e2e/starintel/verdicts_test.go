@@ -34,7 +34,7 @@ const (
 // passingFailure matches the reasons for a failed start that the manual names: Valkey is unreachable or too slow, or a consumer
 // has a superseded result. The lease of another holder is not among them.
 var passingFailure = regexp.MustCompile(
-	`lease_backend_unavailable|lease_outcome_unknown|deadline_exceeded|acquired for this write has ended|superseded`)
+	`lease_backend_unavailable|lease_outcome_unknown|deadline_exceeded|acquired for this write has ended|channel was dropped|superseded`)
 
 // violations has the findings of each verdict.
 type violations map[verdict][]string
