@@ -38,7 +38,7 @@ type member struct {
 type process struct {
 	// begun is set from the first step of a start on. overlaps is set if another replica has started at the same time.
 	begun, overlaps bool
-	starting bool
+	starting        bool
 	// schedules are its recurring targets.
 	schedules []string
 	// running and finished are the latest rounds of its timer, or nil.
