@@ -1,7 +1,9 @@
 """What does install change in a task? The test calls Celery's tracer as a worker does, once with its optimizations and once without."""
 import asyncio
+import contextlib
 import contextvars
 import inspect
+import signal
 import unittest
 import uuid
 from collections.abc import Callable, Iterator
@@ -11,6 +13,8 @@ import celery
 import fencerider
 from celery import signals
 from celery.app import trace
+from celery.apps.worker import install_worker_term_handler
+from celery.worker import state
 from fencerider.testing import Lease
 
 DROP = 'x-fencerider-drop-if-lost'
@@ -204,6 +208,16 @@ class Tasks(unittest.TestCase):
         task = define(lambda task: task.retry(countdown=0), bind=True, acks_late=False)
         deliver(task, None, headers={'x-fencerider-lease': 'sender', DROP: True})
         self.assertEqual(sent(), [('sender', None)])
+
+    def test_sigterm_stops_the_worker_although_its_exception_is_ignored(self) -> None:
+        self.addCleanup(signal.signal, signal.SIGTERM, signal.SIG_DFL)
+        self.addCleanup(setattr, state, 'should_stop', None)
+        install_worker_term_handler(mock.Mock(hostname='worker'))
+
+        with contextlib.suppress(SystemExit):  # as in the callback of a weak reference
+            signal.raise_signal(signal.SIGTERM)
+
+        self.assertRaises(SystemExit, state.maybe_shutdown)
 
 
 class OptimizedTasks(Tasks):
