@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"net/http"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -19,12 +18,17 @@ func TestWorkerKeepsItsConnectionWhileItsDocumentWaitsForALease(t *testing.T) {
 	t.Parallel()
 	const heartbeat = 3 * time.Second
 	w := harness.NewWorld(t)
-	file := filepath.Join(t.TempDir(), "policy.yaml")
-	rules := `{version: 2, couch: {rules: [{database: "*", identity: {target_id: x}, acquire: on_write}]}}`
-	require.NoError(t, os.WriteFile(file, []byte(rules), 0o600))
-	holder := w.Holding("plain", "x")
-	s := w.Start("plain", "FENCERIDER_POLICY_FILE="+file, "FENCERIDER_LEND_WAIT=30s", "FENCERIDER_WRITE_TIMEOUT=2m")
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 2
+rabbit: {acks: [{queue: "*", identity: {target_id: x}, acquire: on_delivery}]}
+couch: {rules: [{database: "*", identity: {target_id: x}, acquire: on_write}]}`)
+	holder := w.Start("plain", "FENCERIDER_TTL_DEFAULT=1m")
+	s := w.Start("plain", "FENCERIDER_LEND_WAIT=30s", "FENCERIDER_WRITE_TIMEOUT=1m")
+	holder.Ready()
 	s.Ready()
+	publishJobs(w, w.Queue, "x")
+	_, jobs := taker(holder, w.Queue, 1)
+	job := nextJobIs(w, jobs, 0)
 	link, address := leasetest.NewLink(t, s.AMQP), w.WorkerAMQP()
 	conn, err := amqp091.DialConfig(harness.Through(address, link.Addr()), amqp091.Config{Heartbeat: heartbeat})
 	require.NoError(t, err)
@@ -33,7 +37,7 @@ func TestWorkerKeepsItsConnectionWhileItsDocumentWaitsForALease(t *testing.T) {
 	endSilence := link.HoldRequests()
 	written := harness.Meanwhile(t, func() int { answer, _ := s.Put("x", `{}`); return answer.Code })
 	<-time.After(4 * heartbeat) // the worker's only thread waits for the document
-	holder.Stop()
+	require.NoError(t, job.Ack(false))
 	status := written()
 	endSilence()
 
