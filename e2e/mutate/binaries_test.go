@@ -21,6 +21,9 @@ import (
 // mutantVariable is the environment variable that names the mutant of a run.
 const mutantVariable = "FENCERIDER_TEST_MUTANT"
 
+// chooser is a file that reads that variable. It has its package and the variable to fill in.
+const chooser = "package %s\nimport \"os\"\nvar chosenMutant = os.Getenv(%q)"
+
 // testBinaries compiles the tests of a package with its mutants. A compilation takes much longer than most runs, so
 // the mutants in functions share one binary: a function has a copy of its body for each of them.
 type testBinaries struct {
@@ -38,7 +41,6 @@ func newTestBinaries(t *testing.T, pkg string, mutants []mutant) *testBinaries {
 	for _, m := range mutants {
 		byFile[m.file] = append(byFile[m.file], m)
 	}
-	const chooser = "package %s\nimport \"os\"\nvar chosenMutant = os.Getenv(%q)"
 	for {
 		files := map[string]string{"chosenmutant_test.go": fmt.Sprintf(chooser, filepath.Base(pkg), mutantVariable)}
 		for file, all := range byFile {
@@ -92,7 +94,7 @@ func (b *testBinaries) withCopies(t *testing.T, source string, mutants []mutant)
 		}
 		for _, m := range mutants {
 			compiles, tried := b.compiles[m.name]
-			if m.at < start || m.at >= end || tried && !compiles {
+			if m.at < start || m.at+len(m.from) > end || tried && !compiles {
 				continue
 			}
 			b.compiles[m.name] = true
@@ -106,17 +108,26 @@ func (b *testBinaries) withCopies(t *testing.T, source string, mutants []mutant)
 
 // compile builds the tests of a package, with other texts in some of its files.
 func compile(t *testing.T, pkg string, files map[string]string, flags ...string) (binary, output string, ok bool) {
-	dir, replace := t.TempDir(), map[string]string{}
-	for name, text := range files {
-		replace[filepath.Join(pkg, name)] = filepath.Join(dir, name)
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600), "a file with mutants")
-	}
-	binary, overlay := filepath.Join(dir, "tests"), filepath.Join(dir, "overlay.json")
-	text, _ := json.Marshal(map[string]map[string]string{"Replace": replace})
-	require.NoError(t, os.WriteFile(overlay, text, 0o600), "the overlay")
-	args := []string{"test", "./" + pkg, "-c", "-o", binary, "-vet=off", "-gcflags=-e -l -N", "-ldflags=-s -w", "-overlay", overlay}
+	binary = filepath.Join(t.TempDir(), "tests")
+	args := []string{"test", "./" + pkg, "-c", "-o", binary, "-vet=off", "-gcflags=-e -l -N", "-ldflags=-s -w", overlay(t, pkg, files)}
 	cmd := exec.Command("go", append(args, flags...)...)
 	cmd.Dir = top
 	out, err := cmd.CombinedOutput()
 	return binary, string(out), err == nil
+}
+
+// overlay writes other texts for files below a folder of the checkout, and returns the flag that puts them into a build.
+func overlay(t *testing.T, folder string, files map[string]string) string {
+	dir, replace := t.TempDir(), map[string]string{}
+	for name, text := range files {
+		original, err := filepath.Abs(filepath.Join(top, folder, name))
+		require.NoError(t, err)
+		changed := filepath.Join(dir, strings.ReplaceAll(name, "/", "-"))
+		require.NoError(t, os.WriteFile(changed, []byte(text), 0o600))
+		replace[original] = changed
+	}
+	list := filepath.Join(dir, "overlay.json")
+	text, _ := json.Marshal(map[string]map[string]string{"Replace": replace})
+	require.NoError(t, os.WriteFile(list, text, 0o600))
+	return "-overlay=" + list
 }

@@ -28,21 +28,30 @@ type bug struct {
 // eachBug runs a subtest ROOM/RULE for each bug.
 func eachBug(t *testing.T, f func(*testing.T, bug)) {
 	t.Helper()
-	lists, err := filepath.Glob("testdata/*.yaml")
-	if err != nil || len(lists) == 0 {
-		t.Fatalf("no list of bugs: %v", err)
-	}
-	for _, list := range lists {
+	for _, list := range bugLists(t) {
 		t.Run(strings.TrimSuffix(filepath.Base(list), ".yaml"), func(t *testing.T) {
-			var bugs []bug
-			decoder := yaml.NewDecoder(bytes.NewReader(read(t, list)))
-			decoder.KnownFields(true)
-			require.NoError(t, decoder.Decode(&bugs))
-			for _, b := range bugs {
+			for _, b := range bugsOf(t, list) {
 				t.Run(b.Rule, func(t *testing.T) { f(t, b) })
 			}
 		})
 	}
+}
+
+func bugLists(t *testing.T) []string {
+	t.Helper()
+	lists, err := filepath.Glob("testdata/*.yaml")
+	if err != nil || len(lists) == 0 {
+		t.Fatalf("no list of bugs: %v", err)
+	}
+	return lists
+}
+
+func bugsOf(t *testing.T, list string) (bugs []bug) {
+	t.Helper()
+	decoder := yaml.NewDecoder(bytes.NewReader(read(t, list)))
+	decoder.KnownFields(true)
+	require.NoError(t, decoder.Decode(&bugs), list)
+	return bugs
 }
 
 func read(t *testing.T, path string) []byte {

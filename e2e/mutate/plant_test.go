@@ -3,7 +3,6 @@
 package mutate
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,42 +34,36 @@ func (b bug) build(t *testing.T, dir, flags string) (binary string) {
 	return binary
 }
 
-// run runs the bug's test.
-func (b bug) run(binary, flags string) (output string, passed bool) {
-	out, err := command(b.Package, flags, binary, "-test.failfast", "-test.timeout=3m", "-test.run=^"+b.Test+"$").CombinedOutput()
+// run runs the bug's test, and wakes the dormant bug that has an id.
+func (b bug) run(binary, flags, id string) (output string, passed bool) {
+	cmd := command(b.Package, flags, binary, "-test.failfast", "-test.timeout=3m", "-test.run=^"+b.Test+"$")
+	cmd.Env = append(cmd.Env, mutantVariable+"="+id)
+	out, err := cmd.CombinedOutput()
 	return string(out), err == nil
 }
 
-// overlay writes the changed file, and returns the flag that puts it into a build.
-func (b bug) overlay(t *testing.T) string {
-	t.Helper()
-	original, err := filepath.Abs(filepath.Join(top, b.File))
-	require.NoError(t, err)
-	dir := t.TempDir()
-	changed, overlay := filepath.Join(dir, "changed"), filepath.Join(dir, "overlay.json")
-	for path, text := range map[string]string{changed: b.source(t), overlay: fmt.Sprintf(`{"Replace":{%q:%q}}`, original, changed)} {
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	}
-	return "-overlay=" + overlay
-}
-
 func TestBugsAreNoticed(t *testing.T) {
-	// unchanged has the tests of each package without a bug. They outlive the subtest that builds them.
-	unchanged, lastingDir := map[string]string{}, t.TempDir
+	dormant := newDormantBugs(t)
+	withAll := overlay(t, ".", dormant.files)
+	// shared has the tests of each package with the dormant bugs. They outlive the subtest that builds them.
+	shared, lastingDir := map[string]string{}, t.TempDir
 	sound := map[string]bool{}
 	eachBug(t, func(t *testing.T, b bug) {
-		if unchanged[b.Package] == "" {
-			unchanged[b.Package] = b.build(t, lastingDir(), "")
+		if shared[b.Package] == "" {
+			shared[b.Package] = b.build(t, lastingDir(), withAll)
 		}
-		name := b.Package + "." + b.Test
+		name, binary, flags := b.Package+"."+b.Test, shared[b.Package], withAll
 		if !sound[name] {
-			if out, passed := b.run(unchanged[b.Package], ""); !passed {
+			if out, passed := b.run(binary, flags, "none"); !passed {
 				t.Fatalf("%s fails without the bug:\n%s", name, out)
 			}
 			sound[name] = true
 		}
-		planted := b.overlay(t)
-		switch out, passed := b.run(b.build(t, t.TempDir(), planted), planted); {
+		if !dormant.has[b.id()] {
+			flags = overlay(t, ".", map[string]string{b.File: b.source(t)})
+			binary = b.build(t, t.TempDir(), flags)
+		}
+		switch out, passed := b.run(binary, flags, b.id()); {
 		case passed:
 			t.Errorf("the bug survives %s:\n%s", name, out)
 		case !strings.Contains(out, "--- FAIL: Test") || notAnAssertion.MatchString(out):
