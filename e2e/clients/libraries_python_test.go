@@ -17,7 +17,7 @@ import (
 )
 
 func TestLibraryForPythonWithoutServers(t *testing.T) {
-	versions := pythons(t)
+	versions := harness.Pythons(t)
 	t.Parallel()
 	files, err := filepath.Glob("leaseclient/python/tests/*_test.py")
 	require.NoError(t, err)
