@@ -29,6 +29,23 @@
 // Every fourth seed also has an outbox. Its worker publishes an event without a confirm during an outage of Valkey, and marks the
 // event as published in CouchDB. The marked event must arrive.
 //
+// # The libraries
+//
+// Every odd seed also has a shop: a worker with a library, under `fencerider exec`. RELEASE takes that release's libraries, too.
+// Most shops use Celery, in each version that is installed. Its task returns if its order is shipped. Otherwise it writes a document, ships
+// the order in SQLite, and sends a subtask that no rule fences, with or without confirms. The task or its base class commits.
+// The workers of the other libraries send a fenced document and message in every run, and then ship the order in the test's memory.
+//
+// Some runs stop before one of these steps until the fault has begun, or until its end. The fault is a short or a long outage of Valkey,
+// a stalled sidecar, a reconnect, a revocation, or `quit` with a long grace. The rule is:
+//
+//   - Each document, message and shipment that arrives directly arrives through the sidecar.
+//   - No healthy run is cancelled or repeated. A fault that ends leases may cancel one run of each job that it meets.
+//   - A lost run ships nothing once its library has had the time to hear of the loss.
+//
+// The three exceptions are sentences of docs/celery.md, which shopcheck_test.go quotes. A subtask can be missing if its run was stopped
+// behind its commit, or if it went to a stalled sidecar without a confirm. And it can arrive once for each run.
+//
 // # Waves
 //
 // The counts do not depend on the speed of the machine. Jobs come in waves, each with one fault. The first jobs of a wave

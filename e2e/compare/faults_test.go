@@ -26,6 +26,8 @@ const (
 	brokerAlarm faultKind = "RabbitMQ has an alarm"
 	crash       faultKind = "a job crashes its worker"
 	deploy      faultKind = "a worker stops gracefully"
+	reconnect   faultKind = "the connections to RabbitMQ break"
+	quit        faultKind = "the worker is told to quit, with a long grace"
 	burst       faultKind = "jobs come in a burst"
 )
 
@@ -38,6 +40,7 @@ const (
 	storeFrozen   faultKind = "Valkey stands still"
 	storeOutage   faultKind = "Valkey is down for longer than a write waits"
 	registryDown  faultKind = "the registry is down"
+	sidecarStalls faultKind = "the sidecar stalls"
 	revocation    faultKind = "the leases are revoked"
 )
 
@@ -49,6 +52,7 @@ const (
 	overPause   = 12 * time.Second // FENCERIDER_WRITE_TIMEOUT, less the pause after a restart
 	overWait    = 18 * time.Second // FENCERIDER_WRITE_TIMEOUT
 	overTTL     = 33 * time.Second // FENCERIDER_TTL_DEFAULT
+	overSilence = 45 * time.Second // that TTL and 6 s, after which a library gives up a silent sidecar
 )
 
 // maxOutage is the longest outage of Valkey that must cost no run: FENCERIDER_WRITE_TIMEOUT, less a second to connect.
@@ -141,7 +145,9 @@ func (s *side) begin(w *wave) (end func()) {
 	case registryDown:
 		return down(s.registry)
 	case revocation:
-		s.revoke(w.struck)
+		for _, j := range w.struck {
+			revoke(s.w, j.target)
+		}
 	default:
 	}
 	return nil
@@ -159,15 +165,13 @@ func hold(l *leasetest.Link, w *wave) (end func()) { return either(w, l.HoldRequ
 // either chooses a variant of a fault by its wave, so that both sides have the same one.
 func either[T any](w *wave, one, other T) T { return []T{one, other}[w.struck[0].number%2] }
 
-// revoke revokes the leases of running jobs, as an operator would.
-func (s *side) revoke(jobs []*job) {
-	for _, j := range jobs {
-		// The first call after a fault of Valkey can meet a broken connection.
-		leasetest.Eventually(s.t, "the lease of "+j.String()+" is revoked", func() bool {
-			_, err := s.w.TryTake(harness.Target(s.t, j.target), leaseclient.StateRevoked)
-			return err == nil
-		})
-	}
+// revoke revokes the lease of a running job, as an operator would.
+func revoke(w *harness.World, target string) {
+	// The first call after a fault of Valkey can meet a broken connection.
+	leasetest.Eventually(w.T, "the lease of "+target+" is revoked", func() bool {
+		_, err := w.TryTake(harness.Target(w.T, target), leaseclient.StateRevoked)
+		return err == nil
+	})
 }
 
 var replicationOffset = regexp.MustCompile(`master_repl_offset:\d+`)

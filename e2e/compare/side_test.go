@@ -168,11 +168,11 @@ func (s *side) play() outcome {
 
 // playWave sends the jobs of a wave, has its fault strike, and waits for the end of the jobs.
 func (s *side) playWave(w *wave) error {
-	if err := s.await("every consumer is there", func() bool { return s.consuming() >= s.consumers() }); err != nil {
+	if err := await(s.t, "every consumer is there", func() bool { return s.consuming() >= s.consumers() }); err != nil {
 		return err
 	}
 	s.send(w.struck)
-	if err := s.await("the struck jobs wait for their fault", func() bool { return s.gathered(w) }); err != nil {
+	if err := await(s.t, "the struck jobs wait for their fault", func() bool { return s.gathered(w) }); err != nil {
 		return err
 	}
 	// Chance would decide whether an outage meets a follower, also directly. So the followers come at the end of an outage.
@@ -191,7 +191,7 @@ func (s *side) playWave(w *wave) error {
 	if outage {
 		s.send(w.followers)
 	}
-	return s.await("the jobs end", func() bool { return s.ended(slices.Concat(w.struck, w.followers)) })
+	return await(s.t, "the jobs end", func() bool { return s.ended(slices.Concat(w.struck, w.followers)) })
 }
 
 // strike begins the fault of a wave, lets the struck jobs go on, and ends the fault.
@@ -204,7 +204,7 @@ func (s *side) strike(w *wave) error {
 	if end == nil {
 		return nil
 	}
-	err := s.await("the struck jobs meet the outage", func() bool { return s.felt(w) })
+	err := await(s.t, "the struck jobs meet the outage", func() bool { return s.felt(w) })
 	retry.Sleep(s.t.Context(), w.lasts)
 	end()
 	s.longOutages[w] = w.outlastsWait(time.Since(s.faultBegan))
@@ -213,8 +213,8 @@ func (s *side) strike(w *wave) error {
 }
 
 // await waits for a condition.
-func (s *side) await(condition string, met func() bool) error {
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+func await(t *testing.T, condition string, met func() bool) error {
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for !met() {
 		if !retry.Sleep(ctx, 100*time.Millisecond) {

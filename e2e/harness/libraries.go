@@ -24,7 +24,7 @@ import (
 //	ack           acknowledges the job, and goes on
 //	close         closes the job's channel, and says "cancelled" when the library cancels the job
 //
-// With WORKER_PLAIN, the worker neither names leases nor listens.
+// With WORKER_PLAIN, the worker neither names leases nor listens. With WORKER_STAYS, it works on after SIGTERM; Celery ends after its tasks.
 type Library struct {
 	Name    string
 	Command []string
@@ -45,11 +45,22 @@ func InstallLibrary(t testing.TB, name string) Library {
 // InstallLibraryFor installs the present library for the worker of another checkout, such as that of a release.
 func InstallLibraryFor(t testing.TB, name, source string) Library {
 	t.Helper()
+	return installLibrary(t, name, source, ".")
+}
+
+// InstallLibraryOf installs the library of another checkout for the present worker.
+func InstallLibraryOf(t testing.TB, name, source string) Library {
+	t.Helper()
+	return installLibrary(t, name, ".", source)
+}
+
+func installLibrary(t testing.TB, name, workerSource, librarySource string) Library {
+	t.Helper()
 	NeedsMake(t, "libraries that it installs")
-	root, err := os.Getwd()
+	root, err := filepath.Abs(librarySource)
 	require.NoError(t, err)
 	l := Library{Name: name, dir: t.TempDir()}
-	require.NoError(t, os.CopyFS(l.dir, os.DirFS(filepath.Join(source, "e2e/testdata/libraries"))))
+	require.NoError(t, os.CopyFS(l.dir, os.DirFS(filepath.Join(workerSource, "e2e/testdata/libraries"))))
 
 	const pip = Python + " -m pip install --no-index --no-cache-dir --target . "
 	const npm = "echo {} >package.json; npm install --offline --no-audit --no-fund "

@@ -46,6 +46,8 @@ type LibraryWorker struct {
 	Output
 	w       *World
 	library Library
+	// Process is that of the worker, or of its `fencerider exec`.
+	Process *os.Process
 }
 
 // WorkerEnv returns the variables that lead a worker to the sidecar.
@@ -62,10 +64,9 @@ func (l Library) Start(w *World, env ...string) *LibraryWorker {
 	k := &LibraryWorker{w: w, library: l}
 	cmd := exec.Command(l.Command[0], l.Command[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = l.dir, k, k, &syscall.SysProcAttr{Setpgid: true}
-	cmd.Env = slices.Concat(os.Environ(), l.Env, []string{
-		"COUCHDB_URL=" + w.Couch.String(), "AMQP_URL=" + w.AMQP.String(), "CELERY_BROKER_URL=", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue,
-	}, env)
+	cmd.Env = slices.Concat(os.Environ(), l.variables(w), env)
 	require.NoError(w.T, cmd.Start())
+	k.Process = cmd.Process
 	w.T.Cleanup(func() {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 		_ = cmd.Wait()
@@ -74,6 +75,23 @@ func (l Library) Start(w *World, env ...string) *LibraryWorker {
 		}
 	})
 	return k
+}
+
+// Exec runs the worker under `fencerider exec` until the test ends. The sidecar's log has the worker's output.
+func (l Library) Exec(w *World, flags []string, env ...string) (*LibraryWorker, *Sidecar) {
+	w.T.Helper()
+	args := slices.Concat([]string{"exec"}, flags, []string{"--"}, l.Command)
+	s := w.Prepare(w.Build, nil, args, slices.Concat(l.variables(w), env)...)
+	s.Cmd.Dir, s.Cmd.Stdout = l.dir, s
+	s.Begin()
+	return &LibraryWorker{w: w, library: l, Process: s.Cmd.Process}, s
+}
+
+// variables lead the worker to the world's servers.
+func (l Library) variables(w *World) []string {
+	return slices.Concat(l.Env, []string{
+		"COUCHDB_URL=" + w.Couch.String(), "AMQP_URL=" + w.AMQP.String(), "CELERY_BROKER_URL=", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue,
+	})
 }
 
 // LibraryJob is a job for a [Library].

@@ -34,6 +34,15 @@ func Released(t testing.TB, name string) Program {
 	return Program{Build: name, Source: releaseSource(name)}
 }
 
+// SourceOf returns the checkout from which a build is compiled.
+func SourceOf(t testing.TB, build string) string {
+	t.Helper()
+	if _, present := builds[build]; present {
+		return "."
+	}
+	return ReleasedSource(t, build)
+}
+
 // ReleasedSource returns a checkout of a release, and builds nothing.
 func ReleasedSource(t testing.TB, name string) string {
 	t.Helper()

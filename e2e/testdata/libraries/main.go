@@ -13,8 +13,10 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/go-kivik/kivik/v4"
@@ -106,6 +108,9 @@ func work(db *kivik.DB, ch *amqp091.Channel, d amqp091.Delivery) {
 }
 
 func main() {
+	if os.Getenv("WORKER_STAYS") != "" {
+		signal.Ignore(syscall.SIGTERM)
+	}
 	couch := must(url.Parse(os.Getenv("COUCHDB_URL")))
 	password, _ := couch.User.Password()
 	client := &http.Client{Transport: job.Transport{Base: &http.Transport{MaxIdleConnsPerHost: 16}}}

@@ -2,6 +2,7 @@
 import contextlib
 import json
 import os
+import signal
 import socket
 from base64 import b64encode
 from collections.abc import Mapping
@@ -14,6 +15,9 @@ import pika
 QUEUE, PLAIN = os.environ['WORKER_QUEUE'], bool(os.environ.get('WORKER_PLAIN'))
 COUCH = urlsplit(os.environ['COUCHDB_URL'])
 LOGIN = 'Basic ' + b64encode(f'{COUCH.username}:{COUCH.password}'.encode()).decode()
+
+if os.environ.get('WORKER_STAYS'):
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 
 class Body(TypedDict, total=False):

@@ -72,4 +72,5 @@ async function main () {
   }
 }
 
+if (process.env.WORKER_STAYS) process.on('SIGTERM', () => {})
 main()

@@ -1,0 +1,173 @@
+package compare
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// step is a part of a task. The values are those of celery_shop.py.
+type step string
+
+const (
+	stepWrite step = "write"
+	stepShip  step = "ship"
+	stepSend  step = "send"
+)
+
+// shopFault is the fault of a shop.
+type shopFault struct {
+	kind faultKind
+	// lasts is long enough for a library to hear of a loss, or to imagine one.
+	lasts      time.Duration
+	endsLeases bool
+}
+
+var shopFaults = []shopFault{
+	{storeOutage, overSilence, true},
+	{sidecarStalls, overSilence, true},
+	{quit, overSilence, false},
+	{reconnect, overPause, true},
+	{revocation, overPause, true},
+	{storeRestart, brief, false},
+}
+
+// shopProcesses is the size of Celery's pool, and the number of struck jobs.
+const shopProcesses = 3
+
+// order is a job of a shop. Each has its own target.
+type order struct {
+	target string
+	// meetsFault is set if the worker has the job when the fault begins.
+	meetsFault bool
+	// The first run of a struck job stops before a step, until the fault has begun. A late one stays until the fault's last moment.
+	stopsAt step
+	late    bool
+}
+
+// shop describes a worker with a library, its jobs and its fault.
+type shop struct {
+	library    string
+	fault      shopFault
+	namesLease bool
+	// The prefetched jobs come while the struck ones wait.
+	before, struck, prefetched, after []order
+
+	// These choices are Celery's.
+	version, pool                  string
+	stops, confirms, commitsItself bool
+}
+
+// generateShop returns the shop of an odd seed. Consecutive ones go through all faults.
+func generateShop(seed uint64) shop {
+	r := rand.New(rand.NewPCG(seed, 4))
+	s := shop{
+		library: oneOf(r, "Celery", oneOf(r, harness.Libraries...)), namesLease: oneOf(r, false, true),
+		fault:   shopFaults[seed/2%uint64(len(shopFaults))],
+		version: oneOf(r, "Debian", "celery-5.5", "celery-latest"), pool: oneOf(r, "prefork", "prefork", "threads"),
+		stops: oneOf(r, true, true, false), confirms: oneOf(r, false, true), commitsItself: oneOf(r, false, true),
+	}
+	if firstRound := seed/2 < uint64(len(shopFaults)); firstRound {
+		s.library = "Celery"
+	}
+	// When a connection breaks, chance decides about its next message without a confirm, also directly.
+	s.confirms = s.confirms || s.fault.kind == reconnect
+	for i := range shopProcesses {
+		s.struck = append(s.struck, s.struckOrder(r, fmt.Sprint("struck", i)))
+		s.before = append(s.before, order{target: fmt.Sprint("before", i)})
+		if s.fault.kind == quit {
+			continue
+		}
+		s.after = append(s.after, order{target: fmt.Sprint("after", i)})
+		if s.usesCelery() {
+			s.prefetched = append(s.prefetched, order{target: fmt.Sprint("prefetched", i), meetsFault: true})
+		}
+	}
+	return s
+}
+
+func (s shop) struckOrder(r *rand.Rand, target string) order {
+	o := order{target: target, meetsFault: true, stopsAt: oneOf(r, stepWrite, stepShip, stepSend), late: oneOf(r, false, true)}
+	if s.usesCelery() {
+		return o
+	}
+	// The other workers write and send in one step. They crash if a broker does not answer their login, so none writes during a stall.
+	o.stopsAt = oneOf(r, stepWrite, stepShip)
+	o.late = o.late || o.stopsAt == stepWrite && s.fault.kind == sidecarStalls
+	return o
+}
+
+func (s shop) usesCelery() bool { return s.library == "Celery" }
+
+// worker returns an installed library with the shop's choices.
+func (s shop) worker(l harness.Library, pythons map[string]string) harness.Library {
+	if !s.usesCelery() {
+		l.Env = append([]string{"WORKER_STAYS=1"}, l.Env...)
+		return l
+	}
+	const arguments = "-m celery -A celery_shop worker -c %d -P %s --without-mingle --without-gossip"
+	python := cmp.Or(pythons[s.version], harness.Python)
+	l.Command = append([]string{python}, strings.Fields(fmt.Sprintf(arguments, shopProcesses, s.pool))...)
+	l.Env = []string{
+		fmt.Sprintf(`WORKER_INSTALL={"stop": %t}`, s.stops),
+		fmt.Sprint("WORKER_CONFIRMS=", s.confirms),
+		fmt.Sprint("WORKER_COMMITS_ITSELF=", s.commitsItself),
+	}
+	return l
+}
+
+func TestWorkersWithALibraryFareNoWorseBehindASidecar(t *testing.T) {
+	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
+	harness.Built(t, *build)
+	source := harness.SourceOf(t, *build)
+	if _, err := os.Stat(filepath.Join(source, "leaseclient/python")); err != nil && source != "." {
+		t.Skipf("%s has no libraries", *build)
+	}
+	// No job waits behind an installation.
+	pythons, installed := harness.Pythons(t), map[string]harness.Library{}
+	for seed := *firstSeed | 1; seed < *firstSeed+*seeds; seed += 2 {
+		if name := generateShop(seed).library; installed[name].Name == "" {
+			installed[name] = harness.InstallLibraryOf(t, name, source)
+		}
+	}
+	t.Parallel()
+
+	for seed := *firstSeed | 1; seed < *firstSeed+*seeds; seed += 2 {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			s := generateShop(seed)
+			t.Logf("make compare SEED=%d SEEDS=1: %+v", seed, s)
+			s.compare(t, s.worker(installed[s.library], pythons))
+		})
+	}
+}
+
+// compare plays the shop directly, and then through a sidecar.
+func (s shop) compare(t *testing.T, worker harness.Library) {
+	var direct map[order]fate
+	t.Run("directly", func(t *testing.T) { direct = newShopSide(t, s, worker, "").play() })
+	require.NotEmpty(t, direct, "the direct side has not run")
+	for o, f := range direct {
+		require.True(t, f.documents > 0 && f.messages > 0 && len(f.shippedBy) > 0, "directly, %s has %+v", o.target, f)
+	}
+
+	for o, fenced := range newShopSide(t, s, worker, *build).play() {
+		problems, exceptions := s.judge(o, direct[o], fenced)
+		for _, problem := range problems {
+			t.Errorf("%s, %s: %s: %s", s.library, s.fault.kind, o.target, problem)
+		}
+		for _, sentence := range exceptions {
+			t.Logf("%s, %s: the manual says: %s", s.fault.kind, o.target, sentence)
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package compare
+
+import (
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// These sentences of docs/celery.md are the exceptions to the rule for shops.
+const (
+	stoppedBehindCommit = "If a task commits to SQL and is lost before it sends its subtask, a second run that finds the commit must still send it."
+	unconfirmedInStall  = "Without confirms, a subtask can be lost if the sidecar stalls for over 10 s"
+	subtaskOfEachRun    = "a stalled run's subtask can arrive beside that of the second run."
+)
+
+// sendTime is enough to send a subtask on a busy machine, and less than a lease lasts in an outage.
+const sendTime = 15 * time.Second
+
+// judge names everything in which a job fares worse through the sidecar, and the exceptions that it has needed.
+func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string) {
+	problemIf := func(found bool, problem string) {
+		if found {
+			problems = append(problems, problem)
+		}
+	}
+	mayBeLost := o.meetsFault && s.fault.endsLeases
+	cancelled := len(slices.DeleteFunc(slices.Clone(fenced.runs), func(r taskRun) bool { return !r.cancelled }))
+	problemIf(cancelled > 1 || cancelled > 0 && !mayBeLost, "a healthy run is cancelled")
+	problemIf(len(fenced.runs) > len(direct.runs) && !mayBeLost, "a healthy job runs again")
+
+	shippedEarlier := s.commitsItself && o.stopsAt == stepSend
+	couldBeStopped := mayBeLost && o.late && !shippedEarlier
+	problemIf(couldBeStopped && slices.Contains(fenced.shippedBy, 0), "the lost run commits")
+
+	problemIf(fenced.documents == 0, "its document is missing")
+	problemIf(len(fenced.shippedBy) == 0, "it is not shipped")
+	switch {
+	case fenced.messages == 0 && mayBeLost && s.stoppedBeforeSend(fenced):
+		exceptions = append(exceptions, stoppedBehindCommit)
+	case fenced.messages == 0 && s.sentIntoStall(o, fenced):
+		exceptions = append(exceptions, unconfirmedInStall)
+	case fenced.messages == 0:
+		problems = append(problems, "its message is missing")
+	case fenced.messages > len(fenced.runs):
+		problems = append(problems, "a run's message arrives twice")
+	case fenced.messages > direct.messages && s.usesCelery():
+		exceptions = append(exceptions, subtaskOfEachRun)
+	}
+	return problems, exceptions
+}
+
+// sentIntoStall reports whether a job's only subtask went to a stalled sidecar, without a confirm.
+func (s shop) sentIntoStall(o order, f fate) bool {
+	if !s.usesCelery() || s.confirms || s.fault.kind != sidecarStalls || !o.meetsFault {
+		return false
+	}
+	sentEarlier := !s.commitsItself && o.stopsAt == stepShip
+	return !sentEarlier && f.sent() && !fate{runs: f.runs[1:]}.sent()
+}
+
+// stoppedBeforeSend reports whether a run has committed, and then had no chance to send its subtask.
+func (s shop) stoppedBeforeSend(f fate) bool {
+	if len(f.shippedBy) == 0 || f.sent() {
+		return false
+	}
+	r := f.runs[f.shippedBy[0]]
+	hadTime := !r.sendBegan.IsZero() && r.ended.Sub(r.sendBegan) > sendTime
+	return !hadTime || s.fault.kind == sidecarStalls
+}
+
+func TestEachExceptionForShopsIsInTheManual(t *testing.T) {
+	page, err := os.ReadFile("docs/celery.md")
+	require.NoError(t, err)
+
+	assert.Contains(t, string(page), stoppedBehindCommit)
+	assert.Contains(t, string(page), unconfirmedInStall)
+	assert.Contains(t, string(page), subtaskOfEachRun)
+}
+
+func TestEachDifferenceOfAShopIsFound(t *testing.T) {
+	whole, skipped, stopped := taskRun{finished: true, sent: true}, taskRun{finished: true}, taskRun{cancelled: true}
+	heldUp := taskRun{cancelled: true, sendBegan: time.Unix(1, 0), ended: time.Unix(25, 0)}
+	with := func(messages, shippedBy int, runs ...taskRun) fate {
+		return fate{runs: runs, documents: 1, messages: messages, shippedBy: []int{shippedBy}}
+	}
+	healthy, early, late := order{}, order{meetsFault: true}, order{meetsFault: true, stopsAt: stepShip, late: true}
+	outage := shop{library: "Celery", fault: shopFault{kind: storeOutage, endsLeases: true}, commitsItself: true}
+
+	for name, c := range map[string]struct {
+		order  order
+		fenced fate
+		want   []string
+	}{
+		"equal fates":                   {healthy, with(1, 0, whole), nil},
+		"a lost run that is stopped":    {late, with(1, 1, stopped, whole), nil},
+		"a lost run that goes on":       {late, with(1, 0, whole, skipped), []string{"the lost run commits"}},
+		"a healthy run that is stopped": {healthy, with(1, 1, stopped, whole), []string{"a healthy run is cancelled", "a healthy job runs again"}},
+		"a second run that is stopped":  {late, with(1, 2, stopped, stopped, whole), []string{"a healthy run is cancelled"}},
+		"a stop behind the commit":      {early, with(0, 0, stopped, skipped), []string{stoppedBehindCommit}},
+		"a dropped subtask":             {early, with(0, 0, whole, skipped), []string{"its message is missing"}},
+		"a subtask that is held up":     {early, with(0, 0, heldUp, skipped), []string{"its message is missing"}},
+		"a subtask of each run":         {early, with(2, 1, stopped, whole), []string{subtaskOfEachRun}},
+		"a doubled subtask":             {healthy, with(2, 0, whole), []string{"a run's message arrives twice"}},
+		"no work at all":                {early, fate{}, []string{"its document is missing", "it is not shipped", "its message is missing"}},
+	} {
+		problems, exceptions := outage.judge(c.order, with(1, 0, whole), c.fenced)
+
+		assert.Equal(t, c.want, append(problems, exceptions...), name)
+	}
+}
