@@ -32,7 +32,7 @@
 // # The libraries
 //
 // Every odd seed also has a shop: a worker with a library, under `fencerider exec`. RELEASE takes that release's libraries, too.
-// Most shops use Celery, in each version that is installed. Its task returns if its order is shipped. Otherwise it writes a document, ships
+// Most shops use Celery, in each version that is installed. Its task returns if its order is shipped. Otherwise it may write a document, ships
 // the order in SQLite, and sends a subtask that no rule fences, with or without confirms. The task or its base class commits.
 // The workers of the other libraries send a fenced document and message in every run, and then ship the order in the test's memory.
 //

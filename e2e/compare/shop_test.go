@@ -66,6 +66,8 @@ type shop struct {
 	// These choices are Celery's.
 	version, pool                  string
 	stops, confirms, commitsItself bool
+	// sqlOnly is set if a task writes no document. So a prefetched one reaches its subtask during an outage.
+	sqlOnly bool
 }
 
 // generateShop returns the shop of an odd seed. Consecutive ones go through all faults.
@@ -80,10 +82,15 @@ func generateShop(seed uint64) shop {
 	if firstRound := seed/2 < uint64(len(shopFaults)); firstRound {
 		s.library = "Celery"
 	}
+	s.sqlOnly = s.usesCelery() && oneOf(r, false, true)
 	// When a connection breaks, chance decides about its next message without a confirm, also directly.
 	s.confirms = s.confirms || s.fault.kind == reconnect
-	for i := range shopProcesses {
-		s.struck = append(s.struck, s.struckOrder(r, fmt.Sprint("struck", i)))
+	// After a reconnect, the thread pool of Celery 5.6.3 stops acknowledging, also directly. A stall ends with a reconnect.
+	if reconnects := s.fault.kind == reconnect || s.fault.kind == sidecarStalls; reconnects && s.version == "celery-latest" {
+		s.pool = "prefork"
+	}
+	for i, late := range [shopProcesses]bool{false, true, oneOf(r, false, true)} {
+		s.struck = append(s.struck, s.struckOrder(r, fmt.Sprint("struck", i), late))
 		s.before = append(s.before, order{target: fmt.Sprint("before", i)})
 		if s.fault.kind == quit {
 			continue
@@ -96,8 +103,8 @@ func generateShop(seed uint64) shop {
 	return s
 }
 
-func (s shop) struckOrder(r *rand.Rand, target string) order {
-	o := order{target: target, meetsFault: true, stopsAt: oneOf(r, stepWrite, stepShip, stepSend), late: oneOf(r, false, true)}
+func (s shop) struckOrder(r *rand.Rand, target string, late bool) order {
+	o := order{target: target, meetsFault: true, stopsAt: oneOf(r, stepWrite, stepShip, stepSend), late: late}
 	if s.usesCelery() {
 		return o
 	}
@@ -122,6 +129,7 @@ func (s shop) worker(l harness.Library, pythons map[string]string) harness.Libra
 		fmt.Sprintf(`WORKER_INSTALL={"stop": %t}`, s.stops),
 		fmt.Sprint("WORKER_CONFIRMS=", s.confirms),
 		fmt.Sprint("WORKER_COMMITS_ITSELF=", s.commitsItself),
+		fmt.Sprint("WORKER_SQL_ONLY=", s.sqlOnly),
 	}
 	return l
 }
@@ -158,7 +166,8 @@ func (s shop) compare(t *testing.T, worker harness.Library) {
 	t.Run("directly", func(t *testing.T) { direct = newShopSide(t, s, worker, "").play() })
 	require.NotEmpty(t, direct, "the direct side has not run")
 	for o, f := range direct {
-		require.True(t, f.documents > 0 && f.messages > 0 && len(f.shippedBy) > 0, "directly, %s has %+v", o.target, f)
+		written := f.documents > 0 || s.sqlOnly
+		require.True(t, written && f.messages > 0 && len(f.shippedBy) > 0, "directly, %s has %+v", o.target, f)
 	}
 
 	for o, fenced := range newShopSide(t, s, worker, *build).play() {

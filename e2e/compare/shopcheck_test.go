@@ -36,7 +36,7 @@ func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string
 	couldBeStopped := mayBeLost && o.late && !shippedEarlier
 	problemIf(couldBeStopped && slices.Contains(fenced.shippedBy, 0), "the lost run commits")
 
-	problemIf(fenced.documents == 0, "its document is missing")
+	problemIf(fenced.documents == 0 && direct.documents > 0, "its document is missing")
 	problemIf(len(fenced.shippedBy) == 0, "it is not shipped")
 	switch {
 	case fenced.messages == 0 && mayBeLost && s.stoppedBeforeSend(fenced):

@@ -43,9 +43,8 @@ def work(order: str, director: Director) -> None:
         return
 
     ask(director, 'write')
-    status = put(result(order, {}), {})
-    if status != HTTPStatus.CREATED:
-        raise OSError(f'CouchDB answers {status}')
+    if os.environ['WORKER_SQL_ONLY'] != 'true':
+        write(order)
 
     if os.environ['WORKER_COMMITS_ITSELF'] == 'true':
         ship(order, run, director)
@@ -55,6 +54,12 @@ def work(order: str, director: Director) -> None:
     else:
         bill(order, director)
         ship(order, run, director)
+
+
+def write(order: str) -> None:
+    status = put(result(order, {}), {})
+    if status != HTTPStatus.CREATED:
+        raise OSError(f'CouchDB answers {status}')
 
 
 def ship(order: str, run: str, director: Director) -> None:
