@@ -85,10 +85,6 @@ func generateShop(seed uint64) shop {
 	s.sqlOnly = s.usesCelery() && oneOf(r, false, true)
 	// When a connection breaks, chance decides about its next message without a confirm, also directly.
 	s.confirms = s.confirms || s.fault.kind == reconnect
-	// After a reconnect, the thread pool of Celery 5.6.3 stops acknowledging, also directly. A stall ends with a reconnect.
-	if reconnects := s.fault.kind == reconnect || s.fault.kind == sidecarStalls; reconnects && s.version == "celery-latest" {
-		s.pool = "prefork"
-	}
 	for i, late := range [shopProcesses]bool{false, true, oneOf(r, false, true)} {
 		s.struck = append(s.struck, s.struckOrder(r, fmt.Sprint("struck", i), late))
 		s.before = append(s.before, order{target: fmt.Sprint("before", i)})
@@ -130,6 +126,7 @@ func (s shop) worker(l harness.Library, pythons map[string]string) harness.Libra
 		fmt.Sprint("WORKER_CONFIRMS=", s.confirms),
 		fmt.Sprint("WORKER_COMMITS_ITSELF=", s.commitsItself),
 		fmt.Sprint("WORKER_SQL_ONLY=", s.sqlOnly),
+		"WORKER_POOL=" + s.pool,
 	}
 	return l
 }

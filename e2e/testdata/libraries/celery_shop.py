@@ -14,6 +14,8 @@ from celery_worker import app
 from steps import QUEUE, Body, Director, put, result
 
 app.conf.broker_transport_options = {'confirm_publish': os.environ['WORKER_CONFIRMS'] == 'true'}
+# After a reconnect, the pool's threads would restore the prefetch, and can hang in that call, also without a sidecar.
+app.conf.worker_enable_prefetch_count_reduction = os.environ['WORKER_POOL'] != 'threads'
 app.tasks.unregister('work')
 BILLS = Queue(QUEUE, Exchange(''), QUEUE, no_declare=True)
 local = threading.local()
