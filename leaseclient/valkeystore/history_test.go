@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -126,7 +127,11 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 	old.kill()
 	promoted := time.Now()
 	next.do(t, "REPLICAOF", "NO", "ONE")
-	s := openStore(t, next.url(), patient, func(o *Options) { o.Namespace, o.Bound, o.TrustHistory = before.opts.Namespace, bound, true })
+	var discoveries atomic.Int32
+	s := openStore(t, next.url(), patient, func(o *Options) {
+		o.Namespace, o.Bound, o.TrustHistory = before.opts.Namespace, bound, true
+		o.OnHistoryChange = func(int) { discoveries.Add(1) }
+	})
 	f := &fixture{Store: s}
 	pauseStarts := func() (starts []leaseclient.StoreTime) {
 		states, err := s.Survey(t.Context(), 4)
@@ -143,6 +148,7 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 		f.begin(t, l, "later")
 	}
 	assert.Equal(t, starts, pauseStarts(), "the first commit of a shard starts no pause of its own")
+	assert.EqualValues(t, 1, discoveries.Load(), "no later call finds the failover in another shard")
 }
 
 func TestPauseIsLongerWhereReplicasCount(t *testing.T) {
