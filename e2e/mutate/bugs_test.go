@@ -23,6 +23,8 @@ type bug struct {
 	File, From, To string
 	// Test is the test of Package that notices the bug.
 	Package, Test string
+	// ReadsSource is set if the test reads its package's source, where it would see the other bugs, too.
+	ReadsSource bool `yaml:"reads_source"`
 }
 
 // eachBug runs a subtest ROOM/RULE for each bug.

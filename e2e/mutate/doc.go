@@ -3,7 +3,8 @@
 // The files in testdata list the bugs by room. A bug is planted by an overlay of the build, so no file
 // of the checkout changes. Its test must pass without the bug, and fail with it by an assertion: a
 // panic, a time-out and an error of the compiler do not count. The bugs in functions and Lua scripts share one build, in which
-// a variable wakes one of them. So one that does not compile fails the others, too.
+// a variable wakes one of them. So one that does not compile fails the others, too. A bug whose test reads the source
+// needs `reads_source: true`, and gets its own build.
 //
 // `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
 // test exists.

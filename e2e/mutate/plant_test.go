@@ -54,12 +54,15 @@ func TestBugsAreNoticed(t *testing.T) {
 		}
 		name, binary, flags := b.Package+"."+b.Test, shared[b.Package], withAll
 		if !sound[name] {
+			if b.ReadsSource {
+				binary, flags = b.build(t, t.TempDir(), ""), ""
+			}
 			if out, passed := b.run(binary, flags, "none"); !passed {
 				t.Fatalf("%s fails without the bug:\n%s", name, out)
 			}
 			sound[name] = true
 		}
-		if !dormant.has[b.id()] {
+		if b.ReadsSource || !dormant.has[b.id()] {
 			flags = overlay(t, ".", map[string]string{b.File: b.source(t)})
 			binary = b.build(t, t.TempDir(), flags)
 		}
