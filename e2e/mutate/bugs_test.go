@@ -23,8 +23,9 @@ type bug struct {
 	File, From, To string
 	// Test is the test of Package that notices the bug.
 	Package, Test string
-	// ReadsSource is set if the test reads its package's source, where it would see the other bugs, too.
-	ReadsSource bool `yaml:"reads_source"`
+	// OwnBuild is set if the test reads its package's source, where it would see the other bugs, or clears
+	// the environment of a program, which then wakes no bug.
+	OwnBuild bool `yaml:"own_build"`
 }
 
 // eachBug runs a subtest ROOM/RULE for each bug.

@@ -4,7 +4,7 @@
 // of the checkout changes. Its test must pass without the bug, and fail with it by an assertion: a
 // panic, a time-out and an error of the compiler do not count. The bugs in functions and Lua scripts share one build, in which
 // a variable wakes one of them. So one that does not compile fails the others, too. A bug whose test reads the source
-// needs `reads_source: true`, and gets its own build.
+// or clears the environment needs `own_build: true`.
 //
 // `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
 // test exists.

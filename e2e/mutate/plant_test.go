@@ -54,7 +54,7 @@ func TestBugsAreNoticed(t *testing.T) {
 		}
 		name, binary, flags := b.Package+"."+b.Test, shared[b.Package], withAll
 		if !sound[name] {
-			if b.ReadsSource {
+			if b.OwnBuild {
 				binary, flags = b.build(t, t.TempDir(), ""), ""
 			}
 			if out, passed := b.run(binary, flags, "none"); !passed {
@@ -62,7 +62,7 @@ func TestBugsAreNoticed(t *testing.T) {
 			}
 			sound[name] = true
 		}
-		if b.ReadsSource || !dormant.has[b.id()] {
+		if b.OwnBuild || !dormant.has[b.id()] {
 			flags = overlay(t, ".", map[string]string{b.File: b.source(t)})
 			binary = b.build(t, t.TempDir(), flags)
 		}
