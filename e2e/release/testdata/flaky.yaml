@@ -51,11 +51,3 @@
   rate: 1 of 60 runs with v0.7.0, under the test of v0.2.0; none of 100 with v0.2.0
   race: >
     The test kills the sidecar just after a confirm. If the store has not recorded that confirm yet, the successor repeats the message.
-
-- test: TestPageOfProductionRunsAsPrinted
-  releases: [v0.11.0]
-  says: WeakKeyDictionary.__init__.<locals>.remove
-  rate: 2 of 3 runs with v0.11.0's handling of SIGTERM, in the next version's copy of the test, on an overloaded machine
-  race: >
-    The page stops Celery while it replaces a lost task's process. The signal's exception is ignored if it is raised in the
-    callback of a weak reference of that release's library.
