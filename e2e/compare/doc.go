@@ -46,6 +46,8 @@
 // The three exceptions are sentences of docs/celery.md, which shopcheck_test.go quotes. A subtask can be missing if its run was stopped
 // behind its commit, or if it went to a stalled sidecar without a confirm. And it can arrive once for each run.
 //
+// A fault lasts for a fixed time, so a shop needs a machine on which a library hears of a loss within about 9 s.
+//
 // # Waves
 //
 // The counts do not depend on the speed of the machine. Jobs come in waves, each with one fault. The first jobs of a wave

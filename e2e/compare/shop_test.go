@@ -136,7 +136,7 @@ func TestWorkersWithALibraryFareNoWorseBehindASidecar(t *testing.T) {
 	harness.Built(t, *build)
 	source := harness.SourceOf(t, *build)
 	if _, err := os.Stat(filepath.Join(source, "leaseclient/python")); err != nil && source != "." {
-		t.Skipf("%s has no libraries", *build)
+		t.Skipf("%s has no libraries", *build) // only with a RELEASE before v0.10.0
 	}
 	// No job waits behind an installation.
 	pythons, installed := harness.Pythons(t), map[string]harness.Library{}

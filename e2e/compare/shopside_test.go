@@ -95,7 +95,7 @@ func (s *shopSide) play() map[order]fate {
 	s.awaitEach("the struck jobs wait for their fault", s.struck, func(f fate) bool { return f.waiting })
 	s.awaitMessages(slices.Concat(s.before, s.struck)) // or chance would decide whether the fault meets them
 	s.send(s.prefetched)
-	retry.Sleep(s.t.Context(), orderGap)
+	retry.Sleep(s.t.Context(), orderGap) // no event tells when Celery has prefetched a task
 	s.strike()
 	if s.fault.kind != quit { // then no worker is left for a second run
 		s.awaitEach("the jobs of the fault finish", slices.Concat(s.struck, s.prefetched), fate.finished)
@@ -135,7 +135,7 @@ func (s *shopSide) strike() {
 	s.director.logf("== %s", s.fault.kind)
 	close(s.director.begun)
 	if s.sidecar != nil {
-		retry.Sleep(s.t.Context(), s.fault.lasts)
+		retry.Sleep(s.t.Context(), s.fault.lasts) // real leases must have the time to expire
 	}
 	close(s.director.over)
 	// The late runs go on while nobody can tell them anything new.
