@@ -14,7 +14,7 @@ import (
 const (
 	stoppedBehindCommit = "If a task commits to SQL and is lost before it sends its subtask, a second run that finds the commit must still send it."
 	unconfirmedInStall  = "Without confirms, a subtask can be lost if the sidecar stalls for over 10 s"
-	subtaskOfEachRun    = "a stalled run's subtask can arrive beside that of the second run."
+	subtaskOfEachRun    = "a lost run's subtask can arrive beside that of the second run."
 )
 
 // sendTime is enough to send a subtask on a busy machine, and less than a lease lasts in an outage.
@@ -110,5 +110,30 @@ func TestEachDifferenceOfAShopIsFound(t *testing.T) {
 		problems, exceptions := outage.judge(c.order, with(1, 0, whole), c.fenced)
 
 		assert.Equal(t, c.want, append(problems, exceptions...), name)
+	}
+}
+
+func TestStallExcusesOnlyASubtaskThatWentIntoItWithoutAConfirm(t *testing.T) {
+	whole, skipped := taskRun{finished: true, sent: true}, taskRun{finished: true}
+	direct := fate{runs: []taskRun{whole}, documents: 1, messages: 1, shippedBy: []int{0}}
+	const missing = "its message is missing"
+
+	for name, c := range map[string]struct {
+		confirms  bool
+		stopsAt   step
+		secondRun taskRun
+		want      string
+	}{
+		"sent into the stall":    {false, stepSend, skipped, unconfirmedInStall},
+		"confirmed":              {true, stepSend, skipped, missing},
+		"sent before the stall":  {false, stepShip, skipped, missing},
+		"sent by the second run": {false, stepSend, whole, missing},
+	} {
+		stall := shop{library: "Celery", fault: shopFault{kind: sidecarStalls, endsLeases: true}, confirms: c.confirms}
+		fenced := fate{runs: []taskRun{whole, c.secondRun}, documents: 1, shippedBy: []int{0}}
+
+		problems, exceptions := stall.judge(order{meetsFault: true, stopsAt: c.stopsAt}, direct, fenced)
+
+		assert.Equal(t, []string{c.want}, append(problems, exceptions...), name)
 	}
 }
