@@ -59,6 +59,8 @@ type oldTest struct {
 	*suite
 	name, dir string
 	verdict   verdict
+	// details is what is shown of a failure.
+	details string
 	// reruns has the reason for each further run.
 	reruns []string
 }
@@ -114,15 +116,18 @@ func (r *runner) runSideBySide(ctx context.Context, tests []*oldTest, atOnce int
 	var wg sync.WaitGroup
 	places := make(chan struct{}, atOnce)
 	for _, test := range tests {
+		if <-test.prepared; test.setupErr != nil {
+			continue
+		}
 		if places <- struct{}{}; ctx.Err() != nil {
 			break
 		}
 		wg.Go(func() {
 			defer func() { <-places }()
 			began := time.Now()
-			details := r.judge(ctx, test)
+			test.details = r.judge(ctx, test)
 			fmt.Printf("%6s  %3d/%d  %s  %-9s  %s (%s)\n%s", time.Since(r.began).Round(time.Second), r.done.Add(1), r.total,
-				test.release, test.verdict, test.name, time.Since(began).Round(time.Second), details)
+				test.release, test.verdict, test.name, time.Since(began).Round(time.Second), test.details)
 		})
 	}
 	wg.Wait()

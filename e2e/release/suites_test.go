@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
@@ -42,6 +43,9 @@ type suite struct {
 	// release is its number, and source its checkout.
 	release, source string
 	tests           []*oldTest
+	// servers is the folder of the suite's own servers, since some tests count or change what a server has. It is empty
+	// for the first suite, which takes the caller's.
+	servers string
 	// env names the servers of this suite.
 	env []string
 	// builds has the present binary under each set of build tags, and the compiled tests. testdata/path/go adds a file
@@ -50,6 +54,9 @@ type suite struct {
 	// ownRuns is how often each test runs with the release's own binary, to measure how often it fails. It is zero
 	// when the tests judge the present binary.
 	ownRuns int
+	// prepared is closed when the servers run and the tests are compiled, or when setupErr says why they are not.
+	prepared chan struct{}
+	setupErr error
 }
 
 // TestSuitesOfReleases is `make test-released`.
@@ -60,42 +67,54 @@ func TestSuitesOfReleases(t *testing.T) {
 	suites := selectSuites(t, builds)
 	fmt.Println("building the sidecar and the tests, and starting servers for each release")
 	var wg sync.WaitGroup
-	for _, s := range suites[1:] {
-		wg.Go(func() { s.startServers(t) })
-	}
-	var tests []*oldTest
-	for _, s := range suites {
-		wg.Go(func() { s.compile(ctx, t) })
-		tests = append(tests, s.tests...)
-	}
+	defer stopServers(t, suites)
+	defer wg.Wait()
+	// Brokers that start all at once miss their time limit on two cores. The first tests run meanwhile.
+	wg.Go(func() {
+		for _, s := range suites {
+			s.setupErr = s.prepare(ctx)
+			close(s.prepared)
+		}
+	})
 	source := "."
 	if suites[0].ownRuns > 0 {
 		source = suites[0].source
 	}
 	// The race detector is left out, since `make test-all` has it, and it makes a sidecar several times slower.
 	for _, tags := range []string{"none", "failpoint", "failpoint,gateoff", "portable"} {
-		build(ctx, t, source, "build", "-ldflags=-s -w", "-tags", tags, "-o", filepath.Join(builds, tags), "./cmd/fencerider")
+		binary := filepath.Join(builds, tags)
+		require.NoError(t, build(ctx, source, "build", "-ldflags=-s -w", "-tags", tags, "-o", binary, "./cmd/fencerider"))
 	}
-	if wg.Wait(); t.Failed() {
-		return
+
+	var tests []*oldTest
+	for _, s := range suites {
+		tests = append(tests, s.tests...)
 	}
 	runAll(ctx, t, tests)
+	wg.Wait()
+
 	for _, s := range suites {
-		if s.ownRuns > 0 {
-			s.reportRates(t)
-		} else {
-			s.report(t)
-		}
+		t.Run(s.release, func(t *testing.T) {
+			require.NoError(t, s.setupErr)
+			if s.ownRuns > 0 {
+				s.reportRates(t)
+			} else {
+				s.report(t)
+			}
+		})
 	}
 }
 
 // build runs the go command in a folder.
-func build(ctx context.Context, t *testing.T, dir string, args ...string) {
+func build(ctx context.Context, dir string, args ...string) error {
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = dir
+	// With fewer garbage collections, the compiler and the linker take less CPU time.
+	cmd.Env = append(cmd.Environ(), "GOGC=400", "GOMEMLIMIT=1GiB")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("go %s in %s: %v\n%s", strings.Join(args, " "), dir, err, out)
+		return fmt.Errorf("go %s in %s: %w\n%s", strings.Join(args, " "), dir, err, out)
 	}
+	return nil
 }
 
 // selectSuites returns the suites that have a test which the environment selects.
@@ -116,7 +135,10 @@ func selectSuites(t *testing.T, builds string) []*suite {
 		}
 		s := &suite{
 			release: release, source: harness.ReleasedSource(t, commits[release]),
-			env: os.Environ(), builds: builds, ownRuns: int(ownRuns),
+			env: os.Environ(), builds: builds, ownRuns: int(ownRuns), prepared: make(chan struct{}),
+		}
+		if len(suites) > 0 {
+			s.servers = filepath.Join(os.TempDir(), release)
 		}
 		if s.list(t, wanted); len(s.tests) > 0 {
 			suites = append(suites, s)
@@ -156,23 +178,27 @@ func (s *suite) program(dir string) string {
 }
 
 // compile builds each package that has a wanted test.
-func (s *suite) compile(ctx context.Context, t *testing.T) {
+func (s *suite) compile(ctx context.Context) error {
 	overlay, err := s.presentPackages()
 	if err != nil {
-		t.Errorf("give %s the present Go packages: %v", s.release, err)
-		return
+		return fmt.Errorf("give the tests the present Go packages: %w", err)
 	}
 	if s.ownRuns > 0 {
 		overlay = ""
 	}
 	built := make(map[string]bool)
 	for _, test := range s.tests {
-		if !built[test.dir] {
-			built[test.dir] = true
-			// The optimizer would take half a minute for each package of tests.
-			build(ctx, t, test.dir, "test", "-c", "-overlay", overlay, "-gcflags=-N -l", "-vet=off", "-ldflags=-s -w", "-o", s.program(test.dir))
+		if built[test.dir] {
+			continue
+		}
+		built[test.dir] = true
+		// The optimizer would take half a minute for each package of tests.
+		err := build(ctx, test.dir, "test", "-c", "-overlay", overlay, "-gcflags=-N -l", "-vet=off", "-ldflags=-s -w", "-o", s.program(test.dir))
+		if err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // presentPackages writes an overlay of the build that puts the present leaseclient in the place of the release's own,
@@ -208,19 +234,35 @@ func (s *suite) presentPackages() (string, error) {
 	return file, cmp.Or(err, os.WriteFile(file, text, 0o600))
 }
 
-// startServers starts servers for this suite alone, since some tests count or change what a server has.
-func (s *suite) startServers(t *testing.T) {
-	dir := filepath.Join(os.TempDir(), s.release)
-	t.Cleanup(func() { harness.Must(t, exec.Command("deploy/services.sh", "stop", dir)) })
-	if out, err := exec.Command("deploy/services.sh", "start", dir).CombinedOutput(); err != nil {
-		t.Errorf("start the servers of %s: %v\n%s", s.release, err, out)
-		return
+// prepare compiles the tests, and starts the suite's own servers.
+func (s *suite) prepare(ctx context.Context) error {
+	if err := s.compile(ctx); err != nil || s.servers == "" {
+		return err
 	}
-	env, err := exec.Command("bash", "-c", `. "$0" && env -0`, filepath.Join(dir, "env")).Output()
+	if out, err := exec.Command("deploy/services.sh", "start", s.servers).CombinedOutput(); err != nil {
+		return fmt.Errorf("start the servers: %w\n%s", err, out)
+	}
+	env, err := exec.Command("bash", "-c", `. "$0" && env -0`, filepath.Join(s.servers, "env")).Output()
 	if err != nil {
-		t.Errorf("read the addresses of the servers of %s: %v", s.release, err)
+		return fmt.Errorf("read the addresses of the servers: %w", err)
 	}
 	s.env = strings.Split(strings.TrimSuffix(string(env), "\x00"), "\x00")
+	return nil
+}
+
+// stopServers stops the servers that the suites have started.
+func stopServers(t *testing.T, suites []*suite) {
+	var wg sync.WaitGroup
+	for _, s := range suites {
+		if s.servers == "" {
+			continue
+		}
+		wg.Go(func() {
+			out, err := exec.Command("deploy/services.sh", "stop", s.servers).CombinedOutput()
+			assert.NoError(t, err, "%s", out)
+		})
+	}
+	wg.Wait()
 }
 
 // report fails for each test that has neither passed nor a correction.
@@ -234,6 +276,9 @@ func (s *suite) report(t *testing.T) {
 	for _, test := range s.tests {
 		for _, why := range test.reruns {
 			fmt.Printf("%s: %s ran again: %s\n", s.release, test.name, why)
+		}
+		if test.verdict == failed {
+			t.Run(test.name, func(t *testing.T) { t.Error(test.details) })
 		}
 	}
 	if n := len(names[notRun]); n > 0 {
