@@ -37,11 +37,10 @@ func (s *setup) guarded(o GuardOptions) *Guard {
 	return g
 }
 
-// awaitRefusal waits until CouchDB refuses a new document with the stamp, since it reloads validation functions in the
-// background.
+// awaitRefusal waits until CouchDB refuses a new document with the stamp.
 func (s *setup) awaitRefusal(st *fence.Stamp) {
 	s.t.Helper()
-	leasetest.Eventually(s.t, "CouchDB uses the installed validation function", func() bool {
+	leasetest.AwaitValidation(s.t, s.db, func() bool {
 		return s.round(leaseclient.NewID("probe"), "", st).code == 403
 	})
 }

@@ -85,7 +85,7 @@ func TestValidationInTheWordsOfARefusedLoginReachesTheWorker(t *testing.T) {
 	s := newSetup(t, func(o *Options) { o.Login = login.New("") })
 	const rules = `{"validate_doc_update":"function (doc) { if (doc.thrown) throw(doc.thrown) }"}`
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/rules", rules, nil), 201)
-	leasetest.Eventually(t, "CouchDB uses the function", func() bool {
+	leasetest.AwaitValidation(t, s.db, func() bool {
 		return s.do("POST", s.direct+"/"+s.db, `{"thrown":{"forbidden":"no"}}`, nil).code == 403
 	})
 

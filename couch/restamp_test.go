@@ -168,7 +168,7 @@ func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
 	}
 	_, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence", Shared: true})
 	require.NoError(t, err)
-	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() error {
+	leasetest.AwaitValidation(t, s.db, func() error {
 		return m.Restamp(t.Context(), s.db, d, fencetest.Ref("y", 2))
 	})
 	s.requireCommitsEnded()

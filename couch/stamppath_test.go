@@ -225,7 +225,7 @@ func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
 	require.NoError(t, d.Err, "%+v", d)
 	s.guarded(GuardOptions{StampPath: inExtensions, Shared: true})
 	other := fencetest.Ref("y", 2)
-	leasetest.Eventually(t, "CouchDB uses the changed validation function", func() bool { return m.Restamp(t.Context(), s.db, s.read(m, "doc"), other) == nil })
+	leasetest.AwaitValidation(t, s.db, func() bool { return m.Restamp(t.Context(), s.db, s.read(m, "doc"), other) == nil })
 	if rest, st := s.extensionsOf("/doc"); st.LockKey != other.LockKey || rest["mine"] == nil {
 		t.Errorf("moved to %+v", st)
 	}

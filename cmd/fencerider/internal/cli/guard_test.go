@@ -62,12 +62,11 @@ func TestGuardCommand(t *testing.T) {
 			t.Errorf("%v shows the password", step.args)
 		}
 	}
-	// CouchDB caches validation functions, and uses a changed one only after a moment.
-	leasetest.Eventually(t, "a write that went round the sidecar is refused", func() bool { return do("POST", "", `{}`) == 403 })
+	leasetest.AwaitValidation(t, db, func() bool { return do("POST", "", `{}`) == 403 })
 	if code, out, errs := exec(t, env, "guard", "remove", db); code != exitOK || !strings.Contains(out, "is removed") {
 		t.Errorf("remove: %d %s%s", code, out, errs)
 	}
-	leasetest.Eventually(t, "a write without the guard is taken", func() bool { return do("POST", "", `{}`) == 201 })
+	leasetest.AwaitValidation(t, db, func() bool { return do("POST", "", `{}`) == 201 })
 	code, _, errs := exec(t, nil, "guard", "status", db)
 	assert.Equal(t, exitUsage, code, errs)
 	assert.Contains(t, errs, "FENCERIDER_COUCHDB_URL is not set")
