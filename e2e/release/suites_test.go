@@ -69,10 +69,13 @@ func TestSuitesOfReleases(t *testing.T) {
 	var wg sync.WaitGroup
 	defer stopServers(t, suites)
 	defer wg.Wait()
+	defer stop() // after a failed build, no further suite is prepared
 	// Brokers that start all at once miss their time limit on two cores. The first tests run meanwhile.
 	wg.Go(func() {
 		for _, s := range suites {
-			s.setupErr = s.prepare(ctx)
+			if s.setupErr = s.prepare(ctx); s.setupErr != nil {
+				fmt.Printf("%s cannot run: %v\n", s.release, s.setupErr)
+			}
 			close(s.prepared)
 		}
 	})
