@@ -16,6 +16,10 @@ import (
 // taskRun is what a director has seen of one run. A run whose process is killed is neither finished nor cancelled.
 type taskRun struct {
 	finished, cancelled, sent bool
+	// failed is set if a task has ended with another error than the loss of its lease.
+	failed bool
+	// afterFault is set if the run has begun when the fault's time was over.
+	afterFault bool
 	// sendBegan is when the run was free to send its subtask.
 	sendBegan, ended time.Time
 }
@@ -35,6 +39,20 @@ func (f fate) finished() bool {
 }
 
 func (f fate) sent() bool { return slices.ContainsFunc(f.runs, func(r taskRun) bool { return r.sent }) }
+
+// count returns the number of runs that meet a condition.
+func (f fate) count(met func(taskRun) bool) (n int) {
+	for _, r := range f.runs {
+		if met(r) {
+			n++
+		}
+	}
+	return n
+}
+
+func (f fate) allEnded() bool {
+	return f.count(func(r taskRun) bool { return r.ended.IsZero() }) == 0
+}
 
 // director talks to the runs of a shop's jobs, and holds the struck ones for their fault. It is safe for concurrent use.
 type director struct {
@@ -57,6 +75,15 @@ func newDirector(t *testing.T, s shop) *director {
 		}
 	})
 	return d
+}
+
+func (d *director) isOver() bool {
+	select {
+	case <-d.over:
+		return true
+	default:
+		return false
+	}
 }
 
 func (d *director) fateOf(o order) fate { return d.change(o, func(*fate) {}) }
@@ -83,7 +110,7 @@ func (d *director) listen(o order) (port string) {
 			if err != nil {
 				return
 			}
-			d.change(o, func(f *fate) { f.runs = append(f.runs, taskRun{}) })
+			d.change(o, func(f *fate) { f.runs = append(f.runs, taskRun{afterFault: d.isOver()}) })
 			k := talk{director: d, order: o, index: index, conn: conn, answers: bufio.NewScanner(conn)}
 			d.talks.Go(k.play)
 		}
@@ -119,6 +146,8 @@ func (k talk) follow() {
 	for line := k.hear(); line != ""; line = k.hear() {
 		switch line {
 		case "cancelled":
+		case "failed":
+			k.note(func(r *taskRun) { r.failed = true })
 		case "finished":
 			k.note(func(r *taskRun) { r.finished = true })
 		case "sent":

@@ -48,7 +48,7 @@ const shopProcesses = 3
 // order is a job of a shop. Each has its own target.
 type order struct {
 	target string
-	// meetsFault is set if the worker has the job when the fault begins.
+	// meetsFault is set if the worker has the job when the fault begins. A revocation meets only the struck jobs.
 	meetsFault bool
 	// The first run of a struck job stops before a step, until the fault has begun. A late one stays until the fault's last moment.
 	stopsAt step
@@ -93,7 +93,7 @@ func generateShop(seed uint64) shop {
 		}
 		s.after = append(s.after, order{target: fmt.Sprint("after", i)})
 		if s.usesCelery() {
-			s.prefetched = append(s.prefetched, order{target: fmt.Sprint("prefetched", i), meetsFault: true})
+			s.prefetched = append(s.prefetched, order{target: fmt.Sprint("prefetched", i), meetsFault: s.fault.kind != revocation})
 		}
 	}
 	return s

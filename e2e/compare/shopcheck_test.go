@@ -28,14 +28,17 @@ func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string
 		}
 	}
 	mayBeLost := o.meetsFault && s.fault.endsLeases
-	cancelled := len(slices.DeleteFunc(slices.Clone(fenced.runs), func(r taskRun) bool { return !r.cancelled }))
+	cancelled := fenced.count(func(r taskRun) bool { return r.cancelled })
 	problemIf(cancelled > 1 || cancelled > 0 && !mayBeLost, "a healthy run is cancelled")
 	problemIf(len(fenced.runs) > len(direct.runs) && !mayBeLost, "a healthy job runs again")
 
 	shippedEarlier := s.commitsItself && o.stopsAt == stepSend
 	couldBeStopped := mayBeLost && o.late && !shippedEarlier
 	problemIf(couldBeStopped && slices.Contains(fenced.shippedBy, 0), "the lost run commits")
+	heardBeforeSend := mayBeLost && o.late && o.stopsAt != stepShip
+	problemIf(heardBeforeSend && fenced.runs[0].sent, "the lost run sends")
 
+	senders := fenced.count(func(r taskRun) bool { return !s.usesCelery() || !r.sendBegan.IsZero() })
 	problemIf(fenced.documents == 0 && direct.documents > 0, "its document is missing")
 	problemIf(len(fenced.shippedBy) == 0, "it is not shipped")
 	switch {
@@ -45,7 +48,7 @@ func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string
 		exceptions = append(exceptions, unconfirmedInStall)
 	case fenced.messages == 0:
 		problems = append(problems, "its message is missing")
-	case fenced.messages > len(fenced.runs):
+	case fenced.messages > senders:
 		problems = append(problems, "a run's message arrives twice")
 	case fenced.messages > direct.messages && s.usesCelery():
 		exceptions = append(exceptions, subtaskOfEachRun)
@@ -59,17 +62,18 @@ func (s shop) sentIntoStall(o order, f fate) bool {
 		return false
 	}
 	sentEarlier := !s.commitsItself && o.stopsAt == stepShip
-	return !sentEarlier && f.sent() && !fate{runs: f.runs[1:]}.sent()
+	return !sentEarlier && f.sent() && !f.runs[0].afterFault && !fate{runs: f.runs[1:]}.sent()
 }
 
 // stoppedBeforeSend reports whether a run has committed, and then had no chance to send its subtask.
 func (s shop) stoppedBeforeSend(f fate) bool {
-	if len(f.shippedBy) == 0 || f.sent() {
+	if !s.commitsItself || len(f.shippedBy) == 0 || f.sent() {
 		return false
 	}
 	r := f.runs[f.shippedBy[0]]
 	hadTime := !r.sendBegan.IsZero() && r.ended.Sub(r.sendBegan) > sendTime
-	return !hadTime || s.fault.kind == sidecarStalls
+	refused := r.failed && s.fault.kind != reconnect
+	return !hadTime && !refused || s.fault.kind == sidecarStalls
 }
 
 func TestEachExceptionForShopsIsInTheManual(t *testing.T) {
@@ -81,13 +85,16 @@ func TestEachExceptionForShopsIsInTheManual(t *testing.T) {
 	assert.Contains(t, string(page), subtaskOfEachRun)
 }
 
+var wholeRun = taskRun{finished: true, sent: true, sendBegan: time.Unix(1, 0)}
+
 func TestEachDifferenceOfAShopIsFound(t *testing.T) {
-	whole, skipped, stopped := taskRun{finished: true, sent: true}, taskRun{finished: true}, taskRun{cancelled: true}
+	whole, skipped, stopped := wholeRun, taskRun{finished: true}, taskRun{cancelled: true}
 	heldUp := taskRun{cancelled: true, sendBegan: time.Unix(1, 0), ended: time.Unix(25, 0)}
 	with := func(messages, shippedBy int, runs ...taskRun) fate {
 		return fate{runs: runs, documents: 1, messages: messages, shippedBy: []int{shippedBy}}
 	}
 	healthy, early, late := order{}, order{meetsFault: true}, order{meetsFault: true, stopsAt: stepShip, late: true}
+	lateSender := order{meetsFault: true, stopsAt: stepSend, late: true}
 	outage := shop{library: "Celery", fault: shopFault{kind: storeOutage, endsLeases: true}, commitsItself: true}
 
 	for name, c := range map[string]struct {
@@ -103,8 +110,11 @@ func TestEachDifferenceOfAShopIsFound(t *testing.T) {
 		"a stop behind the commit":      {early, with(0, 0, stopped, skipped), []string{stoppedBehindCommit}},
 		"a dropped subtask":             {early, with(0, 0, whole, skipped), []string{"its message is missing"}},
 		"a subtask that is held up":     {early, with(0, 0, heldUp, skipped), []string{"its message is missing"}},
-		"a subtask of each run":         {early, with(2, 1, stopped, whole), []string{subtaskOfEachRun}},
+		"a subtask of each run":         {early, with(2, 1, heldUp, whole), []string{subtaskOfEachRun}},
 		"a doubled subtask":             {healthy, with(2, 0, whole), []string{"a run's message arrives twice"}},
+		"a double beside a skipped run": {early, with(2, 0, whole, skipped), []string{"a run's message arrives twice"}},
+		"a refused subtask":             {early, with(0, 0, taskRun{failed: true}, skipped), []string{"its message is missing"}},
+		"a subtask after the loss":      {lateSender, with(1, 0, whole, skipped), []string{"the lost run sends"}},
 		"no work at all":                {early, fate{}, []string{"its document is missing", "it is not shipped", "its message is missing"}},
 	} {
 		problems, exceptions := outage.judge(c.order, with(1, 0, whole), c.fenced)
@@ -114,23 +124,26 @@ func TestEachDifferenceOfAShopIsFound(t *testing.T) {
 }
 
 func TestStallExcusesOnlyASubtaskThatWentIntoItWithoutAConfirm(t *testing.T) {
-	whole, skipped := taskRun{finished: true, sent: true}, taskRun{finished: true}
+	whole, skipped := wholeRun, taskRun{finished: true}
 	direct := fate{runs: []taskRun{whole}, documents: 1, messages: 1, shippedBy: []int{0}}
+	afterStall := whole
+	afterStall.afterFault = true
 	const missing = "its message is missing"
 
 	for name, c := range map[string]struct {
-		confirms  bool
-		stopsAt   step
-		secondRun taskRun
-		want      string
+		confirms      bool
+		stopsAt       step
+		first, second taskRun
+		want          string
 	}{
-		"sent into the stall":    {false, stepSend, skipped, unconfirmedInStall},
-		"confirmed":              {true, stepSend, skipped, missing},
-		"sent before the stall":  {false, stepShip, skipped, missing},
-		"sent by the second run": {false, stepSend, whole, missing},
+		"sent into the stall":    {false, stepSend, whole, skipped, unconfirmedInStall},
+		"confirmed":              {true, stepSend, whole, skipped, missing},
+		"sent before the stall":  {false, stepShip, whole, skipped, missing},
+		"sent by the second run": {false, stepSend, whole, whole, missing},
+		"sent after the stall":   {false, "", afterStall, skipped, missing},
 	} {
 		stall := shop{library: "Celery", fault: shopFault{kind: sidecarStalls, endsLeases: true}, confirms: c.confirms}
-		fenced := fate{runs: []taskRun{whole, c.secondRun}, documents: 1, shippedBy: []int{0}}
+		fenced := fate{runs: []taskRun{c.first, c.second}, documents: 1, shippedBy: []int{0}}
 
 		problems, exceptions := stall.judge(order{meetsFault: true, stopsAt: c.stopsAt}, direct, fenced)
 

@@ -103,7 +103,11 @@ func (s *shopSide) play() map[order]fate {
 
 	s.send(s.after)
 	s.awaitEach("the later jobs finish", s.after, fate.finished)
-	return s.read(slices.Concat(s.before, s.struck, s.prefetched, s.after))
+	s.awaitReleases(s.after)
+
+	all := slices.Concat(s.before, s.struck, s.prefetched, s.after)
+	s.awaitEach("all runs end", all, fate.allEnded)
+	return s.read(all)
 }
 
 func (s *shopSide) send(orders []order) {

@@ -33,6 +33,9 @@ class Atomic(Task):  # type: ignore[misc]
         except fencerider.LeaseLost:
             director.say('cancelled')
             raise
+        except Exception:
+            director.say('failed')
+            raise
         finally:
             with contextlib.suppress(OSError):
                 director.socket.shutdown(socket.SHUT_RDWR)
