@@ -132,6 +132,7 @@ func selectSuites(t *testing.T, builds string) []*suite {
 	require.NoError(t, err)
 	releases := slices.Sorted(maps.Keys(commits))
 	var suites []*suite
+	seenExamples := make(map[string]string)
 	for _, release := range releases {
 		if only != "" && only != release && only != commits[release] {
 			continue
@@ -143,7 +144,9 @@ func selectSuites(t *testing.T, builds string) []*suite {
 		if len(suites) > 0 {
 			s.servers = filepath.Join(os.TempDir(), release)
 		}
-		if s.list(t, wanted); len(s.tests) > 0 {
+		s.list(t, wanted)
+		s.omitRepeatedExamples(t, seenExamples)
+		if len(s.tests) > 0 {
 			suites = append(suites, s)
 		}
 	}
@@ -173,6 +176,26 @@ func (s *suite) list(t *testing.T, wanted *regexp.Regexp) {
 			}
 		}
 	}
+}
+
+// omitRepeatedExamples leaves out the example workers if another suite runs the same programs, libraries and test file.
+// seen has the release for each such set of files.
+func (s *suite) omitRepeatedExamples(t *testing.T, seen map[string]string) {
+	files := harness.Must(t, exec.Command("git", "-C", s.source, "ls-files", "--stage", "--",
+		"deploy/examples/worker.*", "deploy/examples/go", "e2e/*examples_test.go",
+		"leaseclient/job", "leaseclient/node", "leaseclient/python"))
+	other, repeated := seen[files]
+	if !repeated {
+		seen[files] = s.release
+		return
+	}
+	s.tests = slices.DeleteFunc(s.tests, func(test *oldTest) bool {
+		isExample := strings.HasPrefix(test.name, "TestExampleIn")
+		if isExample {
+			fmt.Printf("%s: %s is left out, since %s has the same files\n", s.release, test.name, other)
+		}
+		return isExample
+	})
 }
 
 // program returns the path of the compiled tests of a folder.
