@@ -11,6 +11,9 @@ install_linters
 # shellcheck source=deploy/go.sh
 . deploy/go.sh
 
+# With fewer garbage collections, compilers and linters take less CPU time.
+export GOGC=400 GOMEMLIMIT=3GiB
+
 wrong=()
 # check WHAT COMMAND...: runs the command, and adds WHAT to the failures if it fails.
 check() {
