@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // Unsettled reports whether any lock of the namespace has open commits.
@@ -82,8 +83,15 @@ func (w *World) Inspect(id string) leaseclient.Lease {
 // Quarantined returns the output of `fencerider quarantine list`.
 func (w *World) Quarantined() []map[string]any {
 	w.T.Helper()
-	out, err := w.Command(nil, "quarantine", "list", "--json").Output()
-	require.NoError(w.T, err, Stderr(err))
+	var out []byte
+	// The command has 5 s to reach the store, and a nemesis can starve the link to it for longer.
+	leasetest.Eventually(w.T, "the store answers in time", func() (err error) {
+		out, err = w.Command(nil, "quarantine", "list", "--json").Output()
+		if late := strings.Contains(Stderr(err), "deadline exceeded"); !late {
+			require.NoError(w.T, err, Stderr(err))
+		}
+		return err
+	})
 	var rows []map[string]any
 	require.NoError(w.T, json.Unmarshal(out, &rows), "%s", out)
 	return rows
