@@ -51,7 +51,8 @@
 //
 // # Waves
 //
-// The counts do not depend on the speed of the machine. Jobs come in waves, each with one fault. The first jobs of a wave
+// The counts do not depend on the speed of the machine, unless it needs 3 s for its calls after an outage of 12 s.
+// Jobs come in waves, each with one fault. The first jobs of a wave
 // are struck: they stop before their write or before their acknowledgement, until the fault has begun. The other jobs
 // follow them. The next wave begins when RabbitMQ has the acknowledgement of every job.
 //
