@@ -38,6 +38,8 @@ const (
 var (
 	// underLoad matches the tests whose workers take what the processors give, and would starve the leases of other tests.
 	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|RollingUpdateUnderLoad`)
+	// buildsImage matches the tests that compile the sidecar without a cache. That fits testTime only on an idle machine.
+	buildsImage = regexp.MustCompile(`^TestComposeFile$`)
 	// installs matches the tests that install or compile a client into a folder that all releases share.
 	installs = regexp.MustCompile(`Nano|PouchDB|ClientAmqplib|WorkerAmqplib|Suggestion|Drakma`)
 	// slow matches the tests that are started first, so that the run does not end with them alone.
@@ -88,12 +90,14 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	if tests[0].ownRuns == 0 {
 		r.corrections, r.flaky = corrections(t), flakes(t)
 	}
-	var installing, first, rest []*oldTest
+	var installing, first, rest, alone []*oldTest
 	loaded := make(map[*suite][]*oldTest)
 	for _, test := range tests {
 		switch {
 		case underLoad.MatchString(test.name):
 			loaded[test.suite] = append(loaded[test.suite], test)
+		case buildsImage.MatchString(test.name):
+			alone = append(alone, test)
 		case installs.MatchString(test.name):
 			installing = append(installing, test)
 		case slow.MatchString(test.name):
@@ -106,6 +110,7 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	wg.Go(func() { r.runSideBySide(ctx, installing, 1) })
 	r.runSideBySide(ctx, slices.Concat(first, rest), testsAtOnce)
 	wg.Wait()
+	r.runSideBySide(ctx, alone, 1)
 	for _, group := range loaded {
 		r.runSideBySide(ctx, group, testsAtOnce)
 	}
