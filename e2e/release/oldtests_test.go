@@ -78,7 +78,8 @@ type runner struct {
 	total                   int
 }
 
-// runAll runs the tests of all releases side by side, and then those under load release by release.
+// runAll runs the tests of all releases side by side. Those that build images follow one by one, and those under
+// load release by release.
 func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	realGo, missing := exec.LookPath("go")
 	shim, err := filepath.Abs("e2e/release/testdata/path")

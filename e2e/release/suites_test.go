@@ -70,7 +70,7 @@ func TestSuitesOfReleases(t *testing.T) {
 	defer stopServers(t, suites)
 	defer wg.Wait()
 	defer stop() // after a failed build, no further suite is prepared
-	// Brokers that start all at once miss their time limit on two cores. The first tests run meanwhile.
+	// The suites are prepared in turn, while the first tests run. Brokers that start all at once can miss their time limit.
 	wg.Go(func() {
 		for _, s := range suites {
 			if s.setupErr = s.prepare(ctx); s.setupErr != nil {
