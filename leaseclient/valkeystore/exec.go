@@ -108,13 +108,15 @@ func (s *Store) waitDurable(ctx context.Context, c valkey.DedicatedClient) error
 // cluster it checks every reachable node. An unreachable node grants nothing, so
 // it is skipped. preflight cannot detect "appendfsync no", because INFO does not
 // show it and the store's user may not read the configuration. On such a server
-// WAITAOF never confirms, so no durable acquisition succeeds.
+// WAITAOF never confirms, so no durable acquisition succeeds. With AllowVolatile,
+// INFO only serves to identify the server.
 func (s *Store) preflight(ctx context.Context, client valkey.Client) error {
 	const op = "inspect server"
 	if err := s.shares(ctx, op, client); err != nil {
 		return err
 	}
 	if s.opts.AllowVolatile {
+		s.identifyServer(ctx, client)
 		return nil
 	}
 	if client.Mode() != valkey.ClientModeCluster {

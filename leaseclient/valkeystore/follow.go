@@ -35,6 +35,20 @@ func (s *Store) noteFirstServer(client valkey.Client, runID string) {
 	}
 }
 
+// identifyServer asks which server a client has reached, unless that is known. [Store.followName] replaces a
+// client whose server is unknown, and a notice can be missed during the replacement. If INFO fails, the next
+// preflight asks again.
+func (s *Store) identifyServer(ctx context.Context, client valkey.Client) {
+	c := s.client.Load()
+	unknown := c != nil && c.server.Load() == nil
+	if !unknown || !s.clientOption.ForceSingleClient {
+		return
+	}
+	if info, err := serverInfo(ctx, client); err == nil {
+		s.noteFirstServer(client, info["run_id"])
+	}
+}
+
 // followName moves to the server behind the configured name, if that is another primary. A replaced
 // primary can keep serving its connections, and only a new connection shows its successor. The
 // comparison runs in the background, at most once in each pause. The clients of sentinels and clusters

@@ -54,14 +54,24 @@ func TestReplacedPrimaryThatStillRespondsIsLeft(t *testing.T) {
 
 func TestClientStaysUnlessItsNameLeadsToAnotherPrimary(t *testing.T) {
 	t.Parallel()
-	primary, replica, address := named(t)
-	s := openStore(t, "valkey://"+address.Addr())
-	initStore(t, s, 1)
-	first := s.client.Load()
+	for name, volatile := range map[string]bool{"durable": false, "volatile": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			primary, replica, address := named(t)
+			s := openStore(t, "valkey://"+address.Addr(), func(o *Options) { o.AllowVolatile = volatile })
+			initStore(t, s, 1)
+			first := s.client.Load()
 
-	for _, server := range []string{primary.addr(), replica.addr(), "127.0.0.1:" + freePort(t)} {
-		address.Redirect(server)
-		s.replaceIfMoved(first)
-		require.Same(t, first, s.client.Load(), server)
+			for _, server := range []string{primary.addr(), replica.addr(), "127.0.0.1:" + freePort(t)} {
+				address.Redirect(server)
+				s.replaceIfMoved(first)
+				require.Same(t, first, s.client.Load(), server)
+			}
+
+			replica.do(t, "REPLICAOF", "NO", "ONE")
+			address.Redirect(replica.addr())
+			s.replaceIfMoved(first)
+			require.NotSame(t, first, s.client.Load())
+		})
 	}
 }
