@@ -14,7 +14,10 @@ func TestMain(m *testing.M) { os.Exit(Main(m)) }
 
 func TestEveryBuildStarts(t *testing.T) {
 	for _, name := range slices.AppendSeq(Releases(t), maps.Keys(builds)) {
-		out, err := exec.Command(Built(t, name), "version").CombinedOutput()
-		assert.NoError(t, err, "%s: %s", name, out)
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			out, err := exec.Command(Built(t, name), "version").CombinedOutput()
+			assert.NoError(t, err, "%s", out)
+		})
 	}
 }
