@@ -39,7 +39,7 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	target := cmp.Or(w.Lease.Identity, w.Decision.Identity)
 	f := FailedWrite{
 		Fault: fault, Cause: cause, Key: w.Key, Document: w.Document, Named: w.Named,
-		TargetID: target.TargetID, May: fence.MayOf(w.Leases), Borrows: w.Decision.Borrows(),
+		TargetID: target.TargetID, Lock: target, May: fence.MayOf(w.Leases), Borrows: w.Decision.Borrows(),
 	}
 	ofAnyJob := w.Decision.OnWrite
 	if fault.AtServer() {

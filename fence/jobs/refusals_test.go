@@ -1,0 +1,129 @@
+package jobs_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// refuses refuses a write with some content for good.
+func (s *scripted) refuses(target, content string) {
+	s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: target, Key: content})
+}
+
+// lostTargets returns the target of each lost result in the log.
+func (s *scripted) lostTargets() (all []string) {
+	for _, line := range s.logs.FilterMessageSnippet("a result is lost").All() {
+		all = append(all, fmt.Sprint(line.ContextMap()["target_id"]))
+	}
+	return all
+}
+
+func thirtyOrders() (all []string) {
+	for n := range 30 {
+		all = append(all, fmt.Sprint("order-", n))
+	}
+	return all
+}
+
+func TestEachOfOverlappingJobsReportsItsLostResult(t *testing.T) {
+	withLease := func(s *scripted, order string) func() { return s.gets(order).Done }
+	withoutLease := func(s *scripted, _ string) func() {
+		end := s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs"})
+		return func() { end(true) }
+	}
+	for name, c := range map[string]struct {
+		start func(s *scripted, order string) (acknowledge func())
+		// written is the target of a job's write, and reported that of its alert. Both are formats for the job's order.
+		written, reported string
+	}{
+		"no lease, own keys":   {withoutLease, "%s", "%s"},
+		"no lease, one key":    {withoutLease, "mug%.0s", "mug%.0s"},
+		"no lease, no key":     {withoutLease, "%.0s", "%.0s"},
+		"leases, foreign keys": {withLease, "bill-%s", "bill-%s"},
+		"leases, no key":       {withLease, "%.0s", "%s"},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+			var acknowledgements []func()
+			var want []string
+			for _, order := range thirtyOrders() {
+				acknowledgements = append(acknowledgements, c.start(s, order))
+				want = append(want, fmt.Sprintf(c.reported, order))
+			}
+
+			for _, order := range thirtyOrders() {
+				s.refuses(fmt.Sprintf(c.written, order), "result of "+order)
+			}
+			for _, acknowledge := range acknowledgements {
+				acknowledge()
+			}
+
+			assert.Equal(t, want, s.lostTargets())
+			assert.Len(t, s.alerts, len(want))
+			assert.Equal(t, len(want), s.table.LostResults()[0].Number)
+		})
+	}
+}
+
+func TestWritesOfOneJobForOneKeyAreOneLostResult(t *testing.T) {
+	misspelt, err := policy.Parse([]byte("{version: 2, rabbit: {acks: [{queue: jobs, key: orderid}]}}"), policy.ParseOptions{})
+	require.NoError(t, err)
+	start := func(s *scripted, order string) func(finished bool) {
+		texts := func() map[string]string { return map[string]string{"body.order_id": order} }
+		return s.table.AddUnleased(jobs.UnleasedJob{Keyless: misspelt.KeylessOf(policy.Delivery{Queue: "jobs"}, texts)})
+	}
+
+	runScripted(t, "beside a job of another key", byIdentity, func(t *testing.T, s *scripted) {
+		author, bystander := start(s, "mug"), start(s, "pot")
+
+		s.refuses("mug", "document")
+		s.refuses("mug", "event")
+		author(true)
+		bystander(true)
+
+		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+	runScripted(t, "but equal writes of two jobs of that key are two", byIdentity, func(t *testing.T, s *scripted) {
+		first, second := start(s, "mug"), start(s, "mug")
+
+		s.refuses("mug", "count 1")
+		s.refuses("mug", "count 1")
+		first(true)
+		second(true)
+
+		assert.Equal(t, []string{"mug", "mug"}, s.lostTargets())
+	})
+	runScripted(t, "before a later job", byIdentity, func(t *testing.T, s *scripted) {
+		author := start(s, "mug")
+		s.refuses("", "document")
+		s.refuses("", "event")
+
+		start(s, "pot")(true)
+		require.Empty(t, s.alerts, "while the author runs")
+
+		author(true)
+		start(s, "pan")(true)
+		assert.Len(t, s.alerts, 1)
+	})
+	runScripted(t, "if the write that found no room is the only one missing", byIdentity, func(t *testing.T, s *scripted) {
+		const kept = 4096
+		author := start(s, "mug")
+		for n := range kept + 1 {
+			s.refuses("mug", fmt.Sprint(n))
+		}
+
+		for n := range kept + 1 {
+			if n != kept-1 {
+				s.table.WriteAccepted(func() jobs.AcceptedWrite { return jobs.AcceptedWrite{Key: fmt.Sprint(n)} })
+			}
+		}
+		author(true)
+
+		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+}
