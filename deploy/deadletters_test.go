@@ -1,0 +1,153 @@
+package deploy
+
+import (
+	"crypto/rand"
+	"os"
+	"os/exec"
+	"regexp"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// letters is a queue of jobs for dead-letters.sh. Its name needs quoting in a shell, in Erlang and in a pattern.
+type letters struct {
+	*amqp091.Channel
+	t                     *testing.T
+	services, queue, dead string
+}
+
+func newLetters(t *testing.T) *letters {
+	t.Helper()
+	l := &letters{t: t, services: leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"), queue: rand.Text() + ` "jobs+(1`}
+	l.dead = l.queue + ".dead"
+	conn, err := amqp091.Dial(leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL"))
+	require.NoError(t, err)
+	l.Channel, err = conn.Channel()
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		_, _ = l.QueueDelete(l.queue, false, false, false)
+		_, _ = l.QueueDelete(l.dead, false, false, false)
+		_ = conn.Close()
+	})
+	return l
+}
+
+// script runs a command of the script, expects an exit code, and returns the output.
+func (l *letters) script(command string, code int, env ...string) string {
+	l.t.Helper()
+	cmd := exec.Command("rabbitmq/dead-letters.sh", command, l.queue)
+	cmd.Env = append(append(os.Environ(), "RABBITMQCTL=./services.sh ctl "+l.services), env...)
+	out, _ := cmd.CombinedOutput()
+	require.Equal(l.t, code, cmd.ProcessState.ExitCode(), "%s", out)
+	return string(out)
+}
+
+// userSetsPolicy sets a policy for every queue whose name begins like that of the jobs.
+func (l *letters) userSetsPolicy(name, priority, definition string) {
+	l.t.Helper()
+	pattern := "^" + regexp.QuoteMeta(l.queue)
+	require.NoError(l.t, runs(l.t, nil, "./services.sh", "ctl", l.services, "set_policy", "--priority", priority, l.queue+name, pattern, definition))
+}
+
+func (l *letters) declare(queue string, arguments amqp091.Table) {
+	l.t.Helper()
+	_, err := l.QueueDeclare(queue, true, false, false, false, arguments)
+	require.NoError(l.t, err)
+}
+
+func (l *letters) take(queue string) (d amqp091.Delivery) {
+	l.t.Helper()
+	leasetest.Eventually(l.t, "a message is in "+queue, func() (found bool) {
+		var err error
+		d, found, err = l.Get(queue, false)
+		require.NoError(l.t, err)
+		return found
+	})
+	return d
+}
+
+func (l *letters) workerRejects(job amqp091.Publishing) {
+	l.t.Helper()
+	require.NoError(l.t, l.Publish("", l.queue, false, false, job))
+	require.NoError(l.t, l.take(l.queue).Reject(false))
+}
+
+func (l *letters) holds(queue string, messages int) {
+	l.t.Helper()
+	leasetest.Eventually(l.t, queue+" has its messages", func() bool {
+		q, err := l.QueueDeclarePassive(queue, true, false, false, false, nil)
+		require.NoError(l.t, err)
+		return q.Messages == messages
+	})
+}
+
+func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
+	t.Parallel()
+	l := newLetters(t)
+	l.userSetsPolicy("short", "7", `{"max-length": 1, "overflow": "reject-publish"}`)
+	l.declare(l.queue, nil)
+
+	assert.Contains(t, l.script("keep", 0), "has a copy of your policy")
+	assert.NotRegexp(t, "created|set the", l.script("keep", 0))
+
+	l.workerRejects(amqp091.Publishing{Body: []byte("first"), MessageId: "1", UserId: "guest", Headers: amqp091.Table{"task": "ship"}})
+	l.workerRejects(amqp091.Publishing{Body: []byte("second")})
+	l.workerRejects(amqp091.Publishing{Body: []byte("third")})
+	l.holds(l.dead, 3)
+
+	assert.Contains(t, l.script("resend", 1), "1 of 3 were sent again")
+	l.holds(l.dead, 2)
+	job := l.take(l.queue)
+	assert.Equal(t, []string{"first", "1", "guest"}, []string{string(job.Body), job.MessageId, job.UserId})
+	assert.Equal(t, amqp091.Table{"task": "ship"}, job.Headers)
+}
+
+func TestDeadLettersLeaveTheUsersExchangeAlone(t *testing.T) {
+	t.Parallel()
+	for name, setExchange := range map[string]func(*letters){
+		"in the arguments": func(l *letters) {
+			l.declare(l.queue, amqp091.Table{"x-dead-letter-exchange": "amq.direct"})
+		},
+		"in a policy": func(l *letters) {
+			l.declare(l.queue, nil)
+			l.userSetsPolicy("own", "0", `{"dead-letter-exchange": "amq.direct"}`)
+			assert.Contains(l.t, l.script("keep", 0), "keeps its own dead-letter exchange")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newLetters(t)
+			own, err := l.QueueDeclare("", false, false, true, false, nil)
+			require.NoError(t, err)
+			require.NoError(t, l.QueueBind(own.Name, l.queue, "amq.direct", false, nil))
+			l.script("keep", 0)
+
+			setExchange(l)
+			l.workerRejects(amqp091.Publishing{})
+
+			l.holds(own.Name, 1)
+		})
+	}
+}
+
+func TestDeadLettersNameWhatIsWrong(t *testing.T) {
+	t.Parallel()
+	l := newLetters(t)
+
+	assert.Contains(t, l.script("resent", 2), "dead-letters.sh resend QUEUE")
+	assert.Contains(t, l.script("keep", 1, "RABBITMQCTL=false"), "must reach a running RabbitMQ")
+	assert.Contains(t, l.script("keep", 1, "VHOST=absent"), "no virtual host absent")
+	assert.Contains(t, l.script("resend", 1), "keep creates it")
+
+	l.declare(l.dead, amqp091.Table{"x-message-ttl": 1000})
+	assert.Contains(t, l.script("keep", 1), "message-ttl would remove dead letters")
+	assert.Contains(t, l.script("resend", 1), "declare it first")
+
+	l.userSetsPolicy("a", "0", `{"max-length": 1}`)
+	l.userSetsPolicy("b", "0", `{"max-length": 2}`)
+	assert.Contains(t, l.script("keep", 1), "different priorities")
+}
