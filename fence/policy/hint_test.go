@@ -49,9 +49,27 @@ couch:
 	}
 }
 
+func keylessOf(p *Policy, d Delivery, texts func() map[string]string) *Keyless {
+	_, err := p.ResolveAck(d)
+	return p.KeylessOf(d, err, texts)
+}
+
+func TestJobWithoutAKeyIsReadOnlyForAdvice(t *testing.T) {
+	reads := 0
+	job := keylessOf(policyOfText(t, policyWithKeys), taskWith("", `[["x"], {}, {}]`), func() map[string]string {
+		reads++
+		return map[string]string{"body.0.0": "x"}
+	})
+	require.Zero(t, reads)
+
+	assert.True(t, job.Has("x"))
+	assert.False(t, job.Has("y"))
+	assert.Equal(t, 1, reads)
+}
+
 func TestAdvisedRuleKeepsTheConditionsOfItsOriginal(t *testing.T) {
 	p := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, when: {header.task: "tasks.*", queue: [a, jobs]}, key: id}]}}`)
-	job := p.KeylessOf(taskWith("", `[["secret"], {}, {}]`), func() map[string]string { return map[string]string{"body.0.0": "secret"} })
+	job := keylessOf(p, taskWith("", `[["secret"], {}, {}]`), func() map[string]string { return map[string]string{"body.0.0": "secret"} })
 
 	advice := job.hint("secret").String()
 
