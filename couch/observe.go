@@ -73,6 +73,7 @@ func (h *Handler) observe(w http.ResponseWriter, r *http.Request, req *exchange,
 			h.opts.Logger.Warn("observe mode: a write passes unchecked, because too many are waiting", zap.String("adapter", "couch"))
 		case !isUpstreamError(err):
 			h.wouldRefuse(r, row, err)
+			req.observer.Advise(result{write: row.write}.facts(req), err)
 		}
 	}
 	trial.done()
@@ -201,6 +202,9 @@ func (h *Handler) rowsIfFenced(w http.ResponseWriter, r *http.Request, req *exch
 	row := &bulkRow{id: req.class.ID, write: x, err: err}
 	if len(req.asked) > 0 {
 		row.id = req.asked[0].id
+		if err != nil {
+			row.write = req.asked[0].write // the advice needs its decision
+		}
 	}
 	return []*bulkRow{row}
 }

@@ -223,12 +223,12 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 }
 
 // startWithPolicy starts a sidecar in a new world.
-func startWithPolicy(t *testing.T, text string) *harness.Sidecar {
+func startWithPolicy(t *testing.T, text string, settings ...string) *harness.Sidecar {
 	t.Helper()
 	w := harness.NewWorld(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, text)
-	s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=20s")
+	s := w.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=20s")...)
 	s.Ready()
 	return s
 }
@@ -249,4 +249,57 @@ func TestRefusalThatTheFenceIsForNamesNoLine(t *testing.T) {
 	require.False(t, advisedDocument("fenced-a", "", `{}`)(s, fmt.Sprint(lost.Headers["x-fencerider-job-lease"])), "under its name")
 
 	assert.Empty(t, adviceOf(s))
+}
+
+func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
+	t.Parallel()
+	const x, y, keyless = `{"t":"x"}`, `{"t":"y"}`, `{}`
+	trial := func(mode string) (s *harness.Sidecar, status control.Status) {
+		s = startWithPolicy(t, keyedPolicy, "FENCERIDER_MODE="+mode)
+		takeFromNewQueue(t, s, "-a-jobs", x)
+		for n, fields := range []string{x, y, keyless} {
+			advisedDocument(fmt.Sprint("fenced-", n), "", fields)(s, "")
+			advisedMessage("", fields)(s, "")
+		}
+		advisedDocument("fenced-of-y", y, x)(s, "")
+		advisedDocument("other", "", x)(s, "")
+
+		w, queue := s.World, s.World.Queue+"-jobs"
+		_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
+		_, jobs := taker(s, queue, 4)
+		for _, task := range []string{"tasks.bill"} {
+			call := amqp091.Publishing{Body: []byte(`[["z"],{},{}]`), Headers: amqp091.Table{"task": task, "id": task}}
+			require.NoError(t, w.Channel.Publish("", queue, false, false, call))
+			awaitJob(w, jobs)
+		}
+		advisedDocument("fenced-z", "", `{"t":"z"}`)(s, "")
+
+		logs(t, s, "runs without a lease", "tasks.bill", "t is no keyword argument")
+		logs(t, s, "follow this advice", "tasks.bill has the write's key")
+		_, out := askSocket(s, "status --json")
+		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
+		require.Len(t, status.Unleased, 1)
+		assert.Equal(t, "tasks.bill", status.Unleased[0].Kind)
+		return s, status
+	}
+
+	_, enforced := trial("enforce")
+	s, observed := trial("observe")
+
+	assert.Len(t, enforced.Hints, 7)
+	assert.Equal(t, enforced.Hints, observed.Hints)
+	assert.Empty(t, observed.LostResults)
+	assert.Equal(t, "z", s.World.Get("fenced-z")["t"])
+}
+
+func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
+	t.Parallel()
+	s := startWithPolicy(t, `{version: 2, couch: {unmatched: pass}, rabbit: {unmatched: pass}}`, "FENCERIDER_MODE=observe")
+
+	require.True(t, advisedDocument("a", "", `{}`)(s, "") && advisedMessage("", `{}`)(s, ""))
+
+	logs(t, s, "a write passes without a lease", "couch.unmatched")
+	logs(t, s, "a write passes without a lease", "rabbit.unmatched")
 }

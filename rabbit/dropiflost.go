@@ -66,7 +66,7 @@ func (l *loop) dropIfLostAtCommit(tx *session.Transaction) {
 
 // countUnfenced reports a message that passes without a lease under a rule. An empty rule reports nothing.
 func (t *connParams) countUnfenced(rule string, p *settle.Message) {
-	if rule != "" && t.opts.OnUnfenced != nil && t.opts.Observe == nil {
+	if rule != "" && t.opts.OnUnfenced != nil {
 		t.opts.OnUnfenced(rule, p.Exchange, p.RoutingKey)
 	}
 }

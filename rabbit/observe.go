@@ -118,6 +118,9 @@ func (t *tap) fromBroker(f wire.Frame) {
 		h, _ := wire.ParseHeader(f.Payload()) // a malformed header gives no properties and no body size
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Shown, d.Headers = runMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
+			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
+				return t.noteUnleased(m, props, reason, lack)
+			}
 		}
 		if ch.left = h.BodySize; ch.left <= maxObservedBody {
 			d.Body = make([]byte, 0, ch.left)

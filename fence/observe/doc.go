@@ -8,6 +8,7 @@
 // store.
 //
 // The observer also remembers which lock would have stamped each document, and passes all traffic to package traffic.
+// Jobs without a lease and the advice for refused writes go to the table of package jobs, as in an enforcing sidecar.
 //
 // # Limits
 //
