@@ -29,6 +29,9 @@
 // Every fourth seed also has an outbox. Its worker publishes an event without a confirm during an outage of Valkey, and marks the
 // event as published in CouchDB. The marked event must arrive.
 //
+// Every third seed also pauses a sidecar for 8 to 20 s, while its jobs publish without confirms and acknowledge. Each message
+// must arrive, at the cost of at most one more run.
+//
 // # The libraries
 //
 // Every odd seed also has a shop: a worker with a library, under `fencerider exec`. RELEASE takes that release's libraries, too.
