@@ -18,7 +18,7 @@ func (c *conn) readBroker() {
 		// being closed, leaveBroker bounds the time instead. The deadline is set once more when the closing
 		// begins, since it may have passed while the reader waited for room in the worker's queue.
 		if now := time.Now(); now.Sub(set) > c.upHeartbeat/4 && !ending {
-			set, ending = now, c.loop.leaving.Load()
+			set, ending = now, c.loop.leaving.Load() && !c.flushing.Load()
 			_ = c.up.SetReadDeadline(now.Add(c.silenceLimit(ending)))
 		}
 		var frames []wire.Frame
