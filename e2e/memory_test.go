@@ -16,6 +16,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
@@ -72,7 +73,8 @@ func publishLarge(s *harness.Sidecar, ch *amqp091.Channel, size int) (bool, erro
 // dialChannel returns a channel on a connection of its own.
 func dialChannel(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	t.Helper()
-	conn, err := amqp091.Dial(harness.Through(s.World.AMQP, s.AMQP))
+	// While its write waits for memory, this client does not renew its own read deadline of 1.5 heartbeats.
+	conn, err := amqp091.DialConfig(harness.Through(s.World.AMQP, s.AMQP), amqp091.Config{Heartbeat: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
