@@ -75,7 +75,9 @@ func TestWritesOfOneJobForOneKeyAreOneLostResult(t *testing.T) {
 	require.NoError(t, err)
 	start := func(s *scripted, order string) func(finished bool) {
 		texts := func() map[string]string { return map[string]string{"body.order_id": order} }
-		return s.table.AddUnleased(jobs.UnleasedJob{Keyless: misspelt.KeylessOf(policy.Delivery{Queue: "jobs"}, texts)})
+		delivery := policy.Delivery{Queue: "jobs"}
+		_, lack := misspelt.ResolveAck(delivery)
+		return s.table.AddUnleased(jobs.UnleasedJob{Keyless: misspelt.KeylessOf(delivery, lack, texts)})
 	}
 
 	runScripted(t, "beside a job of another key", byIdentity, func(t *testing.T, s *scripted) {
