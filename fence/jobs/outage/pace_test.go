@@ -1,0 +1,33 @@
+package outage
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestOnlyRepeatedSlownessRaisesTheLimit(t *testing.T) {
+	const s = time.Second
+	type report struct{ sent, replied time.Duration }
+	for name, c := range map[string]struct {
+		reports    []report
+		now, usual time.Duration
+	}{
+		"fast":                      {[]report{{s, s}}, 2 * s, 0},
+		"one stall of two reports":  {[]report{{s, 4 * s}, {2 * s, 4 * s}}, 4 * s, 0},
+		"slow twice":                {[]report{{s, 2 * s}, {2 * s, 3 * s}}, 33 * s, s},
+		"slow twice, long ago":      {[]report{{s, 2 * s}, {2 * s, 3 * s}}, 34 * s, 0},
+		"slow twice, and then fast": {[]report{{s, 2 * s}, {2 * s, 3 * s}, {3 * s, 3 * s}}, 3 * s, s},
+		"fast between two stalls":   {[]report{{s, 2 * s}, {2 * s, 2 * s}, {3 * s, 4 * s}}, 4 * s, 0},
+		"two stalls far apart":      {[]report{{s, 2 * s}, {40 * s, 41 * s}}, 41 * s, 0},
+	} {
+		var p Pace
+
+		for _, r := range c.reports {
+			p.Note(r.sent, r.replied)
+		}
+
+		assert.Equal(t, slowReport+2*c.usual, p.Limit(c.now), name)
+	}
+}
