@@ -28,7 +28,7 @@ var ownTexts = map[string][]string{
 	"cmd/fencerider/internal/app/workers.go":  {"at", "where"},
 	"cmd/fencerider/internal/child/events.go": {"remedyFor(err)"},
 	"cmd/fencerider/internal/cli/envfile.go":  {"text"},
-	"fence/jobs/originalerts.go":              {"detail"},
+	"fence/jobs/alerts/origin.go":             {"detail"},
 	"fence/jobs/worker.go":                    {"t.opts.HoldSetting"},
 	"proxy/handover/queueworker.go":           {"cause"},
 	"proxy/noconsumer.go":                     {"handover.NoConsumer"},

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/jobs/alerts"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
@@ -155,7 +156,7 @@ func resultsLost(n int) string {
 	switch n {
 	case 1:
 		return "1 result lost"
-	case jobs.MaxLostResults:
+	case alerts.MaxLostResults:
 		return fmt.Sprintf("at least %d results lost", n)
 	}
 	return fmt.Sprintf("%d results lost", n)

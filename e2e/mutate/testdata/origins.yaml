@@ -107,8 +107,8 @@
   package: e2e
   test: TestRecoveryFromDocumentsContinuesAboveTheirOrigins
 - rule: a run counts once as superseded
-  file: fence/jobs/originalerts.go
-  from: 'if count.last == j.entry {'
+  file: fence/jobs/alerts/origin.go
+  from: "if count.last == run {"
   to: 'if false {'
   package: fence/jobs
   test: TestOnlyRunsOfOneMessageCountAsSuperseded

@@ -1,0 +1,92 @@
+package alerts
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// MaxLostResults bounds the lost results that the status shows.
+const MaxLostResults = 20
+
+// Label has the texts by which an operator finds a job, and can send it again.
+type Label struct {
+	Queue     string `json:"queue"`
+	Kind      string `json:"kind,omitempty"`
+	MessageID string `json:"message_id,omitempty"`
+}
+
+// String returns a text such as "jobs (tasks.ship, id 4f1c)".
+func (l Label) String() string {
+	about := l.Kind
+	if l.MessageID != "" {
+		about = strings.TrimPrefix(about+", id "+l.MessageID, ", ")
+	}
+	if about == "" {
+		return l.Queue
+	}
+	return l.Queue + " (" + about + ")"
+}
+
+// LostResult is a write of an acknowledged or rejected job that did not arrive.
+type LostResult struct {
+	At time.Time `json:"at"`
+	// Number counts the lost results since the sidecar's start, including this one.
+	Number int `json:"-"`
+	// TargetID is the target of the write. If the write names none, it is that of a job that may have made the write.
+	TargetID string               `json:"target_id"`
+	Lock     leaseclient.Identity `json:"-"`
+	// Queue is empty for a write outside any job.
+	Queue string `json:"queue"`
+	// Kind has the kinds of the jobs that may have made the write, as in "tasks.bill or tasks.ship".
+	Kind  string `json:"kind,omitempty"`
+	Cause string `json:"cause"`
+	// Jobs has the first few jobs that may have made the write, and MoreJobs counts the others.
+	Jobs     []Label `json:"jobs,omitempty"`
+	MoreJobs int     `json:"more_jobs,omitempty"`
+}
+
+// Authors names the jobs that may have made the write. The text is empty for a write outside any job.
+func (r LostResult) Authors() string {
+	var names []string
+	for _, j := range r.Jobs {
+		names = append(names, j.String())
+	}
+	if r.MoreJobs > 0 {
+		names = append(names, "others")
+	}
+	if len(names) > 1 {
+		return fmt.Sprintf("one of %d jobs: %s", len(r.Jobs)+r.MoreJobs, strings.Join(names, " or "))
+	}
+	// The status of an older sidecar has only the queue and the kind.
+	return cmp.Or(cmp.Or(names...), Label{Queue: r.Queue, Kind: r.Kind}.String())
+}
+
+// loseResult reports a lost result once, to the log, the metrics and the status.
+func (b *Board) loseResult(p *Refusal) {
+	if p.reported {
+		return
+	}
+	r := p.result
+	b.resultsLost++
+	p.reported, r.Number, r.At = true, b.resultsLost, time.Now().UTC().Truncate(time.Second)
+	b.opts.OnAlert(KindLostResult)
+	b.opts.Logger.Error("a result is lost: a write was refused, and the job does not run again",
+		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", r.Authors()),
+		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
+	b.lostResults = append(b.lostResults, r)
+	b.lostResults = b.lostResults[max(0, len(b.lostResults)-MaxLostResults):]
+}
+
+// LostResults returns the latest lost results, the newest first.
+func (b *Board) LostResults() []LostResult {
+	all := append([]LostResult{}, b.lostResults...)
+	slices.Reverse(all)
+	return all
+}

@@ -1,0 +1,166 @@
+package alerts
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Write describes a refused write. The fields are those of FailedWrite in package jobs.
+type Write struct {
+	Key, Document, TargetID, Cause string
+	Lock                           leaseclient.Identity
+	// Temporary is set if a retry of the write may succeed.
+	Temporary bool
+}
+
+// Refusal is one refused write. All jobs that may have made the write share it, so that it is reported once.
+type Refusal struct {
+	// result is the report, without its time. summary says in a few words what has happened.
+	result   LostResult
+	summary  string
+	reported bool
+	// key is that of the write whose success clears the refusal; empty for none.
+	key       string
+	temporary bool
+	// lastUnleased is the number of the latest job without a lease that may have made the write.
+	lastUnleased uint64
+	// likely counts the jobs without a lease that have the write's target in their message.
+	likely int
+	// ofLeased lets the job that reports the refusal add its queue and its target.
+	ofLeased bool
+}
+
+// maxSuspects bounds the jobs and the kinds of job that one lost result names.
+const maxSuspects = 5
+
+// AddSuspects adds jobs that may have made the write.
+func (p *Refusal) AddSuspects(all ...Label) {
+	r := &p.result
+	n := min(len(all), maxSuspects-len(r.Jobs))
+	r.Jobs, r.MoreJobs = append(r.Jobs, all[:n]...), r.MoreJobs+len(all)-n
+}
+
+// Of describes the refused write of one of some jobs.
+func Of(w Write, suspects ...Label) *Refusal {
+	r := LostResult{TargetID: w.TargetID, Lock: w.Lock, Cause: w.Cause}
+	var kinds []string
+	for _, s := range suspects {
+		r.Queue, kinds = cmp.Or(r.Queue, s.Queue), append(kinds, s.Kind)
+	}
+	slices.Sort(kinds)
+	kinds = slices.Compact(kinds)
+	if len(kinds) > maxSuspects {
+		kinds = append(kinds[:maxSuspects], "others")
+	}
+	if len(kinds) > 1 && kinds[0] == "" {
+		kinds[0] = "a job without a kind"
+	}
+	r.Kind = strings.Join(kinds, " or ")
+	write := "a write"
+	if database, _, isDocument := strings.Cut(w.Document, "/"); isDocument {
+		write += " to " + database
+	}
+	if w.TargetID != "" {
+		write += " for " + w.TargetID
+	}
+	p := &Refusal{result: r, key: w.Key, summary: write + " was refused", temporary: w.Temporary}
+	p.AddSuspects(suspects...)
+	return p
+}
+
+// OfLeased is [Of] for jobs in hand with leases. The job that reports the refusal adds its queue.
+func OfLeased(w Write, suspects ...Label) *Refusal {
+	p := Of(w, suspects...)
+	p.ofLeased = len(suspects) > 0
+	return p
+}
+
+// OfUnleased is [Of] for jobs that lack a "rule" or a "lease". likely counts those that have the write's target in their message.
+func OfUnleased(w Write, lack string, likely int, suspects ...Label) *Refusal {
+	p := Of(w, suspects...)
+	why := cmp.Or(p.result.Kind, "a job") + " has no " + lack
+	p.likely, p.summary, p.result.Cause = likely, why+", so "+p.summary, why+"; "+w.Cause
+	return p
+}
+
+// OfNoJob describes a refused write outside any job.
+func OfNoJob(w Write) *Refusal {
+	p := Of(w)
+	p.summary += " outside any job"
+	return p
+}
+
+// maxRefusals bounds a list of refusals. The last one of a full list stands for all further ones, and no write clears it.
+const maxRefusals = 4096
+
+// Refusals are refused writes that wait for the end of a job, the oldest first.
+type Refusals []*Refusal
+
+// Add records a refusal in place of the earlier attempts of its write. Among jobs of one target, an equal write may be another job's.
+func (all *Refusals) Add(p *Refusal) {
+	if isRetry := p.temporary || p.likely <= 1; isRetry {
+		all.Forget(p.key)
+	}
+	if len(*all) == maxRefusals {
+		*all, p.key = (*all)[:maxRefusals-1], ""
+	}
+	*all = append(*all, p)
+}
+
+// Forget removes the refusal of a write, and those that are reported.
+func (all *Refusals) Forget(key string) {
+	*all = slices.DeleteFunc(*all, func(p *Refusal) bool { return p.reported || key != "" && p.key == key })
+}
+
+// Finished reports the refusals that a finished job may have caused, one for each target. Further ones are left to the other
+// jobs that share them. queue and lock are those of a job with a lease.
+func (b *Board) Finished(all Refusals, queue string, lock leaseclient.Identity) {
+	named := map[string]bool{}
+	for _, p := range all {
+		r := p.result
+		if p.ofLeased {
+			r.Queue, r.TargetID, r.Lock = queue, cmp.Or(r.TargetID, lock.TargetID), cmp.Or(r.Lock, lock)
+		}
+		switch {
+		case p.reported:
+		case !named[r.TargetID]:
+			named[r.TargetID], p.result = true, r
+			b.loseResult(p)
+		case p.likely == 1:
+			p.reported = true // one alert stands for all writes of the job for this target
+		}
+	}
+}
+
+// ChargeUnleased keeps a refusal for the jobs without a lease, up to the one with the number last. It returns the refusal that
+// stands for all attempts of the write.
+func (b *Board) ChargeUnleased(p *Refusal, last uint64) *Refusal {
+	if earlier := b.lateRefusals[p.key]; earlier != nil {
+		p = earlier.Refusal
+	}
+	p.lastUnleased = last
+	b.unleased.Add(p)
+	b.opts.OnPending()
+	return p
+}
+
+// EndUnleased records the end of a job without a lease, and reports its lost results if it has finished. All jobs with
+// numbers below oldest have ended.
+func (b *Board) EndUnleased(number, oldest uint64, finished bool) {
+	authorsEnded := func(p *Refusal) bool { return oldest > p.lastUnleased }
+	var lost Refusals
+	for _, p := range b.unleased {
+		switch {
+		case !finished, p.reported, number > p.lastUnleased:
+		case p.temporary && !authorsEnded(p):
+			b.awaitRetry(p.key, p)
+		default:
+			lost = append(lost, p)
+		}
+	}
+	b.Finished(lost, "", leaseclient.Identity{})
+	b.unleased = slices.DeleteFunc(b.unleased, authorsEnded)
+}
