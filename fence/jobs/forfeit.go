@@ -67,7 +67,7 @@ func (t *Table) Withholds(leaseID string) (leaseclient.Ref, bool) {
 // keepAckFromCounting makes a job run again whose message is withheld. The store may still accept the run's acknowledgement
 // for a moment. t.mu must be held.
 func (j *job) keepAckFromCounting() {
-	if !j.requeued && !j.abandoned {
+	if !j.requeued && j.ack != abandoned {
 		j.marked = cmp.Or(j.failure(), MessageWithheld)
 	}
 }
