@@ -2,7 +2,6 @@ package jobs
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
@@ -14,30 +13,6 @@ import (
 //   - a lease that can serve several runs: a fixed or adopted one, a worker's own, or one under per_target: many;
 //   - the lease of a run whose ack, reject or requeue has counted;
 //   - a lease from the state file, which can list a job that was acknowledged.
-
-// forfeit records that the run of a job in hand is lost. t.mu must be held.
-func (j *job) forfeit() {
-	j.t.rememberLost(j.ref)
-	if ref := j.ref; j.soleRun && ref.LeaseID != "" {
-		j.t.lostLeases[len(j.t.lostLeases)-1].forfeited = &ref
-	}
-}
-
-// spare takes back the forfeit of a run whose lease has ended just behind its acknowledgement. t.mu must be held.
-func (j *job) spare() {
-	if l := j.t.forfeitOf(j.ref.LeaseID); l != nil {
-		l.forfeited = nil
-	}
-}
-
-// forfeitOf returns the record of a forfeited lease, or nil. t.mu must be held.
-func (t *Table) forfeitOf(leaseID string) *lostLease {
-	i := slices.IndexFunc(t.lostLeases, func(l lostLease) bool { return l.forfeited != nil && l.id == leaseID })
-	if i < 0 {
-		return nil
-	}
-	return &t.lostLeases[i]
-}
 
 // Withholds implements [Scheduler].
 func (t *Table) Withholds(leaseID string) (leaseclient.Ref, bool) {
@@ -54,7 +29,7 @@ func (t *Table) Withholds(leaseID string) (leaseclient.Ref, bool) {
 	if t.runUnder(leaseID) != fence.LostRun {
 		return leaseclient.Ref{}, false
 	}
-	l := t.forfeitOf(leaseID)
+	l := t.losses.forfeitOf(leaseID)
 	if l == nil {
 		return leaseclient.Ref{}, false
 	}

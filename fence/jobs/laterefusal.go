@@ -16,10 +16,12 @@ const retryGrace = 10 * time.Second
 func (t *Table) chargeLastFinished(w FailedWrite) {
 	since := time.Since(t.unleased.lastFinish)
 	behindUnleased := since <= finishedMemory
-	if n := len(t.finishes); n > 0 {
-		since = min(since, time.Since(t.finishes[n-1].at))
+	if n := len(t.finished.all); n > 0 {
+		since = min(since, time.Since(t.finished.all[n-1].at))
 	}
-	if behindUnleased || since <= UnseenJobTime && w.Key != "" && !t.mayBeStale(w) {
+	// A lost run may have made the write, although the write has not got its lease.
+	mayBeStale := func() bool { return w.Named == "" && (len(t.in[lost]) > 0 || t.losses.mayWrite(w.TargetID, t.now())) }
+	if behindUnleased || since <= UnseenJobTime && w.Key != "" && !mayBeStale() {
 		t.chargeFinished(w, t.refusalOutside(w))
 	}
 }
@@ -31,7 +33,7 @@ func (t *Table) refusalOutside(w FailedWrite) *alerts.Refusal {
 	if last != nil && last.Keyless.Has(w.TargetID) {
 		return unleasedRefusal(w, last)
 	}
-	for _, f := range slices.Backward(t.finishes) {
+	for _, f := range slices.Backward(t.finished.all) {
 		if w.isFor(f.ref) {
 			return alerts.Of(w.alert(), f.label)
 		}

@@ -18,24 +18,47 @@ type lostLease struct {
 	forfeited *leaseclient.Ref
 }
 
-// rememberLost keeps the lease of such a run, since the refusal of one of its writes can come after the job is over.
-func (t *Table) rememberLost(ref leaseclient.Ref) {
-	if ref.LeaseID != "" {
-		t.lostLeases = append(t.lostLeases, lostLease{id: ref.LeaseID, targetID: ref.Identity.TargetID, at: t.now()})
-		t.lostLeases = t.lostLeases[max(0, len(t.lostLeases)-maxLostLeases):]
+// pastLosses has the leases of the latest runs that were lost or repeated, the oldest first. The refusal of such a run's write
+// can come after its job is over.
+type pastLosses struct{ leases []lostLease }
+
+// add records the lease of a run, and whether the run forfeits its name.
+func (p *pastLosses) add(ref leaseclient.Ref, now time.Duration, forfeits bool) {
+	if ref.LeaseID == "" {
+		return
 	}
+	l := lostLease{id: ref.LeaseID, targetID: ref.Identity.TargetID, at: now}
+	if forfeits {
+		l.forfeited = &ref
+	}
+	p.leases = append(p.leases, l)
+	p.leases = p.leases[max(0, len(p.leases)-maxLostLeases):]
 }
 
-// wasLost reports whether a run under a lease was lost or repeated. t.mu must be held.
-func (t *Table) wasLost(leaseID string) bool {
-	return slices.ContainsFunc(t.lostLeases, func(l lostLease) bool { return l.id == leaseID })
+// has reports whether a run under a lease was lost or repeated.
+func (p *pastLosses) has(leaseID string) bool {
+	return slices.ContainsFunc(p.leases, func(l lostLease) bool { return l.id == leaseID })
 }
 
-// mayBeStale reports whether a lost run may have made a write, although the write has not got its lease. t.mu must be held.
-func (t *Table) mayBeStale(w FailedWrite) bool {
-	now := t.now()
-	mayWrite := func(l lostLease) bool {
-		return (w.TargetID == "" || l.targetID == w.TargetID) && now <= l.at+UnseenJobTime
+// mayWrite reports whether one of the runs may still write for a target, or for any if targetID is empty.
+func (p *pastLosses) mayWrite(targetID string, now time.Duration) bool {
+	return slices.ContainsFunc(p.leases, func(l lostLease) bool {
+		return (targetID == "" || l.targetID == targetID) && now <= l.at+UnseenJobTime
+	})
+}
+
+// forfeitOf returns the record of a forfeited lease, or nil.
+func (p *pastLosses) forfeitOf(leaseID string) *lostLease {
+	i := slices.IndexFunc(p.leases, func(l lostLease) bool { return l.forfeited != nil && l.id == leaseID })
+	if i < 0 {
+		return nil
 	}
-	return w.Named == "" && (len(t.in[lost]) > 0 || slices.ContainsFunc(t.lostLeases, mayWrite))
+	return &p.leases[i]
+}
+
+// spare takes back the forfeit of a run whose lease has ended just behind its acknowledgement.
+func (p *pastLosses) spare(leaseID string) {
+	if l := p.forfeitOf(leaseID); l != nil {
+		l.forfeited = nil
+	}
 }

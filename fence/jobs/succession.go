@@ -87,12 +87,12 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 func (t *Table) Granted(ref leaseclient.Ref, predecessor string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if f := t.finished[ref.Identity]; f != nil {
+	if f := t.finished.latest[ref.Identity]; f != nil {
 		f.after.granted(ref.LeaseID, predecessor)
 	}
 	for _, l := range t.jobsOf(ref.Identity) {
 		if l.state.leased() && l.after.granted(ref.LeaseID, predecessor) {
-			l.changed()
+			t.file.changed(l)
 		}
 	}
 }

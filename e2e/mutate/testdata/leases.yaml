@@ -120,7 +120,7 @@
   test: TestJobWritesAsLittleBesideManyOthers
 - rule: the state file says that a lost job was done again
   file: fence/jobs/lost.go
-  from: "l.repeat = repeated\n\t\t\tl.changed()"
+  from: "l.repeat = repeated\n\t\t\tl.t.file.changed(l)"
   to: "l.repeat = repeated"
   package: fence/leases
   test: TestStateFileFollowsJobsAndTheirLeases
