@@ -125,7 +125,7 @@ func (t *Table) offerPlaces() {
 func (t *Table) checkTarget(g *target, now time.Duration) {
 	if g.turn.caughtUp != 0 && now >= g.turn.caughtUp {
 		g.turn.caughtUp = 0
-		t.wakeTarget(g)
+		g.wake()
 	}
 	g.forgetReruns(now)
 	t.checkHolder(g, now)
