@@ -32,16 +32,7 @@ func (s *succession) granted(leaseID, predecessor string) bool {
 	return false
 }
 
-// ask reports whether a query for the latest lease of others is due, and then counts it as begun.
-func (s *succession) ask(now time.Duration) bool {
-	if now < s.nextAsk {
-		return false
-	}
-	s.nextAsk = now + askEvery
-	return true
-}
-
-// answered records the result of that query. before is lastLease at its start.
+// answered records the result of a query for the latest lease of others. before is lastLease at its start.
 func (s *succession) answered(before, latest string, err error, servedUntil time.Duration) {
 	if err != nil {
 		s.nextAsk = 0
@@ -59,10 +50,10 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 	rowEnds := map[*job]string{}
 	t.mu.Lock()
 	for _, l := range t.in[lost] {
-		open := !l.after.overtaken || l.target == j.target && !t.supervised
+		due := (!l.after.overtaken || l.target == j.target && !t.supervised) && t.now() >= l.after.nextAsk
 		matters := j.reachedBy(l) && (l.target == j.target || l.repeat == repeated)
-		if j.state == waiting && open && matters && l.after.ask(t.now()) {
-			rowEnds[l] = l.after.lastLease
+		if j.state == waiting && due && matters {
+			rowEnds[l], l.after.nextAsk = l.after.lastLease, t.now()+askEvery
 		}
 	}
 	t.mu.Unlock()

@@ -5,7 +5,7 @@
   package: e2e/queuesim
   test: TestKnownTroublesLoseNoJob/transaction
 - rule: a hung worker is restarted under yield_after
-  file: fence/jobs/yieldafter.go
+  file: fence/jobs/overrun.go
   from: " || j.t.draining()"
   to: ""
   package: e2e/queuesim
