@@ -1,71 +1,22 @@
 // Package valkeystore keeps leases and commit logs in Valkey. It is the production implementation of
 // [leaseclient.Store], [leaseclient.CommitLog] and the related interfaces.
 //
-// # Scope
+// # Use
 //
-// The package owns the layout of the keys, the Lua scripts that are the only way to change them, and the namespace
-// marker. It translates every reply and every connection failure into one of the result codes.
+//  1. [Open] the store with the URL of Valkey and a namespace, and close it when done. Set TrustHistory or a Registry in
+//     [Options]: without them, a restart of Valkey stops all grants until `fencerider recover`.
+//  2. Create the namespace once, with [Store.Init] or `fencerider init`.
+//  3. [Store.Acquire] a lease, and pass it to [leaseclient.StartKeeper], which renews it and reports its loss.
+//  4. End with [leaseclient.Keeper.Release]. After any error, branch on [leaseclient.CodeOf].
+//
+// The package's example is such a program. The rest of this page is the protocol. scripts/README.md has the layout of the keys,
+// and the cost of the Lua scripts that change them.
 //
 // # Rules
 //
 // The package never reads and then writes from Go: every operation is one script, which reads the server's clock once
 // and decides by it. It never repeats a script whose reply was lost, and never returns a raw server error. It never
 // repairs a corrupt record: the operation is refused, and the record is left unchanged and listed for an operator.
-//
-// # Layout
-//
-// A namespace has a fixed number of shards, chosen when it is created. All keys of a shard begin with its hash tag,
-// "{<namespace>:s<N>}:", so that one script stays within one slot of a cluster. The digest of a lock key selects the
-// shard. In the table, <d> is that digest, <l> a lease id, and <h> a hash.
-//
-//	marker          hash    version, generation, shards, epoch, state and why, which
-//	                        history of the server it was written under, and which process
-//	                        had it last; in format 3 also its tokens and its count of grants.
-//	                        During a recovery "why" has the loss that was found: none, marker or counter.
-//	                        "lead" and "starintel" are optional; see "Tokens from the clock".
-//	                        So is "sharable", which bounds the tokens of reclaimed locks that StarIntel could share
-//	idle            zset    digests of locks that have had only brief leases, by their last grant
-//	unsettled       zset    digests of locks with open commits, by the oldest not_after
-//	corrupt         hash    digests of locks that were refused as corrupt, and why;
-//	                        a lease id or an index row where no lock can be named
-//	audit           stream  force-releases and revokes, written in their own step
-//	ix:<h>          zset    digests of active leases by owner, target or program
-//	lease:<d>       hash    the active record, 26 fields, numbers in milliseconds; a lease of the control
-//	                        socket also has "local" and "since"
-//	fence:<d>       hash    identity, counter, high-water mark, log position, and under
-//	                        which history the counter was proved; never expires, and is deleted only
-//	                        when its lock is reclaimed
-//	shared:<d>      hash    exists while the brief leases of the lock must be registered; names a local lease
-//	idem:<h>        hash    first result of an acquisition or release, by request; or
-//	                        that the store has forgotten it
-//	rnw:<l>         hash    first results of the renewals of one lease
-//	lid:<l>         hash    evidence of a lease and its terminal state. In format 3 a job's
-//	                        lease gets it only when it ends, and its holder's release leaves one row
-//	hist:<d>        list    terminal records, the latest first, bounded
-//	brief:<d>       list    the same for brief leases, one short row each
-//	logq:<d>        zset    ids of open commits and batches by their position in the log
-//	logm:<d>        hash    the metadata of each
-//	loge:<d>        hash    the effect of each
-//	done:<d>        hash    how commits ended that somebody may ask about, and their
-//	                        digests; doneq:<d> orders them by time; bounded
-//	memo:<h>        hash    short texts of one scope, each with its end; memoq:<h> orders
-//	                        them by it; bounded
-//	turns:<d>       hash    places of the jobs that wait for the lock, see scripts/lib/turns.lua;
-//	                        bounded, and gone 15 minutes after its last change
-//	asked:<d>       hash    when a job's lease was last in the way of a caller without a place, see scripts/lib/waiters.lua;
-//	                        gone after 2 minutes, or after the lifetime of an adopted lease; earlier releases pass over it
-//	claim:<d>       hash    who may settle the log, and until when
-//	tried:<d>       hash    position of the last document that a settler has had, until the
-//	                        log is empty; earlier releases pass over it
-//	qtn:<d>, qte:<d> hash   quarantined commits and their effects
-//	aside           zset    digests of locks with quarantined commits
-//	about:<h>       hash    description of a process; activity:<h> has its current work, and the
-//	                        zset processes orders both; bounded
-//	joint:<d>       hash    which lease was written to StarIntel's record last, and until when
-//	                        it is valid there, and its adopter, if any; only with [Options].StarIntelPrefix
-//
-// A lease id begins with its shard ("lease_01f_...") and ends with the digest of its lock. So the id alone finds the
-// lease: first in its evidence, and later in the history of the lock.
 //
 // # Notices
 //
@@ -278,61 +229,6 @@
 //
 // WAIT takes the place of WAITAOF. Neither tokens nor revocations depend on it, since the registry has both. It keeps a
 // failover to a replica that has confirmed from losing a lease of the API.
-//
-// # Cost of a commit
-//
-// Writing the records of a commit takes the server a few microseconds. The script itself is the expensive part. The
-// server's Lua processes every byte of every string that it gets or builds. A call spends two thirds of its time
-// before it reaches its first commit: it defines its functions again, and reads and validates the marker and the
-// lock's records. So:
-//
-//   - A script contains only the definitions that it uses, and runs rarely needed ones only on demand;
-//     see link.go. One pattern validates a whole record or entry.
-//   - A batch is one value with one digest. Each of its commits ends by a letter in the entry's
-//     text, usually all in one call. Only settlement splits a batch.
-//   - The client builds the text of an entry; see entryTexts in commitlog.go. begin.lua puts the
-//     position and the times in front, and does not parse new entries.
-//   - The writer gets a receipt for each commit and ends the commit with it. Outside a batch, the
-//     receipt is the entry's whole text. receipts.lua and batches.lua do nothing if an entry
-//     differs or a settler is active. end.lua then validates each commit by itself.
-//   - An outcome that nobody can ask for is not recorded. The record would nearly double the
-//     key changes of a commit.
-//   - Each key is changed by one command for the whole batch.
-//   - Package fence combines the Begins of a lock into one call, which also carries earlier endings.
-//     So under load a batch costs one call and one write to the disk, not two.
-//
-// # Cost of a job
-//
-// A lease that a sidecar acquires for one job or write is brief ([leaseclient.AcquireRequest].Brief).
-// A job that writes, publishes and acknowledges makes four calls:
-//
-//   - The grant says whether the log is empty. Outside of format 3 the lease is registered before the job starts.
-//     In format 3 the active record is its own evidence, until the lease ends or a renewal is remembered.
-//   - The write and the publish have a Begin each, which takes the previous ending along.
-//   - The release admits the acknowledgement. It takes the last ending along, and is refused while the log has an entry. It cuts
-//     first results and evidence to a minute, and writes a row into the list "brief".
-//
-// The lease that a job has adopted from StarIntel is released in the same way. A brief lease that ends
-// in any other way is kept like every lease. Earlier releases pass over the list "brief":
-// they decide nothing by the history of another process's brief leases.
-//
-// # The fast path
-//
-// The usual calls of a job, and the grant and the release of a local lease, take a fast path through their scripts; see
-// scripts/short/steps/start.lua. The fast path validates the same records as the general script, and then makes the same
-// writes, or hands the call over.
-// It needs format 3, reserved tokens and no [Options].StarIntelPrefix. These calls are handed over, too:
-//
-//   - the grant and the release that follow an expired lease;
-//   - a grant for which other jobs wait, and the first grant of a process in a shard or after a restart;
-//   - the grant of a local lease after a job's lease or a restart, and its release after a renewal;
-//   - a Begin beside an open commit, and the ending of a batch;
-//   - a Begin or a release by a process that has neither acquired nor renewed the lease, and so lacks its receipt;
-//   - every call of a lock with kept outcomes, a quarantine or a settler.
-//
-// A job then costs the server 2.3 million instructions instead of 3.9, in 107 commands. Reading and checking records takes
-// 1.35 million of these, the writes 0.4, the append-only file 0.25, and arguments and replies 0.3. The checks are the price
-// of failing closed: each call reads all fields of the marker, the counter and the lease, at some 1,700 instructions a field.
 //
 // # Decisions
 //
