@@ -140,6 +140,21 @@ func Example_lose() {
 	// the lease is lost: renewal_rejected
 }
 
+// Anybody can look up who holds a target.
+func Example_inspect() {
+	ctx := context.Background()
+	store, closeStore := openStore(ctx)
+	defer closeStore()
+	target := acquire(ctx, store, time.Minute).Lease.Identity
+
+	found, err := store.Inspect(ctx, leaseclient.InspectRequest{Identity: target, Deadline: time.Now().Add(30 * time.Second)})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(found.Lease.State, "at", found.Lease.Owner.InstanceID, "with token", found.Lease.Token)
+	// Output: active at worker-a with token 1
+}
+
 // openStore opens a new namespace of a lease store.
 func openStore(ctx context.Context) (store *valkeystore.Store, closeStore func()) {
 	url, stopServer := leasetest.ExampleValkey()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
@@ -81,4 +82,31 @@ func Example() {
 	// acquired, fencing token 1
 	// working: true
 	// the lease is lost: released
+}
+
+// Each replica may call Init at its start. Only the first call creates the namespace, and none can change its shards.
+func ExampleStore_Init() {
+	url, stopServer := leasetest.ExampleValkey()
+	defer stopServer()
+	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: leaseclient.NewID("fencerider"), TrustHistory: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer store.Close()
+
+	for _, shards := range []int{2, 2, 4} {
+		created, err := store.Init(context.Background(), valkeystore.InitOptions{Shards: shards})
+		switch {
+		case errors.Is(err, valkeystore.ErrInitConflict):
+			fmt.Println("the namespace has other settings")
+		case err != nil:
+			log.Fatal(err)
+		default:
+			fmt.Println("created:", created)
+		}
+	}
+	// Output:
+	// created: true
+	// created: false
+	// the namespace has other settings
 }
