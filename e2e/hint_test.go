@@ -147,6 +147,8 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 
 		"a key by position":    {job: byPosition, headers: task, write: ofX, says: "fencerider.install(app)"},
 		"a key in an envelope": {job: `{"a":"x","data":{"t":"x"}}`, write: publish("", x), says: `key: "data.t"`},
+		"a key in kwargs":      {job: `{"kwargs":{"t":"x"}}`, write: ofX, says: "{any:body.kwargs.t}"},
+		"keys in a list":       {job: `{"all":["x","y"]}`, write: ofX, says: "one job for each key"},
 		"a key in a header":    {job: keyless, headers: amqp091.Table{"order": "x"}, write: ofX, says: "at header.order"},
 
 		"the call gets a keyword":   {job: byPosition, headers: task, write: ofX, says: "by keyword", newJob: `[[100],{"t":"x"},{}]`},
@@ -203,6 +205,7 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 			harness.MustWrite(t, w.Policy, changed)
 			code, out := askSocket(s, "reload")
 			require.Zero(t, code, out)
+			assert.NotContains(t, out, "get other locks")
 			_, passed = run(cmp.Or(c.newJob, c.job, x), c.write)
 			require.True(t, passed, "the write passes after this advice: %s", advice)
 			assert.Empty(t, adviceOf(s))

@@ -17,7 +17,7 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	for _, r := range slices.Concat(p.rabbit.acks, earlier.rabbit.acks) {
 		// The text of a pattern stands for the queues that it matches.
 		forItsKind := func(other *ackRule) bool { return other.kind.covers(r.kind) }
-		changed := changedComponents(earlier.ackRuleOf(r.queue.raw, forItsKind), p.ackRuleOf(r.queue.raw, forItsKind))
+		changed := earlier.changedComponents(earlier.ackRuleOf(r.queue.raw, forItsKind), p.ackRuleOf(r.queue.raw, forItsKind))
 		warning := fmt.Sprintf("the jobs of queue %q get other locks, because %s has changed, and their fencing tokens start again; "+
 			"if a database stores these tokens, stop the workers and run `fencerider recover --next-epoch --reason policy`",
 			r.queue.raw, strings.Join(changed, ", "))
@@ -28,14 +28,16 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	return warnings
 }
 
-// changedComponents names the components in which the locks of two rules for jobs differ.
-func changedComponents(a, b *ackRule) (names []string) {
+// changedComponents names the components in which the locks of two rules for jobs differ. a is a rule of p.
+// A key that p has advised is that of jobs which had no lock.
+func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil
 	}
 	for i, name := range componentNames {
 		before, after := a.identity[i], b.identity[i]
-		if !reflect.DeepEqual(before, after) && !after.respells(before) {
+		advised := i == targetIndex && after.templates[0].uses(func(s source) bool { return p.advisedSources.of(s.raw).Load() })
+		if !advised && !reflect.DeepEqual(before, after) && !after.respells(before) {
 			names = append(names, name)
 		}
 	}

@@ -49,16 +49,16 @@ couch:
 	}
 }
 
-func keylessOf(p *Policy, d Delivery, texts func() map[string]string) *Keyless {
+func keylessOf(p *Policy, d Delivery, texts Texts) *Keyless {
 	_, err := p.ResolveAck(d)
 	return p.KeylessOf(d, err, texts)
 }
 
 func TestJobWithoutAKeyIsReadOnlyForAdvice(t *testing.T) {
 	reads := 0
-	job := keylessOf(policyOfText(t, policyWithKeys), taskWith("", `[["x"], {}, {}]`), func() map[string]string {
+	job := keylessOf(policyOfText(t, policyWithKeys), taskWith("", `[["x"], {}, {}]`), func() (map[string]string, bool) {
 		reads++
-		return map[string]string{"body.0.0": "x"}
+		return map[string]string{"body.0.0": "x"}, false
 	})
 	require.Zero(t, reads)
 
@@ -69,7 +69,7 @@ func TestJobWithoutAKeyIsReadOnlyForAdvice(t *testing.T) {
 
 func TestAdvisedRuleKeepsTheConditionsOfItsOriginal(t *testing.T) {
 	p := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, when: {header.task: "tasks.*", queue: [a, jobs]}, key: id}]}}`)
-	job := keylessOf(p, taskWith("", `[["secret"], {}, {}]`), func() map[string]string { return map[string]string{"body.0.0": "secret"} })
+	job := keylessOf(p, taskWith("", `[["secret"], {}, {}]`), func() (map[string]string, bool) { return map[string]string{"body.0.0": "secret"}, false })
 
 	advice := job.hint("secret").String()
 

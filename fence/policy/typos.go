@@ -1,9 +1,11 @@
 package policy
 
 import (
+	"hash/crc32"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // provenRules has the places of the rules that have matched a job or a write, and have found its key. Any other rule may be
@@ -19,6 +21,13 @@ func (r *provenRules) add(rule string) {
 func (r *provenRules) has(rule string) bool {
 	_, found := r.places.Load(rule)
 	return found
+}
+
+// marks is a set of texts with a fixed size. Two texts rarely share a mark, so only advice and warnings depend on it.
+type marks [4096]atomic.Bool
+
+func (m *marks) of(text string) *atomic.Bool {
+	return &m[crc32.ChecksumIEEE([]byte(text))%uint32(len(m))]
 }
 
 // placedNeed is what a rule of any list requires, with the rule's place in the file.

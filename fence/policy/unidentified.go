@@ -3,6 +3,7 @@ package policy
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -23,6 +24,12 @@ func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n need) 
 func namesNothing(err error) bool {
 	e, ok := errors.AsType[*ResolveError](err)
 	return ok && e.missing
+}
+
+// lacksJSON reports whether an identity was not built because a body is not JSON. No spelling of a key would help.
+func lacksJSON(err error) bool {
+	e, ok := errors.AsType[*ResolveError](err)
+	return ok && strings.Contains(e.Problem, string(problemNotJSON))
 }
 
 // passUnidentified is the decision of a rule that lets a write without an identity pass.
