@@ -267,16 +267,7 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 		advisedDocument("fenced-of-y", y, x)(s, "")
 		advisedDocument("other", "", x)(s, "")
 
-		w, queue := s.World, s.World.Queue+"-jobs"
-		_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
-		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
-		_, jobs := taker(s, queue, 4)
-		for _, task := range []string{"tasks.bill"} {
-			call := amqp091.Publishing{Body: []byte(`[["z"],{},{}]`), Headers: amqp091.Table{"task": task, "id": task}}
-			require.NoError(t, w.Channel.Publish("", queue, false, false, call))
-			awaitJob(w, jobs)
-		}
+		takeTask(s, "tasks.bill", `[["z"],{},{}]`)
 		advisedDocument("fenced-z", "", `{"t":"z"}`)(s, "")
 
 		logs(t, s, "runs without a lease", "tasks.bill", "t is no keyword argument")
@@ -305,4 +296,32 @@ func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 
 	logs(t, s, "a write passes without a lease", "couch.unmatched")
 	logs(t, s, "a write passes without a lease", "rabbit.unmatched")
+}
+
+// takeTask gives the worker a Celery task from a new queue.
+func takeTask(s *harness.Sidecar, task, body string) {
+	w, queue := s.World, s.World.Queue+task+"-jobs"
+	_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
+	require.NoError(w.T, err)
+	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
+	call := amqp091.Publishing{Body: []byte(body), Headers: amqp091.Table{"task": task, "id": task}}
+	require.NoError(w.T, w.Channel.Publish("", queue, false, false, call))
+	_, jobs := taker(s, queue, 1)
+	awaitJob(w, jobs)
+}
+
+func TestOwnTasksOfCeleryDrawNoWarning(t *testing.T) {
+	t.Parallel()
+	s := startWithPolicy(t, `{version: 2, rabbit: {acks: [{queue: "*-jobs", key: t}], unmatched: pass}}`)
+
+	takeTask(s, "celery.backend_cleanup", `[[],{},{}]`)
+	unlock := amqp091.Publishing{Headers: amqp091.Table{"task": "celery.chord_unlock", "id": "1"}}
+	confirm, err := s.Worker().Channel.PublishWithDeferredConfirm("", s.World.Queue, false, false, unlock)
+	require.NoError(t, err)
+	require.True(t, confirm.Wait())
+	takeTask(s, "celery.starmap", `[[],{},{}]`)
+
+	logs(t, s, "runs without a lease", "celery.starmap")
+	assert.NotContains(t, s.Logs(), "backend_cleanup")
+	assert.NotContains(t, s.Logs(), "a write passes without a lease")
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/rabbit/dispatch"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
@@ -66,7 +67,7 @@ func (l *loop) dropIfLostAtCommit(tx *session.Transaction) {
 
 // countUnfenced reports a message that passes without a lease under a rule. An empty rule reports nothing.
 func (t *connParams) countUnfenced(rule string, p *settle.Message) {
-	if rule != "" && t.opts.OnUnfenced != nil {
+	if rule != "" && t.opts.OnUnfenced != nil && !(policy.Delivery{Header: dispatch.Headers(p.Props)}).OfCelery() {
 		t.opts.OnUnfenced(rule, p.Exchange, p.RoutingKey)
 	}
 }
