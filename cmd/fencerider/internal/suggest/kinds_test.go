@@ -17,10 +17,12 @@ import (
 func lines(script string) string { return strings.ReplaceAll(script, ";", "\n") }
 
 // targetOfTask returns the target of a Celery task under a policy; empty for no lease.
-func targetOfTask(t *testing.T, text, task, arguments string) string {
+func targetOfTask(t *testing.T, text, task, arguments string, parameters ...string) string {
 	t.Helper()
 	header := func(name string) policy.Value {
-		return map[string]policy.Value{"task": {Kind: policy.Text, Text: task}}[name]
+		return map[string]policy.Value{
+			"task": {Kind: policy.Text, Text: task}, "fencerider-parameters": {Kind: policy.Text, Text: strings.Join(parameters, ",")},
+		}[name]
 	}
 	d, _ := newWorker(t, text).policy.ResolveAck(policy.Delivery{Queue: "jobs", Header: header, Body: []byte("[" + arguments + ",{}]")})
 	return d.Identity.TargetID
@@ -141,4 +143,48 @@ func TestNamedKeyAlsoCountsAsAKeywordArgument(t *testing.T) {
 		assert.Equal(t, "7", targetOfTask(t, text, "ship", `["result"],{"order_id":7}`), keys)
 	}
 	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No job has the key "ordr_id"`)
+}
+
+const namedTasks = `task ship;parameters order_id;job [["%"],{}];write db r% {"order_id":"%"};ack;` +
+	`task invoice;parameters user,order_id;job [["u%","i%"],{}];ack;task mail;parameters to;job [["m%"],{}];ack`
+
+func TestKeyIsFoundByTheNameOfItsParameter(t *testing.T) {
+	for key, target := range map[string]string{"order_id": "7", "order:order_id": "order:7"} {
+		text := suggested(t, lines(namedTasks), 4, key)
+
+		assert.Equal(t, target, targetOfTask(t, text, "ship", `[7],{}`, "order_id"), text)
+		assert.Equal(t, target, targetOfTask(t, text, "ship", `[],{"order_id":7}`), text)
+		assert.Equal(t, target, targetOfTask(t, text, "invoice", `[3,7],{}`, "user", "order_id"), text)
+		assert.Empty(t, targetOfTask(t, text, "mail", `[7],{}`, "to"), text)
+		assert.Contains(t, text, "4 writes are fenced")
+		assert.Contains(t, text, `"mail" in queue "jobs": no lease`)
+	}
+}
+
+func TestParameterOfAnotherNameLeavesTheKeyToOtherTasks(t *testing.T) {
+	const bill = `;task bill;parameters number;job [["b%"],{}];write db b% {"order_id":"b%"};ack`
+
+	text := suggested(t, lines(namedTasks+bill), 4, "order_id")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "bill", `[],{"number":7}`), text)
+	assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[1,2,7],{}`, "a", "b", "order_id"), text)
+}
+
+func TestProducerWithoutNamesKeepsItsLeaseBesideOneWithNames(t *testing.T) {
+	const unnamed = `;task ship;job [["b%"],{}];write db b% {"order_id":"b%"};ack`
+
+	text := suggested(t, lines(namedTasks+unnamed), 4, "order_id")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{}`), text)
+}
+
+func TestNoItemOfAChunkAndNoAddressIsOfferedAsAKey(t *testing.T) {
+	const others = `;task celery.starmap;job [[],{"it":[["c%"]]}];write db c% {"order_id":"c%"};ack;` +
+		`task notify;job [[{"ann@%.example.org":"n%"}],{}];write db n% {"order_id":"n%"};ack;` +
+		`task ship_all;job [[["a%"]],{}];write db a% {"order_id":"a%"};ack`
+
+	text := suggested(t, lines(namedTasks+others), 4, "order_id")
+
+	assert.NotRegexp(t, `body\.1\.it|body\.0\.0\.0|ann@`, text)
+	assert.NotContains(t, suggested(t, lines(namedTasks+others), 4, "misspelt"), "ann@")
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/starintel/fencerider/fence/celery"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
@@ -20,14 +22,26 @@ type reading struct {
 	sources []string
 	// things has the [key.thing] of each source.
 	things map[string]string
+	// parameter is the source of a keyword argument. If it is set, the rule has that key in place of the sources.
+	parameter string
 }
 
-// place is where a job has a key of the user.
-type place struct{ source, thing string }
+// of returns the source in which the rule finds a job's target, and its value; zero for none.
+func (r *reading) of(j *traffic.Job) (string, traffic.Value) {
+	if r.parameter != "" {
+		return j.Key(matchingIn(j, func(source string) bool { return source == r.parameter || source == "body."+r.key() }))
+	}
+	return j.Key(r.sources)
+}
+
+func (r *reading) key() string { return strings.TrimPrefix(r.parameter, keywordArguments) }
+
+// place is where a job has a key of the user. named is [traffic.Job.Named] of the source, unless the user has given a position.
+type place struct{ source, thing, named string }
 
 // misreads reports whether a rule would give a job another target than its key.
 func (r *reading) misreads(j *traffic.Job, own place) bool {
-	source, v := j.Key(r.sources)
+	source, v := r.of(j)
 	return own.source != "" && (v != j.Fields[own.source] || r.things[source] != own.thing)
 }
 
@@ -41,7 +55,7 @@ func (t *target) readingOf(j *traffic.Job) *reading {
 
 // of returns the source of a job's target, and its value; zero for none.
 func (t *target) of(j *traffic.Job) (string, traffic.Value) {
-	return j.Key(t.readingOf(j).sources)
+	return t.readingOf(j).of(j)
 }
 
 // separate gives the kind of a job a rule of its own, unless the kind has one or has no name. Kinds that match the same
@@ -71,13 +85,17 @@ func (e evidence) keyed(keys []key) target {
 		for _, k := range keys {
 			found := locate(k)
 			for _, j := range e.jobs {
-				if places[j].source != "" || found[j] == "" || !k.isFor(j) {
+				if places[j].source != "" || found[j] == "" || !k.isFor(j) || celery.IsBatch(j.Name) && k.scope == "" {
 					continue
 				}
 				if source, rival := k.in(j); rival != "" {
 					return target{unclear: fmt.Sprintf("the key %q can be %s or %s", k.name, source, rival)}
 				}
-				places[j], keyOf[j], used = place{found[j], k.thing}, k, append(used, k)
+				own := place{found[j], k.thing, found[j]}
+				if !k.names(own.source) || k.names(j.Named(own.source)) {
+					own.named = j.Named(own.source)
+				}
+				places[j], keyOf[j], used = own, k, append(used, k)
 				if !slices.Contains(order, found[j]) {
 					order = append(order, found[j])
 				}
@@ -88,14 +106,17 @@ func (e evidence) keyed(keys []key) target {
 	t.keys, t.byName = used, map[string]*reading{}
 	for _, k := range keys {
 		for _, j := range e.jobs {
-			if k.isForKindOf(j) {
+			underOtherName := k == keyOf[j] && places[j].named != places[j].source && !k.names(places[j].named)
+			if k.isForKindOf(j) || underOtherName {
 				t.separate(j, k.scope)
 			}
 		}
 	}
 	t.read(places)
 	for _, j := range e.jobs {
-		if t.common.misreads(j, places[j]) {
+		// The position of one task's parameter says nothing about other tasks.
+		onlyItsPosition := places[j].named != places[j].source && t.common.parameter == ""
+		if onlyItsPosition || t.common.misreads(j, places[j]) {
 			t.separate(j, "")
 		}
 	}
@@ -150,6 +171,7 @@ func (t *target) read(places map[*traffic.Job]place) {
 		for _, own := range rest {
 			r.things[own.source] = max(r.things[own.source], own.thing)
 		}
+		r.parameter = sharedParameter(rest)
 		misread := func(source string) (jobs int) {
 			if _, isOwn := r.things[source]; !isOwn || slices.Contains(r.sources, source) {
 				return len(places) + 1
@@ -167,6 +189,19 @@ func (t *target) read(places map[*traffic.Job]place) {
 			maps.DeleteFunc(rest, func(j *traffic.Job, _ place) bool { return j.Fields[next] != 0 })
 		}
 	}
+}
+
+// sharedParameter returns the [reading.parameter] that finds the keys of all jobs. It is empty unless some come by position.
+func sharedParameter(places map[*traffic.Job]place) string {
+	var names []string
+	byPosition := false
+	for _, own := range places {
+		names, byPosition = append(names, own.thing+own.named), byPosition || own.named != own.source
+	}
+	if names = distinct(names); !byPosition || len(names) > 1 || policy.KeyFor(names[0]) == "" {
+		return ""
+	}
+	return names[0]
 }
 
 // byName returns the source of a key in each job that names it.
@@ -222,6 +257,7 @@ func (e evidence) byValue(k key) map[*traffic.Job]string {
 		for _, source := range j.Fields.Names() {
 			switch values := seen[column{j.Kind, source}]; {
 			case len(values) == 0, len(values) == 1 && values[0].Small():
+			case j.Celery && policy.IsOneOfMany(source, true), len(values) == 1 && !policy.IsPlain(source):
 			case len(values) > len(most):
 				places[j], most = source, values
 			case len(values) == len(most) && (values[0].Small() || j.Fields[source] != j.Fields[places[j]]):
