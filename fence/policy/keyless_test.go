@@ -2,6 +2,7 @@ package policy_test
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -46,11 +47,11 @@ func (c call) adviceUnder(p *policy.Policy, orders ...string) (advice string) {
 	return advice
 }
 
-func withAdvisedRule(t *testing.T, advice string) *policy.Policy {
+func withAdvisedRule(t *testing.T, advice string, later ...string) *policy.Policy {
 	t.Helper()
 	fields := regexp.MustCompile("and set `(.+)`$").FindStringSubmatch(advice)
 	require.NotNil(t, fields, advice)
-	return shopPolicy(t, "{queue: jobs, "+fields[1]+"}, ")
+	return shopPolicy(t, "{queue: jobs, "+fields[1]+"}, "+strings.Join(later, ""))
 }
 
 func TestAdvisedRuleFindsTheKeyAndDrawsNoWarning(t *testing.T) {
@@ -125,4 +126,13 @@ func TestUnreadableBodyIsNoTypo(t *testing.T) {
 		assert.Contains(t, advice, "uncompressed JSON")
 		assert.NotContains(t, advice, "spelling")
 	}
+}
+
+func TestAdvisedRuleDoesNotHideTheRuleOfItsTask(t *testing.T) {
+	const misspelt = "{queue: jobs, when: {header.task: bill}, key: numbr}, "
+	job := call{"bill", "number", `[["x"],{},{}]`}
+
+	advice := job.adviceUnder(shopPolicy(t, misspelt), "x")
+
+	assert.Equal(t, "x", job.keyUnder(withAdvisedRule(t, advice, misspelt)))
 }
