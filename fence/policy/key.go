@@ -25,12 +25,6 @@ var jobDefaults = []struct{ name, value string }{
 	{"yield_after", "10m"},
 }
 
-// The headers with the name of a Celery task, and with those of its positional arguments.
-var (
-	taskSource       = source{kind: sourceHeader, name: celery.NameHeader}
-	parametersSource = source{kind: sourceHeader, name: celery.ParametersHeader}
-)
-
 // KeyFor returns the key that reads a source of a job. It is empty if there is none, or if its spelling would draw a warning.
 func KeyFor(source string) string {
 	path, inBody := strings.CutPrefix(source, "body.")
@@ -113,7 +107,7 @@ func (get lookup) orByPosition(s source) (string, error) {
 	if isKeyword := len(s.path) > 1 && s.path[0] == "1"; !isKeyword || !errors.Is(err, problemAbsent) {
 		return text, err
 	}
-	names, _ := get(parametersSource)
+	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
 	position, named := celery.Position(names, s.path[1])
 	if !named {
 		return text, err
@@ -127,8 +121,8 @@ const problemUnnamed = "is no keyword argument, and the producer has not named t
 
 // hasUnnamedArguments reports whether a job is a Celery task with positional arguments, and lacks their names.
 func (get lookup) hasUnnamedArguments() bool {
-	task, _ := get(taskSource)
-	names, _ := get(parametersSource)
+	task, _ := get(source{kind: sourceHeader, name: celery.NameHeader})
+	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
 	if task == "" || names != "" {
 		return false
 	}

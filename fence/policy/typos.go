@@ -4,31 +4,13 @@ import (
 	"hash/crc32"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 )
-
-// provenRules has the places of the rules that have matched a job or a write, and have found its key. Any other rule may be
-// misspelt. Only hints depend on it.
-type provenRules struct{ places sync.Map }
-
-func (r *provenRules) add(rule string) {
-	if !r.has(rule) {
-		r.places.Store(rule, struct{}{})
-	}
-}
-
-func (r *provenRules) has(rule string) bool {
-	_, found := r.places.Load(rule)
-	return found
-}
 
 // marks is a set of texts with a fixed size. Two texts rarely share a mark, so only advice and warnings depend on it.
 type marks [4096]atomic.Bool
 
-func (m *marks) of(text string) *atomic.Bool {
-	return &m[crc32.ChecksumIEEE([]byte(text))%uint32(len(m))]
-}
+func (m *marks) of(s string) *atomic.Bool { return &m[crc32.ChecksumIEEE([]byte(s))%uint32(len(m))] }
 
 // placedNeed is what a rule of any list requires, with the rule's place in the file.
 type placedNeed struct {
@@ -58,7 +40,7 @@ const maxSuspects = 3
 func (p *Policy) unproven(prefix string) string {
 	var places []string
 	for _, r := range p.fencingRules(prefix) {
-		if !p.proven.has(r.at) {
+		if !p.proven.of(r.at).Load() {
 			places = append(places, r.at)
 		}
 	}
