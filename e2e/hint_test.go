@@ -298,6 +298,19 @@ func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 	logs(t, s, "a write passes without a lease", "rabbit.unmatched")
 }
 
+func TestObserveModeForetellsThatUnleasedWritesPass(t *testing.T) {
+	t.Parallel()
+	for _, queue := range []string{"-jobs", "-without-a-rule"} {
+		s := startWithPolicy(t, keyedPolicy+"unleased_writes: pass\n", "FENCERIDER_MODE=observe")
+		takeFromNewQueue(t, s, queue, `{}`)
+
+		require.True(t, advisedDocument("fenced-a", "", `{}`)(s, ""))
+
+		logs(t, s, "a write passes without a lease", "unleased_writes")
+		assert.False(t, statusHas(s, "latest refusals"), queue)
+	}
+}
+
 // takeTask gives the worker a Celery task from a new queue.
 func takeTask(s *harness.Sidecar, task, body string) {
 	w, queue := s.World, s.World.Queue+task+"-jobs"

@@ -18,12 +18,8 @@
 //   - Each document is still read before it is written, and an acknowledgement still waits for earlier messages.
 //   - Workers cannot write the sidecar's own databases in this mode either.
 //
-// # Samples for a suggested policy
+// Package traffic has the bounds of the samples for a suggested policy. These limits apply, too:
 //
-//   - An observing sidecar samples 200 queues with 64 kinds of job each. Of a body it reads 128 values, 6 levels and 8 elements
-//     of an array.
-//   - At its exit it leaves observed-traffic.json in its socket directory. That file has names, also of fields and kinds,
-//     recurring ids, and keyed hashes in place of other values.
 //   - A batch shows only when one request or one acknowledgement covers several jobs.
 //   - If a worker serves its own requests, or does the replies as jobs, these queues can get another workflow_name or no
 //     leases. Their writes are then not fenced, and the report says so.
