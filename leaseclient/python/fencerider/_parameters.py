@@ -4,10 +4,12 @@ A wrong name would give a job the lease of another key. So an argument whose nam
 """
 from __future__ import annotations
 
+import dataclasses
 import functools
 import inspect
 import types
-from collections.abc import Mapping
+import weakref
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from . import _wrappers
@@ -38,6 +40,19 @@ def header(name: str, count: int, keywords: Mapping[str, object]) -> str:
     return '' if is_ambiguous or len(text.encode()) > MAX_BYTES else text
 
 
+@dataclasses.dataclass(frozen=True)
+class OncePerApp:
+    """A finalizer that Celery does not repeat. A second run can give a task a second function, of which Celery 5.7 warns."""
+
+    finalizer: Callable[[Celery], object]
+    done: weakref.WeakSet[Celery] = dataclasses.field(default_factory=weakref.WeakSet, compare=False)
+
+    def __call__(self, app: Celery) -> None:
+        if app not in self.done:
+            self.finalizer(app)
+            self.done.add(app)
+
+
 def create_tasks(app: Celery) -> None:
     """Celery creates a task at its first use, which send_task is not. app.finalize would also run the application's handlers."""
     from celery import _state
@@ -47,6 +62,10 @@ def create_tasks(app: Celery) -> None:
         return
     for proxy in list(app._pending):
         unproxied(proxy)
+    for finalizer in list(_state._on_app_finalizers):
+        if not isinstance(finalizer, OncePerApp):
+            _state._on_app_finalizers.add(OncePerApp(finalizer))
+            _state._on_app_finalizers.discard(finalizer)
     _state._announce_app_finalized(app)
     app._fencerider_declared = declared
 

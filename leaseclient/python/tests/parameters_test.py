@@ -184,6 +184,26 @@ class Parameters(unittest.TestCase):
             self.assertEqual(names(app.send_task(name, ['ann', 7])), BOTH)
         self.assertFalse(app.finalized)
 
+    def test_no_task_gets_a_second_function(self) -> None:
+        """Celery 5.7 warns of that."""
+        def plugin(app: celery.Celery) -> None:
+            @app.task(name='plugin', shared=False, lazy=False)
+            def work(user: object) -> None:
+                pass
+
+        app = application()
+        celery._state.connect_on_app_finalize(plugin)
+
+        with mock.patch.object(app, '_task_from_fun', wraps=app._task_from_fun) as create:
+            self.assertEqual(names(app.send_task('plugin', ['ann'])), 'user')
+            app.task(name='later')(ship)
+            app.send_task('unknown', ['ann'])
+            app.finalize()
+
+        functions = {(call.kwargs['name'], call.args[0]) for call in create.call_args_list}
+        self.assertCountEqual([name for name, _ in functions], app.tasks)
+        self.assertIn('celery.chord', application().tasks)
+
     def test_two_applications_disagree(self) -> None:
         other = celery.Celery(broker='memory://').task(name=define(ship).name, shared=False)(bound)
         self.assertIsNone(names(other.delay('ann', 7)))
