@@ -109,6 +109,23 @@ func reportsLostTasks(t *testing.T, library harness.Library) {
 		x.checkStores()
 	})
 
+	t.Run("ended before it hears of its loss", func(t *testing.T) {
+		t.Parallel()
+		x := newStage(t, library, libraryScenario{flags: oneProcess, env: []string{"WORKER_DEAF=1"}})
+		lost, again := x.job("a")
+
+		x.toBroker.Cut()
+		x.workerSays(2, "] received")
+		assert.Len(t, x.snapshot("lost_jobs"), 1)
+		lost.End()
+
+		leasetest.Eventually(t, "the task is reported", func() bool { return len(x.snapshot("lost_jobs")) == 0 })
+		again().End()
+		later, _ := x.job("a")
+		x.writes(later, "a")
+		x.checkStores()
+	})
+
 	t.Run("stopped while the sidecar is down", func(t *testing.T) {
 		t.Parallel()
 		x := newStage(t, library, libraryScenario{flags: oneProcess})

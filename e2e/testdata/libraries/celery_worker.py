@@ -25,6 +25,8 @@ app.conf.update(
 )
 if not PLAIN:
     fencerider.install(app, **json.loads(os.environ.get('WORKER_INSTALL', '{"grace": 3600}')))
+if os.environ.get('WORKER_DEAF'):  # a task then always ends before it hears of its loss
+    signals.worker_process_init.connect(lambda **_: os.environ.pop('FENCERIDER_EVENTS_SOCKET'), weak=False)
 
 
 @app.task(name='work')

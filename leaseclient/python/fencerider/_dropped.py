@@ -15,7 +15,7 @@ import os
 import socket
 import threading
 import weakref
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from ._job import Job
 from ._listener import MAX_REMEMBERED, lines
@@ -32,11 +32,6 @@ LAST_ROUNDS = 60  # without a lost job of this worker, since the sidecar can not
 MAX_REPORTS = 100  # in one round; the sidecar reads further lines slowly
 
 
-class Running(NamedTuple):
-    lease: str
-    result: ApplyResult  # never becomes ready if the pool has forgotten it
-
-
 class Reporter:
     """Knows the leases of the tasks that one consumer has received."""
 
@@ -46,8 +41,6 @@ class Reporter:
         self._requests: weakref.WeakKeyDictionary[Request, str] = weakref.WeakKeyDictionary()
         # A lease is False if one of its tasks may be on its way to a process of the pool.
         self._leases: collections.OrderedDict[str, bool] = collections.OrderedDict()
-        # The task of each process, by its id, at the end of a connection. From 5.3.0 to 5.6.2, Celery's pool forgets it then.
-        self._running: dict[int, Running] = {}
         self._connection = self._rounds_left = 0
         self._close_of_celery = consumer.on_close
         consumer.on_close = self._close
@@ -85,7 +78,7 @@ class Reporter:
             if buffered or result._scheduled_for is not None:
                 self._leases[lease] = False
         elif result and not result.ready():
-            self._running[request.worker_pid] = Running(self._requests.pop(request), result)
+            result._cache[result._job] = result  # from 5.3.0 to 5.6.2, the pool has forgotten it, and would miss its end
 
     def _has_processes(self) -> bool:
         from celery.concurrency.prefork import TaskPool
@@ -114,15 +107,8 @@ class Reporter:
         with self._lock:
             own = [lease for lease in lost if self._leases.get(lease)]
             busy = {lease for request, lease in self._requests.items() if self._may_run(request)}
-            self._forget_ended()
-            busy.update(task.lease for task in self._running.values())
             self._rounds_left = LAST_ROUNDS if own else self._rounds_left - 1
         return [lease for lease in own if lease not in busy]
-
-    def _forget_ended(self) -> None:
-        for pid, task in list(self._running.items()):
-            if task.result.ready() or pid not in self._consumer.pool.info['processes']:
-                del self._running[pid]
 
 
 def _result_of(request: Request) -> ApplyResult | None:
