@@ -6,8 +6,9 @@ import os
 
 import fencerider
 from celery import Celery
+from celery.exceptions import Reject
 
-from shop import QUEUE, count
+from shop import QUEUE, Refused, count, may_reject
 
 app = Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')
@@ -18,4 +19,9 @@ fencerider.install(app)
 @app.task
 def ship(order_id: str, seconds: float = 0) -> None:
     print(f'worker {os.getpid()} ships {order_id}')
-    count(order_id, seconds)
+    try:
+        count(order_id, seconds)
+    except Refused as refusal:
+        if may_reject(vars(ship.request)):  # docs/dead-letters.md has a class that does this for every task
+            raise Reject(str(refusal), requeue=False) from None
+        raise

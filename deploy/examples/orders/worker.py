@@ -9,7 +9,7 @@ import os
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from shop import DONE, QUEUE, LeaseLost, count
+from shop import DONE, QUEUE, Refused, count, reject
 
 
 def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: pika.BasicProperties, body: bytes) -> None:
@@ -20,9 +20,12 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
         channel.basic_publish('amq.topic', DONE, json.dumps({'order_id': job['order_id']}))
         print(f"worker {os.getpid()} has finished {job['order_id']}", flush=True)
         channel.basic_ack(method.delivery_tag)
-    except (LeaseLost, pika.exceptions.NackError):
-        print(f"worker {os.getpid()} has lost {job['order_id']}, which will run again", flush=True)
-        channel.basic_nack(method.delivery_tag, requeue=True)
+    except (Refused, pika.exceptions.NackError) as error:
+        print(f"worker {os.getpid()} has lost {job['order_id']}, which will run again or become a dead letter", flush=True)
+        if isinstance(error, Refused) or error.messages:  # the sidecar returns a message that it refuses
+            reject(channel, method, properties)
+        else:
+            channel.basic_nack(method.delivery_tag, requeue=True)
 
 
 jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()

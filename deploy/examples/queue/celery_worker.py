@@ -7,8 +7,9 @@
 import os
 
 from celery import Celery
+from celery.exceptions import Reject
 
-from results import LeaseLost, count
+from results import LeaseLost, Refused, count, may_reject
 
 app = Celery('counter', broker=os.environ['AMQP_URL'])
 app.conf.task_default_queue = os.environ.get('WORKER_QUEUE', 'celery')
@@ -17,7 +18,12 @@ app.conf.task_reject_on_worker_lost = True  # Celery otherwise acknowledges a ta
 app.conf.worker_prefetch_multiplier = 4
 
 
-@app.task(throws=(LeaseLost,))  # a task that has lost its lease runs again, so Celery need not log a traceback
+@app.task
 def count_in(target_id: str) -> None:
     """Counts in the document of a target."""
-    count(target_id)
+    try:
+        count(target_id)
+    except (LeaseLost, Refused) as refusal:
+        if may_reject(vars(count_in.request)):  # the task becomes a dead letter, unless the sidecar runs it again
+            raise Reject(str(refusal), requeue=False) from None
+        raise

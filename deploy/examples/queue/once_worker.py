@@ -9,7 +9,7 @@ from typing import cast
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from results import LeaseLost, ask, read
+from results import LeaseLost, Refused, ask, read, reject
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
 REMEMBERED = 100  # other jobs of the target can run between two runs of one job
@@ -37,8 +37,13 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, job: pika.Ba
         count_once(target_id, job.message_id)
         announce(channel, target_id, job.message_id)
         channel.basic_ack(method.delivery_tag)
-    except (LeaseLost, pika.exceptions.NackError):
-        channel.basic_nack(method.delivery_tag, requeue=True)
+    except (LeaseLost, Refused):
+        reject(channel, method, job)
+    except pika.exceptions.NackError as nack:
+        if nack.messages:  # the sidecar returns a message that it refuses
+            reject(channel, method, job)
+        else:
+            channel.basic_nack(method.delivery_tag, requeue=True)
 
 
 jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()

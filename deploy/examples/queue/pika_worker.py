@@ -10,19 +10,19 @@ import os
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from results import LeaseLost, count
+from results import LeaseLost, Refused, count, reject
 
 
-def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, _: pika.BasicProperties, body: bytes) -> None:
+def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: pika.BasicProperties, body: bytes) -> None:
     job = json.loads(body)
     print(f"worker {os.getpid()} starts {job['target_id']}", flush=True)
     try:
         count(job['target_id'], job.get('seconds', 0))
         print(f"worker {os.getpid()} has finished {job['target_id']}", flush=True)
-    except LeaseLost:
-        # The job is back in its queue. The acknowledgement only tells the sidecar that this run has ended.
-        print(f"worker {os.getpid()} has lost {job['target_id']}, which will run again", flush=True)
-    channel.basic_ack(method.delivery_tag)
+        channel.basic_ack(method.delivery_tag)
+    except (LeaseLost, Refused):
+        print(f"worker {os.getpid()} has lost {job['target_id']}, which will run again or become a dead letter", flush=True)
+        reject(channel, method, properties)
 
 
 jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
