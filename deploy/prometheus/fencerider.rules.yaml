@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a job was acknowledged or rejected, and one of its writes was refused"
-          description: "`fencerider status` names the target and the refusal. Remove the cause, and send the job again."
+          description: "`fencerider status` names the target and the refusal. Remove the cause, and send the job again: docs/dead-letters.md"
       - alert: FenceriderJobRefused
         expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m])) > 0
         labels: {severity: warning}

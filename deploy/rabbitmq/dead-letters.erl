@@ -110,7 +110,7 @@ LeaveAlone = fun(Queue) ->
     ok = rabbit_policy:delete(VHost, PolicyOf(Queue), Actor),
     Say("setup: queue ~ts: removed the policy ~ts", [Queue, PolicyOf(Queue)])
   end,
-  Say("setup: queue ~ts: keeps its own dead-letter exchange", [Queue])
+  Say("setup: queue ~ts: keeps its own dead-letter exchange; see docs/dead-letters.md#your-own-dead-letter-exchange", [Queue])
 end,
 
 %% count and resend

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Keeps the jobs that workers reject, and sends them again.
+# Keeps the jobs that workers reject, and sends them again. docs/dead-letters.md has the workers' side.
 #
 #   dead-letters.sh keep QUEUE...     keep the rejected jobs of QUEUE in the queue QUEUE.dead
 #   dead-letters.sh count QUEUE...    print how many jobs are there

@@ -22,6 +22,7 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		{"README.md", "Stop a lost run", 1},
 		{"docs/cancel.md", "Python", 1},
 		{"docs/cancel.md", "Node", 1},
+		{pageOfDeadLetters, "Other workers", 1},
 	} {
 		_, section, _ := strings.Cut(files[c.page], "## "+c.heading+"\n")
 		section, _, _ = strings.Cut(section, "\n##")

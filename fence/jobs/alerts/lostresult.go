@@ -78,6 +78,7 @@ func (b *Board) loseResult(p *Refusal) {
 	p.reported, r.Number, r.At = true, b.resultsLost, time.Now().UTC().Truncate(time.Second)
 	b.opts.OnAlert(KindLostResult)
 	b.opts.Logger.Error("a result is lost: a write was refused, and the job does not run again",
+		zap.String("do", "remove the cause, and send the job again: docs/dead-letters.md"),
 		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", r.Authors()),
 		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
 	b.lostResults = append(b.lostResults, r)
