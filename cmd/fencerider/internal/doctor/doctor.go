@@ -138,7 +138,7 @@ const checkTime = 10 * time.Second
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
 func Examine(ctx context.Context, o Options) []Finding {
 	groups := []func(ctx context.Context, o Options) []Finding{
-		store, shards, registry, reservations, couchdb, rabbitmq, jobQueues, lostJobs, bypass, rules, localSidecar,
+		store, shards, registry, reservations, couchdb, rabbitmq, jobQueues, deadLetters, lostJobs, bypass, rules, localSidecar,
 	}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup

@@ -1,0 +1,46 @@
+package doctor
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
+	for fields, warnings := range map[string]int{
+		`"name":"jobs.a","type":"classic"`: 1,
+		`"name":"jobs.a","type":"quorum"`:  1,
+		`"name":"jobs.a","type":"stream"`:  0,
+		`"name":"jobs.dead"`:               0,
+		`"name":"other"`:                   0,
+
+		`"name":"jobs.a","arguments":{"x-dead-letter-exchange":"d"}`:                                              0,
+		`"name":"jobs.a","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"d"}`:               0,
+		`"name":"jobs.a","effective_policy_definition":{"dead-letter-exchange":"d"}`:                              0,
+		`"name":"jobs.a","effective_policy_definition":{"dead-letter-exchange":"","dead-letter-routing-key":"d"}`: 0,
+	} {
+		api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintf(w, "[{%s}]", fields) }))
+		t.Cleanup(api.Close)
+		management, err := url.Parse(api.URL)
+		require.NoError(t, err)
+
+		found := deadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")})
+
+		assert.Len(t, found, warnings, fields)
+		for _, f := range found {
+			assert.Equal(t, Warning, f.State)
+			assert.Contains(t, f.Do, "docs/dead-letters.md")
+		}
+	}
+}
+
+func TestDefaultExchangeKeepsAJobBeyondItsDeliveryLimit(t *testing.T) {
+	q := queue{Policy: queuePolicy{DeadLetterKey: "jobs.dead"}}
+
+	assert.Equal(t, OK, jobQueue("jobs", q, 4, 2, unaskedReturns).State)
+}
