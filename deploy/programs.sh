@@ -231,6 +231,7 @@ install_tools() {
   [ -x /usr/sbin/haproxy ] || want+=(haproxy)
   missing etcd && want+=(etcd-server)
   missing buildah crun busybox && want+=(buildah crun busybox-static)
+  missing strace && want+=(strace)
   missing zsh && want+=(zsh)
   missing spin && want+=(spin)
   missing valgrind && want+=(valgrind)

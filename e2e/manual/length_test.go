@@ -18,10 +18,12 @@ func TestWayToProductionIsShort(t *testing.T) {
 		}
 		return sum
 	}
-	steps, _, found := strings.Cut(files["docs/production.md"], "\n## 7. ")
-	require.True(t, found)
-	_, steps, _ = strings.Cut(steps, "\n## 1. ")
 
 	assert.LessOrEqual(t, words("README.md", "docs/queue-workers.md", "docs/production.md"), 4500, "words on the way to production")
-	assert.LessOrEqual(t, len(regexp.MustCompile(`(?m)^    `).FindAllString(steps, -1)), 39, "lines of shell up to the first fenced job")
+	for page, end := range map[string]string{"docs/production.md": "Stop a lost run"} {
+		steps := regexp.MustCompile(`(?s)\n## Set it up\n.*\n## ` + end).FindString(files[page])
+		require.NotEmpty(t, steps, page)
+		commands := len(regexp.MustCompile(`(?m)^    \S`).FindAllString(steps, -1)) - strings.Count(steps, " call named_tasks.ship")
+		assert.LessOrEqual(t, commands, 6, "commands up to enforcement in %s, without the example's jobs", page)
+	}
 }

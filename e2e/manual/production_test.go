@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/creack/pty"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -73,8 +74,7 @@ func (v *valkeyServer) backup() (restore func()) {
 	}
 }
 
-// TestPageOfProductionRunsAsPrinted gives the page an empty Valkey. At the other servers, which tests share, the page's user,
-// databases and queue get names of this test. `make release-check` names an installed binary and its files.
+// TestPageOfProductionRunsAsPrinted runs each block in a new shell. `make release-check` names an installed binary and its files.
 func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
@@ -82,112 +82,182 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	if binary == "" {
 		binary = harness.Built(t, "plain")
 	}
-	files, _ := filepath.Abs(cmp.Or(os.Getenv("FENCERIDER_TEST_FILES"), "."))
-	x := newTerminalOf(t, worldWithoutDatabase(t), binary, files)
-	services, _ := filepath.Abs("deploy/services.sh")
-	ctl := []string{services, "ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}
-	user, registry := x.DB, &harness.World{T: t, Couch: x.Couch, DB: x.DB + "-registry"}
-	t.Cleanup(func() {
-		_, _ = registry.Do(registry.Bare(), http.MethodDelete, "", "")
-		_ = exec.Command(ctl[0], append(ctl[1:], "delete_user", user)...).Run()
-		_ = x.Channel.ExchangeDelete(x.Queue, false, false)
-		if log, err := os.ReadFile(x.dir + "/fencerider/worker.log"); err == nil && t.Failed() {
-			t.Logf("%s", log)
-		}
-	})
-	password, _ := x.Couch.User.Password()
-	x.names = strings.NewReplacer(
-		"/usr/share/fencerider", files, "valkey.internal:6379", emptyValkey(t, "secret").address, "couchdb.internal:5984", x.Couch.Host,
-		"couchdb_admin=admin couchdb_admin_password=secret", "couchdb_admin="+x.Couch.User.Username()+" couchdb_admin_password="+password,
-		"rabbit.internal:5672", x.AMQP.Host, "=rabbitmqctl", "='"+strings.Join(ctl, " ")+"'",
-		"127.0.0.1:5985", harness.FreeAddr(t), "127.0.0.1:5673", harness.FreeAddr(t),
-		"127.0.0.1:5986", harness.FreeAddr(t), "127.0.0.1:5674", harness.FreeAddr(t), "127.0.0.1:9465", harness.FreeAddr(t),
-		"new_user=fencerider", "new_user="+user, "celery -A", "python3 -m celery -A",
-		"$files/"+examplePolicy, x.dir+"/"+examplePolicy,
-		"http://fencerider@", "http://"+user+"@", "amqp://fencerider@", "amqp://"+user+"@", "results", x.DB, "jobs", x.Queue,
-	)
-	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
-		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
-	_, steps, _ := strings.Cut(x.read(files+"/docs/production.md"), "\n## 1. ")
-	steps, _, _ = strings.Cut(steps, "\n## systemd\n")
-	var commands strings.Builder
-	for _, line := range regexp.MustCompile(`(?m)^    (.*\n)`).FindAllStringSubmatch(steps, -1) {
-		commands.WriteString(line[1])
-	}
-	run := x.start(commands.String() + "wait")
-	// Each step has its own time, since a busy machine takes long for all of them.
-	run.says("database "+x.DB+": created", "user "+user+": may read", " 0 failed", "the policy fits", `"order_id":"order-1"`, `"order_id":"order-2"`)
-	run.ends(0, "exitcode 75")
+	files := cmp.Or(os.Getenv("FENCERIDER_TEST_FILES"), ".")
+	x, valkey := newSite(newTerminalOf(t, worldWithoutDatabase(t), binary, files), files), emptyValkey(t, "secret")
+	x.useServers(valkey)
+
+	x.setUpAtATerminal()
+
+	observe := x.step("Observe before you enforce")
+	worker := x.startWorker(observe[0])
+	x.start(observe[1]).ends(0)
+	worker.says("ships order-0")
+	x.start(observe[2]).ends(0, "observe")
+	worker.stop()
+	assert.NotContains(t, worker.out.String(), "would be refused and passes")
 	assert.NotContains(t, x.Direct(http.MethodGet, "/order-0", "", http.StatusOK).Body, "fencing_token", "the first job is only observed")
+
+	worker = x.enforce()
+	x.ship("order-1")
 	x.stamped("order-1", `"count":1`)
 	assert.Positive(t, x.Stamp("order-1")>>40, "the epoch is above that of dev")
+	worker.stop()
+
+	worker = x.startWorker(x.step("Stop a lost run")[0])
+	x.start(x.step("Stop a lost run")[1]).ends(0)
+	worker.says("exitcode 75")
 	x.stamped("order-2", `"count":1`)
 	assert.Greater(t, x.Stamp("order-2"), x.Stamp("order-1"), "the first run of order-2 has written")
+	worker.stop()
 
-	// Further recipes continue the page's shell.
-	definitions := regexp.MustCompile(`(?m)^(\w+\(\) \{|export ).*\n`).FindAllString(commands.String(), -1)
-	shell := x.typed(files+"/docs/production.md", "1. Name your servers") + strings.Join(definitions, "") + "umask 077; cd ~/fencerider\n"
-	takeLeaseAway(x, files, shell)
-	t.Cleanup(func() { _ = exec.Command(ctl[0], append(ctl[1:], "delete_user", x.sidecarUser())...).Run() })
+	x.env = append(x.env, "FENCERIDER_LEND_PAUSE=1s")
+	worker = x.startWorker(strings.TrimSpace(x.step("Enforce")[0]) + " --loglevel info")
+	x.dropHungJob(worker)
+	x.mendWrongPolicy()
+	x.mendEmptiedValkey(valkey)
+	t.Cleanup(func() { x.deleteRabbitMQUser(x.sidecarUser()) })
 	for round := range 2 {
-		changePasswords(x, files, shell, round)
+		worker = x.changePasswords(worker, round)
 	}
-	runSecondSidecar(x, files, shell)
+	x.runSecondSidecar()
 }
 
-// The lines with which the page starts and stops its worker.
-const (
-	startWorker = "start\n"
-	stopWorker  = "kill $!; wait\n"
-)
+// asOperator begins the shell of an operator.
+const asOperator = ". ~/fencerider/operator.sh\n"
+
+// step returns the blocks below a heading of "Production".
+func (s *site) step(heading string) []string { return s.shown(s.files+"/docs/production.md", heading) }
+
+func (s *site) setUpAtATerminal() {
+	keyboard, tty, err := pty.Open()
+	require.NoError(s.T, err)
+	s.T.Cleanup(func() { _, _ = keyboard.Close(), tty.Close() })
+	setup := s.start(s.setupCommand() + " <" + tty.Name())
+	answer := func(question, password string) {
+		setup.says(question)
+		_, err := keyboard.WriteString(password + "\n")
+		require.NoError(s.T, err)
+	}
+
+	answer("at Valkey: ", "secret")
+	answer("at CouchDB: ", s.couchPassword())
+
+	setup.finishes(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
+}
+
+// examplesPath returns the line with which the worker's shell finds the example.
+func (s *site) examplesPath() string {
+	return strings.SplitAfter(s.step("Observe before you enforce")[0], "\n")[0]
+}
+
+func (s *site) startWorker(commands string) *script {
+	worker := s.start(s.examplesPath() + commands)
+	s.start(asOperator + "fencerider wait").finishes(0)
+	return worker
+}
+
+func (s *site) enforce() *script { return s.startWorker(s.step("Enforce")[0]) }
+
+func (s *site) ship(order string) {
+	s.start(strings.ReplaceAll(s.step("Enforce")[1], "order-1", order)).ends(0)
+}
+
+// followWhy waits until `why` names a holder, and runs the command that it prints.
+func (x *terminal) followWhy(shell, why string) {
+	output := x.start(shell + "until " + why + " | grep 'lease force-release'; do sleep 0.5; done").finishes(0)
+
+	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).finishes(0, "released")
+}
+
+// dropHungJob follows docs/operations.md. The key's next job can run only if the hung one is gone.
+func (s *site) dropHungJob(worker *script) {
+	page := s.files + "/docs/operations.md"
+	shell, why, _ := strings.Cut(strings.TrimSpace(s.typed(page, "Taking a lease away")), "\n")
+	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])
+	s.start(hang).ends(0)
+	worker.says("ships order-3")
+	holder := s.start(shell+"\n"+why).finishes(0, ", id ")
+	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
+
+	application := s.examplesPath() + "export AMQP_URL=amqp://127.0.0.1:5673\n"
+	s.start(application + strings.Replace(s.typed(page, "A job that always hangs"), "ID", id, 1)).finishes(0)
+	s.followWhy(shell+"\n", why)
+
+	s.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)
+	s.start(asOperator+"fencerider lease history --target order-3").finishes(0, "stuck")
+	worker.says("Discarding revoked task")
+	s.ship("order-3")
+	s.stamped("order-3", `"count":1`)
+}
+
+func (s *site) mendWrongPolicy() {
+	s.start(asOperator + "sed -i '/database:/s/order_id/order_di/' fencerider/policy.yaml; fencerider reload").ends(0)
+	s.ship("order-4")
+	leasetest.Eventually(s.T, "the job is a dead letter", func() bool {
+		dead, err := s.Channel.QueueDeclarePassive(s.Queue+".dead", true, false, false, false, nil)
+		return err == nil && dead.Messages == 1
+	})
+	s.start(asOperator+"fencerider status").finishes(0, "order-4")
+
+	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
+	s.start("RABBITMQCTL=rabbitmqctl /usr/share/fencerider/deploy/rabbitmq/dead-letters.sh resend jobs").finishes(0)
+
+	s.stamped("order-4", `"count":1`)
+}
+
+func (s *site) mendEmptiedValkey(valkey *valkeyServer) {
+	before := s.Stamp("order-1")
+	s.askValkey(valkey, "flushall")
+	s.start(asOperator+"fencerider doctor").finishes(1, "fencerider recover")
+
+	// The registry alone keeps the script from creating the namespace again.
+	s.start("rm fencerider/namespaces").ends(0)
+	s.setUp("").finishes(1, "has existed")
+
+	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	s.start(asOperator + remedy + "\nfencerider wait").finishes(0)
+	s.ship("order-1")
+
+	s.stamped("order-1", `"count":2`)
+	assert.Greater(s.T, s.Stamp("order-1"), before)
+}
 
 // sidecarUser returns the RabbitMQ user in the page's env file.
 func (x *terminal) sidecarUser() string {
 	return regexp.MustCompile(`amqp://(.*)@`).FindStringSubmatch(x.read(x.dir + "/fencerider/fencerider.env"))[1]
 }
 
-// takeLeaseAway follows docs/operations.md, and removes the job that has lost its lease.
-func takeLeaseAway(x *terminal, files, shell string) {
-	steps := x.typed(files+"/docs/api-keys.md", "The operator's API key") + x.typed(files+"/docs/operations.md", "Taking a lease away")
-
-	run := x.start(shell + steps)
-	run.says("was created", "default/order-3")
-	run.ends(0, "released")
-
-	x.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)
-	leasetest.Eventually(x.T, "the job is back in its queue", func() bool {
-		purged, err := x.Channel.QueuePurge(x.Queue, false)
-		return err == nil && purged == 1
-	})
-}
-
 // changePasswords follows docs/operations.md. One job runs before the sidecar's restart, and one when the old logins are gone.
-func changePasswords(x *terminal, files, shell string, round int) {
-	steps := x.shown(files+"/docs/operations.md", "Changing a password")
-	require.Len(x.T, steps, 4)
-	job := func(id string) string { return fmt.Sprintf("ship %[1]s; await %[1]s\n", id) }
-	oldUser, before, after := x.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
+func (s *site) changePasswords(worker *script, round int) (restarted *script) {
+	steps := s.shown(s.files+"/docs/operations.md", "Changing a password")
+	require.Len(s.T, steps, 5)
+	oldUser, before, after := s.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
 
-	run := x.start(shell + startWorker + steps[0] + steps[1] + steps[2] + job(before) + stopWorker + startWorker + steps[3] + job(after) + stopWorker)
-	run.says(": may read", " 0 failed", before, after)
-	run.ends(0)
+	run := s.start(strings.Join(steps[:4], "") + "until rm ~/restarted 2>/dev/null; do sleep 0.5; done\n" + steps[4])
+	run.says("created with the role", ": may read", " 0 failed")
+	s.ship(before)
+	s.stamped(before, before)
 
-	x.stamped(before, before)
-	x.stamped(after, after)
-	assert.NotEqual(x.T, oldUser, x.sidecarUser())
-	accounts := harness.World{T: x.T, Couch: x.Couch, DB: "_users"}
+	worker.stop()
+	restarted = s.enforce()
+	s.write("restarted", "")
+	run.finishes(0)
+	s.ship(after)
+
+	s.stamped(after, after)
+	assert.NotEqual(s.T, oldUser, s.sidecarUser())
+	accounts := harness.World{T: s.T, Couch: s.Couch, DB: "_users"}
 	accounts.Direct(http.MethodGet, "/org.couchdb.user:"+oldUser, "", http.StatusNotFound)
-	assert.NoFileExists(x.T, x.dir+"/fencerider/admin.netrc")
+	assert.NoFileExists(s.T, s.dir+"/fencerider/admin.netrc")
+	return restarted
 }
 
 // runSecondSidecar runs the worker of a fixed key beside the page's worker.
-func runSecondSidecar(x *terminal, files, shell string) {
-	const fixedWorker = `sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
+func (s *site) runSecondSidecar() {
+	const fixedWorker = `cd fencerider; sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
 printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
 `
-	addresses := x.typed(files+"/docs/production.md", "Several sidecars on one machine")
+	s.start(s.step("Several sidecars on one machine")[0] + fixedWorker + s.firstExample(s.files+"/docs/without-a-queue.md")).ends(0)
 
-	x.start(shell + startWorker + addresses + fixedWorker + x.firstExample(files+"/docs/without-a-queue.md") + stopWorker).ends(0)
-
-	x.stamped("fixed", "fixed")
+	s.stamped("fixed", "fixed")
 }

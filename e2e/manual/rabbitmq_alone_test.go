@@ -3,7 +3,6 @@ package manual
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -28,25 +27,16 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	const page = "docs/rabbitmq-alone.md"
 	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
-	x, database, valkey := newTerminal(t), harness.Postgres(t), emptyValkey(t, "secret")
-	files, _ := filepath.Abs(".")
-	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
-	user := x.DB
+	x, database, valkey := newSite(newTerminal(t), "."), harness.Postgres(t), emptyValkey(t, "secret")
 	t.Cleanup(func() {
-		_ = exec.Command("sh", "-c", ctl+" delete_user "+user).Run()
 		if log, err := os.ReadFile(x.dir + "/fencerider/workers.log"); err == nil && t.Failed() {
 			t.Logf("%s", log)
 		}
 	})
-	x.names = strings.NewReplacer(
-		"amqp://guest:guest@localhost:5672", strings.TrimSuffix(x.AMQP.String(), "/"), "postgresql://localhost/shop", database,
-		"/usr/share/fencerider", files, "valkey.internal:6379", valkey.address, "rabbit.internal:5672", x.AMQP.Host,
-		"=rabbitmqctl", "='"+ctl+"'", "amqp://fencerider@", "amqp://"+user+"@", "jobs", x.Queue,
-		"127.0.0.1:5673", harness.FreeAddr(t), "FENCERIDER_REGISTRY=", "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t)+"\nFENCERIDER_REGISTRY=",
-	)
-	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+user)
-	servers := x.typed("docs/production.md", "1. Name your servers", "2. Create the secrets", "3. Prepare the servers")
-	servers = regexp.MustCompile(`.*admin\.netrc.*\n`).ReplaceAllString(servers, "")
+	x.useServers(valkey, "amqp://guest:guest@localhost:5672", strings.TrimSuffix(x.AMQP.String(), "/"),
+		"postgresql://localhost/shop", database, "setup.sh .", "setup.sh ."+passwordFiles)
+	// The page's two runs of dev must not share one address.
+	x.env = append(x.env, "FENCERIDER_ADMIN_LISTEN=127.0.0.1:0")
 
 	production := strings.Replace(x.typed(page, "Production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
 	query := func(sql string) string { return harness.Must(t, exec.Command("psql", database, "-XAtc", sql)) }
@@ -58,10 +48,10 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 		leasetest.Eventually(t, "a job changes the row with token "+before, func() bool { return query(token) != before })
 	}
 
-	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + servers + production + "wait")
+	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + production + "wait")
 	run.says("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
 	run.says("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
-	run.says("user "+user, "user "+user+": may read", " 0 failed")
+	run.says("user "+x.user, "user "+x.user+": may read", " 0 failed")
 	run.says("c ends order-1, rows changed: 1")
 
 	// The backup lacks a restart and some jobs. Nobody runs recover.

@@ -145,19 +145,30 @@ func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
 	typed := strings.NewReplacer(
 		"@$valkey", "@valkey.internal:6379", "@$couchdb", "@couchdb.internal:5984", "@$rabbitmq", "@rabbit.internal:5672",
 		"=15m", "=2s", "celery -A", "python3 -m celery -A", "sudo useradd --system worker-a", "", "$(id -u worker-a)", user,
+		"celery -b", "python3 -m celery -b", "--queue jobs", "--queue "+x.Queue, "sudo fencerider", "command fencerider",
 	)
-	shell := x.typed(page, "1. Name your servers", "6. Run a job")
-	steps := x.typed(page, "4. Write the settings and the policy", "systemd")
-	x.start(typed.Replace(shell+steps) + "fencerider init --env-file fencerider.env").ends(0)
+	settings := x.typed("docs/setup.md", "1. Name your servers", "4. Write the settings and the policy")
+	x.env = append(x.env, "HOME="+x.dir)
+	x.start("ln -s . fencerider\n" + typed.Replace(settings) + "fencerider init --env-file fencerider.env").ends(0)
+	x.write("setup-parts.sh", x.read("deploy/setup/common.sh")+x.read("deploy/setup/secrets.sh"))
+	x.start(". ./setup-parts.sh; dir=$PWD env_file=$PWD/fencerider.env create_operator_shell").ends(0)
+	x.start(typed.Replace(x.typed(page, "systemd"))).ends(0)
 
 	x.startUnit().says("the unit is active")
 	worker := x.startWorkerUnit(user)
-	x.start(typed.Replace(shell) + "ship order-2 3").ends(0)
+	ship := typed.Replace(x.shown(page, "Stop a lost run")[1])
+	x.start(strings.Replace(ship, ": 8", ": 3", 1)).ends(0)
 
 	worker.says("exitcode 75")
 	x.stamped("order-2", `"count":1`)
 	command, _ := harness.TroubleshootingCommands(t, "systemd")
 	x.start(command("doctor")).ends(0, " 0 failed")
+
+	// The lease has ended. Only a caller whose API key is accepted learns that.
+	lease := regexp.MustCompile(`lease_\w{20,}`).FindString(worker.out.String())
+	release := "lease force-release " + lease + " --token 1 --reason stuck"
+	x.start(command(release)).ends(7)
+	x.start(asOperator + "fencerider " + release).ends(5)
 }
 
 // startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.

@@ -1,0 +1,193 @@
+package manual
+
+import (
+	"encoding/base64"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// emptySite has a Valkey with its defaults, and no database.
+func emptySite(t *testing.T, valkeyPassword string) (*site, *valkeyServer) {
+	t.Helper()
+	s := newSite(newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "plain"), "."), ".")
+	valkey := emptyValkey(t, strconv.Quote(valkeyPassword))
+	s.useServers(valkey)
+	s.write("valkey-admin", valkeyPassword)
+	return s, valkey
+}
+
+func (s *site) setUp(options string) *script {
+	return s.start(s.setupCommand() + passwordFiles + " " + options)
+}
+
+func (s *site) askValkey(v *valkeyServer, command string) string {
+	_, port, _ := net.SplitHostPort(v.address)
+	return s.start(`REDISCLI_AUTH=$(cat valkey-admin) valkey-cli -e -p ` + port + " " + command).finishes(0)
+}
+
+func (s *site) checksums() string {
+	return s.start("find fencerider -type f | sort | xargs sha256sum").finishes(0, "valkey-password")
+}
+
+func (s *site) createCouchAdmin(password string) (name string) {
+	name = s.user + "-admin"
+	node := harness.World{T: s.T, Couch: s.Couch, DB: "_node"}
+	node.Direct(http.MethodPut, "/_local/_config/admins/"+name, strconv.Quote(password), http.StatusOK)
+	s.T.Cleanup(func() { _, _ = node.Do(node.Bare(), http.MethodDelete, "/_local/_config/admins/"+name, "") })
+	s.write("couchdb-admin", password+"\r\n")
+	return name
+}
+
+func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, "strace", "-V")
+	const word = "unmistakable"
+	const odd = `-` + word + ` "a" 'b' \n $(c) #d:e@f/%41&ü*\`
+	const directory = `a b's "$c"`
+	s, valkey := emptySite(t, odd)
+	admin := s.createCouchAdmin(odd)
+	s.env = append(s.env, "odd_directory="+directory)
+	setup := strings.Replace(s.setupCommand(), "~/fencerider", `"$odd_directory"`, 1) + passwordFiles
+
+	// The trace has the arguments and the environment of each process.
+	output := s.start("umask 000; mkdir tmp; TMPDIR=~/tmp strace -f --seccomp-bpf -v -s 99999 -e trace=execve -o trace bash -ax "+
+		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
+
+	shown := output + s.read(s.dir+"/trace")
+	require.True(t, strings.Contains(shown, "add_user"), "the trace lacks the script's children")
+	secrets := map[string]string{
+		"an administrator's password": word,
+		"the login at CouchDB":        base64.StdEncoding.EncodeToString([]byte(admin + ":" + odd)),
+	}
+	for _, file := range []string{"valkey-password", "couchdb-password", "amqp-password", "pepper", "operator.env"} {
+		secrets[file] = strings.TrimSpace(strings.TrimPrefix(s.read(s.dir+"/"+directory+"/"+file), "FENCERIDER_API_KEY="))
+	}
+	for name, secret := range secrets {
+		assert.Zero(t, strings.Count(shown, secret), "%s is shown", name)
+	}
+	assert.Empty(t, s.start(`find "$odd_directory" -perm /077 ! -name policy.yaml; ! grep -r `+word+` "$odd_directory"`).finishes(0))
+
+	s.start(`. "$odd_directory/operator.sh"; fencerider doctor`).finishes(0, " 0 failed")
+	valkey.restartWith()
+	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user)
+	assert.Contains(t, s.askValkey(valkey, "config get appendonly"), "yes")
+}
+
+func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.write("wrong", "hidden-word")
+	state := func() string { return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") }
+	before, closed := state(), harness.FreeAddr(t)
+
+	for _, c := range []struct{ options, cause string }{
+		{"--databse a", "--databse is no option"},
+		{"--password=hidden-word", "--password is no option"},
+		{"--policy", "--policy needs a value"},
+		{"--database a b", "repeat an option"},
+		{"--database Orders", "--database takes"},
+		{"--queue 'a|b'", "--queues takes a pattern"},
+		{"--exchanges 'a('", "a regular expression"},
+		{"--epoch 8192", "0 to 8191"},
+		{"--couchdb http://admin:hidden-word@" + closed, "without a password"},
+		{"--valkey valkeys://" + closed, "For TLS"},
+		{"--set FENCERIDER_WORKER_PASSWORD=hidden-word", "FENCERIDER_WORKER_PASSWORD_FILE"},
+		{"--set FENCERIDER_JOB_TIMEOUT=soon", "FENCERIDER_JOB_TIMEOUT"},
+		{"--set FENCERIDER_SOCKET_DIR=$HOME/" + strings.Repeat("a", 90), "87 bytes"},
+		{"--policy missing.yaml", "the policy missing.yaml"},
+		{"--valkey-password-file missing", "cannot read the file"},
+		{"--valkey-password-file wrong", "WRONGPASS"},
+		{"--valkey " + closed, "no answer of a Valkey"},
+		{"--couchdb " + closed, "no answer of a CouchDB"},
+		{"--couchdb-password-file wrong --couchdb " + s.user + "-nobody@" + s.Couch.Host, "answered 401"},
+		{"--rabbitmq " + valkey.address, "no answer of a RabbitMQ"},
+		{"--rabbitmqctl false", "rabbitmqctl has not listed"},
+		{"--rabbitmq " + s.AMQP.Host + "/missing", "no virtual host missing"},
+	} {
+		output := s.setUp(c.options).finishes(2, c.cause, "nothing was changed")
+
+		assert.NotContains(t, output, "hidden-word")
+		require.NoDirExists(t, s.dir+"/fencerider", c.options)
+	}
+	s.start(s.setupCommand()).finishes(2, "without a terminal")
+	s.start("rm -r " + valkey.dir).ends(0)
+	s.setUp("").finishes(2, "Valkey would forget")
+
+	assert.Equal(t, before, state())
+	s.Direct(http.MethodPut, "", "", http.StatusCreated) // the database has not existed
+	assert.NotContains(t, s.start(s.rabbitmqctl+" list_users").finishes(0), s.user)
+}
+
+func TestSetupIsSafeToRepeat(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.write("failing", `[ "$1" != add_user ]`)
+	s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "RabbitMQ is not prepared")
+	s.setUp("").finishes(0, " 0 failed")
+	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").ends(0)
+	s.askValkey(valkey, "config set maxmemory 1gb")
+	before := s.checksums()
+
+	output := s.setUp("--set FENCERIDER_JOB_TIMEOUT=1h").finishes(0, "kept its own FENCERIDER_JOB_TIMEOUT", "policy.yaml: kept", " 0 failed")
+
+	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may)\b`, output)
+	assert.Equal(t, before, s.checksums())
+	assert.Contains(t, s.askValkey(valkey, "config get maxmemory"), "1073741824")
+
+	// Neither another address, nor a second machine, nor a stale file locks the sidecars out.
+	s.setUp("--valkey "+harness.FreeAddr(t)).finishes(2, "FENCERIDER_VALKEY_URL")
+	s.start("mv fencerider first").ends(0)
+	s.setUp("").finishes(2, "Valkey has the user")
+	for file, server := range map[string]string{"valkey": "Valkey", "couchdb": "CouchDB", "amqp": "RabbitMQ"} {
+		s.start("cp -a first fencerider; printf stale >fencerider/" + file + "-password").ends(0)
+		s.setUp("").finishes(2, server+" has the user")
+		s.start("rm -r fencerider").ends(0)
+	}
+	s.start("mv first fencerider; . fencerider/operator.sh; fencerider doctor").finishes(0, " 0 failed")
+
+	s.askValkey(valkey, "flushall")
+	s.setUp("").finishes(1, "has existed", "fencerider recover")
+	assert.Equal(t, "0\n", s.askValkey(valkey, "dbsize"))
+}
+
+func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.write("users.acl", "user default on >secret ~* &* +@all\n")
+	valkey.restartWith("--aclfile", s.dir+"/users.acl", "--appendonly", "yes")
+	s.askValkey(valkey, "set theirs 1")
+
+	s.start("/usr/share/fencerider/deploy/setup.sh fencerider --valkey=redis://valkey.internal:6379 "+
+		"--couchdb http://admin@couchdb.internal:5984/ --database results"+s.ownOptions()+passwordFiles).finishes(0, " 0 failed")
+
+	valkey.restartWith()
+	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user)
+	assert.Equal(t, "appendfsync\neverysec\n", s.askValkey(valkey, "config get appendfsync"))
+	assert.Equal(t, "maxmemory\n0\n", s.askValkey(valkey, "config get maxmemory"))
+}
+
+func TestSetupByHandRunsAsPrintedAndTheScriptCompletesIt(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	steps := s.typed("docs/setup.md", "1. Name your servers", "2. Create the secrets", "3. Prepare the servers",
+		"4. Write the settings and the policy", "5. Create the namespace")
+
+	s.start(steps).finishes(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
+	s.start("umask 022; cd fencerider\n" + s.typed("docs/api-keys.md", "The operator's API key")).ends(0)
+
+	// The steps have given Valkey's user another name than the others, so the script must take each from the env file.
+	s.start("sha256sum fencerider/{*-password,pepper,keys.json,operator.env} >sums").ends(0)
+	setup := strings.Replace(s.setupCommand(), "--rabbitmqctl rabbitmqctl", "--rabbitmqctl '"+s.rabbitmqctl+"'", 1)
+	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").finishes(0, "added FENCERIDER_AUDIT_FILE;", " 0 failed")
+
+	s.start(". fencerider/operator.sh; fencerider recover --reason trial; fencerider audit search").finishes(0, "trial")
+}
