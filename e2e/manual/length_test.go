@@ -20,7 +20,8 @@ func TestWayToProductionIsShort(t *testing.T) {
 	}
 
 	assert.LessOrEqual(t, words("README.md", "docs/queue-workers.md", "docs/production.md"), 4500, "words on the way to production")
-	for page, end := range map[string]string{"docs/production.md": "Stop a lost run"} {
+	assert.LessOrEqual(t, words(starIntelPage), 1450, "words of StarIntel's page")
+	for page, end := range map[string]string{"docs/production.md": "Stop a lost run", starIntelPage: "Check that each is fenced"} {
 		steps := regexp.MustCompile(`(?s)\n## Set it up\n.*\n## ` + end).FindString(files[page])
 		require.NotEmpty(t, steps, page)
 		commands := len(regexp.MustCompile(`(?m)^    \S`).FindAllString(steps, -1)) - strings.Count(steps, " call named_tasks.ship")

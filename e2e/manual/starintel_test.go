@@ -1,10 +1,7 @@
 package manual
 
 import (
-	"net"
-	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const starIntelPage = "docs/starintel.md"
+const starIntelDetails = "docs/starintel-details.md"
 
 // starIntelUser is the only user of StarIntel's Valkey.
 const starIntelUser = "user default on >theirs ~starintel:target-lease:v1:* +auth +del +eval +get +incr +ping +pttl +scan +set +time\n"
@@ -35,13 +32,18 @@ func (x *terminal) prepareActor() (exchange string) {
 	_, err := x.Channel.QueueDeclare(targets, true, false, false, false, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(targets, false, false, false) })
-	require.NoError(t, x.Channel.Publish("", targets, false, false, amqp091.Publishing{Body: []byte(`{"_id":"scan-1","dtype":"target"}`)}))
+	x.sendTarget(`{"_id":"scan-1","dtype":"target"}`)
 
 	x.write("policy.yaml", strings.ReplaceAll(x.read("deploy/policies/starintel.yaml"), "exchange: documents", "exchange: "+exchange))
 	x.write("actor.py", x.read(harness.AMQPFile(t, "starintel_actor.py")))
 	x.start(`printf '#!/bin/sh\nexec python3 actor.py' >actor; chmod +x actor`).ends(0)
 	x.env = append(x.env, "FENCERIDER_POLICY_FILE=policy.yaml", "ACTOR_DOCUMENTS="+exchange, "ACTOR_EVENTS=events", "ACTOR_QUEUE="+targets)
 	return exchange
+}
+
+func (x *terminal) sendTarget(body string) {
+	x.T.Helper()
+	require.NoError(x.T, x.Channel.Publish("", "bbp."+x.Queue, false, false, amqp091.Publishing{Body: []byte(body)}))
 }
 
 // awaitActorsResult waits for a message with a stamp.
@@ -69,47 +71,6 @@ func (x *terminal) serviceCommand(file, service, dir string) []string {
 	return command
 }
 
-// TestPageOfStarIntelRunsAsPrinted follows the page up to the fenced actors. The package e2e/starintel runs the server's settings.
-func TestPageOfStarIntelRunsAsPrinted(t *testing.T) {
-	t.Parallel()
-	x := newTerminal(t)
-	exchange := x.prepareActor()
-	files, err := filepath.Abs(".")
-	require.NoError(t, err)
-	ctl := files + "/deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
-	user, registry := x.DB, &harness.World{T: t, Couch: x.Couch, DB: x.DB + "-registry"}
-	t.Cleanup(func() {
-		_, _ = registry.Do(registry.Bare(), http.MethodDelete, "", "")
-		_ = exec.Command("sh", "-c", ctl+" delete_user "+user).Run()
-	})
-	valkey := harness.FreeAddr(t)
-	x.names = strings.NewReplacer(
-		"/usr/share/fencerider", files, "docker compose exec -T rabbitmq rabbitmqctl", ctl,
-		"127.0.0.1:6380", valkey, "127.0.0.1:5984", x.Couch.Host, "127.0.0.1:5672", x.AMQP.Host, "127.0.0.1:5673", harness.FreeAddr(t),
-		"couchdb_admin=admin", "couchdb_admin="+x.Couch.User.Username(), "'documents|", "'"+exchange+"|",
-		"http://fencerider@", "http://"+user+"@", "amqp://fencerider@", "amqp://"+user+"@",
-	)
-	x.env = append(x.env, "SIDECAR_USER="+user, "REGISTRY_DATABASE="+registry.DB,
-		"FENCERIDER_REGISTRY_DATABASE="+registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
-	x.start("mkdir secrets leases_data").ends(0)
-	x.write("secrets/couchdb_password", harness.Passwords(x.World)["couchdb-password"]+"\n")
-	steps := x.shown(starIntelPage, "Set it up")
-	prepare, override := steps[0]+steps[1], steps[2]
-	create := strings.ReplaceAll(strings.Join(steps[3:], ""), "\n    ", "\n")
-
-	x.start(prepare).ends(0)
-	server := x.serviceCommand(override, "leases", x.dir)
-	server[0] = leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	host, port, _ := net.SplitHostPort(valkey)
-	x.start(strings.Join(append(server, "--bind", host, "--port", port), " ")).says("Ready to accept")
-
-	// A new shell needs the variables and the function of the first steps, which are safe to repeat.
-	run := x.start(prepare + create + x.typed(starIntelPage, "Fence the actors"))
-
-	run.says("database "+registry.DB+": created", "may read", "was created", "done scan-1")
-	x.awaitActorsResult()
-}
-
 func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
@@ -123,7 +84,7 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	valkey := emptyValkey(t, "theirs")
 	valkey.restartWith("--aclfile", x.dir+"/theirs.acl", "--appendonly", "yes", "--appendfsync", "everysec")
 	create := x.production()
-	x.env = append(x.env, "HOME="+x.dir, "files="+files)
+	x.env = append(x.env, "HOME="+x.dir)
 	x.env = append(x.env, x.serversOfStarIntel(valkey.address)...)
 
 	// Whoever skips the first step gets advice that keeps StarIntel's login.
@@ -132,8 +93,8 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	x.start(asStarIntel+create).ends(3, "users-starintel.acl")
 
 	// StarIntel's entrypoint appends the container's command to its own arguments.
-	steps := x.shown(starIntelPage, "Share StarIntel's Valkey")
-	x.start(steps[0]).ends(0)
+	steps := x.shown(starIntelDetails, "Share StarIntel's Valkey")
+	x.start(strings.ReplaceAll(steps[0], "/usr/share/fencerider", files)).ends(0)
 	valkey.restartWith(x.serviceCommand(steps[1], "valkey", x.dir+"/starintel-server")...)
 
 	x.start(create).ends(0, "was created")
@@ -152,7 +113,7 @@ func (x *terminal) serversOfStarIntel(valkey string) (env []string) {
 	var compose struct {
 		Servers map[string]string `yaml:"x-servers"`
 	}
-	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed(starIntelPage, "Join StarIntel's network")), &compose))
+	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed(starIntelDetails, "Join StarIntel's network")), &compose))
 	passwords := harness.Passwords(x.World)
 	known := map[string]string{
 		"valkey://fencerider@valkey:6379": "valkey://fencerider@" + valkey,

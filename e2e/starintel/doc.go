@@ -1,5 +1,5 @@
 // Package starintel is a model of StarIntel's server and actors, and tests them together under random faults. Policies, settings
-// and prefetch are read from docs/starintel.md. The test adds its own addresses, and shortens the TTL and some pauses.
+// and prefetch are read from deploy/starintel. The test adds its own addresses, and shortens the TTL and some pauses.
 //
 // # The model
 //

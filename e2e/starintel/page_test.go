@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// recipe is what a section of the manual prescribes for a server or an actor.
+// recipe is what the shipped setup prescribes for a server or an actor.
 type recipe struct {
 	// environment has NAME=value pairs, without those that differ from site to site.
 	environment []string
@@ -20,22 +20,34 @@ type recipe struct {
 }
 
 var (
-	printedVariable = regexp.MustCompile(`(?m)^ {4,}(?:- )?([A-Z_]+)=(\S+)$`)
+	printedVariable = regexp.MustCompile(`(?:- |--set )([A-Z_]+)=(\S+)`)
 	printedDefault  = regexp.MustCompile(`\$\{\w+:-(\w+)\}`)
 	printedPrefetch = regexp.MustCompile(`prefetch-count .* (\d+)\)`)
-	ofTheSite       = regexp.MustCompile(`^FENCERIDER_(\w+_URL|\w+_PASSWORD_FILE|NAMESPACE|SOCKET_DIR)$`)
+	ofTheSite       = regexp.MustCompile(`^FENCERIDER_(\w+_URL|\w+_PASSWORD_FILE|API_PEPPER_FILE|NAMESPACE|SOCKET_DIR)$`)
 )
 
-// builtInPrefetch applies unless the manual changes the server's init file.
+const setupScript = "deploy/starintel/setup.sh"
+
+// builtInPrefetch applies unless the setup changes the server's init file.
 const builtInPrefetch = 200
 
-// printedUnder reads a section of docs/starintel.md.
-func printedUnder(t *testing.T, heading string) recipe {
+// serversRecipe reads the override of the compose file, and the prefetch that the setup writes into the init file.
+func serversRecipe(t *testing.T) recipe {
 	t.Helper()
-	_, section, _ := strings.Cut(textOf(t, "docs/starintel.md"), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	return recipeIn(t, textOf(t, "deploy/starintel/docker-compose.override.yml")+printedPrefetch.FindString(textOf(t, setupScript)))
+}
+
+// actorsRecipe reads the settings that StarIntel's setup passes to deploy/setup.sh, and that script's own for RabbitMQ.
+func actorsRecipe(t *testing.T) recipe {
+	t.Helper()
+	planned := regexp.MustCompile(`plan (AMQP_LOGIN|AMQP_LISTEN) `).ReplaceAllString(textOf(t, "deploy/setup/settings.sh"), "--set FENCERIDER_$1=")
+	return recipeIn(t, textOf(t, setupScript)+planned)
+}
+
+func recipeIn(t *testing.T, text string) recipe {
+	t.Helper()
 	r := recipe{prefetch: builtInPrefetch}
-	for _, line := range printedVariable.FindAllStringSubmatch(section, -1) {
+	for _, line := range printedVariable.FindAllStringSubmatch(text, -1) {
 		name, value := line[1], strings.Trim(printedDefault.ReplaceAllString(line[2], "$1"), `"`)
 		if name == "FENCERIDER_POLICY_FILE" {
 			r.policy = textOf(t, "deploy/policies/"+path.Base(value))
@@ -43,8 +55,8 @@ func printedUnder(t *testing.T, heading string) recipe {
 			r.environment = append(r.environment, name+"="+value)
 		}
 	}
-	require.NotEmpty(t, r.policy, "the section %q names no policy", heading)
-	if line := printedPrefetch.FindStringSubmatch(section); line != nil {
+	require.NotEmpty(t, r.policy, "the recipe names no policy")
+	if line := printedPrefetch.FindStringSubmatch(text); line != nil {
 		r.prefetch, _ = strconv.Atoi(line[1]) // the pattern admits only numbers
 	}
 	return r

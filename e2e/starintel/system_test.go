@@ -105,7 +105,7 @@ func start(t *testing.T, o setup) *system {
 	t.Cleanup(director.Close)
 	s.director = "http://" + director.Listener.Addr().String()
 
-	server, actor := printedUnder(t, "Fence the server"), printedUnder(t, "Set it up")
+	server, actor := serversRecipe(t), actorsRecipe(t)
 	server.environment = append(server.environment, o.settings...)
 	if o.impatient {
 		server.environment = append(server.environment,
