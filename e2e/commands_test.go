@@ -16,6 +16,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // ownCommands has the tests behind a build tag, and the command that runs each of them.
@@ -28,7 +30,7 @@ var ownCommands = map[string]string{
 }
 
 // readResults lists the tests that `make test-all` runs after it has written the results of all others.
-var readResults = []string{"e2e.TestContractIndex", "e2e.TestEveryTestBelongsToACommand"}
+var readResults = []string{"e2e.TestContractIndex", "e2e.TestEveryTestBelongsToACommand", "e2e/mutate.TestEachBugsTestHasPassed"}
 
 // testName matches the functions that go test can run.
 var testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)([^a-z].*)?$`)
@@ -111,13 +113,7 @@ func orphans(tests []declaredTest, results map[string]string, unmet []string) []
 // FENCERIDER_TEST_RESULTS names the file with the results of that run.
 func TestEveryTestBelongsToACommand(t *testing.T) {
 	t.Parallel()
-	var results map[string]string
-	if path := os.Getenv("FENCERIDER_TEST_RESULTS"); path != "" {
-		file, err := os.Open(path)
-		require.NoError(t, err)
-		defer file.Close()
-		results = outcomes(t, file)
-	}
+	results := harness.Results(t)
 	tests := declaredTests(t)
 	require.Greater(t, len(tests), 1000, "too few tests were found in the source")
 	assert.Empty(t, orphans(tests, results, strings.Fields(os.Getenv("FENCERIDER_TEST_UNMET"))), "tests belong to no command")

@@ -1,9 +1,7 @@
 package e2e
 
 import (
-	"bufio"
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -175,28 +173,6 @@ func contractRules(t *testing.T) []string {
 	return out
 }
 
-// outcomes reads the outcome of each test from the output of `go test -json`.
-func outcomes(t *testing.T, r io.Reader) map[string]string {
-	t.Helper()
-	out := make(map[string]string)
-	sc := bufio.NewScanner(r)
-	sc.Buffer(nil, 16<<20)
-	for sc.Scan() {
-		var e struct{ Action, Package, Test string }
-		if json.Unmarshal(sc.Bytes(), &e) != nil || e.Test == "" {
-			continue
-		}
-		name, sub, _ := strings.Cut(e.Test, "/")
-		key := strings.TrimPrefix(e.Package, harness.Module) + "." + name
-		// A skipped or failed subtest counts for its test, whatever the test's own outcome is.
-		if e.Action == "skip" || e.Action == "fail" || (e.Action == "pass" && sub == "" && out[key] == "") {
-			out[key] = e.Action
-		}
-	}
-	require.NoError(t, sc.Err())
-	return out
-}
-
 // runIndexed runs the tests of the index and returns their results.
 func runIndexed(t *testing.T) io.Reader {
 	t.Helper()
@@ -246,15 +222,10 @@ func broken(rules []string, index map[string][]string, results map[string]string
 // the results of its run into the file that FENCERIDER_TEST_RESULTS names. Without that file, this
 // test runs the tests of the index itself.
 func TestContractIndex(t *testing.T) {
-	var results map[string]string
-	if file := os.Getenv("FENCERIDER_TEST_RESULTS"); file != "" {
-		f, err := os.Open(file)
-		require.NoError(t, err)
-		defer f.Close()
-		results = outcomes(t, f)
-	} else {
+	results := harness.Results(t)
+	if results == nil {
 		leasetest.Service(t, "FENCERIDER_TEST_VALKEY_URL")
-		results = outcomes(t, runIndexed(t))
+		results = harness.Outcomes(t, runIndexed(t))
 	}
 	rules := contractRules(t)
 	for _, b := range broken(rules, contractIndex, results) {
@@ -274,7 +245,7 @@ func TestContractIndex(t *testing.T) {
 
 func TestContractIndexFindsWhatIsMissing(t *testing.T) {
 	t.Parallel()
-	results := outcomes(t, strings.NewReader(`
+	results := harness.Outcomes(t, strings.NewReader(`
 {"Action":"pass","Package":"`+harness.Module+`a","Test":"TestGood"}
 {"Action":"fail","Package":"`+harness.Module+`a","Test":"TestBad"}
 {"Action":"skip","Package":"`+harness.Module+`a","Test":"TestHalf/part"}
