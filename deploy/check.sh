@@ -13,11 +13,15 @@ install_linters
 
 # With fewer garbage collections, compilers and linters take less CPU time.
 export GOGC=400 GOMEMLIMIT=3GiB
+# With the flags of `make test`, most packages are compiled already.
+GOFLAGS="$(go env GOFLAGS) $fast_build"
+# shellcheck disable=SC2090 # Go reads the quotes
+export GOFLAGS
 
 wrong=()
 # check WHAT COMMAND...: runs the command, and adds WHAT to the failures if it fails.
 check() {
-  echo "== $1" >&2
+  printf '== %d:%02d %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$1" >&2
   "${@:2}" || wrong+=("$1")
 }
 
@@ -28,7 +32,7 @@ formatted() {
 }
 
 settings() {
-  diff <(grep '^| .FENCERIDER_' docs/settings.md | sort) <(go run ./cmd/fencerider config --table | grep '^| .FENCERIDER_' | sort) >&2 ||
+  diff <(grep '^| .FENCERIDER_' docs/settings.md | sort) <(go run -tags failpoint ./cmd/fencerider config --table | grep '^| .FENCERIDER_' | sort) >&2 ||
     { echo "docs/settings.md must have each row of fencerider config --table, under its subject" >&2; return 1; }
 }
 
@@ -44,16 +48,21 @@ python_types() {
   return $failed
 }
 
+# vet_other_tags checks the packages that have other files under these tags.
+vet_other_tags() {
+  git grep -lE '^//go:build .*(gateoff|failpoint)' '*.go' | xargs dirname | sort -u | sed 's#^#./#' | xargs go vet -tags gateoff
+}
+
 check "formatting" formatted
 check "go.mod is tidy" go mod tidy -diff
 check "table of settings" settings
-check "shell scripts" shellcheck -x deploy/*.sh deploy/*/*.sh .ci/run
+check "shell scripts" shellcheck -x deploy/*.sh deploy/*/*.sh .ci/*
 check "Python" python_lints
 check "types of Python" python_types
 check "JavaScript and its types" .tools/node_modules/.bin/tsc -p .tools
-check "go vet" go vet ./...
-check "go vet without the gate" go vet -tags failpoint,gateoff ./...
-check "the build for macOS" env CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/fencerider
+check "go vet" go vet -tags failpoint ./...
+check "go vet without the fence and the fail points" vet_other_tags
+check "the build for macOS" env CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build '-gcflags=all=-N -l -dwarf=false' -o /dev/null ./cmd/fencerider
 check "golangci-lint" "${golangci_lint[@]}" run ./...
 
 if [ ${#wrong[@]} -gt 0 ]; then

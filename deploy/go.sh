@@ -15,3 +15,8 @@ if [ "$(printf '%s\n%s\n' "$go_wanted" "$go_found" | sort -V | head -n 1)" != "$
   echo "using Go $go_wanted in place of $go_found" >&2
   export GOTOOLCHAIN=go$go_wanted
 fi
+
+# fast_build is a part of GOFLAGS for tests and checks. Code compiles and links much faster without debug data, and the
+# project's own code also without inlining.
+# shellcheck disable=SC2034 # the scripts use it
+fast_build="-gcflags=all=-dwarf=false '-gcflags=github.com/starintel/fencerider/...=-l -dwarf=false' -ldflags=-w"
