@@ -14,6 +14,9 @@
 // e2e, and the files of e2e that deploy/test.sh names. A test that needs a real CouchDB, root, or more than `make test` has,
 // goes on the list deploy/test-needs.txt.
 //
+// `make test-gate` adds the tests that deploy/gate.sh selects, with the same build. It fails unless the test of each planted
+// bug has passed.
+//
 // `make test-all` fails if a test belongs to no command. It uses the race detector, except for the fuzzing, the simulation,
 // the models, the long tables, and the sidecars of one nemesis, which so run the socket code that ships.
 //

@@ -25,8 +25,8 @@ var builds = map[string][]string{
 	"quick":    {"-tags", "failpoint"},
 }
 
-// oneBuildVariable is set by `make test`, which compiles the project once. The build "quick" then stands in for
-// "guarded" and "plain".
+// oneBuildVariable is set by `make test` and `make test-gate`, which compile the project once. The build "quick" then stands in for
+// "guarded" and "plain", and no build has the race detector.
 const oneBuildVariable = "FENCERIDER_TEST_ONE_BUILD"
 
 // run holds the folder with the binaries of this test run, and which of them are built.
@@ -112,6 +112,9 @@ func makeBinary(name, path string) error {
 	defer func() { _ = lock.Close() }()
 	kept := filepath.Join(cache, name)
 	args := append([]string{"build", "-o", kept, "-ldflags=-s -w", "-race=false"}, flags...)
+	if os.Getenv(oneBuildVariable) != "" {
+		args = append(args, "-race=false")
+	}
 	if os.Getenv("FENCERIDER_TEST_COVERDIR") != "" {
 		args = append(args, "-cover", "-coverpkg=github.com/starintel/fencerider/...")
 	}

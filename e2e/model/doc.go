@@ -1,5 +1,5 @@
 // Package model checks the protocol of package fence with the model checker spin, which tries every interleaving of
-// fence.pml. `make test-all` runs it, and so does `go test -v ./e2e/model` with spin and gcc installed.
+// fence.pml. `make test-gate` runs it, and so does `go test -v ./e2e/model` with spin and gcc installed.
 //
 // The model has one lock, two sidecars with one lease each, and up to three commits. Sidecars pause and die, leases
 // expire and are taken away, replies get lost, and the store fails over to a replica that lags.

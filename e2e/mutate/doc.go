@@ -7,7 +7,7 @@
 // or clears the environment needs `own_build: true`.
 //
 // `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
-// test exists.
+// test exists. `make test-gate` demands that this test has passed.
 //
 // `make mutants` tries bugs that nobody has chosen. A mutant changes one operator of a package that search_test.go
 // lists. The package's own tests must notice 90 % of the mutants that compile; of the larger packages, a sample of 200
