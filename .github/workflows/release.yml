@@ -14,6 +14,11 @@ jobs:
       contents: read
     uses: ./.github/workflows/ci.yml
 
+  night:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/night.yml
+
   build:
     permissions:
       contents: read
@@ -23,8 +28,9 @@ jobs:
       keep: dist
 
   registry:
-    needs: [ci, build]
-    runs-on: ubuntu-latest
+    needs: [ci, night, build]
+    # On Ubuntu 26.04, qemu-user-static is a virtual package, which apt does not install.
+    runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:
       packages: write

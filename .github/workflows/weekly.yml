@@ -1,4 +1,4 @@
-# The checks that take too long for every change, or whose result changes without a commit.
+# The checks that take too long for every night, or whose result changes without a commit.
 # The searches take their seed from the id of the run, so each week tries other cases. `make nemesis` draws its own.
 name: weekly
 
@@ -21,7 +21,6 @@ jobs:
           - vuln
           - nemesis
           - fuzz
-          - test-all SEED=${{ github.run_id }}
           - sim SEED=${{ github.run_id }}
           - compare SEED=${{ github.run_id }}
           - suggestions SEED=${{ github.run_id }}
