@@ -62,7 +62,7 @@ func (u unit) seconds(t *testing.T, name string) time.Duration {
 var confined = map[string]string{
 	"DynamicUser": "yes", "NoNewPrivileges": "yes", "ProtectSystem": "strict", "ProtectHome": "yes", "PrivateTmp": "yes", "PrivateDevices": "yes",
 	"CapabilityBoundingSet": "", "RestrictAddressFamilies": "AF_UNIX AF_INET AF_INET6", "RestrictNamespaces": "yes", "RestrictSUIDSGID": "yes",
-	"LockPersonality": "yes", "ProtectProc": "invisible", "SystemCallArchitectures": "native",
+	"LockPersonality": "yes", "ProtectProc": "invisible", "SystemCallArchitectures": "native", "SystemCallErrorNumber": "EPERM",
 }
 
 // secretEnd makes a name long enough for a pepper.
@@ -175,6 +175,7 @@ func TestSystemdQueueWorker(t *testing.T) {
 	u.has(t, "Service", map[string]string{
 		"IPAddressDeny": "any", "IPAddressAllow": "localhost", "User": "worker-%i", "InaccessiblePaths": "-/etc/fencerider",
 		"ExecStart": "/usr/local/bin/fencerider follow --restart --grace 5m -- $WORKER_COMMAND", "KillMode": "mixed",
+		"SuccessExitStatus": "143", "RestartForceExitStatus": "143",
 	})
 	u.has(t, "Install", map[string]string{"WantedBy": "fencerider@%i.service"})
 
