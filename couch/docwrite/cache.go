@@ -35,7 +35,7 @@ type Cache struct {
 
 // cacheKey has four forms. With user and database, the entry says that the user may use the database. With only the
 // user, the entry has the user's role. With all fields, the entry has the winner of a document. With only the
-// database, the entry says whether the database has one replica.
+// database, the entry has the layout of the database.
 type cacheKey struct {
 	user         [sha256.Size]byte
 	database, id string
@@ -44,10 +44,10 @@ type cacheKey struct {
 
 // cacheEntry is one result of CouchDB, with the boot time at which it expires.
 type cacheEntry struct {
-	writer     bool
-	oneReplica bool
-	winner     *Document
-	until      time.Duration
+	writer bool
+	layout layout
+	winner *Document
+	until  time.Duration
 }
 
 // NewCache returns an empty cache.

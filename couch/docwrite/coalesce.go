@@ -91,7 +91,7 @@ func (w *Writer) queryCoalesced(group []*winnerQuery) {
 	for i, q := range group {
 		ids[i] = q.ID
 	}
-	if !w.Client.HasOneReplica(ctx, w.Cache, first.Database, first.Login) {
+	if w.Client.layoutOf(ctx, w.Cache, first.Database, first.Login).nodes != 1 {
 		neverWritten, _ := w.Client.readByQuorum(ctx, w.Cache, first.Database, ids, "", first.Login)
 		for _, q := range group {
 			q.winner = neverWritten[q.ID]

@@ -115,7 +115,7 @@
 //	with rev or open_revs                         installation of the guard read this way, too.
 //	_all_docs with keys         a quorum          CouchDB reads each key as for a GET.
 //	PUT, _bulk_docs             a quorum, or 202  After 202 or 409 the leaves are read.
-//	_revs_diff                  one replica       Its list counts only if there is no other replica.
+//	_revs_diff                  one replica       Only on a single node: it omits an absent node's leaves.
 //	_bulk_get                   a quorum          It repairs no replica, and is not sent to a cluster.
 //	the worker's earlier read   a quorum, then    In a cluster it never replaces the read before a write.
 //	_all_docs with a range      one replica       relock and settlement read a listed document again.

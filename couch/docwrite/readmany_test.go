@@ -67,6 +67,30 @@ func TestSharedLookupInAClusterAsksAQuorum(t *testing.T) {
 	})
 }
 
+func TestDocumentsOfAnAbsentNodeAreNotTakenForMissing(t *testing.T) {
+	inScene(t, func(t *testing.T, s *scene) {
+		const noLeaves = `{"missing":["` + HighRev + `"]}`
+		s.before = func(call string, _ []byte) *http.Response {
+			switch call {
+			case "GET _shards":
+				return couchtest.Reply(http.StatusOK, json.RawMessage(`{"shards":{"0-7":["up"],"8-f":["down"]}}`))
+			case "POST _revs_diff":
+				return couchtest.Reply(http.StatusOK, json.RawMessage(`{"a":`+noLeaves+`,"b":`+noLeaves+`}`))
+			}
+			return couchtest.Error(http.StatusPreconditionFailed, "nodedown", "progress not possible")
+		}
+		group := []*winnerQuery{{Write: bobs("a", "", `{}`), ctx: t.Context()}, {Write: bobs("b", "", `{}`), ctx: t.Context()}}
+
+		found, err := s.writer.Client.FetchWinners(t.Context(), s.writer.Cache, "db", []string{"a", "b"}, "fence", login("bob"))
+		s.writer.queryCoalesced(group)
+
+		require.NoError(t, err, "the documents may be on the other node")
+		assert.Empty(t, found, "each document is read by itself")
+		assert.Nil(t, group[0].winner)
+		assert.True(t, s.writer.Client.HasOneReplica(t.Context(), s.writer.Cache, "db", login("bob")), "no replica can lag")
+	})
+}
+
 func TestSystemDatabaseOfAClusterIsReadOneByOne(t *testing.T) {
 	inScene(t, func(t *testing.T, s *scene) {
 		s.asCluster(nil)

@@ -72,8 +72,8 @@
   test: TestWinnerQueriesAreSharedWithinALogin
 - rule: a bulk in a cluster is read with the repair of replicas
   file: couch/docwrite/readmany.go
-  from: 'return replicas == 1'
-  to: 'return replicas >= 1'
+  from: 'l.nodes != 1'
+  to: 'l.nodes == 0'
   package: couch
   test: TestBulkGetsTheSameVerdictsFromEitherRead
 - rule: a bulk is not checked against one of several leaves
@@ -102,7 +102,7 @@
   test: TestLaggingReplicaGetsNoWriteOfAnOldRevision
 - rule: a shared lookup in a cluster asks a quorum
   file: couch/docwrite/coalesce.go
-  from: '!w.Client.HasOneReplica(ctx, w.Cache, first.Database, first.Login)'
+  from: 'w.Client.layoutOf(ctx, w.Cache, first.Database, first.Login).nodes != 1'
   to: 'false'
   package: couch/docwrite
   test: TestSharedLookupInAClusterAsksAQuorum
@@ -118,3 +118,9 @@
   to: 'true'
   package: couch/registry
   test: TestCeilingsOfAClusterComeFromAQuorum
+- rule: a document on an unreachable node does not count as missing
+  file: couch/docwrite/readmany.go
+  from: 'len(slices.Compact(slices.Sorted(slices.Values(all))))'
+  to: 'min(len(all), l.replicas)'
+  package: couch/docwrite
+  test: TestDocumentsOfAnAbsentNodeAreNotTakenForMissing
