@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -79,6 +80,36 @@ func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	job.Headers[fence.HeaderOrigin] = "copied from the job"
 	event := c.send(amqp091.Publishing{Headers: job.Headers, Body: []byte(`{"key":"event"}`)})
 	assert.NotContains(t, event.Headers, fence.HeaderOrigin, "an event is a new result")
+}
+
+// passOn sends a job's body to another queue, under a new id.
+func (c *consumer) passOn(m amqp091.Publishing) amqp091.Publishing {
+	c.T.Helper()
+	job := c.take(m)
+	m = c.send(amqp091.Publishing{MessageId: leaseclient.NewID("event"), Body: job.Body})
+	require.NoError(c.T, job.Ack(false))
+	return m
+}
+
+func TestResultsThatArePassedOnKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	p := newPipeline(t)
+	storer := p.storer()
+	indexer := p.consume(p.startWith(strings.Replace(storerPolicy, "storer", "indexer", 1)), "-results")
+	ofA, ofB := p.scan("a", "old", "event", "retry"), p.scan("b", "new", "event", "retry")
+
+	first, second := storer.passOn(ofA["event"]), storer.passOn(ofB["event"])
+	assert.Equal(t, "stored, superseded", indexer.store(second, first), "the events of two senders")
+	assert.Equal(t, "superseded", indexer.store(indexer.passOn(first)), "the indexer's delayed retry")
+	assert.Equal(t, "new", p.value("event"))
+
+	first, second = storer.passOn(ofA["retry"]), storer.passOn(ofB["retry"])
+	assert.Equal(t, "stored, stored", storer.store(second, first), "delayed retries have no order of their own")
+
+	old, later := p.twoScans("swapped")
+	first, second = storer.passOn(later["swapped"]), storer.passOn(old["swapped"])
+	assert.Equal(t, "stored, stored, stored, superseded", indexer.store(second, first, first, second), "one sender's order comes first")
+	assert.Equal(t, "new", p.value("swapped"))
 }
 
 func TestNewResultWithTheBodyOfAJobIsNoRetry(t *testing.T) {

@@ -25,6 +25,8 @@ type JobOrigin struct {
 	Origin
 	// CommitID identifies the message that was first published, in all its copies and deliveries.
 	CommitID string `json:"commit_id,omitempty"`
+	// RetryLock is set in a message that may be a delayed retry, or be passed on. It is a retry for a job of this lock.
+	RetryLock string `json:"retry_lock_key,omitempty"`
 	// Gap is set if the message has a stamp, and the job has no origin.
 	Gap OriginGap `json:"-"`
 }
@@ -38,6 +40,7 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 		return nil
 	}
 	text := func(name string) string { return header(name).Text }
+	token, _ := strconv.ParseUint(text(HeaderToken), 10, 64) // checked refuses the value that comes with an error
 	var o JobOrigin
 	switch carried := text(HeaderOrigin); {
 	case !d.Alone || !d.WithJob:
@@ -45,17 +48,21 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 		o.Gap = GapRule
 	case carried != "":
 		_ = json.Unmarshal([]byte(carried), &o) // a value that cannot be read is no origin
+		if own := d.Identity.LockKey(); o.RetryLock != "" && o.RetryLock != own && text(HeaderLockKey) != own {
+			o.ViaLock, o.ViaToken = text(HeaderLockKey), token
+		}
 	case text(HeaderToken) == "":
 	case text(HeaderLockKey) == "":
 		o.Gap = GapShortStamp
 	case text(HeaderLockKey) == d.Identity.LockKey():
 		o.Gap = GapOwnLock
 	default:
-		token, _ := strconv.ParseUint(text(HeaderToken), 10, 64) // checked refuses the value that comes with an error
-		o.Origin = Origin{text(HeaderLockKey), token, text(HeaderLeaseID), text(HeaderExecution), text(HeaderTrace)}
+		o.Origin = Origin{LockKey: text(HeaderLockKey), Token: token}
+		o.LeaseID, o.ExecutionID, o.TraceID = text(HeaderLeaseID), text(HeaderExecution), text(HeaderTrace)
 		o.CommitID = text(HeaderCommitID)
 	}
-	o.Origin, o.CommitID = o.checked(), validID(o.CommitID)
+	o.ViaLock, o.ViaToken = o.via().LockKey, o.via().Token
+	o.Origin, o.CommitID, o.RetryLock = o.checked(), validID(o.CommitID), ""
 	return &o
 }
 

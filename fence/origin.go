@@ -17,7 +17,12 @@ type Origin struct {
 	LeaseID     string `json:"lease_id,omitempty"`
 	ExecutionID string `json:"execution_id,omitempty"`
 	TraceID     string `json:"trace_id,omitempty"`
+	// ViaLock and ViaToken are the stamp of the last worker that has passed the message on under another id.
+	ViaLock  string `json:"via_lock_key,omitempty"`
+	ViaToken uint64 `json:"via_fencing_token,omitempty"`
 }
+
+func (o Origin) via() Origin { return Origin{LockKey: o.ViaLock, Token: o.ViaToken}.checked() }
 
 // checked returns the origin, or none if its lock key or its token is invalid. Invalid ids are left out.
 func (o Origin) checked() Origin {
@@ -45,6 +50,7 @@ func originsOf(all []Origin) Origins {
 	var kept []Origin
 	for _, o := range all {
 		o = o.checked()
+		o.ViaLock, o.ViaToken = "", 0
 		listed := slices.ContainsFunc(kept, func(k Origin) bool { return k.LockKey == o.LockKey })
 		if o.Token == 0 || listed || len(kept) == MaxOrigins {
 			continue
@@ -69,9 +75,15 @@ func (s Origins) All() (all []Origin) {
 	return all
 }
 
-// Supersedes reports whether the list has a higher token of an origin's lock.
+// Supersedes reports whether the list has a higher token of an origin's lock, or of the lock that it has come by. The
+// second lock does not apply to a later result of the last stored sender, since results can be passed on out of order.
 func (s Origins) Supersedes(o Origin) bool {
-	return slices.ContainsFunc(s.All(), func(stored Origin) bool { return stored.LockKey == o.LockKey && stored.Token > o.Token })
+	all := s.All()
+	hasLater := func(o Origin) bool {
+		return slices.ContainsFunc(all, func(stored Origin) bool { return stored.LockKey == o.LockKey && stored.Token > o.Token })
+	}
+	followsLast := len(all) > 0 && all[0].LockKey == o.LockKey && all[0].Token < o.Token
+	return hasLater(o) || !followsLast && hasLater(o.via())
 }
 
 // Superseded returns the refusal of a write under a lease, whose origin the document supersedes.
@@ -87,7 +99,7 @@ func (s Origins) With(o Origin) Origins {
 	if o.Token == 0 {
 		return s
 	}
-	return originsOf(append([]Origin{o}, s.All()...))
+	return originsOf(append([]Origin{o, o.via()}, s.All()...))
 }
 
 // MarshalJSON implements [json.Marshaler].

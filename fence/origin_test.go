@@ -106,3 +106,26 @@ couch: {rules: [{database: results, identity: {target_id: own}, origin: ordered}
 	assert.Equal(t, &JobOrigin{Gap: GapRule}, read(p, policy.Decision{WithJob: true}, stamp))
 	assert.Equal(t, &JobOrigin{Gap: GapRule}, read(p, policy.Decision{Alone: true}, stamp))
 }
+
+func TestOnlyAJobThatWasPassedOnHasASecondLock(t *testing.T) {
+	p, err := policy.Parse([]byte(`version: 2
+rabbit: {acks: [{queue: results, key: id}]}
+couch: {rules: [{database: results, key: id, origin: ordered}]}`), policy.ParseOptions{})
+	require.NoError(t, err)
+	d := policy.Decision{Alone: true, WithJob: true}
+	own, other, sender := d.Identity.LockKey(), lockNumber(2), Origin{LockKey: lockNumber(1), Token: 5}
+	read := func(retryLock, stampLock string) JobOrigin {
+		carried := JobOrigin{Origin: sender, RetryLock: retryLock}
+		h := map[string]string{HeaderOrigin: carried.ForCopy(), HeaderLockKey: stampLock, HeaderToken: "9"}
+		return *OriginOfJob(p, d, func(name string) policy.Value { return policy.Value{Kind: policy.Text, Text: h[name]} })
+	}
+
+	passedOn := read(other, other)
+
+	assert.Equal(t, JobOrigin{Origin: Origin{LockKey: sender.LockKey, Token: 5, ViaLock: other, ViaToken: 9}}, passedOn)
+	assert.Equal(t, []Origin{sender, {LockKey: other, Token: 9}}, Origins{}.With(passedOn.Origin).All(), "what older sidecars read")
+	assert.Equal(t, JobOrigin{Origin: sender}, read(own, other), "a delayed retry")
+	assert.Equal(t, JobOrigin{Origin: sender}, read(other, own), "a stamp of the job's own lock")
+	assert.Equal(t, JobOrigin{Origin: sender}, read(other, ""), "a short stamp")
+	assert.Equal(t, JobOrigin{Origin: sender}, read(other, "damaged"))
+}

@@ -35,15 +35,18 @@ func (o *Observer) Order(database, id string, used leaseclient.Ref, origin fence
 	if origin.Token == 0 {
 		return nil
 	}
-	key := maphash.Comparable(o.seed, [3]string{database, id, origin.LockKey})
+	key := maphash.Comparable(o.seed, [2]string{database, id})
+	origin.LeaseID, origin.ExecutionID, origin.TraceID = "", "", "" // saves memory
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.origins[key] > origin.Token {
+	if o.origins[key].Supersedes(origin) {
 		return fence.Superseded(used)
 	}
-	if len(o.origins) >= maxStamps {
-		clear(o.origins)
+	if o.originLocks >= maxStamps {
+		o.origins, o.originLocks = map[uint64]fence.Origins{}, 0
 	}
-	o.origins[key] = origin.Token
+	before := o.origins[key]
+	o.origins[key] = before.With(origin)
+	o.originLocks += len(o.origins[key].All()) - len(before.All())
 	return nil
 }

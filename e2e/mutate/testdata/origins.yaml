@@ -114,7 +114,7 @@
   test: TestOnlyRunsOfOneMessageCountAsSuperseded
 - rule: observe mode foretells a superseded result
   file: fence/observe/origin.go
-  from: 'o.origins[key] = origin.Token'
+  from: 'o.origins[key] = before.With(origin)'
   to: ''
   package: e2e
   test: TestObserveModeForetellsSupersededResults
@@ -130,3 +130,21 @@
   to: ''
   package: e2e
   test: TestNewResultWithTheBodyOfAJobIsNoRetry
+- rule: results that a worker passes on keep that worker's order
+  file: fence/jobs/runs/find.go
+  from: 'origin.RetryLock = of.Ref.Identity.LockKey()'
+  to: ''
+  package: e2e
+  test: TestResultsThatArePassedOnKeepTheirOrder
+- rule: the order of one sender comes before that of a worker that passes its results on
+  file: fence/origin.go
+  from: 'all[0].Token < o.Token'
+  to: 'false'
+  package: e2e
+  test: TestResultsThatArePassedOnKeepTheirOrder
+- rule: a delayed retry has not been passed on
+  file: fence/joborigin.go
+  from: ' && o.RetryLock != own'
+  to: ''
+  package: fence
+  test: TestOnlyAJobThatWasPassedOnHasASecondLock
