@@ -207,6 +207,26 @@ install_basics() {
   install "${want[@]}"
 }
 
+# unpack_guest puts Debian's kernel and systemd into .cache/guest, once, for the virtual machine of e2e/systemd. They
+# are not installed, since that would change how this machine boots.
+unpack_guest() {
+  local guest=$cache/guest
+  mkdir -p "$cache"
+  (
+    flock 9
+    [ ! -e "$guest/.complete" ] || exit 0
+    say "unpacking Debian's kernel and systemd in $guest"
+    rm -rf "$guest" && mkdir -p "$guest/apt/partial" && cd "$guest/apt" || exit 1
+    # The machine's own package lists may be outdated, and only root can renew them.
+    apt=(-qq -o "Dir::State::Lists=$PWD" -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)")
+    apt-get "${apt[@]}" update >&2 || exit 1
+    kernel=$(apt-cache "${apt[@]}" depends "linux-image-cloud-$(dpkg --print-architecture)" | grep -om1 'linux-image-[0-9][^ ]*')
+    apt-get "${apt[@]}" download "$kernel" systemd libsystemd-shared >&2 || exit 1
+    for package in *.deb; do dpkg-deb -x "$package" "$guest" || exit 1; done
+    rm -r "$guest/apt" && touch "$guest/.complete"
+  ) 9>"$guest.lock" || die "Debian's kernel and systemd could not be unpacked"
+}
+
 # install_tools installs what only tests and benchmarks need: tools that check results, clients that
 # run through a sidecar, and proxies to compare the sidecar with.
 install_tools() {
@@ -238,5 +258,12 @@ install_tools() {
   php -r "require 'PhpAmqpLib/autoload.php'; new AMQPConnection();" >/dev/null 2>&1 || want+=(php-cli php-amqplib php-amqp)
   [ -e /usr/share/php/Symfony/Component/Messenger/Bridge/Amqp/autoload.php ] ||
     want+=(php-xml php-symfony-{framework-bundle,console,messenger,amqp-messenger,serializer,property-access})
+  case $(uname -m) in
+    x86_64) missing qemu-system-x86_64 && want+=(qemu-system-x86) ;;
+    aarch64) missing qemu-system-aarch64 && want+=(qemu-system-arm) ;;
+  esac
+  # This library brings the other libraries that systemd needs, and no program.
+  compgen -G '/usr/lib/*/systemd/libsystemd-shared-*.so' >/dev/null || want+=(libsystemd-shared)
   install "${want[@]}"
+  unpack_guest
 }
