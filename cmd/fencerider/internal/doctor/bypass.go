@@ -23,7 +23,7 @@ func bypass(ctx context.Context, o Options) []Finding {
 // bypassCouchDB checks which databases the worker may read, since their members may also write, and whether these have a
 // guard.
 func bypassCouchDB(ctx context.Context, o Options) []Finding {
-	const at = "going round: couchdb"
+	const at, lendLogin = "going round: couchdb", "FENCERIDER_COUCH_LOGIN=sidecar and other credentials"
 	if o.WorkerCouchDB.URL == nil {
 		return []Finding{bad(at, NotChecked, "what a worker's own credentials may do at CouchDB itself",
 			"fencerider doctor --worker-couchdb-url @FILE, which has http://USER:PASSWORD@couchdb:5984, or no user where workers have none")}
@@ -42,26 +42,23 @@ func bypassCouchDB(ctx context.Context, o Options) []Finding {
 	for _, db := range o.Databases {
 		status, err := askDatabase(ctx, o.WorkerCouchDB, db)
 		where := at + ": " + db
-		switch {
+		switch g, guardErr := o.Guard.Status(ctx, db); {
 		case err != nil:
 			out = append(out, unreached(where))
-			continue
 		case status == http.StatusUnauthorized || status == http.StatusForbidden:
 			out = append(out, good(where, "the credentials do not get in"))
-			continue
 		case status == http.StatusNotFound:
 			out = append(out, bad(where, NotChecked, "the database is not there at that address", "look at the address, or create the database"))
-			continue
 		case status != http.StatusOK:
 			out = append(out, bad(where, NotChecked, orStatus(nil, status), ""))
-			continue
-		}
-		if g, err := o.Guard.Status(ctx, db); err == nil && g.State == couch.GuardCurrent {
+		case guardErr != nil || g.State != couch.GuardCurrent:
+			out = append(out, bad(where, Failed, "the credentials get in, and no guard refuses their writes",
+				installGuard(db, o.Policy.GuardNeeds(db), g.Options)+"; or "+lendLogin))
+		case g.Options.Adopt:
+			out = append(out, bad(where, Warning, "the credentials get in, and the guard protects only documents that have a stamp", lendLogin))
+		default:
 			out = append(out, good(where, "the credentials get in, and the guard refuses what has no stamp"))
-			continue
 		}
-		out = append(out, bad(where, Failed, "the credentials get in, and no guard refuses their writes",
-			installGuard(db)+"; or FENCERIDER_COUCH_LOGIN=sidecar and other credentials"))
 	}
 	if status != http.StatusOK {
 		// An administrator can remove the guard, and CouchDB refuses a locked account only for some minutes.
