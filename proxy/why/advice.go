@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/starintel/fencerider/fence/jobs"
 )
 
 // advise returns the steps that would unblock a lock, the most urgent one first.
@@ -29,7 +31,7 @@ func (e *Explainer) advise(l Lock) []Advice {
 		if e.UnderDev {
 			a = Advice{Text: "The worker of " + p.Who.String() + " may still run a lost job. dev restarts it when another job waits for that."}
 		}
-		if !p.Other && !slices.Contains(out, a) {
+		if !p.Other && !strings.HasPrefix(p.Detail, jobs.LostWithNames) && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}

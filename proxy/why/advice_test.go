@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/jobs"
 )
 
 func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
@@ -17,6 +19,7 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		"dead holder":      {Lock{Holder: &Holder{Lease: own, Unrenewed: true}}, ";"},
 		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []Party{{Who: other.Who}}}, ";"},
 		"lost jobs":        {Lock{Lost: []Party{{}, {}}, Waiting: []Party{{}}}, "fencerider begin;"},
+		"with a library":   {Lock{Lost: []Party{{Detail: jobs.LostWithNames}}}, ""},
 		"free and awaited": {Lock{Waiting: []Party{{}}}, "fencerider status;"},
 		"write on its way": {Lock{Unfinished: Writes{1, []Write{{}}}}, ""},
 		"overdue write":    {Lock{Unfinished: Writes{1, []Write{{Overdue: true}}}}, "fencerider doctor;"},

@@ -53,7 +53,7 @@ func (s Server) explainDial(err error) (Problem, bool) {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, os.ErrNotExist):
 		return Problem{
 			"nothing listens at its address, so it does not answer",
-			"start " + s.Protocol.product + ", or correct the host and port in " + s.Setting,
+			"start " + s.Protocol.product + " and wait until it is up, or correct the host and port in " + s.Setting,
 		}, true
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
 		return Problem{"this process cannot open another connection", "raise its limit of open files (ulimit -n)"}, true

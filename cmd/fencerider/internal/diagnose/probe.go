@@ -42,7 +42,7 @@ func (s Server) probe(ctx context.Context) Problem {
 	case speaksTLS, reply == "":
 		return Problem{
 			"it accepts connections, but does not answer as " + own + " does",
-			"check the port in " + s.Setting + ", and whether " + own + " is frozen, overloaded or behind a proxy that cannot reach it",
+			"check the port in " + s.Setting + ", and whether " + own + " is starting, frozen, overloaded or behind a proxy that cannot reach it",
 		}
 	case found != s.Protocol:
 		return Problem{describe(found) + " listens at its port", "correct the port in " + s.Setting}

@@ -14,16 +14,16 @@ var storeProblems = []struct {
 }{
 	{leaseclient.ErrNotMade, Problem{
 		"the namespace is not made",
-		"for a new deployment run `fencerider init`, once for all sidecars; if the store has lost the namespace, run `fencerider recover`",
+		"the store has no data of the namespace: after a loss, run `fencerider recover --reason data-loss`; only for a new deployment run `fencerider init`",
 	}},
-	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard of the namespace, and its targets are refused", "run `fencerider recover`"}},
+	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard, and its targets are refused", "run `fencerider recover --reason data-loss`"}},
 	{leaseclient.ErrUnproved, Problem{
 		"no job starts and no write is accepted: the lease store has restarted or failed over, and FENCERIDER_REGISTRY is off",
 		"run `fencerider recover --reason restart`; FENCERIDER_REGISTRY=trust-store needs no recovery",
 	}},
 	{leaseclient.ErrRegistryBehind, Problem{
 		leaseclient.ErrRegistryBehind.Error(),
-		"let the sidecar's user write the registry, so that the sidecar restores it; otherwise run `fencerider recover`",
+		"let the sidecar's user write the registry, so that the sidecar restores it; otherwise run `fencerider recover --reason data-loss`",
 	}},
 	{leaseclient.ErrStarIntelCluster, Problem{
 		"locks cannot be shared with StarIntel on a Valkey Cluster",

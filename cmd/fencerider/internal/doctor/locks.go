@@ -53,7 +53,8 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	}
 	for _, l := range logs {
 		if l.Damage != "" {
-			out = append(out, bad("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage, "run `fencerider recover`"))
+			out = append(out, bad("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage,
+				"run `fencerider recover --reason damage`"))
 			continue
 		}
 		if len(l.Entries) == 0 || l.Entries[0].NotAfter > now {

@@ -31,7 +31,7 @@ func shards(ctx context.Context, o Options) []Finding {
 		return []Finding{good(check, "all %d are open", all)}
 	}
 	found := fmt.Sprintf("%d of %d are not open, and their targets are refused: shard %d is %s", len(lost), all, lost[0].Shard, lost[0].State)
-	return []Finding{bad(check, Failed, found, "run `fencerider recover`")}
+	return []Finding{bad(check, Failed, found, "run `fencerider recover --reason data-loss`")}
 }
 
 // reservations checks that the registry has the reservations of the lease store. Other checks cover both servers.
@@ -43,7 +43,7 @@ func reservations(ctx context.Context, o Options) []Finding {
 	switch err := o.Store.CheckReservations(ctx); {
 	case errors.Is(err, leaseclient.ErrRegistryBehind):
 		return []Finding{bad(check, Failed, err.Error()+"; a restart of the lease store would close the namespace",
-			"a sidecar of this version writes them again within a minute, if it may write the registry; otherwise run `fencerider recover`")}
+			"a running sidecar writes them again within a minute, if it may write the registry; otherwise run `fencerider recover --reason data-loss`")}
 	case err != nil:
 		return nil
 	}

@@ -8,7 +8,7 @@ func lostJobs(_ context.Context, o Options) []Finding {
 		return nil
 	}
 	return []Finding{bad("lost jobs", NotChecked,
-		"whether somebody restarts the worker. Beside a plain `fencerider run`, later jobs wait for a lost job until its process has exited, "+
-			"at most for FENCERIDER_JOB_TIMEOUT; a lost job that runs longer can overwrite their results",
-		"run the worker under `fencerider exec` or `fencerider follow`, give it the probes, or set lost_job in the policy")}
+		"whether a library stops lost jobs, or somebody restarts the worker. With neither, later jobs wait for a lost job "+
+			"until its process has exited, at most for FENCERIDER_JOB_TIMEOUT; a lost job that runs longer can overwrite their results",
+		"nothing with a library; else run the worker under `fencerider exec` or `fencerider follow`, give it the probes, or set lost_job in the policy")}
 }

@@ -33,7 +33,7 @@ func localSidecar(ctx context.Context, o Options) []Finding {
 			out = append(out, bad("running sidecar: "+c.Name, Failed, "not ready: "+c.State, restart))
 		case !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name):
 			out = append(out, bad("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
-				"if this server passes the checks above, the sidecar has other settings or still uses a replaced server; its log has the cause"))
+				"if the server passes the checks above, it has just started, or the sidecar has other settings or a replaced server; see the sidecar's log"))
 		}
 	}
 	return out
