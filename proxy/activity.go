@@ -32,7 +32,7 @@ func (s *Sidecar) announce(ctx context.Context) {
 // activity lists the sidecar's leases, jobs and waits for its report.
 func (s *Sidecar) activity() roster.Activity {
 	held := s.leases.All()
-	a := roster.Activity{State: s.state(), Leases: len(held), LostResults: len(s.jobs.LostResults())}
+	a := roster.Activity{State: s.state(), Leases: len(held)}
 	tokens, inHand, awaited := map[string]uint64{}, map[string]bool{}, map[leaseclient.Identity]bool{}
 	for _, k := range held {
 		l := k.Lease()
@@ -70,6 +70,12 @@ func (s *Sidecar) activity() roster.Activity {
 	}
 	for _, b := range blockedLocks(s.opts.Gate, maxBlockedShown) {
 		a.Items = append(a.Items, roster.Item{Kind: roster.Blocked, Identity: b.Identity, AgeMS: b.WaitingMS, Detail: b.Cause})
+	}
+	for _, r := range s.jobs.LostResults() {
+		a.LostResults = max(a.LostResults, r.Number)
+		if age := max(0, time.Since(r.At).Milliseconds()); r.Lock.TargetID != "" {
+			a.Results = append(a.Results, roster.Item{Kind: roster.LostResult, Identity: r.Lock, AgeMS: age, Detail: r.Authors()})
+		}
 	}
 	return a
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"embed"
-	"fmt"
 	"html/template"
 	"math"
 	"net/http"
@@ -15,7 +14,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/jobs"
-	"github.com/starintel/fencerider/fence/jobs/alerts"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
@@ -85,6 +83,9 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.untoldReleases()
 	out.LostResults, out.Hints = s.jobs.LostResults(), s.jobs.Hints()
+	if len(out.LostResults) > 0 {
+		out.LostTotal = out.LostResults[0].Number
+	}
 	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
@@ -128,7 +129,7 @@ var pageFiles embed.FS
 // page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
-	"seconds": why.Span, "join": strings.Join, "resultsLost": resultsLost,
+	"seconds": why.Span, "join": strings.Join, "count": why.Count,
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
@@ -149,17 +150,6 @@ type pageView struct {
 	Answer pageAnswer
 	// Forbidden is set if the caller may not ask.
 	Forbidden bool
-}
-
-// resultsLost counts the lost results of a status, which keeps only the latest ones.
-func resultsLost(n int) string {
-	switch n {
-	case 1:
-		return "1 result lost"
-	case alerts.MaxLostResults:
-		return fmt.Sprintf("at least %d results lost", n)
-	}
-	return fmt.Sprintf("%d results lost", n)
 }
 
 // servePage serves the status page. Everybody who reaches the admin listener may read the page. It has targets and leases of this
@@ -189,8 +179,8 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	case othersWait:
 		v.Word, v.Tone = "ready, others wait", "warn"
 	}
-	if n := len(v.LostResults); n > 0 {
-		v.Word, v.Tone = v.Word+", "+resultsLost(n), "bad"
+	if n := v.LostTotal; n > 0 {
+		v.Word, v.Tone = v.Word+", "+why.Count(n, "result lost", "results lost"), "bad"
 	}
 	if n := len(v.Leases); n > maxPageLeases {
 		v.Leases, v.More = v.Leases[:maxPageLeases], n-maxPageLeases

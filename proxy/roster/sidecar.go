@@ -30,8 +30,10 @@ type Activity struct {
 	Items   []Item `json:"items,omitempty"`
 	// Omitted counts the youngest items, for which the report has no room.
 	Omitted int `json:"omitted,omitempty"`
-	// LostResults counts the lost results in the sidecar's status. Sidecars up to v0.11.0 report none.
+	// LostResults counts the lost results since the start. v0.12.0 counts up to 20, and earlier versions report none.
 	LostResults int `json:"lost_results,omitempty"`
+	// Results has the latest lost results. Among Items, an older reader would take them for leases.
+	Results []Item `json:"latest_lost_results,omitempty"`
 }
 
 // Kind is the relation between a sidecar and a lock.
@@ -46,6 +48,8 @@ const (
 	Held Kind = "held"
 	// Blocked is a lock whose new writes wait for earlier ones.
 	Blocked Kind = "blocked"
+	// LostResult is a refused write. The detail names the jobs that may have made it.
+	LostResult Kind = "lost_result"
 )
 
 // Item is a job, a lease or a wait of a sidecar.
@@ -99,6 +103,9 @@ func decode(r leaseclient.Report) (Sidecar, bool) {
 	for i := range s.Items {
 		item := &s.Items[i]
 		item.AgeMS, item.LeftMS = item.AgeMS+s.SeenMS, max(0, item.LeftMS-s.SeenMS)
+	}
+	for i := range s.Results {
+		s.Results[i].AgeMS += s.SeenMS
 	}
 	return s, true
 }

@@ -44,6 +44,9 @@ func (e *Explainer) advise(l Lock) []Advice {
 	case len(l.Waiting) > 0 && len(out) == 0:
 		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
 	}
+	if len(l.LostResults) > 0 {
+		out = append(out, Advice{"For a lost result, remove the cause, and send the job again. Its sidecar names the cause:", "fencerider status"})
+	}
 	return out
 }
 

@@ -35,6 +35,7 @@ type Lock struct {
 	// Waiting has the jobs and requests that wait, Lost the jobs that may still run, and Blocked the sidecars whose writes wait.
 	Waiting     []Party `json:"waiting,omitempty"`
 	Lost        []Party `json:"lost_jobs,omitempty"`
+	LostResults []Party `json:"lost_results,omitempty"`
 	Blocked     []Party `json:"blocked,omitempty"`
 	Unfinished  Writes  `json:"unfinished"`
 	Quarantined Writes  `json:"quarantined"`

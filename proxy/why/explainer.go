@@ -67,6 +67,7 @@ func (e *Explainer) Sidecars(ctx context.Context) (roster.List, error) {
 	list.Others = all - len(list.Sidecars)
 	for i := range list.Sidecars {
 		s := &list.Sidecars[i]
+		s.Results = slices.DeleteFunc(s.Results, func(i roster.Item) bool { return !e.inScope(i.Identity) })
 		s.Items = slices.DeleteFunc(s.Items, func(i roster.Item) bool { return !e.inScope(i.Identity) || i.Principal != "" && !e.owns(i.Principal) })
 	}
 	return list, err
@@ -102,8 +103,14 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		return Answer{}, err
 	}
 	in.sidecars, in.answer.Notes = list.Sidecars, gaps(list)
-	if slices.ContainsFunc(list.Sidecars, func(s roster.Sidecar) bool { return s.Omitted > 0 }) {
-		in.note(noteOmitted)
+	for i, s := range in.sidecars {
+		in.sidecars[i].Items = slices.Concat(s.Items, s.Results)
+		if s.Omitted > 0 {
+			in.note(noteOmitted)
+		}
+		if s.LostResults > len(s.Results) && e.owns(s.Principal) {
+			in.note("A sidecar has lost more results than it reports. `fencerider sidecars` names it, and its log has each as \"a result is lost\".")
+		}
 	}
 	if q.Document {
 		err = in.document(ctx, q.Text)
@@ -133,7 +140,7 @@ func (in *inquiry) addLocks(ctx context.Context, ids []leaseclient.Identity) {
 		ids = ids[:maxLocks]
 	}
 	for _, id := range ids {
-		if l := in.lock(ctx, id); !l.quiet() || len(l.Last) > 0 {
+		if l := in.lock(ctx, id); !l.quiet() || len(l.Last)+len(l.LostResults) > 0 {
 			in.answer.Locks = append(in.answer.Locks, l)
 		}
 	}

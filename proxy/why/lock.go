@@ -56,6 +56,8 @@ func (in *inquiry) addItem(l *Lock, s roster.Sidecar, item roster.Item) {
 		l.Waiting = append(l.Waiting, p)
 	case roster.Lost:
 		l.Lost = append(l.Lost, p)
+	case roster.LostResult:
+		l.LostResults = append(l.LostResults, p)
 	case roster.Blocked:
 		l.Blocked = append(l.Blocked, p)
 	case roster.InHand, roster.Held:

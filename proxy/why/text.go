@@ -23,8 +23,8 @@ func Span(ms int64) string {
 	return d.String()
 }
 
-// count formats a number with its noun.
-func count(n int, one, many string) string {
+// Count formats a number with its noun.
+func Count(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
@@ -144,6 +144,7 @@ func (t table) lock(l Lock) {
 			t.row("  in hand", "a job from the queue "+label(h.Queue, h.Job))
 		}
 	}
+	t.parties("lost results", l.LostResults)
 	t.parties("waiting", l.Waiting)
 	t.parties("lost jobs", l.Lost)
 	t.parties("blocked writes", l.Blocked)
@@ -183,7 +184,7 @@ func (t table) parties(title string, parties []Party) {
 			if p.Job != (roster.Job{}) {
 				detail += label("; oldest job", p.Job)
 			}
-			detail = count(p.Jobs, "job", "jobs") + " from " + p.Queue + ": " + detail
+			detail = Count(p.Jobs, "job", "jobs") + " from " + p.Queue + ": " + detail
 		}
 		t.row("  "+p.String(), "for "+Span(p.AgeMS), detail)
 	}
@@ -206,7 +207,7 @@ const (
 
 // othersLeftOut says how many sidecars of other owners a list lacks.
 func othersLeftOut(l roster.List) string {
-	return count(l.Others, "sidecar of another owner is", "sidecars of other owners are") + " left out"
+	return Count(l.Others, "sidecar of another owner is", "sidecars of other owners are") + " left out"
 }
 
 // gaps returns notes about the sidecars that a list may lack.
@@ -215,7 +216,7 @@ func gaps(l roster.List) []string {
 	case l.Incomplete:
 		return []string{noteIncomplete}
 	case l.Silent > 0:
-		return []string{count(l.Silent, "further process is", "further processes are") +
+		return []string{Count(l.Silent, "further process is", "further processes are") +
 			" connected without a report. Sidecars of earlier versions and programs that use the Go package write none."}
 	}
 	return nil
@@ -231,7 +232,7 @@ func PrintSidecars(w io.Writer, l roster.List) error {
 	}
 	for _, s := range l.Sidecars {
 		if s.LostResults > 0 {
-			s.State += ", has lost results"
+			s.State += ", has lost results: " + strconv.Itoa(s.LostResults)
 		}
 		t.row(s.Host, strconv.Itoa(s.PID), s.Principal, s.Version, cmp.Or(s.Policy, "-"), Span(s.UpMS), Span(s.SeenMS)+" ago",
 			strconv.Itoa(s.Leases), strconv.Itoa(s.Waiting), s.State)

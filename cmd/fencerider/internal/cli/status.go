@@ -78,6 +78,9 @@ func statusSummary(v control.Status) string {
 	case !v.Ready:
 		word = "not ready"
 	}
+	if n := max(v.LostTotal, len(v.LostResults)); n > 0 { // an older sidecar sends no total
+		word += fmt.Sprintf("; results lost: %d", n)
+	}
 	if n := len(v.Blocked); n > 0 {
 		word += fmt.Sprintf("; locks: %d blocked", n)
 	}
@@ -175,10 +178,13 @@ func tablesTo(out io.Writer) func(title string, n int, row func(w io.Writer, i i
 // showTrouble prints the parts of a status about refused writes, ended leases and missing protection.
 func showTrouble(out io.Writer, v control.Status) {
 	table := tablesTo(out)
-	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", min(len(v.LostResults), 10), func(w io.Writer, i int) {
+	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", len(v.LostResults), func(w io.Writer, i int) {
 		r := v.LostResults[i]
 		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, r.Authors(), r.Cause)
 	})
+	if more := v.LostTotal - len(v.LostResults); more > 0 {
+		printf(out, "  and %d earlier ones; the log has each as \"a result is lost\"\n", more)
+	}
 	table("alerts about the order of results", len(v.OriginAlerts), func(w io.Writer, i int) {
 		a := v.OriginAlerts[i]
 		printf(w, "  %s\t%s\t%s\t%s\t%s\n", a.At.Format(time.RFC3339), a.Kind, a.TargetID, a.Queue, a.Detail)
