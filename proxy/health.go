@@ -55,6 +55,9 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 					}
 				}
 				out[i] = control.Check{Name: c.Name, State: word, Err: err}
+				if c.Remedy != nil && !s.opts.Observe {
+					out[i].Remedy = c.Remedy(err)
+				}
 			} else if err := c.Login.refusal(ctx); err != nil {
 				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: control.LoginRefused, Err: err}
 			} else {

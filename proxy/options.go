@@ -73,6 +73,8 @@ type Check struct {
 	Login *Login
 	// Explain, if set, returns the cause of a failure and its remedy for the log. It may contact the server.
 	Explain func(ctx context.Context, err error) (cause, remedy string)
+	// Remedy, if set, returns the remedy for the status, without a call to the server.
+	Remedy func(err error) string
 }
 
 // Options are the finished parts of a sidecar. The caller closes them after [Sidecar.Run].

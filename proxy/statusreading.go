@@ -67,7 +67,7 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 			readers.Go(func() {
 				var err error
 				if o.fleet, err = e.Fleet(ctx); err != nil {
-					o.fleet.Notes = []string{"The lease store does not answer, so the other sidecars are unknown."}
+					o.fleet.Notes = []string{"The lease store does not answer or is closed, so the other sidecars are unknown."}
 				}
 			})
 		}

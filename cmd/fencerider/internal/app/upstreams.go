@@ -98,6 +98,7 @@ func (p *Parts) Restamper(gate fence.Gate) (*couch.Restamper, error) {
 func (p *Parts) checks(u *Upstreams) []proxy.Check {
 	servers := p.Servers()
 	out := []proxy.Check{{Name: "lease_store", Probe: u.store.Ready, Explain: explainerOf(servers.Store)}}
+	out[0].Remedy = func(err error) string { return servers.Store.Recognize(err).Remedy }
 	if u.store.Registry != nil {
 		out = append(out, proxy.Check{Name: "registry", Probe: u.store.registryReady, Explain: explainerOf(servers.Registry)})
 	}

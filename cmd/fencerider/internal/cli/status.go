@@ -111,6 +111,9 @@ func showStatus(out io.Writer, v control.Status) {
 			mark = "-"
 		}
 		printf(w, "  %s %s\t%s\n", mark, c.Name, c.State)
+		if c.Remedy != "" {
+			printf(w, "\t-> %s\n", c.Remedy)
+		}
 	})
 	if m, mib := v.Memory, float64(1<<20); m.Limit > 0 {
 		printf(out, "\nmemory budget %.0f MiB: writes hold %.1f, jobs %.1f; %d writes wait\n",

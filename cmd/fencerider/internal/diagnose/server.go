@@ -47,6 +47,14 @@ type Server struct {
 
 // Explain returns the problem behind an error of the server. It takes up to [probeTime].
 func (s Server) Explain(ctx context.Context, err error) Problem {
+	if p := s.Recognize(err); p.Cause != "" {
+		return p
+	}
+	return s.probe(ctx)
+}
+
+// Recognize is [Server.Explain] without a call to the server. The result is zero if the error alone does not show the problem.
+func (s Server) Recognize(err error) Problem {
 	if errors.Is(err, proxy.ErrLoginRefused) {
 		return s.WrongLogin()
 	}
@@ -61,7 +69,7 @@ func (s Server) Explain(ctx context.Context, err error) Problem {
 			"`fencerider recover --dry-run` says whether it has lost data; also read the log of a sidecar",
 		}
 	}
-	return s.probe(ctx)
+	return Problem{}
 }
 
 // WrongLogin is the problem of a server that refuses the sidecar's credentials.
