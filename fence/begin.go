@@ -254,6 +254,7 @@ func (c *Coordinator) accept(req leaseclient.BeginRequest, begun *leaseclient.Be
 			AcceptedAt: b.AcceptedAt, NotAfter: b.NotAfter, ExpiresAt: b.ExpiresAt,
 		}, c.opts.Clock, begun.Sent+bound, b.Prior)
 		out[i].ref, out[i].attempt, out[i].receipt, out[i].begun = ref, req.Attempt, b.Receipt, begun.Sent
+		out[i].answered = c.opts.Clock.Boot()
 		if b.Prior == "" {
 			open++
 		}

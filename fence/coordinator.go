@@ -53,6 +53,8 @@ type Events struct {
 	// Ended is called for every commit that is passed to End, with the time since
 	// its Begin was sent.
 	Ended func(kind leaseclient.Kind, outcome leaseclient.Outcome, took time.Duration)
+	// Published is called for every confirmed message, with the time since the store has accepted it.
+	Published func(took time.Duration)
 	// Settled is called for every commit that settlement has finished: another
 	// writer's, or an abandoned one.
 	Settled func(e leaseclient.Entry, mode leaseclient.ClaimMode, outcome leaseclient.Outcome)
@@ -209,6 +211,9 @@ func (c *Coordinator) End(a *Accepted, outcome leaseclient.Outcome) {
 	} else {
 		c.completions.add(a.lockKey, v, last)
 		c.addOpen(-1)
+	}
+	if c.opts.Events.Published != nil && a.Commit.Kind == leaseclient.KindPublish && outcome == leaseclient.OutcomeConfirmed {
+		c.opts.Events.Published(c.opts.Clock.Boot() - a.answered)
 	}
 	if c.opts.Events.Ended != nil {
 		c.opts.Events.Ended(a.Commit.Kind, outcome, c.opts.Clock.Boot()-a.begun)

@@ -64,3 +64,27 @@ func TestSettlementThatSucceedsReportsItsCommitsAndNoFailure(t *testing.T) {
 		assert.Equal(t, 2, rounds, "rounds of the sweeper in 11 s")
 	})
 }
+
+// lateAnswers is a commit log whose replies to Begin take a while.
+type lateAnswers struct{ *tap }
+
+func (l lateAnswers) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+	defer advance(300 * time.Millisecond)
+	return l.tap.Begin(ctx, r)
+}
+
+func TestSlowStoreDoesNotCountAsTheTimeOfAPublish(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		log := new(tap).attach(t)
+		var got []time.Duration
+		events := Events{Published: func(took time.Duration) { got = append(got, took) }}
+		c, _ := runs(t, Options{Log: lateAnswers{log}, Clock: log.options.Clock, SweepInterval: -1, Events: events})
+		as := begin(t, c, log.lease(1), "c1", "c2")
+
+		advance(time.Millisecond)
+		c.End(as[0], leaseclient.OutcomeConfirmed)
+		c.End(as[1], leaseclient.OutcomeRefused)
+
+		assert.Equal(t, []time.Duration{time.Millisecond}, got)
+	})
+}

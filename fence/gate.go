@@ -57,9 +57,9 @@ type Accepted struct {
 	prior leaseclient.Outcome
 	// cutoff is the boot time from which the effect must not be sent.
 	cutoff time.Duration
-	// begun is the boot time at which the commit's Begin was sent.
-	begun time.Duration
-	clock leaseclient.Clock
+	// begun is the boot time at which the commit's Begin was sent, and answered that of its reply.
+	begun, answered time.Duration
+	clock           leaseclient.Clock
 	// lockKey names the entry's log, ref its lease, and attempt the request
 	// that created it. receipt is the store's receipt for the entry. It is
 	// empty if a copy of the Begin may still be in flight.

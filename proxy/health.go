@@ -38,7 +38,12 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 	for i, c := range s.opts.Checks {
 		wg.Go(func() {
 			out[i] = control.Check{Name: c.Name, OK: true, State: "ok"}
-			if err := c.Probe(ctx); err != nil {
+			start := time.Now()
+			err := c.Probe(ctx)
+			if err == nil && (c.Name == "couchdb" || c.Name == "rabbitmq") { // the other clients measure each call of a probe
+				s.opts.Metrics.Calls.Add(c.Name, time.Since(start))
+			}
+			if err != nil {
 				e := leaseclient.AsError(err)
 				word := string(e.Code)
 				if cause := certs.Cause(err); cause != "" {

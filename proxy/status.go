@@ -78,6 +78,7 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 		})
 	}
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
+	out.CallTimes = s.opts.Metrics.Calls.lastMinute()
 	out.Waiting = cmp.Or(longestWait(out), s.jobs.Awaited())
 	out.NoConsumerMS = s.noConsumer.shown().Milliseconds()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)

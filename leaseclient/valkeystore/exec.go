@@ -22,6 +22,9 @@ import (
 // grant a lease twice. On a dedicated connection a redirection is an error, and
 // nothing has run.
 func (s *Store) exec(ctx context.Context, c call, client valkey.Client, keys, args []string) (*reply, error) {
+	if s.opts.OnCall != nil {
+		defer func(start time.Time) { s.opts.OnCall(time.Since(start)) }(time.Now())
+	}
 	c.script = s.form(c)
 	durable := c.durable && !s.opts.AllowVolatile
 	if !durable && client.Mode() != valkey.ClientModeCluster {

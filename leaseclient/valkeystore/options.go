@@ -91,6 +91,8 @@ type Options struct {
 	// replaced. Only the client that first records the change is told, and only for one of the
 	// affected shards. The receiver should then run [Store.Prove]. The function must not block.
 	OnHistoryChange func(shard int)
+	// OnCall, if set, gets the duration of each script, including its wait for the disk. It must not block.
+	OnCall func(took time.Duration)
 	// OnTurned is the former name of OnHistoryChange.
 	//
 	// Deprecated: use OnHistoryChange.

@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -114,6 +116,11 @@ func showStatus(out io.Writer, v control.Status) {
 		if c.Remedy != "" {
 			printf(w, "\t-> %s\n", c.Remedy)
 		}
+	})
+	servers := slices.Sorted(maps.Keys(v.CallTimes))
+	table("calls in the last minute", len(servers), func(w io.Writer, i int) {
+		c := v.CallTimes[servers[i]]
+		printf(w, "  %s\tmean %.1f ms\tslowest %.1f ms\tof %d\n", servers[i], c.MeanMS, c.SlowestMS, c.Count)
 	})
 	if m, mib := v.Memory, float64(1<<20); m.Limit > 0 {
 		printf(out, "\nmemory budget %.0f MiB: writes hold %.1f, jobs %.1f; %d writes wait\n",

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// losesResults runs one job without a lease for each key, all at once. Each job has its write refused, and is acknowledged.
+func losesResults(w *harness.World, keys ...string) *harness.Sidecar {
+	w.T.Helper()
+	w.WithJobs("when: {header.task: tasks.ship}")
+	s := w.Start("plain")
+	s.Ready()
+	_, jobs := taker(s, w.Queue+"-jobs", len(keys))
+	var last amqp091.Delivery
+	for range keys {
+		require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.refund"}}))
+		last = awaitJob(w, jobs)
+	}
+
+	for _, key := range keys {
+		require.Equal(w.T, http.StatusForbidden, sendThrough(s, http.MethodPut, "/"+key, `{"target":"`+key+`"}`).Code)
+	}
+	require.NoError(w.T, last.Ack(true))
+	return s
+}
+
+func TestLostResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	var orders []string
+	for n := range 30 {
+		orders = append(orders, fmt.Sprint("order-", n+1))
+	}
+
+	s := losesResults(w, orders...)
+
+	prints(s, "status", ", ready; results lost: 30", "order-11 ", "and 10 earlier ones")
+	code, text := s.Ask("status", "--json")
+	assert.Zero(t, code, "the exit code")
+	assert.Contains(t, text, `"lost_results_total":30`)
+	pageThatSays(t, s, "ready, 30 results lost</span></h1>")
+
+	neighbour := w.Start("plain")
+	prints(neighbour, "sidecars", "has lost results: 30")
+	prints(neighbour, "why order-30", "lost results "+process(s), "tasks.refund", "one of 30 jobs", "send the job again")
+	prints(neighbour, "why order-1", "no earlier lease was found", "has lost more results than it reports")
+
+	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger")
+	assert.NotContains(t, prints(stranger, "why order-30", "lost results another owner"), "tasks.refund")
+
+	elsewhere := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
+	assert.NotContains(t, prints(elsewhere, "sidecars --json", "lost_results"), "order-30")
+	prints(elsewhere, "why order-30", "no earlier lease was found")
+}
+
+func TestStatusOfAnEmptiedStoreNamesTheCommandThatMendsIt(t *testing.T) {
+	t.Parallel()
+	own := harness.NewStore(t)
+	w := own.World()
+	s := w.Start("plain")
+	s.Ready()
+	s.Acquired(`{"target_id":"x"}`)
+
+	own.Do("FLUSHALL")
+	code, text := s.Ask("status")
+
+	assert.Equal(t, 3, code)
+	advice := regexp.MustCompile("`fencerider (recover[^`]*)`").FindStringSubmatch(text)
+	require.NotNil(t, advice, text)
+	pageThatSays(t, s, advice[0])
+
+	out, err := w.Command(nil, strings.Fields(advice[1])...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	assert.NotContains(t, prints(s, "status", ", ready"), advice[0])
+}
+
+func TestStatusShowsASlowStore(t *testing.T) {
+	t.Parallel()
+	const delay = 100 * time.Millisecond
+	w := harness.NewWorld(t)
+	link := leasetest.NewLink(t, w.Valkey.Host)
+	store := *w.Valkey
+	store.Host = link.Addr()
+	s := w.Start("plain", "FENCERIDER_VALKEY_URL="+store.String())
+	s.Ready()
+
+	link.Slow(1<<20, delay)
+	_, text := s.Ask("status", "--json")
+
+	var status struct {
+		Calls map[string]struct {
+			SlowestMS float64 `json:"slowest_ms"`
+		} `json:"call_times"`
+	}
+	require.NoError(t, json.NewDecoder(strings.NewReader(text)).Decode(&status))
+	require.GreaterOrEqual(t, status.Calls["lease_store"].SlowestMS, float64(delay.Milliseconds()))
+	prints(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
+	pageThatSays(t, s, "Calls in the last minute")
+}

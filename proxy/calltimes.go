@@ -1,0 +1,50 @@
+package proxy
+
+import (
+	"sync"
+	"time"
+
+	"github.com/starintel/fencerider/proxy/control"
+)
+
+// The times of calls are kept for a minute, in slots that expire one by one.
+const callSlots, callSlotTime = 6, 10 * time.Second
+
+// CallTimes measures the latest calls to each server. The zero value is ready, and safe for concurrent use.
+type CallTimes struct {
+	mu     sync.Mutex
+	starts [callSlots]time.Time // the newest first
+	slots  [callSlots]map[string]control.Calls
+}
+
+// Add records a call that has ended. server is the name of its readiness check.
+func (c *CallTimes) Add(server string, took time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.starts[0]) >= callSlotTime {
+		copy(c.slots[1:], c.slots[:])
+		copy(c.starts[1:], c.starts[:])
+		c.starts[0], c.slots[0] = time.Now(), map[string]control.Calls{}
+	}
+	all, ms := c.slots[0], float64(took.Microseconds())/1000
+	all[server] = together(all[server], control.Calls{Count: 1, MeanMS: ms, SlowestMS: ms})
+}
+
+func (c *CallTimes) lastMinute() map[string]control.Calls {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	all := map[string]control.Calls{}
+	for i, slot := range c.slots {
+		for server, calls := range slot {
+			if time.Since(c.starts[i]) < callSlots*callSlotTime {
+				all[server] = together(all[server], calls)
+			}
+		}
+	}
+	return all
+}
+
+func together(a, b control.Calls) control.Calls {
+	n, total := a.Count+b.Count, a.MeanMS*float64(a.Count)+b.MeanMS*float64(b.Count)
+	return control.Calls{Count: n, MeanMS: total / float64(n), SlowestMS: max(a.SlowestMS, b.SlowestMS)}
+}
