@@ -80,15 +80,14 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	harness.MustWrite(t, phone, `<iframe width="390" srcdoc="`+html.EscapeString(page().Body)+`" onload="const d = this.contentDocument;
 		const wide = [...d.querySelectorAll('html, section')].filter(e => e.scrollWidth > e.clientWidth);
 		document.body.innerHTML = d.documentElement.innerHTML + wide.length + ' parts are too wide'"></iframe>`)
-	dom, err := exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", "file://"+phone).Output()
-	require.NoError(t, err, "chromium")
+	dom := inBrowser(t, "file://"+phone)
 	for _, want := range []string{"<title>ready", "target-1", leases["target-1"], "lease_lost", "revoked", leases["target-2"], "lease_store", "<progress", "held for", "0 parts are too wide"} {
-		if !strings.Contains(string(dom), want) {
+		if !strings.Contains(dom, want) {
 			t.Errorf("the page shows no %q:\n%s", want, dom)
 		}
 	}
 	for _, no := range []string{"<script", "src=", "ZgotmplZ"} {
-		if strings.Contains(string(dom), no) {
+		if strings.Contains(dom, no) {
 			t.Errorf("the page has %q", no)
 		}
 	}

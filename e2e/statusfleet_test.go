@@ -24,6 +24,7 @@ import (
 // inBrowser returns the document that a browser builds from an address.
 func inBrowser(t *testing.T, address string, flags ...string) string {
 	t.Helper()
+	flags = append(flags, "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync")
 	flags = append(flags, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--user-data-dir="+t.TempDir(), "--dump-dom", address)
 	dom, err := exec.Command("chromium", flags...).Output()
 	require.NoError(t, err, "chromium")

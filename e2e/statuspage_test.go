@@ -1,10 +1,13 @@
 package e2e
 
 import (
+	"fmt"
 	"html"
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -77,4 +80,33 @@ func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
 
 	run("tasks.ship")
 	pageThatSays(t, s, kind+"tasks.ship")
+}
+
+func TestStatusPageWrapsOnlyLongKeys(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := losesResults(w, strings.Repeat("long", 50))
+	taker(s, w.Queue+"-jobs", 2)
+	job := amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.ship", "target": "mug"}, MessageId: "9b2e07d4-4f1c-88a0-c81d-5a369b2e07d4"}
+	for range 3 {
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+	}
+	pageThatSays(t, s, "an earlier job of mug is running")
+	page := pageFor(t, s, "localhost", "?paused").Body
+
+	// Each frame counts its short keys of more than one line, and what would have to be scrolled sideways.
+	const frame = `<iframe width="%d" srcdoc="%s" onload="const all = s => [...this.contentDocument.querySelectorAll(s)];
+		const wrapped = all('strong').filter(e => e.textContent == 'mug' && e.offsetHeight > 30);
+		const wide = all('html, section').filter(e => e.scrollWidth > e.clientWidth);
+		document.body.append(this.width + ' px: ' + wrapped.length + ' wrapped, ' + wide.length + ' wide;')"></iframe>`
+	var frames string
+	var want []string
+	for _, width := range []int{390, 800, 1100} {
+		frames += fmt.Sprintf(frame, width, html.EscapeString(page))
+		want = append(want, fmt.Sprintf("%d px: 0 wrapped, 0 wide", width))
+	}
+	file := filepath.Join(t.TempDir(), "frames.html")
+	harness.MustWrite(t, file, frames)
+
+	assert.ElementsMatch(t, want, regexp.MustCompile(`\d+ px: [^;]*`).FindAllString(inBrowser(t, "file://"+file), -1))
 }
