@@ -89,12 +89,12 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 // addOwnChecks returns the checks of the servers with those of the sidecar itself, and whether all of them pass.
 func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) {
 	out := slices.Clone(servers)
-	serversWork := !slices.ContainsFunc(servers, func(c control.Check) bool { return !c.OK })
+	fails := func(c control.Check) bool { return !c.OK }
 	if s.fixed != nil {
 		state, ok := s.fixed.State()
 		// A store that is reachable again may have ended the lease, as a recovery does. Only the next renewal
 		// shows that.
-		if ok && serversWork && s.fixed.Unconfirmed() {
+		if ok && !slices.ContainsFunc(servers, fails) && s.fixed.Unconfirmed() {
 			state, ok = "waits for the lease store to confirm it", false
 		}
 		out = append(out, control.Check{Name: "lease", OK: ok, State: state})
@@ -116,10 +116,7 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 		}
 		out = append(out, control.Check{Name: "protection", OK: true, State: notProtected})
 	}
-	ready := true
-	for _, r := range out {
-		ready = ready && r.OK
-	}
+	ready := !slices.ContainsFunc(out, fails)
 	if ready {
 		s.wasReady.Store(true)
 	}

@@ -183,12 +183,8 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	if n := v.LostTotal; n > 0 {
 		v.Word, v.Tone = v.Word+", "+why.Count(n, "result lost", "results lost"), "bad"
 	}
-	if n := len(v.Leases); n > maxPageLeases {
-		v.Leases, v.More = v.Leases[:maxPageLeases], n-maxPageLeases
-	}
-	if n := len(v.Jobs); n > maxPageLeases {
-		v.Jobs, v.MoreJobs = v.Jobs[:maxPageLeases], n-maxPageLeases
-	}
+	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
+	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
 	v.Lost, v.Released = s.opts.Recent.ends()
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]

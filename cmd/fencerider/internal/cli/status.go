@@ -42,25 +42,21 @@ func statusCommand(environ []string) *cobra.Command {
 					return plain("read the sidecar's answer", err)
 				}
 				out := cmd.OutOrStdout()
-				switch {
-				case asJSON:
+				if asJSON {
 					fmt.Fprintf(jsonText{out}, "%s\n", raw)
-				default:
+				} else {
 					if watch && terminal(out) {
 						fmt.Fprint(out, "\x1b[H\x1b[2J")
 					}
 					showStatus(out, v)
 				}
-				if !watch {
-					if !v.Ready {
-						return plain("report a healthy sidecar", &leaseclient.Error{
-							Code: leaseclient.CodeUnavailable, Op: "status",
-							Detail: "The sidecar is not ready; `fencerider doctor` says what to do",
-						})
-					}
-					return nil
+				if !watch && !v.Ready {
+					return plain("report a healthy sidecar", &leaseclient.Error{
+						Code: leaseclient.CodeUnavailable, Op: "status",
+						Detail: "The sidecar is not ready; `fencerider doctor` says what to do",
+					})
 				}
-				if !retry.Sleep(cmd.Context(), watchEvery) {
+				if !watch || !retry.Sleep(cmd.Context(), watchEvery) {
 					return nil
 				}
 			}
