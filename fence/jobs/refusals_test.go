@@ -74,7 +74,7 @@ func TestWritesOfOneJobForOneKeyAreOneLostResult(t *testing.T) {
 	misspelt, err := policy.Parse([]byte("{version: 2, rabbit: {acks: [{queue: jobs, key: orderid}]}}"), policy.ParseOptions{})
 	require.NoError(t, err)
 	start := func(s *scripted, order string) func(finished bool) {
-		texts := func() map[string]string { return map[string]string{"body.order_id": order} }
+		texts := func() (map[string]string, bool) { return map[string]string{"body.order_id": order}, false }
 		delivery := policy.Delivery{Queue: "jobs"}
 		_, lack := misspelt.ResolveAck(delivery)
 		return s.table.AddUnleased(jobs.UnleasedJob{Keyless: misspelt.KeylessOf(delivery, lack, texts)})
