@@ -145,7 +145,7 @@ func TestNamedKeyAlsoCountsAsAKeywordArgument(t *testing.T) {
 	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No job has the key "ordr_id"`)
 }
 
-const namedTasks = `task ship;parameters order_id;job [["%"],{}];write db r% {"order_id":"%"};ack;` +
+const namedTasks = `task ship;parameters order_id;job [["%"],{}];ack;` +
 	`task invoice;parameters user,order_id;job [["u%","i%"],{}];ack;task mail;parameters to;job [["m%"],{}];ack`
 
 func TestKeyIsFoundByTheNameOfItsParameter(t *testing.T) {
@@ -156,18 +156,31 @@ func TestKeyIsFoundByTheNameOfItsParameter(t *testing.T) {
 		assert.Equal(t, target, targetOfTask(t, text, "ship", `[],{"order_id":7}`), text)
 		assert.Equal(t, target, targetOfTask(t, text, "invoice", `[3,7],{}`, "user", "order_id"), text)
 		assert.Empty(t, targetOfTask(t, text, "mail", `[7],{}`, "to"), text)
-		assert.Contains(t, text, "4 writes are fenced")
 		assert.Contains(t, text, `"mail" in queue "jobs": no lease`)
 	}
 }
 
-func TestParameterOfAnotherNameLeavesTheKeyToOtherTasks(t *testing.T) {
-	const bill = `;task bill;parameters number;job [["b%"],{}];write db b% {"order_id":"b%"};ack`
+func TestKnownPositionServesCallsThatWereNotObserved(t *testing.T) {
+	const named, unnamed = `task ship;parameters order_id;job [["%"],{}];`, `task ship;job [["%"],{}];`
+	const writes = `write db r% {"order_id":"%"};ack;`
+	for script, keys := range map[string][]string{
+		named + writes:                    {"order_id"},
+		named + writes + unnamed + writes: {"order_id"},
+		named + "ack":                     {"order_id", "body.0.0"},
+	} {
+		text := suggested(t, lines(script), 4, keys...)
 
-	text := suggested(t, lines(namedTasks+bill), 4, "order_id")
+		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{}`), text)
+		assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[7],{}`, "number"), text)
+		assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[],{"order_id":7}`), text)
+	}
+}
 
-	assert.Equal(t, "7", targetOfTask(t, text, "bill", `[],{"number":7}`), text)
-	assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[1,2,7],{}`, "a", "b", "order_id"), text)
+func TestWritesShowAKeyInATuple(t *testing.T) {
+	text := suggested(t, lines(`task ship;job [[["%",3]],{}];write db r% {"order_id":"%"};ack`), 4, "order_id")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[[7,3]],{}`), text)
+	assert.Contains(t, text, "4 writes are fenced")
 }
 
 func TestProducerWithoutNamesKeepsItsLeaseBesideOneWithNames(t *testing.T) {
@@ -181,7 +194,7 @@ func TestProducerWithoutNamesKeepsItsLeaseBesideOneWithNames(t *testing.T) {
 func TestNoItemOfAChunkAndNoAddressIsOfferedAsAKey(t *testing.T) {
 	const others = `;task celery.starmap;job [[],{"it":[["c%"]]}];write db c% {"order_id":"c%"};ack;` +
 		`task notify;job [[{"ann@%.example.org":"n%"}],{}];write db n% {"order_id":"n%"};ack;` +
-		`task ship_all;job [[["a%"]],{}];write db a% {"order_id":"a%"};ack`
+		`task ship_all;job [[["a%","z%"]],{}];write db a% {"order_id":"a%"};write db z% {"order_id":"z%"};ack`
 
 	text := suggested(t, lines(namedTasks+others), 4, "order_id")
 

@@ -36,7 +36,7 @@ func (r *reading) of(j *traffic.Job) (string, traffic.Value) {
 
 func (r *reading) key() string { return strings.TrimPrefix(r.parameter, keywordArguments) }
 
-// place is where a job has a key of the user. named is [traffic.Job.Named] of the source, unless the user has given a position.
+// place is where a job has a key of the user. named is [traffic.Job.Named] of the source, unless a key or a write shows the position.
 type place struct{ source, thing, named string }
 
 // misreads reports whether a rule would give a job another target than its key.
@@ -92,7 +92,7 @@ func (e evidence) keyed(keys []key) target {
 					return target{unclear: fmt.Sprintf("the key %q can be %s or %s", k.name, source, rival)}
 				}
 				own := place{found[j], k.thing, found[j]}
-				if !k.names(own.source) || k.names(j.Named(own.source)) {
+				if e.links[own.source] == nil && !slices.ContainsFunc(keys, func(k key) bool { return k.names(own.source) }) {
 					own.named = j.Named(own.source)
 				}
 				places[j], keyOf[j], used = own, k, append(used, k)
@@ -106,8 +106,7 @@ func (e evidence) keyed(keys []key) target {
 	t.keys, t.byName = used, map[string]*reading{}
 	for _, k := range keys {
 		for _, j := range e.jobs {
-			underOtherName := k == keyOf[j] && places[j].named != places[j].source && !k.names(places[j].named)
-			if k.isForKindOf(j) || underOtherName {
+			if k.isForKindOf(j) {
 				t.separate(j, k.scope)
 			}
 		}
@@ -256,8 +255,7 @@ func (e evidence) byValue(k key) map[*traffic.Job]string {
 		var most []traffic.Value
 		for _, source := range j.Fields.Names() {
 			switch values := seen[column{j.Kind, source}]; {
-			case len(values) == 0, len(values) == 1 && values[0].Small():
-			case j.Celery && policy.IsOneOfMany(source, true), len(values) == 1 && !policy.IsPlain(source):
+			case len(values) == 0, len(values) == 1 && (values[0].Small() || !policy.IsPlain(source)):
 			case len(values) > len(most):
 				places[j], most = source, values
 			case len(values) == len(most) && (values[0].Small() || j.Fields[source] != j.Fields[places[j]]):
