@@ -29,15 +29,16 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 }
 
 // changedComponents names the components in which the locks of two rules for jobs differ. a is a rule of p.
-// A key that p has advised is that of jobs which had no lock.
+// A key that p has advised is that of jobs which had no lock, unless it replaces a key that jobs have.
 func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil
 	}
+	replaces := p.proven.of(a.at).Load() && b.kind.covers(a.kind)
 	for i, name := range componentNames {
 		before, after := a.identity[i], b.identity[i]
 		advised := i == targetIndex && after.templates[0].uses(func(s source) bool { return p.advisedSources.of(s.raw).Load() })
-		if !advised && !reflect.DeepEqual(before, after) && !after.respells(before) {
+		if (replaces || !advised) && !reflect.DeepEqual(before, after) && !after.respells(before) {
 			names = append(names, name)
 		}
 	}

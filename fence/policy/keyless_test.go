@@ -66,6 +66,8 @@ func TestAdvisedRuleFindsTheKeyAndDrawsNoWarning(t *testing.T) {
 		"a field body":        {body: `{"body":{"s3Key":"x"}}`},
 		"a field headers":     {body: `{"headers":{"x-order-id":"x"}}`},
 		"JSON in a string":    {body: `{"Message":"{\"id\":\"x\"}"}`},
+		"digits in a name":    {body: `{"b2b_ref":{"iso3166":"x"}}`},
+		"MongoDB's id":        {body: `{"_id":{"$oid":"x"}}`},
 		"a plain text":        {body: `x`},
 	} {
 		before := shopPolicy(t, "")
@@ -135,4 +137,22 @@ func TestAdvisedRuleDoesNotHideTheRuleOfItsTask(t *testing.T) {
 	advice := job.adviceUnder(shopPolicy(t, misspelt), "x")
 
 	assert.Equal(t, "x", job.keyUnder(withAdvisedRule(t, advice, misspelt)))
+}
+
+func TestAdvisedKeyInPlaceOfOneThatJobsHaveChangesTheirLocks(t *testing.T) {
+	before := shopPolicy(t, "")
+	replaced, err := policy.Parse([]byte("{version: 2, rabbit: {acks: [{queue: jobs, key: number}]}}"), policy.ParseOptions{})
+	require.NoError(t, err)
+
+	advice := call{body: `{"number":"x"}`}.adviceUnder(before, "x")
+	assert.Empty(t, replaced.ChangedLocks(before), "while no job has had a lock")
+
+	require.Equal(t, "y", call{body: `{"order_id":"y","number":"z"}`}.keyUnder(before))
+	assert.Len(t, replaced.ChangedLocks(before), 1)
+	assert.Empty(t, withAdvisedRule(t, advice).ChangedLocks(before))
+}
+
+func TestUsersTaskMayBeNamedLikeOneOfCelery(t *testing.T) {
+	assert.True(t, call{task: "celery.chord_unlock"}.delivery().OfCelery())
+	assert.False(t, call{task: "celery.ship"}.delivery().OfCelery())
 }
