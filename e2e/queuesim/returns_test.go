@@ -15,7 +15,7 @@ const (
 	lendReturns = 5
 	// stayReturns are those of a backlog that stays, and those at the job's turn.
 	stayReturns = 5 + 2
-	// safeLimit is the lowest delivery limit that loses no job beside long-lived consumers.
+	// safeLimit is the lowest delivery limit that loses no job beside long-lived consumers, if no job waits for longestWait.
 	safeLimit   = 8
 	longestWait = 15 * time.Minute
 )

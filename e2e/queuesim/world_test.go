@@ -20,6 +20,8 @@ const (
 	wholeTime = 30 * time.Minute
 	// longerHold is the time of the longer holder's job. The wild time begins after it.
 	longerHold = 5 * time.Minute
+	// hoursHold is the time of the job under holder=hours. The whole time begins after it.
+	hoursHold = 150 * time.Minute
 	// A short outage ends within the write timeout, and a long one outlasts every lease.
 	shortOutage = 3 * time.Second
 	longOutage  = 45 * time.Second
@@ -96,6 +98,8 @@ func (w *world) sendJobs() {
 		send(1, "jobs-of-holder", "hot", time.Minute)
 	case "longer":
 		send(1, "jobs-of-holder", "hot", longerHold)
+	case "hours":
+		send(1, "jobs-of-holder", "hot", hoursHold)
 	case "often":
 		send(6, "jobs-of-holder", "hot", 10*time.Second)
 	}
@@ -130,6 +134,9 @@ func (w *world) startWorker(name, queue string, habit plan) *worker {
 	k := &worker{w: w, name: name, queue: queue, habit: habit, timeLimit: jobTimeout}
 	if habit["mishap"] == "overruns" || habit["mishap"] == "hangs" {
 		k.timeLimit = shortLimit
+	}
+	if name == "holder" && w.plan["holder"] == "hours" {
+		k.timeLimit += hoursHold
 	}
 	w.locked(func() { w.workers = append(w.workers, k) })
 	w.working.Go(k.run)
@@ -192,13 +199,17 @@ func (w *world) tame() bool {
 
 // watch returns when all jobs are done, or at the first fault.
 func (w *world) watch() {
+	allowed := wholeTime
+	if w.plan["holder"] == "hours" {
+		allowed += hoursHold
+	}
 	for done := false; !done && sleep(time.Second, w.over); {
 		w.locked(func() {
 			w.noteWaiters()
 			w.checkIdle()
 			w.checkRestarts()
-			if time.Since(w.start) > wholeTime {
-				w.blame(idleWorker, nil, "jobs are left after %s", wholeTime)
+			if time.Since(w.start) > allowed {
+				w.blame(idleWorker, nil, "jobs are left after %s", allowed)
 				done = true
 				return
 			}

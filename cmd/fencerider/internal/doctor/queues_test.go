@@ -98,6 +98,15 @@ func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
 	}
 }
 
+func TestDeliveryLimitIsAlsoGivenAsAWait(t *testing.T) {
+	for _, exchange := range []string{"", "dlx"} {
+		q := queue{Policy: queuePolicy{Limit: new(8), DeadLetter: exchange}}
+
+		require.Contains(t, jobQueue("jobs", q, 4, 2, unaskedReturns).Found, "about 120 minutes")
+		require.NotContains(t, jobQueue("jobs", q, 4, 3, unaskedReturns).Found, "minutes", "4.3 does not count these returns")
+	}
+}
+
 func TestAdviceOnDeliveryLimitsKeepsTheOrder(t *testing.T) {
 	for name, c := range map[string]struct {
 		arguments      string
