@@ -78,27 +78,6 @@
 //
 // # Differences from CouchDB
 //
-// docs/errors.md lists the main ones, and the files diff_*_test.go test them. The details and the rare ones:
-//
-//   - A write with a revision to a missing document is a conflict. A PUT ignores the body's _id.
-//   - A _bulk_docs that extends a losing leaf deletes no leaf of that document.
-//   - Unknown methods and paths get 403, not 404 or 405. Virtual hosts are ignored.
-//   - Under acquire: on_write, the rows of a busy target in a _bulk_docs get lease_conflict, and the other rows are written.
-//   - stamp_on_reads: hide does not apply to multipart responses and HEAD.
-//   - A client that leaves before the response cancels its request. So does one that half-closes its connection (nc -N),
-//     unless it runs on the sidecar's machine, under Linux.
-//   - Responses from the sidecar itself lack Server, X-Couch-Request-ID and X-CouchDB-Body-Time.
-//   - COPY writes attachments again, which changes their revpos, and refuses an illegal destination id.
-//   - The winner that a write must extend is the one before the request, for every row of a _bulk_docs, or the one
-//     that the worker has read within 10 s, if the database has one replica.
-//   - In a partitioned database, a request with an illegal id and a second fault can be refused for either.
-//   - Under acquire: on_write, a _bulk_docs waits for other holders for one write timeout in total. Acquiring the
-//     free leases and writing each have that time again, and once more for every 1,000 targets.
-//   - A _bulk_docs reaches CouchDB in parts if it has more than 1,000 documents or 8 MiB, or if accepting it takes
-//     over half of the arrival bound. A malformed document then fails only the rows of its part.
-//   - A plus sign in a path costs one more request, which asks CouchDB whether it reads the sign as a space.
-//   - With the sidecar's login, only standard headers are forwarded if CouchDB may be using proxy authentication. A worker could
-//     otherwise pose as another user.
-//   - With the sidecar's login, a change of CouchDB's proxy authentication is noticed within 2 s. The policy reads
-//     all of a worker's headers, including those that are not forwarded.
+// docs/errors.md lists the main ones, and the files diff_*_test.go test them.
+// docs/known-limits.md#rare-differences-from-couchdb has the others.
 package couch

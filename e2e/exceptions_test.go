@@ -1,6 +1,6 @@
 package e2e
 
-// Each test here shows an exception that docs/guarantees.md names, and that e2e/model finds. If one fails because the
+// Each test here shows an exception that docs/known-limits.md names, and that e2e/model finds. If one fails because the
 // sidecar has become better, remove the exception in all three places.
 
 import (

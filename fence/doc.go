@@ -167,7 +167,7 @@
 //
 // # Limits
 //
-// docs/guarantees.md has the promises and the main limits, and e2e/model checks them. These are the corner cases:
+// docs/guarantees.md has the promises that e2e/model checks, and docs/known-limits.md their exceptions. Further details:
 //
 //   - A worker is told of its lease after 15 s at the latest, with a warning, even if earlier writes are unfinished.
 //     Its own writes then wait. A program that acquires over TCP gets its response at once, and the sidecar that adopts the

@@ -52,7 +52,7 @@ func TestComposeFile(t *testing.T) {
 	t.Run("the worker stops a job whose lease is taken away as printed", func(t *testing.T) {
 		t.Parallel()
 		p := newProject(t, r)
-		steps, variables := stepsToTakeALease(t), map[string]string{}
+		steps, variables := printed(t, "Take a lease away"), map[string]string{}
 		require.Len(t, steps, 7)
 		variables["pepper"] = strings.TrimSpace(harness.Must(t, exec.Command("sh", "-ec", steps[0]+"; echo $pepper")))
 		sidecar := p.startSidecar("sidecar-a")

@@ -13,18 +13,7 @@ import (
 const page = "docs/containers.md"
 
 // printed returns the command lines below a heading of the page.
-func printed(t testing.TB, heading string) []string {
-	t.Helper()
-	return printedIn(t, page, heading)
-}
-
-// stepsToTakeALease returns the command lines that create an API key, and take a lease away with it.
-func stepsToTakeALease(t testing.TB) []string {
-	t.Helper()
-	return append(printedIn(t, "docs/api-keys.md", "An API key for the compose file"), printed(t, "Take a lease away")...)
-}
-
-func printedIn(t testing.TB, page, heading string) (lines []string) {
+func printed(t testing.TB, heading string) (lines []string) {
 	t.Helper()
 	_, section, found := strings.Cut(read(t, page), "\n## "+heading+"\n")
 	require.True(t, found, "%s has no heading %q", page, heading)

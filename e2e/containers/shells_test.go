@@ -22,7 +22,7 @@ docker() {
   case "$*" in *' why '*) echo 'fencerider lease force-release --target order-8' ;; *) echo word ;; esac
 }
 `
-	commands := recorder + strings.Join(slices.Concat(printed(t, "Run the example"), stepsToTakeALease(t)), "\n")
+	commands := recorder + strings.Join(slices.Concat(printed(t, "Run the example"), printed(t, "Take a lease away")), "\n")
 
 	fromBash := harness.Must(t, exec.Command("bash", "-ec", commands))
 	fromZsh := harness.Must(t, exec.Command("zsh", "-fec", commands))

@@ -92,10 +92,11 @@ func TestReadmeListsEachOfFewPages(t *testing.T) {
 	require.NoError(t, err)
 	_, contents, _ := strings.Cut(files["README.md"], "\n## Manual\n")
 
-	assert.LessOrEqual(t, len(pages), 29)
+	assert.LessOrEqual(t, len(pages), 30)
 	for _, page := range pages {
 		assert.Contains(t, contents, "("+page+")")
 		assert.NotRegexp(t, `go doc \./`, files[page], "%s sends its reader to a tool that needs Go", page)
+		assert.NotContains(t, files[page], "doc.go)", "%s continues in the source", page)
 	}
 }
 

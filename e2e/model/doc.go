@@ -13,7 +13,7 @@
 //   - With every rule, the promises hold in each of several worlds.
 //   - Without any one rule, a promise breaks. The rule names its function or script, and the bug of e2e/mutate that
 //     removes it there.
-//   - Without any one exception, a promise breaks. The exception names its sentence of docs/guarantees.md, and a test
+//   - Without any one exception, a promise breaks. The exception names its sentence of docs/known-limits.md, and a test
 //     that shows it on real servers.
 //
 // When the protocol changes, change the model first. A test that fails prints the steps of its counterexample.

@@ -4,7 +4,7 @@
  * An atomic block is one script, one request to the registry, or one look at the clock with the send behind it.
  * A sidecar can pause between any two blocks, for any time. s is a sidecar and c a commit. A set of commits is a bit mask.
  *
- * WITHOUT_x removes a rule of the code. STRICT_x makes the judge deny an exception of docs/guarantees.md. */
+ * WITHOUT_x removes a rule of the code. STRICT_x makes the judge deny an exception of docs/known-limits.md. */
 
 #define SIDECARS 2
 #define NOBODY SIDECARS

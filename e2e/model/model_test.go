@@ -72,7 +72,7 @@ var rules = []struct {
 	{change{"WITHOUT_SECOND_REVOKE", revokedLeases, noStaleWrite}, "invalidateAgain", "a revocation is repeated when the registry has it"},
 }
 
-// exceptions are the counterexamples that remain. Each has words of its sentence in docs/guarantees.md, and its test on
+// exceptions are the counterexamples that remain. Each has words of its sentence in docs/known-limits.md, and its test on
 // real servers.
 var exceptions = []struct {
 	change
@@ -162,9 +162,9 @@ func TestEachRuleHasItsCodeAndItsPlantedBug(t *testing.T) {
 }
 
 func TestEachExceptionHasItsSentenceAndItsTest(t *testing.T) {
-	page := strings.Join(strings.Fields(read(t, "docs/guarantees.md")), " ")
+	page := strings.Join(strings.Fields(read(t, "docs/known-limits.md")), " ")
 	for _, e := range exceptions {
-		assert.Equal(t, 1, strings.Count(page, e.sentence), "docs/guarantees.md must say %q", e.sentence)
+		assert.Equal(t, 1, strings.Count(page, e.sentence), "docs/known-limits.md must say %q", e.sentence)
 		folder, test, _ := strings.Cut(e.test, ".")
 		assert.Equal(t, 1, strings.Count(read(t, folder+"/*_test.go"), "func "+test+"("), e.test)
 	}

@@ -25,7 +25,7 @@
 //   - After the last fault every lock takes a write within 40 s, and the quarantine holds only writes with a
 //     documented cause.
 //
-// The checks excuse three exceptions of docs/guarantees.md. A late copy of a message needs an earlier one with its commit id.
+// The checks excuse three exceptions of docs/known-limits.md. A late copy of a message needs an earlier one with its commit id.
 // A late first copy needs a loss that has put this very commit back into the log, and a worker that got no confirmation.
 // A repeated token must be unused, and needs a running store that has lost keys.
 //

@@ -185,7 +185,7 @@ func TestRevokedLeaseStaysOverForAHolderWhoseRenewalWasRejected(t *testing.T) {
 	assert.NoError(t, holder.write(t, active))
 }
 
-// This is an exception of docs/guarantees.md.
+// This is an exception of docs/known-limits.md.
 func TestTrustedStoreRevivesALeaseForAHolderThatHasMissedItsEnd(t *testing.T) {
 	t.Parallel()
 	holder := newClocked(t, InitOptions{Shards: 1})

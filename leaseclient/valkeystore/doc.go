@@ -62,16 +62,7 @@
 //   - Stores without the prefix may share the namespace. They neither see StarIntel's leases
 //     nor copy their own to StarIntel. The first renewal by a store with the prefix makes that copy.
 //
-// An operator of sidecars sees these results:
-//
-//   - A lease has one adopter. A second replica waits, or gets lease_conflict on the control socket.
-//   - A sidecar replaces StarIntel's lease with its own if the adopter has not renewed it for 30 s, if it predates a restart or
-//     recovery of Valkey, or if its token is not the highest.
-//   - If StarIntel ends an adopted lease, that sidecar retries the job after FENCERIDER_LEND_PAUSE.
-//   - A target that a sidecar without the prefix releases stays busy for StarIntel until its TTL is over.
-//   - A recovery ends the sidecars' leases, adopted ones included, and raises StarIntel's counters. StarIntel's own leases stay.
-//   - A damaged record of StarIntel closes its target for sidecars. The log and `fencerider recover --dry-run` name the key.
-//     Delete it when the target is idle.
+// An operator of sidecars sees the results that docs/starintel-details.md lists.
 //
 // The scripts do all this in hooks, which are empty for all other stores: scripts/lib/hooks.lua.
 //

@@ -185,7 +185,7 @@ func TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt(t *testing.T) {
 	wantCode(t, holder.write(t, l), leaseclient.CodeLost)
 }
 
-// This is an exception of docs/guarantees.md.
+// This is an exception of docs/known-limits.md.
 func TestReleaseThatNeitherServerHasLeavesItsLeaseToOtherProcesses(t *testing.T) {
 	t.Parallel()
 	other, restart := restartable(t, 0)

@@ -8,10 +8,7 @@
 //
 // # Signals
 //
-//   - Signals, SIGHUP included, go to the command's first process and, if that is a shell, to the programs that it runs. Their
-//     children are spared, so a pool can finish its jobs. Other wrappers must forward SIGTERM or exit.
-//   - Messages that the worker has sent before its exit are still forwarded.
-//   - Ctrl-Z stops the sidecar too, so the lease can expire.
+// docs/without-a-queue.md#stopping says which processes get a signal.
 //
 // # Limits
 //

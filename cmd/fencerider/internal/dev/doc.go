@@ -15,7 +15,5 @@
 //
 // # macOS
 //
-//   - A signal reaches the worker's whole process group, so a pool may not finish its jobs.
-//   - A process that leaves this group is not stopped, and the worker outlives kill -9 of dev.
-//   - An acknowledgement can overtake a message that the worker has just published on another connection.
+// docs/commands.md#macos says how signals and acknowledgements differ there.
 package dev

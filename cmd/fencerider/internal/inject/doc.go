@@ -34,9 +34,5 @@
 //
 // # Workloads that are refused
 //
-//   - A worker with its own sidecar, or with its own probes and no choice of --probes.
-//   - A pod with hostNetwork, hostPID or shareProcessNamespace, or for Windows.
-//   - A pod that uses the port 5984, 5672 or 9464, or has addresses of two brokers or two CouchDBs.
-//   - Several pods for one fixed target.
-//   - A running Pod or Job, or an object with a controller.
+// docs/containers.md#what-inject-changes lists these workloads.
 package inject
