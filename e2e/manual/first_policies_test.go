@@ -101,7 +101,7 @@ func TestEveryPartQuotesOneExamplePolicy(t *testing.T) {
 			}
 		}
 	}
-	for _, user := range []string{"deploy/compose.yaml", "deploy/demo/demo.py", "docs/production.md", "docs/queue-workers.md"} {
+	for _, user := range []string{"deploy/compose.yaml", "deploy/demo/demo.py", "docs/production.md", "docs/your-worker.md"} {
 		assert.Contains(t, files[user], strings.TrimPrefix(examplePolicy, "deploy/"), user)
 	}
 	others, err := filepath.Glob(filepath.Join(filepath.Dir(examplePolicy), "*.yaml"))

@@ -100,6 +100,19 @@ func TestReadmeListsEachOfFewPages(t *testing.T) {
 	}
 }
 
+func TestPagesAreNamedAfterTheirTitles(t *testing.T) {
+	t.Parallel()
+	files := sourceFiles(t)
+	pages, err := filepath.Glob("docs/*.md")
+	require.NoError(t, err)
+	require.NotEmpty(t, pages)
+
+	for _, page := range pages {
+		title, name := anchors(files[page])[0], strings.TrimSuffix(filepath.Base(page), ".md")
+		assert.Subset(t, strings.Split(title, "-"), strings.Split(name, "-"), page)
+	}
+}
+
 func TestTroubleshootingExplainsEveryAlert(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)

@@ -20,8 +20,8 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		excerpts      int
 	}{
 		{"README.md", "Stop a lost run", 1},
-		{"docs/cancel.md", "Python", 1},
-		{"docs/cancel.md", "Node", 1},
+		{"docs/libraries.md", "Python", 1},
+		{"docs/libraries.md", "Node", 1},
 		{pageOfDeadLetters, "Other workers", 1},
 	} {
 		_, section, _ := strings.Cut(files[c.page], "## "+c.heading+"\n")

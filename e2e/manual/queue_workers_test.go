@@ -64,7 +64,7 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	command := x.addresses() + x.shown("docs/lost-jobs.md", "Results once")[0]
+	command := x.addresses() + x.shown("docs/when-a-job-fails.md", "Results once")[0]
 	send := func(id string) {
 		job := amqp091.Publishing{MessageId: id, Body: []byte(`{"target_id":"order-1"}`)}
 		require.NoError(t, x.Channel.PublishWithContext(t.Context(), "", x.Queue, false, false, job))

@@ -25,7 +25,7 @@ func (x *terminal) typed(page string, headings ...string) string {
 
 func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	const page = "docs/rabbitmq-alone.md"
+	const page = "docs/sql-databases.md"
 	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
 	x, database, valkey := newSite(newTerminal(t), "."), harness.Postgres(t), emptyValkey(t, "secret")
 	t.Cleanup(func() {

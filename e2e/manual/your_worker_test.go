@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const pageOfYourWorker = "docs/queue-workers.md"
+const pageOfYourWorker = "docs/your-worker.md"
 
 // celeryCommand replaces the command celery, which not every package of Celery has.
 var celeryCommand = strings.NewReplacer("celery -A", "python3 -m celery -A")
