@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -109,4 +110,28 @@ func TestStatusShowsASlowStore(t *testing.T) {
 	require.GreaterOrEqual(t, status.Calls["lease_store"].SlowestMS, float64(delay.Milliseconds()))
 	prints(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
 	pageThatSays(t, s, "Calls in the last minute")
+}
+
+func TestStoreThatLoadsItsDataNeedsOnlyPatience(t *testing.T) {
+	t.Parallel()
+	const wait = "wait; the sidecars continue by themselves"
+	own := harness.NewStore(t)
+	w := own.World()
+	s := w.Start("plain")
+	s.Ready()
+	own.Do("EVAL", "for i = 1, 10000 do redis.call('SET', i, string.rep('x', 1024)) end", "0")
+	own.Do("CONFIG", "SET", "rdbcompression", "no")
+	own.Do("BGREWRITEAOF")
+	leasetest.Eventually(t, "the file is rewritten", func() bool {
+		info, _ := own.Text("INFO", "persistence")
+		return strings.Contains(info, "aof_rewrite_in_progress:0")
+	})
+
+	// The server loads for minutes, and replies after each kilobyte.
+	own.Kill()
+	slowly := append(own.Args, "--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024")
+	own.Cmd = exec.Command(leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER"), slowly...)
+	require.NoError(t, own.Cmd.Start())
+
+	assert.Contains(t, prints(s, "status", "->"), wait)
 }

@@ -176,6 +176,8 @@ func (s *Store) fit(op, what string, info map[string]string) error {
 			ErrVolatile, what, fmt.Errorf(format, args...)))
 	}
 	switch {
+	case info["aof_enabled"] != "1" && !s.opts.ReplicasOnly && info["loading"] == "1": // INFO hides the file while it is read
+		return unavailable(op, errLoading)
 	case info["aof_enabled"] != "1" && !s.opts.ReplicasOnly:
 		return refuse("has appendonly off, want appendonly yes, or %s for a managed server", replicasOnlyName)
 	case info["aof_enabled"] == "1" && info["aof_last_write_status"] != "ok":

@@ -10,6 +10,8 @@ import (
 // errDiskFails is wrapped by the error for a server whose last write to its append-only file has failed.
 var errDiskFails = errors.New("failed to write its log the last time")
 
+var errLoading = errors.New("the server is loading its data")
+
 // besideStarIntel follows the advice of users.acl, which turns off the user that StarIntel logs in with.
 const besideStarIntel = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
 
@@ -63,6 +65,8 @@ func ExplainRefusal(err error) (cause, remedy string) {
 		found = failingDisk
 	case errors.Is(err, errNotPrimary):
 		found = notThePrimary
+	case errors.Is(err, errLoading):
+		found = explanations["LOADING"]
 	case replied:
 		for start, r := range explanations {
 			if strings.HasPrefix(reply.Error(), start) {
