@@ -155,14 +155,11 @@ func Examine(ctx context.Context, o Options) []Finding {
 
 // Worst is the worst state of some findings.
 func Worst(fs []Finding) State {
-	order := map[State]int{OK: 0, NotChecked: 1, Warning: 2, Failed: 3}
-	worst := OK
+	order, worst := []State{OK, NotChecked, Warning, Failed}, 0
 	for _, f := range fs {
-		if order[f.State] > order[worst] {
-			worst = f.State
-		}
+		worst = max(worst, slices.Index(order, f.State))
 	}
-	return worst
+	return order[worst]
 }
 
 // clockOff is the clock difference from which the doctor warns. This machine's clock decides nothing, but people read its
@@ -190,12 +187,11 @@ func store(ctx context.Context, o Options) []Finding {
 	if o.Store == nil {
 		return nil
 	}
-	var out []Finding
 	x, err := o.Store.Examine(ctx)
 	if err != nil {
 		return []Finding{failed("lease store: reach", "", explain(ctx, o.Servers.Store, err))}
 	}
-	out = append(out, good("lease store: reach", "%s", x.Server))
+	out := []Finding{good("lease store: reach", "%s", x.Server)}
 	if off := x.Offset.Round(time.Millisecond); off.Abs() > clockOff {
 		out = append(out,
 			bad("lease store: clock", Warning, fmt.Sprintf("its clock is %v ahead of this machine's (behind where negative)", off),
@@ -252,6 +248,5 @@ func storeSetup(ctx context.Context, o Options, x leaseclient.Examination) (out 
 			"unless a provider manages the users, use a user of its own: "+users))
 	}
 	out = append(out, restart(x, o.StarIntelPrefix != ""), memory(ctx, o.Store))
-	out = append(out, replicas(x.Replicas)...)
-	return out
+	return append(out, replicas(x.Replicas)...)
 }
