@@ -265,5 +265,4 @@ install_tools() {
   # This library brings the other libraries that systemd needs, and no program.
   compgen -G '/usr/lib/*/systemd/libsystemd-shared-*.so' >/dev/null || want+=(libsystemd-shared)
   install "${want[@]}"
-  unpack_guest
 }

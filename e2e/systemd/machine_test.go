@@ -47,10 +47,9 @@ func boot(t *testing.T) *machine {
 	harness.NeedsMake(t, "a virtual machine")
 	emulator := emulators[runtime.GOARCH]
 	leasetest.Needs(t, emulator.program, "--version")
+	harness.Must(t, exec.Command("bash", "-ec", ". deploy/programs.sh; unpack_guest"))
 	kernels, _ := filepath.Glob(".cache/guest/boot/vmlinuz-*")
-	if len(kernels) == 0 {
-		leasetest.Lacks(t, "a kernel in .cache/guest")
-	}
+	require.NotEmpty(t, kernels, "the kernels in .cache/guest")
 	initramfs, console := filepath.Join(t.TempDir(), "initramfs"), filepath.Join(t.TempDir(), "console")
 	harness.Must(t, exec.Command("e2e/systemd/testdata/root.sh", t.TempDir(), harness.Built(t, "plain"), initramfs))
 
