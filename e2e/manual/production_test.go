@@ -176,7 +176,7 @@ func (s *site) dropHungJob(worker *script) {
 	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])
 	s.start(hang).ends(0)
 	worker.says("ships order-3")
-	holder := s.start(shell+"\n"+why).finishes(0, ", id ")
+	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").finishes(0)
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
 	application := s.examplesPath() + "export AMQP_URL=amqp://127.0.0.1:5673\n"
