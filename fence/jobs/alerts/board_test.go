@@ -63,6 +63,8 @@ func TestWhenARefusalBecomesALostResult(t *testing.T) {
 		"refuse late, accept other content, close":           0,
 		"refuse late, next job, accept other content, close": 1,
 		"close, refuse late":                                 1,
+		"fail again, close":                                  0,
+		"refuse late without id, accept another, close":      1,
 		"refuse for 1 and 2, finish 1":                       0,
 		"refuse for 1 and 2, finish 1, 40 s, 40 s":           1,
 		"refuse for 1 and 2, finish 1, finish 2":             1,
@@ -72,23 +74,26 @@ func TestWhenARefusalBecomesALostResult(t *testing.T) {
 	} {
 		withBoard(t, story, func(t *testing.T, b *watched) {
 			w, final := Write{Key: "k", Document: "db//a", Temporary: true}, Write{Key: "k"}
+			noID := Write{Key: "k", Document: "db/", Temporary: true}
 			var inHand Refusals
 			steps := map[string]func(){
-				"refuse in hand":       func() { inHand.Add(OfLeased(final, ship)) },
-				"refuse late":          func() { b.ChargeFinished(w, Of(w)) },
-				"refuse late for good": func() { b.ChargeFinished(final, Of(final)) },
-				"refuse for 1 and 2":   func() { b.ChargeUnleased(Of(w), 2) },
-				"finish":               func() { b.Finished(inHand, "q", leaseclient.Identity{}) },
-				"requeue 1":            func() { b.EndUnleased(1, 2, false) },
-				"finish 1":             func() { b.EndUnleased(1, 2, true) },
-				"finish 2":             func() { b.EndUnleased(2, 3, true) },
-				"finish 3":             func() { b.EndUnleased(3, 1, true) },
-				"fail again":           func() { b.Failed(w.Key) },
-				"accept":               func() { inHand.Forget(w.Key); b.Accepted(w.Key, "") },
-				"accept other content": func() { b.Accepted("other", w.Document) },
-				"40 s":                 func() { b.pass(40 * time.Second) },
-				"next job":             b.NextJob,
-				"close":                b.Close,
+				"refuse in hand":         func() { inHand.Add(OfLeased(final, ship)) },
+				"refuse late":            func() { b.ChargeFinished(w, Of(w)) },
+				"refuse late for good":   func() { b.ChargeFinished(final, Of(final)) },
+				"refuse for 1 and 2":     func() { b.ChargeUnleased(Of(w), 2) },
+				"finish":                 func() { b.Finished(inHand, "q", leaseclient.Identity{}) },
+				"requeue 1":              func() { b.EndUnleased(1, 2, false) },
+				"finish 1":               func() { b.EndUnleased(1, 2, true) },
+				"finish 2":               func() { b.EndUnleased(2, 3, true) },
+				"finish 3":               func() { b.EndUnleased(3, 1, true) },
+				"refuse late without id": func() { b.ChargeFinished(noID, Of(noID)) },
+				"accept another":         func() { b.Accepted("other", noID.Document) },
+				"fail again":             func() { b.Failed(w.Key) },
+				"accept":                 func() { inHand.Forget(w.Key); b.Accepted(w.Key, "") },
+				"accept other content":   func() { b.Accepted("other", w.Document) },
+				"40 s":                   func() { b.pass(40 * time.Second) },
+				"next job":               b.NextJob,
+				"close":                  b.Close,
 			}
 
 			for step := range strings.SplitSeq(story, ", ") {
@@ -108,6 +113,7 @@ func TestWhatALostResultSays(t *testing.T) {
 		what, authors, target string
 	}{
 		{OfNoJob(w), "a write to db for a was refused outside any job", "", "a"},
+		{OfLeased(Write{}), "a write was refused", "", ""},
 		{OfLeased(Write{}, bill), "a write was refused", "q (bill, id 7)", "of the job"},
 		{OfUnleased(Write{}, "rule", 0, ship, bill), "bill or ship has no rule, so a write was refused", "one of 2 jobs: q (ship) or q (bill, id 7)", ""},
 		{Of(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...), "a write to db for a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
@@ -162,6 +168,97 @@ func TestAdviceIsLoggedOnceForEachPolicy(t *testing.T) {
 
 			assert.Equal(t, c.logged, b.logs.Len())
 			assert.Len(t, b.Hints(current), c.listed)
+		})
+	}
+}
+
+func TestWhichRefusalReplacesAnEarlierOne(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second      Write
+		jobsOfTarget, kept int
+	}{
+		"equal writes of one job":     {Write{Key: "a"}, Write{Key: "a"}, 1, 1},
+		"equal writes among two jobs": {Write{Key: "a"}, Write{Key: "a"}, 2, 2},
+		"a retry among two jobs":      {Write{Key: "a", Temporary: true}, Write{Key: "a", Temporary: true}, 2, 1},
+		"different writes":            {Write{Key: "a"}, Write{Key: "b"}, 1, 2},
+		"writes without keys":         {Write{}, Write{}, 1, 2},
+	} {
+		var all Refusals
+
+		all.Add(OfUnleased(c.first, "rule", c.jobsOfTarget))
+		all.Add(OfUnleased(c.second, "rule", c.jobsOfTarget))
+
+		assert.Len(t, all, c.kept, name)
+	}
+}
+
+func TestTwoWritesForATargetCountOnceForEachOfItsJobs(t *testing.T) {
+	for name, jobsOfTarget := range map[string]int{"one job": 1, "two jobs": 2} {
+		withBoard(t, name, func(t *testing.T, b *watched) {
+			b.ChargeUnleased(OfUnleased(Write{Key: "first", TargetID: "a"}, "rule", jobsOfTarget), 2)
+			b.ChargeUnleased(OfUnleased(Write{Key: "second", TargetID: "a"}, "rule", jobsOfTarget), 2)
+
+			b.EndUnleased(1, 2, true)
+			b.EndUnleased(2, 3, true)
+
+			assert.Len(t, b.LostResults(), jobsOfTarget)
+		})
+	}
+}
+
+func TestRefusalIsPendingUntilItsWriteSucceeds(t *testing.T) {
+	w := Write{Key: "k", Temporary: true}
+	for name, refuse := range map[string]func(*watched){
+		"of a finished job":        func(b *watched) { b.ChargeFinished(w, Of(w)) },
+		"of a job without a lease": func(b *watched) { b.ChargeUnleased(Of(w), 1) },
+	} {
+		withBoard(t, name, func(t *testing.T, b *watched) {
+			refuse(b)
+
+			assert.True(t, b.Accepted("other", ""), "pending after another write")
+			assert.False(t, b.Accepted(w.Key, ""), "pending after the retry")
+		})
+	}
+}
+
+func TestWhichKindsALostResultNames(t *testing.T) {
+	for want, kinds := range map[string][]string{
+		"":                                {""},
+		"a job without a kind or a":       {"a", "", "a"},
+		"a or b or c or d or e":           {"e", "d", "c", "b", "a"},
+		"a or b or c or d or e or others": {"a", "b", "c", "d", "e", "f"},
+	} {
+		withBoard(t, want, func(t *testing.T, b *watched) {
+			var jobs []Label
+			for _, kind := range kinds {
+				jobs = append(jobs, Label{Queue: "q", Kind: kind})
+			}
+
+			b.ChargeFinished(Write{}, Of(Write{}, jobs...))
+
+			require.Len(t, b.LostResults(), 1)
+			assert.Equal(t, want, b.LostResults()[0].Kind)
+			assert.Equal(t, want != "", b.logs.FilterFieldKey("kind").Len() == 1, "the log has a kind")
+		})
+	}
+}
+
+func TestEachQueueAndKindHasItsOwnOriginAlert(t *testing.T) {
+	for name, c := range map[string]struct {
+		queue, kind string
+		alerts      int
+	}{
+		"the same again": {ship.Queue, KindSharedLock, 1},
+		"another queue":  {"other", KindSharedLock, 2},
+		"another kind":   {ship.Queue, KindSuperseded, 2},
+	} {
+		withBoard(t, name, func(t *testing.T, b *watched) {
+			b.AlertOfOrigin(ship, "a", KindSharedLock, "first")
+
+			b.AlertOfOrigin(Label{Queue: c.queue}, "b", c.kind, "second")
+
+			assert.Len(t, b.alerts, c.alerts)
+			assert.Len(t, b.OriginAlerts(), c.alerts)
 		})
 	}
 }

@@ -21,6 +21,8 @@ func TestOnlyRepeatedSlownessRaisesTheLimit(t *testing.T) {
 		"slow twice, and then fast": {[]report{{s, 2 * s}, {2 * s, 3 * s}, {3 * s, 3 * s}}, 3 * s, s},
 		"fast between two stalls":   {[]report{{s, 2 * s}, {2 * s, 2 * s}, {3 * s, 4 * s}}, 4 * s, 0},
 		"two stalls far apart":      {[]report{{s, 2 * s}, {40 * s, 41 * s}}, 41 * s, 0},
+		"two stalls 30 s apart":     {[]report{{s, 2 * s}, {31 * s, 32 * s}}, 32 * s, s},
+		"half a second is slow":     {[]report{{s, s + s/2}, {2 * s, 2*s + s/2}}, 3 * s, s / 2},
 	} {
 		var p Pace
 

@@ -117,3 +117,36 @@ func TestRemarkNamesTheLimit(t *testing.T) {
 		assert.Regexp(t, want, l.Remark())
 	}
 }
+
+func TestWaitsOfOthersAddUp(t *testing.T) {
+	l := started(yielding, 0)
+
+	l.Count(minute, minute, true)
+	l.Count(2*minute, minute, false)
+	l.Count(3*minute, minute, true)
+
+	since, due := l.Due(4 * minute)
+	assert.True(t, due)
+	assert.Equal(t, 3*minute, since)
+}
+
+func TestOthersCannotEndARunWithoutYieldAfter(t *testing.T) {
+	assert.False(t, started(hard, 0).MayYield())
+}
+
+func TestRaiseGivesTheNextRunMoreTime(t *testing.T) {
+	l := started(hard, 0)
+
+	l.Raise()
+	l.Next()
+
+	assert.Equal(t, 30*minute, l.OwnHold())
+}
+
+func TestTargetIsRememberedForTheOrdinaryLimit(t *testing.T) {
+	var kept Kept
+
+	kept.Finished(started(hard, 1), time.Hour, 11*minute)
+
+	assert.Equal(t, time.Hour+10*minute, kept.Until())
+}
