@@ -8,7 +8,8 @@ import fencerider
 from celery import Celery
 from celery.exceptions import Reject
 
-from shop import QUEUE, Refused, count, may_reject
+from rejection import may_reject
+from shop import QUEUE, Refused, count
 
 app = Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')

@@ -1,19 +1,11 @@
 """The work of a job: reads the document of its order, counts in it and writes it back."""
-from __future__ import annotations
-
 import json
 import os
 import time
 from base64 import b64encode
-from collections.abc import Mapping
 from contextlib import closing
 from http.client import HTTPConnection
-from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote, urlsplit
-
-if TYPE_CHECKING:
-    from pika.adapters.blocking_connection import BlockingChannel
-    from pika.spec import Basic, BasicProperties
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
 DONE = f'{QUEUE}.done'  # the routing key with which a worker announces a result
@@ -53,17 +45,3 @@ def count(order_id: str, seconds: float = 0, headers: dict[str, str] | None = No
     time.sleep(seconds)
     doc.update(order_id=order_id, count=int(str(doc.get('count', 0))) + 1)
     ask('PUT', order_id, json.dumps(doc), headers or {})
-
-
-def may_reject(headers: Mapping[str, object] | None) -> bool:
-    """Allows five rejections, since a dead-letter exchange for retries would bring a refused job back for ever."""
-    deaths = (headers or {}).get('x-death')
-    return not isinstance(deaths, list) or sum(int(d['count']) for d in deaths if d['reason'] == 'rejected') < 5
-
-
-def reject(channel: BlockingChannel, method: Basic.Deliver, properties: BasicProperties) -> None:
-    """Makes a refused job a dead letter. If a second run can succeed, the sidecar runs the job again instead."""
-    if may_reject(properties.headers):
-        channel.basic_reject(method.delivery_tag, requeue=False)
-    else:
-        channel.basic_ack(method.delivery_tag)

@@ -9,7 +9,8 @@ import os
 from celery import Celery
 from celery.exceptions import Reject
 
-from results import LeaseLost, Refused, count, may_reject
+from rejection import may_reject
+from results import LeaseLost, Refused, count
 
 app = Celery('counter', broker=os.environ['AMQP_URL'])
 app.conf.task_default_queue = os.environ.get('WORKER_QUEUE', 'celery')

@@ -9,7 +9,8 @@ from typing import cast
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from results import LeaseLost, Refused, ask, read, reject
+from rejection import reject
+from results import LeaseLost, Refused, ask, read
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
 REMEMBERED = 100  # other jobs of the target can run between two runs of one job

@@ -10,7 +10,8 @@ import os
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from results import LeaseLost, Refused, count, reject
+from rejection import reject
+from results import LeaseLost, Refused, count
 
 
 def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: pika.BasicProperties, body: bytes) -> None:

@@ -1,19 +1,11 @@
 """The work of a job: reads the document of its target, counts in it and writes it back."""
-from __future__ import annotations
-
 import json
 import os
 import time
 import urllib.error
 import urllib.request
 from base64 import b64encode
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote, urlsplit
-
-if TYPE_CHECKING:
-    from pika.adapters.blocking_connection import BlockingChannel
-    from pika.spec import Basic, BasicProperties
 
 COUCH = urlsplit(os.environ['COUCHDB_URL'])
 USER = f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}"
@@ -59,17 +51,3 @@ def count(target_id: str, seconds: float = 0) -> None:
     doc = read(target_id)
     time.sleep(seconds)
     ask('PUT', target_id, {**doc, 'count': int(str(doc['count'])) + 1})
-
-
-def may_reject(headers: Mapping[str, object] | None) -> bool:
-    """Allows five rejections, since a dead-letter exchange for retries would bring a refused job back for ever."""
-    deaths = (headers or {}).get('x-death')
-    return not isinstance(deaths, list) or sum(int(d['count']) for d in deaths if d['reason'] == 'rejected') < 5
-
-
-def reject(channel: BlockingChannel, method: Basic.Deliver, properties: BasicProperties) -> None:
-    """Makes a refused job a dead letter. If a second run can succeed, the sidecar runs the job again instead."""
-    if may_reject(properties.headers):
-        channel.basic_reject(method.delivery_tag, requeue=False)
-    else:
-        channel.basic_ack(method.delivery_tag)
