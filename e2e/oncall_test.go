@@ -56,7 +56,7 @@ func TestLostResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 
 	neighbour := w.Start("plain")
 	prints(neighbour, "sidecars", "has lost results: 30")
-	prints(neighbour, "why order-30", "lost results "+process(s), "tasks.refund", "one of 30 jobs", "send the job again")
+	prints(neighbour, "why order-30", "lost results "+process(s), "tasks.refund", "one of 30 jobs", "If nobody has done so", "send the job again")
 	prints(neighbour, "why order-1", "no earlier lease was found", "has lost more results than it reports")
 
 	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger")

@@ -121,5 +121,5 @@ const noMarker = "the namespace has no marker"
 
 // notMade is the error for a server that has no marker of the namespace.
 func notMade(a *reply) error {
-	return fmt.Errorf("%w: %s; run \"fencerider init\" once, or \"fencerider recover\" where it was there", leaseclient.ErrNotMade, a.first())
+	return fmt.Errorf(`%w: %s; after a loss run "fencerider recover --reason data-loss", else "fencerider init"`, leaseclient.ErrNotMade, a.first())
 }

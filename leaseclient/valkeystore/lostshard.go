@@ -12,7 +12,7 @@ const noProof = "the lease store may have forgotten, and there is no registry to
 
 // shardLost is the error for a shard that has no marker although its namespace was created.
 func shardLost(shard int) error {
-	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover\"", ErrForgotten, noMarker, shard)
+	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarker, shard)
 }
 
 // refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard needs a recovery.

@@ -45,7 +45,7 @@ func (e *Explainer) advise(l Lock) []Advice {
 		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
 	}
 	if len(l.LostResults) > 0 {
-		out = append(out, Advice{"Remove the cause of a lost result, and send the job again (docs/dead-letters.md). At its sidecar:", "fencerider status"})
+		out = append(out, Advice{"If nobody has done so, remove the cause and send the job again (docs/dead-letters.md). At its sidecar:", "fencerider status"})
 	}
 	return out
 }
