@@ -82,6 +82,10 @@ expect_pattern() {
 # read_address SCHEMES PORT: splits the option's value into admin, address and path.
 read_address() {
   local form="^(($1)://)?(([^:/]+)@)?($plain_name|\[[0-9A-Fa-f:]+\])(:([1-9][0-9]{0,4}))?(/($plain_name)?)?\$"
+  # Many URLs name the default database or virtual host.
+  case $option:$value in
+    --valkey:*/0 | --rabbitmq:*/%2[Ff] | --rabbitmq:*[!:]//) value=${value%/*} ;;
+  esac
   [[ $value =~ $form ]] ||
     refuse "$option takes HOST:PORT, without a password. For TLS, Sentinel or a Valkey Cluster, see docs/setup.md#by-hand"
   admin=${BASH_REMATCH[4]} address=${BASH_REMATCH[5]}:${BASH_REMATCH[7]:-$2} path=${BASH_REMATCH[9]}

@@ -66,5 +66,6 @@ fencerider() {
     *) "\${run[@]}" "\$@" ;;
   esac
 }
+${rabbitmq:+export RABBITMQCTL=${rabbitmqctl@Q} VHOST=${vhost:-/} # for dead-letters.sh}
 EOF
 }

@@ -200,7 +200,8 @@ func (s *site) mendWrongPolicy() {
 	s.start(asOperator+"fencerider status").finishes(0, "order-4")
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
-	s.start("RABBITMQCTL=rabbitmqctl /usr/share/fencerider/deploy/rabbitmq/dead-letters.sh resend jobs").finishes(0)
+	resend := regexp.MustCompile("/usr/[^`]* resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	s.start(asOperator + resend).finishes(0)
 
 	s.stamped("order-4", `"count":1`)
 }
@@ -209,6 +210,7 @@ func (s *site) mendEmptiedValkey(valkey *valkeyServer) {
 	before := s.Stamp("order-1")
 	s.askValkey(valkey, "flushall")
 	s.start(asOperator+"fencerider doctor").finishes(1, "fencerider recover")
+	s.start(asOperator+"fencerider why order-1").finishes(3, "fencerider recover --reason")
 
 	// The registry alone keeps the script from creating the namespace again.
 	s.start("rm fencerider/namespaces").ends(0)

@@ -159,6 +159,17 @@ func TestSetupIsSafeToRepeat(t *testing.T) {
 	assert.Equal(t, "0\n", s.askValkey(valkey, "dbsize"))
 }
 
+func TestSetupTakesCelerysURLAndLeadsTheOperatorToTheDeadLetters(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").finishes(2, "rabbitmqctl has not listed")
+
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672//").finishes(0, " 0 failed")
+
+	const otherDeployment = "export RABBITMQCTL=false VHOST=other\n"
+	s.start(otherDeployment + asOperator + "/usr/share/fencerider/deploy/rabbitmq/dead-letters.sh count jobs").finishes(0)
+}
+
 func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
@@ -166,7 +177,7 @@ func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
 	valkey.restartWith("--aclfile", s.dir+"/users.acl", "--appendonly", "yes")
 	s.askValkey(valkey, "set theirs 1")
 
-	s.start("/usr/share/fencerider/deploy/setup.sh fencerider --valkey=redis://valkey.internal:6379 "+
+	s.start("/usr/share/fencerider/deploy/setup.sh fencerider --valkey=redis://valkey.internal:6379/0 "+
 		"--couchdb http://admin@couchdb.internal:5984/ --database results"+s.ownOptions()+passwordFiles).finishes(0, " 0 failed")
 
 	valkey.restartWith()
