@@ -119,7 +119,10 @@ func TestStoreThatLoadsItsDataNeedsOnlyPatience(t *testing.T) {
 	w := own.World()
 	s := w.Start("plain")
 	s.Ready()
-	own.Do("EVAL", "for i = 1, 10000 do redis.call('SET', i, string.rep('x', 1024)) end", "0")
+	// Many short scripts stay within the client's timeout on a busy machine.
+	for range 100 {
+		own.Do("EVAL", "for i = 1, 100 do redis.call('SET', redis.call('INCR', 'keys'), string.rep('x', 1024)) end", "0")
+	}
 	own.Do("CONFIG", "SET", "rdbcompression", "no")
 	own.Do("BGREWRITEAOF")
 	leasetest.Eventually(t, "the file is rewritten", func() bool {

@@ -63,7 +63,7 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
 
 	shown := output + s.read(s.dir+"/trace")
-	require.True(t, strings.Contains(shown, "add_user"), "the trace lacks the script's children")
+	require.Positive(t, strings.Count(shown, "add_user"), "the trace lacks the script's children")
 	secrets := map[string]string{
 		"an administrator's password": word,
 		"the login at CouchDB":        base64.StdEncoding.EncodeToString([]byte(admin + ":" + odd)),
