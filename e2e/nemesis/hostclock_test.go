@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // hostClock changes the clock of one running process. A Go program reads the time with a function
@@ -228,6 +229,30 @@ func TestClockOfTheSidecarThatIsSet(t *testing.T) {
 	if got := w.Stamp("doc-2-9"); got != 1 {
 		t.Errorf("token %d: the lease was lost", got)
 	}
+}
+
+// After a stall, the end of a publisher's connection would repeat the job.
+func TestStepOfTheClockIsNoStall(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobsAndMessages(false)
+	relay := w.HeartbeatRelay()
+	s := w.Start("guarded", relay.Setting, "FENCERIDER_TTL_DEFAULT=5m")
+	s.Ready()
+	w.QueueJobs("first", "second")
+	consumer, publisher := w.ChannelWith(harness.Kept, s.AMQP), w.ChannelWith(harness.Exposed, s.AMQP)
+	require.NoError(t, consumer.Qos(1, 0, false))
+	jobs, err := consumer.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+	require.NoError(t, err)
+	job := harness.Next(t, "the first job", jobs)
+
+	require.NoError(t, stepClock(s, 0, func(h *hostClock, _ time.Duration) error { return h.add(h.real, 3600) }))
+	relay.Cut()
+	leasetest.Eventually(t, "the worker is told", publisher.IsClosed)
+	require.NoError(t, job.Ack(false))
+
+	harness.Next(t, "a further job", jobs)
+	assert.Zero(t, s.Metric(`fencerider_job_reruns_total{cause="sidecar_stalled"}`))
 }
 
 // TestSidecarThatWakesFromASuspension suspends a sidecar until its lease has ended and another
