@@ -39,6 +39,7 @@ type replyKind struct{ command, code string }
 // newForger relays to an address until the test ends.
 func newForger(t *testing.T, to string) *forger {
 	t.Helper()
+	scriptNames() // linking every script must not count towards the timeout of the first forged call
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	f := &forger{addr: ln.Addr().String()}
