@@ -15,6 +15,7 @@ import (
 func TestEachBugsTestHasPassed(t *testing.T) {
 	results := harness.Results(t)
 	if results == nil {
+		// Only a plain `go test` comes here. The gate and the night run this test last, with the results.
 		t.Skip("this test reads the results of the others: run `make test-gate`")
 	}
 	unmet := strings.Fields(os.Getenv("FENCERIDER_TEST_UNMET"))

@@ -47,7 +47,7 @@ func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
 func (b *watched) pass(d time.Duration) {
 	b.mu.Unlock()
 	defer b.mu.Lock()
-	time.Sleep(d)
+	time.Sleep(d) // virtual time
 }
 
 func TestWhenARefusalBecomesALostResult(t *testing.T) {

@@ -169,10 +169,10 @@ func TestOutageIsRecentForTwoWriteTimeouts(t *testing.T) {
 		w := New(t.Context(), 10*time.Second)
 		retryInVain(t, w)
 
-		time.Sleep(9 * time.Second)
+		time.Sleep(9 * time.Second) // virtual time
 		assert.True(t, w.Recent())
 
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // virtual time
 		assert.False(t, w.Recent())
 	})
 }
