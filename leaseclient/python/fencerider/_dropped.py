@@ -17,7 +17,7 @@ import threading
 import weakref
 from typing import TYPE_CHECKING
 
-from ._job import Job
+from ._job import lease_of
 from ._listener import MAX_REMEMBERED, lines
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Reporter:
         consumer.on_close = self._close
 
     def receive(self, request: Request) -> None:
-        lease = Job(request.request_dict).lease
+        lease = lease_of(request.request_dict)
         if not lease:
             return
         with self._lock:
