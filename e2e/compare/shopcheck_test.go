@@ -17,6 +17,12 @@ const (
 	subtaskOfEachRun    = "a lost run's subtask can arrive beside that of the second run."
 )
 
+// sentAgainAfterBreak is one more exception, of docs/known-limits.md.
+const sentAgainAfterBreak = "If its connection breaks before the confirm, a subtask can arrive three times"
+
+// copiesAfterBreak are those of Celery and of settlement.
+const copiesAfterBreak = 2
+
 // sendTime is enough to send a subtask on a busy machine, and less than a lease lasts in an outage.
 const sendTime = 15 * time.Second
 
@@ -39,6 +45,7 @@ func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string
 	problemIf(heardBeforeSend && fenced.runs[0].sent, "the lost run sends")
 
 	senders := fenced.count(func(r taskRun) bool { return !s.usesCelery() || !r.sendBegan.IsZero() })
+	copies := fenced.messages - senders
 	problemIf(fenced.documents == 0 && direct.documents > 0, "its document is missing")
 	problemIf(len(fenced.shippedBy) == 0, "it is not shipped")
 	switch {
@@ -48,7 +55,9 @@ func (s shop) judge(o order, direct, fenced fate) (problems, exceptions []string
 		exceptions = append(exceptions, unconfirmedInStall)
 	case fenced.messages == 0:
 		problems = append(problems, "its message is missing")
-	case fenced.messages > senders:
+	case copies > 0 && copies <= copiesAfterBreak && s.sentIntoBreak(o, fenced):
+		exceptions = append(exceptions, sentAgainAfterBreak)
+	case copies > 0:
 		problems = append(problems, "a run's message arrives twice")
 	case fenced.messages > direct.messages && s.usesCelery():
 		exceptions = append(exceptions, subtaskOfEachRun)
@@ -65,6 +74,16 @@ func (s shop) sentIntoStall(o order, f fate) bool {
 	return !sentEarlier && f.sent() && !f.runs[0].afterFault && !fate{runs: f.runs[1:]}.sent()
 }
 
+// sentIntoBreak reports whether a job's first run sent its subtask just as the connections broke.
+func (s shop) sentIntoBreak(o order, f fate) bool {
+	if !s.usesCelery() || s.fault.kind != reconnect {
+		return false
+	}
+	wentOnAtOnce := o.stopsAt != "" && !o.late
+	sentEarlier := !s.commitsItself && o.stopsAt == stepShip
+	return wentOnAtOnce && !sentEarlier && !f.runs[0].sendBegan.IsZero()
+}
+
 // stoppedBeforeSend reports whether a run has committed, and then had no chance to send its subtask.
 func (s shop) stoppedBeforeSend(f fate) bool {
 	if !s.commitsItself || len(f.shippedBy) == 0 || f.sent() {
@@ -79,10 +98,13 @@ func (s shop) stoppedBeforeSend(f fate) bool {
 func TestEachExceptionForShopsIsInTheManual(t *testing.T) {
 	page, err := os.ReadFile("docs/celery.md")
 	require.NoError(t, err)
+	limits, err := os.ReadFile("docs/known-limits.md")
+	require.NoError(t, err)
 
 	assert.Contains(t, string(page), stoppedBehindCommit)
 	assert.Contains(t, string(page), unconfirmedInStall)
 	assert.Contains(t, string(page), subtaskOfEachRun)
+	assert.Contains(t, string(limits), sentAgainAfterBreak)
 }
 
 var wholeRun = taskRun{finished: true, sent: true, sendBegan: time.Unix(1, 0)}
@@ -146,6 +168,32 @@ func TestStallExcusesOnlyASubtaskThatWentIntoItWithoutAConfirm(t *testing.T) {
 		fenced := fate{runs: []taskRun{c.first, c.second}, documents: 1, shippedBy: []int{0}}
 
 		problems, exceptions := stall.judge(order{meetsFault: true, stopsAt: c.stopsAt}, direct, fenced)
+
+		assert.Equal(t, []string{c.want}, append(problems, exceptions...), name)
+	}
+}
+
+func TestBreakExcusesTwoCopiesOfASubtaskThatWentIntoIt(t *testing.T) {
+	whole, skipped := wholeRun, taskRun{finished: true}
+	direct := fate{runs: []taskRun{whole}, documents: 1, messages: 1, shippedBy: []int{0}}
+	broken := shop{library: "Celery", fault: shopFault{kind: reconnect, endsLeases: true}}
+	const twice = "a run's message arrives twice"
+
+	for name, c := range map[string]struct {
+		stopsAt       step
+		first, second taskRun
+		messages      int
+		want          string
+	}{
+		"sent into the break":       {stepSend, whole, skipped, 3, sentAgainAfterBreak},
+		"three copies":              {stepSend, whole, skipped, 4, twice},
+		"sent before the break":     {stepShip, whole, skipped, 2, twice},
+		"sent by the second run":    {stepSend, skipped, whole, 2, twice},
+		"sent by a prefetched task": {"", whole, skipped, 2, twice},
+	} {
+		fenced := fate{runs: []taskRun{c.first, c.second}, documents: 1, messages: c.messages, shippedBy: []int{0}}
+
+		problems, exceptions := broken.judge(order{meetsFault: true, stopsAt: c.stopsAt}, direct, fenced)
 
 		assert.Equal(t, []string{c.want}, append(problems, exceptions...), name)
 	}
