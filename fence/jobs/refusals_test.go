@@ -46,7 +46,6 @@ func TestEachOfOverlappingJobsReportsItsLostResult(t *testing.T) {
 		"no lease, one key":    {withoutLease, "mug%.0s", "mug%.0s"},
 		"no lease, no key":     {withoutLease, "%.0s", "%.0s"},
 		"leases, foreign keys": {withLease, "bill-%s", "bill-%s"},
-		"leases, no key":       {withLease, "%.0s", "%s"},
 	} {
 		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
 			var acknowledgements []func()
@@ -125,6 +124,19 @@ func TestWritesOfOneJobForOneKeyAreOneLostResult(t *testing.T) {
 			}
 		}
 		author(true)
+
+		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+}
+
+func TestKeylessWritesOfOneJobBlameNoFurtherJob(t *testing.T) {
+	runScripted(t, "with leases", byIdentity, func(t *testing.T, s *scripted) {
+		author, bystander := s.gets("mug"), s.gets("pot")
+
+		s.refuses("", "first line")
+		s.refuses("", "second line")
+		author.Done()
+		bystander.Done()
 
 		assert.Equal(t, []string{"mug"}, s.lostTargets())
 	})

@@ -104,11 +104,16 @@ func (all *Refusals) Add(p *Refusal) {
 	if isRetry := p.temporary || p.likely <= 1; isRetry {
 		all.Forget(p.key)
 	}
+	if p.takesJobsTarget() && slices.ContainsFunc(*all, (*Refusal).takesJobsTarget) {
+		*all, p.key = slices.DeleteFunc(*all, (*Refusal).takesJobsTarget), "" // each further one could blame a healthy job
+	}
 	if len(*all) == maxRefusals {
 		*all, p.key = (*all)[:maxRefusals-1], ""
 	}
 	*all = append(*all, p)
 }
+
+func (p *Refusal) takesJobsTarget() bool { return p.ofLeased && p.result.TargetID == "" }
 
 // Forget removes the refusal of a write, and those that are reported.
 func (all *Refusals) Forget(key string) {
