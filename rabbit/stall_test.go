@@ -145,8 +145,10 @@ func TestJobsThatStartBeforeTheWorkerHearsOfAStallsCloseRunAgain(t *testing.T) {
 	clock.Leap(time.Minute)
 	_ = broker.Close()
 	worker.until(wire.ConnectionClose)
+	_ = worker.Close()
+	assert.NoError(t, s.server.Shutdown(t.Context())) // returns when the connection has ended
 
-	leasetest.Eventually(t, "the jobs are marked a second time", func() bool { return others.markedFor(jobs.SidecarStalled) == 2 })
+	assert.Equal(t, 2, others.markedFor(jobs.SidecarStalled), "the jobs are marked at the close, and when the worker has heard of it")
 }
 
 func (j *otherJobs) MarkAllForRerun(cause jobs.RerunCause, affected func(leaseclient.Identity, uint64) bool) {
