@@ -141,3 +141,31 @@ func TestKeylessWritesOfOneJobBlameNoFurtherJob(t *testing.T) {
 		assert.Equal(t, []string{"mug"}, s.lostTargets())
 	})
 }
+
+func TestRetryOfAKeylessWriteClearsOnlyItsOwnJob(t *testing.T) {
+	runScripted(t, "with leases", byIdentity, func(t *testing.T, s *scripted) {
+		loser := s.gets("mug")
+		s.refuses("", "of the mug")
+		retrier := s.gets("pot")
+		s.refuses("", "of the pot")
+
+		s.table.WriteAccepted(func() jobs.AcceptedWrite { return jobs.AcceptedWrite{Key: "of the pot"} })
+		retrier.Done()
+		loser.Done()
+
+		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+}
+
+func TestJobWithItsOwnRefusalLeavesAKeylessOneToAnotherJob(t *testing.T) {
+	runScripted(t, "with leases", byIdentity, func(t *testing.T, s *scripted) {
+		mug, pot := s.gets("mug"), s.gets("pot")
+
+		s.refuses("", "of the pot")
+		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: "mug", Identity: identity("mug"), Key: "of the mug"})
+		mug.Done()
+		pot.Done()
+
+		assert.Equal(t, []string{"mug", "pot"}, s.lostTargets())
+	})
+}

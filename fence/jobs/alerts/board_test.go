@@ -119,7 +119,7 @@ func TestWhatALostResultSays(t *testing.T) {
 		{Of(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...), "a write to db for a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
 	} {
 		withBoard(t, c.what, func(t *testing.T, b *watched) {
-			b.Finished(Refusals{c.refusal}, "q", leaseclient.Identity{TargetID: "of the job"})
+			b.Finished(Refusals{{Refusal: c.refusal}}, "q", leaseclient.Identity{TargetID: "of the job"})
 
 			require.Len(t, b.LostResults(), 1)
 			assert.Equal(t, c.authors, b.LostResults()[0].Authors())

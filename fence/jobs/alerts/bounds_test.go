@@ -42,7 +42,7 @@ func TestBoardIsBounded(t *testing.T) {
 }
 
 func TestNoWriteClearsTheRefusalThatOverflowsAList(t *testing.T) {
-	all := slices.Repeat(Refusals{Of(Write{})}, maxRefusals)
+	all := slices.Repeat(Refusals{{Refusal: Of(Write{})}}, maxRefusals)
 
 	all.Add(Of(Write{Key: "k"}))
 	assert.Len(t, all, maxRefusals)

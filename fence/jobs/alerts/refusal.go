@@ -97,27 +97,33 @@ func OfNoJob(w Write) *Refusal {
 const maxRefusals = 4096
 
 // Refusals are refused writes that wait for the end of a job, the oldest first.
-type Refusals []*Refusal
+type Refusals []entry
+
+// entry is a refusal in one list. No write clears a merged one, since it also stands for other refusals of that list.
+type entry struct {
+	*Refusal
+	merged bool
+}
 
 // Add records a refusal in place of the earlier attempts of its write. Among jobs of one target, an equal write may be another job's.
 func (all *Refusals) Add(p *Refusal) {
 	if isRetry := p.temporary || p.likely <= 1; isRetry {
 		all.Forget(p.key)
 	}
-	if p.takesJobsTarget() && slices.ContainsFunc(*all, (*Refusal).takesJobsTarget) {
-		*all, p.key = slices.DeleteFunc(*all, (*Refusal).takesJobsTarget), "" // each further one could blame a healthy job
+	last := len(*all) - 1
+	merged := last >= 0 && (*all)[last].takesJobsTarget() || len(*all) == maxRefusals
+	if merged {
+		*all = (*all)[:last]
 	}
-	if len(*all) == maxRefusals {
-		*all, p.key = (*all)[:maxRefusals-1], ""
-	}
-	*all = append(*all, p)
+	*all = append(*all, entry{p, merged})
 }
 
+// takesJobsTarget reports whether the refusal could blame a healthy job. Such a one stays only while it is a job's latest.
 func (p *Refusal) takesJobsTarget() bool { return p.ofLeased && p.result.TargetID == "" }
 
 // Forget removes the refusal of a write, and those that are reported.
 func (all *Refusals) Forget(key string) {
-	*all = slices.DeleteFunc(*all, func(p *Refusal) bool { return p.reported || key != "" && p.key == key })
+	*all = slices.DeleteFunc(*all, func(p entry) bool { return p.reported || !p.merged && key != "" && p.key == key })
 }
 
 // Finished reports the refusals that a finished job may have caused, one for each target. Further ones are left to the other
@@ -133,7 +139,7 @@ func (b *Board) Finished(all Refusals, queue string, lock leaseclient.Identity) 
 		case p.reported:
 		case !named[r.TargetID]:
 			named[r.TargetID], p.result = true, r
-			b.loseResult(p)
+			b.loseResult(p.Refusal)
 		case p.likely == 1:
 			p.reported = true // one alert stands for all writes of the job for this target
 		}
@@ -155,13 +161,13 @@ func (b *Board) ChargeUnleased(p *Refusal, last uint64) *Refusal {
 // EndUnleased records the end of a job without a lease, and reports its lost results if it has finished. All jobs with
 // numbers below oldest have ended.
 func (b *Board) EndUnleased(number, oldest uint64, finished bool) {
-	authorsEnded := func(p *Refusal) bool { return oldest > p.lastUnleased }
+	authorsEnded := func(p entry) bool { return oldest > p.lastUnleased }
 	var lost Refusals
 	for _, p := range b.unleased {
 		switch {
 		case !finished, p.reported, number > p.lastUnleased:
-		case p.temporary && !authorsEnded(p):
-			b.awaitRetry(p.key, p)
+		case p.temporary && !p.merged && !authorsEnded(p):
+			b.awaitRetry(p.key, p.Refusal)
 		default:
 			lost = append(lost, p)
 		}
