@@ -195,6 +195,10 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 	// The client is old enough to be replaced, and the only node of its URL is the one that goes.
 	ageClient(s)
 	s.clientOption.InitAddress = []string{c.nodes[down].addr()}
+	// However slow the machine is, the cluster does not give the node up. After that, the outcome of each call would be unknown.
+	for _, n := range c.nodes {
+		n.do(t, "CONFIG", "SET", "cluster-node-timeout", "600000")
+	}
 	c.nodes[down].kill()
 	c.nodes[down].cmd = nil
 	fresh := openStore(t, "valkey://"+c.nodes[(down+1)%3].addr()+"?cluster=true", asShipped, func(o *Options) { o.Namespace, o.Registry = s.opts.Namespace, s.opts.Registry })
