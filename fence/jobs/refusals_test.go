@@ -169,3 +169,16 @@ func TestJobWithItsOwnRefusalLeavesAKeylessOneToAnotherJob(t *testing.T) {
 		assert.Equal(t, []string{"mug", "pot"}, s.lostTargets())
 	})
 }
+
+func TestKeylessRefusalAfterAJobsOwnBlamesNoFurtherJob(t *testing.T) {
+	runScripted(t, "with leases", byIdentity, func(t *testing.T, s *scripted) {
+		author, bystander := s.gets("mug"), s.gets("pot")
+
+		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: "mug", Identity: identity("mug"), Key: "first line"})
+		s.refuses("", "second line")
+		author.Done()
+		bystander.Done()
+
+		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+}

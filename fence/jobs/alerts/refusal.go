@@ -140,7 +140,7 @@ func (b *Board) Finished(all Refusals, queue string, lock leaseclient.Identity) 
 		case !named[r.TargetID]:
 			named[r.TargetID], p.result = true, r
 			b.loseResult(p.Refusal)
-		case p.likely == 1:
+		case p.likely == 1, p.takesJobsTarget():
 			p.reported = true // one alert stands for all writes of the job for this target
 		}
 	}
