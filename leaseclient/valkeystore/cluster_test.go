@@ -195,7 +195,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 	// The client is old enough to be replaced, and the only node of its URL is the one that goes.
 	ageClient(s)
 	s.clientOption.InitAddress = []string{c.nodes[down].addr()}
-	// However slow the machine is, the cluster does not give the node up. After that, the outcome of each call would be unknown.
+	// However slow the machine is, the cluster does not give the node up. If it did, the outcome of each call would be unknown.
 	for _, n := range c.nodes {
 		n.do(t, "CONFIG", "SET", "cluster-node-timeout", "600000")
 	}

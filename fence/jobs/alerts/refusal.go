@@ -111,14 +111,16 @@ func (all *Refusals) Add(p *Refusal) {
 		all.Forget(p.key)
 	}
 	last := len(*all) - 1
-	merged := last >= 0 && (*all)[last].takesJobsTarget() || len(*all) == maxRefusals
+	followsKeyless := last >= 0 && (*all)[last].takesJobsTarget()
+	merged := followsKeyless || len(*all) == maxRefusals
 	if merged {
 		*all = (*all)[:last]
 	}
 	*all = append(*all, entry{p, merged})
 }
 
-// takesJobsTarget reports whether the refusal could blame a healthy job. Such a one stays only while it is a job's latest.
+// takesJobsTarget reports whether the write has no target, and gets that of the job that reports it. That can be a healthy job,
+// so a list keeps such a refusal only as its latest.
 func (p *Refusal) takesJobsTarget() bool { return p.ofLeased && p.result.TargetID == "" }
 
 // Forget removes the refusal of a write, and those that are reported.
