@@ -26,7 +26,8 @@ func BenchmarkLibraries(b *testing.B) {
 	}
 }
 
-const libraryJobs = 400
+// A machine changes its speed within seconds, by more than a library costs. Only many short rounds show that cost.
+const libraryJobs = 40
 
 func libraryWorker(b *testing.B, library harness.Library, env ...string) (*harness.World, *harness.LibraryWorker) {
 	w := harness.NewWorldOf(b, "plain")
