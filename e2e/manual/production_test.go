@@ -200,7 +200,7 @@ func (s *site) mendWrongPolicy() {
 	s.start(asOperator+"fencerider status").finishes(0, "order-4")
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
-	resend := regexp.MustCompile("/usr/[^`]* resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	resend := regexp.MustCompile("bash /usr/[^`]* resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
 	s.start(asOperator + resend).finishes(0)
 
 	s.stamped("order-4", `"count":1`)
