@@ -105,7 +105,7 @@ func (x toolStage) cat(lease string) *followedTool {
 func TestFollowStopsTheProcessGroupOfALostJobAndReportsNoStop(t *testing.T) {
 	t.Parallel()
 	x := newToolStage(t)
-	tool := followTool(t, x.events, x.lease, `(trap 'echo asked' TERM; echo up; while :; do sleep 1; done) & trap '' TERM; wait`, "--grace", "5s")
+	tool := followTool(t, x.events, x.lease, `trap '' TERM; (trap 'echo asked' TERM; echo up; while :; do sleep 1; done) & wait`, "--grace", "5s")
 	tool.says("up")
 
 	x.World.Take(harness.Target(t, "a"), leaseclient.StateRevoked)
