@@ -60,7 +60,7 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 
 	// The trace has the arguments and the environment of each process.
 	output := s.start("umask 000; mkdir tmp; TMPDIR=~/tmp strace -f --seccomp-bpf -v -s 99999 -e trace=execve -o trace bash -ax "+
-		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
+		strings.TrimPrefix(setup, "bash ")+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
 
 	shown := output + s.read(s.dir+"/trace")
 	require.Positive(t, strings.Count(shown, "add_user"), "the trace lacks the script's children")
