@@ -264,16 +264,14 @@ func TestGetOfMessagesWithLeases(t *testing.T) {
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "y")
 	conn, ch := s.worker()
-	d, ok, err := ch.Get(s.queue, false)
-	if err != nil || !ok || l.inUse() != 1 {
-		t.Fatalf("%v %v, %d leases are in use", ok, err, l.inUse())
-	}
+	d := s.polls(ch)
+	require.Equal(t, 1, l.inUse(), "leases in use")
 	require.NoError(t, d.Nack(false, true))
 	leasetest.Eventually(t, "a message that is given back needs no lease", func() bool { return l.inUse() == 0 })
 	l.occupy("x", true)
 	l.occupy("y", true)
 	// A worker that sends basic.get gets an answer although somebody else holds the lease.
-	_, ok, err = ch.Get(s.queue, false)
+	_, ok, err := ch.Get(s.queue, false)
 	assert.False(t, ok, "the worker gets a job whose lease somebody else holds")
 	assert.NoError(t, err)
 	if got := s.left(conn); !slices.Equal(got, []string{"0", "1"}) {

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -34,9 +33,7 @@ func TestLostJobGoesBackHoweverManyLeasesEndWithIt(t *testing.T) {
 	s.latest("")
 	s.jobs("x")
 	_, ch := s.worker()
-	_, found, err := ch.Get(s.queue, false)
-	require.NoError(t, err)
-	require.True(t, found, "the worker gets the job")
+	s.polls(ch)
 	resume := s.pausesLoop()
 
 	for n := range uint64(2 * maxLosses) {

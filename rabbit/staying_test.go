@@ -32,7 +32,7 @@ func newStayingSetup(t *testing.T, returns int, mod ...func(*Options)) (*setup, 
 	return s, l
 }
 
-// polls calls basic.get until it returns a message.
+// polls calls basic.get until it returns a message. The sidecar says "empty" if the job has no lease after LendWait.
 func (s *setup) polls(ch *amqp091.Channel) (d amqp091.Delivery) {
 	s.t.Helper()
 	leasetest.Eventually(s.t, "basic.get returns a job", func() (ok bool) {
