@@ -65,6 +65,49 @@ func TestAcknowledgedJobRunsAgainAfterAnOutageOfCouchDB(t *testing.T) {
 	}
 }
 
+func TestRejectedJobRunsAgainOnlyAfterAnOutageOfCouchDB(t *testing.T) {
+	t.Parallel()
+	for name, rejects := range map[string]func(amqp091.Delivery) error{
+		"reject":        func(d amqp091.Delivery) error { return d.Reject(false) },
+		"multiple nack": func(d amqp091.Delivery) error { return d.Nack(true, false) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.WithPolicy("delivery.yaml")
+			const validation = `{"validate_doc_update":"function (doc) { if (doc._id == 'bad') doc.a.b }"}`
+			w.Direct(http.MethodPut, "/_design/v", validation, http.StatusCreated)
+			couch, url := harness.Link(t, w.Couch)
+			s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=30s")
+			s.Ready()
+			writes := func(id string) int {
+				answer, err := s.Put(id, `{"target":"x"}`)
+				require.NoError(t, err)
+				return answer.Code
+			}
+			publishJobs(w, w.Queue, "x", "x", "x")
+			_, jobs := taker(s, w.Queue, 1)
+
+			d := nextJobIs(w, jobs, 0)
+			couch.Down(true)
+			require.Equal(t, http.StatusServiceUnavailable, writes("first-run"))
+			require.NoError(t, rejects(d))
+			showsJob(s, "when CouchDB responds again")
+
+			couch.Down(false)
+			d = nextJobIs(w, jobs, 0)
+			require.Equal(t, http.StatusCreated, writes("second-run"))
+			require.NoError(t, d.Ack(false))
+			w.Direct(http.MethodGet, "/second-run", "", http.StatusOK)
+
+			d = nextJobIs(w, jobs, 1)
+			require.Equal(t, http.StatusInternalServerError, writes("bad"))
+			require.NoError(t, rejects(d))
+			nextJobIs(w, jobs, 2)
+		})
+	}
+}
+
 // cutRegistryBetweenJobs does one of two jobs, and makes the registry unreachable before it acknowledges that job.
 func cutRegistryBetweenJobs(t *testing.T, w *harness.World) (*harness.Sidecar, *leasetest.Link, <-chan amqp091.Delivery) {
 	t.Helper()
