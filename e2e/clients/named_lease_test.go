@@ -106,7 +106,7 @@ type delayedWrite struct {
 }
 
 // delayFirstWrite starts a relay that holds the first write until resume is closed, and later writes until the first is answered.
-func delayFirstWrite(t *testing.T, sidecar string) delayedWrite {
+func delayFirstWrite(t testing.TB, sidecar string) delayedWrite {
 	t.Helper()
 	first := delayedWrite{reached: make(chan struct{}), resume: make(chan struct{}), code: make(chan string, 1)}
 	answered := make(chan struct{})

@@ -98,7 +98,7 @@ func countsEveryJob(t *testing.T, k queueWorker) {
 }
 
 // beginWorker starts a worker behind a sidecar. It is killed at the end of the test.
-func beginWorker(w *harness.World, s *harness.Sidecar, k queueWorker) {
+func beginWorker(w *harness.World, s *harness.Sidecar, k queueWorker) (*exec.Cmd, *harness.Output) {
 	w.T.Helper()
 	out := &harness.Output{}
 	cmd := exec.Command(k.command[0], k.command[1:]...)
@@ -113,4 +113,5 @@ func beginWorker(w *harness.World, s *harness.Sidecar, k queueWorker) {
 			w.T.Logf("the worker said\n%s", out)
 		}
 	})
+	return cmd, out
 }

@@ -3,12 +3,8 @@ package clients
 import (
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/rabbitmq/amqp091-go"
-	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -24,54 +20,66 @@ couch:
 `
 
 func TestExamplesRejectAJobThatIsRefusedForGood(t *testing.T) {
-	t.Parallel()
-	const python = harness.Python + " "
-	const celery, worker = python + "-m celery ", " worker -P solo --without-mingle --without-gossip --without-heartbeat"
-	paths := harness.LibraryPaths(t, filepath.Join(npmModules(t), "node_modules"))
-	for name, example := range map[string]struct {
-		command, key, task string
-		publishes          bool
-	}{
-		"worker.py":         {python + "../orders/worker.py", "order_id", "", true},
-		"named_worker.py":   {python + "../orders/named_worker.py", "order_id", "", true},
-		"named_worker.js":   {"node ../orders/named_worker.js", "order_id", "", true},
-		"named_tasks.py":    {celery + "--workdir ../orders -A named_tasks" + worker, "order_id", "named_tasks.ship", false},
-		"pika_worker.py":    {python + "pika_worker.py", "target_id", "", false},
-		"once_worker.py":    {python + "once_worker.py", "target_id", "", true},
-		"amqplib_worker.js": {"node amqplib_worker.js", "target_id", "", false},
-		"celery_worker.py":  {celery + "-A celery_worker" + worker, "target_id", "celery_worker.count_in", false},
-	} {
-		// A result with all fields of its job would pass as a retry.
-		job := amqp091.Publishing{MessageId: "1", Body: fmt.Appendf(nil, `{%q:"a","seconds":0}`, example.key)}
-		if example.task != "" {
-			job = celeryJob("")
-			job.Headers["task"], job.Body = example.task, fmt.Appendf(nil, `[[],{%q:"a"},{}]`, example.key)
+	withEachExample(t, func(t *testing.T, x example) {
+		mistakes := map[string][2]string{"jobs": {"absent", x.key}, "documents": {x.key, "absent"}}
+		if x.publishes {
+			mistakes["messages"] = [2]string{x.key, x.key}
 		}
-		mistakes := map[string][2]string{"jobs": {"absent", example.key}, "documents": {example.key, "absent"}}
-		if example.publishes {
-			mistakes["messages"] = [2]string{example.key, example.key}
+		dead := keepDeadLetters(x.World)
+		for rule, keys := range mistakes {
+			s := x.sidecar(fmt.Sprintf(policyWithKeys, x.Queue, keys[0], keys[1]))
+			beginWorker(x.World, s, x.worker)
+
+			x.send("a")
+
+			leasetest.Eventually(t, "a wrong rule for "+rule+" makes a dead letter", func() bool {
+				_, found, err := x.Channel.Get(dead, true)
+				return err == nil && found
+			})
+			s.Stop()
 		}
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			w := harness.NewWorld(t)
-			w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-			dead := keepDeadLetters(w)
-			for rule, keys := range mistakes {
-				harness.MustWrite(t, w.Policy, fmt.Sprintf(policyWithKeys, w.Queue, keys[0], keys[1]))
-				s := w.Start("guarded")
-				s.Ready()
-				beginWorker(w, s, queueWorker{command: strings.Fields(example.command), env: paths})
+	})
+}
 
-				require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job))
+// Without a lease of the job, the sidecar cannot repeat it.
+func TestExamplesRequeueAJobWhoseKeyIsBusy(t *testing.T) {
+	const policy = `version: 2
+defaults: {tenant_id: %s, program_id: %s, target_namespace: %s, actor_name: %s}
+rabbit: {unmatched: pass, rules: [{exchange: amq.topic, %[5]s}, {exchange: "", routing_key: "#.counted", %[5]s}]}
+couch: {rules: [{database: "*", %s}]}
+`
+	const needsBusyKey = "identity: {target_id: busy}, acquire: on_write"
+	withEachExample(t, func(t *testing.T, x example) {
+		documents, id := needsBusyKey, harness.Target(t, "busy")
+		if x.publishes {
+			documents = "fence: off"
+		}
+		holder := x.Holding("guarded", "busy", "FENCERIDER_TTL_DEFAULT=30s")
+		s := x.sidecar(fmt.Sprintf(policy, id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName, needsBusyKey, documents),
+			"FENCERIDER_WRITE_TIMEOUT=2s")
+		beginWorker(x.World, s, x.worker)
 
-				leasetest.Eventually(t, "a wrong rule for "+rule+" makes a dead letter", func() bool {
-					_, found, err := w.Channel.Get(dead, true)
-					return err == nil && found
-				})
-				s.Stop()
-			}
-		})
-	}
+		x.send("a")
+		leasetest.Eventually(t, "a write is refused", func() bool { return strings.Contains(s.Logs(), "lease_conflict") })
+		holder.Stop()
+
+		leasetest.Eventually(t, "the job writes under the free key", func() bool { return x.Counter(id) > 1 })
+	})
+}
+
+func TestExamplesOutlastAnOutageOfCouchDB(t *testing.T) {
+	withEachExample(t, func(t *testing.T, x example) {
+		couch, url := harness.Link(t, x.Couch)
+		s := x.sidecar(x.rightPolicy(), "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+x.Couch.String())
+		beginWorker(x.World, s, x.worker)
+
+		couch.Down(true)
+		x.send("a")
+		leasetest.Eventually(t, "a read fails", func() bool { return strings.Contains(s.Logs(), "refused a request") })
+		couch.Down(false)
+
+		leasetest.Eventually(t, "the job counts", func() bool { return x.count("a") == 1 })
+	})
 }
 
 // keepDeadLetters runs the shipped script, and returns the queue of dead letters.

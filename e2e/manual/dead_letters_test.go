@@ -3,7 +3,6 @@ package manual
 import (
 	"fmt"
 	"os"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -25,7 +24,6 @@ app.conf.update(task_queues=[kombu.Queue(shop.QUEUE, kombu.Exchange(''), shop.QU
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True, worker_enable_remote_control=False, worker_proc_alive_timeout=120)
 # Before 5.5, Celery asks for a prefetch of the whole channel, which a quorum queue refuses.
 kombu.Connection.qos_semantics_matches_spec = True
-fencerider.install(app)
 
 @app.task(autoretry_for=(Exception,), max_retries=1, default_retry_delay=0)
 def ship(order_id: str) -> None:
@@ -106,10 +104,10 @@ func (s shopWithLetters) awaitDeadLetters(n int) {
 	leasetest.Eventually(s.T, fmt.Sprint(n, " jobs are dead letters"), func() bool { return s.waiting(s.dead) == n })
 }
 
-// celery writes an application with the page's class, and returns its worker's command.
+// celery writes an application with the page's line, and returns its worker's command.
 func (s shopWithLetters) celery(python string) string {
 	printed := strings.Join(s.shown(pageOfDeadLetters, "Celery"), "\n")
-	s.write("tasks.py", regexp.MustCompile(`(?m)^    `).ReplaceAllString(printed, "")+tasksThatMayFail)
+	s.write("tasks.py", tasksThatMayFail+strings.TrimSpace(printed))
 	return python + " -m celery -A tasks worker -c 1 --without-mingle --without-gossip --without-heartbeat"
 }
 

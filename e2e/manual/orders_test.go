@@ -1,11 +1,16 @@
 package manual
 
 import (
+	"os"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // The workers that name their lease run in package clients, which has amqplib.
@@ -36,5 +41,42 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 			assert.Contains(t, unindented(files[example]), unindented(m[0]), "%s, from %s", c.page, example)
 		}
 		assert.Equal(t, c.excerpts, excerpts, "%s: %s", c.page, c.heading)
+	}
+}
+
+func readExample(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(harness.ExampleFile(t, name))
+	require.NoError(t, err)
+	return string(text)
+}
+
+func TestPrintedApplicationIsTheExample(t *testing.T) {
+	t.Parallel()
+
+	assert.Equal(t, readExample(t, "orders/named_tasks.py"), printedApplication(sourceFiles(t)[pageOfYourWorker]))
+}
+
+func TestExamplesKnowTheCodesThatAskForARetry(t *testing.T) {
+	t.Parallel()
+	var temporary []string
+	for _, info := range leaseclient.Codes() {
+		if info.Retryable {
+			temporary = append(temporary, string(info.Code))
+		}
+	}
+
+	for _, name := range []string{"orders/rejection.py", "orders/rejection.js"} {
+		list := regexp.MustCompile(`TEMPORARY = [^\])]+`).FindString(readExample(t, name))
+		assert.ElementsMatch(t, temporary, regexp.MustCompile(`[a-z_]+`).FindAllString(list, -1), name)
+	}
+}
+
+// Each folder has its own copy, so that a user can take the folder alone.
+func TestFoldersOfExamplesEndTheirJobsAlike(t *testing.T) {
+	t.Parallel()
+
+	for _, name := range []string{"rejection.py", "rejection.js", "consumer.py", "consumer.js"} {
+		assert.Equal(t, readExample(t, "orders/"+name), readExample(t, "queue/"+name), name)
 	}
 }

@@ -18,20 +18,22 @@ const pageOfYourWorker = "docs/your-worker.md"
 // celeryCommand replaces the command celery, which not every package of Celery has.
 var celeryCommand = strings.NewReplacer("celery -A", "python3 -m celery -A")
 
-// saveApplication saves the page's application and its policy, with the queue and the database of this test.
-func (x *terminal) saveApplication() {
-	_, application, _ := strings.Cut(x.read(pageOfYourWorker), "```python\n")
+func printedApplication(page string) string {
+	_, application, _ := strings.Cut(page, "```python\n")
 	application, _, _ = strings.Cut(application, "```")
-	application += "app.conf.update(task_default_queue='" + x.Queue + "', control_exchange='" + x.Queue + ".celery', worker_concurrency=2)\n"
-	names := strings.NewReplacer("'/results'", "'/"+x.DB+"'", "queue: celery", "queue: "+x.Queue)
-	x.write("tasks.py", names.Replace(application))
-	x.write("policy.yaml", names.Replace(x.typed(pageOfYourWorker, "A task without a key")))
+	return application
+}
+
+// saveApplication saves the page's application and its policy.
+func (x *terminal) saveApplication() {
+	x.write("named_tasks.py", printedApplication(x.read(pageOfYourWorker))+"app.conf.worker_concurrency = 2\n")
+	x.write("policy.yaml", x.typed(pageOfYourWorker, "A task without a key"))
 	x.T.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
 }
 
 func TestTaskIsStoppedAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery, requests")
+	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
 	x.saveApplication()
 	x.env = append(x.env, "PYTHONUNBUFFERED=1")
@@ -48,7 +50,7 @@ func TestTaskIsStoppedAsPrinted(t *testing.T) {
 	leasetest.Eventually(t, "the task runs again", func() bool { return strings.Count(run.out.String(), "ships order-9") == 2 })
 	x.Direct(http.MethodGet, "/order-9", "", http.StatusNotFound)
 
-	x.write("producer.py", "from tasks import ship; ship.delay('order-7'); ship.delay(order_id='order-7')")
+	x.write("producer.py", "from named_tasks import ship; ship.delay('order-7'); ship.delay(order_id='order-7')")
 	x.start(x.addresses() + "PYTHONPATH=leaseclient/python python3 producer.py").ends(0)
 	x.stamped("order-7", `"_rev":"2-`)
 	assert.NotContains(t, run.out.String(), "REFUSED")

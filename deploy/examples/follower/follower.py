@@ -5,6 +5,7 @@
 import http.client
 import json
 import os
+import signal
 import sys
 from base64 import b64encode
 from contextlib import closing
@@ -32,6 +33,7 @@ def ask(method: str, path: str, body: object = None, allow: str = '') -> Answer:
     return answer
 
 
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the next follower repeats an unfinished change
 checkpoint = ask('GET', CHECKPOINT, allow='not_found')
 if 'error' in checkpoint:
     checkpoint = {'seq': 0}

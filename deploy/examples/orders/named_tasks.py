@@ -1,28 +1,48 @@
-"""A Celery task that names its lease in its write, and is stopped when it loses that lease. Call it as ship.delay('order-7').
+"""A complete Celery application. Call its task as ship.delay('order-7')."""
+import base64, contextlib, http.client, json, os, time
+from urllib.parse import quote, unquote, urlsplit
 
-    PYTHONPATH=../../../leaseclient/python fencerider dev --policy policy.yaml -- celery -A named_tasks worker
-"""
-import os
+import celery, fencerider
 
-import fencerider
-from celery import Celery
-from celery.exceptions import Reject
+QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
+DATABASE = os.environ.get('WORKER_DATABASE', 'results')
+COUCH = urlsplit(os.environ['COUCHDB_URL'])
+LOGIN = base64.b64encode(unquote(f"{COUCH.username or ''}:{COUCH.password or ''}").encode()).decode()
 
-from rejection import may_reject
-from shop import QUEUE, Refused, count
-
-app = Celery('shop', broker=os.environ['AMQP_URL'])
+app = celery.Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')
+app.conf.update(control_queue_exclusive=True, event_queue_exclusive=True)  # for RabbitMQ 4.3 and later
 app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
-fencerider.install(app)
+app.conf.update(broker_transport_options={'confirm_publish': True})
+fencerider.install(app, dead_letters=True)
+
+# A task outlasts an outage of about 8 hours. Any other exception makes it a dead letter.
+RETRY = dict(autoretry_for=[OSError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
 
 
-@app.task
+def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[str, object]:
+    path = f"/{DATABASE}/{quote(name, safe='')}"
+    with contextlib.closing(http.client.HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)) as couch:
+        couch.request(method, path, json.dumps(doc) if doc else None, {'Authorization': f'Basic {LOGIN}'})
+        response = couch.getresponse()
+        text = response.read().decode()
+    if method == 'GET' and response.status == 404:
+        return {}
+    if response.status in (429, 502, 503, 504):
+        raise ConnectionError(text)
+    if response.status >= 400:
+        raise RuntimeError(text)
+    return dict(json.loads(text))
+
+
+@app.task(**RETRY)
 def ship(order_id: str, seconds: float = 0) -> None:
     print(f'worker {os.getpid()} ships {order_id}')
-    try:
-        count(order_id, seconds)
-    except Refused as refusal:
-        if may_reject(vars(ship.request)):  # docs/dead-letters.md has a class that does this for every task
-            raise Reject(str(refusal), requeue=False) from None
-        raise
+    order = ask('GET', order_id)
+    time.sleep(seconds)  # the work
+    ask('PUT', order_id, order | {'order_id': order_id, 'count': int(str(order.get('count', 0))) + 1})
+
+
+@app.task(**RETRY)
+def report() -> None:
+    ask('PUT', f'report:{report.request.id}', {'documents': ask('GET', '')['doc_count']})

@@ -1,5 +1,16 @@
-// Ends a job whose write the sidecar has refused.
+// The rule for a refused job: requeue it if the refusal's code asks for a retry, and reject it otherwise.
 'use strict'
+
+const TEMPORARY = [
+  'deadline_exceeded', 'lease_backend_unavailable', 'lease_conflict',
+  'lease_outcome_unknown', 'lease_rate_limited', 'upstream_unavailable'
+]
+
+/** Tells whether the sidecar has refused a message for good. @param {import('amqplib').Message} returned @returns {boolean} */
+function isFinal (returned) {
+  const reason = String(Reflect.get(returned.fields, 'replyText'))
+  return !TEMPORARY.some((code) => reason.startsWith(`ACCESS_REFUSED - ${code}`))
+}
 
 /**
  * Makes a refused job a dead letter. If a second run can succeed, the sidecar runs the job again instead.
@@ -12,4 +23,4 @@ function reject (channel, job) {
   else channel.reject(job, false)
 }
 
-module.exports = { reject }
+module.exports = { isFinal, reject }

@@ -17,6 +17,10 @@ class Refused(OSError):
     """The sidecar has refused a write."""
 
 
+class Unavailable(ConnectionError):
+    """The sidecar asks for a retry of a request."""
+
+
 class LeaseLost(Refused):
     """The sidecar has refused a write, because the job has lost its lease, or has got none."""
 
@@ -30,7 +34,9 @@ def ask(method: str, order_id: str, body: str | None, headers: dict[str, str]) -
         answer = dict(json.load(response))
     if response.getheader('Fencerider-Code') == 'lease_lost':
         raise LeaseLost(answer['reason'])
-    if response.getheader('Fencerider-Code') and response.status in (403, 413):
+    if response.getheader('Fencerider-Code') and response.status in (429, 503, 504):
+        raise Unavailable(answer['reason'])
+    if response.getheader('Fencerider-Code') and response.status in (400, 403, 413) and method != 'GET':
         raise Refused(answer['reason'])
     if method == 'GET' and response.status == 404:
         return {}

@@ -2,15 +2,14 @@
 
     fencerider dev --policy policy.yaml -- python3 worker.py
 """
-import contextlib
 import json
 import os
 
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from rejection import reject
-from shop import DONE, QUEUE, Refused, count
+from consumer import consume, give_up
+from shop import DONE, QUEUE, Refused, Unavailable, count
 
 
 def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: pika.BasicProperties, body: bytes) -> None:
@@ -21,17 +20,11 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
         channel.basic_publish('amq.topic', DONE, json.dumps({'order_id': job['order_id']}))
         print(f"worker {os.getpid()} has finished {job['order_id']}", flush=True)
         channel.basic_ack(method.delivery_tag)
-    except (Refused, pika.exceptions.NackError) as error:
+    except (Refused, Unavailable, pika.exceptions.NackError) as error:
         print(f"worker {os.getpid()} has lost {job['order_id']}, which will run again or become a dead letter", flush=True)
-        if isinstance(error, Refused) or error.messages:  # the sidecar returns a message that it refuses
-            reject(channel, method, properties)
-        else:
-            channel.basic_nack(method.delivery_tag, requeue=True)
+        give_up(channel, method, properties, error)
 
 
 jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
 jobs.confirm_delivery()
-jobs.basic_qos(prefetch_count=1)
-jobs.basic_consume(QUEUE, work)
-with contextlib.suppress(KeyboardInterrupt):
-    jobs.start_consuming()
+consume(jobs, QUEUE, work)

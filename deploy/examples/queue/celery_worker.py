@@ -5,12 +5,13 @@
     COUCHDB_URL=... AMQP_URL=... celery -A celery_worker worker --concurrency 4
 """
 import os
+import time
 
 from celery import Celery
 from celery.exceptions import Reject
 
-from rejection import may_reject
-from results import LeaseLost, Refused, count
+from rejection import may_reject, pause
+from results import LeaseLost, Refused, Unavailable, count
 
 app = Celery('counter', broker=os.environ['AMQP_URL'])
 app.conf.task_default_queue = os.environ.get('WORKER_QUEUE', 'celery')
@@ -24,6 +25,9 @@ def count_in(target_id: str) -> None:
     """Counts in the document of a target."""
     try:
         count(target_id)
+    except Unavailable as refusal:
+        time.sleep(pause(vars(count_in.request)))
+        raise Reject(str(refusal), requeue=True) from None
     except (LeaseLost, Refused) as refusal:
         if may_reject(vars(count_in.request)):  # the task becomes a dead letter, unless the sidecar runs it again
             raise Reject(str(refusal), requeue=False) from None

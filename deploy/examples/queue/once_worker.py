@@ -9,8 +9,8 @@ from typing import cast
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
-from rejection import reject
-from results import LeaseLost, Refused, ask, read
+from consumer import consume, give_up
+from results import LeaseLost, Refused, Unavailable, ask, read
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
 REMEMBERED = 100  # other jobs of the target can run between two runs of one job
@@ -38,18 +38,11 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, job: pika.Ba
         count_once(target_id, job.message_id)
         announce(channel, target_id, job.message_id)
         channel.basic_ack(method.delivery_tag)
-    except (LeaseLost, Refused):
-        reject(channel, method, job)
-    except pika.exceptions.NackError as nack:
-        if nack.messages:  # the sidecar returns a message that it refuses
-            reject(channel, method, job)
-        else:
-            channel.basic_nack(method.delivery_tag, requeue=True)
+    except (LeaseLost, Refused, Unavailable, pika.exceptions.NackError) as error:
+        give_up(channel, method, job, error)
 
 
 jobs = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
 jobs.queue_declare(f'{QUEUE}.counted', durable=True)
 jobs.confirm_delivery()
-jobs.basic_qos(prefetch_count=1)
-jobs.basic_consume(QUEUE, work)
-jobs.start_consuming()
+consume(jobs, QUEUE, work)

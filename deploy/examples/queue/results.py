@@ -15,6 +15,10 @@ class Refused(urllib.error.HTTPError):
     """The sidecar has refused a write, as under a wrong policy."""
 
 
+class Unavailable(urllib.error.HTTPError, ConnectionError):
+    """The sidecar asks for a retry of a request."""
+
+
 class LeaseLost(Exception):
     """The sidecar has refused a write, because the job has lost its lease, or has got none."""
 
@@ -29,10 +33,12 @@ def ask(method: str, document: str, body: dict[str, object] | None = None) -> di
         with urllib.request.urlopen(request, timeout=60) as answer:
             return dict(json.load(answer))
     except urllib.error.HTTPError as refusal:
-        if refusal.headers['Fencerider-Code'] == 'lease_lost':
+        if (code := refusal.headers['Fencerider-Code']) == 'lease_lost':
             raise LeaseLost(json.load(refusal)['reason']) from None
-        if refusal.headers['Fencerider-Code'] and refusal.code in (403, 413):
-            raise Refused(url, refusal.code, refusal.headers['Fencerider-Code'], refusal.headers, refusal) from None
+        if code and refusal.code in (429, 503, 504):
+            raise Unavailable(url, refusal.code, code, refusal.headers, refusal) from None
+        if code and refusal.code in (400, 403, 413) and method != 'GET':
+            raise Refused(url, refusal.code, code, refusal.headers, refusal) from None
         raise
 
 
