@@ -5,6 +5,9 @@
 # docs/containers.md explains this file. Set the three passwords and PROBE_TOKEN in the environment.
 name: fencerider
 
+# How long a worker may take to finish its job after SIGTERM. Set it above your longest job.
+x-grace: &grace 5m
+
 x-servers: &servers
   FENCERIDER_VALKEY_URL: valkey://valkey:6379
   FENCERIDER_VALKEY_PASSWORD: ${VALKEY_PASSWORD:-change-me}
@@ -59,11 +62,14 @@ x-worker: &worker
     COUCHDB_URL: http://127.0.0.1:5984
     AMQP_URL: amqp://127.0.0.1:5672
     FENCERIDER_EVENTS_SOCKET: /run/fencerider/events.sock
-  entrypoint: [fencerider, follow, --restart, --]
+  stop_grace_period: *grace
+  entrypoint: [fencerider, follow, --restart, --grace, *grace, --]
   command: [python3, named_worker.py]
 
 services:
   # A replica's volume has the sockets, and the state file with which a restarted sidecar resumes its work.
+  # The policy is mounted with its folder: a mounted file keeps its old content when an editor replaces it.
+  # With `restart: true`, Compose stops a worker before it replaces that worker's sidecar.
   pod-a:
     <<: *pod
     hostname: replica-a
@@ -71,12 +77,12 @@ services:
   sidecar-a:
     <<: *sidecar
     network_mode: service:pod-a
-    volumes: ["sockets-a:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-a:/run/fencerider", "./examples/orders:/etc/fencerider:ro"]
   worker-a:
     <<: *worker
     network_mode: service:pod-a
     volumes: ["sockets-a:/run/fencerider:ro"]
-    depends_on: [sidecar-a]
+    depends_on: {sidecar-a: {condition: service_started, restart: true}}
 
   pod-b:
     <<: *pod
@@ -85,12 +91,12 @@ services:
   sidecar-b:
     <<: *sidecar
     network_mode: service:pod-b
-    volumes: ["sockets-b:/run/fencerider", "./examples/orders/policy.yaml:/etc/fencerider/policy.yaml:ro"]
+    volumes: ["sockets-b:/run/fencerider", "./examples/orders:/etc/fencerider:ro"]
   worker-b:
     <<: *worker
     network_mode: service:pod-b
     volumes: ["sockets-b:/run/fencerider:ro"]
-    depends_on: [sidecar-b]
+    depends_on: {sidecar-b: {condition: service_started, restart: true}}
 
   # Creates the namespace in the lease store. It is safe to repeat.
   init:
@@ -139,7 +145,7 @@ services:
       - --dir
       - /data
     volumes:
-      - ./valkey/valkey.conf:/etc/valkey/valkey.conf:ro
+      - ./valkey:/etc/valkey:ro
       - valkey:/data
     networks: [backend]
     healthcheck:

@@ -26,14 +26,16 @@ func read(t *testing.T, path string) string {
 func TestComposeIsSound(t *testing.T) {
 	var file struct {
 		Services map[string]struct {
-			Image       string            `yaml:"image"`
-			Build       map[string]string `yaml:"build"`
-			Environment map[string]string `yaml:"environment"`
-			Volumes     []string          `yaml:"volumes"`
-			Hostname    string            `yaml:"hostname"`
-			Network     string            `yaml:"network_mode"`
-			Restart     string            `yaml:"restart"`
-			Entrypoint  []string          `yaml:"entrypoint"`
+			Image       string                            `yaml:"image"`
+			Build       map[string]string                 `yaml:"build"`
+			Environment map[string]string                 `yaml:"environment"`
+			Volumes     []string                          `yaml:"volumes"`
+			Hostname    string                            `yaml:"hostname"`
+			Network     string                            `yaml:"network_mode"`
+			Restart     string                            `yaml:"restart"`
+			Entrypoint  []string                          `yaml:"entrypoint"`
+			Grace       string                            `yaml:"stop_grace_period"`
+			DependsOn   map[string]struct{ Restart bool } `yaml:"depends_on"`
 		} `yaml:"services"`
 	}
 	require.NoError(t, yaml.Unmarshal([]byte(read(t, "compose.yaml")), &file))
@@ -57,8 +59,7 @@ func TestComposeIsSound(t *testing.T) {
 		}
 		for _, v := range s.Volumes {
 			if src, _, _ := strings.Cut(v, ":"); strings.HasPrefix(src, "./") {
-				_, err := os.Stat(src)
-				assert.NoError(t, err, "%s mounts %s", name, src)
+				assert.DirExists(t, src, "%s would miss that a mounted file is replaced", name)
 			}
 		}
 	}
@@ -71,6 +72,8 @@ func TestComposeIsSound(t *testing.T) {
 		sidecar, worker := file.Services["sidecar-"+replica], file.Services["worker-"+replica]
 		assert.Equal(t, "service:pod-"+replica, sidecar.Network)
 		assert.Equal(t, sidecar.Network, worker.Network)
+		assert.True(t, worker.DependsOn["sidecar-"+replica].Restart, "the worker stops before its sidecar is replaced")
+		assert.Contains(t, strings.Join(worker.Entrypoint, " "), "--grace "+worker.Grace+" --")
 		if sidecar.Restart == "" || worker.Restart == "" || !slices.Equal(worker.Entrypoint[:3], []string{"fencerider", "follow", "--restart"}) {
 			t.Errorf("nobody restarts the worker: %+v", worker)
 		}

@@ -135,8 +135,9 @@ func (p *project) volume(name, volume string) string {
 	if p.volumes[source] == "" {
 		path := filepath.Join(p.T.TempDir(), "volume")
 		if strings.HasPrefix(source, "./") {
-			harness.MustWrite(p.T, path, p.names.Replace(read(p.T, p.release.path(source))))
-			require.NoError(p.T, os.Chmod(path, 0o644)) //nolint:gosec // as in a release
+			p.release.must(p.T, "cp", "-a", p.release.path(source), path)
+			policy := filepath.Join(path, "policy.yaml")
+			harness.MustWrite(p.T, policy, p.names.Replace(read(p.T, policy)))
 		} else {
 			inside, _, _ := strings.Cut(rest, ":")
 			p.release.must(p.T, "cp", "-a", p.release.must(p.T, "buildah", "mount", p.container(name))+inside, path)

@@ -78,7 +78,7 @@ func (p *project) typeCommands(variables map[string]string, lines ...string) {
 // recreate does the work of `NAME=VALUE docker compose up` for a running sidecar, whose settings change with these variables.
 func (p *project) recreate(sidecar *process, variables map[string]string, line string) {
 	p.T.Helper()
-	match := regexp.MustCompile(`^(.*) docker compose up --detach --wait ` + sidecar.name + `$`).FindStringSubmatch(expand(line, variables))
+	match := regexp.MustCompile(`^(.*) docker compose up --detach --wait ` + sidecar.name + ` worker-\w$`).FindStringSubmatch(expand(line, variables))
 	require.NotNil(p.T, match, "the test cannot run %q", line)
 	s := p.services[sidecar.name]
 	p.exec(sidecar.name, s.User, "/fencerider", "quit").succeeds()
