@@ -58,10 +58,7 @@ func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091
 	s.Ready()
 	first := delayFirstWrite(t, s.Couch)
 	beginWorker(w, &harness.Sidecar{Couch: first.address, AMQP: s.AMQP}, k)
-	order, err := leaseclient.Identity{
-		TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: "order-7", ActorName: "default",
-	}.Normalize()
-	require.NoError(t, err)
+	order := keyOfDefaults(t, "order-7")
 
 	require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, job))
 	require.True(t, harness.Soon(first.reached), "the first run does not write")
@@ -80,6 +77,16 @@ func lostRunIsRefusedBesideTheNextLease(t *testing.T, k queueWorker, job amqp091
 			return err == nil && harness.Token(message) == 2
 		})
 	}
+}
+
+// keyOfDefaults returns a key's identity under a policy without defaults of its own.
+func keyOfDefaults(t *testing.T, key string) leaseclient.Identity {
+	t.Helper()
+	id, err := leaseclient.Identity{
+		TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: key, ActorName: "default",
+	}.Normalize()
+	require.NoError(t, err)
+	return id
 }
 
 // useNamedPolicy gives sidecars the examples' policy with the world's names, and declares a queue for the workers' messages.

@@ -28,6 +28,7 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		{"docs/libraries.md", "Python", 1},
 		{"docs/libraries.md", "Node", 1},
 		{pageOfDeadLetters, "Other workers", 1},
+		{pageOfPileUps, "The recipe", 1},
 	} {
 		_, section, _ := strings.Cut(files[c.page], "## "+c.heading+"\n")
 		section, _, _ = strings.Cut(section, "\n##")
