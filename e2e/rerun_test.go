@@ -132,6 +132,33 @@ func TestJobsGoOnWhileTheRegistryIsUnreachable(t *testing.T) {
 	s.Wrote("y", `{"target":"x"}`)
 }
 
+func TestOnlyTheFirstJobOfAShardWaitsForTheRegistry(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithPolicy("delivery.yaml")
+	registry, url := harness.Link(t, w.Couch)
+	s := w.Start("plain", "FENCERIDER_REGISTRY_URL="+url, "FENCERIDER_TTL_DEFAULT=30s")
+	s.Ready()
+	_, jobs := taker(s, w.Queue, 1)
+	runsNewKeys := func(prefix string, n int) {
+		for i := range n {
+			publishJobs(w, w.Queue, fmt.Sprint(prefix, i))
+			require.NoError(t, awaitJob(w, jobs).Ack(false))
+		}
+	}
+
+	registry.Down(true)
+	publishJobs(w, w.Queue, "first")
+	showsJob(s, "the lease cannot be acquired")
+
+	registry.Down(false)
+	require.NoError(t, awaitJob(w, jobs).Ack(false))
+	runsNewKeys("each-shard-", 100)
+
+	registry.Down(true)
+	runsNewKeys("new-", 20)
+}
+
 func TestNoJobOfFormat2IsHandedOutWhileTheRegistryIsUnreachable(t *testing.T) {
 	t.Parallel()
 	w := harness.NewStore(t).WorldOfFormat(2)
