@@ -1,104 +1,120 @@
 package couch
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/couch/client"
+	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// slowWay counts the requests to CouchDB, and delays each, so that others can arrive in the
-// meantime.
-type slowWay struct {
+// recordingWay counts the requests to CouchDB, and keeps the bodies of those that several documents can share.
+type recordingWay struct {
 	http.RoundTripper
-	mu    sync.Mutex
-	asked map[string]int
+	mu     sync.Mutex
+	asked  map[string]int
+	shared []string
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (s *slowWay) RoundTrip(r *http.Request) (*http.Response, error) {
+func (s *recordingWay) RoundTrip(r *http.Request) (*http.Response, error) {
 	kind := r.Method
 	if i := strings.LastIndex(r.URL.Path, "/_"); i >= 0 {
 		kind = r.URL.Path[i+1:]
 	}
+	var body []byte
+	if kind == "_bulk_docs" || kind == "_revs_diff" {
+		defer r.Body.Close()
+		var err error
+		if body, err = io.ReadAll(r.Body); err != nil {
+			return nil, fmt.Errorf("record %s: %w", kind, err)
+		}
+		r = r.Clone(r.Context())
+		r.Body = io.NopCloser(bytes.NewReader(body))
+	}
 	s.mu.Lock()
 	s.asked[kind]++
+	s.shared = append(s.shared, string(body))
 	s.mu.Unlock()
-	// Without the delay CouchDB would answer too fast for requests to wait for each other.
-	time.Sleep(10 * time.Millisecond) // stands for a slow CouchDB; no verdict waits for it
 	return s.RoundTripper.RoundTrip(r)
 }
 
-// TestCreationsThatWaitAreCoalesced: each worker gets the answer that it would get if its document
-// had been written alone.
+// carried reports whether one request has had a text at least n times.
+func (s *recordingWay) carried(text string, n int) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.shared, func(body string) bool { return strings.Count(body, text) >= n })
+}
+
+// TestCreationsThatWaitAreCoalesced: each worker gets the answer that it would get if its document had been written alone.
+// Timing decides which creations meet, so bursts repeat until each kind has shared a request. Package docwrite counts the
+// requests, in virtual time.
 func TestCreationsThatWaitAreCoalesced(t *testing.T) {
 	way := client.NewTransport(client.Options{})
 	t.Cleanup(way.CloseIdleConnections)
-	counted := &slowWay{RoundTripper: way, asked: make(map[string]int)}
-	s := newSetup(t, func(o *Options) { o.Upstream.Transport = counted })
-	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/v", `{"validate_doc_update":"function(n) { if (n.no) throw({forbidden: 'not this one'}); if (n.bad) n.a.b.c; }"}`, nil), 201)
+	recorded := &recordingWay{RoundTripper: way, asked: make(map[string]int)}
+	s := newSetup(t, func(o *Options) { o.Upstream.Transport = recorded })
+	const validation = `{"validate_doc_update":"function(n) { if (n.no) throw({forbidden: 'not this one'}); if (n.bad) n.a.b.c; }"}`
+	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/v", validation, nil), 201)
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/there", `{}`, nil), 201)
 	alone := s.must(s.via("PUT", "/first", `{}`), 201)
-	const n = 60
-	answers := make([]reply, n)
-	id := func(i int) string { return fmt.Sprintf("/d%d", i) }
+
+	bursts := 0
+	for body, status := range map[string]int{`{"no":1}`: 403, `{"bad":1}`: 500} {
+		leasetest.Eventually(t, body+" shares a request, and so do two lookups", func() bool {
+			bursts++
+			s.createsAtOnce(fmt.Sprintf("/burst%d-", bursts), alone, body, status)
+			return recorded.carried(strings.Trim(body, "{}"), 1) && recorded.carried(docwrite.HighRev, 2)
+		})
+	}
+}
+
+// createsAtOnce creates 20 documents beside one that exists, and one that CouchDB refuses with a status. It checks each answer.
+func (s *setup) createsAtOnce(prefix string, alone reply, refusedBody string, status int) {
+	t := s.t
+	var existing, refused reply
+	answers := make([]reply, 20)
 	var wg sync.WaitGroup
-	for i := range n {
+	for i := range answers {
+		if i == len(answers)/2 {
+			wg.Go(func() { existing = s.via("PUT", "/there", `{"i":0}`) })
+			wg.Go(func() { refused = s.via("PUT", prefix+"refused", refusedBody) })
+		}
 		wg.Go(func() {
-			switch i {
-			case 20:
-				answers[i] = s.via("PUT", "/there", `{"i":20}`)
-			case 30:
-				answers[i] = s.via("PUT", id(i), `{"no":1}`)
-			case 40:
-				answers[i] = s.via("PUT", id(i), `{"bad":1}`)
-			default:
-				// Every request has its own value in these headers.
-				answers[i] = s.via("PUT", id(i), fmt.Sprintf(`{"i":%d}`, i), "Traceparent", fmt.Sprintf("00-%032x-%016x-01", i+1, i+1), "X-Request-Id", id(i))
-			}
+			// Every request has its own value in these headers.
+			id, trace := fmt.Sprint(prefix, i), fmt.Sprintf("00-%032x-%016x-01", i+1, i+1)
+			answers[i] = s.via("PUT", id, fmt.Sprintf(`{"i":%d}`, i), "Traceparent", trace, "X-Request-Id", id)
 		})
 	}
 	wg.Wait()
 	s.requireCommitsEnded()
+
+	s.must(existing, 409)
+	s.must(refused, status)
+	s.must(s.stored(prefix+"refused"), 404)
+	if status == 403 {
+		assert.Equal(t, "not this one", refused.member("reason"), refused.body)
+	}
 	for i, a := range answers {
-		switch i {
-		case 20:
-			s.must(a, 409)
-		case 30:
-			s.must(a, 403)
-			assert.Equal(t, "not this one", a.member("reason"), a.body)
-		case 40:
-			s.must(a, 500)
-			s.must(s.stored(id(i)), 404)
-		default:
-			s.must(a, 201)
-			if got := s.must(s.stored(id(i)), 200); got.member("_rev") != a.member("rev") || !strings.Contains(got.body, fmt.Sprintf(`"i":%d`, i)) {
-				t.Errorf("answered %s, stored %s", a.body, got.body)
-			}
-			for name := range alone.header {
-				if a.header.Get(name) == "" {
-					t.Errorf("%s: no header %s", id(i), name)
-				}
-			}
-			if want := strings.ReplaceAll(alone.header.Get("Location"), "/first", id(i)); a.header.Get("Location") != want {
-				t.Errorf("Location %s, want %s", a.header.Get("Location"), want)
-			}
-			if want := `"` + a.member("rev") + `"`; a.header.Get("Etag") != want {
-				t.Errorf("Etag %s, want %s", a.header.Get("Etag"), want)
-			}
+		id := fmt.Sprint(prefix, i)
+		s.must(a, 201)
+		stored := s.must(s.stored(id), 200)
+		assert.Equal(t, stored.member("_rev"), a.member("rev"))
+		assert.Contains(t, stored.body, fmt.Sprintf(`"i":%d`, i))
+		for name := range alone.header {
+			assert.NotEmpty(t, a.header.Get(name), "%s: header %s", id, name)
 		}
-	}
-	if writes := counted.asked["PUT"] + counted.asked["_bulk_docs"]; writes > n/2 {
-		t.Errorf("%d documents cost %v", n, counted.asked)
-	}
-	if counted.asked["_revs_diff"]+counted.asked["GET"] > n/2 {
-		t.Errorf("%d documents cost %v", n, counted.asked)
+		assert.Equal(t, strings.ReplaceAll(alone.header.Get("Location"), "/first", id), a.header.Get("Location"))
+		assert.Equal(t, `"`+a.member("rev")+`"`, a.header.Get("Etag"))
 	}
 }
 
@@ -108,7 +124,7 @@ func TestCreationWithAMadeUpIDNeedsNoRead(t *testing.T) {
 	t.Parallel()
 	way := client.NewTransport(client.Options{})
 	t.Cleanup(way.CloseIdleConnections)
-	counted := &slowWay{RoundTripper: way}
+	counted := &recordingWay{RoundTripper: way}
 	s := newSetup(t, func(o *Options) { o.Upstream.Transport = counted })
 	for _, c := range []struct {
 		name, path, body string
