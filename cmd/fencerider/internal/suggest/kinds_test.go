@@ -201,3 +201,18 @@ func TestNoItemOfAChunkAndNoAddressIsOfferedAsAKey(t *testing.T) {
 	assert.NotRegexp(t, `body\.1\.it|body\.0\.0\.0|ann@`, text)
 	assert.NotContains(t, suggested(t, lines(namedTasks+others), 4, "misspelt"), "ann@")
 }
+
+func TestKeywordIsReadBeforeAnyPosition(t *testing.T) {
+	const writes, byKeyword = `;write db r% {"order_id":"%"};ack;`, `task ship;job [[],{"order_id":"%"}]`
+	for name, c := range map[string]struct{ sampled, previousResult string }{
+		"a named position": {`task ship;parameters order_id;job [["%"],{}]` + writes + byKeyword, `"result"`},
+		"two positions":    {`task ship;job [["%"],{}]` + writes + `task bill;job [["u%","%"],{}]`, `"result","other"`},
+		"a dictionary":     {`task ship;job [[{"order_id":"%"}],{}]` + writes + byKeyword, `{"order_id":"other"}`},
+	} {
+		text := suggested(t, lines(c.sampled+writes+"ack"), 4, "order_id")
+
+		link := targetOfTask(t, text, "link", `[`+c.previousResult+`],{"order_id":7}`, "result")
+
+		assert.Equal(t, "7", link, "%s:\n%s", name, text)
+	}
+}

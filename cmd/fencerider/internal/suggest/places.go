@@ -83,7 +83,7 @@ func (e evidence) keyed(keys []key) target {
 	keyOf := map[*traffic.Job]key{}
 	for _, locate := range []func(key) map[*traffic.Job]string{e.byName, e.byValue} {
 		for _, k := range keys {
-			found := locate(k)
+			found, ofEarlierKeys := locate(k), len(order)
 			for _, j := range e.jobs {
 				if places[j].source != "" || found[j] == "" || !k.isFor(j) || celery.IsBatch(j.Name) && k.scope == "" {
 					continue
@@ -100,8 +100,13 @@ func (e evidence) keyed(keys []key) target {
 					order = append(order, found[j])
 				}
 			}
+			moveLast(order[ofEarlierKeys:], isPosition)
 		}
 	}
+	// Another task can have anything in a position that no key names, such as the previous result of a chain.
+	moveLast(order, func(source string) bool {
+		return isPosition(source) && !slices.ContainsFunc(keys, func(k key) bool { return k.resembles(source) || k.names(source) })
+	})
 	t, _ := e.try(order...)
 	t.keys, t.byName = used, map[string]*reading{}
 	for _, k := range keys {
@@ -142,6 +147,15 @@ const (
 	keywordArguments    = "body.1."
 )
 
+// isPosition reports whether a source is a positional argument, or a part of one.
+func isPosition(source string) bool { return strings.HasPrefix(source, positionalArguments) }
+
+// moveLast moves some sources behind the others, and keeps the order within both groups.
+func moveLast(sources []string, isLast func(string) bool) {
+	last := slices.DeleteFunc(slices.Clone(sources), func(source string) bool { return !isLast(source) })
+	copy(sources[len(slices.DeleteFunc(sources, isLast)):], last)
+}
+
 // keywordName matches a name that a keyword argument can have.
 var keywordName = regexp.MustCompile(`^[\pL_][\pL\w]*$`)
 
@@ -156,7 +170,8 @@ func (e evidence) addKeyword(t *target, j *traffic.Job, k key) {
 		return
 	}
 	if !slices.ContainsFunc(e.jobs, func(other *traffic.Job) bool { return other.Fields[source] != 0 && t.readingOf(other) == r }) {
-		r.sources = slices.Insert(r.sources, slices.Index(r.sources, own), source)
+		mayBeKey := func(other string) bool { return other == own || isPosition(other) && r.things[other] == k.thing }
+		r.sources = slices.Insert(r.sources, slices.IndexFunc(r.sources, mayBeKey), source)
 		r.things[source], t.keys = k.thing, append(t.keys, k)
 	}
 }
