@@ -131,12 +131,12 @@ func TestUnreadableBodyIsNoTypo(t *testing.T) {
 }
 
 func TestAdvisedRuleDoesNotHideTheRuleOfItsTask(t *testing.T) {
-	const misspelt = "{queue: jobs, when: {header.task: bill}, key: numbr}, "
+	const ofTask = "{queue: jobs, when: {header.task: bill}, key: serial}, "
 	job := call{"bill", "number", `[["x"],{},{}]`}
 
-	advice := job.adviceUnder(shopPolicy(t, misspelt), "x")
+	advice := job.adviceUnder(shopPolicy(t, ofTask), "x")
 
-	assert.Equal(t, "x", job.keyUnder(withAdvisedRule(t, advice, misspelt)))
+	assert.Equal(t, "x", job.keyUnder(withAdvisedRule(t, advice, ofTask)))
 }
 
 func TestAdvisedKeyInPlaceOfOneThatJobsHaveChangesTheirLocks(t *testing.T) {
