@@ -54,3 +54,14 @@ func TestStatusPageShowsTheIDsOfJobsAsText(t *testing.T) {
 		assert.Regexp(t, want, html.String())
 	}
 }
+
+func TestStatusPageShowsEachAdviceOnce(t *testing.T) {
+	lost := jobs.LostResult{Cause: "lease_lost; advice: correct the key"}
+	status := control.Status{LostResults: []jobs.LostResult{lost, lost}, Hints: []string{"correct the key"}}
+	var html strings.Builder
+
+	require.NoError(t, page.Execute(&html, pageView{Status: status}))
+
+	assert.Equal(t, 2, strings.Count(html.String(), "lease_lost"))
+	assert.Equal(t, 1, strings.Count(html.String(), "correct the key"))
+}

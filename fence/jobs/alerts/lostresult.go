@@ -15,6 +15,9 @@ import (
 // MaxLostResults bounds the lost results that the status shows.
 const MaxLostResults = 20
 
+// BeforeAdvice separates the cause of a lost result from its advice.
+const BeforeAdvice = "; advice: "
+
 // Label has the texts by which an operator finds a job, and can send it again.
 type Label struct {
 	Queue     string `json:"queue"`

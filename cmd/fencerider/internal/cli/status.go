@@ -184,8 +184,9 @@ func tablesTo(out io.Writer) func(title string, n int, row func(w io.Writer, i i
 // showTrouble prints the parts of a status about refused writes, ended leases and missing protection.
 func showTrouble(out io.Writer, v control.Status) {
 	table := tablesTo(out)
-	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", len(v.LostResults), func(w io.Writer, i int) {
-		r := v.LostResults[i]
+	lost := v.BriefLostResults()
+	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", len(lost), func(w io.Writer, i int) {
+		r := lost[i]
 		printf(w, "  %s\t%s\t%s\t%s\n", r.At.Format(time.RFC3339), r.TargetID, r.Authors(), r.Cause)
 	})
 	if more := v.LostTotal - len(v.LostResults); more > 0 {

@@ -5,8 +5,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
@@ -21,4 +23,19 @@ func TestStatusNamesABlockedLock(t *testing.T) {
 			t.Errorf("the status lacks %q:\n%s", want, &out)
 		}
 	}
+}
+
+func TestStatusPrintsEachAdviceOnce(t *testing.T) {
+	const listed, ofEarlierPolicy = "correct the key", "correct the queue"
+	v := control.Status{Hints: []string{listed}}
+	for _, advice := range []string{listed, listed, ofEarlierPolicy, ofEarlierPolicy} {
+		v.LostResults = append(v.LostResults, jobs.LostResult{Cause: "lease_lost; advice: " + advice})
+	}
+	var out strings.Builder
+
+	showStatus(&out, v)
+
+	assert.Equal(t, 4, strings.Count(out.String(), "lease_lost"))
+	assert.Equal(t, 1, strings.Count(out.String(), listed))
+	assert.Equal(t, 1, strings.Count(out.String(), ofEarlierPolicy))
 }
