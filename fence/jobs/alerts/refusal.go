@@ -2,6 +2,7 @@ package alerts
 
 import (
 	"cmp"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -60,7 +61,8 @@ func Of(w Write, suspects ...Label) *Refusal {
 	}
 	r.Kind = strings.Join(kinds, " or ")
 	write := "a write"
-	if database, _, isDocument := strings.Cut(w.Document, "/"); isDocument {
+	if escaped, _, isDocument := strings.Cut(w.Document, "/"); isDocument {
+		database, _ := url.PathUnescape(escaped) // the adapter has escaped it
 		write += " to " + database
 	}
 	if w.TargetID != "" {

@@ -1,0 +1,47 @@
+package e2e
+
+import (
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// putInto writes a document without a rule into a database, which need not exist.
+func putInto(t *testing.T, s *harness.Sidecar, database, id string) {
+	t.Helper()
+	address := "http://" + s.Couch + "/" + url.PathEscape(database) + "/" + url.PathEscape(id)
+	r, err := http.NewRequest(http.MethodPut, address, strings.NewReader("{}"))
+	require.NoError(t, err)
+	s.World.Credentials(r)
+	_, err = s.World.Send(r)
+	require.NoError(t, err)
+}
+
+func TestLostResultNamesADatabaseWithASlash(t *testing.T) {
+	t.Parallel()
+	s := startWithPolicy(t, keyedPolicy)
+	job := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
+
+	putInto(t, s, "shop/orders", "a")
+	require.NoError(t, job.Ack(false))
+
+	logs(t, s, "refused a request", `"database":"shop/orders"`)
+	logs(t, s, "a result is lost", "a write to shop/orders was refused")
+}
+
+func TestObserveModeNamesAWholeDocument(t *testing.T) {
+	t.Parallel()
+	s := startWithPolicy(t, keyedPolicy, "FENCERIDER_MODE=observe")
+	long := "https://example.com/" + strings.Repeat("é", 200)
+
+	putInto(t, s, "shop/orders", long)
+	putInto(t, s, "shop", strings.Repeat("€", 2000))
+
+	logs(t, s, "would be refused", `"database":"shop/orders"`, `"document":"`+long+`"`)
+	logs(t, s, "would be refused", `"document":"`+strings.Repeat("€", 4096/3)+`..."`)
+}
