@@ -3,7 +3,8 @@
 //
 // Package jobs describes a refused write as a [Refusal], which all jobs share that may have made the write. The refusal becomes
 // a [LostResult] when one of them finishes, unless the worker has repeated the write with success. Each job reports one refusal
-// for each target. So two writes of one job can count twice, and equal writes of two jobs can count once.
+// for each target. So two writes of one job can count twice, and equal writes of two jobs can count once. The documents of a [Bulk]
+// share their alerts.
 package alerts
 
 import (

@@ -70,3 +70,15 @@ func TestCountOfSupersededRunsBeginsAgainAfterTooManyMessages(t *testing.T) {
 		})
 	}
 }
+
+func TestBulkTakesOneEntryOfAJobsList(t *testing.T) {
+	const documents = 2 * maxRefusals
+	var all Refusals
+	bulk := NewBulk(documents)
+
+	for n := range documents {
+		all.Add(OfLeased(Write{Key: strconv.Itoa(n), TargetID: strconv.Itoa(n), Bulk: bulk}, ship))
+	}
+
+	assert.Len(t, all, 1)
+}

@@ -73,8 +73,11 @@ func (r LostResult) Authors() string {
 
 // loseResult reports a lost result once, to the log, the metrics and the status.
 func (b *Board) loseResult(p *Refusal) {
-	if p.reported {
+	if p.isReported() {
 		return
+	}
+	if p.part != nil {
+		p.part.reported, p.part.missing = true, map[string]*Refusal{}
 	}
 	r := p.result
 	b.resultsLost++

@@ -15,6 +15,9 @@ type Write struct {
 	Lock                           leaseclient.Identity
 	// Temporary is set if a retry of the write may succeed.
 	Temporary bool
+	// Bulk is the write's request; nil for a single write. ForJob is set if the write has the target of a job of the worker.
+	Bulk   *Bulk
+	ForJob bool
 }
 
 // Refusal is one refused write. All jobs that may have made the write share it, so that it is reported once.
@@ -32,7 +35,13 @@ type Refusal struct {
 	likely int
 	// ofLeased lets the job that reports the refusal add its queue and its target.
 	ofLeased bool
+	// part has the refusals of a bulk that share an alert with this one; nil for none. position is this one's among them.
+	part     *part
+	position int
 }
+
+// isReported reports whether an alert covers the refusal.
+func (p *Refusal) isReported() bool { return p.reported || p.part != nil && p.part.reported }
 
 // maxSuspects bounds the jobs and the kinds of job that one lost result names.
 const maxSuspects = 5
@@ -70,6 +79,7 @@ func Of(w Write, suspects ...Label) *Refusal {
 	}
 	p := &Refusal{result: r, key: w.Key, summary: write + " was refused", temporary: w.Temporary}
 	p.AddSuspects(suspects...)
+	w.Bulk.add(p, w)
 	return p
 }
 
@@ -82,9 +92,10 @@ func OfLeased(w Write, suspects ...Label) *Refusal {
 
 // OfUnleased is [Of] for jobs that lack a "rule" or a "lease". likely counts those that have the write's target in their message.
 func OfUnleased(w Write, lack string, likely int, suspects ...Label) *Refusal {
+	w.ForJob = w.ForJob || likely > 0
 	p := Of(w, suspects...)
 	why := cmp.Or(p.result.Kind, "a job") + " has no " + lack
-	p.likely, p.summary, p.result.Cause = likely, why+", so "+p.summary, why+"; "+w.Cause
+	p.likely, p.summary, p.result.Cause = likely, why+", so "+p.summary, why+"; "+p.result.Cause
 	return p
 }
 
@@ -105,20 +116,32 @@ type Refusals []entry
 type entry struct {
 	*Refusal
 	merged bool
+	// wholePart is set if the entry stands for all missing refusals of its part. So a bulk takes one entry in each job's list.
+	wholePart bool
 }
 
 // Add records a refusal in place of the earlier attempts of its write. Among jobs of one target, an equal write may be another job's.
 func (all *Refusals) Add(p *Refusal) {
+	all.add(entry{Refusal: p, wholePart: p.part != nil && !p.takesJobsTarget()})
+}
+
+func (all *Refusals) add(p entry) {
 	if isRetry := p.temporary || p.likely <= 1; isRetry {
 		all.Forget(p.key)
 	}
+	if p.wholePart {
+		p.part.missing[p.key] = p.Refusal
+		if slices.ContainsFunc(*all, func(e entry) bool { return e.wholePart && e.part == p.part }) {
+			return
+		}
+	}
 	last := len(*all) - 1
 	followsKeyless := last >= 0 && (*all)[last].takesJobsTarget()
-	merged := followsKeyless || len(*all) == maxRefusals
-	if merged {
+	p.merged = followsKeyless || len(*all) == maxRefusals
+	if p.merged {
 		*all = (*all)[:last]
 	}
-	*all = append(*all, entry{p, merged})
+	*all = append(*all, p)
 }
 
 // takesJobsTarget reports whether the write has no target, and gets that of the job that reports it. That can be a healthy job,
@@ -127,23 +150,46 @@ func (p *Refusal) takesJobsTarget() bool { return p.ofLeased && p.result.TargetI
 
 // Forget removes the refusal of a write, and those that are reported.
 func (all *Refusals) Forget(key string) {
-	*all = slices.DeleteFunc(*all, func(p entry) bool { return p.reported || !p.merged && key != "" && p.key == key })
+	*all = slices.DeleteFunc(*all, func(p entry) bool { return p.isReported() || !p.merged && key != "" && p.clear(key) })
+}
+
+// clear removes the refusal of a write from an entry, and reports whether nothing is left of the entry.
+func (p entry) clear(key string) bool {
+	if !p.wholePart {
+		return p.key == key
+	}
+	delete(p.part.missing, key)
+	return len(p.part.missing) == 0
+}
+
+// unreported returns the refusal that an alert for the entry names; nil if the entry needs no alert.
+func (p entry) unreported() *Refusal {
+	switch {
+	case p.isReported():
+		return nil
+	case p.wholePart && !p.merged:
+		return p.part.firstMissing()
+	}
+	return p.Refusal
 }
 
 // Finished reports the refusals that a finished job may have caused, one for each target. Further ones are left to the other
 // jobs that share them. queue and lock are those of a job with a lease.
 func (b *Board) Finished(all Refusals, queue string, lock leaseclient.Identity) {
 	named := map[string]bool{}
-	for _, p := range all {
+	for _, e := range all {
+		p := e.unreported()
+		if p == nil {
+			continue
+		}
 		r := p.result
 		if p.ofLeased {
 			r.Queue, r.TargetID, r.Lock = queue, cmp.Or(r.TargetID, lock.TargetID), cmp.Or(r.Lock, lock)
 		}
 		switch {
-		case p.reported:
 		case !named[r.TargetID]:
 			named[r.TargetID], p.result = true, r
-			b.loseResult(p.Refusal)
+			b.loseResult(p)
 		case p.likely == 1, p.takesJobsTarget():
 			p.reported = true // one alert stands for all writes of the job for this target
 		}
@@ -157,7 +203,7 @@ func (b *Board) ChargeUnleased(p *Refusal, last uint64) *Refusal {
 		p = earlier.Refusal
 	}
 	p.lastUnleased = last
-	b.unleased.Add(p)
+	b.unleased.add(entry{Refusal: p}) // each write of a bulk may wait for its own retry
 	b.opts.OnPending()
 	return p
 }
@@ -169,7 +215,7 @@ func (b *Board) EndUnleased(number, oldest uint64, finished bool) {
 	var lost Refusals
 	for _, p := range b.unleased {
 		switch {
-		case !finished, p.reported, number > p.lastUnleased:
+		case !finished, p.isReported(), number > p.lastUnleased:
 		case p.temporary && !p.merged && !authorsEnded(p):
 			b.awaitRetry(p.key, p.Refusal)
 		default:

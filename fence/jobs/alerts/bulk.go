@@ -1,0 +1,57 @@
+package alerts
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// Bulk is a request with several refused documents. It raises one alert for each job's target that the documents have, and one
+// for all other documents. The board's lock guards it.
+type Bulk struct {
+	refused int
+	// parts has the documents by their job's target. The other documents are under the empty text.
+	parts map[string]*part
+}
+
+// NewBulk returns the record of a request with a number of refused documents. It is nil for fewer than two.
+func NewBulk(refused int) *Bulk {
+	if refused < 2 {
+		return nil
+	}
+	return &Bulk{refused: refused, parts: map[string]*part{}}
+}
+
+// part has the refusals of a bulk that share one alert.
+type part struct {
+	reported bool
+	// added counts the refusals. missing has those that wait for the end of a job with a lease, by their keys.
+	added   int
+	missing map[string]*Refusal
+}
+
+// add makes the refusal of a write a member of the bulk. b may be nil.
+func (b *Bulk) add(p *Refusal, w Write) {
+	if b == nil {
+		return
+	}
+	target := w.TargetID
+	if !w.ForJob {
+		target = ""
+		p.result.Cause = fmt.Sprintf("one of %d refused documents of a request; %s", b.refused, p.result.Cause)
+	}
+	if b.parts[target] == nil {
+		b.parts[target] = &part{missing: map[string]*Refusal{}}
+	}
+	p.part = b.parts[target]
+	p.part.added++
+	p.position = p.part.added
+}
+
+// firstMissing returns the earliest refusal that no write has cleared; nil for none.
+func (p *part) firstMissing() *Refusal {
+	if len(p.missing) == 0 {
+		return nil
+	}
+	return slices.MinFunc(slices.Collect(maps.Values(p.missing)), func(a, b *Refusal) int { return a.position - b.position })
+}
