@@ -45,7 +45,8 @@ const (
 	sourceRoutingWord
 	sourceBody
 	sourceQueue
-	sourceType
+	// sourceProperty is a property of a job; see [Delivery.property].
+	sourceProperty
 )
 
 // source is one place of a write that a template reads.
@@ -53,7 +54,7 @@ type source struct {
 	// raw is the source as written, for messages.
 	raw  string
 	kind sourceKind
-	// name is the header's name.
+	// name is that of the header or the property.
 	name string
 	// path leads to a field of the document or the body.
 	path []string
@@ -177,7 +178,8 @@ var sourceForms = map[side]string{
 	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 	ackSide:    "{queue}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange} (and {body.<path>} with acquire: on_delivery)",
 
-	deliverySide: "{queue}, {type}, {header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
+	deliverySide: "{queue}, {type}, {app_id}, {correlation_id}, {message_id}, {header.<name>}, " +
+		"{routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 }
 
 // parseSource parses the text between two braces.
@@ -192,7 +194,7 @@ func parseSource(inside string, where side) (part, error) {
 		return part{}, fmt.Errorf("{%s}: %w", inside, err)
 	}
 	if where == ackSide && sides&(ackSide|deliverySide) == deliverySide {
-		return part{}, fmt.Errorf("{%s}: add `acquire: %s`; only such a rule reads the body and the type of a job", inside, acquireOnDelivery)
+		return part{}, fmt.Errorf("{%s}: add `acquire: %s`; only such a rule reads the body and the properties of a job", inside, acquireOnDelivery)
 	}
 	if sides&where == 0 {
 		return part{}, fmt.Errorf("{%s}: no such source here%s; there are %s, each also as {any:...} and {sha256:...}",
@@ -215,8 +217,8 @@ func readSource(text string) (source, side, error) {
 		return source{kind: sourceExchange}, messageSides, nil
 	case text == "queue":
 		return source{kind: sourceQueue}, ackSide | deliverySide, nil
-	case text == "type":
-		return source{kind: sourceType}, deliverySide, nil
+	case text == "type", text == "app_id", text == "correlation_id", text == "message_id":
+		return source{kind: sourceProperty, name: text}, deliverySide, nil
 	case text == "routing_key":
 		return source{kind: sourceRoutingKey}, messageSides, nil
 	case strings.HasPrefix(text, "routing_key[") && strings.HasSuffix(text, "]"):

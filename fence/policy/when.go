@@ -50,7 +50,7 @@ func (k kindOfJob) covers(other kindOfJob) bool {
 
 // readsContent reports whether a condition reads a part of the job that only acquire: on_delivery provides.
 func (k kindOfJob) readsContent() bool {
-	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceType })
+	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceProperty })
 }
 
 // remembering reads a source once for all rules that ask for it.
@@ -122,7 +122,7 @@ func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) 
 func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	byWorker := r.identity != nil && !r.onDelivery
 	if byWorker && r.kind.readsContent() {
-		p.problem(n, r.at+".when", "reads the body or the type, which needs acquire: %s", acquireOnDelivery)
+		p.problem(n, r.at+".when", "reads the body or a property, which needs acquire: %s", acquireOnDelivery)
 	}
 	for _, c := range r.kind {
 		if c.source.kind == sourceQueue && !slices.ContainsFunc(c.patterns, r.queue.overlaps) {

@@ -70,6 +70,7 @@ const (
 	flagMessageID     = 1 << 7
 	flagType          = 1 << 5
 	flagUserID        = 1 << 4
+	flagAppID         = 1 << 3
 )
 
 // Properties is an encoded property list with the offsets of its parts.
@@ -82,7 +83,7 @@ type Properties struct {
 	// id0 and id1 enclose the message id in the same way.
 	id0, id1 int
 	// The offsets of these properties. Zero means that the property is absent.
-	priority, correlationID, replyTo, expiration, messageType, userID int
+	priority, correlationID, replyTo, expiration, messageType, userID, appID int
 }
 
 // ParseProperties finds the parts of a property list and validates it. RabbitMQ
@@ -135,6 +136,8 @@ func ParseProperties(raw []byte) (*Properties, error) {
 			p.messageType = offset
 		case flagUserID:
 			p.userID = offset
+		case flagAppID:
+			p.appID = offset
 		}
 	}
 	if err := r.done("property list"); err != nil {
@@ -177,6 +180,9 @@ func (p *Properties) Type() (string, bool) { return p.short(p.messageType) }
 
 // UserID returns the user that the message claims to be from.
 func (p *Properties) UserID() (string, bool) { return p.short(p.userID) }
+
+// AppID returns the property app_id.
+func (p *Properties) AppID() (string, bool) { return p.short(p.appID) }
 
 // MessageID returns the message id, and whether there is one.
 func (p *Properties) MessageID() (string, bool) {
