@@ -35,6 +35,7 @@ func TestDoctorAdvisesAGuardThatSuitsThePolicy(t *testing.T) {
 	follow("fencerider guard install --late --skew 5s " + w.DB)
 	is(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
 	is(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
+	is(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
 	by := examine(exempt)
 	is(t, by, check, "failed", "refuses the documents", "--adopt --late --skew 5s,")
 

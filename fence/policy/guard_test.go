@@ -13,7 +13,7 @@ func TestGuardNeedsFollowTheRulesThatADocumentCanReach(t *testing.T) {
 		`couch: {rules: [{database: logs, fence: off}]}`:                                            {},
 		`couch: {rules: [{database: shop, documents: "_local/*", fence: off}]}`:                     {},
 		`couch: {rules: [{database: shop, documents: "note:*", fence: off}]}`:                       exempt,
-		`couch: {rules: [{database: shop, key: id, unidentified: pass}]}`:                           exempt,
+		`couch: {rules: [{database: shop, key: id, unidentified: pass}]}`:                           {Unstamped: true},
 		`couch: {rules: [{database: shop, documents: "order:*", key: id}], unmatched: pass}`:        {Unstamped: true},
 		`couch: {rules: [{database: shop, key: id}]}, unleased_writes: pass`:                        {Unstamped: true},
 		`couch: {rules: [{database: shop, key: id, locks: shared}]}`:                                {Shared: true},
