@@ -3,39 +3,142 @@ package doctor
 import (
 	"cmp"
 	"context"
-	"net/http"
-	"net/url"
+	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
-	"github.com/starintel/fencerider/couch/client"
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/proxy/why"
 )
+
+// deadSuffix ends the name of the queue that `fencerider dead-letters keep` creates.
+const deadSuffix = ".dead"
+
+// deadLetterAddress returns the exchange and the routing key of a queue's dead letters. The exchange is nil for none. An
+// argument of the queue overrides its policy.
+func (q queue) deadLetterAddress() (exchange *string, key string) {
+	return cmp.Or(q.Arguments.DeadLetter, q.Policy.DeadLetter), cmp.Or(q.Arguments.DeadLetterKey, q.Policy.DeadLetterKey)
+}
 
 // hasDeadLetters reports whether a queue passes its rejected jobs on. The default exchange has no name, and needs a routing key.
 func (q queue) hasDeadLetters() bool {
-	return cmp.Or(q.Policy.DeadLetter, q.Arguments.DeadLetter, q.Policy.DeadLetterKey, q.Arguments.DeadLetterKey) != ""
+	exchange, key := q.deadLetterAddress()
+	return exchange != nil && *exchange+key != ""
 }
 
-// deadLetters warns of each queue with leases that drops a rejected job. jobQueues says why the queues cannot be seen.
-func deadLetters(ctx context.Context, o Options) (out []Finding) {
+// deadLetterRoute names the place to which a queue with dead letters sends them.
+func (q queue) deadLetterRoute() string {
+	exchange, key := q.deadLetterAddress()
+	if *exchange == "" {
+		return fmt.Sprintf("the queue %q", key)
+	}
+	return fmt.Sprintf("the exchange %q", *exchange)
+}
+
+// onlyDelays reports whether the messages of a queue wait for their expiry, as before a retry.
+func (q queue) onlyDelays() bool {
+	return q.Consumers.value == 0 && cmp.Or(q.Arguments.TTL, q.Policy.TTL) != nil
+}
+
+// deadLetters warns of each queue with leases that drops a rejected job, and counts the dead letters of the others. jobQueues
+// says why the queues cannot be seen.
+func deadLetters(ctx context.Context, o Options) []Finding {
 	if o.AMQP == nil || o.Management == nil || !o.Policy.FencesAcks() {
 		return nil
 	}
-	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
-	defer management.Close()
-	var queues []queue
-	host := cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/")
-	status, err := statusOf(management.GetJSON(ctx, "/api/queues/"+url.PathEscape(host), &queues))
-	if err != nil || status != http.StatusOK {
+	host, problem := readVirtualHost(ctx, o)
+	if problem != nil {
 		return nil
 	}
-	for _, q := range queues {
-		// A rule with a wildcard also matches the queue of dead letters. A stream keeps a rejected job.
-		needsThem := o.Policy.OnDelivery(q.Name) && !strings.HasSuffix(q.Name, ".dead") && q.Type != "stream"
-		if needsThem && !q.hasDeadLetters() {
-			out = append(out, bad("rabbitmq: dead letters: "+q.Name, Warning,
+	return append(host.droppedJobs(), host.waitingDeadLetters()...)
+}
+
+// droppedJobs warns of each queue with leases that drops a rejected job.
+func (h virtualHost) droppedJobs() (out []Finding) {
+	const check = "rabbitmq: dead letters"
+	receiversUnknown, unsure := h.bindings == nil && slices.ContainsFunc(h.queues, queue.hasDeadLetters), false
+	for _, q := range h.leased() {
+		switch {
+		case q.hasDeadLetters(), strings.HasSuffix(q.Name, deadSuffix), q.Type == "stream": // a stream keeps a rejected job
+		case receiversUnknown && q.Consumers.value == 0 && !h.namedByPolicy(q):
+			unsure = true
+		default:
+			out = append(out, bad(check+": "+q.Name, Warning,
 				"the queue has no dead-letter exchange, so a job that a wrong policy refuses cannot be sent again",
-				"run deploy/rabbitmq/dead-letters.sh keep for this queue, and let the worker reject such a job: docs/dead-letters.md"))
+				"run `fencerider dead-letters keep` for this queue, and let the worker reject such a job: docs/dead-letters.md"))
+		}
+	}
+	if unsure {
+		out = append(out, bad(check, NotChecked,
+			"the management API lists no bindings, so a queue without consumers may be one of jobs or one of dead letters",
+			"run doctor again while the workers run"))
+	}
+	return out
+}
+
+// waitingDeadLetters counts the messages in each queue in which the dead letters of jobs with leases stay.
+func (h virtualHost) waitingDeadLetters() (out []Finding) {
+	leased, receivers := h.leased(), map[string]bool{}
+	h.noteReceivers(receivers, leased)
+	for _, q := range h.queues {
+		jobs, isDead := strings.CutSuffix(q.Name, deadSuffix)
+		isDead = isDead && slices.ContainsFunc(leased, func(l queue) bool { return l.Name == jobs })
+		isUsers := receivers[q.Name] && h.keepsDeadLetters(q) && !q.onlyDelays()
+		switch {
+		case !isDead && !isUsers:
+		case !q.Messages.known:
+			out = append(out, bad(waitingIn+q.Name, NotChecked, "the management API has no count of them", ""))
+		case q.Messages.value == 0:
+			out = append(out, good(waitingIn+q.Name, "0 wait"))
+		case isDead:
+			out = append(out, waiting(q.Name, q.Messages.value, resend(jobs)))
+		default:
+			out = append(out, waiting(q.Name, q.Messages.value, "move them back to their queue"))
 		}
 	}
 	return out
+}
+
+// maxQueueName is the longest name of a queue, in bytes.
+const maxQueueName = 255
+
+// declaredDeadLetters counts dead letters without the management API, for the queues that the policy names without a wildcard.
+// It reports no count of 0, which RabbitMQ also gives if the leader of a quorum queue is slow.
+func declaredDeadLetters(conn *amqp091.Connection, o Options) (out []Finding) {
+	for _, jobs := range o.Policy.Names().Queues {
+		name := jobs + deadSuffix
+		if !o.Policy.OnDelivery(jobs) || len(name) > maxQueueName {
+			continue
+		}
+		var dead amqp091.Queue
+		declared(conn, name, func(ch *amqp091.Channel) (err error) {
+			dead, err = ch.QueueDeclarePassive(name, false, false, false, false, nil)
+			return err
+		})
+		if dead.Messages > 0 {
+			out = append(out, waiting(name, dead.Messages, resend(jobs)))
+		}
+	}
+	return out
+}
+
+// waitingIn begins the name of the check that counts the dead letters in a queue.
+const waitingIn = "rabbitmq: dead letters in "
+
+// waiting returns the finding about a queue that has dead letters.
+func waiting(name string, count int, sendAgain string) Finding {
+	return bad(waitingIn+name, Warning, why.Count(count, "waits", "wait"), "remove the cause, and "+sendAgain+": docs/dead-letters.md")
+}
+
+// plainName matches a name that a shell passes on unchanged, and that is no flag.
+var plainName = regexp.MustCompile(`^\w[\w.:-]*$`)
+
+// resend returns the advice to send the dead letters of a queue of jobs again.
+func resend(jobs string) string {
+	if !plainName.MatchString(jobs) {
+		return "run `fencerider dead-letters resend` for their queue of jobs"
+	}
+	return "run `fencerider dead-letters resend " + jobs + "`"
 }

@@ -19,6 +19,7 @@ func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
 		`"name":"jobs.dead"`:               0,
 		`"name":"other"`:                   0,
 
+		`"name":"jobs.a","arguments":{"x-dead-letter-routing-key":"d"}`:                                           1,
 		`"name":"jobs.a","arguments":{"x-dead-letter-exchange":"d"}`:                                              0,
 		`"name":"jobs.a","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"d"}`:               0,
 		`"name":"jobs.a","effective_policy_definition":{"dead-letter-exchange":"d"}`:                              0,
@@ -40,7 +41,10 @@ func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
 }
 
 func TestDefaultExchangeKeepsAJobBeyondItsDeliveryLimit(t *testing.T) {
-	q := queue{Policy: queuePolicy{DeadLetterKey: "jobs.dead"}}
+	q := queue{Policy: queuePolicy{DeadLetter: new(""), DeadLetterKey: "jobs.dead"}}
 
-	assert.Equal(t, OK, jobQueue("jobs", q, 4, 2, unaskedReturns).State)
+	found := jobQueue("jobs", q, 4, 2, unaskedReturns)
+
+	assert.Equal(t, OK, found.State)
+	assert.Contains(t, found.Found, `goes to the queue "jobs.dead"`)
 }

@@ -87,7 +87,7 @@ func TestQueuesOfJobs(t *testing.T) {
 func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
 	for limit, want := range map[int]State{2: Failed, 3: Warning, 7: Warning, 8: OK} {
 		var q queue
-		q.Policy.Limit, q.Policy.DeadLetter = &limit, "dlx"
+		q.Policy.Limit, q.Policy.DeadLetter = &limit, new("dlx")
 
 		found := jobQueue("jobs", q, 4, 2, unaskedReturns)
 
@@ -100,7 +100,7 @@ func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
 
 func TestDeliveryLimitIsAlsoGivenAsAWait(t *testing.T) {
 	for _, exchange := range []string{"", "dlx"} {
-		q := queue{Policy: queuePolicy{Limit: new(8), DeadLetter: exchange}}
+		q := queue{Policy: queuePolicy{Limit: new(8), DeadLetter: &exchange}}
 
 		require.Contains(t, jobQueue("jobs", q, 4, 2, unaskedReturns).Found, "about 120 minutes")
 		require.NotContains(t, jobQueue("jobs", q, 4, 3, unaskedReturns).Found, "minutes", "4.3 does not count these returns")

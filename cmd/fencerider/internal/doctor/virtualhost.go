@@ -1,0 +1,110 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/couch/client"
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// binding is a binding in RabbitMQ's management API.
+type binding struct {
+	Source      string `json:"source"`
+	Destination string `json:"destination"`
+	Type        string `json:"destination_type"`
+	Key         string `json:"routing_key"`
+}
+
+// virtualHost is the sidecar's virtual host, as the management API shows it.
+type virtualHost struct {
+	policy *policy.Policy
+	queues []queue
+	// bindings has the bindings by their sources. It is nil if they cannot be read.
+	bindings map[string][]binding
+	// receivers has the names of the queues that get the dead letters of any queue.
+	receivers map[string]bool
+}
+
+// readVirtualHost reads the queues and the bindings. The problem says why the queues cannot be read.
+func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
+	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
+	defer management.Close()
+	name := url.PathEscape(cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/"))
+	h := virtualHost{policy: o.Policy, receivers: map[string]bool{}}
+	switch status, err := statusOf(management.GetJSON(ctx, "/api/queues/"+name, &h.queues)); status {
+	case http.StatusOK:
+	case http.StatusUnauthorized, http.StatusForbidden:
+		return h, &diagnose.Problem{
+			Cause:  "its user has no permissions in the virtual host of FENCERIDER_AMQP_URL",
+			Remedy: `give it empty ones, which are enough to look: rabbitmqctl set_permissions -p VHOST USER '^$' '^$' '^$'`,
+		}
+	case http.StatusNotFound:
+		return h, &diagnose.Problem{
+			Cause:  "it does not know the virtual host of FENCERIDER_AMQP_URL",
+			Remedy: "check the path of that URL, and that --rabbitmq-management-url names the same broker",
+		}
+	default:
+		return h, &diagnose.Problem{Cause: orStatus(err, status), Remedy: "check --rabbitmq-management-url"}
+	}
+	var bindings []binding
+	if management.GetJSON(ctx, "/api/bindings/"+name, &bindings) == nil {
+		h.bindings = map[string][]binding{}
+		for _, b := range bindings {
+			h.bindings[b.Source] = append(h.bindings[b.Source], b)
+		}
+	}
+	h.noteReceivers(h.receivers, h.queues)
+	return h, nil
+}
+
+// leased returns the queues whose jobs get leases. A rule with a wildcard can also match a queue of dead letters.
+func (h virtualHost) leased() []queue {
+	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) || h.keepsDeadLetters(q) })
+}
+
+// keepsDeadLetters reports whether a queue gets dead letters, and is no queue of jobs as well.
+func (h virtualHost) keepsDeadLetters(q queue) bool {
+	return h.receivers[q.Name] && q.Consumers.value == 0 && !h.namedByPolicy(q)
+}
+
+// namedByPolicy reports whether the jobs of a queue get leases, and the policy names the queue without a wildcard.
+func (h virtualHost) namedByPolicy(q queue) bool {
+	return h.policy.OnDelivery(q.Name) && slices.Contains(h.policy.Names().Queues, q.Name)
+}
+
+// noteReceivers adds the names of the queues that get the dead letters of some queues.
+func (h virtualHost) noteReceivers(names map[string]bool, senders []queue) {
+	for _, q := range senders {
+		exchange, key := q.deadLetterAddress()
+		switch {
+		case !q.hasDeadLetters(), q.onlyDelays():
+		case *exchange == "":
+			names[key] = true
+		default:
+			h.noteBound(names, *exchange, key, map[string]bool{})
+		}
+	}
+}
+
+// noteBound adds the queues to which an exchange may route a key, also through other exchanges. The key is empty if it is not
+// known. passed has the exchanges on the way.
+func (h virtualHost) noteBound(names map[string]bool, exchange, key string, passed map[string]bool) {
+	passed[exchange] = true
+	// An exchange that ignores keys, or that reads patterns, has no binding with the very key.
+	byKey := key != "" && slices.ContainsFunc(h.bindings[exchange], func(b binding) bool { return b.Key == key })
+	for _, b := range h.bindings[exchange] {
+		switch {
+		case byKey && b.Key != key:
+		case b.Type == "queue":
+			names[b.Destination] = true
+		case !passed[b.Destination]:
+			h.noteBound(names, b.Destination, key, passed)
+		}
+	}
+}

@@ -1,0 +1,131 @@
+package doctor
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// managedBroker returns the options for a management API with some queues and bindings, under a policy for the queues jobs.*.
+// An empty list is refused, as for a user without permissions.
+func managedBroker(t *testing.T, queues, bindings string) Options {
+	t.Helper()
+	bodies := map[string]string{"/api/overview": `{"rabbitmq_version":"4.3.1"}`, "/api/queues/%2F": queues, "/api/bindings/%2F": bindings}
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch body, known := bodies[r.URL.EscapedPath()]; {
+		case !known:
+			w.WriteHeader(http.StatusNotFound)
+		case body == "":
+			w.WriteHeader(http.StatusUnauthorized)
+		default:
+			_, _ = io.WriteString(w, body)
+		}
+	}))
+	t.Cleanup(api.Close)
+	management, err := url.Parse(api.URL)
+	require.NoError(t, err)
+	return Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}
+}
+
+// briefly returns a line for each finding, with the end of its check's name, its state and its text.
+func briefly(found []Finding) string {
+	var lines []string
+	for _, f := range found {
+		lines = append(lines, f.Check[strings.LastIndex(f.Check, " ")+1:]+"="+string(f.State)+": "+f.Found)
+	}
+	return strings.Join(lines, "\n")
+}
+
+func TestQueueOfDeadLettersIsCountedAndNeedsNoneItself(t *testing.T) {
+	const (
+		toExchange = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}}`
+		byKey      = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx","x-dead-letter-routing-key":"a"}}`
+		toQueue    = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.dlq"}}`
+		delays     = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx","x-message-ttl":5000}}`
+		dlq        = `,{"name":"jobs.dlq","messages":3}`
+
+		bound   = `{"source":"dlx","destination":"jobs.dlq","destination_type":"queue","routing_key":"a"}`
+		foreign = `,{"source":"dlx","destination":"other.dlq","destination_type":"queue","routing_key":"b"}`
+		chained = `{"source":"dlx","destination":"next","destination_type":"exchange"},` +
+			`{"source":"next","destination":"dlx","destination_type":"exchange"},{"source":"next","destination":"jobs.dlq","destination_type":"queue"}`
+
+		counted, needsThem = "jobs.dlq=warning: 3 wait", "jobs.dlq=warning: the queue has no dead-letter exchange.*"
+	)
+	for name, c := range map[string]struct{ queues, bindings, want string }{
+		"behind an exchange":     {toExchange + dlq, bound, counted},
+		"behind two exchanges":   {toExchange + dlq, chained, counted},
+		"by its name":            {toQueue + dlq, "", counted},
+		"beside another program": {byKey + dlq + `,{"name":"other.dlq","messages":9}`, bound + foreign, counted},
+		"empty":                  {toExchange + `,{"name":"jobs.dlq","messages":0}`, bound, "jobs.dlq=ok: 0 wait"},
+		"without statistics":     {toExchange + `,{"name":"jobs.dlq","messages":""}`, bound, "jobs.dlq=not checked: .*"},
+		"a delay before a retry": {toExchange + `,{"name":"jobs.dlq","messages":3,"arguments":{"x-message-ttl":5}}`, bound, ""},
+		"not bound":              {toExchange + dlq, "", needsThem},
+		"with a worker":          {toExchange + `,{"name":"jobs.dlq","messages":3,"consumers":1}`, bound, needsThem},
+		"jobs behind a delay":    {delays + dlq, bound, needsThem},
+	} {
+		found := deadLetters(t.Context(), managedBroker(t, "["+c.queues+"]", "["+c.bindings+"]"))
+
+		assert.Regexp(t, "^"+c.want+"$", briefly(found), name)
+	}
+}
+
+func TestQueueOfDeadLettersNeedsNoDeliveryLimit(t *testing.T) {
+	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.dlq"}},
+		{"name":"jobs.dlq","type":"quorum"}]`, "[]")
+
+	assert.Equal(t, OK, Worst(jobQueues(t.Context(), o)))
+}
+
+func TestWithoutBindingsOnlyAQueueWithWorkersIsToldToKeepDeadLetters(t *testing.T) {
+	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"jobs.dlq"},{"name":"jobs.b","consumers":1}]`, "")
+
+	assert.Regexp(t, "^jobs.b=warning: .*\nletters=not checked: .*$", briefly(deadLetters(t.Context(), o)))
+}
+
+func TestDeadLettersComeWithTheCommandThatSendsThemAgain(t *testing.T) {
+	for jobs, command := range map[string]string{
+		"jobs.a":     "`fencerider dead-letters resend jobs.a`",
+		"jobs.a; ls": "`fencerider dead-letters resend` for their queue",
+	} {
+		o := managedBroker(t, `[{"name":"`+jobs+`","arguments":{"x-dead-letter-exchange":"d"}},{"name":"`+jobs+`.dead","messages":1}]`, "[]")
+
+		found := deadLetters(t.Context(), o)
+
+		require.Len(t, found, 1)
+		assert.Equal(t, "1 waits", found[0].Found)
+		assert.Contains(t, found[0].Do, command)
+	}
+}
+
+func TestMissingPermissionsAreNotBlamedOnATag(t *testing.T) {
+	for path, remedy := range map[string]string{"/": "set_permissions", "/other": "the path of that URL"} {
+		o := managedBroker(t, "", "")
+		o.AMQP.Path = path
+
+		found := jobQueues(t.Context(), o)
+
+		require.Len(t, found, 1)
+		assert.Contains(t, found[0].Found, "virtual host")
+		assert.Contains(t, found[0].Do, remedy)
+		assert.NotContains(t, found[0].Do, "monitoring")
+	}
+}
+
+func TestDelayedRetriesOfReturnedJobsGetAWarning(t *testing.T) {
+	for fields, want := range map[string]string{
+		`"arguments":{"x-delivery-limit":-1,"x-delayed-retry-type":"all"}`:                    "warning: .*delayed retries",
+		`"effective_policy_definition":{"delivery-limit":-1,"delayed-retry-type":"returned"}`: "warning: .*delayed retries",
+		`"arguments":{"x-delayed-retry-type":"all"}`:                                          "warning: .*is dropped; .*delayed retries",
+		`"arguments":{"x-delivery-limit":-1,"x-delayed-retry-type":"failed"}`:                 "ok",
+	} {
+		found := jobQueues(t.Context(), managedBroker(t, `[{"name":"jobs.a","type":"quorum",`+fields+`}]`, "[]"))
+
+		assert.Regexp(t, "^jobs.a="+want, briefly(found), fields)
+	}
+}
