@@ -41,6 +41,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a job was acknowledged or rejected, and one of its writes was refused"
           description: "`fencerider status` names the target and the refusal. Remove the cause, and send the job again: docs/dead-letters.md"
+      # RabbitMQ's plugin rabbitmq_prometheus names queues at /metrics/per-object, and at
+      # /metrics/detailed?family=queue_coarse_metrics. Scrape one of these on each node.
+      - alert: FenceriderDeadLetters
+        expr: >-
+          max by (job, vhost, queue) (rabbitmq_queue_messages{queue=~".+[.]dead"}
+          or rabbitmq_detailed_queue_messages{queue=~".+[.]dead"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "dead letters wait in {{ $labels.queue }}: {{ $value }}"
+          description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
       - alert: FenceriderJobRefused
         expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m])) > 0
         labels: {severity: warning}

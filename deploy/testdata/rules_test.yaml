@@ -160,3 +160,25 @@ tests:
             exp_annotations:
               summary: "the lock long takes no writes: it waits for rabbitmq_alarm"
               description: "`fencerider status` and `fencerider doctor` name its target; docs/troubleshooting.md says what ends the wait."
+  - name: dead letters wait, by each endpoint of RabbitMQ
+    interval: 1m
+    input_series:
+      - {series: 'rabbitmq_queue_messages{job="r",instance="a",vhost="/",queue="jobs.dead"}', values: '0 3 3 3'}
+      - {series: 'rabbitmq_detailed_queue_messages{job="r",instance="a",vhost="/",queue="jobs.dead"}', values: '0 3 3 3'}
+      - {series: 'rabbitmq_detailed_queue_messages{job="r",instance="a",vhost="shop",queue="mails.dead"}', values: '0 1 1 1'}
+      - {series: 'rabbitmq_queue_messages{job="r",instance="a",vhost="/",queue="empty.dead"}', values: '0 0 0 0'}
+      - {series: 'rabbitmq_queue_messages{job="r",instance="a",vhost="/",queue="undead"}', values: '9 9 9 9'}
+      - {series: 'rabbitmq_queue_messages{job="r",instance="sums"}', values: '9 9 9 9'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FenceriderDeadLetters}
+      - eval_time: 3m
+        alertname: FenceriderDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, job: r, vhost: /, queue: jobs.dead}
+            exp_annotations:
+              summary: "dead letters wait in jobs.dead: 3"
+              description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
+          - exp_labels: {severity: warning, job: r, vhost: shop, queue: mails.dead}
+            exp_annotations:
+              summary: "dead letters wait in mails.dead: 1"
+              description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
