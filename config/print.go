@@ -41,14 +41,37 @@ func Table() string {
 	return b.String()
 }
 
-// Effective shows the configuration that is in force, one variable a line.
+// Effective shows the configuration that is in force, one variable a line. A copy of a line changes nothing. So a setting
+// whose default means something else when it is set has a comment and no value.
 func (c *Config) Effective() string {
 	var b strings.Builder
 	v := reflect.ValueOf(*c)
 	for _, f := range fields() {
-		fmt.Fprintf(&b, "%s=%s\n", f.name, shown(v.Field(f.index)))
+		value := shown(v.Field(f.index))
+		if inForce := c.withoutSetting(f.name); inForce != "" {
+			fmt.Fprintf(&b, "# not set: %s\n", inForce)
+			value = ""
+		}
+		fmt.Fprintf(&b, "%s=%s\n", f.name, value)
 	}
 	return b.String()
+}
+
+// withoutSetting describes the limit in force if a setting is not set, and its default alone would mislead. Otherwise it is empty.
+func (c *Config) withoutSetting(variable string) string {
+	switch name := strings.TrimPrefix(variable, Prefix); {
+	case c.IsSet(name):
+	case name == "JOB_TIMEOUT" && !c.IsJobTimeoutSet():
+		return fmt.Sprintf("%v for a job whose rule has yield_after, which key implies; else %v",
+			c.MaxLifetimeCeiling, min(c.JobTimeout, c.MaxLifetimeCeiling))
+	case name == "LEND_HOLD" && !c.IsJobTimeoutSet():
+		return "another name of " + Prefix + "JOB_TIMEOUT"
+	case name == "EFFECT_MAX_BYTES":
+		return fmt.Sprintf("%d for a document, and up to 16 MiB for a message", c.EffectMax)
+	case name == "COUCH_MAX_BODY_BYTES":
+		return fmt.Sprintf("%d, but at most a third of the memory budget", c.CouchMaxBody)
+	}
+	return ""
 }
 
 // JSON shows the configuration that is in force.
