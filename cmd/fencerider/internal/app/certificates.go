@@ -1,11 +1,13 @@
 package app
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"net/url"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -24,12 +26,13 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 		return nil, err
 	}
 	var now atomic.Pointer[tls.Certificate]
-	use := func(c *tls.Certificate) {
-		now.Store(c)
+	use := func(c *tls.Certificate) (changed bool) {
+		before := now.Swap(c)
 		p.certs.Shown(holder, c.Leaf)
+		return before == nil || !slices.EqualFunc(before.Certificate, c.Certificate, bytes.Equal)
 	}
 	use(first)
-	p.files = append(p.files, reloadable{"certificate of " + of, func() (func(), error) {
+	p.files = append(p.files, reloadable{"certificate of " + of, func() (func() bool, error) {
 		next, err := readCertificate(of, certFile, keyFile)
 		if err != nil {
 			return nil, err
@@ -37,7 +40,7 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 		if err := checkReplacement(now.Load().Leaf, next.Leaf, time.Now()); err != nil {
 			return nil, err
 		}
-		return func() { use(next) }, nil
+		return func() bool { return use(next) }, nil
 	}})
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS12,

@@ -13,9 +13,10 @@ import (
 )
 
 // reloadable is a file that can be reloaded. load reads the file, and returns a function that activates the new content.
+// That function reports whether the content differs from the one in force.
 type reloadable struct {
 	name string
-	load func() (use func(), err error)
+	load func() (use func() (changed bool), err error)
 }
 
 // reload reloads all files. A file that cannot be read keeps its content, and its error is
@@ -29,8 +30,8 @@ func (p *Parts) reload() control.Reload {
 		result := control.Reloaded{Name: f.name, OK: err == nil}
 		if result.OK {
 			earlier := p.Policy()
-			use()
-			p.Log.Info("read anew", zap.String("what", f.name))
+			result.Changed = new(use())
+			p.Log.Info("read anew", zap.String("what", f.name), zap.Boolp("changed", result.Changed))
 			result.Warnings = p.Policy().ChangedLocks(earlier)
 			for _, warning := range result.Warnings {
 				p.Log.Warn(warning)

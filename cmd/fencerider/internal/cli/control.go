@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -55,8 +56,8 @@ func reloadCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: none,
 		Long: "Makes the sidecar read its policy file and its certificates again, as SIGHUP does, and prints\n" +
-			"the result of each. A file with a mistake is reported, and the sidecar keeps the previous one.\n" +
-			"Connections stay open. API keys need no reload.",
+			"whether each has changed. A file with a mistake is reported, and the sidecar keeps the previous\n" +
+			"one. Connections stay open. API keys need no reload.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
 			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
@@ -68,7 +69,7 @@ func reloadCommand(environ []string) *cobra.Command {
 			var failed error
 			for _, r := range response.Reloaded {
 				if r.OK {
-					printf(cmd.OutOrStdout(), "%s: read anew\n", r.Name)
+					showReloaded(cmd.OutOrStdout(), r)
 				} else {
 					failed = errors.Join(failed, fmt.Errorf("%s stays as it was: %s", r.Name, r.Reason))
 				}
@@ -81,6 +82,18 @@ func reloadCommand(environ []string) *cobra.Command {
 			}
 			return nil
 		},
+	}
+}
+
+// showReloaded prints the result for a file that the sidecar has read. An older sidecar does not say whether it has changed.
+func showReloaded(out io.Writer, r control.Reloaded) {
+	printf(out, "%s: read anew\n", r.Name)
+	switch {
+	case r.Changed == nil:
+	case *r.Changed:
+		fmt.Fprintln(out, "  its content has changed")
+	default:
+		fmt.Fprintln(out, "  its content has not changed; if you have edited it, see docs/troubleshooting.md#a-reload-changes-nothing")
 	}
 }
 
