@@ -21,6 +21,16 @@ type binding struct {
 	Key         string `json:"routing_key"`
 }
 
+// mayRoute reports whether a binding may take a routing key, which is empty if it is not known. The type of the exchange is not
+// known either, so a binding without a key counts as that of a fanout exchange.
+func (b binding) mayRoute(key string) bool {
+	if key == "" || b.Key == "" || b.Key == key {
+		return true
+	}
+	pattern, err := policy.ParseTopic(b.Key)
+	return err == nil && pattern.Match(key)
+}
+
 // virtualHost is the sidecar's virtual host, as the management API shows it.
 type virtualHost struct {
 	policy *policy.Policy
@@ -68,9 +78,9 @@ func (h virtualHost) leased() []queue {
 	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) || h.keepsDeadLetters(q) })
 }
 
-// keepsDeadLetters reports whether a queue gets dead letters, and is no queue of jobs as well.
+// keepsDeadLetters reports whether a queue gets dead letters, passes none on, and is no queue of jobs as well.
 func (h virtualHost) keepsDeadLetters(q queue) bool {
-	return h.receivers[q.Name] && q.Consumers.value == 0 && !h.namedByPolicy(q)
+	return h.receivers[q.Name] && !q.hasDeadLetters() && q.Consumers.value == 0 && !h.namedByPolicy(q)
 }
 
 // namedByPolicy reports whether the jobs of a queue get leases, and the policy names the queue without a wildcard.
@@ -92,15 +102,13 @@ func (h virtualHost) noteReceivers(names map[string]bool, senders []queue) {
 	}
 }
 
-// noteBound adds the queues to which an exchange may route a key, also through other exchanges. The key is empty if it is not
-// known. passed has the exchanges on the way.
+// noteBound adds the queues to which an exchange may route a key, also through other exchanges. passed has the exchanges on
+// the way.
 func (h virtualHost) noteBound(names map[string]bool, exchange, key string, passed map[string]bool) {
 	passed[exchange] = true
-	// An exchange that ignores keys, or that reads patterns, has no binding with the very key.
-	byKey := key != "" && slices.ContainsFunc(h.bindings[exchange], func(b binding) bool { return b.Key == key })
 	for _, b := range h.bindings[exchange] {
 		switch {
-		case byKey && b.Key != key:
+		case !b.mayRoute(key):
 		case b.Type == "queue":
 			names[b.Destination] = true
 		case !passed[b.Destination]:

@@ -62,6 +62,8 @@ func TestQueueOfDeadLettersIsCountedAndNeedsNoneItself(t *testing.T) {
 		"behind two exchanges":   {toExchange + dlq, chained, counted},
 		"by its name":            {toQueue + dlq, "", counted},
 		"beside another program": {byKey + dlq + `,{"name":"other.dlq","messages":9}`, bound + foreign, counted},
+		"behind a pattern":       {byKey + dlq + `,{"name":"other.dlq","messages":9}`, strings.Replace(bound, `"a"`, `"#"`, 1) + foreign, counted},
+		"its own dead letters":   {`{"name":"jobs.dlq","messages":3,"arguments":{"x-dead-letter-exchange":"dlx"}}` + "," + toExchange, bound, ""},
 		"empty":                  {toExchange + `,{"name":"jobs.dlq","messages":0}`, bound, "jobs.dlq=ok: 0 wait"},
 		"without statistics":     {toExchange + `,{"name":"jobs.dlq","messages":""}`, bound, "jobs.dlq=not checked: .*"},
 		"a delay before a retry": {toExchange + `,{"name":"jobs.dlq","messages":3,"arguments":{"x-message-ttl":5}}`, bound, ""},
