@@ -36,7 +36,8 @@ func doctorCommand(environ []string) *cobra.Command {
 		Long: "Checks the lease store, the registry, CouchDB with its databases and guards, RabbitMQ, the\n" +
 			"policy and the settings, with the settings of a sidecar. With a worker's credentials it also\n" +
 			"checks whether the worker can write without the sidecar. It leaves nothing behind. Exit code 0\n" +
-			"when no check has failed, else 1; with --strict, warnings count as failures.",
+			"when no check has failed, else 1; with --strict, warnings count as failures,\n" +
+			"except that of waiting dead letters.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := app.LoadRunnable(slices.Concat(environ, (&sidecarFlags{policy: f.policy}).settings()))
 			if err != nil {

@@ -153,11 +153,14 @@ func Examine(ctx context.Context, o Options) []Finding {
 	return slices.Concat(slices.Concat(out...), certificates(o.Certificates), o.Settings)
 }
 
-// Worst is the worst state of some findings.
+// Worst is the worst state of some findings. Waiting dead letters are left out: they are no fault of the setup, and a strict check
+// must let their remedy be deployed.
 func Worst(fs []Finding) State {
 	order, worst := []State{OK, NotChecked, Warning, Failed}, 0
 	for _, f := range fs {
-		worst = max(worst, slices.Index(order, f.State))
+		if !strings.HasPrefix(f.Check, waitingIn) {
+			worst = max(worst, slices.Index(order, f.State))
+		}
 	}
 	return order[worst]
 }

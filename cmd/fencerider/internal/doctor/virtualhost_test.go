@@ -102,6 +102,7 @@ func TestDeadLettersComeWithTheCommandThatSendsThemAgain(t *testing.T) {
 		require.Len(t, found, 1)
 		assert.Equal(t, "1 waits", found[0].Found)
 		assert.Contains(t, found[0].Do, command)
+		assert.Equal(t, OK, Worst(found), "the verdict of a strict check")
 	}
 }
 
