@@ -43,6 +43,21 @@ func (c Couch) GetJSON(ctx context.Context, path string, into any) error {
 	return k.DoJSON(ctx, http.MethodGet, path, nil, into)
 }
 
+// DoJSON sends a request for which kivik has no method, and reads at most [MaxResponse] bytes. The path is escaped. body and
+// into may be nil.
+func (c Couch) DoJSON(ctx context.Context, method, path string, body, into any) error {
+	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxResponse}}, c.root(), kivik.Params(nil)) // as in Kivik
+	options := &chttp.Options{NoGzip: true}
+	if body != nil {
+		options.GetBody = chttp.BodyEncoder(body)
+	}
+	if into != nil {
+		return k.DoJSON(ctx, method, path, options, into)
+	}
+	_, err := k.DoError(ctx, method, path, options) //nolint:bodyclose // DoError closes the body
+	return err
+}
+
 // root returns the URL without path and credentials. Below a path, kivik would unescape the slash in the name of a database.
 func (c Couch) root() string {
 	return (&url.URL{Scheme: c.URL.Scheme, Host: c.URL.Host, Path: "/"}).String()

@@ -26,7 +26,7 @@ type Store struct {
 }
 
 func (p *Parts) newStore() (*Store, error) {
-	t, err := p.clientTLS("the lease store", certs.LeaseStoreClient, p.ValkeyCertFile, p.ValkeyKeyFile, p.ValkeyCAFile)
+	t, err := p.storeTLS()
 	if err != nil {
 		return nil, err
 	}

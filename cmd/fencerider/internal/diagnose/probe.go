@@ -37,16 +37,16 @@ func (s Server) probe(ctx context.Context) Problem {
 	}
 	own := s.Protocol.product
 	switch found := protocolOf(reply); {
-	case speaksTLS && !s.usesTLS():
+	case speaksTLS && !s.UsesTLS():
 		return Problem{"it expects TLS", "use " + s.Protocol.tlsScheme + ":// in " + s.Setting}
 	case speaksTLS, reply == "":
 		return Problem{
 			"it accepts connections, but does not answer as " + own + " does",
 			"check the port in " + s.Setting + ", and whether " + own + " is starting, frozen, overloaded or behind a proxy that cannot reach it",
 		}
-	case found != s.Protocol:
+	case found == nil || found.reply != s.Protocol.reply:
 		return Problem{describe(found) + " listens at its port", "correct the port in " + s.Setting}
-	case s.usesTLS():
+	case s.UsesTLS():
 		return s.noTLS()
 	}
 	return Problem{"it answers too late, or not as " + own + " does", "check " + s.Setting + ", and the load and the log of the server"}

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/url"
 	"strings"
+	"syscall"
 
 	"github.com/starintel/fencerider/proxy"
 )
@@ -33,6 +35,10 @@ var (
 		product: "RabbitMQ", scheme: "amqp", tlsScheme: "amqps", usualPort: "5672", usualTLS: "5671", hasClientCertificates: true, reply: "AMQP",
 	}
 	HTTP = &Protocol{product: "CouchDB", scheme: "http", tlsScheme: "https", usualPort: "80", usualTLS: "443", reply: "HTTP/"}
+
+	Management = &Protocol{
+		product: "RabbitMQ's management API", scheme: "http", tlsScheme: "https", usualPort: "80", usualTLS: "443", reply: "HTTP/",
+	}
 )
 
 // Server is a configured server.
@@ -51,6 +57,24 @@ func (s Server) Explain(ctx context.Context, err error) Problem {
 		return p
 	}
 	return s.probe(ctx)
+}
+
+// Unreachable returns the error for a person whose connection to the server has failed. It does not repeat the text of err.
+func (s Server) Unreachable(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return errors.New("interrupted")
+	}
+	p, isKnown := s.explainTLS(err)
+	if !isKnown {
+		p, isKnown = s.explainDial(err)
+	}
+	if !isKnown {
+		p = s.probe(ctx)
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		p.Cause = "the connection is refused, since nothing listens there"
+	}
+	return fmt.Errorf("cannot reach %s at %s: %s; %s", s.Protocol.product, s.URL.Host, p.Cause, p.Remedy)
 }
 
 // Recognize is [Server.Explain] without a call to the server. The result is zero if the error alone does not show the problem.
@@ -80,8 +104,8 @@ func (s Server) WrongLogin() Problem {
 	}
 }
 
-// usesTLS reports whether the URL asks for TLS. Valkey also has the schemes redis, rediss and unix.
-func (s Server) usesTLS() bool {
+// UsesTLS reports whether the URL asks for TLS. Valkey also has the schemes redis, rediss and unix.
+func (s Server) UsesTLS() bool {
 	return s.URL.Scheme == s.Protocol.tlsScheme || s.URL.Scheme == "rediss"
 }
 
@@ -91,7 +115,7 @@ func (s Server) address() (network, address string) {
 		return "unix", strings.TrimSpace(s.URL.Path)
 	}
 	port := s.Protocol.usualPort
-	if s.usesTLS() {
+	if s.UsesTLS() {
 		port = s.Protocol.usualTLS
 	}
 	return "tcp", net.JoinHostPort(s.URL.Hostname(), cmp.Or(s.URL.Port(), port))
