@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"crypto/rand"
-	"os"
 	"os/exec"
 	"regexp"
 	"testing"
@@ -41,7 +40,7 @@ func newLetters(t *testing.T) *letters {
 func (l *letters) script(command string, code int, env ...string) string {
 	l.t.Helper()
 	cmd := exec.Command("rabbitmq/dead-letters.sh", command, l.queue)
-	cmd.Env = append(append(os.Environ(), "RABBITMQCTL=./services.sh ctl "+l.services), env...)
+	cmd.Env = append(append(withBinary(l.t), "RABBITMQCTL=./services.sh ctl "+l.services), env...)
 	out, _ := cmd.CombinedOutput()
 	require.Equal(l.t, code, cmd.ProcessState.ExitCode(), "%s", out)
 	return string(out)

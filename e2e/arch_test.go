@@ -27,8 +27,8 @@ var allowed = map[string][]string{
 	"e2e":         {"couch", "fence", "leaseclient"},
 }
 
-// seeValkey lists the packages that may talk to Valkey: the store, and the stand-ins of its tests.
-var seeValkey = []string{"leaseclient/valkeystore", "leaseclient/leasetest"}
+// seeValkey lists the packages that may talk to Valkey: the store, the stand-ins of its tests, and the setup.
+var seeValkey = []string{"cmd/fencerider/internal/setup/valkey", "leaseclient/valkeystore", "leaseclient/leasetest"}
 
 // pkg holds the fields of `go list -json` that these tests read.
 type pkg struct {

@@ -1,5 +1,5 @@
-# Puts star-bbpd behind a sidecar: docs/starintel.md#an-actor-in-a-container. FENCE_DIR is the directory that the setup
-# has written. It also has the server's passwords, so only single files are mounted.
+# For deployments that already name this file. It mounts single files, which keep their old content when an editor
+# replaces them. Repeat the step `actors` of setup.sh, and take actor.override.yml in its place.
 services:
   bbpd:
     entrypoint: [/fencerider/fencerider, exec, --grace, 70s, --, /bin/star-bbpd, /etc/starintel-bbpd/config.toml]

@@ -6,8 +6,8 @@ services:
   leases:
     image: valkey/valkey:8
     restart: unless-stopped
-    command: [valkey-server, /etc/valkey.conf, --aclfile, /etc/users.acl, --dir, /data, --maxmemory, 1gb]
-    volumes: ["./fencerider/valkey.conf:/etc/valkey.conf:ro", "./fencerider/users.acl:/etc/users.acl:ro", "leases_data:/data"]
+    command: [valkey-server, /etc/leases/valkey.conf, --aclfile, /etc/leases/users.acl, --dir, /data, --maxmemory, 1gb]
+    volumes: ["./fencerider/leases:/etc/leases:ro", "leases_data:/data"]
     ports: ["127.0.0.1:6380:6379"]
     networks: [backend]
   star-server:

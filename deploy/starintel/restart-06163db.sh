@@ -10,10 +10,13 @@ set -euo pipefail
 set +ax # both would show the password
 umask 077
 
-# shellcheck source=deploy/setup/common.sh
-. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../setup/common.sh"
+# shellcheck source=deploy/starintel/common.sh
+. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/common.sh"
 say() { printf 'restart: %s\n' "$*"; }
 database=${1:-http://127.0.0.1:5984/starintel}
+
+# curl_login USER PASSWORD: prints a configuration of curl. Unlike a netrc file, it takes any password.
+curl_login() { printf 'header = "Authorization: Basic %s"\nmax-time = 60\n' "$(printf %s "$1:$2" | base64 | tr -d '\n')"; }
 
 # post PATH: sends standard input to the database.
 post() {

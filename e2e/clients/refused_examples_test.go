@@ -85,7 +85,7 @@ func TestExamplesOutlastAnOutageOfCouchDB(t *testing.T) {
 // keepDeadLetters runs the shipped script, and returns the queue of dead letters.
 func keepDeadLetters(w *harness.World) string {
 	ctl := "RABBITMQCTL=deploy/services.sh ctl " + leasetest.Service(w.T, "FENCERIDER_TEST_SERVICES_DIR")
-	harness.Must(w.T, exec.Command("env", ctl, "deploy/rabbitmq/dead-letters.sh", "keep", w.Queue))
+	harness.Must(w.T, exec.Command("env", ctl, harness.Built(w.T, "plain"), "dead-letters", "keep", w.Queue))
 	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(w.Queue+".dead", false, false, false) })
 	return w.Queue + ".dead"
 }

@@ -52,6 +52,9 @@ func NewOwnBroker(t testing.TB, conf, plugin string, files ...string) *OwnBroker
 	return b
 }
 
+// Dir is the folder that deploy/services.sh has for the broker.
+func (b *OwnBroker) Dir() string { return b.dir }
+
 // Services runs deploy/services.sh for the broker's folder.
 func (b *OwnBroker) Services(command string, more ...string) {
 	b.T.Helper()

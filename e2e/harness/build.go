@@ -5,24 +5,27 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 
 	"github.com/gofrs/flock"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // builds maps the builds that tests run to flags of go build. "guarded" has fail points, "open"
 // also has its gate switched off, and "plain" is the shipped build. "portable" has the code of macOS in
-// place of that of Linux. Every other name of a build is that of a release.
+// place of that of Linux, and "static" needs no C library. Every other name of a build is that of a release.
 var builds = map[string][]string{
 	"guarded":  {"-race", "-tags", "failpoint"},
 	"open":     {"-race", "-tags", "failpoint,gateoff"},
 	"plain":    nil,
 	"portable": {"-tags", "portable"},
 	"quick":    {"-tags", "failpoint"},
+	"static":   {"-tags", "netgo,osusergo"},
 }
 
 // oneBuildVariable is set by `make test` and `make test-gate`, which compile the project once. The build "quick" then stands in for
@@ -76,6 +79,15 @@ func Built(t testing.TB, name string) string {
 	build, _ := run.built.LoadOrStore(name, sync.OnceValue(func() error { return makeBinary(name, path) }))
 	require.NoError(t, build.(func() error)(), "build %s", name)
 	return path
+}
+
+// WithBinary returns an environment whose PATH has the binary first. The scripts in deploy would otherwise build their own, or
+// find an old one.
+func WithBinary(t testing.TB, environ []string) []string {
+	t.Helper()
+	dir := t.TempDir()
+	require.NoError(t, os.Symlink(Built(t, "plain"), filepath.Join(dir, "fencerider")))
+	return append(slices.Clone(environ), "PATH="+dir+":"+config.Lookup(environ, "PATH"))
 }
 
 // NeedsMake skips the test in a plain `go test`, which must not start servers, install clients or compile for minutes.

@@ -56,13 +56,12 @@ func newShopWithLetters(t *testing.T, queueArguments func(queue string) amqp091.
 
 	root, err := os.Getwd()
 	require.NoError(t, err)
-	require.NoError(t, os.Symlink(root+"/deploy/rabbitmq", x.dir+"/deploy/rabbitmq"))
 	x.env = append(x.env, "PYTHONPATH=leaseclient/python:deploy/examples/orders:"+os.Getenv("PYTHONPATH"),
 		"RABBITMQCTL="+root+"/deploy/services.sh ctl "+leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"),
 		"COUCHDB_URL="+x.Couch.String(), "AMQP_URL=amqp://letters:secret@"+x.AMQP.Host)
 	lettersUser.Do(func() {
 		x.write("password", "secret")
-		x.start(`CELERY=true SIDECAR_USER=letters SIDECAR_PASSWORD_FILE=password deploy/rabbitmq/setup.sh 'amq\.topic' 'q_[^.]*'`).ends(0)
+		x.start(`CELERY=true SIDECAR_USER=letters SIDECAR_PASSWORD_FILE=password ` + root + `/deploy/rabbitmq/setup.sh 'amq\.topic' 'q_[^.]*'`).ends(0)
 	})
 	s.follow("1. Keep rejected jobs")
 	return s

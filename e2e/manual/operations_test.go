@@ -12,13 +12,12 @@ import (
 
 const pageOfOperations = "docs/operations.md"
 
-// deployedSite is what the setup script leaves. It has no RabbitMQ, whose setup takes the longest.
+// deployedSite is what the setup leaves. It has no RabbitMQ, whose setup takes the longest.
 func deployedSite(t *testing.T) (*site, *valkeyServer) {
 	t.Helper()
 	s, valkey := emptySite(t, "secret")
 	s.lockDocumentsBy("policy.yaml", "order_id")
-	s.start("/usr/share/fencerider/deploy/setup.sh ~/fencerider --valkey valkey.internal:6379 --couchdb admin@couchdb.internal:5984 " +
-		"--database results --policy policy.yaml --audit" + s.ownOptions() + passwordFiles).finishes(0)
+	s.setUpWithoutRabbitMQ("--policy policy.yaml --audit").finishes(0)
 	return s, valkey
 }
 

@@ -200,7 +200,7 @@ func (s *site) mendWrongPolicy() {
 	s.start(asOperator+"fencerider status").finishes(0, "order-4")
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
-	resend := regexp.MustCompile("bash /usr/[^`]* resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	resend := regexp.MustCompile("fencerider dead-letters resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
 	s.start(asOperator + resend).finishes(0)
 
 	s.stamped("order-4", `"count":1`)
@@ -212,7 +212,7 @@ func (s *site) mendEmptiedValkey(valkey *valkeyServer) {
 	s.start(asOperator+"fencerider doctor").finishes(1, "fencerider recover")
 	s.start(asOperator+"fencerider why order-1").finishes(3, "fencerider recover --reason")
 
-	// The registry alone keeps the script from creating the namespace again.
+	// The registry alone keeps the setup from creating the namespace again.
 	s.start("rm fencerider/namespaces").ends(0)
 	s.setUp("").finishes(1, "has existed")
 

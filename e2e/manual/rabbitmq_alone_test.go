@@ -34,7 +34,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 		}
 	})
 	x.useServers(valkey, "amqp://guest:guest@localhost:5672", strings.TrimSuffix(x.AMQP.String(), "/"),
-		"postgresql://localhost/shop", database, "setup.sh .", "setup.sh ."+passwordFiles)
+		"postgresql://localhost/shop", database, "fencerider setup .", "fencerider setup ."+passwordFiles)
 	// The page's two runs of dev must not share one address.
 	x.env = append(x.env, "FENCERIDER_ADMIN_LISTEN=127.0.0.1:0")
 

@@ -2,11 +2,20 @@ package manual
 
 import (
 	"encoding/base64"
+	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -59,11 +68,11 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 	setup := strings.Replace(s.setupCommand(), "~/fencerider", `"$odd_directory"`, 1) + passwordFiles
 
 	// The trace has the arguments and the environment of each process.
-	output := s.start("umask 000; mkdir tmp; TMPDIR=~/tmp strace -f --seccomp-bpf -v -s 99999 -e trace=execve -o trace bash -ax "+
-		strings.TrimPrefix(setup, "bash ")+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
+	output := s.start("umask 000; mkdir tmp; TMPDIR=~/tmp strace -f --seccomp-bpf -v -s 99999 -e trace=execve -o trace "+
+		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
 
 	shown := output + s.read(s.dir+"/trace")
-	require.Positive(t, strings.Count(shown, "add_user"), "the trace lacks the script's children")
+	require.Positive(t, strings.Count(shown, "import_definitions"), "the trace lacks the children of the setup")
 	secrets := map[string]string{
 		"an administrator's password": word,
 		"the login at CouchDB":        base64.StdEncoding.EncodeToString([]byte(admin + ":" + odd)),
@@ -86,7 +95,9 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	s.write("wrong", "hidden-word")
-	state := func() string { return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") }
+	state := func() string {
+		return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") + s.read(valkey.dir+"/valkey.conf")
+	}
 	before, closed := state(), harness.FreeAddr(t)
 
 	for _, c := range []struct{ options, cause string }{
@@ -99,18 +110,24 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--exchanges 'a('", "a regular expression"},
 		{"--epoch 8192", "0 to 8191"},
 		{"--couchdb http://admin:hidden-word@" + closed, "without a password"},
-		{"--valkey valkeys://" + closed, "For TLS"},
+		{"--valkey valkey://" + closed + "?master_set=leases", "For Sentinel"},
+		{"--valkey valkeys://" + valkey.address + " --set FENCERIDER_VALKEY_URL=valkey://" + s.user + "@" + valkey.address, "asks for TLS"},
+		{"--couchdb https://" + s.Couch.Host, "does not speak TLS"},
+		{"--rabbitmq-management-url http://admin:hidden-word@" + closed, "without a password"},
+		{"--rabbitmq-management-url http://admin@" + closed, "either --rabbitmqctl or"},
+		{"-phidden-word", "two dashes"},
 		{"--set FENCERIDER_WORKER_PASSWORD=hidden-word", "FENCERIDER_WORKER_PASSWORD_FILE"},
 		{"--set FENCERIDER_JOB_TIMEOUT=soon", "FENCERIDER_JOB_TIMEOUT"},
 		{"--set FENCERIDER_SOCKET_DIR=$HOME/" + strings.Repeat("a", 90), "87 bytes"},
 		{"--policy missing.yaml", "the policy missing.yaml"},
 		{"--valkey-password-file missing", "cannot read the file"},
 		{"--valkey-password-file wrong", "WRONGPASS"},
-		{"--valkey " + closed, "no answer of a Valkey"},
-		{"--couchdb " + closed, "no answer of a CouchDB"},
+		{"--valkey " + closed, "Valkey at " + closed + ": the connection is refused"},
+		{"--couchdb " + closed, "CouchDB at " + closed + ": the connection is refused"},
+		{"--rabbitmq " + closed, "RabbitMQ at " + closed + ": the connection is refused"},
 		{"--couchdb-password-file wrong --couchdb " + s.user + "-nobody@" + s.Couch.Host, "answered 401"},
-		{"--rabbitmq " + valkey.address, "no answer of a RabbitMQ"},
-		{"--rabbitmqctl false", "rabbitmqctl has not listed"},
+		{"--rabbitmq " + s.Couch.Host, "cannot reach RabbitMQ"},
+		{"--rabbitmqctl false", "must reach a running RabbitMQ"},
 		{"--rabbitmq " + s.AMQP.Host + "/missing", "no virtual host missing"},
 	} {
 		output := s.setUp(c.options).finishes(2, c.cause, "nothing was changed")
@@ -119,18 +136,27 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		require.NoDirExists(t, s.dir+"/fencerider", c.options)
 	}
 	s.start(s.setupCommand()).finishes(2, "without a terminal")
-	s.start("rm -r " + valkey.dir).ends(0)
-	s.setUp("").finishes(2, "Valkey would forget")
+	planned := s.setUp("--dry-run").finishes(0, "nothing was changed")
 
+	require.NoDirExists(t, s.dir+"/fencerider")
 	assert.Equal(t, before, state())
-	s.Direct(http.MethodPut, "", "", http.StatusCreated) // the database has not existed
+	s.Direct(http.MethodGet, "", "", http.StatusNotFound)
 	assert.NotContains(t, s.start(s.rabbitmqctl+" list_users").finishes(0), s.user)
+
+	made := s.setUp("").finishes(0)
+
+	changes := func(prefix, output string) []string {
+		return regexp.MustCompile(`(?m)^setup: .*`).FindAllString(strings.ReplaceAll(output, prefix, "setup"), -1)
+	}
+	want := changes("setup (dry run)", planned)
+	assert.Subset(t, changes("setup", made), want[:len(want)-1], "the dry run has printed a change that is not made")
+	assert.Len(t, changes("setup", made), len(want))
 }
 
 func TestSetupIsSafeToRepeat(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
-	s.write("failing", `[ "$1" != add_user ]`)
+	s.write("failing", `[ "$1" != import_definitions ] && exec `+s.rabbitmqctl+` "$@"`)
 	s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "RabbitMQ is not prepared")
 	s.setUp("").finishes(0, " 0 failed")
 	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").ends(0)
@@ -162,12 +188,13 @@ func TestSetupIsSafeToRepeat(t *testing.T) {
 func TestSetupTakesCelerysURLAndLeadsTheOperatorToTheDeadLetters(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").finishes(2, "rabbitmqctl has not listed")
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").finishes(2, "must reach a running RabbitMQ")
 
 	s.setUp("--rabbitmq amqp://rabbit.internal:5672//").finishes(0, " 0 failed")
 
 	const otherDeployment = "export RABBITMQCTL=false VHOST=other\n"
 	s.start(otherDeployment + asOperator + "/usr/share/fencerider/deploy/rabbitmq/dead-letters.sh count jobs").finishes(0)
+	s.start(otherDeployment+asOperator+"fencerider dead-letters count jobs").finishes(0, "dead letters: 0")
 }
 
 func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
@@ -186,19 +213,79 @@ func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
 	assert.Equal(t, "maxmemory\n0\n", s.askValkey(valkey, "config get maxmemory"))
 }
 
-func TestSetupByHandRunsAsPrintedAndTheScriptCompletesIt(t *testing.T) {
+func TestSetupCompletesADirectoryThatWasWrittenByHand(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	steps := s.typed("docs/setup.md", "1. Name your servers", "2. Create the secrets", "3. Prepare the servers",
-		"4. Write the settings and the policy", "5. Create the namespace")
+	s.start("umask 077; mkdir fencerider; cd fencerider; cp ~/" + examplePolicy + ` .
+		for name in valkey couchdb amqp; do printf "my $name" >$name-password; done
+` + s.typed("docs/setup.md", "The settings") + "sha256sum $PWD/*-password >~/sums").ends(0)
 
-	s.start(steps).finishes(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
-	s.start("umask 022; cd fencerider\n" + s.typed("docs/api-keys.md", "The operator's API key")).ends(0)
-
-	// The steps have given Valkey's user another name than the others, so the script must take each from the env file.
-	s.start("sha256sum fencerider/{*-password,pepper,keys.json,operator.env} >sums").ends(0)
+	// The page gives Valkey's user another name than the others, so the setup must take each from the env file.
 	setup := strings.Replace(s.setupCommand(), "--rabbitmqctl rabbitmqctl", "--rabbitmqctl '"+s.rabbitmqctl+"'", 1)
-	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").finishes(0, "added FENCERIDER_AUDIT_FILE;", " 0 failed")
+	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").finishes(0, "added FENCERIDER_API_KEYS_FILE ", " 0 failed")
 
+	s.start("cd fencerider\n"+s.typed("docs/setup.md", "The namespace")).finishes(0, "already exists", " 0 failed")
 	s.start(". fencerider/operator.sh; fencerider recover --reason trial; fencerider audit search").finishes(0, "trial")
+}
+
+func TestSetupKeepsAnAPIKeyThatWasCreatedByHand(t *testing.T) {
+	t.Parallel()
+	s, _ := deployedSite(t)
+	s.start("cd fencerider; rm pepper keys.json operator.env; sed -i /FENCERIDER_API_/d fencerider.env; umask 022\n" +
+		s.typed("docs/api-keys.md", "The operator's API key")).ends(0)
+	before := s.checksums()
+
+	s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+
+	assert.Equal(t, before, s.checksums())
+}
+
+// setUpWithoutRabbitMQ is quick, since rabbitmqctl takes the longest.
+func (s *site) setUpWithoutRabbitMQ(options string) *script {
+	return s.start("fencerider setup fencerider --valkey valkey.internal:6379 --couchdb admin@couchdb.internal:5984 --database results" +
+		s.ownOptions() + passwordFiles + " " + options)
+}
+
+// CouchDB 3.4 and later compute a costly hash at a user's first login, and remember it.
+func TestSetupOutwaitsASlowFirstLogin(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	var isRemembered atomic.Bool
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Couch.Host})
+	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if user, _, _ := r.BasicAuth(); user == s.user && !isRemembered.Load() {
+			select {
+			case <-time.After(47 * time.Second):
+				isRemembered.Store(true)
+			case <-r.Context().Done():
+				return
+			}
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	t.Cleanup(slow.Close)
+
+	s.setUpWithoutRabbitMQ("--couchdb "+s.Couch.User.Username()+"@"+slow.Listener.Addr().String()).finishes(0, "waiting for CouchDB", " 0 failed")
+}
+
+func TestScriptsFindABinaryWhereverTheyAreInstalled(t *testing.T) {
+	t.Parallel()
+	s := newSite(newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "plain"), "."), ".")
+	s.start("mkdir old").ends(0)
+	s.write("old/fencerider", "#!/bin/sh\necho 'fencerider has no command'")
+	s.start(`chmod +x old/fencerider; mkdir -p archive usr/bin usr/share/fencerider module; binary=$(readlink bin/fencerider)
+		for to in archive usr/share/fencerider module; do cp -r ` + s.files + `/deploy $to; done
+		ln -s $binary archive/fencerider; ln -s $binary usr/bin/fencerider
+		(cd ` + s.files + `; cp -r go.* cmd config couch fence leaseclient proxy rabbit ~/module); chmod -R a-wx,a+X module`).finishes(0)
+	t.Cleanup(func() { harness.Must(t, exec.Command("chmod", "-R", "u+w", s.dir)) })
+	s.names = strings.NewReplacer()
+	// Go's caches are in the real home.
+	const count = "HOME=$real_home PATH=$PWD/old:${PATH#*:} bash %s/deploy/rabbitmq/dead-letters.sh count absent"
+	s.env = append(s.env, "real_home="+os.Getenv("HOME"), "RABBITMQCTL="+s.rabbitmqctl)
+
+	for files, isBuilt := range map[string]bool{"archive": false, "usr/share/fencerider": false, "module": true} {
+		output := s.start(fmt.Sprintf(count, files)).finishes(1, "there is no queue absent.dead")
+
+		assert.Equal(t, isBuilt, strings.Contains(output, "Go builds it"), files)
+	}
 }

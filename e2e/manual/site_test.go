@@ -56,7 +56,7 @@ func (s *site) deleteRabbitMQUser(name string) {
 	_ = exec.Command("sh", "-c", s.rabbitmqctl+" delete_user "+name).Run()
 }
 
-// ownOptions returns the options of deploy/setup.sh that keep a test apart from others.
+// ownOptions returns the options of the setup that keep a test apart from others.
 func (s *site) ownOptions() string {
 	return " --user " + s.user + " --set FENCERIDER_COUCH_LISTEN=" + s.couchListen + " --set FENCERIDER_AMQP_LISTEN=" + s.amqpListen
 }

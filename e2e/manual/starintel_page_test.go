@@ -42,7 +42,7 @@ type composeSite struct {
 func newComposeSite(t *testing.T) *composeSite {
 	t.Helper()
 	leasetest.Needs(t, "jq", "--version")
-	s := &composeSite{site: newSite(newTerminal(t), "."), valkey: harness.FreeAddr(t)}
+	s := &composeSite{site: newSite(newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "static"), "."), "."), valkey: harness.FreeAddr(t)}
 	s.exchange = s.prepareActor()
 	s.write("bin/docker", dockerStandIn)
 	s.start("mkdir secrets docker leases_data; chmod +x bin/docker; cp couchdb-admin secrets/couchdb_password").ends(0)
@@ -139,8 +139,13 @@ func (s *composeSite) fenceActors() {
 	s.followWhy(s.shown(starIntelPage, "On call")[0], "fencerider why scan-3")
 	actor.stop()
 
-	actor = s.startContainer("deploy/starintel/bbpd.override.yml", "bbpd", "", "./actor")
+	actor = s.startContainer("deploy/starintel/actor.override.yml", "bbpd", "", "./actor")
 	actor.says("done scan-3")
+	actor.stop()
+
+	s.sendTarget(`{"_id": "scan-4", "dtype": "target"}`)
+	actor = s.startContainer("deploy/starintel/bbpd.override.yml", "bbpd", "", "./actor")
+	actor.says("done scan-4")
 	actor.stop()
 }
 
@@ -152,6 +157,8 @@ func (s *composeSite) fenceServer() {
 	}
 	s.start("echo '# mine' >>"+override+"\n"+steps[0]).finishes(2, "add the service star-server")
 	s.start("sed -i '$d' "+override+"\n"+steps[0]).finishes(0, "lowered the prefetch")
+	assert.Equal(s.T, "amqp-password\ncouchdb-password\nfencerider\npepper\nstarintel.yaml\nvalkey-password\n",
+		s.start("ls fencerider/actor").finishes(0), "the files that an actor's container can read")
 	s.start("sed -i 's/database: starintel,/database: " + s.DB + ",/' fencerider/starintel-server.yaml").ends(0)
 	assert.NotRegexp(s.T, "created|written|lowered", s.start(steps[0]).finishes(0))
 	assert.Contains(s.T, s.read(s.dir+"/docker/star-server-init.lisp"), "end\n(defmethod")
@@ -180,10 +187,33 @@ func TestSetupOfStarIntelChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	s.start("cd docker; "+actors).finishes(2, "directory of StarIntel's compose file")
 	s.start(s.shown(starIntelPage, "Fence the server")[0]).finishes(2, "the step actors first")
 	s.start(actors+" --rabbitmqctl false").finishes(2, "rabbitmqctl")
+	s.start(actors+" --dry-run").finishes(0, "Valkey: started", "nothing was changed")
 	assert.NoFileExists(t, s.dir+"/"+starIntelOverride)
+
+	// The race detector needs the C library.
+	s.start("mkdir dynamic; ln -s "+harness.Built(t, "guarded")+" dynamic/fencerider; PATH=$PWD/dynamic:$PATH\n"+
+		s.shown(starIntelPage, "Fence the server")[0]).finishes(2, "dynamically linked", "CGO_ENABLED=0")
 
 	s.write(starIntelOverride, "services: {mine: {}}")
 	s.start(actors).finishes(2, "add the service leases")
 	assert.Equal(t, "services: {mine: {}}", s.read(s.dir+"/"+starIntelOverride))
 	assert.NoDirExists(t, s.dir+"/fencerider")
+}
+
+func TestSetupOfStarIntelCompletesTheLayoutOfTheRelease(t *testing.T) {
+	t.Parallel()
+	s, released := newComposeSite(t), harness.ReleasedSource(t, lastScripts)
+	s.names = strings.NewReplacer("/usr/share/fencerider", s.files)
+	s.start(`mkdir fencerider; cd fencerider; echo fencerider-server >namespaces
+		for name in keys.json valkey.conf users.acl starintel.yaml valkey-password pepper; do echo $name >$name; done
+		sed '/^  star-server:/,$d' ` + released + "/deploy/starintel/" + starIntelOverride + " >../" + starIntelOverride).ends(0)
+	leases := s.read(s.dir + "/" + starIntelOverride)
+
+	s.start(s.shown(starIntelPage, "Fence the server")[0]).finishes(0)
+
+	override := s.read(s.dir + "/" + starIntelOverride)
+	assert.Contains(t, override, leases+"  star-server:", "a changed service would be restarted")
+	for _, name := range []string{"valkey.conf", "users.acl", "starintel.yaml", "valkey-password", "pepper"} {
+		assert.Equal(t, name+"\n", s.read(s.dir+"/fencerider/"+name), "the release's containers mount this file")
+	}
 }

@@ -3,7 +3,6 @@ package manual
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -64,9 +63,13 @@ func (x *terminal) serviceCommand(file, service, dir string) []string {
 	command := compose.Services[service].Command
 	for _, volume := range compose.Services[service].Volumes {
 		mount := strings.Split(volume, ":")
-		i := slices.Index(command, mount[1])
-		require.NotEqual(x.T, -1, i, "the command does not use %s", volume)
-		command[i] = filepath.Join(dir, mount[0])
+		require.Contains(x.T, strings.Join(command, " "), mount[1], "the command does not use %s", volume)
+		require.DirExists(x.T, filepath.Join(dir, mount[0]), "a container keeps a mounted file that an editor has replaced")
+		for i, word := range command {
+			if rest, isMounted := strings.CutPrefix(word, mount[1]); isMounted {
+				command[i] = filepath.Join(dir, mount[0], rest)
+			}
+		}
 	}
 	return command
 }

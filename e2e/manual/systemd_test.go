@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -143,15 +144,14 @@ func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
 	x.start(`chmod 755 .; install -m 755 bin/fencerider shared
 		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).ends(0)
 	typed := strings.NewReplacer(
-		"@$valkey", "@valkey.internal:6379", "@$couchdb", "@couchdb.internal:5984", "@$rabbitmq", "@rabbit.internal:5672",
 		"=15m", "=2s", "celery -A", "python3 -m celery -A", "sudo useradd --system worker-a", "", "$(id -u worker-a)", user,
 		"celery -b", "python3 -m celery -b", "--queue jobs", "--queue "+x.Queue, "sudo fencerider", "command fencerider",
 	)
-	settings := x.typed("docs/setup.md", "1. Name your servers", "4. Write the settings and the policy")
+	settings := x.typed("docs/setup.md", "The settings") + "cp " + examplePolicy + " .\n"
 	x.env = append(x.env, "HOME="+x.dir)
 	x.start("ln -s . fencerider\n" + typed.Replace(settings) + "fencerider init --env-file fencerider.env").ends(0)
-	x.write("setup-parts.sh", x.read("deploy/setup/common.sh")+x.read("deploy/setup/secrets.sh"))
-	x.start(". ./setup-parts.sh; dir=$PWD env_file=$PWD/fencerider.env create_operator_shell").ends(0)
+	operatorShell := regexp.MustCompile("(?s)operatorShell = `(.*?)`").FindStringSubmatch(x.read("cmd/fencerider/internal/setup/files.go"))[1]
+	x.write("operator.sh", fmt.Sprintf(operatorShell, x.dir+"/fencerider.env", x.dir, ""))
 	x.start(typed.Replace(x.typed(page, "systemd"))).ends(0)
 
 	x.startUnit().says("the unit is active")

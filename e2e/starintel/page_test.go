@@ -37,10 +37,11 @@ func serversRecipe(t *testing.T) recipe {
 	return recipeIn(t, textOf(t, "deploy/starintel/docker-compose.override.yml")+printedPrefetch.FindString(textOf(t, setupScript)))
 }
 
-// actorsRecipe reads the settings that StarIntel's setup passes to deploy/setup.sh, and that script's own for RabbitMQ.
+// actorsRecipe reads the settings that StarIntel's setup passes to `fencerider setup`, and that command's own for RabbitMQ.
 func actorsRecipe(t *testing.T) recipe {
 	t.Helper()
-	planned := regexp.MustCompile(`plan (AMQP_LOGIN|AMQP_LISTEN) `).ReplaceAllString(textOf(t, "deploy/setup/settings.sh"), "--set FENCERIDER_$1=")
+	planned := regexp.MustCompile(`d\.add\("(AMQP_LOGIN|AMQP_LISTEN)", "(.*)"\)`).
+		ReplaceAllString(textOf(t, "cmd/fencerider/internal/setup/settings.go"), "--set FENCERIDER_$1=$2")
 	return recipeIn(t, textOf(t, setupScript)+planned)
 }
 

@@ -16,6 +16,10 @@ const envFileFlag = "env-file"
 // the line is parsed once before that. Its mistakes are left to the second parse.
 func withEnvFiles(ctx context.Context, args, environ []string) ([]string, error) {
 	cmd, rest, _ := newRoot(nil).Find(args)
+	if cmd.Name() == "setup" {
+		// operator.sh names an env file for every command. Its settings would override those of another directory.
+		return environ, nil
+	}
 	_ = cmd.ParseFlags(rest)
 	paths, _ := cmd.Flags().GetStringArray(envFileFlag)
 	environ, err := config.WithEnvFiles(environ, paths...)

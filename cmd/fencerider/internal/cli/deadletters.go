@@ -1,0 +1,174 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/password"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/rabbit/upstream"
+)
+
+// letterFlags are the flags of the commands for dead letters.
+type letterFlags struct {
+	environ                                 []string
+	control, management, user, passwordFile string
+	dryRun                                  bool
+}
+
+// deadLettersCommand works on the jobs that workers reject.
+func deadLettersCommand(environ []string) *cobra.Command {
+	f := &letterFlags{environ: environ}
+	cmd := &cobra.Command{
+		Use: "dead-letters", Short: "Keep the jobs that workers reject, count them, and send them again",
+		Long: "QUEUE is a name, not a regular expression. Its virtual host is that of the variable VHOST, or else\n" +
+			"that of " + config.Prefix + "AMQP_URL, or /. Without a login, the commands use rabbitmqctl.",
+	}
+	keep := f.command("keep", "Keep the rejected jobs of QUEUE in the queue QUEUE.dead", f.keep)
+	keep.Long = "Prints each change, and is safe to repeat. It changes none of your policies, and no queue that has\nits own dead-letter exchange."
+	keep.Flags().StringVar(&f.management, managementFlag, "", managementHelp)
+	count := f.command("count", "Print how many dead letters wait", f.count)
+	resend := f.command("resend", "Move the dead letters back to QUEUE, each one once", f.resend)
+	for _, c := range []*cobra.Command{count, resend} {
+		c.Flags().StringVar(&f.user, "rabbitmq-user", "", "log in at "+config.Prefix+"AMQP_URL with this `name`, in place of rabbitmqctl")
+	}
+	for _, c := range []*cobra.Command{keep, resend} {
+		c.Flags().BoolVar(&f.dryRun, "dry-run", false, "print the changes, and make none")
+	}
+	cmd.AddCommand(keep, count, resend)
+	return cmd
+}
+
+func (f *letterFlags) command(name, short string, run func(*cobra.Command, []string) error) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: name + " QUEUE...", Short: short, RunE: run, Example: "  fencerider dead-letters " + name + " jobs",
+		Args: func(_ *cobra.Command, queues []string) error {
+			hasLogin := f.user+f.management != ""
+			switch {
+			case len(queues) == 0:
+				return usage.Errorf("name a queue: fencerider dead-letters %s QUEUE...", name)
+			case hasLogin && f.control != "":
+				return usage.Errorf("name either --rabbitmqctl or a login")
+			case !hasLogin && f.passwordFile != "":
+				return usage.Errorf("--rabbitmq-password-file needs a user; `fencerider dead-letters %s --help` lists the flags", name)
+			}
+			for _, queue := range queues {
+				if err := rabbitmq.CheckQueueName(queue); err != nil {
+					return err
+				}
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&f.control, "rabbitmqctl", "", "`command` such as 'docker exec -i rabbitmq rabbitmqctl', instead of RABBITMQCTL")
+	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
+	return cmd
+}
+
+func (f *letterFlags) password(cmd *cobra.Command) password.Source {
+	return password.Source{Flag: "--rabbitmq-password-file", File: f.passwordFile, Prompts: cmd.ErrOrStderr()}
+}
+
+// vhost reads the settings only without VHOST, so that a mistake in them does not stop rabbitmqctl.
+func (f *letterFlags) vhost() (string, error) {
+	if named := config.Lookup(f.environ, "VHOST"); named != "" {
+		return named, nil
+	}
+	c, err := config.LoadPart(f.environ)
+	if err != nil || c.AMQPURL.Get() == nil {
+		return "/", err
+	}
+	return cmp.Or(strings.TrimPrefix(c.AMQPURL.Get().Path, "/"), "/"), nil
+}
+
+// settings returns the sidecar's settings with their certificates.
+func (f *letterFlags) settings() (*app.Parts, app.ServerTLS, error) {
+	c, err := config.LoadPart(f.environ)
+	if err != nil {
+		return nil, app.ServerTLS{}, err
+	}
+	p := app.New(c) // it opens nothing
+	certificates, err := p.ServerTLS()
+	return p, certificates, err
+}
+
+func (f *letterFlags) keep(cmd *cobra.Command, queues []string) error {
+	vhost, vhostErr := f.vhost()
+	at, urlErr := managementURL(f.management)
+	if err := cmp.Or(vhostErr, urlErr); err != nil {
+		return err
+	}
+	broker := rabbitmq.Broker{Admin: setup.ControlOf(f.control, f.environ, cmd.ErrOrStderr()), Log: change.Log{Out: cmd.OutOrStdout(), DryRun: f.dryRun}}
+	if at != nil {
+		_, certificates, err := f.settings()
+		if err != nil {
+			return err
+		}
+		management, err := setup.ManagementAt(cmd.Context(), *at, f.password(cmd), certificates.AMQP)
+		if err != nil {
+			return usage.Wrap(err)
+		}
+		defer management.API.Close()
+		broker.Admin = management
+	}
+	return broker.Prepare(cmd.Context(), rabbitmq.Wanted{VHost: vhost, JobQueues: queues})
+}
+
+// letters is a way to the dead letters.
+type letters interface {
+	Count(ctx context.Context, queues []string) error
+	Resend(ctx context.Context, queues []string) error
+}
+
+func (f *letterFlags) letters(cmd *cobra.Command) (letters, error) {
+	vhost, err := f.vhost()
+	if err != nil || f.user == "" {
+		return deadletters.Inside{Control: setup.ControlOf(f.control, f.environ, cmd.ErrOrStderr()), VHost: vhost, Out: cmd.OutOrStdout()}, err
+	}
+	p, certificates, err := f.settings()
+	if err != nil {
+		return nil, err
+	}
+	if p.AMQPURL.Get() == nil {
+		return nil, usage.Errorf("--rabbitmq-user needs the address in %sAMQP_URL; name the sidecar's settings with --env-file", config.Prefix)
+	}
+	broker, err := upstream.New(p.AMQPURL.Get(), p.AMQPHosts, certificates.AMQP)
+	if err != nil {
+		return nil, err
+	}
+	broker.URI.Vhost, broker.URI.Username = vhost, f.user
+	if broker.URI.Password, err = f.password(cmd).Read(cmd.Context(), "RabbitMQ", f.user); err != nil {
+		return nil, usage.Wrap(err)
+	}
+	return deadletters.Login{Broker: broker, Address: p.Servers().AMQP, Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()}, nil
+}
+
+func (f *letterFlags) count(cmd *cobra.Command, queues []string) error {
+	way, err := f.letters(cmd)
+	if err != nil {
+		return err
+	}
+	return way.Count(cmd.Context(), queues)
+}
+
+func (f *letterFlags) resend(cmd *cobra.Command, queues []string) error {
+	if f.dryRun {
+		defer fmt.Fprintln(cmd.OutOrStdout(), "dry run: no job was sent again")
+		return f.count(cmd, queues)
+	}
+	way, err := f.letters(cmd)
+	if err != nil {
+		return err
+	}
+	return way.Resend(cmd.Context(), queues)
+}

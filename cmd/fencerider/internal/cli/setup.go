@@ -1,0 +1,147 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+const (
+	managementFlag = "rabbitmq-management-url"
+	managementHelp = "`URL` of the management API, as https://ADMIN@HOST:PORT or @FILE, in place of rabbitmqctl"
+)
+
+// setupCommand sets a deployment up.
+func setupCommand(environ []string) *cobra.Command {
+	var o setup.Options
+	var management string
+	cmd := &cobra.Command{
+		Use:   "setup DIRECTORY --valkey ADDRESS [--couchdb ADDRESS] [--rabbitmq ADDRESS]",
+		Short: "Prepare the servers, and write a deployment's passwords and settings", Args: cobra.ArbitraryArgs,
+		Long: "Sets a deployment up: passwords, settings and the operator's API key in DIRECTORY, a user at each\n" +
+			"server, dead letters and the namespace. It checks its input before the first change, prints each\n" +
+			"change, and ends with `fencerider doctor`. It is safe to repeat, and keeps existing passwords, keys\n" +
+			"and settings. It reads the env file in DIRECTORY, and none of --env-file.\n\n" +
+			"Flags with * can be repeated. The exit code is 2 if it has refused its input, and 1 after a later failure.",
+		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
+			"      --policy policy.yaml --database results --queue jobs --exchanges 'amq\\.topic'",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			switch {
+			case len(args) == 0 && cmd.Flags().NFlag() == 0:
+				fmt.Fprint(cmd.ErrOrStderr(), cmd.UsageString())
+				return &statusError{exitUsage}
+			case len(args) > 1:
+				err = usage.Errorf("there are two directories; repeat an option for each of its values, and quote a value with spaces")
+			default:
+				o.Dir = strings.Join(args, "")
+				o.Management, err = managementURL(management)
+			}
+			if err == nil {
+				err = setup.Run(cmd.Context(), o, processOf(cmd, environ))
+			}
+			return reportSetup(cmd, err)
+		},
+	}
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	for _, f := range o.Flags() {
+		flags.Func(f.Name, f.Help, f.Set)
+	}
+	flags.StringVar(&management, managementFlag, "", managementHelp)
+	flags.BoolVar(&o.Celery, "celery", false, "also permit Celery's own exchanges and queues")
+	flags.BoolVar(&o.Audit, "audit", false, "record every audit event in a file")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "print the changes, and make none")
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return reportSetup(cmd, usage.Wrap(withoutValue(err))) })
+	cmd.AddCommand(scriptCommand("couchdb-script", environ, setup.Script.CouchDB), scriptCommand("rabbitmq-script", environ, setup.Script.RabbitMQ))
+	return cmd
+}
+
+func processOf(cmd *cobra.Command, environ []string) setup.Process {
+	return setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute}
+}
+
+// withoutValue words an error of a flag without the value, which may have a password.
+func withoutValue(err error) error {
+	if invalid, is := errors.AsType[*pflag.InvalidValueError](err); is {
+		if invalid.GetFlag().Value.Type() == "bool" {
+			return fmt.Errorf("--%s takes no value", invalid.GetFlag().Name)
+		}
+		return invalid.Unwrap()
+	}
+	if missing, is := errors.AsType[*pflag.ValueRequiredError](err); is {
+		return fmt.Errorf("--%s needs a value", missing.GetSpecifiedName())
+	}
+	if unknown, is := errors.AsType[*pflag.NotExistError](err); is && unknown.GetSpecifiedShortnames() == "" {
+		return fmt.Errorf("--%s is no option; --help lists the options", unknown.GetSpecifiedName())
+	}
+	return errors.New("an option must begin with two dashes; --help lists the options")
+}
+
+// reportSetup prints the error of a setup with what to do next, and returns its exit code.
+func reportSetup(cmd *cobra.Command, err error) error {
+	if err == nil {
+		return nil
+	}
+	failure, status, next := err, exitFailure, "remove the cause, and run the same command again"
+	unsaved, isUnsaved := errors.AsType[*setup.UnsavedError](err)
+	if isUnsaved {
+		failure = unsaved.Other
+	}
+	if _, isRefused := errors.AsType[*usage.Error](err); isRefused {
+		status, next = exitUsage, "nothing was changed"
+	}
+	if failure != nil && !errors.Is(failure, setup.ErrDoctor) {
+		sayError(cmd, failure.Error()+"\n"+next)
+	}
+	if isUnsaved {
+		// These lines are for pasting, so they have no prefix.
+		for line := range strings.SplitSeq("setup: "+unsaved.Error(), "\n") {
+			fmt.Fprintln(cmd.ErrOrStderr(), why.Printable(line))
+		}
+	}
+	return &statusError{status}
+}
+
+func sayError(cmd *cobra.Command, text string) {
+	for line := range strings.SplitSeq(text, "\n") {
+		printf(cmd.ErrOrStderr(), "setup: %s\n", line)
+	}
+}
+
+// managementURL reads the management API with its administrator. It is nil if the flag is not given.
+func managementURL(value string) (*url.URL, error) {
+	at, err := urlOf("--"+managementFlag, value, "http")
+	if at == nil {
+		return nil, err
+	}
+	if _, hasPassword := at.User.Password(); hasPassword && !strings.HasPrefix(value, "@") {
+		return nil, usage.Errorf("a list of processes shows --%s, so name it without a password, or use @FILE", managementFlag)
+	}
+	if at.User.Username() == "" {
+		return nil, usage.Errorf("--%s needs a user with the tag administrator, as in https://admin@rabbitmq:15671", managementFlag)
+	}
+	return at, nil
+}
+
+// scriptCommand serves a released script of one server. Its name is no likely name of a directory.
+func scriptCommand(name string, environ []string, run func(setup.Script, context.Context, []string) error) *cobra.Command {
+	return &cobra.Command{
+		Use: name, Hidden: true, DisableFlagParsing: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := run(setup.Script(processOf(cmd, environ)), cmd.Context(), args); err != nil {
+				sayError(cmd, err.Error())
+				return &statusError{exitFailure}
+			}
+			return nil
+		},
+	}
+}

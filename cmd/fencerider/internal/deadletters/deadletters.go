@@ -1,0 +1,95 @@
+// Package deadletters counts the jobs that workers have rejected, and sends them again.
+//
+// [Login] uses AMQP, and [Inside] uses rabbitmqctl. Both remove a dead letter only after its queue has confirmed the job.
+//
+// Login copies the properties with rabbit/wire. amqp091-go decodes them, and would drop a priority of 0 and each empty text.
+package deadletters
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/rabbit/upstream"
+)
+
+// Login counts and resends as an operator.
+type Login struct {
+	// Broker has the operator's login.
+	Broker  *upstream.Broker
+	Address diagnose.Server
+	// Out gets the results, and Progress the lines about a long resend.
+	Out, Progress io.Writer
+}
+
+// explain describes an error of a connection, whose own text can quote a job.
+func explain(ctx context.Context, err error) error {
+	switch code := refusal(err); {
+	case ctx.Err() != nil:
+		return errors.New("interrupted")
+	case errors.Is(err, errAlarm), errors.Is(err, errFull), errors.Is(err, errGone), errors.Is(err, errWithheld):
+		return err
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return fmt.Errorf("RabbitMQ has not answered within %.0f s", replyTime.Seconds())
+	case code == amqp091.AccessRefused:
+		return errors.New("the user lacks a permission: it must configure and read the queue and its dead letters, and write to amq.default")
+	case code != 0:
+		return fmt.Errorf("RabbitMQ has refused a step with the code %d; its log has the reason", code)
+	}
+	return errors.New("the connection to RabbitMQ has broken")
+}
+
+// lengths counts the dead letters of each queue. With mustExist, it also demands the queues themselves.
+func (l Login) lengths(ctx context.Context, queues []string, mustExist bool) ([]int, error) {
+	c, err := l.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer c.close()
+	lengths := make([]int, len(queues))
+	for i, queue := range queues {
+		asked, remedy := rabbitmq.DeadQueue(queue), "fencerider dead-letters keep creates it"
+		if lengths[i], err = c.provenLength(asked); err == nil && mustExist {
+			asked, remedy = queue, "declare it first"
+			_, err = c.length(asked)
+		}
+		if refusal(err) == amqp091.NotFound {
+			return nil, fmt.Errorf("there is no queue %s in %s; %s", asked, l.Broker.URI.Vhost, remedy)
+		} else if err != nil {
+			return nil, fmt.Errorf("queue %s: %w", asked, explain(ctx, err))
+		}
+	}
+	return lengths, nil
+}
+
+// Count prints how many dead letters each queue has.
+func (l Login) Count(ctx context.Context, queues []string) error {
+	lengths, err := l.lengths(ctx, queues, false)
+	for i, length := range lengths {
+		fmt.Fprintf(l.Out, "queue %s: dead letters: %d\n", why.Printable(queues[i]), length)
+	}
+	return err
+}
+
+// Resend moves the dead letters that are there at its start back to their queues. So a job that is rejected again stays.
+func (l Login) Resend(ctx context.Context, queues []string) error {
+	lengths, err := l.lengths(ctx, queues, true)
+	failures := []error{err}
+	for i, total := range lengths {
+		m := &move{Login: l, queue: queues[i], total: total, refusals: map[string]int{}, userIDs: map[string]bool{}}
+		if err := m.run(ctx); err != nil {
+			failure := fmt.Errorf("queue %s: %w; %d of %d were sent again, and the others stay", m.queue, explain(ctx, err), m.moved, total)
+			return errors.Join(append(failures, m.refused(), failure)...)
+		}
+		fmt.Fprintf(l.Out, "queue %s: jobs sent again: %d\n", why.Printable(m.queue), m.moved)
+		failures = append(failures, m.refused())
+	}
+	return errors.Join(failures...)
+}

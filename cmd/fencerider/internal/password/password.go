@@ -1,0 +1,78 @@
+// Package password reads an administrator's password from a file or the terminal, so that no list of processes shows it.
+package password
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+)
+
+const (
+	maxLength  = 64 << 10
+	typingTime = 5 * time.Minute
+)
+
+// Source is where a password comes from.
+type Source struct {
+	// Flag is the option that names File. Without a file, the terminal is asked.
+	Flag, File string
+	Prompts    io.Writer
+}
+
+// Read returns the first line of the file, or what is typed.
+func (s Source) Read(ctx context.Context, server, user string) (string, error) {
+	if s.File == "" {
+		return s.ask(ctx, fmt.Sprintf("Password of %s at %s: ", user, server))
+	}
+	// In a container, standard input may be a pipe of another user, which this process cannot open again.
+	file, err := os.Stdin, error(nil)
+	if s.File != "/dev/stdin" {
+		if file, err = os.Open(s.File); err != nil {
+			return "", fmt.Errorf("cannot read the file of %s", s.Flag)
+		}
+		defer func() { _ = file.Close() }()
+	}
+	line, err := bufio.NewReaderSize(file, maxLength).ReadSlice('\n')
+	switch {
+	case errors.Is(err, bufio.ErrBufferFull):
+		return "", fmt.Errorf("the first line in the file of %s has more than %d bytes", s.Flag, maxLength)
+	case err != nil && !errors.Is(err, io.EOF):
+		return "", fmt.Errorf("cannot read the file of %s", s.Flag)
+	}
+	return strings.TrimSuffix(strings.TrimSuffix(string(line), "\n"), "\r"), nil
+}
+
+func (s Source) ask(ctx context.Context, prompt string) (string, error) {
+	terminal := int(os.Stdin.Fd())
+	before, err := term.GetState(terminal)
+	if err != nil {
+		// A repetition asks fewer questions, so the lines of a pipe could reach the wrong server.
+		return "", fmt.Errorf("without a terminal, name %s", s.Flag)
+	}
+	fmt.Fprint(s.Prompts, prompt)
+	defer fmt.Fprintln(s.Prompts)
+
+	// A read of a terminal cannot be cancelled. After an error the command exits, which ends this goroutine.
+	typed := make(chan []byte, 1)
+	go func() {
+		line, _ := term.ReadPassword(terminal) // the server refuses the empty password of a closed terminal
+		typed <- line
+	}()
+	select {
+	case line := <-typed:
+		return string(line), nil
+	case <-ctx.Done():
+		err = errors.New("interrupted")
+	case <-time.After(typingTime):
+		err = errors.New("no password was typed within 5 minutes")
+	}
+	_ = term.Restore(terminal, before)
+	return "", err
+}

@@ -1,0 +1,193 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+
+	"github.com/starintel/fencerider/fence/atomicfile"
+)
+
+// The files with secrets.
+const (
+	valkeyPassword  = "valkey-password"
+	couchdbPassword = "couchdb-password"
+	amqpPassword    = "amqp-password"
+	pepper          = "pepper"
+)
+
+func (r *run) path(name string) string { return filepath.Join(r.Dir, name) }
+
+func hasContent(path string) bool {
+	about, err := os.Stat(path)
+	return err == nil && about.Size() > 0
+}
+
+const maxFile = 16 << 20
+
+// readFile returns nothing for a missing file. It refuses a pipe, since the setup reads some files twice.
+func readFile(path string) (string, error) {
+	about, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err == nil && about.Mode().IsRegular() && about.Size() <= maxFile {
+		if text, err := os.ReadFile(path); err == nil {
+			return string(text), nil
+		}
+	}
+	return "", fmt.Errorf("cannot read %s; it must be a file of at most %d MiB", path, maxFile>>20)
+}
+
+// create writes a file, unless that has content. An interruption leaves no half of it.
+func (r *run) create(path, text string, mode fs.FileMode) error {
+	if hasContent(path) {
+		return nil
+	}
+	return r.log.Make(func() error {
+		if err := cmp.Or(atomicfile.Write(path, []byte(text)), os.Chmod(path, mode)); err != nil {
+			return fmt.Errorf("cannot write %s: %w", path, err)
+		}
+		return nil
+	}, "%s: created", path)
+}
+
+// appendLines adds lines to a file, whose last line may lack its end.
+func appendLines(path string, lines ...string) error {
+	old, err := readFile(path)
+	if err != nil {
+		return err
+	}
+	text := strings.Join(lines, "\n") + "\n"
+	if old != "" && !strings.HasSuffix(old, "\n") {
+		text = "\n" + text
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteString(text)
+	return cmp.Or(err, file.Sync(), file.Close())
+}
+
+var controlCharacter = regexp.MustCompile(`[\x00-\x1f]`)
+
+func (r *run) checkDirectory(context.Context) error {
+	const mayWrite = 2
+	if controlCharacter.MatchString(r.Dir) {
+		return errors.New("the name of the directory has a control character")
+	}
+	existing := r.Dir
+	about, err := os.Stat(existing)
+	for err != nil {
+		existing = filepath.Dir(existing)
+		about, err = os.Stat(existing)
+	}
+	if !about.IsDir() || syscall.Access(existing, mayWrite) != nil {
+		return fmt.Errorf("%s is no directory that this user may write", existing)
+	}
+	if err := syscall.Access(r.envFile, mayWrite); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("this user may not change %s", r.envFile)
+	}
+	return nil
+}
+
+func randomSecret() string {
+	var secret [32]byte
+	_, _ = rand.Read(secret[:]) // it never fails
+	return hex.EncodeToString(secret[:])
+}
+
+func (r *run) readSecrets(context.Context) error {
+	r.secrets = map[string]string{pepper: randomSecret()}
+	for _, name := range []string{valkeyPassword, couchdbPassword, amqpPassword} {
+		text, err := readFile(r.path(name))
+		if err != nil {
+			return err
+		}
+		if controlCharacter.MatchString(text) {
+			return fmt.Errorf("%s has a line end or another control character; write it with printf %%s", r.path(name))
+		}
+		r.secrets[name] = cmp.Or(text, randomSecret())
+	}
+	return nil
+}
+
+func (r *run) createSecrets(context.Context) error {
+	if err := r.log.Do(func() error { return os.MkdirAll(r.Dir, 0o700) }); err != nil {
+		return err
+	}
+	isUnused := map[string]bool{couchdbPassword: !r.couchdb.isGiven(), amqpPassword: !r.rabbitmq.isGiven()}
+	for _, name := range []string{valkeyPassword, couchdbPassword, amqpPassword, pepper} {
+		if isUnused[name] {
+			continue
+		}
+		if err := r.create(r.path(name), r.secrets[name], 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+var apiKeyLine = regexp.MustCompile(`API_KEY(_FILE)?=.`)
+
+func (r *run) createOperatorKey(ctx context.Context) error {
+	keys, operator := r.settings.APIKeysFile, r.path("operator.env")
+	if keys == "" {
+		r.log.Say("no API key was created, since %s has no file for it; put yours into %s", r.envFile, operator)
+		return nil
+	}
+	present, err := readFile(operator)
+	if err != nil || hasContent(keys) && apiKeyLine.MatchString(present) {
+		return err
+	}
+	return r.log.Make(func() error {
+		key, err := r.command(ctx, nil, "key", "create", "--principal", "operator", "--client", "shell",
+			"--may", "targets:force-release", "--allow", "*:*:*:*")
+		if err != nil {
+			return fmt.Errorf("cannot create the operator's API key: %w", err)
+		}
+		return appendLines(operator, "FENCERIDER_API_KEY="+key)
+	}, "%s: added the operator's API key, and its hash to %s", operator, keys)
+}
+
+// quoted returns one word of a shell.
+func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
+
+func quotedIfNeeded(text string) string {
+	if isWhole(`[\w./-]+`, text) {
+		return text
+	}
+	return quoted(text)
+}
+
+const operatorShell = `# Read this file with a dot. Commands in that shell then have this deployment's settings. Only two commands get the
+# operator's API key, since a request with an API key lacks the sidecar's defaults, such as its tenant.
+fencerider() {
+  local run=(command fencerider --env-file %s)
+  case "${1:-} ${2:-}" in
+    'dev '* | 'exec '* | 'follow '* | 'run '*) command fencerider "$@" ;;
+    'lease force-release' | 'lease revoke') "${run[@]}" --env-file %s/operator.env "$@" ;;
+    *) "${run[@]}" "$@" ;;
+  esac
+}
+%s
+`
+
+func (r *run) createOperatorShell(context.Context) error {
+	broker := ""
+	if r.rabbitmq.isGiven() {
+		// With the management API, the empty value replaces that of another deployment in the same shell.
+		broker = fmt.Sprintf("export RABBITMQCTL=%s VHOST=%s # for dead-letters", quoted(r.control()), r.broker.wanted.VHost)
+	}
+	return r.create(r.path("operator.sh"), fmt.Sprintf(operatorShell, quoted(r.envFile), quoted(r.Dir), broker), 0o600)
+}

@@ -1,0 +1,200 @@
+package setup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/config"
+)
+
+// Options are the command line. No error repeats a text that may be a password.
+type Options struct {
+	Dir                   string
+	Celery, Audit, DryRun bool
+	// Management is RabbitMQ's management API. Without it, the setup uses rabbitmqctl.
+	Management *url.URL
+
+	valkey, couchdb, rabbitmq                              address
+	valkeyPassword, couchdbPassword, rabbitmqPassword      string
+	rabbitmqctl, startValkey                               string
+	policy, user, envName, secondNamespace, epoch          string
+	databases, jobQueues, queues, exchanges, givenSettings []string
+}
+
+// address is a server on the command line. It is zero if the option is missing.
+type address struct {
+	scheme, admin, host, vhost string
+	hasTLS                     bool
+}
+
+func (a address) isGiven() bool { return a.host != "" }
+
+// place is the part of the sidecars' URL after the user.
+func (a address) place() string { return strings.TrimSuffix(a.host+"/"+a.vhost, "/") }
+
+const plainName = `[A-Za-z0-9_][A-Za-z0-9_.-]*`
+
+// kind has the schemes and the usual ports of a server, without and with TLS.
+type kind struct {
+	schemes, scheme, port, tlsPort, admin string
+}
+
+var addressKinds = map[string]kind{
+	"valkey":   {"valkey|redis", "valkey", "6379", "6379", "default"},
+	"couchdb":  {"http", "http", "5984", "6984", "admin"},
+	"rabbitmq": {"amqp", "amqp", "5672", "5671", ""},
+}
+
+// usualPath matches the default database or virtual host, which many URLs name.
+var usualPath = map[string]*regexp.Regexp{"valkey": regexp.MustCompile(`()/0$`), "rabbitmq": regexp.MustCompile(`([^:])/(%2[Ff]|/)$`)}
+
+func parseAddress(option, text string) (address, error) {
+	k := addressKinds[option]
+	if usual := usualPath[option]; usual != nil {
+		text = usual.ReplaceAllString(text, "$1")
+	}
+	form := `^(?:(?:` + k.schemes + `)(s?)://)?(?:([^:/]+)@)?(` + plainName + `|\[[0-9A-Fa-f:]+\])(?::([1-9]\d{0,4}))?(?:/(` + plainName + `)?)?$`
+	m := regexp.MustCompile(form).FindStringSubmatch(text)
+	if m == nil {
+		return address{}, fmt.Errorf("takes HOST:PORT or %ss://HOST:PORT, without a password. For Sentinel or a Valkey Cluster, "+
+			"see docs/setup.md#by-hand", k.scheme)
+	}
+	a, port := address{scheme: k.scheme + m[1], hasTLS: m[1] != "", admin: cmp.Or(m[2], k.admin), vhost: m[5]}, cmp.Or(m[4], k.port)
+	if a.hasTLS {
+		port = cmp.Or(m[4], k.tlsPort)
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return address{}, errors.New("takes a port up to 65535")
+	}
+	if a.vhost != "" && option != "rabbitmq" {
+		return address{}, errors.New("takes no path")
+	}
+	a.host = m[3] + ":" + port
+	return a, nil
+}
+
+// Flag is an option with a value.
+type Flag struct {
+	Name, Help string
+	read       func(value string) error
+}
+
+// Set checks and stores a value.
+func (f Flag) Set(value string) error {
+	if value == "" || value[0] == '-' {
+		return fmt.Errorf("--%s needs a value", f.Name)
+	}
+	if err := f.read(value); err != nil {
+		return fmt.Errorf("--%s %w", f.Name, err)
+	}
+	return nil
+}
+
+const databaseName = `[a-z][a-z0-9_-]*`
+
+func isWhole(pattern, text string) bool {
+	return regexp.MustCompile(`^(?:` + pattern + `)$`).MatchString(text)
+}
+
+// Flags returns the options with a value. The order of --queue and --queues is kept, since a permission is compared as text.
+func (o *Options) Flags() []Flag {
+	type reader = func(string) error
+	text := func(into *string) reader { return func(v string) error { *into = v; return nil } }
+	list := func(into *[]string) reader { return func(v string) error { *into = append(*into, v); return nil } }
+	form := func(pattern, words string, store reader) reader {
+		return func(v string) error {
+			if !isWhole(pattern, v) {
+				return errors.New("takes " + words)
+			}
+			return store(v)
+		}
+	}
+	server := func(option string, into *address) reader {
+		return func(v string) (err error) { *into, err = parseAddress(option, v); return err }
+	}
+	patterns := func(into *[]string) reader {
+		return func(v string) error {
+			if _, err := rabbitmq.Matches("^("+v+")$", ""); err != nil {
+				return errors.New(`takes a regular expression, such as 'orders\..*|events'`)
+			}
+			return list(into)(v)
+		}
+	}
+	const name = "a name of letters, digits and _.-"
+	return []Flag{
+		{"valkey", "`address` of Valkey: [valkeys://][ADMIN@]HOST[:PORT]; ADMIN is default", server("valkey", &o.valkey)},
+		{"couchdb", "`address` of CouchDB: [https://][ADMIN@]HOST[:PORT]; ADMIN is admin", server("couchdb", &o.couchdb)},
+		{"rabbitmq", "`address` of RabbitMQ: [amqps://]HOST[:PORT][/VHOST]", server("rabbitmq", &o.rabbitmq)},
+		{"valkey-password-file", "`file` with the administrator's password; without it, the command asks", text(&o.valkeyPassword)},
+		{"couchdb-password-file", "the same `file` for CouchDB", text(&o.couchdbPassword)},
+		{"rabbitmq-password-file", "the same `file` for the management API", text(&o.rabbitmqPassword)},
+		{"rabbitmqctl", "`command` such as 'sudo rabbitmqctl' or 'docker exec -i rabbitmq rabbitmqctl'", form(`(?s).*\S.*`, "a command", text(&o.rabbitmqctl))},
+		{"policy", "policy `file`, which is copied into DIRECTORY", text(&o.policy)},
+		{"database", "`name` of a database of the workers; without one, CouchDB holds only the registry *",
+			form(databaseName, "one name of a-z, 0-9, _ and -", list(&o.databases))},
+		{"queue", "`name` of a queue of jobs, which gets dead letters *",
+			form(`\w[\w.:-]{0,199}`, "one name of up to 200 letters, digits and _.:-; --queues takes a pattern", o.addQueue)},
+		{"queues", "regular `expression` of further queues, which get none *", patterns(&o.queues)},
+		{"exchanges", "regular `expression` of the exchanges to which workers publish *", patterns(&o.exchanges)},
+		{"set", "a further `setting`, or another value, as FENCERIDER_NAME=VALUE *",
+			form(`FENCERIDER_[A-Z_]+=[^[:cntrl:]]+`, "FENCERIDER_NAME=VALUE", o.addSetting)},
+		{"user", "`name` of the sidecars' user at each server (default fencerider)", form(plainName, name, text(&o.user))},
+		{"epoch", "`number` of a new namespace's epoch (default 1)", o.setEpoch},
+		{"env-name", "`name` of the env file (default fencerider.env)", form(plainName, name, text(&o.envName))},
+		{"second-namespace", "`name` of a further namespace to create",
+			form(`fencerider[a-z0-9-]+`, "fencerider, followed by a-z, 0-9 and -", text(&o.secondNamespace))},
+		{"start-valkey", "for a new Valkey: writes valkey.conf and users.acl into DIRECTORY, and runs this `command` in bash", text(&o.startValkey)},
+	}
+}
+
+func (o *Options) addQueue(name string) error {
+	o.jobQueues, o.queues = append(o.jobQueues, name), append(o.queues, regexp.QuoteMeta(name))
+	return nil
+}
+
+func (o *Options) addSetting(pair string) error {
+	if name, _, _ := strings.Cut(pair, "="); isWhole(`.*(PASSWORD|PEPPER|API_KEY)`, name) {
+		return fmt.Errorf("is shown in a list of processes, so use %s_FILE", name)
+	}
+	// The last option comes first, and wins.
+	o.givenSettings = append([]string{strings.TrimPrefix(pair, config.Prefix)}, o.givenSettings...)
+	return nil
+}
+
+func (o *Options) setEpoch(number string) error {
+	if n, err := strconv.ParseUint(number, 10, 13); err != nil || strconv.FormatUint(n, 10) != number {
+		return errors.New("takes a number from 0 to 8191")
+	}
+	o.epoch = number
+	return nil
+}
+
+// check refuses options that do not fit together.
+func (o *Options) check() error {
+	hasCouch, hasBroker, hasNames := o.couchdb.isGiven(), o.rabbitmq.isGiven(), len(o.queues)+len(o.exchanges) > 0
+	switch {
+	case o.Dir == "":
+		return errors.New("name a directory for the passwords and settings")
+	case !o.valkey.isGiven():
+		return errors.New("--valkey is missing")
+	case !hasCouch && !hasBroker:
+		return errors.New("name --couchdb, --rabbitmq or both")
+	case !hasCouch && o.databases != nil:
+		return errors.New("--database needs --couchdb")
+	case !hasBroker && hasNames:
+		return errors.New("queues and exchanges need --rabbitmq")
+	case !hasBroker && o.databases == nil:
+		return errors.New("without --rabbitmq, name a --database")
+	case hasBroker && !hasNames:
+		return errors.New("--rabbitmq needs --queue, --queues or --exchanges")
+	case o.Management != nil && o.rabbitmqctl != "":
+		return errors.New("name either --rabbitmqctl or --rabbitmq-management-url")
+	}
+	return nil
+}

@@ -1,0 +1,132 @@
+package rabbitmq
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/couch/client"
+)
+
+const replyTime = 2 * time.Minute
+
+// Admin is a way to administer a broker.
+type Admin interface {
+	export(ctx context.Context) (*Definitions, error)
+	add(ctx context.Context, d Definitions) error
+	deletePolicy(ctx context.Context, vhost, name string) error
+}
+
+// Control is rabbitmqctl.
+type Control struct {
+	// Line is a command such as "sudo rabbitmqctl". Spaces separate its words.
+	Line    string
+	Environ []string
+	// Stderr gets the program's own diagnosis.
+	Stderr io.Writer
+}
+
+// Command returns the program with further arguments. It stays in the foreground, where sudo can ask for its password.
+func (c Control) Command(ctx context.Context, args ...string) *exec.Cmd {
+	words := slices.Concat(strings.Fields(c.Line), args)
+	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
+	cmd.Env, cmd.Stderr, cmd.WaitDelay = c.Environ, c.Stderr, time.Second
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
+	return cmd
+}
+
+// ErrNoControl says that rabbitmqctl is missing, or does not reach a broker.
+var ErrNoControl = errors.New("rabbitmqctl has failed; --rabbitmqctl or RABBITMQCTL must reach a running RabbitMQ, as in 'sudo rabbitmqctl'")
+
+// boundedBuffer refuses more than a response of the management API may have.
+type boundedBuffer struct{ data []byte }
+
+var errTooLarge = fmt.Errorf("the definitions of RabbitMQ have more than %d MiB; see docs/setup.md#by-hand", client.MaxResponse>>20)
+
+func (b *boundedBuffer) Write(p []byte) (int, error) {
+	if b.data = append(b.data, p...); len(b.data) > client.MaxResponse {
+		return 0, errTooLarge
+	}
+	return len(p), nil
+}
+
+func (c Control) export(ctx context.Context) (*Definitions, error) {
+	var out boundedBuffer
+	cmd := c.Command(ctx, "export_definitions", "-")
+	cmd.Stdout = &out
+	err := cmd.Run()
+	if len(out.data) > client.MaxResponse {
+		return nil, errTooLarge
+	}
+	// Erlang prints its warnings before the definitions.
+	start := max(0, bytes.Index(out.data, []byte(`{"`)))
+	var d Definitions
+	if err != nil || json.NewDecoder(bytes.NewReader(out.data[start:])).Decode(&d) != nil {
+		return nil, fmt.Errorf("%w. Without it, name --rabbitmq-management-url", ErrNoControl)
+	}
+	return &d, nil
+}
+
+func (c Control) add(ctx context.Context, d Definitions) error {
+	input, _ := json.Marshal(d) // the types have an encoding
+	cmd := c.Command(ctx, "import_definitions")
+	// Passwords go through standard input, so that no list of processes shows them. An error could repeat them.
+	cmd.Stdin, cmd.Stderr = bytes.NewReader(input), nil
+	if cmd.Run() != nil {
+		return errors.New("rabbitmqctl import_definitions has failed; it must get standard input, as with docker exec -i. " +
+			"If it does, RabbitMQ's log has the reason")
+	}
+	return nil
+}
+
+func (c Control) deletePolicy(ctx context.Context, vhost, name string) error {
+	if c.Command(ctx, "clear_policy", "-p", vhost, name).Run() != nil {
+		return fmt.Errorf("rabbitmqctl has not removed the policy %s", name)
+	}
+	return nil
+}
+
+// Management is the management API. The URL of API has an administrator's login.
+type Management struct {
+	API     client.Couch
+	Address diagnose.Server
+}
+
+func (m Management) explain(ctx context.Context, err error) error {
+	switch status, _ := client.Refusal(err); {
+	case err == nil:
+		return nil
+	case status == 0:
+		return m.Address.Unreachable(context.WithoutCancel(ctx), err)
+	case status == http.StatusUnauthorized:
+		return fmt.Errorf("the management API refuses %s: the password is wrong, or the user lacks the tag administrator", m.API.URL.User.Username())
+	case status == http.StatusNotFound:
+		return fmt.Errorf("%s does not lead to the root of RabbitMQ's management API", m.Address.Setting)
+	default:
+		return fmt.Errorf("the management API has answered %d; RabbitMQ's log has the reason", status)
+	}
+}
+
+func (m Management) export(ctx context.Context) (*Definitions, error) {
+	var d Definitions
+	return &d, m.explain(ctx, m.API.DoJSON(ctx, http.MethodGet, "/api/definitions", nil, &d))
+}
+
+func (m Management) add(ctx context.Context, d Definitions) error {
+	return m.explain(ctx, m.API.DoJSON(ctx, http.MethodPost, "/api/definitions", d, nil))
+}
+
+func (m Management) deletePolicy(ctx context.Context, vhost, name string) error {
+	return m.explain(ctx, m.API.DoJSON(ctx, http.MethodDelete, "/api/policies/"+url.PathEscape(vhost)+"/"+url.PathEscape(name), nil, nil))
+}

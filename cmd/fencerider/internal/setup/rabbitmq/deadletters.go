@@ -1,0 +1,111 @@
+package rabbitmq
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"unicode/utf8"
+)
+
+// DeadQueue returns the name of the queue with the dead letters of a queue.
+func DeadQueue(queue string) string { return queue + ".dead" }
+
+// CheckQueueName leaves room for the suffixes of the names that belong to a queue.
+func CheckQueueName(queue string) error {
+	if queue == "" || len(queue) > 240 || !utf8.ValidString(queue) {
+		return errors.New("the name of a queue must have 1 to 240 bytes of UTF-8")
+	}
+	return nil
+}
+
+// userSets reports whether the user's policy or the arguments of a queue have a key.
+func (p *plan) userSets(name string, users policy, key string) bool {
+	queue, _ := p.lookUp(p.have.Queues, name)
+	return users.Keys[key] != nil || queue.Arguments["x-"+key] != nil
+}
+
+func (p *plan) keepDeadLetters(queue string) error {
+	const key = "dead-letter-exchange"
+	if err := CheckQueueName(queue); err != nil {
+		return err
+	}
+	users, err := p.usersPolicy(queue)
+	if err != nil {
+		return err
+	}
+	if p.userSets(queue, users, key) {
+		if ours, exists := p.ourPolicy(queue); exists {
+			p.removedPolicies = append(p.removedPolicies, ours.Name)
+			p.say("queue %s: removed the policy %s", queue, ours.Name)
+		}
+		p.say("queue %s: keeps its own dead-letter exchange; see docs/dead-letters.md#your-own-dead-letter-exchange", queue)
+		return nil
+	}
+	// The default exchange would need a routing key in the policy. That key would also apply to an exchange that the queue's
+	// arguments name later.
+	exchange := queue + ".dead-letters"
+	if err := p.addDeadQueue(DeadQueue(queue)); err != nil {
+		return err
+	}
+	if err := p.addExchange(exchange, DeadQueue(queue)); err != nil {
+		return err
+	}
+	keys := table{}
+	maps.Copy(keys, users.Keys)
+	keys[key], _ = json.Marshal(exchange) // a text has an encoding
+	if err := p.setPolicy(queue, keys); err != nil {
+		return err
+	}
+	if users.Name != "" {
+		p.say("queue %s: has a copy of your policy %s; repeat this command when you change that one", queue, users.Name)
+	}
+	return nil
+}
+
+func (p *plan) addDeadQueue(dead string) error {
+	_, exists := p.lookUp(p.have.Queues, dead)
+	if _, isOurs := p.ourPolicy(dead); exists && !isOurs {
+		return p.checkUsersDeadQueue(dead)
+	}
+	// A user's policy for many queues could let dead letters expire. RabbitMQ 4 would also drop one after 20 looks at it.
+	if err := p.setPolicy(dead, table{"delivery-limit": []byte("1000000")}); err != nil {
+		return err
+	}
+	if !exists {
+		quorum := table{"x-queue-type": []byte(`"quorum"`)}
+		p.added.Queues = append(p.added.Queues, resource{VHost: p.vhost, Name: dead, Durable: true, Arguments: quorum})
+		p.say("queue %s: created", dead)
+	}
+	return nil
+}
+
+func (p *plan) checkUsersDeadQueue(dead string) error {
+	users, err := p.usersPolicy(dead)
+	if err != nil {
+		return err
+	}
+	for _, limit := range []string{"message-ttl", "expires", "max-length", "max-length-bytes"} {
+		if p.userSets(dead, users, limit) {
+			return fmt.Errorf("queue %s: exists, and its %s would remove dead letters", dead, limit)
+		}
+	}
+	return nil
+}
+
+func (p *plan) addExchange(name, dead string) error {
+	exchange, exists := p.lookUp(p.have.Exchanges, name)
+	if !exists {
+		p.added.Exchanges = append(p.added.Exchanges, resource{VHost: p.vhost, Name: name, Type: "fanout", Durable: true, Arguments: table{}})
+		p.say("exchange %s: created", name)
+	} else if isLasting := exchange.Durable && !exchange.AutoDelete; exchange.Type != "fanout" || !isLasting {
+		return fmt.Errorf("exchange %s: exists, and is no durable fanout exchange", name)
+	}
+	leadsThere := func(b binding) bool { return b.VHost == p.vhost && b.Source == name && b.Destination == dead }
+	if !slices.ContainsFunc(p.have.Bindings, leadsThere) {
+		p.added.Bindings = append(p.added.Bindings, binding{p.vhost, name, dead, "queue", "", table{}})
+		p.say("exchange %s: bound to the queue %s", name, dead)
+	}
+	return nil
+}

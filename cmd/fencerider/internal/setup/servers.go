@@ -1,0 +1,251 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/password"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/couchdb"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/valkey"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/couch/client"
+	shipped "github.com/starintel/fencerider/deploy/valkey"
+	"github.com/starintel/fencerider/rabbit/upstream"
+)
+
+// locate returns a server, and the sidecars' user there. It refuses to prepare another server than the sidecars use.
+func (r *run) locate(protocol *diagnose.Protocol, option, name string, given address) (diagnose.Server, string, error) {
+	prefix := config.Prefix + name + "_"
+	form := `^([a-z]+)://(` + plainName + `)@(.*?)/?$`
+	m := regexp.MustCompile(form).FindStringSubmatch(config.Lookup(r.draft.environ, prefix+"URL"))
+	if m == nil || m[3] != given.place() || m[2] != cmp.Or(r.user, m[2]) {
+		return diagnose.Server{}, "", fmt.Errorf("%sURL in %s or the environment does not name %s@%s; change one of the two",
+			prefix, r.envFile, cmp.Or(r.user, "USER"), given.place())
+	}
+	s := diagnose.Server{Protocol: protocol, URL: &url.URL{Scheme: m[1], Host: given.host}, Setting: option, Prefix: "--set " + prefix}
+	if given.hasTLS && !s.UsesTLS() {
+		return s, "", fmt.Errorf("%s asks for TLS, but %sURL in %s or the environment does not; change one of the two", option, prefix, r.envFile)
+	}
+	return s, m[2], nil
+}
+
+func (r *run) locateServers() (err error) {
+	r.store.TLS, r.store.user.Password = r.tls.Valkey, r.secrets[valkeyPassword]
+	r.store.Server, r.store.user.Name, err = r.locate(diagnose.Valkey, "--valkey", "VALKEY", r.valkey)
+	if err == nil && r.couchdb.isGiven() {
+		r.couch.wanted = couchdb.Wanted{
+			Sidecar: couchdb.User{Password: r.secrets[couchdbPassword]}, Worker: couchdb.User{Name: "worker"},
+			Registry: r.settings.RegistryDatabase, Databases: r.databases,
+		}
+		r.couch.Address, r.couch.wanted.Sidecar.Name, err = r.locate(diagnose.HTTP, "--couchdb", r.draft.couch, r.couchdb)
+	}
+	if err == nil && r.rabbitmq.isGiven() {
+		const nothing = "(?!)"
+		access := rabbitmq.Access{
+			Exchanges: cmp.Or(strings.Join(r.exchanges, "|"), nothing), Queues: cmp.Or(strings.Join(r.queues, "|"), nothing),
+			Declare: true, Celery: r.Celery,
+		}
+		user := rabbitmq.User{Password: r.secrets[amqpPassword]}
+		r.broker.address, user.Name, err = r.locate(diagnose.AMQP, "--rabbitmq", "AMQP", r.rabbitmq)
+		r.broker.wanted = rabbitmq.Wanted{VHost: cmp.Or(r.rabbitmq.vhost, "/"), Users: []rabbitmq.User{access.Worker(user)}, JobQueues: r.jobQueues}
+	}
+	return err
+}
+
+// otherPassword refuses an existing user, since a new password would lock running sidecars out.
+func (r *run) otherPassword(server, user, file string) error {
+	return fmt.Errorf("%s has the user %s, and %s does not have its password. Copy that file from the first setup, or choose another --user",
+		server, user, r.path(file))
+}
+
+// checkValkey leaves a Valkey alone that already accepts the sidecars' user.
+func (r *run) checkValkey(ctx context.Context) error {
+	s := &r.store
+	if s.isPrepared = hasContent(r.path(valkeyPassword)) && s.Accepts(ctx, s.user); s.isPrepared {
+		return nil
+	}
+	if !strings.HasPrefix(r.settings.Namespace, "fencerider") {
+		return errors.New("the shipped user of Valkey needs a FENCERIDER_NAMESPACE that begins with fencerider")
+	}
+	if r.startValkey != "" {
+		if _, err := exec.LookPath("bash"); err != nil {
+			return errors.New("--start-valkey needs bash, which is not in PATH")
+		}
+		return nil
+	}
+	secret, err := password.Source{Flag: "--valkey-password-file", File: r.valkeyPassword, Prompts: r.Stderr}.Read(ctx, "Valkey", r.valkey.admin)
+	if err != nil {
+		return err
+	}
+	s.plan, err = valkey.Inspect(ctx, s.Address, valkey.User{Name: r.valkey.admin, Password: secret}, s.user)
+	if errors.Is(err, valkey.ErrUserExists) {
+		return r.otherPassword("Valkey", s.user.Name, valkeyPassword)
+	} else if err == nil {
+		r.closers = append(r.closers, s.plan.Close)
+	}
+	return err
+}
+
+func (r *run) prepareValkey(ctx context.Context) (err error) {
+	s, log := &r.store, r.log.At("Valkey")
+	switch {
+	case s.isPrepared:
+		log.Say("unchanged")
+	case s.plan != nil:
+		s.unsaved, err = s.plan.Apply(ctx, log)
+	default:
+		err = cmp.Or(r.create(r.path("valkey.conf"), shipped.Conf, 0o644), r.create(r.path("users.acl"), s.user.ACLFile(), 0o644))
+		if err == nil {
+			err = log.Make(func() error { return r.startNewValkey(ctx) }, "started")
+		}
+	}
+	return err
+}
+
+func (r *run) startNewValkey(ctx context.Context) error {
+	const startTime = 2 * time.Minute
+	// The command may pull an image, so only the user ends it. A server in its background must not inherit a pipe of this process.
+	cmd := exec.CommandContext(ctx, "bash", "-ec", "umask 077\n"+r.startValkey)
+	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = r.Environ, os.Stdin, os.Stdout, os.Stderr
+	if cmd.Run() != nil {
+		return errors.New("the command that starts Valkey has failed")
+	}
+	defer r.log.Waiting("Valkey")()
+	for end := time.Now().Add(startTime); !r.store.Accepts(ctx, r.store.user); time.Sleep(250 * time.Millisecond) {
+		if time.Now().After(end) {
+			return fmt.Errorf("the Valkey at %s has not accepted the user %s within %.0f s", r.valkey.host, r.store.user.Name, startTime.Seconds())
+		}
+	}
+	return nil
+}
+
+func (r *run) checkCouchDB(ctx context.Context) error {
+	if !r.couchdb.isGiven() {
+		return nil
+	}
+	c, user := &r.couch, r.couch.wanted.Sidecar
+	if !isWhole(databaseName, c.wanted.Registry) {
+		return errors.New("FENCERIDER_REGISTRY_DATABASE must have only a-z, 0-9, _ and -")
+	}
+	if user.Name == r.couchdb.admin {
+		return fmt.Errorf("the sidecars' user %s is CouchDB's administrator; choose another --user", user.Name)
+	}
+	secret, err := password.Source{Flag: "--couchdb-password-file", File: r.couchdbPassword, Prompts: r.Stderr}.Read(ctx, "CouchDB", r.couchdb.admin)
+	if err != nil {
+		return err
+	}
+	login := *c.Address.URL
+	login.User = url.UserPassword(r.couchdb.admin, secret)
+	authorities := map[string]*tls.Config{"COUCHDB": r.tls.CouchDB, "REGISTRY": r.tls.Registry}[r.draft.couch]
+	c.Admin, c.Log = client.New(&login, client.Options{TLS: authorities}), r.log.At("CouchDB")
+	r.closers = append(r.closers, c.Admin.Close)
+	if err := c.CheckAdmin(ctx); err != nil {
+		return err
+	}
+	if exists, err := c.HasUser(ctx, user.Name); err != nil || !exists {
+		return err
+	}
+	// CouchDB counts wrong passwords, so a new one is not tried.
+	if hasContent(r.path(couchdbPassword)) {
+		if accepted, err := c.Accepts(ctx, user); err != nil || accepted {
+			return err
+		}
+	}
+	return r.otherPassword("CouchDB", user.Name, couchdbPassword)
+}
+
+func (r *run) prepareCouchDB(ctx context.Context) error {
+	if !r.couchdb.isGiven() {
+		return nil
+	}
+	err := r.couch.Prepare(ctx, r.couch.wanted)
+	if err == nil && !r.DryRun {
+		// CouchDB remembers a login's costly hash. init and doctor would not wait for the first one.
+		_, err = r.couch.Accepts(ctx, r.couch.wanted.Sidecar)
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nCouchDB is not prepared", err)
+	}
+	return nil
+}
+
+// control returns the command of rabbitmqctl, or nothing if the setup uses the management API.
+func (r *run) control() string {
+	if r.Management != nil {
+		return ""
+	}
+	return ControlOf(r.rabbitmqctl, r.Environ, nil).Line
+}
+
+// ControlOf returns the rabbitmqctl of an option, of the variable RABBITMQCTL, or of PATH.
+func ControlOf(option string, environ []string, stderr io.Writer) rabbitmq.Control {
+	line := cmp.Or(strings.TrimSpace(option), strings.TrimSpace(config.Lookup(environ, "RABBITMQCTL")), "rabbitmqctl")
+	return rabbitmq.Control{Line: line, Environ: environ, Stderr: stderr}
+}
+
+// ManagementAt returns the management API. It asks the source for a password that the URL lacks. Close its API when done.
+func ManagementAt(ctx context.Context, at url.URL, source password.Source, amqp *tls.Config) (rabbitmq.Management, error) {
+	if _, hasPassword := at.User.Password(); !hasPassword {
+		secret, err := source.Read(ctx, "RabbitMQ", at.User.Username())
+		if err != nil {
+			return rabbitmq.Management{}, err
+		}
+		at.User = url.UserPassword(at.User.Username(), secret)
+	}
+	return rabbitmq.Management{
+		API:     client.New(&at, client.Options{TLS: amqp}),
+		Address: diagnose.Server{Protocol: diagnose.Management, URL: &at, Setting: "--rabbitmq-management-url", Prefix: config.Prefix + "AMQP_"},
+	}, nil
+}
+
+func (r *run) checkRabbitMQ(ctx context.Context) error {
+	if !r.rabbitmq.isGiven() {
+		return nil
+	}
+	b := &r.broker
+	port, err := upstream.New(b.address.URL, nil, r.tls.AMQP)
+	if err != nil {
+		return err
+	}
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	if err := port.Greet(limited); err != nil {
+		return b.address.Unreachable(ctx, err)
+	}
+	b.Admin, b.Log = ControlOf(r.rabbitmqctl, r.Environ, r.Stderr), r.log.At("RabbitMQ")
+	if r.Management != nil {
+		source := password.Source{Flag: "--rabbitmq-password-file", File: r.rabbitmqPassword, Prompts: r.Stderr}
+		management, err := ManagementAt(ctx, *r.Management, source, r.tls.AMQP)
+		if err != nil {
+			return err
+		}
+		b.Admin, r.closers = management, append(r.closers, management.API.Close)
+	}
+	have, err := b.Check(ctx, b.wanted)
+	if user := b.wanted.Users[0]; err == nil && have.HasOtherPassword(user.Name, user.Password) {
+		return r.otherPassword("RabbitMQ", user.Name, amqpPassword)
+	}
+	return err
+}
+
+func (r *run) prepareRabbitMQ(ctx context.Context) error {
+	if !r.rabbitmq.isGiven() {
+		return nil
+	}
+	if err := r.broker.Prepare(ctx, r.broker.wanted); err != nil {
+		return fmt.Errorf("%w\nRabbitMQ is not prepared", err)
+	}
+	return nil
+}

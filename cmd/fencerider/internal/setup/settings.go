@@ -1,0 +1,185 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// draft is the env file with the settings that it lacks. The setup changes none of its lines.
+type draft struct {
+	old                string
+	newNames, newLines []string
+	// environ has the variables that will be in force.
+	environ []string
+	// couch begins the names of CouchDB's settings. It is REGISTRY if that server holds nothing else.
+	couch string
+}
+
+func envLine(name, value string) string {
+	if isWhole(`[\w./:@,-]+`, value) {
+		return config.Prefix + name + "=" + value
+	}
+	return strings.TrimSuffix(config.EnvLine(config.Prefix+name, value), "\n")
+}
+
+// has reports whether the draft has a setting, with or without _FILE.
+func (d *draft) has(name string) bool {
+	line := regexp.MustCompile(`(?m)^\s*(export\s+)?` + config.Prefix + strings.TrimSuffix(name, "_FILE") + `(_FILE)?\s*=`)
+	return line.MatchString(d.old) || slices.ContainsFunc(d.newLines, line.MatchString)
+}
+
+func (d *draft) isInForce(name string) bool {
+	return config.Lookup(d.environ, config.Prefix+name) != ""
+}
+
+func (d *draft) add(name, value string) {
+	if d.has(name) {
+		return
+	}
+	d.newNames, d.newLines = append(d.newNames, config.Prefix+name), append(d.newLines, envLine(name, value))
+	if !d.isInForce(name) { // the environment overrides the file
+		d.environ = append(d.environ, config.Prefix+name+"="+value)
+	}
+}
+
+// addSecret names the file of a secret. While that file is missing, the check of the settings gets the secret itself.
+func (r *run) addSecret(name, file string) {
+	d := &r.draft
+	needsStandIn := !d.has(name) && !d.isInForce(name) && !d.isInForce(name+"_FILE") && !hasContent(r.path(file))
+	d.add(name+"_FILE", r.path(file))
+	if needsStandIn {
+		d.environ[len(d.environ)-1] = config.Prefix + name + "=" + r.secrets[file]
+	}
+}
+
+func (r *run) draftSettings() {
+	d := &r.draft
+	urlOf := func(a address) string { return a.scheme + "://" + cmp.Or(r.user, "fencerider") + "@" + a.place() }
+	for _, pair := range r.givenSettings {
+		name, value, _ := strings.Cut(pair, "=")
+		d.add(name, value)
+	}
+	d.add("VALKEY_URL", urlOf(r.valkey))
+	r.addSecret("VALKEY_PASSWORD", valkeyPassword)
+	if d.couch = "REGISTRY"; r.databases != nil || d.has("COUCHDB_URL") {
+		d.couch = "COUCHDB"
+	}
+	switch {
+	case d.has(d.couch + "_URL"): // a server that the file already names keeps the defaults of its other settings, too
+	case !r.couchdb.isGiven():
+		d.add("REGISTRY", "trust-store")
+	default:
+		d.add(d.couch+"_URL", urlOf(r.couchdb))
+		r.addSecret(d.couch+"_PASSWORD", couchdbPassword)
+		if d.couch == "COUCHDB" {
+			d.add("COUCH_LOGIN", "sidecar")
+			d.add("COUCH_LISTEN", "127.0.0.1:5985")
+		}
+	}
+	if r.rabbitmq.isGiven() && !d.has("AMQP_URL") {
+		d.add("AMQP_URL", urlOf(r.rabbitmq))
+		r.addSecret("AMQP_PASSWORD", amqpPassword)
+		d.add("AMQP_LOGIN", "sidecar")
+		d.add("AMQP_LISTEN", "127.0.0.1:5673")
+	}
+	if d.old == "" {
+		d.add("SOCKET_DIR", r.path("run"))
+		d.add("JOB_TIMEOUT", "15m")
+	}
+	if r.policy != "" {
+		d.add("POLICY_FILE", r.path("policy.yaml"))
+	}
+	d.add("API_KEYS_FILE", r.path("keys.json"))
+	r.addSecret("API_PEPPER", pepper)
+	if r.Audit {
+		d.add("AUDIT_FILE", r.path("audit.jsonl"))
+	}
+}
+
+func (r *run) planSettings(context.Context) (err error) {
+	d := &r.draft
+	if d.old, err = readFile(r.envFile); err != nil {
+		return err
+	}
+	if d.environ = slices.Clone(r.Environ); d.old != "" {
+		if d.environ, err = config.WithEnvFiles(r.Environ, r.envFile); err != nil {
+			return err
+		}
+	}
+	r.draftSettings()
+	if r.settings, err = app.LoadRunnable(d.environ); err == nil {
+		err = app.CheckFiles(r.settings)
+	}
+	if err == nil {
+		r.tls, err = app.New(r.settings).ServerTLS()
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nthe settings from --set, the environment and %s are not valid", err, r.envFile)
+	}
+	if len(r.settings.SocketDir) > 87 {
+		return errors.New("the directory of the sockets has more than 87 bytes; add --set FENCERIDER_SOCKET_DIR=SHORTER")
+	}
+	return r.locateServers()
+}
+
+func (r *run) checkPolicy(context.Context) error {
+	inForce := r.settings.PolicyFile
+	if inForce == "" && r.jobQueues != nil {
+		return errors.New("--queue needs --policy, which gives each job its key")
+	}
+	if r.policy != "" && !hasContent(inForce) {
+		inForce = "" // the setup creates it
+	}
+	for _, file := range []string{r.policy, inForce} {
+		if file == "" {
+			continue
+		}
+		_, err := readFile(file)
+		if err == nil {
+			_, err = app.ParsePolicy(file, policy.ParseOptions{Classes: r.settings.OperationClasses})
+		}
+		if err != nil {
+			return fmt.Errorf("%w\nthe policy %s cannot be used", err, file)
+		}
+	}
+	return nil
+}
+
+func (r *run) writePolicy(context.Context) error {
+	if r.policy == "" {
+		return nil
+	}
+	given, givenErr := readFile(r.policy)
+	kept, keptErr := readFile(r.settings.PolicyFile)
+	if err := cmp.Or(givenErr, keptErr); err != nil {
+		return err
+	}
+	if kept != "" && strings.TrimRight(kept, "\n") != strings.TrimRight(given, "\n") {
+		r.log.Say("%s: kept, although %s differs", r.settings.PolicyFile, r.policy)
+	}
+	return r.create(r.settings.PolicyFile, given, 0o644)
+}
+
+func (r *run) writeSettings(context.Context) error {
+	d := &r.draft
+	for _, pair := range r.givenSettings {
+		name, value, _ := strings.Cut(pair, "=")
+		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(d.old, "\n"), envLine(name, value)) {
+			r.log.Say("%s: kept its own %s", r.envFile, config.Prefix+name)
+		}
+	}
+	if d.old == "" || d.newLines == nil {
+		return r.create(r.envFile, strings.Join(d.newLines, "\n")+"\n", 0o600)
+	}
+	return r.log.Make(func() error { return appendLines(r.envFile, d.newLines...) },
+		"%s: added %s; restart running sidecars", r.envFile, strings.Join(d.newNames, " "))
+}

@@ -1,0 +1,204 @@
+// Package setup sets a deployment up: a directory with passwords, settings and the operator's API key, a user at each server,
+// dead letters and the namespace. The running sidecar calls none of it.
+//
+// All checks come before the first change, and only read. Each change adds to what is there, and is safe to repeat. The
+// packages valkey, couchdb and rabbitmq have the changes of one server each.
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/couchdb"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/valkey"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+)
+
+// Process is what the setup needs of its process.
+type Process struct {
+	Environ        []string
+	Stdout, Stderr io.Writer
+	// Execute runs another command of this binary, and returns its exit code.
+	Execute func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int
+}
+
+// ErrDoctor says that the setup is complete, and that doctor has printed a failed check.
+var ErrDoctor = errors.New("a check of doctor has failed")
+
+// UnsavedError says that Valkey would forget the setup. Its text has the lines to add.
+type UnsavedError struct {
+	files []valkey.Unsaved
+	// Other is the failure of a later step, or nil.
+	Other error
+}
+
+func (e *UnsavedError) Error() string {
+	var text strings.Builder
+	for _, file := range e.files {
+		fmt.Fprintf(&text, "Valkey has the changes only until its restart. %s is unchanged, since %s. Add these lines to it:\n\n%s\n\n",
+			file.File, file.Reason, strings.Join(file.Lines, "\n"))
+	}
+	return text.String()
+}
+
+// run is one setup.
+type run struct {
+	Options
+	Process
+	log     change.Log
+	envFile string
+	// secrets has the content of each file with a secret. That of a missing file is new.
+	secrets map[string]string
+	draft   draft
+	// settings will be in force.
+	settings *config.Config
+	tls      app.ServerTLS
+
+	store struct {
+		valkey.Address
+		user       valkey.User
+		isPrepared bool
+		plan       *valkey.Plan
+		unsaved    []valkey.Unsaved
+	}
+	couch struct {
+		couchdb.Server
+		wanted couchdb.Wanted
+	}
+	broker struct {
+		rabbitmq.Broker
+		address diagnose.Server
+		wanted  rabbitmq.Wanted
+	}
+	closers []func()
+}
+
+// Run sets a deployment up. An error before the first change is a [usage.Error].
+func Run(ctx context.Context, o Options, p Process) error {
+	r := &run{Options: o, Process: p, log: change.Log{Out: p.Stdout, DryRun: o.DryRun}}
+	defer func() {
+		for _, closeClient := range r.closers {
+			closeClient()
+		}
+	}()
+	if err := r.inspect(ctx); err != nil {
+		return usage.Wrap(err)
+	}
+	err := r.prepare(ctx)
+	if err == nil {
+		err = r.finish(ctx)
+	}
+	if r.store.unsaved != nil {
+		// A repetition finds Valkey prepared, so these lines are printed also after another failure.
+		return &UnsavedError{r.store.unsaved, err}
+	}
+	return err
+}
+
+// steps runs steps up to the first error.
+func steps(ctx context.Context, all ...func(context.Context) error) error {
+	for _, step := range all {
+		if ctx.Err() != nil {
+			return errors.New("interrupted")
+		}
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *run) inspect(ctx context.Context) (err error) {
+	if err := r.check(); err != nil {
+		return err
+	}
+	if r.Dir, err = filepath.Abs(r.Dir); err != nil {
+		return err
+	}
+	r.envFile = r.path(cmp.Or(r.envName, "fencerider.env"))
+	return steps(ctx, r.checkDirectory, r.readSecrets, r.planSettings, r.checkPolicy, r.checkValkey, r.checkCouchDB, r.checkRabbitMQ)
+}
+
+// prepare writes the passwords first, so that a repetition after a failure finds those that the servers have got.
+func (r *run) prepare(ctx context.Context) error {
+	return steps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.createOperatorShell,
+		r.prepareValkey, r.prepareCouchDB, r.prepareRabbitMQ, r.createNamespaces)
+}
+
+func (r *run) finish(ctx context.Context) error {
+	if r.DryRun {
+		r.log.Say("nothing was changed")
+		return nil
+	}
+	r.log.Say("for commands such as status and why, first run: . %s", quotedIfNeeded(r.path("operator.sh")))
+	args := []string{"doctor", "--env-file", r.envFile}
+	for _, name := range r.databases {
+		args = append(args, "--database", name)
+	}
+	if r.Execute(ctx, args, r.Environ, r.Stdout, r.Stderr) != 0 {
+		return ErrDoctor
+	}
+	return nil
+}
+
+// command runs another command with the env file and further variables. Its error has what that command has printed about it.
+func (r *run) command(ctx context.Context, variables []string, args ...string) (output string, err error) {
+	var stdout, stderr strings.Builder
+	if r.Execute(ctx, append(args, "--env-file", r.envFile), slices.Concat(r.Environ, variables), &stdout, &stderr) != 0 {
+		err = errors.New(strings.TrimSpace(strings.ReplaceAll(stderr.String(), "fencerider: ", "")))
+	}
+	return strings.TrimSpace(stdout.String()), err
+}
+
+func (r *run) createNamespaces(ctx context.Context) error {
+	if err := r.createNamespace(ctx, r.settings.Namespace); err != nil || r.secondNamespace == "" {
+		return err
+	}
+	return r.createNamespace(ctx, r.secondNamespace)
+}
+
+// createNamespace creates a namespace only once: in a Valkey that has lost its data, init would give out the same tokens
+// again. The file "namespaces" remembers it for a deployment without a registry.
+func (r *run) createNamespace(ctx context.Context, name string) error {
+	variable := []string{config.Prefix + "NAMESPACE=" + name}
+	listed, _ := os.ReadFile(r.path("namespaces")) // a new directory has none
+	isListed := slices.Contains(strings.Split(string(listed), "\n"), name)
+	if _, unreadable := r.command(ctx, variable, "quarantine", "list"); unreadable == nil {
+		r.log.Say("namespace %s: unchanged", name)
+	} else {
+		hasExisted, err := isListed, error(nil)
+		if !isListed && r.couchdb.isGiven() {
+			hasExisted, err = r.couch.RegistryKnows(ctx, r.settings.RegistryDatabase, name)
+		}
+		if err != nil {
+			return err
+		}
+		if hasExisted {
+			return fmt.Errorf("%w\nthe namespace %s has existed, so the setup does not create it. If Valkey has lost it, run: "+
+				"%s fencerider recover --env-file %s --reason lost", unreadable, name, variable[0], quoted(r.envFile))
+		}
+		create := func() error {
+			_, err := r.command(ctx, variable, "init", "--epoch", cmp.Or(r.epoch, "1"))
+			return err
+		}
+		if err := r.log.Make(create, "namespace %s was created", name); err != nil {
+			return fmt.Errorf("%w\nthe namespace %s was not created", err, name)
+		}
+	}
+	if isListed {
+		return nil
+	}
+	return r.log.Do(func() error { return appendLines(r.path("namespaces"), name) })
+}

@@ -1,0 +1,70 @@
+package harness
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// DeadLetters is a world whose queue sends rejected jobs to a quorum queue.
+type DeadLetters struct {
+	*World
+	Dead string
+}
+
+// NewDeadLetters declares the world's queue again, with further arguments.
+func NewDeadLetters(t testing.TB, w *World, arguments amqp091.Table) *DeadLetters {
+	t.Helper()
+	d := &DeadLetters{w, w.Queue + ".dead"}
+	all := amqp091.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": d.Dead}
+	maps.Copy(all, arguments)
+	_, err := w.Channel.QueueDelete(w.Queue, false, false, false)
+	require.NoError(t, err)
+	for queue, arguments := range map[string]amqp091.Table{w.Queue: all, d.Dead: {"x-queue-type": "quorum"}} {
+		_, err = w.Channel.QueueDeclare(queue, true, false, false, false, arguments)
+		require.NoError(t, err)
+	}
+	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(d.Dead, false, false, false) })
+	return d
+}
+
+// Fill adds dead letters to the empty queue. Each has its number as its id. change may be nil.
+func (d *DeadLetters) Fill(jobs int, change func(number int, job *amqp091.Publishing)) {
+	d.T.Helper()
+	for number := range jobs {
+		job := amqp091.Publishing{MessageId: strconv.Itoa(number), DeliveryMode: amqp091.Persistent, Body: []byte("{}")}
+		if change != nil {
+			change(number, &job)
+		}
+		require.NoError(d.T, d.Channel.Publish("", d.Dead, false, false, job))
+	}
+	d.Holds(d.Dead, jobs)
+}
+
+// Holds waits until a number of messages wait in a queue.
+func (d *DeadLetters) Holds(queue string, messages int) {
+	d.T.Helper()
+	leasetest.Eventually(d.T, fmt.Sprint(queue, " has ", messages, " messages"), func() bool {
+		q, err := d.Channel.QueueDeclarePassive(queue, true, false, false, false, nil)
+		require.NoError(d.T, err)
+		return q.Messages == messages
+	})
+}
+
+// Command returns a subcommand of `fencerider dead-letters` for the queue. It has the world's login, with the password as its input.
+func (d *DeadLetters) Command(name string, flags ...string) *exec.Cmd {
+	login := []string{"dead-letters", name, d.Queue, "--rabbitmq-user", d.AMQP.User.Username(), "--rabbitmq-password-file", "/dev/stdin"}
+	cmd := exec.Command(Built(d.T, "plain"), append(login, flags...)...)
+	password, _ := d.AMQP.User.Password()
+	cmd.Env, cmd.Stdin = append(os.Environ(), "FENCERIDER_AMQP_URL=amqp://"+d.AMQP.Host), strings.NewReader(password)
+	return cmd
+}

@@ -1,0 +1,171 @@
+package manual
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const emptyModule = `
+int ValkeyModule_OnLoad(void **context) {
+	void (*name)(void *, const char *, int, int);
+	((int (*)(const char *, void *))context[0])("ValkeyModule_SetModuleAttribs", &name);
+	name(context, "empty", 1, 1);
+	return 0;
+}`
+
+func appendTo(t *testing.T, path, lines string) {
+	t.Helper()
+	old, _ := os.ReadFile(path)
+	harness.MustWrite(t, path, string(old)+lines+"\n")
+}
+
+func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, "cc", "--version")
+	module := filepath.Join(t.TempDir(), "empty.so")
+	compile := exec.Command("cc", "-shared", "-fPIC", "-xc", "-o", module, "-")
+	compile.Stdin = strings.NewReader(emptyModule)
+	harness.Must(t, compile)
+	const other, admin = "user shop on >shop ~shop:* +get", "user default on >secret ~* &* +@all"
+
+	for name, c := range map[string]struct {
+		main, second, arguments string
+		isRewritten, isSaved    bool
+	}{
+		"requirepass alone":                   {isSaved: true},
+		"users in an ACL file":                {main: "aclfile SECOND", second: admin + "\n" + other, isSaved: true},
+		"users that Valkey has written":       {main: other, isRewritten: true, isSaved: true},
+		"a user in an included file":          {main: "include SECOND", second: other},
+		"default in an included file":         {main: "include SECOND", second: admin},
+		"a user on the command line":          {arguments: "--" + other},
+		"default on the command line":         {main: `requirepass ""`, arguments: "--" + admin},
+		"a module in an included file":        {main: "include SECOND", second: "loadmodule " + module},
+		"an ACL file, and a module in a flag": {second: admin, arguments: "--aclfile SECOND --loadmodule " + module},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, valkey := emptySite(t, "secret")
+			conf, paths := valkey.dir+"/valkey.conf", strings.NewReplacer("SECOND", valkey.dir+"/second")
+			appendTo(t, conf, paths.Replace(c.main))
+			appendTo(t, valkey.dir+"/second", c.second)
+			valkey.restartWith(strings.Fields(paths.Replace(c.arguments))...)
+			if c.isRewritten {
+				s.askValkey(valkey, "config rewrite")
+			}
+			s.askValkey(valkey, "set theirs 1")
+			before := s.read(conf)
+
+			if c.isSaved {
+				s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+			} else {
+				output := s.setUpWithoutRabbitMQ("").finishes(1, " 0 failed", conf+" is unchanged")
+				require.Equal(t, before, s.read(conf))
+				appendTo(t, conf, linesToAdd(output))
+			}
+			valkey.kill()
+			valkey.start()
+
+			s.start(asOperator+"fencerider doctor").finishes(0, " 0 failed")
+			assert.Equal(t, "1\n", s.askValkey(valkey, "get theirs"))
+		})
+	}
+}
+
+func linesToAdd(output string) string {
+	return regexp.MustCompile(`(?s)Add these lines to it:\n\n(.*?)\n\n`).FindStringSubmatch(output)[1]
+}
+
+func TestSetupPrintsTheLinesThatValkeyCannotWrite(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	folder := filepath.Join(t.TempDir(), "acl")
+	require.NoError(t, os.Mkdir(folder, 0o700))
+	appendTo(t, folder+"/users", "user default on >secret ~* &* +@all")
+	valkey.restartWith("--aclfile", folder+"/users")
+	require.NoError(t, os.Rename(folder, folder+"-away"))
+
+	output := s.setUpWithoutRabbitMQ("").finishes(1, folder+"/users is unchanged, since Valkey cannot write it")
+
+	require.NoError(t, os.Rename(folder+"-away", folder))
+	appendTo(t, folder+"/users", linesToAdd(output))
+	valkey.restartWith()
+	s.setUpWithoutRabbitMQ("").finishes(0, "Valkey: unchanged", " 0 failed")
+}
+
+func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {
+	t.Parallel()
+	const cache = "config set maxmemory 20mb maxmemory-policy allkeys-lru"
+	for name, c := range map[string]struct {
+		commands []string
+		cause    string
+	}{
+		"a cache":                 {[]string{cache, "set page 1"}, "as a cache, with maxmemory-policy allkeys-lru"},
+		"a cache that is empty":   {[]string{cache, "get page"}, "as a cache"},
+		"a restricted default":    {[]string{"acl setuser default -incr", "set page 1"}, "a restart would drop data"},
+		"a provider's, no CONFIG": {[]string{"acl setuser default -config"}, "docs/setup.md#by-hand"},
+		"a replica":               {[]string{"replicaof " + strings.Replace(harness.FreeAddr(t), ":", " ", 1)}, "one of several nodes"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, valkey := emptySite(t, "secret")
+			for _, command := range c.commands {
+				s.askValkey(valkey, command)
+			}
+			state := func() string {
+				settings := s.askValkey(valkey, "info | grep -E '^(maxmemory(_policy)?|aof_enabled):'")
+				return settings + s.askValkey(valkey, "acl list") + s.read(valkey.dir+"/valkey.conf")
+			}
+			before := state()
+
+			s.setUpWithoutRabbitMQ("").finishes(2, c.cause, "nothing was changed")
+
+			assert.Equal(t, before, state())
+			assert.NoDirExists(t, s.dir+"/fencerider")
+			s.Direct(http.MethodPut, "", "", http.StatusCreated) // the database has not existed
+		})
+	}
+}
+
+func TestSetupTakesAValkeyThatWouldEvictButIsUnused(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	valkey.restartWith("--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru")
+
+	s.setUpWithoutRabbitMQ("").finishes(0, "set maxmemory-policy to noeviction", " 0 failed")
+
+	assert.Equal(t, "maxmemory\n1073741824\n", s.askValkey(valkey, "config get maxmemory"))
+}
+
+func TestSetupWaitsForTheAppendOnlyFileOrTakesItsSettingsBack(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.askValkey(valkey, "set theirs 1")
+	// Valkey pauses after each key, so that its first append-only file takes as long as the test needs.
+	s.askValkey(valkey, "config set rdb-key-save-delay 600000000")
+	before := s.read(valkey.dir + "/valkey.conf")
+
+	setup := s.setUpWithoutRabbitMQ("")
+	setup.says("waiting for the append-only file")
+	require.Equal(t, before, s.read(valkey.dir+"/valkey.conf"), "a restart would find no data")
+	s.start(fmt.Sprintf("kill -9 $(cat /proc/%[1]d/task/%[1]d/children)", valkey.process.Process.Pid)).ends(0)
+
+	setup.finishes(1, "append-only file of Valkey cannot be written")
+	assert.Equal(t, "appendonly\nno\n", s.askValkey(valkey, "config get appendonly"))
+	assert.Equal(t, "appendfsync\neverysec\n", s.askValkey(valkey, "config get appendfsync"))
+	assert.NotContains(t, s.askValkey(valkey, "acl users"), s.user)
+
+	s.askValkey(valkey, "config set rdb-key-save-delay 0")
+	s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+}
