@@ -25,7 +25,7 @@ var builds = map[string][]string{
 	"plain":    nil,
 	"portable": {"-tags", "portable"},
 	"quick":    {"-tags", "failpoint"},
-	"static":   {"-tags", "netgo,osusergo"},
+	"static":   nil,
 }
 
 // oneBuildVariable is set by `make test` and `make test-gate`, which compile the project once. The build "quick" then stands in for
@@ -132,6 +132,9 @@ func makeBinary(name, path string) error {
 	}
 	cmd := exec.Command("go", append(args, "./cmd/fencerider")...)
 	cmd.Dir = source
+	if name == "static" {
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
 	}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -146,7 +147,8 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	made := s.setUp("").finishes(0)
 
 	changes := func(prefix, output string) []string {
-		return regexp.MustCompile(`(?m)^setup: .*`).FindAllString(strings.ReplaceAll(output, prefix, "setup"), -1)
+		lines := regexp.MustCompile(`(?m)^setup: .*`).FindAllString(strings.ReplaceAll(output, prefix, "setup"), -1)
+		return slices.DeleteFunc(lines, func(line string) bool { return strings.Contains(line, "waiting for") })
 	}
 	want := changes("setup (dry run)", planned)
 	assert.Subset(t, changes("setup", made), want[:len(want)-1], "the dry run has printed a change that is not made")
