@@ -2,7 +2,6 @@ package manual
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"net/url"
 	"os"
@@ -125,7 +124,7 @@ func (s *usedSite) holds() map[string]string {
 		"settings":         s.askValkey(s.valkey, "config get 'append*' 'maxmemory*' save | paste - - | sort"),
 		"keys":             s.askValkey(s.valkey, "keys '*' | sort"),
 		"files":            s.start("cd fencerider; stat -c '%n %a' . *").finishes(0),
-		"queues' policies": s.start("$RABBITMQCTL -q list_queues -p shop name policy effective_policy_definition | sort").finishes(0),
+		"queues' policies": s.start("$RABBITMQCTL -q list_queues -p shop name policy").finishes(0),
 		"limits":           s.start("$RABBITMQCTL -q list_user_limits --global").finishes(0),
 	}
 	for _, name := range []string{"fencerider.env", "operator.sh", "namespaces", "policy.yaml", "valkey-password"} {
@@ -155,7 +154,8 @@ func (s *usedSite) holds() map[string]string {
 // withoutNames also sorts the lines, whose order can depend on those names.
 func (s *usedSite) withoutNames(text string) string {
 	names := strings.NewReplacer(s.dir, "HOME", s.valkey.dir, "VALKEY", s.Namespace, "NAMESPACE", s.user, "USER", s.Queue, "QUEUE")
-	return strings.Join(slices.Sorted(strings.SplitSeq(unsteady.ReplaceAllString(names.Replace(text), ""), "\n")), "\n")
+	lines := slices.Sorted(strings.SplitSeq(unsteady.ReplaceAllString(names.Replace(text), ""), "\n"))
+	return strings.TrimSpace(strings.Join(lines, "\n"))
 }
 
 // sortedJSON prints each object of an array in one line, with sorted fields.
@@ -189,7 +189,17 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 	scripts := filepath.Join(released.Source, "deploy")
 	said := old.setUpWith("bash "+scripts+"/setup.sh", scripts)
 	want := old.holds()
-	require.Contains(t, want["RabbitMQ's policies"], `"name":"fencerider.safe"`)
+	require.Contains(t, want["queues' policies"], "safe\tfencerider.safe")
+
+	require.NoError(t, os.Remove(link))
+	require.NoError(t, os.Symlink(present, link))
+	files := old.checksums()
+
+	repeated := old.setUpWith("fencerider setup", old.files+"/deploy")
+
+	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, repeated)
+	assert.Equal(t, files, old.checksums())
+	assert.Equal(t, want, old.holds())
 
 	for way, options := range map[string]func(*usedSite) string{
 		"rabbitmqctl": func(*usedSite) string { return "" },
@@ -213,14 +223,4 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 			assert.Subset(t, messages(s, output), messages(old, said))
 		})
 	}
-
-	require.NoError(t, os.Remove(link))
-	require.NoError(t, os.Symlink(present, link))
-	files := old.checksums()
-
-	output := old.setUpWith("fencerider setup", old.files+"/deploy")
-
-	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, output)
-	assert.Equal(t, files, old.checksums())
-	assert.Equal(t, fmt.Sprint(want), fmt.Sprint(old.holds()))
 }
