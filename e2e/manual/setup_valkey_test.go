@@ -70,6 +70,7 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 			if c.isSaved {
 				s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
 			} else {
+				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+conf)
 				output := s.setUpWithoutRabbitMQ("").finishes(1, " 0 failed", conf+" is unchanged")
 				require.Equal(t, before, s.read(conf))
 				appendTo(t, conf, linesToAdd(output))

@@ -42,7 +42,12 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	if conf.Reason == "" && aclFile == "" {
 		log.Say("the line \"user default\" in that file overrides requirepass, so change that user's password there")
 	}
-	if conf.Reason != "" && isChanged {
+	switch {
+	case conf.Reason == "" || !isChanged:
+	case log.DryRun:
+		// The lines have the hash of a password that a dry run does not keep.
+		log.Say("you would have to add some lines to %s, since %s", conf.File, conf.Reason)
+	default:
 		unsaved = append(unsaved, conf)
 	}
 	return unsaved
