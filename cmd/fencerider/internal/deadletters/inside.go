@@ -35,7 +35,7 @@ func (in Inside) Resend(ctx context.Context, queues []string) error {
 
 // erlangBinary writes a text as numbers, so that no name needs quoting.
 func erlangBinary(text string) string {
-	return strings.NewReplacer("[", "<<", "]", ">>", " ", ",").Replace(fmt.Sprint([]byte(text)))
+	return strings.NewReplacer("[", "<<", "]", ">>", " ", ",").Replace(fmt.Sprintf("%d", []byte(text)))
 }
 
 // run has no time limit of its own, since each step of the program has one.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/dlclark/regexp2"
@@ -73,8 +74,11 @@ func (p *plan) unsupportedKeys(queueType string) []string {
 
 // typeOf returns the type of a queue. The management API names it only among the arguments.
 func typeOf(queue resource) string {
-	declared := string(queue.Arguments["x-queue-type"])
-	return cmp.Or(map[string]string{`"quorum"`: "quorum", `"stream"`: "stream"}[declared], queue.Type, "classic")
+	declared := strings.Trim(string(queue.Arguments["x-queue-type"]), `"`)
+	if declared == "quorum" || declared == "stream" {
+		return declared
+	}
+	return cmp.Or(queue.Type, "classic")
 }
 
 // usersPolicy returns the policy that would apply to a queue without ours. It is zero if there is none.
@@ -100,7 +104,8 @@ func (p *plan) usersPolicy(name string) (policy, error) {
 	case len(applying) == 0:
 		return policy{}, nil
 	case len(applying) > 1 && applying[0].Priority == applying[1].Priority:
-		return policy{}, fmt.Errorf("queue %s: RabbitMQ may apply the policy %s or %s; give them different priorities", name, applying[0].Name, applying[1].Name)
+		return policy{}, fmt.Errorf("queue %s: RabbitMQ may apply the policy %s or %s; give them different priorities",
+			name, applying[0].Name, applying[1].Name)
 	}
 	return applying[0], nil
 }
