@@ -21,7 +21,7 @@ func (s Server) explainStatus(err error) (Problem, bool) {
 	case status == http.StatusForbidden, status == http.StatusUnauthorized && strings.HasPrefix(reason, "You are not"):
 		return Problem{
 			responds + ": the user lacks a permission",
-			"let the user of " + s.Setting + " read and write the database, as deploy/couchdb/setup.sh does",
+			"let the user of " + s.Setting + " read and write the database, as `fencerider setup` does",
 		}, true
 	case status == http.StatusUnauthorized:
 		p := s.WrongLogin()

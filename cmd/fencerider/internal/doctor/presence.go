@@ -28,9 +28,9 @@ func presence(check string, conn *amqp091.Connection) Finding {
 		return bad(check, NotChecked, "RabbitMQ has not answered", "")
 	case declared:
 		return bad(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
-			`let the user read queues named ^fencerider\.: deploy/rabbitmq/setup.sh`)
+			"let the user read queues named ^fencerider\\., as `fencerider setup` does")
 	default:
 		return bad(check, Warning, "is refused, so a target waits after every broken connection: "+settle.QueueRefusal(uint16(e.Code)),
-			"allow one queue for each connection that publishes; deploy/rabbitmq/setup.sh grants the permissions")
+			"allow one queue for each connection that publishes; `fencerider setup` grants the permissions")
 	}
 }
