@@ -202,6 +202,16 @@ func TestNoItemOfAChunkAndNoAddressIsOfferedAsAKey(t *testing.T) {
 	assert.NotContains(t, suggested(t, lines(namedTasks+others), 4, "misspelt"), "ann@")
 }
 
+func TestKeywordOfALaterKeyIsReadAfterThePositionOfTheFirst(t *testing.T) {
+	const sampled = `task ship;parameters order_id;job [["%"],{}];write db r% {"order_id":"%"};ack;` +
+		`task bill;job [[],{"customer_id":"c%"}];write customers c% {"customer_id":"c%"};ack`
+	text := suggested(t, lines(sampled), 4, "order_id", "customer_id")
+
+	target := targetOfTask(t, text, "ship", `[7],{"customer_id":"c1"}`, "order_id")
+
+	assert.Equal(t, "7", target, text)
+}
+
 func TestKeywordIsReadBeforeAnyPosition(t *testing.T) {
 	const writes, byKeyword = `;write db r% {"order_id":"%"};ack;`, `task ship;job [[],{"order_id":"%"}]`
 	for name, c := range map[string]struct{ sampled, previousResult string }{

@@ -100,13 +100,10 @@ func (e evidence) keyed(keys []key) target {
 					order = append(order, found[j])
 				}
 			}
+			// A chain puts its previous result into a position. Among several keys, the user's order stays.
 			moveLast(order[ofEarlierKeys:], isPosition)
 		}
 	}
-	// Another task can have anything in a position that no key names, such as the previous result of a chain.
-	moveLast(order, func(source string) bool {
-		return isPosition(source) && !slices.ContainsFunc(keys, func(k key) bool { return k.resembles(source) || k.names(source) })
-	})
 	t, _ := e.try(order...)
 	t.keys, t.byName = used, map[string]*reading{}
 	for _, k := range keys {
