@@ -17,7 +17,7 @@ app.conf.update(broker_transport_options={'confirm_publish': True})
 fencerider.install(app, dead_letters=True)
 
 # A task outlasts an outage of about 8 hours. Any other exception makes it a dead letter.
-RETRY = dict(autoretry_for=[OSError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
+RETRY = dict(autoretry_for=[ConnectionError, TimeoutError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
 
 
 def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[str, object]:

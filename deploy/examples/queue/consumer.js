@@ -17,7 +17,10 @@ async function consume (channel, queue, work) {
   const running = new Set()
   await channel.prefetch(10) // jobs of different keys run side by side
   const { consumerTag } = await channel.consume(queue, (job) => {
-    if (!job) return stopping.abort() // RabbitMQ has cancelled the consumer
+    if (!job) { // RabbitMQ has cancelled the consumer
+      process.exitCode = 1
+      return stopping.abort()
+    }
     if (stopping.signal.aborted) return channel.nack(job)
     const run = work(job).finally(() => running.delete(run))
     running.add(run)
