@@ -162,6 +162,26 @@ func TestResendStopsAtAFullQueue(t *testing.T) {
 	assert.Len(t, slices.Compact(slices.Sorted(slices.Values(append(moved, drain(d, d.Dead)...)))), 300)
 }
 
+func TestResendToAFullQueueReturnsOnlyOneDeadLetter(t *testing.T) {
+	t.Parallel()
+	d := harness.NewDeadLetters(t, harness.NewWorld(t), amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
+	d.Fill(150, nil)
+
+	require.Error(t, d.Command("resend").Run())
+
+	d.Holds(d.Dead, 150)
+	returned := 0
+	for range 150 {
+		job, found, err := d.Channel.Get(d.Dead, true)
+		require.NoError(t, err)
+		require.True(t, found)
+		if job.Redelivered {
+			returned++
+		}
+	}
+	assert.Equal(t, 1, returned, "returns that count towards a delivery limit")
+}
+
 // killer relays the frames of a command, and kills the command in place of one of them. The broker gets no later frame.
 type killer struct {
 	mu        sync.Mutex

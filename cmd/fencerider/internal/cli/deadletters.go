@@ -45,6 +45,7 @@ func deadLettersCommand(environ []string) *cobra.Command {
 	for _, c := range []*cobra.Command{keep, resend} {
 		c.Flags().BoolVar(&f.dryRun, "dry-run", false, "print the changes, and make none")
 	}
+	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usage.Wrap(withoutValue(err)) })
 	cmd.AddCommand(keep, count, resend)
 	return cmd
 }

@@ -51,6 +51,8 @@ type move struct {
 	total, taken, moved int
 	// held counts the refused jobs that take up the window of the present consumer. consumers counts the consumers so far.
 	held, consumers int
+	// prefetch is the window of the present consumer.
+	prefetch int
 	// unconfirmed has the delivery tag for each sequence number of the target's channel.
 	unconfirmed map[uint64]uint64
 	published   uint64
@@ -82,7 +84,8 @@ func (m *move) run(ctx context.Context) (err error) {
 	}
 	defer m.target.close()
 	m.unconfirmed = map[uint64]uint64{}
-	if _, err := m.source.ask(wire.Qos{Messages: uint16(min(window, m.total))}.Append(nil, channel), wire.BasicQosOK); err != nil {
+	// A failure returns each fetched job, which counts towards a delivery limit. So the first job tries the queue alone.
+	if err := m.setPrefetch(1); err != nil {
 		return err
 	}
 	if err := m.source.send(m.appendConsume(nil)); err != nil {
@@ -101,6 +104,13 @@ func (m *move) run(ctx context.Context) (err error) {
 	return cmp.Or(err, cancelErr)
 }
 
+// setPrefetch sets the window of the next consumer. No delivery may be on its way.
+func (m *move) setPrefetch(n int) error {
+	m.prefetch = n
+	_, err := m.source.ask(wire.Qos{Messages: uint16(n)}.Append(nil, channel), wire.BasicQosOK)
+	return err
+}
+
 func (m *move) consumer() string { return fmt.Sprint("resend-", m.consumers) }
 
 func (m *move) appendConsume(frames []byte) []byte {
@@ -111,7 +121,7 @@ func (m *move) appendConsume(frames []byte) []byte {
 
 // round moves as many jobs as the consumer can get. After an error, it still acknowledges the confirmed ones.
 func (m *move) round() (err error) {
-	for free := window - m.held; err == nil && free > 0 && m.taken < m.total; free-- {
+	for free := m.prefetch - m.held; err == nil && free > 0 && m.taken < m.total; free-- {
 		var j *job
 		if j, err = m.take(); j != nil {
 			m.taken++
@@ -122,7 +132,11 @@ func (m *move) round() (err error) {
 		err = m.awaitConfirms()
 	}
 	var frames []byte
-	if err == nil && m.held >= window/2 {
+	isFirst := m.consumers == 1
+	if err == nil && isFirst && m.taken < m.total {
+		err = m.setPrefetch(min(window, m.total-m.taken))
+	}
+	if err == nil && m.taken < m.total && (isFirst || m.held >= window/2) {
 		// A new consumer has a whole window. The old one's is full, so no delivery is on its way to it.
 		frames = m.appendConsume(wire.AppendCancel(nil, channel, m.consumer()))
 	}
