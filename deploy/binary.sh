@@ -11,7 +11,7 @@ if [ -z "$fencerider" ]; then
   trap 'rm -rf "$built"' EXIT
   echo "setup: no installed fencerider has this command, so Go builds it" >&2
   (cd "$root" && PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go build -buildvcs=false -o "$fencerider" ./cmd/fencerider) >&2 </dev/null ||
-    { echo "setup: install fencerider or Go first: docs/production.md#install" >&2; exit 1; }
+    { echo "setup: Go is missing, or cannot build it; install fencerider first: docs/production.md#install" >&2; exit 1; }
 fi
 
 # run_fencerider ARGUMENT...: replaces the script, so that signals reach the binary. A built one must be removed afterwards.

@@ -106,6 +106,18 @@ func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
 	assert.Equal(t, amqp091.Table{"task": "ship"}, job.Headers)
 }
 
+func TestDeadLettersAreKeptWithoutStandardInput(t *testing.T) {
+	t.Parallel()
+	l := newLetters(t)
+	l.declare(l.queue, nil)
+	deaf := secretFile(t, `./services.sh ctl `+l.services+` "$@" </dev/null`)
+
+	l.script("keep", 0, "RABBITMQCTL=sh "+deaf)
+	l.workerRejects(amqp091.Publishing{Body: []byte("job")})
+
+	assert.Equal(t, "job", string(l.take(l.dead).Body))
+}
+
 func TestDeadLettersLeaveTheUsersExchangeAlone(t *testing.T) {
 	t.Parallel()
 	for name, setExchange := range map[string]func(*letters){

@@ -189,6 +189,9 @@ func TestCouchDBSetup(t *testing.T) {
 	require.ErrorContains(t, refusal, "is empty")
 	assert.NotContains(t, refusal.Error(), "replaced the password")
 
+	withReturn := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2\r\n"))
+	require.ErrorContains(t, runs(t, withReturn, "couchdb/setup.sh", db), "carriage return")
+
 	const odd = `hunter2"\`
 	require.NoError(t, runs(t, append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, odd)), "couchdb/setup.sh", db))
 	code, _ = s.do(url.UserPassword(sidecar, odd), http.MethodGet, "/"+registry, nil)

@@ -47,6 +47,8 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 		"requirepass alone":                   {isSaved: true},
 		"users in an ACL file":                {main: "aclfile SECOND", second: admin + "\n" + other, isSaved: true},
 		"users that Valkey has written":       {main: other, isRewritten: true, isSaved: true},
+		"users in the main file":              {main: admin + "\n" + other, isSaved: true},
+		"default behind a quoted include":     {main: `"include" SECOND`, second: admin},
 		"a user in an included file":          {main: "include SECOND", second: other},
 		"default in an included file":         {main: "include SECOND", second: admin},
 		"a user on the command line":          {arguments: "--" + other},

@@ -39,7 +39,7 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 		}
 		defer func() { _ = file.Close() }()
 	}
-	line, err := bufio.NewReaderSize(file, maxLength).ReadSlice('\n')
+	line, err := bufio.NewReaderSize(byteReader{file}, maxLength).ReadSlice('\n')
 	switch {
 	case errors.Is(err, bufio.ErrBufferFull):
 		return "", fmt.Errorf("the first line in the file of %s has more than %d bytes", s.Flag, maxLength)
@@ -48,6 +48,11 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	}
 	return strings.TrimSuffix(strings.TrimSuffix(string(line), "\n"), "\r"), nil
 }
+
+// byteReader reads one byte at a time, so that the next line of a pipe is left for the next password.
+type byteReader struct{ io.Reader }
+
+func (r byteReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 1)]) }
 
 func (s Source) ask(ctx context.Context, prompt string) (string, error) {
 	terminal := int(os.Stdin.Fd())

@@ -10,6 +10,8 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
@@ -90,6 +92,9 @@ func (s Script) CouchDB(ctx context.Context, databases []string) (err error) {
 	w.Sidecar.Name, w.Worker.Name = s.variable("SIDECAR_USER", "fencerider"), s.variable("WORKER_USER", "worker")
 	if w.Sidecar.Password, w.Worker.Password, err = s.passwords(); err != nil {
 		return err
+	}
+	if both := w.Sidecar.Password + w.Worker.Password; !utf8.ValidString(both) || strings.ContainsFunc(both, unicode.IsControl) {
+		return errors.New("a password file must be one line of UTF-8, without a carriage return; nothing was changed")
 	}
 	at, err := s.couchLogin()
 	if err != nil {

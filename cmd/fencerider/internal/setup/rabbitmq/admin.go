@@ -3,6 +3,7 @@ package rabbitmq
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -80,14 +81,37 @@ func (c Control) export(ctx context.Context) (*Definitions, error) {
 
 func (c Control) add(ctx context.Context, d Definitions) error {
 	input, _ := json.Marshal(d) // the types have an encoding
-	cmd := c.Command(ctx, "import_definitions")
-	// Passwords go through standard input, so that no list of processes shows them. An error could repeat them.
-	cmd.Stdin, cmd.Stderr = bytes.NewReader(input), nil
-	if cmd.Run() != nil {
-		return errors.New("rabbitmqctl import_definitions has failed; it must get standard input, as with docker exec -i. " +
-			"If it does, RabbitMQ's log has the reason")
+	hasSecrets := len(d.Users) > 0
+	if (hasSecrets || !c.hasOptions()) && c.importInput(ctx, input) {
+		return nil
 	}
-	return nil
+	if !hasSecrets && c.importArgument(ctx, input) {
+		return nil
+	}
+	return errors.New("rabbitmqctl has not imported the changes. It must get standard input, as with docker exec -i, and no option; " +
+		"RABBITMQ_NODENAME names another node. If it does, RabbitMQ's log has the reason, such as a wrong regular expression")
+}
+
+// hasOptions reports whether the line gives rabbitmqctl an option, with which it reads no standard input in RabbitMQ 4.2.
+func (c Control) hasOptions() bool {
+	_, rest, _ := strings.Cut(c.Line, "rabbitmqctl ")
+	return strings.HasPrefix(strings.TrimSpace(rest), "-")
+}
+
+// importInput sends definitions through standard input, so that no list of processes shows a password. An error could repeat one.
+func (c Control) importInput(ctx context.Context, definitions []byte) bool {
+	cmd := c.Command(ctx, "import_definitions")
+	cmd.Stdin, cmd.Stderr = bytes.NewReader(definitions), nil
+	return cmd.Run() == nil
+}
+
+// importArgument serves a rabbitmqctl without standard input, which the released dead-letters.sh accepts. It calls the internal
+// function behind import_definitions.
+func (c Control) importArgument(ctx context.Context, definitions []byte) bool {
+	call := fmt.Sprintf("ok = rabbit_definitions:import_raw(base64:decode(%q)).", base64.StdEncoding.EncodeToString(definitions))
+	cmd := c.Command(ctx, "eval", call)
+	cmd.Stderr = nil
+	return cmd.Run() == nil
 }
 
 func (c Control) deletePolicy(ctx context.Context, vhost, name string) error {

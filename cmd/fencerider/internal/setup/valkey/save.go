@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
@@ -53,7 +52,7 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	return unsaved
 }
 
-var includeLine = regexp.MustCompile(`(?im)^\s*include\s`)
+var includeLine = regexp.MustCompile(`(?im)^\s*["']?include["']?\s`)
 
 // rewriteRisk returns why CONFIG REWRITE may keep Valkey from starting, or nothing.
 //
@@ -68,18 +67,22 @@ func (p *Plan) rewriteRisk(ctx context.Context) string {
 		return ""
 	}
 	file := readIfLocal(p.state["config_file"])
-	lines := strings.Split(file, "\n")
-	allAreInFile := !slices.ContainsFunc(p.users, func(user string) bool { return !slices.Contains(lines, user) })
-	if allAreInFile || p.hasOnlyRequirepass() && !includeLine.MatchString(file) {
-		return ""
+	for _, rules := range p.users {
+		// Valkey has started, so a user of the main file is declared nowhere else.
+		name := regexp.QuoteMeta(strings.Fields(rules)[1])
+		isInFile := regexp.MustCompile(`(?m)^\s*user\s+` + name + `\s`).MatchString(file)
+		isImplied := p.comesFromRequirepass(rules) && !includeLine.MatchString(file)
+		if !isInFile && !isImplied {
+			return "its users" + risk
+		}
 	}
-	return "its users" + risk
+	return ""
 }
 
-// hasOnlyRequirepass reports whether the only user is the one that the setting requirepass gives.
-func (p *Plan) hasOnlyRequirepass() bool {
+// comesFromRequirepass reports whether a line of ACL LIST is the user that the setting requirepass gives.
+func (p *Plan) comesFromRequirepass(rules string) bool {
 	given := regexp.MustCompile(`^user default on (sanitize-payload )?#` + hashOf(p.present["requirepass"]) + ` ~\* &\* (alldbs )?\+@all$`)
-	return len(p.users) == 1 && given.MatchString(p.users[0])
+	return given.MatchString(rules)
 }
 
 // hasModules is also true if the server does not say. From 9.1 on, Valkey lists its own Lua as a module.
