@@ -96,14 +96,17 @@ func TestEveryPartQuotesOneExamplePolicy(t *testing.T) {
 	assert.Equal(t, []string{example}, printedPolicies(files["README.md"]))
 	for path, text := range files {
 		for _, policy := range printedPolicies(text) {
-			if isOfTheExample := strings.HasPrefix(path, "docs/") && strings.Contains(policy, "queue: jobs"); isOfTheExample {
+			isOfTheExample := strings.HasPrefix(path, "docs/") && strings.Contains(policy, "queue: jobs")
+			exemptsATask := strings.Contains(policy, "named_tasks.report") // the test of that page runs it
+			if isOfTheExample && !exemptsATask {
 				assert.Subset(t, lines(example), lines(policy), "%s may only leave lines out", path)
 			}
 		}
 	}
-	for _, user := range []string{"deploy/compose.yaml", "deploy/demo/demo.py", "docs/production.md", "docs/your-worker.md"} {
+	for _, user := range []string{"deploy/demo/demo.py", "docs/production.md", "docs/your-worker.md"} {
 		assert.Contains(t, files[user], strings.TrimPrefix(examplePolicy, "deploy/"), user)
 	}
+	assert.Contains(t, files["deploy/compose.yaml"], "./examples/orders:/etc/fencerider:")
 	others, err := filepath.Glob(filepath.Join(filepath.Dir(examplePolicy), "*.yaml"))
 	require.NoError(t, err)
 	assert.Equal(t, []string{examplePolicy}, others)

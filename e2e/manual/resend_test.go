@@ -271,7 +271,7 @@ func TestResendNeedsNoMoreMemoryForManyJobs(t *testing.T) {
 		cmd := d.Command("resend")
 		measured := exec.Command(harness.Python, append([]string{"-c", `import resource, subprocess, sys
 subprocess.run(sys.argv[1:], check=True); print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)`}, cmd.Args...)...)
-		measured.Env, measured.Stdin = cmd.Env, cmd.Stdin
+		measured.Env, measured.Stdin = append(cmd.Env, "GOGC=100"), cmd.Stdin // the slack grows with that setting
 		words := strings.Fields(harness.Must(t, measured))
 
 		d.Holds(d.Queue, jobs)
