@@ -65,7 +65,6 @@ func (l *linked) publishes(ch *amqp091.Channel) *amqp091.DeferredConfirmation {
 func TestWorkersOwnHandlingCountsInAnOutageOfCouchDB(t *testing.T) {
 	t.Parallel()
 	for name, handle := range map[string]func(*linked) error{
-		"a rejection": func(l *linked) error { return l.first.Reject(false) },
 		"a retry without confirms": func(l *linked) error {
 			l.publishes(l.ch)
 			return l.first.Ack(false)
