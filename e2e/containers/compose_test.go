@@ -138,6 +138,7 @@ func (p *project) volume(name, volume string) string {
 			p.release.must(p.T, "cp", "-a", p.release.path(source), path)
 			policy := filepath.Join(path, "policy.yaml")
 			harness.MustWrite(p.T, policy, p.names.Replace(read(p.T, policy)))
+			require.NoError(p.T, os.Chmod(policy, 0o644)) //nolint:gosec // as in a release
 		} else {
 			inside, _, _ := strings.Cut(rest, ":")
 			p.release.must(p.T, "cp", "-a", p.release.must(p.T, "buildah", "mount", p.container(name))+inside, path)

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"runtime/debug"
 	"slices"
@@ -67,6 +68,25 @@ func TestComposeFile(t *testing.T) {
 
 		worker.says("has lost order-8, which will run again")
 		p.Direct(http.MethodGet, "/order-8", "", http.StatusNotFound)
+	})
+
+	t.Run("dead letters are sent again as printed", func(t *testing.T) {
+		t.Parallel()
+		p := newProject(t, r)
+		letters := harness.NewDeadLetters(t, p.World, nil)
+		letters.Fill(2, nil)
+		secret, _ := p.AMQP.User.Password()
+		file := filepath.Join(t.TempDir(), "password")
+		require.NoError(t, os.WriteFile(file, []byte(secret), 0o644)) //nolint:gosec // the container's user reads it
+		p.mountInSidecars(file + ":/password:ro")
+		// The file takes the place of the terminal.
+		own := strings.NewReplacer(" jobs ", " "+p.Queue+" ", "-user worker", "-user "+p.AMQP.User.Username()+" --rabbitmq-password-file /password")
+		steps := printed(t, "On call")
+
+		p.typeCommands(map[string]string{}, own.Replace(steps[4]), own.Replace(steps[5]))
+
+		letters.Holds(p.Queue, 2)
+		letters.Holds(letters.Dead, 0)
 	})
 
 	t.Run("the sockets admit the worker's user and no third one", func(t *testing.T) {
