@@ -22,6 +22,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch/client"
 	shipped "github.com/starintel/fencerider/deploy/valkey"
+	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
@@ -123,7 +124,10 @@ func (r *run) startNewValkey(ctx context.Context) error {
 		return errors.New("the command that starts Valkey has failed")
 	}
 	defer r.log.Waiting("Valkey")()
-	for end := time.Now().Add(startTime); !r.store.Accepts(ctx, r.store.user); time.Sleep(250 * time.Millisecond) {
+	for end := time.Now().Add(startTime); !r.store.Accepts(ctx, r.store.user); {
+		if !retry.Sleep(ctx, 250*time.Millisecond) {
+			return errors.New("interrupted")
+		}
 		if time.Now().After(end) {
 			return fmt.Errorf("the Valkey at %s has not accepted the user %s within %.0f s", r.valkey.host, r.store.user.Name, startTime.Seconds())
 		}

@@ -127,7 +127,8 @@ func (b Broker) apply(ctx context.Context, p *plan, w Wanted) error {
 	if err := b.within(ctx, func(ctx context.Context) error { return b.Admin.add(ctx, p.added) }); err != nil {
 		return err
 	}
-	// An import can end later than its request, and skips some definitions without an error.
+	// An import can end later than its request, and skips some definitions without an error. RabbitMQ reports no end of
+	// an import, so the loop polls. An interruption fails its next request.
 	for end := time.Now().Add(importTime); ; time.Sleep(time.Second) {
 		isLastLook := time.Now().After(end)
 		rest, err := b.plan(ctx, w)

@@ -188,7 +188,8 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 
 const fileTime = 30 * time.Minute
 
-// awaitFile waits until the first append-only file has all data.
+// awaitFile waits until the first append-only file has all data. Valkey reports that only in INFO, so it polls. An
+// interruption fails its next request.
 func (p *Plan) awaitFile(ctx context.Context, log change.Log) error {
 	defer log.Waiting("the append-only file")()
 	for end := time.Now().Add(fileTime); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
