@@ -104,10 +104,10 @@ func (x example) terminatedInAJob(s *harness.Sidecar) (*exec.Cmd, delayedWrite) 
 	return worker, first
 }
 
-func (x example) exitsWithZero(worker *exec.Cmd) {
+func (x example) awaitExit(worker *exec.Cmd) error {
 	ended := make(chan error, 1)
 	go func() { ended <- worker.Wait() }()
-	require.NoError(x.T, harness.Next(x.T, "the worker exits", ended))
+	return harness.Next(x.T, "the worker exits", ended)
 }
 
 func TestExamplesFinishTheirJobAtSIGTERM(t *testing.T) {
@@ -118,7 +118,7 @@ func TestExamplesFinishTheirJobAtSIGTERM(t *testing.T) {
 
 		worker, write := x.terminatedInAJob(s)
 		close(write.resume)
-		x.exitsWithZero(worker)
+		require.NoError(t, x.awaitExit(worker))
 		s.Stop()
 
 		assert.Equal(t, 1, x.count("a"), "finished jobs")
@@ -136,8 +136,22 @@ func TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM(t *testing.T) {
 		x.Take(harness.Target(t, "fixed"), leaseclient.StateRevoked)
 		close(write.resume)
 		assert.Equal(t, "lease_lost", harness.Next(t, "the write is answered", write.code))
-		x.exitsWithZero(worker)
+		require.NoError(t, x.awaitExit(worker))
 
 		leasetest.Eventually(t, "the job waits", func() bool { return x.Waiting(x.Queue) == 1 })
 	}, "named_tasks.py", "celery_worker.py")
+}
+
+// A supervisor that restarts only after a failure would leave the worker down.
+func TestNodeExamplesFailWhenTheirQueueIsDeleted(t *testing.T) {
+	withEachExample(t, func(t *testing.T, x example) {
+		worker, _ := beginWorker(x.World, x.sidecar(x.rightPolicy()), x.worker)
+		x.send("a")
+		leasetest.Eventually(t, "the worker consumes", func() bool { return x.count("a") == 1 })
+
+		_, err := x.Channel.QueueDelete(x.Queue, false, false, false)
+		require.NoError(t, err)
+
+		assert.EqualError(t, x.awaitExit(worker), "exit status 1")
+	}, "worker.py", "named_worker.py", "named_tasks.py", "pika_worker.py", "once_worker.py", "celery_worker.py")
 }
