@@ -169,17 +169,43 @@ func TestResendToAFullQueueReturnsOnlyOneDeadLetter(t *testing.T) {
 
 	require.Error(t, d.Command("resend").Run())
 
-	d.Holds(d.Dead, 150)
-	returned := 0
-	for range 150 {
+	assert.Equal(t, 1, returnedOf(d, 150))
+}
+
+func TestResendTriesAFullQueueWithOneJobAfterRefusedOnes(t *testing.T) {
+	t.Parallel()
+	broker, w := harness.NewOwnBroker(t, "", ""), harness.NewWorld(t)
+	w.On(broker)
+	d := harness.NewDeadLetters(t, w, amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
+	broker.Services("ctl", "add_user", "operator", "secret")
+	broker.Services("ctl", "set_permissions", "operator", ".*", ".*", ".*")
+	const foreign = 2
+	d.Fill(150, func(number int, job *amqp091.Publishing) {
+		if number < foreign {
+			job.UserId = "guest"
+		}
+	})
+	cmd := d.Command("resend", "--rabbitmq-user", "operator")
+	cmd.Stdin = strings.NewReader("secret")
+
+	output, _ := cmd.CombinedOutput()
+
+	assert.Contains(t, string(output), "is full")
+	assert.Equal(t, foreign+1, returnedOf(d, 150))
+}
+
+// returnedOf takes all dead letters, and counts those with a return, which counts towards a delivery limit.
+func returnedOf(d *harness.DeadLetters, all int) (returned int) {
+	d.Holds(d.Dead, all)
+	for range all {
 		job, found, err := d.Channel.Get(d.Dead, true)
-		require.NoError(t, err)
-		require.True(t, found)
+		require.NoError(d.T, err)
+		require.True(d.T, found)
 		if job.Redelivered {
 			returned++
 		}
 	}
-	assert.Equal(t, 1, returned, "returns that count towards a delivery limit")
+	return returned
 }
 
 // killer relays the frames of a command, and kills the command in place of one of them. The broker gets no later frame.

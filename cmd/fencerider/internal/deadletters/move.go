@@ -84,7 +84,7 @@ func (m *move) run(ctx context.Context) (err error) {
 	}
 	defer m.target.close()
 	m.unconfirmed = map[uint64]uint64{}
-	// A failure returns each fetched job, which counts towards a delivery limit. So the first job tries the queue alone.
+	// A failure returns each fetched job, which counts towards a delivery limit. So jobs go alone until the queue has taken one.
 	if err := m.setPrefetch(1); err != nil {
 		return err
 	}
@@ -132,11 +132,11 @@ func (m *move) round() (err error) {
 		err = m.awaitConfirms()
 	}
 	var frames []byte
-	isFirst := m.consumers == 1
-	if err == nil && isFirst && m.taken < m.total {
+	isTrial := m.moved == 0
+	if err == nil && isTrial && len(m.confirmed) > 0 && m.taken < m.total {
 		err = m.setPrefetch(min(window, m.total-m.taken))
 	}
-	if err == nil && m.taken < m.total && (isFirst || m.held >= window/2) {
+	if err == nil && m.taken < m.total && (isTrial || m.held >= window/2) {
 		// A new consumer has a whole window. The old one's is full, so no delivery is on its way to it.
 		frames = m.appendConsume(wire.AppendCancel(nil, channel, m.consumer()))
 	}
