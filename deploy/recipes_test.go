@@ -192,7 +192,7 @@ func TestCouchDBSetup(t *testing.T) {
 	withReturn := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2\r\n"))
 	require.ErrorContains(t, runs(t, withReturn, "couchdb/setup.sh", db), "carriage return")
 
-	const odd = `hunter2"\`
+	const odd = "hunter2\"\\\u0085"
 	require.NoError(t, runs(t, append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, odd)), "couchdb/setup.sh", db))
 	code, _ = s.do(url.UserPassword(sidecar, odd), http.MethodGet, "/"+registry, nil)
 	assert.Equal(t, http.StatusOK, code, "the login with the new password")

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -48,6 +49,7 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 		"users in an ACL file":                {main: "aclfile SECOND", second: admin + "\n" + other, isSaved: true},
 		"users that Valkey has written":       {main: other, isRewritten: true, isSaved: true},
 		"users in the main file":              {main: admin + "\n" + other, isSaved: true},
+		"a user with capitals and quotes":     {main: `USER "shop" on >shop`, isSaved: true},
 		"default behind a quoted include":     {main: `"include" SECOND`, second: admin},
 		"a user in an included file":          {main: "include SECOND", second: other},
 		"default in an included file":         {main: "include SECOND", second: admin},
@@ -171,4 +173,16 @@ func TestSetupWaitsForTheAppendOnlyFileOrTakesItsSettingsBack(t *testing.T) {
 
 	s.askValkey(valkey, "config set rdb-key-save-delay 0")
 	s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+}
+
+func TestCtrlCEndsTheWaitForAValkeyThatDoesNotStart(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	setup := s.setUpWithoutRabbitMQ("--start-valkey true --valkey " + harness.FreeAddr(t))
+	setup.says("waiting for Valkey")
+
+	require.NoError(t, syscall.Kill(-setup.cmd.Process.Pid, syscall.SIGINT))
+
+	setup.ends(1, "setup: interrupted")
+	s.Direct(http.MethodPut, "", "", http.StatusCreated) // no later step has created the database
 }

@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"os"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
@@ -93,7 +92,7 @@ func (s Script) CouchDB(ctx context.Context, databases []string) (err error) {
 	if w.Sidecar.Password, w.Worker.Password, err = s.passwords(); err != nil {
 		return err
 	}
-	if both := w.Sidecar.Password + w.Worker.Password; !utf8.ValidString(both) || strings.ContainsFunc(both, unicode.IsControl) {
+	if both := w.Sidecar.Password + w.Worker.Password; !utf8.ValidString(both) || controlCharacter.MatchString(both) {
 		return errors.New("a password file must be one line of UTF-8, without a carriage return; nothing was changed")
 	}
 	at, err := s.couchLogin()

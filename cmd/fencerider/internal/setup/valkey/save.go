@@ -70,7 +70,7 @@ func (p *Plan) rewriteRisk(ctx context.Context) string {
 	for _, rules := range p.users {
 		// Valkey has started, so a user of the main file is declared nowhere else.
 		name := regexp.QuoteMeta(strings.Fields(rules)[1])
-		isInFile := regexp.MustCompile(`(?m)^\s*user\s+` + name + `\s`).MatchString(file)
+		isInFile := regexp.MustCompile(`(?m)^\s*["']?(?i:user)["']?\s+["']?` + name + `["']?\s`).MatchString(file)
 		isImplied := p.comesFromRequirepass(rules) && !includeLine.MatchString(file)
 		if !isInFile && !isImplied {
 			return "its users" + risk
