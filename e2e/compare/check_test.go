@@ -17,10 +17,15 @@ func lostDirectly(j *job, direct tally) bool {
 	return j.failures == 0 && len(direct.results) == 0 && direct.deadLetters == 0
 }
 
+// rejectedInOutage reports whether an outage of CouchDB has made a healthy job a dead letter on the direct side.
+func rejectedInOutage(j *job, direct tally) bool {
+	return j.wave.fault == couchDown && j.failures == 0 && direct.deadLetters > 0
+}
+
 // extraRuns returns how many more runs than directly a job may have.
 func extraRuns(j *job, direct, fenced tally) int {
 	revoked := j.wave.fault == revocation && j.struck
-	if revoked || fenced.longOutage || lostDirectly(j, direct) {
+	if revoked || fenced.longOutage || lostDirectly(j, direct) || rejectedInOutage(j, direct) {
 		return 1
 	}
 	return 0
@@ -38,7 +43,11 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 	}
 	extra := extraRuns(j, direct, fenced)
 	within("runs", fenced.runs, direct.runs, direct.runs+extra)
-	within("dead letters", fenced.deadLetters, direct.deadLetters, direct.deadLetters)
+	deadLetters := direct.deadLetters
+	if rejectedInOutage(j, direct) {
+		deadLetters = 0
+	}
+	within("dead letters", fenced.deadLetters, deadLetters, deadLetters)
 	if j.wave.fault == brokerDown && j.struck {
 		// The first run has lost its job. Directly it may store a result all the same, and a sidecar may refuse that one. A
 		// message whose confirm was cut off may arrive twice.
@@ -52,7 +61,7 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 	// Only a run that took place adds mails and a result.
 	extra = min(extra, max(0, fenced.runs-direct.runs))
 	results := len(direct.results)
-	if lostDirectly(j, direct) && s.afterError == acknowledges {
+	if lostDirectly(j, direct) && s.afterError == acknowledges || rejectedInOutage(j, direct) {
 		results = 1
 	}
 	within("mails", fenced.mails, direct.mails, direct.mails+extra*mailsPerRun)
@@ -144,7 +153,9 @@ func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 		"a missing result":                    {noFault, false, once, counts(1, 2, 0), "0 results"},
 		"a result that arrives twice":         {brokerSlow, false, once, counts(1, 2, 0, 1, 1), "2 results"},
 		"a missing mail":                      {couchSlow, false, once, counts(1, 1, 0, 1), "1 mails"},
-		"a rejection that is overruled":       {couchDown, false, rejected, rerun, "0 dead letters"},
+		"a rejection that is overruled":       {couchSlow, false, rejected, rerun, "0 dead letters"},
+		"a rerun after a rejection in outage": {couchDown, false, rejected, rerun, ""},
+		"a rejection in outage that stands":   {couchDown, false, rejected, rejected, "1 dead letters"},
 		"a rerun after a revocation":          {revocation, false, once, rerun, ""},
 		"a rerun beside a revocation":         {revocation, true, once, rerun, "2 runs"},
 		"a stale write":                       {revocation, false, once, counts(2, 4, 0, 1, 2), "the revoked run"},

@@ -10,8 +10,9 @@
 // sidecars equal the direct ones. A job may have one more run, with its mails and its result, if
 //
 //   - its lease is revoked;
-//   - an outage of Valkey lasts longer than a write waits; or
-//   - the direct way loses the job to a fault. If its worker merely acknowledges after the error, that run is required.
+//   - an outage of Valkey lasts longer than a write waits;
+//   - the direct way loses the job to a fault. If its worker merely acknowledges after the error, that run is required; or
+//   - its worker rejects it in an outage of CouchDB. That run is required, and takes the place of the dead letter.
 //
 // A revoked run stores no result, and the jobs of a target start in the order of their delivery. In a wave without
 // a fault, a first run has the flag redelivered only if it has that flag directly.
