@@ -27,8 +27,10 @@ func TestPageOfInstallBuildsTheBinary(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	commands := strings.ReplaceAll(x.firstExample("docs/production.md"), "~", x.dir)
+	install := exec.Command("bash", "-ec", commands)
+	install.Env = x.env
 
-	assert.Contains(t, harness.Must(t, exec.Command("bash", "-ec", commands)), "fencerider ")
+	assert.Contains(t, harness.Must(t, install), "fencerider ")
 }
 
 func TestPageOfAFixedKeyRunsAsPrinted(t *testing.T) {

@@ -66,6 +66,7 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 	x.env = append(os.Environ(),
 		"PATH="+x.dir+"/bin:/usr/bin:"+os.Getenv("PATH"), "XDG_STATE_HOME="+x.dir, "FENCERIDER_NAMESPACE="+x.Namespace+"-manual",
 		"COUCHDB_URL=", "AMQP_URL=", "CELERY_BROKER_URL=", "WORKER_DATABASE="+x.DB, "WORKER_QUEUE="+x.Queue, "PYTHONDONTWRITEBYTECODE=1",
+		"GOFLAGS="+os.Getenv("GOFLAGS")+" -race=false", // the race detector needs cgo, which a static build lacks
 	)
 	return x
 }
