@@ -2,8 +2,11 @@ package deploy
 
 import (
 	"crypto/rand"
+	"os"
 	"os/exec"
 	"regexp"
+	"slices"
+	"sync"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -13,17 +16,38 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// letters is a queue of jobs for dead-letters.sh. Its name needs quoting in a shell, in Erlang and in a pattern.
+const builtBinary = "../.cache/deploy/fencerider"
+
+// build compiles the binary with the tags of the other tests, whose packages are in Go's cache.
+var build = sync.OnceValues(func() ([]byte, error) {
+	return exec.Command("go", "build", "-tags", "failpoint", "-o", builtBinary, "../cmd/fencerider").CombinedOutput()
+})
+
+// withScriptAndCommand runs a test with dead-letters.sh, and with `fencerider dead-letters`.
+func withScriptAndCommand(t *testing.T, test func(*testing.T, *letters)) {
+	t.Run("script", func(t *testing.T) {
+		test(t, newLetters(t, copied(t, "rabbitmq/dead-letters.sh")))
+	})
+	t.Run("command", func(t *testing.T) {
+		l := newLetters(t, builtBinary, "dead-letters")
+		output, err := build()
+		require.NoError(t, err, "%s", output)
+		test(t, l)
+	})
+}
+
+// letters is a queue of jobs. Its name needs quoting in a shell, in Erlang and in a pattern.
 type letters struct {
 	*amqp091.Channel
 	t                     *testing.T
 	services, queue, dead string
+	program               []string
 }
 
-func newLetters(t *testing.T) *letters {
+func newLetters(t *testing.T, program ...string) *letters {
 	t.Helper()
 	l := &letters{t: t, services: leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"), queue: rand.Text() + ` "jobs+(1`}
-	l.dead = l.queue + ".dead"
+	l.dead, l.program = l.queue+".dead", program
 	conn, err := amqp091.Dial(leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL"))
 	require.NoError(t, err)
 	l.Channel, err = conn.Channel()
@@ -36,11 +60,11 @@ func newLetters(t *testing.T) *letters {
 	return l
 }
 
-// script runs a command of the script, expects an exit code, and returns the output.
-func (l *letters) script(command string, code int, env ...string) string {
+// run runs a command of the program, expects an exit code, and returns the output.
+func (l *letters) run(command string, code int, env ...string) string {
 	l.t.Helper()
-	cmd := exec.Command("rabbitmq/dead-letters.sh", command, l.queue)
-	cmd.Env = append(append(withBinary(l.t), "RABBITMQCTL=./services.sh ctl "+l.services), env...)
+	cmd := exec.Command(l.program[0], slices.Concat(l.program[1:], []string{command, l.queue})...)
+	cmd.Env = append(append(os.Environ(), "RABBITMQCTL=./services.sh ctl "+l.services), env...)
 	out, _ := cmd.CombinedOutput()
 	require.Equal(l.t, code, cmd.ProcessState.ExitCode(), "%s", out)
 	return string(out)
@@ -87,35 +111,37 @@ func (l *letters) holds(queue string, messages int) {
 
 func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
 	t.Parallel()
-	l := newLetters(t)
-	l.userSetsPolicy("short", "7", `{"max-length": 1, "overflow": "reject-publish"}`)
-	l.declare(l.queue, nil)
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.userSetsPolicy("short", "7", `{"max-length": 1, "overflow": "reject-publish"}`)
+		l.declare(l.queue, nil)
 
-	assert.Contains(t, l.script("keep", 0), "has a copy of your policy")
-	assert.NotRegexp(t, "created|set the", l.script("keep", 0))
+		assert.Contains(t, l.run("keep", 0), "has a copy of your policy")
+		assert.NotRegexp(t, "created|set the", l.run("keep", 0))
 
-	l.workerRejects(amqp091.Publishing{Body: []byte("first"), MessageId: "1", UserId: "guest", Headers: amqp091.Table{"task": "ship"}})
-	l.workerRejects(amqp091.Publishing{Body: []byte("second")})
-	l.workerRejects(amqp091.Publishing{Body: []byte("third")})
-	l.holds(l.dead, 3)
+		l.workerRejects(amqp091.Publishing{Body: []byte("first"), MessageId: "1", UserId: "guest", Headers: amqp091.Table{"task": "ship"}})
+		l.workerRejects(amqp091.Publishing{Body: []byte("second")})
+		l.workerRejects(amqp091.Publishing{Body: []byte("third")})
+		l.holds(l.dead, 3)
 
-	assert.Contains(t, l.script("resend", 1), "1 of 3 were sent again")
-	l.holds(l.dead, 2)
-	job := l.take(l.queue)
-	assert.Equal(t, []string{"first", "1", "guest"}, []string{string(job.Body), job.MessageId, job.UserId})
-	assert.Equal(t, amqp091.Table{"task": "ship"}, job.Headers)
+		assert.Contains(t, l.run("resend", 1), "1 of 3 were sent again")
+		l.holds(l.dead, 2)
+		job := l.take(l.queue)
+		assert.Equal(t, []string{"first", "1", "guest"}, []string{string(job.Body), job.MessageId, job.UserId})
+		assert.Equal(t, amqp091.Table{"task": "ship"}, job.Headers)
+	})
 }
 
 func TestDeadLettersAreKeptWithoutStandardInput(t *testing.T) {
 	t.Parallel()
-	l := newLetters(t)
-	l.declare(l.queue, nil)
-	deaf := secretFile(t, `./services.sh ctl `+l.services+` "$@" </dev/null`)
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, nil)
+		deaf := secretFile(t, `./services.sh ctl `+l.services+` "$@" </dev/null`)
 
-	l.script("keep", 0, "RABBITMQCTL=sh "+deaf)
-	l.workerRejects(amqp091.Publishing{Body: []byte("job")})
+		l.run("keep", 0, "RABBITMQCTL=sh "+deaf)
+		l.workerRejects(amqp091.Publishing{Body: []byte("job")})
 
-	assert.Equal(t, "job", string(l.take(l.dead).Body))
+		assert.Equal(t, "job", string(l.take(l.dead).Body))
+	})
 }
 
 func TestDeadLettersLeaveTheUsersExchangeAlone(t *testing.T) {
@@ -127,38 +153,39 @@ func TestDeadLettersLeaveTheUsersExchangeAlone(t *testing.T) {
 		"in a policy": func(l *letters) {
 			l.declare(l.queue, nil)
 			l.userSetsPolicy("own", "0", `{"dead-letter-exchange": "amq.direct"}`)
-			assert.Contains(l.t, l.script("keep", 0), "keeps its own dead-letter exchange")
+			assert.Contains(l.t, l.run("keep", 0), "keeps its own dead-letter exchange")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := newLetters(t)
-			own, err := l.QueueDeclare("", false, false, true, false, nil)
-			require.NoError(t, err)
-			require.NoError(t, l.QueueBind(own.Name, l.queue, "amq.direct", false, nil))
-			l.script("keep", 0)
+			withScriptAndCommand(t, func(t *testing.T, l *letters) {
+				own, err := l.QueueDeclare("", false, false, true, false, nil)
+				require.NoError(t, err)
+				require.NoError(t, l.QueueBind(own.Name, l.queue, "amq.direct", false, nil))
+				l.run("keep", 0)
 
-			setExchange(l)
-			l.workerRejects(amqp091.Publishing{})
+				setExchange(l)
+				l.workerRejects(amqp091.Publishing{})
 
-			l.holds(own.Name, 1)
+				l.holds(own.Name, 1)
+			})
 		})
 	}
 }
 
 func TestDeadLettersNameWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	l := newLetters(t)
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		assert.Contains(t, l.run("resent", 2), "resend")
+		assert.Contains(t, l.run("keep", 1, "RABBITMQCTL=false"), "must reach a running RabbitMQ")
+		assert.Contains(t, l.run("keep", 1, "VHOST=absent"), "no virtual host absent")
+		assert.Contains(t, l.run("resend", 1), "keep creates it")
 
-	assert.Contains(t, l.script("resent", 2), "dead-letters.sh resend QUEUE")
-	assert.Contains(t, l.script("keep", 1, "RABBITMQCTL=false"), "must reach a running RabbitMQ")
-	assert.Contains(t, l.script("keep", 1, "VHOST=absent"), "no virtual host absent")
-	assert.Contains(t, l.script("resend", 1), "keep creates it")
+		l.declare(l.dead, amqp091.Table{"x-message-ttl": 1000})
+		assert.Contains(t, l.run("keep", 1), "message-ttl would remove dead letters")
+		assert.Contains(t, l.run("resend", 1), "declare it first")
 
-	l.declare(l.dead, amqp091.Table{"x-message-ttl": 1000})
-	assert.Contains(t, l.script("keep", 1), "message-ttl would remove dead letters")
-	assert.Contains(t, l.script("resend", 1), "declare it first")
-
-	l.userSetsPolicy("a", "0", `{"max-length": 1}`)
-	l.userSetsPolicy("b", "0", `{"max-length": 2}`)
-	assert.Contains(t, l.script("keep", 1), "different priorities")
+		l.userSetsPolicy("a", "0", `{"max-length": 1}`)
+		l.userSetsPolicy("b", "0", `{"max-length": 2}`)
+		assert.Contains(t, l.run("keep", 1), "different priorities")
+	})
 }

@@ -2,5 +2,5 @@
 // lease store, CouchDB and RabbitMQ, container files, manifests and units, a dashboard
 // and alerts, policies, example workers, the script that starts real services, and the
 // demo. Its Go files are tests that these files fit the code, and examples. Only the
-// packages helm, valkey and couchdb are built into the binary.
+// packages helm, valkey, couchdb and rabbitmq are built into the binary.
 package deploy

@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -33,26 +32,19 @@ func secretFile(t *testing.T, text string) string {
 	return path
 }
 
-// built compiles the binary with the tags of the other tests, whose packages are in Go's cache.
-var built = sync.OnceValues(func() ([]byte, error) {
-	return exec.Command("go", "build", "-tags", "failpoint", "-o", "../.cache/deploy/fencerider", "../cmd/fencerider").CombinedOutput()
-})
-
-// withBinary returns an environment in which the scripts find this checkout's binary.
-func withBinary(t *testing.T) []string {
+// copied returns a script in a copy of its folder alone, as on a server's own host. No source or binary is beside that copy.
+func copied(t *testing.T, script string) string {
 	t.Helper()
-	output, err := built()
-	require.NoError(t, err, "%s", output)
-	dir, err := filepath.Abs("../.cache/deploy")
-	require.NoError(t, err)
-	return append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
+	dir := t.TempDir()
+	require.NoError(t, exec.Command("cp", "-R", filepath.Dir(script), dir).Run())
+	return filepath.Join(dir, script)
 }
 
 // runs runs a script with more variables in its environment. The script must not print a password.
 func runs(t *testing.T, env []string, script string, args ...string) error {
 	t.Helper()
 	cmd := exec.Command(script, args...)
-	cmd.Env = append(withBinary(t), env...)
+	cmd.Env = append(os.Environ(), env...)
 	out, err := cmd.CombinedOutput()
 	if bytes.Contains(out, []byte("hunter2")) {
 		t.Errorf("%s shows a password: %s", script, out)
@@ -184,18 +176,10 @@ func TestCouchDBSetup(t *testing.T) {
 			t.Errorf("%s: no error", name)
 		}
 	}
-	withEmpty := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+secretFile(t, ""))
-	refusal := runs(t, withEmpty, "couchdb/setup.sh", db)
-	require.ErrorContains(t, refusal, "is empty")
+	withQuote := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+secretFile(t, `hunter2"`))
+	refusal := runs(t, withQuote, "couchdb/setup.sh", db)
+	require.ErrorContains(t, refusal, "quote")
 	assert.NotContains(t, refusal.Error(), "replaced the password")
-
-	withReturn := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2\r\n"))
-	require.ErrorContains(t, runs(t, withReturn, "couchdb/setup.sh", db), "carriage return")
-
-	const odd = "hunter2\"\\\u0085"
-	require.NoError(t, runs(t, append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, odd)), "couchdb/setup.sh", db))
-	code, _ = s.do(url.UserPassword(sidecar, odd), http.MethodGet, "/"+registry, nil)
-	assert.Equal(t, http.StatusOK, code, "the login with the new password")
 }
 
 // checkSetupAdds runs the script on a user and databases that are in use.
@@ -218,8 +202,8 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 		s.admin(http.MethodPut, "/"+name, nil)
 		s.admin(http.MethodPut, "/"+name+"/_security", security)
 	}
-	cmd := exec.Command("couchdb/setup.sh", closed, open)
-	cmd.Env = append(append(withBinary(t), env...), "WORKER_PASSWORD_FILE=")
+	cmd := exec.Command(copied(t, "couchdb/setup.sh"), closed, open)
+	cmd.Env = append(append(os.Environ(), env...), "WORKER_PASSWORD_FILE=")
 	said, err := cmd.CombinedOutput()
 	for _, want := range []string{closed + ": added the roles", `"` + web + `", whose writes`, open + ": stays open to everybody"} {
 		if err != nil || !strings.Contains(string(said), want) {
@@ -278,8 +262,8 @@ func TestRabbitMQSetup(t *testing.T) {
 	}
 	const exchanges, queues = "documents", "jobs"
 	for _, want := range []string{"user worker: may write ^(documents)$", "user worker: permissions unchanged"} {
-		cmd := exec.Command("rabbitmq/setup.sh", exchanges, queues)
-		cmd.Env = append(withBinary(t), env...)
+		cmd := exec.Command(copied(t, "rabbitmq/setup.sh"), exchanges, queues)
+		cmd.Env = append(os.Environ(), env...)
 		if said, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(said, []byte(want)) || bytes.Contains(said, []byte("hunter2")) {
 			t.Fatalf("the script must say %q, and no password: %v\n%s", want, err, said)
 		}

@@ -28,10 +28,79 @@
 #
 # Without the user worker, only sidecars can publish. With it, a worker can also publish without its
 # sidecar. The settings in client-certificate.conf prevent that.
-#
-# VHOST is the virtual host (/). RABBITMQCTL can be "docker exec -i rabbitmq rabbitmqctl", for example.
 set -euo pipefail
 
-# shellcheck source=deploy/binary.sh
-. "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/../binary.sh"
-run_fencerider setup rabbitmq-script "$@"
+sidecar=${SIDECAR_USER:-fencerider}
+worker=${WORKER_USER:-worker}
+vhost=${VHOST:-/}
+exchanges=${1:?EXCHANGES}
+queues=${2:?QUEUES}
+presence='fencerider\..*'
+configure=$presence${CONFIGURE:+|$CONFIGURE}
+# Workers have all three rights on what they declare: a binding writes to its queue and reads its exchange.
+declared=
+if [ "${CELERY:-false}" = true ]; then
+  declared="|$exchanges|$queues"'|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)'
+  exchanges+='|amq\.default|celery_delayed_[0-9]+'
+elif [ "${DECLARE:-false}" = true ]; then
+  declared="|$exchanges|$queues"
+fi
+# RABBITMQCTL can be "docker exec -i rabbitmq rabbitmqctl", for example. To use another node, set
+# RABBITMQ_NODENAME instead of an option.
+read -ra ctl <<<"${RABBITMQCTL:-rabbitmqctl}"
+
+# user NAME PASSWORD_FILE: creates a user or changes its password. The password goes through standard
+# input, so that no list of processes shows it. rabbitmqctl reads standard input only when it has no
+# options.
+user() {
+  local command=add_user change=created
+  if grep -qxF "$1" <<<"$(cut -f1 <<<"$users")"; then command=change_password change="set the password"; fi
+  if ! timeout 120 "${ctl[@]}" "$command" "$1" <"$2" >/dev/null; then
+    echo "setup.sh: rabbitmqctl $command $1 has failed, or waits for a password that it does not read: RABBITMQCTL must have no options of rabbitmqctl" >&2
+    exit 1
+  fi
+  echo "setup: user $1: $change"
+}
+
+# column TABLE USER NUMBER: prints a column of a user's row.
+column() { user=$2 awk -F '\t' -v n="$3" '$1 == ENVIRON["user"] { print $n }' <<<"$1"; }
+
+# Both files are checked before the first change. A pipe has no size, and can be read only once.
+for file in "${SIDECAR_PASSWORD_FILE:?}" ${WORKER_PASSWORD_FILE:+"$WORKER_PASSWORD_FILE"}; do
+  if [ ! -r "$file" ] || [ -d "$file" ] || { [ -f "$file" ] && [ ! -s "$file" ]; }; then
+    echo "setup.sh: $file is empty, or cannot be read; nothing was changed" >&2
+    exit 1
+  fi
+done
+
+users=$("${ctl[@]}" -q list_users --no-table-headers </dev/null)
+permissions=$("${ctl[@]}" -q list_permissions -p "$vhost" --no-table-headers </dev/null)
+user "$sidecar" "$SIDECAR_PASSWORD_FILE"
+read -ra tags <<<"$(column "$users" "$sidecar" 2 | tr '[],' '   ')"
+if [ "${IMPERSONATE:-false}" = true ] && [[ " ${tags[*]:-} " != *' impersonator '* ]]; then
+  "${ctl[@]}" -q set_user_tags "$sidecar" ${tags[@]+"${tags[@]}"} impersonator </dev/null
+  echo "setup: user $sidecar: added the tag impersonator"
+fi
+
+# permit USER READ DECLARED: adds to the permissions to configure, write and read.
+permit() {
+  local wanted=("^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$") verbs=(configure write read) all=() added='' i old
+  for i in 0 1 2; do
+    old=$(column "$permissions" "$1" $((i + 2)))
+    all[i]=$old
+    if [ "$old" != '.*' ] && [[ "|$old|" != *"|${wanted[i]}|"* ]]; then
+      all[i]=${old:+$old|}${wanted[i]}
+      added+="setup: user $1: may ${verbs[i]} ${wanted[i]} in $vhost${old:+, besides $old}"$'\n'
+    fi
+  done
+  [ -z "$added" ] || "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "${all[@]}" </dev/null
+  printf %s "${added:-"setup: user $1: permissions unchanged"$'\n'}"
+}
+
+if [ -n "${WORKER_PASSWORD_FILE:-}" ]; then
+  user "$worker" "$WORKER_PASSWORD_FILE"
+  permit "$worker" "$presence|$queues" "$declared"
+  permit "$sidecar" "$presence" ''
+else
+  permit "$sidecar" "$presence|$queues" "$declared"
+fi

@@ -5,14 +5,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"sync"
 	"testing"
 
 	"github.com/gofrs/flock"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -79,15 +77,6 @@ func Built(t testing.TB, name string) string {
 	build, _ := run.built.LoadOrStore(name, sync.OnceValue(func() error { return makeBinary(name, path) }))
 	require.NoError(t, build.(func() error)(), "build %s", name)
 	return path
-}
-
-// WithBinary returns an environment whose PATH has the binary first. The scripts in deploy would otherwise build their own, or
-// find an old one.
-func WithBinary(t testing.TB, environ []string) []string {
-	t.Helper()
-	dir := t.TempDir()
-	require.NoError(t, os.Symlink(Built(t, "plain"), filepath.Join(dir, "fencerider")))
-	return append(slices.Clone(environ), "PATH="+dir+":"+config.Lookup(environ, "PATH"))
 }
 
 // NeedsMake skips the test in a plain `go test`, which must not start servers, install clients or compile for minutes.

@@ -69,7 +69,7 @@ func (w *World) Recommend() {
 	}
 }
 
-// setUpBroker creates the users once for each broker, since that takes six starts of rabbitmqctl.
+// setUpBroker creates the users once for each broker, since that takes ten starts of rabbitmqctl.
 func (w *World) setUpBroker() {
 	w.users.sidecarAMQP, w.users.workerAMQP = brokerSidecar, brokerWorker
 	dir := w.brokerDir
@@ -111,7 +111,7 @@ func (w *World) setUp(server, sidecar, worker string, env []string, args ...stri
 	password := filepath.Join(w.T.TempDir(), "password")
 	MustWrite(w.T, password, userPassword)
 	cmd := exec.Command("deploy/"+server+"/setup.sh", args...)
-	cmd.Env = append(append(WithBinary(w.T, os.Environ()), env...), "SIDECAR_USER="+sidecar, "SIDECAR_PASSWORD_FILE="+password)
+	cmd.Env = append(append(os.Environ(), env...), "SIDECAR_USER="+sidecar, "SIDECAR_PASSWORD_FILE="+password)
 	if worker != "" {
 		cmd.Env = append(cmd.Env, "WORKER_USER="+worker, "WORKER_PASSWORD_FILE="+password)
 	}

@@ -27,7 +27,7 @@ func TestCeleryRecipe(t *testing.T) {
 	run := func(env []string, command ...string) {
 		t.Helper()
 		cmd := exec.Command(command[0], command[1:]...)
-		cmd.Env = append(harness.WithBinary(t, os.Environ()), env...)
+		cmd.Env = append(os.Environ(), env...)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s: %s", command, out)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// lastScripts is v0.13.0, the last release whose scripts did the work themselves.
+// lastScripts is v0.13.0, the last release whose deploy/setup.sh did the work itself.
 const lastScripts = "58cb95d4"
 
 const oddPassword = `a "b" 'c' \n $(d) #e:f@g/%41&ü*`

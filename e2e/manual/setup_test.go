@@ -270,7 +270,7 @@ func TestSetupOutwaitsASlowFirstLogin(t *testing.T) {
 	s.setUpWithoutRabbitMQ("--couchdb "+s.Couch.User.Username()+"@"+slow.Listener.Addr().String()).finishes(0, "waiting for CouchDB", " 0 failed")
 }
 
-func TestScriptsFindABinaryWhereverTheyAreInstalled(t *testing.T) {
+func TestSetupScriptFindsABinaryWhereverItIsInstalled(t *testing.T) {
 	t.Parallel()
 	s := newSite(newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "plain"), "."), ".")
 	s.start("mkdir old").ends(0)
@@ -282,11 +282,11 @@ func TestScriptsFindABinaryWhereverTheyAreInstalled(t *testing.T) {
 	t.Cleanup(func() { harness.Must(t, exec.Command("chmod", "-R", "u+w", s.dir)) })
 	s.names = strings.NewReplacer()
 	// Go's caches are in the real home.
-	const count = "HOME=$real_home PATH=$PWD/old:${PATH#*:} bash %s/deploy/rabbitmq/dead-letters.sh count absent"
-	s.env = append(s.env, "real_home="+os.Getenv("HOME"), "RABBITMQCTL="+s.rabbitmqctl)
+	const setUp = "HOME=$real_home PATH=$PWD/old:${PATH#*:} bash %s/deploy/setup.sh one two"
+	s.env = append(s.env, "real_home="+os.Getenv("HOME"))
 
 	for files, isBuilt := range map[string]bool{"archive": false, "usr/share/fencerider": false, "module": true} {
-		output := s.start(fmt.Sprintf(count, files)).finishes(1, "there is no queue absent.dead")
+		output := s.start(fmt.Sprintf(setUp, files)).finishes(2, "there are two directories")
 
 		assert.Equal(t, isBuilt, strings.Contains(output, "Go builds it"), files)
 	}

@@ -202,7 +202,7 @@ func (c *clusters) addValkey(t *testing.T, i int) *clusterNode {
 func (c *clusters) setUp(t testing.TB, server string, args ...string) {
 	t.Helper()
 	cmd := exec.Command("deploy/"+server+"/setup.sh", args...)
-	cmd.Env = harness.WithBinary(t, c.nodes[server][0].env)
+	cmd.Env = c.nodes[server][0].env
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("set up %s: %v\n%s", server, err, out)
 	}

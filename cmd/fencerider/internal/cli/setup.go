@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/url"
@@ -46,7 +45,8 @@ func setupCommand(environ []string) *cobra.Command {
 				o.Management, err = managementURL(management)
 			}
 			if err == nil {
-				err = setup.Run(cmd.Context(), o, processOf(cmd, environ))
+				process := setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute}
+				err = setup.Run(cmd.Context(), o, process)
 			}
 			return reportSetup(cmd, err)
 		},
@@ -61,12 +61,7 @@ func setupCommand(environ []string) *cobra.Command {
 	flags.BoolVar(&o.Audit, "audit", false, "record every audit event in a file")
 	flags.BoolVar(&o.DryRun, "dry-run", false, "print the changes, and make none")
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return reportSetup(cmd, usage.Wrap(withoutValue(err))) })
-	cmd.AddCommand(scriptCommand("couchdb-script", environ, setup.Script.CouchDB), scriptCommand("rabbitmq-script", environ, setup.Script.RabbitMQ))
 	return cmd
-}
-
-func processOf(cmd *cobra.Command, environ []string) setup.Process {
-	return setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute}
 }
 
 // withoutValue words an error of a flag without the value, which may have a password.
@@ -130,18 +125,4 @@ func managementURL(value string) (*url.URL, error) {
 		return nil, usage.Errorf("--%s needs a user with the tag administrator, as in https://admin@rabbitmq:15671", managementFlag)
 	}
 	return at, nil
-}
-
-// scriptCommand serves a released script of one server. Its name is no likely name of a directory.
-func scriptCommand(name string, environ []string, run func(setup.Script, context.Context, []string) error) *cobra.Command {
-	return &cobra.Command{
-		Use: name, Hidden: true, DisableFlagParsing: true,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := run(setup.Script(processOf(cmd, environ)), cmd.Context(), args); err != nil {
-				sayError(cmd, err.Error())
-				return &statusError{exitFailure}
-			}
-			return nil
-		},
-	}
 }

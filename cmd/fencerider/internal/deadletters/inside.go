@@ -3,18 +3,18 @@ package deadletters
 import (
 	"bufio"
 	"context"
-	_ "embed" // for the program
 	"errors"
 	"fmt"
 	"io"
 	"strings"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	shipped "github.com/starintel/fencerider/deploy/rabbitmq"
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-//go:embed inside.erl
-var program string
+// caller is the name with which the program begins an error.
+const caller = "fencerider dead-letters"
 
 // Inside counts and resends in the broker's own process, which needs no login. It calls internal functions of RabbitMQ.
 type Inside struct {
@@ -44,8 +44,9 @@ func (in Inside) run(ctx context.Context, command string, queues []string) error
 	for i, queue := range queues {
 		names[i] = erlangBinary(queue)
 	}
-	given := fmt.Sprintf("Command = %s, VHost = %s, Queues = [%s],\n", command, erlangBinary(in.VHost), strings.Join(names, ","))
-	cmd := in.Control.Command(ctx, "eval", given+program)
+	given := fmt.Sprintf("Caller = %q, ShowsProgress = true, Command = %s, VHost = %s, Queues = [%s],\n",
+		caller, command, erlangBinary(in.VHost), strings.Join(names, ","))
+	cmd := in.Control.Command(ctx, "eval", given+shipped.DeadLetters)
 	output, err := cmd.StdoutPipe()
 	if err != nil || cmd.Start() != nil {
 		return errNoControl
@@ -54,7 +55,7 @@ func (in Inside) run(ctx context.Context, command string, queues []string) error
 	failure := errNoControl
 	for lines := bufio.NewScanner(output); lines.Scan(); {
 		line := why.Printable(lines.Text())
-		if cause, isError := strings.CutPrefix(line, "error: "); isError {
+		if cause, isError := strings.CutPrefix(line, caller+": "); isError {
 			failure = errors.New(cause)
 		} else if line == "ok" {
 			failure = nil

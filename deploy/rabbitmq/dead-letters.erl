@@ -1,0 +1,197 @@
+%% dead-letters.sh runs these expressions in RabbitMQ, with rabbitmqctl eval. So does fencerider dead-letters, for count
+%% and resend without a login. Both set Caller, ShowsProgress, Command, VHost and Queues.
+%% eval knows no records, so a method of AMQP is a tuple of its name and its fields.
+
+%% The server's log lines would go to the terminal, too.
+Terminal = group_leader(),
+group_leader(whereis(init), self()),
+
+Say = fun(Format, Values) -> io:format(Terminal, Format ++ "~n", Values) end,
+Fail = fun(Format, Values) -> throw({failure, Format, Values}) end,
+Get = fun proplists:get_value/2,
+DeadOf = fun(Queue) -> <<Queue/binary, ".dead">> end,
+PolicyOf = fun(Queue) -> <<"fencerider.", Queue/binary>> end,
+Lookup = fun(Queue) -> rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue)) end,
+Exists = fun(Queue) -> Lookup(Queue) =/= {error, not_found} end,
+Actor = <<"dead-letters.sh">>,
+
+%% Policies
+
+HasOurs = fun(Queue) -> rabbit_policy:lookup(VHost, PolicyOf(Queue)) =/= not_found end,
+KeysOf = fun(Policy) -> proplists:get_value(definition, Policy, []) end,
+
+%% Matching returns the user's policies whose patterns match a queue.
+Matching = fun(Queue) ->
+  [P || P <- rabbit_policy:list(VHost), Get(name, P) =/= PolicyOf(Queue), re:run(Queue, Get(pattern, P)) =/= nomatch]
+end,
+
+%% UsersPolicy returns the policy that would apply to a queue without this script's, or the empty list.
+UsersPolicy = fun(Queue) ->
+  For = fun(Kinds) -> [P || P <- Matching(Queue), lists:member(Get('apply-to', P), Kinds)] end,
+  ByType = #{rabbit_classic_queue => <<"classic_queues">>, rabbit_quorum_queue => <<"quorum_queues">>},
+  Candidates = case Lookup(Queue) of
+    {ok, Q} ->
+      Kind = maps:get(amqqueue:get_type(Q), ByType, none),
+      Kind =/= none orelse Fail("queue ~ts: only classic and quorum queues have dead letters", [Queue]),
+      %% RabbitMQ skips a policy with a key that the queue's type lacks, such as ha-mode for a quorum queue.
+      Suits = fun(P) -> rabbit_queue_type:is_policy_applicable(Q, KeysOf(P)) end,
+      lists:filter(Suits, For([<<"all">>, <<"queues">>, Kind]));
+    {error, not_found} ->
+      For(maps:values(ByType)) =:= [] orelse Fail("queue ~ts: declare it first, since its policy depends on its type", [Queue]),
+      For([<<"all">>, <<"queues">>])
+  end,
+  case lists:sort([{-Get(priority, P), P} || P <- Candidates]) of
+    [] -> [];
+    [{Rank, A}, {Rank, B} | _] ->
+      Fail("queue ~ts: RabbitMQ may apply the policy ~ts or ~ts; give them different priorities", [Queue, Get(name, A), Get(name, B)]);
+    [{_, First} | _] -> First
+  end
+end,
+
+%% SetPolicy gives a queue a policy of its own, since only the policy with the highest priority applies.
+SetPolicy = fun(Queue, Keys) ->
+  Name = PolicyOf(Queue),
+  Escaped = re:replace(Queue, "[][\\\\^$.|?*+(){}]", "\\\\&", [global, {return, binary}]),
+  Priority = 1 + lists:max([0 | [Get(priority, P) || P <- Matching(Queue)]]),
+  Old = rabbit_policy:lookup(VHost, Name),
+  case Old =/= not_found andalso {Get(priority, Old), lists:sort(KeysOf(Old))} =:= {Priority, lists:sort(Keys)} of
+    true -> Say("setup: queue ~ts: policy unchanged", [Queue]);
+    false ->
+      ok = rabbit_policy:set(VHost, Name, <<"^", Escaped/binary, "$">>, Keys, Priority, <<"queues">>, Actor),
+      Say("setup: queue ~ts: set the policy ~ts to ~ts", [Queue, Name, rabbit_json:encode(maps:from_list(Keys))])
+  end
+end,
+
+%% UserSets tells whether the user's policy or the queue's arguments have a key.
+UserSets = fun(Queue, Key) ->
+  Arguments = case Lookup(Queue) of {ok, Q} -> amqqueue:get_arguments(Q); _ -> [] end,
+  lists:keymember(Key, 1, KeysOf(UsersPolicy(Queue))) orelse lists:keymember(<<"x-", Key/binary>>, 1, Arguments)
+end,
+
+%% keep
+
+IsUsers = fun(Dead) -> Exists(Dead) andalso not HasOurs(Dead) end,
+
+CheckDead = fun(Dead) ->
+  Limits = [<<"message-ttl">>, <<"expires">>, <<"max-length">>, <<"max-length-bytes">>],
+  [Fail("queue ~ts: exists, and its ~ts would remove dead letters", [Dead, Key]) || IsUsers(Dead), Key <- Limits, UserSets(Dead, Key)]
+end,
+
+CreateDead = fun(Channel, Dead) ->
+  %% A user's policy for many queues could let dead letters expire. RabbitMQ 4 would also drop one after 20 looks at it.
+  IsUsers(Dead) orelse SetPolicy(Dead, [{<<"delivery-limit">>, 1000000}]),
+  Exists(Dead) orelse begin
+    Quorum = [{<<"x-queue-type">>, longstr, <<"quorum">>}],
+    amqp_channel:call(Channel, {'queue.declare', 0, Dead, false, true, false, false, false, Quorum}),
+    Say("setup: queue ~ts: created", [Dead])
+  end
+end,
+
+%% The default exchange would need a routing key in the policy. That key would also apply to an exchange that the queue's
+%% arguments name later.
+CreateExchange = fun(Channel, Exchange, Dead) ->
+  IsNew = rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, Exchange)) =:= {error, not_found},
+  amqp_channel:call(Channel, {'exchange.declare', 0, Exchange, <<"fanout">>, false, true, false, false, false, []}),
+  amqp_channel:call(Channel, {'queue.bind', 0, Dead, Exchange, <<>>, false, []}),
+  IsNew andalso Say("setup: exchange ~ts: created", [Exchange])
+end,
+
+Keep = fun(Channel, Queue) ->
+  Users = UsersPolicy(Queue),
+  Exchange = <<Queue/binary, ".dead-letters">>,
+  CreateDead(Channel, DeadOf(Queue)),
+  CreateExchange(Channel, Exchange, DeadOf(Queue)),
+  SetPolicy(Queue, [{<<"dead-letter-exchange">>, Exchange} | KeysOf(Users)]),
+  Users =:= [] orelse
+    Say("setup: queue ~ts: has a copy of your policy ~ts; repeat this command when you change that one", [Queue, Get(name, Users)])
+end,
+
+LeaveAlone = fun(Queue) ->
+  HasOurs(Queue) andalso begin
+    ok = rabbit_policy:delete(VHost, PolicyOf(Queue), Actor),
+    Say("setup: queue ~ts: removed the policy ~ts", [Queue, PolicyOf(Queue)])
+  end,
+  Say("setup: queue ~ts: keeps its own dead-letter exchange; see docs/dead-letters.md#your-own-dead-letter-exchange", [Queue])
+end,
+
+%% count and resend
+
+Count = fun(Channel, Queue) ->
+  Passive = {'queue.declare', 0, DeadOf(Queue), true, false, false, false, false, []},
+  {'queue.declare_ok', _, Messages, _} = amqp_channel:call(Channel, Passive),
+  Messages
+end,
+
+%% WithoutHistory removes the headers by which workers and sidecars count a job's attempts, and those that name further queues.
+WithoutHistory = fun
+  ({amqp_msg, Properties, Body}) when is_list(element(4, Properties)) ->
+    History = "^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC)$",
+    Headers = [H || H <- element(4, Properties), re:run(element(1, H), History) =:= nomatch],
+    {amqp_msg, setelement(4, Properties, Headers), Body};
+  (Message) -> Message
+end,
+
+%% Move stops at Total, so a job that is rejected again stays. It acknowledges a dead letter only when the queue has the job.
+Move = fun
+  Next(_, _, Total, Total) -> Total;
+  Next(Channel, Queue, Moved, Total) ->
+    case amqp_channel:call(Channel, {'basic.get', 0, DeadOf(Queue), false}) of
+      {'basic.get_empty', _} -> Moved;
+      {{'basic.get_ok', Tag, _, _, _, _}, Message} ->
+        ok = amqp_channel:call(Channel, {'basic.publish', 0, <<>>, Queue, true, false}, WithoutHistory(Message)),
+        Confirmed = amqp_channel:wait_for_confirms(Channel, {30, second}) =:= true,
+        Routed = receive {{'basic.return', _, _, _, _}, _} -> false after 0 -> true end,
+        (Confirmed and Routed) orelse
+          Fail("queue ~ts: is full, or has not confirmed a job in 30 s; ~b of ~b were sent again, and the others stay", [Queue, Moved, Total]),
+        ok = amqp_channel:call(Channel, {'basic.ack', Tag, false}),
+        ShowsProgress andalso (Moved + 1) rem 1000 =:= 0 andalso Say("queue ~ts: ~b of ~b", [Queue, Moved + 1, Total]),
+        Next(Channel, Queue, Moved + 1, Total)
+    end
+end,
+
+Resend = fun(Channel, Queue) ->
+  amqp_channel:call(Channel, {'confirm.select', false}),
+  amqp_channel:register_return_handler(Channel, self()),
+  Say("queue ~ts: jobs sent again: ~b", [Queue, Move(Channel, Queue, 0, Count(Channel, Queue))])
+end,
+
+%% Plan checks a queue, and returns the work for it. All checks come before the first change.
+Plan = fun
+  (_, Queue) when Queue =:= <<>>; byte_size(Queue) > 240 -> Fail("the name of a queue must have 1 to 240 bytes", []);
+  (keep, Queue) ->
+    case UserSets(Queue, <<"dead-letter-exchange">>) of
+      true -> fun(_) -> LeaveAlone(Queue) end;
+      false ->
+        CheckDead(DeadOf(Queue)),
+        fun(Channel) -> Keep(Channel, Queue) end
+    end;
+  (_, Queue) ->
+    Exists(DeadOf(Queue)) orelse Fail("there is no queue ~ts in ~ts; ~ts keep creates it", [DeadOf(Queue), VHost, Caller]),
+    case Command of
+      count -> fun(Channel) -> Say("queue ~ts: dead letters: ~b", [Queue, Count(Channel, Queue)]) end;
+      resend ->
+        Exists(Queue) orelse Fail("there is no queue ~ts in ~ts; declare it first", [Queue, VHost]),
+        fun(Channel) -> Resend(Channel, Queue) end
+    end
+end,
+
+try
+  rabbit:is_running() orelse Fail("RabbitMQ is stopped, or still starts", []),
+  rabbit_vhost:exists(VHost) orelse Fail("there is no virtual host ~ts; check VHOST", [VHost]),
+  Steps = [Plan(Command, Each) || Each <- Queues],
+  %% A connection inside the server needs no user, like that of a shovel.
+  {ok, _} = application:ensure_all_started(amqp_client),
+  {ok, Direct} = amqp_uri:parse("amqp://", VHost),
+  {ok, Connection} = amqp_connection:start(Direct),
+  try
+    {ok, Opened} = amqp_connection:open_channel(Connection),
+    lists:foreach(fun(Step) -> Step(Opened) end, Steps)
+  after
+    catch amqp_connection:close(Connection)
+  end
+catch
+  throw:{failure, Text, Details} -> Say(Caller ++ ": " ++ Text, Details), failed;
+  %% The rest of such an error has the call's arguments, which can be a job's data.
+  exit:{Reason, {gen_server, call, _}} -> Say(Caller ++ ": RabbitMQ has refused a step: ~0tp", [Reason]), failed;
+  _:Reason -> Say(Caller ++ ": a step has failed: ~0tP", [Reason, 12]), failed
+end.
