@@ -13,9 +13,3 @@ if [ -z "$fencerider" ]; then
   (cd "$root" && PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go build -buildvcs=false -o "$fencerider" ./cmd/fencerider) >&2 </dev/null ||
     { echo "setup: Go is missing, or cannot build it; install fencerider first: docs/production.md#install" >&2; exit 1; }
 fi
-
-# run_fencerider ARGUMENT...: replaces the script, so that signals reach the binary. A built one must be removed afterwards.
-run_fencerider() {
-  [ -n "$built" ] || exec "$fencerider" "$@"
-  "$fencerider" "$@"
-}

@@ -4,4 +4,6 @@ set -euo pipefail
 
 # shellcheck source=deploy/binary.sh
 . "$(dirname "$(realpath "${BASH_SOURCE[0]}")")/binary.sh"
-run_fencerider setup "$@"
+# The binary replaces the script, so that signals reach it. A built one must be removed afterwards.
+[ -n "$built" ] || exec "$fencerider" setup "$@"
+"$fencerider" setup "$@"

@@ -47,7 +47,7 @@ func (r *run) locateServers() (err error) {
 	r.store.Server, r.store.user.Name, err = r.locate(diagnose.Valkey, "--valkey", "VALKEY", r.valkey)
 	if err == nil && r.couchdb.isGiven() {
 		r.couch.wanted = couchdb.Wanted{
-			Sidecar: couchdb.User{Password: r.secrets[couchdbPassword]}, Worker: couchdb.User{Name: "worker"},
+			Sidecar:  couchdb.User{Password: r.secrets[couchdbPassword]},
 			Registry: r.settings.RegistryDatabase, Databases: r.databases,
 		}
 		r.couch.Address, r.couch.wanted.Sidecar.Name, err = r.locate(diagnose.HTTP, "--couchdb", r.draft.couch, r.couchdb)
@@ -56,7 +56,7 @@ func (r *run) locateServers() (err error) {
 		const nothing = "(?!)"
 		access := rabbitmq.Access{
 			Exchanges: cmp.Or(strings.Join(r.exchanges, "|"), nothing), Queues: cmp.Or(strings.Join(r.queues, "|"), nothing),
-			Declare: true, Celery: r.Celery,
+			Celery: r.Celery,
 		}
 		user := rabbitmq.User{Password: r.secrets[amqpPassword]}
 		r.broker.address, user.Name, err = r.locate(diagnose.AMQP, "--rabbitmq", "AMQP", r.rabbitmq)

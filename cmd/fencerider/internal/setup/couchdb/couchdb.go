@@ -1,4 +1,4 @@
-// Package couchdb creates the users and databases of sidecars and workers. It only adds: a user keeps its roles, and a
+// Package couchdb creates the sidecars' user and the databases. It only adds: a user keeps its roles, and a
 // database keeps everybody who can use it.
 package couchdb
 
@@ -22,6 +22,9 @@ const (
 	workerRole  = "fencerider-worker"
 	readerRole  = "fencerider-reader"
 	adminRole   = "_admin"
+
+	// workerUser is the user that deploy/couchdb/setup.sh creates for workers that log in themselves.
+	workerUser = "worker"
 
 	// replyTime is long, since CouchDB 3.4 and later compute a costly hash for a new password, and for its first login.
 	replyTime = 5 * time.Minute
@@ -134,11 +137,11 @@ func (s Server) RegistryKnows(ctx context.Context, registry, namespace string) (
 	return len(rows) > 0 && strings.HasPrefix(field[string](rows[0], "id"), prefix), err
 }
 
-// Wanted is what a deployment needs. A Worker without a password is not created.
+// Wanted is what a deployment needs.
 type Wanted struct {
-	Sidecar, Worker User
-	Registry        string
-	Databases       []string
+	Sidecar   User
+	Registry  string
+	Databases []string
 }
 
 // Prepare creates what is missing.
@@ -147,13 +150,8 @@ func (s Server) Prepare(ctx context.Context, w Wanted) error {
 	if _, err := s.create(ctx, "_users"); err != nil {
 		return err
 	}
-	if err := s.prepareUser(ctx, w.Sidecar, sidecarRole); err != nil {
+	if err := s.prepareUser(ctx, w.Sidecar); err != nil {
 		return err
-	}
-	if w.Worker.Password != "" {
-		if err := s.prepareUser(ctx, w.Worker, workerRole); err != nil {
-			return err
-		}
 	}
 	// The sidecars' user is no administrator, so it cannot create the registry itself.
 	for _, name := range append([]string{w.Registry}, w.Databases...) {
@@ -164,33 +162,23 @@ func (s Server) Prepare(ctx context.Context, w Wanted) error {
 	return nil
 }
 
-// prepareUser creates a user, or gives it the role and the password.
-func (s Server) prepareUser(ctx context.Context, u User, role string) error {
+// prepareUser creates the sidecars' user, or gives an existing one the role.
+func (s Server) prepareUser(ctx context.Context, u User) error {
 	account, err := s.get(ctx, userPath(u.Name))
 	if err != nil {
 		return err
 	}
-	var changes []string
+	verb := "added"
 	if len(account) == 0 {
+		verb = "created with"
 		set(account, "name", u.Name)
 		set(account, "type", "user")
 		set(account, "password", u.Password)
-		addRoles(account, role)
-		changes = append(changes, "created with the role "+role)
-	} else if accepted, err := s.Accepts(ctx, u); err != nil {
-		return err
-	} else {
-		if len(addRoles(account, role)) > 0 {
-			changes = append(changes, "added the role "+role)
-		}
-		if !accepted {
-			set(account, "password", u.Password)
-			changes = append(changes, "replaced the password")
-		}
 	}
-	if changes == nil {
+	if len(addRoles(account, sidecarRole)) == 0 {
 		s.Log.Say("user %s: unchanged", u.Name)
 		return nil
 	}
-	return s.Log.Make(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, strings.Join(changes, ", "))
+	write := func() error { return s.put(ctx, userPath(u.Name), account) }
+	return s.Log.Make(write, "user %s: %s the role %s", u.Name, verb, sidecarRole)
 }

@@ -54,7 +54,7 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted) erro
 		s.Log.Say("database %s: stays open to everybody, whose writes no sidecar checks", name)
 		return nil
 	}
-	ours := []string{adminRole, sidecarRole, workerRole, readerRole, w.Sidecar.Name, w.Worker.Name}
+	ours := []string{adminRole, sidecarRole, workerRole, readerRole, w.Sidecar.Name, workerUser}
 	others := slices.Concat(named(members), named(field[object](security, "admins")))
 	others = slices.DeleteFunc(others, func(n string) bool { return slices.Contains(ours, n) })
 	slices.Sort(others)

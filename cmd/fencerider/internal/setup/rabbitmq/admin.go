@@ -105,7 +105,7 @@ func (c Control) importInput(ctx context.Context, definitions []byte) bool {
 	return cmd.Run() == nil
 }
 
-// importArgument serves a rabbitmqctl without standard input, which the released dead-letters.sh accepts. It calls the internal
+// importArgument serves a rabbitmqctl without standard input, which dead-letters.sh accepts, too. It calls the internal
 // function behind import_definitions.
 func (c Control) importArgument(ctx context.Context, definitions []byte) bool {
 	call := fmt.Sprintf("ok = rabbit_definitions:import_raw(base64:decode(%q)).", base64.StdEncoding.EncodeToString(definitions))

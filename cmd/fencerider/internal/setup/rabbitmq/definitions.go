@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"hash"
 	"slices"
-	"strings"
 )
 
 // Definitions are what RabbitMQ exports and imports. An import adds or replaces, and removes nothing.
@@ -30,8 +29,8 @@ type account struct {
 	Password  string `json:"password,omitempty"`
 	Hash      string `json:"password_hash,omitempty"`
 	Algorithm string `json:"hashing_algorithm,omitempty"`
-	Tags      tags   `json:"tags"`
-	Limits    table  `json:"limits,omitempty"`
+	// Tags is a list, or a text before RabbitMQ 3.9.
+	Tags json.RawMessage `json:"tags"`
 }
 
 type permission struct {
@@ -85,18 +84,6 @@ func (t *table) UnmarshalJSON(b []byte) error {
 func (t table) String() string {
 	text, _ := json.Marshal(t) // the values are JSON
 	return string(text)
-}
-
-type tags []string
-
-// UnmarshalJSON also accepts the text with commas that versions before 3.9 write.
-func (t *tags) UnmarshalJSON(b []byte) error {
-	var text string
-	if json.Unmarshal(b, &text) == nil {
-		*t = strings.FieldsFunc(text, func(r rune) bool { return r == ',' })
-		return nil
-	}
-	return json.Unmarshal(b, (*[]string)(t))
 }
 
 func find[T any](list []T, matches func(T) bool) (item T, found bool) {

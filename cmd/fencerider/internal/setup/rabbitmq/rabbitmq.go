@@ -1,7 +1,7 @@
-// Package rabbitmq creates the users of sidecars and workers, and the queues for dead letters.
+// Package rabbitmq creates the sidecars' user, and the queues for dead letters.
 //
 // It exports the broker's definitions, plans the changes without I/O, and imports them. So rabbitmqctl and the management API
-// give the same result. A user keeps its tags, limits and permissions, and no policy of the user is changed.
+// give the same result. A user keeps its password, tags, limits and permissions, and no policy of the user is changed.
 package rabbitmq
 
 import (

@@ -1,74 +1,45 @@
 package rabbitmq
 
 import (
-	"slices"
+	"encoding/json"
 	"strings"
 )
 
 // User is a login with the patterns that it may use, besides those that it has.
 type User struct {
-	Name, Password string
-	// Impersonator may publish a message that names another user.
-	Impersonator           bool
+	Name, Password         string
 	configure, write, read string
 }
 
 // Access has the regular expressions of what workers use.
 type Access struct {
 	Exchanges, Queues string
-	// Configure is what both users may declare, too. It may be empty.
-	Configure string
-	// Declare lets workers declare and bind Exchanges and Queues. Celery adds that framework's own exchanges and queues.
-	Declare, Celery bool
+	// Celery adds that framework's own exchanges and queues.
+	Celery bool
 }
 
 // presence matches the queues that show when RabbitMQ has finished with a connection.
 const presence = `fencerider\..*`
 
-// Settler returns a user that may publish what workers publish, and consumes no jobs.
-func (a Access) Settler(u User) User {
-	u.configure, u.write, u.read = presence, a.Exchanges, presence
-	if a.Configure != "" {
-		u.configure += "|" + a.Configure
-	}
+// Worker returns a user with all permissions of workers. Its patterns have the text that deploy/rabbitmq/setup.sh
+// writes, so that neither adds them a second time.
+func (a Access) Worker(u User) User {
+	published, declared := a.Exchanges, "|"+a.Exchanges+"|"+a.Queues
 	if a.Celery {
 		// Celery sends retries and chains through the default exchange.
-		u.write += `|amq\.default|celery_delayed_[0-9]+`
-	}
-	return u
-}
-
-// Worker returns a user with all permissions of workers.
-func (a Access) Worker(u User) User {
-	declared := ""
-	if a.Declare || a.Celery {
-		declared = "|" + a.Exchanges + "|" + a.Queues
-	}
-	if a.Celery {
+		published += `|amq\.default|celery_delayed_[0-9]+`
 		declared += `|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)`
 	}
 	// A binding writes to its queue and reads its exchange, so a declaration needs all three permissions.
-	u = a.Settler(u)
-	u.configure, u.write, u.read = u.configure+declared, u.write+declared, u.read+"|"+a.Queues+declared
+	u.configure, u.write, u.read = presence+declared, published+declared, presence+"|"+a.Queues+declared
 	return u
 }
 
+// addUser leaves an existing user alone.
 func (p *plan) addUser(u User) {
-	const impersonator = "impersonator"
-	old, exists := p.have.account(u.Name)
-	next := account{Name: u.Name, Password: u.Password, Tags: append(tags{}, old.Tags...), Limits: old.Limits}
-	needsPassword, needsTag := !old.hasPassword(u.Password), u.Impersonator && !slices.Contains(old.Tags, impersonator)
-	if !exists {
+	if _, exists := p.have.account(u.Name); !exists {
 		p.say("user %s: created", u.Name)
-	} else if needsPassword {
-		p.say("user %s: set the password", u.Name)
-	}
-	if needsTag {
-		next.Tags = append(next.Tags, impersonator)
-		p.say("user %s: added the tag %s", u.Name, impersonator)
-	}
-	if needsPassword || needsTag {
-		p.added.Users = append(p.added.Users, next)
+		p.added.Users = append(p.added.Users, account{Name: u.Name, Password: u.Password, Tags: json.RawMessage("[]")})
 	}
 }
 
