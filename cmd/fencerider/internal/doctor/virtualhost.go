@@ -37,7 +37,7 @@ type virtualHost struct {
 	queues []queue
 	// bindings has the bindings by their sources. It is nil if they cannot be read.
 	bindings map[string][]binding
-	// receivers has the names of the queues that get the dead letters of any queue.
+	// receivers has the names of the queues that get the dead letters of a queue with a rule for jobs.
 	receivers map[string]bool
 }
 
@@ -69,13 +69,18 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 			h.bindings[b.Source] = append(h.bindings[b.Source], b)
 		}
 	}
-	h.noteReceivers(h.receivers, h.queues)
+	h.noteReceivers(h.receivers, h.matched())
 	return h, nil
+}
+
+// matched returns the queues that a rule for jobs matches.
+func (h virtualHost) matched() []queue {
+	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) })
 }
 
 // leased returns the queues whose jobs get leases. A rule with a wildcard can also match a queue of dead letters.
 func (h virtualHost) leased() []queue {
-	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) || h.keepsDeadLetters(q) })
+	return slices.DeleteFunc(h.matched(), h.keepsDeadLetters)
 }
 
 // keepsDeadLetters reports whether a queue gets dead letters, passes none on, and is no queue of jobs as well.

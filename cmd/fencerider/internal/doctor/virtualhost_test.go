@@ -16,7 +16,12 @@ import (
 // An empty list is refused, as for a user without permissions.
 func managedBroker(t *testing.T, queues, bindings string) Options {
 	t.Helper()
-	bodies := map[string]string{"/api/overview": `{"rabbitmq_version":"4.3.1"}`, "/api/queues/%2F": queues, "/api/bindings/%2F": bindings}
+	return managedBrokerOf(t, "4.3.1", queues, bindings)
+}
+
+func managedBrokerOf(t *testing.T, version, queues, bindings string) Options {
+	t.Helper()
+	bodies := map[string]string{"/api/overview": `{"rabbitmq_version":"` + version + `"}`, "/api/queues/%2F": queues, "/api/bindings/%2F": bindings}
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch body, known := bodies[r.URL.EscapedPath()]; {
 		case !known:
@@ -70,6 +75,7 @@ func TestQueueOfDeadLettersIsCountedAndNeedsNoneItself(t *testing.T) {
 		"not bound":              {toExchange + dlq, "", needsThem},
 		"with a worker":          {toExchange + `,{"name":"jobs.dlq","messages":3,"consumers":1}`, bound, needsThem},
 		"jobs behind a delay":    {delays + dlq, bound, needsThem},
+		"jobs behind a retry":    {strings.Replace(toExchange, "jobs.a", "retry", 1) + dlq, bound, needsThem},
 	} {
 		found := deadLetters(t.Context(), managedBroker(t, "["+c.queues+"]", "["+c.bindings+"]"))
 
@@ -82,6 +88,14 @@ func TestQueueOfDeadLettersNeedsNoDeliveryLimit(t *testing.T) {
 		{"name":"jobs.dlq","type":"quorum"}]`, "[]")
 
 	assert.Equal(t, OK, Worst(jobQueues(t.Context(), o)))
+}
+
+// A retry queue whose messages have their own expiration looks like a queue of jobs, and its receiver like one of dead letters.
+func TestLowDeliveryLimitFailsBehindARetryQueue(t *testing.T) {
+	o := managedBrokerOf(t, "4.2.0", `[{"name":"jobs.retry","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.a"}},
+		{"name":"jobs.a","type":"quorum","arguments":{"x-delivery-limit":2}}]`, "[]")
+
+	assert.Equal(t, Failed, Worst(jobQueues(t.Context(), o)))
 }
 
 func TestWithoutBindingsOnlyAQueueWithWorkersIsToldToKeepDeadLetters(t *testing.T) {
