@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -41,10 +42,25 @@ type Control struct {
 // Command returns the program with further arguments. It stays in the foreground, where sudo can ask for its password.
 func (c Control) Command(ctx context.Context, args ...string) *exec.Cmd {
 	words := slices.Concat(strings.Fields(c.Line), args)
+	if path, err := exec.LookPath(words[0]); err == nil && namesNoInterpreter(path) {
+		words = slices.Concat([]string{"bash", path}, words[1:])
+	}
 	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
 	cmd.Env, cmd.Stderr, cmd.WaitDelay = c.Environ, c.Stderr, time.Second
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
 	return cmd
+}
+
+// namesNoInterpreter reports whether a program is a script without "#!", which a shell runs and the kernel refuses.
+func namesNoInterpreter(path string) bool {
+	file, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = file.Close() }()
+	head, _ := io.ReadAll(io.LimitReader(file, 80))
+	isBinary := slices.Contains(head, 0)
+	return !isBinary && !bytes.HasPrefix(head, []byte("#!"))
 }
 
 // ErrNoControl says that rabbitmqctl is missing, or does not reach a broker.

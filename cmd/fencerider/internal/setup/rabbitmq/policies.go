@@ -2,6 +2,7 @@ package rabbitmq
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -14,8 +15,35 @@ import (
 // possessive matches a quantifier of PCRE that neither library knows. The plain quantifier accepts the same names, or more.
 var possessive = regexp.MustCompile(`([^\\][*+?}])\+`)
 
+// escape matches a quotation, which ends at \E or with the pattern, or another escape.
+var escape = regexp.MustCompile(`(?s)\\Q.*?(\\E|$)|\\.`)
+
+// unknownEscapes are those of PCRE that regexp2 would take for letters.
+const unknownEscapes = "CEHKNRVXgho"
+
+// ErrUnknownEscape says that only RabbitMQ can evaluate a pattern.
+var ErrUnknownEscape = errors.New("the pattern has an escape that only PCRE knows")
+
+// expandQuotations replaces each \Q...\E with single escapes. It fails at an escape that neither library knows.
+func expandQuotations(pattern string) (expanded string, err error) {
+	expanded = escape.ReplaceAllStringFunc(pattern, func(text string) string {
+		if quoted, isQuotation := strings.CutPrefix(text, `\Q`); isQuotation {
+			return regexp.QuoteMeta(strings.TrimSuffix(quoted, `\E`))
+		}
+		if strings.ContainsAny(text, unknownEscapes) {
+			err = ErrUnknownEscape
+		}
+		return text
+	})
+	return expanded, err
+}
+
 // Matches evaluates a pattern of RabbitMQ, whose syntax is PCRE's. Go's own package lacks the lookahead of `^(?!amq\.)`.
 func Matches(pattern, name string) (bool, error) {
+	pattern, err := expandQuotations(pattern)
+	if err != nil {
+		return false, err
+	}
 	pattern = possessive.ReplaceAllString(pattern, "$1")
 	if plain, err := regexp.Compile(pattern); err == nil {
 		return plain.MatchString(name), nil

@@ -1,0 +1,23 @@
+package rabbitmq
+
+import (
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestControlRunsWhatAShellRuns(t *testing.T) {
+	dir := t.TempDir()
+	write := exec.Command("sh", "-ec", `echo 'echo "$@"' >bare; printf '#!/bin/sh\necho "$@"' >script; chmod +x bare script`)
+	write.Dir = dir
+	require.NoError(t, write.Run())
+
+	for _, program := range []string{"echo", dir + "/script", dir + "/bare"} {
+		output, err := Control{Line: program + " -q"}.Command(t.Context(), "status").Output()
+
+		require.NoError(t, err, program)
+		assert.Equal(t, "-q status\n", string(output), program)
+	}
+}

@@ -1,0 +1,36 @@
+package rabbitmq
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestPatternsMatchAsInRabbitMQ(t *testing.T) {
+	for _, c := range []struct {
+		pattern, name string
+		matches       bool
+	}{
+		{`^(?!amq\.)`, "jobs", true},
+		{`^(?!amq\.)`, "amq.gen", false},
+		{`^(?!amq)\Qmy.\E\w++`, "my.jobs", true},
+		{`^(?!amq)\Qmy.\E`, "my-jobs", false},
+		{`^(?!amq)\Qmy.`, "my.jobs", true},
+		{`^\Qc++\E$`, "c++", true},
+		{`^(?!amq)\\Q\\h`, `\Q\h`, true},
+	} {
+		matches, err := Matches(c.pattern, c.name)
+
+		require.NoError(t, err, c.pattern)
+		assert.Equal(t, c.matches, matches, "%s for %s", c.pattern, c.name)
+	}
+}
+
+func TestUnknownEscapeIsNotTakenForALetter(t *testing.T) {
+	for _, pattern := range []string{`my\hjobs`, `my\K.jobs`, `my\Njobs`} {
+		_, err := Matches(pattern, "my jobs")
+
+		assert.ErrorIs(t, err, ErrUnknownEscape, pattern)
+	}
+}
