@@ -88,6 +88,24 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 	}
 }
 
+func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	valkey.restartWith("--user", "shop")
+	output := s.setUpWithoutRabbitMQ("").finishes(1, "first run `CONFIG SET appendonly yes`", "aof_rewrite_in_progress:0")
+	valkey.restartWith()
+	s.askValkey(valkey, "set later 1")
+
+	s.askValkey(valkey, "config set appendonly yes")
+	leasetest.Eventually(t, "the append-only file is complete", func() bool {
+		return strings.Contains(s.askValkey(valkey, "info"), "aof_rewrite_in_progress:0")
+	})
+	appendTo(t, valkey.dir+"/valkey.conf", linesToAdd(output))
+	valkey.restartWith()
+
+	assert.Equal(t, "1\n", s.askValkey(valkey, "get later"))
+}
+
 func linesToAdd(output string) string {
 	return regexp.MustCompile(`(?s)Add these lines to it:\n\n(.*?)\n\n`).FindStringSubmatch(output)[1]
 }

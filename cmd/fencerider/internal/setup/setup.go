@@ -49,6 +49,10 @@ func (e *UnsavedError) Error() string {
 	for _, file := range e.files {
 		fmt.Fprintf(&text, "Valkey has the changes only until its restart. %s is unchanged, since %s. Add these lines to it:\n\n%s\n\n",
 			file.File, file.Reason, strings.Join(file.Lines, "\n"))
+		if file.EnablesAppendOnly {
+			text.WriteString("If Valkey restarts before you add them, first run `CONFIG SET appendonly yes`, and wait until INFO shows\n" +
+				"aof_rewrite_in_progress:0. Otherwise its next start loads an outdated file, and loses all later writes.\n")
+		}
 	}
 	return text.String()
 }

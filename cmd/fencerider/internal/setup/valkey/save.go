@@ -14,6 +14,8 @@ import (
 type Unsaved struct {
 	File, Reason string
 	Lines        []string
+	// EnablesAppendOnly is set if a restart without the lines leaves an outdated append-only file.
+	EnablesAppendOnly bool
 }
 
 // save lets Valkey write its files where that is safe.
@@ -33,7 +35,7 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	if aclFile == "" {
 		conf.Lines = append(conf.Lines, p.user.line())
 	} else if problem := write(aclFile, "ACL", "SAVE"); problem != "" {
-		unsaved = append(unsaved, Unsaved{aclFile, problem, []string{p.user.line()}})
+		unsaved = append(unsaved, Unsaved{File: aclFile, Reason: problem, Lines: []string{p.user.line()}})
 	}
 	if conf.Reason == "" {
 		conf.Reason = write(conf.File, "CONFIG", "REWRITE")
@@ -47,6 +49,7 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 		// The lines have the hash of a password that a dry run does not keep.
 		log.Say("you would have to add some lines to %s, since %s", conf.File, conf.Reason)
 	default:
+		conf.EnablesAppendOnly = p.present["appendonly"] == "no"
 		unsaved = append(unsaved, conf)
 	}
 	return unsaved
