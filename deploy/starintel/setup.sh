@@ -37,12 +37,21 @@ refresh() {
   say "$1: written"
 }
 
+# keep_other_edit FILE SHARED: saves a shared file that differs. An editor may replace a link, and both files can then change.
+keep_other_edit() {
+  local copy
+  if [ ! -e "$2" ] || cmp -s "$1" "$2"; then return; fi
+  { copy=$(mktemp "$1.old-XXXXXX") && cat "$2" >"$copy"; } || fail "cannot keep a copy of $2"
+  say "$1 replaces $2, whose content is kept in $copy"
+}
+
 # share FOLDER FILE...: moves files into a folder that a container mounts, and leaves a link in the place of each.
 share() {
   local file
   install -d -m 755 "fencerider/$1"
   for file in "${@:2}"; do
     [[ -f fencerider/$file && ! -L fencerider/$file ]] || continue
+    [ "$file" = fencerider ] || keep_other_edit "fencerider/$file" "fencerider/$1/$file"
     mv "fencerider/$file" "fencerider/$1/$file"
     ln -s "$1/$file" "fencerider/$file"
   done

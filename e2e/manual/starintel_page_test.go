@@ -216,4 +216,10 @@ func TestSetupOfStarIntelCompletesTheLayoutOfTheRelease(t *testing.T) {
 	for _, name := range []string{"valkey.conf", "users.acl", "starintel.yaml", "valkey-password", "pepper"} {
 		assert.Equal(t, name+"\n", s.read(s.dir+"/fencerider/"+name), "the release's containers mount this file")
 	}
+
+	// sed replaces the link, so the two edits go into two files.
+	s.start("sed -i s/starintel/first/ fencerider/starintel.yaml; echo second >fencerider/actor/starintel.yaml").ends(0)
+	s.start(s.shown(starIntelPage, "Fence the server")[0]).finishes(0, "fencerider/starintel.yaml.old-")
+
+	assert.Equal(t, "first.yaml\nsecond\n", s.start("cat fencerider/actor/starintel.yaml fencerider/starintel.yaml.old-*").finishes(0))
 }
