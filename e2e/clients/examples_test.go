@@ -155,3 +155,18 @@ func TestNodeExamplesFailWhenTheirQueueIsDeleted(t *testing.T) {
 		assert.EqualError(t, x.awaitExit(worker), "exit status 1")
 	}, "worker.py", "named_worker.py", "named_tasks.py", "pika_worker.py", "once_worker.py", "celery_worker.py")
 }
+
+func TestCeleryApplicationRetriesAConflict(t *testing.T) {
+	withEachExample(t, func(t *testing.T, x example) {
+		s := x.sidecar(x.rightPolicy())
+		write := delayFirstWrite(t, s.Couch)
+		beginWorker(x.World, &harness.Sidecar{Couch: write.address, AMQP: s.AMQP}, x.worker)
+		x.send("a")
+		require.True(t, harness.Soon(write.reached), "the job does not write")
+
+		x.Direct(http.MethodPut, "/a", `{"order_id": "a", "count": 10}`, http.StatusCreated)
+		close(write.resume)
+
+		leasetest.Eventually(t, "the job counts after the other edit", func() bool { return x.count("a") == 11 })
+	}, "worker.py", "named_worker.py", "named_worker.js", "pika_worker.py", "once_worker.py", "amqplib_worker.js", "celery_worker.py")
+}

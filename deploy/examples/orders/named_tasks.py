@@ -28,7 +28,8 @@ def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[st
         text = response.read().decode()
     if method == 'GET' and response.status == 404:
         return {}
-    if response.status in (429, 502, 503, 504):
+    may_be_temporary = response.status in (409, 500) and app.current_task.request.retries < 20
+    if may_be_temporary or response.status in (429, 502, 503, 504):
         raise ConnectionError(text)
     if response.status >= 400:
         raise RuntimeError(text)
