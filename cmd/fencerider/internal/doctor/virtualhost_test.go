@@ -91,11 +91,12 @@ func TestQueueOfDeadLettersNeedsNoDeliveryLimit(t *testing.T) {
 }
 
 // A retry queue whose messages have their own expiration looks like a queue of jobs, and its receiver like one of dead letters.
-func TestLowDeliveryLimitFailsBehindARetryQueue(t *testing.T) {
-	o := managedBrokerOf(t, "4.2.0", `[{"name":"jobs.retry","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.a"}},
-		{"name":"jobs.a","type":"quorum","arguments":{"x-delivery-limit":2}}]`, "[]")
+func TestLowDeliveryLimitIsFoundBehindARetryQueue(t *testing.T) {
+	const queues = `[{"name":"jobs.retry","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.a"}},
+		{"name":"jobs.a","type":"quorum","arguments":{"x-delivery-limit":2}}]`
 
-	assert.Equal(t, Failed, Worst(jobQueues(t.Context(), o)))
+	assert.Equal(t, Failed, Worst(jobQueues(t.Context(), managedBrokerOf(t, "4.2.0", queues, "[]"))))
+	assert.Equal(t, Warning, Worst(jobQueues(t.Context(), managedBrokerOf(t, "4.3.1", queues, "[]"))))
 }
 
 func TestWithoutBindingsOnlyAQueueWithWorkersIsToldToKeepDeadLetters(t *testing.T) {
