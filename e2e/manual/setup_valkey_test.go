@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -92,13 +93,16 @@ func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	valkey.restartWith("--user", "shop")
-	output := s.setUpWithoutRabbitMQ("").finishes(1, "first run `CONFIG SET appendonly yes`", "aof_rewrite_in_progress:0")
+	output := s.setUpWithoutRabbitMQ("").finishes(1, "first run `CONFIG SET appendonly yes`")
+	signs := regexp.MustCompile(`aof_\w+:\w+`).FindAllString(output, -1)
+	require.Len(t, signs, 3)
 	valkey.restartWith()
 	s.askValkey(valkey, "set later 1")
 
 	s.askValkey(valkey, "config set appendonly yes")
 	leasetest.Eventually(t, "the append-only file is complete", func() bool {
-		return strings.Contains(s.askValkey(valkey, "info"), "aof_rewrite_in_progress:0")
+		info := s.askValkey(valkey, "info")
+		return !slices.ContainsFunc(signs, func(sign string) bool { return !strings.Contains(info, sign) })
 	})
 	appendTo(t, valkey.dir+"/valkey.conf", linesToAdd(output))
 	valkey.restartWith()

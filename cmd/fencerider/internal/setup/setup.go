@@ -51,7 +51,8 @@ func (e *UnsavedError) Error() string {
 			file.File, file.Reason, strings.Join(file.Lines, "\n"))
 		if file.EnablesAppendOnly {
 			text.WriteString("If Valkey restarts before you add them, first run `CONFIG SET appendonly yes`, and wait until INFO shows\n" +
-				"aof_rewrite_in_progress:0. Otherwise its next start loads an outdated file, and loses all later writes.\n")
+				"aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok.\n" +
+				"Otherwise its next start loads an outdated file, and loses all later writes.\n")
 		}
 	}
 	return text.String()

@@ -24,26 +24,23 @@ const unknownEscapes = "CEHKNRVXgho"
 // ErrUnknownEscape says that only RabbitMQ can evaluate a pattern.
 var ErrUnknownEscape = errors.New("the pattern has an escape that only PCRE knows")
 
-// expandQuotations replaces each \Q...\E with single escapes. It fails at an escape that neither library knows.
-func expandQuotations(pattern string) (expanded string, err error) {
+// expandQuotations replaces each \Q...\E with single escapes. It also reports an escape that neither library knows.
+func expandQuotations(pattern string) (expanded string, hasUnknownEscape bool) {
 	expanded = escape.ReplaceAllStringFunc(pattern, func(text string) string {
 		if quoted, isQuotation := strings.CutPrefix(text, `\Q`); isQuotation {
 			return regexp.QuoteMeta(strings.TrimSuffix(quoted, `\E`))
 		}
 		if strings.ContainsAny(text, unknownEscapes) {
-			err = ErrUnknownEscape
+			hasUnknownEscape = true
 		}
 		return text
 	})
-	return expanded, err
+	return expanded, hasUnknownEscape
 }
 
 // Matches evaluates a pattern of RabbitMQ, whose syntax is PCRE's. Go's own package lacks the lookahead of `^(?!amq\.)`.
 func Matches(pattern, name string) (bool, error) {
-	pattern, err := expandQuotations(pattern)
-	if err != nil {
-		return false, err
-	}
+	pattern, hasUnknownEscape := expandQuotations(pattern)
 	pattern = possessive.ReplaceAllString(pattern, "$1")
 	if plain, err := regexp.Compile(pattern); err == nil {
 		return plain.MatchString(name), nil
@@ -51,6 +48,9 @@ func Matches(pattern, name string) (bool, error) {
 	extended, err := regexp2.Compile(pattern, regexp2.RE2)
 	if err != nil {
 		return false, err
+	}
+	if hasUnknownEscape {
+		return false, ErrUnknownEscape
 	}
 	extended.MatchTimeout = 10 * time.Second
 	return extended.MatchString(name)

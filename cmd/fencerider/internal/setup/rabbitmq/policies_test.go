@@ -34,3 +34,9 @@ func TestUnknownEscapeIsNotTakenForALetter(t *testing.T) {
 		assert.ErrorIs(t, err, ErrUnknownEscape, pattern)
 	}
 }
+
+func TestUnknownEscapeHidesNoMistake(t *testing.T) {
+	_, err := Matches(`my\h(`, "")
+
+	assert.ErrorContains(t, err, "missing closing )")
+}
