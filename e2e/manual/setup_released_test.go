@@ -197,6 +197,8 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 
 	repeated := old.setUpWith("fencerider setup", old.files+"/deploy")
 
+	// rabbitmq/setup.sh cannot read the passwords of its two users, so it sets them each time.
+	repeated = regexp.MustCompile(`setup: user (settler|web): set the password\n`).ReplaceAllString(repeated, "")
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, repeated)
 	assert.Equal(t, files, old.checksums())
 	assert.Equal(t, want, old.holds())
