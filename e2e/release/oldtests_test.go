@@ -42,6 +42,8 @@ var (
 	buildsImage = regexp.MustCompile(`^TestComposeFile$`)
 	// installs matches the tests that install or compile a client into a folder that all releases share.
 	installs = regexp.MustCompile(`Nano|PouchDB|ClientAmqplib|WorkerAmqplib|Suggestion|Drakma`)
+	// sharesUser matches the tests that create one user of RabbitMQ, and agree on that only within a process.
+	sharesUser = regexp.MustCompile(`^TestDeadLettersOf(Celery|Pika)AsPrinted$`)
 	// slow matches the tests that are started first, so that the run does not end with them alone.
 	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|FollowEnds`)
 )
@@ -91,7 +93,7 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	if tests[0].ownRuns == 0 {
 		r.corrections, r.flaky = corrections(t), flakes(t)
 	}
-	var installing, first, rest, alone []*oldTest
+	var inTurn, first, rest, alone []*oldTest
 	loaded := make(map[*suite][]*oldTest)
 	for _, test := range tests {
 		switch {
@@ -99,8 +101,8 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 			loaded[test.suite] = append(loaded[test.suite], test)
 		case buildsImage.MatchString(test.name):
 			alone = append(alone, test)
-		case installs.MatchString(test.name):
-			installing = append(installing, test)
+		case installs.MatchString(test.name), sharesUser.MatchString(test.name):
+			inTurn = append(inTurn, test)
 		case slow.MatchString(test.name):
 			first = append(first, test)
 		default:
@@ -108,7 +110,7 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 		}
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() { r.runSideBySide(ctx, installing, 1) })
+	wg.Go(func() { r.runSideBySide(ctx, inTurn, 1) })
 	r.runSideBySide(ctx, slices.Concat(first, rest), testsAtOnce)
 	wg.Wait()
 	r.runSideBySide(ctx, alone, 1)
