@@ -74,7 +74,14 @@ func (l *letters) run(command string, code int, env ...string) string {
 func (l *letters) userSetsPolicy(name, priority, definition string) {
 	l.t.Helper()
 	pattern := "^" + regexp.QuoteMeta(l.queue)
-	require.NoError(l.t, runs(l.t, nil, "./services.sh", "ctl", l.services, "set_policy", "--priority", priority, l.queue+name, pattern, definition))
+	l.rabbitmqctl("set_policy", "--priority", priority, l.queue+name, pattern, definition)
+}
+
+func (l *letters) rabbitmqctl(args ...string) string {
+	l.t.Helper()
+	out, err := exec.Command("./services.sh", append([]string{"ctl", l.services}, args...)...).CombinedOutput()
+	require.NoError(l.t, err, "%s", out)
+	return string(out)
 }
 
 func (l *letters) declare(queue string, arguments amqp091.Table) {
@@ -128,6 +135,21 @@ func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
 		job := l.take(l.queue)
 		assert.Equal(t, []string{"first", "1", "guest"}, []string{string(job.Body), job.MessageId, job.UserId})
 		assert.Equal(t, amqp091.Table{"task": "ship"}, job.Headers)
+	})
+}
+
+// It runs alone, so that no virtual host disappears while another test exports the definitions.
+func TestDeadLettersKeepAPolicyThatOnlyRabbitMQCanMatch(t *testing.T) {
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		vhost := rand.Text()
+		l.rabbitmqctl("add_vhost", vhost)
+		t.Cleanup(func() { l.rabbitmqctl("delete_vhost", vhost) })
+		l.rabbitmqctl("set_policy", "-p", vhost, "--priority", "1", "matching", `\h"jobs`, `{"max-length": 11}`)
+		l.rabbitmqctl("set_policy", "-p", vhost, "--priority", "2", "other", `^(?|mail|post)`, `{"max-length": 22}`)
+
+		l.run("keep", 0, "VHOST="+vhost)
+
+		assert.Regexp(t, `fencerider\..*"max-length":11`, l.rabbitmqctl("list_policies", "-p", vhost))
 	})
 }
 

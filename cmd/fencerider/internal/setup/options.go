@@ -120,7 +120,7 @@ func (o *Options) Flags() []Flag {
 	}
 	patterns := func(into *[]string) reader {
 		return func(v string) error {
-			if _, err := rabbitmq.Matches("^("+v+")$", ""); err != nil && !errors.Is(err, rabbitmq.ErrUnknownEscape) {
+			if !rabbitmq.IsPattern("^(" + v + ")$") {
 				return errors.New(`takes a regular expression, such as 'orders\..*|events'`)
 			}
 			return list(into)(v)

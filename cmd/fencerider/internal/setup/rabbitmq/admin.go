@@ -28,6 +28,8 @@ type Admin interface {
 	export(ctx context.Context) (*Definitions, error)
 	add(ctx context.Context, d Definitions) error
 	deletePolicy(ctx context.Context, vhost, name string) error
+	// matches lets the broker evaluate a pattern.
+	matches(ctx context.Context, pattern, name string) (bool, error)
 }
 
 // Control is rabbitmqctl.
@@ -124,7 +126,7 @@ func (c Control) importInput(ctx context.Context, definitions []byte) bool {
 // importArgument serves a rabbitmqctl without standard input, which dead-letters.sh accepts, too. It calls the internal
 // function behind import_definitions.
 func (c Control) importArgument(ctx context.Context, definitions []byte) bool {
-	call := fmt.Sprintf("ok = rabbit_definitions:import_raw(base64:decode(%q)).", base64.StdEncoding.EncodeToString(definitions))
+	call := fmt.Sprintf("ok = rabbit_definitions:import_raw(%s).", erlangBinary(definitions))
 	cmd := c.Command(ctx, "eval", call)
 	cmd.Stderr = nil
 	return cmd.Run() == nil
@@ -135,6 +137,22 @@ func (c Control) deletePolicy(ctx context.Context, vhost, name string) error {
 		return fmt.Errorf("rabbitmqctl has not removed the policy %s", name)
 	}
 	return nil
+}
+
+func (c Control) matches(ctx context.Context, pattern, name string) (bool, error) {
+	call := fmt.Sprintf("{result, re:run(%s, %s, [{capture, none}])}.", erlangBinary([]byte(name)), erlangBinary([]byte(pattern)))
+	var out boundedBuffer
+	cmd := c.Command(ctx, "eval", call)
+	cmd.Stdout = &out
+	if cmd.Run() != nil || !bytes.Contains(out.data, []byte("{result,")) {
+		return false, errors.New("rabbitmqctl eval has failed")
+	}
+	return bytes.Contains(out.data, []byte("{result,match}")), nil
+}
+
+// erlangBinary returns an expression for any bytes.
+func erlangBinary(data []byte) string {
+	return fmt.Sprintf("base64:decode(%q)", base64.StdEncoding.EncodeToString(data))
 }
 
 // Management is the management API. The URL of API has an administrator's login.
@@ -169,4 +187,8 @@ func (m Management) add(ctx context.Context, d Definitions) error {
 
 func (m Management) deletePolicy(ctx context.Context, vhost, name string) error {
 	return m.explain(ctx, m.API.DoJSON(ctx, http.MethodDelete, "/api/policies/"+url.PathEscape(vhost)+"/"+url.PathEscape(name), nil, nil))
+}
+
+func (Management) matches(context.Context, string, string) (bool, error) {
+	return false, errors.New("the management API cannot evaluate it; simplify that pattern, or use rabbitmqctl")
 }

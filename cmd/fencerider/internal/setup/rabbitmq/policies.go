@@ -2,8 +2,10 @@ package rabbitmq
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -38,6 +40,8 @@ func expandQuotations(pattern string) (expanded string, hasUnknownEscape bool) {
 	return expanded, hasUnknownEscape
 }
 
+const matchTime = 10 * time.Second
+
 // Matches evaluates a pattern of RabbitMQ, whose syntax is PCRE's. Go's own package lacks the lookahead of `^(?!amq\.)`.
 func Matches(pattern, name string) (bool, error) {
 	pattern, hasUnknownEscape := expandQuotations(pattern)
@@ -52,8 +56,38 @@ func Matches(pattern, name string) (bool, error) {
 	if hasUnknownEscape {
 		return false, ErrUnknownEscape
 	}
-	extended.MatchTimeout = 10 * time.Second
+	extended.MatchTimeout = matchTime
 	return extended.MatchString(name)
+}
+
+// IsPattern reports whether RabbitMQ would accept a pattern. Before it says no, it asks grep, which usually has PCRE.
+func IsPattern(pattern string) bool {
+	if _, err := Matches(pattern, ""); err == nil || errors.Is(err, ErrUnknownEscape) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), matchTime)
+	defer cancel()
+	grep := exec.CommandContext(ctx, "grep", "-qP", "-e", pattern+"|.")
+	grep.Stdin = strings.NewReader("x\n")
+	return grep.Run() == nil
+}
+
+// matcher reports whether a policy's pattern matches a name.
+type matcher func(pattern, name string) (bool, error)
+
+// matcher asks the broker only where Matches fails, since each call of rabbitmqctl starts Erlang.
+func (b Broker) matcher(ctx context.Context) matcher {
+	return func(pattern, name string) (bool, error) {
+		matches, err := Matches(pattern, name)
+		if err == nil {
+			return matches, nil
+		}
+		err = b.within(ctx, func(ctx context.Context) (err error) {
+			matches, err = b.Admin.matches(ctx, pattern, name)
+			return err
+		})
+		return matches, err
+	}
 }
 
 func ourPolicyName(queue string) string { return "fencerider." + queue }
@@ -72,8 +106,8 @@ func (p *plan) matching(queue string) (found []policy, err error) {
 		if candidate.VHost != p.vhost || candidate.Name == ourPolicyName(queue) {
 			continue
 		}
-		if matches, err := Matches(candidate.Pattern, queue); err != nil {
-			return nil, fmt.Errorf("queue %s: cannot tell whether the pattern of the policy %s matches it; simplify that pattern", queue, candidate.Name)
+		if matches, err := p.matches(candidate.Pattern, queue); err != nil {
+			return nil, fmt.Errorf("queue %s: cannot tell whether the pattern of the policy %s matches it: %w", queue, candidate.Name, err)
 		} else if matches {
 			found = append(found, candidate)
 		}

@@ -40,3 +40,12 @@ func TestUnknownEscapeHidesNoMistake(t *testing.T) {
 
 	assert.ErrorContains(t, err, "missing closing )")
 }
+
+func TestRareSyntaxIsAPatternAndAMistakeIsNone(t *testing.T) {
+	for _, pattern := range []string{`my\hjobs`, `(?|mail|post)`, `(\d)-(?1)`} {
+		assert.True(t, IsPattern(pattern), pattern)
+	}
+	for _, pattern := range []string{`a(`, `(?|mail`, `*.jobs`} {
+		assert.False(t, IsPattern(pattern), pattern)
+	}
+}

@@ -1,6 +1,6 @@
 // Package rabbitmq creates the sidecars' user, and the queues for dead letters.
 //
-// It exports the broker's definitions, plans the changes without I/O, and imports them. So rabbitmqctl and the management API
+// It exports the broker's definitions, plans the changes, and imports them. So rabbitmqctl and the management API
 // give the same result. A user keeps its password, tags, limits and permissions, and no policy of the user is changed.
 package rabbitmq
 
@@ -28,6 +28,7 @@ type Wanted struct {
 type plan struct {
 	have            *Definitions
 	vhost           string
+	matches         matcher
 	added           Definitions
 	removedPolicies []string
 	lines           []string
@@ -39,11 +40,11 @@ func (p *plan) say(format string, values ...any) {
 
 func (p *plan) addsNothing() bool { return reflect.ValueOf(p.added).IsZero() }
 
-func newPlan(have *Definitions, w Wanted) (*plan, error) {
+func newPlan(have *Definitions, w Wanted, matches matcher) (*plan, error) {
 	if !slices.ContainsFunc(have.VHosts, func(v resource) bool { return v.Name == w.VHost }) {
 		return nil, fmt.Errorf("RabbitMQ has no virtual host %s", w.VHost)
 	}
-	p := &plan{have: have, vhost: w.VHost}
+	p := &plan{have: have, vhost: w.VHost, matches: matches}
 	for _, u := range w.Users {
 		p.addUser(u)
 		p.permit(u)
@@ -86,7 +87,7 @@ func (b Broker) plan(ctx context.Context, w Wanted) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newPlan(have, w)
+	return newPlan(have, w, b.matcher(ctx))
 }
 
 // Check returns the definitions, or why the broker cannot be prepared. It changes nothing.
