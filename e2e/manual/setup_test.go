@@ -109,6 +109,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--database Orders", "--database takes"},
 		{"--queue 'a|b'", "--queues takes a pattern"},
 		{"--exchanges 'a('", "a regular expression"},
+		{`--queues 'shop\orders'`, "a regular expression"},
 		{"--epoch 8192", "0 to 8191"},
 		{"--couchdb http://admin:hidden-word@" + closed, "without a password"},
 		{"--valkey valkey://" + closed + "?master_set=leases", "For Sentinel"},

@@ -60,11 +60,20 @@ func Matches(pattern, name string) (bool, error) {
 	return extended.MatchString(name)
 }
 
-// IsPattern reports whether RabbitMQ would accept a pattern. Before it says no, it asks grep, which usually has PCRE.
+// IsPattern reports whether RabbitMQ may accept a pattern. It asks grep, if that has PCRE. Otherwise it leaves
+// rare syntax to RabbitMQ.
 func IsPattern(pattern string) bool {
-	if _, err := Matches(pattern, ""); err == nil || errors.Is(err, ErrUnknownEscape) {
-		return true
+	if hasPCRE := grepAccepts("."); hasPCRE {
+		return grepAccepts(pattern)
 	}
+	_, err := Matches(pattern, "")
+	return err == nil || errors.Is(err, ErrUnknownEscape) || specialGroup.MatchString(pattern)
+}
+
+// specialGroup matches the start of an extension of PCRE, such as `(?|` or `(*FAIL`.
+var specialGroup = regexp.MustCompile(`\((\?|\*[A-Z])`)
+
+func grepAccepts(pattern string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), matchTime)
 	defer cancel()
 	grep := exec.CommandContext(ctx, "grep", "-qP", "-e", pattern+"|.")
@@ -75,17 +84,24 @@ func IsPattern(pattern string) bool {
 // matcher reports whether a policy's pattern matches a name.
 type matcher func(pattern, name string) (bool, error)
 
-// matcher asks the broker only where Matches fails, since each call of rabbitmqctl starts Erlang.
+// matcher asks the broker only where Matches fails, and only once, since each call of rabbitmqctl starts Erlang.
 func (b Broker) matcher(ctx context.Context) matcher {
+	type question struct{ pattern, name string }
+	answers := make(map[question]bool)
 	return func(pattern, name string) (bool, error) {
-		matches, err := Matches(pattern, name)
-		if err == nil {
+		if matches, isKnown := answers[question{pattern, name}]; isKnown {
 			return matches, nil
 		}
-		err = b.within(ctx, func(ctx context.Context) (err error) {
-			matches, err = b.Admin.matches(ctx, pattern, name)
-			return err
-		})
+		matches, err := Matches(pattern, name)
+		if err != nil {
+			err = b.within(ctx, func(ctx context.Context) (err error) {
+				matches, err = b.Admin.matches(ctx, pattern, name)
+				return err
+			})
+		}
+		if err == nil {
+			answers[question{pattern, name}] = matches
+		}
 		return matches, err
 	}
 }

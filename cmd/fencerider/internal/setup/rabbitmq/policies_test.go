@@ -1,6 +1,7 @@
 package rabbitmq
 
 import (
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -42,10 +43,16 @@ func TestUnknownEscapeHidesNoMistake(t *testing.T) {
 }
 
 func TestRareSyntaxIsAPatternAndAMistakeIsNone(t *testing.T) {
-	for _, pattern := range []string{`my\hjobs`, `(?|mail|post)`, `(\d)-(?1)`} {
-		assert.True(t, IsPattern(pattern), pattern)
-	}
-	for _, pattern := range []string{`a(`, `(?|mail`, `*.jobs`} {
-		assert.False(t, IsPattern(pattern), pattern)
+	for name, path := range map[string]string{"with grep": os.Getenv("PATH"), "without grep": t.TempDir()} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("PATH", path)
+
+			for _, pattern := range []string{`my\hjobs`, `(?|mail|post)`, `(\d)-(?1)`, `a(*FAIL)|b`} {
+				assert.True(t, IsPattern(pattern), pattern)
+			}
+			for _, pattern := range []string{`a(`, `my\h(`, `^(*.jobs)$`} {
+				assert.False(t, IsPattern(pattern), pattern)
+			}
+		})
 	}
 }

@@ -78,7 +78,7 @@ func (b Broker) within(ctx context.Context, request func(context.Context) error)
 	return err
 }
 
-func (b Broker) plan(ctx context.Context, w Wanted) (*plan, error) {
+func (b Broker) plan(ctx context.Context, w Wanted, matches matcher) (*plan, error) {
 	var have *Definitions
 	err := b.within(ctx, func(ctx context.Context) (err error) {
 		have, err = b.Admin.export(ctx)
@@ -87,12 +87,12 @@ func (b Broker) plan(ctx context.Context, w Wanted) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newPlan(have, w, b.matcher(ctx))
+	return newPlan(have, w, matches)
 }
 
 // Check returns the definitions, or why the broker cannot be prepared. It changes nothing.
 func (b Broker) Check(ctx context.Context, w Wanted) (*Definitions, error) {
-	p, err := b.plan(ctx, w)
+	p, err := b.plan(ctx, w, b.matcher(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (b Broker) Check(ctx context.Context, w Wanted) (*Definitions, error) {
 
 // Prepare creates what is missing. All checks come before the first change.
 func (b Broker) Prepare(ctx context.Context, w Wanted) error {
-	p, err := b.plan(ctx, w)
+	p, err := b.plan(ctx, w, b.matcher(ctx))
 	if err == nil {
 		err = b.Log.Do(func() error { return b.apply(ctx, p, w) })
 	}
@@ -132,7 +132,7 @@ func (b Broker) apply(ctx context.Context, p *plan, w Wanted) error {
 	// an import, so the loop polls. An interruption fails its next request.
 	for end := time.Now().Add(importTime); ; time.Sleep(time.Second) {
 		isLastLook := time.Now().After(end)
-		rest, err := b.plan(ctx, w)
+		rest, err := b.plan(ctx, w, p.matches)
 		if err != nil || rest.addsNothing() {
 			return err
 		}
