@@ -81,7 +81,8 @@ func grepAccepts(pattern string) bool {
 // matcher reports whether a policy's pattern matches a name.
 type matcher func(pattern, name string) (bool, error)
 
-// matcher asks the broker only where Matches fails, and only once, since each call of rabbitmqctl starts Erlang.
+// matcher returns a function that asks the broker where Matches fails. That function remembers its answers, since each
+// call of rabbitmqctl starts Erlang.
 func (b Broker) matcher(ctx context.Context) matcher {
 	type question struct{ pattern, name string }
 	answers := make(map[question]bool)
