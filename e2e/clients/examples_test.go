@@ -170,3 +170,21 @@ func TestCeleryApplicationRetriesAConflict(t *testing.T) {
 		leasetest.Eventually(t, "the job counts after the other edit", func() bool { return x.count("a") == 11 })
 	}, "worker.py", "named_worker.py", "named_worker.js", "pika_worker.py", "once_worker.py", "amqplib_worker.js", "celery_worker.py")
 }
+
+func TestCeleryApplicationCountsOnceIfTheAnswerToItsWriteIsLost(t *testing.T) {
+	withEachExample(t, func(t *testing.T, x example) {
+		s := x.sidecar(x.rightPolicy())
+		toSidecar := leasetest.NewLink(t, s.Couch)
+		toSidecar.LoseAnswersTo("PUT /")
+		x.worker.command = append(x.worker.command, "-l", "info")
+		_, out := beginWorker(x.World, &harness.Sidecar{Couch: toSidecar.Addr(), AMQP: s.AMQP}, x.worker)
+		x.send("a")
+
+		harness.Next(t, "the answer is lost", toSidecar.Dropped())
+		toSidecar.LoseAnswers(false)
+
+		s.Says(out, "succeeded")
+		assert.Contains(t, out.String(), "Retry in")
+		assert.Equal(t, 1, x.count("a"))
+	}, "worker.py", "named_worker.py", "named_worker.js", "pika_worker.py", "once_worker.py", "amqplib_worker.js", "celery_worker.py")
+}

@@ -1,13 +1,12 @@
 """A complete Celery application. Call its task as ship.delay('order-7')."""
-import base64, contextlib, http.client, json, os, time
-from urllib.parse import quote, unquote, urlsplit
+import os, time
+from typing import cast
+from urllib.parse import quote
 
-import celery, fencerider
+import celery, fencerider, requests
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
-DATABASE = os.environ.get('WORKER_DATABASE', 'results')
-COUCH = urlsplit(os.environ['COUCHDB_URL'])
-LOGIN = base64.b64encode(unquote(f"{COUCH.username or ''}:{COUCH.password or ''}").encode()).decode()
+DATABASE = os.environ['COUCHDB_URL'].rstrip('/') + '/' + os.environ.get('WORKER_DATABASE', 'results')
 
 app = celery.Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')
@@ -17,33 +16,41 @@ app.conf.update(broker_transport_options={'confirm_publish': True})
 fencerider.install(app, dead_letters=True)
 
 # A task outlasts an outage of about 8 hours. Any other exception makes it a dead letter.
-RETRY = dict(autoretry_for=[ConnectionError, TimeoutError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
+RETRY = dict(autoretry_for=[ConnectionError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
+NO_ANSWER = requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError, requests.JSONDecodeError
 
 
 def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[str, object]:
-    path = f"/{DATABASE}/{quote(name, safe='')}"
-    with contextlib.closing(http.client.HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)) as couch:
-        couch.request(method, path, json.dumps(doc) if doc else None, {'Authorization': f'Basic {LOGIN}'})
-        response = couch.getresponse()
-        text = response.read().decode()
-    if method == 'GET' and response.status == 404:
+    try:
+        with requests.Session() as couch:
+            couch.trust_env = False  # HTTP_PROXY must not come between a task and its sidecar
+            response = couch.request(method, f"{DATABASE}/{quote(name, safe='')}", json=doc, timeout=60)
+        if response.ok:
+            return dict(response.json())
+    except NO_ANSWER as error:
+        raise ConnectionError(str(error)) from error  # Celery cannot pickle all errors of requests
+    if method == 'GET' and response.status_code == 404:
         return {}
-    may_be_temporary = response.status in (409, 500) and app.current_task.request.retries < 20
-    if may_be_temporary or response.status in (429, 502, 503, 504):
-        raise ConnectionError(text)
-    if response.status >= 400:
-        raise RuntimeError(text)
-    return dict(json.loads(text))
+    may_be_temporary = response.status_code in (409, 500) and app.current_task.request.retries < 20
+    if may_be_temporary or response.status_code in (429, 502, 503, 504):
+        raise ConnectionError(response.text)
+    raise RuntimeError(response.text)  # raise_for_status would log the password
 
 
 @app.task(**RETRY)
 def ship(order_id: str, seconds: float = 0) -> None:
     print(f'worker {os.getpid()} ships {order_id}')
     order = ask('GET', order_id)
+    task_id, done = ship.request.id or celery.uuid(), cast(list[str], order.get('done', []))
+    if task_id in done:  # an earlier run has stored its result
+        return
     time.sleep(seconds)  # the work
-    ask('PUT', order_id, order | {'order_id': order_id, 'count': int(str(order.get('count', 0))) + 1})
+    count = int(str(order.get('count', 0))) + 1
+    ask('PUT', order_id, order | {'order_id': order_id, 'count': count, 'done': [*done, task_id][-1000:]})
 
 
 @app.task(**RETRY)
 def report() -> None:
-    ask('PUT', f'report:{report.request.id}', {'documents': ask('GET', '')['doc_count']})
+    name = f'report:{report.request.id}'
+    if not ask('GET', name):
+        ask('PUT', name, {'documents': ask('GET', '')['doc_count']})
