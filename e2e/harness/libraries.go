@@ -21,6 +21,7 @@ import (
 //	check         says "ok" or "cancelled"
 //	write TARGET  sends a document and a message, even if the job is cancelled, and says the document's status
 //	send TARGET Q sends only a message, to the queue Q; only Celery knows this command
+//	leave         leaves the further commands to a thread without the job, and ends at the loss; only Celery
 //	ack           acknowledges the job, and goes on
 //	close         closes the job's channel, and says "cancelled" when the library cancels the job
 //

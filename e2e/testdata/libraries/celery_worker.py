@@ -1,15 +1,19 @@
 """Runs jobs as tasks, which name no lease by themselves. WORKER_INSTALL has the arguments of install."""
 import contextlib
 import json
+import logging
 import os
 import socket
 import subprocess
 import threading
+from collections.abc import Callable
 
 import fencerider
 from amqp.exceptions import AccessRefused, MessageNacked
-from celery import Celery, current_task, signals
-from kombu import Connection, Exchange, Queue
+from celery import Celery, Task, current_task, signals
+from celery.worker.consumer import Consumer
+from celery.worker.request import Request
+from kombu import Connection, Exchange, Message, Queue
 
 from steps import PLAIN, QUEUE, Body, Director, put, result
 
@@ -29,7 +33,23 @@ if os.environ.get('WORKER_DEAF'):  # a task then always ends before it hears of 
     signals.worker_process_init.connect(lambda **_: os.environ.pop('FENCERIDER_EVENTS_SOCKET'), weak=False)
 
 
-@app.task(name='work')
+def own_strategy(task: Task, app: Celery, consumer: Consumer, **_: object) -> Callable[..., None]:
+    """Gives a task to the pool by itself, as celery-batches does."""
+    def receive(message: Message, body: object, ack: object, reject: object, *_: object, **__: object) -> None:
+        request = Request(message, on_ack=ack, on_reject=reject, app=app, task=task, connection_errors=consumer.connection_errors)
+        signals.task_received.send(sender=consumer, request=request)
+        headers = dict(message.headers)
+        consumer.pool.apply_async(work_in_batch, (request.args[0], headers), callback=lambda _: request.acknowledge())
+        logging.warning('[batch] received')
+
+    return receive
+
+
+def work_in_batch(body: Body, headers: dict[str, object]) -> None:
+    obey(Director(body, headers), headers)
+
+
+@app.task(name='work', **{'Strategy': 'celery_worker:own_strategy'} if os.environ.get('WORKER_STRATEGY') else {})
 def work(body: Body) -> None:
     headers = vars(current_task.request)
     if 'own' in body:
@@ -72,6 +92,12 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                 case ['return']:  # goes on where Celery sends a task's links
                     director.say('ok')
                     signals.task_success.connect(lambda **_: obey(director, headers), weak=False)
+                    return
+                case ['leave']:  # a thread without the job obeys, and outlives the task
+                    threading.Thread(target=obey, args=(director, headers)).start()
+                    director.say('ok')
+                    with contextlib.suppress(fencerider.LeaseLost):
+                        job.sleep(3600)
                     return
                 case ['ack']:  # a task is acknowledged at its end, so a thread goes on
                     director.say('ok')

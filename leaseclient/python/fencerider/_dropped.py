@@ -3,8 +3,8 @@
 When its connection ends, Celery drops the tasks that it has prefetched. A task can also end without being able
 to say so: its process dies, or the sidecar is down. The sidecar would keep the later jobs of such a key waiting.
 
-A task that may run is never reported here, since its own process reports it. The main process forks, so this
-module starts no thread and keeps no socket.
+A task that may run is never reported here, since its own process reports it. A task with its own strategy is never
+reported at all. The main process forks, so this module starts no thread and keeps no socket.
 """
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Reporter:
         self._consumer = consumer
         self._lock = threading.Lock()  # some pools run the timer in a thread
         self._requests: weakref.WeakKeyDictionary[Request, str] = weakref.WeakKeyDictionary()
-        # A lease is False if one of its tasks may be on its way to a process of the pool.
+        # A lease is False if one of its tasks may be on its way to a process of the pool, or has its own strategy.
         self._leases: collections.OrderedDict[str, bool] = collections.OrderedDict()
         self._connection = self._rounds_left = 0
         self._close_of_celery = consumer.on_close
@@ -49,9 +49,10 @@ class Reporter:
         lease = lease_of(request.request_dict)
         if not lease:
             return
+        end_is_visible = not has_own_strategy(self._consumer, request.type)
         with self._lock:
             self._requests[request] = lease
-            self._leases.setdefault(lease, True)
+            self._leases[lease] = self._leases.get(lease, True) and end_is_visible
             self._leases.move_to_end(lease)
             if len(self._leases) > MAX_REMEMBERED:
                 self._leases.popitem(last=False)
@@ -109,6 +110,13 @@ class Reporter:
             busy = {lease for request, lease in self._requests.items() if self._may_run(request)}
             self._rounds_left = LAST_ROUNDS if own else self._rounds_left - 1
         return [lease for lease in own if lease not in busy]
+
+
+def has_own_strategy(consumer: Consumer, task_name: str) -> bool:
+    """Only Celery's own strategy is known to leave the pool's result in the request. Another one can run a task unseen."""
+    handler = consumer.strategies.get(task_name)
+    module: str = getattr(handler, '__globals__', {}).get('__name__', '')  # functools.wraps copies __module__
+    return module != 'celery.worker.strategy'
 
 
 def _result_of(request: Request) -> ApplyResult | None:

@@ -9,6 +9,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
 from . import _ambient, _children
@@ -37,6 +38,7 @@ class TaskRun:
         self.in_function = False  # in `run`, below a base class
         self.rejected = False  # that class has been told of the loss
         self.ended = False
+        self.exiting = False  # by SystemExit, as when Celery terminates the task
         self._ending = threading.Lock()
         self._thread = threading.get_ident()
         self._scope = contextlib.ExitStack()
@@ -51,9 +53,12 @@ class TaskRun:
         self._scope.callback(self.job._end)
         if self.grace is not None:
             _handle_signal()
+            _handle_termination()
         self.job._watch(self._start_stopping)
 
     def end(self) -> None:
+        if self.exiting:
+            self.kill_tools()  # before the sidecar hears that the run has stopped
         with self._ending:
             self.ended = True
         self._scope.close()
@@ -73,7 +78,10 @@ class TaskRun:
             self.job.check()
             return result
         except BaseException as error:
-            if isinstance(error, (SystemExit, KeyboardInterrupt)) or not self.job.lost:
+            if not self.job.lost:
+                raise
+            if isinstance(error, (SystemExit, KeyboardInterrupt)):
+                self.exiting = self.grace is not None
                 raise
         if started:
             self.exit_if_lost()
@@ -84,13 +92,20 @@ class TaskRun:
             self.job._callbacks.close()
             self._exit()
 
+    def find_tools(self) -> None:
+        """An interrupted subprocess.run kills only its shell, whose children then have another parent. So look before that."""
+        self._started.extend(_children.started_since(self._began))
+
+    def kill_tools(self) -> None:
+        self.find_tools()
+        _children.kill(self._started)
+
     def _start_stopping(self) -> None:
         if self.grace is not None:
             threading.Thread(target=self._stop, args=(self.grace,), name='fencerider-stop', daemon=True).start()
 
     def _stop(self, grace: float) -> None:
-        # An interrupted subprocess.run kills only its shell, whose children then have another parent.
-        self._started = _children.started_since(self._began)
+        self.find_tools()
         end = time.monotonic() + grace
         while not self.ended:
             # Python misses a signal that arrives just before a call blocks.
@@ -107,7 +122,7 @@ class TaskRun:
     def _exit(self) -> NoReturn:
         """An interrupted task can leave threads, coroutines and half-read connections to the next one."""
         try:
-            _children.kill(self._started + _children.started_since(self._began))
+            self.kill_tools()
             self.job._listener.forget(self.job._run)
             os.write(2, f'fencerider: a task has lost {self.job.lease} and will run again, so its process exits\n'.encode())
         finally:
@@ -139,3 +154,30 @@ def _handle_signal() -> None:
             run.job.check()
 
     signal.signal(signal.SIGURG, interrupt)
+
+
+@functools.cache
+def _handle_termination() -> None:
+    """Celery can terminate a lost task before the task hears of the loss. Its SystemExit would leave the tools running."""
+    from billiard.common import TERM_SIGNAL
+
+    handler = signal.getsignal(TERM_SIGNAL)
+    if not callable(handler):
+        return
+
+    def terminate(number: int, frame: FrameType | None) -> object:
+        run = _by_thread.get(threading.get_ident())
+        if not run or run.grace is None:
+            return handler(number, frame)
+        try:
+            return handler(number, frame)
+        except SystemExit:
+            run.exiting = True
+            # A task that keeps its lease may first end its tools in its finally blocks.
+            if run.job.lost:
+                run.kill_tools()
+            else:
+                run.find_tools()
+            raise
+
+    signal.signal(TERM_SIGNAL, terminate)
