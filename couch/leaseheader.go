@@ -8,10 +8,23 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 // named returns the lease that a request names.
 func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get(fence.HTTPHeaderLease)) }
+
+// checkName counts a fenced write that names no lease, and refuses it under "unnamed: deny". Observe mode only counts. d and
+// unresolved are the policy's.
+func (h *Handler) checkName(r *http.Request, req *exchange, d policy.Decision, unresolved error) (refusal error) {
+	if req.observer == nil {
+		refusal = fence.RequireName(d, named(r), fence.HTTPHeaderLease)
+	}
+	if fence.IsUnnamed(d, unresolved, named(r)) {
+		h.opts.Names.NoteUnnamed(refusal != nil)
+	}
+	return refusal
+}
 
 // warnOfWrongHeader logs a write whose lease is in a header that is meant for messages.
 func (h *Handler) warnOfWrongHeader(r *http.Request) {

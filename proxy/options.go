@@ -119,6 +119,8 @@ type Options struct {
 	// Audit records every request.
 	Audit   *audit.Log
 	Metrics *Metrics
+	// Names counts the writes that name no lease. It may be nil.
+	Names *fence.NameWatch
 	// Recent has the latest refusals and losses, and Budget is the memory of the adapters. The status shows both.
 	Recent *Recent
 	Budget *budget.Budget

@@ -87,6 +87,7 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	if len(out.LostResults) > 0 {
 		out.LostTotal = out.LostResults[0].Number
 	}
+	out.UnnamedWrites = new(s.opts.Names.Unnamed())
 	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()

@@ -34,6 +34,9 @@ type fireAndForget struct {
 // message yet, so the function has no effect on the jobs.
 func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool {
 	d, err := (&resolver{connParams: t}).askPolicy(p)
+	if d.LacksName(directivesOf(p).lease) {
+		return func(leaseclient.Ref) bool { return false } // its refusal must not fail a healthy job's document
+	}
 	fenced := err == nil && (d.Verdict == policy.Fenced || d.Verdict == policy.InHand || d.Verdict == policy.SingleLease)
 	var ofJob leaseclient.Identity
 	if t.opts.Policy().AnyWithJob() {

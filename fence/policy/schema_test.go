@@ -196,6 +196,7 @@ func TestSchemaAndParseRefuse(t *testing.T) {
 		"on_loss":                   rule + "rabbit: {acks: [{queue: x, identity: {target_id: a}, acquire: on_delivery, on_loss: drop}]}\n",
 		"per_target":                rule + "rabbit: {acks: [{queue: x, identity: {target_id: a}, acquire: on_delivery, per_target: 2}]}\n",
 		"unidentified":              rule + "rabbit: {acks: [{queue: x, identity: {target_id: a}, acquire: on_delivery, unidentified: drop}]}\n",
+		"unnamed":                   rule + "rabbit: {rules: [{exchange: x, identity: {target_id: a}, unnamed: pass}]}\n",
 		"yield_after":               rule + "rabbit: {acks: [{queue: x, identity: {target_id: a}, acquire: on_delivery, yield_after: 600}]}\n",
 		"half a lease":              rule + "rabbit: {acks: [{queue: x, identity: {target_id: a}, acquire: on_delivery, adopt: {lease_id: '{body.l}'}}]}\n",
 		"empty when":                rule + "rabbit: {acks: [{queue: x, when: {}, fence: off}]}\n",

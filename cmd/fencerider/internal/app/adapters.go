@@ -22,6 +22,7 @@ func (s *sidecar) openAdapters() (err error) {
 	s.onClose(restore)
 	sizes := sizesOf(s.Config, o.Budget.Status().Limit)
 	observer, names := s.openObserver(), &fence.NameWatch{Logger: s.Log}
+	o.Names = names
 	if s.up.Documents != nil {
 		unfenced, waits := s.unfenced("couch"), documentWaits{s.writes, s}
 		o.Couch, err = couch.New(couch.Options{

@@ -16,6 +16,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch"
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -122,6 +123,7 @@ func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
 	if len(args) == 1 {
 		d, _ := p.ResolvePublish(policy.Publish{Exchange: x.exchange, RoutingKey: args[0], Header: messageHeaders(header), Body: body})
 		explain(out, p, d, leaseState)
+		explainName(out, d, fence.HeaderLease)
 		if d.Verdict == policy.Deny {
 			return errExplained
 		}
@@ -156,6 +158,7 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 			printf(out, "\ndocument: %s\n", doc.ID)
 		}
 		explain(out, p, doc.Decision, leaseState)
+		explainName(out, doc.Decision, fence.HTTPHeaderLease)
 		if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
 			printf(out, "stamp:    %s\n", p.StampPath())
 		}
@@ -194,6 +197,13 @@ func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(l
 		fmt.Fprintln(w, "verdict:  passes as it is, no lease is needed")
 	case policy.Deny:
 		printf(w, "verdict:  refused\nreason:   %s\n", d.Reason)
+	}
+}
+
+// explainName prints whether a write must name its lease, and in which header.
+func explainName(w io.Writer, d policy.Decision, header string) {
+	if d.LacksName("") {
+		printf(w, "unnamed:  deny in %s; refused unless the write names its lease in the header %s\n", d.NameDemandedBy, header)
 	}
 }
 

@@ -30,3 +30,20 @@ rabbit:
 	assert.NotContains(t, explain("--couch", "DELETE /db/doc?rev=1-a"), "borrows")
 	assert.Contains(t, explain("--delivery", "jobs"), "ids:      execution 01K, trace generated\n")
 }
+
+func TestPolicyExplainNamesTheHeaderThatARuleDemands(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "policy.yaml")
+	require.NoError(t, os.WriteFile(file, []byte(`version: 2
+couch: {rules: [{database: db, key: id, unnamed: deny}, {database: other, key: id}]}
+rabbit: {rules: [{exchange: x, key: id, unnamed: deny}]}
+`), 0o600))
+	explain := func(args ...string) string {
+		code, out, errs := exec(t, nil, append([]string{"policy", "explain", "--policy", file, "--body", `{"id":"one"}`}, args...)...)
+		require.Equal(t, exitOK, code, out+errs)
+		return out
+	}
+
+	assert.Regexp(t, `unnamed:  deny in couch.rules\[0\]; .* Fencerider-Lease\n`, explain("--couch", "PUT /db/doc"))
+	assert.Regexp(t, `unnamed:  deny in rabbit.rules\[0\]; .* x-fencerider-lease\n`, explain("--publish", "x", "key"))
+	assert.NotContains(t, explain("--couch", "PUT /other/doc"), "unnamed")
+}

@@ -160,6 +160,12 @@ func showStatus(out io.Writer, v control.Status) {
 	table(fmt.Sprintf("writes, %d in flight", v.CommitsOpen), len(writes), func(w io.Writer, i int) {
 		printf(w, "  %s\t%s\t%d\n", writes[i].Adapter, writes[i].Code, writes[i].Count)
 	})
+	if n := v.UnnamedWrites; n != nil && (*n > 0 || len(writes) > 0) {
+		printf(out, "\nfenced writes that have named no lease: %d\n", *n)
+		if v.Mode == "observe" {
+			fmt.Fprintln(out, "  in observe mode, a job gets no lease that it could name")
+		}
+	}
 	table("acknowledgements", len(acknowledgements), func(w io.Writer, i int) {
 		printf(w, "  %s\t%d\n", acknowledgements[i].Code, acknowledgements[i].Count)
 	})

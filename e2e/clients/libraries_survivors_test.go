@@ -1,0 +1,71 @@
+package clients
+
+import (
+	"os"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestThreadThatOutlivesItsTaskWritesUnlessNamesAreDemanded(t *testing.T) {
+	t.Parallel()
+	library := harness.InstallLibrary(t, "Celery")
+	for line, isRefused := range map[string]bool{"unnamed: allow": false, "unnamed: deny": true} {
+		t.Run(line, func(t *testing.T) {
+			t.Parallel()
+			x := newStage(t, library, libraryScenario{policy: harness.LibraryPolicy{Writes: line}, flags: []string{"-P", "threads"}})
+			thread, again := x.job("a")
+			thread.Do("leave", "ok")
+
+			x.revoke()
+			again().End()
+			later, _ := x.job("a")
+			x.writes(later, "a")
+
+			if isRefused {
+				x.isRefused(thread, "a")
+			} else {
+				x.writes(thread, "a")
+			}
+			x.checkStores()
+		})
+	}
+}
+
+func TestCeleryLeavesNoToolOfATerminatedTask(t *testing.T) {
+	withEachCelery(t, func(t *testing.T, library harness.Library) {
+		// The task hears of no loss, so SIGTERM comes first, as it can when Celery cancels the task.
+		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: []string{"WORKER_DEAF=1"}})
+		run, _ := x.job("a")
+		run.Tell("shell")
+		commandLine := "/proc/" + run.Hear() + "/cmdline"
+		require.FileExists(t, commandLine)
+
+		require.NoError(t, syscall.Kill(run.Pid, syscall.SIGTERM))
+
+		leasetest.Eventually(t, "the child of the task's shell exits", func() bool {
+			running, _ := os.ReadFile(commandLine)
+			return len(running) == 0
+		})
+	})
+}
+
+func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {
+	withEachCelery(t, func(t *testing.T, library harness.Library) {
+		x := newStage(t, library, libraryScenario{flags: []string{"-c", "2"}, env: []string{"WORKER_STRATEGY=1"}})
+		x.job("a")
+
+		// Celery receives the task again only after its first report.
+		x.toBroker.Cut()
+		x.workerSays(2, "] received")
+
+		require.Len(t, x.snapshot("lost_jobs"), 1)
+		assert.NotContains(t, x.sidecar.Logs(), "a worker says that it has stopped")
+		x.workerSays(1, "does not cover the task work, which has its own Strategy: its writes name no lease")
+	})
+}

@@ -1,0 +1,52 @@
+package rabbit
+
+import (
+	"errors"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/settle"
+)
+
+// Under "unnamed: deny", a message without a name may come from a thread or a tool that has outlived a lost run. Its refusal must
+// not harm the healthy jobs beside it, and would recur in each run of a job that has forgotten the header. So it repeats no job:
+//
+//	the channel                             the worker gets
+//	has confirms                            basic.nack
+//	has none, and the worker takes jobs     no error, except at a channel.close directly behind the message
+//	has none, and the worker takes no jobs  channel.close
+//	has transactions, and so no jobs        channel.close at tx.commit, which refuses the whole transaction
+
+// lacksName reports whether the message is refused because it names no lease.
+func (a *admission) lacksName() bool { return errors.Is(a.err, fence.ErrUnnamed) }
+
+// demandsName reports whether a rule with "unnamed: deny" decides about a message.
+func (r *resolver) demandsName(p *settle.Message) bool {
+	d, _ := r.askPolicy(p) // the rule also decides if it finds no key
+	return d.NameDemandedBy != ""
+}
+
+// dropUnnamed drops a message without a name and without a confirm, and reports whether it has done so. A close would requeue the
+// channel's jobs, and drop the later messages of other jobs.
+func (l *loop) dropUnnamed(p *settle.Message, ch *session.Channel, adm *admission) bool {
+	if !adm.lacksName() || !isPlain(ch) {
+		return false
+	}
+	if mayHaveJobs := l.opts.Jobs.Working() || l.server.takesJobs() || l.dispatch.Consuming(); !mayHaveJobs {
+		return false
+	}
+	l.noteRefused(p, adm, adm.err)
+	ch.Dropped = l.refused("a publish", "ACCESS_REFUSED", adm.err,
+		zap.String("target_id", adm.decision.Identity.TargetID), zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
+	return true
+}
+
+// refuseAtCommit lets a transaction hold a message without a name, and fail at its commit. After an earlier close, the rest of the
+// transaction would count as dropped, and its job would run again.
+func (a *admission) refuseAtCommit(ch *session.Channel) {
+	if a.lacksName() && ch != nil && ch.Transacted() {
+		a.atCommit, a.err, a.free = a.err, nil, true
+	}
+}
