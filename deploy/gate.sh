@@ -3,7 +3,7 @@
 
 # further_scenarios names the files of e2e that the gate runs besides those of `make test`.
 further_scenarios=(
-  e2e/{borrow_unconfirmed,exceptions,managed,memory,silence,slowrequest,stall,tenants,unleased_writes}_test.go
+  e2e/{borrow_unconfirmed,exceptions,managed,memory,queuechange,silence,slowrequest,stall,tenants,unleased_writes}_test.go
   e2e/origin{crash,observe,writes}_test.go
   e2e/{commands,contract,logtext,words}_test.go
 )
@@ -17,6 +17,7 @@ pages=(e2e/manual/{length,links,orders,queue_workers}_test.go)
 # celery_tests selects the library's own tests, and those in which a real Celery worker loses a lease, its connection or its sidecar.
 celery_tests='^TestLibraries$/^Celery$/^(revocation|broken_connection|restart_of_the_sidecar)$'
 celery_tests+='|^(TestCeleryReportsTheLostTasksThatDoNotRun|TestLibraryForPythonWithoutServers)$'
+celery_tests+="|^($(tests_in e2e/clients/libraries_survivors_test.go))\$"
 
 # concurrent names the packages in which goroutines meet, the slow ones first.
 concurrent=(
