@@ -87,7 +87,7 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 	}
 	first, over, _ := strings.Cut(memo, " ")
 	e := x.Effect
-	e.Plan = Plan{Asked: memo != "", Over: over}
+	e.Plan = Plan{Asked: memo != "", Tombstone: over}
 	// CouchDB checks the login of the repetition with this request.
 	f, err := w.Client.find(ctx, e, x.Commit.ID, x.Login)
 	if err != nil {

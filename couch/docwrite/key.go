@@ -30,7 +30,7 @@ func (w *Writer) bindKey(ctx context.Context, x *Write) error {
 	if err != nil {
 		return err
 	}
-	x.key.text = digest + " " + x.Plan.Over
+	x.key.text = digest + " " + x.Plan.Tombstone
 	first, err := w.Memory.KeepMemo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID), x.key.text, keyFor)
 	if err != nil || first == "" || digestIn(first) == digest {
 		return err

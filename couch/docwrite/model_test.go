@@ -246,7 +246,7 @@ func (w *world) HasMemos(ctx context.Context, scope string) (bool, error) {
 // KeepMemo implements [Memory].
 func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep time.Duration) (string, error) {
 	x := w.wrote[commitID]
-	if d := w.couch.Docs[x.ID]; d != nil && d.Winner().Rev != x.Plan.Over && w.made(x) == nil && w.deleting[name] {
+	if d := w.couch.Docs[x.ID]; d != nil && d.Winner().Rev != x.Plan.Tombstone && w.made(x) == nil && w.deleting[name] {
 		w.met[commitID] = true
 	}
 	return w.memory.KeepMemo(ctx, scope, name, commitID, keep)
@@ -687,7 +687,7 @@ func (w *world) finish() {
 		if w.log.ended[id] == leaseclient.OutcomeRefused && w.made(x) != nil && !w.met[id] {
 			w.fail("%s ended as refused and is stored", id)
 		}
-		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.Rule >= couchtest.ByRole && x.Plan.Writer && !x.Plan.Cut && !w.superseded(x) && w.couch.May(w.users[id], x.ID) {
+		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.Rule >= couchtest.ByRole && x.Plan.Writer && !x.Plan.BodyOmitted && !w.superseded(x) && w.couch.May(w.users[id], x.ID) {
 			w.fail("%s is in quarantine, though any sidecar could finish it", id)
 		}
 		if w.told[id] == "" && w.log.ended[id] == leaseclient.OutcomeConfirmed && w.made(x) == nil {
@@ -723,7 +723,7 @@ func (w *world) superseded(x *Write) bool {
 // something else was written in its place.
 func (w *world) lost() {
 	for id, x := range w.wrote {
-		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.Cut || !w.couch.May(w.users[id], x.ID) {
+		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.BodyOmitted || !w.couch.May(w.users[id], x.ID) {
 			continue
 		}
 		if !w.superseded(x) {

@@ -20,7 +20,7 @@ func forEndings(ctx context.Context) (context.Context, context.CancelFunc) {
 func (x *Write) settlerCouldWrite(a *Response) bool {
 	m := MeaningOf(a)
 	final := m == Conflict || m == Partial || m == Refused && refusedFor(a, leaseLost)
-	return !final && !x.Plan.Cut
+	return !final && !x.Plan.BodyOmitted
 }
 
 // provenRefusal returns the refusal of an accepted write once no settler can store that write. Otherwise it returns the

@@ -208,7 +208,7 @@ func (l *linker) general(name string) (engine, text string) {
 	return engine, l.link("local function main()\n" + body + epilogue)
 }
 
-// script links a script, behind its short way if it has one.
+// script links a script, behind its fast path if it has one.
 func (l *linker) script(name string) linkedScript {
 	engine, text := l.general(name)
 	source := engine + "\n" + l.shortWay(name) + text

@@ -6,7 +6,7 @@ import (
 	"regexp"
 )
 
-// shortFrame wraps a script's fast path, the short way. The general script runs after it if the fast path has
+// shortFrame wraps a script's fast path. The general script runs after it if the fast path has
 // failed before its first write.
 const shortFrame = `do
 local writing = false
@@ -21,7 +21,7 @@ end
 var include = regexp.MustCompile(`(?m)^include '(\w+)'\n`)
 
 // shortWay returns the text that runs before a general script; see scripts/short/steps/start.lua. The text is
-// empty for a script without a short way, and for a store with StarIntel's hooks.
+// empty for a script without a fast path, and for a store with StarIntel's hooks.
 func (l *linker) shortWay(name string) string {
 	file := "short/" + name + ".lua"
 	if _, err := fs.Stat(scriptFiles, "scripts/"+file); err != nil || l.starIntel != "" {

@@ -55,7 +55,7 @@ type scriptOutcome struct {
 
 // bothOutcomes is the result of testdata/bothways.lua.
 type bothOutcomes struct {
-	// Served says that the short way has replied. Short and General are set if they differ.
+	// Served says that the fast path has replied. Short and General are set if they differ.
 	Served, Differ bool
 	Short, General scriptOutcome
 	// Asked has the keys and the fields that the general script has asked for.
@@ -208,7 +208,7 @@ func (r *recorder) localPair(t *testing.T, target string) map[string]scriptCase 
 // askedUnderArgument is the number of the argument of acquire.lua that says in which history the registry was read.
 const askedUnderArgument = 34
 
-// usualCalls returns the calls that must take the short way, and empties the namespace.
+// usualCalls returns the calls that must take the fast path, and empties the namespace.
 func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 	t.Helper()
 	r.job(t, "oldest")
@@ -269,7 +269,7 @@ func (r *recorder) nameIndexes(t *testing.T, c scriptCase) {
 	}
 }
 
-// compare runs a call with some changes. It reports whether the short way has replied.
+// compare runs a call with some changes. It reports whether the fast path has replied.
 func (r *recorder) compare(t *testing.T, c scriptCase, changes ...change) bool {
 	t.Helper()
 	c = c.clone()
@@ -322,7 +322,7 @@ func TestShortWayDoesWhatTheGeneralScriptDoes(t *testing.T) {
 					served++
 				}
 			}
-			t.Logf("the short way has served %d of %d single changes, and %d of %d combinations", len(harmless), len(all), served, combinations)
+			t.Logf("the fast path has served %d of %d single changes, and %d of %d combinations", len(harmless), len(all), served, combinations)
 		})
 	}
 }

@@ -24,8 +24,8 @@ const (
 	toldSingly   = 16
 )
 
-// errTooManyUntold ends a release that the registry has not taken, and that cannot wait for it.
-var errTooManyUntold = fmt.Errorf("the registry is unreachable, and the releases of %d locks wait for it", maxUntold)
+// errReleaseBacklogFull ends a release that the registry has not taken, and that cannot wait for it.
+var errReleaseBacklogFull = fmt.Errorf("the registry is unreachable, and the releases of %d locks wait for it", maxUntold)
 
 // untoldReleases are the releases that the registry has not taken yet. One goroutine tells them in rounds, so the
 // releases that arrive during a round share the next one. [Store].mu guards the fields.
@@ -106,7 +106,7 @@ func (s *Store) addUntold(id leaseclient.Identity, token uint64) (told <-chan st
 	r := u.locks[id]
 	if r == nil {
 		if len(u.locks) >= maxUntold {
-			return nil, errTooManyUntold
+			return nil, errReleaseBacklogFull
 		}
 		r = &untoldRelease{told: make(chan struct{})}
 		u.locks[id] = r

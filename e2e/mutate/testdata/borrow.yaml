@@ -124,13 +124,13 @@
   to: ""
   package: leaseclient/valkeystore
   test: TestSparedLocksTakeAtMostAnotherShare
-- rule: the short way spares such a lock, too
+- rule: the fast path spares such a lock, too
   file: leaseclient/valkeystore/scripts/short/acquire.lua
   from: "assert(is_unshared(its_identity) or not is_unshared(IDENTITY))"
   to: ""
   package: leaseclient/valkeystore
   test: TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix
-- rule: the short way hides no reclaimed lock from StarIntel's adopters
+- rule: the fast path hides no reclaimed lock from StarIntel's adopters
   file: leaseclient/valkeystore/scripts/short/acquire.lua
   from: "assert(not sharable)"
   to: ""

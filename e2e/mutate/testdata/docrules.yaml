@@ -156,7 +156,7 @@
   test: TestCreationWithoutQuorumIsComparedWithOtherCopies
 - rule: a long write is repeated while its worker waits
   file: couch/docwrite/settle.go
-  from: 'x.Doc, x.Plan.Cut = p.doc, false'
+  from: 'x.Doc, x.Plan.BodyOmitted = p.doc, false'
   to: ''
   package: couch/docwrite
   test: TestLongUpdateIsRepeatedOnlyWhileItsWorkerWaits
@@ -497,14 +497,14 @@
   package: fence
   test: TestEndingWaitsForTheNextBeginFor20ms
 - rule: endings wait while Begins come one after the other
-  file: fence/completions.go
+  file: fence/endings.go
   from: 'e.done(key, n, nil, true)'
   to: 'e.done(key, n, nil, false)'
   package: fence
   test: TestEndingWaitsForTheNextBeginFor20ms
 - rule: endings go along with the next Begin
   file: fence/begin.go
-  from: 'req.Endings = c.completions.lend(req.Ref.LockKey)'
+  from: 'req.Endings = c.endings.piggyback(req.Ref.LockKey)'
   to: ''
   package: fence
   test: TestEndingWaitsForTheNextBeginFor20ms
@@ -516,7 +516,7 @@
   test: TestGatheringGivesEndingsToTheNextCallOfTheJob
 - rule: the release takes the last endings along
   file: fence/gathering.go
-  from: 'endings := g.e.lend(g.lockKey)'
+  from: 'endings := g.e.piggyback(g.lockKey)'
   to: 'var endings []leaseclient.Ending'
   package: fence
   test: TestGatheringGivesEndingsToTheNextCallOfTheJob
@@ -594,7 +594,7 @@
   test: TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses
 - rule: a writer has the store accept anew what the log has lost
   file: fence/abandon.go
-  from: '_, err = c.ask(ctx, q, req)'
+  from: '_, err = c.beginWithRetry(ctx, q, req)'
   to: 'err = &leaseclient.Error{Code: leaseclient.CodeLost, Err: ctx.Err()}'
   package: fence
   test: TestCommitThatTheLogHasForgotten

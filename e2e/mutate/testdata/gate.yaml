@@ -41,7 +41,7 @@
   package: fence
   test: TestCommitRepeatedAfterARestartGetsItsSettledOutcome
 - rule: an ending is repeated while a settler may send the effect
-  file: fence/completions.go
+  file: fence/endings.go
   from: 'settling.IDs'
   to: 'nil'
   package: fence
@@ -77,7 +77,7 @@
   package: fence
   test: TestCommitThatTheLogHasForgotten
 - rule: an ending without an answer is repeated
-  file: fence/completions.go
+  file: fence/endings.go
   from: 'e.later(l)'
   to: 'e.done(l.key, len(batch), nil, false)'
   package: fence

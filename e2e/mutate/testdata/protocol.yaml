@@ -18,8 +18,8 @@
   test: TestRefusedWriteThatASettlerHasStoredIsNotReportedAsRefused
 - rule: a refusal waits for the second cancellation
   file: fence/coordinator.go
-  from: "c.completions.add(a.lockKey, v, withdrawal{})"
-  to: "c.completions.add(a.lockKey, v, last); last = withdrawal{}"
+  from: "c.endings.add(a.lockKey, v, withdrawal{})"
+  to: "c.endings.add(a.lockKey, v, last); last = withdrawal{}"
   package: fence
   test: TestRefusalWaitsUntilNoCopyOfItsBeginCanBeAccepted
 - rule: new commits wait for a refusal that the store lacks

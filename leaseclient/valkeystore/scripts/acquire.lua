@@ -7,7 +7,7 @@ r.lease_id, r.owner_principal_id, r.owner_client_id, r.owner_credential_id, r.se
   r.execution_id, r.job_id, r.trace_id, r.request_id, r.metadata = unpack(ARGV, 14, 23)
 set_identity(r, IDENTITY)
 local turn = ARGV[24] -- empty, or see wait_for_turn
--- ARGV[25] to ARGV[27] are the index keys, for the short way.
+-- ARGV[25] to ARGV[27] are the index keys, for the fast path.
 local idle_locks, -- how many idle locks the shard keeps; empty unless the lease is for a job
   replicas, -- how many must be in sync, if the client does not wait for them
   seen_in, seen = unpack(ARGV, 28, 31) -- see next_grant

@@ -11,7 +11,7 @@ local lease_id, principal, token,
   after, -- or empty; the attempt that must have made the last entry
   width, -- commits in each entry: more than one in a batch
   keep_ms, keep_entries, ending = unpack(ARGV, 7, 27) -- as in batches.lua; the number of batches with endings
--- ARGV[28] is the receipt of the lease, for the short way.
+-- ARGV[28] is the receipt of the lease, for the fast path.
 token, count, width, ending = tonumber(token), tonumber(count), tonumber(width), tonumber(ending)
 -- The further arguments are
 --   * the id and the effect of each commit,
@@ -30,15 +30,15 @@ if refusal then return refusal end
 if width > 1 and m.format == 1 then return { 'one_by_one', text(NOW) } end
 local fence, lease, corruption = load_lock()
 if corruption then return corrupt(corruption) end
-local entries, head, bare
-entries, head, corruption, bare = load_log(fence)
+local entries, head, only_entries
+entries, head, corruption, only_entries = load_log(fence)
 corruption = corruption or anchor_log(head)
 if corruption then return corrupt(corruption) end
 
 local ids = {}
 for i = 1, count do ids[i] = ARGV[ids_and_effects + 2 * i - 2] end
 local metas = head and redis.call('HMGET', lock('logm'), unpack(ids)) or {}
-local endings = not bare and redis.call('HMGET', lock('done'), unpack(ids)) or {}
+local endings = not only_entries and redis.call('HMGET', lock('done'), unpack(ids)) or {}
 local known, open, again, fresh, bytes = {}, {}, {}, count, tonumber(size)
 for i = 1, count do
   if metas[i] or endings[i] then
@@ -61,7 +61,7 @@ for i = 1, count do
     end
   end
 end
-if not placed(open) then return corrupt('log: an entry is damaged') end
+if not positions_unique(open) then return corrupt('log: an entry is damaged') end
 
 -- A retry with a known commit id must have the same content and, while that write is unfinished, the
 -- same lease. Otherwise a former holder could reuse an id of its successor, and send the write.
@@ -120,7 +120,7 @@ if earlier then return corrupt('log: its entries are not in the order of their t
 if fresh > 0 then
   -- Check the limit of the quarantine now, because an accepted commit must always find room there
   -- later.
-  if not bare and redis.call('HLEN', lock('qtn')) >= tonumber(max_aside) then return { 'quarantine_full', text(NOW) } end
+  if not only_entries and redis.call('HLEN', lock('qtn')) >= tonumber(max_aside) then return { 'quarantine_full', text(NOW) } end
   -- A batch is one entry for many commits. Counting them is slow, so count only if the limit may
   -- be reached.
   local open, most = entries + fresh * width, tonumber(max_entries)
@@ -164,7 +164,7 @@ if fresh > 0 then
   redis.call('ZADD', lock('logq'), unpack(order))
   redis.call('HSET', lock('logm'), unpack(written))
   if with_effect > 0 then redis.call('HSET', lock('loge'), unpack(effects)) end
-  local free = end_along(head, bare, entry_texts + count + 1, ending, keep_ms, keep_entries)
+  local free = end_piggybacked(head, only_entries, entry_texts + count + 1, ending, keep_ms, keep_entries)
   if free then out[ended_flag] = '1' end
   redis.call('HSET', lock('fence'), 'seq', text(seq), 'log_bytes', text(math.max(0, fence.log_bytes + bytes - (free or 0))),
     'hwm', text(token), 'hwm_lease', lease_id)

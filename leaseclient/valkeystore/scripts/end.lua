@@ -78,7 +78,7 @@ for i = 1, count do
     end
   end
 end
-if not placed(batches) or not placed(entries) then return corrupt('log: an entry is damaged') end
+if not positions_unique(batches) or not positions_unique(entries) then return corrupt('log: an entry is damaged') end
 if aside > 0 then
   if not is(PREFIX .. 'aside', 'zset') then return corrupt('aside: wrong type') end
   redis.call('ZADD', PREFIX .. 'aside', '0', DIGEST)

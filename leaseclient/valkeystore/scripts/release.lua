@@ -4,7 +4,7 @@ local request_digest, request, lease_id, principal, instance, token, retry_windo
   acquisition, brief_ms, -- for a brief lease, the request that has acquired it or "adopted", and how long that is remembered
   if_idle, -- if not empty, the lease is kept while the log has an entry
   keep_ms, keep_entries, ending, registry_mode, registered, replicas = unpack(ARGV, 7, 22) -- as in begin.lua
--- ARGV[23] to ARGV[26] are the receipt and the index keys of the lease, for the short way.
+-- ARGV[23] to ARGV[26] are the receipt and the index keys of the lease, for the fast path.
 local endings_at = 27
 
 local refusal, m = open_marker()
@@ -38,11 +38,11 @@ if info and not seen_before(m, info) then return { 'history_changed', text(NOW) 
 local without_evidence
 corruption, without_evidence = unretirable(lease, fence)
 if corruption then return corrupt(corruption) end
-local entries, head, bare
-entries, head, corruption, bare = load_log(fence)
+local entries, head, only_entries
+entries, head, corruption, only_entries = load_log(fence)
 if corruption then return corrupt(corruption) end
 
-local free = end_along(head, bare, endings_at, tonumber(ending), keep_ms, keep_entries)
+local free = end_piggybacked(head, only_entries, endings_at, tonumber(ending), keep_ms, keep_entries)
 if free then
   redis.call('HSET', lock('fence'), 'log_bytes', text(math.max(0, fence.log_bytes - free)))
   if head.gone and entries == 1 then head = list_settled() else head = list_unsettled() end

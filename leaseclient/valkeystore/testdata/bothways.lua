@@ -1,5 +1,5 @@
 #!lua
--- Runs the short way of a script on a state. If that replies, the general script runs on the same state. If
+-- Runs the fast path of a script on a state. If that replies, the general script runs on the same state. If
 -- they differ, the result has the reply, the notices and the state of each.
 local case, server = cjson.decode(ARGV[1]), redis
 server.set_repl(server.REPL_NONE)
@@ -104,7 +104,7 @@ for name in pairs(case.state) do keys[name] = true end
 if not case.args then return cjson.encode({ general = { state = stored() } }) end
 local first = outcome(short)
 if not first.state then return '{}' end
--- A short way that hands over must leave what a script leaves that does nothing.
+-- A fast path that hands over must leave what a script leaves that does nothing.
 asked = {}
 local second = outcome(first.reply and general or function() effects.wrote = true end)
 if not equal(first, second) then return cjson.encode({ differ = true, short = first, general = second }) end

@@ -62,7 +62,7 @@ func (l *leases) use(ctx context.Context, id leaseclient.Identity, key string) (
 		lease := h.keeper.Lease()
 		return lease.Ref(), nil
 	case h != nil:
-		if err := l.lost(ctx, key, h.keeper.Lease().LeaseID); err != nil {
+		if err := l.dropLostLease(ctx, key, h.keeper.Lease().LeaseID); err != nil {
 			return leaseclient.Ref{}, err
 		}
 	}
@@ -116,9 +116,9 @@ func (l *leases) remember(key string) {
 	l.waited[key] = true
 }
 
-// lost removes a lost lease, and finds out whether it may be acquired again. It returns an error if an operator has
+// dropLostLease removes a lost lease, and finds out whether it may be acquired again. It returns an error if an operator has
 // taken the lease away.
-func (l *leases) lost(ctx context.Context, key, leaseID string) error {
+func (l *leases) dropLostLease(ctx context.Context, key, leaseID string) error {
 	ctx = context.WithoutCancel(ctx)
 	l.mu.Lock()
 	h := l.held[key]

@@ -557,11 +557,11 @@ func (r *run) failed(ms []*move, err error) {
 // errUnsettled says that earlier commits of the new lock do not end.
 var errUnsettled = errors.New("earlier writes of the new lock are not finished; `fencerider log list` shows it")
 
-// lost removes a lease that the store reports as lost.
-func (r *run) lost(ctx context.Context, l *lock, ref leaseclient.Ref) error {
+// dropLostLease removes a lease that the store reports as lost.
+func (r *run) dropLostLease(ctx context.Context, l *lock, ref leaseclient.Ref) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return r.leases.lost(ctx, l.key, ref.LeaseID)
+	return r.leases.dropLostLease(ctx, l.key, ref.LeaseID)
 }
 
 // moveOne moves one document. A document that has changed is read and classified again.
@@ -596,7 +596,7 @@ func (r *run) moveOne(ctx context.Context, l *lock, m *move, reread bool) {
 			r.left(m.doc.ID, ReasonRefused, err.Error())
 			return
 		case code == leaseclient.CodeLost:
-			if err := r.lost(ctx, l, ref); err != nil {
+			if err := r.dropLostLease(ctx, l, ref); err != nil {
 				r.failed([]*move{m}, err)
 				return
 			}

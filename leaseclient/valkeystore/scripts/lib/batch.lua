@@ -134,7 +134,7 @@ local function end_batches(head, from, count, keep_ms, keep_entries)
   end
   -- load_log has already checked the position of the log's only entry.
   local only = count == 1 and entries[1].id == head.tail and head.id == head.tail
-  if not only and not placed(entries) then return nil, nil, 'log: an entry is damaged' end
+  if not only and not positions_unique(entries) then return nil, nil, 'log: an entry is damaged' end
   for i, e in ipairs(entries) do
     if e.count then mark(e, ARGV[from + 2 * i - 1]) end
     free = free + end_batch(e, keep_ms, keep_entries)
@@ -148,12 +148,12 @@ local function settler_at_work() -- rare
   return corruption or (claim and claim.stands > 0 and not claim.own)
 end
 
--- end_along runs end_batches for the endings that arrive with a Begin or a release. head and bare come
+-- end_piggybacked runs end_batches for the endings that arrive with a Begin or a release. head and only_entries come
 -- from load_log. It returns the number of bytes freed. If a settler may be active or an entry is
 -- corrupt, it ends nothing and returns nil, and the client sends the endings in a separate call.
-local function end_along(head, bare, from, count, keep_ms, keep_entries)
+local function end_piggybacked(head, only_entries, from, count, keep_ms, keep_entries)
   if count == 0 or not head then return nil end
-  if not bare and settler_at_work() then return nil end
+  if not only_entries and settler_at_work() then return nil end
   local _, free = end_batches(head, from, count, keep_ms, keep_entries)
   return free
 end

@@ -55,9 +55,9 @@ local function parse_ending(v) -- rare
   return e
 end
 
--- placed reports whether each entry is the only one at its position in the log. It reads entries
+-- positions_unique reports whether each entry is the only one at its position in the log. It reads entries
 -- that are close together with one range query, and others one by one.
-local function placed(entries)
+local function positions_unique(entries)
   local n, low, high = #entries, MAX_NUMBER, 0
   if n == 0 then return true end
   for _, e in ipairs(entries) do low, high = math.min(low, e.seq), math.max(high, e.seq) end
@@ -94,7 +94,7 @@ local function first_entry()
 end
 
 -- count_log returns the sizes of the log's keys, and raises an error if a key has the wrong type.
--- Its first result is true if the log is bare: it has no recorded outcomes, no quarantine and no
+-- Its first result is true if the log has only entries: no recorded outcomes, no quarantine and no
 -- claim.
 local function count_log()
   local done, doneq, qtn, qte, claim = lock('done'), lock('doneq'), lock('qtn'), lock('qte'), lock('claim')
@@ -107,16 +107,16 @@ end
 
 -- load_log validates the keys of the log against each other and against the counter record. It
 -- returns the number of entries, the first entry, a reason if the log is corrupt, and whether the
--- log is bare (see count_log). Keys of different sizes reveal a lost key: an accepted effect, or an
+-- log has only entries (see count_log). Keys of different sizes reveal a lost key: an accepted effect, or an
 -- outcome that prevents a duplicate.
 local function load_log(fence)
-  local counted, bare, entries, metas, effects, endings, order, aside, aside_effects = pcall(count_log)
+  local counted, only_entries, entries, metas, effects, endings, order, aside, aside_effects = pcall(count_log)
   if not counted then return nil, nil, 'log: wrong type' end
   if entries ~= metas or effects > entries or endings ~= order or aside_effects > aside then
     return nil, nil, 'log: its keys contradict each other'
   end
   if endings > 0 and not (has_ttl(lock('done')) and has_ttl(lock('doneq'))) then return nil, nil, 'log: its endings never leave the store' end
-  if entries == 0 then return 0, nil, nil, bare end
+  if entries == 0 then return 0, nil, nil, only_entries end
   local logq, logm, loge = lock('logq'), lock('logm'), lock('loge')
   if not fence then return nil, nil, 'fence: the counter is gone, its log is not' end
   if has_ttl(logq) or has_ttl(logm) or (effects > 0 and has_ttl(loge)) then return nil, nil, 'log: it would leave the store' end
@@ -130,7 +130,7 @@ local function load_log(fence)
   end
   if not last or last > fence.seq then return nil, nil, 'log: its positions are ahead of the counter' end
   head.tail = tail
-  return entries, head, nil, bare
+  return entries, head, nil, only_entries
 end
 
 -- open_in counts the open commits of an entry.
@@ -244,9 +244,9 @@ local function for_receipts()
   if refusal then return nil, refusal end
   local fence, corruption = load_fence(nil)
   if corruption then return nil, corrupt(corruption) end
-  local _, head, bare, claim
-  _, head, corruption, bare = load_log(fence)
-  if not corruption and not bare then claim, corruption = load_claim() end
+  local _, head, only_entries, claim
+  _, head, corruption, only_entries = load_log(fence)
+  if not corruption and not only_entries then claim, corruption = load_claim() end
   if corruption then return nil, corrupt(corruption) end
   if not head or (claim and claim.stands > 0 and not claim.own) or (head.not_after <= NOW and head.seq <= last_tried()) then
     return nil, { 'differs', text(NOW) }

@@ -1,4 +1,4 @@
--- Asserts that the log is bare (see count_log), and has only the entry "ended", or no entry if that is nil. The
+-- Asserts that the log has no outcomes, quarantine or claim, and has only the entry "ended", or no entry if that is nil. The
 -- store wrote the receipt, so an entry that equals the receipt is valid. The including script sets "ended" and
 -- "receipt".
 local ended_seq, ended_token, ended_accepted, ended_bytes, ended_attempt

@@ -11,20 +11,20 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Bounds of the completion queue. Every ending that waits here has an entry in the
+// Bounds of the ending queue. Every ending that waits here has an entry in the
 // log, so the limit of the log bounds the queue, too.
 const (
-	completionWorkers = 4
-	completionBatch   = 256
-	// After a call with completionBusy endings or more, a lock waits briefly to collect the next
+	endingWorkers = 4
+	endingBatch   = 256
+	// After a call with endingsBusy endings or more, a lock waits briefly to collect the next
 	// batch. Most of the cost of a call does not depend on its size.
-	completionBusy  = 16
-	completionFirst = 50 * time.Millisecond
-	completionMax   = 2 * time.Second
-	completionCall  = 5 * time.Second
-	// completionsKept is how many outcomes are remembered. It exceeds the commits that a busy
+	endingsBusy      = 16
+	endingRetryFirst = 50 * time.Millisecond
+	endingRetryMax   = 2 * time.Second
+	endingCallTime   = 5 * time.Second
+	// outcomesKept is how many outcomes are remembered. It exceeds the commits that a busy
 	// sidecar ends in the time that a killed lease store can lose.
-	completionsKept = 32_768
+	outcomesKept = 32_768
 )
 
 // ending is a queued [leaseclient.Ending]. after, if set, is called once the store has it.
@@ -43,10 +43,10 @@ type withdrawal struct {
 	stays chan struct{}
 }
 
-// completionQueue sends endings to the store in the background, and retries each until the store
+// endingQueue sends endings to the store in the background, and retries each until the store
 // has it. The endings of one lock keep their order. A Begin of the lock may carry them, which
 // saves the store a write.
-type completionQueue struct {
+type endingQueue struct {
 	c *Coordinator
 
 	mu sync.Mutex
@@ -64,19 +64,19 @@ type completionQueue struct {
 	oldest int
 }
 
-// newCompletionQueue starts the workers.
-func newCompletionQueue(c *Coordinator) *completionQueue {
-	e := &completionQueue{
-		c: c, locks: make(map[string]*lockEndings), wake: make(chan struct{}, completionWorkers), empty: make(chan struct{}),
+// newEndingQueue starts the workers.
+func newEndingQueue(c *Coordinator) *endingQueue {
+	e := &endingQueue{
+		c: c, locks: make(map[string]*lockEndings), wake: make(chan struct{}, endingWorkers), empty: make(chan struct{}),
 	}
-	for range completionWorkers {
+	for range endingWorkers {
 		c.spawn(e.work)
 	}
 	return e
 }
 
 // add puts endings of one lock into the queue. w is empty if nobody waits for them.
-func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, w withdrawal) {
+func (e *endingQueue) add(lockKey string, endings []leaseclient.Ending, w withdrawal) {
 	items := make([]ending, len(endings))
 	for i, v := range endings {
 		items[i].Ending, items[i].stays = v, w.stays
@@ -91,7 +91,7 @@ func (e *completionQueue) add(lockKey string, endings []leaseclient.Ending, w wi
 }
 
 // next takes a lock and up to a batch of its endings.
-func (e *completionQueue) next() (*lockEndings, []ending) {
+func (e *endingQueue) next() (*lockEndings, []ending) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for len(e.ready) > 0 {
@@ -99,16 +99,16 @@ func (e *completionQueue) next() (*lockEndings, []ending) {
 		e.ready = e.ready[1:]
 		if l.state == endingsReady {
 			l.state, l.due = endingsSending, false
-			return l, l.queue[:min(len(l.queue), completionBatch)]
+			return l, l.queue[:min(len(l.queue), endingBatch)]
 		}
 	}
 	return nil, nil
 }
 
-// lend returns the endings of a lock that a Begin or a release can carry. They stay in the queue
-// until returned is called. lend returns none while other endings of the lock are in flight, or
+// piggyback returns the endings of a lock that a Begin or a release can carry. They stay in the queue
+// until returned is called. piggyback returns none while other endings of the lock are in flight, or
 // if they are due for a request of their own.
-func (e *completionQueue) lend(key string) []leaseclient.Ending {
+func (e *endingQueue) piggyback(key string) []leaseclient.Ending {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	l := e.locks[key]
@@ -117,7 +117,7 @@ func (e *completionQueue) lend(key string) []leaseclient.Ending {
 	}
 	var out []leaseclient.Ending
 	for _, v := range l.queue {
-		if !v.Forget || len(out) == completionBatch {
+		if !v.Forget || len(out) == endingBatch {
 			break
 		}
 		out, l.state = append(out, v.Ending), endingsSending
@@ -127,7 +127,7 @@ func (e *completionQueue) lend(key string) []leaseclient.Ending {
 
 // outcomes returns, by commit id, the outcomes of those log entries that this process has already
 // ended. The store may not have these outcomes yet, or may have lost them.
-func (e *completionQueue) outcomes(entries []leaseclient.Entry) map[string]leaseclient.Outcome {
+func (e *endingQueue) outcomes(entries []leaseclient.Entry) map[string]leaseclient.Outcome {
 	attempts := make(map[string]string)
 	for _, v := range entries {
 		attempts[v.ID] = v.Attempt
@@ -152,7 +152,7 @@ func (e *completionQueue) outcomes(entries []leaseclient.Entry) map[string]lease
 }
 
 // settled remembers the outcomes of a settlement.
-func (e *completionQueue) settled(endings []leaseclient.Ending) {
+func (e *endingQueue) settled(endings []leaseclient.Ending) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, v := range endings {
@@ -161,18 +161,18 @@ func (e *completionQueue) settled(endings []leaseclient.Ending) {
 }
 
 // keep remembers an ending. The caller holds e.mu.
-func (e *completionQueue) keep(v leaseclient.Ending) {
+func (e *endingQueue) keep(v leaseclient.Ending) {
 	v.Receipt = ""
-	if len(e.kept) < completionsKept {
+	if len(e.kept) < outcomesKept {
 		e.kept = append(e.kept, v)
 		return
 	}
 	e.kept[e.oldest] = v
-	e.oldest = (e.oldest + 1) % completionsKept
+	e.oldest = (e.oldest + 1) % outcomesKept
 }
 
 // returned completes a call of lend for n endings. ended says whether the store has them.
-func (e *completionQueue) returned(key string, n int, ended bool) {
+func (e *endingQueue) returned(key string, n int, ended bool) {
 	switch {
 	case n == 0:
 	case ended:
@@ -187,7 +187,7 @@ func (e *completionQueue) returned(key string, n int, ended bool) {
 // done removes the first n endings of a lock from the queue. Those whose ids are in repeat are
 // queued again after a pause. busy says that more endings, or a Begin that can carry them, will
 // probably follow.
-func (e *completionQueue) done(key string, n int, repeat []string, busy bool) {
+func (e *endingQueue) done(key string, n int, repeat []string, busy bool) {
 	e.mu.Lock()
 	l := e.locks[key]
 	var after []func()
@@ -241,7 +241,7 @@ func (e *completionQueue) done(key string, n int, repeat []string, busy bool) {
 }
 
 // work sends endings until the coordinator ends.
-func (e *completionQueue) work() {
+func (e *endingQueue) work() {
 	for {
 		l, batch := e.next()
 		if l == nil {
@@ -256,7 +256,7 @@ func (e *completionQueue) work() {
 		settling, _ := errors.AsType[*leaseclient.SettlingError](err)
 		switch {
 		case err == nil:
-			e.done(l.key, len(batch), nil, len(batch) >= completionBusy && len(batch) < completionBatch)
+			e.done(l.key, len(batch), nil, len(batch) >= endingsBusy && len(batch) < endingBatch)
 		case settling != nil:
 			// A settler holds the claim on these commits. Retry until it has ended them or its
 			// claim has expired.
@@ -275,11 +275,11 @@ func (e *completionQueue) work() {
 
 // later retries a lock's endings after a backoff. Other locks continue meanwhile, so that one
 // corrupt lock does not block the rest.
-func (e *completionQueue) later(l *lockEndings) {
+func (e *endingQueue) later(l *lockEndings) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if l.pauses == nil {
-		l.pauses = &retry.Backoff{First: completionFirst, Max: completionMax}
+		l.pauses = &retry.Backoff{First: endingRetryFirst, Max: endingRetryMax}
 	}
 	l.wait(endingsPaused, l.pauses.Next())
 }
@@ -290,8 +290,8 @@ func permanent(err error) bool {
 	return invalid
 }
 
-func (e *completionQueue) send(key string, batch []ending) error {
-	ctx, cancel := context.WithTimeout(e.c.work, completionCall)
+func (e *endingQueue) send(key string, batch []ending) error {
+	ctx, cancel := context.WithTimeout(e.c.work, endingCallTime)
 	defer cancel()
 	endings := make([]leaseclient.Ending, len(batch))
 	for i, v := range batch {
@@ -301,7 +301,7 @@ func (e *completionQueue) send(key string, batch []ending) error {
 }
 
 // drain waits until the queue is empty.
-func (e *completionQueue) drain(ctx context.Context) error {
+func (e *endingQueue) drain(ctx context.Context) error {
 	for {
 		e.mu.Lock()
 		left, empty := e.left, e.empty
