@@ -1,12 +1,14 @@
 """A complete Celery application. Call its task as ship.delay('order-7')."""
-import os, time
+import json, os, time
 from typing import cast
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 import celery, fencerider, requests
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
-DATABASE = os.environ['COUCHDB_URL'].rstrip('/') + '/' + os.environ.get('WORKER_DATABASE', 'results')
+DATABASE = os.environ.get('WORKER_DATABASE', 'results')
+COUCH = urlsplit(os.environ['COUCHDB_URL'])
+LOGIN = unquote_to_bytes(COUCH.username or ''), unquote_to_bytes(COUCH.password or '')
 
 app = celery.Celery('shop', broker=os.environ['AMQP_URL'])
 app.conf.update(task_default_queue=QUEUE, control_exchange=f'{QUEUE}.celery')
@@ -17,16 +19,17 @@ fencerider.install(app, dead_letters=True)
 
 # A task outlasts an outage of about 8 hours. Any other exception makes it a dead letter.
 RETRY = dict(autoretry_for=[ConnectionError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
-NO_ANSWER = requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError, requests.JSONDecodeError
+NO_ANSWER = requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError, json.JSONDecodeError
 
 
 def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[str, object]:
+    url = f"{COUCH.scheme}://{COUCH.netloc.rpartition('@')[2]}/{DATABASE}/{quote(name, safe='')}"
     try:
         with requests.Session() as couch:
             couch.trust_env = False  # HTTP_PROXY must not come between a task and its sidecar
-            response = couch.request(method, f"{DATABASE}/{quote(name, safe='')}", json=doc, timeout=60)
+            response = couch.request(method, url, json=doc, auth=LOGIN, timeout=60)
         if response.ok:
-            return dict(response.json())
+            return dict(json.loads(response.content))
     except NO_ANSWER as error:
         raise ConnectionError(str(error)) from error  # Celery cannot pickle all errors of requests
     if method == 'GET' and response.status_code == 404:
@@ -34,7 +37,7 @@ def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[st
     may_be_temporary = response.status_code in (409, 500) and app.current_task.request.retries < 20
     if may_be_temporary or response.status_code in (429, 502, 503, 504):
         raise ConnectionError(response.text)
-    raise RuntimeError(response.text)  # raise_for_status would log the password
+    raise RuntimeError(response.text)
 
 
 @app.task(**RETRY)
