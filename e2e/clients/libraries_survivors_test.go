@@ -66,6 +66,6 @@ func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {
 
 		require.Len(t, x.snapshot("lost_jobs"), 1)
 		assert.NotContains(t, x.sidecar.Logs(), "a worker says that it has stopped")
-		x.workerSays(1, "does not cover the task work, which has its own Strategy: its writes name no lease")
+		x.workerSays(1, "does not cover the task work, which has its own Strategy: its writes may name no lease")
 	})
 }

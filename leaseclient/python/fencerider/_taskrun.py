@@ -58,7 +58,8 @@ class TaskRun:
 
     def end(self) -> None:
         if self.exiting:
-            self.kill_tools()  # before the sidecar hears that the run has stopped
+            self.exit_if_lost()  # Celery would keep the process, and so the task's threads, for a second more
+            self.kill_tools()
         with self._ending:
             self.ended = True
         self._scope.close()
