@@ -330,6 +330,21 @@ func TestRetryInATransactionNeedsACurrentLeaseWhereNamesAreDemanded(t *testing.T
 	assert.Empty(t, w.Received())
 }
 
+func TestNamedReplyAboveTheSizeOfAFencedMessageRepeatsNoJob(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s := startWithLine(t, w, denyUnnamed, "FENCERIDER_EFFECT_MAX_BYTES=4096")
+	ch := s.Worker().Channel
+	job := consumeNewQueue(t, w, ch)(amqp091.Publishing{Body: []byte(`{"t":"own"}`), CorrelationId: "c1", ReplyTo: w.Queue})
+	reply := naming(job, strings.Repeat("x", 8192))
+	reply.CorrelationId = "c1"
+
+	require.True(t, isConfirmed(t, ch, w.Queue, reply))
+
+	require.Len(t, w.Received(), 1)
+	endsWithoutARerun(t, s, job)
+}
+
 func TestBorrowedLeaseCountsAsAName(t *testing.T) {
 	t.Parallel()
 	w := newOneLock(t, "guarded")
@@ -349,6 +364,25 @@ func TestBorrowedLeaseCountsAsAName(t *testing.T) {
 	assert.True(t, server.Worker().Refused(withoutLease))
 	assert.Len(t, w.Received(), 1)
 	assert.Len(t, w.Changes(), 1)
+}
+
+func TestLostRunsCopyThatBorrowsALeaseIsWithheld(t *testing.T) {
+	t.Parallel()
+	w := newOneLock(t, "guarded")
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	const borrows = `key: target_id, adopt: {lease_id: "{body.lease_id}", fencing_token: "{body.fencing_token}"}`
+	harness.MustWrite(t, w.Policy, `version: 2
+defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
+rabbit: {rules: [{exchange: "", unnamed: deny, `+borrows+`}], acks: [{queue: "*-jobs", `+borrows+`}]}`)
+	s := w.Start("guarded", w.setting, "FENCERIDER_TTL_DEFAULT=1m")
+	s.Ready()
+	lost := takeFromNewQueue(t, s, "-jobs", namingLease(w.grant(w.identity("one"), time.Hour)))
+	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
+
+	assert.True(t, isConfirmed(t, s.Worker().Channel, w.Queue+"-jobs", amqp091.Publishing{Body: lost.Body}))
+
+	assert.EqualValues(t, 1, s.Metric("fencerider_withheld_messages_total"))
+	assert.Equal(t, 1, w.Waiting(w.Queue+"-jobs"), "jobs in the queue")
 }
 
 func TestStatusCountsTheFencedWritesThatNameNoLease(t *testing.T) {

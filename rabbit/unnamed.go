@@ -6,6 +6,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs/runs"
+	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
@@ -24,8 +26,39 @@ func (a *admission) lacksName() bool { return errors.Is(a.err, fence.ErrUnnamed)
 
 // demandsName reports whether a rule with "unnamed: deny" decides about a message.
 func (r *resolver) demandsName(p *settle.Message) bool {
-	d, _ := r.askPolicy(p) // the rule also decides if it finds no key
+	if !r.opts.Policy().DemandsNames() {
+		return false
+	}
+	d, _ := r.probePolicy(p) // the rule also decides if it finds no key
 	return d.NameDemandedBy != ""
+}
+
+// isUnnamedCopy reports whether "unnamed: deny" in its rule would refuse a job's copy or reply.
+func (r *resolver) isUnnamedCopy(p *settle.Message) bool {
+	if directivesOf(p).lease != "" {
+		return false
+	}
+	d, err := r.probePolicy(p)
+	return fence.IsUnnamed(d, err, "")
+}
+
+// checkName records whether a message names no lease, and refuses it if its rule demands a name. d and a.err are the policy's.
+func (a *admission) checkName(p *settle.Message, d policy.Decision) {
+	named := directivesOf(p).lease
+	a.unnamed = fence.IsUnnamed(d, a.err, named)
+	if refusal := fence.RequireName(d, named, fence.HeaderLease); refusal != nil {
+		a.decision, a.err = d, refusal
+	}
+}
+
+// leavesToRules reports whether a rule with "unnamed: deny" decides about a run's message without the header. If the message
+// borrows a lease, it has its name. Its fate then only keeps it from doubling a job that runs again.
+func (r *resolver) leavesToRules(p *settle.Message, fate runs.Fate) bool {
+	if !r.demandsName(p) {
+		return false
+	}
+	d, _ := r.probePolicy(p)
+	return !d.Borrows() || fate != runs.Withheld
 }
 
 // dropUnnamed drops a message without a name and without a confirm, and reports whether it has done so. A close would requeue the

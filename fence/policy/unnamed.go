@@ -34,7 +34,7 @@ func (p *parser) deniesUnnamed(m map[string]*yaml.Node, at string, n need, where
 		p.problem(v, at, "cannot be deny beside in_hand with unidentified: pass, "+
 			"which lets a message without a name pass unfenced while its worker has no job")
 	default:
-		p.namesDemandedAt = append(p.namesDemandedAt, placedNode{v, at})
+		p.namesDemandedAt, p.policy.demandsNames = append(p.namesDemandedAt, placedNode{v, at}), true
 		return true
 	}
 	return false
@@ -50,6 +50,9 @@ func (p *parser) checkUnnamed() {
 			"remove that line, and give the writes of jobs without a lease their own rules with fence: off", unleasedKey)
 	}
 }
+
+// DemandsNames reports whether any rule has "unnamed: deny".
+func (p *Policy) DemandsNames() bool { return p != nil && p.demandsNames }
 
 // nameDemandedBy returns the first rule with "unnamed: deny" that decides about a routing key of a message; empty for none.
 func (p *Policy) nameDemandedBy(m Publish) string {

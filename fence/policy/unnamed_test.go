@@ -1,10 +1,13 @@
 package policy
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 func TestUnnamedIsRefusedWhereItCannotHold(t *testing.T) {
@@ -52,5 +55,32 @@ rabbit:
 		d, _ := p.ResolvePublish(Publish{Exchange: "x", RoutingKey: c.keys[0], MoreKeys: c.keys[1:], Body: []byte(c.body)})
 
 		assert.Equal(t, c.rule, d.NameDemandedBy, "%v %s", c.keys, c.body)
+	}
+}
+
+func TestProbeLeavesTheSpellingOfARuleInDoubt(t *testing.T) {
+	t.Parallel()
+	p, err := Parse([]byte(`{version: 2, rabbit: {rules: [{exchange: x, key: id}]}}`), ParseOptions{})
+	require.NoError(t, err)
+
+	for _, probe := range []bool{true, false} {
+		_, err := p.ResolvePublish(Publish{Exchange: "x", Body: []byte(`{"id":1}`), Probe: probe})
+
+		require.NoError(t, err)
+		assert.Equal(t, probe, p.unproven("rabbit.rules[0]") != "")
+	}
+}
+
+func TestAdviceNamesNoLineThatAPolicyWithUnnamedRefuses(t *testing.T) {
+	t.Parallel()
+	for line, advised := range map[string]bool{"unnamed: allow": true, "unnamed: deny": false} {
+		p, err := Parse([]byte(`{version: 2, couch: {rules: [{database: a, key: id, `+line+`}, {database: b, key: id}]}}`), ParseOptions{})
+		require.NoError(t, err)
+		d, err := p.ResolveDocument(DocumentWrite{Database: "b", ID: "x", Doc: []byte(`{"id":1}`)})
+		require.NoError(t, err)
+
+		hint := p.Hint(d, &leaseclient.Error{Code: leaseclient.CodeLost}, Hand{Unleased: true}, true)
+
+		assert.Equal(t, advised, strings.Contains(hint.String(), unleasedKey), hint)
 	}
 }

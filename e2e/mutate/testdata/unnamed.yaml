@@ -48,8 +48,8 @@
   test: TestRefusedCopyWithoutANameRepeatsNoJob
 - rule: a retry in a transaction is fenced where names are demanded
   file: rabbit/jobmessages.go
-  from: ' && !r.demandsName(p):'
-  to: ':'
+  from: 'transacted && !r.demandsName(p),'
+  to: 'transacted,'
   package: e2e
   test: TestRetryInATransactionNeedsACurrentLeaseWhereNamesAreDemanded
 - rule: a borrowed lease counts as a name
@@ -64,3 +64,21 @@
   to: '//'
   package: e2e
   test: TestStatusCountsTheFencedWritesThatNameNoLease
+- rule: a message that looks like a retry needs its name
+  file: rabbit/jobmessages.go
+  from: 'if r.leavesToRules(p, fate) {'
+  to: 'if false {'
+  package: e2e
+  test: TestMessageNeedsItsNameWhateverItLooksLike
+- rule: a lost run's copy that borrows a lease does not double its job
+  file: rabbit/unnamed.go
+  from: '!d.Borrows() || fate != runs.Withheld'
+  to: '!d.Borrows() || true'
+  package: e2e
+  test: TestLostRunsCopyThatBorrowsALeaseIsWithheld
+- rule: a named reply that is too large for the commit log passes
+  file: rabbit/jobmessages.go
+  from: '> r.opts.MaxEffect:'
+  to: '> r.opts.MaxEffect && !r.demandsName(p):'
+  package: e2e
+  test: TestNamedReplyAboveTheSizeOfAFencedMessageRepeatsNoJob
