@@ -4,6 +4,22 @@
 // This package and those below it may change with any version: other programs must not
 // import them.
 //
+// # The problem
+//
+// A check of the lease followed by a write is not fencing, because the process can stall between the two for any length of
+// time. So the store does not only check: Begin validates the lease and appends the write to the lock's commit log in one
+// atomic step. Any process can then finish that write, and the next holder does so before it starts. docs/design/README.md has
+// the argument with pictures. This page has the protocol.
+//
+// # An example
+//
+// Sidecar A holds order-7 with the token 7.
+//
+//  1. A calls Begin for the document d1. The store accepts it. A sends d1 and calls End, which removes it from the log.
+//  2. A calls Begin for d2, and stalls. Its lease expires, and sidecar B gets the token 8.
+//  3. B's first Begin gets "unsettled". B claims d2, has CouchDB's [Effector] deliver it, ends it, and repeats its Begin.
+//  4. A wakes up. [Accepted.Late] is true, so A calls Abandon and sends nothing. Its Begin for d3 gets lease_lost.
+//
 // # Scope
 //
 // The package has the [Gate], through which couch and rabbit write, and the [Stamp] that every
@@ -40,13 +56,6 @@
 // The package never decides from local state. No cache, timer or keeper may let a write through:
 // the store's script decides about every commit. The package never talks to CouchDB or RabbitMQ
 // itself. Each adapter provides an [Effector] for its kind of commit.
-//
-// # Why a log and not a check
-//
-// A check followed by a write is not fencing, because the process can be paused between the two
-// for any length of time. Here the acceptance is the commit. Begin validates the lease and
-// appends the commit, with its effect, to the lock's log in one atomic step, so that any process
-// can finish it.
 //
 // # The protocol
 //

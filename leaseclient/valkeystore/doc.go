@@ -1,6 +1,21 @@
 // Package valkeystore keeps leases and commit logs in Valkey. It is the production implementation of
 // [leaseclient.Store], [leaseclient.CommitLog] and the related interfaces.
 //
+// # The problem
+//
+// Many processes ask for one lock, and each may stall, die, or lose a reply. Valkey decides between them, since it runs one script
+// at a time. But Valkey can also forget its latest decisions, in a failover or a restart. The store must then grant no fencing
+// token twice, and must not let a lease write that had ended.
+//
+// # An example
+//
+//  1. Process A acquires order-7, and gets the token 8. The registry, a database outside Valkey, has reserved the tokens up to
+//     1,000,000 for that shard.
+//  2. A begins a commit. One script compares its lease with the lock's current one, and appends the commit to the log.
+//  3. Valkey fails over to a replica whose counter says 7, and which does not know A's lease.
+//  4. Process B acquires order-7. The script sees a new replication id, and grants nothing until B has reserved the next million.
+//     B then gets the token 1,000,001, and A's next commit gets lease_lost.
+//
 // # Use
 //
 //  1. [Open] the store with the URL of Valkey and a namespace, and close it when done. Set TrustHistory or a Registry in
@@ -105,11 +120,18 @@
 //
 // # Reserved tokens
 //
-// A history of the store ends with each restart, failover or recovery. The next one may begin in any earlier
-// state of any history. In formats 1 and 2 the registry sees every lease before its first commit, and a
-// contradiction closes the namespace. In format 3 the registry has a [leaseclient.Reservation] for each
-// shard, and does not see brief leases. No token is granted above the reservation's ceiling, and nothing is granted
-// or accepted in a history before that history has reserved. Seven rules make this safe:
+// docs/design/README.md#why-no-token-is-granted-twice explains the idea. This section has its rules, in these words:
+//
+//	history   the life of the store's data between two restarts, failovers or recoveries; the next one may begin in any
+//	          earlier state of any history
+//	ceiling   the highest token that a shard's [leaseclient.Reservation] allows: 1,000,000 before the example's failover
+//	floor     the highest token that an earlier history may have granted: 1,000,000 after that failover
+//	brief     a lease of one job or write, of which the registry hears nothing
+//	void      a lease that the store refuses, although its record exists
+//
+// In formats 1 and 2 the registry sees every lease before its first commit, and a contradiction closes the namespace. In format 3,
+// no token is granted above the ceiling, and a history grants and accepts nothing before it has reserved. Seven rules make this
+// safe. The first two keep a token from repeating, and the others keep an ended lease from coming back:
 //
 //	top       A lock without a counter starts above the counters that were reclaimed.
 //	jump      The first reservation of a history sets the floor to the old ceiling. Every token is above it.
