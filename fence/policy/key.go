@@ -72,6 +72,11 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	at := join(rule, keyField)
 	t := p.defaults
 	t[targetIndex] = literalComponent("invalid") // keeps the rule's other fields from reporting a missing identity
+	if n.Kind == yaml.SequenceNode {
+		p.problem(n, at, `must be one field; for several, use identity, as in {target_id: "{any:%[1]s.tenant_id}:{any:%[1]s.order_id}"}`,
+			wordOf(where == couchSide, "doc", "body"))
+		return &t
+	}
 	field, ok := p.text(n, at)
 	if !ok {
 		return &t

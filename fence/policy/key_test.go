@@ -112,7 +112,7 @@ func TestWrongKeyGetsOneErrorThatSaysKey(t *testing.T) {
 		`key: "a}{b"`:                       "rabbit.acks[0].key: must be the name or the path of a field",
 		`key: ""`:                           "rabbit.acks[0].key: must be the name or the path of a field",
 		`key: order..id`:                    "rabbit.acks[0].key: must be the name or the path of a field",
-		`key: [a, b]`:                       "rabbit.acks[0].key: must be a text",
+		`key: [a, b]`:                       `must be one field; for several, use identity, as in {target_id: "{any:body.tenant_id}:{any:body.order_id}"}`,
 		`key: id, fence: off`:               "has both key and fence",
 		`key: id, identity: {target_id: a}`: "has both key and identity",
 		`key: id, acquire: worker`:          "must be on_delivery beside key",
