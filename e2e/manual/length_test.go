@@ -19,7 +19,7 @@ func TestWayToProductionIsShort(t *testing.T) {
 		return sum
 	}
 
-	assert.LessOrEqual(t, words("README.md", "docs/your-worker.md", "docs/production.md"), 4500, "words on the way to production")
+	assert.LessOrEqual(t, words("README.md", "docs/your-worker.md", "docs/production.md"), 5000, "words on the way to production")
 	assert.LessOrEqual(t, words(starIntelPage), 1450, "words of StarIntel's page")
 	for page, end := range map[string]string{"docs/production.md": "Stop a lost run", starIntelPage: "Check that each is fenced"} {
 		steps := regexp.MustCompile(`(?s)\n## Set it up\n.*\n## ` + end).FindString(files[page])

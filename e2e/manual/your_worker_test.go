@@ -117,3 +117,15 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 		x.stamped("a", "order_id")
 	})
 }
+
+func TestTasksWithDifferentKeysGetTheirLeasesAsPrinted(t *testing.T) {
+	t.Parallel()
+	x := newTerminal(t)
+	x.write("policy.yaml", x.typed(pageOfYourWorker, "Tasks with different keys"))
+	const explain, both = "fencerider policy explain --policy policy.yaml ", `{"order_id":"o7","user_id":"u9"}`
+
+	for thing, key := range map[string]string{"orders": "o7", "users": "u9"} {
+		x.start(explain+"--delivery celery --header task="+thing+".update --body '[[],"+both+",{}]'").ends(0, key)
+		x.start(explain+"--couch 'PUT /"+thing+"/a' --body '"+both+"'").ends(0, key)
+	}
+}
