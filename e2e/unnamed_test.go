@@ -229,7 +229,7 @@ func TestMessageNeedsItsNameWhateverItLooksLike(t *testing.T) {
 			}
 			m.Headers = headers
 
-			assert.False(t, isConfirmed(t, ch, key, m))
+			require.False(t, isConfirmed(t, ch, key, m))
 			assert.Regexp(t, "policy_denied: .* in the header x-fencerider-lease", harness.Next(t, "the refusal", returned).ReplyText)
 			assert.Empty(t, w.Received())
 
@@ -271,9 +271,9 @@ func TestMessageWithoutANameClosesNoChannelUnderJobs(t *testing.T) {
 	}
 	require.NoError(t, plain.Publish("", w.Queue, false, false, naming(job, `{"t":"own","result":"new"}`)))
 
+	require.NoError(t, plain.Qos(1, 0, false), "the channel is open")
 	endsWithoutARerun(t, s, job)
 	requireOnlyResult(w, `{"t":"own","result":"new"}`)
-	assert.False(t, plain.IsClosed())
 	status := statusOfSidecar(t, s)
 	require.Len(t, status.LostResults, 1)
 	assert.Regexp(t, "forgotten that header, or a thread or a tool has outlived a lost run$", status.LostResults[0].Cause)
@@ -291,6 +291,7 @@ func TestMessageWithoutANameClosesTheChannelOfAWorkerWithoutJobs(t *testing.T) {
 
 	require.NoError(t, plain.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(`{"t":"own"}`)}))
 
+	require.Error(t, plain.Qos(1, 0, false), "the channel is closed")
 	assert.Contains(t, harness.Next(t, "the close", closed).Reason, "policy_denied")
 	assert.Empty(t, w.Received())
 }
