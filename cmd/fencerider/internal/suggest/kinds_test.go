@@ -226,3 +226,14 @@ func TestKeywordIsReadBeforeAnyPosition(t *testing.T) {
 		assert.Equal(t, "7", link, "%s:\n%s", name, text)
 	}
 }
+
+func TestUsersKeyIsReadBeforeAnotherTasksKeyword(t *testing.T) {
+	const writes = `;write db r% {"order_id":"%"};ack;`
+	const ship, refund = `task ship;job [["%"],{}]` + writes, `task refund;job [[],{"ref":"%"}]` + writes
+	shipFirst, refundFirst := suggested(t, lines(ship+refund[:len(refund)-1]), 4, "order_id"), suggested(t, lines(refund+ship[:len(ship)-1]), 4, "order_id")
+
+	assert.Equal(t, "7", targetOfTask(t, shipFirst, "ship", `[7],{"ref":"po-1"}`, ""), shipFirst)
+	for _, text := range []string{shipFirst, refundFirst} {
+		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[],{"order_id":7,"ref":"po-1"}`, ""), text)
+	}
+}

@@ -81,7 +81,7 @@ func (e evidence) keyed(keys []key) target {
 	places, order := map[*traffic.Job]place{}, []string(nil)
 	var used []key
 	keyOf := map[*traffic.Job]key{}
-	for _, locate := range []func(key) map[*traffic.Job]string{e.byName, e.byValue} {
+	for pass, locate := range []func(key) map[*traffic.Job]string{e.byName, e.byValue} {
 		for _, k := range keys {
 			found, ofEarlierKeys := locate(k), len(order)
 			for _, j := range e.jobs {
@@ -101,7 +101,10 @@ func (e evidence) keyed(keys []key) target {
 				}
 			}
 			// A chain puts its previous result into a position. Among several keys, the user's order stays.
-			moveLast(order[ofEarlierKeys:], isPosition)
+			// A keyword of another name may mean something else in other tasks, so it gets no such precedence.
+			if isNamed := pass == 0; isNamed {
+				moveLast(order[ofEarlierKeys:], isPosition)
+			}
 		}
 	}
 	t, _ := e.try(order...)
@@ -131,7 +134,7 @@ func (e evidence) keyed(keys []key) target {
 		unused := !slices.Contains(used, k)
 		for _, j := range e.jobs {
 			if k == keyOf[j] || unused && k.isFor(j) && k.thing == keyOf[j].thing {
-				e.addKeyword(&t, j, k)
+				e.addKeyword(&t, j, k, keys)
 			}
 		}
 	}
@@ -158,7 +161,7 @@ var keywordName = regexp.MustCompile(`^[\pL_][\pL\w]*$`)
 
 // addKeyword lets a task that has its key by position also have it by keyword. The keyword comes first, since a chain puts
 // the previous result into the first position. A place that the samples have is left as they have decided.
-func (e evidence) addKeyword(t *target, j *traffic.Job, k key) {
+func (e evidence) addKeyword(t *target, j *traffic.Job, k key, keys []key) {
 	r, name := t.readingOf(j), strings.TrimPrefix(k.name, keywordArguments)
 	own, _ := t.of(j)
 	byPosition := j.Celery && traffic.Integer.MatchString(strings.TrimPrefix(own, positionalArguments))
@@ -167,7 +170,10 @@ func (e evidence) addKeyword(t *target, j *traffic.Job, k key) {
 		return
 	}
 	if !slices.ContainsFunc(e.jobs, func(other *traffic.Job) bool { return other.Fields[source] != 0 && t.readingOf(other) == r }) {
-		mayBeKey := func(other string) bool { return other == own || isPosition(other) && r.things[other] == k.thing }
+		mayBeKey := func(other string) bool {
+			isUsers := !isPosition(other) && slices.ContainsFunc(keys, func(k key) bool { return k.names(other) })
+			return other == own || !isUsers && r.things[other] == k.thing
+		}
 		r.sources = slices.Insert(r.sources, slices.IndexFunc(r.sources, mayBeKey), source)
 		r.things[source], t.keys = k.thing, append(t.keys, k)
 	}
