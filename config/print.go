@@ -49,7 +49,7 @@ func (c *Config) Effective() string {
 	for _, f := range fields() {
 		value := shown(v.Field(f.index))
 		if inForce := c.withoutSetting(f.name); inForce != "" {
-			fmt.Fprintf(&b, "# not set: %s\n", inForce)
+			fmt.Fprintf(&b, "# %s is not set: %s\n", f.name, inForce)
 			value = ""
 		}
 		fmt.Fprintf(&b, "%s=%s\n", f.name, value)

@@ -22,7 +22,7 @@ func TestCopiedLineSetsNoLimitThatWasNotSet(t *testing.T) {
 		require.NoError(t, err)
 		assert.False(t, copied.IsSet(name), name)
 	}
-	assert.Regexp(t, "# .*24h0m0s.*\nFENCERIDER_JOB_TIMEOUT=\n", c.Effective())
+	assert.Regexp(t, "# FENCERIDER_JOB_TIMEOUT .*24h0m0s.*\nFENCERIDER_JOB_TIMEOUT=\n", c.Effective())
 }
 
 func TestLimitThatIsSetToItsDefaultIsShown(t *testing.T) {
