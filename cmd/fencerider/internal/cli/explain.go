@@ -49,8 +49,9 @@ func explainCommand(environ []string) *cobra.Command {
 			if left := slices.DeleteFunc([]string{"couch", "publish", "delivery"}, cmd.Flags().Changed); len(left) != 2 {
 				return usage.Errorf("policy explain needs one of --couch and --publish, or --delivery")
 			}
-			if x.delivery.Queue == "" && slices.ContainsFunc([]string{"delivery", "exchange", "routing-key", "type"}, cmd.Flags().Changed) {
-				return usage.Errorf("--delivery needs the name of a queue; --exchange and --routing-key go with it, as does --type")
+			ofJob := []string{"delivery", "exchange", "routing-key", "type", "app-id", "correlation-id", "message-id"}
+			if x.delivery.Queue == "" && slices.ContainsFunc(ofJob, cmd.Flags().Changed) {
+				return usage.Errorf("--delivery needs the name of a queue; --exchange and --routing-key go with it, as does --type or another property")
 			}
 			if want := map[bool]int{true: 1, false: 0}[cmd.Flags().Changed("publish")]; len(args) != want {
 				return usage.Errorf("--publish EXCHANGE needs one routing key after it; --couch and --delivery need nothing")
@@ -67,6 +68,9 @@ func explainCommand(environ []string) *cobra.Command {
 	f.StringVar(&x.delivery.Exchange, "exchange", "", "with --delivery: the exchange that the job was sent to")
 	f.StringVar(&x.delivery.RoutingKey, "routing-key", "", "with --delivery: the job's routing key")
 	f.StringVar(&x.delivery.Type, "type", "", "with --delivery: the job's property type")
+	f.StringVar(&x.delivery.AppID, "app-id", "", "with --delivery: the job's property app_id")
+	f.StringVar(&x.delivery.CorrelationID, "correlation-id", "", "with --delivery: the job's property correlation_id")
+	f.StringVar(&x.delivery.MessageID, "message-id", "", "with --delivery: the job's property message_id")
 	f.StringVar(&x.body, "body", "", "body or @file; for a deletion, a copy or an attachment the stored document")
 	f.StringArrayVar(&x.headers, "header", nil, "name=value, may be repeated")
 	f.StringSliceVar(&x.classes, "operation-classes", []string{leaseclient.DefaultComponent}, "allowed operation classes")

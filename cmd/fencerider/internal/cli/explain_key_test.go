@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -38,4 +40,18 @@ func TestPolicyExplainFindsAKeyByPosition(t *testing.T) {
 	}
 
 	assert.Equal(t, explained(`[[1], {"order_id": 7}, {}]`), explained(`[[1, 7], {}, {}]`, "fencerider-parameters=amount,order_id"))
+}
+
+func TestPolicyExplainTakesTheProperties(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "policy.yaml")
+	const text = `{version: 2, rabbit: {acks: [{queue: jobs, acquire: on_delivery, identity: {target_id: "{app_id}:{correlation_id}:{message_id}"}}]}}`
+	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+	var out strings.Builder
+	cmd := explainCommand(nil)
+	cmd.SetOut(&out)
+	cmd.SetArgs([]string{"--policy", file, "--delivery", "jobs", "--app-id", "a", "--correlation-id", "c", "--message-id", "m"})
+
+	require.NoError(t, cmd.Execute())
+
+	assert.Contains(t, out.String(), `"a:c:m"`)
 }
