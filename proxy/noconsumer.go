@@ -141,6 +141,7 @@ func (s *Sidecar) releaseWithoutConsumer() {
 // newWorker is called when nothing of the previous worker is left.
 func (s *Sidecar) newWorker() {
 	s.jobs.NewWorker()
+	s.opts.OnNewWorker()
 	s.noConsumer.reset()
 }
 

@@ -177,6 +177,8 @@ type Hooks struct {
 	Reload func() control.Reload
 	// OnLease, when set, is called when writes may present a lease, and with the reason when that lease has ended.
 	OnLease func(ref leaseclient.Ref, ended leaseclient.LossReason)
+	// OnNewWorker, when set, is called when nothing of the previous worker is left.
+	OnNewWorker func()
 	// Control has further endpoints of the control socket, by their patterns.
 	Control map[string]http.HandlerFunc
 }

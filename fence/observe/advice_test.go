@@ -68,3 +68,14 @@ func TestAcknowledgedJobIsNoLostRun(t *testing.T) {
 	assert.NotEmpty(t, w.adviceFor(t, "named", "1"))
 	assert.NotEmpty(t, w.adviceFor(t, "hand", "x"))
 }
+
+func TestNewWorkerHasNoLostRun(t *testing.T) {
+	w := newWorker(t, byID)
+	w.job("[1]")
+	w.Close()
+
+	w.o.NewWorker()
+
+	assert.NotEmpty(t, w.adviceFor(t, "named", "1"))
+	assert.NotEmpty(t, w.adviceFor(t, "hand", "x"))
+}

@@ -15,7 +15,8 @@
 //   - The observer remembers the locks of 100,000 documents, and tracks 50,000 unacknowledged jobs for each channel.
 //   - Under "origin: ordered", the observer remembers 100,000 origins. It foretells superseded only for the writes that it has seen
 //     itself, while their target has one job in hand. The copy of a job gets its header with the origin in this mode, too.
-//   - The observer remembers the targets of up to 100,000 lost runs, and gives no advice for their writes.
+//   - The observer remembers the targets of up to 100,000 lost runs, and gives no advice for their writes until a
+//     supervisor announces a new worker.
 //   - Each document is still read before it is written, and an acknowledgement still waits for earlier messages.
 //   - Workers cannot write the sidecar's own databases in this mode either.
 //

@@ -2,6 +2,7 @@ package observe
 
 import (
 	"hash/maphash"
+	"time"
 
 	"github.com/starintel/fencerider/fence/policy"
 )
@@ -24,8 +25,16 @@ func (o *Observer) noteLost(all []*job) {
 	}
 }
 
+// NewWorker forgets the lost runs. Call it only when nothing of the previous worker is left.
+func (o *Observer) NewWorker() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	clear(o.lost)
+	o.lostUntil = time.Time{}
+}
+
 // mayBeOfLostRun reports whether a write has the target of a lost run, or names no target while such a run may last. The
-// observer does not see the end of a lost run.
+// observer sees the end of a lost run only by [Observer.NewWorker].
 func (o *Observer) mayBeOfLostRun(d policy.Decision) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

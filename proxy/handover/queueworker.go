@@ -35,6 +35,8 @@ type QueueWorker struct {
 	Exit func(cause string)
 	// LacksConsumer, if set before Run, reports whether the worker has had no consumer for too long.
 	LacksConsumer func() bool
+	// OnIdleBegin, if set, is called for a new worker that needs no handover, because no job of the previous one is known.
+	OnIdleBegin func()
 	// announced is set once a worker's start was reported. Without that report a lost job would outlast each exit.
 	announced atomic.Bool
 
@@ -86,6 +88,9 @@ func (q *QueueWorker) Begin(ctx context.Context) bool {
 	for {
 		running, generation := q.state()
 		if generation != first || !q.h.Needed() && (running || !q.jobs.MayRun()) {
+			if generation == first && !running && q.OnIdleBegin != nil {
+				q.OnIdleBegin()
+			}
 			return true
 		}
 		if !running {
