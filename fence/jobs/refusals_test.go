@@ -9,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // refuses refuses a write with some content for good.
@@ -180,5 +181,25 @@ func TestKeylessRefusalAfterAJobsOwnBlamesNoFurtherJob(t *testing.T) {
 		bystander.Done()
 
 		assert.Equal(t, []string{"mug"}, s.lostTargets())
+	})
+}
+
+func TestStatusDropsAdviceWhoseReasonIsGone(t *testing.T) {
+	runScripted(t, "a rule finds its first key", byIdentity, func(t *testing.T, s *scripted) {
+		p := s.opts.Policy()
+		end := s.table.AddUnleased(jobs.UnleasedJob{Queue: "q"})
+		write, err := p.ResolveDocument(policy.DocumentWrite{Database: "db", ID: "a", Doc: []byte(`{"target":"a"}`)})
+		require.NoError(t, err)
+		hint := p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, policy.Hand{Unleased: true}, true)
+		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: "a", Cause: "refused", Hint: hint})
+		end(true)
+		require.Len(t, s.table.Hints(), 1)
+		require.Contains(t, s.table.LostResults()[0].Cause, "check the spelling")
+
+		_, err = p.ResolveAck(policy.Delivery{Queue: "q", Body: []byte(`{"target":"b"}`)})
+
+		require.NoError(t, err)
+		assert.Empty(t, s.table.Hints())
+		assert.Equal(t, "a job has no lease; refused", s.table.LostResults()[0].Cause)
 	})
 }

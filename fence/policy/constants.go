@@ -29,13 +29,15 @@ type constantKey struct {
 	at, text string
 	// payload is the word by which the rule reads a field: doc or body.
 	payload string
+	// ofDelivery is set if the rule can read the properties of a job.
+	ofDelivery bool
 }
 
 // noteKey records the target of a rule if it is a constant, and else the fields that it reads.
 func (p *parser) noteKey(n *yaml.Node, at string, target component, where side) {
 	if text, ok := target.constant(); ok {
 		payload := wordOf(where == couchSide, "doc", "body")
-		p.constantKeys = append(p.constantKeys, constantKey{n, at + ".target_id", strings.TrimSpace(text), payload})
+		p.constantKeys = append(p.constantKeys, constantKey{n, at + ".target_id", strings.TrimSpace(text), payload, where == deliverySide})
 	}
 	for _, t := range target.templates {
 		for _, part := range t.parts {
@@ -50,7 +52,10 @@ func (p *parser) noteKey(n *yaml.Node, at string, target component, where side) 
 func (p *parser) warnOfBareFields() {
 	for _, k := range p.constantKeys {
 		isField := fieldName.MatchString(k.text) || slices.Contains(p.keyFields, k.text)
-		if isField && !spelledLikeSource(k.text) {
+		switch {
+		case k.ofDelivery && isIDProperty(k.text):
+			p.warn(k.node, k.at, `%q is a constant, the same for every job and write; a source needs braces in a rule: "{%[1]s}"`, k.text)
+		case isField && !spelledLikeSource(k.text):
 			field := strings.LastIndex(k.text, ":") + 1
 			p.warn(k.node, k.at, `%q is a constant, so all jobs and writes of this rule share one lease; to read the field, write "%s{any:%s.%s}"`,
 				k.text, k.text[:field], k.payload, k.text[field:])

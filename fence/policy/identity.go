@@ -100,7 +100,7 @@ func (c component) first(get lookup) (string, *ResolveError) {
 		return "", nil
 	}
 	if c.key != "" {
-		return "", keyError(c.key, missing, c.byPosition && get.hasUnnamedArguments())
+		return "", keyError(c.key, missing, c.byPosition && get.hasUnnamedArguments(), c.byPosition)
 	}
 	all := missing[0]
 	all.missing = true

@@ -162,7 +162,7 @@ func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 }
 
 // keyError says why a key has no value. missing has the fault of each place in which the key was looked for.
-func keyError(key string, missing []ResolveError, mayBePositional bool) *ResolveError {
+func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *ResolveError {
 	var telling string
 	for _, e := range missing {
 		inOtherPlace := strings.HasPrefix(e.Problem, string(problemAbsent)) || strings.HasPrefix(e.Problem, string(problemNotObject))
@@ -172,6 +172,9 @@ func keyError(key string, missing []ResolveError, mayBePositional bool) *Resolve
 	}
 	if mayBePositional {
 		telling = cmp.Or(telling, problemUnnamed)
+	}
+	if ofJob && isIDProperty(key) {
+		telling = cmp.Or(telling, fmt.Sprintf("%s from the body; only an identity reads the property, as {%s}", problemAbsent, key))
 	}
 	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
 }

@@ -37,12 +37,16 @@ func (c call) keyUnder(p *policy.Policy) string {
 }
 
 // adviceUnder lets the job write a document for each order, and returns the advice for the last one.
-func (c call) adviceUnder(p *policy.Policy, orders ...string) (advice string) {
+func (c call) adviceUnder(p *policy.Policy, orders ...string) string {
+	return c.hintUnder(p, orders...).String()
+}
+
+func (c call) hintUnder(p *policy.Policy, orders ...string) (advice policy.Hint) {
 	_, lack := p.ResolveAck(c.delivery())
 	hand := policy.Hand{Unleased: true, Keyless: p.KeylessOf(c.delivery(), lack, traffic.Message{Body: []byte(c.body)}.Texts())}
 	for _, order := range orders {
 		write, _ := p.ResolveDocument(policy.DocumentWrite{Database: "results", ID: "a", Doc: []byte(`{"order_id":"` + order + `"}`)})
-		advice = p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, hand, true).String()
+		advice = p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, hand, true)
 	}
 	return advice
 }

@@ -24,7 +24,9 @@ func (k *Keyless) correction(target string) Hint {
 			}
 			for _, read := range k.rule.identity[targetIndex].sources() {
 				if looksMisspelt(partOf(read), partOf(place)) {
-					return k.replacement(read, place)
+					h := k.replacement(read, place)
+					h.typoIn, h.instead = k.rule.at, k.hint(target).String()
+					return h
 				}
 			}
 		}

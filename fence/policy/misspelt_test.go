@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // policyReading has one rule for jobs, with some fields that read the key.
@@ -83,4 +84,26 @@ func TestAnotherNameIsNoTypo(t *testing.T) {
 
 		assert.Contains(t, advice, "put a copy", key)
 	}
+}
+
+func TestAdviceAboutATypoEndsWhenTheRuleFindsAKey(t *testing.T) {
+	for body, later := range map[string]string{`{"accountId":"x"}`: "put a copy", `{}`: "^$"} {
+		p, odd := policyReading(t, "key: account_id"), call{body: body}
+		hint := odd.hintUnder(p, "x")
+		require.Regexp(t, "in no job|has given no job a lease", p.AdviceOf(hint))
+
+		require.Equal(t, "y", call{body: `{"account_id":"y"}`}.keyUnder(p))
+
+		assert.Regexp(t, later, p.AdviceOf(hint))
+	}
+}
+
+func TestAdviceForADocumentOfAnotherLockBeginsWithRelock(t *testing.T) {
+	p := policyReading(t, "key: order_id")
+	write, err := p.ResolveDocument(policy.DocumentWrite{Database: "results", ID: "a", Doc: []byte(`{"order_id":"7"}`)})
+	require.NoError(t, err)
+
+	hint := p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLockMismatch}, policy.Hand{Leased: true, OfTarget: true}, false)
+
+	assert.Regexp(t, "relock.*locks: shared", hint.String())
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 func TestPropertyIsASourceOfAJob(t *testing.T) {
@@ -46,4 +48,34 @@ func TestPropertyNeedsALeaseOnDelivery(t *testing.T) {
 
 		assert.ErrorContains(t, err, "acquire: on_delivery", fields)
 	}
+}
+
+func TestConstantWithTheNameOfAProperty(t *testing.T) {
+	for text, advice := range map[string]string{
+		`defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: message_id}, couch: {rules: [{database: db, key: id}]}`: "",
+		`couch: {rules: [{database: db, identity: {target_id: message_id}}]}`:                                                             `"{any:doc.message_id}"`,
+		`rabbit: {rules: [{exchange: x, identity: {target_id: app_id}}]}`:                                                                 `"{any:body.app_id}"`,
+		`rabbit: {acks: [{queue: jobs, acquire: on_delivery, identity: {target_id: app_id}}]}`:                                            `"{app_id}"`,
+	} {
+		warnings := strings.Join(policyOfText(t, "{version: 2, "+text+"}").Warnings(), "\n")
+
+		assert.Equal(t, advice, warnings[strings.LastIndex(warnings, " ")+1:], text)
+	}
+}
+
+func TestAdviceForAKeyThatIsAPropertyNamesItsSource(t *testing.T) {
+	p := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, key: app_id}]}, couch: {rules: [{database: db, key: app_id}]}}`)
+	job := Delivery{Queue: "jobs", AppID: "shop", Body: []byte(`{}`)}
+	_, lack := p.ResolveAck(job)
+	hand := Hand{Unleased: true, Keyless: p.KeylessOf(job, lack, func() (map[string]string, bool) { return nil, false })}
+	write, err := p.ResolveDocument(DocumentWrite{Database: "db", ID: "a", Doc: []byte(`{"app_id":"shop"}`)})
+	require.NoError(t, err)
+
+	advice := p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, hand, true).String()
+
+	assert.Contains(t, advice, "{app_id}")
+	_, fields, _ := strings.Cut(strings.TrimSuffix(advice, "`"), "and set `")
+	d, err := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, `+fields+`}]}}`).ResolveAck(job)
+	require.NoError(t, err, advice)
+	assert.Equal(t, write.Identity, d.Identity)
 }

@@ -217,7 +217,7 @@ func readSource(text string) (source, side, error) {
 		return source{kind: sourceExchange}, messageSides, nil
 	case text == "queue":
 		return source{kind: sourceQueue}, ackSide | deliverySide, nil
-	case text == "type", text == "app_id", text == "correlation_id", text == "message_id":
+	case text == "type", isIDProperty(text):
 		return source{kind: sourceProperty, name: text}, deliverySide, nil
 	case text == "routing_key":
 		return source{kind: sourceRoutingKey}, messageSides, nil

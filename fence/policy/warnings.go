@@ -27,11 +27,16 @@ func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	}
 }
 
-// spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue, type and body
-// are ordinary names, too, so they do not count.
+// spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue and body,
+// and those of the properties, are ordinary names, too, so they do not count.
 func spelledLikeSource(text string) bool {
 	_, err := parseSource(text, couchSide|messageSides)
-	return "{"+text+"}" == fromHand || err == nil && strings.ContainsAny(text, ".:_")
+	return "{"+text+"}" == fromHand || err == nil && strings.ContainsAny(text, ".:_") && !isIDProperty(text)
+}
+
+// isIDProperty reports whether a name is that of a property which may have a job's key.
+func isIDProperty(name string) bool {
+	return name == "app_id" || name == "correlation_id" || name == "message_id"
 }
 
 // otherSyntax matches a pattern that is meant as a regular expression, a comparison or a list.

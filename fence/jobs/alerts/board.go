@@ -53,7 +53,7 @@ type Board struct {
 	lostResults []LostResult
 	resultsLost int
 	// hints has the advice for each permanent refusal, with the latest policy that has refused the write.
-	hints map[string]*policy.Policy
+	hints map[string]given
 	// superseded counts the runs that got superseded, by message. origins are the latest alerts, the newest first.
 	superseded map[string]runCount
 	origins    []OriginAlert
@@ -62,7 +62,13 @@ type Board struct {
 
 // New returns an empty board. Close it when done.
 func New(o Options) *Board {
-	return &Board{opts: o, lateRefusals: map[string]*lateRefusal{}, hints: map[string]*policy.Policy{}}
+	return &Board{opts: o, lateRefusals: map[string]*lateRefusal{}, hints: map[string]given{}}
+}
+
+// given is a hint with its policy.
+type given struct {
+	policy *policy.Policy
+	hint   policy.Hint
 }
 
 // maxHints bounds the hints for one policy, since they can have the names of tasks and fields.
@@ -71,18 +77,24 @@ const maxHints = 64
 // Advise logs and lists a hint once for each policy. A worker that exits at the refusal loses no result, so no alert would
 // have the hint.
 func (b *Board) Advise(p *policy.Policy, hint policy.Hint, w Write) {
-	maps.DeleteFunc(b.hints, func(_ string, of *policy.Policy) bool { return of != p })
-	if advice := hint.String(); b.hints[advice] == nil && len(b.hints) < maxHints {
-		b.hints[advice] = p
+	maps.DeleteFunc(b.hints, func(_ string, g given) bool { return g.policy != p })
+	if advice := hint.String(); b.hints[advice].policy == nil && len(b.hints) < maxHints {
+		b.hints[advice] = given{p, hint}
 		b.opts.Logger.Warn("the policy refuses a job's write in every run; if the write is intended, follow this advice",
 			FieldIfSet("first", hint.First), zap.String("line", hint.Line), FieldIfSet("price", hint.Price),
 			zap.String("target_id", w.TargetID), zap.String("why", w.Cause))
 	}
 }
 
-// Hints returns the advice for the writes that a policy has refused.
-func (b *Board) Hints(p *policy.Policy) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(b.hints)), func(line string) bool { return b.hints[line] != p })
+// Hints returns the advice for the writes that a policy has refused, as far as it still applies.
+func (b *Board) Hints(p *policy.Policy) (all []string) {
+	for _, g := range b.hints {
+		if advice := g.policy.AdviceOf(g.hint); g.policy == p && advice != "" {
+			all = append(all, advice)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // FieldIfSet returns a field that the log leaves out if its text is empty.

@@ -91,9 +91,15 @@ func (b *Board) loseResult(p *Refusal) {
 	b.lostResults = b.lostResults[max(0, len(b.lostResults)-MaxLostResults):]
 }
 
-// LostResults returns the latest lost results, the newest first.
+// LostResults returns the latest lost results, the newest first. Their advice is that of [Board.Hints].
 func (b *Board) LostResults() []LostResult {
 	all := append([]LostResult{}, b.lostResults...)
+	for i, r := range all {
+		cause, advice, _ := strings.Cut(r.Cause, BeforeAdvice)
+		if g, known := b.hints[advice]; known {
+			all[i].Cause = strings.TrimSuffix(cause+BeforeAdvice+g.policy.AdviceOf(g.hint), BeforeAdvice)
+		}
+	}
 	slices.Reverse(all)
 	return all
 }
