@@ -13,7 +13,7 @@ import (
 
 // refusesBulk refuses a request with a document for each target. The key of a document is its target.
 func (s *scripted) refusesBulk(targets ...string) {
-	bulk := alerts.NewBulk(len(targets))
+	bulk := alerts.NewBulk(targets)
 	for _, target := range targets {
 		id := identity(target)
 		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, TargetID: target, Lock: id, Identity: id, Key: target, Bulk: bulk})
@@ -42,7 +42,7 @@ func TestBulkOfForeignKeysIsOneLostResult(t *testing.T) {
 			first, second := start(s, "mug"), start(s, "pot")
 
 			s.refusesBulk(thirtyOrders()...)
-			s.refusesBulk("bill-1", "bill-2")
+			s.refusesBulk("bill-1", "bill-2", "bill-3")
 			first()
 			second()
 
@@ -63,6 +63,14 @@ func TestEachJobOfABatchReportsItsDocumentOfABulk(t *testing.T) {
 			_, lack := misspelt.ResolveAck(delivery)
 			end := s.table.AddUnleased(jobs.UnleasedJob{Keyless: misspelt.KeylessOf(delivery, lack, texts)})
 			return func() { end(true) }
+		},
+		"of a queue without a rule": func(s *scripted, _ string) func() {
+			end := s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs", Reason: policy.NoRuleForQueue})
+			return func() { end(true) }
+		},
+		"acknowledged, without leases": func(s *scripted, _ string) func() {
+			s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs"})(true)
+			return func() {}
 		},
 		"acknowledged": func(s *scripted, order string) func() {
 			s.gets(order).Done()

@@ -74,7 +74,7 @@ func TestCountOfSupersededRunsBeginsAgainAfterTooManyMessages(t *testing.T) {
 func TestBulkTakesOneEntryOfAJobsList(t *testing.T) {
 	const documents = 2 * maxRefusals
 	var all Refusals
-	bulk := NewBulk(documents)
+	bulk := NewBulk(make([]string, documents))
 
 	for n := range documents {
 		all.Add(OfLeased(Write{Key: strconv.Itoa(n), TargetID: strconv.Itoa(n), Bulk: bulk}, ship))

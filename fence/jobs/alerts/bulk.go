@@ -9,18 +9,23 @@ import (
 // Bulk is a request with several refused documents. It raises one alert for each job's target that the documents have, and one
 // for all other documents. The board's lock guards it.
 type Bulk struct {
-	refused int
+	// refused counts the documents, and targets their different targets.
+	refused, targets int
 	// parts has the documents by their job's target. The other documents are under the empty text.
 	parts map[string]*part
 }
 
-// NewBulk returns the record of a request with a number of refused documents. It is nil for fewer than two.
-func NewBulk(refused int) *Bulk {
-	if refused < 2 {
+// NewBulk returns the record of a request, given the target of each refused document. It is nil for fewer than two documents.
+func NewBulk(targets []string) *Bulk {
+	if len(targets) < 2 {
 		return nil
 	}
-	return &Bulk{refused: refused, parts: map[string]*part{}}
+	different := slices.Compact(slices.Sorted(slices.Values(targets)))
+	return &Bulk{refused: len(targets), targets: len(different), parts: map[string]*part{}}
 }
+
+// MayBeBatchOf reports whether each target of the bulk can be that of one of some jobs.
+func (b *Bulk) MayBeBatchOf(jobs int) bool { return b.targets <= jobs }
 
 // part has the refusals of a bulk that share one alert.
 type part struct {
