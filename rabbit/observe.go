@@ -119,7 +119,7 @@ func (t *tap) fromBroker(f wire.Frame) {
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Shown, d.Headers = runMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
-				return t.noteUnleased(m, props, reason, lack)
+				return t.noteUnleased(m, props, reason, lack, nil)
 			}
 		}
 		if ch.left = h.BodySize; ch.left <= maxObservedBody {

@@ -37,6 +37,7 @@ type Options struct {
 	// OnPending is called when the board begins to keep a refusal that [Board.Accepted] can clear.
 	OnPending func()
 	OnAlert   func(kind string)
+	OnLost    func(LostResult)
 	Logger    *zap.Logger
 }
 

@@ -33,7 +33,8 @@ func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
 			core, logs := observer.New(zap.WarnLevel)
 			b := &watched{logs: logs}
 			b.Board = New(Options{
-				Lock: &b.mu, RetryTime: time.Minute, Logger: zap.New(core),
+				OnLost: func(LostResult) {},
+				Lock:   &b.mu, RetryTime: time.Minute, Logger: zap.New(core),
 				OnPending: func() {}, OnAlert: func(kind string) { b.alerts = append(b.alerts, kind) },
 			})
 			b.mu.Lock()

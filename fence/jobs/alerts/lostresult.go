@@ -87,6 +87,7 @@ func (b *Board) loseResult(p *Refusal) {
 		zap.String("do", "remove the cause, and send the job again: docs/dead-letters.md"),
 		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", r.Authors()),
 		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
+	b.opts.OnLost(r)
 	b.lostResults = append(b.lostResults, r)
 	b.lostResults = b.lostResults[max(0, len(b.lostResults)-MaxLostResults):]
 }

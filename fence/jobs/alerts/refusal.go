@@ -112,6 +112,14 @@ const maxRefusals = 4096
 // Refusals are refused writes that wait for the end of a job, the oldest first.
 type Refusals []entry
 
+// Cause describes the latest refusal. It is empty if there is none.
+func (all Refusals) Cause() string {
+	if len(all) == 0 {
+		return ""
+	}
+	return all[len(all)-1].result.Cause
+}
+
 // entry is a refusal in one list. No write clears a merged one, since it also stands for other refusals of that list.
 type entry struct {
 	*Refusal

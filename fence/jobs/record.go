@@ -1,0 +1,160 @@
+package jobs
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs/alerts"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Outcome says how a run has ended. Its values appear in the journal, the metrics and the traces.
+type Outcome string
+
+// The outcomes of a run.
+const (
+	// Acknowledged says nothing of success: Celery also acknowledges a task that raises an exception.
+	Acknowledged Outcome = "acknowledged"
+	// ResultLost is for a write that was refused for good.
+	ResultLost Outcome = "result_lost"
+	// Rejected is for a job that the worker has rejected, and that has lost no result.
+	Rejected Outcome = "rejected"
+	// Repeated is for a run that the sidecar repeats.
+	Repeated Outcome = "repeated"
+	// Requeued is for a job that the worker has requeued, or whose channel has closed.
+	Requeued Outcome = "requeued"
+)
+
+// ChannelClosed is the cause of a requeue that the worker has not asked for.
+const ChannelClosed = "channel_closed"
+
+// Record describes a run that has ended, or a lost result that belongs to no such run. It decides nothing.
+type Record struct {
+	Label
+	// Lock and Token are zero for a job without a lease. Digest is [Request.Digest].
+	Lock    leaseclient.Identity
+	Token   uint64
+	Digest  string
+	Outcome Outcome
+	// Cause is a [RerunCause] or [ChannelClosed]. For a result that was lost in a run, it is the worker's answer.
+	Cause string
+	// Refusal describes a refused write of the run.
+	Refusal string
+	// WriteLock is the lock of a lost result. Suspects is set if several jobs may have made that write.
+	WriteLock leaseclient.Identity
+	Suspects  string
+	// IsRun is false for a lost result alone, which has no times. Exempt is set if a rule exempts the job from leases.
+	IsRun, Exempt bool
+	// Waited is the time in this sidecar before the run, and InHand the time from the delivery to the run's end.
+	Waited, InHand time.Duration
+	Traceparent    string
+}
+
+// openRun has what only the record of a job's current run needs. It is zero once the run is recorded.
+type openRun struct {
+	open              bool
+	waited, handedOut time.Duration
+	// answer is what becomes of the message, and cause is [ChannelClosed] if that is not the worker's choice.
+	answer Outcome
+	cause  string
+	lost   []LostResult
+}
+
+// isDeciding reports whether the worker's ack or reject has come. It may reach the broker even if the lease ends meanwhile.
+func (r *openRun) isDeciding() bool { return r.answer == Acknowledged || r.answer == Rejected }
+
+// requeue records that the message goes back to its queue.
+func (r *openRun) requeue(channelClosed bool) {
+	if channelClosed || r.isDeciding() {
+		r.cause = ChannelClosed
+	}
+	r.answer = Requeued
+}
+
+// recordRun reports the end of the job's current run, once. rerun is the cause of its next run, if the sidecar has not
+// announced one. t.mu must be held.
+func (j *job) recordRun(rerun RerunCause) {
+	run := j.run
+	if !run.open {
+		return
+	}
+	j.run = openRun{}
+	r := Record{
+		Label: j.label(), Lock: j.target.id, Token: j.ref.Token, Digest: j.Digest, Outcome: cmp.Or(run.answer, Requeued), Cause: run.cause,
+		Waited: run.waited, InHand: j.t.now() - run.handedOut, Traceparent: j.Traceparent,
+	}
+	if rerun = cmp.Or(j.announced, rerun); rerun != NoRerun {
+		r.Outcome, r.Cause, r.Refusal = Repeated, string(rerun), j.writes.refusal
+	}
+	if r.Outcome == Repeated || r.Outcome == Requeued {
+		r.Refusal = withoutAdvice(cmp.Or(r.Refusal, j.writes.permanent.Cause()))
+	}
+	j.t.record(r, run.lost)
+}
+
+// recordUnleased reports the run of a job without a lease, which has begun at a boot time. t.mu must be held.
+func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostResult) {
+	r := Record{
+		Label: Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID}, Outcome: j.Answer(), Exempt: j.Reason == "",
+		InHand: t.now() - began, Traceparent: j.Traceparent,
+	}
+	if r.Outcome == "" {
+		r.Outcome, r.Cause = Requeued, ChannelClosed
+	}
+	t.record(r, lost)
+}
+
+// record reports a run, and the lost results that its end has revealed. A result belongs to the run only if no other job is
+// a likelier author. t.mu must be held.
+func (t *Table) record(run Record, lost []LostResult) {
+	run.IsRun = true
+	for _, result := range lost {
+		switch isOwn := len(result.Jobs) > 0 && result.Jobs[0] == run.Label; {
+		case !isOwn:
+			t.recordLost(result)
+		case run.Outcome != ResultLost:
+			run.Cause = string(run.Outcome)
+			run = run.with(result)
+		default:
+			further := run.with(result)
+			further.IsRun = false
+			t.opts.OnRun(further)
+		}
+	}
+	t.opts.OnRun(run)
+}
+
+// with returns the record with a lost result.
+func (r Record) with(lost LostResult) Record {
+	r.Outcome, r.Refusal, r.WriteLock, r.Suspects = ResultLost, withoutAdvice(lost.Cause), lost.Lock, ""
+	if len(lost.Jobs) > 1 {
+		r.Suspects = lost.Authors()
+	}
+	return r
+}
+
+// withoutAdvice cuts the advice off a refusal. A record outlasts the policy that the advice is for.
+func withoutAdvice(refusal string) string {
+	refusal, _, _ = strings.Cut(refusal, alerts.BeforeAdvice)
+	return refusal
+}
+
+// recordLost reports a lost result alone. While [Table.lostIn] runs, it keeps the result for the run that ends. t.mu must be held.
+func (t *Table) recordLost(lost LostResult) {
+	if t.collected != nil {
+		*t.collected = append(*t.collected, lost)
+		return
+	}
+	labels := append(slices.Clip(lost.Jobs), Label{Queue: lost.Queue, Kind: lost.Kind})
+	t.opts.OnRun(Record{Label: labels[0]}.with(lost))
+}
+
+// lostIn returns the lost results that the end of a job reports. t.mu must be held.
+func (t *Table) lostIn(end func()) (lost []LostResult) {
+	t.collected = &lost
+	end()
+	t.collected = nil
+	return lost
+}
