@@ -1,0 +1,313 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/leaseclient/minivalkey"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+)
+
+// fixture is a writer on a new namespace of the real server.
+type fixture struct {
+	*Writer
+	t     *testing.T
+	store journalstore.Store
+	drops int
+}
+
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	return fixtureAt(t, leasetest.Service(t, "FENCERIDER_TEST_VALKEY_URL"))
+}
+
+func fixtureAt(t *testing.T, url string) *fixture {
+	t.Helper()
+	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: leaseclient.NewID("fencerider"), AllowVolatile: true})
+	require.NoError(t, err)
+	t.Cleanup(store.Close)
+	_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 2})
+	require.NoError(t, err)
+	return writerOn(t, journalstore.Of(store))
+}
+
+func writerOn(t *testing.T, store journalstore.Store) *fixture {
+	f := &fixture{t: t, store: store}
+	f.Writer = &Writer{
+		Store: store, Sidecar: Sidecar{Principal: "me", Instance: "instance", Host: "host", PID: 7}, Logger: zap.NewNop(),
+		Scope: func() leaseclient.Identity { return leaseclient.Identity{TenantID: "home"} }, OnDropped: func(n int) { f.drops += n },
+	}
+	return f
+}
+
+func ending(outcome jobs.Outcome, key string, token uint64) jobs.Record {
+	return jobs.Record{Outcome: outcome, Lock: fencetest.Ref(key, 0).Identity, Token: token, Label: jobs.Label{Queue: "jobs", MessageID: "id-" + key}}
+}
+
+func everything(string, leaseclient.Identity) bool { return true }
+
+func (f *fixture) writes(all ...jobs.Record) {
+	f.t.Helper()
+	for _, r := range all {
+		f.Add(r)
+	}
+	require.NoError(f.t, f.flush(f.t.Context()))
+}
+
+func (f *fixture) reads(keys ...string) Found {
+	f.t.Helper()
+	found, err := Read(f.t.Context(), f.store, Query{Outcomes: Outcomes, Keys: keys, Sees: everything, Limit: 2 * MaxRows})
+	require.NoError(f.t, err)
+	return found
+}
+
+func (f *fixture) counted(outcome jobs.Outcome) (total int64) {
+	f.t.Helper()
+	day, err := LastDay(f.t.Context(), f.store, everything)
+	require.NoError(f.t, err)
+	for _, n := range day.Counts[outcome] {
+		total += n
+	}
+	return total
+}
+
+// embeddedStore starts the server that `fencerider dev` has built in, and returns its URL.
+func embeddedStore(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	var server sync.WaitGroup
+	server.Go(func() { assert.NoError(t, minivalkey.Serve(t.Context(), l)) })
+	t.Cleanup(server.Wait)
+	return "valkey://" + l.Addr().String()
+}
+
+func TestEqualEndingsShareARowWithTheirLatestTokens(t *testing.T) {
+	for _, f := range []*fixture{newFixture(t), fixtureAt(t, embeddedStore(t))} {
+		for token := range uint64(6) {
+			f.writes(ending(jobs.Repeated, "a", 2*token+1), ending(jobs.Repeated, "a", 2*token+2))
+		}
+
+		rows := f.reads().Rows
+		require.Len(t, rows, 1)
+		assert.EqualValues(t, 12, rows[0].Times)
+		assert.Equal(t, []uint64{12, 11, 10, 9, 8, 7, 6, 5, 4, 3}, rows[0].Tokens)
+		assert.InDelta(t, time.Now().UnixMilli(), int64(rows[0].First), 600_000)
+		assert.EqualValues(t, 12, f.counted(jobs.Repeated))
+	}
+}
+
+func TestLateBatchKeepsTheLatestEnding(t *testing.T) {
+	punctual := newFixture(t)
+	late := writerOn(t, punctual.store)
+	late.Sidecar.Host = "late"
+	late.Add(ending(jobs.Repeated, "a", 1))
+	late.backdates(time.Hour)
+
+	punctual.writes(ending(jobs.Repeated, "a", 2))
+	late.writes()
+
+	row := punctual.reads().Rows[0]
+	assert.Equal(t, "host", row.Host)
+	assert.Equal(t, []uint64{2, 1}, row.Tokens)
+	assert.InDelta(t, 60, row.At.Sub(row.First).Minutes(), 1)
+}
+
+// backdates makes the pending rows older.
+func (f *fixture) backdates(d time.Duration) {
+	for _, rows := range f.pending {
+		for name, r := range rows {
+			r.First, r.At = r.First.Add(-d), r.At.Add(-d)
+			rows[name] = r
+		}
+	}
+}
+
+func TestRowsAreDeletedAfterTwoWeeks(t *testing.T) {
+	f := newFixture(t)
+	f.Add(ending(jobs.Rejected, "old", 1))
+	f.backdates(Keep + time.Hour)
+
+	f.writes(ending(jobs.Rejected, "new", 1))
+
+	names, err := f.store.Read(t.Context(), "ZRANGE", "rejected:order", "0", "-1")
+	require.NoError(t, err)
+	assert.Len(t, names, 1)
+}
+
+func TestFloodDisplacesOnlyItsLikeAndIsCountedWhole(t *testing.T) {
+	f := newFixture(t)
+	f.writes(ending(jobs.ResultLost, "precious", 1), ending(jobs.Rejected, "first", 1))
+	first, err := f.store.Read(t.Context(), "ZRANGE", "rejected:order", "0", "-1")
+	require.NoError(t, err)
+
+	const rounds, perRound = 6, maxPending + 10
+	for n := range rounds * perRound {
+		if f.Add(ending(jobs.Rejected, fmt.Sprint("flood-", n), 1)); (n+1)%perRound == 0 {
+			f.writes()
+		}
+	}
+
+	found := f.reads()
+	assert.Len(t, found.Rows, MaxRows+1)
+	assert.Len(t, f.reads("precious").Rows, 1)
+	displaced, err := f.store.Read(t.Context(), "HMGET", "rejected", first...)
+	require.NoError(t, err)
+	assert.Equal(t, []string{""}, displaced)
+	assert.Equal(t, []jobs.Outcome{jobs.Rejected}, found.Full)
+	assert.NotZero(t, found.LastGap)
+	assert.Equal(t, rounds*10, f.drops)
+	assert.EqualValues(t, rounds*perRound+1, f.counted(jobs.Rejected))
+}
+
+// lostReply is a store whose next write takes effect, and fails.
+type lostReply struct {
+	journalstore.Store
+	done bool
+}
+
+func (s *lostReply) Write(ctx context.Context, args []string) (int, error) {
+	n, err := s.Store.Write(ctx, args)
+	if !s.done {
+		s.done = true
+		return 0, errors.New("the reply is lost")
+	}
+	return n, err
+}
+
+func TestBatchThatIsSentAgainCountsOnce(t *testing.T) {
+	f := writerOn(t, &lostReply{Store: newFixture(t).store})
+	f.Add(ending(jobs.Rejected, "a", 1))
+	require.Error(t, f.flush(t.Context()))
+
+	f.writes(ending(jobs.Rejected, "b", 1))
+
+	assert.EqualValues(t, 1, f.reads("a").Rows[0].Times)
+	assert.EqualValues(t, 2, f.counted(jobs.Rejected))
+}
+
+func TestHealthyAndExemptJobsGetNoRow(t *testing.T) {
+	f := newFixture(t)
+	exempt := func(outcome jobs.Outcome) jobs.Record { return jobs.Record{Outcome: outcome, Exempt: true} }
+
+	f.writes(ending(jobs.Acknowledged, "a", 1), exempt(jobs.Rejected), exempt(jobs.Requeued), exempt(jobs.ResultLost))
+
+	rows := f.reads().Rows
+	require.Len(t, rows, 1)
+	assert.Equal(t, jobs.ResultLost, rows[0].Outcome)
+	assert.Equal(t, "home", rows[0].Lock.TenantID)
+}
+
+func TestWriteOutsideTheScopeLosesItsKey(t *testing.T) {
+	f := newFixture(t)
+	r := ending(jobs.ResultLost, "mine", 1)
+	r.WriteLock, r.Refusal = leaseclient.Identity{TenantID: "other", TargetID: "secret"}, "lease_lost: no lease of secret"
+	f.writes(r)
+
+	found, err := Read(t.Context(), f.store, Query{Outcomes: Outcomes, Limit: 1, Sees: func(_ string, id leaseclient.Identity) bool { return id.TenantID != "other" }})
+
+	require.NoError(t, err)
+	require.Len(t, found.Rows, 1)
+	assert.Equal(t, "lease_lost", found.Rows[0].Refusal)
+	assert.Zero(t, found.Rows[0].WriteLock)
+}
+
+// downStore fails, and notes when it was called.
+type downStore struct {
+	journalstore.Store
+	calls []time.Time
+}
+
+func (s *downStore) Write(context.Context, []string) (int, error) {
+	s.calls = append(s.calls, time.Now())
+	return 0, errors.New("the store is down")
+}
+
+func TestWriterCallsOnlyForFailuresAndBacksOff(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		store := &downStore{}
+		runs := func(outcome jobs.Outcome) {
+			f := writerOn(t, store)
+			f.Add(ending(outcome, "a", 1))
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+			defer cancel()
+			f.Run(ctx)
+		}
+
+		runs(jobs.Acknowledged)
+		require.Empty(t, store.calls)
+
+		runs(jobs.Rejected)
+		n := len(store.calls)
+		assert.Equal(t, 14, n)
+		assert.Equal(t, maxPause, store.calls[n-2].Sub(store.calls[n-3]))
+		assert.Equal(t, time.Now(), store.calls[n-1], "the last write")
+	})
+}
+
+func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
+	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
+	text := func(longest int) string {
+		pieces := []string{"a", "ü", `"`, "<", "\x1b", " ", "😀"}
+		return strings.Repeat(pieces[random.IntN(len(pieces))], random.IntN(longest))
+	}
+	for range 500 {
+		lock := fencetest.Ref(strings.Repeat("k", 1+random.IntN(leaseclient.MaxIdentifierBytes)), 0).Identity
+		r := Row{Lock: lock, WriteLock: lock, Refusal: text(900), Suspects: text(900), InHandMS: random.Int64(), Sidecar: Sidecar{Principal: "me", Host: text(60)}}
+		r.Queue, r.Kind, r.MessageID = text(255), text(100), text(255)
+
+		encoded, fits := r.encode()
+		stored := "9999999999999 1800000000000 1800000000000 " + strings.Repeat(fmt.Sprint(leaseclient.MaxToken, ","), maxTokens) + " " + encoded
+		got, ok := decode(stored)
+
+		require.True(t, fits && ok, "%+v", r)
+		assert.LessOrEqual(t, len(stored), 1000)
+		assert.Equal(t, []leaseclient.Identity{lock, lock}, []leaseclient.Identity{got.Lock, got.WriteLock})
+		assert.Equal(t, r.InHandMS, got.InHandMS)
+		assert.True(t, strings.HasPrefix(r.MessageID, strings.TrimSuffix(got.MessageID, Cut)))
+	}
+}
+
+const storedRow = `3 1000 2000 9,8, ["me","t","p","n","order-7","a","w","c","t","p","n","=","a","w","c",` +
+	`"jobs","ship","id-1","rejected","lease_lost","","instance","host","7","20","30","a later field"]`
+
+func TestStoredRowOpens(t *testing.T) {
+	lock := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "order-7", ActorName: "a", WorkflowName: "w", OperationClass: "c"}
+
+	r, ok := decode(storedRow)
+
+	require.True(t, ok)
+	assert.Equal(t, Row{
+		At: 2000, First: 1000, Times: 3, Tokens: []uint64{9, 8}, Cause: "rejected", Lock: lock, WriteLock: lock, Refusal: "lease_lost", WaitedMS: 20, InHandMS: 30,
+		Label: jobs.Label{Queue: "jobs", Kind: "ship", MessageID: "id-1"}, Sidecar: Sidecar{"me", "instance", "host", 7},
+	}, r)
+}
+
+func FuzzDecode(f *testing.F) {
+	f.Add(storedRow)
+	f.Add(`1 2 3  ["me"]`)
+	f.Fuzz(func(t *testing.T, stored string) {
+		r, ok := decode(stored)
+		if text, fits := r.encode(); ok && fits {
+			again, ok := decodeText(text)
+			assert.True(t, ok && again.Lock == r.Lock && again.Principal == r.Principal, text)
+		}
+	})
+}
