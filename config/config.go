@@ -220,7 +220,7 @@ type Config struct {
 
 	CertificateWarn time.Duration `env:"CERTIFICATE_WARN" default:"336h" doc:"How early the log and fencerider doctor warn that a certificate of the sidecar or a server expires" min:"1h" max:"8760h"`
 
-	OTLPEndpoint URL     `env:"OTLP_ENDPOINT" doc:"OTLP/HTTP collector for spans of fenced writes, such as http://127.0.0.1:4318"`
+	OTLPEndpoint URL     `env:"OTLP_ENDPOINT" doc:"OTLP/HTTP collector for spans of fenced writes and jobs, such as http://127.0.0.1:4318"`
 	OTLPRatio    float64 `env:"OTLP_RATIO" default:"1" doc:"Share of traces to sample, unless the worker's traceparent decides" min:"0" max:"1"`
 
 	AllowVolatile bool `env:"ALLOW_VOLATILE_STORE" default:"false" doc:"For development only: accept a lease store that can lose or evict data. No guarantee applies"`

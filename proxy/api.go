@@ -27,6 +27,7 @@ func (s *Sidecar) controlHandler() http.Handler {
 	mux.HandleFunc("POST /begin", s.apiBegin)
 	if s.opts.Why != nil {
 		mux.HandleFunc("POST /why", s.apiWhy)
+		mux.HandleFunc("POST /failures", s.apiFailures)
 		mux.HandleFunc("POST /sidecars", s.apiSidecars)
 	}
 	for path, passive := range map[string]bool{"POST /passive": true, "POST /active": false} {

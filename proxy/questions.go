@@ -34,6 +34,17 @@ func (s *Sidecar) apiWhy(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
+// apiFailures serves `fencerider failures`.
+func (s *Sidecar) apiFailures(w http.ResponseWriter, r *http.Request) {
+	respondAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (why.Failures, error) {
+		var f why.Filter
+		if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxQuestion)).Decode(&f) != nil {
+			return why.Failures{}, &leaseclient.InvalidError{Field: "filter", Reason: "must be a JSON object of at most 256 KiB"}
+		}
+		return s.opts.Why.Failures(r.Context(), f)
+	})
+}
+
 // apiSidecars serves `fencerider sidecars`.
 func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
 	respondAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (roster.List, error) {
@@ -42,7 +53,7 @@ func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
 }
 
 // audited returns the result of ask, and records the request as the lease API records its reads.
-func audited[T why.Answer | roster.List](s *Sidecar, e *audit.Event, ask func(*audit.Event) (T, error)) (T, error) {
+func audited[T why.Answer | why.Failures | roster.List](s *Sidecar, e *audit.Event, ask func(*audit.Event) (T, error)) (T, error) {
 	start := time.Now()
 	result, err := ask(e)
 	e.PrincipalClass, e.PrincipalID, e.CorrelationID = audit.ClassLocal, s.opts.Owner.PrincipalID, leaseclient.NewID("corr")
@@ -52,7 +63,7 @@ func audited[T why.Answer | roster.List](s *Sidecar, e *audit.Event, ask func(*a
 }
 
 // respondAudited responds with the result of [audited].
-func respondAudited[T why.Answer | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+func respondAudited[T why.Answer | why.Failures | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
 	result, err := audited(s, &e, ask)
 	if err != nil {
 		api.Fail(w, e.CorrelationID, "", err)

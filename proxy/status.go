@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -125,13 +126,14 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 	api.Respond(w, http.StatusOK, s.statusNow(r.Context()))
 }
 
-//go:embed status.html statusfleet.html
+//go:embed status.html statusfleet.html statusruns.html
 var pageFiles embed.FS
 
 // page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
-	"seconds": why.Span, "join": strings.Join, "count": why.Count,
+	"seconds": why.Span, "join": strings.Join, "count": why.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
+	"share": func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
@@ -145,8 +147,10 @@ type pageView struct {
 	// Refresh is the time in seconds after which the page reloads itself; zero for never.
 	Refresh        int
 	Lost, Released []control.Loss
-	// Fleet is nil for a caller who may not see it.
-	Fleet *why.Fleet
+	// Fleet is nil for a caller who may not see it. Failed is then empty.
+	Fleet  *why.Fleet
+	Failed why.Recent
+	Kinds  []kindTimes
 	// Key and Answer are a question to `why`, and its answer.
 	Key    string
 	Answer pageAnswer
@@ -187,10 +191,11 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
 	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
+	v.Kinds = s.opts.Metrics.Runs.slowest()
 	v.Lost, v.Released = s.opts.Recent.ends()
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
 	if s.maySeeFleet(r) {
-		v.Fleet = &read.fleet
+		v.Fleet, v.Failed = &read.fleet, read.failed
 	}
 	if !query.Has("paused") {
 		v.Refresh = int(pageReadPause.Seconds())

@@ -54,6 +54,7 @@ type overview struct {
 	// holders names who holds the targets of this sidecar's longest waits.
 	holders map[leaseclient.Identity]string
 	fleet   why.Fleet
+	failed  why.Recent
 }
 
 // readOverview returns the latest overview. Callers share it, so the end of one request does not cancel the reading.
@@ -68,7 +69,11 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 				var err error
 				if o.fleet, err = e.Fleet(ctx); err != nil {
 					o.fleet.Notes = []string{"The lease store does not answer or is closed, so the other sidecars are unknown."}
+					o.failed.Notes = []string{why.NoJournal}
+					return
 				}
+				o.failed = e.Recent(ctx)
+				o.failed.Notes = append(o.failed.Notes, o.fleet.Unrecorded...)
 			})
 		}
 		o.servers = s.checkServers(ctx)
@@ -78,15 +83,21 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 	return latest
 }
 
-// pageAnswer is the text of `fencerider why`, or of its error.
-type pageAnswer string
+// maxDrawnLeases bounds the leases of a time line. The store keeps no more of a key's jobs.
+const maxDrawnLeases = 20
+
+// pageAnswer is the text of `fencerider why`, or of its error, and a picture of each lock.
+type pageAnswer struct {
+	Text      string
+	TimeLines []timeLine
+}
 
 // readAnswer explains a target, or returns how long the question must wait. It reads no document, since that would lend the
 // sidecar's login at CouchDB to the caller.
 func (s *Sidecar) readAnswer(ctx context.Context, target string) (pageAnswer, time.Duration) {
 	return s.readings.answer.get(target, func() pageAnswer {
 		explainer, event := *s.opts.Why, inspection
-		explainer.Winner = nil
+		explainer.Winner, explainer.LastLeases = nil, maxDrawnLeases
 		answer, err := audited(s, &event, func(e *audit.Event) (why.Answer, error) {
 			a, err := explainer.Explain(context.WithoutCancel(ctx), why.Question{Text: target})
 			if len(a.Locks) > 0 {
@@ -95,11 +106,16 @@ func (s *Sidecar) readAnswer(ctx context.Context, target string) (pageAnswer, ti
 			return a, err
 		})
 		if err != nil {
-			return pageAnswer("There is no answer: " + leaseclient.AsError(err).Public())
+			return pageAnswer{Text: "There is no answer: " + leaseclient.AsError(err).Public()}
+		}
+		var pictures []timeLine
+		for i, l := range answer.Locks {
+			pictures = append(pictures, timeLineOf(l))
+			answer.Locks[i].Last = l.Last[:min(len(l.Last), why.ShownLeases)]
 		}
 		var text strings.Builder
 		_ = answer.Print(&text, target) // a builder never fails
-		return pageAnswer(text.String())
+		return pageAnswer{text.String(), pictures}
 	})
 }
 

@@ -18,6 +18,8 @@ type About struct {
 	Format int `json:"format"`
 	// Policy is the beginning of the SHA-256 of the policy file in force; empty without a file.
 	Policy string `json:"policy_digest"`
+	// Journal is set if the sidecar records its failed runs. Those up to v0.14.0 do not.
+	Journal bool `json:"journal,omitempty"`
 }
 
 // Activity is the current work of a sidecar. The JSON is stored, and other versions read it.

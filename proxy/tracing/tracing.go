@@ -5,7 +5,7 @@
 // lease store, "upstream" from the acceptance until the outcome is known, and "end"
 // with the outcome. They belong to the trace in the worker's traceparent, or to a new
 // one. Tracing never delays a write or decides about one: spans that the exporter
-// cannot take are dropped.
+// cannot take are dropped. Each run of a job gets a span "job", in the trace of its message.
 //
 // # Limits
 //
@@ -16,6 +16,7 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"strings"
 	"sync"
 	"time"
 
@@ -30,6 +31,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -89,6 +91,26 @@ func (p *Provider) Gate(next fence.Gate) fence.Gate {
 	return &gate{next: next, tracer: p.provider.Tracer("github.com/starintel/fencerider")}
 }
 
+// Run exports the span of a job's run that has ended. The span lacks the job's id, which may be its key.
+func (p *Provider) Run(r jobs.Record) {
+	if !r.IsRun {
+		return
+	}
+	now := time.Now()
+	_, span := p.provider.Tracer("github.com/starintel/fencerider").Start(parent(r.Traceparent), "job",
+		api.WithTimestamp(now.Add(-r.InHand)), api.WithSpanKind(api.SpanKindConsumer), api.WithAttributes(
+			attribute.String("messaging.destination.name", strings.ToValidUTF8(r.Queue, "?")), attribute.String("fencerider.job_kind", r.Kind),
+			attribute.String("fencerider.outcome", string(r.Outcome)), attribute.String("fencerider.cause", r.Cause),
+			attribute.Int64("fencerider.waited_ms", r.Waited.Milliseconds()),
+			//nolint:gosec // no fencing token is above 2^63
+			attribute.Int64("fencerider.fencing_token", int64(r.Token)),
+		))
+	if r.Outcome != jobs.Acknowledged && r.Outcome != jobs.Requeued {
+		span.SetStatus(codes.Error, string(r.Outcome))
+	}
+	span.End(api.WithTimestamp(now))
+}
+
 // gate traces the commits of another gate.
 type gate struct {
 	next   fence.Gate
@@ -99,9 +121,9 @@ type gate struct {
 
 var _ fence.Gate = (*gate)(nil)
 
-// parent is the trace that a commit belongs to.
-func parent(c leaseclient.Commit) context.Context {
-	return propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{fence.HeaderTraceparent: c.Traceparent})
+// parent is the trace that a commit or a run belongs to.
+func parent(traceparent string) context.Context {
+	return propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{fence.HeaderTraceparent: traceparent})
 }
 
 // Begin implements [fence.Gate].
@@ -110,7 +132,7 @@ func (g *gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 	as, err := g.next.Begin(ctx, ref, commits)
 	now := time.Now()
 	for i, c := range commits {
-		in, span := g.tracer.Start(parent(c), "begin", api.WithTimestamp(start), api.WithSpanKind(api.SpanKindClient), api.WithAttributes(
+		in, span := g.tracer.Start(parent(c.Traceparent), "begin", api.WithTimestamp(start), api.WithSpanKind(api.SpanKindClient), api.WithAttributes(
 			attribute.String("fencerider.kind", string(c.Kind)), attribute.String("fencerider.commit_id", c.ID),
 			attribute.String("fencerider.lease_id", ref.LeaseID),
 			//nolint:gosec // no fencing token is above 2^63

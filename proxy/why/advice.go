@@ -44,8 +44,12 @@ func (e *Explainer) advise(l Lock) []Advice {
 	case len(l.Waiting) > 0 && len(out) == 0:
 		out = append(out, Advice{"Nobody holds the target. A sidecar that waits shows what else is in its way:", "fencerider status"})
 	}
-	if len(l.LostResults) > 0 {
-		out = append(out, Advice{"If nobody has done so, remove the cause and send the job again (docs/dead-letters.md). At its sidecar:", "fencerider status"})
+	const resend = "If nobody has done so, remove the cause and send the job again (docs/dead-letters.md)."
+	switch {
+	case slices.ContainsFunc(l.LostResults, func(p Party) bool { return !p.Gone }):
+		out = append(out, Advice{resend + " At its sidecar:", "fencerider status"})
+	case len(l.LostResults) > 0:
+		out = append(out, Advice{Text: resend})
 	}
 	return out
 }

@@ -2,6 +2,7 @@ package why
 
 import (
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -39,6 +40,8 @@ type Lock struct {
 	Blocked     []Party `json:"blocked,omitempty"`
 	Unfinished  Writes  `json:"unfinished"`
 	Quarantined Writes  `json:"quarantined"`
+	// Failed has the journal's rows, apart from those of LostResults. The newest is first.
+	Failed []journal.Row `json:"failed_runs,omitempty"`
 	// Last has the latest ended leases, the newest first.
 	Last   []Ended  `json:"last_leases,omitempty"`
 	Advice []Advice `json:"advice,omitempty"`
@@ -78,6 +81,8 @@ type Ended struct {
 	EndedAt leaseclient.StoreTime `json:"ended_at"`
 	// Reason is the reason that an operator has given for taking the lease away.
 	Reason string `json:"reason,omitempty"`
+	// Run is the journal's row for a run under the lease; nil if no failure is known.
+	Run *journal.Row `json:"run,omitempty"`
 }
 
 // Party is a [roster.Item] with its sidecar.
@@ -89,6 +94,8 @@ type Party struct {
 	Detail string `json:"detail,omitempty"`
 	// Job is the oldest of the jobs.
 	Job roster.Job `json:"job,omitzero"`
+	// Run is the journal's row for a lost result. Equal results share it.
+	Run *journal.Row `json:"run,omitempty"`
 }
 
 // Writes counts accepted writes, and lists the oldest ones.

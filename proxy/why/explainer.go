@@ -10,6 +10,8 @@ import (
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -32,8 +34,9 @@ type Store interface {
 
 // Explainer answers the questions of one principal, the asker. It is safe for concurrent use.
 type Explainer struct {
-	Store  Store
-	Policy func() *policy.Policy
+	Store   Store
+	Journal journalstore.Store
+	Policy  func() *policy.Policy
 	// Identity has the components that the settings name.
 	Identity leaseclient.Identity
 	// Winner reads a document; nil without CouchDB.
@@ -44,6 +47,8 @@ type Explainer struct {
 	AllOwners bool
 	// UnderDev is set under `fencerider dev`, which has neither API keys nor an audit file, and restarts its worker by itself.
 	UnderDev bool
+	// LastLeases is the number of ended leases that an answer has of each lock; zero for [ShownLeases].
+	LastLeases int
 }
 
 // Question names a target or a document.
@@ -81,6 +86,8 @@ type inquiry struct {
 	deadline time.Time
 	// ended caches the owners that are not among the running sidecars.
 	ended map[leaseclient.Owner]Who
+	// journal caches the failed runs by target.
+	journal map[string]journal.Found
 }
 
 // note adds a note to the answer, once.
@@ -96,6 +103,7 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		return Answer{}, &leaseclient.InvalidError{Field: "target", Reason: "is empty"}
 	}
 	in := &inquiry{Explainer: e, answer: Answer{Locks: []Lock{}}, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(explainTimeout)}
+	in.journal = map[string]journal.Found{}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)
 	defer cancel()
 	list, err := roster.Read(ctx, e.Store)
@@ -140,7 +148,7 @@ func (in *inquiry) addLocks(ctx context.Context, ids []leaseclient.Identity) {
 		ids = ids[:maxLocks]
 	}
 	for _, id := range ids {
-		if l := in.lock(ctx, id); !l.quiet() || len(l.Last)+len(l.LostResults) > 0 {
+		if l := in.lock(ctx, id); !l.quiet() || len(l.Last)+len(l.LostResults)+len(l.Failed) > 0 {
 			in.answer.Locks = append(in.answer.Locks, l)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/roster"
@@ -36,7 +37,7 @@ func TestExplainFindsTheLocksOfATargetWithinOwnerAndScope(t *testing.T) {
 		})
 		require.NoError(t, err)
 	}
-	e := Explainer{Store: store, Policy: func() *policy.Policy { return p }, Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.ActorName != "hidden" }}
+	e := Explainer{Store: store, Journal: journalstore.Of(store), Policy: func() *policy.Policy { return p }, Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.ActorName != "hidden" }}
 	lock := func(actor string) leaseclient.Identity {
 		return p.Complete(leaseclient.Identity{TargetNamespace: "pages", TargetID: "host-a", ActorName: actor})
 	}

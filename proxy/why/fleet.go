@@ -19,6 +19,8 @@ type Fleet struct {
 	MoreLocks int
 	// Notes name the information that may be missing.
 	Notes []string
+	// Unrecorded has a note if sidecars write no journal.
+	Unrecorded []string
 }
 
 // Member is one sidecar of a [Fleet].
@@ -73,7 +75,7 @@ func (e *Explainer) Fleet(ctx context.Context) (Fleet, error) {
 
 // fleetOf sums up a list of sidecars.
 func fleetOf(list roster.List) Fleet {
-	f := Fleet{Members: make([]Member, len(list.Sidecars)), Notes: gaps(list)}
+	f := Fleet{Members: make([]Member, len(list.Sidecars)), Notes: gaps(list), Unrecorded: withoutJournal(list)}
 	oddVersion := oddAmong(list.Sidecars, func(s roster.Sidecar) string { return s.Version })
 	oddPolicy := oddAmong(list.Sidecars, func(s roster.Sidecar) string { return s.Policy })
 	locks := map[leaseclient.Identity]*BusyLock{}

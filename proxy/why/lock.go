@@ -13,8 +13,8 @@ import (
 
 // Limits of the ended leases, and of the unfinished and the quarantined writes, that are shown for a lock.
 const (
-	maxEnded  = 5
-	maxWrites = 10
+	ShownLeases = 5
+	maxWrites   = 10
 )
 
 // The values of [Lock.Problem].
@@ -40,6 +40,7 @@ func (in *inquiry) lock(ctx context.Context, id leaseclient.Identity) Lock {
 		}
 	}
 	slices.SortStableFunc(l.Waiting, func(a, b Party) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
+	in.addFailed(ctx, &l)
 	l.Advice = in.advise(l)
 	return l
 }
@@ -80,7 +81,7 @@ func (in *inquiry) readRecords(ctx context.Context, l *Lock) error {
 	case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeNotFound:
 		return err
 	}
-	history, err := in.Store.History(ctx, leaseclient.HistoryRequest{Identity: l.Identity, Limit: maxEnded, Deadline: in.deadline})
+	history, err := in.Store.History(ctx, leaseclient.HistoryRequest{Identity: l.Identity, Limit: cmp.Or(in.LastLeases, ShownLeases), Deadline: in.deadline})
 	if err != nil {
 		return err
 	}

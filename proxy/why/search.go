@@ -18,7 +18,8 @@ const maxPages = 50
 var defaultComponents = policy.Pattern{WorkflowName: leaseclient.DefaultComponent, OperationClass: leaseclient.DefaultComponent}
 
 // search returns the identities that a target can have. The store has no index by target alone, so search combines the rules of
-// the policy, the settings, the reports and the listings. guessed is set when a rule leaves components open, or there is no rule.
+// the policy, the settings, the reports, the journal and the listings. guessed is set when a rule leaves components open, or
+// there is no rule.
 func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
@@ -29,7 +30,7 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		patterns = append(patterns, configured)
 	}
 	add := func(id leaseclient.Identity) {
-		named := slices.ContainsFunc(patterns, func(p policy.Pattern) bool { return p.TargetID == id.TargetID })
+		named := id.TargetID != "" && slices.ContainsFunc(patterns, func(p policy.Pattern) bool { return p.TargetID == id.TargetID })
 		if named && within.Fits(id) && in.inScope(id) && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
@@ -37,6 +38,12 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 	for _, s := range in.sidecars {
 		for _, item := range s.Items {
 			add(item.Identity)
+		}
+	}
+	for _, p := range patterns {
+		for _, r := range in.failed(ctx, p.TargetID).Rows {
+			add(r.Lock)
+			add(r.WriteLock)
 		}
 	}
 	// A fixed target has defaults for the components that its settings leave out.

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -133,6 +135,8 @@ func (t table) lock(l Lock) {
 		t.row(id.TargetID + ": " + l.Problem)
 	case h != nil:
 		t.row(id.TargetID + " is held by " + h.String() + " for " + Span(h.HeldMS))
+	case l.quiet() && len(l.Last) == 0:
+		t.row(id.TargetID + " is free, and no earlier lease was found")
 	default:
 		t.row(id.TargetID + " is free")
 	}
@@ -144,15 +148,21 @@ func (t table) lock(l Lock) {
 			t.row("  in hand", "a job from the queue "+label(h.Queue, h.Job))
 		}
 	}
-	t.parties("lost results", l.LostResults)
+	t.lostResults(l.LostResults)
 	t.parties("waiting", l.Waiting)
 	t.parties("lost jobs", l.Lost)
 	t.parties("blocked writes", l.Blocked)
 	t.writes("unfinished", l.Unfinished)
 	t.writes("in quarantine", l.Quarantined)
+	t.heading("failed runs", len(l.Failed))
+	t.runs("  ", l.Failed)
 	t.heading("last leases", len(l.Last))
 	for _, e := range l.Last {
-		t.row(fmt.Sprintf("  token %d", e.Token), e.String(), string(e.State)+" after "+Span(e.HeldMS), e.EndedAt.String(), e.Reason)
+		remark := e.Reason
+		if e.Run != nil {
+			remark = strings.TrimSuffix("run: "+Ending(*e.Run)+"; "+e.Reason, "; ")
+		}
+		t.row(fmt.Sprintf("  token %d", e.Token), e.String(), string(e.State)+" after "+Span(e.HeldMS), e.EndedAt.String(), remark)
 	}
 	t.heading("what helps", len(l.Advice))
 	for _, a := range l.Advice {
@@ -173,6 +183,21 @@ func (t table) heading(title string, rows int) {
 	if rows > 0 {
 		t.row()
 		t.row(title)
+	}
+}
+
+// lostResults writes each row of the journal once, and the results that only a sidecar's report has.
+func (t table) lostResults(all []Party) {
+	t.heading("lost results", len(all))
+	for i, p := range all {
+		sameRow := func(o Party) bool { return reflect.DeepEqual(o.Run, p.Run) }
+		if p.Run != nil && slices.ContainsFunc(all[:i], sameRow) {
+			continue
+		}
+		t.row("  "+p.String(), "for "+Span(p.AgeMS), p.Detail)
+		if p.Run != nil {
+			t.run("    ", *p.Run)
+		}
 	}
 }
 

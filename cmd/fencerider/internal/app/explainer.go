@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/starintel/fencerider/couch/docwrite"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/proxy/why"
 )
 
@@ -26,7 +27,7 @@ func (p *Parts) Explainer() (*why.Explainer, error) {
 func (p *Parts) explainer(up *Upstreams, h holder) *why.Explainer {
 	e := &why.Explainer{
 		Store: up.store, Policy: p.Policy, Identity: h.identity, Principal: h.owner.PrincipalID, Covers: p.localPrincipal(h).Covers,
-		UnderDev: p.UnderDev,
+		UnderDev: p.UnderDev, Journal: journalstore.Of(up.store.Store),
 	}
 	if d := up.Documents; d != nil {
 		e.Winner = func(ctx context.Context, database, id string) (*docwrite.Document, error) {

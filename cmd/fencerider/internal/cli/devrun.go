@@ -15,7 +15,7 @@ import (
 // These commands use the latest run of `fencerider dev`, unless their settings name a deployment.
 var (
 	// commandsOfSidecar talk to the run's sidecar or to its lease store.
-	commandsOfSidecar = []string{"status", "why", "sidecars", "lease", "reload", "log-level"}
+	commandsOfSidecar = []string{"status", "why", "failures", "sidecars", "lease", "reload", "log-level"}
 	// commandsOfServers also log in to CouchDB and RabbitMQ.
 	commandsOfServers = []string{"doctor", "relock", "quarantine", "log", "recover", "guard"}
 )

@@ -15,7 +15,7 @@ var helpGroups = []struct {
 	{"For authors of workers:", []string{"dev", "policy", "lease"}},
 	{"To run a worker behind a sidecar:", []string{"exec", "run", "follow", "begin", "wait"}},
 	{"To set up a deployment:", []string{"setup", "init", "config", "doctor", "guard", "key", "worker-token", "inject", "upgrade"}},
-	{"For operators, to see what happens:", []string{"why", "status", "sidecars", "log", "audit"}},
+	{"For operators, to see what happens:", []string{"why", "failures", "status", "sidecars", "log", "audit"}},
 	{"For operators, to control the local sidecar:", []string{"reload", "passive", "log-level", "quit"}},
 	{"For operators, to repair:", []string{"dead-letters", "quarantine", "recover", "relock"}},
 }

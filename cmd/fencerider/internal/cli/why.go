@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -18,7 +19,7 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// inquirer holds the flags that `why` and `sidecars` share.
+// inquirer holds the flags that `why`, `failures` and `sidecars` share.
 type inquirer struct {
 	environ           []string
 	asJSON, allOwners bool
@@ -37,8 +38,8 @@ func whyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "why TARGET", Short: "Say why a key is stuck, or who has written a document",
 		Long: "Shows who holds a key and since when, who waits, which writes are unfinished or in quarantine,\n" +
-			"the last leases, and the command that would help. TARGET is the key, as the job spells it. The command\n" +
-			"works beside any sidecar of the namespace, and wherever a sidecar's settings are set.",
+			"the last leases and failed runs, and the command that would help. TARGET is the key, as the job spells it.\n" +
+			"The command works beside any sidecar of the namespace, and wherever a sidecar's settings are set.",
 		Example: "  fencerider why order-7\n  fencerider why --document results/page-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if id.TargetID != "" {
@@ -62,6 +63,41 @@ func whyCommand(environ []string) *cobra.Command {
 	id.register(cmd.Flags())
 	cmd.Flag("target").Usage = "target, in place of the argument"
 	cmd.Flags().BoolVar(&q.Document, "document", false, "the argument is a document, as DATABASE/ID")
+	return cmd
+}
+
+// failuresCommand lists the journal of failed runs.
+func failuresCommand(environ []string) *cobra.Command {
+	in := inquirer{environ: environ}
+	var filter why.Filter
+	var since string
+	cmd := &cobra.Command{
+		Use: "failures", Short: "List the runs of jobs that lost a result, were rejected or were repeated", Args: none,
+		Long: "Lists the failed runs of all sidecars in the last 14 days, the newest first, also after a deploy. Equal\n" +
+			"endings of one job share a row. A row is history: its job may have succeeded since.",
+		Example: "  fencerider failures --since 12h\n  fencerider failures --target order-7 --all",
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if filter.Since, err = timeOfFlag("--since", since, time.Now()); err != nil {
+				return err
+			}
+			found, err := inquire(cmd.Context(), in, "/failures", filter,
+				func(e *why.Explainer) (why.Failures, error) { return e.Failures(cmd.Context(), filter) })
+			switch {
+			case err != nil:
+				return err
+			case in.asJSON:
+				return printJSON(cmd.OutOrStdout(), found)
+			}
+			return found.Print(cmd.OutOrStdout())
+		},
+	}
+	f := cmd.Flags()
+	in.register(f)
+	f.StringVar(&filter.Target, "target", "", "key of the job or of its refused write, as the job spells it")
+	f.StringVar(&filter.ID, "id", "", "id of the Celery task, or else the job's message_id")
+	f.StringVar(&filter.Kind, "kind", "", "kind of job, such as tasks.ship")
+	f.StringVar(&since, "since", "", "runs since this time: a time such as 2026-12-09T12:00:00Z, or how long ago, such as 12h")
+	f.BoolVar(&filter.All, "all", false, "also the runs that were only requeued, as by every deploy")
 	return cmd
 }
 
@@ -91,7 +127,7 @@ func sidecarsCommand(environ []string) *cobra.Command {
 
 // inquire asks the local sidecar, or else the lease store of the settings. Settings that name a store and no socket mean that
 // store, since the sidecar at the default socket may serve another one.
-func inquire[T why.Answer | roster.List](ctx context.Context, in inquirer, path string, q why.Question,
+func inquire[Q why.Question | why.Filter, T why.Answer | why.Failures | roster.List](ctx context.Context, in inquirer, path string, q Q,
 	ask func(*why.Explainer) (T, error)) (answer T, err error) {
 	c, err := config.LoadPart(in.environ)
 	if err != nil {
