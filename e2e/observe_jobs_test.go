@@ -123,3 +123,21 @@ rabbit:
 	write("closed", "c")
 	return refused, s
 }
+
+func TestObserverAdvisesAgainAfterARestartOfItsWorker(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startTaker(w, "plain", "FENCERIDER_MODE=observe")
+	k.gets("order-7", "ship", "interrupted")
+	k.leaves()
+
+	code, text := askSocket(k.Sidecar, "begin")
+	require.Zero(t, code, text)
+	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 1)
+	require.NoError(t, awaitJob(w, k.jobs).Ack(false))
+	k.gets("order-8", "ship", "healthy")
+	k.Wrote("foreign", `{"target":"order-7"}`)
+
+	prints(k.Sidecar, "status", "acquire: on_write")
+}

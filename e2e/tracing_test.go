@@ -19,14 +19,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestSpansGoToTheCollector checks the spans that a collector gets, and that writes do not wait for
-// a collector that is down.
-func TestSpansGoToTheCollector(t *testing.T) {
-	t.Parallel()
-	w := harness.NewWorld(t)
-	var mu sync.Mutex
-	got := map[string][]*spans.Span{}
-	srv := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+// startCollector returns a collector, and its spans by trace, which mu guards.
+func startCollector(t *testing.T) (srv *httptest.Server, mu *sync.Mutex, got map[string][]*spans.Span) {
+	t.Helper()
+	mu, got = &sync.Mutex{}, map[string][]*spans.Span{}
+	srv = httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		raw, err := io.ReadAll(r.Body)
 		var req collector.ExportTraceServiceRequest
 		if err != nil || r.URL.Path != "/v1/traces" || proto.Unmarshal(raw, &req) != nil {
@@ -44,6 +41,38 @@ func TestSpansGoToTheCollector(t *testing.T) {
 		}
 	}))
 	t.Cleanup(srv.Close)
+	return srv, mu, got
+}
+
+func TestRunGetsASpanInItsJobsTraceWithoutItsKey(t *testing.T) {
+	t.Parallel()
+	const trace, parent = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	srv, mu, got := startCollector(t)
+	k := startTaker(w, "plain", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	headers := amqp091.Table{"task": "ship", "target": "order-7", "traceparent": "00-" + trace + "-" + parent + "-01"}
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers, MessageId: "order-7"}))
+
+	require.NoError(t, awaitJob(w, k.jobs).Reject(false))
+	k.leaves()
+	k.Stop()
+
+	mu.Lock()
+	defer mu.Unlock()
+	require.Len(t, got[trace], 1)
+	span := got[trace][0]
+	require.Equal(t, "job rejected "+parent, span.Name+" "+span.Status.GetMessage()+" "+hex.EncodeToString(span.ParentSpanId))
+	require.Contains(t, span.String(), "ship")
+	require.NotContains(t, span.String(), "order-7")
+}
+
+// TestSpansGoToTheCollector checks the spans that a collector gets, and that writes do not wait for
+// a collector that is down.
+func TestSpansGoToTheCollector(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	srv, mu, got := startCollector(t)
 	const document, message, unsampled = "4bf92f3577b34da6a3ce929d0e0e4736", "0af7651916cd43dd8448eb211c80319c", "11111111111111111111111111111111"
 	put := func(s *harness.Sidecar, doc, parent string, want int) {
 		t.Helper()

@@ -25,6 +25,8 @@
 //
 // A server that is not saturated shares fewer syncs: a job then takes 1.5 to 3.2 ms of its CPU time.
 //
+// BenchmarkRecords compares the sidecar's CPU time for a healthy job with that of the last release without records of runs.
+//
 // # The lease API
 //
 // Concurrent acquisitions of new targets share a read of the registry, unless CouchDB is a cluster.

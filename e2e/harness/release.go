@@ -13,6 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// LastWithoutJournal is the build of v0.14.0, the last release that keeps no record of runs.
+const LastWithoutJournal = "39def78c"
+
 // ReleasesDir has a directory for each recorded release, with the name of its commit.
 const ReleasesDir = "e2e/testdata/releases"
 

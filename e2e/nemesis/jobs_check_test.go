@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 )
 
 // jobRun is one run of a job by one replica. Every document and message of the run carries it.
@@ -16,6 +17,9 @@ type jobEvent struct {
 	jobRun
 	// Event is began, stalled or refused.
 	Event, Reason string
+	// seen is when the nemesis has read the line. mayLackRecord is set if the sidecar was killed soon after.
+	seen          time.Time
+	mayLackRecord bool
 }
 
 // jobWrite is a document in CouchDB or a message in RabbitMQ, with its stamp.
@@ -112,7 +116,7 @@ func TestCheckersOfJobsFindWhatIsPlanted(t *testing.T) {
 	} {
 		h := &jobHistory{
 			sent: []string{"job"}, writes: []jobWrite{{old, "first", "t", 1}}, calm: 1,
-			journal: []jobEvent{{old, "began", ""}, {successor, "began", ""}, {old, "refused", "lease_lost"}},
+			journal: []jobEvent{{jobRun: old, Event: "began"}, {jobRun: successor, Event: "began"}, {jobRun: old, Event: "refused", Reason: "lease_lost"}},
 		}
 		for _, step := range jobResults {
 			h.writes = append(h.writes, jobWrite{successor, step, "t", 2})

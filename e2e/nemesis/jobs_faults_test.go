@@ -139,10 +139,12 @@ var jobFaults = map[string]jobFault{
 	},
 	"sidecar killed": func(p *jobReplica, _ func()) func() {
 		signalTree(p.s.Cmd.Process.Pid, syscall.SIGKILL)
+		p.c.noteKill(p)
 		return p.restartSidecar
 	},
 	"machine lost": func(p *jobReplica, _ func()) func() {
 		p.signalAll(syscall.SIGKILL)
+		p.c.noteKill(p)
 		return func() {
 			if p.restartSidecar(); !p.child {
 				p.startWorker()

@@ -135,7 +135,7 @@ func (c *jobCampaign) collect() {
 	check(err)
 	lines := bytes.Split(journal, []byte("\n"))
 	for _, line := range lines[len(c.h.journal) : len(lines)-1] {
-		var e jobEvent
+		e := jobEvent{seen: time.Now()}
 		check(json.Unmarshal(line, &e))
 		c.h.journal = append(c.h.journal, e)
 	}
@@ -257,6 +257,9 @@ func TestNemesisOfJobs(t *testing.T) {
 		if found := check(&c.h); len(found) > 0 {
 			t.Errorf("%s: %d violations:\n%s", name, len(found), strings.Join(found[:min(len(found), 10)], "\n"))
 		}
+	}
+	if c.w.Build == "guarded" { // a release may have no journal
+		c.checkRecords()
 	}
 	// The guarantees name one cause that a run has: the first message of a worker's own user, without an
 	// answer. A fault interrupts one replica, and so at most one such message.

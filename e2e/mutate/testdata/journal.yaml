@@ -1,0 +1,42 @@
+- rule: a batch of the journal that is sent again counts once
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "tonumber(batch) <= tonumber(last[1] or 0)"
+  to: "false"
+  package: proxy/journal
+  test: TestBatchThatIsSentAgainCountsOnce
+- rule: the journal keeps a bounded number of rows
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "if over > #old then"
+  to: "if false then"
+  package: proxy/journal
+  test: TestFloodDisplacesOnlyItsLikeAndIsCountedWhole
+- rule: the journal keeps no row for over two weeks
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "text(NOW - keep_ms)"
+  to: "'0'"
+  package: proxy/journal
+  test: TestRowsAreDeletedAfterTwoWeeks
+- rule: the journal adds no row while memory is short
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "if room < 0 then return false end"
+  to: ""
+  package: e2e
+  test: TestFloodOfFailuresLeavesASmallValkeyToTheJobs
+- rule: the journal writes no key into an emptied store
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "if refusal then return refusal end"
+  to: ""
+  package: e2e
+  test: TestJournalWritesNoKeyIntoAnEmptiedValkey
+- rule: nobody reads the failed runs of another owner
+  file: proxy/why/failures.go
+  from: "e.owns(principal) && e.inScope(id)"
+  to: "e.inScope(id)"
+  package: e2e
+  test: TestNobodyReadsTheRowsOfAnotherOwnerOrTenant
+- rule: nobody reads the failed runs of another tenant
+  file: proxy/why/failures.go
+  from: "e.owns(principal) && e.inScope(id)"
+  to: "e.owns(principal)"
+  package: e2e
+  test: TestNobodyReadsTheRowsOfAnotherOwnerOrTenant

@@ -1,0 +1,89 @@
+package nemesis
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// noteKill excuses the runs whose records may die with a replica's sidecar: those in its hand, and those that it has not written.
+func (c *jobCampaign) noteKill(p *jobReplica) {
+	c.collect()
+	for i, e := range c.h.journal {
+		if e.Replica == p.name && time.Since(e.seen) < longestJob {
+			c.h.journal[i].mayLackRecord = true
+		}
+	}
+}
+
+// checkRecords waits until `fencerider failures` agrees with what the workers saw.
+func (c *jobCampaign) checkRecords() {
+	var found why.Failures
+	leasetest.Eventually(c.t, "the records agree with the workers", func() error {
+		c.collect()
+		found = why.Failures{}
+		require.NoError(c.t, json.Unmarshal([]byte(harness.Must(c.t, c.w.Command(nil, "failures", "--all", "--json"))), &found))
+		if wrong := wrongRecords(&c.h, found.Rows); len(wrong) > 0 {
+			return errors.New(strings.Join(wrong, "\n"))
+		}
+		return nil
+	})
+	assert.NotEmpty(c.t, found.Rows, "the faults have interrupted runs")
+	c.t.Logf("%d rows of failed runs", len(found.Rows))
+}
+
+// wrongRecords finds interrupted runs without a row, last runs with one, and rows of unknown jobs. A run is known by the token of
+// its first stored write.
+func wrongRecords(h *jobHistory, rows []journal.Row) (out []string) {
+	for i, e := range h.journal {
+		first := slices.IndexFunc(h.writes, func(w jobWrite) bool { return w.Run == e.Run && w.Step == "first" })
+		if e.Event != "began" || first < 0 {
+			continue
+		}
+		runsAgain := slices.ContainsFunc(h.journal[i+1:], func(o jobEvent) bool { return o.Event == "began" && o.Job == e.Job })
+		hasRow := slices.ContainsFunc(rows, func(r journal.Row) bool {
+			return r.MessageID == e.Job && slices.Contains(r.Tokens, h.writes[first].token)
+		})
+		if hasRow != runsAgain && (hasRow || !e.mayLackRecord) {
+			out = append(out, fmt.Sprintf("%v: has a row %v, runs again %v", e.jobRun, hasRow, runsAgain))
+		}
+	}
+	for _, r := range rows {
+		isInterruption := r.Outcome == jobs.Repeated || r.Outcome == jobs.Requeued
+		if !isInterruption || !slices.Contains(h.sent, r.MessageID) || !strings.HasPrefix(r.MessageID, r.Lock.TargetID+"/") {
+			out = append(out, fmt.Sprintf("no worker has seen %+v", r))
+		}
+	}
+	return out
+}
+
+func TestCheckerOfRecordsFindsWhatIsPlanted(t *testing.T) {
+	t.Parallel()
+	old, successor := jobRun{"a", "t", "t/1", "run 1"}, jobRun{"b", "t", "t/1", "run 2"}
+	h := &jobHistory{
+		sent: []string{"t/1"}, writes: []jobWrite{{old, "first", "t", 1}, {successor, "first", "t", 2}},
+		journal: []jobEvent{{jobRun: old, Event: "began"}, {jobRun: successor, Event: "began"}},
+	}
+	row := func(key string, tokens ...uint64) []journal.Row {
+		return []journal.Row{{Outcome: jobs.Repeated, Lock: leaseclient.Identity{TargetID: key}, Label: jobs.Label{MessageID: "t/1"}, Tokens: tokens}}
+	}
+
+	assert.Empty(t, wrongRecords(h, row("t", 1)))
+	assert.Len(t, wrongRecords(h, nil), 1, "a missing row")
+	assert.Len(t, wrongRecords(h, row("t", 2, 1)), 1, "a row of a healthy run")
+	assert.Len(t, wrongRecords(h, row("u", 1)), 1, "another key")
+}

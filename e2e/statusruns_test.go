@@ -1,0 +1,68 @@
+package e2e
+
+import (
+	"fmt"
+	"html"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// drawn returns what a browser makes of a page at three widths: the visible bars by their classes, and what must be scrolled sideways.
+func drawn(t *testing.T, page string) []string {
+	t.Helper()
+	const frame = `<iframe width="%d" srcdoc="%s" onload="const all = s => [...this.contentDocument.querySelectorAll(s)];
+		all('details').forEach(e => e.open = true);
+		const visible = e => { const r = e.getBoundingClientRect(), s = e.closest('svg').getBoundingClientRect();
+			return r.width >= 1 && r.height >= 2 && r.left >= s.left - 1 && r.right <= s.right + 1 && r.top >= s.top && r.bottom <= s.bottom };
+		const bars = new Set(all('svg rect').map(e => visible(e) ? e.parentNode.getAttribute('class') : 'hidden'));
+		const wide = all('html, section').filter(e => e.scrollWidth > e.clientWidth);
+		document.body.append('drawn: ' + [...bars].sort().join(' ') + ', ' + wide.length + ' wide, ' + all('b').length + ' injected;')"></iframe>`
+	var frames string
+	for _, width := range []int{390, 800, 1100} {
+		frames += fmt.Sprintf(frame, width, html.EscapeString(page))
+	}
+	file := filepath.Join(t.TempDir(), "frames.html")
+	harness.MustWrite(t, file, frames)
+	return regexp.MustCompile(`drawn: [a-z_ ]*, \d[^;]*`).FindAllString(inBrowser(t, "file://"+file), -1)
+}
+
+func TestStatusPageDrawsTheFailedRuns(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	first := startTaker(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
+	assert.Contains(t, pageThatSays(t, first.Sidecar, "No failed run is recorded"), "Failed runs in the last 24 hours")
+	hung := first.gets("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
+	prints(first.Sidecar, "failures", "time_exceeded")
+	require.NoError(t, hung.Ack(false))
+	first.Stop()
+	k := startTaker(w, "plain")
+	require.NoError(t, awaitJob(w, k.jobs).Ack(false))
+	k.losesResult("order-7", "shop.bill", "52123d27-2a07-4d06-bb58-fdf00b802af8", "user-1")
+	k.rejects("order-8", "shop.ship", "2586d3ab-d8c1-4aaa-ba39-aa8822b6684b")
+	page := pageThatSays(t, k.Sidecar, "rejected by hour: 1 in all")
+	assert.Regexp(t, `^\d\d:00 [01] [01] 1 0$`, rowWith(page, `>1</td><td class="number">0</td></tr>`), "an hour of the table")
+
+	const markup = "<b>bold</b>\x1b[2J"
+	k.rejects("order-7", markup, markup+strings.Repeat("long", 50))
+	pageThatSays(t, k.Sidecar, "rejected by hour: 2 in all")
+
+	thrice := func(text string) []string { return []string{text, text, text} }
+	page = pageFor(t, k.Sidecar, "localhost", "?paused").Body
+	assert.Equal(t, thrice("drawn: rejected repeated result_lost, 0 wide, 0 injected"), drawn(t, page))
+	assert.Contains(t, page, "<h2>Time in hand since the start</h2>")
+	assert.Contains(t, page, `">ready`, "no row changes the headline")
+	ofKey := pageFor(t, k.Sidecar, "localhost", "?key="+url.QueryEscape("order-7")).Body
+	assert.Equal(t, thrice("drawn: healthy rejected repeated result_lost, 0 wide, 0 injected"), drawn(t, ofKey))
+	assert.Contains(t, ofKey, `aria-label="leases of `+process(first.Sidecar))
+	assert.Contains(t, rowWith(ofKey, `class="number">1</td><td data-name="held for"`), "repeated (time_exceeded)")
+	assert.NotContains(t, prints(k.Sidecar, "failures", "<b>bold")+prints(k.Sidecar, "why order-7", "<b>bold"), "\x1b")
+}
