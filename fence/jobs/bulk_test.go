@@ -42,7 +42,7 @@ func TestBulkOfForeignKeysIsOneLostResult(t *testing.T) {
 			first, second := start(s, "mug"), start(s, "pot")
 
 			s.refusesBulk(thirtyOrders()...)
-			s.refusesBulk("bill-1", "bill-2", "bill-3")
+			s.refusesBulk("bill-1", "bill-2")
 			first()
 			second()
 
@@ -50,6 +50,20 @@ func TestBulkOfForeignKeysIsOneLostResult(t *testing.T) {
 			assert.Contains(t, s.table.LostResults()[1].Cause, "one of 30 refused documents")
 		})
 	}
+}
+
+func TestExemptJobsDoNotMultiplyTheAlertOfABulk(t *testing.T) {
+	runScripted(t, "fifty have just finished", byIdentity, func(t *testing.T, s *scripted) {
+		for range 50 {
+			s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs"})(true)
+		}
+		job := s.gets("mug")
+
+		s.refusesBulk(thirtyOrders()...)
+		job.Done()
+
+		assert.Equal(t, []string{"order-0"}, s.lostTargets())
+	})
 }
 
 func TestEachJobOfABatchReportsItsDocumentOfABulk(t *testing.T) {
@@ -69,7 +83,7 @@ func TestEachJobOfABatchReportsItsDocumentOfABulk(t *testing.T) {
 			return func() { end(true) }
 		},
 		"acknowledged, without leases": func(s *scripted, _ string) func() {
-			s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs"})(true)
+			s.table.AddUnleased(jobs.UnleasedJob{Queue: "jobs", Reason: policy.NoWhenMatches})(true)
 			return func() {}
 		},
 		"acknowledged": func(s *scripted, order string) func() {

@@ -97,7 +97,7 @@ func (j *job) recordRun(rerun RerunCause) {
 // recordUnleased reports the run of a job without a lease, which has begun at a boot time. t.mu must be held.
 func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostResult) {
 	r := Record{
-		Label: Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID}, Outcome: j.Answer(), Exempt: j.Reason == "",
+		Label: Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID}, Outcome: j.Answer(), Exempt: j.isExempt(),
 		InHand: t.now() - began, Traceparent: j.Traceparent,
 	}
 	if r.Outcome == "" {
@@ -148,7 +148,7 @@ func (t *Table) recordLost(lost LostResult) {
 		return
 	}
 	labels := append(slices.Clip(lost.Jobs), Label{Queue: lost.Queue, Kind: lost.Kind})
-	t.opts.OnRun(Record{Label: labels[0]}.with(lost))
+	t.opts.OnRun(Record{Label: labels[0], Lock: lost.JobLease.Identity, Token: lost.JobLease.Token}.with(lost))
 }
 
 // lostIn returns the lost results that the end of a job reports. t.mu must be held.

@@ -108,6 +108,19 @@ func TestRecordHasBothTimesAndTheLease(t *testing.T) {
 	})
 }
 
+func TestResultThatIsLostAfterItsRunHasTheLeaseOfThatRun(t *testing.T) {
+	runScripted(t, "an early acknowledgement", byIdentity, func(t *testing.T, s *scripted) {
+		all := s.keepsRecords()
+		s.gets("a").Done()
+
+		s.refusesBulk("a")
+
+		require.Len(t, *all, 2)
+		assert.Equal(t, identity("a"), (*all)[1].Lock)
+		assert.EqualValues(t, 1, (*all)[1].Token)
+	})
+}
+
 func TestLostResultOfAnotherJobLeavesARunHealthy(t *testing.T) {
 	runScripted(t, "a job without a lease", byIdentity, func(t *testing.T, s *scripted) {
 		all := s.keepsRecords()

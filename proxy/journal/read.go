@@ -60,7 +60,8 @@ func Read(ctx context.Context, s journalstore.Store, q Query) (f Found, err erro
 	return f, err
 }
 
-// read returns the selected rows of a list, the newest first, and the length of the list. It stops soon after the limit.
+// read returns the selected rows of a list, the newest first, and the length of the list. It stops soon after the limit,
+// and at the first row that is too old.
 func (q Query) read(ctx context.Context, s journalstore.Store, list string) (rows []Row, stored int, err error) {
 	names, err := s.Read(ctx, "ZRANGE", list+":order", "0", "-1", "REV")
 	stored, since := len(names), max(q.Since.UnixMilli(), time.Now().Add(-Keep).UnixMilli())
@@ -74,8 +75,11 @@ func (q Query) read(ctx context.Context, s journalstore.Store, list string) (row
 		}
 		for _, text := range texts {
 			r, ok := decode(text)
+			if ok && int64(r.At) < since {
+				return rows, stored, nil // all further rows are older
+			}
 			hasKey := q.Keys == nil || slices.Contains(q.Keys, r.Lock.TargetID) || slices.Contains(q.Keys, r.WriteLock.TargetID)
-			if ok && hasKey && int64(r.At) >= since && q.Sees(r.Principal, r.Lock) {
+			if ok && hasKey && q.Sees(r.Principal, r.Lock) {
 				r.Outcome = jobs.Outcome(list)
 				rows = append(rows, q.hideWrite(r))
 			}

@@ -139,6 +139,8 @@ func (in *inquiry) failed(ctx context.Context, target string) journal.Found {
 	if found.More {
 		in.note("The key has more failed runs. `fencerider failures --all --target KEY` lists them.")
 	}
+	// Ordinary deploys fill the list of requeues.
+	found.Full = slices.DeleteFunc(found.Full, func(o jobs.Outcome) bool { return o == jobs.Requeued })
 	for _, text := range missingRows(found) {
 		in.note(text)
 	}
@@ -187,8 +189,11 @@ func (in *inquiry) addLostResult(l *Lock, r journal.Row) {
 	}
 }
 
-// Ending says in a few words how a run has ended.
+// Ending says in a few words how a run has ended. If several jobs may have made a refused write, the row's run is only one of them.
 func Ending(r journal.Row) string {
+	if r.Suspects != "" && r.Lock.TargetID != "" {
+		return string(r.Outcome) + " (perhaps by another job)"
+	}
 	return strings.TrimSuffix(string(r.Outcome)+" ("+r.Cause+")", " ()")
 }
 

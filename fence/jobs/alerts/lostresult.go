@@ -45,6 +45,8 @@ type LostResult struct {
 	// TargetID is the target of the write. If the write names none, it is that of a job that may have made the write.
 	TargetID string               `json:"target_id"`
 	Lock     leaseclient.Identity `json:"-"`
+	// JobLease is set if the job had ended under a lease before the write.
+	JobLease leaseclient.Ref `json:"-"`
 	// Queue is empty for a write outside any job.
 	Queue string `json:"queue"`
 	// Kind has the kinds of the jobs that may have made the write, as in "tasks.bill or tasks.ship".

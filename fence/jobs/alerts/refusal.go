@@ -83,6 +83,13 @@ func Of(w Write, suspects ...Label) *Refusal {
 	return p
 }
 
+// OfFinished is [Of] for a job that has ended under a lease.
+func OfFinished(w Write, job Label, lease leaseclient.Ref) *Refusal {
+	p := Of(w, job)
+	p.result.JobLease = lease
+	return p
+}
+
 // OfLeased is [Of] for jobs in hand with leases. The job that reports the refusal adds its queue.
 func OfLeased(w Write, suspects ...Label) *Refusal {
 	p := Of(w, suspects...)
