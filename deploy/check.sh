@@ -38,12 +38,12 @@ settings() {
 
 python_lints() { git ls-files '*.py' | xargs /usr/bin/python3 -m pyflakes; }
 
-# python_types checks each folder by itself, since two folders have a module named worker. pika and
+# python_types checks each folder by itself, since two folders have a module named worker. pika, requests and
 # Celery declare no types.
 python_types() {
   local folder failed=0
   for folder in $(git ls-files 'deploy/*.py' 'leaseclient/*.py' 'e2e/testdata/libraries/*.py' | xargs -n1 dirname | sort -u); do
-    MYPYPATH=leaseclient/python /usr/bin/python3 -m mypy --strict --ignore-missing-imports --allow-untyped-decorators --no-error-summary --cache-dir "$cache/mypy" "$folder"/*.py || failed=1
+    MYPYPATH=leaseclient/python /usr/bin/python3 -m mypy --strict --disable-error-code import --allow-untyped-decorators --no-error-summary --cache-dir "$cache/mypy" "$folder"/*.py || failed=1
   done
   return $failed
 }

@@ -162,9 +162,10 @@ def _handle_termination() -> None:
     """Celery can terminate a lost task before the task hears of the loss. Its SystemExit would leave the tools running."""
     from billiard.common import TERM_SIGNAL
 
-    handler = signal.getsignal(TERM_SIGNAL)
-    if not callable(handler):
+    installed = signal.getsignal(TERM_SIGNAL)
+    if not callable(installed):
         return
+    handler: Callable[[int, FrameType | None], object] = installed
 
     def terminate(number: int, frame: FrameType | None) -> object:
         run = _by_thread.get(threading.get_ident())
