@@ -131,7 +131,8 @@ install_couchdb() {
 }
 
 # choose_services sets where the programs of Valkey and RabbitMQ are. They are Debian's. With
-# FENCERIDER_TEST_SERVICES=latest they are those of conda-forge, which are years newer.
+# FENCERIDER_TEST_SERVICES=latest they are those of conda-forge, which are years newer. A version such as 3.13 takes that
+# RabbitMQ from conda-forge.
 # shellcheck disable=SC2034 # services.sh uses it
 choose_services() {
   case ${FENCERIDER_TEST_SERVICES:-} in
@@ -140,7 +141,11 @@ choose_services() {
       rabbit_home=$cache/latest/lib/rabbitmq
       PATH=$cache/latest/bin:$PATH
       ;;
-    *) die "FENCERIDER_TEST_SERVICES is '$FENCERIDER_TEST_SERVICES'; it can be latest, or empty" ;;
+    [0-9].[0-9]*)
+      rabbit_home=$cache/rabbitmq-$FENCERIDER_TEST_SERVICES/lib/rabbitmq
+      PATH=$cache/rabbitmq-$FENCERIDER_TEST_SERVICES/bin:$PATH
+      ;;
+    *) die "FENCERIDER_TEST_SERVICES is '$FENCERIDER_TEST_SERVICES'; it can be latest, a version of RabbitMQ such as 3.13, or empty" ;;
   esac
 }
 
@@ -153,6 +158,9 @@ install_services() {
   missing openssl && want+=(openssl)
   if [ "${FENCERIDER_TEST_SERVICES:-}" = latest ]; then
     conda_install latest 'rabbitmq-server>=4.2' 'valkey-server>=9.1' || die "the latest RabbitMQ and Valkey come from conda-forge"
+  elif [ -n "${FENCERIDER_TEST_SERVICES:-}" ]; then
+    conda_install "rabbitmq-$FENCERIDER_TEST_SERVICES" "rabbitmq-server=$FENCERIDER_TEST_SERVICES" ||
+      die "RabbitMQ $FENCERIDER_TEST_SERVICES could not be installed from conda-forge"
   else
     missing rabbitmq-server && want+=(rabbitmq-server)
   fi

@@ -18,7 +18,8 @@
 #
 # The CouchDB is the first that is found: FENCERIDER_TEST_COUCHDB_URL, /opt/couchdb, a container that starts, conda-forge's,
 # or PouchDB Server. FENCERIDER_TEST_COUCHDB chooses another one: installed, container, conda-forge or pouchdb.
-# With FENCERIDER_TEST_SERVICES=latest, Valkey and RabbitMQ come from conda-forge.
+# With FENCERIDER_TEST_SERVICES=latest, Valkey and RabbitMQ come from conda-forge; with a version such as 3.13, RabbitMQ does.
+# With FENCERIDER_TEST_WRAPPER=1, root's ctl goes through Debian's /usr/sbin/rabbitmqctl.
 # Every start takes free ports and keeps everything in DIR, so several can run
 # side by side. Nothing listens anywhere but on 127.0.0.1.
 set -euo pipefail
@@ -259,6 +260,17 @@ broker() {
   await_rabbit
 }
 
+# control COMMAND...: runs rabbitmqctl. Debian's wrapper changes to the user rabbitmq, who cannot read the node's cookie.
+control() {
+  rabbit_env
+  local program=$rabbit_home/sbin/rabbitmqctl
+  if [ -n "${FENCERIDER_TEST_WRAPPER:-}" ]; then
+    program=/usr/sbin/rabbitmqctl
+    RABBITMQ_CTL_ERL_ARGS+=" -setcookie $(<"$HOME/.erlang.cookie")"
+  fi
+  setsid -w timeout 60 "$program" "$@"
+}
+
 # kill_pid PIDFILE [leader]: sends SIGTERM to the process group, or to its leader alone, and SIGKILL to the
 # group after 30 seconds.
 kill_pid() {
@@ -324,11 +336,11 @@ case $command in
         start_services "${@:3}"
         ;;
       broker) broker "${@:3}" ;;
-      ctl) rabbit_env && setsid -w timeout 60 "$rabbit_home/sbin/rabbitmqctl" "${@:3}" ;;
+      ctl) control "${@:3}" ;;
       stop) stop_services ;;
       status) status_services ;;
       env) cat "$dir/env" ;;
     esac
     ;;
-  *) sed -n '2,21s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
+  *) sed -n '2,22s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
 esac

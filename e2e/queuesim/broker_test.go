@@ -17,6 +17,7 @@ import (
 // The versions of RabbitMQ that the model knows.
 const (
 	rabbit310 = "3.10"
+	rabbit313 = "3.13"
 	rabbit42  = "4.2"
 	rabbit43  = "4.3"
 )

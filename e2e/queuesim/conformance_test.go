@@ -154,7 +154,7 @@ func (c *conversation) defined(s step) bool {
 	case "consume":
 		// RabbitMQ 3.10 ends the connection of a consumer that inherits messages. A classic queue and a standby give such a
 		// consumer more credit than the model does.
-		mayInherit := c.broker.version != rabbit310 && c.queue.quorum && !c.queue.single && !c.polled[s.taker]
+		mayInherit := c.broker.version >= rabbit42 && c.queue.quorum && !c.queue.single && !c.polled[s.taker]
 		return !k.consumes && (c.queue.single || !other.consumes) && (len(k.unacked) == 0 || mayInherit)
 	case "cancel":
 		return k.consumes
@@ -174,7 +174,7 @@ func newConversation(t *testing.T, q *queue) *conversation {
 	if q.quorum {
 		arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": q.limit, "x-single-active-consumer": q.single}
 	}
-	if q.limit == noLimit && version == rabbit310 {
+	if q.limit == noLimit && version < rabbit42 {
 		delete(arguments, "x-delivery-limit") // this version has no default limit, and takes -1 literally
 	}
 	must(c.real.control.QueueDeclare(q.name, true, false, false, false, arguments))
@@ -193,8 +193,10 @@ func newConversation(t *testing.T, q *queue) *conversation {
 // modelOf returns the model's version for a version of RabbitMQ.
 func modelOf(version string) string {
 	switch {
-	case version < "4":
+	case version < "3.12":
 		return rabbit310
+	case version < "4":
+		return rabbit313
 	case version < rabbit43:
 		return rabbit42
 	}

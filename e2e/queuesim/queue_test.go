@@ -182,7 +182,7 @@ func (b *broker) take(ch *channel, a wire.Ack) (taken []*delivery) {
 
 // refund gives a consumer room for one more message. From version 4 on, that room never exceeds the prefetch.
 func (b *broker) refund(c *consumer) {
-	if c.unacked > 0 || b.version == rabbit310 {
+	if c.unacked > 0 || b.version < rabbit42 {
 		c.unacked--
 	}
 }
@@ -191,7 +191,7 @@ func (b *broker) refund(c *consumer) {
 func (b *broker) requeueAll(ch *channel, cause wire.Method) {
 	all := b.take(ch, wire.Ack{Tag: ch.lastTag, Multiple: true})
 	slices.SortStableFunc(all, func(x, y *delivery) int {
-		if b.version == rabbit310 {
+		if b.version < rabbit42 {
 			return cmp.Compare(x.consumer.tag, y.consumer.tag)
 		}
 		return cmp.Compare(x.consumer.number, y.consumer.number)
