@@ -18,6 +18,9 @@ func (h held) Count() int                              { return h.s.leases.Count
 
 // Keep implements [api.Held].
 func (h held) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liveness) error {
+	if err := h.s.leases.CheckRepetition(a.Lease.LeaseID, b.Heartbeat, b.Connection); err != nil {
+		return err
+	}
 	var conn leases.Conn
 	if c, ok := ctx.Value(connKey{}).(*controlConn); ok && b.Connection {
 		c.keeps.Store(true)

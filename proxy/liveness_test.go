@@ -100,6 +100,20 @@ func (r *running) stored(id string) bool {
 	return err == nil && in.Lease.State == leaseclient.StateActive
 }
 
+func TestRepetitionCannotTieALeaseToItsWorker(t *testing.T) {
+	r := start(t)
+	first := r.connect(t)
+	id, _ := first.acquire(`{"target_id":"x","request_id":"one"}`)
+
+	for _, tie := range []string{`"heartbeat_ms":1000`, `"bind":"connection"`} {
+		_, code := r.connect(t).acquire(`{"target_id":"x","request_id":"one",` + tie + `}`)
+
+		assert.Equal(t, string(leaseclient.CodeIdempotencyConflict), code, tie)
+	}
+	again, _ := first.acquire(`{"target_id":"x","request_id":"one"}`)
+	assert.Equal(t, id, again, "the refused repetitions have changed the lease")
+}
+
 func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 	r := start(t)
 	events := r.reader(t)

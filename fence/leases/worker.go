@@ -16,6 +16,21 @@ func (m *Manager) Tie(leaseID string, heartbeat time.Duration, bound bool, conn 
 	return m.liveness.tie(leaseID, heartbeat, bound, conn)
 }
 
+// CheckRepetition returns an idempotency conflict if this sidecar has a lease, and a repeated acquisition would give it
+// another heartbeat, or bind it. The store does not know these inputs.
+func (m *Manager) CheckRepetition(leaseID string, heartbeat time.Duration, bound bool) error {
+	m.mu.Lock()
+	l := m.byID[leaseID]
+	isKept := l != nil && l.keeper != nil && !l.lost()
+	m.mu.Unlock()
+	if first, isBound := m.liveness.of(leaseID); isKept && (first != heartbeat || bound && !isBound) {
+		return &leaseclient.Error{
+			Code: leaseclient.CodeIdempotencyConflict, Op: "acquire", Detail: "the lease was acquired with another heartbeat_ms or bind",
+		}
+	}
+	return nil
+}
+
 // Bind ties a lease to one more connection, if this sidecar has acquired the lease and holds it.
 func (m *Manager) Bind(leaseID string, conn Conn) bool {
 	defer m.tieChanged(leaseID)
