@@ -185,3 +185,29 @@ func TestListingCannotCrossItsScope(t *testing.T) {
 		t.Errorf("the caller's own: %v", targets(pages))
 	}
 }
+
+func TestPagesTellNothingOfLeasesOutsideTheScope(t *testing.T) {
+	f := newFixture(t)
+	owner, narrow := f.holder(t, "owner", everything()), f.holder(t, "narrow", within("tenant-main:program-a:actor:ns/mine*"))
+	listings := func() (sizes [][]int) {
+		for _, body := range []fields{{"limit": 1}, {"limit": 2}, {"limit": 3}, {"by": "target", "target_namespace": "ns", "target_id": "other1", "limit": 1}} {
+			pages, _ := narrow.walk(t, "list", body.and(fields{"tenant_id": "tenant-main", "program_id": "program-a"}))
+			var lengths []int
+			for _, page := range pages {
+				lengths = append(lengths, len(page))
+			}
+			sizes = append(sizes, lengths)
+		}
+		return sizes
+	}
+	for i := range 3 {
+		owner.acquire(t, "mine"+itoa(uint64(i)))
+	}
+	alone := listings()
+
+	for i := range 20 {
+		owner.acquire(t, "other"+itoa(uint64(i)))
+	}
+
+	assert.Equal(t, alone, listings())
+}

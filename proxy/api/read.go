@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -125,18 +126,51 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 	if r.Cursor, err = s.unseal(e.principal.Owner.PrincipalID, in.Cursor, filter...); err != nil {
 		return nil, err
 	}
-	page, err := s.opts.Store.List(ctx, r)
+	page, err := s.listCovered(ctx, e.principal, r)
 	if err != nil {
 		return nil, err
 	}
 	views := []Lease{}
 	for _, l := range page.Leases {
-		if e.principal.Covers(l.Identity) {
-			views = append(views, viewFor(e.principal, l, s.holds(e, l.LeaseID)))
-		}
+		views = append(views, viewFor(e.principal, l, s.holds(e, l.LeaseID)))
 	}
 	e.event.At = page.Now
 	return &Success{Code: leaseclient.CodeListed, Leases: &views, NextCursor: s.seal(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
+}
+
+// maxListReads bounds the pages of the store that one listing reads.
+const maxListReads = 100
+
+// listCovered returns a page of the leases in a principal's scope. It reads past all others, since a short page with a cursor
+// would tell that they exist.
+func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
+	out, limit := &leaseclient.Listed{Next: r.Cursor}, cmp.Or(r.Limit, leaseclient.DefaultPage)
+	r.Limit = limit
+	for range maxListReads {
+		page, err := s.opts.Store.List(ctx, r)
+		if err != nil {
+			return nil, err
+		}
+		// end is the length of the store's page that ends with the last wanted lease.
+		covered, end := out.Leases, 0
+		for i, l := range page.Leases {
+			if end == 0 && p.Covers(l.Identity) {
+				if covered = append(covered, l); len(covered) == limit {
+					end = i + 1
+				}
+			}
+		}
+		if end > 0 && end < r.Limit {
+			r.Limit = end // only that page has the right cursor
+			continue
+		}
+		out.Leases, out.Now, out.Next = covered, page.Now, page.Next
+		if end > 0 || page.Next == "" {
+			break
+		}
+		r.Cursor, r.Limit = page.Next, leaseclient.MaxPage
+	}
+	return out, nil
 }
 
 // limitOf parses the size of a page. It returns zero, the default, if the size is
