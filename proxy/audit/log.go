@@ -115,7 +115,7 @@ func (l *Log) Record(e Event) {
 // RecordDurably stores an event in every sink and waits for that. An error says that at least one sink has not stored it in time.
 // Without a sink it waits for the process log.
 func (l *Log) RecordDurably(ctx context.Context, e Event) error {
-	if l.onlyQueuedLog() {
+	if l.onlyQueuedLog(&e) {
 		return l.logDurably(ctx, e)
 	}
 	line, err := l.make(e)
@@ -243,7 +243,7 @@ func (l *Log) make(e Event) ([]byte, error) {
 		}
 	}
 	if l.shows(&e) {
-		l.opts.Logger.Info("audit", zap.Reflect("event", e))
+		l.opts.Logger.Log(l.levelOf(&e), "audit", zap.Reflect("event", e))
 	}
 	if l.opts.OnEvent != nil {
 		l.opts.OnEvent(e)
@@ -267,7 +267,7 @@ func (l *Log) shows(e *Event) bool {
 			return false
 		}
 	}
-	return l.opts.Logger.Core().Enabled(zap.InfoLevel)
+	return l.opts.Logger.Core().Enabled(l.levelOf(e))
 }
 
 // summarize logs how many events were counted instead of shown. The caller holds l.mu.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 )
 
 // LogQueue has the lines of the process log that its reader has not taken yet.
@@ -16,9 +17,17 @@ type LogQueue interface {
 	Dropped() uint64
 }
 
-// onlyQueuedLog reports whether the process log is the only record, and is written in the background.
-func (l *Log) onlyQueuedLog() bool {
-	return len(l.writers) == 0 && l.opts.LogQueue != nil && l.opts.Logger.Core().Enabled(zap.InfoLevel)
+// levelOf returns the level of an event's line. A log without the level info still has each attempt to take a lease away.
+func (l *Log) levelOf(e *Event) zapcore.Level {
+	if e.EventType.Privileged() && !l.opts.Logger.Core().Enabled(zap.InfoLevel) {
+		return zap.WarnLevel
+	}
+	return zap.InfoLevel
+}
+
+// onlyQueuedLog reports whether the process log is the only record of an event, and is written in the background.
+func (l *Log) onlyQueuedLog(e *Event) bool {
+	return len(l.writers) == 0 && l.opts.LogQueue != nil && l.opts.Logger.Core().Enabled(l.levelOf(e))
 }
 
 // logDurably returns nil when the line of an event has left this process.

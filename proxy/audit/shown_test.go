@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -58,4 +60,16 @@ func TestRefusedLeasesAreRememberedWithinABound(t *testing.T) {
 		require.False(t, r.first(busy), "a lease that goes on writing stays known")
 	}
 	assert.LessOrEqual(t, len(r.newer)+len(r.older), 2*maxRefusedLeases)
+}
+
+func TestLogAtTheLevelWarnHasOnlyTheAttemptsToTakeALeaseAway(t *testing.T) {
+	core, logs := observer.New(zap.WarnLevel)
+	l := New(Options{Logger: zap.New(core)})
+
+	l.Record(Event{EventType: TypeAcquire, Code: leaseclient.CodeAcquired, PrincipalClass: ClassLocal})
+	l.Record(Event{EventType: TypeRevoke, Code: leaseclient.CodeAccessDenied, PrincipalClass: ClassLocal})
+	require.NoError(t, l.RecordDurably(t.Context(), Event{EventType: TypeRevoke, Code: leaseclient.CodeRevoked, PrincipalClass: ClassAPIKey}))
+	require.NoError(t, l.Close())
+
+	assert.Equal(t, 2, logs.FilterMessage("audit").Len())
 }
