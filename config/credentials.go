@@ -1,7 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"path/filepath"
+	"strings"
 	"syscall"
 )
 
@@ -48,4 +50,13 @@ func loadKeysCredential(environ []string, vars map[string]string) error {
 		delete(vars, Prefix+"API_KEYS_FILE")
 	}
 	return err
+}
+
+// useCredentials points the settings of private keys and of the workers file at systemd's copies, if there are any.
+func useCredentials(environ []string, vars map[string]string) {
+	for name, path := range vars {
+		if strings.HasSuffix(name, "_KEY_FILE") || name == Prefix+"WORKERS_FILE" {
+			vars[name] = cmp.Or(credentialOf(environ, path), path)
+		}
+	}
 }

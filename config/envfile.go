@@ -98,13 +98,18 @@ var (
 	special = regexp.MustCompile(`\\["\\$]|\$\{[^}]*\}?|\$\(|\$\w+`)
 )
 
-// parse reads the text of one file: UTF-8, or UTF-16 with a byte order mark, with any line ends.
+// Text returns a file as editors save it, in UTF-8 or with a byte order mark in UTF-16, as UTF-8 with the line ends of Unix.
+func Text(raw string) string {
+	text, _, _ := transform.String(utf.BOMOverride(encoding.Nop.NewDecoder()), raw) // the decoders replace what they cannot read
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+}
+
+// parse reads the text of one file.
 func (f *envFiles) parse(raw []byte) error {
-	raw, _, err := transform.Bytes(utf.BOMOverride(encoding.Nop.NewDecoder()), raw)
-	if err != nil || slices.Contains(raw, 0) {
+	text := Text(string(raw))
+	if strings.ContainsRune(text, 0) {
 		return errors.New("is not text; save it as UTF-8")
 	}
-	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(raw))
 	for rest := text; ; {
 		if rest = strings.TrimLeftFunc(rest, invisible); rest == "" {
 			return nil

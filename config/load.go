@@ -145,6 +145,7 @@ func load(environ []string, whole bool) (*Config, error) {
 		}
 		vars[f.name] = secret
 	}
+	useCredentials(environ, vars)
 	if err := loadKeysCredential(environ, vars); err != nil {
 		bad(Prefix+"API_KEYS_FILE", "%v", err)
 	}
