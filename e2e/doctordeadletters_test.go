@@ -1,6 +1,9 @@
 package e2e
 
 import (
+	"bufio"
+	"io"
+	"net"
 	"path/filepath"
 	"testing"
 
@@ -10,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
@@ -36,4 +40,47 @@ func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
 
 	by, _ = doctor(w, settings)
 	is(t, by, check, "warning", "2 wait", "dead-letters resend "+w.Queue)
+}
+
+// RabbitMQ refuses such a declaration from 4.2.6 on, and no earlier version does. So a link gives the broker's answer.
+func TestDoctorSaysThatItMayNotCountDeadLetters(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	dead, policy := w.Queue+".dead", filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, policy, "{version: 2, rabbit: {acks: [{queue: "+w.Queue+", key: id}]}}")
+	refusing := *w.AMQP
+	refusing.Host = refuseMissingQueues(t, w.AMQP.Host)
+
+	by, _ := doctor(w, []string{"FENCERIDER_POLICY_FILE=" + policy, "FENCERIDER_AMQP_URL=" + refusing.String()})
+
+	is(t, by, "rabbitmq: dead letters in "+dead, "not checked", "may not ask", "--rabbitmq-management-url")
+}
+
+// refuseMissingQueues returns a link to a broker that turns each close of a channel into the refusal of a permission.
+func refuseMissingQueues(t *testing.T, broker string) (address string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	relay := func(client, server net.Conn) {
+		defer client.Close()
+		for reader := bufio.NewReader(server); ; {
+			f, err := wire.ReadFrame(reader, 1<<20)
+			if err != nil {
+				return
+			}
+			if f.Method() == wire.ChannelClose {
+				f = wire.Close{Code: amqp091.AccessRefused}.Append(nil, f.Channel(), wire.ChannelClose)
+			}
+			_, _ = client.Write(f)
+		}
+	}
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			if server, err := net.Dial("tcp", broker); err == nil {
+				go func() { _, _ = io.Copy(server, client); _ = server.Close() }()
+				go relay(client, server)
+			}
+		}
+	}()
+	return listener.Addr().String()
 }

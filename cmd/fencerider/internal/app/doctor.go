@@ -98,6 +98,7 @@ func checkSettings(c *config.Config) []doctor.Finding {
 	}
 	if c.AuditFile == "" && c.AuditDatabase == "" {
 		warn("audit", "events are in the log only", config.Prefix+"AUDIT_FILE or "+config.Prefix+"AUDIT_DATABASE")
+		out[len(out)-1].Optional = true
 	}
 	if c.HasAPIKeys() {
 		// checkStart reports a file that cannot be read.

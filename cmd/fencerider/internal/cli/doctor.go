@@ -112,7 +112,7 @@ func urlOf(flag, value, scheme string) (*url.URL, error) {
 	if err != nil {
 		return nil, err
 	}
-	u, err := url.Parse(strings.TrimSpace(string(text)))
+	u, err := url.Parse(strings.TrimSpace(config.Text(string(text))))
 	if err != nil || u.Host == "" || strings.TrimSuffix(u.Scheme, "s") != scheme {
 		// The text may hold a password.
 		return nil, usage.Errorf("%s must be %s://[user:password@]host:port, or @FILE that holds it", flag, scheme)
@@ -126,10 +126,7 @@ func printFindings(w io.Writer, found []doctor.Finding) error {
 	var b strings.Builder
 	for _, f := range found {
 		counts[f.State]++
-		printf(&b, "%-11s  %s: %s\n", f.State, f.Title(), f.Found)
-		if f.Do != "" {
-			printf(&b, "%13s-> %s\n", "", f.Do)
-		}
+		b.WriteString(f.Lines())
 	}
 	printf(&b, "\n%d ok, %d not checked, %d warnings, %d failed (%s)\n", counts[doctor.OK], counts[doctor.NotChecked],
 		counts[doctor.Warning], counts[doctor.Failed], time.Now().UTC().Format(time.RFC3339))

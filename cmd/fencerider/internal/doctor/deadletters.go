@@ -67,7 +67,8 @@ func (h virtualHost) droppedJobs() (out []Finding) {
 		default:
 			out = append(out, bad(check+": "+q.Name, Warning,
 				"the queue has no dead-letter exchange, so a job that a wrong policy refuses cannot be sent again",
-				"run `fencerider dead-letters keep` for this queue, and let the worker reject such a job: docs/dead-letters.md"))
+				"run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, "+
+					"and let the worker reject such a job: docs/dead-letters.md"))
 		}
 	}
 	if unsure {
@@ -80,14 +81,22 @@ func (h virtualHost) droppedJobs() (out []Finding) {
 
 // waitingDeadLetters counts the messages in each queue in which the dead letters of jobs with leases stay.
 func (h virtualHost) waitingDeadLetters() (out []Finding) {
-	leased, receivers := h.leased(), map[string]bool{}
+	leased, receivers, foreign := h.leased(), map[string]bool{}, map[string]bool{}
 	h.noteReceivers(receivers, leased)
+	// A dead letter usually keeps its job's routing key, so the bindings of a shared exchange do not show whose a queue is.
+	h.noteReceivers(foreign, slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return h.policy.OnDelivery(q.Name) }))
 	for _, q := range h.queues {
 		jobs, isDead := strings.CutSuffix(q.Name, deadSuffix)
 		isDead = isDead && slices.ContainsFunc(leased, func(l queue) bool { return l.Name == jobs })
-		isUsers := receivers[q.Name] && h.keepsDeadLetters(q) && !q.onlyDelays()
+		isUsers := receivers[q.Name] && !foreign[q.Name] && h.keepsDeadLetters(q) && !q.onlyDelays()
+		if !isDead && !isUsers {
+			continue
+		}
+		if limit := q.Policy.removesBy(); limit != "" && q.OperatorPolicy != "" {
+			out = append(out, bad("rabbitmq: limits of dead letters: "+q.Name, Warning,
+				fmt.Sprintf("under the operator policy %s, its %s removes dead letters", q.OperatorPolicy, limit), "exclude this queue from that policy"))
+		}
 		switch {
-		case !isDead && !isUsers:
 		case !q.Messages.known:
 			out = append(out, bad(waitingIn+q.Name, NotChecked, "the management API has no count of them", ""))
 		case q.Messages.value == 0:
@@ -113,11 +122,14 @@ func declaredDeadLetters(conn *amqp091.Connection, o Options) (out []Finding) {
 			continue
 		}
 		var dead amqp091.Queue
-		declared(conn, name, func(ch *amqp091.Channel) (err error) {
+		asked := declared(conn, name, func(ch *amqp091.Channel) (err error) {
 			dead, err = ch.QueueDeclarePassive(name, false, false, false, false, nil)
 			return err
 		})
-		if dead.Messages > 0 {
+		if asked.State == NotChecked {
+			// From 4.2.6 and 4.3.0 on, RabbitMQ demands a permission for a passive declaration.
+			out = append(out, bad(waitingIn+name, NotChecked, asked.Found, withManagement))
+		} else if dead.Messages > 0 {
 			out = append(out, waiting(name, dead.Messages, resend(jobs)))
 		}
 	}
@@ -137,8 +149,9 @@ var plainName = regexp.MustCompile(`^\w[\w.:-]*$`)
 
 // resend returns the advice to send the dead letters of a queue of jobs again.
 func resend(jobs string) string {
+	const login = ", with rabbitmqctl or --rabbitmq-user"
 	if !plainName.MatchString(jobs) {
-		return "run `fencerider dead-letters resend` for their queue of jobs"
+		return "run `fencerider dead-letters resend` for their queue of jobs" + login
 	}
-	return "run `fencerider dead-letters resend " + jobs + "`"
+	return "run `fencerider dead-letters resend " + jobs + "`" + login
 }

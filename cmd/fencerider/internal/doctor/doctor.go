@@ -19,6 +19,7 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/control"
 	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // State is the verdict of a check.
@@ -43,6 +44,8 @@ type Finding struct {
 	// Found describes the result, and Do is the remedy. Do is empty if the state is ok.
 	Found string `json:"found,omitempty"`
 	Do    string `json:"do,omitempty"`
+	// Optional marks a warning about protection that a healthy deployment can do without.
+	Optional bool `json:"optional,omitempty"`
 }
 
 // plainNames has the words that people read in place of some in the names of checks. Programs know checks by their names.
@@ -50,6 +53,19 @@ var plainNames = strings.NewReplacer("going round:", "bypassing the sidecar:", "
 
 // Title returns the name of the check for people.
 func (f Finding) Title() string { return plainNames.Replace(f.Check) }
+
+// Lines returns the finding for people, with its remedy.
+func (f Finding) Lines() string {
+	text := fmt.Sprintf("%-11s  %s: %s\n", f.State, why.Printable(f.Title()), why.Printable(f.Found))
+	if f.Do != "" {
+		text += fmt.Sprintf("%13s-> %s\n", "", why.Printable(f.Do))
+	}
+	return text
+}
+
+func optional(check, found, do string) Finding {
+	return Finding{Check: check, State: Warning, Found: found, Do: do, Optional: true}
+}
 
 // good and bad build findings.
 func good(check, format string, args ...any) Finding {
@@ -132,21 +148,25 @@ type Options struct {
 	Settings []Finding
 }
 
-// checkTime bounds each check.
-const checkTime = 10 * time.Second
+// checkTime bounds each check, and listTime those that list all queues. A list of 10,000 takes RabbitMQ several seconds.
+const checkTime, listTime = 10 * time.Second, time.Minute
 
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
 func Examine(ctx context.Context, o Options) []Finding {
-	groups := []func(ctx context.Context, o Options) []Finding{
-		store, shards, registry, reservations, couchdb, rabbitmq, jobQueues, deadLetters, lostJobs, bypass, rules, localSidecar,
+	groups := []struct {
+		check func(ctx context.Context, o Options) []Finding
+		time  time.Duration
+	}{
+		{store, checkTime}, {shards, checkTime}, {registry, checkTime}, {reservations, checkTime}, {couchdb, checkTime}, {rabbitmq, checkTime},
+		{jobQueues, listTime}, {deadLetters, listTime}, {lostJobs, checkTime}, {bypass, checkTime}, {rules, checkTime}, {localSidecar, checkTime},
 	}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup
-	for i, f := range groups {
+	for i, group := range groups {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, checkTime)
+			ctx, cancel := context.WithTimeout(ctx, group.time)
 			defer cancel()
-			out[i] = f(ctx, o)
+			out[i] = group.check(ctx, o)
 		})
 	}
 	wg.Wait()

@@ -28,7 +28,7 @@ func rules(ctx context.Context, o Options) []Finding {
 	}
 	var out []Finding
 	for _, u := range o.Policy.Unprotected() {
-		out = append(out, bad("policy: "+u, Warning, "passes without a lease", "if that is meant, leave it"))
+		out = append(out, optional("policy: "+u, "passes without a lease", "if that is meant, leave it"))
 	}
 	if len(out) == 0 {
 		out = append(out, good("policy", "everything that it names is fenced"))

@@ -47,7 +47,7 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 	defer management.Close()
 	name := url.PathEscape(cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/"))
 	h := virtualHost{policy: o.Policy, receivers: map[string]bool{}}
-	switch status, err := statusOf(management.GetJSON(ctx, "/api/queues/"+name, &h.queues)); status {
+	switch status, err := statusOf(management.DoJSON(ctx, http.MethodGet, "/api/queues/"+name+queueColumns, nil, &h.queues)); status {
 	case http.StatusOK:
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return h, &diagnose.Problem{
@@ -63,7 +63,7 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 		return h, &diagnose.Problem{Cause: orStatus(err, status), Remedy: "check --rabbitmq-management-url"}
 	}
 	var bindings []binding
-	if management.GetJSON(ctx, "/api/bindings/"+name, &bindings) == nil {
+	if management.DoJSON(ctx, http.MethodGet, "/api/bindings/"+name, nil, &bindings) == nil {
 		h.bindings = map[string][]binding{}
 		for _, b := range bindings {
 			h.bindings[b.Source] = append(h.bindings[b.Source], b)

@@ -147,3 +147,20 @@ func TestDelayedRetriesOfReturnedJobsGetAWarning(t *testing.T) {
 		assert.Regexp(t, "^jobs.a="+want, briefly(found), fields)
 	}
 }
+
+func TestDeadLettersOfAnotherProgramAreNotCounted(t *testing.T) {
+	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},
+		{"name":"billing","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"billing.dlq","messages":3}]`,
+		`[{"source":"dlx","destination":"billing.dlq","destination_type":"queue","routing_key":"billing"}]`)
+
+	assert.Empty(t, briefly(deadLetters(t.Context(), o)))
+}
+
+func TestTenThousandQueuesAreChecked(t *testing.T) {
+	others := strings.Repeat(`{"name":"`+strings.Repeat("q", 200)+`"},`, 10_000)
+	bindings := strings.Repeat(`{"source":"","destination":"`+strings.Repeat("q", 200)+`"},`, 10_000)
+	o := managedBroker(t, "["+others+`{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"jobs.dlq","messages":3}]`,
+		"["+bindings+`{"source":"dlx","destination":"jobs.dlq","destination_type":"queue"}]`)
+
+	assert.Equal(t, "jobs.dlq=warning: 3 wait", briefly(deadLetters(t.Context(), o)))
+}
