@@ -202,15 +202,20 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 		s.admin(http.MethodPut, "/"+name, nil)
 		s.admin(http.MethodPut, "/"+name+"/_security", security)
 	}
-	cmd := exec.Command(copied(t, "couchdb/setup.sh"), closed, open)
-	cmd.Env = append(append(os.Environ(), env...), "WORKER_PASSWORD_FILE=")
+	// This run creates no worker, so a member of that name is somebody else.
+	named := closed + "-named"
+	t.Cleanup(func() { s.admin(http.MethodDelete, "/"+named, nil) })
+	s.admin(http.MethodPut, "/"+named, nil)
+	s.admin(http.MethodPut, "/"+named+"/_security", object{"members": object{"names": []string{web}}})
+	cmd := exec.Command(copied(t, "couchdb/setup.sh"), closed, open, named)
+	cmd.Env = append(append(os.Environ(), env...), "WORKER_PASSWORD_FILE=", "WORKER_USER="+web)
 	said, err := cmd.CombinedOutput()
 	for _, want := range []string{closed + ": added the roles", `"` + web + `", whose writes`, open + ": stays open to everybody"} {
 		if err != nil || !strings.Contains(string(said), want) {
 			t.Errorf("the script does not say %q: %v\n%s", want, err, said)
 		}
 	}
-	for database, user := range map[string]*url.Userinfo{closed: login, open: nil} {
+	for database, user := range map[string]*url.Userinfo{closed: login, named: login, open: nil} {
 		if code, m := s.do(user, http.MethodPut, "/"+database+"/doc", object{}); code != http.StatusCreated {
 			t.Errorf("an earlier user of %s cannot write: %d %v", database, code, m)
 		}

@@ -135,20 +135,27 @@ create() {
 # named SECURITY GROUP: prints the names and roles of the members or admins of a database, one a line.
 named() { items "$(field "$1" "$2" names)"; items "$(field "$1" "$2" roles)"; }
 
-# others SECURITY: prints who can use a database, apart from administrators of the server and this script's users.
+# others NAME SECURITY: prints who can use a database, and would be kept from writing by the validation function. The users
+# of this run have its roles. Without that function, the role of readers may write, too.
 others() {
-  if [ -z "$(named "$1" members)" ]; then
+  local group roles='_admin|fencerider(-worker)?' names=(-e "\"$sidecar\"") function
+  if [ -z "$(named "$2" members)" ]; then
     echo everybody
     return
   fi
-  { named "$1" members; named "$1" admins; } | grep -vxE '"(_admin|fencerider(-worker|-reader)?)"' | grep -vxF -e "\"$sidecar\"" -e "\"$worker\"" |
-    sort -u | tr -d '\000-\011\013-\037\177' | paste -sd' ' || true
+  [ -z "$worker_password" ] || names+=(-e "\"$worker\"")
+  function=$(get "$1/_design/fencerider-writers") || exit
+  [ -z "$function" ] || roles+='|fencerider-reader'
+  for group in members admins; do
+    items "$(field "$2" $group names)" | grep -vxF "${names[@]}" || true
+    items "$(field "$2" $group roles)" | grep -vxE "\"($roles)\"" || true
+  done | sort -u | tr -d '\000-\011\013-\037\177' | paste -sd' '
 }
 
 # admit NAME SECURITY ROLE...: adds roles to the members of a database.
 admit() {
   local members roles new kept
-  members=$(field "$2" members) roles=$(field "$2" members roles) kept=$(others "$2")
+  members=$(field "$2" members) roles=$(field "$2" members roles) kept=$(others "$1" "$2")
   new=$(lacking "$roles" "${@:3}" | paste -sd' ')
   # The first member would lock everybody else out.
   if [ -z "$new" ] || [ "$kept" = everybody ]; then
@@ -187,7 +194,8 @@ admit "$registry" "$security" fencerider
 for name in "$@"; do
   create "$name"
   security=$(get "$name/_security")
-  if [ -n "$(others "$security")" ]; then
+  kept=$(others "$name" "$security")
+  if [ -n "$kept" ]; then
     admit "$name" "$security" fencerider fencerider-worker
   else
     keep_readers_out "$name"
