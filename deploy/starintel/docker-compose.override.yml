@@ -26,7 +26,7 @@ services:
       - FENCERIDER_AMQP_URL=amqp://${RABBITMQ_USER:-starintel}@rabbitmq:5672
       - FENCERIDER_AMQP_PASSWORD_FILE=/fencerider/server-rabbitmq-password
       - FENCERIDER_API_PEPPER_FILE=/fencerider/pepper
-      # At the level info, each document adds 560 bytes to a log that has no limit.
+      # At the level info, each document adds 560 bytes to a log that has no limit. Revocations are logged at warn, too.
       - FENCERIDER_LOG_LEVEL=warn
       # The server logs in itself, since it writes design documents and declares queues at each start.
       - FENCERIDER_COUCH_LOGIN=worker

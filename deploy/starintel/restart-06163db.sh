@@ -20,7 +20,7 @@ curl_login() { printf 'header = "Authorization: Basic %s"\nmax-time = 60\n' "$(p
 
 # post PATH: sends standard input to the database.
 post() {
-  curl -q -fsS -K <(curl_login "${COUCHDB_USER:-admin}" "$(<secrets/couchdb_password)") \
+  curl -q -fsS -K <(curl_login "$admin" "$(<"$secrets/couchdb_password")") \
     -H Content-Type:application/json --data-binary @- "${database%/}/$1"
 }
 
@@ -53,7 +53,9 @@ delete_acceptances() {
 case $database in -h | --help) usage; exit ;; esac
 [[ $# -le 1 && $database =~ ^https?://[^@/]+/[^@/]+/?$ ]] || refuse "name only the URL of the database, without a login"
 need curl jq docker
-[[ -r secrets/couchdb_password && -w fencerider ]] || refuse "run this in the directory of StarIntel's compose file, after the setup"
+secrets=$(compose_variable CREDENTIALS_DIR secrets)
+admin=$(compose_variable COUCHDB_USER admin)
+[[ -r $secrets/couchdb_password && -w fencerider ]] || refuse "run this in the directory of StarIntel's compose file, after the setup"
 
 # A stopped server does not start again with its acceptances, so they are checked while it runs, too.
 read_acceptances || refuse "$problem"

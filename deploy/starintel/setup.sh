@@ -5,7 +5,8 @@
 #                                 Each OPTION goes to that command, after StarIntel's addresses and names.
 #   setup.sh server               puts the server behind a sidecar from its next `docker compose up`.
 #
-# Both steps are safe to repeat, and keep files that you have changed.
+# Both steps are safe to repeat, and keep files that you have changed. Like the compose file, they take CREDENTIALS_DIR,
+# STAR_SERVER_INIT_HOST_FILE and COUCHDB_USER from the environment or from .env.
 set -euo pipefail
 set +ax # both would show passwords
 umask 077
@@ -13,7 +14,7 @@ umask 077
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")") deploy=$(dirname "$here")
 # shellcheck source=deploy/starintel/common.sh
 . "$here/common.sh"
-override=docker-compose.override.yml init_file=docker/star-server-init.lisp
+override=docker-compose.override.yml
 
 # need_files FILE...
 need_files() {
@@ -82,12 +83,15 @@ is_shipped() {
 refuse_own_override() { refuse "$override has content of your own; add the service $1 from $here/$override to it"; }
 
 set_up_actors() {
+  local secrets admin
   need docker cmp
-  need_files secrets/couchdb_password
+  secrets=$(compose_variable CREDENTIALS_DIR secrets)
+  admin=$(compose_variable COUCHDB_USER admin)
+  need_files "$secrets/couchdb_password"
   [ ! -s $override ] || grep -q '^ *leases:' $override || refuse_own_override "leases and its volume"
   "$fencerider" setup fencerider --env-name actors.env --second-namespace fencerider-server \
     --valkey 127.0.0.1:6380 --start-valkey "bash ${here@Q}/setup.sh start-valkey" \
-    --couchdb "${COUCHDB_USER:-admin}@127.0.0.1:5984" --couchdb-password-file secrets/couchdb_password \
+    --couchdb "$admin@127.0.0.1:5984" --couchdb-password-file "$secrets/couchdb_password" \
     --rabbitmq 127.0.0.1:5672 --rabbitmqctl 'docker compose exec -T rabbitmq rabbitmqctl' \
     --exchanges 'documents|events' --queues 'bbp\..*' \
     --policy "$deploy/policies/starintel.yaml" --set FENCERIDER_POLICY_FILE="$PWD/fencerider/starintel.yaml" \
@@ -106,23 +110,27 @@ start_valkey() {
 }
 
 set_up_server() {
-  local name
+  local name secrets init_file
   [ $# = 0 ] || refuse "the step server takes no options"
   need cmp
   is_static || refuse "$fencerider $not_static"
-  need_files secrets/{couchdb,rabbitmq}_password $init_file
+  secrets=$(compose_variable CREDENTIALS_DIR secrets)
+  init_file=$(compose_variable STAR_SERVER_INIT_HOST_FILE docker/star-server-init.lisp)
+  need_files "$secrets"/{couchdb,rabbitmq}_password "$init_file"
   grep -qsx fencerider-server fencerider/namespaces || refuse "run the step actors first"
-  [ -w $init_file ] || refuse "this user may not change $init_file"
+  [ -w "$init_file" ] || refuse "this user may not change $init_file"
   [ ! -s $override ] || is_shipped || grep -q '^[^#]*starintel-server\.yaml' $override || refuse_own_override star-server
 
   refresh_for_containers
   create fencerider/starintel-server.yaml 644 <"$deploy/policies/starintel-server.yaml"
   # The sidecar takes a password exactly as given, so it needs a copy without the line end.
-  for name in couchdb rabbitmq; do printf %s "$(<secrets/${name}_password)" | refresh fencerider/server-$name-password 600; done
-  if ! grep -q '^[^;]*rabbit-stream-prefetch-count' $init_file; then
-    [ -z "$(tail -c 1 $init_file)" ] || echo >>$init_file
-    echo '(defmethod star.consumers::rabbit-stream-prefetch-count :around (stream) 4)' >>$init_file
+  for name in couchdb rabbitmq; do printf %s "$(<"$secrets/${name}_password")" | refresh fencerider/server-$name-password 600; done
+  if ! grep -q '^[^;]*rabbit-stream-prefetch-count' "$init_file"; then
+    [ -z "$(tail -c 1 "$init_file")" ] || echo >>"$init_file"
+    echo '(defmethod star.consumers::rabbit-stream-prefetch-count :around (stream) 4)' >>"$init_file"
     say "$init_file: lowered the prefetch"
+  elif ! grep -qE '^[^;]*rabbit-stream-prefetch-count.* [1-4]\)' "$init_file"; then
+    say "warning: $init_file sets its own prefetch; above 4, the updates of a burst can change places"
   fi
   create $override 644 < <(override_without_server)
   # The service leases stays as it is, so that the next `up` does not restart it.

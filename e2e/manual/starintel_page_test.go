@@ -200,6 +200,22 @@ func TestSetupOfStarIntelChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	assert.NoDirExists(t, s.dir+"/fencerider")
 }
 
+func TestSetupOfStarIntelFollowsTheVariablesOfItsComposeFile(t *testing.T) {
+	t.Parallel()
+	s := newComposeSite(t)
+	step := s.shown(starIntelPage, "Fence the server")[0]
+	s.start(`mkdir fencerider; echo fencerider-server >fencerider/namespaces; echo {} >fencerider/keys.json
+		mv secrets 'my secrets'; for name in site other; do echo '; mine' >$name.lisp; done`).ends(0)
+	s.write(".env", "CREDENTIALS_DIR='./my secrets'\nSTAR_SERVER_INIT_HOST_FILE=${SITE}.lisp\n")
+	s.start(step).finishes(2, "STAR_SERVER_INIT_HOST_FILE in .env", "nothing was changed")
+
+	s.write(".env", "\ufeffexport CREDENTIALS_DIR=\"${HOME}/my secrets\"\r\nSTAR_SERVER_INIT_HOST_FILE = ./site.lisp # ours\r\n")
+	s.start(step).finishes(0, "./site.lisp: lowered the prefetch")
+	s.start("export STAR_SERVER_INIT_HOST_FILE=other.lisp\n"+step).finishes(0, "other.lisp: lowered the prefetch")
+
+	assert.Equal(t, "other.lisp\nsite.lisp\n", s.start("grep -l prefetch *.lisp docker/*").finishes(0))
+}
+
 func TestSetupOfStarIntelCompletesTheLayoutOfTheRelease(t *testing.T) {
 	t.Parallel()
 	s, released := newComposeSite(t), harness.ReleasedSource(t, lastScripts)
