@@ -137,16 +137,7 @@ func TestSystemdSidecar(t *testing.T) {
 	assert.ErrorContains(t, err, "COUCHDB_PASSWORD_FILE")
 
 	// ExecStartPost runs without the passwords.
-	post := strings.Fields(strings.Join(u["Service"]["ExecStartPost"], " "))
-	want := []string{"/usr/bin/env"}
-	for _, v := range secrets {
-		name, _, _ := strings.Cut(v, "=")
-		want = append(want, "-u", name)
-	}
-	want = append(want, "-u", "FENCERIDER_COUCH_LOGIN", "-u", "FENCERIDER_AMQP_LOGIN", "-u", "FENCERIDER_WORKER_PASSWORD_FILE")
-	if want = append(want, "/usr/local/bin/fencerider", "wait", "--max"); len(post) != len(want)+1 || !slices.Equal(post[:len(want)], want) {
-		t.Errorf("ExecStartPost= %v, want %v", post, want)
-	}
+	assert.Regexp(t, `^/usr/bin/env -i( FENCERIDER_(SOCKET_DIR|CONTROL_SOCKET)=\S+)+ /usr/local/bin/fencerider wait --max \w+$`, u["Service"]["ExecStartPost"][0])
 	_, err = config.Load(open)
 	assert.NoError(t, err, "without the secrets")
 }
