@@ -2,11 +2,14 @@ package deploy
 
 import (
 	"crypto/rand"
+	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -41,6 +44,7 @@ type letters struct {
 	*amqp091.Channel
 	t                     *testing.T
 	services, queue, dead string
+	version               string
 	program               []string
 }
 
@@ -50,6 +54,7 @@ func newLetters(t *testing.T, program ...string) *letters {
 	l.dead, l.program = l.queue+".dead", program
 	conn, err := amqp091.Dial(leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL"))
 	require.NoError(t, err)
+	l.version = fmt.Sprint(conn.Properties["version"])
 	l.Channel, err = conn.Channel()
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -138,8 +143,8 @@ func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
 	})
 }
 
-// It runs alone, so that no virtual host disappears while another test exports the definitions.
 func TestDeadLettersKeepAPolicyThatOnlyRabbitMQCanMatch(t *testing.T) {
+	t.Parallel()
 	withScriptAndCommand(t, func(t *testing.T, l *letters) {
 		vhost := rand.Text()
 		l.rabbitmqctl("add_vhost", vhost)
@@ -151,6 +156,111 @@ func TestDeadLettersKeepAPolicyThatOnlyRabbitMQCanMatch(t *testing.T) {
 
 		assert.Regexp(t, `fencerider\..*"max-length":11`, l.rabbitmqctl("list_policies", "-p", vhost))
 	})
+}
+
+// Debian's rabbitmqctl passes root's arguments through a second shell.
+func TestProgramForDeadLettersHasNothingThatAShellChanges(t *testing.T) {
+	assert.NotRegexp(t, "[`$\\\\]", read(t, "rabbitmq/dead-letters.erl"))
+}
+
+func TestDeadLettersAreKeptThroughDebiansRabbitmqctl(t *testing.T) {
+	t.Parallel()
+	leasetest.Needs(t, "test", "-x", "/usr/sbin/rabbitmqctl")
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, nil)
+
+		l.run("keep", 0, "FENCERIDER_TEST_WRAPPER=1")
+		l.workerRejects(amqp091.Publishing{Body: []byte("job")})
+
+		assert.Equal(t, "job", string(l.take(l.dead).Body))
+	})
+}
+
+func TestDeadLettersRepairAPolicyThatMissesItsQueue(t *testing.T) {
+	t.Parallel()
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, nil)
+		keys := fmt.Sprintf(`{"dead-letter-exchange": %q}`, l.queue+".dead-letters")
+		for pattern, kind := range map[string]string{"^orders&new$": "queues", "^" + regexp.QuoteMeta(l.queue) + "$": "exchanges"} {
+			l.rabbitmqctl("eval", fmt.Sprintf(`ok = rabbit_policy:parse_set(<<"/">>, %s, %s, %s, "1", <<"%s">>, <<"test">>).`,
+				erlangBinary("fencerider."+l.queue), erlangBinary(pattern), erlangBinary(keys), kind))
+
+			l.run("keep", 0)
+			l.workerRejects(amqp091.Publishing{})
+
+			require.NoError(t, l.take(l.dead).Ack(false))
+		}
+	})
+}
+
+// erlangBinary writes a text as numbers, which also pass Debian's rabbitmqctl.
+func erlangBinary(text string) string {
+	return strings.NewReplacer("[", "<<", "]", ">>", " ", ",").Replace(fmt.Sprintf("%d", []byte(text)))
+}
+
+func TestDeadLettersCopyTheKeysForMirroringOnlyBeforeRabbitMQ4(t *testing.T) {
+	t.Parallel()
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, nil)
+		if l.version < "4" {
+			l.userSetsPolicy("ha", "0", `{"ha-mode": "all", "max-length": 7}`)
+		} else {
+			// An upgrade leaves this policy, which the broker would refuse today.
+			l.rabbitmqctl("eval", fmt.Sprintf(`rabbit_db_rtparams:set(<<"/">>, <<"policy">>, %s, [{<<"pattern">>, %s}, {<<"priority">>, 0},
+				{<<"apply-to">>, <<"queues">>}, {<<"definition">>, [{<<"ha-mode">>, <<"all">>}, {<<"max-length">>, 7}]}]).`,
+				erlangBinary(l.queue), erlangBinary("^"+regexp.QuoteMeta(l.queue))))
+		}
+
+		output := l.run("keep", 0)
+
+		assert.Contains(t, output, `"max-length":7`)
+		assert.Equal(t, l.version < "4", strings.Contains(output, "ha-mode"), output)
+	})
+}
+
+func TestDeadLettersWarnOfAnOperatorPolicyThatRemovesThem(t *testing.T) {
+	t.Parallel()
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.rabbitmqctl("set_operator_policy", "--apply-to", "queues", l.queue, "^"+regexp.QuoteMeta(l.queue), `{"message-ttl": 3000}`)
+
+		assert.Contains(t, l.run("keep", 0), "warning: the message-ttl of the operator policy "+l.queue)
+	})
+}
+
+// As in a container, no signal reaches this rabbitmqctl, and its output stays open.
+func TestCtrlCStopsAResendInsideTheBroker(t *testing.T) {
+	t.Parallel()
+	const total = 20_000
+	l := newLetters(t)
+	output, err := build()
+	require.NoError(t, err, "%s", output)
+	l.declare(l.queue, nil)
+	l.declare(l.dead, nil)
+	for range total {
+		require.NoError(t, l.Publish("", l.dead, false, false, amqp091.Publishing{DeliveryMode: amqp091.Persistent}))
+	}
+	l.holds(l.dead, total)
+	moved := func() int {
+		q, err := l.QueueDeclarePassive(l.queue, true, false, false, false, nil)
+		require.NoError(t, err)
+		return q.Messages
+	}
+	detached := secretFile(t, `./services.sh ctl `+l.services+` "$@" >/dev/null 2>&1`)
+	var said strings.Builder
+	resend := exec.Command(builtBinary, "dead-letters", "resend", l.queue, "--rabbitmqctl", "sh "+detached)
+	resend.Stderr, resend.SysProcAttr = &said, &syscall.SysProcAttr{Setpgid: true}
+	require.NoError(t, resend.Start())
+	leasetest.Eventually(t, "the resend has begun", func() bool { return moved() > 0 })
+
+	require.NoError(t, syscall.Kill(-resend.Process.Pid, syscall.SIGINT))
+	require.Error(t, resend.Wait())
+
+	atEnd := moved()
+	l.rabbitmqctl("list_users") // this takes the time of many jobs
+	require.Equal(t, atEnd, moved())
+	assert.Contains(t, said.String(), "interrupted")
+	assert.Less(t, atEnd, total)
+	l.holds(l.dead, total-atEnd)
 }
 
 func TestDeadLettersAreKeptWithoutStandardInput(t *testing.T) {

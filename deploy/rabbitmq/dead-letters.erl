@@ -1,5 +1,6 @@
-%% dead-letters.sh runs these expressions in RabbitMQ, with rabbitmqctl eval. So does fencerider dead-letters, for count
-%% and resend without a login. Both set Caller, ShowsProgress, Command, VHost and Queues.
+%% dead-letters.sh runs these expressions in RabbitMQ, with rabbitmqctl eval. So do the commands of fencerider that have no
+%% login. Both set Caller, RunName, ShowsProgress, DryRun, Command, VHost and Queues.
+%% Debian's rabbitmqctl passes this text through a second shell, so it has no backslash, backquote or dollar sign.
 %% eval knows no records, so a method of AMQP is a tuple of its name and its fields.
 
 %% The server's log lines would go to the terminal, too.
@@ -14,6 +15,8 @@ PolicyOf = fun(Queue) -> <<"fencerider.", Queue/binary>> end,
 Lookup = fun(Queue) -> rabbit_amqqueue:lookup(rabbit_misc:r(VHost, queue, Queue)) end,
 Exists = fun(Queue) -> Lookup(Queue) =/= {error, not_found} end,
 Actor = <<"dead-letters.sh">>,
+Do = fun(Change) -> DryRun orelse Change() end,
+{Backslash, Dollar} = {92, 36},
 
 %% Policies
 
@@ -51,14 +54,19 @@ end,
 %% SetPolicy gives a queue a policy of its own, since only the policy with the highest priority applies.
 SetPolicy = fun(Queue, Keys) ->
   Name = PolicyOf(Queue),
-  Escaped = re:replace(Queue, "[][\\\\^$.|?*+(){}]", "\\\\&", [global, {return, binary}]),
+  Escape = fun(Byte) -> [Backslash || lists:member(Byte, [Backslash, Dollar | "[]^.|?*+(){}"])] ++ [Byte] end,
+  Pattern = list_to_binary(["^", [Escape(Byte) || <<Byte>> <= Queue], Dollar]),
   Priority = 1 + lists:max([0 | [Get(priority, P) || P <- Matching(Queue)]]),
   Old = rabbit_policy:lookup(VHost, Name),
-  case Old =/= not_found andalso {Get(priority, Old), lists:sort(KeysOf(Old))} =:= {Priority, lists:sort(Keys)} of
+  Wanted = {Pattern, <<"queues">>, Priority, lists:sort(Keys)},
+  case Old =/= not_found andalso {Get(pattern, Old), Get('apply-to', Old), Get(priority, Old), lists:sort(KeysOf(Old))} =:= Wanted of
     true -> Say("setup: queue ~ts: policy unchanged", [Queue]);
     false ->
-      ok = rabbit_policy:set(VHost, Name, <<"^", Escaped/binary, "$">>, Keys, Priority, <<"queues">>, Actor),
-      Say("setup: queue ~ts: set the policy ~ts to ~ts", [Queue, Name, rabbit_json:encode(maps:from_list(Keys))])
+      case Do(fun() -> rabbit_policy:set(VHost, Name, Pattern, Keys, Priority, <<"queues">>, Actor) end) of
+        {error_string, Reason} -> Fail("queue ~ts: RabbitMQ refuses the policy ~ts: ~ts", [Queue, Name, string:replace(Reason, [10], " ", all)]);
+        Done when Done =:= ok; DryRun ->
+          Say("setup: queue ~ts: set the policy ~ts to ~ts", [Queue, Name, rabbit_json:encode(maps:from_list(Keys))])
+      end
   end
 end,
 
@@ -72,9 +80,28 @@ end,
 
 IsUsers = fun(Dead) -> Exists(Dead) andalso not HasOurs(Dead) end,
 
+Limits = [<<"message-ttl">>, <<"expires">>, <<"max-length">>, <<"max-length-bytes">>],
+ExchangeOf = fun(Queue) -> <<Queue/binary, ".dead-letters">> end,
+LookupExchange = fun(Exchange) -> rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, Exchange)) end,
+
 CheckDead = fun(Dead) ->
-  Limits = [<<"message-ttl">>, <<"expires">>, <<"max-length">>, <<"max-length-bytes">>],
   [Fail("queue ~ts: exists, and its ~ts would remove dead letters", [Dead, Key]) || IsUsers(Dead), Key <- Limits, UserSets(Dead, Key)]
+end,
+
+%% The fields 3 to 5 of an exchange are its type, durable and auto_delete.
+CheckExchange = fun(Exchange) ->
+  [Fail("exchange ~ts: exists, and is no durable fanout exchange", [Exchange]) ||
+    {ok, X} <- [LookupExchange(Exchange)], {element(3, X), element(4, X), element(5, X)} =/= {fanout, true, false}]
+end,
+
+%% No other policy overrides the limits of an operator policy.
+WarnOfOperatorPolicy = fun(Dead) ->
+  IsClassic = [amqqueue:get_type(Q) || {ok, Q} <- [Lookup(Dead)]] =:= [rabbit_classic_queue],
+  Kinds = [<<"all">>, <<"queues">>, case IsClassic of true -> <<"classic_queues">>; false -> <<"quorum_queues">> end],
+  Ranked = lists:sort([{-Get(priority, P), P} ||
+    P <- rabbit_policy:list_op(VHost), lists:member(Get('apply-to', P), Kinds), re:run(Dead, Get(pattern, P)) =/= nomatch]),
+  [Say("setup: queue ~ts: warning: the ~ts of the operator policy ~ts removes dead letters; exclude this queue from it", [Dead, Key, Get(name, P)]) ||
+    {_, P} <- lists:sublist(Ranked, 1), Key <- Limits, lists:keymember(Key, 1, KeysOf(P))]
 end,
 
 CreateDead = fun(Channel, Dead) ->
@@ -82,33 +109,39 @@ CreateDead = fun(Channel, Dead) ->
   IsUsers(Dead) orelse SetPolicy(Dead, [{<<"delivery-limit">>, 1000000}]),
   Exists(Dead) orelse begin
     Quorum = [{<<"x-queue-type">>, longstr, <<"quorum">>}],
-    amqp_channel:call(Channel, {'queue.declare', 0, Dead, false, true, false, false, false, Quorum}),
+    Do(fun() -> amqp_channel:call(Channel, {'queue.declare', 0, Dead, false, true, false, false, false, Quorum}) end),
     Say("setup: queue ~ts: created", [Dead])
-  end
+  end,
+  WarnOfOperatorPolicy(Dead)
 end,
 
 %% The default exchange would need a routing key in the policy. That key would also apply to an exchange that the queue's
 %% arguments name later.
 CreateExchange = fun(Channel, Exchange, Dead) ->
-  IsNew = rabbit_exchange:lookup(rabbit_misc:r(VHost, exchange, Exchange)) =:= {error, not_found},
-  amqp_channel:call(Channel, {'exchange.declare', 0, Exchange, <<"fanout">>, false, true, false, false, false, []}),
-  amqp_channel:call(Channel, {'queue.bind', 0, Dead, Exchange, <<>>, false, []}),
+  IsNew = LookupExchange(Exchange) =:= {error, not_found},
+  IsNew andalso Do(fun() -> amqp_channel:call(Channel, {'exchange.declare', 0, Exchange, <<"fanout">>, false, true, false, false, false, []}) end),
+  Do(fun() -> amqp_channel:call(Channel, {'queue.bind', 0, Dead, Exchange, <<>>, false, []}) end),
   IsNew andalso Say("setup: exchange ~ts: created", [Exchange])
+end,
+
+%% An upgrade keeps the keys for mirroring, which RabbitMQ 4 refuses in a new policy.
+MayCopy = fun
+  ({<<"ha-", _/binary>>, _}) -> lists:prefix("3.", element(2, application:get_key(rabbit, vsn)));
+  (_) -> true
 end,
 
 Keep = fun(Channel, Queue) ->
   Users = UsersPolicy(Queue),
-  Exchange = <<Queue/binary, ".dead-letters">>,
   CreateDead(Channel, DeadOf(Queue)),
-  CreateExchange(Channel, Exchange, DeadOf(Queue)),
-  SetPolicy(Queue, [{<<"dead-letter-exchange">>, Exchange} | KeysOf(Users)]),
+  CreateExchange(Channel, ExchangeOf(Queue), DeadOf(Queue)),
+  SetPolicy(Queue, [{<<"dead-letter-exchange">>, ExchangeOf(Queue)} | lists:filter(MayCopy, KeysOf(Users))]),
   Users =:= [] orelse
     Say("setup: queue ~ts: has a copy of your policy ~ts; repeat this command when you change that one", [Queue, Get(name, Users)])
 end,
 
 LeaveAlone = fun(Queue) ->
   HasOurs(Queue) andalso begin
-    ok = rabbit_policy:delete(VHost, PolicyOf(Queue), Actor),
+    Do(fun() -> ok = rabbit_policy:delete(VHost, PolicyOf(Queue), Actor) end),
     Say("setup: queue ~ts: removed the policy ~ts", [Queue, PolicyOf(Queue)])
   end,
   Say("setup: queue ~ts: keeps its own dead-letter exchange; see docs/dead-letters.md#your-own-dead-letter-exchange", [Queue])
@@ -125,16 +158,25 @@ end,
 %% WithoutHistory removes the headers by which workers and sidecars count a job's attempts, and those that name further queues.
 WithoutHistory = fun
   ({amqp_msg, Properties, Body}) when is_list(element(4, Properties)) ->
-    History = "^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC)$",
+    History = "^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC)" ++ [Dollar],
     Headers = [H || H <- element(4, Properties), re:run(element(1, H), History) =:= nomatch],
     {amqp_msg, setelement(4, Properties, Headers), Body};
   (Message) -> Message
 end,
 
+%% RabbitMQ would go on when rabbitmqctl has ended. Where no signal reaches rabbitmqctl, the caller sends stop to RunName.
+Watch = monitor(process, Terminal),
+RunName =:= none orelse register(RunName, self()),
+
 %% Move stops at Total, so a job that is rejected again stays. It acknowledges a dead letter only when the queue has the job.
 Move = fun
   Next(_, _, Total, Total) -> Total;
   Next(Channel, Queue, Moved, Total) ->
+    receive
+      Stop when Stop =:= stop; Stop =:= {'DOWN', Watch, process, Terminal, element(5, Stop)} ->
+        Fail("queue ~ts: interrupted; ~b of ~b were sent again, and the others stay", [Queue, Moved, Total])
+    after 0 -> ok
+    end,
     case amqp_channel:call(Channel, {'basic.get', 0, DeadOf(Queue), false}) of
       {'basic.get_empty', _} -> Moved;
       {{'basic.get_ok', Tag, _, _, _, _}, Message} ->
@@ -163,6 +205,7 @@ Plan = fun
       true -> fun(_) -> LeaveAlone(Queue) end;
       false ->
         CheckDead(DeadOf(Queue)),
+        CheckExchange(ExchangeOf(Queue)),
         fun(Channel) -> Keep(Channel, Queue) end
     end;
   (_, Queue) ->

@@ -24,7 +24,7 @@ binary() { echo "<<$(printf %s "$1" | od -An -v -tu1 | xargs | tr ' ' ,)>>"; }
 
 queues=
 for queue in "${@:2}"; do queues+=${queues:+,}$(binary "$queue"); done
-program="Caller = \"dead-letters.sh\", ShowsProgress = false,
+program="Caller = \"dead-letters.sh\", RunName = none, ShowsProgress = false, DryRun = false,
 Command = $1, VHost = $(binary "${VHOST:-/}"), Queues = [$queues],
 $(cat "$here/dead-letters.erl")"
 

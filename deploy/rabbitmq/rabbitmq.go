@@ -3,7 +3,7 @@ package rabbitmq
 
 import _ "embed" // for the program
 
-// DeadLetters is dead-letters.erl, which counts and resends dead letters without a login.
+// DeadLetters is dead-letters.erl, which keeps, counts and resends dead letters without a login.
 //
 //go:embed dead-letters.erl
 var DeadLetters string

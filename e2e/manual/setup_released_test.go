@@ -51,8 +51,8 @@ const usedDefinitions = `{
 // usedSite has its own Valkey and RabbitMQ, and its own names at CouchDB.
 type usedSite struct {
 	*site
-	valkey     *valkeyServer
-	management string
+	valkey                 *valkeyServer
+	management, couchAlone string
 }
 
 // managedBroker starts a broker with the management API, and returns that address.
@@ -70,11 +70,12 @@ func newUsedSite(t *testing.T) *usedSite {
 	broker, management := managedBroker(t, "")
 	s.AMQP, s.management, s.rabbitmqctl = broker.URL, management, s.files+"/deploy/services.sh ctl "+broker.Dir()
 	s.useServers(s.valkey)
+	s.couchAlone = s.aloneAtCouchDB()
 	s.env = append(s.env, "RABBITMQCTL="+s.rabbitmqctl)
 
 	quoted, _ := json.Marshal(oddPassword)
 	harness.MustWrite(t, s.dir+"/used.json", strings.Replace(usedDefinitions, "ADMIN", string(quoted), 1))
-	s.start(`$RABBITMQCTL import_definitions <used.json; $RABBITMQCTL set_user_limits web '{"max-connections": 9}'`).finishes(0)
+	s.start(s.definitions() + ` -H Content-Type:application/json -d @used.json; $RABBITMQCTL set_user_limits web '{"max-connections": 9}'`).finishes(0)
 
 	appendTo(t, s.valkey.dir+"/users", "user default on #"+s.start("sha256sum <valkey-admin").finishes(0)[:64]+" ~* &* +@all\nuser shop on >shop ~shop:* +get")
 	s.valkey.restartWith("--aclfile", s.valkey.dir+"/users")
@@ -95,6 +96,11 @@ func newUsedSite(t *testing.T) *usedSite {
 	return s
 }
 
+// definitions returns the command that exports the broker's definitions. Those of rabbitmqctl fail on some versions.
+func (s *usedSite) definitions() string {
+	return "curl -fsS -u guest:guest http://" + s.management + "/api/definitions"
+}
+
 func (s *site) couch(database string) *harness.World {
 	return &harness.World{T: s.T, Couch: s.Couch, DB: database}
 }
@@ -103,7 +109,7 @@ func (s *site) couch(database string) *harness.World {
 func (s *usedSite) setUpWith(setup, scripts string) (output string) {
 	admin := s.Couch.User.Username()
 	s.write("netrc", "machine other login a password b\nmachine "+s.Couch.Hostname()+"\n  login "+admin+" password "+s.couchPassword()+"\n")
-	return s.start(setup+` fencerider --valkey valkey.internal:6379 --couchdb admin@couchdb.internal:5984 --rabbitmq rabbit.internal:5672/shop \
+	return s.start(setup+` fencerider --valkey valkey.internal:6379 --couchdb `+s.couchAlone+` --rabbitmq rabbit.internal:5672/shop \
 		--policy `+examplePolicy+` --database results --database results-shared --database results-open --celery --audit \
 		--queue fast --queues 'mail\..*' --queue safe --queue plain.1 --queue own --queue late --exchanges 'amq\.topic' --exchanges events \
 		--set 'FENCERIDER_LEASE_JOB_ID=a-b' --second-namespace fencerider-second --epoch 3`+s.ownOptions()+passwordFiles+`
@@ -132,7 +138,7 @@ func (s *usedSite) holds() map[string]string {
 	}
 	all["operator.sh"] = regexp.MustCompile(`RABBITMQCTL='.*'`).ReplaceAllString(all["operator.sh"], "")
 	var exported map[string]json.RawMessage
-	require.NoError(s.T, json.Unmarshal([]byte(s.start("$RABBITMQCTL export_definitions -").finishes(0)), &exported))
+	require.NoError(s.T, json.Unmarshal([]byte(s.start(s.definitions()).finishes(0)), &exported))
 	for _, kind := range []string{"users", "vhosts", "permissions", "topic_permissions", "policies", "parameters", "queues", "exchanges", "bindings"} {
 		all["RabbitMQ's "+kind] = s.sortedJSON(string(exported[kind]))
 	}

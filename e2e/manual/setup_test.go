@@ -73,7 +73,7 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
 
 	shown := output + s.read(s.dir+"/trace")
-	require.Positive(t, strings.Count(shown, "import_definitions"), "the trace lacks the children of the setup")
+	require.Positive(t, strings.Count(shown, "add_user"), "the trace lacks the children of the setup")
 	secrets := map[string]string{
 		"an administrator's password": word,
 		"the login at CouchDB":        base64.StdEncoding.EncodeToString([]byte(admin + ":" + odd)),
@@ -95,7 +95,10 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
+	// Otherwise another test could set the first deployment up between the dry run and the real one.
+	s.createCouchUser(s.user+"-first", `["fencerider"]`)
 	s.write("wrong", "hidden-word")
+	s.write("spaced", "secret \n")
 	state := func() string {
 		return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") + s.read(valkey.dir+"/valkey.conf")
 	}
@@ -123,6 +126,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--set FENCERIDER_SOCKET_DIR=$HOME/" + strings.Repeat("a", 90), "87 bytes"},
 		{"--policy missing.yaml", "the policy missing.yaml"},
 		{"--valkey-password-file missing", "cannot read the file"},
+		{"--valkey-password-file spaced", "ends with white space"},
 		{"--valkey-password-file wrong", "WRONGPASS"},
 		{"--valkey " + closed, "Valkey at " + closed + ": the connection is refused"},
 		{"--couchdb " + closed, "CouchDB at " + closed + ": the connection is refused"},
@@ -159,8 +163,9 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 func TestSetupIsSafeToRepeat(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
-	s.write("failing", `[ "$1" != import_definitions ] && exec `+s.rabbitmqctl+` "$@"`)
-	s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "RabbitMQ is not prepared")
+	s.write("failing", `[ "$1" != add_user ] && exec `+s.rabbitmqctl+` "$@"; echo "Error: $(cat) is too weak" >&2; exit 70`)
+	refused := s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "Error: PASSWORD is too weak", "RabbitMQ is not prepared")
+	assert.NotContains(t, refused, "must reach a running RabbitMQ")
 	s.setUp("").finishes(0, " 0 failed")
 	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").ends(0)
 	s.askValkey(valkey, "config set maxmemory 1gb")
@@ -245,8 +250,12 @@ func TestSetupKeepsAnAPIKeyThatWasCreatedByHand(t *testing.T) {
 
 // setUpWithoutRabbitMQ is quick, since rabbitmqctl takes the longest.
 func (s *site) setUpWithoutRabbitMQ(options string) *script {
-	return s.start("fencerider setup fencerider --valkey valkey.internal:6379 --couchdb admin@couchdb.internal:5984 --database results" +
-		s.ownOptions() + passwordFiles + " " + options)
+	return s.start(s.commandWithoutRabbitMQ() + " " + options)
+}
+
+func (s *site) commandWithoutRabbitMQ() string {
+	return "fencerider setup fencerider --valkey valkey.internal:6379 --couchdb admin@couchdb.internal:5984 --database results" +
+		s.ownOptions() + passwordFiles
 }
 
 // CouchDB 3.4 and later compute a costly hash at a user's first login, and remember it.
@@ -290,5 +299,51 @@ func TestSetupScriptFindsABinaryWhereverItIsInstalled(t *testing.T) {
 		output := s.start(fmt.Sprintf(setUp, files)).finishes(2, "there are two directories")
 
 		assert.Equal(t, isBuilt, strings.Contains(output, "Go builds it"), files)
+	}
+}
+
+func TestHealthySetupEndsWithItsChangesAndTheNextStep(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+
+	healthy := s.setUpWithoutRabbitMQ("").finishes(0, "doctor: 0 failed, 0 warnings", "next, observe your worker")
+	unprotected := s.setUpWithoutRabbitMQ("--set FENCERIDER_MODE=observe").finishes(0, "doctor: 0 failed, 1 warnings")
+
+	assert.NotRegexp(t, `(?m)^(ok|warning|not checked) `, healthy)
+	assert.Regexp(t, `(?m)^warning +mode: observe`, unprotected)
+}
+
+func TestGuardIsInstalledAsDoctorAdvises(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	s.setUpWithoutRabbitMQ("").finishes(0)
+	s.start("chmod 600 couchdb-admin").ends(0)
+	found := s.start(asOperator + "fencerider doctor --database results").finishes(0)
+	advice := regexp.MustCompile(`-> (fencerider guard install .*), .* put (.*) before the command`).FindStringSubmatch(found)
+	require.NotNil(t, advice, found)
+
+	login := strings.NewReplacer("ADMIN@HOST:PORT", "admin@couchdb.internal:5984", "=FILE", "=couchdb-admin").Replace(advice[2])
+
+	s.start(asOperator+login+" "+advice[1]).finishes(0, "is installed")
+}
+
+func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
+	t.Parallel()
+	for _, encoding := range []string{"UTF-8", "UTF-16LE", "UTF-16BE"} {
+		t.Run(encoding, func(t *testing.T) {
+			t.Parallel()
+			s, _ := emptySite(t, "secret")
+			save := func(file string) {
+				s.start(`{ printf '\357\273\277'; sed 's/$/\r/' ` + file + "; } | iconv -f UTF-8 -t " + encoding + " >saved; cat saved >" + file).ends(0)
+			}
+			save("valkey-admin")
+			save("couchdb-admin")
+			s.setUpWithoutRabbitMQ("").finishes(0)
+			save("fencerider/fencerider.env")
+
+			s.setUpWithoutRabbitMQ("--audit").finishes(0, "added FENCERIDER_AUDIT_FILE; restart")
+
+			s.start(asOperator+"fencerider config").finishes(0, "audit.jsonl")
+		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -47,6 +48,7 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 		isRewritten, isSaved    bool
 	}{
 		"requirepass alone":                   {isSaved: true},
+		"no password":                         {main: `requirepass ""`, isSaved: true},
 		"users in an ACL file":                {main: "aclfile SECOND", second: admin + "\n" + other, isSaved: true},
 		"users that Valkey has written":       {main: other, isRewritten: true, isSaved: true},
 		"users in the main file":              {main: admin + "\n" + other, isSaved: true},
@@ -66,6 +68,9 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 			appendTo(t, conf, paths.Replace(c.main))
 			appendTo(t, valkey.dir+"/second", c.second)
 			valkey.restartWith(strings.Fields(paths.Replace(c.arguments))...)
+			if name == "no password" {
+				s.write("valkey-admin", "")
+			}
 			if c.isRewritten {
 				s.askValkey(valkey, "config rewrite")
 			}
@@ -78,15 +83,59 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+conf)
 				output := s.setUpWithoutRabbitMQ("").finishes(1, " 0 failed", conf+" is unchanged")
 				require.Equal(t, before, s.read(conf))
+				repeated := s.setUpWithoutRabbitMQ("").finishes(1, conf+" is unchanged", "first run `CONFIG SET appendonly yes`")
+				require.Equal(t, linesToAdd(output), linesToAdd(repeated))
 				appendTo(t, conf, linesToAdd(output))
+				s.setUpWithoutRabbitMQ("").finishes(0)
 			}
 			valkey.kill()
 			valkey.start()
 
 			s.start(asOperator+"fencerider doctor").finishes(0, " 0 failed")
-			assert.Equal(t, "1\n", s.askValkey(valkey, "get theirs"))
+			assert.Regexp(t, `(?m)^1$`, s.askValkey(valkey, "get theirs"))
 		})
 	}
+}
+
+func TestSetupFindsAnIncludeThatOverridesItsSettings(t *testing.T) {
+	t.Parallel()
+	for main, isOverridden := range map[string]bool{
+		"appendonly no\ninclude SECOND": true, "include SECOND\nappendonly no": false, "include SECOND": false,
+	} {
+		t.Run(main, func(t *testing.T) {
+			t.Parallel()
+			s, valkey := emptySite(t, "secret")
+			second := valkey.dir + "/second"
+			appendTo(t, valkey.dir+"/users", "user default on >secret ~* &* +@all")
+			appendTo(t, second, "appendonly no")
+			appendTo(t, valkey.dir+"/valkey.conf", "aclfile "+strconv.Quote(valkey.dir+"/users")+"\n"+strings.Replace(main, "SECOND", second, 1))
+			valkey.restartWith()
+
+			if isOverridden {
+				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+second)
+				s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")
+				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")))
+			}
+			s.setUpWithoutRabbitMQ("").finishes(0)
+
+			valkey.restartWith()
+			assert.Equal(t, "appendonly\nyes\n", s.askValkey(valkey, "config get appendonly"))
+		})
+	}
+}
+
+func TestSecondTeamsUserIsSavedInAFileThatTheSetupCannotRead(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.setUpWithoutRabbitMQ("").finishes(0)
+	valkey.restartWith()
+	s.start("mv fencerider first").ends(0)
+	s.write("bin/hiding", "#!/bin/sh\nmount -t tmpfs none "+valkey.dir+"\nexec \"$@\"")
+
+	s.start("chmod +x bin/hiding; unshare -m hiding "+s.commandWithoutRabbitMQ()+" --user "+s.user+"-b").finishes(0, "saved the changes", "warning: cannot read")
+
+	valkey.restartWith()
+	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user+"-b")
 }
 
 func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {

@@ -1,7 +1,7 @@
 package manual
 
 import (
-	"fmt"
+	"crypto/tls"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -25,11 +25,13 @@ func unitValues(unit, setting string) (values []string) {
 }
 
 // startUnit does what systemd does for fencerider@a.service, below the terminal's directory. The unit's user cannot read
-// root's secrets, so their directory is hidden until the sidecar has started.
+// root's secrets, so they are hidden until the sidecar has started.
 func (x *terminal) startUnit() *script {
 	credentials, secrets := x.dir+"/credentials", x.dir+"/etc/fencerider/a"
-	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", "").
+	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", x.dir+"/bin/").
 		Replace(x.read("deploy/systemd/fencerider@.service"))
+	dropIn, _ := os.ReadFile(x.dir + "/etc/systemd/system/fencerider@a.service.d/credentials.conf")
+	unit += string(dropIn)
 	commands := "rm -rf " + credentials + "; mkdir " + credentials + "\n"
 	for _, credential := range unitValues(unit, "LoadCredential") {
 		name, file, _ := strings.Cut(credential, ":")
@@ -44,9 +46,9 @@ func (x *terminal) startUnit() *script {
 	commands += prepare + "umask " + unitValues(unit, "UMask")[0] + "\n"
 	// Variables of EnvironmentFile= override those of Environment=.
 	commands += "set -a; CREDENTIALS_DIRECTORY=" + credentials + "\n" + strings.Join(unitValues(unit, "Environment"), "\n") +
-		"\n. " + unitValues(unit, "EnvironmentFile")[0] + "\nmv " + secrets + " hidden\n" +
+		"\n. " + unitValues(unit, "EnvironmentFile")[0] + "\nmkdir -p hidden; find " + secrets + " -type f ! -perm -004 -exec mv -t hidden {} +\n" +
 		unitValues(unit, "ExecStart")[0] + " &\n" + "env -u CREDENTIALS_DIRECTORY " + unitValues(unit, "ExecStartPost")[0] +
-		"\n" + prepare + "mv hidden " + secrets + "; echo the unit is active; wait $!"
+		"\n" + prepare + "mv hidden/* " + secrets + "; echo the unit is active; wait $!"
 	return x.start(commands)
 }
 
@@ -69,7 +71,7 @@ func terminalForUnits(t *testing.T) *terminal {
 	)
 	require.NoError(t, os.MkdirAll(x.dir+"/deploy/systemd", 0o700))
 	require.NoError(t, os.MkdirAll(x.dir+"/etc/systemd/system", 0o700))
-	for _, file := range []string{"a.env.example", "worker@.service", "queue-worker.env.example"} {
+	for _, file := range []string{"a.env.example", "worker@.service"} {
 		x.write("deploy/systemd/"+file, x.read("deploy/systemd/"+file))
 	}
 	harness.CreateOperatorKey(t, x.dir)
@@ -134,41 +136,58 @@ func (x *terminal) startWorkerUnit(user string) *script {
 		"\nexec setpriv --clear-groups --reuid " + user + " --regid " + user + " " + unitValues(unit, "ExecStart")[0])
 }
 
+// installAsRoot runs commands with a private /etc, whose changes are kept below the terminal's directory.
+func (s *site) installAsRoot(commands string) {
+	s.T.Helper()
+	s.write("install.sh", "mount -t overlay overlay -o lowerdir=/etc,upperdir=$HOME/etc,workdir=$HOME/work /etc\n"+commands)
+	s.start("mkdir -p etc work; umask 077; unshare -m bash -e install.sh").finishes(0, "next: sudo systemctl enable")
+	s.start(`chmod 755 etc; sed -i -E "s#([=: ])/(etc|run)/#\1$HOME/\2/#g; s#=/var/lib/fencerider/a#=$HOME#" \
+		etc/fencerider/*.env etc/systemd/system/*.d/* fencerider/operator.sh`).ends(0)
+}
+
+// Valkey demands a client certificate, and the sidecar a worker's password.
 func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
 	t.Parallel()
 	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
-	const page, user = "docs/production.md", "4002"
-	x := terminalForUnits(t)
-	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+	const page = "docs/production.md"
+	s, valkey := emptySite(t, "secret")
+	ca := leasetest.NewAuthority(t)
+	server, sidecar := ca.Issue("server"), ca.Issue("sidecar")
+	secured := leasetest.NewTLSLink(t, valkey.address,
+		&tls.Config{Certificates: []tls.Certificate{server.Pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.Pool})
+	s.start("umask 077; printf guarded >worker-password; mkdir tls; cp " + ca.File + " tls/ca; cp " + sidecar.CertFile + " tls/cert; cp " + sidecar.KeyFile + " tls/key").ends(0)
+	options := "--audit --valkey valkeys://" + secured.Addr() + " --set FENCERIDER_JOB_TIMEOUT=2s --set FENCERIDER_WORKER_PASSWORD_FILE=$HOME/worker-password"
+	for setting, file := range map[string]string{"CA": "ca", "CERT": "cert", "KEY": "key"} {
+		options += " --set FENCERIDER_VALKEY_" + setting + "_FILE=$HOME/tls/" + file
+	}
+	s.setUp(options).finishes(0)
 	// The worker's user may be unable to read the checkout.
-	x.start(`chmod 755 .; install -m 755 bin/fencerider shared
+	s.start(`chmod 755 .; install -m 755 bin/fencerider shared
 		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).ends(0)
-	typed := strings.NewReplacer(
-		"=15m", "=2s", "celery -A", "python3 -m celery -A", "sudo useradd --system worker-a", "", "$(id -u worker-a)", user,
-		"celery -b", "python3 -m celery -b", "--queue jobs", "--queue "+x.Queue, "sudo fencerider", "command fencerider",
-	)
-	settings := x.typed("docs/setup.md", "The settings") + "cp " + examplePolicy + " .\n"
-	x.env = append(x.env, "HOME="+x.dir)
-	x.start("ln -s . fencerider\n" + typed.Replace(settings) + "fencerider init --env-file fencerider.env").ends(0)
-	operatorShell := regexp.MustCompile("(?s)operatorShell = `(.*?)`").FindStringSubmatch(x.read("cmd/fencerider/internal/setup/files.go"))[1]
-	x.write("operator.sh", fmt.Sprintf(operatorShell, x.dir+"/fencerider.env", x.dir, ""))
-	x.start(typed.Replace(x.typed(page, "systemd"))).ends(0)
+	s.write("bin/sudo", "#!/bin/sh\ncase $1 in systemctl) exit ;; --preserve-env=*) shift ;; esac\nexec \"$@\"")
+	s.start("chmod +x bin/sudo").ends(0)
 
-	x.startUnit().says("the unit is active")
-	worker := x.startWorkerUnit(user)
-	ship := typed.Replace(x.shown(page, "Stop a lost run")[1])
-	x.start(strings.Replace(ship, ": 8", ": 3", 1)).ends(0)
+	s.installAsRoot(strings.ReplaceAll(s.typed(page, "systemd"), "/usr/share/fencerider", s.dir))
+
+	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").ends(0)
+	ship := strings.Replace(s.names.Replace(s.step("Stop a lost run")[1]), "amqp://", "amqp://worker:guarded@", 1)
+	s.names = strings.NewReplacer(s.dir+"/etc/", s.dir+"/etc/", "/etc/", s.dir+"/etc/")
+	s.startUnit().says("the unit is active")
+	user := regexp.MustCompile(`(?m)^worker-a:x:(\d+)`).FindStringSubmatch(s.read(s.dir + "/etc/passwd"))[1]
+	worker := s.startWorkerUnit(user)
+	s.start(strings.Replace(ship, ": 8", ": 3", 1)).ends(0)
 
 	worker.says("exitcode 75")
-	x.stamped("order-2", `"count":1`)
+	s.stamped("order-2", `"count":1`)
 	command, _ := harness.TroubleshootingCommands(t, "systemd")
-	x.start(command("doctor")).ends(0, " 0 failed")
+	s.start(command("doctor")).ends(0, " 0 failed")
+	s.start(asOperator+"fencerider dead-letters count "+s.Queue).finishes(0, "dead letters: 0")
 
 	// The lease has ended. Only a caller whose API key is accepted learns that.
 	lease := regexp.MustCompile(`lease_\w{20,}`).FindString(worker.out.String())
 	release := "lease force-release " + lease + " --token 1 --reason stuck"
-	x.start(command(release)).ends(7)
-	x.start(asOperator + "fencerider " + release).ends(5)
+	s.start(command(release)).ends(7)
+	s.start(asOperator + "fencerider " + release).ends(5)
 }
 
 // startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.

@@ -69,6 +69,43 @@ func (m *machine) start(t *testing.T, worker, example string, settings ...string
 	return p
 }
 
+// startFromSetup installs a directory with a private key, a worker's password and a password of the registry, and starts the units.
+func (m *machine) startFromSetup(t *testing.T) *pair {
+	t.Helper()
+	const installed = "/etc/fencerider /etc/systemd/system/fencerider@a.service.d"
+	p := &pair{World: harness.NewWorld(t), t: t, machine: m, worker: "queue-worker@a"}
+	t.Cleanup(func() { p.remove(); p.run("rm -rf " + installed) })
+	dir, certificate := t.TempDir(), leasetest.NewAuthority(t).Issue("sidecar")
+	harness.CreateOperatorKey(t, dir)
+	files := map[string]string{"POLICY": policy, "WORKER_PASSWORD": "guarded", "REGISTRY_PASSWORD": harness.Passwords(p.World)["couchdb-password"]}
+	for name, password := range harness.Passwords(p.World) {
+		files[strings.ToUpper(strings.ReplaceAll(name, "-", "_"))] = password
+	}
+	for setting, path := range map[string]string{
+		"API_TLS_CERT": certificate.CertFile, "API_TLS_KEY": certificate.KeyFile, "API_KEYS": dir + "/keys.json", "API_PEPPER": dir + "/pepper",
+	} {
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		files[setting] = strings.TrimSpace(string(text))
+	}
+	settings := []string{
+		"VALKEY_URL=" + fromInside(p.Valkey), "COUCHDB_URL=" + fromInside(p.Couch), "REGISTRY_URL=" + fromInside(p.Couch),
+		"AMQP_URL=" + strings.TrimSuffix(fromInside(p.AMQP), "/"), // as the setup writes it; amqp-consume would ask for an empty virtual host
+		"NAMESPACE=" + p.Namespace, "COUCH_LOGIN=sidecar", "AMQP_LOGIN=sidecar", "API_LISTEN=127.0.0.1:9470", "TTL_DEFAULT=2m", "DEADLINE_DEFAULT=30s",
+	}
+	p.run("rm -rf " + installed + "; mkdir -m 700 /setup")
+	for setting, text := range files {
+		m.write(t, "/setup/"+setting, text)
+		settings = append(settings, setting+"_FILE=/setup/"+setting)
+	}
+	m.write(t, "/setup/fencerider.env", "FENCERIDER_"+strings.Join(settings, "\nFENCERIDER_"))
+	m.write(t, "/setup/worker.env", "WORKER_COMMAND=/usr/local/bin/worker", "PORT=8000", "DATABASE="+p.DB, "QUEUE="+p.Queue)
+
+	p.run("chmod 600 /setup/*; fencerider setup /setup --systemd a; rm -r /setup; systemctl enable --now " + sidecar + " " + p.worker)
+	p.awaitNewWorker()
+	return p
+}
+
 // fromInside returns the address of a server for the virtual machine.
 func fromInside(server *url.URL) string {
 	return strings.NewReplacer("127.0.0.1", host, "localhost", host).Replace(harness.WithoutPassword(server))

@@ -42,6 +42,14 @@ func TestUnitsUnderSystemd(t *testing.T) {
 		})
 	})
 
+	t.Run("the setup's private files reach the units", func(t *testing.T) {
+		p := m.startFromSetup(t)
+
+		p.takeJob()
+
+		assert.Contains(t, p.run("fencerider status --env-file /etc/fencerider/a.env"), key)
+	})
+
 	t.Run("SIGTERM restarts a queue worker, and a stop is no failure", func(t *testing.T) {
 		p := m.start(t, "queue-worker@a", "queue-worker.env.example")
 

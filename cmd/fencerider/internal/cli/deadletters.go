@@ -2,7 +2,7 @@ package cli
 
 import (
 	"cmp"
-	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -109,7 +109,7 @@ func (f *letterFlags) keep(cmd *cobra.Command, queues []string) error {
 	if err := cmp.Or(vhostErr, urlErr); err != nil {
 		return err
 	}
-	broker := rabbitmq.Broker{Admin: setup.ControlOf(f.control, f.environ, cmd.ErrOrStderr()), Log: change.Log{Out: cmd.OutOrStdout(), DryRun: f.dryRun}}
+	broker := rabbitmq.Broker{Admin: setup.ControlOf(f.control, f.environ), Log: change.Log{Out: cmd.OutOrStdout(), DryRun: f.dryRun}}
 	if at != nil {
 		_, certificates, err := f.settings()
 		if err != nil {
@@ -125,16 +125,23 @@ func (f *letterFlags) keep(cmd *cobra.Command, queues []string) error {
 	return broker.Prepare(cmd.Context(), rabbitmq.Wanted{VHost: vhost, JobQueues: queues})
 }
 
-// letters is a way to the dead letters.
-type letters interface {
-	Count(ctx context.Context, queues []string) error
-	Resend(ctx context.Context, queues []string) error
+// inside counts or resends in the broker's own process, which needs no login.
+func (f *letterFlags) inside(cmd *cobra.Command, command string, queues []string) error {
+	vhost, err := f.vhost()
+	if err == nil {
+		say := func(line string) { printf(cmd.OutOrStdout(), "%s\n", line) }
+		err = setup.ControlOf(f.control, f.environ).DeadLetters(cmd.Context(), command, vhost, queues, false, say)
+	}
+	if errors.Is(err, rabbitmq.ErrNoControl) {
+		return fmt.Errorf("%w. Without it, name an operator with --rabbitmq-user", err)
+	}
+	return err
 }
 
-func (f *letterFlags) letters(cmd *cobra.Command) (letters, error) {
+func (f *letterFlags) login(cmd *cobra.Command) (*deadletters.Login, error) {
 	vhost, err := f.vhost()
-	if err != nil || f.user == "" {
-		return deadletters.Inside{Control: setup.ControlOf(f.control, f.environ, cmd.ErrOrStderr()), VHost: vhost, Out: cmd.OutOrStdout()}, err
+	if err != nil {
+		return nil, err
 	}
 	p, certificates, err := f.settings()
 	if err != nil {
@@ -151,11 +158,14 @@ func (f *letterFlags) letters(cmd *cobra.Command) (letters, error) {
 	if broker.URI.Password, err = f.password(cmd).Read(cmd.Context(), "RabbitMQ", f.user); err != nil {
 		return nil, usage.Wrap(err)
 	}
-	return deadletters.Login{Broker: broker, Address: p.Servers().AMQP, Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()}, nil
+	return &deadletters.Login{Broker: broker, Address: p.Servers().AMQP, Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()}, nil
 }
 
 func (f *letterFlags) count(cmd *cobra.Command, queues []string) error {
-	way, err := f.letters(cmd)
+	if f.user == "" {
+		return f.inside(cmd, "count", queues)
+	}
+	way, err := f.login(cmd)
 	if err != nil {
 		return err
 	}
@@ -167,7 +177,11 @@ func (f *letterFlags) resend(cmd *cobra.Command, queues []string) error {
 		defer fmt.Fprintln(cmd.OutOrStdout(), "dry run: no job was sent again")
 		return f.count(cmd, queues)
 	}
-	way, err := f.letters(cmd)
+	if f.user == "" {
+		finishing() // after a signal, another call of rabbitmqctl stops the program in the broker
+		return f.inside(cmd, "resend", queues)
+	}
+	way, err := f.login(cmd)
 	if err != nil {
 		return err
 	}

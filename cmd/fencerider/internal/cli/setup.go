@@ -28,7 +28,7 @@ func setupCommand(environ []string) *cobra.Command {
 		Short: "Prepare the servers, and write a deployment's passwords and settings", Args: cobra.ArbitraryArgs,
 		Long: "Sets a deployment up: passwords, settings and the operator's API key in DIRECTORY, a user at each\n" +
 			"server, dead letters and the namespace. It checks its input before the first change, prints each\n" +
-			"change, and ends with `fencerider doctor`. It is safe to repeat, and keeps existing passwords, keys\n" +
+			"change, and ends with the checks of `doctor`. It is safe to repeat, and keeps existing passwords, keys\n" +
 			"and settings. It reads the env file in DIRECTORY, and none of --env-file.\n\n" +
 			"Flags with * can be repeated. The exit code is 2 if it has refused its input, and 1 after a later failure.",
 		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
@@ -45,7 +45,7 @@ func setupCommand(environ []string) *cobra.Command {
 				o.Management, err = managementURL(management)
 			}
 			if err == nil {
-				process := setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute}
+				process := setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute, WorkerEnv: childEnv}
 				err = setup.Run(cmd.Context(), o, process)
 			}
 			return reportSetup(cmd, err)

@@ -1,6 +1,6 @@
 // Package deadletters counts the jobs that workers have rejected, and sends them again.
 //
-// [Login] uses AMQP, and [Inside] uses rabbitmqctl. Both remove a dead letter only after its queue has confirmed the job.
+// [Login] uses AMQP. Without a login, [rabbitmq.Control] does that work. Both remove a dead letter only after its queue has confirmed the job.
 //
 // Login copies the properties with rabbit/wire. amqp091-go decodes them, and would drop a priority of 0 and each empty text.
 package deadletters

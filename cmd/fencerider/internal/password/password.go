@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/term"
+
+	"github.com/starintel/fencerider/config"
 )
 
 const (
@@ -46,7 +48,17 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	case err != nil && !errors.Is(err, io.EOF):
 		return "", fmt.Errorf("cannot read the file of %s", s.Flag)
 	}
-	return strings.TrimSuffix(strings.TrimSuffix(string(line), "\n"), "\r"), nil
+	if strings.HasPrefix(string(line), "\xff\xfe") && len(line)%2 == 1 {
+		line = append(line, 0) // in this form of UTF-16, the reading has stopped in the middle of the line end
+	}
+	password, _, _ := strings.Cut(config.Text(string(line)), "\n")
+	if strings.ContainsRune(password, 0) {
+		return "", fmt.Errorf("the file of %s is not text; save it as UTF-8", s.Flag)
+	}
+	if password != strings.TrimSpace(password) {
+		fmt.Fprintf(s.Prompts, "warning: the first line in the file of %s begins or ends with white space, which counts as part of the password\n", s.Flag)
+	}
+	return password, nil
 }
 
 // byteReader reads one byte at a time, so that the next line of a pipe is left for the next password.

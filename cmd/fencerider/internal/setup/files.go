@@ -14,6 +14,9 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/text/encoding/unicode"
+
+	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
@@ -61,15 +64,20 @@ func (r *run) create(path, text string, mode fs.FileMode) error {
 	}, "%s: created", path)
 }
 
-// appendLines adds lines to a file, whose last line may lack its end.
+// appendLines adds lines in the encoding of a file, whose last line may lack its end.
 func appendLines(path string, lines ...string) error {
-	old, err := readFile(path)
+	raw, err := readFile(path)
 	if err != nil {
 		return err
 	}
 	text := strings.Join(lines, "\n") + "\n"
-	if old != "" && !strings.HasSuffix(old, "\n") {
+	if old := config.Text(raw); old != "" && !strings.HasSuffix(old, "\n") {
 		text = "\n" + text
+	}
+	for mark, order := range map[string]unicode.Endianness{"\xff\xfe": unicode.LittleEndian, "\xfe\xff": unicode.BigEndian} {
+		if strings.HasPrefix(raw, mark) {
+			text, _ = unicode.UTF16(order, unicode.IgnoreBOM).NewEncoder().String(text) // UTF-16 has every character
+		}
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
@@ -81,12 +89,23 @@ func appendLines(path string, lines ...string) error {
 
 var controlCharacter = regexp.MustCompile(`[\x00-\x1f]`)
 
+const mayWrite = 2
+
 func (r *run) checkDirectory(context.Context) error {
-	const mayWrite = 2
 	if controlCharacter.MatchString(r.Dir) {
 		return errors.New("the name of the directory has a control character")
 	}
-	existing := r.Dir
+	if err := checkWritable(r.Dir); err != nil {
+		return err
+	}
+	if err := syscall.Access(r.envFile, mayWrite); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("this user may not change %s", r.envFile)
+	}
+	return nil
+}
+
+// checkWritable returns an error unless this user can create a directory, or write it.
+func checkWritable(existing string) error {
 	about, err := os.Stat(existing)
 	for err != nil {
 		existing = filepath.Dir(existing)
@@ -94,9 +113,6 @@ func (r *run) checkDirectory(context.Context) error {
 	}
 	if !about.IsDir() || syscall.Access(existing, mayWrite) != nil {
 		return fmt.Errorf("%s is no directory that this user may write", existing)
-	}
-	if err := syscall.Access(r.envFile, mayWrite); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("this user may not change %s", r.envFile)
 	}
 	return nil
 }
@@ -147,7 +163,7 @@ func (r *run) createOperatorKey(ctx context.Context) error {
 		return nil
 	}
 	present, err := readFile(operator)
-	if err != nil || hasContent(keys) && apiKeyLine.MatchString(present) {
+	if err != nil || hasContent(keys) && apiKeyLine.MatchString(config.Text(present)) {
 		return err
 	}
 	return r.log.Make(func() error {

@@ -23,7 +23,7 @@ type Options struct {
 	valkey, couchdb, rabbitmq                              address
 	valkeyPassword, couchdbPassword, rabbitmqPassword      string
 	rabbitmqctl, startValkey                               string
-	policy, user, envName, secondNamespace, epoch          string
+	policy, user, envName, secondNamespace, epoch, systemd string
 	databases, jobQueues, queues, exchanges, givenSettings []string
 }
 
@@ -36,9 +36,12 @@ type address struct {
 func (a address) isGiven() bool { return a.host != "" }
 
 // place is the part of the sidecars' URL after the user.
-func (a address) place() string { return strings.TrimSuffix(a.host+"/"+a.vhost, "/") }
+func (a address) place() string { return strings.TrimSuffix(a.host+"/"+url.PathEscape(a.vhost), "/") }
 
 const plainName = `[A-Za-z0-9_][A-Za-z0-9_.-]*`
+
+// vhostName may have slashes, as in /prod, which a URL also writes as %2F.
+const vhostName = `(?:\w|/|%2[Ff])(?:[\w./-]|%2[Ff])*`
 
 // kind has the schemes and the usual ports of a server, without and with TLS.
 type kind struct {
@@ -59,13 +62,17 @@ func parseAddress(option, text string) (address, error) {
 	if usual := usualPath[option]; usual != nil {
 		text = usual.ReplaceAllString(text, "$1")
 	}
-	form := `^(?:(?:` + k.schemes + `)(s?)://)?(?:([^:/]+)@)?(` + plainName + `|\[[0-9A-Fa-f:]+\])(?::([1-9]\d{0,4}))?(?:/(` + plainName + `)?)?$`
+	form := `^(?:(?:` + k.schemes + `)(s?)://)?(?:([^:/]+)@)?(` + plainName + `|\[[0-9A-Fa-f:]+\])(?::([1-9]\d{0,4}))?(?:/(` + vhostName + `)?)?$`
 	m := regexp.MustCompile(form).FindStringSubmatch(text)
 	if m == nil {
-		return address{}, fmt.Errorf("takes HOST:PORT or %ss://HOST:PORT, without a password. For Sentinel or a Valkey Cluster, "+
-			"see docs/setup.md#by-hand", k.scheme)
+		hint := map[string]string{
+			"valkey":   ". For Sentinel or a Valkey Cluster, see docs/setup.md#by-hand",
+			"rabbitmq": ", and then perhaps /VHOST, of letters, digits and _./-",
+		}
+		return address{}, fmt.Errorf("takes HOST:PORT or %ss://HOST:PORT, without a password%s", k.scheme, hint[option])
 	}
-	a, port := address{scheme: k.scheme + m[1], hasTLS: m[1] != "", admin: cmp.Or(m[2], k.admin), vhost: m[5]}, cmp.Or(m[4], k.port)
+	vhost, _ := url.PathUnescape(m[5]) // the form has only valid escapes
+	a, port := address{scheme: k.scheme + m[1], hasTLS: m[1] != "", admin: cmp.Or(m[2], k.admin), vhost: vhost}, cmp.Or(m[4], k.port)
 	if a.hasTLS {
 		port = cmp.Or(m[4], k.tlsPort)
 	}
@@ -150,6 +157,8 @@ func (o *Options) Flags() []Flag {
 		{"second-namespace", "`name` of a further namespace to create",
 			form(`fencerider[a-z0-9-]+`, "fencerider, followed by a-z, 0-9 and -", text(&o.secondNamespace))},
 		{"start-valkey", "for a new Valkey: writes valkey.conf and users.acl into DIRECTORY, and runs this `command` in bash", text(&o.startValkey)},
+		{"systemd", "without servers, as root: installs DIRECTORY for the units of this `name`, such as a",
+			form(`[a-z0-9][a-z0-9_-]{0,19}`, "up to 20 of a-z, 0-9, _ and -", text(&o.systemd))},
 	}
 }
 
@@ -181,6 +190,9 @@ func (o *Options) check() error {
 	switch {
 	case o.Dir == "":
 		return errors.New("name a directory for the passwords and settings")
+	case o.systemd != "" && (o.valkey.isGiven() || hasCouch || hasBroker || hasNames || o.databases != nil || o.policy != "" || o.Audit):
+		return errors.New("--systemd installs a directory that is set up; name no servers, and change its settings only with --set")
+	case o.systemd != "":
 	case !o.valkey.isGiven():
 		return errors.New("--valkey is missing")
 	case !hasCouch && !hasBroker:

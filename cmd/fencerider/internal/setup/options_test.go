@@ -18,6 +18,8 @@ func TestAddressesHaveTheirUsualForms(t *testing.T) {
 		"rabbitmq amqp://rabbit//":         {scheme: "amqp", host: "rabbit:5672"},
 		"rabbitmq amqps://rabbit/%2f":      {scheme: "amqps", host: "rabbit:5671", hasTLS: true},
 		"rabbitmq rabbit:65535/shop":       {scheme: "amqp", host: "rabbit:65535", vhost: "shop"},
+		"rabbitmq rabbit//prod":            {scheme: "amqp", host: "rabbit:5672", vhost: "/prod"},
+		"rabbitmq amqp://rabbit/%2Fprod":   {scheme: "amqp", host: "rabbit:5672", vhost: "/prod"},
 		"rabbitmq rabbit:65536":            {},
 		"valkey leases/1":                  {},
 		"couchdb admin:secret@couch":       {},

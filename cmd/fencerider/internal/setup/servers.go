@@ -4,15 +4,17 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/url"
 	"os"
 	"os/exec"
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/password"
@@ -22,6 +24,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/couch/client"
 	shipped "github.com/starintel/fencerider/deploy/valkey"
+	"github.com/starintel/fencerider/fence/atomicfile"
 	"github.com/starintel/fencerider/leaseclient/retry"
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
@@ -71,10 +74,17 @@ func (r *run) otherPassword(server, user, file string) error {
 		server, user, r.path(file))
 }
 
-// checkValkey leaves a Valkey alone that already accepts the sidecars' user.
+// unsavedFile exists while Valkey may forget the setup.
+const unsavedFile = "valkey-unsaved"
+
+// checkValkey leaves a Valkey alone that already accepts the sidecars' user, unless it may forget that user.
 func (r *run) checkValkey(ctx context.Context) error {
 	s := &r.store
-	if s.isPrepared = hasContent(r.path(valkeyPassword)) && s.Accepts(ctx, s.user); s.isPrepared {
+	var earlier valkey.Pending
+	text, _ := readFile(r.path(unsavedFile))
+	_ = json.Unmarshal([]byte(text), &earlier) // most directories have no such file
+	earlier.HasUser = hasContent(r.path(valkeyPassword)) && s.Accepts(ctx, s.user)
+	if s.isPrepared = earlier.HasUser && text == ""; s.isPrepared {
 		return nil
 	}
 	if !strings.HasPrefix(r.settings.Namespace, "fencerider") {
@@ -90,7 +100,8 @@ func (r *run) checkValkey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.plan, err = valkey.Inspect(ctx, s.Address, valkey.User{Name: r.valkey.admin, Password: secret}, s.user)
+	s.admin = valkey.User{Name: r.valkey.admin, Password: secret}
+	s.plan, err = valkey.Inspect(ctx, s.Address, s.admin, s.user, earlier)
 	if errors.Is(err, valkey.ErrUserExists) {
 		return r.otherPassword("Valkey", s.user.Name, valkeyPassword)
 	} else if err == nil {
@@ -105,7 +116,14 @@ func (r *run) prepareValkey(ctx context.Context) (err error) {
 	case s.isPrepared:
 		log.Say("unchanged")
 	case s.plan != nil:
-		s.unsaved, err = s.plan.Apply(ctx, log)
+		// The file comes first, so that an interrupted setup is not taken for a saved one.
+		pending, _ := json.Marshal(s.plan.Pending) // the type has an encoding
+		if err = log.Do(func() error { return atomicfile.Write(r.path(unsavedFile), pending) }); err == nil {
+			s.unsaved, err = s.plan.Apply(ctx, log)
+		}
+		if err == nil && s.unsaved == nil {
+			err = log.Do(func() error { return os.Remove(r.path(unsavedFile)) })
+		}
 	default:
 		err = cmp.Or(r.create(r.path("valkey.conf"), shipped.Conf, 0o644), r.create(r.path("users.acl"), s.user.ACLFile(), 0o644))
 		if err == nil {
@@ -190,13 +208,13 @@ func (r *run) control() string {
 	if r.Management != nil {
 		return ""
 	}
-	return ControlOf(r.rabbitmqctl, r.Environ, nil).Line
+	return ControlOf(r.rabbitmqctl, r.Environ).Line
 }
 
 // ControlOf returns the rabbitmqctl of an option, of the variable RABBITMQCTL, or of PATH.
-func ControlOf(option string, environ []string, stderr io.Writer) rabbitmq.Control {
+func ControlOf(option string, environ []string) rabbitmq.Control {
 	line := cmp.Or(strings.TrimSpace(option), strings.TrimSpace(config.Lookup(environ, "RABBITMQCTL")), "rabbitmqctl")
-	return rabbitmq.Control{Line: line, Environ: environ, Stderr: stderr}
+	return rabbitmq.Control{Line: line, Environ: environ}
 }
 
 // ManagementAt returns the management API. It asks the source for a password that the URL lacks. Close its API when done.
@@ -228,7 +246,7 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 	if err := port.Greet(limited); err != nil {
 		return b.address.Unreachable(ctx, err)
 	}
-	b.Admin, b.Log = ControlOf(r.rabbitmqctl, r.Environ, r.Stderr), r.log.At("RabbitMQ")
+	b.Admin, b.Log = ControlOf(r.rabbitmqctl, r.Environ), r.log.At("RabbitMQ")
 	if r.Management != nil {
 		source := password.Source{Flag: "--rabbitmq-password-file", File: r.rabbitmqPassword, Prompts: r.Stderr}
 		management, err := ManagementAt(ctx, *r.Management, source, r.tls.AMQP)
@@ -237,11 +255,29 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 		}
 		b.Admin, r.closers = management, append(r.closers, management.API.Close)
 	}
-	have, err := b.Check(ctx, b.wanted)
-	if user := b.wanted.Users[0]; err == nil && have.HasOtherPassword(user.Name, user.Password) {
+	hasUser, err := b.Check(ctx, b.wanted)
+	if err != nil || !hasUser {
+		return err
+	}
+	user := b.wanted.Users[0]
+	if !hasContent(r.path(amqpPassword)) || refusesPassword(ctx, port, b.wanted.VHost, user) {
 		return r.otherPassword("RabbitMQ", user.Name, amqpPassword)
 	}
-	return err
+	return nil
+}
+
+// refusesPassword tries a login. doctor reports its other failures.
+func refusesPassword(ctx context.Context, broker *upstream.Broker, vhost string, user rabbitmq.User) bool {
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	socket, reader, err := broker.Dial(limited)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = socket.Close() }()
+	login := amqp091.URI{Username: user.Name, Password: user.Password, Vhost: vhost}
+	refused, isRefused := errors.AsType[*upstream.RefusedError]((&upstream.Client{Conn: socket, Reader: reader, FrameMax: 128 << 10}).Login(login))
+	return isRefused && refused.Code == amqp091.AccessRefused
 }
 
 func (r *run) prepareRabbitMQ(ctx context.Context) error {

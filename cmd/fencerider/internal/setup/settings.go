@@ -24,17 +24,19 @@ type draft struct {
 	couch string
 }
 
-func envLine(name, value string) string {
+func envLine(name, value string) string { return variableLine(config.Prefix+name, value) }
+
+func variableLine(name, value string) string {
 	if isWhole(`[\w./:@,-]+`, value) {
-		return config.Prefix + name + "=" + value
+		return name + "=" + value
 	}
-	return strings.TrimSuffix(config.EnvLine(config.Prefix+name, value), "\n")
+	return strings.TrimSuffix(config.EnvLine(name, value), "\n")
 }
 
 // has reports whether the draft has a setting, with or without _FILE.
 func (d *draft) has(name string) bool {
 	line := regexp.MustCompile(`(?m)^\s*(export\s+)?` + config.Prefix + strings.TrimSuffix(name, "_FILE") + `(_FILE)?\s*=`)
-	return line.MatchString(d.old) || slices.ContainsFunc(d.newLines, line.MatchString)
+	return line.MatchString(config.Text(d.old)) || slices.ContainsFunc(d.newLines, line.MatchString)
 }
 
 func (d *draft) isInForce(name string) bool {
@@ -173,7 +175,7 @@ func (r *run) writeSettings(context.Context) error {
 	d := &r.draft
 	for _, pair := range r.givenSettings {
 		name, value, _ := strings.Cut(pair, "=")
-		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(d.old, "\n"), envLine(name, value)) {
+		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(config.Text(d.old), "\n"), envLine(name, value)) {
 			r.log.Say("%s: kept its own %s", r.envFile, config.Prefix+name)
 		}
 	}

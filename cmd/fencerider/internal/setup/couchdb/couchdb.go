@@ -1,8 +1,12 @@
 // Package couchdb creates the sidecars' user and the databases. It only adds: a user keeps its roles, and a
 // database keeps everybody who can use it.
+//
+// The role fencerider opens every database that admits it. So only the first deployment at a server gets that role, and a
+// user for a database with the shipped validation function, which demands it. Any other user is admitted by its name.
 package couchdb
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -22,9 +26,6 @@ const (
 	workerRole  = "fencerider-worker"
 	readerRole  = "fencerider-reader"
 	adminRole   = "_admin"
-
-	// workerUser is the user that deploy/couchdb/setup.sh creates for workers that log in themselves.
-	workerUser = "worker"
 
 	// replyTime is long, since CouchDB 3.4 and later compute a costly hash for a new password, and for its first login.
 	replyTime = 5 * time.Minute
@@ -54,11 +55,11 @@ func set[T string | []string | object](o object, name string, value T) {
 	o[name], _ = json.Marshal(value) // these types have an encoding
 }
 
-// addRoles adds the roles that a user or the members of a database lack, and returns them.
-func addRoles(o object, wanted ...string) []string {
-	roles := field[[]string](o, "roles")
-	lacking := slices.DeleteFunc(wanted, func(role string) bool { return slices.Contains(roles, role) })
-	set(o, "roles", append(roles, lacking...))
+// add adds the roles or names that a user or the members of a database lack, and returns them.
+func add(o object, list string, wanted ...string) []string {
+	present := field[[]string](o, list)
+	lacking := slices.DeleteFunc(wanted, func(item string) bool { return slices.Contains(present, item) })
+	set(o, list, append(present, lacking...))
 	return lacking
 }
 
@@ -71,7 +72,7 @@ func (s Server) send(ctx context.Context, as client.Couch, method, path string, 
 	if body == nil {
 		err = as.DoJSON(limited, method, "/"+path, nil, &answer)
 	} else {
-		err = as.DoJSON(limited, method, "/"+path, body, nil)
+		err = as.DoJSON(limited, method, "/"+path, body, &answer)
 	}
 	switch status, _ := client.Refusal(err); {
 	case err == nil:
@@ -80,7 +81,7 @@ func (s Server) send(ctx context.Context, as client.Couch, method, path string, 
 		return nil, 0, s.Address.Unreachable(ctx, err)
 	case slices.Contains(expected, status):
 		return object{}, status, nil
-	case method == http.MethodGet:
+	case method != http.MethodPut:
 		return nil, status, fmt.Errorf("cannot read %s: CouchDB answered %d", path, status)
 	default:
 		return nil, status, fmt.Errorf("cannot write %s: CouchDB answered %d", path, status)
@@ -150,35 +151,67 @@ func (s Server) Prepare(ctx context.Context, w Wanted) error {
 	if _, err := s.create(ctx, "_users"); err != nil {
 		return err
 	}
-	if err := s.prepareUser(ctx, w.Sidecar); err != nil {
+	a, err := s.prepareUser(ctx, w)
+	if err != nil {
 		return err
 	}
 	// The sidecars' user is no administrator, so it cannot create the registry itself.
 	for _, name := range append([]string{w.Registry}, w.Databases...) {
-		if err := s.prepareDatabase(ctx, name, w); err != nil {
+		if err := s.prepareDatabase(ctx, name, w, a); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// prepareUser creates the sidecars' user, or gives an existing one the role.
-func (s Server) prepareUser(ctx context.Context, u User) error {
-	account, err := s.get(ctx, userPath(u.Name))
-	if err != nil {
-		return err
+// access says how the sidecars' user is admitted.
+type access struct {
+	byRole bool
+	// sharers are the other users with the role.
+	sharers []string
+}
+
+// roleHolders returns up to 25 users with the sidecars' role.
+func (s Server) roleHolders(ctx context.Context) (names []string, err error) {
+	query := object{"selector": []byte(`{"roles":{"$elemMatch":{"$eq":"` + sidecarRole + `"}}}`), "fields": []byte(`["name"]`), "limit": []byte("25")}
+	answer, _, err := s.send(ctx, s.Admin, http.MethodPost, "_users/_find", query, http.StatusNotFound)
+	for _, user := range field[[]object](answer, "docs") {
+		names = append(names, field[string](user, "name"))
 	}
-	verb := "added"
-	if len(account) == 0 {
-		verb = "created with"
+	return names, err
+}
+
+// prepareUser creates the sidecars' user, or gives an existing one the role.
+func (s Server) prepareUser(ctx context.Context, w Wanted) (a access, err error) {
+	u := w.Sidecar
+	account, accountErr := s.get(ctx, userPath(u.Name))
+	holders, err := s.roleHolders(ctx)
+	a.sharers = slices.DeleteFunc(holders, func(name string) bool { return name == u.Name })
+	hasRole := slices.Contains(field[[]string](account, "roles"), sidecarRole)
+	a.byRole = hasRole || len(a.sharers) == 0
+	for _, name := range w.Databases {
+		design, designErr := s.get(ctx, name+writersPath)
+		a.byRole, err = a.byRole || len(design) > 0, cmp.Or(err, designErr)
+	}
+	if err := cmp.Or(accountErr, err); err != nil {
+		return a, err
+	}
+	isNew, change := len(account) == 0, "added the role "+sidecarRole
+	if !isNew && hasRole == a.byRole {
+		s.Log.Say("user %s: unchanged", u.Name)
+		return a, nil
+	}
+	if isNew {
+		change = "created with the role " + sidecarRole
 		set(account, "name", u.Name)
 		set(account, "type", "user")
 		set(account, "password", u.Password)
+		set(account, "roles", []string{})
 	}
-	if len(addRoles(account, sidecarRole)) == 0 {
-		s.Log.Say("user %s: unchanged", u.Name)
-		return nil
+	if !a.byRole {
+		change = "created without the role " + sidecarRole + ", which would open the databases of another deployment"
+	} else if add(account, "roles", sidecarRole); len(a.sharers) > 0 {
+		change += fmt.Sprintf(", which one of its databases demands; that role also opens the databases of %s", quoted(a.sharers))
 	}
-	write := func() error { return s.put(ctx, userPath(u.Name), account) }
-	return s.Log.Make(write, "user %s: %s the role %s", u.Name, verb, sidecarRole)
+	return a, s.Log.Make(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, change)
 }

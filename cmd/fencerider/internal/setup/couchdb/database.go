@@ -42,7 +42,7 @@ func (s Server) security(ctx context.Context, name string) (object, error) {
 	return security, s.Log.Do(func() error { return s.put(ctx, name+"/_security", security) })
 }
 
-func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted) error {
+func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a access) error {
 	security, err := s.security(ctx, name)
 	if err != nil {
 		return err
@@ -54,32 +54,50 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted) erro
 		s.Log.Say("database %s: stays open to everybody, whose writes no sidecar checks", name)
 		return nil
 	}
-	ours := []string{adminRole, sidecarRole, workerRole, readerRole, w.Sidecar.Name, workerUser}
-	others := slices.Concat(named(members), named(field[object](security, "admins")))
-	others = slices.DeleteFunc(others, func(n string) bool { return slices.Contains(ours, n) })
-	slices.Sort(others)
-
-	roles := []string{sidecarRole, workerRole}
-	if name == w.Registry {
-		roles = []string{sidecarRole}
-	} else if len(others) == 0 {
+	design, err := s.get(ctx, name+writersPath)
+	if err != nil {
+		return err
+	}
+	others := outsiders(security, w.Sidecar.Name, len(design) > 0)
+	list, wanted := "roles", []string{sidecarRole, workerRole}
+	switch {
+	case !a.byRole:
+		list, wanted = "names", []string{w.Sidecar.Name}
+	case name == w.Registry:
+		wanted = []string{sidecarRole}
+	case len(others) == 0:
 		// The validation function would refuse the writes of other users.
-		roles = append(roles, readerRole)
-		if err := s.keepReadersOut(ctx, name); err != nil {
+		wanted = append(wanted, readerRole)
+		if err := s.keepReadersOut(ctx, name, design); err != nil {
 			return err
 		}
 	}
-	if added := addRoles(members, roles...); len(added) == 0 {
+	if added := add(members, list, wanted...); len(added) == 0 {
 		s.Log.Say("database %s: members unchanged", name)
 	} else {
 		set(security, "members", members)
 		write := func() error { return s.put(ctx, name+"/_security", security) }
-		err = s.Log.Make(write, "database %s: added the roles %s to its members", name, quoted(added))
+		err = s.Log.Make(write, "database %s: added the %s %s to its members", name, list, quoted(added))
+	}
+	if err == nil && name != w.Registry && len(a.sharers) > 0 && slices.Contains(field[[]string](members, "roles"), sidecarRole) {
+		s.Log.Say("database %s: stays open to %s, by the role %s", name, quoted(a.sharers), sidecarRole)
 	}
 	if err == nil && len(others) > 0 {
-		s.Log.Say("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(slices.Compact(others)))
+		s.Log.Say("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(others))
 	}
 	return err
+}
+
+// outsiders returns the names and roles that a database admits, and that the validation function would keep from writing.
+// Without that function, the role of readers may write, too.
+func outsiders(security object, sidecar string, hasFunction bool) (found []string) {
+	for _, group := range []object{field[object](security, "members"), field[object](security, "admins")} {
+		found = append(found, slices.DeleteFunc(field[[]string](group, "names"), func(name string) bool { return name == sidecar })...)
+		found = append(found, slices.DeleteFunc(field[[]string](group, "roles"), func(role string) bool {
+			return role == adminRole || role == sidecarRole || role == workerRole || role == readerRole && hasFunction
+		})...)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(found)))
 }
 
 // named returns the names and roles of a database's members or admins.
@@ -89,18 +107,18 @@ func named(group object) []string {
 
 func quoted(names []string) string { return strings.Trim(fmt.Sprintf("%q", names), "[]") }
 
+const writersPath = "/_design/fencerider-writers"
+
 // writersOnly has single spaces, since sidecars recognize the function in that form.
 var writersOnly = regexp.MustCompile(`\s+`).ReplaceAllString(shipped.Writers, " ")
 
 // keepReadersOut installs the validation function that lets only sidecars and workers write.
-func (s Server) keepReadersOut(ctx context.Context, name string) error {
-	path := name + "/_design/fencerider-writers"
-	design, err := s.get(ctx, path)
-	if err != nil || field[string](design, "validate_doc_update") == writersOnly {
-		return err
+func (s Server) keepReadersOut(ctx context.Context, name string, design object) error {
+	if field[string](design, "validate_doc_update") == writersOnly {
+		return nil
 	}
 	set(design, "language", "javascript")
 	set(design, "validate_doc_update", writersOnly)
-	return s.Log.Make(func() error { return s.put(ctx, path, design) },
+	return s.Log.Make(func() error { return s.put(ctx, name+writersPath, design) },
 		"database %s: wrote _design/fencerider-writers, so that only the roles fencerider and fencerider-worker can write", name)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -49,11 +50,16 @@ func (p *plan) keepDeadLetters(queue string) error {
 	if err := p.addDeadQueue(DeadQueue(queue)); err != nil {
 		return err
 	}
+	p.warnOfOperatorPolicy(DeadQueue(queue))
 	if err := p.addExchange(exchange, DeadQueue(queue)); err != nil {
 		return err
 	}
 	keys := table{}
 	maps.Copy(keys, users.Keys)
+	if major, _ := p.version(); major != 3 {
+		// An upgrade keeps the keys for mirroring, which RabbitMQ 4 refuses in a new policy.
+		maps.DeleteFunc(keys, func(key string, _ json.RawMessage) bool { return strings.HasPrefix(key, "ha-") })
+	}
 	keys[key], _ = json.Marshal(exchange) // a text has an encoding
 	if err := p.setPolicy(queue, keys); err != nil {
 		return err
@@ -81,12 +87,40 @@ func (p *plan) addDeadQueue(dead string) error {
 	return nil
 }
 
+// limits are the keys of a policy that remove messages.
+var limits = []string{"message-ttl", "expires", "max-length", "max-length-bytes"}
+
+// warnOfOperatorPolicy names the limits of the operator policy of a queue of dead letters. No other policy overrides them.
+func (p *plan) warnOfOperatorPolicy(dead string) {
+	queue, exists := p.lookUp(p.have.Queues, dead)
+	if !exists {
+		queue.Type = "quorum"
+	}
+	var applying policy
+	for _, given := range p.have.Parameters {
+		o := policy{Name: given.Name}
+		if given.VHost != p.vhost || given.Component != "operator_policy" || json.Unmarshal(given.Value, &o) != nil {
+			continue
+		}
+		matches, undecided := Matches(o.Pattern, dead)
+		isFirst := applying.Name == "" || o.Priority > applying.Priority
+		if (matches || undecided != nil) && isFirst && slices.Contains([]string{"all", "queues", typeOf(queue) + "_queues"}, o.ApplyTo) {
+			applying = o
+		}
+	}
+	for _, limit := range limits {
+		if applying.Keys[limit] != nil {
+			p.say("queue %s: warning: the %s of the operator policy %s removes dead letters; exclude this queue from it", dead, limit, applying.Name)
+		}
+	}
+}
+
 func (p *plan) checkUsersDeadQueue(dead string) error {
 	users, err := p.usersPolicy(dead)
 	if err != nil {
 		return err
 	}
-	for _, limit := range []string{"message-ttl", "expires", "max-length", "max-length-bytes"} {
+	for _, limit := range limits {
 		if p.userSets(dead, users, limit) {
 			return fmt.Errorf("queue %s: exists, and its %s would remove dead letters", dead, limit)
 		}

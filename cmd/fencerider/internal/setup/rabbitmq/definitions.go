@@ -1,14 +1,9 @@
 package rabbitmq
 
 import (
-	"crypto/md5"
-	"crypto/sha256"
-	"crypto/sha512"
-	"crypto/subtle"
-	"encoding/base64"
 	"encoding/json"
-	"hash"
 	"slices"
+	"strings"
 )
 
 // Definitions are what RabbitMQ exports and imports. An import adds or replaces, and removes nothing.
@@ -18,6 +13,7 @@ type Definitions struct {
 	Users       []account    `json:"users,omitempty"`
 	Permissions []permission `json:"permissions,omitempty"`
 	Policies    []policy     `json:"policies,omitempty"`
+	Parameters  []parameter  `json:"parameters,omitempty"`
 	Queues      []resource   `json:"queues,omitempty"`
 	Exchanges   []resource   `json:"exchanges,omitempty"`
 	Bindings    []binding    `json:"bindings,omitempty"`
@@ -26,9 +22,7 @@ type Definitions struct {
 type account struct {
 	Name string `json:"name"`
 	// Password is only imported, so that the broker applies its own rules and its own hash.
-	Password  string `json:"password,omitempty"`
-	Hash      string `json:"password_hash,omitempty"`
-	Algorithm string `json:"hashing_algorithm,omitempty"`
+	Password string `json:"password,omitempty"`
 	// Tags is a list, or a text before RabbitMQ 3.9.
 	Tags json.RawMessage `json:"tags"`
 }
@@ -48,6 +42,14 @@ type policy struct {
 	ApplyTo  string `json:"apply-to"`
 	Priority int    `json:"priority"`
 	Keys     table  `json:"definition"`
+}
+
+// parameter is an operator policy, or a setting of a plugin. Value has the form of its component.
+type parameter struct {
+	VHost     string          `json:"vhost"`
+	Component string          `json:"component"`
+	Name      string          `json:"name"`
+	Value     json.RawMessage `json:"value"`
 }
 
 // resource is a queue, an exchange or a virtual host.
@@ -72,12 +74,17 @@ type binding struct {
 // table has the keys of a policy, or arguments.
 type table map[string]json.RawMessage
 
-// UnmarshalJSON also accepts the list that some versions write for an empty table.
+// UnmarshalJSON also accepts the list of pairs that some versions write for an empty table, and for an operator policy.
 func (t *table) UnmarshalJSON(b []byte) error {
-	if b[0] == '[' {
-		return nil
+	var pairs [][2]json.RawMessage
+	if json.Unmarshal(b, &pairs) != nil {
+		return json.Unmarshal(b, (*map[string]json.RawMessage)(t))
 	}
-	return json.Unmarshal(b, (*map[string]json.RawMessage)(t))
+	*t = table{}
+	for _, pair := range pairs {
+		(*t)[strings.Trim(string(pair[0]), `"`)] = pair[1]
+	}
+	return nil
 }
 
 // String returns JSON with sorted keys.
@@ -91,30 +98,4 @@ func find[T any](list []T, matches func(T) bool) (item T, found bool) {
 		return list[i], true
 	}
 	return item, false
-}
-
-func (d *Definitions) account(name string) (account, bool) {
-	return find(d.Users, func(a account) bool { return a.Name == name })
-}
-
-// HasOtherPassword reports whether a user exists, and does not have a password.
-func (d *Definitions) HasOtherPassword(name, password string) bool {
-	a, exists := d.account(name)
-	return exists && !a.hasPassword(password)
-}
-
-var algorithms = map[string]func() hash.Hash{
-	"rabbit_password_hashing_sha256": sha256.New, "rabbit_password_hashing_sha512": sha512.New, "rabbit_password_hashing_md5": md5.New,
-}
-
-// hasPassword checks the stored hash, which is a salt of four bytes and the digest of that salt with the password.
-func (a account) hasPassword(password string) bool {
-	const saltSize = 4
-	stored, err := base64.StdEncoding.DecodeString(a.Hash)
-	if err != nil || len(stored) <= saltSize || algorithms[a.Algorithm] == nil {
-		return false
-	}
-	digest := algorithms[a.Algorithm]()
-	digest.Write(slices.Concat(stored[:saltSize], []byte(password)))
-	return subtle.ConstantTimeCompare(digest.Sum(nil), stored[saltSize:]) == 1
 }

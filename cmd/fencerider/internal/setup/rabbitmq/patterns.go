@@ -77,29 +77,3 @@ func grepAccepts(pattern string) bool {
 	grep.Stdin = strings.NewReader("x\n")
 	return grep.Run() == nil
 }
-
-// matcher reports whether a policy's pattern matches a name.
-type matcher func(pattern, name string) (bool, error)
-
-// matcher returns a function that asks the broker where Matches fails. That function remembers its answers, since each
-// call of rabbitmqctl starts Erlang.
-func (b Broker) matcher(ctx context.Context) matcher {
-	type question struct{ pattern, name string }
-	answers := make(map[question]bool)
-	return func(pattern, name string) (bool, error) {
-		if matches, isKnown := answers[question{pattern, name}]; isKnown {
-			return matches, nil
-		}
-		matches, err := Matches(pattern, name)
-		if err != nil {
-			err = b.within(ctx, func(ctx context.Context) (err error) {
-				matches, err = b.Admin.matches(ctx, pattern, name)
-				return err
-			})
-		}
-		if err == nil {
-			answers[question{pattern, name}] = matches
-		}
-		return matches, err
-	}
-}

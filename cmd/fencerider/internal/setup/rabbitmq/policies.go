@@ -3,6 +3,7 @@ package rabbitmq
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -24,14 +25,21 @@ func (p *plan) matching(queue string) (found []policy, err error) {
 		if candidate.VHost != p.vhost || candidate.Name == ourPolicyName(queue) {
 			continue
 		}
-		if matches, err := p.matches(candidate.Pattern, queue); err != nil {
-			return nil, fmt.Errorf("queue %s: cannot tell whether the pattern of the policy %s matches it: %w", queue, candidate.Name, err)
+		if matches, err := Matches(candidate.Pattern, queue); err != nil {
+			return nil, fmt.Errorf("queue %s: only RabbitMQ can tell whether the policy %s matches it; simplify its pattern, or use rabbitmqctl",
+				queue, candidate.Name)
 		} else if matches {
 			found = append(found, candidate)
 		}
 	}
 	slices.SortFunc(found, func(a, b policy) int { return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Name, b.Name)) })
 	return found, nil
+}
+
+// version returns zeros for an unknown version, which counts as the latest.
+func (p *plan) version() (major, minor int) {
+	_, _ = fmt.Sscanf(p.have.Version, "%d.%d", &major, &minor)
+	return major, minor
 }
 
 // unsupportedKeys returns the keys for which RabbitMQ skips a whole policy for a type of queue.
@@ -41,8 +49,7 @@ func (p *plan) unsupportedKeys(queueType string) []string {
 		return append(keys, "max-priority", "queue-mode", "queue-master-locator",
 			"ha-mode", "ha-params", "ha-sync-mode", "ha-promote-on-shutdown", "ha-promote-on-failure")
 	}
-	var major, minor int
-	_, _ = fmt.Sscanf(p.have.Version, "%d.%d", &major, &minor) // an unknown version counts as the latest
+	major, minor := p.version()
 	if major == 3 {
 		keys = append(keys, "queue-leader-locator")
 	}
@@ -100,11 +107,31 @@ func (p *plan) setPolicy(queue string, keys table) error {
 	if len(matching) > 0 {
 		priority = max(1, matching[0].Priority+1)
 	}
-	if old, exists := p.ourPolicy(queue); exists && old.Priority == priority && old.Keys.String() == keys.String() {
+	wanted := policy{p.vhost, ourPolicyName(queue), "^" + regexp.QuoteMeta(queue) + "$", "queues", priority, keys}
+	old, _ := p.ourPolicy(queue)
+	if p.acceptsFurtherKeys {
+		old.Keys = p.withoutFurtherKeys(queue, old.Keys, keys)
+	}
+	if old.Pattern == wanted.Pattern && old.ApplyTo == wanted.ApplyTo && old.Priority == priority && old.Keys.String() == keys.String() {
 		p.say("queue %s: policy unchanged", queue)
 		return nil
 	}
-	p.added.Policies = append(p.added.Policies, policy{p.vhost, ourPolicyName(queue), "^" + regexp.QuoteMeta(queue) + "$", "queues", priority, keys})
-	p.say("queue %s: set the policy %s to %s", queue, ourPolicyName(queue), keys)
+	p.added.Policies = append(p.added.Policies, wanted)
+	p.say("queue %s: set the policy %s to %s", queue, wanted.Name, keys)
 	return nil
+}
+
+// withoutFurtherKeys returns the stored keys that were imported. It warns of another key for which RabbitMQ skips the policy.
+func (p *plan) withoutFurtherKeys(name string, stored, imported table) table {
+	queue, _ := p.lookUp(p.have.Queues, name)
+	kept := table{}
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		if imported[key] != nil {
+			kept[key] = stored[key]
+		} else if slices.Contains(p.unsupportedKeys(typeOf(queue)), key) {
+			p.skippedPolicies = append(p.skippedPolicies, fmt.Sprintf(
+				"queue %s: warning: the broker has added %s to the policy %s, which so does not apply to this queue", name, key, ourPolicyName(name)))
+		}
+	}
+	return kept
 }

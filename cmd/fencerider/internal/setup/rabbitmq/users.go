@@ -2,6 +2,7 @@ package rabbitmq
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 )
 
@@ -35,11 +36,14 @@ func (a Access) Worker(u User) User {
 	return u
 }
 
-// addUser leaves an existing user alone.
-func (p *plan) addUser(u User) {
-	if _, exists := p.have.account(u.Name); !exists {
-		p.say("user %s: created", u.Name)
-		p.added.Users = append(p.added.Users, account{Name: u.Name, Password: u.Password, Tags: json.RawMessage("[]")})
+// admit adds users and permissions. An existing user keeps its password.
+func (p *plan) admit(users []User) {
+	for _, u := range users {
+		if !slices.ContainsFunc(p.have.Users, func(a account) bool { return a.Name == u.Name }) {
+			p.say("user %s: created", u.Name)
+			p.added.Users = append(p.added.Users, account{Name: u.Name, Password: u.Password, Tags: json.RawMessage("[]")})
+		}
+		p.permit(u)
 	}
 }
 

@@ -2,9 +2,8 @@ package valkey
 
 import (
 	"context"
-	"io"
-	"os"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
@@ -18,7 +17,7 @@ type Unsaved struct {
 	EnablesAppendOnly bool
 }
 
-// save lets Valkey write its files where that is safe.
+// save lets Valkey write its files where that is safe. It returns the lines that the files still lack.
 func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	write := func(file string, command ...string) (problem string) {
 		if log.Make(func() error { return p.run(ctx, command...) }, "saved the changes in %s", file) != nil {
@@ -26,42 +25,75 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 		}
 		return ""
 	}
-	conf, aclFile := Unsaved{File: p.state["config_file"], Reason: p.rewriteRisk(ctx)}, p.present["aclfile"]
-	isChanged := aclFile == ""
+	main, aclFile := Unsaved{File: p.state["config_file"]}, p.present["aclfile"]
+	files := readConf(main.File)
+	if aclFile != "" {
+		if problem := write(aclFile, "ACL", "SAVE"); problem != "" && !readConf(aclFile).hasUser(p.user) {
+			unsaved = append(unsaved, Unsaved{File: aclFile, Reason: problem, Lines: []string{p.user.line()}})
+		}
+	}
+	if main.Reason = p.rewriteRisk(ctx, files); main.Reason == "" {
+		main.Reason = write(main.File, "CONFIG", "REWRITE")
+	}
+	if main.Reason == "" {
+		unsaved = append(unsaved, p.overridden(files, log)...)
+	} else if main.Lines = p.lackingLines(files); main.Lines != nil {
+		main.EnablesAppendOnly = slices.Contains(p.Changed, "appendonly")
+		unsaved = append(unsaved, main)
+	}
+	if !log.DryRun {
+		return unsaved
+	}
+	// The lines have the hash of a password that a dry run does not keep.
+	for _, u := range unsaved {
+		log.Say("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
+	}
+	return nil
+}
+
+// lackingLines returns the lines for a main file that Valkey has not written, or nil if that file needs none.
+func (p *Plan) lackingLines(files conf) (lines []string) {
+	isLacking := false
 	for _, s := range p.wanted {
-		conf.Lines = append(conf.Lines, s.name+" "+s.value)
-		isChanged = isChanged || p.present[s.name] != s.value
+		lines = append(lines, s.name+" "+s.value)
+		d := files.atNextStart(s, "")
+		isDeclared := d.file != "" && d.isSafe() && d.value != "0"
+		isLacking = isLacking || slices.Contains(p.Changed, s.name) && !isDeclared
 	}
-	if aclFile == "" {
-		conf.Lines = append(conf.Lines, p.user.line())
-	} else if problem := write(aclFile, "ACL", "SAVE"); problem != "" {
-		unsaved = append(unsaved, Unsaved{File: aclFile, Reason: problem, Lines: []string{p.user.line()}})
+	if p.present["aclfile"] == "" && !files.hasUser(p.user) {
+		return append(lines, p.user.line())
 	}
-	if conf.Reason == "" {
-		conf.Reason = write(conf.File, "CONFIG", "REWRITE")
+	if !isLacking {
+		return nil
 	}
-	if conf.Reason == "" && aclFile == "" {
+	return lines
+}
+
+// overridden returns the lines that included files need after CONFIG REWRITE. It warns of the files that it cannot check.
+func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
+	if p.present["aclfile"] == "" {
 		log.Say("the line \"user default\" in that file overrides requirepass, so change that user's password there")
 	}
-	switch {
-	case conf.Reason == "" || !isChanged:
-	case log.DryRun:
-		// The lines have the hash of a password that a dry run does not keep.
-		log.Say("you would have to add some lines to %s, since %s", conf.File, conf.Reason)
-	default:
-		conf.EnablesAppendOnly = p.present["appendonly"] == "no"
-		unsaved = append(unsaved, conf)
+	if files.unread != nil {
+		log.Say("warning: cannot read %s. An include, the command line, or a chart that writes Valkey's files at each start can undo "+
+			"these changes; see docs/setup.md#valkeys-files", strings.Join(files.unread, ", "))
+	}
+	for _, s := range p.wanted {
+		if d := files.atNextStart(s, p.state["config_file"]); !d.isSafe() {
+			unsaved = append(unsaved, Unsaved{
+				File: d.file, Reason: "Valkey writes no included file, and this one sets " + d.name + " " + d.value,
+				Lines: []string{s.name + " " + s.value}, EnablesAppendOnly: s.name == "appendonly",
+			})
+		}
 	}
 	return unsaved
 }
-
-var includeLine = regexp.MustCompile(`(?im)^\s*["']?include["']?\s`)
 
 // rewriteRisk returns why CONFIG REWRITE may keep Valkey from starting, or nothing.
 //
 // That command writes each module into the main file, and each user unless there is an ACL file. Valkey does not start if an
 // included file or its command line declares one of them, too. No command shows where they were declared.
-func (p *Plan) rewriteRisk(ctx context.Context) string {
+func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 	const risk = " may come from an included file or the command line, and Valkey would not start with a second copy"
 	if p.hasModules(ctx) {
 		return "its modules" + risk
@@ -69,12 +101,17 @@ func (p *Plan) rewriteRisk(ctx context.Context) string {
 	if p.present["aclfile"] != "" {
 		return ""
 	}
-	file := readIfLocal(p.state["config_file"])
+	main := p.state["config_file"]
+	hasInclude := slices.ContainsFunc(files.directives, func(d directive) bool { return d.name == "include" })
 	for _, rules := range p.users {
 		// Valkey has started, so a user of the main file is declared nowhere else.
-		name := regexp.QuoteMeta(strings.Fields(rules)[1])
-		isInFile := regexp.MustCompile(`(?m)^\s*["']?(?i:user)["']?\s+["']?` + name + `["']?\s`).MatchString(file)
-		isImplied := p.comesFromRequirepass(rules) && !includeLine.MatchString(file)
+		name := strings.Fields(rules)[1]
+		declares := func(d directive) bool { return d.name == "user" && strings.Fields(d.value)[0] == name }
+		i := slices.IndexFunc(files.directives, declares)
+		isInFile := i >= 0 && files.directives[i].file == main
+		// A setup has saved a user of sidecars in the main file, or has asked for that.
+		isOurs := i < 0 && strings.Contains(rules, " ~{fencerider*") && (slices.Contains(files.unread, main) || name == p.user.Name && files.unread == nil)
+		isImplied := isOurs || p.comesFromRequirepass(rules) && !hasInclude
 		if !isInFile && !isImplied {
 			return "its users" + risk
 		}
@@ -82,9 +119,13 @@ func (p *Plan) rewriteRisk(ctx context.Context) string {
 	return ""
 }
 
-// comesFromRequirepass reports whether a line of ACL LIST is the user that the setting requirepass gives.
+// comesFromRequirepass reports whether a line of ACL LIST is the user that the setting requirepass gives, or its absence.
 func (p *Plan) comesFromRequirepass(rules string) bool {
-	given := regexp.MustCompile(`^user default on (sanitize-payload )?#` + hashOf(p.present["requirepass"]) + ` ~\* &\* (alldbs )?\+@all$`)
+	password := `(sanitize-payload )?#` + hashOf(p.present["requirepass"])
+	if p.present["requirepass"] == "" {
+		password = `nopass( sanitize-payload)?`
+	}
+	given := regexp.MustCompile(`^user default on ` + password + ` ~\* &\* (alldbs )?\+@all$`)
 	return given.MatchString(rules)
 }
 
@@ -100,20 +141,4 @@ func (p *Plan) hasModules(ctx context.Context) bool {
 		}
 	}
 	return err != nil
-}
-
-const maxFile = 4 << 20
-
-// readIfLocal returns the server's file if this machine has it, and otherwise nothing.
-func readIfLocal(path string) string {
-	if about, err := os.Stat(path); err != nil || !about.Mode().IsRegular() {
-		return ""
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return ""
-	}
-	defer func() { _ = file.Close() }()
-	text, _ := io.ReadAll(io.LimitReader(file, maxFile))
-	return string(text)
 }

@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,9 +47,22 @@ var ErrUserExists = errors.New("the user exists")
 
 type setting struct{ name, value string }
 
+// Pending is what a setup has begun to change, and Valkey may forget.
+type Pending struct {
+	// RunID changes with each start of Valkey.
+	RunID string `json:"run_id"`
+	// Changed has the names of the settings.
+	Changed []string `json:"changed"`
+	// HasUser is set if Valkey accepts the sidecars' user.
+	HasUser bool `json:"-"`
+}
+
 // Plan has the changes of a server. Close it when done.
 type Plan struct {
 	*connection
+	Pending
+	// isSaved is set if the changes of an earlier setup have outlasted a restart.
+	isSaved bool
 	user    User
 	state   info
 	present map[string]string
@@ -57,18 +71,21 @@ type Plan struct {
 	wanted []setting
 }
 
+// IsUsed reports whether a program has used the server.
+func (p *Plan) IsUsed() bool { return p.state.isUsed() }
+
 // Close closes the administrator's connection.
 func (p *Plan) Close() { p.client.Close() }
 
-// Inspect plans the changes, and refuses a server that they would harm.
-func Inspect(ctx context.Context, at Address, admin, user User) (*Plan, error) {
+// Inspect plans the changes, and refuses a server that they would harm. earlier is zero for a first setup.
+func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending) (*Plan, error) {
 	c, err := at.connect(ctx, admin.Name, admin.Password)
 	if isRefusal(err) {
 		return nil, fmt.Errorf("cannot log in to Valkey at %s as %s: %w", at.URL.Host, admin.Name, err)
 	} else if err != nil {
 		return nil, err
 	}
-	p := &Plan{connection: c, user: user}
+	p := &Plan{connection: c, user: user, Pending: earlier}
 	if err = p.read(ctx); isRefusal(err) {
 		err = fmt.Errorf("%s may not use ACL and CONFIG at Valkey, as at most providers; %s", admin.Name, byHand)
 	} else if err == nil {
@@ -78,7 +95,12 @@ func Inspect(ctx context.Context, at Address, admin, user User) (*Plan, error) {
 		p.Close()
 		return nil, err
 	}
+	hasRestarted := p.RunID != p.state["run_id"]
+	if hasRestarted {
+		p.RunID, p.Changed = p.state["run_id"], nil
+	}
 	p.chooseSettings()
+	p.isSaved = hasRestarted && p.HasUser && p.Changed == nil
 	return p, nil
 }
 
@@ -121,7 +143,7 @@ func (p *Plan) check() error {
 	evicts := p.present["maxmemory"] != "0" && p.present["maxmemory-policy"] != "noeviction"
 	replayWouldDrop := p.present["appendonly"] == "no" && !unrestricted.MatchString(p.rulesOf("default"))
 	switch {
-	case p.rulesOf(p.user.Name) != "":
+	case p.rulesOf(p.user.Name) != "" && !p.HasUser:
 		return ErrUserExists
 	case evicts && p.state.isUsed():
 		return fmt.Errorf("another program uses Valkey at %s as a cache, with maxmemory-policy %s. Leases need noeviction, under which a full "+
@@ -144,11 +166,22 @@ func (p *Plan) chooseSettings() {
 	p.wanted = []setting{{"appendfsync", sync}, {"appendonly", "yes"}, {"maxmemory-policy", "noeviction"}}
 	if p.present["maxmemory"] == "0" && !p.state.isUsed() {
 		p.wanted = append(p.wanted, setting{"maxmemory", "400mb"})
+	} else if slices.Contains(p.Changed, "maxmemory") {
+		p.wanted = append(p.wanted, setting{"maxmemory", p.present["maxmemory"]})
+	}
+	for _, s := range p.wanted {
+		if p.present[s.name] != s.value && !slices.Contains(p.Changed, s.name) {
+			p.Changed = append(p.Changed, s.name)
+		}
 	}
 }
 
 // Apply makes the changes, and takes them back after a failure. It returns the changes that it could not save.
 func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
+	if p.isSaved {
+		log.Say("unchanged")
+		return nil, nil
+	}
 	if err := p.change(ctx, log); err != nil {
 		for _, s := range p.wanted {
 			if old := p.present[s.name]; old != s.value {
@@ -171,12 +204,14 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 			return fmt.Errorf("cannot set %s to %s at Valkey: %w; its log has the reason", s.name, s.value, err)
 		}
 	}
-	if p.present["appendonly"] == "no" {
+	if slices.Contains(p.Changed, "appendonly") {
 		if err := log.Do(func() error { return p.awaitFile(ctx, log) }); err != nil {
 			return err
 		}
 	}
-	// The user comes last, since a repetition leaves a server alone that accepts it.
+	if p.HasUser {
+		return nil
+	}
 	create := func() error {
 		return p.run(ctx, append([]string{"ACL", "SETUSER"}, strings.Fields(p.user.line())[1:]...)...)
 	}

@@ -15,7 +15,7 @@ func TestControlRunsWhatAShellRuns(t *testing.T) {
 	require.NoError(t, write.Run())
 
 	for _, program := range []string{"echo", dir + "/script", dir + "/bare"} {
-		output, err := Control{Line: program + " -q"}.Command(t.Context(), "status").Output()
+		output, err := Control{Line: program + " -q"}.command(t.Context(), "status").Output()
 
 		require.NoError(t, err, program)
 		assert.Equal(t, "-q status\n", string(output), program)

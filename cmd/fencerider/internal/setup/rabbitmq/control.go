@@ -1,0 +1,232 @@
+package rabbitmq
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	shipped "github.com/starintel/fencerider/deploy/rabbitmq"
+)
+
+// Control is rabbitmqctl. It is used like the scripts in deploy/rabbitmq use it, in one way for all versions:
+//
+//   - Exports and imports of definitions fail on some healthy brokers, so it runs neither.
+//   - From RabbitMQ 3.12 on, add_user reads a password only if the command has no option.
+//   - Debian's rabbitmqctl passes root's arguments through a second shell, so no argument has a text that a shell would change.
+type Control struct {
+	// Line is a command such as "sudo rabbitmqctl". Spaces separate its words.
+	Line    string
+	Environ []string
+}
+
+// command returns the program with further arguments. It stays in the foreground, where sudo can ask for its password.
+func (c Control) command(ctx context.Context, args ...string) *exec.Cmd {
+	words := slices.Concat(strings.Fields(c.Line), args)
+	if path, err := exec.LookPath(words[0]); err == nil && namesNoInterpreter(path) {
+		words = slices.Concat([]string{"bash", path}, words[1:])
+	}
+	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
+	cmd.Env, cmd.WaitDelay = c.Environ, time.Second
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
+	return cmd
+}
+
+// namesNoInterpreter reports whether a program is a script without "#!", which a shell runs and the kernel refuses.
+func namesNoInterpreter(path string) bool {
+	file, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = file.Close() }()
+	head, _ := io.ReadAll(io.LimitReader(file, 80))
+	isBinary := slices.Contains(head, 0)
+	return !isBinary && !bytes.HasPrefix(head, []byte("#!"))
+}
+
+// ErrNoControl says that rabbitmqctl is missing, or does not reach a broker.
+var ErrNoControl = errors.New("--rabbitmqctl or RABBITMQCTL must reach a running RabbitMQ, as in 'sudo rabbitmqctl'")
+
+// head keeps the start of what is written to it.
+type head []byte
+
+func (h *head) Write(p []byte) (int, error) {
+	const size = 2000
+	*h = append(*h, p[:min(len(p), size-len(*h))]...)
+	return len(p), nil
+}
+
+// refusals are the exit codes of a rabbitmqctl that has run, and has refused its input or passed the broker's error on.
+var refusals = []int{64, 65, 67, 70}
+
+// run runs a subcommand, and calls each with every line of its output. An error has rabbitmqctl's reason, without the password.
+func (c Control) run(ctx context.Context, password string, each func(line string), args ...string) error {
+	const maxLine = 1 << 20
+	var reason head
+	cmd, last := c.command(ctx, args...), ""
+	cmd.Stdin, cmd.Stderr = strings.NewReader(password), &reason
+	output, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err == nil {
+		// A child of a wrapper can outlive the wrapper, and keep the pipe open.
+		defer context.AfterFunc(ctx, func() { _ = output.Close() })()
+		lines := bufio.NewScanner(output)
+		for lines.Buffer(nil, maxLine); lines.Scan(); {
+			if lines.Text() != "" {
+				last = lines.Text()
+				each(last)
+			}
+		}
+		_ = output.Close() // a line that was too long has ended the reading
+		err = errors.Join(cmd.Wait(), lines.Err())
+	}
+	if err == nil || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	said := strings.TrimSpace(string(reason) + "\n" + last)
+	if password != "" {
+		said = strings.ReplaceAll(said, password, "PASSWORD")
+	}
+	err = errors.New(strings.TrimSuffix(fmt.Sprintf("rabbitmqctl %s has failed (%v):\n%s", args[0], err, said), ":\n"))
+	if !slices.Contains(refusals, cmd.ProcessState.ExitCode()) {
+		return fmt.Errorf("%w\n%w", err, ErrNoControl)
+	}
+	return err
+}
+
+func ignore(string) {}
+
+// erlangBinaries writes texts as numbers, so that no name needs quoting.
+func erlangBinaries(texts ...string) string {
+	binaries := make([]string, len(texts))
+	for i, text := range texts {
+		binaries[i] = strings.NewReplacer("[", "<<", "]", ">>", " ", ",").Replace(fmt.Sprintf("%d", []byte(text)))
+	}
+	return strings.Join(binaries, ",")
+}
+
+// stopProgram asks a run of dead-letters.erl to stop, and waits for its end.
+const stopProgram = `case whereis(%s) of undefined -> ok; Run -> monitor(process, Run), Run ! stop, receive _ -> ok after 40000 -> ok end end.`
+
+// DeadLetters runs a command of dead-letters.erl in the broker's own process, and calls say with each of its lines. Each
+// step of that program has a time limit.
+func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues []string, dryRun bool, say func(line string)) error {
+	const caller = "fencerider dead-letters"
+	name := "fencerider_" + rand.Text()
+	given := fmt.Sprintf("Caller = %q, RunName = %s, ShowsProgress = true, DryRun = %t, Command = %s, VHost = %s, Queues = [%s],\n",
+		caller, name, dryRun, command, erlangBinaries(vhost), erlangBinaries(queues...))
+	// The last line is the program's value.
+	failure := fmt.Errorf("rabbitmqctl eval has printed no result\n%w", ErrNoControl)
+	err := c.run(ctx, "", func(line string) {
+		if cause, isError := strings.CutPrefix(line, caller+": "); isError {
+			failure = errors.New(cause)
+		} else if line == "ok" {
+			failure = nil
+		} else if line != "failed" {
+			say(line)
+		}
+	}, "eval", given+shipped.DeadLetters)
+	if err == nil {
+		return failure
+	}
+	if ctx.Err() == nil || command != "resend" {
+		return err
+	}
+	// No signal reaches a rabbitmqctl in a container or behind ssh.
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), replyTime)
+	defer cancel()
+	if err := c.run(limited, "", ignore, "eval", fmt.Sprintf(stopProgram, name)); err != nil {
+		return fmt.Errorf("interrupted, but RabbitMQ may go on sending jobs again: %w", err)
+	}
+	return errors.New("interrupted; the jobs that were not sent again stay dead letters")
+}
+
+// readUsers returns the users, and their permissions in a virtual host.
+func (c Control) readUsers(ctx context.Context, b Broker, vhost string) (*Definitions, error) {
+	var d Definitions
+	list := func(each func(columns []string), args ...string) error {
+		return b.within(ctx, func(ctx context.Context) error {
+			return c.run(ctx, "", func(line string) { each(strings.Split(line, "\t")) }, append(args, "-q", "--no-table-headers")...)
+		})
+	}
+	if err := list(func(row []string) { d.Users = append(d.Users, account{Name: row[0]}) }, "list_users"); err != nil {
+		return nil, err
+	}
+	err := list(func(row []string) {
+		if len(row) == 4 { // Erlang prints its warnings there, too
+			d.Permissions = append(d.Permissions, permission{row[0], vhost, row[1], row[2], row[3]})
+		}
+	}, "list_permissions", "-p", vhost)
+	if err != nil && missingVHost.MatchString(err.Error()) {
+		return nil, noVHost(vhost)
+	}
+	return &d, err
+}
+
+var missingVHost = regexp.MustCompile(`no_such_vhost|Virtual host .* does not exist`)
+
+// changedByShell matches what a shell changes between double quotes, and what depends on its locale.
+var changedByShell = regexp.MustCompile("`" + `|\\[\\$"]|\$[^|)]|[^ -~]|^-`)
+
+func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) error {
+	run := func(password string, args ...string) error {
+		return b.within(ctx, func(ctx context.Context) error { return c.run(ctx, password, ignore, args...) })
+	}
+	for _, u := range added.Users {
+		if err := run(u.Password, "add_user", u.Name); err != nil {
+			return fmt.Errorf("%w\nthe user %s was not created. For its password, rabbitmqctl needs standard input, as with docker exec -i, "+
+				"and no option; RABBITMQ_NODENAME names another node", err, u.Name)
+		}
+	}
+	for _, m := range added.Permissions {
+		args := []string{"set_permissions", "-p", m.VHost, m.User, m.Configure, m.Write, m.Read}
+		if slices.ContainsFunc(args[2:], changedByShell.MatchString) {
+			texts := erlangBinaries(m.User, m.VHost, m.Configure, m.Write, m.Read, "fencerider")
+			args = []string{"eval", "ok = rabbit_auth_backend_internal:set_permissions(" + texts + ")."}
+		}
+		if err := run("", args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c Control) prepare(ctx context.Context, b Broker, w Wanted, dryRun bool) (p *plan, err error) {
+	defer func() {
+		if errors.Is(err, ErrNoControl) {
+			err = fmt.Errorf("%w. Without it, name --rabbitmq-management-url", err)
+		}
+	}()
+	p = &plan{vhost: w.VHost}
+	if len(w.Users) > 0 {
+		if p.have, err = c.readUsers(ctx, b, w.VHost); err != nil {
+			return nil, err
+		}
+		p.admit(w.Users)
+	}
+	if !dryRun {
+		err = c.addUsers(ctx, b, p.added)
+	}
+	if err != nil || len(w.JobQueues) == 0 {
+		return p, err
+	}
+	return p, b.within(ctx, func(ctx context.Context) error {
+		return c.DeadLetters(ctx, "keep", w.VHost, w.JobQueues, dryRun, func(line string) {
+			if change, isChange := strings.CutPrefix(line, "setup: "); isChange {
+				p.say("%s", change)
+			}
+		})
+	})
+}

@@ -1,0 +1,113 @@
+package manual
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestSetupNeedsOnlyWhatTheScriptsNeedOfRabbitmqctl(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	vhost := "/" + s.user
+	s.start(s.rabbitmqctl + " add_vhost " + vhost).finishes(0)
+	t.Cleanup(func() { s.start(s.rabbitmqctl + " delete_vhost " + vhost).finishes(0) })
+	// Like Debian's wrapper, this one passes its arguments through a second shell.
+	s.write("narrow", `case $1 in list_users | list_permissions | add_user | set_permissions | eval) ;; *) exit 1 ;; esac
+		for word; do line="$line \"$(printf %s "$word" | sed 's/"/\\"/g')\""; done
+		exec sh -c "`+s.rabbitmqctl+` $line"`)
+	const odd = `a\\b\$c`
+	options := "--rabbitmqctl 'sh narrow' --rabbitmq rabbit.internal:5672/" + vhost + " --queues '" + odd + "'"
+
+	s.setUp(options).finishes(0, " 0 failed")
+
+	assert.Contains(t, s.start(s.rabbitmqctl+" list_permissions -p "+vhost).finishes(0), odd)
+	s.setUp(options).finishes(0, "permissions unchanged", "policy unchanged")
+}
+
+// hostedBroker is a broker with the management API, and a terminal.
+type hostedBroker struct {
+	*terminal
+	broker     *harness.OwnBroker
+	management string
+}
+
+func (h hostedBroker) keep(address, queue string) *script {
+	return h.start("fencerider dead-letters keep " + queue + " --rabbitmq-management-url http://guest@" + address + " --rabbitmq-password-file guest")
+}
+
+func (h hostedBroker) keepsARejectedJob(queue string) {
+	h.T.Helper()
+	require.NoError(h.T, h.Channel.Publish("", queue, false, false, amqp091.Publishing{}))
+	leasetest.Eventually(h.T, "a worker has rejected the job", func() bool {
+		job, found, err := h.Channel.Get(queue, false)
+		return err == nil && found && job.Reject(false) == nil
+	})
+	shopWithLetters{h.terminal, queue + ".dead"}.awaitDeadLetters(1)
+}
+
+// provider returns a management API that adds a key to each policy that is imported.
+func (h hostedBroker) provider() (address string) {
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: h.management})
+	link := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var imported json.RawMessage
+		if r.Method == http.MethodPost && json.NewDecoder(r.Body).Decode(&imported) == nil {
+			header, extended := r.Header, strings.ReplaceAll(string(imported), `"definition":{`, `"definition":{"max-length":8000000,`)
+			r = httptest.NewRequest(r.Method, r.URL.Path, strings.NewReader(extended))
+			r.Header = header
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	h.T.Cleanup(link.Close)
+	return link.Listener.Addr().String()
+}
+
+// The steps share one broker, whose start takes the longest.
+func TestDeadLettersAreKeptThroughTheManagementAPI(t *testing.T) {
+	t.Parallel()
+	var h hostedBroker
+	h.broker, h.management = managedBroker(t, "collect_statistics_interval = 500")
+	w := harness.NewWorld(t)
+	w.On(h.broker)
+	h.terminal = newTerminalOf(t, w, harness.Built(t, "plain"), ".")
+	h.write("guest", "guest")
+	for _, queue := range []string{"orders.new", "extended", "short", "mirrored"} {
+		_, err := h.Channel.QueueDeclare(queue, true, false, false, false, nil)
+		require.NoError(t, err)
+	}
+
+	h.broker.Services("ctl", "set_policy", "--priority", "1", "--apply-to", "queues", "fencerider.orders.new", "^orders&new$",
+		`{"dead-letter-exchange": "orders.new.dead-letters"}`)
+	h.keep(h.management, "orders.new").finishes(0)
+	h.keepsARejectedJob("orders.new")
+
+	h.keep(h.provider(), "extended").finishes(0)
+	h.keepsARejectedJob("extended")
+
+	// Only RabbitMQ 3 accepts this policy, which stays after an upgrade.
+	h.broker.Services("ctl", "eval", `Keys = [{<<"ha-mode">>, <<"all">>}],
+		case application:get_key(rabbit, vsn) of
+		  {ok, "3." ++ _} -> rabbit_policy:set(<<"/">>, <<"ha">>, <<"^mirrored">>, Keys, 0, <<"queues">>, <<"test">>);
+		  _ -> rabbit_db_rtparams:set(<<"/">>, <<"policy">>, <<"ha">>,
+		    [{<<"pattern">>, <<"^mirrored">>}, {<<"definition">>, Keys}, {<<"priority">>, 0}, {<<"apply-to">>, <<"queues">>}])
+		end.`)
+	h.keep(h.management, "mirrored").finishes(0)
+	h.keepsARejectedJob("mirrored")
+
+	h.broker.Services("ctl", "set_operator_policy", "brief", "^short", `{"message-ttl": 3000}`)
+	h.keep(h.management, "short").finishes(0, "warning: the message-ttl of the operator policy brief")
+	h.write("policy.yaml", "{version: 2, rabbit: {acks: [{queue: short, key: id}]}}")
+	h.start(h.production() + "until fencerider doctor --env-file fencerider.env --policy policy.yaml --rabbitmq-management-url http://guest:guest@" + h.management +
+		" | grep 'warning .*short.dead: under the operator policy brief'; do sleep 0.5; done").finishes(0)
+}
