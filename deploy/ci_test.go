@@ -37,6 +37,7 @@ func TestGateEndsAtItsFirstFailure(t *testing.T) {
 func TestNightGoesOnAfterAFailure(t *testing.T) {
 	calls, report := failCheck(t, "night")
 
-	assert.Equal(t, "test SEED=7\ncheck SEED=7\ntest-all SEED=7\ntest-bare SEED=7\n", calls)
+	assert.Equal(t, "test SEED=7\ncheck SEED=7\ntest-all SEED=7\ntest-bare SEED=7\n"+
+		"test-setup SERVICES=3.13 SEED=7\ntest-setup SERVICES=4.2 SEED=7\ntest-setup WRAPPER=1 SEED=7\n", calls)
 	assert.Contains(t, report, "FAILED with SEED=7: make check;")
 }
