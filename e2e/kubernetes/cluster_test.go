@@ -36,11 +36,9 @@ func TestCluster(t *testing.T) {
 // followPage runs the commands of docs/containers.md#kubernetes with the test's servers. In between it does the work of a node.
 func (c cluster) followPage() {
 	t, n := c.t, newNode(c.t)
-	var passwords strings.Builder
 	for name, password := range n.passwords {
-		fmt.Fprintf(&passwords, "%s=%s\n", name, password)
+		c.write(name, password)
 	}
-	c.write("passwords", passwords.String())
 	c.write("policy.yaml", read(t, n.Policy))
 	harness.CreateOperatorKey(t, c.dir)
 	n.createKeySecret(c.dir)

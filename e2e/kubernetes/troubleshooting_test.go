@@ -15,7 +15,7 @@ import (
 
 // createKeySecret does what the page's `kubectl create secret` does with the files of the operator's key.
 func (n *node) createKeySecret(dir string) {
-	line := regexp.MustCompile(`kubectl create secret generic (\S+)((?: --from-file=\S+)+)`).FindStringSubmatch(read(n.t, "docs/containers.md"))
+	line := regexp.MustCompile(`kubectl create secret generic (\S+-api-keys)((?: --from-file=\S+)+)`).FindStringSubmatch(read(n.t, "docs/containers.md"))
 	require.NotNil(n.t, line)
 	secret := map[string]string{}
 	for flag := range strings.FieldsSeq(line[2]) {
