@@ -115,7 +115,7 @@ func (l *Log) Record(e Event) {
 // RecordDurably stores an event in every sink and waits for that. An error says that at least one sink has not stored it in time.
 // Without a sink it waits for the process log.
 func (l *Log) RecordDurably(ctx context.Context, e Event) error {
-	if l.onlyQueuedLog(&e) {
+	if l.onlyQueuedLog() {
 		return l.logDurably(ctx, e)
 	}
 	line, err := l.make(e)

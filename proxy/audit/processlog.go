@@ -25,9 +25,10 @@ func (l *Log) levelOf(e *Event) zapcore.Level {
 	return zap.InfoLevel
 }
 
-// onlyQueuedLog reports whether the process log is the only record of an event, and is written in the background.
-func (l *Log) onlyQueuedLog(e *Event) bool {
-	return len(l.writers) == 0 && l.opts.LogQueue != nil && l.opts.Logger.Core().Enabled(l.levelOf(e))
+// onlyQueuedLog reports whether the process log is the only record, and is written in the background. Without the level info,
+// the log is no whole audit, and nothing waits for it.
+func (l *Log) onlyQueuedLog() bool {
+	return len(l.writers) == 0 && l.opts.LogQueue != nil && l.opts.Logger.Core().Enabled(zap.InfoLevel)
 }
 
 // logDurably returns nil when the line of an event has left this process.
