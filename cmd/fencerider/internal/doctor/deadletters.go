@@ -81,10 +81,8 @@ func (h virtualHost) droppedJobs() (out []Finding) {
 
 // waitingDeadLetters counts the messages in each queue in which the dead letters of jobs with leases stay.
 func (h virtualHost) waitingDeadLetters() (out []Finding) {
-	leased, receivers, foreign := h.leased(), map[string]bool{}, map[string]bool{}
+	leased, receivers, foreign := h.leased(), map[string]bool{}, h.foreignReceivers()
 	h.noteReceivers(receivers, leased)
-	// A dead letter usually keeps its job's routing key, so the bindings of a shared exchange do not show whose a queue is.
-	h.noteReceivers(foreign, slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return h.policy.OnDelivery(q.Name) }))
 	for _, q := range h.queues {
 		jobs, isDead := strings.CutSuffix(q.Name, deadSuffix)
 		isDead = isDead && slices.ContainsFunc(leased, func(l queue) bool { return l.Name == jobs })
@@ -108,6 +106,23 @@ func (h virtualHost) waitingDeadLetters() (out []Finding) {
 		}
 	}
 	return out
+}
+
+// foreignReceivers returns the queues that are bound only with the names of queues without leases, as when services share a
+// dead-letter exchange. A dead letter keeps its job's routing key, which usually is the name of its queue.
+func (h virtualHost) foreignReceivers() map[string]bool {
+	unleased, foreign := map[string]bool{}, map[string]bool{}
+	for _, q := range h.queues {
+		unleased[q.Name] = q.hasDeadLetters() && !h.policy.OnDelivery(q.Name)
+	}
+	for exchange, bindings := range h.bindings {
+		for _, b := range bindings {
+			if onlyForeign, seen := foreign[b.Destination]; exchange != "" && b.Type == "queue" {
+				foreign[b.Destination] = unleased[b.Key] && (onlyForeign || !seen)
+			}
+		}
+	}
+	return foreign
 }
 
 // maxQueueName is the longest name of a queue, in bytes.

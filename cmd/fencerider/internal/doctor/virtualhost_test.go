@@ -156,6 +156,15 @@ func TestDeadLettersOfAnotherProgramAreNotCounted(t *testing.T) {
 	assert.Empty(t, briefly(deadLetters(t.Context(), o)))
 }
 
+func TestOwnDeadLettersAreCountedAtASharedExchange(t *testing.T) {
+	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"own.dlq","messages":2},
+		{"name":"billing","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"billing.dlq","messages":3}]`,
+		`[{"source":"dlx","destination":"billing.dlq","destination_type":"queue","routing_key":"billing"},
+		{"source":"dlx","destination":"own.dlq","destination_type":"queue","routing_key":"jobs.a"}]`)
+
+	assert.Equal(t, "own.dlq=warning: 2 wait", briefly(deadLetters(t.Context(), o)))
+}
+
 func TestTenThousandQueuesAreChecked(t *testing.T) {
 	others := strings.Repeat(`{"name":"`+strings.Repeat("q", 200)+`"},`, 10_000)
 	bindings := strings.Repeat(`{"source":"","destination":"`+strings.Repeat("q", 200)+`"},`, 10_000)
