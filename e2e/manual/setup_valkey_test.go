@@ -114,6 +114,8 @@ func TestSetupFindsAnIncludeThatOverridesItsSettings(t *testing.T) {
 			if isOverridden {
 				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+second)
 				s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")
+				valkey.restartWith()
+				s.askValkey(valkey, "config set appendonly yes")
 				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")))
 			}
 			s.setUpWithoutRabbitMQ("").finishes(0)

@@ -28,6 +28,9 @@ type unitFile struct {
 // privateFile matches the settings whose files only root may read. The unit gets those files as credentials.
 var privateFile = regexp.MustCompile(`(PASSWORD|PEPPER|KEYS?|WORKERS)_FILE$`)
 
+// privateKey matches a key in PEM. One file can have both a certificate and its key, and all users may read a certificate's copy.
+var privateKey = regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----\r?\n?`)
+
 // installedName returns the name of the copy of a setting's file.
 func installedName(setting string) string {
 	own := map[string]string{"API_KEYS_FILE": "keys.json", "API_PEPPER_FILE": pepper, "POLICY_FILE": "policy.yaml"}
@@ -101,6 +104,8 @@ func (r *run) planSidecarUnit(variables []string) error {
 		file := unitFile{r.unitPath("/" + installedName(setting)), text, 0o644}
 		if privateFile.MatchString(setting) {
 			file.mode, credentials = 0o600, credentials+"LoadCredential="+installedName(setting)+":"+file.path+"\n"
+		} else {
+			file.text = privateKey.ReplaceAllLiteralString(text, "")
 		}
 		r.units = append(slices.DeleteFunc(r.units, func(f unitFile) bool { return f.path == file.path }), file)
 		installed = append(installed, config.Prefix+setting+"="+file.path)

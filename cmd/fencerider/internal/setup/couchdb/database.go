@@ -82,7 +82,12 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a ac
 	if err == nil && name != w.Registry && len(a.sharers) > 0 && slices.Contains(field[[]string](members, "roles"), sidecarRole) {
 		s.Log.Say("database %s: stays open to %s, by the role %s", name, quoted(a.sharers), sidecarRole)
 	}
-	if err == nil && len(others) > 0 {
+	switch {
+	case err != nil, len(others) == 0:
+	case len(design) > 0:
+		s.Log.Say("database %s: admits %s, but _design/fencerider-writers refuses their writes unless they have the role %s",
+			name, quoted(others), workerRole)
+	default:
 		s.Log.Say("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(others))
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -32,7 +33,11 @@ type Control struct {
 
 // command returns the program with further arguments. It stays in the foreground, where sudo can ask for its password.
 func (c Control) command(ctx context.Context, args ...string) *exec.Cmd {
-	words := slices.Concat(strings.Fields(c.Line), args)
+	words := strings.Fields(c.Line)
+	if slices.ContainsFunc(words, isSSH) {
+		args = quoteForShell(args)
+	}
+	words = append(words, args...)
 	if path, err := exec.LookPath(words[0]); err == nil && namesNoInterpreter(path) {
 		words = slices.Concat([]string{"bash", path}, words[1:])
 	}
@@ -40,6 +45,16 @@ func (c Control) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd.Env, cmd.WaitDelay = c.Environ, time.Second
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
 	return cmd
+}
+
+// isSSH reports whether a word is the command ssh, which joins its arguments for the shell of another machine.
+func isSSH(word string) bool { return filepath.Base(word) == "ssh" }
+
+func quoteForShell(args []string) (quoted []string) {
+	for _, arg := range args {
+		quoted = append(quoted, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
+	}
+	return quoted
 }
 
 // namesNoInterpreter reports whether a program is a script without "#!", which a shell runs and the kernel refuses.
@@ -186,7 +201,7 @@ func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) erro
 	}
 	for _, u := range added.Users {
 		if err := run(u.Password, "add_user", u.Name); err != nil {
-			return fmt.Errorf("%w\nthe user %s was not created. For its password, rabbitmqctl needs standard input, as with docker exec -i, "+
+			return fmt.Errorf("%w\nthe user %s was not created. If no password has arrived: rabbitmqctl needs standard input, as with docker exec -i, "+
 				"and no option; RABBITMQ_NODENAME names another node", err, u.Name)
 		}
 	}

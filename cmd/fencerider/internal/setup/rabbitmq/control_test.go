@@ -21,3 +21,16 @@ func TestControlRunsWhatAShellRuns(t *testing.T) {
 		assert.Equal(t, "-q status\n", string(output), program)
 	}
 }
+
+func TestArgumentsPassTheShellBehindSSH(t *testing.T) {
+	dir := t.TempDir()
+	write := exec.Command("sh", "-ec", `printf '#!/bin/sh\nshift; exec sh -c "$*"' >ssh; chmod +x ssh`)
+	write.Dir = dir
+	require.NoError(t, write.Run())
+	const program = `<<1,2>> = 'it''s', "^a\\.b$|$HOME".`
+
+	output, err := Control{Line: dir + "/ssh host printf %s"}.command(t.Context(), program).Output()
+
+	require.NoError(t, err)
+	assert.Equal(t, program, string(output))
+}

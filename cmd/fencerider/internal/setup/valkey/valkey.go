@@ -97,11 +97,17 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 	}
 	hasRestarted := p.RunID != p.state["run_id"]
 	if hasRestarted {
-		p.RunID, p.Changed = p.state["run_id"], nil
+		p.RunID, p.Changed = p.state["run_id"], slices.DeleteFunc(p.Changed, p.outlastsRestart)
 	}
 	p.chooseSettings()
-	p.isSaved = hasRestarted && p.HasUser && p.Changed == nil
+	p.isSaved = hasRestarted && p.HasUser && len(p.Changed) == 0
 	return p, nil
+}
+
+// outlastsRestart reports whether no readable file undoes a setting. After a restart, somebody may have set it again by hand.
+func (p *Plan) outlastsRestart(name string) bool {
+	d := readConf(p.state["config_file"]).atNextStart(setting{name: name}, "")
+	return d.file == "" || d.isSafe()
 }
 
 var supportedVersion = regexp.MustCompile(`^([89]|[1-9][0-9])\.`)
