@@ -13,7 +13,7 @@ import (
 // These sentences of docs/celery.md are the exceptions to the rule for shops.
 const (
 	stoppedBehindCommit = "If a task commits to SQL and is lost before it sends its subtask, a second run that finds the commit must still send it."
-	unconfirmedInStall  = "Without confirms, a subtask can be lost if the sidecar stalls for over 7 s"
+	unconfirmedInStall  = "Without confirms, a subtask can be lost if the sidecar stalls"
 	subtaskOfEachRun    = "a lost run's subtask can arrive beside that of the second run."
 )
 
