@@ -97,8 +97,9 @@ func failuresOf(test string, events []byte, exit error) (failures []failure, tex
 	return failures, all.String()
 }
 
-// logsBegin matches the line from which a failed test prints the logs of its sidecars, at its end.
-var logsBegin = regexp.MustCompile(`(?m)^.*: log of the sidecar in `)
+// logsBegin matches the line from which a failed test prints the logs of its sidecars, at its end. The tests of v0.14.0
+// print the commands of their terminal there, too, from one line of their source.
+var logsBegin = regexp.MustCompile(`(?m)^(.*: log of the sidecar in | *terminal_test\.go:156: )`)
 
 // withoutLogs returns what a test has said before those logs.
 func withoutLogs(output string) string { return logsBegin.Split(output, 2)[0] }
@@ -113,6 +114,7 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 		fail    = `{"Action":"output","Test":"TestA","Output":"--- FAIL: TestA\n"}` + "\n" + `{"Action":"fail","Test":"TestA"}` + "\n"
 		subtest = `{"Action":"output","Test":"TestA/b","Output":"wrong"}` + "\n" + `{"Action":"fail","Test":"TestA/b"}` + "\n"
 		logs    = `{"Action":"output","Test":"TestA","Output":"  a.go:1: log of the sidecar in /a:\n  {}"}` + "\n"
+		typed   = `{"Action":"output","Test":"TestA","Output":"  terminal_test.go:156: ls\n  a"}` + "\n"
 		own     = `{"Action":"output","Test":"TestA","Output":"wrong, too"}` + "\n"
 	)
 	for name, c := range map[string]struct {
@@ -125,6 +127,7 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 		"never runs":           {"", nil, []string{"TestA"}},
 		"skips":                {`{"Action":"skip","Test":"TestA"}`, nil, []string{"TestA"}},
 		"fails in a subtest":   {subtest + logs + fail, os.ErrProcessDone, []string{"TestA/b"}},
+		"prints its commands":  {subtest + typed + fail, os.ErrProcessDone, []string{"TestA/b"}},
 		"fails itself as well": {subtest + own + fail, os.ErrProcessDone, []string{"TestA/b", "TestA"}},
 	} {
 		var got []string
