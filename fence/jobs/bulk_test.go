@@ -2,6 +2,7 @@ package jobs_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -61,6 +62,36 @@ func TestExemptJobsDoNotMultiplyTheAlertOfABulk(t *testing.T) {
 
 		s.refusesBulk(thirtyOrders()...)
 		job.Done()
+
+		assert.Equal(t, []string{"order-0"}, s.lostTargets())
+	})
+}
+
+func TestJobsWithUnknownKeysDoNotMultiplyTheAlertOfAnothersBulk(t *testing.T) {
+	fifty := func(s *scripted) (acknowledgements []func(bool)) {
+		for range 50 {
+			acknowledgements = append(acknowledgements, s.table.AddUnleased(jobs.UnleasedJob{Queue: "mail", Reason: policy.NoRuleForQueue}))
+		}
+		return acknowledgements
+	}
+	runScripted(t, "a job with a lease", byIdentity, func(t *testing.T, s *scripted) {
+		others, job := fifty(s), s.gets("mug")
+
+		s.refusesBulk(thirtyOrders()...)
+		job.Done()
+		for _, acknowledge := range others {
+			acknowledge(true)
+		}
+
+		assert.Equal(t, []string{"order-0"}, s.lostTargets())
+	})
+	runScripted(t, "a timer", byIdentity, func(t *testing.T, s *scripted) {
+		for _, acknowledge := range fifty(s) {
+			acknowledge(true)
+		}
+		time.Sleep(15 * time.Second)
+
+		s.refusesBulk(thirtyOrders()...)
 
 		assert.Equal(t, []string{"order-0"}, s.lostTargets())
 	})
