@@ -237,3 +237,14 @@ func TestUsersKeyIsReadBeforeAnotherTasksKeyword(t *testing.T) {
 		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[],{"order_id":7,"ref":"po-1"}`, ""), text)
 	}
 }
+
+func TestEachTaskReadsItsOwnPlaceFirst(t *testing.T) {
+	const writes = `;write db r% {"order_id":"%"};ack`
+	const ship, refund = `task ship;job [["%"],{}]` + writes, `task refund;job [[],{"ref":"%"}]` + writes
+
+	text := suggested(t, lines(ship+";"+refund), 4, "order_id")
+
+	assert.Equal(t, "7", targetOfTask(t, text, "refund", `["done"],{"ref":7}`, ""), "a link of a chain:\n%s", text)
+	assert.Equal(t, "7", targetOfTask(t, text, "refund", `[7],{}`, ""), text)
+	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{"ref":"po-1"}`, ""), text)
+}

@@ -138,7 +138,30 @@ func (e evidence) keyed(keys []key) target {
 			}
 		}
 	}
+	for _, j := range e.jobs {
+		t.readKeywordsFirst(j, places)
+	}
 	return t
+}
+
+// readKeywordsFirst gives a task with its key in a keyword a rule of its own, if the common rule reads a position before that
+// keyword. A chain puts the previous result into that position.
+func (t *target) readKeywordsFirst(j *traffic.Job, places map[*traffic.Job]place) {
+	own := reading{sources: slices.Clone(t.common.sources), things: t.common.things}
+	at := slices.Index(own.sources, places[j].source)
+	isBehindPosition := at > 0 && slices.ContainsFunc(own.sources[:at], isPosition)
+	isByKeyword := strings.HasPrefix(places[j].source, keywordArguments)
+	if !isByKeyword || !isBehindPosition || j.Name == "" || t.byName[j.Name] != nil || t.common.parameter != "" {
+		return
+	}
+	moveLast(own.sources, isPosition)
+	for other, place := range places {
+		if other.Name == j.Name && own.misreads(other, place) {
+			return
+		}
+	}
+	t.separate(j, "")
+	t.byName[j.Name].sources, t.byName[j.Name].things = own.sources, own.things
 }
 
 // Beginnings of the sources of a Celery task's arguments.
