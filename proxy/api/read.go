@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -142,10 +143,12 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 const maxListReads = 100
 
 // listCovered returns a page of the leases in a principal's scope. It reads past all others, since a short page with a cursor
-// would tell that they exist.
+// would tell that they exist. After half of the call's time, such a page is better than none.
 func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
 	out, limit := &leaseclient.Listed{Next: r.Cursor}, cmp.Or(r.Limit, leaseclient.DefaultPage)
 	r.Limit = limit
+	deadline, hasDeadline := ctx.Deadline()
+	reserve := time.Until(deadline) / 2
 	for range maxListReads {
 		page, err := s.opts.Store.List(ctx, r)
 		if err != nil {
@@ -165,7 +168,8 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 			continue
 		}
 		out.Leases, out.Now, out.Next = covered, page.Now, page.Next
-		if end > 0 || page.Next == "" {
+		isLate := hasDeadline && time.Until(deadline) < reserve
+		if end > 0 || page.Next == "" || isLate {
 			break
 		}
 		r.Cursor, r.Limit = page.Next, leaseclient.MaxPage
