@@ -46,6 +46,27 @@ func TestAlertNamesTheWaitingJobsOfADeletedQueue(t *testing.T) {
 	assert.EqualValues(t, 1, s.Metric(cancelledAlerts))
 }
 
+func TestLogNamesTheWaitingJobsOfEachOfManyDeletedQueues(t *testing.T) {
+	t.Parallel()
+	const deletions = 25
+	w := harness.NewWorld(t)
+	s, queue := startWithLine(t, w, ""), w.Queue+"-jobs"
+	worker, job := s.Worker(), amqp091.Publishing{Body: []byte(`{"t":"own"}`)}
+
+	for n := range deletions {
+		first := consumeNewQueue(t, w, worker.Channel)(job)
+		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
+		leasetest.Eventually(t, "the second job waits", func() bool { return len(statusOfSidecar(t, s).Jobs) == 2 })
+
+		_, err := w.Channel.QueueDelete(queue, false, false, false)
+		require.NoError(t, err)
+
+		leasetest.Eventually(t, "the log has the alert", func() bool { return strings.Count(s.Logs(), "consumer_cancelled") == n+1 })
+		require.NoError(t, first.Ack(false))
+		leasetest.Eventually(t, "no job is left", func() bool { return len(statusOfSidecar(t, s).Jobs) == 0 })
+	}
+}
+
 // The steps are those of docs/operations.md#changing-a-queue.
 func TestQueueChangesItsTypeWithoutALostJob(t *testing.T) {
 	t.Parallel()

@@ -44,7 +44,7 @@ func (s *sidecar) openAdapters() (err error) {
 			Policy: s.Policy, Leases: o.Jobs, Pool: o.Jobs, Jobs: o.Jobs, Observe: observer, Workers: o.Workers, Gate: s.writes,
 			LendWait: s.LendWait, LendPrefetch: s.LendPrefetch, LendReturns: s.LendReturns, FindProcess: findProcess, Names: names,
 			Budget: o.Budget, MaxConnections: s.AMQPMaxConnections, MaxMessage: sizes.message, MaxEffect: sizes.fencedMessage,
-			Timeout: s.WriteTimeout, Logger: s.lines, OnWithheld: s.metrics.Withheld, OnAlert: s.metrics.Alert,
+			Timeout: s.WriteTimeout, Logger: s.lines, AlertLogger: s.Log, OnWithheld: s.metrics.Withheld, OnAlert: s.metrics.Alert,
 			OnResult: s.result("rabbit"), OnUnfenced: s.unfenced("rabbit"), OnUnleased: s.unleased, OnBytes: s.metrics.Bytes("amqp"),
 		})
 		s.opts.ExitRestartsWorker = s.WorkerEnds && s.LeaseOnLoss == "exit"
