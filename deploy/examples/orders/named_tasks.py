@@ -44,12 +44,12 @@ def ask(method: str, name: str, doc: dict[str, object] | None = None) -> dict[st
 def ship(order_id: str, seconds: float = 0) -> None:
     print(f'worker {os.getpid()} ships {order_id}')
     order = ask('GET', order_id)
-    task_id, done = ship.request.id or celery.uuid(), cast(list[str], order.get('done', []))
+    task_id, done = ship.request.id or celery.uuid(), cast(list[str], order.get('counted_by', []))
     if task_id in done:  # an earlier run has stored its result
         return
     time.sleep(seconds)  # the work
     count = int(str(order.get('count', 0))) + 1
-    ask('PUT', order_id, order | {'order_id': order_id, 'count': count, 'done': [*done, task_id][-1000:]})
+    ask('PUT', order_id, order | {'order_id': order_id, 'count': count, 'counted_by': [*done, task_id][-1000:]})
 
 
 @app.task(**RETRY)
