@@ -55,6 +55,18 @@ func TestCeleryLeavesNoToolOfATerminatedTask(t *testing.T) {
 	})
 }
 
+func TestToolOfATerminatedTaskCleansUpWhileItsLeaseLasts(t *testing.T) {
+	withEachCelery(t, func(t *testing.T, library harness.Library) {
+		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}})
+		run, _ := x.job("a")
+		run.Do("tidy", "started")
+
+		require.NoError(t, syscall.Kill(run.Pid, syscall.SIGTERM))
+
+		assert.Equal(t, "cleaned", run.Hear())
+	})
+}
+
 func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
 		x := newStage(t, library, libraryScenario{flags: []string{"-c", "2"}, env: []string{"WORKER_STRATEGY=1"}})

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Callable
 
 import fencerider
@@ -79,6 +80,10 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     pair[0].recv(1)
                 case ['shell']:
                     subprocess.run('sleep 600 & echo $!; wait', shell=True, stdout=director.socket.fileno())
+                case ['tidy']:
+                    tool = 'trap "sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo started; wait'
+                    subprocess.Popen(tool, shell=True, stdout=director.socket.fileno())
+                    time.sleep(600)
                 case ['check']:
                     job.check()
                 case ['write', target]:

@@ -58,6 +58,7 @@ class TaskRun:
 
     def end(self) -> None:
         if self.exiting:
+            self._let_tools_end()
             self.exit_if_lost()  # Celery would keep the process, and so the task's threads, for a second more
             self.kill_tools()
         with self._ending:
@@ -99,7 +100,16 @@ class TaskRun:
 
     def kill_tools(self) -> None:
         self.find_tools()
-        _children.kill(self._started)
+        _children.send(self._started, signal.SIGKILL)
+
+    def _let_tools_end(self) -> None:
+        """While the lease lasts, tools may clean up. They get a signal first, since a hard time limit soon kills this process."""
+        self.find_tools()
+        if not self.job.lost:
+            _children.send(self._started, signal.SIGTERM)
+        end = time.monotonic() + (self.grace or 0)
+        while not self.job.lost and time.monotonic() < end and any(map(_children.is_running, self._started)):
+            time.sleep(0.02)
 
     def _start_stopping(self) -> None:
         if self.grace is not None:
