@@ -48,6 +48,9 @@ func deadLetters(ctx context.Context, o Options) []Finding {
 	if o.AMQP == nil || o.Management == nil || !o.Policy.FencesAcks() {
 		return nil
 	}
+	if isManagementSilent(ctx, o) {
+		return nil
+	}
 	host, problem := readVirtualHost(ctx, o)
 	if problem != nil {
 		return nil

@@ -1,8 +1,10 @@
 package doctor
 
 import (
+	"context"
 	"encoding/json"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -149,5 +151,23 @@ func TestLostJobsAreNamedWhereTheyMayRun(t *testing.T) {
 		if got := lostJobs(t.Context(), Options{Policy: jobsWith(t, keys)}); len(got) != want {
 			t.Errorf("a rule with %q: %v", keys, got)
 		}
+	}
+}
+
+func TestSilentManagementAPIDoesNotGetTheTimeOfAList(t *testing.T) {
+	for name, check := range map[string]func(context.Context, Options) []Finding{"limits": jobQueues, "dead letters": deadLetters} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			silent, err := net.Listen("tcp", "127.0.0.1:0")
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = silent.Close() })
+			management := &url.URL{Scheme: "http", Host: silent.Addr().String()}
+			list, cancel := context.WithTimeout(t.Context(), listTime)
+			defer cancel()
+
+			check(list, Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")})
+
+			require.NoError(t, list.Err())
+		})
 	}
 }

@@ -41,6 +41,15 @@ type virtualHost struct {
 	receivers map[string]bool
 }
 
+// isManagementSilent reports whether the management API leaves a small request unanswered. Only a list deserves a longer wait.
+func isManagementSilent(ctx context.Context, o Options) bool {
+	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
+	defer management.Close()
+	prompt, cancel := context.WithTimeout(ctx, checkTime)
+	defer cancel()
+	return management.Ping(prompt) != nil && prompt.Err() != nil
+}
+
 // readVirtualHost reads the queues and the bindings. The problem says why the queues cannot be read.
 func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
 	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
