@@ -1,6 +1,7 @@
 %% dead-letters.sh runs these expressions in RabbitMQ, with rabbitmqctl eval. So do the commands of fencerider that have no
 %% login. Both set Caller, RunName, ShowsProgress, DryRun, Command, VHost and Queues.
 %% Debian's rabbitmqctl passes this text through a second shell, so it has no backslash, backquote or dollar sign.
+%% fencerider joins the lines, so each comment has a line of its own.
 %% eval knows no records, so a method of AMQP is a tuple of its name and its fields.
 
 %% The server's log lines would go to the terminal, too.
@@ -225,7 +226,11 @@ try
   %% A connection inside the server needs no user, like that of a shovel.
   {ok, _} = application:ensure_all_started(amqp_client),
   {ok, Direct} = amqp_uri:parse("amqp://", VHost),
-  {ok, Connection} = amqp_connection:start(Direct),
+  Connection = case amqp_connection:start(Direct) of
+    {error, not_allowed} -> Fail("the virtual host ~ts allows no further connection; raise its limit max-connections", [VHost]);
+    {ok, Started} -> Started;
+    {error, Refusal} -> Fail("RabbitMQ has refused a connection: ~0tP", [Refusal, 12])
+  end,
   try
     {ok, Opened} = amqp_connection:open_channel(Connection),
     lists:foreach(fun(Step) -> Step(Opened) end, Steps)

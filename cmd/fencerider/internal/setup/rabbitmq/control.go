@@ -24,7 +24,8 @@ import (
 //
 //   - Exports and imports of definitions fail on some healthy brokers, so it runs neither.
 //   - From RabbitMQ 3.12 on, add_user reads a password only if the command has no option.
-//   - Debian's rabbitmqctl passes root's arguments through a second shell, so no argument has a text that a shell would change.
+//   - Debian's rabbitmqctl, sudo -i and ssh pass the arguments through a second shell. So patterns and the names of queues
+//     travel as numbers in a program, which has one line.
 type Control struct {
 	// Line is a command such as "sudo rabbitmqctl". Spaces separate its words.
 	Line    string
@@ -46,6 +47,23 @@ func (c Control) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
 	return cmd
 }
+
+// eval runs a program of Erlang, and calls each with every line of its output.
+//
+// A script can hide ssh. The shell behind it stops at the program's first parenthesis, before it has run anything of that
+// line. The program is then sent again, in quotes.
+func (c Control) eval(ctx context.Context, each func(line string), program string) error {
+	const syntaxErrorOfShell = 2
+	line, hasRun := strings.TrimSpace(betweenLines.ReplaceAllString(program, " ")), false
+	err := c.run(ctx, "", func(said string) { hasRun = true; each(said) }, "eval", line)
+	if exit, failed := errors.AsType[*exec.ExitError](err); failed && exit.ExitCode() == syntaxErrorOfShell && !hasRun {
+		return c.run(ctx, "", each, "eval", quoteForShell([]string{line})[0])
+	}
+	return err
+}
+
+// betweenLines matches the end of a line of Erlang, and the lines of comment behind it.
+var betweenLines = regexp.MustCompile(`\n(\s|%%.*)*`)
 
 // isSSH reports whether a word is the command ssh, which joins its arguments for the shell of another machine.
 func isSSH(word string) bool { return filepath.Base(word) == "ssh" }
@@ -114,7 +132,7 @@ func (c Control) run(ctx context.Context, password string, each func(line string
 	if password != "" {
 		said = strings.ReplaceAll(said, password, "PASSWORD")
 	}
-	err = errors.New(strings.TrimSuffix(fmt.Sprintf("rabbitmqctl %s has failed (%v):\n%s", args[0], err, said), ":\n"))
+	err = fmt.Errorf("rabbitmqctl %s has failed (%w)%s", args[0], err, strings.TrimSuffix(":\n"+said, ":\n"))
 	if !slices.Contains(refusals, cmd.ProcessState.ExitCode()) {
 		return fmt.Errorf("%w\n%w", err, ErrNoControl)
 	}
@@ -132,8 +150,12 @@ func erlangBinaries(texts ...string) string {
 	return strings.Join(binaries, ",")
 }
 
-// stopProgram asks a run of dead-letters.erl to stop, and waits for its end.
-const stopProgram = `case whereis(%s) of undefined -> ok; Run -> monitor(process, Run), Run ! stop, receive _ -> ok after 40000 -> ok end end.`
+// stopProgram asks a run of dead-letters.erl to stop, and waits for its end. A run that has yet to begin finds its name
+// taken for ten minutes, and fails.
+const stopProgram = `case whereis(%[1]s) of
+  undefined -> register(%[1]s, spawn(timer, sleep, [600000]));
+  Run -> monitor(process, Run), Run ! stop, receive _ -> ok after 40000 -> ok end
+end.`
 
 // DeadLetters runs a command of dead-letters.erl in the broker's own process, and calls say with each of its lines. Each
 // step of that program has a time limit.
@@ -144,7 +166,7 @@ func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues 
 		caller, name, dryRun, command, erlangBinaries(vhost), erlangBinaries(queues...))
 	// The last line is the program's value.
 	failure := fmt.Errorf("rabbitmqctl eval has printed no result\n%w", ErrNoControl)
-	err := c.run(ctx, "", func(line string) {
+	err := c.eval(ctx, func(line string) {
 		if cause, isError := strings.CutPrefix(line, caller+": "); isError {
 			failure = errors.New(cause)
 		} else if line == "ok" {
@@ -152,7 +174,7 @@ func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues 
 		} else if line != "failed" {
 			say(line)
 		}
-	}, "eval", given+shipped.DeadLetters)
+	}, given+shipped.DeadLetters)
 	if err == nil {
 		return failure
 	}
@@ -162,7 +184,7 @@ func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues 
 	// No signal reaches a rabbitmqctl in a container or behind ssh.
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), replyTime)
 	defer cancel()
-	if err := c.run(limited, "", ignore, "eval", fmt.Sprintf(stopProgram, name)); err != nil {
+	if err := c.eval(limited, ignore, fmt.Sprintf(stopProgram, name)); err != nil {
 		return fmt.Errorf("interrupted, but RabbitMQ may go on sending jobs again: %w", err)
 	}
 	return errors.New("interrupted; the jobs that were not sent again stay dead letters")
@@ -192,26 +214,20 @@ func (c Control) readUsers(ctx context.Context, b Broker, vhost string) (*Defini
 
 var missingVHost = regexp.MustCompile(`no_such_vhost|Virtual host .* does not exist`)
 
-// changedByShell matches what a shell changes between double quotes, and what depends on its locale.
-var changedByShell = regexp.MustCompile("`" + `|\\[\\$"]|\$[^|)]|[^ -~]|^-`)
-
 func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) error {
-	run := func(password string, args ...string) error {
-		return b.within(ctx, func(ctx context.Context) error { return c.run(ctx, password, ignore, args...) })
-	}
 	for _, u := range added.Users {
-		if err := run(u.Password, "add_user", u.Name); err != nil {
+		add := func(ctx context.Context) error { return c.run(ctx, u.Password, ignore, "add_user", u.Name) }
+		if err := b.within(ctx, add); err != nil {
 			return fmt.Errorf("%w\nthe user %s was not created. If no password has arrived: rabbitmqctl needs standard input, as with docker exec -i, "+
 				"and no option; RABBITMQ_NODENAME names another node", err, u.Name)
 		}
 	}
 	for _, m := range added.Permissions {
-		args := []string{"set_permissions", "-p", m.VHost, m.User, m.Configure, m.Write, m.Read}
-		if slices.ContainsFunc(args[2:], changedByShell.MatchString) {
-			texts := erlangBinaries(m.User, m.VHost, m.Configure, m.Write, m.Read, "fencerider")
-			args = []string{"eval", "ok = rabbit_auth_backend_internal:set_permissions(" + texts + ")."}
+		texts := erlangBinaries(m.User, m.VHost, m.Configure, m.Write, m.Read, "fencerider")
+		permit := func(ctx context.Context) error {
+			return c.eval(ctx, ignore, "ok = rabbit_auth_backend_internal:set_permissions("+texts+").")
 		}
-		if err := run("", args...); err != nil {
+		if err := b.within(ctx, permit); err != nil {
 			return err
 		}
 	}

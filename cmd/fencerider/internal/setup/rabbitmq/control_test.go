@@ -1,6 +1,7 @@
 package rabbitmq
 
 import (
+	"os"
 	"os/exec"
 	"testing"
 
@@ -33,4 +34,29 @@ func TestArgumentsPassTheShellBehindSSH(t *testing.T) {
 
 	require.NoError(t, err)
 	assert.Equal(t, program, string(output))
+}
+
+func TestProgramPassesAShellThatTheCommandHides(t *testing.T) {
+	dir := t.TempDir()
+	for name, script := range map[string]string{
+		"ctl":    `printf %s "$2" >"$(dirname "$0")/got"; echo ok`,
+		"remote": `cd "$(dirname "$0")"; exec sh -c "sh ctl $*"`,
+		"bash":   `cd "$(dirname "$0")"; exec bash -c "sh ctl $*"`,
+		// sudo -i puts a backslash before each special character, so its shell drops the ends of lines.
+		"login": `exec sh "$(dirname "$0")/ctl" "$1" "$(printf %s "$2" | tr -d '\n')"`,
+	} {
+		require.NoError(t, os.WriteFile(dir+"/"+name, []byte(script), 0o600))
+	}
+	for _, way := range []string{"ctl", "remote", "bash", "login"} {
+		require.NoError(t, Control{Line: "sh " + dir + "/" + way}.DeadLetters(t.Context(), "keep", "/", []string{"jobs"}, false, ignore), way)
+
+		got, err := os.ReadFile(dir + "/got")
+		require.NoError(t, err)
+		assert.Regexp(t, `^Caller = "fencerider dead-letters", .* failed end\.$`, string(got), way)
+		assert.NotContains(t, string(got), "%%", "a comment would hide the rest of the line")
+		require.NoError(t, os.Remove(dir+"/got"))
+	}
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	assert.Len(t, left, 4, "no shell has taken a part of the program for a redirection")
 }

@@ -3,6 +3,9 @@
 // With rabbitmqctl, the program of deploy/rabbitmq/dead-letters.sh keeps the dead letters. With the management API, the
 // package exports the broker's definitions, plans the same changes, and imports them. A user keeps its password, tags,
 // limits and permissions, and no policy of the user is changed.
+//
+// The patterns of --queues and --exchanges are checked with `grep -P`. Without that program, the classes that only
+// PCRE has, such as \p{Xan}, are refused. A rare mistake then fails only at RabbitMQ, after other changes.
 package rabbitmq
 
 import (
