@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -33,7 +34,16 @@ func Lookup(environ []string, name string) string {
 // WithEnvFiles adds the variables of env files to an environment. The environment wins over the files, and a later line
 // over an earlier one. The error is an [*Error]. It names file and line, and never a value.
 func WithEnvFiles(environ []string, paths ...string) ([]string, error) {
-	f := &envFiles{environ: environ, values: map[string]string{}}
+	return (&envFiles{environ: environ}).read(paths...)
+}
+
+// OfEnvFile returns the variables of one env file. ${NAME} takes a default while no line has set that variable.
+func OfEnvFile(path string, defaults map[string]string) ([]string, error) {
+	return (&envFiles{defaults: defaults}).read(path)
+}
+
+func (f *envFiles) read(paths ...string) ([]string, error) {
+	f.values = map[string]string{}
 	for _, path := range paths {
 		raw, err := readEnvFile(path)
 		if err == nil {
@@ -43,7 +53,7 @@ func WithEnvFiles(environ []string, paths ...string) ([]string, error) {
 			return nil, &Error{Problems: []string{fmt.Sprintf("env file %s: %v", path, err)}}
 		}
 	}
-	out := slices.DeleteFunc(slices.Clone(environ), func(v string) bool {
+	out := slices.DeleteFunc(slices.Clone(f.environ), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		_, filled := f.values[name]
 		return filled
@@ -79,6 +89,8 @@ func readEnvFile(path string) ([]byte, error) {
 // Those libraries are not used, because they drop a "$word" from a password and quote the file in their errors.
 type envFiles struct {
 	environ []string
+	// defaults are only for ${NAME}.
+	defaults map[string]string
 	// names are in the order of the files.
 	names  []string
 	values map[string]string
@@ -188,7 +200,7 @@ func (f *envFiles) expand(value string) (string, error) {
 	var problem string
 	value = special.ReplaceAllStringFunc(value, func(s string) string {
 		name, fallback, optional := strings.Cut(strings.Trim(s, "${}"), ":-")
-		found := f.values[name] + Lookup(f.environ, name) // only one of them has the name
+		found := cmp.Or(f.values[name], Lookup(f.environ, name), f.defaults[name])
 		switch {
 		case s[0] == '\\':
 			return s[1:]

@@ -37,11 +37,13 @@ func installedName(setting string) string {
 	return cmp.Or(own[setting], strings.ToLower(strings.ReplaceAll(strings.TrimSuffix(setting, "_FILE"), "_", "-")))
 }
 
-// variablesOf returns what an env file sets.
+// variablesOf returns what an env file sets. Under sudo, ${HOME} is that of the operator.
 func (r *run) variablesOf(path string) ([]string, error) {
-	known := []string{"HOME=" + config.Lookup(r.Environ, "HOME"), "PWD=" + r.Dir}
-	variables, err := config.WithEnvFiles(known, path)
-	return slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(known, v) }), err
+	home := config.Lookup(r.Environ, "HOME")
+	if operator, err := user.Lookup(config.Lookup(r.Environ, "SUDO_USER")); err == nil {
+		home = operator.HomeDir
+	}
+	return config.OfEnvFile(path, map[string]string{"HOME": home, "PWD": r.Dir})
 }
 
 // planUnits turns the directory into the files of a pair of units.

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"os"
+	"os/user"
 	"path/filepath"
 	"testing"
 
@@ -21,4 +22,18 @@ func TestOnlyRootCanReadAKeyThatSharesItsCertificatesFile(t *testing.T) {
 
 	assert.Contains(t, r.units, unitFile{"/etc/fencerider/a/valkey-cert", certificate, 0o644})
 	assert.Contains(t, r.units, unitFile{"/etc/fencerider/a/valkey-key", key + certificate, 0o600})
+}
+
+func TestHomeIsThatOfTheFileOrOfTheUserOfSudo(t *testing.T) {
+	operator, err := user.Current()
+	require.NoError(t, err)
+	path := filepath.Join(t.TempDir(), "worker.env")
+	require.NoError(t, os.WriteFile(path, []byte("DATA=${HOME}/data\nHOME=/var/lib/worker\nCACHE=${HOME}/cache\n"), 0o600))
+	r := &run{}
+	r.Environ = []string{"HOME=/home-of-root", "SUDO_USER=" + operator.Username}
+
+	variables, err := r.variablesOf(path)
+
+	require.NoError(t, err)
+	assert.Equal(t, []string{"DATA=" + operator.HomeDir + "/data", "HOME=/var/lib/worker", "CACHE=/var/lib/worker/cache"}, variables)
 }
