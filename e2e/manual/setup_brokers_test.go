@@ -24,7 +24,7 @@ func TestSetupNeedsOnlyWhatTheScriptsNeedOfRabbitmqctl(t *testing.T) {
 	s.start(s.rabbitmqctl + " add_vhost " + vhost).finishes(0)
 	t.Cleanup(func() { s.start(s.rabbitmqctl + " delete_vhost " + vhost).finishes(0) })
 	// Like Debian's wrapper, this one passes its arguments through a second shell.
-	s.write("narrow", `case $1 in list_users | list_permissions | add_user | set_permissions | eval) ;; *) exit 1 ;; esac
+	s.write("narrow", `case $1 in list_users | list_permissions | add_user | eval) ;; *) exit 1 ;; esac
 		for word; do line="$line \"$(printf %s "$word" | sed 's/"/\\"/g')\""; done
 		exec sh -c "`+s.rabbitmqctl+` $line"`)
 	const odd = `a\\b\$c`
@@ -34,6 +34,14 @@ func TestSetupNeedsOnlyWhatTheScriptsNeedOfRabbitmqctl(t *testing.T) {
 
 	assert.Contains(t, s.start(s.rabbitmqctl+" list_permissions -p "+vhost).finishes(0), odd)
 	s.setUp(options).finishes(0, "permissions unchanged", "policy unchanged")
+}
+
+func TestSetupWorksThroughAScriptThatHidesAShell(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	s.write("remote", `exec sh -c "`+s.rabbitmqctl+` $*"`) // like ssh
+
+	s.setUp("--rabbitmqctl 'sh remote'").finishes(0, "set the policy", " 0 failed")
 }
 
 // hostedBroker is a broker with the management API, and a terminal.

@@ -96,6 +96,21 @@ func TestSetupSaysWhereTeamsShareADatabase(t *testing.T) {
 	assert.Equal(t, "201", s.writesTo("b", "a"))
 }
 
+func TestLaterUserGetsTheRoleThatItsDatabaseAdmits(t *testing.T) {
+	t.Parallel()
+	s := newTeams(t)
+	s.setUp("a", "").finishes(0)
+	own := s.couch(s.DB + "b")
+	own.Direct(http.MethodPut, "", "", http.StatusCreated)
+	own.Direct(http.MethodPut, "/_security", `{"members": {"roles": ["fencerider"]}}`, http.StatusOK)
+	own.Direct(http.MethodPut, "/_design/own", `{"validate_doc_update":
+		"function (doc, old, user) { if (user.roles.indexOf('fencerider') < 0) throw({forbidden: 'role'}) }"}`, http.StatusCreated)
+
+	s.setUp("b", "").finishes(0, "that role also opens the databases of")
+
+	assert.Equal(t, "201", s.writesTo("b", "b"))
+}
+
 func TestSetupKeepsEveryWriterOfADatabase(t *testing.T) {
 	t.Parallel()
 	for user, c := range map[string]struct{ roles, security string }{

@@ -126,18 +126,29 @@ func TestSetupFindsAnIncludeThatOverridesItsSettings(t *testing.T) {
 	}
 }
 
-func TestSecondTeamsUserIsSavedInAFileThatTheSetupCannotRead(t *testing.T) {
+func TestValkeyStartsAgainAfterASetupThatCannotReadItsFiles(t *testing.T) {
 	t.Parallel()
-	s, valkey := emptySite(t, "secret")
-	s.setUpWithoutRabbitMQ("").finishes(0)
-	valkey.restartWith()
-	s.start("mv fencerider first").ends(0)
-	s.write("bin/hiding", "#!/bin/sh\nmount -t tmpfs none "+valkey.dir+"\nexec \"$@\"")
+	for name, c := range map[string]struct{ password, included string }{
+		"another team's user": {"secret", "user first on >first ~{fencerider* +get"},
+		"no password":         {"", "user default on nopass ~* &* +@all"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, valkey := emptySite(t, "secret")
+			appendTo(t, valkey.dir+"/second", c.included)
+			appendTo(t, valkey.dir+"/valkey.conf", "requirepass "+strconv.Quote(c.password)+"\ninclude "+valkey.dir+"/second")
+			valkey.restartWith()
+			s.write("valkey-admin", c.password)
+			s.write("bin/hiding", "#!/bin/sh\nmount -t tmpfs none "+valkey.dir+"\nexec \"$@\"")
+			setUp := func() *script { return s.start("chmod +x bin/hiding; unshare -m hiding " + s.commandWithoutRabbitMQ()) }
 
-	s.start("chmod +x bin/hiding; unshare -m hiding "+s.commandWithoutRabbitMQ()+" --user "+s.user+"-b").finishes(0, "saved the changes", "warning: cannot read")
+			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().finishes(1, "valkey.conf is unchanged")))
+			setUp().finishes(1)
+			valkey.restartWith()
 
-	valkey.restartWith()
-	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user+"-b")
+			setUp().finishes(0, " 0 failed")
+		})
+	}
 }
 
 func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {
@@ -180,6 +191,16 @@ func TestSetupPrintsTheLinesThatValkeyCannotWrite(t *testing.T) {
 	appendTo(t, folder+"/users", linesToAdd(output))
 	valkey.restartWith()
 	s.setUpWithoutRabbitMQ("").finishes(0, "Valkey: unchanged", " 0 failed")
+}
+
+func TestSetupTakesNoUnreadableNoteForASavedValkey(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	valkey.restartWith("--user", "shop")
+	s.setUpWithoutRabbitMQ("").finishes(1, "Add these lines")
+	s.start("rm fencerider/valkey-unsaved; mkdir fencerider/valkey-unsaved").ends(0)
+
+	s.setUpWithoutRabbitMQ("").finishes(2, "cannot read", "valkey-unsaved")
 }
 
 func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {

@@ -81,7 +81,10 @@ const unsavedFile = "valkey-unsaved"
 func (r *run) checkValkey(ctx context.Context) error {
 	s := &r.store
 	var earlier valkey.Pending
-	text, _ := readFile(r.path(unsavedFile))
+	text, err := readFile(r.path(unsavedFile))
+	if err != nil {
+		return err
+	}
 	_ = json.Unmarshal([]byte(text), &earlier) // most directories have no such file
 	earlier.HasUser = hasContent(r.path(valkeyPassword)) && s.Accepts(ctx, s.user)
 	if s.isPrepared = earlier.HasUser && text == ""; s.isPrepared {

@@ -2,7 +2,7 @@
 // database keeps everybody who can use it.
 //
 // The role fencerider opens every database that admits it. So only the first deployment at a server gets that role, and a
-// user for a database with the shipped validation function, which demands it. Any other user is admitted by its name.
+// user for a database that admits it, since a validation function may demand it. Any other user is admitted by its name.
 package couchdb
 
 import (
@@ -171,27 +171,44 @@ type access struct {
 	sharers []string
 }
 
-// roleHolders returns up to 25 users with the sidecars' role.
-func (s Server) roleHolders(ctx context.Context) (names []string, err error) {
+// roleHolders returns up to 25 users with the sidecars' role. CouchDB reads every user for that, so the search can stay unfinished.
+func (s Server) roleHolders(ctx context.Context) (names []string, isFinished bool, err error) {
+	const searchTime = 20 * time.Second
+	limited, cancel := context.WithTimeout(ctx, searchTime)
+	defer cancel()
 	query := object{"selector": []byte(`{"roles":{"$elemMatch":{"$eq":"` + sidecarRole + `"}}}`), "fields": []byte(`["name"]`), "limit": []byte("25")}
-	answer, _, err := s.send(ctx, s.Admin, http.MethodPost, "_users/_find", query, http.StatusNotFound)
+	answer, _, err := s.send(limited, s.Admin, http.MethodPost, "_users/_find", query, http.StatusNotFound)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		s.Log.Say("warning: the search for users with the role %s was given up after %.0f s; such users can write to each other's databases",
+			sidecarRole, searchTime.Seconds())
+		return nil, false, nil
+	}
 	for _, user := range field[[]object](answer, "docs") {
 		names = append(names, field[string](user, "name"))
 	}
-	return names, err
+	return names, true, err
+}
+
+// expectsRole reports whether a database admits the sidecars' role, or has the validation function that demands it.
+func (s Server) expectsRole(ctx context.Context, name string) (bool, error) {
+	design, designErr := s.get(ctx, name+writersPath)
+	security, err := s.get(ctx, name+"/_security")
+	admitsRole := slices.Contains(field[[]string](field[object](security, "members"), "roles"), sidecarRole)
+	return len(design) > 0 || admitsRole, cmp.Or(designErr, err)
 }
 
 // prepareUser creates the sidecars' user, or gives an existing one the role.
 func (s Server) prepareUser(ctx context.Context, w Wanted) (a access, err error) {
 	u := w.Sidecar
 	account, accountErr := s.get(ctx, userPath(u.Name))
-	holders, err := s.roleHolders(ctx)
+	holders, knowsHolders, err := s.roleHolders(ctx)
 	a.sharers = slices.DeleteFunc(holders, func(name string) bool { return name == u.Name })
 	hasRole := slices.Contains(field[[]string](account, "roles"), sidecarRole)
-	a.byRole = hasRole || len(a.sharers) == 0
+	isFirst := len(a.sharers) == 0 && (knowsHolders || len(account) == 0)
+	a.byRole = hasRole || isFirst
 	for _, name := range w.Databases {
-		design, designErr := s.get(ctx, name+writersPath)
-		a.byRole, err = a.byRole || len(design) > 0, cmp.Or(err, designErr)
+		expects, databaseErr := s.expectsRole(ctx, name)
+		a.byRole, err = a.byRole || expects, cmp.Or(err, databaseErr)
 	}
 	if err := cmp.Or(accountErr, err); err != nil {
 		return a, err
@@ -211,7 +228,7 @@ func (s Server) prepareUser(ctx context.Context, w Wanted) (a access, err error)
 	if !a.byRole {
 		change = "created without the role " + sidecarRole + ", which would open the databases of another deployment"
 	} else if add(account, "roles", sidecarRole); len(a.sharers) > 0 {
-		change += fmt.Sprintf(", which one of its databases demands; that role also opens the databases of %s", quoted(a.sharers))
+		change += fmt.Sprintf(", which one of its databases expects; that role also opens the databases of %s", quoted(a.sharers))
 	}
 	return a, s.Log.Make(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, change)
 }

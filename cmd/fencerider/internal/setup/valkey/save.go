@@ -109,10 +109,10 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 		declares := func(d directive) bool { return d.name == "user" && strings.Fields(d.value)[0] == name }
 		i := slices.IndexFunc(files.directives, declares)
 		isInFile := i >= 0 && files.directives[i].file == main
-		// A setup has saved a user of sidecars in the main file, or has asked for that.
-		isOurs := i < 0 && strings.Contains(rules, " ~{fencerider*") && (slices.Contains(files.unread, main) || name == p.user.Name && files.unread == nil)
-		isImplied := isOurs || p.comesFromRequirepass(rules) && !hasInclude
-		if !isInFile && !isImplied {
+		isUnsaved := i < 0 && name == p.user.Name && files.unread == nil // an earlier run of this setup has created it
+		mayHideDefault := hasInclude || p.present["requirepass"] == "" && files.unread != nil
+		isImplied := p.comesFromRequirepass(rules) && !mayHideDefault
+		if !isInFile && !isUnsaved && !isImplied {
 			return "its users" + risk
 		}
 	}
