@@ -81,9 +81,12 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                 case ['shell']:
                     subprocess.run('sleep 600 & echo $!; wait', shell=True, stdout=director.socket.fileno())
                 case ['tidy']:
-                    tool = 'trap "sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo started; wait'
-                    subprocess.Popen(tool, shell=True, stdout=director.socket.fileno())
-                    time.sleep(600)
+                    tidy = 'trap "trap - TERM; kill \\$!; sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo started; wait'
+                    tool = subprocess.Popen(tidy, shell=True, stdout=director.socket.fileno())
+                    try:
+                        time.sleep(600)
+                    finally:
+                        tool.terminate()
                 case ['check']:
                     job.check()
                 case ['write', target]:

@@ -100,13 +100,11 @@ class TaskRun:
 
     def kill_tools(self) -> None:
         self.find_tools()
-        _children.send(self._started, signal.SIGKILL)
+        _children.kill(self._started)
 
     def _let_tools_end(self) -> None:
-        """While the lease lasts, tools may clean up. They get a signal first, since a hard time limit soon kills this process."""
+        """While the lease lasts, tools may clean up. They get no signal, since a second one would cut that short."""
         self.find_tools()
-        if not self.job.lost:
-            _children.send(self._started, signal.SIGTERM)
         end = time.monotonic() + (self.grace or 0)
         while not self.job.lost and time.monotonic() < end and any(map(_children.is_running, self._started)):
             time.sleep(0.02)
