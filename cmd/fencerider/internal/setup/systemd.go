@@ -37,10 +37,11 @@ func installedName(setting string) string {
 	return cmp.Or(own[setting], strings.ToLower(strings.ReplaceAll(strings.TrimSuffix(setting, "_FILE"), "_", "-")))
 }
 
-// variablesOf returns what an env file sets. Under sudo, ${HOME} is that of the operator.
+// variablesOf returns what an env file sets. Under sudo, ${HOME} is that of the operator, unless root's has the directory.
 func (r *run) variablesOf(path string) ([]string, error) {
 	home := config.Lookup(r.Environ, "HOME")
-	if operator, err := user.Lookup(config.Lookup(r.Environ, "SUDO_USER")); err == nil {
+	isAtHome := home != "" && strings.HasPrefix(r.Dir, home+"/")
+	if operator, err := user.Lookup(config.Lookup(r.Environ, "SUDO_USER")); err == nil && !isAtHome {
 		home = operator.HomeDir
 	}
 	return config.OfEnvFile(path, map[string]string{"HOME": home, "PWD": r.Dir})

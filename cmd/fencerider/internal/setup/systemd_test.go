@@ -36,4 +36,10 @@ func TestHomeIsThatOfTheFileOrOfTheUserOfSudo(t *testing.T) {
 
 	require.NoError(t, err)
 	assert.Equal(t, []string{"DATA=" + operator.HomeDir + "/data", "HOME=/var/lib/worker", "CACHE=/var/lib/worker/cache"}, variables)
+
+	r.Dir = "/home-of-root/fencerider"
+	variables, err = r.variablesOf(path)
+
+	require.NoError(t, err)
+	assert.Contains(t, variables, "DATA=/home-of-root/data")
 }
