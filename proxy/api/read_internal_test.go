@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
@@ -25,7 +25,7 @@ func (endlessListing) List(ctx context.Context, r leaseclient.ListRequest) (*lea
 }
 
 func TestListingBehindManyOtherLeasesEndsWithACursorBeforeItsDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := &Server{opts: Options{Store: endlessListing{}}}
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
