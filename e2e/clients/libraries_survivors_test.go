@@ -1,7 +1,9 @@
 package clients
 
 import (
+	"fmt"
 	"os"
+	"strconv"
 	"syscall"
 	"testing"
 
@@ -40,7 +42,8 @@ func TestThreadThatOutlivesItsTaskWritesUnlessNamesAreDemanded(t *testing.T) {
 func TestCeleryLeavesNoToolOfATerminatedTask(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
 		// The task hears of no loss, so SIGTERM comes first, as it can when Celery cancels the task.
-		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: []string{"WORKER_DEAF=1"}})
+		env := []string{"WORKER_DEAF=1", `WORKER_INSTALL={"grace": 1}`}
+		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
 		run, _ := x.job("a")
 		run.Tell("shell")
 		commandLine := "/proc/" + run.Hear() + "/cmdline"
@@ -64,6 +67,23 @@ func TestToolOfATerminatedTaskCleansUpWhileItsLeaseLasts(t *testing.T) {
 		require.NoError(t, syscall.Kill(run.Pid, syscall.SIGTERM))
 
 		assert.Equal(t, "cleaned", run.Hear())
+	})
+}
+
+func TestToolOfARevokedTaskGetsNoGraceBeyondItsLease(t *testing.T) {
+	withEachCelery(t, func(t *testing.T, library harness.Library) {
+		env := []string{"WORKER_REVOKES=" + leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL")}
+		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
+		run, _ := x.job("a")
+
+		run.Tell("revoke")
+
+		tool, err := strconv.Atoi(run.Hear())
+		require.NoError(t, err)
+		leasetest.Eventually(t, "the tool exits", func() bool {
+			running, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", tool))
+			return len(running) == 0
+		})
 	})
 }
 

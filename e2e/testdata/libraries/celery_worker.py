@@ -28,6 +28,8 @@ app.conf.update(
     worker_proc_alive_timeout=120,  # on a busy machine, a spawned process needs more than Celery's 4 s to start
     worker_prefetch_multiplier=int(os.environ.get('WORKER_MULTIPLIER', 4)),
 )
+if os.environ.get('WORKER_REVOKES'):  # the broker's own address
+    app.conf.update(worker_enable_remote_control=True, control_exchange=QUEUE + '.celery', control_queue_exclusive=True)
 if not PLAIN:
     fencerider.install(app, **json.loads(os.environ.get('WORKER_INSTALL', '{"grace": 3600}')))
 if os.environ.get('WORKER_DEAF'):  # a task then always ends before it hears of its loss
@@ -80,6 +82,12 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     pair[0].recv(1)
                 case ['shell']:
                     subprocess.run('sleep 600 & echo $!; wait', shell=True, stdout=director.socket.fileno())
+                case ['revoke']:
+                    director.say(str(subprocess.Popen(['sleep', '600']).pid))
+                    operator = Celery(broker=os.environ['WORKER_REVOKES'], set_as_current=False)
+                    operator.conf.control_exchange = app.conf.control_exchange
+                    operator.control.revoke(current_task.request.id, terminate=True)
+                    time.sleep(600)
                 case ['tidy']:
                     tidy = 'trap "trap - TERM; kill \\$!; sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo started; wait'
                     tool = subprocess.Popen(tidy, shell=True, stdout=director.socket.fileno())

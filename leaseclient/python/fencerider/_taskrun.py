@@ -106,7 +106,9 @@ class TaskRun:
         """While the lease lasts, tools may clean up. They get no signal, since a second one would cut that short."""
         self.find_tools()
         end = time.monotonic() + (self.grace or 0)
-        while not self.job.lost and time.monotonic() < end and any(map(_children.is_running, self._started)):
+        while time.monotonic() < end and any(map(_children.is_running, self._started)):
+            if self.job.lost or self.job._run.released:  # Celery acknowledges a revoked task at once
+                return
             time.sleep(0.02)
 
     def _start_stopping(self) -> None:
