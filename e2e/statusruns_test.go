@@ -40,9 +40,9 @@ func TestStatusPageDrawsTheFailedRuns(t *testing.T) {
 	w.WithJobs()
 	first := startTaker(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
 	assert.Contains(t, pageThatSays(t, first.Sidecar, "No failed run is recorded"), "Failed runs in the last 24 hours")
-	hung := first.gets("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
+	first.gets("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
 	prints(first.Sidecar, "failures", "time_exceeded")
-	require.NoError(t, hung.Ack(false))
+	require.NoError(t, first.channel.Close()) // after an acknowledgement, the next run could begin here
 	first.Stop()
 	k := startTaker(w, "plain")
 	require.NoError(t, awaitJob(w, k.jobs).Ack(false))

@@ -89,10 +89,13 @@ def obey(director: Director, headers: dict[str, object]) -> None:
                     operator.control.revoke(current_task.request.id, terminate=True)
                     time.sleep(600)
                 case ['tidy']:
-                    tidy = 'trap "trap - TERM; kill \\$!; sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo started; wait'
-                    tool = subprocess.Popen(tidy, shell=True, stdout=director.socket.fileno())
+                    tidy = 'trap "trap - TERM; kill \\$!; sleep 0.2; echo cleaned; exit" TERM; sleep 600 & echo >&2; wait'
+                    tool = subprocess.Popen(tidy, shell=True, stdout=director.socket.fileno(), stderr=subprocess.PIPE)
                     try:
-                        time.sleep(600)
+                        assert tool.stderr and tool.stderr.readline()  # the trap is set
+                        director.say('started')
+                        while True:  # Python misses a signal that arrives just before a call blocks
+                            time.sleep(0.1)
                     finally:
                         tool.terminate()
                 case ['check']:
