@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -184,8 +185,20 @@ func TestWholeSystemKeepsItsPromisesUnderFaults(t *testing.T) {
 
 	require.Empty(t, s.judge())
 	s.awaitProgress()
-	assert.Empty(t, s.ofServers.Quarantined())
+	assert.Empty(t, slices.DeleteFunc(s.ofServers.Quarantined(), s.isCompacted))
 	assert.Empty(t, s.ofActors.Quarantined())
+}
+
+// isCompacted reports whether CouchDB has removed an old revision of a quarantined write's document. Settlement then cannot
+// see that the write has arrived.
+func (s *system) isCompacted(write map[string]any) bool {
+	if write["kind"] != "document" {
+		return false
+	}
+	database := *s.ofServers
+	database.DB = s.Names.Database
+	path := strings.TrimPrefix(fmt.Sprint(write["target"]), database.DB)
+	return strings.Contains(database.Direct(http.MethodGet, path+"?revs_info=true", "", http.StatusOK).Body, `"status":"missing"`)
 }
 
 const (
