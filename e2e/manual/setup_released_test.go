@@ -193,7 +193,8 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 	require.NoError(t, os.Remove(link))
 	require.NoError(t, os.Symlink(harness.Built(t, lastScripts), link))
 	scripts := filepath.Join(released.Source, "deploy")
-	said := old.setUpWith("bash "+scripts+"/setup.sh", scripts)
+	// Through Debian's wrapper, the released script writes wrong patterns.
+	said := old.setUpWith("unset FENCERIDER_TEST_WRAPPER; bash "+scripts+"/setup.sh", scripts)
 	want := old.holds()
 	require.Contains(t, want["queues' policies"], "safe\tfencerider.safe")
 
