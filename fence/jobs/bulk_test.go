@@ -89,7 +89,7 @@ func TestJobsWithUnknownKeysDoNotMultiplyTheAlertOfAnothersBulk(t *testing.T) {
 		for _, acknowledge := range fifty(s) {
 			acknowledge(true)
 		}
-		time.Sleep(15 * time.Second)
+		time.Sleep(15 * time.Second) // virtual time: those jobs no longer count as just finished
 
 		s.refusesBulk(thirtyOrders()...)
 
