@@ -40,9 +40,10 @@ func TestStatusPageDrawsTheFailedRuns(t *testing.T) {
 	w.WithJobs()
 	first := startTaker(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
 	assert.Contains(t, pageThatSays(t, first.Sidecar, "No failed run is recorded"), "Failed runs in the last 24 hours")
-	first.gets("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
+	hung := first.gets("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
+	require.NoError(t, first.channel.Cancel(hung.ConsumerTag, false)) // the next run must not begin here
 	prints(first.Sidecar, "failures", "time_exceeded")
-	require.NoError(t, first.channel.Close()) // after an acknowledgement, the next run could begin here
+	require.NoError(t, hung.Ack(false))
 	first.Stop()
 	k := startTaker(w, "plain")
 	require.NoError(t, awaitJob(w, k.jobs).Ack(false))
