@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -127,10 +126,7 @@ func TestSnapshotAfterACrashTellsLostJobsFromResumedLeases(t *testing.T) {
 	t.Parallel()
 	j := startWatchedJob(t, "")
 	own := j.Acquired(`{"target_id":"y"}`)
-	leasetest.Eventually(t, "the state file has the lease", func() bool {
-		text, _ := os.ReadFile(filepath.Join(j.Dir, "s", "state.json"))
-		return strings.Contains(string(text), own)
-	})
+	j.Saved(own)
 
 	j.Ended(syscall.SIGKILL)
 	j.store.Down(true)

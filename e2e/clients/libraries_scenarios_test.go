@@ -124,7 +124,9 @@ var libraryScenarios = []libraryScenario{
 	}},
 
 	{name: "own lease", play: func(x *stage) {
-		run := x.worker.Direct(harness.LibraryJob{Own: x.sidecar.Acquired(`{"target_id":"a"}`)})()
+		own := x.sidecar.Acquired(`{"target_id":"a"}`)
+		run := x.worker.Direct(harness.LibraryJob{Own: own})()
+		x.sidecar.Saved(own)
 
 		x.kill()
 		x.startAgain()

@@ -153,6 +153,15 @@ func (s *Sidecar) Ready() {
 	})
 }
 
+// Saved waits until the state file has a lease. The sidecar writes that file after it has answered the worker.
+func (s *Sidecar) Saved(leaseID string) {
+	s.World.T.Helper()
+	leasetest.Eventually(s.World.T, "the state file has the lease", func() bool {
+		text, _ := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
+		return strings.Contains(string(text), leaseID)
+	})
+}
+
 // Execs runs a shell script with `fencerider exec` and the lease of a target.
 func (w *World) Execs(target, script string, flags []string, more ...string) (*Sidecar, *Output) {
 	w.T.Helper()
