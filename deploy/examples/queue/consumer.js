@@ -1,7 +1,7 @@
 // Takes jobs with amqplib. At SIGTERM, the worker finishes its jobs and takes no further one.
 'use strict'
 const { once } = require('node:events')
-const { setTimeout: sleep } = require('node:timers/promises')
+const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises')
 const { reject } = require('./rejection')
 
 /** @typedef {import('amqplib').Channel} Channel */
@@ -33,6 +33,7 @@ async function consume (channel, queue, work) {
 
 /** Ends a job that has failed. @param {Channel} channel @param {Job} job @param {boolean} final @returns {Promise<void>} */
 async function giveUp (channel, job, final) {
+  await nextTurn() // if both are pending, Node handles an answer before a signal
   // Under a fixed key, SIGTERM means that the lease is lost, which is not the job's fault.
   if (final && !stopping.signal.aborted) return reject(channel, job)
   // On a quorum queue the pause grows to a minute, since each requeue counts towards the delivery limit.
