@@ -51,10 +51,3 @@
   rate: 1 of 60 runs with v0.7.0, under the test of v0.2.0; none of 100 with v0.2.0
   race: >
     The test kills the sidecar just after a confirm. If the store has not recorded that confirm yet, the successor repeats the message.
-
-- test: TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM
-  releases: [v0.14.0]
-  says: "not within 1m0s: the job waits"
-  rate: 7 of 40 runs with v0.14.0, on a busy machine
-  race: >
-    If both are pending, Node handles the refusal before the earlier SIGTERM. That release's examples for amqplib then reject the job.
