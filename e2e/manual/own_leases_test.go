@@ -17,8 +17,8 @@ import (
 
 // TestExampleOfOwnLeases runs the example worker that acquires its leases itself. Four workers
 // behind two sidecars share two targets, and every worker must count in both.
+// The test runs alone, since a worker waits only 10 s for the three others.
 func TestExampleOfOwnLeases(t *testing.T) {
-	t.Parallel()
 	w := harness.NewWorld(t)
 	const sidecars, each = 2, 2
 	var workers []*exec.Cmd
