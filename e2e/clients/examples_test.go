@@ -142,6 +142,24 @@ func TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM(t *testing.T) {
 	}, "named_tasks.py", "celery_worker.py")
 }
 
+// The signal comes after Node has polled for events, and before it runs the callback of an answer.
+func TestNodeExamplesRequeueAJobWhileSIGTERMIsPending(t *testing.T) {
+	t.Parallel()
+	const worker = `
+		const { giveUp } = require(process.argv[1])
+		const channel = { nack: () => console.log('requeued'), reject: () => console.log('rejected') }
+		require('node:fs').stat('.', () => {
+			process.kill(process.pid, 'SIGTERM')
+			giveUp(channel, { properties: {} }, true)
+		})`
+	for _, consumer := range []string{"queue/consumer.js", "orders/consumer.js"} {
+		out, err := exec.CommandContext(t.Context(), "node", "-e", worker, harness.ExampleFile(t, consumer)).CombinedOutput()
+
+		require.NoError(t, err, string(out))
+		assert.Equal(t, "requeued\n", string(out), consumer)
+	}
+}
+
 // A supervisor that restarts only after a failure would leave the worker down.
 func TestNodeExamplesFailWhenTheirQueueIsDeleted(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {

@@ -33,7 +33,9 @@ async function consume (channel, queue, work) {
 
 /** Ends a job that has failed. @param {Channel} channel @param {Job} job @param {boolean} final @returns {Promise<void>} */
 async function giveUp (channel, job, final) {
-  await nextTurn() // if both are pending, Node handles an answer before a signal
+  // Node can handle an answer before an earlier signal. It polls for signals between two turns.
+  await nextTurn()
+  await nextTurn()
   // Under a fixed key, SIGTERM means that the lease is lost, which is not the job's fault.
   if (final && !stopping.signal.aborted) return reject(channel, job)
   // On a quorum queue the pause grows to a minute, since each requeue counts towards the delivery limit.
