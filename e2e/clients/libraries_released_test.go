@@ -12,7 +12,14 @@ import (
 )
 
 // releasesWithLibraries has the commit of each release with libraries for workers.
-var releasesWithLibraries = map[string]string{"v0.10.0": "223bc272", "v0.11.0": "c3c2eb02", "v0.12.0": "546c3dee", "v0.13.0": "58cb95d4", "v0.14.0": "39def78c"}
+var releasesWithLibraries = map[string]string{
+	"v0.10.0": "223bc272",
+	"v0.11.0": "c3c2eb02",
+	"v0.12.0": "546c3dee",
+	"v0.13.0": "58cb95d4",
+	"v0.14.0": "39def78c",
+	"v0.15.0": "a8d940db",
+}
 
 // The suites of the releases run with their own libraries. Here, a release's workers get the present ones.
 func TestWorkersOfAReleaseRunWithThePresentLibraries(t *testing.T) {
