@@ -90,7 +90,7 @@ func (m *RunMetrics) Count(r jobs.Record) {
 }
 
 // Dropped counts failed runs without a row in the journal.
-func (m *RunMetrics) Dropped(n int) { m.dropped.Add(float64(n)) }
+func (m *RunMetrics) Dropped(n int64) { m.dropped.Add(float64(n)) }
 
 // slowest returns the times of each kind since the start, the slowest kind first.
 func (m *RunMetrics) slowest() []kindTimes {

@@ -2,39 +2,32 @@ package valkeystore
 
 import (
 	"context"
-	"errors"
-	"strconv"
 	"strings"
 
 	"github.com/valkey-io/valkey-go"
 
-	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 )
 
-func init() {
-	journalstore.Of = func(s leaseclient.Store) journalstore.Store { return journal{s.(*Store)} }
-}
-
 var writeJournal = mustScript("journal")
 
-// journal implements [journalstore.Store].
+// journalLoan makes a [Store] a [journalstore.Client]. The alias keeps the embedded field unexported.
+type journalLoan = journalstore.Loan
+
+// journal implements [journalstore.Server].
 type journal struct{ s *Store }
 
-func (j journal) Write(ctx context.Context, args []string) (refused int, err error) {
-	reply, err := j.send(ctx, func(ctx context.Context, c valkey.Client) valkey.ValkeyResult {
-		return writeJournal.linked().lua.Exec(ctx, c, []string{j.s.keys.marker(0)}, args)
+func (j journal) RunScript(ctx context.Context, batch string) ([]string, error) {
+	keys := []string{j.s.keys.marker(0)}
+	return j.send(ctx, func(ctx context.Context, c valkey.Client) valkey.ValkeyResult {
+		return writeJournal.linked().lua.Exec(ctx, c, keys, []string{batch})
 	})
-	if len(reply) != 3 || reply[0] != "written" {
-		return 0, errors.Join(err, errors.New(strings.Join(reply, " ")))
-	}
-	return strconv.Atoi(reply[2])
 }
 
 func (j journal) Read(ctx context.Context, command, key string, args ...string) ([]string, error) {
+	prefix := strings.TrimSuffix(j.s.keys.marker(0), "marker") + "journal:"
 	return j.send(ctx, func(ctx context.Context, c valkey.Client) valkey.ValkeyResult {
-		key = strings.TrimSuffix(j.s.keys.marker(0), "marker") + "journal:" + key
-		return c.Do(ctx, c.B().Arbitrary(command).Keys(key).Args(args...).Build())
+		return c.Do(ctx, c.B().Arbitrary(command).Keys(prefix+key).Args(args...).Build())
 	})
 }
 

@@ -11,11 +11,14 @@ import (
 	"github.com/valkey-io/valkey-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
 )
 
 // Store keeps leases and commit logs in Valkey. It is safe for concurrent use.
 // Close it when done.
 type Store struct {
+	journalLoan
+
 	opts Options
 	keys keyspace
 	// reserver is the registry if that supports reservations, and nil otherwise.
@@ -136,12 +139,14 @@ func Open(o Options) (*Store, error) {
 	life, end := context.WithCancel(context.Background())
 	scan := make(chan *registryScan, 1)
 	scan <- &registryScan{}
-	return &Store{
+	s := &Store{
 		reserver: reserver, scan: scan,
 		opts: o, keys: keys, starIntel: starIntel, clientOption: co, dialing: make(chan struct{}, 1), dedicated: make(chan struct{}, maxDedicated),
 		life: life, end: end, registered: make(map[string]string), shards: make(map[int]*shardTokens),
 		single: make(map[int]bool), adopter: leaseclient.NewID("adopter"),
-	}, nil
+	}
+	s.journalLoan = journalstore.Lend(journal{s})
+	return s, nil
 }
 
 // ErrCorrupt is [leaseclient.ErrDamaged].

@@ -29,8 +29,8 @@ import (
 type fixture struct {
 	*Writer
 	t     *testing.T
-	store journalstore.Store
-	drops int
+	store *journalstore.Store
+	drops int64
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -45,15 +45,21 @@ func fixtureAt(t *testing.T, url string) *fixture {
 	t.Cleanup(store.Close)
 	_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 2})
 	require.NoError(t, err)
-	return writerOn(t, journalstore.Of(store))
+	journal := journalstore.New(store)
+	f := writerOn(t, journal)
+	f.store = journal
+	return f
 }
 
-func writerOn(t *testing.T, store journalstore.Store) *fixture {
-	f := &fixture{t: t, store: store}
-	f.Writer = &Writer{
-		Store: store, Sidecar: Sidecar{Principal: "me", Instance: "instance", Host: "host", PID: 7}, Logger: zap.NewNop(),
-		Scope: func() leaseclient.Identity { return leaseclient.Identity{TenantID: "home"} }, OnDropped: func(n int) { f.drops += n },
-	}
+func writerOn(t *testing.T, store BatchWriter) *fixture {
+	f := &fixture{t: t}
+	f.Writer = NewWriter(Options{
+		Store:     store,
+		Sidecar:   Sidecar{Principal: "me", Instance: "instance", Host: "host", PID: 7},
+		Scope:     func() leaseclient.Identity { return leaseclient.Identity{TenantID: "home"} },
+		OnDropped: func(n int64) { f.drops += n },
+		Logger:    zap.NewNop(),
+	})
 	return f
 }
 
@@ -117,7 +123,7 @@ func TestEqualEndingsShareARowWithTheirLatestTokens(t *testing.T) {
 func TestLateBatchKeepsTheLatestEnding(t *testing.T) {
 	punctual := newFixture(t)
 	late := writerOn(t, punctual.store)
-	late.Sidecar.Host = "late"
+	late.opts.Sidecar.Host = "late"
 	late.Add(ending(jobs.Repeated, "a", 1))
 	late.backdates(time.Hour)
 
@@ -132,11 +138,10 @@ func TestLateBatchKeepsTheLatestEnding(t *testing.T) {
 
 // backdates makes the pending rows older.
 func (f *fixture) backdates(d time.Duration) {
-	for _, rows := range f.pending {
-		for name, r := range rows {
-			r.First, r.At = r.First.Add(-d), r.At.Add(-d)
-			rows[name] = r
-		}
+	for id, r := range f.pending.rows {
+		r.First = r.First.Add(-d)
+		r.At = r.At.Add(-d)
+		f.pending.rows[id] = r
 	}
 }
 
@@ -147,7 +152,7 @@ func TestRowsAreDeletedAfterTwoWeeks(t *testing.T) {
 
 	f.writes(ending(jobs.Rejected, "new", 1))
 
-	names, err := f.store.Read(t.Context(), "ZRANGE", "rejected:order", "0", "-1")
+	names, err := f.store.Names(t.Context(), "rejected")
 	require.NoError(t, err)
 	assert.Len(t, names, 1)
 }
@@ -155,7 +160,7 @@ func TestRowsAreDeletedAfterTwoWeeks(t *testing.T) {
 func TestFloodDisplacesOnlyItsLikeAndIsCountedWhole(t *testing.T) {
 	f := newFixture(t)
 	f.writes(ending(jobs.ResultLost, "precious", 1), ending(jobs.Rejected, "first", 1))
-	first, err := f.store.Read(t.Context(), "ZRANGE", "rejected:order", "0", "-1")
+	first, err := f.store.Names(t.Context(), "rejected")
 	require.NoError(t, err)
 
 	const rounds, perRound = 6, maxPending + 10
@@ -168,23 +173,23 @@ func TestFloodDisplacesOnlyItsLikeAndIsCountedWhole(t *testing.T) {
 	found := f.reads()
 	assert.Len(t, found.Rows, MaxRows+1)
 	assert.Len(t, f.reads("precious").Rows, 1)
-	displaced, err := f.store.Read(t.Context(), "HMGET", "rejected", first...)
+	displaced, err := f.store.Entries(t.Context(), "rejected", first)
 	require.NoError(t, err)
-	assert.Equal(t, []string{""}, displaced)
+	assert.Empty(t, displaced)
 	assert.Equal(t, []jobs.Outcome{jobs.Rejected}, found.Full)
 	assert.NotZero(t, found.LastGap)
-	assert.Equal(t, rounds*10, f.drops)
+	assert.EqualValues(t, rounds*10, f.drops)
 	assert.EqualValues(t, rounds*perRound+1, f.counted(jobs.Rejected))
 }
 
 // lostReply is a store whose next write takes effect, and fails.
 type lostReply struct {
-	journalstore.Store
+	*journalstore.Store
 	done bool
 }
 
-func (s *lostReply) Write(ctx context.Context, args []string) (int, error) {
-	n, err := s.Store.Write(ctx, args)
+func (s *lostReply) Write(ctx context.Context, b journalstore.Batch) (int64, error) {
+	n, err := s.Store.Write(ctx, b)
 	if !s.done {
 		s.done = true
 		return 0, errors.New("the reply is lost")
@@ -193,7 +198,8 @@ func (s *lostReply) Write(ctx context.Context, args []string) (int, error) {
 }
 
 func TestBatchThatIsSentAgainCountsOnce(t *testing.T) {
-	f := writerOn(t, &lostReply{Store: newFixture(t).store})
+	f := newFixture(t)
+	f.opts.Store = &lostReply{Store: f.store}
 	f.Add(ending(jobs.Rejected, "a", 1))
 	require.Error(t, f.flush(t.Context()))
 
@@ -231,11 +237,10 @@ func TestWriteOutsideTheScopeLosesItsKey(t *testing.T) {
 
 // downStore fails, and notes when it was called.
 type downStore struct {
-	journalstore.Store
 	calls []time.Time
 }
 
-func (s *downStore) Write(context.Context, []string) (int, error) {
+func (s *downStore) Write(context.Context, journalstore.Batch) (int64, error) {
 	s.calls = append(s.calls, time.Now())
 	return 0, errors.New("the store is down")
 }
@@ -273,9 +278,9 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 		r := Row{Lock: lock, WriteLock: lock, Refusal: text(900), Suspects: text(900), InHandMS: random.Int64(), Sidecar: Sidecar{Principal: "me", Host: text(60)}}
 		r.Queue, r.Kind, r.MessageID = text(255), text(100), text(255)
 
-		encoded, fits := r.encode()
-		stored := "9999999999999 1800000000000 1800000000000 " + strings.Repeat(fmt.Sprint(leaseclient.MaxToken, ","), maxTokens) + " " + encoded
-		got, ok := decode(stored)
+		encoded, fits := encode(r)
+		stored := "9999999999999 1800000000000 1800000000000 " + strings.Repeat(fmt.Sprint(leaseclient.MaxToken, ","), journalstore.MaxTokens) + " " + encoded
+		got, ok := decode(encoded)
 
 		require.True(t, fits && ok, "%+v", r)
 		assert.LessOrEqual(t, len(stored), 1000)
@@ -285,7 +290,7 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 	}
 }
 
-const storedRow = `3 1000 2000 9,8, ["me","t","p","n","order-7","a","w","c","t","p","n","=","a","w","c",` +
+const storedRow = `["me","t","p","n","order-7","a","w","c","t","p","n","=","a","w","c",` +
 	`"jobs","ship","id-1","rejected","lease_lost","","instance","host","7","20","30","a later field"]`
 
 func TestStoredRowOpens(t *testing.T) {
@@ -295,18 +300,18 @@ func TestStoredRowOpens(t *testing.T) {
 
 	require.True(t, ok)
 	assert.Equal(t, Row{
-		At: 2000, First: 1000, Times: 3, Tokens: []uint64{9, 8}, Cause: "rejected", Lock: lock, WriteLock: lock, Refusal: "lease_lost", WaitedMS: 20, InHandMS: 30,
+		Cause: "rejected", Lock: lock, WriteLock: lock, Refusal: "lease_lost", WaitedMS: 20, InHandMS: 30,
 		Label: jobs.Label{Queue: "jobs", Kind: "ship", MessageID: "id-1"}, Sidecar: Sidecar{"me", "instance", "host", 7},
 	}, r)
 }
 
 func FuzzDecode(f *testing.F) {
 	f.Add(storedRow)
-	f.Add(`1 2 3  ["me"]`)
+	f.Add(`["me"]`)
 	f.Fuzz(func(t *testing.T, stored string) {
 		r, ok := decode(stored)
-		if text, fits := r.encode(); ok && fits {
-			again, ok := decodeText(text)
+		if text, fits := encode(r); ok && fits {
+			again, ok := decode(text)
 			assert.True(t, ok && again.Lock == r.Lock && again.Principal == r.Principal, text)
 		}
 	})

@@ -15,6 +15,9 @@ import (
 // rowsPerCall bounds the rows that one command reads.
 const rowsPerCall = 250
 
+// Sees reports whether the asker may see the rows and counts of an owner and a lock.
+type Sees func(principal string, lock leaseclient.Identity) bool
+
 // Query selects rows.
 type Query struct {
 	Outcomes []jobs.Outcome
@@ -22,8 +25,7 @@ type Query struct {
 	Keys []string
 	// Since, if set, is the time of the oldest ending.
 	Since time.Time
-	// Sees reports whether the asker may see the rows and counts of an owner and a lock.
-	Sees func(principal string, lock leaseclient.Identity) bool
+	Sees  Sees
 	// Limit bounds the rows of each outcome.
 	Limit int
 }
@@ -32,63 +34,97 @@ type Query struct {
 type Found struct {
 	// Rows has the newest first.
 	Rows []Row
-	// More is set if the limit has cut the rows. Full has the outcomes whose lists are full, so that older rows may be gone.
+	// More is set if the limit has cut the rows.
 	More bool
+	// Full has the outcomes whose lists are full, so that older rows may be gone.
 	Full []jobs.Outcome
 	// LastGap is the latest time at which an ending has got no row; zero for none.
 	LastGap leaseclient.StoreTime
 }
 
 // Read returns the rows that a query selects.
-func Read(ctx context.Context, s journalstore.Store, q Query) (f Found, err error) {
+func Read(ctx context.Context, s *journalstore.Store, q Query) (Found, error) {
+	var found Found
 	for _, outcome := range q.Outcomes {
-		rows, stored, err := q.read(ctx, s, string(outcome))
+		rows, stored, err := q.readList(ctx, s, string(outcome))
 		if err != nil {
 			return Found{}, err
 		}
-		f.Rows, f.More = append(f.Rows, rows[:min(len(rows), q.Limit)]...), f.More || len(rows) > q.Limit
+		if len(rows) > q.Limit {
+			rows = rows[:q.Limit]
+			found.More = true
+		}
+		found.Rows = append(found.Rows, rows...)
 		if stored >= MaxRows {
-			f.Full = append(f.Full, outcome)
+			found.Full = append(found.Full, outcome)
 		}
 	}
-	slices.SortStableFunc(f.Rows, func(a, b Row) int { return cmp.Compare(b.At, a.At) })
-	q.Keys = nil
-	missing, _, err := q.read(ctx, s, gaps)
-	if len(missing) > 0 {
-		f.LastGap = missing[0].At
+	slices.SortStableFunc(found.Rows, func(a, b Row) int { return cmp.Compare(b.At, a.At) })
+
+	ofGaps := Query{Since: q.Since, Sees: q.Sees}
+	gaps, _, err := ofGaps.readList(ctx, s, journalstore.Gaps)
+	if len(gaps) > 0 {
+		found.LastGap = gaps[0].At
 	}
-	return f, err
+	return found, err
 }
 
-// read returns the selected rows of a list, the newest first, and the length of the list. It stops soon after the limit,
+// readList returns the selected rows of a list, the newest first, and the length of the list. It stops soon after the limit,
 // and at the first row that is too old.
-func (q Query) read(ctx context.Context, s journalstore.Store, list string) (rows []Row, stored int, err error) {
-	names, err := s.Read(ctx, "ZRANGE", list+":order", "0", "-1", "REV")
-	stored, since := len(names), max(q.Since.UnixMilli(), time.Now().Add(-Keep).UnixMilli())
-	names = slices.DeleteFunc(names, func(name string) bool {
-		return q.Keys != nil && !slices.ContainsFunc(q.Keys, func(key string) bool { return strings.Contains(name, hash(key, keyHashBytes)) })
-	})
-	for page := range slices.Chunk(names, rowsPerCall) {
-		texts, err := s.Read(ctx, "HMGET", list, page...)
+func (q Query) readList(ctx context.Context, s *journalstore.Store, list string) (rows []Row, stored int, err error) {
+	names, err := s.Names(ctx, list)
+	if err != nil {
+		return nil, 0, err
+	}
+	stored = len(names)
+	oldest := q.oldest()
+	for page := range slices.Chunk(q.namesOfKeys(names), rowsPerCall) {
+		entries, err := s.Entries(ctx, list, page)
 		if err != nil {
 			return nil, 0, err
 		}
-		for _, text := range texts {
-			r, ok := decode(text)
-			if ok && int64(r.At) < since {
+		for _, entry := range entries {
+			row, ok := rowOf(entry)
+			if !ok {
+				continue
+			}
+			if row.At < oldest {
 				return rows, stored, nil // all further rows are older
 			}
-			hasKey := q.Keys == nil || slices.Contains(q.Keys, r.Lock.TargetID) || slices.Contains(q.Keys, r.WriteLock.TargetID)
-			if ok && hasKey && q.Sees(r.Principal, r.Lock) {
-				r.Outcome = jobs.Outcome(list)
-				rows = append(rows, q.hideWrite(r))
+			if q.hasKeyOf(row) && q.Sees(row.Principal, row.Lock) {
+				rows = append(rows, q.hideWrite(row))
 			}
 		}
 		if len(rows) > q.Limit {
 			break
 		}
 	}
-	return rows, stored, err
+	return rows, stored, nil
+}
+
+// oldest returns the time of the oldest row that the query selects. Only a write trims a list, so older rows can be stored.
+func (q Query) oldest() leaseclient.StoreTime {
+	kept := time.Now().Add(-Keep)
+	return leaseclient.StoreTime(max(q.Since.UnixMilli(), kept.UnixMilli()))
+}
+
+// namesOfKeys removes the names of the rows that cannot have one of the query's keys.
+func (q Query) namesOfKeys(names []string) []string {
+	if q.Keys == nil {
+		return names
+	}
+	var hashes []string
+	for _, key := range q.Keys {
+		hashes = append(hashes, keyHash(key))
+	}
+	return slices.DeleteFunc(names, func(name string) bool {
+		return !slices.ContainsFunc(hashes, func(hash string) bool { return strings.Contains(name, hash) })
+	})
+}
+
+// hasKeyOf reports whether the query asks for the key of a row's job or write.
+func (q Query) hasKeyOf(r Row) bool {
+	return q.Keys == nil || slices.Contains(q.Keys, r.Lock.TargetID) || slices.Contains(q.Keys, r.WriteLock.TargetID)
 }
 
 // hideWrite removes the key of a write that is outside the asker's scope. Of its refusal, only the first words stay.
@@ -98,37 +134,4 @@ func (q Query) hideWrite(r Row) Row {
 		r.Refusal, _, _ = strings.Cut(r.Refusal, ": ")
 	}
 	return r
-}
-
-// Hours is the number of hours in a [Day].
-const Hours = 24
-
-// Day counts the endings of the last hours, with or without a row.
-type Day struct {
-	// Start is the beginning of the first hour. The last hour is the present one.
-	Start  time.Time
-	Counts map[jobs.Outcome][Hours]int64
-}
-
-// LastDay adds up the counters that an asker sees; see [Query.Sees].
-func LastDay(ctx context.Context, s journalstore.Store, sees func(string, leaseclient.Identity) bool) (Day, error) {
-	last := time.Now().Unix() / 3600
-	first := last - Hours + 1
-	d := Day{Start: time.Unix(first*3600, 0).UTC(), Counts: map[jobs.Outcome][Hours]int64{}}
-	for day := first / 24; day <= last/24; day++ {
-		counts, err := s.Read(ctx, "HGETALL", "day:"+decimal(day))
-		if err != nil {
-			return Day{}, err
-		}
-		for counter := range slices.Chunk(counts, 2) {
-			hour, rest, _ := strings.Cut(counter[0], " ")
-			outcome, text, _ := strings.Cut(rest, " ")
-			if owner, ok := decodeText(text); ok && number(hour) >= first && number(hour) <= last && sees(owner.Principal, owner.Lock) {
-				hours := d.Counts[jobs.Outcome(outcome)]
-				hours[number(hour)-first] += number(counter[1])
-				d.Counts[jobs.Outcome(outcome)] = hours
-			}
-		}
-	}
-	return d, nil
 }

@@ -35,7 +35,7 @@ type Store interface {
 // Explainer answers the questions of one principal, the asker. It is safe for concurrent use.
 type Explainer struct {
 	Store   Store
-	Journal journalstore.Store
+	Journal *journalstore.Store
 	Policy  func() *policy.Policy
 	// Identity has the components that the settings name.
 	Identity leaseclient.Identity

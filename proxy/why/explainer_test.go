@@ -37,7 +37,7 @@ func TestExplainFindsTheLocksOfATargetWithinOwnerAndScope(t *testing.T) {
 		})
 		require.NoError(t, err)
 	}
-	e := Explainer{Store: store, Journal: journalstore.Of(store), Policy: func() *policy.Policy { return p }, Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.ActorName != "hidden" }}
+	e := Explainer{Store: store, Journal: journalstore.New(store), Policy: func() *policy.Policy { return p }, Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.ActorName != "hidden" }}
 	lock := func(actor string) leaseclient.Identity {
 		return p.Complete(leaseclient.Identity{TargetNamespace: "pages", TargetID: "host-a", ActorName: actor})
 	}

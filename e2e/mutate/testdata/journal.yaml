@@ -1,6 +1,6 @@
 - rule: a batch of the journal that is sent again counts once
   file: leaseclient/valkeystore/scripts/journal.lua
-  from: "tonumber(batch) <= tonumber(last[1] or 0)"
+  from: "batch.serial <= tonumber(previous[1] or 0)"
   to: "false"
   package: proxy/journal
   test: TestBatchThatIsSentAgainCountsOnce
@@ -12,7 +12,7 @@
   test: TestFloodDisplacesOnlyItsLikeAndIsCountedWhole
 - rule: the journal keeps no row for over two weeks
   file: leaseclient/valkeystore/scripts/journal.lua
-  from: "text(NOW - keep_ms)"
+  from: "text(NOW - batch.keep_ms)"
   to: "'0'"
   package: proxy/journal
   test: TestRowsAreDeletedAfterTwoWeeks

@@ -1,66 +1,120 @@
 #!lua flags=allow-oom
--- Adds a batch to the journal of failed runs; package proxy/journal has the format. While the server's
--- memory is short, the script adds no row of a run, but it still counts and trims.
-local writer, batch, most, keep_ms, owner, owner_name, dropped, counts = unpack(ARGV, 1, 8)
+-- Adds a batch to the journal of failed runs. The argument is the batch as JSON; package
+-- leaseclient/journalstore has its fields, and the stored format. While the server's memory is
+-- short, the script adds no entry of a run, but it still counts and trims.
 local _, refusal = load_marker()
 if refusal then return refusal end
+
+local batch = cjson.decode(ARGV[1])
 local base = PREFIX .. 'journal:'
 
+-- MEMORY_SHARE is the part of maxmemory above which no entry is added. The rest is for the jobs.
+local MEMORY_SHARE = 0.7
+-- An entry takes at most twice its row's length, and ENTRY_OVERHEAD bytes.
+local ENTRY_OVERHEAD = 300
+-- MAX_TRIMMED bounds the entries that one call removes from a list.
+local MAX_TRIMMED = 500
+local WRITER_KEEP_MS = 3600 * 1000
+
 -- A batch that has failed or whose reply was lost comes again, and counts once.
-local mark = base .. 'writer:' .. writer
-local last = redis.call('HMGET', mark, 'batch', 'refused')
-if tonumber(batch) <= tonumber(last[1] or 0) then return { 'written', text(NOW), last[2] } end
-redis.call('HSET', mark, 'batch', batch, 'refused', '0')
-keep(mark, 3600 * 1000)
+local mark = base .. 'writer:' .. batch.writer
+local previous = redis.call('HMGET', mark, 'batch', 'refused')
+if batch.serial <= tonumber(previous[1] or 0) then return { 'written', text(NOW), previous[2] } end
+redis.call('HSET', mark, 'batch', text(batch.serial), 'refused', '0')
+keep(mark, WRITER_KEEP_MS)
 
-local info = redis.call('INFO', 'memory')
-local limit = tonumber(string.match(info, '\nmaxmemory:(%d+)') or 0)
-local room = limit > 0 and 0.7 * limit - tonumber(string.match(info, 'used_memory:(%d+)') or 0) or MAX_NUMBER
-
-for hour, outcome, n in string.gmatch(counts, '(%d+) (%S+) (%d+)') do
-  local day, field = base .. 'day:' .. text(math.floor(hour / 24)), hour .. ' ' .. outcome .. ' ' .. owner
-  redis.call('HSET', day, field, text(n + (redis.call('HGET', day, field) or 0)))
-  keep(day, 2 * DAY_MS)
+-- free_bytes returns how many bytes the journal may still take.
+local function free_bytes()
+  local info = redis.call('INFO', 'memory')
+  local limit = tonumber(string.match(info, '\nmaxmemory:(%d+)') or 0)
+  if limit == 0 then return MAX_NUMBER end
+  local used = tonumber(string.match(info, 'used_memory:(%d+)') or 0)
+  return MEMORY_SHARE * limit - used
 end
 
--- put adds endings to the row of their job, and reports whether there was room. A row has the text of the
--- latest ending, and the latest ten tokens.
-local function put(list, name, times, first, at, tokens, row)
-  local stored = redis.call('HGET', base .. list, name) or ''
-  local had, began, ended, earlier, old = string.match(stored, '^(%d+) (%d+) (%d+) (%S*) (.*)$')
-  if had then
-    times, first = times + had, math.min(first, tonumber(began))
-    if tonumber(ended) > at then at, row, tokens, earlier = tonumber(ended), old, earlier, tokens end
-    tokens = string.match(tokens .. earlier, '^' .. string.rep('%d*,?', 10))
-  elseif list ~= 'gaps' then
-    room = room - 2 * #row - 300
+local room = free_bytes()
+
+local function add_count(count)
+  local key = base .. count.key
+  local earlier = redis.call('HGET', key, count.field) or 0
+  redis.call('HSET', key, count.field, text(earlier + count.endings))
+  keep(key, 2 * DAY_MS)
+end
+
+-- stored_entry returns the stored entry with the list and the name of a new one, or nil.
+local function stored_entry(new)
+  local stored = redis.call('HGET', base .. new.list, new.name) or ''
+  local times, first, last, tokens, row = string.match(stored, '^(%d+) (%d+) (%d+) (%S*) (.*)$')
+  if not times then return nil end
+  return { times = tonumber(times), first = tonumber(first), last = tonumber(last), tokens = tokens, row = row }
+end
+
+-- merged returns one entry for the endings of two. It has the latest row, and the latest tokens.
+local function merged(old, new)
+  if old.last > new.last then return merged(new, old) end
+  return {
+    times = old.times + new.times,
+    first = math.min(old.first, new.first),
+    last = new.last,
+    tokens = string.match(new.tokens .. old.tokens, '^' .. string.rep('%d*,?', batch.max_tokens)),
+    row = new.row,
+  }
+end
+
+-- add_entry adds endings to the entry of their job, and reports whether there was room.
+local function add_entry(new)
+  local entry = new
+  local old = stored_entry(new)
+  if old then
+    entry = merged(old, new)
+  elseif new.list ~= 'gaps' then
+    room = room - 2 * #new.row - ENTRY_OVERHEAD
     if room < 0 then return false end
   end
-  redis.call('HSET', base .. list, name, table.concat({ text(times), text(first), text(at), tokens, row }, ' '))
-  redis.call('ZADD', base .. list .. ':order', text(at), name)
-  keep(base .. list, keep_ms)
-  keep(base .. list .. ':order', keep_ms)
+  local key = base .. new.list
+  local parts = { text(entry.times), text(entry.first), text(entry.last), entry.tokens, entry.row }
+  redis.call('HSET', key, new.name, table.concat(parts, ' '))
+  redis.call('ZADD', key .. ':order', text(entry.last), new.name)
+  keep(key, batch.keep_ms)
+  keep(key .. ':order', batch.keep_ms)
   return true
 end
 
-local refused, lists = 0, { gaps = true }
-for i = 9, #ARGV, 7 do
-  local list, name, times, first, at, tokens, row = unpack(ARGV, i, i + 6)
-  if not put(list, name, tonumber(times), tonumber(first), tonumber(at), tokens, row) then refused = refused + times end
-  lists[list] = true
+local function add_gap(endings)
+  add_entry({
+    list = 'gaps',
+    name = batch.owner_name,
+    times = endings,
+    first = NOW,
+    last = NOW,
+    tokens = '',
+    row = batch.owner,
+  })
 end
-if refused + dropped > 0 then put('gaps', owner_name, refused + dropped, NOW, NOW, '', owner) end
 
-for list in pairs(lists) do
+-- trim removes the entries of a list that are too old or too many.
+local function trim(list)
   local order = base .. list .. ':order'
-  local old = redis.call('ZRANGEBYSCORE', order, '-inf', text(NOW - keep_ms), 'LIMIT', 0, 500)
-  local over = math.min(500, redis.call('ZCARD', order) - most)
+  local old = redis.call('ZRANGEBYSCORE', order, '-inf', text(NOW - batch.keep_ms), 'LIMIT', 0, MAX_TRIMMED)
+  local over = math.min(MAX_TRIMMED, redis.call('ZCARD', order) - batch.max_entries)
   if over > #old then old = redis.call('ZRANGE', order, 0, over - 1) end
   if #old > 0 then
     redis.call('ZREM', order, unpack(old))
     redis.call('HDEL', base .. list, unpack(old))
   end
 end
+
+for _, count in ipairs(batch.counts or {}) do add_count(count) end
+
+local refused = 0
+local lists = { gaps = true }
+for _, entry in ipairs(batch.entries or {}) do
+  if not add_entry(entry) then refused = refused + entry.times end
+  lists[entry.list] = true
+end
+if refused + batch.dropped > 0 then add_gap(refused + batch.dropped) end
+
+for list in pairs(lists) do trim(list) end
 
 redis.call('HSET', mark, 'refused', text(refused))
 return { 'written', text(NOW), text(refused) }

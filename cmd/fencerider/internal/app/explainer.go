@@ -27,7 +27,7 @@ func (p *Parts) Explainer() (*why.Explainer, error) {
 func (p *Parts) explainer(up *Upstreams, h holder) *why.Explainer {
 	e := &why.Explainer{
 		Store: up.store, Policy: p.Policy, Identity: h.identity, Principal: h.owner.PrincipalID, Covers: p.localPrincipal(h).Covers,
-		UnderDev: p.UnderDev, Journal: journalstore.Of(up.store.Store),
+		UnderDev: p.UnderDev, Journal: journalstore.New(up.store),
 	}
 	if d := up.Documents; d != nil {
 		e.Winner = func(ctx context.Context, database, id string) (*docwrite.Document, error) {

@@ -17,10 +17,18 @@ func (s *sidecar) openRecords() func(jobs.Record) {
 		return nil
 	}
 	about := s.opts.About()
-	failed := &journal.Writer{
-		Store: journalstore.Of(s.up.store.Store), Scope: s.ownScope, OnDropped: s.metrics.Runs.Dropped, Logger: s.Log,
-		Sidecar: journal.Sidecar{Principal: about.Principal, Instance: about.Instance, Host: about.Host, PID: about.PID},
-	}
+	failed := journal.NewWriter(journal.Options{
+		Store: journalstore.New(s.up.store),
+		Sidecar: journal.Sidecar{
+			Principal: about.Principal,
+			Instance:  about.Instance,
+			Host:      about.Host,
+			PID:       about.PID,
+		},
+		Scope:     s.ownScope,
+		OnDropped: s.metrics.Runs.Dropped,
+		Logger:    s.Log,
+	})
 	s.background(context.Background(), failed.Run)
 	return func(r jobs.Record) {
 		s.metrics.Runs.Count(r)
@@ -33,7 +41,8 @@ func (s *sidecar) openRecords() func(jobs.Record) {
 
 // ownScope returns an identity without a target that [Parts.localPrincipal] covers.
 func (s *sidecar) ownScope() leaseclient.Identity {
-	p, id := s.Policy(), s.identity
+	p := s.Policy()
+	id := s.identity
 	id.TenantID = cmp.Or(id.TenantID, p.FirstTenant())
 	id = p.Complete(id)
 	id.TargetID = ""

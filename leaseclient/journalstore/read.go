@@ -1,0 +1,99 @@
+package journalstore
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Readers use plain commands, so no reading blocks the server as a script would.
+
+// Names returns the names of a list's entries, the newest first.
+func (s *Store) Names(ctx context.Context, list string) ([]string, error) {
+	return s.server.Read(ctx, "ZRANGE", list+":order", "0", "-1", "REV")
+}
+
+// Entries returns the named entries of a list. It leaves out those that are gone or damaged.
+func (s *Store) Entries(ctx context.Context, list string, names []string) ([]Entry, error) {
+	stored, err := s.server.Read(ctx, "HMGET", list, names...)
+	if err != nil {
+		return nil, err
+	}
+	var entries []Entry
+	for i, text := range stored[:min(len(stored), len(names))] {
+		entry, ok := parseEntry(text)
+		if !ok {
+			continue
+		}
+		entry.List = list
+		entry.Name = names[i]
+		entries = append(entries, entry)
+	}
+	return entries, nil
+}
+
+// parseEntry reads "TIMES FIRST LAST TOKENS ROW", and reports whether the text has that form.
+func parseEntry(stored string) (Entry, bool) {
+	parts := strings.SplitN(stored, " ", 5)
+	if len(parts) < 5 {
+		return Entry{}, false
+	}
+	return Entry{
+		Times:  parseNumber(parts[0]),
+		First:  leaseclient.StoreTime(parseNumber(parts[1])),
+		Last:   leaseclient.StoreTime(parseNumber(parts[2])),
+		Tokens: parseTokens(parts[3]),
+		Row:    parts[4],
+	}, true
+}
+
+func parseTokens(stored string) []uint64 {
+	var tokens []uint64
+	for text := range strings.SplitSeq(stored, ",") {
+		if token, err := strconv.ParseUint(text, 10, 64); err == nil {
+			tokens = append(tokens, token)
+		}
+	}
+	return tokens
+}
+
+// Counts returns the counts of the hours from first to last.
+func (s *Store) Counts(ctx context.Context, first, last Hour) ([]Count, error) {
+	var counts []Count
+	for day := first.day(); day <= last.day(); day++ {
+		stored, err := s.server.Read(ctx, "HGETALL", dayKey(day))
+		if err != nil {
+			return nil, err
+		}
+		for pair := range slices.Chunk(stored, 2) {
+			count, ok := parseCount(pair[0], pair[1])
+			if ok && count.Hour >= first && count.Hour <= last {
+				counts = append(counts, count)
+			}
+		}
+	}
+	return counts, nil
+}
+
+// parseCount reads the field "HOUR LIST OWNER" and its value, and reports whether the field has that form.
+func parseCount(field, value string) (Count, bool) {
+	parts := strings.SplitN(field, " ", 3)
+	if len(parts) < 3 {
+		return Count{}, false
+	}
+	return Count{
+		Hour:    Hour(parseNumber(parts[0])),
+		List:    parts[1],
+		Owner:   parts[2],
+		Endings: parseNumber(value),
+	}, true
+}
+
+// parseNumber reads a stored number. A damaged one is zero.
+func parseNumber(text string) int64 {
+	n, _ := strconv.ParseInt(text, 10, 64)
+	return n
+}

@@ -1,0 +1,50 @@
+package journal
+
+import (
+	"context"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+)
+
+// Hours is the number of hours in a [Day].
+const Hours = 24
+
+// Day counts the endings of the last hours, with or without a row.
+type Day struct {
+	// Start is the beginning of the first hour. The last hour is the present one.
+	Start  time.Time
+	Counts map[jobs.Outcome][Hours]int64
+}
+
+// LastDay adds up the counters that an asker sees.
+func LastDay(ctx context.Context, s *journalstore.Store, sees Sees) (Day, error) {
+	last := journalstore.HourOf(time.Now())
+	first := last - Hours + 1
+	counts, err := s.Counts(ctx, first, last)
+	if err != nil {
+		return Day{}, err
+	}
+
+	day := Day{
+		Start:  first.Start(),
+		Counts: map[jobs.Outcome][Hours]int64{},
+	}
+	for _, count := range counts {
+		if !sees.owner(count.Owner) {
+			continue
+		}
+		outcome := jobs.Outcome(count.List)
+		hours := day.Counts[outcome]
+		hours[count.Hour-first] += count.Endings
+		day.Counts[outcome] = hours
+	}
+	return day, nil
+}
+
+// owner reports whether the asker may see the counts of a stored owner.
+func (sees Sees) owner(encoded string) bool {
+	owner, ok := decode(encoded)
+	return ok && sees(owner.Principal, owner.Lock)
+}

@@ -1,0 +1,15 @@
+// Package journal keeps the runs that were not acknowledged, or have lost a result, in the lease store. No lease, write or job
+// waits for it, and nothing is decided by it.
+//
+// Each outcome has its own bounded list, and equal endings of one job share a row. So a flood displaces only its like.
+//
+// A [Writer] collects the records of one sidecar, and writes them in batches. [Read] and [LastDay] serve the readers.
+//
+// # Stored format
+//
+// Package leaseclient/journalstore has the keys. A row is a JSON array of texts, in the order of [columns]. A later version may
+// append columns, and a reader ignores those that it does not know.
+//
+// The name of a row begins with the hashes of the job's key and of the write's key. So a reader finds the rows of a key by their
+// names alone.
+package journal
