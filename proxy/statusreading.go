@@ -96,8 +96,10 @@ type pageAnswer struct {
 // sidecar's login at CouchDB to the caller.
 func (s *Sidecar) readAnswer(ctx context.Context, target string) (pageAnswer, time.Duration) {
 	return s.readings.answer.get(target, func() pageAnswer {
-		explainer, event := *s.opts.Why, inspection
-		explainer.Winner, explainer.LastLeases = nil, maxDrawnLeases
+		explainer := *s.opts.Why
+		explainer.Winner = nil
+		explainer.LastLeases = maxDrawnLeases
+		event := inspection
 		answer, err := audited(s, &event, func(e *audit.Event) (why.Answer, error) {
 			a, err := explainer.Explain(context.WithoutCancel(ctx), why.Question{Text: target})
 			if len(a.Locks) > 0 {
@@ -115,7 +117,7 @@ func (s *Sidecar) readAnswer(ctx context.Context, target string) (pageAnswer, ti
 		}
 		var text strings.Builder
 		_ = answer.Print(&text, target) // a builder never fails
-		return pageAnswer{text.String(), pictures}
+		return pageAnswer{Text: text.String(), TimeLines: pictures}
 	})
 }
 

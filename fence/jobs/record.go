@@ -2,7 +2,6 @@ package jobs
 
 import (
 	"cmp"
-	"slices"
 	"strings"
 	"time"
 
@@ -33,33 +32,46 @@ const ChannelClosed = "channel_closed"
 // Record describes a run that has ended, or a lost result that belongs to no such run. It decides nothing.
 type Record struct {
 	Label
-	// Lock and Token are zero for a job without a lease. Digest is [Request.Digest].
-	Lock    leaseclient.Identity
-	Token   uint64
-	Digest  string
+	// Lock and Token are zero for a job without a lease.
+	Lock  leaseclient.Identity
+	Token uint64
+	// Digest and Traceparent are those of the [Request].
+	Digest      string
+	Traceparent string
+	// Exempt is set if a rule exempts the job from leases.
+	Exempt bool
+
 	Outcome Outcome
 	// Cause is a [RerunCause] or [ChannelClosed]. For a result that was lost in a run, it is the worker's answer.
 	Cause string
+
 	// Refusal describes a refused write of the run.
 	Refusal string
-	// WriteLock is the lock of a lost result. Suspects is set if several jobs may have made that write.
+	// WriteLock is the lock of a lost result.
 	WriteLock leaseclient.Identity
-	Suspects  string
-	// IsRun is false for a lost result alone, which has no times. Exempt is set if a rule exempts the job from leases.
-	IsRun, Exempt bool
-	// Waited is the time in this sidecar before the run, and InHand the time from the delivery to the run's end.
-	Waited, InHand time.Duration
-	Traceparent    string
+	// Suspects is set if several jobs may have made that write.
+	Suspects string
+
+	// IsRun is false for a lost result alone, which has no times.
+	IsRun bool
+	// Waited is the time in this sidecar before the run.
+	Waited time.Duration
+	// InHand is the time from the delivery to the run's end.
+	InHand time.Duration
 }
 
 // openRun has what only the record of a job's current run needs. It is zero once the run is recorded.
 type openRun struct {
-	open              bool
-	waited, handedOut time.Duration
-	// answer is what becomes of the message, and cause is [ChannelClosed] if that is not the worker's choice.
+	open   bool
+	waited time.Duration
+	// handedOut is the boot time of the delivery.
+	handedOut time.Duration
+	// answer is what becomes of the message.
 	answer Outcome
-	cause  string
-	lost   []LostResult
+	// cause is [ChannelClosed] if the answer is not the worker's choice.
+	cause string
+	// lost has the results that the end of the run has revealed.
+	lost []LostResult
 }
 
 // isDeciding reports whether the worker's ack or reject has come. It may reach the broker even if the lease ends meanwhile.
@@ -82,11 +94,20 @@ func (j *job) recordRun(rerun RerunCause) {
 	}
 	j.run = openRun{}
 	r := Record{
-		Label: j.label(), Lock: j.target.id, Token: j.ref.Token, Digest: j.Digest, Outcome: cmp.Or(run.answer, Requeued), Cause: run.cause,
-		Waited: run.waited, InHand: j.t.now() - run.handedOut, Traceparent: j.Traceparent,
+		Label:       j.label(),
+		Lock:        j.target.id,
+		Token:       j.ref.Token,
+		Digest:      j.Digest,
+		Traceparent: j.Traceparent,
+		Outcome:     cmp.Or(run.answer, Requeued),
+		Cause:       run.cause,
+		Waited:      run.waited,
+		InHand:      j.t.now() - run.handedOut,
 	}
 	if rerun = cmp.Or(j.announced, rerun); rerun != NoRerun {
-		r.Outcome, r.Cause, r.Refusal = Repeated, string(rerun), j.writes.refusal
+		r.Outcome = Repeated
+		r.Cause = string(rerun)
+		r.Refusal = j.writes.refusal
 	}
 	if r.Outcome == Repeated || r.Outcome == Requeued {
 		r.Refusal = withoutAdvice(cmp.Or(r.Refusal, j.writes.permanent.Cause()))
@@ -97,11 +118,15 @@ func (j *job) recordRun(rerun RerunCause) {
 // recordUnleased reports the run of a job without a lease, which has begun at a boot time. t.mu must be held.
 func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostResult) {
 	r := Record{
-		Label: Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID}, Outcome: j.Answer(), Exempt: j.isExempt(),
-		InHand: t.now() - began, Traceparent: j.Traceparent,
+		Label:       j.label(),
+		Traceparent: j.Traceparent,
+		Exempt:      j.isExempt(),
+		Outcome:     j.Answer(),
+		InHand:      t.now() - began,
 	}
 	if r.Outcome == "" {
-		r.Outcome, r.Cause = Requeued, ChannelClosed
+		r.Outcome = Requeued
+		r.Cause = ChannelClosed
 	}
 	t.record(r, lost)
 }
@@ -111,13 +136,14 @@ func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostRe
 func (t *Table) record(run Record, lost []LostResult) {
 	run.IsRun = true
 	for _, result := range lost {
-		switch isOwn := len(result.Jobs) > 0 && result.Jobs[0] == run.Label; {
+		isOwn := len(result.Jobs) > 0 && result.Jobs[0] == run.Label
+		switch {
 		case !isOwn:
 			t.recordLost(result)
 		case run.Outcome != ResultLost:
 			run.Cause = string(run.Outcome)
 			run = run.with(result)
-		default:
+		default: // a record has only one lost result
 			further := run.with(result)
 			further.IsRun = false
 			t.opts.OnRun(further)
@@ -128,7 +154,10 @@ func (t *Table) record(run Record, lost []LostResult) {
 
 // with returns the record with a lost result.
 func (r Record) with(lost LostResult) Record {
-	r.Outcome, r.Refusal, r.WriteLock, r.Suspects = ResultLost, withoutAdvice(lost.Cause), lost.Lock, ""
+	r.Outcome = ResultLost
+	r.Refusal = withoutAdvice(lost.Cause)
+	r.WriteLock = lost.Lock
+	r.Suspects = ""
 	if len(lost.Jobs) > 1 {
 		r.Suspects = lost.Authors()
 	}
@@ -147,8 +176,15 @@ func (t *Table) recordLost(lost LostResult) {
 		*t.collected = append(*t.collected, lost)
 		return
 	}
-	labels := append(slices.Clip(lost.Jobs), Label{Queue: lost.Queue, Kind: lost.Kind})
-	t.opts.OnRun(Record{Label: labels[0], Lock: lost.JobLease.Identity, Token: lost.JobLease.Token}.with(lost))
+	alone := Record{
+		Label: Label{Queue: lost.Queue, Kind: lost.Kind},
+		Lock:  lost.JobLease.Identity,
+		Token: lost.JobLease.Token,
+	}
+	if len(lost.Jobs) > 0 {
+		alone.Label = lost.Jobs[0]
+	}
+	t.opts.OnRun(alone.with(lost))
 }
 
 // lostIn returns the lost results that the end of a job reports. t.mu must be held.

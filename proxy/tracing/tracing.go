@@ -16,7 +16,6 @@ import (
 	"context"
 	"fmt"
 	"net/url"
-	"strings"
 	"sync"
 	"time"
 
@@ -31,7 +30,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
-	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -52,6 +50,9 @@ const (
 	exportTime = 5 * time.Second
 	endTime    = 500 * time.Millisecond
 )
+
+// tracerName names the source of all spans.
+const tracerName = "github.com/starintel/fencerider"
 
 // Provider exports spans.
 type Provider struct {
@@ -88,27 +89,7 @@ func (p *Provider) Close() {
 
 // Gate wraps a gate so that its commits are traced.
 func (p *Provider) Gate(next fence.Gate) fence.Gate {
-	return &gate{next: next, tracer: p.provider.Tracer("github.com/starintel/fencerider")}
-}
-
-// Run exports the span of a job's run that has ended. The span lacks the job's id, which may be its key.
-func (p *Provider) Run(r jobs.Record) {
-	if !r.IsRun {
-		return
-	}
-	now := time.Now()
-	_, span := p.provider.Tracer("github.com/starintel/fencerider").Start(parent(r.Traceparent), "job",
-		api.WithTimestamp(now.Add(-r.InHand)), api.WithSpanKind(api.SpanKindConsumer), api.WithAttributes(
-			attribute.String("messaging.destination.name", strings.ToValidUTF8(r.Queue, "?")), attribute.String("fencerider.job_kind", r.Kind),
-			attribute.String("fencerider.outcome", string(r.Outcome)), attribute.String("fencerider.cause", r.Cause),
-			attribute.Int64("fencerider.waited_ms", r.Waited.Milliseconds()),
-			//nolint:gosec // no fencing token is above 2^63
-			attribute.Int64("fencerider.fencing_token", int64(r.Token)),
-		))
-	if r.Outcome != jobs.Acknowledged && r.Outcome != jobs.Requeued {
-		span.SetStatus(codes.Error, string(r.Outcome))
-	}
-	span.End(api.WithTimestamp(now))
+	return &gate{next: next, tracer: p.provider.Tracer(tracerName)}
 }
 
 // gate traces the commits of another gate.

@@ -102,8 +102,13 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 	if strings.TrimSpace(q.Text) == "" {
 		return Answer{}, &leaseclient.InvalidError{Field: "target", Reason: "is empty"}
 	}
-	in := &inquiry{Explainer: e, answer: Answer{Locks: []Lock{}}, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(explainTimeout)}
-	in.journal = map[string]journal.Found{}
+	in := &inquiry{
+		Explainer: e,
+		answer:    Answer{Locks: []Lock{}},
+		deadline:  time.Now().Add(explainTimeout),
+		ended:     map[leaseclient.Owner]Who{},
+		journal:   map[string]journal.Found{},
+	}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)
 	defer cancel()
 	list, err := roster.Read(ctx, e.Store)

@@ -29,7 +29,7 @@ func TestKindsAreBoundedAndTheSlowestComesFirst(t *testing.T) {
 
 // BenchmarkRecordOfAHealthyRun measures what the metrics and the journal do for an acknowledged job.
 func BenchmarkRecordOfAHealthyRun(b *testing.B) {
-	m, failed := NewMetrics("test").Runs, &journal.Writer{}
+	m, failed := NewMetrics("test").Runs, journal.NewWriter(journal.Options{})
 	r := jobs.Record{IsRun: true, Outcome: jobs.Acknowledged, Token: 7, Label: jobs.Label{Kind: "tasks.ship"}, InHand: time.Second}
 	for b.Loop() {
 		m.Count(r)

@@ -1,0 +1,41 @@
+package tracing
+
+import (
+	"strings"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/codes"
+	api "go.opentelemetry.io/otel/trace"
+
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+// Run exports the span of a job's run that has ended. The span lacks the job's id, which may be its key.
+func (p *Provider) Run(r jobs.Record) {
+	if !r.IsRun {
+		return
+	}
+	now := time.Now()
+	_, span := p.provider.Tracer(tracerName).Start(parent(r.Traceparent), "job",
+		api.WithTimestamp(now.Add(-r.InHand)),
+		api.WithSpanKind(api.SpanKindConsumer),
+		api.WithAttributes(attributesOf(r)...),
+	)
+	if r.Outcome != jobs.Acknowledged && r.Outcome != jobs.Requeued {
+		span.SetStatus(codes.Error, string(r.Outcome))
+	}
+	span.End(api.WithTimestamp(now))
+}
+
+func attributesOf(r jobs.Record) []attribute.KeyValue {
+	return []attribute.KeyValue{
+		attribute.String("messaging.destination.name", strings.ToValidUTF8(r.Queue, "?")),
+		attribute.String("fencerider.job_kind", r.Kind),
+		attribute.String("fencerider.outcome", string(r.Outcome)),
+		attribute.String("fencerider.cause", r.Cause),
+		attribute.Int64("fencerider.waited_ms", r.Waited.Milliseconds()),
+		//nolint:gosec // no fencing token is above 2^63
+		attribute.Int64("fencerider.fencing_token", int64(r.Token)),
+	}
+}

@@ -1,0 +1,134 @@
+package why
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+const (
+	// maxFailed bounds the rows of each outcome that are shown for a key.
+	maxFailed = 20
+	// journalTimeout bounds a reading of the journal that is part of another answer.
+	journalTimeout = 2 * time.Second
+	// reportSlack is how far the times of one lost result in a report and in the journal may be apart, by two clocks.
+	reportSlack = time.Minute
+)
+
+// failed returns the rows of a target. It reads them once, and gives up on the journal after its first error.
+func (in *inquiry) failed(ctx context.Context, target string) journal.Found {
+	found, known := in.journal[target]
+	if known || target == "" || slices.Contains(in.answer.Notes, NoJournal) {
+		return found
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
+	defer cancel()
+	found, err := journal.Read(ctx, in.Journal, journal.Query{
+		Outcomes: journal.Outcomes,
+		Keys:     []string{target},
+		Sees:     in.sees,
+		Limit:    maxFailed,
+	})
+	if err != nil {
+		in.note(NoJournal)
+	}
+	if found.More {
+		in.note("The key has more failed runs. `fencerider failures --all --target KEY` lists them.")
+	}
+	// Ordinary deploys fill the list of requeues.
+	found.Full = slices.DeleteFunc(found.Full, func(o jobs.Outcome) bool { return o == jobs.Requeued })
+	for _, text := range missingRows(found) {
+		in.note(text)
+	}
+
+	in.journal[target] = found
+	return found
+}
+
+// addFailed adds the journal's rows to a lock, and their outcomes to its leases.
+func (in *inquiry) addFailed(ctx context.Context, l *Lock) {
+	for _, r := range in.failed(ctx, l.Identity.TargetID).Rows {
+		if r.Lock != l.Identity && r.WriteLock != l.Identity {
+			continue
+		}
+		if r.Outcome == jobs.ResultLost {
+			in.addLostResult(l, r)
+		} else {
+			l.Failed = append(l.Failed, r)
+		}
+		if r.Lock == l.Identity {
+			l.addToLeases(r)
+		}
+	}
+	slices.SortStableFunc(l.LostResults, func(a, b Party) int { return cmp.Compare(a.AgeMS, b.AgeMS) })
+}
+
+// addToLeases gives a row to the ended leases of its runs. Jobs can share a lease, which then shows the worst of their outcomes.
+func (l *Lock) addToLeases(r journal.Row) {
+	for i, lease := range l.Last {
+		if !slices.Contains(r.Tokens, lease.Token) {
+			continue
+		}
+		if lease.Run == nil || isWorse(r.Outcome, lease.Run.Outcome) {
+			l.Last[i].Run = &r
+		}
+	}
+}
+
+func isWorse(a, b jobs.Outcome) bool {
+	return slices.Index(journal.Outcomes, a) < slices.Index(journal.Outcomes, b)
+}
+
+// addLostResult gives a row to the lost results of the reports that it covers, or else adds it as a further one.
+func (in *inquiry) addLostResult(l *Lock, r journal.Row) {
+	now := leaseclient.StoreTime(time.Now().UnixMilli())
+	var covered int64
+	for i, reported := range l.LostResults {
+		if r.WriteLock == l.Identity && covered < r.Times && mayCover(r, reported, now) {
+			l.LostResults[i].Run = &r
+			covered++
+		}
+	}
+	if covered > 0 {
+		return
+	}
+	l.LostResults = append(l.LostResults, Party{
+		Who:    in.writerOf(r),
+		AgeMS:  max(0, int64(now-r.At)),
+		Detail: r.Job(),
+		Run:    &r,
+	})
+}
+
+// mayCover reports whether a row has the job and the time of a lost result in a report. A report names the job only as a text.
+func mayCover(r journal.Row, reported Party, now leaseclient.StoreTime) bool {
+	if reported.Run != nil || reported.Other {
+		return false
+	}
+	at := now - leaseclient.StoreTime(reported.AgeMS)
+	if at < r.First.Add(-reportSlack) || at > r.At.Add(reportSlack) {
+		return false
+	}
+	isCut := strings.Contains(r.Job(), journal.Cut)
+	return isCut || strings.HasPrefix(reported.Detail, r.Job())
+}
+
+// writerOf names the sidecar that has written a row.
+func (in *inquiry) writerOf(r journal.Row) Who {
+	isWriter := func(s roster.Sidecar) bool { return s.Instance == r.Instance && s.PID == r.PID }
+	return Who{
+		Principal: r.Principal,
+		Instance:  r.Instance,
+		Host:      r.Host,
+		PID:       r.PID,
+		Gone:      !slices.ContainsFunc(in.sidecars, isWriter),
+	}
+}

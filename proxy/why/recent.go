@@ -1,0 +1,43 @@
+package why
+
+import (
+	"context"
+
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+// maxLatest bounds the rows of each outcome in [Recent].
+const maxLatest = 3
+
+// Recent has the failed runs of the last day.
+type Recent struct {
+	journal.Day
+	// Latest has the newest rows of each outcome, apart from the requeued runs.
+	Latest []journal.Row
+	Notes  []string
+}
+
+// Recent reads the failed runs of the last day. The result has no counts if the journal cannot be read.
+func (e *Explainer) Recent(ctx context.Context) Recent {
+	unreadable := Recent{Notes: []string{NoJournal}}
+	day, err := journal.LastDay(ctx, e.Journal, e.sees)
+	if err != nil {
+		return unreadable
+	}
+	found, err := journal.Read(ctx, e.Journal, journal.Query{
+		Outcomes: faults,
+		Since:    day.Start,
+		Sees:     e.sees,
+		Limit:    maxLatest,
+	})
+	if err != nil {
+		return unreadable
+	}
+
+	found.Full = nil // only the latest rows are shown
+	return Recent{
+		Day:    day,
+		Latest: found.Rows,
+		Notes:  missingRows(found),
+	}
+}

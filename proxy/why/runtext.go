@@ -1,0 +1,76 @@
+package why
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+// Ending says in a few words how a run has ended.
+func Ending(r journal.Row) string {
+	switch {
+	case r.Suspects != "" && r.Lock.TargetID != "":
+		// Several jobs may have made the refused write, and the row's run is only one of them.
+		return string(r.Outcome) + " (perhaps by another job)"
+	case r.Cause != "":
+		return string(r.Outcome) + " (" + r.Cause + ")"
+	}
+	return string(r.Outcome)
+}
+
+// Reason says why a run has failed, as far as the sidecar knows.
+func Reason(r journal.Row) string {
+	if r.Outcome == jobs.Rejected {
+		return "the worker has rejected the job; its log may say why"
+	}
+	what := jobs.RerunCause(r.Cause).Text()
+	if r.WriteLock.TargetID != "" {
+		what = "a write for " + r.WriteLock.TargetID + " was refused"
+	}
+	return joinSet(": ", what, r.Refusal)
+}
+
+// joinSet joins the texts that are not empty.
+func joinSet(separator string, texts ...string) string {
+	texts = slices.DeleteFunc(texts, func(text string) bool { return text == "" })
+	return strings.Join(texts, separator)
+}
+
+// run writes a row of the journal, and its reason in a line of its own. about are further cells.
+func (t table) run(indent string, r journal.Row, about ...string) {
+	cells := []string{r.At.String(), Ending(r), cmp.Or(r.Lock.TargetID, "no key")}
+	cells = append(cells, about...)
+	if r.InHandMS > 0 {
+		cells = append(cells, "after "+Span(r.InHandMS))
+	}
+	if r.Times > 1 {
+		cells = append(cells, fmt.Sprintf("%d times since %s", r.Times, r.First))
+	}
+	t.row(indent + strings.Join(cells, "  "))
+	if reason := Reason(r); reason != "" {
+		t.row(indent + "    " + reason)
+	}
+}
+
+// runs writes rows of the journal with their jobs and sidecars.
+func (t table) runs(indent string, rows []journal.Row) {
+	for _, r := range rows {
+		sidecar := Who{Host: r.Host, PID: r.PID}
+		t.run(indent, r, cmp.Or(r.Job(), "no job"), sidecar.String())
+	}
+}
+
+// Print writes the rows as text.
+func (f Failures) Print(w io.Writer) error {
+	t := newTable(w)
+	if len(f.Rows) == 0 {
+		t.row("no failed run was found")
+	}
+	t.runs("", f.Rows)
+	return t.end(f.Notes)
+}
