@@ -17,7 +17,7 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
-	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/jobs/jobstest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -206,7 +206,7 @@ const (
 // at the end of the test.
 func withLimits(t testing.TB, o Options) Options {
 	o.Budget = fencetest.Budget(t, 1<<30)
-	o.Results, o.AwaitMessages = jobs.NoResults{}, fencetest.NoMessages
+	o.Results, o.AwaitMessages = jobstest.NoResults{}, fencetest.NoMessages
 	o.MaxBody, o.MaxBulkDocs, o.MaxWrites = testMaxBody, testMaxBulkDocs, testMaxWrites
 	o.MaxAttachment, o.MaxEffect, o.Timeout = 1<<30, 1<<20, 15*time.Second
 	return o

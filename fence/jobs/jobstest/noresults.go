@@ -1,0 +1,39 @@
+// Package jobstest has stand-ins for package jobs, for the tests of the adapters.
+package jobstest
+
+import (
+	"context"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// NoResults is the [jobs.Results] of an adapter whose worker has no jobs.
+type NoResults struct{}
+
+// Working implements [jobs.Results].
+func (NoResults) Working() bool { return false }
+
+// OriginOf implements [jobs.Results].
+func (NoResults) OriginOf(leaseclient.Ref, string) fence.JobOrigin { return fence.JobOrigin{} }
+
+// WriteSuperseded implements [jobs.Results].
+func (NoResults) WriteSuperseded(leaseclient.Ref, string) {}
+
+// WriteFailed implements [jobs.Results].
+func (NoResults) WriteFailed(jobs.FailedWrite) {}
+
+// WriteAccepted implements [jobs.Results].
+func (NoResults) WriteAccepted(func() jobs.AcceptedWrite) {}
+
+// AwaitStore implements [jobs.Results].
+func (NoResults) AwaitStore(ctx context.Context, call func(context.Context) error) error {
+	return call(ctx)
+}
+
+// RecentOutage implements [jobs.Results].
+func (NoResults) RecentOutage() bool { return false }
+
+// WaitsFor implements [jobs.Results].
+func (NoResults) WaitsFor(string) func() { return func() {} }
