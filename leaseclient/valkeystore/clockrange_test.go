@@ -254,7 +254,7 @@ func TestRecoveryIntoTheNextEpochStaysAboveTokensFromTheClock(t *testing.T) {
 	assert.Greater(t, waits.job(t, "x").Token, lost.Token)
 }
 
-func TestShortWayServesTokensFromTheClock(t *testing.T) {
+func TestFastPathServesTokensFromTheClock(t *testing.T) {
 	t.Parallel()
 	r := newRecorder(t)
 	options := r.opts

@@ -211,7 +211,7 @@ func (l *linker) general(name string) (engine, text string) {
 // script links a script, behind its fast path if it has one.
 func (l *linker) script(name string) linkedScript {
 	engine, text := l.general(name)
-	source := engine + "\n" + l.shortWay(name) + text
+	source := engine + "\n" + l.fastPath(name) + text
 	// Do not use the library's retryable scripts: a script whose reply was lost may have run.
 	sum := sha1.Sum([]byte(source))
 	return linkedScript{source: source, sha: hex.EncodeToString(sum[:]), lua: valkey.NewLuaScript(source)}

@@ -7,7 +7,7 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-//go:embed scripts/*.lua scripts/lib/*.lua scripts/short
+//go:embed scripts/*.lua scripts/lib/*.lua scripts/fast
 var scriptFiles embed.FS
 
 // script is one operation of the store.

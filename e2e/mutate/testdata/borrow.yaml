@@ -125,13 +125,13 @@
   package: leaseclient/valkeystore
   test: TestSparedLocksTakeAtMostAnotherShare
 - rule: the fast path spares such a lock, too
-  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  file: leaseclient/valkeystore/scripts/fast/acquire.lua
   from: "assert(is_unshared(its_identity) or not is_unshared(IDENTITY))"
   to: ""
   package: leaseclient/valkeystore
   test: TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix
 - rule: the fast path hides no reclaimed lock from StarIntel's adopters
-  file: leaseclient/valkeystore/scripts/short/acquire.lua
+  file: leaseclient/valkeystore/scripts/fast/acquire.lua
   from: "assert(not sharable)"
   to: ""
   package: leaseclient/valkeystore

@@ -32,8 +32,8 @@ local redis = {
   acl_check_cmd = server.acl_check_cmd,
 }
 
-local function short(KEYS, ARGV)
-@SHORT@
+local function fast(KEYS, ARGV)
+@FAST@
 end
 
 local function general(KEYS, ARGV)
@@ -102,10 +102,10 @@ end
 for name in pairs(case.state) do keys[name] = true end
 -- A case without arguments only reads the keys that it names.
 if not case.args then return cjson.encode({ general = { state = stored() } }) end
-local first = outcome(short)
+local first = outcome(fast)
 if not first.state then return '{}' end
 -- A fast path that hands over must leave what a script leaves that does nothing.
 asked = {}
 local second = outcome(first.reply and general or function() effects.wrote = true end)
-if not equal(first, second) then return cjson.encode({ differ = true, short = first, general = second }) end
+if not equal(first, second) then return cjson.encode({ differ = true, fast = first, general = second }) end
 return cjson.encode({ served = first.reply ~= nil, asked = case.tell and asked or nil })

@@ -78,7 +78,7 @@ local function with_record(out, r)
 end
 
 -- packed returns the values of a record as one string, which is cheaper to send. For an active record
--- that string is the lease's receipt; see short/steps/lease.lua. No valid value contains the separator.
+-- that string is the lease's receipt; see fast/steps/lease.lua. No valid value contains the separator.
 local function packed(r) return table.concat(with_record({}, r), '\0') end
 
 -- identity_of returns the canonical identity of a record, as the client encodes it. Components

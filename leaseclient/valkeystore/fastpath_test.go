@@ -23,7 +23,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-var shortWaySeed = flag.Uint64("short-way-seed", 1, "seed of the combined changes in TestShortWayDoesWhatTheGeneralScriptDoes")
+var fastPathSeed = flag.Uint64("fast-path-seed", 1, "seed of the combined changes in TestFastPathDoesWhatTheGeneralScriptDoes")
 
 //go:embed testdata/bothways.lua
 var bothWaysScript string
@@ -55,9 +55,9 @@ type scriptOutcome struct {
 
 // bothOutcomes is the result of testdata/bothways.lua.
 type bothOutcomes struct {
-	// Served says that the fast path has replied. Short and General are set if they differ.
+	// Served says that the fast path has replied. Fast and General are set if they differ.
 	Served, Differ bool
-	Short, General scriptOutcome
+	Fast, General  scriptOutcome
 	// Asked has the keys and the fields that the general script has asked for.
 	Asked map[string]map[string]bool
 }
@@ -108,7 +108,7 @@ func newRecorder(t *testing.T) *recorder {
 	t.Cleanup(r.user.Close)
 	for _, name := range []string{"acquire", "begin", "release", "receipts"} {
 		_, general := plainScripts().general(name)
-		r.ways[name] = valkey.NewLuaScript(strings.NewReplacer("@SHORT@", plainScripts().shortWay(name), "@GENERAL@", general).Replace(bothWaysScript))
+		r.ways[name] = valkey.NewLuaScript(strings.NewReplacer("@FAST@", plainScripts().fastPath(name), "@GENERAL@", general).Replace(bothWaysScript))
 	}
 	return r
 }
@@ -281,13 +281,13 @@ func (r *recorder) compare(t *testing.T, c scriptCase, changes ...change) bool {
 	r.nameIndexes(t, c)
 	out := r.run(t, c)
 	if out.Differ {
-		assert.Equal(t, out.General, out.Short)
-		t.Fatalf("the two ways differ with seed %d and the changes %q", *shortWaySeed, names)
+		assert.Equal(t, out.General, out.Fast)
+		t.Fatalf("the two ways differ with seed %d and the changes %q", *fastPathSeed, names)
 	}
 	return out.Served
 }
 
-func TestUsualCallsOfAJobTakeTheShortWay(t *testing.T) {
+func TestUsualCallsOfAJobTakeTheFastPath(t *testing.T) {
 	t.Parallel()
 	r := newRecorder(t)
 	for name, c := range r.usualCalls(t) {
@@ -297,7 +297,7 @@ func TestUsualCallsOfAJobTakeTheShortWay(t *testing.T) {
 
 // Each usual call is changed in every single way of changesOf, and in random combinations of these. The keys and
 // fields to change are those that the general script asks for, so a new check there is compared, too.
-func TestShortWayDoesWhatTheGeneralScriptDoes(t *testing.T) {
+func TestFastPathDoesWhatTheGeneralScriptDoes(t *testing.T) {
 	t.Parallel()
 	const combinations = 400
 	r := newRecorder(t)
@@ -309,7 +309,7 @@ func TestShortWayDoesWhatTheGeneralScriptDoes(t *testing.T) {
 			all := changesOf(c, r.keys.marker(0), r.run(t, telling).Asked)
 			harmless := slices.DeleteFunc(slices.Clone(all), func(ch change) bool { return !r.compare(t, c, ch) })
 			require.NotEmpty(t, harmless, "every call is handed over")
-			random, served := rand.New(rand.NewPCG(*shortWaySeed, 0)), 0
+			random, served := rand.New(rand.NewPCG(*fastPathSeed, 0)), 0
 			for range combinations {
 				var changes []change
 				for range 1 + random.IntN(4) {
