@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/valkey-io/valkey-go"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/fencetest"
@@ -31,6 +32,8 @@ type fixture struct {
 	t     *testing.T
 	store *journalstore.Store
 	drops int64
+	// url and namespace say where the store is.
+	url, namespace string
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -40,7 +43,8 @@ func newFixture(t *testing.T) *fixture {
 
 func fixtureAt(t *testing.T, url string) *fixture {
 	t.Helper()
-	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: leaseclient.NewID("fencerider"), AllowVolatile: true})
+	namespace := leaseclient.NewID("fencerider")
+	store, err := valkeystore.Open(valkeystore.Options{URL: url, Namespace: namespace, AllowVolatile: true})
 	require.NoError(t, err)
 	t.Cleanup(store.Close)
 	_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 2})
@@ -48,6 +52,8 @@ func fixtureAt(t *testing.T, url string) *fixture {
 	journal := journalstore.New(store)
 	f := writerOn(t, journal)
 	f.store = journal
+	f.url = url
+	f.namespace = namespace
 	return f
 }
 
@@ -207,6 +213,41 @@ func TestBatchThatIsSentAgainCountsOnce(t *testing.T) {
 
 	assert.EqualValues(t, 1, f.reads("a").Rows[0].Times)
 	assert.EqualValues(t, 2, f.counted(jobs.Rejected))
+}
+
+// damages replaces a key of the journal by a key of another type.
+func (f *fixture) damages(key string) {
+	f.t.Helper()
+	options, err := valkey.ParseURL(strings.Replace(f.url, "valkey://", "redis://", 1))
+	require.NoError(f.t, err)
+	options.DisableCache = true
+	options.ForceSingleClient = true
+	client, err := valkey.NewClient(options)
+	require.NoError(f.t, err)
+	defer client.Close()
+	push := client.B().Lpush().Key("{" + f.namespace + ":s0}:journal:" + key).Element("damage")
+	require.NoError(f.t, client.Do(f.t.Context(), push.Build()).Error())
+}
+
+func TestRowsThatTheScriptFailsToWriteAreCounted(t *testing.T) {
+	today := fmt.Sprint("day:", time.Now().Unix()/(24*3600))
+	for damaged, lost := range map[string]int64{"rejected": 3, "rejected:order": 3, today: 0} {
+		f := newFixture(t)
+		f.damages(damaged)
+		for _, key := range []string{"a", "a", "b"} {
+			f.Add(ending(jobs.Rejected, key, 1))
+		}
+		f.Add(ending(jobs.Repeated, "c", 1))
+
+		_ = f.flush(t.Context()) // the next call sends a failed batch again
+		f.writes()
+
+		found, err := Read(t.Context(), f.store, Query{Outcomes: []jobs.Outcome{jobs.Repeated}, Sees: everything, Limit: 1})
+		require.NoError(t, err)
+		assert.Equal(t, lost, f.drops, damaged)
+		assert.Equal(t, lost > 0, found.LastGap != 0, "readers are told of the gap, with a damaged %s", damaged)
+		assert.Len(t, found.Rows, 1, "the other list has its row, with a damaged %s", damaged)
+	}
 }
 
 func TestHealthyAndExemptJobsGetNoRow(t *testing.T) {

@@ -84,7 +84,7 @@ func (e *Explainer) keysOf(target string) []string {
 func missingRows(f journal.Found) (notes []string) {
 	if f.LastGap != 0 {
 		notes = append(notes, "Rows are missing, the latest from "+f.LastGap.String()+
-			": Valkey had used 70 % of its maxmemory, or a sidecar had too many rows to write. The hourly counts include those runs.")
+			": Valkey had used 70 % of its maxmemory, a sidecar had too many rows to write, or a write has failed. The hourly counts include those runs.")
 	}
 	for _, outcome := range f.Full {
 		notes = append(notes, fmt.Sprintf("The journal keeps the latest %d rows of the outcome %s, so older ones may be gone.", journal.MaxRows, outcome))

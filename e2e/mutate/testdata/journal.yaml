@@ -40,3 +40,9 @@
   to: "e.owns(principal)"
   package: e2e
   test: TestNobodyReadsTheRowsOfAnotherOwnerOrTenant
+- rule: a row that the journal's script fails to write is counted
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "if not (succeeded and added) then"
+  to: "if succeeded and not added then"
+  package: proxy/journal
+  test: TestRowsThatTheScriptFailsToWriteAreCounted

@@ -20,8 +20,6 @@ local WRITER_KEEP_MS = 3600 * 1000
 local mark = base .. 'writer:' .. batch.writer
 local previous = redis.call('HMGET', mark, 'batch', 'refused')
 if batch.serial <= tonumber(previous[1] or 0) then return { 'written', text(NOW), previous[2] } end
-redis.call('HSET', mark, 'batch', text(batch.serial), 'refused', '0')
-keep(mark, WRITER_KEEP_MS)
 
 -- free_bytes returns how many bytes the journal may still take.
 local function free_bytes()
@@ -33,6 +31,8 @@ local function free_bytes()
 end
 
 local room = free_bytes()
+redis.call('HSET', mark, 'batch', text(batch.serial), 'refused', '0')
+keep(mark, WRITER_KEEP_MS)
 
 local function add_count(count)
   local key = base .. count.key
@@ -73,8 +73,9 @@ local function add_entry(new)
   end
   local key = base .. new.list
   local parts = { text(entry.times), text(entry.first), text(entry.last), entry.tokens, entry.row }
-  redis.call('HSET', key, new.name, table.concat(parts, ' '))
+  -- The order comes first, since no trim finds an entry that is not in it.
   redis.call('ZADD', key .. ':order', text(entry.last), new.name)
+  redis.call('HSET', key, new.name, table.concat(parts, ' '))
   keep(key, batch.keep_ms)
   keep(key .. ':order', batch.keep_ms)
   return true
@@ -104,17 +105,19 @@ local function trim(list)
   end
 end
 
-for _, count in ipairs(batch.counts or {}) do add_count(count) end
+-- An error does not undo the writes before it, and the batch is marked as written. So an entry that
+-- fails, as at a key of the wrong type, counts as refused, and the script goes on.
+for _, count in ipairs(batch.counts or {}) do pcall(add_count, count) end
 
 local refused = 0
 local lists = { gaps = true }
 for _, entry in ipairs(batch.entries or {}) do
-  if not add_entry(entry) then refused = refused + entry.times end
+  local succeeded, added = pcall(add_entry, entry)
+  if not (succeeded and added) then refused = refused + entry.times end
   lists[entry.list] = true
 end
-if refused + batch.dropped > 0 then add_gap(refused + batch.dropped) end
-
-for list in pairs(lists) do trim(list) end
-
+if refused + batch.dropped > 0 then pcall(add_gap, refused + batch.dropped) end
 redis.call('HSET', mark, 'refused', text(refused))
+
+for list in pairs(lists) do pcall(trim, list) end
 return { 'written', text(NOW), text(refused) }
