@@ -61,6 +61,7 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	e := leaseclient.AsError(err)
 	f := w.Failed(fault, string(e.Code)+": "+e.Public())
+	f.Code = e.Code
 	if f.lacksName = errors.Is(err, fence.ErrUnnamed); f.lacksName {
 		// Any advice would weaken the fence that the rule asks for.
 		f.Cause += "; either a job has forgotten that header, or a thread or a tool has outlived a lost run"

@@ -47,8 +47,9 @@ type Record struct {
 
 	// Refusal describes a refused write of the run.
 	Refusal string
-	// WriteLock is the lock of a lost result.
-	WriteLock leaseclient.Identity
+	// WriteLock is the lock of a lost result, and RefusalCode the code of its refusal.
+	WriteLock   leaseclient.Identity
+	RefusalCode leaseclient.Code
 	// Suspects is set if several jobs may have made that write.
 	Suspects string
 
@@ -156,6 +157,7 @@ func (t *Table) record(run Record, lost []LostResult) {
 func (r Record) with(lost LostResult) Record {
 	r.Outcome = ResultLost
 	r.Refusal = withoutAdvice(lost.Cause)
+	r.RefusalCode = lost.Code
 	r.WriteLock = lost.Lock
 	r.Suspects = ""
 	if len(lost.Jobs) > 1 {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 )
 
@@ -61,13 +62,18 @@ var columns = []column{
 	decimal(func(r *Row) *int { return &r.PID }),
 	decimal(func(r *Row) *int64 { return &r.WaitedMS }),
 	decimal(func(r *Row) *int64 { return &r.InHandMS }),
+
+	whole(func(r *Row) *leaseclient.Code { return &r.RefusalCode }),
 }
 
+// fewestColumns is the length of a row of v0.15.0. The later columns of such a row are empty.
+const fewestColumns = 26
+
 // whole returns the column of a text that is never cut.
-func whole(field func(*Row) *string) column {
+func whole[Text ~string](field func(*Row) *Text) column {
 	return column{
-		get: func(r *Row) string { return *field(r) },
-		set: func(r *Row, text string) { *field(r) = text },
+		get: func(r *Row) string { return string(*field(r)) },
+		set: func(r *Row, text string) { *field(r) = Text(text) },
 	}
 }
 
@@ -122,11 +128,11 @@ func cut(text string, limit int) string {
 // decode reads stored JSON, and reports whether it is that of a row.
 func decode(encoded string) (Row, bool) {
 	var texts []string
-	if json.Unmarshal([]byte(encoded), &texts) != nil || len(texts) < len(columns) {
+	if json.Unmarshal([]byte(encoded), &texts) != nil || len(texts) < fewestColumns {
 		return Row{}, false
 	}
 	var r Row
-	for i, c := range columns {
+	for i, c := range columns[:min(len(columns), len(texts))] {
 		c.set(&r, texts[i])
 	}
 	if r.WriteLock.TargetID == sameKey {

@@ -265,7 +265,9 @@ func TestHealthyAndExemptJobsGetNoRow(t *testing.T) {
 func TestWriteOutsideTheScopeLosesItsKey(t *testing.T) {
 	f := newFixture(t)
 	r := ending(jobs.ResultLost, "mine", 1)
-	r.WriteLock, r.Refusal = leaseclient.Identity{TenantID: "other", TargetID: "secret"}, "lease_lost: no lease of secret"
+	r.WriteLock = leaseclient.Identity{TenantID: "other", TargetID: "secret"}
+	r.Refusal = "no lease of secret: lease_lost"
+	r.RefusalCode = leaseclient.CodeLost
 	f.writes(r)
 
 	found, err := Read(t.Context(), f.store, Query{Outcomes: Outcomes, Limit: 1, Sees: func(_ string, id leaseclient.Identity) bool { return id.TenantID != "other" }})
@@ -331,8 +333,9 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 	}
 }
 
+// storedRow is a row as v0.15.0 stores it.
 const storedRow = `["me","t","p","n","order-7","a","w","c","t","p","n","=","a","w","c",` +
-	`"jobs","ship","id-1","rejected","lease_lost","","instance","host","7","20","30","a later field"]`
+	`"jobs","ship","id-1","rejected","lease_lost","","instance","host","7","20","30"]`
 
 func TestStoredRowOpens(t *testing.T) {
 	lock := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "order-7", ActorName: "a", WorkflowName: "w", OperationClass: "c"}
@@ -344,6 +347,16 @@ func TestStoredRowOpens(t *testing.T) {
 		Cause: "rejected", Lock: lock, WriteLock: lock, Refusal: "lease_lost", WaitedMS: 20, InHandMS: 30,
 		Label: jobs.Label{Queue: "jobs", Kind: "ship", MessageID: "id-1"}, Sidecar: Sidecar{"me", "instance", "host", 7},
 	}, r)
+}
+
+func TestRowOfALaterVersionOpens(t *testing.T) {
+	row := Row{Label: jobs.Label{MessageID: "id-1"}, RefusalCode: leaseclient.CodeLost}
+	encoded, _ := encode(row)
+
+	got, ok := decode(strings.TrimSuffix(encoded, "]") + `,"a later column"]`)
+
+	require.True(t, ok)
+	assert.Equal(t, row, got)
 }
 
 func FuzzDecode(f *testing.F) {

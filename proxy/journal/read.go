@@ -127,11 +127,11 @@ func (q Query) hasKeyOf(r Row) bool {
 	return q.Keys == nil || slices.Contains(q.Keys, r.Lock.TargetID) || slices.Contains(q.Keys, r.WriteLock.TargetID)
 }
 
-// hideWrite removes the key of a write that is outside the asker's scope. Of its refusal, only the first words stay.
+// hideWrite removes the key of a write that is outside the asker's scope. Of its refusal, only the code stays.
 func (q Query) hideWrite(r Row) Row {
 	if r.WriteLock.TargetID != "" && !q.Sees(r.Principal, r.WriteLock) {
 		r.WriteLock = leaseclient.Identity{}
-		r.Refusal, _, _ = strings.Cut(r.Refusal, ": ")
+		r.Refusal = string(r.RefusalCode)
 	}
 	return r
 }

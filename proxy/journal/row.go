@@ -36,11 +36,12 @@ type Row struct {
 	// Lock has no target if the job had no lease. Its other components are then those of the sidecar.
 	Lock leaseclient.Identity `json:"lock_identity"`
 	jobs.Label
-	Suspects  string               `json:"suspects,omitempty"`
-	WriteLock leaseclient.Identity `json:"write_lock_identity,omitzero"`
-	Refusal   string               `json:"refusal,omitempty"`
-	WaitedMS  int64                `json:"waited_ms"`
-	InHandMS  int64                `json:"in_hand_ms"`
+	Suspects    string               `json:"suspects,omitempty"`
+	WriteLock   leaseclient.Identity `json:"write_lock_identity,omitzero"`
+	Refusal     string               `json:"refusal,omitempty"`
+	RefusalCode leaseclient.Code     `json:"refusal_code,omitempty"`
+	WaitedMS    int64                `json:"waited_ms"`
+	InHandMS    int64                `json:"in_hand_ms"`
 	Sidecar
 	// Times counts the endings since First.
 	Times int64                 `json:"times"`

@@ -85,19 +85,20 @@ func getsRow(r jobs.Record) bool {
 func (w *Writer) newRow(r jobs.Record) Row {
 	now := leaseclient.StoreTime(time.Now().UnixMilli())
 	row := Row{
-		At:        now,
-		Outcome:   r.Outcome,
-		Cause:     r.Cause,
-		Lock:      cmp.Or(r.Lock, w.opts.Scope()),
-		Label:     r.Label,
-		Suspects:  r.Suspects,
-		WriteLock: r.WriteLock,
-		Refusal:   r.Refusal,
-		WaitedMS:  r.Waited.Milliseconds(),
-		InHandMS:  r.InHand.Milliseconds(),
-		Sidecar:   w.opts.Sidecar,
-		Times:     1,
-		First:     now,
+		At:          now,
+		Outcome:     r.Outcome,
+		Cause:       r.Cause,
+		Lock:        cmp.Or(r.Lock, w.opts.Scope()),
+		Label:       r.Label,
+		Suspects:    r.Suspects,
+		WriteLock:   r.WriteLock,
+		Refusal:     r.Refusal,
+		RefusalCode: r.RefusalCode,
+		WaitedMS:    r.Waited.Milliseconds(),
+		InHandMS:    r.InHand.Milliseconds(),
+		Sidecar:     w.opts.Sidecar,
+		Times:       1,
+		First:       now,
 	}
 	if r.Token != 0 {
 		row.Tokens = []uint64{r.Token}

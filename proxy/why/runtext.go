@@ -29,8 +29,11 @@ func Reason(r journal.Row) string {
 		return "the worker has rejected the job; its log may say why"
 	}
 	what := jobs.RerunCause(r.Cause).Text()
-	if r.WriteLock.TargetID != "" {
+	switch {
+	case r.WriteLock.TargetID != "":
 		what = "a write for " + r.WriteLock.TargetID + " was refused"
+	case r.Outcome == jobs.ResultLost:
+		what = "a write was refused"
 	}
 	return joinSet(": ", what, r.Refusal)
 }

@@ -52,6 +52,8 @@ type LostResult struct {
 	// Kind has the kinds of the jobs that may have made the write, as in "tasks.bill or tasks.ship".
 	Kind  string `json:"kind,omitempty"`
 	Cause string `json:"cause"`
+	// Code is that of the refusal; empty for a write that was dropped.
+	Code leaseclient.Code `json:"-"`
 	// Jobs has the first few jobs that may have made the write, and MoreJobs counts the others.
 	Jobs     []Label `json:"jobs,omitempty"`
 	MoreJobs int     `json:"more_jobs,omitempty"`

@@ -13,6 +13,7 @@ import (
 type Write struct {
 	Key, Document, TargetID, Cause string
 	Lock                           leaseclient.Identity
+	Code                           leaseclient.Code
 	// Temporary is set if a retry of the write may succeed.
 	Temporary bool
 	// Bulk is the write's request; nil for a single write. ForJob is set if the write has the target of a job of the worker.
@@ -55,7 +56,7 @@ func (p *Refusal) AddSuspects(all ...Label) {
 
 // Of describes the refused write of one of some jobs.
 func Of(w Write, suspects ...Label) *Refusal {
-	r := LostResult{TargetID: w.TargetID, Lock: w.Lock, Cause: w.Cause}
+	r := LostResult{TargetID: w.TargetID, Lock: w.Lock, Cause: w.Cause, Code: w.Code}
 	var kinds []string
 	for _, s := range suspects {
 		r.Queue, kinds = cmp.Or(r.Queue, s.Queue), append(kinds, s.Kind)
