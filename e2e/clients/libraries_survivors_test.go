@@ -80,11 +80,14 @@ func TestToolOfARevokedTaskGetsNoGraceBeyondItsLease(t *testing.T) {
 
 		tool, err := strconv.Atoi(run.Hear())
 		require.NoError(t, err)
-		leasetest.Eventually(t, "the tool exits", func() bool {
-			running, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", tool))
-			return len(running) == 0
-		})
+		leasetest.Eventually(t, "the tool exits", func() bool { return !isRunning(tool) })
 	})
+}
+
+// isRunning is false for a zombie, too.
+func isRunning(pid int) bool {
+	commandLine, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	return len(commandLine) > 0
 }
 
 func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {

@@ -69,6 +69,7 @@ type stage struct {
 	library                       string
 	sidecar                       *harness.Sidecar
 	worker                        *harness.LibraryWorker
+	startWorker                   func() *harness.LibraryWorker
 	toValkey, toBroker, toSidecar *leasetest.Link
 	// inTurn is set if a second run can begin only when the lost one has ended.
 	inTurn bool
@@ -93,7 +94,9 @@ func newStage(t *testing.T, library harness.Library, s libraryScenario) *stage {
 
 	x.toSidecar = leasetest.NewLink(t, x.sidecar.AMQP)
 	library.Command = slices.Concat(library.Command, s.flags)
-	x.worker = library.Start(x.World, slices.Concat(x.sidecar.WorkerEnv(), s.env, []string{"AMQP_URL=" + harness.Through(x.AMQP, x.toSidecar.Addr())})...)
+	env := slices.Concat(x.sidecar.WorkerEnv(), s.env, []string{"AMQP_URL=" + harness.Through(x.AMQP, x.toSidecar.Addr())})
+	x.startWorker = func() *harness.LibraryWorker { return library.Start(x.World, env...) }
+	x.worker = x.startWorker()
 	return x
 }
 

@@ -7,16 +7,19 @@ import (
 	"testing"
 )
 
-// installCeleries prints the folders of its two installations, or nothing on a machine without conda. Python 3.10 is the
+// installCeleries prints the folders of its installations, or nothing on a machine without conda. Python 3.10 is the
 // oldest one that the library supports.
 const installCeleries = `. deploy/programs.sh
 conda >/dev/null || exit 0
-conda_install celery-5.5 python=3.10 celery=5.5 pika pip django gevent
+for version in 5.5 ${FENCERIDER_TEST_CELERIES:-}; do
+  conda_install "celery-$version" python=3.10 "celery=$version" pika pip django gevent
+  echo "folder $cache/celery-$version"
+done
 conda_install celery-latest 'celery>=5.6.3' pika pip django gevent
-printf 'folder %s\n' "$cache"/celery-{5.5,latest}`
+echo "folder $cache/celery-latest"`
 
 // Pythons returns an interpreter for each version of Celery, by its name. Call it before t.Parallel, so that no test with a
-// lease runs during the first installation.
+// lease runs during the first installation. FENCERIDER_TEST_CELERIES="5.3 5.4" adds versions.
 func Pythons(t *testing.T) map[string]string {
 	t.Helper()
 	NeedsMake(t, "libraries that it installs")

@@ -101,7 +101,22 @@ class Reporter:
             snapshot = json.loads(next(lines(stream, _give_up), b''))
             stopped = self._stopped(snapshot.get('lost_jobs') or [])
             stream.sendall(''.join(json.dumps({'ack': lease}) + '\n' for lease in stopped[:MAX_REPORTS]).encode())
-        self._consumer.timer.call_after(ROUND_PAUSE, self._round, (connection,))
+        self._consumer.timer.call_after(ROUND_PAUSE, self._next_round, (connection,))
+
+    def _next_round(self, connection: int) -> None:
+        self._round(connection)
+        self._look_for_exits()
+
+    def _look_for_exits(self) -> None:
+        """Does what Celery does every 5 s.
+
+        After a new connection, the pool takes every process for idle, and gives tasks to one that is still stopping. It misses
+        that process's exit if the pipe closes before the exit status is ready. Those tasks then wait, and so do their keys.
+        """
+        from celery.concurrency.asynpool import AsynPool
+
+        if self._has_processes() and isinstance(self._consumer.pool._pool, AsynPool):  # the other pool has a thread for this
+            self._consumer.pool._pool.maintain_pool()
 
     def _stopped(self, lost: list[str]) -> list[str]:
         """Several tasks can share a lease, and one report covers them all."""

@@ -1,4 +1,15 @@
-"""One run of a Celery task, and the ways to stop it."""
+"""One run of a Celery task, and how it is stopped.
+
+A broken connection causes both the loss of the lease and Celery's SIGTERM. Whichever comes first, the order is the same:
+
+1. One exception in the task, LeaseLost or SystemExit. The other cause raises nothing.
+2. The task's finally blocks.
+3. The application's handlers of worker_process_shutdown, which name no lease.
+4. The last act. The task's tools may end while the lease lasts. Then they are killed, and a lost run is reported.
+
+Only SIGKILL and the end of the grace cut that short. The grace begins at a loss, at a second SIGTERM, or else with the last act.
+The handlers of task_postrun run only after SystemExit.
+"""
 from __future__ import annotations
 
 import contextlib
@@ -6,6 +17,7 @@ import contextvars
 import functools
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -21,6 +33,8 @@ if TYPE_CHECKING:
 EXIT_CODE = 75  # EX_TEMPFAIL
 REPEAT_PAUSE = 0.1  # between two interruptions, while the task has not noticed one
 REJECTION = 'the task has lost its lease'
+
+SignalHandler = Callable[[int, FrameType | None], object]
 
 running: contextvars.ContextVar[TaskRun | None] = contextvars.ContextVar('fencerider_task', default=None)
 _by_thread: dict[int, TaskRun] = {}
@@ -38,9 +52,11 @@ class TaskRun:
         self.in_function = False  # in `run`, below a base class
         self.rejected = False  # that class has been told of the loss
         self.ended = False
-        self.exiting = False  # by SystemExit, as when Celery terminates the task
+        self.exiting = False  # the process is on its way out
+        self.must_exit = False  # a second SIGTERM has come, of which a process without the library dies
         self._ending = threading.Lock()
         self._thread = threading.get_ident()
+        self._pid = os.getpid()
         self._scope = contextlib.ExitStack()
         self._began = _children.ticks()
         self._started: list[_children.Process] = []
@@ -48,22 +64,29 @@ class TaskRun:
     def begin(self) -> None:
         self._scope.callback(running.reset, running.set(self))
         _by_thread[self._thread] = self
-        self._scope.callback(lambda: _by_thread.pop(self._thread, None))
         self._scope.enter_context(_ambient.naming(self.job))
-        self._scope.callback(self.job._end)
         if self.grace is not None:
             _handle_signal()
             _handle_termination()
-        self.job._watch(self._start_stopping)
+            _handle_soft_time_limit()
+        self.job._watch(self.start_grace)
 
     def end(self) -> None:
-        if self.exiting:
-            self._let_tools_end()
-            self.exit_if_lost()  # Celery would keep the process, and so the task's threads, for a second more
-            self.kill_tools()
-        with self._ending:
-            self.ended = True
+        from celery.signals import worker_process_shutdown
+
         self._scope.close()
+        if not self.exiting:
+            self._forget()
+        elif isinstance(sys.exc_info()[1], SystemExit):
+            worker_process_shutdown.connect(self._last_act, weak=False)  # behind the application's handlers
+        elif self.job.lost or self.must_exit:
+            self._shut_down()
+        else:
+            self._last_act()  # the task has swallowed SystemExit, so its process stays
+
+    def is_stopping(self) -> bool:
+        """Reports whether a further exception would cut the task's finally blocks short, or the application's handlers."""
+        return self.exiting or self.in_body and self._thread in self.job._told
 
     def run_body(self, body: Callable[[], object]) -> object:
         from celery.exceptions import Reject
@@ -91,16 +114,34 @@ class TaskRun:
 
     def exit_if_lost(self) -> None:
         if self.grace is not None and self.job.lost:
-            self.job._callbacks.close()
-            self._exit()
+            self._shut_down()
 
     def find_tools(self) -> None:
         """An interrupted subprocess.run kills only its shell, whose children then have another parent. So look before that."""
         self._started.extend(_children.started_since(self._began))
 
-    def kill_tools(self) -> None:
-        self.find_tools()
-        _children.kill(self._started)
+    def start_grace(self) -> None:
+        if self.grace is not None:
+            threading.Thread(target=self._stop, args=(self.grace,), name='fencerider-stop', daemon=True).start()
+
+    def _shut_down(self) -> None:
+        """Does what Celery does after SystemExit."""
+        from celery.signals import worker_process_shutdown
+
+        self.exiting = True
+        try:
+            self._scope.close()  # the handlers are no part of the task
+            worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=EXIT_CODE)
+        finally:
+            self._last_act()
+
+    def _last_act(self, **_: object) -> None:
+        self._let_tools_end()
+        if self.job.lost or self.must_exit:
+            self.job._callbacks.close()
+            self._exit()  # Celery would keep the process, and so the task's threads, for a second more
+        self._kill_tools()
+        self._forget()
 
     def _let_tools_end(self) -> None:
         """While the lease lasts, tools may clean up. They get no signal, since a second one would cut that short."""
@@ -111,16 +152,22 @@ class TaskRun:
                 return
             time.sleep(0.02)
 
-    def _start_stopping(self) -> None:
-        if self.grace is not None:
-            threading.Thread(target=self._stop, args=(self.grace,), name='fencerider-stop', daemon=True).start()
+    def _kill_tools(self) -> None:
+        self.find_tools()
+        _children.kill(self._started)
+
+    def _forget(self) -> None:
+        with self._ending:
+            self.ended = True
+        _by_thread.pop(self._thread, None)
+        self.job._end()
 
     def _stop(self, grace: float) -> None:
         self.find_tools()
         end = time.monotonic() + grace
         while not self.ended:
             # Python misses a signal that arrives just before a call blocks.
-            if self._thread not in self.job._told:
+            if not self.exiting and self._thread not in self.job._told:
                 signal.pthread_kill(self._thread, signal.SIGURG)
             left = end - time.monotonic()
             if left <= 0:
@@ -133,9 +180,10 @@ class TaskRun:
     def _exit(self) -> NoReturn:
         """An interrupted task can leave threads, coroutines and half-read connections to the next one."""
         try:
-            self.kill_tools()
+            self._kill_tools()
             self.job._listener.forget(self.job._run)
-            os.write(2, f'fencerider: a task has lost {self.job.lease} and will run again, so its process exits\n'.encode())
+            cause = f'has lost {self.job.lease} and will run again' if self.job.lost else 'was terminated twice'
+            os.write(2, f'fencerider: a task {cause}, so its process exits\n'.encode())
         finally:
             os._exit(EXIT_CODE)
 
@@ -155,13 +203,18 @@ def unproxied(task: Task) -> Task:
     return task
 
 
+def _stoppable_run() -> TaskRun | None:
+    """Returns the run that a signal hits. A tool that the task has forked has a copy of the run, and of the signal handlers."""
+    run = _by_thread.get(threading.get_ident())
+    return run if run and run.grace is not None and run._pid == os.getpid() else None
+
+
 @functools.cache
 def _handle_signal() -> None:
     """SIGURG interrupts a blocked call. Neither Celery nor Python uses that signal."""
     def interrupt(*_: object) -> None:
         run = running.get()
-        # A second LeaseLost would cut the task's finally blocks short.
-        if run and run.in_body and run.grace is not None and threading.get_ident() not in run.job._told:
+        if run and run.in_body and run.grace is not None and not run.is_stopping():
             run.job.check()
 
     signal.signal(signal.SIGURG, interrupt)
@@ -169,27 +222,53 @@ def _handle_signal() -> None:
 
 @functools.cache
 def _handle_termination() -> None:
-    """Celery can terminate a lost task before the task hears of the loss. Its SystemExit would leave the tools running."""
+    """Lets Celery's SIGTERM raise SystemExit only in a task that is not stopping yet."""
     from billiard.common import TERM_SIGNAL
 
     installed = signal.getsignal(TERM_SIGNAL)
     if not callable(installed):
         return
-    handler: Callable[[int, FrameType | None], object] = installed
+    handler: SignalHandler = installed
 
-    def terminate(number: int, frame: FrameType | None) -> object:
-        run = _by_thread.get(threading.get_ident())
-        if not run or run.grace is None:
-            return handler(number, frame)
+    def terminate(number: int, frame: FrameType | None) -> None:
+        run = _stoppable_run()
+        if not run:
+            handler(number, frame)
+        elif not run.is_stopping():
+            raise_once(run, number, frame)
+        elif not run.job.lost and not run.must_exit:
+            run.must_exit = True
+            run.start_grace()
+
+    def raise_once(run: TaskRun, number: int, frame: FrameType | None) -> None:
+        run.exiting = True  # before the call, since SIGURG can interrupt this handler
         try:
-            return handler(number, frame)
+            handler(number, frame)
         except SystemExit:
-            run.exiting = True
-            # A task that keeps its lease may first end its tools in its finally blocks.
-            if run.job.lost:
-                run.kill_tools()
-            else:
-                run.find_tools()
+            signal.signal(number, terminate)  # Celery's handler has restored the default, which kills the process
+            run.find_tools()
             raise
+        except BaseException:
+            run.exiting = False
+            raise
+        run.exiting = False  # the handler is the application's own
 
     signal.signal(TERM_SIGNAL, terminate)
+
+
+@functools.cache
+def _handle_soft_time_limit() -> None:
+    """Keeps SoftTimeLimitExceeded from a lost task that is stopping. The grace limits that task."""
+    from billiard.pool import SIG_SOFT_TIMEOUT
+
+    installed = SIG_SOFT_TIMEOUT and signal.getsignal(SIG_SOFT_TIMEOUT)
+    if not callable(installed):
+        return
+    handler: SignalHandler = installed
+
+    def time_out(number: int, frame: FrameType | None) -> None:
+        run = _stoppable_run()
+        if not (run and run.job.lost and run.is_stopping()):
+            handler(number, frame)
+
+    signal.signal(SIG_SOFT_TIMEOUT, time_out)
