@@ -43,7 +43,7 @@ if os.environ.get('WORKER_MISSES_EXITS'):  # as when a process's pipe closes bef
     AsynPool._event_process_exit = lambda pool, hub, process: pool._untrack_child_process(process, hub)
     AsynPool.timers = {}
 
-converter: 'subprocess.Popen[str]'
+converter: subprocess.Popen[str] | None = None
 converter_user: Director | None = None
 
 
@@ -55,7 +55,7 @@ def start_converter(**_: object) -> None:
 
 @signals.worker_process_shutdown.connect
 def end_converter(**_: object) -> None:
-    if converter_user:
+    if converter and converter_user:
         clean_up(converter_user, f'handler with lease {fencerider.current().lease}', converter.kill)
 
 
@@ -78,7 +78,7 @@ def work(task: Task, body: Body) -> None:
             case ['deaf']:
                 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
                 director.say('ok')
-            case ['converter']:
+            case ['converter'] if converter:
                 converter_user = director
                 print(port, file=converter.stdin, flush=True)
             case ['remote']:  # no descendant of the task
