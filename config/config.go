@@ -160,6 +160,7 @@ type Config struct {
 	LeaseOnLossConsumers string        `env:"LEASE_ON_LOSS_CONSUMERS" default:"keep" doc:"If a lease is lost: keep RabbitMQ consumers, or stop them, which closes their channel and requeues their messages" choice:"keep,stop"`
 
 	JobTimeout   time.Duration `env:"JOB_TIMEOUT" default:"10m" doc:"How long a job's first run may take; under yield_after, only if this is set. Also the longest wait for a lost job, and the longest lease for writes" min:"1s" max:"24h"`
+	JobErrors    string        `env:"JOB_ERRORS" default:"message" doc:"What the journal keeps of a job's error: message, which is its type and its masked first line, or only its type" choice:"message,type"`
 	LendWait     time.Duration `env:"LEND_WAIT" default:"10s" doc:"How long a write, or a job under on_conflict: requeue, waits for another holder, and how long a full worker keeps jobs beyond its prefetch" min:"100ms" max:"30s"`
 	LendPrefetch int           `env:"LEND_PREFETCH" default:"10" doc:"Prefetch for a consumer of fenced jobs that sets none" min:"1" max:"65535"`
 	LendReturns  int           `env:"LEND_RETURNS" default:"5" doc:"How often on_conflict: requeue returns a job to a quorum queue; any job returns twice as often after waits of 15 minutes" min:"1" max:"1000"`

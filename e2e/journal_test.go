@@ -3,7 +3,9 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -128,6 +130,36 @@ func TestFailedRunsAreFoundAfterADeploy(t *testing.T) {
 	prints(s, "why order-7", "lost results "+process(old.Sidecar)+", gone)", "id lost", "run: result_lost (rejected)", "run: repeated (time_exceeded)")
 	prints(s, "why user-1", "lost results", "id lost", "order-7")
 	assert.Contains(t, harness.Must(t, w.Command(nil, "failures")), "id lost", "without a sidecar")
+}
+
+// reports sends the error of a job on the event socket, as a worker without a library does.
+func (k jobTaker) reports(job amqp091.Delivery, errorType, message string) {
+	t := k.World.T
+	t.Helper()
+	conn, err := net.Dial("unix", filepath.Join(k.Dir, "s", "events.sock"))
+	require.NoError(t, err)
+	defer conn.Close()
+	_, err = fmt.Fprintf(conn, `{"failed":{"lease_id":%q,"type":%q,"message":%q}}`+"\n", job.Headers["x-fencerider-job-lease"], errorType, message)
+	require.NoError(t, err)
+}
+
+func TestErrorThatComesAfterTheRowIsShownWithoutItsSecret(t *testing.T) {
+	t.Parallel()
+	for setting, want := range map[string]string{"message": "KeyError: no user for token=*** <b>", "type": "KeyError"} {
+		w := harness.NewWorld(t)
+		w.WithJobs()
+		k := startTaker(w, "plain", "FENCERIDER_JOB_ERRORS="+setting)
+		job := k.gets("order-7", "ship", "late")
+		require.NoError(t, job.Reject(false))
+		prints(k.Sidecar, "failures", "its log may say why")
+
+		k.reports(job, "KeyError", "no user for token=hunter2 <b>")
+
+		shown := prints(k.Sidecar, "failures --json", `"times":1`, "KeyError") + prints(k.Sidecar, "failures", want) + prints(k.Sidecar, "why order-7", want)
+		shown += pageThatSays(t, k.Sidecar, want) + k.Logs()
+		assert.NotContains(t, shown, "hunter2")
+		assert.Equal(t, setting == "message", strings.Contains(shown, "no user"))
+	}
 }
 
 func TestLostResultOfReportAndJournalIsShownOnce(t *testing.T) {

@@ -105,6 +105,8 @@ type Options struct {
 	// Observe means that the adapters let every write pass. The status and the log say so, and checks that only
 	// fencing needs do not affect readiness.
 	Observe bool
+	// ErrorTypesOnly leaves out the messages of the errors that workers report.
+	ErrorTypesOnly bool
 	// StopConsumers stops the consumers that take messages for a lost lease.
 	StopConsumers bool
 	// Drain bounds the wait for accepted commits at shutdown, and Shutdown bounds the whole shutdown.

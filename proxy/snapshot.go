@@ -20,6 +20,7 @@ func (s *Sidecar) snapshot(may func(leaseclient.Identity) bool) control.Event {
 		return first && (may == nil || may(ref.Identity))
 	}
 	e := newEvent(control.EventSnapshot)
+	e.TakesErrors = true
 	e.Restart = s.handover.Needed()
 	for _, v := range held {
 		if l := v.Lease(); v.Announced && !v.JobLost && list(l.Ref()) {

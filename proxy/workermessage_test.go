@@ -13,7 +13,7 @@ import (
 // FuzzWorkerMessage holds that a line of a worker says exactly one thing, about a well-formed
 // lease id, or nothing.
 func FuzzWorkerMessage(f *testing.F) {
-	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `{"begin":"anew"}`, `{"restarts":"worker"}`, `{"restarts":"worker","begin":"anew"}`, `null`, ``} {
+	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `{"begin":"anew"}`, `{"restarts":"worker"}`, `{"restarts":"worker","begin":"anew"}`, `{"failed":{"lease_id":"a","message":"b"}}`, `{"failed":{}}`, `{"failed":{"message_id":"a"},"ack":"a"}`, `{"recovered":"a"}`, `null`, ``} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, line []byte) {
@@ -22,12 +22,16 @@ func FuzzWorkerMessage(f *testing.F) {
 			return
 		}
 		said := 0
-		for _, id := range []string{w.Ack, w.Alive, w.Bind, w.Begin, w.Restarts} {
+		for _, id := range []string{w.Ack, w.Alive, w.Bind, w.Begin, w.Restarts, w.Recovered} {
 			if id == "" {
 				continue
 			}
 			said++
 			require.NoError(t, leaseclient.ValidateIdentifier("lease_id", id), "%q", line)
+		}
+		if w.Failed != nil {
+			said++
+			require.NotEmpty(t, w.Failed.LeaseID+w.Failed.MessageID, "%q", line)
 		}
 		if said != 1 {
 			t.Fatalf("%q says %d things: %+v", line, said, w)

@@ -16,6 +16,9 @@ import (
 // LastWithoutJournal is the build of v0.14.0, the last release that keeps no record of runs.
 const LastWithoutJournal = "39def78c"
 
+// LastWithoutErrors is the build of v0.15.0, the last release whose journal has no errors of workers.
+const LastWithoutErrors = "a8d940db"
+
 // ReleasesDir has a directory for each recorded release, with the name of its commit.
 const ReleasesDir = "e2e/testdata/releases"
 

@@ -1,10 +1,13 @@
 package release
 
 import (
+	"fmt"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -53,4 +56,44 @@ func TestJournalBesideASidecarWithoutOne(t *testing.T) {
 	w.QueueJobs("order-7")
 	w.JobWorker(old.Couch, old.AMQP, 1).Work(1)
 	assert.EqualValues(t, 3, w.Stamp("order-7"))
+}
+
+func TestRowsWithAndWithoutErrorsAreReadByBothVersions(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorldOf(t, harness.LastWithoutErrors)
+	w.Settings = []string{"FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_ARRIVAL_BOUND=5s"}
+	w.Recommend()
+	w.WithJobs()
+	sidecars := map[string]*harness.Sidecar{"old": w.Start(harness.LastWithoutErrors), "present": w.Start("plain")}
+	failsAt := func(version, key string) {
+		s := sidecars[version]
+		s.Ready()
+		job := amqp091.Publishing{Headers: amqp091.Table{"target": key}, MessageId: "id-" + key}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+		ch := s.Worker().Channel
+		defer ch.Close()
+		jobs, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+		require.NoError(t, err)
+		delivery := harness.Next(t, "the job", jobs)
+		events, err := net.Dial("unix", s.Dir+"/s/events.sock")
+		require.NoError(t, err)
+		defer events.Close()
+		fmt.Fprintf(events, `{"failed":{"lease_id":%q,"type":"KeyError","message":"of %s"}}`+"\n", delivery.Headers["x-fencerider-job-lease"], key)
+		require.NoError(t, delivery.Reject(false))
+	}
+
+	failsAt("old", "earlier")
+	failsAt("present", "later")
+	failsAt("old", "both")
+	failsAt("present", "both")
+
+	for version, s := range sidecars {
+		leasetest.Eventually(t, "the "+version+" sidecar lists the rows of both", func() bool {
+			cmd := w.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "failures")
+			cmd.Path = s.Cmd.Path
+			_, out := harness.ExitCode(cmd)
+			hasRows := strings.Contains(out, "id-earlier") && strings.Contains(out, "id-later") && strings.Contains(out, "2 times")
+			return hasRows && strings.Contains(out, "KeyError: of later") == (version == "present")
+		})
+	}
 }

@@ -2,6 +2,9 @@ package jobs
 
 import "github.com/starintel/fencerider/leaseclient"
 
+// MaxEndedRuns bounds the runs that a late error can reach.
+const MaxEndedRuns = maxEndedRuns
+
 // Targets counts the targets that the table remembers.
 func (t *Table) Targets() int {
 	t.mu.Lock()

@@ -24,6 +24,8 @@ const (
 	Repeated Outcome = "repeated"
 	// Requeued is for a job that the worker has requeued, or whose channel has closed.
 	Requeued Outcome = "requeued"
+	// Raised is for a run that was acknowledged although the worker has reported an error. Only [Record.Ending] has this value.
+	Raised Outcome = "raised"
 )
 
 // ChannelClosed is the cause of a requeue that the worker has not asked for.
@@ -44,6 +46,9 @@ type Record struct {
 	Outcome Outcome
 	// Cause is a [RerunCause] or [ChannelClosed]. For a result that was lost in a run, it is the worker's answer.
 	Cause string
+	// Error and ErrorType are those of the [WorkerError]; empty if the worker has reported none.
+	Error     string
+	ErrorType string
 
 	// Refusal describes a refused write of the run.
 	Refusal string
@@ -53,12 +58,29 @@ type Record struct {
 	// Suspects is set if several jobs may have made that write.
 	Suspects string
 
-	// IsRun is false for a lost result alone, which has no times.
+	// At is the time of the end.
+	At time.Time
+	// IsRun is false for a lost result alone, which has neither Waited nor InHand. It is also false if Amends is set.
 	IsRun bool
+	// Amends is set if the record repeats an earlier one, with an error that has come after the run's end.
+	Amends bool
 	// Waited is the time in this sidecar before the run.
 	Waited time.Duration
 	// InHand is the time from the delivery to the run's end.
 	InHand time.Duration
+}
+
+// Ending is the outcome for operators. It tells [Raised] from [Acknowledged], which the metrics do not.
+func (r Record) Ending() Outcome {
+	if r.Outcome == Acknowledged && r.Error != "" {
+		return Raised
+	}
+	return r.Outcome
+}
+
+func (r *Record) setError(e WorkerError) {
+	r.Error = e.Text
+	r.ErrorType = e.Type
 }
 
 // openRun has what only the record of a job's current run needs. It is zero once the run is recorded.
@@ -72,7 +94,8 @@ type openRun struct {
 	// cause is [ChannelClosed] if the answer is not the worker's choice.
 	cause string
 	// lost has the results that the end of the run has revealed.
-	lost []LostResult
+	lost   []LostResult
+	errors runErrors
 }
 
 // isDeciding reports whether the worker's ack or reject has come. It may reach the broker even if the lease ends meanwhile.
@@ -113,11 +136,12 @@ func (j *job) recordRun(rerun RerunCause) {
 	if r.Outcome == Repeated || r.Outcome == Requeued {
 		r.Refusal = withoutAdvice(cmp.Or(r.Refusal, j.writes.permanent.Cause()))
 	}
-	j.t.record(r, run.lost)
+	r.setError(run.errors.of(r.Outcome))
+	j.t.record(r, j.ref.LeaseID, run.lost)
 }
 
 // recordUnleased reports the run of a job without a lease, which has begun at a boot time. t.mu must be held.
-func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostResult) {
+func (t *Table) recordUnleased(j *unleasedJob, began time.Duration, lost []LostResult) {
 	r := Record{
 		Label:       j.label(),
 		Traceparent: j.Traceparent,
@@ -129,12 +153,14 @@ func (t *Table) recordUnleased(j UnleasedJob, began time.Duration, lost []LostRe
 		r.Outcome = Requeued
 		r.Cause = ChannelClosed
 	}
-	t.record(r, lost)
+	r.setError(j.errors.own)
+	t.record(r, "", lost)
 }
 
 // record reports a run, and the lost results that its end has revealed. A result belongs to the run only if no other job is
 // a likelier author. t.mu must be held.
-func (t *Table) record(run Record, lost []LostResult) {
+func (t *Table) record(run Record, leaseID string, lost []LostResult) {
+	run.At = time.Now()
 	run.IsRun = true
 	for _, result := range lost {
 		isOwn := len(result.Jobs) > 0 && result.Jobs[0] == run.Label
@@ -150,6 +176,7 @@ func (t *Table) record(run Record, lost []LostResult) {
 			t.opts.OnRun(further)
 		}
 	}
+	t.ended.add(endedRun{Record: run, leaseID: leaseID})
 	t.opts.OnRun(run)
 }
 
@@ -182,6 +209,7 @@ func (t *Table) recordLost(lost LostResult) {
 		Label: Label{Queue: lost.Queue, Kind: lost.Kind},
 		Lock:  lost.JobLease.Identity,
 		Token: lost.JobLease.Token,
+		At:    time.Now(),
 	}
 	if len(lost.Jobs) > 0 {
 		alone.Label = lost.Jobs[0]

@@ -52,7 +52,7 @@ type Entry struct {
 	// List and Name identify the entry.
 	List string
 	Name string
-	// Times counts the endings from First to Last.
+	// Times counts the endings from First to Last. An entry without an ending only replaces the Row of a stored one.
 	Times int64
 	First leaseclient.StoreTime
 	Last  leaseclient.StoreTime

@@ -1,7 +1,10 @@
-// Package journal keeps the runs that were not acknowledged, or have lost a result, in the lease store. No lease, write or job
-// waits for it, and nothing is decided by it.
+// Package journal keeps the runs that were not acknowledged, have raised an error or have lost a result, in the lease store.
+// No lease, write or job waits for it, and nothing is decided by it.
 //
 // Each outcome has its own bounded list, and equal endings of one job share a row. So a flood displaces only its like.
+//
+// A row has the error of its latest ending. An error that comes after its run's end is written as a row that counts no ending, and
+// so only replaces the text.
 //
 // A [Writer] collects the records of one sidecar, and writes them in batches. [Read] and [LastDay] serve the readers.
 //

@@ -64,6 +64,7 @@ var columns = []column{
 	decimal(func(r *Row) *int64 { return &r.InHandMS }),
 
 	whole(func(r *Row) *leaseclient.Code { return &r.RefusalCode }),
+	forPeople(func(r *Row) *string { return &r.Error }),
 }
 
 // fewestColumns is the length of a row of v0.15.0. The later columns of such a row are empty.

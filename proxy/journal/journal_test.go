@@ -70,7 +70,7 @@ func writerOn(t *testing.T, store BatchWriter) *fixture {
 }
 
 func ending(outcome jobs.Outcome, key string, token uint64) jobs.Record {
-	return jobs.Record{Outcome: outcome, Lock: fencetest.Ref(key, 0).Identity, Token: token, Label: jobs.Label{Queue: "jobs", MessageID: "id-" + key}}
+	return jobs.Record{At: time.Now(), Outcome: outcome, Lock: fencetest.Ref(key, 0).Identity, Token: token, Label: jobs.Label{Queue: "jobs", MessageID: "id-" + key}}
 }
 
 func everything(string, leaseclient.Identity) bool { return true }
@@ -250,9 +250,53 @@ func TestRowsThatTheScriptFailsToWriteAreCounted(t *testing.T) {
 	}
 }
 
+// lateError returns the amendment of a record.
+func lateError(r jobs.Record, text string) jobs.Record {
+	r.Error = text
+	r.Amends = true
+	return r
+}
+
+func TestLateErrorAmendsItsRowAndCountsOnce(t *testing.T) {
+	for _, f := range []*fixture{newFixture(t), fixtureAt(t, embeddedStore(t))} {
+		pending := ending(jobs.Rejected, "pending", 1)
+		written := ending(jobs.Rejected, "written", 2)
+		acknowledged := ending(jobs.Acknowledged, "acknowledged", 3)
+		withoutRow := ending(jobs.Rejected, "without-a-row", 4)
+
+		f.writes(pending, lateError(pending, "first"), written, acknowledged)
+		f.writes(lateError(written, "second"), lateError(acknowledged, "third"), lateError(withoutRow, "fourth"))
+
+		var got []string
+		for _, r := range f.reads().Rows {
+			got = append(got, fmt.Sprint(r.Outcome, " ", r.Key(), " ", r.Error, " ", r.Times, r.Tokens))
+		}
+		assert.ElementsMatch(t, []string{"rejected pending first 1 [1]", "rejected written second 1 [2]", "raised acknowledged third 1 [3]"}, got)
+		assert.EqualValues(t, 2, f.counted(jobs.Rejected))
+		assert.EqualValues(t, 1, f.counted(jobs.Raised))
+	}
+}
+
+func TestLateErrorLeavesALaterEndingAlone(t *testing.T) {
+	f := newFixture(t)
+	earlier := ending(jobs.Requeued, "a", 1)
+	earlier.At = earlier.At.Add(-time.Second)
+	later := ending(jobs.Requeued, "a", 2)
+	later.Error = "of the later run"
+
+	f.writes(earlier, later, lateError(earlier, "of the earlier run"))
+	f.writes(lateError(earlier, "of the earlier run"))
+
+	row := f.reads().Rows[0]
+	assert.Equal(t, "of the later run", row.Error)
+	assert.Equal(t, []uint64{2, 1}, row.Tokens)
+}
+
 func TestHealthyAndExemptJobsGetNoRow(t *testing.T) {
 	f := newFixture(t)
-	exempt := func(outcome jobs.Outcome) jobs.Record { return jobs.Record{Outcome: outcome, Exempt: true} }
+	exempt := func(outcome jobs.Outcome) jobs.Record {
+		return jobs.Record{At: time.Now(), Outcome: outcome, Exempt: true}
+	}
 
 	f.writes(ending(jobs.Acknowledged, "a", 1), exempt(jobs.Rejected), exempt(jobs.Requeued), exempt(jobs.ResultLost))
 
@@ -318,7 +362,7 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 	}
 	for range 500 {
 		lock := fencetest.Ref(strings.Repeat("k", 1+random.IntN(leaseclient.MaxIdentifierBytes)), 0).Identity
-		r := Row{Lock: lock, WriteLock: lock, Refusal: text(900), Suspects: text(900), InHandMS: random.Int64(), Sidecar: Sidecar{Principal: "me", Host: text(60)}}
+		r := Row{Lock: lock, WriteLock: lock, Refusal: text(900), Suspects: text(900), Error: text(200), InHandMS: random.Int64(), Sidecar: Sidecar{Principal: "me", Host: text(60)}}
 		r.Queue, r.Kind, r.MessageID = text(255), text(100), text(255)
 
 		encoded, fits := encode(r)

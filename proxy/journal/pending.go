@@ -81,12 +81,15 @@ func (p *pending) add(name string, row Row) bool {
 	return true
 }
 
-// merged returns one row for the endings of two.
+// merged returns one row for the endings of two. It has the texts of the latest ending.
 func merged(earlier, later Row) Row {
+	if earlier.At > later.At {
+		return merged(later, earlier)
+	}
 	tokens := slices.Concat(later.Tokens, earlier.Tokens)
 	later.Tokens = tokens[:min(len(tokens), journalstore.MaxTokens)]
 	later.Times += earlier.Times
-	later.First = earlier.First
+	later.First = min(earlier.First, later.First)
 	return later
 }
 

@@ -18,7 +18,7 @@ const (
 )
 
 // Outcomes are those that the journal keeps, the worst first.
-var Outcomes = []jobs.Outcome{jobs.ResultLost, jobs.Rejected, jobs.Repeated, jobs.Requeued}
+var Outcomes = []jobs.Outcome{jobs.ResultLost, jobs.Rejected, jobs.Raised, jobs.Repeated, jobs.Requeued}
 
 // Sidecar names the process that has seen a run.
 type Sidecar struct {
@@ -33,6 +33,7 @@ type Row struct {
 	At      leaseclient.StoreTime `json:"at"`
 	Outcome jobs.Outcome          `json:"outcome"`
 	Cause   string                `json:"cause,omitempty"`
+	Error   string                `json:"error,omitempty"`
 	// Lock has no target if the job had no lease. Its other components are then those of the sidecar.
 	Lock leaseclient.Identity `json:"lock_identity"`
 	jobs.Label

@@ -78,16 +78,17 @@ func getsRow(r jobs.Record) bool {
 		// Jobs that need no lease may be rejected on purpose, and would displace the rows of real faults.
 		return r.Outcome == jobs.ResultLost
 	}
-	return r.Outcome != jobs.Acknowledged
+	return r.Ending() != jobs.Acknowledged
 }
 
 // newRow returns the row of one ending.
 func (w *Writer) newRow(r jobs.Record) Row {
-	now := leaseclient.StoreTime(time.Now().UnixMilli())
+	at := leaseclient.StoreTime(r.At.UnixMilli())
 	row := Row{
-		At:          now,
-		Outcome:     r.Outcome,
+		At:          at,
+		Outcome:     r.Ending(),
 		Cause:       r.Cause,
+		Error:       r.Error,
 		Lock:        cmp.Or(r.Lock, w.opts.Scope()),
 		Label:       r.Label,
 		Suspects:    r.Suspects,
@@ -98,7 +99,12 @@ func (w *Writer) newRow(r jobs.Record) Row {
 		InHandMS:    r.InHand.Milliseconds(),
 		Sidecar:     w.opts.Sidecar,
 		Times:       1,
-		First:       now,
+		First:       at,
+	}
+	// An acknowledged run has had no row before its error, but any other run is counted already.
+	if r.Amends && row.Outcome != jobs.Raised {
+		row.Times = 0
+		return row
 	}
 	if r.Token != 0 {
 		row.Tokens = []uint64{r.Token}

@@ -15,7 +15,7 @@ import (
 const NoJournal = "The journal of failed runs could not be read."
 
 // faults are the outcomes that an ordinary deploy does not cause.
-var faults = []jobs.Outcome{jobs.ResultLost, jobs.Rejected, jobs.Repeated}
+var faults = []jobs.Outcome{jobs.ResultLost, jobs.Rejected, jobs.Raised, jobs.Repeated}
 
 // Failures has rows of the journal, the newest first.
 type Failures struct {

@@ -23,11 +23,17 @@ func Ending(r journal.Row) string {
 	return string(r.Outcome)
 }
 
-// Reason says why a run has failed, as far as the sidecar knows.
+// Reason says why a run has failed, as far as the sidecar and the worker know.
 func Reason(r journal.Row) string {
-	if r.Outcome == jobs.Rejected {
+	reason := joinSet("; ", r.Error, sidecarsReason(r))
+	if reason == "" && r.Outcome == jobs.Rejected {
 		return "the worker has rejected the job; its log may say why"
 	}
+	return reason
+}
+
+// sidecarsReason says what the sidecar has seen of a failure. It is empty if only the worker knows the cause.
+func sidecarsReason(r journal.Row) string {
 	what := jobs.RerunCause(r.Cause).Text()
 	switch {
 	case r.WriteLock.TargetID != "":

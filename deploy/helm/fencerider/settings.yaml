@@ -80,6 +80,7 @@ FENCERIDER_WORKER_ENDS_WITH_SIDECAR: {pattern: '^(true|false|yes|no|on|off|[tfyn
 FENCERIDER_NO_CONSUMER_TIMEOUT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}
 FENCERIDER_LEASE_ON_LOSS_CONSUMERS: {pattern: '^(keep|stop)$', want: 'one of keep, stop'}
 FENCERIDER_JOB_TIMEOUT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}
+FENCERIDER_JOB_ERRORS: {pattern: '^(message|type)$', want: 'one of message, type'}
 FENCERIDER_LEND_WAIT: {pattern: '^[-+]?0$|[0-9].*\pL', want: 'a time such as 500ms, 30s or 1h'}
 FENCERIDER_LEND_PREFETCH: {pattern: '[0-9]', want: 'a number', min: '1', max: '65535'}
 FENCERIDER_LEND_RETURNS: {pattern: '[0-9]', want: 'a number', min: '1', max: '1000'}

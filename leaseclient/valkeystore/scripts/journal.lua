@@ -67,6 +67,8 @@ local function add_entry(new)
   local old = stored_entry(new)
   if old then
     entry = merged(old, new)
+  elseif new.times == 0 then
+    return true -- the entry that it would amend is gone, or has had no room
   elseif new.list ~= 'gaps' then
     room = room - 2 * #new.row - ENTRY_OVERHEAD
     if room < 0 then return false end

@@ -1,0 +1,175 @@
+package jobs_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// withErrors has the ending, the job's id and the error of each record, and marks the amendments.
+func (all *records) withErrors() string {
+	var lines []string
+	for _, r := range *all {
+		line := strings.TrimSpace(fmt.Sprint(r.Ending(), " ", r.MessageID, " ", r.Error))
+		if r.Amends {
+			line += " (amends)"
+		}
+		lines = append(lines, line)
+	}
+	return strings.Join(lines, "; ")
+}
+
+func (s *scripted) hearsError(leaseID, messageID, text string) {
+	s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "E", Text: text}, LeaseID: leaseID, MessageID: messageID})
+}
+
+func acknowledge(j jobs.Job) {
+	j.Acknowledging()
+	j.Done()
+}
+
+func reject(j jobs.Job) {
+	j.Rejecting()
+	j.Done()
+}
+
+func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
+	for story, want := range map[string]string{
+		"error, reject":                 "rejected j boom",
+		"error, acknowledge":            "raised j boom",
+		"error, close":                  "requeued j boom",
+		"reject, error":                 "rejected j; rejected j boom (amends)",
+		"acknowledge, error, error":     "acknowledged j; raised j boom (amends)",
+		"error, reject, error":          "rejected j boom",
+		"error, recover, acknowledge":   "acknowledged j",
+		"hang, error":                   "repeated j",
+		"error, hang":                   "repeated j",
+		"foreign error, reject":         "rejected j",
+		"reject, foreign error":         "rejected j",
+		"reject, next job, error":       "rejected j; acknowledged next; rejected j boom (amends)",
+		"error, foreign recover, close": "requeued j boom",
+	} {
+		runScripted(t, story, byIdentity, func(t *testing.T, s *scripted) {
+			all := s.keepsRecords()
+			j := s.getsWithID("a", "j")
+			lease := j.Ref().LeaseID
+			none := func(leaseclient.Identity) bool { return false }
+			steps := map[string]func(){
+				"error":   func() { s.hearsError(lease, "", "boom") },
+				"recover": func() { s.table.NoteRecovery(lease, nil) },
+				"foreign error": func() {
+					s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Text: "boom"}, LeaseID: lease, May: none})
+				},
+				"foreign recover": func() { s.table.NoteRecovery(lease, none) },
+				"acknowledge":     func() { acknowledge(j) },
+				"reject":          func() { reject(j) },
+				"close":           j.Abandon,
+				"hang":            func() { passes(hold + 2*time.Second) },
+				"next job":        func() { acknowledge(s.getsWithID("a", "next")) },
+			}
+
+			for step := range strings.SplitSeq(story, ", ") {
+				steps[step]()
+			}
+
+			assert.Equal(t, want, all.withErrors())
+		})
+	}
+}
+
+// oneLease is a pool that gives its first lease to all jobs, and keeps it.
+type oneLease struct {
+	jobs.Pool
+	fence.Handle
+}
+
+func (p *oneLease) Acquire(ctx context.Context, r fence.PoolRequest) (_ fence.Handle, err error) {
+	if p.Handle == nil {
+		p.Handle, err = p.Pool.Acquire(ctx, r)
+	}
+	return p, err
+}
+
+func (*oneLease) Release(fence.Linger) {}
+
+func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
+	for name, c := range map[string]struct {
+		ids  []string
+		end  func(jobs.Job)
+		want string
+	}{
+		"with an id":               {[]string{"failing"}, acknowledge, "acknowledged healthy; raised failing boom"},
+		"acknowledged without one": {[]string{""}, acknowledge, "acknowledged healthy; acknowledged failing"},
+		"rejected without one":     {[]string{""}, reject, "acknowledged healthy; rejected failing boom"},
+		"two errors without one":   {[]string{"", ""}, reject, "acknowledged healthy; rejected failing"},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+			s.opts.Pool = &oneLease{Pool: s.opts.Pool}
+			all := s.keepsRecords()
+			gets := func(id string) jobs.Job {
+				j := s.addWith("a", func(r *jobs.Request) {
+					r.Decision.Alone = false
+					r.MessageID = id
+				})
+				s.takes(j)
+				return j
+			}
+			healthy := gets("healthy")
+			failing := gets("failing")
+			require.Equal(t, healthy.Ref(), failing.Ref())
+
+			for _, id := range c.ids {
+				s.hearsError(failing.Ref().LeaseID, id, "boom")
+			}
+			acknowledge(healthy)
+			c.end(failing)
+
+			assert.Equal(t, c.want, all.withErrors())
+		})
+	}
+}
+
+func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
+	runScripted(t, "before and after the end", byIdentity, func(t *testing.T, s *scripted) {
+		all := s.keepsRecords()
+		gets := func(id string) func(bool) {
+			answer := func() jobs.Outcome { return jobs.Acknowledged }
+			return s.table.AddUnleased(jobs.UnleasedJob{MessageID: id, Reason: policy.NoWhenMatches, Answer: answer})
+		}
+		endFirst := gets("first")
+		endSecond := gets("second")
+
+		s.hearsError("", "first", "early")
+		endFirst(true)
+		endSecond(true)
+		s.hearsError("", "second", "late")
+
+		assert.Equal(t, "raised first early; acknowledged second; raised second late (amends)", all.withErrors())
+	})
+}
+
+func TestOnlyTheLatestRunsAreRemembered(t *testing.T) {
+	runScripted(t, "one run too many", byIdentity, func(t *testing.T, s *scripted) {
+		all := s.keepsRecords()
+		for n := range jobs.MaxEndedRuns + 1 {
+			answer := func() jobs.Outcome { return jobs.Acknowledged }
+			s.table.AddUnleased(jobs.UnleasedJob{MessageID: fmt.Sprint(n), Reason: policy.NoWhenMatches, Answer: answer})(true)
+		}
+		*all = nil
+
+		s.hearsError("", "0", "forgotten")
+		s.hearsError("", "1", "boom")
+
+		assert.Equal(t, "raised 1 boom (amends)", all.withErrors())
+	})
+}

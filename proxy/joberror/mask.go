@@ -1,0 +1,51 @@
+package joberror
+
+import "regexp"
+
+// secretName matches a name whose value is a secret, such as db_password or X-Amz-Signature.
+const secretName = `(?:password|passwd|passphrase|pwd|secret|token|(?:api|access|account|private)[_ -]?key|credentials?|signature|` +
+	`authorization|cookie|session[_-]?id)(?:[_-][\w-]*)?`
+
+// secretValue matches a text in quotes, or else a word. The end of the text may have taken the closing quote.
+const secretValue = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|[^\s&]+)`
+
+// secrets are the known forms of a secret. The first group is the text before the secret, and the second the text behind it.
+// Each rule rather masks too much: a password may have any character.
+var secrets = []*regexp.Regexp{
+	// The login of a URL.
+	regexp.MustCompile(`(://)\S*(@)`),
+	// The login of a data source for MySQL in Go.
+	regexp.MustCompile(`()[^\s"']+(@(?:tcp|unix)\()`),
+	// The value of the header Authorization.
+	regexp.MustCompile(`(\b(?:[Bb]earer|Basic) )[\w.~+/=-]+()`),
+	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
+	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
+	// Short names, which are also ordinary words.
+	regexp.MustCompile(`(?i)((?:[?&]key|(?:\b|_)(?:pass|auth|sig))=)` + secretValue + `()`),
+	// A flag of a command, also in a list of arguments.
+	regexp.MustCompile(`(?i)(--[\w-]*` + secretName + `(?:["'],)?\s+)` + secretValue + `()`),
+}
+
+// mask replaces each secret of a known form by three stars.
+func mask(text string) string {
+	for _, secret := range secrets {
+		text = secret.ReplaceAllString(text, "${1}***${2}")
+	}
+	return text
+}
+
+var (
+	// lastURL matches a URL without a login at the end of a text.
+	lastURL = regexp.MustCompile(`://[^\s@]*$`)
+	// wholeHost matches the beginning of a URL whose host and port have ended.
+	wholeHost = regexp.MustCompile(`^://[^:/]*(?::\d+)?/`)
+)
+
+// maskCutLogin masks a URL at the end of a text that was cut, if the cut may have taken the @ behind a login.
+func maskCutLogin(text string) string {
+	url := lastURL.FindString(text)
+	if url == "" || wholeHost.MatchString(url) {
+		return text
+	}
+	return text[:len(text)-len(url)] + "://***"
+}
