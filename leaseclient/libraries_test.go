@@ -15,10 +15,12 @@ import (
 func TestLibrariesForPythonAndNode(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ program, file string }{
-		"job":     {"python3", "python/tests/job_test.py"},
-		"naming":  {"python3", "python/tests/naming_test.py"},
-		"silence": {"python3", "python/tests/silence_test.py"},
-		"Node":    {"node", "node/tests/library_test.js"},
+		"errors":         {"python3", "python/tests/errors_test.py"},
+		"errors in Node": {"node", "node/tests/errors_test.js"},
+		"job":            {"python3", "python/tests/job_test.py"},
+		"naming":         {"python3", "python/tests/naming_test.py"},
+		"silence":        {"python3", "python/tests/silence_test.py"},
+		"Node":           {"node", "node/tests/library_test.js"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

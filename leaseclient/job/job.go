@@ -4,6 +4,7 @@
 //	ctx, done := job.Context(ctx, delivery.Headers)
 //	err := work(ctx)
 //	done()
+//	job.ReportError(ctx, err)
 //
 // Give CouchDB's client a [Transport], and each message its [Headers]. A job without a lease (no sidecar, observe mode, no
 // key) names nothing, and is never cancelled.

@@ -33,6 +33,8 @@ type listener struct {
 	lost map[string]string
 	// losses has the keys of lost, the oldest first.
 	losses []string
+	// takesErrors is set if the latest sidecar knows the line for a failure.
+	takesErrors bool
 	// silence is how long the connection has brought nothing.
 	silence time.Duration
 }
@@ -106,6 +108,7 @@ func (l *listener) handle(e event) {
 }
 
 func (l *listener) takeSnapshot(e event) {
+	l.takesErrors = e.TakesErrors
 	before := l.held
 	l.held = map[string]leaseView{}
 	for _, held := range e.Leases {

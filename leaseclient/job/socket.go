@@ -25,15 +25,16 @@ const (
 
 // event is a line from the sidecar.
 type event struct {
-	Event    string      `json:"event"`
-	Lease    leaseView   `json:"lease"`
-	Leases   []leaseView `json:"leases"`
-	LostJobs []string    `json:"lost_jobs"`
-	Resuming []string    `json:"resuming"`
-	JobLost  bool        `json:"job_lost"`
-	LeaseID  string      `json:"lease_id"`
-	Code     string      `json:"code"`
-	Reason   string      `json:"reason"`
+	Event       string      `json:"event"`
+	Lease       leaseView   `json:"lease"`
+	Leases      []leaseView `json:"leases"`
+	LostJobs    []string    `json:"lost_jobs"`
+	Resuming    []string    `json:"resuming"`
+	JobLost     bool        `json:"job_lost"`
+	LeaseID     string      `json:"lease_id"`
+	Code        string      `json:"code"`
+	Reason      string      `json:"reason"`
+	TakesErrors bool        `json:"takes_errors"`
 }
 
 type leaseView struct {
@@ -44,8 +45,9 @@ type leaseView struct {
 
 // line is a line to the sidecar.
 type line struct {
-	Ack   string `json:"ack,omitempty"`
-	Alive string `json:"alive,omitempty"`
+	Ack    string   `json:"ack,omitempty"`
+	Alive  string   `json:"alive,omitempty"`
+	Failed *failure `json:"failed,omitempty"`
 }
 
 // processListener returns the one listener of the process. It waits for the first attempt to connect, so that a job that is
@@ -124,12 +126,14 @@ func (l *listener) read(conn net.Conn) error {
 
 // write sends lines until the connection ends. The remaining lines wait for the next connection.
 func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
+	lines := json.NewEncoder(conn)
+	lines.SetEscapeHTML(false) // an escape has six bytes, and the sidecar bounds a line
 	for {
 		select {
 		case <-ended:
 			return
 		case said := <-l.unsent:
-			if json.NewEncoder(conn).Encode(said) != nil {
+			if lines.Encode(said) != nil {
 				l.send(said)
 				return
 			}

@@ -48,6 +48,8 @@ export class LeaseLost extends Error {
  * Runs the work of a message, or work under the lease with the given id. It rejects with a LeaseLost if the lease
  * is known to be lost at the start, or if the work fails after a loss. Acknowledge the message, or release the lease, afterwards.
  *
+ * If the work fails otherwise, the sidecar hears the error's type and its first line, for `fencerider failures`.
+ *
  * With a LeaseLost, the message gets two more headers. They make the sidecar withhold a retry that copies the headers,
  * since the job comes back by itself. A source that cannot be read is a TypeError.
  */

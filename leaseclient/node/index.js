@@ -69,9 +69,14 @@ async function run (source, work) {
   await listener.watch(watched)
   try {
     signal.throwIfAborted()
-    return await work(jobOf(watched, callbacks))
+    const result = await work(jobOf(watched, callbacks))
+    listener.reportSuccess(watched)
+    return result
   } catch (error) {
-    if (!signal.aborted) throw error
+    if (!signal.aborted) {
+      if (!(error instanceof LeaseLost)) listener.reportFailure(watched, error)
+      throw error
+    }
     if (headers) markRetry(headers, lease)
     if (error === signal.reason) throw error
     // Each client reports an abort with an error of its own.

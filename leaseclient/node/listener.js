@@ -1,6 +1,7 @@
 // Reads the sidecar's event socket. The libraries for Go and Python follow the same rules.
 'use strict'
 const net = require('node:net')
+const { describe } = require('./errors')
 const { tokenOf } = require('./source')
 
 const SNAPSHOT_WAIT_MS = 1000 // how long the first jobs of a process wait for the snapshot, and an own lease for its event
@@ -26,7 +27,7 @@ const MAX_LINE = 64 << 20
 
 /**
  * @typedef {{lease_id: string, fencing_token?: number, ttl_ms?: number}} Lease
- * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[]}} Snapshot
+ * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[], takes_errors?: boolean}} Snapshot
  * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, reason?: string, job_lost?: boolean}} Change
  * @typedef {{event: 'refused', code: string, lease_id: string}} Refusal
  */
@@ -41,11 +42,13 @@ class Listener {
   /** @type {Map<string, Set<Run>>} */ #runs = new Map()
   /** @type {Map<string, Lease>} */ #held = new Map()
   /** @type {Map<string, string>} */ #lost = new Map() // with their reasons
+  /** @type {Set<string>} */ #failed = new Set() // leases with a reported failure, the oldest first
   /** @type {string[]} */ #unsent = []
   /** @type {net.Socket | undefined} */ #stream
   /** @type {Promise<void> | undefined} */ #ready
   #setReady = () => {}
   #warned = false
+  #takesErrors = false
   #pause = SHORTEST_PAUSE_MS
   #lastHeard = 0
   #silence = 0
@@ -90,6 +93,37 @@ class Listener {
     if (runs.size > 0) return
     this.#runs.delete(run.lease)
     if (run.signal.aborted) this.#send({ ack: run.lease })
+  }
+
+  /**
+   * Tells the sidecar why a run has failed. It neither waits nor throws.
+   * @param {Run} run
+   * @param {unknown} error
+   */
+  reportFailure (run, error) {
+    this.#report({ failed: { lease_id: run.lease, ...describe(error) } })
+    this.#failed.add(run.lease)
+    if (this.#failed.size > MAX_REMEMBERED) {
+      const [oldest] = this.#failed
+      this.#failed.delete(oldest)
+    }
+  }
+
+  /**
+   * Withdraws the failure of an earlier attempt under the same lease.
+   * @param {Run} run
+   */
+  reportSuccess (run) {
+    if (this.#failed.delete(run.lease)) this.#report({ recovered: run.lease })
+  }
+
+  /**
+   * A report is dropped if it cannot go out at once, so that it delays no line about a lease.
+   * @param {{failed: {lease_id: string, type: string, message: string}} | {recovered: string}} line
+   */
+  #report (line) {
+    if (!this.#takesErrors || !this.#stream?.writable || this.#stream.writableLength > 0) return
+    this.#stream.write(JSON.stringify(line) + '\n')
   }
 
   /** Waits for the first attempt to connect, so that a job that is already lost does not begin. */
@@ -196,6 +230,7 @@ class Listener {
 
   /** @param {Snapshot} snapshot */
   #takeSnapshot (snapshot) {
+    this.#takesErrors = snapshot.takes_errors === true
     const before = this.#held
     this.#held = new Map()
     for (const lease of snapshot.leases ?? []) this.#hold(lease)

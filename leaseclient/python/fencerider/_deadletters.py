@@ -22,7 +22,7 @@ def reject_failures(applies_to: Callable[[Task], bool]) -> None:
 
     @functools.wraps(on_failure)
     def rejecting(request: Request, exc_info: ExceptionInfo, *args: object, **options: object) -> object:
-        failed = applies_to(request.task) and _is_failure(exc_info.type) and not _was_stopped(request)
+        failed = applies_to(request.task) and _is_failure(exc_info.type) and not was_stopped(request)
         if failed and _rejections(request) < MAX_REJECTIONS:
             request.reject(requeue=False)  # does nothing after an acknowledgement
         return on_failure(request, exc_info, *args, **options)
@@ -37,7 +37,7 @@ def _is_failure(error: type[BaseException]) -> bool:
     return not issubclass(error, (TaskPredicate, Terminated, WorkerLostError))
 
 
-def _was_stopped(request: Request) -> bool:
+def was_stopped(request: Request) -> bool:
     """A task that is revoked or cancelled can end with any exception, such as SystemExit."""
     from celery.worker import state
 

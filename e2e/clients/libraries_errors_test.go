@@ -1,0 +1,170 @@
+package clients
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+const tasksOfANight = `
+import os, signal, threading, time, celery, fencerider
+from celery.exceptions import Ignore, Reject
+queue = os.environ['WORKER_QUEUE']
+app = celery.Celery('night', broker=os.environ['AMQP_URL'])
+app.conf.update(task_default_queue=queue, control_exchange=queue + '.celery', worker_proc_alive_timeout=120)
+app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
+fencerider.install(app)
+
+class Locked(Exception):
+    def __init__(self, what: str) -> None:
+        super().__init__(what)
+        self.lock = threading.Lock()  # cannot be pickled
+
+def throws(key: str) -> None:
+    raise ValueError('no route to amqp://app:hunter2@mq/\nsecond line')
+
+app.task(name='throws', shared=False)(throws)
+app.task(name='keyless', shared=False)(throws)
+app.task(name='early', shared=False, acks_late=False)(throws)
+
+@app.task(name='unpicklable')
+def unpicklable(key: str) -> None:
+    raise Locked('the row is locked')
+
+@app.task(name='dies')
+def dies(key: str) -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+@app.task(name='crashes', bind=True, reject_on_worker_lost=True)
+def crashes(self: celery.Task, key: str) -> None:
+    if not self.request.delivery_info['redelivered']:
+        os._exit(3)
+
+@app.task(name='hangs', time_limit=1)
+def hangs(key: str) -> None:
+    time.sleep(600)
+
+@app.task(name='rejects')
+def rejects(key: str) -> None:
+    raise Reject('a bad order', requeue=False)
+
+@app.task(name='ignores')
+def ignores(key: str) -> None:
+    raise Ignore
+
+@app.task(name='retries', bind=True)
+def retries(self: celery.Task, key: str) -> None:
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+@app.task(name='healthy')
+def healthy(key: str) -> None:
+    print('the healthy task has run')
+`
+
+// startNight starts a Celery worker with [tasksOfANight].
+func (x example) startNight(python string, s *harness.Sidecar) *harness.Output {
+	dir := x.T.TempDir()
+	harness.MustWrite(x.T, dir+"/night.py", tasksOfANight)
+	command := fmt.Sprint(python, " -m celery --workdir ", dir, " -A night worker -c 1 --without-mingle --without-gossip --without-heartbeat")
+	worker := queueWorker{command: strings.Fields(command), env: append(harness.LibraryPaths(x.T), s.WorkerEnv()...)}
+	_, out := beginWorker(x.World, s, worker)
+	return out
+}
+
+// sendTasks sends each task with its name as its key.
+func (x example) sendTasks(tasks ...string) {
+	for _, x.task = range tasks {
+		if x.task == "keyless" {
+			x.send("")
+		} else {
+			x.send(x.task)
+		}
+	}
+}
+
+// failedKinds returns the outcome and the error of each kind that `fencerider failures` lists.
+func failedKinds(t *testing.T, s *harness.Sidecar) map[string]string {
+	t.Helper()
+	var found why.Failures
+	_, out := s.Ask("failures", "--all", "--json")
+	require.NoError(t, json.Unmarshal([]byte(out), &found), out)
+	kinds := map[string]string{}
+	for _, r := range found.Rows {
+		// The rest of a dead process's error differs between versions.
+		text, _, _ := strings.Cut(r.Error, " Job: ")
+		kinds[r.Kind] += fmt.Sprintf("%s, %d: %s", r.Outcome, r.Times, text)
+	}
+	return kinds
+}
+
+func TestFailuresNamesEachFailedCeleryTaskWithItsErrorAndNoHealthyOne(t *testing.T) {
+	want := map[string]string{
+		"throws":      "raised, 1: ValueError: no route to amqp://***@mq/",
+		"keyless":     "raised, 1: ValueError: no route to amqp://***@mq/",
+		"early":       "raised, 1: ValueError: no route to amqp://***@mq/",
+		"unpicklable": "raised, 1: Locked: the row is locked",
+		"dies":        "raised, 1: WorkerLostError: Worker exited prematurely: signal 9 (SIGKILL)",
+		"crashes":     "requeued, 1: WorkerLostError: Worker exited prematurely: exitcode 3",
+		"hangs":       "raised, 1: TimeLimitExceeded: TimeLimitExceeded(1,)",
+		"rejects":     "rejected, 1: Reject: a bad order",
+	}
+	pythons := harness.Pythons(t)
+	t.Parallel()
+	for version, python := range pythons {
+		t.Run(version, func(t *testing.T) {
+			t.Parallel()
+			x := example{World: harness.NewWorld(t), key: "key"}
+			s := x.sidecar(x.rightPolicy(), "FENCERIDER_LOCAL_SCOPE=any")
+			out := x.startNight(python, s)
+
+			want := maps.Clone(want)
+			if version == "Debian" { // that Celery replaces such an exception by an error of its own
+				delete(want, "unpicklable")
+			} else {
+				x.sendTasks("unpicklable")
+			}
+			x.sendTasks("ignores", "retries", "throws", "keyless", "early", "dies", "crashes", "hangs", "rejects", "healthy")
+			s.Says(out, "the healthy task has run")
+
+			var got map[string]string
+			defer func() { assert.Equal(t, want, got) }()
+			leasetest.Eventually(t, "each failed task has its row", func() bool {
+				got = failedKinds(t, s)
+				return maps.Equal(want, got)
+			})
+			leasetest.Eventually(t, "the metric counts each acknowledgement, also of a task that has raised", func() bool {
+				// Two of the failed tasks are not acknowledged, and five runs are no failures.
+				return s.Metric(`fencerider_job_runs_total{outcome="acknowledged"}`) == float64(3+len(want))
+			})
+			assert.NotContains(t, s.Logs(), "hunter2")
+		})
+	}
+}
+
+func TestCeleryTasksThatFailRunBesideASidecarThatTakesNoErrors(t *testing.T) {
+	t.Parallel()
+	x := example{World: harness.NewWorldOf(t, harness.LastWithoutErrors), key: "key"}
+	x.Policy = t.TempDir() + "/policy.yaml"
+	harness.MustWrite(t, x.Policy, x.rightPolicy())
+	s := x.Start(harness.LastWithoutErrors, "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_LOCAL_SCOPE=any")
+	s.Ready()
+	out := x.startNight(harness.Python, s)
+
+	x.sendTasks("throws", "rejects", "healthy")
+
+	s.Says(out, "the healthy task has run")
+	s.Says(out, "ValueError: no route")
+	leasetest.Eventually(t, "only the rejected task has a row", func() bool {
+		return maps.Equal(map[string]string{"rejects": "rejected, 1: "}, failedKinds(t, s))
+	})
+}

@@ -1,0 +1,72 @@
+// What does the sidecar hear of an error? The test plays the sidecar.
+'use strict'
+const assert = require('node:assert/strict')
+const { randomUUID } = require('node:crypto')
+const { once } = require('node:events')
+const fs = require('node:fs')
+const net = require('node:net')
+const os = require('node:os')
+const path = require('node:path')
+const readline = require('node:readline')
+const { test } = require('node:test')
+const { run } = require('fencerider')
+
+class OutOfStock extends Error {}
+
+/** @param {string} lease */
+const headers = (lease) => ({ 'x-fencerider-job-lease': lease })
+
+/** @param {string} lease @param {string} type @param {string} message */
+const failed = (lease, type, message) => ({ failed: { lease_id: lease, type, message } })
+
+/** @param {string} lease @param {unknown} error */
+async function throws (lease, error) {
+  await assert.rejects(run(headers(lease), () => { throw error }), (thrown) => thrown === error)
+}
+
+test('the sidecar hears why a run has failed', async (t) => {
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), 'fencerider-'))
+  process.env.FENCERIDER_EVENTS_SOCKET = path.join(folder, 'events.sock')
+  const server = net.createServer().listen(process.env.FENCERIDER_EVENTS_SOCKET)
+  const first = run(headers('first'), () => {})
+  const [sidecar] = await once(server, 'connection')
+  t.after(() => { sidecar.destroy(); server.close(); fs.rmSync(folder, { recursive: true }) })
+  const lines = readline.createInterface({ input: sidecar })[Symbol.asyncIterator]()
+  const says = (/** @type {object} */ event) => sidecar.write(JSON.stringify(event) + '\n')
+
+  /** Returns the lines before the stop of a further job, which is lost and then fails. */
+  async function heard () {
+    const lease = randomUUID()
+    await assert.rejects(run(headers(lease), async (job) => {
+      says({ event: 'lease_lost', lease: { lease_id: lease } })
+      await once(job.signal, 'abort')
+      throw new Error('the request was aborted')
+    }))
+    const all = []
+    for (;;) {
+      const line = JSON.parse((await lines.next()).value)
+      if (line.ack === lease) return all
+      all.push(line)
+    }
+  }
+
+  says({ event: 'snapshot', takes_errors: true })
+  await first
+  await throws('a', new TypeError('\nfirst\x1b\r\nsecond'))
+  await throws('b', new OutOfStock('ü'.repeat(500)))
+  await throws('c', 'a text')
+  await throws('d', { get message () { throw new Error('of a getter') } })
+  await run(headers('a'), () => {})
+  assert.deepEqual(await heard(), [
+    failed('a', 'TypeError', 'first'),
+    failed('b', 'OutOfStock', 'ü'.repeat(92) + '...'),
+    failed('c', 'string', 'a text'),
+    failed('d', 'Object', ''),
+    { recovered: 'a' }
+  ])
+
+  says({ event: 'snapshot' }) // of an earlier sidecar
+  await heard()
+  await throws('e', new Error('unheard'))
+  assert.deepEqual(await heard(), [])
+})

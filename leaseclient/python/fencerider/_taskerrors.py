@@ -1,0 +1,107 @@
+"""Tells the sidecar, from Celery's main process, why a task has failed.
+
+Only that process hears of every failure: an exception, a time limit, and the death of a process of the pool. It forks, so this
+module starts no thread and keeps no socket. Each report has a connection of its own, which a sidecar that takes no errors only logs.
+"""
+from __future__ import annotations
+
+import functools
+import json
+import logging
+import os
+import socket
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from ._deadletters import was_stopped
+from ._errors import Failure, failure_of
+from ._job import lease_of
+from ._taskrun import EXIT_CODE, REJECTION
+
+if TYPE_CHECKING:
+    from billiard.einfo import ExceptionInfo
+    from celery import Task
+    from celery.worker.request import Request
+
+log = logging.getLogger('fencerider')
+
+
+@functools.cache
+def report_failures(applies_to: Callable[[Task], object]) -> None:
+    """Changes Celery's base class of requests. The report goes out before Celery acknowledges or rejects the task."""
+    from celery.exceptions import TimeLimitExceeded
+    from celery.worker.request import Request
+
+    on_failure = Request.on_failure
+    on_timeout = Request.on_timeout
+
+    @functools.wraps(on_failure)
+    def failing(request: Request, exc_info: ExceptionInfo, *args: object, **options: object) -> object:
+        _report(request, applies_to, lambda: _exception_of(exc_info))
+        return on_failure(request, exc_info, *args, **options)
+
+    @functools.wraps(on_timeout)
+    def timing_out(request: Request, soft: bool, timeout: float) -> object:
+        if not soft:
+            error: Exception = TimeLimitExceeded(timeout)
+            _report(request, applies_to, lambda: error)
+        return on_timeout(request, soft, timeout)
+
+    Request.on_failure = failing
+    Request.on_timeout = timing_out
+
+
+def _report(request: Request, applies_to: Callable[[Task], object], get_error: Callable[[], BaseException]) -> None:
+    """Neither waits nor raises."""
+    try:
+        error = get_error()
+        if not applies_to(request.task) or not _is_failure(error) or was_stopped(request):
+            return
+        failure = _describe(error)
+        failure['lease_id'] = lease_of(request.request_dict)
+        failure['message_id'] = str(request.id)
+        _send(failure)
+    except Exception:
+        log.debug('fencerider cannot report the error of a task', exc_info=True)
+
+
+def _exception_of(info: ExceptionInfo) -> BaseException:
+    """billiard 4 wraps an exception that has not crossed to another process."""
+    error: BaseException = info.exception
+    if type(error).__name__ == 'ExceptionWithTraceback':
+        error = getattr(error, 'exc')
+    return error
+
+
+def _is_failure(error: BaseException) -> bool:
+    """A retry, a lost lease and a worker's shutdown are not the task's fault."""
+    from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
+    from celery.worker import state
+
+    if isinstance(error, Reject):
+        return bool(error.reason != REJECTION)
+    if isinstance(error, WorkerLostError):
+        shuts_down = any(flag is not None for flag in (state.should_stop, state.should_terminate))
+        return not shuts_down and f'exitcode {EXIT_CODE}' not in str(error)
+    return isinstance(error, Exception) and not isinstance(error, (Ignore, Retry, Terminated))
+
+
+def _describe(error: BaseException) -> Failure:
+    from celery.exceptions import Reject
+    from celery.utils.serialization import UnpickleableExceptionWrapper
+
+    if isinstance(error, UnpickleableExceptionWrapper):
+        return failure_of(error.exc_cls_name, Exception(*error.exc_args))
+    if isinstance(error, Reject) and isinstance(error.reason, Exception):
+        error = error.reason
+    elif isinstance(error, Reject):
+        return failure_of('Reject', error.reason or '')
+    return failure_of(type(error).__name__, error)
+
+
+def _send(failure: Failure) -> None:
+    """The kernel takes the connection and the line for the sidecar, or else refuses them at once."""
+    with socket.socket(socket.AF_UNIX) as stream:
+        stream.setblocking(False)
+        stream.connect(os.environ['FENCERIDER_EVENTS_SOCKET'])
+        stream.send(json.dumps({'failed': failure}).encode() + b'\n')
