@@ -13,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // read returns the content of a file; its path begins in this folder.
@@ -92,6 +93,16 @@ func TestDockerfileBuildsWithTheModulesGo(t *testing.T) {
 	if m == nil || !strings.Contains(read(t, "../Dockerfile"), "FROM golang:"+m[1]+" ") {
 		t.Errorf("Dockerfile and go.mod name different versions of Go")
 	}
+}
+
+// A setup lets Valkey rewrite its file.
+func TestValkeyOfTheTestsRunsOnACopyOfTheShippedSettings(t *testing.T) {
+	admin := leasetest.Service(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL")
+
+	info, err := exec.Command("valkey-cli", "-u", admin, "info", "server").Output()
+
+	require.NoError(t, err)
+	assert.Contains(t, string(info), "config_file:"+leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")+"/")
 }
 
 func TestShippedStoreSettingsAreWhatTheStoreDemands(t *testing.T) {

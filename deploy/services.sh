@@ -81,7 +81,9 @@ start_valkey() {
   local admin
   admin=$(openssl rand -hex 16)
   echo "user admin on #$(printf %s "$admin" | sha256sum | cut -d' ' -f1) ~* &* +@all" >>"$dir/valkey/users.acl"
-  valkey-server "$here/valkey/valkey.conf" --bind 127.0.0.1 --port "$port" --dir "$dir/valkey" --aclfile "$dir/valkey/users.acl" \
+  # A setup lets Valkey rewrite its file.
+  cat "$here/valkey/valkey.conf" >"$dir/valkey/valkey.conf"
+  valkey-server "$dir/valkey/valkey.conf" --bind 127.0.0.1 --port "$port" --dir "$dir/valkey" --aclfile "$dir/valkey/users.acl" \
     --daemonize yes --pidfile "$dir/valkey/pid" --logfile "$dir/valkey/log" >/dev/null
   await Valkey 30 "$dir/valkey/pid" valkey-cli -p "$port" --user admin --pass "$admin" --no-auth-warning ping
   {
