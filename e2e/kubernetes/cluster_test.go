@@ -44,11 +44,17 @@ func (c cluster) followPage() {
 	n.createKeySecret(c.dir)
 	page := strings.NewReplacer("\\\n", "", "valkey://fencerider@valkey:6379", harness.WithoutPassword(n.Valkey), "http://fencerider@couchdb:5984", harness.WithoutPassword(n.Couch),
 		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/containers.md"))
+	isInjected := false
 	follow := func(heading, image string) {
 		_, section, _ := strings.Cut(page, "\n### "+heading+"\n")
 		section, _, _ = strings.Cut(section, "\n##")
 		for _, line := range regexp.MustCompile(`(?m)^    .*`).FindAllString(section, -1) {
 			c.run(line)
+			// The page's first injection must protect nothing yet.
+			if strings.Contains(line, "fencerider inject") && !isInjected {
+				isInjected = true
+				n.observe(c.template("crawler"), "observed")
+			}
 			if strings.Contains(line, chartDir) {
 				n.learn(c.list("configmaps"))
 				for name := range n.passwords {
@@ -67,7 +73,8 @@ func (c cluster) followPage() {
 	before := c.run(show)
 
 	follow("Install the chart", firstImage)
-	n.work(c.pod("app=crawler", firstImage).Spec, "installed")
+	c.pod("app=crawler", firstImage)
+	n.work(c.template("crawler"), "installed")
 	once := c.run(show)
 	c.run("kubectl get deploy crawler -o json | fencerider inject - | kubectl apply -f -")
 	if twice := c.run(show); twice != once {
@@ -87,6 +94,12 @@ func (c cluster) followPage() {
 		t.Errorf("the chart leaves %v", left)
 	}
 	c.run("kubectl apply -f crawler.yaml")
+}
+
+// template returns the pod that a deployment creates next. A pod of its previous template can have the same image.
+func (c cluster) template(deployment string) spec {
+	c.t.Helper()
+	return c.list("deploy --field-selector metadata.name=" + deployment)[0].Spec.Template.Spec
 }
 
 // replaceProbes injects workloads with probes of another kind. The server refuses a probe that has both kinds.

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -185,14 +186,28 @@ func (n *node) complete(s spec) {
 // work runs a pod of the crawler, until its result for the target is stored with a stamp.
 func (n *node) work(s spec, target string) {
 	n.t.Helper()
+	assert.Positive(n.t, harness.StampToken(n.result(s, target)), "the result for %s has a stamp", target)
+}
+
+// observe is work for a pod whose sidecar must pass the result on unchanged.
+func (n *node) observe(s spec, target string) {
+	n.t.Helper()
+	assert.Zero(n.t, harness.StampToken(n.result(s, target)), "the result for %s has no stamp", target)
+}
+
+// result runs a pod of the crawler, until it has stored its result for the target.
+func (n *node) result(s spec, target string) (stored harness.Answer) {
+	n.t.Helper()
 	p, sidecar, worker := n.schedule(s), s.InitContainers[0], s.Containers[0]
 	defer p.start(sidecar, sidecar.StartupProbe, sidecar.LivenessProbe, sidecar.ReadinessProbe)()
 	defer p.start(worker, worker.StartupProbe, worker.LivenessProbe)()
 	check(n.t, n.Channel.PublishWithContext(n.t.Context(), "", n.Queue, false, false, amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, target)}))
-	leasetest.Eventually(n.t, "a stamped result for "+target, func() bool {
-		a, err := n.Do(n.Bare(), http.MethodGet, "/"+target, "")
-		return err == nil && harness.StampToken(a) > 0
+	leasetest.Eventually(n.t, "a result for "+target, func() bool {
+		var err error
+		stored, err = n.Do(n.Bare(), http.MethodGet, "/"+target, "")
+		return err == nil && stored.Code == http.StatusOK
 	})
+	return stored
 }
 
 func TestInjectedWorkersAreFencedWithTheChartsSettings(t *testing.T) {
@@ -215,7 +230,8 @@ func TestInjectedWorkersAreFencedWithTheChartsSettings(t *testing.T) {
 		t.Errorf("the job does not refuse a policy that a sidecar refuses: exit code %d, %s", code, said)
 	}
 	files["policy.yaml"] = read(t, n.Policy)
-	// A pod may be stopped before it has acknowledged its job. So the one that can do any target comes last.
+	// A pod may be stopped before it has acknowledged its job. So those that can do any target come last.
 	n.work(decode[object](t, inject(t, "--target", "fixed", crawlerFile))[0].Spec.Template.Spec, "fixed")
 	n.work(decode[object](t, inject(t, crawlerFile))[0].Spec.Template.Spec, "of-a-job")
+	n.observe(decode[object](t, inject(t, "--set", "FENCERIDER_MODE=observe", crawlerFile))[0].Spec.Template.Spec, "observed")
 }
