@@ -9,7 +9,7 @@ further_scenarios=(
 )
 
 # records names the tests that compare the present binary with the records of all releases. They build no release.
-records=(e2e/release/{corrected,data,flaky,interface,meaning,numbers,openapi}_test.go)
+records=(e2e/release/{corrected,data,flaky,interface,limit,meaning,numbers,openapi}_test.go)
 
 # pages names the tests of the manual's form, and of "Try it".
 pages=(e2e/manual/{length,links,orders,queue_workers}_test.go)

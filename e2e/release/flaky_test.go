@@ -1,6 +1,7 @@
 package release
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"testing"
@@ -11,26 +12,24 @@ import (
 const (
 	// flakesFile lists the tests of releases that also fail with the binary of their own release.
 	flakesFile = "e2e/release/testdata/flaky.yaml"
-	// maxReruns is how often such a test runs again.
-	maxReruns = 2
+	// usualReruns is how often such a test runs again, unless its entry has a number.
+	usualReruns = 2
 )
 
 // flake is one entry of [flakesFile], which explains the fields.
 type flake struct {
 	knownFailure `yaml:",inline"`
 	Rate, Race   string
+	Reruns       int
 }
 
 func flakes(t *testing.T) []flake { return readYAML[[]flake](t, flakesFile) }
 
 // rerunReason returns why a test may run again after so many reruns. It is empty unless the list has every failure.
 func rerunReason(list []flake, release string, failures []failure, reruns int) (why string) {
-	if reruns >= maxReruns {
-		return ""
-	}
 	for _, f := range failures {
 		i := slices.IndexFunc(list, func(k flake) bool { return k.allows(release, f.test, withoutLogs(f.output)) })
-		if i < 0 {
+		if i < 0 || reruns >= cmp.Or(list[i].Reruns, usualReruns) {
 			return ""
 		}
 		why = fmt.Sprintf("it said %q, as in %s", list[i].Says, list[i].Rate)
@@ -62,4 +61,15 @@ func TestOnlyAListedFailureRunsAgainAndTwiceAtMost(t *testing.T) {
 	assert.Empty(t, rerunReason(list, "v2", []failure{listed}, 0), "another release")
 	assert.Empty(t, rerunReason(list, "v1", []failure{listed, other}, 0), "another failure beside the listed one")
 	assert.Empty(t, rerunReason(list, "v1", []failure{inTheLog}, 0), "the message in a sidecar's log")
+}
+
+func TestFailureInEveryRunIsNeverExcused(t *testing.T) {
+	t.Parallel()
+	timeout := failure{"TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM/named_worker.js", "not within 1m0s: the job waits"}
+
+	for _, c := range corrections(t) {
+		assert.False(t, c.allows("v0.14.0", timeout.test, timeout.output), "a correction excuses every run")
+	}
+	assert.NotEmpty(t, rerunReason(flakes(t), "v0.14.0", []failure{timeout}, 7))
+	assert.Empty(t, rerunReason(flakes(t), "v0.14.0", []failure{timeout}, 8))
 }

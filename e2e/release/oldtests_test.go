@@ -28,8 +28,6 @@ import (
 const (
 	// testsAtOnce is the number of tests that run side by side. Most of them wait for leases to expire.
 	testsAtOnce = 8
-	// testTime bounds one test.
-	testTime = 6 * time.Minute
 	// Bounds of the output that is printed of a failure. Its file has all of it.
 	shownLines = 6
 	shownWidth = 240
@@ -202,10 +200,14 @@ func excerpt(f failure, file string) string {
 
 // run runs a test with the present binary, and returns the lines of test2json.
 func (r *runner) run(ctx context.Context, test *oldTest) ([]byte, error) {
+	compilers, err := os.MkdirTemp(test.builds, "compilers")
+	if err != nil {
+		return nil, err
+	}
 	cmd := exec.CommandContext(ctx, r.test2json, test.program(test.dir), "-test.v=test2json", "-test.parallel=4",
-		"-test.timeout="+testTime.String(), "-test.run=^"+test.name+"$", "-test.skip="+unmet.String())
+		"-test.timeout="+(testTime+compileTime).String(), "-test.run=^"+test.name+"$", "-test.skip="+unmet.String())
 	cmd.Dir = test.dir
-	cmd.Env = append(slices.Clone(test.env), "PATH="+r.shim+":"+os.Getenv("PATH"), "PWD="+test.dir,
+	cmd.Env = append(slices.Clone(test.env), "PATH="+r.shim+":"+os.Getenv("PATH"), "PWD="+test.dir, compilersVariable+"="+compilers,
 		"FENCERIDER_TEST_RELEASED_GO="+r.realGo, "FENCERIDER_TEST_RELEASED_SOURCE="+test.source,
 		"FENCERIDER_TEST_RELEASED_BUILDS="+test.builds, "FENCERIDER_TEST_RELEASED_MARK="+filepath.Join(test.builds, test.release))
 	var out bytes.Buffer
@@ -213,7 +215,19 @@ func (r *runner) run(ctx context.Context, test *oldTest) ([]byte, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	err := cmd.Wait()
+	running, ended := context.WithCancel(ctx)
+	var limit sync.WaitGroup
+	var tooLong error
+	limit.Go(func() {
+		if runsTooLong(running, compilers) {
+			tooLong = fmt.Errorf("it has run for %v", testTime)
+			_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGQUIT) // the test prints its goroutines
+		}
+	})
+	err = cmd.Wait()
+	ended()
+	limit.Wait()
+	err = cmp.Or(tooLong, err)
 	// A test that crashes or times out leaves its sidecars behind.
 	if gone := syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); !errors.Is(gone, syscall.ESRCH) {
 		err = cmp.Or(err, gone)

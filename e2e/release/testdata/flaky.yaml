@@ -1,11 +1,12 @@
-# The tests of releases that also fail with a released binary, by a race in the test. After exactly this
-# failure, `make test-released` runs such a test again, twice at most, and says so in its report.
+# The tests of releases that also fail with a released binary, by a race in the test or in its worker. After exactly this
+# failure, `make test-released` runs such a test again, and says so in its report. One of its runs must pass.
 #
 #   test      the test, or TEST/SUBTEST
 #   releases  the releases whose test has the race
 #   says      a piece of its output, so that another failure of the same test does not run again
 #   rate      how often it failed so, usually with its own binary: make test-released RELEASE=v0.4.0 RUN=TEST OWN=40
 #   race      the cause
+#   reruns    how often it may run again, if that is not twice
 
 - test: TestAMQPClientCelery
   releases: [v0.1.0, v0.2.0, v0.3.0, v0.4.0]
@@ -51,3 +52,19 @@
   rate: 1 of 60 runs with v0.7.0, under the test of v0.2.0; none of 100 with v0.2.0
   race: >
     The test kills the sidecar just after a confirm. If the store has not recorded that confirm yet, the successor repeats the message.
+
+- test: TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM/named_worker.js
+  releases: [v0.14.0]
+  says: "not within 1m0s: the job waits"
+  rate: 7 of 40 runs with v0.14.0 (both workers together, on a busy machine)
+  reruns: 8
+  race: >
+    That release's examples for amqplib reject a healthy job if its refusal and SIGTERM are pending together.
+
+- test: TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM/amqplib_worker.js
+  releases: [v0.14.0]
+  says: "not within 1m0s: the job waits"
+  rate: 7 of 40 runs with v0.14.0 (both workers together, on a busy machine)
+  reruns: 8
+  race: >
+    The same as above.
