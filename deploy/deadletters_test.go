@@ -128,7 +128,7 @@ func TestDeadLettersKeepTheUsersPolicyAndOutlastAFullQueue(t *testing.T) {
 		l.declare(l.queue, nil)
 
 		assert.Contains(t, l.run("keep", 0), "has a copy of your policy")
-		assert.NotRegexp(t, "created|set the", l.run("keep", 0))
+		assert.NotRegexp(t, "created|set the|bound", l.run("keep", 0))
 
 		l.workerRejects(amqp091.Publishing{Body: []byte("first"), MessageId: "1", UserId: "guest", Headers: amqp091.Table{"task": "ship"}})
 		l.workerRejects(amqp091.Publishing{Body: []byte("second")})
@@ -203,7 +203,7 @@ func TestDeadLettersCopyTheKeysForMirroringOnlyBeforeRabbitMQ4(t *testing.T) {
 	withScriptAndCommand(t, func(t *testing.T, l *letters) {
 		l.declare(l.queue, nil)
 		if l.version < "4" {
-			l.userSetsPolicy("ha", "0", `{"ha-mode": "all", "max-length": 7}`)
+			l.userSetsPolicy("ha", "0", `{"ha-mode": "exactly", "ha-params": 1, "max-length": 7}`)
 		} else {
 			// An upgrade leaves this policy, which the broker would refuse today.
 			l.rabbitmqctl("eval", fmt.Sprintf(`rabbit_db_rtparams:set(<<"/">>, <<"policy">>, %s, [{<<"pattern">>, %s}, {<<"priority">>, 0},
@@ -214,7 +214,34 @@ func TestDeadLettersCopyTheKeysForMirroringOnlyBeforeRabbitMQ4(t *testing.T) {
 		output := l.run("keep", 0)
 
 		assert.Contains(t, output, `"max-length":7`)
-		assert.Equal(t, l.version < "4", strings.Contains(output, "ha-mode"), output)
+		assert.Equal(t, l.version < "4", strings.Contains(output, `"ha-mode"`), output)
+		assert.Equal(t, l.version >= "4", strings.Contains(output, "leaves out ha-mode"), output)
+	})
+}
+
+func TestDeadLettersNameAMissingBinding(t *testing.T) {
+	t.Parallel()
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, nil)
+		l.run("keep", 0)
+		require.NoError(t, l.QueueUnbind(l.dead, "", l.queue+".dead-letters", nil))
+
+		assert.Contains(t, l.run("keep", 0), "bound to the queue "+l.dead)
+
+		l.workerRejects(amqp091.Publishing{})
+		l.holds(l.dead, 1)
+	})
+}
+
+func TestDeadLettersAdviseNoKeepForAQueueWithItsOwnExchange(t *testing.T) {
+	t.Parallel()
+	withScriptAndCommand(t, func(t *testing.T, l *letters) {
+		l.declare(l.queue, amqp091.Table{"x-dead-letter-exchange": "amq.direct"})
+
+		output := l.run("count", 1)
+
+		assert.Contains(t, output, "has its own dead-letter exchange")
+		assert.NotContains(t, output, "keep creates it")
 	})
 }
 

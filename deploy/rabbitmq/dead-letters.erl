@@ -116,26 +116,45 @@ CreateDead = fun(Channel, Dead) ->
   WarnOfOperatorPolicy(Dead)
 end,
 
+%% The field 4 of a binding is its destination.
+IsBound = fun(Exchange, Dead) ->
+  lists:keymember(rabbit_misc:r(VHost, queue, Dead), 4, rabbit_binding:list_for_source(rabbit_misc:r(VHost, exchange, Exchange)))
+end,
+
 %% The default exchange would need a routing key in the policy. That key would also apply to an exchange that the queue's
 %% arguments name later.
 CreateExchange = fun(Channel, Exchange, Dead) ->
   IsNew = LookupExchange(Exchange) =:= {error, not_found},
   IsNew andalso Do(fun() -> amqp_channel:call(Channel, {'exchange.declare', 0, Exchange, <<"fanout">>, false, true, false, false, false, []}) end),
-  Do(fun() -> amqp_channel:call(Channel, {'queue.bind', 0, Dead, Exchange, <<>>, false, []}) end),
-  IsNew andalso Say("setup: exchange ~ts: created", [Exchange])
+  IsNew andalso Say("setup: exchange ~ts: created", [Exchange]),
+  (not IsNew andalso IsBound(Exchange, Dead)) orelse begin
+    Do(fun() -> amqp_channel:call(Channel, {'queue.bind', 0, Dead, Exchange, <<>>, false, []}) end),
+    Say("setup: exchange ~ts: bound to the queue ~ts", [Exchange, Dead])
+  end
 end,
 
-%% An upgrade keeps the keys for mirroring, which RabbitMQ 4 refuses in a new policy.
-MayCopy = fun
-  ({<<"ha-", _/binary>>, _}) -> lists:prefix("3.", element(2, application:get_key(rabbit, vsn)));
-  (_) -> true
+%% Accepts tells whether RabbitMQ would take a new policy with these keys.
+Accepts = fun(Keys) ->
+  Policy = [{<<"pattern">>, <<"a">>}, {<<"priority">>, 0}, {<<"apply-to">>, <<"queues">>}, {<<"definition">>, Keys}],
+  lists:usort(lists:flatten([rabbit_policy:validate(VHost, <<"policy">>, <<"trial">>, Policy, Actor)])) =:= [ok]
+end,
+
+%% An upgrade keeps each policy, also one with keys that the new version refuses in a new policy. So does the removal of
+%% a plugin. A key such as ha-params is valid only beside the other keys of its validator.
+MayCopy = fun(Key, Keys) ->
+  Validators = [{atom_to_binary(Name, utf8), Module} || {Name, Module} <- rabbit_registry:lookup_all(policy_validator)],
+  ValidatorOf = fun({Name, _}) -> Get(Name, Validators) end,
+  Accepts([Key]) orelse Accepts([Other || Other <- Keys, ValidatorOf(Other) =:= ValidatorOf(Key)])
 end,
 
 Keep = fun(Channel, Queue) ->
   Users = UsersPolicy(Queue),
+  {Copied, Refused} = lists:partition(fun(Key) -> MayCopy(Key, KeysOf(Users)) end, lists:sort(KeysOf(Users))),
   CreateDead(Channel, DeadOf(Queue)),
   CreateExchange(Channel, ExchangeOf(Queue), DeadOf(Queue)),
-  SetPolicy(Queue, [{<<"dead-letter-exchange">>, ExchangeOf(Queue)} | lists:filter(MayCopy, KeysOf(Users))]),
+  [Say("setup: queue ~ts: the copy of your policy ~ts leaves out ~ts, which this RabbitMQ refuses in a new policy",
+    [Queue, Get(name, Users), Name]) || {Name, _} <- Refused],
+  SetPolicy(Queue, [{<<"dead-letter-exchange">>, ExchangeOf(Queue)} | Copied]),
   Users =:= [] orelse
     Say("setup: queue ~ts: has a copy of your policy ~ts; repeat this command when you change that one", [Queue, Get(name, Users)])
 end,
@@ -198,6 +217,15 @@ Resend = fun(Channel, Queue) ->
   Say("queue ~ts: jobs sent again: ~b", [Queue, Move(Channel, Queue, 0, Count(Channel, Queue))])
 end,
 
+%% keep refuses some queues, and then says why.
+MissesDead = fun(Queue) ->
+  Remedy = case catch UserSets(Queue, <<"dead-letter-exchange">>) of
+    true -> "the queue has its own dead-letter exchange, which gets its rejected jobs; see docs/dead-letters.md#your-own-dead-letter-exchange";
+    _ -> Caller ++ " keep creates it"
+  end,
+  Fail("there is no queue ~ts in ~ts; ~ts", [DeadOf(Queue), VHost, Remedy])
+end,
+
 %% Plan checks a queue, and returns the work for it. All checks come before the first change.
 Plan = fun
   (_, Queue) when Queue =:= <<>>; byte_size(Queue) > 240 -> Fail("the name of a queue must have 1 to 240 bytes", []);
@@ -210,7 +238,7 @@ Plan = fun
         fun(Channel) -> Keep(Channel, Queue) end
     end;
   (_, Queue) ->
-    Exists(DeadOf(Queue)) orelse Fail("there is no queue ~ts in ~ts; ~ts keep creates it", [DeadOf(Queue), VHost, Caller]),
+    Exists(DeadOf(Queue)) orelse MissesDead(Queue),
     case Command of
       count -> fun(Channel) -> Say("queue ~ts: dead letters: ~b", [Queue, Count(Channel, Queue)]) end;
       resend ->

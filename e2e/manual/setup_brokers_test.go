@@ -2,10 +2,12 @@ package manual
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -24,7 +26,7 @@ func TestSetupNeedsOnlyWhatTheScriptsNeedOfRabbitmqctl(t *testing.T) {
 	s.start(s.rabbitmqctl + " add_vhost " + vhost).finishes(0)
 	t.Cleanup(func() { s.start(s.rabbitmqctl + " delete_vhost " + vhost).finishes(0) })
 	// Like Debian's wrapper, this one passes its arguments through a second shell.
-	s.write("narrow", `case $1 in list_users | list_permissions | add_user | eval) ;; *) exit 1 ;; esac
+	s.write("narrow", `case $1 in list_users | add_user | eval) ;; *) exit 1 ;; esac
 		for word; do line="$line \"$(printf %s "$word" | sed 's/"/\\"/g')\""; done
 		exec sh -c "`+s.rabbitmqctl+` $line"`)
 	const odd = `a\\b\$c`
@@ -42,6 +44,15 @@ func TestSetupWorksThroughAScriptThatHidesAShell(t *testing.T) {
 	s.write("remote", `exec sh -c "`+s.rabbitmqctl+` $*"`) // like ssh
 
 	s.setUp("--rabbitmqctl 'sh remote'").finishes(0, "set the policy", " 0 failed")
+}
+
+func TestSetupReadsPermissionsInEveryLocale(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	s.env = append(s.env, "LANG=C", "LC_ALL=C")
+	s.setUp("--queues 'büro|注文'").finishes(0)
+
+	s.setUp("--queues 'büro|注文'").finishes(0, "permissions unchanged")
 }
 
 // hostedBroker is a broker with the management API, and a terminal.
@@ -81,15 +92,71 @@ func (h hostedBroker) provider() (address string) {
 	return link.Listener.Addr().String()
 }
 
-// The steps share one broker, whose start takes the longest.
-func TestDeadLettersAreKeptThroughTheManagementAPI(t *testing.T) {
-	t.Parallel()
-	var h hostedBroker
-	h.broker, h.management = managedBroker(t, "collect_statistics_interval = 500")
+// controlled is keep through rabbitmqctl.
+func (h hostedBroker) controlled(queue string) *script {
+	services, err := filepath.Abs("deploy/services.sh")
+	require.NoError(h.T, err)
+	return h.start("fencerider dead-letters keep " + queue + " --rabbitmqctl '" + services + " ctl " + h.broker.Dir() + "'")
+}
+
+// hasOldPolicy stores a policy for a new queue without a check of its keys, as an upgrade leaves it.
+func (h hostedBroker) hasOldPolicy(queue, keys string) {
+	_, err := h.Channel.QueueDeclare(queue, true, false, false, false, nil)
+	require.NoError(h.T, err)
+	h.broker.Services("ctl", "eval", `Name = <<"`+queue+`">>,
+		Policy = [{<<"pattern">>, Name}, {<<"definition">>, [`+keys+`]}, {<<"priority">>, 0}, {<<"apply-to">>, <<"queues">>}],
+		case code:which(rabbit_db_rtparams) of
+		  non_existing -> mnesia:dirty_write(rabbit_runtime_parameters, {runtime_parameters, {<<"/">>, <<"policy">>, Name}, Policy});
+		  _ -> rabbit_db_rtparams:set(<<"/">>, <<"policy">>, Name, Policy)
+		end.`)
+}
+
+func newHostedBroker(t *testing.T, conf string) (h hostedBroker) {
+	t.Helper()
+	h.broker, h.management = managedBroker(t, conf)
 	w := harness.NewWorld(t)
 	w.On(h.broker)
 	h.terminal = newTerminalOf(t, w, harness.Built(t, "plain"), ".")
 	h.write("guest", "guest")
+	return h
+}
+
+func TestKeepLeavesOutTheKeysThatRabbitMQRefuses(t *testing.T) {
+	t.Parallel()
+	shared, err := amqp091.Dial(leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL"))
+	require.NoError(t, err)
+	require.NoError(t, shared.Close())
+	deniesLocator, conf := fmt.Sprint(shared.Properties["version"]) >= "4", ""
+	if deniesLocator {
+		conf = "deprecated_features.permit.queue_master_locator = false" // the default from RabbitMQ 4.3 on
+	}
+	h := newHostedBroker(t, conf)
+	const keys = `{<<"max-length">>, 7}, {<<"queue-master-locator">>, <<"min-masters">>}, {<<"of-a-plugin">>, 1}`
+
+	for queue, keep := range map[string]func(queue string) *script{
+		"controlled": h.controlled,
+		"managed":    func(queue string) *script { return h.keep(h.management, queue) },
+	} {
+		h.hasOldPolicy(queue, keys)
+
+		planned := keep(queue + " --dry-run").finishes(0)
+		made := keep(queue).finishes(0, "leaves out of-a-plugin", `"max-length":7`, "queue "+queue+".dead: created")
+
+		assert.Equal(t, deniesLocator, strings.Contains(planned, "leaves out queue-master-locator"), planned)
+		assert.Equal(t, deniesLocator, strings.Contains(made, "leaves out queue-master-locator"), made)
+		h.keepsARejectedJob(queue)
+		assert.NotRegexp(t, "set the|created|bound", keep(queue).finishes(0))
+	}
+
+	// The broker takes the policy of the dead letters, and then refuses the copy.
+	h.hasOldPolicy("invalid", `{<<"max-length">>, -1}`)
+	h.keep(h.management, "invalid").finishes(1, "set the policy fencerider.invalid.dead", "not a valid maximum length")
+}
+
+// The steps share one broker, whose start takes the longest.
+func TestDeadLettersAreKeptThroughTheManagementAPI(t *testing.T) {
+	t.Parallel()
+	h := newHostedBroker(t, "collect_statistics_interval = 500")
 	for _, queue := range []string{"orders.new", "extended", "short", "mirrored"} {
 		_, err := h.Channel.QueueDeclare(queue, true, false, false, false, nil)
 		require.NoError(t, err)

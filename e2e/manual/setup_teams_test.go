@@ -8,9 +8,12 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 )
@@ -82,6 +85,40 @@ func TestTeamsCannotWriteToEachOthersDatabases(t *testing.T) {
 	for pair, status := range map[[2]string]string{{"a", "a"}: "201", {"a", "b"}: "403", {"b", "a"}: "403", {"b", "b"}: "201"} {
 		assert.Equal(t, status, s.writesTo(pair[0], pair[1]), "the user of %s in the database of %s", pair[0], pair[1])
 	}
+}
+
+// joinsOtherTeams begins the warning about a shared namespace.
+const joinsOtherTeams = "warning: another setup has made the namespace"
+
+func TestSetupWarnsOfANamespaceWhoseWritesItsUserCannotFinish(t *testing.T) {
+	t.Parallel()
+	s := newTeams(t)
+	assert.NotContains(t, s.setUp("a", "").finishes(0), joinsOtherTeams)
+
+	for _, options := range []string{"--dry-run", "", ""} {
+		s.setUp("b", options).finishes(0, joinsOtherTeams, "cannot write to the databases", "--set FENCERIDER_NAMESPACE=", "each other's databases")
+	}
+	assert.NotContains(t, s.setUp("a", "").finishes(0), joinsOtherTeams)
+
+	// The second team takes the namespace that the manual gives it.
+	own := regexp.MustCompile("A second team\n[^#]*`(--set FENCERIDER_NAMESPACE=fencerider-)NAME`").FindStringSubmatch(s.read("docs/setup.md"))
+	require.NotNil(t, own)
+	s.env = append(s.env, "FENCERIDER_NAMESPACE=")
+	for range 2 {
+		assert.NotContains(t, s.setUp("b", own[1]+"b").finishes(0, "namespace fencerider-b"), joinsOtherTeams)
+	}
+}
+
+func TestSetupWarnsOfAnotherTeamsExchanges(t *testing.T) {
+	t.Parallel()
+	s := newTeams(t)
+	broker := harness.NewOwnBroker(t, "", "")
+	options := "--rabbitmq " + broker.URL.Host + " --rabbitmqctl '" + strings.Fields(s.rabbitmqctl)[0] + " ctl " + broker.Dir() + "' --exchanges "
+	s.setUp("a", options+"orders").finishes(0)
+
+	s.setUp("b", options+"invoices").finishes(0, "publish wherever the users "+s.user+"a can")
+
+	assert.NotContains(t, s.setUp("b", options+"orders --database "+s.DB+"a").finishes(0), joinsOtherTeams)
 }
 
 func TestSetupSaysWhereTeamsShareADatabase(t *testing.T) {

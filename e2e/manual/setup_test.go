@@ -99,6 +99,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	s.createCouchUser(s.user+"-first", `["fencerider"]`)
 	s.write("wrong", "hidden-word")
 	s.write("spaced", "secret \n")
+	s.write("empty", "")
 	state := func() string {
 		return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") + s.read(valkey.dir+"/valkey.conf")
 	}
@@ -126,7 +127,9 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--set FENCERIDER_SOCKET_DIR=$HOME/" + strings.Repeat("a", 90), "87 bytes"},
 		{"--policy missing.yaml", "the policy missing.yaml"},
 		{"--valkey-password-file missing", "cannot read the file"},
-		{"--valkey-password-file spaced", "ends with white space"},
+		{"--valkey-password-file spaced", "WRONGPASS; the password begins or ends with white space"},
+		{"--valkey-password-file empty", "the password is empty"},
+		{"--couchdb-password-file empty --couchdb " + s.user + "-nobody@" + s.Couch.Host, "the password is empty"},
 		{"--valkey-password-file wrong", "WRONGPASS"},
 		{"--valkey " + closed, "Valkey at " + closed + ": the connection is refused"},
 		{"--couchdb " + closed, "CouchDB at " + closed + ": the connection is refused"},
@@ -166,6 +169,8 @@ func TestSetupIsSafeToRepeat(t *testing.T) {
 	s.write("failing", `[ "$1" != add_user ] && exec `+s.rabbitmqctl+` "$@"; echo "Error: $(cat) is too weak" >&2; exit 70`)
 	refused := s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "Error: PASSWORD is too weak", "RabbitMQ is not prepared")
 	assert.NotContains(t, refused, "must reach a running RabbitMQ")
+	s.write("failing", `case $2 in *set_permissions*) exit 70; esac; exec `+s.rabbitmqctl+` "$@"`)
+	s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "RabbitMQ: user "+s.user+": created", "RabbitMQ is not prepared")
 	s.setUp("").finishes(0, " 0 failed")
 	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").ends(0)
 	s.askValkey(valkey, "config set maxmemory 1gb")
@@ -336,6 +341,7 @@ func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
 			save := func(file string) {
 				s.start(`{ printf '\357\273\277'; sed 's/$/\r/' ` + file + "; } | iconv -f UTF-8 -t " + encoding + " >saved; cat saved >" + file).ends(0)
 			}
+			s.write("valkey-admin", "secret\n\n \n")
 			save("valkey-admin")
 			save("couchdb-admin")
 			s.setUpWithoutRabbitMQ("").finishes(0)
@@ -346,4 +352,25 @@ func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
 			s.start(asOperator+"fencerider config").finishes(0, "audit.jsonl")
 		})
 	}
+}
+
+func TestSetupPrintsItsChangesOfTheDirectory(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+
+	output := s.setUpWithoutRabbitMQ("").finishes(0)
+
+	for _, path := range strings.Fields(s.start("find ~/fencerider -maxdepth 1 ! -name run ! -name '*.lock'").finishes(0)) {
+		assert.Regexp(t, `(?m)^setup: (.* to )?`+regexp.QuoteMeta(path)+`(: created|: added|$)`, output)
+	}
+}
+
+func TestDoctorNamesBlankLinesBehindAPassword(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	s.setUpWithoutRabbitMQ("").finishes(0)
+
+	s.start(`printf '\n\n' >>fencerider/valkey-password`).ends(0)
+
+	s.start(asOperator+"fencerider doctor").finishes(1, "ends with white space or a blank line")
 }

@@ -139,8 +139,7 @@ func TestValkeyStartsAgainAfterASetupThatCannotReadItsFiles(t *testing.T) {
 			appendTo(t, valkey.dir+"/valkey.conf", "requirepass "+strconv.Quote(c.password)+"\ninclude "+valkey.dir+"/second")
 			valkey.restartWith()
 			s.write("valkey-admin", c.password)
-			s.write("bin/hiding", "#!/bin/sh\nmount -t tmpfs none "+valkey.dir+"\nexec \"$@\"")
-			setUp := func() *script { return s.start("chmod +x bin/hiding; unshare -m hiding " + s.commandWithoutRabbitMQ()) }
+			setUp := func() *script { return s.setUpWithoutTheFilesOf(valkey) }
 
 			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().finishes(1, "valkey.conf is unchanged")))
 			setUp().finishes(1)
@@ -149,6 +148,62 @@ func TestValkeyStartsAgainAfterASetupThatCannotReadItsFiles(t *testing.T) {
 			setUp().finishes(0, " 0 failed")
 		})
 	}
+}
+
+// setUpWithoutTheFilesOf runs the setup as a user does who cannot read Valkey's files.
+func (s *site) setUpWithoutTheFilesOf(valkey *valkeyServer) *script {
+	s.write("bin/hiding", "#!/bin/sh\nmount -t tmpfs none "+valkey.dir+"\nexec \"$@\"")
+	return s.start("chmod +x bin/hiding; unshare -m hiding " + s.commandWithoutRabbitMQ())
+}
+
+// Debian's package starts Valkey without a password, and hides its file.
+func TestDebiansValkeyIsSavedAfterTheStepOfProduction(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "")
+	step := regexp.MustCompile("`(CONFIG SET requirepass) PASSWORD`").FindStringSubmatch(s.read("docs/production.md"))
+	require.NotNil(t, step)
+
+	s.askValkey(valkey, step[1]+" chosen")
+	s.write("valkey-admin", "chosen")
+	s.setUpWithoutTheFilesOf(valkey).finishes(0, " 0 failed")
+
+	valkey.restartWith()
+	s.start(asOperator+"fencerider doctor").finishes(0, " 0 failed")
+}
+
+func TestRepetitionSaysWhatIsLeftForAFileThatItCannotRead(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "")
+	const left = "If you have, one step is left: restart Valkey, or remove "
+	first := s.setUpWithoutTheFilesOf(valkey).finishes(1, "valkey-unsaved: created")
+	assert.NotContains(t, first, left)
+	settings, user, _ := strings.Cut(linesToAdd(first), "\nuser ")
+
+	appendTo(t, valkey.dir+"/valkey.conf", "user "+user)
+	s.setUpWithoutTheFilesOf(valkey).finishes(1, left+s.dir+"/fencerider/valkey-unsaved")
+
+	// Valkey would not start with a second line for the user.
+	valkey.restartWith()
+	for range 2 {
+		assert.NotContains(t, linesToAdd(s.setUpWithoutTheFilesOf(valkey).finishes(1)), "user ")
+	}
+
+	appendTo(t, valkey.dir+"/valkey.conf", settings)
+	valkey.restartWith()
+	s.setUpWithoutTheFilesOf(valkey).finishes(0, "valkey-unsaved: removed")
+}
+
+func TestSetupPrintsOnlyTheLinesThatValkeysFileLacks(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	valkey.restartWith("--user", "shop")
+	settings, user, _ := strings.Cut(linesToAdd(s.setUpWithoutRabbitMQ("").finishes(1)), "\nuser ")
+
+	appendTo(t, valkey.dir+"/valkey.conf", settings)
+	repeated := s.setUpWithoutRabbitMQ("").finishes(1)
+
+	assert.Equal(t, "user "+user, linesToAdd(repeated))
+	assert.NotContains(t, repeated, "restart Valkey")
 }
 
 func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {

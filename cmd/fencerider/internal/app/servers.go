@@ -13,15 +13,19 @@ import (
 
 // Servers describes the servers of the settings for a diagnosis. A server that is not set has no URL.
 func (p *Parts) Servers() doctor.Servers {
-	server := func(protocol *diagnose.Protocol, name string, u config.URL, hosts []string) diagnose.Server {
+	server := func(protocol *diagnose.Protocol, name string, u config.URL, hosts []string, password config.Secret) diagnose.Server {
 		prefix := config.Prefix + name + "_"
-		return diagnose.Server{Protocol: protocol, URL: u.Get(), Hosts: hosts, Setting: prefix + "URL", Prefix: prefix}
+		s := diagnose.Server{Protocol: protocol, URL: u.Get(), Hosts: hosts, Setting: prefix + "URL", Prefix: prefix}
+		if password.Reveal() != "" {
+			s.PasswordFlaw = diagnose.PasswordFlaw(password.Reveal())
+		}
+		return s
 	}
 	s := doctor.Servers{
-		Store:    server(diagnose.Valkey, "VALKEY", p.ValkeyURL, nil),
-		Registry: server(diagnose.HTTP, "REGISTRY", p.RegistryURL, nil),
-		CouchDB:  server(diagnose.HTTP, "COUCHDB", p.CouchDBURL, p.CouchDBHosts),
-		AMQP:     server(diagnose.AMQP, "AMQP", p.AMQPURL, p.AMQPHosts),
+		Store:    server(diagnose.Valkey, "VALKEY", p.ValkeyURL, nil, p.ValkeyPassword),
+		Registry: server(diagnose.HTTP, "REGISTRY", p.RegistryURL, nil, p.RegistryPassword),
+		CouchDB:  server(diagnose.HTTP, "COUCHDB", p.CouchDBURL, p.CouchDBHosts, p.CouchDBPassword),
+		AMQP:     server(diagnose.AMQP, "AMQP", p.AMQPURL, p.AMQPHosts, p.AMQPPassword),
 	}
 	if p.UnderDev {
 		s.CouchDB.Setting = strings.TrimPrefix(s.CouchDB.Setting, config.Prefix)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 	"github.com/starintel/fencerider/rabbit/upstream"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -52,7 +53,7 @@ func (l Login) connect(ctx context.Context) (*connection, error) {
 		case 0:
 			return nil, l.Address.Unreachable(ctx, err)
 		case amqp091.AccessRefused:
-			return nil, fmt.Errorf("RabbitMQ does not know the user %s, or the password is wrong", uri.Username)
+			return nil, fmt.Errorf("RabbitMQ does not know the user %s, or the password is wrong%s", uri.Username, diagnose.PasswordFlaw(uri.Password))
 		default:
 			return nil, fmt.Errorf("there is no virtual host %s, or the user %s may not use it", uri.Vhost, uri.Username)
 		}

@@ -46,6 +46,10 @@ func explain(ctx context.Context, err error) error {
 	return errors.New("the connection to RabbitMQ has broken")
 }
 
+// withoutDeadQueue names both causes, since AMQP shows neither the arguments of a queue nor its policy.
+const withoutDeadQueue = "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
+	"otherwise fencerider dead-letters keep creates it"
+
 // lengths counts the dead letters of each queue. With mustExist, it also demands the queues themselves.
 func (l Login) lengths(ctx context.Context, queues []string, mustExist bool) ([]int, error) {
 	c, err := l.connect(ctx)
@@ -55,7 +59,7 @@ func (l Login) lengths(ctx context.Context, queues []string, mustExist bool) ([]
 	defer c.close()
 	lengths := make([]int, len(queues))
 	for i, queue := range queues {
-		asked, remedy := rabbitmq.DeadQueue(queue), "fencerider dead-letters keep creates it"
+		asked, remedy := rabbitmq.DeadQueue(queue), withoutDeadQueue
 		if lengths[i], err = c.provenLength(asked); err == nil && mustExist {
 			asked, remedy = queue, "declare it first"
 			_, err = c.length(asked)

@@ -49,6 +49,8 @@ type Server struct {
 	Hosts []string
 	// Setting is the variable with the URL. The names of the server's other settings begin with Prefix.
 	Setting, Prefix string
+	// PasswordFlaw is the result of [PasswordFlaw] for the setting with the password, if that is set.
+	PasswordFlaw string
 }
 
 // Explain returns the problem behind an error of the server. It takes up to [probeTime].
@@ -100,7 +102,7 @@ func (s Server) Recognize(err error) Problem {
 func (s Server) WrongLogin() Problem {
 	return Problem{
 		s.Protocol.product + " does not know the user, or the password is wrong",
-		"check the user in " + s.Setting + ", and the password there or in " + s.Prefix + "PASSWORD",
+		"check the user in " + s.Setting + ", and the password there or in " + s.Prefix + "PASSWORD" + s.PasswordFlaw,
 	}
 }
 

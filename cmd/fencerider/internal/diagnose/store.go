@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
@@ -53,6 +54,9 @@ var storeProblems = []struct {
 // explainStore explains a refusal of the lease store.
 func (s Server) explainStore(err error) (Problem, bool) {
 	if cause, remedy := valkeystore.ExplainRefusal(err); cause != "" {
+		if strings.Contains(cause, "password") {
+			remedy += s.PasswordFlaw
+		}
 		return Problem{cause, remedy}, true
 	}
 	for _, known := range storeProblems {

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -62,6 +63,15 @@ func (r *run) create(path, text string, mode fs.FileMode) error {
 		}
 		return nil
 	}, "%s: created", path)
+}
+
+// createDirectory creates a missing directory. A dry run names each one once.
+func (r *run) createDirectory(path string, mode fs.FileMode) error {
+	if about, err := os.Stat(path); err == nil && about.IsDir() || slices.Contains(r.newDirectories, path) {
+		return nil
+	}
+	r.newDirectories = append(r.newDirectories, path)
+	return r.log.Make(func() error { return os.MkdirAll(path, mode) }, "%s: created", path)
 }
 
 // appendLines adds lines in the encoding of a file, whose last line may lack its end.
@@ -139,7 +149,7 @@ func (r *run) readSecrets(context.Context) error {
 }
 
 func (r *run) createSecrets(context.Context) error {
-	if err := r.log.Do(func() error { return os.MkdirAll(r.Dir, 0o700) }); err != nil {
+	if err := r.createDirectory(r.Dir, 0o700); err != nil {
 		return err
 	}
 	isUnused := map[string]bool{couchdbPassword: !r.couchdb.isGiven(), amqpPassword: !r.rabbitmq.isGiven()}

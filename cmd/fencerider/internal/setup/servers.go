@@ -18,6 +18,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/password"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/couchdb"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/valkey"
@@ -119,19 +120,41 @@ func (r *run) prepareValkey(ctx context.Context) (err error) {
 	case s.isPrepared:
 		log.Say("unchanged")
 	case s.plan != nil:
-		// The file comes first, so that an interrupted setup is not taken for a saved one.
-		pending, _ := json.Marshal(s.plan.Pending) // the type has an encoding
-		if err = log.Do(func() error { return atomicfile.Write(r.path(unsavedFile), pending) }); err == nil {
-			s.unsaved, err = s.plan.Apply(ctx, log)
-		}
-		if err == nil && s.unsaved == nil {
-			err = log.Do(func() error { return os.Remove(r.path(unsavedFile)) })
-		}
+		err = r.changeValkey(ctx, log)
 	default:
 		err = cmp.Or(r.create(r.path("valkey.conf"), shipped.Conf, 0o644), r.create(r.path("users.acl"), s.user.ACLFile(), 0o644))
 		if err == nil {
 			err = log.Make(func() error { return r.startNewValkey(ctx) }, "started")
 		}
+	}
+	return err
+}
+
+func (r *run) changeValkey(ctx context.Context, log change.Log) error {
+	note := r.path(unsavedFile)
+	hadNote := hasContent(note)
+	// The note comes first, so that an interrupted setup is not taken for a saved one.
+	pending, _ := json.Marshal(r.store.plan.Pending) // the type has an encoding
+	if err := log.Do(func() error { return atomicfile.Write(note, pending) }); err != nil {
+		return err
+	}
+	unsaved, err := r.store.plan.Apply(ctx, log)
+	removeNote := func() error { return os.Remove(note) }
+	switch {
+	case err == nil && unsaved == nil && hadNote:
+		return r.log.Make(removeNote, "%s: removed", note)
+	case err == nil && unsaved == nil:
+		return r.log.Do(removeNote)
+	case !hadNote:
+		r.log.Say("%s: created", note)
+	}
+	if !r.DryRun {
+		r.store.unsaved = unsaved
+		return err
+	}
+	// The lines have the hash of a password that a dry run does not keep.
+	for _, u := range unsaved {
+		log.Say("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
 	}
 	return err
 }
@@ -195,7 +218,8 @@ func (r *run) prepareCouchDB(ctx context.Context) error {
 	if !r.couchdb.isGiven() {
 		return nil
 	}
-	err := r.couch.Prepare(ctx, r.couch.wanted)
+	access, err := r.couch.Prepare(ctx, r.couch.wanted)
+	r.couch.access = access
 	if err == nil && !r.DryRun {
 		// CouchDB remembers a login's costly hash. init and doctor would not wait for the first one.
 		_, err = r.couch.Accepts(ctx, r.couch.wanted.Sidecar)
@@ -258,8 +282,7 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 		}
 		b.Admin, r.closers = management, append(r.closers, management.API.Close)
 	}
-	hasUser, err := b.Check(ctx, b.wanted)
-	if err != nil || !hasUser {
+	if b.found, err = b.Check(ctx, b.wanted); err != nil || !b.found.HasUsers {
 		return err
 	}
 	user := b.wanted.Users[0]

@@ -25,8 +25,6 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/valkey"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
-	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // Process is what the setup needs of its process.
@@ -53,7 +51,14 @@ type UnsavedError struct {
 
 func (e *UnsavedError) Error() string {
 	var text strings.Builder
+	isHidden := false
 	for _, file := range e.files {
+		isHidden = isHidden || file.IsHidden
+		if file.IsHidden && file.WasPrinted {
+			fmt.Fprintf(&text, "This user cannot read all of %s, so the setup cannot see whether you have added its lines.\n"+
+				"If you have, one step is left: restart Valkey, or remove %s. Then run the same command again. "+
+				"Do not add the lines twice, or Valkey does not start.\nIf you have not: ", file.File, e.reminder)
+		}
 		fmt.Fprintf(&text, "Valkey has the changes only until its restart. %s is unchanged, since %s. Add these lines to it:\n\n%s\n\n",
 			file.File, file.Reason, strings.Join(file.Lines, "\n"))
 		if file.EnablesAppendOnly {
@@ -62,7 +67,10 @@ func (e *UnsavedError) Error() string {
 				"Otherwise its next start loads an outdated file, and loses all later writes.\n")
 		}
 	}
-	fmt.Fprintf(&text, "Then run the same command again. If this user cannot read those files here, first restart Valkey, or remove %s.", e.reminder)
+	if isHidden {
+		fmt.Fprintf(&text, "This user cannot check that file. So with the lines in it, restart Valkey, or remove %s. ", e.reminder)
+	}
+	text.WriteString("Then run the same command again.")
 	return text.String()
 }
 
@@ -89,14 +97,17 @@ type run struct {
 	couch struct {
 		couchdb.Server
 		wanted couchdb.Wanted
+		access couchdb.Access
 	}
 	broker struct {
 		rabbitmq.Broker
 		address diagnose.Server
 		wanted  rabbitmq.Wanted
+		found   rabbitmq.Found
 	}
-	units   []unitFile
-	closers []func()
+	units          []unitFile
+	newDirectories []string
+	closers        []func()
 }
 
 // Run sets a deployment up. An error before the first change is a [usage.Error].
@@ -207,71 +218,4 @@ func (r *run) command(ctx context.Context, variables []string, args ...string) (
 		err = errors.New(strings.TrimSpace(strings.ReplaceAll(stderr.String(), "fencerider: ", "")))
 	}
 	return strings.TrimSpace(stdout.String()), err
-}
-
-func (r *run) createNamespaces(ctx context.Context) error {
-	if err := r.createNamespace(ctx, r.settings.Namespace); err != nil || r.secondNamespace == "" {
-		return err
-	}
-	return r.createNamespace(ctx, r.secondNamespace)
-}
-
-// createNamespace creates a namespace only once: in a Valkey that has lost its data, init would give out the same tokens
-// again. The file "namespaces" remembers it for a deployment without a registry.
-func (r *run) createNamespace(ctx context.Context, name string) error {
-	variable := []string{config.Prefix + "NAMESPACE=" + name}
-	listed, _ := readFile(r.path("namespaces")) // a new directory has none
-	isListed := slices.Contains(strings.Split(config.Text(listed), "\n"), name)
-	exists, err := r.hasNamespace(ctx, name)
-	isRegistered := false
-	if err == nil && !exists && !isListed && r.couchdb.isGiven() {
-		isRegistered, err = r.couch.RegistryKnows(ctx, r.settings.RegistryDatabase, name)
-	}
-	switch {
-	case err != nil:
-		return err
-	case exists:
-		r.log.Say("namespace %s: unchanged", name)
-	case isListed:
-		return fmt.Errorf("the namespace %s has existed, and Valkey lacks it, so the setup does not create it. If Valkey has lost it, run: "+
-			"%s fencerider recover --env-file %s --reason lost", name, variable[0], quoted(r.envFile))
-	case isRegistered:
-		return fmt.Errorf("the namespace %s has existed: the registry knows it, and this Valkey does not. If another deployment uses it, choose "+
-			"another with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost it, see docs/recovery.md", name)
-	default:
-		create := func() error {
-			_, err := r.command(ctx, variable, "init", "--epoch", cmp.Or(r.epoch, "1"))
-			return err
-		}
-		if err := r.log.Make(create, "namespace %s was created", name); err != nil {
-			return fmt.Errorf("%w\nthe namespace %s was not created", err, name)
-		}
-	}
-	if isListed {
-		return nil
-	}
-	return r.log.Do(func() error { return appendLines(r.path("namespaces"), name) })
-}
-
-// hasNamespace asks Valkey. A dry run has not created the sidecars' user, so it asks as the administrator.
-func (r *run) hasNamespace(ctx context.Context, name string) (bool, error) {
-	login := r.store.user
-	if r.DryRun && r.store.plan != nil && r.store.plan.IsUsed() {
-		login = r.store.admin
-	} else if r.DryRun && !r.store.isPrepared {
-		return false, nil // this Valkey is new, and a look at a key would make the real run take it for a used one
-	}
-	store, err := valkeystore.Open(valkeystore.Options{
-		URL: r.store.URL.String(), TLS: r.store.TLS, Username: login.Name, Password: login.Password,
-		Namespace: name, StarIntelPrefix: r.settings.StarIntelPrefix, AllowVolatile: true,
-	})
-	if err != nil {
-		return false, err
-	}
-	defer store.Close()
-	if _, err = store.Shards(ctx); err == nil || errors.Is(err, leaseclient.ErrNotMade) {
-		return err == nil, nil
-	}
-	problem := r.store.Explain(ctx, err)
-	return false, fmt.Errorf("cannot read the namespace %s: %s; %s", name, problem.Cause, problem.Remedy)
 }

@@ -135,7 +135,7 @@ func (r *run) installUnits(context.Context) error {
 		if kept, _ := readFile(f.path); kept != "" && kept != f.text {
 			r.log.Say("%s: kept, although the directory differs; to replace it, remove it and repeat this command", f.path)
 		}
-		if err := r.log.Do(func() error { return os.MkdirAll(filepath.Dir(f.path), 0o755) }); err != nil {
+		if err := r.createDirectory(filepath.Dir(f.path), 0o755); err != nil {
 			return err
 		}
 		if err := r.create(f.path, f.text, f.mode); err != nil {

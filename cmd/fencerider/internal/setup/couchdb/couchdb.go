@@ -105,7 +105,8 @@ func (s Server) CheckAdmin(ctx context.Context) error {
 	session, status, err := s.send(ctx, s.Admin, http.MethodGet, "_session", nil)
 	switch {
 	case err != nil && status != 0:
-		return fmt.Errorf("cannot log in to CouchDB at %s as %s: it has answered %d", s.Admin.URL.Host, name, status)
+		password, _ := s.Admin.URL.User.Password()
+		return fmt.Errorf("cannot log in to CouchDB at %s as %s: it has answered %d%s", s.Admin.URL.Host, name, status, diagnose.PasswordFlaw(password))
 	case err != nil:
 		return err
 	case !slices.Contains(field[[]string](field[object](session, "userCtx"), "roles"), adminRole):
@@ -146,26 +147,26 @@ type Wanted struct {
 }
 
 // Prepare creates what is missing.
-func (s Server) Prepare(ctx context.Context, w Wanted) error {
+func (s Server) Prepare(ctx context.Context, w Wanted) (Access, error) {
 	// A new server may lack the database of its users.
 	if _, err := s.create(ctx, "_users"); err != nil {
-		return err
+		return Access{}, err
 	}
 	a, err := s.prepareUser(ctx, w)
 	if err != nil {
-		return err
+		return a, err
 	}
 	// The sidecars' user is no administrator, so it cannot create the registry itself.
 	for _, name := range append([]string{w.Registry}, w.Databases...) {
 		if err := s.prepareDatabase(ctx, name, w, a); err != nil {
-			return err
+			return a, err
 		}
 	}
-	return nil
+	return a, nil
 }
 
-// access says how the sidecars' user is admitted.
-type access struct {
+// Access says how the sidecars' user is admitted.
+type Access struct {
 	byRole bool
 	// sharers are the other users with the role.
 	sharers []string
@@ -198,7 +199,7 @@ func (s Server) expectsRole(ctx context.Context, name string) (bool, error) {
 }
 
 // prepareUser creates the sidecars' user, or gives an existing one the role.
-func (s Server) prepareUser(ctx context.Context, w Wanted) (a access, err error) {
+func (s Server) prepareUser(ctx context.Context, w Wanted) (a Access, err error) {
 	u := w.Sidecar
 	account, accountErr := s.get(ctx, userPath(u.Name))
 	holders, knowsHolders, err := s.roleHolders(ctx)

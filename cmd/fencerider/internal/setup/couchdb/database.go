@@ -42,7 +42,7 @@ func (s Server) security(ctx context.Context, name string) (object, error) {
 	return security, s.Log.Do(func() error { return s.put(ctx, name+"/_security", security) })
 }
 
-func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a access) error {
+func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a Access) error {
 	security, err := s.security(ctx, name)
 	if err != nil {
 		return err

@@ -3,8 +3,10 @@ package rabbitmq
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -90,6 +92,8 @@ func namesNoInterpreter(path string) bool {
 // ErrNoControl says that rabbitmqctl is missing, or does not reach a broker.
 var ErrNoControl = errors.New("--rabbitmqctl or RABBITMQCTL must reach a running RabbitMQ, as in 'sudo rabbitmqctl'")
 
+var errNoResult = fmt.Errorf("rabbitmqctl eval has printed no result\n%w", ErrNoControl)
+
 // head keeps the start of what is written to it.
 type head []byte
 
@@ -165,7 +169,7 @@ func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues 
 	given := fmt.Sprintf("Caller = %q, RunName = %s, ShowsProgress = true, DryRun = %t, Command = %s, VHost = %s, Queues = [%s],\n",
 		caller, name, dryRun, command, erlangBinaries(vhost), erlangBinaries(queues...))
 	// The last line is the program's value.
-	failure := fmt.Errorf("rabbitmqctl eval has printed no result\n%w", ErrNoControl)
+	failure := errNoResult
 	err := c.eval(ctx, func(line string) {
 		if cause, isError := strings.CutPrefix(line, caller+": "); isError {
 			failure = errors.New(cause)
@@ -190,37 +194,71 @@ func (c Control) DeadLetters(ctx context.Context, command, vhost string, queues 
 	return errors.New("interrupted; the jobs that were not sent again stay dead letters")
 }
 
-// readUsers returns the users, and their permissions in a virtual host.
+// permissionsProgram prints all permissions, if a virtual host exists. list_permissions would print them in the encoding of
+// the locale, which loses letters.
+const permissionsProgram = `case rabbit_vhost:exists(%s) of
+  false -> no_such_vhost;
+  true ->
+    Fields = fun(Row) -> [base64:encode(proplists:get_value(Name, Row)) || Name <- [user, vhost, configure, write, read]] end,
+    [io:format("permission,~s,~s,~s,~s,~s~n", Fields(Row)) || Row <- rabbit_auth_backend_internal:list_permissions()],
+    ok
+end.`
+
+// readUsers returns the users and their permissions. It fails without the virtual host.
 func (c Control) readUsers(ctx context.Context, b Broker, vhost string) (*Definitions, error) {
 	var d Definitions
-	list := func(each func(columns []string), args ...string) error {
-		return b.within(ctx, func(ctx context.Context) error {
-			return c.run(ctx, "", func(line string) { each(strings.Split(line, "\t")) }, append(args, "-q", "--no-table-headers")...)
-		})
-	}
-	if err := list(func(row []string) { d.Users = append(d.Users, account{Name: row[0]}) }, "list_users"); err != nil {
+	err := b.within(ctx, func(ctx context.Context) error {
+		return c.run(ctx, "", func(line string) {
+			name, _, _ := strings.Cut(line, "\t")
+			d.Users = append(d.Users, account{Name: name})
+		}, "list_users", "-q", "--no-table-headers")
+	})
+	if err != nil {
 		return nil, err
 	}
-	err := list(func(row []string) {
-		if len(row) == 4 { // Erlang prints its warnings there, too
-			d.Permissions = append(d.Permissions, permission{row[0], vhost, row[1], row[2], row[3]})
-		}
-	}, "list_permissions", "-p", vhost)
-	if err != nil && missingVHost.MatchString(err.Error()) {
-		return nil, noVHost(vhost)
-	}
-	return &d, err
+
+	// Without the program's value, a missing line could be a permission that the setup would replace.
+	result := errNoResult
+	err = b.within(ctx, func(ctx context.Context) error {
+		return c.eval(ctx, func(line string) {
+			if m, isPermission := parsePermission(line); isPermission {
+				d.Permissions = append(d.Permissions, m)
+			} else if line == "no_such_vhost" {
+				result = noVHost(vhost)
+			} else if line == "ok" {
+				result = nil
+			}
+		}, fmt.Sprintf(permissionsProgram, erlangBinaries(vhost)))
+	})
+	return &d, cmp.Or(err, result)
 }
 
-var missingVHost = regexp.MustCompile(`no_such_vhost|Virtual host .* does not exist`)
+// parsePermission reads a line of permissionsProgram. Erlang prints its warnings there, too.
+func parsePermission(line string) (m permission, isPermission bool) {
+	fields := strings.Split(line, ",")
+	if len(fields) != 6 || fields[0] != "permission" {
+		return m, false
+	}
+	for i, into := range []*string{&m.User, &m.VHost, &m.Configure, &m.Write, &m.Read} {
+		text, err := base64.StdEncoding.DecodeString(fields[i+1])
+		if err != nil {
+			return m, false
+		}
+		*into = string(text)
+	}
+	return m, true
+}
 
-func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) error {
+// addUsers returns a line for each user that it has created, also with an error.
+func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) (made *plan, err error) {
+	made = &plan{}
 	for _, u := range added.Users {
 		add := func(ctx context.Context) error { return c.run(ctx, u.Password, ignore, "add_user", u.Name) }
 		if err := b.within(ctx, add); err != nil {
-			return fmt.Errorf("%w\nthe user %s was not created. If no password has arrived: rabbitmqctl needs standard input, as with docker exec -i, "+
+			return made, fmt.Errorf("%w\nthe user %s was not created. If no password has arrived: rabbitmqctl needs standard input, as with docker exec -i, "+
 				"and no option; RABBITMQ_NODENAME names another node", err, u.Name)
 		}
+		made.sayCreated(u.Name)
 	}
 	for _, m := range added.Permissions {
 		texts := erlangBinaries(m.User, m.VHost, m.Configure, m.Write, m.Read, "fencerider")
@@ -228,10 +266,10 @@ func (c Control) addUsers(ctx context.Context, b Broker, added Definitions) erro
 			return c.eval(ctx, ignore, "ok = rabbit_auth_backend_internal:set_permissions("+texts+").")
 		}
 		if err := b.within(ctx, permit); err != nil {
-			return err
+			return made, err
 		}
 	}
-	return nil
+	return made, nil
 }
 
 func (c Control) prepare(ctx context.Context, b Broker, w Wanted, dryRun bool) (p *plan, err error) {
@@ -248,10 +286,12 @@ func (c Control) prepare(ctx context.Context, b Broker, w Wanted, dryRun bool) (
 		p.admit(w.Users)
 	}
 	if !dryRun {
-		err = c.addUsers(ctx, b, p.added)
+		if made, err := c.addUsers(ctx, b, p.added); err != nil {
+			return made, err
+		}
 	}
-	if err != nil || len(w.JobQueues) == 0 {
-		return p, err
+	if len(w.JobQueues) == 0 {
+		return p, nil
 	}
 	return p, b.within(ctx, func(ctx context.Context) error {
 		return c.DeadLetters(ctx, "keep", w.VHost, w.JobQueues, dryRun, func(line string) {

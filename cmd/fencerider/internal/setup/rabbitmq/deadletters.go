@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"unicode/utf8"
 )
 
@@ -54,12 +52,7 @@ func (p *plan) keepDeadLetters(queue string) error {
 	if err := p.addExchange(exchange, DeadQueue(queue)); err != nil {
 		return err
 	}
-	keys := table{}
-	maps.Copy(keys, users.Keys)
-	if major, _ := p.version(); major != 3 {
-		// An upgrade keeps the keys for mirroring, which RabbitMQ 4 refuses in a new policy.
-		maps.DeleteFunc(keys, func(key string, _ json.RawMessage) bool { return strings.HasPrefix(key, "ha-") })
-	}
+	keys := p.copyKeys(queue, users)
 	keys[key], _ = json.Marshal(exchange) // a text has an encoding
 	if err := p.setPolicy(queue, keys); err != nil {
 		return err

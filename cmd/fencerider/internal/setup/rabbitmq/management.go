@@ -30,7 +30,9 @@ func (m Management) request(ctx context.Context, b Broker, w Wanted, send func(c
 		case status == 0:
 			return m.Address.Unreachable(context.WithoutCancel(ctx), err)
 		case status == http.StatusUnauthorized:
-			return fmt.Errorf("the management API refuses %s: the password is wrong, or the user lacks the tag administrator", m.API.URL.User.Username())
+			password, _ := m.API.URL.User.Password()
+			return fmt.Errorf("the management API refuses %s: the password is wrong, or the user lacks the tag administrator%s",
+				m.API.URL.User.Username(), diagnose.PasswordFlaw(password))
 		case status == http.StatusNotFound:
 			return fmt.Errorf("%s does not lead to the root of RabbitMQ's management API", m.Address.Setting)
 		default:
@@ -42,18 +44,23 @@ func (m Management) request(ctx context.Context, b Broker, w Wanted, send func(c
 	})
 }
 
-// plan exports the definitions, and finds what they lack. With afterImport, a policy may have keys that the broker has added.
-func (m Management) plan(ctx context.Context, b Broker, w Wanted, afterImport bool) (*plan, error) {
-	p := &plan{have: &Definitions{}, vhost: w.VHost, acceptsFurtherKeys: afterImport}
+// export returns the broker's definitions.
+func (m Management) export(ctx context.Context, b Broker, w Wanted) (*Definitions, error) {
+	have := &Definitions{}
 	export := func(ctx context.Context) error {
-		return m.API.DoJSON(ctx, http.MethodGet, "/api/definitions", nil, p.have)
+		return m.API.DoJSON(ctx, http.MethodGet, "/api/definitions", nil, have)
 	}
 	if err := m.request(ctx, b, w, export); err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(p.have.VHosts, func(v resource) bool { return v.Name == w.VHost }) {
+	if !slices.ContainsFunc(have.VHosts, func(v resource) bool { return v.Name == w.VHost }) {
 		return nil, noVHost(w.VHost)
 	}
+	return have, nil
+}
+
+// complete finds what the plan's definitions lack.
+func (p *plan) complete(w Wanted) (*plan, error) {
 	p.admit(w.Users)
 	for _, queue := range w.JobQueues {
 		if err := p.keepDeadLetters(queue); err != nil {
@@ -63,44 +70,104 @@ func (m Management) plan(ctx context.Context, b Broker, w Wanted, afterImport bo
 	return p, nil
 }
 
-const importTime = 30 * time.Second
+// without plans again, and leaves further keys out of the copies of the user's policies.
+func (p *plan) without(w Wanted, keys ...string) (*plan, error) {
+	again := &plan{have: p.have, vhost: p.vhost, refusedKeys: slices.Concat(p.refusedKeys, keys)}
+	return again.complete(w)
+}
+
+// restOf returns what the broker still lacks of a plan. After an import, a policy may have keys that the broker has added.
+func (m Management) restOf(ctx context.Context, b Broker, w Wanted, p *plan) (*plan, error) {
+	have, err := m.export(ctx, b, w)
+	if err != nil {
+		return nil, err
+	}
+	rest := &plan{have: have, vhost: p.vhost, refusedKeys: p.refusedKeys, acceptsFurtherKeys: true}
+	return rest.complete(w)
+}
 
 func (m Management) prepare(ctx context.Context, b Broker, w Wanted, dryRun bool) (*plan, error) {
-	p, err := m.plan(ctx, b, w, false)
+	have, err := m.export(ctx, b, w)
+	if err != nil {
+		return nil, err
+	}
+	p, err := (&plan{have: have, vhost: w.VHost}).complete(w)
+	if err == nil && slices.Contains(p.copiedKeys, locatorKey) && m.deniesLocator(ctx, b) {
+		p, err = p.without(w, locatorKey)
+	}
 	if err != nil || dryRun {
 		return p, err
 	}
+
+	err = m.removePolicies(ctx, b, w, p)
+	if err == nil {
+		p, err = m.importAll(ctx, b, w, p)
+	}
+	if err != nil && p != nil {
+		return m.madeOf(ctx, b, w, p), err
+	}
+	return p, err
+}
+
+func (m Management) removePolicies(ctx context.Context, b Broker, w Wanted, p *plan) error {
 	for _, name := range p.removedPolicies {
 		path := "/api/policies/" + url.PathEscape(w.VHost) + "/" + url.PathEscape(name)
 		remove := func(ctx context.Context) error { return m.API.DoJSON(ctx, http.MethodDelete, path, nil, nil) }
 		if err := m.request(ctx, b, w, remove); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// importAll returns the plan of its last import. Each further import has fewer keys, so the loop ends.
+func (m Management) importAll(ctx context.Context, b Broker, w Wanted, p *plan) (*plan, error) {
+	for !p.addsNothing() {
+		refusal := m.request(ctx, b, w, func(ctx context.Context) error {
+			return m.API.DoJSON(ctx, http.MethodPost, "/api/definitions", p.added, nil)
+		})
+		if refusal == nil {
+			return p, m.awaitImport(ctx, b, w, p)
+		}
+		refused := p.keysNamedIn(refusal)
+		if len(refused) == 0 {
+			return p, refusal
+		}
+		var err error
+		if p, err = p.without(w, refused...); err != nil {
 			return nil, err
 		}
 	}
-	if p.addsNothing() {
-		return p, nil
-	}
-	add := func(ctx context.Context) error {
-		return m.API.DoJSON(ctx, http.MethodPost, "/api/definitions", p.added, nil)
-	}
-	if err := m.request(ctx, b, w, add); err != nil {
-		return nil, err
-	}
-	// An import can end later than its request, and skips some definitions without an error. RabbitMQ reports no end of
-	// an import, so the loop polls. An interruption fails its next request.
+	return p, nil
+}
+
+const importTime = 30 * time.Second
+
+// awaitImport polls, since RabbitMQ reports no end of an import. An import can end later than its request, and skips
+// some definitions without an error. An interruption fails the next request.
+func (m Management) awaitImport(ctx context.Context, b Broker, w Wanted, p *plan) error {
 	for end := time.Now().Add(importTime); ; time.Sleep(time.Second) {
 		isLastLook := time.Now().After(end)
-		rest, err := m.plan(ctx, b, w, true)
+		rest, err := m.restOf(ctx, b, w, p)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		if rest.addsNothing() {
 			p.lines = append(p.lines, rest.skippedPolicies...)
-			return p, nil
+			return nil
 		}
 		if isLastLook {
-			return nil, fmt.Errorf("RabbitMQ has not made all of these changes within %.0f s; its log has the reason:\n%s",
+			return fmt.Errorf("RabbitMQ has not made all of these changes within %.0f s; its log has the reason:\n%s",
 				importTime.Seconds(), strings.Join(rest.lines, "\n"))
 		}
 	}
+}
+
+// madeOf returns the part of a failed plan that the broker has made, or nil if the broker does not say.
+func (m Management) madeOf(ctx context.Context, b Broker, w Wanted, p *plan) *plan {
+	rest, err := m.restOf(ctx, b, w, p)
+	if err != nil {
+		return nil
+	}
+	return &plan{lines: slices.DeleteFunc(p.lines, func(line string) bool { return slices.Contains(rest.lines, line) })}
 }

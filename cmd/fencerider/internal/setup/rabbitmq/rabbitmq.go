@@ -43,6 +43,8 @@ type plan struct {
 	// policy that RabbitMQ skips because of such a key.
 	acceptsFurtherKeys bool
 	skippedPolicies    []string
+	// refusedKeys stay out of the copies of the user's policies, and copiedKeys are in them.
+	refusedKeys, copiedKeys []string
 }
 
 func (p *plan) say(format string, values ...any) {
@@ -55,7 +57,8 @@ func noVHost(name string) error { return fmt.Errorf("RabbitMQ has no virtual hos
 
 // Admin is a way to administer a broker.
 type Admin interface {
-	// prepare creates what is missing, unless this is a dry run.
+	// prepare creates what is missing, unless this is a dry run. With an error, the plan is nil, or its lines name the
+	// changes that were made before it.
 	prepare(ctx context.Context, b Broker, w Wanted, dryRun bool) (*plan, error)
 }
 
@@ -82,20 +85,34 @@ func (b Broker) within(ctx context.Context, request func(context.Context) error)
 	return err
 }
 
-// Check returns why the broker cannot be prepared, and whether it has all the users. It changes nothing.
-func (b Broker) Check(ctx context.Context, w Wanted) (hasUsers bool, err error) {
-	p, err := b.Admin.prepare(ctx, b, w.withoutRepetitions(), true)
-	return err == nil && len(p.added.Users) == 0, err
+// Found is what a broker has before the setup.
+type Found struct {
+	// HasUsers is set if all wanted users exist.
+	HasUsers bool
+	// WiderUsers are the users of other sidecars that may publish where a wanted user may not.
+	WiderUsers []string
 }
 
-// Prepare creates what is missing.
+// Check returns why the broker cannot be prepared. It changes nothing.
+func (b Broker) Check(ctx context.Context, w Wanted) (Found, error) {
+	p, err := b.Admin.prepare(ctx, b, w.withoutRepetitions(), true)
+	if err != nil {
+		return Found{}, err
+	}
+	found := Found{HasUsers: len(p.added.Users) == 0}
+	for _, u := range w.Users {
+		found.WiderUsers = append(found.WiderUsers, p.widerThan(u.Name)...)
+	}
+	return found, nil
+}
+
+// Prepare creates what is missing. It prints each change, also if a later one fails.
 func (b Broker) Prepare(ctx context.Context, w Wanted) error {
 	p, err := b.Admin.prepare(ctx, b, w.withoutRepetitions(), b.Log.DryRun)
-	if err != nil {
-		return err
+	if p != nil {
+		for _, line := range p.lines {
+			b.Log.Say("%s", line)
+		}
 	}
-	for _, line := range p.lines {
-		b.Log.Say("%s", line)
-	}
-	return nil
+	return err
 }

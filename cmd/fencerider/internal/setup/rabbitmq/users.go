@@ -40,12 +40,14 @@ func (a Access) Worker(u User) User {
 func (p *plan) admit(users []User) {
 	for _, u := range users {
 		if !slices.ContainsFunc(p.have.Users, func(a account) bool { return a.Name == u.Name }) {
-			p.say("user %s: created", u.Name)
+			p.sayCreated(u.Name)
 			p.added.Users = append(p.added.Users, account{Name: u.Name, Password: u.Password, Tags: json.RawMessage("[]")})
 		}
 		p.permit(u)
 	}
 }
+
+func (p *plan) sayCreated(user string) { p.say("user %s: created", user) }
 
 func (p *plan) permit(u User) {
 	old, _ := find(p.have.Permissions, func(m permission) bool { return m.User == u.Name && m.VHost == p.vhost })
@@ -69,4 +71,29 @@ func (p *plan) permit(u User) {
 	} else {
 		p.say("user %s: permissions unchanged", u.Name)
 	}
+}
+
+// widerThan returns the users of other sidecars whose permission to write has a part that a user will lack. It compares texts.
+func (p *plan) widerThan(user string) (wider []string) {
+	planned := slices.Concat(p.added.Permissions, p.have.Permissions)
+	for _, other := range p.have.Permissions {
+		if other.User == user || !strings.Contains(other.Configure, presence) {
+			continue
+		}
+		own, _ := find(planned, func(m permission) bool { return m.User == user && m.VHost == other.VHost })
+		isLacking := func(part string) bool { return !slices.Contains(alternatives(own.Write), part) }
+		if own.Write != ".*" && slices.ContainsFunc(alternatives(other.Write), isLacking) {
+			wider = append(wider, other.User)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(wider)))
+}
+
+// alternatives splits a permission in the form that permit writes.
+func alternatives(pattern string) []string {
+	parts := strings.Split(pattern, "|")
+	for i, part := range parts {
+		parts[i] = strings.TrimSuffix(strings.TrimPrefix(part, "^("), ")$")
+	}
+	return parts
 }

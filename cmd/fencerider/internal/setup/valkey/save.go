@@ -15,6 +15,10 @@ type Unsaved struct {
 	Lines        []string
 	// EnablesAppendOnly is set if a restart without the lines leaves an outdated append-only file.
 	EnablesAppendOnly bool
+	// IsHidden is set if this user cannot read the file, or one that it includes. It may then have the lines.
+	IsHidden bool
+	// WasPrinted is set if an earlier setup has printed the lines, and Valkey has not restarted since.
+	WasPrinted bool
 }
 
 // save lets Valkey write its files where that is safe. It returns the lines that the files still lack.
@@ -25,42 +29,49 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 		}
 		return ""
 	}
-	main, aclFile := Unsaved{File: p.state["config_file"]}, p.present["aclfile"]
-	files := readConf(main.File)
-	if aclFile != "" {
-		if problem := write(aclFile, "ACL", "SAVE"); problem != "" && !readConf(aclFile).hasUser(p.user) {
-			unsaved = append(unsaved, Unsaved{File: aclFile, Reason: problem, Lines: []string{p.user.line()}})
+	wasPrinted := p.HasUser && !p.hasRestarted
+	if aclFile := p.present["aclfile"]; aclFile != "" {
+		problem, users := write(aclFile, "ACL", "SAVE"), readConf(aclFile)
+		if problem != "" && p.lacksUser(users) {
+			unsaved = append(unsaved, Unsaved{
+				File: aclFile, Reason: problem, Lines: []string{p.user.line()}, IsHidden: users.unread != nil, WasPrinted: wasPrinted,
+			})
 		}
 	}
+
+	files := readConf(p.state["config_file"])
+	main := Unsaved{File: p.state["config_file"], IsHidden: files.unread != nil, WasPrinted: wasPrinted}
 	if main.Reason = p.rewriteRisk(ctx, files); main.Reason == "" {
 		main.Reason = write(main.File, "CONFIG", "REWRITE")
 	}
 	if main.Reason == "" {
 		unsaved = append(unsaved, p.overridden(files, log)...)
 	} else if main.Lines = p.lackingLines(files); main.Lines != nil {
-		main.EnablesAppendOnly = slices.Contains(p.Changed, "appendonly")
+		main.EnablesAppendOnly = slices.Contains(p.Changed, "appendonly") && slices.Contains(main.Lines, "appendonly yes")
 		unsaved = append(unsaved, main)
 	}
-	if !log.DryRun {
-		return unsaved
-	}
-	// The lines have the hash of a password that a dry run does not keep.
-	for _, u := range unsaved {
-		log.Say("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
-	}
-	return nil
+	return unsaved
+}
+
+// lacksUser is false for a user that has outlasted a restart. Valkey does not start with a second line for a user.
+func (p *Plan) lacksUser(files conf) bool {
+	isInHiddenFile := p.KeepsUser && files.unread != nil
+	return !isInHiddenFile && !files.hasUser(p.user)
 }
 
 // lackingLines returns the lines for a main file that Valkey has not written, or nil if that file needs none.
 func (p *Plan) lackingLines(files conf) (lines []string) {
 	isLacking := false
 	for _, s := range p.wanted {
-		lines = append(lines, s.name+" "+s.value)
 		d := files.atNextStart(s, "")
 		isDeclared := d.file != "" && d.isSafe() && d.value != "0"
+		hasValue := d.value == s.value || s.name == "maxmemory" // a size has several spellings
+		if !isDeclared || !hasValue || files.unread != nil {
+			lines = append(lines, s.name+" "+s.value)
+		}
 		isLacking = isLacking || slices.Contains(p.Changed, s.name) && !isDeclared
 	}
-	if p.present["aclfile"] == "" && !files.hasUser(p.user) {
+	if p.present["aclfile"] == "" && p.lacksUser(files) {
 		return append(lines, p.user.line())
 	}
 	if !isLacking {

@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
 	shipped "github.com/starintel/fencerider/deploy/valkey"
 )
@@ -53,6 +54,8 @@ type Pending struct {
 	RunID string `json:"run_id"`
 	// Changed has the names of the settings.
 	Changed []string `json:"changed"`
+	// KeepsUser is set once the sidecars' user has outlasted a restart.
+	KeepsUser bool `json:"keeps_user,omitempty"`
 	// HasUser is set if Valkey accepts the sidecars' user.
 	HasUser bool `json:"-"`
 }
@@ -61,6 +64,8 @@ type Pending struct {
 type Plan struct {
 	*connection
 	Pending
+	// hasRestarted is false if an earlier setup has met the same run of Valkey.
+	hasRestarted bool
 	// isSaved is set if the changes of an earlier setup have outlasted a restart.
 	isSaved bool
 	user    User
@@ -81,7 +86,7 @@ func (p *Plan) Close() { p.client.Close() }
 func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending) (*Plan, error) {
 	c, err := at.connect(ctx, admin.Name, admin.Password)
 	if isRefusal(err) {
-		return nil, fmt.Errorf("cannot log in to Valkey at %s as %s: %w", at.URL.Host, admin.Name, err)
+		return nil, fmt.Errorf("cannot log in to Valkey at %s as %s: %w%s", at.URL.Host, admin.Name, err, diagnose.PasswordFlaw(admin.Password))
 	} else if err != nil {
 		return nil, err
 	}
@@ -95,12 +100,14 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 		p.Close()
 		return nil, err
 	}
-	hasRestarted := p.RunID != p.state["run_id"]
-	if hasRestarted {
-		p.RunID, p.Changed = p.state["run_id"], slices.DeleteFunc(p.Changed, p.outlastsRestart)
+	p.hasRestarted = p.RunID != p.state["run_id"]
+	if p.hasRestarted {
+		p.RunID = p.state["run_id"]
+		p.Changed = slices.DeleteFunc(p.Changed, p.outlastsRestart)
+		p.KeepsUser = p.HasUser
 	}
 	p.chooseSettings()
-	p.isSaved = hasRestarted && p.HasUser && len(p.Changed) == 0
+	p.isSaved = p.hasRestarted && p.HasUser && len(p.Changed) == 0
 	return p, nil
 }
 
