@@ -67,7 +67,21 @@ type ReturnedJob struct {
 	Fresh bool
 	// Overruns counts the runs that have exceeded the time of a job.
 	Overruns int
+	// Requeues counts the runs that have failed. The store keeps it only if its count is above zero.
+	Requeues Requeues
 }
+
+// Requeues counts how often workers have requeued one job.
+type Requeues struct {
+	// Fingerprint tells apart messages with one digest, in hexadecimal digits.
+	Fingerprint string
+	Count       int
+	// Error is the latest error or refusal of the job. The store keeps its first [MaxRequeueError] bytes.
+	Error string
+}
+
+// MaxRequeueError bounds [Requeues.Error].
+const MaxRequeueError = 300
 
 // Waiters is what a store knows of those who wait for a lock.
 type Waiters struct {

@@ -17,6 +17,10 @@ const maxDigest = 64
 // returnedJobFormat is the value of a returned job in scripts/lib/turns.lua.
 const returnedJobFormat = "%d %d %s %t %d"
 
+// requeuesFormat follows returnedJobFormat for a job with counted requeues. No script reads it, and releases up to v0.15.0
+// ignore it.
+const requeuesFormat = " r %s %d %q"
+
 // ReportTurn implements [leaseclient.Turns].
 func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]leaseclient.ReturnedJob, error) {
 	if err := validateReport(r); err != nil {
@@ -44,6 +48,9 @@ func validateReport(r leaseclient.TurnReport) error {
 	digests := append([]string(nil), r.Claims...)
 	for _, job := range r.Returned {
 		digests = append(digests, job.Digest)
+		if job.Requeues.Count > 0 {
+			digests = append(digests, job.Requeues.Fingerprint)
+		}
 	}
 	for _, digest := range digests {
 		if digest == "" || len(digest) > maxDigest || strings.Trim(digest, "0123456789abcdef") != "" {
@@ -63,7 +70,7 @@ func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	for _, job := range r.Returned {
 		const waitedFor = 1
 		value := fmt.Sprintf(returnedJobFormat, s.pinAnchor().micros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
-		args = append(args, leaseclient.NewID("job"), value)
+		args = append(args, leaseclient.NewID("job"), value+formatRequeues(job.Requeues))
 	}
 	return append(args, r.Claims...)
 }
@@ -76,7 +83,29 @@ func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
 		return leaseclient.ReturnedJob{}
 	}
 	job.Since = s.deliveryTime(since)
+	job.Requeues = parseRequeues(value)
 	return job
+}
+
+// formatRequeues returns the end of a returned job's value.
+func formatRequeues(r leaseclient.Requeues) string {
+	if r.Count <= 0 {
+		return ""
+	}
+	text := strings.ToValidUTF8(r.Error[:min(len(r.Error), leaseclient.MaxRequeueError)], "")
+	return fmt.Sprintf(requeuesFormat, r.Fingerprint, r.Count, text)
+}
+
+// parseRequeues returns the zero value for a returned job whose value has no count, or a corrupt one.
+func parseRequeues(value string) (r leaseclient.Requeues) {
+	at := strings.Index(value, " r ")
+	if at < 0 {
+		return leaseclient.Requeues{}
+	}
+	if _, err := fmt.Sscanf(value[at:], requeuesFormat, &r.Fingerprint, &r.Count, &r.Error); err != nil || r.Count <= 0 {
+		return leaseclient.Requeues{}
+	}
+	return r
 }
 
 // turnArgument returns the argument of acquire.lua for a turn, which may be nil.

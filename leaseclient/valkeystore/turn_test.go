@@ -158,6 +158,7 @@ func TestReturnedJobIsClaimedOnce(t *testing.T) {
 	t.Parallel()
 	l := newLine(t)
 	earlier := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(1), Overruns: 2}
+	earlier.Requeues = leaseclient.Requeues{Fingerprint: "cd", Count: 1, Error: "KeyError: 1 of 2"}
 	twin := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(2), Fresh: true}
 	l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{twin, earlier}})
 	claimed := l.report(leaseclient.TurnReport{Turn: leaseclient.Turn{Waiter: "a"}, Claims: []string{"a", "ab", "ab", "ab"}})
