@@ -39,6 +39,7 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 		},
 		ModifyResponse: func(res *http.Response) error {
 			req, _ := res.Request.Context().Value(requestKey{}).(*exchange)
+			req.awaited.responds(res.Request.Context(), res.StatusCode)
 			h.relocate(res.Header, req.address)
 			h.cacheRead(res, req)
 			if req.observeResponse != nil {
@@ -65,6 +66,7 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 			}
 			req, _ := r.Context().Value(requestKey{}).(*exchange)
 			a, r := h.newLocalResponse(w, r)
+			a.awaited = req.awaited
 			h.refuse(a, r, passError(err, req.class.Kind == request.Read))
 		},
 		ErrorLog: log.New(libraryLines{h.opts.Logger}, "", 0),
@@ -91,6 +93,10 @@ func (h *Handler) pass(w http.ResponseWriter, r *http.Request, req *exchange) {
 	if a, own := w.(*localResponse); own {
 		// CouchDB's response has its own headers.
 		w = a.ResponseWriter
+		req.awaited = a.awaited
+	}
+	if feed, _ := req.target.First("feed"); feed != "" && feed != "normal" {
+		req.awaited.becomesFeed()
 	}
 	if r.Method == http.MethodOptions || r.Header.Get("If-None-Match") != "" {
 		w = keepLength{w}

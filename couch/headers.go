@@ -38,6 +38,8 @@ type localResponse struct {
 	written        bool
 	// refusal is the error with which the sidecar has responded; nil for none.
 	refusal error
+	// awaited is nil for a preflight.
+	awaited *awaited
 }
 
 // localResponseKey carries an [*localResponse] to the transport.
@@ -50,6 +52,7 @@ func (a *localResponse) Unwrap() http.ResponseWriter { return a.ResponseWriter }
 func (a *localResponse) WriteHeader(code int) {
 	if !a.written {
 		a.written = true
+		a.awaited.responds(a.r.Context(), code)
 		for name, values := range a.headers() {
 			if _, there := a.Header()[name]; !there {
 				a.Header()[name] = values

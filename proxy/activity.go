@@ -77,7 +77,30 @@ func (s *Sidecar) activity() roster.Activity {
 			a.Results = append(a.Results, roster.Item{Kind: roster.LostResult, Identity: r.Lock, AgeMS: age, Detail: r.Authors()})
 		}
 	}
+	a.Failing = s.failingJobs()
 	return a
+}
+
+// reportedRequeues is the number of requeues in a row from which `why` takes a job to fail in every run. Somebody who asks has
+// a stuck key already, so this is below the number for the alert.
+const reportedRequeues = 3
+
+// failingJobs lists the jobs that keep their keys because they keep failing.
+func (s *Sidecar) failingJobs() (all []roster.Failing) {
+	for _, j := range s.jobs.FailingJobs(reportedRequeues) {
+		if j.TargetID == "" {
+			continue
+		}
+		all = append(all, roster.Failing{
+			Identity:    j.Key.Lock,
+			Queue:       j.Queue,
+			Job:         roster.Job{Kind: j.Kind, MessageID: j.MessageID},
+			Requeues:    j.Requeues,
+			MaxRequeues: j.MaxRequeues,
+			Countable:   j.Countable,
+		})
+	}
+	return all
 }
 
 // state says in a few words whether the sidecar works. It uses the last readiness checks, and contacts no

@@ -37,6 +37,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			s.mu.Lock()
 			s.end = true
 			s.mu.Unlock()
+			s.jobs.ShutsDown()
 			return nil
 		}},
 		{"tell workers", s.opts.Shutdown, func(context.Context) error {

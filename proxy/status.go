@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/jobs/alerts"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
@@ -27,6 +28,9 @@ const maxPageLeases = 200
 
 // maxPageReleases bounds the healthy ends of leases on the status page.
 const maxPageReleases = 10
+
+// maxFailingShown bounds the failing jobs that the status names.
+const maxFailingShown = 10
 
 // mode returns "observe" or "enforce".
 func (s *Sidecar) mode() string {
@@ -88,6 +92,9 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	if len(out.LostResults) > 0 {
 		out.LostTotal = out.LostResults[0].Number
 	}
+	failing := s.jobs.FailingJobs(alerts.FailingRequeues)
+	out.Failing = failing[:min(len(failing), maxFailingShown)]
+	out.FailingTotal = len(failing)
 	out.UnnamedWrites = new(s.opts.Names.Unnamed())
 	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
@@ -185,6 +192,10 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	case othersWait:
 		v.Word, v.Tone = "ready, others wait", "warn"
 	}
+	if failing := v.FailingSummary(); failing != "" {
+		v.Word += ", " + failing
+		v.Tone = "bad"
+	}
 	if n := v.LostTotal; n > 0 {
 		v.Word, v.Tone = v.Word+", "+why.Count(n, "result lost", "results lost"), "bad"
 	}
@@ -196,6 +207,10 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
 	if s.maySeeFleet(r) {
 		v.Fleet, v.Failed = &read.fleet, read.failed
+	} else {
+		for i := range v.Failing {
+			v.Failing[i].Error = "" // a worker's error can hold a secret
+		}
 	}
 	if !query.Has("paused") {
 		v.Refresh = int(pageReadPause.Seconds())

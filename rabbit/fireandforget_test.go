@@ -17,9 +17,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// outage is a connection without confirms whose worker holds the leases of x, y and z. The lease store refuses the commits of x
+// storeOutage is a connection without confirms whose worker holds the leases of x, y and z. The lease store refuses the commits of x
 // with a code, until the outage is over.
-type outage struct {
+type storeOutage struct {
 	*dialogue
 	jobs *otherJobs
 	// cause is wrapped by the refusals.
@@ -29,8 +29,8 @@ type outage struct {
 	over, leaseLost atomic.Bool
 }
 
-func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *outage {
-	o := &outage{jobs: &otherJobs{}}
+func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *storeOutage {
+	o := &storeOutage{jobs: &otherJobs{}}
 	gate := &fencetest.Gate{Refuse: func(ref leaseclient.Ref, _ []leaseclient.Commit) error {
 		if ref.Identity.TargetID != "x" || o.over.Load() {
 			return nil
@@ -53,13 +53,13 @@ func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *out
 }
 
 // holdsMessages sends messages of which the first is for x, and returns when the store has refused that one twice.
-func (o *outage) holdsMessages(frames ...[]byte) {
+func (o *storeOutage) holdsMessages(frames ...[]byte) {
 	o.worker.put(frames...)
 	leasetest.Eventually(o.t, "the Begin is repeated", func() bool { return o.refusals.Load() > 1 })
 }
 
 // holdsDocument reports whether a document of a target waits. Its request has ended, which only a document that waits notices.
-func (o *outage) holdsDocument(target string) bool {
+func (o *storeOutage) holdsDocument(target string) bool {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	_, err := o.server.AwaitFireAndForget(ended, []leaseclient.Ref{fencetest.Ref(target, 1)})
@@ -67,7 +67,7 @@ func (o *outage) holdsDocument(target string) bool {
 }
 
 // passesDocument returns when a document of a target has passed.
-func (o *outage) passesDocument(target string) {
+func (o *storeOutage) passesDocument(target string) {
 	o.t.Helper()
 	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
 	defer cancel()
@@ -143,7 +143,7 @@ func TestDocumentWaitsOnlyForTheMessagesOfItsLease(t *testing.T) {
 }
 
 // conn returns the only connection.
-func (o *outage) conn() (c *conn) {
+func (o *storeOutage) conn() (c *conn) {
 	o.server.mu.Lock()
 	defer o.server.mu.Unlock()
 	for c = range o.server.conns {
@@ -153,7 +153,7 @@ func (o *outage) conn() (c *conn) {
 }
 
 // sendsAlone returns when a message is read, so that it is a batch of its own.
-func (o *outage) sendsAlone(frames []byte) {
+func (o *storeOutage) sendsAlone(frames []byte) {
 	in := o.conn().intake
 	before := readBy(in)
 	o.worker.put(frames)
@@ -161,7 +161,7 @@ func (o *outage) sendsAlone(frames []byte) {
 }
 
 // fillsReadAhead sends large messages with a routing key, until the client reader waits for the loop.
-func (o *outage) fillsReadAhead(key string) {
+func (o *storeOutage) fillsReadAhead(key string) {
 	for range readAhead + 1 {
 		o.sendsAlone(publishFrames(1, "", key, filler[:100<<10]))
 	}
@@ -280,10 +280,10 @@ func TestStatusShowsTheWholeWaitForABorrowedLease(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		answer error
-		end    func(*outage)
+		end    func(*storeOutage)
 	}{
-		"the lease is current": {nil, func(o *outage) { o.broker.until(wire.BasicPublish) }},
-		"the lease has ended":  {&leaseclient.Error{Code: leaseclient.CodeLost}, func(o *outage) { o.worker.until(wire.ChannelClose) }},
+		"the lease is current": {nil, func(o *storeOutage) { o.broker.until(wire.BasicPublish) }},
+		"the lease has ended":  {&leaseclient.Error{Code: leaseclient.CodeLost}, func(o *storeOutage) { o.worker.until(wire.ChannelClose) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

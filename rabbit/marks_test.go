@@ -19,7 +19,7 @@ import (
 
 // shortOfMemory is a connection whose messages would wait an hour for the memory that documents hold.
 type shortOfMemory struct {
-	*outage
+	*storeOutage
 	memory *budget.Budget
 }
 

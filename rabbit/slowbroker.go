@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/starintel/fencerider/fence/jobs/outage"
 	"github.com/starintel/fencerider/rabbit/session"
 	"github.com/starintel/fencerider/rabbit/settle"
 )
@@ -56,6 +57,28 @@ func (l *loop) showBrokerWait(waits bool) {
 		l.brokerWait.show(l.opts.Jobs, "RabbitMQ, which is slow or has blocked its publishers")
 	} else {
 		l.brokerWait.hide()
+	}
+}
+
+// owedReply follows how long a worker's message has waited while the broker has sent nothing. Each frame of the broker resets it.
+type owedReply struct {
+	// confirm is set after a message with a confirm, fenced or not.
+	confirm bool
+	// since is the first tick of the wait.
+	since time.Time
+}
+
+// noteSlowReply tells the jobs of trouble if the broker is slow with a message. A worker's own timeout can be much shorter than
+// the arrival bound.
+func (l *loop) noteSlowReply(now time.Time) {
+	declares := l.presence.queue != "" && !l.presence.resolved
+	switch {
+	case !l.owed.confirm && !declares && l.session.Unconfirmed() == 0:
+		l.owed.since = time.Time{}
+	case l.owed.since.IsZero():
+		l.owed.since = now
+	case now.Sub(l.owed.since) >= outage.SlowCall:
+		l.opts.Jobs.Signs().Note(outage.Down)
 	}
 }
 

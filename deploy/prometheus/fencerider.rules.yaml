@@ -58,6 +58,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the sidecar refuses a write in every run of a job"
           description: "The job stays, and its target's later jobs wait. `fencerider status` names the cause."
+      - alert: FenceriderJobFailing
+        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_failing"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the worker requeues a job in every run"
+          description: "Later jobs of its key wait. `fencerider status` names the job. Remove the cause, or reject the job: docs/when-a-job-fails.md"
+      - alert: FenceriderJobGivenUp
+        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_given_up"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a job was rejected under max_requeues"
+          description: "`fencerider failures` names the job and its last error. Remove the cause, and send the job again: docs/dead-letters.md"
       - alert: FenceriderJobSuperseded
         expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_superseded"}[15m])) > 0
         labels: {severity: warning}
@@ -71,7 +83,7 @@ groups:
           summary: "{{ $labels.instance }}: the storing worker shares the lock of its results, so they are not ordered"
           description: "Give it another actor_name than the sender. `fencerider status` names the queue."
       - alert: FenceriderOtherTrouble
-        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"}[15m])) > 0
+        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|job_failing|job_given_up|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "a problem needs an operator: {{ $labels.kind }}"

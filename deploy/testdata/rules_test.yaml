@@ -111,6 +111,28 @@ tests:
             exp_annotations:
               summary: "deaf: the worker has had no consumer and no job for six minutes"
               description: "Restart it, or set FENCERIDER_NO_CONSUMER_TIMEOUT. Exempt workers that only publish, or that poll less often."
+  - name: one worker keeps requeuing a job, and the sidecar of another one gives a job up
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="looping",kind="job_failing"}', values: '0 0 1 1 1'}
+      - {series: 'fencerider_alerts_total{job="f",instance="limited",kind="job_given_up"}', values: '0 0 1 1 1'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: FenceriderJobFailing}
+      - {eval_time: 4m, alertname: FenceriderOtherTrouble}
+      - eval_time: 4m
+        alertname: FenceriderJobFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: looping}
+            exp_annotations:
+              summary: "looping: the worker requeues a job in every run"
+              description: "Later jobs of its key wait. `fencerider status` names the job. Remove the cause, or reject the job: docs/when-a-job-fails.md"
+      - eval_time: 4m
+        alertname: FenceriderJobGivenUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: f, instance: limited}
+            exp_annotations:
+              summary: "limited: a job was rejected under max_requeues"
+              description: "`fencerider failures` names the job and its last error. Remove the cause, and send the job again: docs/dead-letters.md"
   - name: one storing worker requeues a superseded job, and another one shares the lock of its results
     interval: 1m
     input_series:

@@ -137,6 +137,7 @@ func (j *job) recordRun(rerun RerunCause) {
 		r.Refusal = withoutAdvice(cmp.Or(r.Refusal, j.writes.permanent.Cause()))
 	}
 	r.setError(run.errors.of(r.Outcome))
+	j.runEnded(r)
 	j.t.record(r, j.ref.LeaseID, run.lost)
 }
 
@@ -154,6 +155,7 @@ func (t *Table) recordUnleased(j *unleasedJob, began time.Duration, lost []LostR
 		r.Cause = ChannelClosed
 	}
 	r.setError(j.errors.own)
+	t.amendDoubt(r)
 	t.record(r, "", lost)
 }
 

@@ -149,6 +149,7 @@ func (t *Table) amend(run *endedRun, e WorkerError) {
 		return
 	}
 	run.setError(e)
+	t.amendDoubt(run.Record)
 	amendment := run.Record
 	amendment.IsRun = false
 	amendment.Amends = true

@@ -29,6 +29,9 @@ const (
 	lastPutTimeout = time.Second
 )
 
+// SlowestReport is how long a running sidecar can take to report a change.
+const SlowestReport = repeatEvery
+
 // Writer keeps reports.
 type Writer interface {
 	PutReport(ctx context.Context, process, about, activity string, keep time.Duration) error
@@ -89,6 +92,7 @@ func merged(items []Item) []Item {
 // same reports whether two reports differ only in their times.
 func (s Sidecar) same(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
+		slices.Equal(s.Failing, o.Failing) &&
 		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.withoutTimes() == b.withoutTimes() })
 }
 
@@ -98,8 +102,10 @@ func (s Sidecar) encode() (about, activity []byte, err error) {
 		return about, nil, err
 	}
 	all := len(s.Items)
-	for n := min(all, maxItems); ; n /= 2 {
-		s.Items, s.Omitted = s.Items[:n], all-n
+	for n := min(max(all, len(s.Failing)), maxItems); ; n /= 2 {
+		s.Items = s.Items[:min(all, n)]
+		s.Omitted = all - len(s.Items)
+		s.Failing = s.Failing[:min(len(s.Failing), n)]
 		if activity, err = json.Marshal(s.Activity); n == 0 || len(about)+len(activity) <= leaseclient.MaxReportBytes {
 			return about, activity, err
 		}

@@ -36,6 +36,19 @@ type Activity struct {
 	LostResults int `json:"lost_results,omitempty"`
 	// Results has the latest lost results. Among Items, an older reader would take them for leases.
 	Results []Item `json:"latest_lost_results,omitempty"`
+	// Failing has the jobs with leases that the worker keeps requeuing. Releases up to v0.15.0 report none.
+	Failing []Failing `json:"failing_jobs,omitempty"`
+}
+
+// Failing is a job that the sidecar's worker has requeued several times in a row.
+type Failing struct {
+	Identity leaseclient.Identity `json:"lock_identity"`
+	Queue    string               `json:"queue"`
+	Job      Job                  `json:"job,omitzero"`
+	Requeues int                  `json:"requeues"`
+	// MaxRequeues is that of the job's rule. Countable is set if that field would count the latest requeue.
+	MaxRequeues int  `json:"max_requeues,omitempty"`
+	Countable   bool `json:"countable,omitempty"`
 }
 
 // Kind is the relation between a sidecar and a lock.

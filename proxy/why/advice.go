@@ -35,10 +35,14 @@ func (e *Explainer) advise(l Lock) []Advice {
 			out = append(out, a)
 		}
 	}
+	if l.Failing != nil {
+		out = append(out, adviseFailing(*l.Failing)...)
+	}
 	if slices.ContainsFunc(l.Waiting, waitsForCaller) {
 		out = append(out, Advice{Text: CallerAdvice})
 	}
 	switch {
+	case l.isHeldByFailingJob():
 	case l.Holder != nil:
 		out = append(out, e.adviseHolder(*l.Holder)...)
 	case len(l.Waiting) > 0 && len(out) == 0:

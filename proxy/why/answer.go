@@ -40,6 +40,8 @@ type Lock struct {
 	Blocked     []Party `json:"blocked,omitempty"`
 	Unfinished  Writes  `json:"unfinished"`
 	Quarantined Writes  `json:"quarantined"`
+	// Failing is the asker's job that its worker keeps requeuing; nil if no sidecar reports one.
+	Failing *roster.Failing `json:"failing_job,omitempty"`
 	// Failed has the journal's rows, apart from those of LostResults. The newest is first.
 	Failed []journal.Row `json:"failed_runs,omitempty"`
 	// Last has the latest ended leases, the newest first.

@@ -38,6 +38,7 @@ func (in *inquiry) lock(ctx context.Context, id leaseclient.Identity) Lock {
 				in.addItem(&l, s, item)
 			}
 		}
+		in.addFailing(&l, s)
 	}
 	slices.SortStableFunc(l.Waiting, func(a, b Party) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
 	in.addFailed(ctx, &l)

@@ -36,6 +36,8 @@ func Reason(r journal.Row) string {
 func sidecarsReason(r journal.Row) string {
 	what := jobs.RerunCause(r.Cause).Text()
 	switch {
+	case r.Cause == jobs.GivenUp:
+		what = "the sidecar has rejected the job"
 	case r.WriteLock.TargetID != "":
 		what = "a write for " + r.WriteLock.TargetID + " was refused"
 	case r.Outcome == jobs.ResultLost:

@@ -1,5 +1,5 @@
-// Package alerts tells operators of lost results, of advice for refused writes, and of trouble with origins. It decides no
-// job's fate.
+// Package alerts tells operators of lost results, of jobs that keep failing, of advice for refused writes, and of trouble with
+// origins. It decides no job's fate.
 //
 // Package jobs describes a refused write as a [Refusal], which all jobs share that may have made the write. The refusal becomes
 // a [LostResult] when one of them finishes, unless the worker has repeated the write with success. Each job reports one refusal
@@ -22,6 +22,8 @@ import (
 const (
 	// KindLostResult is for a job that was acknowledged or rejected although the sidecar has refused one of its writes for good.
 	KindLostResult = "lost_result"
+	// KindFailing is for a job that its worker has requeued [FailingRequeues] times in a row.
+	KindFailing = "job_failing"
 	// KindSuperseded is for a job that comes back again and again, although each of its runs gets superseded.
 	KindSuperseded = "job_superseded"
 	// KindSharedLock is for an ordered write whose job has a stamp of its own lock, and so no origin.
@@ -38,7 +40,9 @@ type Options struct {
 	OnPending func()
 	OnAlert   func(kind string)
 	OnLost    func(LostResult)
-	Logger    *zap.Logger
+	// HasJob reports whether the sidecar or its worker has a message.
+	HasJob func(JobKey) bool
+	Logger *zap.Logger
 }
 
 // Board has the alerts and the advice of one sidecar.
@@ -58,6 +62,7 @@ type Board struct {
 	// superseded counts the runs that got superseded, by message. origins are the latest alerts, the newest first.
 	superseded map[string]runCount
 	origins    []OriginAlert
+	failing    failing
 	closed     bool
 }
 

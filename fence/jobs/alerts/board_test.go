@@ -34,6 +34,7 @@ func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
 			b := &watched{logs: logs}
 			b.Board = New(Options{
 				OnLost: func(LostResult) {},
+				HasJob: func(JobKey) bool { return false },
 				Lock:   &b.mu, RetryTime: time.Minute, Logger: zap.New(core),
 				OnPending: func() {}, OnAlert: func(kind string) { b.alerts = append(b.alerts, kind) },
 			})

@@ -87,6 +87,7 @@ func (b *Board) forgetLate(key string) {
 // Close ends the wait for all retries, and reports their refusals.
 func (b *Board) Close() {
 	b.closed = true
+	b.closeFailing()
 	for _, late := range b.lateRefusals {
 		late.timer.Stop()
 		b.loseResult(late.Refusal)

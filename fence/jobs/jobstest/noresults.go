@@ -6,6 +6,7 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/jobs/outage"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -37,3 +38,6 @@ func (NoResults) RecentOutage() bool { return false }
 
 // WaitsFor implements [jobs.Results].
 func (NoResults) WaitsFor(string) func() { return func() {} }
+
+// Signs implements [jobs.Results].
+func (NoResults) Signs() *outage.Signs { return &outage.Signs{} }

@@ -38,6 +38,8 @@ const leaseStore = "the lease store"
 type Waits struct {
 	ctx     context.Context //nolint:containedctx // it lives as long as the sidecar
 	timeout time.Duration
+	// Signs has each wait as an outage, and the signs that the adapters add.
+	Signs Signs
 
 	mu sync.Mutex
 	// awaited counts the waiting writes for each unavailable server.
@@ -60,10 +62,12 @@ func (w *Waits) Servers() string {
 
 // For records that a write waits for a server, until end is called.
 func (w *Waits) For(server string) (end func()) {
+	endSign := w.Signs.Lasts()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaited[server]++
 	return func() {
+		endSign()
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.awaited[server]--
@@ -81,6 +85,7 @@ func storeUnavailable(err error) bool {
 
 // Retry repeats a call while the lease store is unavailable and wanted returns true, at most for the write timeout.
 func (w *Waits) Retry(ctx context.Context, wanted func() bool, call func(context.Context) error) error {
+	defer w.Signs.Begin().endCall()
 	end := time.Now().Add(w.timeout)
 	err := call(ctx)
 	if !storeUnavailable(err) || !wanted() {

@@ -54,6 +54,10 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		if d.YieldAfter > 0 {
 			line("yields", "when others have waited for the target for "+d.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
 		}
+		if d.MaxRequeues > 0 {
+			line("if it fails", fmt.Sprintf("the sidecar rejects the job when its worker has requeued it %d times (max_requeues: %d)",
+				d.MaxRequeues+1, d.MaxRequeues))
+		}
 		if d.WithJob {
 			line("retry", "the job's copy and its reply pass, unless the run is lost or must be repeated; then they are withheld")
 		}

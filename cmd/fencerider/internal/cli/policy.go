@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -35,6 +36,9 @@ func policyCommand(environ []string) *cobra.Command {
 			}
 			for _, k := range p.ConstantKeys() {
 				printf(cmd.OutOrStdout(), "one key: %s\n", k)
+			}
+			if rules := p.GivingUp(); rules != nil {
+				printf(cmd.OutOrStdout(), "gives up: %s: %s\n", strings.Join(rules, ", "), policy.NeedsDeadLetters)
 			}
 			for _, r := range p.RefusesAll() {
 				printf(cmd.OutOrStdout(), "refuses: %s\n", r)

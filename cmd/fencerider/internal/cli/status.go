@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -75,6 +76,9 @@ func statusSummary(v control.Status) string {
 		word = "passive"
 	case !v.Ready:
 		word = "not ready"
+	}
+	if failing := v.FailingSummary(); failing != "" {
+		word += "; " + failing
 	}
 	if n := max(v.LostTotal, len(v.LostResults)); n > 0 { // an older sidecar sends no total
 		word += fmt.Sprintf("; results lost: %d", n)
@@ -190,6 +194,13 @@ func tablesTo(out io.Writer) func(title string, n int, row func(w io.Writer, i i
 // showTrouble prints the parts of a status about refused writes, ended leases and missing protection.
 func showTrouble(out io.Writer, v control.Status) {
 	table := tablesTo(out)
+	table("jobs that the worker requeues in every run (`fencerider why TARGET` says what helps)", len(v.Failing), func(w io.Writer, i int) {
+		j := v.Failing[i]
+		printf(w, "  %s\t%s\t%d times in a row\t%s\n", cmp.Or(j.TargetID, "no key"), j.Label.String(), j.Requeues, j.Error)
+	})
+	if more := v.FailingTotal - len(v.Failing); more > 0 {
+		printf(out, "  and %d more\n", more)
+	}
 	lost := v.BriefLostResults()
 	table("lost results: a write was refused, and the worker has acknowledged or rejected its job", len(lost), func(w io.Writer, i int) {
 		r := lost[i]

@@ -45,17 +45,20 @@ func (q queue) onlyDelays() bool {
 // deadLetters warns of each queue with leases that drops a rejected job, and counts the dead letters of the others. jobQueues
 // says why the queues cannot be seen.
 func deadLetters(ctx context.Context, o Options) []Finding {
-	if o.AMQP == nil || o.Management == nil || !o.Policy.FencesAcks() {
+	if o.AMQP == nil || !o.Policy.FencesAcks() {
 		return nil
 	}
+	if o.Management == nil {
+		return givenUpJobsUnseen(o.Policy, withManagement)
+	}
 	if isManagementSilent(ctx, o) {
-		return nil
+		return givenUpJobsUnseen(o.Policy, "check --rabbitmq-management-url")
 	}
 	host, problem := readVirtualHost(ctx, o)
 	if problem != nil {
-		return nil
+		return givenUpJobsUnseen(o.Policy, problem.Remedy)
 	}
-	return append(host.droppedJobs(), host.waitingDeadLetters()...)
+	return slices.Concat(host.droppedJobs(), host.givenUpJobs(), host.waitingDeadLetters())
 }
 
 // droppedJobs warns of each queue with leases that drops a rejected job.
@@ -67,6 +70,10 @@ func (h virtualHost) droppedJobs() (out []Finding) {
 		case q.hasDeadLetters(), strings.HasSuffix(q.Name, deadSuffix), q.Type == "stream": // a stream keeps a rejected job
 		case receiversUnknown && q.Consumers.value == 0 && !h.namedByPolicy(q):
 			unsure = true
+		case h.policy.GivesUp(q.Name):
+			out = append(out, bad(check+": "+q.Name, Failed,
+				"the queue has no dead-letter exchange, so RabbitMQ deletes each job that max_requeues gives up",
+				keepOrRemove))
 		default:
 			out = append(out, bad(check+": "+q.Name, Warning,
 				"the queue has no dead-letter exchange, so a job that a wrong policy refuses cannot be sent again",

@@ -1,0 +1,230 @@
+package e2e
+
+import (
+	"context"
+	"net/http"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// limitedWorld has a queue of jobs with dead letters, and a rule with max_requeues. Its dead letters go to the world's queue.
+func limitedWorld(t *testing.T, maxRequeues int, arguments amqp091.Table) *harness.World {
+	t.Helper()
+	w := harness.NewWorld(t)
+	w.WithJobs("max_requeues: " + strconv.Itoa(maxRequeues))
+	all := amqp091.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": w.Queue}
+	for name, value := range arguments {
+		all[name] = value
+	}
+	_, err := w.Channel.QueueDelete(w.Queue+"-jobs", false, false, false)
+	require.NoError(t, err)
+	_, err = w.Channel.QueueDeclare(w.Queue+"-jobs", true, false, false, false, all)
+	require.NoError(t, err)
+	return w
+}
+
+func sendJob(w *harness.World, key, id string) {
+	w.T.Helper()
+	job := amqp091.Publishing{Headers: amqp091.Table{"target": key}, MessageId: id, DeliveryMode: amqp091.Persistent}
+	require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+}
+
+// requeuesUntil has a worker requeue each job until it gets a certain one. It returns the number of those runs.
+func (k jobTaker) requeuesUntil(id string) (runs int) {
+	k.World.T.Helper()
+	for job := awaitJob(k.World, k.jobs); ; job = awaitJob(k.World, k.jobs) {
+		if job.MessageId == id {
+			require.NoError(k.World.T, job.Ack(false))
+			return runs
+		}
+		runs++
+		require.Less(k.World.T, runs, 15, "the runs of %s", job.MessageId)
+		require.NoError(k.World.T, job.Nack(false, true))
+	}
+}
+
+func deadLetter(w *harness.World) (letter amqp091.Delivery) {
+	w.T.Helper()
+	leasetest.Eventually(w.T, "a dead letter", func() bool {
+		var found bool
+		var err error
+		letter, found, err = w.Channel.Get(w.Queue, true)
+		return err == nil && found
+	})
+	return letter
+}
+
+// assertRuns allows two further runs: on a busy machine a sidecar can stall, and then counts nothing.
+func assertRuns(t *testing.T, want, got int) {
+	t.Helper()
+	assert.GreaterOrEqual(t, got, want, "the runs of the failing job")
+	assert.LessOrEqual(t, got, want+2, "the runs of the failing job")
+}
+
+func TestJobThatAlwaysFailsBecomesADeadLetter(t *testing.T) {
+	t.Parallel()
+	for name, arguments := range map[string]amqp091.Table{
+		"classic": nil,
+		"quorum":  {"x-queue-type": "quorum", "x-delivery-limit": 20},
+		"single":  {"x-queue-type": "quorum", "x-delivery-limit": 20, "x-single-active-consumer": true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := limitedWorld(t, 4, arguments)
+			first := startTaker(w, "plain")
+			sendJob(w, "order-7", "bad")
+			for range 3 {
+				require.NoError(t, awaitJob(w, first.jobs).Nack(false, true))
+			}
+			awaitJob(w, first.jobs)
+			first.leaves()
+			first.Stop()
+
+			second := startTaker(w, "plain")
+			job := awaitJob(w, second.jobs)
+			sendJob(w, "order-7", "next")
+			require.NoError(t, job.Nack(false, true))
+			runs := 1 + second.requeuesUntil("next")
+
+			assertRuns(t, 2, runs)
+			assert.Equal(t, "bad", deadLetter(w).MessageId)
+			assert.EqualValues(t, 1, alertsOfKind(second.Sidecar, "job_given_up"))
+			prints(second.Sidecar, "failures", "rejected (given_up) order-7", "id bad", "in 5 runs")
+
+			sendJob(w, "order-7", "bad")
+			sendJob(w, "order-7", "last")
+			assertRuns(t, 5, second.requeuesUntil("last"))
+		})
+	}
+}
+
+func TestHealthyJobIsNotGivenUp(t *testing.T) {
+	t.Parallel()
+	type scene struct {
+		jobTaker
+		couchDB, broker *leasetest.Link
+	}
+	requeue := func(s *scene, job amqp091.Delivery) { require.NoError(s.World.T, job.Nack(false, true)) }
+	consumeAgain := func(s *scene) { s.channel, s.jobs = taker(s.Sidecar, s.World.Queue+"-jobs", 1) }
+	for name, interrupt := range map[string]func(*scene, amqp091.Delivery){
+		"a cancel follows the requeue": func(s *scene, job amqp091.Delivery) {
+			requeue(s, job)
+			require.NoError(s.World.T, s.channel.Cancel(job.ConsumerTag, false))
+			consumeAgain(s)
+		},
+		"the requeue follows a cancel": func(s *scene, job amqp091.Delivery) {
+			require.NoError(s.World.T, s.channel.Cancel(job.ConsumerTag, false))
+			requeue(s, job)
+			consumeAgain(s)
+		},
+		"the worker shuts down": func(s *scene, job amqp091.Delivery) {
+			requeue(s, job)
+			s.leaves()
+			consumeAgain(s)
+		},
+		"a read fails": func(s *scene, job amqp091.Delivery) {
+			s.couchDB.Down(true)
+			require.GreaterOrEqual(s.World.T, sendThrough(s.Sidecar, http.MethodGet, "/doc", "").Code, http.StatusBadGateway)
+			s.couchDB.Down(false)
+			requeue(s, job)
+		},
+		"a confirm is slow": func(s *scene, job amqp091.Delivery) {
+			publisher := s.Worker()
+			release := s.broker.HoldAnswers()
+			confirm, err := publisher.Channel.PublishWithDeferredConfirm("", s.World.Queue, false, false, amqp091.Publishing{Headers: job.Headers})
+			require.NoError(s.World.T, err)
+			timeout, cancel := context.WithTimeout(s.World.T.Context(), 2*time.Second)
+			defer cancel()
+			_, err = confirm.WaitContext(timeout)
+			require.Error(s.World.T, err)
+			release()
+			requeue(s, job)
+			deadLetter(s.World) // the message itself
+		},
+		"RabbitMQ takes no further connection": func(s *scene, job amqp091.Delivery) {
+			s.broker.Redirect(harness.FreeAddr(s.World.T))
+			_, err := amqp091.Dial(harness.Through(s.World.WorkerAMQP(), s.AMQP))
+			require.Error(s.World.T, err)
+			s.broker.Redirect(s.World.AMQP.Host)
+			requeue(s, job)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := limitedWorld(t, 1, nil)
+			couchDB, couchURL := harness.Link(t, w.Couch)
+			broker, brokerURL := harness.Link(t, w.AMQP)
+			s := &scene{startTaker(w, "plain", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+brokerURL), couchDB, broker}
+			sendJob(w, "order-7", "healthy")
+
+			for range 3 {
+				interrupt(s, awaitJob(w, s.jobs))
+			}
+
+			assert.Zero(t, s.requeuesUntil("healthy"))
+			assert.Zero(t, w.Waiting(w.Queue), "dead letters")
+		})
+	}
+}
+
+func TestJobThatKeepsFailingIsLoud(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		rule, key string
+		// advice is what `why` says beside the advice to reject the job.
+		advice string
+	}{
+		"a lease of its own":  {`identity: {target_id: "{header.target}"}, acquire: on_delivery`, "order-7", "add max_requeues"},
+		"a shared lease":      {`identity: {target_id: "{header.target}"}, acquire: on_delivery, per_target: many`, "order-7", "reject it"},
+		"a job without a key": {`identity: {target_id: "{header.other}"}, acquire: on_delivery`, "no key", ""},
+		"no lease":            {`fence: off`, "no key", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.WithJobs()
+			harness.MustWrite(t, w.Policy, "version: 2\n"+
+				"defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\n"+
+				"rabbit: {acks: [{queue: "+w.Queue+"-jobs, "+c.rule+"}]}")
+			k := startTaker(w, "plain")
+			job := k.gets("order-7", "ship", "bad")
+			sendThrough(k.Sidecar, http.MethodPut, "/doc", "{}")
+
+			leasetest.Eventually(t, "the alert", func() bool {
+				require.NoError(t, job.Nack(false, true))
+				job = awaitJob(w, k.jobs)
+				return alertsOfKind(k.Sidecar, "job_failing") > 0
+			})
+
+			code, status := askSocket(k.Sidecar, "status")
+			firstLine, _, _ := strings.Cut(status, "\n")
+			assert.Zero(t, code)
+			assert.Contains(t, firstLine, "ready; 1 job keeps failing")
+			prints(k.Sidecar, "status", c.key+" "+w.Queue+"-jobs (ship, id bad)")
+			assert.Contains(t, pageThatSays(t, k.Sidecar, "Jobs that keep failing"), "(ship, id bad)")
+			assert.Equal(t, 1, strings.Count(k.Logs(), `"alert":"job_failing"`))
+			if c.advice != "" {
+				assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "").Body, `class="bad">policy_denied`)
+				assert.Contains(t, pageFor(t, k.Sidecar, "status.example.com", "").Body, `data-name="cause" class="bad"></td>`)
+				why := prints(k.Sidecar, "why order-7", "reject it", c.advice, "in hand")
+				assert.NotContains(t, why, "force-release")
+				assert.Equal(t, strings.Contains(c.advice, "max_requeues"), strings.Contains(why, "max_requeues"))
+			}
+
+			require.NoError(t, job.Ack(false))
+			leasetest.Eventually(t, "the status is plain again", func() bool {
+				_, status := askSocket(k.Sidecar, "status")
+				return !strings.Contains(status, "failing")
+			})
+		})
+	}
+}

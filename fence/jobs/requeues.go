@@ -1,0 +1,259 @@
+package jobs
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs/alerts"
+	"github.com/starintel/fencerider/fence/jobs/outage"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// A worker's requeue does not say why it comes. So each one is a doubt for a moment, and then gets a verdict:
+//
+//	during the run, or just after it                                 job_failing   max_requeues
+//	nothing of the following                                         counts        counts
+//	the frame requeues several jobs                                  counts
+//	the channel closes                                               counts
+//	CouchDB responds with 500, or is still busy with a request       counts
+//	the worker cancels a consumer of the channel
+//	the sidecar repeats the run, or the lease ends
+//	a server is down, or the sidecar stalls, stops or is passive
+//
+// The sidecar's own requeues, and those of a closed channel, are no doubts at all. giveup.go applies max_requeues.
+
+// cancelFollows is how long a requeue waits for its verdict. pika requeues the jobs in its buffer before it cancels their consumer.
+const cancelFollows = 200 * time.Millisecond
+
+// Requeues lets the dispatcher report what it knows of a worker's requeues, apart from [Job.WorkerRequeues].
+type Requeues interface {
+	// PlainRequeued records that the worker requeues a job whose consumer is not cancelled. PlainEnded records that the worker
+	// acknowledges or rejects a job.
+	PlainRequeued(PlainJob)
+	PlainEnded(PlainJob)
+	// Cancels records that the worker cancels a consumer, and Closes that all deliveries of a channel go back to their queues.
+	// channel is [Request.Channel].
+	Cancels(channel uint64)
+	Closes(channel uint64)
+}
+
+// PlainJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
+// healthy message costs nothing.
+type PlainJob struct {
+	Label
+	// Key has the lock that the acknowledgement needs, if it needs one.
+	Key     alerts.JobKey
+	Channel uint64
+	// Began is when the worker got the message.
+	Began time.Time
+}
+
+// FailingJob is an entry of [Table.FailingJobs].
+type FailingJob = alerts.FailingJob
+
+// verdict says how far a requeue is the failure of its job. A higher value is more certain.
+type verdict uint8
+
+const (
+	excused verdict = iota
+	// probable counts for the alert alone.
+	probable
+	certain
+)
+
+// doubt is a worker's requeue that waits for its verdict.
+type doubt struct {
+	job FailingJob
+	// token is that of the run's lease, and refusal describes a refused write of the run.
+	token   uint64
+	refusal string
+	// isFirst is set if no worker has had the message before.
+	isFirst bool
+	channel uint64
+	// began is the start of the run. due is the boot time of the verdict; it is [never] until the run has ended.
+	began time.Time
+	due   time.Duration
+	// atMost is the highest verdict that is still possible.
+	atMost verdict
+	// thenEnds is set if the job has since been acknowledged or rejected.
+	thenEnds bool
+	// withheld is set under max_requeues.
+	withheld *withheldNote
+}
+
+// WorkerRequeues implements [Job].
+func (j *job) WorkerRequeues(alone bool) {
+	t := j.t
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if j.state != inHand || j.requeued || j.Digest == "" {
+		return
+	}
+	d := &doubt{
+		job:     FailingJob{Label: j.label(), Key: j.key(), Requeues: 1, MaxRequeues: j.Decision.MaxRequeues},
+		token:   j.ref.Token,
+		isFirst: !j.Redelivered || j.earlier.Fresh,
+		channel: j.Channel,
+		began:   time.Now().Add(j.run.handedOut - t.now()),
+		due:     never,
+		atMost:  probable,
+	}
+	if alone && j.Decision.Alone {
+		d.atMost = certain
+		d.withheld = j.withholdNote()
+	}
+	j.doubt = d
+	t.doubts = append(t.doubts, d)
+}
+
+func (j *job) key() alerts.JobKey { return alerts.JobKey{Lock: j.target.id, Digest: j.Digest} }
+
+// runEnded starts the wait for the verdict on a requeue, or ends the job's requeues in a row. t.mu must be held.
+func (j *job) runEnded(r Record) {
+	t, d := j.t, j.doubt
+	j.doubt = nil
+	switch {
+	case d != nil && r.Outcome == Requeued && r.Cause == "":
+		d.refusal = r.Refusal
+		d.setError(r.Error)
+		d.due = t.now() + cancelFollows
+	case d != nil:
+		t.judge(func(o *doubt) bool { return o == d }, excused)
+	case j.Redelivered && r.Outcome != Requeued && r.Outcome != Repeated:
+		t.jobEnded(j.key())
+	}
+}
+
+// setError describes the failure of a run by the worker's error, and by the refusal that may have caused it.
+func (d *doubt) setError(ofWorker string) {
+	d.job.Error = cmp.Or(ofWorker, d.refusal)
+	if ofWorker != "" && d.refusal != "" {
+		d.job.Error += "; " + d.refusal
+	}
+}
+
+// amendDoubt gives the error of a record to the requeue of its run, if that still waits for its verdict. t.mu must be held.
+func (t *Table) amendDoubt(r Record) {
+	if r.Error == "" {
+		return
+	}
+	for _, d := range slices.Backward(t.doubts) {
+		if d.job.Label == r.Label && d.job.Key.Lock == r.Lock && d.token == r.Token {
+			d.setError(r.Error)
+			return
+		}
+	}
+}
+
+// jobEnded ends the requeues in a row of a job, after the verdict on the last one. t.mu must be held.
+func (t *Table) jobEnded(key alerts.JobKey) {
+	for _, d := range slices.Backward(t.doubts) {
+		if d.job.Key == key {
+			d.thenEnds = true
+			return
+		}
+	}
+	t.alerts.JobEnded(key)
+}
+
+// PlainRequeued implements [Requeues].
+func (t *Table) PlainRequeued(j PlainJob) {
+	const withFirstDelivery = 2
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.doubts = append(t.doubts, &doubt{
+		job:     FailingJob{Label: j.Label, Key: j.Key, Requeues: withFirstDelivery},
+		channel: j.Channel,
+		began:   j.Began,
+		due:     t.now() + cancelFollows,
+		atMost:  probable,
+	})
+	t.startChecks()
+}
+
+// PlainEnded implements [Requeues].
+func (t *Table) PlainEnded(j PlainJob) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.jobEnded(j.Key)
+}
+
+// Cancels implements [Requeues].
+func (t *Table) Cancels(channel uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.judge(func(d *doubt) bool { return d.channel == channel }, excused)
+}
+
+// Closes implements [Requeues]. A worker that shuts down looks like one that exits after each failure.
+func (t *Table) Closes(channel uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, d := range t.doubts {
+		if d.channel == channel {
+			d.atMost = min(d.atMost, probable)
+			t.sendNote(d, probable)
+		}
+	}
+}
+
+// ShutsDown records that the sidecar stops, so that its worker may requeue healthy jobs from here on.
+func (t *Table) ShutsDown() { t.waits.Signs.Lasts() }
+
+// judge gives a verdict to some doubts. t.mu must be held.
+func (t *Table) judge(selects func(*doubt) bool, atMost verdict) {
+	t.doubts = slices.DeleteFunc(t.doubts, func(d *doubt) bool {
+		if !selects(d) {
+			return false
+		}
+		v := min(atMost, t.verdictOn(d))
+		t.sendNote(d, v)
+		if v != excused {
+			d.job.Countable = v == certain
+			t.alerts.Requeued(d.job, d.isFirst)
+		}
+		if d.thenEnds {
+			t.alerts.JobEnded(d.job.Key)
+		}
+		return true
+	})
+}
+
+// verdictOn returns the highest verdict that the signs of trouble allow.
+func (t *Table) verdictOn(d *doubt) verdict {
+	switch trouble := t.waits.Signs.Since(d.began); {
+	case trouble == outage.Down, t.opts.Pool.Passive(), d.withheld.leaseEnded():
+		return excused
+	case trouble == outage.Unclear:
+		return min(d.atMost, probable)
+	}
+	return d.atMost
+}
+
+// noteTrouble records a failed write as a sign of trouble. A bulk has such writes behind the status 201.
+func (t *Table) noteTrouble(f Fault) {
+	switch f {
+	case ServerDown:
+		t.waits.Signs.Note(outage.Down)
+	case ServerFailed:
+		t.waits.Signs.Note(outage.Unclear)
+	default:
+	}
+}
+
+// Signs implements [Results].
+func (t *Table) Signs() *outage.Signs { return &t.waits.Signs }
+
+// FailingJobs returns the jobs that the worker has requeued at least so many times in a row, the highest count first.
+func (t *Table) FailingJobs(least int) []FailingJob {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.alerts.FailingJobs(least)
+}
+
+// hasMessage reports whether a message waits in the sidecar, or is in the worker's hand. t.mu must be held.
+func (t *Table) hasMessage(key alerts.JobKey) bool {
+	isIt := func(j *job) bool { return j.Digest == key.Digest && j.state < lost }
+	return key.Lock != leaseclient.Identity{} && slices.ContainsFunc(t.jobsOf(key.Lock), isIt)
+}

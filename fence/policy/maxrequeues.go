@@ -1,0 +1,47 @@
+package policy
+
+import (
+	"fmt"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// mostRequeues is the largest max_requeues.
+const mostRequeues = 1000
+
+// maxRequeues reads max_requeues of a rule. n is nil if the rule has none. ownLease is set if each job gets a lease of its own.
+func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
+	if n == nil {
+		return 0
+	}
+	times, err := strconv.Atoi(n.Value)
+	switch {
+	case err != nil || times < 1 || times > mostRequeues:
+		p.problem(n, at, "must be a number from 1 to %d; without the field, a job can be requeued for ever", mostRequeues)
+	case !ownLease:
+		p.problem(n, at, "goes with acquire: %s and per_target: one", acquireOnDelivery)
+	}
+	return times
+}
+
+// GivesUp reports whether any kind of job in a queue has max_requeues.
+func (p *Policy) GivesUp(queue string) bool {
+	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.maxRequeues > 0 }) != nil
+}
+
+// GivingUp names the rules with max_requeues and their queues.
+func (p *Policy) GivingUp() (rules []string) {
+	if p == nil {
+		return nil
+	}
+	for _, r := range p.rabbit.acks {
+		if r.maxRequeues > 0 {
+			rules = append(rules, fmt.Sprintf("%s (queue %q)", r.at, r.queue))
+		}
+	}
+	return rules
+}
+
+// NeedsDeadLetters is the condition of max_requeues.
+const NeedsDeadLetters = "RabbitMQ deletes a job that max_requeues gives up, unless its queue has a dead-letter exchange"

@@ -1,0 +1,136 @@
+package dispatch
+
+import (
+	"hash/crc64"
+	"maps"
+	"strconv"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// workerRequeues has what a channel needs to report the worker's requeues to [Rules.Requeues]. It decides nothing.
+type workerRequeues struct {
+	// reported is set once the channel has reported a requeue. Only then do its cancels and its end matter.
+	reported bool
+	// plain has up to maxFollowed redeliveries without a job, by the worker's delivery tags. passing is the one whose frames
+	// are on their way to the worker.
+	plain   map[uint64]*plainJob
+	passing *plainJob
+}
+
+// plainJob is a redelivered message that the worker gets without a [jobs.Job].
+type plainJob struct {
+	jobs.PlainJob
+	from *source
+	// message is dropped with the content header. sum is the digest of the frames so far.
+	message policy.Delivery
+	sum     uint64
+}
+
+// follow begins to follow a redelivery without a job. [Channel.followFrame] must get its further frames.
+func (ch *Channel) follow(tag uint64, from *source, message policy.Delivery) {
+	w := &ch.requeues
+	if ch.s.rules.Requeues == nil || from == nil || from.NoAck || len(w.plain) >= maxFollowed {
+		return
+	}
+	if w.plain == nil {
+		w.plain = map[uint64]*plainJob{}
+	}
+	message.Queue = from.Name
+	w.passing = &plainJob{
+		PlainJob: jobs.PlainJob{Channel: ch.Number, Began: ch.s.rules.Now()},
+		from:     from,
+		message:  message,
+	}
+	w.plain[tag] = w.passing
+}
+
+// followFrame reads a frame that goes to the worker, if it belongs to a followed redelivery.
+func (ch *Channel) followFrame(f wire.Frame) {
+	j := ch.requeues.passing
+	switch {
+	case j == nil:
+	case f.Type() == wire.FrameBody:
+		j.sum = crc64.Update(j.sum, sums, f.Payload())
+	case f.Type() == wire.FrameHeader:
+		_, props := wire.ParseContent(f)
+		m := withProperties(j.message, props)
+		m.Header = headersOf(f)
+		j.Label = jobs.Label{Queue: m.Queue, Kind: ch.s.rules.KindOf(m), MessageID: m.ID()}
+		j.sum = digestBeforeBody(m, props)
+		j.message = policy.Delivery{}
+	default:
+		ch.requeues.passing = nil
+	}
+}
+
+// followHeld follows a complete redelivery that the worker has just got without a job.
+func (ch *Channel) followHeld(a *Arrival) {
+	ch.requeues.passing = nil
+	ch.follow(ch.unacked.last, a.origin, a.message)
+	for _, f := range a.frames[1:] {
+		ch.followFrame(f)
+	}
+	ch.requeues.passing = nil
+}
+
+// reportPlain reports the worker's ack or reject of the followed redeliveries. taken are the deliveries that it covers.
+func (ch *Channel) reportPlain(a wire.Ack, requeue bool, taken []span) {
+	w := &ch.requeues
+	if len(w.plain) == 0 {
+		return
+	}
+	maps.DeleteFunc(w.plain, func(tag uint64, j *plainJob) bool {
+		if covers := tag == a.Tag || a.Multiple && (tag < a.Tag || a.Tag == 0); !covers {
+			return false
+		}
+		j.Key.Lock = lockOf(tag, taken)
+		j.Key.Digest = strconv.FormatUint(j.sum, 16)
+		switch {
+		case !requeue:
+			ch.s.rules.Requeues.PlainEnded(j.PlainJob)
+		case !j.from.cancelled:
+			w.reported = true
+			ch.s.rules.Requeues.PlainRequeued(j.PlainJob)
+		}
+		return true
+	})
+}
+
+// lockOf returns the lock that the acknowledgement of one of some deliveries needs, or the zero value.
+func lockOf(tag uint64, all []span) leaseclient.Identity {
+	for _, d := range all {
+		if d.tag == tag {
+			return d.Decision.Identity
+		}
+	}
+	return leaseclient.Identity{}
+}
+
+// reportRequeue reports the worker's requeue of a job, unless the job's consumer has ended. alone is set if the worker's frame
+// covers no other delivery.
+func (ch *Channel) reportRequeue(d span, alone bool) {
+	if ch.s.rules.Requeues != nil && d.from != nil && !d.from.cancelled {
+		ch.requeues.reported = true
+		d.Job.WorkerRequeues(alone)
+	}
+}
+
+// ReportCancel reports a frame of the worker if it is a basic.cancel. Call it before anything delays that frame.
+func (ch *Channel) ReportCancel(f wire.Frame) {
+	if ch.requeues.reported && f.Method() == wire.BasicCancel {
+		ch.s.rules.Requeues.Cancels(ch.Number)
+	}
+}
+
+// reportEnd reports that all deliveries of the channel go back to their queues.
+func (ch *Channel) reportEnd() {
+	if ch.requeues.reported {
+		ch.s.rules.Requeues.Closes(ch.Number)
+	}
+	ch.requeues.plain = nil
+	ch.requeues.passing = nil
+}
