@@ -23,6 +23,9 @@ const shownLines = 100
 
 // judge runs a plan with sidecars. The result lacks the faults that the worker's habit also causes without them.
 func judge(t *testing.T, p plan) *world {
+	if p["maxRequeues"] != "none" {
+		return simulate(t, p, setup{toTheEnd: true})
+	}
 	control := simulate(t, p, setup{direct: true, toTheEnd: true}).record
 	for f, text := range control.faults {
 		if f != lostJob && f != brokenOrder {

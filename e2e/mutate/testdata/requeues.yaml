@@ -1,0 +1,114 @@
+- rule: A job is given up only above its limit.
+  file: fence/jobs/giveup.go
+  from: 'j.requeues().Count > j.Decision.MaxRequeues'
+  to: 'j.requeues().Count >= j.Decision.MaxRequeues'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: The count travels with the note of a requeue.
+  file: fence/jobs/giveup.go
+  from: 'note.Requeues = j.requeues()'
+  to: 'note.Requeues.Fingerprint = j.Fingerprint'
+  package: fence/jobs
+  test: TestCountSurvivesTheSidecarsOwnRequeue
+- rule: The count of another message with the same digest does not apply.
+  file: fence/jobs/giveup.go
+  from: ' || j.earlier.Requeues.Fingerprint != j.Fingerprint'
+  to: ''
+  package: fence/jobs
+  test: TestJobAboveItsLimitIsGivenUp
+- rule: A job keeps its lease until its requeue has a verdict.
+  file: fence/jobs/turn.go
+  from: 'if u.withheld > 0 {'
+  to: 'if u.withheld < 0 {'
+  package: fence/jobs
+  test: TestRequeueWaitsForItsVerdictOnlyUnderALimit
+- rule: A requeue before a cancel is not counted.
+  file: rabbit/deliveries.go
+  from: 'dispatch.Of(ch).ReportCancel(cmd.frame)'
+  to: '_ = cmd.frame'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A requeue after a cancel is not counted.
+  file: rabbit/dispatch/workerrequeues.go
+  from: ' && !d.from.cancelled {'
+  to: ' {'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A requeue before the end of its channel is not counted.
+  file: rabbit/dispatch/workerrequeues.go
+  from: 'ch.s.rules.Requeues.Closes(ch.Number)'
+  to: '_ = ch.Number'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A frame that requeues several jobs is not counted.
+  file: rabbit/dispatch/unacked.go
+  from: 'alone := len(taken) == 1'
+  to: 'alone := len(taken) >= 1'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A requeue at a passive sidecar is not counted.
+  file: fence/jobs/requeues.go
+  from: ' t.opts.Pool.Passive(),'
+  to: ''
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A requeue after a wait for the lease store is not counted.
+  file: fence/jobs/outage/trouble.go
+  from: 'r.End(Down)'
+  to: 'r.End(NoTrouble)'
+  package: e2e/queuesim
+  test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A run that the sidecar repeats is not counted.
+  file: fence/jobs/requeues.go
+  from: 'case d != nil && r.Outcome == Requeued && r.Cause == "":'
+  to: 'case d != nil:'
+  package: fence/jobs
+  test: TestVerdictOnARequeue
+- rule: A run whose lease turns out lost is not counted.
+  file: fence/jobs/requeues.go
+  from: ', d.withheld.leaseEnded():'
+  to: ':'
+  package: fence/jobs
+  test: TestVerdictOnARequeue
+- rule: A requeue during the sidecar's shutdown is not counted.
+  file: fence/jobs/requeues.go
+  from: 't.waits.Signs.Lasts()'
+  to: 't.waits.Signs.Note(outage.NoTrouble)'
+  package: fence/jobs
+  test: TestVerdictOnARequeue
+- rule: A requeue after a stall of the sidecar is not counted.
+  file: fence/jobs/table.go
+  from: 't.waits.Signs.Note(outage.Down)'
+  to: 't.waits.Signs.Note(outage.NoTrouble)'
+  package: fence/jobs
+  test: TestVerdictOnARequeue
+- rule: A requeue after a write that has failed at CouchDB is not counted.
+  file: fence/jobs/charge.go
+  from: 't.noteTrouble(w.Fault)'
+  to: 't.noteTrouble(Refused)'
+  package: fence/jobs
+  test: TestVerdictOnARequeue
+- rule: A read that CouchDB does not answer excuses a requeue.
+  file: couch/trouble.go
+  from: 'case a.status == 0, a.status =='
+  to: 'case a.status =='
+  package: couch
+  test: TestReadTellsTheJobsOfTroubleAtCouchDB
+- rule: A requeue while RabbitMQ is unreachable is not counted.
+  file: rabbit/handshake.go
+  from: 'c.opts.Jobs.Signs().Note(outage.Down)'
+  to: 'c.opts.Jobs.Signs().Note(outage.NoTrouble)'
+  package: e2e
+  test: TestHealthyJobIsNotGivenUp
+- rule: A requeue after a slow confirm is not counted.
+  file: rabbit/slowbroker.go
+  from: 'l.opts.Jobs.Signs().Note(outage.Down)'
+  to: 'l.opts.Jobs.Signs().Note(outage.NoTrouble)'
+  package: e2e
+  test: TestHealthyJobIsNotGivenUp
+- rule: A job that succeeds does not keep failing.
+  file: fence/jobs/alerts/failing.go
+  from: 'delete(b.failing.streaks, key)'
+  to: '_ = key'
+  package: fence/jobs
+  test: TestTenRequeuesInARowRaiseAnAlert
