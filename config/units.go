@@ -4,6 +4,7 @@ import (
 	"math/big"
 	"regexp"
 	"strings"
+	"time"
 )
 
 var (
@@ -39,6 +40,9 @@ func inBytes(value string) string {
 	}
 	return n.FloatString(0)
 }
+
+// ParseDuration reads a time as a setting does, such as "90s", "5 min" or "2d".
+func ParseDuration(value string) (time.Duration, error) { return time.ParseDuration(goDuration(value)) }
 
 // goDuration turns a time as people write it, such as "5 min" or "2d", into the form of [time.ParseDuration].
 func goDuration(value string) string {
