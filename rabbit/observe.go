@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/traffic"
@@ -119,7 +120,7 @@ func (t *tap) fromBroker(f wire.Frame) {
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Shown, d.Headers = runMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
-				return t.noteUnleased(m, props, reason, lack, nil)
+				return t.noteUnleased(jobs.UnleasedJob{Reason: reason}, m, props, lack)
 			}
 		}
 		if ch.left = h.BodySize; ch.left <= maxObservedBody {

@@ -3,6 +3,7 @@ package jobs
 import (
 	"cmp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/starintel/fencerider/fence/jobs/alerts"
@@ -31,6 +32,22 @@ const (
 // ChannelClosed is the cause of a requeue that the worker has not asked for.
 const ChannelClosed = "channel_closed"
 
+// CloseReason is RabbitMQ's reason for closing a channel, which the jobs of that channel share. It is safe for concurrent use.
+type CloseReason struct {
+	text atomic.Pointer[string]
+}
+
+// Set records the reason. Call it before the channel's jobs end.
+func (c *CloseReason) Set(text string) { c.text.Store(&text) }
+
+// String returns the reason. It is empty unless RabbitMQ has closed the channel. c may be nil.
+func (c *CloseReason) String() string {
+	if c == nil || c.text.Load() == nil {
+		return ""
+	}
+	return *c.text.Load()
+}
+
 // Record describes a run that has ended, or a lost result that belongs to no such run. It decides nothing.
 type Record struct {
 	Label
@@ -46,6 +63,8 @@ type Record struct {
 	Outcome Outcome
 	// Cause is a [RerunCause] or [ChannelClosed]. For a result that was lost in a run, it is the worker's answer.
 	Cause string
+	// CloseReason is what RabbitMQ has said, if it has closed the run's channel.
+	CloseReason string
 	// Error and ErrorType are those of the [WorkerError]; empty if the worker has reported none.
 	Error     string
 	ErrorType string
@@ -136,6 +155,9 @@ func (j *job) recordRun(rerun RerunCause) {
 	if r.Outcome == Repeated || r.Outcome == Requeued {
 		r.Refusal = withoutAdvice(cmp.Or(r.Refusal, j.writes.permanent.Cause()))
 	}
+	if r.Cause == ChannelClosed {
+		r.CloseReason = j.Close.String()
+	}
 	r.setError(run.errors.of(r.Outcome))
 	j.runEnded(r)
 	j.t.record(r, j.ref.LeaseID, run.lost)
@@ -153,6 +175,7 @@ func (t *Table) recordUnleased(j *unleasedJob, began time.Duration, lost []LostR
 	if r.Outcome == "" {
 		r.Outcome = Requeued
 		r.Cause = ChannelClosed
+		r.CloseReason = j.Close.String()
 	}
 	r.setError(j.errors.own)
 	t.amendDoubt(r)
