@@ -162,6 +162,65 @@ func TestErrorThatComesAfterTheRowIsShownWithoutItsSecret(t *testing.T) {
 	}
 }
 
+func TestJobThatItsWorkerRequeuesIsListedAndClosedChannelsAreCounted(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startTaker(w, "plain")
+
+	job := k.gets("order-7", "tasks.ship", "always-fails")
+	for range 3 {
+		require.NoError(t, job.Reject(true))
+		job = awaitJob(w, k.jobs)
+	}
+	require.NoError(t, job.Ack(false))
+	k.gets("order-8", "tasks.bill", "deployed")
+	k.leaves()
+
+	listed := prints(k.Sidecar, "failures", "3 1 requeued tasks.ship the worker has requeued the job", "1 row of a closed channel is left out", "--all")
+	assert.NotContains(t, listed, "deployed")
+	prints(k.Sidecar, "failures --id deployed", "no failed run was found", "1 row of a closed channel")
+	assert.Equal(t, []string{"deployed", "always-fails"}, failedIDs(k.Sidecar, "--all --kind tasks.* --since 2d"))
+	assert.NotContains(t, pageThatSays(t, k.Sidecar, "always-fails"), "id deployed")
+}
+
+func TestChannelThatRabbitMQClosesHasItsReasonInTheRowAndTheLog(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startTaker(w, "plain")
+	require.NoError(t, k.channel.Close())
+	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 2)
+	k.gets("order-7", "ship", "keyed")
+	k.gets("", "mail", "keyless")
+
+	_, err := k.channel.QueueDeclarePassive(w.Queue+"-missing", false, false, false, false, nil)
+
+	require.Error(t, err)
+	prints(k.Sidecar, "failures", "RabbitMQ itself has closed the channel in 2 of them")
+	for _, id := range []string{"keyed", "keyless"} {
+		prints(k.Sidecar, "failures --all --id "+id, "RabbitMQ has closed the channel: NOT_FOUND - no queue")
+	}
+	assert.Regexp(t, `RabbitMQ has closed a channel.*"jobs":2.*NOT_FOUND - no queue`, k.Logs())
+}
+
+func TestWhyFindsAJobByItsID(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startTaker(w, "plain")
+
+	k.rejects("order-7", "ship", "2d94839c-rejected")
+	k.rejects("", "mail", "39272adf-keyless")
+	k.gets("order-8", "ship", "c81d5a36-running")
+
+	prints(k.Sidecar, "why 2d94839c-rejected", "is the id of a job", "order-7 is free", "run: rejected")
+	prints(k.Sidecar, "why 39272adf", "is the id of a job", "rejected no key", "id 39272adf-keyless")
+	prints(k.Sidecar, "why c81d5a36-running", "is the id of a job", "order-8 is held by")
+	prints(k.Sidecar, "why 2d94839", "no holder")
+	assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "?key=2d94839c").Body, "The latest leases of <strong>order-7")
+}
+
 func TestLostResultOfReportAndJournalIsShownOnce(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
@@ -208,6 +267,8 @@ func TestNobodyReadsTheRowsOfAnotherOwnerOrTenant(t *testing.T) {
 		page := pageThatSays(t, s, "keyless-of-"+name)
 		assert.Contains(t, page, "rejected by hour: 2 in all")
 		shown := page + pageFor(t, s, "localhost", "?key=order-7").Body + prints(s, "why --json order-7", "keyed-of-"+name) + prints(s, "failures --all --json")
+		shown += prints(s, "why keyed-of-alice") + prints(s, "why keyless-of-stranger") + prints(s, "failures", "4 rows are of other owners or scopes")
+		shown = strings.NewReplacer("keyed-of-alice:", "", "keyless-of-stranger:", "").Replace(shown) // the question of an empty answer
 		assert.NotRegexp(t, `(keyed|keyless)-of-`, strings.ReplaceAll(shown, "-of-"+name, ""), name)
 		assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "-of-", "a remote caller")
 	}

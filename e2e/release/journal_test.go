@@ -48,7 +48,7 @@ func TestJournalBesideASidecarWithoutOne(t *testing.T) {
 		assert.Equal(t, 2, strings.Count(ask(build, nil, "why", "user-1"), w.Queue+"-jobs"), "%s shows each result once", build)
 	}
 	failures := ask("plain", nil, "failures")
-	assert.Equal(t, 1, strings.Count(failures, "result_lost"))
+	assert.Equal(t, 1, strings.Count(failures, w.Queue+"-jobs"))
 	assert.Contains(t, failures, "1 sidecar records no failed runs")
 	assert.Contains(t, ask("plain", []string{"FENCERIDER_SOCKET_DIR=" + old.Dir + "/s"}, "failures"), "user-1", "beside the old sidecar")
 	assert.Contains(t, ask(harness.LastWithoutJournal, []string{"FENCERIDER_SOCKET_DIR=" + present.Dir + "/s"}, "why", "order-7"), "lost results")

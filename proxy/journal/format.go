@@ -65,6 +65,7 @@ var columns = []column{
 
 	whole(func(r *Row) *leaseclient.Code { return &r.RefusalCode }),
 	forPeople(func(r *Row) *string { return &r.Error }),
+	forPeople(func(r *Row) *string { return &r.CloseReason }),
 }
 
 // fewestColumns is the length of a row of v0.15.0. The later columns of such a row are empty.

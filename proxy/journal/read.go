@@ -26,6 +26,8 @@ type Query struct {
 	// Since, if set, is the time of the oldest ending.
 	Since time.Time
 	Sees  Sees
+	// Keeps, if set, selects among the rows that the asker sees.
+	Keeps func(Row) bool
 	// Limit bounds the rows of each outcome.
 	Limit int
 }
@@ -34,8 +36,8 @@ type Query struct {
 type Found struct {
 	// Rows has the newest first.
 	Rows []Row
-	// More is set if the limit has cut the rows.
-	More bool
+	// Unseen counts the rows that the asker may not see, as far as they were read.
+	Unseen int
 	// Full has the outcomes whose lists are full, so that older rows may be gone.
 	Full []jobs.Outcome
 	// LastGap is the latest time at which an ending has got no row; zero for none.
@@ -46,60 +48,65 @@ type Found struct {
 func Read(ctx context.Context, s *journalstore.Store, q Query) (Found, error) {
 	var found Found
 	for _, outcome := range q.Outcomes {
-		rows, stored, err := q.readList(ctx, s, string(outcome))
+		list, err := q.readList(ctx, s, string(outcome))
 		if err != nil {
 			return Found{}, err
 		}
-		if len(rows) > q.Limit {
-			rows = rows[:q.Limit]
-			found.More = true
-		}
-		found.Rows = append(found.Rows, rows...)
-		if stored >= MaxRows {
+		found.Rows = append(found.Rows, list.rows...)
+		found.Unseen += list.unseen
+		if list.stored >= MaxRows {
 			found.Full = append(found.Full, outcome)
 		}
 	}
 	slices.SortStableFunc(found.Rows, func(a, b Row) int { return cmp.Compare(b.At, a.At) })
 
-	ofGaps := Query{Since: q.Since, Sees: q.Sees}
-	gaps, _, err := ofGaps.readList(ctx, s, journalstore.Gaps)
-	if len(gaps) > 0 {
-		found.LastGap = gaps[0].At
+	ofGaps := Query{Since: q.Since, Sees: q.Sees, Limit: 1}
+	gaps, err := ofGaps.readList(ctx, s, journalstore.Gaps)
+	if len(gaps.rows) > 0 {
+		found.LastGap = gaps.rows[0].At
 	}
 	return found, err
 }
 
-// readList returns the selected rows of a list, the newest first, and the length of the list. It stops soon after the limit,
-// and at the first row that is too old.
-func (q Query) readList(ctx context.Context, s *journalstore.Store, list string) (rows []Row, stored int, err error) {
+// listing is what a query finds in one list.
+type listing struct {
+	// rows has the newest first.
+	rows   []Row
+	unseen int
+	// stored is the length of the list.
+	stored int
+}
+
+// readList reads a list up to the limit, or to the first row that is too old.
+func (q Query) readList(ctx context.Context, s *journalstore.Store, list string) (listing, error) {
 	names, err := s.Names(ctx, list)
 	if err != nil {
-		return nil, 0, err
+		return listing{}, err
 	}
-	stored = len(names)
+	found := listing{stored: len(names)}
 	oldest := q.oldest()
 	for page := range slices.Chunk(q.namesOfKeys(names), rowsPerCall) {
 		entries, err := s.Entries(ctx, list, page)
 		if err != nil {
-			return nil, 0, err
+			return listing{}, err
 		}
 		for _, entry := range entries {
 			row, ok := rowOf(entry)
-			if !ok {
-				continue
+			switch {
+			case !ok || !q.hasKeyOf(row):
+			case row.At < oldest:
+				return found, nil // all further rows are older
+			case !q.Sees(row.Principal, row.Lock):
+				found.unseen++
+			case q.Keeps == nil || q.Keeps(row):
+				found.rows = append(found.rows, q.hideWrite(row))
 			}
-			if row.At < oldest {
-				return rows, stored, nil // all further rows are older
+			if len(found.rows) >= q.Limit {
+				return found, nil
 			}
-			if q.hasKeyOf(row) && q.Sees(row.Principal, row.Lock) {
-				rows = append(rows, q.hideWrite(row))
-			}
-		}
-		if len(rows) > q.Limit {
-			break
 		}
 	}
-	return rows, stored, nil
+	return found, nil
 }
 
 // oldest returns the time of the oldest row that the query selects. Only a write trims a list, so older rows can be stored.

@@ -30,10 +30,11 @@ type Sidecar struct {
 
 // Row is the latest of some equal endings of a job. [jobs.Record] describes the fields.
 type Row struct {
-	At      leaseclient.StoreTime `json:"at"`
-	Outcome jobs.Outcome          `json:"outcome"`
-	Cause   string                `json:"cause,omitempty"`
-	Error   string                `json:"error,omitempty"`
+	At          leaseclient.StoreTime `json:"at"`
+	Outcome     jobs.Outcome          `json:"outcome"`
+	Cause       string                `json:"cause,omitempty"`
+	Error       string                `json:"error,omitempty"`
+	CloseReason string                `json:"close_reason,omitempty"`
 	// Lock has no target if the job had no lease. Its other components are then those of the sidecar.
 	Lock leaseclient.Identity `json:"lock_identity"`
 	jobs.Label
@@ -53,6 +54,11 @@ type Row struct {
 
 // Key returns the job's key, or else that of its write. It is empty if the row has neither.
 func (r Row) Key() string { return cmp.Or(r.Lock.TargetID, r.WriteLock.TargetID) }
+
+// IsOnlyClosed reports whether a run has ended only because its channel has closed. Every deploy does that to healthy jobs.
+func (r Row) IsOnlyClosed() bool {
+	return r.Outcome == jobs.Requeued && r.Cause == jobs.ChannelClosed && r.Error == ""
+}
 
 // Job names the job, or those that may have made the write. For a lost result, that is [jobs.LostResult.Authors].
 func (r Row) Job() string { return cmp.Or(r.Suspects, r.Label.String()) }

@@ -89,6 +89,7 @@ func (w *Writer) newRow(r jobs.Record) Row {
 		Outcome:     r.Ending(),
 		Cause:       r.Cause,
 		Error:       r.Error,
+		CloseReason: r.CloseReason,
 		Lock:        cmp.Or(r.Lock, w.opts.Scope()),
 		Label:       r.Label,
 		Suspects:    r.Suspects,

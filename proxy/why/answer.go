@@ -9,7 +9,9 @@ import (
 // Answer is the result of a [Question].
 type Answer struct {
 	Document *Document `json:"document,omitempty"`
-	Locks    []Lock    `json:"locks"`
+	// Job is set if the question was the id of a job. Locks then has those of the job and of its lost results.
+	Job   *Job   `json:"job,omitempty"`
+	Locks []Lock `json:"locks"`
 	// Notes name the information that may be missing.
 	Notes []string `json:"notes,omitempty"`
 }

@@ -51,9 +51,10 @@ type Explainer struct {
 	LastLeases int
 }
 
-// Question names a target or a document.
+// Question names a target, a document or a job.
 type Question struct {
 	// Text is a target as a job spells it. If no such target is known, or if Document is set, Text is read as DATABASE/ID.
+	// If there is no such document either, Text is read as the id of a job.
 	Text     string `json:"text"`
 	Document bool   `json:"document"`
 	// Within has the other components of the identity, as far as the asker names them.
@@ -87,7 +88,7 @@ type inquiry struct {
 	// ended caches the owners that are not among the running sidecars.
 	ended map[leaseclient.Owner]Who
 	// journal caches the failed runs by target.
-	journal map[string]journal.Found
+	journal map[string][]journal.Row
 }
 
 // note adds a note to the answer, once.
@@ -107,7 +108,7 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		answer:    Answer{Locks: []Lock{}},
 		deadline:  time.Now().Add(explainTimeout),
 		ended:     map[leaseclient.Owner]Who{},
-		journal:   map[string]journal.Found{},
+		journal:   map[string][]journal.Row{},
 	}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)
 	defer cancel()
@@ -138,6 +139,8 @@ func (e *Explainer) Explain(ctx context.Context, q Question) (Answer, error) {
 		return in.answer, nil
 	}
 	switch err := in.document(ctx, q.Text); {
+	case in.answer.Document != nil:
+	case in.job(ctx, q):
 	case leaseclient.CodeOf(err) == leaseclient.CodeUpstreamUnavailable:
 		in.note("CouchDB has not said whether there is a document of this name.")
 	case err != nil && guessed:

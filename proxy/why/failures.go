@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
@@ -13,9 +12,6 @@ import (
 
 // NoJournal is the note for a journal that cannot be read.
 const NoJournal = "The journal of failed runs could not be read."
-
-// faults are the outcomes that an ordinary deploy does not cause.
-var faults = []jobs.Outcome{jobs.ResultLost, jobs.Rejected, jobs.Raised, jobs.Repeated}
 
 // Failures has rows of the journal, the newest first.
 type Failures struct {
@@ -42,28 +38,54 @@ func (e *Explainer) Failures(ctx context.Context, f Filter) (Failures, error) {
 		return Failures{}, err
 	}
 
-	failures := Failures{
-		Rows:  []journal.Row{},
-		Notes: append(missingRows(found), withoutJournal(list)...),
-	}
-	for _, r := range found.Rows {
-		if f.fits(r) {
+	fitting := f.apply(found.Rows)
+	failures := Failures{Rows: []journal.Row{}}
+	var closed []journal.Row
+	for _, r := range fitting {
+		if r.IsOnlyClosed() && !f.All {
+			closed = append(closed, r)
+		} else {
 			failures.Rows = append(failures.Rows, r)
 		}
 	}
+
+	failures.Notes = closedLeftOut(closed)
+	// With a filter, the count would say what another owner's rows have.
+	if found.Unseen > 0 && !f.namesJobs() {
+		failures.Notes = append(failures.Notes, Count(found.Unseen, "row is", "rows are")+" of other owners or scopes, and left out; see --all-owners.")
+	}
+	if len(fitting) == 0 && f.ID != "" && len(f.ID) < shortestIDPrefix {
+		failures.Notes = append(failures.Notes, fmt.Sprintf("The beginning of an id needs at least %d characters.", shortestIDPrefix))
+	}
+	failures.Notes = slices.Concat(failures.Notes, missingRows(found), withoutJournal(list))
 	return failures, nil
+}
+
+// closedLeftOut returns a note about the rows of closed channels, if there are any.
+func closedLeftOut(closed []journal.Row) []string {
+	if len(closed) == 0 {
+		return nil
+	}
+	note := Count(len(closed), "row of a closed channel is", "rows of closed channels are") + " left out, since every deploy causes such rows; see --all."
+	byBroker := 0
+	for _, r := range closed {
+		if r.CloseReason != "" {
+			byBroker++
+		}
+	}
+	if byBroker > 0 {
+		note += fmt.Sprintf(" RabbitMQ itself has closed the channel in %d of them.", byBroker)
+	}
+	return []string{note}
 }
 
 // queryOf returns the query for the rows that may fit a filter.
 func (e *Explainer) queryOf(f Filter) journal.Query {
 	q := journal.Query{
-		Outcomes: faults,
+		Outcomes: journal.Outcomes,
 		Since:    f.Since,
 		Sees:     e.sees,
 		Limit:    journal.MaxRows,
-	}
-	if f.All {
-		q.Outcomes = journal.Outcomes
 	}
 	if f.Target != "" {
 		q.Keys = e.keysOf(f.Target)

@@ -1,6 +1,7 @@
 package why
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -9,29 +10,78 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// Filter selects failed runs. Its zero value selects all but the requeued ones.
+// shortestIDPrefix is the length from which the beginning of an id finds its job.
+const shortestIDPrefix = 8
+
+// Filter selects failed runs. Its zero value selects all but those that only a closed channel has ended.
 type Filter struct {
 	// Target is spelled as in a job, and may be that of the job or of its refused write.
-	Target string    `json:"target"`
-	ID     string    `json:"id"`
-	Kind   string    `json:"kind"`
-	Since  time.Time `json:"since,omitzero"`
-	All    bool      `json:"all"`
+	Target string `json:"target"`
+	// ID is the id of a job, or else the beginning of ids.
+	ID string `json:"id"`
+	// Kind may have stars, each of which stands for any characters.
+	Kind  string    `json:"kind"`
+	Since time.Time `json:"since,omitzero"`
+	All   bool      `json:"all"`
 }
 
-// fits reports whether a row has the filter's id and kind. Any of the suspects of a lost result counts.
-func (f Filter) fits(r journal.Row) bool {
-	hasID := func(job jobs.Label) bool { return isStoredAs(f.ID, job.MessageID) }
-	hasKind := func(job jobs.Label) bool { return isStoredAs(f.Kind, job.Kind) }
-	all := r.Jobs()
-	return slices.ContainsFunc(all, hasID) && slices.ContainsFunc(all, hasKind)
-}
+// namesJobs reports whether the filter asks for certain jobs.
+func (f Filter) namesJobs() bool { return f.Target != "" || f.ID != "" || f.Kind != "" }
 
-// isStoredAs reports whether a stored text, which may be cut, is the wanted one. An empty text wants all.
-func isStoredAs(wanted, stored string) bool {
-	if wanted == "" || wanted == stored {
-		return true
+// apply returns the rows that have the filter's id and kind. Any of the suspects of a lost result counts.
+func (f Filter) apply(rows []journal.Row) []journal.Row {
+	if f.ID != "" {
+		rows = rowsWith(rows, idMatcher(f.ID, jobsOf(rows)))
 	}
+	if f.Kind != "" {
+		rows = rowsWith(rows, kindMatcher(f.Kind))
+	}
+	return rows
+}
+
+// matcher reports whether a job is a wanted one.
+type matcher func(jobs.Label) bool
+
+func rowsWith(rows []journal.Row, isWanted matcher) []journal.Row {
+	var kept []journal.Row
+	for _, r := range rows {
+		if slices.ContainsFunc(r.Jobs(), isWanted) {
+			kept = append(kept, r)
+		}
+	}
+	return kept
+}
+
+func jobsOf(rows []journal.Row) []jobs.Label {
+	var all []jobs.Label
+	for _, r := range rows {
+		all = append(all, r.Jobs()...)
+	}
+	return all
+}
+
+// idMatcher matches the jobs with an id. If no known job has that id, it matches those whose ids begin with it.
+func idMatcher(id string, known []jobs.Label) matcher {
+	hasID := func(job jobs.Label) bool { return isStoredAs(id, job.MessageID) }
+	prefix := strings.TrimSuffix(id, journal.Cut)
+	if len(prefix) < shortestIDPrefix || slices.ContainsFunc(known, hasID) {
+		return hasID
+	}
+	return func(job jobs.Label) bool { return strings.HasPrefix(job.MessageID, prefix) }
+}
+
+// kindMatcher matches the jobs of a kind. Only the star is special, since the name of a class in PHP has backslashes.
+func kindMatcher(kind string) matcher {
+	quoted := regexp.QuoteMeta(strings.ToValidUTF8(kind, "?"))
+	pattern, err := regexp.Compile("^" + strings.ReplaceAll(quoted, `\*`, ".*") + "$")
+	return func(job jobs.Label) bool {
+		// A pattern that is too large to compile fits no kind.
+		return isStoredAs(kind, job.Kind) || err == nil && pattern.MatchString(job.Kind)
+	}
+}
+
+// isStoredAs reports whether a stored text, which may be cut, is the wanted one.
+func isStoredAs(wanted, stored string) bool {
 	beginning, isCut := strings.CutSuffix(stored, journal.Cut)
-	return isCut && strings.HasPrefix(wanted, beginning)
+	return wanted == stored || isCut && beginning != "" && strings.HasPrefix(wanted, beginning)
 }

@@ -17,45 +17,66 @@ const (
 	// maxFailed bounds the rows of each outcome that are shown for a key.
 	maxFailed = 20
 	// journalTimeout bounds a reading of the journal that is part of another answer.
-	journalTimeout = 2 * time.Second
+	journalTimeout = 3 * time.Second
 	// reportSlack is how far the times of one lost result in a report and in the journal may be apart, by two clocks.
 	reportSlack = time.Minute
 )
 
-// failed returns the rows of a target. It reads them once, and gives up on the journal after its first error.
-func (in *inquiry) failed(ctx context.Context, target string) journal.Found {
-	found, known := in.journal[target]
-	if known || target == "" || slices.Contains(in.answer.Notes, NoJournal) {
-		return found
+// failed returns the latest rows of a target. It reads them once.
+func (in *inquiry) failed(ctx context.Context, target string) []journal.Row {
+	rows, known := in.journal[target]
+	if known || target == "" {
+		return rows
 	}
+	all := in.readJournal(ctx, []string{target})
+	rows = latestOfEach(all)
+	if more := len(all) - len(rows); more > 0 {
+		in.note(Count(more, "older row of the key is", "older rows of the key are") + " left out. `fencerider failures --all --target KEY` lists all.")
+	}
+	in.journal[target] = rows
+	return rows
+}
 
+// readJournal returns the rows of some keys, or all rows for nil. It gives up on the journal after its first error.
+func (in *inquiry) readJournal(ctx context.Context, keys []string) []journal.Row {
+	if slices.Contains(in.answer.Notes, NoJournal) {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
 	found, err := journal.Read(ctx, in.Journal, journal.Query{
 		Outcomes: journal.Outcomes,
-		Keys:     []string{target},
+		Keys:     keys,
 		Sees:     in.sees,
-		Limit:    maxFailed,
+		Limit:    journal.MaxRows,
 	})
 	if err != nil {
 		in.note(NoJournal)
-	}
-	if found.More {
-		in.note("The key has more failed runs. `fencerider failures --all --target KEY` lists them.")
 	}
 	// Ordinary deploys fill the list of requeues.
 	found.Full = slices.DeleteFunc(found.Full, func(o jobs.Outcome) bool { return o == jobs.Requeued })
 	for _, text := range missingRows(found) {
 		in.note(text)
 	}
+	return found.Rows
+}
 
-	in.journal[target] = found
-	return found
+// latestOfEach returns the first [maxFailed] rows of each outcome.
+func latestOfEach(rows []journal.Row) []journal.Row {
+	var latest []journal.Row
+	taken := map[jobs.Outcome]int{}
+	for _, r := range rows {
+		if taken[r.Outcome] < maxFailed {
+			taken[r.Outcome]++
+			latest = append(latest, r)
+		}
+	}
+	return latest
 }
 
 // addFailed adds the journal's rows to a lock, and their outcomes to its leases.
 func (in *inquiry) addFailed(ctx context.Context, l *Lock) {
-	for _, r := range in.failed(ctx, l.Identity.TargetID).Rows {
+	for _, r := range in.failed(ctx, l.Identity.TargetID) {
 		if r.Lock != l.Identity && r.WriteLock != l.Identity {
 			continue
 		}

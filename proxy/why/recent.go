@@ -12,9 +12,20 @@ const maxLatest = 3
 // Recent has the failed runs of the last day.
 type Recent struct {
 	journal.Day
-	// Latest has the newest rows of each outcome, apart from the requeued runs.
+	// Latest has the newest rows of each outcome, apart from those of closed channels.
 	Latest []journal.Row
 	Notes  []string
+}
+
+// Runs counts the failed runs of the day.
+func (r Recent) Runs() int {
+	total := 0
+	for _, hours := range r.Counts {
+		for _, n := range hours {
+			total += int(n)
+		}
+	}
+	return total
 }
 
 // Recent reads the failed runs of the last day. The result has no counts if the journal cannot be read.
@@ -25,9 +36,10 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 		return unreadable
 	}
 	found, err := journal.Read(ctx, e.Journal, journal.Query{
-		Outcomes: faults,
+		Outcomes: journal.Outcomes,
 		Since:    day.Start,
 		Sees:     e.sees,
+		Keeps:    func(r journal.Row) bool { return !r.IsOnlyClosed() },
 		Limit:    maxLatest,
 	})
 	if err != nil {

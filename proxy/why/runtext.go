@@ -25,9 +25,13 @@ func Ending(r journal.Row) string {
 
 // Reason says why a run has failed, as far as the sidecar and the worker know.
 func Reason(r journal.Row) string {
-	reason := joinSet("; ", r.Error, sidecarsReason(r))
-	if reason == "" && r.Outcome == jobs.Rejected {
+	reason := joinSet("; ", r.Error, sidecarsReason(r), brokersReason(r))
+	switch {
+	case reason != "":
+	case r.Outcome == jobs.Rejected:
 		return "the worker has rejected the job; its log may say why"
+	case r.Outcome == jobs.Requeued && r.Cause == "":
+		return "the worker has requeued the job; its log may say why"
 	}
 	return reason
 }
@@ -44,6 +48,14 @@ func sidecarsReason(r journal.Row) string {
 		what = "a write was refused"
 	}
 	return joinSet(": ", what, r.Refusal)
+}
+
+// brokersReason says why RabbitMQ has closed the channel of a run. It is empty if RabbitMQ has not done so.
+func brokersReason(r journal.Row) string {
+	if r.CloseReason == "" {
+		return ""
+	}
+	return "RabbitMQ has closed the channel: " + r.CloseReason
 }
 
 // joinSet joins the texts that are not empty.
@@ -76,12 +88,15 @@ func (t table) runs(indent string, rows []journal.Row) {
 	}
 }
 
-// Print writes the rows as text.
+// Print writes a summary of the rows, and then the rows.
 func (f Failures) Print(w io.Writer) error {
 	t := newTable(w)
 	if len(f.Rows) == 0 {
 		t.row("no failed run was found")
+		return t.end(f.Notes)
 	}
+	t.summary(f.Rows)
+	t.row()
 	t.runs("", f.Rows)
 	return t.end(f.Notes)
 }

@@ -1,7 +1,6 @@
 package why
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -41,7 +40,7 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		}
 	}
 	for _, p := range patterns {
-		for _, r := range in.failed(ctx, p.TargetID).Rows {
+		for _, r := range in.failed(ctx, p.TargetID) {
 			add(r.Lock)
 			add(r.WriteLock)
 		}
@@ -76,13 +75,10 @@ func (in *inquiry) searchLastWords(q Question) (ids []leaseclient.Identity) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
 	ending := "." + leaseclient.ComponentOf(q.Text)
-	for _, s := range in.sidecars {
-		for _, item := range s.Items {
-			id := item.Identity
-			visible := in.inScope(id) && in.owns(cmp.Or(item.Principal, s.Principal))
-			if visible && strings.HasSuffix(id.TargetID, ending) && within.Fits(id) && !slices.Contains(ids, id) {
-				ids = append(ids, id)
-			}
+	for _, item := range in.visibleItems() {
+		id := item.Identity
+		if strings.HasSuffix(id.TargetID, ending) && within.Fits(id) && !slices.Contains(ids, id) {
+			ids = append(ids, id)
 		}
 	}
 	return ids

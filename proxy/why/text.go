@@ -81,16 +81,20 @@ func (w Who) String() string {
 	return fmt.Sprintf("%s (pid %d)", w.Host, w.PID)
 }
 
-// Print writes the result as text. subject is the target or document of the question.
+// Print writes the result as text. subject is the target, document or job of the question.
 func (a Answer) Print(w io.Writer, subject string) error {
 	t := newTable(w)
-	if a.Document != nil {
+	switch {
+	case a.Document != nil:
 		t.document(*a.Document)
-	} else if len(a.Locks) == 0 {
+	case a.Job != nil:
+		t.row(subject + " is the id of a job")
+		t.runs("  ", a.Job.Failed)
+	case len(a.Locks) == 0:
 		t.row(subject + ": no holder, no waiting job, no unfinished write and no earlier lease was found")
 	}
 	for i, l := range a.Locks {
-		if i > 0 || a.Document != nil {
+		if i > 0 || a.Document != nil || a.Job != nil {
 			t.row()
 		}
 		t.lock(l)

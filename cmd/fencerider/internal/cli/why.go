@@ -39,6 +39,7 @@ func whyCommand(environ []string) *cobra.Command {
 		Use: "why TARGET", Short: "Say why a key is stuck, or who has written a document",
 		Long: "Shows who holds a key and since when, who waits, which writes are unfinished or in quarantine,\n" +
 			"the last leases and failed runs, and the command that would help. TARGET is the key, as the job spells it.\n" +
+			"It may also be the id of a job that has failed, waits or runs.\n" +
 			"The command works beside any sidecar of the namespace, and wherever a sidecar's settings are set.",
 		Example: "  fencerider why order-7\n  fencerider why --document results/page-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -72,9 +73,9 @@ func failuresCommand(environ []string) *cobra.Command {
 	var filter why.Filter
 	var since string
 	cmd := &cobra.Command{
-		Use: "failures", Short: "List the runs of jobs that lost a result, were rejected or were repeated", Args: none,
-		Long: "Lists the failed runs of all sidecars in the last 14 days, the newest first, also after a deploy. Equal\n" +
-			"endings of one job share a row. A row is history: its job may have succeeded since.",
+		Use: "failures", Short: "List the runs of jobs that have failed, and why", Args: none,
+		Long: "Lists the failed runs of all sidecars in the last 14 days, the newest first, also after a deploy. A summary\n" +
+			"comes first. Equal endings of one job share a row. A row is history: its job may have succeeded since.",
 		Example: "  fencerider failures --since 12h\n  fencerider failures --target order-7 --all",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if filter.Since, err = timeOfFlag("--since", since, time.Now()); err != nil {
@@ -94,10 +95,10 @@ func failuresCommand(environ []string) *cobra.Command {
 	f := cmd.Flags()
 	in.register(f)
 	f.StringVar(&filter.Target, "target", "", "key of the job or of its refused write, as the job spells it")
-	f.StringVar(&filter.ID, "id", "", "id of the Celery task, or else the job's message_id")
-	f.StringVar(&filter.Kind, "kind", "", "kind of job, such as tasks.ship")
-	f.StringVar(&since, "since", "", "runs since this time: a time such as 2026-12-09T12:00:00Z, or how long ago, such as 12h")
-	f.BoolVar(&filter.All, "all", false, "also the runs that were only requeued, as by every deploy")
+	f.StringVar(&filter.ID, "id", "", "id of the Celery task, or else the job's message_id; or its first 8 or more characters")
+	f.StringVar(&filter.Kind, "kind", "", "kind of job, such as tasks.ship or 'tasks.*'")
+	f.StringVar(&since, "since", "", "runs since this time: how long ago, such as 12h or 2d, or a local time such as '2026-12-09 18:00'")
+	f.BoolVar(&filter.All, "all", false, "also the runs that only a closed channel has ended, as at every deploy")
 	return cmd
 }
 

@@ -1,0 +1,91 @@
+package why
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+func TestFilterFindsAnIDByItsBeginningAndAKindByItsPattern(t *testing.T) {
+	rows := []journal.Row{
+		{Label: jobs.Label{Kind: "tasks.ship", MessageID: "order-1234"}},
+		{Label: jobs.Label{Kind: "tasks.bill", MessageID: "order-12345"}},
+		{Label: jobs.Label{Kind: `App\Mail`, MessageID: "2d94839c-77aa"}, Suspects: `one of 2 jobs: q (App\Mail, id 2d94839c-77aa) or q (audit, id 39272adf-01)`},
+		{Label: jobs.Label{Kind: "tasks_other", MessageID: "a-long-id-that-was-..."}},
+	}
+	for filter, want := range map[Filter]string{
+		{ID: "order-1234"}:                     "tasks.ship",
+		{ID: "order-123"}:                      "tasks.ship tasks.bill",
+		{ID: "order-1"}:                        "",
+		{ID: "2d94839c"}:                       `App\Mail`,
+		{ID: "2d94839c-..."}:                   `App\Mail`,
+		{ID: "39272adf"}:                       `App\Mail`,
+		{ID: "a-long-id-that-was-cut"}:         "tasks_other",
+		{ID: "order-1234", Kind: "tasks.bill"}: "",
+		{Kind: "tasks.*"}:                      "tasks.ship tasks.bill",
+		{Kind: "*.ship"}:                       "tasks.ship",
+		{Kind: `App\*`}:                        `App\Mail`,
+		{Kind: "audit"}:                        `App\Mail`,
+		{Kind: "tasks"}:                        "",
+	} {
+		var kinds []string
+		for _, r := range filter.apply(rows) {
+			kinds = append(kinds, r.Kind)
+		}
+		assert.Equal(t, want, strings.Join(kinds, " "), "%+v", filter)
+	}
+}
+
+// summaryOf returns the lines above the rows, with single spaces.
+func summaryOf(t *testing.T, rows []journal.Row) (lines []string) {
+	t.Helper()
+	var text strings.Builder
+	require.NoError(t, Failures{Rows: rows}.Print(&text))
+	summary, _, _ := strings.Cut(text.String(), "\n\n")
+	for line := range strings.Lines(summary) {
+		lines = append(lines, strings.Join(strings.Fields(line), " "))
+	}
+	return lines
+}
+
+func TestRowsOfOneCauseAreOneLineOfTheSummary(t *testing.T) {
+	ship := jobs.Label{Kind: "ship"}
+	rows := []journal.Row{
+		{Outcome: jobs.Raised, Label: ship, Times: 1, Error: "KeyError: 'address'"},
+		{Outcome: jobs.Requeued, Label: jobs.Label{Queue: "\x1b[2J"}, Times: 30},
+	}
+	for n := range 2500 {
+		key := leaseclient.Identity{TargetID: fmt.Sprint("order-", n)}
+		rows = append(rows,
+			journal.Row{Outcome: jobs.Raised, Label: ship, Times: 2, Error: fmt.Sprint("ValueError: order ", n, " is empty")},
+			journal.Row{Outcome: jobs.ResultLost, Cause: "rejected", Label: ship, Times: 1, WriteLock: key, Refusal: "policy_denied"},
+		)
+	}
+
+	assert.Equal(t, []string{
+		"RUNS ROWS OUTCOME KIND REASON",
+		"5000 2500 raised ship ValueError: order * is empty",
+		"2500 2500 result_lost (rejected) ship a write for * was refused: policy_denied",
+		"30 1 requeued - the worker has requeued the job; its log may say why",
+		"1 1 raised ship KeyError: 'address'",
+	}, summaryOf(t, rows))
+}
+
+func TestSummaryCountsTheCausesThatItLeavesOut(t *testing.T) {
+	var rows []journal.Row
+	for n := range maxSummaryLines + 3 {
+		rows = append(rows, journal.Row{Outcome: jobs.Rejected, Label: jobs.Label{Kind: fmt.Sprint(n)}})
+	}
+
+	lines := summaryOf(t, rows)
+
+	require.Len(t, lines, maxSummaryLines+2)
+	assert.Contains(t, lines[maxSummaryLines+1], "and 3 rarer causes")
+}

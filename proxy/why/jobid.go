@@ -1,0 +1,75 @@
+package why
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// Job is what is known of a job that a question names by its id.
+type Job struct {
+	// Failed has the job's rows, the newest first. It is empty for a job that has not failed, and waits or runs.
+	Failed []journal.Row `json:"failed_runs,omitempty"`
+}
+
+// job reads a question as the id of a job, or as its beginning. It adds the job and its locks to the answer, and reports whether
+// there is such a job. A job that has ended without a failure leaves no id behind.
+func (in *inquiry) job(ctx context.Context, q Question) bool {
+	within := q.Within.Canonical()
+	within.TargetID = ""
+	rows := in.readJournal(ctx, nil)
+	items := in.visibleItems()
+
+	known := jobsOf(rows)
+	for _, item := range items {
+		known = append(known, jobs.Label{MessageID: item.Job.MessageID})
+	}
+	isAsked := idMatcher(strings.TrimSpace(q.Text), known)
+	rows = slices.DeleteFunc(rowsWith(rows, isAsked), func(r journal.Row) bool { return !within.Fits(r.Lock) })
+
+	var locks []leaseclient.Identity
+	add := func(id leaseclient.Identity) {
+		if id.TargetID != "" && within.Fits(id) && !slices.Contains(locks, id) {
+			locks = append(locks, id)
+		}
+	}
+	for _, item := range items {
+		if isAsked(jobs.Label{MessageID: item.Job.MessageID}) {
+			add(item.Identity)
+		}
+	}
+	latest := latestOfEach(rows)
+	for _, r := range latest {
+		add(r.Lock)
+		add(r.WriteLock)
+	}
+	if len(rows)+len(locks) == 0 {
+		return false
+	}
+
+	if more := len(rows) - len(latest); more > 0 {
+		in.note(Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
+	}
+	in.answer.Job = &Job{Failed: latest}
+	in.addLocks(ctx, locks)
+	return true
+}
+
+// visibleItems returns the items of the reports whose names the asker may learn.
+func (in *inquiry) visibleItems() []roster.Item {
+	var items []roster.Item
+	for _, s := range in.sidecars {
+		for _, item := range s.Items {
+			if in.inScope(item.Identity) && in.owns(cmp.Or(item.Principal, s.Principal)) {
+				items = append(items, item)
+			}
+		}
+	}
+	return items
+}
