@@ -43,3 +43,22 @@ rabbit:
 		`rabbit.acks[3]: the jobs of queue "logs" get no lease`,
 	}, p.Unprotected())
 }
+
+func TestNoKeyBecomesAKind(t *testing.T) {
+	for rules, want := range map[string]string{
+		`{queue: q, when: {body.customer: "*", header.task: tasks.ship}, key: customer}`:                                "tasks.ship",
+		`{queue: q, when: {body.customer: "ada*"}, key: customer}`:                                                      "tasks.ship",
+		`{queue: q, when: {body.customer: "*"}, key: order}`:                                                            "tasks.ship",
+		`{queue: q, when: {body.customer: test}, fence: off}, {queue: q, key: customer}`:                                "tasks.ship",
+		`{queue: q, when: {body.customer: "*"}, key: customer}, {queue: q, when: {body.step: bill}, key: order}`:        "pack",
+		`{queue: q, when: {body.step: bill}, key: order}, {queue: other, key: step}`:                                    "pack",
+		`{queue: q, when: {body.customer: "a*"}, identity: {target_id: "c-{any:body.customer}"}, acquire: on_delivery}`: "tasks.ship",
+	} {
+		p, err := Parse([]byte("version: 2\nrabbit: {acks: ["+rules+"]}"), ParseOptions{})
+		require.NoError(t, err, rules)
+
+		job := Delivery{Queue: "q", Type: "tasks.ship", Body: []byte(`{"customer": "ada@example.org", "step": "pack"}`)}
+
+		assert.Equal(t, want, p.KindOf(job), rules)
+	}
+}
