@@ -36,6 +36,8 @@ type Refusal struct {
 	likely int
 	// ofLeased lets the job that reports the refusal add its queue and its target.
 	ofLeased bool
+	// byMistake is set if a suspect lacks its lease, although no rule exempts it.
+	byMistake bool
 	// part has the refusals of a bulk that share an alert with this one; nil for none. position is this one's among them.
 	part     *part
 	position int
@@ -57,19 +59,10 @@ func (p *Refusal) AddSuspects(all ...Label) {
 // Of describes the refused write of one of some jobs.
 func Of(w Write, suspects ...Label) *Refusal {
 	r := LostResult{TargetID: w.TargetID, Lock: w.Lock, Cause: w.Cause, Code: w.Code}
-	var kinds []string
 	for _, s := range suspects {
-		r.Queue, kinds = cmp.Or(r.Queue, s.Queue), append(kinds, s.Kind)
+		r.Queue = cmp.Or(r.Queue, s.Queue)
 	}
-	slices.Sort(kinds)
-	kinds = slices.Compact(kinds)
-	if len(kinds) > maxSuspects {
-		kinds = append(kinds[:maxSuspects], "others")
-	}
-	if len(kinds) > 1 && kinds[0] == "" {
-		kinds[0] = "a job without a kind"
-	}
-	r.Kind = strings.Join(kinds, " or ")
+	r.Kind = kindsOf(suspects)
 	write := "a write"
 	if escaped, _, isDocument := strings.Cut(w.Document, "/"); isDocument {
 		database, _ := url.PathUnescape(escaped) // the adapter has escaped it
@@ -84,9 +77,9 @@ func Of(w Write, suspects ...Label) *Refusal {
 	return p
 }
 
-// OfFinished is [Of] for a job that has ended under a lease.
-func OfFinished(w Write, job Label, lease leaseclient.Ref) *Refusal {
-	p := Of(w, job)
+// OfFinished is [Of] for jobs that have ended under a lease.
+func OfFinished(w Write, lease leaseclient.Ref, suspects ...Label) *Refusal {
+	p := Of(w, suspects...)
 	p.result.JobLease = lease
 	return p
 }

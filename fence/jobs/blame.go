@@ -1,0 +1,97 @@
+package jobs
+
+import (
+	"slices"
+
+	"github.com/starintel/fencerider/fence/jobs/alerts"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// An operator sends the job of a lost result again, so a report must not name a healthy job. The rules of this file choose the
+// jobs that a report names. They decide nothing about a job or a write.
+//
+//   - A write that names the lease of an ended run is that run's.
+//   - A job that has named its own lease has not made a write that names another one.
+//   - Nor has it made a write without a name, if there is a likelier author: a job without a lease, or a job that is rejected
+//     and has never named its lease. Without such an author, the job may have forgotten the header.
+
+// endedAuthors returns the ended runs of the lease that a write names. A lease that outlives its jobs has none, since the worker
+// also uses it outside them. t.mu must be held.
+func (t *Table) endedAuthors(w FailedWrite) []*endedRun {
+	if w.Named == "" || t.outlivesJobs(w.Named) {
+		return nil
+	}
+	return t.ended.under(w.Named)
+}
+
+// chargeEnded reports the failed write of one of some ended runs, unless its job runs again. t.mu must be held.
+func (t *Table) chargeEnded(runs []*endedRun, w FailedWrite) {
+	var suspects []Label
+	for _, run := range runs {
+		if run.Outcome != Repeated && run.Outcome != Requeued {
+			suspects = append(suspects, run.Label)
+		}
+	}
+	if len(suspects) == 0 {
+		return
+	}
+	lease := leaseclient.Ref{
+		Identity: runs[0].Lock,
+		LeaseID:  w.Named,
+		Token:    runs[0].Token,
+	}
+	t.chargeFinished(w, alerts.OfFinished(w.alert(), lease, suspects...))
+}
+
+// suspectsAmong returns those of some jobs with leases that may have made a write. A job of the write's target comes first.
+func suspectsAmong(w FailedWrite, authors []*job) (all []Label) {
+	for _, j := range authors {
+		namesOtherLease := w.Named != "" && w.Named != j.ref.LeaseID
+		switch {
+		case !j.answersFor(w):
+		case j.hasWritten && namesOtherLease:
+		case w.isFor(j.ref):
+			all = slices.Insert(all, 0, j.label())
+		case !w.bringsLease():
+			all = append(all, j.label())
+		}
+	}
+	return all
+}
+
+// suspectsBeside is suspectsAmong beside the jobs without a lease.
+func (all *unleasedJobs) suspectsBeside(w FailedWrite, leased []*job) []Label {
+	if !all.mayWrite() || w.bringsLease() {
+		return suspectsAmong(w, leased)
+	}
+	isCleared := func(j *job) bool { return j.hasWritten && (!w.isFor(j.ref) || all.haveKey(w.TargetID)) }
+	return suspectsAmong(w, slices.DeleteFunc(slices.Clone(leased), isCleared))
+}
+
+// mayWrite reports whether a job in hand lacks its lease by mistake. An exempt job is meant to make no fenced write.
+func (all *unleasedJobs) mayWrite() bool {
+	return slices.ContainsFunc(all.inHand, func(u *unleasedJob) bool { return !u.isExempt() })
+}
+
+// haveKey reports whether a job in hand has a key in a place that its rule does not read.
+func (all *unleasedJobs) haveKey(targetID string) bool {
+	return slices.ContainsFunc(all.inHand, func(u *unleasedJob) bool { return u.Keyless.Has(targetID) })
+}
+
+// clearBesideUnleased clears a job that has just named its lease for the first time. t.mu must be held.
+func (j *job) clearBesideUnleased() {
+	j.writes.permanent.Clear(j.label(), j.target.id.TargetID, (*alerts.Refusal).SuspectsUnleased)
+}
+
+// clearOthers clears the jobs that have named their leases, if this job is the likelier author. t.mu must be held.
+func (j *job) clearOthers() {
+	if j.hasWritten || j.run.answer != Rejected || len(j.writes.permanent) == 0 {
+		return
+	}
+	suspectsThis := func(r *alerts.Refusal) bool { return r.Suspects(j.label()) }
+	for _, other := range j.t.in[inHand] {
+		if other.hasWritten && other.label() != j.label() {
+			j.writes.permanent.Clear(other.label(), other.target.id.TargetID, suspectsThis)
+		}
+	}
+}
