@@ -18,7 +18,7 @@ func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get(fence
 // unresolved are the policy's.
 func (h *Handler) checkName(r *http.Request, req *exchange, d policy.Decision, unresolved error) (refusal error) {
 	if req.observer == nil {
-		refusal = fence.RequireName(d, named(r), fence.HTTPHeaderLease)
+		refusal = fence.RequireName(req.leases, d, named(r), fence.HTTPHeaderLease)
 	}
 	if fence.IsUnnamed(d, unresolved, named(r)) {
 		h.opts.Names.NoteUnnamed(refusal != nil)

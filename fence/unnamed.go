@@ -2,28 +2,78 @@ package fence
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // No library can prove that all work of a lost run has ended. A thread or a tool that goes on, and names no lease, looks like
-// the key's next job. Under "unnamed: deny" the sidecar does not guess: it refuses such a write before it looks at any job.
+// the key's next job. Under "unnamed: deny" the sidecar does not guess: it refuses such a write whichever jobs the worker has.
 
 // ErrUnnamed says that a write names no lease, although its rule has "unnamed: deny". It comes with policy_denied.
 var ErrUnnamed = errors.New("the write names no lease")
 
+// ErrNothingToName is [ErrUnnamed] for the write of a job that has no lease, and so cannot name one.
+var ErrNothingToName = fmt.Errorf("%w, and its job has none", ErrUnnamed)
+
 // RequireName returns the refusal of a write that lacks the name which its rule demands. named is the value of the write's
-// header, and header is its name.
-func RequireName(d policy.Decision, named, header string) error {
+// header, and header is its name. The jobs in hand change only the text of the refusal.
+func RequireName(l Leases, d policy.Decision, named, header string) error {
 	if !d.LacksName(named) {
 		return nil
 	}
+	demand := "the write names no lease, which " + d.NameDemandedBy + " demands"
+	sendHeader := "; send the id of its lease in the header " + header
 	err := &leaseclient.Error{
-		Code: leaseclient.CodePolicyDenied, Op: "choose lease", Err: ErrUnnamed,
-		Detail: "the write names no lease, which " + d.NameDemandedBy + " demands; send the id of its lease in the header " + header,
+		Code:   leaseclient.CodePolicyDenied,
+		Op:     "choose lease",
+		Err:    ErrUnnamed,
+		Detail: demand + sendHeader,
+	}
+
+	// Where several workers share the sidecar, a job without a lease may be another worker's.
+	if h := l.Hand(d.Identity); h.WhyUnleased != "" && MayOf(l) == nil {
+		lack := "a job in hand has got no lease (" + h.WhyUnleased + ")"
+		if mayBeOfLeasedJob(d, h) {
+			err.Detail += ", unless the write is that of another job: " + lack
+		} else {
+			err.Err = ErrNothingToName
+			err.Detail = demand + ": " + lack
+		}
 	}
 	return withRef(err, leaseclient.Ref{Identity: d.Identity})
+}
+
+// mayBeOfLeasedJob reports whether a write could pass if a job with a lease had named that lease.
+func mayBeOfLeasedJob(d policy.Decision, h policy.Hand) bool {
+	if d.Verdict == policy.Fenced {
+		return h.OfTarget
+	}
+	return h.Leased || h.Lost
+}
+
+// HintWithoutName is [Hint] for [ErrUnnamed]: the advice that the write would get without "unnamed: deny", apart from a line
+// that weakens the fence. Such a line would not let the write pass.
+func HintWithoutName(l Leases, p *policy.Policy, d policy.Decision, creates bool) policy.Hint {
+	h := l.Hand(d.Identity)
+	h.Unleased = h.Unleased && MayOf(l) == nil
+	refusal := &leaseclient.Error{Code: leaseclient.CodePolicyDenied}
+	switch {
+	case d.Verdict == policy.Deny: // the rule has found no key
+	case mayBeOfLeasedJob(d, h):
+		return policy.Hint{} // only the name is missing
+	case d.Verdict == policy.Fenced:
+		refusal.Code = leaseclient.CodeLost
+	}
+	hint := p.Hint(d, refusal, h, creates)
+	if hint.Price != "" && !h.Unleased {
+		return policy.Hint{} // the write may be that of a lost run, which the rule exists to refuse
+	}
+	if hint.Price != "" {
+		return policy.Hint{Line: hint.First}
+	}
+	return hint
 }
 
 // IsUnnamed reports whether a write counts as one that "unnamed: deny" would refuse: a rule for a lease matches it, and it names

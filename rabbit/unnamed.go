@@ -43,10 +43,10 @@ func (r *resolver) isUnnamedCopy(p *settle.Message) bool {
 }
 
 // checkName records whether a message names no lease, and refuses it if its rule demands a name. d and a.err are the policy's.
-func (a *admission) checkName(p *settle.Message, d policy.Decision) {
+func (a *admission) checkName(leases fence.Leases, p *settle.Message, d policy.Decision) {
 	named := directivesOf(p).lease
 	a.unnamed = fence.IsUnnamed(d, a.err, named)
-	if refusal := fence.RequireName(d, named, fence.HeaderLease); refusal != nil {
+	if refusal := fence.RequireName(leases, d, named, fence.HeaderLease); refusal != nil {
 		a.decision, a.err = d, refusal
 	}
 }

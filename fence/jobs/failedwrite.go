@@ -62,12 +62,15 @@ func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	e := leaseclient.AsError(err)
 	f := w.Failed(fault, string(e.Code)+": "+e.Public())
 	f.Code = e.Code
-	if f.lacksName = errors.Is(err, fence.ErrUnnamed); f.lacksName {
-		// Any advice would weaken the fence that the rule asks for.
-		f.Cause += "; either a job has forgotten that header, or a thread or a tool has outlived a lost run"
+	f.lacksName = errors.Is(err, fence.ErrUnnamed)
+	if !f.lacksName {
+		f.Hint = fence.Hint(w.Leases, p, w.Decision, err, w.Named, w.Creates)
 		return f
 	}
-	f.Hint = fence.Hint(w.Leases, p, w.Decision, err, w.Named, w.Creates)
+	f.Hint = fence.HintWithoutName(w.Leases, p, w.Decision, w.Creates)
+	if !errors.Is(err, fence.ErrNothingToName) {
+		f.Cause += "; either a job has forgotten that header, or a thread or a tool has outlived a lost run"
+	}
 	return f
 }
 
