@@ -16,12 +16,12 @@ func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get(fence
 
 // checkName counts a fenced write that names no lease, and refuses it under "unnamed: deny". Observe mode only counts. d and
 // unresolved are the policy's.
-func (h *Handler) checkName(r *http.Request, req *exchange, d policy.Decision, unresolved error) (refusal error) {
+func (h *Handler) checkName(r *http.Request, req *exchange, database string, d policy.Decision, unresolved error) (refusal error) {
 	if req.observer == nil {
 		refusal = fence.RequireName(req.leases, d, named(r), fence.HTTPHeaderLease)
 	}
 	if fence.IsUnnamed(d, unresolved, named(r)) {
-		h.opts.Names.NoteUnnamed(refusal != nil)
+		h.opts.Names.NoteUnnamed(fence.UnnamedSource{Adapter: fence.AdapterCouch, Place: database}, d.Identity, refusal != nil)
 	}
 	return refusal
 }

@@ -397,7 +397,7 @@ func TestStatusCountsTheFencedWritesThatNameNoLease(t *testing.T) {
 			w := harness.NewWorld(t)
 			s := startWithLine(t, w, c.line, "FENCERIDER_MODE="+c.mode)
 			ch := s.Worker().Channel
-			job := consumeNewQueue(t, w, ch)(amqp091.Publishing{Body: []byte(`{"t":"own"}`), CorrelationId: "c1", ReplyTo: w.Queue})
+			job := consumeNewQueue(t, w, ch)(amqp091.Publishing{Type: "ship", Body: []byte(`{"t":"own"}`), CorrelationId: "c1", ReplyTo: w.Queue})
 			says := func(count int) {
 				t.Helper()
 				_, out := s.Ask("status")
@@ -414,7 +414,42 @@ func TestStatusCountsTheFencedWritesThatNameNoLease(t *testing.T) {
 			require.True(t, isConfirmed(t, ch, w.Queue, amqp091.Publishing{Body: []byte(`"a reply"`), CorrelationId: "c1"}))
 
 			says(3)
+			assert.EqualValues(t, 1, s.Metric(`fencerider_unnamed_writes_total{adapter="couch"}`))
+			assert.EqualValues(t, 2, s.Metric(`fencerider_unnamed_writes_total{adapter="rabbit"}`))
+			prints(s, "sidecars", "unnamed writes: 3")
+			if c.mode == "enforce" {
+				prints(s, "status", "database "+w.DB+" ship 1 time", "the default exchange ship 2 times")
+			}
 			assert.Empty(t, statusOfSidecar(t, s).Refusals)
+		})
+	}
+}
+
+func TestJobWithoutALeaseIsToldOfItsKeyWhereNamesAreDemanded(t *testing.T) {
+	t.Parallel()
+	for _, rule := range []string{"key: user_id", "lease: in_hand"} {
+		t.Run(rule, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+			harness.MustWrite(t, w.Policy, fmt.Sprintf(`version: 2
+couch: {rules: [{database: "*", %[1]s, unnamed: deny}]}
+rabbit: {rules: [{exchange: "", %[1]s, unnamed: deny}], acks: [{queue: "*-jobs", key: usr_id}]}`, rule))
+			s := w.Start("plain", "FENCERIDER_LOCAL_SCOPE=any")
+			s.Ready()
+			ch := s.Worker().Channel
+			const user = `{"user_id":"user-1"}`
+			job := consumeNewQueue(t, w, ch)(amqp091.Publishing{Body: []byte(user)})
+
+			answer := requestNaming(s, "", http.MethodPut, "/user", user)
+			assert.False(t, isConfirmed(t, ch, w.Queue, amqp091.Publishing{Body: []byte(`{"user_id":"user-1","n":1}`)}))
+			require.NoError(t, job.Reject(false))
+
+			assert.Equal(t, http.StatusForbidden, answer.Code)
+			assert.Regexp(t, "policy_denied.*usr_id", answer.Body)
+			status := prints(s, "status", "lost results", "advice")
+			assert.Regexp(t, "advice.*spelling|advice.*user_id", status)
+			assert.NotRegexp(t, "header|on_write", answer.Body+status+prints(s, "failures", "usr_id"))
 		})
 	}
 }

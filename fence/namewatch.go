@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // NameWatch counts the fenced writes that name no lease, and warns once of each of two dangers. Nothing else shows them before
@@ -17,31 +19,29 @@ import (
 // A nil watch does nothing. It is safe for concurrent use.
 type NameWatch struct {
 	Logger *zap.Logger
+	// KindOf, if set, returns the kind of the job that has probably made a write for a target.
+	KindOf func(leaseclient.Identity) string
 
-	unnamed                        atomic.Uint64
+	unnamed                        unnamedCounts
 	namedMessage, unnamedDocument  atomic.Bool
 	stopped, unnamedAllowed        atomic.Bool
 	warnedOfDocument, warnedOfStop sync.Once
 }
 
-// NoteUnnamed counts a fenced write that names no lease. refused is set if its rule has refused it for that.
-func (w *NameWatch) NoteUnnamed(refused bool) {
+// NoteUnnamed counts a fenced write that names no lease. target is zero if the write has none. refused is set if its rule has
+// refused it for the missing name.
+func (w *NameWatch) NoteUnnamed(source UnnamedSource, target leaseclient.Identity, refused bool) {
 	if w == nil {
 		return
 	}
-	w.unnamed.Add(1)
+	if w.KindOf != nil {
+		source.Kind = w.KindOf(target)
+	}
+	w.unnamed.add(source)
 	if !refused && !w.unnamedAllowed.Load() {
 		w.unnamedAllowed.Store(true)
 		w.warnOfStop()
 	}
-}
-
-// Unnamed returns the count of [NameWatch.NoteUnnamed].
-func (w *NameWatch) Unnamed() uint64 {
-	if w == nil {
-		return 0
-	}
-	return w.unnamed.Load()
 }
 
 // NoteStop records a worker's report that a lost run has stopped.

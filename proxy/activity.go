@@ -32,7 +32,7 @@ func (s *Sidecar) announce(ctx context.Context) {
 // activity lists the sidecar's leases, jobs and waits for its report.
 func (s *Sidecar) activity() roster.Activity {
 	held := s.leases.All()
-	a := roster.Activity{State: s.state(), Leases: len(held)}
+	a := roster.Activity{State: s.state(), Leases: len(held), UnnamedWrites: s.opts.Names.Unnamed()}
 	tokens, inHand, awaited := map[string]uint64{}, map[string]bool{}, map[leaseclient.Identity]bool{}
 	for _, k := range held {
 		l := k.Lease()

@@ -33,6 +33,7 @@ func metrics(t *testing.T) []described {
 	m.watchJobs(func() []jobs.Status { return nil })
 	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 }, func() int { return 0 })
 	m.watchBlocked(nil)
+	m.watchNames(nil)
 	m.watchWaits(nil)
 	m.watchNoConsumer(nil)
 	m.WatchLog(nil)
@@ -56,7 +57,7 @@ func metrics(t *testing.T) []described {
 		out = append(out, described{p[1], strings.ReplaceAll(p[2], `\"`, `"`), labels})
 	}
 	slices.SortFunc(out, func(a, b described) int { return strings.Compare(a.name, b.name) })
-	return out
+	return slices.Compact(out) // a metric with constant labels is described once for each value
 }
 
 // named finds the metrics in expressions.

@@ -96,6 +96,7 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	out.Failing = failing[:min(len(failing), maxFailingShown)]
 	out.FailingTotal = len(failing)
 	out.UnnamedWrites = new(s.opts.Names.Unnamed())
+	out.LatestUnnamed = s.opts.Names.LatestUnnamed()
 	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
 	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()

@@ -89,10 +89,11 @@ func merged(items []Item) []Item {
 	return out
 }
 
-// same reports whether two reports differ only in their times.
+// same reports whether two reports differ only in their times and in the count of unnamed writes, which each job may raise.
 func (s Sidecar) same(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
 		slices.Equal(s.Failing, o.Failing) &&
+		(s.UnnamedWrites > 0) == (o.UnnamedWrites > 0) &&
 		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.withoutTimes() == b.withoutTimes() })
 }
 

@@ -34,6 +34,8 @@ type Activity struct {
 	Omitted int `json:"omitted,omitempty"`
 	// LostResults counts the lost results since the start. v0.12.0 counts up to 20, and earlier versions report none.
 	LostResults int `json:"lost_results,omitempty"`
+	// UnnamedWrites counts the fenced writes since the start that have named no lease. Versions up to v0.15.0 report none.
+	UnnamedWrites uint64 `json:"unnamed_writes,omitempty"`
 	// Results has the latest lost results. Among Items, an older reader would take them for leases.
 	Results []Item `json:"latest_lost_results,omitempty"`
 	// Failing has the jobs with leases that the worker keeps requeuing. Releases up to v0.15.0 report none.

@@ -263,6 +263,9 @@ func PrintSidecars(w io.Writer, l roster.List) error {
 		if s.LostResults > 0 {
 			s.State += ", has lost results: " + strconv.Itoa(s.LostResults)
 		}
+		if s.UnnamedWrites > 0 {
+			s.State += ", unnamed writes: " + strconv.FormatUint(s.UnnamedWrites, 10)
+		}
 		t.row(s.Host, strconv.Itoa(s.PID), s.Principal, s.Version, cmp.Or(s.Policy, "-"), Span(s.UpMS), Span(s.SeenMS)+" ago",
 			strconv.Itoa(s.Leases), strconv.Itoa(s.Waiting), s.State)
 	}

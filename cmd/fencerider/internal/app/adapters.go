@@ -21,7 +21,7 @@ func (s *sidecar) openAdapters() (err error) {
 	o.Budget, restore = openBudget(s.Config, s.Child.Ended != nil)
 	s.onClose(restore)
 	sizes := sizesOf(s.Config, o.Budget.Status().Limit)
-	observer, names := s.openObserver(), &fence.NameWatch{Logger: s.Log}
+	observer, names := s.openObserver(), &fence.NameWatch{Logger: s.Log, KindOf: o.Jobs.KindInHand}
 	o.Names = names
 	if s.up.Documents != nil {
 		unfenced, waits := s.unfenced("couch"), documentWaits{s.writes, s}

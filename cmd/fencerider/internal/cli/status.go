@@ -165,15 +165,26 @@ func showStatus(out io.Writer, v control.Status) {
 		printf(w, "  %s\t%s\t%d\n", writes[i].Adapter, writes[i].Code, writes[i].Count)
 	})
 	if n := v.UnnamedWrites; n != nil && (*n > 0 || len(writes) > 0) {
-		printf(out, "\nfenced writes that have named no lease: %d\n", *n)
-		if v.Mode == "observe" {
-			fmt.Fprintln(out, "  in observe mode, a job gets no lease that it could name")
-		}
+		showUnnamed(out, v)
 	}
 	table("acknowledgements", len(acknowledgements), func(w io.Writer, i int) {
 		printf(w, "  %s\t%d\n", acknowledgements[i].Code, acknowledgements[i].Count)
 	})
 	showTrouble(out, v)
+}
+
+// showUnnamed prints the count of the writes that have named no lease, and their latest sources.
+func showUnnamed(out io.Writer, v control.Status) {
+	printf(out, "\nfenced writes that have named no lease: %d\n", *v.UnnamedWrites)
+	if v.Mode == "observe" {
+		fmt.Fprintln(out, "  in observe mode, a job gets no lease that it could name")
+	}
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	for _, u := range v.LatestUnnamed {
+		times := why.Count(int(u.Count), "time", "times")
+		printf(w, "  %s\t%s\t%s\t%s\n", u.At.Format(time.RFC3339), u.String(), cmp.Or(u.Kind, "unknown kind of job"), times)
+	}
+	_ = w.Flush() // the command reports a failed output at its end
 }
 
 // tablesTo returns a function that prints a table of n rows with its title, unless it is empty.
