@@ -1,6 +1,7 @@
 package tracing
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -22,14 +23,29 @@ func (p *Provider) Run(r jobs.Record) {
 		api.WithSpanKind(api.SpanKindConsumer),
 		api.WithAttributes(attributesOf(r)...),
 	)
-	if r.Outcome != jobs.Acknowledged && r.Outcome != jobs.Requeued {
-		span.SetStatus(codes.Error, string(r.Outcome))
+	if hasFailed(r) {
+		ending := string(r.Ending())
+		span.SetStatus(codes.Error, ending)
+		// The error's message stays out, since it may have the job's key.
+		span.SetAttributes(attribute.String("error.type", cmp.Or(r.ErrorType, ending)))
 	}
 	span.End(api.WithTimestamp(now))
 }
 
+// hasFailed reports whether a run is a failure. A channel closes at every deploy.
+func hasFailed(r jobs.Record) bool {
+	if r.Error != "" {
+		return true
+	}
+	return r.Outcome != jobs.Acknowledged && r.Cause != jobs.ChannelClosed
+}
+
+// attributesOf returns the attributes that OpenTelemetry's conventions for messaging demand, and our own.
 func attributesOf(r jobs.Record) []attribute.KeyValue {
 	return []attribute.KeyValue{
+		attribute.String("messaging.system", "rabbitmq"),
+		attribute.String("messaging.operation.name", "process"),
+		attribute.String("messaging.operation.type", "process"),
 		attribute.String("messaging.destination.name", strings.ToValidUTF8(r.Queue, "?")),
 		attribute.String("fencerider.job_kind", r.Kind),
 		attribute.String("fencerider.outcome", string(r.Outcome)),
