@@ -77,9 +77,14 @@ func (t *timeLine) barOf(lease why.Ended) bar {
 		WaitedFrom: t.place(waitedFrom(lease)),
 		Title:      fmt.Sprintf("token %d, %s", lease.Token, why.Span(lease.HeldMS)),
 	}
-	if lease.Run != nil {
+	switch {
+	case lease.Run != nil:
 		b.Failure = string(lease.Run.Outcome)
 		b.Title += ", " + why.Ending(*lease.Run)
+	case lease.State == leaseclient.StateExpired, lease.State == leaseclient.StateRevoked:
+		// A sidecar that is killed leaves no row.
+		b.Failure = string(lease.State)
+		b.Title += ", " + b.Failure
 	}
 	return b
 }
