@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -376,7 +377,7 @@ func TestJournalWritesNoKeyIntoAnEmptiedValkey(t *testing.T) {
 	prints(k.Sidecar, "failures", "id meanwhile")
 }
 
-func TestHealthyAndObservedJobsLeaveNoJournal(t *testing.T) {
+func TestHealthyAndObservedJobsLeaveNoRow(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
@@ -393,7 +394,28 @@ func TestHealthyAndObservedJobsLeaveNoJournal(t *testing.T) {
 	healthy.Stop()
 	observer.Stop()
 
-	assert.Empty(t, journalKeys(t, own))
+	assert.Empty(t, regexp.MustCompile(`\S+:journal:(kinds|writer):\S+ ?`).ReplaceAllString(journalKeys(t, own), ""))
+}
+
+func TestPageHasTheTimesOfEachKindForTheFleetAfterADeploy(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	for version := range 2 {
+		old := startTaker(w, "plain")
+		for n := range 2 {
+			old.completes("order-7", "ship", fmt.Sprint("job-", version, "-", n))
+		}
+		old.rejects("order-7", "bill", "failed")
+		old.leaves()
+		old.Stop()
+	}
+
+	s := w.Start("plain")
+	s.Ready()
+
+	assert.NotContains(t, pageThatSays(t, s, "ship by hour: 4 runs in all"), "bill by hour")
+	assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "ship", "a remote caller")
 }
 
 func TestJournalWorksOnACluster(t *testing.T) {

@@ -3,12 +3,15 @@ package e2e
 import (
 	"fmt"
 	"html"
+	"net/http"
 	"net/url"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -50,15 +53,16 @@ func TestStatusPageDrawsTheFailedRuns(t *testing.T) {
 	k.losesResult("order-7", "shop.bill", "52123d27-2a07-4d06-bb58-fdf00b802af8", "user-1")
 	k.rejects("order-8", "shop.ship", "2586d3ab-d8c1-4aaa-ba39-aa8822b6684b")
 	page := pageThatSays(t, k.Sidecar, "rejected by hour: 1 in all")
-	assert.Regexp(t, `^\d\d:00 [01] [01] 1 0$`, rowWith(page, `>1</td><td class="number">0</td></tr>`), "an hour of the table")
+	assert.Regexp(t, `^\d\d:00 [01] [01] 0 1 0$`, rowWith(page, `>1</td><td class="number">0</td></tr>`), "an hour of the table")
 
 	const markup = "<b>bold</b>\x1b[2J"
 	k.rejects("order-7", markup, markup+strings.Repeat("long", 50))
 	pageThatSays(t, k.Sidecar, "rejected by hour: 2 in all")
+	pageThatSays(t, k.Sidecar, "shop.ship by hour: 1 runs in all")
 
 	thrice := func(text string) []string { return []string{text, text, text} }
 	page = pageFor(t, k.Sidecar, "localhost", "?paused").Body
-	assert.Equal(t, thrice("drawn: rejected repeated result_lost, 0 wide, 0 injected"), drawn(t, page))
+	assert.Equal(t, thrice("drawn: rejected repeated result_lost timed, 0 wide, 0 injected"), drawn(t, page))
 	assert.Contains(t, page, "<h2>Time in hand since the start</h2>")
 	assert.Contains(t, page, `">ready`, "no row changes the headline")
 	ofKey := pageFor(t, k.Sidecar, "localhost", "?key="+url.QueryEscape("order-7")).Body
@@ -66,4 +70,41 @@ func TestStatusPageDrawsTheFailedRuns(t *testing.T) {
 	assert.Contains(t, ofKey, `aria-label="leases of `+process(first.Sidecar))
 	assert.Contains(t, rowWith(ofKey, `class="number">1</td><td data-name="held for"`), "repeated (time_exceeded)")
 	assert.NotContains(t, prints(k.Sidecar, "failures", "<b>bold")+prints(k.Sidecar, "why order-7", "<b>bold"), "\x1b")
+}
+
+func TestStatusPageKeepsItsChartOnTopOfManyLostResultsWithLongNames(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `{version: 2, couch: {rules: [{database: "*", key: target}]}, rabbit: {acks: [{queue: "*", key: target}]}}`)
+	s := w.Start("plain", "FENCERIDER_LOCAL_SCOPE=any", "FENCERIDER_TTL_DEFAULT=2m")
+	s.Ready()
+	long := strings.Repeat("long", 50)
+	queue := w.Queue + "\x1b[2J\u202e" + long
+	_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
+	_, jobs := taker(s, queue, 1)
+	gets := func(n int) amqp091.Delivery {
+		job := amqp091.Publishing{Type: long[:100], MessageId: fmt.Sprint(n, long), Body: fmt.Appendf(nil, `{"target":"%s-%d"}`, long, n)}
+		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
+		return awaitJob(w, jobs)
+	}
+
+	require.NoError(t, gets(0).Ack(false))
+	for n := range 25 {
+		job := gets(n)
+		sendThrough(s, http.MethodPut, fmt.Sprint("/doc-", n), `{"target":"other-`+long+`"}`)
+		require.NoError(t, job.Reject(false))
+	}
+	gets(0)
+
+	pageThatSays(t, s, "result_lost by hour: 25 in all")
+	page := pageFor(t, s, "localhost", "?paused").Body
+	ofKey := pageFor(t, s, "localhost", "?key="+long+"-0").Body
+	assert.Less(t, strings.Index(page, "<h2>Failed runs"), strings.Index(page, "<h2>Lost results"))
+	assert.Contains(t, page, w.Queue+`\u001b[2J\u202e`)
+	assert.NotRegexp(t, `[\x{1b}\x{202e}]`, page+ofKey)
+	assert.Equal(t, slices.Repeat([]string{"drawn: result_lost timed, 0 wide, 0 injected"}, 3), drawn(t, page))
+	assert.Equal(t, slices.Repeat([]string{"drawn: healthy result_lost, 0 wide, 0 injected"}, 3), drawn(t, ofKey))
 }

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/journal"
 )
 
 // maxTimedKinds bounds the kinds of job with a histogram of their own. The rest share otherKinds.
@@ -54,21 +54,17 @@ func newRunMetrics(registered promauto.Factory) *RunMetrics {
 	}
 }
 
-// kindTimes has the times in hand of one kind of job.
+// kindTimes has the times in hand of the acknowledged runs of one kind of job.
 type kindTimes struct {
+	journal.Times
 	Kind    string
-	Runs    int64
-	Total   time.Duration
 	Longest time.Duration
 }
 
-// MeanMS returns the mean time of a run.
-func (k kindTimes) MeanMS() int64 { return k.Total.Milliseconds() / k.Runs }
-
-// Count counts a run. It ignores a lost result outside a run.
-func (m *RunMetrics) Count(r jobs.Record) {
+// Count counts a run, and returns the label of its kind. It ignores a record that is no run.
+func (m *RunMetrics) Count(r jobs.Record) (kind string) {
 	if !r.IsRun {
-		return
+		return ""
 	}
 	m.outcomes.WithLabelValues(string(r.Outcome)).Inc()
 	if r.Token != 0 {
@@ -77,15 +73,17 @@ func (m *RunMetrics) Count(r jobs.Record) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	kind := m.labelOf(r.Kind)
+	kind = m.labelOf(r.Kind)
 	m.inHand.WithLabelValues(kind).Observe(r.InHand.Seconds())
 
 	times := m.kinds[kind]
 	times.Kind = kind
-	times.Runs++
-	times.Total += r.InHand
-	times.Longest = max(times.Longest, r.InHand)
+	if r.RanksKind() {
+		times.Times = times.Plus(journal.Times{Runs: 1, Total: r.InHand})
+		times.Longest = max(times.Longest, r.InHand)
+	}
 	m.kinds[kind] = times
+	return kind
 }
 
 // labelOf returns the label under which a kind is timed. m.mu must be held.
@@ -99,11 +97,18 @@ func (m *RunMetrics) labelOf(kind string) string {
 // Dropped counts failed runs without a row in the journal.
 func (m *RunMetrics) Dropped(n int64) { m.dropped.Add(float64(n)) }
 
-// slowest returns the times of each kind since the start, the slowest kind first.
+// slowest returns the times of each kind with an acknowledged run since the start, the slowest kind first.
 func (m *RunMetrics) slowest() []kindTimes {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.SortedFunc(maps.Values(m.kinds), func(a, b kindTimes) int {
-		return cmp.Or(cmp.Compare(b.MeanMS(), a.MeanMS()), cmp.Compare(a.Kind, b.Kind))
+	var ranked []kindTimes
+	for _, times := range m.kinds {
+		if times.Runs > 0 {
+			ranked = append(ranked, times)
+		}
+	}
+	slices.SortFunc(ranked, func(a, b kindTimes) int {
+		return cmp.Or(cmp.Compare(b.Mean(), a.Mean()), cmp.Compare(a.Kind, b.Kind))
 	})
+	return ranked
 }

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"embed"
+	"fmt"
 	"html/template"
+	"io"
 	"math"
 	"net/http"
 	"slices"
@@ -141,7 +143,8 @@ var pageFiles embed.FS
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": why.Span, "join": strings.Join, "count": why.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
-	"share": func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
+	"exactly": exactSpan,
+	"share":   func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
@@ -155,10 +158,12 @@ type pageView struct {
 	// Refresh is the time in seconds after which the page reloads itself; zero for never.
 	Refresh        int
 	Lost, Released []control.Loss
-	// Fleet is nil for a caller who may not see it. Failed is then empty.
-	Fleet  *why.Fleet
-	Failed why.Recent
-	Kinds  []kindTimes
+	// Fleet is nil for a caller who may not see it. Failed and FleetKinds are then empty.
+	Fleet      *why.Fleet
+	Failed     why.Recent
+	FleetKinds kindChart
+	// Kinds has the times of this sidecar alone.
+	Kinds []kindTimes
 	// Key and Answer are a question to `why`, and its answer.
 	Key    string
 	Answer pageAnswer
@@ -207,7 +212,9 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	v.Lost, v.Released = s.opts.Recent.ends()
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
 	if s.maySeeFleet(r) {
-		v.Fleet, v.Failed = &read.fleet, read.failed
+		v.Fleet = &read.fleet
+		v.Failed = read.failed
+		v.FleetKinds = read.kinds
 	} else {
 		for i := range v.Failing {
 			v.Failing[i].Error = "" // a worker's error can hold a secret
@@ -250,7 +257,27 @@ func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageVie
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	w.WriteHeader(code)
-	if err := page.ExecuteTemplate(w, name, v); err != nil {
+
+	var text strings.Builder
+	err := page.ExecuteTemplate(&text, name, v)
+	if err == nil {
+		_, err = io.WriteString(w, escapeControls(text.String()))
+	}
+	if err != nil {
 		s.log.Debug("the status page was not read to its end", zap.Error(err))
 	}
+}
+
+// escapeControls spells out the control characters of a page, apart from its line ends. Workers choose the names of queues. The
+// template leaves such characters as they are, and they could turn the rest of a line around, or steer the terminal of curl.
+func escapeControls(html string) string {
+	var escaped strings.Builder
+	for _, r := range html {
+		if r != '\n' && why.IsControl(r) {
+			fmt.Fprintf(&escaped, `\u%04x`, r)
+		} else {
+			escaped.WriteRune(r)
+		}
+	}
+	return escaped.String()
 }

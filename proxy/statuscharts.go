@@ -25,9 +25,10 @@ type bar struct {
 	Width float64
 	Title string
 
-	// Count and Height are those of an hour.
+	// Count and Height are those of an hour. Mean is the time of its runs, in a chart of kinds.
 	Count  int64
 	Height int64
+	Mean   time.Duration
 
 	// WaitedFrom is the beginning of the line that shows the wait before a lease.
 	WaitedFrom float64

@@ -55,6 +55,7 @@ type overview struct {
 	holders map[leaseclient.Identity]string
 	fleet   why.Fleet
 	failed  why.Recent
+	kinds   kindChart
 }
 
 // readOverview returns the latest overview. Callers share it, so the end of one request does not cancel the reading.
@@ -74,6 +75,7 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 				}
 				o.failed = e.Recent(ctx)
 				o.failed.Notes = append(o.failed.Notes, o.fleet.Unrecorded...)
+				o.kinds = readKindChart(ctx, e)
 			})
 		}
 		o.servers = s.checkServers(ctx)

@@ -25,7 +25,7 @@
 //
 // A server that is not saturated shares fewer syncs: a job then takes 1.5 to 3.2 ms of its CPU time.
 //
-// BenchmarkRecords compares the sidecar's CPU time for a healthy job with that of the last release without records of runs.
+// BenchmarkRecords shows the share of the sidecar's CPU time that the record of a healthy job takes. It should stay below 2 %.
 //
 // # The lease API
 //

@@ -1,19 +1,29 @@
 package bench
 
 import (
+	"os"
 	"slices"
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/state"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy"
+	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// BenchmarkRecords compares the CPU time of a healthy job with that in the last release without records of runs.
+// BenchmarkRecords measures what the record of runs costs a healthy job, in two ways. cpu/release compares the sidecar's CPU
+// time with that in the last release without records, and has some per cent of noise. record_% times the record's own steps.
 func BenchmarkRecords(b *testing.B) {
-	const batches, jobs = 8, 64
+	const batches, perBatch = 8, 64
 	w := harness.NewWorldOf(b, "plain")
 	w.WithJobs()
-	names := targets("t", jobs)
+	names := targets("t", perBatch)
 	var sidecars []*harness.Sidecar
 	var workers []*harness.JobWorker
 	for _, build := range []string{"plain", harness.LastWithoutJournal} {
@@ -28,7 +38,7 @@ func BenchmarkRecords(b *testing.B) {
 		for range batches {
 			for _, k := range workers {
 				w.QueueJobs(names...)
-				k.Work(jobs)
+				k.Work(perBatch)
 			}
 			slices.Reverse(workers)
 		}
@@ -44,6 +54,40 @@ func BenchmarkRecords(b *testing.B) {
 		present, release = present+used[0], release+used[1]
 	}
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(float64(present.Microseconds())/float64(b.N*batches*jobs), "sidecar_cpu_µs/job")
+	perJob := present / time.Duration(b.N*batches*perBatch)
+	record := cpuOfARecord(b)
+	b.ReportMetric(float64(perJob.Microseconds()), "sidecar_cpu_µs/job")
+	b.ReportMetric(float64(record.Nanoseconds()), "record_cpu_ns/job")
+	b.ReportMetric(100*record.Seconds()/perJob.Seconds(), "record_%")
 	b.ReportMetric(present.Seconds()/release.Seconds(), "cpu/release")
+}
+
+// noLeases is the pool of a table whose jobs have no leases.
+type noLeases struct{ jobs.Pool }
+
+func (noLeases) SavedJobs() []state.Job               { return nil }
+func (noLeases) SaveJobs(map[uint64]*state.Job) error { return nil }
+
+// cpuOfARecord returns the CPU time of the steps that a sidecar takes for the record of a healthy job with one unnamed write: in
+// the table, the metrics and the journal. Other processes do not add to that time.
+func cpuOfARecord(b *testing.B) time.Duration {
+	const runs = 500_000
+	metrics := proxy.NewMetrics("bench").Runs
+	writer := journal.NewWriter(journal.Options{})
+	table := jobs.New(jobs.Options{Pool: noLeases{}, OnRun: func(r jobs.Record) {
+		r.Token = 7 // a job with a lease has a wait, too
+		writer.AddTime(metrics.Count(r), r)
+		writer.Add(r)
+	}})
+	defer table.Close()
+	names := &fence.NameWatch{Logger: zap.NewNop(), KindOf: table.KindInHand}
+	job := jobs.UnleasedJob{Kind: "tasks.ship", Answer: func() jobs.Outcome { return jobs.Acknowledged }}
+
+	before := cpuTime(b, []int{os.Getpid()})
+	for range runs {
+		end := table.AddUnleased(job)
+		names.NoteUnnamed(fence.UnnamedSource{Adapter: fence.AdapterCouch, Place: "orders"}, leaseclient.Identity{}, false)
+		end(true)
+	}
+	return (cpuTime(b, []int{os.Getpid()}) - before) / runs
 }

@@ -97,6 +97,9 @@ func (r Record) Ending() Outcome {
 	return r.Outcome
 }
 
+// RanksKind reports whether the time of a run says how slow its kind is. The time of a failed run says only how it has failed.
+func (r Record) RanksKind() bool { return r.IsRun && r.Ending() == Acknowledged }
+
 func (r *Record) setError(e WorkerError) {
 	r.Error = e.Text
 	r.ErrorType = e.Type

@@ -13,6 +13,7 @@
 //	LIST         hash   entries by name: "TIMES FIRST LAST TOKENS ROW". A comma ends each token, and the latest is first.
 //	LIST:order   zset   the names by LAST
 //	day:DAY      hash   "HOUR LIST OWNER" counts the endings of an hour, with or without an entry
+//	kinds:HOUR   hash   "RUNS MILLISECONDS" by a row with an owner, a scope and a kind: the sums of the acknowledged runs
 //	writer:ID    hash   the number of a process's last batch, and the endings of that batch that have got no entry
 //
 // An entry of "gaps" counts the endings that have got no entry. Its ROW is an OWNER: a row with only an owner and a scope.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -90,6 +91,25 @@ func parseCount(field, value string) (Count, bool) {
 		Owner:   parts[2],
 		Endings: parseNumber(value),
 	}, true
+}
+
+// Sums returns the sums of an hour.
+func (s *Store) Sums(ctx context.Context, hour Hour) ([]Sum, error) {
+	stored, err := s.server.Read(ctx, "HGETALL", sumsKey(hour))
+	if err != nil {
+		return nil, err
+	}
+	var sums []Sum
+	for pair := range slices.Chunk(stored, 2) {
+		runs, totalMS, _ := strings.Cut(pair[1], " ")
+		sums = append(sums, Sum{
+			Hour:  hour,
+			Kind:  pair[0],
+			Runs:  parseNumber(runs),
+			Total: time.Duration(parseNumber(totalMS)) * time.Millisecond,
+		})
+	}
+	return sums, nil
 }
 
 // parseNumber reads a stored number. A damaged one is zero.

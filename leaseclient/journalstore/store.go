@@ -88,3 +88,15 @@ type Count struct {
 	Owner   string
 	Endings int64
 }
+
+// MaxSums bounds the sums of one hour.
+const MaxSums = 500
+
+// Sum adds up the runs of one kind of job in one hour.
+type Sum struct {
+	Hour Hour
+	// Kind is a row that has only an owner, a scope and a kind.
+	Kind  string
+	Runs  int64
+	Total time.Duration
+}

@@ -21,6 +21,8 @@ type Batch struct {
 
 	Entries []Entry
 	Counts  []Count
+	// Sums are left out while memory is short, or if their hour is full.
+	Sums []Sum
 
 	// Dropped counts the endings for which the writer has no entry. They go into [Gaps], in the entry OwnerName with the row Owner.
 	Dropped   int64
@@ -54,6 +56,8 @@ type scriptBatch struct {
 	KeepMS     int64         `json:"keep_ms"`
 	Entries    []scriptEntry `json:"entries,omitempty"`
 	Counts     []scriptCount `json:"counts,omitempty"`
+	Sums       []scriptSum   `json:"sums,omitempty"`
+	MaxSums    int           `json:"max_sums"`
 	Dropped    int64         `json:"dropped"`
 	Owner      string        `json:"owner"`
 	OwnerName  string        `json:"owner_name"`
@@ -77,12 +81,21 @@ type scriptCount struct {
 	Endings int64  `json:"endings"`
 }
 
+// scriptSum is a [Sum] as the script reads it.
+type scriptSum struct {
+	Key     string `json:"key"`
+	Field   string `json:"field"`
+	Runs    int64  `json:"runs"`
+	TotalMS int64  `json:"total_ms"`
+}
+
 func scriptBatchOf(b Batch) scriptBatch {
 	out := scriptBatch{
 		Writer:     b.Writer,
 		Number:     b.Number,
 		MaxEntries: b.MaxEntries,
 		MaxTokens:  MaxTokens,
+		MaxSums:    MaxSums,
 		KeepMS:     b.Keep.Milliseconds(),
 		Dropped:    b.Dropped,
 		Owner:      b.Owner,
@@ -106,6 +119,14 @@ func scriptBatchOf(b Batch) scriptBatch {
 			Endings: c.Endings,
 		})
 	}
+	for _, sum := range b.Sums {
+		out.Sums = append(out.Sums, scriptSum{
+			Key:     sumsKey(sum.Hour),
+			Field:   sum.Kind,
+			Runs:    sum.Runs,
+			TotalMS: sum.Total.Round(time.Millisecond).Milliseconds(),
+		})
+	}
 	return out
 }
 
@@ -120,3 +141,5 @@ func formatTokens(tokens []uint64) string {
 }
 
 func dayKey(day int64) string { return "day:" + strconv.FormatInt(day, 10) }
+
+func sumsKey(hour Hour) string { return "kinds:" + strconv.FormatInt(int64(hour), 10) }

@@ -18,11 +18,13 @@ type Day struct {
 	Counts map[jobs.Outcome][Hours]int64
 }
 
+// firstHour returns the first of the last [Hours] hours.
+func firstHour() journalstore.Hour { return journalstore.HourOf(time.Now()) - Hours + 1 }
+
 // LastDay adds up the counters that an asker sees.
 func LastDay(ctx context.Context, s *journalstore.Store, sees Sees) (Day, error) {
-	last := journalstore.HourOf(time.Now())
-	first := last - Hours + 1
-	counts, err := s.Counts(ctx, first, last)
+	first := firstHour()
+	counts, err := s.Counts(ctx, first, first+Hours-1)
 	if err != nil {
 		return Day{}, err
 	}

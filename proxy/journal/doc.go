@@ -8,6 +8,8 @@
 //
 // A [Writer] collects the records of one sidecar, and writes them in batches. [Read] and [LastDay] serve the readers.
 //
+// An acknowledged run has no row. It only adds to the time of its kind in its hour, which [LastTimes] reads.
+//
 // # Stored format
 //
 // Package leaseclient/journalstore has the keys. A row is a JSON array of texts, in the order of [columns]. A later version may

@@ -81,6 +81,12 @@ func (p *pending) add(name string, row Row) bool {
 	return true
 }
 
+func (p *pending) isEmpty() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.rows) == 0
+}
+
 // merged returns one row for the endings of two. It has the texts of the latest ending.
 func merged(earlier, later Row) Row {
 	if earlier.At > later.At {

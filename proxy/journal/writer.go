@@ -43,11 +43,14 @@ type Options struct {
 type Writer struct {
 	opts    Options
 	pending *pending
+	times   pendingTimes
 	// id identifies the writer in the store.
 	id string
 
 	// Only Run uses the fields below. batches counts the batches.
 	batches int
+	// timesDue is the earliest time of the next batch with times.
+	timesDue time.Time
 	// unwritten is the batch that the store has not confirmed; nil for none.
 	unwritten *journalstore.Batch
 }
@@ -70,6 +73,12 @@ func (w *Writer) Add(r jobs.Record) {
 	if !w.pending.add(nameOf(r, row), row) {
 		w.opts.OnDropped(row.Times)
 	}
+}
+
+// AddTime adds a run to the times of a kind. The caller bounds the number of kinds. AddTime never waits for the store.
+func (w *Writer) AddTime(kind string, r jobs.Record) {
+	id := timesID{hour: journalstore.HourOf(r.At), kind: kind}
+	w.times.add(id, Times{Runs: 1, Total: r.InHand})
 }
 
 // getsRow reports whether the journal is for a record.
@@ -127,9 +136,15 @@ func (w *Writer) Run(ctx context.Context) {
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastWrite)
 	defer cancel()
-	if err := w.flush(ctx); err != nil {
+	w.timesDue = time.Time{}
+	if err := w.flush(ctx); err != nil && w.holdsRows() {
 		w.opts.Logger.Warn("the lease store has not taken the last failed runs, so the journal lacks them", zap.Error(err))
 	}
+}
+
+// holdsRows reports whether any row is not written.
+func (w *Writer) holdsRows() bool {
+	return w.unwritten != nil && len(w.unwritten.Entries) > 0 || !w.pending.isEmpty()
 }
 
 // flush writes what waits, in a bounded number of calls. A batch that has failed is sent again.
@@ -154,18 +169,20 @@ func (w *Writer) flush(ctx context.Context) error {
 // nextBatch returns the next batch, or nil if nothing waits.
 func (w *Writer) nextBatch() *journalstore.Batch {
 	taken := w.pending.take()
+	sums := w.dueSums()
 	// An ending that is counted has a row here, or was dropped behind one.
-	if len(taken.rows) == 0 {
+	if len(taken.rows) == 0 && len(sums) == 0 {
 		return nil
 	}
 
-	owner := w.owner()
+	owner := w.ownerWith("")
 	w.batches++
 	batch := &journalstore.Batch{
 		Writer:     w.id,
 		Number:     w.batches,
 		MaxEntries: MaxRows,
 		Keep:       Keep,
+		Sums:       sums,
 		Dropped:    taken.dropped,
 		Owner:      owner,
 		OwnerName:  hash(owner, nameHashBytes),
@@ -190,10 +207,32 @@ func (w *Writer) nextBatch() *journalstore.Batch {
 	return batch
 }
 
-// owner returns the stored row that has only the sidecar's owner and scope. If that row does not fit, nobody reads its counts.
-func (w *Writer) owner() string {
+// dueSums removes and returns the pending times, unless the last ones were taken too recently.
+func (w *Writer) dueSums() []journalstore.Sum {
+	if time.Now().Before(w.timesDue) {
+		return nil
+	}
+	var sums []journalstore.Sum
+	for id, times := range w.times.take() {
+		sums = append(sums, journalstore.Sum{
+			Hour:  id.hour,
+			Kind:  w.ownerWith(id.kind),
+			Runs:  times.Runs,
+			Total: times.Total,
+		})
+	}
+	if len(sums) > 0 {
+		w.timesDue = time.Now().Add(timesEvery)
+	}
+	return sums
+}
+
+// ownerWith returns the stored row that has only the sidecar's owner and scope, and a kind. If that row does not fit, nobody reads
+// its numbers.
+func (w *Writer) ownerWith(kind string) string {
 	encoded, _ := encode(Row{
 		Lock:    w.opts.Scope(),
+		Label:   jobs.Label{Kind: kind},
 		Sidecar: Sidecar{Principal: w.opts.Sidecar.Principal},
 	})
 	return encoded

@@ -53,3 +53,8 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 		Notes:  missingRows(found),
 	}
 }
+
+// KindTimes reads the times of the asker's kinds of job in the last day.
+func (e *Explainer) KindTimes(ctx context.Context) (journal.KindTimes, error) {
+	return journal.LastTimes(ctx, e.Journal, e.sees)
+}

@@ -18,8 +18,8 @@
   test: TestRowsAreDeletedAfterTwoWeeks
 - rule: the journal adds no row while memory is short
   file: leaseclient/valkeystore/scripts/journal.lua
-  from: "if room < 0 then return false end"
-  to: ""
+  from: "return room >= 0"
+  to: "return true"
   package: e2e
   test: TestFloodOfFailuresLeavesASmallValkeyToTheJobs
 - rule: the journal writes no key into an emptied store
@@ -46,3 +46,9 @@
   to: "if succeeded and not added then"
   package: proxy/journal
   test: TestRowsThatTheScriptFailsToWriteAreCounted
+- rule: the journal keeps a bounded number of kinds in an hour
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "redis.call('HLEN', key) >= batch.max_sums or "
+  to: ""
+  package: proxy/journal
+  test: TestKindsOfAnHourAreBounded

@@ -14,6 +14,7 @@ local MEMORY_SHARE = 0.7
 local ENTRY_OVERHEAD = 300
 -- MAX_TRIMMED bounds the entries that one call removes from a list.
 local MAX_TRIMMED = 500
+local SUMS_KEEP_MS = 25 * 3600 * 1000
 local WRITER_KEEP_MS = 3600 * 1000
 
 -- A batch that has failed or whose reply was lost comes again, and counts once.
@@ -39,6 +40,20 @@ local function add_count(count)
   local earlier = redis.call('HGET', key, count.field) or 0
   redis.call('HSET', key, count.field, text(earlier + count.endings))
   keep(key, 2 * DAY_MS)
+end
+
+-- takes_room reserves the memory for a new text, and reports whether there was enough.
+local function takes_room(new_text)
+  room = room - 2 * #new_text - ENTRY_OVERHEAD
+  return room >= 0
+end
+
+local function add_sum(sum)
+  local key = base .. sum.key
+  local runs, total_ms = string.match(redis.call('HGET', key, sum.field) or '', '^(%d+) (%d+)$')
+  if not runs and (redis.call('HLEN', key) >= batch.max_sums or not takes_room(sum.field)) then return end
+  redis.call('HSET', key, sum.field, text((runs or 0) + sum.runs) .. ' ' .. text((total_ms or 0) + sum.total_ms))
+  keep(key, SUMS_KEEP_MS)
 end
 
 -- stored_entry returns the stored entry with the list and the name of a new one, or nil.
@@ -69,9 +84,8 @@ local function add_entry(new)
     entry = merged(old, new)
   elseif new.times == 0 then
     return true -- the entry that it would amend is gone, or has had no room
-  elseif new.list ~= 'gaps' then
-    room = room - 2 * #new.row - ENTRY_OVERHEAD
-    if room < 0 then return false end
+  elseif new.list ~= 'gaps' and not takes_room(new.row) then
+    return false
   end
   local key = base .. new.list
   local parts = { text(entry.times), text(entry.first), text(entry.last), entry.tokens, entry.row }
@@ -121,5 +135,6 @@ end
 if refused + batch.dropped > 0 then pcall(add_gap, refused + batch.dropped) end
 redis.call('HSET', mark, 'refused', text(refused))
 
+for _, sum in ipairs(batch.sums or {}) do pcall(add_sum, sum) end
 for list in pairs(lists) do pcall(trim, list) end
 return { 'written', text(NOW), text(refused) }

@@ -31,7 +31,10 @@ func (s *sidecar) openRecords() func(jobs.Record) {
 	})
 	s.background(context.Background(), failed.Run)
 	return func(r jobs.Record) {
-		s.metrics.Runs.Count(r)
+		kind := s.metrics.Runs.Count(r)
+		if r.RanksKind() {
+			failed.AddTime(kind, r)
+		}
 		failed.Add(r)
 		if s.spans != nil {
 			s.spans.Run(r)

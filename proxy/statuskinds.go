@@ -1,0 +1,100 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// maxDrawnKinds bounds the lanes of a [kindChart]. It has room for the kinds of one sidecar, and for otherKinds.
+const maxDrawnKinds = maxTimedKinds + 1
+
+// kindChart is the picture of the fleet's kinds of job, the slowest first.
+type kindChart struct {
+	Lanes []kindLane
+	// Faster has the kinds beyond maxDrawnKinds, which only the table shows.
+	Faster []kindLane
+	Note   string
+}
+
+// kindLane has a bar for each hour of a kind. The height of a bar is the mean time.
+type kindLane struct {
+	lane
+	Day journal.Times
+}
+
+// All returns the lanes and the faster kinds.
+func (c kindChart) All() []kindLane { return slices.Concat(c.Lanes, c.Faster) }
+
+func readKindChart(ctx context.Context, e *why.Explainer) kindChart {
+	times, err := e.KindTimes(ctx)
+	if err != nil {
+		return kindChart{Note: "The times of the kinds of job could not be read."}
+	}
+	return kindChartOf(times)
+}
+
+func kindChartOf(times journal.KindTimes) kindChart {
+	var lanes []kindLane
+	for kind, hours := range times.Kinds {
+		lanes = append(lanes, kindLaneOf(kind, times.Start, hours))
+	}
+	slices.SortFunc(lanes, func(a, b kindLane) int {
+		return cmp.Or(cmp.Compare(b.Day.Mean(), a.Day.Mean()), cmp.Compare(a.Name, b.Name))
+	})
+
+	drawn := min(len(lanes), maxDrawnKinds)
+	chart := kindChart{Lanes: lanes[:drawn], Faster: lanes[drawn:]}
+	if times.Full {
+		chart.Note = fmt.Sprintf("An hour keeps %d kinds of all owners together, so further ones may be missing.", journalstore.MaxSums)
+	}
+	return chart
+}
+
+func kindLaneOf(kind string, start time.Time, hours [journal.Hours]journal.Times) kindLane {
+	var means [journal.Hours]int64
+	for i, hour := range hours {
+		means[i] = hour.Mean().Microseconds()
+	}
+	l := kindLane{lane: hourlyLane(cmp.Or(kind, "without a kind"), start, means)}
+	for i, hour := range hours {
+		l.Bars[i].Count = hour.Runs
+		l.Bars[i].Mean = hour.Mean()
+		l.Day = l.Day.Plus(hour)
+	}
+	l.Total = l.Day.Runs
+	return l
+}
+
+// ShortMean formats the mean time with about four characters.
+func (b bar) ShortMean() string {
+	switch {
+	case b.Mean < 100*time.Millisecond:
+		return fmt.Sprintf("%dms", b.Mean.Milliseconds())
+	case b.Mean < 10*time.Second:
+		return fmt.Sprintf("%.1fs", b.Mean.Seconds())
+	case b.Mean < 10*time.Minute:
+		return fmt.Sprintf("%.0fs", b.Mean.Seconds())
+	}
+	return fmt.Sprintf("%.0fm", b.Mean.Minutes())
+}
+
+// exactSpan formats a time with about three digits, so that a kind that gets slower shows it.
+func exactSpan(d time.Duration) string {
+	unit := time.Second
+	switch {
+	case d < time.Second:
+		unit = time.Millisecond
+	case d < 10*time.Second:
+		unit = 10 * time.Millisecond
+	case d < time.Minute:
+		unit = 100 * time.Millisecond
+	}
+	return d.Round(unit).String()
+}
