@@ -6,7 +6,8 @@
 //
 // The package never acquires or ends a lease, and never shows the content of a job or a write. It shows no lock outside
 // the asker's scope. Of another owner it shows tokens, times and counts, and no name, host, queue, lease id, reason or
-// destination, and no failed run. A missing report does not prove that a sidecar is gone, so the result has a note for each gap.
+// destination, and no failed run. It only counts the rows that it hides, and only if the question names no job.
+// A missing report does not prove that a sidecar is gone, so the result has a note for each gap.
 //
 // # Blocked locks
 //
@@ -24,5 +25,6 @@
 //
 //   - If the policy reads more than the target from a job, an idle lock is found only with flags such as --tenant. The answer
 //     says so.
+//   - A text is read as a target, then as a document, and then as the id of a job.
 //   - A deleted document names its writer, too. A slash in the name of a database is written as %2F.
 package why
