@@ -138,7 +138,7 @@ func TestVerdictOnARequeue(t *testing.T) {
 	} {
 		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
 			s.table.Signs().Note(outage.Down) // an earlier outage excuses nothing
-			passes(time.Second)
+			passes(5 * time.Second)
 			j := s.runs(message{id: "1", fingerprint: "f", maxRequeues: 1}, false)
 
 			c.ends(s, j)
