@@ -29,6 +29,7 @@ func (a *awaited) becomesFeed() {
 func (a *awaited) responds(worker context.Context, status int) {
 	if a != nil && worker.Err() == nil {
 		a.status = status
+		a.Answered()
 	}
 }
 

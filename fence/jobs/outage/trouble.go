@@ -33,6 +33,8 @@ type Signs struct {
 	// lasting counts the outages that have not ended.
 	lasting int
 	open    map[*Request]struct{}
+	// answered is when the latest response has begun.
+	answered time.Time
 }
 
 // Note records a sign of trouble.
@@ -73,6 +75,13 @@ func (s *Signs) Begin() *Request {
 	return r
 }
 
+// Answered records that the response to a request begins.
+func (r *Request) Answered() {
+	r.signs.mu.Lock()
+	defer r.signs.mu.Unlock()
+	r.signs.answered = time.Now()
+}
+
 // End records that a request does not wait any longer, and the trouble that it has met. It may be called again.
 func (r *Request) End(t Trouble) {
 	s := r.signs
@@ -103,9 +112,13 @@ func (s *Signs) Since(began time.Time) Trouble {
 	if !s.latest[Unclear].Before(began) {
 		return Unclear
 	}
-	// A worker can give up on a request without closing its connection.
+	// A worker can give up on a request without closing its connection. Its later runs may then wait for that connection, and
+	// send no request of their own.
 	for r := range s.open {
-		if !r.began.Before(began) && time.Since(r.began) >= slowRequest {
+		waited := time.Since(r.began)
+		isSlowInRun := !r.began.Before(began) && waited >= slowRequest
+		isServerSilent := s.answered.Before(r.began) && waited >= SlowCall
+		if isSlowInRun || isServerSilent {
 			return Unclear
 		}
 	}
