@@ -3,8 +3,11 @@ package e2e
 import (
 	"context"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -174,6 +177,30 @@ func TestHealthyJobIsNotGivenUp(t *testing.T) {
 			assert.Zero(t, w.Waiting(w.Queue), "dead letters")
 		})
 	}
+}
+
+func TestDeployUnderExecGivesUpNoJob(t *testing.T) {
+	t.Parallel()
+	const slowToExit = `trap 'echo stops' TERM; echo runs; until [ -e "$1/exit" ]; do sleep 0.1; done`
+	w := limitedWorld(t, 1, nil)
+	out, dir := &harness.Output{}, t.TempDir()
+	k := jobTaker{Sidecar: w.StartWith("plain", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", slowToExit, "sh", dir})}
+	k.Says(out, "runs")
+	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 1)
+	sendJob(w, "order-7", "healthy")
+	job := awaitJob(w, k.jobs)
+
+	k.Signal(syscall.SIGTERM)
+	k.Says(out, "stops")
+	for range 4 {
+		require.NoError(t, job.Nack(false, true))
+		job = awaitJob(w, k.jobs)
+	}
+
+	assert.Zero(t, w.Waiting(w.Queue), "dead letters")
+	require.NoError(t, job.Ack(false))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "exit"), nil, 0o600))
+	assert.Zero(t, k.Status())
 }
 
 func TestJobThatKeepsFailingIsLoud(t *testing.T) {

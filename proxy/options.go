@@ -191,6 +191,8 @@ type Child struct {
 	Start func(addr func(name string) string)
 	// Started is closed at the worker's first start, which waits for the servers and for a fixed lease.
 	Started <-chan struct{}
+	// Stopping is closed when a signal asks the worker to end. The sidecar's own shutdown follows the worker's exit.
+	Stopping <-chan struct{}
 	// Ended is closed when the worker has exited. Its lease is not released before that. If the worker runs for
 	// longer than Time, its lease is left to expire.
 	Ended <-chan struct{}

@@ -122,3 +122,12 @@ func stopAll(ctx context.Context, servers []server) error {
 	}
 	return nil
 }
+
+// watchChildStop tells the jobs of a deploy, in which the worker may requeue healthy ones.
+func (s *Sidecar) watchChildStop(ctx context.Context) {
+	select {
+	case <-s.opts.Child.Stopping:
+		s.jobs.ShutsDown()
+	case <-ctx.Done():
+	}
+}

@@ -198,7 +198,7 @@ func (t *Table) Closes(channel uint64) {
 	}
 }
 
-// ShutsDown records that the sidecar stops, so that its worker may requeue healthy jobs from here on.
+// ShutsDown records that the sidecar or its child stops, so that the worker may requeue healthy jobs from here on.
 func (t *Table) ShutsDown() { t.waits.Signs.Lasts() }
 
 // judge gives a verdict to some doubts. t.mu must be held.

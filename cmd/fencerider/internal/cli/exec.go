@@ -245,6 +245,7 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 	workerStarted := make(chan struct{})
 	o.OnStart = sync.OnceFunc(func() { close(workerStarted) })
 	around := app.Surroundings{Console: w.console, Child: proxy.Child{Started: workerStarted, Ended: worker, Time: o.Grace + afterGrace}}
+	around.Child.Stopping = cmd.Context().Done()
 	around.Logger, around.Level = w.logger(cmd, c)
 	around.LogQueue = queueOf(cmd.ErrOrStderr())
 	around.Child.Start = func(addr func(name string) string) {
