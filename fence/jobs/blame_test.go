@@ -62,6 +62,7 @@ func TestJobThatNamesItsLeaseIsNoSuspectBesideALikelierAuthor(t *testing.T) {
 		"keyless, name, refuse, end keyless":          {"keyless"},
 		"keyless, refuse, name, end keyless":          {"keyless"},
 		"keyless, name, refuse, acknowledge":          {"keyless"},
+		"name, acknowledge, keyless, refuse its key":  {"keyless"},
 		"keyless, refuse, end keyless":                {"keyless", "healthy"},
 		"exempt, name, refuse, acknowledge":           {"exempt", "healthy"},
 		"other, name, refuse, reject other":           {"other"},

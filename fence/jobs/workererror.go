@@ -13,8 +13,8 @@ import (
 //
 //   - The sidecar repeats the run. The record has the sidecar's cause, and the error is usually its effect.
 //   - More than maxEndedRuns runs have ended since.
-//   - Several runs have had the lease, and the report has no message id. Such an error goes only to a run that is open, is not
-//     acknowledged afterwards, and has seen no other such error.
+//   - The report has no message id, and several runs have had its lease, or the worker also uses that lease outside jobs. Such an
+//     error goes only to a run that is open, is not acknowledged afterwards, and has seen no other such error.
 
 // WorkerError is the error with which a run has failed in the worker. It is masked and bounded.
 type WorkerError struct {
@@ -68,7 +68,7 @@ func (t *Table) NoteError(report ErrorReport) {
 	if len(runs) == 0 {
 		return
 	}
-	if len(runs) > 1 && report.MessageID == "" {
+	if report.MessageID == "" && (len(runs) > 1 || t.outlivesJobs(report.LeaseID)) {
 		shareError(runs, report.Error)
 		return
 	}

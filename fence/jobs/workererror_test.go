@@ -139,6 +139,25 @@ func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
 	}
 }
 
+// ownLeases is a pool whose leases the worker has acquired itself.
+type ownLeases struct{ jobs.Pool }
+
+func (ownLeases) Timed(string) bool { return false }
+
+func TestErrorOfATimerUnderTheWorkersOwnLeaseBlamesNoHealthyJob(t *testing.T) {
+	runScripted(t, "during the job and after it", byIdentity, func(t *testing.T, s *scripted) {
+		s.opts.Pool = ownLeases{s.opts.Pool}
+		all := s.keepsRecords()
+		j := s.getsWithID("a", "healthy")
+
+		s.hearsError(j.Ref().LeaseID, "", "boom")
+		acknowledge(j)
+		s.hearsError(j.Ref().LeaseID, "", "boom")
+
+		assert.Equal(t, "acknowledged healthy", all.withErrors())
+	})
+}
+
 func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
 	runScripted(t, "before and after the end", byIdentity, func(t *testing.T, s *scripted) {
 		all := s.keepsRecords()
