@@ -168,3 +168,21 @@ func TestCeleryTasksThatFailRunBesideASidecarThatTakesNoErrors(t *testing.T) {
 		return maps.Equal(map[string]string{"rejects": "rejected, 1: "}, failedKinds(t, s))
 	})
 }
+
+func TestEachLibraryReportsTheErrorOfAJob(t *testing.T) {
+	t.Parallel()
+	for name, errorType := range map[string]string{"pika": "LookupError", "Node": "RangeError", "Go": "error"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newStage(t, harness.InstallLibrary(t, name), libraryScenario{})
+			healthy, _ := x.job("a")
+			failing, _ := x.job("b")
+
+			failing.Tell("fail")
+			healthy.End()
+
+			want := map[string]string{"": "raised, 1: " + errorType + ": out of stock: token=***"}
+			leasetest.Eventually(t, "only the failed job has a row", func() bool { return maps.Equal(want, failedKinds(t, x.sidecar)) })
+		})
+	}
+}

@@ -23,6 +23,7 @@ import (
 //	send TARGET Q sends only a message, to the queue Q; only Celery knows this command
 //	leave         leaves the further commands to a thread without the job, and ends at the loss; only Celery
 //	ack           acknowledges the job, and goes on
+//	fail          ends with the error "out of stock: token=hunter2", and acknowledges; only pika, Node and Go
 //	close         closes the job's channel, and says "cancelled" when the library cancels the job
 //
 // With WORKER_PLAIN, the worker neither names leases nor listens. With WORKER_STAYS, it works on after SIGTERM; Celery ends after its tasks.

@@ -93,6 +93,9 @@ func work(db *kivik.DB, ch *amqp091.Channel, d amqp091.Delivery) {
 		case "write":
 			fmt.Fprintln(director, write(context.WithoutCancel(ctx), db, must(connect()), target, by))
 			continue
+		case "fail":
+			job.ReportError(ctx, errors.New("out of stock: token=hunter2"))
+			return
 		case "ack":
 			ack()
 		case "close":

@@ -21,7 +21,7 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
         later(lambda: tags and channel.basic_ack(tags.pop()))
 
     source = None if PLAIN else body.get('own', properties.headers)
-    with contextlib.suppress(fencerider.LeaseLost), fencerider.Job(source) as job, contextlib.ExitStack() as closing:
+    with contextlib.suppress(fencerider.LeaseLost, LookupError), fencerider.Job(source) as job, contextlib.ExitStack() as closing:
         if 'director' not in body:
             document = result(body['target'], headers)
             put(document, job.http)
@@ -41,6 +41,8 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
                             job.check()
                         case ['write', target]:
                             answer = write(result(target, headers), job.http, job.amqp)
+                        case ['fail']:
+                            raise LookupError('out of stock: token=hunter2')
                         case ['ack']:
                             ack()
                         case ['close']:

@@ -42,6 +42,8 @@ async function work (channel, message) {
         connection.close().catch(console.log) // may never settle if the sidecar dies
       } else if (command === 'fetch') {
         answer = await job.fetch(target, { headers: { Kept: 'yes' } }).then(() => 'ok', (error) => error.name)
+      } else if (command === 'fail') {
+        throw new RangeError('out of stock: token=hunter2')
       } else if (command === 'ack') {
         acknowledged = true
         channel.ack(message)
