@@ -227,6 +227,27 @@ func (s *suite) compile(ctx context.Context) error {
 	return nil
 }
 
+// unpromised may change with any version, and both valkeystore and the sidecar import it. So a release keeps its own, and the
+// present valkeystore finds the present one at unpromisedPresent.
+const (
+	unpromised        = "leaseclient/journalstore"
+	unpromisedPresent = "leaseclient/present/journalstore"
+)
+
+// presentFile returns the path of a present file, or of a copy that imports [unpromisedPresent].
+func (s *suite) presentFile(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	changed := strings.ReplaceAll(string(text), harness.Module+unpromised, harness.Module+unpromisedPresent)
+	if changed == string(text) {
+		return path, nil
+	}
+	copied := filepath.Join(s.builds, s.release+strings.ReplaceAll(path, "/", "-"))
+	return copied, os.WriteFile(copied, []byte(changed), 0o600)
+}
+
 // presentPackages writes an overlay of the build that puts the present leaseclient in the place of the release's own,
 // and returns its path. So the tests are programs that were written against the release's Go packages, too.
 func (s *suite) presentPackages() (string, error) {
@@ -245,8 +266,10 @@ func (s *suite) presentPackages() (string, error) {
 				return fs.SkipDir // It is a part of the tests.
 			case d.IsDir():
 			case root == top:
-				replace[filepath.Join(s.source, path)] = filepath.Join(top, path)
-			default:
+				place := strings.Replace(path, unpromised, unpromisedPresent, 1)
+				replace[filepath.Join(s.source, place)], err = s.presentFile(filepath.Join(top, path))
+				return err
+			case !strings.HasPrefix(path, unpromised):
 				replace[filepath.Join(s.source, path)] = ""
 			}
 			return nil
