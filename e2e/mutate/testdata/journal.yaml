@@ -52,3 +52,21 @@
   to: ""
   package: proxy/journal
   test: TestKindsOfAnHourAreBounded
+- rule: a late error makes no row of its own for a run that has none
+  file: leaseclient/valkeystore/scripts/journal.lua
+  from: "new.times == 0"
+  to: "false"
+  package: proxy/journal
+  test: TestLateErrorAmendsItsRowAndCountsOnce
+- rule: no secret of a known form gets from a worker's error into the journal
+  file: proxy/joberror/joberror.go
+  from: "e.Type+\": \"+mask(line)"
+  to: "e.Type+\": \"+line"
+  package: proxy/joberror
+  test: TestSecretsOfKnownFormsAreMasked
+- rule: a write that names an ended run's lease blames no other job
+  file: fence/jobs/charge.go
+  from: "w.ofEndedRun = true"
+  to: "w.ofEndedRun = false"
+  package: fence/jobs
+  test: TestWriteThatNamesAnEndedRunIsThatRuns
