@@ -27,7 +27,20 @@ var withSecrets = map[string]string{
 	"AWS_SECRET_ACCESS_KEY = hunter2":                    "AWS_SECRET_ACCESS_KEY = ***",
 	"DB_PASS=hunter2":                                    "DB_PASS=***",
 	"Server=db;Pwd=hunter2":                              "Server=db;Pwd=***",
-	"Authorization: Bearer hunter2":                      "Authorization: *** ***",
+	"Authorization: Bearer hunter2":                      "Authorization: ***",
+	"Authorization: Token hunter2 is refused":            "Authorization: *** is refused",
+	"authorization: basic hunter2":                       "authorization: ***",
+	"Cookie: theme=dark; sid=hunter2 is refused":         "Cookie: *** is refused",
+	"[('Authorization', 'Token hunter2')]":               "[('Authorization', ***)]",
+	`body "{\"password\":\"my hunter2\"}"`:               `body "{\"password\":***}"`,
+	`{"secretKey": "hunter2", "id": 7}`:                  `{"secretKey": ***, "id": 7}`,
+	"{User:app SecretKey:hunter2 Port:1}":                "{User:app SecretKey:*** Port:1}",
+	"ENCRYPTION_KEY=hunter2":                             "ENCRYPTION_KEY=***",
+	`{"user":"app","pass":"hunter2"}`:                    `{"user":"app","pass":***}`,
+	"get(auth=('app', 'hunter2'), timeout=5)":            "get(auth=*** timeout=5)",
+	"<password>hunter2</password>":                       "<password>***</password>",
+	"Command failed: curl -s -u app:hunter2 db":          "Command failed: curl -s -u *** db",
+	"Command '['curl', '--user', 'app:hunter2']' failed": "Command '['curl', '--user', '***']' failed",
 	"Command '['dump', '--password', 'hunter2']' failed": "Command '['dump', '--password', ***]' failed",
 	"dump --token hunter2 failed":                        "dump --token *** failed",
 }
@@ -46,6 +59,8 @@ func TestOrdinaryMessagesStay(t *testing.T) {
 		"the password is wrong",
 		"duplicate key: order-7, key=7, tokens: 12, author=Ada",
 		"größer als 5 €",
+		"missing fields: ['password', 'email']",
+		"python -u job.py failed, second pass: 3 rows",
 	} {
 		assert.Equal(t, "ValueError: "+message, Of("ValueError", message).Text)
 	}

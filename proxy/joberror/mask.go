@@ -3,11 +3,12 @@ package joberror
 import "regexp"
 
 // secretName matches a name whose value is a secret, such as db_password or X-Amz-Signature.
-const secretName = `(?:password|passwd|passphrase|pwd|secret|token|(?:api|access|account|private)[_ -]?key|credentials?|signature|` +
-	`authorization|cookie|session[_-]?id)(?:[_-][\w-]*)?`
+const secretName = `(?:password|passwd|passphrase|pwd|secret|token|credentials?|signature|authorization|cookie|session[_-]?id|` +
+	`(?:api|access|account|private|secret|encryption|signing|master)[_ -]?key)(?:[_-][\w-]*)?`
 
-// secretValue matches a text in quotes, or else a word. The end of the text may have taken the closing quote.
-const secretValue = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|[^\s&]+)`
+// secretValue matches a text in quotes, also in those of JSON inside a string, or else a word. The end of the text may have taken
+// the closing quote.
+const secretValue = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|\\"(?:\\[^"]|[^\\])*(?:\\")?|[^\s&]+)`
 
 // secrets are the known forms of a secret. The first group is the text before the secret, and the second the text behind it.
 // Each rule rather masks too much: a password may have any character.
@@ -18,10 +19,21 @@ var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`()[^\s"']+(@(?:tcp|unix)\()`),
 	// The value of the header Authorization.
 	regexp.MustCompile(`(\b(?:[Bb]earer|Basic) )[\w.~+/=-]+()`),
+	// That header with any other scheme, such as Token, and the header Cookie with several cookies.
+	regexp.MustCompile(`(?i)(authorization\s*[=:]\s*)[a-z][\w-]* +[^\s&]+()`),
+	regexp.MustCompile(`(?i)(cookie\s*[=:]\s*)(?:[^\s;"']+; +)+\S+()`),
+	// A pair of a name and a value, and one of a user and a password.
+	regexp.MustCompile(`(?i)(\(b?["'][\w-]*` + secretName + `["'],\s*)` + secretValue + `()`),
+	regexp.MustCompile(`(?i)(\bauth=)\w*\([^)]*\)?()`),
+	// An element of XML.
+	regexp.MustCompile(`(?i)(<[\w:-]*` + secretName + `>)[^<\s][^<]*()`),
+	// The login of curl, also in a list of arguments.
+	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user)(?:["'],)?\s+["']?)[^\s"']+()`),
 	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
 	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
 	// Short names, which are also ordinary words.
 	regexp.MustCompile(`(?i)((?:[?&]key|(?:\b|_)(?:pass|auth|sig))=)` + secretValue + `()`),
+	regexp.MustCompile(`(?i)(["'_]pass\\?["']\s*:\s*)` + secretValue + `()`),
 	// A flag of a command, also in a list of arguments.
 	regexp.MustCompile(`(?i)(--[\w-]*` + secretName + `(?:["'],)?\s+)` + secretValue + `()`),
 }
