@@ -21,7 +21,7 @@ import (
 // program, or names from the operator's own settings and files. Nothing here may come from a worker, a job or a server.
 var ownTexts = map[string][]string{
 	"cmd/fencerider/internal/app/alerts.go":   {"message"},
-	"cmd/fencerider/internal/app/policy.go":   {"where", "doctor.NoStarIntelPrefix"},
+	"cmd/fencerider/internal/app/policy.go":   {"where", "doctor.NoStarIntelPrefix", "policy.NeedsDeadLetters"},
 	"cmd/fencerider/internal/app/reload.go":   {"warning"},
 	"cmd/fencerider/internal/app/servers.go":  {"doctor.OldFormat"},
 	"cmd/fencerider/internal/app/store.go":    {"message"},
