@@ -14,6 +14,8 @@ import (
 //   - A job that has named its own lease has not made a write that names another one.
 //   - Nor has it made a write without a name, if there is a likelier author: a job without a lease, or a job that is rejected
 //     and has never named its lease. Without such an author, the job may have forgotten the header.
+//   - A job that has not written yet may wait in the client's buffer. It has not made a write for the key of a job without a lease,
+//     if the worker's jobs have always named their leases.
 
 // endedAuthors returns the ended runs of the lease that a write names. A lease that outlives its jobs has none, since the worker
 // also uses it outside them. t.mu must be held.
@@ -64,7 +66,13 @@ func (all *unleasedJobs) suspectsBeside(w FailedWrite, leased []*job) []Label {
 	if !all.mayWrite() || w.bringsLease() {
 		return suspectsAmong(w, leased)
 	}
-	isCleared := func(j *job) bool { return j.hasWritten && (!w.isFor(j.ref) || all.haveKey(w.TargetID)) }
+	haveKey := all.haveKey(w.TargetID)
+	isCleared := func(j *job) bool {
+		if j.hasWritten {
+			return haveKey || !w.isFor(j.ref)
+		}
+		return haveKey && !w.isFor(j.ref) && j.t.habit == namesAlways
+	}
 	return suspectsAmong(w, slices.DeleteFunc(slices.Clone(leased), isCleared))
 }
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
@@ -98,6 +99,44 @@ func TestJobThatNamesItsLeaseIsNoSuspectBesideALikelierAuthor(t *testing.T) {
 
 			assert.Len(t, s.table.LostResults(), 1)
 			assert.Equal(t, want, s.blamed())
+		})
+	}
+}
+
+func TestPrefetchedJobOfAWorkerThatNamesItsLeasesIsNoSuspectForAKeylessJobsKey(t *testing.T) {
+	misspelt, err := policy.Parse([]byte("{version: 2, rabbit: {acks: [{queue: jobs, key: orderid}]}}"), policy.ParseOptions{})
+	require.NoError(t, err)
+	delivery := policy.Delivery{Queue: "jobs"}
+	_, lack := misspelt.ResolveAck(delivery)
+	texts := func() (map[string]string, bool) { return map[string]string{"body.order_id": "mug"}, false }
+
+	for name, c := range map[string]struct {
+		names   bool
+		refused string
+		want    []string
+	}{
+		"the keyless job has the key":       {names: true, refused: "mug", want: []string{"keyless"}},
+		"no job has the key":                {names: true, refused: "pot", want: []string{"keyless", "prefetched"}},
+		"the worker has never named leases": {refused: "mug", want: []string{"keyless", "prefetched"}},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+			earlier := s.getsWithID("a", "earlier")
+			if c.names {
+				s.table.Named(earlier.Ref().LeaseID)
+			}
+			acknowledge(earlier)
+			endKeyless := s.table.AddUnleased(jobs.UnleasedJob{
+				MessageID: "keyless",
+				Reason:    policy.NoWhenMatches,
+				Keyless:   misspelt.KeylessOf(delivery, lack, texts),
+			})
+			prefetched := s.getsWithID("b", "prefetched")
+
+			s.refusesForGood(c.refused, "")
+			endKeyless(true)
+			acknowledge(prefetched)
+
+			assert.Equal(t, c.want, s.blamed())
 		})
 	}
 }
