@@ -127,12 +127,7 @@ func TestFailuresNamesEachFailedCeleryTaskWithItsErrorAndNoHealthyOne(t *testing
 			s := x.sidecar(x.rightPolicy(), "FENCERIDER_LOCAL_SCOPE=any")
 			out := x.startNight(python, s)
 
-			want := maps.Clone(want)
-			if version == "Debian" { // that Celery replaces such an exception by an error of its own
-				delete(want, "unpicklable")
-			} else {
-				x.sendTasks("unpicklable")
-			}
+			x.sendTasks("unpicklable")
 			x.sendTasks("ignores", "retries", "throws", "keyless", "early", "dies", "crashes", "hangs", "rejects", "healthy")
 			s.Says(out, "the healthy task has run")
 

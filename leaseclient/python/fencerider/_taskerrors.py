@@ -2,6 +2,8 @@
 
 Only that process hears of every failure: an exception, a time limit, and the death of a process of the pool. It forks, so this
 module starts no thread and keeps no socket. Each report has a connection of its own, which a sidecar that takes no errors only logs.
+
+An exception that cannot be pickled may never get there, so the task's own process reports it.
 """
 from __future__ import annotations
 
@@ -65,6 +67,21 @@ def _report(request: Request, applies_to: Callable[[Task], object], get_error: C
         log.debug('fencerider cannot report the error of a task', exc_info=True)
 
 
+def report_unpicklable(lease: str, task_id: str, error: BaseException, info: ExceptionInfo | None) -> None:
+    """Runs in the task's process. Celery 5.2 with billiard 4, as in Debian, cannot pass such an exception on."""
+    from celery.utils.serialization import UnpickleableExceptionWrapper
+
+    if info is None or not isinstance(info.exception, UnpickleableExceptionWrapper):
+        return
+    failure = _describe(error)
+    failure['lease_id'] = lease
+    failure['message_id'] = str(task_id)
+    try:
+        _send(failure)
+    except (OSError, KeyError):
+        log.debug('fencerider cannot report the error of a task', exc_info=True)
+
+
 def _exception_of(info: ExceptionInfo) -> BaseException:
     """billiard 4 wraps an exception that has not crossed to another process."""
     error: BaseException = info.exception
@@ -75,9 +92,12 @@ def _exception_of(info: ExceptionInfo) -> BaseException:
 
 def _is_failure(error: BaseException) -> bool:
     """A retry, a lost lease and a worker's shutdown are not the task's fault."""
+    from billiard.pool import MaybeEncodingError
     from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
     from celery.worker import state
 
+    if isinstance(error, MaybeEncodingError) and 'billiard.einfo.ExceptionWithTraceback' in str(error.exc):
+        return False  # it stands for the exception of report_unpicklable, and would replace it
     if isinstance(error, Reject):
         return bool(error.reason != REJECTION)
     if isinstance(error, WorkerLostError):
