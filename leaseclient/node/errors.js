@@ -33,6 +33,8 @@ function typeOf (error) {
 /** @param {unknown} error */
 function messageOf (error) {
   if (typeof error !== 'object' || error === null) return String(error)
+  // A failed connection to a name with several addresses has its message only in these errors.
+  if (error instanceof AggregateError && !error.message) return String(error.errors[0]?.message ?? '')
   return 'message' in error ? String(error.message) : ''
 }
 

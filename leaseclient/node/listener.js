@@ -12,6 +12,7 @@ const SILENCE_STEP_MS = 1000 // the unit in which silence is counted; a pause of
 const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases after its last line
 const UNKNOWN_TTL_MS = 300_000 // for a lease whose TTL the listener has not heard: the default of the longest TTL
 const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
+const MAX_UNANSWERED = 100 // reports between two lines of the sidecar; a socket takes so many without a reader
 const MAX_LINE = 64 << 20
 
 /**
@@ -49,6 +50,7 @@ class Listener {
   #setReady = () => {}
   #warned = false
   #takesErrors = false
+  #unanswered = 0
   #pause = SHORTEST_PAUSE_MS
   #lastHeard = 0
   #silence = 0
@@ -118,11 +120,14 @@ class Listener {
   }
 
   /**
-   * A report is dropped if it cannot go out at once, so that it delays no line about a lease.
+   * A report is dropped if it cannot go out at once, so that it delays no line about a lease. A write that waits for a
+   * stalled sidecar would also keep the process alive.
    * @param {{failed: {lease_id: string, type: string, message: string}} | {recovered: string}} line
    */
   #report (line) {
     if (!this.#takesErrors || !this.#stream?.writable || this.#stream.writableLength > 0) return
+    if (this.#unanswered >= MAX_UNANSWERED) return
+    this.#unanswered++
     this.#stream.write(JSON.stringify(line) + '\n')
   }
 
@@ -146,6 +151,7 @@ class Listener {
     const step = setInterval(() => this.#countSilence(), SILENCE_STEP_MS).unref()
     stream.on('data', (data) => {
       this.#silence = 0
+      this.#unanswered = 0
       step.refresh()
       const lines = (rest + data).split('\n')
       rest = lines.pop() ?? ''

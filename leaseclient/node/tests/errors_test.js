@@ -1,6 +1,7 @@
 // What does the sidecar hear of an error? The test plays the sidecar.
 'use strict'
 const assert = require('node:assert/strict')
+const { execFile } = require('node:child_process')
 const { randomUUID } = require('node:crypto')
 const { once } = require('node:events')
 const fs = require('node:fs')
@@ -9,6 +10,7 @@ const os = require('node:os')
 const path = require('node:path')
 const readline = require('node:readline')
 const { test } = require('node:test')
+const { promisify } = require('node:util')
 const { run } = require('fencerider')
 
 class OutOfStock extends Error {}
@@ -56,12 +58,14 @@ test('the sidecar hears why a run has failed', async (t) => {
   await throws('b', new OutOfStock('ü'.repeat(500)))
   await throws('c', 'a text')
   await throws('d', { get message () { throw new Error('of a getter') } })
+  await throws('f', new AggregateError([new Error('connect ECONNREFUSED')]))
   await run(headers('a'), () => {})
   assert.deepEqual(await heard(), [
     failed('a', 'TypeError', 'first'),
     failed('b', 'OutOfStock', 'ü'.repeat(92) + '...'),
     failed('c', 'string', 'a text'),
     failed('d', 'Object', ''),
+    failed('f', 'AggregateError', 'connect ECONNREFUSED'),
     { recovered: 'a' }
   ])
 
@@ -69,4 +73,21 @@ test('the sidecar hears why a run has failed', async (t) => {
   await heard()
   await throws('e', new Error('unheard'))
   assert.deepEqual(await heard(), [])
+})
+
+test('a worker exits beside a sidecar that does not read its reports', async (t) => {
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), 'fencerider-'))
+  const socket = path.join(folder, 'events.sock')
+  const server = net.createServer({ pauseOnConnect: true }, (worker) => {
+    t.after(() => worker.destroy())
+    worker.write(JSON.stringify({ event: 'snapshot', takes_errors: true }) + '\n')
+  }).listen(socket)
+  t.after(() => { server.close(); fs.rmSync(folder, { recursive: true }) })
+  const failsOften = `(async () => {
+    const { run } = require(${JSON.stringify(require.resolve('fencerider'))})
+    for (let n = 0; n < 2000; n++) await run(${JSON.stringify(headers('a'))}, () => { throw new Error('x') }).catch(() => {})
+  })()`
+
+  const env = { ...process.env, FENCERIDER_EVENTS_SOCKET: socket }
+  await assert.doesNotReject(promisify(execFile)(process.execPath, ['-e', failsOften], { env, timeout: 30_000 }))
 })
