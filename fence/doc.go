@@ -53,16 +53,18 @@
 //
 // # Rules
 //
-// The package never decides from local state. No cache, timer or keeper may let a write through:
-// the store's script decides about every commit. The package never talks to CouchDB or RabbitMQ
-// itself. Each adapter provides an [Effector] for its kind of commit.
+// The package never accepts a commit from local state, such as a cache or a keeper: the store's
+// script decides about each. The local clock only ends the time in which an accepted commit may be
+// sent. The package never talks to CouchDB or RabbitMQ itself. Each adapter provides an [Effector]
+// for its kind of commit.
 //
 // # The protocol
 //
 // A writer is one process that accepts commits under a lease. A lease can have
 // several writers, one after the other or side by side: the sidecar that acquired
 // it, the same sidecar after a restart, and one that has adopted it. Not_after is
-// the end of the arrival bound F, which begins with the acceptance.
+// the end of the arrival bound F, which begins with the acceptance. The writer cannot
+// see that moment, so it counts from before it has sent its Begin, and stops 0.5 s early.
 //
 //	state of a commit        who may send its effect       next step
 //	not in the log           nobody                        Begin accepts it
@@ -72,6 +74,13 @@
 //
 // Abandon makes the writer the settler of its commit at once, because the writer knows that it
 // has stopped sending.
+//
+// Messages are an exception to the third row: their writer may still send after not_after, while
+// RabbitMQ is slow or has an alarm. So their effector first waits for the end of the writer's
+// connection. Package rabbit has these rules.
+//
+// The log has the effect of a document only up to a limit, by default 1 MiB. A settler cannot repeat
+// a larger write. It finds that write in CouchDB, or bars or quarantines it; see package docwrite.
 //
 // The meaning of the store's replies, and of a missing reply (silence):
 //
@@ -163,12 +172,14 @@
 //     ends it under its claim, for the same reasons. CouchDB can hold a settler's request beyond
 //     the claim. So a document that a settler has tried is neither cancelled nor refused by its
 //     writer: the next settler finds, repeats or bars it.
-//  3. A writer sends nothing after not_after, a settler nothing before it and nothing
-//     after its claim. Both check the boot clock directly before the first byte.
+//  3. A settler sends nothing before not_after, and nothing after its claim. A writer sends no
+//     document after not_after. Both check the boot clock directly before the first byte. A
+//     writer may send a message later, so a settler of messages also waits until RabbitMQ has
+//     closed the writer's connection, or has accepted messages for 15 s.
 //
 // So when the first commit of a successor is accepted, every effect of a predecessor has arrived
 // or never will. A worker that is told of its lease after [Coordinator.SettleBefore] reads all of
-// them.
+// them. A job always waits for that; "Limits" has the exception for other leases.
 //
 // Two risks remain: a process that is paused in the few instructions between the last check and
 // the system call, and a server that acts on data which it received before its connection was
@@ -179,8 +190,8 @@
 // docs/guarantees.md has the promises that e2e/model checks, and docs/known-limits.md their exceptions. Further details:
 //
 //   - A worker is told of its lease after 15 s at the latest, with a warning, even if earlier writes are unfinished.
-//     Its own writes then wait. A program that acquires over TCP gets its response at once, and the sidecar that adopts the
-//     lease waits instead.
+//     Its own writes then wait, but its reads may be stale. A job does not start then: its lease is released, and acquired again.
+//     A program that acquires over TCP gets its response at once, and the sidecar that adopts the lease waits instead.
 //   - A full quarantine needs an operator, and so does a server that refuses the sidecar's login. The quarantine of a
 //     lock is full at 1,000 writes. New writes are refused then, and accepted ones always find room.
 //   - The pause after a change of the store's history counts from the start of the server, or from the first

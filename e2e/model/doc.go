@@ -1,5 +1,6 @@
 // Package model checks the protocol of package fence with the model checker spin, which tries every interleaving of
-// fence.pml. `make test-gate` runs it, and so does `go test -v ./e2e/model` with spin and gcc installed.
+// fence.pml in seven fixed worlds. `make test-gate` runs it, and so does `go test -v ./e2e/model` with spin and gcc
+// installed.
 //
 // The model has one lock, two sidecars with one lease each, and up to three commits. Sidecars pause and die, leases
 // expire and are taken away, replies get lost, and the store fails over to a replica that lags.
@@ -10,7 +11,7 @@
 //
 // The tables of model_test.go tie the model to the code and to the manual:
 //
-//   - With every rule, the promises hold in each of several worlds.
+//   - With every rule, the promises hold in each world, apart from seven exceptions.
 //   - Without any one rule, a promise breaks. The rule names its function or script, and the bug of e2e/mutate that
 //     removes it there.
 //   - Without any one exception, a promise breaks. The exception names its sentence of docs/known-limits.md, and a test
