@@ -81,7 +81,7 @@ func TestRecipeForTheLatestFormatRunsAsPrinted(t *testing.T) {
 	s, valkey := deployedSite(t)
 	store := s.useNamespaceOfFormat(valkey, 2)
 
-	s.start(s.typed(pageOfOperations, "The format of the namespace")).finishes(0)
+	s.start(s.typed("docs/upgrading.md", "The format of the namespace")).finishes(0)
 
 	shards, err := store.Survey(t.Context(), 1)
 	require.NoError(t, err)
