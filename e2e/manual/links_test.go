@@ -17,7 +17,7 @@ var (
 	// markdownLink is a link whose path is relative to its file.
 	markdownLink = regexp.MustCompile(`\]\(([^)\s:]+)\)`)
 	// pagePath is how code, comments, alerts and units name a page.
-	pagePath = regexp.MustCompile(`\bdocs/[\w-]+\.md(?:#[\w-]+)?`)
+	pagePath = regexp.MustCompile(`\b(?:docs/[\w-]+|deploy/(?:\w+/)?README)\.md(?:#[\w-]+)?`)
 )
 
 // sourceFiles returns the text of each file of the checkout. Recorded releases keep the names of their own pages.

@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const starIntelDetails = "docs/starintel-details.md"
+const starIntelDetails = "deploy/starintel/README.md"
 
 // starIntelUser is the only user of StarIntel's Valkey.
 const starIntelUser = "user default on >theirs ~starintel:target-lease:v1:* +auth +del +eval +get +incr +ping +pttl +scan +set +time\n"

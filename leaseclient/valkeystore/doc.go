@@ -77,7 +77,7 @@
 //   - Stores without the prefix may share the namespace. They neither see StarIntel's leases
 //     nor copy their own to StarIntel. The first renewal by a store with the prefix makes that copy.
 //
-// An operator of sidecars sees the results that docs/starintel-details.md lists.
+// An operator of sidecars sees the results that deploy/starintel/README.md lists.
 //
 // The scripts do all this in hooks, which are empty for all other stores: scripts/lib/hooks.lua.
 //

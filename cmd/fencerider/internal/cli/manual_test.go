@@ -25,6 +25,11 @@ func manual(t *testing.T) map[string]string {
 	if err != nil || len(paths) < 10 {
 		t.Fatalf("found the pages %v: %v", paths, err)
 	}
+	for _, pattern := range []string{"*.md", "*/*.md"} {
+		besideFiles, err := filepath.Glob(filepath.Join(root, "deploy", pattern))
+		require.NoError(t, err)
+		paths = append(paths, besideFiles...)
+	}
 	paths = append(paths, filepath.Join(root, "README.md"), filepath.Join(root, "CONTRIBUTING.md"))
 	pages := make(map[string]string, len(paths))
 	for _, p := range paths {
