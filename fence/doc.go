@@ -199,4 +199,6 @@
 //   - A message that the sidecar cancels after its acceptance, for example because its channel has closed, fares like
 //     one that RabbitMQ rejects.
 //   - A wait that another sidecar has ended can be shown for 30 s more.
+//   - Once a Valkey Cluster has given up a node without a replica, calls for its shards get lease_outcome_unknown, although
+//     nothing was done.
 package fence

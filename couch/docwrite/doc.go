@@ -82,6 +82,21 @@
 // Up to v0.10.0, a sidecar ignores the list. Its write, or its settlement of another sidecar's write, erases it. A list has no
 // expiry: after a message with too high a token, only a write that bypasses the sidecar removes that token.
 //
+// A write has no origin in these cases:
+//
+//   - Its job's message has "stamp: short", or its rule has "per_target: many" or "retry_and_reply: by_rules".
+//   - It is for another target than its job's, and does not name the job's lease.
+//   - Its job is a retry without the id of the first job, and with a changed body, such as JSON that was encoded again.
+//   - Its job is a retry without that id, which was sent over 10 s after the acknowledgement.
+//   - Its job is a retry with a new id, which was sent while the same sidecar ran the sender again for that target. The retry
+//     could be the result of that run.
+//
+// A retry has its origin in the header x-fence-origin. If a storing worker passes a result on, unchanged and under a new id,
+// the tokens of both locks apply. Between two results of one sender, the sender's token decides. Such a result takes two of the
+// 16 places in a document's list, so eight other senders can make the list forget a token. Its header has the optional fields
+// retry_lock_key (the lock for which the message is only a retry), via_lock_key and via_fencing_token (the second stamp, in a
+// retry). A sidecar of v0.12.0 ignores these fields, and orders by the sender alone.
+//
 // # Shared requests
 //
 // Writes of one worker to one database that wait at the same time share requests. Each write keeps its own state, time
@@ -177,4 +192,11 @@
 //     202 if its write was kept, and otherwise lease_lost or 409. A conflict that arises despite a 201 is resolved only
 //     at the next 202. Two creations under one lease, or under two locks, stay a conflict.
 //   - A write whose response was lost gets 201 when it is found, however many replicas have it.
+//   - In a cluster, the settlement of another user's writes reads each design document of the database for each write. The lock
+//     waits meanwhile.
+//   - A write that stops CouchDB each time stays in doubt, so settlement repeats it after each restart. Its job and its lock
+//     wait until CouchDB responds to it.
+//   - If a later revision exists, and a compaction has removed the earlier ones, settlement cannot see whether the write has
+//     arrived. The write then goes to quarantine.
+//   - A validation function refuses a barrier if it forbids deletions, for example, or demands a rising version.
 package docwrite

@@ -26,4 +26,6 @@
 //     the sidecar's user may do everything.
 //   - Without a policy, each worker can hold one lease at a time.
 //   - The file is read at the start. It is refused if others can write it, or if none of its leases can match.
+//   - With a uid in the file, each new connection costs a read of the machine's whole table of sockets. That takes 3 ms beside
+//     20 sockets, and 29 ms beside 18,000.
 package workers

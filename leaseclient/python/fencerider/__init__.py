@@ -11,6 +11,19 @@ A job without a lease (no sidecar, observe mode, no key) names nothing, and is n
 
 Threads and child processes inherit no job. A process that outlives its job must name the lease itself, or it can write
 under a later one. Requests name a lease by themselves only at the host and port of COUCHDB_URL, by default localhost:5984.
+
+Limits:
+
+- Python 3.10 does not count cancellations. Under "async with" there, your own cancel() also ends as LeaseLost if the job is
+  lost before it has left the block.
+- install wraps the run of each task, also that of a coroutine, so that a lost task raises instead of returning. So a base class
+  must read the parameters with inspect.signature. getfullargspec, __code__ and __kwdefaults__ show those of the wrapper.
+- Where a lost task's process stays, its exception is also Celery's Reject, which "except Exception" catches. The task runs
+  again, whatever that handler raises or returns.
+- To find the names of parameters, the first send_task creates the producer's tasks. Later changes of settings such as
+  task_annotations do not reach them.
+- A handler of task_prerun runs before install knows the task's lease. Under "unnamed: deny", move its writes into the task, or
+  pass them the headers fencerider.Job(vars(task.request)).http.
 """
 from . import testing
 from ._celery import install

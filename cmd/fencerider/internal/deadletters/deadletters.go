@@ -3,6 +3,14 @@
 // [Login] uses AMQP. Without a login, [rabbitmq.Control] does that work. Both remove a dead letter only after its queue has confirmed the job.
 //
 // Login copies the properties with rabbit/wire. amqp091-go decodes them, and would drop a priority of 0 and each empty text.
+//
+// # Limits
+//
+//   - A job is sent again through the default exchange, with the name of its queue as the routing key.
+//   - Without a login, the commands call RabbitMQ's own functions through rabbitmqctl eval. They need one connection below the
+//     virtual host's max-connections. docs/compatibility.md#what-is-tested names the versions.
+//   - Through the management API, "keep" and the setup refuse a virtual host with a policy whose pattern has rare syntax of
+//     PCRE, such as \h. Simplify that pattern, or use rabbitmqctl.
 package deadletters
 
 import (

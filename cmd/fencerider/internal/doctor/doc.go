@@ -13,4 +13,11 @@
 // reported as not checked. So is a check whose facts a server does not give: a check passes
 // only on what it has seen. The package never shows a password, an address with one, or a
 // server's own text. It only checks the setup, and never decides about a write.
+//
+// # Limits of the checks of dead letters
+//
+//   - Under a rule with a wildcard, an idle queue of jobs behind a retry queue can be taken for a queue of dead letters. Only a
+//     low delivery limit is reported for it then. That does not happen while its workers run.
+//   - At a shared dead-letter exchange, a queue is left out if it is bound only with the names of queues without leases. Any
+//     other queue there is counted, also that of another service.
 package doctor
