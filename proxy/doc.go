@@ -30,7 +30,11 @@
 //     jobs that end with their channel, and those from before a restart without a state file. A lease that cannot be resumed
 //     leaves "resuming" without an event.
 //   - A supervisor of queue workers sends {"restarts":"worker"} after {"begin":"anew"}, as `fencerider follow` does. It gets
-//     restart_worker when a lost job is in the way.
+//     restart_worker when a lost job is in the way. That event has only_lost_jobs if no other job runs, and the worker has had no
+//     job without a lease for 30 minutes.
+//   - A job in hand is lost if a snapshot from after its delivery lacks its lease.
+//   - If a lost job's next run has the same lease, there is no lease_lost. A lease that came with StarIntel's message then gets
+//     only lease_released with job_lost. A lease of the fixed target or of the control socket stays held.
 //   - With FENCERIDER_LEASE_ON_LOSS=reacquire, the fixed target of a worker that was gone or silent is acquired again when a
 //     worker connects.
 //
@@ -67,8 +71,9 @@
 //	accept, without descriptors    New connections wait in the kernel. Each listener retries at least once a second.
 //
 // Under exec and dev, a shutdown first waits for the worker, which still gets leases, renewals and events.
-// A shutdown waits for writes before it releases the leases. It cuts endless feeds, and waits for other reads only after
-// the release. The process then waits at most 20 s for its files and the audit database, and 30 s for standard error.
+// A shutdown waits for writes before it releases the leases. It cuts feeds of changes at once, unless they end within 10 s.
+// Other reads get FENCERIDER_DRAIN_TIMEOUT after the release. The process then waits at most 20 s for its files and the audit
+// database, and 30 s for standard error.
 //
 // # Resumed leases
 //
@@ -76,6 +81,7 @@
 // serves one process at a time, and is valid until the machine reboots. The file ".next" beside it is safe to delete.
 //
 // If Valkey restarts while the sidecar is down, leases of the control socket are not resumed. Acquire them again after their TTL.
+// A lease that was granted just before a crash may not be resumed either, since the sidecar responds before it writes the state file.
 //
 // # Decisions
 //
@@ -86,7 +92,8 @@
 //     ready, refuses every write with the reason, and recovers by itself.
 //   - To check RabbitMQ, the sidecar opens a short connection, at most every 10 s. A refused login shows as
 //     "login refused", and is tried again at least once a minute; CouchDB gets fewer tries, because of its lockout
-//     (Logins in couch/client). The sidecar needs its RabbitMQ login only if it logs in
+//     (Logins in couch/client): from 3.4 on, or if it hides its version, after 3 s, after 30 s, and then every 160 s. Commands, or
+//     a change of the password during many requests, can still cause a lockout. The sidecar needs its RabbitMQ login only if it logs in
 //     for its workers. It needs its CouchDB login, unless it only observes and workers log in by themselves.
 //   - A worker learns of a loss before the sidecar does anything about it.
 //   - A worker learns of a lease only when the commits of earlier leases are finished. The

@@ -229,9 +229,9 @@ func (x *terminal) sidecarUser() string {
 	return regexp.MustCompile(`amqp://(.*)@`).FindStringSubmatch(x.read(x.dir + "/fencerider/fencerider.env"))[1]
 }
 
-// changePasswords follows docs/operations.md. One job runs before the sidecar's restart, and one when the old logins are gone.
+// changePasswords follows deploy/README.md. One job runs before the sidecar's restart, and one when the old logins are gone.
 func (s *site) changePasswords(worker *script, round int) (restarted *script) {
-	steps := s.shown(s.files+"/docs/operations.md", "Changing a password")
+	steps := s.shown(s.files+"/deploy/README.md", "Changing a password")
 	require.Len(s.T, steps, 5)
 	oldUser, before, after := s.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
 

@@ -6,7 +6,8 @@
 // rotated, and a CouchDB database. The file and the database get every event, and the process log then counts a flood of one kind.
 // Without them the process log is the only record. It then has every request to the lease API, and the first refused write of each lease
 // with each code. It still counts floods of further refusals, of requests without a valid credential,
-// and of the events that the sidecar causes by itself. It never counts a [Type.Privileged] event.
+// and of the events that the sidecar causes by itself. It never counts a [Type.Privileged] event, and has these also at the level warn.
+// Of the events that it counts, it keeps ten of a kind a minute.
 //
 // # Rules
 //

@@ -8,7 +8,8 @@
 //
 // # Signals
 //
-// docs/without-a-queue.md#stopping says which processes get a signal.
+// docs/without-a-queue.md#stopping says which processes get a signal. SIGHUP is passed on, too. Ctrl-Z also stops the sidecar, so
+// the lease can expire. Messages that the worker has sent before its exit are still forwarded.
 //
 // # Limits
 //

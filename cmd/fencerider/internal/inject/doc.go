@@ -34,5 +34,5 @@
 //
 // # Workloads that are refused
 //
-// docs/containers.md#what-inject-changes lists these workloads.
+// deploy/kubernetes/README.md#what-inject-changes lists these workloads.
 package inject
