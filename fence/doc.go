@@ -28,7 +28,7 @@
 //
 // # Words
 //
-// docs/how-it-works.md#glossary has the words of the manual. The code of all packages adds these:
+// docs/glossary.md has the words of the manual. The code of all packages adds these:
 //
 //	gate           the one way to write: Gate, with Begin, then the effect, then End or Abandon
 //	commit         one write that the store has accepted, from Begin on

@@ -92,7 +92,7 @@ func TestReadmeListsEachOfFewPages(t *testing.T) {
 	require.NoError(t, err)
 	_, contents, _ := strings.Cut(files["README.md"], "\n## Manual\n")
 
-	assert.LessOrEqual(t, len(pages), 33)
+	assert.LessOrEqual(t, len(pages), 36)
 	for _, page := range pages {
 		assert.Contains(t, contents, "("+page+")")
 		assert.NotRegexp(t, `go doc \./`, files[page], "%s sends its reader to a tool that needs Go", page)

@@ -118,7 +118,7 @@ func TestRecipeForTheGuardRunsAsPrinted(t *testing.T) {
 	s, _ := deployedSite(t)
 	administrator := "export FENCERIDER_COUCHDB_URL=" + s.Couch.String() + " FENCERIDER_POLICY_FILE=policy.yaml\n"
 
-	s.start(administrator + s.typed("docs/guarantees.md", "The guard")).finishes(0)
+	s.start(administrator + s.typed("docs/security.md", "The guard")).finishes(0)
 
 	s.Direct(http.MethodPut, "/bypass", `{"order_id":"order-7"}`, http.StatusForbidden)
 	s.storeUnder("order-7", `{"order_id":"order-7"}`).finishes(0, `"ok":true`)

@@ -16,6 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
+const pageOfUnits = "deploy/systemd/README.md"
+
 // unitValues returns the values of a setting in a unit file.
 func unitValues(unit, setting string) (values []string) {
 	for _, m := range regexp.MustCompile(`(?m)^`+setting+`=(.*)$`).FindAllStringSubmatch(unit, -1) {
@@ -81,7 +83,7 @@ func terminalForUnits(t *testing.T) *terminal {
 func (x *terminal) installUnits() {
 	x.T.Helper()
 	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").ends(0)
-	x.start(strings.Join(x.shown("docs/production.md", "A worker of a fixed key"), "")).ends(0, "was created")
+	x.start(strings.Join(x.shown(pageOfUnits, "A worker of a fixed key"), "")).ends(0, "was created")
 }
 
 // TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
@@ -115,7 +117,7 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 
 	// The test creates no user on this machine.
 	users := strings.NewReplacer("useradd --system worker-a", "", "$(id -u worker-a)", worker)
-	x.start(users.Replace(x.typed("docs/production.md", "A worker that uses the sockets"))).ends(0)
+	x.start(users.Replace(x.typed(pageOfUnits, "A worker that uses the sockets"))).ends(0)
 	x.startUnit().says("the unit is active")
 
 	as(worker, "status").ends(0, "target-1")

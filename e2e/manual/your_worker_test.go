@@ -110,7 +110,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 	t.Run("NestJS", func(t *testing.T) {
 		t.Parallel()
 		x := newTerminal(t)
-		policy := strings.Replace(x.read(examplePolicy), "key: order_id", x.codeOfRow(pageOfYourWorker, "NestJS"), 1)
+		policy := strings.Replace(x.read(examplePolicy), "key: order_id", x.codeOfRow("docs/frameworks.md", "NestJS"), 1)
 
 		x.runOneJob(policy, `{"pattern":"ship","data":`+job+`,"id":"1"}`, storeOrder)
 
@@ -121,7 +121,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 func TestTasksWithDifferentKeysGetTheirLeasesAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.write("policy.yaml", x.typed(pageOfYourWorker, "Tasks with different keys"))
+	x.write("policy.yaml", x.typed("docs/celery.md", "Tasks with different keys"))
 	const explain, both = "fencerider policy explain --policy policy.yaml ", `{"order_id":"o7","user_id":"u9"}`
 
 	for thing, key := range map[string]string{"orders": "o7", "users": "u9"} {
