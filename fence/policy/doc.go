@@ -28,6 +28,20 @@
 //   - Rules that match different kinds of job keep order 7 and user 7 apart by a text before the source, as in
 //     "order:{any:body.id}". The rules for their writes need the same text.
 //
+// # Under "unnamed: deny"
+//
+//   - Each document of a _bulk_docs follows its own rule. A message with CC or BCC needs a name if the rule of any routing key
+//     has the line.
+//   - A write under "lease: in_hand" needs a name, too. An acknowledgement needs none, and neither does a write that
+//     "unidentified: pass" leaves unfenced.
+//   - A lease that the write borrows counts as its name. So a writer must not copy that lease from a document that it has read.
+//   - The channel of a dropped message without a confirm stays open if the worker has a consumer or a job. If no job is in hand
+//     then, only the log and the status show the refusal.
+//   - A transaction fails as a whole at its commit, which closes its channel.
+//   - A sidecar counts the writes without a name since its start, for all its workers, and with or without the line. The JSON
+//     of its status has that count as unnamed_writes. The status names the latest five, by database or exchange and by kind of
+//     job.
+//
 // # The place of the stamp
 //
 //   - couch.stamp names a path of up to 8 levels, such as extensions.fence, or [a.b] for a name with a dot.

@@ -11,6 +11,13 @@
 //     virtual host's max-connections. docs/compatibility.md#what-is-tested names the versions.
 //   - Through the management API, "keep" and the setup refuse a virtual host with a policy whose pattern has rare syntax of
 //     PCRE, such as \h. Simplify that pattern, or use rabbitmqctl.
+//   - RabbitMQ 4 delivers dead letters of a higher priority first, and 4.3 also does so for those of a classic queue. A job
+//     that is rejected again can then run several times in one resend, while others stay dead letters. None is lost. Stopped
+//     workers avoid that.
+//   - A full queue with "overflow: reject-publish" ends the command. By default, RabbitMQ makes its oldest jobs dead letters
+//     instead.
+//   - With a login, each resend costs one return for each refused job, and for up to 100 jobs if it fills the queue. The queue
+//     of "keep" allows a million returns.
 package deadletters
 
 import (

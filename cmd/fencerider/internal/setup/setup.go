@@ -3,6 +3,9 @@
 //
 // All checks come before the first change, and only read. Each change adds to what is there, and is safe to repeat. The
 // packages valkey, couchdb and rabbitmq have the changes of one server each.
+//
+// At its end, the setup prints those findings of doctor that need an action. It leaves out optional protection, such as the
+// guard, and the queues and exchanges that the workers have yet to declare.
 package setup
 
 import (

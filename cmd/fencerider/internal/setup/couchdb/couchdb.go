@@ -3,6 +3,12 @@
 //
 // The role fencerider opens every database that admits it. So only the first deployment at a server gets that role, and a
 // user for a database that admits it, since a validation function may demand it. Any other user is admitted by its name.
+//
+//   - The design document _design/fencerider-writers demands the role. If another validation function demands it, the operator
+//     must first add that role to the database's members.
+//   - The databases of a user without the role do not admit the roles of workers and readers.
+//   - A user that has the role keeps it, and the setup names up to 25 other users of that role. If their search takes over 20
+//     s, as among tens of thousands of users, the setup warns, and gives a new user the role.
 package couchdb
 
 import (

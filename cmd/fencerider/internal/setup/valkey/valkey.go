@@ -8,6 +8,18 @@
 //	appendonly        the replay drops what default may not do   refuses a used server with a restricted default
 //	appendonly        a start before the file exists is empty    saves the setting when the file is complete
 //	CONFIG REWRITE    users and modules are declared twice       see [Plan.rewriteRisk]
+//
+// The changes are saved with ACL SAVE and CONFIG REWRITE. The second command runs only for a server without modules that has
+// one of these:
+//
+//   - An ACL file.
+//   - A main file that the setup can read, and that declares each user.
+//   - No other user than default, as requirepass gives it. If the setup can read the file, it must have no include. Without a
+//     password it must be readable.
+//
+// Otherwise the setup prints the lines that the files lack. So it does if Valkey cannot write a file, or if an included file
+// would turn the durable settings off again. Each repetition prints them and fails, until it finds them in the file, or they
+// have outlasted a restart.
 package valkey
 
 import (
