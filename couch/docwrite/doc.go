@@ -115,7 +115,10 @@
 // _revs_diff lists the leaves of all documents, and so finds those that have never been written. If ten or more have a
 // single leaf, _bulk_get reads these. _all_docs reads the others, at four times the cost. A tombstone is read by itself.
 //
-// In a cluster, _all_docs reads all documents. Those of a system database are read one by one there.
+// A request with deletions also asks the [Memory] whether a creation of its documents may still arrive.
+//
+// The documents are read 250 at a time. In a cluster, _all_docs reads all of them, since it also repairs replicas that lag.
+// Those of a system database are read one by one there.
 //
 // A worker's own write never replaces the read before its next one. Replication may have brought another winner in
 // between, and CouchDB would extend the losing leaf.

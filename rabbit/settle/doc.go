@@ -40,6 +40,10 @@
 //   - A policy with expires has deleted the presence queue of a user that may not read it.
 //   - The lease store has forgotten the confirm, and another sidecar settles the message.
 //
+// A consumer can drop the duplicate by its x-fence-commit-id. A single consumer can instead remember the highest
+// x-fence-fencing-token for each x-fence-lock-key, and drop lower ones. That also drops requeued messages, and those from
+// quarantine.
+//
 // # Quarantine
 //
 //   - A message goes to quarantine after three nacks, because every try leaves a copy in the exchange's other queues.

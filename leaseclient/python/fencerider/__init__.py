@@ -24,6 +24,8 @@ Limits:
   task_annotations do not reach them.
 - A handler of task_prerun runs before install knows the task's lease. Under "unnamed: deny", move its writes into the task, or
   pass them the headers fencerider.Job(vars(task.request)).http.
+- A task with rate_limit holds its key while it waits in an idle worker, so other tasks of that key wait, too.
+- "celery inspect" does not list the tasks that wait in the sidecar.
 """
 from . import testing
 from ._celery import install

@@ -18,6 +18,8 @@
 //     instead.
 //   - With a login, each resend costs one return for each refused job, and for up to 100 jobs if it fills the queue. The queue
 //     of "keep" allows a million returns.
+//   - Celery's count of a task's retries goes on after a resend.
+//   - Jobs that expire, or exceed their queue's length or delivery limit, are dead letters, too.
 package deadletters
 
 import (
