@@ -16,7 +16,7 @@ import (
 var plainFields = []string{"event", "at", "lease", "code", "detail"}
 
 func TestManualHasEachFieldOfTheEventSocket(t *testing.T) {
-	page, err := os.ReadFile("../../docs/without-a-queue.md")
+	page, err := os.ReadFile("../../leaseclient/EVENTS.md")
 	require.NoError(t, err)
 
 	var missing []string
@@ -30,5 +30,5 @@ func TestManualHasEachFieldOfTheEventSocket(t *testing.T) {
 		}
 	}
 
-	assert.Empty(t, missing, "the fields that docs/without-a-queue.md lacks")
+	assert.Empty(t, missing, "the fields that leaseclient/EVENTS.md lacks")
 }
