@@ -10,13 +10,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const page = "docs/containers.md"
+const (
+	page = "docs/containers.md"
+	// pageBesideFiles has the steps that few readers need.
+	pageBesideFiles = "deploy/README.md"
+)
 
-// printed returns the command lines below a heading of the page.
+// printed returns the command lines below a heading of one of these pages.
 func printed(t testing.TB, heading string) (lines []string) {
 	t.Helper()
-	_, section, found := strings.Cut(read(t, page), "\n## "+heading+"\n")
-	require.True(t, found, "%s has no heading %q", page, heading)
+	_, section, found := strings.Cut(read(t, page)+read(t, pageBesideFiles), "\n## "+heading+"\n")
+	require.True(t, found, "neither %s nor %s has the heading %q", page, pageBesideFiles, heading)
 	section, _, _ = strings.Cut(section, "\n## ")
 	section = regexp.MustCompile(`\\\n +`).ReplaceAllString(section, "")
 	for _, line := range regexp.MustCompile(`(?m)^    (.*)`).FindAllStringSubmatch(section, -1) {

@@ -43,7 +43,7 @@ func (c cluster) followPage() {
 	harness.CreateOperatorKey(t, c.dir)
 	n.createKeySecret(c.dir)
 	page := strings.NewReplacer("\\\n", "", "valkey://fencerider@valkey:6379", harness.WithoutPassword(n.Valkey), "http://fencerider@couchdb:5984", harness.WithoutPassword(n.Couch),
-		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/containers.md"))
+		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/containers.md") + read(t, "deploy/kubernetes/README.md"))
 	isInjected := false
 	follow := func(heading, image string) {
 		_, section, _ := strings.Cut(page, "\n### "+heading+"\n")

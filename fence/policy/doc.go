@@ -23,6 +23,8 @@
 //
 // # Corner cases
 //
+//   - A "key" in another syntax draws a warning, such as kwargs.order_id, $.order_id, headers.order or ship=order_id. So do
+//     several keys in one.
 //   - A source reads a header as a whole: json(), after() and before() do not lead into it.
 //   - "when" can read the body and the property type only under acquire: on_delivery.
 //   - Rules that match different kinds of job keep order 7 and user 7 apart by a text before the source, as in

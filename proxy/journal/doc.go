@@ -17,4 +17,25 @@
 //
 // The name of a row begins with the hashes of the job's key and of the write's key. So a reader finds the rows of a key by their
 // names alone.
+//
+// # Limits
+//
+//   - The journal keeps 2,500 rows of each outcome. Above 70 % of Valkey's maxmemory it adds none, and a sidecar holds back at
+//     most 500 of each outcome. Readers then say that rows are missing, and the page's hourly counts still include those runs.
+//   - A killed sidecar loses the records of its last second and of its jobs in hand, and the times of its last minute. One that
+//     exits during an outage of Valkey loses those of the outage.
+//   - Observe mode, and sidecars up to v0.14.0, record nothing. Fixed keys, "acquire: on_write", queues without a rule, and
+//     jobs under "fence: off" get a row only for a lost result. Of these, the metrics of runs count only the jobs under "fence:
+//     off" whose queue also has jobs with leases.
+//   - The page's times have the first 20 kinds of each sidecar, and 500 kinds an hour in a namespace.
+//   - A client that requeues its prefetched jobs when it stops, as pika does, gives them rows that need no "--all".
+//   - A message that no worker gets has no run, and so no row, even if the sidecar makes it a dead letter.
+//   - An error or a named write finds its ended run until 1,024 further runs have ended. If jobs share a lease, an error needs
+//     the job's id, which only Celery's library sends, unless just one of them fails and is not acknowledged.
+//   - A row has at most 1,000 bytes, so long ids and refusals are cut. It remembers the leases of its last ten runs. Its time
+//     is that of the sidecar's clock.
+//   - If several jobs may have made a write, its row names five of them. It can stand under the key of any of them, as "perhaps
+//     by another job", while the true author counts as rejected or acknowledged. So ask for the write's key or a job's id.
+//   - A row without a key, and the hourly counts and times, have the tenant of their sidecar: that of its settings, or else the
+//     first one of its policy.
 package journal

@@ -24,6 +24,8 @@ Limits:
   task_annotations do not reach them.
 - A handler of task_prerun runs before install knows the task's lease. Under "unnamed: deny", move its writes into the task, or
   pass them the headers fencerider.Job(vars(task.request)).http.
+- A task with its own Strategy names no lease and is not stopped, unless that strategy leaves the task to Celery's own. Celery's
+  main process never reports it as stopped.
 - A task with rate_limit holds its key while it waits in an idle worker, so other tasks of that key wait, too.
 - "celery inspect" does not list the tasks that wait in the sidecar.
 """

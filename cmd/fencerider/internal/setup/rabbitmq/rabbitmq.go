@@ -6,6 +6,10 @@
 //
 // The patterns of --queues and --exchanges are checked with `grep -P`. Without that program, the classes that only
 // PCRE has, such as \p{Xan}, are refused. A rare mistake then fails only at RabbitMQ, after other changes.
+//
+// After an upgrade of RabbitMQ, the user's policy can have keys that the broker refuses in a new one, such as ha-mode and
+// queue-master-locator. The copy for dead letters leaves them out, and the command says so. With the management API, a dry run
+// predicts only ha-* and that locator. Keys that a provider adds do no harm, unless the command warns of them.
 package rabbitmq
 
 import (
