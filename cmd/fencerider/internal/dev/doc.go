@@ -13,6 +13,9 @@
 // The namespace is fencerider-dev, and is created at the start. The pause after a revocation is 3 s instead of a minute.
 // A run with a policy takes over the documents that a run without one has written under the key "default".
 //
+// For the command celery, dev also reads BROKER_URL and CELERY_BROKER. If it cannot use that broker, it warns, and goes on with
+// its other servers.
+//
 // # macOS
 //
 // docs/commands.md#macos says how signals and acknowledgements differ there.

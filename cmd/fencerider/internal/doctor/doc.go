@@ -20,4 +20,8 @@
 //     low delivery limit is reported for it then. That does not happen while its workers run.
 //   - At a shared dead-letter exchange, a queue is left out if it is bound only with the names of queues without leases. Any
 //     other queue there is counted, also that of another service.
+//   - Waiting dead letters draw a warning that does not fail --strict.
+//   - Without the management API, the checks see only QUEUE.dead of a queue that the policy names without a wildcard. From
+//     RabbitMQ 4.2.6 and 4.3.0 on, they cannot count it then.
+//   - The management API shows a change only after some seconds.
 package doctor
