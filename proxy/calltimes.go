@@ -10,7 +10,8 @@ import (
 // The times of calls are kept for a minute, in slots that expire one by one.
 const callSlots, callSlotTime = 6, 10 * time.Second
 
-// CallTimes measures the latest calls to each server. The zero value is ready, and safe for concurrent use.
+// CallTimes measures the latest calls to each server, including those of the sidecar's own checks.
+// The zero value is ready, and safe for concurrent use.
 type CallTimes struct {
 	mu     sync.Mutex
 	starts [callSlots]time.Time // the newest first

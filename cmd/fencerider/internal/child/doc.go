@@ -21,6 +21,7 @@
 //     whole group gets a signal only when the lease is lost, the worker has only lost jobs, or the grace period is over. The
 //     sidecar does not count a job with auto-ack, or one that goes on after its acknowledgement in a queue with leases.
 //   - If another job runs when a restart begins, a pool waits for its hung job until the grace period is over.
+//   - A worker that finishes its job at SIGTERM, as the examples do, takes the whole grace period if that job hangs.
 //   - On other systems than Linux, and with the build tag "portable", a worker is only its process group. The whole group
 //     gets every signal, and outlives a sidecar that is killed.
 //   - A worker that is stopped without a terminal keeps its lease, and the log says so.
