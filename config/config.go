@@ -177,7 +177,7 @@ type Config struct {
 	Deadline           time.Duration `env:"DEADLINE_DEFAULT" default:"5s" doc:"Deadline of a lease operation if the request names none" min:"100ms" max:"1m"`
 	DeadlineCeiling    time.Duration `env:"DEADLINE_CEILING" default:"60s" doc:"Longest deadline that a request may ask for" min:"100ms" max:"10m"`
 
-	ArrivalBound  time.Duration `env:"ARRIVAL_BOUND" default:"5s" doc:"How long after its acceptance a write may be sent. Must be equal on all sidecars of a namespace" min:"100ms" max:"60s"`
+	ArrivalBound  time.Duration `env:"ARRIVAL_BOUND" default:"5s" doc:"How long an accepted write is left to its own sidecar, before another may finish it. Must be equal on all sidecars of a namespace" min:"100ms" max:"60s"`
 	WriteTimeout  time.Duration `env:"WRITE_TIMEOUT" default:"15s" doc:"How long a write may wait to be accepted; a job's write can wait twice as long" min:"100ms" max:"10m"`
 	SweepInterval time.Duration `env:"SWEEP_INTERVAL" default:"5s" doc:"Pause between two rounds of the sweeper" min:"100ms" max:"1h"`
 	LogMaxEntries int           `env:"LOG_MAX_ENTRIES" default:"10000" doc:"Maximum number of unfinished writes per lock" min:"1" max:"1000000"`
