@@ -1,0 +1,86 @@
+package app
+
+import (
+	"context"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+
+	"github.com/starintel/fencerider/fence/budget"
+	"github.com/starintel/fencerider/leaseclient/retry"
+)
+
+const (
+	// loadEvery is the pause between two readings of the CPU time.
+	loadEvery = 100 * time.Millisecond
+	// Above busyLoad, in cores, a sidecar takes all processors. It gives them back after calmFor below calmLoad.
+	busyLoad = 0.6
+	calmLoad = 0.4
+	calmFor  = 2 * time.Second
+)
+
+// processors runs the sidecar on one processor while that is enough. Each step of a job passes several goroutines. With an idle
+// processor at hand, Go wakes a thread at each of these handovers, and that thread finds no work.
+type processors struct {
+	// cpuTime returns the CPU time that the process has used.
+	cpuTime func() time.Duration
+	// hasLargeWrite reports whether a large write is under way. Parsing one would delay all else by a time slice of 10 ms.
+	hasLargeWrite func() bool
+	// useOne limits the process to one processor, and useAll gives it those that Go would choose.
+	useOne, useAll func()
+}
+
+// ownProcessors returns the processors of this process, and false if there is nothing to choose. getenv reads its environment.
+func ownProcessors(getenv func(string) string, memory *budget.Budget) (processors, bool) {
+	p := processors{
+		cpuTime:       ownCPUTime,
+		hasLargeWrite: func() bool { return memory.Status().Writes > budget.Small },
+		useOne:        func() { runtime.GOMAXPROCS(1) },
+		useAll:        runtime.SetDefaultGOMAXPROCS,
+	}
+	return p, getenv("GOMAXPROCS") == "" && runtime.NumCPU() > 1
+}
+
+// fitProcessors follows the load of this process until ctx ends, unless GOMAXPROCS is set.
+func (s *sidecar) fitProcessors(ctx context.Context) {
+	if p, hasChoice := ownProcessors(os.Getenv, s.opts.Budget); hasChoice {
+		p.followLoad(ctx)
+	}
+}
+
+// followLoad chooses the number of processors until ctx ends.
+func (p processors) followLoad(ctx context.Context) {
+	p.useOne()
+	defer p.useAll()
+	hasOne := true
+	lastUsed := p.cpuTime()
+	lastRead := time.Now()
+	lastBusy := lastRead
+	for retry.Sleep(ctx, loadEvery) {
+		used := p.cpuTime()
+		now := time.Now()
+		load := float64(used-lastUsed) / float64(now.Sub(lastRead))
+		lastUsed = used
+		lastRead = now
+		isBusy := load > busyLoad || p.hasLargeWrite()
+		if isBusy || load >= calmLoad {
+			lastBusy = now
+		}
+		switch {
+		case hasOne && isBusy:
+			hasOne = false
+			p.useAll()
+		case !hasOne && now.Sub(lastBusy) >= calmFor:
+			hasOne = true
+			p.useOne()
+		}
+	}
+}
+
+// ownCPUTime returns the CPU time that this process has used.
+func ownCPUTime() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // it fails only for a wrong argument
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
