@@ -1,0 +1,26 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+)
+
+// Only root can read the slack of another process.
+func TestWorkerInheritsNoTimerSlack(t *testing.T) {
+	t.Parallel()
+	own, err := os.ReadFile("/proc/self/timerslack_ns")
+	require.NoError(t, err)
+	w := harness.NewWorld(t)
+	out := &harness.Output{}
+	const script = `echo "worker $(cat /proc/self/timerslack_ns), sidecar $(cat /proc/$PPID/timerslack_ns)."`
+
+	s := w.StartWith("static", out, []string{"exec", "--", "sh", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
+
+	s.Says(out, fmt.Sprintf("worker %s, sidecar 1000000.", strings.TrimSpace(string(own))))
+}
