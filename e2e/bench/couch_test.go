@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -43,24 +44,15 @@ type peer struct {
 }
 
 // cpuTime returns the processor time that processes have used since their start.
-func cpuTime(b *testing.B, pids []int) time.Duration {
-	var ticks int64
+func cpuTime(b *testing.B, pids []int) (sum time.Duration) {
 	for _, pid := range pids {
-		raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			b.Fatal(err)
-		}
-		f := strings.Fields(string(raw[bytes.LastIndexByte(raw, ')')+1:]))
-		for _, i := range []int{11, 12} {
-			n, err := strconv.ParseInt(f[i], 10, 64)
-			if err != nil {
-				b.Fatal(err)
-			}
-			ticks += n
-		}
+		// This is the id that clock_getcpuclockid returns. /proc counts only in hundredths of a second.
+		const scheduled = 2
+		var used unix.Timespec
+		require.NoError(b, unix.ClockGettime(int32(^pid<<3|scheduled), &used))
+		sum += time.Duration(used.Nano())
 	}
-	// /proc counts in hundredths of a second.
-	return time.Duration(ticks) * 10 * time.Millisecond
+	return sum
 }
 
 // plainSidecar runs a sidecar as it is shipped: without the race detector and with the default arrival

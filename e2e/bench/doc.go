@@ -11,6 +11,9 @@
 // BENCH=Contention adds what those lack: a delay to the servers, a fleet of sidecars, and busy keys. The command chart draws
 // the figures of the busy keys.
 //
+// BENCH=Release compares with the last release alone, in longer rounds: short jobs, a burst after a quiet minute, a revocation,
+// and jobs and renewals beside large writes. BenchmarkMaxRequeues compares a healthy job with and without that field.
+//
 // # What a job costs the lease store
 //
 // BenchmarkJobCost gives these figures on the machine of docs/performance.md:

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 
@@ -121,8 +122,11 @@ func makeBinary(name, path string) error {
 	}
 	cmd := exec.Command("go", append(args, "./cmd/fencerider")...)
 	cmd.Dir = source
-	if name == "static" {
+	switch {
+	case name == "static":
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	case slices.Contains(flags, "-race") && os.Getenv("CGO_ENABLED") == "0": // as under make bench
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
 	}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
