@@ -30,8 +30,8 @@
   test: TestEffectorStopsAMarginBeforeTheEndOfItsClaim
 - rule: a short arrival bound gives up a tenth
   file: fence/begin.go
-  from: "c.opts.Bound/10"
-  to: "c.opts.Bound*10"
+  from: "bound/10"
+  to: "bound*10"
   package: fence
   test: TestBeginAndEnd
 - rule: a Begin without an answer is not repeated after its deadline
