@@ -2,7 +2,9 @@ package e2e
 
 import (
 	"fmt"
+	"io"
 	"os"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -23,4 +25,17 @@ func TestWorkerInheritsNoTimerSlack(t *testing.T) {
 	s := w.StartWith("static", out, []string{"exec", "--", "sh", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
 
 	s.Says(out, fmt.Sprintf("worker %s, sidecar 1000000.", strings.TrimSpace(string(own))))
+}
+
+func TestSidecarStartsWithoutRoomForASignal(t *testing.T) {
+	t.Parallel()
+	prlimit, err := exec.LookPath("prlimit")
+	require.NoError(t, err)
+	s := harness.NewWorld(t).Prepare("static", io.Discard, []string{"run"}, "FENCERIDER_LEASE_TARGET_ID=target")
+	s.Cmd.Args = []string{prlimit, "--sigpending=0", s.Cmd.Path, "run"}
+	s.Cmd.Path = prlimit
+
+	s.Begin()
+
+	s.Ready()
 }

@@ -3,6 +3,9 @@
 package timerslack
 
 import (
+	"fmt"
+	"os"
+	"strings"
 	"sync/atomic"
 	"syscall"
 
@@ -19,9 +22,26 @@ func Loosen() {
 	if err != nil || before == 0 || before >= int(Slack) { // a real-time process has no slack
 		return
 	}
+	if !hasRoomForSignals() {
+		return
+	}
 	if _, _, errno := syscall.AllThreadsSyscall(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, uintptr(Slack), 0); errno == 0 {
 		inherited.Store(int64(before))
 	}
+}
+
+// hasRoomForSignals reports whether this user can queue a signal for each thread. Go reaches all threads by a signal, and waits
+// for ever if the kernel refuses one.
+func hasRoomForSignals() bool {
+	const mostThreads = 256
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		return false
+	}
+	_, line, _ := strings.Cut(string(status), "\nSigQ:")
+	var queued, limit uint64
+	_, err = fmt.Sscanf(line, "%d/%d", &queued, &limit)
+	return err == nil && queued+mostThreads <= limit
 }
 
 // RestoreThread undoes [Loosen] for the calling thread, so that a process that it starts inherits no slack. The caller must be
