@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"net/url"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -67,6 +68,9 @@ func clientOption(o Options) (valkey.ClientOption, error) {
 	}
 	c.ClientName = "fencerider"
 	c.ForceSingleClient = c.Sentinel.MasterSet == "" && len(c.InitAddress) == 1 && u.Query().Get("cluster") != "true"
+	if c.ForceSingleClient || c.Sentinel.MasterSet != "" {
+		c.PipelineMultiplex = multiplexFor(runtime.GOMAXPROCS(0))
+	}
 	// A command whose reply was lost may have run, so the library must never retry it.
 	c.DisableRetry = true
 	c.DisableCache = true
@@ -105,6 +109,19 @@ func clientOption(o Options) (valkey.ClientOption, error) {
 		return &trackedConn{Conn: partingConn{socket.Direct(conn)}, dialled: conn}, nil
 	}
 	return c, nil
+}
+
+// multiplexFor returns the library's own choice of one, two or four shared connections. The library would choose again for each
+// new client, and a sidecar with little load has one processor by then.
+func multiplexFor(processors int) int {
+	const one, two, four = -1, 1, 2
+	switch {
+	case processors >= 4:
+		return four
+	case processors >= 2:
+		return two
+	}
+	return one
 }
 
 // steps numbers the calls and the writes of this process in their order. A call whose number is higher than that of the
