@@ -1,6 +1,9 @@
 package joberror
 
-import "regexp"
+import (
+	"regexp"
+	"strings"
+)
 
 // secretName matches a name whose value is a secret, such as db_password or X-Amz-Signature.
 const secretName = `(?:password|passwd|passphrase|pwd|secret|token|credentials?|signature|authorization|cookie|session[_-]?id|` +
@@ -20,7 +23,7 @@ var secrets = []*regexp.Regexp{
 	// The value of the header Authorization.
 	regexp.MustCompile(`(\b(?:[Bb]earer|Basic) )[\w.~+/=-]+()`),
 	// That header with any other scheme, such as Token, and the header Cookie with several cookies.
-	regexp.MustCompile(`(?i)(authorization\s*[=:]\s*)[a-z][\w-]* +[^\s&]+()`),
+	regexp.MustCompile(`(?i)(authorization\s*[=:]\s*)\[?[a-z][\w-]* +[^\s&]+()`),
 	regexp.MustCompile(`(?i)(cookie\s*[=:]\s*)(?:[^\s;"']+; +)+\S+()`),
 	// A pair of a name and a value, and one of a user and a password.
 	regexp.MustCompile(`(?i)(\(b?["'][\w-]*` + secretName + `["'],\s*)` + secretValue + `()`),
@@ -28,22 +31,41 @@ var secrets = []*regexp.Regexp{
 	// An element of XML.
 	regexp.MustCompile(`(?i)(<[\w:-]*` + secretName + `>)[^<\s][^<]*()`),
 	// The login of curl, also in a list of arguments.
-	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user)(?:["'],)?\s+["']?)[^\s"']+()`),
+	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user\b=?)(?:(?:["'],)?\s+["']?)?)[^\s"'-][^\s"']*()`),
+	// The password of MySQL's programs.
+	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p)[^\s"']+()`),
 	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
 	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
 	// Short names, which are also ordinary words.
 	regexp.MustCompile(`(?i)((?:[?&]key|(?:\b|_)(?:pass|auth|sig))=)` + secretValue + `()`),
 	regexp.MustCompile(`(?i)(["'_]pass\\?["']\s*:\s*)` + secretValue + `()`),
+	regexp.MustCompile(`(?i)(\b(?:pass|auth):\s*)(?:"(?:\\.|[^"])*"?|'(?:\\.|[^'])*'?)()`),
 	// A flag of a command, also in a list of arguments.
 	regexp.MustCompile(`(?i)(--[\w-]*` + secretName + `(?:["'],)?\s+)` + secretValue + `()`),
 }
 
-// mask replaces each secret of a known form by three stars.
+// mask replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
+// another's secret for a value.
 func mask(text string) string {
+	const endOfFirstGroup, startOfSecondGroup = 3, 4
+	isSecret := make([]bool, len(text))
 	for _, secret := range secrets {
-		text = secret.ReplaceAllString(text, "${1}***${2}")
+		for _, match := range secret.FindAllStringSubmatchIndex(text, -1) {
+			for i := match[endOfFirstGroup]; i < match[startOfSecondGroup]; i++ {
+				isSecret[i] = true
+			}
+		}
 	}
-	return text
+	var masked strings.Builder
+	for i := range len(text) {
+		switch {
+		case !isSecret[i]:
+			masked.WriteByte(text[i])
+		case i == 0 || !isSecret[i-1]:
+			masked.WriteString("***")
+		}
+	}
+	return masked.String()
 }
 
 var (
