@@ -64,7 +64,7 @@ def ignores(key: str) -> None:
 @app.task(name='retries', bind=True)
 def retries(self: celery.Task, key: str) -> None:
     if not self.request.retries:
-        raise self.retry(countdown=0)
+        raise self.retry(countdown=0, exc=Locked('the row is locked'))
 
 @app.task(name='healthy')
 def healthy(key: str) -> None:

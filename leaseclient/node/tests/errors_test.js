@@ -69,6 +69,10 @@ test('the sidecar hears why a run has failed', async (t) => {
     { recovered: 'a' }
   ])
 
+  for (let attempt = 0; attempt < 150; attempt++) await throws('g', new Error('busy'))
+  await run(headers('g'), () => {})
+  assert.deepEqual((await heard()).at(-1), { recovered: 'g' }, 'a success after more failures than are reported')
+
   says({ event: 'snapshot' }) // of an earlier sidecar
   await heard()
   await throws('e', new Error('unheard'))

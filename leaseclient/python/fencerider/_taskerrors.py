@@ -96,8 +96,8 @@ def _is_failure(error: BaseException) -> bool:
     from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
     from celery.worker import state
 
-    if isinstance(error, MaybeEncodingError) and 'billiard.einfo.ExceptionWithTraceback' in str(error.exc):
-        return False  # it stands for the exception of report_unpicklable, and would replace it
+    if isinstance(error, MaybeEncodingError) and '<ExceptionInfo' in str(error.value):
+        return False  # it stands for a retry, or for the exception of report_unpicklable, which it would replace
     if isinstance(error, Reject):
         return bool(error.reason != REJECTION)
     if isinstance(error, WorkerLostError):
