@@ -118,6 +118,9 @@ func (j *job) runEnded(r Record) {
 		d.refusal = r.Refusal
 		d.setError(r.Error)
 		d.due = t.now() + cancelFollows
+		if t.waits.Signs.Since(d.began) != outage.NoTrouble { // an open request may end before the verdict
+			d.atMost = min(d.atMost, probable)
+		}
 	case d != nil:
 		t.judge(func(o *doubt) bool { return o == d }, excused)
 	case j.Redelivered && r.Outcome != Requeued && r.Outcome != Repeated:

@@ -99,6 +99,13 @@ func TestVerdictOnARequeue(t *testing.T) {
 			passes(time.Second)
 			requeues(j)
 		}, loud},
+		"an open request is answered before the verdict": {func(s *scripted, j jobs.Job) {
+			abandoned := s.table.Signs().Begin()
+			passes(time.Second)
+			requeues(j)
+			abandoned.Answered()
+			abandoned.End(outage.NoTrouble)
+		}, loud},
 		"a cancel follows": {func(s *scripted, j jobs.Job) {
 			requeues(j)
 			passes(150 * time.Millisecond)
