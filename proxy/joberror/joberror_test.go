@@ -52,6 +52,12 @@ var withSecrets = map[string]string{
 	"curl -uapp:hunter2 db":                              "curl -u*** db",
 	"curl --user=app:hunter2 db":                         "curl --user=*** db",
 	"mysql -u app -phunter2 shop":                        "mysql -u app -p*** shop",
+	"https://x-token:hunter2@git/a.git is gone":          "https://***@git/a.git is gone",
+	`{"url":"https://token:a@h","password": "hunter2"}`:  `{"url":"https://***@h","password": ***}`,
+	"curl -H 'X: a -update' -u app:hunter2":              "curl -H 'X: a -u***' -u ***",
+	`curl --user="app:hunter2" db`:                       `curl --user="***" db`,
+	"mysql -p'hunter2' shop":                             "mysql -p'***' shop",
+	"get(auth=('app', 'a)hunter2'))":                     "get(auth=***)",
 	"dump --token hunter2 failed":                        "dump --token *** failed",
 }
 

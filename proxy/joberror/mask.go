@@ -13,11 +13,12 @@ const secretName = `(?:password|passwd|passphrase|pwd|secret|token|credentials?|
 // the closing quote.
 const secretValue = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|\\"(?:\\[^"]|[^\\])*(?:\\")?|[^\s&]+)`
 
-// secrets are the known forms of a secret. The first group is the text before the secret, and the second the text behind it.
+// urlLogin matches the login of a URL, whose user may have the name of a secret.
+var urlLogin = regexp.MustCompile(`://\S*@`)
+
+// secrets are the other known forms of a secret. The first group is the text before the secret, and the second the text behind it.
 // Each rule rather masks too much: a password may have any character.
 var secrets = []*regexp.Regexp{
-	// The login of a URL.
-	regexp.MustCompile(`(://)\S*(@)`),
 	// The login of a data source for MySQL in Go.
 	regexp.MustCompile(`()[^\s"']+(@(?:tcp|unix)\()`),
 	// The value of the header Authorization.
@@ -27,13 +28,14 @@ var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`(?i)(cookie\s*[=:]\s*)(?:[^\s;"']+; +)+\S+()`),
 	// A pair of a name and a value, and one of a user and a password.
 	regexp.MustCompile(`(?i)(\(b?["'][\w-]*` + secretName + `["'],\s*)` + secretValue + `()`),
-	regexp.MustCompile(`(?i)(\bauth=)\w*\([^)]*\)?()`),
+	regexp.MustCompile(`(?i)(\bauth=)\w*\((?:'[^']*'?|"[^"]*"?|[^)])*\)?()`),
 	// An element of XML.
 	regexp.MustCompile(`(?i)(<[\w:-]*` + secretName + `>)[^<\s][^<]*()`),
 	// The login of curl, also in a list of arguments.
-	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user\b=?)(?:(?:["'],)?\s+["']?)?)[^\s"'-][^\s"']*()`),
+	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user)(?:["'],)?\s+["']?)[^\s"']+()`),
+	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user=)["']?)[^\s"',][^\s"']*()`),
 	// The password of MySQL's programs.
-	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p)[^\s"']+()`),
+	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p["']?)[^\s"',][^\s"']*()`),
 	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
 	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
 	// Short names, which are also ordinary words.
@@ -48,6 +50,7 @@ var secrets = []*regexp.Regexp{
 // another's secret for a value.
 func mask(text string) string {
 	const endOfFirstGroup, startOfSecondGroup = 3, 4
+	text = urlLogin.ReplaceAllString(text, "://***@")
 	isSecret := make([]bool, len(text))
 	for _, secret := range secrets {
 		for _, match := range secret.FindAllStringSubmatchIndex(text, -1) {
