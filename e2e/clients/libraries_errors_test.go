@@ -57,6 +57,10 @@ def hangs(key: str) -> None:
 def rejects(key: str) -> None:
     raise Reject('a bad order', requeue=False)
 
+@app.task(name='refuses')
+def refuses(key: str) -> None:
+    raise Reject(Locked('the row is locked'), requeue=False)
+
 @app.task(name='ignores')
 def ignores(key: str) -> None:
     raise Ignore
@@ -113,6 +117,7 @@ func TestFailuresNamesEachFailedCeleryTaskWithItsErrorAndNoHealthyOne(t *testing
 		"keyless":     "raised, 1: ValueError: no route to amqp://***@mq/",
 		"early":       "raised, 1: ValueError: no route to amqp://***@mq/",
 		"unpicklable": "raised, 1: Locked: the row is locked",
+		"refuses":     "raised, 1: Locked: the row is locked", // Celery cannot pass the rejection on, and acknowledges
 		"dies":        "raised, 1: WorkerLostError: Worker exited prematurely: signal 9 (SIGKILL)",
 		"crashes":     "requeued, 1: WorkerLostError: Worker exited prematurely: exitcode 3",
 		"hangs":       "raised, 1: TimeLimitExceeded: TimeLimitExceeded(1,)",
@@ -127,7 +132,7 @@ func TestFailuresNamesEachFailedCeleryTaskWithItsErrorAndNoHealthyOne(t *testing
 			s := x.sidecar(x.rightPolicy(), "FENCERIDER_LOCAL_SCOPE=any")
 			out := x.startNight(python, s)
 
-			x.sendTasks("unpicklable")
+			x.sendTasks("unpicklable", "refuses")
 			x.sendTasks("ignores", "retries", "throws", "keyless", "early", "dies", "crashes", "hangs", "rejects", "healthy")
 			s.Says(out, "the healthy task has run")
 

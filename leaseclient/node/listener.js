@@ -127,6 +127,7 @@ class Listener {
    */
   #report (line) {
     if (!this.#takesErrors || !this.#stream?.writable || this.#stream.writableLength > 0) return
+    if (this.#unanswered >= 2 * MAX_UNANSWERED) return
     this.#unanswered++
     this.#stream.write(JSON.stringify(line) + '\n')
   }

@@ -11,6 +11,7 @@ import functools
 import json
 import logging
 import os
+import pickle
 import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -73,6 +74,22 @@ def report_unpicklable(lease: str, task_id: str, error: BaseException, info: Exc
 
     if info is None or not isinstance(info.exception, UnpickleableExceptionWrapper):
         return
+    _report_from_task(lease, task_id, error)
+
+
+def report_unpicklable_rejection(lease: str, task_id: str, outcome: object) -> None:
+    """Runs in the task's process. The main process cannot tell such a rejection from a retry."""
+    from celery.exceptions import Reject
+
+    if not isinstance(outcome, Reject) or not _is_failure(outcome):
+        return
+    try:
+        pickle.dumps(outcome)
+    except Exception:
+        _report_from_task(lease, task_id, outcome)
+
+
+def _report_from_task(lease: str, task_id: str, error: BaseException) -> None:
     failure = _describe(error)
     failure['lease_id'] = lease
     failure['message_id'] = str(task_id)
@@ -97,7 +114,7 @@ def _is_failure(error: BaseException) -> bool:
     from celery.worker import state
 
     if isinstance(error, MaybeEncodingError) and '<ExceptionInfo' in str(error.value):
-        return False  # it stands for a retry, or for the exception of report_unpicklable, which it would replace
+        return False  # it stands for a retry, or would replace the report of the task's own process
     if isinstance(error, Reject):
         return bool(error.reason != REJECTION)
     if isinstance(error, WorkerLostError):
