@@ -13,12 +13,14 @@ const secretName = `(?:password|passwd|passphrase|pwd|secret|token|credentials?|
 // the closing quote.
 const secretValue = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|\\"(?:\\[^"]|[^\\])*(?:\\")?|[^\s&]+)`
 
-// urlLogin matches the login of a URL, whose user may have the name of a secret.
-var urlLogin = regexp.MustCompile(`://\S*@`)
+// urlUser matches the login of a URL up to its first @. The group is the user.
+var urlUser = regexp.MustCompile(`://([\w.-]+):[^\s@]*@`)
 
-// secrets are the other known forms of a secret. The first group is the text before the secret, and the second the text behind it.
+// secrets are the known forms of a secret. The first group is the text before the secret, and the second the text behind it.
 // Each rule rather masks too much: a password may have any character.
 var secrets = []*regexp.Regexp{
+	// The login of a URL.
+	regexp.MustCompile(`(://)\S*(@)`),
 	// The login of a data source for MySQL in Go.
 	regexp.MustCompile(`()[^\s"']+(@(?:tcp|unix)\()`),
 	// The value of the header Authorization.
@@ -50,10 +52,10 @@ var secrets = []*regexp.Regexp{
 // another's secret for a value.
 func mask(text string) string {
 	const endOfFirstGroup, startOfSecondGroup = 3, 4
-	text = urlLogin.ReplaceAllString(text, "://***@")
+	searched := withoutURLUsers(text)
 	isSecret := make([]bool, len(text))
 	for _, secret := range secrets {
-		for _, match := range secret.FindAllStringSubmatchIndex(text, -1) {
+		for _, match := range secret.FindAllSubmatchIndex(searched, -1) {
 			for i := match[endOfFirstGroup]; i < match[startOfSecondGroup]; i++ {
 				isSecret[i] = true
 			}
@@ -69,6 +71,19 @@ func mask(text string) string {
 		}
 	}
 	return masked.String()
+}
+
+// withoutURLUsers overwrites the user of each URL, and keeps the length of the text. A user such as x-access-token would count as
+// the name of a secret, whose value takes the host and the name of the next secret with it.
+func withoutURLUsers(text string) []byte {
+	const startOfUser, endOfUser = 2, 3
+	overwritten := []byte(text)
+	for _, match := range urlUser.FindAllStringSubmatchIndex(text, -1) {
+		for i := match[startOfUser]; i < match[endOfUser]; i++ {
+			overwritten[i] = '_'
+		}
+	}
+	return overwritten
 }
 
 var (
