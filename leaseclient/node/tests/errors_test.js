@@ -95,3 +95,39 @@ test('a worker exits beside a sidecar that does not read its reports', async (t)
   const env = { ...process.env, FENCERIDER_EVENTS_SOCKET: socket }
   await assert.doesNotReject(promisify(execFile)(process.execPath, ['-e', failsOften], { env, timeout: 30_000 }))
 })
+
+test('a worker exits beside a sidecar that does not read its withdrawals', async (t) => {
+  const failures = 1000 // a socket takes fewer withdrawals without a reader
+  const folder = fs.mkdtempSync(path.join(os.tmpdir(), 'fencerider-'))
+  const socket = path.join(folder, 'events.sock')
+  let heard = 0
+  // The sidecar answers each failure with the loss of a further lease. At the last failure it restarts, answers, and stalls.
+  const server = net.createServer({ pauseOnConnect: true }, (worker) => {
+    t.after(() => worker.destroy())
+    const says = (/** @type {object} */ event) => worker.write(JSON.stringify(event) + '\n')
+    says({ event: 'snapshot', takes_errors: true, lost_jobs: [`answer-${heard}`] })
+    if (heard === failures) return
+    readline.createInterface({ input: worker }).on('line', (line) => {
+      if (!JSON.parse(line).failed) return
+      if (++heard === failures) worker.destroy()
+      else says({ event: 'lease_lost', lease: { lease_id: `answer-${heard}` } })
+    })
+  }).listen(socket)
+  t.after(() => { server.close(); fs.rmSync(folder, { recursive: true }) })
+  const recoversOften = `(async () => {
+    const { once } = require('node:events')
+    const { run } = require(${JSON.stringify(require.resolve('fencerider'))})
+    const headers = ${headers}
+    const keepAlive = setInterval(() => {}, 1000) // the library's socket does not keep the process alive
+    for (let n = 1; n <= ${failures}; n++) {
+      await run(headers('job-' + n), () => { throw new Error('x') }).catch(() => {})
+      await run(headers('answer-' + n), (job) => once(job.signal, 'abort')).catch(() => {})
+    }
+    clearInterval(keepAlive)
+    for (let n = 1; n <= ${failures}; n++) await run(headers('job-' + n), () => {})
+  })()`
+
+  const env = { ...process.env, FENCERIDER_EVENTS_SOCKET: socket }
+  await assert.doesNotReject(promisify(execFile)(process.execPath, ['-e', recoversOften], { env, timeout: 30_000 }))
+  assert.equal(heard, failures)
+})
