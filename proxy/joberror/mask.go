@@ -34,10 +34,11 @@ var secrets = []*regexp.Regexp{
 	// An element of XML.
 	regexp.MustCompile(`(?i)(<[\w:-]*` + secretName + `>)[^<\s][^<]*()`),
 	// The login of curl, also in a list of arguments.
-	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user)(?:["'],)?\s+["']?)[^\s"']+()`),
+	regexp.MustCompile(`(\bcurl\b.*?[\s,]["']?(?:-u|--user)(?:["'],\s*|\s+)["']?)[^\s"']+()`),
 	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user=)["']?)[^\s"',][^\s"']*()`),
 	// The password of MySQL's programs.
-	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p["']?)[^\s"',][^\s"']*()`),
+	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p)[^\s"']+()`),
+	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p["'])[^\s"',][^\s"']*()`),
 	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
 	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
 	// Short names, which are also ordinary words.
@@ -51,15 +52,10 @@ var secrets = []*regexp.Regexp{
 // mask replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
 // another's secret for a value.
 func mask(text string) string {
-	const endOfFirstGroup, startOfSecondGroup = 3, 4
 	searched := withoutURLUsers(text)
 	isSecret := make([]bool, len(text))
 	for _, secret := range secrets {
-		for _, match := range secret.FindAllSubmatchIndex(searched, -1) {
-			for i := match[endOfFirstGroup]; i < match[startOfSecondGroup]; i++ {
-				isSecret[i] = true
-			}
-		}
+		markSecrets(isSecret, searched, secret)
 	}
 	var masked strings.Builder
 	for i := range len(text) {
@@ -73,8 +69,24 @@ func mask(text string) string {
 	return masked.String()
 }
 
+// markSecrets marks the bytes of each secret that one rule finds. It searches on from the start of a secret, since what it takes
+// for a value may hold the name of the next one.
+func markSecrets(isSecret []bool, text []byte, rule *regexp.Regexp) {
+	const endOfFirstGroup, startOfSecondGroup = 3, 4
+	for from := 0; from < len(text); {
+		match := rule.FindSubmatchIndex(text[from:])
+		if match == nil {
+			return
+		}
+		for i := match[endOfFirstGroup]; i < match[startOfSecondGroup]; i++ {
+			isSecret[from+i] = true
+		}
+		from += max(match[endOfFirstGroup], 1)
+	}
+}
+
 // withoutURLUsers overwrites the user of each URL, and keeps the length of the text. A user such as x-access-token would count as
-// the name of a secret, whose value takes the host and the name of the next secret with it.
+// the name of a secret, whose value takes the host with it.
 func withoutURLUsers(text string) []byte {
 	const startOfUser, endOfUser = 2, 3
 	overwritten := []byte(text)
