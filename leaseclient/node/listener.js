@@ -12,7 +12,7 @@ const SILENCE_STEP_MS = 1000 // the unit in which silence is counted; a pause of
 const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases after its last line
 const UNKNOWN_TTL_MS = 300_000 // for a lease whose TTL the listener has not heard: the default of the longest TTL
 const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
-const MAX_UNANSWERED = 100 // failures between two lines of the sidecar; a socket takes them and their withdrawals without a reader
+const MAX_UNANSWERED = 100 // failures between two lines of the sidecar; a socket takes them and as many withdrawals without a reader
 const MAX_LINE = 64 << 20
 
 /**

@@ -116,7 +116,7 @@ def _is_failure(error: BaseException) -> bool:
     if isinstance(error, MaybeEncodingError) and '<ExceptionInfo' in str(error.value):
         return False  # it stands for a retry, or would replace the report of the task's own process
     if isinstance(error, Reject):
-        return bool(error.reason != REJECTION)
+        return not (isinstance(error.reason, str) and error.reason == REJECTION)
     if isinstance(error, WorkerLostError):
         shuts_down = any(flag is not None for flag in (state.should_stop, state.should_terminate))
         return not shuts_down and f'exitcode {EXIT_CODE}' not in str(error)
