@@ -17,7 +17,8 @@ import (
 
 const (
 	// testTime bounds one test of a release, without the time in which it compiles. An empty build cache would use it up.
-	testTime = 6 * time.Minute
+	// Beside seven other tests on two cores, that of the page "Production" can take six minutes.
+	testTime = 12 * time.Minute
 	// compileTime bounds that other time.
 	compileTime = 20 * time.Minute
 	// compilersVariable names a folder in which testdata/path/go has a file for each compilation that runs.

@@ -36,7 +36,7 @@ const (
 var (
 	// underLoad matches the tests whose workers take what the processors give, and would starve the leases of other tests.
 	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|RollingUpdateUnderLoad`)
-	// buildsImage matches the tests that build images. Beside other tests, that takes longer than testTime.
+	// buildsImage matches the tests that build images. Beside other tests, that can take longer than testTime.
 	buildsImage = regexp.MustCompile(`^TestComposeFile$`)
 	// installs matches the tests that install or compile a client into a folder that all releases share.
 	installs = regexp.MustCompile(`Nano|PouchDB|ClientAmqplib|WorkerAmqplib|Suggestion|Drakma`)
