@@ -131,6 +131,7 @@ func TestFailingJobHasOneRunMoreThanItsLimit(t *testing.T) {
 func TestDrawnWorkersHaveNoJobGivenUpEarly(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			p, random := draw(seed), rand.New(rand.NewPCG(seed, 8))
 			p["mishap"] = "none"
 			p["maxRequeues"] = fmt.Sprint(1 + random.IntN(3))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -42,6 +43,7 @@ func TestDrawnWorkersFareNoWorseThanDirectly(t *testing.T) {
 		assert.Empty(t, w.faults)
 		return
 	}
+	var counting sync.Mutex
 	excused := map[*excuse]int{}
 	t.Cleanup(func() {
 		for _, e := range excuses {
@@ -51,8 +53,11 @@ func TestDrawnWorkersFareNoWorseThanDirectly(t *testing.T) {
 	})
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			w := judge(t, draw(seed))
 			report(t, w)
+			counting.Lock()
+			defer counting.Unlock()
 			for e := range w.excuses {
 				excused[e]++
 			}
