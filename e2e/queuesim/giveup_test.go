@@ -3,6 +3,7 @@ package queuesim
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,6 +32,11 @@ var troubles = map[string]string{
 
 // isBad reports whether a job fails in every run.
 func (j *job) isBad() bool { return j.number%5 == 1 && j.parent == nil }
+
+// isDroppedByQueue reports whether a job that has come back is purged, or has exceeded the delivery limit.
+func (j *job) isDroppedByQueue() bool {
+	return j.cameBack > 0 && !j.queued() && !j.acknowledged && !j.givenUp
+}
 
 // failureOf is mishapOf under max_requeues. A healthy job first fails as often as it may, so that one further count gives it up.
 func (k *worker) failureOf(j *job) string {
@@ -142,6 +148,9 @@ func TestDrawnWorkersHaveNoJobGivenUpEarly(t *testing.T) {
 
 			for _, f := range []fault{earlyGiveUp, staleWrite, overlap} {
 				assert.Empty(t, w.faults[f], "-sim.plan '%s'", p)
+			}
+			if w.excuses[behindGone] && slices.ContainsFunc(w.jobs, (*job).isDroppedByQueue) {
+				return // each later job of its target may stay for 15 minutes, as without max_requeues
 			}
 			for _, j := range w.jobs {
 				assert.False(t, j.queued(), "%s is left; -sim.plan '%s'", j, p)

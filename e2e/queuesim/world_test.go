@@ -203,6 +203,10 @@ func (w *world) watch() {
 	if w.plan["holder"] == "hours" {
 		allowed += hoursHold
 	}
+	if w.plan["holder"] == "longer" && w.plan["maxRequeues"] != "none" {
+		reruns := w.plan.number("maxRequeues") + troubledRuns // the holder's job fails, too
+		allowed += time.Duration(reruns) * longerHold
+	}
 	for done := false; !done && sleep(time.Second, w.over); {
 		w.locked(func() {
 			w.noteWaiters()
