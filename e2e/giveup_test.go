@@ -179,6 +179,44 @@ func TestHealthyJobIsNotGivenUp(t *testing.T) {
 	}
 }
 
+// The sidecar keeps a channel open at a quorum queue for a job that waits there, although the worker has closed it.
+func TestShutdownBesideAWaitingJobGivesUpNoJob(t *testing.T) {
+	t.Parallel()
+	for name, shutDown := range map[string]func(*amqp091.Connection, *amqp091.Channel) error{
+		"the worker closes its channel":    func(_ *amqp091.Connection, ch *amqp091.Channel) error { return ch.Close() },
+		"the worker closes its connection": func(conn *amqp091.Connection, _ *amqp091.Channel) error { return conn.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := limitedWorld(t, 1, amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 100})
+			holder := startTaker(w, "plain")
+			inHand := holder.gets("order-8", "ship", "long")
+			require.NoError(t, holder.channel.Cancel(inHand.ConsumerTag, false))
+			sendJob(w, "order-8", "waiting")
+			sendJob(w, "order-7", "healthy")
+			s := w.Start("plain")
+			s.Ready()
+
+			for life := range 6 {
+				conn := s.Worker().Conn
+				ch, err := conn.Channel()
+				require.NoError(t, err)
+				jobs, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+				require.NoError(t, err)
+				if life == 0 { // the one failure that the rule allows
+					require.NoError(t, awaitJob(w, jobs).Nack(false, true))
+				}
+				require.NoError(t, awaitJob(w, jobs).Nack(false, true))
+				require.NoError(t, shutDown(conn, ch))
+			}
+
+			_, jobs := taker(s, w.Queue+"-jobs", 1)
+			assert.Equal(t, "healthy", awaitJob(w, jobs).MessageId)
+			assert.Zero(t, w.Waiting(w.Queue), "dead letters")
+		})
+	}
+}
+
 func TestDeployUnderExecGivesUpNoJob(t *testing.T) {
 	t.Parallel()
 	const slowToExit = `trap 'echo stops' TERM; echo runs; until [ -e "$1/exit" ]; do sleep 0.1; done`

@@ -133,6 +133,13 @@ func TestFailingJobHasOneRunMoreThanItsLimit(t *testing.T) {
 	}
 }
 
+func TestRequeueBeforeAnExitIsNotCountedBesideAStayingJob(t *testing.T) {
+	w := simulate(t, parsePlan("maxRequeues=1 trouble=exit prefetch=30 backlog=8 pause=5s"), setup{toTheEnd: true})
+
+	assert.Empty(t, w.faults[earlyGiveUp])
+	assert.Positive(t, w.healthyRequeues)
+}
+
 // No worker can do these jobs without a sidecar, so there is no control, and the excuses for other faults do not apply.
 func TestDrawnWorkersHaveNoJobGivenUpEarly(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {

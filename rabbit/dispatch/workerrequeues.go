@@ -126,11 +126,17 @@ func (ch *Channel) ReportCancel(f wire.Frame) {
 	}
 }
 
-// reportEnd reports that all deliveries of the channel go back to their queues.
-func (ch *Channel) reportEnd() {
+// ReportClose reports that the channel ends for the worker. Call it before anything delays that end at the broker, or keeps the
+// channel open there.
+func (ch *Channel) ReportClose() {
 	if ch.requeues.reported {
 		ch.s.rules.Requeues.Closes(ch.Number)
 	}
+}
+
+// reportEnd reports that all deliveries of the channel go back to their queues.
+func (ch *Channel) reportEnd() {
+	ch.ReportClose()
 	ch.requeues.plain = nil
 	ch.requeues.passing = nil
 }

@@ -40,6 +40,12 @@
   to: '_ = ch.Number'
   package: e2e/queuesim
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
+- rule: A requeue before a disconnect is not counted, although a staying job keeps the channel open at the broker.
+  file: rabbit/loop.go
+  from: 'l.reportLeaving()'
+  to: '_ = l.reportLeaving'
+  package: e2e/queuesim
+  test: TestRequeueBeforeAnExitIsNotCountedBesideAStayingJob
 - rule: A frame that requeues several jobs is not counted.
   file: rabbit/dispatch/unacked.go
   from: 'alone := len(taken) == 1'
