@@ -33,9 +33,12 @@ var troubles = map[string]string{
 // isBad reports whether a job fails in every run.
 func (j *job) isBad() bool { return j.number%5 == 1 && j.parent == nil }
 
-// isDroppedByQueue reports whether a job that has come back is purged, or has exceeded the delivery limit.
-func (j *job) isDroppedByQueue() bool {
-	return j.cameBack > 0 && !j.queued() && !j.acknowledged && !j.givenUp
+// mayStayLong reports whether the queue has dropped a returned job of the same target, and the workers were idle behind it. Each
+// later job may then stay for 15 minutes, as without max_requeues.
+func (w *world) mayStayLong(j *job) bool {
+	return w.excuses[behindGone] && slices.ContainsFunc(w.jobs, func(o *job) bool {
+		return o.target == j.target && o.cameBack > 0 && !o.queued() && !o.acknowledged && !o.givenUp
+	})
 }
 
 // failureOf is mishapOf under max_requeues. A healthy job first fails as often as it may, so that one further count gives it up.
@@ -156,11 +159,8 @@ func TestDrawnWorkersHaveNoJobGivenUpEarly(t *testing.T) {
 			for _, f := range []fault{earlyGiveUp, staleWrite, overlap} {
 				assert.Empty(t, w.faults[f], "-sim.plan '%s'", p)
 			}
-			if w.excuses[behindGone] && slices.ContainsFunc(w.jobs, (*job).isDroppedByQueue) {
-				return // each later job of its target may stay for 15 minutes, as without max_requeues
-			}
 			for _, j := range w.jobs {
-				assert.False(t, j.queued(), "%s is left; -sim.plan '%s'", j, p)
+				assert.False(t, j.queued() && !w.mayStayLong(j), "%s is left; -sim.plan '%s'", j, p)
 			}
 		})
 	}
