@@ -217,6 +217,41 @@ func TestShutdownBesideAWaitingJobGivesUpNoJob(t *testing.T) {
 	}
 }
 
+// The sidecar delays the close of a channel whose waiting jobs it has just requeued, and so the worker's next close.
+func TestShutdownOfTwoChannelsGivesUpNoJob(t *testing.T) {
+	t.Parallel()
+	w := limitedWorld(t, 1, nil)
+	holder := startTaker(w, "plain")
+	inHand := holder.gets("order-8", "ship", "long")
+	require.NoError(t, holder.channel.Cancel(inHand.ConsumerTag, false))
+	s := w.Start("plain")
+	s.Ready()
+	worker := s.Worker()
+	jobs, err := worker.Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
+	require.NoError(t, err)
+	sendJob(w, "order-7", "healthy")
+	require.NoError(t, awaitJob(w, jobs).Nack(false, true)) // the one failure that the rule allows
+	job := awaitJob(w, jobs)
+	other, err := worker.Conn.Channel()
+	require.NoError(t, err)
+	_, err = other.Consume(w.Queue+"-jobs", "other", false, false, false, false, amqp091.Table{"x-priority": 1})
+	require.NoError(t, err)
+	sendJob(w, "order-8", "waiting")
+	leasetest.Eventually(t, "the second job waits in the sidecar", func() bool {
+		_, status := askSocket(s, "status")
+		return strings.Contains(status, "order-8")
+	})
+
+	require.NoError(t, job.Nack(false, true))
+	require.NoError(t, other.Cancel("other", false))
+	require.NoError(t, other.Close())
+	require.NoError(t, worker.Channel.Close())
+
+	_, jobs = taker(s, w.Queue+"-jobs", 1)
+	assert.Equal(t, "healthy", awaitJob(w, jobs).MessageId)
+	assert.Zero(t, w.Waiting(w.Queue), "dead letters")
+}
+
 func TestDeployUnderExecGivesUpNoJob(t *testing.T) {
 	t.Parallel()
 	const slowToExit = `trap 'echo stops' TERM; echo runs; until [ -e "$1/exit" ]; do sleep 0.1; done`

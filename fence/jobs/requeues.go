@@ -15,7 +15,7 @@ import (
 //	during the run, or just after it                                 job_failing   max_requeues
 //	nothing of the following                                         counts        counts
 //	the frame requeues several jobs                                  counts
-//	the channel closes                                               counts
+//	the channel closes, or the sidecar holds up its connection       counts
 //	CouchDB responds with 500, or is still busy with a request       counts
 //	the worker cancels a consumer of the channel
 //	the sidecar repeats the run, or the lease ends
@@ -32,7 +32,7 @@ type Requeues interface {
 	// acknowledges or rejects a job.
 	PlainRequeued(PlainJob)
 	PlainEnded(PlainJob)
-	// Cancels records that the worker cancels a consumer, and Closes that all deliveries of a channel go back to their queues.
+	// Cancels records that the worker cancels a consumer, and Closes that a channel ends for the worker, or may do so unseen.
 	// channel is [Request.Channel].
 	Cancels(channel uint64)
 	Closes(channel uint64)

@@ -126,8 +126,8 @@ func (ch *Channel) ReportCancel(f wire.Frame) {
 	}
 }
 
-// ReportClose reports that the channel ends for the worker. Call it before anything delays that end at the broker, or keeps the
-// channel open there.
+// ReportClose reports that the channel ends for the worker, or that its end may be held up unseen. Call it before anything delays
+// that end at the broker, or keeps the channel open there.
 func (ch *Channel) ReportClose() {
 	if ch.requeues.reported {
 		ch.s.rules.Requeues.Closes(ch.Number)

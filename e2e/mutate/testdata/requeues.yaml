@@ -42,8 +42,8 @@
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
 - rule: A requeue before a disconnect is not counted, although a staying job keeps the channel open at the broker.
   file: rabbit/loop.go
-  from: 'l.reportLeaving()'
-  to: '_ = l.reportLeaving'
+  from: 'l.reportCloses()'
+  to: '_ = l.reportCloses'
   package: e2e/queuesim
   test: TestRequeueBeforeAnExitIsNotCountedBesideAStayingJob
 - rule: A frame that requeues several jobs is not counted.
