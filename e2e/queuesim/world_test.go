@@ -203,9 +203,9 @@ func (w *world) watch() {
 	if w.plan["holder"] == "hours" {
 		allowed += hoursHold
 	}
-	if w.plan["holder"] == "longer" && w.plan["maxRequeues"] != "none" {
-		reruns := w.plan.number("maxRequeues") + troubledRuns // the holder's job fails, too
-		allowed += time.Duration(reruns) * longerHold
+	if w.plan["maxRequeues"] != "none" {
+		runsOfAJob := 1 + w.plan.number("maxRequeues") + troubledRuns
+		allowed *= time.Duration(runsOfAJob)
 	}
 	for done := false; !done && sleep(time.Second, w.over); {
 		w.locked(func() {
