@@ -15,7 +15,7 @@ import (
 //	during the run, or just after it                                 job_failing   max_requeues
 //	nothing of the following                                         counts        counts
 //	the frame requeues several jobs                                  counts
-//	the channel closes, or the sidecar holds up its connection       counts
+//	the channel closes, or the sidecar delays the end of another     counts
 //	CouchDB responds with 500, or is still busy with a request       counts
 //	the worker cancels a consumer of the channel
 //	the sidecar repeats the run, or the lease ends
