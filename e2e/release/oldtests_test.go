@@ -36,8 +36,9 @@ const (
 var (
 	// underLoad matches the tests whose workers take what the processors give, and would starve the leases of other tests.
 	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|RollingUpdateUnderLoad`)
-	// buildsImage matches the tests that build images. Beside other tests, that can take longer than testTime.
-	buildsImage = regexp.MustCompile(`^TestComposeFile$`)
+	// buildsLong matches the tests that build an image, or a binary within a time limit of their own. Beside other tests, that
+	// can take too long.
+	buildsLong = regexp.MustCompile(`^Test(ComposeFile|SetupScriptFindsABinaryWhereverItIsInstalled)$`)
 	// installs matches the tests that install or compile a client into a folder that all releases share.
 	installs = regexp.MustCompile(`Nano|PouchDB|ClientAmqplib|WorkerAmqplib|Suggestion|Drakma`)
 	// sharesUser matches the tests that create one user of RabbitMQ, and agree on that only within a process.
@@ -78,7 +79,7 @@ type runner struct {
 	total                   int
 }
 
-// runAll runs the tests of all releases side by side. Those that build images follow one by one, and those under
+// runAll runs the tests of all releases side by side. Those with long builds follow one by one, and those under
 // load release by release.
 func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	realGo, missing := exec.LookPath("go")
@@ -97,7 +98,7 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 		switch {
 		case underLoad.MatchString(test.name):
 			loaded[test.suite] = append(loaded[test.suite], test)
-		case buildsImage.MatchString(test.name):
+		case buildsLong.MatchString(test.name):
 			alone = append(alone, test)
 		case installs.MatchString(test.name), sharesUser.MatchString(test.name):
 			inTurn = append(inTurn, test)
