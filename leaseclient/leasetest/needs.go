@@ -4,6 +4,8 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -43,8 +45,15 @@ func ServiceURL(t testing.TB, name string) *url.URL {
 }
 
 // Needs ends the test, as [Lacks] does, unless a command that probes for a tool or a client succeeds.
+//
+// `make test` names the tools that it installs in FENCERIDER_TEST_TOOLS. Any other tool then counts as missing, as it is on a
+// fresh machine.
 func Needs(t testing.TB, probe ...string) {
 	t.Helper()
+	installed := strings.Fields(os.Getenv("FENCERIDER_TEST_TOOLS"))
+	if len(installed) > 0 && !slices.Contains(installed, probe[0]) {
+		Lacks(t, probe[0]+", which `make test` does not install")
+	}
 	if out, err := exec.Command(probe[0], probe[1:]...).CombinedOutput(); err != nil {
 		t.Logf("%v: %v\n%s", probe, err, out)
 		Lacks(t, probe[0])
