@@ -44,7 +44,8 @@ func openData(t *testing.T, release string, upgraded bool) {
 	harness.CopyTree(t, d.file("valkey"), filepath.Join(store.Dir, "appendonlydir"))
 	at, err := strconv.ParseInt(d.text(t, "time"), 10, 64)
 	require.NoError(t, err)
-	store.Shows(strconv.FormatInt(at-time.Now().Unix(), 10))
+	// The recorded second is rounded down. A clock that is behind a lease's last renewal would make the store move that lease back.
+	store.Shows(strconv.FormatInt(at+1-time.Now().Unix(), 10))
 	store.Start()
 	w := storedWorld(t, harness.Present().Build, store)
 	keeps(w, t, d)
