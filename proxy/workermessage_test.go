@@ -13,7 +13,7 @@ import (
 // FuzzWorkerMessage holds that a line of a worker says exactly one thing, about a well-formed
 // lease id, or nothing.
 func FuzzWorkerMessage(f *testing.F) {
-	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `{"begin":"anew"}`, `{"restarts":"worker"}`, `{"restarts":"worker","begin":"anew"}`, `{"failed":{"lease_id":"a","message":"b"}}`, `{"failed":{}}`, `{"failed":{"message_id":"a"},"ack":"a"}`, `{"recovered":"a"}`, `null`, ``} {
+	for _, s := range []string{`{"ack":"lease_1"}`, `{"alive":"lease_1"}`, `{"bind":"lease_1"}`, `{"ack":"a","bind":"b"}`, `{"alive":""}`, `{"alive":"a b"}`, `{"alive":"a","alive":"b"}`, `{"Alive":"a"}`, `{"begin":"anew"}`, `{"restarts":"worker"}`, `{"restarts":"worker","begin":"anew"}`, `{"failed":{"lease_id":"a","message":"b"}}`, `{"failed":{}}`, `{"failed":{"message_id":"a"},"ack":"a"}`, `{"recovered":"a"}`, `{"stops":{"lease_id":"a","within_ms":7000}}`, `{"stops":{}}`, `{"stops":{"lease_id":"a","within_ms":-1}}`, `{"stops":{"lease_id":"a"},"ack":"a"}`, `{"stops":{"lease_id":"a"},"failed":{"lease_id":"a"}}`, `null`, ``} {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, line []byte) {
@@ -32,6 +32,10 @@ func FuzzWorkerMessage(f *testing.F) {
 		if w.Failed != nil {
 			said++
 			require.NotEmpty(t, w.Failed.LeaseID+w.Failed.MessageID, "%q", line)
+		}
+		if w.Stops != nil {
+			said++
+			require.NoError(t, leaseclient.ValidateIdentifier("lease_id", w.Stops.LeaseID), "%q", line)
 		}
 		if said != 1 {
 			t.Fatalf("%q says %d things: %+v", line, said, w)

@@ -1,0 +1,79 @@
+package jobs
+
+import (
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// A library can end a lost run by force, and promises how long that takes. Until its report, or
+// until that time is over, the job's second run gets no lease. So each write of the lost run gets
+// the lost lease, whatever the order and the pace of its clean-up.
+//
+//   - The second run keeps its place, and is not requeued for another replica.
+//   - The wait raises no alert. A later job causes a restart of the worker only after the
+//     promised time, or after ackGrace.
+//   - The state file has no promise. The library repeats it to a restarted sidecar.
+//   - Under lost_job: names_lease nothing waits, since a write without a name gets the lost lease
+//     also beside the second run.
+
+// longestPromise bounds the time that a worker can promise.
+const longestPromise = 24 * time.Hour
+
+// promise is a worker's word that it reports a run as stopped soon after a loss.
+type promise struct {
+	// within is the promised time, or zero.
+	within time.Duration
+	// due is the boot time at which that time is over. It is set once the job is lost.
+	due time.Duration
+}
+
+// start begins the promised time at the boot time of the loss.
+func (p *promise) start(loss time.Duration) {
+	if p.within > 0 {
+		p.due = max(p.due, loss+p.within)
+	}
+}
+
+// extend adds a pause of this process, which may have suspended the worker, too.
+func (p *promise) extend(from, to time.Duration) {
+	if p.due > from {
+		p.due = min(p.due+to-from, to+p.within)
+	}
+}
+
+// RecordPromise records that the worker calls for [Table.Stopped] within a time after the loss of
+// a lease. may says which leases the worker may use; nil allows all.
+func (t *Table) RecordPromise(leaseID string, within time.Duration, may func(leaseclient.Identity) bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, j := range t.holders(leaseID) {
+		if may != nil && !may(j.target.id) {
+			continue
+		}
+		j.promise.within = max(j.promise.within, min(within, longestPromise))
+		if j.state == lost {
+			j.promise.start(j.since)
+		}
+	}
+}
+
+// isStopping reports whether the worker still has time to report this lost job as stopped.
+func (j *job) isStopping() bool { return j.t.now() < j.promise.due }
+
+// awaitsStop reports whether a lost job that is stopping could use the lease of j. t.mu must be
+// held.
+func (j *job) awaitsStop() bool {
+	if j.Decision.LostJob == policy.NamesLease {
+		return false
+	}
+	return slices.ContainsFunc(j.t.in[lost], func(l *job) bool {
+		couldUseLease := l.target == j.target || j.t.barsAllTargets() && j.reachedBy(l)
+		return couldUseLease && l.isStopping()
+	})
+}
+
+// mustWaitForLostJob reports whether a lost job prevents handing out j. t.mu must be held.
+func (j *job) mustWaitForLostJob() bool { return j.updateBarred() || j.awaitsStop() }
