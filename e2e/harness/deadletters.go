@@ -68,3 +68,17 @@ func (d *DeadLetters) Command(name string, flags ...string) *exec.Cmd {
 	cmd.Env, cmd.Stdin = append(os.Environ(), "FENCERIDER_AMQP_URL=amqp://"+d.AMQP.Host), strings.NewReader(password)
 	return cmd
 }
+
+// AllowLooks gives the dead letters the delivery limit that the commands for single letters demand.
+// services is the folder that deploy/services.sh has for the broker.
+func (d *DeadLetters) AllowLooks(services string) {
+	d.T.Helper()
+	Must(d.T, exec.Command("deploy/services.sh", "ctl", services,
+		"set_policy", "--apply-to", "queues", d.Dead, "^"+d.Dead, `{"delivery-limit": 1000000}`))
+}
+
+// Look returns a subcommand of `fencerider dead-letters` for the queue. It uses the rabbitmqctl of a broker's folder.
+func (d *DeadLetters) Look(services, name string, flags ...string) *exec.Cmd {
+	words := []string{"dead-letters", name, d.Queue, "--rabbitmqctl", "deploy/services.sh ctl " + services}
+	return exec.Command(Built(d.T, "plain"), append(words, flags...)...)
+}

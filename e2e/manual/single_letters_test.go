@@ -1,0 +1,104 @@
+package manual
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+const tasksToSend = `
+import tasks
+tasks.hang.apply_async(['order-7'], task_id='5d1ba08a-7', priority=0)
+tasks.hang.apply_async(['order-8'], task_id='5d1ba08a-8', priority=0)
+`
+
+func TestSingleLettersOfCeleryAsPrinted(t *testing.T) {
+	t.Parallel()
+	s := newShopWithLetters(t, ofType("quorum"))
+	worker := s.work(s.celery(harness.Python), "")
+	s.write("send.py", tasksToSend)
+	s.start(harness.Python + " send.py").ends(0)
+	s.awaitDeadLetters(2)
+	printed := strings.Split(strings.ReplaceAll(s.shown(pageOfDeadLetters, "Single letters")[0], " jobs", " "+s.Queue), "\n")
+	withID := func(line, id string) string { return line[:strings.Index(line, "--id")] + "--id " + id }
+
+	leasetest.Eventually(t, "the list has each task with its key", func() bool {
+		list := s.start(printed[0])
+		list.ends(0, "rejected")
+		return strings.Contains(list.out.String(), "tasks.hang  5d1ba08a-7  order-7") &&
+			strings.Contains(list.out.String(), "tasks.hang  5d1ba08a-8  order-8")
+	})
+	worker.stop()
+
+	s.start(withID(printed[1], "5d1ba08a-8")).ends(0, "(id 5d1ba08a-8): sent again")
+	s.start(withID(printed[2], "5d1ba08a-7")).ends(0, "(id 5d1ba08a-7): deleted")
+
+	assert.Zero(t, s.waiting(s.dead))
+	again := s.work(s.celery(harness.Python), "")
+	again.says("tasks.hang[5d1ba08a-8]")
+	s.awaitDeadLetters(1)
+	assert.NotContains(t, again.out.String(), "5d1ba08a-7")
+}
+
+func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
+	t.Parallel()
+	broker := harness.NewOwnBroker(t, "", "")
+	for name, end := range map[string]func(){
+		"closed connection": func() {
+			broker.Services("ctl", "eval", `[amqp_direct_connection:server_close(C, 320, <<"by a test">>) || C <- rabbit_direct:list()].`)
+		},
+		"restart": func() {
+			broker.Stop()
+			broker.Start()
+		},
+		"SIGKILL": func() {
+			broker.Kill()
+			broker.Stop()
+			broker.Start()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const letters = 100
+			w := harness.NewWorld(t)
+			w.On(broker)
+			d := harness.NewDeadLetters(t, w, nil)
+			d.AllowLooks(broker.Dir())
+			d.Fill(letters, nil)
+			// An earlier look leaves the letters in the queue's list of returns.
+			harness.Must(t, d.Look(broker.Dir(), "list"))
+			// The queue of jobs confirms nothing, so the command goes on holding the letters.
+			broker.Services("ctl", "eval", fmt.Sprintf(
+				`{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)), sys:suspend(amqqueue:get_pid(Q)).`, d.Queue))
+			resend := d.Look(broker.Dir(), "resend", "--id", "7")
+			var said strings.Builder
+			resend.Stdout = &said
+			require.NoError(t, resend.Start())
+			d.Holds(d.Dead, 0)
+
+			end()
+
+			var exit *exec.ExitError
+			require.ErrorAs(t, resend.Wait(), &exit)
+			assert.NotContains(t, said.String(), "sent again")
+			connection, err := amqp091.Dial(broker.URL.String())
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = connection.Close() })
+			d.Channel, err = connection.Channel()
+			require.NoError(t, err)
+			d.Holds(d.Dead, letters)
+			left := drain(d, d.Dead)
+			assert.Len(t, left, letters)
+			assert.IsIncreasing(t, left)
+			broker.Services("ctl", "eval", fmt.Sprintf(
+				`{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)), sys:resume(amqqueue:get_pid(Q)).`, d.Queue))
+		})
+	}
+}
