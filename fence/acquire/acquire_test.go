@@ -25,18 +25,15 @@ type fixture struct {
 	link  *leasetest.Link
 	// ids are the new request ids.
 	ids []string
+	// incident is the incident id with which a lease is ended.
+	incident string
 }
 
 func virtual(t *testing.T, test func(f *fixture)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		f, clock := &fixture{t: t, link: leasetest.NewValkey(t).Link(t)}, &leasetest.Clock{}
-		var err error
-		f.store, err = valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: clock, TrustHistory: true})
-		require.NoError(t, err, "open the store")
-		t.Cleanup(f.store.Close)
-		_, err = f.store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
-		require.NoError(t, err, "create the namespace")
+		f, clock := &fixture{t: t, incident: "incident"}, &leasetest.Clock{}
+		f.store, f.link = fencetest.VirtualStore(t, clock)
 		f.Acquirer = New(Options{Store: f.store, Clock: clock, Deadline: 5 * time.Second})
 		test(f)
 	})
@@ -70,7 +67,7 @@ func (f *fixture) end(l leaseclient.Lease, to leaseclient.State, by string) {
 	_, err := f.store.Invalidate(f.t.Context(), leaseclient.InvalidateRequest{
 		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(time.Second)},
 		To:   to, Identity: l.Identity, LeaseID: l.LeaseID, Token: l.Token, Admin: owner(by),
-		Reason: "test", Incident: "incident", CorrelationID: "corr", DecisionID: "decision",
+		Reason: "test", Incident: f.incident, CorrelationID: "corr", DecisionID: "decision",
 	})
 	require.NoError(f.t, err, "end the lease")
 }
@@ -134,6 +131,8 @@ func TestLeaseThatWasTakenAwayIsNotAcquiredForAPause(t *testing.T) {
 	}{
 		"revoked":             {leaseclient.StateRevoked, "operator", leaseclient.LossRevoked, true},
 		"revoked unheard":     {leaseclient.StateRevoked, "operator", leaseclient.LossRenewalRejected, true},
+		"force-released":      {leaseclient.StateReleased, "operator", leaseclient.LossForceReleased, true},
+		"forced by its owner": {leaseclient.StateReleased, "sidecar", leaseclient.LossForceReleased, true},
 		"ended by StarIntel":  {leaseclient.StateReleased, endedByStarIntel, leaseclient.LossReleased, true},
 		"ended by a recovery": {leaseclient.StateRevoked, endedByRecovery, leaseclient.LossRenewalRejected, false},
 		"ended by its owner":  {leaseclient.StateReleased, "sidecar", leaseclient.LossReleased, false},
@@ -153,6 +152,38 @@ func TestLeaseThatWasTakenAwayIsNotAcquiredForAPause(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCancellationOfAJobCausesNoPause(t *testing.T) {
+	for _, heard := range []leaseclient.LossReason{leaseclient.LossForceReleased, leaseclient.LossRenewalRejected} {
+		t.Run(string(heard), func(t *testing.T) {
+			virtual(t, func(f *fixture) {
+				l := f.gets(f.request())
+				f.incident = CancelIncident
+				f.end(l, leaseclient.StateReleased, "operator")
+
+				f.Lost(l, heard, pause)
+
+				f.gets(f.request())
+			})
+		})
+	}
+}
+
+func TestForceReleasePausesUntilTheHistoryShowsACancellation(t *testing.T) {
+	virtual(t, func(f *fixture) {
+		l := f.gets(f.request())
+		f.incident = CancelIncident
+		f.end(l, leaseclient.StateReleased, "operator")
+		f.Lost(l, leaseclient.LossForceReleased, pause)
+
+		f.link.Down(true)
+		require.ErrorIs(f.t, f.Allowed(f.t.Context(), l.Identity), ErrTakenAway)
+
+		f.link.Down(false)
+		time.Sleep(5 * time.Second) // virtual time
+		assert.NoError(f.t, f.Allowed(f.t.Context(), l.Identity))
+	})
 }
 
 func TestGrantOfStarIntelOutweighsThePause(t *testing.T) {
