@@ -99,6 +99,7 @@ func (j *job) WorkerRequeues(alone bool) {
 		due:     never,
 		atMost:  probable,
 	}
+	d.job.Cancellable = j.isCancellable()
 	if alone && j.Decision.Alone {
 		d.atMost = certain
 		d.withheld = j.withholdNote()

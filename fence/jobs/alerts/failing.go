@@ -49,6 +49,8 @@ type FailingJob struct {
 	// MaxRequeues is that of the job's rule. Countable is set if that field would count the latest requeue.
 	MaxRequeues int  `json:"max_requeues,omitempty"`
 	Countable   bool `json:"countable,omitempty"`
+	// Cancellable is set if an operator can cancel the job by the digest of its key.
+	Cancellable bool `json:"-"`
 }
 
 // failing has the jobs whose latest runs were requeued.
