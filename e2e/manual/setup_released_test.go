@@ -137,6 +137,8 @@ func (s *usedSite) holds() map[string]string {
 		all[name] = s.read(s.dir + "/fencerider/" + name)
 	}
 	all["operator.sh"] = regexp.MustCompile(`RABBITMQCTL='.*'`).ReplaceAllString(all["operator.sh"], "")
+	// The scripts are older than the command cancel.
+	all["operator.sh"] = strings.NewReplacer("'cancel '* | ", "", "Only three", "Only two").Replace(all["operator.sh"])
 	var exported map[string]json.RawMessage
 	require.NoError(s.T, json.Unmarshal([]byte(s.start(s.definitions()).finishes(0)), &exported))
 	for _, kind := range []string{"users", "vhosts", "permissions", "topic_permissions", "policies", "parameters", "queues", "exchanges", "bindings"} {

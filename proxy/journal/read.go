@@ -58,6 +58,7 @@ func Read(ctx context.Context, s *journalstore.Store, q Query) (Found, error) {
 			found.Full = append(found.Full, outcome)
 		}
 	}
+	found.Rows = withoutCancelledRuns(found.Rows)
 	slices.SortStableFunc(found.Rows, func(a, b Row) int { return cmp.Compare(b.At, a.At) })
 
 	ofGaps := Query{Since: q.Since, Sees: q.Sees, Limit: 1}

@@ -13,6 +13,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
@@ -138,4 +140,13 @@ func TestWaitsLastFromTheFirstConflictToTheGrantOrTheLastAttempt(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestMergedItemNamesTheJobThatHasRunBefore(t *testing.T) {
+	older := Item{Kind: Waiting, Jobs: 1, AgeMS: 9, Job: Job{MessageID: "new"}}
+	back := Item{Kind: Waiting, Jobs: 1, AgeMS: 2, Job: Job{MessageID: "back"}, Digest: "d1", Repeats: true}
+
+	all := merged([]Item{older, back})
+
+	assert.Equal(t, []Item{{Kind: Waiting, Jobs: 2, AgeMS: 9, Job: back.Job, Digest: "d1", Repeats: true}}, all)
 }

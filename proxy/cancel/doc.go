@@ -1,0 +1,33 @@
+// Package cancel is the operator's side of `fencerider cancel`: it stops one job that has begun, and
+// has a sidecar reject that job. It works on the lease store, and needs no running sidecar. Under
+// `exec`, a job that kills its worker ends the sidecar, too.
+//
+// This package may change with any version: other programs must not import it.
+//
+// # The steps
+//
+//  1. [Canceller.Prepare] checks the operator's API key, finds the job, and checks that its queue
+//     keeps dead letters. It changes nothing.
+//  2. [Cancellation.Run] writes the audit event, and places a request in the lease store; see
+//     package cancellation in fence/jobs.
+//  3. It force-releases the lease of the job's run, so the run's later writes are refused. Package
+//     acquire knows that release by its incident id, and lets the key's next job begin at once.
+//  4. A sidecar takes the request, and rejects the message; see cancel.go in fence/jobs, and
+//     receipt.go in rabbit/dispatch.
+//  5. The command withdraws the request unless a sidecar has it, and reports what is certain.
+//
+// # Which job is meant
+//
+// A message has no identity, and equal messages have the same digest. So a first run is stopped
+// only by its token or its id, since it may belong to a later equal message. A further run is
+// stopped whatever its token is, since a job that always fails has a new token before the operator
+// has pasted the command.
+//
+// # Limits
+//
+//   - The digest omits correlation_id and the headers that begin with "x-". If two such messages
+//     have both been redelivered, the command can reject the other one. It rejects at most one.
+//   - A request outlasts a killed command by [cancellation.Lifetime].
+//   - The command itself checks the API key. That check gives the audit its principal, and prevents
+//     mistakes. It cannot stop somebody who has the password of the lease store.
+package cancel

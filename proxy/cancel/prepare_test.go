@@ -1,0 +1,107 @@
+package cancel
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/apikey"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+func TestOrderNamesOnlyTheJobThatTheOperatorHasSeen(t *testing.T) {
+	first := why.Begun{Digest: "d1", Job: roster.Job{MessageID: "job-1"}, LeaseID: "lease", Token: 5}
+	further := first
+	further.Repeats = true
+	for name, c := range map[string]struct {
+		job   why.Begun
+		order Order
+		want  bool
+	}{
+		"a first run by its token":        {first, Order{Job: "d1", Token: 5}, true},
+		"a first run by its id":           {first, Order{Job: "job-1"}, true},
+		"a first run with another token":  {first, Order{Job: "d1", Token: 4}, false},
+		"a first run by its digest alone": {first, Order{Job: "d1"}, false},
+		"an id with another token":        {first, Order{Job: "job-1", Token: 4}, false},
+		"a further run with an old token": {further, Order{Job: "d1", Token: 4}, true},
+		"another message":                 {further, Order{Job: "d2", Token: 5}, false},
+		"no name for a job without an id": {why.Begun{Digest: "d1", Repeats: true}, Order{}, false},
+	} {
+		_, found := c.order.pick(why.Lock{Begun: []why.Begun{c.job}})
+
+		assert.Equal(t, c.want, found, name)
+	}
+}
+
+func TestCancellationNeedsThePermissionOfAForceRelease(t *testing.T) {
+	for name, c := range map[string]struct {
+		given     func(*fixture)
+		code      leaseclient.Code
+		principal string
+	}{
+		"a wrong key": {func(f *fixture) {
+			f.Authenticate = func(context.Context) (Operator, error) { return Operator{}, apikey.ErrInvalid }
+		}, leaseclient.CodeInvalidCredential, ""},
+		"another capability": {func(f *fixture) { f.operator.Capabilities[0] = apikey.Read }, leaseclient.CodeAccessDenied, "ada"},
+		"another scope":      {func(f *fixture) { f.operator.Allow[0].Tenant = "other" }, leaseclient.CodeAccessDenied, "ada"},
+	} {
+		virtual(t, name, func(t *testing.T, f *fixture) {
+			f.firstRunHangs()
+			c.given(f)
+
+			_, err := f.Prepare(t.Context(), f.order)
+
+			assert.Equal(t, c.code, leaseclient.CodeOf(err))
+			require.Len(t, f.audited(), 1)
+			denial := f.audited()[0]
+			assert.Equal(t, c.code, denial.Code)
+			assert.Equal(t, c.principal, denial.PrincipalID)
+			assert.Equal(t, "stuck", denial.Reason)
+		})
+	}
+}
+
+func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
+	virtual(t, "it keeps no dead letters", func(t *testing.T, f *fixture) {
+		f.firstRunHangs()
+		f.CheckQueue = func(_ context.Context, queue string) error { return errors.New(queue + " keeps none") }
+
+		_, err := f.Prepare(t.Context(), f.order)
+
+		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. With --may-delete")
+	})
+	virtual(t, "an equal job begins during the check", func(t *testing.T, f *fixture) {
+		seen := f.firstRunHangs()
+		f.CheckQueue = func(context.Context, string) error {
+			f.runEnds(seen)
+			f.jobRuns(false)
+			return nil
+		}
+
+		_, err := f.Prepare(t.Context(), f.order)
+
+		assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
+		assert.Contains(t, f.output(), "fencerider cancel order-7 --job d1 --token 2 --reason stuck")
+	})
+}
+
+func TestOfferSaysWhyThereIsNoJob(t *testing.T) {
+	for want, c := range map[string]struct {
+		lock why.Lock
+		code leaseclient.Code
+	}{
+		"per_target: one":    {why.Lock{Holder: &why.Holder{}}, leaseclient.CodeNotFound},
+		"no job of that key": {why.Lock{}, leaseclient.CodeNotFound},
+		"cannot be read":     {why.Lock{Problem: "no answer"}, leaseclient.CodeUnavailable},
+	} {
+		err := Offer(why.Answer{Locks: []why.Lock{c.lock}}, func(line string) { t.Error(line) })
+
+		require.ErrorContains(t, err, want)
+		assert.Equal(t, c.code, leaseclient.CodeOf(err), want)
+	}
+}

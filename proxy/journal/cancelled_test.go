@@ -1,0 +1,62 @@
+package journal
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+func cancelled(key string, token uint64) jobs.Record {
+	r := ending(jobs.Rejected, key, token)
+	r.Cause = jobs.Cancelled
+	return r
+}
+
+func TestCancelledRunIsShownOnce(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+
+	f.writes(ending(jobs.Repeated, "once", 2), cancelled("once", 2))
+	f.writes(ending(jobs.Repeated, "twice", 1), ending(jobs.Repeated, "twice", 3), cancelled("twice", 3))
+	f.writes(ending(jobs.Repeated, "other", 2))
+
+	once := f.reads("once").Rows
+	require.Len(t, once, 1)
+	assert.Equal(t, jobs.Cancelled, once[0].Cause)
+	twice := f.reads("twice").Rows
+	require.Len(t, twice, 2)
+	assert.Equal(t, []uint64{1}, twice[1].Tokens)
+	assert.EqualValues(t, 1, twice[1].Times)
+	assert.Len(t, f.reads().Rows, 4, "with the same token of another key")
+}
+
+func TestRowHasTheDigestOnlyOfAJobThatCanBeCancelled(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	alone, shared := ending(jobs.Requeued, "alone", 1), ending(jobs.Requeued, "shared", 1)
+	alone.Digest = "d1"
+	alone.Cancellable = true
+	shared.Digest = "d2"
+
+	f.writes(alone, shared)
+
+	assert.Equal(t, "d1", f.reads("alone").Rows[0].Digest)
+	assert.Empty(t, f.reads("shared").Rows[0].Digest)
+}
+
+func TestDigestCostsNoRowItsPlace(t *testing.T) {
+	var row Row
+	for _, fits := encode(row); fits; _, fits = encode(row) {
+		row.Principal += "p"
+	}
+	row.Principal = row.Principal[1:]
+	row.Digest = strings.Repeat("d", 16)
+
+	_, fits := encode(row)
+
+	assert.True(t, fits)
+}
