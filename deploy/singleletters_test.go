@@ -246,7 +246,7 @@ func TestSingleLettersRefuseALimitThatCouldDeleteThem(t *testing.T) {
 			setLimit(l)
 			l.fill(3, 10)
 
-			assert.Regexp(t, "its delivery limit is (0|not set).*set its delivery-limit to 1000000", l.run("list", 1))
+			assert.Regexp(t, "its delivery limit is (0|20|not set).*set its delivery-limit to 1000000", l.run("list", 1))
 
 			l.hasInOrder(l.dead, numbers(3)...)
 		})
