@@ -1,0 +1,214 @@
+package joberror
+
+import (
+	"regexp"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+const (
+	quotes = `"'`
+	// minRepeatedBytes is the length from which a part of a password is masked wherever it stands.
+	minRepeatedBytes = 3
+	// host matches a name or an address of IPv6, with or without a port.
+	host = `(?:\[[^\]]*\]|[^:]*)(?::\d{0,5})?`
+)
+
+var (
+	// validHosts matches the hosts of a URL, and the punctuation of the sentence behind them.
+	validHosts = regexp.MustCompile(`^` + host + `(?:[,;]` + host + `)*[.,;:)\]}>"'\\]*$`)
+	// certainHost matches a host that hardly is a user's name.
+	certainHost = regexp.MustCompile(`^(?:\[|localhost\b|[^:.]+\.[^:.])`)
+	// validLogin matches a login that every parser of URLs accepts.
+	validLogin = regexp.MustCompile(`^(?:[\w.~!$&'()*+,;=:-]|%[[:xdigit:]]{2})*$`)
+	// schemeOrUser matches the beginning of a URL, or a name that may be the user of a login without a scheme.
+	schemeOrUser = regexp.MustCompile(`[\w.+-]*:(?://)?`)
+	// parameter matches the name of a query's parameter. A second = would make it the end of a token in base64.
+	parameter  = regexp.MustCompile(`^[\w.$%\[\]-]+=(?:[^=]|$)`)
+	namedQuery = regexp.MustCompile(`\?[\w.$%\[\]-]+=`)
+	word       = regexp.MustCompile(`[\pL\pN]+`)
+)
+
+// addressEnd returns the end of the address that has a position: its closing quote, or else the next space.
+func (m *marks) addressEnd(position int) int {
+	wordStart := strings.LastIndexByte(m.text[:position], ' ') + 1
+	opening := strings.LastIndexAny(m.text[wordStart:position], quotes)
+	if opening < 0 {
+		return m.indexOrEnd(position, len(m.text), " ")
+	}
+	opening += wordStart
+	isEscaped := func(i int) bool { return i > 0 && m.text[i-1] == '\\' }
+	for i := position; i < len(m.text); i++ {
+		if m.text[i] != m.text[opening] || isEscaped(i) != isEscaped(opening) {
+			continue
+		}
+		// Many errors do not escape a quote inside their value.
+		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !unicode.IsLetter(next) && !unicode.IsDigit(next) {
+			return i
+		}
+	}
+	return len(m.text)
+}
+
+// indexOrEnd returns the position of the first of some characters between two positions, or else the end.
+func (m *marks) indexOrEnd(start, end int, characters string) int {
+	if i := strings.IndexAny(m.text[start:end], characters); i >= 0 {
+		return start + i
+	}
+	return end
+}
+
+// markLogins marks the login of each address, with or without a scheme.
+func (m *marks) markLogins() {
+	hostEnd := 0
+	for _, match := range schemeOrUser.FindAllStringIndex(m.text, -1) {
+		switch start, end := match[0], match[1]; {
+		case m.text[end-1] == '/':
+			hostEnd = m.markLogin(end, m.addressEnd(end))
+		case start >= hostEnd && m.isLoginWithoutScheme(start, end):
+			hostEnd = m.markLogin(start, m.addressEnd(start))
+		}
+	}
+}
+
+// isLoginWithoutScheme reports whether a name and its colon begin a text such as app:secret@db.
+func (m *marks) isLoginWithoutScheme(start, behindColon int) bool {
+	// A login may have no user. In "mail":"ada@example.org", the colon follows a name.
+	if before := strings.TrimRight(m.text[:start], quotes+`\`); m.text[start] == ':' && before != "" && !strings.HasSuffix(before, " ") {
+		return false
+	}
+	end := max(behindColon, m.addressEnd(start))
+	password, _, hasHost := strings.Cut(m.text[behindColon:end], "@")
+	if strings.HasPrefix(password, " ") || strings.Contains(password, "://") {
+		return false
+	}
+	return hasHost || m.isCutAt(end) && !validHosts.MatchString(m.text[start:m.indexOrEnd(start, end, "/?# ")])
+}
+
+// isCutAt reports whether the worker may have cut the text at a position.
+func (m *marks) isCutAt(position int) bool { return m.mayBeCut && position == len(m.text) }
+
+// markLogin marks the login of an address, which starts behind its scheme. It returns the end of the host.
+//
+// A password may have any character, also one that ends the host. So the login goes on from @ to @
+// until a host follows.
+func (m *marks) markLogin(start, end int) (hostEnd int) {
+	hostStart := start
+	for {
+		hostEnd = m.indexOrEnd(hostStart, end, "/?# ")
+		hostStart += strings.LastIndexByte(m.text[hostStart:hostEnd], '@') + 1
+		hosts := m.text[hostStart:hostEnd]
+		hasLogin := hostStart > start
+		if !validHosts.MatchString(hosts) {
+			at, found := m.nextAt(hostEnd, end, !hasLogin)
+			if !found {
+				m.markWithoutHost(hostStart, end)
+				break
+			}
+			hostStart = at + 1
+			end = max(end, m.indexOrEnd(at, len(m.text), " "))
+			continue
+		}
+
+		at, found := m.lastAtOfPath(hostEnd, end)
+		isCertain := certainHost.MatchString(hosts)
+		hasPort := strings.Contains(hosts, ":")
+		switch {
+		case found && hasLogin && !isCertain && !hasPort:
+			hostStart = m.indexOrEnd(hostEnd, end, "@") + 1
+			continue
+		case found && (hasLogin || hasPort && !isCertain):
+			// db:5984/users/ada@example.org looks like app:12/secret@db. The host stays, and the path goes.
+			m.mark(hostEnd+1, at)
+		case !hasLogin && m.isCutAt(hostEnd):
+			m.mark(start, hostEnd) // the cut may have taken the @
+		}
+		break
+	}
+	if hostStart > start {
+		m.mark(start, hostStart-1)
+		if login := m.text[start : hostStart-1]; !validLogin.MatchString(login) {
+			_, password, _ := strings.Cut(login, ":")
+			m.markRepetitions(password)
+		}
+	}
+	return hostEnd
+}
+
+// nextAt returns the position of the next @ of an address. mayHaveSpace lets it look behind the
+// address's end, up to the next URL.
+func (m *marks) nextAt(position, end int, mayHaveSpace bool) (at int, found bool) {
+	if at = m.indexOrEnd(position, end, "@"); at < end {
+		return at, true
+	}
+	between, _, found := strings.Cut(m.text[end:], "@")
+	return end + len(between), mayHaveSpace && found && !strings.Contains(between, "://")
+}
+
+// lastAtOfPath returns the position of the last @ between a host and the named values of its query.
+func (m *marks) lastAtOfPath(hostEnd, end int) (at int, found bool) {
+	if query := namedQuery.FindStringIndex(m.text[hostEnd:end]); query != nil {
+		end = hostEnd + query[0]
+	}
+	i := strings.LastIndexByte(m.text[hostEnd:end], '@')
+	return hostEnd + i, i >= 0
+}
+
+// markWithoutHost marks what follows the colon in app:secret. Go's errors end a URL at a # in its password.
+func (m *marks) markWithoutHost(start, end int) {
+	if m.mayBeCut && !strings.ContainsAny(m.text[end:], quotes) {
+		end = len(m.text) // the password may have a space
+	}
+	password := m.indexOrEnd(start, end, ":") + 1
+	if password < end {
+		m.mark(password, end)
+		m.markRepetitions(m.text[password:end])
+	}
+}
+
+// markRepetitions marks each word of a password in the whole text. A parser that fails at a login
+// quotes the part that it has taken for a port or a host.
+func (m *marks) markRepetitions(password string) {
+	for _, part := range word.FindAllString(password, -1) {
+		if len(part) >= minRepeatedBytes {
+			m.secretWords[strings.ToLower(part)] = true
+		}
+	}
+}
+
+// markSecretWords marks the words that [marks.markRepetitions] has collected.
+func (m *marks) markSecretWords() {
+	if len(m.secretWords) == 0 {
+		return
+	}
+	for _, match := range word.FindAllStringIndex(m.text, -1) {
+		if m.secretWords[strings.ToLower(m.text[match[0]:match[1]])] {
+			m.mark(match[0], match[1])
+		}
+	}
+}
+
+// markQueries marks each value of a query or a fragment, also where the text has only a path.
+// A ? in a password begins no query, so the logins must be marked first.
+func (m *marks) markQueries() {
+	for i := 0; i < len(m.text); i++ {
+		if m.isSecret[i] || m.text[i] != '?' && m.text[i] != '#' {
+			continue
+		}
+		before := m.text[strings.LastIndexByte(m.text[:i], ' ')+1 : i]
+		isBehindPath := m.text[i] == '?' && strings.Contains(before, "/")
+		if !isBehindPath && !parameter.MatchString(m.text[i+1:]) {
+			continue
+		}
+		end := m.addressEnd(i)
+		for i < end {
+			value := i + 1
+			i = m.indexOrEnd(value, end, "&")
+			if parameter.MatchString(m.text[value:i]) {
+				value = m.indexOrEnd(value, i, "=") + 1
+			}
+			m.mark(value, i)
+		}
+	}
+}
