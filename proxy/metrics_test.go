@@ -111,8 +111,8 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 	var file struct {
 		Groups []struct {
 			Rules []struct {
-				Alert, Expr string
-				Annotations map[string]string
+				Alert, Record, Expr string
+				Annotations         map[string]string
 			}
 		}
 	}
@@ -122,8 +122,12 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 		for _, r := range g.Rules {
 			names := named(r.Expr)
 			ofBroker := strings.Contains(r.Expr, "rabbitmq_queue_messages{")
-			if len(names) == 0 && !ofBroker || r.Annotations["summary"] == "" || r.Annotations["description"] == "" {
+			isExplained := r.Record != "" || r.Annotations["summary"] != "" && r.Annotations["description"] != ""
+			if len(names) == 0 && !ofBroker || !isExplained {
 				t.Errorf("%s says nothing: %+v", r.Alert, r)
+			}
+			if strings.Contains(r.Expr, "increase(") {
+				require.Contains(t, r.Expr, "fencerider:counted_early", "%s misses the counts before the first scrape", r.Alert)
 			}
 			for _, name := range names {
 				if !exists(all, name) {

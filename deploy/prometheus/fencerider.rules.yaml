@@ -3,6 +3,16 @@
 groups:
   - name: fencerider
     rules:
+      # increase() misses what a sidecar has counted before its first scrape. This rule has those counts for 15 minutes:
+      # of a process that is younger, and of a series that is new. Only one of these counters has each of the labels
+      # kind, reason, sink and result. Keep this rule above the alerts, in their group.
+      - record: fencerider:counted_early
+        expr: >-
+          last_over_time({__name__=~"fencerider_alerts_total|fencerider_lease_losses_total|fencerider_audit_failures_total|fencerider_reloads_total"}[15m]) > 0
+          unless (
+            last_over_time({__name__=~"fencerider_alerts_total|fencerider_lease_losses_total|fencerider_audit_failures_total|fencerider_reloads_total"}[1h] offset 15m)
+            unless on (job, instance) time() - last_over_time(process_start_time_seconds[15m]) < 900
+          )
       - alert: FenceriderNotReady
         expr: min by (job, instance, check) (fencerider_check_ok) == 0
         for: 2m
@@ -11,19 +21,25 @@ groups:
           summary: "{{ $labels.instance }}: the check {{ $labels.check }} fails"
           description: "For two minutes. Its workers' writes are refused or wait. /readyz of the sidecar says more."
       - alert: FenceriderStoreForgot
-        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind="forgotten"}[15m])) > 0
+        expr: >-
+          sum by (job, kind) (increase(fencerider_alerts_total{kind="forgotten"}[15m]) > 0
+          or fencerider:counted_early{kind="forgotten"})
         labels: {severity: critical}
         annotations:
           summary: "the lease store has lost data, or has restarted without a registry, and the namespace is closed"
           description: "Every write is refused until `fencerider recover` has run. Look at the log first."
       - alert: FenceriderStoreHealed
-        expr: sum by (job) (increase(fencerider_alerts_total{kind="healed"}[15m])) > 0
+        expr: >-
+          sum by (job) (increase(fencerider_alerts_total{kind="healed"}[15m]) > 0
+          or fencerider:counted_early{kind="healed"})
         labels: {severity: warning}
         annotations:
           summary: "the lease store has lost data, and work goes on"
           description: "The sidecars' logs and the audit say what was lost. No command is needed."
       - alert: FenceriderStoreWillForget
-        expr: sum by (job) (increase(fencerider_alerts_total{kind="replay"}[2h])) > 0
+        expr: >-
+          sum by (job) (increase(fencerider_alerts_total{kind="replay"}[2h]) > 0
+          or max_over_time(fencerider:counted_early{kind="replay"}[105m]))
         labels: {severity: critical}
         annotations:
           summary: "the lease store will lose leases and counters when it restarts"
@@ -36,7 +52,9 @@ groups:
           summary: "accepted writes are in quarantine and not delivered"
           description: "`fencerider quarantine list` shows them; retry them when what was missing is there again, or drop them."
       - alert: FenceriderResultLost
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="lost_result"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="lost_result"}[15m]) > 0
+          or fencerider:counted_early{kind="lost_result"})
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a job was acknowledged or rejected, and one of its writes was refused"
@@ -53,43 +71,57 @@ groups:
           summary: "dead letters wait in {{ $labels.queue }}: {{ $value }}"
           description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
       - alert: FenceriderJobRefused
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m]) > 0
+          or fencerider:counted_early{kind="job_refused"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the sidecar refuses a write in every run of a job"
           description: "The job stays, and its target's later jobs wait. `fencerider status` names the cause."
       - alert: FenceriderJobFailing
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_failing"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="job_failing"}[15m]) > 0
+          or fencerider:counted_early{kind="job_failing"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the worker requeues a job in every run"
           description: "Later jobs of its key wait. `fencerider status` names the job. Remove the cause, or reject the job: docs/when-a-job-fails.md"
       - alert: FenceriderJobGivenUp
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_given_up"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="job_given_up"}[15m]) > 0
+          or fencerider:counted_early{kind="job_given_up"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a job was rejected under max_requeues"
           description: "`fencerider failures` names the job and its last error. Remove the cause, and send the job again: docs/dead-letters.md"
       - alert: FenceriderJobSuperseded
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="job_superseded"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="job_superseded"}[15m]) > 0
+          or fencerider:counted_early{kind="job_superseded"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a job comes back again and again after superseded"
           description: "Let the worker acknowledge a job after that refusal. `fencerider status` names the queue."
       - alert: FenceriderResultsUnordered
-        expr: sum by (job, instance) (increase(fencerider_alerts_total{kind="origin_shared_lock"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_alerts_total{kind="origin_shared_lock"}[15m]) > 0
+          or fencerider:counted_early{kind="origin_shared_lock"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the storing worker shares the lock of its results, so they are not ordered"
           description: "Give it another actor_name than the sender. `fencerider status` names the queue."
       - alert: FenceriderOtherTrouble
-        expr: sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|job_failing|job_given_up|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"}[15m])) > 0
+        expr: >-
+          sum by (job, kind) (increase(fencerider_alerts_total{kind!~"lost_result|job_refused|job_failing|job_given_up|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"}[15m]) > 0
+          or fencerider:counted_early{kind!="", kind!~"lost_result|job_refused|job_failing|job_given_up|job_superseded|origin_shared_lock|forgotten|healed|quarantined|replay"})
         labels: {severity: warning}
         annotations:
           summary: "a problem needs an operator: {{ $labels.kind }}"
           description: "The sidecars' logs say what, at level error."
       - alert: FenceriderLeasesLost
-        expr: sum by (job, reason) (increase(fencerider_lease_losses_total{reason!~"released|revoked|force_released|max_lifetime|shutting_down"}[10m])) > 0
+        expr: >-
+          sum by (job, reason) (increase(fencerider_lease_losses_total{reason!~"released|revoked|force_released|max_lifetime|shutting_down"}[10m]) > 0
+          or fencerider:counted_early{reason!="", reason!~"released|revoked|force_released|max_lifetime|shutting_down"})
         labels: {severity: warning}
         annotations:
           summary: "leases are lost: {{ $labels.reason }}"
@@ -160,7 +192,9 @@ groups:
           summary: "the lease store has restarted, and its counters are not yet checked against the registry"
           description: "Locks are proved one by one when they are taken meanwhile. The registry may be slow or unreachable."
       - alert: FenceriderAuditLost
-        expr: sum by (job, sink) (increase(fencerider_audit_failures_total[10m])) > 0
+        expr: >-
+          sum by (job, sink) (increase(fencerider_audit_failures_total[10m]) > 0
+          or fencerider:counted_early{sink!=""})
         labels: {severity: warning}
         annotations:
           summary: "audit events are not kept by {{ $labels.sink }}"
@@ -173,7 +207,9 @@ groups:
           summary: "{{ $labels.instance }} is in observe mode: every write passes"
           description: "What it would refuse is in fencerider_verdicts_total and in the log. FENCERIDER_MODE=enforce protects."
       - alert: FenceriderReloadFailed
-        expr: sum by (job, instance) (increase(fencerider_reloads_total{result="failed"}[15m])) > 0
+        expr: >-
+          sum by (job, instance) (increase(fencerider_reloads_total{result="failed"}[15m]) > 0
+          or fencerider:counted_early{result="failed"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: policy or certificates could not be reloaded"

@@ -204,3 +204,64 @@ tests:
             exp_annotations:
               summary: "dead letters wait in mails.dead: 1"
               description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
+  - name: each kind of trouble before the first scrape is reported, for a while
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="forgotten"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="healed"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="replay"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="lost_result"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="job_refused"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="job_failing"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="job_given_up"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="job_superseded"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="origin_shared_lock"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",kind="job_hung"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_lease_losses_total{job="f",instance="a",reason="expired"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_audit_failures_total{job="f",instance="a",sink="file"}', values: '_ _ 1x130'}
+      - {series: 'fencerider_reloads_total{job="f",instance="a",result="failed"}', values: '_ _ 1x130'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"}) by (alertname)
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="FenceriderStoreForgot"}', value: 1}
+          - {labels: '{alertname="FenceriderStoreHealed"}', value: 1}
+          - {labels: '{alertname="FenceriderStoreWillForget"}', value: 1}
+          - {labels: '{alertname="FenceriderResultLost"}', value: 1}
+          - {labels: '{alertname="FenceriderJobRefused"}', value: 1}
+          - {labels: '{alertname="FenceriderJobFailing"}', value: 1}
+          - {labels: '{alertname="FenceriderJobGivenUp"}', value: 1}
+          - {labels: '{alertname="FenceriderJobSuperseded"}', value: 1}
+          - {labels: '{alertname="FenceriderResultsUnordered"}', value: 1}
+          - {labels: '{alertname="FenceriderOtherTrouble"}', value: 1}
+          - {labels: '{alertname="FenceriderLeasesLost"}', value: 1}
+          - {labels: '{alertname="FenceriderAuditLost"}', value: 1}
+          - {labels: '{alertname="FenceriderReloadFailed"}', value: 1}
+      - expr: count(ALERTS) by (alertname)
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FenceriderStoreWillForget"}', value: 1}
+      - {expr: ALERTS, eval_time: 125m}
+  - name: a healthy start, a healthy restart and missed scrapes raise nothing
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="new",kind="job_given_up"}', values: '_x30 0x30'}
+      - {series: 'fencerider_lease_losses_total{job="f",instance="new",reason="released"}', values: '_x30 5+1x30'}
+      - {series: 'fencerider_reloads_total{job="f",instance="new",result="done"}', values: '_x30 1x30'}
+      - {series: 'fencerider_alerts_total{job="f",instance="restarted",kind="job_given_up"}', values: '1x29 0x30'}
+      - {series: 'process_start_time_seconds{job="f",instance="restarted"}', values: '0x29 1790x30'}
+      - {series: 'fencerider_alerts_total{job="f",instance="missed",kind="job_given_up"}', values: '1x19 stale _x19 1x20'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS[40m])', eval_time: 60m}
+  - name: a sidecar that restarts or ends at once is reported
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="restarted",kind="job_given_up"}', values: '1x60'}
+      - {series: 'process_start_time_seconds{job="f",instance="restarted"}', values: '0x29 1790x30'}
+      - {series: 'fencerider_alerts_total{job="f",instance="ended",kind="job_given_up"}', values: '_x30 1 stale'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FenceriderJobGivenUp"}) by (instance)
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{instance="restarted"}', value: 1}
+          - {labels: '{instance="ended"}', value: 1}
