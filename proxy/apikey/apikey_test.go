@@ -184,6 +184,19 @@ func TestVerificationIsBoundedAndEndsWithItsContext(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 }
 
+func TestEachHashIsAnnouncedAndARememberedKeyIsNot(t *testing.T) {
+	f, _, text := newFile(t)
+	v := verifier(t, f)
+	announced := 0
+	v.BeforeHash = func() { announced++ }
+
+	for _, credential := range []string{text, text, "wrong"} {
+		_, _ = v.Verify(t.Context(), credential)
+	}
+
+	assert.Equal(t, 2, announced)
+}
+
 func TestConcurrentChangesAreAllKept(t *testing.T) {
 	f, _, _ := newFile(t)
 	var wg sync.WaitGroup

@@ -22,13 +22,13 @@ type loaded struct {
 	hasLargeWrite atomic.Bool
 }
 
-func (l *loaded) processors() processors {
+func (l *loaded) processors() *processors {
 	use := func(all bool) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.hasAll = all
 	}
-	return processors{
+	return &processors{
 		cpuTime: func() time.Duration {
 			l.mu.Lock()
 			defer l.mu.Unlock()
@@ -60,7 +60,8 @@ func TestProcessorsFollowTheLoad(t *testing.T) {
 		l := &loaded{hasAll: true}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go l.processors().followLoad(ctx)
+		p := l.processors()
+		go p.followLoad(ctx)
 
 		assert.False(t, l.works(0, time.Minute), "while idle")
 		assert.False(t, l.works(0.55, time.Minute), "under a load that one processor carries")
@@ -74,6 +75,9 @@ func TestProcessorsFollowTheLoad(t *testing.T) {
 		assert.True(t, l.works(0.1, loadEvery), "beside a large write")
 		l.hasLargeWrite.Store(false)
 		assert.False(t, l.works(0.1, calmFor), "after that write")
+		p.takeAll()
+		assert.True(t, l.works(0, 0), "at once for the check of a key")
+		assert.False(t, l.works(0.1, calmFor), "after that check")
 
 		stop()
 
