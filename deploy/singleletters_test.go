@@ -151,23 +151,23 @@ func TestFunctionForSingleLettersHasNothingThatAShellChanges(t *testing.T) {
 func TestSingleLettersLeaveTheOthersInTheirOrder(t *testing.T) {
 	t.Parallel()
 	for name, given := range map[string]struct {
-		ofDead amqp091.Table
-		bytes  int
+		ofDead       amqp091.Table
+		count, bytes int
 	}{
-		"quorum":  {ofDead: withLimit(), bytes: 10},
-		"classic": {ofDead: amqp091.Table{}, bytes: 10},
-		// One consumer may not hold so many bytes. 24 is the last letter of the first one.
-		"large": {ofDead: withLimit(), bytes: 800_000},
+		"quorum":  {ofDead: withLimit(), count: shuffled, bytes: 10},
+		"classic": {ofDead: amqp091.Table{}, count: shuffled, bytes: 10},
+		// These bytes need more consumers than a close returns in order. 24 is the last letter of the first one.
+		"large": {ofDead: withLimit(), count: 900, bytes: 80_000},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newSingleLetters(t, given.ofDead)
-			l.fill(shuffled, given.bytes)
+			l.fill(given.count, given.bytes)
 
 			l.start("resend", "--id", "70", "--id", "24").ends(0)
 			l.start("drop", "--id", "0", "--id", "99").ends(0)
 
 			l.hasInOrder(l.queue, "24", "70")
-			l.hasInOrder(l.dead, numbers(shuffled, 0, 24, 70, 99)...)
+			l.hasInOrder(l.dead, numbers(given.count, 0, 24, 70, 99)...)
 		})
 	}
 }
