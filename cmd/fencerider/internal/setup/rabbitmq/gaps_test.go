@@ -1,0 +1,75 @@
+package rabbitmq
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
+	"github.com/starintel/fencerider/couch/client"
+)
+
+// kept returns the definitions of a broker on which `dead-letters keep jobs` has run.
+func kept(t *testing.T) *Definitions {
+	t.Helper()
+	p, err := (&plan{have: &Definitions{}, vhost: "/"}).complete(Wanted{VHost: "/", JobQueues: []string{"jobs"}})
+	require.NoError(t, err)
+	p.added.VHosts = []resource{{Name: "/"}}
+	p.added.Queues = append(p.added.Queues, resource{VHost: "/", Name: "jobs", Arguments: table{}})
+	return &p.added
+}
+
+// exporting returns a broker whose management API has some definitions, and refuses changes.
+func exporting(t *testing.T, d *Definitions) Broker {
+	t.Helper()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		assert.Equal(t, "GET /api/definitions", r.Method+" "+r.URL.Path)
+		assert.NoError(t, json.NewEncoder(w).Encode(d))
+	}))
+	t.Cleanup(server.Close)
+	at, err := url.Parse(server.URL)
+	require.NoError(t, err)
+	api := client.New(at, client.Options{})
+	t.Cleanup(api.Close)
+	return Broker{Admin: Management{API: api}, Log: change.Log{Out: io.Discard}}
+}
+
+func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
+	const ofJobs = 1 // the index of the queue and its policy
+	for name, c := range map[string]struct {
+		change func(*Definitions)
+		want   string
+	}{
+		"as keep leaves it":          {func(*Definitions) {}, ""},
+		"a provider has added a key": {func(d *Definitions) { d.Policies[ofJobs].Keys["queue-version"] = []byte("2") }, ""},
+		"no policy":                  {func(d *Definitions) { d.Policies = d.Policies[:ofJobs] }, "run `fencerider dead-letters keep jobs`"},
+		"no binding":                 {func(d *Definitions) { d.Bindings = nil }, "run `fencerider dead-letters keep jobs`"},
+		"a key that disables the policy": {
+			func(d *Definitions) { d.Policies[ofJobs].Keys["delivery-limit"] = []byte("2") }, "does not apply to this queue",
+		},
+		"the user's exchange": {
+			func(d *Definitions) { d.Queues[ofJobs].Arguments["x-dead-letter-exchange"] = []byte(`"retry"`) }, "its own dead-letter exchange",
+		},
+		"an operator policy with a TTL": {func(d *Definitions) {
+			value := `{"pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}}`
+			d.Parameters = []parameter{{VHost: "/", Component: "operator_policy", Name: "ttl", Value: []byte(value)}}
+		}, "an operator policy removes dead letters"},
+	} {
+		definitions := kept(t)
+		c.change(definitions)
+
+		err := exporting(t, definitions).CheckDeadLetters(t.Context(), "/", "jobs")
+
+		if c.want == "" {
+			assert.NoError(t, err, name)
+		} else {
+			assert.ErrorContains(t, err, c.want, name)
+		}
+	}
+}
