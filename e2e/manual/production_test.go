@@ -112,7 +112,8 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 
 	x.env = append(x.env, "FENCERIDER_LEND_PAUSE=1s")
 	worker = x.startWorker(strings.TrimSpace(x.step("Enforce")[0]) + " --loglevel info")
-	x.dropHungJob(worker)
+	x.cancelHungJob(worker)
+	x.revokeTask(worker)
 	x.mendWrongPolicy()
 	x.mendEmptiedValkey(valkey)
 	t.Cleanup(func() { x.deleteRabbitMQUser(x.sidecarUser()) })
@@ -169,8 +170,43 @@ func (x *terminal) followWhy(shell, why string) {
 	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).finishes(0, "released")
 }
 
-// dropHungJob follows docs/operations.md. The key's next job can run only if the hung one is gone.
-func (s *site) dropHungJob(worker *script) {
+// cancelHungJob follows "Cancel a job". The task hangs in every run, so it is cancelled again, and deleted.
+func (s *site) cancelHungJob(worker *script) {
+	steps := s.shown(s.files+"/docs/when-a-job-fails.md", "Cancel a job")
+	shell, why, _ := strings.Cut(strings.TrimSpace(steps[0]), "\n")
+	run := func(command string, says ...string) string { return s.start(shell+"\n"+command).finishes(0, says...) }
+	printed := func(command, output string) string {
+		return regexp.MustCompile(`fencerider ` + command + ` .*`).FindString(output)
+	}
+	cancel := func() string {
+		return run(printed("cancel", run("until "+why+" | grep 'fencerider cancel'; do sleep 0.5; done")), "cancelled: ")
+	}
+	runs := func(n int) {
+		leasetest.Eventually(s.T, "the runs of order-7", func() bool { return strings.Count(worker.out.String(), "ships order-7") == n })
+	}
+	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])).ends(0)
+	runs(1)
+	s.ship("order-7")
+
+	advice := cancel()
+
+	s.stamped("order-7", `"count":1`)
+	run(why, "rejected (cancelled)")
+	resend := printed("dead-letters resend", advice)
+	id := resend[strings.LastIndex(resend, " ")+1:]
+	run(steps[2], id, "order-7")
+	assert.Equal(s.T, strings.Replace(strings.TrimSpace(steps[3]), "ID", id, 1), resend)
+
+	run(resend)
+	runs(3)
+
+	s.start(shell+"\nuntil fencerider cancel order-7 | grep -e --token; do sleep 0.5; done").finishes(0)
+	run(printed("dead-letters drop", cancel()))
+	assert.Zero(s.T, s.Waiting(s.Queue+".dead"))
+}
+
+// revokeTask revokes a task that hangs, and takes its lease away. The key's next job can run only if the hung one is gone.
+func (s *site) revokeTask(worker *script) {
 	page := s.files + "/docs/operations.md"
 	shell, why, _ := strings.Cut(strings.TrimSpace(s.typed(page, "Taking a lease away")), "\n")
 	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])
@@ -180,7 +216,7 @@ func (s *site) dropHungJob(worker *script) {
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
 	application := s.examplesPath() + "export AMQP_URL=amqp://127.0.0.1:5673\n"
-	s.start(application + strings.Replace(s.typed(page, "A job that always hangs"), "ID", id, 1)).finishes(0)
+	s.start(application + strings.Replace(s.typed(s.files+"/docs/when-a-job-fails.md", "A Celery task that retries for ever"), "ID", id, 1)).finishes(0)
 	s.followWhy(shell+"\n", why)
 
 	s.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)
