@@ -3,7 +3,7 @@
 
 # further_scenarios names the files of e2e that the gate runs besides those of `make test`.
 further_scenarios=(
-  e2e/{borrow_unconfirmed,exceptions,giveup,journal,managed,memory,queuechange,silence,slowrequest,stall,tenants,unleased_writes}_test.go
+  e2e/{borrow_unconfirmed,cancel,exceptions,giveup,journal,managed,memory,queuechange,silence,slowrequest,stall,tenants,unleased_writes}_test.go
   e2e/origin{crash,observe,writes}_test.go
   e2e/{commands,contract,logtext,words}_test.go
 )
@@ -24,7 +24,7 @@ celery_tests+="|^($(tests_in e2e/clients/libraries_survivors_test.go))\$"
 # concurrent names the packages in which goroutines meet, the slow ones first.
 concurrent=(
   ./couch ./rabbit ./leaseclient/valkeystore ./fence/{jobs/...,leases} ./proxy ./fence ./couch/{client,docwrite}
-  ./fence/{acquire,budget,state} ./rabbit/settle ./proxy/{audit,handover,journal,roster} ./leaseclient{,/job}
+  ./fence/{acquire,budget,state} ./rabbit/settle ./proxy/{audit,cancel,handover,journal,roster} ./leaseclient{,/job}
   ./cmd/fencerider/internal/{child,logqueue}
 )
 

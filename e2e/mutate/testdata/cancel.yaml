@@ -1,0 +1,120 @@
+- rule: A first run is cancelled only by its token or its id.
+  file: proxy/cancel/choice.go
+  from: 'b.Repeats || b.Token == o.Token'
+  to: 'true'
+  package: e2e/queuesim
+  test: TestOperatorWhoComesTooLateCancelsNothing
+- rule: A further run is cancelled whatever its token is.
+  file: proxy/cancel/choice.go
+  from: 'b.Repeats || b.Token == o.Token'
+  to: 'b.Token == o.Token'
+  package: proxy/cancel
+  test: TestOrderNamesOnlyTheJobThatTheOperatorHasSeen
+- rule: A job does not look for a request before its first run.
+  file: fence/jobs/cancel.go
+  from: 'j.state < inHand && j.ranBefore())'
+  to: 'j.state < inHand)'
+  package: fence/jobs
+  test: TestRequestMissesAFirstRunThatTheOperatorHasNotSeen
+- rule: A first run takes only the request that names its lease.
+  file: fence/jobs/cancel.go
+  from: 'lostLease == r.LeaseID ||'
+  to: 'r != nil ||'
+  package: fence/jobs
+  test: TestRequestMissesAFirstRunThatTheOperatorHasNotSeen
+- rule: The command stops no first run that it finds while it waits.
+  file: proxy/cancel/run.go
+  from: ' && b.Repeats && '
+  to: ' && '
+  package: proxy/cancel
+  test: TestRunThatNoReportHadShown
+- rule: A request ends with its command.
+  file: proxy/cancel/run.go
+  from: 'a.report(a.withdraw(ctx), err)'
+  to: 'a.report(cancellation.Withdrawn, err)'
+  package: e2e/queuesim
+  test: TestOperatorWhoComesTooLateCancelsNothing
+- rule: No sidecar can take a withdrawn request.
+  file: fence/jobs/cancellation/cancellation.go
+  from: 'r.change(ctx, string(Open), string(Withdrawn))'
+  to: 'r.change(ctx, string(Open), string(Open))'
+  package: proxy/cancel
+  test: TestRequestEndsWithItsCommand
+- rule: A request outlasts a killed command by five seconds.
+  file: fence/jobs/cancellation/cancellation.go
+  from: 'return r.keepFor(ctx, Lifetime)'
+  to: 'return r.keepFor(ctx, StateLifetime)'
+  package: fence/jobs/cancellation
+  test: TestRequestOutlastsItsLastRenewalByFiveSeconds
+- rule: A requeued job gives its request back.
+  file: fence/jobs/turn.go
+  from: 'j.giveBackClaim()'
+  to: '_ = j.claim'
+  package: fence/jobs
+  test: TestJobThatIsNotRejectedGivesItsRequestBack
+- rule: One request rejects one message.
+  file: fence/jobs/cancel.go
+  from: 'case earlier != cancellation.Open:'
+  to: 'case earlier == cancellation.Withdrawn:'
+  package: fence/jobs
+  test: TestJobWaitsWhileAnotherDeliveryHasItsRequest
+- rule: An equal message is no second run of a cancelled job.
+  file: fence/jobs/cancel.go
+  from: 'if l.state == lost && (l.Digest == "" || l.Digest == j.Digest) {'
+  to: 'if l.state == lost && l.Digest == "" {'
+  package: fence/jobs
+  test: TestEqualMessageIsNoSecondRunOfACancelledJob
+- rule: The state file knows that a cancelled run has no second run.
+  file: fence/jobs/cancel.go
+  from: 'l.repeat = repeated //'
+  to: '_ = l.repeat //'
+  package: fence/jobs
+  test: TestEqualMessageIsNoSecondRunOfACancelledJob
+- rule: The answer of a cancelled run does not reach the broker.
+  file: rabbit/dispatch/receipt.go
+  from: 'd.returned = true'
+  to: 'd.returned = false'
+  package: rabbit/dispatch
+  test: TestCancelledJobInHandIsRejectedWithAReceipt
+- rule: A cancellation makes no pause for its key.
+  file: fence/acquire/acquire.go
+  from: '&& e.Incident == CancelIncident:'
+  to: '&& e.Incident == "none":'
+  package: e2e/queuesim
+  test: TestOperatorCancelsAStuckJob
+- rule: Only the reply behind a rejection is its receipt.
+  file: rabbit/dispatch/receipt.go
+  from: 'ch.held.receipts[i].replies = len(c.pendingQos)'
+  to: 'ch.held.receipts[i].replies = 1'
+  package: rabbit/dispatch
+  test: TestOnlyTheReplyBehindARejectionIsItsReceipt
+- rule: A request is complete only with its receipt.
+  file: fence/jobs/cancel.go
+  from: 'j.recordCancellation(claim.Request)'
+  to: 'j.recordCancellation(claim.Request); t.tellStore(claim.Complete)'
+  package: fence/jobs
+  test: TestCancelledRunIsRejectedInPlaceOfItsRequeue
+- rule: The command succeeds only with the receipt.
+  file: proxy/cancel/report.go
+  from: 'case state == cancellation.Rejected:'
+  to: 'case state == cancellation.Rejected || state == cancellation.Taken:'
+  package: proxy/cancel
+  test: TestCommandSucceedsOnlyWithTheReceipt
+- rule: A cancellation needs the capability of a force-release.
+  file: proxy/cancel/prepare.go
+  from: 'case !n.operator.May(apikey.ForceRelease):'
+  to: 'case false:'
+  package: proxy/cancel
+  test: TestCancellationNeedsThePermissionOfAForceRelease
+- rule: A cancellation needs the scope of its key.
+  file: proxy/cancel/prepare.go
+  from: 'if n.operator.Covers(l.Identity) {'
+  to: 'if found {'
+  package: proxy/cancel
+  test: TestCancellationNeedsThePermissionOfAForceRelease
+- rule: No request is placed without its audit event.
+  file: proxy/cancel/run.go
+  from: 'if err := a.auditRequest(ctx); err != nil {'
+  to: 'if err := a.auditRequest(ctx); false {'
+  package: proxy/cancel
+  test: TestAuditNamesTheOperatorAndTheReason
