@@ -30,6 +30,8 @@ var (
 	word       = regexp.MustCompile(`[\pL\pN]+`)
 )
 
+func isOfWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+
 // addressEnd returns the end of the address that has a position: its closing quote, or else the next space.
 func (m *marks) addressEnd(position int) int {
 	wordStart := strings.LastIndexByte(m.text[:position], ' ') + 1
@@ -44,7 +46,7 @@ func (m *marks) addressEnd(position int) int {
 			continue
 		}
 		// Many errors do not escape a quote inside their value.
-		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !unicode.IsLetter(next) && !unicode.IsDigit(next) {
+		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !isOfWord(next) {
 			return i
 		}
 	}
@@ -75,7 +77,8 @@ func (m *marks) markLogins() {
 // isLoginWithoutScheme reports whether a name and its colon begin a text such as app:secret@db.
 func (m *marks) isLoginWithoutScheme(start, behindColon int) bool {
 	// A login may have no user. In "mail":"ada@example.org", the colon follows a name.
-	if before := strings.TrimRight(m.text[:start], quotes+`\`); m.text[start] == ':' && before != "" && !strings.HasSuffix(before, " ") {
+	before, _ := utf8.DecodeLastRuneInString(strings.TrimRight(m.text[:start], quotes+`\`))
+	if m.text[start] == ':' && isOfWord(before) {
 		return false
 	}
 	end := max(behindColon, m.addressEnd(start))

@@ -19,6 +19,8 @@ func TestErrorsOfLibrariesShowNoSecret(t *testing.T) {
 		{"requests", "Failed to parse: http://app:hunter2/db", "Failed to parse: http://app:***"},
 		{"requests", "No connection adapters were found for 'app:my hunter2@db/shop'", "No connection adapters were found for '***@db/shop'"},
 		{"requests", "No connection adapters were found for ':hunter2@cache'", "No connection adapters were found for '***@cache'"},
+		{"requests", "InvalidSchema(url=':hunter2@cache')", "InvalidSchema(url='***@cache')"},
+		{"requests", "Forbidden for url: https://api.internal?to=hunter2@mail:25", "Forbidden for url: https://api.internal?***"},
 		{"requests", "Invalid URL 'http:/app:hunter2@db/': No host supplied", "Invalid URL 'http:/***@db/': No host supplied"},
 		{"requests", "Forbidden for url: https://api.internal/v2?auth_key=hunter2&text=a", "Forbidden for url: https://api.internal/v2?auth_key=***&text=***"},
 		{"requests", "Forbidden for url: https://api.internal/v2?hunter2== (retried)", "Forbidden for url: https://api.internal/v2?*** (retried)"},
