@@ -16,9 +16,11 @@ pages=(e2e/manual/{length,links,orders,queue_workers}_test.go)
 
 # celery_tests selects the library's own tests, and those in which a real Celery worker loses a lease, its connection or its sidecar.
 # Of the ways in which a task ends, it takes a loss and its two races with SIGTERM, on the oldest and the newest Celery.
+# Of the generated scenes, it takes the gaps of earlier releases.
 celery_tests='^TestLibraries$/^Celery$/^(revocation|broken_connection|restart_of_the_sidecar)$'
 celery_tests+='|^(TestCeleryReportsTheLostTasksThatDoNotRun|TestLibraryForPythonWithoutServers)$'
 celery_tests+='|^TestWaysATaskEnds$/^(Debian|celery-latest)$/^(revocation|broken_connection,_.*)$'
+celery_tests+='|^TestWaysATaskEnds$/^Debian$/^gaps$|^TestScenesHaveEveryPairOfValues$'
 celery_tests+="|^($(tests_in e2e/clients/libraries_survivors_test.go))\$"
 
 # concurrent names the packages in which goroutines meet, the slow ones first.

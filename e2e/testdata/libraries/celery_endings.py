@@ -2,6 +2,8 @@
 
 The task waits for a tool. Its finally block ends remote work. A handler of worker_process_shutdown ends a converter,
 which is older than the task. All three are writer.py.
+
+With WORKER_SCENES, a task can play one of the scenes of scenes.py instead.
 """
 import json
 import os
@@ -19,6 +21,7 @@ from celery.concurrency.asynpool import AsynPool
 from celery.worker.control import control_command
 from kombu import Exchange, Queue
 
+import scenes
 from steps import QUEUE, Body, Director, put, result
 
 WRITER = f'{sys.executable} writer.py'
@@ -50,20 +53,25 @@ converter_user: Director | None = None
 @signals.worker_process_init.connect
 def start_converter(**_: object) -> None:
     global converter
-    converter = subprocess.Popen(f'read port && exec {WRITER} $port', shell=True, stdin=subprocess.PIPE, text=True, start_new_session=True)
+    program = scenes.PROGRAM if os.environ.get('WORKER_SCENES') else WRITER
+    converter = subprocess.Popen(f'read port && exec {program} $port', shell=True, stdin=subprocess.PIPE, text=True, start_new_session=True)
 
 
 @signals.worker_process_shutdown.connect
 def end_converter(**_: object) -> None:
     if converter and converter_user:
         clean_up(converter_user, f'handler with lease {fencerider.current().lease}', converter.kill)
+    if scenes.Scene.playing:
+        scenes.Scene.playing.handle_shutdown()
 
 
 @app.task(name='work', bind=True)
 def work(task: Task, body: Body) -> None:
     global converter_user
     begun = Path(task.request.id)
-    if begun.exists():  # a second run has nothing to do
+    if begun.exists():  # only in a scene has a second run something to do
+        if os.environ.get('WORKER_SCENES'):
+            scenes.run_again(vars(task.request))
         return
     begun.touch()
 
@@ -85,6 +93,8 @@ def work(task: Task, body: Body) -> None:
                 remote = int(subprocess.check_output(f'setsid {WRITER} {port} >/dev/null & echo $!', shell=True))
             case ['tool']:
                 return wait_for_tool(director, port, remote)
+            case ['scene', kind, in_finally, in_handler, pause] if converter:
+                return scenes.Scene(director, port, converter, in_finally, in_handler, pause).play(kind)
 
 
 def wait_for_tool(director: Director, port: str, remote: int) -> None:

@@ -1,0 +1,182 @@
+"""Plays a generated scene in a task of celery_endings.py: one kind of work, one finally block, and one handler.
+
+The work writes ten documents a second, and names no lease. It also obeys the test, as writer.py does.
+As a program, this file is a tool: `scenes.py PORT` does the work, and `scenes.py STEP` is the process that a step starts.
+"""
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import fcntl
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPException
+from pathlib import Path
+from typing import ClassVar
+
+from steps import QUEUE, Director, put, result
+
+# The times are in seconds. The library's grace is 5.
+WRITE_PAUSE = 0.1
+SLOW = 3  # a slow step
+LATE = 2  # a write so long after the handler's start is late
+WORK_LEFT = 10  # after the task's wait for it has ended, so that no wait is endless without the library
+
+PROGRAM = f'{sys.executable} scenes.py'
+STOP_MARK = Path(QUEUE + '.stop')
+HANDLER_MARK = Path(QUEUE + '.handler')
+WORK_LOCK = Path(QUEUE + '.lock')
+
+
+def age(mark: Path) -> float:
+    return time.time() - mark.stat().st_mtime if mark.exists() else 0
+
+
+def write(author: str) -> str:
+    """Names no lease, since the library does not follow an empty context."""
+    try:
+        return str(contextvars.Context().run(put, json.dumps({'target': 'a', 'by': author}), {}))
+    except (OSError, HTTPException):
+        return 'unreachable'
+
+
+def work_steps(port: str) -> Iterator[None]:
+    """Yields after each write."""
+    director = Director({'director': port}, {})
+    with director.socket, director.lines, WORK_LOCK.open('w') as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        while age(STOP_MARK) < WORK_LEFT:
+            is_asked = select.select([director.socket], [], [], 0)[0]
+            if is_asked and director.next()[:1] != ['write']:
+                return
+            status = write('late work' if age(HANDLER_MARK) > LATE else 'work')
+            if is_asked:
+                director.say(status)
+            yield
+
+
+def work(port: str) -> None:
+    for _ in work_steps(port):
+        time.sleep(WRITE_PAUSE)
+
+
+async def work_in_coroutine(port: str) -> None:
+    for _ in work_steps(port):
+        await asyncio.sleep(WRITE_PAUSE)
+
+
+def poll(is_done: Callable[[], bool]) -> None:
+    while not is_done():
+        time.sleep(WRITE_PAUSE)
+
+
+def run_again(headers: Mapping[str, object]) -> None:
+    """Holds the second run's lease for several writes of the first run's work."""
+    put(result('a', headers), {})
+    time.sleep(5 * WRITE_PAUSE)
+
+
+class Scene:
+    """The task's side of a scene. The step `pause` waits for the test before it begins."""
+
+    playing: ClassVar[Scene | None] = None
+
+    def __init__(self, director: Director, port: str, converter: subprocess.Popen[str], in_finally: str, in_handler: str, pause: str) -> None:
+        self.director = director
+        self.port = port
+        self.converter = converter
+        self.in_finally = in_finally
+        self.in_handler = in_handler
+        self.pause = pause
+        self.executor = ThreadPoolExecutor()
+        self.loop = asyncio.new_event_loop()
+
+    def play(self, kind: str) -> None:
+        Scene.playing = self
+        try:
+            self.do_work(kind)
+        finally:
+            self.clean_up('finally', self.in_finally)
+
+    def handle_shutdown(self) -> None:
+        self.converter.kill()
+        self.begin_step('handler')
+        HANDLER_MARK.touch()
+        self.clean_up('handler', self.in_handler)
+
+    def do_work(self, kind: str) -> None:
+        tool = f'{PROGRAM} {self.port} && true'
+        with contextlib.ExitStack() as block:
+            # Each wait polls, since Python misses a signal that arrives just before a call blocks.
+            try:
+                match kind:
+                    case 'tool':
+                        subprocess.run(tool, shell=True, timeout=3600)
+                    case 'tool-under-with':
+                        block.enter_context(subprocess.Popen(tool, shell=True)).wait(3600)
+                    case 'tool-on-executor':
+                        poll(self.executor.submit(subprocess.call, tool, shell=True).done)
+                    case 'executor':
+                        poll(self.executor.submit(work, self.port).done)
+                    case 'converter':
+                        print(self.port, file=self.converter.stdin, flush=True)
+                        self.converter.wait(3600)
+                    case 'coroutine':
+                        self.loop.run_until_complete(work_in_coroutine(self.port))
+                    case _:
+                        raise ValueError(kind)
+            finally:
+                STOP_MARK.touch()
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGURG])
+                self.begin_step('finally')
+
+    def begin_step(self, step: str) -> None:
+        if step == self.pause:
+            self.director.say(step)
+            self.director.next()
+
+    def clean_up(self, step: str, habit: str) -> None:
+        match habit:
+            case 'none':
+                pass
+            case 'slow':
+                time.sleep(SLOW)
+            case 'waiting':
+                self.wait_for_work()
+            case 'looping':
+                self.loop.run_until_complete(asyncio.sleep(SLOW))
+            case 'exiting':
+                sys.exit(3)
+            case 'exiting-at-once':
+                os._exit(3)
+            case 'raising':
+                raise RuntimeError('the clean-up fails')
+            case 'starting':
+                subprocess.Popen(f'{PROGRAM} {step}', shell=True)
+            case _:
+                raise ValueError(habit)
+
+    def wait_for_work(self) -> None:
+        if pending := asyncio.all_tasks(self.loop):
+            self.loop.run_until_complete(asyncio.wait(pending))
+            return
+        self.executor.shutdown()
+        with WORK_LOCK.open('w') as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+
+
+if __name__ == '__main__':
+    if sys.argv[1].isdecimal():
+        work(sys.argv[1])
+    else:
+        for _ in range(int(SLOW / WRITE_PAUSE)):
+            write('process of the ' + sys.argv[1])
+            time.sleep(WRITE_PAUSE)
