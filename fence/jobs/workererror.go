@@ -42,6 +42,16 @@ type runErrors struct {
 	sharedCount int
 }
 
+// processExit is the type of the error with which Celery reports the end of a task's process.
+const processExit = "WorkerLostError"
+
+// setOwn records the latest error of a run. The end of a process does not replace the error that has caused it.
+func (e *runErrors) setOwn(latest WorkerError) {
+	if latest.Type != processExit || e.own == (WorkerError{}) {
+		e.own = latest
+	}
+}
+
 // of returns the error of a run with an outcome; zero for none.
 func (e runErrors) of(outcome Outcome) WorkerError {
 	switch {
@@ -74,7 +84,7 @@ func (t *Table) NoteError(report ErrorReport) {
 	}
 	// Runs with one message id are those of one job, and the latest is meant.
 	if latest := runs[0]; latest.open != nil {
-		latest.open.own = report.Error
+		latest.open.setOwn(report.Error)
 	} else {
 		t.amend(latest.ended, report.Error)
 	}

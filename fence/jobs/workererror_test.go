@@ -51,6 +51,8 @@ func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
 		"reject, error":                 "rejected j; rejected j boom (amends)",
 		"acknowledge, error, error":     "acknowledged j; raised j boom (amends)",
 		"error, reject, error":          "rejected j boom",
+		"error, exit, reject":           "rejected j boom",
+		"exit, reject":                  "rejected j exit",
 		"error, recover, acknowledge":   "acknowledged j",
 		"hang, error":                   "repeated j",
 		"error, hang":                   "repeated j",
@@ -67,6 +69,9 @@ func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
 			steps := map[string]func(){
 				"error":   func() { s.hearsError(lease, "", "boom") },
 				"recover": func() { s.table.NoteRecovery(lease, nil) },
+				"exit": func() {
+					s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "WorkerLostError", Text: "exit"}, LeaseID: lease})
+				},
 				"foreign error": func() {
 					s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Text: "boom"}, LeaseID: lease, May: none})
 				},
