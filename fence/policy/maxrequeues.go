@@ -10,6 +10,9 @@ import (
 // mostRequeues is the largest max_requeues.
 const mostRequeues = 1000
 
+// namesForRetries are what other programs call a limit like max_requeues.
+var namesForRetries = []string{"max_retries", "max_attempts", "max_tries", "retries", "attempts", "delivery_limit"}
+
 // maxRequeues reads max_requeues of a rule. n is nil if the rule has none. ownLease is set if each job gets a lease of its own.
 func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
 	if n == nil {
@@ -18,7 +21,7 @@ func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
 	times, err := strconv.Atoi(n.Value)
 	switch {
 	case err != nil || times < 1 || times > mostRequeues:
-		p.problem(n, at, "must be a number from 1 to %d; without the field, a job can be requeued for ever", mostRequeues)
+		p.problem(n, at, "must be a whole number from 1 to %d; without the field, a job can be requeued for ever", mostRequeues)
 	case !ownLease:
 		p.problem(n, at, "goes with acquire: %s and per_target: one", acquireOnDelivery)
 	}

@@ -28,7 +28,12 @@ func TestMaxRequeuesIsANumberOfARuleWithOwnLeases(t *testing.T) {
 
 	for _, value := range []string{"0", "-1", "1001", "2.5", "off", "[3]", ""} {
 		_, err := parse("key: id, max_requeues: " + value)
-		assert.ErrorContains(t, err, "must be a number from 1 to 1000", value)
+		assert.ErrorContains(t, err, "must be a whole number from 1 to 1000", value)
+	}
+
+	for _, name := range []string{"max_retries", "max_attempts"} {
+		_, err := parse("key: id, " + name + ": 5")
+		assert.ErrorContains(t, err, `did you mean "max_requeues"`, name)
 	}
 
 	for _, fields := range []string{"key: id, per_target: many", "identity: {target_id: x}", "fence: off"} {

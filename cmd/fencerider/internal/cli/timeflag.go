@@ -20,10 +20,27 @@ func timeOfFlag(flag, text string, now time.Time) (time.Time, error) {
 	if ago, ok := parseAgo(text); ok {
 		return now.Add(-ago), nil
 	}
+	if at, ok := parsePageTime(text, now); ok {
+		return at, nil
+	}
 	if at, ok := parseMoment(strings.ToUpper(text), now); ok {
 		return at, nil
 	}
 	return time.Time{}, usage.Errorf("%s must be a time such as 2026-12-09T12:00:00Z, '2026-12-09 18:00' or yesterday, or how long ago, such as 1h or 2d", flag)
+}
+
+// looksLikeMonths matches a time that [parseAgo] reads as minutes, although it may mean months.
+var looksLikeMonths = regexp.MustCompile(`^\s*\d+ ?M(?: ago)?\s*$`)
+
+// parsePageTime reads a time as the status page shows it: in UTC, and without its year.
+func parsePageTime(text string, now time.Time) (time.Time, bool) {
+	for _, year := range []int{now.UTC().Year(), now.UTC().Year() - 1} {
+		at, err := time.Parse(time.DateTime, strconv.Itoa(year)+"-"+text)
+		if err == nil && !at.After(now) {
+			return at, true
+		}
+	}
+	return time.Time{}, false
 }
 
 var inWeeks = regexp.MustCompile(`^(\d{1,3}) ?(?:w|weeks?)$`)
