@@ -3,7 +3,7 @@
 
 # further_scenarios names the files of e2e that the gate runs besides those of `make test`.
 further_scenarios=(
-  e2e/{borrow_unconfirmed,cancel,exceptions,giveup,journal,managed,memory,queuechange,silence,slowrequest,stall,tenants,unleased_writes}_test.go
+  e2e/{borrow_unconfirmed,cancel,exceptions,fleetview,giveup,journal,managed,memory,queuechange,silence,slowrequest,stall,tenants,unleased_writes}_test.go
   e2e/origin{crash,observe,writes}_test.go
   e2e/{commands,contract,logtext,words}_test.go
 )

@@ -98,12 +98,3 @@ func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 	}
 	api.Respond(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.handover.Begin()})
 }
-
-// apiReload reads the policy and the certificates again.
-func (s *Sidecar) apiReload(w http.ResponseWriter, _ *http.Request) {
-	code, out := http.StatusOK, s.opts.Reload()
-	if out.Failed() {
-		code = http.StatusUnprocessableEntity
-	}
-	api.Respond(w, code, out)
-}

@@ -60,7 +60,7 @@
 //	                               and so does the first connection of its worker.
 //	the temporary directory        An attachment's request waits. So does an AMQP connection that keeps a held message
 //	                               there; after two missed heartbeats RabbitMQ requeues its jobs.
-//	the policy or a certificate    The reload waits, and the old ones stay in force.
+//	the policy or a certificate    The reload waits, and the old ones stay in force. The status waits 0.5 s for the policy.
 //	the key file                   Requests with an API key wait.
 //	the collector of traces        Spans are dropped.
 //	a worker that reads no frames  Its deliveries wait from 8 MiB on, and its connection is closed at 64 MiB.

@@ -177,6 +177,10 @@ type Reports struct {
 type Hooks struct {
 	// Reload reads policy and certificates again. It is safe for concurrent use.
 	Reload func() control.Reload
+	// ReplacedPolicies, when set, returns the digests of the policies that reloads have replaced.
+	ReplacedPolicies func() []string
+	// IsPolicyEdited, when set, reports whether the policy file differs from the policy in force.
+	IsPolicyEdited func(context.Context) bool
 	// OnLease, when set, is called when writes may present a lease, and with the reason when that lease has ended.
 	OnLease func(ref leaseclient.Ref, ended leaseclient.LossReason)
 	// OnNewWorker, when set, is called when nothing of the previous worker is left.

@@ -67,7 +67,9 @@ func (s *Sidecar) warnOfUnprotected() {
 
 // statusNow collects the status.
 func (s *Sidecar) statusNow(ctx context.Context) control.Status {
-	return s.statusWith(s.checkServers(ctx))
+	status := s.statusWith(s.checkServers(ctx))
+	status.PolicyEdited = s.isPolicyEdited(ctx)
+	return status
 }
 
 // statusWith collects the status without a call to any server.
@@ -97,6 +99,7 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	failing := s.jobs.FailingJobs(alerts.FailingRequeues)
 	out.Failing = failing[:min(len(failing), maxFailingShown)]
 	out.FailingTotal = len(failing)
+	out.GivenUp, out.GivenUpTotal = s.jobs.GivenUpJobs()
 	out.UnnamedWrites = new(s.opts.Names.Unnamed())
 	out.LatestUnnamed = s.opts.Names.LatestUnnamed()
 	out.OriginAlerts = s.jobs.OriginAlerts()
@@ -181,6 +184,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	}
 	read := s.readOverview(r.Context())
 	v := pageView{Status: s.statusWith(read.servers), Word: "ready", Tone: "good", Holders: read.holders}
+	v.PolicyEdited = read.policyEdited
 	othersWait := slices.ContainsFunc(read.fleet.Members, func(m why.Member) bool {
 		return m.Instance == v.Instance && m.AwaitedMS >= time.Second.Milliseconds()
 	})
@@ -202,6 +206,10 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Word += ", " + failing
 		v.Tone = "bad"
 	}
+	if n := v.GivenUpTotal; n > 0 {
+		v.Word += ", " + why.Count(n, "job given up", "jobs given up")
+		v.Tone = "bad"
+	}
 	if n := v.LostTotal; n > 0 {
 		v.Word, v.Tone = v.Word+", "+why.Count(n, "result lost", "results lost"), "bad"
 	}
@@ -215,9 +223,15 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Fleet = &read.fleet
 		v.Failed = read.failed
 		v.FleetKinds = read.kinds
+		for i, j := range v.Failing {
+			v.Failing[i].Requeues = read.failed.RequeuesOf(j)
+		}
 	} else {
 		for i := range v.Failing {
 			v.Failing[i].Error = "" // a worker's error can hold a secret
+		}
+		for i := range v.GivenUp {
+			v.GivenUp[i].Error = ""
 		}
 	}
 	if !query.Has("paused") {

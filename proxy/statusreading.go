@@ -56,6 +56,8 @@ type overview struct {
 	fleet   why.Fleet
 	failed  why.Recent
 	kinds   kindChart
+	// policyEdited is [control.Status].PolicyEdited.
+	policyEdited bool
 }
 
 // readOverview returns the latest overview. Callers share it, so the end of one request does not cancel the reading.
@@ -78,6 +80,7 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 				o.kinds = readKindChart(ctx, e)
 			})
 		}
+		readers.Go(func() { o.policyEdited = s.isPolicyEdited(ctx) })
 		o.servers = s.checkServers(ctx)
 		readers.Wait()
 		return o

@@ -100,6 +100,7 @@ func (j *job) WorkerRequeues(alone bool) {
 		atMost:  probable,
 	}
 	d.job.Cancellable = j.isCancellable()
+	d.job.FirstDelivered = j.earlier.Since
 	if alone && j.Decision.Alone {
 		d.atMost = certain
 		d.withheld = j.withholdNote()

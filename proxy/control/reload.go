@@ -2,6 +2,9 @@ package control
 
 import "slices"
 
+// PolicyFile is the name of the policy in a [Reloaded].
+const PolicyFile = "policy"
+
 // Reload is the response to /reload.
 type Reload struct {
 	Reloaded []Reloaded `json:"reloaded"`

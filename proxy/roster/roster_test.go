@@ -61,7 +61,7 @@ func TestAnnounceWritesChangesAndRepeatsRarely(t *testing.T) {
 				a.Items = append(a.Items, Item{Kind: Waiting, Jobs: 1, Job: job, AgeMS: time.Since(start).Milliseconds() - i})
 			}
 			return About{Instance: "a"}, a
-		}, zap.NewNop())
+		}, nil, zap.NewNop())
 		expect := func(after time.Duration, puts, jobs int) {
 			t.Helper()
 			time.Sleep(after)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -88,4 +89,30 @@ func TestSummaryCountsTheCausesThatItLeavesOut(t *testing.T) {
 
 	require.Len(t, lines, maxSummaryLines+2)
 	assert.Contains(t, lines[maxSummaryLines+1], "and 3 rarer causes")
+}
+
+func TestFailuresExplainsWhatIsEasyToMisread(t *testing.T) {
+	since := time.UnixMilli(1000)
+	bill := journal.Row{Label: jobs.Label{Kind: "night_tasks.bill"}, First: 1000}
+
+	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.similarKinds([]journal.Row{bill})), "Did you mean night_tasks.bill?")
+	assert.Empty(t, Filter{Kind: "*.bill"}.similarKinds([]journal.Row{bill}))
+	assert.Empty(t, remarksOn([]journal.Row{bill}, since))
+	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{First: 999}}, since)), "also those before")
+	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{Cause: "lease_lost"}}, time.Time{})), "lease history")
+}
+
+func TestJobsThatShareARowAreNotOftenInterrupted(t *testing.T) {
+	prefetched := journal.Row{Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, Times: 250}
+
+	assert.True(t, prefetched.MayBeOfDeploy())
+}
+
+func TestAnswerForAnIDHasEachRowOnce(t *testing.T) {
+	rows := []journal.Row{{Outcome: jobs.Raised, Label: jobs.Label{MessageID: "bad"}, Error: "KeyError"}}
+	var text strings.Builder
+
+	require.NoError(t, Answer{Job: &Job{Failed: rows}, Locks: []Lock{{Failed: rows}}}.Print(&text, "bad"))
+
+	assert.Equal(t, 1, strings.Count(text.String(), "KeyError"))
 }

@@ -18,6 +18,17 @@ type Job struct {
 	Failed []journal.Row `json:"failed_runs,omitempty"`
 }
 
+// withoutOwn returns the rows that are not among the job's.
+func (j *Job) withoutOwn(rows []journal.Row) []journal.Row {
+	return slices.DeleteFunc(slices.Clone(rows), func(r journal.Row) bool {
+		// The two readings can differ in a further run.
+		isSame := func(o journal.Row) bool {
+			return o.Lock == r.Lock && o.Label == r.Label && o.Outcome == r.Outcome && o.Cause == r.Cause && o.First == r.First
+		}
+		return slices.ContainsFunc(j.Failed, isSame)
+	})
+}
+
 // job reads a question as the id of a job, or as its beginning. It adds the job and its locks to the answer, and reports whether
 // there is such a job. A job that has ended without a failure leaves no id behind.
 func (in *inquiry) job(ctx context.Context, q Question) bool {

@@ -2,17 +2,25 @@ package why
 
 import (
 	"context"
+	"strings"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// maxLatest bounds the rows of each outcome in [Recent].
-const maxLatest = 3
+const (
+	// maxLatest is the number of each outcome's newest rows in [Recent]. maxShown bounds those together with
+	// the rows of further causes.
+	maxLatest = 3
+	maxShown  = 10
+	// maxSearched bounds the rows of each outcome in which further causes are sought.
+	maxSearched = 500
+)
 
 // Recent has the failed runs of the last day.
 type Recent struct {
 	journal.Day
-	// Latest has the newest rows of each outcome, apart from those of closed channels.
+	// Latest has the newest rows of each outcome, and the newest row of each further cause. It lacks those of deploys.
 	Latest []journal.Row
 	Notes  []string
 }
@@ -39,8 +47,8 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 		Outcomes: journal.Outcomes,
 		Since:    day.Start,
 		Sees:     e.sees,
-		Keeps:    func(r journal.Row) bool { return !r.IsOnlyClosed() },
-		Limit:    maxLatest,
+		Keeps:    func(r journal.Row) bool { return !r.MayBeOfDeploy() },
+		Limit:    maxSearched,
 	})
 	if err != nil {
 		return unreadable
@@ -49,9 +57,34 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 	found.Full = nil // only the latest rows are shown
 	return Recent{
 		Day:    day,
-		Latest: found.Rows,
+		Latest: latestOfEachCause(found.Rows),
 		Notes:  missingRows(found),
 	}
+}
+
+// latestOfEachCause selects the rows of [Recent]. So the many rows of a bad deploy hide no other failure.
+func latestOfEachCause(rows []journal.Row) (shown []journal.Row) {
+	taken := map[jobs.Outcome]int{}
+	seen := map[groupID]bool{}
+	for _, r := range rows {
+		id := groupIDOf(r, strings.Fields(Reason(r)))
+		if n := taken[r.Outcome]; n < maxLatest || n < maxShown && !seen[id] {
+			taken[r.Outcome]++
+			seen[id] = true
+			shown = append(shown, r)
+		}
+	}
+	return shown
+}
+
+// RequeuesOf returns the count that Latest shows for a failing job, or else the job's own.
+func (r Recent) RequeuesOf(j jobs.FailingJob) int {
+	for _, row := range r.Latest {
+		if row.Outcome == jobs.Requeued && row.Cause == "" && row.Lock.TargetID == j.TargetID && row.Label == j.Label {
+			return int(row.Times)
+		}
+	}
+	return j.Requeues
 }
 
 // KindTimes reads the times of the asker's kinds of job in the last day.

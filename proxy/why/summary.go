@@ -21,6 +21,16 @@ type groupID struct {
 	words     int
 }
 
+// groupIDOf returns the group of a row, whose reason has the given words.
+func groupIDOf(r journal.Row, reason []string) groupID {
+	return groupID{
+		ending:    Ending(r),
+		kind:      r.Kind,
+		firstWord: cmp.Or(reason...),
+		words:     len(reason),
+	}
+}
+
 // group is one line of a summary.
 type group struct {
 	groupID
@@ -46,12 +56,7 @@ func groupsOf(rows []journal.Row) []*group {
 	byID := map[groupID]*group{}
 	for _, r := range rows {
 		reason := strings.Fields(Reason(r))
-		id := groupID{
-			ending:    Ending(r),
-			kind:      r.Kind,
-			firstWord: cmp.Or(reason...),
-			words:     len(reason),
-		}
+		id := groupIDOf(r, reason)
 		if byID[id] == nil {
 			byID[id] = &group{groupID: id, reason: reason}
 			groups = append(groups, byID[id])

@@ -44,6 +44,8 @@ type FailingJob struct {
 	// Requeues counts the requeues in a row that this sidecar has seen. At is the time of the latest one.
 	Requeues int       `json:"requeues"`
 	At       time.Time `json:"at"`
+	// FirstDelivered is when the job was first delivered, if the note of its last requeue says so.
+	FirstDelivered time.Time `json:"-"`
 	// Error is the latest error or refusal of the job; empty if none is known.
 	Error string `json:"error,omitempty"`
 	// MaxRequeues is that of the job's rule. Countable is set if that field would count the latest requeue.
@@ -73,6 +75,8 @@ func (b *Board) Requeued(latest FailingJob, isFirst bool) {
 	switch {
 	case earlier == nil && !f.makeRoom():
 		return
+	case earlier != nil && latest.FirstDelivered.After(earlier.At):
+		// The counted job has ended at another sidecar, and was sent again.
 	case earlier != nil && !isFirst && time.Since(earlier.At) < streakMemory:
 		latest.Requeues = earlier.Requeues + 1
 		latest.Error = cmp.Or(latest.Error, earlier.Error)

@@ -69,3 +69,18 @@ func TestCountsOfRequeuesAreBounded(t *testing.T) {
 		assert.Len(t, b.failing.streaks, 1)
 	})
 }
+
+func TestCountStartsAgainForAJobThatWasSentAgain(t *testing.T) {
+	withBoard(t, "after its rejection at another sidecar", func(t *testing.T, b *watched) {
+		job := FailingJob{Key: JobKey{Digest: "0"}, Requeues: 1, FirstDelivered: time.Now()}
+		b.Requeued(job, false)
+		b.Requeued(job, false)
+		require.Len(t, b.FailingJobs(2), 1)
+
+		b.pass(time.Minute)
+		job.FirstDelivered = time.Now()
+		b.Requeued(job, false)
+
+		assert.Empty(t, b.FailingJobs(2))
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/dev"
 	"github.com/starintel/fencerider/config"
@@ -49,6 +50,9 @@ type Parts struct {
 	policy    atomic.Pointer[policy.Policy]
 	files     []reloadable
 	reloading sync.Mutex
+	// replaced has the digests of earlier policies. editChecks joins the readings of the policy file for the status.
+	replaced   atomic.Pointer[[]string]
+	editChecks singleflight.Group
 }
 
 // New returns parts of which none is open.

@@ -57,7 +57,8 @@ func reloadCommand(environ []string) *cobra.Command {
 		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: none,
 		Long: "Makes the sidecar read its policy file and its certificates again, as SIGHUP does, and prints\n" +
 			"whether each has changed. A file with a mistake is reported, and the sidecar keeps the previous\n" +
-			"one. Connections stay open. API keys need no reload.",
+			"one. Connections stay open. API keys need no reload. Each sidecar needs its own reload, so the\n" +
+			"command names the others that still run the previous policy.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
 			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {

@@ -159,6 +159,7 @@ func Examine(ctx context.Context, o Options) []Finding {
 	}{
 		{store, checkTime}, {shards, checkTime}, {registry, checkTime}, {reservations, checkTime}, {couchdb, checkTime}, {rabbitmq, checkTime},
 		{jobQueues, listTime}, {deadLetters, listTime}, {lostJobs, checkTime}, {bypass, checkTime}, {rules, checkTime}, {localSidecar, checkTime},
+		{arrivalBounds, checkTime},
 	}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup

@@ -1,0 +1,186 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// requeues has the worker requeue its next jobs.
+func (k jobTaker) requeues(times int) {
+	k.World.T.Helper()
+	for range times {
+		require.NoError(k.World.T, awaitJob(k.World, k.jobs).Nack(false, true))
+	}
+}
+
+// crashes ends the worker's channel in the middle of its next jobs.
+func (k *jobTaker) crashes(times int) {
+	k.World.T.Helper()
+	for range times {
+		awaitJob(k.World, k.jobs)
+		k.leaves()
+		k.channel, k.jobs = taker(k.Sidecar, k.World.Queue+"-jobs", 1)
+	}
+}
+
+// ownPolicy returns the setting for a copy of the world's policy, and that copy's path.
+func ownPolicy(w *harness.World) (setting, path string) {
+	w.T.Helper()
+	content, err := os.ReadFile(w.Policy)
+	require.NoError(w.T, err)
+	path = filepath.Join(w.T.TempDir(), "policy.yaml")
+	harness.MustWrite(w.T, path, string(content))
+	return "FENCERIDER_POLICY_FILE=" + path, path
+}
+
+// addToRule adds a field to the rule of the jobs in a policy file.
+func addToRule(t *testing.T, path, field string) {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	require.NoError(t, err)
+	harness.MustWrite(t, path, strings.Replace(string(content), "acquire: on_delivery", "acquire: on_delivery, "+field, 1))
+}
+
+func TestStatusAndFleetNameTheJobsThatWereGivenUp(t *testing.T) {
+	t.Parallel()
+	w := limitedWorld(t, 1, nil)
+	k := startTaker(w, "plain")
+	other := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s")
+	other.Ready()
+
+	for _, key := range []string{"order-7", "order-8"} {
+		sendJob(w, key, "bad-"+key)
+		sendJob(w, key, "next")
+		k.requeuesUntil("next")
+	}
+
+	status := prints(k.Sidecar, "status", "ready; jobs given up in 24 hours: 2", "id bad-order-7", "id bad-order-8")
+	assert.NotContains(t, status, "id next")
+	assert.Contains(t, pageThatSays(t, k.Sidecar, "ready, 2 jobs given up</span></h1>"), "Jobs given up in the last 24 hours")
+	prints(other, "sidecars", "ready, jobs given up in 24 hours: 2")
+	pageThatSays(t, other, "ready, 2 jobs given up</td>")
+}
+
+func TestJobThatKeepsEndingItsChannelIsAFailure(t *testing.T) {
+	t.Parallel()
+	w := limitedWorld(t, 1, nil)
+	addToRule(t, w.Policy, "lost_job: ends_with_channel")
+	k := startTaker(w, "plain")
+	sendJob(w, "order-7", "too-large")
+
+	k.crashes(10)
+	prints(k.Sidecar, "failures --all", "10 times since")
+	require.Empty(t, failedIDs(k.Sidecar, ""), "a rolling deploy of ten workers can interrupt a job as often")
+
+	k.crashes(1)
+	awaitJob(w, k.jobs)
+
+	prints(k.Sidecar, "failures", "id too-large", "11 times since", "prefetched")
+	prints(k.Sidecar, "why order-7", "id too-large) keep ending with their channels", "fencerider cancel order-7 --job")
+	pageThatSays(t, k.Sidecar, "crashes the worker")
+	assert.Zero(t, alertsOfKind(k.Sidecar, "job_given_up"))
+}
+
+func TestReloadAndWhyNameTheSidecarThatLacksTheNewLimit(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	firstPolicy, firstPath := ownPolicy(w)
+	secondPolicy, secondPath := ownPolicy(w)
+	otherPolicy, otherPath := ownPolicy(w)
+	addToRule(t, otherPath, "lost_job: ends_with_channel")
+	onPurpose := w.Start("plain", otherPolicy, "FENCERIDER_ARRIVAL_BOUND=30s")
+	onPurpose.Ready()
+	second := startTaker(w, "plain", secondPolicy)
+	require.NoError(t, second.gets("order-1", "ship", "healthy").Ack(false))
+	second.leaves()
+	first := startTaker(w, "plain", firstPolicy)
+	prints(first.Sidecar, "sidecars", fmt.Sprint(second.Cmd.Process.Pid), fmt.Sprint(onPurpose.Cmd.Process.Pid))
+
+	addToRule(t, firstPath, "max_requeues: 50")
+	prints(first.Sidecar, "status", "ready; the policy file was edited")
+	_, said := askSocket(first.Sidecar, "reload")
+	assert.Contains(t, said, "1 other sidecar still runs the previous policy: "+process(second.Sidecar))
+	assert.NotContains(t, prints(first.Sidecar, "status"), "was edited")
+
+	sendJob(w, "order-7", "bad")
+	first.requeues(8)
+	answer := prints(first.Sidecar, "why order-7", "whose policy lacks that field: "+process(second.Sidecar))
+	assert.NotContains(t, answer, "rejects it after")
+	assert.NotContains(t, answer, process(onPurpose))
+
+	addToRule(t, secondPath, "max_requeues: 50")
+	_, said = askSocket(second.Sidecar, "reload")
+	assert.NotContains(t, said, "previous policy")
+	prints(first.Sidecar, "why order-7", "rejects it after 51 runs")
+}
+
+func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	bystander := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s")
+	bystander.Ready()
+	first := startTaker(w, "plain")
+	sendJob(w, "order-7", "bad")
+
+	first.requeues(7)
+	awaitJob(w, first.jobs)
+	second := startTaker(w, "plain")
+	first.leaves()
+	second.requeues(7)
+
+	list := prints(bystander, "sidecars", "requeue in every run", process(first.Sidecar), process(second.Sidecar))
+	assert.Equal(t, 1, strings.Count(list, "id bad"))
+	page := pageThatSays(t, bystander, "Jobs that the workers requeue in every run")
+	assert.Contains(t, rowWith(page, `data-name="at"`), "order-7")
+	assert.NotContains(t, prints(bystander, "why order-7", "14 times since"), "times in a row")
+}
+
+func TestPageKeepsEachCauseBesideAFloodOfRejections(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startTaker(w, "plain")
+
+	k.rejects("order-0", "bill", "rare")
+	leasetest.Eventually(t, "the first job has its row", func() bool { return len(failedIDs(k.Sidecar, "")) == 1 })
+	for n := range 20 {
+		k.rejects(fmt.Sprint("order-", n+1), "ship", fmt.Sprint("deploy-", n))
+	}
+
+	page := pageThatSays(t, k.Sidecar, "id deploy-19")
+	assert.Contains(t, page, "id rare")
+	assert.NotContains(t, page, "id deploy-0)")
+}
+
+func TestDoctorWarnsOfSidecarsWithDifferentArrivalBounds(t *testing.T) {
+	t.Parallel()
+	const check = "sidecars: arrival bound"
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	verdict := func(state, found string) {
+		t.Helper()
+		leasetest.Eventually(t, "doctor says "+found, func() bool {
+			by, _ := doctor(w, nil)
+			return by[check].State == state && strings.Contains(by[check].Found, found)
+		})
+	}
+
+	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").Ready()
+	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").Ready()
+	verdict("ok", "30s at ")
+
+	odd := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=20s")
+	odd.Ready()
+	verdict("warning", "20s at "+process(odd))
+}
