@@ -178,8 +178,8 @@ func (s *site) cancelHungJob(worker *script) {
 	printed := func(command, output string) string {
 		return regexp.MustCompile(`fencerider ` + command + ` .*`).FindString(output)
 	}
-	cancel := func() string {
-		return run(printed("cancel", run("until "+why+" | grep 'fencerider cancel'; do sleep 0.5; done")), "cancelled: ")
+	await := func(command, text string) string {
+		return run("until " + command + " | grep -F -e '" + text + "'; do sleep 0.5; done")
 	}
 	runs := func(n int) {
 		leasetest.Eventually(s.T, "the runs of order-7", func() bool { return strings.Count(worker.out.String(), "ships order-7") == n })
@@ -188,20 +188,20 @@ func (s *site) cancelHungJob(worker *script) {
 	runs(1)
 	s.ship("order-7")
 
-	advice := cancel()
+	advice := run(printed("cancel", await(why, "fencerider cancel")), "cancelled: ")
 
 	s.stamped("order-7", `"count":1`)
-	run(why, "rejected (cancelled)")
+	await(why, "rejected (cancelled)")
 	resend := printed("dead-letters resend", advice)
 	id := resend[strings.LastIndex(resend, " ")+1:]
 	run(steps[2], id, "order-7")
-	assert.Equal(s.T, strings.Replace(strings.TrimSpace(steps[3]), "ID", id, 1), resend)
+	assert.Equal(s.T, strings.NewReplacer("jobs", s.Queue, "ID", id).Replace(strings.TrimSpace(steps[3])), resend)
 
 	run(resend)
 	runs(3)
 
-	s.start(shell+"\nuntil fencerider cancel order-7 | grep -e --token; do sleep 0.5; done").finishes(0)
-	run(printed("dead-letters drop", cancel()))
+	advice = run(printed("cancel", await("{ fencerider cancel order-7 || true; }", "--token")), "cancelled: ")
+	run(printed("dead-letters drop", advice))
 	assert.Zero(s.T, s.Waiting(s.Queue+".dead"))
 }
 
