@@ -93,8 +93,12 @@ func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
 			t.Cleanup(func() { _ = connection.Close() })
 			d.Channel, err = connection.Channel()
 			require.NoError(t, err)
-			d.Holds(d.Dead, letters)
-			left := drain(d, d.Dead)
+			// A queue that replays its log also counts the letters from before the look, so only a delivery shows their return.
+			var left []int
+			leasetest.Eventually(t, "the letters have returned", func() bool {
+				left = append(left, drain(d, d.Dead)...)
+				return len(left) >= letters
+			})
 			assert.Len(t, left, letters)
 			assert.IsIncreasing(t, left)
 			broker.Services("ctl", "eval", fmt.Sprintf(
