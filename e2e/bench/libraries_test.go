@@ -18,7 +18,7 @@ func BenchmarkLibraries(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			library := harness.InstallLibrary(b, name)
 			b.Run("short_jobs", func(b *testing.B) {
-				peers := []*peer{shortJobs(b, library, "plain", "WORKER_PLAIN=1"), shortJobs(b, library, "library")}
+				peers := []*peer{shortJobs(b, library, "plain", "plain", "WORKER_PLAIN=1"), shortJobs(b, library, "library", "plain")}
 				rounds(b, peers, libraryJobs, "job", func(p *peer, _ int) { p.work() })
 			})
 			b.Run("revocation", func(b *testing.B) { hearsRevocation(b, library) })
@@ -26,19 +26,29 @@ func BenchmarkLibraries(b *testing.B) {
 	}
 }
 
+// BenchmarkReleaseTasks compares short Celery tasks with those under the last release's library and sidecar.
+func BenchmarkReleaseTasks(b *testing.B) {
+	released := harness.InstallLibraryOf(b, "Celery", harness.ReleasedSource(b, lastRelease))
+	peers := []*peer{
+		shortJobs(b, released, lastRelease, lastRelease),
+		shortJobs(b, harness.InstallLibrary(b, "Celery"), "library", "plain"),
+	}
+	rounds(b, peers, libraryJobs, "job", func(p *peer, _ int) { p.work() })
+}
+
 // A machine changes its speed within seconds, by more than a library costs. Only many short rounds show that cost.
 const libraryJobs = 40
 
-func libraryWorker(b *testing.B, library harness.Library, env ...string) (*harness.World, *harness.LibraryWorker) {
-	w := harness.NewWorldOf(b, "plain")
+func libraryWorker(b *testing.B, library harness.Library, build string, env ...string) (*harness.World, *harness.LibraryWorker) {
+	w := harness.NewWorldOf(b, build)
 	w.WithLibraryJobs(harness.LibraryPolicy{}, nil)
 	s := jobSidecar(w, w.Build, "FENCERIDER_LEND_PAUSE=1s")
 	return w, library.Start(w, append(s.WorkerEnv(), env...)...)
 }
 
 // shortJobs returns a warm worker behind its own sidecar. Each job only writes a document and publishes a message.
-func shortJobs(b *testing.B, library harness.Library, name string, env ...string) *peer {
-	w, worker := libraryWorker(b, library, env...)
+func shortJobs(b *testing.B, library harness.Library, name, build string, env ...string) *peer {
+	w, worker := libraryWorker(b, library, build, env...)
 	results, err := w.Channel.Consume(w.Queue, "", true, false, false, false, nil)
 	require.NoError(b, err)
 	p := &peer{name: name, work: func() {
@@ -55,7 +65,7 @@ func shortJobs(b *testing.B, library harness.Library, name string, env ...string
 
 // hearsRevocation measures from the operator's first request to Valkey until the job says that it is cancelled.
 func hearsRevocation(b *testing.B, library harness.Library) {
-	w, worker := libraryWorker(b, library)
+	w, worker := libraryWorker(b, library, "plain")
 	var took []time.Duration
 	for b.Loop() {
 		target := fmt.Sprint("t", len(took))
