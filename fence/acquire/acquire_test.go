@@ -32,8 +32,13 @@ type fixture struct {
 func virtual(t *testing.T, test func(f *fixture)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		f, clock := &fixture{t: t, incident: "incident"}, &leasetest.Clock{}
-		f.store, f.link = fencetest.VirtualStore(t, clock)
+		f, clock := &fixture{t: t, link: leasetest.NewValkey(t).Link(t), incident: "incident"}, &leasetest.Clock{}
+		store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: clock, TrustHistory: true})
+		require.NoError(t, err, "open the store")
+		t.Cleanup(store.Close)
+		_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
+		require.NoError(t, err, "create the namespace")
+		f.store = store
 		f.Acquirer = New(Options{Store: f.store, Clock: clock, Deadline: 5 * time.Second})
 		test(f)
 	})

@@ -9,11 +9,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/jobs/cancellation"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // cancelling is a sidecar with a store of requests.
@@ -32,8 +32,13 @@ type cancelling struct {
 func runCancelling(t *testing.T, name string, f func(t *testing.T, s *cancelling)) {
 	t.Helper()
 	runScripted(t, name, byIdentity, func(t *testing.T, plain *scripted) {
-		s := &cancelling{scripted: plain}
-		s.store, s.link = fencetest.VirtualStore(t, &s.clock)
+		s := &cancelling{scripted: plain, link: leasetest.NewValkey(t).Link(t)}
+		store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: s.link.Dial, Clock: &s.clock, TrustHistory: true})
+		require.NoError(t, err, "open the store")
+		t.Cleanup(store.Close)
+		_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
+		require.NoError(t, err, "create the namespace")
+		s.store = store
 		s.opts.Cancellations = s
 		s.opts.OnRerun = func(jobs.RerunCause) { s.reruns++ }
 		s.opts.OnCancel = func(r *cancellation.Request) { s.audited = append(s.audited, r.Operator) }

@@ -48,7 +48,13 @@ func virtual(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 	t.Run(name, func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			f := &fixture{t: t, order: Order{Key: "order-7", Job: "d1", Reason: "stuck", Wait: 20 * time.Second}}
-			f.store, f.link = fencetest.VirtualStore(t, &leasetest.Clock{})
+			f.link = leasetest.NewValkey(t).Link(t)
+			store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
+			require.NoError(t, err, "open the store")
+			t.Cleanup(store.Close)
+			_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
+			require.NoError(t, err, "create the namespace")
+			f.store = store
 			f.operator = OperatorOf(&apikey.Key{ID: "key-1", PrincipalID: "ada", ClientID: "shell", Grant: Developer().Grant})
 			f.Canceller = &Canceller{
 				Store:        f.store,

@@ -10,13 +10,19 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
 // withRequest runs a test with a request that is placed.
 func withRequest(t *testing.T, test func(t *testing.T, r *Request)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		store, _ := fencetest.VirtualStore(t, &leasetest.Clock{})
+		link := leasetest.NewValkey(t).Link(t)
+		store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
+		require.NoError(t, err, "open the store")
+		t.Cleanup(store.Close)
+		_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
+		require.NoError(t, err, "create the namespace")
 		r := &Request{
 			Store: store, Lock: fencetest.Ref("a", 0).Identity, Digest: "d1",
 			ID: "first", LeaseID: "lease", Token: 7, Operator: "ada", Credential: "key", Reason: "stuck",
