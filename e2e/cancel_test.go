@@ -140,7 +140,7 @@ func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
 		}
 		return ""
 	})
-	prints(worker.Sidecar, "why order-7", "times in a row")
+	prints(worker.Sidecar, "why order-7", "in every run")
 
 	code, out := o.cancels([]string{"cancel", "order-7", "--job", "bad", "--reason", "it fails"})
 

@@ -60,8 +60,8 @@
   test: TestLateErrorAmendsItsRowAndCountsOnce
 - rule: no secret of a known form gets from a worker's error into the journal
   file: proxy/joberror/joberror.go
-  from: "e.Type+\": \"+mask(line)"
-  to: "e.Type+\": \"+line"
+  from: "e.Type+\": \"+mask(line, mayBeCut)"
+  to: "e.Type+\": \"+line+mask(\"\", mayBeCut)"
   package: proxy/joberror
   test: TestSecretsOfKnownFormsAreMasked
 - rule: a write that names an ended run's lease blames no other job
