@@ -82,6 +82,16 @@ func TestAdviceForAFailingJobKeepsTheRemedyThatNeedsNoOperator(t *testing.T) {
 	assert.Regexp(t, "add max_requeues.*fencerider cancel order-7", fmt.Sprint(l.Advice))
 }
 
+func TestCancelMovesNoOtherAdvice(t *testing.T) {
+	lock := Lock{Holder: &Holder{Lease: Lease{LeaseID: "lease", Token: 5}}, LostResults: []Party{{}}}
+	without := withReports(lock, "me")
+
+	l := withReports(lock, "me", roster.Item{Kind: roster.InHand, Digest: "d1", LeaseID: "lease", Token: 5})
+
+	assert.Len(t, l.Advice, len(without.Advice)+1)
+	assert.Equal(t, append(without.Advice, adviseCancel(l)...), l.Advice)
+}
+
 func TestCancelledJobShowsItsReason(t *testing.T) {
 	row := journal.Row{Outcome: jobs.Rejected, Cause: jobs.Cancelled, Refusal: "stuck"}
 
