@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"bufio"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -51,14 +52,19 @@ type command struct {
 	stdout, stderr strings.Builder
 }
 
-func (l *letters) start(name string, flags ...string) *command {
-	l.t.Helper()
+func (l *letters) newCommand(name string, flags ...string) *command {
 	c := &command{t: l.t, Cmd: exec.Command(builtBinary, slices.Concat([]string{"dead-letters", name, l.queue}, flags)...)}
 	c.Env = append(os.Environ(), "RABBITMQCTL=./services.sh ctl "+l.services)
 	c.Stdout = &c.stdout
 	c.Stderr = &c.stderr
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.WaitDelay = time.Second // rabbitmqctl outlives a killed command
+	return c
+}
+
+func (l *letters) start(name string, flags ...string) *command {
+	l.t.Helper()
+	c := l.newCommand(name, flags...)
 	require.NoError(l.t, c.Start())
 	return c
 }
@@ -331,6 +337,40 @@ func TestSingleLettersOutlastASecondOperatorANewLetterAndCtrlC(t *testing.T) {
 	assert.Contains(t, first.stderr.String(), "interrupted")
 	l.hasInOrder(l.queue, "7")
 	l.hasInOrder(l.dead, append(numbers(shuffled, 7), "new")...)
+}
+
+// Beside a look, a plain resend would take letters from the middle of the queue, and miss the others.
+func TestSingleLettersAndAPlainResendTakeTurns(t *testing.T) {
+	t.Parallel()
+	l := newSingleLetters(t, amqp091.Table{})
+	l.fill(shuffled, 10)
+	resume := l.pauseJobs()
+	look := l.start("resend", "--id", "0")
+	l.holds(l.dead, 0)
+
+	plain := l.newCommand("resend")
+	plain.Stdout = nil
+	lines, err := plain.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, plain.Start())
+	first, _ := bufio.NewReader(lines).ReadString('\n')
+	require.Contains(t, first, "waiting for a command that looks at its dead letters")
+	resume()
+
+	look.ends(0)
+	plain.ends(0)
+	l.hasInOrder(l.queue, numbers(shuffled)...)
+
+	l.fill(3, 10)
+	resume = l.pauseJobs()
+	plain = l.start("resend")
+	l.holds(l.dead, 2)
+
+	assert.Contains(t, l.run("list", 1), "another command looks at its letters, or sends them again")
+
+	resume()
+	plain.ends(0)
+	l.hasInOrder(l.queue, numbers(3)...)
 }
 
 func TestSingleLettersOutlastSIGKILL(t *testing.T) {
