@@ -25,8 +25,8 @@
 //
 // # Limits
 //
-//   - The digest omits correlation_id and the headers that begin with "x-". If two such messages
-//     have both been redelivered, the command can reject the other one. It rejects at most one.
+//   - The digest omits correlation_id and the headers that begin with "x-". If an equal message
+//     has been redelivered, the command can reject that one instead. It rejects at most one.
 //   - A request outlasts a killed command by [cancellation.Lifetime].
 //   - The command itself checks the API key. That check gives the audit its principal, and prevents
 //     mistakes. It cannot stop somebody who has the password of the lease store.
