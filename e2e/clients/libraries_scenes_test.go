@@ -34,7 +34,7 @@ var (
 	cleanUps = []string{"none", "slow", "waiting", "looping", "exiting", "exiting-at-once", "raising", "starting"}
 )
 
-// knownGaps has a scene for each gap of an earlier release. With -scenes.release=v0.14.0, v0.15.0 or v0.16.0, some of them fail.
+// knownGaps has a scene for each gap that a library has had. With -scenes.release=v0.14.0, v0.15.0 or v0.16.0, some of them fail.
 var knownGaps = []scene{
 	{ending: "broken connection, loss first", work: "tool", finally: "none", handler: "slow"},
 	{ending: "broken connection, loss first", work: "coroutine", finally: "none", handler: "looping"},
@@ -42,6 +42,7 @@ var knownGaps = []scene{
 	{ending: "revocation", work: "tool", finally: "none", handler: "exiting-at-once"},
 	{ending: "revocation", work: "converter", finally: "none", handler: "none"},
 	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "waiting"},
+	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "slow"},
 }
 
 func (s scene) String() string {
@@ -115,6 +116,9 @@ func (s scene) play(t *testing.T, library harness.Library) {
 
 	next := nextJob()
 	next.Do("write a", "201")
+	if s.work == "tool-on-executor" && s.ending == "revoke with terminate" && !s.replacesSystemExit() {
+		leasetest.Eventually(t, "the task's process exits", func() bool { return !isRunning(e.task.Pid) })
+	}
 	if !s.excuses(byLateWork) {
 		assert.Empty(t, e.tool.Hear(), "the work ends")
 	}

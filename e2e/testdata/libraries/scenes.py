@@ -73,6 +73,13 @@ async def work_in_coroutine(port: str) -> None:
         await asyncio.sleep(WRITE_PAUSE)
 
 
+def run_and_go_on(tool: str) -> None:
+    """Takes a killed tool for a finished one."""
+    if subprocess.call(tool, shell=True):
+        time.sleep(LATE)
+        write('thread behind its tool')
+
+
 def poll(is_done: Callable[[], bool]) -> None:
     while not is_done():
         time.sleep(WRITE_PAUSE)
@@ -123,7 +130,7 @@ class Scene:
                     case 'tool-under-with':
                         block.enter_context(subprocess.Popen(tool, shell=True)).wait(3600)
                     case 'tool-on-executor':
-                        poll(self.executor.submit(subprocess.call, tool, shell=True).done)
+                        poll(self.executor.submit(run_and_go_on, tool).done)
                     case 'executor':
                         poll(self.executor.submit(work, self.port).done)
                     case 'converter':
