@@ -116,3 +116,11 @@ func TestAnswerForAnIDHasEachRowOnce(t *testing.T) {
 
 	assert.Equal(t, 1, strings.Count(text.String(), "KeyError"))
 }
+
+func TestFailingJobHasTheJournalsCountAlsoIfItsRowIsNotShown(t *testing.T) {
+	job := jobs.FailingJob{Label: jobs.Label{MessageID: "bad"}, Requeues: 184}
+	recent := Recent{searched: []journal.Row{{Outcome: jobs.Requeued, Label: job.Label, Times: 569}}}
+
+	assert.Equal(t, 569, recent.RequeuesOf(job))
+	assert.Equal(t, 184, Recent{}.RequeuesOf(job))
+}

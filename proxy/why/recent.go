@@ -23,6 +23,8 @@ type Recent struct {
 	// Latest has the newest rows of each outcome, and the newest row of each further cause. It lacks those of deploys.
 	Latest []journal.Row
 	Notes  []string
+	// searched has the rows from which Latest is selected.
+	searched []journal.Row
 }
 
 // Runs counts the failed runs of the day.
@@ -56,9 +58,10 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 
 	found.Full = nil // only the latest rows are shown
 	return Recent{
-		Day:    day,
-		Latest: latestOfEachCause(found.Rows),
-		Notes:  missingRows(found),
+		Day:      day,
+		Latest:   latestOfEachCause(found.Rows),
+		Notes:    missingRows(found),
+		searched: found.Rows,
 	}
 }
 
@@ -77,9 +80,9 @@ func latestOfEachCause(rows []journal.Row) (shown []journal.Row) {
 	return shown
 }
 
-// RequeuesOf returns the count that Latest shows for a failing job, or else the job's own.
+// RequeuesOf returns the journal's count of all sidecars for a failing job, or else the job's own.
 func (r Recent) RequeuesOf(j jobs.FailingJob) int {
-	for _, row := range r.Latest {
+	for _, row := range r.searched {
 		if row.Outcome == jobs.Requeued && row.Cause == "" && row.Lock.TargetID == j.TargetID && row.Label == j.Label {
 			return int(row.Times)
 		}
