@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -246,4 +247,21 @@ func TestPageAndJSONHaveTheCommandThatCancels(t *testing.T) {
 	require.NoError(t, err)
 	assert.Contains(t, page.Body, command)
 	assert.Equal(t, command, answer.Locks[0].Begun[0].Command(answer.Locks[0].Identity))
+}
+
+func TestCancelThatRejectsNothingPrintsItsAuditIfNothingKeepsIt(t *testing.T) {
+	t.Parallel()
+	o := newOnCall(t, nil)
+	o.Settings = append(o.Settings, "FENCERIDER_AUDIT_FILE=")
+	worker := startTaker(o.World, "plain")
+	worker.gets("order-7", "", "bad")
+	words := o.advice()
+	worker.Ended(syscall.SIGKILL)
+
+	code, out := o.cancels(words, "--wait", "1s")
+
+	assert.Equal(t, 1, code, out)
+	assert.Contains(t, out, `"code":"lease_released"`)
+	assert.Regexp(t, `"principal_id":"operator","credential_id":"key_.*"code":"cancel_requested"`, out)
+	assert.Contains(t, out, `"reason":"stuck"`)
 }

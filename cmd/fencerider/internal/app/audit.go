@@ -1,6 +1,8 @@
 package app
 
 import (
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -26,4 +28,12 @@ func (p *Parts) newAudit() (*audit.Log, error) {
 	events := audit.New(o)
 	p.onClose(func() { _ = events.Close() })
 	return events, nil
+}
+
+// LogUnkeptAudit gives a command's audit events to a log, unless the audit has a file or a database.
+// Call it before [Parts.Audit].
+func (p *Parts) LogUnkeptAudit(log *zap.Logger) {
+	if p.AuditFile == "" && p.AuditDatabase == "" {
+		p.auditLog = log
+	}
 }
