@@ -33,18 +33,20 @@ func (r *Reader) Follow(ctx context.Context, path string, caughtUp func() error)
 		}
 		caughtUp = func() error { return nil }
 	}
+	var last os.FileInfo
 	for ctx.Err() == nil {
 		if f != nil {
-			last, err := r.followOne(ctx, f, path, caughtUp, tick.C)
-			if err == nil {
-				err = r.between(ctx, path, last)
-			}
-			if err != nil {
+			if last, err = r.followOne(ctx, f, path, caughtUp, tick.C); err != nil {
 				return err
 			}
 			caughtUp = func() error { return nil }
 		}
+		// The next file is opened first, so that no rotation can hide a file between the two.
 		if f, err = os.Open(path); err == nil {
+			if err := r.between(ctx, path, last, f); err != nil {
+				_ = f.Close()
+				return err
+			}
 			continue
 		}
 		f = nil
@@ -72,9 +74,9 @@ func (r *Reader) aside(ctx context.Context, path string, open *os.File) error {
 	return r.files(ctx, slices.DeleteFunc(slices.Clone(files), func(f opened) bool { return f.current || open != nil && same(f.File, open) }))
 }
 
-// between reads the files that were rotated after a given one, if a writer was faster by more than one file.
-func (r *Reader) between(ctx context.Context, path string, after os.FileInfo) error {
-	if ctx.Err() != nil {
+// between reads the files between two given ones, if a writer was faster by more than one file. after may be nil.
+func (r *Reader) between(ctx context.Context, path string, after os.FileInfo, next *os.File) error {
+	if ctx.Err() != nil || after == nil {
 		return nil
 	}
 	files, err := openFiles(path)
@@ -90,8 +92,8 @@ func (r *Reader) between(ctx context.Context, path string, after os.FileInfo) er
 		return nil
 	}
 	for _, f := range files[i+1:] {
-		if f.current {
-			continue
+		if f.current || same(f.File, next) {
+			break
 		}
 		if err := r.file(ctx, f.File); err != nil {
 			return err

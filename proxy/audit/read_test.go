@@ -194,6 +194,43 @@ func TestFollowedFileLosesNothingOverRotations(t *testing.T) {
 	}
 }
 
+func TestFollowerLosesNoFileThatIsRotatedWhileItCatchesUp(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	sink, err := OpenFile(FileOptions{Path: path, MaxBytes: 1500, Keep: 100})
+	require.NoError(t, err)
+	defer sink.Close()
+	var want []string
+	write := func(events int) error {
+		for range events {
+			want = append(want, fmt.Sprint("e-", len(want)))
+			if err := sink.Write([][]byte{stored(t, want[len(want)-1], nil)}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	require.NoError(t, write(1))
+	const last = "e-24"
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c := newCollecting(Filter{})
+	found := c.Found
+	c.Found = func(raw []byte, e Event) error {
+		err := found(raw, e)
+		switch ids := c.found(); ids[len(ids)-1] {
+		case "e-6": // its file was rotated before the follower came to it
+			return write(12)
+		case last:
+			cancel()
+		}
+		return err
+	}
+
+	require.NoError(t, c.Follow(ctx, path, func() error { return write(12) }))
+
+	assert.Equal(t, want, c.found())
+}
+
 func TestDatabaseIsReadPageByPage(t *testing.T) {
 	u := leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL")
 	name := "audit" + strings.TrimPrefix(strings.ToLower(leaseclient.NewID("")), "_")
