@@ -19,9 +19,6 @@ import (
 //   - Under lost_job: names_lease nothing waits, since a write without a name gets the lost lease
 //     also beside the second run.
 
-// longestPromise bounds the time that a worker can promise.
-const longestPromise = 24 * time.Hour
-
 // promise is a worker's word that it reports a run as stopped soon after a loss.
 type promise struct {
 	// within is the promised time, or zero.
@@ -53,12 +50,16 @@ func (t *Table) RecordPromise(leaseID string, within time.Duration, may func(lea
 		if may != nil && !may(j.target.id) {
 			continue
 		}
-		j.promise.within = max(j.promise.within, min(within, longestPromise))
+		j.promise.within = max(j.promise.within, min(within, j.longestPromise()))
 		if j.state == lost {
 			j.promise.start(j.since)
 		}
 	}
 }
+
+// longestPromise bounds the time that a worker can promise. The job's time limit is the longest
+// wait for any lost job, but a very short limit must not cut an ordinary clean-up short.
+func (j *job) longestPromise() time.Duration { return max(j.limit.Hold(), ackGrace) }
 
 // isStopping reports whether the worker still has time to report this lost job as stopped.
 func (j *job) isStopping() bool { return j.t.now() < j.promise.due }

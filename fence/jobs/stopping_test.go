@@ -57,11 +57,21 @@ func TestSecondRunWaitsForAPromisedStop(t *testing.T) {
 		assert.InDelta(t, time.Second, s.takes(second), float64(2*tick))
 		assert.False(t, s.table.RestartDue())
 	})
-	runScripted(t, "beyond the time limit, with no alert", byIdentity, func(_ *testing.T, s *scripted) {
+	runScripted(t, "until the time limit at most, with no alert", byIdentity, func(t *testing.T, s *scripted) {
 		s.losesPromisedRun(2 * hold)
 
-		s.requireWaitsHere(s.redelivers("1"), 2*hold-time.Second)
-		assert.Empty(s.t, s.alerts)
+		second := s.redelivers("1")
+		s.requireWaitsHere(second, hold-time.Second)
+
+		assert.InDelta(t, time.Second, s.takes(second), float64(2*tick))
+		assert.Empty(t, s.alerts)
+	})
+	runScripted(t, "beyond a very short time limit", byIdentity, func(_ *testing.T, s *scripted) {
+		s.opts.Hold = 3 * time.Second
+		s.crash()
+		s.losesPromisedRun(promised)
+
+		s.requireWaitsHere(s.redelivers("1"), promised-time.Second)
 	})
 	runScripted(t, "beyond a pause of the machine", byIdentity, func(t *testing.T, s *scripted) {
 		s.losesPromisedRun(promised)
