@@ -37,7 +37,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			s.mu.Lock()
 			s.end = true
 			s.mu.Unlock()
-			s.jobs.ShutsDown()
+			s.jobs.RecordShutdown()
 			return nil
 		}},
 		{"tell workers", s.opts.Shutdown, func(context.Context) error {
@@ -127,7 +127,7 @@ func stopAll(ctx context.Context, servers []server) error {
 func (s *Sidecar) watchChildStop(ctx context.Context) {
 	select {
 	case <-s.opts.Child.Stopping:
-		s.jobs.ShutsDown()
+		s.jobs.RecordShutdown()
 	case <-ctx.Done():
 	}
 }

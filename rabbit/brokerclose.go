@@ -21,7 +21,7 @@ func (l *loop) noteBrokerClose(f wire.Frame) {
 	inHand := 0
 	for ch := range l.session.All() {
 		if closesAll || ch.ID() == f.Channel() {
-			inHand += dispatch.Of(ch).BrokerCloses(closing.Text)
+			inHand += dispatch.Of(ch).RecordBrokerClose(closing.Text)
 		}
 	}
 	if inHand > 0 {

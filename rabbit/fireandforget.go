@@ -43,7 +43,7 @@ func (l *loop) waitsWithLease(b *batch, g *group) bool {
 		return false
 	}
 	canBeSent := isPlain(l.session.Channel(cmd.channel)) && !l.session.Lost()
-	return canBeSent && !l.opts.Jobs.GiveUp(adm.ref)
+	return canBeSent && !l.opts.Jobs.BlockIfLost(adm.ref)
 }
 
 // mayBorrowLater reports whether a message has failed to borrow its lease for a temporary reason.

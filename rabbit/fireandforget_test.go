@@ -38,7 +38,7 @@ func newOutage(t *testing.T, code leaseclient.Code, more ...func(*Options)) *sto
 		o.refusals.Add(1)
 		return &leaseclient.Error{Code: code, Op: "begin", Err: o.cause}
 	}}
-	o.jobs.giveUp = func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
+	o.jobs.blockIfLost = func(ref leaseclient.Ref) bool { return ref.Identity.TargetID == "x" && o.leaseLost.Load() }
 	o.dialogue = newScripted(t, script{
 		policy: rabbitPolicy(t, `{rules: [{exchange: "", routing_key: free, fence: off}, `+byRoutingKey+"]}"),
 		leases: leasesOf("x", "y", "z"), gate: gate,

@@ -108,7 +108,7 @@ func (l *loop) forward() bool {
 		o.size -= out.size()
 	}
 	o.queue = slices.Delete(o.queue, 0, n)
-	l.abandonGivenUp()
+	l.settleAbandoned()
 	switch {
 	case len(w.frames) == 0:
 		return n > 0

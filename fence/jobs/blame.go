@@ -51,7 +51,7 @@ func suspectsAmong(w FailedWrite, authors []*job) (all []Label) {
 		namesOtherLease := w.Named != "" && w.Named != j.ref.LeaseID
 		switch {
 		case !j.answersFor(w):
-		case j.hasWritten && namesOtherLease:
+		case j.hasNamedLease && namesOtherLease:
 		case w.isFor(j.ref):
 			all = slices.Insert(all, 0, j.label())
 		case !w.bringsLease():
@@ -68,7 +68,7 @@ func (all *unleasedJobs) suspectsBeside(w FailedWrite, leased []*job) []Label {
 	}
 	haveKey := all.haveKey(w.TargetID)
 	isCleared := func(j *job) bool {
-		if j.hasWritten {
+		if j.hasNamedLease {
 			return haveKey || !w.isFor(j.ref)
 		}
 		return haveKey && !w.isFor(j.ref) && j.t.habit == namesAlways
@@ -93,12 +93,12 @@ func (j *job) clearBesideUnleased() {
 
 // clearOthers clears the jobs that have named their leases, if this job is the likelier author. t.mu must be held.
 func (j *job) clearOthers() {
-	if j.hasWritten || j.run.answer != Rejected || len(j.writes.permanent) == 0 {
+	if j.hasNamedLease || j.run.answer != Rejected || len(j.writes.permanent) == 0 {
 		return
 	}
 	suspectsThis := func(r *alerts.Refusal) bool { return r.Suspects(j.label()) }
 	for _, other := range j.t.in[inHand] {
-		if other.hasWritten && other.label() != j.label() {
+		if other.hasNamedLease && other.label() != j.label() {
 			j.writes.permanent.Clear(other.label(), other.target.id.TargetID, suspectsThis)
 		}
 	}

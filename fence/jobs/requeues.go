@@ -10,7 +10,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A worker's requeue does not say why it comes. So each one is a doubt for a moment, and then gets a verdict:
+// A worker's requeue does not say why it comes. So each requeue is pending for a moment, and
+// the table then decides what it counts for:
 //
 //	during the run, or just after it                                 job_failing   max_requeues
 //	nothing of the following                                         counts        counts
@@ -21,21 +22,23 @@ import (
 //	the sidecar repeats the run, or the lease ends
 //	a server is down, or the sidecar stalls, stops or is passive
 //
-// The sidecar's own requeues, and those of a closed channel, are no doubts at all. giveup.go applies max_requeues.
+// The sidecar's own requeues, and those of a closed channel, are never pending.
+// giveup.go applies max_requeues.
 
-// cancelFollows is how long a requeue waits for its verdict. pika requeues the jobs in its buffer before it cancels their consumer.
+// cancelFollows is how long a requeue is pending. pika requeues the jobs in its buffer before it
+// cancels their consumer.
 const cancelFollows = 200 * time.Millisecond
 
-// Requeues lets the dispatcher report what it knows of a worker's requeues, apart from [Job.WorkerRequeues].
+// Requeues lets the dispatcher report what it knows of a worker's requeues, apart from [Job.RecordWorkerRequeue].
 type Requeues interface {
 	// PlainRequeued records that the worker requeues a job whose consumer is not cancelled. PlainEnded records that the worker
 	// acknowledges or rejects a job.
 	PlainRequeued(PlainJob)
 	PlainEnded(PlainJob)
-	// Cancels records that the worker cancels a consumer, and Closes that a channel ends for the worker, or may do so unseen.
-	// channel is [Request.Channel].
-	Cancels(channel uint64)
-	Closes(channel uint64)
+	// RecordConsumerCancel records that the worker cancels a consumer. channel is [Request.Channel].
+	RecordConsumerCancel(channel uint64)
+	// RecordChannelClose records that a channel ends for the worker, or may do so unseen.
+	RecordChannelClose(channel uint64)
 }
 
 // PlainJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
@@ -52,18 +55,19 @@ type PlainJob struct {
 // FailingJob is an entry of [Table.FailingJobs].
 type FailingJob = alerts.FailingJob
 
-// verdict says how far a requeue is the failure of its job. A higher value is more certain.
-type verdict uint8
+// counting says what a requeue counts for. A higher value makes a failure of the job more certain.
+type counting uint8
 
 const (
-	excused verdict = iota
-	// probable counts for the alert alone.
-	probable
-	certain
+	notCounted counting = iota
+	// countedForAlert counts for job_failing alone.
+	countedForAlert
+	// countedForLimit also counts for max_requeues.
+	countedForLimit
 )
 
-// doubt is a worker's requeue that waits for its verdict.
-type doubt struct {
+// pendingRequeue is a worker's requeue whose counting is not decided yet.
+type pendingRequeue struct {
 	job FailingJob
 	// token is that of the run's lease, and refusal describes a refused write of the run.
 	token   uint64
@@ -71,79 +75,81 @@ type doubt struct {
 	// isFirst is set if no worker has had the message before.
 	isFirst bool
 	channel uint64
-	// began is the start of the run. due is the boot time of the verdict; it is [never] until the run has ended.
+	// began is the start of the run. due is the boot time of the decision;
+	// it is [never] until the run has ended.
 	began time.Time
 	due   time.Duration
-	// atMost is the highest verdict that is still possible.
-	atMost verdict
+	// atMost is the highest counting that is still possible.
+	atMost counting
 	// thenEnds is set if the job has since been acknowledged or rejected.
 	thenEnds bool
-	// withheld is set under max_requeues.
-	withheld *withheldNote
+	// delayed is set under max_requeues.
+	delayed *delayedNote
 }
 
-// WorkerRequeues implements [Job].
-func (j *job) WorkerRequeues(alone bool) {
+// RecordWorkerRequeue implements [Job].
+func (j *job) RecordWorkerRequeue(alone bool) {
 	t := j.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if j.state != inHand || j.requeued || j.Digest == "" {
 		return
 	}
-	d := &doubt{
+	d := &pendingRequeue{
 		job:     FailingJob{Label: j.label(), Key: j.key(), Requeues: 1, MaxRequeues: j.Decision.MaxRequeues},
 		token:   j.ref.Token,
 		isFirst: !j.Redelivered || j.earlier.Fresh,
 		channel: j.Channel,
 		began:   time.Now().Add(j.run.handedOut - t.now()),
 		due:     never,
-		atMost:  probable,
+		atMost:  countedForAlert,
 	}
 	d.job.Cancellable = j.isCancellable()
 	d.job.FirstDelivered = j.earlier.Since
 	if alone && j.Decision.Alone {
-		d.atMost = certain
-		d.withheld = j.withholdNote()
+		d.atMost = countedForLimit
+		d.delayed = j.delayNote()
 	}
-	j.doubt = d
-	t.doubts = append(t.doubts, d)
+	j.pendingRequeue = d
+	t.pendingRequeues = append(t.pendingRequeues, d)
 }
 
 func (j *job) key() alerts.JobKey { return alerts.JobKey{Lock: j.target.id, Digest: j.Digest} }
 
-// runEnded starts the wait for the verdict on a requeue, or ends the job's requeues in a row. t.mu must be held.
+// runEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row. t.mu must be held.
 func (j *job) runEnded(r Record) {
-	t, d := j.t, j.doubt
-	j.doubt = nil
+	t, d := j.t, j.pendingRequeue
+	j.pendingRequeue = nil
 	switch {
 	case d != nil && r.Outcome == Requeued && r.Cause == "":
 		d.refusal = r.Refusal
 		d.setError(r.Error)
 		d.due = t.now() + cancelFollows
-		if t.waits.Signs.Since(d.began) != outage.NoTrouble { // an open request may end before the verdict
-			d.atMost = min(d.atMost, probable)
+		if t.waits.Signs.Since(d.began) != outage.NoTrouble { // an open request may end before the decision
+			d.atMost = min(d.atMost, countedForAlert)
 		}
 	case d != nil:
-		t.judge(func(o *doubt) bool { return o == d }, excused)
+		t.decideRequeues(func(o *pendingRequeue) bool { return o == d }, notCounted)
 	case j.Redelivered && r.Outcome != Requeued && r.Outcome != Repeated:
 		t.jobEnded(j.key())
 	}
 }
 
 // setError describes the failure of a run by the worker's error, and by the refusal that may have caused it.
-func (d *doubt) setError(ofWorker string) {
+func (d *pendingRequeue) setError(ofWorker string) {
 	d.job.Error = cmp.Or(ofWorker, d.refusal)
 	if ofWorker != "" && d.refusal != "" {
 		d.job.Error += "; " + d.refusal
 	}
 }
 
-// amendDoubt gives the error of a record to the requeue of its run, if that still waits for its verdict. t.mu must be held.
-func (t *Table) amendDoubt(r Record) {
+// amendPendingRequeue gives the error of a record to the requeue of its run, if that is still
+// pending. t.mu must be held.
+func (t *Table) amendPendingRequeue(r Record) {
 	if r.Error == "" {
 		return
 	}
-	for _, d := range slices.Backward(t.doubts) {
+	for _, d := range slices.Backward(t.pendingRequeues) {
 		if d.job.Label == r.Label && d.job.Key.Lock == r.Lock && d.token == r.Token {
 			d.setError(r.Error)
 			return
@@ -151,9 +157,9 @@ func (t *Table) amendDoubt(r Record) {
 	}
 }
 
-// jobEnded ends the requeues in a row of a job, after the verdict on the last one. t.mu must be held.
+// jobEnded ends the requeues in a row of a job, once the last one is decided. t.mu must be held.
 func (t *Table) jobEnded(key alerts.JobKey) {
-	for _, d := range slices.Backward(t.doubts) {
+	for _, d := range slices.Backward(t.pendingRequeues) {
 		if d.job.Key == key {
 			d.thenEnds = true
 			return
@@ -167,12 +173,12 @@ func (t *Table) PlainRequeued(j PlainJob) {
 	const withFirstDelivery = 2
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.doubts = append(t.doubts, &doubt{
+	t.pendingRequeues = append(t.pendingRequeues, &pendingRequeue{
 		job:     FailingJob{Label: j.Label, Key: j.Key, Requeues: withFirstDelivery},
 		channel: j.Channel,
 		began:   j.Began,
 		due:     t.now() + cancelFollows,
-		atMost:  probable,
+		atMost:  countedForAlert,
 	})
 	t.startChecks()
 }
@@ -184,38 +190,39 @@ func (t *Table) PlainEnded(j PlainJob) {
 	t.jobEnded(j.Key)
 }
 
-// Cancels implements [Requeues].
-func (t *Table) Cancels(channel uint64) {
+// RecordConsumerCancel implements [Requeues].
+func (t *Table) RecordConsumerCancel(channel uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.judge(func(d *doubt) bool { return d.channel == channel }, excused)
+	t.decideRequeues(func(d *pendingRequeue) bool { return d.channel == channel }, notCounted)
 }
 
-// Closes implements [Requeues]. A worker that shuts down looks like one that exits after each failure.
-func (t *Table) Closes(channel uint64) {
+// RecordChannelClose implements [Requeues]. A worker that shuts down looks like one that exits after each failure.
+func (t *Table) RecordChannelClose(channel uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, d := range t.doubts {
+	for _, d := range t.pendingRequeues {
 		if d.channel == channel {
-			d.atMost = min(d.atMost, probable)
-			t.sendNote(d, probable)
+			d.atMost = min(d.atMost, countedForAlert)
+			t.sendNote(d, countedForAlert)
 		}
 	}
 }
 
-// ShutsDown records that the sidecar or its child stops, so that the worker may requeue healthy jobs from here on.
-func (t *Table) ShutsDown() { t.waits.Signs.Lasts() }
+// RecordShutdown records that the sidecar or its child stops, so that the worker may requeue
+// healthy jobs from here on.
+func (t *Table) RecordShutdown() { t.waits.Signs.Lasts() }
 
-// judge gives a verdict to some doubts. t.mu must be held.
-func (t *Table) judge(selects func(*doubt) bool, atMost verdict) {
-	t.doubts = slices.DeleteFunc(t.doubts, func(d *doubt) bool {
+// decideRequeues ends the selected pending requeues, and counts them. t.mu must be held.
+func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost counting) {
+	t.pendingRequeues = slices.DeleteFunc(t.pendingRequeues, func(d *pendingRequeue) bool {
 		if !selects(d) {
 			return false
 		}
-		v := min(atMost, t.verdictOn(d))
+		v := min(atMost, t.countingOf(d))
 		t.sendNote(d, v)
-		if v != excused {
-			d.job.Countable = v == certain
+		if v != notCounted {
+			d.job.Countable = v == countedForLimit
 			t.alerts.Requeued(d.job, d.isFirst)
 		}
 		if d.thenEnds {
@@ -225,13 +232,13 @@ func (t *Table) judge(selects func(*doubt) bool, atMost verdict) {
 	})
 }
 
-// verdictOn returns the highest verdict that the signs of trouble allow.
-func (t *Table) verdictOn(d *doubt) verdict {
+// countingOf returns the highest counting that the signs of trouble allow.
+func (t *Table) countingOf(d *pendingRequeue) counting {
 	switch trouble := t.waits.Signs.Since(d.began); {
-	case trouble == outage.Down, t.opts.Pool.Passive(), d.withheld.leaseEnded():
-		return excused
+	case trouble == outage.Down, t.opts.Pool.Passive(), d.delayed.leaseEnded():
+		return notCounted
 	case trouble == outage.Unclear:
-		return min(d.atMost, probable)
+		return min(d.atMost, countedForAlert)
 	}
 	return d.atMost
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// verdictTime is enough for the verdict on a requeue.
-const verdictTime = 200*time.Millisecond + tick
+// pendingTime is enough for the decision on a requeue.
+const pendingTime = 200*time.Millisecond + tick
 
 // message is a job of the target "a" on the channel 1.
 type message struct {
@@ -43,7 +43,7 @@ func (s *scripted) runs(m message, redelivered bool) jobs.Job {
 
 // requeues is the worker's requeue of one job.
 func requeues(j jobs.Job) {
-	j.WorkerRequeues(true)
+	j.RecordWorkerRequeue(true)
 	j.Requeuing()
 	j.Done()
 }
@@ -58,7 +58,7 @@ func (s *scripted) lastNote() (note leaseclient.ReturnedJob) {
 	return note
 }
 
-func TestVerdictOnARequeue(t *testing.T) {
+func TestCountingOfARequeue(t *testing.T) {
 	const counted, loud, neither = "both", "the alert", "neither"
 	for name, c := range map[string]struct {
 		ends func(*scripted, jobs.Job)
@@ -71,13 +71,13 @@ func TestVerdictOnARequeue(t *testing.T) {
 		}, counted},
 		"a cancel comes late": {func(s *scripted, j jobs.Job) {
 			requeues(j)
-			passes(verdictTime)
-			s.table.Cancels(1)
+			passes(pendingTime)
+			s.table.RecordConsumerCancel(1)
 		}, counted},
 		"another channel cancels and closes": {func(s *scripted, j jobs.Job) {
 			requeues(j)
-			s.table.Cancels(2)
-			s.table.Closes(2)
+			s.table.RecordConsumerCancel(2)
+			s.table.RecordChannelClose(2)
 		}, counted},
 		"a request is answered": {func(s *scripted, j jobs.Job) {
 			s.table.Signs().Begin().End(outage.NoTrouble)
@@ -85,11 +85,11 @@ func TestVerdictOnARequeue(t *testing.T) {
 			requeues(j)
 		}, counted},
 		"the frame covers several jobs": {func(_ *scripted, j jobs.Job) {
-			j.WorkerRequeues(false)
+			j.RecordWorkerRequeue(false)
 			j.Requeuing()
 			j.Done()
 		}, loud},
-		"the channel closes": {func(s *scripted, j jobs.Job) { requeues(j); s.table.Closes(1) }, loud},
+		"the channel closes": {func(s *scripted, j jobs.Job) { requeues(j); s.table.RecordChannelClose(1) }, loud},
 		"CouchDB fails on a write": {func(s *scripted, j jobs.Job) {
 			s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.ServerFailed, LeaseID: j.Ref().LeaseID})
 			requeues(j)
@@ -99,7 +99,7 @@ func TestVerdictOnARequeue(t *testing.T) {
 			passes(time.Second)
 			requeues(j)
 		}, loud},
-		"an open request is answered before the verdict": {func(s *scripted, j jobs.Job) {
+		"an open request is answered before the decision": {func(s *scripted, j jobs.Job) {
 			abandoned := s.table.Signs().Begin()
 			passes(time.Second)
 			requeues(j)
@@ -109,13 +109,13 @@ func TestVerdictOnARequeue(t *testing.T) {
 		"a cancel follows": {func(s *scripted, j jobs.Job) {
 			requeues(j)
 			passes(150 * time.Millisecond)
-			s.table.Cancels(1)
+			s.table.RecordConsumerCancel(1)
 		}, neither},
 		"the sidecar requeues the job": {func(_ *scripted, j jobs.Job) { j.Requeuing(); j.Done() }, neither},
 		"the lease was lost":           {func(s *scripted, j jobs.Job) { s.elsewhere("a"); requeues(j) }, neither},
 		"the lease turns out lost":     {func(s *scripted, j jobs.Job) { requeues(j); s.elsewhere("a") }, neither},
 		"a write before the requeue is refused": {func(_ *scripted, j jobs.Job) {
-			j.WorkerRequeues(true)
+			j.RecordWorkerRequeue(true)
 			j.Requeuing()
 			j.MarkForRerun(jobs.WriteRefused)
 			j.Done()
@@ -137,7 +137,7 @@ func TestVerdictOnARequeue(t *testing.T) {
 		"a write waits":      {func(s *scripted, j jobs.Job) { s.table.WaitsFor("RabbitMQ"); requeues(j) }, neither},
 		"a write has waited": {func(s *scripted, j jobs.Job) { s.table.WaitsFor("RabbitMQ")(); requeues(j) }, neither},
 		"the sidecar stalls": {func(s *scripted, j jobs.Job) { s.clock.Leap(2 * time.Second); requeues(j) }, neither},
-		"the sidecar stops":  {func(s *scripted, j jobs.Job) { requeues(j); s.table.ShutsDown() }, neither},
+		"the sidecar stops":  {func(s *scripted, j jobs.Job) { requeues(j); s.table.RecordShutdown() }, neither},
 		"the sidecar is passive": {func(s *scripted, j jobs.Job) {
 			s.set(func() { s.passive = true })
 			requeues(j)
@@ -149,7 +149,7 @@ func TestVerdictOnARequeue(t *testing.T) {
 			j := s.runs(message{id: "1", fingerprint: "f", maxRequeues: 1}, false)
 
 			c.ends(s, j)
-			passes(verdictTime)
+			passes(pendingTime)
 
 			note, failing := s.lastNote(), s.table.FailingJobs(1)
 			require.Equal(t, "1", note.Digest, "the job keeps its place")
@@ -162,7 +162,7 @@ func TestVerdictOnARequeue(t *testing.T) {
 	}
 }
 
-func TestRequeueWaitsForItsVerdictOnlyUnderALimit(t *testing.T) {
+func TestPendingRequeueKeepsItsLeaseOnlyUnderALimit(t *testing.T) {
 	runScripted(t, "without a limit", byIdentity, func(t *testing.T, s *scripted) {
 		j := s.runs(message{id: "1"}, false)
 
@@ -180,7 +180,7 @@ func TestRequeueWaitsForItsVerdictOnlyUnderALimit(t *testing.T) {
 
 		assert.Empty(t, s.lastNote().Digest)
 		assert.False(t, isClosed(lease), "the lease is released")
-		passes(verdictTime)
+		passes(pendingTime)
 		assert.Equal(t, 1, s.lastNote().Requeues.Count)
 		assert.True(t, isClosed(lease), "the lease is released")
 	})
@@ -208,7 +208,7 @@ func (s *scripted) failsTimes(m message, times int) {
 	for n := range times {
 		requeues(s.runs(m, n > 0))
 	}
-	passes(verdictTime + time.Second)
+	passes(pendingTime + time.Second)
 }
 
 func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
@@ -221,7 +221,7 @@ func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
 		j := s.runs(m, true)
 		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, LeaseID: j.Ref().LeaseID, Cause: "policy_denied"})
 		requeues(j)
-		passes(verdictTime + time.Second)
+		passes(pendingTime + time.Second)
 
 		lines := s.logs.FilterMessageSnippet("keeps failing").All()
 		require.Len(t, lines, 1)
@@ -243,7 +243,7 @@ func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
 		j := s.runs(m, true)
 		j.Acknowledging()
 		j.Done()
-		passes(verdictTime + time.Second)
+		passes(pendingTime + time.Second)
 
 		assert.Equal(t, 1, s.logs.FilterMessageSnippet("keeps failing").Len())
 		assert.Zero(t, failing(s))
@@ -260,7 +260,7 @@ func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
 		for range 9 {
 			s.table.PlainRequeued(j)
 		}
-		passes(verdictTime)
+		passes(pendingTime)
 		require.Equal(t, 1, failing(s), "the first delivery has come back, too")
 
 		s.table.PlainEnded(j)
@@ -320,7 +320,7 @@ func TestErrorOfARunTravelsWithItsCount(t *testing.T) {
 			if !reportsFirst {
 				s.table.NoteError(report)
 			}
-			passes(verdictTime)
+			passes(pendingTime)
 
 			assert.Equal(t, "KeyError; policy_denied", s.lastNote().Requeues.Error)
 			assert.Equal(t, "KeyError; policy_denied", s.table.FailingJobs(1)[0].Error)

@@ -159,7 +159,7 @@ func (t *Table) amend(run *endedRun, e WorkerError) {
 		return
 	}
 	run.setError(e)
-	t.amendDoubt(run.Record)
+	t.amendPendingRequeue(run.Record)
 	amendment := run.Record
 	amendment.IsRun = false
 	amendment.Amends = true

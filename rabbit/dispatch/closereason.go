@@ -2,9 +2,9 @@ package dispatch
 
 import "github.com/starintel/fencerider/fence/jobs"
 
-// BrokerCloses records why RabbitMQ closes the channel, and returns the number of jobs that the worker has on it. Call it before
-// the session drops these jobs.
-func (ch *Channel) BrokerCloses(reason string) (inHand int) {
+// RecordBrokerClose records why RabbitMQ closes the channel, and returns the number of jobs that
+// the worker has on it. Call it before the session drops these jobs.
+func (ch *Channel) RecordBrokerClose(reason string) (inHand int) {
 	ch.CloseReason().Set(reason)
 	for _, d := range ch.unacked.spans {
 		if d.Job != nil || d.endUnleased != nil {

@@ -16,12 +16,12 @@
   to: ''
   package: fence/jobs
   test: TestJobAboveItsLimitIsGivenUp
-- rule: A job keeps its lease until its requeue has a verdict.
+- rule: A job keeps its lease while its requeue is pending.
   file: fence/jobs/turn.go
-  from: 'if u.withheld > 0 {'
-  to: 'if u.withheld < 0 {'
+  from: 'if u.delayedNotes > 0 {'
+  to: 'if u.delayedNotes < 0 {'
   package: fence/jobs
-  test: TestRequeueWaitsForItsVerdictOnlyUnderALimit
+  test: TestPendingRequeueKeepsItsLeaseOnlyUnderALimit
 - rule: A requeue before a cancel is not counted.
   file: rabbit/deliveries.go
   from: 'dispatch.Of(ch).ReportCancel(cmd.frame)'
@@ -36,7 +36,7 @@
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
 - rule: A requeue before the end of its channel is not counted.
   file: rabbit/dispatch/workerrequeues.go
-  from: 'ch.s.rules.Requeues.Closes(ch.Number)'
+  from: 'ch.s.rules.Requeues.RecordChannelClose(ch.Number)'
   to: '_ = ch.Number'
   package: e2e/queuesim
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
@@ -69,31 +69,31 @@
   from: 'case d != nil && r.Outcome == Requeued && r.Cause == "":'
   to: 'case d != nil:'
   package: fence/jobs
-  test: TestVerdictOnARequeue
+  test: TestCountingOfARequeue
 - rule: A run whose lease turns out lost is not counted.
   file: fence/jobs/requeues.go
-  from: ', d.withheld.leaseEnded():'
+  from: ', d.delayed.leaseEnded():'
   to: ':'
   package: fence/jobs
-  test: TestVerdictOnARequeue
+  test: TestCountingOfARequeue
 - rule: A requeue during the sidecar's shutdown is not counted.
   file: fence/jobs/requeues.go
   from: 't.waits.Signs.Lasts()'
   to: 't.waits.Signs.Note(outage.NoTrouble)'
   package: fence/jobs
-  test: TestVerdictOnARequeue
+  test: TestCountingOfARequeue
 - rule: A requeue after a stall of the sidecar is not counted.
   file: fence/jobs/table.go
   from: 't.waits.Signs.Note(outage.Down)'
   to: 't.waits.Signs.Note(outage.NoTrouble)'
   package: fence/jobs
-  test: TestVerdictOnARequeue
+  test: TestCountingOfARequeue
 - rule: A requeue after a write that has failed at CouchDB is not counted.
   file: fence/jobs/charge.go
   from: 't.noteTrouble(w.Fault)'
   to: 't.noteTrouble(Refused)'
   package: fence/jobs
-  test: TestVerdictOnARequeue
+  test: TestCountingOfARequeue
 - rule: A read that CouchDB does not answer excuses a requeue.
   file: couch/trouble.go
   from: 'case a.status == 0, a.status =='

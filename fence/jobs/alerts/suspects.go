@@ -9,10 +9,10 @@ import (
 func (p *Refusal) Suspects(job Label) bool { return slices.Contains(p.result.Jobs, job) }
 
 // SuspectsUnleased reports whether the refusal names a job that lacks its lease by mistake.
-func (p *Refusal) SuspectsUnleased() bool { return p.byMistake }
+func (p *Refusal) SuspectsUnleased() bool { return p.suspectLacksLease }
 
 // MarkUnleased sets [Refusal.SuspectsUnleased].
-func (p *Refusal) MarkUnleased() { p.byMistake = true }
+func (p *Refusal) MarkUnleased() { p.suspectLacksLease = true }
 
 // Clear removes a job from the suspects of each refusal that has a likelier author. The job stays a suspect of a write for its
 // own target.

@@ -10,7 +10,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func TestGateRefusesALeaseThatIsGivenUpAlthoughTheStoreAcceptsIt(t *testing.T) {
+func TestGateRefusesABlockedLeaseAlthoughTheStoreAcceptsIt(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		keeper := s.keeps("own")
 		ref := keeper.Ref()
@@ -18,13 +18,13 @@ func TestGateRefusesALeaseThatIsGivenUpAlthoughTheStoreAcceptsIt(t *testing.T) {
 			_, err := s.Gate(failingGate{}).Begin(t.Context(), ref, nil)
 			return err
 		}
-		assert.False(t, s.GiveUp(leaseclient.Ref{LeaseID: "unknown"}), "a lease of another process")
-		assert.False(t, s.GiveUp(ref), "a lease that is held")
+		assert.False(t, s.BlockIfLost(leaseclient.Ref{LeaseID: "unknown"}), "a lease of another process")
+		assert.False(t, s.BlockIfLost(ref), "a lease that is held")
 		assert.NoError(t, begin())
 
 		s.Keeper(ref.LeaseID).Stop(leaseclient.LossBackendUnavailable)
 
-		assert.True(t, s.GiveUp(ref), "a lease that is lost")
+		assert.True(t, s.BlockIfLost(ref), "a lease that is lost")
 		refusal := fence.ResultOf(begin())
 		assert.Equal(t, leaseclient.CodeLost, refusal.Code)
 		assert.Equal(t, ref, refusal.Ref)
