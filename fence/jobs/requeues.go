@@ -116,12 +116,37 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 
 func (j *job) key() alerts.JobKey { return alerts.JobKey{Lock: j.target.id, Digest: j.Digest} }
 
-// runEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row. t.mu must be held.
-func (j *job) runEnded(r Record) {
-	t, d := j.t, j.pendingRequeue
+// runEnd says who has ended a run, as far as the counting of requeues depends on it.
+type runEnd uint8
+
+const (
+	// interrupted means that the sidecar repeats the run, or that the run's channel has closed.
+	interrupted runEnd = iota
+	requeuedByWorker
+	// endedByWorker means that the worker has acknowledged or rejected the job.
+	endedByWorker
+)
+
+func (r *openRun) end(rerun RerunCause) runEnd {
+	switch {
+	case rerun != NoRerun:
+		return interrupted
+	case r.isDeciding():
+		return endedByWorker
+	case r.channelClosed:
+		return interrupted
+	}
+	return requeuedByWorker
+}
+
+// runEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row.
+// r gives only the texts for operators. t.mu must be held.
+func (j *job) runEnded(end runEnd, r Record) {
+	t := j.t
+	d := j.pendingRequeue
 	j.pendingRequeue = nil
 	switch {
-	case d != nil && r.Outcome == Requeued && r.Cause == "":
+	case d != nil && end == requeuedByWorker:
 		d.refusal = r.Refusal
 		d.setError(r.Error)
 		d.due = t.now() + cancelFollows
@@ -130,7 +155,7 @@ func (j *job) runEnded(r Record) {
 		}
 	case d != nil:
 		t.decideRequeues(func(o *pendingRequeue) bool { return o == d }, notCounted)
-	case j.Redelivered && r.Outcome != Requeued && r.Outcome != Repeated:
+	case j.Redelivered && end == endedByWorker:
 		t.jobEnded(j.key())
 	}
 }

@@ -66,7 +66,7 @@
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
 - rule: A run that the sidecar repeats is not counted.
   file: fence/jobs/requeues.go
-  from: 'case d != nil && r.Outcome == Requeued && r.Cause == "":'
+  from: 'case d != nil && end == requeuedByWorker:'
   to: 'case d != nil:'
   package: fence/jobs
   test: TestCountingOfARequeue
