@@ -29,7 +29,8 @@ import (
 // cancels their consumer.
 const cancelFollows = 200 * time.Millisecond
 
-// Requeues lets the dispatcher report what it knows of a worker's requeues, apart from [Job.RecordWorkerRequeue].
+// Requeues lets the RabbitMQ adapter report what it knows of a worker's requeues, apart from
+// [Job.RecordWorkerRequeue].
 type Requeues interface {
 	// PlainRequeued records that the worker requeues a job whose consumer is not cancelled. PlainEnded records that the worker
 	// acknowledges or rejects a job.
@@ -39,6 +40,9 @@ type Requeues interface {
 	RecordConsumerCancel(channel uint64)
 	// RecordChannelClose records that a channel ends for the worker, or may do so unseen.
 	RecordChannelClose(channel uint64)
+	// RecordOutage records that RabbitMQ is unreachable or slow. A job that fails meanwhile is not
+	// to blame.
+	RecordOutage()
 }
 
 // PlainJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
@@ -236,7 +240,14 @@ func (t *Table) RecordChannelClose(channel uint64) {
 
 // RecordShutdown records that the sidecar or its child stops, so that the worker may requeue
 // healthy jobs from here on.
-func (t *Table) RecordShutdown() { t.waits.Signs.Lasts() }
+func (t *Table) RecordShutdown() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.shuttingDown = true
+}
+
+// RecordOutage implements [Requeues].
+func (t *Table) RecordOutage() { t.waits.Signs.Note(outage.Down) }
 
 // decideRequeues ends the selected pending requeues, and counts them. t.mu must be held.
 func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost counting) {
@@ -260,7 +271,7 @@ func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost counti
 // countingOf returns the highest counting that the signs of trouble allow.
 func (t *Table) countingOf(d *pendingRequeue) counting {
 	switch trouble := t.waits.Signs.Since(d.began); {
-	case trouble == outage.Down, t.opts.Pool.Passive(), d.delayed.leaseEnded():
+	case t.shuttingDown, trouble == outage.Down, t.opts.Pool.Passive(), d.delayed.leaseEnded():
 		return notCounted
 	case trouble == outage.Unclear:
 		return min(d.atMost, countedForAlert)

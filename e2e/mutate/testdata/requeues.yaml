@@ -78,8 +78,8 @@
   test: TestCountingOfARequeue
 - rule: A requeue during the sidecar's shutdown is not counted.
   file: fence/jobs/requeues.go
-  from: 't.waits.Signs.Lasts()'
-  to: 't.waits.Signs.Note(outage.NoTrouble)'
+  from: 't.shuttingDown = true'
+  to: 't.shuttingDown = false'
   package: fence/jobs
   test: TestCountingOfARequeue
 - rule: A requeue after a stall of the sidecar is not counted.
@@ -102,14 +102,14 @@
   test: TestReadTellsTheJobsOfTroubleAtCouchDB
 - rule: A requeue while RabbitMQ is unreachable is not counted.
   file: rabbit/handshake.go
-  from: 'c.opts.Jobs.Signs().Note(outage.Down)'
-  to: 'c.opts.Jobs.Signs().Note(outage.NoTrouble)'
+  from: 'c.opts.Jobs.RecordOutage()'
+  to: '_ = c.opts.Jobs'
   package: e2e
   test: TestHealthyJobIsNotGivenUp
 - rule: A requeue after a slow confirm is not counted.
   file: rabbit/slowbroker.go
-  from: 'l.opts.Jobs.Signs().Note(outage.Down)'
-  to: 'l.opts.Jobs.Signs().Note(outage.NoTrouble)'
+  from: 'l.opts.Jobs.RecordOutage()'
+  to: '_ = l.opts.Jobs'
   package: e2e
   test: TestHealthyJobIsNotGivenUp
 - rule: A job that succeeds does not keep failing.
