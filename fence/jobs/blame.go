@@ -26,7 +26,8 @@ func (t *Table) endedAuthors(w FailedWrite) []*endedRun {
 	return t.ended.under(w.Named)
 }
 
-// chargeEnded reports the failed write of one of some ended runs, unless its job runs again. t.mu must be held.
+// chargeEnded reports w as a lost result of runs. It skips the runs that are repeated or requeued.
+// t.mu must be held.
 func (t *Table) chargeEnded(runs []*endedRun, w FailedWrite) {
 	var suspects []Label
 	for _, run := range runs {
@@ -45,7 +46,8 @@ func (t *Table) chargeEnded(runs []*endedRun, w FailedWrite) {
 	t.chargeFinished(w, alerts.OfFinished(w.alert(), lease, suspects...))
 }
 
-// suspectsAmong returns those of some jobs with leases that may have made a write. A job of the write's target comes first.
+// suspectsAmong returns the labels of the authors that may have made w.
+// A job of w's target comes first.
 func suspectsAmong(w FailedWrite, authors []*job) (all []Label) {
 	for _, j := range authors {
 		namesOtherLease := w.Named != "" && w.Named != j.ref.LeaseID

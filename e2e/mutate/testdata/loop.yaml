@@ -78,7 +78,7 @@
   test: TestModel
 - rule: the writer checks the clock once more
   file: rabbit/brokerwriter.go
-  from: "left+w.grace <= 0 &&"
-  to: "false &&"
+  from: "if pastGrace &&"
+  to: "if false && pastGrace &&"
   package: rabbit
   test: TestOneLateMessageStopsTheWrite

@@ -44,7 +44,8 @@ func (h virtualHost) givenUpJobs() (out []Finding) {
 	return out
 }
 
-// hasReceiver reports whether a listed queue may get the dead letters of a queue that has some.
+// hasReceiver reports whether a listed queue may get q's dead letters.
+// q must have a dead-letter exchange.
 func (h virtualHost) hasReceiver(q queue) bool {
 	names := map[string]bool{}
 	if exchange, key := q.deadLetterAddress(); *exchange == "" {

@@ -73,7 +73,8 @@ func (p *plan) permit(u User) {
 	}
 }
 
-// widerThan returns the users of other sidecars whose permission to write has a part that a user will lack. It compares texts.
+// widerThan returns the other sidecars' users that may write to an exchange to which user may not.
+// It compares the texts of their permissions.
 func (p *plan) widerThan(user string) (wider []string) {
 	planned := slices.Concat(p.added.Permissions, p.have.Permissions)
 	for _, other := range p.have.Permissions {
