@@ -130,7 +130,7 @@ func TestShippedStoreSettingsAreWhatTheStoreDemands(t *testing.T) {
 }
 
 func TestScriptsParse(t *testing.T) {
-	for _, f := range []string{"services.sh", "programs.sh", "go.sh", "test.sh", "check.sh", "demo/run.sh", "examples/worker.sh", "couchdb/setup.sh", "rabbitmq/setup.sh", "gate.sh", "../.ci/run", "../.ci/night"} {
+	for _, f := range []string{"services.sh", "programs.sh", "go.sh", "test.sh", "check.sh", "demo/run.sh", "examples/worker.sh", "couchdb/setup.sh", "rabbitmq/setup.sh", "gate.sh", "plan.sh", "../.ci/run", "../.ci/night"} {
 		out, err := exec.Command("bash", "-n", f).CombinedOutput()
 		assert.NoError(t, err, "%s: %s", f, out)
 	}
@@ -152,7 +152,7 @@ func TestListOfNeedsNamesTestsThatExist(t *testing.T) {
 			continue
 		}
 		columns := strings.Fields(line)
-		if len(columns) < 3 || !slices.Contains([]string{"all", "couchdb", "gate", "root", "transient"}, columns[0]) {
+		if len(columns) < 3 || !slices.Contains([]string{"couchdb", "root", "transient"}, columns[0]) {
 			t.Fatalf("want a need, a test and a reason: %q", line)
 		}
 		name, _, _ := strings.Cut(columns[1], "/")

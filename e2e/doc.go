@@ -10,12 +10,13 @@
 //
 // # Which command runs a test
 //
-// `make test` installs the three servers, compiles once, and runs without the race detector. It runs every package outside
-// e2e, and the files of e2e that deploy/test.sh names. A test that needs a real CouchDB, root, or more than `make test` has,
-// goes on the list deploy/test-needs.txt.
+// e2e/plan.txt gives each file below e2e its stage, and a reason if that is the night. A new file fails `make test` until it has a
+// row. A test that needs a real CouchDB or root also goes on the list deploy/test-needs.txt.
 //
-// `make test-gate` adds the tests that deploy/gate.sh selects, with the same build. It fails unless the test of each planted
-// bug has passed.
+// `make test` installs the three servers, compiles once, and runs without the race detector. It runs every package outside
+// e2e, too.
+//
+// `make test-gate` adds its rows, with the same build. It fails unless the test of each planted bug has passed.
 //
 // `make test-all` fails if a test belongs to no command. It uses the race detector, except for the fuzzing, the simulation,
 // the models, the long tables, and the sidecars of one nemesis, which so run the socket code that ships.

@@ -21,7 +21,7 @@ func Prepared() bool {
 func Lacks(t testing.TB, what string) {
 	t.Helper()
 	if Prepared() {
-		t.Fatalf("this test needs %s. `make test` starts the servers, and `make test-all` installs the tools (see deploy/test-needs.txt)", what)
+		t.Fatalf("this test needs %s. `make test` starts the servers, and `make test-all` installs the tools (see e2e/plan.txt)", what)
 	}
 	t.Skipf("this test needs %s: run `make test`, or `make test-all` for every test", what)
 }

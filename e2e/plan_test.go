@@ -1,0 +1,166 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// partKind says which rows a part of the plan takes.
+type partKind int
+
+const (
+	ofPackages partKind = iota + 1
+	ofFilesAndTests
+	ofSingleTests
+	ofAnything
+)
+
+// planParts has the parts that deploy/test.sh and deploy/gate.sh run. A row of another part would
+// never run.
+var planParts = map[string]partKind{
+	"test packages":   ofPackages,
+	"test scenarios":  ofFilesAndTests,
+	"gate builds":     ofFilesAndTests,
+	"gate tables":     ofSingleTests,
+	"gate models":     ofSingleTests,
+	"gate slow":       ofSingleTests,
+	"gate simulation": ofPackages,
+	"gate scenarios":  ofFilesAndTests,
+	"gate records":    ofFilesAndTests,
+	"gate celery":     ofFilesAndTests,
+	"night all":       ofAnything,
+	"again race":      ofPackages,
+	"again setup":     ofFilesAndTests,
+	"again not-setup": ofSingleTests,
+}
+
+// planRow is a row of plan.txt.
+type planRow struct {
+	stage, part string
+	// path is a package or a file. test is empty unless the row names one test of that package.
+	path, test string
+	hasReason  bool
+}
+
+func (r planRow) String() string { return strings.TrimSuffix(r.path+":"+r.test, ":") }
+
+// parsePlan gives a row that lacks a column an empty path, which matches no test.
+func parsePlan(text string) (rows []planRow) {
+	for line := range strings.Lines(text) {
+		columns := strings.Fields(line)
+		if len(columns) == 0 || strings.HasPrefix(columns[0], "#") {
+			continue
+		}
+		row := planRow{hasReason: len(columns) > 3}
+		columns = append(columns, "", "")
+		row.stage = columns[0]
+		row.part = columns[1]
+		row.path, row.test, _ = strings.Cut(columns[2], ":")
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func (r planRow) matches(test declaredTest) bool {
+	if r.test != "" {
+		name, _, _ := strings.Cut(r.test, "/")
+		return r.path == test.folder && name == test.name
+	}
+	return strings.TrimSuffix(r.path, "/...") == test.folder || r.path == test.file
+}
+
+func (r planRow) fits(kind partKind) bool {
+	isPackage := r.test == "" && !strings.HasSuffix(r.path, "_test.go")
+	switch kind {
+	case ofPackages:
+		return isPackage
+	case ofFilesAndTests:
+		return !isPackage
+	case ofSingleTests:
+		return r.test != "" && !strings.Contains(r.test, "/")
+	case ofAnything:
+		return true
+	}
+	return false
+}
+
+// planFaults finds the rows that would run nothing, and the files below e2e without exactly one stage.
+func planFaults(rows []planRow, tests []declaredTest) (faults []string) {
+	for _, row := range rows {
+		switch part := row.stage + " " + row.part; {
+		case !row.fits(planParts[part]):
+			faults = append(faults, row.String()+" cannot run in the part "+part)
+		case !slices.ContainsFunc(tests, row.matches):
+			faults = append(faults, row.String()+" matches no test")
+		case row.stage == "night" && !row.hasReason:
+			faults = append(faults, row.String()+" has no reason for the night")
+		}
+	}
+
+	for _, test := range tests {
+		isBelowE2E := strings.HasPrefix(test.file, "e2e"+string(filepath.Separator))
+		if !isBelowE2E {
+			continue
+		}
+		stages := 0
+		for _, row := range rows {
+			if row.stage != "again" && row.test == "" && row.matches(test) {
+				stages++
+			}
+		}
+		switch {
+		case stages == 0:
+			faults = append(faults, test.file+" has no row")
+		case stages > 1:
+			faults = append(faults, test.file+" has several rows")
+		}
+	}
+	return slices.Compact(faults)
+}
+
+func TestPlanGivesEachFileAStage(t *testing.T) {
+	t.Parallel()
+	plan, err := os.ReadFile("e2e/plan.txt")
+	require.NoError(t, err)
+
+	faults := planFaults(parsePlan(string(plan)), declaredTests(t))
+
+	assert.Empty(t, faults, "e2e/plan.txt must say when each test runs")
+}
+
+func TestFaultsOfAPlanAreFound(t *testing.T) {
+	t.Parallel()
+	tests := []declaredTest{
+		{folder: "fence", file: "fence/a_test.go", name: "TestNeedsNoRow"},
+		{folder: "e2e", file: "e2e/planned_test.go", name: "TestPlanned"},
+		{folder: "e2e", file: "e2e/new_test.go", name: "TestNew"},
+		{folder: "e2e", file: "e2e/new_test.go", name: "TestNewToo"},
+		{folder: "e2e/sim", file: "e2e/sim/a_test.go", name: "TestSim"},
+	}
+	rows := parsePlan(`# a comment
+		test   scenarios   e2e/planned_test.go
+		gate   scenarios   e2e:TestNew/(a|b)
+		again  setup       e2e/new_test.go
+		gate   scenarios   e2e/renamed_test.go
+		gate   slow        e2e:TestSim
+		gate   szenarios   e2e:TestPlanned
+		gate   celery      fence
+		gate   simulation  e2e/sim
+		night  all         e2e/sim/a_test.go`)
+
+	assert.Equal(t, []string{
+		"e2e/renamed_test.go matches no test",
+		"e2e:TestSim matches no test",
+		"e2e:TestPlanned cannot run in the part gate szenarios",
+		"fence cannot run in the part gate celery",
+		"e2e/sim/a_test.go has no reason for the night",
+		"e2e/new_test.go has no row",
+		"e2e/sim/a_test.go has several rows",
+	}, planFaults(rows, tests))
+}
