@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -36,7 +35,14 @@ func (c *jobCampaign) checkRecords() {
 	leasetest.Eventually(c.t, "the records agree with the workers", func() error {
 		c.collect()
 		found = why.Failures{}
-		require.NoError(c.t, json.Unmarshal([]byte(harness.Must(c.t, c.w.Command(nil, "failures", "--all", "--json"))), &found))
+		var said strings.Builder
+		failures := c.w.Command(nil, "failures", "--all", "--json")
+		failures.Stderr = &said
+		out, err := failures.Output()
+		if err != nil { // on a busy machine, the command can run out of time
+			return fmt.Errorf("failures: %w: %s", err, said.String())
+		}
+		require.NoError(c.t, json.Unmarshal(out, &found))
 		if wrong := wrongRecords(&c.h, found.Rows); len(wrong) > 0 {
 			return errors.New(strings.Join(wrong, "\n"))
 		}
@@ -48,15 +54,19 @@ func (c *jobCampaign) checkRecords() {
 
 // wrongRecords finds interrupted runs without a row, last runs with one, and rows of unknown jobs. A run is known by the token of
 // its first stored write.
+//
+// The tokens also say whether a job has run again. The order in which runs begin does not: a worker can begin a lost delivery
+// behind the job's last run, from its buffer or after a pause.
 func wrongRecords(h *jobHistory, rows []journal.Row) (out []string) {
-	for i, e := range h.journal {
+	for _, e := range h.journal {
 		first := slices.IndexFunc(h.writes, func(w jobWrite) bool { return w.Run == e.Run && w.Step == "first" })
 		if e.Event != "began" || first < 0 {
 			continue
 		}
-		runsAgain := slices.ContainsFunc(h.journal[i+1:], func(o jobEvent) bool { return o.Event == "began" && o.Job == e.Job })
+		token := h.writes[first].token
+		runsAgain := slices.ContainsFunc(h.writes, func(w jobWrite) bool { return w.Job == e.Job && w.token > token })
 		hasRow := slices.ContainsFunc(rows, func(r journal.Row) bool {
-			return r.MessageID == e.Job && slices.Contains(r.Tokens, h.writes[first].token)
+			return r.MessageID == e.Job && slices.Contains(r.Tokens, token)
 		})
 		if hasRow != runsAgain && (hasRow || !e.mayLackRecord) {
 			out = append(out, fmt.Sprintf("%v: has a row %v, runs again %v", e.jobRun, hasRow, runsAgain))
@@ -86,4 +96,11 @@ func TestCheckerOfRecordsFindsWhatIsPlanted(t *testing.T) {
 	assert.Len(t, wrongRecords(h, nil), 1, "a missing row")
 	assert.Len(t, wrongRecords(h, row("t", 2, 1)), 1, "a row of a healthy run")
 	assert.Len(t, wrongRecords(h, row("u", 1)), 1, "another key")
+
+	buffered := jobRun{"a", "t", "t/1", "run 3"}
+	h.journal = append(h.journal, jobEvent{jobRun: buffered, Event: "began"})
+	assert.Empty(t, wrongRecords(h, row("t", 1)), "a lost delivery begins behind the last run")
+	h.writes = append(h.writes, jobWrite{buffered, "first", "t", 2})
+	assert.Empty(t, wrongRecords(h, row("t", 1)), "it writes under the last run's lease")
+	assert.Len(t, wrongRecords(h, nil), 1, "a missing row beside it")
 }
