@@ -170,10 +170,13 @@ func (x *terminal) followWhy(shell, why string) {
 	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).finishes(0, "released")
 }
 
-// cancelHungJob follows "Cancel a job". The task hangs in every run, so it is cancelled again, and deleted.
+// cancelHungJob follows "When a job fails". The task hangs in every run, so it is cancelled again, and deleted.
 func (s *site) cancelHungJob(worker *script) {
-	steps := s.shown(s.files+"/docs/when-a-job-fails.md", "Cancel a job")
-	shell, why, _ := strings.Cut(strings.TrimSpace(steps[0]), "\n")
+	lines := func(heading string) []string {
+		return strings.Split(s.typed(s.files+"/docs/when-a-job-fails.md", heading), "\n")
+	}
+	see, send := lines("See it"), lines("Send it again")
+	shell, failures, why := see[0], see[1], see[2]
 	run := func(command string, says ...string) string { return s.start(shell+"\n"+command).finishes(0, says...) }
 	printed := func(command, output string) string {
 		return regexp.MustCompile(`fencerider ` + command + ` .*`).FindString(output)
@@ -194,8 +197,9 @@ func (s *site) cancelHungJob(worker *script) {
 	await(why, "rejected (cancelled)")
 	resend := printed("dead-letters resend", advice)
 	id := resend[strings.LastIndex(resend, " ")+1:]
-	run(steps[2], id, "order-7")
-	assert.Equal(s.T, strings.NewReplacer("jobs", s.Queue, "ID", id).Replace(strings.TrimSpace(steps[3])), resend)
+	run(failures, "rejected (cancelled)", "order-7")
+	run(send[0], id, "order-7")
+	assert.Equal(s.T, strings.NewReplacer("jobs", s.Queue, "ID", id).Replace(send[1]), resend)
 
 	run(resend)
 	runs(3)
@@ -215,8 +219,8 @@ func (s *site) revokeTask(worker *script) {
 	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").finishes(0)
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
-	application := s.examplesPath() + "export AMQP_URL=amqp://127.0.0.1:5673\n"
-	s.start(application + strings.Replace(s.typed(s.files+"/docs/when-a-job-fails.md", "A Celery task that retries for ever"), "ID", id, 1)).finishes(0)
+	revoke := strings.Replace(s.typed(s.files+"/docs/celery.md", "A task that retries for ever"), "ID", id, 1)
+	s.start("unset COUCHDB_URL AMQP_URL\n" + asOperator + revoke).finishes(0)
 	s.followWhy(shell+"\n", why)
 
 	s.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -64,13 +63,10 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	command := x.addresses() + x.shown("docs/when-a-job-fails.md", "Results once")[0]
-	send := func(id string) {
-		job := amqp091.Publishing{MessageId: id, Body: []byte(`{"target_id":"order-1"}`)}
-		require.NoError(t, x.Channel.PublishWithContext(t.Context(), "", x.Queue, false, false, job))
-	}
+	send, dev, _ := strings.Cut(x.typed("docs/results-once.md", "Try it"), "\n")
+	command := x.addresses() + dev
 
-	send("first")
+	x.start(x.addresses() + send).ends(0)
 	for _, call := range []string{"channel.basic_publish(", "channel.basic_ack("} {
 		x.write(worker, strings.Replace(x.read(worker), call, "os._exit(9); "+call, 1))
 		x.start(command).ends(9)
@@ -78,11 +74,15 @@ func TestExampleOfResultsOnce(t *testing.T) {
 
 	x.write(worker, x.read(worker))
 	run := x.start(command)
-	run.says("ack      queue")
-	send("second")
-	leasetest.Eventually(t, "both jobs are acknowledged", func() bool {
-		return strings.Count(run.out.String(), "ack      queue") == 2
-	})
+	acknowledged := func(jobs int) {
+		leasetest.Eventually(t, "the jobs are acknowledged", func() bool { return strings.Count(run.out.String(), "ack      queue") == jobs })
+	}
+	acknowledged(2)
+	x.stamped("order-1", `"count":1`)
+	assert.Equal(t, 1, x.Waiting(announcements))
+
+	x.start(x.addresses() + strings.Replace(send, "job-1 job-1", "job-2", 1)).ends(0)
+	acknowledged(3)
 
 	x.stamped("order-1", `"count":2`)
 	assert.Equal(t, 2, x.Waiting(announcements))
