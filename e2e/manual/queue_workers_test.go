@@ -78,12 +78,12 @@ func TestExampleOfResultsOnce(t *testing.T) {
 		leasetest.Eventually(t, "the jobs are acknowledged", func() bool { return strings.Count(run.out.String(), "ack      queue") == jobs })
 	}
 	acknowledged(2)
-	x.stamped("order-1", `"count":1`)
+	x.stamped("counter-1", `"count":1`)
 	assert.Equal(t, 1, x.Waiting(announcements))
 
 	x.start(x.addresses() + strings.Replace(send, "job-1 job-1", "job-2", 1)).ends(0)
 	acknowledged(3)
 
-	x.stamped("order-1", `"count":2`)
+	x.stamped("counter-1", `"count":2`)
 	assert.Equal(t, 2, x.Waiting(announcements))
 }
