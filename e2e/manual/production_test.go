@@ -123,6 +123,23 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	x.runSecondSidecar()
 }
 
+// TestRehearsalOfProductionRunsAsPrinted gives the test's servers the place of the demo's.
+func TestRehearsalOfProductionRunsAsPrinted(t *testing.T) {
+	t.Parallel()
+	s, valkey := emptySite(t, "secret")
+	s.env = append(s.env, "FENCERIDER_NAMESPACE=")
+	s.start("mkdir -p deploy/demo .cache/demo/services").ends(0)
+	s.write("deploy/demo/servers.sh", s.read("deploy/demo/servers.sh"))
+	s.write("deploy/services.sh", "#!/bin/sh\nshift 2; exec "+s.rabbitmqctl+` "$@"`)
+	rehearsal := strings.Replace(s.step("Rehearse on the demo's servers")[0], " --user trial", s.ownOptions(), 1)
+
+	s.start(rehearsal).ends(1, "run 'make demo' first")
+
+	s.write(".cache/demo/services/env", "export FENCERIDER_TEST_VALKEY_ADMIN_URL=valkey://default:secret@"+valkey.address+
+		" FENCERIDER_TEST_COUCHDB_URL="+s.Couch.String()+" FENCERIDER_TEST_AMQP_URL="+s.AMQP.String())
+	s.start("chmod +x deploy/services.sh\n"+rehearsal).finishes(0, "namespace fencerider-trial", "user "+s.user+": may read", " 0 failed")
+}
+
 // asOperator begins the shell of an operator.
 const asOperator = ". ~/fencerider/operator.sh\n"
 

@@ -45,7 +45,7 @@ func newSite(x *terminal, files string) *site {
 	})
 	x.write("valkey-admin", "secret\n")
 	x.write("couchdb-admin", s.couchPassword()+"\n")
-	x.env = append(x.env, "HOME="+x.dir, "SIDECAR_USER="+s.user, "REGISTRY_DATABASE="+s.registry.DB,
+	x.env = append(x.env, "HOME="+x.dir, "files="+files, "SIDECAR_USER="+s.user, "REGISTRY_DATABASE="+s.registry.DB,
 		"FENCERIDER_REGISTRY_DATABASE="+s.registry.DB, "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
 	return s
 }

@@ -169,7 +169,7 @@ func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
 	s.write("bin/sudo", "#!/bin/sh\ncase $1 in systemctl) exit ;; --preserve-env=*) shift ;; esac\nexec \"$@\"")
 	s.start("chmod +x bin/sudo").ends(0)
 
-	s.installAsRoot(strings.ReplaceAll(s.typed(page, "systemd"), "/usr/share/fencerider", s.dir))
+	s.installAsRoot(strings.ReplaceAll(s.typed(page, "systemd"), "$files", s.dir))
 
 	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").ends(0)
 	ship := strings.Replace(s.names.Replace(s.step("Stop a lost run")[1]), "amqp://", "amqp://worker:guarded@", 1)
