@@ -57,7 +57,9 @@ func parseAgo(text string) (time.Duration, bool) {
 }
 
 // dayTimeZonePattern splits a text in upper case into a day, a time of day, and a zone.
-var dayTimeZonePattern = regexp.MustCompile(`^(.*?)(?:(?:^|T|,? )(\d{1,2}:\d\d(?::\d\d(?:[.,]\d+)?)?(?: ?[AP]M)?|\d{1,2} ?[AP]M))? ?(Z|UTC|GMT|[+-]\d\d:?\d\d)?$`)
+var dayTimeZonePattern = regexp.MustCompile(`^(.*?)` +
+	`(?:(?:^|T|,? )(\d{1,2}:\d\d(?::\d\d(?:[.,]\d+)?)?(?: ?[AP]M)?|\d{1,2} ?[AP]M))?` +
+	` ?(Z|UTC|GMT|[+-]\d\d:?\d\d)?$`)
 
 // parseMoment reads a day, a time of day, or both. A time of day alone is its latest occurrence.
 func parseMoment(text string, now time.Time) (time.Time, bool) {
