@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -144,6 +145,27 @@ func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
 	page := pageThatSays(t, bystander, "Jobs that the workers requeue in every run")
 	assert.Contains(t, rowWith(page, `data-name="at"`), "order-7")
 	assert.NotContains(t, prints(bystander, "why order-7", "14 times since"), "times in a row")
+}
+
+func TestNoSidecarNamesAnotherTenantsFailingJobWithoutAKey(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	sameTenant := w.Start("plain")
+	sameTenant.Ready()
+	otherTenant := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
+	otherTenant.Ready()
+	harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor},
+		rabbit: {unmatched: pass, acks: [{queue: `+w.Queue+`-jobs, key: order_id}]}}`)
+	k := startTaker(w, "plain")
+	keyless := amqp091.Publishing{MessageId: "bad", Body: []byte("{}")}
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, keyless))
+
+	k.requeues(14)
+
+	prints(sameTenant, "sidecars", "requeue in every run", "no key", "id bad")
+	assert.NotContains(t, prints(otherTenant, "sidecars", fmt.Sprint(k.Cmd.Process.Pid)), "id bad")
+	assert.NotContains(t, prints(otherTenant, "sidecars --json", fmt.Sprint(k.Cmd.Process.Pid)), `"bad"`)
 }
 
 func TestPageKeepsEachCauseBesideAFloodOfRejections(t *testing.T) {

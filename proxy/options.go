@@ -169,6 +169,8 @@ type Reports struct {
 	// Roster keeps the sidecar's report, and About describes the sidecar there.
 	Roster roster.Writer
 	About  func() roster.About
+	// Scope, when set, returns the identity without a target by which readers see this sidecar's jobs without a key.
+	Scope func() leaseclient.Identity
 	// Why answers questions about targets and sidecars.
 	Why *why.Explainer
 }
