@@ -92,6 +92,18 @@ func TestCancelMovesNoOtherAdvice(t *testing.T) {
 	assert.Equal(t, append(without.Advice, adviseCancel(l)...), l.Advice)
 }
 
+func TestNoteOnACrashLoopMovesNoOtherAdvice(t *testing.T) {
+	lock := Lock{Holder: &Holder{Lease: Lease{LeaseID: "lease", Token: 5}}}
+	secondRun := roster.Item{Kind: roster.InHand, Digest: "d1", LeaseID: "lease", Token: 5, Repeats: true}
+	without := withReports(lock, "me")
+	lock.Failed = []journal.Row{{Lock: order7, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, Digest: "d1", Times: 29}}
+
+	l := withReports(lock, "me", secondRun)
+
+	assert.Contains(t, fmt.Sprint(l.Advice), "crashes its worker")
+	assert.Equal(t, without.Advice, l.Advice[:len(without.Advice)])
+}
+
 func TestCancelledJobShowsItsReason(t *testing.T) {
 	row := journal.Row{Outcome: jobs.Rejected, Cause: jobs.Cancelled, Refusal: "stuck"}
 
