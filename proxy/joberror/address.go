@@ -13,11 +13,15 @@ const (
 	minRepeatedBytes = 3
 	// host matches a name or an address of IPv6, with or without a port.
 	host = `(?:\[[^\]]*\]|[^:]*)(?::\d{0,5})?`
+	// plainHost is a host as people write it.
+	plainHost = `(?:\[[^\]]*\]|[\pL\pN_.%-]+)(?::\d{1,5})?`
 )
 
 var (
 	// validHosts matches the hosts of a URL, and the punctuation of the sentence behind them.
 	validHosts = regexp.MustCompile(`^` + host + `(?:[,;]` + host + `)*[.,;:)\]}>"'\\]*$`)
+	// plainHosts matches hosts without an odd character, whose ports are numbers. http: is a scheme that has lost a slash.
+	plainHosts = regexp.MustCompile(`^(?:https?:|(?:` + plainHost + `(?:[,;]` + plainHost + `)*)?)$`)
 	// certainHost matches a host that hardly is a user's name.
 	certainHost = regexp.MustCompile(`^(?:\[|localhost\b|[^:.]+\.[^:.])`)
 	// validLogin matches a login that every parser of URLs accepts.
@@ -103,7 +107,7 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 		hostStart += strings.LastIndexByte(m.text[hostStart:hostEnd], '@') + 1
 		hosts := m.text[hostStart:hostEnd]
 		hasLogin := hostStart > start
-		if !validHosts.MatchString(hosts) {
+		if !validHosts.MatchString(hosts) || m.beginsLogin(hostStart, hostEnd, end) {
 			at, found := m.nextAt(hostEnd, end, !hasLogin)
 			if !found {
 				m.markWithoutHost(hostStart, end)
@@ -121,8 +125,9 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 		case found && hasLogin && !isCertain && !hasPort:
 			hostStart = m.indexOrEnd(hostEnd, end, "@") + 1
 			continue
-		case found && (hasLogin || hasPort && !isCertain):
-			// db:5984/users/ada@example.org looks like app:12/secret@db. The host stays, and the path goes.
+		case found && (hasLogin || hosts != "" && !isCertain):
+			// db:5984/users/ada@example.org looks like app:12/secret@db, and db/ada@example.org like app/secret@db.
+			// The host stays, and the path goes.
 			m.mark(hostEnd+1, at)
 		case !hasLogin && m.isCutAt(hostEnd):
 			m.mark(start, hostEnd) // the cut may have taken the @
@@ -137,6 +142,13 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 		}
 	}
 	return hostEnd
+}
+
+// beginsLogin reports whether a text that could be a host is rather the beginning of a login: an @ follows
+// in the address, and the host is odd, or the address has a fragment and no path.
+func (m *marks) beginsLogin(hostStart, hostEnd, end int) bool {
+	rest := m.text[hostEnd:end]
+	return strings.Contains(rest, "@") && (rest[0] == '#' || !plainHosts.MatchString(m.text[hostStart:hostEnd]))
 }
 
 // nextAt returns the position of the next @ of an address. mayHaveSpace lets it look behind the

@@ -56,7 +56,7 @@ var withSecrets = map[string]string{
 	`{"url":"https://token:a@h","password": "hunter2"}`:  `{"url":"https://***@h","password": ***}`,
 	"postgres://db/shop?password=a@hunter2 is down":      "postgres://db/shop?password=*** is down",
 	`{"url":"http://h","password":"a@hunter2"}`:          `{"url":"http://h","password":***}`,
-	"Url=sb://h/;Pwd=a@hunter2 is wrong":                 "Url=sb://h/;Pwd=*** is wrong",
+	"Url=sb://h/;Pwd=a@hunter2 is wrong":                 "Url=sb://h/*** is wrong",
 	`{"u":"//a?token=c","password":"my hunter2"}`:        `{"u":"//a?token=***}`,
 	"mysql -p,hunter2 shop":                              "mysql -p*** shop",
 	`["curl","-u","app:hunter2"]`:                        `["curl","-u","***"]`,
