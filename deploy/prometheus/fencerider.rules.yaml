@@ -4,7 +4,8 @@ groups:
   - name: fencerider
     rules:
       # increase() misses what a sidecar has counted before its first scrape. This rule has those counts for 15 minutes:
-      # of a process that is younger, and of a series that is new. Only one of these counters has each of the labels
+      # of a process that is younger, and of a new series of a process that is at most an hour old. So a new label of
+      # the target, or a new Prometheus, repeats no old alert. Only one of these counters has each of the labels
       # kind, reason, sink and result. Keep this rule above the alerts, in their group.
       - record: fencerider:counted_early
         expr: >-
@@ -13,6 +14,7 @@ groups:
             last_over_time({__name__=~"fencerider_alerts_total|fencerider_lease_losses_total|fencerider_audit_failures_total|fencerider_reloads_total"}[1h] offset 15m)
             unless on (job, instance) time() - last_over_time(process_start_time_seconds[15m]) < 900
           )
+          unless on (job, instance) time() - last_over_time(process_start_time_seconds[15m]) > 3600
       - alert: FenceriderNotReady
         expr: min by (job, instance, check) (fencerider_check_ok) == 0
         for: 2m

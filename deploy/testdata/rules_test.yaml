@@ -265,3 +265,12 @@ tests:
         exp_samples:
           - {labels: '{instance="restarted"}', value: 1}
           - {labels: '{instance="ended"}', value: 1}
+  - name: a new label of an old sidecar repeats no alert
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="1",kind="forgotten"}', values: '0x5 1x100 stale'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="1"}', values: '0x106 stale'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="2",kind="forgotten"}', values: '_x107 1x30'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="2"}', values: '_x107 0x30'}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 112m}
