@@ -15,11 +15,13 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
+from types import FrameType
 from typing import ClassVar
 
 from steps import QUEUE, Director, put, result
@@ -71,6 +73,26 @@ def work(port: str) -> None:
 async def work_in_coroutine(port: str) -> None:
     for _ in work_steps(port):
         await asyncio.sleep(WRITE_PAUSE)
+
+
+@contextlib.contextmanager
+def soft_limit_only_in_waits() -> Iterator[None]:
+    """An event loop swallows an exception between two steps of a coroutine, and never resumes that coroutine."""
+    installed = signal.getsignal(signal.SIGUSR1)
+    assert callable(installed)
+    handler: Callable[[int, FrameType | None], object] = installed
+
+    def time_out(number: int, frame: FrameType | None) -> None:
+        if frame and frame.f_globals['__name__'] == 'selectors':
+            handler(number, frame)
+        else:
+            threading.Timer(WRITE_PAUSE / 10, os.kill, (os.getpid(), number)).start()
+
+    signal.signal(signal.SIGUSR1, time_out)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGUSR1, installed)
 
 
 def run_and_go_on(tool: str) -> None:
@@ -137,6 +159,7 @@ class Scene:
                         print(self.port, file=self.converter.stdin, flush=True)
                         self.converter.wait(3600)
                     case 'coroutine':
+                        block.enter_context(soft_limit_only_in_waits())
                         self.loop.run_until_complete(work_in_coroutine(self.port))
                     case _:
                         raise ValueError(kind)
