@@ -57,7 +57,8 @@ func (s scene) way() ending {
 // sceneEndings has the endings that leave the clean-up to the scene.
 func sceneEndings() []ending {
 	all := slices.DeleteFunc(slices.Clone(endings), func(way ending) bool { return way.hangsIn != "" })
-	return append(all, ending{name: "restart of the sidecar", cause: (*endingTask).restartSidecar})
+	// Celery notices the broken connection at once, so its SIGTERM can come before the loss.
+	return append(all, ending{name: "restart of the sidecar", cause: (*endingTask).restartSidecar, exception: "SystemExit"})
 }
 
 func (e *endingTask) restartSidecar() {
