@@ -33,8 +33,6 @@ var ErrCancelled = errors.New("an operator has cancelled the job")
 const (
 	// lookTime bounds the calls to the store for one look.
 	lookTime = 2 * time.Second
-	// lookEvery is the shortest time between two looks of a job that is held back.
-	lookEvery = time.Second
 	// lookAgain is the pause of a job whose request another delivery has taken, and that between
 	// two attempts to tell the store of an outcome. tellTime bounds those attempts.
 	lookAgain = 200 * time.Millisecond
@@ -49,8 +47,6 @@ type cancelState struct {
 	claim *cancellation.Claim
 	// rejected is set once the message is rejected.
 	rejected bool
-	// nextLook is the earliest boot time at which a job that is held back looks again.
-	nextLook time.Duration
 }
 
 // isCancellable reports whether the job's message has a digest, and each run a lease of its own.
@@ -86,9 +82,9 @@ func (j *job) startLook() bool {
 	if t.opts.Cancellations == nil || j.state >= inHand || j.claim != nil || !j.hasBegun() {
 		return false
 	}
-	isDue := j.state == ready || j.isHeldBack() && t.now() >= j.nextLook
+	isDue := j.state == ready || j.isHeldBack() && t.looks.isDue(j.key(), t.now())
 	if isDue {
-		j.nextLook = t.now() + lookEvery
+		t.looks.record(j.key(), t.now())
 	}
 	return isDue
 }
@@ -163,7 +159,7 @@ func (j *job) look(ctx context.Context, lostLease string) (isTakenElsewhere bool
 		j.barLostRuns()
 	case earlier != cancellation.Open:
 	case j.hasMovedOn(lostLease):
-		t.tellStore(claim.GiveBack)
+		j.giveBack(claim)
 	default:
 		j.claim = claim
 		j.signal()
@@ -205,9 +201,16 @@ func (j *job) barLostRuns() {
 // [Job] call it, so a claim lasts from the caller's Cancelled to its Cancel. t.mu must be held.
 func (j *job) giveBackClaim() {
 	if j.claim != nil {
-		j.t.tellStore(j.claim.GiveBack)
+		j.giveBack(j.claim)
 		j.claim = nil
 	}
+}
+
+// giveBack reopens a request, and lets the message's next delivery look at once. Otherwise each look
+// could fall just before a requeue. t.mu must be held.
+func (j *job) giveBack(claim *cancellation.Claim) {
+	j.t.tellStore(claim.GiveBack)
+	j.t.looks.forget(j.key())
 }
 
 // tellStore repeats a call in the background until it succeeds. If it never does, the operator

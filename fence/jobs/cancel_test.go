@@ -221,6 +221,14 @@ func TestCancelledJobHasNoFurtherRun(t *testing.T) {
 			assert.False(t, s.accepts("a", "", false), "a lease is held")
 		})
 	}
+	runCancelling(t, "behind another job that is held back", func(t *testing.T, s *cancelling) {
+		s.takes(s.delivers("0"))
+		s.elsewhere("a")
+		s.operatorCancels(leaseclient.Ref{})
+		require.ErrorIs(t, s.awaitFor(s.redelivers("2"), tick), jobs.ErrElsewhere)
+
+		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
+	})
 	runCancelling(t, "during the pause after a revocation", func(t *testing.T, s *cancelling) {
 		r := &cancellation.Request{Store: s.store, Lock: identity("revoked"), Digest: "1", ID: "request"}
 		require.NoError(t, r.Place(t.Context()))
@@ -255,6 +263,19 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 			assert.Equal(t, cancellation.Open, s.stateOf(r))
 		})
 	}
+	runCancelling(t, "a job that is held back takes it again at its redelivery", func(t *testing.T, s *cancelling) {
+		s.takes(s.delivers("0"))
+		s.elsewhere("a")
+		r := s.operatorCancels(leaseclient.Ref{})
+		j := s.redelivers("1")
+		require.ErrorIs(t, s.awaitFor(j, tick), jobs.ErrCancelled)
+
+		j.Requeuing()
+		j.Abandon()
+		require.Equal(t, cancellation.Open, s.stateOf(r))
+
+		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
+	})
 	runCancelling(t, "it is requeued before the look", func(t *testing.T, s *cancelling) {
 		j := s.delivers("1")
 		s.takes(j)
@@ -314,6 +335,19 @@ func TestLookCostsLittleWhereNobodyCancels(t *testing.T) {
 
 		for range 100 {
 			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrElsewhere)
+		}
+
+		assert.InDelta(t, 10, s.looks.Load(), 1)
+	})
+	runCancelling(t, "and no more if it goes back to its queue in between", func(t *testing.T, s *cancelling) {
+		s.takes(s.delivers("0"))
+		s.elsewhere("a")
+
+		for range 100 {
+			j := s.redelivers("1")
+			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrElsewhere)
+			j.Requeuing()
+			j.Abandon()
 		}
 
 		assert.InDelta(t, 10, s.looks.Load(), 1)

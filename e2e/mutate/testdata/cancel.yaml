@@ -118,3 +118,21 @@
   to: 'if err := a.auditRequest(ctx); false {'
   package: proxy/cancel
   test: TestAuditNamesTheOperatorAndTheReason
+- rule: A redelivery does not make a job that is held back look more often.
+  file: fence/jobs/turn.go
+  from: 'j.giveBackClaim()'
+  to: 'j.giveBackClaim(); j.t.looks.forget(j.key())'
+  package: fence/jobs
+  test: TestLookCostsLittleWhereNobodyCancels
+- rule: A job that has given its request back looks at once.
+  file: fence/jobs/cancel.go
+  from: 'j.t.looks.forget(j.key())'
+  to: '_ = j.key()'
+  package: fence/jobs
+  test: TestJobThatIsNotRejectedGivesItsRequestBack
+- rule: One job's look does not delay that of another job of its target.
+  file: fence/jobs/cancel.go
+  from: 't.looks.isDue(j.key(), t.now())'
+  to: 't.now() >= t.looks.nextSweep'
+  package: fence/jobs
+  test: TestCancelledJobHasNoFurtherRun
