@@ -274,3 +274,15 @@ tests:
       - {series: 'process_start_time_seconds{job="f",instance="a",rev="2"}', values: '_x107 0x30'}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 112m}
+  - name: a restart with a new label reports its early count
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="1",kind="forgotten"}', values: '0x106 stale'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="1"}', values: '0x106 stale'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="2",kind="forgotten"}', values: '_x107 1x30'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="2"}', values: '_x107 6400x30'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS)
+        eval_time: 112m
+        exp_samples:
+          - {labels: '{alertname="FenceriderStoreForgot"}', value: 1}
