@@ -107,11 +107,15 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 		hostStart += strings.LastIndexByte(m.text[hostStart:hostEnd], '@') + 1
 		hosts := m.text[hostStart:hostEnd]
 		hasLogin := hostStart > start
-		if !validHosts.MatchString(hosts) || m.beginsLogin(hostStart, hostEnd, end) {
+		isHost := validHosts.MatchString(hosts)
+		if !isHost || m.beginsLogin(hostStart, hostEnd, end) {
 			at, found := m.nextAt(hostEnd, end, !hasLogin)
 			if !found {
 				m.markWithoutHost(hostStart, end)
 				break
+			}
+			if isHost {
+				m.markQueryBefore(hostEnd, at)
 			}
 			hostStart = at + 1
 			end = max(end, m.indexOrEnd(at, len(m.text), " "))
@@ -149,6 +153,14 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 func (m *marks) beginsLogin(hostStart, hostEnd, end int) bool {
 	rest := m.text[hostEnd:end]
 	return strings.Contains(rest, "@") && (rest[0] == '#' || !plainHosts.MatchString(m.text[hostStart:hostEnd]))
+}
+
+// markQueryBefore marks the values of a query or a fragment that begins between a possible host and an @.
+// That @ may be part of a value, and not the end of a login.
+func (m *marks) markQueryBefore(hostEnd, at int) {
+	if i := m.indexOrEnd(hostEnd, at, "?#"); i < at && parameter.MatchString(m.text[i+1:]) {
+		m.markValues(i)
+	}
 }
 
 // nextAt returns the position of the next @ of an address. mayHaveSpace lets it look behind the
@@ -216,14 +228,20 @@ func (m *marks) markQueries() {
 		if !isBehindPath && !parameter.MatchString(m.text[i+1:]) {
 			continue
 		}
-		end := m.addressEnd(i)
-		for i < end {
-			value := i + 1
-			i = m.indexOrEnd(value, end, "&")
-			if parameter.MatchString(m.text[value:i]) {
-				value = m.indexOrEnd(value, i, "=") + 1
-			}
-			m.mark(value, i)
-		}
+		i = m.markValues(i)
 	}
+}
+
+// markValues marks each value behind the ? or # at a position, and returns the end of the last one.
+func (m *marks) markValues(position int) int {
+	end := m.addressEnd(position)
+	for position < end {
+		value := position + 1
+		position = m.indexOrEnd(value, end, "&")
+		if parameter.MatchString(m.text[value:position]) {
+			value = m.indexOrEnd(value, position, "=") + 1
+		}
+		m.mark(value, position)
+	}
+	return position
 }
