@@ -74,15 +74,21 @@ func (j *job) isHeldBack() bool {
 	}
 }
 
-// startLook reports whether a job that has no run must look for a request.
+// isLookDue reports whether a job that has no run must look for a request. t.mu must be held.
+func (j *job) isLookDue(now time.Duration) bool {
+	t := j.t
+	if t.opts.Cancellations == nil || j.state >= inHand || j.claim != nil || !j.hasBegun() {
+		return false
+	}
+	return j.state == ready || j.isHeldBack() && t.looks.isDue(j.key(), now)
+}
+
+// startLook reports whether the job's look is due, and records it if so.
 func (j *job) startLook() bool {
 	t := j.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.opts.Cancellations == nil || j.state >= inHand || j.claim != nil || !j.hasBegun() {
-		return false
-	}
-	isDue := j.state == ready || j.isHeldBack() && t.looks.isDue(j.key(), t.now())
+	isDue := j.isLookDue(t.now())
 	if isDue {
 		t.looks.record(j.key(), t.now())
 	}

@@ -229,6 +229,32 @@ func TestCancelledJobHasNoFurtherRun(t *testing.T) {
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
+	runCancelling(t, "within a second, however long it has been held back", func(t *testing.T, s *cancelling) {
+		s.takes(s.delivers("0"))
+		s.elsewhere("a")
+		result := s.awaits(s.redelivers("1"))
+		passes(20 * time.Second)
+
+		s.operatorCancels(leaseclient.Ref{})
+		passes(time.Second + 2*tick)
+
+		require.NotEmpty(t, result, "the job still waits")
+		assert.ErrorIs(t, <-result, jobs.ErrCancelled)
+	})
+	runCancelling(t, "within a second while it waits for CouchDB", func(t *testing.T, s *cancelling) {
+		j := s.delivers("1")
+		s.takes(j)
+		s.table.WriteFailed(atServer(jobs.ServerDown, func(context.Context) bool { return false }))
+		require.True(t, acknowledges(j) && j.Again(), "the job stays")
+		result := s.awaits(j)
+		passes(5 * time.Second)
+
+		s.operatorCancels(leaseclient.Ref{})
+		passes(time.Second + 2*tick)
+
+		require.NotEmpty(t, result, "the job still waits")
+		assert.ErrorIs(t, <-result, jobs.ErrCancelled)
+	})
 	runCancelling(t, "during the pause after a revocation", func(t *testing.T, s *cancelling) {
 		r := &cancellation.Request{Store: s.store, Lock: identity("revoked"), Digest: "1", ID: "request"}
 		require.NoError(t, r.Place(t.Context()))

@@ -132,7 +132,13 @@
   test: TestJobThatIsNotRejectedGivesItsRequestBack
 - rule: One job's look does not delay that of another job of its target.
   file: fence/jobs/cancel.go
-  from: 't.looks.isDue(j.key(), t.now())'
-  to: 't.now() >= t.looks.nextSweep'
+  from: 't.looks.isDue(j.key(), now)'
+  to: 'now >= t.looks.nextSweep'
+  package: fence/jobs
+  test: TestCancelledJobHasNoFurtherRun
+- rule: A job that is held back looks each second, also if nothing else wakes it.
+  file: fence/jobs/agenda.go
+  from: 'if j.isLookDue(now) {'
+  to: 'if false {'
   package: fence/jobs
   test: TestCancelledJobHasNoFurtherRun
