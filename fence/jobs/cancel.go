@@ -80,7 +80,8 @@ func (j *job) isLookDue(now time.Duration) bool {
 	if t.opts.Cancellations == nil || j.state >= inHand || j.claim != nil || !j.hasBegun() {
 		return false
 	}
-	return j.state == ready || j.isHeldBack() && t.looks.isDue(j.key(), now)
+	// A staying job counts as requeued, and would only give the request back.
+	return j.state == ready || j.isHeldBack() && !j.hasMovedOn("") && t.looks.isDue(j.key(), now)
 }
 
 // startLook reports whether the job's look is due, and records it if so.

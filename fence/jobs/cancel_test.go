@@ -302,6 +302,17 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
+	runCancelling(t, "a staying job that is held back does not look", func(t *testing.T, s *cancelling) {
+		s.takes(s.delivers("0"))
+		s.elsewhere("a")
+		s.operatorCancels(leaseclient.Ref{})
+		j := s.redelivers("1")
+		j.Stay(jobs.Patience{Wanted: time.Minute, Unwanted: time.Minute})
+
+		require.ErrorIs(t, s.awaitFor(j, 5*time.Second), jobs.ErrElsewhere)
+
+		assert.Zero(t, s.looks.Load())
+	})
 	runCancelling(t, "it is requeued before the look", func(t *testing.T, s *cancelling) {
 		j := s.delivers("1")
 		s.takes(j)

@@ -142,3 +142,9 @@
   to: 'if false {'
   package: fence/jobs
   test: TestCancelledJobHasNoFurtherRun
+- rule: A staying job that is held back does not look.
+  file: fence/jobs/cancel.go
+  from: ' && !j.hasMovedOn("") && '
+  to: ' && '
+  package: fence/jobs
+  test: TestJobThatIsNotRejectedGivesItsRequestBack
