@@ -14,7 +14,7 @@ groups:
             last_over_time({__name__=~"fencerider_alerts_total|fencerider_lease_losses_total|fencerider_audit_failures_total|fencerider_reloads_total"}[1h] offset 15m)
             unless on (job, instance) time() - last_over_time(process_start_time_seconds[15m]) < 900
           )
-          unless on (job, instance) time() - max by (job, instance) (last_over_time(process_start_time_seconds[15m])) > 3600
+          unless ignoring (kind, reason, sink, result) time() - last_over_time(process_start_time_seconds[15m]) > 3600
       - alert: FenceriderNotReady
         expr: min by (job, instance, check) (fencerider_check_ok) == 0
         for: 2m

@@ -286,3 +286,12 @@ tests:
         eval_time: 112m
         exp_samples:
           - {labels: '{alertname="FenceriderStoreForgot"}', value: 1}
+  - name: a restart with a new label repeats no alert of the old process
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="1",kind="forgotten"}', values: '0x10 1x95 stale'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="1"}', values: '0x106 stale'}
+      - {series: 'fencerider_alerts_total{job="f",instance="a",rev="2",kind="forgotten"}', values: '_x107 0x30'}
+      - {series: 'process_start_time_seconds{job="f",instance="a",rev="2"}', values: '_x107 6400x30'}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 112m}
