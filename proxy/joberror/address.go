@@ -115,7 +115,7 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 				break
 			}
 			if isHost {
-				m.markQueryBefore(hostEnd, at)
+				m.noteQueryBefore(hostEnd, at)
 			}
 			hostStart = at + 1
 			end = max(end, m.indexOrEnd(at, len(m.text), " "))
@@ -155,11 +155,11 @@ func (m *marks) beginsLogin(hostStart, hostEnd, end int) bool {
 	return strings.Contains(rest, "@") && (rest[0] == '#' || !plainHosts.MatchString(m.text[hostStart:hostEnd]))
 }
 
-// markQueryBefore marks the values of a query or a fragment that begins between a possible host and an @.
+// noteQueryBefore notes a query or a fragment that begins between a possible host and an @.
 // That @ may be part of a value, and not the end of a login.
-func (m *marks) markQueryBefore(hostEnd, at int) {
+func (m *marks) noteQueryBefore(hostEnd, at int) {
 	if i := m.indexOrEnd(hostEnd, at, "?#"); i < at && parameter.MatchString(m.text[i+1:]) {
-		m.markValues(i)
+		m.queriesInLogins = append(m.queriesInLogins, i)
 	}
 }
 
@@ -229,6 +229,10 @@ func (m *marks) markQueries() {
 			continue
 		}
 		i = m.markValues(i)
+	}
+	// These come last, since their marks could hide another ? from the loop above.
+	for _, i := range m.queriesInLogins {
+		m.markValues(i)
 	}
 }
 

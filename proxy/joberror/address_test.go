@@ -34,6 +34,7 @@ func TestErrorsOfLibrariesShowNoSecret(t *testing.T) {
 		{"requests", "Failed to parse: http://app:,hunter2/x@db/shop", "Failed to parse: http://***@db/shop"},
 		{"requests", "Failed to parse: http://app:?hunter2=x@db/shop", "Failed to parse: http://***"},
 		{"requests", "Failed to parse: http://{host}/v?appid=x@hunter2&id=hunter2", "Failed to parse: http://***&id=***"},
+		{"requests", "Failed to parse: http://{host}/v?to=a@b.org,'/cb?id=a hunter2'", "Failed to parse: http://***'"},
 		{"requests", "Not Found for url: https://crm.internal#to=x@hunter2&id=hunter2", "Not Found for url: https://***&id=***"},
 		{"requests", "Not Found for url: http://crm/users/ada@example.org", "Not Found for url: http://crm/***@example.org"},
 		{"requests", "No connection adapters were found for 'oracle://app/hunter2@db'", "No connection adapters were found for 'oracle://app/***@db'"},
