@@ -126,10 +126,11 @@ func TestHandoverEndsWithItsLease(t *testing.T) {
 // lostJob is a worker's one lost job, which is in the way while due is set.
 type lostJob struct{ due, supervised atomic.Bool }
 
-func (j *lostJob) MayRun() bool          { return j.due.Load() }
-func (j *lostJob) RestartDue() bool      { return j.due.Load() }
-func (j *lostJob) SetSupervised(is bool) { j.supervised.Store(is) }
-func (*lostJob) Ended() bool             { return false }
+func (j *lostJob) MayRun() bool            { return j.due.Load() }
+func (*lostJob) RequestedRestartDue() bool { return false }
+func (j *lostJob) RestartDue() bool        { return j.due.Load() }
+func (j *lostJob) SetSupervised(is bool)   { j.supervised.Store(is) }
+func (*lostJob) Ended() bool               { return false }
 
 func TestQueueWorkerIsRestartedWhileItsLostJobIsInTheWay(t *testing.T) {
 	for _, endsByItself := range []bool{false, true} {
