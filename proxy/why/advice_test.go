@@ -21,6 +21,7 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		"lost jobs":        {Lock{Lost: []Party{{}, {}}, Waiting: []Party{{}}}, "fencerider begin;"},
 		"with a library":   {Lock{Lost: []Party{{Detail: jobs.LostWithNames}}}, ""},
 		"stopping":         {Lock{Lost: []Party{{Detail: jobs.LostAndStopping}}, Waiting: []Party{{}}}, ";"},
+		"restart planned":  {Lock{Lost: []Party{{Detail: jobs.LostUntilRestart}}, Waiting: []Party{{}}}, ";"},
 		"free and awaited": {Lock{Waiting: []Party{{}}}, "fencerider status;"},
 		"write on its way": {Lock{Unfinished: Writes{1, []Write{{}}}}, ""},
 		"overdue write":    {Lock{Unfinished: Writes{1, []Write{{Overdue: true}}}}, "fencerider doctor;"},

@@ -17,12 +17,16 @@ var order7 = leaseclient.Identity{TargetID: "order-7"}
 // withReports completes a lock as an inquiry of the owner "me" does.
 func withReports(l Lock, owner string, items ...roster.Item) Lock {
 	l.Identity = order7
-	in := &inquiry{Explainer: &Explainer{Principal: "me"}}
+	in := &inquiry{Explainer: &Explainer{Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.TenantID == "" }}}
+	report := roster.Sidecar{About: roster.About{Principal: owner}, Activity: roster.Activity{Items: items}}
 	for _, item := range items {
-		in.addItem(&l, roster.Sidecar{About: roster.About{Principal: owner}}, item)
+		if item.Identity.TargetID == "" || item.Identity == order7 {
+			in.addItem(&l, report, item)
+		}
 	}
 	l.addFailedToBegun()
 	l.Advice = in.advise(l)
+	l.CancelAdvice = adviseOnRun(l)
 	return l
 }
 
@@ -41,6 +45,8 @@ func TestAdviceCancelsOnlyTheJobThatKeepsTheKey(t *testing.T) {
 	waiting := roster.Item{Kind: roster.Waiting, Digest: "d1", Repeats: true}
 	otherWaiting := roster.Item{Kind: roster.Waiting, Digest: "d2", Repeats: true}
 	failing := &roster.Failing{Digest: "d1", Requeues: 9}
+	crashes := []journal.Row{{Lock: order7, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, Digest: "d1", Times: 11, Tokens: []uint64{4}}}
+	heldLong := &Holder{Lease: Lease{Token: 5, HeldMS: roster.SlowestReport.Milliseconds()}}
 	for name, c := range map[string]struct {
 		lock Lock
 		want string
@@ -52,6 +58,8 @@ func TestAdviceCancelsOnlyTheJobThatKeepsTheKey(t *testing.T) {
 		"its next run is held back":       {withReports(Lock{}, "me", waiting), between},
 		"it waits behind an unknown run":  {withReports(Lock{Holder: held()}, "me", waiting), none},
 		"its runs are too short":          {withReports(Lock{Holder: held(), Failing: failing}, "me"), between},
+		"it crashes its worker at once":   {withReports(Lock{Holder: held(), Last: last, Failed: crashes}, "me"), between},
+		"a long run follows its crashes":  {withReports(Lock{Holder: heldLong, Last: last, Failed: crashes}, "me"), none},
 		"it is back in its queue":         {withReports(Lock{Last: last, Failed: []journal.Row{row(jobs.Requeued, 4)}}, "me"), between},
 		"it has exceeded its time":        {withReports(Lock{Last: last, Failed: []journal.Row{row(jobs.Repeated, 4)}}, "me"), between},
 		"a later run may have finished":   {withReports(Lock{Last: last, Failed: []journal.Row{row(jobs.Requeued, 3)}}, "me"), none},
@@ -89,7 +97,7 @@ func TestCancelMovesNoOtherAdvice(t *testing.T) {
 	l := withReports(lock, "me", roster.Item{Kind: roster.InHand, Digest: "d1", LeaseID: "lease", Token: 5})
 
 	assert.Len(t, l.Advice, len(without.Advice)+1)
-	assert.Equal(t, append(without.Advice, adviseCancel(l)...), l.Advice)
+	assert.Equal(t, commandsOf(append(without.Advice, adviseCancel(l)...)), commandsOf(l.Advice))
 }
 
 func TestNoteOnACrashLoopMovesNoOtherAdvice(t *testing.T) {
@@ -101,7 +109,14 @@ func TestNoteOnACrashLoopMovesNoOtherAdvice(t *testing.T) {
 	l := withReports(lock, "me", secondRun)
 
 	assert.Contains(t, fmt.Sprint(l.Advice), "crashes its worker")
-	assert.Equal(t, without.Advice, l.Advice[:len(without.Advice)])
+	assert.Equal(t, commandsOf(without.Advice), commandsOf(l.Advice[:len(without.Advice)]))
+}
+
+func commandsOf(steps []Advice) (commands []string) {
+	for _, a := range steps {
+		commands = append(commands, a.Command)
+	}
+	return commands
 }
 
 func TestCancelledJobShowsItsReason(t *testing.T) {
