@@ -15,6 +15,8 @@
 //  4. A sidecar takes the request, and rejects the message; see cancel.go in fence/jobs, and
 //     receipt.go in rabbit/dispatch.
 //  5. The command withdraws the request unless a sidecar has it, and reports what is certain.
+//  6. Under [Order.RestartWorker], the sidecar has the worker restarted if the run goes on; see
+//     restart.go in fence/jobs. The command then watches the sidecars' reports for the run's end.
 //
 // # Which job is meant
 //
@@ -27,6 +29,8 @@
 //
 //   - The digest omits correlation_id and the headers that begin with "x-". If an equal message
 //     has been redelivered, the command can reject that one instead. It rejects at most one.
+//   - A restart reaches only a worker whose sidecar meets the request, and a restart of that sidecar
+//     forgets it. The watch cannot see the end of a run whose sidecar has ended.
 //   - A request outlasts a killed command by [cancellation.Lifetime].
 //   - The command itself checks the API key. That check gives the audit its principal, and prevents
 //     mistakes. It cannot stop somebody who has the password of the lease store.

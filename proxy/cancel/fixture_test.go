@@ -37,6 +37,8 @@ type fixture struct {
 
 	mu       sync.Mutex
 	reported []why.Begun
+	runs     []why.Run
+	waiting  []why.Party
 	said     []string
 	events   []audit.Event
 	// auditErr is the error of the audit's sink.
@@ -77,7 +79,7 @@ func (f *fixture) locked(do func()) {
 }
 
 func (f *fixture) explain(context.Context, why.Question) (a why.Answer, _ error) {
-	f.locked(func() { a.Locks = []why.Lock{{Identity: lock, Begun: f.reported}} })
+	f.locked(func() { a.Locks = []why.Lock{{Identity: lock, Begun: f.reported, Runs: f.runs, Waiting: f.waiting}} })
 	return a, nil
 }
 

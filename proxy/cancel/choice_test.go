@@ -1,0 +1,63 @@
+package cancel
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+func TestHealthyJobIsNotOfferedInPlaceOfAnother(t *testing.T) {
+	const idLikeADigest = "5d1ba08a829be88b"
+	for name, c := range map[string]struct {
+		job     string
+		restart bool
+		want    string
+	}{
+		"a job that waits in a sidecar": {job: idLikeADigest, want: "that job waits. A job that has not begun cannot be cancelled"},
+		"a job in RabbitMQ":             {job: "job-2", want: "A job that has not begun cannot be cancelled"},
+		"the beginning of an id":        {job: "job-", want: "Give the whole id"},
+		"a repetition with the flag":    {job: "0123456789abcdef", restart: true, want: "cannot be added afterwards"},
+	} {
+		virtual(t, name, func(t *testing.T, f *fixture) {
+			f.jobRuns(false)
+			f.waiting = []why.Party{{Job: roster.Job{MessageID: idLikeADigest}}}
+			f.runs = []why.Run{{Who: why.Who{Host: "vm", PID: 7}, Lost: true}}
+			f.order.Job = c.job
+			f.order.RestartWorker = c.restart
+
+			_, err := f.Prepare(t.Context(), f.order)
+
+			require.ErrorContains(t, err, c.want)
+			assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
+			assert.NotContains(t, f.output(), "fencerider cancel")
+			if c.restart {
+				assert.Contains(t, f.output(), "restart the worker of vm (pid 7)")
+			}
+		})
+	}
+}
+
+func TestOfferHasTheCommandForARunThatHangs(t *testing.T) {
+	var said []string
+	l := why.Lock{Identity: lock, Begun: []why.Begun{{Digest: "d1"}}, CancelAdvice: &why.Advice{Text: "or", Command: "with the flag"}}
+
+	err := Offer(why.Answer{Locks: []why.Lock{l}}, func(line string) { said = append(said, line) })
+
+	require.NoError(t, err)
+	assert.Equal(t, []string{"  fencerider cancel order-7 --job d1 --reason stuck", "or", "  with the flag"}, said[1:])
+}
+
+func TestJobThatMayPauseIsShownAndStillCountsAsNotFound(t *testing.T) {
+	var said []string
+	l := why.Lock{Identity: lock, Begun: []why.Begun{{Digest: "d1", MayHaveEnded: true}}}
+
+	err := Offer(why.Answer{Locks: []why.Lock{l}}, func(line string) { said = append(said, line) })
+
+	assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
+	assert.Contains(t, said, "  fencerider cancel order-7 --job d1 --reason stuck")
+}
