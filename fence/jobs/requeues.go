@@ -109,6 +109,7 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 		atMost:  countedForAlert,
 	}
 	d.job.Cancellable = j.isCancellable()
+	d.job.VHost = j.VHost
 	d.job.FirstDelivered = j.earlier.Since
 	if alone && j.Decision.Alone {
 		d.atMost = countedForLimit

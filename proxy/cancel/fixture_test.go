@@ -63,7 +63,7 @@ func virtual(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 				Audit:        audit.New(audit.Options{Logger: zap.NewNop(), Sinks: []audit.Sink{f}}),
 				Authenticate: func(context.Context) (Operator, error) { return f.operator, nil },
 				Explain:      f.explain,
-				CheckQueue:   func(context.Context, string) error { return nil },
+				CheckQueue:   func(context.Context, string, string) error { return nil },
 				Say:          func(line string) { f.locked(func() { f.said = append(f.said, line) }) },
 			}
 			defer f.Audit.Close()

@@ -69,15 +69,29 @@ func TestCancellationNeedsThePermissionOfAForceRelease(t *testing.T) {
 func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 	virtual(t, "it keeps no dead letters", func(t *testing.T, f *fixture) {
 		f.firstRunHangs()
-		f.CheckQueue = func(_ context.Context, queue string) error { return errors.New(queue + " keeps none") }
+		f.CheckQueue = func(_ context.Context, _, queue string) error { return errors.New(queue + " keeps none") }
 
 		_, err := f.Prepare(t.Context(), f.order)
 
 		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. With --may-delete")
 	})
+	virtual(t, "an equal job of another virtual host begins during the check", func(t *testing.T, f *fixture) {
+		f.reported = []why.Begun{{Digest: "d1", Queue: "jobs", VHost: "shop", Repeats: true}}
+		var checked string
+		f.CheckQueue = func(_ context.Context, vhost, _ string) error {
+			checked = vhost
+			f.reported = []why.Begun{{Digest: "d1", Queue: "jobs", VHost: "/", Repeats: true}}
+			return nil
+		}
+
+		_, err := f.Prepare(t.Context(), f.order)
+
+		assert.Equal(t, "shop", checked)
+		assert.ErrorContains(t, err, "a job from another queue")
+	})
 	virtual(t, "an equal job begins during the check", func(t *testing.T, f *fixture) {
 		seen := f.firstRunHangs()
-		f.CheckQueue = func(context.Context, string) error {
+		f.CheckQueue = func(context.Context, string, string) error {
 			f.runEnds(seen)
 			f.jobRuns(false)
 			return nil

@@ -39,13 +39,23 @@ func TestRowHasTheDigestOnlyOfAJobThatCanBeCancelled(t *testing.T) {
 	f := newFixture(t)
 	alone, shared := ending(jobs.Requeued, "alone", 1), ending(jobs.Requeued, "shared", 1)
 	alone.Digest = "d1"
+	alone.VHost = "shop"
 	alone.Cancellable = true
 	shared.Digest = "d2"
 
 	f.writes(alone, shared)
 
 	assert.Equal(t, "d1", f.reads("alone").Rows[0].Digest)
+	assert.Equal(t, "shop", f.reads("alone").Rows[0].VHost)
 	assert.Empty(t, f.reads("shared").Rows[0].Digest)
+}
+
+func TestVirtualHostCostsNoRowItsDigest(t *testing.T) {
+	encoded, _ := encode(Row{Digest: "d1", VHost: strings.Repeat("v", maxEncoded)})
+
+	row, _ := decode(encoded)
+
+	assert.Equal(t, Row{Digest: "d1"}, row)
 }
 
 func TestDigestCostsNoRowItsPlace(t *testing.T) {

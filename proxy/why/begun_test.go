@@ -125,3 +125,18 @@ func TestCancelledJobShowsItsReason(t *testing.T) {
 	assert.Equal(t, "rejected (cancelled)", Ending(row))
 	assert.Equal(t, "an operator has cancelled the job: stuck", Reason(row))
 }
+
+func TestBegunJobHasItsVirtualHostFromEachSource(t *testing.T) {
+	lock := Lock{
+		Failing: &roster.Failing{Digest: "d2", VHost: "failing", Requeues: 9},
+		Failed:  []journal.Row{{Lock: order7, Outcome: jobs.Requeued, Digest: "d3", VHost: "journal"}},
+	}
+
+	l := withReports(lock, "me", roster.Item{Kind: roster.Waiting, Digest: "d1", VHost: "item", Repeats: true})
+
+	var vhosts []string
+	for _, b := range l.Begun {
+		vhosts = append(vhosts, b.VHost)
+	}
+	assert.Equal(t, []string{"item", "failing", "journal"}, vhosts)
+}

@@ -53,6 +53,8 @@ type FailingJob struct {
 	Countable   bool `json:"countable,omitempty"`
 	// Cancellable is set if an operator can cancel the job by the digest of its key.
 	Cancellable bool `json:"-"`
+	// VHost is the virtual host of the job's queue. It is empty for a job without a lease.
+	VHost string `json:"-"`
 }
 
 // failing has the jobs whose latest runs were requeued.

@@ -48,8 +48,9 @@ func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
 	}{
 		"as keep leaves it":          {func(*Definitions) {}, ""},
 		"a provider has added a key": {func(d *Definitions) { d.Policies[ofJobs].Keys["queue-version"] = []byte("2") }, ""},
-		"no policy":                  {func(d *Definitions) { d.Policies = d.Policies[:ofJobs] }, "run `fencerider dead-letters keep jobs`"},
-		"no binding":                 {func(d *Definitions) { d.Bindings = nil }, "run `fencerider dead-letters keep jobs`"},
+		"no policy":                  {func(d *Definitions) { d.Policies = d.Policies[:ofJobs] }, "may keep no dead letters"},
+		"no binding":                 {func(d *Definitions) { d.Bindings = nil }, "may keep no dead letters"},
+		"no queue":                   {func(d *Definitions) { d.Queues = d.Queues[:ofJobs] }, "there is no queue jobs in /"},
 		"a key that disables the policy": {
 			func(d *Definitions) { d.Policies[ofJobs].Keys["delivery-limit"] = []byte("2") }, "does not apply to this queue",
 		},

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/proxy/cancel"
+)
+
+// cancelledLetter is what cancel knows of the dead letter that its job becomes.
+type cancelledLetter struct {
+	cmd   *cobra.Command
+	flags *letterFlags
+}
+
+// check fails unless a rejected job of a queue is kept. reported is the job's virtual host, or empty.
+func (l cancelledLetter) check(ctx context.Context, reported, queue string) error {
+	broker, assumed, done, err := l.flags.broker(l.cmd)
+	if err != nil {
+		return err
+	}
+	defer done()
+
+	vhost := cmp.Or(reported, assumed)
+	err = broker.CheckDeadLetters(ctx, vhost, queue)
+	switch {
+	case errors.Is(err, rabbitmq.ErrNoQueue) && reported == "":
+		return fmt.Errorf("%w. The job's sidecar does not report its virtual host, so name that with the variable VHOST", err)
+	case errors.Is(err, rabbitmq.ErrUnprepared):
+		return fmt.Errorf("%w; run `%s`", err, l.command(vhost, "fencerider dead-letters keep "+cancel.ShellWord(queue)))
+	}
+	return err
+}
+
+// command puts the job's virtual host before a command for dead letters, unless both the settings and the shell name it.
+// The variable VHOST may have been set for cancel alone.
+func (l cancelledLetter) command(reported, command string) string {
+	ofSettings, _ := l.flags.vhostOfSettings() // cancel has read these settings
+	ofShell := cmp.Or(config.Lookup(l.flags.environ, "VHOST"), ofSettings)
+	if vhost := cmp.Or(reported, ofShell); vhost != ofSettings || vhost != ofShell {
+		return "VHOST=" + cancel.ShellWord(vhost) + " " + command
+	}
+	return command
+}
