@@ -8,6 +8,7 @@ import (
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/joberror"
 )
 
 // forceRelease takes a lease away for operational reasons.
@@ -54,6 +55,7 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	if err := r.ValidateRequest(); err != nil {
 		return nil, err
 	}
+	r.Reason = joberror.MaskReason(r.Reason)
 	e.event.Reason, e.event.IncidentID = in.Reason, in.Incident
 	e.event.LeaseID, e.event.Token = in.LeaseID, in.Token
 	l, err := s.findLease(ctx, e, in.LeaseID, call.Deadline)

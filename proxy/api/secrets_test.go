@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -172,6 +173,27 @@ func TestHistoryIsForTheAuditAndTellsWhoEndedALease(t *testing.T) {
 	assert.Equal(t, leaseclient.StateRevoked, e.Lease.State, "%s", a.raw)
 	assert.NotZero(t, e.EndedAt, "%s", a.raw)
 	absent(t, []told{{"", string(a.raw)}}, f.secretsOf(t))
+}
+
+func TestReasonKeepsNoSecret(t *testing.T) {
+	f := newFixture(t)
+	owner, admin := f.holder(t, "owner", everything()), f.holder(t, "admin", everything())
+	reason := fields{"reason": "leaked: " + owner.key + " and amqp://scan:body-marker@broker.test/"}
+
+	for op, code := range map[string]leaseclient.Code{"force-release": leaseclient.CodeReleased, "revoke": leaseclient.CodeRevoked} {
+		request := taking(owner.acquire(t, op)).and(reason)
+		f.holder(t, "reader-"+op, may(apikey.Read)).want(t, op, request, leaseclient.CodeAccessDenied)
+		admin.want(t, op, request, code)
+		assert.True(t, admin.want(t, op, request, code).Replayed)
+		history := admin.want(t, "history", naming(identity(op)), leaseclient.CodeListed)
+		assert.Equal(t, "leaked: star_sk_v1_*** and amqp://***@broker.test/", (*history.Entries)[0].Reason)
+	}
+
+	require.NoError(t, f.audit.Close())
+	secrets := map[string]string{"the key": owner.key, "the password": "body-marker"}
+	absent(t, f.outside(t), secrets)
+	absent(t, f.logged(t), secrets)
+	absent(t, []told{{"", fmt.Sprint(f.dump(t))}}, secrets)
 }
 
 func TestFailureOfADatabaseOfEventsTellsNoPassword(t *testing.T) {

@@ -330,3 +330,16 @@ func TestDatabaseOutOfReachIsAnError(t *testing.T) {
 		}
 	}
 }
+
+func TestReasonOfAnyEventIsMasked(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit")
+	file, err := OpenFile(FileOptions{Path: path})
+	require.NoError(t, err)
+	l, logs := newLog(t, time.Now, file)
+	e := Event{EventType: TypeKey, Code: leaseclient.CodeKeyRevoked, PrincipalClass: ClassOperator, Reason: "leaked: star_sk_v1_key_1_opensesame"}
+
+	require.NoError(t, l.RecordDurably(t.Context(), e))
+
+	assert.Equal(t, "leaked: star_sk_v1_***", lines(t, path)[0].Reason)
+	assert.NotContains(t, fmt.Sprint(logs.All()[0].ContextMap()), "opensesame")
+}

@@ -12,8 +12,8 @@
 // # Rules
 //
 // An event never holds a credential's secret, metadata, a request's body, a lock key, a backend's command or text, or another owner's
-// fields. So an event has no free text but an administrator's reason. Everything else in it is a checked identifier, such as the name of
-// a database, or a value from a closed set.
+// fields. So an event has no free text but an administrator's reason, whose secrets are masked. Everything else in it is a checked
+// identifier, such as the name of a database, or a value from a closed set.
 //
 // # Decisions
 //

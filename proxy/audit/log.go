@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/joberror"
 )
 
 // Sink keeps events. One goroutine uses it.
@@ -230,6 +231,7 @@ func (l *Log) failed(w *writer, err error) {
 // make completes, checks and encodes an event. Every event passes through it.
 func (l *Log) make(e Event) ([]byte, error) {
 	e.complete(l.opts.Now())
+	e.Reason = joberror.MaskReason(e.Reason)
 	if err := e.check(); err != nil {
 		l.opts.Logger.DPanic("audit", zap.Error(err))
 		return nil, err
