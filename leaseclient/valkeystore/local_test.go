@@ -107,3 +107,16 @@ func TestReleaseOfALocalLeaseIsToldInFormat2(t *testing.T) {
 
 	assert.True(t, r.releaseIsTold(t, r.granted(t, localRequest("a"))))
 }
+
+func TestQuestionForAnEarlierReleaseLeavesALeaseLocal(t *testing.T) {
+	t.Parallel()
+	r, _ := restartable(t, 0)
+	l := r.granted(t, localRequest("a"))
+	question := releaseRequest(l)
+	question.Repeated = true
+
+	_, err := r.Release(t.Context(), question)
+
+	wantCode(t, err, leaseclient.CodeNotFound)
+	assert.False(t, r.releaseIsTold(t, l))
+}

@@ -111,6 +111,21 @@ func TestRepeatedReleaseReturnsItsFirstResultAndSparesTheSuccessor(t *testing.T)
 	f.unchanged(t, before)
 }
 
+func TestReleaseWithAUsedIDLeavesTheSidecarItsLease(t *testing.T) {
+	f := newFixture(t)
+	c := f.local()
+	acquire := func() fields {
+		return fields{"lease_id": c.want(t, "acquire", naming(identity("x")), leaseclient.CodeAcquired).Lease.LeaseID}
+	}
+	c.want(t, "release", acquire().and(fields{"request_id": "used"}), leaseclient.CodeReleased)
+	next := acquire()
+
+	c.want(t, "release", next.and(fields{"request_id": "used"}), leaseclient.CodeIdempotencyConflict)
+
+	c.want(t, "renew", next, leaseclient.CodeRenewed)
+	assert.False(t, c.want(t, "release", next.and(fields{"request_id": "new"}), leaseclient.CodeReleased).Replayed)
+}
+
 func TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor(t *testing.T) {
 	f := newFixture(t)
 	c, admin := f.holder(t, "a", everything()), f.holder(t, "admin", may(apikey.ForceRelease))

@@ -38,6 +38,8 @@ type leaseFields struct {
 	// lost its token does not pass for one that omits it.
 	Token      *uint64 `json:"fencing_token"`
 	InstanceID string  `json:"service_instance_id"`
+	// hasRequestID is set if the caller has chosen the request's id.
+	hasRequestID bool
 }
 
 // lost is the error for any mutation of a lease that is not the caller's.
@@ -63,6 +65,7 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 		return fail(err)
 	}
 	e.event.LeaseID = in.LeaseID
+	in.hasRequestID = in.RequestID != ""
 	if in.Token != nil && (*in.Token == 0 || *in.Token > leaseclient.MaxToken) {
 		return fail(&leaseclient.InvalidError{Field: "fencing_token", Reason: "out of range"})
 	}
@@ -80,7 +83,7 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 			return fail(fence.NotYet())
 		}
 		if k == nil {
-			l, err := s.former(ctx, e, &call, &in.leaseFields, in.RequestID != "")
+			l, err := s.former(ctx, e, &call, &in.leaseFields, in.hasRequestID)
 			if err != nil {
 				return fail(err)
 			}
@@ -201,6 +204,9 @@ func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
 	if err != nil {
 		return nil, err
 	}
+	if k != nil && in.hasRequestID && s.isReusedRelease(ctx, call, *l) {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeIdempotencyConflict, Op: e.op.name}
+	}
 	var r *leaseclient.Released
 	if k != nil {
 		r, err = k.Release(ctx, call)
@@ -216,6 +222,23 @@ func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
 		s.quota.set(r.Lease, 0)
 	}
 	return done(e, leaseclient.CodeReleased, r.Lease, r.Replayed, r.Now), nil
+}
+
+// reuseCheckTime bounds the question whether the id of a release was used before. The workers hear
+// of the release only afterwards.
+const reuseCheckTime = 250 * time.Millisecond
+
+// isReusedRelease reports whether the id of a release was used with other inputs. A keeper stops
+// before it sends its release, so the store's refusal would come too late to spare the lease. The
+// question changes nothing. Without a timely answer, the release goes on.
+func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l leaseclient.Lease) bool {
+	ctx, cancel := context.WithTimeout(ctx, min(reuseCheckTime, time.Until(call.Deadline)/2))
+	defer cancel()
+	call.Repeated = true
+	_, err := s.opts.Store.Release(ctx, leaseclient.ReleaseRequest{
+		Call: call, Identity: l.Identity, LeaseID: l.LeaseID, PrincipalID: l.PrincipalID, InstanceID: l.InstanceID, Token: l.Token,
+	})
+	return leaseclient.CodeOf(err) == leaseclient.CodeIdempotencyConflict
 }
 
 // adopt verifies a lease that came in a dispatch envelope. On the control socket
