@@ -37,6 +37,19 @@ func (w *world) checkReturn(j *job, m *message) {
 	j.lastCause = cause
 }
 
+// checkRejection demands that the worker's basic.reject of a failed run reaches the broker as such. RabbitMQ 4.3 counts no
+// basic.nack, so that job would never reach its delivery limit.
+func (w *world) checkRejection(j *job, m *message) {
+	if m.returnedBy != wire.BasicNack || len(j.runs) == 0 {
+		return
+	}
+	r := j.runs[len(j.runs)-1]
+	isLatestDelivery := !r.received.Before(j.delivered)
+	if r.mishap == "requeues" && r.answered && isLatestDelivery && !w.lostLeases[r.lease] {
+		w.blame(lostCount, nil, "the rejection of %s has become a basic.nack", j)
+	}
+}
+
 // repeatedCause returns the cause of a return, if that cause costs one each time.
 func (w *world) repeatedCause(j *job, m *message) *excuse {
 	c := m.out.consumer
