@@ -71,9 +71,9 @@ func (m *marks) markLogins() {
 	for _, match := range schemeOrUser.FindAllStringIndex(m.text, -1) {
 		switch start, end := match[0], match[1]; {
 		case m.text[end-1] == '/':
-			hostEnd = m.markLogin(end, m.addressEnd(end))
+			hostEnd = m.markLogin(end, m.addressEnd(end), true)
 		case start >= hostEnd && m.isLoginWithoutScheme(start, end):
-			hostEnd = m.markLogin(start, m.addressEnd(start))
+			hostEnd = m.markLogin(start, m.addressEnd(start), false)
 		}
 	}
 }
@@ -100,7 +100,9 @@ func (m *marks) isCutAt(position int) bool { return m.mayBeCut && position == le
 //
 // A password may have any character, also one that ends the host. So the login goes on from @ to @
 // until a host follows.
-func (m *marks) markLogin(start, end int) (hostEnd int) {
+//
+// Only a password behind a scheme is also masked elsewhere in the text. Other names have a colon, too, as s3:GetObject has.
+func (m *marks) markLogin(start, end int, hasScheme bool) (hostEnd int) {
 	hostStart := start
 	for {
 		hostEnd = m.indexOrEnd(hostStart, end, "/?# ")
@@ -111,7 +113,10 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 		if !isHost || m.beginsLogin(hostStart, hostEnd, end) {
 			at, found := m.nextAt(hostEnd, end, !hasLogin)
 			if !found {
-				m.markWithoutHost(hostStart, end)
+				password := m.markPasswordWithoutHost(hostStart, end)
+				if hasScheme {
+					m.markRepetitions(password)
+				}
 				break
 			}
 			if isHost {
@@ -140,7 +145,7 @@ func (m *marks) markLogin(start, end int) (hostEnd int) {
 	}
 	if hostStart > start {
 		m.mark(start, hostStart-1)
-		if login := m.text[start : hostStart-1]; !validLogin.MatchString(login) {
+		if login := m.text[start : hostStart-1]; hasScheme && !validLogin.MatchString(login) {
 			_, password, _ := strings.Cut(login, ":")
 			m.markRepetitions(password)
 		}
@@ -182,16 +187,14 @@ func (m *marks) lastAtOfPath(hostEnd, end int) (at int, found bool) {
 	return hostEnd + i, i >= 0
 }
 
-// markWithoutHost marks what follows the colon in app:secret. Go's errors end a URL at a # in its password.
-func (m *marks) markWithoutHost(start, end int) {
+// markPasswordWithoutHost marks and returns what follows the colon in app:secret. Go's errors end a URL at a # in its password.
+func (m *marks) markPasswordWithoutHost(start, end int) string {
 	if m.mayBeCut && !strings.ContainsAny(m.text[end:], quotes) {
 		end = len(m.text) // the password may have a space
 	}
-	password := m.indexOrEnd(start, end, ":") + 1
-	if password < end {
-		m.mark(password, end)
-		m.markRepetitions(m.text[password:end])
-	}
+	password := min(m.indexOrEnd(start, end, ":")+1, end)
+	m.mark(password, end)
+	return m.text[password:end]
 }
 
 // markRepetitions marks each word of a password in the whole text. A parser that fails at a login
@@ -204,7 +207,7 @@ func (m *marks) markRepetitions(password string) {
 	}
 }
 
-// markSecretWords marks the words that [marks.markRepetitions] has collected.
+// markSecretWords marks each word of the text that is also a word of a password, since a parser may have quoted it.
 func (m *marks) markSecretWords() {
 	if len(m.secretWords) == 0 {
 		return

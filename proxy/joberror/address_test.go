@@ -88,6 +88,23 @@ func TestAddressesWithoutASecretStay(t *testing.T) {
 	}
 }
 
+func TestNameWithAColonHidesNoOtherWord(t *testing.T) {
+	const denied = "An error occurred (AccessDenied) when calling the GetObject operation: "
+	for _, rest := range []string{
+		"User: arn:aws:iam::123456789012:user/orders-worker is not authorized to perform: s3:GetObject on resource: arn:aws:s3:::orders/7",
+		"User: arn:aws:sts::123456789012:assumed-role/GetObject/ada@example.org is not authorized",
+	} {
+		// The worker may have cut the text anywhere.
+		for kept := range len(rest) + 1 {
+			errorType := "ClientError" + strings.Repeat("x", max(0, MaxBytes-len("ClientError: ")-len(denied)-kept-len(ellipsis)))
+			if len(errorType) > maxTypeBytes {
+				continue
+			}
+			assert.Contains(t, Of(errorType, denied+rest[:kept]+ellipsis).Text, denied)
+		}
+	}
+}
+
 func pick(random *rand.Rand, texts ...string) string { return texts[random.IntN(len(texts))] }
 
 // inMessage puts an address into a message in one of the ways of libraries.
