@@ -45,11 +45,20 @@ func hostMisplaced(u *url.URL) bool {
 // options lists the query options that each URL setting allows. Other options are refused, because
 // they have no effect and somebody may rely on them.
 var options = map[string][]string{
-	"VALKEY_URL":   {"master_set", "cluster", "addr", "skip_verify", "protocol", "dial_timeout"},
+	"VALKEY_URL":   {"master_set", "cluster", "addr", "protocol", "dial_timeout"},
 	"COUCHDB_URL":  nil,
 	"AMQP_URL":     nil,
 	"REGISTRY_URL": nil,
 	"API_URL":      nil,
+}
+
+// skipVerify is an option of the lease store's URL that has no effect, since every certificate is verified. Earlier releases accept it,
+// so refusing it would stop a sidecar that works.
+const skipVerify = "skip_verify"
+
+// HasSkipVerify reports whether the lease store's URL has the option skip_verify.
+func (c *Config) HasSkipVerify() bool {
+	return c.ValkeyURL.u != nil && c.ValkeyURL.u.Query().Has(skipVerify)
 }
 
 // checkOptions refuses options of addresses that have no effect.
@@ -60,7 +69,7 @@ func checkOptions(name string, u *url.URL, bad func(name, format string, args ..
 	}
 	for option := range u.Query() {
 		switch {
-		case slices.Contains(known, option):
+		case slices.Contains(known, option), name == "VALKEY_URL" && option == skipVerify:
 		case len(known) == 0:
 			bad(Prefix+name, "has the option %q, which has no effect here; remove everything after the question mark", option)
 		default:

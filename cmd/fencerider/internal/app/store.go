@@ -30,6 +30,10 @@ func (p *Parts) newStore() (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	if p.HasSkipVerify() {
+		p.Log.Warn("the option skip_verify of FENCERIDER_VALKEY_URL has no effect, since every certificate is verified",
+			zap.String("remedy", "remove the option; FENCERIDER_VALKEY_CA_FILE names a private CA"))
+	}
 	o := valkeystore.Options{
 		URL: p.ValkeyURL.Get().String(), TLS: p.watched(certs.LeaseStore, p.ValkeyURL.Get(), t),
 		Username: p.ValkeyUsername, Password: p.ValkeyPassword.Reveal(),

@@ -25,6 +25,9 @@ func (s Server) explainTLS(err error) (Problem, bool) {
 		return p, false
 	case is[x509.UnknownAuthorityError](err):
 		p.Remedy = "put the certificate of its CA into a file, and name that file in " + s.Prefix + "CA_FILE"
+	case is[x509.HostnameError](err) && s.URL.Query().Has("master_set"):
+		p.Remedy = "name each sentinel in " + s.Setting + " by a host name of its certificate; if the primary's certificate has none of those names, " +
+			"let the sentinels announce its name, with `sentinel resolve-hostnames yes` and `sentinel announce-hostnames yes`"
 	case is[x509.HostnameError](err):
 		p.Remedy = "use a host name of the certificate in " + s.Setting + ", or give the server a certificate for the name there"
 	case is[*tls.CertificateVerificationError](err):
@@ -34,6 +37,9 @@ func (s Server) explainTLS(err error) (Problem, bool) {
 			"(" + s.Prefix + "CA_FILE only verifies the server); its log has the reason"
 	default:
 		p.Remedy = "let it accept TLS 1.2 or later without a client certificate; its log has the reason"
+	}
+	if s.URL.Query().Has("skip_verify") && is[*tls.CertificateVerificationError](err) {
+		p.Remedy += "; the option skip_verify has no effect"
 	}
 	return p, true
 }
