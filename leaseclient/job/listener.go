@@ -24,7 +24,9 @@ type listener struct {
 	ready    chan struct{}
 	setReady func()
 	warned   atomic.Bool
-	unsent   chan line
+	// unsent has the lines about leases. They go out before reports.
+	unsent  chan line
+	reports chan line
 
 	mu   sync.Mutex
 	runs map[string]map[*run]bool
@@ -42,8 +44,13 @@ type listener struct {
 func newListener() *listener {
 	ready := make(chan struct{})
 	return &listener{
-		ready: ready, setReady: sync.OnceFunc(func() { close(ready) }), unsent: make(chan line, maxRemembered),
-		runs: map[string]map[*run]bool{}, held: map[string]leaseView{}, lost: map[string]string{},
+		ready:    ready,
+		setReady: sync.OnceFunc(func() { close(ready) }),
+		unsent:   make(chan line, maxRemembered),
+		reports:  make(chan line, maxWaitingReports),
+		runs:     map[string]map[*run]bool{},
+		held:     map[string]leaseView{},
+		lost:     map[string]string{},
 	}
 }
 
@@ -198,8 +205,12 @@ func (l *listener) askAbout(r *run) {
 
 // send never waits.
 func (l *listener) send(said line) {
+	waiting := l.unsent
+	if said.Failed != nil {
+		waiting = l.reports
+	}
 	select {
-	case l.unsent <- said:
+	case waiting <- said:
 	default:
 	}
 }

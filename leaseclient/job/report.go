@@ -12,8 +12,8 @@ const (
 	// maxErrorBytes bounds the type and the message of an error together, and maxTypeBytes the type.
 	maxErrorBytes = 200
 	maxTypeBytes  = 100
-	// maxWaitingReports is the number of unsent lines from which a report is dropped, so that it delays no line about a lease.
-	maxWaitingReports = 100
+	// maxWaitingReports bounds the reports that wait for the sidecar, which remembers no more ended runs.
+	maxWaitingReports = 1024
 	// maxUnwrapped bounds the search for the type of an error.
 	maxUnwrapped = 100
 	// plainType stands for the types of [errors.New], [errors.Join] and [fmt.Errorf], which say nothing.
@@ -43,7 +43,7 @@ func ReportError(ctx context.Context, err error) {
 func (l *listener) report(f failure) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.takesErrors && len(l.unsent) < maxWaitingReports {
+	if l.takesErrors {
 		l.send(line{Failed: &f})
 	}
 }

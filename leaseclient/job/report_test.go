@@ -29,10 +29,9 @@ func TestFailureHasTheTypeAndTheFirstLine(t *testing.T) {
 
 // reported returns the types of the failures that wait for the sidecar.
 func reported(l *listener) (types []string) {
-	for len(l.unsent) > 0 {
-		if said := <-l.unsent; said.Failed != nil {
-			types = append(types, said.Failed.Type)
-		}
+	for len(l.reports) > 0 {
+		said := <-l.reports
+		types = append(types, said.Failed.Type)
 	}
 	return types
 }
@@ -58,15 +57,26 @@ func TestErrorIsReportedOnlyForAHealthyLeaseAndASidecarThatTakesIt(t *testing.T)
 	assert.Empty(t, fails(false, false, errors.New("boom")))
 }
 
-func TestFloodOfReportsLeavesRoomForOtherLines(t *testing.T) {
+func TestBurstOfReportsGoesOutBehindALineAboutALease(t *testing.T) {
 	l := newListener()
 	l.handle(event{Event: "snapshot", TakesErrors: true})
-
 	for range maxRemembered {
 		l.report(failure{})
 	}
+	l.send(line{Ack: "lost"})
+	worker, sidecar := net.Pipe()
+	defer sidecar.Close()
 
-	assert.Len(t, l.unsent, maxWaitingReports)
+	go l.write(worker, t.Context().Done())
+
+	lines := bufio.NewScanner(sidecar)
+	require.True(t, lines.Scan())
+	assert.JSONEq(t, `{"ack":"lost"}`, lines.Text())
+	for range maxWaitingReports {
+		require.True(t, lines.Scan())
+		require.Contains(t, lines.Text(), "failed")
+	}
+	assert.Empty(t, l.reports, "the further reports are dropped")
 }
 
 func TestLongestReportFitsIntoALineOfTheSidecar(t *testing.T) {

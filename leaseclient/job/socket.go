@@ -129,14 +129,20 @@ func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
 	lines := json.NewEncoder(conn)
 	lines.SetEscapeHTML(false) // an escape has six bytes, and the sidecar bounds a line
 	for {
+		reports := l.reports
+		if len(l.unsent) > 0 {
+			reports = nil
+		}
+		var said line
 		select {
 		case <-ended:
 			return
-		case said := <-l.unsent:
-			if lines.Encode(said) != nil {
-				l.send(said)
-				return
-			}
+		case said = <-l.unsent:
+		case said = <-reports:
+		}
+		if lines.Encode(said) != nil {
+			l.send(said)
+			return
 		}
 	}
 }

@@ -13,6 +13,7 @@ const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases
 const UNKNOWN_TTL_MS = 300_000 // for a lease whose TTL the listener has not heard: the default of the longest TTL
 const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
 const MAX_UNANSWERED = 100 // failures between two lines of the sidecar; a socket takes them and as many withdrawals without a reader
+const MAX_WAITING = 1024 // failures, and withdrawals; a sidecar remembers no more ended runs
 const MAX_LINE = 64 << 20
 
 /**
@@ -30,6 +31,7 @@ const MAX_LINE = 64 << 20
  * @typedef {{lease_id: string, fencing_token?: number, ttl_ms?: number}} Lease
  * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[], takes_errors?: boolean}} Snapshot
  * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, reason?: string, job_lost?: boolean}} Change
+ * @typedef {{lease_id: string, type: string, message: string}} Failure
  * @typedef {{event: 'refused', code: string, lease_id: string}} Refusal
  */
 
@@ -44,6 +46,8 @@ class Listener {
   /** @type {Map<string, Lease>} */ #held = new Map()
   /** @type {Map<string, string>} */ #lost = new Map() // with their reasons
   /** @type {Set<string>} */ #failed = new Set() // leases with a reported failure, the oldest first
+  /** @type {Failure[]} */ #failures = [] // that wait for the sidecar's next line
+  /** @type {string[]} */ #withdrawals = []
   /** @type {string[]} */ #unsent = []
   /** @type {net.Socket | undefined} */ #stream
   /** @type {Promise<void> | undefined} */ #ready
@@ -103,8 +107,9 @@ class Listener {
    * @param {unknown} error
    */
   reportFailure (run, error) {
-    if (this.#unanswered >= MAX_UNANSWERED) return
-    this.#report({ failed: { lease_id: run.lease, ...describe(error) } })
+    if (this.#failures.length >= MAX_WAITING) return
+    this.#failures.push({ lease_id: run.lease, ...describe(error) })
+    this.#flushReports()
     this.#failed.add(run.lease)
     if (this.#failed.size > MAX_REMEMBERED) {
       const [oldest] = this.#failed
@@ -117,19 +122,37 @@ class Listener {
    * @param {Run} run
    */
   reportSuccess (run) {
-    if (this.#failed.delete(run.lease)) this.#report({ recovered: run.lease })
+    if (!this.#failed.delete(run.lease)) return
+    this.#failures = this.#failures.filter((failure) => failure.lease_id !== run.lease)
+    if (this.#withdrawals.length < MAX_WAITING) this.#withdrawals.push(run.lease)
+    this.#flushReports()
+  }
+
+  /** A withdrawal goes first, since the sidecar takes it only until the job is acknowledged. */
+  #flushReports () {
+    if (!this.#takesErrors) this.#dropReports()
+    while (this.#withdrawals.length > 0 && this.#mayReport(2 * MAX_UNANSWERED)) this.#report({ recovered: this.#withdrawals.shift() })
+    while (this.#failures.length > 0 && this.#mayReport(MAX_UNANSWERED)) this.#report({ failed: this.#failures.shift() })
+  }
+
+  #dropReports () {
+    this.#failures = []
+    this.#withdrawals = []
   }
 
   /**
-   * A report is dropped if it cannot go out at once, so that it delays no line about a lease. A write that waits for a
+   * A report waits unless it can go out at once, so that it delays no line about a lease. A write that waits for a
    * stalled sidecar would also keep the process alive.
-   * @param {{failed: {lease_id: string, type: string, message: string}} | {recovered: string}} line
+   * @param {number} limit of the unanswered reports
    */
+  #mayReport (limit) {
+    return this.#unanswered < limit && this.#stream?.writable && this.#stream.writableLength === 0
+  }
+
+  /** @param {{failed?: Failure, recovered?: string}} line */
   #report (line) {
-    if (!this.#takesErrors || !this.#stream?.writable || this.#stream.writableLength > 0) return
-    if (this.#unanswered >= 2 * MAX_UNANSWERED) return
     this.#unanswered++
-    this.#stream.write(JSON.stringify(line) + '\n')
+    this.#stream?.write(JSON.stringify(line) + '\n')
   }
 
   /** Waits for the first attempt to connect, so that a job that is already lost does not begin. */
@@ -163,6 +186,7 @@ class Listener {
           this.#stream = stream
           this.handle(event)
         }
+        this.#flushReports()
       } catch (error) {
         this.#stream = undefined
         stream.destroy(new Error(String(error)))
@@ -238,6 +262,7 @@ class Listener {
   /** @param {Snapshot} snapshot */
   #takeSnapshot (snapshot) {
     this.#takesErrors = snapshot.takes_errors === true
+    this.#dropReports() // the sidecar may be a new one
     const before = this.#held
     this.#held = new Map()
     for (const lease of snapshot.leases ?? []) this.#hold(lease)

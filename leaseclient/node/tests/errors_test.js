@@ -73,6 +73,12 @@ test('the sidecar hears why a run has failed', async (t) => {
   await run(headers('g'), () => {})
   assert.deepEqual((await heard()).at(-1), { recovered: 'g' }, 'a success after more failures than are reported')
 
+  const burst = Array.from({ length: 300 }, (_, n) => `burst-${n}`)
+  for (const lease of burst) await throws(lease, new Error('down'))
+  await run(headers('burst-299'), () => {})
+  const ofBurst = [...await heard(), ...await heard(), ...await heard()]
+  assert.deepEqual(ofBurst.filter((line) => line.failed), burst.slice(0, -1).map((lease) => failed(lease, 'Error', 'down')))
+
   says({ event: 'snapshot' }) // of an earlier sidecar
   await heard()
   await throws('e', new Error('unheard'))
