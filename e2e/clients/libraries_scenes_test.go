@@ -28,13 +28,13 @@ type scene struct {
 
 var (
 	// kindsOfWork has what writes for a task. The converter is older than the task, and each handler first kills it.
-	kindsOfWork = []string{"tool", "tool-under-with", "tool-on-executor", "executor", "coroutine", "converter"}
+	kindsOfWork = []string{"tool", "tool-under-with", "tool-on-executor", "tools-in-a-row", "pool", "executor", "coroutine", "converter"}
 	// cleanUps has what a finally block or a handler does: "waiting" waits for the work, "looping" runs the event loop,
-	// and "starting" starts a process that writes.
-	cleanUps = []string{"none", "slow", "waiting", "looping", "exiting", "exiting-at-once", "raising", "starting"}
+	// "starting" starts a process that writes, and "filling-the-log" makes standard error a full pipe.
+	cleanUps = []string{"none", "slow", "waiting", "looping", "exiting", "exiting-at-once", "raising", "starting", "filling-the-log"}
 )
 
-// knownGaps has a scene for each gap that a library has had. With -scenes.release=v0.14.0, v0.15.0 or v0.16.0, some of them fail.
+// knownGaps has a scene for each gap that a library has had. With -scenes.release=v0.14.0 up to v0.17.0, some of them fail.
 var knownGaps = []scene{
 	{ending: "broken connection, loss first", work: "tool", finally: "none", handler: "slow"},
 	{ending: "broken connection, loss first", work: "coroutine", finally: "none", handler: "looping"},
@@ -43,6 +43,10 @@ var knownGaps = []scene{
 	{ending: "revocation", work: "converter", finally: "none", handler: "none"},
 	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "waiting"},
 	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "slow"},
+	{ending: "cold shutdown", work: "tools-in-a-row", finally: "none", handler: "none"},
+	{ending: "revoke with terminate", work: "tools-in-a-row", finally: "none", handler: "slow"},
+	{ending: "revoke with terminate", work: "pool", finally: "none", handler: "waiting"},
+	{ending: "revocation", work: "tool", finally: "filling-the-log", handler: "none"},
 }
 
 func (s scene) String() string {
@@ -117,7 +121,7 @@ func (s scene) play(t *testing.T, library harness.Library) {
 
 	next := nextJob()
 	next.Do("write a", "201")
-	if s.work == "tool-on-executor" && s.ending == "revoke with terminate" && !s.replacesSystemExit() {
+	if s.hasToolInThread() && s.ending == "revoke with terminate" && !s.replacesSystemExit() {
 		leasetest.Eventually(t, "the task's process exits", func() bool { return !isRunning(e.task.Pid) })
 	}
 	if !s.excuses(byLateWork) {
@@ -143,7 +147,7 @@ func (s scene) pause() (step string, meanwhile func(*endingTask)) {
 }
 
 // staleWrites counts the documents of the first run's work that have a later lease, or lie behind a later run's
-// document. It leaves out the named limits.
+// document, or come from a tool that has outlived the task's process. It leaves out the named limits.
 func (s scene) staleWrites(e *endingTask) map[author]int {
 	stale := map[author]int{}
 	laterRunHasBegun := false
@@ -152,7 +156,7 @@ func (s scene) staleWrites(e *endingTask) map[author]int {
 		isOfLaterRun := change.By == fmt.Sprint(change.Token)
 		laterRunHasBegun = cmp.Or(laterRunHasBegun, isOfLaterRun)
 		isStale := !isOfLaterRun && (laterRunHasBegun || change.Token > e.task.Token)
-		if isStale && !s.excuses(by) {
+		if (isStale || by == byOrphan) && !s.excuses(by) {
 			stale[by]++
 		}
 	}

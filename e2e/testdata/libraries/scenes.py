@@ -1,7 +1,12 @@
 """Plays a generated scene in a task of celery_endings.py: one kind of work, one finally block, and one handler.
 
 The work writes ten documents a second, and names no lease. It also obeys the test, as writer.py does.
-As a program, this file is a tool: `scenes.py PORT` does the work, and `scenes.py STEP` is the process that a step starts.
+As a program, this file is a tool:
+
+    scenes.py PORT         does the work
+    scenes.py first PORT   does the work, and ends soon after the task's wait for it
+    scenes.py next PID     is the tool that follows it, in a thread of that process
+    scenes.py STEP         is the process that a step starts
 """
 from __future__ import annotations
 
@@ -10,6 +15,7 @@ import contextlib
 import contextvars
 import fcntl
 import json
+import multiprocessing.pool
 import os
 import select
 import signal
@@ -24,6 +30,8 @@ from pathlib import Path
 from types import FrameType
 from typing import ClassVar
 
+import fencerider
+
 from steps import QUEUE, Director, put, result
 
 # The times are in seconds. The library's grace is 5.
@@ -31,6 +39,7 @@ WRITE_PAUSE = 0.1
 SLOW = 3  # a slow step
 LATE = 2  # a write so long after the handler's start is late
 WORK_LEFT = 10  # after the task's wait for it has ended, so that no wait is endless without the library
+FIRST_LEFT = 1  # the same for the first of two tools, which so ends within the grace
 
 PROGRAM = f'{sys.executable} scenes.py'
 STOP_MARK = Path(QUEUE + '.stop')
@@ -50,12 +59,12 @@ def write(author: str) -> str:
         return 'unreachable'
 
 
-def work_steps(port: str) -> Iterator[None]:
+def work_steps(port: str, left: float = WORK_LEFT) -> Iterator[None]:
     """Yields after each write."""
     director = Director({'director': port}, {})
     with director.socket, director.lines, WORK_LOCK.open('w') as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        while age(STOP_MARK) < WORK_LEFT:
+        while age(STOP_MARK) < left:
             is_asked = select.select([director.socket], [], [], 0)[0]
             if is_asked and director.next()[:1] != ['write']:
                 return
@@ -65,8 +74,14 @@ def work_steps(port: str) -> Iterator[None]:
             yield
 
 
-def work(port: str) -> None:
-    for _ in work_steps(port):
+def work(port: str, left: float = WORK_LEFT) -> None:
+    for _ in work_steps(port, left):
+        time.sleep(WRITE_PAUSE)
+
+
+def work_as_next_tool(parent: int) -> None:
+    while STOP_MARK.exists() and age(STOP_MARK) < WORK_LEFT:
+        write('next tool' if os.getppid() == parent else 'tool behind its process')
         time.sleep(WRITE_PAUSE)
 
 
@@ -102,6 +117,40 @@ def run_and_go_on(tool: str) -> None:
         write('thread behind its tool')
 
 
+def run_tools_in_a_row(port: str) -> None:
+    subprocess.call([*PROGRAM.split(), 'first', port])
+    subprocess.call([*PROGRAM.split(), 'next', str(os.getpid())])
+
+
+def start_pool() -> multiprocessing.pool.Pool:
+    """One of its two processes stays idle, and so holds a lock that Pool.terminate needs."""
+    getattr(multiprocessing.current_process(), '_config')['daemon'] = False  # a daemon may have no children
+    return multiprocessing.Pool(2, initializer=exit_behind, initargs=(os.getpid(),))
+
+
+def exit_behind(parent: int) -> None:
+    """Nothing else ends an idle process of a pool whose owner was killed."""
+    def wait_and_exit() -> None:
+        poll(lambda: os.getppid() != parent)
+        time.sleep(WORK_LEFT)
+        os._exit(0)
+
+    threading.Thread(target=wait_and_exit, daemon=True).start()
+
+
+def fill_standard_error(job: fencerider.Job) -> None:
+    """Plays a collector of logs that has stalled. It recovers unless the job is lost, since Celery's own lines would wait for ever."""
+    def read() -> None:
+        time.sleep(SLOW)
+        while not job.lost and os.read(reader, 1 << 16):
+            pass
+
+    reader, writer = os.pipe()
+    os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
+    os.dup2(writer, 2)
+    threading.Thread(target=read, daemon=True).start()
+
+
 def poll(is_done: Callable[[], bool]) -> None:
     while not is_done():
         time.sleep(WRITE_PAUSE)
@@ -127,6 +176,8 @@ class Scene:
         self.pause = pause
         self.executor = ThreadPoolExecutor()
         self.loop = asyncio.new_event_loop()
+        self.pool: multiprocessing.pool.Pool | None = None
+        self.job = fencerider.current()
 
     def play(self, kind: str) -> None:
         Scene.playing = self
@@ -153,6 +204,11 @@ class Scene:
                         block.enter_context(subprocess.Popen(tool, shell=True)).wait(3600)
                     case 'tool-on-executor':
                         poll(self.executor.submit(run_and_go_on, tool).done)
+                    case 'tools-in-a-row':
+                        poll(self.executor.submit(run_tools_in_a_row, self.port).done)
+                    case 'pool':
+                        self.pool = start_pool()
+                        poll(self.pool.apply_async(work, (self.port,)).ready)
                     case 'executor':
                         poll(self.executor.submit(work, self.port).done)
                     case 'converter':
@@ -191,6 +247,8 @@ class Scene:
                 raise RuntimeError('the clean-up fails')
             case 'starting':
                 subprocess.Popen(f'{PROGRAM} {step}', shell=True)
+            case 'filling-the-log':
+                fill_standard_error(self.job)
             case _:
                 raise ValueError(habit)
 
@@ -198,15 +256,24 @@ class Scene:
         if pending := asyncio.all_tasks(self.loop):
             self.loop.run_until_complete(asyncio.wait(pending))
             return
+        if self.pool:
+            time.sleep(LATE / 4)  # the library suspends the tools of a revoked task meanwhile
+            self.pool.terminate()
+            self.pool.join()
         self.executor.shutdown()
         with WORK_LOCK.open('w') as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
 
 
 if __name__ == '__main__':
-    if sys.argv[1].isdecimal():
-        work(sys.argv[1])
-    else:
-        for _ in range(int(SLOW / WRITE_PAUSE)):
-            write('process of the ' + sys.argv[1])
-            time.sleep(WRITE_PAUSE)
+    match sys.argv[1:]:
+        case ['first', port]:
+            work(port, FIRST_LEFT)
+        case ['next', parent]:
+            work_as_next_tool(int(parent))
+        case [port] if port.isdecimal():
+            work(port)
+        case [step]:
+            for _ in range(int(SLOW / WRITE_PAUSE)):
+                write('process of the ' + step)
+                time.sleep(WRITE_PAUSE)
