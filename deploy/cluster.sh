@@ -3,9 +3,9 @@
 # conda-forge, on 127.0.0.1. The tests start and stop the nodes themselves. The test of the Helm chart
 # and of inject starts an API server of the oldest Kubernetes that they support.
 #
-#   cluster.sh [SEED...]    the handover tests, and the nemesis once for each seed (1)
+#   cluster.sh [SEED...]    the handover tests, queue workers, and the nemesis once for each seed (1)
 #
-# RUN selects tests, for example RUN=handover/rabbitmq, RUN=nemesis or RUN=kubernetes.
+# RUN selects tests, for example RUN=handover/rabbitmq, RUN=jobs, RUN=nemesis or RUN=kubernetes.
 set -euo pipefail
 
 # shellcheck source=deploy/programs.sh

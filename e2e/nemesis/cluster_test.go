@@ -29,7 +29,7 @@ const (
 // clusterServers are the servers whose nodes fail.
 var clusterServers = []string{"rabbitmq", "couchdb", "valkey"}
 
-// TestCluster starts the clusters once, for the handover tests and for every seed of the nemesis.
+// TestCluster starts the clusters once, for the handover tests, the queue workers and every seed of the nemesis.
 func TestCluster(t *testing.T) {
 	var seeds []uint64
 	for word := range strings.FieldsSeq(strings.ReplaceAll(os.Getenv("FENCERIDER_TEST_SEEDS"), ",", " ")) {
@@ -47,6 +47,7 @@ func TestCluster(t *testing.T) {
 	for _, server := range clusterServers {
 		t.Run("handover/"+server, func(t *testing.T) { c.newWorld(t).handover(server) })
 	}
+	t.Run("jobs", func(t *testing.T) { c.newWorld(t).queueWorkers() })
 	for _, seed := range seeds {
 		t.Run("nemesis/lagging-"+strconv.FormatUint(seed, 10), func(t *testing.T) { c.newWorld(t).lagging(seed) })
 		t.Run("nemesis/"+strconv.FormatUint(seed, 10), func(t *testing.T) { c.newWorld(t).nemesis(seed) })

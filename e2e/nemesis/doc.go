@@ -36,5 +36,8 @@
 // In the cluster, a node of CouchDB also misses writes behind a load balancer. Creations, bulk writes and ordered origins
 // must then end as on a single node. The same variable runs this against a release.
 //
+// Queue workers on the cluster wait for a busy key while their node of RabbitMQ crashes and returns. The manual's remedy must free
+// the job that is stuck then.
+//
 // The report, nemesis-report.md, has the seed, how often each fault happened, and what a run cannot test.
 package nemesis
