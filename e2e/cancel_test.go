@@ -3,6 +3,7 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -125,6 +126,58 @@ func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
 			assert.Equal(t, []string{"bad"}, failedIDs(worker.Sidecar, "--all"))
 		})
 	}
+}
+
+// restartAdvice waits until `why order-7` prints the command that also restarts the worker, and returns its words.
+func (o onCall) restartAdvice() []string {
+	o.T.Helper()
+	words := append(o.advice(), "--restart-worker")
+	leasetest.Eventually(o.T, "why advises a restart", func() bool {
+		_, out := o.runs("why", "order-7")
+		return strings.Contains(out, strings.Join(words, " ")+"\n")
+	})
+	return words
+}
+
+// The test plays the worker's part. The supervised command outlives SIGTERM until the test lets it exit.
+func TestRequestedRestartLetsNoStaleWritePassAndLosesNoJob(t *testing.T) {
+	t.Parallel()
+	const outlivesSIGTERM = `trap 'echo term' TERM; echo start; until rm "$1/exit" 2>/dev/null; do sleep 0.1; done`
+	o, out := newOnCall(t, nil), &harness.Output{}
+	s := o.StartWith("plain", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", outlivesSIGTERM, "sh", o.dir}, "FENCERIDER_TTL_DEFAULT=2m")
+	exits := func() { harness.MustWrite(t, filepath.Join(o.dir, "exit"), "") }
+	t.Cleanup(exits)
+	s.Says(out, "start")
+	old := jobTaker{Sidecar: s}
+	old.channel, old.jobs = taker(s, o.Queue+"-jobs", 4)
+	old.gets("order-7", "", "bad")
+	old.gets("order-8", "", "buffered")
+	words := o.restartAdvice()
+
+	outcome := harness.Meanwhile(t, func() string { _, said := o.cancels(words); return said })
+	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
+	sendJob(o.World, "order-7", "next")
+	sendJob(o.World, "order-9", "other")
+	s.Says(out, "term")
+
+	assert.Equal(t, http.StatusForbidden, sendThrough(s, http.MethodPut, "/late", `{"target":"order-7"}`).Code)
+	assert.Empty(t, old.jobs, "the hung worker gets no job")
+
+	exits()
+	s.Says(out, "term\nstart")
+	_, jobs := taker(s, o.Queue+"-jobs", 4)
+	var done []string
+	for range 3 {
+		job := awaitJob(o.World, jobs)
+		s.Wrote(job.MessageId, fmt.Sprintf(`{"target":%q}`, job.Headers["target"]))
+		require.NoError(t, job.Ack(false))
+		done = append(done, job.MessageId)
+	}
+
+	assert.ElementsMatch(t, []string{"buffered", "next", "other"}, done)
+	o.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
+	assert.Contains(t, outcome(), "\nthe run is over\n")
+	assert.Equal(t, 1, strings.Count(s.Logs(), "the worker is restarted, since a cancelled run goes on"))
 }
 
 func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
