@@ -21,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/crashloop"
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
@@ -85,6 +86,8 @@ type Options struct {
 	Leases *leases.Manager
 	Waits  *roster.Waits
 	Jobs   *jobs.Table
+	// Crashes has the jobs that keep crashing the worker; nil in observe mode.
+	Crashes *crashloop.Watch
 	// Couch and Rabbit are the adapters that workers connect to. A nil adapter is off.
 	Couch  CouchAdapter
 	Rabbit Rabbit

@@ -9,7 +9,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/audit"
-	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
 )
 
@@ -47,13 +46,13 @@ func (s *Sidecar) apiFailures(w http.ResponseWriter, r *http.Request) {
 
 // apiSidecars serves `fencerider sidecars`.
 func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
-	respondAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (roster.List, error) {
-		return s.opts.Why.Sidecars(r.Context())
+	respondAudited(s, w, audit.Event{EventType: audit.TypeList, Code: leaseclient.CodeListed}, func(*audit.Event) (why.Overview, error) {
+		return s.opts.Why.Overview(r.Context())
 	})
 }
 
 // audited returns the result of ask, and records the request as the lease API records its reads.
-func audited[T why.Answer | why.Failures | roster.List](s *Sidecar, e *audit.Event, ask func(*audit.Event) (T, error)) (T, error) {
+func audited[T why.Answer | why.Failures | why.Overview](s *Sidecar, e *audit.Event, ask func(*audit.Event) (T, error)) (T, error) {
 	start := time.Now()
 	result, err := ask(e)
 	e.PrincipalClass, e.PrincipalID, e.CorrelationID = audit.ClassLocal, s.opts.Owner.PrincipalID, leaseclient.NewID("corr")
@@ -63,7 +62,7 @@ func audited[T why.Answer | why.Failures | roster.List](s *Sidecar, e *audit.Eve
 }
 
 // respondAudited responds with the result of [audited].
-func respondAudited[T why.Answer | why.Failures | roster.List](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
+func respondAudited[T why.Answer | why.Failures | why.Overview](s *Sidecar, w http.ResponseWriter, e audit.Event, ask func(*audit.Event) (T, error)) {
 	result, err := audited(s, &e, ask)
 	if err != nil {
 		api.Fail(w, e.CorrelationID, "", err)

@@ -20,6 +20,7 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/alerts"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
+	"github.com/starintel/fencerider/proxy/cancel"
 	"github.com/starintel/fencerider/proxy/control"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
@@ -99,6 +100,9 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	failing := s.jobs.FailingJobs(alerts.FailingRequeues)
 	out.Failing = failing[:min(len(failing), maxFailingShown)]
 	out.FailingTotal = len(failing)
+	interrupted := s.opts.Crashes.Jobs()
+	out.Interrupted = interrupted[:min(len(interrupted), maxFailingShown)]
+	out.InterruptedTotal = len(interrupted)
 	out.GivenUp, out.GivenUpTotal = s.jobs.GivenUpJobs()
 	out.UnnamedWrites = new(s.opts.Names.Unnamed())
 	out.LatestUnnamed = s.opts.Names.LatestUnnamed()
@@ -146,8 +150,10 @@ var pageFiles embed.FS
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": why.Span, "join": strings.Join, "count": why.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
-	"exactly": exactSpan,
-	"share":   func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
+	"exactly": exactSpan, "word": cancel.ShellWord,
+	"waitNote":     func() string { return why.WaitNote },
+	"resendAdvice": func() string { return why.ResendAdvice },
+	"share":        func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.
@@ -156,6 +162,8 @@ type pageView struct {
 	Word, Tone, Now string
 	More, MoreJobs  int
 	Host            string
+	// FleetWord names the trouble of other sidecars; empty for none.
+	FleetWord string
 	// Holders names who holds the targets of the longest waits.
 	Holders map[leaseclient.Identity]string
 	// Refresh is the time in seconds after which the page reloads itself; zero for never.
@@ -183,36 +191,9 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	read := s.readOverview(r.Context())
-	v := pageView{Status: s.statusWith(read.servers), Word: "ready", Tone: "good", Holders: read.holders}
+	v := pageView{Status: s.statusWith(read.servers), Holders: read.holders}
 	v.PolicyEdited = read.policyEdited
-	othersWait := slices.ContainsFunc(read.fleet.Members, func(m why.Member) bool {
-		return m.Instance == v.Instance && m.AwaitedMS >= time.Second.Milliseconds()
-	})
-	switch {
-	case s.ending():
-		v.Word, v.Tone = "shutting down", "warn"
-	case v.Passive:
-		v.Word, v.Tone = "passive", "warn"
-	case s.opts.Observe:
-		v.Word, v.Tone = "not protected (observe mode)", "bad"
-	case !v.Ready:
-		v.Word, v.Tone = "not ready", "bad"
-	case v.Waiting != "" || len(v.Blocked) > 0:
-		v.Word, v.Tone = "ready, waiting", "warn"
-	case othersWait:
-		v.Word, v.Tone = "ready, others wait", "warn"
-	}
-	if failing := v.FailingSummary(); failing != "" {
-		v.Word += ", " + failing
-		v.Tone = "bad"
-	}
-	if n := v.GivenUpTotal; n > 0 {
-		v.Word += ", " + why.Count(n, "job given up", "jobs given up")
-		v.Tone = "bad"
-	}
-	if n := v.LostTotal; n > 0 {
-		v.Word, v.Tone = v.Word+", "+why.Count(n, "result lost", "results lost"), "bad"
-	}
+	s.setHeadline(&v, read.fleet)
 	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
 	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
@@ -223,6 +204,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Fleet = &read.fleet
 		v.Failed = read.failed
 		v.FleetKinds = read.kinds
+		v.addFleetToHeadline()
 		for i, j := range v.Failing {
 			v.Failing[i].Requeues = read.failed.RequeuesOf(j)
 		}

@@ -1,12 +1,15 @@
 package proxy
 
-import "github.com/starintel/fencerider/leaseclient"
+import (
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+)
 
 // columns says which optional columns of the status page have a value in any row, other than "default". The page leaves out the others.
 type columns struct {
 	LostTarget, LostQueue, LostKind, LostID   bool
 	Namespace, Program, Tenant, Actor         bool
-	JobKind, JobID, JobLeft, JobWhy           bool
+	JobKind, JobID, JobLeft, JobWhy, JobWaits bool
 	UnleasedKind                              bool
 	RefusedTarget, RefusedLease, RefusedToken bool
 }
@@ -31,6 +34,7 @@ func (v pageView) Columns() (c columns) {
 		c.JobID = c.JobID || j.MessageID != ""
 		c.JobLeft = c.JobLeft || j.RemainingMS != 0
 		c.JobWhy = c.JobWhy || j.Detail != ""
+		c.JobWaits = c.JobWaits || j.State == jobs.Waiting
 	}
 	for _, u := range v.Unleased {
 		c.UnleasedKind = c.UnleasedKind || u.Kind != ""

@@ -47,7 +47,7 @@ func (in *inquiry) readJournal(ctx context.Context, keys []string) []journal.Row
 	found, err := journal.Read(ctx, in.Journal, journal.Query{
 		Outcomes: journal.Outcomes,
 		Keys:     keys,
-		Sees:     in.sees,
+		Sees:     in.Sees,
 		Limit:    journal.MaxRows,
 	})
 	if err != nil {

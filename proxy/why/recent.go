@@ -41,14 +41,14 @@ func (r Recent) Runs() int {
 // Recent reads the failed runs of the last day. The result has no counts if the journal cannot be read.
 func (e *Explainer) Recent(ctx context.Context) Recent {
 	unreadable := Recent{Notes: []string{NoJournal}}
-	day, err := journal.LastDay(ctx, e.Journal, e.sees)
+	day, err := journal.LastDay(ctx, e.Journal, e.Sees)
 	if err != nil {
 		return unreadable
 	}
 	found, err := journal.Read(ctx, e.Journal, journal.Query{
 		Outcomes: journal.Outcomes,
 		Since:    day.Start,
-		Sees:     e.sees,
+		Sees:     e.Sees,
 		Keeps:    func(r journal.Row) bool { return !r.MayBeOfDeploy() },
 		Limit:    maxSearched,
 	})
@@ -92,5 +92,5 @@ func (r Recent) RequeuesOf(j jobs.FailingJob) int {
 
 // KindTimes reads the times of the asker's kinds of job in the last day.
 func (e *Explainer) KindTimes(ctx context.Context) (journal.KindTimes, error) {
-	return journal.LastTimes(ctx, e.Journal, e.sees)
+	return journal.LastTimes(ctx, e.Journal, e.Sees)
 }

@@ -23,10 +23,10 @@ const (
 	maxStreaks   = 10_000
 	// gatherFailing delays the first alert, so that jobs that fail together share its line.
 	gatherFailing = time.Second
-	// failingPause is the shortest time between two alerts. remindEvery repeats the alert while the same jobs fail, and is
+	// FailingPause is the shortest time between two alerts. RemindEvery repeats the alert while the same jobs fail, and is
 	// below the 15 minutes of the shipped Prometheus rule.
-	failingPause = time.Minute
-	remindEvery  = 10 * time.Minute
+	FailingPause = time.Minute
+	RemindEvery  = 10 * time.Minute
 )
 
 // JobKey identifies a message across its deliveries.
@@ -136,10 +136,10 @@ func (b *Board) alertFailing() {
 	case len(all) == 0:
 		f.timer = nil
 		return
-	case time.Since(f.alerted) >= remindEvery:
+	case time.Since(f.alerted) >= RemindEvery:
 		b.logFailing(all[0], len(all))
 	}
-	f.timer.Reset(failingPause)
+	f.timer.Reset(FailingPause)
 }
 
 // closeFailing stops the timer, and raises the alert that it would have raised next for a further job.

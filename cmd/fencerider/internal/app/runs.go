@@ -7,15 +7,24 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/proxy/crashloop"
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// openRecords returns the function that takes the record of each run; nil in observe mode. Call it before the table of jobs
-// exists, so that the journal closes after the table has reported its last lost results.
-func (s *sidecar) openRecords() func(jobs.Record) {
+// openRecords returns the functions that take the record of each run, and the start of a further run; nil in observe mode. Call it
+// before the table of jobs exists, so that the journal closes after the table has reported its last lost results.
+func (s *sidecar) openRecords() (onRun func(jobs.Record), onFurtherRun func(queue, targetID string)) {
 	if s.opts.Observe {
-		return nil
+		return nil, nil
 	}
+	crashes := crashloop.NewWatch(crashloop.Options{
+		Journal: s.opts.Why.Journal,
+		Sees:    s.opts.Why.Sees,
+		OnAlert: s.metrics.Alert,
+		Logger:  s.Log,
+	})
+	s.opts.Crashes = crashes
+	s.background(context.Background(), crashes.Run) // it ends after the journal's last write
 	about := s.opts.About()
 	failed := journal.NewWriter(journal.Options{
 		Store: journalstore.New(s.up.store),
@@ -36,10 +45,11 @@ func (s *sidecar) openRecords() func(jobs.Record) {
 			failed.AddTime(kind, r)
 		}
 		failed.Add(r)
+		crashes.Add(r)
 		if s.spans != nil {
 			s.spans.Run(r)
 		}
-	}
+	}, crashes.Suspect
 }
 
 // ownScope returns an identity without a target that [Parts.localPrincipal] covers.

@@ -1,0 +1,103 @@
+package e2e
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+func TestEachSupervisorRestartsAWorkerWhoseCancelledRunGoesOn(t *testing.T) {
+	t.Parallel()
+	for name, supervise := range queueSupervisors() {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o, out := newOnCall(t, nil), &harness.Output{}
+			o.Settings = append(o.Settings, "FENCERIDER_TTL_DEFAULT=30s")
+			hung := jobTaker{Sidecar: supervise(t, o.World, out)}
+			hung.Ready()
+			hung.Says(out, "start")
+			hung.channel, hung.jobs = taker(hung.Sidecar, o.Queue+"-jobs", 4)
+			hung.gets("order-7", "", "bad")
+			hung.gets("order-8", "", "buffered")
+
+			code, said := o.cancels(o.restartAdvice())
+
+			require.Zero(t, code, said)
+			hung.Says(out, "start\nstart\n")
+			_, jobs := taker(hung.Sidecar, o.Queue+"-jobs", 4)
+			assert.Equal(t, "buffered", awaitJob(o.World, jobs).MessageId)
+			assert.Equal(t, "bad", deadLetter(o.World).MessageId)
+		})
+	}
+}
+
+func TestRestartWithoutASupervisorNamesTheWorker(t *testing.T) {
+	t.Parallel()
+	o := newOnCall(t, nil)
+	startTaker(o.World, "plain").gets("order-7", "", "bad")
+	words := o.advice()
+	_, advice := o.runs("why", "order-7")
+
+	code, said := o.cancels(words, "--restart-worker")
+
+	assert.NotContains(t, advice, "--restart-worker")
+	assert.Zero(t, code)
+	assert.Regexp(t, `(?s)--restart-worker has no effect.*restart the worker of \S+ \(pid \d+\)`, said)
+}
+
+func TestJobThatCrashesItsWorkerIsLoud(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs("lost_job: ends_with_channel")
+	bystander := w.Start("plain")
+	first := startTaker(w, "plain")
+	sendJob(w, "order-7", "bad")
+	const ofADeploy = 10
+	first.crashes(ofADeploy)
+	prints(first.Sidecar, "failures --all", strconv.Itoa(ofADeploy)+" times")
+	assert.NotContains(t, prints(first.Sidecar, "sidecars"), "order-7")
+	assert.NotContains(t, first.Logs(), "job_failing")
+
+	awaitJob(w, first.jobs)
+	first.leaves()
+	first.Stop()
+
+	assert.Contains(t, first.Logs(), `"alert":"job_failing"`, "a sidecar that ends with its worker")
+	prints(bystander, "sidecars", "one of them crashes its worker", "order-7")
+	pageThatSays(t, bystander, `class="state bad">ready; in the fleet: 1 job keeps failing`)
+
+	next := startTaker(w, "plain")
+	job := awaitJob(w, next.jobs)
+
+	leasetest.Eventually(t, "the alert of the next sidecar", func() bool { return alertsOfKind(next.Sidecar, "job_failing") == 1 })
+	code, status := askSocket(next.Sidecar, "status")
+	assert.Zero(t, code)
+	assert.Contains(t, status, "ready; 1 job keeps failing")
+	assert.Zero(t, alertsOfKind(bystander, "job_failing"))
+
+	require.NoError(t, job.Ack(false))
+	leasetest.Eventually(t, "the job has ended", func() bool {
+		_, status := askSocket(next.Sidecar, "status")
+		return !strings.Contains(status, "keeps failing")
+	})
+}
+
+func TestPageCountsTheRejectionsOfOtherSidecars(t *testing.T) {
+	t.Parallel()
+	w := limitedWorld(t, 1, nil)
+	bystander, k := w.Start("plain"), startTaker(w, "plain")
+
+	k.rejects("order-7", "", "one")
+	k.rejects("order-8", "", "two")
+
+	page := pageThatSays(t, bystander, "2 jobs were rejected in the last 24 hours")
+	assert.Contains(t, page, `class="state warn">ready; in the fleet: 2 jobs rejected since`)
+	assert.Contains(t, page, "fencerider dead-letters list "+w.Queue+"-jobs")
+	assert.NotContains(t, pageFor(t, bystander, "status.example.com", "").Body, "rejected since")
+}

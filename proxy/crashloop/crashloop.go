@@ -1,0 +1,93 @@
+// Package crashloop finds the jobs whose runs keep ending with their channels, as when a job crashes
+// its worker. It decides no job's fate.
+//
+// Only the journal can count those runs: under `exec` the sidecar ends with its worker, and the job
+// moves from replica to replica. [Find] reads the journal for `sidecars` and the page. A [Watch]
+// reads it for the jobs of one sidecar, and raises the alert job_failing.
+//
+// This package may change with any version: other programs must not import it.
+//
+// # Limits
+//
+//   - The jobs that a crashing worker has prefetched look like the guilty one.
+//   - The journal has no row for a run that succeeds. So such a job still counts for a while, except
+//     in the watch of the sidecar that has seen its end.
+//   - Equal messages share a row for 14 days. So more than ten deploys that each interrupt such a
+//     message look like a crash loop. A job with neither an id nor a digest is never found.
+package crashloop
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+const (
+	// shortestSilence is the least time without a further interrupted run after which a job counts as
+	// ended. longestSilence allows for the slowest restarts of Kubernetes.
+	shortestSilence = 30 * time.Second
+	longestSilence  = 15 * time.Minute
+)
+
+// Find returns the rows of the jobs that are often interrupted and may still come back, the newest
+// first. keys, if set, are the targets that are asked for.
+func Find(ctx context.Context, store *journalstore.Store, sees journal.Sees, keys []string) ([]journal.Row, error) {
+	query := journal.Query{
+		Outcomes: []jobs.Outcome{jobs.Requeued},
+		Keys:     keys,
+		Since:    time.Now().Add(-longestSilence),
+		Sees:     sees,
+		Keeps:    func(r journal.Row) bool { return r.IsOftenInterrupted() && isCurrent(r) },
+		Limit:    journal.MaxRows,
+	}
+	interrupted, err := journal.Read(ctx, store, query)
+	if err != nil || len(interrupted.Rows) == 0 {
+		return nil, err
+	}
+
+	query.Outcomes = []jobs.Outcome{jobs.Rejected}
+	query.Keeps = nil
+	rejected, err := journal.Read(ctx, store, query)
+	if err != nil {
+		return nil, err
+	}
+	rejectedAt := map[jobID]time.Time{}
+	for _, r := range slices.Backward(rejected.Rows) {
+		rejectedAt[idOf(r)] = endOf(r)
+	}
+	return slices.DeleteFunc(interrupted.Rows, func(r journal.Row) bool { return !rejectedAt[idOf(r)].Before(endOf(r)) }), nil
+}
+
+// isCurrent reports whether a job's latest run is so recent that a further one may follow. The job
+// may be silent for twice the mean time between its runs.
+func isCurrent(r journal.Row) bool {
+	meanGap := r.At.Sub(r.First) / time.Duration(r.Times-1)
+	return time.Since(endOf(r)) < min(shortestSilence+2*meanGap, longestSilence)
+}
+
+func endOf(r journal.Row) time.Time { return time.UnixMilli(int64(r.At)) }
+
+// jobID is what the rows of one job have in common, whatever their outcomes.
+type jobID struct {
+	source
+	messageID string
+	digest    string
+}
+
+// source is the queue and the key of a job. The key is empty for a job without a lease.
+type source struct {
+	queue string
+	key   string
+}
+
+func idOf(r journal.Row) jobID {
+	return jobID{
+		source:    source{queue: r.Queue, key: r.Lock.TargetID},
+		messageID: r.MessageID,
+		digest:    r.Digest,
+	}
+}

@@ -1,0 +1,214 @@
+package crashloop
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/starintel/fencerider/fence/fencetest"
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+	"github.com/starintel/fencerider/leaseclient/valkeystore"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+// fleet is a journal at the real scripts, in virtual time.
+type fleet struct {
+	t       *testing.T
+	journal *journalstore.Store
+	logger  *zap.Logger
+	logs    *observer.ObservedLogs
+}
+
+func virtual(t *testing.T, name string, test func(t *testing.T, f *fleet)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
+			link := leasetest.NewValkey(t).Link(t)
+			store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
+			require.NoError(t, err, "open the store")
+			t.Cleanup(store.Close)
+			_, err = store.Init(t.Context(), valkeystore.InitOptions{Shards: 1})
+			require.NoError(t, err, "create the namespace")
+			core, logs := observer.New(zap.DebugLevel)
+			test(t, &fleet{t: t, journal: journalstore.New(store), logger: zap.New(core), logs: logs})
+		})
+	})
+}
+
+// sidecar has a journal's writer and a watch, which end in the order of a real sidecar.
+type sidecar struct {
+	*Watch
+	writer *journal.Writer
+	stop   func()
+}
+
+func everything(string, leaseclient.Identity) bool { return true }
+
+func (f *fleet) start() *sidecar {
+	s := &sidecar{
+		Watch: NewWatch(Options{Journal: f.journal, Sees: everything, OnAlert: func(string) {}, Logger: f.logger}),
+		writer: journal.NewWriter(journal.Options{
+			Store:     f.journal,
+			Sidecar:   journal.Sidecar{Principal: "me"},
+			Scope:     func() leaseclient.Identity { return leaseclient.Identity{} },
+			OnDropped: func(int64) {},
+			Logger:    f.logger,
+		}),
+	}
+	stopWriter, stopWatch := background(s.writer.Run), background(s.Run)
+	s.stop = func() { stopWriter(); stopWatch() }
+	f.t.Cleanup(s.stop)
+	return s
+}
+
+func background(run func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { run(ctx) })
+	return func() { cancel(); running.Wait() }
+}
+
+// ends records a run of the job of order-7.
+func (s *sidecar) ends(outcome jobs.Outcome, cause string) {
+	r := jobs.Record{
+		Label: jobs.Label{Queue: "jobs"}, Lock: fencetest.Ref("order-7", 0).Identity, Digest: "d1", Cancellable: true,
+		Outcome: outcome, Cause: cause, At: time.Now(),
+	}
+	s.writer.Add(r)
+	s.Add(r)
+}
+
+func (s *sidecar) crashes(times int) {
+	for range times {
+		s.ends(jobs.Requeued, jobs.ChannelClosed)
+		passes(time.Second)
+	}
+}
+
+func (f *fleet) alerts() int { return f.logs.FilterField(zap.String("alert", "job_failing")).Len() }
+
+func (f *fleet) finds() []journal.Row {
+	rows, err := Find(f.t.Context(), f.journal, everything, nil)
+	require.NoError(f.t, err)
+	return rows
+}
+
+func passes(d time.Duration) {
+	time.Sleep(d) // virtual time
+	synctest.Wait()
+}
+
+func TestEleventhInterruptedRunRaisesTheAlert(t *testing.T) {
+	virtual(t, "one sidecar", func(t *testing.T, f *fleet) {
+		s, bystander := f.start(), f.start()
+		bystander.Suspect("other queue", "order-7")
+		s.crashes(10)
+		passes(suspectFor)
+		assert.Zero(t, f.alerts(), "a rolling deploy of ten")
+		assert.Empty(t, f.finds())
+
+		s.crashes(1)
+		bystander.Suspect("other queue", "order-7")
+		passes(suspectFor)
+
+		assert.Equal(t, 1, f.alerts())
+		require.Len(t, s.Jobs(), 1)
+		assert.Equal(t, 11, s.Jobs()[0].Requeues)
+		assert.Empty(t, bystander.Jobs())
+		assert.Len(t, f.finds(), 1)
+	})
+	virtual(t, "each crash ends its sidecar", func(t *testing.T, f *fleet) {
+		for range 11 {
+			s := f.start()
+			s.ends(jobs.Requeued, jobs.ChannelClosed)
+			s.stop()
+			passes(time.Second)
+		}
+		assert.Equal(t, 1, f.alerts(), "at the end of the last sidecar")
+
+		next := f.start()
+		next.Suspect("jobs", "order-7")
+		passes(time.Second)
+
+		assert.Equal(t, 2, f.alerts(), "at the next run")
+	})
+}
+
+func TestAlertIsRepeatedEveryTenMinutes(t *testing.T) {
+	virtual(t, "the same job", func(t *testing.T, f *fleet) {
+		s := f.start()
+		s.crashes(10)
+		for range 30 {
+			s.crashes(1)
+			passes(20 * time.Second)
+		}
+
+		assert.Equal(t, 2, f.alerts())
+	})
+}
+
+func TestCrashLoopEnds(t *testing.T) {
+	inCrashLoop := func(f *fleet) *sidecar {
+		s := f.start()
+		s.crashes(11)
+		passes(readEvery)
+		require.Len(f.t, s.Jobs(), 1)
+		return s
+	}
+	virtual(t, "the job succeeds", func(t *testing.T, f *fleet) {
+		s := inCrashLoop(f)
+
+		s.ends(jobs.Acknowledged, "")
+		passes(readEvery)
+
+		assert.Empty(t, s.Jobs())
+	})
+	virtual(t, "another sidecar rejects the job", func(t *testing.T, f *fleet) {
+		s := inCrashLoop(f)
+
+		f.start().ends(jobs.Rejected, jobs.Cancelled)
+		passes(suspectFor)
+
+		assert.Empty(t, s.Jobs())
+		assert.Empty(t, f.finds())
+	})
+	virtual(t, "no further run comes", func(t *testing.T, f *fleet) {
+		s := inCrashLoop(f)
+
+		passes(shortestSilence + 2*suspectFor)
+
+		assert.Empty(t, s.Jobs())
+		assert.Empty(t, s.suspectKeys(), "the watch reads no more")
+	})
+}
+
+func TestSlowCrashLoopCountsBetweenItsRuns(t *testing.T) {
+	virtual(t, "a run every five minutes", func(t *testing.T, f *fleet) {
+		s := f.start()
+		for range 11 {
+			s.crashes(1)
+			passes(5 * time.Minute)
+		}
+
+		assert.Len(t, f.finds(), 1)
+	})
+}
+
+func TestHealthyRunCausesNoRead(t *testing.T) {
+	w := NewWatch(Options{})
+
+	w.Add(jobs.Record{Outcome: jobs.Acknowledged})
+
+	assert.Empty(t, w.suspectKeys())
+}

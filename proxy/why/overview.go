@@ -1,0 +1,59 @@
+package why
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/starintel/fencerider/proxy/crashloop"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+// InterruptedHeading introduces the jobs of package crashloop.
+const InterruptedHeading = "jobs whose channels close in run after run, as when one of them crashes its worker (`fencerider why KEY` says what helps)"
+
+// Overview is the answer of `fencerider sidecars`.
+type Overview struct {
+	roster.List
+	Crashes
+}
+
+// Crashes has the jobs whose runs keep ending with their channels. They come from the journal, since
+// such a job may leave no sidecar running.
+type Crashes struct {
+	// Interrupted has the latest of those jobs, and MoreInterrupted counts the others.
+	Interrupted     []journal.Row `json:"interrupted_jobs,omitempty"`
+	MoreInterrupted int           `json:"more_interrupted_jobs,omitempty"`
+	// JournalUnread is set if the journal could not be read.
+	JournalUnread bool `json:"journal_unread,omitempty"`
+}
+
+// Overview lists the asker's running sidecars, and the jobs that keep crashing their workers.
+func (e *Explainer) Overview(ctx context.Context) (Overview, error) {
+	list, err := e.Sidecars(ctx)
+	if err != nil {
+		return Overview{}, err
+	}
+	return Overview{List: list, Crashes: e.crashes(ctx)}, nil
+}
+
+func (e *Explainer) crashes(ctx context.Context) Crashes {
+	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
+	defer cancel()
+	all, err := crashloop.Find(ctx, e.Journal, e.Sees, nil)
+	first := all[:min(len(all), maxFleetFailing)]
+	return Crashes{Interrupted: first, MoreInterrupted: len(all) - len(first), JournalUnread: err != nil}
+}
+
+// interruptedJobs writes the jobs that keep crashing their workers.
+func (t table) interruptedJobs(c Crashes) {
+	t.heading(InterruptedHeading, len(c.Interrupted))
+	for _, r := range c.Interrupted {
+		latest := fmt.Sprintf("%d runs, the latest until %s at %s", r.Times, r.At, Who{Host: r.Host, PID: r.PID})
+		t.row("  "+cmp.Or(r.Lock.TargetID, "no key"), r.Job(), latest)
+	}
+	if c.MoreInterrupted > 0 {
+		t.row("  and " + Count(c.MoreInterrupted, "more job", "more jobs"))
+	}
+}
