@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -118,4 +119,21 @@ func TestOfferSaysWhyThereIsNoJob(t *testing.T) {
 		require.ErrorContains(t, err, want)
 		assert.Equal(t, c.code, leaseclient.CodeOf(err), want)
 	}
+}
+
+func TestReasonReachesTheStoreWithoutItsSecret(t *testing.T) {
+	virtual(t, "an API key", func(t *testing.T, f *fixture) {
+		const masked = "leaked: star_sk_v1_***"
+		f.firstRunHangs()
+		f.order.Reason = "leaked: star_sk_v1_key_1_opensesame"
+
+		result := f.start(t.Context())
+
+		assert.Equal(t, masked, f.request().Reason)
+		history, err := f.store.History(t.Context(), leaseclient.HistoryRequest{Identity: lock, Deadline: time.Now().Add(time.Second)})
+		require.NoError(t, err)
+		assert.Equal(t, masked, history.Entries[0].Reason)
+		f.sidecarRejects()
+		require.NoError(t, <-result)
+	})
 }
