@@ -101,3 +101,23 @@ func TestPageCountsTheRejectionsOfOtherSidecars(t *testing.T) {
 	assert.Contains(t, page, "fencerider dead-letters list "+w.Queue+"-jobs")
 	assert.NotContains(t, pageFor(t, bystander, "status.example.com", "").Body, "rejected since")
 }
+
+func TestTitleNamesAJobWhoseKeyIsAHash(t *testing.T) {
+	t.Parallel()
+	const target = "Shop.Example.test"
+	o := newOnCall(t, nil)
+	harness.MustWrite(t, o.Policy, "version: 2\n"+
+		"defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\n"+
+		"rabbit: {acks: [{queue: "+o.Queue+`-jobs, identity: {target_id: "{sha256:header.target}"}, title: "{header.target}", acquire: on_delivery}]}`)
+	k := startTaker(o.World, "plain")
+
+	k.gets(target, "", "")
+
+	prints(k.Sidecar, "status", "-jobs for "+target)
+	pageThatSays(t, k.Sidecar, "for <strong>"+target)
+	prints(k.Sidecar, "why "+target, "-jobs for "+target, "fencerider cancel")
+	_, advice := o.runs("why", target)
+	code, said := o.cancels(strings.Fields(cancelLine.FindStringSubmatch(advice)[1]))
+	require.Zero(t, code, said)
+	prints(k.Sidecar, "failures", "rejected (cancelled)", "-jobs for "+target)
+}

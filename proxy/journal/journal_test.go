@@ -394,7 +394,7 @@ func TestStoredRowOpens(t *testing.T) {
 }
 
 func TestRowOfALaterVersionOpens(t *testing.T) {
-	row := Row{Label: jobs.Label{MessageID: "id-1"}, RefusalCode: leaseclient.CodeLost, Digest: "d1", VHost: "/"}
+	row := Row{Label: jobs.Label{MessageID: "id-1", Title: "shop"}, RefusalCode: leaseclient.CodeLost, Digest: "d1", VHost: "/"}
 	encoded, _ := encode(row)
 
 	got, ok := decode(strings.TrimSuffix(encoded, "]") + `,"a later column"]`)

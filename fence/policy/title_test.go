@@ -1,0 +1,49 @@
+package policy
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestStarIntelsPolicyTitlesEachTargetAndRefusesNone(t *testing.T) {
+	file, err := os.ReadFile("../../deploy/policies/starintel.yaml")
+	require.NoError(t, err)
+	titled, err := Parse(file, ParseOptions{})
+	require.NoError(t, err)
+	plain, err := Parse([]byte(strings.Replace(string(file), " title:", " # title:", 1)), ParseOptions{})
+	require.NoError(t, err)
+	for body, want := range map[string]string{
+		`{"_id": "shop-example-test"}`:                          "shop-example-test",
+		`{"id": "https://Shop.test/a b?ü"}`:                     "https://Shop.test/a b?ü",
+		`{"_id": "a\u001b[2J\n"}`:                               "a?[2J?",
+		`{"_id": "` + strings.Repeat("x", maxJobID+1) + `"}`:    strings.Repeat("x", maxJobID),
+		`{"_id": "` + strings.Repeat("x", maxRawValue+1) + `"}`: "",
+	} {
+		job := Delivery{Queue: "bbp.scan", Body: []byte(body)}
+		without, err := plain.ResolveAck(job)
+		require.NoError(t, err)
+
+		with, err := titled.ResolveAck(job)
+
+		require.NoError(t, err)
+		assert.Equal(t, want, with.Title)
+		with.Title = ""
+		assert.Equal(t, without, with, "a rule without the field has no title, and the same lock")
+	}
+}
+
+func TestTitleIsChecked(t *testing.T) {
+	for fields, want := range map[string]string{
+		`key: id, title: []`:                            "title: must list 1 to 8 alternatives",
+		`key: id, title: "{doc.name}"`:                  "title:",
+		`identity: {target_id: a}, title: "{header.a}"`: "title: goes with acquire: on_delivery",
+	} {
+		_, err := Parse([]byte("version: 2\nrabbit: {acks: [{queue: q, "+fields+"}]}"), ParseOptions{})
+
+		assert.ErrorContains(t, err, want)
+	}
+}
