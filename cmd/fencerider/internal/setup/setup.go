@@ -185,15 +185,18 @@ func (r *run) finish(ctx context.Context) error {
 		return fmt.Errorf("doctor has not run: %w", failure)
 	}
 	counts := map[doctor.State]int{}
+	var optional int
 	for _, f := range found {
-		if !r.needsAction(f) {
-			continue
+		switch {
+		case r.needsAction(f):
+			counts[f.State]++
+			fmt.Fprint(r.Stdout, f.Lines())
+		case f.State == doctor.Warning:
+			optional++
 		}
-		counts[f.State]++
-		fmt.Fprint(r.Stdout, f.Lines())
 	}
-	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings; its other %d findings need no action, and `fencerider doctor` lists them\n",
-		counts[doctor.Failed], counts[doctor.Warning], len(found)-counts[doctor.Failed]-counts[doctor.Warning])
+	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings that need an action; `fencerider doctor` lists all findings, with %d optional warnings\n",
+		counts[doctor.Failed], counts[doctor.Warning], optional)
 	r.log.Say("for commands such as status and why, first run: . %s", quotedIfNeeded(r.path("operator.sh")))
 	if failure != nil {
 		return ErrDoctor
