@@ -44,7 +44,6 @@ var knownGaps = []scene{
 	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "waiting"},
 	{ending: "revoke with terminate", work: "tool-on-executor", finally: "none", handler: "slow"},
 	{ending: "cold shutdown", work: "tools-in-a-row", finally: "none", handler: "none"},
-	{ending: "revoke with terminate", work: "tools-in-a-row", finally: "none", handler: "slow"},
 	{ending: "revoke with terminate", work: "pool", finally: "none", handler: "waiting"},
 	{ending: "revocation", work: "tool", finally: "filling-the-log", handler: "none"},
 }
