@@ -27,7 +27,7 @@ func failCheck(t *testing.T, script string) (calls, report string) {
 	return string(out), said.String()
 }
 
-func TestGateEndsAtItsFirstFailure(t *testing.T) {
+func TestCIEndsAtItsFirstFailure(t *testing.T) {
 	calls, report := failCheck(t, "run")
 
 	assert.Equal(t, "test\ncheck\n", calls)

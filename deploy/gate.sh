@@ -40,8 +40,8 @@ gate() {
   GOFLAGS="$GOFLAGS $race" GOGC=400 GOMEMLIMIT=1GiB go list -export -test -deps "${concurrent[@]}" >/dev/null
   GOFLAGS="$GOFLAGS $race" planned_tests 4 4 "$(single_tests gate 'tables|models|slow' | paste -sd'|')" again race
 
-  stage "the test of each planted bug has passed"
-  read_results ./e2e/mutate
+  stage "the test of each planted bug has passed, and so has each subtest that the plan names"
+  read_results "$indexes_of_ci"
   left=".ci/night: the other scenarios, clients, frameworks and pages, the race detector in real sidecars,"
   left+=" the searches under random faults, fuzzing, and the programs of earlier releases"
   verdict "the tests of known rules"

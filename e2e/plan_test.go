@@ -3,12 +3,15 @@ package e2e
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
 )
 
 // partKind says which rows a part of the plan takes.
@@ -124,12 +127,77 @@ func planFaults(rows []planRow, tests []declaredTest) (faults []string) {
 	return slices.Compact(faults)
 }
 
-func TestPlanGivesEachFileAStage(t *testing.T) {
-	t.Parallel()
+// idleSubtests finds the rows for subtests that no passed subtest matches. `go test` passes a test whose subtests are all filtered out.
+// Each alternative of a row's last level needs its own subtest. An earlier level can name a version that this machine lacks.
+func idleSubtests(rows []planRow, events []harness.TestEvent, unmet []string) (idle []string) {
+	for _, row := range rows {
+		levels := strings.Split(row.test, "/")
+		last := len(levels) - 1
+		if last == 0 || slices.Contains(unmet, levels[0]) {
+			continue
+		}
+		for alternative := range strings.SplitSeq(strings.Trim(levels[last], "()"), "|") {
+			test := strings.Join(levels[:last], "/") + "/" + alternative
+			pattern := regexp.MustCompile("^" + test + "$")
+			hasPassed := func(e harness.TestEvent) bool {
+				return e.Action == "pass" && e.Package == row.path && pattern.MatchString(e.Test)
+			}
+			if !slices.ContainsFunc(events, hasPassed) {
+				idle = append(idle, row.path+":"+test)
+			}
+		}
+	}
+	return idle
+}
+
+func readPlan(t *testing.T) []planRow {
+	t.Helper()
 	plan, err := os.ReadFile("e2e/plan.txt")
 	require.NoError(t, err)
+	return parsePlan(string(plan))
+}
 
-	faults := planFaults(parsePlan(string(plan)), declaredTests(t))
+func TestEachPlannedSubtestHasPassed(t *testing.T) {
+	t.Parallel()
+	events, isRecorded := harness.RecordedEvents(t)
+	if !isRecorded {
+		// Only a plain `go test` comes here. CI and the night run this test last, with the results.
+		t.Skip("this test reads the results of the others: run `make test-gate`")
+	}
+
+	idle := idleSubtests(readPlan(t), events, strings.Fields(os.Getenv("FENCERIDER_TEST_UNMET")))
+
+	assert.Empty(t, idle, "these rows of e2e/plan.txt have selected no subtest that has passed")
+}
+
+func TestRowsThatSelectNoSubtestAreFound(t *testing.T) {
+	t.Parallel()
+	events := []harness.TestEvent{
+		{Action: "pass", Package: "e2e", Test: "TestEnds"},
+		{Action: "pass", Package: "e2e", Test: "TestEnds/old/gaps"},
+		{Action: "pass", Package: "e2e", Test: "TestEnds/old/cut,_loss_first"},
+		{Action: "skip", Package: "e2e", Test: "TestEnds/old/skipped"},
+		{Action: "pass", Package: "fence", Test: "TestEnds/old/elsewhere"},
+	}
+	rows := parsePlan(`
+		gate  celery  e2e:TestWhole
+		gate  celery  e2e:TestNeedsRoot/a
+		gate  celery  e2e:TestEnds/(old|new)/(gaps|cut,_.*)
+		gate  celery  e2e:TestEnds/old/gap
+		gate  celery  e2e:TestEnds/old/(gaps|renamed|skipped|elsewhere)`)
+
+	assert.Equal(t, []string{
+		"e2e:TestEnds/old/gap",
+		"e2e:TestEnds/old/renamed",
+		"e2e:TestEnds/old/skipped",
+		"e2e:TestEnds/old/elsewhere",
+	}, idleSubtests(rows, events, []string{"TestNeedsRoot"}))
+}
+
+func TestPlanGivesEachFileAStage(t *testing.T) {
+	t.Parallel()
+
+	faults := planFaults(readPlan(t), declaredTests(t))
 
 	assert.Empty(t, faults, "e2e/plan.txt must say when each test runs")
 }

@@ -11,37 +11,62 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Results returns the [Outcomes] in the file that FENCERIDER_TEST_RESULTS names, or nil without that variable.
-func Results(t *testing.T) map[string]string {
+// TestEvent is a line of `go test -json` about a test or a subtest. Package is relative to the module.
+type TestEvent struct{ Action, Package, Test string }
+
+// RecordedEvents returns the events in the file that FENCERIDER_TEST_RESULTS names. isRecorded is false without that variable.
+func RecordedEvents(t *testing.T) (events []TestEvent, isRecorded bool) {
 	t.Helper()
 	path := os.Getenv("FENCERIDER_TEST_RESULTS")
 	if path == "" {
-		return nil
+		return nil, false
 	}
 	file, err := os.Open(path)
 	require.NoError(t, err)
 	defer func() { _ = file.Close() }()
-	return Outcomes(t, file)
+	return readEvents(t, file), true
+}
+
+// Results returns the outcomes of the [RecordedEvents], or nil if there is no record.
+func Results(t *testing.T) map[string]string {
+	t.Helper()
+	events, isRecorded := RecordedEvents(t)
+	if !isRecorded {
+		return nil
+	}
+	return outcomesOf(events)
 }
 
 // Outcomes reads the outcome of each test from the output of `go test -json`.
 func Outcomes(t *testing.T, r io.Reader) map[string]string {
 	t.Helper()
-	out := make(map[string]string)
+	return outcomesOf(readEvents(t, r))
+}
+
+func readEvents(t *testing.T, r io.Reader) (events []TestEvent) {
+	t.Helper()
 	sc := bufio.NewScanner(r)
 	sc.Buffer(nil, 16<<20)
 	for sc.Scan() {
-		var e struct{ Action, Package, Test string }
-		if json.Unmarshal(sc.Bytes(), &e) != nil || e.Test == "" {
-			continue
+		var e TestEvent
+		if json.Unmarshal(sc.Bytes(), &e) == nil && e.Test != "" && e.Action != "output" {
+			e.Package = strings.TrimPrefix(e.Package, Module)
+			events = append(events, e)
 		}
+	}
+	require.NoError(t, sc.Err())
+	return events
+}
+
+func outcomesOf(events []TestEvent) map[string]string {
+	out := make(map[string]string)
+	for _, e := range events {
 		name, sub, _ := strings.Cut(e.Test, "/")
-		key := strings.TrimPrefix(e.Package, Module) + "." + name
+		key := e.Package + "." + name
 		// A skipped or failed subtest counts for its test, whatever the test's own outcome is.
 		if e.Action == "skip" || e.Action == "fail" || (e.Action == "pass" && sub == "" && out[key] == "") {
 			out[key] = e.Action
 		}
 	}
-	require.NoError(t, sc.Err())
 	return out
 }
