@@ -128,8 +128,10 @@ func (s scene) play(t *testing.T, library harness.Library) {
 	}
 	e.tool.End()
 	next.End()
-	e.signal(e.worker.Process.Pid, syscall.SIGTERM)
-	leasetest.Eventually(t, "the worker exits", func() bool { return !isRunning(e.worker.Process.Pid) })
+	if !s.keepsAKilledPool() {
+		e.signal(e.worker.Process.Pid, syscall.SIGTERM)
+		leasetest.Eventually(t, "the worker exits", func() bool { return !isRunning(e.worker.Process.Pid) })
+	}
 
 	assert.Empty(t, s.staleWrites(e), "writes behind the start of a later run, by their authors")
 }
