@@ -76,7 +76,7 @@ func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
 	neighbour := w.Start("plain")
 	neighbour.Ready()
-	assert.Contains(t, pageThatSays(t, neighbour, `bad">ready, 1 result lost</td>`), ">ready</span></h1>")
+	assert.Contains(t, pageThatSays(t, neighbour, `bad">ready, 1 result lost</td>`), `bad">ready; in the fleet: 1 result lost</span></h1>`)
 
 	run("tasks.ship")
 	pageThatSays(t, s, kind+"tasks.ship")
