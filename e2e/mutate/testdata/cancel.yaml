@@ -148,3 +148,21 @@
   to: ' && '
   package: fence/jobs
   test: TestJobThatIsNotRejectedGivesItsRequestBack
+- rule: Only the operator asks for a restart.
+  file: fence/jobs/restart.go
+  from: 'if !r.RestartWorker {'
+  to: 'if false {'
+  package: fence/jobs
+  test: TestWorkerIsRestartedOnlyIfTheOperatorAsks
+- rule: A worker gets no job while its restart is planned.
+  file: fence/jobs/lost.go
+  from: ' || slices.ContainsFunc(t.in[lost], (*job).awaitsRestart)'
+  to: ''
+  package: fence/jobs
+  test: TestRequestedRestartComesAfterTenSeconds
+- rule: Only a complete report shows that a run is over.
+  file: proxy/cancel/watch.go
+  from: '!slices.Contains(answer.Complete, r.Who) &&'
+  to: 'false &&'
+  package: proxy/cancel
+  test: TestWatchSaysOnlyWhatTheReportsShow
