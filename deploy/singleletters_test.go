@@ -151,7 +151,7 @@ func (l *letters) pauseJobs() (resume func()) {
 }
 
 func TestFunctionForSingleLettersHasNothingThatAShellChanges(t *testing.T) {
-	assert.NotRegexp(t, "[`$\\\\]", read(t, "../cmd/fencerider/internal/deadletters/look.erl"))
+	assert.NotRegexp(t, "[`$\\\\]", read(t, "../cmd/fencerider/internal/deadletters/scan.erl"))
 }
 
 func TestSingleLettersLeaveTheOthersInTheirOrder(t *testing.T) {

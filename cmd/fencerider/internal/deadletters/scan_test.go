@@ -18,31 +18,31 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// lookThatPrints has a rabbitmqctl that prints some lines.
-func lookThatPrints(t *testing.T, lines ...string) Look {
+// scanThatPrints has a rabbitmqctl that prints some lines.
+func scanThatPrints(t *testing.T, lines ...string) Scan {
 	t.Helper()
 	script := filepath.Join(t.TempDir(), "ctl")
 	require.NoError(t, os.WriteFile(script, []byte("cat <<END\n"+strings.Join(lines, "\n")+"\nEND\n"), 0o600))
-	return Look{Control: rabbitmq.Control{Line: "sh " + script}, VHost: "/", Queue: "jobs"}
+	return Scan{Control: rabbitmq.Control{Line: "sh " + script}, VHost: "/", Queue: "jobs"}
 }
 
 func TestListIsWholeOrAnError(t *testing.T) {
 	const letter = "letter,00ff,1700000000,12,am9iLTE=,c2hpcA==,cmVqZWN0ZWQ="
 
-	listing, err := lookThatPrints(t, "a warning of Erlang", letter, "end,1", "ok").List(t.Context())
+	listing, err := scanThatPrints(t, "a warning of Erlang", letter, "end,1", "ok").List(t.Context())
 
 	require.NoError(t, err)
 	want := Letter{Name: "00ff", DiedAt: 1_700_000_000_000, Reason: "rejected", Bytes: 12, Kind: "ship", MessageID: "job-1"}
 	assert.Equal(t, []Letter{want}, listing.Letters)
 	for _, lines := range [][]string{{letter, "end,2", "ok"}, {letter, "ok"}, {letter, "end,1"}, {letter + "!", "end,1", "ok"}} {
-		listing, err := lookThatPrints(t, lines...).List(t.Context())
+		listing, err := scanThatPrints(t, lines...).List(t.Context())
 		require.Error(t, err, lines)
 		assert.Empty(t, listing.Letters, lines)
 	}
 }
 
-func TestOddIDsAreRefusedBeforeALook(t *testing.T) {
-	look := lookThatPrints(t, "end,0", "ok")
+func TestOddIDsAreRefusedBeforeAScan(t *testing.T) {
+	scan := scanThatPrints(t, "end,0", "ok")
 	for want, ids := range map[string][]string{
 		"name each letter":    nil,
 		"--id is empty":       {"job-1", ""},
@@ -50,11 +50,11 @@ func TestOddIDsAreRefusedBeforeALook(t *testing.T) {
 		"at most 255 bytes":   {strings.Repeat("a", maxIDBytes+1)},
 		"printable text":      {"a\x1b[2J"},
 	} {
-		require.ErrorContains(t, look.Drop(t.Context(), ids), want)
+		require.ErrorContains(t, scan.Drop(t.Context(), ids), want)
 	}
 
 	longest := slices.Repeat([]string{strings.Repeat("€", maxIDBytes/len("€"))}, maxIDs)
-	assert.NoError(t, look.Drop(t.Context(), longest), "the longest ids fit into one argument")
+	assert.NoError(t, scan.Drop(t.Context(), longest), "the longest ids fit into one argument")
 }
 
 func TestLetterGetsTheLatestFailureOfItsID(t *testing.T) {

@@ -19,32 +19,32 @@ import (
 const (
 	// maxIDs bounds the letters that the broker keeps in memory for one command.
 	maxIDs = 100
-	// maxIDBytes is the length at which look.erl cuts the id of a job.
+	// maxIDBytes is the length at which scan.erl cuts the id of a job.
 	maxIDBytes = 255
 )
 
-//go:embed look.erl
-var lookFunction string
+//go:embed scan.erl
+var scanFunction string
 
 var errIncomplete = errors.New("rabbitmqctl has printed only a part of the list; try again")
 
-// Look lists, resends and deletes single dead letters of a queue. It works in the broker's own process.
-type Look struct {
+// Scan lists, resends and deletes single dead letters of a queue. It works in the broker's own process.
+type Scan struct {
 	Control rabbitmq.Control
 	VHost   string
 	Queue   string
 	// DryRun makes Resend and Drop print their changes, and make none.
 	DryRun bool
-	// Out gets the changes, and Progress the lines about a long look.
+	// Out gets the changes, and Progress the lines about a long scan.
 	Out, Progress io.Writer
 }
 
 // List returns all dead letters in the order of their queue. A part could pass for the whole, so
 // it returns none with an error.
-func (l Look) List(ctx context.Context) (Listing, error) {
-	listing := Listing{Queue: l.Queue, Letters: []Letter{}}
+func (s Scan) List(ctx context.Context) (Listing, error) {
+	listing := Listing{Queue: s.Queue, Letters: []Letter{}}
 	total := -1
-	err := l.run(ctx, "list", nil, func(word string, fields []string) {
+	err := s.run(ctx, "list", nil, func(word string, fields []string) {
 		switch letter, isLetter := parseLetter(fields); {
 		case word == "letter" && isLetter:
 			listing.Letters = append(listing.Letters, letter)
@@ -63,29 +63,29 @@ func (l Look) List(ctx context.Context) (Listing, error) {
 
 // Resend moves one letter for each id back to the queue. An id is a [Letter.Name] or a
 // [Letter.MessageID]. If an id fits no letter, or different ones, nothing changes.
-func (l Look) Resend(ctx context.Context, ids []string) error {
-	return l.change(ctx, "resend", ids, "sent again")
+func (s Scan) Resend(ctx context.Context, ids []string) error {
+	return s.change(ctx, "resend", ids, "sent again")
 }
 
-// Drop deletes the letters that [Look.Resend] would move.
-func (l Look) Drop(ctx context.Context, ids []string) error {
-	return l.change(ctx, "drop", ids, "deleted")
+// Drop deletes the letters that [Scan.Resend] would move.
+func (s Scan) Drop(ctx context.Context, ids []string) error {
+	return s.change(ctx, "drop", ids, "deleted")
 }
 
-func (l Look) change(ctx context.Context, verb string, ids []string, outcome string) error {
+func (s Scan) change(ctx context.Context, verb string, ids []string, outcome string) error {
 	if err := checkIDs(ids); err != nil {
 		return err
 	}
-	if l.DryRun {
+	if s.DryRun {
 		outcome = "would be " + outcome
 	}
-	err := l.run(ctx, verb, ids, func(word string, fields []string) {
+	err := s.run(ctx, verb, ids, func(word string, fields []string) {
 		if letter, isLetter := parseLetter(fields); word == "changed" && isLetter {
-			fmt.Fprintln(l.Out, why.Printable(fmt.Sprintf("queue %s: %s: %s", l.Queue, letter.title(), outcome)))
+			fmt.Fprintln(s.Out, why.Printable(fmt.Sprintf("queue %s: %s: %s", s.Queue, letter.title(), outcome)))
 		}
 	})
-	if err == nil && l.DryRun {
-		fmt.Fprintln(l.Out, "dry run: nothing was changed")
+	if err == nil && s.DryRun {
+		fmt.Fprintln(s.Out, "dry run: nothing was changed")
 	}
 	return err
 }
@@ -109,20 +109,20 @@ func checkIDs(ids []string) error {
 	return nil
 }
 
-// run runs look.erl, and prints its progress. It calls each with the first word and the further
+// run runs scan.erl, and prints its progress. It calls each with the first word and the further
 // fields of every other line. Erlang prints its warnings there, too.
-func (l Look) run(ctx context.Context, verb string, ids []string, each func(word string, fields []string)) error {
+func (s Scan) run(ctx context.Context, verb string, ids []string, each func(word string, fields []string)) error {
 	// As numbers, the ids could exceed what Linux allows for one argument.
 	encoded := make([]string, len(ids))
 	for i, id := range ids {
 		encoded[i] = `base64:decode("` + base64.StdEncoding.EncodeToString([]byte(id)) + `")`
 	}
-	function := fmt.Sprintf("fun(Given) -> (\n%s)(%s, [%s], Given) end", lookFunction, verb, strings.Join(encoded, ","))
+	function := fmt.Sprintf("fun(Given) -> (\n%s)(%s, [%s], Given) end", scanFunction, verb, strings.Join(encoded, ","))
 
-	return l.Control.LookAtDeadLetters(ctx, function, l.VHost, l.Queue, l.DryRun, func(line string) {
+	return s.Control.ScanDeadLetters(ctx, function, s.VHost, s.Queue, s.DryRun, func(line string) {
 		fields := strings.Split(line, ",")
 		if fields[0] == "progress" && len(fields) == 3 {
-			fmt.Fprintln(l.Progress, why.Printable(fmt.Sprintf("queue %s: read %s of %s dead letters", l.Queue, fields[1], fields[2])))
+			fmt.Fprintln(s.Progress, why.Printable(fmt.Sprintf("queue %s: read %s of %s dead letters", s.Queue, fields[1], fields[2])))
 			return
 		}
 		each(fields[0], fields[1:])
