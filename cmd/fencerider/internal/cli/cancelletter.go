@@ -16,7 +16,7 @@ import (
 // cancelledLetter is what cancel knows of the dead letter that its job becomes.
 type cancelledLetter struct {
 	cmd   *cobra.Command
-	flags *letterFlags
+	flags *brokerFlags
 }
 
 // check fails unless a rejected job of a queue is kept. reported is the job's virtual host, or empty.
