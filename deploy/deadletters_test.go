@@ -255,6 +255,18 @@ func TestDeadLettersWarnOfAnOperatorPolicyThatRemovesThem(t *testing.T) {
 }
 
 // As in a container, no signal reaches this rabbitmqctl, and its output stays open.
+// RabbitMQ skips a policy with a delivery limit for a classic queue, and applies the next one.
+func TestDeadLettersWarnOfAnOperatorPolicyBelowASkippedOne(t *testing.T) {
+	t.Parallel()
+	l := newLetters(t, copied(t, "rabbitmq/dead-letters.sh"))
+	l.declare(l.dead, nil)
+	name := l.queue[:strings.Index(l.queue, " ")]
+	l.rabbitmqctl("set_operator_policy", "--apply-to", "queues", name+"-ttl", "^"+name, `{"message-ttl": 1000}`)
+	l.rabbitmqctl("set_operator_policy", "--apply-to", "queues", "--priority", "1", name+"-limit", "^"+name, `{"delivery-limit": 5}`)
+
+	assert.Contains(t, l.run("keep", 0), "the message-ttl of the operator policy "+name+"-ttl removes dead letters")
+}
+
 func TestCtrlCStopsAResendInsideTheBroker(t *testing.T) {
 	t.Parallel()
 	const total = 20_000

@@ -48,3 +48,23 @@ func TestDefaultExchangeKeepsAJobBeyondItsDeliveryLimit(t *testing.T) {
 	assert.Equal(t, OK, found.State)
 	assert.Contains(t, found.Found, `goes to the queue "jobs.dead"`)
 }
+
+func TestQueueWithoutStatisticsIsJudgedByThePoliciesThatApply(t *testing.T) {
+	answers := map[string]string{
+		"/api/overview":   `{"rabbitmq_version": "3.13.7"}`,
+		"/api/queues//":   `[{"name": "jobs.a", "type": "classic"}, {"name": "jobs.a.dead", "type": "quorum"}]`,
+		"/api/bindings//": `[]`,
+		"/api/policies//": `[{"name": "keep", "pattern": "a$", "apply-to": "queues", "definition": {"dead-letter-exchange": "d"}}]`,
+		"/api/operator-policies//": `[{"name": "ttl", "pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}},
+			{"name": "ha", "pattern": "", "apply-to": "queues", "priority": 1, "definition": {"ha-mode": "all"}}]`,
+	}
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = fmt.Fprint(w, answers[r.URL.Path]) }))
+	t.Cleanup(api.Close)
+	management, err := url.Parse(api.URL)
+	require.NoError(t, err)
+
+	found := fmt.Sprint(deadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}))
+
+	assert.NotContains(t, found, "no dead-letter exchange")
+	assert.Contains(t, found, "under the operator policy ttl, its message-ttl removes dead letters")
+}

@@ -3,12 +3,14 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	broker "github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/fence/policy"
 )
@@ -54,7 +56,8 @@ func isManagementSilent(ctx context.Context, o Options) bool {
 func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
 	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
 	defer management.Close()
-	name := url.PathEscape(cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/"))
+	vhost := cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/")
+	name := url.PathEscape(vhost)
 	h := virtualHost{policy: o.Policy, receivers: map[string]bool{}}
 	switch status, err := statusOf(management.DoJSON(ctx, http.MethodGet, "/api/queues/"+name+queueColumns, nil, &h.queues)); status {
 	case http.StatusOK:
@@ -71,6 +74,7 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 	default:
 		return h, &diagnose.Problem{Cause: orStatus(err, status), Remedy: "check --rabbitmq-management-url"}
 	}
+	h.completePolicies(ctx, broker.Management{API: management}, vhost)
 	var bindings []binding
 	if management.DoJSON(ctx, http.MethodGet, "/api/bindings/"+name, nil, &bindings) == nil {
 		h.bindings = map[string][]binding{}
@@ -80,6 +84,28 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 	}
 	h.noteReceivers(h.receivers, h.matched())
 	return h, nil
+}
+
+// completePolicies finds the policies of the queues for which RabbitMQ names none, as `cancel` and `dead-letters` find them.
+func (h virtualHost) completePolicies(ctx context.Context, m broker.Management, vhost string) {
+	if !slices.ContainsFunc(h.queues, func(q queue) bool { return !q.Policy.isKnown }) {
+		return
+	}
+	m.Address = diagnose.Server{Protocol: diagnose.Management, URL: m.API.URL}
+	policies, err := m.ReadPolicies(ctx, vhost)
+	if err != nil {
+		return // the checks go by the arguments
+	}
+	for i := range h.queues {
+		q := &h.queues[i]
+		if q.Policy.isKnown {
+			continue
+		}
+		var keys map[string]json.RawMessage
+		keys, q.OperatorPolicy = policies.InForce(q.Name, q.Type)
+		definition, _ := json.Marshal(keys)       // the values are JSON
+		_ = json.Unmarshal(definition, &q.Policy) // RabbitMQ has checked their types
+	}
 }
 
 // matched returns the queues that a rule for jobs matches.

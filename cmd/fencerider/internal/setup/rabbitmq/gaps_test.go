@@ -57,6 +57,12 @@ func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
 		"the user's exchange": {
 			func(d *Definitions) { d.Queues[ofJobs].Arguments["x-dead-letter-exchange"] = []byte(`"retry"`) }, "its own dead-letter exchange",
 		},
+		"a TTL below an operator policy that RabbitMQ skips": {func(d *Definitions) {
+			d.Parameters = []parameter{
+				{"/", "operator_policy", "ttl", []byte(`{"pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}}`)},
+				{"/", "operator_policy", "ha", []byte(`{"pattern": "", "apply-to": "queues", "priority": 1, "definition": {"ha-mode": "all"}}`)},
+			}
+		}, "an operator policy removes dead letters"},
 		"an operator policy with a TTL": {func(d *Definitions) {
 			value := `{"pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}}`
 			d.Parameters = []parameter{{VHost: "/", Component: "operator_policy", Name: "ttl", Value: []byte(value)}}

@@ -17,7 +17,7 @@ const locatorKey = "queue-master-locator"
 
 // copyKeys returns the keys of a user's policy that the broker still takes, and names the others.
 func (p *plan) copyKeys(queue string, users policy) table {
-	major, _ := p.version()
+	major, _ := p.policies().release()
 	copied := table{}
 	for _, key := range slices.Sorted(maps.Keys(users.Keys)) {
 		isForMirroring := strings.HasPrefix(key, "ha-")
