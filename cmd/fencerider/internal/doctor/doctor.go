@@ -121,7 +121,7 @@ type Options struct {
 	Guard *couch.Guard
 	// AMQPHosts are the broker's nodes, "host:port"; empty means the host of the URL.
 	AMQPHosts []string
-	// AMQPTLS has the trusted CAs; nil means those of the system.
+	// AMQPTLS has the trusted CAs; nil means those of the system. Its VerifyConnection notes when the broker's certificate expires.
 	AMQPTLS *tls.Config
 	// CouchLogin and AMQPLogin are set if the sidecar logs in to that server for its workers.
 	CouchLogin, AMQPLogin bool

@@ -45,7 +45,7 @@ type virtualHost struct {
 
 // isManagementSilent reports whether the management API leaves a small request unanswered. Only a list deserves a longer wait.
 func isManagementSilent(ctx context.Context, o Options) bool {
-	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
+	management := client.New(o.Management, client.Options{TLS: o.tlsOfOtherAddress()})
 	defer management.Close()
 	prompt, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
@@ -54,7 +54,7 @@ func isManagementSilent(ctx context.Context, o Options) bool {
 
 // readVirtualHost reads the queues and the bindings. The problem says why the queues cannot be read.
 func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
-	management := client.New(o.Management, client.Options{TLS: o.AMQPTLS})
+	management := client.New(o.Management, client.Options{TLS: o.tlsOfOtherAddress()})
 	defer management.Close()
 	vhost := cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/")
 	name := url.PathEscape(vhost)
