@@ -1,0 +1,147 @@
+package rabbitmq
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+// CheckKeptIn fails unless a rejected job of a queue reaches only the queue dead, whatever its routing key is, and stays there.
+// It needs no administrator.
+func (m Management) CheckKeptIn(ctx context.Context, vhost, queue, dead string) error {
+	jobs, err := m.ReadQueue(ctx, vhost, queue)
+	if err != nil {
+		return err
+	}
+	letters, err := m.ReadQueue(ctx, vhost, dead)
+	switch {
+	case errors.Is(err, ErrNoQueue) && dead == DeadQueue(queue):
+		return fmt.Errorf("queue %s: %w", queue, ErrUnprepared)
+	case errors.Is(err, ErrNoQueue):
+		return fmt.Errorf("queue %s: is not in %s; check --dead-queue", dead, vhost)
+	case err != nil:
+		return err
+	case typeOf(jobs.resource) == "stream":
+		return fmt.Errorf("queue %s: only classic and quorum queues have dead letters", queue)
+	}
+	policies, err := m.ReadPolicies(ctx, vhost)
+	if err != nil {
+		return err
+	}
+	for _, key := range limits {
+		if len(policies.settingsOf(letters).values(key)) > 0 {
+			return fmt.Errorf("queue %s: its %s removes dead letters", dead, key)
+		}
+	}
+
+	r, err := m.routeOf(ctx, jobs, policies.settingsOf(jobs))
+	if err != nil {
+		return fmt.Errorf("queue %s: %w", queue, err)
+	}
+	return r.checkLeadsOnlyTo(queue, dead)
+}
+
+// route is the way of a queue's rejected jobs.
+type route struct {
+	exchangeType string
+	bindings     []binding
+	// key is nil if each job keeps its own routing key.
+	key *string
+}
+
+func (m Management) routeOf(ctx context.Context, jobs Queue, s settings) (r route, err error) {
+	applying, isCertain := s.users.only()
+	// text returns nil for a key that is not set. An argument overrides the policy.
+	text := func(key string) (value *string) {
+		given := s.arguments["x-"+key]
+		if given == nil {
+			given = applying.Keys[key]
+			if !isCertain && len(s.users.values(key)) > 0 {
+				err = fmt.Errorf("only RabbitMQ can tell which policy gives it a %s; check their priorities and patterns", key)
+			}
+		}
+		_ = json.Unmarshal(given, &value) // RabbitMQ accepts only a text
+		return value
+	}
+	exchange := text("dead-letter-exchange")
+	r.key = text("dead-letter-routing-key")
+	switch {
+	case err != nil:
+		return r, err
+	case exchange == nil:
+		return r, errors.New("has no dead-letter exchange")
+	case *exchange == "" && r.key != nil:
+		r.exchangeType = "direct"
+		r.bindings = []binding{{Destination: *r.key, DestinationType: "queue", RoutingKey: *r.key}}
+		return r, nil
+	case *exchange == "":
+		return r, nil
+	}
+
+	var about resource
+	if err = m.read(ctx, &about, "exchanges", jobs.VHost, *exchange); err == nil {
+		err = m.read(ctx, &r.bindings, "exchanges", jobs.VHost, *exchange, "bindings", "source")
+	}
+	if errors.Is(err, errAbsent) {
+		return r, fmt.Errorf("its dead-letter exchange %s does not exist", *exchange)
+	}
+	r.exchangeType = about.Type
+	return r, err
+}
+
+// takes reports whether a binding takes each rejected job, and whether it may take one.
+func (r route) takes(b binding) (each, some bool) {
+	switch {
+	case r.exchangeType == "fanout", r.exchangeType == "topic" && b.RoutingKey == "#":
+		return true, true
+	case r.exchangeType == "direct" && r.key != nil:
+		each = b.RoutingKey == *r.key
+		return each, each
+	case r.exchangeType == "topic" && r.key != nil:
+		each = topicMatches(b.RoutingKey, *r.key)
+		return each, each
+	}
+	return false, true
+}
+
+func (r route) checkLeadsOnlyTo(queue, dead string) error {
+	isKept := false
+	for _, b := range r.bindings {
+		each, some := r.takes(b)
+		if b.DestinationType == "queue" && b.Destination == dead {
+			isKept = isKept || each
+		} else if some {
+			return fmt.Errorf("queue %s: a rejected job may reach %s, which could drop it or bring it back", queue, b.Destination)
+		}
+	}
+	if !isKept {
+		return fmt.Errorf("queue %s: no binding takes each of its rejected jobs to %s", queue, dead)
+	}
+	return nil
+}
+
+// topicMatches reports whether the pattern of a topic exchange's binding takes a routing key. An empty text has no word.
+func topicMatches(pattern, key string) bool {
+	if pattern == "" {
+		return key == ""
+	}
+	expression := "(?s)^"
+	for word := range strings.SplitSeq(pattern, ".") {
+		switch word {
+		case "#":
+			expression += `(\..*)?`
+		case "*":
+			expression += `\.[^.]*`
+		default:
+			expression += `\.` + regexp.QuoteMeta(word)
+		}
+	}
+	if key != "" {
+		key = "." + key
+	}
+	matches, _ := regexp.MatchString(expression+"$", key) // the words are quoted
+	return matches
+}
