@@ -85,6 +85,7 @@ type listedLetter struct {
 	Bytes  int       `json:"bytes"`
 	Kind   string    `json:"kind"`
 	ID     string    `json:"message_id"`
+	Digest string    `json:"digest"`
 }
 
 func (l *letters) list() []listedLetter {
@@ -218,6 +219,7 @@ func TestSingleLettersAreListedAndChosenByEitherName(t *testing.T) {
 	assert.Equal(t, task, first.Headers)
 	assert.Equal(t, "guest", first.UserId)
 	assert.Equal(t, "secret 2", string(l.take(l.queue).Body))
+	listed[1].Digest = "" // its id is no longer shared
 	assert.Equal(t, listed[1:2], l.list())
 }
 

@@ -83,7 +83,7 @@ func TestComposeFile(t *testing.T) {
 		own := strings.NewReplacer(" jobs ", " "+p.Queue+" ", "-user worker", "-user "+p.AMQP.User.Username()+" --rabbitmq-password-file /password")
 		steps := printed(t, "On call")
 
-		p.typeCommands(map[string]string{}, own.Replace(steps[4]), own.Replace(steps[5]))
+		p.typeCommands(map[string]string{}, own.Replace(steps[len(steps)-2]), own.Replace(steps[len(steps)-1]))
 
 		letters.Holds(p.Queue, 2)
 		letters.Holds(letters.Dead, 0)

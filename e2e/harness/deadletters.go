@@ -82,3 +82,23 @@ func (d *DeadLetters) Look(services, name string, flags ...string) *exec.Cmd {
 	words := []string{"dead-letters", name, d.Queue, "--rabbitmqctl", "deploy/services.sh ctl " + services}
 	return exec.Command(Built(d.T, "plain"), append(words, flags...)...)
 }
+
+// Hosted returns a subcommand of `fencerider dead-letters` for the queue. It uses the management API at an address with the
+// world's login, and finds no other program.
+func (d *DeadLetters) Hosted(management, name string, flags ...string) *exec.Cmd {
+	cmd := exec.Command(Built(d.T, "plain"), append([]string{"dead-letters", name, d.Queue}, flags...)...)
+	cmd.Env = []string{
+		"FENCERIDER_AMQP_URL=amqp://" + d.AMQP.Host,
+		"DEAD_LETTERS_API=http://" + d.AMQP.User.String() + "@" + management,
+		"FENCERIDER_SOCKET_DIR=" + d.T.TempDir(),
+	}
+	return cmd
+}
+
+// NewManagedBroker starts a broker with further lines of configuration, and returns the address of its management API, too.
+func NewManagedBroker(t testing.TB, conf string) (*OwnBroker, string) {
+	t.Helper()
+	address := FreeAddr(t)
+	_, port, _ := strings.Cut(address, ":")
+	return NewOwnBroker(t, conf+"\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = "+port+"\n", "rabbitmq_management"), address
+}

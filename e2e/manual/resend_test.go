@@ -245,10 +245,10 @@ func (k *killer) relay(client net.Conn, broker string) {
 }
 
 // resendUpTo reports whether the command was killed before it has sent more than some frames.
-func resendUpTo(d *harness.DeadLetters, frames int) (isKilled bool) {
+func resendUpTo(d *harness.DeadLetters, cmd *exec.Cmd, frames int) (isKilled bool) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(d.T, err)
-	k, cmd := &killer{remaining: frames}, d.Command("resend")
+	k := &killer{remaining: frames}
 	cmd.Env = append(cmd.Env, "FENCERIDER_AMQP_URL=amqp://"+listener.Addr().String())
 	require.NoError(d.T, cmd.Start())
 	k.process = cmd.Process
@@ -274,7 +274,7 @@ func TestResendLosesNoJobWhereverItIsKilled(t *testing.T) {
 	for frames, isKilled := 0, true; isKilled; frames++ {
 		d.Fill(jobs, nil)
 
-		isKilled = resendUpTo(d, frames)
+		isKilled = resendUpTo(d, d.Command("resend"), frames)
 
 		var found []int
 		leasetest.Eventually(t, fmt.Sprint("each job is in a queue after ", frames, " frames"), func() bool {

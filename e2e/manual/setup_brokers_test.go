@@ -113,7 +113,7 @@ func (h hostedBroker) hasOldPolicy(queue, keys string) {
 
 func newHostedBroker(t *testing.T, conf string) (h hostedBroker) {
 	t.Helper()
-	h.broker, h.management = managedBroker(t, conf)
+	h.broker, h.management = harness.NewManagedBroker(t, conf)
 	w := harness.NewWorld(t)
 	w.On(h.broker)
 	h.terminal = newTerminalOf(t, w, harness.Built(t, "plain"), ".")

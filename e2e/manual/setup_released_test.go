@@ -55,19 +55,11 @@ type usedSite struct {
 	management, couchAlone string
 }
 
-// managedBroker starts a broker with the management API, and returns that address.
-func managedBroker(t *testing.T, conf string) (*harness.OwnBroker, string) {
-	t.Helper()
-	address := harness.FreeAddr(t)
-	_, port, _ := strings.Cut(address, ":")
-	return harness.NewOwnBroker(t, conf+"\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = "+port+"\n", "rabbitmq_management"), address
-}
-
 func newUsedSite(t *testing.T) *usedSite {
 	t.Helper()
 	s := &usedSite{}
 	s.site, s.valkey = emptySite(t, oddPassword)
-	broker, management := managedBroker(t, "")
+	broker, management := harness.NewManagedBroker(t, "")
 	s.AMQP, s.management, s.rabbitmqctl = broker.URL, management, s.files+"/deploy/services.sh ctl "+broker.Dir()
 	s.useServers(s.valkey)
 	s.couchAlone = s.aloneAtCouchDB()

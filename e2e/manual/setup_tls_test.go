@@ -2,8 +2,10 @@ package manual
 
 import (
 	"crypto/tls"
+	"fmt"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -18,7 +20,7 @@ import (
 func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	leasetest.Needs(t, harness.Python, "-c", "import pika")
-	broker, management := managedBroker(t, "")
+	broker, management := harness.NewManagedBroker(t, "")
 	w := worldWithoutDatabase(t)
 	w.On(broker)
 	s, valkey := newSite(newTerminalOf(t, w, harness.Built(t, "static"), "."), "."), emptyValkey(t, "secret")
@@ -27,10 +29,13 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	secured := func(address string, clients tls.ClientAuthType) string {
 		return leasetest.NewTLSLink(t, address, &tls.Config{Certificates: []tls.Certificate{server.Pair}, ClientAuth: clients, ClientCAs: ca.Pool}).Addr()
 	}
+	api := secured(management, tls.NoClientCert)
 	s.useServers(valkey, "valkey.internal:6379", secured(valkey.address, tls.RequireAndVerifyClientCert),
 		"rabbit.internal:5671", secured(s.AMQP.Host, tls.RequireAndVerifyClientCert),
 		"admin@couchdb.internal:6984", s.Couch.User.Username()+"@"+secured(s.Couch.Host, tls.NoClientCert),
-		"admin@rabbit.internal:15671", "guest@"+secured(management, tls.NoClientCert), "user operator", "user guest --rabbitmq-password-file guest")
+		"admin@rabbit.internal:15671", "guest@"+api,
+		"operator:PASSWORD@rabbit.internal:15671", "guest:guest@"+api,
+		"operator@rabbit.internal:15671", "guest@"+api+" --rabbitmq-password-file guest")
 	s.write("guest", "guest\n")
 	s.write("policy.yaml", s.read(s.dir+"/"+examplePolicy))
 	require.NoError(t, os.Symlink(ca.File, s.dir+"/ca.pem"))
@@ -56,8 +61,9 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	s.Direct(http.MethodGet, "/order-2", "", http.StatusNotFound)
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
-	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").finishes(1, "--rabbitmq-user")
-	s.start(onlyBinary+asOperator+s.typed(pageOfDeadLetters, "With a login")).finishes(0, "dead letters: 2", "sent again: 2")
+	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").finishes(2, "--rabbitmq-password-file")
+	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs --rabbitmq-user guest --rabbitmq-password-file guest").finishes(0, "dead letters: 2")
+	s.start(onlyBinary+asOperator+s.typed(pageOfDeadLetters, "With a login")).finishes(0, "2 of 2 dead letters are selected", "sent again")
 
 	s.stamped("order-1", `"count":2`)
 	s.stamped("order-2", `"count":1`)
@@ -65,4 +71,42 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	s.start(keep+" --dry-run").finishes(0, "queue more.dead: created")
 	s.start(keep).finishes(0, "queue more.dead: created", s.Queue+": policy unchanged")
 	assert.NotContains(t, s.start(keep).finishes(0), "created")
+
+	s.onCallInAPod()
+}
+
+// onCallInAPod cancels a job, and then sends again only the jobs that a wrong policy has broken. No job has an id.
+func (s *site) onCallInAPod() {
+	// The pod has the sidecar's settings, and no other program.
+	s.write("bin/kubectl", `#!/bin/sh
+		until [ "$1" = /fencerider ]; do shift; done; shift
+		PATH= exec "$HOME/bin/fencerider" --env-file "$HOME/fencerider/fencerider.env" "$@"`)
+	s.start("chmod +x bin/kubectl").ends(0)
+	printed := s.shown(s.files+"/docs/containers.md", "On call")
+	s.start("cat >>fencerider/operator.env <<EOF\n" + strings.TrimSpace(printed[0]) + "\nEOF").ends(0)
+	function, commands, _ := strings.Cut(printed[1], "\n")
+	inPod := func(command string) string { return s.start("cd fencerider\n" + function + "\n" + command).finishes(0) }
+	pasted := func(command, output string) string {
+		return regexp.MustCompile(`fencerider ` + command + ` .*`).FindString(output)
+	}
+	letters := shopWithLetters{s.terminal, s.Queue + ".dead"}
+	withKey := func(old, next string) {
+		s.start(asOperator + "sed -i '/database:/s/" + old + "/" + next + "/' fencerider/policy.yaml; fencerider reload").ends(0)
+	}
+	withKey("order_id", "order_di")
+	for order := range 12 {
+		s.send(fmt.Sprintf(`{"order_id":"order-1%d"}`, order))
+	}
+	letters.awaitDeadLetters(12)
+	withKey("order_di", "order_id")
+	s.send(`{"order_id":"order-7","seconds":3600}`)
+
+	advice := inPod(pasted("cancel", inPod("until fencerider why order-7 | grep 'fencerider cancel'; do sleep 0.5; done")))
+	letters.awaitDeadLetters(13)
+	selection := commands[strings.Index(commands, "fencerider dead-letters list"):]
+	assert.Contains(s.T, inPod(strings.ReplaceAll(selection, "KeyError", "order_di")), "12 of 13 dead letters are selected")
+
+	assert.Equal(s.T, 1, s.Waiting(letters.dead))
+	inPod(pasted("dead-letters drop", advice))
+	assert.Zero(s.T, s.Waiting(letters.dead))
 }

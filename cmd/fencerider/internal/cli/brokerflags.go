@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,9 +24,36 @@ type brokerFlags struct {
 	control, management, user, passwordFile string
 }
 
+const deadQueueFlag = "dead-queue"
+
 func (f *brokerFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.control, "rabbitmqctl", "", "`command` such as 'docker exec -i rabbitmq rabbitmqctl', instead of RABBITMQCTL")
+	cmd.Flags().StringVar(&f.management, managementFlag, "", managementHelp+"; instead of "+setup.ManagementVariable)
 	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
+}
+
+// managementOfShell returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
+func (f *brokerFlags) managementOfShell() string {
+	if f.user+f.management+f.control+config.Lookup(f.environ, "RABBITMQCTL") != "" {
+		return ""
+	}
+	return config.Lookup(f.environ, setup.ManagementVariable)
+}
+
+func (f *brokerFlags) hasManagement() bool { return f.management+f.managementOfShell() != "" }
+
+func (f *brokerFlags) hasLogin() bool { return f.user != "" || f.hasManagement() }
+
+// managementURL is nil without the management API. The variable may have a password, which no list of processes shows.
+func (f *brokerFlags) managementURL() (*url.URL, error) {
+	if f.management != "" {
+		return managementURL(f.management)
+	}
+	at, err := urlOf(setup.ManagementVariable, f.managementOfShell(), "http")
+	if at != nil && at.User.Username() == "" {
+		return nil, usage.Errorf("%s needs a user, as in https://operator@rabbitmq:15671", setup.ManagementVariable)
+	}
+	return at, err
 }
 
 func (f *brokerFlags) password(cmd *cobra.Command) password.Source {
@@ -62,7 +90,7 @@ func (f *brokerFlags) settings() (*app.Parts, app.ServerTLS, error) {
 // broker returns RabbitMQ behind rabbitmqctl or its management API. The caller calls done.
 func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost string, done func(), err error) {
 	vhost, vhostErr := f.vhost()
-	at, urlErr := managementURL(f.management)
+	at, urlErr := f.managementURL()
 	if err := cmp.Or(vhostErr, urlErr); err != nil {
 		return broker, "", nil, err
 	}
@@ -78,11 +106,27 @@ func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost 
 	if err != nil {
 		return broker, "", nil, usage.Wrap(err)
 	}
+	if f.management == "" {
+		management.Address.Setting = setup.ManagementVariable
+	}
 	broker.Admin = management
 	return broker, vhost, management.API.Close, nil
 }
 
+// login returns that of --rabbitmq-user, or that in the URL of the management API.
 func (f *brokerFlags) login(cmd *cobra.Command) (*deadletters.Login, error) {
+	if f.user != "" {
+		return f.loginAs(cmd, url.User(f.user))
+	}
+	at, err := f.managementURL()
+	if err != nil {
+		return nil, err
+	}
+	return f.loginAs(cmd, at.User)
+}
+
+// loginAs asks for a password that the user lacks.
+func (f *brokerFlags) loginAs(cmd *cobra.Command, user *url.Userinfo) (*deadletters.Login, error) {
 	vhost, err := f.vhost()
 	if err != nil {
 		return nil, err
@@ -92,15 +136,20 @@ func (f *brokerFlags) login(cmd *cobra.Command) (*deadletters.Login, error) {
 		return nil, err
 	}
 	if p.AMQPURL.Get() == nil {
-		return nil, usage.Errorf("--rabbitmq-user needs the address in %sAMQP_URL; name the sidecar's settings with --env-file", config.Prefix)
+		return nil, usage.Errorf("a login such as --rabbitmq-user needs the address in %sAMQP_URL; name the sidecar's settings with --env-file", config.Prefix)
 	}
 	broker, err := upstream.New(p.AMQPURL.Get(), p.AMQPHosts, certificates.AMQP)
 	if err != nil {
 		return nil, err
 	}
-	broker.URI.Vhost, broker.URI.Username = vhost, f.user
-	if broker.URI.Password, err = f.password(cmd).Read(cmd.Context(), "RabbitMQ", f.user); err != nil {
-		return nil, usage.Wrap(err)
+	secret, hasPassword := user.Password()
+	if !hasPassword {
+		if secret, err = f.password(cmd).Read(cmd.Context(), "RabbitMQ", user.Username()); err != nil {
+			return nil, usage.Wrap(err)
+		}
 	}
+	broker.URI.Vhost = vhost
+	broker.URI.Username = user.Username()
+	broker.URI.Password = secret
 	return &deadletters.Login{Broker: broker, Address: p.Servers().AMQP, Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()}, nil
 }

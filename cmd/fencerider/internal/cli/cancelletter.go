@@ -17,6 +17,8 @@ import (
 type cancelledLetter struct {
 	cmd   *cobra.Command
 	flags *brokerFlags
+	// deadQueue is the user's own queue of dead letters, or empty.
+	deadQueue string
 }
 
 // check fails unless a rejected job of a queue is kept. reported is the job's virtual host, or empty.
@@ -28,19 +30,28 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 	defer done()
 
 	vhost := cmp.Or(reported, assumed)
-	err = broker.CheckDeadLetters(ctx, vhost, queue)
+	if management, isAPI := broker.Admin.(rabbitmq.Management); isAPI && l.deadQueue != "" {
+		err = management.CheckKeptIn(ctx, vhost, queue, l.deadQueue)
+	} else {
+		err = broker.CheckDeadLetters(ctx, vhost, queue)
+	}
 	switch {
 	case errors.Is(err, rabbitmq.ErrNoQueue) && reported == "":
 		return fmt.Errorf("%w. The job's sidecar does not report its virtual host, so name that with the variable VHOST", err)
-	case errors.Is(err, rabbitmq.ErrUnprepared):
+	case errors.Is(err, rabbitmq.ErrUnprepared) && l.deadQueue == "":
 		return fmt.Errorf("%w; run `%s`", err, l.command(vhost, "fencerider dead-letters keep "+cancel.ShellWord(queue)))
 	}
 	return err
 }
 
-// command puts the job's virtual host before a command for dead letters, unless both the settings and the shell name it.
-// The variable VHOST may have been set for cancel alone.
+// command gives a command for dead letters the flags with which cancel has reached RabbitMQ. It also sets the job's virtual host,
+// unless both the settings and the shell name it: the variable VHOST may have been set for cancel alone.
 func (l cancelledLetter) command(reported, command string) string {
+	for _, name := range []string{deadQueueFlag, "rabbitmqctl", managementFlag, "rabbitmq-password-file"} {
+		if value := l.cmd.Flag(name).Value.String(); value != "" {
+			command += " --" + name + " " + cancel.ShellWord(value)
+		}
+	}
 	ofSettings, _ := l.flags.vhostOfSettings() // cancel has read these settings
 	ofShell := cmp.Or(config.Lookup(l.flags.environ, "VHOST"), ofSettings)
 	if vhost := cmp.Or(reported, ofShell); vhost != ofSettings || vhost != ofShell {

@@ -16,7 +16,7 @@ import (
 
 const (
 	managementFlag = "rabbitmq-management-url"
-	managementHelp = "`URL` of the management API, as https://ADMIN@HOST:PORT or @FILE, in place of rabbitmqctl"
+	managementHelp = "`URL` of the management API, as https://USER@HOST:PORT or @FILE, in place of rabbitmqctl"
 )
 
 // setupCommand sets a deployment up.
@@ -112,7 +112,7 @@ func sayError(cmd *cobra.Command, text string) {
 	}
 }
 
-// managementURL reads the management API with its administrator. It is nil if the flag is not given.
+// managementURL reads the management API with its user. It is nil if the flag is not given.
 func managementURL(value string) (*url.URL, error) {
 	at, err := urlOf("--"+managementFlag, value, "http")
 	if at == nil {
@@ -122,7 +122,7 @@ func managementURL(value string) (*url.URL, error) {
 		return nil, usage.Errorf("a list of processes shows --%s, so name it without a password, or use @FILE", managementFlag)
 	}
 	if at.User.Username() == "" {
-		return nil, usage.Errorf("--%s needs a user with the tag administrator, as in https://admin@rabbitmq:15671", managementFlag)
+		return nil, usage.Errorf("--%s needs a user, as in https://admin@rabbitmq:15671", managementFlag)
 	}
 	return at, nil
 }

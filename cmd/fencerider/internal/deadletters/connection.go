@@ -153,11 +153,23 @@ func (c *connection) reopen() error {
 
 // length returns how many messages wait in a queue. The error has the code 404 if there is no such queue.
 func (c *connection) length(queue string) (int, error) {
+	state, err := c.state(queue)
+	return state.waiting, err
+}
+
+// queueState has the numbers of a queue's waiting messages, and of its consumers.
+type queueState struct {
+	waiting, consumers int
+}
+
+func (c *connection) state(queue string) (queueState, error) {
 	reply, err := c.ask(wire.AppendPassiveQueue(nil, channel, queue), wire.QueueDeclareOK)
 	if err != nil {
-		return 0, err
+		return queueState{}, err
 	}
-	return numberAt(reply, 8)
+	waiting, err := numberAt(reply, 8)
+	consumers, _ := numberAt(reply, 4) // it stands behind the other number
+	return queueState{waiting: waiting, consumers: consumers}, err
 }
 
 // provenLength is [connection.length] for a queue that the user may read. A quorum queue whose leader is slow reports no

@@ -1,130 +1,230 @@
 package deadletters
 
 import (
+	"cmp"
 	"context"
-	_ "embed" // for the program
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
-	"strings"
-	"unicode/utf8"
+	"slices"
+	"time"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
-	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/why"
 )
 
+// Verb is what a scan does with the chosen letters. scan.erl has the same words.
+type Verb string
+
+// The verbs.
 const (
-	// maxIDs bounds the letters that the broker keeps in memory for one command.
-	maxIDs = 100
-	// maxIDBytes is the length at which scan.erl cuts the id of a job.
-	maxIDBytes = 255
+	list   Verb = "list"
+	Resend Verb = "resend"
+	Drop   Verb = "drop"
 )
 
-//go:embed scan.erl
-var scanFunction string
+// outcome says what has become of a letter.
+func (v Verb) outcome() string {
+	if v == Drop {
+		return "deleted"
+	}
+	return "sent again"
+}
 
-var errIncomplete = errors.New("rabbitmqctl has printed only a part of the list; try again")
+// Way reaches the letters of a [Scan]. It is [Inside] or [Hosted].
+type Way interface {
+	run(ctx context.Context, s Scan, t task) error
+}
 
-// Scan lists, resends and deletes single dead letters of a queue. It works in the broker's own process.
+// task is the work of a [Way]: it reads all letters, and resends or drops the chosen ones.
+type task struct {
+	verb Verb
+	// ids are set if the operator has named the letters.
+	ids []string
+	// choose gets all letters in their order, and returns some of them in that order.
+	choose func(all []Letter) ([]Letter, error)
+	// changed gets letters that have left their queue, and expired a task that stays.
+	changed func([]Letter)
+	expired func(Letter)
+}
+
+// Scan lists, resends and deletes some of the dead letters of a queue.
 type Scan struct {
-	Control rabbitmq.Control
-	VHost   string
-	Queue   string
-	// DryRun makes Resend and Drop print their changes, and make none.
+	Way          Way
+	VHost, Queue string
+	// DeadQueue is the user's own queue of dead letters, or empty. If it is set, no id names a letter of another queue of jobs.
+	DeadQueue string
+	// Failures returns the rows of the journal, the newest first.
+	Failures func(context.Context) ([]journal.Row, error)
+	// Record gets the letters that were sent again or deleted, before they are printed.
+	Record func(Verb, []Letter)
+	// DryRun makes the methods print their changes, and make none.
 	DryRun bool
-	// Out gets the changes, and Progress the lines about a long scan.
+	Now    func() time.Time
+	// Out gets the changes, and Progress all remarks.
 	Out, Progress io.Writer
 }
 
-// List returns all dead letters in the order of their queue. A part could pass for the whole, so
-// it returns none with an error.
-func (s Scan) List(ctx context.Context) (Listing, error) {
-	listing := Listing{Queue: s.Queue, Letters: []Letter{}}
-	total := -1
-	err := s.run(ctx, "list", nil, func(word string, fields []string) {
-		switch letter, isLetter := parseLetter(fields); {
-		case word == "letter" && isLetter:
-			listing.Letters = append(listing.Letters, letter)
-		case word == "end" && len(fields) == 1:
-			total, _ = strconv.Atoi(fields[0]) // a damaged number fails the comparison below
-		}
-	})
-	if err != nil {
+// dead returns the queue that has the letters.
+func (s Scan) dead() string { return cmp.Or(s.DeadQueue, rabbitmq.DeadQueue(s.Queue)) }
+
+// sentence returns a printable line about the queue of jobs.
+func (s Scan) sentence(format string, values ...any) string {
+	return why.Printable("queue " + s.Queue + ": " + fmt.Sprintf(format, values...))
+}
+
+func (s Scan) remark(format string, values ...any) {
+	fmt.Fprintln(s.Progress, s.sentence(format, values...))
+}
+
+func (s Scan) showProgress(read, total int) { s.remark("read %d of %d dead letters", read, total) }
+
+var (
+	errInterrupted = errors.New("interrupted")
+	errNoJournal   = errors.New("--error needs the journal: `fencerider failures` gets no answer here, and says why")
+)
+
+// List returns the letters that fit a filter. For the zero filter it returns all letters, also those of other queues.
+func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
+	listing := Listing{Queue: s.Queue, Letters: []Letter{}, isFiltered: f != Filter{}}
+	note := func(all []Letter) ([]Letter, error) {
+		listing.Letters = append(listing.Letters, all...)
+		return nil, nil
+	}
+	if err := s.Way.run(ctx, s, task{verb: list, choose: note}); err != nil {
 		return Listing{}, err
 	}
-	if total != len(listing.Letters) {
-		return Listing{}, errIncomplete
+	if len(listing.Letters) == 0 {
+		return listing, nil
+	}
+
+	switch rows, err := s.Failures(ctx); {
+	case ctx.Err() != nil:
+		return Listing{}, errInterrupted
+	case err == nil:
+		listing.JournalAnswered = true
+		s.addFailures(listing.Letters, rows)
+	case f.Error != "":
+		return Listing{}, errNoJournal
+	default:
+		fmt.Fprintln(s.Progress, "The list has no keys and failures: `fencerider failures` gets no answer here, and says why.")
+	}
+	if listing.isFiltered {
+		listing.Letters = s.filter(listing.Letters, f)
 	}
 	return listing, nil
 }
 
-// Resend moves one letter for each id back to the queue. An id is a [Letter.Name] or a
-// [Letter.MessageID]. If an id fits no letter, or different ones, nothing changes.
-func (s Scan) Resend(ctx context.Context, ids []string) error {
-	return s.change(ctx, "resend", ids, "sent again")
-}
-
-// Drop deletes the letters that [Scan.Resend] would move.
-func (s Scan) Drop(ctx context.Context, ids []string) error {
-	return s.change(ctx, "drop", ids, "deleted")
-}
-
-func (s Scan) change(ctx context.Context, verb string, ids []string, outcome string) error {
+// ChangeNamed resends or drops one letter for each id. An id is a [Letter.Name], a [Letter.MessageID] or a [Letter.Digest].
+// If an id fits no letter, or different ones, nothing changes.
+func (s Scan) ChangeNamed(ctx context.Context, verb Verb, ids []string) error {
 	if err := checkIDs(ids); err != nil {
 		return err
 	}
-	if s.DryRun {
-		outcome = "would be " + outcome
-	}
-	err := s.run(ctx, verb, ids, func(word string, fields []string) {
-		if letter, isLetter := parseLetter(fields); word == "changed" && isLetter {
-			fmt.Fprintln(s.Out, why.Printable(fmt.Sprintf("queue %s: %s: %s", s.Queue, letter.title(), outcome)))
-		}
-	})
-	if err == nil && s.DryRun {
-		fmt.Fprintln(s.Out, "dry run: nothing was changed")
-	}
-	return err
+	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
+	return s.change(ctx, verb, ids, func(all []Letter) ([]Letter, error) { return s.named(all, ids) })
 }
 
-func checkIDs(ids []string) error {
-	const source = "`fencerider dead-letters list` shows"
-	switch {
-	case len(ids) == 0:
-		return usage.Errorf("name each letter with --id and the ID or LETTER that %s", source)
-	case len(ids) > maxIDs:
-		return usage.Errorf("--id is given %d times, and one command takes at most %d letters", len(ids), maxIDs)
-	}
-	for _, id := range ids {
-		switch {
-		case id == "":
-			return usage.Errorf("--id is empty; it takes the ID or LETTER that %s", source)
-		case len(id) > maxIDBytes || !utf8.ValidString(id) || strings.ContainsFunc(id, why.IsControl):
-			return usage.Errorf("--id takes at most %d bytes of printable text; name this letter by the LETTER that %s", maxIDBytes, source)
+// ResendFitting moves the letters that [Scan.List] shows for a filter back to the queue. The zero filter takes all of
+// the queue's own letters. Any other filter must fit a letter.
+func (s Scan) ResendFitting(ctx context.Context, f Filter) error {
+	return s.change(ctx, Resend, nil, func(all []Letter) ([]Letter, error) {
+		// The journal is read after the letters, so it has the runs that have made them.
+		if f.Error != "" {
+			rows, err := s.Failures(ctx)
+			if err != nil {
+				return nil, cmp.Or(interruption(ctx), errNoJournal)
+			}
+			s.addFailures(all, rows)
 		}
+		fitting := s.filter(all, f)
+		if len(fitting) == 0 && f != (Filter{}) {
+			return nil, errors.New("no dead letter fits")
+		}
+		return fitting, nil
+	})
+}
+
+// interruption returns an error if ctx has ended.
+func interruption(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return errInterrupted
 	}
 	return nil
 }
 
-// run runs scan.erl, and prints its progress. It calls each with the first word and the further
-// fields of every other line. Erlang prints its warnings there, too.
-func (s Scan) run(ctx context.Context, verb string, ids []string, each func(word string, fields []string)) error {
-	// As numbers, the ids could exceed what Linux allows for one argument.
-	encoded := make([]string, len(ids))
-	for i, id := range ids {
-		encoded[i] = `base64:decode("` + base64.StdEncoding.EncodeToString([]byte(id)) + `")`
-	}
-	function := fmt.Sprintf("fun(Given) -> (\n%s)(%s, [%s], Given) end", scanFunction, verb, strings.Join(encoded, ","))
+// unchangedError says why a command has changed no letter.
+type unchangedError struct {
+	scan  Scan
+	cause error
+}
 
-	return s.Control.ScanDeadLetters(ctx, function, s.VHost, s.Queue, s.DryRun, func(line string) {
-		fields := strings.Split(line, ",")
-		if fields[0] == "progress" && len(fields) == 3 {
-			fmt.Fprintln(s.Progress, why.Printable(fmt.Sprintf("queue %s: read %s of %s dead letters", s.Queue, fields[1], fields[2])))
-			return
+func (e unchangedError) Error() string { return e.scan.sentence("%v; nothing was changed", e.cause) }
+func (e unchangedError) Unwrap() error { return e.cause }
+
+// tally is the state of one call of [Scan.change].
+type tally struct {
+	Scan
+	verb         Verb
+	chosen, done int
+	// staying has an error for each expired task.
+	staying []error
+}
+
+func (s Scan) change(ctx context.Context, verb Verb, ids []string, pick func(all []Letter) ([]Letter, error)) error {
+	t := &tally{Scan: s, verb: verb}
+	choose := func(all []Letter) ([]Letter, error) {
+		picked, err := pick(all)
+		if err != nil {
+			return nil, unchangedError{s, err}
 		}
-		each(fields[0], fields[1:])
-	})
+		return t.admit(picked), nil
+	}
+	err := s.Way.run(ctx, s, task{verb: verb, ids: ids, choose: choose, changed: t.noteChanged, expired: t.noteExpired})
+	switch {
+	case t.done < t.chosen:
+		err = errors.Join(err, errors.New(s.sentence("%d of %d were %s; dead-letters list shows the letters that stay", t.done, t.chosen, verb.outcome())))
+	case err == nil && s.DryRun:
+		fmt.Fprintln(s.Out, "dry run: nothing was changed")
+	}
+	return errors.Join(append(t.staying, err)...)
+}
+
+// admit returns the letters that the way is to change.
+func (t *tally) admit(picked []Letter) (chosen []Letter) {
+	for _, l := range picked {
+		if t.verb == Resend && l.IsExpired {
+			t.noteExpired(l)
+		} else {
+			chosen = append(chosen, l)
+		}
+	}
+	t.chosen = len(chosen)
+	if t.DryRun {
+		t.noteChanged(chosen)
+		return nil
+	}
+	return chosen
+}
+
+func (t *tally) noteExpired(l Letter) {
+	const cause = "stays, since Celery would discard a task whose expires has passed; let its producer send it again, and drop the letter"
+	t.staying = append(t.staying, errors.New(t.sentence("%s: %s", l.title(), cause)))
+}
+
+func (t *tally) noteChanged(letters []Letter) {
+	t.done += len(letters)
+	outcome := t.verb.outcome()
+	if t.DryRun {
+		outcome = "would be " + outcome
+	} else {
+		t.Record(t.verb, letters)
+	}
+	for _, l := range letters {
+		fmt.Fprintln(t.Out, t.sentence("%s: %s", l.title(), outcome))
+		if t.isForeign(l) {
+			t.remark("%s has died in the queue %s", l.title(), l.DiedIn)
+		}
+	}
 }

@@ -1,0 +1,66 @@
+package deadletters
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// Listing has dead letters of a queue, in their order.
+type Listing struct {
+	Queue   string   `json:"queue"`
+	Letters []Letter `json:"dead_letters"`
+	// JournalAnswered is set if the letters have their keys and failures.
+	JournalAnswered bool `json:"journal_answered"`
+
+	// isFiltered is set if letters may have been left out.
+	isFiltered bool
+}
+
+// Print writes a table. It has a column for the queues only if a letter has died in another one, and columns for
+// failures only if it knows one.
+func (l Listing) Print(w io.Writer) error {
+	if len(l.Letters) == 0 {
+		none := "no dead letters"
+		if l.isFiltered {
+			none = "no dead letter fits"
+		}
+		_, err := fmt.Fprintf(w, "queue %s: %s\n", why.Printable(l.Queue), none)
+		return err
+	}
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	hasFailures := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return letter.LatestFailure != "" })
+	isShared := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return cmp.Or(letter.DiedIn, l.Queue) != l.Queue })
+	row := func(diedIn, key, failure string, cells ...string) {
+		if isShared {
+			cells = append(cells, diedIn)
+		}
+		if hasFailures {
+			cells = append(cells, key, failure)
+		}
+		for i, cell := range cells {
+			cells[i] = cmp.Or(why.Printable(cell), "-")
+		}
+		fmt.Fprintln(table, strings.Join(cells, "\t"))
+	}
+	row("DIED IN", "KEY", "LATEST FAILURE", "LETTER", "DIED (UTC)", "REASON", "BYTES", "KIND", "ID")
+	for _, letter := range l.Letters {
+		died := ""
+		if letter.DiedAt != 0 {
+			died = time.UnixMilli(int64(letter.DiedAt)).UTC().Format(time.DateTime)
+		}
+		reason := letter.Reason
+		if letter.IsExpired {
+			reason += "+expired"
+		}
+		row(letter.DiedIn, letter.Key, letter.LatestFailure, letter.Name, died, reason, strconv.Itoa(letter.Bytes), letter.Kind, letter.MessageID)
+	}
+	return table.Flush()
+}
