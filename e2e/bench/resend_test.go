@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
@@ -39,6 +40,37 @@ func BenchmarkListLetters(b *testing.B) {
 				harness.Must(b, d.Look(services, "list"))
 			}
 			b.ReportMetric(float64(b.N*letters)/b.Elapsed().Seconds(), "letters/s")
+		})
+	}
+}
+
+// BenchmarkHostedLetters lists 10,000 such letters through the management API, and sends half of them again.
+func BenchmarkHostedLetters(b *testing.B) {
+	const letters = 10_000
+	broker, management := harness.NewManagedBroker(b, "")
+	w := harness.NewWorld(b)
+	w.On(broker)
+	d := harness.NewDeadLetters(b, w, nil)
+	d.AllowLooks(broker.Dir())
+	harness.Built(b, "plain")
+	fill := func() {
+		_, err := d.Channel.QueuePurge(d.Dead, false)
+		require.NoError(b, err)
+		d.Fill(letters, func(number int, job *amqp091.Publishing) {
+			job.Body = make([]byte, 1000)
+			job.Type = strconv.Itoa(number % 2)
+		})
+	}
+
+	for _, words := range [][]string{{"list"}, {"resend", "--kind", "1"}} {
+		b.Run(words[0], func(b *testing.B) {
+			for b.Loop() {
+				b.StopTimer()
+				fill()
+				b.StartTimer()
+
+				harness.Must(b, d.Hosted(management, words[0], words[1:]...))
+			}
 		})
 	}
 }
