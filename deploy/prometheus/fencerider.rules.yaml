@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "dead letters wait in {{ $labels.queue }}: {{ $value }}"
-          description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
+          description: "These jobs are not done. Remove the cause, and choose those to send again with `fencerider dead-letters list`: docs/dead-letters.md"
       - alert: FenceriderJobRefused
         expr: >-
           sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m]) > 0

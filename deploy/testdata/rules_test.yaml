@@ -199,11 +199,11 @@ tests:
           - exp_labels: {severity: warning, job: r, vhost: /, queue: jobs.dead}
             exp_annotations:
               summary: "dead letters wait in jobs.dead: 3"
-              description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
+              description: "These jobs are not done. Remove the cause, and choose those to send again with `fencerider dead-letters list`: docs/dead-letters.md"
           - exp_labels: {severity: warning, job: r, vhost: shop, queue: mails.dead}
             exp_annotations:
               summary: "dead letters wait in mails.dead: 1"
-              description: "These jobs are not done. Remove the cause, and run `fencerider dead-letters resend` for their queue of jobs: docs/dead-letters.md"
+              description: "These jobs are not done. Remove the cause, and choose those to send again with `fencerider dead-letters list`: docs/dead-letters.md"
   - name: each kind of trouble before the first scrape is reported, for a while
     interval: 1m
     input_series:

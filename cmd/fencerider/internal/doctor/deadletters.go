@@ -110,9 +110,9 @@ func (h virtualHost) waitingDeadLetters() (out []Finding) {
 		case q.Messages.value == 0:
 			out = append(out, good(waitingIn+q.Name, "0 wait"))
 		case isDead:
-			out = append(out, waiting(q.Name, q.Messages.value, resend(jobs)))
+			out = append(out, waiting(q.Name, q.Messages.value, chooseAndResend(jobs)))
 		default:
-			out = append(out, waiting(q.Name, q.Messages.value, "move them back to their queue"))
+			out = append(out, waiting(q.Name, q.Messages.value, "run `fencerider dead-letters list` for their queue of jobs, with --dead-queue"))
 		}
 	}
 	return out
@@ -155,7 +155,7 @@ func declaredDeadLetters(conn *amqp091.Connection, o Options) (out []Finding) {
 			// From 4.2.6 and 4.3.0 on, RabbitMQ demands a permission for a passive declaration.
 			out = append(out, bad(waitingIn+name, NotChecked, asked.Found, withManagement))
 		} else if dead.Messages > 0 {
-			out = append(out, waiting(name, dead.Messages, resend(jobs)))
+			out = append(out, waiting(name, dead.Messages, chooseAndResend(jobs)))
 		}
 	}
 	return out
@@ -172,11 +172,12 @@ func waiting(name string, count int, sendAgain string) Finding {
 // plainName matches a name that a shell passes on unchanged, and that is no flag.
 var plainName = regexp.MustCompile(`^\w[\w.:-]*$`)
 
-// resend returns the advice to send the dead letters of a queue of jobs again.
-func resend(jobs string) string {
-	const login = ", with rabbitmqctl or --rabbitmq-user"
+// chooseAndResend returns the advice to send some dead letters of a queue of jobs again. A plain resend would also bring
+// cancelled jobs back.
+func chooseAndResend(jobs string) string {
+	const then = ", with rabbitmqctl or --rabbitmq-management-url; `resend` then takes those that you choose with --id, --since or --error"
 	if !plainName.MatchString(jobs) {
-		return "run `fencerider dead-letters resend` for their queue of jobs" + login
+		return "run `fencerider dead-letters list` for their queue of jobs" + then
 	}
-	return "run `fencerider dead-letters resend " + jobs + "`" + login
+	return "run `fencerider dead-letters list " + jobs + "`" + then
 }

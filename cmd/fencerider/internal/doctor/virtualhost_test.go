@@ -105,10 +105,10 @@ func TestWithoutBindingsOnlyAQueueWithWorkersIsToldToKeepDeadLetters(t *testing.
 	assert.Regexp(t, "^jobs.b=warning: .*\nletters=not checked: .*$", briefly(deadLetters(t.Context(), o)))
 }
 
-func TestDeadLettersComeWithTheCommandThatSendsThemAgain(t *testing.T) {
+func TestDeadLettersComeWithTheCommandThatListsThem(t *testing.T) {
 	for jobs, command := range map[string]string{
-		"jobs.a":     "`fencerider dead-letters resend jobs.a`",
-		"jobs.a; ls": "`fencerider dead-letters resend` for their queue",
+		"jobs.a":     "`fencerider dead-letters list jobs.a`",
+		"jobs.a; ls": "`fencerider dead-letters list` for their queue",
 	} {
 		o := managedBroker(t, `[{"name":"`+jobs+`","arguments":{"x-dead-letter-exchange":"d"}},{"name":"`+jobs+`.dead","messages":1}]`, "[]")
 
