@@ -23,10 +23,10 @@ const (
 	maxStreaks   = 10_000
 	// gatherFailing delays the first alert, so that jobs that fail together share its line.
 	gatherFailing = time.Second
-	// FailingPause is the shortest time between two alerts. RemindEvery repeats the alert while the same jobs fail, and is
-	// below the 15 minutes of the shipped Prometheus rule.
+	// FailingPause is the shortest time between two alerts.
 	FailingPause = time.Minute
-	RemindEvery  = 10 * time.Minute
+	// RemindEvery repeats the alert while the same jobs fail, and is below the 15 minutes of the shipped Prometheus rule.
+	RemindEvery = 10 * time.Minute
 )
 
 // JobKey identifies a message across its deliveries.
