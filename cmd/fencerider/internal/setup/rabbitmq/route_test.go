@@ -1,9 +1,17 @@
 package rabbitmq
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
+	"github.com/starintel/fencerider/couch/client"
 )
 
 func TestRouteMustLeadEachJobToItsDeadQueueAlone(t *testing.T) {
@@ -43,5 +51,53 @@ func TestTopicMatchesWholeWords(t *testing.T) {
 		"": false, "a": false, "*": false, "a.b.*": false, "a*": false, "a.": false, "a+.b": false,
 	} {
 		assert.Equal(t, want, topicMatches(pattern, "a.b"), pattern)
+	}
+}
+
+func TestCheckFollowsTheRouteForAUserWhoIsNoAdministrator(t *testing.T) {
+	const jobs, dead = "/api/queues///jobs", "/api/queues///jobs.dead"
+	for name, c := range map[string]struct{ path, answer, want string }{
+		"as keep leaves it":      {"/api/overview", `{}`, ""},
+		"no queue of jobs":       {jobs, "", "there is no queue jobs in /"},
+		"no queue of letters":    {dead, "", "may keep no dead letters"},
+		"no policy":              {"/api/policies//", `[]`, "has no dead-letter exchange"},
+		"no exchange":            {"/api/exchanges///x", "", "its dead-letter exchange x does not exist"},
+		"a TTL":                  {dead, `{"name": "jobs.dead", "arguments": {"x-message-ttl": 1}}`, "its message-ttl removes dead letters"},
+		"an argument goes first": {jobs, `{"name": "jobs", "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"}}`, "may reach wait"},
+	} {
+		answers := map[string]string{
+			jobs:                       `{"name": "jobs", "vhost": "/"}`,
+			dead:                       `{"name": "jobs.dead", "vhost": "/", "type": "quorum"}`,
+			"/api/overview":            `{}`,
+			"/api/operator-policies//": `[]`,
+			"/api/policies//":          `[{"pattern": "^jobs$", "apply-to": "queues", "definition": {"dead-letter-exchange": "x"}}]`,
+			"/api/exchanges///x":       `{"type": "fanout"}`,
+
+			"/api/exchanges///x/bindings/source": `[{"destination": "jobs.dead", "destination_type": "queue"}]`,
+		}
+		answers[c.path] = c.answer
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path == "/api/definitions":
+				w.WriteHeader(http.StatusUnauthorized)
+			case answers[r.URL.Path] == "":
+				w.WriteHeader(http.StatusNotFound)
+			default:
+				_, _ = io.WriteString(w, answers[r.URL.Path])
+			}
+		}))
+		t.Cleanup(server.Close)
+		at, err := url.Parse(server.URL)
+		require.NoError(t, err)
+		api := client.New(at, client.Options{})
+		t.Cleanup(api.Close)
+
+		err = Broker{Admin: Management{API: api}, Log: change.Log{Out: io.Discard}}.CheckDeadLetters(t.Context(), "/", "jobs")
+
+		if c.want == "" {
+			assert.NoError(t, err, name)
+		} else {
+			assert.ErrorContains(t, err, c.want, name)
+		}
 	}
 }
