@@ -60,3 +60,13 @@ func TestProgramPassesAShellThatTheCommandHides(t *testing.T) {
 	require.NoError(t, err)
 	assert.Len(t, left, 4, "no shell has taken a part of the program for a redirection")
 }
+
+func TestErrorOfRabbitmqctlHasItsReasonAndNoLetter(t *testing.T) {
+	script := filepath.Join(t.TempDir(), "ctl")
+	require.NoError(t, os.WriteFile(script, []byte("echo the node is down; echo letter,00ff,AAAA; exit 69"), 0o600))
+
+	err := Control{Line: "sh " + script}.eval(t.Context(), ignore, "ok.")
+
+	require.ErrorContains(t, err, "the node is down")
+	assert.NotContains(t, err.Error(), "AAAA")
+}
