@@ -26,7 +26,7 @@ func (t *Table) endedAuthors(w FailedWrite) []*endedRun {
 	return t.ended.under(w.Named)
 }
 
-// chargeEnded reports w as a lost result of runs. It skips the runs that are repeated or requeued.
+// chargeEnded reports that one of these ended runs has lost the result w. It skips the runs that are repeated or requeued.
 // t.mu must be held.
 func (t *Table) chargeEnded(runs []*endedRun, w FailedWrite) {
 	var suspects []Label

@@ -22,8 +22,8 @@ type cancelling struct {
 	store   cancellation.Store
 	link    *leasetest.Link
 	records *records
-	// looks counts the sidecar's reads.
-	looks atomic.Int64
+	// polls counts the sidecar's reads.
+	polls atomic.Int64
 	// reruns and audited are guarded by the table's lock.
 	reruns  int
 	audited []string
@@ -48,7 +48,7 @@ func runCancelling(t *testing.T, name string, f func(t *testing.T, s *cancelling
 }
 
 func (s *cancelling) Memo(ctx context.Context, scope, name string) (string, error) {
-	s.looks.Add(1)
+	s.polls.Add(1)
 	return s.store.Memo(ctx, scope, name)
 }
 
@@ -68,7 +68,7 @@ func (s *cancelling) operatorCancels(run leaseclient.Ref) *cancellation.Request 
 
 func (s *cancelling) forceReleases(j jobs.Job) {
 	s.Expire(j.Ref().LeaseID)
-	s.table.LookForCancellation(j.Ref())
+	s.table.PollCancellationOfLoss(j.Ref())
 }
 
 // cancelsFirstRun returns a job in hand that has taken its request.
@@ -91,7 +91,7 @@ func (s *cancelling) stateOf(r *cancellation.Request) cancellation.State {
 }
 
 func TestCancelledRunIsRejectedInPlaceOfItsRequeue(t *testing.T) {
-	runCancelling(t, "the request is complete only with the broker's receipt", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "the request is complete only with the broker's proof", func(t *testing.T, s *cancelling) {
 		j, r := s.cancelsFirstRun()
 
 		received := j.Cancel()
@@ -100,7 +100,7 @@ func TestCancelledRunIsRejectedInPlaceOfItsRequeue(t *testing.T) {
 		received()
 		assert.Equal(t, cancellation.Rejected, s.stateOf(r))
 	})
-	runCancelling(t, "the receipt outlasts a short outage", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "the proof outlasts a short outage", func(t *testing.T, s *cancelling) {
 		j, r := s.cancelsFirstRun()
 		s.link.Down(true)
 
@@ -154,7 +154,7 @@ func TestEqualMessageIsNoSecondRunOfACancelledJob(t *testing.T) {
 		j := s.delivers("1")
 		s.takes(j)
 		j.Abandon()
-		elsewhere := s.operatorCancels(leaseclient.Ref{}).NewClaim()
+		elsewhere := s.operatorCancels(leaseclient.Ref{}).NewAssignment()
 		require.NoError(t, elsewhere.Complete(t.Context()))
 
 		equal := s.redelivers("1")
@@ -169,7 +169,7 @@ func TestRequestMissesAFirstRunThatTheOperatorHasNotSeen(t *testing.T) {
 
 		s.takes(s.delivers("1"))
 
-		assert.Zero(t, s.looks.Load())
+		assert.Zero(t, s.polls.Load())
 	})
 	runCancelling(t, "a message that only a sidecar has had", func(t *testing.T, s *cancelling) {
 		s.operatorCancels(leaseclient.Ref{})
@@ -177,7 +177,7 @@ func TestRequestMissesAFirstRunThatTheOperatorHasNotSeen(t *testing.T) {
 
 		s.takes(s.redelivers("1"))
 
-		assert.Zero(t, s.looks.Load())
+		assert.Zero(t, s.polls.Load())
 	})
 	runCancelling(t, "a run whose lease somebody else takes away", func(t *testing.T, s *cancelling) {
 		r := s.operatorCancels(leaseclient.Ref{LeaseID: "of an earlier job"})
@@ -302,7 +302,7 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
-	runCancelling(t, "a staying job that is held back does not look", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "a staying job that is held back does not poll", func(t *testing.T, s *cancelling) {
 		s.takes(s.delivers("0"))
 		s.elsewhere("a")
 		s.operatorCancels(leaseclient.Ref{})
@@ -311,9 +311,9 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 
 		require.ErrorIs(t, s.awaitFor(j, 5*time.Second), jobs.ErrElsewhere)
 
-		assert.Zero(t, s.looks.Load())
+		assert.Zero(t, s.polls.Load())
 	})
-	runCancelling(t, "it is requeued before the look", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "it is requeued before the poll", func(t *testing.T, s *cancelling) {
 		j := s.delivers("1")
 		s.takes(j)
 		r := s.operatorCancels(j.Ref())
@@ -328,14 +328,14 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 
 func TestJobWaitsWhileAnotherDeliveryHasItsRequest(t *testing.T) {
 	for name, c := range map[string]struct {
-		other func(*cancellation.Claim, context.Context) error
+		other func(*cancellation.Assignment, context.Context) error
 		want  error
 	}{
-		"that one is requeued": {(*cancellation.Claim).GiveBack, jobs.ErrCancelled},
-		"that one is rejected": {(*cancellation.Claim).Complete, nil},
+		"that one is requeued": {(*cancellation.Assignment).GiveBack, jobs.ErrCancelled},
+		"that one is rejected": {(*cancellation.Assignment).Complete, nil},
 	} {
 		runCancelling(t, name, func(t *testing.T, s *cancelling) {
-			other := s.operatorCancels(leaseclient.Ref{}).NewClaim()
+			other := s.operatorCancels(leaseclient.Ref{}).NewAssignment()
 			_, err := other.Take(t.Context())
 			require.NoError(t, err)
 
@@ -350,11 +350,11 @@ func TestJobWaitsWhileAnotherDeliveryHasItsRequest(t *testing.T) {
 	}
 }
 
-func TestLookCostsLittleWhereNobodyCancels(t *testing.T) {
+func TestPollCostsLittleWhereNobodyCancels(t *testing.T) {
 	runCancelling(t, "one read for a redelivery", func(t *testing.T, s *cancelling) {
 		s.takes(s.redelivers("1"))
 
-		assert.EqualValues(t, 1, s.looks.Load())
+		assert.EqualValues(t, 1, s.polls.Load())
 	})
 	runCancelling(t, "one read for a rerun", func(t *testing.T, s *cancelling) {
 		j := s.delivers("1")
@@ -363,7 +363,7 @@ func TestLookCostsLittleWhereNobodyCancels(t *testing.T) {
 		j.Again()
 		s.takes(j)
 
-		assert.EqualValues(t, 1, s.looks.Load())
+		assert.EqualValues(t, 1, s.polls.Load())
 	})
 	runCancelling(t, "one read a second for a job that is held back", func(t *testing.T, s *cancelling) {
 		s.takes(s.delivers("0"))
@@ -374,7 +374,7 @@ func TestLookCostsLittleWhereNobodyCancels(t *testing.T) {
 			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrElsewhere)
 		}
 
-		assert.InDelta(t, 10, s.looks.Load(), 1)
+		assert.InDelta(t, 10, s.polls.Load(), 1)
 	})
 	runCancelling(t, "and no more if it goes back to its queue in between", func(t *testing.T, s *cancelling) {
 		s.takes(s.delivers("0"))
@@ -387,7 +387,7 @@ func TestLookCostsLittleWhereNobodyCancels(t *testing.T) {
 			j.Abandon()
 		}
 
-		assert.InDelta(t, 10, s.looks.Load(), 1)
+		assert.InDelta(t, 10, s.polls.Load(), 1)
 	})
 	runCancelling(t, "a read that fails stops no job", func(t *testing.T, s *cancelling) {
 		s.operatorCancels(leaseclient.Ref{})

@@ -99,7 +99,7 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 	if j.state != inHand || j.requeued || j.Digest == "" {
 		return
 	}
-	d := &pendingRequeue{
+	pending := &pendingRequeue{
 		job:     FailingJob{Label: j.label(), Key: j.key(), Requeues: 1, MaxRequeues: j.Decision.MaxRequeues},
 		token:   j.ref.Token,
 		isFirst: !j.Redelivered || j.earlier.Fresh,
@@ -108,15 +108,15 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 		due:     never,
 		atMost:  countedForAlert,
 	}
-	d.job.Cancellable = j.isCancellable()
-	d.job.VHost = j.VHost
-	d.job.FirstDelivered = j.earlier.Since
+	pending.job.Cancellable = j.isCancellable()
+	pending.job.VHost = j.VHost
+	pending.job.FirstDelivered = j.earlier.Since
 	if alone && j.Decision.Alone {
-		d.atMost = countedForLimit
-		d.delayed = j.delayNote()
+		pending.atMost = countedForLimit
+		pending.delayed = j.newDelayedNote()
 	}
-	j.pendingRequeue = d
-	t.pendingRequeues = append(t.pendingRequeues, d)
+	j.pendingRequeue = pending
+	t.pendingRequeues = append(t.pendingRequeues, pending)
 }
 
 func (j *job) key() alerts.JobKey { return alerts.JobKey{Lock: j.target.id, Digest: j.Digest} }
@@ -148,28 +148,28 @@ func (r *openRun) end(rerun RerunCause) runEnd {
 // r gives only the texts for operators. t.mu must be held.
 func (j *job) runEnded(end runEnd, r Record) {
 	t := j.t
-	d := j.pendingRequeue
+	pending := j.pendingRequeue
 	j.pendingRequeue = nil
 	switch {
-	case d != nil && end == requeuedByWorker:
-		d.refusal = r.Refusal
-		d.setError(r.Error)
-		d.due = t.now() + cancelFollows
-		if t.waits.Signs.Since(d.began) != outage.NoTrouble { // an open request may end before the decision
-			d.atMost = min(d.atMost, countedForAlert)
+	case pending != nil && end == requeuedByWorker:
+		pending.refusal = r.Refusal
+		pending.setError(r.Error)
+		pending.due = t.now() + cancelFollows
+		if t.waits.Signs.Since(pending.began) != outage.NoTrouble { // an open request may end before the decision
+			pending.atMost = min(pending.atMost, countedForAlert)
 		}
-	case d != nil:
-		t.decideRequeues(func(o *pendingRequeue) bool { return o == d }, notCounted)
+	case pending != nil:
+		t.decideRequeues(func(o *pendingRequeue) bool { return o == pending }, notCounted)
 	case j.Redelivered && end == endedByWorker:
 		t.jobEnded(j.key())
 	}
 }
 
 // setError describes the failure of a run by the worker's error, and by the refusal that may have caused it.
-func (d *pendingRequeue) setError(ofWorker string) {
-	d.job.Error = cmp.Or(ofWorker, d.refusal)
-	if ofWorker != "" && d.refusal != "" {
-		d.job.Error += "; " + d.refusal
+func (pending *pendingRequeue) setError(ofWorker string) {
+	pending.job.Error = cmp.Or(ofWorker, pending.refusal)
+	if ofWorker != "" && pending.refusal != "" {
+		pending.job.Error += "; " + pending.refusal
 	}
 }
 
@@ -179,9 +179,9 @@ func (t *Table) amendPendingRequeue(r Record) {
 	if r.Error == "" {
 		return
 	}
-	for _, d := range slices.Backward(t.pendingRequeues) {
-		if d.job.Label == r.Label && d.job.Key.Lock == r.Lock && d.token == r.Token {
-			d.setError(r.Error)
+	for _, pending := range slices.Backward(t.pendingRequeues) {
+		if pending.job.Label == r.Label && pending.job.Key.Lock == r.Lock && pending.token == r.Token {
+			pending.setError(r.Error)
 			return
 		}
 	}
@@ -189,9 +189,9 @@ func (t *Table) amendPendingRequeue(r Record) {
 
 // jobEnded ends the requeues in a row of a job, once the last one is decided. t.mu must be held.
 func (t *Table) jobEnded(key alerts.JobKey) {
-	for _, d := range slices.Backward(t.pendingRequeues) {
-		if d.job.Key == key {
-			d.thenEnds = true
+	for _, pending := range slices.Backward(t.pendingRequeues) {
+		if pending.job.Key == key {
+			pending.thenEnds = true
 			return
 		}
 	}
@@ -224,17 +224,17 @@ func (t *Table) PlainEnded(j PlainJob) {
 func (t *Table) RecordConsumerCancel(channel uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.decideRequeues(func(d *pendingRequeue) bool { return d.channel == channel }, notCounted)
+	t.decideRequeues(func(pending *pendingRequeue) bool { return pending.channel == channel }, notCounted)
 }
 
 // RecordChannelClose implements [Requeues]. A worker that shuts down looks like one that exits after each failure.
 func (t *Table) RecordChannelClose(channel uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, d := range t.pendingRequeues {
-		if d.channel == channel {
-			d.atMost = min(d.atMost, countedForAlert)
-			t.sendNote(d, countedForAlert)
+	for _, pending := range t.pendingRequeues {
+		if pending.channel == channel {
+			pending.atMost = min(pending.atMost, countedForAlert)
+			t.sendNote(pending, countedForAlert)
 		}
 	}
 }
@@ -252,32 +252,32 @@ func (t *Table) RecordOutage() { t.waits.Signs.Note(outage.Down) }
 
 // decideRequeues ends the selected pending requeues, and counts them. t.mu must be held.
 func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost counting) {
-	t.pendingRequeues = slices.DeleteFunc(t.pendingRequeues, func(d *pendingRequeue) bool {
-		if !selects(d) {
+	t.pendingRequeues = slices.DeleteFunc(t.pendingRequeues, func(pending *pendingRequeue) bool {
+		if !selects(pending) {
 			return false
 		}
-		v := min(atMost, t.countingOf(d))
-		t.sendNote(d, v)
-		if v != notCounted {
-			d.job.Countable = v == countedForLimit
-			t.alerts.Requeued(d.job, d.isFirst)
+		counted := min(atMost, t.countingOf(pending))
+		t.sendNote(pending, counted)
+		if counted != notCounted {
+			pending.job.Countable = counted == countedForLimit
+			t.alerts.Requeued(pending.job, pending.isFirst)
 		}
-		if d.thenEnds {
-			t.alerts.JobEnded(d.job.Key)
+		if pending.thenEnds {
+			t.alerts.JobEnded(pending.job.Key)
 		}
 		return true
 	})
 }
 
 // countingOf returns the highest counting that the signs of trouble allow.
-func (t *Table) countingOf(d *pendingRequeue) counting {
-	switch trouble := t.waits.Signs.Since(d.began); {
-	case t.shuttingDown, trouble == outage.Down, t.opts.Pool.Passive(), d.delayed.leaseEnded():
+func (t *Table) countingOf(pending *pendingRequeue) counting {
+	switch trouble := t.waits.Signs.Since(pending.began); {
+	case t.shuttingDown, trouble == outage.Down, t.opts.Pool.Passive(), pending.delayed.leaseEnded():
 		return notCounted
 	case trouble == outage.Unclear:
-		return min(d.atMost, countedForAlert)
+		return min(pending.atMost, countedForAlert)
 	}
-	return d.atMost
+	return pending.atMost
 }
 
 // noteTrouble records a failed write as a sign of trouble. A bulk has such writes behind the status 201.

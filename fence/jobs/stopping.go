@@ -15,12 +15,12 @@ import (
 //   - The second run keeps its place, and is not requeued for another replica.
 //   - The wait raises no alert. A later job causes a restart of the worker only after the
 //     promised time, or after ackGrace.
-//   - The state file has no promise. The library repeats it to a restarted sidecar.
+//   - The state file has no deadline. The library repeats its time to a restarted sidecar.
 //   - Under lost_job: names_lease nothing waits, since a write without a name gets the lost lease
 //     also beside the second run.
 
-// promise is a worker's word that it reports a run as stopped soon after a loss.
-type promise struct {
+// stopDeadline is when a worker must have reported a lost run as stopped. The worker announces that time.
+type stopDeadline struct {
 	// within is the promised time, or zero.
 	within time.Duration
 	// due is the boot time at which that time is over. It is set once the job is lost.
@@ -28,41 +28,41 @@ type promise struct {
 }
 
 // start begins the promised time at the boot time of the loss.
-func (p *promise) start(loss time.Duration) {
-	if p.within > 0 {
-		p.due = max(p.due, loss+p.within)
+func (d *stopDeadline) start(loss time.Duration) {
+	if d.within > 0 {
+		d.due = max(d.due, loss+d.within)
 	}
 }
 
-// extend adds a pause of this process, which may have suspended the worker, too.
-func (p *promise) extend(from, to time.Duration) {
-	if p.due > from {
-		p.due = min(p.due+to-from, to+p.within)
+// addPause adds a pause of this process, which may have suspended the worker, too.
+func (d *stopDeadline) addPause(from, to time.Duration) {
+	if d.due > from {
+		d.due = min(d.due+to-from, to+d.within)
 	}
 }
 
-// RecordPromise records that the worker calls for [Table.Stopped] within a time after the loss of
+// RecordStopTime records that the worker calls for [Table.Stopped] within a time after the loss of
 // a lease. may says which leases the worker may use; nil allows all.
-func (t *Table) RecordPromise(leaseID string, within time.Duration, may func(leaseclient.Identity) bool) {
+func (t *Table) RecordStopTime(leaseID string, within time.Duration, may func(leaseclient.Identity) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, j := range t.holders(leaseID) {
 		if may != nil && !may(j.target.id) {
 			continue
 		}
-		j.promise.within = max(j.promise.within, min(within, j.longestPromise()))
+		j.stopDeadline.within = max(j.stopDeadline.within, min(within, j.longestStopTime()))
 		if j.state == lost {
-			j.promise.start(j.since)
+			j.stopDeadline.start(j.since)
 		}
 	}
 }
 
-// longestPromise bounds the time that a worker can promise. The job's time limit is the longest
+// longestStopTime bounds the time that a worker can promise. The job's time limit is the longest
 // wait for any lost job, but a very short limit must not cut an ordinary clean-up short.
-func (j *job) longestPromise() time.Duration { return max(j.limit.Hold(), ackGrace) }
+func (j *job) longestStopTime() time.Duration { return max(j.limit.Hold(), ackGrace) }
 
 // isStopping reports whether the worker still has time to report this lost job as stopped.
-func (j *job) isStopping() bool { return j.t.now() < j.promise.due }
+func (j *job) isStopping() bool { return j.t.now() < j.stopDeadline.due }
 
 // awaitsStop reports whether a lost job that is stopping could use the lease of j. t.mu must be
 // held.

@@ -20,7 +20,7 @@ func (s *scripted) losesPromisedRun(within time.Duration) (leaseID string) {
 	first := s.delivers("1")
 	s.takes(first)
 	leaseID = first.Ref().LeaseID
-	s.table.RecordPromise(leaseID, within, nil)
+	s.table.RecordStopTime(leaseID, within, nil)
 	first.Abandon()
 	return leaseID
 }
@@ -97,14 +97,14 @@ func TestSecondRunWaitsForAPromisedStop(t *testing.T) {
 		second := s.redelivers("1")
 		require.NoError(t, s.awaitFor(second, time.Second))
 
-		s.table.RecordPromise(leaseID, promised, nil)
+		s.table.RecordStopTime(leaseID, promised, nil)
 
 		assert.False(t, second.HandOut())
 		s.requireWaitsHere(second, time.Second)
 	})
 }
 
-func TestPromiseDelaysNoOtherJob(t *testing.T) {
+func TestStopDeadlineDelaysNoOtherJob(t *testing.T) {
 	runScripted(t, "of another target", byIdentity, func(_ *testing.T, s *scripted) {
 		s.table.SetSupervised(true)
 		s.losesPromisedRun(promised)
@@ -120,7 +120,7 @@ func TestPromiseDelaysNoOtherJob(t *testing.T) {
 	})
 	runScripted(t, "if it is another worker's", byIdentity, func(t *testing.T, s *scripted) {
 		leaseID := s.losesPromisedRun(0)
-		s.table.RecordPromise(leaseID, promised, func(leaseclient.Identity) bool { return false })
+		s.table.RecordStopTime(leaseID, promised, func(leaseclient.Identity) bool { return false })
 
 		assert.Less(t, s.takes(s.redelivers("1")), time.Second)
 	})

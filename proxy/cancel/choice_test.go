@@ -27,10 +27,10 @@ func TestHealthyJobIsNotOfferedInPlaceOfAnother(t *testing.T) {
 			f.jobRuns(false)
 			f.waiting = []why.Party{{Job: roster.Job{MessageID: idLikeADigest}}}
 			f.runs = []why.Run{{Who: why.Who{Host: "vm", PID: 7}, Lost: true}}
-			f.order.Job = c.job
-			f.order.RestartWorker = c.restart
+			f.options.Job = c.job
+			f.options.RestartWorker = c.restart
 
-			_, err := f.Prepare(t.Context(), f.order)
+			_, err := f.Prepare(t.Context(), f.options)
 
 			require.ErrorContains(t, err, c.want)
 			assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))

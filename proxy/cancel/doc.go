@@ -7,15 +7,16 @@
 // # The steps
 //
 //  1. [Canceller.Prepare] checks the operator's API key, finds the job, and checks that its queue
-//     keeps dead letters. It changes nothing.
-//  2. [Cancellation.Run] writes the audit event, and places a request in the lease store; see
+//     keeps dead letters. It changes nothing. Each sidecar reports its jobs (activity.go in proxy,
+//     and package roster), and begun.go in proxy/why reads those reports.
+//  2. [Prepared.Run] writes the audit event, and places a request in the lease store; see
 //     package cancellation in fence/jobs.
 //  3. It force-releases the lease of the job's run, so the run's later writes are refused. Package
 //     acquire knows that release by its incident id, and lets the key's next job begin at once.
-//  4. A sidecar takes the request, and rejects the message; see cancel.go in fence/jobs, and
-//     receipt.go in rabbit/dispatch.
+//  4. A sidecar hears of that release (leaselistener.go in proxy), takes the request (cancel.go in
+//     fence/jobs), and rejects the message (canceljob.go in rabbit/dispatch).
 //  5. The command withdraws the request unless a sidecar has it, and reports what is certain.
-//  6. Under [Order.RestartWorker], the sidecar has the worker restarted if the run goes on; see
+//  6. Under [Options.RestartWorker], the sidecar has the worker restarted if the run goes on; see
 //     restart.go in fence/jobs. The command then watches the sidecars' reports for the run's end.
 //
 // # Which job is meant

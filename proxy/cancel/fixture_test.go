@@ -33,7 +33,7 @@ type fixture struct {
 	store    *valkeystore.Store
 	link     *leasetest.Link
 	operator Operator
-	order    Order
+	options  Options
 
 	mu       sync.Mutex
 	reported []why.Begun
@@ -49,7 +49,7 @@ func virtual(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
-			f := &fixture{t: t, order: Order{Key: "order-7", Job: "d1", Reason: "stuck", Wait: 20 * time.Second}}
+			f := &fixture{t: t, options: Options{Key: "order-7", Job: "d1", Reason: "stuck", Wait: 20 * time.Second}}
 			f.link = leasetest.NewValkey(t).Link(t)
 			store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
 			require.NoError(t, err, "open the store")
@@ -126,7 +126,7 @@ func (f *fixture) jobRuns(repeats bool) leaseclient.Lease {
 // firstRunHangs is jobRuns for an operator who names that run.
 func (f *fixture) firstRunHangs() leaseclient.Lease {
 	l := f.jobRuns(false)
-	f.order.Token = l.Token
+	f.options.Token = l.Token
 	return l
 }
 
@@ -156,7 +156,7 @@ func (f *fixture) isHeld(l leaseclient.Lease) bool {
 // start runs the command for a second. The channel gets its result.
 func (f *fixture) start(ctx context.Context) <-chan error {
 	f.t.Helper()
-	cancellation, err := f.Prepare(ctx, f.order)
+	cancellation, err := f.Prepare(ctx, f.options)
 	require.NoError(f.t, err)
 	result := make(chan error, 1)
 	go func() { result <- cancellation.Run(ctx) }()
@@ -173,15 +173,15 @@ func (f *fixture) request() *cancellation.Request {
 	return r
 }
 
-func (f *fixture) sidecarTakesRequest() *cancellation.Claim {
+func (f *fixture) sidecarTakesRequest() *cancellation.Assignment {
 	f.t.Helper()
 	r := f.request()
 	require.NotNil(f.t, r, "the request")
-	claim := r.NewClaim()
-	earlier, err := claim.Take(f.t.Context())
+	assignment := r.NewAssignment()
+	earlier, err := assignment.Take(f.t.Context())
 	require.NoError(f.t, err)
 	require.Equal(f.t, cancellation.Open, earlier)
-	return claim
+	return assignment
 }
 
 func (f *fixture) sidecarRejects() {

@@ -20,20 +20,20 @@ func TestOrderNamesOnlyTheJobThatTheOperatorHasSeen(t *testing.T) {
 	further := first
 	further.Repeats = true
 	for name, c := range map[string]struct {
-		job   why.Begun
-		order Order
-		want  bool
+		job     why.Begun
+		options Options
+		want    bool
 	}{
-		"a first run by its token":        {first, Order{Job: "d1", Token: 5}, true},
-		"a first run by its id":           {first, Order{Job: "job-1"}, true},
-		"a first run with another token":  {first, Order{Job: "d1", Token: 4}, false},
-		"a first run by its digest alone": {first, Order{Job: "d1"}, false},
-		"an id with another token":        {first, Order{Job: "job-1", Token: 4}, false},
-		"a further run with an old token": {further, Order{Job: "d1", Token: 4}, true},
-		"another message":                 {further, Order{Job: "d2", Token: 5}, false},
-		"no name for a job without an id": {why.Begun{Digest: "d1", Repeats: true}, Order{}, false},
+		"a first run by its token":        {first, Options{Job: "d1", Token: 5}, true},
+		"a first run by its id":           {first, Options{Job: "job-1"}, true},
+		"a first run with another token":  {first, Options{Job: "d1", Token: 4}, false},
+		"a first run by its digest alone": {first, Options{Job: "d1"}, false},
+		"an id with another token":        {first, Options{Job: "job-1", Token: 4}, false},
+		"a further run with an old token": {further, Options{Job: "d1", Token: 4}, true},
+		"another message":                 {further, Options{Job: "d2", Token: 5}, false},
+		"no name for a job without an id": {why.Begun{Digest: "d1", Repeats: true}, Options{}, false},
 	} {
-		_, found := c.order.pick(why.Lock{Begun: []why.Begun{c.job}})
+		_, found := c.options.pick(why.Lock{Begun: []why.Begun{c.job}})
 
 		assert.Equal(t, c.want, found, name)
 	}
@@ -55,7 +55,7 @@ func TestCancellationNeedsThePermissionOfAForceRelease(t *testing.T) {
 			f.firstRunHangs()
 			c.given(f)
 
-			_, err := f.Prepare(t.Context(), f.order)
+			_, err := f.Prepare(t.Context(), f.options)
 
 			assert.Equal(t, c.code, leaseclient.CodeOf(err))
 			require.Len(t, f.audited(), 1)
@@ -72,7 +72,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 		f.firstRunHangs()
 		f.CheckQueue = func(_ context.Context, _, queue string) error { return errors.New(queue + " keeps none") }
 
-		_, err := f.Prepare(t.Context(), f.order)
+		_, err := f.Prepare(t.Context(), f.options)
 
 		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. With --may-delete")
 	})
@@ -85,7 +85,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 			return nil
 		}
 
-		_, err := f.Prepare(t.Context(), f.order)
+		_, err := f.Prepare(t.Context(), f.options)
 
 		assert.Equal(t, "shop", checked)
 		assert.ErrorContains(t, err, "a job from another queue")
@@ -98,7 +98,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 			return nil
 		}
 
-		_, err := f.Prepare(t.Context(), f.order)
+		_, err := f.Prepare(t.Context(), f.options)
 
 		assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
 		assert.Contains(t, f.output(), "fencerider cancel order-7 --job d1 --token 2 --reason stuck")
@@ -125,7 +125,7 @@ func TestReasonReachesTheStoreWithoutItsSecret(t *testing.T) {
 	virtual(t, "an API key", func(t *testing.T, f *fixture) {
 		const masked = "leaked: star_sk_v1_***"
 		f.firstRunHangs()
-		f.order.Reason = "leaked: star_sk_v1_key_1_opensesame"
+		f.options.Reason = "leaked: star_sk_v1_key_1_opensesame"
 
 		result := f.start(t.Context())
 

@@ -127,7 +127,7 @@ func (m *marks) markLogin(start, end int, hasScheme bool) (hostEnd int) {
 			continue
 		}
 
-		at, found := m.lastAtOfPath(hostEnd, end)
+		at, found := m.findAtSignInPath(hostEnd, end)
 		isCertain := certainHost.MatchString(hosts)
 		hasPort := strings.Contains(hosts, ":")
 		switch {
@@ -178,8 +178,8 @@ func (m *marks) nextAt(position, end int, mayHaveSpace bool) (at int, found bool
 	return end + len(between), mayHaveSpace && found && !strings.Contains(between, "://")
 }
 
-// lastAtOfPath returns the position of the last @ between a host and the named values of its query.
-func (m *marks) lastAtOfPath(hostEnd, end int) (at int, found bool) {
+// findAtSignInPath returns the position of the last @ between a host and the named values of its query.
+func (m *marks) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 	if query := namedQuery.FindStringIndex(m.text[hostEnd:end]); query != nil {
 		end = hostEnd + query[0]
 	}

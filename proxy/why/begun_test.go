@@ -24,7 +24,7 @@ func withReports(l Lock, owner string, items ...roster.Item) Lock {
 			in.addItem(&l, report, item)
 		}
 	}
-	l.addFailedToBegun()
+	l.addUnreportedJobs()
 	l.Advice = in.advise(l)
 	l.CancelAdvice = adviseOnRun(l)
 	return l

@@ -1,6 +1,14 @@
-// Package why says why a target is stuck, and who has written a document. It joins the lease store's records of a lock with
-// the reports of package roster and the rows of package journal. The same code serves a sidecar's control socket and the
-// command that runs without a sidecar.
+// Package why answers an operator's questions about all sidecars. It joins the lease store's records of a lock with the
+// reports of package roster and the rows of package journal. The same code serves a sidecar's control socket and the
+// commands that run without a sidecar.
+//
+//	question                                     for                  files
+//	Why is this target stuck, and what helps?    why                  explainer.go, lock.go, advice.go
+//	Who has written this document?               why --document       document.go, origin.go
+//	Which job can be cancelled?                  why, cancel          begun.go, runs.go
+//	Which runs have failed?                      failures, the page   failures.go, summary.go, recent.go, rejections.go
+//	How is the fleet?                            sidecars, the page   fleet.go, overview.go
+//	Which sidecars have the previous policy?     reload               laggards.go
 //
 // # Rules
 //

@@ -95,8 +95,8 @@ func TestFailuresExplainsWhatIsEasyToMisread(t *testing.T) {
 	since := time.UnixMilli(1000)
 	bill := journal.Row{Label: jobs.Label{Kind: "night_tasks.bill"}, First: 1000}
 
-	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.similarKinds([]journal.Row{bill})), "Did you mean night_tasks.bill?")
-	assert.Empty(t, Filter{Kind: "*.bill"}.similarKinds([]journal.Row{bill}))
+	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.noteOnSimilarKinds([]journal.Row{bill})), "Did you mean night_tasks.bill?")
+	assert.Empty(t, Filter{Kind: "*.bill"}.noteOnSimilarKinds([]journal.Row{bill}))
 	assert.Empty(t, remarksOn([]journal.Row{bill}, since))
 	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{First: 999}}, since)), "also those before")
 	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{Cause: "lease_lost"}}, time.Time{})), "lease history")

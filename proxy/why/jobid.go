@@ -21,7 +21,7 @@ type Job struct {
 // withoutOwn returns the rows that are not among the job's.
 func (j *Job) withoutOwn(rows []journal.Row) []journal.Row {
 	return slices.DeleteFunc(slices.Clone(rows), func(r journal.Row) bool {
-		// The two readings can differ in a further run.
+		// The job's rows and the lock's rows come from two reads, so their counts can differ.
 		isSame := func(o journal.Row) bool {
 			return o.Lock == r.Lock && o.Label == r.Label && o.Outcome == r.Outcome && o.Cause == r.Cause && o.First == r.First
 		}

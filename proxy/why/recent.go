@@ -65,7 +65,8 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 	}
 }
 
-// latestOfEachCause selects the rows of [Recent]. So the many rows of a bad deploy hide no other failure.
+// latestOfEachCause keeps each outcome's newest rows, and the newest row of each other cause. So the many
+// rows of a bad deploy hide no other failure.
 func latestOfEachCause(rows []journal.Row) (shown []journal.Row) {
 	taken := map[jobs.Outcome]int{}
 	seen := map[groupID]bool{}

@@ -10,7 +10,7 @@
   to: 'b.Token == o.Token'
   package: proxy/cancel
   test: TestOrderNamesOnlyTheJobThatTheOperatorHasSeen
-- rule: A job does not look for a request before its first run.
+- rule: A job does not poll for a request before its first run.
   file: fence/jobs/cancel.go
   from: 'j.state < inHand && j.ranBefore())'
   to: 'j.state < inHand)'
@@ -48,8 +48,8 @@
   test: TestRequestOutlastsItsLastRenewalByFiveSeconds
 - rule: A requeued job gives its request back.
   file: fence/jobs/turn.go
-  from: 'j.giveBackClaim()'
-  to: '_ = j.claim'
+  from: 'j.reopenCancelRequest()'
+  to: '_ = j.cancelRequest'
   package: fence/jobs
   test: TestJobThatIsNotRejectedGivesItsRequestBack
 - rule: One request rejects one message.
@@ -71,44 +71,44 @@
   package: fence/jobs
   test: TestEqualMessageIsNoSecondRunOfACancelledJob
 - rule: The answer of a cancelled run does not reach the broker.
-  file: rabbit/dispatch/receipt.go
+  file: rabbit/dispatch/canceljob.go
   from: 'd.returned = true'
   to: 'd.returned = false'
   package: rabbit/dispatch
-  test: TestCancelledJobInHandIsRejectedWithAReceipt
+  test: TestCancelledJobInHandIsRejectedWithAProof
 - rule: A cancellation makes no pause for its key.
   file: fence/acquire/acquire.go
   from: '&& e.Incident == CancelIncident:'
   to: '&& e.Incident == "none":'
   package: e2e/queuesim
   test: TestOperatorCancelsAStuckJob
-- rule: Only the reply behind a rejection is its receipt.
-  file: rabbit/dispatch/receipt.go
-  from: 'ch.held.receipts[i].replies = len(c.pendingQos)'
-  to: 'ch.held.receipts[i].replies = 1'
+- rule: Only the reply behind a rejection is its proof.
+  file: rabbit/dispatch/canceljob.go
+  from: 'ch.held.pendingRejects[i].replies = len(c.pendingQos)'
+  to: 'ch.held.pendingRejects[i].replies = 1'
   package: rabbit/dispatch
-  test: TestOnlyTheReplyBehindARejectionIsItsReceipt
-- rule: A request is complete only with its receipt.
+  test: TestOnlyTheReplyBehindARejectionIsItsProof
+- rule: A request is complete only with its proof.
   file: fence/jobs/cancel.go
-  from: 'j.recordCancellation(claim.Request)'
-  to: 'j.recordCancellation(claim.Request); t.tellStore(claim.Complete)'
+  from: 'j.recordCancellation(assignment.Request)'
+  to: 'j.recordCancellation(assignment.Request); t.tellStore(assignment.Complete)'
   package: fence/jobs
   test: TestCancelledRunIsRejectedInPlaceOfItsRequeue
-- rule: The command succeeds only with the receipt.
+- rule: The command succeeds only with the proof.
   file: proxy/cancel/report.go
   from: 'case state == cancellation.Rejected:'
   to: 'case state == cancellation.Rejected || state == cancellation.Taken:'
   package: proxy/cancel
-  test: TestCommandSucceedsOnlyWithTheReceipt
+  test: TestCommandSucceedsOnlyWithTheProof
 - rule: A cancellation needs the capability of a force-release.
   file: proxy/cancel/prepare.go
-  from: 'case !n.operator.May(apikey.ForceRelease):'
+  from: 'case !p.operator.May(apikey.ForceRelease):'
   to: 'case false:'
   package: proxy/cancel
   test: TestCancellationNeedsThePermissionOfAForceRelease
 - rule: A cancellation needs the scope of its key.
   file: proxy/cancel/prepare.go
-  from: 'if n.operator.Covers(l.Identity) {'
+  from: 'if p.operator.Covers(l.Identity) {'
   to: 'if found {'
   package: proxy/cancel
   test: TestCancellationNeedsThePermissionOfAForceRelease
@@ -118,31 +118,31 @@
   to: 'if err := a.auditRequest(ctx); false {'
   package: proxy/cancel
   test: TestAuditNamesTheOperatorAndTheReason
-- rule: A redelivery does not make a job that is held back look more often.
+- rule: A redelivery does not make a job that is held back poll more often.
   file: fence/jobs/turn.go
-  from: 'j.giveBackClaim()'
-  to: 'j.giveBackClaim(); j.t.looks.forget(j.key())'
+  from: 'j.reopenCancelRequest()'
+  to: 'j.reopenCancelRequest(); j.t.cancelPolls.forget(j.key())'
   package: fence/jobs
-  test: TestLookCostsLittleWhereNobodyCancels
-- rule: A job that has given its request back looks at once.
+  test: TestPollCostsLittleWhereNobodyCancels
+- rule: A job that has given its request back polls at once.
   file: fence/jobs/cancel.go
-  from: 'j.t.looks.forget(j.key())'
+  from: 'j.t.cancelPolls.forget(j.key())'
   to: '_ = j.key()'
   package: fence/jobs
   test: TestJobThatIsNotRejectedGivesItsRequestBack
-- rule: One job's look does not delay that of another job of its target.
+- rule: One job's poll does not delay that of another job of its target.
   file: fence/jobs/cancel.go
-  from: 't.looks.isDue(j.key(), now)'
-  to: 'now >= t.looks.nextSweep'
+  from: 't.cancelPolls.mayPoll(j.key(), now)'
+  to: 'now >= t.cancelPolls.nextSweep'
   package: fence/jobs
   test: TestCancelledJobHasNoFurtherRun
-- rule: A job that is held back looks each second, also if nothing else wakes it.
+- rule: A job that is held back polls each second, also if nothing else wakes it.
   file: fence/jobs/agenda.go
-  from: 'if j.isLookDue(now) {'
+  from: 'if j.isCancelPollDue(now) {'
   to: 'if false {'
   package: fence/jobs
   test: TestCancelledJobHasNoFurtherRun
-- rule: A staying job that is held back does not look.
+- rule: A staying job that is held back does not poll.
   file: fence/jobs/cancel.go
   from: ' && !j.hasMovedOn("") && '
   to: ' && '

@@ -66,13 +66,13 @@
   test: TestOnlyJobsThatAlwaysFailAreGivenUp
 - rule: A run that the sidecar repeats is not counted.
   file: fence/jobs/requeues.go
-  from: 'case d != nil && end == requeuedByWorker:'
-  to: 'case d != nil:'
+  from: 'case pending != nil && end == requeuedByWorker:'
+  to: 'case pending != nil:'
   package: fence/jobs
   test: TestCountingOfARequeue
 - rule: A run whose lease turns out lost is not counted.
   file: fence/jobs/requeues.go
-  from: ', d.delayed.leaseEnded():'
+  from: ', pending.delayed.leaseEnded():'
   to: ':'
   package: fence/jobs
   test: TestCountingOfARequeue

@@ -47,7 +47,7 @@
   package: e2e/queuesim
   test: TestKnownHabitsNeedNoExcuse/batches_on_one_channel
 - rule: the waiting jobs of a deleted queue raise an alert
-  file: rabbit/dispatch/cancelled.go
+  file: rabbit/dispatch/consumercancel.go
   from: 'if a.from == from {'
   to: 'if a.from == from && len(c.Jobs) == 0 {'
   package: e2e

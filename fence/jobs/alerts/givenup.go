@@ -29,7 +29,7 @@ type GivenUpJob struct {
 type givenUp struct {
 	// latest has the newest job first.
 	latest []GivenUpJob
-	// counts has the number of jobs in each [givenUpStep], by its start.
+	// counts maps the start of each [givenUpStep] to the number of jobs that were given up in it.
 	counts map[time.Time]int
 }
 

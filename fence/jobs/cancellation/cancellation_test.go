@@ -83,10 +83,10 @@ func TestRequestOutlastsItsLastRenewalByFiveSeconds(t *testing.T) {
 	})
 }
 
-func TestOnlyOneClaimHasTheRequest(t *testing.T) {
+func TestOnlyOneAssignmentHasTheRequest(t *testing.T) {
 	withRequest(t, func(t *testing.T, r *Request) {
 		ctx, state := t.Context(), stateFrom(t)
-		first, second := r.NewClaim(), r.NewClaim()
+		first, second := r.NewAssignment(), r.NewAssignment()
 
 		assert.Equal(t, Open, state(first.Take(ctx)))
 		assert.Equal(t, Open, state(first.Take(ctx)), "a repeated call")
@@ -96,10 +96,10 @@ func TestOnlyOneClaimHasTheRequest(t *testing.T) {
 		require.NoError(t, first.GiveBack(ctx))
 		assert.Equal(t, Open, state(second.Take(ctx)))
 		require.NoError(t, first.GiveBack(ctx))
-		assert.Equal(t, Taken, state(r.State(ctx)), "after a late call of the first claim")
+		assert.Equal(t, Taken, state(r.State(ctx)), "after a late call of the first assignment")
 
 		require.NoError(t, second.Complete(ctx))
-		assert.Equal(t, Rejected, state(r.NewClaim().Take(ctx)))
+		assert.Equal(t, Rejected, state(r.NewAssignment().Take(ctx)))
 		assert.Equal(t, Rejected, state(r.Withdraw(ctx)))
 	})
 }
@@ -113,7 +113,7 @@ func TestWithdrawnRequestCannotBeTaken(t *testing.T) {
 		require.NoError(t, r.Remove(ctx))
 		time.Sleep(2 * time.Millisecond) // virtual time
 
-		assert.Equal(t, Withdrawn, state(seenBySidecar.NewClaim().Take(ctx)))
+		assert.Equal(t, Withdrawn, state(seenBySidecar.NewAssignment().Take(ctx)))
 		assert.Nil(t, found(t, r))
 	})
 }

@@ -10,10 +10,10 @@ import (
 
 // An operator who cancels a job must learn whether the broker has read its rejection. AMQP has no
 // reply to basic.reject, but the broker handles the methods of a channel in their order. So a
-// basic.qos that changes nothing follows the rejection, and its reply is the receipt.
+// basic.qos that changes nothing follows the rejection, and its reply is the proof.
 
-// receipt waits for the proof that the broker has read the rejection of a cancelled job.
-type receipt struct {
+// pendingReject waits for the proof that the broker has read the rejection of a cancelled job.
+type pendingReject struct {
 	received func()
 	// from is the consumer that has fetched the job.
 	from *source
@@ -21,7 +21,7 @@ type receipt struct {
 	replies int
 }
 
-func (r receipt) isUnsent() bool { return r.replies == 0 }
+func (r pendingReject) isUnsent() bool { return r.replies == 0 }
 
 // cancelledByOperator reports whether a held job is to be rejected at an operator's request.
 func (a *Arrival) cancelledByOperator() bool { return errors.Is(a.cause, jobs.ErrCancelled) }
@@ -40,7 +40,7 @@ func (s *Dispatcher) rejectHeld(a *Arrival, cause error) {
 	ch := a.heldBy
 	ch.held.take(a)
 	a.cause = cause
-	ch.rejectWithReceipt(s.unhold(ch, a))
+	ch.rejectWithProof(s.unhold(ch, a))
 }
 
 // rejectInHand rejects a job that an operator has cancelled, and that the worker still has. The
@@ -49,18 +49,18 @@ func (s *Dispatcher) rejectInHand(ch *Channel, d span) {
 	ch.unacked.returned++
 	s.leavesHand(ch, d.Delivery)
 	d.returned = true
-	ch.rejectWithReceipt(d)
+	ch.rejectWithProof(d)
 }
 
-func (ch *Channel) rejectWithReceipt(d span) {
+func (ch *Channel) rejectWithProof(d span) {
 	ch.held.dead = append(ch.held.dead, d)
-	ch.held.receipts = append(ch.held.receipts, receipt{received: d.Job.Cancel(), from: d.from})
+	ch.held.pendingRejects = append(ch.held.pendingRejects, pendingReject{received: d.Job.Cancel(), from: d.from})
 }
 
-// appendReceipts asks the broker for a reply behind the rejections that dst has.
-func (ch *Channel) appendReceipts(dst []byte) []byte {
+// appendRejectProofs asks the broker for a reply behind the rejections that dst has.
+func (ch *Channel) appendRejectProofs(dst []byte) []byte {
 	c := &ch.consumers
-	for i, r := range ch.held.receipts {
+	for i, r := range ch.held.pendingRejects {
 		if !r.isUnsent() {
 			continue
 		}
@@ -70,16 +70,16 @@ func (ch *Channel) appendReceipts(dst []byte) []byte {
 			unchanged = wire.Qos{Messages: c.sharedAtBroker, Global: true}
 		}
 		dst = ch.appendQos(dst, unchanged)
-		ch.held.receipts[i].replies = len(c.pendingQos)
+		ch.held.pendingRejects[i].replies = len(c.pendingQos)
 	}
 	return dst
 }
 
-// countQosOK reports the receipt that a qos-ok completes, if there is one. If the broker's basic.cancel has crossed the rejection,
+// countQosOK reports the rejection that a qos-ok completes, if there is one. If the broker's basic.cancel has crossed the rejection,
 // the operator hears that the outcome is unknown.
 func (h *held) countQosOK() {
-	waiting := h.receipts[:0]
-	for _, r := range h.receipts {
+	waiting := h.pendingRejects[:0]
+	for _, r := range h.pendingRejects {
 		switch {
 		case r.replies != 1:
 			r.replies = max(0, r.replies-1)
@@ -88,9 +88,11 @@ func (h *held) countQosOK() {
 			r.received()
 		}
 	}
-	h.receipts = waiting
+	h.pendingRejects = waiting
 }
 
-// dropUnsentReceipts forgets the receipts of rejections that are never sent. The operator then
+// dropUnsentRejects forgets the rejections that are never sent. The operator then
 // hears that the outcome is unknown.
-func (h *held) dropUnsentReceipts() { h.receipts = slices.DeleteFunc(h.receipts, receipt.isUnsent) }
+func (h *held) dropUnsentRejects() {
+	h.pendingRejects = slices.DeleteFunc(h.pendingRejects, pendingReject.isUnsent)
+}

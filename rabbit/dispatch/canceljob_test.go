@@ -24,7 +24,7 @@ func withCancelledJob(t *testing.T, prefetch wire.Qos) *owner {
 	return o
 }
 
-func TestCancelledJobInHandIsRejectedWithAReceipt(t *testing.T) {
+func TestCancelledJobInHandIsRejectedWithAProof(t *testing.T) {
 	for unchanged, prefetch := range map[string]wire.Qos{"broker: qos 2": each(2), "broker: qos 2 shared": shared(2)} {
 		o := withCancelledJob(t, prefetch)
 
@@ -41,7 +41,7 @@ func TestCancelledJobInHandIsRejectedWithAReceipt(t *testing.T) {
 	}
 }
 
-func TestOnlyTheReplyBehindARejectionIsItsReceipt(t *testing.T) {
+func TestOnlyTheReplyBehindARejectionIsItsProof(t *testing.T) {
 	o := withCancelledJob(t, each(2))
 	o.request(each(3).Append(nil, 1))
 	o.lose("a", false)
@@ -125,15 +125,15 @@ func TestRejectionThatCrossesTheBrokersCancelIsNotReported(t *testing.T) {
 	o.broker(method(wire.BasicQosOK))
 
 	o.expectCalls("a1", "HandOut", "Cancel")
-	assert.Empty(t, Of(o.ch).held.receipts)
+	assert.Empty(t, Of(o.ch).held.pendingRejects)
 }
 
-func TestRejectionThatIsNeverSentGetsNoReceipt(t *testing.T) {
+func TestRejectionThatIsNeverSentGetsNoProof(t *testing.T) {
 	o := withCancelledJob(t, each(2))
 	o.LeaseLost(o.jobs["a1"].ref, false)
 
 	o.broker(method(wire.BasicRecoverOK))
 
 	assert.NotContains(t, o.lines, "broker: qos 2")
-	assert.Empty(t, Of(o.ch).held.receipts)
+	assert.Empty(t, Of(o.ch).held.pendingRejects)
 }
