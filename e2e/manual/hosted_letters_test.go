@@ -159,6 +159,7 @@ func selectionOutlastsASecondOperatorAndCtrlC(r rented) {
 	var exit *exec.ExitError
 	require.ErrorAs(r.T, first.Wait(), &exit)
 	sent := drain(r.DeadLetters, r.Queue)
+	assert.Less(r.T, len(sent), 2000, "Ctrl-C stops the command")
 	assert.Equal(r.T, counting(0, len(sent), 1), sent)
 	r.has(r.Dead, counting(len(sent), 2001, 1)...)
 }
