@@ -58,7 +58,7 @@ func TestDigestSelectsALetterAndNoRecordOfRabbitmqctlHasItsBody(t *testing.T) {
 
 	assert.Equal(t, secret+"2", string(l.take(l.queue).Body))
 	recorded := read(t, record)
-	require.Contains(t, recorded, "letter,")
+	require.Contains(t, recorded, "letters,")
 	for shift := range 3 {
 		assert.NotContains(t, recorded, base64.StdEncoding.EncodeToString([]byte(secret[shift:shift+9])))
 	}

@@ -78,7 +78,7 @@
   test: TestLetterShowsNothingOfAnotherJob
 - rule: A part of rabbitmqctl's list does not pass for the whole.
   file: cmd/fencerider/internal/deadletters/output.go
-  from: 'o.isDamaged || o.total != len(o.letters)'
+  from: 'o.isDamaged || o.total != o.lines'
   to: 'o.isDamaged'
   package: cmd/fencerider/internal/deadletters
   test: TestListIsWholeOrAnError

@@ -19,7 +19,7 @@ var errIncomplete = errors.New("rabbitmqctl has printed only a part of its answe
 
 // output reads the lines of one call of scan.erl. Each has a word, and further fields behind commas.
 //
-// sudo or a bastion may record that output, and the program's text, too. So the program encrypts each letter, with a key
+// sudo or a bastion may record that output, and the program's text, too. So the program encrypts the letters, with a key
 // on which both sides agree by ECDH.
 type output struct {
 	scan Scan
@@ -30,9 +30,9 @@ type output struct {
 
 	letters         []Letter
 	unknown, shared []string
-	// total is the number of letters that the last line names, and -1 before that line.
-	total     int
-	isDamaged bool
+	// lines counts the lines with listed letters. total is their number by the last line, and -1 before that line.
+	lines, total int
+	isDamaged    bool
 }
 
 func newOutput(s Scan, t task) (*output, error) {
@@ -54,8 +54,8 @@ func (o *output) read(line string) {
 		o.unknown, err = appendID(o.unknown, rest)
 	case "shared":
 		o.shared, err = appendID(o.shared, rest)
-	case "letter", "changed", "expired":
-		err = o.readLetter(word, rest)
+	case "letters", "changed", "expired":
+		err = o.readLetters(word, rest)
 	case "end":
 		o.total = number(rest)
 	}
@@ -93,53 +93,72 @@ func (o *output) agree(encoded string) error {
 	return err
 }
 
-// readLetter reads the name of a letter, and its encrypted message.
-func (o *output) readLetter(word, fields string) error {
-	name, encoded, _ := strings.Cut(fields, ",")
+func (o *output) readLetters(word, encoded string) error {
 	sealed, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil || o.sealing == nil {
 		return errIncomplete
 	}
-	plain, err := o.sealing.Open(nil, nil, sealed, []byte(name))
+	plain, err := o.sealing.Open(nil, nil, sealed, nil)
 	if err != nil {
 		return err
 	}
-	m, err := parseMessage(plain)
+	letters, err := o.parseLetters(plain)
 	if err != nil {
 		return err
 	}
 
-	l := m.describe(o.scan.Queue, o.scan.Now())
-	l.Name = name
-	l.place = len(o.letters)
 	switch word {
 	case "changed":
-		o.task.changed([]Letter{l})
+		o.task.changed(letters)
 	case "expired":
-		o.task.expired(l)
+		for _, l := range letters {
+			o.task.expired(l)
+		}
 	default:
-		o.letters = append(o.letters, l)
+		o.lines++
+		o.letters = append(o.letters, letters...)
 	}
 	return nil
 }
 
-// parseMessage reads the sizes of the body and of the properties, the body's SHA-256, the properties, and perhaps the body.
-func parseMessage(b []byte) (m message, err error) {
-	const head = 4 + 4 + sha256.Size
-	if len(b) < head || uint64(len(b)-head) < uint64(binary.BigEndian.Uint32(b[4:])) {
-		return m, errIncomplete
+// The offsets in the head of a letter, which begins with its name.
+const (
+	bodySumAt    = 16
+	sizeAt       = bodySumAt + sha256.Size
+	propertiesAt = sizeAt + 4
+)
+
+// parseLetters reads a head and a body for each letter. The body is empty if it was left out.
+func (o *output) parseLetters(b []byte) (letters []Letter, err error) {
+	for len(b) > 0 {
+		head, rest, hasHead := cutSized(b)
+		body, rest, hasBody := cutSized(rest)
+		if !hasHead || !hasBody || len(head) < propertiesAt {
+			return nil, errIncomplete
+		}
+		m := message{size: int(binary.BigEndian.Uint32(head[sizeAt:])), bodySum: head[bodySumAt:sizeAt], body: body}
+		m.properties, _ = wire.ParseProperties(head[propertiesAt:]) // one letter with too deep a header must not hide the others
+		l := m.describe(o.scan.Queue, o.scan.Now())
+		l.Name = string(head[:bodySumAt])
+		l.place = len(o.letters) + len(letters)
+		letters = append(letters, l)
+		b = rest
 	}
-	end := head + int(binary.BigEndian.Uint32(b[4:]))
-	m.size = int(binary.BigEndian.Uint32(b))
-	m.bodySum = b[8:head]
-	m.properties, _ = wire.ParseProperties(b[head:end]) // one letter with too deep a header must not hide the others
-	m.body = b[end:]
-	return m, nil
+	return letters, nil
+}
+
+// cutSized splits off a part whose size is in the first four bytes.
+func cutSized(b []byte) (part, rest []byte, found bool) {
+	if len(b) < 4 || uint64(len(b)-4) < uint64(binary.BigEndian.Uint32(b)) {
+		return nil, nil, false
+	}
+	end := 4 + int(binary.BigEndian.Uint32(b))
+	return b[4:end], b[end:], true
 }
 
 // result returns the listed letters. A part could pass for the whole, so it returns none with an error.
 func (o *output) result() ([]Letter, error) {
-	if o.isDamaged || o.total != len(o.letters) {
+	if o.isDamaged || o.total != o.lines {
 		return nil, errIncomplete
 	}
 	if err := idsError(o.unknown, o.shared); err != nil {

@@ -27,9 +27,9 @@ func linesFor(t *testing.T, o *output, g given) (key, letter string) {
 	require.NoError(t, broker.agree(encode(o.own.PublicKey().Bytes())))
 	m := g.message(t)
 	properties := m.properties.Rewrite(func(string) bool { return false }, nil, "")
-	sizes := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(m.size)), uint32(len(properties)))
-	sealed := broker.sealing.Seal(nil, nil, slices.Concat(sizes, m.bodySum, properties, m.body), []byte("00ff"))
-	return "key," + encode(theirs.PublicKey().Bytes()), "letter,00ff," + encode(sealed)
+	head := slices.Concat([]byte("00112233445566ff"), m.bodySum, binary.BigEndian.AppendUint32(nil, uint32(m.size)), properties)
+	plain := slices.Concat(sized(0, head)[1:], sized(0, m.body)[1:])
+	return "key," + encode(theirs.PublicKey().Bytes()), "letters," + encode(broker.sealing.Seal(nil, nil, plain, nil))
 }
 
 func TestListIsWholeOrAnError(t *testing.T) {
@@ -52,7 +52,7 @@ func TestListIsWholeOrAnError(t *testing.T) {
 
 		if isWhole {
 			require.NoError(t, err)
-			assert.Equal(t, "letter 00ff (id job-1)", letters[0].title())
+			assert.Equal(t, "letter 00112233445566ff (id job-1)", letters[0].title())
 		} else {
 			require.ErrorIs(t, err, errIncomplete, text)
 			assert.Empty(t, letters, text)
@@ -83,15 +83,15 @@ func TestOneCallBoundsTheLettersInTheBrokersMemory(t *testing.T) {
 
 func FuzzOutputIsReadWithoutAPanic(f *testing.F) {
 	f.Add("key,AAAA", []byte("\x00\x00\x00\x01\xff\xff\xff\xff"+strings.Repeat("s", 40)))
-	f.Add("letter,00ff,AAAA", []byte("\x00\x00\x00\x01\x00\x00\x00\x02"+strings.Repeat("\x00", 35)))
+	f.Add("letters,AAAA", []byte("\x00\x00\x00\x36"+strings.Repeat("\x00", 58)))
 	f.Fuzz(func(t *testing.T, line string, plain []byte) {
 		o, err := newOutput(newFixture(t).Scan, task{})
 		require.NoError(t, err)
 
 		o.read(line)
-		m, _ := parseMessage(plain)
+		letters, _ := o.parseLetters(plain)
 
 		assert.Empty(t, o.letters, "a letter without a key")
-		assert.LessOrEqual(t, len(m.body), len(plain))
+		assert.LessOrEqual(t, len(letters)*propertiesAt, len(plain))
 	})
 }
