@@ -110,7 +110,8 @@ func (h *holder) awaitTurn(ctx context.Context) (others int, err error) {
 		}
 		if waited > settleTime && !hasSaid {
 			hasSaid = true
-			h.scan.remark("another client has a lock or a consumer at its dead letters; waiting %.0f s to see whether its node has crashed", crashTime.Seconds())
+			h.scan.remark("another client has a lock or a consumer at its dead letters; "+
+				"waiting %.0f s to see whether its node has crashed", crashTime.Seconds())
 		}
 		// RabbitMQ logs each refused lock.
 		if !retry.Sleep(ctx, min(time.Second, pollInterval+waited/2)) {
