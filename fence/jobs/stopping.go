@@ -18,6 +18,15 @@ import (
 //   - The state file has no deadline. The library repeats its time to a restarted sidecar.
 //   - Under lost_job: names_lease nothing waits, since a write without a name gets the lost lease
 //     also beside the second run.
+//
+// The wait has these costs:
+//
+//   - A clean-up that hangs holds its target on every replica, if the second run returns to this
+//     sidecar. So does a killed worker whose process the sidecar cannot see.
+//   - Under on_conflict: requeue, the second run is returned once in each FENCERIDER_LEND_WAIT. The
+//     default grace of Celery's library is shorter than that, and costs no return.
+//   - After a reconnect, Celery can give a job of another target to the stopping process. That job
+//     starts after the exit of that process.
 
 // stopDeadline is when a worker must have reported a lost run as stopped. The worker announces that time.
 type stopDeadline struct {

@@ -28,11 +28,18 @@
 //
 // # Limits
 //
-//   - The digest omits correlation_id and the headers that begin with "x-". If an equal message
-//     has been redelivered, the command can reject that one instead. It rejects at most one.
+//   - docs/known-limits.md#cancelling-a-job has the limits by which work can be lost.
+//   - A job needs a rule with per_target: one. The command cannot remove a job of a stream, or a run
+//     under an adopted or shared lease.
+//   - A job between two runs needs a worker with room. It runs if its sidecar fails to read the request.
+//   - To save deliveries of a quorum queue, a sidecar can keep a waiting job after its worker has
+//     left. That job is rejected only once a worker has fetched it again, so the wait can end first.
+//   - A sidecar reads the store once before each further run of a job, and one to three times a
+//     second while it holds such a job back. A first run costs no read.
 //   - A restart reaches only a worker whose sidecar meets the request, and a restart of that sidecar
 //     forgets it. The watch cannot see the end of a run whose sidecar has ended.
 //   - A request outlasts a killed command by [cancellation.Lifetime].
 //   - The command itself checks the API key. That check gives the audit its principal, and prevents
-//     mistakes. It cannot stop somebody who has the password of the lease store.
+//     mistakes. It cannot stop somebody who has the password of the lease store. An API key for one
+//     key can restart a worker that has jobs of others.
 package cancel
