@@ -20,8 +20,8 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/alerts"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
-	"github.com/starintel/fencerider/proxy/cancel"
 	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
 )
@@ -127,7 +127,7 @@ func longestWait(v control.Status) string {
 	if longest.AgeMS < time.Second.Milliseconds() {
 		return ""
 	}
-	return "has waited " + why.Span(longest.AgeMS) + " for " + longest.Identity.TargetID
+	return "has waited " + display.Span(longest.AgeMS) + " for " + longest.Identity.TargetID
 }
 
 // apiStatus responds with the status as JSON.
@@ -149,8 +149,8 @@ var pageFiles embed.FS
 // page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
-	"seconds": why.Span, "join": strings.Join, "count": why.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
-	"exactly": exactSpan, "word": cancel.ShellWord,
+	"seconds": display.Span, "join": strings.Join, "count": display.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
+	"exactly": exactSpan, "word": display.ShellWord,
 	"waitNote":     func() string { return why.WaitNote },
 	"resendAdvice": func() string { return why.ResendAdvice },
 	"share":        func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
@@ -269,7 +269,7 @@ func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageVie
 func escapeControls(html string) string {
 	var escaped strings.Builder
 	for _, r := range html {
-		if r != '\n' && why.IsControl(r) {
+		if r != '\n' && display.IsControl(r) {
 			fmt.Fprintf(&escaped, `\u%04x`, r)
 		} else {
 			escaped.WriteRune(r)

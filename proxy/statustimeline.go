@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/why"
 )
 
@@ -75,7 +76,7 @@ func (t *timeLine) barOf(lease why.Ended) bar {
 		Left:       left,
 		Width:      max(narrowestLease, t.place(lease.EndedAt)-left),
 		WaitedFrom: t.place(waitedFrom(lease)),
-		Title:      fmt.Sprintf("token %d, %s", lease.Token, why.Span(lease.HeldMS)),
+		Title:      fmt.Sprintf("token %d, %s", lease.Token, display.Span(lease.HeldMS)),
 	}
 	switch {
 	case lease.Run != nil:

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
@@ -52,7 +53,7 @@ func TestAdviceUnderDevSaysWhenAKilledRunsTargetIsFree(t *testing.T) {
 
 	advice := (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{ExpiresMS: expiresMS}})
 
-	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+Span(expiresMS))
+	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+display.Span(expiresMS))
 }
 
 func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {

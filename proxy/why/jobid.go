@@ -8,6 +8,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
 )
@@ -65,7 +66,7 @@ func (in *inquiry) job(ctx context.Context, q Question) bool {
 	}
 
 	if more := len(rows) - len(latest); more > 0 {
-		in.note(Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
+		in.note(display.Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
 	}
 	in.answer.Job = &Job{Failed: latest}
 	in.addLocks(ctx, locks)

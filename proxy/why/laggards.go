@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -33,7 +34,7 @@ func WarnOfLaggards(list roster.List, r Reload) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("%s the previous policy: %s; run `fencerider reload` at each",
-		Count(len(laggards), "other sidecar still runs", "other sidecars still run"), NameSidecars(laggards))}
+		display.Count(len(laggards), "other sidecar still runs", "other sidecars still run"), NameSidecars(laggards))}
 }
 
 // mayShareAQueue is true for a sidecar that has had no job yet, or that reports no queues.

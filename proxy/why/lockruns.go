@@ -9,6 +9,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
 )
@@ -31,7 +32,7 @@ func (in *inquiry) failed(ctx context.Context, target string) []journal.Row {
 	all := in.readJournal(ctx, []string{target})
 	rows = latestOfEach(all)
 	if more := len(all) - len(rows); more > 0 {
-		in.note(Count(more, "older row of the key is", "older rows of the key are") + " left out. `fencerider failures --all --target KEY` lists all.")
+		in.note(display.Count(more, "older row of the key is", "older rows of the key are") + " left out. `fencerider failures --all --target KEY` lists all.")
 	}
 	in.journal[target] = rows
 	return rows

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/starintel/fencerider/proxy/crashloop"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/proxy/roster"
 )
@@ -54,6 +55,6 @@ func (t table) interruptedJobs(c Crashes) {
 		t.row("  "+cmp.Or(r.Lock.TargetID, "no key"), r.Job(), latest)
 	}
 	if c.MoreInterrupted > 0 {
-		t.row("  and " + Count(c.MoreInterrupted, "more job", "more jobs"))
+		t.row("  and " + display.Count(c.MoreInterrupted, "more job", "more jobs"))
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
@@ -75,6 +76,6 @@ func (t table) summary(rows []journal.Row) {
 		t.row(fmt.Sprint(g.runs), fmt.Sprint(g.rows), g.ending, cmp.Or(g.kind, "-"), cmp.Or(strings.Join(g.reason, " "), "-"))
 	}
 	if more := len(groups) - maxSummaryLines; more > 0 {
-		t.row("and " + Count(more, "rarer cause, which is", "rarer causes, which are") + " among the rows below")
+		t.row("and " + display.Count(more, "rarer cause, which is", "rarer causes, which are") + " among the rows below")
 	}
 }

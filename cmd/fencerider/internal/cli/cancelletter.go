@@ -10,7 +10,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/config"
-	"github.com/starintel/fencerider/proxy/cancel"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // cancelledLetter is what cancel knows of the dead letter that its job becomes.
@@ -39,7 +39,7 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 	case errors.Is(err, rabbitmq.ErrNoQueue) && reported == "":
 		return fmt.Errorf("%w. The job's sidecar does not report its virtual host, so name that with the variable VHOST", err)
 	case errors.Is(err, rabbitmq.ErrUnprepared) && l.deadQueue == "":
-		return fmt.Errorf("%w; run `%s`", err, l.command(vhost, "fencerider dead-letters keep "+cancel.ShellWord(queue)))
+		return fmt.Errorf("%w; run `%s`", err, l.command(vhost, "fencerider dead-letters keep "+display.ShellWord(queue)))
 	}
 	return err
 }
@@ -49,13 +49,13 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 func (l cancelledLetter) command(reported, command string) string {
 	for _, name := range []string{deadQueueFlag, "rabbitmqctl", managementFlag, "rabbitmq-password-file"} {
 		if value := l.cmd.Flag(name).Value.String(); value != "" {
-			command += " --" + name + " " + cancel.ShellWord(value)
+			command += " --" + name + " " + display.ShellWord(value)
 		}
 	}
 	ofSettings, _ := l.flags.vhostOfSettings() // cancel has read these settings
 	ofShell := cmp.Or(config.Lookup(l.flags.environ, "VHOST"), ofSettings)
 	if vhost := cmp.Or(reported, ofShell); vhost != ofSettings || vhost != ofShell {
-		return "VHOST=" + cancel.ShellWord(vhost) + " " + command
+		return "VHOST=" + display.ShellWord(vhost) + " " + command
 	}
 	return command
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 const (
@@ -100,7 +100,7 @@ func reportSetup(cmd *cobra.Command, err error) error {
 	if isUnsaved {
 		// These lines are for pasting, so they have no prefix.
 		for line := range strings.SplitSeq("setup: "+unsaved.Error(), "\n") {
-			fmt.Fprintln(cmd.ErrOrStderr(), why.Printable(line))
+			fmt.Fprintln(cmd.ErrOrStderr(), display.Printable(line))
 		}
 	}
 	return &statusError{status}

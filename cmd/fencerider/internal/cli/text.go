@@ -7,7 +7,7 @@ import (
 	"slices"
 	"unicode"
 
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // printf is [fmt.Fprintf] for lines that people read. Workers and servers choose names, reasons and errors, so only the format
@@ -28,7 +28,7 @@ type asText struct{ value any }
 
 // Format implements [fmt.Formatter].
 func (t asText) Format(f fmt.State, verb rune) {
-	_, _ = io.WriteString(f, why.Printable(fmt.Sprintf(fmt.FormatString(f, verb), t.value)))
+	_, _ = io.WriteString(f, display.Printable(fmt.Sprintf(fmt.FormatString(f, verb), t.value)))
 }
 
 // jsonText writes whole lines of JSON, and escapes the control characters that JSON allows in a string. The values stay the same.
@@ -36,7 +36,7 @@ type jsonText struct{ io.Writer }
 
 // Write implements [io.Writer].
 func (w jsonText) Write(line []byte) (int, error) {
-	unescaped := func(r rune) bool { return r >= unicode.MaxASCII && why.IsControl(r) }
+	unescaped := func(r rune) bool { return r >= unicode.MaxASCII && display.IsControl(r) }
 	// Nearly every line is ASCII, which is much cheaper to check by bytes.
 	ascii := !slices.ContainsFunc(line, func(b byte) bool { return b >= unicode.MaxASCII })
 	if ascii || !bytes.ContainsFunc(line, unescaped) {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -59,6 +59,6 @@ func FuzzLetterIsOnePrintableRow(f *testing.F) {
 
 		rows := strings.Split(strings.TrimSuffix(table.String(), "\n"), "\n")
 		require.Len(t, rows, 2)
-		assert.False(t, strings.ContainsFunc(rows[1], why.IsControl), rows[1])
+		assert.False(t, strings.ContainsFunc(rows[1], display.IsControl), rows[1])
 	})
 }

@@ -10,7 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // Listing has dead letters of a queue, in their order.
@@ -32,7 +32,7 @@ func (l Listing) Print(w io.Writer) error {
 		if l.isFiltered {
 			none = "no dead letter fits"
 		}
-		_, err := fmt.Fprintf(w, "queue %s: %s\n", why.Printable(l.Queue), none)
+		_, err := fmt.Fprintf(w, "queue %s: %s\n", display.Printable(l.Queue), none)
 		return err
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
@@ -46,7 +46,7 @@ func (l Listing) Print(w io.Writer) error {
 			cells = append(cells, key, failure)
 		}
 		for i, cell := range cells {
-			cells[i] = cmp.Or(why.Printable(cell), "-")
+			cells[i] = cmp.Or(display.Printable(cell), "-")
 		}
 		fmt.Fprintln(table, strings.Join(cells, "\t"))
 	}

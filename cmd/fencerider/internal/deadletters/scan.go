@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/journal"
-	"github.com/starintel/fencerider/proxy/why"
 )
 
 // Verb is what a scan does with the chosen letters. scan.erl has the same words.
@@ -71,7 +71,7 @@ func (s Scan) dead() string { return cmp.Or(s.DeadQueue, rabbitmq.DeadQueue(s.Qu
 
 // sentence returns a printable line about the queue of jobs.
 func (s Scan) sentence(format string, values ...any) string {
-	return why.Printable("queue " + s.Queue + ": " + fmt.Sprintf(format, values...))
+	return display.Printable("queue " + s.Queue + ": " + fmt.Sprintf(format, values...))
 }
 
 func (s Scan) remark(format string, values ...any) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/rabbitmq/amqp091-go"
 
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // deadSuffix ends the name of the queue that `fencerider dead-letters keep` creates.
@@ -166,7 +166,7 @@ const waitingIn = "rabbitmq: dead letters in "
 
 // waiting returns the finding about a queue that has dead letters.
 func waiting(name string, count int, sendAgain string) Finding {
-	return bad(waitingIn+name, Warning, why.Count(count, "waits", "wait"), "remove the cause, and "+sendAgain+": docs/dead-letters.md")
+	return bad(waitingIn+name, Warning, display.Count(count, "waits", "wait"), "remove the cause, and "+sendAgain+": docs/dead-letters.md")
 }
 
 // plainName matches a name that a shell passes on unchanged, and that is no flag.

@@ -18,8 +18,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/certs"
 	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/roster"
-	"github.com/starintel/fencerider/proxy/why"
 )
 
 // State is the verdict of a check.
@@ -56,9 +56,9 @@ func (f Finding) Title() string { return plainNames.Replace(f.Check) }
 
 // Lines returns the finding for people, with its remedy.
 func (f Finding) Lines() string {
-	text := fmt.Sprintf("%-11s  %s: %s\n", f.State, why.Printable(f.Title()), why.Printable(f.Found))
+	text := fmt.Sprintf("%-11s  %s: %s\n", f.State, display.Printable(f.Title()), display.Printable(f.Found))
 	if f.Do != "" {
-		text += fmt.Sprintf("%13s-> %s\n", "", why.Printable(f.Do))
+		text += fmt.Sprintf("%13s-> %s\n", "", display.Printable(f.Do))
 	}
 	return text
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // namespacesFile has a line for each namespace of the directory. One that the setup has not created has a second line,
@@ -48,7 +49,7 @@ func (r *run) createNamespace(ctx context.Context, name string) error {
 		}
 	case isListed:
 		return fmt.Errorf("the namespace %s has existed, and Valkey lacks it, so the setup does not create it. If Valkey has lost it, run: "+
-			"%s fencerider recover --env-file %s --reason lost", name, variable[0], quoted(r.envFile))
+			"%s fencerider recover --env-file %s --reason lost", name, variable[0], display.ShellQuoted(r.envFile))
 	case isRegistered:
 		return fmt.Errorf("the namespace %s has existed: the registry knows it, and this Valkey does not. If another deployment uses it, choose "+
 			"another with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost it, see docs/recovery.md", name)

@@ -28,6 +28,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/valkey"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // Process is what the setup needs of its process.
@@ -197,12 +198,12 @@ func (r *run) finish(ctx context.Context) error {
 	}
 	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings that need an action; `fencerider doctor` lists all findings, with %d optional warnings\n",
 		counts[doctor.Failed], counts[doctor.Warning], optional)
-	r.log.Say("for commands such as status and why, first run: . %s", quotedIfNeeded(r.path("operator.sh")))
+	r.log.Say("for commands such as status and why, first run: . %s", display.ShellWord(r.path("operator.sh")))
 	if failure != nil {
 		return ErrDoctor
 	}
 	if r.store.unsaved == nil {
-		fmt.Fprintf(r.Stdout, "next, observe your worker: fencerider exec --env-file %s --observe -- COMMAND\n", quotedIfNeeded(r.envFile))
+		fmt.Fprintf(r.Stdout, "next, observe your worker: fencerider exec --env-file %s --observe -- COMMAND\n", display.ShellWord(r.envFile))
 	}
 	return nil
 }

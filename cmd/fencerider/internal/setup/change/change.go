@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // Log prints one line for each change.
@@ -30,7 +30,7 @@ func (l Log) Say(format string, values ...any) {
 	if l.DryRun {
 		prefix = "setup (dry run): "
 	}
-	fmt.Fprintln(l.Out, prefix+l.Server+why.Printable(fmt.Sprintf(format, values...)))
+	fmt.Fprintln(l.Out, prefix+l.Server+display.Printable(fmt.Sprintf(format, values...)))
 }
 
 // Do makes a change, unless this is a dry run.
