@@ -12,8 +12,9 @@
 //   - The jobs that a crashing worker has prefetched look like the guilty one.
 //   - The journal has no row for a run that succeeds. So such a job still counts for a while, except
 //     in the watch of the sidecar that has seen its end.
-//   - Equal messages share a row for 14 days. So more than ten deploys that each interrupt such a
-//     message look like a crash loop. A job with neither an id nor a digest is never found.
+//   - Equal messages without an id share a row for 14 days. They count only while their interrupted
+//     runs have been less than 15 minutes apart on average, since deploys would count otherwise.
+//   - A job with neither an id nor a digest is never found.
 package crashloop
 
 import (
@@ -64,8 +65,13 @@ func Find(ctx context.Context, store *journalstore.Store, sees journal.Sees, key
 
 // isCurrent reports whether a job's latest run is so recent that a further one may follow. The job
 // may be silent for twice the mean time between its runs.
+//
+// Equal messages without an id share a row, so rare interruptions of them are those of deploys.
 func isCurrent(r journal.Row) bool {
 	meanGap := r.At.Sub(r.First) / time.Duration(r.Times-1)
+	if r.MessageID == "" && meanGap >= longestSilence {
+		return false
+	}
 	return time.Since(endOf(r)) < min(shortestSilence+2*meanGap, longestSilence)
 }
 

@@ -174,6 +174,18 @@ func TestCrashLoopEnds(t *testing.T) {
 
 		assert.Empty(t, s.Jobs())
 	})
+	virtual(t, "the job succeeds before the watch has found it", func(t *testing.T, f *fleet) {
+		s := f.start()
+		s.crashes(10)
+		s.ends(jobs.Requeued, jobs.ChannelClosed)
+		passes(100 * time.Millisecond)
+
+		s.ends(jobs.Acknowledged, "")
+		passes(suspectFor)
+
+		assert.Empty(t, s.Jobs())
+		assert.Zero(t, f.alerts())
+	})
 	virtual(t, "another sidecar rejects the job", func(t *testing.T, f *fleet) {
 		s := inCrashLoop(f)
 
@@ -202,6 +214,20 @@ func TestSlowCrashLoopCountsBetweenItsRuns(t *testing.T) {
 		}
 
 		assert.Len(t, f.finds(), 1)
+	})
+}
+
+func TestDeploysThatInterruptEqualMessagesAreNoCrashLoop(t *testing.T) {
+	virtual(t, "a deploy every hour", func(t *testing.T, f *fleet) {
+		s := f.start()
+		for range 12 {
+			passes(time.Hour)
+			s.crashes(1)
+			passes(suspectFor)
+		}
+
+		assert.Empty(t, f.finds())
+		assert.Zero(t, f.alerts())
 	})
 }
 
