@@ -40,6 +40,7 @@ func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
 
 	by, _ = doctor(w, settings)
 	is(t, by, check, "warning", "2 wait", "dead-letters list "+w.Queue)
+	is(t, by, check, "warning", "2 wait", "dead-letters resend "+w.Queue)
 }
 
 // RabbitMQ refuses such a declaration from 4.2.6 on, and no earlier version does. So a link gives the broker's answer.

@@ -175,9 +175,12 @@ var plainName = regexp.MustCompile(`^\w[\w.:-]*$`)
 // chooseAndResend returns the advice to send some dead letters of a queue of jobs again. A plain resend would also bring
 // cancelled jobs back.
 func chooseAndResend(jobs string) string {
-	const then = ", with rabbitmqctl or --rabbitmq-management-url; `resend` then takes those that you choose with --id, --since or --error"
-	if !plainName.MatchString(jobs) {
-		return "run `fencerider dead-letters list` for their queue of jobs" + then
+	command := func(verb string) string {
+		if !plainName.MatchString(jobs) {
+			return "`fencerider dead-letters " + verb + "` for their queue of jobs"
+		}
+		return "`fencerider dead-letters " + verb + " " + jobs + "`"
 	}
-	return "run `fencerider dead-letters list " + jobs + "`" + then
+	return "run " + command("list") + ", with rabbitmqctl or --rabbitmq-management-url; " +
+		command("resend") + " then takes those that you choose with --id, --since or --error"
 }
