@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -66,6 +67,7 @@ func TestBurstOfReportsGoesOutBehindALineAboutALease(t *testing.T) {
 	l.send(line{Ack: "lost"})
 	worker, sidecar := net.Pipe()
 	defer sidecar.Close()
+	require.NoError(t, sidecar.SetDeadline(time.Now().Add(time.Minute)))
 
 	go l.write(worker, t.Context().Done())
 
