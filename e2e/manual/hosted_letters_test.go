@@ -1,7 +1,9 @@
 package manual
 
 import (
+	"bufio"
 	"fmt"
+	"io"
 	"net/url"
 	"os"
 	"os/exec"
@@ -79,6 +81,7 @@ func TestLettersOfARentedBroker(t *testing.T) {
 		"a consumer without room":                liveConsumerIsNotTakenForACrashedOne,
 		"a queue that two queues of jobs share":  sharedQueueKeepsTheLettersOfOthers,
 		"a plain resend names what it has moved": plainResendNamesForeignAndExpiredJobs,
+		"a plain resend beside a look":           plainResendWaitsForALookWithALogin,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := harness.NewWorld(t)
@@ -247,4 +250,31 @@ func plainResendNamesForeignAndExpiredJobs(r rented) {
 	assert.Equal(r.T, 1, strings.Count(output, "died in another queue"), output)
 	assert.Equal(r.T, 1, strings.Count(output, "expires has passed"), output)
 	r.has(r.Queue, 0, 1)
+}
+
+func plainResendWaitsForALookWithALogin(r rented) {
+	r.fillInTurn(3)
+	look := r.otherClient()
+	_, err := look.QueueDeclare(r.Dead+".lock", false, false, true, false, nil)
+	require.NoError(r.T, err)
+	holder := r.otherClient()
+	_, err = holder.Consume(r.Dead, "", false, false, false, false, nil)
+	require.NoError(r.T, err)
+	r.Holds(r.Dead, 0)
+
+	resend := r.Look(r.broker.Dir(), "resend")
+	pipe, err := resend.StdoutPipe()
+	require.NoError(r.T, err)
+	require.NoError(r.T, resend.Start())
+	output := bufio.NewReader(pipe)
+	first, _ := output.ReadString('\n')
+	require.Contains(r.T, first, "waiting for a command")
+	require.NoError(r.T, holder.Close())
+	r.Holds(r.Dead, 3)
+	_, err = look.QueueDelete(r.Dead+".lock", false, false, false)
+	require.NoError(r.T, err)
+
+	_, _ = io.Copy(io.Discard, output)
+	require.NoError(r.T, resend.Wait())
+	r.has(r.Queue, 0, 1, 2)
 }
