@@ -3,9 +3,12 @@ package cli
 import (
 	"cmp"
 	"net/url"
+	"os"
+	osexec "os/exec"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
@@ -37,7 +40,22 @@ func (f *brokerFlags) managementOfShell() string {
 	if f.user+f.management+f.control+config.Lookup(f.environ, "RABBITMQCTL") != "" {
 		return ""
 	}
-	return config.Lookup(f.environ, setup.ManagementVariable)
+	api := config.Lookup(f.environ, setup.ManagementVariable)
+	// A cron job that reads operator.sh cannot be asked for a password, but may have rabbitmqctl.
+	if _, err := osexec.LookPath("rabbitmqctl"); err == nil && f.lacksPassword(api) {
+		return ""
+	}
+	return api
+}
+
+// lacksPassword reports whether a URL has a user whose password neither it, nor a file, nor a terminal can give.
+func (f *brokerFlags) lacksPassword(api string) bool {
+	at, err := url.Parse(api)
+	if err != nil || at.User == nil {
+		return false
+	}
+	_, hasPassword := at.User.Password()
+	return !hasPassword && f.passwordFile == "" && !term.IsTerminal(int(os.Stdin.Fd()))
 }
 
 func (f *brokerFlags) hasManagement() bool { return f.management+f.managementOfShell() != "" }

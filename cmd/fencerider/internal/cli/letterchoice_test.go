@@ -2,6 +2,8 @@ package cli
 
 import (
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -60,4 +62,17 @@ func TestFlagOrRabbitmqctlGoesBeforeTheManagementAPIOfTheShell(t *testing.T) {
 	for _, f := range []brokerFlags{{environ: shell, control: "ctl"}, {environ: shell, user: "bob"}, {environ: []string{shell[0], "RABBITMQCTL=ctl"}}} {
 		assert.False(t, f.hasManagement(), f)
 	}
+}
+
+func TestCronJobWithoutAPasswordKeepsItsRabbitmqctl(t *testing.T) {
+	programs := t.TempDir()
+	t.Setenv("PATH", programs)
+	cron := brokerFlags{environ: []string{"DEAD_LETTERS_API=http://ada@broker:15672", "RABBITMQCTL="}}
+	assert.True(t, cron.hasManagement(), "without rabbitmqctl")
+
+	require.NoError(t, os.WriteFile(filepath.Join(programs, "rabbitmqctl"), nil, 0o700))
+
+	assert.False(t, cron.hasManagement())
+	cron.passwordFile = "password"
+	assert.True(t, cron.hasManagement(), "with a password")
 }
