@@ -95,3 +95,14 @@ func TestIDFindsTheRunsAfterADelay(t *testing.T) {
 
 	assert.Equal(t, []string{"order-1 after the delay"}, f.shows(t))
 }
+
+func TestErrorOfAnotherJobWithTheSameIDSelectsNoLetter(t *testing.T) {
+	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
+	f.omitsBodies = true
+	f.fails("order-7", "KeyError", "7", "digest of a later job")
+	f.fails("order-7", "ValueError", "7", f.letters[0].Digest)
+
+	assert.Equal(t, []string{"order-7 ValueError"}, f.shows(t))
+	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}), "no dead letter fits")
+	assert.NoError(t, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}))
+}

@@ -75,6 +75,8 @@ func (g given) message(t testing.TB) message {
 type fixture struct {
 	Scan
 	letters []Letter
+	// omitsBodies makes the way read a body only on demand, like [Inside].
+	omitsBodies bool
 	// rows is the journal, which fails with journalErr.
 	rows       []journal.Row
 	journalErr error
@@ -107,7 +109,13 @@ func newFixture(t *testing.T, letters ...given) *fixture {
 }
 
 func (f *fixture) run(_ context.Context, _ Scan, t task) error {
-	chosen, err := t.choose(slices.Clone(f.letters))
+	all := slices.Clone(f.letters)
+	for i := range all {
+		if f.omitsBodies && !t.needsDigests {
+			all[i].Digest = ""
+		}
+	}
+	chosen, err := t.choose(all)
 	if len(chosen) > 0 {
 		f.changed = append(f.changed, places(chosen)...)
 		t.changed(chosen)

@@ -40,7 +40,7 @@ func (w Inside) run(ctx context.Context, s Scan, t task) error {
 			return err
 		}
 	}
-	all, err := w.call(ctx, s, t, request{verb: list, hasAllBodies: mayHaveDigest})
+	all, err := w.call(ctx, s, t, request{verb: list, hasAllBodies: mayHaveDigest || t.needsDigests})
 	if err != nil {
 		return err
 	}

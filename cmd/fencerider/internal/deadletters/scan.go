@@ -42,6 +42,8 @@ type task struct {
 	verb Verb
 	// ids are set if the operator has named the letters.
 	ids []string
+	// needsDigests is set if the choice goes by the journal, where only a digest tells the jobs of one id apart.
+	needsDigests bool
 	// choose gets all letters in their order, and returns some of them in that order.
 	choose func(all []Letter) ([]Letter, error)
 	// changed gets letters that have left their queue, and expired a task that stays.
@@ -87,12 +89,17 @@ var (
 
 // List returns the letters that fit a filter. For the zero filter it returns all letters, also those of other queues.
 func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
+	return s.list(ctx, f, f.Error != "")
+}
+
+// list scans once more if only their digests can tell the runs of some letters from those of other jobs.
+func (s Scan) list(ctx context.Context, f Filter, needsDigests bool) (Listing, error) {
 	listing := Listing{Queue: s.Queue, Letters: []Letter{}, isFiltered: f != Filter{}}
 	note := func(all []Letter) ([]Letter, error) {
 		listing.Letters = append(listing.Letters, all...)
 		return nil, nil
 	}
-	if err := s.Way.run(ctx, s, task{verb: list, choose: note}); err != nil {
+	if err := s.Way.run(ctx, s, task{verb: list, needsDigests: needsDigests, choose: note}); err != nil {
 		return Listing{}, err
 	}
 	if len(listing.Letters) == 0 {
@@ -102,6 +109,8 @@ func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
 	switch rows, err := s.Failures(ctx); {
 	case ctx.Err() != nil:
 		return Listing{}, errInterrupted
+	case err == nil && !needsDigests && s.lacksDigests(listing.Letters, rows):
+		return s.list(ctx, f, true)
 	case err == nil:
 		listing.JournalAnswered = true
 		s.addFailures(listing.Letters, rows)
@@ -123,13 +132,13 @@ func (s Scan) ChangeNamed(ctx context.Context, verb Verb, ids []string) error {
 		return err
 	}
 	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
-	return s.change(ctx, verb, ids, func(all []Letter) ([]Letter, error) { return s.named(all, ids) })
+	return s.change(ctx, task{verb: verb, ids: ids}, func(all []Letter) ([]Letter, error) { return s.named(all, ids) })
 }
 
 // ResendFitting moves the letters that [Scan.List] shows for a filter back to the queue. The zero filter takes all of
 // the queue's own letters. Any other filter must fit a letter.
 func (s Scan) ResendFitting(ctx context.Context, f Filter) error {
-	return s.change(ctx, Resend, nil, func(all []Letter) ([]Letter, error) {
+	return s.change(ctx, task{verb: Resend, needsDigests: f.Error != ""}, func(all []Letter) ([]Letter, error) {
 		// The journal is read after the letters, so it has the runs that have made them.
 		if f.Error != "" {
 			rows, err := s.Failures(ctx)
@@ -172,19 +181,22 @@ type tally struct {
 	staying []error
 }
 
-func (s Scan) change(ctx context.Context, verb Verb, ids []string, pick func(all []Letter) ([]Letter, error)) error {
-	t := &tally{Scan: s, verb: verb}
-	choose := func(all []Letter) ([]Letter, error) {
+func (s Scan) change(ctx context.Context, work task, pick func(all []Letter) ([]Letter, error)) error {
+	t := &tally{Scan: s, verb: work.verb}
+	work.changed = t.noteChanged
+	work.expired = t.noteExpired
+	work.choose = func(all []Letter) ([]Letter, error) {
 		picked, err := pick(all)
 		if err != nil {
 			return nil, unchangedError{s, err}
 		}
 		return t.admit(picked), nil
 	}
-	err := s.Way.run(ctx, s, task{verb: verb, ids: ids, choose: choose, changed: t.noteChanged, expired: t.noteExpired})
+	err := s.Way.run(ctx, s, work)
 	switch {
 	case t.done < t.chosen:
-		err = errors.Join(err, errors.New(s.sentence("%d of %d were %s; dead-letters list shows the letters that stay", t.done, t.chosen, verb.outcome())))
+		const partly = "at least %d of %d were %s; dead-letters list shows the letters that stay"
+		err = errors.Join(err, errors.New(s.sentence(partly, t.done, t.chosen, t.verb.outcome())))
 	case err == nil && s.DryRun:
 		fmt.Fprintln(s.Out, "dry run: nothing was changed")
 	}
