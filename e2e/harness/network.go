@@ -15,7 +15,8 @@ import (
 func FreeAddr(t testing.TB) string {
 	t.Helper()
 	for range 1000 {
-		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(10_000+rand.IntN(10_000)))
+		// Node's fetch refuses the port 10080.
+		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(10_100+rand.IntN(9_900)))
 		// An abstract socket reserves the port among all test processes, until the test ends.
 		reserved, err := net.Listen("unix", "@fencerider-test-"+addr)
 		if err != nil {
