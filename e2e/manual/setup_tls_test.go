@@ -61,7 +61,7 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	s.Direct(http.MethodGet, "/order-2", "", http.StatusNotFound)
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
-	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").finishes(2, "--rabbitmq-password-file")
+	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").finishes(1, "--rabbitmq-user", "--rabbitmq-password-file")
 	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs --rabbitmq-user guest --rabbitmq-password-file guest").finishes(0, "dead letters: 2")
 	s.start(onlyBinary+asOperator+s.typed(pageOfDeadLetters, "With a login")).finishes(0, "2 of 2 dead letters are selected", "sent again")
 

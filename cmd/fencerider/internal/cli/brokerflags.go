@@ -2,9 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"net/url"
 	"os"
-	osexec "os/exec"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -41,11 +42,18 @@ func (f *brokerFlags) managementOfShell() string {
 		return ""
 	}
 	api := config.Lookup(f.environ, setup.ManagementVariable)
-	// A cron job that reads operator.sh cannot be asked for a password, but may have rabbitmqctl.
-	if _, err := osexec.LookPath("rabbitmqctl"); err == nil && f.lacksPassword(api) {
-		return ""
+	if f.lacksPassword(api) {
+		return "" // a cron job that reads operator.sh goes on with its rabbitmqctl
 	}
 	return api
+}
+
+// withPasswordAdvice says why the management API of the environment has not replaced a missing rabbitmqctl.
+func (f *brokerFlags) withPasswordAdvice(err error) error {
+	if !errors.Is(err, rabbitmq.ErrNoControl) || !f.lacksPassword(config.Lookup(f.environ, setup.ManagementVariable)) {
+		return err
+	}
+	return fmt.Errorf("%w\n%s has no password, so without a terminal it needs --rabbitmq-password-file", err, setup.ManagementVariable)
 }
 
 // lacksPassword reports whether a URL has a user whose password neither it, nor a file, nor a terminal can give.

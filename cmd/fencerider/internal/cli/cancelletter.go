@@ -41,7 +41,7 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 	case errors.Is(err, rabbitmq.ErrUnprepared) && l.deadQueue == "":
 		return fmt.Errorf("%w; run `%s`", err, l.command(vhost, "fencerider dead-letters keep "+display.ShellWord(queue)))
 	}
-	return err
+	return l.flags.withPasswordAdvice(err)
 }
 
 // command gives a command for dead letters the flags with which cancel has reached RabbitMQ. It also sets the job's virtual host,

@@ -2,8 +2,6 @@ package cli
 
 import (
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +9,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 )
 
 func TestEmptyOrUnclearChoiceOfLettersIsAUsageError(t *testing.T) {
@@ -65,14 +65,11 @@ func TestFlagOrRabbitmqctlGoesBeforeTheManagementAPIOfTheShell(t *testing.T) {
 }
 
 func TestCronJobWithoutAPasswordKeepsItsRabbitmqctl(t *testing.T) {
-	programs := t.TempDir()
-	t.Setenv("PATH", programs)
 	cron := brokerFlags{environ: []string{"DEAD_LETTERS_API=http://ada@broker:15672", "RABBITMQCTL="}}
-	assert.True(t, cron.hasManagement(), "without rabbitmqctl")
-
-	require.NoError(t, os.WriteFile(filepath.Join(programs, "rabbitmqctl"), nil, 0o700))
 
 	assert.False(t, cron.hasManagement())
+	assert.ErrorContains(t, cron.withPasswordAdvice(rabbitmq.ErrNoControl), "needs --rabbitmq-password-file")
+
 	cron.passwordFile = "password"
 	assert.True(t, cron.hasManagement(), "with a password")
 }
