@@ -53,6 +53,7 @@ type claimProof struct {
 
 // holds reports whether the settler may send. It replaces a proof that is too old, so that settlement also makes progress
 // with a server that needs longer than the arrival bound.
+// This is rule PROOF of e2e/model.
 func (p *claimProof) holds() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -24,6 +24,7 @@ type LateBody struct {
 }
 
 // Read implements [io.Reader].
+// It sends nothing of a late write: rule ARRIVAL_BOUND of e2e/model.
 func (b *LateBody) Read(p []byte) (int, error) {
 	switch {
 	case b.checked:

@@ -25,6 +25,7 @@ func (x *Write) settlerCouldWrite(a *Response) bool {
 
 // provenRefusal returns the refusal of an accepted write once no settler can store that write. Otherwise it returns the
 // result of the settler, or says that the outcome is unknown.
+// This is rule STORED_REFUSAL of e2e/model.
 func (w *Writer) provenRefusal(ctx context.Context, x *Write, refusal Result) Result {
 	if !x.Accepted.AwaitEnding(ctx) {
 		return Result{Err: endingUnknown()}

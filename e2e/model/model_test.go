@@ -158,6 +158,7 @@ func TestEachRuleHasItsCodeAndItsPlantedBug(t *testing.T) {
 		require.NotEqual(t, -1, i, "%s: no planted bug %q", r.name, r.bug)
 		file := bugs[i].File
 		assert.True(t, filepath.Base(file) == r.code || strings.Contains(read(t, file), " "+r.code+"("), "%s has no %s", file, r.code)
+		assert.Regexp(t, `\b`+strings.TrimPrefix(r.name, "WITHOUT_")+`\b`, read(t, file), "a comment in %s must name the rule", file)
 	}
 }
 

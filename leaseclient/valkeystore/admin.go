@@ -71,6 +71,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 // invalidateAgain repeats an invalidation that the registry has taken. The store may have lost the first one meanwhile,
 // and the holder may have asked the registry too early. In every later history the holder asks again, so this call does
 // not wait for the disk.
+// This is rule SECOND_REVOKE of e2e/model.
 func (s *Store) invalidateAgain(ctx context.Context, c call) error {
 	c.durable = false
 	a, err := s.do(ctx, c)

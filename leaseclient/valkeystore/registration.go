@@ -26,6 +26,7 @@ type registration struct {
 }
 
 // register validates a lease against the registry and this process's memory, and remembers a success.
+// It refuses a lease that this process has released: rule RELEASED of e2e/model.
 func (s *Store) register(ctx context.Context, op string, r registration) error {
 	if err := s.checkFormat(ctx, op, r); err != nil {
 		return err
@@ -52,6 +53,7 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 }
 
 // askRegistry writes a lease into the registry. For an exempt lease it only looks for a revocation or a successor.
+// This is rule ASK of e2e/model.
 func (s *Store) askRegistry(ctx context.Context, r registration) error {
 	ref := r.ref
 	if s.opts.Registry == nil {

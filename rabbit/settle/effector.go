@@ -201,6 +201,7 @@ func (s *settlement) readNaming(ctx context.Context, entry leaseclient.Entry) er
 // awaitEarlier connects to a virtual host, and makes sure that no earlier connection can still deliver
 // an entry: neither that of another settlement, nor the one with a presence queue. The error is
 // [errStillThere] until the broker has deleted their queues or [DrainTime] has passed.
+// This is rule PRESENCE of e2e/model.
 func (s *settlement) awaitEarlier(ctx context.Context, entry leaseclient.Entry, vhost, presence string) (err error) {
 	if s.p == nil || s.vhost != vhost || s.p.ended {
 		s.disconnect(true)

@@ -1,6 +1,9 @@
 #!lua
 -- Accepts commits of one lock, in order, all or none. This is the linearization
 -- point of every authoritative write.
+--
+-- It has four rules of e2e/model. Only the current lease commits (LEASE_CHECK), and the log keeps each accepted effect (LOG).
+-- The entries of earlier leases are settled first (TAKEOVER), and nothing is accepted right after a change of history (PAUSE).
 local lease_id, principal, token,
   bound, max_entries, max_bytes, max_aside, -- arrival bound in ms, limits of the log and of the quarantine
   attempt, count,

@@ -76,6 +76,7 @@ if mode == 'sweep' and lease and lease.lease_id == head.lease_id and NOW < head.
   redis.call('ZADD', PREFIX .. 'unsettled', text(look), DIGEST)
   return reply(look - NOW, 'open', {}, ended)
 end
+-- The writer may still send until not_after: rule NOT_AFTER of e2e/model.
 if mode ~= 'own' and head.not_after > NOW then return reply(head.not_after - NOW, 'open', {}, ended) end
 
 -- If a claim has more time left than it can have been given, the clock was set back.
@@ -84,6 +85,7 @@ if claim and claim.stands > claim_ms then
   claim.stands = claim_ms
   redis.call('HSET', lock('claim'), 'until', text(NOW + claim.stands))
 end
+-- A lock has one settler at a time: rule CLAIM of e2e/model.
 if claim and claim.stands > 0 and claim.claimer ~= claimer then return reply(claim.stands, 'open', {}, ended) end
 
 local bytes, commits, entries = 0, 0, {}

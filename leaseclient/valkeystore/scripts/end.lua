@@ -29,7 +29,7 @@ local settling = claimer == '' and claim and claim.stands > 0 and not claim.own
 local stay = {}
 -- stays reports whether an entry must be left to settlers. The writer knows only the result of
 -- its own request. So if a settler has tried a document, the writer may end it only as
--- confirmed.
+-- confirmed. This is rule STAY of e2e/model.
 local function stays(e, outcome)
   return settling and e.not_after <= NOW or claimer == '' and outcome ~= 'confirmed' and was_tried(e)
 end

@@ -26,7 +26,7 @@ local EPOCH_TOKENS = 1099511627776
 local function own_counter(m, fence) return math.max(fence and fence.token or 0, m.epoch_number * EPOCH_TOKENS) end
 
 -- safe_counter is own_counter, raised above the tokens that the store may have lost and those of reclaimed
--- locks.
+-- locks. This is rule JUMP of e2e/model.
 local function safe_counter(m, fence)
   local t = m.tokens
   if not t then return own_counter(m, fence) end
@@ -145,6 +145,7 @@ local function share_lock(m, last) -- rare
 end
 
 -- job_mark returns the new value of the field "proved" for the grant of a job's lease.
+-- This is rule SHARED of e2e/model.
 local function job_mark(fence)
   if redis.call('EXISTS', lock('shared')) == 1 then return 'watched' end
   return (not fence or fence.proved == 'jobs') and 'jobs' or 'kept'
