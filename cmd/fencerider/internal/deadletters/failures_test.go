@@ -106,3 +106,14 @@ func TestErrorOfAnotherJobWithTheSameIDSelectsNoLetter(t *testing.T) {
 	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}), "no dead letter fits")
 	assert.NoError(t, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}))
 }
+
+func TestLetterTooLargeForADigestGetsNoFailureOfASharedID(t *testing.T) {
+	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
+	f.fails("order-7", "KeyError", "7", "digest of a later job")
+	f.fails("order-7", "ValueError", "7", f.letters[0].Digest)
+	f.letters[0].Digest = ""
+
+	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}), "no dead letter fits")
+	assert.Contains(t, f.remarks.String(), "their time or failure is unknown: 1")
+	assert.Empty(t, f.changed)
+}
