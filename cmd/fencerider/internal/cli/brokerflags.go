@@ -36,24 +36,34 @@ func (f *brokerFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
 }
 
-// managementOfShell returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
-func (f *brokerFlags) managementOfShell() string {
+// offeredManagement returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
+func (f *brokerFlags) offeredManagement() string {
 	if f.user+f.management+f.control+config.Lookup(f.environ, "RABBITMQCTL") != "" {
 		return ""
 	}
-	api := config.Lookup(f.environ, setup.ManagementVariable)
+	return config.Lookup(f.environ, setup.ManagementVariable)
+}
+
+// managementOfShell returns the offered management API, if the command can get its password.
+func (f *brokerFlags) managementOfShell() string {
+	api := f.offeredManagement()
 	if f.lacksPassword(api) {
 		return "" // a cron job that reads operator.sh goes on with its rabbitmqctl
 	}
 	return api
 }
 
-// withPasswordAdvice says why the management API of the environment has not replaced a missing rabbitmqctl.
+// withPasswordAdvice says why the offered management API has not replaced rabbitmqctl, if that may have caused an error.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
-	if !errors.Is(err, rabbitmq.ErrNoControl) || !f.lacksPassword(config.Lookup(f.environ, setup.ManagementVariable)) {
-		return err
+	const advice = setup.ManagementVariable + " has no password, so without a terminal it needs --rabbitmq-password-file"
+	switch {
+	case !f.lacksPassword(f.offeredManagement()):
+	case errors.Is(err, rabbitmq.ErrNoControl):
+		return fmt.Errorf("%w\n%s", err, advice)
+	case errors.Is(err, deadletters.ErrUnknownID):
+		return fmt.Errorf("%w\nThis command has used rabbitmqctl, whose LETTERs differ from those of a login.\n%s", err, advice)
 	}
-	return fmt.Errorf("%w\n%s has no password, so without a terminal it needs --rabbitmq-password-file", err, setup.ManagementVariable)
+	return err
 }
 
 // lacksPassword reports whether a URL has a user whose password neither it, nor a file, nor a terminal can give.

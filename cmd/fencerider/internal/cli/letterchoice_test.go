@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 )
 
@@ -69,7 +70,14 @@ func TestCronJobWithoutAPasswordKeepsItsRabbitmqctl(t *testing.T) {
 
 	assert.False(t, cron.hasManagement())
 	assert.ErrorContains(t, cron.withPasswordAdvice(rabbitmq.ErrNoControl), "needs --rabbitmq-password-file")
+	assert.ErrorContains(t, cron.withPasswordAdvice(deadletters.ErrUnknownID), "has used rabbitmqctl, whose LETTERs differ")
 
 	cron.passwordFile = "password"
 	assert.True(t, cron.hasManagement(), "with a password")
+}
+
+func TestNamedRabbitmqctlGetsNoAdviceOnAPassword(t *testing.T) {
+	cron := brokerFlags{environ: []string{"DEAD_LETTERS_API=http://ada@broker:15672", "RABBITMQCTL=ssh broker rabbitmqctl"}}
+
+	assert.Equal(t, rabbitmq.ErrNoControl, cron.withPasswordAdvice(rabbitmq.ErrNoControl))
 }

@@ -36,7 +36,7 @@ func (w Inside) run(ctx context.Context, s Scan, t task) error {
 	// scan.erl finds an ID or LETTER by itself. One scan also works while letters expire or overflow.
 	if len(t.ids) > 0 && s.DeadQueue == "" {
 		_, err := w.call(ctx, s, t, request{verb: t.verb, ids: t.ids})
-		if !mayHaveDigest || !errors.Is(err, errUnknownID) {
+		if !mayHaveDigest || !errors.Is(err, ErrUnknownID) {
 			return err
 		}
 	}

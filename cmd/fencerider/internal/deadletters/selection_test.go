@@ -136,7 +136,7 @@ func TestIDThatFitsNoLetterOrDifferentOnesChangesNothing(t *testing.T) {
 	f := newFixture(t, given{id: "good"}, given{id: "twice", body: "a"}, given{id: "twice", body: "b"},
 		given{deaths: rejected("jobs", hour(8))}, given{deaths: rejected("jobs", hour(9))})
 
-	for id, want := range map[string]error{"typo": errUnknownID, "goo": errUnknownID, "twice": errSharedID, f.letters[3].Digest: errSharedID} {
+	for id, want := range map[string]error{"typo": ErrUnknownID, "goo": ErrUnknownID, "twice": errSharedID, f.letters[3].Digest: errSharedID} {
 		require.ErrorIs(t, f.ChangeNamed(t.Context(), Drop, []string{"good", id}), want, id)
 	}
 
