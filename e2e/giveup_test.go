@@ -242,8 +242,9 @@ func TestShutdownOfTwoChannelsGivesUpNoJob(t *testing.T) {
 		return strings.Contains(status, "order-8")
 	})
 
-	require.NoError(t, job.Nack(false, true))
+	// The cancel comes first, since a busy broker's reply can outlast the time for which a requeue is pending.
 	require.NoError(t, other.Cancel("other", false))
+	require.NoError(t, job.Nack(false, true))
 	require.NoError(t, other.Close())
 	require.NoError(t, worker.Channel.Close())
 
