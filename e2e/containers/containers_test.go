@@ -81,9 +81,10 @@ func TestComposeFile(t *testing.T) {
 		p.mountInSidecars(file + ":/password:ro")
 		// The file takes the place of the terminal.
 		own := strings.NewReplacer(" jobs ", " "+p.Queue+" ", "-user worker", "-user "+p.AMQP.User.Username()+" --rabbitmq-password-file /password")
-		steps := printed(t, "On call")
+		steps := slices.DeleteFunc(printed(t, "On call"), func(line string) bool { return !strings.Contains(line, "--rabbitmq-user") })
+		require.Len(t, steps, 2, "count and resend")
 
-		p.typeCommands(map[string]string{}, own.Replace(steps[len(steps)-2]), own.Replace(steps[len(steps)-1]))
+		p.typeCommands(map[string]string{}, own.Replace(steps[0]), own.Replace(steps[1]))
 
 		letters.Holds(p.Queue, 2)
 		letters.Holds(letters.Dead, 0)
