@@ -133,6 +133,8 @@ start_rabbit() {
   local base=$dir/rabbitmq
   (
     rabbit_env
+    # The job below may empty the file only after await_rabbit has found the last start's line in it.
+    : >"$base/out"
     setsid "$rabbit_home/sbin/rabbitmq-server" >"$base/out" 2>&1 </dev/null &
     echo $! >"$base/leader"
   )
