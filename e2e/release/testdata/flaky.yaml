@@ -68,3 +68,11 @@
   reruns: 8
   race: >
     The same as above.
+
+- test: TestShutdownOfTwoChannelsGivesUpNoJob
+  releases: [v0.16.0, v0.17.0]
+  says: no job has come
+  rate: 1 of 40 runs with v0.17.0, on a busy machine
+  race: >
+    The worker waits for a cancel-ok between its requeue and its close. The sidecar delays that cancel by up to 0.1 s,
+    so the 0.2 s in which the requeue is pending can pass.
