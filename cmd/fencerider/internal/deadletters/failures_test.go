@@ -107,6 +107,28 @@ func TestErrorOfAnotherJobWithTheSameIDSelectsNoLetter(t *testing.T) {
 	assert.NoError(t, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}))
 }
 
+func TestLetterWhoseCCTheBrokerHasRemovedKeepsItsFailure(t *testing.T) {
+	death := died("jobs", "rejected", noon)
+	death.hadCC = true
+	f := newFixture(t, given{id: "7", body: "copied", deaths: deaths{death}})
+	f.fails("order-7", "ValueError", "7", "digest with the header CC")
+
+	assert.Equal(t, []string{"order-7 ValueError"}, f.shows(t))
+}
+
+func TestJobThatFailsAlikeAfterAResendNeedsNoBody(t *testing.T) {
+	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
+	f.omitsBodies = true
+	f.fails("order-7", "KeyError", "7", f.letters[0].Digest)
+	f.fails("order-7", "KeyError", "7", "digest with the first routing key")
+
+	listing, err := f.List(t.Context(), Filter{})
+
+	require.NoError(t, err)
+	assert.Equal(t, "KeyError", listing.Letters[0].LatestFailure)
+	assert.Empty(t, listing.Letters[0].Digest, "a second scan has read the body")
+}
+
 func TestLetterTooLargeForADigestGetsNoFailureOfASharedID(t *testing.T) {
 	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
 	f.fails("order-7", "KeyError", "7", "digest of a later job")

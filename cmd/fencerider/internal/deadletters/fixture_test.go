@@ -46,7 +46,11 @@ func (d death) encode() []byte {
 	entry = wire.AppendTextField(entry, "reason", d.reason)
 	entry = wire.AppendTextField(entry, "exchange", d.exchange)
 	entry = wire.AppendIntField(entry, "count", d.count)
-	entry = append(wire.AppendShort(entry, "routing-keys"), sized('A', sized('S', []byte(d.routingKey)))...)
+	keys := sized('S', []byte(d.routingKey))
+	if d.hadCC {
+		keys = append(keys, sized('S', []byte("copy"))...)
+	}
+	entry = append(wire.AppendShort(entry, "routing-keys"), sized('A', keys)...)
 	entry = binary.BigEndian.AppendUint64(append(wire.AppendShort(entry, "time"), 'T'), uint64(d.at/1000))
 	return sized('F', entry)
 }
