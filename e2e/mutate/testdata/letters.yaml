@@ -72,7 +72,7 @@
   test: TestLetterShowsNothingOfAnotherJob
 - rule: A letter shows no failure of another job with its id.
   file: cmd/fencerider/internal/deadletters/failures.go
-  from: 'return l.wasRemoved || l.isAsRun && l.Digest != "" && r.Digest != ""'
+  from: 'return l.wasRemoved || l.diedOnce && l.Digest != "" && r.Digest != ""'
   to: 'return false'
   package: cmd/fencerider/internal/deadletters
   test: TestLetterShowsNothingOfAnotherJob

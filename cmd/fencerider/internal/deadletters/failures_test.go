@@ -114,6 +114,10 @@ func TestLetterWhoseCCTheBrokerHasRemovedKeepsItsFailure(t *testing.T) {
 	f.fails("order-7", "ValueError", "7", "digest with the header CC")
 
 	assert.Equal(t, []string{"order-7 ValueError"}, f.shows(t))
+
+	f.fails("order-7", "KeyError", "7", "digest of another job")
+
+	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}), "no dead letter fits")
 }
 
 func TestJobThatFailsAlikeAfterAResendNeedsNoBody(t *testing.T) {
