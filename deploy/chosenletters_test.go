@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -23,8 +24,11 @@ func (l *letters) adds(all ...amqp091.Publishing) {
 	l.holds(l.dead, len(all))
 }
 
+// diedIn has every field of a death, since RabbitMQ 3.13 drops an entry that lacks one.
 func diedIn(queue string) amqp091.Table {
-	return amqp091.Table{"x-death": []any{amqp091.Table{"queue": queue, "reason": "rejected"}}}
+	return amqp091.Table{"x-death": []any{amqp091.Table{
+		"queue": queue, "reason": "rejected", "count": int64(1), "time": time.Unix(1e9, 0), "exchange": "", "routing-keys": []any{queue},
+	}}}
 }
 
 func expiring(at string) amqp091.Table { return amqp091.Table{"task": "ship", "expires": at} }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -241,8 +242,12 @@ func sharedQueueKeepsTheLettersOfOthers(r rented) {
 }
 
 func plainResendNamesForeignAndExpiredJobs(r rented) {
+	// RabbitMQ 3.13 drops an entry that lacks one of these fields.
+	death := amqp091.Table{
+		"queue": "mails", "reason": "rejected", "count": int64(1), "time": time.Unix(1e9, 0), "exchange": "", "routing-keys": []any{"mails"},
+	}
 	r.Fill(2, func(_ int, job *amqp091.Publishing) {
-		job.Headers = amqp091.Table{"task": "ship", "expires": "2001-01-01T00:00:00Z", "x-death": []any{amqp091.Table{"queue": "mails"}}}
+		job.Headers = amqp091.Table{"task": "ship", "expires": "2001-01-01T00:00:00Z", "x-death": []any{death}}
 	})
 
 	output := r.ends(0, "resend")
