@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -44,7 +45,7 @@ var (
 	// sharesUser matches the tests that create one user of RabbitMQ, and agree on that only within a process.
 	sharesUser = regexp.MustCompile(`^TestDeadLettersOf(Celery|Pika)AsPrinted$`)
 	// slow matches the tests that are started first, so that the run does not end with them alone.
-	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|FollowEnds`)
+	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|FollowEnds|WaysATaskEnds`)
 )
 
 // verdict is the result of a test, as the progress shows it.
@@ -212,7 +213,9 @@ func (r *runner) run(ctx context.Context, test *oldTest) ([]byte, error) {
 		"FENCERIDER_TEST_RELEASED_GO="+r.realGo, "FENCERIDER_TEST_RELEASED_SOURCE="+test.source,
 		"FENCERIDER_TEST_RELEASED_BUILDS="+test.builds, "FENCERIDER_TEST_RELEASED_MARK="+filepath.Join(test.builds, test.release))
 	var out bytes.Buffer
-	cmd.Stdout, cmd.SysProcAttr = &out, &syscall.SysProcAttr{Setpgid: true}
+	var subtests progress
+	cmd.Stdout = io.MultiWriter(&out, &subtests)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -220,8 +223,8 @@ func (r *runner) run(ctx context.Context, test *oldTest) ([]byte, error) {
 	var limit sync.WaitGroup
 	var tooLong error
 	limit.Go(func() {
-		if runsTooLong(running, compilers) {
-			tooLong = fmt.Errorf("it has run for %v", testTime)
+		if runsTooLong(running, compilers, &subtests) {
+			tooLong = fmt.Errorf("it has run for %v without passing a subtest", testTime)
 			_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGQUIT) // the test prints its goroutines
 		}
 	})
