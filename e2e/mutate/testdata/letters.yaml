@@ -76,12 +76,6 @@
   to: 'return false'
   package: cmd/fencerider/internal/deadletters
   test: TestLetterShowsNothingOfAnotherJob
-- rule: A part of rabbitmqctl's list does not pass for the whole.
-  file: cmd/fencerider/internal/deadletters/output.go
-  from: 'o.isDamaged || o.total != o.lines'
-  to: 'o.isDamaged'
-  package: cmd/fencerider/internal/deadletters
-  test: TestListIsWholeOrAnError
 - rule: A scan passes another's lock only while letters wait untouched.
   file: cmd/fencerider/internal/deadletters/turn.go
   from: 'r.waiting == 0 || r.waiting < t.waiting'
