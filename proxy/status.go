@@ -21,6 +21,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
+	"github.com/starintel/fencerider/proxy/crashloop"
 	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
@@ -151,9 +152,10 @@ var pageFiles embed.FS
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": display.Span, "join": strings.Join, "count": display.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
 	"exactly": exactSpan, "word": display.ShellWord,
-	"waitNote":     func() string { return why.WaitNote },
-	"resendAdvice": func() string { return why.ResendAdvice },
-	"share":        func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
+	"waitNote":      func() string { return why.WaitNote },
+	"resendAdvice":  func() string { return why.ResendAdvice },
+	"keylessAdvice": func() string { return crashloop.KeylessAdvice },
+	"share":         func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data of the status page.

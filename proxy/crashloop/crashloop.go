@@ -14,6 +14,8 @@
 //     in the watch of the sidecar that has seen its end.
 //   - Equal messages without an id share a row for 14 days. They count only while their interrupted
 //     runs have been less than 15 minutes apart on average, since deploys would count otherwise.
+//   - Equal messages with neither a key nor an ID can run in many workers at once. A deploy that
+//     interrupts their redeliveries in more than ten workers looks like a crash loop.
 //   - A job with neither an id nor a digest is never found.
 package crashloop
 
@@ -33,6 +35,15 @@ const (
 	shortestSilence = 30 * time.Second
 	longestSilence  = 15 * time.Minute
 )
+
+// KeylessAdvice says how to end the crash loop of a job without a key.
+const KeylessAdvice = "A job without a key can't be cancelled. Make the worker catch the error and reject the message " +
+	"without requeue, or remove the message in RabbitMQ: docs/when-a-job-fails.md#a-crashing-job-without-a-key"
+
+// AnyKeyless reports whether one of the rows is the crash loop of a job without a key.
+func AnyKeyless(rows []journal.Row) bool {
+	return slices.ContainsFunc(rows, func(r journal.Row) bool { return r.IsOftenInterrupted() && r.Lock.TargetID == "" })
+}
 
 // Find returns the rows of the jobs that are often interrupted and may still come back, the newest
 // first. keys, if set, are the targets that are asked for.

@@ -238,3 +238,62 @@ func TestHealthyRunCausesNoRead(t *testing.T) {
 
 	assert.Empty(t, w.suspectKeys())
 }
+
+// endsWith records an attempt of a job from the queue "jobs", and lets a second pass.
+func (s *sidecar) endsWith(r jobs.Record) {
+	r.Queue, r.At = "jobs", time.Now()
+	s.writer.Add(r)
+	s.Add(r)
+	passes(time.Second)
+}
+
+func TestCrashLoopRaisesTheAlertWithAdviceThatFitsItsJob(t *testing.T) {
+	const cancelAdvice = "remove the cause, or cancel the job: docs/when-a-job-fails.md"
+	order := fencetest.Ref("order-7", 0).Identity
+	for name, c := range map[string]struct {
+		job    jobs.Record
+		advice string
+	}{
+		"a library reports the error": {jobs.Record{Lock: order, Digest: "d1", Cancellable: true, Error: "KeyError"}, cancelAdvice},
+		"no key":                      {jobs.Record{Label: jobs.Label{MessageID: "m1"}, Error: "KeyError"}, KeylessAdvice},
+		"neither a key nor an ID":     {jobs.Record{Digest: "d1"}, KeylessAdvice},
+	} {
+		virtual(t, name, func(t *testing.T, f *fleet) {
+			s, crash := f.start(), c.job
+			crash.Outcome, crash.Cause = jobs.Requeued, jobs.ChannelClosed
+			for range 10 {
+				s.endsWith(crash)
+			}
+			passes(suspectFor)
+			assert.Zero(t, f.alerts(), "a rolling deploy of ten workers")
+
+			s.endsWith(crash)
+			passes(suspectFor)
+			assert.Equal(t, 1, f.logs.FilterField(zap.String("do", c.advice)).Len())
+			assert.Len(t, s.Jobs(), 1)
+
+			rejection := c.job
+			rejection.Outcome = jobs.Rejected
+			s.endsWith(rejection)
+			assert.Empty(t, s.Jobs())
+		})
+	}
+}
+
+func TestKeylessMessagesGetTheirOwnRowsOnlyForInterruptions(t *testing.T) {
+	virtual(t, "two messages", func(t *testing.T, f *fleet) {
+		s := f.start()
+
+		for _, digest := range []string{"d1", "d2"} {
+			s.endsWith(jobs.Record{Digest: digest, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed})
+			s.endsWith(jobs.Record{Digest: digest, Outcome: jobs.Rejected})
+		}
+		passes(time.Second)
+
+		for outcome, rows := range map[jobs.Outcome]int{jobs.Requeued: 2, jobs.Rejected: 1} {
+			found, err := journal.Read(t.Context(), f.journal, journal.Query{Outcomes: []jobs.Outcome{outcome}, Sees: everything, Limit: 10})
+			require.NoError(t, err)
+			assert.Len(t, found.Rows, rows, outcome)
+		}
+	})
+}

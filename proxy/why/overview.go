@@ -30,6 +30,9 @@ type Crashes struct {
 	JournalUnread bool `json:"journal_unread,omitempty"`
 }
 
+// HasKeylessCrash reports whether one of the listed jobs has no key.
+func (c Crashes) HasKeylessCrash() bool { return crashloop.AnyKeyless(c.Interrupted) }
+
 // Overview lists the asker's running sidecars, and the jobs that keep crashing their workers.
 func (e *Explainer) Overview(ctx context.Context) (Overview, error) {
 	list, err := e.Sidecars(ctx)
@@ -56,5 +59,8 @@ func (t table) interruptedJobs(c Crashes) {
 	}
 	if c.MoreInterrupted > 0 {
 		t.row("  and " + display.Count(c.MoreInterrupted, "more job", "more jobs"))
+	}
+	if c.HasKeylessCrash() {
+		t.row("  " + crashloop.KeylessAdvice)
 	}
 }

@@ -1,0 +1,62 @@
+package jobs_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
+)
+
+// keyless returns a redelivered job without a key, which ends with the given answer.
+func keyless(digest string, answer jobs.Outcome) jobs.UnleasedJob {
+	return jobs.UnleasedJob{Queue: "jobs", Digest: digest, Reason: policy.NoWhenMatches, Answer: func() jobs.Outcome { return answer }}
+}
+
+func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
+	withID := keyless("a", "")
+	withID.MessageID = "m1"
+	for name, c := range map[string]struct {
+		atWorker []jobs.UnleasedJob
+		want     []string
+	}{
+		"different messages":      {[]jobs.UnleasedJob{keyless("a", ""), keyless("b", "")}, []string{"a", "b"}},
+		"equal messages":          {[]jobs.UnleasedJob{keyless("a", ""), keyless("a", ""), keyless("a", "")}, []string{"", "", "a"}},
+		"one of them is rejected": {[]jobs.UnleasedJob{keyless("a", jobs.Rejected), keyless("a", "")}, []string{"a", "a"}},
+		"a message with an ID":    {[]jobs.UnleasedJob{withID}, []string{""}},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+			all := s.keepsRecords()
+			var ends []func(bool)
+			for _, j := range c.atWorker {
+				ends = append(ends, s.table.AddUnleased(j))
+			}
+
+			for _, end := range ends {
+				end(false)
+			}
+
+			var digests []string
+			for _, r := range *all {
+				digests = append(digests, r.Digest)
+			}
+			assert.Equal(t, c.want, digests)
+		})
+	}
+}
+
+// Under `exec`, a crash also ends the sidecar, so the next sidecar must check the journal.
+func TestRedeliveredKeylessJobIsReportedAsARetry(t *testing.T) {
+	runScripted(t, "unless a rule exempts it", byIdentity, func(t *testing.T, s *scripted) {
+		var queues []string
+		s.opts.OnFurtherRun = func(queue, _ string) { queues = append(queues, queue) }
+		s.crash()
+
+		s.table.AddUnleased(keyless("", ""))
+		s.table.AddUnleased(jobs.UnleasedJob{Queue: "exempt", Digest: "a"})
+		s.table.AddUnleased(keyless("a", ""))
+
+		assert.Equal(t, []string{"jobs"}, queues)
+	})
+}
