@@ -86,8 +86,8 @@ groups:
           or fencerider:counted_early{kind="job_failing"})
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a job is requeued in every run, or keeps crashing its worker"
-          description: "Later jobs of its key wait. `fencerider sidecars` names the job. Remove the cause, or end the job: docs/when-a-job-fails.md"
+          summary: "{{ $labels.instance }}: a job is requeued in every run, keeps timing out, or keeps crashing its worker"
+          description: "Later jobs of its key wait. `fencerider failures` and the sidecar's log name the job. Remove the cause, or end the job: docs/when-a-job-fails.md"
       - alert: FenceriderJobGivenUp
         expr: >-
           sum by (job, instance) (increase(fencerider_alerts_total{kind="job_given_up"}[15m]) > 0

@@ -124,8 +124,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: looping}
             exp_annotations:
-              summary: "looping: a job is requeued in every run, or keeps crashing its worker"
-              description: "Later jobs of its key wait. `fencerider sidecars` names the job. Remove the cause, or end the job: docs/when-a-job-fails.md"
+              summary: "looping: a job is requeued in every run, keeps timing out, or keeps crashing its worker"
+              description: "Later jobs of its key wait. `fencerider failures` and the sidecar's log name the job. Remove the cause, or end the job: docs/when-a-job-fails.md"
       - eval_time: 4m
         alertname: FenceriderJobGivenUp
         exp_alerts:

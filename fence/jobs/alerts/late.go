@@ -88,6 +88,7 @@ func (b *Board) forgetLate(key string) {
 func (b *Board) Close() {
 	b.closed = true
 	b.closeFailing()
+	b.closeTimeouts()
 	for _, late := range b.lateRefusals {
 		late.timer.Stop()
 		b.loseResult(late.Refusal)

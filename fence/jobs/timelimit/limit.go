@@ -33,6 +33,8 @@ type Limit struct {
 	// overruns counts the earlier runs that took too long. inherited is set if the count comes from [Kept].
 	overruns  int
 	inherited bool
+	// isRetry is set if an earlier attempt of this same job took too long.
+	isRetry bool
 
 	deadline time.Duration
 	// wanted is set while others wait, and wantedFor is the sum of those times. yielded is set once it has reached the limit.
@@ -124,6 +126,10 @@ func (l *Limit) Exceed() (atDeadline bool) {
 // Exceeded reports whether the current run has taken too long.
 func (l *Limit) Exceeded() bool { return l.exceeded }
 
+// IsRetry reports whether an earlier attempt of the same job took too long. A longer limit that the
+// job has only inherited from its key doesn't count.
+func (l *Limit) IsRetry() bool { return l.isRetry }
+
 // Overruns counts the runs that have taken too long, including the current one.
 func (l *Limit) Overruns() int {
 	if l.exceeded {
@@ -133,7 +139,7 @@ func (l *Limit) Overruns() int {
 }
 
 // Resume takes over the count of an earlier delivery.
-func (l *Limit) Resume(overruns int) { l.overruns = overruns }
+func (l *Limit) Resume(overruns int) { l.overruns, l.isRetry = overruns, overruns > 0 }
 
 // Raise gives the next run more time, although the current one has not exceeded its limit.
 func (l *Limit) Raise() { l.overruns++ }
@@ -141,6 +147,7 @@ func (l *Limit) Raise() { l.overruns++ }
 // Next prepares the job's next run.
 func (l *Limit) Next() {
 	l.inherited = l.inherited && !l.exceeded
+	l.isRetry = l.isRetry || l.exceeded
 	l.overruns, l.exceeded = l.Overruns(), false
 }
 

@@ -1,0 +1,37 @@
+package alerts
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestRepeatedTimeoutsShareTheirAlerts(t *testing.T) {
+	withBoard(t, "a full prefetch buffer", func(t *testing.T, b *watched) {
+		b.TimedOutAgain(TimedOutJob{TargetID: "hanging"})
+		b.pass(gatherFailing)
+		for range 500 {
+			b.TimedOutAgain(TimedOutJob{TargetID: "buffered"})
+		}
+		b.pass(FailingPause - time.Second)
+		require.Len(t, b.alerts, 1)
+
+		b.pass(time.Hour)
+		require.Len(t, b.alerts, 2)
+		assert.Equal(t, "hanging", b.logs.All()[0].ContextMap()["target_id"])
+		assert.EqualValues(t, 500, b.logs.All()[1].ContextMap()["jobs"])
+
+		b.TimedOutAgain(TimedOutJob{TargetID: "later"})
+		b.pass(gatherFailing)
+		assert.Len(t, b.alerts, 3)
+	})
+	withBoard(t, "the sidecar stops", func(t *testing.T, b *watched) {
+		b.TimedOutAgain(TimedOutJob{TargetID: "hanging"})
+
+		b.Close()
+
+		assert.Equal(t, []string{KindFailing}, b.alerts)
+	})
+}
