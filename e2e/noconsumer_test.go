@@ -145,3 +145,26 @@ func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
 		})
 	}
 }
+
+func TestWorkerThatHasStoppedConsumingIsNotListedAsReady(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	publisher, k := w.Start("plain"), startTaker(w, "plain")
+	k.gets("order-7", "", "hangs")
+
+	k.leaves()
+	lacksConsumerFor(k.Sidecar, 20)
+	lacksConsumerFor(publisher, 20)
+
+	listed := prints(publisher, "sidecars", " no consumer ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	assert.Contains(t, listed, " 0 0 ready ", "a worker that only publishes")
+	assert.Contains(t, pageThatSays(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	pageThatSays(t, publisher, "ready; in the fleet: 1 other worker without a consumer")
+	assert.Equal(t, http.StatusOK, k.Probe("/readyz"))
+
+	taker(k.Sidecar, w.Queue+"-jobs", 1)
+	leasetest.Eventually(t, "a new consumer makes it ready", func() bool {
+		return !strings.Contains(prints(publisher, "sidecars"), "no consumer")
+	})
+}

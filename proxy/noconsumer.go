@@ -20,6 +20,9 @@ const (
 	probeShare = 10
 	// shownFrom is the shortest time without a consumer that is shown. A worker needs a moment to start or to reconnect.
 	shownFrom = 2 * time.Second
+	// stoppedFrom is the time without a consumer from which the sidecar's state is "no consumer"
+	// instead of "ready". It is long enough that an ordinary restart of the worker doesn't show.
+	stoppedFrom = 20 * time.Second
 )
 
 // noConsumer measures how long the worker has had neither a consumer nor a job, and has not polled. Only the time between two
@@ -123,6 +126,12 @@ func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 func (s *Sidecar) lacksConsumer() bool {
 	limit := s.opts.NoConsumerTimeout
 	return limit > 0 && !s.opts.Observe && s.noConsumer.time() >= limit
+}
+
+// hasStoppedConsuming reports whether the worker has received jobs with leases, and has since been
+// without a consumer for [stoppedFrom]. A worker that only publishes has never received such a job.
+func (s *Sidecar) hasStoppedConsuming() bool {
+	return s.noConsumer.time() >= stoppedFrom && len(s.jobs.Queues()) > 0
 }
 
 // releaseWithoutConsumer releases the fixed lease of a worker that lacks a consumer, so that a standby can take over.

@@ -166,6 +166,8 @@ type pageView struct {
 	Host            string
 	// FleetWord names the trouble of other sidecars; empty for none.
 	FleetWord string
+	// NoConsumerAdvice is set if this sidecar's worker has stopped consuming.
+	NoConsumerAdvice string
 	// Holders names who holds the targets of the longest waits.
 	Holders map[leaseclient.Identity]string
 	// Refresh is the time in seconds after which the page reloads itself; zero for never.

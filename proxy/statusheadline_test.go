@@ -36,6 +36,10 @@ func TestHeadlineNamesTheTroubleOfTheFleet(t *testing.T) {
 		"recent rejections": {failed: rejectedAt(22), want: `warn">ready; in the fleet: 3 jobs rejected since 22:00 UTC<`},
 		"a requeued job":    {fleet: why.Fleet{Failing: []why.FailingJob{{}}}, want: `bad">ready; in the fleet: 1 job keeps failing<`},
 		"a crashing job":    {fleet: why.Fleet{Crashes: why.Crashes{Interrupted: []journal.Row{{}}}}, want: `bad">ready; in the fleet: 1 job keeps failing<`},
+		"a hung worker": {
+			fleet: beside("other", roster.Activity{State: roster.StateNoConsumer}),
+			want:  `warn">ready; in the fleet: 1 other worker without a consumer<`,
+		},
 		"another sidecar": {
 			fleet: beside("other", roster.Activity{State: "not ready: couchdb", GivenUp: 2, LostResults: 1}),
 			want:  `bad">ready; in the fleet: 2 jobs given up, 1 result lost, 1 other sidecar not ready<`,
