@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/crashloop"
 )
 
 func TestEachSupervisorRestartsAWorkerWhoseCancelledRunGoesOn(t *testing.T) {
@@ -86,6 +88,27 @@ func TestJobThatCrashesItsWorkerIsLoud(t *testing.T) {
 		_, status := askSocket(next.Sidecar, "status")
 		return !strings.Contains(status, "keeps failing")
 	})
+}
+
+func TestCrashingJobWithNeitherKeyNorIDRaisesAnAlertWhoseAdviceWorks(t *testing.T) {
+	t.Parallel()
+	w := limitedWorld(t, 1, nil)
+	k := startTaker(w, "plain")
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Body: []byte("{broken")}))
+
+	const firstDelivery, ofADeploy = 1, 10
+	k.crashes(firstDelivery + ofADeploy + 1)
+
+	leasetest.Eventually(t, "the alert", func() bool { return strings.Contains(k.Logs(), crashloop.KeylessAdvice) })
+	for _, command := range []string{"status", "sidecars", "failures"} {
+		prints(k.Sidecar, command, "no key", w.Queue+"-jobs", crashloop.KeylessAdvice)
+	}
+	pageThatSays(t, k.Sidecar, "reject the message without requeue")
+
+	require.NoError(t, awaitJob(w, k.jobs).Reject(false))
+
+	assert.Equal(t, "{broken", string(deadLetter(w).Body))
+	leasetest.Eventually(t, "the crash loop has ended", func() bool { return !strings.Contains(prints(k.Sidecar, "status"), "keeps failing") })
 }
 
 func TestPageCountsTheRejectionsOfOtherSidecars(t *testing.T) {

@@ -5,17 +5,63 @@ import "slices"
 // maxQueues bounds the queues that a table remembers.
 const maxQueues = 32
 
+// QueueID identifies a queue. Different virtual hosts can have queues with the same name.
+type QueueID struct{ VHost, Name string }
+
+// QueueLoad counts the jobs of one queue that RabbitMQ has delivered to a sidecar.
+type QueueLoad struct {
+	QueueID
+	// Waiting counts the jobs that wait in the sidecar, and AtWorker those that the worker has
+	// received and not yet acknowledged. Stale attempts don't count, because their jobs are requeued.
+	Waiting, AtWorker int
+}
+
 // noteQueue records that a job has come from a queue. A full list loses its oldest queue. t.mu must
 // be held.
-func (t *Table) noteQueue(queue string) {
+func (t *Table) noteQueue(queue QueueID) {
 	if !slices.Contains(t.queues, queue) {
 		t.queues = append(t.queues[max(0, len(t.queues)+1-maxQueues):], queue)
 	}
 }
 
-// Queues returns the queues from which the sidecar has had jobs with leases.
-func (t *Table) Queues() []string {
+// Queues returns the names of the queues from which the sidecar has had jobs with leases.
+func (t *Table) Queues() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Clone(t.queues)
+	for _, queue := range t.queues {
+		if !slices.Contains(names, queue.Name) {
+			names = append(names, queue.Name)
+		}
+	}
+	return names
+}
+
+// QueueLoads counts the jobs of each queue that the table remembers or currently has jobs from.
+// A job without a lease counts if it has an [UnleasedJob.VHost].
+func (t *Table) QueueLoads() (loads []QueueLoad) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	index := map[QueueID]int{}
+	loadOf := func(queue QueueID) *QueueLoad {
+		if _, known := index[queue]; !known {
+			index[queue] = len(loads)
+			loads = append(loads, QueueLoad{QueueID: queue})
+		}
+		return &loads[index[queue]]
+	}
+	for _, queue := range t.queues {
+		loadOf(queue)
+	}
+	for _, j := range slices.Concat(t.in[:inHand]...) {
+		loadOf(QueueID{j.VHost, j.Queue}).Waiting++
+	}
+	for _, j := range t.in[inHand] {
+		loadOf(QueueID{j.VHost, j.Queue}).AtWorker++
+	}
+	for _, u := range t.unleased.inHand {
+		if u.VHost != "" {
+			loadOf(QueueID{u.VHost, u.Queue}).AtWorker++
+		}
+	}
+	return loads
 }
