@@ -165,7 +165,7 @@
   from: 'm.format == 1'
   to: 'false'
   package: leaseclient/valkeystore
-  test: TestRecoveryWithoutAMarkerTakesCommitsOneByOne
+  test: TestStoreStopsBatchingUnderAMarkerOfFormat1
 - rule: a repeated request is answered after its deadline
   file: leaseclient/valkeystore/scripts/acquire.lua
   from: 'if known > 0 then'
