@@ -43,6 +43,6 @@ gate() {
   stage "the test of each planted bug has passed, and so has each subtest that the plan names"
   read_results "$indexes_of_ci"
   left=".ci/night: the other scenarios, clients, frameworks and pages, the race detector in real sidecars,"
-  left+=" the searches under random faults, fuzzing, and the programs of earlier releases"
+  left+=" the searches under random faults, fuzzing, and the programs of the latest release"
   verdict "the tests of known rules"
 }

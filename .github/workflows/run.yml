@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          # The tests build every release from the history.
+          # The tests build releases from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Give the checkout to the container's user, as git demands

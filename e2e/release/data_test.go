@@ -28,17 +28,22 @@ func TestReleasedDataOpens(t *testing.T) {
 	t.Parallel()
 	if name := os.Getenv("FENCERIDER_TEST_RECORD"); name != "" {
 		leaveBehind(t, name)
+		recordUnfinishedMessage(t, name)
 	}
 	for _, release := range harness.Releases(t) {
 		t.Run(release, func(t *testing.T) { openData(t, release, false) })
 		t.Run(release+" upgraded", func(t *testing.T) { openData(t, release, true) })
+		t.Run(release+" unfinished message", func(t *testing.T) { finishRecordedMessage(t, release) })
 	}
 }
 
-func openData(t *testing.T, release string, upgraded bool) {
+// restore starts a Valkey with recorded data, and loads the recorded documents into CouchDB. It
+// returns a world on those servers, and a private copy of the recorded files.
+func restore(t *testing.T, recorded stored) (*harness.World, stored) {
+	t.Helper()
 	// Sidecars refuse files that others can read. git does not store modes, so the copy gets them anew.
 	d := stored(t.TempDir())
-	harness.CopyTree(t, string(dataOf(release)), string(d))
+	harness.CopyTree(t, string(recorded), string(d))
 	store := harness.PrepareStore(t)
 	store.Settable()
 	harness.CopyTree(t, d.file("valkey"), filepath.Join(store.Dir, "appendonlydir"))
@@ -48,8 +53,13 @@ func openData(t *testing.T, release string, upgraded bool) {
 	store.Shows(strconv.FormatInt(at+1-time.Now().Unix(), 10))
 	store.Start()
 	w := storedWorld(t, harness.Present().Build, store)
-	keeps(w, t, d)
 	loads(w, t, d)
+	return w, d
+}
+
+func openData(t *testing.T, release string, upgraded bool) {
+	w, d := restore(t, dataOf(release))
+	keeps(w, t, d)
 	// A store of format 3 skips its reserved tokens at a restart.
 	nextToken := uint64(1_000_001)
 	if slices.Contains(beforeFormat3, release) {

@@ -56,8 +56,11 @@ var views = [][]string{
 // storedWorld creates a world with the names of the stored data, on a lease store of its own.
 func storedWorld(t testing.TB, build string, store *harness.OwnStore) *harness.World {
 	t.Helper()
+	admin, err := store.Client()
+	require.NoError(t, err)
+	t.Cleanup(admin.Close)
 	w := &harness.World{
-		T: t, Build: build, Valkey: store.URL(), Couch: leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL"), AMQP: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL"),
+		T: t, Build: build, Admin: admin, Valkey: store.URL(), Couch: leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL"), AMQP: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL"),
 		Namespace: storedName, DB: storedName, Queue: storedName,
 		Settings: []string{"FENCERIDER_REGISTRY_DATABASE=" + storedRegistry, "FENCERIDER_TTL_MAX=2h"},
 	}
@@ -193,9 +196,7 @@ rabbit:
 	<-broker.Taken()
 	b.Signal(syscall.SIGKILL)
 	<-b.Exited
-	state, err := os.ReadFile(filepath.Join(b.Dir, "s", "state.json"))
-	require.NoError(t, err)
-	harness.MustWrite(t, d.file("state.json"), string(state))
+	saveStateFile(b, t, d)
 
 	var seen []string
 	for _, v := range views {
@@ -204,6 +205,22 @@ rabbit:
 	harness.MustWrite(t, d.file("views.txt"), strings.Join(seen, "\n"))
 	a.Stop()
 
+	require.NoError(t, os.Remove(d.file("keys.json.lock")))
+	saveServers(w, t, store, d)
+}
+
+// saveStateFile copies the state file of a sidecar that has exited into the stored data.
+func saveStateFile(s *harness.Sidecar, t *testing.T, d stored) {
+	t.Helper()
+	state, err := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
+	require.NoError(t, err)
+	harness.MustWrite(t, d.file("state.json"), string(state))
+}
+
+// saveServers copies the world's databases, Valkey's files and Valkey's time into the stored data.
+// It stops Valkey.
+func saveServers(w *harness.World, t *testing.T, store *harness.OwnStore, d stored) {
+	t.Helper()
 	docs := make(map[string]json.RawMessage)
 	for _, db := range []string{storedName, storedRegistry} {
 		docs[db] = json.RawMessage(inDatabase(w, db).Direct(http.MethodGet, "/_all_docs?include_docs=true", "", http.StatusOK).Body)
@@ -220,7 +237,6 @@ rabbit:
 		return err == nil && strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0") && !strings.Contains(info, "aof_last_rewrite_time_sec:-1")
 	})
 	store.Kill()
-	require.NoError(t, os.Remove(d.file("keys.json.lock")))
 	harness.CopyTree(t, filepath.Join(store.Dir, "appendonlydir"), d.file("valkey"))
 }
 
