@@ -15,7 +15,7 @@ type Reloaded struct {
 	Name   string `json:"name"`
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
-	// Changed says whether the file differs from the content that was in force. It is nil unless OK, and from an older sidecar.
+	// Changed says whether the file differs from the content that was in force. It is nil unless OK.
 	Changed *bool `json:"changed,omitempty"`
 	// Warnings name the consequences of a change that is in force.
 	Warnings []string `json:"warnings,omitempty"`

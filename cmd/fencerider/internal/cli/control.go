@@ -86,7 +86,7 @@ func reloadCommand(environ []string) *cobra.Command {
 	}
 }
 
-// showReloaded prints the result for a file that the sidecar has read. An older sidecar does not say whether it has changed.
+// showReloaded prints the result for a file that the sidecar has read.
 func showReloaded(out io.Writer, r control.Reloaded) {
 	printf(out, "%s: read anew\n", r.Name)
 	switch {
