@@ -31,7 +31,7 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 
 	vhost := cmp.Or(reported, assumed)
 	if management, isAPI := broker.Admin.(rabbitmq.Management); isAPI && l.deadQueue != "" {
-		err = management.CheckKeptIn(ctx, vhost, queue, l.deadQueue)
+		err = management.Facts(vhost).CheckKeptIn(ctx, queue, l.deadQueue)
 	} else {
 		err = broker.CheckDeadLetters(ctx, vhost, queue)
 	}

@@ -121,18 +121,11 @@ func (h virtualHost) waitingDeadLetters() (out []Finding) {
 // foreignReceivers returns the queues that are bound only with the names of queues without leases, as when services share a
 // dead-letter exchange. A dead letter keeps its job's routing key, which usually is the name of its queue.
 func (h virtualHost) foreignReceivers() map[string]bool {
-	unleased, foreign := map[string]bool{}, map[string]bool{}
+	unleased := map[string]bool{}
 	for _, q := range h.queues {
 		unleased[q.Name] = q.hasDeadLetters() && !h.policy.OnDelivery(q.Name)
 	}
-	for exchange, bindings := range h.bindings {
-		for _, b := range bindings {
-			if onlyForeign, seen := foreign[b.Destination]; exchange != "" && b.Type == "queue" {
-				foreign[b.Destination] = unleased[b.Key] && (onlyForeign || !seen)
-			}
-		}
-	}
-	return foreign
+	return h.bindings.BoundOnlyWith(unleased)
 }
 
 // maxQueueName is the longest name of a queue, in bytes.

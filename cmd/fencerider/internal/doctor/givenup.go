@@ -48,10 +48,7 @@ func (h virtualHost) givenUpJobs() (out []Finding) {
 // q must have a dead-letter exchange.
 func (h virtualHost) hasReceiver(q queue) bool {
 	names := map[string]bool{}
-	if exchange, key := q.deadLetterAddress(); *exchange == "" {
-		names[key] = true
-	} else {
-		h.noteBound(names, *exchange, key, map[string]bool{})
-	}
+	exchange, key := q.deadLetterAddress()
+	h.noteBound(names, *exchange, key)
 	return slices.ContainsFunc(h.queues, func(o queue) bool { return names[o.Name] })
 }

@@ -15,30 +15,12 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// binding is a binding in RabbitMQ's management API.
-type binding struct {
-	Source      string `json:"source"`
-	Destination string `json:"destination"`
-	Type        string `json:"destination_type"`
-	Key         string `json:"routing_key"`
-}
-
-// mayRoute reports whether a binding may take a routing key, which is empty if it is not known. The type of the exchange is not
-// known either, so a binding without a key counts as that of a fanout exchange.
-func (b binding) mayRoute(key string) bool {
-	if key == "" || b.Key == "" || b.Key == key {
-		return true
-	}
-	pattern, err := policy.ParseTopic(b.Key)
-	return err == nil && pattern.Match(key)
-}
-
 // virtualHost is the sidecar's virtual host, as the management API shows it.
 type virtualHost struct {
 	policy *policy.Policy
 	queues []queue
 	// bindings has the bindings by their sources. It is nil if they cannot be read.
-	bindings map[string][]binding
+	bindings broker.Bindings
 	// receivers has the names of the queues that get the dead letters of a queue with a rule for jobs.
 	receivers map[string]bool
 }
@@ -75,9 +57,9 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 		return h, &diagnose.Problem{Cause: orStatus(err, status), Remedy: "check --rabbitmq-management-url"}
 	}
 	h.completePolicies(ctx, broker.Management{API: management}, vhost)
-	var bindings []binding
+	var bindings []broker.Binding
 	if management.DoJSON(ctx, http.MethodGet, "/api/bindings/"+name, nil, &bindings) == nil {
-		h.bindings = map[string][]binding{}
+		h.bindings = broker.Bindings{}
 		for _, b := range bindings {
 			h.bindings[b.Source] = append(h.bindings[b.Source], b)
 		}
@@ -131,28 +113,17 @@ func (h virtualHost) namedByPolicy(q queue) bool {
 // noteReceivers adds the names of the queues that get the dead letters of some queues.
 func (h virtualHost) noteReceivers(names map[string]bool, senders []queue) {
 	for _, q := range senders {
-		exchange, key := q.deadLetterAddress()
-		switch {
-		case !q.hasDeadLetters(), q.onlyDelays():
-		case *exchange == "":
-			names[key] = true
-		default:
-			h.noteBound(names, *exchange, key, map[string]bool{})
+		if !q.hasDeadLetters() || q.onlyDelays() {
+			continue
 		}
+		exchange, key := q.deadLetterAddress()
+		h.noteBound(names, *exchange, key)
 	}
 }
 
-// noteBound adds the queues to which an exchange may route a key, also through other exchanges. passed has the exchanges on
-// the way.
-func (h virtualHost) noteBound(names map[string]bool, exchange, key string, passed map[string]bool) {
-	passed[exchange] = true
-	for _, b := range h.bindings[exchange] {
-		switch {
-		case !b.mayRoute(key):
-		case b.Type == "queue":
-			names[b.Destination] = true
-		case !passed[b.Destination]:
-			h.noteBound(names, b.Destination, key, passed)
-		}
+// noteBound adds the queues to which an exchange may route a key.
+func (h virtualHost) noteBound(names map[string]bool, exchange, key string) {
+	for _, name := range h.bindings.Receivers(exchange, key) {
+		names[name] = true
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// Policies are those of one virtual host. [Policies.applying] is the one place in Go that decides which of them applies
-// to a queue. Applying in dead-letters.erl asks RabbitMQ's own functions for the same.
+// Policies are those of one virtual host. [Policies.applying] is the one place that decides which
+// of them applies to a queue.
 type Policies struct {
 	// version is that of RabbitMQ. An unknown one counts as the latest.
 	version          string
@@ -31,6 +31,9 @@ type candidates struct {
 func (s Policies) applying(among []policy, queue, queueType string) (found candidates) {
 	suitable := slices.DeleteFunc(slices.Clone(among), func(o policy) bool {
 		isForType := slices.Contains([]string{"all", "queues", queueType + "_queues"}, o.ApplyTo)
+		if suits, isKnown := o.verdicts.suits[queue]; isKnown {
+			return !isForType || !suits
+		}
 		return !isForType || slices.ContainsFunc(s.unsupportedKeys(queueType), func(key string) bool { return o.Keys[key] != nil })
 	})
 	slices.SortFunc(suitable, func(a, b policy) int { return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Name, b.Name)) })
@@ -38,12 +41,21 @@ func (s Policies) applying(among []policy, queue, queueType string) (found candi
 		if found.oneApplies && o.Priority < found.all[len(found.all)-1].Priority {
 			break
 		}
-		if matches, undecided := Matches(o.Pattern, queue); matches || undecided != nil {
+		if matches, undecided := o.matches(queue); matches || undecided != nil {
 			found.all = append(found.all, o)
 			found.oneApplies = found.oneApplies || undecided == nil
 		}
 	}
 	return found
+}
+
+// matches reports whether the pattern matches a queue. It prefers the broker's own answer, and
+// fails if there is none and the pattern has rare PCRE syntax.
+func (o policy) matches(queue string) (bool, error) {
+	if _, isKnown := o.verdicts.evaluated[queue]; isKnown {
+		return slices.Contains(o.verdicts.matched, queue), nil
+	}
+	return Matches(o.Pattern, queue)
 }
 
 // only returns the policy that applies, which is zero for none. isCertain is false if RabbitMQ has a choice.

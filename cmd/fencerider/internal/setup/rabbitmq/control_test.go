@@ -71,3 +71,20 @@ func TestErrorOfRabbitmqctlHasItsReasonAndNoLetter(t *testing.T) {
 	require.ErrorContains(t, err, "the node is down")
 	assert.NotContains(t, err.Error(), "AAAA")
 }
+
+func TestFailureOfRabbitmqctlIsOneLineThatNamesTheAlternative(t *testing.T) {
+	for script, reason := range map[string]string{
+		`printf "Error: unable to perform an operation on node 'a@b'. Please see diagnostics information below.\n\nMost common\n" >&2; exit 69`: "node 'a@b';",
+		`printf 'warning: locale\nError:\n{undef,\n  [x]}\n\nUsage\n' >&2; exit 70`:                                                             "): Error: {undef, [x]}.",
+		`printf 'sudo: a terminal is required\nsudo: a password is required\n' >&2; exit 1`:                                                     "required sudo: a password",
+		`exit 0`: "has printed no result",
+	} {
+		path := filepath.Join(t.TempDir(), "ctl")
+		require.NoError(t, os.WriteFile(path, []byte(script), 0o600))
+
+		_, err := Control{Line: "sh " + path}.call(t.Context(), "/", "ok")
+
+		require.ErrorContains(t, err, reason)
+		assert.Regexp(t, `^.* name --rabbitmq-management-url$`, err.Error())
+	}
+}

@@ -16,7 +16,7 @@ type Definitions struct {
 	Parameters  []parameter  `json:"parameters,omitempty"`
 	Queues      []resource   `json:"queues,omitempty"`
 	Exchanges   []resource   `json:"exchanges,omitempty"`
-	Bindings    []binding    `json:"bindings,omitempty"`
+	Bindings    []Binding    `json:"bindings,omitempty"`
 }
 
 type account struct {
@@ -42,6 +42,7 @@ type policy struct {
 	ApplyTo  string `json:"apply-to"`
 	Priority int    `json:"priority"`
 	Keys     table  `json:"definition"`
+	verdicts verdicts
 }
 
 // parameter is an operator policy, or a setting of a plugin. Value has the form of its component.
@@ -62,7 +63,8 @@ type resource struct {
 	Arguments  table  `json:"arguments"`
 }
 
-type binding struct {
+// Binding routes messages from the exchange Source to a queue or to another exchange.
+type Binding struct {
 	VHost           string `json:"vhost"`
 	Source          string `json:"source"`
 	Destination     string `json:"destination"`

@@ -29,7 +29,7 @@ func (m Management) read(ctx context.Context, into any, path ...string) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return errors.New("interrupted")
+		return errInterrupted
 	case status == 0:
 		return m.Address.Unreachable(ctx, err)
 	case status == http.StatusNotFound:
@@ -60,4 +60,49 @@ func (m Management) ReadPolicies(ctx context.Context, vhost string) (s Policies,
 	}
 	s.version = overview.Version
 	return s, nil
+}
+
+// apiSource is the [source] behind the management API.
+type apiSource struct {
+	management Management
+	vhost      string
+	queues     map[string]Queue
+	inVHost    *Policies
+}
+
+// Facts returns a view that reads each queue and exchange when it is first needed.
+func (m Management) Facts(vhost string, _ ...Route) *Facts {
+	return &Facts{vhost: vhost, source: &apiSource{management: m, vhost: vhost, queues: map[string]Queue{}}}
+}
+
+func (s *apiSource) queue(ctx context.Context, name string, need detail) (q Queue, err error) {
+	if cached, isRead := s.queues[name]; isRead && need != currentState {
+		return cached, nil
+	}
+	delete(s.queues, name)
+	switch err = s.management.read(ctx, &q, "queues", s.vhost, name); {
+	case errors.Is(err, errAbsent):
+		return q, missingQueue(s.vhost, name)
+	case err == nil:
+		s.queues[name] = q
+	}
+	return q, err
+}
+
+func (s *apiSource) exchange(ctx context.Context, name string) (x exchange, err error) {
+	if err = s.management.read(ctx, &x.resource, "exchanges", s.vhost, name); err == nil {
+		err = s.management.read(ctx, &x.bindings, "exchanges", s.vhost, name, "bindings", "source")
+	}
+	return x, err
+}
+
+func (s *apiSource) policies(ctx context.Context) (Policies, error) {
+	if s.inVHost == nil {
+		read, err := s.management.ReadPolicies(ctx, s.vhost)
+		if err != nil {
+			return Policies{}, err
+		}
+		s.inVHost = &read
+	}
+	return *s.inVHost, nil
 }

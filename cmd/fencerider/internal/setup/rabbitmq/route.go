@@ -11,33 +11,29 @@ import (
 
 // CheckKeptIn fails unless a rejected job of a queue reaches only the queue dead, whatever its routing key is, and stays there.
 // It needs no administrator.
-func (m Management) CheckKeptIn(ctx context.Context, vhost, queue, dead string) error {
-	jobs, err := m.ReadQueue(ctx, vhost, queue)
+func (f *Facts) CheckKeptIn(ctx context.Context, queue, dead string) error {
+	jobs, err := f.settingsOf(ctx, queue)
 	if err != nil {
 		return err
 	}
-	letters, err := m.ReadQueue(ctx, vhost, dead)
+	letters, err := f.settingsOf(ctx, dead)
 	switch {
 	case errors.Is(err, ErrNoQueue) && dead == DeadQueue(queue):
 		return fmt.Errorf("queue %s: %w", queue, ErrUnprepared)
 	case errors.Is(err, ErrNoQueue):
-		return fmt.Errorf("queue %s: is not in %s; check --dead-queue", dead, vhost)
+		return fmt.Errorf("queue %s: is not in %s; check --dead-queue", dead, f.vhost)
 	case err != nil:
 		return err
-	case typeOf(jobs.resource) == "stream":
+	case jobs.queueType == "stream":
 		return fmt.Errorf("queue %s: only classic and quorum queues have dead letters", queue)
 	}
-	policies, err := m.ReadPolicies(ctx, vhost)
-	if err != nil {
-		return err
-	}
 	for _, key := range limits {
-		if len(policies.settingsOf(letters).values(key)) > 0 {
+		if len(letters.values(key)) > 0 {
 			return fmt.Errorf("queue %s: its %s removes dead letters", dead, key)
 		}
 	}
 
-	r, err := m.routeOf(ctx, jobs, policies.settingsOf(jobs))
+	r, err := f.routeOf(ctx, jobs)
 	if err != nil {
 		return fmt.Errorf("queue %s: %w", queue, err)
 	}
@@ -47,12 +43,13 @@ func (m Management) CheckKeptIn(ctx context.Context, vhost, queue, dead string) 
 // route is the way of a queue's rejected jobs.
 type route struct {
 	exchangeType string
-	bindings     []binding
+	bindings     []Binding
 	// key is nil if each job keeps its own routing key.
 	key *string
 }
 
-func (m Management) routeOf(ctx context.Context, jobs Queue, s settings) (r route, err error) {
+// deadLetterAddress returns the dead-letter exchange and routing key. Each is nil if it is not set.
+func (s settings) deadLetterAddress() (exchange, routingKey *string, err error) {
 	applying, isCertain := s.users.only()
 	// text returns nil for a key that is not set. An argument overrides the policy.
 	text := func(key string) (value *string) {
@@ -66,8 +63,13 @@ func (m Management) routeOf(ctx context.Context, jobs Queue, s settings) (r rout
 		_ = json.Unmarshal(given, &value) // RabbitMQ accepts only a text
 		return value
 	}
-	exchange := text("dead-letter-exchange")
-	r.key = text("dead-letter-routing-key")
+	exchange, routingKey = text(exchangeKey), text("dead-letter-routing-key")
+	return exchange, routingKey, err
+}
+
+func (f *Facts) routeOf(ctx context.Context, jobs settings) (route, error) {
+	exchange, key, err := jobs.deadLetterAddress()
+	r := route{key: key}
 	switch {
 	case err != nil:
 		return r, err
@@ -75,25 +77,22 @@ func (m Management) routeOf(ctx context.Context, jobs Queue, s settings) (r rout
 		return r, errors.New("has no dead-letter exchange")
 	case *exchange == "" && r.key != nil:
 		r.exchangeType = "direct"
-		r.bindings = []binding{{Destination: *r.key, DestinationType: "queue", RoutingKey: *r.key}}
+		r.bindings = []Binding{{Destination: *r.key, DestinationType: "queue", RoutingKey: *r.key}}
 		return r, nil
 	case *exchange == "":
 		return r, nil
 	}
 
-	var about resource
-	if err = m.read(ctx, &about, "exchanges", jobs.VHost, *exchange); err == nil {
-		err = m.read(ctx, &r.bindings, "exchanges", jobs.VHost, *exchange, "bindings", "source")
-	}
+	x, err := f.source.exchange(ctx, *exchange)
 	if errors.Is(err, errAbsent) {
 		return r, fmt.Errorf("its dead-letter exchange %s does not exist", *exchange)
 	}
-	r.exchangeType = about.Type
+	r.exchangeType, r.bindings = x.Type, x.bindings
 	return r, err
 }
 
 // takes reports whether a binding takes each rejected job, and whether it may take one.
-func (r route) takes(b binding) (each, some bool) {
+func (r route) takes(b Binding) (each, some bool) {
 	switch {
 	case r.exchangeType == "fanout", r.exchangeType == "topic" && b.RoutingKey == "#":
 		return true, true

@@ -15,25 +15,25 @@ import (
 )
 
 func TestRouteMustLeadEachJobToItsDeadQueueAlone(t *testing.T) {
-	to := func(queue, key string) binding {
-		return binding{Destination: queue, DestinationType: "queue", RoutingKey: key}
+	to := func(queue, key string) Binding {
+		return Binding{Destination: queue, DestinationType: "queue", RoutingKey: key}
 	}
 	const unsure, further = "no binding takes each", "may reach"
 	for name, c := range map[string]struct {
 		route route
 		want  string
 	}{
-		"fanout":                    {route{"fanout", []binding{to("dlq", "")}, nil}, ""},
-		"fanout to a second queue":  {route{"fanout", []binding{to("dlq", ""), to("wait", "")}, nil}, further},
-		"fanout to an exchange":     {route{"fanout", []binding{{Destination: "dlq", DestinationType: "exchange"}}, nil}, further},
+		"fanout":                    {route{"fanout", []Binding{to("dlq", "")}, nil}, ""},
+		"fanout to a second queue":  {route{"fanout", []Binding{to("dlq", ""), to("wait", "")}, nil}, further},
+		"fanout to an exchange":     {route{"fanout", []Binding{{Destination: "dlq", DestinationType: "exchange"}}, nil}, further},
 		"no binding":                {route{"fanout", nil, nil}, unsure},
-		"direct with a key":         {route{"direct", []binding{to("dlq", "a"), to("other", "b")}, new("a")}, ""},
-		"direct with another key":   {route{"direct", []binding{to("dlq", "#")}, new("a")}, unsure},
-		"direct with the job's key": {route{"direct", []binding{to("dlq", "jobs")}, nil}, unsure},
-		"topic for all":             {route{"topic", []binding{to("dlq", "#")}, nil}, ""},
-		"topic with a key":          {route{"topic", []binding{to("dlq", "*.dead"), to("other", "mails.#")}, new("jobs.dead")}, ""},
-		"topic that may fit twice":  {route{"topic", []binding{to("dlq", "#"), to("other", "mails.#")}, nil}, further},
-		"headers":                   {route{"headers", []binding{to("dlq", "a")}, new("a")}, unsure},
+		"direct with a key":         {route{"direct", []Binding{to("dlq", "a"), to("other", "b")}, new("a")}, ""},
+		"direct with another key":   {route{"direct", []Binding{to("dlq", "#")}, new("a")}, unsure},
+		"direct with the job's key": {route{"direct", []Binding{to("dlq", "jobs")}, nil}, unsure},
+		"topic for all":             {route{"topic", []Binding{to("dlq", "#")}, nil}, ""},
+		"topic with a key":          {route{"topic", []Binding{to("dlq", "*.dead"), to("other", "mails.#")}, new("jobs.dead")}, ""},
+		"topic that may fit twice":  {route{"topic", []Binding{to("dlq", "#"), to("other", "mails.#")}, nil}, further},
+		"headers":                   {route{"headers", []Binding{to("dlq", "a")}, new("a")}, unsure},
 	} {
 		err := c.route.checkLeadsOnlyTo("jobs", "dlq")
 
