@@ -27,6 +27,7 @@ func withReports(l Lock, owner string, items ...roster.Item) Lock {
 	l.addUnreportedJobs()
 	l.Advice = in.advise(l)
 	l.CancelAdvice = adviseOnRun(l)
+	l.OlderJobAdvice = l.olderJobAdvice()
 	return l
 }
 

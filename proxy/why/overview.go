@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync"
 
 	"github.com/starintel/fencerider/proxy/crashloop"
 	"github.com/starintel/fencerider/proxy/display"
@@ -18,6 +19,7 @@ const InterruptedHeading = "jobs whose channels close in run after run, as when 
 type Overview struct {
 	roster.List
 	Crashes
+	Backlogs []Backlog `json:"job_queues,omitempty"`
 }
 
 // Crashes has the jobs whose runs keep ending with their channels. They come from the journal, since
@@ -33,13 +35,19 @@ type Crashes struct {
 // HasKeylessCrash reports whether one of the listed jobs has no key.
 func (c Crashes) HasKeylessCrash() bool { return crashloop.AnyKeyless(c.Interrupted) }
 
-// Overview lists the asker's running sidecars, and the jobs that keep crashing their workers.
+// Overview lists the asker's running sidecars, the backlog of each job queue, and the jobs that keep
+// crashing their workers. It must not be polled; see [Broker.CountReady].
 func (e *Explainer) Overview(ctx context.Context) (Overview, error) {
 	list, err := e.Sidecars(ctx)
 	if err != nil {
 		return Overview{}, err
 	}
-	return Overview{List: list, Crashes: e.crashes(ctx)}, nil
+	o := Overview{List: list}
+	var reads sync.WaitGroup
+	reads.Go(func() { o.Crashes = e.crashes(ctx) })
+	reads.Go(func() { o.Backlogs = e.backlogs(ctx, list.Sidecars) })
+	reads.Wait()
+	return o, nil
 }
 
 func (e *Explainer) crashes(ctx context.Context) Crashes {

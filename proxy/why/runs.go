@@ -24,6 +24,8 @@ type Run struct {
 	// behind names the key of a lost run that occupies the same worker. If that worker has one
 	// thread, this job has not begun.
 	behind string
+	// older is the advice about the worker's oldest job, if that is not this job.
+	older *Advice
 }
 
 // addRun adds the run of a report's item, if it has one.
@@ -37,6 +39,7 @@ func (in *inquiry) addRun(l *Lock, s roster.Sidecar, item roster.Item) {
 		Lost:        item.Kind == roster.Lost,
 		EndsSoon:    EndsSoon(item.Detail),
 		restartable: item.Restartable,
+		older:       in.adviseOnOldestJob(s, item),
 	}
 	for _, o := range s.Items {
 		switch {

@@ -1,9 +1,12 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/doctor"
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/proxy/why"
@@ -28,6 +31,15 @@ func (p *Parts) explainer(up *Upstreams, h holder) *why.Explainer {
 	e := &why.Explainer{
 		Store: up.store, Policy: p.Policy, Identity: h.identity, Principal: h.owner.PrincipalID, Covers: p.localPrincipal(h).Covers,
 		UnderDev: p.UnderDev, Journal: journalstore.New(up.store),
+	}
+	if b := up.amqp; b.url != nil {
+		o := doctor.Options{AMQP: b.url, AMQPTLS: b.tls, AMQPHosts: p.AMQPHosts}
+		e.Broker = &why.Broker{
+			VHost: cmp.Or(strings.TrimPrefix(b.url.Path, "/"), "/"),
+			CountReady: func(ctx context.Context, vhost string, queues []string) []why.ReadyCount {
+				return doctor.CountReady(ctx, o, vhost, queues)
+			},
+		}
 	}
 	if d := up.Documents; d != nil {
 		e.Winner = func(ctx context.Context, database, id string) (*docwrite.Document, error) {

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/proxy/display"
 )
 
 // brokerNames checks that the queues and exchanges of the policy exist. A passive declaration creates nothing.
@@ -14,10 +16,12 @@ func brokerNames(conn *amqp091.Connection, o Options) []Finding {
 	var out []Finding
 	names := o.Policy.Names()
 	for _, queue := range names.Queues {
-		out = append(out, declared(conn, "rabbitmq: queue "+queue, func(ch *amqp091.Channel) error {
-			_, err := ch.QueueDeclarePassive(queue, false, false, false, false, nil)
-			return err
-		}))
+		ready, err := readyMessages(conn, queue)
+		found := findingOfDeclaration("rabbitmq: queue "+queue, err)
+		if err == nil {
+			found.Found += ", with " + display.Count(ready, "ready message", "ready messages")
+		}
+		out = append(out, found)
 	}
 	for _, exchange := range names.Exchanges {
 		out = append(out, declared(conn, "rabbitmq: exchange "+exchange, func(ch *amqp091.Channel) error {
@@ -27,19 +31,44 @@ func brokerNames(conn *amqp091.Connection, o Options) []Finding {
 	return out
 }
 
-// declared runs a passive declaration on a channel of its own, because RabbitMQ closes the channel if the name is unknown.
-// A missing name is only a warning, since many workers declare their queues when they start.
-func declared(conn *amqp091.Connection, check string, declare func(*amqp091.Channel) error) Finding {
+// readyMessages returns the number of messages that RabbitMQ has not yet delivered from a queue.
+func readyMessages(conn *amqp091.Connection, queue string) (ready int, err error) {
+	err = declarePassively(conn, func(ch *amqp091.Channel) error {
+		q, err := ch.QueueDeclarePassive(queue, false, false, false, false, nil)
+		ready = q.Messages
+		return err
+	})
+	return ready, err
+}
+
+// declarePassively runs a passive declaration on a channel of its own, because RabbitMQ closes the
+// channel if the name is unknown.
+func declarePassively(conn *amqp091.Connection, declare func(*amqp091.Channel) error) error {
 	ch, err := conn.Channel()
 	if err == nil {
 		err = declare(ch)
 		_ = ch.Close()
 	}
-	code := 0
+	return err
+}
+
+// replyCode returns the code with which RabbitMQ has refused a command, or zero for any other result.
+func replyCode(err error) int {
 	if e, ok := errors.AsType[*amqp091.Error](err); ok && e.Server {
-		code = e.Code
+		return e.Code
 	}
-	switch {
+	return 0
+}
+
+// declared runs a passive declaration, and returns its finding.
+func declared(conn *amqp091.Connection, check string, declare func(*amqp091.Channel) error) Finding {
+	return findingOfDeclaration(check, declarePassively(conn, declare))
+}
+
+// findingOfDeclaration returns the finding for the result of a passive declaration.
+// A missing name is only a warning, since many workers declare their queues when they start.
+func findingOfDeclaration(check string, err error) Finding {
+	switch code := replyCode(err); {
 	case err == nil, code == amqp091.ResourceLocked: // an exclusive queue of another connection
 		return good(check, "is there")
 	case code == amqp091.NotFound:

@@ -1,0 +1,189 @@
+package why
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/display"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+const (
+	// readyTimeout bounds the time that RabbitMQ gets for all ready counts.
+	readyTimeout = 4 * time.Second
+	// maxBrokerConnections bounds the virtual hosts that are asked at the same time.
+	maxBrokerConnections = 4
+)
+
+// The reasons for an unknown ready count that are known without asking RabbitMQ.
+const (
+	problemNoBroker = "FENCERIDER_AMQP_URL is not set"
+	problemNoVHost  = "a sidecar of an older version doesn't report the virtual host"
+)
+
+// Backlog counts the unfinished jobs of one queue. Each job is in only one of the three counts,
+// except that the sidecars' reports can be a few seconds older than the ready count.
+type Backlog struct {
+	Queue string `json:"queue"`
+	// VHost is empty if the queue's sidecar doesn't report it.
+	VHost string `json:"vhost,omitempty"`
+	ReadyCount
+	Waiting   int `json:"waiting_in_sidecars"`
+	AtWorkers int `json:"at_workers"`
+}
+
+// backlogs returns the job queues that the sidecars report or the policy names, ordered by name.
+func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []Backlog {
+	byQueue := map[jobs.QueueID]Backlog{}
+	add := func(q roster.Queue) {
+		id := jobs.QueueID{VHost: q.VHost, Name: q.Name}
+		sum := byQueue[id]
+		byQueue[id] = Backlog{Queue: q.Name, VHost: q.VHost, Waiting: sum.Waiting + q.Waiting, AtWorkers: sum.AtWorkers + q.AtWorker}
+	}
+	// located has the names of the queues whose virtual host is known.
+	located := map[string]bool{}
+	for _, s := range sidecars {
+		for _, q := range queuesOf(s) {
+			add(q)
+			located[q.Name] = located[q.Name] || q.VHost != ""
+		}
+	}
+	// No sidecar reports a queue whose workers are all down, and that is when its backlog matters most.
+	if p := e.Policy(); e.Broker != nil {
+		for _, name := range p.Names().Queues {
+			if p.OnDelivery(name) && !located[name] {
+				add(roster.Queue{Name: name, VHost: e.Broker.VHost})
+				located[name] = true
+			}
+		}
+	}
+	all := slices.SortedFunc(maps.Values(byQueue), func(a, b Backlog) int {
+		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.VHost, b.VHost))
+	})
+	all = slices.DeleteFunc(all, func(b Backlog) bool { return b.VHost == "" && b.Waiting+b.AtWorkers == 0 && located[b.Queue] })
+	e.countReady(ctx, all)
+	return all
+}
+
+// reportsCounts reports whether a sidecar counts the jobs of its queues itself. v0.18.0 doesn't.
+func reportsCounts(s roster.Sidecar) bool { return len(s.Queues) == 0 || s.Queues[0].VHost != "" }
+
+// queuesOf returns a sidecar's queues with their counts. For a sidecar that reports no counts, they
+// are taken from its items, of which only those that have begun name their virtual host.
+func queuesOf(s roster.Sidecar) []roster.Queue {
+	if reportsCounts(s) {
+		return s.Queues
+	}
+	queues := slices.Clone(s.Queues)
+	for i := range queues {
+		q := &queues[i]
+		vhosts := map[string]bool{}
+		for _, item := range s.Items {
+			if item.Queue != q.Name {
+				continue
+			}
+			if item.VHost != "" {
+				q.VHost, vhosts[item.VHost] = item.VHost, true
+			}
+			switch item.Kind {
+			case roster.Waiting:
+				q.Waiting += item.Jobs
+			case roster.InHand:
+				q.AtWorker += item.Jobs
+			default:
+			}
+		}
+		if len(vhosts) > 1 {
+			q.VHost = ""
+		}
+	}
+	return queues
+}
+
+// countReady sets the ready count of each backlog, with one connection for each virtual host.
+func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
+	byVHost := map[string][]*Backlog{}
+	for i := range all {
+		switch b := &all[i]; {
+		case e.Broker == nil:
+			b.Problem = problemNoBroker
+		case b.VHost == "":
+			b.Problem = problemNoVHost
+		default:
+			byVHost[b.VHost] = append(byVHost[b.VHost], b)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	var group errgroup.Group
+	group.SetLimit(maxBrokerConnections)
+	for vhost, backlogs := range byVHost {
+		group.Go(func() error {
+			names := make([]string, len(backlogs))
+			for i, b := range backlogs {
+				names[i] = b.Queue
+			}
+			for i, count := range e.Broker.CountReady(ctx, vhost, names) {
+				backlogs[i].ReadyCount = count
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // each count has its own problem
+}
+
+// backlogNotes says which jobs the backlogs may lack.
+func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
+	var omitted, partial, observing int
+	for _, s := range sidecars {
+		omitted += s.OmittedQueues
+		if !reportsCounts(s) && s.Omitted > 0 {
+			partial++
+		}
+		if s.State == roster.StateObserving {
+			observing++
+		}
+	}
+	for _, gap := range []struct {
+		n         int
+		one, many string
+	}{
+		{omitted, "queue that doesn't fit into its sidecar's report", "queues that don't fit into their sidecars' reports"},
+		{partial, "sidecar of an older version with a full report", "sidecars of an older version with full reports"},
+		{observing, "sidecar in observe mode", "sidecars in observe mode"},
+	} {
+		if gap.n > 0 {
+			notes = append(notes, "The counts of waiting jobs and jobs at workers are incomplete for "+display.Count(gap.n, gap.one, gap.many)+".")
+		}
+	}
+	return notes
+}
+
+// backlogs writes the job queues as a table.
+func (t table) backlogs(all []Backlog) {
+	if len(all) == 0 {
+		return
+	}
+	t.row()
+	t.row("QUEUE", "VHOST", "READY IN RABBITMQ", "WAITING IN SIDECARS", "AT WORKERS")
+	var problems []string
+	for _, b := range all {
+		ready := "unknown"
+		if b.Ready != nil {
+			ready = strconv.Itoa(*b.Ready)
+		} else {
+			problems = append(problems, "The ready count of "+b.Queue+" is unknown: "+b.Problem+".")
+		}
+		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers))
+	}
+	for _, problem := range problems {
+		t.row(problem)
+	}
+}

@@ -1,0 +1,79 @@
+package why
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/proxy/roster"
+)
+
+func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
+	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: id}, {queue: replies, fence: off}, {queue: 'mail.*', key: id}]}"), policy.ParseOptions{})
+	require.NoError(t, err)
+	broker := &Broker{VHost: "/", CountReady: func(_ context.Context, vhost string, queues []string) (counts []ReadyCount) {
+		for range queues {
+			counts = append(counts, ReadyCount{Ready: new(map[string]int{"/": 310, "shop": 7}[vhost])})
+		}
+		return counts
+	}}
+	current := func(vhost string, waiting, atWorker int) roster.Activity {
+		return roster.Activity{Queues: []roster.Queue{{Name: "jobs", VHost: vhost, Waiting: waiting, AtWorker: atWorker}}}
+	}
+	older := func(omitted int, items ...roster.Item) roster.Activity {
+		return roster.Activity{Queues: []roster.Queue{{Name: "jobs"}}, Items: items, Omitted: omitted}
+	}
+	waiting := roster.Item{Kind: roster.Waiting, Queue: "jobs", Jobs: 3}
+	atWorker := func(vhost string) roster.Item {
+		return roster.Item{Kind: roster.InHand, Queue: "jobs", VHost: vhost, Jobs: 1}
+	}
+	const (
+		noVHost    = " The ready count of jobs is unknown: " + problemNoVHost + "."
+		incomplete = " The counts of waiting jobs and jobs at workers are incomplete for "
+	)
+	for name, c := range map[string]struct {
+		reports  []roster.Activity
+		noBroker bool
+		want     string
+	}{
+		"no sidecar":            {want: "jobs / 310 0 0"},
+		"two sidecars":          {reports: []roster.Activity{current("/", 600, 1), current("/", 2, 4)}, want: "jobs / 310 602 5"},
+		"two virtual hosts":     {reports: []roster.Activity{current("shop", 1, 2), current("/", 3, 4)}, want: "jobs / 310 3 4 jobs shop 7 1 2"},
+		"only another host":     {reports: []roster.Activity{current("shop", 1, 2)}, want: "jobs shop 7 1 2"},
+		"an idle older sidecar": {reports: []roster.Activity{current("shop", 1, 2), older(0)}, want: "jobs shop 7 1 2"},
+		"a busy older sidecar":  {reports: []roster.Activity{current("shop", 1, 2), older(0, atWorker("shop"), waiting)}, want: "jobs shop 7 4 3"},
+		"an older sidecar whose jobs all wait": {
+			reports: []roster.Activity{current("/", 1, 2), older(0, waiting)}, want: "jobs unknown unknown 3 0 jobs / 310 1 2" + noVHost,
+		},
+		"an older sidecar in two virtual hosts": {
+			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 jobs / 310 0 0" + noVHost,
+		},
+		"a full report of an older sidecar": {
+			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1" + incomplete + "1 sidecar of an older version with a full report.",
+		},
+		"observe mode": {reports: []roster.Activity{{State: roster.StateObserving}}, want: "jobs / 310 0 0" + incomplete + "1 sidecar in observe mode."},
+		"no address of RabbitMQ": {
+			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 The ready count of jobs is unknown: " + problemNoBroker + ".",
+		},
+	} {
+		e := &Explainer{Policy: func() *policy.Policy { return p }, Broker: broker}
+		if c.noBroker {
+			e.Broker = nil
+		}
+		var o Overview
+		for i, a := range c.reports {
+			o.Sidecars = append(o.Sidecars, roster.Sidecar{About: roster.About{Host: strings.Repeat("h", i)}, Activity: a})
+		}
+
+		o.Backlogs = e.backlogs(t.Context(), o.Sidecars)
+
+		var out strings.Builder
+		require.NoError(t, o.Print(&out))
+		_, rows, _ := strings.Cut(out.String(), "AT WORKERS")
+		assert.Equal(t, c.want, strings.Join(strings.Fields(rows), " "), name)
+	}
+}
