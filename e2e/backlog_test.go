@@ -1,0 +1,96 @@
+package e2e
+
+import (
+	"encoding/json"
+	"net/url"
+	"os/exec"
+	"strconv"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	queue := w.Queue + "-jobs"
+	link, through := harness.Link(t, w.AMQP)
+	s, asked := w.Start("plain"), w.Start("plain", "FENCERIDER_AMQP_URL="+through)
+	s.Ready()
+	asked.Ready()
+	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte("no key")}))
+	for n := range 20 {
+		sendJob(w, "order-"+strconv.Itoa(n), "")
+	}
+
+	prints(asked, "sidecars", queue+" / 21 0 0")
+	findings, _ := doctor(w, nil)
+	assert.Equal(t, "is there, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
+
+	ch, _ := taker(s, queue, 4)
+	prints(asked, "sidecars", queue+" / 17 0 4")
+	var o why.Overview
+	_, out := askSocket(asked, "sidecars --json")
+	require.NoError(t, json.Unmarshal([]byte(out), &o), out)
+	assert.Equal(t, []why.Backlog{{Queue: queue, VHost: "/", ReadyCount: why.ReadyCount{Ready: new(17)}, AtWorkers: 4}}, o.Backlogs)
+
+	release := link.HoldAnswers()
+	prints(asked, "sidecars", queue+" / unknown 0 4", "RabbitMQ is unreachable")
+	release()
+
+	require.NoError(t, ch.Close())
+	_, err := w.Channel.QueueDelete(queue, false, false, false)
+	require.NoError(t, err)
+	prints(asked, "sidecars", queue+" / unknown 0 0", "the queue doesn't exist")
+}
+
+func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	queue, vhost := w.Queue+"-jobs", w.Queue+"-shop"
+	rabbitmqctl := func(words ...string) {
+		harness.Must(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, words...)...))
+	}
+	rabbitmqctl("add_vhost", vhost)
+	t.Cleanup(func() { rabbitmqctl("delete_vhost", vhost) })
+	rabbitmqctl("set_permissions", "-p", vhost, w.AMQP.User.Username(), ".*", ".*", ".*")
+	shop := channelIn(t, *w.AMQP, vhost)
+	_, err := shop.QueueDeclare(queue, true, false, false, false, nil)
+	require.NoError(t, err)
+	for range 3 {
+		require.NoError(t, shop.Publish("", queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "order-7"}}))
+	}
+	sendJob(w, "order-8", "in the sidecar's own virtual host")
+	s := w.Start("plain")
+	s.Ready()
+
+	_, err = channelIn(t, url.URL{Scheme: "amqp", User: w.AMQP.User, Host: s.AMQP}, vhost).Consume(queue, "", false, false, false, false, nil)
+	require.NoError(t, err)
+
+	prints(s, "sidecars", queue+" "+vhost+" 0 2 1")
+}
+
+func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
+	t.Parallel()
+	for key, want := range map[string]string{"order-7": "has the key order-7", "": "has no key"} {
+		w := harness.NewWorld(t)
+		w.WithJobs()
+		k := jobTaker{Sidecar: w.Start("plain")}
+		k.Ready()
+		k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 4)
+
+		k.gets(key, "", "hanging")
+		k.gets("order-8", "", "healthy")
+
+		prints(k.Sidecar, "why order-8", "what helps The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
+		assert.NotContains(t, prints(k.Sidecar, "why order-7"), "oldest job")
+	}
+}
