@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest import mock
 
 import billiard
 import fencerider
@@ -119,8 +120,13 @@ def clean_up(director: Director, step: str, end_work: Callable[[], None]) -> Non
 
 
 @control_command()
-def time_limit(state: object, kind: str) -> None:
-    """Does what Celery's timer does at a soft or hard time limit, which a busy machine could reach too early."""
+def time_limit(state: object, kind: str, clock_jump: int = 0) -> None:
+    """Does what Celery's timer does at a soft or hard time limit, which a busy machine could reach too early.
+
+    Meanwhile, the wall clock of the main process is off by `clock_jump` seconds.
+    """
     pool = getattr(state, 'consumer').pool._pool
-    for job in list(pool._cache.values()):
-        getattr(pool, f'on_{kind}_timeout')(job)
+    wall_clock = time.time
+    with mock.patch('time.time', lambda: wall_clock() + clock_jump):
+        for job in list(pool._cache.values()):
+            getattr(pool, f'on_{kind}_timeout')(job)
