@@ -1,6 +1,9 @@
 package joberror
 
-import "github.com/starintel/fencerider/leaseclient"
+import (
+	"github.com/starintel/fencerider/fence/redact"
+	"github.com/starintel/fencerider/leaseclient"
+)
 
 // MaskReason masks the secrets in the reason that an operator gives, like those in an error. A mask
 // can be longer than its secret, so the result is cut to [leaseclient.MaxReasonBytes].
@@ -8,5 +11,5 @@ func MaskReason(reason string) string {
 	if reason == "" {
 		return ""
 	}
-	return cut(mask(reason, false), leaseclient.MaxReasonBytes)
+	return cut(redact.Text(reason, false), leaseclient.MaxReasonBytes)
 }

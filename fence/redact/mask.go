@@ -1,4 +1,4 @@
-package joberror
+package redact
 
 import (
 	"regexp"
@@ -82,9 +82,9 @@ type marks struct {
 	queriesInLogins []int
 }
 
-// mask replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
-// another's secret for a value.
-func mask(text string, mayBeCut bool) string {
+// Text replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
+// another's secret for a value. mayBeCut says that the end of the text may be missing.
+func Text(text string, mayBeCut bool) string {
 	m := marks{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
 	m.markLogins()
 	m.markSecretWords()

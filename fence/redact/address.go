@@ -1,4 +1,4 @@
-package joberror
+package redact
 
 import (
 	"regexp"
