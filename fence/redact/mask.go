@@ -85,7 +85,7 @@ type marks struct {
 // Text replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
 // another's secret for a value. mayBeCut says that the end of the text may be missing.
 func Text(text string, mayBeCut bool) string {
-	m := marks{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
+	m := newMarks(text, mayBeCut)
 	m.markLogins()
 	m.markSecretWords()
 	m.markQueries()
@@ -93,12 +93,21 @@ func Text(text string, mayBeCut bool) string {
 	for _, secret := range secrets {
 		m.markMatches(searched, secret)
 	}
+	m.markWebhooks()
+	return m.masked()
+}
 
+func newMarks(text string, mayBeCut bool) *marks {
+	return &marks{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
+}
+
+// masked returns the text with three stars in place of each secret.
+func (m *marks) masked() string {
 	var masked strings.Builder
-	for i := range len(text) {
+	for i := range len(m.text) {
 		switch {
 		case !m.isSecret[i]:
-			masked.WriteByte(text[i])
+			masked.WriteByte(m.text[i])
 		case i == 0 || !m.isSecret[i-1]:
 			masked.WriteString("***")
 		}

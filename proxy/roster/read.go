@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/starintel/fencerider/fence/redact"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -72,6 +73,7 @@ func readShards(ctx context.Context, store Reader) (List, error) {
 			anyReplied = anyReplied || err == nil
 			for _, r := range reports {
 				if s, ok := decode(r); ok && s.Running {
+					s.maskSecrets()
 					list.Sidecars = append(list.Sidecars, s)
 				}
 			}
@@ -86,9 +88,24 @@ func readShards(ctx context.Context, store Reader) (List, error) {
 	return list, nil
 }
 
+// maskSecrets masks the titles and errors of a report, which may come from an earlier release.
+func (a *Activity) maskSecrets() {
+	for i := range a.Items {
+		a.Items[i].Job.Title = redact.StoredTitle(a.Items[i].Job.Title)
+	}
+	for i := range a.Results {
+		a.Results[i].Detail = redact.StoredTitle(a.Results[i].Detail)
+	}
+	for i := range a.Failing {
+		a.Failing[i].Job.Title = redact.StoredTitle(a.Failing[i].Job.Title)
+		a.Failing[i].Error = redact.StoredError(a.Failing[i].Error)
+	}
+}
+
 // Find returns the last report of the sidecar that has acquired a lease, and false if the store has none.
 func Find(ctx context.Context, store Reader, owner leaseclient.Owner) (Sidecar, bool, error) {
 	r, err := store.Report(ctx, name(owner.PrincipalID, owner.InstanceID))
 	s, found := decode(r)
+	s.maskSecrets()
 	return s, found, err
 }
