@@ -47,3 +47,46 @@ func TestTitleIsChecked(t *testing.T) {
 		assert.ErrorContains(t, err, want)
 	}
 }
+
+func parseTitle(t *testing.T, title string) *Policy {
+	t.Helper()
+	p, err := Parse([]byte("version: 2\nrabbit: {acks: [{queue: q, key: order_id, title: "+title+"}]}"), ParseOptions{})
+	require.NoError(t, err)
+	return p
+}
+
+func TestConstantTitleLoadsWithAWarning(t *testing.T) {
+	for title, advice := range map[string]string{
+		`name`:                     `"{body.name}"`,
+		`customer.name`:            `"{body.customer.name}"`,
+		`body.name`:                `"{body.name}"`,
+		`message_id`:               `"{message_id}"`,
+		`the nightly report`:       `"{body.name}"`,
+		`[label, "{body.name}"]`:   `"{body.label}"`,
+		`["{body.name}", body.id]`: `"{body.id}"`,
+		`["{body.name}", user_id]`: `"{body.user_id}"`,
+	} {
+		warnings := parseTitle(t, title).Warnings()
+
+		require.Len(t, warnings, 1, title)
+		assert.Regexp(t, `^line 2: .*\.title: ".*" is a constant`, warnings[0])
+		assert.Contains(t, warnings[0], advice)
+	}
+	for _, title := range []string{`"order {body.name}"`, `["{body.name}", unnamed]`} {
+		assert.Empty(t, parseTitle(t, title).Warnings(), title)
+	}
+}
+
+func TestTitleShowsNoPasswordOfAURL(t *testing.T) {
+	p := parseTitle(t, `"{body.url}"`)
+	for url, want := range map[string]string{
+		"https://app:hunter2@shop.test/a?id=7":                                      "https://***@shop.test/a?id=7",
+		"https://app:" + strings.Repeat("hunter2", maxJobID/5) + "@shop.test":       "https://***@shop.test",
+		"https://app:" + strings.Repeat("hunter2", maxSearchedTitle/5) + "@shop.de": "https://app:***",
+	} {
+		decision, err := p.ResolveAck(Delivery{Queue: "q", Body: []byte(`{"order_id": 7, "url": "` + url + `"}`)})
+
+		require.NoError(t, err)
+		assert.Equal(t, want, decision.Title)
+	}
+}
