@@ -61,3 +61,17 @@ func TestJobThatMayPauseIsShownAndStillCountsAsNotFound(t *testing.T) {
 	assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
 	assert.Contains(t, said, "  fencerider cancel order-7 --job d1 --reason stuck")
 }
+
+func TestRefusalNamesAFullReportThatLacksTheKey(t *testing.T) {
+	answer := why.Answer{
+		Locks: []why.Lock{{Identity: lock, Holder: &why.Holder{}}},
+		Notes: []string{"A sidecar has more jobs and leases than its report holds. The youngest are missing."},
+	}
+	p := &Prepared{Canceller: &Canceller{}, options: Options{Job: "job-1"}}
+
+	for _, err := range []error{Offer(answer, nil), p.explainMiss(answer)} {
+		require.ErrorContains(t, err, "holds at most 500 jobs and is full")
+		assert.NotContains(t, err.Error(), "per_target")
+		assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
+	}
+}

@@ -7,8 +7,9 @@
 // # The steps
 //
 //  1. [Canceller.Prepare] checks the operator's API key, finds the job, and checks that its queue
-//     keeps dead letters. It changes nothing. Each sidecar reports its jobs (activity.go in proxy,
-//     and package roster), and begun.go in proxy/why reads those reports.
+//     keeps dead letters. It changes no job or lease. Each sidecar reports its jobs (activity.go in proxy,
+//     and package roster), and begun.go in proxy/why reads those reports. A sidecar with more jobs
+//     than its report holds is first asked to include the key; see requests.go in package roster.
 //  2. [Prepared.Run] writes the audit event, and places a request in the lease store; see
 //     package cancellation in fence/jobs.
 //  3. It force-releases the lease of the job's run, so the run's later writes are refused. Package

@@ -22,6 +22,7 @@ import (
 // board keeps one report in the first of two shards. The second shard has a report that is no sidecar's.
 type board struct {
 	Reader
+	MemoReader
 	mu       sync.Mutex
 	last     leaseclient.Report
 	puts     int
@@ -89,7 +90,7 @@ func TestReportKeepsTheOldestItemsThatFit(t *testing.T) {
 		s.Items = append(s.Items, Item{Queue: strings.Repeat("<", 250) + strconv.Itoa(i), AgeMS: int64(i)})
 	}
 	s.Items = merged(s.Items)
-	about, activity, err := s.encode()
+	about, activity, _, err := s.encode()
 	got, _ := decode(leaseclient.Report{About: string(about), Activity: string(activity)})
 	if err != nil || len(about)+len(activity) > leaseclient.MaxReportBytes || len(got.Items)+got.Omitted != 2000 || got.Items[0].AgeMS != 1999 {
 		t.Errorf("%d bytes, %d items, %d omitted: %v", len(activity), len(got.Items), got.Omitted, err)

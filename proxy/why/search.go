@@ -22,12 +22,7 @@ var defaultComponents = policy.Pattern{WorkflowName: leaseclient.DefaultComponen
 func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
-	patterns := in.Policy().Locks(q.Text)
-	configured := policy.Pattern(in.Identity).Canonical().Or(defaultComponents)
-	configured.TargetID = leaseclient.ComponentOf(leaseclient.ExpandTarget(q.Text))
-	if _, whole := configured.Identity(); whole || len(patterns) == 0 {
-		patterns = append(patterns, configured)
-	}
+	patterns, configured := in.patternsOf(q.Text)
 	add := func(id leaseclient.Identity) {
 		named := id.TargetID != "" && slices.ContainsFunc(patterns, func(p policy.Pattern) bool { return p.TargetID == id.TargetID })
 		if named && within.Fits(id) && in.inScope(id) && !slices.Contains(ids, id) {
@@ -67,6 +62,18 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		in.note("The search has not covered the whole lease store. The target may have further locks.")
 	}
 	return ids, guessed
+}
+
+// patternsOf returns the patterns of all identities that a key can have, and the pattern that the
+// settings give it.
+func (e *Explainer) patternsOf(key string) (patterns []policy.Pattern, configured policy.Pattern) {
+	patterns = e.Policy().Locks(key)
+	configured = policy.Pattern(e.Identity).Canonical().Or(defaultComponents)
+	configured.TargetID = leaseclient.ComponentOf(leaseclient.ExpandTarget(key))
+	if _, whole := configured.Identity(); whole || len(patterns) == 0 {
+		patterns = append(patterns, configured)
+	}
+	return patterns, configured
 }
 
 // searchLastWords returns the busy targets of the asker whose names end with the words of the question. So "nightly" stands for
