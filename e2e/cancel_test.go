@@ -128,6 +128,38 @@ func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
 	}
 }
 
+func TestCancelFindsAJobThatAFullReportOmits(t *testing.T) {
+	t.Parallel()
+	const olderJobs = 510
+	o := newOnCall(t, nil)
+	s := o.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
+	s.Ready()
+	_, jobs := taker(s, o.Queue+"-jobs", olderJobs+1)
+	for i := range olderJobs {
+		sendJob(o.World, fmt.Sprint("older-", i), "healthy")
+	}
+	for range olderJobs {
+		awaitJob(o.World, jobs)
+	}
+	leasetest.Eventually(t, "the sidecar's report is full", func() bool {
+		_, out := o.runs("why", "older-0")
+		return strings.Contains(out, "more jobs and leases than its report holds")
+	})
+	sendJob(o.World, "order-7", "bad")
+	awaitJob(o.World, jobs)
+
+	var offer []string
+	leasetest.Eventually(t, "cancel offers the job", func() bool {
+		_, out := o.runs("cancel", "order-7")
+		offer = cancelLine.FindStringSubmatch(out)
+		return offer != nil
+	})
+	code, out := o.cancels(strings.Fields(offer[1]))
+
+	require.Zero(t, code, out)
+	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
+}
+
 // restartAdvice waits until `why order-7` prints the command that also restarts the worker, and returns its words.
 func (o onCall) restartAdvice() []string {
 	o.T.Helper()
