@@ -60,8 +60,8 @@
   test: TestLateErrorAmendsItsRowAndCountsOnce
 - rule: no secret of a known form gets from a worker's error into the journal
   file: proxy/joberror/joberror.go
-  from: "e.Type+\": \"+mask(line, mayBeCut)"
-  to: "e.Type+\": \"+line+mask(\"\", mayBeCut)"
+  from: "e.Type+\": \"+redact.Text(line, mayBeCut)"
+  to: "e.Type+\": \"+line+redact.Text(\"\", mayBeCut)"
   package: proxy/joberror
   test: TestSecretsOfKnownFormsAreMasked
 - rule: a write that names an ended run's lease blames no other job
