@@ -12,18 +12,28 @@ import (
 )
 
 // BenchmarkResend moves persistent dead letters of 1 kB from their quorum queue back to a classic one.
+// With --rabbitmq-user alone, the command waits for each confirm. The other time includes two calls
+// of rabbitmqctl.
 func BenchmarkResend(b *testing.B) {
 	const jobs = 20_000
-	d := harness.NewDeadLetters(b, harness.NewWorld(b), nil)
-	for b.Loop() {
-		b.StopTimer()
-		d.Fill(jobs, func(_ int, job *amqp091.Publishing) { job.Body = make([]byte, 1000) })
-		resend := d.Command("resend")
-		b.StartTimer()
+	services := leasetest.Service(b, "FENCERIDER_TEST_SERVICES_DIR")
+	for _, backend := range []string{"rabbitmq-user", "rabbitmqctl"} {
+		b.Run(backend, func(b *testing.B) {
+			d := harness.NewDeadLetters(b, harness.NewWorld(b), nil)
+			for b.Loop() {
+				b.StopTimer()
+				d.Fill(jobs, func(_ int, job *amqp091.Publishing) { job.Body = make([]byte, 1000) })
+				resend := d.Command("resend")
+				if backend == "rabbitmqctl" {
+					resend = d.Look(services, "resend")
+				}
+				b.StartTimer()
 
-		harness.Must(b, resend)
+				harness.Must(b, resend)
+			}
+			b.ReportMetric(float64(b.N*jobs)/b.Elapsed().Seconds(), "jobs/s")
+		})
 	}
-	b.ReportMetric(float64(b.N*jobs)/b.Elapsed().Seconds(), "jobs/s")
 }
 
 // BenchmarkListLetters lists persistent dead letters of 1 kB in a quorum queue. The time includes the start of rabbitmqctl.

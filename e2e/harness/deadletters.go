@@ -80,7 +80,9 @@ func (d *DeadLetters) AllowLooks(services string) {
 // Look returns a subcommand of `fencerider dead-letters` for the queue. It uses the rabbitmqctl of a broker's folder.
 func (d *DeadLetters) Look(services, name string, flags ...string) *exec.Cmd {
 	words := []string{"dead-letters", name, d.Queue, "--rabbitmqctl", "deploy/services.sh ctl " + services}
-	return exec.Command(Built(d.T, "plain"), append(words, flags...)...)
+	cmd := exec.Command(Built(d.T, "plain"), append(words, flags...)...)
+	cmd.Env = append(os.Environ(), "FENCERIDER_AMQP_URL=amqp://"+d.AMQP.Host)
+	return cmd
 }
 
 // Hosted returns a subcommand of `fencerider dead-letters` for the queue. It uses the management API at an address with the

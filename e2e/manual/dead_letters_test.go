@@ -78,7 +78,13 @@ func retryingByItself(queue string) amqp091.Table {
 // follow runs the commands of a step, which must print some texts.
 func (s shopWithLetters) follow(step string, texts ...string) {
 	s.T.Helper()
-	s.start(strings.ReplaceAll(s.shown(pageOfDeadLetters, step)[0], " jobs", " "+s.Queue)).ends(0, texts...)
+	s.start(s.commandsOf(step)).ends(0, texts...)
+}
+
+// commandsOf returns the first commands of a step, for this shop's queue and broker.
+func (s shopWithLetters) commandsOf(step string) string {
+	s.T.Helper()
+	return strings.NewReplacer(" jobs", " "+s.Queue, "rabbit.internal:5672", s.AMQP.Host).Replace(s.shown(pageOfDeadLetters, step)[0])
 }
 
 // work starts a worker. The policy's key is misspelt in the rule that ends with a text, if that is not empty.

@@ -82,6 +82,8 @@ func TestLettersOfARentedBroker(t *testing.T) {
 		"a consumer without room":                liveConsumerIsNotTakenForACrashedOne,
 		"a queue that two queues of jobs share":  sharedQueueKeepsTheLettersOfOthers,
 		"a plain resend names what it has moved": plainResendNamesForeignAndExpiredJobs,
+		"the user's own queue is found":          ownDeadQueueIsFound,
+		"a temporary user":                       rabbitmqctlNeedsAnAddressAndLeavesNoUser,
 		"a plain resend beside a look":           plainResendWaitsForALookWithALogin,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -155,7 +157,7 @@ func selectionOutlastsASecondOperatorAndCtrlC(r rented) {
 
 	assert.Contains(r.T, r.ends(1, "drop", "--id", "200"), "another command looks at its letters")
 	_, inside := harness.ExitCode(r.Look(r.broker.Dir(), "drop", "--id", "200"))
-	assert.Contains(r.T, inside, "another client consumes or holds its letters")
+	assert.Contains(r.T, inside, "another command looks at its letters")
 	require.NoError(r.T, r.Channel.Publish("", r.Dead, false, false, amqp091.Publishing{MessageId: "2000"}))
 	require.NoError(r.T, first.Process.Signal(os.Interrupt))
 	require.NoError(r.T, output.Close())
@@ -217,8 +219,9 @@ func liveConsumerIsNotTakenForACrashedOne(r rented) {
 	r.has(r.Dead, 1, 2)
 }
 
-func sharedQueueKeepsTheLettersOfOthers(r rented) {
-	mails, shared := r.Queue+"-mails", r.Queue+"-dlq"
+// share gives the jobs 0 and 2 of a new job queue, and the job 1 of another, to one dead-letter queue.
+func (r rented) share() (mails, shared string) {
+	mails, shared = r.Queue+"-mails", r.Queue+"-dlq"
 	r.Queue += "-invoices"
 	_, err := r.Channel.QueueDeclare(shared, true, false, false, false, nil)
 	require.NoError(r.T, err)
@@ -232,6 +235,52 @@ func sharedQueueKeepsTheLettersOfOthers(r rented) {
 		require.NoError(r.T, job.Reject(false))
 		r.Holds(shared, number+1)
 	}
+	return mails, shared
+}
+
+func ownDeadQueueIsFound(r rented) {
+	mails, shared := r.share()
+	notice := "using the dead-letter queue " + shared
+
+	assert.Regexp(r.T, "(?s)"+notice+".*dead letters: 3", r.ends(0, "count"))
+	assert.Regexp(r.T, "(?s)"+notice+".*"+mails, r.ends(0, "list"))
+	assert.Contains(r.T, r.ends(1, "drop", "--id", "1"), "has died in the queue "+mails)
+	assert.Contains(r.T, harness.Must(r.T, r.Look(r.broker.Dir(), "resend", "--dry-run")), "(id 2): would be sent again")
+	harness.Must(r.T, r.Look(r.broker.Dir(), "drop", "--id", "0"))
+	assert.Contains(r.T, harness.Must(r.T, r.Look(r.broker.Dir(), "count", "--dead-queue", shared)), "dead letters: 2")
+	assert.Contains(r.T, r.ends(0, "resend"), notice)
+
+	r.has(r.Queue, 2)
+	r.has(shared, 1)
+}
+
+func rabbitmqctlNeedsAnAddressAndLeavesNoUser(r rented) {
+	r.Fill(3, func(_ int, job *amqp091.Publishing) { job.UserId = r.AMQP.User.Username() })
+	audit := r.T.TempDir() + "/audit"
+	drop := func(env ...string) (int, string) {
+		cmd := r.Look(r.broker.Dir(), "drop", "--id", "0")
+		cmd.Env = append(cmd.Env, env...)
+		return harness.ExitCode(cmd)
+	}
+
+	code, output := drop("FENCERIDER_AMQP_URL=")
+	assert.Equal(r.T, 2, code)
+	assert.Contains(r.T, output, "Set FENCERIDER_AMQP_URL")
+	code, output = drop("FENCERIDER_AUDIT_FILE=" + audit)
+	require.Zero(r.T, code, output)
+	harness.Must(r.T, r.Command("resend", "--id", "1", "--rabbitmqctl", "deploy/services.sh ctl "+r.broker.Dir()))
+	harness.Must(r.T, r.Look(r.broker.Dir(), "resend"))
+
+	r.has(r.Queue, 1, 2)
+	events, err := os.ReadFile(audit)
+	require.NoError(r.T, err)
+	assert.Contains(r.T, string(events), "letter_dropped")
+	users := harness.Must(r.T, exec.Command("deploy/services.sh", "ctl", r.broker.Dir(), "list_users"))
+	assert.NotContains(r.T, string(events)+users, "fencerider-letters-")
+}
+
+func sharedQueueKeepsTheLettersOfOthers(r rented) {
+	mails, shared := r.share()
 
 	assert.Contains(r.T, r.ends(0, "list", "--dead-queue", shared), mails)
 	assert.Contains(r.T, r.ends(1, "drop", "--dead-queue", shared, "--id", "1"), "has died in the queue "+mails)

@@ -27,7 +27,11 @@ func TestSingleLettersOfCeleryAsPrinted(t *testing.T) {
 	s.write("send.py", tasksToSend)
 	s.start(harness.Python + " send.py").ends(0)
 	s.awaitDeadLetters(2)
-	printed := strings.Split(strings.ReplaceAll(s.shown(pageOfDeadLetters, "Single letters")[0], " jobs", " "+s.Queue), "\n")
+	export, _, _ := strings.Cut(s.commandsOf("3. Send the jobs again"), "\n")
+	var printed []string
+	for line := range strings.Lines(s.commandsOf("Single letters")) {
+		printed = append(printed, export+"\n"+line)
+	}
 	withID := func(line, id string) string { return line[:strings.Index(line, "--id")] + "--id " + id }
 
 	leasetest.Eventually(t, "the list has each task with its key", func() bool {
@@ -53,7 +57,7 @@ func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
 	broker := harness.NewOwnBroker(t, "", "")
 	for name, end := range map[string]func(){
 		"closed connection": func() {
-			broker.Services("ctl", "eval", `[amqp_direct_connection:server_close(C, 320, <<"by a test">>) || C <- rabbit_direct:list()].`)
+			broker.Services("ctl", "close_all_connections", "by a test")
 		},
 		"restart": func() {
 			broker.Stop()
@@ -66,7 +70,7 @@ func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			const letters = 100
+			const letters, firstBatch = 250, 100
 			w := harness.NewWorld(t)
 			w.On(broker)
 			d := harness.NewDeadLetters(t, w, nil)
@@ -74,20 +78,25 @@ func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
 			d.Fill(letters, nil)
 			// An earlier look leaves the letters in the queue's list of returns.
 			harness.Must(t, d.Look(broker.Dir(), "list"))
-			// The queue of jobs confirms nothing, so the command goes on holding the letters.
-			broker.Services("ctl", "eval", fmt.Sprintf(
-				`{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)), sys:suspend(amqqueue:get_pid(Q)).`, d.Queue))
-			resend := d.Look(broker.Dir(), "resend", "--id", "7")
-			var said strings.Builder
-			resend.Stdout = &said
+			// The command prints its first batch only when its output is read, and holds the other letters until then.
+			resend := d.Look(broker.Dir(), "resend", "--kind", "*")
+			output, full := fullPipe(t)
+			resend.Stdout = full
 			require.NoError(t, resend.Start())
-			d.Holds(d.Dead, 0)
+			require.NoError(t, full.Close())
+			d.Holds(d.Queue, firstBatch)
+			leasetest.Eventually(t, "the first batch is removed", func() bool {
+				ask := fmt.Sprintf(`{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)),
+					{ok, {_, #{num_checked_out := Held}}, _} = ra:leader_query(amqqueue:get_pid(Q), {rabbit_fifo, overview, []}), {held, Held}.`, d.Dead)
+				said := harness.Must(t, exec.Command("deploy/services.sh", "ctl", broker.Dir(), "eval", ask))
+				return strings.Contains(said, fmt.Sprintf("{held,%d}", letters-firstBatch))
+			})
 
 			end()
 
+			require.NoError(t, output.Close())
 			var exit *exec.ExitError
 			require.ErrorAs(t, resend.Wait(), &exit)
-			assert.NotContains(t, said.String(), "sent again")
 			connection, err := amqp091.Dial(broker.URL.String())
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = connection.Close() })
@@ -97,12 +106,9 @@ func TestSingleLettersKeepTheirOrderWhenTheBrokerEndsALook(t *testing.T) {
 			var left []int
 			leasetest.Eventually(t, "the letters have returned", func() bool {
 				left = append(left, drain(d, d.Dead)...)
-				return len(left) >= letters
+				return len(left) >= letters-firstBatch
 			})
-			assert.Len(t, left, letters)
-			assert.IsIncreasing(t, left)
-			broker.Services("ctl", "eval", fmt.Sprintf(
-				`{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"%s">>)), sys:resume(amqqueue:get_pid(Q)).`, d.Queue))
+			assert.Equal(t, counting(firstBatch, letters, 1), left)
 		})
 	}
 }

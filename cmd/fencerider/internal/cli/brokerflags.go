@@ -56,12 +56,8 @@ func (f *brokerFlags) managementOfShell() string {
 // withPasswordAdvice says why the offered management API has not replaced rabbitmqctl, if that may have caused an error.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
 	const advice = setup.ManagementVariable + " has no password, so without a terminal it needs --rabbitmq-password-file"
-	switch {
-	case !f.lacksPassword(f.offeredManagement()):
-	case errors.Is(err, rabbitmq.ErrNoControl):
+	if f.lacksPassword(f.offeredManagement()) && errors.Is(err, rabbitmq.ErrNoControl) {
 		return fmt.Errorf("%w\n%s", err, advice)
-	case errors.Is(err, deadletters.ErrUnknownID):
-		return fmt.Errorf("%w\nThis command has used rabbitmqctl, whose LETTERs differ from those of a login.\n%s", err, advice)
 	}
 	return err
 }
@@ -149,43 +145,40 @@ func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost 
 	return broker, vhost, management.API.Close, nil
 }
 
-// login returns that of --rabbitmq-user, or that in the URL of the management API.
-func (f *brokerFlags) login(cmd *cobra.Command) (*deadletters.Login, error) {
-	if f.user != "" {
-		return f.loginAs(cmd, url.User(f.user))
-	}
-	at, err := f.managementURL()
-	if err != nil {
-		return nil, err
-	}
-	return f.loginAs(cmd, at.User)
-}
-
-// loginAs asks for a password that the user lacks.
-func (f *brokerFlags) loginAs(cmd *cobra.Command, user *url.Userinfo) (*deadletters.Login, error) {
+// address returns the AMQP address of the settings, without credentials. ifMissing is the error's
+// text if the settings have none.
+func (f *brokerFlags) address(ifMissing string) (login deadletters.Login, err error) {
 	vhost, err := f.vhost()
 	if err != nil {
-		return nil, err
+		return login, err
 	}
 	p, certificates, err := f.settings()
 	if err != nil {
-		return nil, err
+		return login, err
 	}
 	if p.AMQPURL.Get() == nil {
-		return nil, usage.Errorf("a login such as --rabbitmq-user needs the address in %sAMQP_URL; name the sidecar's settings with --env-file", config.Prefix)
+		return login, usage.Errorf("%s", ifMissing)
 	}
 	broker, err := upstream.New(p.AMQPURL.Get(), p.AMQPHosts, certificates.AMQP)
 	if err != nil {
-		return nil, err
+		return login, err
+	}
+	broker.URI.Vhost = vhost
+	return deadletters.Login{Broker: broker, Address: p.Servers().AMQP}, nil
+}
+
+// loginAs asks for a password that the user lacks.
+func (f *brokerFlags) loginAs(cmd *cobra.Command, user *url.Userinfo) (deadletters.Login, error) {
+	login, err := f.address("a login such as --rabbitmq-user needs the address in " + config.Prefix + "AMQP_URL; name the sidecar's settings with --env-file")
+	if err != nil {
+		return login, err
 	}
 	secret, hasPassword := user.Password()
 	if !hasPassword {
 		if secret, err = f.password(cmd).Read(cmd.Context(), "RabbitMQ", user.Username()); err != nil {
-			return nil, usage.Wrap(err)
+			return login, usage.Wrap(err)
 		}
 	}
-	broker.URI.Vhost = vhost
-	broker.URI.Username = user.Username()
-	broker.URI.Password = secret
-	return &deadletters.Login{Broker: broker, Address: p.Servers().AMQP, Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()}, nil
+	login.Broker.URI.Username, login.Broker.URI.Password = user.Username(), secret
+	return login, nil
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 )
 
@@ -70,7 +69,6 @@ func TestCronJobWithoutAPasswordKeepsItsRabbitmqctl(t *testing.T) {
 
 	assert.False(t, cron.hasManagement())
 	assert.ErrorContains(t, cron.withPasswordAdvice(rabbitmq.ErrNoControl), "needs --rabbitmq-password-file")
-	assert.ErrorContains(t, cron.withPasswordAdvice(deadletters.ErrUnknownID), "has used rabbitmqctl, whose LETTERs differ")
 
 	cron.passwordFile = "password"
 	assert.True(t, cron.hasManagement(), "with a password")

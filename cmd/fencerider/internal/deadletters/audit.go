@@ -17,7 +17,7 @@ const auditTime = 10 * time.Second
 type Audit struct {
 	// Open is called at the first change. The log is nil if nothing keeps events, and done if there is nothing to close.
 	Open func() (log *audit.Log, done func(), err error)
-	// User is the operator's login at RabbitMQ. It is empty with rabbitmqctl.
+	// User is the operator's login at RabbitMQ. It is empty for a temporary user.
 	User         string
 	VHost, Queue string
 
@@ -68,7 +68,7 @@ func (a *Audit) event(verb Verb, l Letter) audit.Event {
 		PrincipalID:    a.User,
 		JobID:          cmp.Or(l.MessageID, l.Digest),
 		BackendHealth:  audit.BackendNotAsked,
-		Reason:         fmt.Sprintf("%s of the queue %s in %s", l.title(), a.Queue, a.VHost),
+		Reason:         fmt.Sprintf("%s of the queue %s in %s", l.label(), a.Queue, a.VHost),
 	}
 }
 

@@ -1,6 +1,8 @@
 package deadletters
 
 import (
+	"encoding/binary"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,6 +12,7 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/rabbit/dispatch"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // shows returns the key and the failure of each letter in the list.
@@ -98,7 +101,6 @@ func TestIDFindsTheRunsAfterADelay(t *testing.T) {
 
 func TestErrorOfAnotherJobWithTheSameIDSelectsNoLetter(t *testing.T) {
 	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
-	f.omitsBodies = true
 	f.fails("order-7", "KeyError", "7", "digest of a later job")
 	f.fails("order-7", "ValueError", "7", f.letters[0].Digest)
 
@@ -109,7 +111,7 @@ func TestErrorOfAnotherJobWithTheSameIDSelectsNoLetter(t *testing.T) {
 
 func TestLetterWhoseCCTheBrokerHasRemovedKeepsItsFailure(t *testing.T) {
 	death := died("jobs", "rejected", noon)
-	death.hadCC = true
+	death.keys = append(death.keys, "copy")
 	f := newFixture(t, given{id: "7", body: "copied", deaths: deaths{death}})
 	f.fails("order-7", "ValueError", "7", "digest with the header CC")
 
@@ -120,26 +122,32 @@ func TestLetterWhoseCCTheBrokerHasRemovedKeepsItsFailure(t *testing.T) {
 	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}), "no dead letter fits")
 }
 
-func TestJobThatFailsAlikeAfterAResendNeedsNoBody(t *testing.T) {
-	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
-	f.omitsBodies = true
-	f.fails("order-7", "KeyError", "7", f.letters[0].Digest)
-	f.fails("order-7", "KeyError", "7", "digest with the first routing key")
+func TestListShowsTheTitleOfAJob(t *testing.T) {
+	f := newFixture(t, given{id: "a"}, given{id: "b"})
+	f.fails("5f3a", "KeyError", "a", "").Title = "shop.test"
+	f.fails("77c1", "KeyError", "b", "")
+	var table strings.Builder
 
 	listing, err := f.List(t.Context(), Filter{})
-
 	require.NoError(t, err)
-	assert.Equal(t, "KeyError", listing.Letters[0].LatestFailure)
-	assert.Empty(t, listing.Letters[0].Digest, "a second scan has read the body")
+	require.NoError(t, listing.Print(&table))
+
+	assert.Regexp(t, `KEY +TITLE +LATEST FAILURE\n.* 5f3a +shop.test +KeyError\n.* 77c1 +- +KeyError\n`, table.String())
 }
 
-func TestLetterTooLargeForADigestGetsNoFailureOfASharedID(t *testing.T) {
-	f := newFixture(t, given{id: "7", body: "poison", deaths: rejected("jobs", noon)})
-	f.fails("order-7", "KeyError", "7", "digest of a later job")
-	f.fails("order-7", "ValueError", "7", f.letters[0].Digest)
-	f.letters[0].Digest = ""
+func TestDigestOfAJobSurvivesTheBrokersChangeOfANumbersType(t *testing.T) {
+	withType := func(numberType byte) []byte {
+		number := binary.BigEndian.AppendUint64([]byte{numberType}, 1_800_000_000_000)
+		nested := append(wire.AppendShort(nil, "stamps"), sized('A', number)...)
+		return slices.Concat(wire.AppendShort(nil, "sent_at"), number, nested, wire.AppendIntField(nil, "small", 7))
+	}
+	for _, ofProducer := range []byte{'L', 'l'} {
+		job := policy.Delivery{Queue: "jobs", RoutingKey: "jobs", Body: []byte("a")}
+		atSidecar := dispatch.DigestOf(job, given{fields: withType(ofProducer)}.message(t).properties)
+		f := newFixture(t, given{body: "a", fields: withType('l'), deaths: rejected("jobs", noon)})
+		f.fails("order-1", "KeyError", "", atSidecar)
 
-	assert.ErrorContains(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}), "no dead letter fits")
-	assert.Contains(t, f.remarks.String(), "their time or failure is unknown: 1")
-	assert.Empty(t, f.changed)
+		assert.Equal(t, []string{"order-1 KeyError"}, f.shows(t))
+		assert.NoError(t, f.ChangeNamed(t.Context(), Drop, []string{atSidecar}))
+	}
 }

@@ -2,7 +2,6 @@ package deadletters
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/binary"
 	"slices"
 	"strings"
@@ -29,10 +28,12 @@ type given struct {
 	deaths []death
 	// headers has names and texts in turn.
 	headers []string
+	// fields has further headers, already encoded.
+	fields []byte
 }
 
 func died(queue, reason string, at time.Time) death {
-	return death{queue: queue, reason: reason, routingKey: queue, at: leaseclient.StoreTime(at.UnixMilli()), count: 1}
+	return death{queue: queue, reason: reason, keys: []string{queue}, at: leaseclient.StoreTime(at.UnixMilli()), count: 1}
 }
 
 func rejected(queue string, at time.Time) []death { return []death{died(queue, "rejected", at)} }
@@ -46,18 +47,15 @@ func (d death) encode() []byte {
 	entry = wire.AppendTextField(entry, "reason", d.reason)
 	entry = wire.AppendTextField(entry, "exchange", d.exchange)
 	entry = wire.AppendIntField(entry, "count", d.count)
-	keys := sized('S', []byte(d.routingKey))
-	if d.hadCC {
-		keys = append(keys, sized('S', []byte("copy"))...)
-	}
-	entry = append(wire.AppendShort(entry, "routing-keys"), sized('A', keys)...)
+	entry = wire.AppendTextsField(entry, "routing-keys", d.keys)
 	entry = binary.BigEndian.AppendUint64(append(wire.AppendShort(entry, "time"), 'T'), uint64(d.at/1000))
 	return sized('F', entry)
 }
 
-func (g given) message(t testing.TB) message {
+func (g given) message(t testing.TB) *message {
 	t.Helper()
-	var headers, entries []byte
+	var entries []byte
+	headers := slices.Clone(g.fields)
 	for pair := range slices.Chunk(append([]string{"type", g.kind}, g.headers...), 2) {
 		headers = wire.AppendTextField(headers, pair[0], pair[1])
 	}
@@ -71,16 +69,17 @@ func (g given) message(t testing.TB) message {
 	require.NoError(t, err)
 	properties, err := wire.ParseProperties(none.Rewrite(nil, headers, g.id))
 	require.NoError(t, err)
-	sum := sha256.Sum256([]byte(g.body))
-	return message{properties: properties, size: len(g.body), bodySum: sum[:], body: []byte(g.body)}
+	m := newMessage(properties, "jobs")
+	_, _ = m.Write([]byte(g.body))
+	return m
 }
 
-// fixture is a scan of the queue jobs, whose way has its letters in memory.
+// fixture is a scan of the queue jobs, whose source has its letters in memory.
 type fixture struct {
 	Scan
 	letters []Letter
-	// omitsBodies makes the way read a body only on demand, like [Inside].
-	omitsBodies bool
+	// leadsTo has the queues to which each queue dead-letters its messages.
+	leadsTo map[string][]string
 	// rows is the journal, which fails with journalErr.
 	rows       []journal.Row
 	journalErr error
@@ -93,33 +92,26 @@ func newFixture(t *testing.T, letters ...given) *fixture {
 	t.Helper()
 	f := &fixture{}
 	for place, g := range letters {
-		m := g.message(t)
-		l := m.describe("jobs", noon)
-		l.Name = m.name()
+		l := g.message(t).describe(noon)
 		l.place = place
 		f.letters = append(f.letters, l)
 	}
 	f.Scan = Scan{
-		Way:      f,
-		VHost:    "/",
-		Queue:    "jobs",
+		Queues:   Queues{VHost: "/", Queue: "jobs"},
+		Source:   f,
 		Failures: func(context.Context) ([]journal.Row, error) { return f.rows, f.journalErr },
 		Record:   func(_ Verb, letters []Letter) { f.recorded = append(f.recorded, places(letters)...) },
-		Now:      func() time.Time { return noon },
-		Out:      &f.out,
-		Progress: &f.remarks,
+		Printer:  Printer{Out: &f.out, Progress: &f.remarks},
 	}
 	return f
 }
 
-func (f *fixture) run(_ context.Context, _ Scan, t task) error {
-	all := slices.Clone(f.letters)
-	for i := range all {
-		if f.omitsBodies && !t.needsDigests {
-			all[i].Digest = ""
-		}
-	}
-	chosen, err := t.choose(all)
+func (f *fixture) receivers(_ context.Context, queue string) ([]string, error) {
+	return f.leadsTo[queue], nil
+}
+
+func (f *fixture) scan(_ context.Context, _ Queues, t task) error {
+	chosen, err := t.choose(slices.Clone(f.letters))
 	if len(chosen) > 0 {
 		f.changed = append(f.changed, places(chosen)...)
 		t.changed(chosen)

@@ -21,13 +21,6 @@ func TestNameOfALetterOutlastsADelivery(t *testing.T) {
 	assert.NotEqual(t, name("a", "x-key", "1"), name("a", "x-key", "2"))
 }
 
-func TestLetterWithoutItsBodyHasNoDigest(t *testing.T) {
-	m := given{body: "a", deaths: rejected("jobs", noon)}.message(t)
-	m.body = nil
-
-	assert.Empty(t, m.describe("jobs", noon).Digest)
-}
-
 func TestTableHasOnlyTheColumnsThatItNeeds(t *testing.T) {
 	listing := Listing{Queue: "jobs", Letters: []Letter{{Name: "00ff", MessageID: "a", DiedIn: "jobs"}, {Name: "11ee"}}}
 	var without, with strings.Builder
@@ -49,10 +42,8 @@ func FuzzLetterIsOnePrintableRow(f *testing.F) {
 		f.Add(g.message(f).properties.Rewrite(func(string) bool { return false }, nil, ""))
 	}
 	f.Fuzz(func(t *testing.T, encoded []byte) {
-		var m message
-		m.properties, _ = wire.ParseProperties(encoded)
-		letter := m.describe("jobs", noon)
-		letter.Name = m.name()
+		properties, _ := wire.ParseProperties(encoded)
+		letter := newMessage(properties, "jobs").describe(noon)
 		var table strings.Builder
 
 		require.NoError(t, Listing{Letters: []Letter{letter}}.Print(&table))

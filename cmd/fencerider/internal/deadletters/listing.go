@@ -25,7 +25,7 @@ type Listing struct {
 }
 
 // Print writes a table. It has a column for the queues only if a letter has died in another one, and columns for
-// failures only if it knows one.
+// failures and titles only if it knows one.
 func (l Listing) Print(w io.Writer) error {
 	if len(l.Letters) == 0 {
 		none := "no dead letters"
@@ -37,20 +37,25 @@ func (l Listing) Print(w io.Writer) error {
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	hasFailures := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return letter.LatestFailure != "" })
+	hasTitles := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return letter.Title != "" })
 	isShared := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return cmp.Or(letter.DiedIn, l.Queue) != l.Queue })
-	row := func(diedIn, key, failure string, cells ...string) {
+	row := func(diedIn, key, title, failure string, cells ...string) {
 		if isShared {
 			cells = append(cells, diedIn)
 		}
 		if hasFailures {
-			cells = append(cells, key, failure)
+			cells = append(cells, key)
+			if hasTitles {
+				cells = append(cells, title)
+			}
+			cells = append(cells, failure)
 		}
 		for i, cell := range cells {
 			cells[i] = cmp.Or(display.Printable(cell), "-")
 		}
 		fmt.Fprintln(table, strings.Join(cells, "\t"))
 	}
-	row("DIED IN", "KEY", "LATEST FAILURE", "LETTER", "DIED (UTC)", "REASON", "BYTES", "KIND", "ID")
+	row("DIED IN", "KEY", "TITLE", "LATEST FAILURE", "LETTER", "DIED (UTC)", "REASON", "BYTES", "KIND", "ID")
 	for _, letter := range l.Letters {
 		died := ""
 		if letter.DiedAt != 0 {
@@ -60,7 +65,7 @@ func (l Listing) Print(w io.Writer) error {
 		if letter.IsExpired {
 			reason += "+expired"
 		}
-		row(letter.DiedIn, letter.Key, letter.LatestFailure, letter.Name, died, reason, strconv.Itoa(letter.Bytes), letter.Kind, letter.MessageID)
+		row(letter.DiedIn, letter.Key, letter.Title, letter.LatestFailure, letter.Name, died, reason, strconv.Itoa(letter.Bytes), letter.Kind, letter.MessageID)
 	}
 	return table.Flush()
 }

@@ -136,7 +136,7 @@ func TestIDThatFitsNoLetterOrDifferentOnesChangesNothing(t *testing.T) {
 	f := newFixture(t, given{id: "good"}, given{id: "twice", body: "a"}, given{id: "twice", body: "b"},
 		given{deaths: rejected("jobs", hour(8))}, given{deaths: rejected("jobs", hour(9))})
 
-	for id, want := range map[string]error{"typo": ErrUnknownID, "goo": ErrUnknownID, "twice": errSharedID, f.letters[3].Digest: errSharedID} {
+	for id, want := range map[string]error{"typo": errUnknownID, "goo": errUnknownID, "twice": errSharedID, f.letters[3].Digest: errSharedID} {
 		require.ErrorIs(t, f.ChangeNamed(t.Context(), Drop, []string{"good", id}), want, id)
 	}
 
@@ -144,7 +144,6 @@ func TestIDThatFitsNoLetterOrDifferentOnesChangesNothing(t *testing.T) {
 }
 
 func TestOddIDsAreRefusedBeforeAScan(t *testing.T) {
-	f := newFixture(t, given{})
 	for want, ids := range map[string][]string{
 		"name each letter":    nil,
 		"--id is empty":       {""},
@@ -152,7 +151,7 @@ func TestOddIDsAreRefusedBeforeAScan(t *testing.T) {
 		"at most 255 bytes":   {strings.Repeat("a", maxText+1)},
 		"printable text":      {"a\x1b[2J"},
 	} {
-		assert.ErrorContains(t, f.ChangeNamed(t.Context(), Drop, ids), want)
+		assert.ErrorContains(t, CheckIDs(ids), want)
 	}
 }
 
@@ -182,6 +181,24 @@ func TestExpiredTaskStaysUntilItIsDropped(t *testing.T) {
 
 	require.NoError(t, f.ChangeNamed(t.Context(), Drop, []string{"late"}))
 	assert.Equal(t, []int{1, 2, 0}, f.changed)
+}
+
+func TestResendByErrorEndsWithTheLettersThatTheJournalHasForgotten(t *testing.T) {
+	f := newFixture(t, given{id: "oldest", deaths: rejected("jobs", hour(7))}, given{id: "old", deaths: rejected("jobs", hour(8))},
+		given{id: "new", deaths: rejected("jobs", hour(9))})
+	f.Printer.Progress = &f.out
+	f.DryRun = true
+	f.fails("key", "KeyError", "new", "")
+
+	require.NoError(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}))
+
+	const last = `journal.*: 2; .*--since 2026-01-01T07:00:00Z --until 2026-01-01T08:00:00Z in place of --error.*`
+	assert.Regexp(t, last+`\n$`, f.out.String())
+	assert.Regexp(t, last+`$`, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}).Error())
+
+	f.DryRun = false
+	require.NoError(t, f.ResendFitting(t.Context(), Filter{Since: hour(7), Until: hour(8)}))
+	assert.Equal(t, []int{0, 1}, f.changed, "the advice takes those letters")
 }
 
 func TestDryRunChangesAndAuditsNothing(t *testing.T) {

@@ -2,8 +2,6 @@ package deadletters
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -19,18 +17,16 @@ const (
 	// crashTime is how long letters must wait untouched before a lock or a consumer counts as that of a crashed node.
 	// The management API shows a consumer within 5 s.
 	crashTime = 10 * time.Second
+	// maxResendWait is how long an unfiltered resend waits for another command.
+	maxResendWait = 5 * time.Minute
 )
 
 // The causes for which a scan does not get its turn.
-var (
-	errLocked   = errors.New("another command looks at its letters; try again when it has ended")
-	errConsumed = errors.New("another client consumes its letters, so a look would miss or reorder them; stop that client, or wait for the end of a resend")
+const (
+	errLocked   knownError = "another command looks at its letters, or sends them again; try again when it has ended"
+	errConsumed knownError = "another client consumes its letters, so a look would miss or reorder them; stop that client, or wait for the end of a resend"
+	errHeld     knownError = "another client consumes or holds its letters, so a look would miss or reorder them; stop that client"
 )
-
-func (h *holder) busy(cause error) error { return fmt.Errorf("queue %s: %w", h.dead, cause) }
-
-// lock names the exclusive queue that keeps other scans with a login out.
-func (h *holder) lock() string { return h.dead + ".lock" }
 
 // rivals is what a scan sees of other clients at one moment.
 type rivals struct {
@@ -83,63 +79,94 @@ func (t *turn) decide(r rivals, waited time.Duration) decision {
 	return wait
 }
 
-// awaitTurn takes the lock, and waits until the queue has no consumer. It goes on beside those of a crashed node, and returns their number.
-func (h *holder) awaitTurn(ctx context.Context) (others int, err error) {
+// lock is the exclusive queue DEAD.lock. It is released when the source connection closes.
+type lock struct {
+	conns   pair
+	queues  Queues
+	printer Printer
+}
+
+// look tries to take the lock, unless an earlier call has taken it, and reads the queue's state.
+func (l lock) look(r *rivals) (err error) {
+	if r.isLocked {
+		_, err = l.conns.source.try(wire.AppendExclusiveQueue(nil, channel, l.queues.lock()), wire.QueueDeclareOK)
+		if r.isLocked = refusal(err) == amqp091.ResourceLocked; err != nil && !r.isLocked {
+			return queueError{l.queues.lock(), err}
+		}
+	}
+	if r.queueState, err = l.conns.target.state(l.queues.dead()); err != nil {
+		return queueError{l.queues.dead(), err}
+	}
+	return nil
+}
+
+// pause waits before the next attempt. The pauses grow, since RabbitMQ logs each refused lock.
+func pause(ctx context.Context, waited time.Duration) error {
+	retry.Sleep(ctx, min(time.Second, pollInterval+waited/2))
+	return interruption(ctx)
+}
+
+// awaitForScan takes the lock, and waits until the queue has no consumer. It returns the rivals that
+// remain because their node seems to have crashed, or the zero value.
+func (l lock) awaitForScan(ctx context.Context) (rivals, error) {
 	var t turn
 	r := rivals{isLocked: true}
 	hasSaid := false
 	for start := time.Now(); ; {
-		if r.isLocked {
-			if r.isLocked, err = h.isLockedByOther(); err != nil {
-				return 0, h.failure(h.lock(), err)
-			}
+		if err := l.look(&r); err != nil {
+			return r, err
 		}
-		if r.queueState, err = h.target.state(h.dead); err != nil {
-			return 0, h.failure(h.dead, err)
-		}
-
 		waited := time.Since(start)
 		switch t.decide(r, waited) {
 		case begin:
-			return 0, nil
+			return rivals{}, nil
 		case giveUp:
-			return 0, h.busy(r.cause())
+			return r, queueError{l.queues.dead(), r.cause()}
 		case suspectCrash:
-			return r.consumers, h.checkCrash(ctx, r)
+			return r, nil
 		case wait:
 		}
 		if waited > settleTime && !hasSaid {
 			hasSaid = true
-			h.scan.remark("another client has a lock or a consumer at its dead letters; "+
+			l.printer.remark(l.queues, "another client has a lock or a consumer at its dead letters; "+
 				"waiting %.0f s to see whether its node has crashed", crashTime.Seconds())
 		}
-		// RabbitMQ logs each refused lock.
-		if !retry.Sleep(ctx, min(time.Second, pollInterval+waited/2)) {
-			return 0, errInterrupted
+		if err := pause(ctx, waited); err != nil {
+			return r, err
 		}
 	}
 }
 
-// isLockedByOther tries to take the lock.
-func (h *holder) isLockedByOther() (bool, error) {
-	_, err := h.source.ask(wire.AppendExclusiveQueue(nil, channel, h.lock()), wire.QueueDeclareOK)
-	if refusal(err) == amqp091.ResourceLocked {
-		return true, h.source.reopen()
-	}
-	return false, err
-}
-
-// checkCrash fails if the idle consumers may be alive, and merely have no room. Only statistics show that.
-func (h *holder) checkCrash(ctx context.Context, r rivals) error {
-	if r.consumers > 0 {
-		q, err := h.management.ReadQueue(ctx, h.scan.VHost, h.dead)
-		if err != nil {
+// awaitForResend takes the lock for an unfiltered resend, which would otherwise take messages from
+// the middle of a scan. It goes on without the lock if the user may not declare it, if the virtual
+// host allows no further queue, or if the lock's owner seems to have crashed.
+func (l lock) awaitForResend(ctx context.Context) error {
+	var t turn
+	r := rivals{isLocked: true}
+	var usedAt time.Duration
+	for start, hasSaid := time.Now(), false; ; hasSaid = true {
+		err := l.look(&r)
+		if code := refusal(err); code == amqp091.AccessRefused || code == amqp091.PreconditionFailed {
+			return nil
+		}
+		if err != nil || !r.isLocked {
 			return err
 		}
-		if isAlive, isKnown := q.HasLiveConsumer(); isAlive || !isKnown && !r.isLocked {
-			return h.busy(errConsumed)
+		waited := time.Since(start)
+		if r.consumers > 0 {
+			usedAt = waited
+		}
+		switch {
+		case t.decide(r, waited) == suspectCrash, waited-usedAt >= crashTime:
+			l.printer.remark(l.queues, "the owner of %s takes no message, so this command goes on", l.queues.lock())
+			return nil
+		case waited >= maxResendWait:
+			return queueError{l.queues.dead(), errLocked}
+		case !hasSaid:
+			l.printer.result(l.queues, "waiting for a command that looks at its dead letters")
+		}
+		if err := pause(ctx, waited); err != nil {
+			return err
 		}
 	}
-	h.scan.remark("that client takes no letter, so this command goes on")
-	return nil
 }

@@ -1,0 +1,146 @@
+package deadletters
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/leaseclient/retry"
+)
+
+// checkQueues fails unless the dead-letter queue exists, and with needsJobs also the job queue.
+func checkQueues(c *connection, q Queues, needsJobs bool) error {
+	if _, err := c.state(q.dead()); refusal(err) == amqp091.NotFound {
+		return missingDeadQueue(c, q)
+	} else if err != nil {
+		return queueError{q.dead(), err}
+	}
+	if !needsJobs {
+		return nil
+	}
+	if _, err := c.state(q.Queue); refusal(err) == amqp091.NotFound {
+		return fmt.Errorf("there is no queue %s in %s; declare it first", q.Queue, q.VHost)
+	} else if err != nil {
+		return queueError{q.Queue, err}
+	}
+	return nil
+}
+
+// missingDeadQueue gives what advice it can over AMQP, which shows neither the arguments of a queue
+// nor its policy.
+func missingDeadQueue(c *connection, q Queues) error {
+	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
+		"otherwise fencerider dead-letters keep creates it"
+	switch _, err := c.state(q.Queue); {
+	case q.dead() != rabbitmq.DeadQueue(q.Queue):
+		remedy = "check --dead-queue"
+	case strings.HasSuffix(q.Queue, rabbitmq.DeadQueue("")):
+		remedy = "name the queue of jobs, and not that of its dead letters"
+	case refusal(err) == amqp091.NotFound:
+		remedy = "nor is there a queue " + q.Queue + ", so check that name; the id of a letter needs --id. " +
+			"For a new queue, fencerider dead-letters keep creates it"
+	}
+	return q.missing(remedy)
+}
+
+func (s Queues) missing(remedy string) error {
+	return fmt.Errorf("there is no queue %s in %s; %s", s.dead(), s.VHost, remedy)
+}
+
+// tooMany is the error for more messages than a scan can hold.
+func (s Queues) tooMany(total int) error {
+	remedy := "a plain resend sends all of them again"
+	if s.dead() != rabbitmq.DeadQueue(s.Queue) { // an unfiltered resend reads only QUEUE.dead
+		remedy = "move some of them to another queue, for example with a shovel, and name each queue with --dead-queue"
+	}
+	return fmt.Errorf("queue %s: has %d dead letters, and a look holds at most %d; %s", s.dead(), total, maxLetters, remedy)
+}
+
+// scanTerms is what a scan must know about its queue.
+type scanTerms struct {
+	// crashedConsumers counts the consumers of crashed nodes, which RabbitMQ still reports.
+	crashedConsumers int
+	// maxForOneConsumer is the number of messages that one consumer may take at once.
+	maxForOneConsumer int
+}
+
+// prepareScan takes the lock, and fails if a scan could harm or miss messages.
+func (b Broker) prepareScan(ctx context.Context, conns pair, q Queues, verb Verb) (terms scanTerms, err error) {
+	if err := checkQueues(conns.target, q, verb == Resend); err != nil {
+		return terms, err
+	}
+	suspects, err := lock{conns, q, b.Printer}.awaitForScan(ctx)
+	if err != nil {
+		return terms, err
+	}
+	if err := b.checkRivals(ctx, q, suspects); err != nil {
+		return terms, err
+	}
+	if err := b.checkSameBroker(ctx, q); err != nil {
+		return terms, err
+	}
+	if err := b.Facts.CheckReturns(ctx, q.dead()); err != nil {
+		return terms, err
+	}
+	dead, err := b.Facts.Queue(ctx, q.dead())
+	if err != nil {
+		return terms, err
+	}
+	// The cached facts can be older than the lock, and so count the messages of the previous scan.
+	if held, _ := dead.Unacknowledged(); held > 0 {
+		if dead, err = b.Facts.Refresh(ctx, q.dead()); err != nil {
+			return terms, err
+		}
+		if held, _ = dead.Unacknowledged(); held > 0 {
+			return terms, queueError{q.dead(), errHeld}
+		}
+	}
+	terms.crashedConsumers = suspects.consumers
+	// The size can be seconds old, so it says nothing about further messages.
+	if bytes, messages, isKnown := dead.Size(); isKnown && bytes <= maxWindowBytes {
+		terms.maxForOneConsumer = messages
+	}
+	if dead.HasSingleActiveConsumer() {
+		terms.maxForOneConsumer = maxLetters
+	}
+	return terms, nil
+}
+
+// checkRivals fails if idle consumers may be alive, and merely have no room.
+func (b Broker) checkRivals(ctx context.Context, q Queues, suspects rivals) error {
+	if suspects == (rivals{}) {
+		return nil
+	}
+	if suspects.consumers > 0 {
+		dead, err := b.Facts.Refresh(ctx, q.dead())
+		if err != nil {
+			return err
+		}
+		if isAlive, isKnown := dead.HasLiveConsumer(); isAlive || !isKnown && !suspects.isLocked {
+			return queueError{q.dead(), suspects.cause()}
+		}
+	}
+	b.Printer.remark(q, "that client takes no letter, so this command goes on")
+	return nil
+}
+
+// checkSameBroker fails unless the facts show the lock, which proves that they describe the broker
+// at the AMQP address. Another node can learn of the lock a moment later.
+func (b Broker) checkSameBroker(ctx context.Context, q Queues) error {
+	if b.Login.IsTemporary {
+		return nil // only the broker behind rabbitmqctl knows that user
+	}
+	for end := time.Now().Add(settleTime); ; {
+		if _, err := b.Facts.Refresh(ctx, q.lock()); !errors.Is(err, rabbitmq.ErrNoQueue) {
+			return err
+		}
+		if time.Now().After(end) || !retry.Sleep(ctx, pollInterval) {
+			return b.ErrOtherBroker
+		}
+	}
+}

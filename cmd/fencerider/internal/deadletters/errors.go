@@ -1,0 +1,97 @@
+package deadletters
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/rabbit/upstream"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// knownError is a failure whose text is safe to show.
+type knownError string
+
+func (e knownError) Error() string { return string(e) }
+
+const (
+	errInterrupted knownError = "interrupted"
+	errAlarm       knownError = "RabbitMQ is short of memory or disk, and takes no message"
+	errFull        knownError = "is full, or cannot store a job"
+	errGone        knownError = "has been deleted"
+	errWithheld    knownError = "its dead letters were not delivered within 30 s; stop other consumers of them"
+	errMayNotWrite knownError = "the user lacks a permission: it must write to amq.default"
+)
+
+// interruption returns an error if ctx has ended.
+func interruption(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return errInterrupted
+	}
+	return nil
+}
+
+// refusal returns the code with which the broker has closed a channel or the connection, or zero.
+func refusal(err error) int {
+	if refused, is := errors.AsType[*upstream.RefusedError](err); is {
+		return int(refused.Code)
+	}
+	return 0
+}
+
+// refusalMentions reports whether the broker's reason for a refusal contains a text.
+func refusalMentions(err error, text string) bool {
+	refused, is := errors.AsType[*upstream.RefusedError](err)
+	return is && strings.Contains(refused.Text, text)
+}
+
+// queueError is the failure of an AMQP operation on a queue. Its text describes the cause without
+// quoting it, because the broker's own text can quote a job.
+type queueError struct {
+	queue string
+	cause error
+}
+
+func (e queueError) Unwrap() error { return e.cause }
+func (e queueError) Error() string { return "queue " + e.queue + ": " + describeFailure(e.cause) }
+
+func describeFailure(err error) string {
+	if known, is := errors.AsType[knownError](err); is {
+		return string(known)
+	}
+	const broken = "the connection to RabbitMQ has broken"
+	switch code := refusal(err); {
+	case code == amqp091.AccessRefused:
+		return "the user lacks a permission; docs/dead-letters.md#with-a-login lists them"
+	case code == amqp091.ConnectionForced:
+		return "RabbitMQ has closed the connection, as it does when it stops or an administrator closes it"
+	case code != 0:
+		return fmt.Sprintf("RabbitMQ has refused a step with the code %d; its log has the reason", code)
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		return fmt.Sprintf("RabbitMQ has not answered within %.0f s", replyTime.Seconds())
+	case errors.Is(err, wire.ErrSyntax), errors.Is(err, wire.ErrFrameTooLarge):
+		return broken + ": it has carried a malformed, oversized or unexpected frame"
+	case isTLSFailure(err):
+		return broken + ": TLS has failed"
+	case errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
+		return broken + ": it was reset"
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+		return broken + ": the other side has closed it"
+	}
+	return broken
+}
+
+func isTLSFailure(err error) bool {
+	_, isBadRecord := errors.AsType[tls.RecordHeaderError](err)
+	// Package crypto/tls reports an alert as one of these two operations.
+	op, isOp := errors.AsType[*net.OpError](err)
+	return isBadRecord || isOp && (op.Op == "remote error" || op.Op == "local error")
+}

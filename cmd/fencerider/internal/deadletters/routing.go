@@ -1,0 +1,216 @@
+package deadletters
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"strings"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/fence/celery"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+const (
+	// keysHeader lists the routing keys of a job that was resent with some of them in BCC. RabbitMQ
+	// routes a dead letter by those keys, but doesn't record them for the next resend.
+	keysHeader = "x-resend-routing-keys"
+	// maxKeyBytes is the longest routing key of AMQP.
+	maxKeyBytes = 255
+	// maxKnownNames bounds the routing keys for which a router remembers whether they name a queue.
+	maxKnownNames = 10_000
+)
+
+// route is how a job should arrive in its queue.
+type route struct {
+	// keys has the routing key that the worker sees, and then those that only a dead-letter exchange
+	// sees.
+	keys []string
+	// mayNeedKeys is set if RabbitMQ may delete the job at its next failure unless it has these keys.
+	mayNeedKeys bool
+	// needsDefaultExchange is set if the worker publishes retries to the exchange of the delivery.
+	needsDefaultExchange bool
+}
+
+// routeOf returns the route on which a job last reached its queue. If that is unknown, the routing
+// key is the name of the queue.
+func routeOf(j *job, queue string) route {
+	all := deathsOf(j.properties)
+	own := all.own(queue)
+	keys := own.keys
+	j.properties.Headers(func(f wire.Field) {
+		if f.Key != keysHeader || len(keys) == 0 {
+			return
+		}
+		if earlier, _ := f.Texts(); len(earlier) > 0 && earlier[0] == keys[0] {
+			keys = earlier
+		}
+	})
+	switch {
+	case len(keys) == 0, slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }):
+		return route{keys: []string{queue}}
+	case own.queue != queue && (keys[0] == own.queue || own.reason == "expired" && keys[0] != j.RoutingKey):
+		// This key only led to another queue, such as a delay queue, which then replaced it.
+		return route{keys: []string{queue}}
+	}
+
+	wasKeyReplaced := len(all) == 1 && j.RoutingKey != keys[0]
+	r := route{keys: keys[:1], mayNeedKeys: !wasKeyReplaced && j.Exchange != queue+".dead-letters"}
+	if r.mayNeedKeys {
+		r.keys = keys
+	}
+	// Celery dispatches on a header, but publishes a retry on the route of the delivery. A temporary
+	// exchange would be gone by then, and after the default exchange, Celery takes the key for the
+	// name of a queue.
+	if _, isTask := celery.TaskOf(headersOf(j.properties)); isTask {
+		r.needsDefaultExchange = true
+		hidden := slices.DeleteFunc(slices.Clone(r.keys), func(key string) bool { return key == queue || !r.mayNeedKeys })
+		r.keys = append([]string{queue}, hidden...)
+	}
+	return r
+}
+
+// address is where a job is published.
+type address struct {
+	exchange, key string
+	// headers are encoded fields to add to the job.
+	headers []byte
+}
+
+func (r route) through(exchange string, furtherKeys ...string) address {
+	a := address{exchange: exchange, key: r.keys[0]}
+	if len(r.keys) > 1 {
+		a.headers = wire.AppendTextsField(nil, keysHeader, r.keys)
+	}
+	if hidden := slices.Concat(r.keys[1:], furtherKeys); len(hidden) > 0 {
+		a.headers = wire.AppendTextsField(a.headers, "BCC", hidden)
+	}
+	return a
+}
+
+// topology answers a [router]'s questions that AMQP cannot answer. In doubt, both return true.
+type topology struct {
+	mayHaveQueue func(name string) bool
+	// mayDeadLetterByKey is false if the job queue's rejected jobs are kept whatever their key is.
+	mayDeadLetterByKey func() bool
+}
+
+// router finds the address that brings a job to one queue only, with its routing keys.
+//
+// It prefers a temporary fanout exchange that is bound to that queue. If the user may not use one,
+// it takes the default exchange, with the queue's name in BCC. That exchange also delivers to
+// every queue that is named like a key, so the router first rules out such a queue.
+type router struct {
+	conn     *connection
+	queues   Queues
+	topology topology
+	// settle waits for all confirms, which a request on the connection would discard.
+	settle func() error
+
+	isDeclared, isBound, isForbidden bool
+	// isQueue has the keys that were looked up.
+	isQueue map[string]bool
+}
+
+// exchange returns the name of the temporary exchange. It is the same for every resend between two
+// queues, so killed commands leave at most one behind.
+func (r *router) exchange() string {
+	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.dead()))
+	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
+}
+
+// The results of [router.find] for a job that cannot keep its routing keys.
+const (
+	errKeyLost   knownError = "the job can be sent without its routing keys"
+	errKeyNeeded knownError = "the job must not be sent without its routing keys"
+)
+
+// find returns the address for a route. With [errKeyLost], the address has the queue's name as its
+// only key.
+func (r *router) find(wanted route) (address, error) {
+	queue := r.queues.Queue
+	direct := address{key: queue}
+	if slices.Equal(wanted.keys, []string{queue}) {
+		return direct, nil
+	}
+	if !wanted.needsDefaultExchange {
+		if err := r.bindExchange(); err != nil || !r.isForbidden {
+			return wanted.through(r.exchange()), err
+		}
+	}
+	for _, key := range wanted.keys {
+		switch isTaken, err := r.leadsElsewhere(key); {
+		case err != nil:
+			return address{}, err
+		case isTaken && wanted.mayNeedKeys && r.topology.mayDeadLetterByKey():
+			return address{}, errKeyNeeded
+		case isTaken && wanted.keys[0] == queue:
+			return direct, nil
+		case isTaken:
+			return direct, errKeyLost
+		}
+	}
+	if slices.Contains(wanted.keys, queue) {
+		return wanted.through(""), nil
+	}
+	return wanted.through("", queue), nil
+}
+
+// bindExchange creates the temporary exchange, or learns that the user may not.
+func (r *router) bindExchange() error {
+	if r.isBound || r.isForbidden {
+		return nil
+	}
+	if err := r.settle(); err != nil {
+		return err
+	}
+	_, err := r.conn.try(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
+	if r.isDeclared = err == nil; r.isDeclared {
+		_, err = r.conn.try(wire.AppendBind(nil, channel, r.queues.Queue, r.exchange()), wire.QueueBindOK)
+	}
+	r.isBound = err == nil
+	// A limit on the number of exchanges is a failed precondition.
+	if r.isForbidden = refusal(err) == amqp091.AccessRefused || refusal(err) == amqp091.PreconditionFailed; r.isForbidden {
+		return nil
+	}
+	return err
+}
+
+// leadsElsewhere reports whether the default exchange may route a key to another destination.
+func (r *router) leadsElsewhere(key string) (bool, error) {
+	switch isQueue, isKnown := r.isQueue[key]; {
+	case key == "" || key == r.queues.Queue:
+		return false, nil
+	case isKnown:
+		return isQueue, nil
+	case strings.HasPrefix(key, "amq.rabbitmq.reply-to"), strings.ContainsAny(key, "\r\n"):
+		return true, nil // RabbitMQ would look up another name
+	}
+	if err := r.settle(); err != nil {
+		return false, err
+	}
+	isQueue := true
+	switch _, err := r.conn.state(key); {
+	case refusal(err) == amqp091.NotFound && !refusalMentions(err, "no queue"):
+		// The queue exists, but its node is down.
+	case refusal(err) == amqp091.NotFound:
+		isQueue = false
+	case refusal(err) == amqp091.AccessRefused:
+		isQueue = r.topology.mayHaveQueue(key) // RabbitMQ 4.2 demands a permission for that name
+	case err != nil && refusal(err) != amqp091.ResourceLocked:
+		return false, err
+	}
+	if len(r.isQueue) < maxKnownNames {
+		r.isQueue[key] = isQueue
+	}
+	return isQueue, nil
+}
+
+// close deletes the temporary exchange. If that fails, the exchange stays unused.
+func (r *router) close() {
+	if r.isDeclared && r.conn.reopen() == nil {
+		_, _ = r.conn.try(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)
+	}
+}

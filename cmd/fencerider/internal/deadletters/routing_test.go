@@ -1,0 +1,161 @@
+package deadletters
+
+import (
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// routed is a job queue that shares a topic exchange with another queue. Its dead-letter exchange
+// routes by key, so RabbitMQ deletes a rejected job that has lost its key.
+type routed struct {
+	*live
+	exchange, key, other string
+}
+
+func newRouted(t *testing.T, queueType string) routed {
+	t.Helper()
+	l := newLive(t, nil, amqp091.Table{})
+	r := routed{live: l, exchange: l.Queue + "-in", key: l.Queue + ".paid", other: l.Queue + "-other"}
+	deadExchange := l.Queue + "-out"
+	r.declare(r.Queue, amqp091.Table{"x-queue-type": queueType, "x-dead-letter-exchange": deadExchange})
+	r.declare(r.other, nil)
+	for exchange, queues := range map[string][]string{r.exchange: {r.Queue, r.other}, deadExchange: {r.dead()}} {
+		require.NoError(t, r.channel.ExchangeDeclare(exchange, "topic", false, true, false, false, nil))
+		for _, queue := range queues {
+			require.NoError(t, r.channel.QueueBind(queue, "*.paid", exchange, false, nil))
+		}
+	}
+	return r
+}
+
+// withDocumentedPermissions makes the commands use a user who may not declare an exchange.
+func (r routed) withDocumentedPermissions() {
+	r.logInWith("^"+r.Queue+"([.]dead([.]lock)?)?(?!.)", "amq.default", r.dead())
+}
+
+// failsFirst publishes a job, and rejects it.
+func (r routed) failsFirst(key string, headers amqp091.Table) {
+	r.t.Helper()
+	require.NoError(r.t, r.channel.Publish(r.exchange, key, false, false, amqp091.Publishing{MessageId: "job", Headers: headers}))
+	require.NoError(r.t, r.get(r.other).Ack(false))
+	require.NoError(r.t, r.get(r.Queue).Reject(false))
+	r.awaitLength(r.dead(), 1)
+}
+
+// failsAgain resends the job, and rejects it. It must be dead-lettered again.
+func (r routed) failsAgain(kind string) amqp091.Delivery {
+	r.t.Helper()
+	require.NoError(r.t, eachResend[kind](r.live))
+	job := r.get(r.Queue)
+	require.NoError(r.t, job.Reject(false))
+	r.awaitLength(r.dead(), 1)
+	return job
+}
+
+func TestResentJobKeepsItsRoutingKeysAndReachesOnlyItsQueue(t *testing.T) {
+	t.Parallel()
+	for _, queueType := range []string{"classic", "quorum"} {
+		for _, mayDeclare := range []bool{true, false} {
+			r := newRouted(t, queueType)
+			if !mayDeclare {
+				r.withDocumentedPermissions()
+			}
+			for name, c := range map[string]struct {
+				key     string
+				headers amqp091.Table
+				wantKey string
+			}{
+				"a plain job":          {r.key, nil, r.key},
+				"routed by CC":         {"first", amqp091.Table{"CC": []any{r.key}}, "first"},
+				"an empty key with CC": {"", amqp091.Table{"CC": []any{r.key}}, ""},
+				"BCC names a queue":    {r.key, amqp091.Table{"BCC": []any{r.other}}, r.key},
+				// Celery would publish the task's retry to a queue that is named like the key.
+				"a Celery task": {r.key, amqp091.Table{"task": "ship", "id": "1"}, r.Queue},
+			} {
+				r.failsFirst(c.key, c.headers)
+
+				for _, kind := range []string{"selection", "unfiltered", "selection"} {
+					job := r.failsAgain(kind)
+					require.Equal(t, c.wantKey, job.RoutingKey, name)
+					assert.NotContains(t, job.Headers, "CC", name)
+					assert.Equal(t, mayDeclare && c.wantKey != r.Queue, job.Exchange != "", name)
+				}
+
+				r.has(r.other)
+				r.has(r.dead(), "job")
+			}
+		}
+	}
+}
+
+func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
+	t.Parallel()
+	r := newRouted(t, "classic")
+	r.declare(r.key, nil)
+	r.failsFirst(r.key, nil)
+
+	require.NoError(t, r.resendAll(t.Context()))
+	job := r.get(r.Queue)
+	require.Equal(t, r.key, job.RoutingKey)
+	require.NoError(t, job.Reject(false))
+	r.awaitLength(r.dead(), 1)
+
+	// Without the temporary exchange, the job stays: its next failure would delete it.
+	r.withDocumentedPermissions()
+	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
+		assert.ErrorContains(t, eachResend[kind](r.live), "RabbitMQ could delete each at its next failure", kind)
+		r.awaitLength(r.dead(), 1)
+	}
+	r.has(r.key)
+	r.has(r.Queue)
+
+	conn, err := amqp091.Dial(r.url.String())
+	require.NoError(t, err)
+	defer conn.Close()
+	probe, err := conn.Channel()
+	require.NoError(t, err)
+	assert.ErrorContains(t, probe.ExchangeDeclarePassive(job.Exchange, "fanout", false, true, false, false, nil), "NOT_FOUND")
+}
+
+func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
+	t.Parallel()
+	r := newRouted(t, "classic")
+	require.NoError(t, r.channel.QueueBind(r.dead(), "#", r.Queue+"-out", false, nil))
+	r.declare(r.key, nil)
+	r.withDocumentedPermissions()
+	r.failsFirst(r.key, nil)
+
+	job := r.failsAgain("selection")
+
+	assert.Equal(t, r.Queue, job.RoutingKey)
+	assert.Contains(t, r.output.String(), "in place of their routing key: 1")
+	r.has(r.key)
+}
+
+func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {
+	with := func(queue, reason string, keys ...string) death {
+		d := died(queue, reason, noon)
+		d.keys = keys
+		return d
+	}
+	for name, c := range map[string]struct {
+		deaths              []death
+		exchange, key, want string
+	}{
+		"no x-death":               {nil, "dlx", "a", "jobs"},
+		"rejected":                 {[]death{with("jobs", "rejected", "a")}, "", "jobs.dead", "a"},
+		"parked after retries":     {[]death{with("wait", "expired", "wait"), with("jobs", "rejected", "a")}, "", "jobs.dead", "a"},
+		"parked after a delay":     {[]death{with("wait", "expired", "5s")}, "", "jobs.dead", "jobs"},
+		"a delay has kept the key": {[]death{with("wait", "expired", "a")}, "dlx", "a", "a"},
+		"a renamed queue":          {[]death{with("former", "rejected", "former")}, "dlx", "former", "jobs"},
+		"a forged key":             {[]death{with("jobs", "rejected", string(make([]byte, 256)))}, "", "jobs.dead", "jobs"},
+	} {
+		j := &job{properties: given{deaths: c.deaths}.message(t).properties}
+		j.Exchange, j.RoutingKey = c.exchange, c.key
+
+		assert.Equal(t, []string{c.want}, routeOf(j, "jobs").keys, name)
+	}
+}

@@ -1,0 +1,232 @@
+package deadletters
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+
+	"github.com/rabbitmq/amqp091-go"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+const (
+	// batchSize is how many jobs are resent before their messages are acknowledged, and so how many a
+	// failure can duplicate.
+	batchSize = 100
+	// maxUserIDs bounds the user ids whose fate is remembered.
+	maxUserIDs = 1000
+)
+
+// sender publishes jobs to their queue, and waits for the confirms.
+type sender struct {
+	conn   *connection
+	queues Queues
+	router *router
+	// mayCopyRefused is set if the queue may have "overflow: reject-publish-dlx". RabbitMQ then
+	// dead-letters a copy of every job that it refuses, so jobs are sent one at a time.
+	mayCopyRefused bool
+
+	// unconfirmed has the job for each sequence number of the channel.
+	unconfirmed map[uint64]*job
+	confirmed   []*job
+
+	// A refusal closes the channel, and loses the confirms of other jobs. So a job is published alone
+	// unless RabbitMQ has accepted its exchange, its user id, and a body of its size.
+	exchanges, userIDs map[string]bool
+	largest            int
+
+	// refusals counts the jobs that stay dead-lettered by their cause, and left is their total.
+	refusals map[string]int
+	left     int
+	// keysLost counts the jobs that were published without their routing key.
+	keysLost int
+	wasFull  bool
+}
+
+func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sender {
+	s := &sender{
+		conn:           conn,
+		queues:         q,
+		mayCopyRefused: mayCopyRefused,
+		unconfirmed:    map[uint64]*job{},
+		exchanges:      map[string]bool{},
+		userIDs:        map[string]bool{},
+		refusals:       map[string]int{},
+	}
+	s.router = &router{conn: conn, queues: q, topology: t, settle: s.awaitConfirms, isQueue: map[string]bool{}}
+	return s
+}
+
+// send publishes up to count jobs, and waits for their confirms. next returns nil if no job is
+// left. The confirmed jobs are in the order of their delivery, and are also returned with an error.
+func (s *sender) send(count int, next func() (*job, error)) (confirmed []*job, err error) {
+	for ; err == nil && count > 0; count-- {
+		var j *job
+		if j, err = next(); j == nil || err != nil {
+			break
+		}
+		err = s.publish(j)
+		j.body = nil
+	}
+	if err == nil {
+		err = s.awaitConfirms()
+	}
+	confirmed, s.confirmed = s.confirmed, nil
+	slices.SortFunc(confirmed, func(a, b *job) int { return cmp.Compare(a.Tag, b.Tag) })
+	return confirmed, err
+}
+
+// history matches the headers by which workers and sidecars count a job's attempts, and those that
+// carry further routing keys.
+var history = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` + keysHeader + `)$`)
+
+func isHistory(header string) bool { return history.MatchString(header) }
+
+const (
+	foreignUser = "each has the user-id of another user, which needs the tag impersonator"
+	// keyAdvice follows a statement about jobs that cannot keep their routing key.
+	keyAdvice = "another queue may be named like that key and would get a copy; see docs/dead-letters.md#the-routing-key"
+)
+
+// publish sends a job, or counts it as refused.
+func (s *sender) publish(j *job) error {
+	if j.properties == nil {
+		return s.leave("each has properties that this program cannot read")
+	}
+	userID, hasUserID := j.properties.UserID()
+	isAccepted, isKnown := s.userIDs[userID]
+	if hasUserID && isKnown && !isAccepted {
+		return s.leave(foreignUser)
+	}
+	to, err := s.router.find(routeOf(j, s.queues.Queue))
+	losesKey := errors.Is(err, errKeyLost)
+	if errors.Is(err, errKeyNeeded) {
+		return s.leave("without its routing key, RabbitMQ could delete each at its next failure, but " + keyAdvice)
+	} else if err != nil && !losesKey {
+		return err
+	}
+	header := wire.Header{BodySize: uint64(len(j.body)), Properties: j.properties.Rewrite(isHistory, to.headers, "")}.Append(nil, channel)
+	if len(header) > s.conn.client.FrameMax {
+		return s.leave(fmt.Sprintf("each has properties of more than %d bytes", s.conn.client.FrameMax))
+	}
+
+	goesAlone := s.mayCopyRefused || !s.exchanges[to.exchange] || hasUserID && !isKnown || len(j.body) > s.largest
+	if goesAlone {
+		if err := s.awaitConfirms(); err != nil {
+			return err
+		}
+	}
+	frames := append(wire.Publish{Exchange: to.exchange, RoutingKey: to.key, Mandatory: true}.Append(nil, channel), header...)
+	s.conn.published++
+	s.unconfirmed[s.conn.published] = j
+	err = s.conn.send(wire.AppendBody(frames, channel, j.body, s.conn.client.FrameMax))
+	if err == nil && goesAlone {
+		if err = s.awaitConfirms(); err != nil {
+			return s.handleRefusal(j, to, err)
+		}
+		s.exchanges[to.exchange] = true
+		s.largest = max(s.largest, len(j.body))
+		s.rememberUserID(j, true)
+	}
+	if err == nil && losesKey {
+		s.keysLost++
+	}
+	return err
+}
+
+func (s *sender) rememberUserID(j *job, isAccepted bool) {
+	if userID, hasUserID := j.properties.UserID(); hasUserID && len(s.userIDs) < maxUserIDs {
+		s.userIDs[userID] = isAccepted
+	}
+}
+
+// handleRefusal handles the failure of a job that was published alone. It returns nil if other jobs
+// can still be sent.
+func (s *sender) handleRefusal(j *job, to address, failure error) error {
+	code := refusal(failure)
+	if code != amqp091.PreconditionFailed && code != amqp091.AccessRefused {
+		return failure
+	}
+	clear(s.unconfirmed)
+	if err := s.conn.reopen(); err != nil {
+		return err
+	}
+	switch {
+	case code == amqp091.AccessRefused && to.exchange != "":
+		s.router.isForbidden = true
+		return s.publish(j)
+	case code == amqp091.AccessRefused:
+		return errMayNotWrite
+	case refusalMentions(failure, "user_id"):
+		s.rememberUserID(j, false)
+		return s.leave(foreignUser)
+	case refusalMentions(failure, "message size"):
+		return s.leave("each is larger than RabbitMQ's max_message_size")
+	}
+	return s.leave("RabbitMQ refuses each with the code 406, and its log has the reason")
+}
+
+// leave counts a job that stays dead-lettered. That is no error of the batch, so it returns nil.
+func (s *sender) leave(cause string) error {
+	s.left++
+	s.refusals[cause]++
+	return nil
+}
+
+// awaitConfirms waits until each published job is confirmed or refused.
+func (s *sender) awaitConfirms() (failure error) {
+	for len(s.unconfirmed) > 0 {
+		f, err := s.conn.await(wire.BasicAck, wire.BasicNack, wire.BasicReturn)
+		// A returned job is confirmed, too, so no later confirm counts. The temporary exchange is
+		// deleted together with the queue.
+		if refusal(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
+			return errGone
+		}
+		if err != nil {
+			return err
+		}
+		last, multiple, err := wire.ParseAck(f.Payload())
+		if err != nil {
+			return err
+		}
+		for number, j := range s.unconfirmed {
+			if number != last && (!multiple || number > last) {
+				continue
+			}
+			delete(s.unconfirmed, number)
+			if f.Method() == wire.BasicAck {
+				s.confirmed = append(s.confirmed, j)
+			} else {
+				s.wasFull, failure = true, errFull
+			}
+		}
+	}
+	return failure
+}
+
+// isCertain reports whether a failure of [sender.send] leaves no doubt about any job.
+func isCertain(err error) bool {
+	return errors.Is(err, errFull) || errors.Is(err, errGone) || errors.Is(err, errMayNotWrite)
+}
+
+// finish deletes the temporary exchange, and prints a warning about lost routing keys. Its error
+// has a line for each cause for which jobs were refused.
+func (s *sender) finish(p Printer) error {
+	s.router.close()
+	if s.keysLost > 0 {
+		p.remark(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
+	}
+	var lines []error
+	for _, cause := range slices.Sorted(maps.Keys(s.refusals)) {
+		lines = append(lines, fmt.Errorf("queue %s: jobs that stay dead letters: %d; %s", s.queues.Queue, s.refusals[cause], cause))
+	}
+	if s.wasFull && s.mayCopyRefused {
+		const twice = "queue %s: if its overflow is reject-publish-dlx, the one job that it has refused is now in %s twice"
+		lines = append(lines, fmt.Errorf(twice, s.queues.Queue, s.queues.dead()))
+	}
+	return errors.Join(lines...)
+}

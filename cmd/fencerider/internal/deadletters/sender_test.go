@@ -1,0 +1,134 @@
+package deadletters
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestResendRemovesOnlyTheMessagesThatAFullQueueConfirms(t *testing.T) {
+	t.Parallel()
+	for name, resend := range eachResend {
+		t.Run(name, func(t *testing.T) {
+			l := newLive(t, amqp091.Table{"x-max-length": 130, "x-overflow": "reject-publish"}, keptQuorum)
+			l.fill(300, 10)
+
+			err := resend(l)
+
+			l.has(l.Queue, numbers(0, 130, 1)...)
+			assert.ElementsMatch(t, numbers(130, 300, 1), l.drain(l.dead()))
+			assert.Regexp(t, "(?s)is full.*130 of 300 were sent again", err)
+		})
+	}
+}
+
+func TestResendDuplicatesOneJobAtMostIfAFullQueueDeadLettersRefusedJobs(t *testing.T) {
+	t.Parallel()
+	for name, resend := range eachResend {
+		t.Run(name, func(t *testing.T) {
+			l := newLive(t, nil, amqp091.Table{})
+			l.declare(l.Queue, amqp091.Table{
+				"x-max-length": 20, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": l.dead(),
+			})
+			l.fill(150, 10)
+
+			require.ErrorContains(t, resend(l), "twice")
+
+			l.has(l.Queue, numbers(0, 20, 1)...)
+			l.has(l.dead(), append(numbers(20, 150, 1), "20")...)
+		})
+	}
+}
+
+func TestResendWithoutWritePermissionNamesThatCauseAlone(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, keptQuorum)
+	l.logInWith(".*", "", ".*")
+	l.fill(3, 0)
+	for _, name := range []string{"selection", "unfiltered"} {
+		err := eachResend[name](l)
+
+		require.ErrorIs(t, err, errMayNotWrite, name)
+		assert.NotContains(t, err.Error(), "may be in the queue", name)
+	}
+	assert.Len(t, l.drain(l.dead()), 3)
+}
+
+func TestUnfilteredResendNamesForeignAndExpiredJobsOnce(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	foreign := amqp091.Publishing{MessageId: "foreign", Headers: diedIn("mails")}
+	l.add(foreign, foreign, amqp091.Publishing{MessageId: "late", Headers: amqp091.Table{"task": "ship", "expires": "2001-01-01T00:00:00Z"}})
+
+	require.NoError(t, l.resendAll(t.Context()))
+
+	assert.Equal(t, 1, strings.Count(l.output.String(), "died in another queue"))
+	assert.Equal(t, 1, strings.Count(l.output.String(), "expires has passed"))
+	l.has(l.Queue, "foreign", "foreign", "late")
+}
+
+func TestUnfilteredResendWaitsForAScan(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, keptQuorum)
+	l.fill(shuffled, 10)
+	second, waits, ended := l.operator(), make(chan struct{}), make(chan error, 1)
+	second.output.awaited, second.output.then = "waiting for a command", func() { close(waits) }
+	l.Record = func(Verb, []Letter) {
+		go func() { ended <- second.resendAll(t.Context()) }()
+		select {
+		case <-waits:
+		case err := <-ended:
+			ended <- err
+		}
+	}
+
+	require.NoError(t, l.ChangeNamed(t.Context(), Resend, []string{"0"}))
+	require.NoError(t, <-ended)
+
+	l.has(l.Queue, numbers(0, shuffled, 1)...)
+}
+
+func TestUnfilteredResendKeepsAScanOutAndDuplicatesNoJobAtCtrlC(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l.add(amqp091.Publishing{MessageId: "foreign", Headers: diedIn("mails")}, amqp091.Publishing{MessageId: "stays"})
+	ctx, interrupt := context.WithCancel(t.Context())
+	l.output.awaited, l.output.then = "died in another queue", func() {
+		_, err := l.operator().List(t.Context(), Filter{})
+		assert.ErrorIs(t, err, errLocked)
+		interrupt()
+	}
+
+	require.ErrorContains(t, l.resendAll(ctx), "interrupted; 1 of 2 were sent again")
+
+	l.has(l.Queue, "foreign")
+	l.awaitLength(l.dead(), 1)
+}
+
+func TestUnfilteredResendNeedsNoPermissionForTheLock(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l.logInWith("^"+l.Queue+"([.]dead)?(?!.)", "amq.default", ".*")
+	l.fill(3, 10)
+
+	require.NoError(t, eachResend["unfiltered without facts"](l))
+
+	l.has(l.Queue, "0", "1", "2")
+}
+
+func TestWrongNameOfAQueueGetsItsOwnAdvice(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	for want, q := range map[string]Queues{
+		"nor is there a queue 4f1c, so check that name": {Queue: "4f1c"},
+		"name the queue of jobs":                        {Queue: l.dead()},
+		"check --dead-queue":                            {Queue: l.Queue, DeadQueue: "absent"},
+	} {
+		assert.ErrorContains(t, l.broker.ResendAll(t.Context(), []Queues{l.Queues, q}), want)
+	}
+	assert.Empty(t, l.output.String(), "all queues are checked first")
+}

@@ -1,0 +1,42 @@
+- rule: resend acknowledges a dead-lettered message only after its queue has confirmed the job.
+  file: cmd/fencerider/internal/deadletters/sender.go
+  from: 's.unconfirmed[s.conn.published] = j'
+  to: 's.confirmed = append(s.confirmed, j)'
+  package: cmd/fencerider/internal/deadletters
+  test: TestResendRemovesOnlyTheMessagesThatAFullQueueConfirms
+- rule: Jobs are resent one at a time to a queue that dead-letters the jobs that it refuses.
+  file: cmd/fencerider/internal/deadletters/sender.go
+  from: 'goesAlone := s.mayCopyRefused || '
+  to: 'goesAlone := '
+  package: cmd/fencerider/internal/deadletters
+  test: TestResendDuplicatesOneJobAtMostIfAFullQueueDeadLettersRefusedJobs
+- rule: A resent job keeps its routing key.
+  file: cmd/fencerider/internal/deadletters/routing.go
+  from: 'if slices.Equal(wanted.keys, []string{queue}) {'
+  to: 'if true {'
+  package: cmd/fencerider/internal/deadletters
+  test: TestQueueNamedLikeTheRoutingKeyGetsNoCopy
+- rule: A queue that is named like the routing key gets no copy of a resent job.
+  file: cmd/fencerider/internal/deadletters/routing.go
+  from: 'case key == "" || key == r.queues.Queue:'
+  to: 'case true:'
+  package: cmd/fencerider/internal/deadletters
+  test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt
+- rule: An unfiltered resend waits for a scan.
+  file: cmd/fencerider/internal/deadletters/turn.go
+  from: 'if err != nil || !r.isLocked {'
+  to: 'if true {'
+  package: cmd/fencerider/internal/deadletters
+  test: TestUnfilteredResendWaitsForAScan
+- rule: A message that arrives during a scan stays behind the others.
+  file: cmd/fencerider/internal/deadletters/holder.go
+  from: 'prefetch, priority := window, int64(lowPriority)'
+  to: 'prefetch, priority := window, int64(1)'
+  package: cmd/fencerider/internal/deadletters
+  test: TestScanOutlastsASecondOperatorANewMessageAndCtrlC
+- rule: A scan does not keep all bodies in memory.
+  file: cmd/fencerider/internal/deadletters/holder.go
+  from: 'return k.keepsAny && fits || '
+  to: 'return k.keepsAny || '
+  package: cmd/fencerider/internal/deadletters
+  test: TestScanOfALargeQueueKeepsFewBodiesInMemory
