@@ -30,10 +30,13 @@ func (l cancelledLetter) check(ctx context.Context, reported, queue string) erro
 	defer done()
 
 	vhost := cmp.Or(reported, assumed)
-	if management, isAPI := broker.Admin.(rabbitmq.Management); isAPI && l.deadQueue != "" {
-		err = management.Facts(vhost).CheckKeptIn(ctx, queue, l.deadQueue)
+	if l.deadQueue != "" {
+		err = broker.Admin.Facts(vhost, rabbitmq.Route{Queue: queue, Dead: l.deadQueue}).CheckKeptIn(ctx, queue, l.deadQueue)
 	} else {
-		err = broker.CheckDeadLetters(ctx, vhost, queue)
+		var checked rabbitmq.DeadQueueChoice
+		if checked, err = broker.CheckDeadLetters(ctx, vhost, queue); checked.IsOwn {
+			fmt.Fprintln(l.cmd.ErrOrStderr(), checked.Notice())
+		}
 	}
 	switch {
 	case errors.Is(err, rabbitmq.ErrNoQueue) && reported == "":

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	broker "github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/couch"
 	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/fence/policy"
@@ -153,6 +154,9 @@ const checkTime, listTime = 10 * time.Second, time.Minute
 
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
 func Examine(ctx context.Context, o Options) []Finding {
+	if o.Management != nil {
+		o.Management = new(broker.APIRoot(ctx, *o.Management, o.tlsOfOtherAddress()))
+	}
 	groups := []struct {
 		check func(ctx context.Context, o Options) []Finding
 		time  time.Duration

@@ -253,6 +253,7 @@ func ManagementAt(ctx context.Context, at url.URL, source password.Source, amqp 
 		}
 		at.User = url.UserPassword(at.User.Username(), secret)
 	}
+	at = rabbitmq.APIRoot(ctx, at, amqp)
 	return rabbitmq.Management{
 		API:     client.New(&at, client.Options{TLS: amqp}),
 		Address: diagnose.Server{Protocol: diagnose.Management, URL: &at, Setting: "--rabbitmq-management-url", Prefix: config.Prefix + "AMQP_"},
@@ -282,7 +283,11 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 		}
 		b.Admin, r.closers = management, append(r.closers, management.API.Close)
 	}
-	if b.found, err = b.Check(ctx, b.wanted); err != nil || !b.found.HasUsers {
+	b.found, err = b.Check(ctx, b.wanted)
+	if errors.Is(err, rabbitmq.ErrNoAdministrator) {
+		return fmt.Errorf("%w\n%s", err, r.adviceWithoutAdministrator())
+	}
+	if err != nil || !b.found.HasUsers {
 		return err
 	}
 	user := b.wanted.Users[0]
@@ -290,6 +295,19 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 		return r.otherPassword("RabbitMQ", user.Name, amqpPassword)
 	}
 	return nil
+}
+
+// adviceWithoutAdministrator says how to set a deployment up with an existing user of RabbitMQ.
+func (r *run) adviceWithoutAdministrator() string {
+	const manual = "docs/setup.md#without-an-administrator"
+	if r.databases == nil { // without --rabbitmq, the command needs a database
+		return "Without an administrator of RabbitMQ, give the sidecars an existing user and write their settings by hand: " + manual
+	}
+	return fmt.Sprintf("Without an administrator of RabbitMQ, give the sidecars an existing user. Repeat this command without --celery "+
+		"and the options that begin with --rabbitmq, --queue or --exchanges, and add:\n"+
+		"  --set %[1]sURL=%[2]s://USER@%[3]s --set %[1]sPASSWORD_FILE=/PATH/TO/PASSWORD --set %[1]sLOGIN=sidecar --set %[1]sLISTEN=%[4]s\n"+
+		"That user's permissions and the dead-letter queues are then up to you: %[5]s",
+		config.Prefix+"AMQP_", r.broker.address.URL.Scheme, r.rabbitmq.place(), amqpListen, manual)
 }
 
 // refusesPassword tries a login. doctor reports its other failures.

@@ -63,6 +63,9 @@ func (r *run) addSecret(name, file string) {
 	}
 }
 
+// amqpListen differs from the port of RabbitMQ, which may run on the same machine.
+const amqpListen = "127.0.0.1:5673"
+
 func (r *run) draftSettings() {
 	d := &r.draft
 	urlOf := func(a address) string { return a.scheme + "://" + cmp.Or(r.user, "fencerider") + "@" + a.place() }
@@ -91,7 +94,7 @@ func (r *run) draftSettings() {
 		d.add("AMQP_URL", urlOf(r.rabbitmq))
 		r.addSecret("AMQP_PASSWORD", amqpPassword)
 		d.add("AMQP_LOGIN", "sidecar")
-		d.add("AMQP_LISTEN", "127.0.0.1:5673")
+		d.add("AMQP_LISTEN", amqpListen)
 	}
 	if d.old == "" {
 		d.add("SOCKET_DIR", r.path("run"))

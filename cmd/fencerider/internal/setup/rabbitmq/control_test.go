@@ -40,7 +40,7 @@ func TestArgumentsPassTheShellBehindSSH(t *testing.T) {
 func TestProgramPassesAShellThatTheCommandHides(t *testing.T) {
 	dir := t.TempDir()
 	for name, script := range map[string]string{
-		"ctl":    `printf %s "$2" >"$(dirname "$0")/got"; echo ok`,
+		"ctl":    `printf %s "$2" >"$(dirname "$0")/got"; echo finished,Lw==`,
 		"remote": `cd "$(dirname "$0")"; exec sh -c "sh ctl $*"`,
 		"bash":   `cd "$(dirname "$0")"; exec bash -c "sh ctl $*"`,
 		// sudo -i puts a backslash before each special character, so its shell drops the ends of lines.
@@ -49,11 +49,12 @@ func TestProgramPassesAShellThatTheCommandHides(t *testing.T) {
 		require.NoError(t, os.WriteFile(dir+"/"+name, []byte(script), 0o600))
 	}
 	for _, way := range []string{"ctl", "remote", "bash", "login"} {
-		require.NoError(t, Control{Line: "sh " + dir + "/" + way}.DeadLetters(t.Context(), "keep", "/", []string{"jobs"}, false, ignore), way)
+		_, err := Control{Line: "sh " + dir + "/" + way}.call(t.Context(), "/", query{queues: []string{"jobs"}}.step())
+		require.NoError(t, err, way)
 
 		got, err := os.ReadFile(dir + "/got")
 		require.NoError(t, err)
-		assert.Regexp(t, `^Caller = "fencerider dead-letters", .* failed end\.$`, string(got), way)
+		assert.Regexp(t, `^Terminal = group_leader\(\), .* end\.$`, string(got), way)
 		assert.NotContains(t, string(got), "%%", "a comment would hide the rest of the line")
 		require.NoError(t, os.Remove(dir+"/got"))
 	}

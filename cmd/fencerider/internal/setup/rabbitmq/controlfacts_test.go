@@ -58,7 +58,10 @@ func TestOneCallOfRabbitmqctlReadsTheExactStateOfQueues(t *testing.T) {
 
 // Debian's rabbitmqctl passes root's arguments through a second shell.
 func TestProgramsHaveNothingThatAShellChanges(t *testing.T) {
-	for _, program := range []string{frame, factsStep, createStep, permitStep, deleteStep, permissionsProgram} {
+	for _, program := range []string{
+		frame, factsStep, createStep, permitStep, deleteStep, permissionsProgram,
+		setPolicyStep, deletePolicyStep, declareQueueStep, declareExchangeStep, bindStep,
+	} {
 		assert.NotRegexp(t, "[`$\\\\]", program)
 	}
 }

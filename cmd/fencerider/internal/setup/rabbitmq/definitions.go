@@ -17,6 +17,8 @@ type Definitions struct {
 	Queues      []resource   `json:"queues,omitempty"`
 	Exchanges   []resource   `json:"exchanges,omitempty"`
 	Bindings    []Binding    `json:"bindings,omitempty"`
+	// operatorPolicies are read through rabbitmqctl. An export has them among its Parameters.
+	operatorPolicies []policy
 }
 
 type account struct {

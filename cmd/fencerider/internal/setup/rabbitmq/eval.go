@@ -31,7 +31,8 @@ end,
 case rabbit:is_running() andalso {vhost, rabbit_vhost:exists(VHost)} of
   false -> Say([[stopped, VHost]]);
   {vhost, false} -> Say([[novhost, VHost]]);
-  {vhost, true} -> try %s, Say([[finished, VHost]]) catch _:Crash -> Say([[crash, Crash]]) end
+  {vhost, true} -> try %s, Say([[finished, VHost]])
+  catch throw:{refused, Reason} -> Say([[refused, unicode:characters_to_binary(Reason)]]); _:Crash -> Say([[crash, Crash]]) end
 end.`
 
 // row is one line that a step has printed with Say.
@@ -65,6 +66,11 @@ func (r row) field(i int) string {
 	return r.fields[i]
 }
 
+// refusedError is the reason of a step that has thrown {refused, Reason}.
+type refusedError string
+
+func (e refusedError) Error() string { return string(e) }
+
 // call runs steps of Erlang in one `rabbitmqctl eval`, and returns their rows, also with an error.
 func (c Control) call(ctx context.Context, vhost string, steps ...string) (rows []row, err error) {
 	scoped := make([]string, len(steps))
@@ -82,6 +88,8 @@ func (c Control) call(ctx context.Context, vhost string, steps ...string) (rows 
 			result = errors.New("RabbitMQ is stopped, or still starts")
 		case r.kind == "novhost":
 			result = fmt.Errorf("there is no virtual host %s; check VHOST", vhost)
+		case r.kind == "refused":
+			result = refusedError(oneLine(r.field(0)))
 		case r.kind == "crash":
 			result = fmt.Errorf("rabbitmqctl eval has failed in RabbitMQ: %s. %s", oneLine(r.field(0)), alternative)
 		default:

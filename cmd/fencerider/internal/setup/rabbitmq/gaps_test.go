@@ -71,7 +71,7 @@ func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
 		definitions := kept(t)
 		c.change(definitions)
 
-		err := exporting(t, definitions).CheckDeadLetters(t.Context(), "/", "jobs")
+		_, err := exporting(t, definitions).CheckDeadLetters(t.Context(), "/", "jobs")
 
 		if c.want == "" {
 			assert.NoError(t, err, name)

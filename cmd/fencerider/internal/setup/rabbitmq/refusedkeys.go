@@ -10,7 +10,7 @@ import (
 )
 
 // An upgrade of RabbitMQ keeps each policy, also one with keys that the new version refuses in a new policy. The copy of
-// a user's policy leaves such keys out. dead-letters.erl asks the broker's validator for them. The management API has no
+// a user's policy leaves such keys out. [factsStep] asks the broker's validator for them. The management API has no
 // such call, so a dry run knows only the keys for mirroring and locatorKey. The refusal of an import names the others.
 
 const locatorKey = "queue-master-locator"
@@ -21,7 +21,7 @@ func (p *plan) copyKeys(queue string, users policy) table {
 	copied := table{}
 	for _, key := range slices.Sorted(maps.Keys(users.Keys)) {
 		isForMirroring := strings.HasPrefix(key, "ha-")
-		if isForMirroring && major != 3 || slices.Contains(p.refusedKeys, key) {
+		if isForMirroring && major != 3 || slices.Contains(p.refusedKeys, key) || slices.Contains(users.verdicts.refusedKeys, key) {
 			p.say("queue %s: the copy of your policy %s leaves out %s, which this RabbitMQ refuses in a new policy", queue, users.Name, key)
 			continue
 		}

@@ -55,13 +55,13 @@ func TestTopicMatchesWholeWords(t *testing.T) {
 }
 
 func TestCheckFollowsTheRouteForAUserWhoIsNoAdministrator(t *testing.T) {
-	const jobs, dead = "/api/queues///jobs", "/api/queues///jobs.dead"
+	const jobs, dead, exchange = "/api/queues///jobs", "/api/queues///jobs.dead", "/api/exchanges///jobs.dead-letters"
 	for name, c := range map[string]struct{ path, answer, want string }{
 		"as keep leaves it":      {"/api/overview", `{}`, ""},
 		"no queue of jobs":       {jobs, "", "there is no queue jobs in /"},
 		"no queue of letters":    {dead, "", "may keep no dead letters"},
 		"no policy":              {"/api/policies//", `[]`, "has no dead-letter exchange"},
-		"no exchange":            {"/api/exchanges///x", "", "its dead-letter exchange x does not exist"},
+		"no exchange":            {exchange, "", "its dead-letter exchange jobs.dead-letters does not exist"},
 		"a TTL":                  {dead, `{"name": "jobs.dead", "arguments": {"x-message-ttl": 1}}`, "its message-ttl removes dead letters"},
 		"an argument goes first": {jobs, `{"name": "jobs", "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"}}`, "may reach wait"},
 	} {
@@ -70,10 +70,10 @@ func TestCheckFollowsTheRouteForAUserWhoIsNoAdministrator(t *testing.T) {
 			dead:                       `{"name": "jobs.dead", "vhost": "/", "type": "quorum"}`,
 			"/api/overview":            `{}`,
 			"/api/operator-policies//": `[]`,
-			"/api/policies//":          `[{"pattern": "^jobs$", "apply-to": "queues", "definition": {"dead-letter-exchange": "x"}}]`,
-			"/api/exchanges///x":       `{"type": "fanout"}`,
+			"/api/policies//":          `[{"pattern": "^jobs$", "apply-to": "queues", "definition": {"dead-letter-exchange": "jobs.dead-letters"}}]`,
+			exchange:                   `{"type": "fanout"}`,
 
-			"/api/exchanges///x/bindings/source": `[{"destination": "jobs.dead", "destination_type": "queue"}]`,
+			exchange + "/bindings/source": `[{"destination": "jobs.dead", "destination_type": "queue"}]`,
 		}
 		answers[c.path] = c.answer
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -92,7 +92,7 @@ func TestCheckFollowsTheRouteForAUserWhoIsNoAdministrator(t *testing.T) {
 		api := client.New(at, client.Options{})
 		t.Cleanup(api.Close)
 
-		err = Broker{Admin: Management{API: api}, Log: change.Log{Out: io.Discard}}.CheckDeadLetters(t.Context(), "/", "jobs")
+		_, err = Broker{Admin: Management{API: api}, Log: change.Log{Out: io.Discard}}.CheckDeadLetters(t.Context(), "/", "jobs")
 
 		if c.want == "" {
 			assert.NoError(t, err, name)
