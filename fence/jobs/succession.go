@@ -58,7 +58,7 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 	}
 	t.mu.Unlock()
 	for l, end := range rowEnds {
-		latest, err := t.opts.Pool.LatestOfOthers(ctx, l.target.id)
+		latest, err := t.pacing.query(ctx, func() (string, error) { return t.opts.Pool.LatestOfOthers(ctx, l.target.id) })
 		t.mu.Lock()
 		l.after.answered(end, latest, err, t.now()+t.opts.Hold)
 		t.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/acquire"
@@ -98,6 +99,8 @@ type Manager struct {
 	acquirer *acquire.Acquirer
 	listener Listener
 	passive  atomic.Bool
+	// releaseSlots limits the releases in flight to maxReleases.
+	releaseSlots *semaphore.Weighted
 
 	// ctx is the context of keepers and of all background work, and group waits for that work. pooling ends earlier, with
 	// [Manager.EndPool].
@@ -126,8 +129,8 @@ type Manager struct {
 func NewManager(o Options) *Manager {
 	m := &Manager{
 		liveness: newLiveness(o.Clock, o.FirstHeartbeat), opts: o, log: o.Logger, saveDue: make(chan struct{}, 1),
-		unsaved: map[string]*lease{},
-		byID:    map[string]*lease{}, latest: map[leaseclient.Identity]*lease{}, pending: map[leaseclient.Identity]*wait{},
+		unsaved: map[string]*lease{}, releaseSlots: semaphore.NewWeighted(maxReleases),
+		byID: map[string]*lease{}, latest: map[leaseclient.Identity]*lease{}, pending: map[leaseclient.Identity]*wait{},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.pooling, m.endPool = context.WithCancel(m.ctx)
