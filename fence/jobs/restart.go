@@ -28,6 +28,7 @@ func (t *Table) planRestart(j *job, r *cancellation.Request, lostLease string) {
 		isLostRun := l.state == lost && l.Digest == j.Digest
 		if (hasJustLost || isLostRun) && l.restartAt == 0 {
 			l.restartAt = t.now() + ackGrace
+			l.relist()
 		}
 	}
 }

@@ -71,7 +71,7 @@ func (t *Table) RecordStopTime(leaseID string, within time.Duration, may func(le
 func (j *job) longestStopTime() time.Duration { return max(j.limit.Hold(), ackGrace) }
 
 // isStopping reports whether the worker still has time to report this lost job as stopped.
-func (j *job) isStopping() bool { return j.t.now() < j.stopDeadline.due }
+func (j *job) isStopping() bool { return j.stopDeadline.due > 0 && j.t.now() < j.stopDeadline.due }
 
 // awaitsStop reports whether a lost job that is stopping could use the lease of j. t.mu must be
 // held.
@@ -79,8 +79,8 @@ func (j *job) awaitsStop() bool {
 	if j.Decision.LostJob == policy.NamesLease {
 		return false
 	}
-	return slices.ContainsFunc(j.t.in[lost], func(l *job) bool {
-		couldUseLease := l.target == j.target || j.t.barsAllTargets() && j.reachedBy(l)
+	return slices.ContainsFunc(j.lostJobsThatMayBlock(), func(l *job) bool {
+		couldUseLease := l.target == j.target || j.reachedBy(l)
 		return couldUseLease && l.isStopping()
 	})
 }

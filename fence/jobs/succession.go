@@ -49,10 +49,16 @@ func (t *Table) findOvertaken(ctx context.Context, j *job) error {
 	// lastLease can change during the query, so the reply is compared with both its old and its new value.
 	rowEnds := map[*job]string{}
 	t.mu.Lock()
-	for _, l := range t.in[lost] {
+	candidates := j.target.lost
+	if len(t.in[lost]) > 0 && t.opts.Policy().UsesInHand() {
+		candidates = t.in[lost]
+	}
+	for _, l := range candidates {
+		if matters := (l.target == j.target || l.repeat == repeated) && j.reachedBy(l); !matters {
+			continue
+		}
 		due := (!l.after.overtaken || l.target == j.target && !t.supervised) && t.now() >= l.after.nextAsk
-		matters := j.reachedBy(l) && (l.target == j.target || l.repeat == repeated)
-		if j.state == waiting && due && matters {
+		if j.state == waiting && due {
 			rowEnds[l], l.after.nextAsk = l.after.lastLease, t.now()+askEvery
 		}
 	}
