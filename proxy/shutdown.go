@@ -1,9 +1,9 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -58,7 +58,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		{"stop accepting", s.opts.Drain, func(ctx context.Context) error {
 			// A write that waits for another holder would use up the time of all.
 			s.leases.EndPool()
-			return stopAll(ctx, by("couch", "amqp"))
+			return s.stopAll(ctx, by("couch", "amqp"))
 		}},
 		{"finish accepted commits", s.opts.Drain, s.opts.Gate.Drain},
 		{"release leases", s.opts.API.Deadline, func(ctx context.Context) error {
@@ -71,7 +71,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		{"close sockets", time.Second, func(ctx context.Context) error {
 			s.leases.Close()
 			stopGate()
-			return stopAll(ctx, by("control", "api", "admin", "events"))
+			return s.stopAll(ctx, by("control", "api", "admin", "events"))
 		}},
 		{"write releases to the registry", min(s.opts.Drain, releasesTime), s.finishReleases},
 		{"finish reads", s.opts.Drain, func(ctx context.Context) (err error) {
@@ -107,20 +107,29 @@ func (s *Sidecar) flush(ctx context.Context) error {
 // errOutlived is the reason why leases are not released at shutdown: the worker has not exited in time.
 var errOutlived = errors.New("the worker still runs, its leases are left to expire")
 
-// stopAll stops several servers at the same time.
-func stopAll(ctx context.Context, servers []server) error {
-	errs := make([]error, len(servers))
-	var wg sync.WaitGroup
-	for i, v := range servers {
-		wg.Go(func() { errs[i] = v.stop(ctx) })
+// abortTime is how long a server may take to close its connections after its phase has timed out.
+const abortTime = 500 * time.Millisecond
+
+// stopAll stops several servers at the same time. A server that is still cleaning up abortTime after
+// the end of ctx is left to finish in the background, so that the leases are still released in time.
+func (s *Sidecar) stopAll(ctx context.Context, servers []server) (err error) {
+	results := make(chan error, len(servers))
+	for _, v := range servers {
+		s.group.Go(func() { results <- v.stop(ctx) })
 	}
-	wg.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err
+	timedOut := ctx.Done()
+	var tooLate <-chan time.Time
+	for left := len(servers); left > 0; {
+		select {
+		case result := <-results:
+			err, left = cmp.Or(err, result), left-1
+		case <-timedOut:
+			timedOut, tooLate = nil, time.After(abortTime)
+		case <-tooLate:
+			return ctx.Err()
 		}
 	}
-	return nil
+	return err
 }
 
 // watchChildStop tells the jobs of a deploy, in which the worker may requeue healthy ones.
