@@ -156,7 +156,7 @@
   test: TestWorkerIsRestartedOnlyIfTheOperatorAsks
 - rule: A worker gets no job while its restart is planned.
   file: fence/jobs/lost.go
-  from: ' || slices.ContainsFunc(t.in[lost], (*job).awaitsRestart)'
+  from: ' || slices.ContainsFunc(t.restartCauses, (*job).awaitsRestart)'
   to: ''
   package: fence/jobs
   test: TestRequestedRestartComesAfterTenSeconds
