@@ -115,6 +115,8 @@ type Manager struct {
 	// current has the leases that have not ended, and past the others, both oldest first. byID has all of them.
 	current, past []*lease
 	byID          map[string]*lease
+	// entries counts the records that were ever created.
+	entries uint64
 	// latest has the lease that the writes of an identity present, and admitted counts these leases.
 	latest   map[leaseclient.Identity]*lease
 	admitted uint64

@@ -127,6 +127,7 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	}
 	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4), forJob: !r.ForWrite}
 	u.count(r.ForWrite, 1)
+	u.jobsSafeUntil = m.jobSafeUntil(r)
 	u.contention.drainUntil = m.opts.Clock.Boot()
 	slow := time.AfterFunc(busyAfter, r.OnBusy)
 	l := m.keep(a, Terms{Origin: from}, u)
