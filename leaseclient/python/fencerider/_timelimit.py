@@ -39,12 +39,12 @@ def kill_subprocesses_at_hard_limit(applies_to: Callable[[Request], bool]) -> No
 
     if sys.platform != 'linux':
         return
-    kill_pool_process = getattr(TimeoutHandler, '_trywaitkill', None)
-    if not kill_pool_process:
+    if not hasattr(TimeoutHandler, '_trywaitkill'):
         log.warning(
             'fencerider cannot kill the subprocesses of a task at its hard time limit with this '
             'version of billiard; end them at a soft time limit instead')
         return
+    kill_pool_process = TimeoutHandler._trywaitkill
     on_accepted = Request.on_accepted
     latest_request_by_pid: weakref.WeakValueDictionary[int, Request] = weakref.WeakValueDictionary()
 
