@@ -23,6 +23,9 @@ type Broker struct {
 	ErrOtherBroker error
 	Printer        Printer
 	Now            func() time.Time
+
+	// windowBytes replaces [maxWindowBytes] in tests.
+	windowBytes int
 }
 
 func (b Broker) withConnection(ctx context.Context, use func(*connection) error) error {

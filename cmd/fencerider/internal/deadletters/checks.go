@@ -65,8 +65,11 @@ func (s Queues) tooMany(total int) error {
 type scanTerms struct {
 	// crashedConsumers counts the consumers of crashed nodes, which RabbitMQ still reports.
 	crashedConsumers int
-	// maxForOneConsumer is the number of messages that one consumer may take at once.
-	maxForOneConsumer int
+	// meanBytes is the mean size of a body, or zero if it is unknown. The statistics of the management
+	// API are seconds old, so their total can lack the latest messages.
+	meanBytes int
+	// allowsOneConsumer is set if a second consumer would get no message.
+	allowsOneConsumer bool
 }
 
 // prepareScan takes the lock, and fails if a scan could harm or miss messages.
@@ -100,13 +103,9 @@ func (b Broker) prepareScan(ctx context.Context, conns pair, q Queues, verb Verb
 			return terms, queueError{q.dead(), errHeld}
 		}
 	}
-	terms.crashedConsumers = suspects.consumers
-	// The size can be seconds old, so it says nothing about further messages.
-	if bytes, messages, isKnown := dead.Size(); isKnown && bytes <= maxWindowBytes {
-		terms.maxForOneConsumer = messages
-	}
-	if dead.HasSingleActiveConsumer() {
-		terms.maxForOneConsumer = maxLetters
+	terms = scanTerms{crashedConsumers: suspects.consumers, allowsOneConsumer: dead.HasSingleActiveConsumer()}
+	if bytes, messages, _ := dead.Size(); messages > 0 {
+		terms.meanBytes = bytes / messages
 	}
 	return terms, nil
 }

@@ -20,8 +20,9 @@
 //     requeues such messages in any order.
 //   - A consumer that holds messages is never cancelled. Up to RabbitMQ 4.2, a quorum queue doesn't
 //     requeue the messages of a cancelled consumer whose node crashes.
-//   - RabbitMQ loads all messages of a consumer's prefetch at once. Unless the queue is known to be
-//     small, up to [maxConsumers] consumers therefore take one window each, in turn.
+//   - RabbitMQ loads all messages of a consumer's prefetch at once. A queue of more than
+//     [maxWindowBytes] is therefore read by up to [maxConsumers] consumers, one window after the
+//     other.
 //   - The command keeps at most [maxKeptBytes] of messages, and none for list and drop. If the
 //     selected messages exceed that, further scans find the remaining ones by their names.
 //   - A requeue counts toward a quorum queue's delivery limit, at which RabbitMQ deletes the
@@ -50,7 +51,10 @@
 //   - Through the management API, a scan misses messages that another client holds without a
 //     consumer.
 //   - A window is a thirtieth of the messages, so its size grows with the queue. A queue with a
-//     single active consumer is read in one window.
+//     single active consumer is read in one window, and so is one whose size the management API
+//     doesn't report.
+//   - If a command is killed or cut off before its last window, a quorum queue puts the messages
+//     that it has read behind those of an earlier scan.
 //   - RabbitMQ doesn't record the keys of a BCC header, so a resent job loses them.
 //   - A job whose headers exceed one frame, or nest deeper than rabbit/wire reads, can be listed
 //     and dropped, but not resent.

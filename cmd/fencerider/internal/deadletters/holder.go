@@ -1,6 +1,7 @@
 package deadletters
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ const (
 	// queue requeues the messages of up to 32 consumers in order, and shuffles those of more.
 	maxConsumers = 30
 	// maxKeptBytes bounds the messages that a resend keeps in memory, unless a single one is larger.
-	maxKeptBytes = 32 << 20
+	maxKeptBytes = 20 << 20
 )
 
 // scan holds all messages of a dead-letter queue, changes the selected ones, and requeues the rest.
@@ -28,7 +29,7 @@ func (b Broker) scan(ctx context.Context, q Queues, t task) (err error) {
 		return err
 	}
 	defer conns.close()
-	h := &holder{conns: conns, queues: q, printer: b.Printer, now: b.Now}
+	h := &holder{conns: conns, queues: q, printer: b.Printer, now: b.Now, windowBytes: cmp.Or(b.windowBytes, maxWindowBytes)}
 	h.terms, err = b.prepareScan(ctx, conns, q, t.verb)
 	var out *sender
 	if err == nil && t.verb == Resend {
@@ -46,7 +47,7 @@ func (b Broker) scan(ctx context.Context, q Queues, t task) (err error) {
 		if out != nil {
 			err = errors.Join(out.finish(b.Printer), err)
 		}
-		if backErr := h.giveBack(); err == nil {
+		if backErr := h.giveBack(settleTime); err == nil {
 			err = backErr
 		}
 	}()
@@ -70,6 +71,8 @@ type holder struct {
 	terms   scanTerms
 	printer Printer
 	now     func() time.Time
+	// windowBytes is the size up to which one consumer takes the whole queue.
+	windowBytes int
 
 	// in is nil while nothing is held.
 	in *receiver
@@ -149,7 +152,8 @@ func (h *holder) takeAll(k *keeper) ([]Letter, error) {
 // priority keeps them behind the others when an acknowledgement makes room in an earlier window.
 func (h *holder) takeWindows(total int, k *keeper) (all []Letter, err error) {
 	window := total
-	if total > h.terms.maxForOneConsumer {
+	// One consumer takes all messages in one step, so that even a kill keeps their order.
+	if total*h.terms.meanBytes > h.windowBytes && !h.terms.allowsOneConsumer {
 		window = (total + maxConsumers - 1) / maxConsumers
 	}
 	for shown := time.Now(); len(all) < total; {
@@ -207,12 +211,18 @@ func (h *holder) takeAgain(ctx context.Context, remaining []Letter) (found []Let
 	if err := interruption(ctx); err != nil {
 		return nil, err
 	}
-	if err := h.giveBack(); err != nil {
+	if err := h.giveBack(replyTime); err != nil {
 		return nil, err
 	}
 	if err := h.conns.source.openChannel(); err != nil {
 		return nil, queueError{h.queues.dead(), err}
 	}
+	// This scan has measured the queue, even if the facts did not know its size.
+	bytes := 0
+	for _, j := range h.held {
+		bytes += j.size
+	}
+	h.terms.meanBytes = bytes / len(h.held)
 	k := &keeper{wanted: map[string]int{}, sizes: map[int]bool{}}
 	byName := map[string][]Letter{}
 	for _, l := range remaining {
@@ -309,7 +319,7 @@ func (h *holder) remove(jobs []*job) error {
 // giveBack requeues the held messages, and waits for them, so that the next scan finds them.
 // RabbitMQ does not announce their return, so it polls, also after a signal. A failed poll only
 // ends that wait.
-func (h *holder) giveBack() error {
+func (h *holder) giveBack(timeout time.Duration) error {
 	if h.in == nil {
 		return nil
 	}
@@ -318,10 +328,10 @@ func (h *holder) giveBack() error {
 	if err := h.conns.source.closeChannel(); err != nil {
 		return queueError{h.queues.dead(), err}
 	}
-	for end := time.Now().Add(replyTime); time.Now().Before(end); time.Sleep(pollInterval) {
+	for start := time.Now(); time.Since(start) < timeout; time.Sleep(pollInterval) {
 		// The consumers end in the same step that requeues their messages, some of which may expire.
 		s, err := h.conns.target.state(h.queues.dead())
-		isLate := time.Until(end) < replyTime-settleTime
+		isLate := time.Since(start) > settleTime
 		if err != nil || s.waiting >= expected || isLate && s.consumers <= h.terms.crashedConsumers {
 			break
 		}

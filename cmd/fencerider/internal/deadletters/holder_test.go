@@ -24,10 +24,7 @@ func TestScanLeavesTheOtherMessagesInTheirOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newLive(t, amqp091.Table{}, ofDead)
-			// The facts are now older than the messages, as the statistics of the management API can be.
-			// So the scans use windows.
-			_, err := l.List(t.Context(), Filter{})
-			require.NoError(t, err)
+			l.broker.windowBytes = 1
 			l.fill(1200, 10)
 
 			require.NoError(t, l.ChangeNamed(t.Context(), Resend, []string{"70", "39"}))
@@ -67,17 +64,33 @@ func TestScanOfALargeQueueKeepsFewBodiesInMemory(t *testing.T) {
 	l.has(l.dead(), numbers(0, count, 2)...)
 }
 
+// A kill between two windows could change the order.
+func TestScanOfASmallQueueOrOneOfUnknownSizeTakesOneConsumer(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, nil, keptQuorum)
+	_, err := l.List(t.Context(), Filter{}) // these facts are older than the messages
+	require.NoError(t, err)
+	l.fill(shuffled, 10)
+
+	for _, operator := range []*live{l, l.operator()} {
+		require.NoError(t, operator.broker.scan(t.Context(), l.Queues, task{verb: list, choose: func([]Letter) ([]Letter, error) {
+			assert.Equal(t, 1, l.state(l.dead()).Consumers)
+			return nil, nil
+		}}))
+	}
+}
+
 func TestScanKeepsTheOrderWhenItsConnectionIsCut(t *testing.T) {
 	t.Parallel()
 	const count = 1200
 	l := newLive(t, amqp091.Table{}, keptQuorum)
-	_, err := l.List(t.Context(), Filter{}) // for windows, as above
-	require.NoError(t, err)
+	l.broker.windowBytes = 1
 	l.fill(count, 10)
 	link, relayed := leasetest.NewLink(t, l.url.Host), *l.url
 	relayed.Host = link.Addr()
-	l.broker.Login.Broker, err = upstream.New(&relayed, nil, nil)
+	address, err := upstream.New(&relayed, nil, nil)
 	require.NoError(t, err)
+	l.broker.Login.Broker = address
 	l.Record = func(Verb, []Letter) { link.Cut() }
 
 	err = l.ResendFitting(t.Context(), Filter{Kind: "even"})
@@ -91,8 +104,7 @@ func TestScanOutlastsASecondOperatorANewMessageAndCtrlC(t *testing.T) {
 	t.Parallel()
 	const count = 3 * batchSize
 	l := newLive(t, amqp091.Table{}, keptQuorum)
-	_, err := l.List(t.Context(), Filter{}) // for windows, as above
-	require.NoError(t, err)
+	l.broker.windowBytes = 1
 	l.fill(count, 10)
 	ctx, interrupt := context.WithCancel(t.Context())
 	l.Record = func(Verb, []Letter) {

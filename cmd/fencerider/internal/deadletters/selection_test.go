@@ -192,7 +192,7 @@ func TestResendByErrorEndsWithTheLettersThatTheJournalHasForgotten(t *testing.T)
 
 	require.NoError(t, f.ResendFitting(t.Context(), Filter{Error: "KeyError"}))
 
-	const last = `journal.*: 2; .*--since 2026-01-01T07:00:00Z --until 2026-01-01T08:00:00Z in place of --error.*`
+	const last = `journal.*: 2; .*--since 2026-01-01T07:00:00Z --until 2026-01-01T08:00:00Z in place of --error .*`
 	assert.Regexp(t, last+`\n$`, f.out.String())
 	assert.Regexp(t, last+`$`, f.ResendFitting(t.Context(), Filter{Error: "ValueError"}).Error())
 
