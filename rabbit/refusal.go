@@ -48,6 +48,15 @@ func (t *connParams) refused(kind, class string, err error, subject ...zap.Field
 	return refusalText(class, e, id)
 }
 
+// refusedCommand logs that the sidecar closes a channel because of a command that RabbitMQ would
+// accept, and returns the text for the worker. The log line matters because many workers swallow the
+// error. The logger limits the rate of each message, so kind must be a constant.
+func (t *connParams) refusedCommand(kind, class, cause string, subject ...zap.Field) string {
+	t.log.Warn("refused "+kind+" and closed its channel", append(subject,
+		zap.String("cause", cause), zap.String("do", "see docs/errors.md#commands-that-the-sidecar-refuses"))...)
+	return class + " - " + string(leaseclient.CodeUnsupported) + ": " + cause
+}
+
 // refusedPublish records the refusal of one message, and returns the text for the worker.
 func (t *connParams) refusedPublish(p *settle.Message, err error) string {
 	return t.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))

@@ -34,15 +34,14 @@ func TestRequestsThatWouldBypassTheFenceAreRefused(t *testing.T) {
 		transactions bool
 		refusal      string
 	}{
-		"a consumer without acks":           {consumeWith("fenced", "c", noAck), false, "auto-ack"},
-		"basic.get without an ack":          {getWithoutAck("fenced"), false, "auto-ack"},
-		"a consumer whose tag is not known": {consumeWith("fenced", "", noWait), false, "name the consumer"},
-		"jobs in a transaction":             {consumeWith("jobs", "c", 0), true, noLeasesInTx},
-		"the broker names the consumer":     {consumeWith("fenced", "", 0), false, ""},
-		"fenced acks in a transaction":      {consumeWith("fenced", "c", 0), true, ""},
-		"a queue that needs no lease":       {consumeWith("plain", "", noAck|noWait), false, ""},
-		"basic.get of such a queue":         {getWithoutAck("plain"), false, ""},
-		"a request that cannot be read":     {method(wire.BasicConsume), false, ""},
+		"a consumer without acks":       {consumeWith("fenced", "c", noAck), false, "auto-ack"},
+		"basic.get without an ack":      {getWithoutAck("fenced"), false, "auto-ack"},
+		"jobs in a transaction":         {consumeWith("jobs", "c", 0), true, noLeasesInTx},
+		"the broker names the consumer": {consumeWith("fenced", "", 0), false, ""},
+		"fenced acks in a transaction":  {consumeWith("fenced", "c", 0), true, ""},
+		"a queue that needs no lease":   {consumeWith("plain", "", noAck|noWait), false, ""},
+		"basic.get of such a queue":     {getWithoutAck("plain"), false, ""},
+		"a request that cannot be read": {method(wire.BasicConsume), false, ""},
 	} {
 		o := newOwner(t)
 		if c.transactions {
@@ -53,6 +52,17 @@ func TestRequestsThatWouldBypassTheFenceAreRefused(t *testing.T) {
 		assert.Contains(t, r.Refusal, c.refusal, name)
 		assert.EqualValues(t, c.request, r.Frames, "%s: the frames, which observe mode sends all the same", name)
 	}
+}
+
+func TestConsumerWithoutTagOrReplyGetsLeasedJobs(t *testing.T) {
+	const tag = unnamedPrefix + "000000000001"
+	o := consuming(t, "plain", each(1))
+
+	o.request(consumeWith("jobs", "", noWait))
+	o.deliverMessage(message{name: "a1", consumer: tag})
+	o.grant("a1")
+
+	o.expect("the sidecar chooses the tag", "broker: consume jobs as "+tag, "await a1", "worker: a1 as 1 for "+tag)
 }
 
 func TestConsumersAndOpenQuestionsAreBounded(t *testing.T) {
