@@ -150,7 +150,7 @@ func (t *tap) fromWorker(cmd command) {
 		m.Transacted = t.settings[cmd.channel].transacted
 		t.opts.Observe.Publish(m, runMessageOf(p))
 	case ch == nil:
-	case cmd.method == wire.BasicRecover, cmd.method == wire.BasicRecoverAsync:
+	case cmd.recovers():
 		ch.Requeue()
 	case cmd.acknowledges():
 		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // the broker closes the connection for a malformed frame

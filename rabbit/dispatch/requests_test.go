@@ -183,7 +183,7 @@ func TestRecoverPutsEverythingBackUpToTheBrokersAnswer(t *testing.T) {
 		o.forget()
 		o.request(method(m, 1))
 		o.expect("the sidecar always asks for an answer", "broker: recover", "stop b1")
-		o.expectCalls("a1", "HandOut", "Requeuing", "Abandon")
+		o.expectCalls("a1", "HandOut", "Requeuing", "Done")
 		o.deliver("c1")
 		o.broker(method(wire.BasicRecoverOK))
 		o.expect("the broker has put back what came before its answer", answer...)
