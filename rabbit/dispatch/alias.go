@@ -3,7 +3,6 @@ package dispatch
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -26,7 +25,7 @@ func (from *source) workerTag() string { return cmp.Or(from.request.Tag, from.ta
 
 // brokerTag returns the broker's tag of a running consumer of the worker.
 func (c *consumers) brokerTag(tag string) string {
-	for _, from := range slices.Concat(slices.Collect(maps.Values(c.sources)), c.consuming) {
+	for _, from := range c.running() {
 		if from.workerTag() == tag && !from.cancelled {
 			return from.tag
 		}
