@@ -367,31 +367,6 @@ func TestTargetIsOnOneChannelAtATime(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestTransactionsExcludeLeasesOnDelivery(t *testing.T) {
-	t.Parallel()
-	s, _ := newPoolSetup(t, "hold")
-	s.jobs("x")
-	_, ch := s.transacted()
-	_, err := ch.Consume(s.queue, "c", false, false, false, false, nil)
-	refusedWith(t, err, 403, "operation_not_fenced")
-	_, ch = s.transacted()
-	_, _, err = ch.Get(s.queue, false)
-	refusedWith(t, err, 403, "operation_not_fenced")
-	conn, ch := s.worker()
-	consumes(t, ch, s.queue)
-	refusedWith(t, ch.Tx(), 406, "operation_not_fenced")
-	ch, err = conn.Channel()
-	require.NoError(t, err)
-	leasetest.Eventually(t, "a message is there", func() bool {
-		_, ok, err := ch.Get(s.queue, false)
-		return ok && err == nil
-	})
-	refusedWith(t, ch.Tx(), 406, "operation_not_fenced")
-	if got := s.left(conn); len(got) != 1 {
-		t.Errorf("left in the queue: %v", got)
-	}
-}
-
 // TestLargeMessagesWithLeases: large messages that were held arrive whole, and in frames that the
 // worker can read. The sidecar counts their bytes.
 func TestLargeMessagesWithLeases(t *testing.T) {

@@ -215,6 +215,7 @@ func TestTransactionsAndConfirmsOfOneChannel(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	conn, ch := s.worker()
+	consumes(t, ch, s.queueWith(nil))
 	s.mustSend(ch, "fenced")
 	refusedWith(t, ch.Tx(), 406, "operation_not_fenced")
 	confirms, err := conn.Channel()

@@ -64,15 +64,20 @@ func (ch *Channel) appendRejectProofs(dst []byte) []byte {
 		if !r.isUnsent() {
 			continue
 		}
-		unchanged := wire.Qos{Messages: c.each}
-		if c.sharedAtBroker > 0 {
-			// A basic.qos that is not global would remove the global prefetch.
-			unchanged = wire.Qos{Messages: c.sharedAtBroker, Global: true}
-		}
-		dst = ch.appendQos(dst, unchanged)
+		dst = ch.appendProbe(dst)
 		ch.held.pendingRejects[i].replies = len(c.pendingQos)
 	}
 	return dst
+}
+
+// appendProbe appends a basic.qos that changes nothing.
+func (ch *Channel) appendProbe(dst []byte) []byte {
+	c := &ch.consumers
+	if c.sharedAtBroker > 0 {
+		// A basic.qos that is not global would remove the global prefetch.
+		return ch.appendQos(dst, wire.Qos{Messages: c.sharedAtBroker, Global: true})
+	}
+	return ch.appendQos(dst, wire.Qos{Messages: c.each})
 }
 
 // countQosOK reports the rejection that a qos-ok completes, if there is one. If the broker's basic.cancel has crossed the rejection,

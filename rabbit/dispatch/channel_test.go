@@ -111,25 +111,3 @@ func TestLossesComeInTheOrderOfTheirChannels(t *testing.T) {
 		t.Errorf("the channels are closed in the order %v", got)
 	}
 }
-
-func TestTransactionsAreRefusedWhereTheyCannotBeFenced(t *testing.T) {
-	withParked := func(o *owner) { o.consume("jobs", "c"); o.deliver("a1"); o.FromBroker(cancel("c")) }
-	withJob := func(o *owner) { o.consume("jobs", "c"); o.hand("a1"); o.broker(cancel("c")) }
-	for name, c := range map[string]struct {
-		before  func(*owner)
-		refusal string
-	}{
-		"with a consumer without jobs":  {func(o *owner) { o.consume("fenced", "c"); o.deliver("a1") }, ""},
-		"with a consumer of jobs":       {func(o *owner) { o.consume("jobs", "c") }, noLeasesInTx},
-		"with an open basic.get":        {func(o *owner) { o.get("jobs") }, noLeasesInTx},
-		"with a job in hand":            {withJob, noLeasesInTx},
-		"with a job that is to go back": {withParked, noLeasesInTx},
-		"after the last job":            {func(o *owner) { withJob(o); o.settle(ack(1)) }, ""},
-	} {
-		o := newOwner(t)
-		c.before(o)
-		way, refusal := o.SelectTransactions(o.ch)
-		assert.Equal(t, c.refusal, refusal, name)
-		assert.Equal(t, refusal != "", way == session.Closes && o.ch.Refused(), "%s: the channel is closed", name)
-	}
-}

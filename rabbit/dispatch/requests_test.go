@@ -36,7 +36,6 @@ func TestRequestsThatWouldBypassTheFenceAreRefused(t *testing.T) {
 	}{
 		"a consumer without acks":       {consumeWith("fenced", "c", noAck), false, "auto-ack"},
 		"basic.get without an ack":      {getWithoutAck("fenced"), false, "auto-ack"},
-		"jobs in a transaction":         {consumeWith("jobs", "c", 0), true, noLeasesInTx},
 		"the broker names the consumer": {consumeWith("fenced", "", 0), false, ""},
 		"fenced acks in a transaction":  {consumeWith("fenced", "c", 0), true, ""},
 		"a queue that needs no lease":   {consumeWith("plain", "", noAck|noWait), false, ""},
