@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # compose-check.sh [STEP...]: runs compose.yaml under Docker, and judges by the stored documents. Each job must count once, and
 # no token may fall. The steps are the functions check_STEP; by default all run.
-# It uses a Compose project of its own, and removes that project's containers and volumes. The ports 9464 and 9465 must be free.
+# It uses a Compose project of its own, and removes that project's containers and volumes. The ports 5680, 9464 and 9465 must be free.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 export COMPOSE_PROJECT_NAME=fencerider-check COUCHDB_PASSWORD=only-for-this-check PROBE_TOKEN=first-deploy

@@ -166,6 +166,9 @@ services:
     environment:
       RABBITMQ_DEFAULT_USER: worker
       RABBITMQ_DEFAULT_PASS: ${RABBITMQ_PASSWORD:-change-me}
+    # `fencerider dead-letters` on the host moves messages over this port. Workers must not use it,
+    # because it bypasses the sidecars.
+    ports: ["127.0.0.1:5680:5672"]
     volumes:
       - rabbitmq:/var/lib/rabbitmq
     networks: [backend]

@@ -31,6 +31,7 @@ func TestComposeIsSound(t *testing.T) {
 			Build       map[string]string                 `yaml:"build"`
 			Environment map[string]string                 `yaml:"environment"`
 			Volumes     []string                          `yaml:"volumes"`
+			Ports       []string                          `yaml:"ports"`
 			Hostname    string                            `yaml:"hostname"`
 			Network     string                            `yaml:"network_mode"`
 			Restart     string                            `yaml:"restart"`
@@ -65,6 +66,10 @@ func TestComposeIsSound(t *testing.T) {
 		}
 	}
 	assert.Regexp(t, `^rabbitmq:\d+\.\d+\.\d+$`, file.Services["rabbitmq"].Image, "a shorter tag moves to untested versions")
+	require.Len(t, file.Services["rabbitmq"].Ports, 1)
+	onHost := strings.TrimSuffix(file.Services["rabbitmq"].Ports[0], ":5672")
+	assert.Regexp(t, `^127\.0\.0\.1:\d+$`, onHost, "other machines could publish past the sidecars")
+	assert.Contains(t, read(t, "../docs/containers.md"), "FENCERIDER_AMQP_URL=amqp://"+onHost)
 	if file.Services["rabbitmq"].Hostname == "" {
 		t.Error("the broker forgets everything with its container")
 	}
