@@ -8,6 +8,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -53,6 +54,31 @@ func TestSetupReadsPermissionsInEveryLocale(t *testing.T) {
 	s.setUp("--queues 'büro|注文'").finishes(0)
 
 	s.setUp("--queues 'büro|注文'").finishes(0, "permissions unchanged")
+}
+
+func TestSetupWithoutAnAdministratorOfRabbitMQSaysHowToContinue(t *testing.T) {
+	t.Parallel()
+	s, _ := emptySite(t, "secret")
+	// The management API answers like this to a user who lacks the tag.
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/api/definitions" {
+			http.NotFound(w, r)
+			return
+		}
+		w.WriteHeader(http.StatusUnauthorized)
+	}))
+	t.Cleanup(api.Close)
+	password, _ := s.AMQP.User.Password()
+	s.write("tenant", password)
+	s.start("cp " + examplePolicy + " policy.yaml").ends(0)
+	printed, _, _ := strings.Cut(s.typed("docs/setup.md", "Without an administrator"), "--set")
+	setup := printed + passwordFiles + " --user " + s.user + " --set FENCERIDER_COUCH_LISTEN=" + s.couchListen
+
+	refused := s.start(setup+" --queue "+s.Queue+" --rabbitmq "+s.AMQP.Host+" --rabbitmq-password-file tenant"+
+		" --rabbitmq-management-url http://tenant@"+api.Listener.Addr().String()+"/api").finishes(2, "lacks the tag administrator")
+
+	own := strings.NewReplacer("USER@", s.AMQP.User.Username()+"@", "/PATH/TO/PASSWORD", s.dir+"/tenant", "127.0.0.1:5673", s.amqpListen)
+	s.start(setup+" "+own.Replace(regexp.MustCompile(`--set .*`).FindString(refused))).finishes(0, "rabbitmq: login", " 0 failed")
 }
 
 // hostedBroker is a broker with the management API, and a terminal.
