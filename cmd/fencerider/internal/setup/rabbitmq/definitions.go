@@ -1,6 +1,7 @@
 package rabbitmq
 
 import (
+	"bytes"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -91,9 +92,15 @@ func (t *table) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// String returns JSON with sorted keys.
+// String returns JSON with sorted keys. Equal tables give equal texts, although Go and RabbitMQ
+// escape some characters differently.
 func (t table) String() string {
 	text, _ := json.Marshal(t) // the values are JSON
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber()
+	var value any
+	_ = decoder.Decode(&value)
+	text, _ = json.Marshal(value)
 	return string(text)
 }
 
