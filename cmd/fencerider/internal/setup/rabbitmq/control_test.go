@@ -63,9 +63,9 @@ func TestProgramPassesAShellThatTheCommandHides(t *testing.T) {
 	assert.Len(t, left, 4, "no shell has taken a part of the program for a redirection")
 }
 
-func TestErrorOfRabbitmqctlHasItsReasonAndNoLetter(t *testing.T) {
+func TestErrorOfRabbitmqctlHasItsReasonAndNoData(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "ctl")
-	require.NoError(t, os.WriteFile(script, []byte("echo the node is down; echo letter,00ff,AAAA; exit 69"), 0o600))
+	require.NoError(t, os.WriteFile(script, []byte("echo the node is down; echo policy,00ff,AAAA; exit 69"), 0o600))
 
 	err := Control{Line: "sh " + script}.eval(t.Context(), ignore, "ok.")
 

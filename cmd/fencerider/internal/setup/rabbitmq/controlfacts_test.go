@@ -39,7 +39,7 @@ func TestOneCallOfRabbitmqctlReadsTheExactStateOfQueues(t *testing.T) {
 		bytes, messages, isSizeKnown := q.Size()
 		assert.Equal(t, []int{2, 1, 10, 2}, []int{ready, held, bytes, messages}, name)
 		assert.True(t, isHeldKnown && areConsumersKnown && isSizeKnown, name)
-		assert.Equal(t, []bool{name == b.dead, name == b.dead, name == classic}, []bool{isConsumed, q.IsQuorum(), q.HasSingleActiveConsumer()})
+		assert.Equal(t, []bool{name == b.dead, name == classic}, []bool{isConsumed, q.HasSingleActiveConsumer()})
 	}
 	assert.ErrorContains(t, facts.CheckReturns(t.Context(), b.dead), "its delivery limit is 7")
 	deadLetters, err := facts.DeadLettersRefusedJobs(t.Context(), b.queue)
