@@ -28,14 +28,11 @@ func TestSingleLettersOfCeleryAsPrinted(t *testing.T) {
 	s.start(harness.Python + " send.py").ends(0)
 	s.awaitDeadLetters(2)
 	export, _, _ := strings.Cut(s.commandsOf("3. Send the jobs again"), "\n")
-	var printed []string
-	for line := range strings.Lines(s.commandsOf("Single letters")) {
-		printed = append(printed, export+"\n"+line)
-	}
-	withID := func(line, id string) string { return line[:strings.Index(line, "--id")] + "--id " + id }
+	printed := strings.Split(s.commandsOf("Single letters"), "\n")
+	withID := func(line, id string) string { return export + "\n" + line[:strings.Index(line, "--id")] + "--id " + id }
 
 	leasetest.Eventually(t, "the list has each task with its key", func() bool {
-		list := s.start(printed[0])
+		list := s.start(printed[0]) // it takes the broker's address from dev
 		list.ends(0, "rejected")
 		return strings.Contains(list.out.String(), "tasks.hang  5d1ba08a-7  order-7") &&
 			strings.Contains(list.out.String(), "tasks.hang  5d1ba08a-8  order-8")

@@ -81,8 +81,13 @@ func (f *letterFlags) withBroker(cmd *cobra.Command, names []string, need letter
 // withTemporaryUser runs a command as a user that rabbitmqctl creates, and deletes afterward.
 func (f *letterFlags) withTemporaryUser(cmd *cobra.Command, control rabbitmq.Control, b deadletters.Broker, all []deadletters.Queues, work letterWork) (err error) {
 	ctx := cmd.Context()
-	// The default address is no fallback, because a sidecar listens there and may log in for its caller.
-	b.Login, err = f.address("dead-letters " + cmd.Name() + " moves messages over AMQP, also with rabbitmqctl. Set " + config.Prefix +
+	// Without settings, the broker is that of a running `fencerider dev`, as for cancel. The default
+	// address is no fallback, because a sidecar listens there and may log in for its caller.
+	settings := brokerFlags{}
+	if settings.environ, err = withDevRun(ctx, "cancel", f.environ); err != nil {
+		return err
+	}
+	b.Login, err = settings.address("dead-letters " + cmd.Name() + " moves messages over AMQP, also with rabbitmqctl. Set " + config.Prefix +
 		"AMQP_URL to an address of RabbitMQ itself that this machine reaches, such as amqp://HOST:5672 (no password is needed), " +
 		"or name the sidecar's settings with --env-file")
 	if err != nil {
@@ -100,6 +105,7 @@ func (f *letterFlags) withTemporaryUser(cmd *cobra.Command, control rabbitmq.Con
 	}()
 	b.Facts = facts
 	b.Login.IsTemporary = true
+	b.Login.Broker.URI.Vhost = all[0].VHost
 	b.Login.Broker.URI.Username, b.Login.Broker.URI.Password = user.Name, user.Password
 	if err := b.FindDeadQueues(ctx, all); err != nil {
 		return err
