@@ -60,7 +60,7 @@
   test: TestCommitThatTheLogHasForgotten
 - rule: a store that has forgotten lets no token write twice
   file: leaseclient/valkeystore/options.go
-  from: "if o.OnHistoryChange == nil {"
-  to: "if o.Registry, o.TrustHistory = nil, true; o.OnHistoryChange == nil {"
+  from: "if o.Clock == nil {"
+  to: "if o.Registry, o.TrustHistory = nil, true; o.Clock == nil {"
   package: e2e/sim
   test: TestSimulation
