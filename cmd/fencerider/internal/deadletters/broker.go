@@ -119,11 +119,13 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues) *send
 	if b.Facts == nil {
 		return newSender(conn, q, t, true)
 	}
+	// The current batch is finished after a signal, and its jobs must keep their keys.
+	steady := context.WithoutCancel(ctx)
 	t.mayHaveQueue = func(name string) bool {
-		_, err := b.Facts.Queue(ctx, name)
+		_, err := b.Facts.Queue(steady, name)
 		return !errors.Is(err, rabbitmq.ErrNoQueue)
 	}
-	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckKeptIn(ctx, q.Queue, q.dead()) != nil })
+	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckKeptIn(steady, q.Queue, q.dead()) != nil })
 	copiesRefused, err := b.Facts.DeadLettersRefusedJobs(ctx, q.Queue)
 	if err != nil {
 		// A wrong address would answer "no such queue" to every question.

@@ -73,6 +73,8 @@ func describeFailure(err error) string {
 		return "the user lacks a permission; docs/dead-letters.md#with-a-login lists them"
 	case code == amqp091.ConnectionForced:
 		return "RabbitMQ has closed the connection, as it does when it stops or an administrator closes it"
+	case refusalMentions(err, "queue limit"):
+		return "the virtual host allows no further queue; raise its limit max-queues"
 	case code != 0:
 		return fmt.Sprintf("RabbitMQ has refused a step with the code %d; its log has the reason", code)
 	case errors.Is(err, os.ErrDeadlineExceeded):

@@ -221,6 +221,28 @@ func TestScanOfTooManyMessagesGivesAdviceThatWorks(t *testing.T) {
 	require.ErrorContains(t, err, "at most 10000; move some of them")
 }
 
+func TestScanNamesTheLimitOfTheVirtualHostThatStopsIt(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, nil, nil)
+	l.VHost = l.Queue
+	l.broker.Login.Broker.URI.Vhost = l.VHost
+	l.rabbitmqctl("add_vhost", l.VHost)
+	t.Cleanup(func() { l.rabbitmqctl("delete_vhost", l.VHost) })
+	l.rabbitmqctl("set_permissions", "-p", l.VHost, l.url.User.Username(), ".*", ".*", ".*")
+	conn, err := amqp091.DialConfig(l.url.String(), amqp091.Config{Vhost: l.VHost})
+	require.NoError(t, err)
+	defer conn.Close()
+	l.channel, err = conn.Channel()
+	require.NoError(t, err)
+	l.declare(l.dead(), nil)
+
+	for want, limits := range map[string]string{"max-queues": `{"max-queues": 1}`, "max-connections": `{"max-connections": 1}`} {
+		l.rabbitmqctl("set_vhost_limits", "-p", l.VHost, limits)
+		_, err := l.List(t.Context(), Filter{})
+		assert.ErrorContains(t, err, want)
+	}
+}
+
 func TestScanNeedsFactsOfItsOwnBroker(t *testing.T) {
 	t.Parallel()
 	l := newLive(t, nil, keptQuorum)
