@@ -55,6 +55,9 @@ type Released struct {
 	Lease    Lease
 	Replayed bool
 	Now      StoreTime
+	// Uncontested is set if the store knows that the lease was in the way of nobody but jobs that
+	// report their [Turn]. The store can know that only for the lease of a job.
+	Uncontested bool
 }
 
 // Inspected is the stored record for an identity or a lease id.

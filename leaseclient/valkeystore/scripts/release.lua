@@ -82,9 +82,10 @@ redis.call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', 
 keep(idem, retention)
 -- Only under these leases is every refusal recorded, see note_refusal.
 local waiters_known = brief and acquisition ~= 'adopted' and EXEMPT[fence.proved]
-if not (waiters_known and tell_waiters()) then notify('released', lease) end
+local uncontested = waiters_known and tell_waiters()
+if not uncontested then notify('released', lease) end
 -- In the history of its grant, a lease that is still local has been so in every state of the store.
 local since = local_since(fence, lease_id)
 if since then unmark_local(since) end
 local always_local = since == m.history and not history_changed(m)
-return { 'lease_released', text(NOW), always_local and 'local' or 'first', packed(lease) }
+return { 'lease_released', text(NOW), uncontested and 'uncontested' or always_local and 'local' or 'first', packed(lease) }

@@ -64,7 +64,9 @@ call('ZREM', by_target, DIGEST)
 call('ZREM', by_program, DIGEST)
 call('HSET', idem, 'op', 'release', 'digest', request_digest, 'lease_id', lease_id)
 call('PEXPIREAT', idem, leaves_at)
-if not (for_job and tell_waiters()) then
+local uncontested = for_job and tell_waiters()
+if not uncontested then
   redis.pcall('PUBLISH', channel('notices'), '1 released ' .. LOCK_KEY .. ' ' .. lease_id .. ' ' .. token)
 end
-return { 'lease_released', now, for_job and 'first' or 'local', string.sub(lease_receipt, 1, -1 - #'active') .. 'released' }
+local outcome = uncontested and 'uncontested' or for_job and 'first' or 'local'
+return { 'lease_released', now, outcome, string.sub(lease_receipt, 1, -1 - #'active') .. 'released' }
