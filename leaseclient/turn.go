@@ -13,6 +13,10 @@ type Turn struct {
 	Waiter string
 	// Since is when the job was delivered.
 	Since time.Time
+	// WillReport is set in an acquisition if the waiter reports this turn as soon as it is refused.
+	// The release of the lock is then announced to the first waiter alone, which can ask at once.
+	// Otherwise the refusal of an unreported job makes all waiters ask, each after a random delay.
+	WillReport bool
 }
 
 // ErrJobMissing comes with the conflict of an acquisition that has a turn. The lock is free, but an earlier job was

@@ -115,3 +115,13 @@ func TestStatusNamesTheConcurrencyOnlyOnAFullChannel(t *testing.T) {
 		require.Equal(all.t, "the worker has other jobs first", status[2].Detail)
 	})
 }
+
+func TestOnlyAJobThatGivesWayPromisesToReportItsPosition(t *testing.T) {
+	for concurrency, want := range []bool{false, true} {
+		runScripted(t, "with its lease request", byIdentity, func(t *testing.T, s *scripted) {
+			s.takes(s.addWith("a", func(r *jobs.Request) { r.Digest, r.Concurrency = "1", concurrency }))
+
+			require.Equal(t, want, s.asked.Turn.WillReport)
+		})
+	}
+}

@@ -79,6 +79,15 @@ func TestWhoHearsTheReleaseOfAJob(t *testing.T) {
 		},
 		"a caller waits beside a job": {func(a *audience) { a.waits("a", 1); a.granted(nil) }, everybody},
 		"a job waits without a place": {func(a *audience) { a.granted(a.turn("a", 1)) }, everybody},
+		"a job reports its place after its refusal": {
+			func(a *audience) {
+				turn := a.turn("a", 1)
+				turn.WillReport = true
+				a.granted(turn)
+				a.waits("a", 1)
+			},
+			map[string]string{"a": "turn"},
+		},
 		"a sidecar has adopted the lease": {
 			func(a *audience) {
 				_, err := a.Adopt(a.t.Context(), adoptRequest(a.held))

@@ -113,5 +113,9 @@ func (s *Store) turnArgument(t *leaseclient.Turn) string {
 	if t == nil {
 		return ""
 	}
-	return strconv.FormatInt(s.storeMicros(t.Since), 10) + " " + t.Waiter
+	since := strconv.FormatInt(s.storeMicros(t.Since), 10)
+	if t.WillReport {
+		since += "+"
+	}
+	return since + " " + t.Waiter
 }

@@ -57,7 +57,7 @@ end
 
 -- behind_others is the slow part of wait_for_turn, for a hash "turns" that is not empty.
 local function behind_others(all, turn) -- rare
-  local since, waiter = string.match(turn, '^(%d+) (.*)$')
+  local since, waiter = string.match(turn, '^(%d+)%+? (.*)$')
   local key = lock('turns')
   since = tonumber(since)
   local reported, absent = earlier_than(all, 'w:' .. waiter, since)
@@ -86,7 +86,7 @@ local function behind_others(all, turn) -- rare
 end
 
 -- wait_for_turn reports whether a job must leave the free lock to an earlier one. turn is
--- "<since> <waiter>". The second result is that of tell_missing.
+-- "<since> <waiter>", with a "+" behind since for will_report. The second result is that of tell_missing.
 local function wait_for_turn(turn)
   local all, n = hash(lock('turns'))
   if not all or n == 0 then return false end

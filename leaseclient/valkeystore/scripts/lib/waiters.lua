@@ -31,6 +31,9 @@ local function just_delivered(turn)
   return turn ~= '' and tonumber(string.match(turn, '^%d+')) / 1000 > NOW - UNREPORTED_MS
 end
 
+-- will_report reports whether a caller is a job whose sidecar lists it in "turns" as soon as it is refused.
+local function will_report(turn) return string.match(turn, '^%d+%+') ~= nil end
+
 -- has_place reports whether a caller is a job whose sidecar is listed in "turns".
 local function has_place(turn)
   return turn ~= '' and redis.pcall('HEXISTS', lock('turns'), 'w:' .. string.match(turn, ' (.*)$')) == 1
@@ -47,7 +50,7 @@ end
 -- note_refusal records that a lease is in the way of a caller. One attempt is no wait. After a further one, the
 -- caller waits for twice the pause between them.
 local function note_refusal(fence, turn) -- rare
-  if just_delivered(turn) or has_place(turn) then return end
+  if just_delivered(turn) or will_report(turn) or has_place(turn) then return end
   local key = lock('asked')
   local asked, known = hash(key)
   -- The counter does not mark every lease of a job. Its holder then creates the hash, see waiters.lua.

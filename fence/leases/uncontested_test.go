@@ -1,0 +1,71 @@
+package leases
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/acquire"
+	"github.com/starintel/fencerider/fence/policy"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// runsJobs runs n jobs of the key "a" without a gap, and counts those that the sidecar has delayed.
+// meanwhile, if set, is called during the first job.
+func (s *sidecar) runsJobs(n int, each time.Duration, meanwhile func()) (pauses int) {
+	for i := range n {
+		start := time.Now()
+		j := s.job(policy.Decision{Identity: target("a"), Alone: true})
+		if time.Since(start) >= fence.YieldPause {
+			pauses++
+		}
+		if i == 0 && meanwhile != nil {
+			meanwhile()
+		}
+		time.Sleep(each) // virtual time
+		require.True(s.t, j.Finish(s.t.Context()))
+		j.Done()
+		synctest.Wait()
+	}
+	return pauses
+}
+
+func TestBusyKeyIsLeftFreeOnlyAfterAnotherCallerWasRefused(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		const long = contestedFor / 4
+		isRefused := func() {
+			_, err := s.NewAcquirer().Acquire(s.t.Context(), acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
+				Identity: target("a"), Owner: s.opts.Owner, ExecutionID: "execution", JobID: "job", TraceID: "trace",
+			}})
+			require.Equal(s.t, leaseclient.CodeConflict, leaseclient.CodeOf(err))
+		}
+
+		assert.Zero(s.t, s.runsJobs(3, long, nil), "without other callers")
+		assert.Equal(s.t, 4, s.runsJobs(7, long, isRefused), "within a minute of the refusal")
+	})
+}
+
+func TestCallerThatWaitsGetsAKeyThatJobsHaveHeldWithoutAPause(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		const short = 100 * time.Millisecond
+		other, acquired := s.another(nil), make(chan error, 1)
+		require.Zero(s.t, s.runsJobs(15, short, nil))
+
+		s.runsJobs(3, short, func() {
+			go func() {
+				h, err := other.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("a"), ForWrite: true})
+				if err == nil {
+					h.Release(fence.LingerNone)
+				}
+				acquired <- err
+			}()
+		})
+
+		require.Len(s.t, acquired, 1)
+		require.NoError(s.t, <-acquired)
+	})
+}
