@@ -121,7 +121,7 @@ rabbit:
 `
 
 // sidecars starts n sidecars of a build, in a namespace with the default number of shards.
-func (a arena) sidecars(name, build string, n int) (contender, *harness.OwnStore) {
+func (a arena) sidecars(name, build string, n int, settings ...string) (contender, *harness.OwnStore) {
 	w, store := a.ownWorld()
 	w.Build, w.Policy = build, filepath.Join(a.b.TempDir(), "policy.yaml")
 	harness.MustWrite(a.b, w.Policy, crewPolicy)
@@ -133,7 +133,7 @@ func (a arena) sidecars(name, build string, n int) (contender, *harness.OwnStore
 	harness.Must(a.b, w.Command(nil, "init"))
 	c := contender{name: name, broker: a.broker, open: openNoLocks}
 	for range n {
-		s := jobSidecar(w, build)
+		s := jobSidecar(w, build, settings...)
 		c.entries, c.pids = append(c.entries, harness.Through(a.broker, s.AMQP)), append(c.pids, s.Cmd.Process.Pid)
 	}
 	return c, store

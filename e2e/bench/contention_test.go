@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -31,21 +32,25 @@ func BenchmarkContentionThreads(b *testing.B) {
 	b.ReportMetric(speeds(peers[1], peers[0])[b.N/2], lastRelease+"_of_lock")
 }
 
-// keyLoad is a kind of traffic, and the time by which it is judged.
+// keyLoad is a kind of traffic, and the times by which it is judged.
 type keyLoad struct {
-	name    string
-	plan    func(*rand.Rand) schedule
-	measure func(schedule) time.Duration
+	name     string
+	plan     func(*rand.Rand) schedule
+	measures measures
 }
 
+// measures has the figures of a schedule, by the text that their units add to a contender's name.
+type measures map[string]func(schedule) time.Duration
+
 var keyLoads = []keyLoad{
-	{"bursts", burstyJobs, schedule.coldLatency},
-	{"zipf", zipfJobs, schedule.hotLatency},
-	{"backlog", backlogJobs, schedule.span},
+	{"bursts", burstyJobs, measures{"": schedule.coldLatency}},
+	{"zipf", zipfJobs, measures{"": schedule.hotLatency, "_other_keys": schedule.coldLatency}},
+	{"backlog", backlogJobs, measures{"": schedule.span}},
 }
 
 // BenchmarkContentionKeys compares the ways to run one job per key while keys are busy. Each figure is a multiple of the
-// time under an ideal scheduler.
+// time under an ideal scheduler. The contender "concurrency" is the sidecar with FENCERIDER_CONCURRENCY set
+// to the number of threads. It runs only if the prefetch is higher, because the setting has no effect otherwise.
 func BenchmarkContentionKeys(b *testing.B) {
 	const mostWorkers = 8
 	a := arena{b: b, broker: harness.NewOwnBroker(b, "", "rabbitmq_consistent_hash_exchange").URL}
@@ -54,6 +59,8 @@ func BenchmarkContentionKeys(b *testing.B) {
 	all := []contender{present, released, a.blockingLock(), a.lockWithRequeue(), a.advisoryLock(), a.hashExchange()}
 	for _, shape := range []crewShape{
 		{workers: mostWorkers, threads: 1, prefetch: 1},
+		{workers: mostWorkers, threads: 1, prefetch: 4},
+		{workers: mostWorkers, threads: 1, prefetch: 16},
 		{workers: 4, threads: 4, prefetch: 4},
 		{workers: 4, threads: 4, prefetch: 16},
 	} {
@@ -61,6 +68,11 @@ func BenchmarkContentionKeys(b *testing.B) {
 			var crews []*crew
 			for _, c := range all {
 				crews = append(crews, c.hire(b, shape))
+			}
+			if shape.prefetch > shape.threads {
+				setting := fmt.Sprint("FENCERIDER_CONCURRENCY=", shape.threads)
+				limited, _ := arena{b: b, broker: a.broker}.sidecars("concurrency", "plain", shape.workers, setting)
+				crews = append(crews, limited.hire(b, shape))
 			}
 			for _, traffic := range keyLoads {
 				b.Run(traffic.name, func(b *testing.B) { compareSchedules(b, crews, shape, traffic) })
@@ -72,22 +84,27 @@ func BenchmarkContentionKeys(b *testing.B) {
 // compareSchedules gives all crews the same jobs at the same time, so that the machine disturbs them alike.
 func compareSchedules(b *testing.B, crews []*crew, shape crewShape, traffic keyLoad) {
 	const stagger = 70 * time.Millisecond // keeps the crews' bursts apart
-	ratios := make([][]float64, len(crews))
+	ratios := map[string][]float64{}
 	for round := 0; b.Loop(); round++ {
 		plan := traffic.plan(rand.New(rand.NewPCG(uint64(round), 0)))
-		ideal := traffic.measure(plan.ideal(shape.workers * shape.threads))
+		ideal, actual := plan.ideal(shape.workers*shape.threads), make([]schedule, len(crews))
 		var running sync.WaitGroup
 		for i, k := range crews {
 			running.Go(func() {
 				time.Sleep(time.Duration((i+round)%len(crews)) * stagger)
-				took := traffic.measure(k.run(b, plan))
-				ratios[i] = append(ratios[i], took.Seconds()/ideal.Seconds())
+				actual[i] = k.run(b, plan)
 			})
 		}
 		running.Wait()
+		for i, k := range crews {
+			for suffix, measure := range traffic.measures {
+				unit := k.name + suffix + "/ideal"
+				ratios[unit] = append(ratios[unit], measure(actual[i]).Seconds()/measure(ideal).Seconds())
+			}
+		}
 	}
-	for i, k := range crews {
-		slices.Sort(ratios[i])
-		b.ReportMetric(ratios[i][len(ratios[i])/2], k.name+"/ideal")
+	for unit, all := range ratios {
+		slices.Sort(all)
+		b.ReportMetric(all[len(all)/2], unit)
 	}
 }
