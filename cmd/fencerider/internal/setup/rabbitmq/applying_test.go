@@ -61,3 +61,11 @@ func TestLowerOfTwoLimitsIsInForce(t *testing.T) {
 	assert.JSONEq(t, `{"dead-letter-exchange": "x", "max-length": 5, "message-ttl": 3, "delivery-limit": 4, "expires": 8}`, table(keys).String())
 	assert.Equal(t, "operator", operator)
 }
+
+func TestEqualPoliciesHaveEqualTextsHoweverTheyAreEscaped(t *testing.T) {
+	ofGo := table{"a": []byte(`"/\u001f"`), "b": []byte(`9007199254740993`)}
+	ofRabbitMQ := table{"a": []byte(`"\/\u001F"`), "b": []byte(`9007199254740993`)}
+
+	assert.Equal(t, ofGo.String(), ofRabbitMQ.String())
+	assert.Contains(t, ofGo.String(), "9007199254740993")
+}

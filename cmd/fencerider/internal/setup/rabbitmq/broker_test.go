@@ -33,7 +33,7 @@ func newRealBroker(t *testing.T) *realBroker {
 	services, err := filepath.Abs("../../../../../deploy/services.sh")
 	require.NoError(t, err)
 	dir := t.TempDir()
-	b := &realBroker{t: t, url: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL"), queue: rand.Text() + " \"jöbs+($1\x1f\\", calls: dir + "/calls"}
+	b := &realBroker{t: t, url: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL"), queue: rand.Text() + ` "jöbs+($1\`, calls: dir + "/calls"}
 	b.dead = DeadQueue(b.queue)
 	// The script gives rabbitmqctl no standard input, like `docker exec` without -i.
 	script := fmt.Sprintf(`echo >>%q; exec %q ctl %q "$@" </dev/null`, b.calls, services, leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"))

@@ -84,8 +84,8 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 	return DeadQueueChoice{Queue: queue, Name: found[0], IsOwn: true}, nil
 }
 
-// Receivers returns the queues to which a queue may dead-letter its messages, including delay queues
-// and the queue itself. It fails with [ErrNoQueue] if the queue does not exist.
+// Receivers returns the queues to which a queue may dead-letter its messages, including delay
+// queues and the queue itself. It fails with [ErrNoQueue] if the queue does not exist.
 func (f *Facts) Receivers(ctx context.Context, queue string) ([]string, error) {
 	s, err := f.settingsOf(ctx, queue)
 	if err != nil {

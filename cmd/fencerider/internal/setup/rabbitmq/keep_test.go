@@ -33,7 +33,8 @@ func (b *realBroker) checkForCancel() (DeadQueueChoice, error) {
 	return Broker{Admin: b.control, Log: change.Log{Out: b.t.Output()}}.CheckDeadLetters(b.t.Context(), "/", b.queue)
 }
 
-// userPolicy returns the step that sets a policy for every queue whose name begins like the job queue's.
+// userPolicy returns the step that sets a policy for every queue whose name begins with the
+// name of the job queue.
 func (b *realBroker) userPolicy(name, priority, definition string) string {
 	return fmt.Sprintf(setPolicyStep, erlangList([]string{b.queue + name, "^" + regexp.QuoteMeta(b.queue), definition, priority, "queues"}))
 }
