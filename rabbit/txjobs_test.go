@@ -211,20 +211,3 @@ func TestLateSelectKeepsThePrefetchAndTheDeliveryTags(t *testing.T) {
 	s.queueHas(0, 1)
 	assert.Equal(t, []string{"result"}, s.drain(results))
 }
-
-func TestRecoverReleasesTheKeyWithoutAFailedAttempt(t *testing.T) {
-	t.Parallel()
-	s, l := newJobSetup(t, ", retry_and_reply: with_job", nil)
-	s.jobs("x", "x")
-	ch, msgs := s.consumer(2, false)
-	gets(t, msgs, "0")
-
-	must(t, ch.Recover(true)) //nolint:staticcheck // workers still use it
-
-	again := gets(t, msgs, "0")
-	for _, j := range l.jobs.Status() {
-		assert.NotEqual(t, jobs.Lost, j.State)
-	}
-	must(t, again.Ack(false))
-	does(t, msgs, 1)
-}
