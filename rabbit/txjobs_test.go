@@ -34,7 +34,7 @@ func TestJobKeepsItsLeaseUntilItsTransactionIsAccepted(t *testing.T) {
 		return nil
 	}
 	s.jobs("x", "x")
-	conn, ch, msgs := s.transactedConsumer(2)
+	conn, ch, msgs := s.transactedConsumer(1)
 	first := gets(t, msgs, "0")
 
 	must(t, first.Ack(false))
