@@ -71,6 +71,9 @@ type ReturnedJob struct {
 	Fresh bool
 	// Overruns counts the runs that have exceeded the time of a job.
 	Overruns int
+	// NeverTimedOut is set if Overruns is above zero although no attempt of this job has timed out.
+	// The job has then inherited its key's longer limit, or a long attempt was interrupted.
+	NeverTimedOut bool
 	// Requeues counts the runs that have failed. The store keeps it only if its count is above zero.
 	Requeues Requeues
 }

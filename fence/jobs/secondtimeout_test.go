@@ -11,6 +11,27 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
+// interruptsAndRetries requeues a new job after some time, and delivers it again with the requeue
+// marker that the table has reported.
+func (s *scripted) interruptsAndRetries(after time.Duration) {
+	const digest = "interrupted"
+	j := s.addWith("a", func(r *jobs.Request) { r.Digest = digest })
+	s.takes(j)
+	passes(after)
+	j.Requeuing()
+	j.Done()
+	passes(time.Second)
+	s.set(func() {
+		for _, report := range s.reports {
+			for _, marker := range report.Returned {
+				s.notes[marker.Digest] = marker
+			}
+		}
+		require.Equal(s.t, 1, s.notes[digest].Overruns)
+	})
+	s.takes(s.redelivers(digest))
+}
+
 func TestSecondTimeoutRaisesJobFailing(t *testing.T) {
 	const slack = 5 * time.Second
 	for name, c := range map[string]struct {
@@ -29,6 +50,15 @@ func TestSecondTimeoutRaisesJobFailing(t *testing.T) {
 			s.gets("a")
 			passes(3 * hold)
 		}, 0},
+		"not the first timeout after a deploy, under an inherited limit": {func(s *scripted) {
+			s.runsAfterTimeouts(1, 2*hold).Done()
+			s.interruptsAndRetries(0)
+			passes(3 * hold)
+		}, 0},
+		"after a timeout and a deploy": {func(s *scripted) {
+			s.interruptsAndRetries(hold + slack)
+			passes(3 * hold)
+		}, 1},
 		"after a timeout at another sidecar": {func(s *scripted) { s.runsAfterTimeouts(1, 3*hold) }, 1},
 		"after a timeout at this sidecar": {func(s *scripted) {
 			j := s.gets("a")

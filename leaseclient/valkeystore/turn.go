@@ -21,6 +21,10 @@ const returnedJobFormat = "%d %d %s %t %d"
 // ignore it.
 const requeuesFormat = " r %s %d %q"
 
+// neverTimedOutSuffix ends the value of a job with [leaseclient.ReturnedJob.NeverTimedOut]. No script
+// reads it, and v0.18.0 ignores it.
+const neverTimedOutSuffix = " n"
+
 // ReportTurn implements [leaseclient.Turns].
 func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]leaseclient.ReturnedJob, error) {
 	if err := validateReport(r); err != nil {
@@ -70,7 +74,11 @@ func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	for _, job := range r.Returned {
 		const waitedFor = 1
 		value := fmt.Sprintf(returnedJobFormat, s.pinAnchor().micros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
-		args = append(args, leaseclient.NewID("job"), value+formatRequeues(job.Requeues))
+		value += formatRequeues(job.Requeues)
+		if job.NeverTimedOut {
+			value += neverTimedOutSuffix
+		}
+		args = append(args, leaseclient.NewID("job"), value)
 	}
 	return append(args, r.Claims...)
 }
@@ -84,6 +92,7 @@ func (s *Store) parseReturnedJob(value string) leaseclient.ReturnedJob {
 	}
 	job.Since = s.deliveryTime(since)
 	job.Requeues = parseRequeues(value)
+	job.NeverTimedOut = strings.HasSuffix(value, neverTimedOutSuffix)
 	return job
 }
 

@@ -157,7 +157,7 @@ func TestJobIsToldOfAMissingJobOnlyUntilItHasMadeRoom(t *testing.T) {
 func TestReturnedJobIsClaimedOnce(t *testing.T) {
 	t.Parallel()
 	l := newLine(t)
-	earlier := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(1), Overruns: 2}
+	earlier := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(1), Overruns: 2, NeverTimedOut: true}
 	earlier.Requeues = leaseclient.Requeues{Fingerprint: "cd", Count: 1, Error: "KeyError: 1 of 2"}
 	twin := leaseclient.ReturnedJob{Digest: "ab", Since: l.minute(2), Fresh: true}
 	l.report(leaseclient.TurnReport{Returned: []leaseclient.ReturnedJob{twin, earlier}})

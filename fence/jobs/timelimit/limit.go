@@ -138,8 +138,13 @@ func (l *Limit) Overruns() int {
 	return l.overruns
 }
 
-// Resume takes over the count of an earlier delivery.
-func (l *Limit) Resume(overruns int) { l.overruns, l.isRetry = overruns, overruns > 0 }
+// GrewWithoutTimeout reports whether the job has a longer limit although it has never timed out.
+func (l *Limit) GrewWithoutTimeout() bool { return l.overruns > 0 && !l.isRetry && !l.exceeded }
+
+// Resume takes over [Limit.Overruns] and [Limit.GrewWithoutTimeout] of an earlier delivery.
+func (l *Limit) Resume(overruns int, withoutTimeout bool) {
+	l.overruns, l.isRetry = overruns, overruns > 0 && !withoutTimeout
+}
 
 // Raise gives the next run more time, although the current one has not exceeded its limit.
 func (l *Limit) Raise() { l.overruns++ }

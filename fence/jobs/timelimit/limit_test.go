@@ -18,7 +18,7 @@ var (
 // started returns the limit of a run that has begun at the time zero.
 func started(r Rule, overruns int) *Limit {
 	l := New(r)
-	l.Resume(overruns)
+	l.Resume(overruns, false)
 	l.Start(l.Hold())
 	return &l
 }
