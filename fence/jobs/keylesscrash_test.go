@@ -11,7 +11,15 @@ import (
 
 // keyless returns a redelivered job without a key, which ends with the given answer.
 func keyless(digest string, answer jobs.Outcome) jobs.UnleasedJob {
-	return jobs.UnleasedJob{Queue: "jobs", Digest: digest, Reason: policy.NoWhenMatches, Answer: func() jobs.Outcome { return answer }}
+	return jobs.UnleasedJob{
+		Queue: "jobs", Digest: digest, Redelivered: true, Reason: policy.NoWhenMatches, Answer: func() jobs.Outcome { return answer },
+	}
+}
+
+func firstDelivery(digest string, answer jobs.Outcome) jobs.UnleasedJob {
+	j := keyless(digest, answer)
+	j.Redelivered = false
+	return j
 }
 
 func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
@@ -21,10 +29,14 @@ func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
 		atWorker []jobs.UnleasedJob
 		want     []string
 	}{
-		"different messages":      {[]jobs.UnleasedJob{keyless("a", ""), keyless("b", "")}, []string{"a", "b"}},
-		"equal messages":          {[]jobs.UnleasedJob{keyless("a", ""), keyless("a", ""), keyless("a", "")}, []string{"", "", "a"}},
-		"one of them is rejected": {[]jobs.UnleasedJob{keyless("a", jobs.Rejected), keyless("a", "")}, []string{"a", "a"}},
-		"a message with an ID":    {[]jobs.UnleasedJob{withID}, []string{""}},
+		"different messages":               {[]jobs.UnleasedJob{keyless("a", ""), keyless("b", "")}, []string{"a", "b"}},
+		"equal messages":                   {[]jobs.UnleasedJob{keyless("a", ""), keyless("a", ""), keyless("a", "")}, []string{"a", "", ""}},
+		"one of them is rejected":          {[]jobs.UnleasedJob{keyless("a", jobs.Rejected), keyless("a", "")}, []string{"a", "a"}},
+		"one is acknowledged":              {[]jobs.UnleasedJob{keyless("a", jobs.Acknowledged), keyless("a", "")}, []string{"a", ""}},
+		"a first delivery is acknowledged": {[]jobs.UnleasedJob{firstDelivery("a", jobs.Acknowledged), keyless("a", "")}, []string{"", ""}},
+		"another message is acknowledged":  {[]jobs.UnleasedJob{firstDelivery("b", jobs.Acknowledged), keyless("a", "")}, []string{"", "a"}},
+		"a first delivery":                 {[]jobs.UnleasedJob{firstDelivery("a", ""), keyless("a", "")}, []string{"", "a"}},
+		"a message with an ID":             {[]jobs.UnleasedJob{withID}, []string{""}},
 	} {
 		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
 			all := s.keepsRecords()
@@ -53,8 +65,8 @@ func TestRedeliveredKeylessJobIsReportedAsARetry(t *testing.T) {
 		s.opts.OnFurtherRun = func(queue, _ string) { queues = append(queues, queue) }
 		s.crash()
 
-		s.table.AddUnleased(keyless("", ""))
-		s.table.AddUnleased(jobs.UnleasedJob{Queue: "exempt", Digest: "a"})
+		s.table.AddUnleased(firstDelivery("a", ""))
+		s.table.AddUnleased(jobs.UnleasedJob{Queue: "exempt", Digest: "a", Redelivered: true})
 		s.table.AddUnleased(keyless("a", ""))
 
 		assert.Equal(t, []string{"jobs"}, queues)

@@ -14,8 +14,8 @@
 //     in the watch of the sidecar that has seen its end.
 //   - Equal messages without an id share a row for 14 days. They count only while their interrupted
 //     runs have been less than 15 minutes apart on average, since deploys would count otherwise.
-//   - Equal messages with neither a key nor an ID can run in many workers at once. A deploy that
-//     interrupts their redeliveries in more than ten workers looks like a crash loop.
+//   - Equal messages with neither a key nor an ID look like one job if more than ten workers in a
+//     row are stopped while they hold a redelivery, and before they acknowledge an equal message.
 //   - A job with neither an id nor a digest is never found.
 package crashloop
 

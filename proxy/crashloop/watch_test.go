@@ -297,3 +297,25 @@ func TestKeylessMessagesGetTheirOwnRowsOnlyForInterruptions(t *testing.T) {
 		}
 	})
 }
+
+func TestEqualKeylessMessagesThatRanInParallelRaiseNoAlert(t *testing.T) {
+	for name, c := range map[string]struct {
+		// took is the length of each attempt. One attempt ends each second.
+		took   time.Duration
+		alerts int
+	}{
+		"a deploy stops twelve busy workers": {time.Minute, 0},
+		"one attempt follows the other":      {time.Second, 1},
+	} {
+		virtual(t, name, func(t *testing.T, f *fleet) {
+			s := f.start()
+
+			for range 12 {
+				s.endsWith(jobs.Record{Digest: "d1", Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, InHand: c.took})
+			}
+			passes(suspectFor)
+
+			assert.Equal(t, c.alerts, f.alerts())
+		})
+	}
+}
