@@ -79,7 +79,9 @@ func (f *letterFlags) withBroker(cmd *cobra.Command, names []string, need letter
 }
 
 // withTemporaryUser runs a command as a user that rabbitmqctl creates, and deletes afterward.
-func (f *letterFlags) withTemporaryUser(cmd *cobra.Command, control rabbitmq.Control, b deadletters.Broker, all []deadletters.Queues, work letterWork) (err error) {
+func (f *letterFlags) withTemporaryUser(
+	cmd *cobra.Command, control rabbitmq.Control, b deadletters.Broker, all []deadletters.Queues, work letterWork,
+) (err error) {
 	ctx := cmd.Context()
 	// Without settings, the broker is that of a running `fencerider dev`, as for cancel. The default
 	// address is no fallback, because a sidecar listens there and may log in for its caller.
