@@ -58,6 +58,7 @@ func (l *loop) deferAcks(read []command) []command {
 			})
 		case cmd.acknowledges() && l.dispatch.HasHadJobs(cmd.channel):
 			cmd.deferred = true
+			cmd.lastTag = dispatch.Of(l.session.Channel(cmd.channel)).LastTag()
 			l.transactions[cmd.channel] = append(acks, cmd)
 			continue
 		}

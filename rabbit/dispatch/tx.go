@@ -1,11 +1,35 @@
 package dispatch
 
-import "github.com/starintel/fencerider/rabbit/wire"
+import (
+	"slices"
+
+	"github.com/starintel/fencerider/rabbit/wire"
+)
 
 // HasHadJobs reports whether the sidecar has ever held a delivery of the channel with a number.
 func (s *Dispatcher) HasHadJobs(id uint16) bool {
 	ch := Of(s.session.Channel(id))
 	return ch != nil && ch.renumbered
+}
+
+// LastTag returns the worker's tag of the channel's latest delivery.
+func (ch *Channel) LastTag() uint64 { return ch.unacked.last }
+
+// LimitAck keeps an ack or nack of all deliveries (tag 0) from covering those after the tag last. The
+// worker may have received them between that frame and its tx.commit. LimitAck returns nil if the
+// frame covers nothing, and any other frame unchanged.
+func (ch *Channel) LimitAck(f wire.Frame, last uint64) wire.Frame {
+	a, err := wire.ParseAcknowledgement(f.Method(), f.Payload())
+	if err != nil || !a.Multiple || a.Tag != 0 {
+		return f
+	}
+	for _, d := range slices.Backward(ch.unacked.spans) {
+		if d.tag <= last {
+			a.Tag = min(last, d.tag+d.n-1)
+			return a.Append(nil, ch.ID(), f.Method())
+		}
+	}
+	return nil
 }
 
 // EndTransaction forgets the acknowledgements of a transaction, or undoes them after a rollback.

@@ -1,0 +1,67 @@
+package rabbit
+
+import (
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+func TestAcknowledgementOfAllInATransactionCoversNoLaterJob(t *testing.T) {
+	t.Parallel()
+	s, _ := newFencedResultSetup(t)
+	s.jobs("x", "y", "z")
+	conn, ch := s.transacted()
+	s.polls(ch)
+	must(t, s.polls(ch).Ack(false))
+	must(t, ch.Ack(0, true))
+	must(t, ch.Ack(0, true)) // covers nothing
+	s.polls(ch)
+
+	must(t, ch.TxCommit())
+
+	must(t, ch.Close())
+	s.queueHas(1, 0)
+	assert.Equal(t, []string{"2"}, s.left(conn))
+}
+
+func TestRequeuedJobKeepsItsLeaseUntilItsTransactionIsAccepted(t *testing.T) {
+	t.Parallel()
+	s, l := newFencedResultSetup(t)
+	results := s.resultQueue()
+	var leasesAtBegin []int
+	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
+		leasesAtBegin = append(leasesAtBegin, l.inUse())
+		return nil
+	}
+	s.jobs("x")
+	_, ch, msgs := s.transactedConsumer(1)
+	job := gets(t, msgs, "0")
+	must(t, sendResult(ch, "amq.direct", results, "error report"))
+	must(t, job.Nack(false, true))
+
+	must(t, ch.TxCommit())
+
+	assert.Equal(t, []int{1}, leasesAtBegin)
+	assert.Equal(t, []string{"error report"}, s.drain(results))
+	assert.True(t, gets(t, msgs, "0").Redelivered)
+}
+
+// The first rejection is accepted and sent, but its commit never follows.
+func TestRefusedTransactionWithoutPublishesKeepsTheConnection(t *testing.T) {
+	t.Parallel()
+	s, _ := newFencedResultSetup(t)
+	s.jobs("x")
+	conn, ch, msgs := s.transactedConsumer(1)
+	must(t, gets(t, msgs, "0").Reject(false))
+	must(t, ch.Ack(99, false))
+
+	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag")
+
+	s.queueHas(1, 0)
+	s.requireCommitsEnded()
+	_, err := conn.Channel()
+	assert.NoError(t, err)
+}
