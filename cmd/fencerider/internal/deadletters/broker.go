@@ -134,6 +134,15 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues) *send
 	return newSender(conn, q, t, copiesRefused || err != nil)
 }
 
+// isAutoDelete is false without facts, because AMQP doesn't show that flag.
+func (b Broker) isAutoDelete(ctx context.Context, queue string) bool {
+	if b.Facts == nil {
+		return false
+	}
+	q, err := b.Facts.Queue(ctx, queue)
+	return err == nil && q.AutoDelete
+}
+
 func (b Broker) receivers(ctx context.Context, queue string) ([]string, error) {
 	return b.Facts.Receivers(ctx, queue)
 }

@@ -70,6 +70,7 @@ type scanTerms struct {
 	meanBytes int
 	// allowsOneConsumer is set if a second consumer would get no message.
 	allowsOneConsumer bool
+	isAutoDelete      bool
 }
 
 // prepareScan takes the lock, and fails if a scan could harm or miss messages.
@@ -103,7 +104,7 @@ func (b Broker) prepareScan(ctx context.Context, conns pair, q Queues, verb Verb
 			return terms, queueError{q.dead(), errHeld}
 		}
 	}
-	terms = scanTerms{crashedConsumers: suspects.consumers, allowsOneConsumer: dead.HasSingleActiveConsumer()}
+	terms = scanTerms{crashedConsumers: suspects.consumers, allowsOneConsumer: dead.HasSingleActiveConsumer(), isAutoDelete: dead.AutoDelete}
 	if bytes, messages, _ := dead.Size(); messages > 0 {
 		terms.meanBytes = bytes / messages
 	}

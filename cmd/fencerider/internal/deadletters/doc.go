@@ -17,7 +17,8 @@
 //   - A scan always takes the whole queue. A quorum queue puts a requeued message behind those that
 //     were requeued earlier, so scanning a part would reorder the queue.
 //   - It uses consumers, because basic.get waits for the disk at each message, and RabbitMQ 3
-//     requeues such messages in any order.
+//     requeues such messages in any order. Only an auto-delete queue is read with basic.get, because
+//     the end of a consumer would delete it.
 //   - A consumer that holds messages is never cancelled. Up to RabbitMQ 4.2, a quorum queue doesn't
 //     requeue the messages of a cancelled consumer whose node crashes.
 //   - RabbitMQ loads all messages of a consumer's prefetch at once. A queue of more than

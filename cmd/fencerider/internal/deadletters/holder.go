@@ -129,7 +129,7 @@ func (h *holder) takeAll(k *keeper) ([]Letter, error) {
 	consumers := h.terms.crashedConsumers
 	var all []Letter
 	if total > 0 {
-		h.in = newReceiver(h.conns, h.queues, func() error { return nil })
+		h.in = newReceiver(h.conns, h.queues, h.terms.isAutoDelete, func() error { return nil })
 		if all, err = h.takeWindows(total, k); err != nil {
 			return nil, queueError{dead, err}
 		}

@@ -36,14 +36,18 @@ type receiver struct {
 	queue string
 	// isEmpty asks the broker, on another connection, whether no message waits.
 	isEmpty func() (bool, error)
+	// usesGet is set for an auto-delete queue, which RabbitMQ deletes with all its messages when its
+	// last consumer ends. The receiver then starts no consumer. Only a classic queue can be
+	// auto-delete, and it keeps the order of requeued messages.
+	usesGet bool
 	// consumers counts the consumers so far, and taken the deliveries.
 	consumers, taken int
 }
 
 // newReceiver consumes on the source. settle waits for the confirms on the target, which a request
 // on that connection would discard.
-func newReceiver(conns pair, q Queues, settle func() error) *receiver {
-	return &receiver{conn: conns.source, queue: q.dead(), isEmpty: func() (bool, error) {
+func newReceiver(conns pair, q Queues, isAutoDelete bool, settle func() error) *receiver {
+	return &receiver{conn: conns.source, queue: q.dead(), usesGet: isAutoDelete, isEmpty: func() (bool, error) {
 		if err := settle(); err != nil {
 			return false, err
 		}
@@ -64,12 +68,18 @@ func (r *receiver) setPrefetch(n int) error {
 
 // consume starts a consumer.
 func (r *receiver) consume(priority int64) error {
+	if r.usesGet {
+		return nil
+	}
 	r.consumers++
 	return r.conn.send(wire.AppendPriorityConsume(nil, channel, r.queue, r.consumer(), priority))
 }
 
 // replaceConsumer cancels the latest consumer, which keeps its messages, and starts another one.
 func (r *receiver) replaceConsumer() error {
+	if r.usesGet {
+		return nil
+	}
 	if err := r.conn.send(wire.AppendCancel(nil, channel, r.consumer())); err != nil {
 		return err
 	}
@@ -79,6 +89,9 @@ func (r *receiver) replaceConsumer() error {
 // cancel cancels the latest consumer. A channel holds acknowledgements back while its quorum queue
 // is behind, and the reply comes after them.
 func (r *receiver) cancel() error {
+	if r.usesGet {
+		return nil
+	}
 	_, err := r.conn.ask(wire.AppendConfirmedCancel(nil, channel, r.consumer()), wire.BasicCancelOK)
 	return err
 }
@@ -94,6 +107,13 @@ func (r *receiver) acknowledge(jobs []*job) error {
 
 // next returns the next delivery, or nil if no message is left. The caller must then read the body.
 func (r *receiver) next() (*job, error) {
+	if r.usesGet {
+		f, err := r.conn.ask(wire.AppendGet(nil, channel, r.queue), wire.BasicGetOK, wire.BasicGetEmpty)
+		if err != nil || f.Method() == wire.BasicGetEmpty {
+			return nil, err
+		}
+		return r.readHead(f)
+	}
 	wasEmpty := false
 	for end := time.Now().Add(replyTime); time.Now().Before(end); {
 		f, err := r.conn.poll(time.Now().Add(idleTime))
@@ -115,11 +135,11 @@ func (r *receiver) next() (*job, error) {
 }
 
 func (r *receiver) readHead(deliver wire.Frame) (*job, error) {
-	if deliver.Method() != wire.BasicDeliver {
+	if deliver.Method() != wire.BasicDeliver && deliver.Method() != wire.BasicGetOK {
 		return nil, wire.ErrSyntax
 	}
 	r.taken++
-	delivery, err := wire.ParseDelivery(wire.BasicDeliver, deliver.Payload())
+	delivery, err := wire.ParseDelivery(deliver.Method(), deliver.Payload())
 	if err != nil {
 		return nil, err
 	}

@@ -54,7 +54,7 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	}
 	if err == nil && m.total > 0 {
 		m.out = b.newSender(ctx, conns.target, q)
-		m.in = newReceiver(conns, q, m.out.awaitConfirms)
+		m.in = newReceiver(conns, q, b.isAutoDelete(ctx, q.dead()), m.out.awaitConfirms)
 	}
 	if !conns.outlastSignal() {
 		return nil, queueError{q.Queue, errInterrupted}
@@ -68,7 +68,11 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 		refused = m.out.finish(b.Printer)
 	}
 	if err != nil {
-		return refused, fmt.Errorf("%w; %d of %d were sent again, and the others stay", queueError{q.Queue, err}, m.moved, m.total)
+		failure := fmt.Errorf("%w; %d of %d were sent again, and the others stay", queueError{q.Queue, err}, m.moved, m.total)
+		if !isCertain(err) && !errors.Is(err, errInterrupted) && !errors.Is(err, errWithheld) {
+			failure = fmt.Errorf("%w; up to %d jobs may be both in the queue and dead-lettered", failure, batchSize)
+		}
+		return refused, failure
 	}
 	b.Printer.result(q, "jobs sent again: %d", m.moved)
 	return refused, nil

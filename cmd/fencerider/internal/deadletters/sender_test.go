@@ -8,6 +8,9 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
 func TestResendRemovesOnlyTheMessagesThatAFullQueueConfirms(t *testing.T) {
@@ -103,10 +106,24 @@ func TestUnfilteredResendKeepsAScanOutAndDuplicatesNoJobAtCtrlC(t *testing.T) {
 		interrupt()
 	}
 
-	require.ErrorContains(t, l.resendAll(ctx), "interrupted; 1 of 2 were sent again")
+	require.Regexp(t, "interrupted; 1 of 2 were sent again, and the others stay$", l.resendAll(ctx))
 
 	l.has(l.Queue, "foreign")
 	l.awaitLength(l.dead(), 1)
+}
+
+func TestUnfilteredResendWarnsOfDuplicatesWhenItsConnectionIsCut(t *testing.T) {
+	t.Parallel()
+	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l.add(amqp091.Publishing{Headers: diedIn("mails")}, amqp091.Publishing{})
+	link, relayed := leasetest.NewLink(t, l.url.Host), *l.url
+	relayed.Host = link.Addr()
+	address, err := upstream.New(&relayed, nil, nil)
+	require.NoError(t, err)
+	l.broker.Login.Broker = address
+	l.output.awaited, l.output.then = "died in another queue", func() { link.Cut() }
+
+	require.ErrorContains(t, l.resendAll(t.Context()), "up to 100 jobs may be both in the queue and dead-lettered")
 }
 
 func TestUnfilteredResendNeedsNoPermissionForTheLock(t *testing.T) {

@@ -54,7 +54,7 @@ StateRows = fun(Name, Q) -> [R || Read <- [
   R <- [catch Read()], is_list(R)] end,
 Say([[version, list_to_binary(rabbit_misc:version())]] ++
   [[askedqueue, Name] || Name <- Queues] ++
-  [[queue, Name, amqqueue:get_type(Q)] || Name <- Queues, Q <- Lookup(Name)] ++
+  [[queue, Name, amqqueue:get_type(Q), amqqueue:is_auto_delete(Q)] || Name <- Queues, Q <- Lookup(Name)] ++
   [[argument, Name, K, is_binary(V), V] || Name <- Queues, Q <- Lookup(Name), {K, _, V} <- amqqueue:get_arguments(Q)] ++
   [R || Name <- Counted, Q <- Lookup(Name), R <- StateRows(Name, Q)] ++
   [[askedexchange, Name] || Name <- Exchanges] ++
@@ -110,7 +110,9 @@ func parseSnapshot(vhost string, rows []row) (snapshot, error) {
 			if !isKnown {
 				queueType = r.field(1)
 			}
-			s.queues[name] = &Queue{resource: resource{VHost: vhost, Name: name, Type: queueType, Arguments: table{}}}
+			s.queues[name] = &Queue{resource: resource{
+				VHost: vhost, Name: name, Type: queueType, AutoDelete: r.field(2) == "true", Arguments: table{},
+			}}
 		case "exchange":
 			s.exchanges[name] = &exchange{resource: resource{
 				VHost: vhost, Name: name, Type: r.field(1), Durable: r.field(2) == "true", AutoDelete: r.field(3) == "true",
