@@ -81,9 +81,6 @@ func TestEachLostJobIsReported(t *testing.T) {
 		"RabbitMQ closes the channel": {reason: "released", lose: func(j *watchedJob) {
 			_, _ = j.channel.QueueDeclarePassive(j.World.Queue+"-missing", false, false, false, false, nil)
 		}},
-		"basic.recover": {reason: "released", lose: func(j *watchedJob) {
-			_ = j.channel.Recover(true) //nolint:staticcheck // workers still send it
-		}},
 		"broken connection":   {reason: "released", lose: func(j *watchedJob) { j.broker.Cut() }},
 		"stop of the sidecar": {reason: "released", exits: true, lose: func(j *watchedJob) { j.Signal(syscall.SIGTERM) }},
 	} {
@@ -117,6 +114,16 @@ func TestAcknowledgedJobIsNotReportedAsLost(t *testing.T) {
 
 	require.NoError(t, j.delivery.Ack(false))
 	require.NoError(t, j.channel.Close())
+
+	assert.NotContains(t, harness.Until(t, j.events, "lease_released"), "job_lost")
+	assert.NotContains(t, snapshot(j.Sidecar), "lost_jobs")
+}
+
+func TestRecoveredJobIsNotReportedAsLost(t *testing.T) {
+	t.Parallel()
+	j := startWatchedJob(t, "")
+
+	require.NoError(t, j.channel.Recover(true)) //nolint:staticcheck // workers still send it
 
 	assert.NotContains(t, harness.Until(t, j.events, "lease_released"), "job_lost")
 	assert.NotContains(t, snapshot(j.Sidecar), "lost_jobs")
