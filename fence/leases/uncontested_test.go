@@ -10,16 +10,19 @@ import (
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/acquire"
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
 // runsJobs runs n jobs of the key "a" without a gap, and counts those that the sidecar has delayed.
-// meanwhile, if set, is called during the first job.
-func (s *sidecar) runsJobs(n int, each time.Duration, meanwhile func()) (pauses int) {
+// concurrency is the value of FENCERIDER_CONCURRENCY. meanwhile, if set, is called during the first job.
+func (s *sidecar) runsJobs(concurrency, n int, each time.Duration, meanwhile func()) (pauses int) {
 	for i := range n {
 		start := time.Now()
-		j := s.job(policy.Decision{Identity: target("a"), Alone: true})
+		j := s.jobs.Add(jobs.Request{Decision: policy.Decision{Identity: target("a"), Alone: true}, Concurrency: concurrency})
+		require.NoError(s.t, j.Await(s.t.Context()))
+		require.True(s.t, j.HandOut())
 		if time.Since(start) >= fence.YieldPause {
 			pauses++
 		}
@@ -34,7 +37,13 @@ func (s *sidecar) runsJobs(n int, each time.Duration, meanwhile func()) (pauses 
 	return pauses
 }
 
-func TestBusyKeyIsLeftFreeOnlyAfterAnotherCallerWasRefused(t *testing.T) {
+func TestBusyKeyIsLeftFreeWithoutAConcurrencyAlthoughNobodyHasAsked(t *testing.T) {
+	virtual(t, func(s *sidecar) {
+		assert.Equal(s.t, 2, s.runsJobs(0, 3, 2*time.Second, nil))
+	})
+}
+
+func TestWithAConcurrencyABusyKeyIsLeftFreeOnlyAfterAnotherCallerWasRefused(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		const long = contestedFor / 4
 		isRefused := func() {
@@ -44,8 +53,8 @@ func TestBusyKeyIsLeftFreeOnlyAfterAnotherCallerWasRefused(t *testing.T) {
 			require.Equal(s.t, leaseclient.CodeConflict, leaseclient.CodeOf(err))
 		}
 
-		assert.Zero(s.t, s.runsJobs(3, long, nil), "without other callers")
-		assert.Equal(s.t, 4, s.runsJobs(7, long, isRefused), "within a minute of the refusal")
+		assert.Zero(s.t, s.runsJobs(1, 3, long, nil), "without other callers")
+		assert.Equal(s.t, 4, s.runsJobs(1, 7, long, isRefused), "within a minute of the refusal")
 	})
 }
 
@@ -53,9 +62,9 @@ func TestCallerThatWaitsGetsAKeyThatJobsHaveHeldWithoutAPause(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		const short = 100 * time.Millisecond
 		other, acquired := s.another(nil), make(chan error, 1)
-		require.Zero(s.t, s.runsJobs(15, short, nil))
+		require.Zero(s.t, s.runsJobs(1, 15, short, nil))
 
-		s.runsJobs(3, short, func() {
+		s.runsJobs(1, 3, short, func() {
 			go func() {
 				h, err := other.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("a"), ForWrite: true})
 				if err == nil {
