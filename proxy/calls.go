@@ -23,11 +23,11 @@ const (
 func (s *Sidecar) watchCalls(ctx context.Context) {
 	warning := rate.Sometimes{Interval: callWarningEvery}
 	for s.opts.Why != nil && retry.Sleep(ctx, callsEvery) {
-		all := s.jobs.Status()
+		all := s.jobs.WaitingWithSender()
 		blocked := s.opts.Why.BlockedCalls(ctx, all)
 		s.blockedCalls.Store(&blocked)
 		for _, j := range all {
-			if detail := blocked[why.CallOf(j)]; detail != "" && j.State == jobs.Waiting {
+			if detail := blocked[why.CallOf(j)]; detail != "" {
 				warning.Do(func() {
 					s.log.Warn("a job waits for the lease of the job that called it", zap.String("target_id", j.Identity.TargetID),
 						zap.String("queue", j.Queue), zap.String("reason", detail), zap.String("advice", why.CallerAdvice))
