@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -88,4 +89,12 @@ func TestFailureOfRabbitmqctlIsOneLineThatNamesTheAlternative(t *testing.T) {
 		require.ErrorContains(t, err, reason)
 		assert.Regexp(t, `^.* name --rabbitmq-management-url$`, err.Error())
 	}
+}
+
+func TestProgramThatExceedsAnArgumentNamesTheLimit(t *testing.T) {
+	t.Parallel()
+
+	err := Control{Line: "true"}.eval(t.Context(), ignore, strings.Repeat("a", maxArgument))
+
+	assert.ErrorContains(t, err, "must be under 128 KiB. Name fewer queues")
 }
