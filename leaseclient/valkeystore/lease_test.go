@@ -801,6 +801,7 @@ func TestRequestThatIsCancelledOnItsWayIsUnknown(t *testing.T) {
 	// Close would wait for the connection that has lost the request.
 	link.Down(true)
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
+	assert.ErrorIs(t, err, context.Canceled, "the renewal has waited for its deadline")
 }
 
 // TestErrorInsideAScriptIsUnknown: the script may have written before, although the error has the

@@ -73,6 +73,7 @@ func (r *renewalClient) get(s *Store, shared *connection) (client valkey.Client,
 func (r *renewalClient) dial(s *Store, shared *connection) {
 	option := s.clientOption
 	option.PipelineMultiplex = multiplexFor(1)
+	option.AlwaysPipelining = true // otherwise a lone call ignores the cancellation of its context
 	client, err := valkey.NewClient(option)
 	usable := err == nil && s.reachesServerOf(shared, client)
 
