@@ -78,7 +78,7 @@ func TestSetupWithoutAnAdministratorOfRabbitMQSaysHowToContinue(t *testing.T) {
 		" --rabbitmq-management-url http://tenant@"+api.Listener.Addr().String()+"/api").finishes(2, "lacks the tag administrator")
 
 	own := strings.NewReplacer("USER@", s.AMQP.User.Username()+"@", "/PATH/TO/PASSWORD", s.dir+"/tenant", "127.0.0.1:5673", s.amqpListen)
-	s.start(setup+" "+own.Replace(regexp.MustCompile(`--set .*`).FindString(refused))).finishes(0)
+	s.start(setup + " " + own.Replace(regexp.MustCompile(`--set .*`).FindString(refused))).finishes(0)
 	s.start(asOperator+"fencerider doctor").finishes(0, "rabbitmq: login", " 0 failed")
 }
 

@@ -85,7 +85,7 @@
 - rule: Only the reply behind a rejection is its proof.
   file: rabbit/dispatch/canceljob.go
   from: 'ch.held.pendingRejects[i].replies = len(c.pendingQos)'
-  to: 'ch.held.pendingRejects[i].replies = 1'
+  to: 'ch.held.pendingRejects[i].replies = min(1, len(c.pendingQos))'
   package: rabbit/dispatch
   test: TestOnlyTheReplyBehindARejectionIsItsProof
 - rule: A request is complete only with its proof.

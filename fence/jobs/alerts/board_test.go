@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -49,7 +50,8 @@ func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
 func (b *watched) pass(d time.Duration) {
 	b.mu.Unlock()
 	defer b.mu.Lock()
-	time.Sleep(d) // virtual time
+	time.Sleep(d)   // virtual time
+	synctest.Wait() // for a timer that is due at the same instant
 }
 
 func TestWhenARefusalBecomesALostResult(t *testing.T) {
