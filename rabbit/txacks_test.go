@@ -65,3 +65,35 @@ func TestRefusedTransactionWithoutPublishesKeepsTheConnection(t *testing.T) {
 	_, err := conn.Channel()
 	assert.NoError(t, err)
 }
+
+// A worker can send such a tag by mistake, for example one that it received on an earlier channel.
+func TestAcknowledgementOfAFutureTagInATransactionCoversNoLaterJob(t *testing.T) {
+	t.Parallel()
+	s, _ := newFencedResultSetup(t)
+	s.jobs("x", "y")
+	_, ch := s.transacted()
+	must(t, ch.Ack(s.polls(ch).DeliveryTag+1, false))
+	s.polls(ch)
+
+	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag 2")
+
+	s.queueHas(2, 0)
+}
+
+// The job is back in its queue, so its result must not be committed.
+func TestRecoverAfterAnAcknowledgementOfAllRefusesTheTransaction(t *testing.T) {
+	t.Parallel()
+	s, _ := newFencedResultSetup(t)
+	results := s.resultQueue()
+	s.jobs("x")
+	_, ch := s.transacted()
+	s.polls(ch)
+	must(t, sendResult(ch, "", results, "result"))
+	must(t, ch.Ack(0, true))
+	must(t, ch.Recover(true))
+
+	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag")
+
+	s.queueHas(1, 0)
+	assert.Empty(t, s.drain(results))
+}

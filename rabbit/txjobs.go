@@ -46,6 +46,8 @@ func (l *loop) deferAcks(read []command) []command {
 			delete(l.transactions, cmd.channel)
 		case cmd.method == wire.TxRollback:
 			l.transactions[cmd.channel] = nil
+		case cmd.recovers() && len(acks) > 0:
+			acks[0].recovered = true
 		case cmd.method == wire.TxCommit && len(acks) > 0:
 			l.transactions[cmd.channel] = nil
 			out = append(append(out, commitPlaceholder(cmd.channel)), acks...)
@@ -65,6 +67,20 @@ func (l *loop) deferAcks(read []command) []command {
 		out = append(out, cmd)
 	}
 	return out
+}
+
+// splitDeferred is [dispatch.Channel.SplitAck] for an acknowledgement that has waited for its
+// tx.commit. It covers only the deliveries that the worker had when it sent the acknowledgement. The
+// tag is unknown if it was not yet assigned at that time, or if basic.recover has followed.
+func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.Part {
+	a, err := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload())
+	if err == nil && (cmd.recovered || a.Tag > cmd.lastTag) {
+		return []dispatch.Part{dispatch.UnknownTag(cmd.frame, a.Tag)}
+	}
+	if f := ch.LimitAck(cmd.frame, cmd.lastTag); f != nil {
+		return ch.SplitAck(f)
+	}
+	return nil
 }
 
 // inTransaction reports whether a command is sent on a channel with transactions.
