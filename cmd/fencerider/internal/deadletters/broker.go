@@ -10,6 +10,7 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // Broker is a command's access to one virtual host of RabbitMQ.
@@ -134,13 +135,19 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues) *send
 	return newSender(conn, q, t, copiesRefused || err != nil)
 }
 
-// isAutoDelete is false without facts, because AMQP doesn't show that flag.
-func (b Broker) isAutoDelete(ctx context.Context, queue string) bool {
-	if b.Facts == nil {
-		return false
+// mayBeAutoDelete reports whether a queue may be auto-delete. Without facts, it redeclares the queue
+// as durable and not auto-delete: RabbitMQ compares these two flags before the arguments, and its
+// refusal names the first difference. A transient queue is classic, so basic.get suits it, too.
+func (b Broker) mayBeAutoDelete(ctx context.Context, conn *connection, queue string) bool {
+	if b.Facts != nil {
+		if q, err := b.Facts.Queue(ctx, queue); err == nil {
+			return q.AutoDelete
+		}
 	}
-	q, err := b.Facts.Queue(ctx, queue)
-	return err == nil && q.AutoDelete
+	const durable = 2
+	arguments := append(wire.AppendShort([]byte{0, 0}, queue), durable, 0, 0, 0, 0)
+	_, err := conn.try(wire.AppendMethod(nil, channel, wire.QueueDeclare, arguments), wire.QueueDeclareOK)
+	return refusalMentions(err, "arg 'auto_delete'") || refusalMentions(err, "arg 'durable'")
 }
 
 func (b Broker) receivers(ctx context.Context, queue string) ([]string, error) {

@@ -11,7 +11,7 @@ import (
 // RabbitMQ deletes such a queue, with all its messages, when its last consumer ends.
 func TestAutoDeleteQueueKeepsItsMessages(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"selection", "unfiltered"} {
+	for _, name := range []string{"selection", "unfiltered", "unfiltered without facts"} {
 		t.Run(name, func(t *testing.T) {
 			l := newLive(t, amqp091.Table{"x-max-length": 130, "x-overflow": "reject-publish"}, nil)
 			_, err := l.channel.QueueDeclare(l.dead(), true, true, false, false, nil)

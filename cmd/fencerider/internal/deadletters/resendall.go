@@ -54,7 +54,7 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	}
 	if err == nil && m.total > 0 {
 		m.out = b.newSender(ctx, conns.target, q)
-		m.in = newReceiver(conns, q, b.isAutoDelete(ctx, q.dead()), m.out.awaitConfirms)
+		m.in = newReceiver(conns, q, b.mayBeAutoDelete(ctx, conns.target, q.dead()), m.out.awaitConfirms)
 	}
 	if !conns.outlastSignal() {
 		return nil, queueError{q.Queue, errInterrupted}
